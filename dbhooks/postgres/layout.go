@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,11 +10,35 @@ import (
 	"path/filepath"
 
 	"ferryman"
+	"ferryman/dbhooks"
 )
 
-// data is the data directory: where the host's own configuration has it, or a directory of Dir.
-// What is remembered of it is beside it, as all that is inside is copied from instance to instance.
-func (e *Engine) data(ctx context.Context) (string, error) {
+// PGData is the key of dbhooks.Config's Extra that names the data directory.
+const PGData = "pgdata"
+
+// NamedData is the data directory that a configuration names, by itself or by the host's
+// postgresql.conf; empty where it names none.
+func NamedData(cfg dbhooks.Config) (string, error) {
+	named, file := cfg.Extra[PGData], cfg.Extra[ConfigFile]
+	if file == "" {
+		return named, nil
+	}
+	said, err := configured(file, "data_directory")
+	if err != nil {
+		return "", fmt.Errorf("read database.config_file: %w", err)
+	}
+	if said != "" && named != "" && !sameFile(said, named) {
+		return "", fmt.Errorf("%w: database.pgdata is %s, and data_directory in %s is %s: "+
+			"leave one out", ferryman.ErrInvalid, named, file, said)
+	}
+	return cmp.Or(named, said), nil
+}
+
+// data is the data directory: where the configuration has it, or a directory of Dir. What is
+// remembered of it is outside, as all that is inside is copied from instance to instance.
+func (e *Engine) data(context.Context) (string, error) { return e.pgdata() }
+
+func (e *Engine) pgdata() (string, error) {
 	e.mu.Lock()
 	known := e.dataDir
 	e.mu.Unlock()
@@ -21,23 +46,15 @@ func (e *Engine) data(ctx context.Context) (string, error) {
 		return known, nil
 	}
 	if _, err := os.Stat(filepath.Join(e.cfg.Dir, "PG_VERSION")); !errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("%w: database.data_dir is %s, a data directory of PostgreSQL itself: name the one above it, where there is room for a copy too", ferryman.ErrInvalid, e.cfg.Dir)
+		return "", cmp.Or(err, fmt.Errorf("%w: database.data_dir is %s, a data directory of "+
+			"PostgreSQL itself: name that in database.pgdata, and leave data_dir out",
+			ferryman.ErrInvalid, e.cfg.Dir))
 	}
-	dir := filepath.Join(e.cfg.Dir, "data")
-	if own := e.cfg.Extra[ConfigFile]; own != "" {
-		nowhere, err := os.MkdirTemp("", trialPrefix) // it wants a directory, and says whether the file names another
-		if err != nil {
-			return "", err
-		}
-		defer os.RemoveAll(nowhere)
-		said, err := e.run(ctx, "postgres", "-C", "data_directory", "-D", nowhere, "-c", "config_file="+own)
-		if err != nil {
-			return "", fmt.Errorf("read database.config_file: %w", err)
-		}
-		if said != "" && !sameFile(said, nowhere) {
-			dir = said
-		}
+	dir, err := NamedData(e.cfg)
+	if err != nil {
+		return "", err
 	}
+	dir = filepath.Clean(cmp.Or(dir, filepath.Join(e.cfg.Dir, "data")))
 	real, err := filepath.EvalSymlinks(dir)
 	if err != nil {
 		return dir, ignore(err, fs.ErrNotExist) // made soon

@@ -39,17 +39,12 @@ var clusters = regexp.MustCompile(`^/etc/postgresql/([0-9]+)/`)
 // host's newest that can open the data.
 func (e *Engine) program(home string) (string, error) {
 	if home != "" {
-		return inRelease(home)
+		return inRelease(home, e.major())
 	}
 	if e.cfg.Program != "" {
 		return exec.LookPath(e.cfg.Program)
 	}
-	raw, _ := os.ReadFile(filepath.Join(e.cfg.Dir, "data", "PG_VERSION"))
-	major := strings.TrimSpace(string(raw))
-	if of := clusters.FindStringSubmatch(e.cfg.Extra[ConfigFile]); of != nil {
-		major = of[1]
-	}
-	if found := installed("/usr", cmp.Or(major, "*")); found != "" {
+	if found := installed("/usr", cmp.Or(e.major(), "*")); found != "" {
 		return found, nil
 	}
 	if path, err := exec.LookPath("postgres"); err == nil {
@@ -58,17 +53,47 @@ func (e *Engine) program(home string) (string, error) {
 	return "", errors.New("no postgres is in /usr/lib/postgresql, /usr/pgsql-* or PATH: install one, or name the program in database.program of the agent's configuration")
 }
 
+// major is the version that can open the data; empty where any will do, as there are none.
+func (e *Engine) major() string {
+	major := e.dataFile("PG_VERSION")
+	if of := clusters.FindStringSubmatch(e.cfg.Extra[ConfigFile]); of != nil {
+		return cmp.Or(major, of[1])
+	}
+	return major
+}
+
+// dataFile is the text of a file in the data directory; empty where it cannot be read.
+func (e *Engine) dataFile(name string) string {
+	data, err := e.pgdata()
+	if err != nil {
+		return ""
+	}
+	raw, _ := os.ReadFile(filepath.Join(data, name))
+	return strings.TrimSpace(string(raw))
+}
+
 // inRelease finds the server of a release. In that of a package bin is a link to the host's
 // programs, beside which Debian and others have PostgreSQL's in directories of their own.
-func inRelease(home string) (string, error) {
+func inRelease(home, major string) (string, error) {
 	path := filepath.Join(home, "bin", "postgres")
 	if _, err := os.Stat(path); err == nil {
 		return path, nil
 	}
 	if bin, err := filepath.EvalSymlinks(filepath.Join(home, "bin")); err == nil {
-		if found := installed(filepath.Dir(bin), "*"); found != "" {
-			return found, nil
+		majors := []string{major}
+		if major == "" { // a release is mostly called by its number
+			release, _ := ReadRelease(home)
+			number, _, _ := strings.Cut(cmp.Or(release.Version, filepath.Base(home)), ".")
+			majors = []string{number, "*"}
 		}
+		for _, major := range majors {
+			if found := installed(filepath.Dir(bin), major); found != "" {
+				return found, nil
+			}
+		}
+	}
+	if major != "" {
+		return "", fmt.Errorf("the release %s has no bin/postgres for data of version %s", home, major)
 	}
 	return "", fmt.Errorf("the release %s has no bin/postgres", home)
 }
@@ -105,11 +130,9 @@ func (e *Engine) tool(name string) (string, error) {
 	server := e.started
 	e.mu.Unlock()
 	if server == "" {
-		raw, err := os.ReadFile(filepath.Join(e.cfg.Dir, "data", "postmaster.opts"))
-		if path, _, _ := strings.Cut(string(raw), " "); err == nil {
-			if _, err := os.Stat(path); err == nil {
-				server = path
-			}
+		path, _, _ := strings.Cut(e.dataFile("postmaster.opts"), ` "`) // arguments are quoted
+		if _, err := os.Stat(path); err == nil {
+			server = path
 		}
 	}
 	if server == "" {

@@ -1,0 +1,84 @@
+package postgres
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+var (
+	confLine   = regexp.MustCompile(`^\s*([\w.]+)\s*=?\s*(?:'((?:[^'\\]|\\.|'')*)'|([^\s#']+))`)
+	confEscape = regexp.MustCompile(`''|\\[0-7]{1,3}|\\.`)
+)
+
+// parseSetting reads a line of postgresql.conf. The name is empty where it sets nothing.
+func parseSetting(line string) setting {
+	m := confLine.FindStringSubmatch(line)
+	if m == nil {
+		return setting{}
+	}
+	text := confEscape.ReplaceAllStringFunc(m[2], func(escape string) string {
+		if n, err := strconv.ParseUint(escape[1:], 8, 8); err == nil {
+			return string([]byte{byte(n)})
+		}
+		if at := strings.Index("bfnrt", escape[1:]); at >= 0 {
+			return "\b\f\n\r\t"[at : at+1]
+		}
+		return escape[1:]
+	})
+	return setting{strings.ToLower(m[1]), text + m[3]}
+}
+
+// configured is what a configuration file, with those that it includes, says of a setting. It asks
+// no server: which of the host's servers to ask depends on the answer.
+func configured(file, name string) (string, error) {
+	all := map[string]string{}
+	err := readSettings(file, all, 0)
+	return all[name], err
+}
+
+// includeDepth is as deep as the server follows includes.
+const includeDepth = 10
+
+func readSettings(file string, into map[string]string, depth int) error {
+	if depth > includeDepth {
+		return fmt.Errorf("%s includes itself", file)
+	}
+	raw, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	for line := range strings.Lines(string(raw)) {
+		s := parseSetting(line)
+		path := s.value
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(filepath.Dir(file), path)
+		}
+		switch s.name {
+		case "":
+		case "include":
+			err = readSettings(path, into, depth+1)
+		case "include_if_exists":
+			err = ignore(readSettings(path, into, depth+1), fs.ErrNotExist)
+		case "include_dir":
+			var files []fs.DirEntry
+			files, err = os.ReadDir(path)
+			for _, f := range files {
+				name := f.Name()
+				if err == nil && !f.IsDir() && name[0] != '.' && filepath.Ext(name) == ".conf" {
+					err = readSettings(filepath.Join(path, name), into, depth+1)
+				}
+			}
+		default:
+			into[s.name] = s.value
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
