@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"slices"
 
 	"ferryman"
 	"ferryman/upgrade"
@@ -38,7 +39,7 @@ type admission struct {
 }
 
 func (a *admission) begin(x *situation) {
-	a.x, a.busy, a.down = x, map[lane]ferryman.Op{}, upgrade.Taken(x.s)
+	a.x, a.busy, a.down = x, map[lane]ferryman.Op{}, x.taken()
 	for _, st := range x.s.Ledger {
 		if st.Open() {
 			a.busy[lane{st.Node, st.Service}] = st.Op
@@ -47,14 +48,36 @@ func (a *admission) begin(x *situation) {
 			}
 		}
 	}
+}
+
+// taken are the nodes that are down because of us: by what is committed, and those that repair or
+// a switchover has stopped and that are not up again.
+func (x *situation) taken() map[ferryman.NodeID]bool {
+	taken := upgrade.Taken(x.s)
 	for _, n := range x.nodes {
 		for _, svc := range n.View.Status.Services {
-			stopped, started := newest(x.tried(n.ID(), svc.Slot, ferryman.OpStop, 0)), newest(x.tried(n.ID(), svc.Slot, ferryman.OpStart, 0))
-			if stopped != nil && stopped.Rule == ferryman.RuleRepair && stopped.Outcome.Done() && (started == nil || started.ID < stopped.ID) && !svc.Up() {
-				a.down[n.ID()] = true
+			if x.givesWay(n, svc) || !svc.Up() && x.stopped(n.ID(), svc) {
+				taken[n.ID()] = true
 			}
 		}
 	}
+	return taken
+}
+
+// stopped tells that repair or a planned fence ended a service, and no start has ended since.
+func (x *situation) stopped(node ferryman.NodeID, s ferryman.ServiceStatus) bool {
+	for _, st := range slices.Backward(x.s.Ledger) {
+		switch {
+		case st.Node != node || st.Service != s.Slot || st.Open():
+		case st.Op == ferryman.OpStart:
+			return false
+		case st.Op == ferryman.OpStop:
+			return st.Rule == ferryman.RuleRepair && st.Outcome.Done()
+		case st.Op == ferryman.OpFence && s.Traits.FenceStops:
+			return !st.Args.Kill
+		}
+	}
+	return false
 }
 
 // hear takes what a rule proposes, as far as those before it leave room.

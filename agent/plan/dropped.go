@@ -29,7 +29,7 @@ func (x *situation) resumes(p *proposal, n upgrade.Node, op ferryman.Op) {
 	own.Position = from.Position
 	for _, o := range x.nodes {
 		svc, _ := o.View.Status.Service(x.s.Primary.Slot)
-		if other := svc.Instance; !o.Primary && other.Role != ferryman.RolePrimary && x.more(other, own) {
+		if other := svc.Instance; !own.Writable && !o.Primary && other.Role != ferryman.RolePrimary && x.more(other, own) {
 			x.leaves(p, o, ferryman.Place{History: other.History, Position: other.Position}, n.ID(), from, x.now)
 		}
 	}

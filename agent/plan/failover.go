@@ -135,12 +135,16 @@ func ended(s ferryman.ServiceStatus) bool { return !s.Up() && s.Unit.StartID != 
 // endedOften tells that the service was started again lately and did not last, or
 // that repair leaves it alone for that.
 func (x *situation) endedOften(node ferryman.NodeID, s ferryman.ServiceStatus) bool {
+	starts := x.restarts(node, s)
+	if len(starts) > 0 && starts[len(starts)-1].Outcome.Ended.Before(x.s.Primary.Since) {
+		return false // it was chosen since as the best there is: no other is sought
+	}
 	if _, rest := x.rests(node, s); rest > 0 {
 		return true
 	}
 	recent := 0
-	for _, st := range x.tried(node, s.Slot, ferryman.OpStart, 0) {
-		if !st.Open() && st.Rule == ferryman.RuleRepair && x.now.Sub(st.Outcome.Ended) < time.Minute {
+	for _, st := range starts {
+		if st.Rule == ferryman.RuleRepair && x.now.Sub(st.Outcome.Ended) < time.Minute {
 			recent++
 		}
 	}
@@ -251,7 +255,31 @@ func (x *situation) fuller(in ferryman.Instance) bool {
 // become the primary, or is seen to hold something else than it said.
 func (x *situation) outdated(answer ferryman.Step, now ferryman.Instance) bool {
 	r := answer.Outcome.Result
-	return x.now.Sub(answer.Outcome.Ended) >= surveyAgain && (len(r.Blockers) > 0 || r.History != now.History || r.Position != now.Position)
+	old := x.now.Sub(answer.Outcome.Ended) >= surveyAgain || x.startedSince(answer) && !unready(now)
+	return old && (len(r.Blockers) > 0 || r.History != now.History || r.Position != now.Position)
+}
+
+func (x *situation) startedSince(st ferryman.Step) bool {
+	return x.started(st.Node, st.Service) > st.ID
+}
+
+// shrunk says that an instance crashed after it had answered, and came up with less.
+func (x *situation) shrunk(f *ferryman.Failover, n upgrade.Node, h ferryman.Held) string {
+	in, ok := x.says(n)
+	if !ok || !x.more(holds(h), in) {
+		return ""
+	}
+	for _, st := range x.tried(h.Node, f.Slot, ferryman.OpPreflight, f.Survey) {
+		if st.Args.Alone && st.Outcome.Done() && !x.startedSince(st) {
+			return ""
+		}
+	}
+	return fmt.Sprintf("%s came up with %s since it answered, and is asked again", n.Name(), holding(in))
+}
+
+// holds is an answer as an instance, for comparing.
+func holds(h ferryman.Held) ferryman.Instance {
+	return ferryman.Instance{Initialised: h.History != "", History: h.History, Position: h.Position}
 }
 
 // occupied tells that an instance does something that is not withdrawn, for
@@ -307,7 +335,7 @@ func (x *situation) succeed(p *proposal, f *ferryman.Failover) {
 }
 
 // candidate is the best that may become the primary, or why there is none. Of
-// equals the one that does not lead Raft and is not being carried is taken.
+// equals the one that runs, does not lead Raft and is not being carried is taken.
 func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (best ferryman.NodeID, why string) {
 	score := -1
 	for _, h := range survey {
@@ -315,7 +343,7 @@ func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (bes
 		if !ok || f.To != "" && h.Node != f.To || n.Member.Want == ferryman.WantMaintenance || n.Member.Lost {
 			continue
 		}
-		no := cmp.Or(x.s.CannotReplace(h.Node), x.outdone(f, h, survey), x.older(f, h, survey))
+		no := cmp.Or(x.s.CannotReplace(h.Node), x.shrunk(f, n, h), x.outdone(f, h, survey), x.older(f, h, survey))
 		if svc, _ := n.View.Status.Service(f.Slot); no == "" && x.s.Primary.Lease != nil {
 			no = svc.Unit.Unfit // it would wait for a lease that it does not ask for
 		}
@@ -334,7 +362,10 @@ func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (bes
 			s += 4
 		}
 		if n.Member.Want == ferryman.WantActive {
-			s += 8 // one that leaves hands over what nobody else has
+			s += 16 // one that leaves hands over what nobody else has
+		}
+		if _, up := x.says(n); up {
+			s += 8 // one that is down may come up with less than it said
 		}
 		if s > score {
 			best, score = h.Node, s
@@ -352,9 +383,6 @@ func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (bes
 // outdone says who holds more than one that has the newest history and has not caught up
 // with where that began. A person who names that one takes it.
 func (x *situation) outdone(f *ferryman.Failover, h ferryman.Held, survey []ferryman.Held) string {
-	holds := func(h ferryman.Held) ferryman.Instance {
-		return ferryman.Instance{Initialised: true, History: h.History, Position: h.Position}
-	}
 	if f.To != "" || x.truly(holds(h)).History == h.History {
 		return ""
 	}

@@ -430,3 +430,18 @@ func TestDuringAFailover(t *testing.T) {
 		{"and is lost like any other", next(safe(3)).quiet(5 * time.Second), "begin-failover n2", ""},
 	})
 }
+
+// TestACrashAfterTheAnswer is about an instance that no longer holds what it said.
+func TestACrashAfterTheAnswer(t *testing.T) {
+	t.Parallel()
+	asked := func(n2 uint64) *sit { return safe(3).says("n2", "h", n2).says("n3", "h", 70) }
+	shrunk := func(x *sit) *sit {
+		return x.did(ferryman.OpStart, "n3", nil).instance("n3", func(in *instance) { in.Position = 6 })
+	}
+	try(t, []row{
+		{"without a crash", asked(70), "primary n3 epoch 4", ""},
+		{"an equal that runs is taken", asked(70).stopped("n3"), "primary n2 epoch 4; start n3", ""},
+		{"who came up with less is asked again", shrunk(asked(69)), "preflight n3 alone", ""},
+		{"and judged by that", shrunk(asked(69)).says("n3", "h", 6), "primary n2 epoch 4", ""},
+	})
+}

@@ -227,9 +227,6 @@ func (x *situation) unseen(next ferryman.Held, survey []ferryman.Held) string {
 	if x.v.Written.Epoch == x.s.Primary.Epoch {
 		return ""
 	}
-	holds := func(h ferryman.Held) ferryman.Instance {
-		return ferryman.Instance{Initialised: h.History != "", History: h.History, Position: h.Position}
-	}
 	heard, most, proven := 0, true, false
 	for _, h := range survey {
 		most = most && !x.more(holds(h), holds(next))

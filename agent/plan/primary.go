@@ -99,7 +99,7 @@ func revive(x *situation, p *proposal) {
 	case !svc.Instance.Running || svc.Instance.Writable && svc.Instance.Adoption == nil: // an adopted one has writes, and has to learn whose it is
 	case unready(svc.Instance):
 		p.wait("working", n.ID(), "the primary %s %s; it accepts writes after that", n.Name(), svc.Instance.Work)
-	case x.yields(p, n):
+	case !svc.Instance.Writable && x.yields(p, n): // of one that writes, the others are only seen later
 	case !svc.Instance.Initialised:
 		p.wait("primary-empty", n.ID(), "the primary %s has no database any more; restore its data directory from a backup or from what was set aside", n.Name())
 	case svc.Instance.SyncReplicas < x.s.Primary.SyncReplicas: // it came up with other parameters: committed before a write is acknowledged by them
@@ -169,7 +169,7 @@ func towards(x *situation, p *proposal, sw *ferryman.Switchover) {
 		return
 	}
 	if elapsed := x.since(sw.Began); elapsed >= x.policy.SwitchoverTimeout.Std() {
-		giveUp("it took longer than switchoverTimeout " + x.policy.SwitchoverTimeout.String())
+		giveUp("it took longer than switchoverTimeout " + x.policy.SwitchoverTimeout.String() + colon(x.mayStop(from).Reason))
 		return
 	}
 	fences := x.tried(sw.From, sw.Slot, ferryman.OpFence, sw.FirstStep)
@@ -184,6 +184,10 @@ func towards(x *situation, p *proposal, sw *ferryman.Switchover) {
 		}
 		if !from.View.Reachable {
 			giveUp(from.Name() + " does not answer")
+			return
+		}
+		if g := x.mayStop(from); !g.Open() {
+			p.wait(g.Code, sw.From, "the switchover stops the database of %s, and waits: %s", from.Name(), g.Reason)
 			return
 		}
 		if !x.quickStop(p, sw) {

@@ -43,6 +43,7 @@ func TestPrimary(t *testing.T) {
 			calm(3).instance("n3", func(in *instance) { in.Writable = true }).silent("n3", time.Second), "", ""},
 		{"the primary is promoted again in place", calm(3).instance("n1", notWritable), "promote n1 epoch 3", ""},
 		{"an adopted one that takes writes is told that it is the primary", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption = 0, &ferryman.Adoption{} }), "promote n1 epoch 3", ""},
+		{"also where a replica was seen later, with more", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption, in.Position = 0, &ferryman.Adoption{}, in.Position-1 }), "promote n1 epoch 3", ""},
 		{"the primary is freed of a fence", calm(3).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true }), "unfence n1 epoch 3", ""},
 		{"the primary began another history by itself", calm(3).instance("n1", another), "history n1 epoch 3", ""},
 		{"or nobody recorded the one that it has", unrecorded(calm(3)), "history n1 epoch 3", ""},

@@ -227,13 +227,21 @@ func (x *situation) rests(node ferryman.NodeID, s ferryman.ServiceStatus) (recen
 		return 0, 0
 	}
 	var last time.Time
-	for _, st := range x.tried(node, s.Slot, ferryman.OpStart, 0) {
-		if !st.Open() && x.now.Sub(st.Outcome.Ended) < 10*time.Minute {
+	for _, st := range x.restarts(node, s) {
+		if x.now.Sub(st.Outcome.Ended) < 10*time.Minute {
 			recent++
 			last = st.Outcome.Ended
 		}
 	}
 	return recent, max(0, backoff(recent-1)-x.now.Sub(last))
+}
+
+// restarts are the starts of a service that had ended by itself. One whose fence is a stop also
+// ends in good order where a switchover or its guard has it end, and that says nothing against it.
+func (x *situation) restarts(node ferryman.NodeID, s ferryman.ServiceStatus) []ferryman.Step {
+	return slices.DeleteFunc(x.tried(node, s.Slot, ferryman.OpStart, 0), func(st ferryman.Step) bool {
+		return st.Open() || s.Traits.FenceStops && st.Outcome.Done() && st.Outcome.Reason == "" // which says how it had ended
+	})
 }
 
 // initialise makes the first database, once, on the first node that is ready.

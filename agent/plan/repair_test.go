@@ -71,6 +71,8 @@ func TestRepair(t *testing.T) {
 		{"nor is the primary lost that another runs", calm(3).service("n1", others), "", ""},
 		{"and nothing is installed beside it", calm(3).service("n2", others).service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = "0" }), "", "other-process"},
 		{"what ended a second time waits a little", start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2"), "", "flapping"},
+		{"unless its fence is a stop, and it ended in good order", start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2").
+			service("n2", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }), "start n2", ""},
 		{"unless its host was started since, and nothing ended by itself",
 			start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2").service("n2", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "" }), "start n2", ""},
 		{"and is started then", start(start(calm(3), 2*time.Minute), 2*time.Second).stopped("n2"), "start n2", ""},

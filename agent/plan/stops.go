@@ -35,6 +35,23 @@ func (x *situation) heldUp() ferryman.Duration {
 	return x.policy.WriteBudget
 }
 
+// mayStop says whether the budget has room for a fence that stops the primary. One that takes no
+// writes, or goes down in any case, costs nothing more; nor does an agent that is restarted.
+func (x *situation) mayStop(n upgrade.Node) upgrade.Gate {
+	svc := x.primaryService()
+	serves := svc.Instance.Writable && svc.Instance.Refuses == ""
+	if !svc.Traits.FenceStops || !serves || n.Member.Want != ferryman.WantActive {
+		return upgrade.Gate{}
+	}
+	taken := x.taken()
+	for id, pg := range x.passages() {
+		if pg.Part == ferryman.PartAgents {
+			delete(taken, id)
+		}
+	}
+	return upgrade.Room(x.s, taken, n.ID())
+}
+
 // quickStop sees to it that a shutdown takes no longer than it must. True when that is done.
 func (x *situation) quickStop(p *proposal, sw *ferryman.Switchover) bool {
 	t := x.primaryService().Traits

@@ -273,13 +273,10 @@ func (x *situation) crashed(part ferryman.Part, pp ferryman.PartProgress) string
 			continue
 		}
 		for _, svc := range x.unit(n, c.Service).View.Status.Services {
-			restarts := 0
-			for _, st := range x.tried(c.Node, svc.Slot, ferryman.OpStart, pp.FirstStep) {
-				if st.Rule == ferryman.RuleRepair && !st.Open() {
-					restarts++
-				}
-			}
-			if ended(svc) && restarts >= 1 {
+			before := slices.ContainsFunc(x.restarts(c.Node, svc), func(st ferryman.Step) bool {
+				return st.ID >= pp.FirstStep && st.Rule == ferryman.RuleRepair
+			})
+			if before && ended(svc) && !x.givesWay(n, svc) && !x.stopped(c.Node, svc) {
 				return n.Name() + " was carried and its " + svc.Slot + " ended again and again: " + svc.Unit.Result
 			}
 		}

@@ -331,6 +331,7 @@ func (w *world) dies(n *wnode) {
 	w.tears(n)
 	n.db.lost = n.db.lost || w.volatile && n.db.running && w.copied(n)
 	n.db.untold = n.db.untold || w.kind == kindStops && n.db.running && n.db.start%3 > 0
+	n.db.crashed = n.db.crashed || n.db.running
 	n.stopDB()
 }
 

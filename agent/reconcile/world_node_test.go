@@ -68,6 +68,7 @@ type wdb struct {
 	past                  map[string]int // where the histories before ended
 	ending                bool           // fenced, where that stops it, and not down yet
 	untold                bool           // it is down, and its disk does not tell how far it came
+	crashed               bool           // since it was started last
 	wkept
 }
 
@@ -182,6 +183,9 @@ func (w *world) finish(n *wnode) {
 		o := ferryman.Outcome{Step: r.step.ID, Status: ferryman.StatusDone, Result: result}
 		if fail != "" {
 			o.Status, o.Reason = ferryman.StatusFailed, fail
+		}
+		if r.step.Op == ferryman.OpStart && fail == "" && n.db.crashed && w.results {
+			o.Reason, n.db.crashed = "it had ended with a signal", false
 		}
 		if r.step.After > 0 {
 			o.Told = &ferryman.Place{History: r.step.Args.History, Position: r.step.Args.Position}

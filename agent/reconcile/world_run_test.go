@@ -134,6 +134,9 @@ func TestWorldOnceMore(t *testing.T) {
 		321288: "who held more becomes the primary after it fetched a copy",
 		340539: "who is seen to hold more fails to answer twice",
 		352123: "only a replica holds what the primary began just before it was lost",
+
+		1000000000017: "who has answered a failover crashes, and comes up with less",
+		1000000000953: "a person's switchover stops the primary while a replica is carried",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
