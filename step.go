@@ -126,7 +126,8 @@ type Result struct {
 	Blockers []string `json:"blockers,omitempty"`
 	// RestartNeeded tells that parameters take effect only after a restart.
 	RestartNeeded bool `json:"restartNeeded,omitempty"`
-	// PrimaryFirst tells that parameters must reach the primary before replicas.
+	// PrimaryFirst tells that parameters must reach the primary before replicas: where that
+	// takes a restart, it is restarted in place.
 	PrimaryFirst bool `json:"primaryFirst,omitempty"`
 	// NoReturn tells that the old version cannot follow the new one or open
 	// its data: after the switchover there is no way back.

@@ -26,8 +26,8 @@ func (x *situation) begin(p *proposal, part ferryman.Part, pp ferryman.PartProgr
 		return
 	}
 	upgrade.Order(part, x.tiers, left)
-	if i := slices.IndexFunc(left, func(n upgrade.Node) bool { return n.Primary }); i > 0 && x.primaryFirst(part, pp) {
-		left[0], left[i] = left[i], left[0]
+	if part == ferryman.PartDatabase {
+		left = x.inTurn(p, pp, left)
 	}
 	open := map[ferryman.NodeID]ferryman.Passage{}
 	for id, pg := range x.passages() {
@@ -146,20 +146,6 @@ func (x *situation) earlier(n upgrade.Node, left []upgrade.Node, open map[ferrym
 		}
 	}
 	return ""
-}
-
-// primaryFirst tells that a preflight found parameters that must reach the
-// primary before its replicas.
-func (x *situation) primaryFirst(part ferryman.Part, pp ferryman.PartProgress) bool {
-	if part != ferryman.PartDatabase || pp.Status != ferryman.PartOpen {
-		return false
-	}
-	for _, st := range x.s.Ledger {
-		if st.ID >= pp.FirstStep && st.Op == ferryman.OpPreflight && st.Outcome.Done() && st.Outcome.Result.PrimaryFirst {
-			return true
-		}
-	}
-	return false
 }
 
 // votingLeaver is a member on its way out that still has its vote.

@@ -87,6 +87,9 @@ func (x *situation) next(n upgrade.Node, pg ferryman.Passage) upgrade.Next {
 	if pg.Part == ferryman.PartAgents {
 		return upgrade.Agent(n, pg, f, x.nodes, x.policy.DemoteOnRestart == ferryman.DemoteAlways)
 	}
+	if n.Primary && x.primaryFirst(x.s.Rollout.Parts[pg.Part]) {
+		f.CanSwitchOver = false
+	}
 	return upgrade.Database(n, pg, f)
 }
 

@@ -1,0 +1,36 @@
+package plan_test
+
+import (
+	"testing"
+
+	"ferryman"
+)
+
+func TestPrimaryFirst(t *testing.T) {
+	t.Parallel()
+	other := map[string]string{"a": "b"}
+	changed := func(first bool) *sit {
+		return calm(3).rollout(func(d *ferryman.Document) { d.Database.Parameters = other }).
+			preflighted(ferryman.Result{PrimaryFirst: first})
+	}
+	configured := func(x *sit) *sit {
+		return x.carrying(ferryman.PartDatabase, "n1").
+			did(ferryman.OpConfigure, "n1", func(st *step) { st.Outcome.Result.RestartNeeded = true })
+	}
+	has := func(s *ferryman.ServiceStatus) { s.Selected.Parameters, s.Launched.Parameters = other, other }
+	back := func() *sit {
+		x := changed(false).service("n1", has).service("n2", has).service("n3", has)
+		return x.database(func(pp *progress) { pp.Status, pp.FirstStep = ferryman.PartReverting, x.s.LastStep+1 })
+	}
+	first := func(st *step) { st.Outcome.Result.PrimaryFirst = true }
+	two := policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })
+	try(t, []row{
+		{"it is restarted in place", configured(changed(true)), "stop n1", ""},
+		{"where it otherwise hands over", configured(changed(false)), "begin-switchover n2", ""},
+		{"no replica goes beside it", changed(true).document(two), "begin-passage n1 database 1", "primary-first"},
+		{"but after it", changed(true).service("n1", has), "begin-passage n2 database 1", ""},
+		{"it is asked about the way back", back(), "preflight n1 1", ""},
+		{"which may begin with it", back().did(ferryman.OpPreflight, "n1", first), "begin-passage n1 database 1", ""},
+		{"and begins without an answer", back().failed(ferryman.OpPreflight, "n1", nil), "begin-passage n2 database 1", ""},
+	})
+}
