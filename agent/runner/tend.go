@@ -1,0 +1,30 @@
+package runner
+
+import (
+	"context"
+	"time"
+
+	"ferryman/dbhooks"
+)
+
+// tendEvery is the pause between two rounds of an engine's upkeep.
+const tendEvery = 2 * time.Second
+
+// tend has the engine do its upkeep, where it has any. It is apart from the observer, which must go
+// on to tell of a disk that this hangs on.
+func (w *watcher) tend(ctx context.Context) {
+	tender, ok := w.svc.Engine.(dbhooks.Tender)
+	failures := 0
+	for ok && pause(ctx, tendEvery) == nil {
+		if !w.status().Up() {
+			continue
+		}
+		err := tender.Tend(ctx)
+		if failures++; err == nil {
+			failures = 0
+		}
+		if failures == 3 { // a restart or a change of the primary costs one or two
+			w.r.deps.Log.Warn("the upkeep of the database fails, and is tried again", "service", w.svc.Slot, "error", err)
+		}
+	}
+}
