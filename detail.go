@@ -22,6 +22,12 @@ type Detail struct {
 	Committed time.Time `json:"committed,omitzero"`
 	// Paused tells that a replica does not replay what it receives.
 	Paused bool `json:"paused,omitempty"`
+	// HeldBy is the oldest session on a replica whose readers hold up what it replays.
+	HeldBy string `json:"heldBy,omitempty"`
+	// Encoding, Locale and Checksums were chosen when the database was made.
+	Encoding  string `json:"encoding,omitempty"`
+	Locale    string `json:"locale,omitempty"`
+	Checksums bool   `json:"checksums,omitempty"`
 	// Streams are those to which it sends its log.
 	Streams []Stream `json:"streams,omitempty"`
 	// Slots keep the log for somebody, who may be away.
@@ -56,6 +62,10 @@ type Slot struct {
 	Active  bool   `json:"active,omitempty"` // somebody reads by it now
 	Keeps   Bytes  `json:"keeps,omitempty"`  // how much log that is
 	Lost    bool   `json:"lost,omitempty"`   // some of it is gone: whom it was for needs a new copy
+	// Left is how much more may be written until it is lost, where there is a limit, and Lasts how
+	// long that takes at the pace of the last seconds.
+	Left  Bytes    `json:"left,omitempty"`
+	Lasts Duration `json:"lasts,omitempty"`
 }
 
 // Archiving says how the log is archived.
@@ -81,6 +91,9 @@ type Disk struct {
 	Free Bytes  `json:"free"`
 	Size Bytes  `json:"size"`
 }
+
+// Short tells that less than a tenth is free.
+func (d Disk) Short() bool { return d.Free < d.Size/10 }
 
 // Branch is where a timeline ended, and the next one began.
 type Branch struct {

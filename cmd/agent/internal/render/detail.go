@@ -7,10 +7,13 @@ import (
 	"ferryman"
 )
 
-// keepsMuch is from which size on a slot that nobody uses is worth a person's look.
-const keepsMuch = 1 << 30
+// From when on a slot that nobody uses, and an archive that lags, are worth a person's look.
+const (
+	keepsMuch = 1 << 30
+	manyFiles = 10
+)
 
-var detailHeading = []string{"NODE", "TIMELINE", "SYNC", "SLOTS", "ARCHIVE", "DISK"}
+var detailHeading = []string{"NODE", "TIMELINE", "SYNC", "SLOTS", "ARCHIVE", "DISK", "MADE WITH"}
 
 // details is a line for each database that tells more of itself than all do.
 func (r report) details(p *page) {
@@ -18,7 +21,7 @@ func (r report) details(p *page) {
 	for _, m := range r.members() {
 		for _, s := range r.View.Nodes[m.ID].Status.Services {
 			if d := s.Instance.Detail; d != nil {
-				rows = append(rows, []text{{m.Name, bold}, {s: fmt.Sprint(d.Timeline)}, {s: orDash(r.stream(m, s).Sync)}, {s: slots(d.Slots)}, archive(d.Archive), disk(d.Disk)})
+				rows = append(rows, []text{{m.Name, bold}, {s: fmt.Sprint(d.Timeline)}, {s: orDash(r.stream(m, s).Sync)}, {s: slots(d.Slots)}, archive(d.Archive), disk(d.Disk), {s: madeWith(d)}})
 			}
 		}
 	}
@@ -71,10 +74,20 @@ func disk(d *ferryman.Disk) text {
 		return text{s: "-"}
 	}
 	t := text{s: fmt.Sprintf("%s of %s free", about(d.Free), about(d.Size))}
-	if d.Free < d.Size/10 {
+	if d.Short() {
 		t.style = amber
 	}
 	return t
+}
+
+func madeWith(d *ferryman.Detail) string {
+	switch {
+	case d.Encoding == "":
+		return "-"
+	case d.Checksums:
+		return d.Encoding + ", " + d.Locale + ", checksums"
+	}
+	return d.Encoding + ", " + d.Locale
 }
 
 // about rounds a size to what a person reads at a glance.
@@ -97,12 +110,26 @@ func (r report) worries(d *ferryman.Detail) []string {
 		switch {
 		case s.Lost:
 			all = append(all, fmt.Sprintf("replication slot %s lost some of the log that it was to keep: whoever reads by it needs a new copy", s.Name))
+		case !s.Active && s.Left > 0 && s.Keeps >= min(keepsMuch, s.Left):
+			when := ""
+			if s.Lasts > 0 {
+				when = fmt.Sprintf(" (in %s at this pace)", s.Lasts)
+			}
+			all = append(all, fmt.Sprintf("replication slot %s keeps %s of the log, and nobody reads by it: after %s more%s whom it is for needs a new copy", s.Name, about(s.Keeps), about(s.Left), when))
 		case !s.Active && s.Keeps >= keepsMuch:
 			all = append(all, fmt.Sprintf("replication slot %s keeps %s of the log, and nobody reads by it: if nobody will, pg_drop_replication_slot('%s') makes room", s.Name, about(s.Keeps), s.Name))
 		}
 	}
 	if a := d.Archive; a != nil && !a.Failed.IsZero() {
 		all = append(all, fmt.Sprintf("its log is not archived: %s failed %s ago, and %d files wait on its disk; the database's log says why", a.File, r.ago(a.Failed), a.Waiting))
+	} else if a != nil && a.Waiting >= manyFiles {
+		all = append(all, fmt.Sprintf("%d files of its log are not archived yet: after a switchover it follows again once they are", a.Waiting))
+	}
+	if d.Disk != nil && d.Disk.Short() {
+		all = append(all, fmt.Sprintf("only %s of %s are free in %s: make room, as a database ends whose disk is full", about(d.Disk.Free), about(d.Disk.Size), d.Disk.Path))
+	}
+	if d.HeldBy != "" {
+		all = append(all, fmt.Sprintf("it has received %s more than it has replayed, as readers hold that up, longest %s: pg_stat_activity has its query", about(ferryman.Bytes(d.Received-d.Replayed)), d.HeldBy))
 	}
 	if len(d.Restart) > 0 {
 		var names []string

@@ -228,12 +228,13 @@ func detailed() ferryman.Report {
 	const gib = 1 << 30
 	address := func(name string) string { return name + ".example.com:7441" }
 	for id, d := range map[ferryman.NodeID]ferryman.Detail{
-		"a1": {Place: "1/16C5", Timeline: 5, Disk: &ferryman.Disk{Free: 81*gib + 5, Size: 100 * gib},
+		"a1": {Place: "1/16C5", Timeline: 5, Encoding: "UTF8", Locale: "C.UTF-8", Checksums: true, Disk: &ferryman.Disk{Free: 81*gib + 5, Size: 100 * gib},
 			Streams: []ferryman.Stream{{Name: address("n2"), State: "streaming", Sync: "quorum"}, {Name: address("n10"), State: "streaming", Sync: "quorum", Behind: ferryman.Duration(2345 * time.Millisecond)}},
-			Slots:   []ferryman.Slot{{Name: "debezium", Logical: true, Keeps: 12*gib + 345}, {Name: "ferryman_n2", Active: true, Keeps: 400}, {Name: "old", Lost: true}},
+			Slots: []ferryman.Slot{{Name: "debezium", Logical: true, Keeps: 12*gib + 345}, {Name: "ferryman_n2", Active: true, Keeps: 400}, {Name: "old", Lost: true},
+				{Name: "ferryman_n4", Keeps: 3 * gib, Left: gib, Lasts: ferryman.Duration(7 * time.Minute)}},
 			Archive: &ferryman.Archiving{Waiting: 12, Last: before(time.Hour), Failed: before(5 * time.Second), File: "000000050000000100000016"}},
 		"b2": {Place: "1/16C5", Timeline: 5, Archive: &ferryman.Archiving{Waiting: 1}, Restart: []ferryman.Pending{{Name: "max_connections", Old: "100", New: "123"}}},
-		"c3": {Place: "1/1600", Timeline: 4, Disk: &ferryman.Disk{Free: 3 * gib, Size: 100 * gib}},
+		"c3": {Place: "1/1600", Timeline: 4, Received: 9000, Replayed: 808, HeldBy: "process 4711", Archive: &ferryman.Archiving{Waiting: 20}, Disk: &ferryman.Disk{Path: "/srv/wal", Free: 3 * gib, Size: 100 * gib}},
 	} {
 		s := &r.View.Nodes[id].Status.Services[0]
 		s.Address, s.Instance.Detail = address(r.View.Nodes[id].Status.Name), &d
