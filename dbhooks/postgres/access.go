@@ -71,24 +71,24 @@ func (e *Engine) admit(path string, parameters map[string]string) (before []byte
 		return before, false, nil
 	case said:
 		if !ours && before != nil {
-			if err := writeRules(path+ownerSuffix, before); err != nil {
+			if err := replaceConfig(path+ownerSuffix, before); err != nil {
 				return nil, false, err
 			}
 		}
-		return before, true, writeRules(path, next)
+		return before, true, replaceConfig(path, next)
 	}
 	own, err := os.ReadFile(path + ownerSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
 		return before, false, nil
 	}
 	if err == nil {
-		err = writeRules(path, own)
+		err = replaceConfig(path, own)
 	}
 	return before, true, err
 }
 
-// writeRules replaces a file that the server may read at any moment.
-func writeRules(path string, text []byte) error {
+// replaceConfig replaces a file that the server may read at any moment.
+func replaceConfig(path string, text []byte) error {
 	mode := fs.FileMode(0o640)
 	if info, err := os.Stat(path); err == nil {
 		mode = info.Mode().Perm()
@@ -157,7 +157,7 @@ func (e *Engine) admitNow(ctx context.Context, st state, c *client, parameters m
 		err = e.getsIn(ctx)
 	}
 	if err != nil {
-		err = errors.Join(err, writeRules(path, before), e.reload(ctx, st, c, nil))
+		err = errors.Join(err, replaceConfig(path, before), e.reload(ctx, st, c, nil))
 	}
 	return err
 }
@@ -181,11 +181,7 @@ func (e *Engine) getsIn(ctx context.Context) error {
 
 // wrongRules says what speaks against the document's rules, before anything is touched.
 func (e *Engine) wrongRules(ctx context.Context, parameters map[string]string) string {
-	program, err := e.tool("postgres")
-	if err != nil {
-		return "" // not here yet
-	}
-	if why := e.judge(ctx, program, parameters[ferryman.ParameterAccess]); why != "" {
+	if why := e.judge(ctx, parameters[ferryman.ParameterAccess]); why != "" {
 		return why
 	}
 	data, err := e.data(ctx)
@@ -193,7 +189,7 @@ func (e *Engine) wrongRules(ctx context.Context, parameters map[string]string) s
 		return ""
 	}
 	path, err := e.rulesPath(ctx, parameters, data)
-	if err != nil {
+	if err != nil || path == "" {
 		return ""
 	}
 	trial, err := os.CreateTemp(filepath.Dir(path), ".ferryman-trial-*")
@@ -208,31 +204,19 @@ func (e *Engine) wrongRules(ctx context.Context, parameters map[string]string) s
 
 // judge has the server's program say what is wrong with the rules. It reads them on its way up, in
 // a directory without a database, so that it gets no further.
-func (e *Engine) judge(ctx context.Context, program, lines string) (wrong string) {
-	dir, err := os.MkdirTemp("", trialPrefix)
-	if err != nil {
+func (e *Engine) judge(ctx context.Context, lines string) (wrong string) {
+	t, _ := e.newTrial(ctx, "", nil)
+	if t == nil {
 		return "" // it could not be tried, which speaks against no rule
 	}
-	defer os.RemoveAll(dir)
-	data, err := e.data(ctx)
-	if err != nil {
-		return ""
-	}
-	for _, name := range []string{"global", "pg_notify", "pg_dynshmem", "pg_stat_tmp"} {
-		err = errors.Join(err, os.Mkdir(filepath.Join(dir, name), 0o700))
-	}
-	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
-		raw, fail := os.ReadFile(filepath.Join(data, name))
-		err = errors.Join(err, fail, os.WriteFile(filepath.Join(dir, name), raw, 0o600))
-	}
-	text := e.rules(lines)
-	err = errors.Join(err, os.WriteFile(filepath.Join(dir, "postgresql.conf"), nil, 0o600), os.WriteFile(filepath.Join(dir, "pg_hba.conf"), text, 0o600))
-	if err != nil {
+	defer t.close()
+	dir, text := t.dir, e.rules(lines)
+	if errors.Join(t.furnish(), t.write("postgresql.conf", nil), t.write(autoName, nil), t.write("pg_hba.conf", text)) != nil {
 		return ""
 	}
 	args := []string{"-D", dir, "-c", "listen_addresses=", "-c", "unix_socket_directories=" + dir, "-c", "shared_buffers=128kB", "-c", "max_connections=5",
 		"-c", "dynamic_shared_memory_type=mmap", "-c", "lc_messages=C"}
-	_, err = run(ctx, program, nil, args...)
+	_, err := run(ctx, t.program, nil, args...)
 	if err == nil || !strings.Contains(err.Error(), "could not load ") {
 		return ""
 	}

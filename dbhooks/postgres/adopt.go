@@ -51,8 +51,7 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	if in.Replica {
 		wrong("it is a replica, and would miss what is written elsewhere from then on: adopt its primary")
 	}
-	var major int
-	if _, err := fmt.Sscanf(in.number(), "%d", &major); err == nil && major < oldest {
+	if in.major() < oldest {
 		wrong("it is version %s, and %d or newer is needed: upgrade it first", in.number(), oldest)
 	}
 	if !sameFile(f.Data, data) {
@@ -83,7 +82,7 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 		changes("what ALTER SYSTEM said goes when it follows another: %s", strings.Join(f.Altered, ", "))
 	}
 	if len(f.Slots) > 0 {
-		changes("its replication slots stay as they are: %s", strings.Join(f.Slots, ", "))
+		changes("its replication slots stay as they are; members get slots of their own, so drop those that they used once they follow: %s", strings.Join(f.Slots, ", "))
 	}
 	var replicas []string
 	for _, r := range in.Replicas {

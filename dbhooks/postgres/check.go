@@ -4,14 +4,11 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
 	"ferryman"
-	"ferryman/dbhooks"
 )
 
 // owned are the settings that no parameter names, each with the reason.
@@ -22,6 +19,9 @@ var owned = map[string]string{
 	"config_file":              "it belongs to the host: database.config_file",
 	"hba_file":                 "it belongs to the host: database.config_file",
 	"ident_file":               "it belongs to the host: database.config_file",
+	"include":                  "files belong to the host: database.config_file",
+	"include_dir":              "files belong to the host: database.config_file",
+	"include_if_exists":        "files belong to the host: database.config_file",
 	"hot_standby":              "a replica has to answer the agent",
 	"primary_conninfo":         "whom a replica follows is for the cluster to say",
 	"primary_slot_name":        "whom a replica follows is for the cluster to say",
@@ -34,11 +34,8 @@ var owned = map[string]string{
 	"recovery_target_timeline": "a replica goes on with its primary",
 }
 
-// trialPrefix is how the names of directories begin in which something is only tried.
-const trialPrefix = "ferryman-trial-"
-
-// lowest are the settings of which a replica needs as much as its primary has.
-var lowest = []string{"max_connections", "max_locks_per_transaction", "max_prepared_transactions", "max_wal_senders", "max_worker_processes"}
+// fewestSenders is what a replica and the connections of agents and a guard take.
+const fewestSenders = 5
 
 // check says what is wrong with parameters, if anything: by the rules, and then by the program that
 // is to run with them.
@@ -64,8 +61,12 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 			wrong = append(wrong, fmt.Sprintf("parameter %s: a value without a zero byte is expected", name))
 		case strings.EqualFold(name, standbyNames) && st.Sync.By:
 			wrong = append(wrong, "parameter synchronous_standby_names: database.durability says who has to hold a write; leave the parameter out")
-		case strings.EqualFold(name, "synchronous_commit") && st.Sync.Names != "" && (value == "local" || value == "off"):
+		case strings.EqualFold(name, "synchronous_commit") && st.Sync.Names != "" && slices.Contains([]string{"local", "off", "false", "no", "0"}, value):
 			wrong = append(wrong, fmt.Sprintf("parameter synchronous_commit: with %s no write waits for a replica, and by database.durability each does", value))
+		case strings.EqualFold(name, "max_wal_senders") && below(value, fewestSenders):
+			wrong = append(wrong, fmt.Sprintf("parameter max_wal_senders: agents connect as replicas do, and fewer than %d lock them out; 10 suit three nodes", fewestSenders))
+		case strings.EqualFold(name, "max_replication_slots") && below(value, 1):
+			wrong = append(wrong, "parameter max_replication_slots: each replica needs a slot")
 		case strings.EqualFold(name, "wal_level") && strings.EqualFold(parameters[name], "minimal"):
 			wrong = append(wrong, "parameter wal_level: with minimal there are no replicas")
 		}
@@ -73,11 +74,16 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	if len(wrong) > 0 {
 		return wrong, nil
 	}
-	if _, err := e.effective(ctx, args.Home, parameters, "max_connections"); err != nil {
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
-		return []string{complaint(err.Error())}, nil
+	t, err := e.newTrial(ctx, args.Home, parameters)
+	if t == nil {
+		return nil, err
+	}
+	defer t.close()
+	if _, err := t.show(ctx, "max_connections"); err != nil {
+		return []string{complaint(err.Error())}, ctx.Err()
+	}
+	if why := t.impossible(ctx, parameters); why != "" {
+		return []string{why}, ctx.Err()
 	}
 	if _, said := parameters[ferryman.ParameterAccess]; said {
 		if why := e.wrongRules(ctx, parameters); why != "" {
@@ -87,84 +93,17 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	return nil, nil
 }
 
-// effective is the value that a start with the parameters has. A program that does not understand
-// them says why.
-func (e *Engine) effective(ctx context.Context, home string, parameters map[string]string, name string) (string, error) {
-	program, err := e.program(home)
-	if home == "" {
-		program, err = e.tool("postgres")
+// sets tells whether parameters name any of these settings.
+func sets(parameters map[string]string, names ...string) bool {
+	for name := range parameters {
+		if slices.Contains(names, strings.ToLower(name)) {
+			return true
+		}
 	}
-	if err != nil {
-		return "", nil // not here yet: its start says it
-	}
-	data, err := e.data(ctx)
-	if err != nil {
-		return "", err
-	}
-	st, err := e.load()
-	if err != nil {
-		return "", err
-	}
-	dir, err := os.MkdirTemp("", trialPrefix)
-	if err != nil {
-		return "", nil // it could not be tried, which speaks against no parameter
-	}
-	defer os.RemoveAll(dir)
-	file := filepath.Join(dir, configName)
-	if err := dbhooks.WriteFile(file, e.configuration(st, data, parameters, nil), 0o600); err != nil {
-		return "", nil
-	}
-	return run(ctx, program, nil, "-C", name, "-D", dir, "-c", "data_directory="+dir, "-c", "config_file="+file)
+	return false
 }
 
-// complaint is what a server said about its configuration, without where it was tried.
-func complaint(said string) string {
-	var all []string
-	for line := range strings.Lines(said) {
-		_, text, ok := strings.Cut(line, "LOG:  ")
-		if !ok || strings.HasPrefix(text, "skipping missing") { // that of ALTER SYSTEM, which a trial has not
-			continue
-		}
-		text, _, _ = strings.Cut(strings.TrimSpace(text), " in file \"")
-		all = append(all, text)
-	}
-	if len(all) == 0 {
-		return said
-	}
-	return strings.Join(all, "; ")
-}
-
-// order says whether parameters have to reach the primary first: a replica with less than its
-// primary has does not start. What goes up and what goes down need opposite orders.
-func (e *Engine) order(ctx context.Context, home string, parameters map[string]string, c *client) (primaryFirst bool, wrong string, err error) {
-	var now map[string]string
-	err = c.ask(ctx, "select json_object_agg(name, setting) from pg_settings where name in ("+literals(lowest)+")", &now)
-	if err != nil {
-		return false, "", err
-	}
-	var up, down []string
-	for _, name := range lowest {
-		text, err := e.effective(ctx, home, parameters, name)
-		if err != nil || text == "" {
-			return false, "", err
-		}
-		next, err := strconv.Atoi(text)
-		if err != nil {
-			return false, "", err
-		}
-		last, err := strconv.Atoi(now[name])
-		if err != nil {
-			return false, "", err
-		}
-		if next > last {
-			up = append(up, name)
-		} else if next < last {
-			down = append(down, name)
-		}
-	}
-	if len(up) > 0 && len(down) > 0 {
-		wrong = fmt.Sprintf("%s goes up and %s down: a replica needs as much as its primary has, so that one reaches the replicas first and the other the primary; change them one after the other",
-			strings.Join(up, ", "), strings.Join(down, ", "))
-	}
-	return len(down) > 0, wrong, nil
+func below(value string, least int) bool {
+	n, err := strconv.Atoi(value)
+	return err == nil && n < least
 }

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -34,6 +35,25 @@ const (
 
 // ownName is what our connections are called in pg_stat_activity.
 const ownName = "ferryman"
+
+// session keeps what is set for a database's clients from the agent: a time-out would end a
+// promotion or a checkpoint, a standby has no serializable transactions, and a superuser must call
+// no function that a user put in its path.
+var session = map[string]string{
+	"application_name": ownName, "replication": "database", "client_encoding": "UTF8",
+	"statement_timeout": "0", "lock_timeout": "0", "default_transaction_isolation": "read committed",
+	"search_path": "pg_catalog", "standard_conforming_strings": "on", "jit": "off",
+}
+
+// connectTime ends the wait for a host that is gone, which the kernel would try for minutes.
+const connectTime = 10 * time.Second
+
+// Codes of the server's errors.
+const (
+	duplicateObject = "42710"
+	objectInUse     = "55006"
+	undefinedObject = "42704"
+)
 
 // client talks to one process, over one connection.
 type client struct {
@@ -71,7 +91,7 @@ func (e *Engine) reachIn(ctx context.Context, addr, database string) (*client, e
 		return nil, err
 	}
 	cfg.Host, cfg.Port, cfg.User, cfg.Password, cfg.Database = host, uint16(number), e.user(), e.cfg.Password, database
-	cfg.RuntimeParams = map[string]string{"application_name": ownName, "replication": "database"}
+	cfg.RuntimeParams, cfg.ConnectTimeout = maps.Clone(session), connectTime
 	cfg.Fallbacks = nil
 	if !filepath.IsAbs(host) {
 		secured, err := e.secure(host)
@@ -93,7 +113,14 @@ func (e *Engine) reachIn(ctx context.Context, addr, database string) (*client, e
 	if err != nil {
 		return nil, e.explain(err, addr)
 	}
-	return &client{conn: conn, addr: addr, made: time.Now()}, nil
+	c := &client{conn: conn, addr: addr, made: time.Now()}
+	// Older releases do not know these, and would refuse a connection that names them.
+	if err := c.ask(ctx, `select set_config(name, '0', false) from unnest('{idle_session_timeout,transaction_timeout}'::text[]) name
+		where current_setting(name, true) <> '0'`, nil); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
 }
 
 // split is host and port of an address, or the directory of a unix socket and the port that is in
@@ -160,6 +187,12 @@ func (c *client) ask(ctx context.Context, sql string, v any) error {
 		}
 	}
 	return fmt.Errorf("%s answered without a row", c.addr)
+}
+
+// settings are the values that the server runs with.
+func (c *client) settings(ctx context.Context, names []string) (all map[string]string, err error) {
+	err = c.ask(ctx, "select json_object_agg(name, current_setting(name)) from unnest(array["+literals(names)+"]) name", &all)
+	return all, err
 }
 
 // row is the only row of a command of replication.

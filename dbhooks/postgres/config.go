@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -92,12 +91,15 @@ func addresses(own, host string) string {
 }
 
 // presets are what a user's own configuration may say otherwise.
-func (e *Engine) presets() []setting {
+func (e *Engine) presets(st state) []setting {
 	all := []setting{
 		{"wal_level", "replica"}, {"listen_addresses", ""},
-		{"wal_log_hints", "on"},           // without it, or checksums, diverged data can only be copied anew
-		{"wal_keep_size", "256MB"},        // a rewind goes back to the last checkpoint that both have, and needs the log from there
-		{"max_slot_wal_keep_size", "4GB"}, // a replica that is away for long must not fill the primary's disk
+		{"wal_log_hints", "on"},    // without it, or checksums, diverged data can only be copied anew
+		{"wal_keep_size", "256MB"}, // a rewind needs the log from the last checkpoint that both have
+		{"max_slot_wal_keep_size", fmt.Sprintf("%dMB", keptWAL>>20)},
+	}
+	if st.upstream() != "" { // synchronous commits wait until a restarted primary is found again
+		all = append(all, setting{"wal_retrieve_retry_interval", "200ms"})
 	}
 	if !writable("/var/run/postgresql") {
 		all = append(all, setting{"unix_socket_directories", ""})
@@ -126,12 +128,19 @@ func (e *Engine) ours(st state) []setting {
 	if st.Sync.By {
 		all = append([]setting{{standbyNames, st.Sync.Names}}, all...)
 	}
-	if from := cmp.Or(st.From, st.Rewound); from != "" && !st.Primary {
+	if from := st.upstream(); from != "" {
 		all[len(all)-2].value = e.conninfo(from)
 		all[len(all)-1].value = slot(e.cfg.Address)
-		all = append(all, setting{"wal_retrieve_retry_interval", "1s"}) // a primary that was restarted is found again
 	}
 	return all
+}
+
+// upstream is whom the server is to stream from, if anybody.
+func (st state) upstream() string {
+	if st.Primary {
+		return ""
+	}
+	return cmp.Or(st.From, st.Rewound)
 }
 
 // conninfo is how the server reaches whom it follows.
@@ -140,7 +149,8 @@ func (e *Engine) conninfo(from string) string {
 	if err != nil {
 		return ""
 	}
-	all := []setting{{"host", host}, {"port", port}, {"user", e.user()}, {"application_name", e.cfg.Address}}
+	all := []setting{{"host", host}, {"port", port}, {"user", e.user()}, {"application_name", e.cfg.Address},
+		{"dbname", "postgres"}} // for the copies of logical slots
 	if e.cfg.Password != "" {
 		all = append(all, setting{"passfile", filepath.Join(e.cfg.Dir, passwordName)})
 	}
@@ -159,29 +169,19 @@ func words(settings ...setting) string {
 // transport is how PostgreSQL's own programs are told of TLS.
 func (e *Engine) transport() []setting {
 	extra := e.cfg.Extra
-	if extra[TLSCA] == "" {
-		return []setting{{"sslmode", "prefer"}}
+	all := []setting{{"sslmode", "prefer"}}
+	switch {
+	case extra[TLSCA] == "":
+	case extra[TLSServerName] != "": // libpq checks no other name than that of the host
+		all = []setting{{"sslmode", "verify-ca"}, {"sslrootcert", extra[TLSCA]}}
+	default:
+		all = []setting{{"sslmode", "verify-full"}, {"sslrootcert", extra[TLSCA]}}
 	}
-	all := []setting{{"sslmode", "verify-full"}, {"sslrootcert", extra[TLSCA]}}
 	if extra[TLSCert] != "" {
 		all = append(all, setting{"sslcert", extra[TLSCert]}, setting{"sslkey", extra[TLSKey]})
 	}
 	return all
 }
-
-// slot is the name under which a primary keeps its log for the instance at that address.
-func slot(addr string) string {
-	plain := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
-			return r
-		}
-		return '_'
-	}, strings.ToLower(addr))
-	return fmt.Sprintf("%s%.40s_%.3x", slots, plain, sha256.Sum256([]byte(addr)))
-}
-
-// slots is how the names of those begin that this engine makes. No others are touched.
-const slots = "ferryman_"
 
 // writeConfig generates the configuration of the next start, which a running server can read too.
 func (e *Engine) writeConfig(ctx context.Context, st state, data string) error {
@@ -196,6 +196,13 @@ func (e *Engine) writeConfig(ctx context.Context, st state, data string) error {
 	if err := e.savePassword(); err != nil {
 		return err
 	}
+	if err := resetOnDisk(data, e.managed(st, parameters)); err != nil {
+		return err
+	}
+	// The server would remark at each reload that it is missing.
+	if f, err := os.OpenFile(filepath.Join(e.cfg.Dir, slotSyncName), os.O_CREATE, 0o600); err == nil {
+		f.Close()
+	}
 	text := e.configuration(st, data, parameters, fixed)
 	return generate(filepath.Join(e.cfg.Dir, configName), text)
 }
@@ -203,14 +210,15 @@ func (e *Engine) writeConfig(ctx context.Context, st state, data string) error {
 func (e *Engine) configuration(st state, data string, parameters map[string]string, fixed []setting) []byte {
 	var b bytes.Buffer
 	b.WriteString("# Generated at each start: changes are lost.\n")
-	for _, s := range e.presets() {
+	for _, s := range e.presets(st) {
 		fmt.Fprintln(&b, s)
 	}
+	fmt.Fprintln(&b, setting{"include_if_exists", filepath.Join(e.cfg.Dir, slotSyncName)})
 	own := setting{"include", e.cfg.Extra[ConfigFile]}
 	if own.value == "" {
 		own = setting{"include_if_exists", filepath.Join(data, "postgresql.conf")}
 	}
-	fmt.Fprintln(&b, strings.Replace(own.String(), " = ", " ", 1))
+	fmt.Fprintln(&b, own)
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		if name != ferryman.ParameterAccess {
 			fmt.Fprintln(&b, setting{strings.ToLower(name), parameters[name]})

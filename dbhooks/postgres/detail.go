@@ -20,11 +20,13 @@ const (
 
 // slow is what was seen last of what moves slowly, and when somebody looked.
 type slow struct {
-	at      time.Time
-	of      time.Time // the start of the process that it is true of
-	Slots   []ferryman.Slot
-	Archive *archive
-	Restart []ferryman.Pending
+	at                       time.Time
+	of                       time.Time // the start of the process that it is true of
+	Slots                    []ferryman.Slot
+	Archive                  *archive
+	Restart                  []ferryman.Pending
+	HeldBy, Encoding, Locale string
+	Checksums                bool
 }
 
 type archive struct {
@@ -37,8 +39,12 @@ type archive struct {
 const slows = `with now as (select case when pg_is_in_recovery() then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) else pg_current_wal_lsn() end as at)
 select json_build_object(
 	'slots', (select json_agg(json_build_object('name', slot_name, 'logical', slot_type = 'logical', 'active', active,
-			'keeps', greatest(pg_wal_lsn_diff(at, restart_lsn), 0)::bigint, 'lost', coalesce(wal_status = 'lost', false)) order by slot_name)
+			'keeps', greatest(pg_wal_lsn_diff(at, restart_lsn), 0)::bigint, 'left', greatest(safe_wal_size, 0), 'lost', coalesce(wal_status = 'lost', false)) order by slot_name)
 		from pg_replication_slots, now),
+	'encoding', current_setting('server_encoding'), 'checksums', current_setting('data_checksums')::bool,
+	'locale', (select datcollate from pg_database where datname = current_database()),
+	'heldBy', (select format('process %s (role %s, database %s, application %L, %s)', pid, usename, datname, application_name, state)
+		from pg_stat_activity where ` + holdsReplay + ` order by xact_start limit 1),
 	'archive', (select json_build_object('last', extract(epoch from last_archived_time), 'failed', extract(epoch from last_failed_time), 'file', last_failed_wal,
 			'waiting', (select count(*) from pg_ls_archive_statusdir() where name like '%.ready'))
 		from pg_stat_archiver where current_setting('archive_mode') = 'always' or current_setting('archive_mode') = 'on' and not pg_is_in_recovery()),
@@ -77,6 +83,7 @@ func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 		e.mu.Unlock()
 	}
 	d.Slots, d.Restart = s.Slots, s.Restart
+	d.HeldBy, d.Encoding, d.Locale, d.Checksums = s.HeldBy, s.Encoding, s.Locale, s.Checksums
 	if a := s.Archive; a != nil {
 		d.Archive = &ferryman.Archiving{Waiting: a.Waiting, Last: a.Last.Time}
 		if a.Failed.After(a.Last.Time) {
@@ -91,6 +98,7 @@ func (c *client) slowly(ctx context.Context, before slow, started time.Time) slo
 	defer cancel()
 	now := slow{at: time.Now(), of: started}
 	if err := c.ask(ctx, slows, &now); err == nil {
+		now.forecast(before)
 		return now
 	}
 	if !before.of.Equal(started) {
@@ -98,6 +106,20 @@ func (c *client) slowly(ctx context.Context, before slow, started time.Time) slo
 	}
 	before.at = now.at
 	return before
+}
+
+// forecast notes how long the slots without a reader last.
+func (s *slow) forecast(before slow) {
+	for i, now := range s.Slots {
+		for _, then := range before.Slots {
+			if then.Name == now.Name && !now.Active && then.Left > now.Left {
+				seconds := s.at.Sub(before.at).Seconds() * float64(now.Left) / float64(then.Left-now.Left)
+				if seconds < keptFor.Seconds() {
+					s.Slots[i].Lasts = ferryman.Duration(seconds) * ferryman.Duration(time.Second)
+				}
+			}
+		}
+	}
 }
 
 // disk is the one that has less room, of the log's and that of the other data.

@@ -2,6 +2,7 @@ package postgres_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -37,6 +38,9 @@ func TestDetail(t *testing.T) {
 	if d.Timeline != 2 || d.Release < 130000 || time.Since(d.Started).Abs() > patience || d.Archive != nil || d.Disk == nil || d.Disk.Free == 0 || d.Disk.Free > d.Disk.Size {
 		t.Errorf("the primary: got %+v, disk %+v", d, d.Disk)
 	}
+	if d.Encoding != "UTF8" || d.Locale != "C.UTF-8" || !d.Checksums || d.Slots[0].Left == 0 {
+		t.Errorf("how it was made, and what its slots have left: got %+v", d)
+	}
 	if len(d.Streams) != 1 || d.Streams[0].Name != replica.cfg.Address || d.Streams[0].State != "streaming" || d.Streams[0].Sync != "async" || d.Streams[0].User != "postgres" || d.Streams[0].Host != "127.0.0.1" {
 		t.Errorf("who streams: got %+v, want the replica", d.Streams)
 	}
@@ -69,5 +73,43 @@ func TestDetailOfAnArchive(t *testing.T) {
 	})
 	if a := in.Detail.Archive; !a.Last.IsZero() || a.File == "" || a.File > file {
 		t.Errorf("archive: got %+v, want none archived, and to fail with %s or one before", a, file)
+	}
+}
+
+// A reader that holds up the replay is named. A standby that is held up after a restart still tells
+// all that it has on its disk: its primary acknowledged that.
+func TestReplayThatIsHeldUp(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"max_standby_streaming_delay": "-1"}})
+	primary.ask("create table kv (k int)")
+	replica.comesTo("kv", "select to_regclass('kv')")
+	reader, err := client(t.Context(), replica.cfg, "postgres")
+	if err == nil {
+		_, err = reader.Exec(t.Context(), "set application_name = report; begin; select * from kv").ReadAll()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close(t.Context())
+	primary.ask("truncate kv")
+	replica.until("it names the reader", func(in ferryman.Instance) bool {
+		return replica.shows(&in) && strings.Contains(in.Detail.HeldBy, "'report'")
+	})
+
+	delayed := map[string]string{"recovery_min_apply_delay": "1h"}
+	replica.restartWith(nil)
+	replica.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: delayed})
+	primary.ask("insert into kv values (1)")
+	primary.ask("insert into kv values (2)")
+	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.restartWith(delayed)
+	if r := replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}); r.Position != final.Position || len(r.Blockers) > 0 {
+		t.Errorf("what it holds: got %+v, want %d", r, final.Position)
+	}
+	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	if got := replica.ask("select count(*) from kv"); got != "2" {
+		t.Errorf("rows: got %s, want 2", got)
 	}
 }

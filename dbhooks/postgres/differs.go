@@ -11,112 +11,128 @@ import (
 	"time"
 )
 
-// differsEvery is how often an instance is asked what its host has, which changes with packages.
-const differsEvery = 5 * time.Minute
+// How often the catalogs are held against the host, and how long that may take. It costs a
+// connection to each database.
+const (
+	surveyEvery = 5 * time.Minute
+	surveyTime  = 30 * time.Second
+)
 
-// settled is how long an instance has had its role when that is asked first: a switchover has not
-// the time.
-const settled = 5 * time.Second
-
-// differs is what was found last.
-type differs struct {
-	next    time.Time
-	known   bool // the role is
-	replica bool
-	found   []string
-}
-
-// handover are facts that every database of a cluster has in common, with what this host says.
-type handover struct {
-	Databases []string `json:"databases"`
-	Sorted    []string `json:"sorted"` // databases whose text another version sorted
-	Libraries string   `json:"libraries"`
-	Slots     []string `json:"slots"` // that no other instance has
-}
-
-// differences are what works otherwise, or no more, once this instance becomes the primary, or no
-// longer is it. They are looked for now and then, and in no more than a moment.
-func (e *Engine) differences(ctx context.Context, c *client, in info) []string {
-	e.mu.Lock()
-	if !e.differs.known || e.differs.replica != in.Replica {
-		e.differs = differs{next: time.Now().Add(settled), known: true, replica: in.Replica}
-	}
-	now := e.differs
-	e.mu.Unlock()
-	if time.Now().Before(now.next) {
-		return now.found
-	}
-	now.next = time.Now().Add(differsEvery)
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	if found, err := e.findDifferences(ctx, c, in); err == nil {
-		now.found = found
-	}
+// setDiffers notes what works otherwise, or no more, once this instance becomes the primary, or no
+// longer is it.
+func (e *Engine) setDiffers(found ...[]string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.differs = now
-	return now.found
+	e.differs = slices.Concat(found...)
 }
 
-func (e *Engine) findDifferences(ctx context.Context, c *client, in info) ([]string, error) {
-	var major int
-	if _, err := fmt.Sscanf(in.number(), "%d", &major); err != nil {
-		return nil, err
+func (e *Engine) differences() []string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.differs
+}
+
+// finding is a sentence about names, where there are any.
+func finding(format string, names []string) []string {
+	const most = 10
+	if len(names) == 0 {
+		return nil
 	}
-	sorted, lost := "null", "not temporary"
+	list := strings.Join(names[:min(most, len(names))], ", ")
+	if len(names) > most {
+		list += fmt.Sprintf(" and %d more", len(names)-most)
+	}
+	return []string{fmt.Sprintf(format, list)}
+}
+
+// catalog is what one database says of itself.
+type catalog struct {
+	Sorted    bool     `json:"sorted"` // by another version of a collation than the host has
+	Libraries []string `json:"libraries"`
+	Unlogged  bool     `json:"unlogged"`
+}
+
+// catalogs asks for that. Release 15 is the first that notes the version of a database's collation.
+func catalogs(major int) string {
+	sorted := `(select bool_or(collversion <> pg_collation_actual_version(oid)) from pg_collation
+		where collversion is not null and oid in (select unnest(indcollation) from pg_index))`
 	if major >= 15 {
-		sorted = `(select json_agg(datname order by datname) from pg_database where datallowconn and datcollversion <> pg_database_collation_actual_version(oid))`
+		sorted += ` or (select datcollversion <> pg_database_collation_actual_version(oid) from pg_database where datname = current_database())`
 	}
-	if major >= 17 {
-		lost += " and not failover"
-	}
-	var h handover
-	err := c.ask(ctx, `select json_build_object('databases', (select json_agg(datname order by datname) from pg_database where datallowconn),
-		'sorted', `+sorted+`, 'libraries', (select setting from pg_config where name = 'PKGLIBDIR'),
-		'slots', (select json_agg(slot_name order by slot_name) from pg_replication_slots where slot_type = 'logical' and `+lost+`))`, &h)
-	if err != nil {
-		return nil, err
-	}
-	var all []string
-	if !in.Replica {
-		if len(h.Slots) > 0 {
-			all = append(all, fmt.Sprintf("logical replication slots are here alone, and the next primary does not have them (%s): their consumers miss changes, unless they end before and copy everything anew", strings.Join(h.Slots, ", ")))
-		}
-		return all, nil
-	}
-	if len(h.Sorted) > 0 {
-		all = append(all, fmt.Sprintf("this host sorts text otherwise than the one on which it was indexed, so that queries may miss rows, in database %s: use the same release of the system on all hosts, or REINDEX there", strings.Join(h.Sorted, ", ")))
-	}
-	missing, err := e.missing(ctx, h)
-	if len(missing) > 0 {
-		all = append(all, fmt.Sprintf("libraries of extensions are not installed here, and their functions fail: %s", strings.Join(missing, ", ")))
-	}
-	return all, err
+	return `select json_build_object('sorted', ` + sorted + `,
+		'libraries', (select json_agg(distinct probin) from pg_proc where probin like '$libdir/%'),
+		'unlogged', exists(select from pg_class where relpersistence = 'u' and relkind = 'r'))`
 }
 
-// missing are the libraries that functions need and the host does not have.
-func (e *Engine) missing(ctx context.Context, h handover) ([]string, error) {
-	var all []string
-	for _, database := range h.Databases {
-		c, err := e.reachIn(ctx, cmp.Or(e.cfg.Extra[Connect], e.cfg.Address), database)
-		if err != nil {
-			return all, err
+// survey looks through all databases. It tells what it found until it failed, too.
+func (e *Engine) survey(ctx context.Context, in info) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+	defer cancel()
+	var host struct {
+		Databases []string `json:"databases"`
+		Libraries string   `json:"libraries"`
+	}
+	// Whoever is connected to a template keeps databases from being made of it.
+	err := e.askIn(ctx, "postgres", `select json_build_object(
+		'databases', (select json_agg(datname order by datname) from pg_database where datallowconn and not datistemplate),
+		'libraries', (select setting from pg_config where name = 'PKGLIBDIR'))`, &host)
+	var sorted, missing, unlogged []string
+	for _, database := range host.Databases {
+		var c catalog
+		err = cmp.Or(err, e.askIn(ctx, database, catalogs(in.major()), &c))
+		if c.Sorted {
+			sorted = append(sorted, database)
 		}
-		var needed []string
-		err = c.ask(ctx, `select coalesce(json_agg(distinct probin), '[]') from pg_proc where probin like '$libdir/%'`, &needed)
-		c.Close()
-		if err != nil {
-			return all, err
+		if c.Unlogged {
+			unlogged = append(unlogged, database)
 		}
-		for _, name := range needed {
-			name = strings.TrimPrefix(name, "$libdir/")
-			path := filepath.Join(h.Libraries, name)
-			_, err := os.Stat(path)
-			_, also := os.Stat(path + ".so")
-			if os.IsNotExist(err) && os.IsNotExist(also) && !slices.Contains(all, name) {
-				all = append(all, name)
+		for _, name := range c.Libraries {
+			if name = strings.TrimPrefix(name, "$libdir/"); lacksLibrary(host.Libraries, name) && !slices.Contains(missing, name) {
+				missing = append(missing, name)
 			}
 		}
 	}
-	return all, nil
+	if !in.Replica {
+		return finding("unlogged tables are empty on the next primary, in database %s: ALTER TABLE … SET LOGGED keeps their rows", unlogged), err
+	}
+	return slices.Concat(
+		finding("this host sorts text otherwise than the one on which it was indexed, so that queries may miss rows, in database %s: use the same release of the system on all hosts, or REINDEX there", sorted),
+		finding("libraries of extensions are not installed here, and their functions fail: %s", missing)), err
+}
+
+func (e *Engine) askIn(ctx context.Context, database, sql string, v any) error {
+	c, err := e.reachIn(ctx, cmp.Or(e.cfg.Extra[Connect], e.cfg.Address), database)
+	if err != nil {
+		return fmt.Errorf("database %s: %w", database, err)
+	}
+	defer c.Close()
+	return c.ask(ctx, sql, v)
+}
+
+func lacksLibrary(dir, name string) bool {
+	_, err := os.Stat(filepath.Join(dir, name))
+	_, also := os.Stat(filepath.Join(dir, name+".so"))
+	return os.IsNotExist(err) && os.IsNotExist(also)
+}
+
+// shared are settings that a standby runs well without, and its clients and backups miss once it is
+// the primary. Debian keeps them outside of the data, so that no copy brings them along.
+var shared = []string{"archive_mode", "shared_preload_libraries", "ssl", "wal_level"}
+
+func unlikeSettings(ctx context.Context, standby, primary *client) ([]string, error) {
+	here, err := standby.settings(ctx, shared)
+	if err != nil {
+		return nil, err
+	}
+	there, err := primary.settings(ctx, shared)
+	if err != nil {
+		return nil, err
+	}
+	var unlike []string
+	for _, name := range shared {
+		if strings.ReplaceAll(here[name], " ", "") != strings.ReplaceAll(there[name], " ", "") {
+			unlike = append(unlike, fmt.Sprintf("%s is %q and not %q", name, here[name], there[name]))
+		}
+	}
+	return finding("settings are not those of the primary (%s): name them in database.parameters, for all nodes", unlike), nil
 }

@@ -22,16 +22,17 @@ func TestWhatASwitchoverCosts(t *testing.T) {
 	primary.ask("create database app template template0 locale_provider icu icu_locale 'en'") // C.UTF-8 is the same everywhere
 	primary.ask(`create function gone() returns int language c as '$libdir/plpgsql', 'plpgsql_call_handler'`)
 	primary.ask(`update pg_proc set probin = '$libdir/nowhere' where proname = 'gone'; update pg_database set datcollversion = '1.0' where datname = 'app'`)
+	primary.ask("create unlogged table cache (k text)")
 	primary.ask(waits)
 	says := func(n *instance, want ...string) {
 		t.Helper()
-		in := n.until("it says what it costs", func(in ferryman.Instance) bool { return len(in.Differs) == len(want) })
+		in := n.tended("it says what it costs", func(in ferryman.Instance) bool { return len(in.Differs) == len(want) })
 		for i, w := range want {
 			if !strings.Contains(in.Differs[i], w) {
 				t.Errorf("%s: got %q, want %q", n.cfg.Address, in.Differs[i], w)
 			}
 		}
 	}
-	says(primary, "(cdc)")
-	says(replica, "in database app", "nowhere")
+	says(primary, "(cdc)", "unlogged tables")
+	says(replica, `wal_level is "replica" and not "logical"`, "in database app", "nowhere")
 }

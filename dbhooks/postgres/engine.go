@@ -13,14 +13,18 @@ import (
 
 // Engine drives one PostgreSQL server; it is a dbhooks.Engine.
 type Engine struct {
-	cfg dbhooks.Config
+	cfg    dbhooks.Config
+	probe  probe
+	upkeep upkeep
 
 	mu       sync.Mutex
 	dataDir  string // once it is known
 	started  string // the server's program, as Command had it
 	version  string // and what that calls itself, once it was asked
 	listens  listens
-	differs  differs
+	differs  []string
+	drained  drained
+	stream   stream
 	aside    []ferryman.Aside
 	ended    ended
 	diverged string         // why it could not follow, when that was divergence; until it is cloned or promoted

@@ -1,10 +1,11 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -34,8 +35,13 @@ func (e *Engine) follow(ctx context.Context, st state, c *client, in info, args 
 		return ferryman.Result{}, err
 	}
 	defer source.Close()
-	if err := e.compare(ctx, in.place(), source); err != nil {
+	if err := e.compare(in.place(), source); err != nil {
 		return ferryman.Result{}, err
+	}
+	if !in.Restores && !in.streams() { // else it may come by the WAL in another way
+		if err := e.reaches(ctx, in.at, source); err != nil {
+			return ferryman.Result{}, err
+		}
 	}
 	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil {
 		return ferryman.Result{}, err
@@ -49,38 +55,46 @@ func (e *Engine) follow(ctx context.Context, st state, c *client, in info, args 
 	if err := e.writeConfig(ctx, st, data); err != nil {
 		return ferryman.Result{}, err
 	}
-	if !in.Replica || in.Config != filepath.Join(e.cfg.Dir, configName) && !in.follows(args.From) {
+	if !in.Replica || !e.generated(in.Config) && !in.Upstream { // an old primary, started by hand
 		return ferryman.Result{}, errors.Join(errors.New("it follows from its next start on: start it"), end(ctx, data))
 	}
 	if err := e.reload(ctx, st, c, nil); err != nil {
 		return ferryman.Result{}, err
 	}
-	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		if in, err = e.look(ctx, c); err != nil {
-			return false, "", err
-		}
-		why = fmt.Sprintf("at %s of timeline %d; %s is at %s of %d", in.Replayed, in.timeline, args.From, source.past.at, source.past.timeline)
-		return in.streams() && in.timeline >= source.past.timeline && in.Replayed >= source.past.at, why, nil
-	})
-	if err != nil {
+	if in, err = e.catchUp(ctx, c, source); err != nil {
 		return ferryman.Result{}, err
 	}
 	e.setDiverged("")
-	return ferryman.Result{History: in.place().history(), Position: uint64(in.at)}, dropSlots(ctx, c)
+	return ferryman.Result{History: in.place().history(), Position: uint64(in.at)}, nil
 }
 
-// dropSlots takes away the slots that the engine made here for others: a replica keeps no log for
-// anybody, and would keep it without end. One whose replica has not been told yet to follow another
-// is in use; the next follow takes that away, and max_slot_wal_keep_size bounds it until then.
-func dropSlots(ctx context.Context, c *client) error {
-	return c.ask(ctx, `do $$ declare slot name; begin
-		for slot in select slot_name from pg_replication_slots where not active and slot_type = 'physical' and starts_with(slot_name, '`+slots+`') loop
-			begin
-				perform pg_drop_replication_slot(slot);
-			exception when object_in_use then null;
-			end;
-		end loop;
-	end $$`, nil)
+// stuckAfter is how long a standby that is told to follow may neither stream nor replay.
+const stuckAfter = 20 * time.Second
+
+// catchUp waits until the server streams, and has what the source had when it was told to.
+func (e *Engine) catchUp(ctx context.Context, c *client, s *source) (in info, err error) {
+	began := time.Now()
+	moved, looked := began, began
+	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
+		why = fmt.Sprintf("at %s of timeline %d; %s is at %s of %d", in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
+		if time.Since(looked) < min(time.Since(began)/10, time.Second) { // it may take hours
+			return false, why, nil
+		}
+		before := in
+		if in, err = e.look(ctx, c); err != nil {
+			return false, "", err
+		}
+		if looked = time.Now(); in.Replayed != before.Replayed || in.streams() && before.streams() {
+			moved = looked
+		}
+		if looked.Sub(moved) > stuckAfter {
+			return false, "", cmp.Or(e.reaches(ctx, in.at, s),
+				fmt.Errorf("it does not stream, %s: the database's log says why; pg_hba.conf there needs a line for replication", why))
+		}
+		has := in.timeline >= s.past.timeline && in.Replayed >= s.past.at || in.waits() && in.Received >= s.past.at
+		return in.follows(s.addr) && has, why, nil
+	})
+	return in, err
 }
 
 // source is the instance to replicate from.
@@ -109,17 +123,22 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 	return s, nil
 }
 
-// compare fails when the source may not have what is here, or cannot send what comes next.
-func (e *Engine) compare(ctx context.Context, own place, s *source) error {
+// compare fails when the source may not have what is here.
+func (e *Engine) compare(own place, s *source) error {
 	if !s.past.contains(own.history(), own.at) {
 		err := fmt.Errorf("%w: it has the log up to %s of history %s, which %s (at %s of %s) may not have; rewind or clone it",
 			dbhooks.ErrDiverged, own.at, own.history(), s.addr, s.past.at, s.past.history())
 		e.setDiverged(err.Error())
 		return err
 	}
-	sends, err := s.sends(ctx, own.at)
+	return nil
+}
+
+// reaches fails when the source cannot send what comes after a place.
+func (e *Engine) reaches(ctx context.Context, at lsn, s *source) error {
+	sends, err := s.sends(ctx, at)
 	if err == nil && !sends {
-		err = fmt.Errorf("%w: it was away for so long that %s has not kept the log from %s on; clone it", dbhooks.ErrDiverged, s.addr, own.at)
+		err = fmt.Errorf("%w: it was away for so long that %s has not kept the log from %s on; clone it", dbhooks.ErrDiverged, s.addr, at)
 		e.setDiverged(err.Error())
 	}
 	return err
@@ -137,21 +156,6 @@ func (s *source) sends(ctx context.Context, from lsn) (bool, error) {
 		return false, err
 	}
 	return log.First <= segmentName(0, from, log.Size)[8:], nil
-}
-
-// keeps has the source keep its log for the instance from now on, and fails when it has not kept
-// what that needs.
-func (s *source) keeps(ctx context.Context, name string) error {
-	var there bool
-	err := s.ask(ctx, fmt.Sprintf(`select to_json(coalesce(bool_or(wal_status is distinct from 'lost'), false)) from pg_replication_slots where slot_name = '%s'`, name), &there)
-	if err == nil && !there {
-		err = s.ask(ctx, fmt.Sprintf(`select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = '%s';
-			select pg_create_physical_replication_slot('%[1]s', true)`, name), nil)
-	}
-	if err != nil {
-		return fmt.Errorf("have %s keep its log: %w", s.addr, err)
-	}
-	return nil
 }
 
 // verify waits for the position to be replayed: what is read here then has it.

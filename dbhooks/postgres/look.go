@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -15,8 +17,10 @@ type info struct {
 	Release  string `json:"release"` // as Command told the process
 	Started  string `json:"started"`
 	Named    string `json:"names"`
+	Received lsn    `json:"received"` // zero until it has replayed what it came up with
 	Replayed lsn    `json:"replayed"`
 	Upstream bool   `json:"upstream"` // it was told to follow somebody
+	Restores bool   `json:"restores"` // it takes WAL from an archive, too
 	Startup  string `json:"startup"`  // what the process waits for that replays the log
 	Paused   bool   `json:"paused"`
 	Copies   int    `json:"copies"` // that are taken of its data just now
@@ -25,7 +29,6 @@ type info struct {
 	// What concerns people alone; see detail.
 	Number    int     `json:"number"`
 	Since     instant `json:"since"`
-	Received  lsn     `json:"received"`
 	Committed instant `json:"committed"`
 	Receiver  *struct {
 		Status string `json:"status"`
@@ -47,8 +50,11 @@ type info struct {
 	timeline uint32
 	at       lsn
 	names    names
+	drained  bool // it was seen to wait for more at the place where it is
 }
 
+// A receiver says "streaming" before it has asked for anything, also one that is about to be
+// refused. Until its first message the two times of that are those of its start.
 const looks = `select json_build_object(
 	'replica', pg_is_in_recovery(),
 	'version', current_setting('server_version'),
@@ -57,6 +63,7 @@ const looks = `select json_build_object(
 	'names', coalesce(pg_read_file('` + timelinesName + `', 0, 1000000, true), ''),
 	'replayed', pg_last_wal_replay_lsn(),
 	'upstream', current_setting('primary_conninfo') <> '',
+	'restores', current_setting('restore_command') <> '',
 	'startup', (select coalesce(wait_event, '') from pg_stat_activity where backend_type = 'startup'),
 	'paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
 	'copies', (select count(*) from pg_stat_progress_basebackup),
@@ -66,7 +73,8 @@ const looks = `select json_build_object(
 	'since', extract(epoch from pg_postmaster_start_time()),
 	'received', pg_last_wal_receive_lsn(),
 	'committed', extract(epoch from pg_last_xact_replay_timestamp()),
-	'receiver', (select json_build_object('status', status, 'latest', latest_end_lsn, 'host', sender_host, 'port', sender_port) from pg_stat_wal_receiver),
+	'receiver', (select json_build_object('status', status, 'latest', latest_end_lsn, 'host', sender_host, 'port', sender_port)
+		from pg_stat_wal_receiver where last_msg_send_time <> last_msg_receipt_time or last_msg_receipt_time < now() - interval '1s'),
 	'replicas', (select json_agg(json_build_object('name', application_name, 'state', state, 'sync', sync_state,
 			'user', usename, 'host', host(client_addr), 'priority', sync_priority, 'behind', extract(epoch from replay_lag)) order by application_name)
 		from pg_stat_replication where state in ('streaming', 'catchup') and application_name <> 'pg_basebackup'))`
@@ -92,6 +100,12 @@ func (c *client) look(ctx context.Context) (info, error) {
 	return in, err
 }
 
+// drained is where a process had nothing more to replay.
+type drained struct {
+	started string
+	at      lsn
+}
+
 // look is that of this node's own server, whose timelines get their names by it.
 func (e *Engine) look(ctx context.Context, c *client) (info, error) {
 	in, err := c.look(ctx)
@@ -100,7 +114,32 @@ func (e *Engine) look(ctx context.Context, c *client) (info, error) {
 	}
 	data, err := e.data(ctx)
 	in.names = nameTimelines(data, in.timeline)
+	e.mu.Lock()
+	here := drained{in.Started, in.Replayed}
+	if in.idle() {
+		e.drained = here
+	}
+	in.drained = e.drained == here
+	e.mu.Unlock()
+	if err == nil && in.waits() && in.Received == 0 {
+		in.at = max(in.at, unreplayed(data, in))
+	}
 	return in, err
+}
+
+// unreplayed is where the WAL on the disk ends, of a standby that was held up on its way there: it
+// tells only what it has replayed, and confirmed more to its primary before it was restarted.
+func unreplayed(data string, in info) lsn {
+	l, err := openLog(filepath.Join(data, "pg_wal"))
+	if err != nil {
+		return 0
+	}
+	defer l.Close()
+	timeline, at, err := l.end(in.timeline, in.Replayed)
+	if err != nil || timeline != in.timeline {
+		return 0
+	}
+	return at
 }
 
 // past is the place of a server with all timelines that led there, as it tells others.
@@ -132,6 +171,8 @@ func (in info) number() string {
 	return version
 }
 
+func (in info) major() int { return in.Number / 10000 }
+
 // streams says that it is connected to whom it follows.
 func (in info) streams() bool { return in.Receiver != nil && in.Receiver.Status == "streaming" }
 
@@ -140,13 +181,24 @@ func (in info) follows(addr string) bool {
 	return in.streams() && net.JoinHostPort(in.Receiver.Host, strconv.Itoa(in.Receiver.Port)) == addr
 }
 
-// held says that readers hold up what it replays.
+// held says that readers, or recovery_min_apply_delay, hold up what it replays. A promotion waits
+// for neither.
 func (in info) held() bool {
-	return in.Replica && (strings.HasPrefix(in.Startup, "RecoveryConflict") || in.Startup == "relation")
+	return in.Replica && (strings.HasPrefix(in.Startup, "RecoveryConflict") || slices.Contains([]string{"relation", "BufferPin", "RecoveryApplyDelay"}, in.Startup))
 }
 
-// replays says that it still replays what is on its own disk: what it holds is not known yet.
+// waits says that it does not replay what it has.
+func (in info) waits() bool { return in.Paused || in.held() }
+
+// idle says that it waits for more WAL.
+func (in info) idle() bool {
+	return slices.Contains([]string{"RecoveryWalStream", "RecoveryRetrieveRetryInterval", "RecoveryWalAll"}, in.Startup)
+}
+
+// replays says that it still replays what is on its own disk: what it holds is not known yet. One
+// that has lost its primary goes round between its disk, the archive and the network, and may never
+// be seen idle. What it has left then is at most a record that did not come whole.
 func (in info) replays() bool {
-	waits := in.Startup == "RecoveryWalStream" || in.Startup == "RecoveryRetrieveRetryInterval" || in.Startup == "RecoveryWalAll"
-	return in.Replica && !in.streams() && !waits && !in.Paused && !in.held()
+	through := in.Received > 0 && in.Received <= in.at && in.at-in.Replayed < 1<<20
+	return in.Replica && !in.streams() && !in.drained && !through && !in.waits()
 }

@@ -95,7 +95,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	if err := e.admitNow(ctx, st, c, args.Parameters); err != nil {
 		return result, errors.Join(err, e.saveParameters(old), e.writeConfig(ctx, st, data))
 	}
-	if err := e.reload(ctx, st, c, slices.Collect(maps.Keys(args.Parameters))); err != nil {
+	if err := e.reload(ctx, st, c, args.Parameters); err != nil {
 		return result, err
 	}
 	// What the file says and cannot be applied now has an error there. A server that somebody else
@@ -107,17 +107,14 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 
 // reload has the server read its configuration anew, and waits until it has. What ALTER SYSTEM said
 // about the same settings goes, as it would count for more.
-func (e *Engine) reload(ctx context.Context, st state, c *client, names []string) error {
-	names = append(slices.Clone(names), "primary_conninfo", "primary_slot_name", "recovery_target_timeline")
-	if st.Sync.By {
-		names = append(names, standbyNames)
-	}
-	var said []string
-	err := c.ask(ctx, "select coalesce(json_agg(distinct name), '[]') from pg_file_settings where sourcefile like '%/postgresql.auto.conf' and name in ("+literals(names)+")", &said)
-	for _, name := range said {
-		if err == nil {
-			err = c.ask(ctx, "alter system reset "+identifier(name), nil)
-		}
+func (e *Engine) reload(ctx context.Context, st state, c *client, parameters map[string]string) error {
+	reads, err := c.settings(ctx, []string{"config_file"})
+	switch {
+	case err != nil:
+	case e.generated(reads["config_file"]):
+		err = c.reset(ctx, e.managed(st, parameters))
+	case st.Primary || st.From != "": // until then it is not the cluster's
+		err = c.alter(ctx, e.ours(st))
 	}
 	var before, now string
 	if err == nil {
@@ -131,6 +128,9 @@ func (e *Engine) reload(ctx context.Context, st state, c *client, names []string
 		return now != before, "it has not read its configuration yet", err
 	})
 }
+
+// generated tells that a server's configuration is ours: else somebody else started it.
+func (e *Engine) generated(path string) bool { return path == filepath.Join(e.cfg.Dir, configName) }
 
 func identifier(name string) string {
 	var words []string
@@ -154,18 +154,18 @@ func (e *Engine) runsWith(ctx context.Context, c *client, parameters map[string]
 	if len(names) == 0 {
 		return nil
 	}
-	var now []value
-	err := c.ask(ctx, "select coalesce(json_agg(json_build_object('name', name, 'setting', setting, 'unit', coalesce(unit, ''), 'kind', vartype)), '[]') from pg_settings where lower(name) in ("+literals(names)+")", &now)
+	var now map[string]value
+	// reset_val is as a file has it, where setting may be "(disabled)" or what a socket says.
+	err := c.ask(ctx, `select json_object_agg(n, json_build_object('setting', coalesce(s.reset_val, current_setting(n, true)), 'unit', s.unit, 'kind', s.vartype,
+			'applied', case when s.source is distinct from 'command line' then f.setting end))
+		from unnest(array[`+literals(names)+`]) n left join pg_settings s on lower(s.name) = n
+			left join pg_file_settings f on lower(f.name) = n and f.applied`, &now)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		at := slices.IndexFunc(now, func(v value) bool { return strings.EqualFold(v.Name, name) })
-		switch {
-		case at < 0:
-			return fmt.Errorf("runs without the parameter %s", name)
-		case !now[at].is(parameters[name]):
-			return fmt.Errorf("runs with %s %s%s and not %q", name, now[at].Setting, now[at].Unit, parameters[name])
+		if v := now[strings.ToLower(name)]; !v.is(parameters[name]) {
+			return fmt.Errorf("runs with %s %s and not %q", name, v, parameters[name])
 		}
 	}
 	return nil

@@ -23,7 +23,7 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			return result, err
 		}
 		result.Blockers = append(result.Blockers, wrong...)
-		if len(wrong) == 0 {
+		if len(wrong) == 0 && !in.Upstream { // what the primary has decides
 			first, wrong, err := e.order(ctx, args.Home, args.Parameters, c)
 			if err != nil {
 				return result, err

@@ -28,14 +28,17 @@ const promotes = `do $$ begin
 		end;
 		if i % 50 = 49 then
 			perform pg_stat_clear_snapshot();
-			perform pg_terminate_backend(pid) from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() and backend_xmin is not null
-				and exists (select from pg_stat_activity where backend_type = 'startup' and (wait_event like 'RecoveryConflict%' or wait_event_type = 'Lock'));
+			perform pg_terminate_backend(pid) from pg_stat_activity where ` + holdsReplay + `;
 		end if;
 		perform pg_sleep(0.001);
 	end loop;
 end $$;
 select pg_reload_conf();
 select json_build_object('at', pg_current_wal_flush_lsn(), 'file', pg_walfile_name(pg_current_wal_insert_lsn()))`
+
+// holdsReplay chooses from pg_stat_activity the sessions that the replay may be waiting for.
+const holdsReplay = `backend_type = 'client backend' and xact_start is not null and exists (select from pg_stat_activity
+	where backend_type = 'startup' and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin')))`
 
 var errNoData = errors.New("there are no data here: initialise or clone it first")
 

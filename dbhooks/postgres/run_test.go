@@ -75,7 +75,10 @@ func (n *instance) until(what string, done func(ferryman.Instance) bool) ferryma
 	ctx, cancel := context.WithTimeout(n.t.Context(), patience)
 	defer cancel()
 	var in ferryman.Instance
+	pace := time.NewTicker(25 * time.Millisecond) // or the questions take a core
+	defer pace.Stop()
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
+		<-pace.C
 		in, err = n.Status(ctx)
 		return err == nil && done(in), what, err
 	})
@@ -83,6 +86,50 @@ func (n *instance) until(what string, done func(ferryman.Instance) bool) ferryma
 		n.t.Fatalf("%s: %v; last seen %+v", n.cfg.Address, err, in)
 	}
 	return in
+}
+
+// tended is until, with the upkeep that an agent has done.
+func (n *instance) tended(what string, done func(ferryman.Instance) bool) ferryman.Instance {
+	n.t.Helper()
+	return n.until(what, func(in ferryman.Instance) bool {
+		if done(in) {
+			return true
+		}
+		n.Due()
+		if err := n.Tend(n.t.Context()); err != nil {
+			n.t.Fatal(err)
+		}
+		return false
+	})
+}
+
+// comesTo waits, under upkeep, for a query's answer.
+func (n *instance) comesTo(want, sql string) {
+	n.t.Helper()
+	n.tended(sql+" says "+want, func(ferryman.Instance) bool { return n.ask(sql) == want })
+}
+
+// restartWith stops it as a unit does, and starts it with other parameters.
+func (n *instance) restartWith(parameters map[string]string) {
+	n.t.Helper()
+	in := n.until("its process is known", func(in ferryman.Instance) bool { return in.PID > 0 })
+	if err := syscall.Kill(in.PID, syscall.SIGINT); err != nil {
+		n.t.Fatal(err)
+	}
+	<-n.ended
+	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: parameters})
+	n.start()
+}
+
+// handsOver is a switchover from the primary of that epoch, which follows afterwards.
+func (n *instance) handsOver(to *instance, epoch uint64) {
+	n.t.Helper()
+	final := n.must(ferryman.OpFence, ferryman.Args{Epoch: epoch})
+	to.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
+	to.must(ferryman.OpPromote, ferryman.Args{Epoch: epoch + 1})
+	<-n.ended
+	n.start()
+	n.must(ferryman.OpFollow, ferryman.Args{Epoch: epoch + 1, From: to.cfg.Address})
 }
 
 func (n *instance) must(op ferryman.Op, args ferryman.Args) ferryman.Result {

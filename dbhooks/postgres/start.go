@@ -73,7 +73,11 @@ func (e *Engine) command(ctx context.Context, home string) (dbhooks.Command, err
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
-	fixed = append(fixed, setting{"config_file", filepath.Join(e.cfg.Dir, configName)})
+	limits, err := e.fit(ctx, st, data)
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	fixed = append(append(fixed, limits...), setting{"config_file", filepath.Join(e.cfg.Dir, configName)})
 	if release, err := ReadRelease(home); err == nil && release.Version != "" {
 		fixed = append(fixed, setting{"ferryman.release", release.Version})
 	}

@@ -57,6 +57,10 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		out.Running, out.Reason = true, fmt.Sprintf("does not answer: %v", err)
 		return out, nil
 	}
+	if why := e.probe.trouble(in.at, time.Now()); why != "" { // no version: as one that does not answer
+		out.Running, out.Reason = true, why
+		return out, nil
+	}
 	out.Running, out.Version = true, in.version()
 	if p != nil {
 		out.PID = p.Pid
@@ -75,7 +79,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		primary(st, &out)
 	}
 	if out.Initialised && out.Healthy {
-		out.Differs = e.differences(ctx, c, in)
+		out.Differs = e.differences()
 	}
 	if out.Refuses = refuses(data); out.Refuses != "" {
 		out.Healthy, out.Reason = false, cmp.Or(out.Reason, out.Refuses)
@@ -99,9 +103,24 @@ func primary(st state, out *ferryman.Instance) {
 	}
 }
 
+// retellAfter is how long a standby may be without its stream until it counts as following nobody.
+// Then it is told again, which finds a slot that is gone, or WAL that is: by itself it would ask
+// for those for ever.
+const retellAfter = 5 * time.Second
+
+// stream is how far a standby had replayed, and when it last streamed or got on.
+type stream struct {
+	at    lsn
+	moved time.Time
+}
+
 func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	e.mu.Lock()
 	diverged := e.diverged
+	if in.streams() || in.Replayed != e.stream.at {
+		e.stream.at, e.stream.moved = in.Replayed, time.Now()
+	}
+	stuck := time.Since(e.stream.moved) > retellAfter
 	e.mu.Unlock()
 	out.Role, out.Streaming = ferryman.RoleReplica, in.streams()
 	if in.Upstream {
@@ -124,9 +143,12 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	case out.Following == "":
 		out.Reason = "follows nobody and is not promoted"
 	case in.Paused:
-		out.Healthy, out.Reason = false, "does not replay what it receives: somebody paused that, or it has less of "+strings.Join(lowest, ", ")+" than its primary"
+		out.Healthy, out.Reason = false, "does not replay what it receives: somebody paused that, or it has less of "+strings.Join(limits, ", ")+" than its primary"
 	case !in.streams():
 		out.Reason = "is not connected to " + out.Following
+	}
+	if stuck {
+		out.Following = ""
 	}
 }
 

@@ -9,10 +9,19 @@ import (
 
 // value is one that a server runs with, as pg_settings has it: in a unit of its own.
 type value struct {
-	Name    string `json:"name"`
 	Setting string `json:"setting"`
 	Unit    string `json:"unit"` // "8kB", "ms"
 	Kind    string `json:"kind"` // bool, integer, real, enum, string
+	// Applied is the text in a file that the server made this of. It has its own spelling of many
+	// values, and works out others.
+	Applied *string `json:"applied"`
+}
+
+func (v value) String() string {
+	if v.Unit != "" {
+		return v.Setting + " × " + v.Unit
+	}
+	return strconv.Quote(v.Setting)
 }
 
 var units = map[string]float64{
@@ -22,6 +31,9 @@ var units = map[string]float64{
 
 // is tells whether a text of a configuration means this value.
 func (v value) is(text string) bool {
+	if text == v.Setting || v.Applied != nil && text == *v.Applied {
+		return true
+	}
 	text = strings.TrimSpace(text)
 	switch v.Kind {
 	case "bool":
@@ -32,6 +44,9 @@ func (v value) is(text string) bool {
 		own, ok := number(v.Setting, v.Unit)
 		meant, also := number(text, v.Unit)
 		scale, _ := number("1", v.Unit)
+		if v.Kind == "real" {
+			scale = math.Abs(own) * 1e-5 // it shows six digits
+		}
 		return ok && also && math.Abs(own-meant) <= scale/2 // it rounds to its unit
 	}
 	return v.Setting == text

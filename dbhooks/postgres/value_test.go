@@ -21,6 +21,7 @@ func TestValueMeans(t *testing.T) {
 		{value{Setting: "110", Kind: "integer"}, "100", false},
 		{value{Setting: "0.9", Kind: "real"}, "0.90", true},
 		{value{Setting: "0.9", Kind: "real"}, "some", false},
+		{value{Setting: "0.9", Kind: "real"}, "0.5", false},
 		{value{Setting: "on", Kind: "bool"}, "TRUE", true},
 		{value{Setting: "off", Kind: "bool"}, "no", true},
 		{value{Setting: "off", Kind: "bool"}, "1", false},

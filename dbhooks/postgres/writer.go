@@ -45,7 +45,7 @@ const (
 )
 
 // table is where the writer's keys are.
-const table = "ferryman_demo"
+const table = "public.ferryman_demo"
 
 // Put writes until an instance acknowledges it, and returns which. The same key and value may be
 // written more than once on the way. When ctx ends first the write may have taken place or not.

@@ -1,0 +1,83 @@
+package postgres_test
+
+import (
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"ferryman"
+)
+
+// byItsOwner runs a program of PostgreSQL's as a person does.
+func (n *instance) byItsOwner(name string, args ...string) *exec.Cmd {
+	cmd := exec.Command(filepath.Join(filepath.Dir(n.cfg.Program), name), append(args, "-D", filepath.Join(n.cfg.Dir, "data"))...)
+	cmd.Env, cmd.Dir = []string{"PGPASSWORD=" + password}, "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT}
+	return cmd
+}
+
+// setUpByHand makes data by that program, and starts a server with them that knows nothing of us.
+func (n *instance) setUpByHand(name string, args ...string) (pid int) {
+	n.t.Helper()
+	if said, err := n.byItsOwner(name, args...).CombinedOutput(); err != nil {
+		n.t.Fatalf("%s: %v: %s", name, err, said)
+	}
+	host, port, _ := net.SplitHostPort(n.cfg.Address)
+	cmd := n.byItsOwner("postgres", "-h", host, "-p", port, "-k", "")
+	if err := cmd.Start(); err != nil {
+		n.t.Fatal(err)
+	}
+	ended := make(chan struct{})
+	n.ended = ended
+	go func() {
+		_ = cmd.Wait()
+		close(ended)
+	}()
+	n.t.Cleanup(func() {
+		_ = cmd.Process.Signal(syscall.SIGQUIT)
+		<-ended
+	})
+	return n.until("it serves", func(in ferryman.Instance) bool { return in.Writable || in.Streaming }).PID
+}
+
+// A primary and standbys that were set up by hand become a cluster with synchronous replication and
+// switch over. No process ends but that of the old primary, and no parameter is lost.
+func TestARunningClusterIsAdopted(t *testing.T) {
+	t.Parallel()
+	program, secret := server(t), filepath.Join(t.TempDir(), "password")
+	if err := os.WriteFile(secret, []byte(password), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	a, b, c := newInstance(t, program, nil), newInstance(t, program, nil), newInstance(t, program, nil)
+	a.setUpByHand("initdb", "--no-sync", "-U", "postgres", "--pwfile", secret, "-A", "scram-sha-256")
+	a.ask("alter system set work_mem = '7MB'")
+	host, port, _ := net.SplitHostPort(a.cfg.Address)
+	pids := map[*instance]int{}
+	for slot, n := range map[string]*instance{"repmgr_slot_2": b, "repmgr_slot_3": c} {
+		pids[n] = n.setUpByHand("pg_basebackup", "--no-sync", "-R", "-C", "-S", slot, "-c", "fast", "-h", host, "-p", port, "-U", "postgres")
+	}
+	sync := &ferryman.Sync{Replicas: 1, Of: []string{a.cfg.Address, b.cfg.Address, c.cfg.Address}}
+	for n := range pids {
+		n.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"work_mem": "7MB"}})
+	}
+	a.must(ferryman.OpPromote, ferryman.Args{Epoch: 1, Sync: sync})
+	for n := range pids {
+		n.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: a.cfg.Address, Sync: sync})
+	}
+	a.comesTo("2", "select count(*) from pg_stat_replication where sync_state = 'quorum'")
+	a.ask("create table kv as select 'kept' k")
+	a.handsOver(b, 1)
+	c.must(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: b.cfg.Address, Sync: sync})
+	for _, n := range []*instance{a, b, c} {
+		in := n.until("it is well", func(in ferryman.Instance) bool { return in.Healthy })
+		if got := n.ask("select k || current_setting('work_mem') from kv"); got != "kept7MB" || in.SyncReplicas != 1 || n != a && in.PID != pids[n] {
+			t.Errorf("%s has %q and is %+v; want its row, its parameter, and process %d", n.cfg.Address, got, in, pids[n])
+		}
+	}
+	if got := a.ask(slotNames + " where slot_name like 'repmgr%'"); got != "repmgr_slot_2 repmgr_slot_3" {
+		t.Errorf("slots of others: got %q", got)
+	}
+}

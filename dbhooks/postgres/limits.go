@@ -1,0 +1,126 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+// limits are the settings of which a standby needs as much as its primary has, in the order in
+// which pg_controldata tells what that had.
+var limits = []string{"max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"}
+
+var limitOfControl = regexp.MustCompile(`(?m)^max_\w+ setting: +(\d+)$`)
+
+// fit returns the settings without which these data would not start as a standby, as all do here:
+// the limits of the primary that wrote them, where the configuration has less.
+//
+// By that rule a primary could never get lower limits. So one that was stopped in good order first
+// writes them to its WAL, in a run that lets in no client.
+func (e *Engine) fit(ctx context.Context, st state, data string) ([]setting, error) {
+	if p, err := server(data); err != nil || p != nil || crashed(data) {
+		return nil, err
+	}
+	short, err := e.short(ctx, data)
+	if err != nil || len(short) == 0 {
+		return nil, err
+	}
+	c, err := readControl(data)
+	leads := st.Primary && !st.Fenced || c.system == st.Blank
+	if err != nil || c.state != shutDown || !leads {
+		return short, err
+	}
+	if err := os.Remove(filepath.Join(data, signalName)); err != nil { // a single user's run refuses it
+		return nil, err
+	}
+	_, err = e.run(ctx, "postgres", "--single", "-D", data, "-c", "config_file="+filepath.Join(e.cfg.Dir, configName), "postgres")
+	if err == nil { // else it comes up as it was, and verify says so
+		short = nil
+	}
+	return short, e.forbidWrites(data)
+}
+
+// crashed tells that a primary ran with the limits of its configuration until it was killed. Its
+// clients wait, so that nothing is tried first. A start that fails takes the pid file away.
+func crashed(data string) bool {
+	c, _ := readControl(data)
+	pid, _ := noted(data)
+	options, _ := os.ReadFile(filepath.Join(data, "postmaster.opts"))
+	return c.state == inProduction && pid != 0 && !strings.Contains(string(options), "max_")
+}
+
+// short are the limits of the control file that the next start would have less of.
+func (e *Engine) short(ctx context.Context, data string) (all []setting, err error) {
+	said, err := e.run(ctx, "pg_controldata", "-D", data)
+	needed := limitOfControl.FindAllStringSubmatch(said, -1)
+	if err != nil || len(needed) != len(limits) {
+		return nil, nil // the server says best what is wrong with its data or its programs
+	}
+	parameters, err := e.parameters()
+	if err != nil {
+		return nil, err
+	}
+	next, err := e.nextLimits(ctx, "", parameters)
+	for i := range next {
+		if n, _ := strconv.Atoi(needed[i][1]); next[i] < n {
+			all = append(all, setting{limits[i], needed[i][1]})
+		}
+	}
+	return all, err
+}
+
+// nextLimits are those of a start with the parameters; nil where that cannot be tried.
+func (e *Engine) nextLimits(ctx context.Context, home string, parameters map[string]string) ([]int, error) {
+	t, err := e.newTrial(ctx, home, parameters)
+	if t == nil {
+		return nil, err
+	}
+	defer t.close()
+	next, failed := make([]int, len(limits)), make([]error, len(limits))
+	var asked sync.WaitGroup // at once: clients may be waiting for this start
+	for i, name := range limits {
+		asked.Go(func() {
+			var text string
+			if text, failed[i] = t.show(ctx, name); failed[i] == nil {
+				next[i], failed[i] = strconv.Atoi(text)
+			}
+		})
+	}
+	asked.Wait()
+	if err := errors.Join(failed...); err != nil {
+		return nil, err
+	}
+	return next, nil
+}
+
+// order says whether parameters have to reach the primary first. What goes up and what goes down
+// need opposite orders.
+func (e *Engine) order(ctx context.Context, home string, parameters map[string]string, c *client) (primaryFirst bool, wrong string, err error) {
+	now, err := c.settings(ctx, limits)
+	if err != nil {
+		return false, "", err
+	}
+	next, err := e.nextLimits(ctx, home, parameters)
+	before, unknown := e.parameters()
+	var up, down []string
+	for i := range next {
+		name := limits[i]
+		switch last, _ := strconv.Atoi(now[name]); {
+		case next[i] > last:
+			up = append(up, name)
+		case next[i] < last && (sets(parameters, name) || sets(before, name)): // else it has what fit gave it
+			down = append(down, name)
+		}
+	}
+	if len(up) > 0 && len(down) > 0 {
+		wrong = fmt.Sprintf("%s goes up and %s down: a replica needs as much as its primary has, so that one reaches the replicas first and the other the primary; change them one after the other",
+			strings.Join(up, ", "), strings.Join(down, ", "))
+	}
+	return len(down) > 0, wrong, errors.Join(err, unknown)
+}

@@ -1,0 +1,109 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// From release 17 on standbys can keep copies of the logical slots that were made with the option
+// failover. What that takes is set while there is such a slot, in a file of its own, over which the
+// host's configuration and the document's parameters go.
+const (
+	slotSyncName  = "ferryman-slots.conf"
+	slotSyncSince = 17
+)
+
+func (s slotInfo) failsOver() bool { return s.Failover && !s.Temporary && !s.Lost }
+
+// syncsSlots is what a standby needs to keep copies of its primary's slots.
+func syncsSlots(primary []slotInfo) []setting {
+	if !slices.ContainsFunc(primary, slotInfo.failsOver) {
+		return nil
+	}
+	return []setting{{"sync_replication_slots", "on"}, {"hot_standby_feedback", "on"}}
+}
+
+// standbysFirst has a primary give consumers only what its standbys have: one that is ahead of the
+// next primary would skip what that writes first. Those that are away are not waited for, unless
+// all are, and commits wait for them too.
+func standbysFirst(all []slotInfo, synchronous bool) []setting {
+	var there, away []string
+	for _, s := range all {
+		if s.ours() && s.Active {
+			there = append(there, s.Name)
+		} else if s.ours() {
+			away = append(away, s.Name)
+		}
+	}
+	if len(there) == 0 && synchronous {
+		there = away
+	}
+	if !slices.ContainsFunc(all, slotInfo.failsOver) {
+		return nil
+	}
+	return []setting{{"synchronized_standby_slots", strings.Join(there, ",")}}
+}
+
+func (e *Engine) setSlotSync(ctx context.Context, c *client, settings []setting) error {
+	var text []byte
+	for _, s := range settings {
+		text = fmt.Appendln(text, s)
+	}
+	path := filepath.Join(e.cfg.Dir, slotSyncName)
+	if now, _ := os.ReadFile(path); string(now) == string(text) {
+		return nil
+	}
+	if err := generate(path, text); err != nil {
+		return err
+	}
+	return c.ask(ctx, "select pg_reload_conf()", nil)
+}
+
+// superseded are the slots that an old primary still has, and that live on at the new one. One of
+// them keeps PostgreSQL from copying any slot here.
+func superseded(here, primary []slotInfo) (names []string) {
+	for _, s := range here {
+		if s.Failover && !s.Synced && named(primary, s.Name).failsOver() {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+func named(all []slotInfo, name string) slotInfo {
+	if at := slices.IndexFunc(all, func(s slotInfo) bool { return s.Name == name }); at >= 0 {
+		return all[at]
+	}
+	return slotInfo{}
+}
+
+// leftBehind tells of the logical slots of a primary that no standby copies.
+func leftBehind(all []slotInfo, major int) []string {
+	var names []string
+	for _, s := range all {
+		if s.Type == "logical" && !s.Temporary && !s.Failover {
+			names = append(names, s.Name)
+		}
+	}
+	advice := "end their consumers before, and have them copy everything anew"
+	if major >= slotSyncSince {
+		advice = "give the slots or their subscriptions the option failover"
+	}
+	return finding("logical replication slots are here alone, and the next primary does not have them (%s): "+advice, names)
+}
+
+// notSynced tells of the slots that a standby ought to have a copy of, and has not. PostgreSQL
+// keeps a copy as a temporary slot until the original has come as far as the standby.
+func notSynced(here, primary []slotInfo) []string {
+	var names []string
+	for _, s := range primary {
+		if own := named(here, s.Name); s.failsOver() && !(own.Synced && own.failsOver()) {
+			names = append(names, s.Name)
+		}
+	}
+	return finding("logical replication slots are not synchronised here yet (%s): wait until their consumers have caught up; if this stays, the database's log says why", names)
+}

@@ -1,0 +1,87 @@
+package postgres_test
+
+import (
+	"strings"
+	"testing"
+
+	"ferryman"
+)
+
+// What people have in their configurations is taken, although the server spells it otherwise, and
+// keeps no agent from its work.
+func TestOrdinaryParameters(t *testing.T) {
+	t.Parallel()
+	a, b := pair(t, server(t), nil)
+	with := ferryman.Args{Parameters: map[string]string{
+		"DateStyle": "iso, mdy", "timezone": "europe/berlin", "wal_level": "hot_standby", "wal_compression": "on", "wal_buffers": "-1",
+		"archive_command": "test ! -f '/a b/%f'", "log_line_prefix": "%m [%p] ", "unix_socket_permissions": "0770", "tcp_keepalives_idle": "0",
+		"search_path": `"$user", app`, "app.tenant": "ä's", "random_page_cost": "1.1", "default_text_search_config": "english",
+		"shared_preload_libraries": "pg_stat_statements,auto_explain", "auto_explain.log_min_duration": "1s",
+		"statement_timeout": "1ms", "idle_session_timeout": "2s", "default_transaction_isolation": "serializable",
+		"restore_command": "sleep 0.3; false", // an archive far away
+	}}
+	a.ask("alter system set random_page_cost = 1.2")
+	for _, n := range []*instance{b, a} {
+		if r := n.must(ferryman.OpPreflight, with); len(r.Blockers) > 0 {
+			t.Fatal(r.Blockers)
+		}
+		n.restartWith(with.Parameters)
+		n.must(ferryman.OpVerify, with)
+		if r := n.must(ferryman.OpConfigure, with); r.RestartNeeded {
+			t.Error("it wants a restart for what it runs with")
+		}
+	}
+	a.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	b.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: a.cfg.Address})
+	a.must(ferryman.OpCheckpoint, ferryman.Args{})
+	a.handsOver(b, 1)
+	for name, other := range map[string]string{"random_page_cost": "1.2", "app.tenant": "b", "DateStyle": "german"} {
+		if _, err := b.try(ferryman.OpVerify, ferryman.Args{Parameters: map[string]string{name: other}}); err == nil {
+			t.Errorf("verify %s = %s: got nil, want it to fail", name, other)
+		}
+	}
+}
+
+// What would keep a server from starting, or everybody from logging in, is found beforehand.
+func TestImpossibleParameters(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil)
+	n.start()
+	for _, tt := range []struct{ name, value, want string }{
+		{"shared_preload_libraries", "pg_stat_statements, nope", `"nope"`},
+		{"session_preload_libraries", "nope", `"nope"`},
+		{"max_connections", "2", "superuser_reserved_connections"},
+		{"shared_buffers", "7TB", "this host has"},
+		{"ssl", "on", "server.crt"},
+		{"max_wal_senders", "0", "lock them out"},
+		{"log_statement", "some", "ddl"},
+		{"include", "other.conf", "config_file"},
+	} {
+		r := n.must(ferryman.OpPreflight, ferryman.Args{Parameters: map[string]string{tt.name: tt.value}})
+		if len(r.Blockers) != 1 || !strings.Contains(r.Blockers[0], tt.want) || strings.Contains(r.Blockers[0], "trial") {
+			t.Errorf("%s = %s: got %q, want it to name %s", tt.name, tt.value, r.Blockers, tt.want)
+		}
+	}
+}
+
+// Limits go down on the primary first. A standby starts whatever its configuration says.
+func TestLimitsGoDown(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	fewer := ferryman.Args{Parameters: map[string]string{"max_connections": "50", "max_locks_per_transaction": "32"}}
+	replica.restartWith(fewer.Parameters)
+	if _, err := replica.try(ferryman.OpVerify, fewer); err == nil {
+		t.Error("a standby with less than its primary: got nil, want verify to fail")
+	}
+	primary.restartWith(fewer.Parameters)
+	if got := primary.ask("select pg_is_in_recovery()"); got != "t" {
+		t.Error("the primary came up with writes")
+	}
+	primary.must(ferryman.OpVerify, fewer)
+	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
+	replica.must(ferryman.OpFollow, from)
+	replica.restartWith(fewer.Parameters)
+	replica.must(ferryman.OpVerify, fewer)
+	replica.must(ferryman.OpFollow, from)
+}

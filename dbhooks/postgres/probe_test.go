@@ -1,0 +1,39 @@
+package postgres_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres"
+)
+
+// A server that answers is not well while a write to its disk does not end. A pipe that nobody
+// reads stands in for the disk.
+func TestAWriteThatHangs(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil)
+	n.start()
+	n.must(ferryman.OpInitialise, ferryman.Args{})
+	n.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	pipe := filepath.Join(n.cfg.Dir, "data", "pg_wal", postgres.ProbeName)
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	tended := make(chan error, 1)
+	go func() { tended <- n.Tend(t.Context()) }()
+	in := n.until("it is not well", func(in ferryman.Instance) bool { return !in.Healthy })
+	if !strings.Contains(in.Reason, "its disk hangs") || dbhooks.ClosedToWrites(in, nil) == nil {
+		t.Errorf("got %+v, want the disk named, and no word that it takes no writes", in)
+	}
+	reader, err := os.Open(pipe)
+	if err := errors.Join(err, <-tended, reader.Close()); err != nil {
+		t.Fatal(err)
+	}
+	n.until("it is well again", func(in ferryman.Instance) bool { return in.Healthy })
+}

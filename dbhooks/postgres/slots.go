@@ -1,0 +1,142 @@
+package postgres
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// slots is how the names of the physical slots begin that this engine makes: one for each member,
+// on each other member, so that whoever is the primary has the WAL for one that is away.
+const slots = "ferryman_"
+
+// How much WAL is kept for a member that is away, and for how long. One that has left for good is
+// not told from it. With hot_standby_feedback a slot also keeps dead rows from vacuum.
+const (
+	keptWAL          ferryman.Bytes = 4 << 30 // unless max_slot_wal_keep_size says otherwise
+	keptFor                         = 24 * time.Hour
+	keptWithFeedback                = time.Hour
+)
+
+// slot is the name under which others keep their WAL for the instance at that address.
+func slot(addr string) string {
+	plain := strings.Map(func(r rune) rune {
+		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
+			return r
+		}
+		return '_'
+	}, strings.ToLower(addr))
+	return fmt.Sprintf("%s%.40s_%.3x", slots, plain, sha256.Sum256([]byte(addr)))
+}
+
+// slotInfo is a row of pg_replication_slots. What a release has no column for is false.
+type slotInfo struct {
+	Name      string `json:"slot_name"`
+	Type      string `json:"slot_type"`
+	Active    bool   `json:"active"`
+	Temporary bool   `json:"temporary"`
+	Restart   lsn    `json:"restart_lsn"`
+	Failover  bool   `json:"failover"`
+	Synced    bool   `json:"synced"`
+	Lost      bool   `json:"lost"`
+	Feedback  bool   `json:"feedback"`  // it holds vacuum back
+	Unbounded bool   `json:"unbounded"` // nobody set a limit: an adopted server, until its restart
+}
+
+func (s slotInfo) ours() bool { return s.Type == "physical" && strings.HasPrefix(s.Name, slots) }
+
+func (c *client) slots(ctx context.Context) (all []slotInfo, err error) {
+	err = c.ask(ctx, `select coalesce(json_agg(s order by slot_name), '[]') from (
+		select *, wal_status = 'lost' as lost, xmin is not null or catalog_xmin is not null as feedback,
+			safe_wal_size is null and current_setting('config_file') not like '%/`+configName+`' as unbounded
+		from pg_replication_slots) s`, &all)
+	return all, err
+}
+
+// idleSince is since when each slot of ours has had no reader, as far as this agent saw.
+func idleSince(all []slotInfo, before map[string]time.Time, now time.Time) map[string]time.Time {
+	idle := map[string]time.Time{}
+	for _, s := range all {
+		if !s.ours() || s.Active {
+			continue
+		}
+		idle[s.Name] = now
+		if since, ok := before[s.Name]; ok {
+			idle[s.Name] = since
+		}
+	}
+	return idle
+}
+
+// spent tells that a slot without a reader does more harm than good: a new copy for one member is
+// better than a primary whose disk is full.
+func (s slotInfo) spent(end lsn, idle time.Duration, room *ferryman.Disk) bool {
+	var keeps ferryman.Bytes
+	if s.Restart > 0 && end > s.Restart {
+		keeps = ferryman.Bytes(end - s.Restart)
+	}
+	return s.Lost || idle >= keptFor || s.Feedback && idle >= keptWithFeedback ||
+		s.Unbounded && keeps > keptWAL || room != nil && room.Short() && keeps > room.Free
+}
+
+// dropSlots leaves those alone that have got a reader since they were looked at.
+func (c *client) dropSlots(ctx context.Context, names []string) error {
+	for _, name := range names {
+		err := c.ask(ctx, "select pg_drop_replication_slot("+quote(name)+")", nil)
+		if err != nil && !says(err, objectInUse) && !says(err, undefinedObject) {
+			return fmt.Errorf("drop the replication slot %s on %s: %w", name, c.addr, err)
+		}
+	}
+	return nil
+}
+
+func (c *client) createSlot(ctx context.Context, name string) error {
+	err := c.ask(ctx, "select pg_create_physical_replication_slot("+quote(name)+", true)", nil)
+	if err != nil && !says(err, duplicateObject) {
+		return fmt.Errorf("create the replication slot %s on %s, of which max_replication_slots must allow one for each member: %w", name, c.addr, err)
+	}
+	return nil
+}
+
+// mirrorSlots has a standby keep its WAL from those places on, and by no other slot of ours.
+func (c *client) mirrorSlots(ctx context.Context, here []slotInfo, wanted map[string]lsn) (err error) {
+	missing := maps.Clone(wanted)
+	for _, s := range here {
+		to, ok := wanted[s.Name]
+		switch {
+		case !s.ours() || s.Active:
+		case !ok || s.Lost || s.Feedback: // of its time as the primary; it would hold back the new one
+			err = errors.Join(err, c.dropSlots(ctx, []string{s.Name}))
+			continue
+		case to > s.Restart:
+			err = errors.Join(err, c.ask(ctx, fmt.Sprintf("select pg_replication_slot_advance(%s, '%s')", quote(s.Name), to), nil))
+		}
+		delete(missing, s.Name)
+	}
+	for name := range missing {
+		err = errors.Join(err, c.createSlot(ctx, name))
+	}
+	return err
+}
+
+// keeps has the source keep its WAL under that name from now on, unless it does already.
+func (s *source) keeps(ctx context.Context, name string) error {
+	all, err := s.slots(ctx)
+	for _, one := range all {
+		if one.Name == name && !one.Lost {
+			return nil
+		} else if one.Name == name {
+			err = s.dropSlots(ctx, []string{name})
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return s.createSlot(ctx, name)
+}

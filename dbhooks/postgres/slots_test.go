@@ -1,0 +1,110 @@
+package postgres_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres"
+)
+
+const slotNames = "select string_agg(slot_name, ' ' order by slot_name) from pg_replication_slots"
+
+// recycles has a primary write some files of WAL, and give up all that no slot keeps.
+func (n *instance) recycles() {
+	n.t.Helper()
+	for range 3 {
+		n.ask("create table if not exists filler (n int); insert into filler values (1); select pg_switch_wal()")
+		n.ask("checkpoint")
+	}
+}
+
+// The next primary has the WAL for a member that is away, and for the primary before it.
+func TestSlotsOutliveTheirPrimary(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
+	primary.ask("select pg_create_physical_replication_slot(n, true) from unnest('{ferryman_away,ferryman_left,barman}'::text[]) n")
+	replica.ask("select pg_create_physical_replication_slot('theirs')")
+	ours := postgres.Slot(primary.cfg.Address) + " ferryman_away "
+	replica.comesTo(ours+"ferryman_left theirs", slotNames)
+	primary.ask("select pg_drop_replication_slot('ferryman_left')")
+	replica.comesTo(ours+"theirs", slotNames)
+	primary.recycles()
+	at := primary.ask("select end_lsn from pg_replication_slot_advance('ferryman_away', pg_current_wal_flush_lsn())")
+	replica.comesTo(at, "select restart_lsn from pg_replication_slots where slot_name = 'ferryman_away'")
+
+	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
+	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	replica.ask("select pg_drop_replication_slot('ferryman_away')")
+	replica.recycles()
+	<-primary.ended
+	primary.start()
+	primary.must(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: replica.cfg.Address})
+	primary.comesTo("barman "+postgres.Slot(replica.cfg.Address), slotNames)
+}
+
+// A slot that is lost goes. Its standby, which nobody told anything new, asks to be told, and so
+// finds that it needs a copy.
+func TestALostSlot(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"}})
+	primary.ask("select pg_create_physical_replication_slot('barman', true)")
+	replica.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.must(ferryman.OpUnfence, ferryman.Args{Epoch: 1})
+	<-replica.ended
+	primary.recycles()
+	primary.comesTo("barman", slotNames)
+	replica.start()
+	replica.until("it asks to be told", func(in ferryman.Instance) bool {
+		return in.Following == "" && strings.Contains(in.Reason, "is not connected")
+	})
+	if _, err := replica.try(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address}); !errors.Is(err, dbhooks.ErrDiverged) {
+		t.Errorf("follow: got %v, want %v", err, dbhooks.ErrDiverged)
+	}
+}
+
+// A consumer sees every change over switchovers, where the release can copy its slot. Else that is
+// said before, and the consumer finds no slot that would skip changes.
+func TestLogicalSlots(t *testing.T) {
+	t.Parallel()
+	a, b := pair(t, server(t), nil)
+	for _, n := range []*instance{b, a} {
+		n.restartWith(map[string]string{"wal_level": "logical"})
+	}
+	a.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	b.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: a.cfg.Address})
+	a.ask("create table kv (k text)")
+	warns := func(in ferryman.Instance) bool { return strings.Contains(strings.Join(in.Differs, ""), "(cdc)") }
+	if a.ask("select current_setting('server_version_num')::int < 170000") == "t" {
+		a.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding')")
+		a.tended("it warns", warns)
+		a.handsOver(b, 1)
+		if got := b.ask(slotNames); strings.Contains(got, "cdc") {
+			t.Errorf("slots of the next primary: got %s", got)
+		}
+		return
+	}
+	a.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)")
+	b.tended("it warns while it has no copy", warns)
+	const consume = "select string_agg(data, ' ') from pg_logical_slot_get_changes('cdc', null, null)"
+	for i, word := range []string{"there", "back", "again"} {
+		a.comesTo(postgres.Slot(b.cfg.Address), "show synchronized_standby_slots")
+		b.tended("it has a copy", func(in ferryman.Instance) bool {
+			a.ask("select pg_log_standby_snapshot(), pg_current_xact_id()")
+			a.ask(consume)
+			return !warns(in) && b.ask("select synced and not temporary from pg_replication_slots where slot_name = 'cdc'") == "t"
+		})
+		a.ask("insert into kv values ('before " + word + "')")
+		a.handsOver(b, uint64(i+1))
+		a, b = b, a
+		a.ask("insert into kv values ('after " + word + "')")
+		if got := a.ask(consume); !strings.Contains(got, "before "+word) || !strings.Contains(got, "after "+word) {
+			t.Fatalf("%s: the consumer got %q", word, got)
+		}
+	}
+}

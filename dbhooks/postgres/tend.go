@@ -1,0 +1,133 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"ferryman/dbhooks"
+)
+
+const (
+	// slotsEvery is how often a standby asks its primary for the slots there, by a new connection.
+	slotsEvery = 10 * time.Second
+	// slotsTime bounds that: the disk is not tried meanwhile.
+	slotsTime = 5 * time.Second
+)
+
+// upkeep is what one round of Tend leaves to the next. Nothing else touches it.
+type upkeep struct {
+	of        dbhooks.Marker       // the role that the rest is true of
+	idle      map[string]time.Time // since when each slot of ours has had no reader
+	asked     time.Time            // the primary, by a standby
+	surveyed  time.Time            // the databases
+	ofSlots   []string             // what would differ after a switchover
+	ofCatalog []string
+}
+
+// Tend implements dbhooks.Tender: it tries the disks, keeps the replication slots, and looks for
+// what would bite after a switchover.
+func (e *Engine) Tend(ctx context.Context) error {
+	st, err := e.load()
+	if err != nil || st.Epoch == 0 { // what no cluster has yet is left alone
+		return err
+	}
+	data, err := e.data(ctx)
+	if err != nil {
+		return err
+	}
+	p, err := server(data)
+	if err != nil || p == nil {
+		return err
+	}
+	e.probe.try(data)
+	if e.upkeep.of != st.Marker {
+		e.upkeep = upkeep{of: st.Marker}
+		e.setDiffers(nil)
+		return nil // whatever changed its role is still at it, and clients may be waiting
+	}
+	in, err := e.tendSlots(ctx, st, p)
+	if absent(err) || notYet(err) {
+		return nil
+	}
+	if in.system != "" && time.Since(e.upkeep.surveyed) >= surveyEvery {
+		var failed error
+		e.upkeep.ofCatalog, failed = e.survey(ctx, in)
+		e.upkeep.surveyed, err = time.Now(), errors.Join(err, failed)
+	}
+	e.setDiffers(e.upkeep.ofSlots, e.upkeep.ofCatalog)
+	return err
+}
+
+func (e *Engine) tendSlots(ctx context.Context, st state, p *process) (info, error) {
+	if !st.Primary && time.Since(e.upkeep.asked) < slotsEvery {
+		return info{}, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, slotsTime)
+	defer cancel()
+	c, in, err := e.watch(ctx, p)
+	if err != nil {
+		return info{}, err
+	}
+	defer e.keep(c)
+	switch {
+	case st.Primary && !in.Replica:
+		return in, e.tendPrimary(ctx, c, in, p.data)
+	case in.follows(st.From):
+		e.upkeep.asked = time.Now()
+		return in, e.tendStandby(ctx, c, in, st.From)
+	}
+	return info{}, nil
+}
+
+func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data string) error {
+	all, err := c.slots(ctx)
+	if err != nil {
+		return err
+	}
+	e.upkeep.ofSlots = leftBehind(all, in.major())
+	e.upkeep.idle = idleSince(all, e.upkeep.idle, time.Now())
+	var kept []slotInfo
+	var spent []string
+	for _, s := range all {
+		if since, idle := e.upkeep.idle[s.Name]; idle && s.spent(in.at, time.Since(since), disk(data)) {
+			spent = append(spent, s.Name)
+		} else {
+			kept = append(kept, s)
+		}
+	}
+	waitsFor, _ := confirms(in.Sync)
+	// First, as the setting must name no slot that is gone.
+	err = e.setSlotSync(ctx, c, standbysFirst(kept, waitsFor > 0))
+	return errors.Join(err, c.dropSlots(ctx, spent))
+}
+
+func (e *Engine) tendStandby(ctx context.Context, c *client, in info, from string) error {
+	primary, err := e.reach(ctx, from)
+	if err != nil {
+		return err
+	}
+	defer primary.Close()
+	there, err := primary.slots(ctx)
+	if err != nil {
+		return err
+	}
+	here, err := c.slots(ctx)
+	if err != nil {
+		return err
+	}
+	unlike, err := unlikeSettings(ctx, c, primary)
+	if err != nil {
+		return err
+	}
+	e.upkeep.ofSlots = append(notSynced(here, there), unlike...)
+	wanted := map[string]lsn{slot(from): in.Replayed} // the primary comes back as a standby
+	for _, s := range there {
+		if s.ours() && !s.Lost && s.Name != slot(e.cfg.Address) {
+			wanted[s.Name] = min(s.Restart, in.Replayed)
+		}
+	}
+	return errors.Join(c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSync(ctx, c, syncsSlots(there)))
+}
+
+var _ dbhooks.Tender = (*Engine)(nil)

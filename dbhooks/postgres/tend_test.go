@@ -1,0 +1,75 @@
+package postgres
+
+import (
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func TestSpent(t *testing.T) {
+	t.Parallel()
+	const gb = 1 << 30
+	roomy, short := &ferryman.Disk{Free: 50 * gb, Size: 100 * gb}, &ferryman.Disk{Free: gb, Size: 100 * gb}
+	for _, tt := range []struct {
+		name  string
+		slot  slotInfo
+		keeps lsn
+		idle  time.Duration
+		room  *ferryman.Disk
+		want  bool
+	}{
+		{"away for a while", slotInfo{}, gb, 5 * time.Hour, roomy, false},
+		{"away for good", slotInfo{}, 1, keptFor, roomy, true},
+		{"it holds vacuum back", slotInfo{Feedback: true}, 1, 5 * time.Hour, nil, true},
+		{"lost", slotInfo{Lost: true}, 0, 0, roomy, true},
+		{"within a limit of the user's", slotInfo{}, 20 * gb, 0, roomy, false},
+		{"of a server without a limit", slotInfo{Unbounded: true}, 20 * gb, 0, roomy, true},
+		{"it fills the disk", slotInfo{}, 2 * gb, 0, short, true},
+		{"something else does", slotInfo{}, 1 << 20, 0, short, false},
+	} {
+		tt.slot.Restart = 100
+		if got := tt.slot.spent(100+tt.keeps, tt.idle, tt.room); got != tt.want {
+			t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestTroubleOfADisk(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	long := now.Add(-time.Minute)
+	for _, tt := range []struct {
+		name  string
+		probe *probe
+		want  bool
+	}{
+		{"idle", &probe{at: 1, moved: long, began: long}, false},
+		{"a write has just begun", &probe{at: 1, moved: long, dir: "d", began: now}, false},
+		{"slow, while the WAL grows", &probe{at: 0, moved: long, dir: "d", began: long}, false},
+		{"it hangs", &probe{at: 1, moved: long, dir: "d", began: long}, true},
+		{"it fails", &probe{at: 1, moved: long, failed: syscall.EIO}, true},
+	} {
+		if got := tt.probe.trouble(1, now); (got != "") != tt.want {
+			t.Errorf("%s: got %q, want trouble: %t", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestWithout(t *testing.T) {
+	t.Parallel()
+	const stays = "# work_mem = 1\n\nwork_memo = 'work_mem'\n"
+	if got := without([]byte("Work_Mem='1'\r\n"+stays+"\twork_mem 2\nwork_mem = '3'"), []string{"work_mem"}); string(got) != stays {
+		t.Errorf("got %q, want %q", got, stays)
+	}
+}
+
+func TestForecast(t *testing.T) {
+	t.Parallel()
+	before := slow{at: time.Now(), Slots: []ferryman.Slot{{Name: "a", Left: 1100}, {Name: "b", Left: 7}}}
+	now := slow{at: before.at.Add(6 * time.Second), Slots: []ferryman.Slot{{Name: "a", Left: 1000}, {Name: "b", Left: 7}}}
+	if now.forecast(before); now.Slots[0].Lasts.Std() != time.Minute || now.Slots[1].Lasts != 0 {
+		t.Errorf("got %+v, want a minute, and no forecast", now.Slots)
+	}
+}

@@ -1,0 +1,151 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"ferryman"
+)
+
+// trialPrefix is how the names of directories begin in which something is only tried.
+const trialPrefix = "ferryman-trial-"
+
+// trial is a directory with the configuration of a start and without a database, in which the
+// server's program says what it makes of it.
+type trial struct{ program, dir, data string }
+
+// newTrial is nil where nothing can be tried, as the program is not here yet or there is no room.
+// That speaks against no parameter.
+func (e *Engine) newTrial(ctx context.Context, home string, parameters map[string]string) (*trial, error) {
+	program, err := e.program(home)
+	if home == "" {
+		program, err = e.tool("postgres")
+	}
+	if err != nil {
+		return nil, nil
+	}
+	data, err := e.data(ctx)
+	if err != nil {
+		return nil, err
+	}
+	st, err := e.load()
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", trialPrefix)
+	if err != nil {
+		return nil, nil
+	}
+	t := &trial{program, dir, data}
+	altered, _ := os.ReadFile(filepath.Join(data, autoName))
+	if errors.Join(t.write(configName, e.configuration(st, data, parameters, nil)), t.write(autoName, without(altered, e.managed(st, parameters)))) != nil {
+		t.close()
+		return nil, nil
+	}
+	return t, nil
+}
+
+func (t *trial) close() { _ = os.RemoveAll(t.dir) }
+
+func (t *trial) write(name string, text []byte) error {
+	return os.WriteFile(filepath.Join(t.dir, name), text, 0o600)
+}
+
+// show is the value that a setting would have.
+func (t *trial) show(ctx context.Context, name string, over ...setting) (string, error) {
+	args := []string{"-C", name, "-D", t.dir}
+	for _, s := range append(over, setting{"data_directory", t.dir}, setting{"config_file", filepath.Join(t.dir, configName)}, setting{"lc_messages", "C"}) {
+		args = append(args, "-c", s.name+"="+s.value)
+	}
+	return run(ctx, t.program, nil, args...)
+}
+
+// furnish adds what a server wants to see before it goes further than its configuration.
+func (t *trial) furnish() (err error) {
+	for _, name := range []string{"global", "pg_notify", "pg_dynshmem", "pg_stat_tmp"} {
+		err = errors.Join(err, os.Mkdir(filepath.Join(t.dir, name), 0o700))
+	}
+	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
+		raw, failed := os.ReadFile(filepath.Join(t.data, name))
+		err = errors.Join(err, failed, t.write(name, raw))
+	}
+	return err
+}
+
+// impossible says why no server would come up, or let anybody in, although each value is one that
+// its setting takes. To tell its shared_memory_size, from release 15 on, a server holds settings
+// against each other and loads libraries and certificates, as at a start.
+func (t *trial) impossible(ctx context.Context, parameters map[string]string) string {
+	if t.furnish() != nil {
+		return ""
+	}
+	said, err := t.show(ctx, "shared_memory_size", t.certificates(ctx, parameters)...)
+	if list, _ := t.show(ctx, "session_preload_libraries"); err == nil && list != "" {
+		_, err = t.show(ctx, "shared_memory_size", setting{"ssl", "off"}, setting{"shared_preload_libraries", list})
+	}
+	if err != nil {
+		// An older release; a file that the server's unit may read, and the agent's not.
+		if text := err.Error(); strings.Contains(text, `"shared_memory_size"`) || strings.Contains(text, "Permission denied") {
+			return ""
+		}
+		return complaint(err.Error())
+	}
+	var host syscall.Sysinfo_t
+	megabytes, _ := strconv.Atoi(said)
+	if syscall.Sysinfo(&host) != nil {
+		return ""
+	}
+	if has := ferryman.Bytes(host.Totalram) * ferryman.Bytes(host.Unit) >> 20; ferryman.Bytes(megabytes) > has {
+		return fmt.Sprintf("the server would take %d MB of shared memory, and this host has %d MB: lower shared_buffers or max_connections", megabytes, has)
+	}
+	return ""
+}
+
+// certificates are where the server would find them, if the parameters say anything of them.
+func (t *trial) certificates(ctx context.Context, parameters map[string]string) (over []setting) {
+	files := []string{"ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"}
+	if !sets(parameters, append(files, "ssl")...) {
+		return []setting{{"ssl", "off"}}
+	}
+	for _, name := range files {
+		if path, _ := t.show(ctx, name); path != "" && !filepath.IsAbs(path) {
+			over = append(over, setting{name, filepath.Join(t.data, path)})
+		}
+	}
+	return over
+}
+
+// effective is the value that a start with the parameters has; empty where that cannot be tried.
+func (e *Engine) effective(ctx context.Context, home string, parameters map[string]string, name string) (string, error) {
+	t, err := e.newTrial(ctx, home, parameters)
+	if t == nil {
+		return "", err
+	}
+	defer t.close()
+	return t.show(ctx, name)
+}
+
+// complaint is what a server said about its configuration, without where it was tried.
+func complaint(said string) string {
+	var all []string
+	for line := range strings.Lines(said) {
+		for _, mark := range []string{"LOG:  ", "FATAL:  ", "HINT:  ", ": postgres: "} {
+			_, text, ok := strings.Cut(line, mark)
+			text, _, _ = strings.Cut(strings.TrimSpace(text), " in file \"")
+			if ok && !strings.HasPrefix(text, "skipping missing") && !strings.HasSuffix(text, "contains errors") {
+				all = append(all, text)
+				break
+			}
+		}
+	}
+	if len(all) == 0 {
+		return said
+	}
+	return strings.Join(all, "; ")
+}
