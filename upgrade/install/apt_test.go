@@ -22,6 +22,7 @@ type debian struct {
 	offered   map[string]map[string]string // dependencies by "name=version", as apt-cache shows them
 	later     map[string]map[string]string // is offered once the sources were asked anew
 	cache     map[string]string            // files of apt's cache, by name=version
+	sources   map[string]string            // source packages by name
 	audit     string
 	halves    []string // that only a new unpacking mends
 	lock      string
@@ -109,6 +110,12 @@ func (d *debian) Run(ctx context.Context, dir, program string, args ...string) (
 		out := "libc6 ok installed\ngone ok config-files\n"
 		for _, name := range d.halves {
 			out += name + " reinstreq half-installed\n"
+		}
+		return out, nil
+	case strings.HasPrefix(line, "dpkg-query") && strings.Contains(line, "source:Package"):
+		out := "config-files redis redis-removed " + older + "\n"
+		for name, source := range d.sources {
+			out += fmt.Sprintln("installed", source, name, d.installed[name])
 		}
 		return out, nil
 	case strings.HasPrefix(line, "dpkg-query") && strings.Contains(line, "Depends"):
@@ -257,6 +264,31 @@ func TestAPackageIsStagedSwitchedAndSwitchedBack(t *testing.T) {
 	// Once more there is nothing to do.
 	if err := a.Switch(t.Context(), server(newer)); err != nil || d.installs() != 3 {
 		t.Errorf("switched again: %v, after %d transactions", err, d.installs())
+	}
+}
+
+func TestPackagesOfTheSameSourceGoAlongAndBack(t *testing.T) {
+	t.Parallel()
+	d := newDebian()
+	d.sources = map[string]string{"redis-server": "redis", "redis-tools": "redis"}
+	d.offered["redis-removed="+newer] = nil
+	after := map[string]string{"redis-server": newer, "redis-tools": newer, "libc6": "2.36"}
+	for _, p := range []struct{ name, source, has, offered, want string }{
+		{"in-step", "redis", older, newer, newer},
+		{"behind", "redis", "5:7-u1", newer, newer},
+		{"ahead", "redis", newer, newer, newer},
+		{"built-no-more", "redis", older, older, older},
+		{"stranger", "other", older, newer, older},
+	} {
+		d.sources[p.name], d.installed[p.name], after[p.name] = p.source, p.has, p.want
+		d.offered[p.name+"="+p.has], d.offered[p.name+"="+p.offered] = nil, nil
+	}
+	a, want := d.apt(t), map[string]map[string]string{older: maps.Clone(d.installed), newer: after}
+	for _, v := range []string{older, newer, older, newer} {
+		err := errors.Join(a.Stage(t.Context(), server(v), 2), a.Switch(t.Context(), server(v)))
+		if err != nil || !maps.Equal(d.installed, want[v]) {
+			t.Fatalf("at %s the host has %v, %v; want %v", v, d.installed, err, want[v])
+		}
 	}
 }
 

@@ -41,6 +41,9 @@ type Tool interface {
 	// needs are the packages that one needs in exactly one version each: of the one that is
 	// installed, or offered.
 	needs(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
+	// siblings are the host's packages that are of one build with p, though p does not name their
+	// version: those that are installed in p's version, or offered in it.
+	siblings(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
 	// sizes are those of what sources offer: of the files, and once they are installed.
 	sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64)
 	// gather brings the files of parts into dir, with what the host lacks for them. It refuses what
@@ -309,10 +312,14 @@ func (m Manager) offered(ctx context.Context, p ferryman.Package) error {
 	return NotReady{fmt.Errorf("no package source of this host offers %s %s: %s; correct the version, or add the source that has it; if it is being published, it goes on by itself", p.Name, p.Version, has)}
 }
 
-// together are a package and those that it needs in exactly one version each, such as Debian's
-// redis-server and redis-tools: apt would not find the older one of them by itself.
+// together are a package, its siblings, and what these need in exactly one version each, such as
+// Debian's redis-server and redis-tools: apt would not find the older one of them by itself.
 func (m Manager) together(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
-	all := []ferryman.Package{p}
+	siblings, err := m.Tool.siblings(ctx, p, installed)
+	if err != nil {
+		return nil, err
+	}
+	all := append([]ferryman.Package{p}, siblings...)
 	for i := 0; i < len(all) && i < 32; i++ {
 		needs, err := m.Tool.needs(ctx, all[i], installed)
 		if err != nil {

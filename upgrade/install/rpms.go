@@ -83,6 +83,11 @@ func (d Dnf) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	return needs, nil
 }
 
+// siblings are none: rpms of one build name each other's version, so needs and gather find them.
+func (Dnf) siblings(context.Context, ferryman.Package, bool) ([]ferryman.Package, error) {
+	return nil, nil
+}
+
 // nevr is a version of a package as dnf takes it.
 func nevr(p ferryman.Package) string {
 	if strings.Contains(p.Version, ":") {
