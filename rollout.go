@@ -18,7 +18,7 @@ const (
 // Parts lists the parts in order.
 var Parts = [...]Part{PartAgents, PartDatabase}
 
-// Rollout is the passage of the cluster from one accepted state to the next.
+// Rollout is the way of the cluster from one accepted state to the next.
 type Rollout struct {
 	Generation uint64                `json:"generation"`
 	Opened     time.Time             `json:"opened"`
@@ -48,6 +48,14 @@ func (r *Rollout) Supersedable() bool {
 		}
 	}
 	return true
+}
+
+// Overtaken tells that the first rollout of the database has begun to start services, and that
+// another version is wanted by now.
+func (s State) Overtaken() bool {
+	pp := s.Rollout.Part(PartDatabase)
+	return pp.First && pp.Status == PartOpen && pp.To.Target.Version != s.Desired(PartDatabase).Target.Version &&
+		slices.ContainsFunc(s.Ledger, func(st Step) bool { return st.Op == OpStart })
 }
 
 // Of tells that a step is of a part, also when it is of before a person let the

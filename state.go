@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"reflect"
-	"slices"
+	"sort"
 	"strings"
 	"time"
 )
@@ -92,7 +92,7 @@ func (s State) Member(nameOrID string) (Member, bool) {
 
 // Step returns the step with that id.
 func (s State) Step(id uint64) (Step, bool) {
-	i, ok := slices.BinarySearchFunc(s.Ledger, id, func(st Step, id uint64) int { return cmp.Compare(st.ID, id) })
+	i, ok := sort.Find(len(s.Ledger), func(i int) int { return cmp.Compare(id, s.Ledger[i].ID) })
 	if !ok {
 		return Step{}, false
 	}

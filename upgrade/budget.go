@@ -2,13 +2,14 @@ package upgrade
 
 import (
 	"cmp"
+	"time"
 
 	"ferryman"
 )
 
 // What may be down at once is judged here, and nowhere else: by the plan before it proposes, with
-// all that it sees (Budget, Apart), and by the replicated state before it takes, from what is
-// committed (Taken, Room).
+// all that it sees (Budget, Settled, Apart), and by the replicated state before it takes, from what
+// is committed (Taken, Room).
 
 // Taken are the nodes that are down because of us, or are about to be: those that are carried, and
 // those with a step that takes them out of service.
@@ -75,6 +76,21 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 		return Gate{}
 	}
 	return shut("budget", "maxUnavailable is %d and %d nodes are unavailable already (%s)", max, down, first)
+}
+
+// Settled says whether enough of the nodes beside n have been healthy for minHealthy to leave a
+// sound cluster without it, and if not, who is waited for.
+func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferryman.NodeID, Gate) {
+	unready := 0
+	for _, o := range nodes {
+		if n.Down != "" || o.ID() == n.ID() || o.HealthyFor(ferryman.PartDatabase, policy.MinHealthy, now) {
+			continue
+		}
+		if unready++; unready >= policy.MaxUnavailable {
+			return o.ID(), shut("min-healthy", "%s waits until %s has been healthy for %s%s", n.Name(), o.Name(), policy.MinHealthy, colon(o.Down))
+		}
+	}
+	return "", Gate{}
 }
 
 // Apart says whether the services of n may be stopped beside what is down already, whatever the

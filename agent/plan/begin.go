@@ -101,7 +101,8 @@ func (x *situation) begin(p *proposal, part ferryman.Part, pp ferryman.PartProgr
 				p.wait(g.Code, n.ID(), "%s waits: %s", n.Name(), g.Reason)
 				return
 			}
-		} else if n.Down == "" && !x.settled(p, n) {
+		} else if o, g := upgrade.Settled(x.policy, x.serve, n, x.now); !g.Open() {
+			p.wait(g.Code, o, "%s", g.Reason)
 			return
 		}
 		open[n.ID()] = ferryman.Passage{Part: part, Service: n.Slot}
@@ -156,22 +157,6 @@ func (x *situation) votingLeaver() (upgrade.Node, bool) {
 		}
 	}
 	return upgrade.Node{}, false
-}
-
-// settled tells that the nodes beside n have been healthy for minHealthy, so
-// that taking n down leaves a sound cluster.
-func (x *situation) settled(p *proposal, n upgrade.Node) bool {
-	unready := 0
-	for _, o := range x.serve {
-		if o.ID() != n.ID() && !o.HealthyFor(ferryman.PartDatabase, x.policy.MinHealthy, x.now) {
-			unready++
-			if unready >= x.policy.MaxUnavailable {
-				p.wait("min-healthy", o.ID(), "%s waits until %s has been healthy for %s%s", n.Name(), o.Name(), x.policy.MinHealthy, colon(o.Down))
-				return false
-			}
-		}
-	}
-	return true
 }
 
 // collapse finds a node that runs neither the last complete version nor the

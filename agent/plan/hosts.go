@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -98,37 +97,6 @@ func (x *situation) shrink(p *proposal, want int, live []upgrade.Node) {
 		return
 	}
 	p.move(ferryman.Transition{Kind: ferryman.MoveWant, Node: victim.ID(), Want: ferryman.WantLeaving, Reason: "fewer nodes are wanted"})
-}
-
-// misses tells how much the services of other nodes would miss a node, where there are several
-// kinds: 2, and why, where nobody else runs one of its services or holds its data, and 1 where
-// its group would have fewer members than another, or than it takes to stop one.
-func (x *situation) misses(n upgrade.Node) (much int, why string) {
-	if len(x.tiers) < 2 {
-		return 0, ""
-	}
-	for _, s := range n.View.Status.Services {
-		same, groups := 0, map[string]int{s.Instance.Group: 0}
-		for _, o := range x.serve {
-			for _, t := range o.View.Status.Services {
-				if o.ID() != n.ID() && t.Tier == s.Tier {
-					same++
-					groups[t.Instance.Group]++
-				}
-			}
-		}
-		others := groups[s.Instance.Group]
-		switch {
-		case same == 0:
-			return 2, "only " + n.Name() + " runs " + s.Tier
-		case s.Traits.MaxDownPerGroup == 0 || s.Instance.Group == "":
-		case others == 0:
-			return 2, n.Name() + " has the only copy of what group " + s.Instance.Group + " holds"
-		case others <= s.Traits.MaxDownPerGroup || others < slices.Max(slices.Collect(maps.Values(groups))):
-			much = 1
-		}
-	}
-	return much, ""
 }
 
 // dispensable tells whether a goes before b: the one that is missed least, neither

@@ -249,11 +249,18 @@ func (x *situation) size(p *proposal) {
 		}
 	}
 	replaceable := x.replaceable(p, dead)
+	replaced := slices.IndexFunc(replaceable, func(n upgrade.Node) bool { return x.vacant(n, live) == "" })
 	switch {
 	case len(live)+len(dead)-len(replaceable) < want:
 		x.grow(p, want, live, dead, replaceable)
-	case len(replaceable) > 0:
-		x.swap(p, replaceable[0], live)
+	case replaced >= 0:
+		x.swap(p, replaceable[replaced], live)
+	case len(replaceable) > 0: // the hosts that came are of another kind; the surplus leaves later
+		n := replaceable[0]
+		p.wait("swap", n.ID(), "%s is not given up: no node has taken over its %s; add one that does, or `ferryman leave %[1]s`", n.Name(), x.vacant(n, live))
+		if more := want + len(replaceable); len(live) < more {
+			x.grow(p, more, live, dead, replaceable)
+		}
 	case len(live)+len(dead) > want:
 		x.shrink(p, want, live)
 	default:

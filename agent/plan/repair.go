@@ -86,6 +86,10 @@ func (x *situation) mend(p *proposal, n upgrade.Node, s ferryman.ServiceStatus) 
 		if x.flapping(p, n, s) || x.early(p, n, s) {
 			return
 		}
+		if !x.single && x.s.Overtaken() && x.s.Rollout.Supersedable() {
+			p.wait("supersede", n.ID(), "%s on %s is started when generation %d has begun", s.Slot, n.Name(), x.s.Accepted.Document.Generation)
+			return
+		}
 		if x.givenUp(n) {
 			p.wait("versions", n.ID(), "%s on %s ends again and again with %s, and is started when it is carried to another version", s.Slot, n.Name(), s.Selected.Version)
 			return

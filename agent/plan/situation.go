@@ -233,9 +233,9 @@ func (x *situation) dead(n upgrade.Node) bool {
 
 // tried returns the steps for an operation in a lane since a step id, oldest first.
 func (x *situation) tried(node ferryman.NodeID, service string, op ferryman.Op, since uint64) (out []ferryman.Step) {
-	for _, st := range x.s.Ledger {
-		if st.ID >= since && st.Node == node && st.Service == service && st.Op == op {
-			out = append(out, st)
+	for i := range x.s.Ledger { // steps are large, and this is what an idle leader does most
+		if st := &x.s.Ledger[i]; st.ID >= since && st.Op == op && st.Node == node && st.Service == service {
+			out = append(out, *st)
 		}
 	}
 	return out

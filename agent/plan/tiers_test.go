@@ -2,6 +2,7 @@ package plan_test
 
 import (
 	"testing"
+	"time"
 
 	"ferryman"
 )
@@ -72,7 +73,23 @@ func TestTiers(t *testing.T) {
 		x.s.Complete = nil
 		return x.database(func(pp *progress) { pp.First, pp.From = true, ferryman.Goal{} })
 	}
+	overtaken := func(started time.Duration) *sit {
+		return done(first(upgrade()), "manager", "n1").
+			did(ferryman.OpStart, "n1", func(st *step) { st.Service, st.Args.Version = "manager", "2"; ago(started)(st) }).
+			document(func(d *ferryman.Document) { d.Generation, d.Database.Version = 3, "3" })
+	}
+	came := func(group string) *sit { // n2 is dead, and n3 one too many
+		x := grouped(calm(3)).silent("n2", time.Hour).document(func(d *ferryman.Document) { d.Nodes = 2 })
+		return of(x, "n3", "data", func(s *ferryman.ServiceStatus) { s.Instance.Group = group })
+	}
+	elsewhere := func(m *ferryman.Member) { m.Zone = "b" }
 	try(t, []row{
+		{"a first version that has lasted is complete when another is wanted", overtaken(time.Minute), "part database complete", ""},
+		{"one that was just started is watched", overtaken(time.Second), "", "supersede"},
+		{"one that ended is given up", of(overtaken(time.Second), "n1", "manager", down), "supersede", ""},
+		{"the dead are replaced by one of their group", came("0"), "want n2 leaving lost", ""},
+		{"not by one of another", came("1"), "request-hosts 3 remove [] lost [n2]", "swap"},
+		{"nor so that the group is in one zone", came("0").member("n2", elsewhere), "request-hosts 3 remove [] lost [n2]", "swap"},
 		{"a first installation is waited for", of(first(upgrade()), "n2", "sql", down), "switch n2 2", "installing"},
 		{"and carried on from when another version came in between", first(upgrade()), "begin-passage n1 database 2", ""},
 		{"one kind after the other, over all nodes", done(upgrade(), "manager", "n1"), "begin-passage n2 database 2", ""},

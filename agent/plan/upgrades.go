@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"ferryman"
 	"ferryman/upgrade"
@@ -20,8 +21,8 @@ func upgrades(x *situation) (p proposal) {
 	}
 	r := x.s.Rollout
 	if x.s.Stale() {
-		if r.Supersedable() && !x.firstGoesOn() {
-			p.move(ferryman.Transition{Kind: ferryman.MoveSupersede})
+		if r.Supersedable() {
+			x.supersede(&p)
 			return p
 		}
 		p.wait("supersede", "", "generation %d is accepted and begins after what is carried now", x.s.Accepted.Document.Generation)
@@ -61,7 +62,7 @@ func upgrades(x *situation) (p proposal) {
 // still tells that a part is not moved on: until a person says so, or a newer
 // document's rollout begins.
 func (x *situation) still(part ferryman.Part, pp ferryman.PartProgress) bool {
-	return pp.Status == ferryman.PartHalted || pp.Status == ferryman.PartOpen && x.s.Stale() && !x.carrying(part) && !x.firstGoesOn()
+	return pp.Status == ferryman.PartHalted || pp.Status == ferryman.PartOpen && x.s.Stale() && !x.carrying(part)
 }
 
 // carrying tells that a part has a node under way.
@@ -146,7 +147,7 @@ func (x *situation) carry(p *proposal, part ferryman.Part, pp ferryman.PartProgr
 		}
 		return
 	}
-	if x.s.Stale() && pp.Status != ferryman.PartReverting && !x.firstGoesOn() {
+	if x.s.Stale() && pp.Status != ferryman.PartReverting {
 		return // no passage begins towards what is not wanted any more
 	}
 	if pp.First && part == ferryman.PartDatabase && (x.single || x.installing()) {
@@ -159,16 +160,43 @@ func (x *situation) carry(p *proposal, part ferryman.Part, pp ferryman.PartProgr
 	x.begin(p, part, pp, left)
 }
 
-// firstGoesOn tells that the first rollout of a database without a primary goes on although another
-// is wanted: services run two versions already, and there is none to go back to. Two documents came
-// before the first was carried out.
-func (x *situation) firstGoesOn() bool {
-	r := x.s.Rollout
-	if !r.Open() || x.single {
-		return false
+// supersede turns to the accepted document. A database without a primary has no complete version
+// until its first rollout ends, and whatever starts meanwhile gets the newest. So that those do not
+// pile up, one that a service has run for minHealthy counts as complete before another takes over.
+func (x *situation) supersede(p *proposal) {
+	const part = ferryman.PartDatabase
+	pp := x.s.Rollout.Part(part)
+	if !x.single && x.s.Overtaken() {
+		switch lasted, runs := x.longestRun(pp.To.Target.Version); {
+		case runs && lasted >= x.policy.MinHealthy.Std():
+			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: part, Status: ferryman.PartComplete})
+			return
+		case runs:
+			p.wait("supersede", "", "generation %d is accepted and begins when it is known whether %s, which was just started, lasts",
+				x.s.Accepted.Document.Generation, version(pp.To.Target))
+			return
+		}
 	}
-	pp, part := r.Parts[ferryman.PartDatabase], ferryman.PartDatabase
-	return pp.First && pp.Status == ferryman.PartOpen && !upgrade.Versions(x.units(part, x.nodes), part, ferryman.Target{}, x.s.Desired(part).Target, "")
+	p.move(ferryman.Transition{Kind: ferryman.MoveSupersede})
+}
+
+// longestRun is for how long a service that was started with a version has not been seen to end.
+func (x *situation) longestRun(version string) (longest time.Duration, runs bool) {
+	for _, n := range x.nodes {
+		for _, svc := range n.Member.Services {
+			starts := x.tried(n.ID(), svc.Slot, ferryman.OpStart, 0)
+			if len(starts) == 0 || starts[len(starts)-1].Args.Version != version {
+				continue
+			}
+			s, _ := n.View.Status.Service(svc.Slot)
+			if last := starts[len(starts)-1]; last.Open() {
+				runs = true
+			} else if s.Up() || !n.View.Reachable && last.Outcome.Status != ferryman.StatusFailed {
+				longest, runs = max(longest, x.now.Sub(last.Outcome.Ended)), true
+			}
+		}
+	}
+	return longest, runs
 }
 
 // installing tells that a service has not come up for the first time yet. Where the engine has a

@@ -82,6 +82,7 @@ func (w *world) answer(n *wnode, st ferryman.Step) ferryman.Result {
 	if !n.db.initialised && st.Args.Epoch > 0 { // a rollout does not ask it to be the primary
 		r.Blockers = append(r.Blockers, "there are no data here")
 	}
+	r.PrimaryFirst = w.inPlace && n.db.writable && !st.Args.Alone
 	if n.db.untold {
 		return ferryman.Result{Blockers: []string{"the disk does not tell how far it came"}}
 	}

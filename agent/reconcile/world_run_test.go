@@ -16,7 +16,7 @@ var (
 	worldSeeds = flag.Int("world.seeds", 2000, "how many seeds of the world are tried")
 	worldFrom  = flag.Int("world.from", 0, "how many seeds are left out before them")
 
-	worldKind   = flag.String("world.kind", "replicas", "the kind of database: replicas, stops, groups, or all for a share of each")
+	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, or all for a share of each")
 	worldIgnore = flag.String("world.ignore", "", "invariants that are not looked at, such as I3,zones, to see what lies behind them")
 )
 
@@ -137,6 +137,10 @@ func TestWorldOnceMore(t *testing.T) {
 
 		1000000000017: "who has answered a failover crashes, and comes up with less",
 		1000000000953: "a person's switchover stops the primary while a replica is carried",
+
+		2000000000012: "the host that came for a dead one is of another group",
+		2000000000592: "newer documents overtake the first rollout",
+		2000000000887: "a host too many is in the other zone of a dead one's group",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)

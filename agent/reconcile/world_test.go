@@ -37,6 +37,7 @@ type world struct {
 	hosts   []whost
 	made    int
 	minimal bool
+	inPlace bool // what is rolled out has to reach the primary first
 	results bool // units tell how their processes ended
 
 	writes   int
@@ -61,6 +62,7 @@ func newWorld(seed uint64) *world {
 	w := &world{rng: rand.New(rand.NewPCG(seed, 1)), now: begin, raft: map[ferryman.NodeID]ferryman.Suffrage{},
 		byStep: map[uint64]time.Time{}, bad: map[string]string{}, struck: map[string]int{}, faults: true}
 	w.kind, w.results = kindOf(seed), seed%8 != 1
+	w.inPlace = w.kind == kindStops && seed%7 == 0
 	w.opTime = []time.Duration{50 * time.Millisecond, time.Second, 4 * time.Second}[w.rng.IntN(3)]
 	w.minimal = w.rng.IntN(4) == 0
 	w.automatic(seed)

@@ -43,7 +43,7 @@ func (a *applier) accept(n ferryman.Accepted) error {
 	n.At = a.at
 	a.s.Accepted, a.s.Refused = &n, nil
 	a.event("document", "", 0, false, "generation %d was accepted", n.Document.Generation)
-	if a.s.Stale() && a.s.Rollout.Supersedable() {
+	if a.s.Stale() && a.opensAtOnce() {
 		a.open()
 	}
 	return nil

@@ -68,7 +68,7 @@ func (a *applier) requested(r ferryman.Request) error {
 			return refuse("the document wants release %s, which is in quarantine; publish one that names the version that runs first", q.Key)
 		}
 		a.s.Restarts++
-		if a.s.Rollout.Supersedable() {
+		if a.opensAtOnce() {
 			a.open()
 		}
 	case ferryman.RequestAdopt:

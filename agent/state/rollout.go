@@ -43,6 +43,12 @@ func (a *applier) open() {
 	a.event("rollout", "", 0, false, "the rollout of generation %d began", r.Generation)
 }
 
+// opensAtOnce tells that what is wanted anew needs no word of the plan to begin. Only that sees
+// whether what a first rollout has started runs. Agents of before FormatKeys make no difference.
+func (a *applier) opensAtOnce() bool {
+	return a.s.Rollout.Supersedable() && (a.s.Format < ferryman.FormatKeys || !a.s.Overtaken())
+}
+
 // keepTo makes what a superseded part carried to the last complete version, once
 // the primary took writes there that the one before cannot read: nothing goes
 // back beyond the point of no return.
