@@ -33,9 +33,29 @@ func (x *situation) inTurn(p *proposal, pp ferryman.PartProgress, left []upgrade
 		return left
 	}
 	p.wait("primary-first", id, "the parameters must reach the primary %s first, which is restarted in place", x.name(id))
-	return slices.DeleteFunc(left, func(n upgrade.Node) bool {
-		return !n.Primary && (n.Slot == "" || n.Slot == x.s.Primary.Slot) && running(n)
-	})
+	return slices.DeleteFunc(left, x.replicaRuns)
+}
+
+// outOfTurn ends the passage of a replica that was under way when the rollout turned back, where
+// the primary has to go back first: it could not arrive, and would keep the budget.
+func (x *situation) outOfTurn(p *proposal, n upgrade.Node, pp ferryman.PartProgress) bool {
+	there := maps.Equal(x.primaryService().Launched.Parameters, pp.From.Target.Parameters)
+	if pp.Status != ferryman.PartReverting || there || !x.replicaRuns(n) {
+		return false
+	}
+	if x.asksWayBack(p, pp) {
+		return true
+	}
+	busy := slices.ContainsFunc(x.s.Ledger, func(st ferryman.Step) bool { return st.Open() && st.Node == n.ID() })
+	if busy || !x.primaryFirst(pp) {
+		return false
+	}
+	p.move(ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: n.ID(), Lost: true, Reason: "the primary goes back first"})
+	return true
+}
+
+func (x *situation) replicaRuns(n upgrade.Node) bool {
+	return !n.Primary && (n.Slot == "" || n.Slot == x.s.Primary.Slot) && running(n)
 }
 
 // asksWayBack asks the primary in which order parameters are taken back that have reached it; true

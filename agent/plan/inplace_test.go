@@ -31,6 +31,8 @@ func TestPrimaryFirst(t *testing.T) {
 		{"but after it", changed(true).service("n1", has), "begin-passage n2 database 1", ""},
 		{"it is asked about the way back", back(), "preflight n1 1", ""},
 		{"which may begin with it", back().did(ferryman.OpPreflight, "n1", first), "begin-passage n1 database 1", ""},
-		{"and begins without an answer", back().failed(ferryman.OpPreflight, "n1", nil), "begin-passage n2 database 1", ""},
+		{"a replica that is under way waits for the answer", back().carrying(ferryman.PartDatabase, "n2"), "preflight n1 1", ""},
+		{"and makes room", back().carrying(ferryman.PartDatabase, "n2").did(ferryman.OpPreflight, "n1", first), "end-passage n2 lost", ""},
+		{"it begins without an answer", back().failed(ferryman.OpPreflight, "n1", nil), "begin-passage n2 database 1", ""},
 	})
 }

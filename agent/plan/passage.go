@@ -31,6 +31,7 @@ func (x *situation) passage(p *proposal, n upgrade.Node, pg ferryman.Passage, pp
 	switch {
 	case next.Done:
 		p.move(ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: n.ID()})
+	case pg.Part == ferryman.PartDatabase && x.outOfTurn(p, n, pp):
 	case next.Failed != "" && pp.Status == ferryman.PartOpen:
 		x.fail(p, pg.Part, pp, putBack(n, next.Failed))
 	case next.Failed != "":
