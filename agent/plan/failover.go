@@ -82,13 +82,14 @@ func (x *situation) lost() string {
 	if pg, carried := x.passages()[n.ID()]; carried && pg.Part == ferryman.PartDatabase {
 		return "" // what it is carried to may be what makes it run
 	}
+	idle := min(down, x.now.Sub(n.View.Moved)) // the time that its recovery took is not held against it
 	switch {
 	case ended(svc) && !x.othersHold():
 	case ended(svc) && x.failedLast(n.ID(), svc.Slot, ferryman.OpStart):
 		return "its database ended (" + svc.Unit.Result + ") and could not be started again"
 	case ended(svc) && x.endedOften(n.ID(), svc):
 		return "its database ended again and again (" + svc.Unit.Result + ")"
-	case down >= 2*lease.Length.Std() && !(svc.Instance.Running && svc.Instance.Writable): // of one that hangs the last answer stays
+	case idle >= 2*lease.Length.Std() && !(svc.Instance.Running && svc.Instance.Writable): // of one that hangs the last answer stays
 		return fmt.Sprintf("it has not accepted writes for %s%s", down.Round(time.Millisecond), colon(svc.Instance.Reason))
 	}
 	return ""

@@ -107,6 +107,8 @@ func TestLost(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
 			{"it accepts no writes for two leases", watched(3).instance("n1", unwritable).down("n1", 10*time.Second), begins, ""},
+			{"it has just ended a long recovery", watched(3).instance("n1", unwritable).down("n1", time.Minute).
+				view("n1", func(v *ferryman.NodeView) { v.Moved = t0 }), "promote n1 epoch 3", ""},
 			{"it does not for less", watched(3).instance("n1", unwritable).down("n1", 10*time.Second-1), "promote n1 epoch 3", ""},
 			{"as long as it is the primary", func() *sit {
 				x := watched(3).instance("n1", unwritable).down("n1", time.Hour)

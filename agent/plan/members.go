@@ -108,6 +108,10 @@ func (x *situation) leave(p *proposal, n upgrade.Node) {
 			return
 		}
 		for _, svc := range n.View.Status.Services {
+			if why := svc.Instance.Blockers; svc.Unit.Active && len(why) > 0 {
+				p.wait("blocked", n.ID(), "%s leaves later: it must not be stopped now: %s", n.Name(), why[0])
+				return
+			}
 			if svc.Traits.Can(ferryman.OpDrain) && svc.Unit.Active && !svc.Instance.Drained {
 				x.again(p, ferryman.Step{Op: ferryman.OpDrain, Node: n.ID(), Service: svc.Slot}, 0)
 				return

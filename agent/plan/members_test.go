@@ -65,6 +65,7 @@ func TestMembers(t *testing.T) {
 		try(t, []row{
 			{"its clients go elsewhere first", leaver("n4").service("n4", drains), "drain n4", ""},
 			{"then its database stops", leaver("n4"), "stop n4", ""},
+			{"unless its engine objects", leaver("n4").instance("n4", func(in *instance) { in.Blockers = []string{"it is copied"} }), "", "blocked"},
 			{"then another gets the vote that it has", leaver("n3").stopped("n3"), "vote n4", "vote"},
 			{"then it gives up its vote", voter(leaver("n3"), "n4").stopped("n3"), "demote n3", ""},
 			{"also when nobody can take it", calm(3).document(nodes(2)).member("n3", leaving).stopped("n3"), "demote n3", ""},

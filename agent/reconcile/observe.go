@@ -181,11 +181,12 @@ func lookFor(s ferryman.State) time.Duration {
 	return observeFor
 }
 
-// moved is when what the node's services work at last moved.
+// moved is when what the node's services work at last moved, or was finished.
 func moved(old ferryman.NodeView, seen sighting) time.Time {
 	for _, svc := range seen.status.Services {
 		before, _ := old.Status.Service(svc.Slot)
-		if w, b := svc.Instance.Work, before.Instance.Work; w != nil && (b == nil || *w != *b) {
+		w, b := svc.Instance.Work, before.Instance.Work
+		if w != nil && (b == nil || *w != *b) || w == nil && b != nil && svc.Instance.Running {
 			return seen.at
 		}
 	}

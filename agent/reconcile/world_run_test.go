@@ -141,6 +141,7 @@ func TestWorldOnceMore(t *testing.T) {
 		2000000000012: "the host that came for a dead one is of another group",
 		2000000000592: "newer documents overtake the first rollout",
 		2000000000887: "a host too many is in the other zone of a dead one's group",
+		2000000001120: "the engine objects to the stop of a node that leaves",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)

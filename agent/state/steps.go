@@ -224,7 +224,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 			text += ": " + o.Reason
 		}
 		a.event("database", st.Node, st.ID, false, "%s", text)
-	case st.Op == ferryman.OpClone && o.Result.SetAside != "":
+	case o.Result.SetAside != "" && (st.Op == ferryman.OpClone || a.s.Format >= ferryman.FormatKeys):
 		a.event("data", st.Node, st.ID, true, "old data on %s were set aside in %s; they are kept until you remove them", a.name(st.Node), o.Result.SetAside)
 	}
 	if st.Op == ferryman.OpRequestHosts && a.s.HostRequest != nil && a.s.HostRequest.Step == st.ID {
