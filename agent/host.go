@@ -295,7 +295,9 @@ func newEngine(ctx context.Context, db config.Database) (dbhooks.Engine, error) 
 func engineConfig(db config.Database) dbhooks.Config {
 	extra := map[string]string{"sync_replicas": fmt.Sprint(db.SyncReplicas), redis.ConfigFile: db.ConfigFile, redis.Connect: db.Connect,
 		redis.TLSCA: db.TLSCAFile, redis.TLSCert: db.TLSCertFile, redis.TLSKey: db.TLSKeyFile, redis.TLSServerName: db.TLSServerName,
-		postgres.Locale: db.Locale, postgres.Encoding: db.Encoding, "tier": db.Tier}
+		postgres.Locale: db.Locale, postgres.Encoding: db.Encoding, postgres.Checksums: db.DataChecksums,
+		postgres.PGData: db.PGData, postgres.CloneCommand: db.CloneCommand, postgres.CloneFrom: db.CloneFrom,
+		"tier": db.Tier}
 	maps.DeleteFunc(extra, func(_, v string) bool { return v == "" })
 	return dbhooks.Config{Address: db.Address, Listen: db.Listen, Dir: db.DataDir, Program: db.Program, Username: db.Username, Extra: extra}
 }

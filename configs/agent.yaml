@@ -133,6 +133,19 @@ database:
   #locale: C.UTF-8
   # How it stores text.
   #encoding: UTF8
+  # Whether its pages have checksums: on or off.
+  #data_checksums: on
+  # PostgreSQL's data directory. Without it, data_directory of config_file, or the unit's PGDATA
+  # as `ferryman setup` finds it, or data in data_dir.
+  #pgdata: /srv/pg
+  # Where its tablespaces are, or will be: `ferryman setup` makes these, and lets the agent write.
+  #tablespace_dirs: /srv/ts, /srv/fast
+  # A shell command that restores the newest backup into $PGDATA, to make a replica of. Without
+  # it, or where it fails, pg_basebackup does: docs/postgresql-data.md.
+  #clone_command: pgbackrest --stanza=main --pg1-path="$PGDATA" restore
+  # Whom pg_basebackup copies: primary, or replica where one is fit. Without it, a replica
+  # from 1 GiB on.
+  #clone_from: replica
   # With demodb: how many replicas must hold a write before it counts as written, 0 or 1. For
   # PostgreSQL the desired state says it (durability).
   sync_replicas: 1

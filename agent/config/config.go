@@ -165,6 +165,16 @@ type Database struct {
 	// Locale and Encoding are those of a database that is made anew, with engine postgresql.
 	Locale   string `yaml:"locale"`
 	Encoding string `yaml:"encoding"`
+	// DataChecksums is whether it has checksums, on or off; empty means on.
+	DataChecksums string `yaml:"data_checksums,omitempty"`
+	// PGData is PostgreSQL's data directory; empty means that of ConfigFile, or data in DataDir.
+	PGData string `yaml:"pgdata,omitempty"`
+	// TablespaceDirs are where tablespaces are, or will be, with commas between them.
+	TablespaceDirs string `yaml:"tablespace_dirs,omitempty"`
+	// CloneCommand restores a backup into $PGDATA, and is tried before a base backup.
+	CloneCommand string `yaml:"clone_command,omitempty"`
+	// CloneFrom is whom a base backup is taken of, primary or replica; empty goes by its size.
+	CloneFrom string `yaml:"clone_from,omitempty"`
 	// SyncReplicas is how many replicas must hold a write before it counts.
 	SyncReplicas int `yaml:"sync_replicas"`
 }

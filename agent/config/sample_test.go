@@ -21,7 +21,8 @@ func TestSamplesShowEveryKeyAndItsDefault(t *testing.T) {
 		want    any
 		choices []string // of settings that exclude others, those to leave out
 	}{
-		{"agent.yaml", new(Config), Default(), []string{"locale:", "encoding:", "file:", "unit:", "exec:", "services:"}},
+		{"agent.yaml", new(Config), Default(), []string{"locale:", "encoding:", "data_checksums:",
+			"pgdata:", "tablespace_dirs:", "clone_command:", "clone_from:", "file:", "unit:", "exec:", "services:"}},
 		{"api-server.yaml", new(APIServer), DefaultAPIServer(), []string{"exec:"}},
 	} {
 		t.Run(test.file, func(t *testing.T) {

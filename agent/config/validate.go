@@ -234,11 +234,7 @@ func (c *checker) database(in string, d Database, witness bool) {
 		c.address(in+".health_listen", d.HealthListen, true)
 	}
 	c.sentinel(in, d)
-	for _, s := range []struct{ key, v string }{{"locale", d.Locale}, {"encoding", d.Encoding}} {
-		if s.v != "" && d.Engine != EnginePostgreSQL {
-			c.bad(in+"."+s.key, "is for engine postgresql only")
-		}
-	}
+	c.postgresql(in, d)
 	if d.SyncReplicas < 0 || d.SyncReplicas > 1 {
 		c.bad(in+".sync_replicas", "%d: must be 0 or 1", d.SyncReplicas)
 	}

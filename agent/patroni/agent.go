@@ -132,6 +132,7 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 		}
 		db.str("health_listen", v.bound("restapi.listen", on, port))
 	}
+	v.cloneCommand(db)
 	all.sub("database", db)
 	if hooks := v.hooks(); len(hooks.Content) > 0 {
 		all.put("hooks", hooks, "")
@@ -172,18 +173,16 @@ func (v *conversion) partners() []string {
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 
-// dataDir is the directory above PostgreSQL's own: a copy goes beside the data.
+// dataDir is the directory above PostgreSQL's own, where that is its user's: a copy goes beside the
+// data then. Any other, such as /srv, `ferryman setup` must not give to that user.
 func (v *conversion) dataDir(db *doc) {
 	if v.data == "" {
 		v.say(Remark{First, "postgresql.data_dir", "", fmt.Sprintf("is not set: name the data directory in %s, as data_directory.", SettingsFile)})
 		return
 	}
-	above := filepath.Dir(v.data)
-	if above == "/" {
-		v.say(Remark{First, "postgresql.data_dir", v.pg.where("data_dir"), fmt.Sprintf("%s is right below /. Copies of the database are put beside it, and so there has to be room, and the agent's user needs to be allowed to write there. Better move the data one directory down.", v.data)})
-		return
+	if strings.HasPrefix(v.data, "/var/lib/postgresql/") || strings.HasPrefix(v.data, "/var/lib/pgsql/") {
+		db.str("data_dir", filepath.Dir(v.data))
 	}
-	db.str("data_dir", above)
 }
 
 // programs of PostgreSQL as packages have them: Debian's, and those of PostgreSQL's own repository

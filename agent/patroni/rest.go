@@ -198,15 +198,6 @@ func (v *conversion) special() {
 	if use := v.live.get("postgresql", "use_slots"); use == nil || v.live.on("postgresql", "use_slots") {
 		v.say(Remark{First, "postgresql.use_slots", v.live.where("postgresql", "use_slots"), "has Patroni keep a slot for each replica on every node. Ferryman makes its own, and touches no others, so that those are left, and keep the log until the disk is full. Once all nodes follow, find them on every node (select slot_name from pg_replication_slots where not active), and drop those that are named as nodes: select pg_drop_replication_slot('NAME')."})
 	}
-	var others []string
-	for _, m := range v.methods() {
-		if m != "basebackup" {
-			others = append(others, m)
-		}
-	}
-	if len(others) > 0 {
-		v.say(Remark{Differs, "postgresql.create_replica_methods", v.pg.where("create_replica_methods"), "has no counterpart: new replicas are copied from a node (pg_basebackup), and not by " + strings.Join(others, ", ") + ". Your backups go on as they are."})
-	}
 	if mode := v.local.str("watchdog", "mode"); mode != "" && !strings.EqualFold(mode, "off") && !strings.EqualFold(mode, "false") {
 		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"), "has no counterpart: a process beside the agent, the guard, ends a primary whose lease ran out. It does not reset the host. Against a host that stands still as a whole and goes on later, only synchronous replication protects."})
 	}

@@ -43,6 +43,8 @@ type database struct {
 	signal  string   // what ends it in good order; empty is what the unit says
 	stops   []string // the unit's own commands for that, which go on to be its way to stop
 	access  string   // the directory with the file that says who may log in, where that is not with the data
+	volumes []string // the directories with its data, which may be elsewhere than DataDir
+	learned bool     // PGData is that of the unit, and not in the configuration yet
 	first   bool     // signals are for its first process alone, and SIGHUP has it read its configuration
 }
 
@@ -63,6 +65,10 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	var data, units []string
 	for _, db := range cfg.All() {
 		add(db.DataDir, db.Home)
+		if db.Supervisor != config.SupervisorSystemd {
+			add(db.PGData)
+			add(db.Tablespaces()...)
+		}
 		data = append(data, db.DataDir)
 	}
 	add(cfg.TLS.Dir, filepath.Dir(cfg.ControlSocket))
@@ -75,6 +81,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	var all []file
 	keep := header
 	for _, db := range dbs {
+		add(db.volumes...)
 		add(db.access)
 		all = append(all, file{dropInOf(db.unit), databaseDropIn(configPath, db, len(dbs) > 1)})
 		units = append(units, db.unit)
@@ -104,7 +111,8 @@ func writable(paths []string) string {
 
 // escape keeps systemd from reading more into a path than it says.
 func escape(path string) string {
-	return strings.NewReplacer("%", "%%", `\`, `\\`, " ", `\x20`, `"`, `\x22`, "'", `\x27`).Replace(path)
+	return strings.NewReplacer("%", "%%", `\`, `\\`, " ", `\x20`, `"`, `\x22`, "'", `\x27`,
+		"\n", `\x0a`, "\r", `\x0d`).Replace(path)
 }
 
 // databaseDropIn has the unit run the engine's command in the place of its own: without writes, or
@@ -116,6 +124,9 @@ func databaseDropIn(configPath string, db *database, several bool) string {
 	line("[Unit]")
 	line("# How often it is started is the cluster's to decide.")
 	line("StartLimitIntervalSec=0")
+	for _, dir := range db.volumes { // a disk that is missing is not an empty one
+		line("RequiresMountsFor=%s", escape(dir))
+	}
 	if db.enabled {
 		line("%s=yes", enabledBefore)
 	}
@@ -154,6 +165,14 @@ func databaseDropIn(configPath string, db *database, several bool) string {
 		line("User=%s", db.user)
 	}
 	line("ReadWritePaths=-%s", escape(db.DataDir))
+	for _, dir := range db.volumes {
+		if !within(dir, db.DataDir) {
+			line("ReadWritePaths=-%s", escape(dir))
+		}
+	}
+	if db.PGData != "" {
+		line("Environment=PGDATA=%s", escape(db.PGData))
+	}
 	line("# For a unit with NoExecPaths; where there is ProtectSystem, systemd takes that away from what is named here. The database changes no program.")
 	line("ExecPaths=-/usr/bin/ferryman -%s", escape(db.Home))
 	line("BindReadOnlyPaths=-/usr/bin/ferryman -%s", escape(db.Home))

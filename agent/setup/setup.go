@@ -60,6 +60,9 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 			return fmt.Errorf("unit %s runs as user %s, and %s as %s: the agent is the user of all databases of its host; give them one, by User= in a drop-in of their units",
 				db.unit, db.user, dbs[0].unit, dbs[0].user)
 		}
+		if err := h.notePGData(cfg, configPath, db); err != nil {
+			return err
+		}
 		dbs = append(dbs, db)
 	}
 	want := files(cfg, configPath, dbs)
@@ -116,6 +119,9 @@ func (h Host) own(cfg config.Config, dbs []*database) error {
 	}
 	for _, db := range dbs {
 		if err := h.give(user, db.DataDir, false); err != nil {
+			return err
+		}
+		if err := h.ownVolumes(db); err != nil {
 			return err
 		}
 	}
@@ -199,7 +205,10 @@ func (h Host) look(d config.Database) (*database, error) {
 		return nil, fmt.Errorf("database.unit: %w", err)
 	}
 	engine := h.Engines[d.Slot]
-	db := &database{Database: d, unit: unit, access: h.accessDir(d), signal: engine.StopSignal, first: engine.First}
+	db := &database{Database: d, unit: unit, signal: engine.StopSignal, first: engine.First}
+	if err := h.layout(db, path); err != nil {
+		return nil, err
+	}
 	if db.signal != "" && !signalName.MatchString(db.signal) {
 		return nil, fmt.Errorf("unit %s: the engine of service %s stops its database by %q, which is no signal", unit, d.Slot, db.signal)
 	}

@@ -100,7 +100,12 @@ func Command(root, unit string) string {
 	if err != nil {
 		return ""
 	}
+	return expand(unit, command)
+}
+
+// expand replaces the specifiers that stand for a unit's name.
+func expand(unit, text string) string {
 	name := strings.TrimSuffix(unit, ".service")
 	prefix, instance, _ := strings.Cut(name, "@")
-	return strings.NewReplacer("%%", "%", "%i", instance, "%I", instance, "%p", prefix, "%P", prefix, "%n", unit, "%N", name).Replace(command)
+	return strings.NewReplacer("%%", "%", "%i", instance, "%I", instance, "%p", prefix, "%P", prefix, "%n", unit, "%N", name).Replace(text)
 }

@@ -5,9 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -16,8 +17,9 @@ import (
 // The keys of dbhooks.Config's Extra that say how a new database sorts and stores text. It cannot
 // be changed later.
 const (
-	Locale   = "locale"   // C.UTF-8 when empty
-	Encoding = "encoding" // UTF8 when empty
+	Locale    = "locale"         // C.UTF-8 when empty
+	Encoding  = "encoding"       // UTF8 when empty
+	Checksums = "data_checksums" // on, unless "off"
 )
 
 // access lets in whoever knows a password, from everywhere. It is where a new database begins.
@@ -33,48 +35,83 @@ func (e *Engine) makeBlank(ctx context.Context, st *state, data string) error {
 	if e.cfg.Password == "" {
 		return fmt.Errorf("%w: a new database needs a password, by which the agent and the replicas log in: set database.password_file, on every node", ferryman.ErrInvalid)
 	}
-	if left, err := os.ReadDir(data); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	} else if len(left) > 0 {
-		return fmt.Errorf("%w: %s holds no database, and is not empty (%s): nothing was touched; move it away", ferryman.ErrConflict, data, left[0].Name())
+	here, err := volumesOf(data)
+	if err == nil {
+		err = here.vacant()
 	}
-	if err := os.MkdirAll(e.cfg.Dir, 0o700); err != nil {
-		return err
+	if err == nil {
+		err = errors.Join(os.MkdirAll(e.cfg.Dir, 0o700), e.use(here), e.sweep(data))
 	}
-	part := data + ".new"
-	if err := os.RemoveAll(part); err != nil {
-		return err
-	}
-	password := filepath.Join(e.cfg.Dir, ".ferryman-password")
-	if err := dbhooks.WriteFile(password, []byte(e.cfg.Password+"\n"), 0o600); err != nil {
-		return err
-	}
-	_, err := e.run(ctx, "initdb", "--pgdata="+part, "--no-sync", "--data-checksums", "--username="+e.user(), "--pwfile="+password, "--auth=scram-sha-256",
-		"--locale="+cmp.Or(e.cfg.Extra[Locale], "C.UTF-8"), "--encoding="+cmp.Or(e.cfg.Extra[Encoding], "UTF8"))
-	if err = errors.Join(err, os.Remove(password)); err != nil {
-		return err
-	}
-	c, err := readControl(part)
 	if err != nil {
 		return err
 	}
-	rules, err := os.OpenFile(filepath.Join(part, "pg_hba.conf"), os.O_APPEND|os.O_WRONLY, 0)
+	defer e.sweep(data) // what it cannot remove, the next one tells
+	suffix := stamped(copyPrefix)
+	made := here.spare(suffix)
+	if err := e.initdb(ctx, made); err != nil {
+		return err
+	}
+	c, err := readControl(made.data())
+	if err != nil {
+		return err
+	}
+	next := *st
+	next.Blank, next.Initialised, next.System, next.Rewound = c.system, false, "", ""
+	if st.System != "" { // a person took the data away, which says nothing of the last copy
+		next.Spared = 0
+	}
+	next.Stock = st.Stock || !slices.ContainsFunc(entries(data), ofInitdb)
+	if err := e.replace(st, next); err != nil { // first: it is taken for a database otherwise
+		return err
+	}
+	if err := e.install(st, here, suffix); err != nil {
+		return err
+	}
+	return e.replace(st, next)
+}
+
+// vacant fails where volumes hold more than the host's own files.
+func (vs volumes) vacant() error {
+	for _, v := range vs {
+		for _, name := range entries(v.dir) {
+			if vs.holds(v, name, "") {
+				return fmt.Errorf("%w: %s holds no database, and is not empty (%s): nothing was "+
+					"touched; move it away", ferryman.ErrConflict, v.dir, name)
+			}
+		}
+	}
+	return nil
+}
+
+// initdb leaves nothing to the environment, or to the defaults of a version.
+func (e *Engine) initdb(ctx context.Context, to volumes) error {
+	locale := cmp.Or(e.cfg.Extra[Locale], "C.UTF-8")
+	password := filepath.Join(e.cfg.Dir, ".ferryman-password")
+	args := []string{"--pgdata=" + to.data(), "--no-sync", "--username=" + e.user(),
+		"--pwfile=" + password, "--auth=scram-sha-256", "--locale=" + locale,
+		"--encoding=" + cmp.Or(e.cfg.Extra[Encoding], "UTF8")}
+	const without = "--no-data-checksums" // from 18 on
+	if e.cfg.Extra[Checksums] != "off" {
+		args = append(args, "--data-checksums")
+	} else if help, _ := e.run(ctx, "initdb", "--help"); strings.Contains(help, without) {
+		args = append(args, without)
+	}
+	if wal := to.behind(walDir); wal != "" {
+		args = append(args, "--waldir="+wal)
+	}
+	if err := dbhooks.WriteFile(password, []byte(e.cfg.Password+"\n"), 0o600); err != nil {
+		return err
+	}
+	_, err := e.run(ctx, "initdb", args...)
+	if err = errors.Join(err, os.Remove(password)); err != nil {
+		return cmp.Or(e.hasLocales(ctx, locale), err)
+	}
+	rules, err := os.OpenFile(filepath.Join(to.data(), "pg_hba.conf"), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
 	_, err = rules.WriteString(access)
-	if err = errors.Join(err, rules.Close()); err != nil {
-		return err
-	}
-	next := *st
-	next.Blank, next.Initialised = c.system, false
-	if err := e.replace(st, next); err != nil { // first: it is taken for a database otherwise
-		return err
-	}
-	if err := ignore(os.Remove(data), fs.ErrNotExist); err != nil {
-		return err
-	}
-	return errors.Join(os.Rename(part, data), dbhooks.SyncDir(filepath.Dir(data)))
+	return errors.Join(err, rules.Close())
 }
 
 // initialise makes the blank one the cluster's database.
@@ -92,7 +129,7 @@ func (e *Engine) initialise(ctx context.Context, st state, c *client, in info) (
 			return ferryman.Result{}, err
 		}
 		next := st
-		next.Initialised, next.Blank = true, ""
+		next.Initialised, next.Blank, next.Stock = true, "", false
 		if err := e.replace(&st, next); err != nil {
 			return ferryman.Result{}, err
 		}

@@ -4,158 +4,185 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"net"
+	"math"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
 	"ferryman"
-	"ferryman/dbhooks"
-)
-
-const (
-	copySuffix  = ".copy"       // after the name of the data directory, while the copy is made
-	asidePrefix = ".set-aside-" // after that name, too
-	asideTime   = "20060102T150405.000000000Z"
 )
 
 // clone copies all of the source's data beside those that are here, and then puts them in their
 // place. For that the server ends; its next start has the copy.
 func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.Args) (ferryman.Result, error) {
+	var result ferryman.Result
 	data, err := e.data(ctx)
 	if err != nil {
-		return ferryman.Result{}, err
+		return result, err
 	}
-	if err := e.notPrimary(st, data); err != nil {
-		return ferryman.Result{}, err
+	if err := e.replaceable(st, data); err != nil {
+		return result, err
 	}
 	source, err := e.source(ctx, args.From)
 	if err != nil {
-		return ferryman.Result{}, err
+		return result, err
 	}
 	defer source.Close()
-	blank := own.system != "" && own.system == st.Blank
-	if own.system != "" && !blank && !st.Torn && source.past.contains(own.history(), own.at) {
+	if st.Torn {
+		if err := e.clear(ctx, &st, data); err != nil {
+			return result, err
+		}
+		own = place{}
+	}
+	if own.system != "" && own.system != st.Blank && source.past.contains(own.history(), own.at) {
 		if sends, err := source.sends(ctx, own.at); err != nil || sends {
 			return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 		}
 	}
-	part := data + copySuffix
-	if err := os.RemoveAll(part); err != nil { // of an attempt that did not end
-		return ferryman.Result{}, err
-	}
-	if err := e.copy(ctx, source, part); err != nil {
-		return ferryman.Result{}, err
-	}
-	if err := e.forbidWrites(part); err != nil {
-		return ferryman.Result{}, err
-	}
-	next := st
-	next.Primary, next.From = false, "" // what it was promoted for goes now
-	if err := e.replace(&st, next); err != nil {
-		return ferryman.Result{}, err
-	}
-	if err := e.shut(ctx, data); err != nil {
-		return ferryman.Result{}, err
-	}
-	var result ferryman.Result
-	if blank {
-		err = os.RemoveAll(data)
-	} else {
-		aside := data + asidePrefix + time.Now().UTC().Format(asideTime)
-		if err = os.Rename(data, aside); err == nil {
-			result.SetAside = aside
-		}
-		err = ignore(err, fs.ErrNotExist)
-	}
-	if err == nil {
-		err = errors.Join(os.Rename(part, data), dbhooks.SyncDir(filepath.Dir(data)))
-	}
-	if err != nil {
+	if err := errors.Join(os.MkdirAll(e.cfg.Dir, 0o700), e.sweep(data)); err != nil {
 		return result, err
 	}
-	next.Initialised, next.Blank, next.Torn, next.Rewound = false, "", false, ""
-	if err := e.replace(&st, next); err != nil {
+	defer e.sweep(data) // what it cannot remove, the next one tells
+	c := &cloning{Engine: e, st: st, primary: source}
+	if err := source.ask(ctx, asksNeeds, &c.needs); err != nil {
+		return result, err
+	}
+	if c.here, err = e.placeCopy(ctx, c.needs, data, own.system == source.past.system); err != nil {
+		return result, err
+	}
+	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil { // what comes after the copy
+		return result, err
+	}
+	if err := c.copy(ctx, own); err != nil {
+		return result, err
+	}
+	if result.SetAside, err = c.swap(ctx, own.system != "" && own.system == st.Blank); err != nil {
 		return result, err
 	}
 	e.setDiverged("")
 	at, err := e.held(ctx)
+	if c.restored { // the rest of its WAL is in the archive
+		at.place, _, err = backupStart(data, source.past.names)
+	}
 	result.History, result.Position = at.history(), uint64(at.at)
-	return result, errors.Join(err, e.writeConfig(ctx, st, data))
+	return result, errors.Join(err, e.writeConfig(ctx, c.st, data))
 }
 
-// shut ends the server and waits for all of its processes.
-func (e *Engine) shut(ctx context.Context, data string) error {
-	p, err := server(data)
-	if err != nil {
-		return err
-	}
-	if err := p.stop(ctx); err != nil {
-		return err
-	}
-	return bury(ctx, data)
+// cloning is one clone that is under way.
+type cloning struct {
+	*Engine
+	st       state
+	primary  *source
+	needs    needs
+	here     volumes // where the copy goes in the end
+	suffix   string  // of the spare directories in which it is made
+	restored bool    // it is from the archive
+	failures []string
 }
 
-// copy is a base backup, with the log that it needs.
-func (e *Engine) copy(ctx context.Context, source *source, to string) error {
-	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil { // what comes after the copy
-		return err
-	}
-	var total ferryman.Bytes
-	if err := source.ask(ctx, "select sum(pg_database_size(oid)) from pg_database", &total); err != nil {
-		return err
-	}
-	e.setWork(&ferryman.Work{What: "receives a full copy", Total: total})
-	defer e.setWork(nil)
-	host, port, err := net.SplitHostPort(source.addr)
+// cloneLog says where the last copy came from, and why not from elsewhere.
+const cloneLog = "ferryman-clone.log"
+
+// copy tries what spares the primary first: the archive, then a standby. Where such a copy hung, or
+// could not follow, the next one is from the primary.
+func (c *cloning) copy(ctx context.Context, own place) error {
+	donor, err := c.donor(ctx, c.primary, c.needs.size())
 	if err != nil {
 		return err
 	}
-	program, err := e.tool("pg_basebackup")
-	if err != nil {
+	archive := c.cfg.Extra[CloneCommand] != ""
+	if c.st.Spared > 0 && (own.system != c.primary.past.system || uint64(own.at) < c.st.Spared) {
+		archive, donor = false, ""
+		c.failures = []string{"the last copy from elsewhere did not come to follow it"}
+	}
+	next := c.st
+	if next.Spared = 0; archive || donor != "" {
+		next.Spared = math.MaxUint64
+	}
+	if err := c.replace(&c.st, next); err != nil {
 		return err
 	}
-	elsewhere, err := source.tablespaces(ctx)
+	restore := func(to volumes) error { return c.restore(ctx, c.primary, c.here.data(), to) }
+	if c.restored = archive && c.attempt("database.clone_command", restore) == nil; c.restored {
+		return nil
+	}
+	from := func(addr string) error {
+		return c.attempt(addr, func(to volumes) error { return c.baseBackup(ctx, addr, to) })
+	}
+	if donor != "" && from(donor) == nil {
+		return nil
+	}
+	before := c.why()
+	if err := from(c.primary.addr); err != nil {
+		return fmt.Errorf("%w%s", err, before)
+	}
+	return nil
+}
+
+// why is what failed so far.
+func (c *cloning) why() string {
+	if len(c.failures) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(c.failures, "; ") + ")"
+}
+
+// attempt has one method fill spare directories. Each has its own: a program that an agent left
+// behind may still write to earlier ones.
+func (c *cloning) attempt(origin string, fill func(volumes) error) error {
+	c.suffix = stamped(copyPrefix)
+	err := c.sweep(c.here.data())
+	to := c.here.spare(c.suffix)
+	for _, v := range to {
+		err = errors.Join(err, os.MkdirAll(v.dir, 0o700))
+	}
+	what := "receives a full copy from " + origin + c.why()
+	note := time.Now().UTC().Format(time.RFC3339) + " " + what + "\n"
+	err = errors.Join(err, generate(filepath.Join(c.cfg.Dir, cloneLog), []byte(note)))
+	defer c.report(what, func() (_, _ ferryman.Bytes) { return to.size(), c.needs.size() })()
+	if err == nil {
+		err = fill(to)
+	}
+	if err == nil {
+		err = c.forbidWrites(to.data())
+	}
 	if err != nil {
-		return err
+		c.failures = append(c.failures, origin+" failed: "+strings.Join(strings.Fields(err.Error()), " "))
 	}
-	if log, err := os.Readlink(filepath.Join(strings.TrimSuffix(to, copySuffix), "pg_wal")); err == nil && filepath.IsAbs(log) {
-		elsewhere = append(elsewhere, "--waldir="+beside(log))
-	}
-	_, err = run(ctx, program, e.login(), append(elsewhere, "--pgdata="+to, "--host="+host, "--port="+port, "--username="+e.user(), "--no-password",
-		"--wal-method=stream", "--checkpoint=fast", "--no-manifest")...)
 	return err
 }
 
-// copied is how the directory of a copy ends in that of a tablespace.
-var copied = regexp.MustCompile(`/ferryman-[0-9]+$`)
-
-// tablespaces says where those of a copy go: each beside what is in the same directory on this host
-// already, to which data that were set aside belong.
-func (s *source) tablespaces(ctx context.Context) ([]string, error) {
-	var all, to []string
-	err := s.ask(ctx, "select coalesce(json_agg(l), '[]') from (select pg_tablespace_location(oid) l from pg_tablespace) t where l <> ''", &all)
-	for _, path := range all {
-		to = append(to, "--tablespace-mapping="+strings.ReplaceAll(path, "=", `\=`)+"="+strings.ReplaceAll(beside(path), "=", `\=`))
+// swap puts the copy in the place of the old data, and says where those are kept, unless blank.
+func (c *cloning) swap(ctx context.Context, blank bool) (aside string, err error) {
+	unlock, err := c.lockData()
+	if err != nil {
+		return "", err
 	}
-	return to, err
-}
-
-// beside is a new directory on the disk of one that has a place of its own.
-func beside(path string) string {
-	return fmt.Sprintf("%s/ferryman-%d", copied.ReplaceAllString(path, ""), time.Now().UnixNano())
-}
-
-// login is how PostgreSQL's own programs log in: what is in their environment, only their user can
-// read.
-func (e *Engine) login() []string {
-	names := map[string]string{"sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT", "sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY"}
-	env := []string{"PGPASSWORD=" + e.cfg.Password}
-	for _, s := range e.transport() {
-		env = append(env, names[s.name]+"="+s.value)
+	defer unlock()
+	suffix := stamped(asidePrefix)
+	if blank {
+		suffix = stamped(copyPrefix)
 	}
-	return env
+	old, err := c.vacate(ctx, &c.st, c.here.data(), suffix)
+	if err != nil {
+		return "", err
+	}
+	if dir := old.spare(suffix).data(); !blank && os.Remove(dir) != nil { // unless it is empty
+		aside = dir
+		for _, name := range stock { // for whoever starts them, to look for what was lost
+			_ = copyFile(filepath.Join(old.data(), name), filepath.Join(aside, name))
+		}
+	}
+	if err := c.install(&c.st, c.here, c.suffix); err != nil {
+		return aside, err
+	}
+	next := c.st
+	next.Initialised, next.Blank, next.Stock, next.System = false, "", false, c.primary.past.system
+	next.Torn, next.Spare, next.Rewound = false, "", ""
+	next.Spared = min(next.Spared, uint64(c.primary.past.at))
+	if c.restored {
+		next.Rewound = c.primary.addr
+	}
+	return aside, c.replace(&c.st, next)
 }

@@ -71,7 +71,8 @@ type ended struct {
 }
 
 // held is what an instance that is down holds, from its disk. After a crash that takes a look at
-// all of the log since the last checkpoint, and so it is kept until the control file changes.
+// all of the log since the last checkpoint, and so it is kept until the control file changes or
+// the log goes on, as by sessions that outlived their server.
 func (e *Engine) held(ctx context.Context) (past, error) {
 	data, err := e.data(ctx)
 	if err != nil {
@@ -84,15 +85,25 @@ func (e *Engine) held(ctx context.Context) (past, error) {
 	if err != nil {
 		return past{}, err
 	}
+	st, err := e.load()
+	if err == nil {
+		err = st.foreign(c, data)
+	}
+	if err != nil {
+		return past{}, err
+	}
+	if st.Torn {
+		return past{}, errNoData
+	}
+	l, err := openLog(filepath.Join(data, walDir))
+	if err != nil {
+		return past{}, err
+	}
+	defer l.Close()
 	e.mu.Lock()
 	known := e.ended
 	e.mu.Unlock()
-	if known.control != c {
-		l, err := openLog(filepath.Join(data, "pg_wal"))
-		if err != nil {
-			return past{}, err
-		}
-		defer l.Close()
+	if _, err := l.next(known.timeline, known.at); known.control != c || err == nil {
 		known.control = c
 		if known.timeline, known.at, err = l.end(c.timeline, c.checkpoint); err != nil {
 			return past{}, err

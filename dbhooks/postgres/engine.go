@@ -34,7 +34,7 @@ type Engine struct {
 }
 
 // New returns the engine of the server that cfg describes.
-func New(cfg dbhooks.Config) *Engine { return &Engine{cfg: cfg} }
+func New(cfg dbhooks.Config) *Engine { return &Engine{cfg: withLayout(cfg)} }
 
 var ops = []ferryman.Op{
 	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 
@@ -16,9 +17,21 @@ import (
 // PGData is the key of dbhooks.Config's Extra that names the data directory.
 const PGData = "pgdata"
 
-// NamedData is the data directory that a configuration names, by itself or by the host's
+// withLayout leaves out a ConfigFile that is the postgresql.conf in the data directory: that is
+// read anyway, and is not there before initdb.
+func withLayout(cfg dbhooks.Config) dbhooks.Config {
+	dir, name := filepath.Split(cfg.Extra[ConfigFile])
+	data := cmp.Or(cfg.Extra[PGData], filepath.Join(cfg.Dir, "data"))
+	if name == "postgresql.conf" && sameFile(dir, data) {
+		cfg.Extra = maps.Clone(cfg.Extra)
+		delete(cfg.Extra, ConfigFile)
+	}
+	return cfg
+}
+
+// namedData is the data directory that a configuration names, by itself or by the host's
 // postgresql.conf; empty where it names none.
-func NamedData(cfg dbhooks.Config) (string, error) {
+func namedData(cfg dbhooks.Config) (string, error) {
 	named, file := cfg.Extra[PGData], cfg.Extra[ConfigFile]
 	if file == "" {
 		return named, nil
@@ -50,7 +63,7 @@ func (e *Engine) pgdata() (string, error) {
 			"PostgreSQL itself: name that in database.pgdata, and leave data_dir out",
 			ferryman.ErrInvalid, e.cfg.Dir))
 	}
-	dir, err := NamedData(e.cfg)
+	dir, err := namedData(e.cfg)
 	if err != nil {
 		return "", err
 	}

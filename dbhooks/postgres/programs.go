@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 )
 
 // Release is release.json at the top of an unpacked release: what this build is called.
@@ -175,4 +176,18 @@ func run(ctx context.Context, path string, env []string, args ...string) (string
 		return "", fmt.Errorf("%s: %w: %s", filepath.Base(path), errors.Join(ctx.Err(), err), strings.TrimSpace(said.String()))
 	}
 	return strings.TrimSpace(out.String()), nil
+}
+
+// runLong is run for those that copy data. Their children end with them.
+func runLong(ctx context.Context, said *transcript, path string, env []string, args ...string) error {
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.Env, cmd.Stdout, cmd.Stderr = slices.Concat(environment, env), said, said
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.Dir, cmd.WaitDelay = "/", 5*time.Second // tools leave helpers behind that fetch ahead
+	if err := ignore(cmd.Run(), exec.ErrWaitDelay); err != nil {
+		return fmt.Errorf("%s: %w: %s", filepath.Base(path), errors.Join(ctx.Err(), err),
+			strings.TrimSpace(said.String()))
+	}
+	return nil
 }

@@ -9,6 +9,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -22,7 +24,7 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if err := e.notPrimary(st, data); err != nil {
+	if err := e.replaceable(st, data); err != nil {
 		return ferryman.Result{}, err
 	}
 	source, err := e.source(ctx, args.From)
@@ -41,8 +43,12 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	if err == nil {
 		err = source.settles(ctx)
 	}
+	var here volumes
 	if err == nil {
-		err = changeable(data)
+		here, err = volumesOf(data)
+	}
+	if err == nil {
+		err = errors.Join(e.use(here), here.changeable(e.major()))
 	}
 	if err != nil {
 		return ferryman.Result{}, fmt.Errorf("%w; clone it", err)
@@ -53,57 +59,115 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	if c, err := readControl(data); err != nil || !c.clean() {
 		return ferryman.Result{}, errors.Join(errors.New("it did not end in good order: start it, and try again"), err)
 	}
-	result := ferryman.Result{SetAside: data + asidePrefix + time.Now().UTC().Format(asideTime)}
-	if err := keepLog(data, result.SetAside, from); err != nil {
-		return result, fmt.Errorf("set aside what is taken back: %w", err)
-	}
 	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil { // what it writes from now on
-		return result, err
+		return ferryman.Result{}, err
 	}
-	next := st
-	next.Primary, next.From, next.Torn = false, "", true
-	if err := e.replace(&st, next); err != nil {
-		return result, err
+	kept := here.spare(stamped(copyPrefix)).data()
+	defer e.sweep(data) // what it cannot remove, the next clone tells
+	if err := keepLog(data, kept, from); err != nil {
+		return ferryman.Result{}, fmt.Errorf("set aside what is taken back: %w", err)
 	}
-	if err := e.rewindTo(ctx, source, data); err != nil {
-		return result, err
+	aside := here.spare(stamped(asidePrefix)).data()
+	if err := errors.Join(os.Rename(kept, aside), dbhooks.SyncDir(filepath.Dir(aside))); err != nil {
+		return ferryman.Result{}, err
 	}
-	if err := e.forbidWrites(data); err != nil {
-		return result, err
-	}
-	next.Torn, next.Rewound = false, args.From
-	if err := e.replace(&st, next); err != nil {
-		return result, err
+	if err := e.rewindTo(ctx, &st, source, data); err != nil {
+		if !st.Torn && st.Rewound == "" { // nothing was taken back
+			return ferryman.Result{}, errors.Join(err, os.RemoveAll(aside))
+		}
+		return ferryman.Result{SetAside: aside}, err
 	}
 	e.setDiverged("")
-	return result, nil
+	return ferryman.Result{SetAside: aside}, nil
 }
 
-func (e *Engine) rewindTo(ctx context.Context, source *source, data string) error {
-	e.setWork(&ferryman.Work{What: "takes back what the primary does not have"})
-	defer e.setWork(nil)
-	host, port, err := net.SplitHostPort(source.addr)
-	if err != nil {
-		return err
-	}
+// rewindTo has pg_rewind work in spare directories. There it meets none of the host's own files,
+// which it would replace, remove or fail at, and what it leaves half done is in no server's way.
+func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data string) error {
 	program, err := e.tool("pg_rewind")
 	if err != nil {
 		return err
 	}
-	_, err = run(ctx, program, e.login(), "--target-pgdata="+data, "--source-server="+words(setting{"host", host}, setting{"port", port}, setting{"user", e.user()}, setting{"dbname", "postgres"}))
-	return err
+	fetch, err := e.restoreCommand(ctx, data)
+	if err != nil {
+		return err
+	}
+	altered, err := os.ReadFile(filepath.Join(data, autoName))
+	if err = ignore(err, fs.ErrNotExist); err != nil {
+		return err
+	}
+	unlock, err := e.lockData()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	here, err := e.vacate(ctx, st, data, stamped(asidePrefix))
+	if err != nil {
+		return err
+	}
+	target, next := here.spare(st.Spare), *st
+	next.Rewound, next.Spared = source.addr, 0
+	if err := e.replace(st, next); err != nil {
+		return err
+	}
+	touched, failed := e.pgRewind(ctx, program, source.addr, target, fetch)
+	if failed != nil && touched {
+		return errors.Join(failed, spoil(target.data()))
+	}
+	if failed != nil {
+		next.Rewound = ""
+	}
+	err = errors.Join(e.forbidWrites(target.data()),
+		dbhooks.WriteFile(filepath.Join(target.data(), autoName), altered, 0o600))
+	if err != nil {
+		return errors.Join(failed, err)
+	}
+	here = slices.DeleteFunc(here, func(v volume) bool { // tablespaces that the source has not
+		return !exists(filepath.Join(target.data(), v.link))
+	})
+	if err := here.spare(st.Spare).moveTo(here); err != nil {
+		return errors.Join(failed, err)
+	}
+	for _, v := range target { // what is left are the files of the source's host
+		failed = errors.Join(failed, os.RemoveAll(v.dir))
+	}
+	next.Torn, next.Spare = false, ""
+	return errors.Join(failed, e.replace(st, next))
 }
 
-// notPrimary refuses to replace the data of a server that takes writes.
-func (e *Engine) notPrimary(st state, data string) error {
-	c, err := readControl(data)
-	if err != nil || c.state != inProduction || !st.Primary || st.Fenced {
-		return ignore(err, fs.ErrNotExist)
+// pgRewind also says whether the data were changed. fetch is a restore_command, or empty.
+func (e *Engine) pgRewind(ctx context.Context, program, from string, target volumes, fetch string) (bool, error) {
+	host, port, err := net.SplitHostPort(from)
+	if err != nil {
+		return false, err
 	}
-	if p, err := server(data); err != nil || p != nil {
-		return errors.Join(fmt.Errorf("%w: this is a writable primary", ferryman.ErrConflict), err)
+	args := []string{"--progress", "--target-pgdata=" + target.data(), "--source-server=" + words(
+		setting{"host", host}, setting{"port", port}, setting{"user", e.user()},
+		setting{"dbname", "postgres"})}
+	if fetch != "" { // it reads that with the data: --config-file is there from 15 on only
+		line := setting{"restore_command", fetch}.String() + "\n"
+		if err := generate(filepath.Join(target.data(), "postgresql.conf"), []byte(line)); err != nil {
+			return false, err
+		}
+		args = append(args, "--restore-target-wal")
 	}
-	return nil
+	var said transcript
+	wal := filepath.Join(target.data(), walDir) + "/"
+	before := sizeOf(wal)
+	defer e.report("takes back what the primary does not have", func() (_, _ ferryman.Bytes) {
+		if done, total := said.progress(); total > 0 {
+			return done, total
+		}
+		return max(sizeOf(wal), before) - before, 0 // what it has fetched from the archive
+	})()
+	err = runLong(ctx, &said, program, e.login(), args...)
+	// It says how much there is to copy before it changes anything.
+	touched := said.counts || strings.Contains(said.String(), "need to copy") ||
+		len(said.String()) == transcriptLength
+	if err == nil && !exists(filepath.Join(target.data(), "backup_label")) {
+		err = errors.New("pg_rewind saw nothing to take back, though the two went apart; clone it")
+	}
+	return touched, unreadable(err, from)
 }
 
 // parts is where the source's history left that of an instance. pg_rewind goes by the numbers of
@@ -143,18 +207,31 @@ func (s *source) settles(ctx context.Context) error {
 	return nil
 }
 
-// changeable fails where a file cannot be written: pg_rewind would stop half-way.
-func changeable(data string) error {
-	return filepath.WalkDir(data, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.Type().IsRegular() {
-			return err
+// changeable fails where the database has a file that pg_rewind would stop at half-way.
+func (vs volumes) changeable(major string) error {
+	check := func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return ignore(err, fs.ErrNotExist) // the server still runs
+		case filepath.Base(filepath.Dir(path)) == tablespaceLinks:
+		case !d.IsDir() && !d.Type().IsRegular():
+			return fmt.Errorf("%s is a link or a special file, which pg_rewind cannot handle", path)
+		case !mayWrite(path) && exists(path):
+			return fmt.Errorf("%s cannot be written, as pg_rewind has to", path)
 		}
-		f, err := os.OpenFile(path, os.O_WRONLY, 0)
-		if err != nil {
-			return err
+		return nil
+	}
+	for _, v := range vs {
+		for _, name := range entries(v.dir) {
+			if !vs.holds(v, name, major) {
+				continue
+			}
+			if err := filepath.WalkDir(filepath.Join(v.dir, name), check); err != nil {
+				return err
+			}
 		}
-		return f.Close()
-	})
+	}
+	return nil
 }
 
 // keepLog copies the log from a place on.
@@ -164,7 +241,7 @@ func keepLog(data, to string, from lsn) error {
 		return err
 	}
 	defer l.Close()
-	if err := os.Mkdir(to, 0o700); err != nil {
+	if err := os.MkdirAll(to, 0o700); err != nil {
 		return err
 	}
 	files, err := os.ReadDir(l.dir)
@@ -196,34 +273,59 @@ func copyFile(from, to string) error {
 	return errors.Join(err, out.Sync(), out.Close())
 }
 
-// stranded gives up data that were rewound to another instance than the one that they are to follow
-// now, before they had all that they need of it.
+// stranded gives up data that were rewound or restored, and cannot get the WAL without which they
+// let in nobody: it was that of another instance than they are to follow now, or it is gone.
 func (e *Engine) stranded(ctx context.Context, from string) error {
 	st, err := e.load()
-	if err != nil || st.Rewound == "" || st.Rewound == from {
+	if err != nil || st.Rewound == "" {
 		return err
 	}
 	data, err := e.data(ctx)
 	if err != nil {
 		return err
 	}
+	lacks := "WAL that only " + st.Rewound + " has"
+	if st.Rewound == from {
+		segment := e.lostSegment(ctx, data, from)
+		if segment == "" {
+			return nil
+		}
+		lacks = segment + ", which comes neither from the archive nor from " + from
+	}
 	next := st
 	next.Torn, next.Rewound = true, ""
 	if err := e.replace(&st, next); err != nil {
 		return err
 	}
-	return errors.Join(errors.New("it was rewound to another instance, and lacks log that only that one has: start it, and clone it"), e.shut(ctx, data))
+	return errors.Join(fmt.Errorf("it lacks %s: start it, and clone it", lacks), e.shut(ctx, data))
 }
 
-// clear sets aside what a rewind left that did not end, so that it is never started.
-func (e *Engine) clear(ctx context.Context, st *state, data string) error {
-	if err := e.shut(ctx, data); err != nil {
-		return err
+// lostSegment is the file of the WAL that a server has long been waiting for, if the source has
+// recycled it.
+func (e *Engine) lostSegment(ctx context.Context, data, from string) string {
+	for _, name := range []string{walDir, "postmaster.opts"} { // the last fetch, and the start
+		if at, err := changed(filepath.Join(data, name)); err != nil || time.Since(at) < stuckAfter {
+			return ""
+		}
 	}
-	if err := ignore(os.Rename(data, data+asidePrefix+time.Now().UTC().Format(asideTime)), fs.ErrNotExist); err != nil {
-		return err
+	p, _ := server(data)
+	if p == nil {
+		return ""
 	}
-	next := *st
-	next.Torn = false
-	return e.replace(st, next)
+	_, segment, _ := strings.Cut(p.title("startup"), "waiting for ")
+	if len(segment) != 24 {
+		return ""
+	}
+	c, err := e.reach(ctx, from)
+	if err != nil {
+		return ""
+	}
+	defer c.Close()
+	var oldest string
+	err = c.ask(ctx, `select to_json(min(substr(name, 9) collate "C")) from pg_ls_waldir()
+		where length(name) = 24`, &oldest)
+	if err != nil || oldest <= segment[8:] {
+		return ""
+	}
+	return segment
 }

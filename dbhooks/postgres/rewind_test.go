@@ -5,10 +5,14 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
 	"testing"
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres"
 )
 
 // An old primary that wrote on takes that back, without a copy of all data. What it takes back is
@@ -157,5 +161,108 @@ func TestTimelinesOfOneNumber(t *testing.T) {
 	a.must(ferryman.OpFollow, from)
 	if got := a.ask("select count(*) from longer"); got != "1000" {
 		t.Errorf("rows: got %s, want 1000", got)
+	}
+}
+
+// A primary that was killed comes back right after the promotion, with its configuration elsewhere
+// as Debian has it, and with files that pg_rewind would replace or fail at.
+func TestRewindLeavesTheHostsFiles(t *testing.T) {
+	t.Parallel()
+	etc := t.TempDir()
+	succeed(t, os.WriteFile(etc+"/postgresql.conf", nil, 0o600))
+	old, next := pair(t, server(t), map[string]string{"config_file": etc + "/postgresql.conf"})
+	succeed(t, os.Remove(old.inData("postgresql.conf")),
+		os.WriteFile(old.inData("server.key"), []byte("old"), 0o400),
+		os.WriteFile(next.inData("server.key"), []byte("next"), 0o400),
+		os.Symlink(etc, old.inData("linked")), os.Mkdir(old.inData("lost+found"), 0),
+		syscall.Mknod(old.inData(".s.PGSQL.1"), syscall.S_IFSOCK|0o600, 0))
+	old.ask("alter system set work_mem = '7MB'")
+	old.ask("create table kv as select generate_series(1, 100000) k") // for a slow first checkpoint
+	at := old.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable })
+	next.must(ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	old.ask("insert into kv values (0)")
+	old.ask("create tablespace lost location '" + t.TempDir() + "'")
+	pid, err := strconv.Atoi(strings.Fields(old.ask("select pg_read_file('postmaster.pid')"))[0])
+	succeed(t, err)
+	succeed(t, syscall.Kill(pid, syscall.SIGKILL))
+	<-old.ended
+	old.start()
+	next.answers("select timeline_id from pg_control_checkpoint()", "2") // and it writes on 3
+
+	spaces, _ := filepath.Glob(old.inData("pg_tblspc/*/PG_*"))
+	odd := filepath.Join(spaces[0], "odd")
+	succeed(t, os.WriteFile(odd, nil, 0o400))
+	_, err = old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	failsWith(t, err, "odd cannot be written")
+	succeed(t, os.Remove(odd))
+
+	old.rejoins(ferryman.OpRewind, next, 2)
+	old.answers("select count(*) from kv", "100000")
+	old.answers("show work_mem", "7MB")
+	fileHas(t, old.inData("server.key"), "old")
+	fileHas(t, old.inData("linked/postgresql.conf"), "")
+}
+
+// Without the WAL back to the last common checkpoint a rewind changes nothing. The archive has it.
+func TestRewindWithTheArchive(t *testing.T) {
+	t.Parallel()
+	program, archive := server(t), t.TempDir()
+	old, next := newInstance(t, program, nil), newInstance(t, program, nil)
+	with := map[string]string{"archive_mode": "on", "archive_command": "cp %p " + archive + "/%f",
+		"wal_keep_size": "0", "max_slot_wal_keep_size": "0"}
+	old.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
+	old.founds().ask("create table kv as select 1 k")
+	next.rejoins(ferryman.OpClone, old, 1)
+	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	old.ask("insert into kv values (2)")
+	old.archived()
+	old.losesTo(next, 2, recycles...)
+	_, err := old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	failsWith(t, err, "could not")
+	old.start()
+	old.answers("select count(*) from kv", "2")
+
+	with["restore_command"] = "cp " + archive + "/%f %p"
+	old.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
+	old.rejoins(ferryman.OpRewind, next, 2)
+	old.answers("select count(*) from kv", "1")
+}
+
+// What a rewind leaves that fails half-way, nobody can start. A copy takes its place.
+func TestRewindFailsHalfWay(t *testing.T) {
+	t.Parallel()
+	old, next := pair(t, server(t), nil)
+	old.losesTo(next, 2, "create table lost (n int)")
+	succeed(t, os.WriteFile(old.inData("pg_ident.conf"), []byte("# of old\n"), 0o600),
+		os.WriteFile(next.inData("unreadable"), []byte("x"), 0o200))
+	_, err := old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	failsWith(t, err, "let the database's user read that")
+	if found, _ := filepath.Glob(old.cfg.Dir + "/*/global/pg_control"); len(found) > 0 {
+		t.Errorf("got %v, want nothing that can be started", found)
+	}
+	old.start()
+	if in, err := old.Status(t.Context()); err != nil || in.Initialised || len(in.SetAside) != 2 {
+		t.Errorf("got %+v, %v; want no data, and the WAL and the remains set aside", in, err)
+	}
+	succeed(t, os.Remove(next.inData("unreadable")))
+	old.rejoins(ferryman.OpClone, next, 2)
+	fileHas(t, old.inData("pg_ident.conf"), "# of old")
+}
+
+// Sessions that outlive their server write on, and the control file stays as it is.
+func TestWALGoesOnAfterTheServer(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	n.ask("checkpoint")
+	cfg := n.cfg
+	cfg.Extra = map[string]string{"connect": t.TempDir()} // where nobody listens
+	disk := postgres.New(cfg)
+	before, err := disk.Status(t.Context())
+	succeed(t, err)
+	n.ask("create table later (n int)")
+	after, err := disk.Status(t.Context())
+	if err != nil || before.Position == 0 || after.Position <= before.Position {
+		t.Errorf("got %+v, %v; want a position after %d", after, err, before.Position)
 	}
 }

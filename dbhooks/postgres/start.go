@@ -47,13 +47,16 @@ func (e *Engine) command(ctx context.Context, home string) (dbhooks.Command, err
 	if err == nil && !there {
 		err = e.makeBlank(ctx, &st, data)
 	}
+	if c, unread := readControl(data); err == nil && unread == nil {
+		err = st.foreign(c, data)
+	}
 	if err == nil {
 		err = e.endOther(ctx, st, data)
 	}
 	if err == nil {
 		err = bury(ctx, data)
 	}
-	if err == nil {
+	if info, unread := os.Stat(data); err == nil && unread == nil && info.Mode().Perm() != 0o750 {
 		err = os.Chmod(data, 0o700) // it starts with no other rights, as a copy by hand may have
 	}
 	if err == nil {

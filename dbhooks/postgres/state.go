@@ -1,6 +1,9 @@
 package postgres
 
 import (
+	"fmt"
+
+	"ferryman"
 	"ferryman/dbhooks"
 )
 
@@ -12,11 +15,20 @@ type state struct {
 	// Blank is the system identifier of the data that only let a process come up where there are
 	// none yet. Any others are a database, whoever made them.
 	Blank string `json:"blank,omitempty"`
-	// Torn tells that a rewind began and did not end: what is there is no database any more.
-	Torn bool `json:"torn,omitempty"`
-	Sync told `json:"sync,omitzero"`
-	// Rewound is the instance to which the data were rewound, until they follow one. They lack the
-	// log that it wrote meanwhile, and no server lets in anybody before it has that.
+	// Stock tells that the configuration in the data directory is initdb's, of blank data.
+	Stock bool `json:"stock,omitempty"`
+	// System is the system identifier of the cluster's database, once this instance has held it.
+	System string `json:"system,omitempty"`
+	// Torn tells that a rewind or a move began and did not end: what is there is no database. The
+	// rest of it is in the spare directories whose names end in Spare.
+	Torn  bool   `json:"torn,omitempty"`
+	Spare string `json:"spare,omitempty"`
+	// Spared is where the primary was when the last copy was taken from elsewhere, and the highest
+	// number until that is whole. Data that never came so far show that such a copy does not work.
+	Spared uint64 `json:"spared,omitempty"`
+	Sync   told   `json:"sync,omitzero"`
+	// Rewound is the instance to which the data were rewound or restored, until they follow one.
+	// They lack the log that it wrote meanwhile, and no server lets in anybody before it has that.
 	Rewound string `json:"rewound,omitempty"`
 }
 
@@ -31,9 +43,36 @@ func (e *Engine) replace(old *state, next state) error {
 	if *old == next {
 		return nil
 	}
+	if next.System == "" && (next.Primary || next.From != "") {
+		next.System = e.system(next)
+	}
 	if err := dbhooks.ReplaceMarker(e.cfg.Dir, *old, next); err != nil {
 		return err
 	}
 	*old = next
 	return nil
+}
+
+// system is the identifier of the database that is here; empty where there is none.
+func (e *Engine) system(st state) string {
+	data, err := e.pgdata()
+	if err != nil {
+		return ""
+	}
+	if c, err := readControl(data); err == nil && c.system != st.Blank {
+		return c.system
+	}
+	return ""
+}
+
+// foreign refuses a database that somebody put in the place of the cluster's. It may be the only
+// result of pg_upgrade, or empty: only that person knows.
+func (st state) foreign(c control, data string) error {
+	if st.System == "" || st.System == c.system || st.Torn {
+		return nil
+	}
+	return fmt.Errorf("%w: %s holds another database (system identifier %s) than the cluster's (%s), "+
+		"as after initdb or pg_upgrade, and is neither started nor replaced: move what is in it "+
+		"away to have this node copy the primary, or put the old data back",
+		ferryman.ErrConflict, data, c.system, st.System)
 }

@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -191,60 +188,4 @@ func (e *Engine) versionOf(ctx context.Context) string {
 	defer e.mu.Unlock()
 	e.version = known
 	return known
-}
-
-// working is how far an operation is that copies data.
-func (e *Engine) working(data string) *ferryman.Work {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.work == nil {
-		return nil
-	}
-	w := *e.work
-	w.Done, _ = sizeOf(data + copySuffix)
-	return &w
-}
-
-// sizeOf is how much there is in a directory, of what is still there when it is looked at.
-func sizeOf(dir string) (ferryman.Bytes, error) {
-	var all ferryman.Bytes
-	err := filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return ignore(err, fs.ErrNotExist)
-		}
-		if info, err := d.Info(); err == nil && info.Mode().IsRegular() {
-			all += ferryman.Bytes(info.Size())
-		}
-		return nil
-	})
-	return all, err
-}
-
-// asides lists what was set aside, the oldest first. Nothing changes in there any more, so that
-// each is measured once.
-func (e *Engine) asides(data string) []ferryman.Aside {
-	names, err := filepath.Glob(data + asidePrefix + "*")
-	if err != nil {
-		return nil
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	var all []ferryman.Aside
-	for _, path := range names {
-		at := slices.IndexFunc(e.aside, func(a ferryman.Aside) bool { return a.Path == path })
-		if at >= 0 {
-			all = append(all, e.aside[at])
-			continue
-		}
-		since, err := time.Parse(asideTime, strings.TrimPrefix(path, data+asidePrefix))
-		if info, gone := os.Stat(path); err != nil && gone == nil {
-			since = info.ModTime()
-		}
-		if size, err := sizeOf(path); err == nil {
-			all = append(all, ferryman.Aside{Path: path, Bytes: size, Since: since})
-		}
-	}
-	slices.SortFunc(all, func(a, b ferryman.Aside) int { return a.Since.Compare(b.Since) })
-	e.aside = all
-	return all
 }

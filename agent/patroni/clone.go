@@ -1,0 +1,64 @@
+package patroni
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// cloneCommand takes over the first method that comes before basebackup.
+func (v *conversion) cloneCommand(db *doc) {
+	say := func(format string, args ...any) {
+		const key = "create_replica_methods"
+		v.say(Remark{Differs, "postgresql." + key, v.pg.where(key), fmt.Sprintf(format, args...)})
+	}
+	taken := false
+	for _, name := range v.methods() {
+		command := v.restores(name)
+		switch {
+		case name == "basebackup":
+			taken = true
+		case taken:
+			say("has %s, which was left out: one command is tried, and after it pg_basebackup.", name)
+		case command == "":
+			say("has %s, which was left out, as it cannot be told where to restore. Write it "+
+				`as database.clone_command, restoring into "$PGDATA".`, name)
+		default:
+			taken = true
+			db.str("clone_command", command)
+			say("has %s, which is database.clone_command now. It restores into an empty "+
+				"directory, so leave room for a second copy; it is given no --connstring.", name)
+		}
+	}
+}
+
+var (
+	pgBackRest = regexp.MustCompile(`^(\S*/)?pgbackrest\s`)
+	// inPlace are its options for a restore over the data and links that are there.
+	inPlace = regexp.MustCompile(`\s+--(delta|force|link-all|((pg1|db)-path|link-map)[= ]\S+)`)
+)
+
+// restores is a method as a command that restores into $PGDATA; empty where that cannot be said.
+func (v *conversion) restores(name string) string {
+	method := cmp.Or(v.pg.get(name), v.live.get("postgresql", name))
+	command := strings.TrimSpace(cmp.Or(method.str("command"), name))
+	if pgBackRest.MatchString(command) {
+		return inPlace.ReplaceAllString(command, "") +
+			` --pg1-path="$PGDATA" $(for t in $TABLESPACES; do echo --tablespace-map=$t; done)`
+	}
+	if method == nil || method.on("no_params") {
+		return ""
+	}
+	option := func(name, value string) {
+		command += " '--" + strings.ReplaceAll(name+"="+value, "'", `'\''`) + "'"
+	}
+	for _, key := range method.keys {
+		if !slices.Contains([]string{"command", "no_params", "datadir"}, key) {
+			option(key, method.str(key))
+		}
+	}
+	option("scope", v.local.str("scope"))
+	return command + ` --role=replica --datadir="$PGDATA"`
+}

@@ -1,0 +1,132 @@
+package postgres
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// The names of spare directories end in one of these, and the time.
+const (
+	copyPrefix  = ".copy-"      // of what is being made, or thrown away
+	asidePrefix = ".set-aside-" // of what only a person removes
+	asideTime   = "20060102T150405.000000000Z"
+)
+
+func stamped(prefix string) string { return prefix + time.Now().UTC().Format(asideTime) }
+
+// volumesName lists the volumes that ever had spare directories, which outlast the links to them.
+const volumesName = "ferryman-volumes"
+
+func (e *Engine) usedVolumes() []string {
+	raw, _ := os.ReadFile(filepath.Join(e.cfg.Dir, volumesName))
+	return strings.FieldsFunc(string(raw), func(r rune) bool { return r == '\n' })
+}
+
+// use makes sure that volumes can be written, and notes them.
+func (e *Engine) use(vs volumes) error {
+	all := e.usedVolumes()
+	for _, v := range vs {
+		if err := os.MkdirAll(v.dir, 0o700); err != nil || !mayWrite(v.dir) {
+			how := "run `sudo ferryman setup`, and restart the agent"
+			if v.oid() != "" {
+				how = "name it in database.tablespace_dirs, " + how
+			}
+			return errors.Join(fmt.Errorf("the agent may not write %s: %s", v.dir, how), err)
+		}
+		if v.link != "" && !slices.Contains(all, v.dir) {
+			all = append(all, v.dir)
+		}
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	return keepFile(filepath.Join(e.cfg.Dir, volumesName), []byte(strings.Join(all, "\n")+"\n"))
+}
+
+// spares are the spare directories of one kind, in all volumes.
+func (e *Engine) spares(data, prefix string) []string {
+	stems := []string{data}
+	for _, dir := range append(e.usedVolumes(), data) {
+		stems = append(stems, filepath.Join(dir, inScratch))
+	}
+	var all []string
+	for _, stem := range stems {
+		dir, begins := filepath.Split(stem + prefix)
+		for _, name := range entries(dir) {
+			if strings.HasPrefix(name, begins) {
+				all = append(all, dir+name)
+			}
+		}
+	}
+	return all
+}
+
+// sweep removes what copies left, also those of an agent that was killed.
+func (e *Engine) sweep(data string) error {
+	var err error
+	for _, dir := range e.spares(data, copyPrefix) {
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	for _, dir := range append(e.usedVolumes(), data) {
+		_ = os.Remove(filepath.Join(dir, scratch)) // unless something is set aside in it
+	}
+	return err
+}
+
+// asides lists what was set aside, the oldest first. Nothing changes in there any more, so that
+// each is measured once.
+func (e *Engine) asides(data string) []ferryman.Aside {
+	paths := e.spares(data, asidePrefix)
+	if len(paths) == 0 {
+		return nil
+	}
+	st, _ := e.load()
+	e.mu.Lock()
+	known := e.aside
+	e.mu.Unlock()
+	var all []ferryman.Aside
+	for _, path := range paths {
+		if st.Torn && st.Spare != "" && strings.HasSuffix(path, st.Spare) {
+			continue // it is worked on
+		}
+		at := slices.IndexFunc(known, func(a ferryman.Aside) bool { return a.Path == path })
+		if at >= 0 {
+			all = append(all, known[at])
+			continue
+		}
+		_, stamp, _ := strings.Cut(filepath.Base(path), asidePrefix)
+		since, err := time.Parse(asideTime, stamp)
+		if info, gone := os.Stat(path); err != nil && gone == nil {
+			since = info.ModTime()
+		}
+		all = append(all, ferryman.Aside{Path: path, Bytes: sizeOf(path), Since: since})
+	}
+	slices.SortStableFunc(all, func(a, b ferryman.Aside) int { return a.Since.Compare(b.Since) })
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.aside = all
+	return all
+}
+
+// sizeOf is how much there is in a directory, of what can be seen when it is looked at.
+func sizeOf(dir string) ferryman.Bytes {
+	var all ferryman.Bytes
+	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return nil
+		}
+		if info, err := d.Info(); err == nil && info.Mode().IsRegular() {
+			all += ferryman.Bytes(info.Size())
+		}
+		return nil
+	})
+	return all
+}

@@ -1,0 +1,130 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+
+	"ferryman"
+)
+
+// needs is what a host must have for a copy of a database.
+type needs struct {
+	Major       string   `json:"major"`
+	Locales     []string `json:"locales"`
+	Tablespaces []struct {
+		OID      string         `json:"oid"`
+		Location string         `json:"location"` // no whole path where it is with the data
+		Size     ferryman.Bytes `json:"size"`
+	} `json:"tablespaces"`
+}
+
+const asksNeeds = `select json_build_object(
+	'major', (current_setting('server_version_num')::int / 10000)::text,
+	'locales', (select json_agg(l) from (
+		select datcollate::text collate "C" l from pg_database
+		union select datctype::text from pg_database
+		union select setting from pg_settings where starts_with(name, 'lc_')
+			and starts_with(sourcefile, current_setting('data_directory') || '/')) t),
+	'tablespaces', (select json_agg(json_build_object('oid', oid::text,
+		'location', pg_tablespace_location(oid), 'size', pg_tablespace_size(oid)))
+		from pg_tablespace))`
+
+func (n needs) size() (all ferryman.Bytes) {
+	for _, t := range n.Tablespaces {
+		all += t.Size
+	}
+	return all
+}
+
+// placeCopy finds the volumes of a copy, or says what this host lacks before hours are spent.
+func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bool) (volumes, error) {
+	if major := e.major(); major != "" && major != n.Major {
+		return nil, fmt.Errorf("the primary runs PostgreSQL %s, and this host %s: install %[1]s, "+
+			"name it in database.program, and move what is in %[3]s away", n.Major, major, data)
+	}
+	if err := e.hasLocales(ctx, n.Locales...); err != nil {
+		return nil, err
+	}
+	old, err := volumesOf(data)
+	if err != nil {
+		return nil, err
+	}
+	here := old.withoutTablespaces()
+	sizes := map[string]ferryman.Bytes{here[len(here)-1].dir: walOfACopy}
+	for _, t := range n.Tablespaces {
+		v := volume{filepath.Join(tablespaceLinks, t.OID), data}
+		if filepath.IsAbs(t.Location) {
+			if v.dir = old.behind(v.link); v.dir == "" || !related {
+				v.dir = e.tablespaceDir(t.Location, n.Major, old)
+			}
+			here = append(here, v)
+		}
+		sizes[v.dir] += t.Size
+	}
+	if err := e.use(slices.Concat(old, here)); err != nil {
+		return nil, err
+	}
+	return here, hasRoom(sizes)
+}
+
+// walOfACopy is the least that comes with one, and that its start needs.
+const walOfACopy = 48 << 20
+
+var instanceDir = regexp.MustCompile(`/` + slots + `\w+_[0-9a-f]{6}$`)
+
+// tablespaceDir is the primary's location of a tablespace. Where that holds files to which the old
+// data do not lead, they may be another server's: then it is a directory of this instance in there.
+func (e *Engine) tablespaceDir(location, major string, old volumes) string {
+	dir := instanceDir.ReplaceAllString(location, "")
+	if real, err := filepath.EvalSymlinks(dir); err == nil {
+		dir = real
+	}
+	taken := func(dir string) bool {
+		return !slices.ContainsFunc(old, func(v volume) bool { return v.dir == dir }) &&
+			slices.ContainsFunc(entries(dir), func(name string) bool { return ofMajor(name, major) })
+	}
+	for taken(dir) {
+		dir = filepath.Join(dir, slot(e.cfg.Address))
+	}
+	return dir
+}
+
+// hasRoom adds up what directories of one file system are to take.
+func hasRoom(sizes map[string]ferryman.Bytes) error {
+	const zfs, btrfs = 0x2fc12fc1, 0x9123683e // they compress, so that more fits than is free
+	sums := map[uint64]ferryman.Bytes{}
+	for dir, size := range sizes {
+		var file syscall.Stat_t
+		var disk syscall.Statfs_t
+		if syscall.Stat(dir, &file) != nil || syscall.Statfs(dir, &disk) != nil ||
+			uint32(disk.Type) == zfs || uint32(disk.Type) == btrfs {
+			continue
+		}
+		sums[uint64(file.Dev)] += size
+		free := ferryman.Bytes(disk.Bavail) * ferryman.Bytes(disk.Bsize)
+		if need := sums[uint64(file.Dev)]; need > free {
+			return fmt.Errorf("a copy needs %s on the disk of %s, which has %s free: make room, "+
+				"as by `ferryman set-aside`; old data are never deleted for it", need, dir, free)
+		}
+	}
+	return nil
+}
+
+// hasLocales asks the server's own program, which goes by the same C library as it will later.
+func (e *Engine) hasLocales(ctx context.Context, names ...string) error {
+	for _, name := range names {
+		_, err := e.run(ctx, "postgres", "-C", "lc_time", "-D", e.cfg.Dir,
+			"-c", "config_file="+os.DevNull, "-c", "lc_time="+name)
+		if err != nil && strings.Contains(err.Error(), `"lc_time"`) {
+			return fmt.Errorf("this host lacks the locale %s, which the database needs: add it "+
+				"(Debian: dpkg-reconfigure locales; RHEL: dnf install glibc-all-langpacks)", name)
+		}
+	}
+	return ctx.Err()
+}

@@ -1,0 +1,92 @@
+package postgres
+
+import (
+	"regexp"
+	"strconv"
+	"sync"
+	"time"
+
+	"ferryman"
+)
+
+// working is how far an operation is that copies data.
+func (e *Engine) working(string) *ferryman.Work {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.work
+}
+
+// report has Status tell what measure says, until stop is called. To measure may take longer than
+// Status has.
+func (e *Engine) report(what string, measure func() (done, total ferryman.Bytes)) (stop func()) {
+	tell := func() {
+		done, total := measure()
+		if total > 0 {
+			total = max(total, done) // it is an estimate
+		}
+		e.setWork(&ferryman.Work{What: what, Done: done, Total: total})
+	}
+	tell()
+	stopped := make(chan struct{})
+	var teller sync.WaitGroup
+	teller.Go(func() {
+		for {
+			select {
+			case <-time.After(time.Second):
+				tell()
+			case <-stopped:
+				return
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		teller.Wait()
+		e.setWork(nil)
+	}
+}
+
+func (vs volumes) size() (all ferryman.Bytes) {
+	for _, v := range vs {
+		all += sizeOf(v.dir)
+	}
+	return all
+}
+
+// transcript is the end of what a program says that runs for long.
+type transcript struct {
+	mu          sync.Mutex
+	text        []byte
+	counts      bool // it has told its progress, as PostgreSQL's programs do with --progress
+	done, total ferryman.Bytes
+}
+
+const transcriptLength = 2000
+
+var progressLine = regexp.MustCompile(`(?m)^ *(\d+)/(\d+) kB .*\n`)
+
+func (t *transcript) Write(p []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.text = append(t.text, p...)
+	for _, m := range progressLine.FindAllStringSubmatch(string(t.text), -1) {
+		done, _ := strconv.ParseUint(m[1], 10, 64)
+		total, _ := strconv.ParseUint(m[2], 10, 64)
+		t.counts, t.done, t.total = true, ferryman.Bytes(done<<10), ferryman.Bytes(total<<10)
+	}
+	t.text = progressLine.ReplaceAll(t.text, nil)
+	t.text = t.text[max(0, len(t.text)-transcriptLength):]
+	return len(p), nil
+}
+
+func (t *transcript) progress() (done, total ferryman.Bytes) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.done, t.total
+}
+
+func (t *transcript) String() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return string(t.text)
+}

@@ -1,0 +1,161 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"ferryman/dbhooks"
+)
+
+// CloneCommand is the key of dbhooks.Config's Extra with a shell command that restores the newest
+// backup into $PGDATA, and each tablespace as a word OID=DIRECTORY of $TABLESPACES says.
+const CloneCommand = "clone_command"
+
+const shell = "/bin/sh"
+
+// restore has a backup tool make the copy, and fails unless that can go on to follow the primary.
+func (e *Engine) restore(ctx context.Context, primary *source, data string, to volumes) error {
+	command := e.cfg.Extra[CloneCommand]
+	var spaces []string
+	for _, v := range to {
+		if v.oid() != "" {
+			spaces = append(spaces, v.oid()+"="+v.dir)
+		}
+	}
+	if len(spaces) > 0 && !strings.Contains(command, "TABLESPACES") {
+		return errors.New("it does not use $TABLESPACES, and would write over those that are here")
+	}
+	env := []string{"PGDATA=" + to.data(), "TABLESPACES=" + strings.Join(spaces, " ")}
+	if err := runLong(ctx, &transcript{}, shell, env, "-c", command); err != nil {
+		return err
+	}
+	begins, segment, err := backupStart(to.data(), primary.past.names)
+	if err != nil {
+		return fmt.Errorf("it left no backup in $PGDATA: %w", err)
+	}
+	if !primary.past.contains(begins.history(), begins.at) {
+		return fmt.Errorf("its backup, at %s of history %s, is not of the past of %s",
+			begins.at, begins.history(), primary.addr)
+	}
+	if err := errors.Join(relink(to), e.fetchFirst(ctx, to.data(), segment)); err != nil {
+		return err
+	}
+	err = errors.Join(forgetRecovery(to.data(), data), primary.past.names.save(to.data()))
+	if err == nil { // not every tool waits for the disk
+		_, err = e.run(ctx, "initdb", "--sync-only", "--pgdata="+to.data())
+	}
+	return err
+}
+
+var backupLabel = regexp.MustCompile(`^START WAL LOCATION: (\S+) \(file ([0-9A-F]{24})\)`)
+
+// backupStart is where the replay of a backup begins, and in which file.
+func backupStart(data string, known names) (at place, segment string, err error) {
+	c, err := readControl(data)
+	if err != nil {
+		return at, "", err
+	}
+	label, err := os.ReadFile(filepath.Join(data, "backup_label"))
+	m := backupLabel.FindStringSubmatch(string(label))
+	if m == nil {
+		return at, "", errors.Join(errors.New("no backup_label says where it begins"), err)
+	}
+	timeline, _ := strconv.ParseUint(m[2][:8], 16, 32)
+	raw, _ := os.ReadFile(filepath.Join(data, timelinesName))
+	if own := parseNames(raw); own[uint32(timeline)] != "" {
+		known = own
+	}
+	position, err := parseLSN(m[1])
+	return place{c.system, uint32(timeline), position, known}, m[2], err
+}
+
+// relink has a restored directory lead to its volumes, and to no others.
+func relink(to volumes) error {
+	found, err := volumesOf(to.data())
+	if err != nil {
+		return err
+	}
+	for _, v := range slices.Concat(found[1:], to[1:]) {
+		got, want := found.behind(v.link), to.behind(v.link)
+		if !sameFile(got, want) && (v.link != walDir || got != "") {
+			return fmt.Errorf("it restored %s to %q and not to %q", v.link, got, want)
+		}
+	}
+	wal, elsewhere := filepath.Join(to.data(), walDir), to.behind(walDir)
+	if err := os.MkdirAll(wal, 0o700); err != nil || elsewhere == "" {
+		return err
+	}
+	if err := os.CopyFS(elsewhere, os.DirFS(wal)); err != nil {
+		return err
+	}
+	return errors.Join(os.RemoveAll(wal), os.Symlink(elsewhere, wal))
+}
+
+// fetchFirst shows that the archive has the WAL of a backup: no server starts without.
+func (e *Engine) fetchFirst(ctx context.Context, data, segment string) error {
+	path := filepath.Join(data, walDir, segment)
+	if exists(path) {
+		return nil
+	}
+	command, err := e.restoreCommand(ctx, data)
+	if err != nil {
+		return err
+	}
+	if command == "" {
+		return errors.New("its backup has no WAL, and no restore_command is set that fetches it")
+	}
+	command = strings.NewReplacer("%%", "%", "%f", segment, "%p", path,
+		"%r", strings.Repeat("0", len(segment))).Replace(command)
+	if err := runLong(ctx, &transcript{}, shell, nil, "-c", command); err != nil {
+		return fmt.Errorf("restore_command does not fetch %s, which its backup needs: %w", segment, err)
+	}
+	return nil
+}
+
+// restoreCommand is how a server with these data fetches WAL from the archive; empty where not.
+func (e *Engine) restoreCommand(ctx context.Context, data string) (string, error) {
+	const name = "restore_command"
+	parameters, err := e.parameters()
+	if err != nil || parameters[name] != "" {
+		return parameters[name], err
+	}
+	said, err := configured(filepath.Join(data, autoName), name)
+	if err = ignore(err, fs.ErrNotExist); err != nil || said != "" {
+		return said, err
+	}
+	return e.effective(ctx, "", parameters, name)
+}
+
+// forgetRecovery takes away what a tool leaves for a server that is to end its recovery and take
+// writes. Its restore_command stays, for the directory to which the data go.
+func forgetRecovery(restored, data string) error {
+	for _, name := range []string{"recovery.signal", "promote", "postmaster.pid", "tablespace_map"} {
+		if err := ignore(os.Remove(filepath.Join(restored, name)), fs.ErrNotExist); err != nil {
+			return err
+		}
+	}
+	path := filepath.Join(restored, autoName)
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		return ignore(err, fs.ErrNotExist)
+	}
+	var kept strings.Builder
+	for line := range strings.Lines(string(raw)) {
+		switch s := parseSetting(line); {
+		case strings.HasPrefix(s.name, "recovery_target"), s.name == "recovery_end_command":
+		case s.name == "restore_command":
+			fmt.Fprintln(&kept, setting{s.name, strings.ReplaceAll(s.value, restored, data)})
+		default:
+			kept.WriteString(line)
+		}
+	}
+	return dbhooks.WriteFile(path, []byte(kept.String()), 0o600)
+}

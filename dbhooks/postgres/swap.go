@@ -1,0 +1,137 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"ferryman"
+)
+
+// lockData keeps a start of the unit from tidying up what an agent is in the middle of.
+func (e *Engine) lockData() (unlock func(), err error) {
+	path := filepath.Join(e.cfg.Dir, ".ferryman-data.lock")
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		f.Close()
+		return nil, fmt.Errorf("%w: its data are being replaced, after which the agent starts it (%w)",
+			ferryman.ErrConflict, err)
+	}
+	return func() {
+		_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // a child that was just forked shares it
+		f.Close()
+	}, nil
+}
+
+// vacate ends the server, and moves its database to spare directories. The state is Torn after it.
+func (e *Engine) vacate(ctx context.Context, st *state, data, suffix string) (volumes, error) {
+	next := *st
+	next.Primary, next.From = false, "" // what it was promoted for goes now
+	if err := e.replace(st, next); err != nil {
+		return nil, err
+	}
+	if err := e.shut(ctx, data); err != nil {
+		return nil, err
+	}
+	here, err := volumesOf(data)
+	if err == nil {
+		err = e.use(here)
+	}
+	if err != nil {
+		return nil, err
+	}
+	next.Torn, next.Spare = true, suffix
+	if err := e.replace(st, next); err != nil {
+		return nil, err
+	}
+	return here, here.moveTo(here.spare(suffix))
+}
+
+// install puts the database that was made in spare directories into volumes that hold none. The
+// state is Torn after it, until the caller notes what is there now.
+func (e *Engine) install(st *state, here volumes, suffix string) error {
+	next := *st
+	next.Torn, next.Spare = true, suffix
+	if err := e.replace(st, next); err != nil {
+		return err
+	}
+	made := here.spare(suffix)
+	err := moveEntries(made.data(), here.data(), func(name string) bool {
+		own := exists(filepath.Join(here.data(), name)) && !(st.Stock && ofInitdb(name))
+		return !own && name != lostAndFound && ofHost(filepath.Join(made.data(), name))
+	})
+	if err != nil {
+		return err
+	}
+	return made.moveTo(here)
+}
+
+// stock is the configuration that initdb writes.
+var stock = []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"}
+
+func ofInitdb(name string) bool {
+	return slices.Contains(stock, strings.TrimSuffix(name, ownerSuffix))
+}
+
+// clear takes away what a rewind or a move left that did not end, so that it is never started.
+func (e *Engine) clear(ctx context.Context, st *state, data string) error {
+	unlock, err := e.lockData()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	suffix := cmp.Or(st.Spare, stamped(asidePrefix))
+	here, err := e.vacate(ctx, st, data, suffix)
+	if err == nil && st.Rewound != "" {
+		err = spoil(here.spare(suffix).data())
+	}
+	if err != nil {
+		return err
+	}
+	next := *st
+	next.Torn, next.Spare, next.Rewound, next.System = false, "", "", ""
+	return e.replace(st, next)
+}
+
+// spoil keeps a person, too, from starting data that are half rewound.
+func spoil(data string) error {
+	control := filepath.Join(data, "global", "pg_control")
+	return ignore(os.Rename(control, control+".half-rewound"), fs.ErrNotExist)
+}
+
+// shut ends the server and waits for all of its processes.
+func (e *Engine) shut(ctx context.Context, data string) error {
+	p, err := server(data)
+	if err != nil {
+		return err
+	}
+	if err := p.stop(ctx); err != nil {
+		return err
+	}
+	return bury(ctx, data)
+}
+
+// replaceable refuses the data of a server that takes writes, and those that somebody put here.
+func (e *Engine) replaceable(st state, data string) error {
+	c, err := readControl(data)
+	if err == nil {
+		err = st.foreign(c, data)
+	}
+	if err != nil || c.state != inProduction || !st.Primary || st.Fenced {
+		return ignore(err, fs.ErrNotExist)
+	}
+	if p, err := server(data); err != nil || p != nil {
+		return errors.Join(fmt.Errorf("%w: this is a writable primary", ferryman.ErrConflict), err)
+	}
+	return nil
+}

@@ -1,0 +1,237 @@
+package postgres
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+
+	"ferryman/dbhooks"
+)
+
+// volume is a directory with a part of a database. It may be a mount point, or in a directory of
+// root's, and so it is never renamed: what is in it is.
+type volume struct {
+	link string // how the data directory leads there: pg_wal, pg_tblspc/OID; empty for itself
+	dir  string
+}
+
+// volumes are all of one database, the data directory first.
+type volumes []volume
+
+const walDir, tablespaceLinks, lostAndFound = "pg_wal", "pg_tblspc", "lost+found"
+
+// scratch is where a volume holds other data than its database's. pg_basebackup and backup tools
+// leave out names that begin so; pg_rewind does that only below the top, and so it is there twice.
+const scratch, inScratch = "pgsql_tmp.ferryman", scratch + "/pgsql_tmp"
+
+func volumesOf(data string) (volumes, error) {
+	all := volumes{{dir: data}}
+	for _, name := range entries(data) {
+		path := filepath.Join(data, name)
+		switch {
+		case name == walDir && (isLink(path) || isMount(path)):
+			dir, err := filepath.EvalSymlinks(path)
+			if err != nil {
+				return nil, fmt.Errorf("follow %s: %w: mount or make that directory", path, err)
+			}
+			all = append(all, volume{walDir, dir})
+		case isMount(path) && !ofHost(path):
+			return nil, fmt.Errorf("%s is a mount point, so that no other data can take its place: "+
+				"mount the data directory, pg_wal or a tablespace instead", path)
+		}
+	}
+	for _, oid := range entries(filepath.Join(data, tablespaceLinks)) {
+		link := filepath.Join(tablespaceLinks, oid)
+		path := filepath.Join(data, link)
+		if dir, err := filepath.EvalSymlinks(path); err == nil && isLink(path) {
+			all = append(all, volume{link, dir})
+		}
+	}
+	return all, nil
+}
+
+func (vs volumes) data() string { return vs[0].dir }
+
+// behind is the directory that a link leads to; empty where there is no such volume.
+func (vs volumes) behind(link string) string {
+	if at := slices.IndexFunc(vs, func(v volume) bool { return v.link == link }); at >= 0 {
+		return vs[at].dir
+	}
+	return ""
+}
+
+// oid is that of a tablespace; empty for other volumes.
+func (v volume) oid() string {
+	_, oid, _ := strings.Cut(v.link, "/")
+	return oid
+}
+
+func (vs volumes) withoutTablespaces() volumes {
+	return slices.DeleteFunc(slices.Clone(vs), func(v volume) bool { return v.oid() != "" })
+}
+
+// spare is a second directory for each volume, on the same file system. That of the data directory
+// is beside it where it can be.
+func (vs volumes) spare(suffix string) volumes {
+	var all volumes
+	for _, v := range vs {
+		beside, dir := v.dir+suffix, filepath.Join(v.dir, inScratch+suffix)
+		free := v.link == "" && !isMount(v.dir) && mayWrite(filepath.Dir(v.dir))
+		if exists(beside) || free && !exists(dir) { // the agent's unit may less than the server's
+			dir = beside
+		}
+		all = append(all, volume{v.link, dir})
+	}
+	return all
+}
+
+// moveTo renames a database into other volumes, and leaves the host's own files. PG_VERSION goes
+// first and global last, so that neither half can be started. One that was cut short can be
+// finished, or undone, by another.
+func (vs volumes) moveTo(to volumes) error {
+	links, newLinks := vs.data()+"/"+tablespaceLinks, to.data()+"/"+tablespaceLinks
+	only := func(one string) func(string) bool {
+		return func(name string) bool { return name == one }
+	}
+	if err := moveEntries(vs.data(), to.data(), only("PG_VERSION")); err != nil {
+		return err
+	}
+	major, _ := os.ReadFile(filepath.Join(to.data(), "PG_VERSION"))
+	for i, v := range vs[1:] {
+		next := to[i+1]
+		err := next.linkFrom(to.data())
+		if err == nil {
+			err = moveEntries(v.dir, next.dir, func(name string) bool {
+				return vs.holds(v, name, strings.TrimSpace(string(major)))
+			})
+		}
+		if err == nil && v.link != walDir {
+			err = ignore(os.Remove(filepath.Join(vs.data(), v.link)), fs.ErrNotExist)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if exists(links) {
+		err := moveEntries(links, newLinks, func(string) bool { return true })
+		if err = errors.Join(err, os.Remove(links)); err != nil {
+			return err
+		}
+	}
+	err := moveEntries(vs.data(), to.data(), func(name string) bool {
+		return name != "global" && !vs.stays(name) && !to.stays(name)
+	})
+	if err != nil {
+		return err
+	}
+	return moveEntries(vs.data(), to.data(), only("global"))
+}
+
+// holds says whether an entry of one of the volumes is a part of the database.
+func (vs volumes) holds(v volume, name, major string) bool {
+	switch v.link {
+	case "":
+		return !vs.stays(name)
+	case walDir:
+		return name != scratch && name != probeName && name != lostAndFound
+	}
+	return ofMajor(name, major)
+}
+
+// ofMajor tells the directory of a version in a tablespace, which several versions may share.
+func ofMajor(name, major string) bool { return strings.HasPrefix(name, "PG_"+major+"_") }
+
+// linkFrom has a data directory lead to the volume.
+func (v volume) linkFrom(data string) error {
+	link := filepath.Join(data, v.link)
+	err := errors.Join(os.MkdirAll(v.dir, 0o700), os.MkdirAll(filepath.Dir(link), 0o700))
+	if err != nil || sameFile(link, v.dir) {
+		return err
+	}
+	return errors.Join(os.Symlink(v.dir, link), dbhooks.SyncDir(filepath.Dir(link)))
+}
+
+func moveEntries(from, to string, moves func(name string) bool) error {
+	all, err := os.ReadDir(from)
+	if err == nil {
+		err = os.MkdirAll(to, 0o700)
+	}
+	for _, entry := range all {
+		if name := entry.Name(); err == nil && moves(name) {
+			err = os.Rename(filepath.Join(from, name), filepath.Join(to, name))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(dbhooks.SyncDir(to), dbhooks.SyncDir(from))
+}
+
+// stays tells the entries of the data directory that do not move with the database.
+func (vs volumes) stays(name string) bool {
+	path := filepath.Join(vs.data(), name)
+	return ofHost(path) || slices.ContainsFunc(vs[1:], func(v volume) bool {
+		return v.link == name || strings.HasPrefix(v.dir+"/", path+"/")
+	})
+}
+
+var (
+	hostsFiles = regexp.MustCompile(
+		`\.(conf|crt|cer|key|pem|crl|keytab)($|\.)|^(conf\.d|certs|ssl|tls|log|pg_log)$`)
+	serversFiles = regexp.MustCompile(`^(base|global|PG_VERSION|pg_\w+|\w+\.signal|backup_label)$`)
+)
+
+// ofHost tells what belongs to the host at the top of a data directory: configuration, keys, logs,
+// and what no server makes. All else counts as data, as extensions keep theirs there too.
+func ofHost(path string) bool {
+	name := filepath.Base(path)
+	info, err := os.Lstat(path)
+	switch {
+	case err != nil:
+		return false
+	case name == scratch, name == probeName, name == lostAndFound,
+		name != autoName && hostsFiles.MatchString(name):
+		return true
+	case serversFiles.MatchString(name) && name != "pg_stat_tmp": // which people keep in memory
+		return false
+	}
+	return !info.IsDir() && !info.Mode().IsRegular() || !mayWrite(path) || isMount(path)
+}
+
+// entries are the names in a directory; none where it cannot be read.
+func entries(dir string) []string {
+	all, _ := os.ReadDir(dir)
+	var names []string
+	for _, entry := range all {
+		names = append(names, entry.Name())
+	}
+	return names
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+func isLink(path string) bool {
+	_, err := os.Readlink(path)
+	return err == nil
+}
+
+// isMount also tells bind mounts of one device, as systemd's ReadWritePaths are: the kernel refuses
+// a rename between mounts before it looks for the file.
+func isMount(dir string) bool {
+	const none = "/.ferryman-no-such-file"
+	return errors.Is(syscall.Rename(dir+none, filepath.Dir(dir)+none), syscall.EXDEV)
+}
+
+func mayWrite(path string) bool {
+	const writeOK = 2
+	return syscall.Access(path, writeOK) == nil
+}
