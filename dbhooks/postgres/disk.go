@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"time"
 )
 
@@ -65,6 +66,7 @@ func hasData(data string) (bool, error) {
 
 // ended is where the log of an instance that is down ends, and of which control file that is true.
 type ended struct {
+	mu       sync.Mutex // held while the log is read: who asks meanwhile gets the same answer
 	control  control
 	timeline uint32
 	at       lsn
@@ -100,17 +102,15 @@ func (e *Engine) held(ctx context.Context) (past, error) {
 		return past{}, err
 	}
 	defer l.Close()
-	e.mu.Lock()
-	known := e.ended
-	e.mu.Unlock()
+	known := &e.ended
+	known.mu.Lock()
+	defer known.mu.Unlock()
 	if _, err := l.next(known.timeline, known.at); known.control != c || err == nil {
-		known.control = c
-		if known.timeline, known.at, err = l.end(c.timeline, c.checkpoint); err != nil {
+		timeline, at, err := l.end(c.timeline, c.checkpoint)
+		if err != nil {
 			return past{}, err
 		}
-		e.mu.Lock()
-		e.ended = known
-		e.mu.Unlock()
+		known.control, known.timeline, known.at = c, timeline, at
 	}
 	return past{place{c.system, known.timeline, known.at, nameTimelines(data, known.timeline)}, branches(data, known.timeline)}, nil
 }

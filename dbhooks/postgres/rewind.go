@@ -312,8 +312,9 @@ func (e *Engine) lostSegment(ctx context.Context, data, from string) string {
 	if p == nil {
 		return ""
 	}
-	_, segment, _ := strings.Cut(p.title("startup"), "waiting for ")
-	if len(segment) != 24 {
+	title := p.title("startup") // "waiting for" it, or "recovering" an old file of that name
+	segment := title[strings.LastIndex(title, " ")+1:]
+	if len(segment) != 24 || !endsWith(data, segment) {
 		return ""
 	}
 	c, err := e.reach(ctx, from)

@@ -20,11 +20,12 @@ type log struct {
 	page    uint64
 	magic   uint16 // of the release that wrote it
 
-	file   *os.File // the one that was read last
-	name   string
-	read   []byte // the page that was read last, which most records share
-	place  lsn    // where it begins; zero before the first
-	record []byte
+	file     *os.File // the one that was read last
+	name     string
+	read     []byte // the page that was read last, which most records share
+	place    lsn    // where it begins; zero before the first
+	timeline uint32
+	record   []byte
 }
 
 const (
@@ -83,11 +84,10 @@ func (l *log) Close() error {
 // at returns the page that a place is in.
 func (l *log) at(timeline uint32, at lsn) ([]byte, error) {
 	start := at - at%lsn(l.page)
-	name := segmentName(timeline, at, l.segment)
-	if name == l.name && start == l.place {
+	if timeline == l.timeline && start == l.place && start != 0 {
 		return l.read, nil
 	}
-	if name != l.name {
+	if name := segmentName(timeline, at, l.segment); name != l.name {
 		f, err := os.Open(filepath.Join(l.dir, name))
 		if err != nil {
 			return nil, errors.Join(errEnd, err)
@@ -104,7 +104,7 @@ func (l *log) at(timeline uint32, at lsn) ([]byte, error) {
 	if binary.LittleEndian.Uint16(l.read) != l.magic || binary.LittleEndian.Uint64(l.read[8:]) != uint64(start) {
 		return nil, errEnd
 	}
-	l.place = start
+	l.place, l.timeline = start, timeline
 	return l.read, nil
 }
 
@@ -229,4 +229,20 @@ func (l *log) begins(timeline uint32, at lsn) (string, error) {
 		}
 		at = next
 	}
+}
+
+// endsWith says that a data directory has no WAL in the file after this one.
+func endsWith(data, segment string) bool {
+	var timeline uint32
+	var high, low uint64
+	if _, err := fmt.Sscanf(segment, "%8X%8X%8X", &timeline, &high, &low); err != nil {
+		return false
+	}
+	l, err := openLog(filepath.Join(data, walDir))
+	if err != nil {
+		return false
+	}
+	defer l.Close()
+	_, err = l.at(timeline, lsn(high<<32+(low+1)*l.segment))
+	return errors.Is(err, errEnd)
 }
