@@ -92,6 +92,10 @@ func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferry
 		v = w.seemsLong(s, v)
 	case w.plant == impatient:
 		v = changed(v, func(in *ferryman.Instance) { in.Work = nil })
+		for id, n := range v.Nodes {
+			n.Moved = time.Time{}
+			v.Nodes[id] = n
+		}
 	case w.plant == allIsWell:
 		v = changed(v, func(in *ferryman.Instance) { in.Refuses = "" })
 	case w.plant == freeFence:
