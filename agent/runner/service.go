@@ -119,7 +119,8 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 		w.mu.Unlock()
 		switch {
 		case unknown == "" && !st.Unit.Active:
-			return w.withLog(before, fmt.Errorf("the process of unit %s ended (%s) before the database answered", u.Name, st.Unit.Result))
+			return w.withLog(before, fmt.Errorf("the process of unit %s ended (%s) before the database answered%s",
+				u.Name, st.Unit.Result, w.diagnosis(ctx)))
 		case st.Unit.Active && st.Unit.Other == "" && st.Instance.Running && launched:
 			return nil
 		}
@@ -175,6 +176,22 @@ func (w *watcher) homeOf(args ferryman.Args) string {
 		return ""
 	}
 	return in.Path
+}
+
+// diagnosis stands in for a log that the agent cannot read: why a start failed, or where that is
+// written.
+func (w *watcher) diagnosis(ctx context.Context) string {
+	if w.svc.LogFile != "" || w.svc.Log != nil {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
+	defer cancel()
+	if engine, ok := w.svc.Engine.(dbhooks.Diagnoser); ok {
+		if why := engine.Diagnose(ctx); why != "" {
+			return ": " + why
+		}
+	}
+	return "; see journalctl -u " + w.svc.Unit
 }
 
 // withLog adds what the process said last: mostly that is the reason. Up to before, its log file is

@@ -1,0 +1,30 @@
+package postgres
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"ferryman/dbhooks"
+)
+
+// Diagnose implements dbhooks.Diagnoser. To tell its shared_memory_size a server goes the first
+// part of a start: it reads its configuration and its control file, and loads its libraries.
+func (e *Engine) Diagnose(ctx context.Context) string {
+	data, err := e.data(ctx)
+	if err != nil {
+		return ""
+	}
+	if full := refuses(data); full != "" {
+		return full
+	}
+	const asked = "shared_memory_size" // which releases before 15 do not know
+	config := "config_file=" + filepath.Join(e.cfg.Dir, configName)
+	_, err = e.run(ctx, "postgres", "-C", asked, "-D", data, "-c", config)
+	if err == nil || ctx.Err() != nil || strings.Contains(err.Error(), asked) {
+		return ""
+	}
+	return complaint(err.Error())
+}
+
+var _ dbhooks.Diagnoser = (*Engine)(nil)
