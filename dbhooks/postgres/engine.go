@@ -63,7 +63,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	case ferryman.OpFence:
 		return e.fence(ctx, args)
 	case ferryman.OpUnfence:
-		return e.unfence(args)
+		return e.unfence(ctx, args)
 	case ferryman.OpConfigure:
 		return e.configure(ctx, args)
 	}

@@ -60,9 +60,14 @@ func end(ctx context.Context, data string) error {
 		return fmt.Errorf("end the server (process %d): %w", p.Pid, err)
 	}
 	var since time.Time
+	began := time.Now()
+	var stuck stragglers
 	err = dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
 		if !p.alive() {
 			return true, "", nil
+		}
+		if time.Since(began) > lateReplicas { // most have ended by then, and a look costs them time
+			stuck.dismiss(p)
 		}
 		c, err := readControl(data)
 		if err != nil || !c.clean() {
@@ -80,8 +85,8 @@ func end(ctx context.Context, data string) error {
 }
 
 // unfence takes the fence away. A server that the fence has ended comes up without writes, and is
-// promoted.
-func (e *Engine) unfence(args ferryman.Args) (ferryman.Result, error) {
+// promoted: writes do not wait for its archive or its receivers.
+func (e *Engine) unfence(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	st, err := e.load()
 	if err != nil {
 		return ferryman.Result{}, err
@@ -90,5 +95,10 @@ func (e *Engine) unfence(args ferryman.Args) (ferryman.Result, error) {
 	if next.Marker, err = st.Unfence(args.Epoch); err != nil {
 		return ferryman.Result{}, err
 	}
-	return ferryman.Result{}, e.replace(&st, next)
+	data, err := e.data(ctx)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	p, err := server(data)
+	return ferryman.Result{}, errors.Join(err, p.quit(), e.replace(&st, next))
 }

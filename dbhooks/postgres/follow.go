@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"ferryman"
@@ -37,6 +38,11 @@ func (e *Engine) follow(ctx context.Context, st state, c *client, in info, args 
 	defer source.Close()
 	if err := e.compare(in.place(), source); err != nil {
 		return ferryman.Result{}, err
+	}
+	if !next.Sync.By && !e.generated(in.Config) && in.streams() { // under a name of its own so far
+		if err := source.counts(e.cfg.Address); err != nil {
+			return ferryman.Result{}, err
+		}
 	}
 	if !in.Restores && !in.streams() { // else it may come by the WAL in another way
 		if err := e.reaches(ctx, in.at, source); err != nil {
@@ -91,6 +97,9 @@ func (e *Engine) catchUp(ctx context.Context, c *client, s *source) (in info, er
 			return false, "", cmp.Or(e.reaches(ctx, in.at, s),
 				fmt.Errorf("it does not stream, %s: the database's log says why; pg_hba.conf there needs a line for replication", why))
 		}
+		if in.held() && !in.follows(s.addr) {
+			return false, why, c.endReaders(ctx)
+		}
 		has := in.timeline >= s.past.timeline && in.Replayed >= s.past.at || in.waits() && in.Received >= s.past.at
 		return in.follows(s.addr) && has, why, nil
 	})
@@ -101,6 +110,7 @@ func (e *Engine) catchUp(ctx context.Context, c *client, s *source) (in info, er
 type source struct {
 	*client
 	past past
+	sync string // its synchronous_standby_names
 }
 
 func (e *Engine) source(ctx context.Context, from string) (*source, error) {
@@ -112,7 +122,7 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 		return nil, fmt.Errorf("the source: %w", err)
 	}
 	in, err := c.look(ctx)
-	s := &source{client: c}
+	s := &source{client: c, sync: in.Sync}
 	if err == nil {
 		s.past, err = c.past(ctx, in)
 	}
@@ -121,6 +131,15 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 		return nil, fmt.Errorf("the source %s: %w", from, err)
 	}
 	return s, nil
+}
+
+// counts fails where the source's commits wait for standbys, and for none of that name.
+func (s *source) counts(name string) error {
+	if _, of := confirms(s.sync); len(of) == 0 || slices.Contains(of, "*") || slices.Contains(of, name) {
+		return nil
+	}
+	return fmt.Errorf("%w: commits on %s wait for %s, and as a member this standby is named %s: set database.durability",
+		ferryman.ErrInvalid, s.addr, s.sync, name)
 }
 
 // compare fails when the source may not have what is here.

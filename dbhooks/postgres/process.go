@@ -144,32 +144,53 @@ func processes(is func(pid int) bool) []int {
 	return all
 }
 
-// title is what the server's process of a kind says that it does; empty where there is none.
-func (p *process) title(kind string) string {
+// titles are what the server's processes of a kind say that they do.
+func (p *process) titles(kind string) map[int]string {
+	all := map[int]string{}
 	for _, pid := range p.children() {
 		title, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if _, does, ok := strings.Cut(string(title), kind); err == nil && ok {
-			return kind + strings.TrimRight(does, "\x00 ")
+		if _, does, ok := strings.Cut(string(title), ": "+kind+" "); err == nil && ok {
+			all[pid] = strings.TrimRight(does, "\x00 ")
 		}
+	}
+	return all
+}
+
+// title is that of a kind of which there is one process; empty where there is none.
+func (p *process) title(kind string) string {
+	for _, does := range p.titles(kind) {
+		return does
 	}
 	return ""
 }
 
-func (p *process) has(kind string) bool { return p.title(kind) != "" }
+func (p *process) has(kind string) bool { return len(p.titles(kind)) > 0 }
 
 // replays is how far a server that lets in nobody yet has replayed its log, by the file that it is
-// at.
+// at. Before the first one it syncs all its files, which can take longer than the replay: that
+// moves for as long as the disk answers.
 func (p *process) replays() *ferryman.Work {
 	w := &ferryman.Work{What: "replays its log"}
 	if p == nil {
 		return w
 	}
-	var timeline, high, low uint64
-	name := p.title("startup")
-	if n, _ := fmt.Sscanf(name[strings.LastIndex(name, " ")+1:], "%8X%8X%8X", &timeline, &high, &low); n == 3 {
-		w.Done = ferryman.Bytes(high<<32 + low<<24) // as long as files are of 16 MB; it moves in any case
+	for pid, does := range p.titles("startup") {
+		var timeline, high, low uint64
+		if n, _ := fmt.Sscanf(does[strings.LastIndex(does, " ")+1:], "%8X%8X%8X", &timeline, &high, &low); n == 3 {
+			w.Done = ferryman.Bytes(high<<32 + low<<24) // as long as files are of 16 MB; it moves in any case
+		} else {
+			w.What = fmt.Sprintf("recovers, and has waited for its disk %d times", waited(pid))
+		}
 	}
 	return w
+}
+
+// waited is how often a process has gone to sleep. Unlike what it has read, everybody may see that.
+func waited(pid int) (times uint64) {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // of one that has ended it is zero
+	_, count, _ := strings.Cut(string(status), "\nvoluntary_ctxt_switches:")
+	_, _ = fmt.Sscan(count, &times)
+	return times
 }
 
 // stop asks a server to end in good order, and returns once no process of it is left.
@@ -180,7 +201,9 @@ func (p *process) stop(ctx context.Context) error {
 	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("end the server (process %d): %w", p.Pid, err)
 	}
+	var stuck stragglers
 	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
+		stuck.dismiss(p)
 		return !p.alive(), fmt.Sprintf("the server (process %d) has not ended yet", p.Pid), nil
 	})
 }

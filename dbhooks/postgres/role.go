@@ -36,10 +36,6 @@ end $$;
 select pg_reload_conf();
 select json_build_object('at', pg_current_wal_flush_lsn(), 'file', pg_walfile_name(pg_current_wal_insert_lsn()))`
 
-// holdsReplay chooses from pg_stat_activity the sessions that the replay may be waiting for.
-const holdsReplay = `backend_type = 'client backend' and xact_start is not null and exists (select from pg_stat_activity
-	where backend_type = 'startup' and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin')))`
-
 var errNoData = errors.New("there are no data here: initialise or clone it first")
 
 // promotable says why the data that are here cannot be those of a primary.

@@ -155,6 +155,7 @@ func (e *Engine) down(ctx context.Context, p *process, data string, out *ferryma
 	if p != nil && !p.stops() { // as Debian has it
 		out.Reason += fmt.Sprintf("; process %d does elsewhere: name that in database.connect", p.Pid)
 	}
+	out.Reason = cmp.Or(p.archives(), refuses(data), out.Reason)
 	if !out.Initialised {
 		return
 	}

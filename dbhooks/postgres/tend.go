@@ -23,6 +23,7 @@ type upkeep struct {
 	surveyed  time.Time            // the databases
 	ofSlots   []string             // what would differ after a switchover
 	ofCatalog []string
+	stuck     stragglers
 }
 
 // Tend implements dbhooks.Tender: it tries the disks, keeps the replication slots, and looks for
@@ -40,6 +41,7 @@ func (e *Engine) Tend(ctx context.Context) error {
 	if err != nil || p == nil {
 		return err
 	}
+	e.upkeep.stuck.dismiss(p)
 	e.probe.try(data)
 	if e.upkeep.of != st.Marker {
 		e.upkeep = upkeep{of: st.Marker}
@@ -76,6 +78,8 @@ func (e *Engine) tendSlots(ctx context.Context, st state, p *process) (info, err
 	case in.follows(st.From):
 		e.upkeep.asked = time.Now()
 		return in, e.tendStandby(ctx, c, in, st.From)
+	case in.held() && !in.streams() && st.From != "":
+		return info{}, e.reconnect(ctx, c, st.From)
 	}
 	return info{}, nil
 }

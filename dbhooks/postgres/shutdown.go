@@ -1,0 +1,103 @@
+package postgres
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// A fast shutdown waits without a limit for two things: for each receiver of WAL to take and
+// confirm all of it, and for the archiver to work off its backlog.
+
+// stuckFor is how long a WAL sender may hold up a shutdown while it sends nothing.
+const stuckFor = 2 * time.Second
+
+// stragglers are the WAL senders that a shutdown waits for, by their process.
+type stragglers map[int]straggler
+
+type straggler struct {
+	sent  lsn
+	since time.Time
+}
+
+// next are those of a later look. Before its checkpoint the server waits for logical senders, which
+// tell no position, and for those whose connection is full, which are behind the others. After it,
+// for all.
+func (old stragglers) next(senders map[int]lsn, checkpointed bool, now time.Time) stragglers {
+	var furthest lsn
+	for _, sent := range senders {
+		furthest = max(furthest, sent)
+	}
+	all := stragglers{}
+	for pid, sent := range senders {
+		if sent == furthest && !checkpointed {
+			continue
+		}
+		all[pid] = straggler{sent, now}
+		if known, ok := old[pid]; ok && known.sent == sent {
+			all[pid] = known
+		}
+	}
+	return all
+}
+
+// dismiss ends the WAL senders that are stuck, of a server that shuts down; it is called again and
+// again. Nothing is lost by that: a successor has to prove what it holds.
+func (s *stragglers) dismiss(p *process) {
+	c, err := readControl(p.data)
+	if err != nil || !p.stops() {
+		*s = nil
+		return
+	}
+	*s = s.next(p.senders(), c.clean(), time.Now())
+	for pid, sender := range *s {
+		if time.Since(sender.since) >= stuckFor {
+			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have ended meanwhile
+		}
+	}
+}
+
+// senders are the server's WAL senders, and how far each has sent, as its title says.
+func (p *process) senders() map[int]lsn {
+	all := map[int]lsn{}
+	for pid, title := range p.titles("walsender") {
+		all[pid] = 0
+		if sent, err := parseLSN(title[strings.LastIndexByte(title, ' ')+1:]); err == nil {
+			all[pid] = sent
+		}
+	}
+	return all
+}
+
+// lingers tells that the server has written its last record, and has not ended.
+func (p *process) lingers() bool {
+	if p == nil || !p.stops() {
+		return false
+	}
+	c, err := readControl(p.data)
+	return err == nil && c.clean()
+}
+
+// archives says what keeps a server from ending that has shut down; empty if it is no backlog. That
+// is waited for, as no standby archives it: the archive would have a gap.
+func (p *process) archives() string {
+	if !p.lingers() || !p.has("archiver") {
+		return ""
+	}
+	return fmt.Sprintf("has shut down and still archives WAL, which no other node will: "+
+		"mend archive_command, or accept a gap in the archive with `kill -QUIT %d`", p.Pid)
+}
+
+// quit ends a server that lingers. Its backlog stays, and is archived once it is a primary again.
+func (p *process) quit() error {
+	if !p.lingers() {
+		return nil
+	}
+	if err := p.Signal(syscall.SIGQUIT); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return fmt.Errorf("end the server (process %d), which has shut down: %w", p.Pid, err)
+	}
+	return nil
+}
