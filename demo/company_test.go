@@ -244,9 +244,15 @@ func history(r ferryman.Report) string {
 // eventually asks until the answer is nil.
 func eventually(t *testing.T, what string, f func() error) {
 	t.Helper()
+	polled(t, 10*time.Millisecond, what, f)
+}
+
+// polled is eventually for a question that costs the cores which the cluster needs.
+func polled(t *testing.T, every time.Duration, what string, f func() error) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	ticker := time.NewTicker(10 * time.Millisecond)
+	ticker := time.NewTicker(every)
 	defer ticker.Stop()
 	for {
 		err := f()

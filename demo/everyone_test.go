@@ -24,6 +24,7 @@ type everyone struct {
 	name   string // of its keys
 	open   func(addr string) putter
 	least  outcome // what counts as a write that was answered well
+	effort effort
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
@@ -50,6 +51,13 @@ const (
 	tooLong = time.Second // for one write
 )
 
+// effort is how hard a client works.
+type effort struct {
+	writers int           // for each instance
+	breath  time.Duration // between two writes of one of them
+	reports time.Duration // between two questions for what is committed
+}
+
 // recording has every instance of the company written to until the test ends.
 func (c *company) recording(t *testing.T, name string, least outcome, open func(addr string) putter) *everyone {
 	t.Helper()
@@ -59,8 +67,13 @@ func (c *company) recording(t *testing.T, name string, least outcome, open func(
 // recording has every instance written to of which the reports tell.
 func recording(t *testing.T, report func(context.Context) (ferryman.Report, error), name string, least outcome, open func(addr string) putter) *everyone {
 	t.Helper()
+	return effort{1, breath, 50 * time.Millisecond}.recording(t, report, name, least, open)
+}
+
+func (p effort) recording(t *testing.T, report func(context.Context) (ferryman.Report, error), name string, least outcome, open func(addr string) putter) *everyone {
+	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	e := &everyone{report: report, name: name, open: open, least: least, cancel: cancel, addrs: map[ferryman.NodeID]string{}, began: map[string]bool{}, reigns: map[uint64]reign{}}
+	e := &everyone{report: report, name: name, open: open, least: least, effort: p, cancel: cancel, addrs: map[ferryman.NodeID]string{}, began: map[string]bool{}, reigns: map[uint64]reign{}}
 	e.work.Go(func() { e.watch(ctx) })
 	t.Cleanup(func() {
 		e.stop()
@@ -78,7 +91,7 @@ func (e *everyone) stop() {
 
 // watch takes in what is committed, until ctx ends.
 func (e *everyone) watch(ctx context.Context) {
-	ticker := time.NewTicker(50 * time.Millisecond)
+	ticker := time.NewTicker(e.effort.reports)
 	defer ticker.Stop()
 	for {
 		if r, err := e.report(ctx); err == nil {
@@ -100,7 +113,9 @@ func (e *everyone) begin(ctx context.Context) {
 	for _, addr := range e.addrs {
 		if !e.began[addr] {
 			e.began[addr] = true
-			e.work.Go(func() { e.write(ctx, addr) })
+			for first := range e.effort.writers {
+				e.work.Go(func() { e.write(ctx, addr, first) })
+			}
 		}
 	}
 }
@@ -134,12 +149,12 @@ func epochOf(ev ferryman.Event) (epoch uint64) {
 	return epoch
 }
 
-func (e *everyone) write(ctx context.Context, addr string) {
+func (e *everyone) write(ctx context.Context, addr string, first int) {
 	p := e.open(addr)
 	defer p.close()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
-	for n := 0; ; n++ {
+	for n := first; ; n += e.effort.writers {
 		select {
 		case <-pause.C:
 		case <-ctx.Done():
@@ -156,9 +171,9 @@ func (e *everyone) write(ctx context.Context, addr string) {
 		}
 		e.mu.Unlock()
 		if a.taken() {
-			pause.Reset(breath)
+			pause.Reset(e.effort.breath)
 		} else {
-			pause.Reset(2 * breath)
+			pause.Reset(2 * e.effort.breath)
 		}
 	}
 }

@@ -320,7 +320,7 @@ func (s site) whole(t *testing.T) ferryman.Report {
 			t.Log(history(seen))
 		}
 	}()
-	eventually(t, "the cluster is whole", func() error {
+	polled(t, 200*time.Millisecond, "the cluster is whole", func() error {
 		r, err := s.report(t.Context())
 		if err != nil {
 			return err
@@ -644,7 +644,7 @@ func (s site) unfit(t *testing.T, _ *everyone) {
 }
 
 func (s site) gapSince(e *everyone, at time.Time) time.Duration {
-	return gap(e.written(), acknowledged, at, time.Now()).Round(time.Millisecond)
+	return gap(e.written(), e.least, at, time.Now()).Round(time.Millisecond)
 }
 
 // slowestSince is how long the slowest write took of those that were sent since.
