@@ -36,8 +36,8 @@ case "$*" in
 "-o address show dev eth0 to 192.0.2.10") cat `+own+`/addresses 2>/dev/null || : ;;
 *) echo "ip $*: not known here" >&2; exit 1 ;;
 esac`)
-		script(t, filepath.Join(own, "arping"), `[ "$1 $2 $3 $5 $6 $7" = "-q -c 1 -I eth0 192.0.2.10" ] || { echo "arping $*: not known here" >&2; exit 1; }
-echo "$4" >>`+own+`/asked`)
+		script(t, filepath.Join(own, "arping"), `[ "$1 $2 $4 $5 $6" = "-c 1 -I eth0 192.0.2.10" ] || { echo "arping $*: not known here" >&2; exit 1; }
+echo "$3" >>`+own+`/asked; echo "Sent 1 probes"`)
 		hosts = append(hosts, open(t, own, []string{"PATH=" + own + ":" + os.Getenv("PATH")},
 			Hook{On: []string{"on_role_change", "on_start", "on_stop"}, Run: example(t, "address") + " 192.0.2.10/24 eth0", Timeout: ferryman.Duration(long)}))
 	}
@@ -91,7 +91,7 @@ func TestAddress(t *testing.T) {
 		t.Errorf("the address was on two hosts, at last when it came to %s", raw)
 	}
 	for _, h := range hosts {
-		if raw, _ := os.ReadFile(h.dir + "/asked"); !strings.HasPrefix(string(raw), "-A\n-U\n") {
+		if raw, _ := os.ReadFile(h.dir + "/asked"); !strings.Contains(string(raw), "-A\n-U\n") {
 			t.Errorf("%s told its neighbours %q, want -A and -U", h.dir, raw)
 		}
 		if len(h.failed) > 0 {
