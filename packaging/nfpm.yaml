@@ -53,6 +53,7 @@ contents:
   - {src: docs/decisions/*.md, dst: /usr/share/doc/ferryman/docs/decisions/, file_info: {mode: 0644}}
   - {src: configs/desired/minimal.yaml, dst: /usr/share/doc/ferryman/examples/desired/minimal.yaml, file_info: {mode: 0644}}
   - {src: configs/desired/redis.yaml, dst: /usr/share/doc/ferryman/examples/desired/redis.yaml, file_info: {mode: 0644}}
+  - {src: configs/desired/postgresql.yaml, dst: /usr/share/doc/ferryman/examples/desired/postgresql.yaml, file_info: {mode: 0644}}
   - {src: configs/desired/package.yaml, dst: /usr/share/doc/ferryman/examples/desired/package.yaml, file_info: {mode: 0644}}
   - {src: configs/desired/careful.yaml, dst: /usr/share/doc/ferryman/examples/desired/careful.yaml, file_info: {mode: 0644}}
   - {src: configs/desired/full.yaml, dst: /usr/share/doc/ferryman/examples/desired/full.yaml, file_info: {mode: 0644}}
