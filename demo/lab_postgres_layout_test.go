@@ -2,6 +2,7 @@ package demo
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -97,7 +98,7 @@ func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 		holdsAll("n1")
 		// Somebody promotes it by hand, twice, so that no other has a timeline of that number.
 		s.run(t, "n1", stop+"for i in 1 2; do install -o postgres /dev/null /srv/pg/standby.signal\n"+
-			asOwner+"pg_ctl -D /srv/pg -l /tmp/by-hand.log -o '-p 5433' start\n"+
+			asOwner+"pg_ctl -D /srv/pg -l /tmp/by-hand.log -o '-p 5433 -c wal_keep_size=1GB' start\n"+
 			psql+"-p 5433 -c 'select pg_promote()' -c 'delete from spaced'\n"+
 			asOwner+"pg_ctl -D /srv/pg stop; done\n"+scene.obstacle+"\nsystemctl start ferryman")
 		holdsAll("n1")
@@ -105,7 +106,7 @@ func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 		t.Logf("%s:\n%s", scene.name, s.run(t, "n1", "test -e /srv/pg/server.key; ferryman set-aside"))
 	}
 
-	host := others(s.whole(t))[1]
+	host := slices.Max(others(s.whole(t)))
 	s.run(t, host, stop+"rm -r /srv/pg/* /srv/ts/PG_*\n"+asOwner+"initdb -N /srv/pg; systemctl start ferryman")
 	comesToSay(host, "ferryman status", "holds another database")
 	s.run(t, host, "test ! -e /srv/pg/postmaster.opts; mkdir /srv/away; mv /srv/pg/* /srv/away")

@@ -228,7 +228,10 @@ func (h Host) look(d config.Database) (*database, error) {
 	}
 	db.own = db.user != ""
 	if !db.own {
-		if db.user, err = h.owner(d.DataDir); err != nil {
+		if db.user, err = h.owner(d.DataDir); err != nil && len(db.volumes) > 0 { // not made yet
+			db.user, err = h.owner(db.volumes[0])
+		}
+		if err != nil {
 			return nil, fmt.Errorf("unit %s names no user, so it is the owner of database.data_dir: %w", unit, err)
 		}
 	}

@@ -109,8 +109,9 @@ func hasRoom(sizes map[string]ferryman.Bytes) error {
 		sums[uint64(file.Dev)] += size
 		free := ferryman.Bytes(disk.Bavail) * ferryman.Bytes(disk.Bsize)
 		if need := sums[uint64(file.Dev)]; need > free {
-			return fmt.Errorf("a copy needs %s on the disk of %s, which has %s free: make room, "+
-				"as by `ferryman set-aside`; old data are never deleted for it", need, dir, free)
+			return fmt.Errorf("a copy needs %d MiB on the disk of %s, which has %d MiB free: "+
+				"make room, as by `ferryman set-aside`; old data are never deleted for it",
+				need>>20, dir, free>>20)
 		}
 	}
 	return nil
