@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"ferryman"
@@ -19,6 +20,8 @@ type found struct {
 	Slots   []string `json:"slots"`
 	Others  []string `json:"others"` // programs that give it orders
 	Altered []string `json:"altered"`
+	Stays   []string `json:"stays"`   // what people wonder about
+	Options []string `json:"options"` // of its command line, and in no file
 }
 
 const finds = `select json_build_object(
@@ -29,6 +32,13 @@ const finds = `select json_build_object(
 	'hints', current_setting('wal_log_hints')::bool or current_setting('data_checksums')::bool,
 	'slots', (select json_agg(slot_name) from pg_replication_slots where not starts_with(slot_name, '` + slots + `')),
 	'others', (select json_agg(distinct application_name) from pg_stat_activity where application_name ~* '^(patroni|repmgrd|pg_autoctl|stolon|pacemaker)'),
+	'stays', (select json_agg(what) from (
+		select name || ' ' || setting from pg_settings where setting <> ''
+			and name in ('data_directory', 'config_file', 'hba_file', 'port', 'unix_socket_directories', 'ssl', 'shared_preload_libraries', 'archive_mode')
+		union all select name from pg_settings where name in ('archive_command', 'restore_command') and reset_val <> '' -- they may hold keys
+		union all select 'tablespace ' || l from pg_tablespace, pg_tablespace_location(oid) l where l <> '') s (what)),
+	'options', (select json_agg(name) from pg_settings where source = 'command line' and name not in ('port', 'listen_addresses', 'hot_standby')
+		and name not in (select name from pg_file_settings where name is not null)),
 	'altered', (select json_agg(distinct name) from pg_file_settings where sourcefile like '%/postgresql.auto.conf'
 		and name in ('primary_conninfo', 'primary_slot_name', 'recovery_target_timeline')))`
 
@@ -75,11 +85,17 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	if e.cfg.Extra[ConfigFile] == "" && !sameFile(f.Config, filepath.Join(f.Data, "postgresql.conf")) {
 		changes("from its next restart on its own configuration is not read, unless database.config_file names it: %s", f.Config)
 	}
+	if len(f.Options) > 0 {
+		changes("from its next restart on it lacks what only its command line says, unless database.parameters name it: %s", strings.Join(f.Options, ", "))
+	}
+	if _, of := confirms(in.Sync); len(of) > 0 && !slices.Contains(of, "*") {
+		changes("members are known by their addresses, and no longer as %s: database.durability has to take the place of synchronous_standby_names", strings.Join(of, ", "))
+	}
 	if !f.Hints {
 		changes("from its next restart on wal_log_hints is on: until then diverged data are copied anew, and not rewound")
 	}
 	if len(f.Altered) > 0 {
-		changes("what ALTER SYSTEM said goes when it follows another: %s", strings.Join(f.Altered, ", "))
+		changes("what ALTER SYSTEM said is for the cluster to say from now on: %s", strings.Join(f.Altered, ", "))
 	}
 	if len(f.Slots) > 0 {
 		changes("its replication slots stay as they are; members get slots of their own, so drop those that they used once they follow: %s", strings.Join(f.Slots, ", "))
@@ -91,6 +107,7 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	if len(replicas) > 0 {
 		changes("its replicas go on to follow it: %s", strings.Join(replicas, ", "))
 	}
+	changes("these stay as they are: %s", strings.Join(f.Stays, "; "))
 	return a, nil
 }
 

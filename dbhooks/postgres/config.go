@@ -87,6 +87,9 @@ func addresses(own, host string) string {
 			all = append(all, word)
 		}
 	}
+	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() { // after any other it finds its port taken
+		return strings.Join(slices.Insert(all, 0, host), ",")
+	}
 	return strings.Join(append(all, host), ",")
 }
 

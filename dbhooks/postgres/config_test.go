@@ -16,6 +16,9 @@ func TestAddresses(t *testing.T) {
 			t.Errorf("%q: got %q, want %q", own, got, want)
 		}
 	}
+	if got := addresses("localhost", "0.0.0.0"); got != "0.0.0.0,localhost" {
+		t.Errorf("all addresses beside one: got %q, want all first", got)
+	}
 }
 
 func TestConninfoIsQuoted(t *testing.T) {

@@ -52,6 +52,10 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 				aside = "; what it holds and " + m.Name + " does not is set aside, and never deleted"
 			}
 		}
+		if theirs, _ := rep.View.Nodes[o.ID].Status.Service(s.Slot); theirs.Instance.Streaming && theirs.Instance.History == s.Instance.History {
+			step("have %s go on as its replica", o.Name)
+			continue
+		}
 		step("have %s copy the data and follow%s", o.Name, aside)
 	}
 	switch {
