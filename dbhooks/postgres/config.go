@@ -154,6 +154,9 @@ func (e *Engine) conninfo(from string) string {
 	}
 	all := []setting{{"host", host}, {"port", port}, {"user", e.user()}, {"application_name", e.cfg.Address},
 		{"dbname", "postgres"}} // for the copies of logical slots
+	// A WAL sender whose slot is given up tells its standby so, and waits for that beyond
+	// wal_sender_timeout. Where that host is dead, no checkpoint of the primary ends meanwhile.
+	all = append(all, setting{"options", "-c tcp_user_timeout=60s"})
 	if e.cfg.Password != "" {
 		all = append(all, setting{"passfile", filepath.Join(e.cfg.Dir, passwordName)})
 	}
