@@ -23,6 +23,7 @@ type upkeep struct {
 	surveyed  time.Time            // the databases
 	ofSlots   []string             // what would differ after a switchover
 	ofCatalog []string
+	timeline  uint32 // the last for which a checkpoint was asked
 	stuck     stragglers
 }
 
@@ -74,7 +75,7 @@ func (e *Engine) tendSlots(ctx context.Context, st state, p *process) (info, err
 	defer e.keep(c)
 	switch {
 	case st.Primary && !in.Replica:
-		return in, e.tendPrimary(ctx, c, in, p.data)
+		return in, errors.Join(e.tendPrimary(ctx, c, in, p.data), e.firstCheckpoint(ctx, in, p.data))
 	case in.follows(st.From):
 		e.upkeep.asked = time.Now()
 		return in, e.tendStandby(ctx, c, in, st.From)
@@ -82,6 +83,23 @@ func (e *Engine) tendSlots(ctx context.Context, st state, p *process) (info, err
 		return info{}, e.reconnect(ctx, c, st.From)
 	}
 	return info{}, nil
+}
+
+// firstCheckpoint hurries the checkpoint after a promotion, which the server spreads over minutes.
+// Until its end the control file has the timeline of before, and should this primary be lost,
+// pg_rewind before 16 looks for its WAL there.
+func (e *Engine) firstCheckpoint(ctx context.Context, in info, data string) error {
+	held, err := readControl(data)
+	if err != nil || held.timeline == in.timeline || e.upkeep.timeline == in.timeline {
+		return err
+	}
+	c, err := e.dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	e.upkeep.timeline = in.timeline // it goes on when nobody waits for it any more
+	return c.ask(ctx, "checkpoint", nil)
 }
 
 func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data string) error {
