@@ -26,6 +26,7 @@ func (x *situation) begin(p *proposal, part ferryman.Part, pp ferryman.PartProgr
 		return
 	}
 	upgrade.Order(part, x.tiers, left)
+	all := left // who has to go back first does not wait for its turn
 	if part == ferryman.PartDatabase {
 		left = x.inTurn(p, pp, left)
 	}
@@ -57,7 +58,7 @@ func (x *situation) begin(p *proposal, part ferryman.Part, pp ferryman.PartProgr
 		}
 		goal, before := pp.Goal(), left
 		if !pp.First && !x.two(part, runs, from, goal.Target, n) {
-			back, ok := x.collapse(part, pp, left, open)
+			back, ok := x.collapse(part, pp, all, open)
 			ok = ok && from.Equal(pp.From.Target)
 			if !ok {
 				p.wait("versions", n.ID(), "%s waits: carrying it to %s would make three versions, and those that run another cannot be carried back now", n.Name(), version(goal.Target))

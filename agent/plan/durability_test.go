@@ -51,6 +51,7 @@ func TestDurability(t *testing.T) {
 		{"and not before", durably(preferred, 1, 0, "n2").instance("n2", behind).instance("n3", behind), "", "unprotected-writes"},
 		{"a host that went silent is not waited for", durably(preferred, 1, 1, "n2").silent("n2", 6*time.Second), "sync n1 0", ""},
 		{"an agent that did is", durably(preferred, 1, 1, "n2").silent("n2", 2*time.Second), "", "complete"},
+		{"a promotion brings it to one that was never told", durably(required, 1, 1).instance("n1", func(in *instance) { in.Writable, in.SyncReplicas = false, 0 }), "promote n1 epoch 3", ""},
 		{"local", durably(local, 0, 1, "n2", "n3"), "sync n1 0", ""},
 		{"nothing is said", durably("", 0, 1, "n2", "n3"), "", "complete"},
 		{"an engine that cannot", durably(required, 1, 0, "n2").service("n1", func(s *ferryman.ServiceStatus) { s.Traits.Ops = nil }), "", "durability"},

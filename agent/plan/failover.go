@@ -84,7 +84,7 @@ func (x *situation) lost() string {
 	}
 	idle := min(down, x.now.Sub(n.View.Moved)) // the time that its recovery took is not held against it
 	switch {
-	case ended(svc) && !x.othersHold():
+	case ended(svc) && (!x.othersHold() || x.unrivalled()):
 	case ended(svc) && x.failedLast(n.ID(), svc.Slot, ferryman.OpStart):
 		return "its database ended (" + svc.Unit.Result + ") and could not be started again"
 	case ended(svc) && x.endedOften(n.ID(), svc):
@@ -102,6 +102,19 @@ func (x *situation) othersHold() bool {
 	return slices.ContainsFunc(x.s.Holders(), func(id ferryman.NodeID) bool {
 		svc, ok := x.v.Nodes[id].Status.Service(x.s.Primary.Slot)
 		return !ok || svc.Instance.Initialised
+	})
+}
+
+// unrivalled tells that the primary was just chosen, and that its disk holds more than any that
+// runs: another failover could only choose it again.
+func (x *situation) unrivalled() bool {
+	svc := x.primaryService()
+	if x.s.Primary.History != "" || !svc.Traits.TellsDown || svc.Instance.History == "" {
+		return false
+	}
+	return !slices.ContainsFunc(x.nodes, func(n upgrade.Node) bool {
+		in, ok := x.says(n)
+		return ok && !n.Primary && !x.more(svc.Instance, in)
 	})
 }
 

@@ -33,7 +33,7 @@ func (x *situation) inTurn(p *proposal, pp ferryman.PartProgress, left []upgrade
 		return left
 	}
 	p.wait("primary-first", id, "the parameters must reach the primary %s first, which is restarted in place", x.name(id))
-	return slices.DeleteFunc(left, x.replicaRuns)
+	return slices.DeleteFunc(slices.Clone(left), x.replicaRuns)
 }
 
 // outOfTurn ends the passage of a replica that was under way when the rollout turned back, where

@@ -91,20 +91,27 @@ func revive(x *situation, p *proposal) {
 		return
 	}
 	svc := x.primaryService()
+	fenced := svc.Instance.Fenced && svc.Instance.Epoch >= x.s.Primary.Epoch // an older fence ends with the promotion
+	confirms := svc.Instance.SyncReplicas
+	if to := x.sync(ferryman.Database.Guarantees); to != nil && !fenced && !svc.Instance.Writable && svc.Traits.Can(ferryman.OpSync) {
+		confirms = max(confirms, to.Replicas) // the promotion brings that along
+	}
 	switch {
 	case !n.View.Reachable && x.enforced():
 		p.wait("primary-lost", n.ID(), "the primary %s does not answer for %s; it is replaced when its lease has run out", n.Name(), x.silent(n).Round(time.Second))
 	case !n.View.Reachable:
 		p.wait("primary-lost", n.ID(), "the primary %s does not answer (failover is manual): bring its host back, or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
+	case ended(svc) && x.unrivalled():
+		p.wait("primary-down", n.ID(), "the primary %s is down and holds more than any that runs: mend what keeps it from starting, or accept the loss with `ferryman failover NODE --primary-is-dead`", n.Name())
 	case !svc.Instance.Running || svc.Instance.Writable && svc.Instance.Adoption == nil: // an adopted one has writes, and has to learn whose it is
 	case unready(svc.Instance):
 		p.wait("working", n.ID(), "the primary %s %s; it accepts writes after that", n.Name(), svc.Instance.Work)
 	case !svc.Instance.Writable && x.yields(p, n): // of one that writes, the others are only seen later
 	case !svc.Instance.Initialised:
 		p.wait("primary-empty", n.ID(), "the primary %s has no database any more; restore its data directory from a backup or from what was set aside", n.Name())
-	case svc.Instance.SyncReplicas < x.s.Primary.SyncReplicas: // it came up with other parameters: committed before a write is acknowledged by them
-		p.move(ferryman.Transition{Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: x.s.Primary.Epoch, SyncReplicas: svc.Instance.SyncReplicas})
-	case svc.Instance.Fenced && svc.Instance.Epoch >= x.s.Primary.Epoch: // an older fence ends with the promotion
+	case confirms < x.s.Primary.SyncReplicas: // it came up with other parameters: committed before a write is acknowledged by them
+		p.move(ferryman.Transition{Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: x.s.Primary.Epoch, SyncReplicas: confirms})
+	case fenced:
 		x.resumes(p, n, ferryman.OpUnfence)
 	default:
 		x.resumes(p, n, ferryman.OpPromote)

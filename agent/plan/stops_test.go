@@ -50,7 +50,14 @@ func TestAFenceThatStops(t *testing.T) {
 			FirstStep: x.s.LastStep + 1, Survey: x.s.LastStep + 1}
 		return x
 	}
+	chosen := func(position uint64) *sit { // while it was down, and it does not start
+		x := kind(watched(3)).stopped("n1").failed(ferryman.OpStart, "n1", nil)
+		x.s.Primary.History, x.s.Primary.Before = "", "h"
+		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position })
+	}
 	try(t, []row{
+		{"who alone holds all is not replaced by itself", chosen(71), "", "primary-down"},
+		{"but by an equal", chosen(70), "begin-failover n1", ""},
 		{"a shutdown is made quick first", kind(calm(3).service("n1", checkpoints)).switching(nil), "checkpoint n1", ""},
 		{"once", kind(calm(3).service("n1", checkpoints)).switching(nil).did(ferryman.OpCheckpoint, "n1", nil), "fence n1 epoch 3", ""},
 		{"and not for a fence that stops nothing", calm(3).service("n1", checkpoints).switching(nil), "fence n1 epoch 3", ""},

@@ -136,6 +136,7 @@ func TestWorldOnceMore(t *testing.T) {
 		352123: "only a replica holds what the primary began just before it was lost",
 
 		1000000000017: "who has answered a failover crashes, and comes up with less",
+		1000000000412: "the primary is first, and a replica has a third version",
 		1000000000953: "a person's switchover stops the primary while a replica is carried",
 
 		2000000000012: "the host that came for a dead one is of another group",
