@@ -162,12 +162,30 @@ func (s State) promoting() bool {
 	return unknown
 }
 
+// stranded tells that an answer is the old primary's, of what it wrote itself, and that it could
+// not be started. What it had not sent then counts as if its host were lost: under load there is
+// always some. Agents of before FormatKeys make no difference.
+func (s State) stranded(h Held) bool {
+	if h.Node != s.Failover.From || h.Rank != 2 || s.Format < FormatKeys {
+		return false
+	}
+	for _, st := range slices.Backward(s.Ledger) {
+		if st.Op == OpStart && st.Node == h.Node && st.Service == s.Failover.Slot && !st.Open() {
+			return !st.Outcome.Done()
+		}
+	}
+	return false
+}
+
 // holdsLess says why the i-th of the survey may lack a write that was
 // acknowledged.
 func (s State) holdsLess(survey []Held, i int) string {
 	best, sync := survey[i], s.Primary.SyncReplicas > 0
 	name := func(h Held) string { return s.Members[h.Node].Name }
 	for _, h := range survey[:i] {
+		if s.stranded(h) {
+			continue
+		}
 		if more := h.Rank != best.Rank || h.Position != best.Position; more && (sync || len(h.Blockers) == 0) {
 			return name(h) + " holds more than " + name(best)
 		}

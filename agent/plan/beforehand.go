@@ -9,5 +9,5 @@ func (x *situation) beforehand(p *proposal, sw *ferryman.Switchover, fence ferry
 	if x.s.Format < ferryman.FormatKeys || len(x.tried(sw.To, sw.Slot, ferryman.OpVerify, fence.ID)) > 0 {
 		return
 	}
-	p.step(ferryman.Step{Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot, Attempt: 1, Deadline: x.policy.WriteBudget, After: fence.ID})
+	p.step(ferryman.Step{Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot, Attempt: 1, Deadline: x.heldUp(), After: fence.ID})
 }

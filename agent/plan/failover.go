@@ -338,7 +338,7 @@ func (x *situation) succeed(p *proposal, f *ferryman.Failover) {
 	missing := ""
 	for _, h := range survey {
 		if h.Node == best {
-			missing = cmp.Or(x.lacks(h.History, h.Position), x.unseen(h, survey))
+			missing = cmp.Or(x.lacks(h.History, h.Position), x.unsent(f, h, survey), x.unseen(h, survey))
 		}
 	}
 	if missing != "" {
@@ -395,14 +395,28 @@ func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (bes
 }
 
 // outdone says who holds more than one that has the newest history and has not caught up
-// with where that began. A person who names that one takes it.
+// with where that began, or that the old primary does and runs. A person who names one takes it.
 func (x *situation) outdone(f *ferryman.Failover, h ferryman.Held, survey []ferryman.Held) string {
+	if from, _ := x.node(f.From); f.By == "" && x.unsent(f, h, survey) != "" && x.primaryService().Instance.Running && from.View.Reachable {
+		return from.Name() + " runs, and holds more than " + x.name(h.Node)
+	}
 	if f.To != "" || x.truly(holds(h)).History == h.History {
 		return ""
 	}
 	for _, o := range survey {
 		if len(o.Blockers) == 0 && x.more(holds(o), holds(h)) {
 			return fmt.Sprintf("%s has not caught up with where history %s began, and %s holds more of what came before", x.name(h.Node), h.History, x.name(o.Node))
+		}
+	}
+	return ""
+}
+
+// unsent says what the old primary has answered to hold beyond another, in the same history.
+func (x *situation) unsent(f *ferryman.Failover, h ferryman.Held, survey []ferryman.Held) string {
+	for _, o := range survey {
+		if o.Node == f.From && len(o.Blockers) == 0 && o.History == h.History && o.Position > h.Position {
+			return fmt.Sprintf("MISSING is %d of what %s wrote, from position %d of history %s; it is set aside there when it follows",
+				o.Position-h.Position, x.name(o.Node), h.Position, h.History)
 		}
 	}
 	return ""

@@ -55,7 +55,18 @@ func TestAFenceThatStops(t *testing.T) {
 		x.s.Primary.History, x.s.Primary.Before = "", "h"
 		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position })
 	}
+	unsent := func(replicas int, position uint64) *sit { // the primary crashed with more than it sent
+		x := sync(fencedNow(kind(watched(3)).failing(nil)), replicas).stopped("n1")
+		x.s.Format = ferryman.FormatKeys
+		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position }).
+			says("n1", "h", position).says("n2", "h", 70)
+	}
+	broken := func(x *sit) *sit { return x.failed(ferryman.OpStart, "n1", nil) }
 	try(t, []row{
+		{"a primary with unsent writes keeps its place", unsent(1, 71).says("n3", "h", 69), "primary n1 epoch 4; start n1", ""},
+		{"unless it cannot start", broken(unsent(1, 71).says("n3", "h", 69)), "primary n2 lost epoch 4", ""},
+		{"then all answer that may hold an acknowledged one", broken(unsent(1, 71)), "preflight n3 alone", "survey"},
+		{"or maxLagBytes bounds the loss", broken(unsent(0, 1<<30).says("n3", "h", 69)), "", "failover-candidate"},
 		{"who alone holds all is not replaced by itself", chosen(71), "", "primary-down"},
 		{"but by an equal", chosen(70), "begin-failover n1", ""},
 		{"a shutdown is made quick first", kind(calm(3).service("n1", checkpoints)).switching(nil), "checkpoint n1", ""},
