@@ -78,6 +78,11 @@ func (x *situation) facts(n upgrade.Node, goal ferryman.Goal, since uint64) upgr
 	return upgrade.Facts{Goal: goal, Engine: x.engine, Primary: x.s.Primary, PrimaryService: x.primaryService(), PrimaryAnswers: x.v.Nodes[x.s.Primary.Node].Reachable,
 		CanSwitchOver: can || len(x.serve) > 1, FailingOver: x.s.Failover != nil,
 		Ended: func(service string, op ferryman.Op) *ferryman.Step {
+			if op == ferryman.OpRewind { // one that fails may end the process, and counts for the next
+				if last := newest(x.tried(n.ID(), service, op, 0)); last != nil && last.Args.Epoch == x.s.Primary.Epoch {
+					return last
+				}
+			}
 			return newest(x.tried(n.ID(), service, op, since))
 		}}
 }
