@@ -53,7 +53,7 @@ func (s postgresSite) keepsTheGuarantee(t *testing.T, e *everyone) {
 	}
 	staleReturns()
 	s.reports(t, "the cluster has chosen, or cannot", func(r ferryman.Report) bool {
-		return primaryHost(r) != host || waitsWith("failover-candidate")(r) || waitsWith("flapping")(r)
+		return primaryHost(r) != host || waitsWith("failover-candidate")(r) && instanceOn(r, stale).Running
 	})
 	completeReturns()
 	after := s.succeeded(t, e, before)

@@ -24,7 +24,10 @@ const asynchronous = ", durability: local"
 
 func (s postgresSite) scenes() []postgresScene {
 	return []postgresScene{
+		{name: "switchovers in a row", play: s.manySwitchovers, writers: 8},
 		{name: "a switchover is called off", play: s.calledOff},
+		// Early, as after three failovers the cluster chooses nobody by itself.
+		{name: "durability is required", play: s.keepsTheGuarantee, long: true},
 		{name: "the primary's host is cut off", play: s.cutFromOthers},
 		{name: "the postmaster is stopped", play: s.frozen},
 		{name: "the postmaster is killed", play: s.postmasterEnds},
@@ -35,11 +38,15 @@ func (s postgresSite) scenes() []postgresScene {
 		{name: "agent and guard are killed", play: s.sidecarKilled, long: true},
 		{name: "the agent hangs", play: s.agentHangs, long: true},
 		{name: "hosts are rebooted", play: s.rebooted, long: true},
+		{name: "a slow recovery", play: s.recoversSlowly, long: true},
 		{name: "the package is installed again", play: s.reinstalled, long: true},
+		{name: "a primary that cannot start again", play: s.startsNoMore, long: true},
 		{name: "all hosts lose their power", play: s.allLost, long: true},
-		{name: "durability is required", play: s.keepsTheGuarantee, long: true},
 		{name: "durability is preferred", play: s.keepsWriting, database: ", durability: preferred", long: true},
 		{name: "durability is local", play: s.cutWithoutStandbys, database: asynchronous},
+		{name: "a rewind fails", play: s.rewindFails, long: true},
+		{name: "queries hold up the standbys", play: s.lostBehindQueries, database: withLongQueries, long: true},
+		{name: "a standby is away for long", play: s.awayForLong, database: withLittleWAL, long: true},
 		{name: "receivers that never confirm", play: s.neverConfirmed, database: withStreams, long: true},
 		{name: "a stuck standby", play: s.besideAStuckStandby, database: withStreams, long: true},
 		{name: "the archive hangs", play: s.slowArchiver, database: withArchive, long: true},

@@ -3,6 +3,7 @@ package demo
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -99,6 +100,18 @@ func (s postgresSite) rebooted(t *testing.T, e *everyone) {
 			t.Errorf("the reboot of %s took %d epochs; want %d, and no failover", host, got, epochs)
 		}
 		t.Logf("%s was rebooted: no write was acknowledged for %s", host, s.gapSince(e, at))
+	}
+}
+
+// rewindFails has an old primary whose pg_rewind fails each time: it is cloned.
+func (s postgresSite) rewindFails(t *testing.T, e *everyone) {
+	const program = "/usr/lib/postgresql/15/bin/pg_rewind"
+	before := s.whole(t)
+	host := primaryHost(before)
+	s.meanwhile(t, host, "mv "+program+" /srv; cp /bin/false "+program, "mv /srv/pg_rewind "+program)
+	s.cutFromOthers(t, e)
+	if told := eventsBetween(before, s.now(t)); !strings.Contains(told, "pg_rewind: exit status 1") {
+		t.Error("no rewind failed")
 	}
 }
 

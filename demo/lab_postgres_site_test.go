@@ -273,7 +273,7 @@ func (s postgresSite) keepsDown(t *testing.T, host string) (release func()) {
 	t.Helper()
 	const auto = pgData + "/postgresql.auto.conf"
 	return s.meanwhile(t, host, "echo \"shared_preload_libraries = 'nope'\" >>"+auto+"; systemctl stop "+instance,
-		"sed -i /nope/d "+auto+"; systemctl reset-failed "+instance+"; systemctl start "+instance)
+		"sed -i /nope/d "+auto+"; systemctl start "+instance)
 }
 
 // segments are statements that use up so many segments of WAL, with next to no work.
