@@ -7,7 +7,7 @@ import "context"
 // away.
 type Tender interface {
 	// Tend is called every few seconds by the agent while the instance runs, never twice at once,
-	// and beside operations. It changes neither the role nor the data. It may hang with a disk:
-	// Status does not wait for it, and tells what it found.
+	// and beside operations. It changes neither the role nor the data, and may end a replica that
+	// only a restart mends. It may hang with a disk: Status does not wait, and tells what it found.
 	Tend(ctx context.Context) error
 }

@@ -57,6 +57,15 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	if err := c.copy(ctx, own); err != nil {
 		return result, err
 	}
+	// Hours may have passed, in which the slot was lost, or the primary.
+	primary, err := e.source(ctx, args.From)
+	if err != nil {
+		return result, err
+	}
+	defer primary.Close()
+	if err := primary.keeps(ctx, slot(e.cfg.Address)); err != nil {
+		return result, err
+	}
 	if result.SetAside, err = c.swap(ctx, own.system != "" && own.system == st.Blank); err != nil {
 		return result, err
 	}
@@ -65,6 +74,8 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	if c.restored { // the rest of its WAL is in the archive
 		at.place, _, err = backupStart(data, source.past.names)
 	}
+	// All of the slot's limit is for the time in which the copy replays its WAL. It does without.
+	_ = primary.advanceSlot(ctx, slot(e.cfg.Address), at.at)
 	result.History, result.Position = at.history(), uint64(at.at)
 	return result, errors.Join(err, e.writeConfig(ctx, c.st, data))
 }

@@ -260,6 +260,13 @@ func TestCloneFromPgBackRest(t *testing.T) {
 	n.cameFrom("database.clone_command")
 	n.answers("select count(*) from spaced where pg_is_in_recovery()", "1001")
 
+	// The document's command, which knows the data directory as it is when a server runs.
+	other := onDisks(t, map[string]string{"clone_command": mapped})
+	other.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+		"restore_command": tool + "--pg1-path=" + other.inData("") + " archive-get %f %p"}})
+	other.must(ferryman.OpClone, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+	other.cameFrom("database.clone_command")
+
 	succeed(t, exec.Command("find", repo+"/archive", "-name", "*.lz4", "-delete").Run())
 	for command, why := range map[string]string{
 		restore: "it does not use $TABLESPACES", mapped: "restore_command does not fetch",

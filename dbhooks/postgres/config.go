@@ -206,7 +206,7 @@ func (e *Engine) writeConfig(ctx context.Context, st state, data string) error {
 		return err
 	}
 	// The server would remark at each reload that it is missing.
-	if f, err := os.OpenFile(filepath.Join(e.cfg.Dir, slotSyncName), os.O_CREATE, 0o600); err == nil {
+	if f, err := os.OpenFile(filepath.Join(e.cfg.Dir, slotSettingsName), os.O_CREATE, 0o600); err == nil {
 		f.Close()
 	}
 	text := e.configuration(st, data, parameters, fixed)
@@ -219,7 +219,7 @@ func (e *Engine) configuration(st state, data string, parameters map[string]stri
 	for _, s := range e.presets(st) {
 		fmt.Fprintln(&b, s)
 	}
-	fmt.Fprintln(&b, setting{"include_if_exists", filepath.Join(e.cfg.Dir, slotSyncName)})
+	fmt.Fprintln(&b, setting{"include_if_exists", filepath.Join(e.cfg.Dir, slotSettingsName)})
 	own := setting{"include", e.cfg.Extra[ConfigFile]}
 	if own.value == "" {
 		own = setting{"include_if_exists", filepath.Join(data, "postgresql.conf")}

@@ -64,8 +64,9 @@ func catalogs(major int) string {
 		'unlogged', exists(select from pg_class where relpersistence = 'u' and relkind = 'r'))`
 }
 
-// survey looks through all databases. It tells what it found until it failed, too.
-func (e *Engine) survey(ctx context.Context, in info) ([]string, error) {
+// survey looks through all databases, and calls between before each. It tells what it found until
+// it failed, too.
+func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTime)
 	defer cancel()
 	var host struct {
@@ -78,6 +79,7 @@ func (e *Engine) survey(ctx context.Context, in info) ([]string, error) {
 		'libraries', (select setting from pg_config where name = 'PKGLIBDIR'))`, &host)
 	var sorted, missing, unlogged []string
 	for _, database := range host.Databases {
+		between()
 		var c catalog
 		err = cmp.Or(err, e.askIn(ctx, database, catalogs(in.major()), &c))
 		if c.Sorted {
@@ -117,22 +119,14 @@ func lacksLibrary(dir, name string) bool {
 
 // shared are settings that a standby runs well without, and its clients and backups miss once it is
 // the primary. Debian keeps them outside of the data, so that no copy brings them along.
-var shared = []string{"archive_mode", "shared_preload_libraries", "ssl", "wal_level"}
+var shared = append([]string{"archive_mode", "shared_preload_libraries", "ssl", "wal_level"}, limits...)
 
-func unlikeSettings(ctx context.Context, standby, primary *client) ([]string, error) {
-	here, err := standby.settings(ctx, shared)
-	if err != nil {
-		return nil, err
-	}
-	there, err := primary.settings(ctx, shared)
-	if err != nil {
-		return nil, err
-	}
+func unlikeSettings(here, there map[string]string) []string {
 	var unlike []string
 	for _, name := range shared {
 		if strings.ReplaceAll(here[name], " ", "") != strings.ReplaceAll(there[name], " ", "") {
 			unlike = append(unlike, fmt.Sprintf("%s is %q and not %q", name, here[name], there[name]))
 		}
 	}
-	return finding("settings are not those of the primary (%s): name them in database.parameters, for all nodes", unlike), nil
+	return finding("settings are not those of the primary (%s): name them in database.parameters, for all nodes", unlike)
 }

@@ -24,6 +24,7 @@
 //     compares histories first, and refuses.
 //
 // The marker, parameters and the generated configuration are in dbhooks.Config's Dir, the data
-// directory in Dir/data, or where the host's own postgresql.conf (Extra's config_file) has it. That
-// file is included, and never changed; parameters go over it, and what replication needs over both.
+// directory in Dir/data, Extra's pgdata, or where the host's own postgresql.conf (config_file) has
+// it. That file is included, and never changed; parameters go over it, and what replication needs
+// over both.
 package postgres

@@ -2,7 +2,7 @@ package postgres
 
 import "time"
 
-const ProbeName = probeName
+const ProbeName, Promotes = probeName, promotes
 
 var Slot = slot
 

@@ -38,6 +38,9 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	if err := end(ctx, data); err != nil {
 		return ferryman.Result{}, err
 	}
+	// It is there, unless a promotion was cut short or was somebody else's. The unit's start sees to
+	// it where this cannot.
+	_ = e.forbidWrites(data)
 	at, err := e.held(ctx)
 	if err != nil {
 		return ferryman.Result{}, fmt.Errorf("it is down, and where its log ends cannot be told: %w", err)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -73,6 +74,14 @@ func (e *Engine) short(ctx context.Context, data string) (all []setting, err err
 		}
 	}
 	return all, err
+}
+
+// fallsShort tells that a standby runs with a lower limit than its primary.
+func fallsShort(standby, primary map[string]string) bool {
+	return slices.ContainsFunc(limits, func(name string) bool {
+		n, _ := strconv.Atoi(primary[name])
+		return below(standby[name], n)
+	})
 }
 
 // nextLimits are those of a start with the parameters; nil where that cannot be tried.

@@ -1,21 +1,13 @@
 package postgres
 
 import (
-	"context"
-	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 )
 
 // From release 17 on standbys can keep copies of the logical slots that were made with the option
-// failover. What that takes is set while there is such a slot, in a file of its own, over which the
-// host's configuration and the document's parameters go.
-const (
-	slotSyncName  = "ferryman-slots.conf"
-	slotSyncSince = 17
-)
+// failover. What that takes is set while there is such a slot.
+const slotSyncSince = 17
 
 func (s slotInfo) failsOver() bool { return s.Failover && !s.Temporary && !s.Lost }
 
@@ -46,21 +38,6 @@ func standbysFirst(all []slotInfo, synchronous bool) []setting {
 		return nil
 	}
 	return []setting{{"synchronized_standby_slots", strings.Join(there, ",")}}
-}
-
-func (e *Engine) setSlotSync(ctx context.Context, c *client, settings []setting) error {
-	var text []byte
-	for _, s := range settings {
-		text = fmt.Appendln(text, s)
-	}
-	path := filepath.Join(e.cfg.Dir, slotSyncName)
-	if now, _ := os.ReadFile(path); string(now) == string(text) {
-		return nil
-	}
-	if err := generate(path, text); err != nil {
-		return err
-	}
-	return c.ask(ctx, "select pg_reload_conf()", nil)
 }
 
 // superseded are the slots that an old primary still has, and that live on at the new one. One of

@@ -84,4 +84,13 @@ func TestLimitsGoDown(t *testing.T) {
 	replica.restartWith(fewer.Parameters)
 	replica.must(ferryman.OpVerify, fewer)
 	replica.must(ferryman.OpFollow, from)
+
+	// Up in the wrong order: the standby pauses for good, and so it is ended.
+	primary.restartWith(nil)
+	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	replica.tended("it ends", func(in ferryman.Instance) bool { return in.Version == "" })
+	<-replica.ended
+	replica.start()
+	replica.must(ferryman.OpFollow, from)
+	replica.answers("show max_connections", "100")
 }

@@ -30,6 +30,9 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			}
 			result.PrimaryFirst = first
 			block(wrong)
+			if first && args.Version != "" && args.Version != in.version() {
+				block("a new version reaches the replicas first, and a lower limit such as max_connections the primary: change one after the other")
+			}
 		}
 	}
 	if args.Epoch > 0 {

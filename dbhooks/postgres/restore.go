@@ -114,10 +114,19 @@ func (e *Engine) fetchFirst(ctx context.Context, data, segment string) error {
 	}
 	command = strings.NewReplacer("%%", "%", "%f", segment, "%p", path,
 		"%r", strings.Repeat("0", len(segment))).Replace(command)
-	if err := runLong(ctx, &transcript{}, shell, nil, "-c", command); err != nil {
+	command, env := fetchingFor(command, data)
+	if err := runLong(ctx, &transcript{}, shell, env, "-c", command); err != nil {
 		return fmt.Errorf("restore_command does not fetch %s, which its backup needs: %w", segment, err)
 	}
 	return nil
+}
+
+var pgBackRestPath = regexp.MustCompile(`--pg1-path[= ]("[^"]*"|'[^']*'|\S+)`)
+
+// fetchingFor is a restore_command and its environment for data that are in a spare directory.
+// pgBackRest reads their control file, to find the archive that is theirs.
+func fetchingFor(command, data string) (_ string, env []string) {
+	return pgBackRestPath.ReplaceAllString(command, ""), []string{"PGBACKREST_PG1_PATH=" + data}
 }
 
 // restoreCommand is how a server with these data fetches WAL from the archive; empty where not.

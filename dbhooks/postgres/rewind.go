@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -64,7 +63,11 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	}
 	kept := here.spare(stamped(copyPrefix)).data()
 	defer e.sweep(data) // what it cannot remove, the next clone tells
-	if err := keepLog(data, kept, from); err != nil {
+	end, err := e.held(ctx)
+	if err == nil {
+		err = keepLog(data, kept, from, max(end.at, own.at))
+	}
+	if err != nil {
 		return ferryman.Result{}, fmt.Errorf("set aside what is taken back: %w", err)
 	}
 	aside := here.spare(stamped(asidePrefix)).data()
@@ -144,6 +147,7 @@ func (e *Engine) pgRewind(ctx context.Context, program, from string, target volu
 	args := []string{"--progress", "--target-pgdata=" + target.data(), "--source-server=" + words(
 		setting{"host", host}, setting{"port", port}, setting{"user", e.user()},
 		setting{"dbname", "postgres"})}
+	fetch, env := fetchingFor(fetch, target.data())
 	if fetch != "" { // it reads that with the data: --config-file is there from 15 on only
 		line := setting{"restore_command", fetch}.String() + "\n"
 		if err := generate(filepath.Join(target.data(), "postgresql.conf"), []byte(line)); err != nil {
@@ -160,7 +164,7 @@ func (e *Engine) pgRewind(ctx context.Context, program, from string, target volu
 		}
 		return max(sizeOf(wal), before) - before, 0 // what it has fetched from the archive
 	})()
-	err = runLong(ctx, &said, program, e.login(), args...)
+	err = runLong(ctx, &said, program, append(e.login(), env...), args...)
 	// It says how much there is to copy before it changes anything.
 	touched := said.counts || strings.Contains(said.String(), "need to copy") ||
 		len(said.String()) == transcriptLength
@@ -234,8 +238,8 @@ func (vs volumes) changeable(major string) error {
 	return nil
 }
 
-// keepLog copies the log from a place on.
-func keepLog(data, to string, from lsn) error {
+// keepLog copies the log between two places. The files after it are old ones that wait for reuse.
+func keepLog(data, to string, from, end lsn) error {
 	l, err := openLog(filepath.Join(data, "pg_wal"))
 	if err != nil {
 		return err
@@ -248,9 +252,9 @@ func keepLog(data, to string, from lsn) error {
 	if err != nil {
 		return err
 	}
-	first := segmentName(0, from, l.segment)[8:]
+	first, last := segmentName(0, from, l.segment)[8:], segmentName(0, end, l.segment)[8:]
 	for _, f := range files {
-		if name := f.Name(); len(name) == 24 && name[8:] >= first || filepath.Ext(name) == ".history" {
+		if name := f.Name(); len(name) == 24 && name[8:] >= first && name[8:] <= last || filepath.Ext(name) == ".history" {
 			if err := copyFile(filepath.Join(l.dir, name), filepath.Join(to, name)); err != nil {
 				return err
 			}
@@ -271,62 +275,4 @@ func copyFile(from, to string) error {
 	}
 	_, err = io.Copy(out, in)
 	return errors.Join(err, out.Sync(), out.Close())
-}
-
-// stranded gives up data that were rewound or restored, and cannot get the WAL without which they
-// let in nobody: it was that of another instance than they are to follow now, or it is gone.
-func (e *Engine) stranded(ctx context.Context, from string) error {
-	st, err := e.load()
-	if err != nil || st.Rewound == "" {
-		return err
-	}
-	data, err := e.data(ctx)
-	if err != nil {
-		return err
-	}
-	lacks := "WAL that only " + st.Rewound + " has"
-	if st.Rewound == from {
-		segment := e.lostSegment(ctx, data, from)
-		if segment == "" {
-			return nil
-		}
-		lacks = segment + ", which comes neither from the archive nor from " + from
-	}
-	next := st
-	next.Torn, next.Rewound = true, ""
-	if err := e.replace(&st, next); err != nil {
-		return err
-	}
-	return errors.Join(fmt.Errorf("it lacks %s: start it, and clone it", lacks), e.shut(ctx, data))
-}
-
-// lostSegment is the file of the WAL that a server has long been waiting for, if the source has
-// recycled it.
-func (e *Engine) lostSegment(ctx context.Context, data, from string) string {
-	for _, name := range []string{walDir, "postmaster.opts"} { // the last fetch, and the start
-		if at, err := changed(filepath.Join(data, name)); err != nil || time.Since(at) < stuckAfter {
-			return ""
-		}
-	}
-	p, _ := server(data)
-	if p == nil {
-		return ""
-	}
-	title := p.title("startup") // "waiting for" it, or "recovering" an old file of that name
-	segment := title[strings.LastIndex(title, " ")+1:]
-	if len(segment) != 24 || !endsWith(data, segment) {
-		return ""
-	}
-	c, err := e.reach(ctx, from)
-	if err != nil {
-		return ""
-	}
-	defer c.Close()
-	var oldest string
-	err = c.ask(ctx, `select to_json(min(substr(name, 9) collate "C")) from pg_ls_waldir()
-		where length(name) = 24`, &oldest)
-	if err != nil || oldest <= segment[8:] {
-		return ""
-	}
-	return segment
 }

@@ -266,3 +266,21 @@ func TestWALGoesOnAfterTheServer(t *testing.T) {
 		t.Errorf("got %+v, %v; want a position after %d", after, err, before.Position)
 	}
 }
+
+// Rewound data with which no server lasts are set aside, and a copy takes their place.
+func TestRewoundAndNeverUp(t *testing.T) {
+	t.Parallel()
+	old, next := pair(t, server(t), nil)
+	old.losesTo(next, 2, "create table lost (n int)")
+	old.must(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	<-old.ended
+	succeed(t, os.WriteFile(old.inData("backup_label"), []byte("damaged"), 0o600))
+	for range 3 {
+		old.launch()
+		<-old.ended
+	}
+	old.start()
+	if in, err := old.Status(t.Context()); err != nil || in.Initialised || len(in.SetAside) != 2 {
+		t.Errorf("got %+v, %v; want no data, and the WAL and the remains set aside", in, err)
+	}
+}

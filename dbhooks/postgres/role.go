@@ -18,7 +18,8 @@ import (
 // broken can miss the word, and would hear it after wal_retrieve_retry_interval: so it is told
 // again.
 //
-// Readers whose snapshot holds the replay up are ended: nothing is written until they are.
+// Readers whose snapshot holds the replay up are ended: nothing is written until they are. The server
+// itself puts standby.signal back, as the agent may be gone by then.
 const promotes = `do $$ begin
 	for i in 0 .. 10000000 loop
 		exit when not pg_is_in_recovery();
@@ -32,6 +33,10 @@ const promotes = `do $$ begin
 		end if;
 		perform pg_sleep(0.001);
 	end loop;
+	begin
+		execute format('copy (select where false) to %L', current_setting('data_directory') || '/` + signalName + `');
+	exception when others then null;
+	end;
 end $$;
 select pg_reload_conf();
 select json_build_object('at', pg_current_wal_flush_lsn(), 'file', pg_walfile_name(pg_current_wal_insert_lsn()))`
@@ -103,7 +108,7 @@ func (e *Engine) promote(ctx context.Context, st state, c *client, in info, args
 // stays sees to it that the next start of a primary comes up without writes, and that it is one
 // still: who was fenced meanwhile ends.
 func (e *Engine) stays(ctx context.Context, st state, data string) error {
-	err := e.forbidWrites(data)
+	err := errors.Join(e.forbidWrites(data), dbhooks.SyncDir(data)) // the server waits for no disk
 	// A word too much would have the server promote itself after a crash.
 	err = errors.Join(err, ignore(os.Remove(filepath.Join(data, "promote")), fs.ErrNotExist))
 	if now := dbhooks.CheckMarker(e.cfg.Dir, st); now != nil {

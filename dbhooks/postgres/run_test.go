@@ -97,7 +97,7 @@ func (n *instance) tended(what string, done func(ferryman.Instance) bool) ferrym
 		}
 		n.Due()
 		if err := n.Tend(n.t.Context()); err != nil {
-			n.t.Fatal(err)
+			n.t.Log(err) // as of a server that ends: the next round tries again
 		}
 		return false
 	})

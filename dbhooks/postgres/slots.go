@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -46,7 +49,7 @@ type slotInfo struct {
 	Synced    bool   `json:"synced"`
 	Lost      bool   `json:"lost"`
 	Feedback  bool   `json:"feedback"`  // it holds vacuum back
-	Unbounded bool   `json:"unbounded"` // nobody set a limit: an adopted server, until its restart
+	Unbounded bool   `json:"unbounded"` // there is no limit, and that is not the user's wish
 }
 
 func (s slotInfo) ours() bool { return s.Type == "physical" && strings.HasPrefix(s.Name, slots) }
@@ -54,9 +57,19 @@ func (s slotInfo) ours() bool { return s.Type == "physical" && strings.HasPrefix
 func (c *client) slots(ctx context.Context) (all []slotInfo, err error) {
 	err = c.ask(ctx, `select coalesce(json_agg(s order by slot_name), '[]') from (
 		select *, wal_status = 'lost' as lost, xmin is not null or catalog_xmin is not null as feedback,
-			safe_wal_size is null and current_setting('config_file') not like '%/`+configName+`' as unbounded
+			(select setting = '-1' and coalesce(sourcefile like '%/`+slotSettingsName+`', true)
+				from pg_settings where name = 'max_slot_wal_keep_size') as unbounded
 		from pg_replication_slots) s`, &all)
 	return all, err
+}
+
+// sparesOthers lifts our preset of max_slot_wal_keep_size while there are slots of others, which it
+// would cost their WAL too. Ours are then bounded by spent.
+func sparesOthers(all []slotInfo) []setting {
+	if !slices.ContainsFunc(all, func(s slotInfo) bool { return !s.ours() && !s.Temporary }) {
+		return nil
+	}
+	return []setting{{"max_slot_wal_keep_size", "-1"}}
 }
 
 // idleSince is since when each slot of ours has had no reader, as far as this agent saw.
@@ -104,6 +117,11 @@ func (c *client) createSlot(ctx context.Context, name string) error {
 	return nil
 }
 
+func (c *client) advanceSlot(ctx context.Context, name string, to lsn) error {
+	return c.ask(ctx, fmt.Sprintf(`select pg_replication_slot_advance(slot_name, '%[2]s') from pg_replication_slots
+		where slot_name = %[1]s and not active and restart_lsn < '%[2]s'`, quote(name), to), nil)
+}
+
 // mirrorSlots has a standby keep its WAL from those places on, and by no other slot of ours.
 func (c *client) mirrorSlots(ctx context.Context, here []slotInfo, wanted map[string]lsn) (err error) {
 	missing := maps.Clone(wanted)
@@ -115,7 +133,7 @@ func (c *client) mirrorSlots(ctx context.Context, here []slotInfo, wanted map[st
 			err = errors.Join(err, c.dropSlots(ctx, []string{s.Name}))
 			continue
 		case to > s.Restart:
-			err = errors.Join(err, c.ask(ctx, fmt.Sprintf("select pg_replication_slot_advance(%s, '%s')", quote(s.Name), to), nil))
+			err = errors.Join(err, c.advanceSlot(ctx, s.Name, to))
 		}
 		delete(missing, s.Name)
 	}
@@ -139,4 +157,23 @@ func (s *source) keeps(ctx context.Context, name string) error {
 		return err
 	}
 	return s.createSlot(ctx, name)
+}
+
+// slotSettingsName is the file with the settings that follow from the slots that there are. The
+// host's configuration and the document's parameters go over it.
+const slotSettingsName = "ferryman-slots.conf"
+
+func (e *Engine) setSlotSettings(ctx context.Context, c *client, settings ...[]setting) error {
+	var text []byte
+	for _, s := range slices.Concat(settings...) {
+		text = fmt.Appendln(text, s)
+	}
+	path := filepath.Join(e.cfg.Dir, slotSettingsName)
+	if now, _ := os.ReadFile(path); string(now) == string(text) {
+		return nil
+	}
+	if err := generate(path, text); err != nil {
+		return err
+	}
+	return c.ask(ctx, "select pg_reload_conf()", nil)
 }

@@ -30,6 +30,7 @@ func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	replica.ask("select pg_create_physical_replication_slot('theirs')")
 	ours := postgres.Slot(primary.cfg.Address) + " ferryman_away "
 	replica.comesTo(ours+"ferryman_left theirs", slotNames)
+	primary.comesTo("-1", "show max_slot_wal_keep_size") // our limit is not for slots of others
 	primary.ask("select pg_drop_replication_slot('ferryman_left')")
 	replica.comesTo(ours+"theirs", slotNames)
 	primary.recycles()

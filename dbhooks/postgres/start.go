@@ -37,7 +37,7 @@ func (e *Engine) command(ctx context.Context, home string) (dbhooks.Command, err
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
-	if st.Torn {
+	if err = e.countStart(ctx, &st, data); err == nil && st.Torn {
 		err = e.clear(ctx, &st, data)
 	}
 	there := false
@@ -111,7 +111,7 @@ func (e *Engine) endOther(ctx context.Context, st state, data string) error {
 // forbidWrites has each start of the data come up as a replica, whoever starts them.
 func (e *Engine) forbidWrites(data string) error {
 	path := filepath.Join(data, signalName)
-	if _, err := os.Stat(path); err == nil {
+	if exists(path) {
 		return nil
 	}
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)

@@ -30,6 +30,7 @@ type state struct {
 	// Rewound is the instance to which the data were rewound or restored, until they follow one.
 	// They lack the log that it wrote meanwhile, and no server lets in anybody before it has that.
 	Rewound string `json:"rewound,omitempty"`
+	Tries   tries  `json:"tries,omitzero"`
 }
 
 func (e *Engine) load() (state, error) {
@@ -42,6 +43,9 @@ func (e *Engine) load() (state, error) {
 func (e *Engine) replace(old *state, next state) error {
 	if *old == next {
 		return nil
+	}
+	if next.Rewound == "" {
+		next.Tries = tries{}
 	}
 	if next.System == "" && (next.Primary || next.From != "") {
 		next.System = e.system(next)

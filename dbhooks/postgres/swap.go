@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -90,7 +89,10 @@ func (e *Engine) clear(ctx context.Context, st *state, data string) error {
 		return err
 	}
 	defer unlock()
-	suffix := cmp.Or(st.Spare, stamped(asidePrefix))
+	suffix := st.Spare
+	if !strings.HasPrefix(suffix, asidePrefix) { // copies are swept, and a person may have put data here
+		suffix = stamped(asidePrefix)
+	}
 	here, err := e.vacate(ctx, st, data, suffix)
 	if err == nil && st.Rewound != "" {
 		err = spoil(here.spare(suffix).data())

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"syscall"
 	"time"
 
 	"ferryman/dbhooks"
@@ -55,7 +56,7 @@ func (e *Engine) Tend(ctx context.Context) error {
 	}
 	if in.system != "" && time.Since(e.upkeep.surveyed) >= surveyEvery {
 		var failed error
-		e.upkeep.ofCatalog, failed = e.survey(ctx, in)
+		e.upkeep.ofCatalog, failed = e.survey(ctx, in, func() { e.probe.try(data) })
 		e.upkeep.surveyed, err = time.Now(), errors.Join(err, failed)
 	}
 	e.setDiffers(e.upkeep.ofSlots, e.upkeep.ofCatalog)
@@ -78,7 +79,7 @@ func (e *Engine) tendSlots(ctx context.Context, st state, p *process) (info, err
 		return in, errors.Join(e.tendPrimary(ctx, c, in, p.data), e.firstCheckpoint(ctx, in, p.data))
 	case in.follows(st.From):
 		e.upkeep.asked = time.Now()
-		return in, e.tendStandby(ctx, c, in, st.From)
+		return in, e.tendStandby(ctx, c, in, p, st.From)
 	case in.held() && !in.streams() && st.From != "":
 		return info{}, e.reconnect(ctx, c, st.From)
 	}
@@ -120,11 +121,11 @@ func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data strin
 	}
 	waitsFor, _ := confirms(in.Sync)
 	// First, as the setting must name no slot that is gone.
-	err = e.setSlotSync(ctx, c, standbysFirst(kept, waitsFor > 0))
+	err = e.setSlotSettings(ctx, c, standbysFirst(kept, waitsFor > 0), sparesOthers(all))
 	return errors.Join(err, c.dropSlots(ctx, spent))
 }
 
-func (e *Engine) tendStandby(ctx context.Context, c *client, in info, from string) error {
+func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process, from string) error {
 	primary, err := e.reach(ctx, from)
 	if err != nil {
 		return err
@@ -138,18 +139,22 @@ func (e *Engine) tendStandby(ctx context.Context, c *client, in info, from strin
 	if err != nil {
 		return err
 	}
-	unlike, err := unlikeSettings(ctx, c, primary)
-	if err != nil {
+	own, err := c.settings(ctx, shared)
+	theirs, failed := primary.settings(ctx, shared)
+	if err = errors.Join(err, failed); err != nil {
 		return err
 	}
-	e.upkeep.ofSlots = append(notSynced(here, there), unlike...)
+	if in.Paused && fallsShort(own, theirs) { // it never goes on; its next start has what it needs
+		return p.Signal(syscall.SIGINT)
+	}
+	e.upkeep.ofSlots = append(notSynced(here, there), unlikeSettings(own, theirs)...)
 	wanted := map[string]lsn{slot(from): in.Replayed} // the primary comes back as a standby
 	for _, s := range there {
-		if s.ours() && !s.Lost && s.Name != slot(e.cfg.Address) {
+		if s.ours() && !s.spent(in.Replayed, 0, disk(p.data)) && s.Name != slot(e.cfg.Address) {
 			wanted[s.Name] = min(s.Restart, in.Replayed)
 		}
 	}
-	return errors.Join(c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSync(ctx, c, syncsSlots(there)))
+	return errors.Join(c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSettings(ctx, c, syncsSlots(there), sparesOthers(here)))
 }
 
 var _ dbhooks.Tender = (*Engine)(nil)

@@ -139,7 +139,7 @@ func (vs volumes) holds(v volume, name, major string) bool {
 	case "":
 		return !vs.stays(name)
 	case walDir:
-		return name != scratch && name != probeName && name != lostAndFound
+		return walFiles.MatchString(name) // people keep archives and dumps on that disk, too
 	}
 	return ofMajor(name, major)
 }
@@ -184,6 +184,7 @@ func (vs volumes) stays(name string) bool {
 var (
 	hostsFiles = regexp.MustCompile(
 		`\.(conf|crt|cer|key|pem|crl|keytab)($|\.)|^(conf\.d|certs|ssl|tls|log|pg_log)$`)
+	walFiles     = regexp.MustCompile(`^([0-9A-F]{8}|xlogtemp\.|RECOVERY|archive_status$|summaries$)`)
 	serversFiles = regexp.MustCompile(`^(base|global|PG_VERSION|pg_\w+|\w+\.signal|backup_label)$`)
 )
 

@@ -12,12 +12,12 @@ import (
 // Wherever a move is cut short, neither half can be started, and the next start sets all of the
 // database aside in one piece.
 func TestMoveCutShort(t *testing.T) {
-	for volume, at := range []string{"pg_xact", "segment", "PG_15_1"} {
+	for volume, at := range []string{"pg_xact", "00000002.history", "PG_15_1"} {
 		host := t.TempDir()
 		data := filepath.Join(host, "data")
 		writeTree(t, host, map[string]string{
 			"data/PG_VERSION": "15\n", "data/global/pg_control": "", "data/base/1": "",
-			"data/pg_xact/0": "", "data/server.key": "", "wal/segment": "",
+			"data/pg_xact/0": "", "data/server.key": "", "wal/dump.sql": "", "wal/00000002.history": "",
 			"ts/PG_15_1/table": "", "ts/PG_14_1/table": "",
 		})
 		err := errors.Join(os.Symlink(host+"/wal", data+"/pg_wal"), os.Mkdir(data+"/pg_tblspc", 0o700),
@@ -40,12 +40,12 @@ func TestMoveCutShort(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range []string{"PG_VERSION", "global/pg_control", "base/1", "pg_xact/0",
-			"pg_wal/segment", "pg_tblspc/7/PG_15_1/table"} {
+			"pg_wal/00000002.history", "pg_tblspc/7/PG_15_1/table"} {
 			if !exists(filepath.Join(aside.data(), name)) || exists(filepath.Join(data, name)) {
 				t.Errorf("at %s: %s is not set aside", at, name)
 			}
 		}
-		if !exists(data+"/server.key") || !exists(host+"/ts/PG_14_1/table") {
+		if !exists(data+"/server.key") || !exists(host+"/wal/dump.sql") || !exists(host+"/ts/PG_14_1/table") {
 			t.Errorf("at %s: files that are not the database's were moved", at)
 		}
 	}

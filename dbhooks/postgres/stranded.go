@@ -1,0 +1,96 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// stranded gives up data that were rewound or restored, and cannot get the WAL without which they
+// let in nobody: it was that of another instance than they are to follow now, or it is gone.
+func (e *Engine) stranded(ctx context.Context, from string) error {
+	st, err := e.load()
+	if err != nil || st.Rewound == "" {
+		return err
+	}
+	data, err := e.data(ctx)
+	if err != nil {
+		return err
+	}
+	lacks := "WAL that only " + st.Rewound + " has"
+	if st.Rewound == from {
+		segment := e.lostSegment(ctx, data, from)
+		if segment == "" {
+			return nil
+		}
+		lacks = segment + ", which comes neither from the archive nor from " + from
+	}
+	next := st
+	next.Torn, next.Rewound = true, ""
+	if err := e.replace(&st, next); err != nil {
+		return err
+	}
+	return errors.Join(fmt.Errorf("it lacks %s: start it, and clone it", lacks), e.shut(ctx, data))
+}
+
+// lostSegment is the file of the WAL that a server has long been waiting for, if the source has
+// recycled it.
+func (e *Engine) lostSegment(ctx context.Context, data, from string) string {
+	for _, name := range []string{walDir, "postmaster.opts"} { // the last fetch, and the start
+		if at, err := changed(filepath.Join(data, name)); err != nil || time.Since(at) < stuckAfter {
+			return ""
+		}
+	}
+	p, _ := server(data)
+	if p == nil {
+		return ""
+	}
+	title := p.title("startup") // "waiting for" it, or "recovering" an old file of that name
+	segment := title[strings.LastIndex(title, " ")+1:]
+	if len(segment) != 24 || !endsWith(data, segment) {
+		return ""
+	}
+	c, err := e.reach(ctx, from)
+	if err != nil {
+		return ""
+	}
+	defer c.Close()
+	var oldest string
+	err = c.ask(ctx, `select to_json(min(substr(name, 9) collate "C")) from pg_ls_waldir()
+		where length(name) = 24`, &oldest)
+	if err != nil || oldest <= segment[8:] {
+		return ""
+	}
+	return segment
+}
+
+// hopelessAfter is how many servers may end with data that were rewound or restored.
+const hopelessAfter = 3
+
+// tries are the servers that began with such data. A server writes postmaster.opts once its
+// configuration and its port were found good.
+type tries struct {
+	N    int   `json:"n"`
+	Last int64 `json:"last"` // when the last one wrote that
+}
+
+// countStart gives up such data where no server lasts with them, so that a copy takes their place:
+// only while their primary takes writes, which then has all that they ever confirmed.
+func (e *Engine) countStart(ctx context.Context, st *state, data string) error {
+	at, _ := changed(filepath.Join(data, "postmaster.opts"))
+	if p, err := server(data); err != nil || p != nil || st.Rewound == "" || st.Torn || at.IsZero() || at.UnixNano() == st.Tries.Last {
+		return nil
+	}
+	next := *st
+	next.Tries = tries{st.Tries.N + 1, at.UnixNano()}
+	if next.Tries.N >= hopelessAfter {
+		if c, err := e.reach(ctx, st.Rewound); err == nil {
+			defer c.Close()
+			_ = c.ask(ctx, "select to_json(not pg_is_in_recovery())", &next.Torn) // else they stay
+		}
+	}
+	return e.replace(st, next)
+}
