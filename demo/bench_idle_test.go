@@ -76,11 +76,9 @@ func (c *troupe) agents() map[string]int {
 // with -benchtime=6x.
 func BenchmarkIdle(b *testing.B) { idleAgents(b, form(b, demoEngine{}, byPerson)) }
 
-func idleAgents(b *testing.B, c *troupe) {
-	r := c.settle()
+// idleUsage is the time that processes spend during the rounds, and their memory after them.
+func idleUsage(b *testing.B, pids map[string]int) (map[string]usage, time.Duration) {
 	time.Sleep(5 * time.Second) // what the forming left behind
-	leader := r.State.Members[r.View.Self].Name
-	pids := c.agents()
 	measure := func() map[string]usage {
 		all := map[string]usage{}
 		for name, pid := range pids {
@@ -97,13 +95,24 @@ func idleAgents(b *testing.B, c *troupe) {
 		time.Sleep(10 * time.Second)
 	}
 	after, took := measure(), time.Since(began)
+	for name, u := range after {
+		u.cpu -= before[name].cpu
+		after[name] = u
+	}
+	return after, took
+}
+
+func idleAgents(b *testing.B, c *troupe) {
+	r := c.settle()
+	leader := r.State.Members[r.View.Self].Name
+	spent, took := idleUsage(b, c.agents())
 	if now := c.settle(); now.View.Term != r.View.Term {
 		b.Fatal("the leader changed: the agents were not idle")
 	}
 	var rss, anon int
 	var followers float64
-	for name, u := range after {
-		share := 100 * (u.cpu - before[name].cpu).Seconds() / took.Seconds()
+	for name, u := range spent {
+		share := 100 * u.cpu.Seconds() / took.Seconds()
 		rss, anon = max(rss, u.rss), max(anon, u.anon)
 		b.Logf("%s: %.2f %% of a core, %.1f MB resident, %.1f MB of it anonymous (leader: %v)", name, share, float64(u.rss)/1e6, float64(u.anon)/1e6, name == leader)
 		if name == leader {

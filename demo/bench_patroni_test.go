@@ -257,3 +257,15 @@ func (w *patronis) measure() {
 
 func BenchmarkPatroniDefault(b *testing.B) { newPatronis(b, patroniDefault, false).measure() }
 func BenchmarkPatroniFast(b *testing.B)    { newPatronis(b, patroniFast, false).measure() }
+
+// BenchmarkIdlePatroni is BenchmarkIdle for the leader's Patroni, with its defaults, and its etcd.
+func BenchmarkIdlePatroni(b *testing.B) {
+	w := newPatronis(b, patroniDefault, false)
+	w.scribes.stop()
+	spent, took := idleUsage(b, w.ready().pids)
+	for program, u := range spent {
+		b.ReportMetric(100*u.cpu.Seconds()/took.Seconds(), "%core-"+program)
+		b.ReportMetric(float64(u.rss)/1e6, "MB-resident-"+program)
+	}
+	b.ReportMetric(0, "ns/op")
+}

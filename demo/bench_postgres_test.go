@@ -72,7 +72,8 @@ type rivals struct {
 // rival is one of the three hosts: whatever runs there works in a directory of its own.
 type rival struct {
 	name, dir string
-	addr      string // of its server
+	addr      string         // of its server
+	pids      map[string]int // of what was run there, by program
 	b         *testing.B
 }
 
@@ -83,7 +84,7 @@ func newRivals(b *testing.B) *rivals {
 	}
 	w := &rivals{b: b, dir: b.TempDir()}
 	for i := range 3 {
-		n := &rival{name: fmt.Sprintf("r%d", i+1), addr: port.Free(), b: b}
+		n := &rival{name: fmt.Sprintf("r%d", i+1), addr: port.Free(), pids: map[string]int{}, b: b}
 		n.dir = filepath.Join(w.dir, n.name)
 		if err := os.Mkdir(n.dir, 0o700); err != nil {
 			b.Fatal(err)
@@ -117,6 +118,7 @@ func (n *rival) run(program string, args ...string) {
 	if err := cmd.Start(); err != nil {
 		n.b.Fatal(err)
 	}
+	n.pids[filepath.Base(program)] = cmd.Process.Pid
 	go func() { _ = cmd.Wait() }() // powerOff waits for all of them
 }
 
@@ -389,28 +391,13 @@ func BenchmarkThroughputPostgres(b *testing.B) {
 		b.Skip(err)
 	}
 	t := &trial{troupe: form(b, eng, automatic(ferryman.DefaultLeaseTTL.Std()), revivable)}
-	load := []string{"-n", "-c", "8", "-j", "2", "-T", "10"}
-	managed := func() float64 { return pgbench(b, primaryOf(t.ready()).Services[0].Address, load...) }
-	alone := func() float64 {
-		addr := primaryOf(t.ready()).Services[0].Address
-		t.ask(ferryman.Request{Kind: ferryman.RequestFailover}) // the lease runs out, each time anew
-		goOn := t.halt()
-		defer goOn()
-		return pgbench(b, addr, load...)
-	}
 	pgbench(b, primaryOf(t.ready()).Services[0].Address, "-i", "-q", "-s", "10")
-	managed() // warms up
 	var ratios []float64
-	for i := 0; b.Loop(); i++ {
-		var m, s float64
-		if i%2 == 0 {
-			m, s = managed(), alone()
-		} else {
-			s, m = alone(), managed()
-		}
+	measure := func(addr string) float64 { return pgbench(b, addr, "-n", "-c", "8", "-j", "2", "-T", "10") }
+	managedAndAlone(t, measure, func() { t.ready() }, func(m, s float64) {
 		b.Logf("managed %.0f/s, alone %.0f/s", m, s)
 		ratios = append(ratios, m/s)
-	}
+	})
 	b.ReportMetric(median(ratios), "ratio-median")
 	b.ReportMetric(0, "ns/op")
 }

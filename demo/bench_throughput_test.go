@@ -66,37 +66,47 @@ func BenchmarkThroughputRedis(b *testing.B) {
 		b.Skip(err)
 	}
 	t := &trial{troupe: form(b, eng, automatic(ferryman.DefaultLeaseTTL.Std()), revivable)}
-	managed := func() map[string]load { return benchmarkRedis(b, primaryOf(t.ready()).Services[0].Address) }
-	alone := func() map[string]load {
-		addr := primaryOf(t.ready()).Services[0].Address
-		t.ask(ferryman.Request{Kind: ferryman.RequestFailover}) // the lease runs out, each time anew
-		goOn := t.halt()
-		found := benchmarkRedis(b, addr)
-		goOn()
-		t.calm()
-		return found
-	}
-	managed() // fills the keys
-	t.calm()
 	ratios := map[string][]float64{}
-	for i := 0; b.Loop(); i++ {
-		var m, s map[string]load
-		if i%2 == 0 {
-			m, s = managed(), alone()
-		} else {
-			s, m = alone(), managed()
-		}
+	measure := func(addr string) map[string]load { return benchmarkRedis(b, addr) }
+	managedAndAlone(t, measure, t.calm, func(m, s map[string]load) {
 		for _, command := range []string{"set", "get"} {
 			m, s := m[command], s[command]
 			b.Logf("%s: managed %.0f/s, p99 %.2f ms; alone %.0f/s, p99 %.2f ms", command, m.perSecond, m.p99, s.perSecond, s.p99)
 			ratios[command+"-rate"] = append(ratios[command+"-rate"], m.perSecond/s.perSecond)
 			ratios[command+"-p99"] = append(ratios[command+"-p99"], m.p99/s.p99)
 		}
-	}
+	})
 	for what, all := range ratios {
 		b.ReportMetric(median(all), fmt.Sprintf("ratio-%s-median", what))
 	}
 	b.ReportMetric(0, "ns/op")
+}
+
+// managedAndAlone measures the primary twice in each round, with Ferryman and without, and each is
+// first in turn. Rest lets the cluster recover from the load that warms it up, and from each halt.
+func managedAndAlone[T any](t *trial, measure func(addr string) T, rest func(), round func(managed, alone T)) {
+	primary := func() string { return primaryOf(t.ready()).Services[0].Address }
+	managed := func() T { return measure(primary()) }
+	alone := func() T {
+		addr := primary()
+		t.ask(ferryman.Request{Kind: ferryman.RequestFailover}) // the lease runs out, each time anew
+		goOn := t.halt()
+		found := measure(addr)
+		goOn()
+		rest()
+		return found
+	}
+	managed()
+	rest()
+	for i := 0; t.b.Loop(); i++ {
+		var m, s T
+		if i%2 == 0 {
+			m, s = managed(), alone()
+		} else {
+			s, m = alone(), managed()
+		}
+		round(m, s)
+	}
 }
 
 // halt stops every process of Ferryman, guards among them: the databases go on
