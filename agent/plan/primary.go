@@ -210,6 +210,8 @@ func towards(x *situation, p *proposal, sw *ferryman.Switchover) {
 	}
 	fenced, verified := x.s.SwitchoverProof()
 	switch {
+	case verified == nil && x.sinceFenced(fence) >= x.policy.WriteBudget.Std():
+		giveUp(to.Name() + " could not prove that it has everything within writeBudget " + x.policy.WriteBudget.String())
 	case fence.Open():
 		p.wait("step", sw.From, "fence runs on %s", from.Name())
 		x.beforehand(p, sw, fence)

@@ -62,7 +62,15 @@ func TestAFenceThatStops(t *testing.T) {
 			says("n1", "h", position).says("n2", "h", 70)
 	}
 	broken := func(x *sit) *sit { return x.failed(ferryman.OpStart, "n1", nil) }
+	took := func(d time.Duration) *sit { // a fence of 30 s ago, whose outcome is not committed yet
+		x := slow(kind(calm(3)).switching(nil), 30*time.Second)
+		return x.view("n1", func(v *ferryman.NodeView) {
+			v.Status.Outcomes = []ferryman.Outcome{{Step: x.s.LastStep, Status: ferryman.StatusDone, Began: t0, Ended: t0.Add(d)}}
+		})
+	}
 	try(t, []row{
+		{"the successor has writeBudget from the end of the shutdown", took(26 * time.Second), "", "step"},
+		{"and no more", took(25 * time.Second), "back-switchover", ""},
 		{"a primary with unsent writes keeps its place", unsent(1, 71).says("n3", "h", 69), "primary n1 epoch 4; start n1", ""},
 		{"unless it cannot start", broken(unsent(1, 71).says("n3", "h", 69)), "primary n2 lost epoch 4", ""},
 		{"then all answer that may hold an acknowledged one", broken(unsent(1, 71)), "preflight n3 alone", "survey"},
