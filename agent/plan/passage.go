@@ -36,6 +36,10 @@ func (x *situation) passage(p *proposal, n upgrade.Node, pg ferryman.Passage, pp
 		x.fail(p, pg.Part, pp, putBack(n, next.Failed))
 	case next.Failed != "":
 		p.wait("put-back", n.ID(), "%s", putBack(n, next.Failed))
+	case next.Switchover && pp.Status == ferryman.PartOpen && x.s.Stale() && x.noSuccessor(pg.Goal.Target):
+		// Nothing was done to it yet, and the newer document may be what mends the others.
+		p.move(ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: n.ID(), Lost: true,
+			Reason: "nobody can take its place, and a newer generation waits"})
 	case next.Switchover:
 		x.switchAway(p, n, pg.Goal.Target)
 	case next.Wait != "":
@@ -97,6 +101,12 @@ func (x *situation) next(n upgrade.Node, pg ferryman.Passage) upgrade.Next {
 		f.CanSwitchOver = false
 	}
 	return upgrade.Database(n, pg, f)
+}
+
+// noSuccessor tells that nobody is taking the primary's place, or could.
+func (x *situation) noSuccessor(goal ferryman.Target) bool {
+	_, _, ok := upgrade.Successor(x.nodes, x.s.Primary, x.primaryService(), goal)
+	return !ok && x.changing() == ""
 }
 
 // switchAway moves the primary to a node that can take it.

@@ -112,10 +112,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestWorldOnceMore replays seeds beyond those of TestWorld that failed once.
+// TestWorldOnceMore replays seeds that failed once.
 func TestWorldOnceMore(t *testing.T) {
 	t.Parallel()
 	for seed, why := range map[uint64]string{
+		766:    "the primary waits for a successor that only a newer document mends",
 		209499: "a request came between a decision and its commit",
 		209712: "the last complete version does not hold",
 		300562: "the primary goes on from a history before the one that a replica held",
