@@ -27,6 +27,7 @@ func (s postgresSite) scenes() []postgresScene {
 		{name: "switchovers in a row", play: s.manySwitchovers, writers: 8},
 		{name: "a switchover is called off", play: s.calledOff},
 		// Early, as after three failovers the cluster chooses nobody by itself.
+		{name: "a backend does not end", play: s.backendStays, long: true},
 		{name: "durability is required", play: s.keepsTheGuarantee, long: true},
 		{name: "the primary's host is cut off", play: s.cutFromOthers},
 		{name: "the postmaster is stopped", play: s.frozen},

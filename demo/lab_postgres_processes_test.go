@@ -22,13 +22,18 @@ func (s postgresSite) frozen(t *testing.T, e *everyone) {
 	s.returned(t, host, after)
 }
 
-// startsNoMore kills a primary that was told by hand to load what is not there.
+// startsNoMore kills a primary that was told by hand to load what is not there. As under any load,
+// it has some WAL that it has not sent.
 func (s postgresSite) startsNoMore(t *testing.T, e *everyone) {
 	before := s.whole(t)
 	host, at := primaryHost(before), time.Now()
 	if said := s.sql(host, "alter system set shared_preload_libraries = 'nope'"); said != "" {
 		t.Fatal(said)
 	}
+	for _, h := range others(before) {
+		s.suspends(t, host, "application_name = '"+h+":5432' and query ~ '^START_REPLICATION'")
+	}
+	s.executes(t, host, "set synchronous_commit = local", "insert into kept values (0)")
 	s.run(t, host, killPostmaster)
 	after := s.succeeded(t, e, before)
 	t.Logf("%s after %s: no write was acknowledged for %s", primaryHost(after), host, s.gapSince(e, at))

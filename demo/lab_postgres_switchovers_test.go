@@ -66,12 +66,27 @@ func (s postgresSite) calledOff(t *testing.T, e *everyone) {
 	if said, err := s.try(to, "ferryman", "switchover", "--yes", to); err == nil {
 		t.Errorf("%s lacks writes, and the switchover succeeded: %s", to, said)
 	}
+	if strings.Contains(eventsBetween(before, s.now(t)), "switchoverTimeout") {
+		t.Error("writes waited for switchoverTimeout; want writeBudget to bound that")
+	}
 	e.goesOn(t)
 	t.Logf("called off: no write was acknowledged for %s", s.gapSince(e, at))
 	resume()
 	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("the primary is %s, and was %s", primaryHost(after), primaryHost(before))
 	}
+}
+
+// backendStays switches over while a backend takes no notice of the shutdown, as one in a long
+// call of an extension. After switchoverTimeout the server is killed, and writes go on.
+func (s postgresSite) backendStays(t *testing.T, e *everyone) {
+	before := s.whole(t)
+	to := others(before)[0]
+	s.idleSession(t, primaryHost(before))
+	at := time.Now()
+	said, _ := s.try(to, "ferryman", "switchover", "--yes", to)
+	s.recovered(t, e, before)
+	t.Logf("no write was acknowledged for %s: %s", s.gapSince(e, at), said)
 }
 
 // withStreams lets consumers of changes in, and has a server wait for its receivers without end.
