@@ -106,6 +106,7 @@ func (w *watcher) run(ctx context.Context) {
 		}
 	}()
 	w.r.deps.Turns(w.svc.Slot, 0)
+	idle := time.Now() // when the database was last seen without work
 	for {
 		var done chan struct{}
 		select {
@@ -122,6 +123,12 @@ func (w *watcher) run(ctx context.Context) {
 		every := w.r.deps.Poll
 		if w.r.busy(w.svc.Slot) {
 			every = w.r.deps.Busy
+		}
+		// Clients may wait for the end of a recovery, and most take a moment.
+		if w.status().Instance.Work == nil {
+			idle = time.Now()
+		} else {
+			every = min(every, firstLook+time.Since(idle)/10)
 		}
 		w.r.deps.Turns(w.svc.Slot, every)
 		next.Reset(every)
