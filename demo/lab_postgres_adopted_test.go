@@ -44,12 +44,15 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 		}
 		return err
 	})
-	e := recording(t, s.report, "a", acknowledged, openPostgres)
+	early := recording(t, s.report, "early", acknowledged, openPostgres) // before there is any epoch
 	for line := range strings.Lines(page[2]) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "ferryman "), "#")
 		t.Log(s.says(t, first, strings.TrimSpace(command)))
 	}
 	r := s.whole(t)
+	early.goesOn(t)
+	s.keptAll(t, early, first)
+	e := recording(t, s.report, "a", acknowledged, openPostgres)
 	if now := state(); now != before || primaryHost(r) != first {
 		t.Errorf("adopted, the primary is %s, and its database is\n%s\nbefore\n%s", primaryHost(r), now, before)
 	}

@@ -80,9 +80,9 @@ func TestAClusterMadeByHandIsAdoptedOnHosts(t *testing.T) {
 			t.Errorf("the dry run does not name %s", want)
 		}
 	}
-	e := recording(t, s.report, "a", acknowledged, openPostgres)
 	s.says(t, first, "adopt "+first)
 	s.whole(t)
+	e := recording(t, s.report, "a", acknowledged, openPostgres)
 	s.wants(t, onTwo)
 	eventually(t, "writes wait for a standby", func() error {
 		if said := s.sql(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'"); said != "2" {

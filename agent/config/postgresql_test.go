@@ -11,10 +11,10 @@ func TestKeysOfPostgreSQL(t *testing.T) {
 	t.Parallel()
 	for keys, want := range map[string]string{
 		"pgdata: /srv/pg, tablespace_dirs: /srv/ts, data_checksums: off, clone_from: replica": "",
-		"pgdata: /srv/pg/, data_dir: /srv/pg":                                                   "is in pgdata",
+		"pgdata: /srv/pg/, data_dir: /srv/pg":                                                 "is in pgdata",
 		"tablespace_dirs: ts":                                                                 "database.tablespace_dirs",
-		"clone_from: n2":                                                                        "database.clone_from",
-		"clone_command: pgbackrest restore":                                                     "$PGDATA",
+		"clone_from: n2":                                                                      "database.clone_from",
+		"clone_command: pgbackrest restore":                                                   "$PGDATA",
 	} {
 		path := filepath.Join(t.TempDir(), "agent.yaml")
 		text := "node: {name: n1, address: 'n1:7440'}\nsource: {file: /desired.yaml}\n" +

@@ -37,7 +37,7 @@ const finds = `select json_build_object(
 			and name in ('data_directory', 'config_file', 'hba_file', 'port', 'unix_socket_directories', 'ssl', 'shared_preload_libraries', 'archive_mode')
 		union all select name from pg_settings where name in ('archive_command', 'restore_command') and reset_val <> '' -- they may hold keys
 		union all select 'tablespace ' || l from pg_tablespace, pg_tablespace_location(oid) l where l <> '') s (what)),
-	'options', (select json_agg(name) from pg_settings where source = 'command line' and name not in ('port', 'listen_addresses', 'hot_standby')
+	'options', (select json_agg(name) from pg_settings where source = 'command line' and name not in ('port', 'listen_addresses', 'hot_standby', 'external_pid_file')
 		and name not in (select name from pg_file_settings where name is not null)),
 	'altered', (select json_agg(distinct name) from pg_file_settings where sourcefile like '%/postgresql.auto.conf'
 		and name in ('primary_conninfo', 'primary_slot_name', 'recovery_target_timeline')))`
