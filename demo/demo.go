@@ -51,7 +51,7 @@ func Run(ctx context.Context, o Options) (err error) {
 		switch {
 		case o.Keep:
 			err = errors.Join(err, st.disown())
-			st.handOver(o.Out)
+			st.introduce(o.Out)
 		case errors.Is(err, ErrBroken):
 			err = errors.Join(err, st.leave())
 			fmt.Fprintf(o.Out, "What its hosts logged is kept: %s\nRemove it with: %s demo --stop %s\n", filepath.Join(st.dir, "hosts", "*", "agent.log"), st.program, st.dir)
@@ -83,8 +83,8 @@ func Run(ctx context.Context, o Options) (err error) {
 	return nil
 }
 
-// handOver tells how to talk to a cluster that is left running.
-func (s *stage) handOver(w io.Writer) {
+// introduce tells how to talk to a cluster that is left running.
+func (s *stage) introduce(w io.Writer) {
 	hosts, _ := s.hosts()
 	fmt.Fprintf(w, "\nThe cluster keeps running in %s.\n", s.dir)
 	if len(hosts) > 0 {

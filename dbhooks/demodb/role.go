@@ -103,9 +103,9 @@ func (s *server) fence(ctx context.Context, epoch uint64) (response, error) {
 // lastWait is how long replicas that stream may take over the end of the log.
 const lastWait = 30 * time.Second
 
-// handOver waits until the replicas that stream have all of the log. One that hangs is not waited
+// sendRest waits until the replicas that stream have all of the log. One that hangs is not waited
 // for without end: whoever chooses the next primary asks what it holds.
-func (s *server) handOver(ctx context.Context) error {
+func (s *server) sendRest(ctx context.Context) error {
 	patient, cancel := context.WithTimeout(ctx, lastWait)
 	defer cancel()
 	err := s.until(patient, func() bool {

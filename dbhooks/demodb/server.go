@@ -300,7 +300,7 @@ func (s *server) change(ctx context.Context, req request) (response, error) {
 	case "fence":
 		res, err := s.fence(ctx, req.Epoch)
 		if err == nil && s.stops {
-			err = s.handOver(ctx)
+			err = s.sendRest(ctx)
 		}
 		return res, err
 	case "unfence":
