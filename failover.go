@@ -162,19 +162,31 @@ func (s State) promoting() bool {
 	return unknown
 }
 
-// stranded tells that an answer is the old primary's, of what it wrote itself, and that it could
-// not be started. What it had not sent then counts as if its host were lost: under load there is
-// always some. Agents of before FormatKeys make no difference.
-func (s State) stranded(h Held) bool {
-	if h.Node != s.Failover.From || h.Rank != 2 || s.Format < FormatKeys {
-		return false
-	}
-	for _, st := range slices.Backward(s.Ledger) {
-		if st.Op == OpStart && st.Node == h.Node && st.Service == s.Failover.Slot && !st.Open() {
-			return !st.Outcome.Done()
+// stranded tells that an answer is the old primary's, of what it wrote itself, and that it does not
+// come up. What it had not sent then counts as if its host were lost: under load there is always
+// some. That takes as many sound answers as hold all that it acknowledged. Agents of before
+// FormatKeys make no difference.
+func (s State) stranded(h Held, survey []Held) bool {
+	holders, sound := s.Holders(), 0
+	for _, o := range survey {
+		if slices.Contains(holders, o.Node) && o.Rank > 0 && len(o.Blockers) == 0 {
+			sound++
 		}
 	}
-	return false
+	if h.Node != s.Failover.From || h.Rank != 2 || s.Format < FormatKeys || sound < s.Required() {
+		return false
+	}
+	starts, failed := 0, false // since it last got its writes; one that is done may end in recovery
+	for _, st := range s.Ledger {
+		switch {
+		case st.Node != h.Node || st.Service != s.Failover.Slot || st.Open():
+		case st.Op == OpStart:
+			starts, failed = starts+1, !st.Outcome.Done()
+		case st.Op == OpPromote && st.Outcome.Done():
+			starts, failed = 0, false
+		}
+	}
+	return failed || starts >= 2
 }
 
 // holdsLess says why the i-th of the survey may lack a write that was
@@ -183,7 +195,7 @@ func (s State) holdsLess(survey []Held, i int) string {
 	best, sync := survey[i], s.Primary.SyncReplicas > 0
 	name := func(h Held) string { return s.Members[h.Node].Name }
 	for _, h := range survey[:i] {
-		if s.stranded(h) {
+		if s.stranded(h, survey) {
 			continue
 		}
 		if more := h.Rank != best.Rank || h.Position != best.Position; more && (sync || len(h.Blockers) == 0) {

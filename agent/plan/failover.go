@@ -357,7 +357,7 @@ func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (bes
 		if !ok || f.To != "" && h.Node != f.To || n.Member.Want == ferryman.WantMaintenance || n.Member.Lost {
 			continue
 		}
-		no := cmp.Or(x.s.CannotReplace(h.Node), x.shrunk(f, n, h), x.outdone(f, h, survey), x.older(f, h, survey))
+		no := cmp.Or(x.s.CannotReplace(h.Node), x.shrunk(f, n, h), x.untold(f, h, survey), x.outdone(f, h, survey), x.older(f, h, survey))
 		if svc, _ := n.View.Status.Service(f.Slot); no == "" && x.s.Primary.Lease != nil {
 			no = svc.Unit.Unfit // it would wait for a lease that it does not ask for
 		}
@@ -392,6 +392,26 @@ func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (bes
 		return best, ""
 	}
 	return "", cmp.Or(why, "none of the others answers")
+}
+
+// untold says who has data and answered before it could tell which, where it takes that one to be
+// sure of all that was acknowledged. It is asked again.
+func (x *situation) untold(f *ferryman.Failover, h ferryman.Held, survey []ferryman.Held) (why string) {
+	holders, told := x.s.Holders(), 0
+	for _, o := range survey {
+		svc, _ := x.v.Nodes[o.Node].Status.Service(f.Slot)
+		switch {
+		case !slices.Contains(holders, o.Node):
+		case o.History == "" && len(o.Blockers) > 0 && svc.Instance.Initialised:
+			why = x.name(o.Node) + " may hold an acknowledged write, and cannot tell yet: " + o.Blockers[0]
+		default:
+			told++
+		}
+	}
+	if f.By != "" || h.Node == f.From || told >= x.s.Required() {
+		return ""
+	}
+	return why
 }
 
 // outdone says who holds more than one that has the newest history and has not caught up

@@ -34,7 +34,7 @@ func without(text []byte, names []string) (rest []byte) {
 	return rest
 }
 
-// resetOnDisk is ALTER SYSTEM RESET for a server that is down. One that runs writes the file itself.
+// resetOnDisk is ALTER SYSTEM RESET for a server that is down. One that runs owns the file.
 func resetOnDisk(data string, names []string) error {
 	path := filepath.Join(data, autoName)
 	text, err := os.ReadFile(path)

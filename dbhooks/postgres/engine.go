@@ -112,7 +112,8 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 func (e *Engine) ready(ctx context.Context, op ferryman.Op, args ferryman.Args) (*client, info, error) {
 	var c *client
 	var in info
-	waits := slices.Contains([]ferryman.Op{ferryman.OpFollow, ferryman.OpClone, ferryman.OpRewind, ferryman.OpVerify}, op)
+	waits := slices.Contains([]ferryman.Op{ferryman.OpFollow, ferryman.OpClone, ferryman.OpRewind, ferryman.OpVerify}, op) ||
+		op == ferryman.OpPreflight && args.Alone // a failover takes the answer for all that is here
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		if c == nil {
 			if c, err = e.dial(ctx); waits && notYet(err) {

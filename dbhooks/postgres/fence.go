@@ -38,8 +38,8 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	if err := end(ctx, data); err != nil {
 		return ferryman.Result{}, err
 	}
-	// It is there, unless a promotion was cut short or was somebody else's. The unit's start sees to
-	// it where this cannot.
+	// It is there, unless a promotion was cut short or was somebody else's. The unit's start sees
+	// to it where this cannot.
 	_ = e.forbidWrites(data)
 	at, err := e.held(ctx)
 	if err != nil {

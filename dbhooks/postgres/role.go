@@ -18,8 +18,8 @@ import (
 // broken can miss the word, and would hear it after wal_retrieve_retry_interval: so it is told
 // again.
 //
-// Readers whose snapshot holds the replay up are ended: nothing is written until they are. The server
-// itself puts standby.signal back, as the agent may be gone by then.
+// Readers whose snapshot holds the replay up are ended: nothing is written until they are. The
+// server itself puts standby.signal back, as the agent may be gone by then.
 const promotes = `do $$ begin
 	for i in 0 .. 10000000 loop
 		exit when not pg_is_in_recovery();
