@@ -102,7 +102,7 @@ func TestTablespacesAreCopied(t *testing.T) {
 	if got := replica.ask("select k from kv"); got != "there" {
 		t.Errorf("the table in a tablespace: got %q", got)
 	}
-	if to, err := os.Readlink(link); err != nil || !strings.HasPrefix(to, log+"/") {
+	if to, err := os.Readlink(link); err != nil || to != log {
 		t.Errorf("its log is in %q, %v; want it in %s", to, err, log)
 	}
 }
