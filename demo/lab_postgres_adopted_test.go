@@ -14,10 +14,12 @@ import (
 func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	s := postgresSite{newSite(t)}
 	first := labHosts[0]
-	s.run(t, first, `cd /etc/postgresql/15/main
+	for _, h := range labHosts {
+		s.run(t, h, `cd /etc/postgresql/15/main
 		printf "listen_addresses = '*'\nwork_mem = 7MB\nmax_connections = 77\n" >conf.d/own.conf
-		echo "host all postgres samenet scram-sha-256" >>pg_hba.conf
-		systemctl restart `+instance)
+		echo "host all postgres samenet scram-sha-256" >>pg_hba.conf`)
+	}
+	s.run(t, first, "systemctl restart "+instance)
 	for _, query := range []string{
 		"alter role postgres password '" + ownerPassword + "'",
 		"create table ferryman_demo (k text primary key, v text); create table kept (n int); insert into kept values (1)",
@@ -36,7 +38,7 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 			select * from pg_hba_file_rules; select name, setting from pg_settings where name not in ('synchronous_standby_names', 'transaction_read_only') and source !~ 'client|session'`)
 	}
 	before := state()
-	s.found(t, page[1], found[1], found[2])
+	s.found(t, page[1], found[1], page[2]+found[2])
 	soon(t, "the database is found, and left alone", func() error {
 		r, err := s.report(t.Context())
 		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "foreign-data" }) {
@@ -45,7 +47,7 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 		return err
 	})
 	early := recording(t, s.report, "early", acknowledged, openPostgres) // before there is any epoch
-	for line := range strings.Lines(page[2]) {
+	for line := range strings.Lines(page[3]) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "ferryman "), "#")
 		t.Log(s.says(t, first, strings.TrimSpace(command)))
 	}
