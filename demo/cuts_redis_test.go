@@ -3,6 +3,7 @@ package demo
 import (
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"syscall"
 	"testing"
@@ -27,10 +28,15 @@ func (d *divided) keptInPlace(t *testing.T) {
 	d.lan.cut(t, append(between(c.primary, c.leader, c.third), between(c.leader, c.third)...))
 	reader := goredis.NewClient(&goredis.Options{Addr: addr, Password: password, PoolSize: 1, MaxRetries: -1, ContextTimeoutEnabled: true, DisableIdentity: true})
 	defer reader.Close()
-	reads := 0
+	reads, sentAway := 0, 0
 	for ; time.Since(began) < 17*time.Second; reads++ {
 		ctx, cancel := context.WithTimeout(t.Context(), tooLong)
-		if err := reader.DBSize(ctx).Err(); err != nil {
+		err := reader.DBSize(ctx).Err()
+		// The guard closes all connections twice, for clients to look for the primary anew.
+		if (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) && sentAway < 2 {
+			sentAway, err = sentAway+1, reader.DBSize(ctx).Err()
+		}
+		if err != nil {
 			t.Errorf("read %s after the cut: %v", time.Since(began), err)
 		}
 		cancel()
