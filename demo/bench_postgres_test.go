@@ -394,7 +394,12 @@ func BenchmarkThroughputPostgres(b *testing.B) {
 	pgbench(b, primaryOf(t.ready()).Services[0].Address, "-i", "-q", "-s", "10")
 	var ratios []float64
 	measure := func(addr string) float64 { return pgbench(b, addr, "-n", "-c", "8", "-j", "2", "-T", "10") }
-	managedAndAlone(t, measure, func() { t.ready() }, func(m, s float64) {
+	rest := func() {
+		// The guard ends a primary whose lease ran out in a halt. Reports of before do not say so.
+		time.Sleep(ferryman.DefaultLeaseTTL.Std())
+		t.ready()
+	}
+	managedAndAlone(t, measure, rest, func(m, s float64) {
 		b.Logf("managed %.0f/s, alone %.0f/s", m, s)
 		ratios = append(ratios, m/s)
 	})
