@@ -27,6 +27,8 @@ type Document struct {
 	Agent         AgentSpec          `json:"agent,omitzero"`
 	Releases      map[string]Release `json:"releases,omitempty"`
 	Rollout       Policy             `json:"rollout,omitzero"`
+	// NodeSettings holds the settings of individual nodes, by node name.
+	NodeSettings map[string]NodeSettings `json:"nodeSettings,omitempty"`
 	// Paused lets no further node be carried. The one under way is carried to its
 	// end, and repairs of what is broken go on.
 	Paused bool `json:"paused,omitempty"`

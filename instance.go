@@ -92,6 +92,15 @@ type Instance struct {
 	Healthy bool   `json:"healthy"`
 	// Reason says why it is not healthy.
 	Reason string `json:"reason,omitempty"`
+	// Unobservable is why the agent cannot query a server that is provably alive, for example
+	// because the server refused its login. Running is true, and the other fields hold what the
+	// engine knows without a session. Such a server is left serving.
+	Unobservable string `json:"unobservable,omitempty"`
+	// Warnings are conditions that an operator should fix, each with its remedy. They do not make
+	// the instance unhealthy.
+	Warnings []string `json:"warnings,omitempty"`
+	// LastError is the last fatal line in the log of a server that is down or cannot replicate.
+	LastError string `json:"lastError,omitempty"`
 	// Blockers say why it must not be stopped now.
 	Blockers []string `json:"blockers,omitempty"`
 	Drained  bool     `json:"drained,omitempty"`

@@ -57,6 +57,8 @@ type State struct {
 	// Paused and Frozen are local requests beside the document.
 	Paused *Hold `json:"paused,omitempty"`
 	Frozen *Hold `json:"frozen,omitempty"`
+	// Unmanaged is set by `ferryman pause`: agents and guards leave the databases alone.
+	Unmanaged *Hold `json:"unmanaged,omitempty"`
 	// Restarts counts rolling restarts that were asked for locally, beside the
 	// document's generation.
 	Restarts uint64 `json:"restarts,omitempty"`

@@ -98,6 +98,9 @@ type Args struct {
 	// Alone tells a preflight that the primary is lost: that the instance does
 	// not stream from it speaks against nothing.
 	Alone bool `json:"alone,omitempty"`
+	// Force makes a clone preserve and replace the local data even if they look usable. It
+	// requires FormatControls.
+	Force bool `json:"force,omitempty"`
 	// Home is the directory of the release that is meant, on the node that carries
 	// the operation out: its agent knows it.
 	Home string `json:"-"`

@@ -17,7 +17,7 @@ import (
 // understands. It rises with whatever an agent before it could not read, or would
 // apply otherwise; what came with a format is used only in a state of that format
 // (ferryman.State.Format), to which the plan raises it once all agents understand.
-const Format uint32 = 2
+const Format uint32 = 3
 
 // Command is one log entry. All of it applies, or none.
 type Command struct {

@@ -1,0 +1,46 @@
+package dbhooks
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"ferryman"
+)
+
+// ClusterInfoFile is the file in Config.Dir that holds the ClusterInfo.
+const ClusterInfoFile = "ferryman-cluster.json"
+
+// ClusterInfo is the part of the replicated state that an engine needs between operations. The
+// agent keeps it in a file because the database's unit and the guard read it while the agent is
+// stopped. It can be out of date.
+type ClusterInfo struct {
+	// Members are the addresses (host:port) of this service on all members, sorted.
+	Members []string `json:"members,omitempty"`
+	// Histories are the newest timelines or replication IDs that the cluster started, oldest first.
+	Histories []string `json:"histories,omitempty"`
+	// Settings are those of this node in the desired state.
+	Settings ferryman.NodeSettings `json:"settings,omitzero"`
+	// Paused reports that an operator manages the database by hand.
+	Paused bool `json:"paused,omitempty"`
+}
+
+// ReadClusterInfo returns the ClusterInfo in dir, or the zero value if the agent has written none.
+func ReadClusterInfo(dir string) (ClusterInfo, error) {
+	var info ClusterInfo
+	path := filepath.Join(dir, ClusterInfoFile)
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return info, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(data, &info)
+	}
+	if err != nil {
+		return ClusterInfo{}, fmt.Errorf("read %s: %w; restart the agent to rewrite the file", path, err)
+	}
+	return info, nil
+}

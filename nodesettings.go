@@ -1,0 +1,26 @@
+package ferryman
+
+// FormatControls is the first state format with per-node settings, per-node requests and pause.
+const FormatControls = 3
+
+// NodeSettings restricts the roles of one node. The zero value is an ordinary node.
+type NodeSettings struct {
+	// NeverPromote excludes the node from failovers and switchovers.
+	NeverPromote bool `json:"neverPromote,omitempty"`
+	// FailoverPriority decides between equally advanced candidates; the highest wins.
+	FailoverPriority int `json:"failoverPriority,omitempty"`
+	// NeverSynchronous keeps the node out of the set of synchronous replicas.
+	NeverSynchronous bool `json:"neverSynchronous,omitempty"`
+	// NoLoadBalance makes the node fail the health checks that route reads to replicas.
+	NoLoadBalance bool `json:"noLoadBalance,omitempty"`
+	// ApplyDelay is how long a PostgreSQL replica waits before it replays a commit.
+	ApplyDelay Duration `json:"applyDelay,omitempty"`
+}
+
+// Settings returns the settings that the accepted desired state has for a member.
+func (s State) Settings(id NodeID) NodeSettings {
+	if s.Accepted == nil {
+		return NodeSettings{}
+	}
+	return s.Accepted.Document.NodeSettings[s.Members[id].Name]
+}
