@@ -311,6 +311,7 @@ func NewEngine(ctx context.Context, name string, c dbhooks.Config, passwordFile,
 		if c.Password, err = readPassword(passwordFile); err != nil {
 			return nil, err
 		}
+		c.ReadPassword = passwordReader(passwordFile, c.Password)
 	}
 	switch name {
 	case config.EngineDemodb:

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"sync"
 	"unicode"
 
 	"ferryman"
@@ -33,4 +34,19 @@ func readPassword(path string) (string, error) {
 		return "", fmt.Errorf("%w: database.password_file: %s does not hold a password: one line without control characters, at most %d bytes", ferryman.ErrInvalid, path, maxPassword)
 	}
 	return password, nil
+}
+
+// passwordReader returns a dbhooks.Config.ReadPassword for path, which held last when it was read.
+// The file is briefly empty or missing while an operator replaces it.
+func passwordReader(path, last string) func() (string, error) {
+	var mu sync.Mutex
+	return func() (string, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		password, err := readPassword(path)
+		if err == nil {
+			last = password
+		}
+		return last, err
+	}
 }

@@ -72,3 +72,17 @@ func TestReadPassword(t *testing.T) {
 		})
 	}
 }
+
+func TestPasswordReaderKeepsLastValidPassword(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "password")
+	read := passwordReader(path, "old")
+	for _, step := range []struct{ file, want string }{{"", "old"}, {"new\n", "new"}, {"", "new"}} {
+		if err := os.WriteFile(path, []byte(step.file), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := read(); got != step.want || (err != nil) != (step.file == "") {
+			t.Errorf("file %q: got %q, %v; want %q", step.file, got, err, step.want)
+		}
+	}
+}

@@ -17,9 +17,15 @@ type Engine interface {
 	Traits() ferryman.Traits
 
 	// Status observes the instance, and changes nothing. It takes no longer than ctx, a hung
-	// database included: a process that does not listen is Running false, without an error; one
-	// that does not answer is Running, not Healthy, with the reason. An error means that the engine
-	// itself cannot work, such as a marker that cannot be read.
+	// database included. It distinguishes three kinds of failure, none of which is an error:
+	//
+	//   - Down: nothing listens. Running is false.
+	//   - Hung: the server does not respond. It is Running and not Healthy, and has no Version.
+	//   - Unobservable: the server responds, if only with a refusal, but cannot be queried. It is
+	//     Running and has a Version, Unobservable gives the cause, and Writable is false only if
+	//     the server certainly accepts no writes.
+	//
+	// An error means that the engine itself cannot work, such as a marker that cannot be read.
 	Status(ctx context.Context) (ferryman.Instance, error)
 
 	// Do carries out one operation and returns on its observed effect. It is idempotent. An
@@ -68,6 +74,20 @@ type Config struct {
 	Username string            // how the engine itself logs in, where the database asks
 	Password string            // never in arguments or logs
 	Extra    map[string]string // what only one engine understands
+
+	// ReadPassword, if set, reads the password again. If that fails, it returns the last password
+	// that it read together with the error. It is safe for concurrent use.
+	ReadPassword func() (string, error) `json:"-"`
+}
+
+// CurrentPassword returns the password for a new connection. It differs from Password after an
+// operator has rotated it.
+func (c Config) CurrentPassword() string {
+	if c.ReadPassword == nil {
+		return c.Password
+	}
+	password, _ := c.ReadPassword() // an unreadable file must not lock the agent out
+	return password
 }
 
 // Bind is the address to listen on.
