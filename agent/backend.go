@@ -120,6 +120,9 @@ func (n *node) runStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 		}
 		st.Args.History, st.Args.Position = ref.Told.History, ref.Told.Position
 	}
+	if st.Op != ferryman.OpFence { // a fence must not wait for the disk
+		n.writeClusterInfo()
+	}
 	return n.runner.Run(st)
 }
 

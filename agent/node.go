@@ -53,6 +53,7 @@ type node struct {
 	wake     chan struct{} // hints for the loop
 	own      atomic.Pointer[offered]
 	pulse    pulse
+	info     clusterInfoWriter
 	hooked   *hooked // nil where no program wants to hear of the services
 
 	monitored  net.Listener         // nil where telemetry.listen is not set
@@ -355,6 +356,7 @@ func (n *node) run(ctx context.Context) error {
 	working.start(n.withdraw)
 	working.start(n.offer)
 	working.start(n.inform)
+	working.start(n.maintainClusterInfo)
 	working.start(n.prove)
 	working.start(n.join)
 	working.start(n.keep)

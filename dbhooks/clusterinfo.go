@@ -1,6 +1,7 @@
 package dbhooks
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -43,4 +44,21 @@ func ReadClusterInfo(dir string) (ClusterInfo, error) {
 		return ClusterInfo{}, fmt.Errorf("read %s: %w; restart the agent to rewrite the file", path, err)
 	}
 	return info, nil
+}
+
+// WriteClusterInfo atomically replaces the ClusterInfo in dir, unless it is unchanged.
+func WriteClusterInfo(dir string, info ClusterInfo) error {
+	data, err := json.Marshal(info)
+	if err != nil {
+		return err
+	}
+	data = append(data, '\n')
+	path := filepath.Join(dir, ClusterInfoFile)
+	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, data) {
+		return nil
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return WriteFile(path, data, 0o644)
 }
