@@ -1,0 +1,323 @@
+package sandbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/identity"
+	"ferryman/agent/rpc"
+	"ferryman/apiserver"
+	"ferryman/demo/port"
+)
+
+const (
+	clusterID     = "demo-1"
+	documentFile  = "desired.json"
+	ServerLog     = "api-server.log"
+	ServerPIDFile = "api-server.pid"
+	dirPattern    = "ferryman-demo-*"
+	// insideEnv marks the demo's processes: one that is not what it is taken for
+	// must not begin another demo, and so on without end.
+	insideEnv = "FERRYMAN_DEMO"
+)
+
+// Cluster is everything on disk and all processes of one demo.
+type Cluster struct {
+	Dir      string
+	Program  string // a copy of this executable, which outlives `go run`
+	Document string
+	Engine   Engine
+	Network  Network
+	Address  string // of the api-server
+	Server   *exec.Cmd
+	Done     chan error
+	owner    *os.File // locked while the demo plays
+}
+
+// New makes the demo's directory: a copy of the program, the cluster's CA,
+// releases.
+func New(ctx context.Context, eng Engine, program string) (*Cluster, error) {
+	if dir := os.Getenv(insideEnv); dir != "" {
+		return nil, fmt.Errorf("the program that the demo in %s started began a demo of its own; it must be the ferryman binary", dir)
+	}
+	dir, err := os.MkdirTemp("", dirPattern)
+	if err != nil {
+		return nil, err
+	}
+	s := Open(dir)
+	s.Engine = eng
+	if err := errors.Join(s.own(), s.fill(ctx, program)); err != nil {
+		return nil, errors.Join(fmt.Errorf("set the stage in %s: %w", dir, err), os.RemoveAll(dir))
+	}
+	return s, nil
+}
+
+func Open(dir string) *Cluster {
+	return &Cluster{Dir: dir, Program: filepath.Join(dir, "ferryman"), Document: filepath.Join(dir, documentFile), Network: loopback{}}
+}
+
+func (s *Cluster) fill(ctx context.Context, program string) error {
+	if err := CopyFile(s.Program, program); err != nil {
+		return err
+	}
+	ca, err := identity.CreateCA(clusterID)
+	if err != nil {
+		return err
+	}
+	if err := ca.Save(filepath.Join(s.Dir, "ca")); err != nil {
+		return err
+	}
+	if err := os.WriteFile(filepath.Join(s.Dir, "engine"), []byte(s.Engine.Name()), 0o600); err != nil {
+		return err
+	}
+	artefacts := filepath.Join(s.Dir, "artefacts")
+	if err := os.Mkdir(artefacts, 0o700); err != nil {
+		return err
+	}
+	return s.Engine.Prepare(ctx, artefacts, s.Program)
+}
+
+func CopyFile(to, from string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := os.OpenFile(to, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o755)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, out.Close())
+}
+
+// Serve starts the api-server as a process of its own, where it was before if
+// it was.
+func (s *Cluster) Serve(context.Context) error {
+	if s.Address == "" {
+		s.Address = port.Free()
+	}
+	log, err := os.OpenFile(filepath.Join(s.Dir, ServerLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := exec.Command(s.Program, "demo-api-server", s.Dir, s.Address)
+	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, s.Dir
+	cmd.Env = append(os.Environ(), insideEnv+"="+s.Dir)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // ^C is for the demo alone, which then ends this
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("start the api-server: %w", err)
+	}
+	s.Server, s.Done = cmd, make(chan error, 1)
+	go func() { s.Done <- cmd.Wait() }()
+	return os.WriteFile(filepath.Join(s.Dir, ServerPIDFile), []byte(strconv.Itoa(cmd.Process.Pid)), 0o600)
+}
+
+// ServeAPI is the api-server of a demo: the reference one, with a provisioner
+// that prepares hosts below dir. It makes the first host by itself.
+func ServeAPI(ctx context.Context, dir, address string, log *slog.Logger) error {
+	s := Open(dir)
+	s.Address = address
+	return s.RunServer(ctx, log)
+}
+
+func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
+	name, err := os.ReadFile(filepath.Join(s.Dir, "engine"))
+	if err != nil {
+		return fmt.Errorf("%s is not the directory of a demo: %w", s.Dir, err)
+	}
+	if s.Engine, err = newEngine(string(name)); err != nil {
+		return err
+	}
+	server, err := apiserver.New(apiserver.Config{Document: s.Document, Artefacts: filepath.Join(s.Dir, "artefacts"),
+		State: filepath.Join(s.Dir, "api-server.json"), Provisioner: s.provisioner(log), Log: log})
+	if err != nil {
+		return err
+	}
+	ln, err := net.Listen("tcp", s.Address)
+	if err != nil {
+		return err
+	}
+	if hosts, err := s.provisioner(log).List(ctx); err == nil && len(hosts) == 0 {
+		if err := server.RequestHosts(ctx, firstHost); err != nil {
+			return errors.Join(fmt.Errorf("make the first host: %w", err), ln.Close())
+		}
+	}
+	return server.Run(ctx, ln)
+}
+
+func (s *Cluster) provisioner(log *slog.Logger) *apiserver.Process {
+	return &apiserver.Process{Base: filepath.Join(s.Dir, "hosts"), Prepare: s.prepareHost, StopTimeout: 10 * time.Second, Log: log}
+}
+
+// Processes is the provisioner as the demo itself uses it: to see and to kill.
+func (s *Cluster) Processes() *apiserver.Process { return s.provisioner(slog.New(slog.DiscardHandler)) }
+
+// Hosts are the names of those that run.
+func (s *Cluster) Hosts() ([]string, error) {
+	list, err := s.Processes().List(context.Background())
+	var names []string
+	for _, h := range list {
+		names = append(names, h.Name)
+	}
+	return names, err
+}
+
+func (s *Cluster) Socket(host string) string {
+	return filepath.Join(s.Dir, "hosts", host, "agent.sock")
+}
+
+// Report asks all agents at once for what the leader knows, and takes the first
+// answer: one that hangs holds nobody up.
+func (s *Cluster) Report(ctx context.Context) (ferryman.Report, error) {
+	hosts, err := s.Hosts()
+	if err != nil {
+		return ferryman.Report{}, err
+	}
+	type answer struct {
+		ferryman.Report
+		err error
+	}
+	answers := make(chan answer, len(hosts))
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for _, h := range hosts {
+		go func() {
+			r, err := s.Ask(ctx, h)
+			answers <- answer{r, err}
+		}()
+	}
+	last := errors.New("no host runs yet")
+	for range hosts {
+		a := <-answers
+		if a.err == nil {
+			return a.Report, nil
+		}
+		last = a.err
+	}
+	return ferryman.Report{}, last
+}
+
+func (s *Cluster) Ask(ctx context.Context, host string) (ferryman.Report, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	c, err := rpc.DialControl(s.Socket(host))
+	if err != nil {
+		return ferryman.Report{}, err
+	}
+	defer c.Close()
+	return c.Report(ctx)
+}
+
+// Destroy ends the demo and removes its directory.
+func (s *Cluster) Destroy() error {
+	errs := []error{s.end(), os.RemoveAll(s.Dir)}
+	if s.owner != nil {
+		errs = append(errs, s.owner.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// leave ends the demo and leaves what tells how it went, without its releases,
+// which are most of its size. No later demo removes it.
+func (s *Cluster) leave() error {
+	errs := []error{s.end(), os.RemoveAll(filepath.Join(s.Dir, "artefacts"))}
+	releases, _ := filepath.Glob(filepath.Join(s.Dir, "hosts", "*", "data", "releases"))
+	for _, dir := range releases {
+		errs = append(errs, os.RemoveAll(dir))
+	}
+	return errors.Join(append(errs, s.disown())...)
+}
+
+// end ends every process of the demo. Each is found by records that the demo
+// itself wrote.
+func (s *Cluster) end() error {
+	var errs []error
+	if s.Server != nil {
+		_ = s.Server.Process.Signal(syscall.SIGTERM)
+		select {
+		case <-s.Done:
+		case <-time.After(5 * time.Second):
+			_ = s.Server.Process.Kill()
+			<-s.Done
+		}
+	} else {
+		s.endRecorded()
+	}
+	// Hosts that were killed may have left a database behind: all are asked.
+	entries, _ := os.ReadDir(filepath.Join(s.Dir, "hosts"))
+	for _, e := range entries {
+		errs = append(errs, s.Processes().Kill(context.Background(), e.Name()))
+	}
+	return errors.Join(errs...)
+}
+
+// endRecorded ends the api-server that another process started, and waits until
+// it is gone: while it runs, it may make hosts.
+func (s *Cluster) endRecorded() {
+	again := time.NewTicker(10 * time.Millisecond)
+	defer again.Stop()
+	patient := time.After(5 * time.Second)
+	for sig := syscall.SIGTERM; ; {
+		pid, ok := s.recorded()
+		if !ok {
+			return
+		}
+		_ = syscall.Kill(pid, sig)
+		select {
+		case <-again.C:
+		case <-patient:
+			sig = syscall.SIGKILL
+		}
+	}
+}
+
+// recorded is the pid of the api-server, if it still is one of this demo.
+func (s *Cluster) recorded() (int, bool) {
+	raw, err := os.ReadFile(filepath.Join(s.Dir, ServerPIDFile))
+	if err != nil {
+		return 0, false
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(raw)))
+	if err != nil {
+		return 0, false
+	}
+	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+	return pid, err == nil && strings.Contains(string(cmdline), s.Dir)
+}
+
+// Request asks the cluster for something, through any agent.
+func (s *Cluster) Request(ctx context.Context, r ferryman.Request) error {
+	hosts, err := s.Hosts()
+	if err != nil {
+		return err
+	}
+	last := errors.New("no host runs")
+	for _, h := range hosts {
+		c, err := rpc.DialControl(s.Socket(h))
+		if err != nil {
+			last = err
+			continue
+		}
+		err = c.Request(ctx, r)
+		c.Close()
+		if err == nil || errors.Is(err, ferryman.ErrRefused) {
+			return err
+		}
+		last = err
+	}
+	return last
+}

@@ -1,0 +1,195 @@
+package sandbox
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/config"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/demodb"
+	"ferryman/dbhooks/redis"
+)
+
+// Engine is what the demo must know of a database beyond the contract: where
+// its releases come from, and how a client of it writes and reads.
+type Engine interface {
+	Name() string
+	// Versions are the first, the next, and one that does not start.
+	Versions() (first, next, broken string)
+	// Prepare makes the release archives in dir.
+	Prepare(ctx context.Context, dir, program string) error
+	Writer(addrs func() []string) KeyWriter
+	// Read reads keys from one instance.
+	Read(ctx context.Context, addr string, keys []string) (map[string]string, error)
+}
+
+// KeyWriter is a client that writes to whichever instance is the primary.
+type KeyWriter interface {
+	Put(ctx context.Context, key, value string) (addr string, err error)
+	Close() error
+}
+
+func newEngine(name string) (Engine, error) {
+	switch name {
+	case config.EngineDemodb, "":
+		return DemoEngine{}, nil
+	case config.EngineRedis:
+		return NewRedisEngine()
+	case config.EnginePostgreSQL:
+		return NewPostgresEngine()
+	}
+	return nil, fmt.Errorf("the demo has no engine %q; choose demodb, redis or postgresql", name)
+}
+
+// ArchiveName is a release's file among the artefacts.
+func ArchiveName(engine, version string) string { return engine + "-" + version + ".tar.gz" }
+
+// SaveDigest writes an archive's digest beside it, for the document.
+func SaveDigest(dir, engine, version string, a ferryman.Archive) error {
+	raw, err := json.Marshal(a)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, ArchiveName(engine, version)+".json"), raw, 0o600)
+}
+
+type DemoEngine struct{}
+
+func (DemoEngine) Name() string { return config.EngineDemodb }
+
+func (DemoEngine) Versions() (string, string, string) { return "1.0.0", "1.1.0", "1.2.0" }
+
+func (e DemoEngine) Prepare(_ context.Context, dir, program string) error {
+	first, next, broken := e.Versions()
+	for _, r := range []demodb.Release{{Version: first}, {Version: next}, {Version: broken, Faults: demodb.Faults{NoStart: true}}} {
+		a, err := r.WriteArchive(filepath.Join(dir, ArchiveName(e.Name(), r.Version)), program)
+		if err != nil {
+			return err
+		}
+		if err := SaveDigest(dir, e.Name(), r.Version, a); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (DemoEngine) Writer(addrs func() []string) KeyWriter { return demodb.NewWriter(addrs) }
+
+func (DemoEngine) Read(ctx context.Context, addr string, keys []string) (map[string]string, error) {
+	c := demodb.Dial(addr)
+	defer c.Close()
+	out := map[string]string{}
+	for _, k := range keys {
+		v, found, err := c.Get(ctx, k)
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			out[k] = v
+		}
+	}
+	return out, nil
+}
+
+// RedisEngine runs real servers. With archives of two builds in the directory
+// that releasesEnv names (scripts/redis-releases makes them) the upgrade is a
+// real one; otherwise the server of this host is offered under two names.
+type RedisEngine struct {
+	archives []string // two builds, older first
+	Program  string   // or the host's server
+	Version  string
+}
+
+const ReleasesEnv = "FERRYMAN_REDIS_RELEASES"
+
+func NewRedisEngine() (Engine, error) {
+	if dir := os.Getenv(ReleasesEnv); dir != "" {
+		archives, err := filepath.Glob(filepath.Join(dir, "redis-*.tar.gz"))
+		if err != nil || len(archives) != 2 {
+			return nil, fmt.Errorf("%s is %s, which holds %d release archives and not two; scripts/redis-releases makes them", ReleasesEnv, dir, len(archives))
+		}
+		// u10 sorts before u7 as text: the longer name is the newer build.
+		if len(archives[0]) > len(archives[1]) {
+			archives[0], archives[1] = archives[1], archives[0]
+		}
+		return RedisEngine{archives: archives}, nil
+	}
+	for _, name := range []string{"redis-server", "valkey-server"} {
+		program, err := exec.LookPath(name)
+		if err != nil {
+			continue
+		}
+		out, err := exec.Command(program, "--version").Output()
+		if err != nil {
+			return nil, fmt.Errorf("%s --version: %w", program, err)
+		}
+		version := "0"
+		for _, f := range strings.Fields(string(out)) {
+			if v, ok := strings.CutPrefix(f, "v="); ok {
+				version = v
+			}
+		}
+		return RedisEngine{Program: program, Version: version}, nil
+	}
+	return nil, fmt.Errorf("no redis-server or valkey-server in PATH; install one, or set %s to a directory made by scripts/redis-releases", ReleasesEnv)
+}
+
+func (RedisEngine) Name() string { return config.EngineRedis }
+
+func (e RedisEngine) Versions() (string, string, string) {
+	if e.Program != "" {
+		return e.Version + "-a", e.Version + "-b", e.Version + "-broken"
+	}
+	version := func(path string) string {
+		return strings.TrimSuffix(strings.TrimPrefix(filepath.Base(path), "redis-"), ".tar.gz")
+	}
+	return version(e.archives[0]), version(e.archives[1]), "7.0.15-broken"
+}
+
+func (e RedisEngine) Prepare(_ context.Context, dir, _ string) error {
+	first, next, broken := e.Versions()
+	for i, version := range []string{first, next} {
+		to := filepath.Join(dir, ArchiveName(e.Name(), version))
+		if e.Program == "" {
+			a, err := DescribeArchive(e.archives[i])
+			if err == nil {
+				err = CopyFile(to, e.archives[i])
+			}
+			if err == nil {
+				err = SaveDigest(dir, e.Name(), version, a)
+			}
+			if err != nil {
+				return err
+			}
+			continue
+		}
+		if err := e.archive(dir, version, e.Program); err != nil {
+			return err
+		}
+	}
+	no, err := exec.LookPath("false")
+	if err != nil {
+		return err
+	}
+	return e.archive(dir, broken, no)
+}
+
+func (e RedisEngine) archive(dir, version, program string) error {
+	a, err := dbhooks.WriteRelease(filepath.Join(dir, ArchiveName(e.Name(), version)), "redis-server", program, map[string]string{"version": version})
+	if err != nil {
+		return err
+	}
+	return SaveDigest(dir, e.Name(), version, a)
+}
+
+func (RedisEngine) Writer(addrs func() []string) KeyWriter { return redis.NewWriter(addrs, "", "") }
+
+func (RedisEngine) Read(ctx context.Context, addr string, keys []string) (map[string]string, error) {
+	return redis.Read(ctx, addr, "", "", keys)
+}

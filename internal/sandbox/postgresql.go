@@ -1,0 +1,118 @@
+package sandbox
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"ferryman/agent/config"
+	"ferryman/dbhooks/postgres"
+)
+
+// PostgresEngine runs the PostgreSQL that this host has installed, which is offered under two
+// names.
+type PostgresEngine struct {
+	Program string // …/lib/postgresql/15/bin/postgres
+	version string
+}
+
+// startsNot answers questions, and cannot start: what only a start tells.
+const startsNot = `#!/bin/sh
+for a; do [ "$a" != -C ] || exec %s "$@"; done
+exit 1
+`
+
+// PostgresPassword is the demo's: on loopback, for as long as it runs.
+const PostgresPassword = "demo"
+
+func NewPostgresEngine() (Engine, error) {
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres")
+	if len(found) == 0 {
+		return nil, fmt.Errorf("no PostgreSQL is in /usr/lib/postgresql; install one, such as Debian's postgresql-15")
+	}
+	if os.Getuid() == 0 {
+		return nil, fmt.Errorf("PostgreSQL does not run as root: start the demo as another user")
+	}
+	e := PostgresEngine{Program: found[len(found)-1]}
+	out, err := exec.Command(e.Program, "--version").Output()
+	if err != nil {
+		return nil, fmt.Errorf("%s --version: %w", e.Program, err)
+	}
+	e.version = strings.Fields(string(out))[2]
+	return e, nil
+}
+
+func (PostgresEngine) Name() string { return config.EnginePostgreSQL }
+
+func (e PostgresEngine) Versions() (string, string, string) {
+	return e.version + "-a", e.version + "-b", e.version + "-broken"
+}
+
+// Prepare also writes what all agents need beside: a database that is made anew has a password.
+func (e PostgresEngine) Prepare(ctx context.Context, dir, _ string) error {
+	agents, password := filepath.Join(filepath.Dir(dir), DropInDir), filepath.Join(dir, "password")
+	err := os.WriteFile(password, []byte(PostgresPassword), 0o600)
+	if err == nil {
+		err = os.MkdirAll(agents, 0o700)
+	}
+	if err == nil {
+		err = os.WriteFile(filepath.Join(agents, "login.yaml"), fmt.Appendf(nil, "database: {password_file: %q}\n", password), 0o600)
+	}
+	if err != nil {
+		return err
+	}
+	first, next, broken := e.Versions()
+	for _, version := range []string{first, next, broken} {
+		if err := e.archive(ctx, dir, version, version == broken); err != nil {
+			return fmt.Errorf("release %s: %w", version, err)
+		}
+	}
+	return nil
+}
+
+// archive packs the server with what it needs of its own, where it finds that: beside itself.
+func (e PostgresEngine) archive(ctx context.Context, dir, version string, broken bool) error {
+	home, err := os.MkdirTemp(dir, "release")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(home)
+	if err := os.WriteFile(filepath.Join(home, "release.json"), fmt.Appendf(nil, `{"version":%q}`, version), 0o644); err != nil {
+		return err
+	}
+	major := filepath.Base(filepath.Dir(filepath.Dir(e.Program)))
+	bin := "lib/postgresql/" + major + "/bin"
+	args := []string{"-C", home, "release.json", "bin", "-C", "/usr", "--exclude=bitcode", "--exclude=en_us.*", "lib/postgresql/" + major, "share/postgresql/" + major}
+	if broken {
+		args, bin = args[:4], ""
+		err = os.Mkdir(filepath.Join(home, "bin"), 0o755)
+		if err == nil {
+			err = os.WriteFile(filepath.Join(home, "bin", "postgres"), fmt.Appendf(nil, startsNot, e.Program), 0o755)
+		}
+	} else {
+		err = os.Symlink(bin, filepath.Join(home, "bin"))
+	}
+	if err != nil {
+		return err
+	}
+	to := filepath.Join(dir, ArchiveName(e.Name(), version))
+	if out, err := exec.CommandContext(ctx, "tar", append([]string{"-czf", to, "--owner=0", "--group=0"}, args...)...).CombinedOutput(); err != nil {
+		return fmt.Errorf("tar: %w: %s", err, out)
+	}
+	a, err := DescribeArchive(to)
+	if err != nil {
+		return err
+	}
+	return SaveDigest(dir, e.Name(), version, a)
+}
+
+func (PostgresEngine) Writer(addrs func() []string) KeyWriter {
+	return postgres.NewWriter(addrs, "", PostgresPassword)
+}
+
+func (PostgresEngine) Read(ctx context.Context, addr string, keys []string) (map[string]string, error) {
+	return postgres.Read(ctx, addr, "", PostgresPassword, keys)
+}

@@ -1,0 +1,144 @@
+//go:build bench
+
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+)
+
+// What is measured of a cluster of real processes. Nothing
+// here is asserted but that the cluster does what it is told; scripts/bench runs
+// all of it, and docs/BENCHMARKS.md tells what came of it.
+
+// troupe is a cluster of three, formed, that a benchmark has for itself.
+type troupe struct {
+	*sandbox.Session
+	b       *testing.B
+	once    sync.Once
+	patient time.Duration // how long what is waited for may take
+}
+
+// The two modes of failover. What was measured before there was a choice is
+// measured in the manual one: some of it stops agents, whose guards would end
+// their databases.
+var byPerson = ferryman.FailoverPolicy{Mode: ferryman.FailoverManual}
+
+// agentEnv names the agent where it is built already, as for a user who has no compiler.
+const agentEnv = "FERRYMAN_BENCH_AGENT"
+
+// program builds the agent as it is released.
+func program(b *testing.B) string {
+	b.Helper()
+	if path := os.Getenv(agentEnv); path != "" {
+		return path
+	}
+	path := filepath.Join(b.TempDir(), "ferryman")
+	out, err := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", path, "ferryman/cmd/agent").CombinedOutput()
+	if err != nil {
+		b.Fatalf("build the agent: %v\n%s", err, out)
+	}
+	return path
+}
+
+// form sets a stage, and waits until three nodes are a cluster.
+func form(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, configuration ...string) *troupe {
+	b.Helper()
+	c := setUp(b, eng, failover, configuration...)
+	c.publishNext()
+	c.settle()
+	return c
+}
+
+// setUp sets a stage, whose document waits to be published, and strikes it when the
+// benchmark ends. Each host takes the configuration on top of its own.
+func setUp(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, configuration ...string) *troupe {
+	b.Helper()
+	st, err := sandbox.New(b.Context(), eng, program(b))
+	if err != nil {
+		b.Fatal(err)
+	}
+	c := &troupe{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}, b: b, patient: sandbox.Timeout}
+	b.Cleanup(c.strike)
+	for i, text := range configuration {
+		drops := filepath.Join(st.Dir, sandbox.DropInDir)
+		err := os.MkdirAll(drops, 0o700)
+		if err == nil {
+			err = os.WriteFile(filepath.Join(drops, fmt.Sprintf("bench-%d.yaml", i)), []byte(text), 0o600)
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
+	}
+	if err := st.Serve(b.Context()); err != nil {
+		b.Fatal(err)
+	}
+	if c.Doc, err = st.FirstDocument(); err != nil {
+		b.Fatal(err)
+	}
+	c.Doc.Database.Failover = failover
+	return c
+}
+
+// strike ends the cluster before the benchmark does, for one that needs another.
+func (c *troupe) strike() {
+	c.once.Do(func() {
+		if err := c.Cluster.Destroy(); err != nil {
+			c.b.Error(err)
+		}
+	})
+}
+
+func (c *troupe) publishNext() {
+	c.b.Helper()
+	if err := c.Publish(); err != nil {
+		c.b.Fatal(err)
+	}
+}
+
+// wait looks at the cluster until f is content.
+func (c *troupe) wait(f func(ferryman.Report) error) ferryman.Report {
+	c.b.Helper()
+	ctx, cancel := context.WithTimeout(c.b.Context(), c.patient)
+	defer cancel()
+	var seen ferryman.Report
+	var missed error
+	if err := c.Until(ctx, func(r ferryman.Report) error { seen, missed = r, f(r); return missed }); err != nil {
+		var say strings.Builder
+		for _, v := range seen.View.Nodes {
+			fmt.Fprintf(&say, "\n%s: %+v", v.Status.Name, v.Status.Services)
+		}
+		c.b.Fatalf("%v; at last: %v; the cluster waits for %+v%s", err, missed, seen.Decision.Waits, say.String())
+	}
+	return seen
+}
+
+// settle waits until the document is what is, and nothing is under way.
+func (c *troupe) settle() ferryman.Report {
+	c.b.Helper()
+	return c.wait(func(r ferryman.Report) error {
+		if err := sandbox.Settled(c.Doc, c.Doc.Database.Version)(r); err != nil {
+			return err
+		}
+		if r.State.Switchover != nil {
+			return errors.New("a switchover is under way")
+		}
+		for _, st := range r.State.Ledger {
+			if st.Open() {
+				return fmt.Errorf("step %d, %s, is open", st.ID, st.Op)
+			}
+		}
+		return nil
+	})
+}

@@ -1,0 +1,319 @@
+//go:build bench
+
+package bench
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	goredis "github.com/redis/go-redis/v9"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// What grows with the data. As much as gigabytesEnv says is in Redis, by its own
+// used_memory, in values that do not compress.
+
+const (
+	gigabytesEnv = "FERRYMAN_BENCH_GB"
+	gigabytes    = 5.0
+	largeValue   = 1000 // bytes; with what Redis keeps beside them they fill one of its allocator's sizes
+)
+
+// largeSize is how much that is, where the machine has room for it: three servers
+// hold it, and each has it on disk as a snapshot, as a log, and for a time as the
+// next one of them.
+func largeSize(b *testing.B) int {
+	b.Helper()
+	gb, err := strconv.ParseFloat(cmp.Or(os.Getenv(gigabytesEnv), fmt.Sprint(gigabytes)), 64)
+	if err != nil || gb <= 0 {
+		b.Fatalf("%s is no number of gigabytes: %q", gigabytesEnv, os.Getenv(gigabytesEnv))
+	}
+	size := int(gb * 1e9)
+	info, err := os.ReadFile("/proc/meminfo")
+	var disk syscall.Statfs_t
+	if err := errors.Join(err, syscall.Statfs(os.TempDir(), &disk)); err != nil {
+		b.Fatal(err)
+	}
+	memory, room := 0, int(disk.Bavail)*int(disk.Bsize)
+	for line := range strings.Lines(string(info)) {
+		if n, _ := fmt.Sscanf(line, "MemAvailable: %d kB", &memory); n == 1 {
+			memory <<= 10
+			break
+		}
+	}
+	if memory < 7*size/2 || room < 9*size {
+		b.Skipf("%.1f GB of data need %.0f GB of memory and %.0f GB in %s, and %.0f and %.0f are free; %s says how much to try",
+			gb, 3.5*gb, 9*gb, os.TempDir(), float64(memory)/1e9, float64(room)/1e9, gigabytesEnv)
+	}
+	return size
+}
+
+// BenchmarkLargeRedis is what a planned switchover and a planned restart of a
+// replica cost with gigabytes of data. Each iteration is a switchover. After those
+// a rollout restarts a replica, and then one that nobody manages is restarted, on
+// the same data and with the same writers. Run it with -benchtime=5x.
+//
+// A replica is away from when it follows its primary no more until it has all that
+// the primary had when it came back. A passage is all that the rollout does for its
+// node: it ends when the log on disk holds all data again, too.
+func BenchmarkLargeRedis(b *testing.B) {
+	size := largeSize(b)
+	eng, err := sandbox.NewRedisEngine()
+	if err != nil {
+		b.Skip(err)
+	}
+	t := &trial{troupe: setUp(b, eng, harness.Automatic(2*time.Second), revivable)}
+	t.patient = 10 * time.Minute
+	began := time.Now()
+	done := func(what string) {
+		b.Logf("%s: %.1f s", what, time.Since(began).Seconds())
+		began = time.Now()
+	}
+
+	// The founder is filled before others are there: they get a copy of all at once.
+	t.Doc.Nodes = 1
+	t.publishNext()
+	fill(b, primaryOf(t.settle()).Services[0].Address, size)
+	done("filled")
+	t.Doc.Nodes = 3
+	t.publishNext()
+	t.calm()
+	done("copied to two replicas")
+
+	t.write(services(t.Report))
+	for b.Loop() {
+		t.calm()
+		t.handOver()
+	}
+	t.tell()
+	done("switchovers")
+
+	snapshot := t.replicaRestarted()
+	done("a replica restarted")
+	t.leave()
+	bareRestarted(b, snapshot)
+	done("a bare one restarted")
+}
+
+// write begins to write as eachEngine's trials do.
+func (t *trial) write(addrs []string) {
+	for _, w := range redisWrites {
+		t.scribes = append(t.scribes, scribe(t.b, w.name, addrs, func(addr string) unique { return redisUnique(w.replicas)(t.b, addr) }))
+	}
+	t.deeds = make([]deeds, len(t.scribes))
+}
+
+// fill writes until the server holds so many bytes.
+func fill(b *testing.B, addr string, size int) {
+	b.Helper()
+	const each = 500 // writes that go out together
+	client := harness.RedisClient(addr)
+	defer client.Close()
+	source := rand.New(rand.NewPCG(1, 2))
+	noise := make([]byte, 1<<20)
+	for i := range noise {
+		noise[i] = byte(source.Uint32())
+	}
+	values := string(noise)
+	keys := 0
+	for held := 0; held < size; keys += 100 * each {
+		var both sync.WaitGroup
+		errs := make([]error, 2)
+		for half := range errs {
+			both.Go(func() {
+				for n := half; n < 100 && errs[half] == nil; n += len(errs) {
+					pipe := client.Pipeline()
+					for i := range each {
+						key := keys + n*each + i
+						at := key * 7919 % (len(values) - largeValue)
+						pipe.Set(b.Context(), fmt.Sprintf("data:%010d", key), values[at:at+largeValue], 0)
+					}
+					_, errs[half] = pipe.Exec(b.Context())
+				}
+			})
+		}
+		both.Wait()
+		if err := errors.Join(errs...); err != nil {
+			b.Fatalf("fill %s: %v", addr, err)
+		}
+		in, err := redisSection(b.Context(), client, "memory")
+		if err != nil {
+			b.Fatal(err)
+		}
+		held, _ = strconv.Atoi(in["used_memory"])
+	}
+	b.Logf("%.1f GB in memory: %d keys of %d bytes", float64(size)/1e9, keys, largeValue)
+}
+
+// calm waits until the cluster is ready, and no server writes its data to disk.
+func (t *trial) calm() {
+	t.b.Helper()
+	for _, addr := range services(t.ready()) {
+		client := harness.RedisClient(addr)
+		calm(t.b, client)
+		client.Close()
+	}
+}
+
+func calm(b *testing.B, client *goredis.Client) {
+	b.Helper()
+	for end := time.Now().Add(10 * time.Minute); ; time.Sleep(50 * time.Millisecond) {
+		in, err := redisSection(b.Context(), client, "persistence")
+		if err == nil && in["rdb_bgsave_in_progress"] == "0" && in["aof_rewrite_in_progress"] == "0" && in["aof_rewrite_scheduled"] == "0" && in["loading"] == "0" {
+			return
+		}
+		if time.Now().After(end) {
+			b.Fatalf("a server does not come to rest: %v (%v)", in, err)
+		}
+	}
+}
+
+// replicaRestarted publishes a restart of all databases, and returns once the first
+// replica has passed, with the snapshot that it stopped with.
+func (t *trial) replicaRestarted() (snapshot string) {
+	t.b.Helper()
+	t.calm()
+	before := t.ready()
+	ctx, cancel := context.WithCancel(t.b.Context())
+	defer cancel() // of the other replica
+	away := map[ferryman.NodeID]func() (time.Duration, error){}
+	for id, m := range before.State.Members {
+		if id != before.State.Primary.Node {
+			away[id] = absence(ctx, t.b, m.Services[0].Address, primaryOf(before).Services[0].Address)
+		}
+	}
+	t.Doc.Database.RestartGeneration++
+	t.publishNext()
+	after := t.wait(func(r ferryman.Report) error {
+		if r.State.Rollout.Generation != t.Doc.Generation || len(r.State.Rollout.Part(ferryman.PartDatabase).Carried) == 0 {
+			return errors.New("no replica was restarted")
+		}
+		return nil
+	})
+	passed := after.State.Rollout.Part(ferryman.PartDatabase).Carried[0]
+	took, err := away[passed.Node]()
+	if err != nil {
+		t.b.Fatal(err)
+	}
+	harness.Series{took}.Report(t.b, "managed-away")
+	harness.Series{passed.Ended.Sub(passed.Began)}.Report(t.b, "managed-passage")
+	var steps []string
+	for _, st := range after.State.Ledger {
+		if o := st.Outcome; o != nil && st.Node == passed.Node && !st.Since.Before(passed.Began) {
+			steps = append(steps, fmt.Sprintf("%s %.1f s", st.Op, o.Ended.Sub(o.Began).Seconds()))
+		}
+	}
+	t.b.Logf("a managed replica was away for %.1f s; its passage took %.1f s: %s", took.Seconds(), passed.Ended.Sub(passed.Began).Seconds(), strings.Join(steps, ", "))
+	snapshot = filepath.Join(t.b.TempDir(), "dump.rdb")
+	if err := os.Link(filepath.Join(t.Cluster.Dir, "hosts", after.State.Members[passed.Node].Name, "db", "dump.rdb"), snapshot); err != nil {
+		t.b.Fatal(err)
+	}
+	return snapshot
+}
+
+// absence watches a replica until ctx ends. What it returns waits until the replica
+// was away and is back, and tells how long that took.
+func absence(ctx context.Context, b *testing.B, replica, primary string) func() (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	var took time.Duration
+	var err error
+	var owned sync.WaitGroup
+	owned.Go(func() { took, err = awayAndBack(ctx, replica, primary) })
+	b.Cleanup(func() { cancel(); owned.Wait() })
+	return func() (time.Duration, error) { owned.Wait(); return took, err }
+}
+
+func awayAndBack(ctx context.Context, replica, primary string) (time.Duration, error) {
+	follower, leader := harness.RedisClient(replica), harness.RedisClient(primary)
+	defer follower.Close()
+	defer leader.Close()
+	var left time.Time
+	goal := -1 // where the primary was when the replica came back
+	for {
+		asked := time.Now()
+		in, err := redisSection(ctx, follower, "replication")
+		follows := err == nil && in["master_link_status"] == "up"
+		if left.IsZero() && !follows {
+			left = asked
+		}
+		if !left.IsZero() && follows {
+			if goal < 0 {
+				at, err := redisSection(ctx, leader, "replication")
+				if err != nil {
+					return 0, err
+				}
+				if goal, err = strconv.Atoi(at["master_repl_offset"]); err != nil {
+					return 0, err
+				}
+			}
+			if at, err := strconv.Atoi(in["slave_repl_offset"]); err == nil && at >= goal {
+				return time.Since(left), nil
+			}
+		}
+		select {
+		case <-time.After(5 * time.Millisecond):
+		case <-ctx.Done():
+			return 0, fmt.Errorf("the replica %s was away and back: %w; last seen: %v (%v)", replica, ctx.Err(), in, err)
+		}
+	}
+}
+
+// bareRestarted restarts a replica that nobody manages, as systemd would, with the
+// snapshots of Redis's own configuration and without a log of commands: a start
+// from a log needs a full copy from the primary, and takes longer.
+func bareRestarted(b *testing.B, snapshot string) {
+	b.Helper()
+	var both []*daemon
+	for i := range 2 {
+		dir := filepath.Join(filepath.Dir(snapshot), strconv.Itoa(i))
+		d := newDaemon(b, dir, "redis-server", "repl-diskless-sync-delay 0\nsave 3600 1 300 100 60 10000\n")
+		if i > 0 {
+			d.append(b, both[0].follow())
+		}
+		if err := os.Link(snapshot, filepath.Join(dir, "dump.rdb")); err != nil {
+			b.Fatal(err)
+		}
+		d.start(b)
+		defer d.kill()
+		both = append(both, d)
+	}
+	primary, replica := both[0], both[1]
+	for _, d := range both {
+		calm(b, d.client)
+	}
+	awaitReplicas(b, primary.client, 1)
+	for _, w := range redisWrites {
+		defer scribe(b, w.name, []string{primary.addr}, func(addr string) unique { return redisUnique(w.replicas)(b, addr) }).stop()
+	}
+	away := absence(b.Context(), b, replica.addr, primary.addr)
+	time.Sleep(200 * time.Millisecond) // writes before
+	began := time.Now()
+	if err := replica.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		b.Fatal(err)
+	}
+	if err := replica.cmd.Wait(); err != nil {
+		b.Fatalf("the replica's end: %v", err)
+	}
+	stopped := time.Since(began)
+	replica.start(b)
+	took, err := away()
+	if err != nil {
+		b.Fatal(err)
+	}
+	harness.Series{took}.Report(b, "bare-away")
+	b.Logf("a bare replica was away for %.1f s, of which it stopped for %.1f s", took.Seconds(), stopped.Seconds())
+}

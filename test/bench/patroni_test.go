@@ -1,0 +1,270 @@
+//go:build bench
+
+package bench
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman/demo/port"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// patroniTimings are what Patroni is set to, in seconds.
+type patroniTimings struct{ ttl, wait, retry int }
+
+var (
+	patroniDefault = patroniTimings{30, 10, 10}
+	patroniFast    = patroniTimings{20, 1, 3} // the least that it takes
+)
+
+// patronis are three hosts, each with etcd, Patroni and PostgreSQL.
+type patronis struct {
+	*rivals
+	home    string // its programs
+	timings patroniTimings
+	sync    bool
+	rest    map[*rival]string // where Patroni answers
+	client  map[*rival]string // where etcd does
+	peer    map[*rival]string
+}
+
+func newPatronis(b *testing.B, timings patroniTimings, sync bool) *patronis {
+	b.Helper()
+	home := os.Getenv(harness.PatroniEnv)
+	if home == "" {
+		b.Skipf("%s names no Patroni: scripts/patroni-newer brings Debian's newest", harness.PatroniEnv)
+	}
+	w := &patronis{rivals: newRivals(b), home: home, timings: timings, sync: sync, rest: map[*rival]string{}, client: map[*rival]string{}, peer: map[*rival]string{}}
+	for _, n := range w.nodes {
+		w.rest[n], w.client[n], w.peer[n] = port.Free(), port.Free(), port.Free()
+	}
+	for _, n := range w.nodes {
+		if err := os.WriteFile(filepath.Join(n.dir, "patroni.yml"), w.configuration(n), 0o600); err != nil {
+			b.Fatal(err)
+		}
+		w.powerOn(n)
+	}
+	w.ready()
+	w.write()
+	return w
+}
+
+// configuration is what Patroni's own manual has for such a node, with its defaults.
+func (w *patronis) configuration(n *rival) []byte {
+	host, _, _ := net.SplitHostPort(n.addr)
+	var stores []string
+	for _, n := range w.nodes {
+		stores = append(stores, w.client[n])
+	}
+	engine, err := sandbox.NewPostgresEngine()
+	if err != nil {
+		w.b.Fatal(err)
+	}
+	login := fmt.Sprintf("{username: postgres, password: %s}", sandbox.PostgresPassword)
+	return fmt.Appendf(nil, `scope: bench
+name: %s
+restapi: {listen: "%s", connect_address: "%[2]s"}
+etcd3: {hosts: [%s]}
+bootstrap:
+  dcs:
+    ttl: %d
+    loop_wait: %d
+    retry_timeout: %d
+    synchronous_mode: %t
+    postgresql: {use_pg_rewind: true}
+  initdb: [{encoding: UTF8}, data-checksums]
+postgresql:
+  listen: "%s"
+  connect_address: "%[8]s"
+  data_dir: %q
+  bin_dir: %q
+  pgpass: %q
+  authentication: {superuser: %s, replication: %[12]s, rewind: %[12]s}
+  parameters: {unix_socket_directories: ''}
+  pg_hba: ["host all all %s/8 scram-sha-256", "host replication all %[13]s/8 scram-sha-256"]
+`, n.name, w.rest[n], strings.Join(stores, ", "), w.timings.ttl, w.timings.wait, w.timings.retry, w.sync, n.addr, n.data(), filepath.Dir(engine.(sandbox.PostgresEngine).Program),
+		filepath.Join(n.dir, "pgpass"), login, host)
+}
+
+// powerOn starts what a host runs, on the disk that it had.
+func (w *patronis) powerOn(n *rival) {
+	w.b.Helper()
+	var cluster []string
+	for _, n := range w.nodes {
+		cluster = append(cluster, n.name+"=http://"+w.peer[n])
+	}
+	n.run(filepath.Join(w.home, "bin", "etcd"), "--name", n.name, "--data-dir", filepath.Join(n.dir, "etcd"),
+		"--listen-peer-urls", "http://"+w.peer[n], "--initial-advertise-peer-urls", "http://"+w.peer[n],
+		"--listen-client-urls", "http://"+w.client[n], "--advertise-client-urls", "http://"+w.client[n],
+		"--initial-cluster", strings.Join(cluster, ","), "--initial-cluster-state", "new", "--log-level", "warn")
+	n.run(filepath.Join(w.home, "bin", "patroni"), filepath.Join(n.dir, "patroni.yml"))
+}
+
+// call asks the Patroni of a host.
+func (w *patronis) call(n *rival, path string, body any) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(w.b.Context(), 2*sandbox.Timeout)
+	defer cancel()
+	method, raw := http.MethodGet, []byte(nil)
+	if body != nil {
+		method = http.MethodPost
+		raw, _ = json.Marshal(body)
+	}
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+w.rest[n]+path, bytes.NewReader(raw))
+	if err != nil {
+		return nil, err
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	said, err := io.ReadAll(resp.Body)
+	if err == nil && resp.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s of %s: %s: %s", path, n.name, resp.Status, said)
+	}
+	return said, err
+}
+
+// ready waits until there is a leader, whom the two others follow, and etcd is whole.
+func (w *patronis) ready() (leader *rival) {
+	w.b.Helper()
+	w.until(func() error {
+		leader = nil
+		for _, n := range w.nodes {
+			said, err := w.call(n, "/cluster", nil)
+			if err != nil {
+				return err
+			}
+			var seen struct {
+				Members []struct {
+					Name, Role, State string
+					Lag               any
+				}
+			}
+			if err := json.Unmarshal(said, &seen); err != nil {
+				return err
+			}
+			streaming := 0
+			for _, m := range seen.Members {
+				switch {
+				case m.Role == "leader" && m.State == "running":
+					for _, n := range w.nodes {
+						if n.name == m.Name && (leader == nil || leader == n) {
+							leader = n
+						}
+					}
+				case m.State == "streaming" && m.Lag == 0.0:
+					streaming++
+				}
+			}
+			if leader == nil || streaming != 2 {
+				return fmt.Errorf("%s sees %s", n.name, said)
+			}
+			if said, err := http.Get("http://" + w.client[n] + "/health"); err != nil {
+				return err
+			} else if said.Body.Close(); said.StatusCode != http.StatusOK {
+				return fmt.Errorf("etcd of %s is not healthy: %s", n.name, said.Status)
+			}
+		}
+		if said, err := leader.ask(w.b.Context(), "select count(*) from pg_stat_replication where state = 'streaming'"); err != nil || said != "2" {
+			return fmt.Errorf("%s of 2 replicas stream from %s: %v", said, leader.name, err)
+		}
+		return nil
+	})
+	return leader
+}
+
+func (w *patronis) other(than *rival) *rival {
+	if w.nodes[0] == than {
+		return w.nodes[1]
+	}
+	return w.nodes[0]
+}
+
+func (w *patronis) must(n *rival, path string, body any) {
+	w.b.Helper()
+	if _, err := w.call(n, path, body); err != nil {
+		w.b.Fatal(err)
+	}
+}
+
+func (w *patronis) handOver(primary *rival) {
+	w.must(primary, "/switchover", map[string]string{"leader": primary.name, "candidate": w.other(primary).name})
+}
+
+// restart restarts the server of a host, as an upgrade of its package needs it.
+func (w *patronis) restart(n *rival) { w.must(n, "/restart", map[string]string{}) }
+
+func (w *patronis) replicas(primary *rival) (all []*rival) {
+	for _, n := range w.nodes {
+		if n != primary {
+			all = append(all, n)
+		}
+	}
+	return all
+}
+
+// measure strikes a cluster of Patroni's. A rolling restart has two forms: as `patronictl restart`
+// does it, which restarts the primary where it is, and with a switchover before that.
+func (w *patronis) measure() {
+	if out, err := exec.Command(filepath.Join(w.home, "bin", "patroni"), "--version").Output(); err == nil {
+		w.b.Logf("%s, ttl %d, loop_wait %d, synchronous_mode %t", bytes.TrimSpace(out), w.timings.ttl, w.timings.wait, w.sync)
+	}
+	rolling := func(handOver bool) func(*rival) {
+		return func(primary *rival) {
+			began := time.Now()
+			for _, n := range w.replicas(primary) {
+				w.restart(n)
+				w.ready()
+			}
+			if handOver {
+				w.handOver(primary)
+				w.ready()
+			}
+			w.restart(primary)
+			w.ready()
+			w.b.Logf("all three are restarted after %s", time.Since(began).Round(10*time.Millisecond))
+		}
+	}
+	w.play(w.ready,
+		event{"planned", w.handOver, nil},
+		event{"process", func(p *rival) {
+			if err := syscall.Kill(p.postmaster(), syscall.SIGKILL); err != nil {
+				w.b.Fatal(err)
+			}
+		}, nil},
+		event{"restart", rolling(false), nil},
+		event{"restart-with-switchover", rolling(true), nil},
+		event{"host", (*rival).powerOff, w.powerOn},
+	)
+}
+
+func BenchmarkPatroniDefault(b *testing.B) { newPatronis(b, patroniDefault, false).measure() }
+
+func BenchmarkPatroniFast(b *testing.B) { newPatronis(b, patroniFast, false).measure() }
+
+// BenchmarkIdlePatroni is BenchmarkIdle for the leader's Patroni, with its defaults, and its etcd.
+func BenchmarkIdlePatroni(b *testing.B) {
+	w := newPatronis(b, patroniDefault, false)
+	w.scribes.stop()
+	spent, took := idleUsage(b, w.ready().pids)
+	for program, u := range spent {
+		b.ReportMetric(100*u.cpu.Seconds()/took.Seconds(), "%core-"+program)
+		b.ReportMetric(float64(u.rss)/1e6, "MB-resident-"+program)
+	}
+	b.ReportMetric(0, "ns/op")
+}

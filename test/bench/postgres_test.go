@@ -1,0 +1,443 @@
+//go:build bench
+
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman"
+	"ferryman/apiserver"
+	"ferryman/dbhooks/postgres"
+	"ferryman/demo/port"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// postgresUnique writes to PostgreSQL, which acknowledges what its configuration says.
+func postgresUnique(b *testing.B, addr string) unique {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		b.Fatal(err)
+	}
+	var conn *pgconn.PgConn
+	hangUp := func() {
+		if conn != nil {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			_ = conn.Close(ctx)
+		}
+		conn = nil
+	}
+	return func(ctx context.Context, key string) (err error) { // the last connection ends with the server
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		if conn == nil {
+			conn, err = pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%s user=postgres password=%s dbname=postgres sslmode=disable", host, port, sandbox.PostgresPassword))
+			if err != nil {
+				return err
+			}
+		}
+		_, err = conn.Exec(ctx, fmt.Sprintf("insert into ferryman_demo values ('%s', '%[1]s')", key)).ReadAll()
+		var said *pgconn.PgError
+		switch {
+		case errors.As(err, &said) && said.Code == "42P01": // there is no such table yet
+			_, _ = conn.Exec(ctx, "create table if not exists ferryman_demo (k text primary key, v text)").ReadAll()
+		case err != nil && conn.IsClosed():
+			hangUp()
+		}
+		return err
+	}
+}
+
+// rivals are three PostgreSQL servers that another than Ferryman cares for, and those who write to
+// them. The servers, the writers and the count of what is lost are the same.
+type rivals struct {
+	b       *testing.B
+	dir     string
+	nodes   []*rival
+	scribes *scribes
+	deeds   deeds
+}
+
+// rival is one of the three hosts: whatever runs there works in a directory of its own.
+type rival struct {
+	name, dir string
+	addr      string         // of its server
+	pids      map[string]int // of what was run there, by program
+	b         *testing.B
+}
+
+func newRivals(b *testing.B) *rivals {
+	b.Helper()
+	if _, err := sandbox.NewPostgresEngine(); err != nil {
+		b.Skip(err)
+	}
+	w := &rivals{b: b, dir: b.TempDir()}
+	for i := range 3 {
+		n := &rival{name: fmt.Sprintf("r%d", i+1), addr: port.Free(), pids: map[string]int{}, b: b}
+		n.dir = filepath.Join(w.dir, n.name)
+		if err := os.Mkdir(n.dir, 0o700); err != nil {
+			b.Fatal(err)
+		}
+		b.Cleanup(n.powerOff)
+		w.nodes = append(w.nodes, n)
+	}
+	return w
+}
+
+// powerOff ends all that runs on the host at once.
+func (n *rival) powerOff() {
+	hosts := &apiserver.Process{Base: filepath.Dir(n.dir), Log: slog.New(slog.DiscardHandler)}
+	ctx, cancel := context.WithTimeout(context.Background(), sandbox.Timeout)
+	defer cancel()
+	if err := hosts.Kill(ctx, n.name); err != nil {
+		n.b.Error(err)
+	}
+}
+
+// run starts a program of the host, which ends with it.
+func (n *rival) run(program string, args ...string) {
+	n.b.Helper()
+	log, err := os.OpenFile(filepath.Join(n.dir, filepath.Base(program)+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		n.b.Fatal(err)
+	}
+	defer log.Close()
+	cmd := exec.Command(program, args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = n.dir, log, log
+	if err := cmd.Start(); err != nil {
+		n.b.Fatal(err)
+	}
+	n.pids[filepath.Base(program)] = cmd.Process.Pid
+	go func() { _ = cmd.Wait() }() // powerOff waits for all of them
+}
+
+func (n *rival) data() string { return filepath.Join(n.dir, "data") }
+
+// postmaster is the first process of the server.
+func (n *rival) postmaster() int {
+	n.b.Helper()
+	raw, err := os.ReadFile(filepath.Join(n.data(), "postmaster.pid"))
+	first, _, _ := strings.Cut(string(raw), "\n")
+	pid, bad := strconv.Atoi(strings.TrimSpace(first))
+	if err := errors.Join(err, bad); err != nil || pid <= 1 {
+		n.b.Fatalf("the server of %s has pid %d: %v", n.name, pid, err)
+	}
+	return pid
+}
+
+// ask asks the server of the host.
+func (n *rival) ask(ctx context.Context, sql string) (string, error) {
+	host, port, _ := net.SplitHostPort(n.addr)
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	conn, err := pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%s user=postgres password=%s dbname=postgres sslmode=disable", host, port, sandbox.PostgresPassword))
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close(ctx)
+	results, err := conn.Exec(ctx, sql).ReadAll()
+	if err != nil || len(results) == 0 || len(results[len(results)-1].Rows) == 0 {
+		return "", err
+	}
+	return string(results[len(results)-1].Rows[0][0]), nil
+}
+
+// until waits until f is content.
+func (w *rivals) until(f func() error) {
+	w.b.Helper()
+	var err error
+	for end := time.Now().Add(2 * sandbox.Timeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		if err = f(); err == nil {
+			return
+		}
+	}
+	w.b.Fatalf("%v; the last write: %v", err, w.scribes.failures())
+}
+
+// failures is what the last writes came to.
+func (s *scribes) failures() map[string]error {
+	if s == nil {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out := map[string]error{}
+	for addr, err := range s.last {
+		out[addr] = err
+	}
+	return out
+}
+
+// write begins to write to all servers.
+func (w *rivals) write() {
+	var addrs []string
+	for _, n := range w.nodes {
+		addrs = append(addrs, n.addr)
+	}
+	w.scribes = scribe(w.b, "acknowledged", addrs, func(addr string) unique { return postgresUnique(w.b, addr) })
+	w.until(func() error {
+		if !w.scribes.since(time.Time{}) {
+			return errors.New("no write is acknowledged")
+		}
+		return nil
+	})
+}
+
+// round strikes, waits for a write that began later, mends, and reads back what was acknowledged.
+// Ready returns the primary once all three are there.
+func (w *rivals) round(ready func() *rival, strike func(primary *rival), mend func(lost *rival)) {
+	w.b.Helper()
+	primary := ready()
+	w.scribes.take()
+	time.Sleep(200 * time.Millisecond) // writes before
+	strike(primary)
+	struck := time.Now()
+	w.until(func() error {
+		if !w.scribes.since(struck) {
+			return errors.New("no write is acknowledged again")
+		}
+		return nil
+	})
+	if mend != nil {
+		mend(primary)
+	}
+	now := ready()
+	time.Sleep(50 * time.Millisecond)
+	d, err := harness.MeasureImpact(w.scribes.take(), func(keys []string) (map[string]string, error) {
+		return postgres.Read(w.b.Context(), now.addr, "", sandbox.PostgresPassword, keys)
+	})
+	if err != nil {
+		w.b.Fatal(err)
+	}
+	w.deeds = append(w.deeds, d)
+	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
+		w.b.Logf("%s after %s: %s", now.name, primary.name, d)
+	}
+}
+
+// event is one that all are measured by.
+type event struct {
+	name   string
+	strike func(primary *rival)
+	mend   func(lost *rival)
+}
+
+// play measures events, one after the other.
+func (w *rivals) play(ready func() *rival, events ...event) {
+	whole := w.b
+	for _, e := range events {
+		ok := whole.Run(e.name, func(b *testing.B) {
+			w.b = b
+			defer func() { w.b = whole }()
+			for b.Loop() {
+				w.round(ready, e.strike, e.mend)
+			}
+			w.deeds.tell(b, "acknowledged")
+			w.deeds = nil
+		})
+		if !ok {
+			whole.FailNow()
+		}
+	}
+}
+
+// byHandPostgres are three servers that a person cares for, with Debian's programs.
+type byHandPostgres struct {
+	*rivals
+	bin     string
+	primary *rival
+}
+
+func (w *byHandPostgres) program(name string, args ...string) {
+	w.b.Helper()
+	cmd := exec.CommandContext(w.b.Context(), filepath.Join(w.bin, name), args...)
+	cmd.Env = append(os.Environ(), "PGPASSWORD="+sandbox.PostgresPassword)
+	// What it starts goes on, and would hold a pipe.
+	said, err := os.Create(filepath.Join(w.dir, "said"))
+	if err != nil {
+		w.b.Fatal(err)
+	}
+	defer said.Close()
+	cmd.Dir, cmd.Stdout, cmd.Stderr = w.dir, said, said
+	if err := cmd.Run(); err != nil {
+		raw, _ := os.ReadFile(said.Name())
+		w.b.Fatalf("%s %s: %v: %s", name, strings.Join(args, " "), err, raw)
+	}
+}
+
+// start starts a server in the directory of its host.
+func (w *byHandPostgres) start(n *rival) {
+	host, port, _ := net.SplitHostPort(n.addr)
+	w.program("pg_ctl", "start", "-w", "-D", n.data(), "-l", filepath.Join(n.dir, "log"),
+		"-o", fmt.Sprintf("-c listen_addresses=%s -c port=%s -c unix_socket_directories='' -c wal_retrieve_retry_interval=100ms -c wal_keep_size=256MB", host, port))
+}
+
+// follow makes a server anew, as a replica of the primary.
+func (w *byHandPostgres) follow(n *rival) {
+	host, port, _ := net.SplitHostPort(w.primary.addr)
+	n.powerOff()
+	if err := os.RemoveAll(n.data()); err != nil {
+		w.b.Fatal(err)
+	}
+	w.program("pg_basebackup", "-D", n.data(), "-c", "fast", "-R", "-d",
+		fmt.Sprintf("host=%s port=%s user=postgres password=%s", host, port, sandbox.PostgresPassword))
+	w.start(n)
+}
+
+// ready waits until both others follow the primary.
+func (w *byHandPostgres) ready() *rival {
+	w.b.Helper()
+	w.until(func() error {
+		if said, err := w.primary.ask(w.b.Context(), "select count(*) from pg_stat_replication where state = 'streaming'"); err != nil || said != "2" {
+			return fmt.Errorf("%s of 2 replicas stream: %v", said, err)
+		}
+		return nil
+	})
+	return w.primary
+}
+
+// BenchmarkByHandPostgres is the floor: what the fastest person could do, with the two commands
+// ready, who knows what happened at once. Nothing is written down, agreed, or looked at, and
+// replicas are made anew afterwards.
+func BenchmarkByHandPostgres(b *testing.B) {
+	eng, err := sandbox.NewPostgresEngine()
+	if err != nil {
+		b.Skip(err)
+	}
+	w := &byHandPostgres{rivals: newRivals(b), bin: filepath.Dir(eng.(sandbox.PostgresEngine).Program)}
+	w.primary = w.nodes[0]
+	password := filepath.Join(w.dir, "password")
+	if err := os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600); err != nil {
+		b.Fatal(err)
+	}
+	w.program("initdb", "-D", w.primary.data(), "-U", "postgres", "-A", "scram-sha-256", "--pwfile", password, "-E", "UTF8", "--data-checksums")
+	w.start(w.primary)
+	for _, n := range w.nodes[1:] {
+		w.follow(n)
+	}
+	w.write()
+	promote := func() {
+		old := w.primary
+		w.primary = w.nodes[1]
+		if old == w.primary {
+			w.primary = w.nodes[0]
+		}
+		w.program("pg_ctl", "promote", "-W", "-D", w.primary.data())
+	}
+	again := func(*rival) {
+		for _, n := range w.nodes {
+			if n != w.primary {
+				w.follow(n)
+			}
+		}
+	}
+	w.play(w.ready,
+		event{"planned", func(p *rival) {
+			w.program("pg_ctl", "stop", "-m", "fast", "-w", "-D", p.data())
+			promote()
+		}, again},
+		event{"process", func(p *rival) {
+			if err := syscall.Kill(p.postmaster(), syscall.SIGKILL); err != nil {
+				w.b.Fatal(err)
+			}
+			promote()
+		}, again},
+		event{"restart-in-place", func(p *rival) {
+			w.program("pg_ctl", "restart", "-m", "fast", "-w", "-D", p.data())
+		}, nil},
+	)
+}
+
+// pgbench has PostgreSQL's own benchmark write to one server, with 8 clients for ten seconds, and
+// returns its transactions a second.
+func pgbench(b *testing.B, addr string, args ...string) (perSecond float64) {
+	b.Helper()
+	host, port, _ := net.SplitHostPort(addr)
+	cmd := exec.CommandContext(b.Context(), "pgbench", append([]string{"-h", host, "-p", port, "-U", "postgres"}, append(args, "postgres")...)...)
+	cmd.Env = append(os.Environ(), "PGPASSWORD="+sandbox.PostgresPassword)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		b.Fatalf("pgbench: %v: %s", err, out)
+	}
+	if _, text, ok := strings.Cut(string(out), "tps = "); ok {
+		if _, err := fmt.Sscanf(text, "%f", &perSecond); err != nil {
+			b.Fatalf("what pgbench printed: %v\n%s", err, out)
+		}
+	}
+	return perSecond
+}
+
+// BenchmarkThroughputPostgres is what a managed primary does under pgbench with automatic failover,
+// beside the same server with the same replicas while every process of Ferryman is stopped: each
+// round measures both, in turn, and the ratio is that of a round. Run it with -benchtime=9x or
+// more.
+func BenchmarkThroughputPostgres(b *testing.B) {
+	if _, err := exec.LookPath("pgbench"); err != nil {
+		b.Skip(err)
+	}
+	eng, err := sandbox.NewPostgresEngine()
+	if err != nil {
+		b.Skip(err)
+	}
+	t := &trial{troupe: form(b, eng, harness.Automatic(ferryman.DefaultLeaseTTL.Std()), revivable)}
+	pgbench(b, primaryOf(t.ready()).Services[0].Address, "-i", "-q", "-s", "10")
+	var ratios []float64
+	measure := func(addr string) float64 { return pgbench(b, addr, "-n", "-c", "8", "-j", "2", "-T", "10") }
+	rest := func() {
+		// The guard ends a primary whose lease ran out in a halt. Reports of before do not say so.
+		time.Sleep(ferryman.DefaultLeaseTTL.Std())
+		t.ready()
+	}
+	managedAndAlone(t, measure, rest, func(m, s float64) {
+		b.Logf("managed %.0f/s, alone %.0f/s", m, s)
+		ratios = append(ratios, m/s)
+	})
+	b.ReportMetric(harness.Median(ratios), "ratio-median")
+	b.ReportMetric(0, "ns/op")
+}
+
+// BenchmarkIdlePostgres is BenchmarkIdle beside PostgreSQL.
+func BenchmarkIdlePostgres(b *testing.B) {
+	eng, err := sandbox.NewPostgresEngine()
+	if err != nil {
+		b.Skip(err)
+	}
+	idleAgents(b, form(b, eng, harness.Automatic(ferryman.DefaultLeaseTTL.Std())))
+}
+
+// BenchmarkDatabasesRestarted is a rolling restart of all databases, as an upgrade of their version
+// makes it: replicas, a switchover, the old primary.
+func BenchmarkDatabasesRestarted(b *testing.B) {
+	eachEngine(b, func(b *testing.B, try func() *trial) {
+		t := try()
+		var times harness.Series
+		for b.Loop() {
+			before := t.ready()
+			t.round(before, func() time.Time {
+				began := time.Now()
+				t.Doc.Database.RestartGeneration++
+				t.publishNext()
+				t.ready()
+				times = append(times, time.Since(began))
+				return time.Now()
+			}, nil)
+		}
+		times.Report(b, "restart")
+		t.tell()
+	})
+}

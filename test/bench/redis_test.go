@@ -1,0 +1,192 @@
+//go:build bench
+
+package bench
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	goredis "github.com/redis/go-redis/v9"
+
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// A write to Redis is accepted when SET says so, and acknowledged when WAIT saw
+// it on a replica. A replica that has just turned to another primary confirms
+// nothing for up to a second, by Redis's own clock, whoever makes the switchover;
+// so both gaps are measured.
+
+// redisProbes write to every instance; a write counts when it is accepted, or,
+// with replicas, when that many have it.
+func redisProbes(b *testing.B, addrs []string, replicas int) []put {
+	var puts []put
+	for _, addr := range addrs {
+		client := harness.RedisClient(addr)
+		b.Cleanup(func() { client.Close() })
+		puts = append(puts, func(ctx context.Context, n int) error {
+			// WAIT speaks of its own connection.
+			conn := client.Conn()
+			defer conn.Close()
+			if err := conn.Set(ctx, "probe", sandbox.Key(n), 0).Err(); err != nil || replicas == 0 {
+				return err
+			}
+			for {
+				got, err := conn.Wait(ctx, replicas, 20*time.Millisecond).Result()
+				if err != nil || int(got) >= replicas {
+					return err
+				}
+			}
+		})
+	}
+	return puts
+}
+
+func formRedis(b *testing.B) *troupe {
+	eng, err := sandbox.NewRedisEngine()
+	if err != nil {
+		b.Skip(err)
+	}
+	return form(b, eng, byPerson)
+}
+
+// replicas are the two ways to count a write; see above.
+var redisWrites = []struct {
+	name     string
+	replicas int
+}{{"accepted", 0}, {"acknowledged", 1}}
+
+// BenchmarkSwitchoverRedis is the longest time without a write around a planned
+// switchover of three Redis servers. Compare with BenchmarkByHandRedis, and run
+// both with -benchtime=20x or more.
+func BenchmarkSwitchoverRedis(b *testing.B) {
+	for _, w := range redisWrites {
+		b.Run(w.name, func(b *testing.B) {
+			c := formRedis(b)
+			p := probe(b.Context(), redisProbes(b, services(c.settle()), w.replicas)...)
+			defer p.stop()
+			c.switchovers(p)
+		})
+	}
+}
+
+// BenchmarkByHandRedis does to the same servers what the fastest person could,
+// while the agents are stopped: pause writes, wait until the successor has all,
+// promote it, turn the others to it. Nothing is written down, nothing agreed.
+func BenchmarkByHandRedis(b *testing.B) {
+	for _, w := range redisWrites {
+		b.Run(w.name, func(b *testing.B) {
+			c := formRedis(b)
+			r := c.settle()
+			addrs := services(r)
+			primary := r.State.Members[r.State.Primary.Node].Services[0].Address
+			for _, pid := range c.agents() {
+				if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+					b.Fatal(err)
+				}
+				defer syscall.Kill(pid, syscall.SIGCONT)
+			}
+			servers := map[string]*goredis.Client{}
+			for _, addr := range addrs {
+				servers[addr] = harness.RedisClient(addr)
+				defer servers[addr].Close()
+				if err := servers[addr].Ping(b.Context()).Err(); err != nil {
+					b.Fatal(err)
+				}
+			}
+			p := probe(b.Context(), redisProbes(b, addrs, w.replicas)...)
+			defer p.stop()
+			var gaps harness.Series
+			for b.Loop() {
+				awaitReplicas(b, servers[primary], len(addrs)-1)
+				time.Sleep(50 * time.Millisecond)
+				p.restart()
+				to := addrs[0]
+				if to == primary {
+					to = addrs[1]
+				}
+				byHand(b, servers, primary, to)
+				primary = to
+				awaitReplicas(b, servers[primary], len(addrs)-1)
+				time.Sleep(50 * time.Millisecond)
+				gap, _ := p.longest()
+				gaps = append(gaps, gap)
+			}
+			gaps.Report(b, "gap")
+		})
+	}
+}
+
+func byHand(b *testing.B, servers map[string]*goredis.Client, from, to string) {
+	b.Helper()
+	ctx := b.Context()
+	do := func(addr string, args ...any) {
+		if err := servers[addr].Do(ctx, args...).Err(); err != nil {
+			b.Fatal(errors.New(addr), args, err)
+		}
+	}
+	offset := func(addr string) int64 {
+		n, err := strconv.ParseInt(redisInfo(b, servers[addr])["master_repl_offset"], 10, 64)
+		if err != nil {
+			b.Fatal(err)
+		}
+		return n
+	}
+	do(from, "client", "pause", 30000, "write")
+	for at := offset(from); offset(to) < at; {
+	}
+	do(to, "replicaof", "no", "one")
+	host, port, _ := strings.Cut(to, ":")
+	for addr := range servers {
+		if addr != to {
+			do(addr, "replicaof", host, port)
+		}
+	}
+	do(from, "client", "unpause")
+}
+
+func redisInfo(b *testing.B, c *goredis.Client) map[string]string {
+	b.Helper()
+	in, err := redisSection(b.Context(), c, "replication")
+	if err != nil {
+		b.Fatal(err)
+	}
+	return in
+}
+
+// redisSection is one section of INFO.
+func redisSection(ctx context.Context, c *goredis.Client, name string) (map[string]string, error) {
+	text, err := c.Info(ctx, name).Result()
+	in := map[string]string{}
+	for line := range strings.Lines(text) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), ":")
+		in[name] = value
+	}
+	return in, err
+}
+
+// awaitReplicas waits until n replicas stream from the server, and confirm.
+func awaitReplicas(b *testing.B, c *goredis.Client, n int) {
+	b.Helper()
+	until := time.Now().Add(sandbox.Timeout)
+	for {
+		in, online := redisInfo(b, c), 0
+		for i := range n {
+			if strings.Contains(in["slave"+strconv.Itoa(i)], "state=online") && strings.Contains(in["slave"+strconv.Itoa(i)], "lag=0") {
+				online++
+			}
+		}
+		if online == n {
+			return
+		}
+		if time.Now().After(until) {
+			b.Fatalf("%d of %d replicas stream: %v", online, n, in)
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+}

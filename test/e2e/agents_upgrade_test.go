@@ -1,0 +1,126 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/state"
+	"ferryman/dbhooks"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// offerAgent makes a release of the agent known to the document.
+func (c *company) offerAgent(t *testing.T, version, program string) {
+	t.Helper()
+	name := sandbox.ArchiveName(ferryman.AgentEngine, version)
+	a, err := dbhooks.WriteRelease(filepath.Join(c.Cluster.Dir, "artefacts", name), ferryman.AgentEngine, program, map[string]string{"version": version})
+	if err != nil {
+		t.Fatal(err)
+	}
+	a.URL = fmt.Sprintf("http://%s/artefacts/%s", c.Cluster.Address, name)
+	c.Doc.Releases[ferryman.ReleaseKey(ferryman.AgentEngine, version)] = ferryman.Release{Archive: &a}
+}
+
+// What hosts have installed, and the release that they are carried to.
+const installedAgent, nextAgent = "0.1.0", "0.2.0"
+
+// withAgents is a cluster under automatic failover whose hosts have a released agent
+// installed.
+func withAgents(t *testing.T) (*company, ferryman.Report) {
+	t.Helper()
+	c := newCompanyAs(t, light{}, harness.BuildAgent(t, installedAgent), backOnDisk)
+	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std()) // that is to be kept, whatever else runs here
+	c.open(t)
+	return c, c.settle(t)
+}
+
+// Agents carry themselves to another version and back while a client writes, a
+// new host is carried before it has a vote, and no database is started anew.
+func TestAgentsUpgradeThemselves(t *testing.T) {
+	t.Parallel()
+	c, before := withAgents(t)
+	c.offerAgent(t, nextAgent, harness.BuildAgent(t, nextAgent))
+
+	carry := func(to, version string) ferryman.Report {
+		t.Helper()
+		starts := c.starts(t, harness.Names(before))
+		c.Doc.Agent.Version = to
+		c.change(t)
+		at := time.Now()
+		r := c.settle(t)
+		_, _, gap := c.Writer.Seen("test")
+		t.Logf("agents are %s after %s; the longest time without a write so far was %s", version, time.Since(at).Round(10*time.Millisecond), gap)
+		for _, name := range harness.Names(r) {
+			s := harness.StatusOf(t, r, name)
+			if s.Agent.Version != version || (s.Release == "") != (to == "") || s.PutBack != nil {
+				t.Errorf("%s runs agent %s of release %q, put back %v; want %s", name, s.Agent.Version, s.Release, s.PutBack, version)
+			}
+			if name := filepath.Join(c.host(name), "data", "releases", "releases", ferryman.AgentEngine, "trial.json"); harness.Exists(name) {
+				harness.Eventually(t, "the trial is over", func() error {
+					if harness.Exists(name) {
+						return fmt.Errorf("%s is there", name)
+					}
+					return nil
+				})
+			}
+		}
+		if after := c.starts(t, harness.Names(before)); fmt.Sprint(after) != fmt.Sprint(starts) {
+			t.Errorf("databases were started %v times, before the agents were carried %v", after, starts)
+		}
+		if r.State.Primary.Epoch != before.State.Primary.Epoch {
+			t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+		}
+		return r
+	}
+	carry(nextAgent, nextAgent)
+
+	c.Doc.Nodes = 4
+	c.change(t)
+	for _, name := range harness.Names(c.settle(t)) {
+		if s := harness.StatusOf(t, c.settle(t), name); s.Agent.Version != nextAgent {
+			t.Errorf("%s runs agent %s, want %s", name, s.Agent.Version, nextAgent)
+		}
+	}
+
+	carry("", installedAgent)
+	c.checkWrites(t)
+}
+
+// Agents of two releases, of which one knows a newer format of the replicated
+// state, work together, whichever leads: the format rises when all know it.
+func TestTheFormatRisesWithTheLastAgent(t *testing.T) {
+	t.Parallel()
+	c, before := withAgents(t)
+	c.offerAgent(t, nextAgent, harness.BuildAgent(t, nextAgent, harness.NewerFormat(t)))
+	c.Doc.Agent.Version = nextAgent
+	c.change(t)
+	r := c.settle(t)
+	harness.Eventually(t, "the format rises", func() (err error) {
+		if r, err = c.Cluster.Report(t.Context()); err == nil && r.State.Format != state.Format+1 {
+			err = fmt.Errorf("it is %d", r.State.Format)
+		}
+		return err
+	})
+	at := slices.IndexFunc(r.State.Events, func(e ferryman.Event) bool { return strings.Contains(e.Text, "has format") })
+	if at < 0 || slices.ContainsFunc(r.State.Events[at:], func(e ferryman.Event) bool { return e.Kind == "passage" }) {
+		t.Errorf("it rose before all agents were carried:\n%s", harness.EventLog(r))
+	}
+
+	for _, name := range harness.Names(r) {
+		if s := harness.StatusOf(t, r, name); s.Agent.Version != nextAgent {
+			t.Errorf("%s runs agent %s, want %s", name, s.Agent.Version, nextAgent)
+		}
+	}
+	if r.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+	}
+	c.checkWrites(t)
+}

@@ -1,0 +1,313 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/dbhooks/demodb"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// company is a cluster of real processes, with a client that writes, for a test
+// and its subtests.
+type company struct {
+	*sandbox.Session
+	failover ferryman.FailoverPolicy // manual, unless a test says otherwise before it opens
+	asked    int                     // how often the cluster was seen to ask for a person's word
+}
+
+// light is demodb in small archives: their program only calls this binary. It
+// has more versions than the demo plays.
+type light struct{ sandbox.DemoEngine }
+
+const lightUpgrades = 9
+
+func lightVersion(n int) string { return fmt.Sprintf("1.1.%d", n) }
+
+func (e light) Prepare(ctx context.Context, dir, program string) error {
+	script := filepath.Join(dir, "demodb.sh")
+	if err := os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\nexec '%s' \"$@\"\n", program), 0o700); err != nil {
+		return err
+	}
+	for n := 1; n <= lightUpgrades; n++ {
+		r := demodb.Release{Version: lightVersion(n)}
+		a, err := r.WriteArchive(filepath.Join(dir, sandbox.ArchiveName(e.Name(), r.Version)), script)
+		if err == nil {
+			err = sandbox.SaveDigest(dir, e.Name(), r.Version, a)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return e.DemoEngine.Prepare(ctx, dir, script)
+}
+
+// newCompany sets a stage on which nothing runs yet. Every host takes the
+// configuration on top of its own.
+func newCompany(t *testing.T, configuration string) *company {
+	t.Helper()
+	return newCompanyOf(t, light{}, configuration)
+}
+
+func newCompanyOf(t *testing.T, eng sandbox.Engine, configuration string) *company {
+	t.Helper()
+	program, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return newCompanyAs(t, eng, program, configuration)
+}
+
+// newCompanyAs has another program than this one on every host.
+func newCompanyAs(t *testing.T, eng sandbox.Engine, program, configuration string) *company {
+	t.Helper()
+	st, err := sandbox.New(t.Context(), eng, program)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &company{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}}
+	t.Cleanup(func() {
+		c.Writer.Stop()
+		c.sane(t)
+		if dir := os.Getenv("FERRYMAN_TEST_KEEP"); dir != "" {
+			_ = exec.Command("cp", "-a", st.Dir, filepath.Join(dir, t.Name())).Run()
+		}
+		if err := st.Destroy(); err != nil {
+			t.Error(err)
+		}
+	})
+	if err := os.MkdirAll(filepath.Join(st.Dir, sandbox.DropInDir), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(st.Dir, sandbox.DropInDir, "test.yaml"), []byte(configuration), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// sane looks for what no process may say, and after a failure shows what each
+// host said last.
+func (c *company) sane(t *testing.T) {
+	t.Helper()
+	logs, _ := filepath.Glob(filepath.Join(c.Cluster.Dir, "hosts", "*", "agent.log"))
+	more, _ := filepath.Glob(filepath.Join(c.Cluster.Dir, "hosts", "*", "data", "db.log"))
+	for _, path := range append(append(logs, more...), filepath.Join(c.Cluster.Dir, sandbox.ServerLog)) {
+		raw, _ := os.ReadFile(path)
+		for _, bad := range []string{"DATA RACE", "panic:", "fatal error:"} {
+			if i := strings.Index(string(raw), bad); i >= 0 {
+				t.Errorf("%s: %s", path, raw[i:min(len(raw), i+4000)])
+			}
+		}
+		if t.Failed() {
+			t.Logf("%s ends with:\n%s", path, raw[max(0, len(raw)-20000):])
+		}
+	}
+}
+
+// open forms a cluster of three that the reference api-server serves, and
+// begins to write.
+func (c *company) open(t *testing.T) {
+	t.Helper()
+	if err := c.Cluster.Serve(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	var err error
+	if c.Doc, err = c.Cluster.FirstDocument(); err != nil {
+		t.Fatal(err)
+	}
+	c.Doc.Database.Failover = c.failover
+	canary := 0
+	c.Doc.Rollout.Canary, c.Doc.Rollout.Bake, c.Doc.Rollout.MinHealthy = &canary, 0, ferryman.Duration(100*time.Millisecond)
+	c.change(t)
+	c.settle(t)
+	c.Writer.Start(context.WithoutCancel(t.Context()), "test")
+	c.write(t)
+}
+
+// change publishes the document.
+func (c *company) change(t *testing.T) {
+	t.Helper()
+	if err := c.Publish(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// release makes one of the engine's versions the desired one.
+func (c *company) release(t *testing.T, version string) {
+	t.Helper()
+	name := sandbox.ArchiveName(c.Cluster.Engine.Name(), version)
+	raw, err := os.ReadFile(filepath.Join(c.Cluster.Dir, "artefacts", name+".json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var a ferryman.Archive
+	if err := json.Unmarshal(raw, &a); err != nil {
+		t.Fatal(err)
+	}
+	a.URL = fmt.Sprintf("http://%s/artefacts/%s", c.Cluster.Address, name)
+	c.Doc.Releases[ferryman.ReleaseKey(c.Cluster.Engine.Name(), version)] = ferryman.Release{Archive: &a}
+	c.Doc.Database.Version = version
+}
+
+// wait looks at the cluster until f is content.
+func (c *company) wait(t *testing.T, what string, f func(ferryman.Report) error) ferryman.Report {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
+	defer cancel()
+	var seen ferryman.Report
+	if err := c.Until(ctx, func(r ferryman.Report) error { seen = r; return f(r) }); err != nil {
+		t.Fatalf("%s: %v\n%s", what, err, harness.EventLog(seen))
+	}
+	return seen
+}
+
+// settle waits until the cluster is what the document says and has caught up,
+// and nothing is under way.
+func (c *company) settle(t *testing.T) ferryman.Report {
+	t.Helper()
+	return c.wait(t, "settle", c.quiet())
+}
+
+func (c *company) quiet() func(ferryman.Report) error {
+	return harness.Idle(c.Doc, c.Doc.Database.Version)
+}
+
+// write waits until the client was acknowledged some more writes.
+func (c *company) write(t *testing.T) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
+	defer cancel()
+	if err := c.Writes(ctx, 20); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkWrites ends the client and reads all back that it was acknowledged.
+func (c *company) checkWrites(t *testing.T) {
+	t.Helper()
+	c.settle(t)
+	c.write(t)
+	c.Writer.Stop()
+	c.ReadBack(t.Context())
+	acked, _, _ := c.Writer.Seen("")
+	if len(c.Lost) > 0 || c.Checked != acked {
+		t.Errorf("of %d acknowledged writes %d were read back and %d are lost, the first being %q", acked, c.Checked, len(c.Lost), c.Lost[:min(3, len(c.Lost))])
+	}
+}
+
+// acted says which steps came after one: "start on n1". Left out is that Raft's
+// leader moves away from the primary, as another is elected now and then where
+// the machine has other work.
+func acted(r ferryman.Report, since uint64) (steps []string) {
+	for _, st := range r.State.Ledger {
+		if st.ID > since && st.Op != ferryman.OpTransfer {
+			steps = append(steps, fmt.Sprintf("%s on %s", st.Op, harness.NameOf(r, st.Node)))
+		}
+	}
+	return steps
+}
+
+// starts counts how often each host's database was started, by what it says
+// itself.
+func (c *company) starts(t *testing.T, hosts []string) map[string]int {
+	t.Helper()
+	out := map[string]int{}
+	for _, h := range hosts {
+		raw, err := os.ReadFile(filepath.Join(c.host(h), "data", "db.log"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		out[h] = strings.Count(string(raw), "msg=listening")
+	}
+	return out
+}
+
+func (c *company) host(name string) string { return filepath.Join(c.Cluster.Dir, "hosts", name) }
+
+// local is what the node of a host knows by itself.
+func (c *company) local(ctx context.Context, name string) (rpc.LocalReport, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	client, err := rpc.DialControl(c.Cluster.Socket(name))
+	if err != nil {
+		return rpc.LocalReport{}, err
+	}
+	defer client.Close()
+	return client.Local(ctx)
+}
+
+// signal sends a signal to the agent of a host, and to nothing else there.
+func (c *company) signal(t *testing.T, name string, sig syscall.Signal) {
+	t.Helper()
+	pid := c.Cluster.Processes().Agent(name)
+	if pid == 0 {
+		t.Fatalf("no agent runs on %s", name)
+	}
+	if err := syscall.Kill(pid, sig); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// kill ends the agent of a host as a crash does; its database goes on.
+func (c *company) kill(t *testing.T, name string) {
+	t.Helper()
+	c.signal(t, name, syscall.SIGKILL)
+	harness.Eventually(t, "the agent of "+name+" ends", func() error {
+		hosts, err := c.Cluster.Hosts()
+		if err == nil && slices.Contains(hosts, name) {
+			err = errors.New("its host still runs it")
+		}
+		return err
+	})
+}
+
+// stop has the agent of a host stop, as a person does there.
+func (c *company) stop(t *testing.T, name string) {
+	t.Helper()
+	client, err := rpc.DialControl(c.Cluster.Socket(name))
+	if err == nil {
+		err = errors.Join(client.Stop(t.Context(), rpc.StopRequest{}), client.Close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// destroy ends a host with all that runs on it.
+func (c *company) destroy(t *testing.T, name string) {
+	t.Helper()
+	if err := c.Cluster.Processes().Kill(t.Context(), name); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// revive starts the agent of a host that ended, on the disk that is there.
+func (c *company) revive(t *testing.T, name string) {
+	t.Helper()
+	peer, err := os.ReadFile(filepath.Join(c.host(name), "address"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	command, err := c.Cluster.Command(c.host(name), string(peer))
+	if err == nil {
+		err = c.Cluster.Processes().Start(name, command)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}

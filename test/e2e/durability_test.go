@@ -1,0 +1,87 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+func realPostgreSQL(t *testing.T) sandbox.Engine {
+	t.Helper()
+	eng, err := sandbox.NewPostgresEngine()
+	if err != nil {
+		t.Skipf("%v; scripts/lab/test runs this", err)
+	}
+	return eng
+}
+
+// One word of the document says whether writes wait for a replica that is not there, and what is
+// acknowledged survives its primary.
+func TestDurabilityOfPostgreSQL(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
+	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.open(t)
+	says := func(d ferryman.Durability, replicas int) {
+		t.Helper()
+		c.Doc.Database.Durability, c.Doc.Database.SyncReplicas = d, replicas
+		c.change(t)
+	}
+	holds := func(want int) ferryman.Report {
+		t.Helper()
+		return c.wait(t, fmt.Sprintf("%d others hold each write", want), func(r ferryman.Report) error {
+			if got := r.State.Primary.SyncReplicas; got != want {
+				return fmt.Errorf("it is %d", got)
+			}
+			return nil
+		})
+	}
+	told := func(code string) {
+		t.Helper()
+		c.wait(t, "the status says "+code, func(r ferryman.Report) error {
+			if !asks(r, ferryman.RulePrimary, code) {
+				return errors.New("it does not")
+			}
+			return nil
+		})
+	}
+	says(ferryman.DurabilityRequired, 2)
+	lost := harness.Others(holds(2))[0]
+	c.write(t)
+	c.destroy(t, lost)
+	told("writes-wait")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if c.Writes(ctx, 1) == nil {
+		t.Error("a write was acknowledged that two replicas cannot hold")
+	}
+	says(ferryman.DurabilityPreferred, 2)
+	holds(1)
+	told("unprotected-writes")
+	c.write(t)
+	c.revive(t, lost)
+	holds(2)
+	says(ferryman.DurabilityRequired, 1)
+	r := holds(1)
+	c.write(t)
+	old := harness.PrimaryHost(r)
+	c.destroy(t, old)
+	c.wait(t, "another primary", func(r ferryman.Report) error {
+		if harness.PrimaryHost(r) == old {
+			return errors.New("it is the same")
+		}
+		return nil
+	})
+	c.write(t)
+	c.revive(t, old)
+	c.checkWrites(t)
+	holds(1)
+}

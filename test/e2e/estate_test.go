@@ -1,0 +1,339 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"archive/tar"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"hash/crc64"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/demo/port"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// leave makes the data anew that hosts of the release left. It takes some minutes, and needs a
+// redis-server:
+//
+//	scripts/released-agent /tmp/released
+//	FERRYMAN_RELEASED=/tmp/released go test ./demo -run DataOfTheRelease -leave
+var leave = flag.Bool("leave", false, "make test/e2e/testdata/released-*.tar.gz anew, with the agent that FERRYMAN_RELEASED names")
+
+// estate is what a cluster of the release said of itself last.
+type estate struct {
+	State  ferryman.State `json:"state"`
+	Writes int            `json:"writes"` // keys 0…Writes-1 are there
+}
+
+// What stands in the data for the directory of the stage, and for the addresses of hosts. An
+// address is written over with one that is as long, also in Raft's log.
+const (
+	anyDir  = "/the-directory-of-the-stage"
+	anyHost = "127.200.200.200:2"
+)
+
+// ownHost is such an address for a stage with that engine, of this process alone, whose id is
+// below 2^22; port.Free gives out none of them.
+func ownHost(eng sandbox.Engine) string {
+	pid, port := os.Getpid(), 1
+	if eng.Name() == (sandbox.RedisEngine{}).Name() { // whose test runs at the same time
+		port = 3
+	}
+	return fmt.Sprintf("127.%d.%d.%d:%d", 128+pid%100, 100+pid/100%150, 100+pid/15000%150, port+pid/2250000)
+}
+
+// wide gives hosts of the release their addresses.
+type wide struct{ given int }
+
+func (w *wide) Add(string) (agent, database string, err error) {
+	w.given += 2
+	return fmt.Sprintf("%s%04d", anyHost, w.given), fmt.Sprintf("%s%04d", anyHost, w.given+1), nil
+}
+
+func (*wide) Enter(string) []string { return nil }
+
+// movable is demodb in releases of a few bytes that name no directory, so that they run wherever
+// the data is.
+type movable struct{ sandbox.DemoEngine }
+
+func (e movable) Prepare(ctx context.Context, dir, _ string) error {
+	script := filepath.Join(dir, "demodb.sh")
+	if err := os.WriteFile(script, []byte("#!/bin/sh\nexec \"${0%%/hosts/*}/ferryman\" \"$@\"\n"), 0o700); err != nil {
+		return err
+	}
+	return e.DemoEngine.Prepare(ctx, dir, script)
+}
+
+// redisServer is the program in releases of Redis. Data is kept without it: it is the host's.
+const redisServer = "redis-server"
+
+func estateFile(eng sandbox.Engine) string {
+	return filepath.Join("testdata", "released-"+eng.Name()+".tar.gz")
+}
+
+// leaveEstate has the release form a cluster, which is written to, upgraded, asked for things
+// until there is a snapshot of what it replicates, and stopped.
+func leaveEstate(t *testing.T, eng sandbox.Engine) {
+	t.Helper()
+	redis, isRedis := eng.(sandbox.RedisEngine)
+	if isRedis {
+		redis.Version += "-released" // what later builds offer are other releases
+		eng = redis
+	} else {
+		eng = movable{}
+	}
+	c := newCompanyAs(t, eng, releasedAgent(t), backOnDisk)
+	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.Cluster.Address, c.Cluster.Network = port.Free(), &wide{}
+	hosts := []string{"n1", "n2", "n3"}
+	for _, name := range hosts {
+		if err := c.Cluster.Processes().Create(t.Context(), name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.open(t)
+	first, next, _ := eng.Versions()
+	c.Doc.Database.Version = next
+	c.change(t)
+	c.settle(t)
+	c.Doc.Database.Version = first
+	c.change(t)
+	c.settle(t)
+	c.Writer.Stop()
+	if !isRedis { // one is enough
+		c.snapshots(t, hosts)
+	}
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestPause, By: "a person", Reason: "to be seen later"})
+	r := c.settle(t)
+	writes, _, _ := c.Writer.Seen("")
+	raw, err := json.Marshal(estate{State: r.State, Writes: writes})
+	if err == nil {
+		err = os.WriteFile(filepath.Join(c.Cluster.Dir, "estate.json"), raw, 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	// As when a machine is shut down.
+	for _, name := range hosts {
+		c.stop(t, name)
+	}
+	for _, name := range hosts {
+		database, err := c.process(name, theDatabase)
+		if err == nil {
+			err = database.Signal(syscall.SIGTERM)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		harness.Eventually(t, "the database of "+name+" ends", func() error {
+			if database.Signal(syscall.Signal(0)) == nil {
+				return errors.New("it runs")
+			}
+			return nil
+		})
+		c.destroy(t, name)
+	}
+	if err := pack(estateFile(eng), c.Cluster.Dir); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// snapshots asks the cluster for things until every host has a snapshot of Raft's log.
+func (c *company) snapshots(t *testing.T, hosts []string) {
+	t.Helper()
+	for range 550 {
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestFreeze, By: "a person"})
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "a person"})
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
+	defer cancel()
+	if err := c.Until(ctx, func(ferryman.Report) error {
+		for _, name := range hosts {
+			if all, _ := filepath.Glob(filepath.Join(c.host(name), "data", "raft", "snapshots", "*", "meta.json")); len(all) == 0 {
+				return fmt.Errorf("%s has no snapshot", name)
+			}
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// noData tells what of a stage is not kept: programs, sockets, logs, links to the stage, and
+// certificates, which run out.
+func noData(name string, info fs.FileInfo) bool {
+	return !info.Mode().IsRegular() && info.Mode().Type() != fs.ModeSymlink && !info.IsDir() ||
+		slices.Contains([]string{"ferryman", redisServer, "agent.log", "db.log", "agent.pid", sandbox.DropInDir, "tls", "ca", "artefacts", sandbox.OwnerFile, sandbox.ServerLog, sandbox.ServerPIDFile}, filepath.Base(name))
+}
+
+func pack(path, dir string) error {
+	f, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	zip, _ := gzip.NewWriterLevel(f, gzip.BestCompression)
+	out := tar.NewWriter(zip)
+	err = filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		name, _ := filepath.Rel(dir, path)
+		if err != nil || name == "." {
+			return err
+		}
+		if noData(name, info) {
+			if info.IsDir() {
+				return filepath.SkipDir
+			}
+			return nil
+		}
+		header := &tar.Header{Name: name, Mode: int64(info.Mode().Perm())}
+		var content string
+		switch {
+		case info.IsDir():
+			header.Typeflag = tar.TypeDir
+		case info.Mode().IsRegular():
+			raw, err := os.ReadFile(path)
+			if err != nil {
+				return err
+			}
+			content = strings.ReplaceAll(string(raw), dir, anyDir)
+			header.Typeflag, header.Size = tar.TypeReg, int64(len(content))
+		default:
+			header.Typeflag = tar.TypeSymlink
+			if header.Linkname, err = os.Readlink(path); err != nil {
+				return err
+			}
+		}
+		if err := out.WriteHeader(header); err != nil {
+			return err
+		}
+		_, err = io.WriteString(out, content)
+		return err
+	})
+	return errors.Join(err, out.Close(), zip.Close(), f.Close())
+}
+
+func unpack(dir, path, host string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	zip, err := gzip.NewReader(f)
+	if err != nil {
+		return err
+	}
+	for in := tar.NewReader(zip); ; {
+		header, err := in.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		at := filepath.Join(dir, header.Name)
+		switch header.Typeflag {
+		case tar.TypeDir:
+			err = os.MkdirAll(at, fs.FileMode(header.Mode))
+		case tar.TypeSymlink:
+			err = os.Symlink(header.Linkname, at)
+		default:
+			var raw []byte
+			if raw, err = io.ReadAll(in); err == nil {
+				content := strings.NewReplacer(anyDir, dir, anyHost, host).Replace(string(raw))
+				err = os.WriteFile(at, []byte(content), fs.FileMode(header.Mode))
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// resum gives Raft's snapshots below dir the checksum that they have with other addresses.
+func resum(dir string) error {
+	all, err := filepath.Glob(filepath.Join(dir, "hosts", "*", "data", "raft", "snapshots", "*", "meta.json"))
+	for _, path := range all {
+		var meta map[string]json.RawMessage
+		if err := readJSON(path, &meta); err != nil {
+			return err
+		}
+		content, err := os.ReadFile(filepath.Join(filepath.Dir(path), "state.bin"))
+		if err != nil {
+			return err
+		}
+		sum := crc64.New(crc64.MakeTable(crc64.ECMA))
+		sum.Write(content)
+		if meta["CRC"], err = json.Marshal(sum.Sum(nil)); err != nil {
+			return err
+		}
+		raw, err := json.Marshal(meta)
+		if err == nil {
+			err = os.WriteFile(path, raw, 0o600)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// giveServer puts this machine's Redis into the releases that hosts have installed.
+func giveServer(dir, program string) error {
+	server, err := exec.LookPath(program)
+	homes, _ := filepath.Glob(filepath.Join(dir, "hosts", "*", "data", "releases", "releases", "redis", "*-*", "bin"))
+	for _, home := range homes {
+		if err == nil {
+			err = sandbox.CopyFile(filepath.Join(home, redisServer), server)
+		}
+	}
+	return err
+}
+
+// inherit starts three hosts of this build with what the release left. Only their
+// certificates are new.
+func inherit(t *testing.T, eng sandbox.Engine) (*company, estate) {
+	t.Helper()
+	if *leave {
+		leaveEstate(t, eng)
+	}
+	c := newCompanyOf(t, eng, "")
+	c.Cluster.Address = port.Free()
+	own := backOnDisk + fmt.Sprintf("source: {url: \"http://%s\"}\n", c.Cluster.Address)
+	err := errors.Join(os.WriteFile(filepath.Join(c.Cluster.Dir, sandbox.DropInDir, "test.yaml"), []byte(own), 0o600),
+		unpack(c.Cluster.Dir, estateFile(eng), ownHost(eng)), resum(c.Cluster.Dir), readJSON(c.Cluster.Document, &c.Doc))
+	if redis, ok := eng.(sandbox.RedisEngine); ok {
+		err = errors.Join(err, giveServer(c.Cluster.Dir, cmp.Or(redis.Program, redisServer)))
+	}
+	var was estate
+	if err = errors.Join(err, readJSON(filepath.Join(c.Cluster.Dir, "estate.json"), &was)); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range was.State.Members {
+		err := errors.Join(c.Cluster.Issue(m.Name, filepath.Join(c.host(m.Name), "tls")), os.Symlink(filepath.Join(c.Cluster.Dir, sandbox.DropInDir), filepath.Join(c.host(m.Name), sandbox.DropInDir)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.revive(t, m.Name)
+	}
+	if err := c.Cluster.Serve(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return c, was
+}

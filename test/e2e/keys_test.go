@@ -1,0 +1,54 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// Every member gets a new key while failover is automatic, and then all agents are killed at once.
+// Whom each listens to before there is a leader is on its disk: nobody is a stranger to the others.
+func TestKeysOutliveTheirAgents(t *testing.T) {
+	t.Parallel()
+	c, e := watchedOf(t, light{}, ferryman.DefaultLeaseTTL.Std(), backOnDisk, openDemodb)
+	before := c.guard(t)
+	if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestKeys, By: "a test"}); err != nil {
+		t.Fatal(err)
+	}
+	after := c.wait(t, "every member has a new key", func(r ferryman.Report) error {
+		if r.State.Renewal != nil {
+			return fmt.Errorf("it waits for %v", r.State.Renewing())
+		}
+		for id, m := range r.State.Members {
+			if len(m.Keys) != 1 || slices.Contains(before.State.Members[id].Keys, m.Keys[0]) {
+				return fmt.Errorf("%s has the keys %v", m.Name, m.Keys)
+			}
+		}
+		return nil
+	})
+	if after.State.Primary.Epoch != before.State.Primary.Epoch || after.View.Term != before.View.Term {
+		t.Errorf("epoch %d in term %d, before it was %d in %d: new keys cost a primary or a leader",
+			after.State.Primary.Epoch, after.View.Term, before.State.Primary.Epoch, before.View.Term)
+	}
+	for _, name := range harness.Names(after) {
+		c.kill(t, name)
+	}
+	for _, name := range harness.Names(after) {
+		c.revive(t, name)
+	}
+	c.wait(t, "they are a cluster again", func(r ferryman.Report) error {
+		if r.View.Term <= after.View.Term {
+			return errors.New("no leader was elected since")
+		}
+		return c.quiet()(r)
+	})
+	e.AwaitWrite(t)
+	e.Stop()
+	e.CheckEpochs(t)
+}

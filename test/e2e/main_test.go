@@ -1,0 +1,110 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent"
+	"ferryman/agent/config"
+	"ferryman/agent/runner"
+	"ferryman/dbhooks/demodb"
+	"ferryman/internal/sandbox"
+)
+
+// TestMain plays the ferryman binary where it is called by one of its verbs, so
+// that the tests need nothing but themselves.
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
+		verb, ok := verbs[os.Args[1]]
+		if !ok { // and not the tests, which would call themselves without an end
+			os.Exit(failed(fmt.Errorf("there is no verb %q", os.Args[1])))
+		}
+		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+		code := verb(ctx, os.Args[2:])
+		stop()
+		os.Exit(code)
+	}
+	// The tests mostly wait, each for a cluster of its own: more of them run at a
+	// time than there are cores.
+	flag.Parse()
+	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
+		_ = f.Value.Set("4")
+	}
+	os.Exit(m.Run())
+}
+
+// slowSteps is a file among the settings: with it every step of a node is open for
+// long enough to be seen, as the disk takes its time with each record of it.
+const slowSteps = "slow-steps"
+
+type slowJournal struct{ runner.File }
+
+func (j slowJournal) Save(content []byte) error {
+	time.Sleep(100 * time.Millisecond)
+	return j.File.Save(content)
+}
+
+var verbs = map[string]func(context.Context, []string) int{
+	"agent": func(ctx context.Context, args []string) int {
+		cfg, err := config.Load(args[1], os.Environ()) // after --config
+		if err != nil {
+			return failed(err)
+		}
+		deps := agent.Deps{Version: "0.1.0-test", Log: slog.New(slog.NewTextHandler(os.Stderr, nil))}
+		if _, err := os.Stat(filepath.Join(filepath.Dir(args[1]), sandbox.DropInDir, slowSteps)); err == nil {
+			deps.Journal = slowJournal{runner.OpenFile(filepath.Join(cfg.DataDir, "journal.json"))}
+		}
+		a, err := agent.New(cfg, deps)
+		if err == nil {
+			err = a.Run(ctx)
+		}
+		switch {
+		case errors.Is(err, agent.ErrRestart):
+			return ferryman.ExitRestart
+		case errors.Is(err, agent.ErrStopped), errors.Is(err, agent.ErrDeparted):
+			return ferryman.ExitStay
+		case err != nil:
+			return failed(err)
+		}
+		return 0
+	},
+	"guard": func(ctx context.Context, args []string) int {
+		// guard --spec FILE [--standby]
+		if err := agent.RunGuard(ctx, args[1], len(args) > 2, "0.1.0-test", slog.New(slog.NewTextHandler(os.Stderr, nil))); err != nil {
+			return failed(err)
+		}
+		return 0
+	},
+	"demo-api-server": func(ctx context.Context, args []string) int {
+		st := sandbox.Open(args[0])
+		st.Address = args[1]
+		if l, ok := lanOf(st.Address); ok {
+			st.Network = l
+		}
+		if err := st.RunServer(ctx, slog.New(slog.NewTextHandler(os.Stderr, nil))); err != nil {
+			return failed(err)
+		}
+		return 0
+	},
+	"demodb": func(ctx context.Context, args []string) int {
+		return demodb.Main(ctx, args, os.Stdout, os.Stderr)
+	},
+}
+
+func failed(err error) int {
+	fmt.Fprintln(os.Stderr, "ferryman:", err)
+	return 1
+}

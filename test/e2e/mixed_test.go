@@ -1,0 +1,105 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// Agents of the release and of this build work in one cluster, whichever leads, while every
+// database is written to: each leader carries the databases to another version. Then the agents
+// of the release carry themselves to this build, and nothing is lost.
+func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
+	t.Parallel()
+	theirs, ours := releasedAgent(t), harness.BuildAgent(t, nextAgent)
+	c := newCompanyAs(t, light{}, theirs, backOnDisk)
+	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.open(t)
+	e := c.recording(t, "a", harness.Acknowledged, openDemodb)
+	m := mixed{c, map[string]string{}}
+	hosts := harness.Names(c.guard(t))
+	for _, name := range hosts {
+		m.programs[name] = theirs
+	}
+	m.runs(t, hosts[0], ours)
+	for i, name := range hosts {
+		m.lead(t, name)
+		c.release(t, lightVersion(1+i))
+		c.change(t)
+		r := c.settle(t)
+		t.Logf("with %s leading, whose agent is %s, databases were carried to %s", name, harness.StatusOf(t, r, name).Agent.Version, c.Doc.Database.Version)
+	}
+	m.runs(t, hosts[0], theirs)
+
+	before, at := c.guard(t), time.Now()
+	c.offerAgent(t, nextAgent, ours)
+	c.Doc.Agent.Version = nextAgent
+	c.change(t)
+	r := c.settle(t)
+	harness.CheckAgentVersion(t, r, nextAgent)
+	if r.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+	}
+	t.Logf("the agents carried themselves to this build in %s; the longest time without a write was %s", time.Since(at).Round(10*time.Millisecond), e.Gap(at).Round(time.Millisecond))
+	verifyWrites(t, e, c)
+	c.checkWrites(t)
+}
+
+// mixed is a cluster whose hosts have different programs as their agents.
+type mixed struct {
+	*company
+	programs map[string]string // by host
+}
+
+// runs has another program be the agent of a host, whose database goes on.
+func (m mixed) runs(t *testing.T, name, program string) {
+	t.Helper()
+	m.programs[name] = program
+	m.stop(t, name)
+	m.returns(t, name)
+}
+
+// returns starts the agent of a host that was stopped.
+func (m mixed) returns(t *testing.T, name string) {
+	t.Helper()
+	all := m.Cluster.Program
+	m.Cluster.Program = m.programs[name]
+	m.reviveAgent(t, name)
+	m.Cluster.Program = all
+	m.wait(t, name+" is back", m.watching())
+}
+
+// lead has the agent of a host lead Raft. It cannot beside the primary, and it does once those of
+// both others cannot.
+func (m mixed) lead(t *testing.T, name string) {
+	t.Helper()
+	r := m.wait(t, "all is well", m.watching())
+	if harness.PrimaryHost(r) == name {
+		to := harness.Others(r)[0]
+		m.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"})
+		r = m.wait(t, to+" is the primary", func(r ferryman.Report) error {
+			if harness.PrimaryHost(r) != to {
+				return errors.New("it is not")
+			}
+			return m.watching()(r)
+		})
+	}
+	leader := harness.NameOf(r, r.View.Self)
+	if leader == name {
+		return
+	}
+	m.stop(t, leader)
+	m.wait(t, name+" leads", func(r ferryman.Report) error {
+		if now := harness.NameOf(r, r.View.Self); now != name {
+			return fmt.Errorf("%s leads", now)
+		}
+		return nil
+	})
+	m.returns(t, leader)
+}

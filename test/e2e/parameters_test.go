@@ -1,0 +1,94 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// Parameters hold on every host from its first start on. Those that Redis does not
+// start with are refused before anything is touched, or taken back where only the
+// start itself can tell, and a corrected document has its way each time.
+func TestParametersOfRedis(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realRedis(t), "")
+	if err := c.Cluster.Serve(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	var err error
+	if c.Doc, err = c.Cluster.FirstDocument(); err != nil {
+		t.Fatal(err)
+	}
+	canary := 0
+	c.Doc.Rollout.Canary, c.Doc.Rollout.Bake, c.Doc.Rollout.MinHealthy = &canary, 0, ferryman.Duration(100*time.Millisecond)
+
+	set := func(parameters map[string]string) {
+		t.Helper()
+		c.Doc.Database.Parameters = parameters
+		c.change(t)
+	}
+	holds := func(name, want string) {
+		t.Helper()
+		r := c.settle(t)
+		for _, m := range r.State.Members {
+			client := harness.RedisClient(m.Services[0].Address)
+			got, err := client.ConfigGet(t.Context(), name).Result()
+			client.Close()
+			if err != nil || got[name] != want {
+				t.Errorf("%s runs with %s %q, %v; want %q", m.Name, name, got[name], err, want)
+			}
+		}
+	}
+	set(map[string]string{"databases": "many"})
+	c.wait(t, "the first start is refused", func(r ferryman.Report) error {
+		for _, st := range r.State.Ledger {
+			if st.Op == ferryman.OpStart && !st.Open() && strings.Contains(st.Outcome.Reason, "databases: argument couldn't be parsed") {
+				return nil
+			}
+		}
+		return errors.New("no step says so")
+	})
+	set(map[string]string{"databases": "20", "maxmemory": "1gb", "notify-keyspace-events": ""})
+	holds("databases", "20")
+	holds("maxmemory", "1073741824")
+	c.Writer.Start(t.Context(), "test")
+	c.write(t)
+
+	before := c.settle(t)
+	set(map[string]string{"databases": "20", "maxmemory": "much", "notify-keyspace-events": ""})
+	c.wait(t, "a preflight refuses it", func(r ferryman.Report) error {
+		for _, w := range r.Decision.Waits {
+			if w.Code == "preflight" && strings.Contains(w.Reason, "maxmemory: argument must be a memory value") {
+				return nil
+			}
+		}
+		return fmt.Errorf("the waits are %+v", r.Decision.Waits)
+	})
+	set(map[string]string{"databases": "20", "maxmemory": "2gb", "notify-keyspace-events": ""})
+	holds("maxmemory", "2147483648")
+	after := c.settle(t)
+	for _, name := range harness.Names(before) {
+		if harness.StartID(t, before, name) != harness.StartID(t, after, name) {
+			t.Errorf("the database of %s was started again", name)
+		}
+	}
+
+	// There is no such directory: a trial has a socket of its own.
+	set(map[string]string{"databases": "20", "maxmemory": "2gb", "unixsocket": "/nowhere/redis.sock"})
+	c.wait(t, "it is taken back", func(r ferryman.Report) error {
+		if p := r.State.Rollout.Part(ferryman.PartDatabase); p.Status != ferryman.PartReverted {
+			return fmt.Errorf("it is %s: %s", p.Status, p.Reason)
+		}
+		return nil
+	})
+	set(map[string]string{"databases": "24", "maxmemory": "2gb"})
+	holds("databases", "24")
+	c.checkWrites(t)
+}

@@ -1,0 +1,117 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/agent"
+	"ferryman/agent/config"
+	"ferryman/test/internal/harness"
+)
+
+// Two of three hosts are gone for good, the primary's among them. The third goes on
+// alone, gets others from the api-server, and has every write that was acknowledged.
+func TestQuorumIsLostForGood(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []ferryman.FailoverMode{ferryman.FailoverManual, ferryman.FailoverAutomatic} {
+		t.Run(string(mode), func(t *testing.T) {
+			t.Parallel()
+			lostForGood(t, mode)
+		})
+	}
+}
+
+func lostForGood(t *testing.T, mode ferryman.FailoverMode) {
+	c := newCompany(t, "cluster: {dead_after: 30s}\n")
+	c.failover.Mode = mode
+	c.open(t)
+	before := c.settle(t)
+	primary := harness.NameOf(before, before.State.Primary.Node)
+	others := slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == primary })
+	gone, left := others[0], others[1]
+	// Each write is acknowledged when one replica has it: from here on that is the one that is
+	// left.
+	c.destroy(t, gone)
+	c.write(t)
+	c.destroy(t, primary)
+	c.stop(t, left)
+	harness.Eventually(t, "the agent of "+left+" ends", func() error {
+		hosts, err := c.Cluster.Hosts()
+		if err == nil && slices.Contains(hosts, left) {
+			err = errors.New("it runs")
+		}
+		return err
+	})
+
+	cfg, err := config.Load(filepath.Join(c.host(left), "agent.yaml"), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := agent.OpenRecovery(cfg, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, o := range r.Others(t.Context()) {
+		if o.Err == nil || o.Leads != "" {
+			t.Errorf("%s is gone, and %q leads (%v)", o.Name, o.Leads, o.Err)
+		}
+	}
+	copied, err := r.Carry("a person")
+	if err = errors.Join(err, r.Close()); err != nil || !strings.HasPrefix(copied, cfg.DataDir) {
+		t.Fatalf("copied to %q: %v", copied, err)
+	}
+	c.revive(t, left)
+	if mode == ferryman.FailoverManual {
+		c.wait(t, left+" leads, and gives nobody the writes by the record alone", func(r ferryman.Report) error {
+			if harness.NameOf(r, r.View.Self) != left || !asks(r, "primary", "primary-lost") {
+				return errors.New("it does not, or waits for nobody's word")
+			}
+			return nil
+		})
+		if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestFailover, Dead: true}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	after := c.settle(t)
+	if after.State.Cluster != before.State.Cluster || after.State.Accepted.Document.Generation != before.State.Accepted.Document.Generation {
+		t.Errorf("it is cluster %s with generation %d, and was %s", after.State.Cluster, after.State.Accepted.Document.Generation, before.State.Cluster)
+	}
+	if n := harness.Names(after); len(n) != 3 || slices.Contains(n, gone) || slices.Contains(n, primary) {
+		t.Errorf("the members are %v\n%s", n, harness.EventLog(after))
+	}
+
+	// The two were not gone for good, and no api-server is there to end their hosts. They are
+	// a majority of before, and give way.
+	if err := c.Cluster.Server.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	<-c.Cluster.Done
+	c.Cluster.Server = nil
+	for _, name := range []string{gone, primary} {
+		c.revive(t, name)
+	}
+	harness.Eventually(t, "those that come back end", func() error {
+		hosts, err := c.Cluster.Hosts()
+		if err == nil && (slices.Contains(hosts, gone) || slices.Contains(hosts, primary)) {
+			err = fmt.Errorf("%v run", hosts)
+		}
+		return err
+	})
+	for _, name := range []string{gone, primary} {
+		log := harness.ReadFile(t, filepath.Join(c.host(name), "agent.log"))
+		if log = log[strings.LastIndex(log, `msg="the agent runs"`):]; !strings.Contains(log, "goes on without it") || strings.Contains(log, "op=promote") || strings.Contains(log, "op=unfence") {
+			t.Errorf("%s came back and said:\n%s", name, log)
+		}
+	}
+	if r := c.settle(t); r.State.Primary.Epoch != after.State.Primary.Epoch {
+		t.Errorf("the primary is that of epoch %d, and was that of %d\n%s", r.State.Primary.Epoch, after.State.Primary.Epoch, harness.EventLog(r))
+	}
+	c.checkWrites(t)
+}

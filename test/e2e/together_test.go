@@ -1,0 +1,86 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// orders are all in which three can come back.
+var orders = [][]int{{0, 1, 2}, {2, 1, 0}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {0, 2, 1}}
+
+// Everything of a cluster with Redis is killed at once while it is written to, and the hosts
+// come back one after the other: the primary's is the first, the last, or between the others.
+// Nobody is asked, writes go on, and at most the last second is lost.
+func TestRedisComesBackFromNothing(t *testing.T) {
+	t.Parallel()
+	c, e := watchedOf(t, realRedis(t), ferryman.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
+	plain := c.recording(t, "b", harness.Accepted, openRedis(false))
+	var ends []time.Time
+	for _, order := range orders[:harness.Rounds(2, len(orders))] {
+		before := c.guard(t)
+		c.calm(t) // this is more often than a cluster takes without asking a person
+		hosts := append([]string{harness.PrimaryHost(before)}, harness.Others(before)...)
+		e.AwaitWrite(t)
+		plain.AwaitWrite(t)
+		ends = append(ends, time.Now())
+		c.destroyAll(t, hosts)
+		began := time.Now()
+		var back []string
+		for _, i := range order {
+			c.revive(t, hosts[i])
+			harness.Eventually(t, "the agent of "+hosts[i]+" answers", func() error {
+				_, err := c.local(t.Context(), hosts[i])
+				return err
+			})
+			back = append(back, hosts[i])
+		}
+		e.AwaitWrite(t)
+		t.Logf("%s came back in this order, after %s, which was the primary; writes went on after %s", strings.Join(back, ", "), hosts[0], time.Since(began).Round(10*time.Millisecond))
+	}
+	c.guard(t)
+	for _, client := range []*harness.Recorder{e, plain} {
+		client.Stop()
+		client.CheckEpochs(t)
+		writes, held := client.Written(), client.Held(t, c.Cluster.Engine, c.settle(t))
+		lost := append(harness.Missing(writes, harness.Acknowledged, held), harness.Missing(writes, harness.Accepted, held)...)
+		old := slices.DeleteFunc(slices.Clone(lost), func(w harness.Attempt) bool { return justBefore(ends, w.Answered) })
+		if len(old) > 0 {
+			t.Errorf("%d writes are lost that were taken more than a second before all were killed, the first being %s at %s", len(old), old[0].Key, old[0].Answered.Format("15:04:05.000"))
+		}
+		t.Logf("client %s: %s; %d that were taken are lost", client.Name, harness.CountOutcomes(writes), len(lost))
+	}
+}
+
+// justBefore tells whether it was in the second before one of the ends, or while all were killed.
+func justBefore(ends []time.Time, at time.Time) bool {
+	for _, end := range ends {
+		if since := end.Sub(at); since < time.Second && since > -time.Second {
+			return true
+		}
+	}
+	return false
+}
+
+// destroyAll ends hosts at once, each with all that runs on it.
+func (c *company) destroyAll(t *testing.T, hosts []string) {
+	t.Helper()
+	errs := make([]error, len(hosts))
+	var work sync.WaitGroup
+	for i, name := range hosts {
+		work.Go(func() { errs[i] = c.Cluster.Processes().Kill(t.Context(), name) })
+	}
+	work.Wait()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(fmt.Errorf("kill %v: %w", hosts, err))
+	}
+}

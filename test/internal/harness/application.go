@@ -1,0 +1,107 @@
+package harness
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// PostgresApplication writes by a connection that it makes anew when it has to.
+func PostgresApplication(name, conninfo string) (*Application, func(context.Context) error) {
+	var conn *pgconn.PgConn
+	return &Application{Name: name, Errors: map[string]int{}}, func(ctx context.Context) (err error) {
+		if conn == nil || conn.IsClosed() {
+			if conn, err = pgconn.Connect(ctx, conninfo); err != nil {
+				return err
+			}
+		}
+		if _, err = conn.Exec(ctx, "insert into kept values (1)").ReadAll(); err != nil {
+			_ = conn.Close(ctx)
+		}
+		return err
+	}
+}
+
+// Application writes through a client library that asks Sentinels for the primary.
+type Application struct {
+	Name string
+
+	mu     sync.Mutex
+	wrote  []time.Time
+	Errors map[string]int // what came in the place of an answer, since it was asked last
+}
+
+// Tried notes how a write ended.
+func (a *Application) Tried(failed string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if failed == "" {
+		a.wrote = append(a.wrote, time.Now())
+		return
+	}
+	a.Errors[failed]++
+}
+
+// Write writes until ctx ends.
+func (a *Application) Write(ctx context.Context, put func(context.Context) error) {
+	for ctx.Err() == nil {
+		attempt, cancel := context.WithTimeout(ctx, time.Second)
+		failed := ""
+		if err := put(attempt); err != nil {
+			failed = err.Error()
+		}
+		cancel()
+		a.Tried(failed)
+		time.Sleep(5 * time.Millisecond)
+	}
+}
+
+// Since tells how often it wrote since then, the longest time in which it did not,
+// and what it was told instead.
+func (a *Application) Since(t time.Time) (writes int, gap time.Duration, said string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	last := t
+	for _, at := range a.wrote {
+		if at.After(t) {
+			writes, gap, last = writes+1, max(gap, at.Sub(last)), at
+		}
+	}
+	var all []string
+	for text, n := range a.Errors {
+		all = append(all, fmt.Sprintf("%d× %s", n, text))
+	}
+	slices.Sort(all)
+	return writes, max(gap, time.Since(last)), strings.Join(all, "; ")
+}
+
+func (a *Application) Forget() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.wrote, a.Errors = nil, map[string]int{}
+}
+
+// AwaitWrites waits until each application writes again for a while, and tells how long
+// it did not, and what it was told in the meantime.
+func AwaitWrites(t *testing.T, what string, began time.Time, all []*Application) {
+	t.Helper()
+	now := time.Now()
+	for _, a := range all {
+		Eventually(t, a.Name+" writes", func() error {
+			if n, _, said := a.Since(now); n < 20 {
+				return fmt.Errorf("%d times since; it was told: %s", n, said)
+			}
+			return nil
+		})
+	}
+	for _, a := range all {
+		_, gap, said := a.Since(began)
+		t.Logf("%s: %s %d ms; %s", what, a.Name, gap.Milliseconds(), said)
+	}
+}

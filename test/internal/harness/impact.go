@@ -1,0 +1,67 @@
+package harness
+
+import (
+	"fmt"
+	"time"
+)
+
+// Write is an acknowledged write.
+type Write struct {
+	Key       string
+	Addr      string
+	Began, At time.Time
+}
+
+// ReadFunc looks keys up at the primary.
+type ReadFunc func(keys []string) (map[string]string, error)
+
+// Impact is what became of the writes around one event.
+type Impact struct {
+	Writes  int
+	Gap     time.Duration // the longest between two writes that were not lost
+	From    time.Time     // when that began
+	Slowest time.Duration // of those
+	Lost    []Write
+}
+
+// MeasureImpact reads all back. A write that is lost ends no gap.
+func MeasureImpact(all []Write, read ReadFunc) (d Impact, err error) {
+	keys := make([]string, len(all))
+	for i, w := range all {
+		keys[i] = w.Key
+	}
+	held, err := read(keys)
+	if err != nil {
+		return d, err
+	}
+	d.Writes = len(all)
+	var last time.Time
+	for _, w := range all {
+		if held[w.Key] != w.Key {
+			d.Lost = append(d.Lost, w)
+			continue
+		}
+		if !last.IsZero() && w.At.Sub(last) > d.Gap {
+			d.Gap, d.From = w.At.Sub(last), last
+		}
+		last = w.At
+		d.Slowest = max(d.Slowest, w.At.Sub(w.Began))
+	}
+	return d, nil
+}
+
+// LostOver is how long writes were acknowledged that are lost.
+func (d Impact) LostOver() time.Duration {
+	if len(d.Lost) == 0 {
+		return 0
+	}
+	return d.Lost[len(d.Lost)-1].At.Sub(d.Lost[0].At)
+}
+
+func (d Impact) String() string {
+	s := fmt.Sprintf("%d writes, gap %.0f ms", d.Writes, d.Gap.Seconds()*1000)
+	if len(d.Lost) > 0 {
+		s += fmt.Sprintf(", %d lost, acknowledged over %.0f ms", len(d.Lost), d.LostOver().Seconds()*1000)
+	}
+	return s
+}

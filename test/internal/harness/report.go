@@ -1,0 +1,142 @@
+package harness
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+)
+
+func Automatic(lease time.Duration) ferryman.FailoverPolicy {
+	return ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: ferryman.Duration(lease)}
+}
+
+func Idle(doc ferryman.Document, version string) func(ferryman.Report) error {
+	return func(r ferryman.Report) error {
+		if err := sandbox.Settled(doc, version)(r); err != nil {
+			return err
+		}
+		if r.State.Switchover != nil {
+			return errors.New("a switchover is under way")
+		}
+		for id, m := range r.State.Members {
+			if !r.View.Nodes[id].CaughtUp || m.Want != ferryman.WantActive {
+				return fmt.Errorf("%s has not caught up, or is wanted %s", m.Name, m.Want)
+			}
+		}
+		for _, st := range r.State.Ledger {
+			if st.Open() {
+				return fmt.Errorf("step %d, %s, is open", st.ID, st.Op)
+			}
+		}
+		return nil
+	}
+}
+
+// EventLog is what the cluster did, for a test that failed.
+func EventLog(r ferryman.Report) string {
+	var b strings.Builder
+	for _, e := range r.State.Events {
+		fmt.Fprintf(&b, "%s %s\n", e.Time.Format("15:04:05.000"), e.Text)
+	}
+	for _, st := range r.State.Ledger {
+		if st.Open() {
+			fmt.Fprintf(&b, "open: step %d, %s on %s, attempt %d\n", st.ID, st.Op, st.Node, st.Attempt)
+		}
+	}
+	return b.String()
+}
+
+// Names are the hosts of members, in order.
+func Names(r ferryman.Report) []string {
+	var out []string
+	for _, m := range r.State.Members {
+		out = append(out, m.Name)
+	}
+	slices.SortFunc(out, func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) })
+	return out
+}
+
+func NameOf(r ferryman.Report, id ferryman.NodeID) string { return r.State.Members[id].Name }
+
+// StatusOf is what a host's node said of itself last.
+func StatusOf(t *testing.T, r ferryman.Report, name string) ferryman.NodeStatus {
+	t.Helper()
+	m, ok := r.State.Member(name)
+	if !ok {
+		t.Fatalf("%s is no member", name)
+	}
+	return r.View.Nodes[m.ID].Status
+}
+
+// StartID is that of the database's process.
+func StartID(t *testing.T, r ferryman.Report, name string) string {
+	t.Helper()
+	services := StatusOf(t, r, name).Services
+	if len(services) != 1 || services[0].Unit.StartID == "" {
+		t.Fatalf("%s reports %+v, not one service that runs", name, services)
+	}
+	return services[0].Unit.StartID
+}
+
+func FailoverArmed(quiet func(ferryman.Report) error, length ferryman.Duration, copies int) func(ferryman.Report) error {
+	return func(r ferryman.Report) error {
+		if err := quiet(r); err != nil {
+			return err
+		}
+		p := r.State.Primary
+		switch {
+		case r.State.Failover != nil:
+			return errors.New("a failover is under way")
+		case p.Lease == nil || !p.Lease.Enforced:
+			return errors.New("failover is not automatic in force")
+		case p.Lease.Length != length:
+			return fmt.Errorf("the lease is %s", p.Lease.Length)
+		case p.SyncReplicas != copies:
+			return fmt.Errorf("%d others hold each write, not %d", p.SyncReplicas, copies)
+		case p.History == "":
+			return errors.New("it is not known what the primary began")
+		case r.View.Self == p.Node:
+			return errors.New("Raft's leader is beside the primary")
+		}
+		for id := range r.State.Members { // Redis begins another with its first replica, which is committed a moment later
+			if h := r.View.Nodes[id].Status.Services[0].Instance.History; h != p.History {
+				return fmt.Errorf("%s is of history %s, and %s is committed", r.State.Members[id].Name, h, p.History)
+			}
+		}
+		return nil
+	}
+}
+
+func Guarded(watching func(ferryman.Report) error) func(ferryman.Report) error {
+	return func(r ferryman.Report) error {
+		err := watching(r)
+		if p := r.State.Primary; err == nil && p.Lease.Longest != p.Lease.Length {
+			err = fmt.Errorf("a lease of %s may still run", p.Lease.Longest)
+		}
+		return err
+	}
+}
+
+// PrimaryHost is the name of the primary's host, and others those of the rest.
+func PrimaryHost(r ferryman.Report) string { return NameOf(r, r.State.Primary.Node) }
+
+func Others(r ferryman.Report) []string {
+	return slices.DeleteFunc(Names(r), func(n string) bool { return n == PrimaryHost(r) })
+}
+
+// CheckAgentVersion wants every agent to run a version.
+func CheckAgentVersion(t *testing.T, r ferryman.Report, version string) {
+	t.Helper()
+	for _, name := range Names(r) {
+		if got := StatusOf(t, r, name).Agent.Version; got != version {
+			t.Errorf("%s runs agent %s, want %s\n%s", name, got, version, EventLog(r))
+		}
+	}
+}

@@ -1,0 +1,41 @@
+package harness
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"ferryman/internal/sandbox"
+)
+
+// Eventually asks until the answer is nil.
+func Eventually(t *testing.T, what string, f func() error) {
+	t.Helper()
+	Poll(t, 10*time.Millisecond, what, f)
+}
+
+// Poll is eventually for a question that costs the cores which the cluster needs.
+func Poll(t *testing.T, every time.Duration, what string, f func() error) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
+	defer cancel()
+	ticker := time.NewTicker(every)
+	defer ticker.Stop()
+	for {
+		err := f()
+		if err == nil {
+			return
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+}
+
+// Soon is eventually at the pace of hosts.
+func Soon(t *testing.T, what string, f func() error) {
+	t.Helper()
+	Poll(t, 250*time.Millisecond, what, f)
+}

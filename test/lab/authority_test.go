@@ -1,0 +1,149 @@
+//go:build lab
+
+package lab
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"math/big"
+	"net/url"
+	"os"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman/agent/identity"
+	"ferryman/test/internal/harness"
+)
+
+// authority is one of a company's own, which knows nothing of Ferryman.
+type authority struct {
+	cert *x509.Certificate
+	key  *ecdsa.PrivateKey
+}
+
+func newAuthority(t *testing.T) authority {
+	t.Helper()
+	a := authority{}
+	a.cert, a.key = a.signs(t, &x509.Certificate{Subject: pkix.Name{CommonName: "Example"}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}, 24*time.Hour)
+	return a
+}
+
+// signs makes a key and its certificate; the first is the authority's own.
+func (a authority) signs(t *testing.T, c *x509.Certificate, life time.Duration) (*x509.Certificate, *ecdsa.PrivateKey) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.SerialNumber, c.BasicConstraintsValid = big.NewInt(time.Now().UnixNano()), true
+	c.NotBefore, c.NotAfter = time.Now().Add(-time.Second), time.Now().Add(life)
+	by, byKey := a.cert, a.key
+	if by == nil {
+		by, byKey = c, key
+	}
+	der, err := x509.CreateCertificate(rand.Reader, c, by, key.Public(), byKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if c, err = x509.ParseCertificate(der); err != nil {
+		t.Fatal(err)
+	}
+	return c, key
+}
+
+// renew gives a host a new key and a certificate, as the company's tool does.
+func (a authority) renew(t *testing.T, host string, life time.Duration) {
+	t.Helper()
+	cert, key := a.signs(t, &x509.Certificate{Subject: pkix.Name{CommonName: host}, URIs: []*url.URL{identity.Peer{Cluster: "orders", Name: host}.URI()},
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}}, life)
+	raw, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	agents, err := os.Stat(diskOf(host, "/var/lib/ferryman"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := diskOf(host, certificates)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	of := agents.Sys().(*syscall.Stat_t)
+	uid, gid := int(of.Uid), int(of.Gid)
+	err = os.Chown(dir, uid, gid)
+	for _, f := range []struct {
+		name, kind string
+		der        []byte
+	}{{"ca.crt", "CERTIFICATE", a.cert.Raw}, {"node.key", "PRIVATE KEY", raw}, {"node.crt", "CERTIFICATE", cert.Raw}} {
+		path := dir + "/" + f.name
+		err = errors.Join(err, os.WriteFile(path+".new", pem.EncodeToMemory(&pem.Block{Type: f.kind, Bytes: f.der}), 0o600), os.Chown(path+".new", uid, gid), os.Rename(path+".new", path))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A company's own authority renews certificates that live for a minute, each time with a new
+// key, while every database is written to. Then all hosts are off until the certificates have
+// run out, and nobody renews them before the cluster is back.
+func TestAnAuthorityOfTheCompanyOnHosts(t *testing.T) {
+	m := &membership{site: newSite(t)}
+	m.prepare(t, len(labHosts))
+	a, life := newAuthority(t), time.Minute
+	for _, h := range labHosts {
+		a.renew(t, h, time.Hour)
+	}
+	m.run(t, labHosts[0], asAgent+"ferryman init orders")
+	m.everywhere(t, labHosts, startAgent)
+	before := m.whole(t)
+	e := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	began := time.Now()
+	for range 3 {
+		for _, h := range labHosts {
+			a.renew(t, h, life)
+		}
+		m.invites(t, labHosts[0]) // agents look at their certificates when something is decided
+		m.knows(t)
+	}
+	e.AwaitWrite(t)
+	if r := m.whole(t); r.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("it is epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+	}
+	t.Logf("each host had three new keys in %s; the longest time without a write was %s", time.Since(began).Round(100*time.Millisecond), m.gapSince(e, began))
+
+	for _, h := range labHosts {
+		m.lab(t, "kill", h)
+	}
+	m.runOut(t, labHosts)
+	m.back(t, e, labHosts)
+	for _, h := range labHosts {
+		a.renew(t, h, life)
+	}
+	m.knows(t)
+	e.Verify(t, m.whole(t), harness.AuthRedis{})
+}
+
+// knows waits until the cluster knows the key that each host has now.
+func (m *membership) knows(t *testing.T) {
+	t.Helper()
+	harness.Eventually(t, "the new keys are known", func() error {
+		r, err := m.report(t.Context())
+		if err != nil {
+			return err
+		}
+		for _, h := range labHosts {
+			if member, _ := r.State.Member(h); !slices.Contains(member.Keys, identity.Fingerprint(certificateOf(t, h))) {
+				return fmt.Errorf("that of %s is not\n%s", h, harness.EventLog(r))
+			}
+		}
+		return nil
+	})
+}

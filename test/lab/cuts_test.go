@@ -1,0 +1,378 @@
+//go:build lab
+
+package lab
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/test/internal/harness"
+)
+
+// halts are where an agent that is built for this stands still when it is told
+// to, so that no step is over before the power fails in it: what is put into
+// which file, before which lines.
+var halts = map[string][]struct{ before, put string }{
+	"upgrade/install/stage.go": {
+		{"\tin = Installed{Engine: engine, Version: version, SHA256: sha, Size: a.Size", `halt("fetched")`},
+		{"\t\tif err := s.check(ctx, engine, version, dir); err != nil", `halt("unpacked")`},
+		{"\ts.discard(sha)\n\ts.log.Info(\"release staged\"", `halt("in place")`},
+	},
+	"upgrade/install/trial.go": {
+		{"\tif err := s.saveTrial(engine, t); err != nil {\n\t\treturn fail(err)", `halt("way back made")`},
+		{"\tif err := s.link(engine, currentLink, name); err != nil", `halt("trial recorded")`},
+		{"\ts.log.Info(\"release is on trial\"", `halt("on trial")`},
+		{"\t\ts.log.Info(\"release is gone back to\"", `halt("gone back to")`},
+		{"\treturn t, nil\n}\n\n// startUnread", `halt("start counted")`},
+		{"\tif err := os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, currentLink)); err != nil {\n\t\treturn t,", `halt("about to be put back")`},
+		{"\tt.PutBack = why\n", `halt("put back")`},
+		{"\tif err := os.Remove(filepath.Join(dir, trialFile)); err != nil {\n\t\treturn err", `halt("about to be confirmed")`},
+		{"\tif back, err := s.target(engine, backLink); err == nil && back == asInstalled", `halt("half confirmed")`},
+	},
+	"agent/runner/runner.go": {
+		{"\te, err := r.attempt(ctx, s, doubt)", `halt(string(s.Op) + " begins")`},
+		{"\tr.drop(s.ID)\n\tif awaited(s.Op)", `halt(string(s.Op) + " ended")`},
+	},
+	"agent/runner/node.go": {
+		{"\tif _, carried := s.Rollout.Passages[self]; carried {", `if t.Arrived { halt("arrived") }`},
+		{"\treturn r.deps.Store.Arrive(", `halt("about to arrive")`},
+	},
+	"agent/node.go": {
+		{"\tif n.deps.Ready != nil {\n\t\tn.deps.Ready()", `halt("about to be ready")`},
+		{"\tserving.close()\n\tif why.err == nil && why.stay", `halt("about to end")`},
+	},
+	"agent/reconcile/loop.go": {
+		{"\t\tif err := t.propose(cmd); err != nil", `haltAll("before ", cmd)`},
+		{"\t\ts, index = t.Store.State()\n\t\tt.forget(s)", `haltAll("after ", cmd)`},
+	},
+	"agent/reconcile/operations.go": {
+		{"\terr := t.operation(ctx, op)\n\tfor", `halt("begin " + string(op.step.Op))`},
+		{"\to.Ended = time.Now()\n\twithdrawn", `halt("end " + string(op.step.Op))`},
+	},
+}
+
+// haltFunction is in each package that has halts. What is named in the host's
+// /srv/halt is where the agent stands still, for as long as it is named there.
+const haltFunction = `package %s
+
+import (
+	"os"
+	"time"
+)
+
+func halt(place string) {
+	for i := 0; ; i++ {
+		if named, err := os.ReadFile("/srv/halt"); err != nil || string(named) != place {
+			return
+		}
+		if i == 0 {
+			_ = os.WriteFile("/var/lib/ferryman/halted", nil, 0o644)
+		}
+		time.Sleep(5 * time.Millisecond)
+	}
+}
+`
+
+// haltAllFunction is for what one entry of Raft's log holds.
+const haltAllFunction = `package reconcile
+
+import "ferryman/agent/state"
+
+func haltAll(when string, cmd state.Command) {
+	for _, m := range cmd.Moves {
+		halt(when + string(m.Kind))
+	}
+	for _, st := range cmd.Steps {
+		halt(when + string(st.Op))
+	}
+}
+`
+
+// withHalts has a build stand still where halts say.
+func withHalts(t *testing.T) (flag string) {
+	t.Helper()
+	files := map[string]string{"agent/reconcile/halt_all.go": haltAllFunction}
+	for file, places := range halts {
+		source := harness.ReadFile(t, filepath.Join("..", "..", file))
+		for _, p := range places {
+			if strings.Count(source, p.before) != 1 {
+				t.Fatalf("%s has %q %d times, want once", file, p.before, strings.Count(source, p.before))
+			}
+			source = strings.Replace(source, p.before, p.put+"\n"+p.before, 1)
+		}
+		dir := filepath.Dir(file)
+		files[file], files[filepath.Join(dir, "halt.go")] = source, fmt.Sprintf(haltFunction, filepath.Base(dir))
+	}
+	return harness.Overlay(t, files)
+}
+
+// powerCut is a moment at which the power fails.
+type powerCut struct {
+	at    string // where the agent halts
+	where string // on which host: the first that comes there, the primary's, or that of Raft's leader before
+	cut   string // whose power fails: that host's if empty, or that of the host which is carried
+	how   func(*fleet, *testing.T)
+}
+
+// What is carried, and how.
+func anew(f *fleet, t *testing.T) { // to a release that no host has
+	f.offered++
+	f.good = fmt.Sprintf("0.2.%d", f.offered)
+	f.offer(t, f.good, "")
+	f.doc.Agent.Version = f.good
+}
+
+func again(f *fleet, _ *testing.T) { // to what the hosts have, or have installed
+	if f.doc.Agent.Version == "" {
+		f.doc.Agent.Version = f.good
+	} else {
+		f.doc.Agent.Version = ""
+	}
+}
+
+func demoting(f *fleet, t *testing.T) {
+	again(f, t)
+	f.doc.Rollout.DemoteOnRestart = ferryman.DemoteAlways
+}
+
+// outvoted is demoting where the power of one of the two hosts fails that vote
+// meanwhile: nobody leads until it is back, and the primary's lease may run out.
+func outvoted(f *fleet, t *testing.T) {
+	demoting(f, t)
+	f.outvoted = true
+}
+
+func dying(f *fleet, t *testing.T) { // to a canary that does not hold
+	f.offered++
+	f.doc.Agent.Version = fmt.Sprintf("0.3.%d", f.offered)
+	f.offer(t, f.doc.Agent.Version, `(sleep 3; kill -KILL $$) & exec "$real" agent`)
+}
+
+func dyingAtLast(f *fleet, t *testing.T) { // to what does not hold on the host that is carried last
+	r := f.now(t)
+	f.offered++
+	f.doc.Agent.Version = fmt.Sprintf("0.3.%d", f.offered)
+	f.offer(t, f.doc.Agent.Version, `[ "$(cat /etc/hostname)" != `+harness.NameOf(r, r.View.Self)+` ] || exit 1; exec "$real" agent`)
+}
+
+const first, primarys, leaders, carried = "the first", "the primary's", "the leader's", "the carried"
+
+var agentCuts = []powerCut{
+	// A release comes to all hosts.
+	{"stage begins", first, "", anew},
+	{"fetched", leaders, "", anew},
+	{"unpacked", primarys, "", anew},
+	{"in place", first, "", anew},
+	{"stage ended", primarys, "", anew},
+	// A host is carried.
+	{"switch begins", first, "", again},
+	{"way back made", primarys, "", again},
+	{"trial recorded", leaders, "", again},
+	{"on trial", first, "", again},
+	{"switch ended", primarys, "", again},
+	{"exit begins", leaders, "", again},
+	{"exit ended", primarys, "", again},
+	{"about to end", first, "", again},
+	{"start counted", first, "", again},
+	{"start counted", primarys, "", again},
+	{"about to be ready", primarys, "", again},
+	{"about to be ready", leaders, "", again},
+	{"about to arrive", first, "", again},
+	{"arrived", primarys, "", again},
+	{"about to be confirmed", leaders, "", again},
+	{"half confirmed", primarys, "", again},
+	// Raft's leader decides it.
+	{"before begin-passage", first, "", again},
+	{"after begin-passage", first, "", again},
+	{"after begin-passage", first, carried, again},
+	{"begin demote", first, "", demoting},
+	{"end demote", first, "", outvoted},
+	{"end demote", first, carried, demoting},
+	{"after lease", first, "", again},
+	{"after lease", first, primarys, again},
+	{"after switch", first, "", again},
+	{"after exit", first, "", again},
+	{"after exit", first, carried, again},
+	{"begin vote", first, "", outvoted},
+	{"begin vote", first, carried, demoting},
+	{"end vote", first, "", demoting},
+	{"before end-passage", first, "", again},
+	{"after end-passage", first, "", again},
+	{"begin transfer", leaders, "", again},
+	{"end transfer", leaders, "", again},
+	{"after part", first, "", again},
+	// It goes back.
+	{"about to be put back", first, "", dying},
+	{"put back", first, "", dying},
+	{"after part", first, "", dying},
+	{"gone back to", first, "", dyingAtLast},
+	{"after part", first, "", dyingAtLast},
+}
+
+// Agents on three hosts are carried while the power of a host fails, at each
+// step of the way there and back: of the host that is carried, the primary's
+// too, and of Raft's leader. Each time the rollout ends as without that, and
+// nothing of the step is left.
+func TestAgentsAndPowerCuts(t *testing.T) {
+	f := newFleet(t, withHalts(t))
+	program := harness.BuildAgent(t, f.installed, f.flags...)
+	for _, h := range labHosts {
+		// Also what starts releases, and puts them back, is to halt. And a database that the agent
+		// had to start so often would be left alone for a while.
+		f.copy(t, h, "/usr/bin/ferryman.new", program)
+		f.run(t, h, "mv /usr/bin/ferryman.new /usr/bin/ferryman; systemctl enable redis-server; systemctl restart ferryman")
+		f.whole(t)
+	}
+	f.records(t)
+	for _, cut := range agentCuts {
+		name := fmt.Sprintf("%s, %s host", cut.at, cut.where)
+		if cut.cut != "" {
+			name += ", and it is " + cut.cut + " that fails"
+		}
+		if !t.Run(name, func(t *testing.T) { f.powerCut(t, cut) }) {
+			return
+		}
+	}
+	f.e.Verify(t, f.rests(t), harness.AuthRedis{})
+}
+
+// onDisk is where a host's files are, also while it does not run.
+func onDisk(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
+
+func (f *fleet) powerCut(t *testing.T, cut powerCut) {
+	before := f.rests(t)
+	f.calm(t)
+	at := f.doc.Agent.Version
+	cut.how(f, t)
+	wanted := f.doc.Agent.Version
+	on := map[string][]string{first: labHosts, primarys: {harness.PrimaryHost(before)}, leaders: {harness.NameOf(before, before.View.Self)}}[cut.where]
+	for _, h := range on {
+		f.put(t, h, map[string]string{"/srv/halt": cut.at})
+	}
+	f.want(t, wanted, time.Second)
+	host := ""
+	harness.Eventually(t, "an agent is there", func() error {
+		for _, h := range on {
+			if harness.Exists(onDisk(h, "/var/lib/ferryman/halted")) {
+				host = h
+				return nil
+			}
+		}
+		return errors.New("none is")
+	})
+	switch cut.cut {
+	case carried:
+		r := f.now(t)
+		if len(r.State.Rollout.Passages) != 1 {
+			t.Fatalf("one host is to be carried\n%s", harness.EventLog(r))
+		}
+		for id := range r.State.Rollout.Passages {
+			host = harness.NameOf(r, id)
+		}
+	case primarys:
+		host = harness.PrimaryHost(before)
+	}
+	f.lab(t, "kill", host)
+	for _, h := range labHosts {
+		for _, file := range []string{"/srv/halt", "/var/lib/ferryman/halted"} {
+			if err := os.Remove(onDisk(h, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				t.Fatal(err)
+			}
+		}
+	}
+	began := time.Now()
+	f.lab(t, "start", host)
+	r := f.rests(t)
+	f.doc.Rollout.DemoteOnRestart = ""
+
+	// It ended as without the cut.
+	status := ferryman.PartComplete
+	if strings.HasPrefix(wanted, "0.3.") {
+		status, f.doc.Agent.Version = ferryman.PartReverted, at
+	}
+	if part := r.State.Rollout.Parts[ferryman.PartAgents]; part.Status != status {
+		t.Errorf("agents are %s: %s; want them to be %s\n%s", part.Status, part.Reason, status, harness.EventLog(r))
+	}
+	harness.CheckAgentVersion(t, r, cmp.Or(f.doc.Agent.Version, f.installed))
+	for id, m := range r.State.Members {
+		if r.View.Raft[id] != ferryman.Voter {
+			t.Errorf("%s is a %s\n%s", m.Name, r.View.Raft[id], harness.EventLog(r))
+		}
+		if m.Name != host && !f.outvoted && harness.StartID(t, r, m.Name) != harness.StartID(t, before, m.Name) {
+			t.Errorf("the database of %s was started anew, and the power of %s failed\n%s", m.Name, host, harness.EventLog(r))
+		}
+	}
+	if got, was := r.State.Primary.Epoch, before.State.Primary.Epoch; got != was && host != harness.PrimaryHost(before) && !f.outvoted {
+		t.Errorf("epoch %d came after %d, and it was not the primary's host whose power failed\n%s", got, was, harness.EventLog(r))
+	}
+	f.outvoted = false
+	for _, h := range labHosts {
+		f.clean(t, h)
+	}
+	t.Logf("%s failed; all was as it should be after %s; the primary was %s of epoch %d and is %s of epoch %d", host,
+		time.Since(began).Round(100*time.Millisecond), harness.PrimaryHost(before), before.State.Primary.Epoch, harness.PrimaryHost(r), r.State.Primary.Epoch)
+}
+
+// calm forgets the failovers so far, as a person does who knows why they were.
+func (f *fleet) calm(t *testing.T) {
+	t.Helper()
+	harness.Eventually(t, "the failovers are forgotten", func() error {
+		c, err := rpc.DialControl(filepath.Join(f.lab(t, "root", labHosts[0]), "run/ferryman/agent.sock"))
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return c.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestFailover, By: "a test"})
+	})
+}
+
+// clean waits until a host has only what is whole, and what is current is the
+// wanted release, on trial no more.
+func (f *fleet) clean(t *testing.T, host string) {
+	t.Helper()
+	base := onDisk(host, "/var/lib/ferryman/releases")
+	harness.Eventually(t, "the store of "+host+" is clean", func() error {
+		current, err := os.Readlink(filepath.Join(base, "releases", ferryman.AgentEngine, "current"))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if v := f.doc.Agent.Version; v != "" && !strings.HasPrefix(current, v+"-") || v == "" && current != "" && current != "installed" {
+			return fmt.Errorf("current leads to %q, want %q", current, v)
+		}
+		trial := struct{ Version, PutBack string }{}
+		raw, err := os.ReadFile(filepath.Join(base, "releases", ferryman.AgentEngine, "trial.json"))
+		if err == nil {
+			err = json.Unmarshal(raw, &trial)
+		}
+		// One of another release was put back, also where the power failed before that was written
+		// down.
+		if !errors.Is(err, fs.ErrNotExist) && (err != nil || trial.PutBack == "" && trial.Version == f.doc.Agent.Version) {
+			return fmt.Errorf("a trial is open: %s %v", raw, err)
+		}
+		downloads, err := os.ReadDir(filepath.Join(base, "downloads"))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		entries, err := os.ReadDir(filepath.Join(base, "releases", ferryman.AgentEngine))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		for _, e := range slices.Concat(downloads, entries) {
+			if name := e.Name(); !strings.HasPrefix(name, "0.") && !slices.Contains([]string{"current", "previous", "back", "trial.json"}, name) {
+				return fmt.Errorf("%s was left", name)
+			}
+		}
+		return nil
+	})
+}

@@ -1,0 +1,256 @@
+//go:build lab
+
+package lab
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/test/internal/harness"
+)
+
+// The figures that take hosts: networks that are cut, and packages. They are tests, as all of the
+// lab is; scripts/bench-postgresql has them make more rounds than one.
+
+func figureRounds() int {
+	n, _ := strconv.Atoi(os.Getenv("FERRYMAN_BENCH_ROUNDS"))
+	return max(n, 1)
+}
+
+// figure prints a line that scripts/bench-postgresql passes on.
+func figure(t *testing.T, what string, s harness.Series) {
+	t.Helper()
+	t.Logf("figure: %s: %s %.3f s (%.3f–%.3f), n %d", t.Name(), what,
+		s.At(0.5).Seconds(), s.At(0).Seconds(), s.At(1).Seconds(), len(s))
+}
+
+// clusterManager is Ferryman or Patroni, as a person works them.
+type clusterManager interface {
+	// primary waits until the two others follow it, and its loss would be answered.
+	primary(t *testing.T) string
+	// synchronous has commits wait for a standby.
+	synchronous(t *testing.T)
+	// upgrade returns when all hosts run that version.
+	upgrade(t *testing.T, to debVersion)
+}
+
+// allHosts is a report that names the servers, whoever manages them.
+func allHosts(context.Context) (r ferryman.Report, _ error) {
+	r.State.Members = map[ferryman.NodeID]ferryman.Member{}
+	for _, h := range labHosts {
+		services := []ferryman.Service{{Address: h + ":5432"}}
+		r.State.Members[ferryman.NodeID(h)] = ferryman.Member{Name: h, Services: services}
+	}
+	return r, nil
+}
+
+// brisk is the client by which gaps are measured, to about 10 ms.
+var brisk = harness.Load{Writers: 1, Interval: 5 * time.Millisecond, Reports: time.Minute}
+
+// measures strikes in each round under a client that writes to every host, and returns how many
+// acknowledged writes are lost.
+func (m minors) measures(t *testing.T, by clusterManager, strike func(primary string, e *harness.Recorder)) (lost int) {
+	t.Helper()
+	var gaps, losses harness.Series
+	for i := range figureRounds() {
+		primary := by.primary(t)
+		e := brisk.Start(t, allHosts, fmt.Sprint(t.Name(), i), harness.Acknowledged, openPostgres)
+		e.AwaitWrite(t)
+		strike(primary, e)
+		primary = by.primary(t)
+		e.AwaitWrite(t)
+		e.Stop()
+		d := reckonAt(t, primary, e.Written())
+		gaps, losses, lost = append(gaps, d.Gap), append(losses, d.LostOver()), lost+len(d.Lost)
+	}
+	figure(t, "gap", gaps)
+	figure(t, fmt.Sprintf("%d writes lost, acknowledged over", lost), losses)
+	return lost
+}
+
+// reckonAt reads back from a host what was acknowledged.
+func reckonAt(t *testing.T, host string, attempts []harness.Attempt) harness.Impact {
+	t.Helper()
+	var all []harness.Write
+	for _, w := range attempts {
+		if w.Outcome == harness.Acknowledged {
+			all = append(all, harness.Write{Key: w.Key, Addr: w.Instance, Began: w.Sent, At: w.Answered})
+		}
+	}
+	d, err := harness.MeasureImpact(all, func(keys []string) (map[string]string, error) {
+		held, err := onNames{}.read(t.Context(), host+":5432", keys)
+		for key, value := range held {
+			held[key] = strings.TrimPrefix(value, harness.ValueOf(""))
+		}
+		return held, err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+func hostsBut(host string) []string {
+	return slices.DeleteFunc(slices.Clone(labHosts), func(h string) bool { return h == host })
+}
+
+// cuts cuts the primary off from the other hosts, and not from clients, until another takes writes.
+func (m minors) cuts(t *testing.T, by clusterManager) (lost int) {
+	t.Helper()
+	return m.measures(t, by, func(primary string, e *harness.Recorder) {
+		for _, other := range hostsBut(primary) {
+			m.lab(t, "cut", primary, other)
+		}
+		elsewhere := func(w harness.Attempt) bool { return w.Taken() && w.Instance != primary+":5432" }
+		harness.Soon(t, "another host takes writes", func() error {
+			if !slices.ContainsFunc(e.Written(), elsewhere) {
+				return errors.New("none does")
+			}
+			return nil
+		})
+		m.lab(t, "heal")
+	})
+}
+
+// figures measures all, and wants nothing lost where that is promised. Upgrades go to the newer
+// version and to the older in turn.
+func (m minors) figures(t *testing.T, by clusterManager) {
+	t.Run("upgrade", func(t *testing.T) {
+		var took harness.Series
+		lost := m.measures(t, by, func(string, *harness.Recorder) {
+			to, began := []debVersion{m.newer, m.older}[len(took)%2], time.Now()
+			by.upgrade(t, to)
+			took = append(took, time.Since(began))
+			for _, h := range labHosts {
+				m.comesTrue(t, h, "select version() like '%"+string(to)+"%'")
+			}
+		})
+		figure(t, "all three", took)
+		if lost > 0 {
+			t.Errorf("%d acknowledged writes are lost", lost)
+		}
+	})
+	t.Run("cut-async", func(t *testing.T) {
+		if m.cuts(t, by) == 0 {
+			t.Error("no write is lost: the client did not reach the primary that was cut off")
+		}
+	})
+	t.Run("cut-sync", func(t *testing.T) {
+		by.synchronous(t)
+		if lost := m.cuts(t, by); lost > 0 {
+			t.Errorf("%d acknowledged writes are lost", lost)
+		}
+	})
+}
+
+type byFerryman struct{ minors }
+
+func (m byFerryman) primary(t *testing.T) string {
+	m.whole(t)
+	agent, err := rpc.DialControl(m.lab(t, "root", labHosts[0]) + "/run/ferryman/agent.sock")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer agent.Close()
+	harness.Soon(t, "earlier failovers are forgotten, or the fourth would wait for a person", func() error {
+		word := ferryman.Request{Kind: ferryman.RequestFailover, By: "a benchmark"}
+		return agent.Request(t.Context(), word)
+	})
+	return harness.PrimaryHost(m.reports(t, "Raft's leader is elsewhere", func(r ferryman.Report) bool {
+		return r.View.Self != r.State.Primary.Node && wholeness(r) == nil
+	}))
+}
+
+func (m byFerryman) synchronous(t *testing.T) {
+	m.edits(t, "s/engine: postgresql/&"+onTwo+"/")
+	m.reports(t, "commits wait", func(r ferryman.Report) bool { return r.State.Primary.SyncReplicas > 0 })
+}
+
+func (m byFerryman) upgrade(t *testing.T, to debVersion) {
+	m.publish(t, to.number(), "")
+	m.arrives(t, to.number())
+}
+
+// TestFiguresOfFerryman has no node watched for a while after its upgrade, as Patroni's are not.
+func TestFiguresOfFerryman(t *testing.T) {
+	m := newMinors(t)
+	unwatched := "sed -i 's/^rollout:.*/rollout: {canary: 0, minHealthy: 1ms}/' /etc/ferryman/desired.yaml"
+	m.founded(t, m.page(t, "Name the version that runs")[0]+unwatched)
+	m.figures(t, byFerryman{m})
+}
+
+type byPatroni struct {
+	minors
+	sync bool
+}
+
+const patronictl = "patronictl -c /etc/patroni/patroni.yml "
+
+func (m *byPatroni) primary(t *testing.T) (leader string) {
+	harness.Soon(t, "Patroni has a leader and two that stream", func() error {
+		resp, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + reachable("n1:8008") + "/cluster")
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		var cluster struct {
+			Members []struct{ Name, Role, State string }
+		}
+		if err := json.NewDecoder(resp.Body).Decode(&cluster); err != nil {
+			return err
+		}
+		count := map[string]int{}
+		for _, member := range cluster.Members {
+			count[member.Role]++
+			count[member.State]++
+			if member.Role == "leader" {
+				leader = member.Name
+			}
+		}
+		const streams = "select count(*) from pg_stat_replication where state = 'streaming'"
+		if count["leader"] != 1 || count["streaming"] != 2 || m.sync && count["sync_standby"] == 0 ||
+			m.sql(leader, streams) != "2" {
+			return fmt.Errorf("it has %v", cluster.Members)
+		}
+		return nil
+	})
+	return leader
+}
+
+func (m *byPatroni) synchronous(t *testing.T) {
+	m.run(t, labHosts[0], patronictl+"edit-config --force -s synchronous_mode=true -s synchronous_mode_strict=true")
+	m.sync = true
+}
+
+// upgrade takes the shortest way: the switchover is the old primary's restart.
+func (m *byPatroni) upgrade(t *testing.T, to debVersion) {
+	install := fmt.Sprintf(aptInstall+
+		"--allow-downgrades postgresql-15=%s postgresql-client-15=%[1]s libpq5=%[1]s\n", to)
+	primary := m.primary(t)
+	for _, h := range hostsBut(primary) {
+		m.run(t, h, install+patronictl+"restart --force orders "+h)
+		m.primary(t)
+	}
+	m.run(t, primary, install+patronictl+"switchover --force --candidate "+hostsBut(primary)[0])
+	m.primary(t)
+}
+
+// TestFiguresOfPatroni has the least timings that Patroni takes.
+func TestFiguresOfPatroni(t *testing.T) {
+	m := &byPatroni{minors: newMinors(t)}
+	m.underPatroni(t)
+	m.run(t, labHosts[0], patronictl+"edit-config --force -s slots=null") // Ferryman's has none either
+	m.executes(t, m.primary(t), clientTables)
+	m.figures(t, m)
+}

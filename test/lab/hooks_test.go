@@ -1,0 +1,219 @@
+//go:build lab
+
+package lab
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman/test/internal/harness"
+)
+
+// The examples of docs/hooks.md on hosts, in a cluster that runs already.
+
+const virtualAddress = "10.77.0.100"
+
+// addressWatch hears from the kernel of every host that takes or gives up an address. All come by
+// one socket, so in their true order, and no overlap is too short to be seen.
+type addressWatch struct {
+	mu   sync.Mutex
+	most map[string]int // by address, how many hosts have had it at once
+}
+
+var addressEvent = regexp.MustCompile(`^\[nsid (\d+)\](Deleted)?.* inet ([0-9.]+)/`)
+
+// watchAddresses returns once it has caught a decoy.
+func (s site) watchAddresses(t *testing.T) *addressWatch {
+	t.Helper()
+	monitor := exec.CommandContext(t.Context(), "ip", "monitor", "address", "all-nsid")
+	out, err := monitor.StdoutPipe()
+	if err := errors.Join(err, monitor.Start()); err != nil {
+		t.Fatal(err)
+	}
+	w := &addressWatch{most: map[string]int{}}
+	var reader sync.WaitGroup
+	t.Cleanup(func() { reader.Wait(); _ = monitor.Wait() })
+	reader.Go(func() {
+		holders := map[string][]string{}
+		for lines := bufio.NewScanner(out); lines.Scan(); {
+			m := addressEvent.FindStringSubmatch(lines.Text())
+			if m == nil {
+				continue
+			}
+			host, added, address := m[1], m[2] == "", m[3]
+			now := slices.DeleteFunc(holders[address], func(h string) bool { return h == host })
+			if added {
+				now = append(now, host)
+			}
+			holders[address] = now
+			w.mu.Lock()
+			w.most[address] = max(w.most[address], len(now))
+			w.mu.Unlock()
+		}
+	})
+	w.catches(t, s, "10.77.0.101")
+	return w
+}
+
+func (w *addressWatch) atOnce(address string) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.most[address]
+}
+
+// catches puts a decoy on all hosts. Once that is seen, so is everything before it.
+func (w *addressWatch) catches(t *testing.T, s site, decoy string) {
+	t.Helper()
+	harness.Soon(t, "a decoy is seen on all hosts", func() error {
+		for _, h := range labHosts {
+			s.run(t, h, "ip address replace "+decoy+"/32 dev lo")
+		}
+		if n := w.atOnce(decoy); n != len(labHosts) {
+			return fmt.Errorf("it was seen on %d", n)
+		}
+		return nil
+	})
+}
+
+// hooked is a cluster with a virtual address, and PgBouncer on its first host in front of that.
+type hooked struct{ postgresSite }
+
+func (s hooked) setUp(t *testing.T) {
+	t.Helper()
+	s.founded(t, aptInstall+"iputils-arping\n")
+	s.wants(t, onTwo)
+	example, err := os.ReadFile(filepath.Join("..", "..", "configs", "postgresql", "pgbouncer.ini"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	here := strings.NewReplacer("127.0.0.1 port=5000", virtualAddress, "= 127.0.0.1", "= ADDRESS")
+	s.run(t, "n1", aptInstall+"pgbouncer")
+	s.put(t, "n1", map[string]string{
+		"/etc/pgbouncer/pgbouncer.ini": here.Replace(string(example)),
+		"/etc/pgbouncer/userlist.txt": fmt.Sprintf("%q %q\n%q %q\n",
+			"postgres", ownerPassword, "pgbouncer", "its password"),
+	})
+	s.run(t, "n1", "systemctl restart pgbouncer")
+	address := commandsOf(t, "hooks.md", "An address that is where the primary is")
+	pooler := commandsOf(t, "hooks.md", "PgBouncer: a pause and no error")
+	for _, h := range labHosts {
+		s.types(t, h, address[0]+pooler[0])
+		s.put(t, h, map[string]string{"/etc/ferryman/agent.d/hooks.yaml": `hooks:
+  - on: [on_role_change, on_start, on_stop]
+    run: /etc/ferryman/hooks/address ` + virtualAddress + `/24 eth0
+  - on: [before_switchover, after_switchover, after_failover]
+    run: /etc/ferryman/hooks/pgbouncer postgresql://pgbouncer@n1:6432/pgbouncer
+`})
+		s.types(t, h, address[1])
+		s.whole(t)
+	}
+	s.leadsTo(t, harness.PrimaryHost(s.whole(t)))
+}
+
+// writesTo is an application that knows one address, and waits as long as it takes.
+func writesTo(t *testing.T, address string) func() error {
+	_, put := harness.PostgresApplication(address, fmt.Sprintf("postgresql://postgres:%s@%s/postgres?connect_timeout=5",
+		strings.ReplaceAll(ownerPassword, " ", "%20"), address))
+	return func() error { return put(t.Context()) }
+}
+
+// leadsTo waits until one host has the address, and a client can write there.
+func (s hooked) leadsTo(t *testing.T, host string) {
+	t.Helper()
+	harness.Soon(t, host+" alone has the address", func() error {
+		for _, h := range labHosts {
+			if got := s.run(t, h, "ip -o address show to "+virtualAddress); (got != "") != (h == host) {
+				return fmt.Errorf("%s has %q", h, got)
+			}
+		}
+		return nil
+	})
+	harness.Soon(t, "a client writes to the address", writesTo(t, virtualAddress))
+}
+
+// TestHooksOnHosts: the address follows the primary and is never on two hosts, and behind PgBouncer
+// a switchover is a pause.
+func TestHooksOnHosts(t *testing.T) {
+	s := hooked{postgresSite{newSite(t)}}
+	watch := s.watchAddresses(t)
+	s.setUp(t)
+	e := unhurried.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
+	for i, scene := range []onHosts{
+		{"switchovers through PgBouncer", s.paused},
+		{"the agent is killed", s.withoutAgent},
+		{"the primary is cut off", s.partitioned},
+	} {
+		if !t.Run(scene.name, func(t *testing.T) { scene.play(t, e) }) {
+			return
+		}
+		watch.catches(t, s.site, fmt.Sprintf("10.77.0.%d", 110+i))
+		if n := watch.atOnce(virtualAddress); n != 1 {
+			t.Fatalf("%s: %d hosts had the address at once", scene.name, n)
+		}
+	}
+	e.Verify(t, s.whole(t), onNames{})
+}
+
+func (s hooked) paused(t *testing.T, _ *harness.Recorder) {
+	put := writesTo(t, addressOf("n1")+":6432")
+	harness.Soon(t, "a client writes through PgBouncer", put)
+	app := &harness.Application{Name: "PgBouncer", Errors: map[string]int{}}
+	var writing sync.WaitGroup
+	t.Cleanup(writing.Wait)
+	writing.Go(func() {
+		for err := put(); t.Context().Err() == nil; err = put() {
+			if err != nil {
+				t.Errorf("the client of PgBouncer: %v", err)
+				return
+			}
+			app.Tried("")
+			time.Sleep(harness.WriteInterval)
+		}
+	})
+	var pauses harness.Series
+	for range max(2, figureRounds()) {
+		to, at := harness.Others(s.whole(t))[0], time.Now()
+		s.says(t, to, "switchover "+to)
+		harness.AwaitWrites(t, "a switchover to "+to, at, []*harness.Application{app})
+		s.leadsTo(t, to)
+		_, pause, _ := app.Since(at)
+		pauses = append(pauses, pause)
+	}
+	figure(t, "pause", pauses)
+}
+
+// withoutAgent keeps the primary's agent dead, so that only the guard can give up the address.
+func (s hooked) withoutAgent(t *testing.T, e *harness.Recorder) {
+	const dropIn = "/etc/systemd/system/ferryman.service.d/stays-dead.conf"
+	before := s.whole(t)
+	host := harness.PrimaryHost(before)
+	s.put(t, host, map[string]string{dropIn: "[Service]\nRestart=no\n"})
+	s.run(t, host, "systemctl daemon-reload; systemctl kill --kill-whom=main -s KILL ferryman")
+	after := s.succeeded(t, e, before)
+	s.leadsTo(t, harness.PrimaryHost(after))
+	s.run(t, host, "rm "+dropIn+"; systemctl daemon-reload; systemctl start ferryman")
+	s.returned(t, host, after)
+}
+
+// partitioned cuts the primary off from the other hosts, and not from clients.
+func (s hooked) partitioned(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.PrimaryHost(before)
+	for _, other := range harness.Others(before) {
+		s.lab(t, "cut", host, other)
+	}
+	after := s.succeeded(t, e, before)
+	s.leadsTo(t, harness.PrimaryHost(after))
+	s.lab(t, "heal")
+	s.returned(t, host, after)
+}

@@ -1,0 +1,505 @@
+//go:build lab
+
+package lab
+
+import (
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/cluster"
+	"ferryman/agent/identity"
+	"ferryman/test/internal/harness"
+)
+
+// membership is a lab of five hosts, four of which are a cluster. Who belongs to it
+// changes, in ways that people do not plan. n1 founds it, and is stolen; n5 is the thief's,
+// or a new one.
+type membership struct {
+	site
+	released   string // the agent that forms the cluster; today's if there is none
+	generation int
+	restarts   int // of the agents, that were published
+}
+
+const (
+	stolen = "n1"
+	spare  = "n5"
+)
+
+// wants publishes a document for so many nodes.
+func (m *membership) wants(t *testing.T, nodes int) {
+	t.Helper()
+	m.generation++
+	m.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("{cluster: orders, generation: %d, nodes: %d, database: {engine: redis, failover: {mode: automatic}}, agent: {restartGeneration: %d}, rollout: {canary: 0, minHealthy: 2s}}\n", m.generation, nodes, m.restarts)})
+	m.run(t, "api", "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml")
+}
+
+// everywhere runs lines of a shell on hosts at the same time.
+func (s site) everywhere(t *testing.T, hosts []string, lines string) {
+	t.Helper()
+	var all sync.WaitGroup
+	for _, h := range hosts {
+		all.Go(func() {
+			if out, err := s.try(h, "sh", "-euc", lines); err != nil {
+				t.Errorf("%s: %v: %s", h, err, out)
+			}
+		})
+	}
+	all.Wait()
+	if t.Failed() {
+		t.FailNow()
+	}
+}
+
+// diskOf is where the test finds the files of a host, also of one that is off.
+func diskOf(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
+
+const (
+	certificates = "/var/lib/ferryman/tls"
+	beforehand   = "/var/lib/ferryman/" + spare + "-tls" // on n1
+	asAgent      = "runuser -u redis -- "
+	startAgent   = "systemctl enable --quiet --now ferryman"
+	joinAgent    = asAgent + "ferryman join --token-file /srv/token 2>&1"
+)
+
+// prepare installs what a cluster of so many nodes needs on all hosts.
+func (m *membership) prepare(t *testing.T, nodes int) {
+	t.Helper()
+	m.serve(t, serverFiles)
+	m.wants(t, nodes)
+	m.run(t, "api", startServer)
+	for _, h := range labHosts {
+		m.copy(t, h, "/srv/ferryman.deb", deb(t))
+	}
+	m.everywhere(t, labHosts, "("+fromDebian("redis-server")+"; "+aptInstall+"/srv/ferryman.deb) 2>&1")
+	for _, h := range labHosts {
+		m.configure(t, h)
+		if m.released != "" && h != spare {
+			m.copy(t, h, "/usr/bin/ferryman.new", m.released)
+			m.run(t, h, "mv /usr/bin/ferryman.new /usr/bin/ferryman")
+		}
+	}
+	m.everywhere(t, labHosts, "chgrp -R ferryman /etc/ferryman; chmod -R go-w /etc/ferryman; ferryman setup 2>&1")
+}
+
+// form makes the cluster, and has its founder make a certificate for n5 beforehand.
+func (m *membership) form(t *testing.T) {
+	t.Helper()
+	m.prepare(t, 4)
+	m.run(t, stolen, asAgent+"ferryman init orders && "+asAgent+"ferryman certs issue "+spare+" --dir "+beforehand+" && "+startAgent)
+	for _, h := range labHosts[1:4] {
+		m.put(t, h, map[string]string{"/srv/token": m.invites(t, stolen)})
+	}
+	m.everywhere(t, labHosts[1:4], joinAgent+" && "+startAgent)
+}
+
+// configure writes what a person does on a host of this name, which may ask all others.
+func (m *membership) configure(t *testing.T, host string) {
+	t.Helper()
+	files := maps.Clone(hostFiles)
+	files["/etc/ferryman/agent.yaml"] = strings.Replace(files["/etc/ferryman/agent.yaml"], `"n3:7440"`, `"n3:7440", "n4:7440", "n5:7440"`, 1)
+	m.put(t, host, files)
+}
+
+// invites has a host make a join token.
+func (m *membership) invites(t *testing.T, host string) string {
+	t.Helper()
+	return m.run(t, host, "timeout 60 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'") // it may have no leader yet
+}
+
+// Hosts join a cluster, are thrown out, are away for longer than their certificates last, and
+// are lost for good, while every database is written to.
+func TestMembersOnHosts(t *testing.T) {
+	m := &membership{site: newSite(t), released: os.Getenv("FERRYMAN_RELEASED")}
+	if len(labHosts) != 5 {
+		t.Fatalf("the lab has the hosts %v, want five: scripts/lab/lab run 5", labHosts)
+	}
+	began := time.Now()
+	m.form(t)
+	m.whole(t)
+	t.Logf("four hosts are a cluster after %s", time.Since(began).Round(100*time.Millisecond))
+	e := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	m.plays(t, e, []onHosts{
+		{"from the release to this one", m.carried},
+		{"thrown out", m.thrownOut},
+		{"certificates run out", m.expired},
+		{"lost for good", m.recovered},
+	})
+}
+
+// carried brings agents of the release, each of which has the authority's key, to this one.
+func (m *membership) carried(t *testing.T, e *harness.Recorder) {
+	before, at := m.whole(t), time.Now()
+	hosts := harness.Names(before)
+	if m.released != "" {
+		for _, h := range hosts {
+			if _, err := os.Stat(diskOf(h, certificates+"/ca.key")); err != nil {
+				t.Errorf("the release left no key of the authority on %s: %v", h, err)
+			}
+		}
+		m.everywhere(t, hosts, aptInstall+"--reinstall /srv/ferryman.deb 2>&1")
+		m.restarts++
+		m.wants(t, len(hosts))
+	}
+	harness.Eventually(t, "no host has the authority's key", func() error {
+		for _, h := range hosts {
+			if _, err := os.Stat(diskOf(h, certificates+"/ca.key")); !errors.Is(err, fs.ErrNotExist) {
+				return fmt.Errorf("%s has it (%v)", h, err)
+			}
+		}
+		return nil
+	})
+	r := m.whole(t)
+	if r.State.Format < ferryman.FormatKeys || r.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("it is format %d and epoch %d, before %d and %d\n%s", r.State.Format, r.State.Primary.Epoch, before.State.Format, before.State.Primary.Epoch, harness.EventLog(r))
+	}
+	t.Logf("agents %s were carried to %s in %s; the longest time without a write was %s", harness.StatusOf(t, before, stolen).Agent.Version, harness.StatusOf(t, r, stolen).Agent.Version,
+		time.Since(at).Round(100*time.Millisecond), m.gapSince(e, at))
+}
+
+// thrownOut has n1 stolen, and another host off when n1 is thrown out. Then whoever has n1's disk
+// tries to come back.
+func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
+	r := m.whole(t)
+	stay := slices.DeleteFunc(harness.Names(r), func(n string) bool { return n == stolen })
+	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != ferryman.Voter })] // the others decide
+	stay = slices.DeleteFunc(stay, func(n string) bool { return n == away })
+	if harness.PrimaryHost(r) == stolen {
+		if said, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(said, "have another take its place first") {
+			t.Errorf("the primary is thrown out: %v, %s", err, said)
+		}
+	}
+	if !slices.Contains(stay, harness.PrimaryHost(r)) {
+		m.says(t, away, "switchover "+stay[0])
+		m.whole(t)
+	}
+	token := m.invites(t, stolen)
+	m.lab(t, "kill", stolen)
+	m.lab(t, "kill", away)
+	harness.Eventually(t, away+" is known to be away", func() error { // or it gets a vote in the place of the one that goes
+		r, err := m.report(t.Context())
+		if err == nil && r.View.Nodes[idOf(r, away)].Reachable {
+			err = errors.New("it is taken to answer")
+		}
+		return err
+	})
+	m.says(t, stay[0], "leave "+stolen+" --revoke --yes --reason stolen")
+	m.wants(t, 3)
+	before, had := m.now(t), entriesOn(t, stolen)
+	m.run(t, spare, "rm -r /var/lib/ferryman /var/lib/redis /etc/ferryman")
+	for _, dir := range []string{"/var/lib/ferryman", "/var/lib/redis", "/etc/ferryman"} {
+		if out, err := exec.Command("cp", "-a", diskOf(stolen, dir), filepath.Dir(diskOf(spare, dir))).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+
+	for _, other := range stay {
+		m.lab(t, "cut", away, other)
+		m.lab(t, "cut", stolen, other)
+	}
+	m.nothingComesOf(t, e, before, "its disk, asking first who was away", func() {
+		m.lab(t, "start", away)
+		m.lab(t, "start", stolen)
+		harness.Eventually(t, away+" listens to it", func() error {
+			said, err := m.try(away, "ss", "-Htn", "state", "established", "( sport = :7440 )")
+			if err == nil && !strings.Contains(said, addressOf(stolen)) {
+				err = errors.New(said)
+			}
+			return err
+		})
+		m.lab(t, "heal")
+		m.ends(t, stolen)
+	})
+	if now := entriesOn(t, stolen); now != had {
+		t.Errorf("it has %+v, and had %+v", now, had)
+	}
+	m.whole(t)
+
+	m.nothingComesOf(t, e, before, "its disk in another host", func() {
+		m.run(t, spare, "sed -i '/^node:/s/n1:7440/n5:7440/; s/"+addressOf(stolen)+"/"+addressOf(spare)+"/' /etc/ferryman/agent.yaml; "+startAgent+" --no-block")
+		m.ends(t, spare)
+	})
+	if now := entriesOn(t, spare); now != had {
+		t.Errorf("it has %+v, and had %+v", now, had)
+	}
+
+	m.nothingComesOf(t, e, before, "another name, with a certificate made beforehand", func() {
+		m.empty(t, spare)
+		m.configure(t, spare)
+		m.run(t, spare, "cp -a /srv/old"+beforehand+" "+certificates+"; systemctl start --no-block ferryman")
+		m.logs(t, spare, "this node is not in a cluster yet")
+		m.run(t, spare, "systemctl stop ferryman")
+	})
+	m.nothingComesOf(t, e, before, "a token of before", func() {
+		m.empty(t, spare)
+		m.put(t, spare, map[string]string{"/srv/token": token})
+		if said, err := m.try(spare, "sh", "-euc", joinAgent); err == nil || !strings.Contains(said, "used already, ran out, or is not of this cluster") {
+			t.Errorf("it joins: %v, %s", err, said)
+		}
+	})
+}
+
+// empty moves away all that an agent had, as docs/members.md has it.
+func (m *membership) empty(t *testing.T, host string) {
+	t.Helper()
+	m.run(t, host, "rm -rf /srv/old; mkdir -p /srv/old/var/lib/ferryman; cd /var/lib/ferryman; find . -mindepth 1 -maxdepth 1 -exec mv -t /srv/old/var/lib/ferryman {} +")
+}
+
+// logs waits until the agent of a host has said something since its last start.
+func (m *membership) logs(t *testing.T, host, words string) {
+	t.Helper()
+	harness.Eventually(t, host+" says: "+words, func() error {
+		said, err := m.try(host, "sh", "-c", "journalctl --no-pager --output=cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID ferryman)")
+		if err == nil && !strings.Contains(said, words) {
+			err = errors.New(said)
+		}
+		return err
+	})
+}
+
+// entries are what Raft has on a disk.
+type entries struct{ term, last uint64 }
+
+// entriesOn reads the disk of a host whose agent does not run.
+func entriesOn(t *testing.T, host string) (has entries) {
+	t.Helper()
+	dir := t.TempDir()
+	if err := os.CopyFS(filepath.Join(dir, "raft"), os.DirFS(diskOf(host, "/var/lib/ferryman/raft"))); err != nil {
+		t.Fatal(err)
+	}
+	stores, err := cluster.OnDisk(dir, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stores.Close()
+	has.last, err = stores.Logs.LastIndex()
+	term, termErr := stores.Stable.GetUint64([]byte("CurrentTerm"))
+	if err := errors.Join(err, termErr); err != nil {
+		t.Fatal(err)
+	}
+	has.term = term
+	return has
+}
+
+func idOf(r ferryman.Report, name string) ferryman.NodeID {
+	m, _ := r.State.Member(name)
+	return m.ID
+}
+
+// ends waits until the agent of a host has ended for good, and its database with it.
+func (m *membership) ends(t *testing.T, host string) {
+	t.Helper()
+	harness.Eventually(t, host+" ends", func() error {
+		said, _ := m.try(host, "systemctl", "show", "--property=ActiveState,ExecMainStatus", "ferryman", "redis-server")
+		if strings.Count(said, "ActiveState=inactive") != 2 || !strings.Contains(said, fmt.Sprintf("ExecMainStatus=%d", ferryman.ExitStay)) {
+			return errors.New(said)
+		}
+		return nil
+	})
+}
+
+// nothingComesOf wants the cluster not to have noticed a stranger: no member more, no vote, no
+// other primary, no step for it; and writes go on. Terms may change where a machine is busy:
+// entriesOn shows that it was not the stranger who had a new one.
+func (m *membership) nothingComesOf(t *testing.T, e *harness.Recorder, before ferryman.Report, what string, try func()) {
+	t.Helper()
+	began := time.Now()
+	try()
+	e.AwaitWrite(t)
+	r := m.now(t)
+	if r.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("%s: it is epoch %d, before %d\n%s", what, r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+	}
+	stay := slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == stolen })
+	for id, member := range r.State.Members {
+		if !slices.Contains(stay, member.Name) && !(member.Lost && member.Want == ferryman.WantLeaving) {
+			t.Errorf("%s: %s is a member, %s", what, member.Name, id)
+		}
+	}
+	for _, st := range r.State.Ledger {
+		if _, known := before.State.Members[st.Node]; st.ID > before.State.LastStep && (!known || before.State.Members[st.Node].Name == stolen) && !st.Op.ByLeader() {
+			t.Errorf("%s: step %d is %s for it", what, st.ID, st.Op)
+		}
+	}
+	t.Logf("%s: refused after %s; members are %v, votes %v; the longest time without a write was %s", what, time.Since(began).Round(100*time.Millisecond),
+		harness.Names(r), maps.Clone(r.View.Raft), m.gapSince(e, began))
+}
+
+// validUntil is when the certificate of a host ends.
+func validUntil(t *testing.T, host string) time.Time { return certificateOf(t, host).NotAfter }
+
+func certificateOf(t *testing.T, host string) *x509.Certificate {
+	t.Helper()
+	raw, err := os.ReadFile(diskOf(host, certificates+"/node.crt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	block, _ := pem.Decode(raw)
+	c, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// expired has certificates live for a minute at most. Two hosts renew theirs while that of
+// the third, which is off, runs out; then all are off for longer than that.
+func (m *membership) expired(t *testing.T, e *harness.Recorder) {
+	before := m.whole(t)
+	life := 15 * time.Second
+	if os.Getenv("FERRYMAN_LONG") != "" {
+		life = time.Minute
+	}
+	hosts := harness.Names(before)
+	for _, h := range hosts {
+		key, err := os.ReadFile(diskOf(h, certificates+"/node.key"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		cert, err := identity.SignSelf(identity.Peer{Cluster: before.State.Cluster, Name: h}, key, life)
+		if err != nil {
+			t.Fatal(err)
+		}
+		file := diskOf(h, certificates+"/node.crt")
+		if err := errors.Join(os.WriteFile(file+".new", cert, 0o644), os.Rename(file+".new", file)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	began := time.Now()
+	m.invites(t, hosts[0]) // agents look at their certificates when something is decided
+	off := harness.Others(before)[0]
+	m.lab(t, "kill", off)
+	harness.Eventually(t, "it ran out on "+off+", and was renewed on the others", func() error {
+		for _, h := range hosts {
+			if ends := validUntil(t, h); (h == off) != time.Now().After(ends) || h != off && !ends.After(began.Add(life)) {
+				return fmt.Errorf("that of %s ends at %s", h, ends)
+			}
+		}
+		return nil
+	})
+	e.AwaitWrite(t)
+	r := m.now(t)
+	if r.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("it is epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
+	}
+	for _, h := range hosts {
+		if h == off {
+			continue
+		}
+		if said := m.run(t, h, fmt.Sprintf("journalctl --no-pager --output=cat --unit=ferryman --since=@%d | grep -i 'bad certificate\\|not valid at this time\\|the primary.s lease ran out' || true", began.Unix())); said != "" {
+			t.Errorf("%s was refused, or lost its lease: %s", h, said)
+		}
+	}
+	t.Logf("certificates of %s were renewed; it is term %d, before %d; the longest time without a write was %s", life, r.View.Term, before.View.Term, m.gapSince(e, began))
+	m.lab(t, "start", off)
+	m.valid(t, hosts)
+
+	for _, h := range hosts {
+		m.lab(t, "kill", h)
+	}
+	m.runOut(t, hosts)
+	m.back(t, e, hosts)
+	m.valid(t, hosts)
+}
+
+// runOut waits until the certificates of hosts have.
+func (m *membership) runOut(t *testing.T, hosts []string) {
+	t.Helper()
+	harness.Eventually(t, "all certificates ran out", func() error {
+		for _, h := range hosts {
+			if ends := validUntil(t, h); !time.Now().After(ends) {
+				return fmt.Errorf("that of %s ends at %s", h, ends)
+			}
+		}
+		return nil
+	})
+}
+
+// back starts hosts at the same time, all of whose certificates have run out.
+func (m *membership) back(t *testing.T, e *harness.Recorder, hosts []string) {
+	t.Helper()
+	at := time.Now()
+	var starts sync.WaitGroup
+	for _, h := range hosts {
+		starts.Go(func() {
+			if out, err := exec.Command(m.script, "start", h).CombinedOutput(); err != nil {
+				t.Errorf("start %s: %v: %s", h, err, out)
+			}
+		})
+	}
+	starts.Wait()
+	harness.Eventually(t, "writes go on", func() error { return e.AnsweredSince(at) })
+	t.Logf("with all certificates run out, writes went on %s after the hosts were started", time.Since(at).Round(100*time.Millisecond))
+}
+
+// valid waits until the cluster is whole, with certificates that are valid.
+func (m *membership) valid(t *testing.T, hosts []string) {
+	t.Helper()
+	m.whole(t)
+	harness.Eventually(t, "all certificates are valid", func() error {
+		for _, h := range hosts {
+			if ends := validUntil(t, h); time.Now().After(ends) {
+				return fmt.Errorf("that of %s ended at %s", h, ends)
+			}
+		}
+		return nil
+	})
+}
+
+// recovered loses two of three hosts for good, and goes on with the third, as docs/recover.md
+// has it. A replica is lost first, so that all that was acknowledged since is on the other.
+func (m *membership) recovered(t *testing.T, e *harness.Recorder) {
+	before := m.whole(t)
+	if slices.Contains(harness.Names(before), stolen) { // this scene was asked for alone
+		m.says(t, "n2", "leave "+stolen+" --yes")
+		m.wants(t, 3)
+		before = m.whole(t)
+	}
+	gone, left := harness.Others(before)[0], harness.Others(before)[1]
+	m.lab(t, "kill", gone)
+	e.AwaitWrite(t)
+	at := time.Now()
+	m.lab(t, "kill", harness.PrimaryHost(before))
+	m.run(t, left, "systemctl stop ferryman")
+	said := m.run(t, left, asAgent+"ferryman recover </dev/null 2>&1")
+	if !strings.Contains(said, "newest   term ") || !strings.Contains(said, "nothing was changed") {
+		t.Errorf("recover says %s", said)
+	}
+	m.run(t, left, asAgent+"ferryman recover --yes 2>&1; systemctl start ferryman")
+	harness.Eventually(t, left+" has the writes", func() error {
+		r, err := m.report(t.Context())
+		if err != nil {
+			return err
+		}
+		if db, _ := harness.StatusOf(t, r, left).Service("db"); harness.PrimaryHost(r) != left || !db.Instance.Writable {
+			return errors.New(harness.EventLog(r))
+		}
+		return nil
+	})
+	t.Logf("%s goes on alone %s after the others were lost", left, time.Since(at).Round(100*time.Millisecond))
+	for _, h := range []string{stolen, spare} {
+		m.empty(t, h)
+		m.configure(t, h)
+		m.put(t, h, map[string]string{"/srv/token": m.invites(t, left)})
+	}
+	m.everywhere(t, []string{stolen, spare}, joinAgent+" && "+startAgent)
+	e.AwaitWrite(t)
+	r := m.whole(t)
+	if got := harness.Names(r); !slices.Equal(got, slices.Sorted(slices.Values([]string{left, stolen, spare}))) {
+		t.Errorf("members are %v", got)
+	}
+	t.Logf("three hosts are a cluster again %s after two were lost; no write was acknowledged for %s", time.Since(at).Round(100*time.Millisecond), m.gapSince(e, at))
+}

@@ -1,0 +1,138 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// Three hosts lose packets, are far away, and are cut off in one direction only,
+// while a client that nobody cuts off writes to every instance. At most one takes
+// writes, and nothing that was acknowledged is lost.
+func TestHostsOnBadNetworks(t *testing.T) {
+	s := newSite(t)
+	s.form(t)
+	s.whole(t)
+	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	s.plays(t, e, []onHosts{
+		{"a replica's host is slow", s.replicaSlow},
+		{"the primary's host is slow", s.primarySlow},
+		{"the primary's host cannot hear", func(t *testing.T, e *harness.Recorder) { s.oneWay(t, e, false) }},
+		{"the primary's host cannot send", func(t *testing.T, e *harness.Recorder) { s.oneWay(t, e, true) }},
+	})
+}
+
+// How bad a network is, each way, and for how long.
+const (
+	badDelay = 50 * time.Millisecond
+	badLoss  = "5%"
+	badFor   = 20 * time.Second
+	cutFor   = 10 * time.Second
+)
+
+// slowed has a host on a bad network for a while, and returns the last report of
+// that while.
+func (s site) slowed(t *testing.T, host string) (seen ferryman.Report) {
+	t.Helper()
+	s.lab(t, "slow", host, badDelay.String(), badLoss)
+	until := time.Now().Add(badFor)
+	if took := s.dial(t, host); took < 2*badDelay {
+		t.Errorf("a connection to %s takes %s, want at least the way there and back, %s", host, took, 2*badDelay)
+	}
+	harness.Eventually(t, "the network was bad for long enough", func() error {
+		if r, err := s.report(t.Context()); err == nil {
+			seen = r
+		}
+		if left := time.Until(until); left > 0 {
+			return fmt.Errorf("%s more", left)
+		}
+		return nil
+	})
+	s.lab(t, "heal")
+	return seen
+}
+
+// dial is how long it takes to connect to a host's agent; attempts that get lost
+// do not count.
+func (s site) dial(t *testing.T, host string) (took time.Duration) {
+	t.Helper()
+	harness.Eventually(t, "a connection to "+host, func() error {
+		began := time.Now()
+		c, err := net.DialTimeout("tcp", addressOf(host)+":7440", time.Second)
+		if err != nil {
+			return err
+		}
+		took = time.Since(began)
+		return c.Close()
+	})
+	return took
+}
+
+// replicaSlow is no reason to replace anybody.
+func (s site) replicaSlow(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	at := time.Now()
+	host := harness.Others(before)[0]
+	s.slowed(t, host)
+	e.AwaitWrite(t)
+	after := s.whole(t)
+	if after.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("%s is slow, a replica's host, and it is epoch %d after %d\n%s", host, after.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(after))
+	}
+	e.CheckEpochs(t)
+	t.Logf("the longest time without a write was %s", s.gapSince(e, at))
+}
+
+// primarySlow may cost the primary its place, once.
+func (s site) primarySlow(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	at := time.Now()
+	host := harness.PrimaryHost(before)
+	s.slowed(t, host)
+	healed := time.Now()
+	after := s.whole(t)
+	if got, was := after.State.Primary.Epoch, before.State.Primary.Epoch; got > was+1 {
+		t.Errorf("while %s was slow, its primary's place changed %d times\n%s", host, got-was, harness.EventLog(after))
+	}
+	e.CheckEpochs(t)
+	t.Logf("%s of epoch %d after %s of epoch %d; whole %s after it healed; the longest time without a write was %s", harness.PrimaryHost(after), after.State.Primary.Epoch, host,
+		before.State.Primary.Epoch, time.Since(healed).Round(100*time.Millisecond), s.gapSince(e, at))
+}
+
+// oneWay has the other hosts and the api-server lose all that the primary's host
+// sends them, or the primary's host all that they send.
+func (s site) oneWay(t *testing.T, e *harness.Recorder, sent bool) {
+	before := s.whole(t)
+	at := time.Now()
+	host := harness.PrimaryHost(before)
+	for _, other := range append(harness.Others(before), "api") {
+		if from, to := host, other; sent {
+			s.lab(t, "cut", "--one-way", from, to)
+		} else {
+			s.lab(t, "cut", "--one-way", to, from)
+		}
+	}
+	after := s.succeeded(t, e, before)
+	taken := time.Since(at)
+	harness.Eventually(t, "the cut lasts", func() error {
+		if time.Since(at) < cutFor {
+			return errors.New("not long enough")
+		}
+		return nil
+	})
+	if n := s.lab(t, "heal"); n == "0" {
+		t.Error("the cut met no packet")
+	}
+	healed := time.Now()
+	s.returned(t, host, after)
+	e.CheckEpochs(t)
+	t.Logf("%s took over from %s, after %s; whole %s after it healed; the longest time without a write was %s", harness.PrimaryHost(after), host,
+		taken.Round(100*time.Millisecond), time.Since(healed).Round(100*time.Millisecond), s.gapSince(e, at))
+}

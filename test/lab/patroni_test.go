@@ -1,0 +1,276 @@
+//go:build lab
+
+package lab
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres"
+	"ferryman/test/internal/harness"
+)
+
+// A cluster of Patroni's, with etcd, moves over to Ferryman and back by the commands of
+// docs/from-patroni.md, while a client writes to every node.
+
+// patroniFiles are those of a host under Patroni, with its data where Debian has them. HOME is
+// where its programs are.
+var patroniFiles = map[string]string{
+	"/etc/patroni/patroni.yml": `scope: orders
+name: NAME
+restapi: {listen: "ADDRESS:8008", connect_address: "ADDRESS:8008"}
+etcd3: {hosts: ["n1:2379", "n2:2379", "n3:2379"]}
+bootstrap:
+  dcs:
+    ttl: 20
+    loop_wait: 1
+    retry_timeout: 3
+    slots: {barman: {type: physical}, changes: {type: logical, database: postgres, plugin: test_decoding}}
+    postgresql:
+      use_pg_rewind: true
+      parameters: {max_connections: 77, work_mem: 7MB, wal_level: logical}
+      pg_hba:
+      - local all all peer
+      - host all,replication all samenet scram-sha-256
+      - host all nobody 192.0.2.0/24 reject
+  initdb: [{encoding: UTF8}, data-checksums]
+postgresql:
+  listen: "0.0.0.0:5432"
+  connect_address: "NAME:5432"
+  data_dir: /var/lib/postgresql/15/main
+  config_dir: /etc/postgresql/15/main
+  bin_dir: /usr/lib/postgresql/15/bin
+  pgpass: /var/lib/postgresql/pgpass
+  authentication:
+    superuser: {username: postgres, password: "` + ownerPassword + `"}
+    replication: {username: replicator, password: "` + ownerPassword + `"}
+`,
+	"/etc/systemd/system/etcd.service": `[Service]
+Type=notify
+ExecStart=HOME/bin/etcd --name NAME --data-dir /var/lib/etcd --listen-peer-urls http://ADDRESS:2380 --initial-advertise-peer-urls http://ADDRESS:2380 --listen-client-urls http://ADDRESS:2379 --advertise-client-urls http://ADDRESS:2379 --initial-cluster n1=http://10.77.0.11:2380,n2=http://10.77.0.12:2380,n3=http://10.77.0.13:2380
+[Install]
+WantedBy=multi-user.target
+`,
+	// As Debian has it, with another name of the configuration.
+	"/etc/systemd/system/patroni.service": `[Service]
+User=postgres
+Group=postgres
+ExecStart=HOME/bin/patroni /etc/patroni/patroni.yml
+ExecReload=/bin/kill -s HUP $MAINPID
+KillMode=process
+TimeoutSec=30
+Restart=on-failure
+[Install]
+WantedBy=multi-user.target
+`,
+}
+
+// underPatroni makes the hosts a cluster of Patroni's.
+func (s postgresSite) underPatroni(t *testing.T) {
+	t.Helper()
+	home := os.Getenv(harness.PatroniEnv)
+	if home == "" {
+		t.Fatalf("%s names no Patroni: scripts/patroni-newer brings Debian's newest", harness.PatroniEnv)
+	}
+	files := map[string]string{}
+	for path, text := range patroniFiles {
+		files[path] = strings.ReplaceAll(text, "HOME", home)
+	}
+	for _, h := range labHosts {
+		s.packaged(t, h)
+		s.put(t, h, files)
+		to := filepath.Join(s.lab(t, "root", h), home)
+		if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := exec.Command("cp", "-a", home, to).CombinedOutput(); err != nil {
+			t.Fatalf("cp: %v: %s", err, out)
+		}
+		s.run(t, h, `systemctl disable --now postgresql@15-main postgresql 2>/dev/null
+			rm -r /var/lib/postgresql/15/main
+			ln -s `+home+`/bin/patronictl /usr/local/bin/
+			chown -R postgres /etc/patroni /etc/postgresql/15/main; chmod 600 /etc/patroni/patroni.yml
+			systemctl daemon-reload; systemctl enable --now --no-block etcd`) // it is ready once most are there
+	}
+	for _, h := range labHosts { // the first one makes the database
+		s.run(t, h, "systemctl enable --now patroni")
+		harness.Eventually(t, "the database of "+h+" answers", func() error {
+			if said := s.sql(h, "select 1"); said != "1" {
+				return errors.New(said)
+			}
+			return nil
+		})
+	}
+	s.streams(t, labHosts[0])
+}
+
+// streams waits until two replicas follow the database of a host.
+func (s postgresSite) streams(t *testing.T, host string) {
+	t.Helper()
+	harness.Eventually(t, "two replicas follow "+host, func() error {
+		if said := s.sql(host, "select count(*) from pg_stat_replication where state = 'streaming'"); said != "2" {
+			return errors.New(said)
+		}
+		return nil
+	})
+}
+
+// belongings are what a move must not change: slots of others, who is let in, and parameters.
+func (s postgresSite) belongings(host string) string {
+	return s.sql(host, `select 'slot', slot_name, plugin, slot_type, wal_status from pg_replication_slots where slot_name !~ '^(ferryman_|n[1-9]$)' order by 2;
+		select 'rule', type, database, user_name, address, netmask, auth_method from pg_hba_file_rules order by line_number;
+		select 'parameter', name, setting from pg_settings where name ~ '^(max_|work_mem|wal_level|wal_log_hints|shared_|archive|ssl|log_|port|data_|lc_|timezone|track)' order by name`)
+}
+
+// keeps wants all that belonged to the database before. Ferryman adds a rule for its agents, and
+// bounds what slots keep, which is no parameter of Patroni's.
+func (s postgresSite) keeps(t *testing.T, host, before string) {
+	t.Helper()
+	now := s.belongings(host)
+	for line := range strings.Lines(before) {
+		if line = strings.TrimSpace(line); !strings.Contains(now, line) && !strings.HasPrefix(line, "parameter|max_slot_wal_keep_size|") {
+			t.Errorf("%s has lost %s", host, line)
+		}
+	}
+}
+
+// TestMovingFromPatroni: nothing that was acknowledged is lost on the way there and back, and
+// nothing that belongs to the cluster.
+func TestMovingFromPatroni(t *testing.T) {
+	s := postgresSite{newSite(t)}
+	s.underPatroni(t)
+	first := labHosts[0]
+	s.sql(first, "create table ferryman_demo (k text primary key, v text)")
+	harness.Eventually(t, "Patroni has made the slots of others", func() error {
+		if said := s.sql(first, "select count(*) from pg_replication_slots where slot_name in ('barman', 'changes')"); said != "2" {
+			return errors.New(said)
+		}
+		return nil
+	})
+	addresses := func(context.Context) (ferryman.Report, error) { // the same whoever manages them
+		r := ferryman.Report{State: ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{}}}
+		for _, h := range labHosts {
+			r.State.Members[ferryman.NodeID(h)] = ferryman.Member{Name: h, Services: []ferryman.Service{{Address: h + ":5432"}}}
+		}
+		return r, nil
+	}
+	e := harness.StartRecorder(t, addresses, "a", harness.Acknowledged, openPostgres)
+	e.AwaitWriteSoon(t)
+	before := s.belongings(first)
+	t.Logf("under Patroni:\n%s", before)
+
+	at := time.Now()
+	s.moves(t, "Prepare", "Move")
+	s.whole(t)
+	t.Logf("moved to Ferryman after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(e, at))
+	s.keeps(t, first, before)
+	s.switchedOver(t, e)
+
+	at = time.Now()
+	s.moves(t, "Move back")
+	s.streams(t, first)
+	e.AwaitWrite(t)
+	t.Logf("moved back after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(e, at))
+	s.keeps(t, first, before)
+	s.keptAll(t, e, first)
+}
+
+// moves types sections of the page. Above each block it says where: on every node, on n1, or on the
+// others.
+func (s postgresSite) moves(t *testing.T, sections ...string) {
+	t.Helper()
+	for _, section := range sections {
+		for _, block := range commandsOf(t, "from-patroni.md", section) {
+			hosts := labHosts
+			where, _, _ := strings.Cut(block, "\n")
+			if strings.Contains(where, "stream") {
+				s.allStream(t)
+			}
+			if strings.Contains(where, "patronictl list") {
+				harness.Eventually(t, "Patroni has all three", func() error {
+					said, _ := s.try(labHosts[0], "patronictl", "-c", "/etc/patroni/patroni.yml", "list")
+					if !strings.Contains(said, "Leader") || strings.Count(said, "streaming") != 2 {
+						return errors.New(said)
+					}
+					return nil
+				})
+			}
+			if strings.HasSuffix(where, "unless it is the primary again") && harness.PrimaryHost(s.now(t)) == labHosts[0] {
+				continue
+			}
+			switch {
+			case strings.HasPrefix(where, "# n1"):
+				hosts = labHosts[:1]
+			case strings.HasPrefix(where, "# n2"):
+				hosts = labHosts[1:]
+			case !strings.HasPrefix(where, "# every node"):
+				t.Fatalf("%s does not say where it is typed:\n%s", section, block)
+			}
+			for _, h := range hosts {
+				typed := block
+				if strings.Contains(block, "TOKEN") {
+					typed = strings.ReplaceAll(block, "TOKEN", s.token(t))
+				}
+				t.Logf("%s: %s%s", h, typed, s.types(t, h, typed))
+			}
+		}
+	}
+}
+
+// allStream waits until both replicas have said that they follow the primary.
+func (s postgresSite) allStream(t *testing.T) {
+	t.Helper()
+	harness.Eventually(t, "both replicas stream, by their units", func() error {
+		r, err := s.report(t.Context())
+		if err != nil {
+			return err
+		}
+		for id, m := range r.State.Members {
+			if id == r.State.Primary.Node {
+				continue
+			}
+			if db, ok := r.View.Nodes[id].Status.Service(r.State.Primary.Slot); !ok || !db.Instance.Healthy || !db.Instance.Streaming || db.Unit.Other != "" {
+				return fmt.Errorf("%s: %s %s", m.Name, db.Instance.Reason, db.Unit.Other)
+			}
+		}
+		return nil
+	})
+}
+
+// keptAll ends the client and reads back what was acknowledged. At no time did two instances take
+// writes: then they would take turns.
+func (s postgresSite) keptAll(t *testing.T, e *harness.Recorder, primary string) {
+	t.Helper()
+	e.Stop()
+	writes := slices.DeleteFunc(e.Written(), func(w harness.Attempt) bool { return w.Outcome != harness.Acknowledged })
+	slices.SortFunc(writes, func(a, b harness.Attempt) int { return a.Answered.Compare(b.Answered) })
+	var turns []string
+	var keys []string
+	for _, w := range writes {
+		keys = append(keys, w.Key)
+		if len(turns) == 0 || turns[len(turns)-1] != w.Instance {
+			turns = append(turns, w.Instance)
+		}
+	}
+	held, err := postgres.Read(t.Context(), reachable(primary+":5432"), "", ownerPassword, keys)
+	if err != nil {
+		t.Fatal(err)
+	}
+	lost := harness.Missing(writes, harness.Acknowledged, held)
+	t.Logf("%d writes were acknowledged, by %s; %d are lost", len(writes), strings.Join(turns, ", "), len(lost))
+	if len(lost) > 0 {
+		t.Errorf("%d acknowledged writes are lost, the first %+v", len(lost), lost[0])
+	}
+	if len(writes) < 1000 || len(turns) > 20 {
+		t.Errorf("%d writes by %d instances in turn; want at least 1000, and one primary at a time", len(writes), len(turns))
+	}
+}

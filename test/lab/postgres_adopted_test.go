@@ -1,0 +1,72 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// TestPostgreSQLIsAdoptedOnHosts: a primary that serves, as its owner set it up, becomes that of a
+// cluster, and nothing of it changes.
+func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
+	s := postgresSite{newSite(t)}
+	first := labHosts[0]
+	for _, h := range labHosts {
+		s.run(t, h, `cd /etc/postgresql/15/main
+		printf "listen_addresses = '*'\nwork_mem = 7MB\nmax_connections = 77\n" >conf.d/own.conf
+		echo "host all postgres samenet scram-sha-256" >>pg_hba.conf`)
+	}
+	s.run(t, first, "systemctl restart "+instance)
+	for _, query := range []string{
+		"alter role postgres password '" + ownerPassword + "'",
+		"create table ferryman_demo (k text primary key, v text); create table kept (n int); insert into kept values (1)",
+		"select pg_create_physical_replication_slot('barman', true)",
+		"alter system set maintenance_work_mem = '77MB'", "select pg_reload_conf()",
+	} {
+		if said := s.sql(first, query); strings.Contains(said, "ERROR") {
+			t.Fatal(said)
+		}
+	}
+	page, found := commands(t, "From a running cluster"), commands(t, "From nothing")
+	s.types(t, first, page[0])
+	state := func() string {
+		return s.property(t, first, instance, "MainPID") + s.sql(first, `select pg_postmaster_start_time();
+			select slot_name, restart_lsn is not null from pg_replication_slots where slot_name !~ '^ferryman_';
+			select * from pg_hba_file_rules; select name, setting from pg_settings where name not in ('synchronous_standby_names', 'transaction_read_only') and source !~ 'client|session'`)
+	}
+	before := state()
+	s.found(t, page[1], found[1], page[2]+found[2])
+	harness.Soon(t, "the database is found, and left alone", func() error {
+		r, err := s.report(t.Context())
+		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "foreign-data" }) {
+			err = errors.New("nobody says so")
+		}
+		return err
+	})
+	early := harness.StartRecorder(t, s.report, "early", harness.Acknowledged, openPostgres) // before there is any epoch
+	for line := range strings.Lines(page[3]) {
+		command, _, _ := strings.Cut(strings.TrimPrefix(line, "ferryman "), "#")
+		t.Log(s.says(t, first, strings.TrimSpace(command)))
+	}
+	r := s.whole(t)
+	early.AwaitWrite(t)
+	s.keptAll(t, early, first)
+	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, openPostgres)
+	if now := state(); now != before || harness.PrimaryHost(r) != first {
+		t.Errorf("adopted, the primary is %s, and its database is\n%s\nbefore\n%s", harness.PrimaryHost(r), now, before)
+	}
+	e.AwaitWrite(t)
+	for _, h := range harness.Others(r) {
+		if got := s.sql(h, "select n from kept"); got != "1" {
+			t.Errorf("%s has %q of what was there before; want 1", h, got)
+		}
+	}
+	s.switchedOver(t, e)
+	e.Verify(t, s.whole(t), onNames{})
+}

@@ -1,0 +1,67 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// Scenes of TestPostgreSQLOnHosts: disks that are full, or hang.
+
+// primaryOnVolume moves a directory of a standby to a volume of its own, where it stays, and makes
+// that one the primary. Each host has room for one volume.
+func (s postgresSite) primaryOnVolume(t *testing.T, e *harness.Recorder, host, move string) ferryman.Report {
+	t.Helper()
+	if r := s.whole(t); harness.PrimaryHost(r) == host {
+		s.handsOver(t, e, harness.Others(r)[0])
+		s.whole(t)
+	}
+	s.run(t, host, "systemctl stop ferryman; systemctl stop ferryman-guard "+instance)
+	s.lab(t, "volume", host, "2G")
+	s.run(t, host, move+"; ferryman setup; systemctl start ferryman")
+	s.comesTrue(t, host, "select pg_is_in_recovery()")
+	s.whole(t)
+	s.handsOver(t, e, host)
+	return s.whole(t)
+}
+
+// walFull has the primary write until there is no room for WAL. A standby takes its place, the
+// status says why, and it comes back once there is room.
+func (s postgresSite) walFull(t *testing.T, e *harness.Recorder) {
+	host := labHosts[0]
+	before := s.primaryOnVolume(t, e, host,
+		"chown postgres /volume; mv "+pgData+"/pg_wal /volume; ln -s /volume/pg_wal "+pgData)
+	at := time.Now()
+	makeRoom := s.meanwhile(t, host,
+		"fallocate -l $(($(df --output=avail -k /volume | tail -1) - 24576))K /volume/ballast", "rm /volume/ballast")
+	harness.Eventually(t, "the server has no room for a segment", func() error {
+		if said := s.sql(host, segments(1)[0]); strings.Contains(said, "|") {
+			return errors.New("it is at " + said)
+		}
+		return nil
+	})
+	after := s.succeeded(t, e, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
+	s.prints(t, host, "status", "disk is full")
+	makeRoom()
+	s.returned(t, host, after)
+}
+
+// diskFrozen has every write to the primary's disk hang. Its server still answers queries, and no
+// signal ends those of its processes that wait for the disk.
+func (s postgresSite) diskFrozen(t *testing.T, e *harness.Recorder) {
+	host := labHosts[1]
+	before := s.primaryOnVolume(t, e, host, "mv "+pgHome+" /volume; mkdir "+pgHome+"; mount --bind /volume/15 "+pgHome)
+	at := time.Now()
+	s.lab(t, "freeze", host)
+	after := s.succeeded(t, e, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
+	s.lab(t, "heal")
+	s.returned(t, host, after)
+}

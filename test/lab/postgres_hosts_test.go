@@ -1,0 +1,132 @@
+//go:build lab
+
+package lab
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// postgresScene begins and ends with a whole cluster, and has a client of its own: each can be run
+// alone.
+type postgresScene struct {
+	name     string
+	play     func(*testing.T, *harness.Recorder)
+	database string // what the document says of it; empty is onTwo
+	writers  int    // for each host; zero is one
+	long     bool   // only with FERRYMAN_LONG
+}
+
+const asynchronous = ", durability: local"
+
+func (s postgresSite) scenes() []postgresScene {
+	return []postgresScene{
+		{name: "switchovers in a row", play: s.manySwitchovers, writers: 8},
+		{name: "a switchover is called off", play: s.calledOff},
+		// Early, as after three failovers the cluster chooses nobody by itself.
+		{name: "a backend does not end", play: s.backendStays, long: true},
+		{name: "durability is required", play: s.keepsTheGuarantee, long: true},
+		{name: "the primary's host is cut off", play: s.cutFromOthers},
+		{name: "the postmaster is stopped", play: s.frozen},
+		{name: "the postmaster is killed", play: s.postmasterEnds},
+		{name: "a backend crashes", play: s.backendCrashes},
+		{name: "the primary's host is lost while a standby lacks writes", play: s.lostWithOneBehind},
+		{name: "an old primary is started by hand", play: s.oldPrimaryByHand},
+		{name: "a backend is orphaned", play: s.orphaned},
+		{name: "agent and guard are killed", play: s.sidecarKilled, long: true},
+		{name: "the agent hangs", play: s.agentHangs, long: true},
+		{name: "hosts are rebooted", play: s.rebooted, long: true},
+		{name: "a slow recovery", play: s.recoversSlowly, long: true},
+		{name: "the package is installed again", play: s.reinstalled, long: true},
+		{name: "a primary that cannot start again", play: s.startsNoMore, long: true},
+		{name: "all hosts lose their power", play: s.allLost, long: true},
+		{name: "durability is preferred", play: s.keepsWriting, database: ", durability: preferred", long: true},
+		{name: "durability is local", play: s.cutWithoutStandbys, database: asynchronous},
+		{name: "a rewind fails", play: s.rewindFails, long: true},
+		{name: "queries hold up the standbys", play: s.lostBehindQueries, database: withLongQueries, long: true},
+		{name: "a standby is away for long", play: s.awayForLong, database: withLittleWAL, long: true},
+		{name: "receivers that never confirm", play: s.neverConfirmed, database: withStreams, long: true},
+		{name: "a stuck standby", play: s.besideAStuckStandby, database: withStreams, long: true},
+		{name: "the archive hangs", play: s.slowArchiver, database: withArchive, long: true},
+		{name: "called off while the archive hangs", play: s.calledOffWithBacklog, database: withArchive, long: true},
+		{name: "room for more clients, and for fewer", play: s.resized, long: true},
+		// These come last: a volume is not mounted again after a boot.
+		{name: "the disk of the WAL is full", play: s.walFull, long: true},
+		{name: "the disk is frozen", play: s.diskFrozen, long: true},
+	}
+}
+
+// TestPostgreSQLOnHosts: three hosts with Debian's package become a cluster, which keeps what it
+// acknowledged whatever happens to its hosts, its processes and its packages.
+func TestPostgreSQLOnHosts(t *testing.T) {
+	s := postgresSite{newSite(t)}
+	page := commands(t, "From nothing")
+	began := time.Now()
+	s.found(t, page[0], page[1], page[2])
+	first := harness.PrimaryHost(s.whole(t))
+	t.Logf("%d hosts are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
+	s.types(t, labHosts[1], page[3])
+	s.executes(t, first, "create table ferryman_demo (k text primary key, v text)")
+	for i, scene := range s.scenes() {
+		if scene.long && !harness.Long() {
+			continue
+		}
+		if !t.Run(scene.name, func(t *testing.T) { s.performs(t, strconv.Itoa(i), scene) }) {
+			s.whole(t) // or no other scene can follow
+		}
+	}
+}
+
+// performs plays a scene under a client of that name, and judges what that wrote.
+func (s postgresSite) performs(t *testing.T, client string, scene postgresScene) {
+	before, began := s.now(t), time.Now()
+	t.Cleanup(func() {
+		s.lab(t, "heal")
+		for _, h := range labHosts {
+			if _, err := s.try(h, "true"); err != nil {
+				s.lab(t, "start", h)
+			}
+		}
+	})
+	defer func() {
+		if t.Failed() {
+			s.explains(t, before, began)
+		}
+	}()
+	s.wants(t, cmp.Or(scene.database, onTwo))
+	least, open := harness.Acknowledged, openPostgres
+	if scene.database == asynchronous {
+		least, open = harness.Accepted, openUnpromised
+	} else {
+		s.reports(t, "writes wait for a standby", func(r ferryman.Report) bool { return r.State.Primary.SyncReplicas > 0 })
+	}
+	writers := max(1, scene.writers)
+	calm := harness.Load{writers, time.Duration(writers) * 10 * time.Millisecond, 500 * time.Millisecond}
+	e := calm.Start(t, s.report, client, least, open)
+	e.AwaitWriteSoon(t)
+	scene.play(t, e)
+	e.AwaitWrite(t)
+	e.Verify(t, s.whole(t), onNames{})
+	for _, h := range labHosts { // the disks of the hosts are in memory
+		s.run(t, h, "ferryman set-aside remove --older-than 0s")
+	}
+}
+
+// explains tells what cluster and servers have said since a scene began.
+func (s postgresSite) explains(t *testing.T, before ferryman.Report, began time.Time) {
+	if r, err := s.report(t.Context()); err == nil {
+		status, _ := s.try(harness.NameOf(r, r.View.Self), "ferryman", "status")
+		t.Logf("the scene went so:\n%s%s", eventsBetween(before, r), status)
+	}
+	for _, h := range labHosts {
+		said, _ := s.try(h, "sh", "-c", fmt.Sprintf(`journalctl -o cat --since=@%d -u %s -u ferryman-guard |
+			grep -v 'read-only trans\|STATEMENT\|DETAIL\|FATAL:  the database system is' | tail -n 40; ps -u postgres -o pid,stat,args`, began.Unix(), instance))
+		t.Logf("the server of %s:\n%s", h, said)
+	}
+}

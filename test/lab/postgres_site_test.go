@@ -1,0 +1,279 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// Debian's PostgreSQL on hosts with systemd, made a cluster by the commands of docs/postgresql.md
+// as they are written there.
+
+// commands are what a section of docs/postgresql.md has one type, block by block.
+func commands(t *testing.T, section string) []string {
+	t.Helper()
+	return commandsOf(t, "postgresql.md", section)
+}
+
+// commandsOf are those of a page.
+func commandsOf(t *testing.T, page, section string) (blocks []string) {
+	t.Helper()
+	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", page))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, text, found := strings.Cut(string(raw), "\n## "+section+"\n")
+	text, _, _ = strings.Cut(text, "\n## ")
+	if !found {
+		t.Fatalf("docs/%s has no section %q", page, section)
+	}
+	for {
+		_, rest, more := strings.Cut(text, "```sh\n")
+		if !more {
+			return blocks
+		}
+		block, after, _ := strings.Cut(rest, "```")
+		blocks, text = append(blocks, block), after
+	}
+}
+
+// ownerPassword is the one that the page has.
+const ownerPassword = "a password of yours"
+
+// postgresSite is a lab whose hosts have Debian's PostgreSQL.
+type postgresSite struct{ site }
+
+// packaged is the name that the page has for the package, where the hosts have it.
+func (s postgresSite) packaged(t *testing.T, host string) {
+	t.Helper()
+	s.copy(t, host, "/srv/ferryman_0.1.1_amd64.deb", deb(t))
+}
+
+// inSrv is where a person types what the page has.
+const inSrv = "cd /srv; export DEBIAN_FRONTEND=noninteractive\n"
+
+// types runs a block of the page on a host.
+func (s postgresSite) types(t *testing.T, host, block string) string {
+	t.Helper()
+	return s.run(t, host, inSrv+block)
+}
+
+// token is one that a member gives out, once it has elected a leader.
+func (s postgresSite) token(t *testing.T) string {
+	t.Helper()
+	return s.run(t, labHosts[0], "timeout 30 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'")
+}
+
+// found follows the page: every host, all at once, then the first, then the others.
+func (s postgresSite) found(t *testing.T, every, first, others string) {
+	t.Helper()
+	said, failed := make([]string, len(labHosts)), make([]error, len(labHosts))
+	var hosts sync.WaitGroup
+	for i, h := range labHosts {
+		s.packaged(t, h)
+		hosts.Go(func() { said[i], failed[i] = s.try(h, "sh", "-euc", inSrv+every) })
+	}
+	hosts.Wait()
+	for i, h := range labHosts {
+		t.Logf("%s: %s", h, said[i])
+	}
+	if err := errors.Join(failed...); err != nil {
+		t.Fatal(err)
+	}
+	s.types(t, labHosts[0], first)
+	for _, h := range labHosts[1:] {
+		s.types(t, h, strings.ReplaceAll(others, "TOKEN", s.token(t)))
+	}
+}
+
+// wants has the next generation of the page's document accepted, with more of the database in it,
+// and returns when the cluster has arrived there.
+func (s postgresSite) wants(t *testing.T, database string) ferryman.Report {
+	t.Helper()
+	next := s.now(t).State.Accepted.Document.Generation + 1
+	for _, h := range labHosts {
+		s.put(t, h, map[string]string{"/etc/ferryman/desired.yaml": fmt.Sprintf("cluster: orders\ngeneration: %d\nnodes: %d\n"+
+			"rollout: {canary: 0}\ndatabase: {engine: postgresql, failover: {mode: automatic}%s}\n", next, len(labHosts), database)})
+	}
+	harness.Soon(t, fmt.Sprintf("generation %d is accepted", next), func() error {
+		if got := s.now(t).State.Accepted.Document.Generation; got != next {
+			return fmt.Errorf("it is %d", got)
+		}
+		return nil
+	})
+	return s.whole(t)
+}
+
+// onTwo has every acknowledged write on two hosts.
+const onTwo = ", durability: required"
+
+// sql asks the database of a host as its owner, from within.
+func (s postgresSite) sql(host, query string) string {
+	said, _ := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", query)
+	return strings.TrimSpace(said)
+}
+
+// takesNoWrites asks a database that runs.
+func (s postgresSite) takesNoWrites(t *testing.T, host, when string) {
+	t.Helper()
+	said := ""
+	harness.Soon(t, "the database of "+host+" answers "+when, func() error {
+		if said = s.sql(host, "select pg_is_in_recovery()"); said != "t" && said != "f" {
+			return errors.New(said)
+		}
+		return nil
+	})
+	if write := s.sql(host, "insert into kept values (-1)"); said != "t" || !strings.Contains(write, "read-only transaction") {
+		t.Errorf("the database of %s %s is in recovery: %q, and says to a write %q; want t, and that it is read-only", host, when, said, write)
+	}
+}
+
+// succeeded is that of any site. After three failovers within minutes the next one takes a person's
+// word.
+func (s postgresSite) succeeded(t *testing.T, e *harness.Recorder, before ferryman.Report) ferryman.Report {
+	t.Helper()
+	harness.Soon(t, "a failover, or the question whether there is to be one", func() error {
+		r, err := s.report(t.Context())
+		if err != nil || r.State.Primary.Epoch != before.State.Primary.Epoch {
+			return err
+		}
+		if !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "flapping" }) {
+			return errors.New("neither yet")
+		}
+		said, err := s.try(harness.Others(before)[0], "ferryman", "failover")
+		if err != nil {
+			err = fmt.Errorf("%w: %s", err, said)
+		}
+		return err
+	})
+	return s.site.succeeded(t, e, before)
+}
+
+// pgHome has pgData, and what the engine keeps beside that.
+const pgHome = "/var/lib/postgresql/15"
+
+// executes runs statements, each in a transaction of its own, and returns what the last one says.
+func (s postgresSite) executes(t *testing.T, host string, statements ...string) string {
+	t.Helper()
+	psql := []string{"exec", host, "timeout", fmt.Sprint(sandbox.Timeout.Seconds()),
+		"runuser", "-u", "postgres", "--", "psql", "-XAtq", "-vON_ERROR_STOP=1"}
+	for _, statement := range statements {
+		psql = append(psql, "-c", statement)
+	}
+	said := s.lab(t, psql...)
+	return said[strings.LastIndexByte(said, '\n')+1:]
+}
+
+// comesTrue waits until the database of a host says yes to a query.
+func (s postgresSite) comesTrue(t *testing.T, host, query string) {
+	t.Helper()
+	harness.Soon(t, host+": "+query, func() error {
+		if said := s.sql(host, query); said != "t" {
+			return fmt.Errorf("it says %q", said)
+		}
+		return nil
+	})
+}
+
+// prints waits until what a command of ferryman prints matches a pattern.
+func (s postgresSite) prints(t *testing.T, host, command, pattern string) {
+	t.Helper()
+	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`)) // lines are wrapped
+	harness.Soon(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
+		if said, _ := s.try(host, "sh", "-c", "ferryman "+command); !want.MatchString(said) {
+			return errors.New(said)
+		}
+		return nil
+	})
+}
+
+// reports waits for a report of which something is true.
+func (s postgresSite) reports(t *testing.T, what string, is func(ferryman.Report) bool) (r ferryman.Report) {
+	t.Helper()
+	harness.Soon(t, what, func() (err error) {
+		if r, err = s.report(t.Context()); err == nil && !is(r) {
+			err = fmt.Errorf("the cluster waits for %v", r.Decision.Waits)
+		}
+		return err
+	})
+	return r
+}
+
+// waitsWith is true of a report whose plan waits for that reason.
+func waitsWith(code string) func(ferryman.Report) bool {
+	return func(r ferryman.Report) bool {
+		return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == code })
+	}
+}
+
+// instanceOn is what the engine of a host says in a report.
+func instanceOn(r ferryman.Report, host string) ferryman.Instance {
+	m, _ := r.State.Member(host)
+	db, _ := r.View.Nodes[m.ID].Status.Service(r.State.Primary.Slot)
+	return db.Instance
+}
+
+// eventsBetween are the texts of the events that a later report has and an earlier one has not.
+func eventsBetween(before, after ferryman.Report) string {
+	last := before.State.Events[len(before.State.Events)-1].Seq
+	after.State.Events = slices.DeleteFunc(slices.Clone(after.State.Events), func(e ferryman.Event) bool {
+		return e.Seq <= last
+	})
+	return harness.EventLog(after)
+}
+
+// meanwhile runs a command on a host, and another that undoes it when the function that it returns
+// is called, or else at the end of the scene.
+func (s postgresSite) meanwhile(t *testing.T, host, do, undo string) func() {
+	t.Helper()
+	s.run(t, host, do)
+	back := sync.OnceFunc(func() {
+		if said, err := s.try(host, "sh", "-euc", undo); err != nil {
+			t.Errorf("%s: %s: %v: %s", host, undo, err, said)
+		}
+	})
+	t.Cleanup(back)
+	return back
+}
+
+// inBackground runs a program on a host as the owner of the database, in a unit of that name.
+func (s postgresSite) inBackground(t *testing.T, host, name, program string) (stop func()) {
+	t.Helper()
+	return s.meanwhile(t, host, "systemd-run -q --collect --uid=postgres --unit="+name+" "+program,
+		"systemctl stop "+name+" || true") // it may have ended
+}
+
+// suspends stops the process of a host's server that pg_stat_activity shows under a condition.
+func (s postgresSite) suspends(t *testing.T, host, condition string) (pid string, resume func()) {
+	t.Helper()
+	s.comesTrue(t, host, "select count(*) = 1 from pg_stat_activity where "+condition)
+	pid = s.executes(t, host, "select pid from pg_stat_activity where "+condition)
+	return pid, s.meanwhile(t, host, "kill -STOP "+pid, "kill -CONT "+pid+" || true")
+}
+
+const walReceiver = "backend_type = 'walreceiver'"
+
+// keepsDown stops the database of a host so that its agent, which goes on to vote, cannot start it.
+func (s postgresSite) keepsDown(t *testing.T, host string) (release func()) {
+	t.Helper()
+	const auto = pgData + "/postgresql.auto.conf"
+	return s.meanwhile(t, host, "echo \"shared_preload_libraries = 'nope'\" >>"+auto+"; systemctl stop "+instance,
+		"sed -i /nope/d "+auto+"; systemctl start "+instance)
+}
+
+// segments are statements that use up so many segments of WAL, with next to no work.
+func segments(n int) []string {
+	return slices.Repeat([]string{"select pg_logical_emit_message(false, '', ''), pg_switch_wal()"}, n)
+}

@@ -1,0 +1,171 @@
+//go:build lab
+
+package lab
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// Scenes of TestPostgreSQLOnHosts: planned switchovers, and what stands in their way.
+
+// switchedOver moves the primary to another host, and back.
+func (s postgresSite) switchedOver(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	home := harness.PrimaryHost(before)
+	for _, to := range []string{harness.Others(before)[0], home} {
+		at := time.Now()
+		s.says(t, to, "switchover "+to)
+		after := s.whole(t)
+		if harness.PrimaryHost(after) != to {
+			t.Errorf("after a switchover to %s the primary is %s\n%s", to, harness.PrimaryHost(after), harness.EventLog(after))
+		}
+		t.Logf("switched over to %s: no write was acknowledged for %s", to, s.gapSince(e, at))
+	}
+}
+
+// handsOver has one switchover succeed, at the first try.
+func (s postgresSite) handsOver(t *testing.T, e *harness.Recorder, to string) time.Duration {
+	t.Helper()
+	at := time.Now()
+	s.run(t, to, "ferryman switchover --yes "+to)
+	e.AwaitWrite(t)
+	if after := s.now(t); harness.PrimaryHost(after) != to {
+		t.Fatalf("after a switchover to %s the primary is %s", to, harness.PrimaryHost(after))
+	}
+	return s.gapSince(e, at)
+}
+
+// manySwitchovers goes round all hosts. Each successor has all, so that nobody is rewound.
+func (s postgresSite) manySwitchovers(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	var gaps []time.Duration
+	for range harness.Rounds(5, 50) {
+		next := slices.Index(labHosts, harness.PrimaryHost(s.whole(t))) + 1
+		gaps = append(gaps, s.handsOver(t, e, labHosts[next%len(labHosts)]))
+	}
+	after := s.whole(t)
+	if got := after.State.Primary.Epoch - before.State.Primary.Epoch; got != uint64(len(gaps)) {
+		t.Errorf("%d switchovers took %d epochs", len(gaps), got)
+	}
+	for _, h := range labHosts {
+		if aside := instanceOn(after, h).SetAside; len(aside) > len(instanceOn(before, h).SetAside) {
+			t.Errorf("%s had what a successor lacked: %v", h, aside)
+		}
+	}
+	t.Logf("%d switchovers: no write was acknowledged for %s (median), at most %s", len(gaps), harness.Median(gaps), slices.Max(gaps))
+}
+
+// calledOff switches over to a standby that receives nothing: the old primary serves again.
+func (s postgresSite) calledOff(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	to, at := harness.Others(before)[0], time.Now()
+	_, resume := s.suspends(t, to, walReceiver)
+	if said, err := s.try(to, "ferryman", "switchover", "--yes", to); err == nil {
+		t.Errorf("%s lacks writes, and the switchover succeeded: %s", to, said)
+	}
+	if strings.Contains(eventsBetween(before, s.now(t)), "switchoverTimeout") {
+		t.Error("writes waited for switchoverTimeout; want writeBudget to bound that")
+	}
+	e.AwaitWrite(t)
+	t.Logf("called off: no write was acknowledged for %s", s.gapSince(e, at))
+	resume()
+	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
+		t.Errorf("the primary is %s, and was %s", harness.PrimaryHost(after), harness.PrimaryHost(before))
+	}
+}
+
+// backendStays switches over while a backend takes no notice of the shutdown, as one in a long
+// call of an extension. After switchoverTimeout the server is killed, and writes go on.
+func (s postgresSite) backendStays(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	to := harness.Others(before)[0]
+	s.idleSession(t, harness.PrimaryHost(before))
+	at := time.Now()
+	said, _ := s.try(to, "ferryman", "switchover", "--yes", to)
+	s.recovered(t, e, before)
+	t.Logf("no write was acknowledged for %s: %s", s.gapSince(e, at), said)
+}
+
+// withStreams lets consumers of changes in, and has a server wait for its receivers without end.
+const withStreams = onTwo + ", parameters: {wal_level: logical, wal_sender_timeout: '0'}"
+
+// neverConfirmed switches over while a program receives WAL and confirms none. A shutdown waits for
+// a physical receiver after its checkpoint, and for a logical one before.
+func (s postgresSite) neverConfirmed(t *testing.T, e *harness.Recorder) {
+	for _, receiver := range []string{
+		"pg_receivewal --no-loop --directory=$(runuser -u postgres -- mktemp -d)",
+		"pg_recvlogical --no-loop --dbname=postgres --slot=changes --create-slot --start --file=/tmp/changes",
+	} {
+		before := s.whole(t)
+		host, name := harness.PrimaryHost(before), strings.Fields(receiver)[0]
+		stop := s.inBackground(t, host, name, receiver)
+		s.comesTrue(t, host, "select state = 'streaming' from pg_stat_replication where application_name = '"+name+"'")
+		s.run(t, host, "systemctl kill --signal=STOP "+name)
+		t.Logf("with %s: no write was acknowledged for %s", name, s.handsOver(t, e, harness.Others(before)[0]))
+		s.returned(t, host, s.now(t))
+		stop()
+		s.executes(t, host, "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'changes'")
+	}
+}
+
+// besideAStuckStandby switches over while the connection to a third host takes no more WAL.
+func (s postgresSite) besideAStuckStandby(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.PrimaryHost(before)
+	_, resume := s.suspends(t, harness.Others(before)[1], walReceiver)
+	s.executes(t, host, segments(4)...)
+	t.Logf("no write was acknowledged for %s", s.handsOver(t, e, harness.Others(before)[0]))
+	s.reports(t, host+" follows", func(r ferryman.Report) bool { return instanceOn(r, host).Streaming })
+	resume()
+}
+
+// withArchive has an archive that takes nothing while a file is there, and notes what it took.
+const withArchive = onTwo + `, parameters: {archive_mode: 'on', archive_command: ` +
+	`'while test -e /srv/archive-hangs; do sleep 0.2; done; echo %f >>` + pgHome + `/archived'}`
+
+// archiveHangs gives the primary a backlog. What it returns ends that, and wants all archived.
+func (s postgresSite) archiveHangs(t *testing.T, host string) (drain func()) {
+	t.Helper()
+	resume := s.meanwhile(t, host, "touch /srv/archive-hangs", "rm /srv/archive-hangs")
+	s.executes(t, host, segments(3)...)
+	backlog := s.run(t, host, "basename -s .ready "+pgData+"/pg_wal/archive_status/*.ready")
+	s.reports(t, "the backlog is told", func(r ferryman.Report) bool {
+		d := instanceOn(r, host).Detail
+		return d != nil && d.Archive != nil && d.Archive.Waiting >= 3
+	})
+	return func() {
+		resume()
+		for file := range strings.FieldsSeq(backlog) {
+			harness.Soon(t, file+" is archived", func() error {
+				_, err := s.try(host, "grep", "-qx", file, pgHome+"/archived")
+				return err
+			})
+		}
+	}
+}
+
+// slowArchiver switches over while the archive hangs. The old primary comes back after its backlog,
+// which no other archives.
+func (s postgresSite) slowArchiver(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.PrimaryHost(before)
+	drain := s.archiveHangs(t, host)
+	t.Logf("no write was acknowledged for %s", s.handsOver(t, e, harness.Others(before)[0]))
+	e.OutlastsLease(t) // its guard has to leave it alone
+	s.prints(t, host, "status", "still archives")
+	drain()
+	s.returned(t, host, s.now(t))
+}
+
+// calledOffWithBacklog wants the old primary to serve again while its archive still hangs.
+func (s postgresSite) calledOffWithBacklog(t *testing.T, e *harness.Recorder) {
+	drain := s.archiveHangs(t, harness.PrimaryHost(s.whole(t)))
+	s.calledOff(t, e)
+	drain()
+}

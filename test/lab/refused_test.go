@@ -1,0 +1,332 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// refused has a rollout begin that cannot go well, and asserts that nothing but
+// preparations ran, that nothing was touched, and that writes went on.
+func (p *released) refused(t *testing.T, e *harness.Recorder, begin func() (said string)) {
+	t.Helper()
+	last, before := p.whole(t).State.LastStep, p.touched(t)
+	at := time.Now()
+	said := begin()
+	took := time.Since(at)
+	r := p.now(t)
+	for _, st := range r.State.Ledger {
+		if st.ID > last && st.Op != ferryman.OpStage && st.Op != ferryman.OpPreflight && st.Op != ferryman.OpTransfer && st.Rule != ferryman.RuleRepair {
+			t.Errorf("step %d is %s on %s", st.ID, st.Op, harness.NameOf(r, st.Node))
+		}
+	}
+	if after := p.touched(t); !maps.Equal(before, after) {
+		t.Errorf("something was touched: before %v, after %v", before, after)
+	}
+	e.AwaitWrite(t)
+	t.Logf("after %s: %s; the longest time without a write was %s", took.Round(100*time.Millisecond), said, p.gapSince(e, at))
+}
+
+// reverted waits until a part is refused for good, by a reason that has all of
+// the words, and returns it.
+func (p *released) reverted(t *testing.T, part ferryman.Part, words ...string) string {
+	t.Helper()
+	r := p.until(t, string(part)+" are refused", func(r ferryman.Report) error {
+		if pp := r.State.Rollout.Part(part); pp.Status != ferryman.PartReverted {
+			return fmt.Errorf("they are %s: %s", pp.Status, pp.Reason)
+		}
+		return nil
+	})
+	reason := r.State.Rollout.Part(part).Reason
+	for _, word := range append(words, "stage on n") {
+		if !strings.Contains(reason, word) {
+			t.Errorf("the reason is %q, want %q in it", reason, word)
+		}
+	}
+	return ferryman.Brief(reason)
+}
+
+// stagedNowhere asserts that each host refused a release by itself.
+func (p *released) stagedNowhere(t *testing.T, since uint64, engine, word string) {
+	t.Helper()
+	r := p.now(t)
+	by := map[string]bool{}
+	for _, st := range r.State.Ledger {
+		if st.ID > since && st.Args.Engine == engine && !st.Open() && strings.Contains(st.Outcome.Reason, word) {
+			by[harness.NameOf(r, st.Node)] = true
+		}
+	}
+	if len(by) != len(labHosts) {
+		t.Errorf("refused on %v, want on each host", by)
+	}
+}
+
+// blocked waits until each of the hosts is waited for by words of its own.
+func (p *released) blocked(t *testing.T, hosts map[string]string) (said string) {
+	t.Helper()
+	p.until(t, "it is blocked", func(r ferryman.Report) error {
+		said = ""
+		for host, words := range hosts {
+			found := false
+			for _, w := range r.Decision.Waits {
+				if w.Code == "preflight" && harness.NameOf(r, w.Node) == host && strings.HasPrefix(w.Reason, host+" is not ready") && strings.Contains(w.Reason, words) {
+					found = true
+					said += w.Reason + "; "
+				}
+			}
+			if !found {
+				return fmt.Errorf("no wait says that %s on %s: %+v", words, host, r.Decision.Waits)
+			}
+		}
+		return nil
+	})
+	return strings.TrimSuffix(said, "; ")
+}
+
+// refusedOn asserts that a host refused to stage a release of the database by
+// some words.
+func (p *packaged) refusedOn(t *testing.T, since uint64, host, words string) {
+	t.Helper()
+	r := p.now(t)
+	var said []string
+	for _, st := range r.State.Ledger {
+		if st.ID > since && st.Op == ferryman.OpStage && harness.NameOf(r, st.Node) == host && st.Outcome != nil {
+			said = append(said, st.Outcome.Reason)
+		}
+	}
+	if !strings.Contains(strings.Join(said, "\n"), words) {
+		t.Errorf("%s refuses with %q, want %q", host, said, words)
+	}
+}
+
+// compromised is an api-server that serves what nobody signed, what a stranger
+// signed, and what was signed and in force before. The first two would have every
+// database restarted.
+func (p *packaged) compromised(t *testing.T, e *harness.Recorder) {
+	p.run(t, "api", "cp /etc/ferryman/desired.json /etc/ferryman/older.json")
+	p.publish(t, p.version)
+	p.ends(t, ferryman.PartComplete)
+	p.run(t, "api", `cd /etc/ferryman; ferryman desired keygen --out stranger >/dev/null
+		sed 's/^generation: .*/generation: 99/; s/restartGeneration: 0/restartGeneration: 1/' desired.yaml >false.yaml`)
+	p.refused(t, e, func() string {
+		var said []string
+		for _, bad := range []struct{ document, why string }{
+			{"cat false.yaml", "the document is not signed"},
+			{"ferryman desired sign --key stranger false.yaml", "it has 0 of the 1 signatures by trusted keys that it needs"},
+			{"cat older.json", "generation 1 is older than 2"},
+		} {
+			p.run(t, "api", "cd /etc/ferryman; "+bad.document+" >next.json; mv next.json desired.json")
+			harness.Eventually(t, "status says that "+bad.why, func() error {
+				screen := p.says(t, "n1", "status")
+				_, reason, _ := strings.Cut(screen, "nothing changed: ")
+				if reason, _, _ = strings.Cut(reason, "\n"); !strings.Contains(reason, bad.why) {
+					return errors.New(screen)
+				}
+				said = append(said, reason)
+				return nil
+			})
+		}
+		return strings.Join(said, "; ")
+	})
+}
+
+// absent is a version that no source has, yet: it is waited for. One host has a
+// source more, which does not answer, and never will.
+func (p *packaged) absent(t *testing.T, e *harness.Recorder) {
+	last, was := p.whole(t).State.LastStep, p.version
+	p.run(t, "n3", `echo 'deb [trusted=yes] http://127.0.0.1:9/ ./' >/etc/apt/sources.list.d/silent.list
+		echo 'Acquire::Retries "0";' >/etc/apt/apt.conf.d/silent`)
+	p.refused(t, e, func() string {
+		p.publish(t, absentRedis)
+		says := "no package source of this host offers redis-server " + absentRedis
+		return p.blocked(t, map[string]string{"n1": says, "n2": says, "n3": says})
+	})
+	p.stagedNowhere(t, last, "redis", "no package source")
+	p.refusedOn(t, last, "n3", "not all could be asked anew: mend the one that fails")
+	p.publish(t, was)
+	if r := p.ends(t, ferryman.PartComplete); len(r.State.Quarantined) > 0 {
+		t.Errorf("in quarantine: %+v", r.State.Quarantined)
+	}
+}
+
+// brokenManagers are three hosts on which others left the package manager in
+// disorder. It is told before anything is touched, for as long as that lasts, and
+// is none of the release's faults.
+func (p *packaged) brokenManagers(t *testing.T, e *harness.Recorder) {
+	broken := []struct{ breaks, says, mend string }{
+		{"dpkg -i half.deb", "dpkg left half done: half;", "dpkg --purge half"},
+		{"dpkg -i torn.deb", "dpkg left half done: torn;", "dpkg --purge --force-remove-reinstreq torn"},
+		{"dpkg -i --force-depends lacks.deb", "as a package of this host lacks what it needs", "apt-get -f -y install"},
+	}
+	says := map[string]string{}
+	for i, b := range broken {
+		p.run(t, labHosts[i], strings.ReplaceAll(makeMess, "BREAKS", b.breaks))
+		says[labHosts[i]] = b.says
+	}
+	p.refused(t, e, func() string {
+		p.publish(t, newerRedis)
+		return p.blocked(t, says)
+	})
+	p.publish(t, olderRedis)
+	r := p.ends(t, ferryman.PartComplete)
+	if q, ok := r.State.Quarantined[packageOf(newerRedis).Digest()]; ok {
+		t.Errorf("the release is in quarantine: %+v", q)
+	}
+	for i, b := range broken {
+		p.run(t, labHosts[i], b.mend+" 2>&1")
+	}
+}
+
+// makeMess makes packages that cannot be installed as they should.
+const makeMess = `mkdir /srv/mess && cd /srv/mess
+	for p in half torn lacks; do
+		mkdir -p $p/DEBIAN
+		printf 'Package: %s\nVersion: 1\nArchitecture: all\nMaintainer: nobody <n@body>\nDescription: mess\n' $p >$p/DEBIAN/control
+	done
+	printf '#!/bin/sh\nexit 1\n' >half/DEBIAN/postinst
+	cp half/DEBIAN/postinst torn/DEBIAN/preinst
+	cp half/DEBIAN/postinst torn/DEBIAN/postrm
+	chmod 755 half/DEBIAN/postinst torn/DEBIAN/p*
+	echo 'Depends: what-nobody-has' >>lacks/DEBIAN/control
+	for p in half torn lacks; do
+		dpkg-deb -Znone -b $p $p.deb
+	done
+	BREAKS || true`
+
+// otherBytes are a release of the agent that is not what the document says, and
+// a package that is not what its source says, or that its source has lost.
+func (p *packaged) otherBytes(t *testing.T, e *harness.Recorder) {
+	p.offerPackages(t)
+	last := p.whole(t).State.LastStep
+	for _, h := range labHosts {
+		p.run(t, h, "tar -C /usr -czf /srv/agent.tar.gz bin/ferryman")
+	}
+	p.agent = fmt.Sprintf("ferryman/9.9.9: {archive: {url: \"file:///srv/agent.tar.gz\", sha256: %q, size: %s}}", strings.Repeat("0", 64), p.run(t, "n1", "stat -c %s /srv/agent.tar.gz"))
+	p.run(t, "n3", "rm /srv/more/redis-server_*"+strings.TrimPrefix(otherRedis, "5:")+"_*")
+	p.refused(t, e, func() string {
+		p.publish(t, otherRedis)
+		return p.reverted(t, ferryman.PartAgents, "sha256") + "; " + p.reverted(t, ferryman.PartDatabase, "mend the")
+	})
+	p.agent = ""
+	p.stagedNowhere(t, last, "ferryman", "sha256")
+	p.stagedNowhere(t, last, "redis", "mend the")
+	p.refusedOn(t, last, "n1", "serves another file than its own index says: mend the source")
+	p.refusedOn(t, last, "n3", "no source of this host hands out redis-server "+otherRedis)
+}
+
+// downgrade waits for a host whose disk has no room, and goes on where there is
+// some: to an older release, which every host can install, and the primary's
+// database says could not load its data.
+func (p *packaged) downgrade(t *testing.T, e *harness.Recorder) {
+	primary := harness.PrimaryHost(p.whole(t))
+	p.run(t, "n3", "mkdir -p /var/lib/ferryman-install/kept; mount -t tmpfs -o size=8m,mode=755 tmpfs /var/lib/ferryman-install/kept")
+	last := p.lastStep(t)
+	p.refused(t, e, func() string {
+		p.publish(t, oldRedis)
+		said := p.blocked(t, map[string]string{"n3": "no room: the file system of /var/lib/ferryman-install/kept has 8 MiB left"})
+		p.until(t, "it is tried more often than what proves something", func(r ferryman.Report) error {
+			if n := p.tried(r, last, "n3"); n <= 3 {
+				return fmt.Errorf("it was tried %d times", n)
+			}
+			return nil
+		})
+		p.run(t, "n3", "umount /var/lib/ferryman-install/kept")
+		p.until(t, "it is staged on n3", func(r ferryman.Report) error {
+			if !slices.Contains(harness.StatusOf(t, r, "n3").Staged, packageOf(oldRedis).Digest()) {
+				return errors.New("it is not")
+			}
+			return nil
+		})
+		return said + "; " + p.blocked(t, map[string]string{primary: "an older release cannot load what 7.0 has written: name 7.0 or newer"})
+	})
+	p.publish(t, olderRedis)
+	p.ends(t, ferryman.PartComplete)
+}
+
+// tried counts how often a host was to stage something.
+func (p *packaged) tried(r ferryman.Report, since uint64, host string) (n int) {
+	for _, st := range r.State.Ledger {
+		if st.ID > since && st.Op == ferryman.OpStage && harness.NameOf(r, st.Node) == host {
+			n++
+		}
+	}
+	return n
+}
+
+// noUnit is a database's unit that is masked on one host, and misspelt on another:
+// both databases run, and would not come up again.
+func (p *packaged) noUnit(t *testing.T, e *harness.Recorder) {
+	hosts := harness.Others(p.whole(t))
+	masked, misspelt := hosts[0], hosts[1]
+	if out, err := p.try(misspelt, "sh", "-c", "sed 's/redis-server.service/redis-sever.service/' /etc/ferryman/agent.yaml >/root/agent.yaml; ferryman setup --config /root/agent.yaml"); err == nil || !strings.Contains(out, "redis-sever") {
+		t.Errorf("setup with a unit that is not there: got %v, %s", err, out)
+	}
+	p.mend = func(t *testing.T) {
+		p.run(t, misspelt, "sed -i 's/redis-sever.service/redis-server.service/' /etc/ferryman/agent.yaml; systemctl restart ferryman")
+		p.run(t, masked, "systemctl unmask redis-server")
+	}
+	p.refused(t, e, func() string {
+		p.run(t, misspelt, "sed -i 's/redis-server.service/redis-sever.service/' /etc/ferryman/agent.yaml; systemctl restart ferryman")
+		p.run(t, masked, "systemctl mask redis-server")
+		harness.Eventually(t, "both agents see it", func() error {
+			r, err := p.report(t.Context())
+			if err != nil {
+				return err
+			}
+			for _, h := range hosts {
+				if db, _ := harness.StatusOf(t, r, h).Service("db"); db.Unit.Missing == "" { // an agent that has just begun says nothing of it
+					return errors.New(h + " does not say so")
+				}
+			}
+			return nil
+		})
+		p.restarts++
+		p.publish(t, p.version)
+		return p.blocked(t, map[string]string{misspelt: "systemd finds no unit file of that name", masked: "systemctl unmask redis-server"})
+	})
+}
+
+// rebooted mends the units. The rollout goes on, and so it does when the first
+// host that it carries is restarted calmly in the middle.
+func (p *packaged) rebooted(t *testing.T, e *harness.Recorder) {
+	last := p.lastStep(t)
+	at := time.Now()
+	p.mend(t)
+	var host string
+	before := p.until(t, "a host is carried", func(r ferryman.Report) error {
+		for _, st := range r.State.Ledger {
+			if st.ID > last && st.Op == ferryman.OpStart && st.Rule == ferryman.RuleUpgrade {
+				host = harness.NameOf(r, st.Node)
+				return nil
+			}
+		}
+		return errors.New("none is")
+	})
+	_, away := p.reboot(t, before, host)
+	p.ends(t, ferryman.PartComplete)
+	r := p.whole(t)
+	for _, h := range labHosts {
+		if got := harness.StatusOf(t, r, h).Services[0].Launched.RestartGeneration; got != uint64(p.restarts) {
+			t.Errorf("the database of %s was started under restart generation %d, want %d", h, got, p.restarts)
+		}
+	}
+	if got, want := r.State.Primary.Epoch, before.State.Primary.Epoch+1; got != want {
+		t.Errorf("it is epoch %d, want %d: one switchover, for the primary's own restart\n%s", got, want, harness.EventLog(r))
+	}
+	t.Logf("%s was restarted while it was carried, and voted again after %s; the rolling restart took %s; the longest time without a write was %s", host, away,
+		time.Since(at).Round(100*time.Millisecond), p.gapSince(e, at))
+}
+
+func (p *released) lastStep(t *testing.T) uint64 {
+	t.Helper()
+	return p.now(t).State.LastStep
+}

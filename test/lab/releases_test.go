@@ -1,0 +1,153 @@
+//go:build lab
+
+package lab
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// released is a lab whose hosts take no desired state that is not signed, and
+// whose databases are carried from release to release.
+type released struct {
+	site
+	unit       string // the database's
+	holds      string // lines of a shell that print what a host has installed
+	generation uint64
+	restarts   int
+	agent      string // the entry of a release that all agents are to be, "" for what is installed
+}
+
+// trusted has the api-server serve what publish signs, and returns what is on
+// each host then: with the key.
+func (p *released) trusted(t *testing.T, publish func()) map[string]string {
+	t.Helper()
+	server := maps.Clone(serverFiles)
+	server["/etc/ferryman/api-server.yaml"] = strings.ReplaceAll(server["/etc/ferryman/api-server.yaml"], "desired.yaml", "desired.json")
+	p.serve(t, server)
+	p.run(t, "api", "cd /etc/ferryman; ferryman desired keygen --out release >/dev/null")
+	publish()
+	p.run(t, "api", startServer)
+	key, err := os.ReadFile(filepath.Join(p.lab(t, "root", "api"), "/etc/ferryman/release.pub"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := maps.Clone(hostFiles)
+	files["/etc/ferryman/release.pub"] = string(key)
+	files["/etc/ferryman/agent.d/trust.yaml"] = "source: {trusted_keys: [/etc/ferryman/release.pub]}\n"
+	return files
+}
+
+// want signs a document that wants a version of the database, and has these
+// entries under releases.
+func (p *released) want(t *testing.T, version, releases string) {
+	t.Helper()
+	p.generation++
+	agent := ""
+	if release, _, ok := strings.Cut(p.agent, ":"); ok {
+		agent = fmt.Sprintf("agent: {version: %s}", strings.TrimPrefix(release, "ferryman/"))
+	}
+	p.put(t, "api", map[string]string{"/etc/ferryman/desired.yaml": fmt.Sprintf(`
+cluster: orders
+generation: %d
+nodes: %d
+database: {engine: redis, version: %s, restartGeneration: %d, failover: {mode: automatic}}
+%s
+rollout: {canary: 0, minHealthy: 2s}
+releases:
+%s  %s
+`, p.generation, len(labHosts), version, p.restarts, agent, releases, p.agent)})
+	p.run(t, "api", "cd /etc/ferryman && ferryman desired sign --key release desired.yaml >next.json && mv next.json desired.json")
+}
+
+// until waits for something of the generation that was published last.
+func (p *released) until(t *testing.T, what string, f func(ferryman.Report) error) (seen ferryman.Report) {
+	t.Helper()
+	defer func() {
+		if t.Failed() {
+			t.Log(harness.EventLog(seen))
+		}
+	}()
+	harness.Eventually(t, what, func() error {
+		r, err := p.report(t.Context())
+		if err != nil {
+			return err
+		}
+		if seen = r; r.State.Rollout == nil || r.State.Rollout.Generation != p.generation {
+			return fmt.Errorf("generation %d is not carried yet", p.generation)
+		}
+		return f(r)
+	})
+	return seen
+}
+
+func (p *released) ends(t *testing.T, status ferryman.PartStatus) ferryman.Report {
+	t.Helper()
+	return p.until(t, "the rollout is "+string(status), func(r ferryman.Report) error {
+		if part := r.State.Rollout.Part(ferryman.PartDatabase); part.Status != status {
+			return fmt.Errorf("it is %s: %s", part.Status, part.Reason)
+		}
+		return nil
+	})
+}
+
+// touched is all that must stay as it is where nothing is touched: the
+// database's process, how often systemd started one, and what is installed.
+func (p *released) touched(t *testing.T) map[string]string {
+	t.Helper()
+	out := map[string]string{}
+	for _, h := range labHosts {
+		out[h] = p.run(t, h, fmt.Sprintf("systemctl show --value --property=InvocationID %s; %s; %s", p.unit, p.counted(), p.holds))
+	}
+	return out
+}
+
+// starts is how often systemd started each database.
+func (p *released) starts(t *testing.T) map[string]int {
+	t.Helper()
+	out := map[string]int{}
+	for _, h := range labHosts {
+		n := 0
+		if _, err := fmt.Sscan(p.run(t, h, p.counted()), &n); err != nil {
+			t.Fatal(err)
+		}
+		out[h] = n
+	}
+	return out
+}
+
+func (p *released) counted() string {
+	return "journalctl --no-pager --output=cat --unit=" + p.unit + " | grep -c ^Started"
+}
+
+// agentStarts counts the steps by which agents started databases since one.
+func agentStarts(r ferryman.Report, since uint64) map[string]int {
+	out := map[string]int{}
+	for _, st := range r.State.Ledger {
+		if st.ID > since && st.Op == ferryman.OpStart && !st.Open() {
+			out[harness.NameOf(r, st.Node)]++
+		}
+	}
+	return out
+}
+
+// started begins to count how often agents start databases. What it returns says
+// how often systemd must have done so by then.
+func (p *released) started(t *testing.T) func() map[string]int {
+	t.Helper()
+	counted, last := p.starts(t), p.lastStep(t)
+	return func() map[string]int {
+		t.Helper()
+		for h, n := range agentStarts(p.whole(t), last) {
+			counted[h] += n
+		}
+		return counted
+	}
+}

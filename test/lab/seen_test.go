@@ -1,0 +1,552 @@
+//go:build lab
+
+package lab
+
+import (
+	"archive/tar"
+	"compress/gzip"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+const telemetryPort = "7442"
+
+// seenFiles are what a person adds on a host that is to be seen by monitoring.
+var seenFiles = map[string]string{
+	"/etc/ferryman/agent.d/seen.yaml": `telemetry: {listen: "ADDRESS:` + telemetryPort + `"}
+source: {token_file: /etc/ferryman/token}
+`,
+	"/etc/ferryman/token": "bearer-4711\n", // for which this api-server does not ask
+}
+
+// ask asks a host as monitoring does, from where clients are. An error means
+// that it does not answer.
+func (s site) ask(host, path string) (code int, text string, err error) {
+	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	answer, err := client.Get("http://" + addressOf(host) + ":" + telemetryPort + path)
+	if err != nil {
+		return 0, "", err
+	}
+	defer answer.Body.Close()
+	raw, err := io.ReadAll(answer.Body)
+	return answer.StatusCode, string(raw), err
+}
+
+// ready waits until a host says that it does its work, and lists why.
+func (s site) ready(t *testing.T, host string) {
+	t.Helper()
+	s.checks(t, host, http.StatusOK, "[+]agent ok", "[+]member ok", "[+]caught-up ok", "[+]database ok", "readyz check passed")
+}
+
+// checks waits until /readyz of a host has such a code and all of the lines.
+func (s site) checks(t *testing.T, host string, want int, lines ...string) {
+	t.Helper()
+	harness.Eventually(t, "/readyz of "+host, func() error {
+		code, text, err := s.ask(host, "/readyz?verbose")
+		if err != nil {
+			return err
+		}
+		for _, line := range lines {
+			if code != want || !strings.Contains(text, line) {
+				return fmt.Errorf("got %d, want %d and %q in %s", code, want, line, text)
+			}
+		}
+		return nil
+	})
+}
+
+// metrics are those of a host; promtool finds nothing wrong with them.
+func (s site) metrics(t *testing.T, host string) metrics {
+	t.Helper()
+	code, text, err := s.ask(host, "/metrics")
+	if err != nil || code != http.StatusOK {
+		t.Fatalf("/metrics of %s: got %d, %v", host, code, err)
+	}
+	promtool := exec.Command("promtool", "check", "metrics")
+	promtool.Stdin = strings.NewReader(text)
+	if out, err := promtool.CombinedOutput(); err != nil {
+		t.Errorf("/metrics of %s: promtool: %v: %s", host, err, out)
+	}
+	return metrics(text)
+}
+
+// metrics are in Prometheus' text format.
+type metrics string
+
+// value is that of the one metric of a name which has all of the labels, each
+// as name="value". It is not ok where there is none.
+func (m metrics) value(name string, labels ...string) (value float64, ok bool) {
+next:
+	for line := range strings.Lines(string(m)) {
+		rest, found := strings.CutPrefix(strings.TrimSpace(line), name+"{")
+		if !found {
+			continue
+		}
+		has, number, _ := strings.Cut(rest, "} ")
+		for _, l := range labels {
+			if !strings.Contains(has, l) {
+				continue next
+			}
+		}
+		value, err := strconv.ParseFloat(number, 64)
+		return value, err == nil
+	}
+	return 0, false
+}
+
+// want asserts that metrics say so.
+func (m metrics) want(t *testing.T, want float64, name string, labels ...string) {
+	t.Helper()
+	if err := m.says(want, name, labels...); err != nil {
+		t.Error(err)
+	}
+}
+
+// led waits until Raft's leader says something of the cluster by its metrics.
+func (s site) led(t *testing.T, what string, f func(metrics) error) (seen metrics) {
+	t.Helper()
+	harness.Eventually(t, "the leader's metrics: "+what, func() error {
+		r, err := s.report(t.Context())
+		if err != nil {
+			return err
+		}
+		code, text, err := s.ask(harness.NameOf(r, r.View.Self), "/metrics")
+		if err == nil && code != http.StatusOK {
+			err = fmt.Errorf("/metrics: got %d", code)
+		}
+		seen = metrics(text)
+		return errors.Join(err, f(seen))
+	})
+	return seen
+}
+
+// says is an error unless a metric has a value.
+func (m metrics) says(want float64, name string, labels ...string) error {
+	if got, ok := m.value(name, labels...); !ok || got != want {
+		return fmt.Errorf("%s%v: got %v (there: %v), want %v", name, labels, got, ok, want)
+	}
+	return nil
+}
+
+// outside is what `ferryman status` shows on the api-server's host, which
+// reaches no other.
+func (s site) outside() (said string, age time.Duration, err error) {
+	said, err = s.try("api", "ferryman", "status", "--api-server", "http://api:7480")
+	if err != nil {
+		return said, 0, fmt.Errorf("%w: %s", err, said)
+	}
+	var leader, ago string
+	if _, err = fmt.Sscanf(said, "Reported by %s %s ago", &leader, &ago); err == nil {
+		age, err = time.ParseDuration(ago)
+	}
+	return said, age, err
+}
+
+// rowOf is what a screen says of a host.
+func rowOf(screen, host string) string {
+	for line := range strings.Lines(screen) {
+		if strings.HasPrefix(line, host+" ") {
+			return strings.TrimSpace(line)
+		}
+	}
+	return ""
+}
+
+// missed asserts that all who look see a host that is gone: monitoring by the
+// leader, and a person by the api-server.
+func (s site) missed(t *testing.T, host string) {
+	t.Helper()
+	s.led(t, host+" is gone", func(m metrics) error { return m.says(0, "ferryman_node_up", `node="`+host+`"`) })
+	harness.Eventually(t, "status on the api-server's host shows "+host+" as gone", func() error {
+		said, age, err := s.outside()
+		if err == nil && (!strings.Contains(rowOf(said, host), "no answer for") || age > time.Minute) {
+			err = errors.New(said)
+		}
+		return err
+	})
+}
+
+// watched opens each host to monitoring, as docs/monitoring.md has it,
+// one after the other. Then it says the truth of each.
+func (s site) watched(t *testing.T) {
+	t.Helper()
+	began, before := time.Now(), s.whole(t)
+	for _, h := range append(harness.Others(before), harness.PrimaryHost(before)) {
+		if _, _, err := s.ask(h, "/livez"); err == nil {
+			t.Errorf("%s answers monitoring before it was asked for", h)
+		}
+		s.put(t, h, seenFiles)
+		s.run(t, h, "chgrp -R ferryman /etc/ferryman; systemctl restart ferryman")
+		s.ready(t, h)
+	}
+	r := s.whole(t)
+	primary, generation := harness.PrimaryHost(r), float64(r.State.Accepted.Document.Generation)
+	for _, h := range labHosts {
+		s.ready(t, h)
+		if code, text, err := s.ask(h, "/livez"); err != nil || code != http.StatusOK {
+			t.Errorf("/livez of %s: got %d, %v, %s", h, code, err, text)
+		}
+		m := s.metrics(t, h)
+		m.want(t, 1, "ferryman_build_info", `node="`+h+`"`, `version="`+harness.StatusOf(t, r, h).Agent.Version+`"`)
+		m.want(t, generation, "ferryman_accepted_generation")
+		m.want(t, truth(h == primary), "ferryman_database_role", `role="primary"`)
+		m.want(t, truth(h != primary), "ferryman_database_role", `role="replica"`)
+		m.want(t, truth(h == primary), "ferryman_database_writable")
+		m.want(t, truth(h != primary), "ferryman_database_streaming")
+		m.want(t, truth(h == primary), "ferryman_lease_held")
+		m.want(t, 1, "ferryman_database_healthy")
+		m.want(t, float64(len(labHosts)), "ferryman_raft_voters")
+		m.want(t, float64(s.certificateEnds(t, h).Unix()), "ferryman_certificate_expiry_timestamp_seconds")
+		if lag, ok := m.value("ferryman_database_lag_bytes"); !ok || lag > 1<<20 {
+			t.Errorf("%s is %v bytes behind (there: %v), while it is written to", h, lag, ok)
+		}
+	}
+	s.led(t, "the cluster", func(m metrics) error {
+		return errors.Join(m.says(generation, "ferryman_desired_generation"), m.says(0, "ferryman_desired_refused"), m.says(float64(len(labHosts)), "ferryman_nodes"),
+			m.says(1, "ferryman_failover_in_force"), m.says(float64(r.State.Primary.Epoch), "ferryman_primary_epoch"))
+	})
+	harness.Eventually(t, "status on the api-server's host says the same", func() error { // it is some seconds behind
+		said, age, err := s.outside()
+		if row := rowOf(said, primary); err == nil && (age > time.Minute || !strings.Contains(row, "primary") || !strings.Contains(row, "healthy")) {
+			err = errors.New(said)
+		}
+		return err
+	})
+	t.Logf("%d hosts are watched, and say the truth, after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
+}
+
+func truth(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// certificateEnds is when that of a host does.
+func (s site) certificateEnds(t *testing.T, host string) time.Time {
+	t.Helper()
+	raw, err := os.ReadFile(filepath.Join(s.lab(t, "root", host), "/var/lib/ferryman/tls/node.crt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	block, _ := pem.Decode(raw)
+	c, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c.NotAfter
+}
+
+// fetched waits until the leader's metrics say that a document was fetched, or
+// that there was none, since an instant.
+func (s site) fetched(t *testing.T, since time.Time) {
+	t.Helper()
+	s.led(t, "the api-server answered", func(m metrics) error {
+		got, ok := m.value("ferryman_desired_fetch_timestamp_seconds")
+		if at := time.UnixMilli(int64(got * 1000)); !ok || at.Before(since) {
+			return fmt.Errorf("it did at %s, want that since %s", at, since)
+		}
+		return nil
+	})
+}
+
+// unfetched asserts that the leader tries in vain since an instant, and that no
+// host minds.
+func (s site) unfetched(t *testing.T, since time.Time) {
+	t.Helper()
+	harness.Eventually(t, "the screen says that the api-server is away", func() error {
+		said, err := s.try(labHosts[0], "ferryman", "status")
+		if err == nil && !strings.Contains(said, "the desired state cannot be fetched") {
+			err = errors.New(said)
+		}
+		return err
+	})
+	s.led(t, "the api-server did not answer", func(m metrics) error {
+		got, ok := m.value("ferryman_desired_fetch_timestamp_seconds")
+		if at := time.UnixMilli(int64(got * 1000)); !ok || at.After(since) {
+			return fmt.Errorf("it did at %s, and was away since %s", at, since)
+		}
+		return nil
+	})
+	for _, h := range labHosts {
+		s.ready(t, h)
+	}
+}
+
+// bundled makes bundles for whoever helps: as root and as the agent's user, with
+// an agent and without. None has a secret, and each what there is.
+func (s site) bundled(t *testing.T, _ *harness.Recorder) {
+	host := harness.Others(s.whole(t))[0]
+	secrets := s.plant(t, host)
+	s.whole(t)
+	s.ready(t, host)
+	always := map[string]string{
+		"config.yaml": "unit: redis-server.service", "versions.txt": "ferryman ", "journal.json": `"format"`, "contacts.json": "n1:7440", "guard/spec.json": "redis-server.service",
+		"metrics.txt": "ferryman_build_info", "livez.txt": "[+]agent ok", "readyz.txt": "[+]database ok",
+		"units.txt": "Id=redis-server.service", "unit-files.txt": "60-ferryman.conf", "files.txt": "node-id", "disks.txt": "Mounted on", "sockets.txt": ":6379",
+		"host/uptime": ".", "host/loadavg": ".", "host/meminfo": "MemAvailable",
+	}
+	agents := map[string]string{
+		"local.json": `"services"`, "report.json": `"decision"`, "status.txt": "Primary", "events.txt": "primary", "raft.json": `"`, "goroutines.txt": "goroutine ",
+	}
+	journals := map[string]string{"ferryman.log": "the agent runs", "database.log": "Redis is starting"}
+	s.bundle(t, host, "root", secrets, nil, always, agents, journals)
+	s.bundle(t, host, "redis", secrets, []string{"ferryman.log", "database.log"}, always, agents)
+	s.run(t, host, "systemctl stop ferryman")
+	for _, name := range []string{"metrics.txt", "livez.txt", "readyz.txt"} {
+		delete(always, name)
+	}
+	s.bundle(t, host, "root", secrets, []string{"local.json", "report.json", "goroutines.txt", "metrics.txt"}, always, journals)
+	s.run(t, host, "rm /etc/systemd/system/ferryman.service.d/50-mine.conf; systemctl daemon-reload; systemctl start ferryman")
+	s.whole(t)
+}
+
+// plant puts secrets where they should not be: into what the agent's unit logs,
+// and its environment. It returns what no bundle may have.
+func (s site) plant(t *testing.T, host string) map[string]string {
+	t.Helper()
+	token := s.says(t, host, "certs token 2>/dev/null")
+	s.run(t, host, "echo 'admit it with "+token+"' >/srv/note")
+	s.put(t, host, map[string]string{"/etc/systemd/system/ferryman.service.d/50-mine.conf": `[Service]
+Environment=REDISCLI_AUTH=environment-of-a-test
+ExecStartPre=+/bin/cat /etc/ferryman/password /etc/ferryman/token /var/lib/ferryman/tls/node.key /srv/note
+`})
+	s.run(t, host, "systemctl daemon-reload; systemctl restart ferryman")
+	secrets := map[string]string{"password": harness.Password, "bearer token": "bearer-4711", "join token": token, "environment": "environment-of-a-test",
+		"node's key": s.run(t, host, "sed -n 2p /var/lib/ferryman/tls/node.key")}
+	logged := s.run(t, host, "journalctl --no-pager -u ferryman")
+	for what, secret := range secrets {
+		if secret == "" || what != "environment" && !strings.Contains(logged, secret) {
+			t.Errorf("the %s is not where a bundle would have it", what)
+		}
+	}
+	return secrets
+}
+
+// bundle makes one on a host as a user, and asserts that it has all of the files
+// with their words, says what is missing, and none of the secrets. How long that
+// took comes back.
+func (s site) bundle(t *testing.T, host, user string, secrets map[string]string, missing []string, files ...map[string]string) time.Duration {
+	t.Helper()
+	began := time.Now()
+	s.run(t, host, "cd /tmp; rm -f bundle.tar.gz; runuser -u "+user+" -- ferryman debug bundle --timeout 2s --out bundle.tar.gz 2>&1")
+	took := time.Since(began)
+	found := unpacked(t, filepath.Join(s.lab(t, "root", host), "/tmp/bundle.tar.gz"))
+	for _, all := range files {
+		for name, words := range all {
+			if !strings.Contains(found[name], words) {
+				t.Errorf("the bundle of %s: %s: want it to have %q, got %.300q\nmissing: %s", user, name, words, found[name], found["missing.txt"])
+			}
+		}
+	}
+	for _, name := range missing {
+		if _, there := found[name]; there || !strings.Contains(found["missing.txt"], name) {
+			t.Errorf("the bundle of %s does not say that %s is missing: %s", user, name, found["missing.txt"])
+		}
+	}
+	for name, text := range found {
+		for what, secret := range secrets {
+			if strings.Contains(text, secret) {
+				t.Errorf("%s of the bundle of %s has the %s", name, user, what)
+			}
+		}
+	}
+	return took
+}
+
+// unpacked are the files of a bundle.
+func unpacked(t *testing.T, path string) map[string]string {
+	t.Helper()
+	f, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	zip, err := gzip.NewReader(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := map[string]string{}
+	for archive := tar.NewReader(zip); ; {
+		h, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			return files
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw, err := io.ReadAll(archive)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files[strings.TrimPrefix(h.Name, "ferryman-debug/")] = string(raw)
+	}
+}
+
+// Three hosts are looked at while they are not well, each for its own reason.
+func TestHostsThatAreSeen(t *testing.T) {
+	s := newSite(t)
+	s.form(t)
+	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	s.watched(t)
+	s.plays(t, e, []onHosts{
+		{"a database that does not run", s.databaseDown},
+		{"a document that is refused, and one that is carried back", s.carriedBack},
+		{"no member", s.noMember},
+		{"an agent that hangs", s.hangs},
+		{"all are cut off from the api-server", s.unheard},
+	})
+}
+
+// databaseDown stops a database while a person has the cluster frozen, so that it
+// is not started again.
+func (s site) databaseDown(t *testing.T, _ *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.Others(before)[0]
+	s.ready(t, host)
+	s.says(t, host, "freeze --reason 'a test'")
+	s.run(t, host, "systemctl stop redis-server")
+	s.checks(t, host, http.StatusServiceUnavailable, "[+]member ok", "[+]caught-up ok", "[-]database failed: db is not running", "readyz check failed")
+	m := s.metrics(t, host)
+	m.want(t, 0, "ferryman_database_healthy")
+	m.want(t, 0, "ferryman_ready", `check="database"`)
+	m.want(t, 1, "ferryman_ready", `check="member"`)
+	s.led(t, "the cluster is frozen", func(m metrics) error { return m.says(1, "ferryman_frozen") })
+	for _, h := range labHosts {
+		if h != host {
+			s.ready(t, h)
+		}
+	}
+	s.says(t, host, "unfreeze")
+	s.ready(t, host)
+	s.whole(t)
+}
+
+// carriedBack publishes what cannot be accepted, then what Redis does not take.
+func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
+	r := s.whole(t)
+	old := float64(r.State.Accepted.Document.Generation)
+	publish := func(generation int, nodes int, parameters string) {
+		file := strings.NewReplacer("generation: 1", fmt.Sprintf("generation: %d", generation), fmt.Sprintf("nodes: %d", len(labHosts)), fmt.Sprintf("nodes: %d", nodes),
+			"engine: redis,", "engine: redis, parameters: {"+parameters+"},").Replace(serverFiles["/etc/ferryman/desired.yaml"])
+		s.put(t, "api", map[string]string{"/etc/ferryman/desired.yaml.new": file})
+		s.run(t, "api", "mv /etc/ferryman/desired.yaml.new /etc/ferryman/desired.yaml")
+	}
+	publish(7, 1, "")
+	s.led(t, "a document is refused", func(m metrics) error {
+		return errors.Join(m.says(7, "ferryman_desired_generation"), m.says(1, "ferryman_desired_refused"), m.says(old, "ferryman_accepted_generation"))
+	})
+	publish(8, len(labHosts), "maxmemory-policy: nonsense")
+	s.led(t, "a rollout was carried back", func(m metrics) error {
+		return errors.Join(m.says(0, "ferryman_desired_refused"), m.says(8, "ferryman_desired_generation"), m.says(8, "ferryman_accepted_generation"),
+			m.says(8, "ferryman_rollout_generation"), m.says(0, "ferryman_rollout_open"), m.says(1, "ferryman_rollout_status", `part="database"`, `status="reverted"`),
+			m.says(0, "ferryman_rollout_status", `part="database"`, `status="complete"`), m.says(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`))
+	})
+	r = s.now(t)
+	failed := map[string]float64{}
+	for _, st := range r.State.Ledger {
+		if st.Op == ferryman.OpConfigure && !st.Open() && st.Outcome.Status == ferryman.StatusFailed {
+			failed[harness.NameOf(r, st.Node)]++
+		}
+	}
+	if len(failed) != 1 {
+		t.Errorf("it failed on %v, want one host", failed)
+	}
+	for _, h := range labHosts {
+		var m metrics
+		harness.Eventually(t, h+" has heard of it", func() error { // a follower hears that an entry is committed a moment later
+			m = s.metrics(t, h)
+			return m.says(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`)
+		})
+		m.want(t, 0, "ferryman_rollbacks_total", `part="database"`, `reason="asked"`)
+		if n, ok := failed[h]; ok {
+			m.want(t, n, "ferryman_step_duration_seconds_count", `op="configure"`, `outcome="failed"`)
+		}
+	}
+	publish(9, len(labHosts), "")
+	s.led(t, "the next is complete", func(m metrics) error {
+		return errors.Join(m.says(9, "ferryman_accepted_generation"), m.says(1, "ferryman_rollout_status", `part="database"`, `status="complete"`))
+	})
+	s.whole(t)
+}
+
+// noMember is a host that has a certificate of the cluster and is not in it: its
+// agent's memory is put away, and its name is another's.
+func (s site) noMember(t *testing.T, _ *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.Others(before)[0]
+	s.run(t, host, `systemctl stop ferryman; mkdir /srv/kept; cd /var/lib/ferryman; mv raft node-id contacts.json journal.json /srv/kept; systemctl start ferryman`)
+	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node is in no cluster yet", "[-]caught-up failed: no leader is known", "[+]database ok")
+	s.run(t, host, `systemctl stop ferryman; cd /var/lib/ferryman; rm -rf raft node-id contacts.json journal.json; mv /srv/kept/* .; systemctl start ferryman`)
+	s.ready(t, host)
+	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch || len(harness.Names(after)) != len(labHosts) {
+		t.Errorf("it is epoch %d after %d, of %v\n%s", after.State.Primary.Epoch, before.State.Primary.Epoch, harness.Names(after), harness.EventLog(after))
+	}
+}
+
+// hangs stops an agent in the middle, as one that hangs. Its host still has all
+// that an expert asks for, but for what the agent itself would say.
+func (s site) hangs(t *testing.T, _ *harness.Recorder) {
+	host := harness.Others(s.whole(t))[0]
+	s.run(t, host, "kill -STOP $(systemctl show -P MainPID ferryman)")
+	took := s.bundle(t, host, "root", map[string]string{"password": harness.Password}, []string{"local.json", "report.json", "metrics.txt", "livez.txt", "readyz.txt"}, map[string]string{
+		"config.yaml": "unit: redis-server.service", "ferryman.log": "the agent runs", "database.log": "Redis is starting", "units.txt": "ActiveState=active", "journal.json": `"format"`,
+	})
+	if took > 15*time.Second {
+		t.Errorf("the bundle took %s, want less than 15 s: the watchdog ends the agent after 30", took)
+	}
+	s.missed(t, host)
+	s.run(t, host, "kill -CONT $(systemctl show -P MainPID ferryman)")
+	s.ready(t, host)
+	s.whole(t)
+}
+
+// unheard cuts all hosts off from the api-server, and loses one of them then:
+// who looks there sees what was, and how old that is, until the cut heals.
+func (s site) unheard(t *testing.T, _ *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.Others(before)[0]
+	harness.Eventually(t, "the report is of now", func() error {
+		said, _, err := s.outside()
+		if row := rowOf(said, host); err == nil && strings.Contains(row, "no answer") {
+			err = errors.New(row)
+		}
+		return err
+	})
+	s.lab(t, append([]string{"cut", "api"}, labHosts...)...)
+	cut := time.Now()
+	s.lab(t, "kill", host)
+	s.led(t, host+" is gone", func(m metrics) error { return m.says(0, "ferryman_node_up", `node="`+host+`"`) })
+	harness.Eventually(t, "the report is as old as the cut", func() error {
+		since := time.Since(cut)
+		said, age, err := s.outside()
+		if row := rowOf(said, host); err == nil && strings.Contains(row, "no answer") {
+			t.Fatalf("the cut let through what came after it: %s", row)
+		}
+		if err == nil && age < 5*time.Second {
+			err = fmt.Errorf("it is said to be of %s ago", age)
+		}
+		if err == nil && age < since-time.Second {
+			t.Errorf("the report is said to be of %s ago, and nothing came through for %s", age, since)
+		}
+		return err
+	})
+	s.lab(t, "heal")
+	s.missed(t, host)
+	s.lab(t, "start", host)
+	s.whole(t)
+}
