@@ -76,6 +76,9 @@ type Archiving struct {
 	// Failed is when that failed last, and File with which; zero where it went well since.
 	Failed time.Time `json:"failed,omitzero"`
 	File   string    `json:"file,omitempty"`
+	// Gap names the WAL segments of a former primary that are not known to be in the archive and
+	// that this node cannot archive.
+	Gap string `json:"gap,omitempty"`
 }
 
 // Pending is a parameter that waits for a restart.

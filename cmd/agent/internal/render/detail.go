@@ -63,6 +63,8 @@ func archive(a *ferryman.Archiving) text {
 		return text{s: "-"}
 	case !a.Failed.IsZero():
 		return text{fmt.Sprintf("fails, %d wait", a.Waiting), red}
+	case a.Gap != "":
+		return text{"gap", red}
 	case a.Waiting > 1: // one is being archived
 		return text{s: fmt.Sprintf("%d wait", a.Waiting)}
 	}
