@@ -71,15 +71,18 @@ var folders = []struct {
 	{"apiserver", []string{".", "agent/source"}},
 	{"apiserver/minimal", nil},
 
-	{"demo", []string{ // plays the person too: a CA, the marker of the first host, questions to an agent
+	{"internal/sandbox", []string{ // also acts as the operator: creates a CA, bootstraps, queries agents
 		".", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/source", "apiserver", "dbhooks", "dbhooks/demodb", "dbhooks/postgres", "dbhooks/redis",
 		"demo/port",
 	}},
+	{"demo", []string{"internal/sandbox"}},
 	{"cmd/agent/internal/render", []string{"."}},
 	{"cmd/agent", []string{
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "cmd/agent/internal/render",
 		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",
 	}},
+
+	{"test/internal/harness", []string{".", "agent/state", "dbhooks/redis", "internal/sandbox"}},
 
 	{"scripts/lab/delay", nil},
 	{"scripts/tally", nil},
@@ -89,25 +92,25 @@ var folders = []struct {
 // docs/decisions/0001-dependencies.md has the same modules, and why each is there.
 var modules = map[string][]string{
 	"github.com/Jille/raft-grpc-transport":      {"agent/cluster"},
-	"github.com/anishathalye/porcupine":         nil, // tests of the demo
+	"github.com/anishathalye/porcupine":         nil, // end-to-end tests
 	"github.com/coreos/go-systemd/v22":          {"systemd"},
 	"github.com/go-viper/mapstructure/v2":       {"agent/config"},
 	"github.com/godbus/dbus/v5":                 {"systemd"},
 	"github.com/hashicorp/go-hclog":             {"agent/telemetry"},
 	"github.com/hashicorp/raft":                 {"agent/cluster"},
 	"github.com/hashicorp/raft-boltdb/v2":       {"agent/cluster"},
-	"github.com/jackc/pgx/v5":                   {"dbhooks/postgres"},
+	"github.com/jackc/pgx/v5":                   {"dbhooks/postgres", "test/internal/harness"},
 	"golang.org/x/text":                         {"dbhooks/postgres"},
 	"github.com/klauspost/compress":             {"upgrade/install"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry"},
-	"github.com/redis/go-redis/v9":              {"dbhooks/redis"},
+	"github.com/redis/go-redis/v9":              {"dbhooks/redis", "test/internal/harness"},
 	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
 	"github.com/spf13/cobra":                    {"cmd/agent"},
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent"},
 	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "systemd", "upgrade/install"},
-	"golang.org/x/term":                         {"cmd/agent", "demo"},
+	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent", "agent/cluster", "agent/rpc"},
 	"google.golang.org/protobuf":                {"agent/rpc"},
