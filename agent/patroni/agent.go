@@ -113,11 +113,10 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 	}
 	v.dataDir(db)
 	db.str("config_file", filepath.Join(v.Dir, SettingsFile))
-	if bin := v.pg.str("bin_dir"); bin != "" {
-		program := filepath.Join(bin, filepath.Base(cmp.Or(v.pg.str("bin_name", "postgres"), "postgres")))
-		if filepath.IsAbs(program) {
-			db.str("program", program)
-		}
+	if program := v.program(); filepath.IsAbs(program) {
+		db.str("program", program)
+	} else if program != "postgres" {
+		v.say(Remark{First, "postgresql.bin_dir", v.pg.where("bin_dir"), "is not an absolute path. Set database.program to the path of " + program + "."})
 	}
 	db.str("supervisor", "systemd")
 	db.str("unit", v.unit())
@@ -140,6 +139,11 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 	all.sub("log", v.log())
 	raw, err = all.bytes("# Of this node, from its configuration under Patroni. `man ferryman-agent.yaml` has every key.\n\n")
 	return raw, password, err
+}
+
+// program returns the server binary as Patroni runs it.
+func (v *conversion) program() string {
+	return filepath.Join(v.pg.str("bin_dir"), filepath.Base(cmp.Or(v.pg.str("bin_name", "postgres"), "postgres")))
 }
 
 // join names the agents of the other nodes, as far as they are known.
@@ -216,10 +220,11 @@ func (v *conversion) login(db *doc) (password string) {
 		who = v.pg.get("superuser") // as it was before Patroni 1.0
 	}
 	user, password := cmp.Or(who.asPatroni("username"), "postgres"), who.asPatroni("password")
+	user = v.chooseRole(user, who)
 	v.admission(user)
 	switch {
 	case password == "":
-		v.say(Remark{First, key, who.where(), fmt.Sprintf("has no password. The agents log in to each other's databases, so that %s needs one: set it (\\password in psql), put it into a file that only the agent's user reads, and name that in database.password_file, with database.username: %[1]s.", user)})
+		v.say(Remark{First, key, who.where(), fmt.Sprintf("has no password, but the agents log in to each other's databases. Write a password for %s to %s on every node, readable only by the agent's user, and set database.password_file and database.username.", user, filepath.Join(v.Dir, PasswordFile))})
 	case strings.ContainsFunc(user, unicode.IsControl):
 		v.say(Remark{First, key + ".username", who.where("username"), "has characters that database.username does not take. Make another superuser for the agents, and name it there, with its password in a file of database.password_file."})
 		password = ""

@@ -42,7 +42,7 @@ var (
 
 // restores is a method as a command that restores into $PGDATA; empty where that cannot be said.
 func (v *conversion) restores(name string) string {
-	method := cmp.Or(v.pg.get(name), v.live.get("postgresql", name))
+	method := v.pg.get(name)
 	command := strings.TrimSpace(cmp.Or(method.str("command"), name))
 	if pgBackRest.MatchString(command) {
 		return inPlace.ReplaceAllString(command, "") +

@@ -59,7 +59,8 @@ func (v *conversion) standbyNames(key string, said *value, names string) {
 		return
 	}
 	if v.patroniSyncs() {
-		return // Patroni sets it then
+		v.say(Remark{Needless, key, said.at, "had no effect: Patroni sets it in synchronous mode."})
+		return
 	}
 	v.sync = 1
 	if several && len(words) > 0 {
@@ -98,12 +99,15 @@ func (v *conversion) desired() ([]byte, error) {
 		db.put("access", lines, "Lines of pg_hba.conf.")
 	}
 	failover.str("mode", string(ferryman.FailoverAutomatic))
-	if lag, ok := v.live.number("maximum_lag_on_failover"); ok && lag > 0 {
+	if lag, ok := v.live.number("maximum_lag_on_failover"); ok && lag >= 0 {
 		failover.str("maxLagBytes", ferryman.Bytes(lag).String())
+	} else if at := v.live.where("maximum_lag_on_failover"); at != "" {
+		v.say(Remark{First, "maximum_lag_on_failover", at, "is not a number of bytes and was not converted. Set database.failover.maxLagBytes."})
 	}
 	db.sub("failover", failover)
 	v.durability(db, nodes)
 	all.sub("database", db)
+	all.sub("nodeSettings", v.nodeSettings())
 	return all.bytes("# What the cluster shall be, from Patroni's store.\n# Every key: /usr/share/doc/ferryman/examples/desired/full.yaml\n\n")
 }
 

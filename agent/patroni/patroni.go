@@ -94,6 +94,18 @@ type Target struct {
 	Nodes int
 	// Home is the directory in which relative paths begin.
 	Home string
+	// Members is the output of `patronictl list -f json`, with every node's tags; it may be nil.
+	Members *File
+	// Role is the dedicated role for agents and replicas; empty keeps Patroni's superuser.
+	Role string
+	// Server checks parameter names; it may be nil.
+	Server Server
+}
+
+// Server answers questions about the PostgreSQL binaries on this host.
+type Server interface {
+	// HasParameter reports whether the server binary at program has the named parameter.
+	HasParameter(program, name string) (bool, error)
 }
 
 // The names of the written files.
@@ -102,6 +114,7 @@ const (
 	DesiredFile  = "desired.yaml"
 	SettingsFile = "postgresql.conf"
 	PasswordFile = "database-password"
+	RoleFile     = "create-role.sql"
 )
 
 // Written is a file to be written.
@@ -122,16 +135,26 @@ type conversion struct {
 	shared map[string]string // parameters of all nodes
 	sync   int
 	// rulesOfAll are the lines of pg_hba.conf.
-	rulesOfAll []string
+	rulesOfAll  []string
+	members     map[string]*value // tags by node name; nil without Target.Members
+	createsRole bool
 }
 
 // Convert returns the files that take the place of the configuration, and what becomes of the keys
 // that are in none of them, the most important first.
 func (c *Config) Convert(t Target) ([]Written, []Remark, error) {
-	v := conversion{Config: &Config{local: c.local, remarks: slices.Clone(c.remarks)}, Target: t, pg: c.local.get("postgresql"), shared: map[string]string{}}
+	v := conversion{Config: &Config{local: c.local, remarks: slices.Clone(c.remarks)}, Target: t, shared: map[string]string{}}
 	if err := v.readLive(); err != nil {
 		return nil, nil, err
 	}
+	if t.Members != nil {
+		var err error
+		if v.members, err = readMembers(*t.Members); err != nil {
+			return nil, nil, err
+		}
+		v.Nodes = cmp.Or(v.Nodes, len(v.members))
+	}
+	v.pg = v.effectivePostgreSQL()
 	v.data = v.path("postgresql.data_dir", v.pg.get("data_dir"))
 	v.settings()
 	agent, password, err := v.agent()
@@ -145,6 +168,9 @@ func (c *Config) Convert(t Target) ([]Written, []Remark, error) {
 	files := []Written{{Name: AgentFile, Text: agent}, {Name: DesiredFile, Text: desired}, {Name: SettingsFile, Text: v.settingsFile()}}
 	if password != "" {
 		files = append(files, Written{PasswordFile, []byte(password + "\n"), true})
+	}
+	if v.createsRole {
+		files = append(files, Written{Name: RoleFile, Text: v.roleScript()})
 	}
 	v.rest()
 	slices.SortStableFunc(v.remarks, func(a, b Remark) int {

@@ -16,7 +16,7 @@ type rule struct {
 // rules are in the order in which they matter. Each is said only where the key has a value that is
 // neither empty nor off.
 var rules = []rule{
-	{"standby_cluster.host", First, "makes this cluster the copy of another one. Ferryman has no such clusters: it would make a primary here. Leave this cluster with Patroni."},
+	{"standby_cluster", First, "makes this cluster a standby of another one, by streaming or from a WAL archive. Ferryman does not support that and would promote a primary here. Leave this cluster with Patroni."},
 	{"kubernetes", First, "is where Patroni's store is: are these nodes pods? Ferryman is for hosts that keep their names and disks."},
 	{"citus", First, "has no counterpart: Ferryman manages each group as a cluster by itself, and tells no coordinator when a primary moves. A program in hooks can (after_switchover, after_failover)."},
 	{"bootstrap.dcs", First, ""}, {"nodes", First, ""}, {"join", First, ""}, {"unit", First, ""}, {"scope", First, ""}, {"name", First, ""},
@@ -24,7 +24,7 @@ var rules = []rule{
 	{"synchronous_mode", First, ""}, {"synchronous_node_count", First, ""},
 	{"slots", First, "has no counterpart. A slot stays on the primary where it is, and another primary does not have it. Before a switchover, end its consumer; afterwards make the slot on the new primary. A consumer of a logical slot misses what was written in between."},
 	{"postgresql.pre_promote", First, "has no counterpart: no program is asked before a promotion. The old primary's lease and its guard see to it that there is one primary."},
-	{"tags.nofailover", First, "has no counterpart: this node may become the primary, like all others. If it must not, leave it out of the cluster, and let it follow by hand."},
+	{"tags.nofailover", First, ""},
 	{"tags.failover_priority", First, ""},
 	{"postgresql.use_slots", First, ""},
 	{"restapi.certfile", First, "has no counterpart: health_listen answers over HTTP without TLS. Change the checks of your load balancer, and let only its hosts reach that port."},
@@ -32,7 +32,7 @@ var rules = []rule{
 
 	{"postgresql.before_stop", Differs, "has no counterpart. The nearest is a program in hooks with before_switchover or before_upgrade; it is not waited for when a host is in trouble."},
 	{"postgresql.create_replica_methods", Differs, ""},
-	{"postgresql.replica_method", Differs, ""},
+	{"postgresql.create_replica_method", Differs, ""},
 	{"postgresql.parameters_primary", Differs, "has no counterpart: parameters are the same whatever the role. Put them into database.parameters if replicas may have them too."},
 	{"postgresql.parameters_replica", Differs, "has no counterpart: parameters are the same whatever the role. Put them into database.parameters if the primary may have them too."},
 	{"postgresql.parameters_standby_leader", Needless, "is for clusters that copy another one."},
@@ -43,9 +43,9 @@ var rules = []rule{
 	{"postgresql.pg_ident_primary", Differs, "has no counterpart: pg_ident.conf stays as it is now on each node."},
 	{"postgresql.pg_ident_replica", Differs, "has no counterpart: pg_ident.conf stays as it is now on each node."},
 	{"postgresql.pg_ident_standby_leader", Needless, "is for clusters that copy another one."},
-	{"tags.noloadbalance", Differs, "has no counterpart: health_listen answers /replica on this node as on others. Take it out of the list of your load balancer."},
-	{"tags.nosync", Differs, "has no counterpart: any replica may be the one that holds a write before it counts."},
-	{"tags.sync_priority", Differs, "has no counterpart: any replica may be the one that holds a write before it counts."},
+	{"tags.noloadbalance", Differs, ""},
+	{"tags.nosync", Differs, ""},
+	{"tags.sync_priority", Differs, "is converted only if it is 0 (neverSynchronous): synchronous replication uses a quorum, without priorities."},
 	{"tags.replicatefrom", Differs, "has no counterpart: every replica follows the primary itself."},
 	{"tags.nostream", Differs, "has no counterpart: every replica streams from the primary."},
 	{"tags.clonefrom", Needless, "has nothing to do: Ferryman chooses where a copy comes from."},
@@ -70,30 +70,31 @@ var rules = []rule{
 
 	{"etcd3", Needless, ""}, {"etcd", Needless, ""}, {"consul", Needless, ""}, {"zookeeper", Needless, ""}, {"exhibitor", Needless, ""},
 	{"raft", Needless, ""},
-	{"failsafe_mode", Needless, "has nothing to do: there is no store that could be away."},
-	{"pause", Needless, "was not taken over. `ferryman freeze` is the nearest."},
+	{"failsafe_mode", Needless, "needs no setting: failsafe is built in."},
+	{"pause", Needless, "was not converted. Use `ferryman pause`."},
 	{"loop_wait", Needless, ""}, {"retry_timeout", Needless, ""},
 	{"primary_race_backoff", Needless, "has nothing to do: who is alive renews a lease, and no replica races."},
 	{"check_timeline", Needless, "has nothing to do: histories are always compared."},
 	{"max_timelines_history", Needless, "has nothing to do: `ferryman events` keeps the newest."},
 	{"member_slots_ttl", Needless, "has nothing to do: the parameter max_slot_wal_keep_size bounds what is kept for a replica that is away."},
 	{"ignore_slots", Needless, "has nothing to do: Ferryman touches no slots but its own."},
-	{"postgresql.use_pg_rewind", Needless, ""},
+	{"postgresql.use_pg_rewind", Needless, "needs no setting: pg_rewind is tried before a new base backup."},
 	{"postgresql.rewind", Needless, "has nothing to do: Ferryman chooses the options of pg_rewind."},
 	{"postgresql.pgpass", Needless, "has nothing to do: the password is in " + PasswordFile + "."},
 	{"postgresql.pg_ctl_timeout", Needless, "has nothing to do: a server is waited for as long as it gets on."},
 	{"postgresql.use_unix_socket_repl", Needless, "has nothing to do: database.connect is for everything that the agent asks on this host."},
 	{"postgresql.basebackup", Needless, "has nothing to do: Ferryman chooses the options of pg_basebackup."},
 	{"ctl", Needless, "has nothing to do: `ferryman` talks to the agent of its own host, over a unix socket."},
-	{"namespace", Needless, ""},
+	{"namespace", Needless, "is not needed: there is no external DCS."},
 	{"bootstrap", Needless, "has nothing to do: the cluster is made already."},
-	{"thread_pool_size", Needless, ""}, {"thread_stack_size", Needless, ""},
+	{"thread_pool_size", Needless, "applies only to Patroni's process."},
+	{"thread_stack_size", Needless, "applies only to Patroni's process."},
 	{"restapi", Needless, "has nothing to do: health_listen has an address, and no other settings."},
 	{"log", Needless, "has nothing to do: log.level and log.format are all that there is."},
 
 	// These have a counterpart.
 	{"synchronous_mode_strict", Needless, ""},
-	{"maximum_lag_on_failover", Needless, ""}, {"standby_cluster", Needless, ""},
+	{"maximum_lag_on_failover", Needless, ""},
 	{"restapi.connect_address", Needless, ""}, {"log.level", Needless, ""}, {"log.type", Needless, ""},
 	{"postgresql.authentication", Needless, ""}, {"postgresql.superuser", Needless, ""},
 	{"postgresql.listen", Needless, ""},
@@ -131,6 +132,10 @@ func (v *conversion) rest() {
 	}
 	if v.live != nil {
 		for _, key := range v.live.keys {
+			if slices.Contains([]string{"name", "tags", "watchdog", "log"}, key) {
+				v.say(Remark{Needless, key, v.live.where(key), "had no effect in the DCS: Patroni reads it only from the node's file."})
+				continue
+			}
 			v.walk(key, v.live.fields[key], said)
 		}
 	}
@@ -174,9 +179,6 @@ func (v *conversion) methods() []string {
 		said = v.pg.get("create_replica_method")
 	}
 	if said == nil {
-		said = v.live.get("postgresql", "create_replica_methods")
-	}
-	if said == nil {
 		return nil
 	}
 	all := strings.FieldsFunc(said.text, func(r rune) bool { return r == ',' || r == ' ' })
@@ -188,11 +190,18 @@ func (v *conversion) methods() []string {
 
 // special says what depends on more than one key.
 func (v *conversion) special() {
-	if n, ok := v.local.number("tags", "failover_priority"); ok && !v.local.on("tags", "nofailover") {
-		if n <= 0 {
-			v.say(Remark{First, "tags.failover_priority", v.local.where("tags", "failover_priority"), "keeps this node from becoming the primary. That has no counterpart: it may, like all others. If it must not, leave it out of the cluster, and let it follow by hand."})
-		} else if n > 1 {
-			v.say(Remark{Differs, "tags.failover_priority", v.local.where("tags", "failover_priority"), "has no counterpart: of replicas that hold the same, any may become the primary. `ferryman switchover NODE` moves it."})
+	v.reportUnconverted("callbacks", callbacks...)
+	v.reportUnconverted("bin_name", "postgres")
+	v.reportUnconverted("authentication", "superuser", "replication", "rewind")
+	v.reportUnconverted("authentication.superuser", "username", "password", "sslmode", "sslrootcert", "sslcert", "sslkey", "sslpassword")
+	for key, setting := range map[string]*value{
+		"postgresql.use_slots":     v.live.get("postgresql", "use_slots"),
+		"postgresql.use_pg_rewind": v.pg.get("use_pg_rewind"),
+		"failsafe_mode":            v.live.get("failsafe_mode"),
+		"check_timeline":           v.live.get("check_timeline"),
+	} {
+		if setting != nil && !setting.on() {
+			v.say(Remark{Differs, key, setting.at, "is off, but Ferryman behaves as if it were on."})
 		}
 	}
 	if use := v.live.get("postgresql", "use_slots"); use == nil || v.live.on("postgresql", "use_slots") {

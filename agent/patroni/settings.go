@@ -50,7 +50,7 @@ var owned = map[string]string{
 // leaves them out; a server does not start with them.
 var gone = map[string]int{
 	"checkpoint_segments": 9, "default_with_oids": 12, "replacement_sort_tuples": 11, "sql_inheritance": 10, "ssl_renegotiation_limit": 9, "wal_keep_segments": 13,
-	"operator_precedence_warning": 14, "vacuum_cleanup_index_scale_factor": 14, "stats_temp_directory": 15, "vacuum_defer_cleanup_age": 16,
+	"operator_precedence_warning": 14, "vacuum_cleanup_index_scale_factor": 14, "stats_temp_directory": 15, "vacuum_defer_cleanup_age": 16, "force_parallel_mode": 16,
 	"db_user_namespace": 17, "old_snapshot_threshold": 17, "trace_recovery_messages": 17,
 }
 
@@ -124,6 +124,7 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	}):
 		tell(First, "is not the name of a parameter, and was left out.")
 	case isOwned && why == "":
+		tell(Needless, "was not converted: it is set from the cluster's own configuration.")
 	case isOwned:
 		tell(Differs, why)
 	case name == "hba_file" || name == "ident_file": // of the host
@@ -141,6 +142,11 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 		}
 	case isGone && v.major() >= since:
 		tell(Needless, fmt.Sprintf("is left out: PostgreSQL %d does not know it.", v.major()))
+	case v.serverLacks(name):
+		tell(Differs, "was left out: the installed PostgreSQL has no such parameter and would not start with it.")
+	case name == "recovery_min_apply_delay" && local:
+		into[name] = text
+		tell(First, fmt.Sprintf("makes this node a delayed replica. Set nodeSettings.%s.applyDelay in %s on every node, so that the node is neither promoted nor synchronous.", v.name(), DesiredFile))
 	case name == "wal_level" && text == "hot_standby":
 		into[name] = "replica"
 	case isPinned && !v.enough(name, text):
@@ -151,6 +157,20 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	default:
 		into[name] = text
 	}
+}
+
+// serverLacks reports whether the installed server is known to reject a parameter name. Patroni
+// skips such parameters with a warning, so they survive in its configuration for years.
+func (v *conversion) serverLacks(name string) bool {
+	if v.Server == nil || strings.Contains(name, ".") { // extensions define their own
+		return false
+	}
+	has, err := v.Server.HasParameter(v.program(), name)
+	if err != nil {
+		v.Server = nil
+		v.say(Remark{First, "postgresql.parameters", "", fmt.Sprintf("could not be checked against the server (%v). Import on a database host, or remove the parameters that your PostgreSQL version lacks.", err)})
+	}
+	return err == nil && !has
 }
 
 // enough says whether Patroni takes the value of a setting that it pins.

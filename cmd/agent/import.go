@@ -20,6 +20,7 @@ import (
 // importer is what `import` is told.
 type importer struct {
 	live, env, out string
+	members, role  string
 	nodes          int
 	print, force   bool
 }
@@ -37,6 +38,8 @@ func importCommand() *cobra.Command {
 	f := c.Flags()
 	f.StringVar(&i.live, "dcs", "", "what `patronictl show-config` prints: the settings that all nodes share")
 	f.StringVar(&i.env, "env", "", "a file with the PATRONI_ variables that the node is started with")
+	f.StringVar(&i.members, "members", "", "a `file` with the output of patronictl list -f json, for every node's tags")
+	f.StringVar(&i.role, "role", "ferryman", "the database role for agents and replicas; name Patroni's superuser to keep using it")
 	f.IntVar(&i.nodes, "nodes", 0, "how many nodes of the cluster have a database")
 	f.StringVar(&i.out, "out", ".", "the directory that the files are written to, and stay in: they name each other")
 	f.BoolVar(&i.print, "print", false, "show the files, but for the password, and write nothing")
@@ -64,7 +67,10 @@ func (i importer) run(c *cobra.Command, path string) error {
 	if err != nil {
 		return unusable(err)
 	}
-	target := patroni.Target{Dir: out, Nodes: i.nodes}
+	target := patroni.Target{Dir: out, Nodes: i.nodes, Role: i.role, Server: installedPostgres{c.Context()}}
+	if target.Members, err = optional(i.members); err != nil {
+		return unusable(err)
+	}
 	if target.Home, err = filepath.Abs(filepath.Dir(path)); err != nil {
 		return err
 	}
