@@ -154,7 +154,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 }
 
 func change(ctx context.Context, client *Client, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	res, err := client.do(ctx, request{Op: string(op), Epoch: args.Epoch, From: args.From})
+	res, err := client.do(ctx, request{Op: string(op), Epoch: args.Epoch, From: args.From, Force: args.Force})
 	return ferryman.Result{Position: res.Position, History: res.History, SetAside: res.SetAside}, err
 }
 

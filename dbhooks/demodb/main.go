@@ -24,7 +24,7 @@ const usage = `usage: demodb serve --data DIR --listen HOST:PORT [--name HOST:PO
        demodb CLIENT-VERB --addr HOST:PORT [--timeout 10s] ...
 client verbs, each printing one line of JSON:
        status | put KEY VALUE | get KEY | initialise | promote --epoch N | fence --epoch N | unfence --epoch N
-       follow --from ADDR --epoch N | clone --from ADDR | wait --history ID --position N | reload
+       follow --from ADDR --epoch N | clone --from ADDR [--force] | wait --history ID --position N | reload
 exit codes: 0 done, 1 failed, 2 wrong usage, 3 crashed on request (fault crashAfter), 4 epoch refused or fenced, 5 diverged, 75 not now
 `
 
@@ -124,6 +124,7 @@ func clientMain(ctx context.Context, verb string, args []string, stdout io.Write
 	timeout := flags.Duration("timeout", 10*time.Second, "")
 	flags.Uint64Var(&req.Epoch, "epoch", 0, "")
 	flags.StringVar(&req.From, "from", "", "")
+	flags.BoolVar(&req.Force, "force", false, "")
 	flags.StringVar(&req.History, "history", "", "")
 	flags.Uint64Var(&req.Position, "position", 0, "")
 	if err := flags.Parse(args); err != nil || *addr == "" {

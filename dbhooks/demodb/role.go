@@ -204,14 +204,14 @@ func (s *server) untilStreaming(ctx context.Context, from string) error {
 // clone replaces the data by a full copy of another instance's. Data that are a part of the
 // source's history are left as they are: there is nothing to replace. Others are set aside, by
 // renaming, and never deleted.
-func (s *server) clone(ctx context.Context, from string) (response, error) {
+func (s *server) clone(ctx context.Context, from string, force bool) (response, error) {
 	s.mu.Lock()
 	writable, last, current := s.writable, s.journal.last(), s.journal.current()
 	s.mu.Unlock()
 	if writable {
 		return response{}, refused("clone from %s: this is a writable primary", from)
 	}
-	if last > 0 {
+	if last > 0 && !force {
 		conn, _, _, err := openStream(ctx, from, request{Op: "stream", Name: s.name + " (clone)", History: current.id, Position: last})
 		if err == nil {
 			conn.Close()

@@ -308,7 +308,7 @@ func (s *server) change(ctx context.Context, req request) (response, error) {
 	case "follow":
 		return response{}, s.followPrimary(ctx, req.Epoch, req.From)
 	case "clone":
-		return s.clone(ctx, req.From)
+		return s.clone(ctx, req.From, req.Force)
 	case "reload":
 		return response{}, s.reload()
 	default:

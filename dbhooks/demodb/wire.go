@@ -22,6 +22,7 @@ type request struct {
 	Value    string `json:"value,omitempty"`
 	Epoch    uint64 `json:"epoch,omitempty"`
 	From     string `json:"from,omitempty"`    // follow, clone: host:port of the source
+	Force    bool   `json:"force,omitempty"`   // clone: replace usable data too
 	Name     string `json:"name,omitempty"`    // stream: who asks
 	History  string `json:"history,omitempty"` // stream, wait
 	Position uint64 `json:"position,omitempty"`

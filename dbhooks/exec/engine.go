@@ -103,7 +103,7 @@ func (e *Engine) call(ctx context.Context, op string, args ferryman.Args, env []
 func (e *Engine) environment(args ferryman.Args) []string {
 	env := []string{
 		"FERRYMAN_ADDRESS=" + e.cfg.Address, "FERRYMAN_LISTEN=" + e.cfg.Bind(), "FERRYMAN_DIR=" + e.cfg.Dir, "FERRYMAN_PROGRAM=" + e.cfg.Program,
-		"FERRYMAN_USERNAME=" + e.cfg.Username, "FERRYMAN_PASSWORD=" + e.cfg.Password,
+		"FERRYMAN_USERNAME=" + e.cfg.Username, "FERRYMAN_PASSWORD=" + e.cfg.CurrentPassword(),
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.cfg.Extra)) {
 		env = append(env, "FERRYMAN_EXTRA_"+strings.ToUpper(name)+"="+e.cfg.Extra[name])
@@ -119,6 +119,9 @@ func (e *Engine) environment(args ferryman.Args) []string {
 	given("FERRYMAN_POSITION", strconv.FormatUint(args.Position, 10))
 	given("FERRYMAN_VERSION", args.Version)
 	given("FERRYMAN_HOME", args.Home)
+	if args.Force {
+		given("FERRYMAN_FORCE", "true")
+	}
 	if args.Alone {
 		given("FERRYMAN_ALONE", "true")
 	}

@@ -170,7 +170,7 @@ func (e *Engine) clone(args ferryman.Args) (ferryman.Result, error) {
 		return ferryman.Result{}, fmt.Errorf("%w: %s has no data", ferryman.ErrConflict, args.From)
 	}
 	var r ferryman.Result
-	if len(e.log) == 0 || !e.partOf(source) {
+	if len(e.log) == 0 || args.Force || !e.partOf(source) {
 		if len(e.log) > 0 {
 			e.aside++
 			r.SetAside = fmt.Sprintf("/fake/%s/set-aside-%d", e.address, e.aside)

@@ -66,9 +66,8 @@ func (e *Engine) dial(ctx context.Context) (*server, error) {
 // here is where the agent reaches its node's server.
 func (e *Engine) here() string { return cmp.Or(e.cfg.Extra[Connect], e.cfg.Address) }
 
-// reach connects to an instance of the cluster: users, passwords and authorities are the same on
-// all nodes.
-func (e *Engine) reach(ctx context.Context, addr string) (*client, error) {
+// connectWith connects to an instance. The user and the CA are the same on all nodes.
+func (e *Engine) connectWith(ctx context.Context, addr, password string) (*client, error) {
 	network := "tcp"
 	if filepath.IsAbs(addr) {
 		network = "unix"
@@ -85,7 +84,7 @@ func (e *Engine) reach(ctx context.Context, addr string) (*client, error) {
 		}
 		conn = secured
 	}
-	return newClient(conn, e.cfg.Username, e.cfg.Password), nil
+	return newClient(conn, e.cfg.Username, password), nil
 }
 
 // secure makes a connection one by TLS. The files are read each time, so that a new certificate is

@@ -50,7 +50,7 @@ func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error
 		return dbhooks.Command{}, fmt.Errorf("redis: generate the configuration: %w", err)
 	}
 	return dbhooks.Command{
-		Exec: []string{program, filepath.Join(e.cfg.Dir, configName)},
+		Exec: append([]string{program, filepath.Join(e.cfg.Dir, configName)}, e.pausedArguments()...),
 		Env:  environment,
 		Dir:  e.cfg.Dir,
 	}, nil

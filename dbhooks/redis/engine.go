@@ -29,6 +29,8 @@ type Engine struct {
 	pid      string // of the process that answered last, as it calls itself
 
 	marker marker
+
+	passwords sync.Map // the password that each address accepted last
 }
 
 // New returns the engine of the server that cfg describes.
@@ -71,7 +73,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	case absent(err):
 		out.Reason = "does not run: nothing listens on " + e.here()
 		return out, nil
-	case full(err) && e.held == nil: // who is bound wants to know what is, and not what was
+	case isRefusal(err) && e.held == nil: // who is bound wants to know what is, and not what was
 		return e.unseen(st, out, err), nil
 	case err != nil:
 		out.Running, out.Reason, out.Work = true, fmt.Sprintf("does not answer: %v", err), e.saving()
@@ -87,6 +89,10 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		err = db.statusPrimary(ctx, st, in, &out)
 	} else {
 		err = db.statusReplica(ctx, st, in, &out)
+	}
+	if isRefusal(err) && e.held == nil { // for example, CONFIG was revoked and INFO was not
+		out.Version, out.Writable = in.version(), in.master() && !st.Fenced
+		out.Unobservable = err.Error()
 	}
 	if out.Initialised {
 		out.Unsaved = e.unsaved(in)
@@ -184,6 +190,9 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return e.reconfigure(ctx, args)
 	}
 	db, err := e.dial(ctx)
+	if absent(err) && op == ferryman.OpClone && args.Force {
+		return e.preserveFiles(ctx, args.From)
+	}
 	if err != nil {
 		return ferryman.Result{}, err
 	}
@@ -309,6 +318,11 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 		}
 		if !in.master() && !in.streaming() && !args.Alone {
 			result.Blockers = append(result.Blockers, "it is not connected to a primary")
+		}
+		if !args.Alone {
+			if why := e.replicationBlocker(ctx); why != "" {
+				result.Blockers = append(result.Blockers, why)
+			}
 		}
 		if !args.Alone && e.beginsLog(in) {
 			result.Blockers = append(result.Blockers, "it "+writesLog)

@@ -36,7 +36,7 @@ func (e *Engine) misfits(lines []directive) []Change {
 	if d, ok := last(lines, "tls-port"); ok && e.cfg.Extra[TLSCA] == "" && d.value() == port {
 		refuse(d, "it is the port of database.address: name database.tls_ca_file, so that the agent and the replicas speak TLS there")
 	}
-	if d, ok := last(lines, "aclfile"); ok && e.cfg.Password != "" && d.value() != "" && !namesDefault(d.value()) {
+	if d, ok := last(lines, "aclfile"); ok && e.cfg.CurrentPassword() != "" && d.value() != "" && !namesDefault(d.value()) {
 		refuse(d, "requirepass does not count beside it, and it does not name the user default, which then needs no password: add a line to it, "+
 			"`user default on >PASSWORD ~* &* +@all`, or `user default off` where all have users of their own")
 	}

@@ -55,6 +55,9 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 	if err := e.setOrigin(ctx, place{}); err != nil {
 		return ferryman.Result{}, err
 	}
+	if err := e.updateMasterauth(ctx, from); err != nil {
+		return ferryman.Result{}, err
+	}
 	e.preset(ctx) // a replica with a full disk would end by the first thing that it is sent
 	if err := e.client.Do(ctx, "replicaof", host, port).Err(); err != nil {
 		return ferryman.Result{}, err
@@ -124,7 +127,12 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if st.Initialised && !e.cameUpEmpty(st, in) && source.holds(in) {
+	if args.Force {
+		if err := e.detach(ctx); err != nil {
+			return ferryman.Result{}, err
+		}
+		delete(in, beyond) // preserve everything, not only the end of the AOF
+	} else if st.Initialised && !e.cameUpEmpty(st, in) && source.holds(in) {
 		return ferryman.Result{History: in.history(), Position: in.position()}, nil
 	}
 	aside := ""

@@ -94,21 +94,28 @@ func (e *Engine) Close() error {
 	return nil
 }
 
-// seen is what a look saw, remembered for when none is possible.
-func (e *Engine) seen(out ferryman.Instance, closed error) ferryman.Instance {
+// seen remembers an observation for times when none is possible. refusal is why the server rejected
+// a new connection, if the observation came over an older one.
+func (e *Engine) seen(out ferryman.Instance, refusal error) ferryman.Instance {
 	e.mu.Lock()
-	defer e.mu.Unlock()
+	previous := e.looks.last
 	e.looks.last = out
-	if closed != nil {
-		out.Healthy, out.Reason = false, fmt.Sprintf("lets in no further client: %v", closed)
+	e.mu.Unlock()
+	if e.held == nil && (out.Role != previous.Role || out.Following != previous.Following) {
+		e.recordRole(out)
+	}
+	switch {
+	case full(refusal):
+		out.Healthy, out.Reason = false, fmt.Sprintf("lets in no further client: %v", refusal)
+	case refusal != nil: // operations need a new connection, so none is possible
+		out.Unobservable = refusal.Error()
 	}
 	return out
 }
 
-// unseen is told of a server that lives and does not let the agent in: what it was when it was seen
-// last, if that is the same process; to an agent that never saw it, what it was told to be. So
-// nothing is taken for dead that serves as many clients as it may.
-func (e *Engine) unseen(st state, out ferryman.Instance, why error) ferryman.Instance {
+// unseen describes a server that refuses the agent: as it was last observed, or, if the agent has
+// never observed it, as the marker has it.
+func (e *Engine) unseen(st state, out ferryman.Instance, refusal error) ferryman.Instance {
 	e.mu.Lock()
 	last := e.looks.last
 	e.mu.Unlock()
@@ -117,11 +124,19 @@ func (e *Engine) unseen(st state, out ferryman.Instance, why error) ferryman.Ins
 		out.Version, out.Role = "unknown", ferryman.RoleReplica
 		if st.Primary {
 			out.Role, out.Writable = ferryman.RolePrimary, !st.Fenced
+			out.Healthy = out.Writable
 		}
 	case last.PID == 0 || exists(last.PID):
 		out = last
+	default: // a new process starts read-only
+		out.Version, out.Role = "unknown", ferryman.RoleReplica
 	}
-	out.Running, out.Healthy, out.Reason = true, false, fmt.Sprintf("lets in no further client: %v", why)
+	out.Running, out.Unobservable = true, refusal.Error()
+	if full(refusal) {
+		out.Healthy, out.Reason = false, fmt.Sprintf("lets in no further client: %v", refusal)
+	} else if !out.Healthy {
+		out.Reason = "refuses the agent: " + refusal.Error()
+	}
 	return out
 }
 

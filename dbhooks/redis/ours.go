@@ -70,22 +70,22 @@ func (e *Engine) ours(said []directive) ([]directive, error) {
 // login lets the agent and the replicas in. Who else may come in is for the host's own users to
 // say, where it has some.
 func (e *Engine) login(said []directive) []directive {
-	if e.cfg.Password == "" {
+	if e.cfg.CurrentPassword() == "" {
 		return nil
 	}
 	user := cmp.Or(e.cfg.Username, "default")
 	defined := slices.ContainsFunc(said, func(d directive) bool { return d.name == "user" && len(d.args) > 0 && d.args[0] == user })
 	file, _ := last(said, "aclfile")
-	lines := []directive{{name: "masterauth", args: []string{e.cfg.Password}}}
+	lines := []directive{{name: "masterauth", args: []string{e.cfg.CurrentPassword()}}}
 	if e.cfg.Username != "" {
 		lines = append(lines, directive{name: "masteruser", args: []string{user}})
 	}
 	if defined || file.value() != "" {
 		return lines // Redis takes users from one place only
 	}
-	password := e.cfg.Password
+	password := e.cfg.CurrentPassword()
 	if e.cfg.Username != "" {
-		lines = append(lines, directive{name: "user", args: []string{user, "on", ">" + e.cfg.Password, "~*", "&*", "+@all"}})
+		lines = append(lines, directive{name: "user", args: []string{user, "on", ">" + e.cfg.CurrentPassword(), "~*", "&*", "+@all"}})
 		if d, ok := last(said, "requirepass"); ok {
 			password = d.value() // of those who name no user
 		}

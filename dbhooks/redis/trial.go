@@ -94,7 +94,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errTrial, err)
 	}
-	c := newClient(conn, e.cfg.Username, e.cfg.Password)
+	c := newClient(conn, e.cfg.Username, e.cfg.CurrentPassword())
 	defer c.Close()
 	return ask(ctx, c)
 }

@@ -1,0 +1,203 @@
+package redis_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	goredis "github.com/redis/go-redis/v9"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/redis"
+)
+
+// managed is a server with its engine and an operator's session.
+type managed struct {
+	*redis.Engine
+	t        *testing.T
+	cfg      dbhooks.Config
+	admin    *goredis.Client
+	password atomic.Value // the content of the password file
+	stop     func()
+}
+
+func newManaged(t *testing.T) *managed {
+	m := &managed{t: t}
+	m.password.Store("old")
+	m.Engine, m.cfg = withOwnFile(t, dbhooks.Config{Program: server(t), Password: "old",
+		ReadPassword: func() (string, error) { return m.password.Load().(string), nil },
+	}, "user admin on >admin ~* &* +@all\n")
+	m.admin = goredis.NewClient(&goredis.Options{Addr: m.cfg.Address, Username: "admin", Password: "admin", Protocol: 2})
+	t.Cleanup(func() { m.admin.Close() })
+	m.start()
+	return m
+}
+
+func newPair(t *testing.T) (primary, replica *managed) {
+	primary, replica = newManaged(t), newManaged(t)
+	primary.do(ferryman.OpInitialise, ferryman.Args{})
+	primary.do(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.command("SET key value")
+	replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address})
+	replica.do(ferryman.OpFollow, ferryman.Args{From: primary.cfg.Address, Epoch: 1})
+	for _, m := range []*managed{primary, replica} {
+		m.await(func(in ferryman.Instance) bool { return in.Healthy && in.Work == nil })
+	}
+	return primary, replica
+}
+
+func (m *managed) start() {
+	m.t.Helper()
+	c, err := m.Command(m.t.Context(), "")
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	m.stop = run(m.t, m.Engine, m.cfg.Dir, c.Exec...)
+}
+
+func (m *managed) do(op ferryman.Op, args ferryman.Args) ferryman.Result {
+	m.t.Helper()
+	result, err := m.Do(timeout(m.t), op, args)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return result
+}
+
+func (m *managed) command(line string) string {
+	m.t.Helper()
+	var args []any
+	for _, word := range strings.Fields(line) {
+		args = append(args, word)
+	}
+	reply, err := m.admin.Do(m.t.Context(), args...).Result()
+	if err != nil {
+		m.t.Fatalf("%s: %v", line, err)
+	}
+	return fmt.Sprint(reply)
+}
+
+func (m *managed) await(ok func(ferryman.Instance) bool) {
+	m.t.Helper()
+	err := dbhooks.Poll(timeout(m.t), func(ctx context.Context) (bool, string, error) {
+		in, err := m.Status(ctx)
+		return ok(in), fmt.Sprintf("%+v", in), err
+	})
+	if err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func TestRefusedAgentReportsAServingPrimary(t *testing.T) {
+	t.Parallel()
+	for _, rule := range []string{"resetpass >other", "off", "-info", "-config", "-@all"} {
+		t.Run(rule, func(t *testing.T) {
+			primary, _ := newPair(t)
+			primary.command("ACL SETUSER default " + rule)
+			primary.command("CLIENT KILL USER default")
+			for _, engine := range []*redis.Engine{primary.Engine, redis.New(primary.cfg)} {
+				in, err := engine.Status(t.Context())
+				if err != nil || !in.Running || !in.Writable || in.Version == "" || in.Unobservable == "" {
+					t.Errorf("got %+v, %v; want an unobservable, writable primary", in, err)
+				}
+			}
+			primary.command("ACL SETUSER default on >old +@all")
+			primary.await(func(in ferryman.Instance) bool { return in.Healthy && in.Unobservable == "" })
+		})
+	}
+}
+
+func TestPasswordRotationNeedsNoRestart(t *testing.T) {
+	t.Parallel()
+	primary, replica := newPair(t)
+	for _, m := range []*managed{primary, replica} {
+		m.password.Store("new")
+		m.do(ferryman.OpVerify, ferryman.Args{}) // the file is ahead of the server
+		m.command("CONFIG SET requirepass new")
+		m.command("CLIENT KILL USER default")
+	}
+	replica.await(func(in ferryman.Instance) bool { return !in.Streaming })
+	if err := replica.Tend(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	replica.await(func(in ferryman.Instance) bool { return in.Streaming && in.Unobservable == "" })
+}
+
+func TestCandidateMustAdmitReplicas(t *testing.T) {
+	t.Parallel()
+	_, replica := newPair(t)
+	replica.command("ACL SETUSER default -psync")
+	if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers; !strings.Contains(fmt.Sprint(got), "+psync") {
+		t.Errorf("switchover blockers: got %q, want the missing right", got)
+	}
+	if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
+		t.Errorf("failover blockers: got %q, want none", got)
+	}
+}
+
+func TestForcedCloneReplacesAndPreservesData(t *testing.T) {
+	t.Parallel()
+	for _, stopped := range []bool{false, true} {
+		t.Run(fmt.Sprint("stopped=", stopped), func(t *testing.T) {
+			primary, replica := newPair(t)
+			replica.command("CONFIG SET replica-read-only no")
+			replica.command("SET key damaged")
+			if stopped {
+				replica.stop()
+			}
+			result := replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address, Force: true})
+			if _, err := os.Stat(result.SetAside); err != nil {
+				t.Errorf("preserved data: %v", err)
+			}
+			if stopped {
+				replica.start()
+				replica.await(func(in ferryman.Instance) bool { return !in.Initialised })
+				replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address})
+			}
+			if got := replica.command("GET key"); got != "value" {
+				t.Errorf("got %q, want the primary's value", got)
+			}
+		})
+	}
+}
+
+func TestRestartDuringPauseKeepsTheRole(t *testing.T) {
+	t.Parallel()
+	primary, replica := newPair(t)
+	setPaused := func(m *managed, paused bool) {
+		err := os.WriteFile(filepath.Join(m.cfg.Dir, dbhooks.ClusterInfoFile), fmt.Appendf(nil, `{"paused":%t}`, paused), 0o600)
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	restart := func(m *managed, want func(ferryman.Instance) bool) {
+		t.Helper()
+		m.stop()
+		m.start()
+		m.await(want)
+	}
+	writable := func(in ferryman.Instance) bool { return in.Writable }
+	streaming := func(in ferryman.Instance) bool { return in.Streaming }
+	setPaused(primary, true)
+	setPaused(replica, true)
+	restart(primary, writable)
+	restart(replica, streaming)
+
+	replica.command("REPLICAOF NO ONE")
+	primary.command("REPLICAOF " + strings.Replace(replica.cfg.Address, ":", " ", 1))
+	replica.await(writable)
+	primary.await(streaming)
+	restart(primary, streaming)
+	restart(replica, writable)
+	if got := replica.command("GET key"); got != "value" {
+		t.Errorf("got %q after the restarts, want the value", got)
+	}
+
+	setPaused(replica, false)
+	restart(replica, func(in ferryman.Instance) bool { return in.Role == ferryman.RoleReplica })
+}

@@ -1,0 +1,72 @@
+package redis
+
+import (
+	"encoding/json"
+	"net"
+	"os"
+	"path/filepath"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// pausedRoleName is the file that records a role change made by hand during a pause.
+const pausedRoleName = "ferryman-paused-role.json"
+
+type pausedRole struct {
+	Epoch   uint64 `json:"epoch"`
+	Primary bool   `json:"primary"`
+	From    string `json:"from"`
+}
+
+func (e *Engine) paused() bool {
+	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
+	return err == nil && cluster.Paused
+}
+
+// recordRole keeps a primary that an operator demoted during a pause from restarting as a primary.
+func (e *Engine) recordRole(in ferryman.Instance) {
+	path := filepath.Join(e.cfg.Dir, pausedRoleName)
+	if !e.paused() {
+		_ = os.Remove(path) // usually absent
+		return
+	}
+	raw, err := json.Marshal(pausedRole{in.Epoch, in.Role == ferryman.RolePrimary && !in.Fenced, in.Following})
+	if err == nil {
+		_ = keepFile(path, raw) // on a full disk the role from before the pause applies
+	}
+}
+
+// pausedArguments make a server that starts during a pause resume its role, since no agent will
+// assign one. They are not written to the configuration file, which outlives the pause.
+func (e *Engine) pausedArguments() []string {
+	st, err := e.load()
+	if err != nil || !e.paused() {
+		return nil
+	}
+	var role pausedRole
+	raw, err := os.ReadFile(filepath.Join(e.cfg.Dir, pausedRoleName))
+	if err != nil || json.Unmarshal(raw, &role) != nil || role.Epoch != st.Epoch {
+		role = pausedRole{Primary: st.Primary && !st.Fenced, From: st.From}
+	}
+	switch {
+	case role.Primary && e.hasFiles(): // an empty primary would empty its replicas
+		args := []string{"--replicaof", "no", "one"}
+		log, _ := e.readLog()
+		snapshot, _ := e.snapshot()
+		if end, ok := e.reached(log); ok && end.place == snapshot && e.wantsLog() {
+			args = append(args, "--appendonly", "yes") // the AOF is as complete as the snapshot
+		}
+		return args
+	case !role.Primary && role.From != "":
+		host, port := splitAddress(role.From)
+		return []string{"--replicaof", host, port}
+	}
+	return nil
+}
+
+// splitAddress splits an address that is known to be valid.
+func splitAddress(address string) (host, port string) {
+	host, port, _ = net.SplitHostPort(address)
+	return host, port
+}

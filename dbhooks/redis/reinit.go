@@ -1,0 +1,62 @@
+package redis
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// detach gives the server a new replication ID, which makes its next synchronization a full one.
+// The server refuses writes throughout.
+func (e *server) detach(ctx context.Context) error {
+	if err := e.closeToWrites(ctx); err != nil {
+		return err
+	}
+	// The ID changes only when a replica is promoted.
+	host, port := splitAddress(nobody)
+	for _, target := range [][2]string{{host, port}, {"no", "one"}, {host, port}} {
+		if err := e.client.Do(ctx, "replicaof", target[0], target[1]).Err(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// preserveFiles is a forced clone of a server that cannot start, for example with a corrupt AOF.
+// It moves the data files away. The server then starts empty and is cloned like a new one.
+func (e *Engine) preserveFiles(ctx context.Context, from string) (ferryman.Result, error) {
+	var result ferryman.Result
+	st, err := e.load()
+	if err != nil {
+		return result, err
+	}
+	if _, err := e.source(ctx, from); err != nil {
+		return result, err
+	}
+	empty := st
+	empty.Initialised, empty.Primary, empty.RunID = false, false, "stopped"
+	if err := errors.Join(dbhooks.ReplaceMarker(e.cfg.Dir, st, empty), e.forget()); err != nil {
+		return result, err
+	}
+	if !e.hasFiles() {
+		return result, nil
+	}
+	result.SetAside = filepath.Join(e.cfg.Dir, asidePrefix+time.Now().UTC().Format(asideTime))
+	if err := os.Mkdir(result.SetAside, 0o700); err != nil {
+		return ferryman.Result{}, err
+	}
+	for _, name := range []string{snapshotName, oldLogName, logName} {
+		err := os.Rename(filepath.Join(e.cfg.Dir, name), filepath.Join(result.SetAside, name))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return result, fmt.Errorf("preserve the old data: %w", err)
+		}
+	}
+	return result, errors.Join(dbhooks.SyncDir(result.SetAside), dbhooks.SyncDir(e.cfg.Dir))
+}
