@@ -37,6 +37,10 @@ const FormatKeys = 2
 // Takes is nil where every agent of the cluster understands a request. One of the release before
 // would stop at it in its log, or carry out something else.
 func (s State) Takes(r Request) error {
+	if r.isControl() && s.Format < FormatControls {
+		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
+			"upgrade all agents first (`ferryman nodes` lists their versions)", ErrRefused)
+	}
 	what := ""
 	switch {
 	case r.Revoke:

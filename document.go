@@ -62,6 +62,8 @@ type FailoverPolicy struct {
 	Mode        FailoverMode `json:"mode,omitempty"`
 	LeaseTTL    Duration     `json:"leaseTTL,omitempty"`
 	MaxLagBytes Bytes        `json:"maxLagBytes,omitempty"`
+	// ZeroLag makes a MaxLagBytes of zero mean no lag, instead of the default.
+	ZeroLag bool `json:"-"`
 }
 
 // FailoverMode is manual or automatic.
@@ -145,6 +147,8 @@ type Policy struct {
 	// Canary is how many nodes are carried before Bake is waited for.
 	Canary *int     `json:"canary,omitempty"`
 	Bake   Duration `json:"bake,omitempty"`
+	// ZeroBake makes a Bake of zero mean no bake time, instead of the default.
+	ZeroBake bool `json:"-"`
 	// MinHealthy is how long a node must have been healthy before it counts.
 	MinHealthy       Duration `json:"minHealthy,omitempty"`
 	StepDeadline     Duration `json:"stepDeadline,omitempty"`
@@ -221,13 +225,17 @@ func (d Document) WithDefaults() Document {
 	if p.Canary == nil {
 		n := DefaultCanary
 		p.Canary = &n
+	}
+	if !p.ZeroBake {
 		or(&p.Bake, DefaultBake)
 	}
 	or(&p.MinHealthy, DefaultMinHealthy)
 	f := &d.Database.Failover
 	or(&f.Mode, FailoverManual)
 	or(&f.LeaseTTL, DefaultLeaseTTL)
-	or(&f.MaxLagBytes, DefaultMaxLagBytes)
+	if !f.ZeroLag {
+		or(&f.MaxLagBytes, DefaultMaxLagBytes)
+	}
 	return d
 }
 

@@ -24,3 +24,9 @@ func (s State) Settings(id NodeID) NodeSettings {
 	}
 	return s.Accepted.Document.NodeSettings[s.Members[id].Name]
 }
+
+// Promotable reports whether the node may become the primary. A delayed replica may not.
+func (n NodeSettings) Promotable() bool { return !n.NeverPromote && n.ApplyDelay == 0 }
+
+// Synchronous reports whether the node may be a synchronous replica. A delayed replica may not.
+func (n NodeSettings) Synchronous() bool { return !n.NeverSynchronous && n.ApplyDelay == 0 }

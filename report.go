@@ -12,9 +12,11 @@ import (
 // Report is what the leader knows of the cluster: `ferryman status` prints it,
 // metrics are made from it, and it is pushed to the api-server.
 type Report struct {
-	Time  time.Time `json:"time"`
-	State State     `json:"state"`
-	View  View      `json:"view"`
+	Time time.Time `json:"time"`
+	// Writes is empty in the report of an older leader; see AssessWrites.
+	Writes Writes `json:"writes,omitzero"`
+	State  State  `json:"state"`
+	View   View   `json:"view"`
 	// Decision is what the plan wants now; its waits say why nothing happens.
 	Decision Decision `json:"decision"`
 }

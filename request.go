@@ -1,5 +1,7 @@
 package ferryman
 
+import "time"
+
 // RequestKind is something that a person asks of the cluster locally.
 type RequestKind string
 
@@ -48,4 +50,6 @@ type Request struct {
 	// Revoke, for leave, throws the node out: nobody listens to it again.
 	Revoke bool   `json:"revoke,omitempty"`
 	BootID string `json:"bootID,omitempty"`
+	// At is the time of a scheduled switchover.
+	At time.Time `json:"at,omitzero"`
 }

@@ -62,6 +62,12 @@ type State struct {
 	// Restarts counts rolling restarts that were asked for locally, beside the
 	// document's generation.
 	Restarts uint64 `json:"restarts,omitempty"`
+	// NodeRequests are the unfinished restarts and reinits of single nodes.
+	NodeRequests map[NodeID]NodeRequest `json:"nodeRequests,omitempty"`
+	// Scheduled is set by `ferryman switchover --at`.
+	Scheduled *ScheduledSwitchover `json:"scheduled,omitempty"`
+	// Outage is the beginning of the current period in which writes are unavailable or unknown.
+	Outage *Writes `json:"outage,omitempty"`
 	// Tokens are join tokens that were not used yet, by id.
 	Tokens map[string]Token `json:"tokens,omitempty"`
 	// Admitted are the newest keys whose holders may become members, and Outcasts
@@ -377,4 +383,8 @@ type Event struct {
 	Text string    `json:"text"`
 	// Bad tells that a person should look.
 	Bad bool `json:"bad,omitempty"`
+	// Count is the number of similar events, from First to Time, that this one stands for. It is
+	// zero for a single event.
+	Count int       `json:"count,omitempty"`
+	First time.Time `json:"first,omitzero"`
 }

@@ -179,6 +179,9 @@ func (d *decoder) fields(n *yaml.Node, v reflect.Value, path string) {
 	required := map[string]bool{}
 	for i := range v.NumField() {
 		key, options, _ := strings.Cut(v.Type().Field(i).Tag.Get("json"), ",")
+		if key == "-" {
+			continue
+		}
 		known = append(known, key)
 		index[key] = i
 		required[key] = options == ""

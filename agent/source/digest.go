@@ -11,7 +11,13 @@ import (
 
 // Digest identifies what a document says, whatever it looks like: comments,
 // the order of keys, YAML or JSON, and a new signature do not change it.
-func Digest(d ferryman.Document) string { return sum(canonical(d)) }
+func Digest(d ferryman.Document) string {
+	if d.Rollout.Canary != nil {
+		// Older agents accept this form and drop the zero. All agents must compute the same digest.
+		d.Rollout.ZeroBake = false
+	}
+	return sum(canonical(d))
+}
 
 func canonical(d ferryman.Document) []byte {
 	raw, err := json.Marshal(d) // sorts the keys of maps

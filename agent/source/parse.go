@@ -137,6 +137,9 @@ const minimalKey = "NumberReplicas"
 func (d *decoder) document(root *yaml.Node) (doc ferryman.Document) {
 	if root.Kind != yaml.MappingNode || !hasKey(root, minimalKey) {
 		d.value(root, valueOf(&doc), "")
+		failover := &doc.Database.Failover
+		failover.ZeroLag = failover.MaxLagBytes == 0 && d.lines["database.failover.maxLagBytes"] > 0
+		doc.Rollout.ZeroBake = doc.Rollout.Bake == 0 && d.lines["rollout.bake"] > 0
 		return doc
 	}
 	if len(root.Content) > 2 {

@@ -60,6 +60,7 @@ func check(d ferryman.Document) []Problem {
 		c.release(key, d.Releases[key])
 	}
 	c.policy(d.Rollout)
+	c.nodeSettings(d)
 	return c.problems
 }
 
@@ -210,12 +211,8 @@ func (d *decoder) zeros(doc ferryman.Document) []Problem {
 	refuse(doc.Rollout.MaxUnavailable == 0, "rollout.maxUnavailable", "must be at least 1")
 	refuse(doc.Rollout.KeepVersions == 0, "rollout.keepVersions", "must be at least 1")
 	refuse(doc.Database.Failover.LeaseTTL == 0, "database.failover.leaseTTL", "is 0s; expected %s to %s", ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
-	refuse(doc.Database.Failover.MaxLagBytes == 0, "database.failover.maxLagBytes", "must be at least 1")
 	for _, v := range durations(doc.Rollout) {
-		switch v.path {
-		case "rollout.bake":
-			refuse(v.value == 0 && doc.Rollout.Canary == nil, v.path, "is 0s without a canary; say canary: 0 for a rollout that does not bake")
-		default:
+		if v.path != "rollout.bake" {
 			refuse(v.value == 0, v.path, "must be more than 0s; leave the key out for the default")
 		}
 	}

@@ -44,6 +44,11 @@ func (a *applier) command(c Command) error {
 	if a.s.Cluster == "" {
 		return refuse("there is no cluster yet")
 	}
+	if c.Writes != nil {
+		if err := a.recordWrites(*c.Writes); err != nil {
+			return err
+		}
+	}
 	for _, o := range c.Outcomes {
 		if err := a.outcome(o); err != nil {
 			return err
@@ -101,7 +106,7 @@ func refuse(format string, args ...any) error {
 func (a *applier) event(kind string, node ferryman.NodeID, step uint64, bad bool, format string, args ...any) {
 	a.s.LastEvent++
 	e := ferryman.Event{Seq: a.s.LastEvent, Time: a.at, Kind: kind, Node: node, Step: step, Bad: bad, Text: fmt.Sprintf(format, args...)}
-	a.s.Events = append(a.s.Events, e)
+	a.record(e)
 	a.events = append(a.events, e)
 }
 
@@ -121,6 +126,7 @@ func clone(s ferryman.State) ferryman.State {
 	s.Members = maps.Clone(s.Members)
 	s.Quarantined = maps.Clone(s.Quarantined)
 	s.Tokens = maps.Clone(s.Tokens)
+	s.NodeRequests = maps.Clone(s.NodeRequests)
 	s.Ledger = slices.Clone(s.Ledger)
 	s.Events = slices.Clone(s.Events)
 	s.Past = slices.Clone(s.Past)

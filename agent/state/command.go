@@ -31,6 +31,7 @@ type Command struct {
 	Refuse    *ferryman.Refusal     `json:"refuse,omitempty"`
 	Join      *ferryman.Member      `json:"join,omitempty"`
 	Request   *ferryman.Request     `json:"request,omitempty"`
+	Writes    *ferryman.Writes      `json:"writes,omitempty"`
 }
 
 // Bootstrap makes the cluster, with its first member, in that member's Format.
@@ -43,7 +44,7 @@ type Bootstrap struct {
 // Empty tells whether the command would change nothing.
 func (c Command) Empty() bool {
 	return c.Bootstrap == nil && len(c.Outcomes) == 0 && len(c.Moves) == 0 && len(c.Steps) == 0 &&
-		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil
+		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil
 }
 
 // Encode writes a command as a log entry: one byte of format, then JSON. The

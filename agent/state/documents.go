@@ -10,6 +10,10 @@ import (
 func (a *applier) accept(n ferryman.Accepted) error {
 	old := a.s.Accepted
 	d := n.Document
+	if ChangesBakeOnly(a.s, n) {
+		a.changeBake(n)
+		return nil
+	}
 	if old != nil && old.Digest == n.Digest {
 		return a.signedAnew(*old, n)
 	}
@@ -18,6 +22,9 @@ func (a *applier) accept(n ferryman.Accepted) error {
 	}
 	if db := d.Database; (db.Durability != "" || len(db.Access) > 0) && a.s.Format < ferryman.FormatKeys {
 		return refuse("database.durability and database.access take agents that know them, and one of this cluster is of an older release: leave them out until all are of this one")
+	}
+	if err := a.checkSupported(d); err != nil {
+		return err
 	}
 	if !d.Expires.IsZero() && !a.at.Before(d.Expires) {
 		return refuse("it expired at %s", d.Expires.Format("2006-01-02 15:04:05 MST"))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -19,6 +20,8 @@ import (
 	"ferryman"
 	"ferryman/agent/state"
 )
+
+var update = flag.Bool("update", false, "rewrite the file of the current, unreleased format")
 
 // An agent of the release before reads what is written until all understand
 // more, and stops at the entry that says so.
@@ -55,11 +58,16 @@ func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 func TestTheFormatIsWhatItWas(t *testing.T) {
 	t.Parallel()
 	file := fmt.Sprintf("testdata/format-%d.txt", state.Format)
+	got := "command\n" + fields(reflect.TypeFor[state.Command](), 1) + "state\n" + fields(reflect.TypeFor[ferryman.State](), 1) + "words\n" + words(t)
+	if *update {
+		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := "command\n" + fields(reflect.TypeFor[state.Command](), 1) + "state\n" + fields(reflect.TypeFor[ferryman.State](), 1) + "words\n" + words(t)
 	if got != string(want) {
 		t.Errorf("commands or the state have other fields or words than %s says. Agents of the release before cannot read them: raise state.Format, write the file of the new format, "+
 			"use what is new only where State.Format has it, and leave a new field out where it is empty (omitempty, omitzero), as older agents stop at it. They are now:\n%s", file, got)
@@ -151,6 +159,9 @@ func shape(of reflect.Type) (string, reflect.Type) {
 	case reflect.Map:
 		kind, inner := shape(of.Elem())
 		return "map to " + kind, inner
+	}
+	if of == reflect.TypeFor[ferryman.Policy]() || of == reflect.TypeFor[ferryman.FailoverPolicy]() {
+		return "object", of // their encoders only keep explicit zeros
 	}
 	for _, own := range []reflect.Type{reflect.TypeFor[json.Marshaler](), reflect.TypeFor[encoding.TextMarshaler]()} {
 		if of.Implements(own) {

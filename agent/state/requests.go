@@ -57,6 +57,17 @@ func (a *applier) requested(r ferryman.Request) error {
 			return err
 		}
 		return a.beginSwitchover(m.ID, r.By, false)
+	case ferryman.RequestScheduleSwitchover:
+		return a.scheduleSwitchover(r)
+	case ferryman.RequestCancelSwitchover:
+		_, err := a.takeSchedule()
+		return err
+	case ferryman.RequestReinit, ferryman.RequestRestartNode:
+		return a.beginNodeRequest(r)
+	case ferryman.RequestCancelReinit:
+		return a.cancelNodeRequest(r, ferryman.RequestReinit)
+	case ferryman.RequestCancelRestart:
+		return a.cancelNodeRequest(r, ferryman.RequestRestartNode)
 	case ferryman.RequestFailover:
 		return a.failover(r)
 	case ferryman.RequestRestart:

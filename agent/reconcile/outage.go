@@ -1,0 +1,54 @@
+package reconcile
+
+import (
+	"time"
+
+	"ferryman"
+)
+
+// recordOutageAfter is how long an outage lasts before it is committed. Waiting keeps the Raft
+// entry out of a normal switchover, which it would prolong.
+const recordOutageAfter = 2 * time.Second
+
+// outageTracker remembers since when clients have been unable to write.
+type outageTracker struct {
+	last ferryman.Writes
+	// sawWrites reports that this leader saw writes work, and so saw any later outage begin.
+	sawWrites bool
+}
+
+// observe returns the availability of writes, with the time at which an outage began.
+func (o *outageTracker) observe(s ferryman.State, v ferryman.View, now time.Time) ferryman.Writes {
+	w := ferryman.Report{Time: now, State: s, View: v}.AssessWrites()
+	switch {
+	case w.Status == ferryman.WritesAvailable:
+		o.sawWrites = true
+	case w.Status == o.last.Status:
+		w.Since, w.OrEarlier = o.last.Since, o.last.OrEarlier
+	case s.Outage != nil && s.Outage.Status == w.Status: // AssessWrites used the recorded time
+	case w.Since.IsZero():
+		w.Since, w.OrEarlier = now, !o.sawWrites || o.last.Status == ferryman.WritesUnknown
+	default:
+		w.OrEarlier = !o.sawWrites
+	}
+	o.last = w
+	return w
+}
+
+// change returns the availability of writes if it should be committed now, or nil.
+func (o *outageTracker) change(s ferryman.State, v ferryman.View, now time.Time) *ferryman.Writes {
+	w, recorded := o.observe(s, v, now), ferryman.WritesAvailable
+	if s.Outage != nil {
+		recorded = s.Outage.Status
+	}
+	_, deployed := s.Complete[ferryman.PartDatabase]
+	switch {
+	case s.Format < ferryman.FormatControls || !deployed || w.Status == recorded:
+		return nil
+	case w.Status == ferryman.WritesUnknown && recorded == ferryman.WritesUnavailable:
+		return nil // losing sight of an outage does not end it
+	case w.Status != ferryman.WritesAvailable && now.Sub(w.Since) < recordOutageAfter:
+		return nil
+	}
+	return &w
+}

@@ -1,0 +1,55 @@
+package source
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// maxApplyDelay is the upper limit of PostgreSQL's recovery_min_apply_delay.
+const maxApplyDelay = math.MaxInt32 * time.Millisecond
+
+// nodeSettings checks each node's settings, and that together they leave a working cluster.
+func (c *checker) nodeSettings(d ferryman.Document) {
+	promotable, synchronous, both := d.Nodes, d.Nodes, d.Nodes
+	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
+		n := d.NodeSettings[name]
+		c.settingsOfNode(name, n, d.Database.Engine)
+		if !n.Promotable() {
+			promotable--
+		}
+		if !n.Synchronous() {
+			synchronous--
+		}
+		if !n.Promotable() || !n.Synchronous() {
+			both--
+		}
+	}
+	c.refuse(d.Nodes > 0 && promotable < 1, "nodeSettings",
+		"no node could be the primary; remove neverPromote and applyDelay from at least one")
+	if both > 0 {
+		synchronous-- // one of them may be the primary
+	}
+	need := d.Database.Confirms()
+	c.refuse(need > 0 && need < d.Nodes && synchronous < need, "nodeSettings",
+		"database.durability needs %d synchronous replicas, but only %d would be eligible; "+
+			"remove neverSynchronous or applyDelay from a node, or add nodes", need, max(0, synchronous))
+}
+
+func (c *checker) settingsOfNode(name string, n ferryman.NodeSettings, engine string) {
+	path := fmt.Sprintf("nodeSettings[%s]", short(name))
+	c.refuse(!namePattern.MatchString(name), path, "%q is not a node name", short(name))
+	c.refuse(n.FailoverPriority != 0 && !n.Promotable(), path+".failoverPriority",
+		"has no effect on a node with neverPromote or applyDelay; remove it")
+	if delay := n.ApplyDelay.Std(); delay != 0 {
+		c.refuse(delay < time.Millisecond || delay > maxApplyDelay, path+".applyDelay",
+			"is %s; expected 1ms to 596h", delay)
+		c.refuse(engine != "" && !strings.HasPrefix(engine, "postgres"), path+".applyDelay",
+			"is supported only for PostgreSQL, not for %s", short(engine))
+	}
+}

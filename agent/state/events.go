@@ -1,0 +1,76 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"ferryman"
+)
+
+// repeatWindow is the longest gap between two events that count as repeats of each other.
+const repeatWindow = 30 * time.Minute
+
+// record appends e to the history. Of a series of repeats it keeps the first, which stands next to
+// the cause, and the latest, which carries a count. Other events may lie between the repeats, so a
+// cycle of several events collapses too. The latest has a new Seq, so that watchers see it.
+func (a *applier) record(e ferryman.Event) {
+	if a.s.Format >= ferryman.FormatControls && a.collapsible(e) {
+		events := a.s.Events
+		i := a.lastRepeat(events, e)
+		if i >= 0 && (events[i].Count > 0 || a.lastRepeat(events[:i], events[i]) >= 0) {
+			e.Count, e.First = max(1, events[i].Count)+1, cmp.Or(events[i].First, events[i].Time)
+			a.s.Events = slices.Delete(events, i, i+1)
+		}
+	}
+	a.s.Events = append(a.s.Events, e)
+}
+
+// collapsible reports whether e may replace an earlier repeat. Requests, membership changes and
+// reports of lost or preserved data never do; role changes only when the history is filling up.
+func (a *applier) collapsible(e ferryman.Event) bool {
+	if strings.Contains(e.Text, "MISSING") {
+		return false
+	}
+	crowded := len(a.s.Events) >= keepEvents/2
+	switch e.Kind {
+	case "step", "database", "hook", "writes":
+		return true
+	case "document":
+		return e.Bad
+	case "primary":
+		return crowded && !e.Bad
+	case "failover", "switchover", "lease":
+		return crowded
+	}
+	return false
+}
+
+// lastRepeat returns the index of the latest of events that e repeats, or -1.
+func (a *applier) lastRepeat(events []ferryman.Event, e ferryman.Event) int {
+	want := a.pattern(e.Text)
+	for i, old := range slices.Backward(events) {
+		if e.Time.Sub(old.Time) > repeatWindow {
+			break
+		}
+		alike := old.Kind == e.Kind && old.Node == e.Node && old.Bad == e.Bad
+		if alike && slices.Equal(a.pattern(old.Text), want) {
+			return i
+		}
+	}
+	return -1
+}
+
+// pattern returns the words of text without those that vary between repeats: attempt numbers,
+// times, process IDs and positions. Node names are kept.
+func (a *applier) pattern(text string) []string {
+	return slices.DeleteFunc(strings.Fields(ferryman.Brief(text)), func(word string) bool {
+		if !strings.ContainsFunc(word, unicode.IsDigit) {
+			return false
+		}
+		_, isNode := a.s.Member(strings.TrimFunc(word, unicode.IsPunct))
+		return !isNode
+	})
+}

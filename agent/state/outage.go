@@ -1,0 +1,30 @@
+package state
+
+import (
+	"time"
+
+	"ferryman"
+)
+
+// recordWrites stores the beginning or the end of a write outage, for later leaders.
+func (a *applier) recordWrites(w ferryman.Writes) error {
+	if a.s.Format < ferryman.FormatControls {
+		return refuse("recording an outage requires state format %d", ferryman.FormatControls)
+	}
+	old := a.s.Outage
+	a.s.Outage = &w
+	switch w.Status {
+	case ferryman.WritesUnavailable:
+		a.event("writes", "", 0, false, "writes are unavailable since %s: %s",
+			formatTime(w.Since), w.Reason)
+	case ferryman.WritesAvailable:
+		a.s.Outage = nil
+		if old != nil && old.Status == ferryman.WritesUnavailable {
+			a.event("writes", "", 0, false, "writes are available again on %s after %s",
+				w.On, max(0, a.at.Sub(old.Since)).Round(100*time.Millisecond))
+		}
+	}
+	return nil
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.DateTime + " MST") }

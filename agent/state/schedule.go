@@ -1,0 +1,67 @@
+package state
+
+import "ferryman"
+
+// scheduleSwitchover records a switchover for later. The candidate need not be ready until then.
+func (a *applier) scheduleSwitchover(r ferryman.Request) error {
+	switch old := a.s.Scheduled; {
+	case a.s.Primary.Epoch == 0:
+		return refuse("there is no primary yet")
+	case old != nil:
+		return refuse("a switchover is already scheduled for %s; "+
+			"`ferryman switchover --cancel` withdraws it", formatTime(old.At))
+	case !r.At.After(a.at):
+		return refuse("%s is in the past; the leader's clock reads %s",
+			formatTime(r.At), formatTime(a.at))
+	}
+	next := ferryman.ScheduledSwitchover{From: a.s.Primary.Node, At: r.At.UTC(), By: r.By}
+	if r.Node != "" {
+		m, err := a.member(r.Node)
+		switch {
+		case err != nil:
+			return err
+		case m.ID == next.From:
+			return refuse("%s is the primary already", m.Name)
+		case m.Witness || m.Want == ferryman.WantLeaving:
+			return refuse("%s cannot become the primary: it is a witness or is leaving", m.Name)
+		case !a.s.Settings(m.ID).Promotable():
+			return refuse("%s cannot become the primary: it has neverPromote or applyDelay", m.Name)
+		}
+		next.To = m.ID
+	}
+	a.s.Scheduled = &next
+	a.event("schedule", next.To, 0, false, "a switchover from %s is scheduled for %s",
+		a.name(next.From), formatTime(next.At))
+	return nil
+}
+
+// takeSchedule removes the scheduled switchover and returns it.
+func (a *applier) takeSchedule() (*ferryman.ScheduledSwitchover, error) {
+	scheduled := a.s.Scheduled
+	if scheduled == nil {
+		return nil, refuse("no switchover is scheduled")
+	}
+	a.s.Scheduled = nil
+	return scheduled, nil
+}
+
+func (a *applier) runSchedule(to ferryman.NodeID) error {
+	scheduled, err := a.takeSchedule()
+	if err != nil {
+		return err
+	}
+	if late := a.at.Sub(scheduled.At); late < 0 || late > ferryman.ScheduleGrace {
+		return refuse("the switchover is scheduled for %s", formatTime(scheduled.At))
+	}
+	return a.beginSwitchover(to, scheduled.By+", scheduled", false)
+}
+
+func (a *applier) dropSchedule(reason string) error {
+	scheduled, err := a.takeSchedule()
+	if err != nil {
+		return err
+	}
+	a.event("schedule", scheduled.To, 0, true, "the switchover scheduled for %s was skipped: %s",
+		formatTime(scheduled.At), reason)
+	return nil
+}

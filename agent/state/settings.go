@@ -1,0 +1,58 @@
+package state
+
+import (
+	"maps"
+	"slices"
+
+	"ferryman"
+)
+
+// checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
+func (a *applier) checkSupported(d ferryman.Document) error {
+	if key := newerKey(d); key != "" && a.s.Format < ferryman.FormatControls {
+		return refuse("%s is not supported by an older agent in this cluster; upgrade all agents "+
+			"(`ferryman nodes` lists their versions), then publish it with a new generation", key)
+	}
+	if d.Database.Engine != "" {
+		return nil // the parser has checked the settings against it
+	}
+	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
+		m, _ := a.s.Member(name)
+		for _, svc := range m.Services {
+			if d.NodeSettings[name].ApplyDelay > 0 && svc.Engine != "postgresql" {
+				return refuse("nodeSettings[%s].applyDelay is supported only for PostgreSQL, not for %s",
+					name, svc.Engine)
+			}
+		}
+	}
+	return nil
+}
+
+// newerKey returns a setting of d that requires FormatControls, or "".
+func newerKey(d ferryman.Document) string {
+	switch {
+	case len(d.NodeSettings) > 0:
+		return "nodeSettings"
+	case d.Database.Failover.ZeroLag:
+		return "maxLagBytes: 0"
+	case d.Rollout.ZeroBake && d.Rollout.Canary == nil:
+		return "bake: 0s without canary"
+	}
+	return ""
+}
+
+// ChangesBakeOnly reports whether next is the accepted desired state with `bake: 0s` added or
+// removed. The digest does not show that difference, because older agents do not see it.
+func ChangesBakeOnly(s ferryman.State, next ferryman.Accepted) bool {
+	old := s.Accepted
+	return s.Format >= ferryman.FormatControls && old != nil && old.Digest == next.Digest &&
+		old.Document.Rollout.ZeroBake != next.Document.Rollout.ZeroBake
+}
+
+func (a *applier) changeBake(next ferryman.Accepted) {
+	accepted := *a.s.Accepted
+	accepted.Document.Rollout, accepted.Envelope = next.Document.Rollout, next.Envelope
+	a.s.Accepted, a.s.Refused = &accepted, nil
+	a.event("document", "", 0, false, "rollout.bake of generation %d is now %s",
+		accepted.Document.Generation, a.s.Policy().Bake)
+}

@@ -1,0 +1,69 @@
+package ferryman
+
+import "slices"
+
+// SyncReplicas counts the replicas, other than except, that can acknowledge a commit on primary.
+// A replica is doubtful if its agent is unreachable: a primary keeps listing a dead host until the
+// connection times out.
+func (r Report) SyncReplicas(primary ServiceStatus, except NodeID) (certain, doubtful int) {
+	in := primary.Instance
+	connected := map[string]bool{}
+	for _, address := range in.Replicas {
+		connected[address] = true
+	}
+	if in.Detail != nil {
+		for _, stream := range in.Detail.Streams {
+			connected[stream.Name] = stream.State == "streaming" && stream.Sync != "async"
+		}
+	}
+	eligible := func(address string) bool {
+		return len(in.SyncOf) == 0 || slices.Contains(in.SyncOf, address)
+	}
+	// Custom engines need not list their replicas, so the replicas' own reports stand in.
+	unlisted := len(connected) == 0 && in.Detail == nil
+	for id, m := range r.State.Members {
+		i := slices.IndexFunc(m.Services, func(s Service) bool { return s.Slot == primary.Slot })
+		if i < 0 || m.Lost {
+			continue
+		}
+		address, node := m.Services[i].Address, r.View.Nodes[id]
+		svc, _ := node.Status.Service(primary.Slot)
+		streams := node.Reachable && svc.Instance.Streaming && svc.Instance.Following == primary.Address
+		counts := eligible(address) && (connected[address] || unlisted && streams)
+		delete(connected, address)
+		switch {
+		case !counts || id == except:
+		case !node.Reachable:
+			doubtful++
+		case svc.Instance.Running:
+			certain++
+		}
+	}
+	for name, ok := range connected { // standbys that Ferryman does not manage
+		if ok && eligible(name) {
+			certain++
+		}
+	}
+	return certain, doubtful
+}
+
+// Lag returns how far a replica's replayed position is behind the primary's last known position.
+// A replica's own figure is not enough, because a stalled stream brings no news of the primary.
+// If the two positions cannot be compared, Lag returns the replica's own figure and false.
+func (r Report) Lag(replica ServiceStatus) (Bytes, bool) {
+	p, in := r.State.Primary, replica.Instance
+	svc, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
+	head := Place{History: svc.Instance.History, Position: svc.Instance.Position}
+	if w := r.View.Written; head.Position == 0 && w.Epoch == p.Epoch {
+		head = Place{History: w.History, Position: w.Position}
+	}
+	related := in.History == head.History || r.State.Order(in.History) > 0
+	if replica.Slot != p.Slot || head == (Place{}) || !related || in.Diverged {
+		return in.Lag, false
+	}
+	replayed := in.Position
+	if in.Detail != nil && in.Detail.Replayed > 0 {
+		replayed = in.Detail.Replayed
+	}
+	return max(in.Lag, Bytes(head.Position-min(head.Position, replayed))), true
+}
