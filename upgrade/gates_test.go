@@ -59,7 +59,7 @@ func TestGates(t *testing.T) {
 		{"it has gone since", state(plain), canary(time.Minute), replica("n3"), ""},
 		{"a person says continue", state(plain), told, replica("n2", stopped), ""},
 		{"without a canary", state(func(p *ferryman.Policy) { zero := 0; p.Canary = &zero }), canary(0), replica("n2"), ""},
-		{"without a bake", state(func(p *ferryman.Policy) { p.Bake = 0 }), canary(0), replica("n2"), ""},
+		{"without a bake", state(func(p *ferryman.Policy) { p.Bake, p.ZeroBake = 0, true }), canary(0), replica("n2"), ""},
 		{"two canaries, one carried", state(func(p *ferryman.Policy) { two := 2; p.Canary = &two }), canary(0), replica("n2"), ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -121,7 +121,8 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 	if d == nil {
 		return false
 	}
-	if d.err == nil && s.Accepted != nil && s.Accepted.Digest == d.accepted.Digest && !t.renews(*s.Accepted, d.accepted) {
+	if d.err == nil && s.Accepted != nil && s.Accepted.Digest == d.accepted.Digest &&
+		!t.renews(*s.Accepted, d.accepted) && !state.ChangesBakeOnly(s, d.accepted) {
 		t.pending = nil
 		return false
 	}

@@ -242,6 +242,7 @@ type term struct {
 	second   time.Time // since when commands are counted
 	commands int
 
+	outage   outageTracker
 	decision ferryman.Decision
 	changed  bool // something happened that the plan should hear of
 	again    time.Time
@@ -346,6 +347,7 @@ func (t *term) turn() {
 	}
 	t.lease(s)
 	cmd, d := Batch(s, t.view, t.outcomes(s), now)
+	cmd.Writes = t.outage.change(s, t.view, now)
 	d.Waits = append(d.Waits, t.troubles(s)...)
 	switch {
 	case cmd.Empty():

@@ -14,7 +14,8 @@ import (
 func (t *term) publish(s ferryman.State, now time.Time) {
 	v := t.view
 	v.Nodes, v.Source = maps.Clone(v.Nodes), t.seenSource()
-	old := t.loop.report.Swap(&ferryman.Report{Time: now, State: s, View: v, Decision: t.decision})
+	writes := t.outage.observe(s, v, now)
+	old := t.loop.report.Swap(&ferryman.Report{Time: now, Writes: writes, State: s, View: v, Decision: t.decision})
 	if old == nil || news(*old, s, v, t.decision) {
 		select {
 		case t.reports <- struct{}{}:

@@ -49,6 +49,12 @@ func (a *applier) move(t ferryman.Transition) error {
 		return nil
 	case ferryman.MoveEndHold:
 		return a.endHolds()
+	case ferryman.MoveEndNodeRequest:
+		return a.endNodeRequest(t.Node, t.Reason)
+	case ferryman.MoveRunSchedule:
+		return a.runSchedule(t.Node)
+	case ferryman.MoveDropSchedule:
+		return a.dropSchedule(t.Reason)
 	case ferryman.MoveKeys:
 		return a.keys()
 	case ferryman.MoveRaiseFormat:

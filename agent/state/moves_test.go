@@ -150,8 +150,8 @@ func TestRollout(t *testing.T) {
 		{"supersede a way back", apply(t, back, third), moves(change{Kind: ferryman.MoveSupersede}), "carried back first"},
 		{"supersede between two nodes", apply(t, apply(t, one, third), moves(end("n2"))), moves(change{Kind: ferryman.MoveSupersede}), ""},
 		{"an unknown transition", up, moves(change{Kind: "beam-up"}), "knows no such transition"},
-		{"the format does not fall", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 1}), "the format is 2"},
-		{"nor rise above what is understood", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 99}), "the format is 2"},
+		{"the format does not fall", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 1}), "the format is 3"},
+		{"nor rise above what is understood", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 99}), "the format is 3"},
 		{"all or nothing", up, moves(begin(up, "n2", db), end("n3")), "not being carried"},
 	})
 

@@ -132,7 +132,7 @@ func (c *company) open(t *testing.T) {
 	}
 	c.Doc.Database.Failover = c.failover
 	canary := 0
-	c.Doc.Rollout.Canary, c.Doc.Rollout.Bake, c.Doc.Rollout.MinHealthy = &canary, 0, ferryman.Duration(100*time.Millisecond)
+	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, ferryman.Duration(100*time.Millisecond)
 	c.change(t)
 	c.settle(t)
 	c.Writer.Start(context.WithoutCancel(t.Context()), "test")

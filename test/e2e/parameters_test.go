@@ -27,7 +27,7 @@ func TestParametersOfRedis(t *testing.T) {
 		t.Fatal(err)
 	}
 	canary := 0
-	c.Doc.Rollout.Canary, c.Doc.Rollout.Bake, c.Doc.Rollout.MinHealthy = &canary, 0, ferryman.Duration(100*time.Millisecond)
+	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, ferryman.Duration(100*time.Millisecond)
 
 	set := func(parameters map[string]string) {
 		t.Helper()

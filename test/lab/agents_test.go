@@ -104,6 +104,7 @@ func (f *fleet) want(t *testing.T, version string, bake time.Duration) {
 	t.Helper()
 	one := 1
 	f.doc.Agent.Version, f.doc.Rollout.Canary, f.doc.Rollout.Bake = version, &one, ferryman.Duration(bake)
+	f.doc.Rollout.ZeroBake = bake == 0
 	f.doc.Generation++
 	raw, err := json.Marshal(f.doc)
 	if err != nil {
