@@ -216,7 +216,7 @@ func (x *situation) givenUp(n upgrade.Node) bool {
 		return false
 	}
 	for _, s := range n.View.Status.Services {
-		last := newest(x.tried(n.ID(), s.Slot, ferryman.OpStart, 0))
+		last := x.lastClosed(n.ID(), s.Slot, ferryman.OpStart, 0)
 		if !ended(s) || last != nil && last.Open() || s.Selected.Version != pp.From.Target.Version {
 			return false
 		}

@@ -72,7 +72,7 @@ func durable(x *situation, p *proposal) {
 
 // sinceSync says since when the primary waits for as many replicas as it does.
 func (x *situation) sinceSync(n upgrade.Node) string {
-	last := newest(x.tried(n.ID(), x.s.Primary.Slot, ferryman.OpSync, 0))
+	last := x.lastClosed(n.ID(), x.s.Primary.Slot, ferryman.OpSync, 0)
 	if last == nil || !last.Outcome.Done() {
 		return ""
 	}

@@ -78,16 +78,19 @@ func later(a, b time.Time) time.Time {
 // facts are what the next operation on a node depends on, with what was tried there since a step
 // id.
 func (x *situation) facts(n upgrade.Node, goal ferryman.Goal, since uint64) upgrade.Facts {
-	_, _, can := upgrade.Successor(x.nodes, x.s.Primary, x.primaryService(), goal.Target)
+	can := len(x.serve) > 1
+	if n.Primary && !can {
+		_, _, can = upgrade.Successor(x.nodes, x.s.Primary, x.primaryService(), goal.Target)
+	}
 	return upgrade.Facts{Goal: goal, Engine: x.engine, Primary: x.s.Primary, PrimaryService: x.primaryService(), PrimaryAnswers: x.v.Nodes[x.s.Primary.Node].Reachable,
-		CanSwitchOver: can || len(x.serve) > 1, FailingOver: x.s.Failover != nil,
+		CanSwitchOver: can, FailingOver: x.s.Failover != nil,
 		Ended: func(service string, op ferryman.Op) *ferryman.Step {
 			if op == ferryman.OpRewind { // one that fails may end the process, and counts for the next
-				if last := newest(x.tried(n.ID(), service, op, 0)); last != nil && last.Args.Epoch == x.s.Primary.Epoch {
+				if last := x.lastClosed(n.ID(), service, op, 0); last != nil && last.Args.Epoch == x.s.Primary.Epoch {
 					return last
 				}
 			}
-			return newest(x.tried(n.ID(), service, op, since))
+			return x.lastClosed(n.ID(), service, op, since)
 		}}
 }
 

@@ -264,6 +264,11 @@ func back(x *situation, p *proposal, sw *ferryman.Switchover) {
 		return
 	}
 	n, ok := x.node(sw.From)
+	if ok && x.failedSinceFence(n, fence) {
+		// An open switchover would block the failover or rollout that fixes this primary.
+		p.move(ferryman.Transition{Kind: ferryman.MoveEndSwitchover})
+		return
+	}
 	for _, st := range x.tried(sw.From, sw.Slot, ferryman.OpUnfence, fence.ID) {
 		if st.Outcome.Done() {
 			if !ok || x.restored(p, n) {
@@ -277,6 +282,17 @@ func back(x *situation, p *proposal, sw *ferryman.Switchover) {
 		return
 	}
 	x.again(p, ferryman.Step{Op: ferryman.OpUnfence, Node: sw.From, Service: sw.Slot, Args: ferryman.Args{Epoch: x.s.Primary.Epoch}}, fence.ID)
+}
+
+// failedSinceFence reports whether the primary of an aborted switchover is down or hung although
+// it has been restarted, or an unfence has failed, since the fence.
+func (x *situation) failedSinceFence(n upgrade.Node, fence ferryman.Step) bool {
+	if !n.View.Reachable || x.primaryService().Instance.Running || x.gaining(n.ID()) {
+		return false
+	}
+	start := x.lastClosed(n.ID(), fence.Service, ferryman.OpStart, fence.ID)
+	unfence := x.lastClosed(n.ID(), fence.Service, ferryman.OpUnfence, fence.ID)
+	return start != nil || unfence != nil && !unfence.Outcome.Done()
 }
 
 // forward promotes the new primary, whatever it takes.
@@ -308,16 +324,21 @@ func forward(x *situation, p *proposal, sw *ferryman.Switchover) {
 	x.again(p, ferryman.Step{Op: op, Node: sw.To, Service: sw.Slot, Args: args}, sw.FirstStep)
 }
 
-// gaveWay tells that the old primary was started since it had its writes last: it came up with
-// less than its successor holds, and who does not answer may hold more than both.
+// gaveWay reports whether the old primary of a switchover has not been writable since it was last
+// started, so that it may have less than it once wrote. An unfence does not count: it does not
+// make a restarted server writable.
 func (x *situation) gaveWay(sw *ferryman.Switchover) bool {
-	last := func(op ferryman.Op) uint64 {
-		if st := newest(x.tried(sw.From, sw.Slot, op, 0)); st != nil && st.Outcome.Done() {
-			return st.ID
+	start := x.lastDone(sw.From, sw.Slot, ferryman.OpStart)
+	if w := x.v.Written; w.Epoch == x.s.Primary.Epoch {
+		if sw.Began.Sub(w.At) > hearFor {
+			return true // covers a start by hand, which leaves no step
 		}
-		return 0
+		if start != nil && w.At.After(start.Outcome.Ended) {
+			return false
+		}
 	}
-	return last(ferryman.OpStart) > max(last(ferryman.OpPromote), last(ferryman.OpUnfence))
+	promote := x.lastDone(sw.From, sw.Slot, ferryman.OpPromote)
+	return start != nil && (promote == nil || start.ID > promote.ID)
 }
 
 // since measures a duration as this leader does: from the committed time or

@@ -287,6 +287,10 @@ func TestSwitchover(t *testing.T) {
 			{"back after a fence that may have worked", back().failed(ferryman.OpFence, "n1", nil), "unfence n1 epoch 3", ""},
 			{"back waits for a primary that does not answer", fenced(back()).silent("n1", time.Second), "", "unreachable"},
 			{"back ends when the fence is away", fenced(back()).did(ferryman.OpUnfence, "n1", nil), "end-switchover", ""},
+			{"back ends when the primary crashes after its restart", fenced(back()).did(ferryman.OpStart, "n1", nil).stopped("n1"), "end-switchover; start n1", ""},
+			{"back ends when the primary hangs", fenced(back()).failed(ferryman.OpUnfence, "n1", nil).instance("n1", func(in *instance) { in.Running = false }), "end-switchover", ""},
+			{"a primary that restarted with less is replaced after an aborted attempt",
+				wrote(verified(calm(3).did(ferryman.OpStart, "n1", nil).did(ferryman.OpUnfence, "n1", nil).switching(nil)), 72), "primary n2 lost epoch 4", ""},
 			{"back never promotes the successor", verified(back()), "unfence n1 epoch 3", ""},
 		})
 	})

@@ -38,7 +38,7 @@ func repair(x *situation) (p proposal) {
 
 // mend proposes the first thing that a service lacks.
 func (x *situation) mend(p *proposal, n upgrade.Node, s ferryman.ServiceStatus) {
-	made := len(x.tried(n.ID(), s.Slot, ferryman.OpInitialise, 0)) > 0 // perhaps: it may not have told
+	made := !x.s.Initialised && len(x.tried(n.ID(), s.Slot, ferryman.OpInitialise, 0)) > 0 // perhaps: it may not have told
 	if s.Traits.Primaries == 1 && !x.s.Initialised && !made && s.Instance.Initialised && !s.Up() {
 		p.wait("found-down", n.ID(), "%s holds a database that this cluster did not make, and it is down. The agent starts none that is not adopted: start it as it was started before, or name its own configuration in database.config_file, restart the agent, and `ferryman adopt %s`", n.Name(), n.Name())
 		return
@@ -97,7 +97,7 @@ func (x *situation) mend(p *proposal, n upgrade.Node, s ferryman.ServiceStatus) 
 	case ferryman.OpStage:
 		st.Args.Release, st.Args.Keep = &want.Release, x.policy.KeepVersions
 	case ferryman.OpFollow:
-		if copied := newest(x.tried(n.ID(), s.Slot, ferryman.OpClone, 0)); copied != nil && copied.Outcome.Done() {
+		if copied := x.lastClosed(n.ID(), s.Slot, ferryman.OpClone, 0); copied != nil && copied.Outcome.Done() {
 			since = copied.ID // what failed before was for want of those data
 		}
 	}
@@ -106,7 +106,7 @@ func (x *situation) mend(p *proposal, n upgrade.Node, s ferryman.ServiceStatus) 
 
 // started is the step that started a service's process; zero where none did.
 func (x *situation) started(node ferryman.NodeID, service string) uint64 {
-	if st := newest(x.tried(node, service, ferryman.OpStart, 0)); st != nil && st.Outcome.Done() {
+	if st := x.lastClosed(node, service, ferryman.OpStart, 0); st != nil && st.Outcome.Done() {
 		return st.ID
 	}
 	return 0
@@ -141,7 +141,7 @@ func (x *situation) keeps(p *proposal, n upgrade.Node, s ferryman.ServiceStatus)
 		p.wait("unsaved", n.ID(), "what %s acknowledged a moment ago may not outlive a loss of power: %s (it %s)", n.Name(), s.Instance.Unsaved, w)
 		return false
 	}
-	if last := newest(x.tried(n.ID(), s.Slot, ferryman.OpConfigure, 0)); !s.Traits.Can(ferryman.OpConfigure) || x.changing() != "" || last != nil && x.now.Sub(last.Outcome.Ended) < keepEvery {
+	if last := x.lastClosed(n.ID(), s.Slot, ferryman.OpConfigure, 0); !s.Traits.Can(ferryman.OpConfigure) || x.changing() != "" || last != nil && x.now.Sub(last.Outcome.Ended) < keepEvery {
 		p.wait("unsaved", n.ID(), "what %s acknowledged a moment ago may not outlive a loss of power: %s", n.Name(), s.Instance.Unsaved)
 		return false
 	}
@@ -262,7 +262,7 @@ func (x *situation) initialise(p *proposal, n upgrade.Node, s ferryman.ServiceSt
 			return
 		}
 		if other, ok := o.View.Status.Service(s.Slot); ok && other.Instance.Initialised {
-			if last := newest(x.tried(o.ID(), s.Slot, ferryman.OpInitialise, 0)); last != nil && last.Outcome.Status == ferryman.StatusTimedOut {
+			if last := x.lastClosed(o.ID(), s.Slot, ferryman.OpInitialise, 0); last != nil && last.Outcome.Status == ferryman.StatusTimedOut {
 				// It may be the one that was to be made there: to make it again says so, or is
 				// refused.
 				if o.ID() == n.ID() {

@@ -28,6 +28,7 @@ func newSituation(s ferryman.State, v ferryman.View, now time.Time) *situation {
 	if s.Accepted != nil {
 		x.engine = s.Accepted.Document.Database.Engine
 	}
+	x.nodes = make([]upgrade.Node, 0, len(s.Members))
 	for id, m := range s.Members {
 		n := upgrade.Node{Member: m, View: v.Nodes[id], Suffrage: v.Raft[id], Leader: id == v.Self,
 			Primary: s.Primary.Epoch > 0 && s.Primary.Node == id, Carried: x.carried(id)}
@@ -46,25 +47,43 @@ func newSituation(s ferryman.State, v ferryman.View, now time.Time) *situation {
 	slices.SortFunc(x.nodes, func(a, b upgrade.Node) int {
 		return cmp.Or(cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.ID(), b.ID()))
 	})
-	for _, n := range x.nodes {
-		if n.Member.Want == ferryman.WantLeaving {
+	x.stay = filter(x.nodes, func(n *upgrade.Node) bool {
+		return n.Member.Want != ferryman.WantLeaving
+	})
+	x.serve = filter(x.stay, func(n *upgrade.Node) bool {
+		return !n.Member.Witness && len(n.Member.Services) > 0
+	})
+	return x
+}
+
+// filter returns the nodes for which keep is true. Nodes are large and usually all are kept, so
+// the result may share memory with nodes and must not be modified.
+func filter(nodes []upgrade.Node, keep func(*upgrade.Node) bool) []upgrade.Node {
+	for i := range nodes {
+		if keep(&nodes[i]) {
 			continue
 		}
-		x.stay = append(x.stay, n)
-		if !n.Member.Witness && len(n.Member.Services) > 0 {
-			x.serve = append(x.serve, n)
+		kept := append(make([]upgrade.Node, 0, len(nodes)-1), nodes[:i]...)
+		for i++; i < len(nodes); i++ {
+			if keep(&nodes[i]) {
+				kept = append(kept, nodes[i])
+			}
 		}
+		return slices.Clip(kept)
 	}
-	return x
+	return slices.Clip(nodes)
 }
 
 // switched is the version that a service may have been switched to since this leader saw
 // it: before the leader led, or by a step of which a node that went silent never told.
 func (x *situation) switched(n upgrade.Node, slot string) string {
+	if n.View.Reachable {
+		return ""
+	}
 	for _, st := range slices.Backward(x.tried(n.ID(), slot, ferryman.OpSwitch, 0)) {
 		switch {
 		case !st.Open() && st.Outcome.Status == ferryman.StatusFailed:
-		case st.Outcome.Done() && n.View.Known, n.View.Reachable:
+		case st.Outcome.Done() && n.View.Known:
 			return ""
 		default:
 			return st.Args.Version
@@ -107,7 +126,7 @@ func (x *situation) down(n upgrade.Node) string {
 // ended says so where a node went silent because its agent was told to end, and never started
 // again: the installed package may not run there.
 func (x *situation) ended(n upgrade.Node) string {
-	exit := newest(x.tried(n.ID(), "", ferryman.OpExit, 0))
+	exit := x.lastClosed(n.ID(), "", ferryman.OpExit, 0)
 	if exit == nil || n.View.Contact.After(exit.Since.Add(minComeback.Std())) {
 		return ""
 	}
@@ -128,7 +147,8 @@ func (x *situation) unit(n upgrade.Node, slot string) upgrade.Node {
 
 // units are what a part carries of nodes, one after the other: agents, or services. Agents of
 // before FormatKeys know of whole nodes only.
-func (x *situation) units(part ferryman.Part, nodes []upgrade.Node) (out []upgrade.Node) {
+func (x *situation) units(part ferryman.Part, nodes []upgrade.Node) []upgrade.Node {
+	out := make([]upgrade.Node, 0, len(nodes))
 	for _, n := range nodes {
 		if part == ferryman.PartAgents || x.s.Format < ferryman.FormatKeys {
 			out = append(out, n)
@@ -239,6 +259,28 @@ func (x *situation) tried(node ferryman.NodeID, service string, op ferryman.Op, 
 		}
 	}
 	return out
+}
+
+// lastClosed returns the newest closed step for an operation in a lane since a step ID, or nil.
+func (x *situation) lastClosed(node ferryman.NodeID, service string, op ferryman.Op, since uint64) *ferryman.Step {
+	for i := len(x.s.Ledger) - 1; i >= 0 && x.s.Ledger[i].ID >= since; i-- {
+		st := &x.s.Ledger[i]
+		if st.Op == op && st.Node == node && st.Service == service && st.Outcome != nil {
+			return st
+		}
+	}
+	return nil
+}
+
+// lastDone returns the newest successful step for an operation in a lane, or nil.
+func (x *situation) lastDone(node ferryman.NodeID, service string, op ferryman.Op) *ferryman.Step {
+	for i := len(x.s.Ledger) - 1; i >= 0; i-- {
+		st := &x.s.Ledger[i]
+		if st.Op == op && st.Node == node && st.Service == service && st.Outcome.Done() {
+			return st
+		}
+	}
+	return nil
 }
 
 // asked returns the earlier attempts of a step since a step id, oldest first. A

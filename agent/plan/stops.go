@@ -58,7 +58,7 @@ func (x *situation) quickStop(p *proposal, sw *ferryman.Switchover) bool {
 	if !t.FenceStops || !t.Can(ferryman.OpCheckpoint) {
 		return true
 	}
-	if last := newest(x.tried(sw.From, sw.Slot, ferryman.OpCheckpoint, sw.FirstStep)); last != nil && last.Outcome.Done() {
+	if last := x.lastClosed(sw.From, sw.Slot, ferryman.OpCheckpoint, sw.FirstStep); last != nil && last.Outcome.Done() {
 		return true
 	}
 	x.again(p, ferryman.Step{Op: ferryman.OpCheckpoint, Node: sw.From, Service: sw.Slot}, sw.FirstStep)

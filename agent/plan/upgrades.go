@@ -205,18 +205,13 @@ func (x *situation) installing() bool {
 	return slices.ContainsFunc(x.serve, func(n upgrade.Node) bool { return !n.View.Known || fresh(n) || !running(n) })
 }
 
-// of are the nodes that a part is about.
-func (x *situation) of(part ferryman.Part) (out []upgrade.Node) {
+// of returns the nodes that a part applies to. A node outside the Raft group cannot read a step.
+func (x *situation) of(part ferryman.Part) []upgrade.Node {
 	nodes := x.serve
 	if part == ferryman.PartAgents {
 		nodes = x.stay
 	}
-	for _, n := range nodes {
-		if n.Suffrage != "" { // one that is not admitted yet cannot read a step
-			out = append(out, n)
-		}
-	}
-	return out
+	return filter(nodes, func(n *upgrade.Node) bool { return n.Suffrage != "" })
 }
 
 // left is what has not reached the part's goal.
