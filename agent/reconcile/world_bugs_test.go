@@ -266,6 +266,7 @@ func (w *world) maxUnavailable() int {
 // TestWorldFindsPlantedBugs shows that the checkers see what they are there for.
 func TestWorldFindsPlantedBugs(t *testing.T) {
 	t.Parallel()
+	seeds := loadBugSeeds(t)
 	for _, tt := range []struct {
 		plant bug
 		want  string
@@ -309,20 +310,7 @@ func TestWorldFindsPlantedBugs(t *testing.T) {
 	} {
 		t.Run(string(tt.plant), func(t *testing.T) {
 			t.Parallel()
-			others := map[string]int{}
-			for seed := uint64(1); seed <= 3000; seed++ {
-				_, err := runWorld(uint64(tt.kind)*kinds+seed, false, tt.plant)
-				if err == nil {
-					continue
-				}
-				v := err.(violation)
-				if v.invariant == tt.want {
-					t.Logf("seed %d: %v", seed, v)
-					return
-				}
-				others[v.invariant]++
-			}
-			t.Errorf("in 3000 seeds nobody saw %s broken, but %v", tt.want, others)
+			seeds.expose(t, tt.plant, tt.kind, tt.want)
 		})
 	}
 }

@@ -34,11 +34,6 @@ func (w *world) check() {
 				w.violated("I2", "write %d was acknowledged and is not on the primary %s", lost[0], n.name)
 			}
 		}
-		for id, runs := range n.runs {
-			if runs > 1 {
-				w.violated("I6", "step %d ran %d times on %s", id, runs, n.name)
-			}
-		}
 	}
 	if len(writable) > 1 {
 		w.violated("I1", "%v accept writes at once", writable)

@@ -119,9 +119,6 @@ func (n *wnode) status() ferryman.NodeStatus {
 	}
 	st.Services = []ferryman.ServiceStatus{{Service: wservice(n), Traits: wtraits, Instance: in,
 		Unit: ferryman.UnitState{Active: d.running, StartID: started}, Selected: d.selected, Launched: d.launched}}
-	for _, o := range n.journal {
-		st.Outcomes = append(st.Outcomes, o)
-	}
 	return st
 }
 
@@ -179,7 +176,9 @@ func (w *world) finish(n *wnode) {
 			}
 		}
 		delete(n.running, lane)
-		n.runs[r.step.ID]++
+		if n.runs[r.step.ID]++; n.runs[r.step.ID] > 1 {
+			w.violated("I6", "step %d ran twice on %s", r.step.ID, n.name)
+		}
 		o := ferryman.Outcome{Step: r.step.ID, Status: ferryman.StatusDone, Result: result}
 		if fail != "" {
 			o.Status, o.Reason = ferryman.StatusFailed, fail
@@ -354,8 +353,22 @@ func (w *world) stream(n *wnode) {
 		w.struck["lagging replicas"]++
 	}
 	if d.history, d.past, d.streaming = src.db.history, src.db.past, true; !w.faults || !w.now.Before(d.lags) {
-		d.log = slices.Clone(src.db.log)
+		d.log = slices.Clip(src.db.log) // entries are never modified
 	}
 }
 
 func prefix(a, b []int) bool { return len(a) <= len(b) && slices.Equal(a, b[:len(a)]) }
+
+// outcomes returns the journal records that a node reports: those of open and of recent steps.
+func (w *world) outcomes(n *wnode) (out []ferryman.Outcome) {
+	for i := range w.state.Ledger {
+		st := &w.state.Ledger[i]
+		if st.Outcome != nil && st.ID+3 < w.state.LastStep {
+			continue
+		}
+		if o, ok := n.journal[st.ID]; ok {
+			out = append(out, o)
+		}
+	}
+	return out
+}

@@ -252,6 +252,7 @@ func (w *world) ttl() time.Duration {
 
 func (w *world) status(n *wnode) ferryman.NodeStatus {
 	st := n.status()
+	st.Outcomes = w.outcomes(n)
 	if w.kind == kindGroups {
 		st.Services = w.shownGroups(n)
 		return st

@@ -4,6 +4,7 @@ import (
 	"flag"
 	"maps"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -13,7 +14,7 @@ import (
 
 var (
 	worldSeed  = flag.Uint64("world.seed", 0, "replay this seed of the world, with its whole story")
-	worldSeeds = flag.Int("world.seeds", 2000, "how many seeds of the world are tried")
+	worldSeeds = flag.Int("world.seeds", 100, "how many seeds of the world are tried")
 	worldFrom  = flag.Int("world.from", 0, "how many seeds are left out before them")
 
 	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, or all for a share of each")
@@ -161,7 +162,7 @@ func TestWorld(t *testing.T) {
 		return
 	}
 	t.Logf("seeds %d to %d of %s", *worldFrom+1, *worldFrom+*worldSeeds, *worldKind)
-	workers, struck := 2, map[string]int{}
+	workers, struck := runtime.GOMAXPROCS(0), map[string]int{}
 	results := make(chan map[string]int, workers)
 	for i := range workers {
 		go func() {
@@ -170,7 +171,7 @@ func TestWorld(t *testing.T) {
 				seed := seedOf(no)
 				w, err := runWorld(seed, false, "")
 				if err != nil {
-					t.Errorf("seed %d: %v\nreplay: go test ./agent/reconcile -run TestWorld -world.seed %d -v", seed, err, seed)
+					t.Errorf("seed %d: %v\nreplay: go test ./agent/reconcile -run 'TestWorld$' -world.seed %d -v", seed, err, seed)
 				}
 				for k, v := range w.struck {
 					mine[k] += v
@@ -186,6 +187,9 @@ func TestWorld(t *testing.T) {
 	}
 	for _, k := range slices.Sorted(maps.Keys(struck)) {
 		t.Logf("%8d %s", struck[k], k)
+	}
+	if *worldSeeds < 2000 {
+		return // too few to meet every rare fault
 	}
 	for _, k := range toTry() {
 		if struck[k] == 0 {

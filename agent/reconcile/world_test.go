@@ -401,7 +401,7 @@ func (w *world) write() {
 			continue
 		}
 		w.writes++
-		d.log = append(slices.Clip(d.log), w.writes)
+		d.log = append(d.log, w.writes)
 		acked := len(w.state.Members) == 1 && !w.auto
 		for _, r := range w.nodes {
 			if r.db.following == n.address() && w.rng.IntN(3) > 0 {
