@@ -120,6 +120,9 @@ func (n *node) runStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 		}
 		st.Args.History, st.Args.Position = ref.Told.History, ref.Told.Position
 	}
+	if err := n.awaitPromise(wait, s, st); err != nil {
+		return ferryman.Outcome{}, err
+	}
 	if st.Op != ferryman.OpFence { // a fence must not wait for the disk
 		n.writeClusterInfo()
 	}

@@ -46,9 +46,19 @@ func (n *node) recall() error {
 		n.log.Warn("whom this node knew cannot be read; it asks the addresses of its configuration", "file", path, "error", err)
 		return nil
 	}
-	n.contacts = known
+	n.contacts, n.failsafe.previousTTL = known, known.LeaseTTL
 	n.members.Admit(known.Members...)
 	return nil
+}
+
+// readContacts returns the contacts in dataDir, or none if they cannot be read.
+func readContacts(dataDir string) contacts {
+	var known contacts
+	raw, err := runner.OpenFile(filepath.Join(dataDir, contactsFile)).Load()
+	if err != nil || json.Unmarshal(raw, &known) != nil {
+		return contacts{}
+	}
+	return known
 }
 
 // remember writes the members down whenever they are others than before.

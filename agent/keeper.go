@@ -44,6 +44,7 @@ func newKeeper(cfg config.Config, db config.Database, version string, s runner.S
 	k := &keeper{version: version, units: units, target: func(ctx context.Context) (systemd.Target, error) { return units.Target(ctx, s.Unit) }}
 	k.spec = guard.Spec{Dir: guardDir(cfg), Marker: db.DataDir, Listen: db.HealthListen, Sentinel: db.SentinelListen,
 		Engine: db.Engine, Database: engineConfig(db), Exec: db.Exec, PasswordFile: db.PasswordFile}
+	k.spec.AgentDir, k.spec.TLSDir = cfg.DataDir, cfg.TLS.Dir
 	if asksAll(db) {
 		k.spec.Agent, k.spec.Node = cfg.ControlSocket, cfg.Node.Name
 	}
@@ -304,6 +305,7 @@ func RunGuard(ctx context.Context, path string, standby bool, version string, lo
 			return NewEngine(ctx, spec.Engine, spec.Database, spec.PasswordFile, spec.Exec)
 		},
 		Cluster:  func(ctx context.Context) (ferryman.Report, error) { return knows(ctx, spec.Agent) },
+		Failsafe: func(ctx context.Context) { confirmForAgent(ctx, spec, log) },
 		Watchdog: systemd.Watchdog,
 		Ready: func() {
 			if err := systemd.Ready(); err != nil {

@@ -51,15 +51,16 @@ func (n *node) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (fer
 func (n *node) openLease() {
 	n.granter = lease.NewGranter(n.deps.Clock)
 	n.holder = lease.NewHolder(lease.Config{
-		Clock:   n.deps.Clock,
-		Wanted:  n.wantedLease,
-		Renew:   n.renew,
-		Guard:   n.guard,
-		Safe:    n.safe,
-		Expired: n.expired,
-		Changed: n.nudge,
-		Turns:   func(wait time.Duration) { n.pulse.turns("the primary's lease", wait) },
-		Log:     n.log,
+		Clock:    n.deps.Clock,
+		Wanted:   n.wantedLease,
+		Renew:    n.renew,
+		Failsafe: n.failsafeDeadline,
+		Guard:    n.guard,
+		Safe:     n.safe,
+		Expired:  n.expired,
+		Changed:  n.nudge,
+		Turns:    func(wait time.Duration) { n.pulse.turns("the primary's lease", wait) },
+		Log:      n.log,
 	})
 }
 
@@ -77,9 +78,12 @@ func (n *node) wantedLease() (lease.Wanted, <-chan struct{}) {
 	// After a restart the state is older than what this node knew, until a leader
 	// has told it what is committed. It is read after that was found.
 	if !n.caughtUp.Load() {
-		if s, _ := n.store.State(); s.Cluster == "" || !n.informed() {
+		s, _ := n.store.State()
+		if s.Cluster == "" || !n.informed() {
 			return lease.Wanted{}, moved
 		}
+		// The previous agent or the guard may just have sent a failsafe confirmation.
+		n.failsafe.promise.Make(n.deps.Clock(), max(n.failsafe.previousTTL, leaseTTL(s)).Std())
 		n.caughtUp.Store(true)
 	}
 	s, _ := n.store.State()
@@ -95,10 +99,8 @@ func (n *node) wantedLease() (lease.Wanted, <-chan struct{}) {
 // service manager could give the database writes behind the guard's back. What its
 // neighbours may do is no concern of the lease.
 func (n *node) renew(ctx context.Context, epoch uint64) (ferryman.Duration, error) {
-	for _, svc := range n.runner.Status().Services {
-		if svc.Traits.Primaries == 1 && svc.Unit.Unfit != "" {
-			return 0, errors.New(svc.Unit.Unfit)
-		}
+	if err := n.checkUnit(); err != nil {
+		return 0, err
 	}
 	length, err := n.grant(ctx, n.id, epoch)
 	var not rpc.NotLeader
@@ -114,6 +116,16 @@ func (n *node) renew(ctx context.Context, epoch uint64) (ferryman.Duration, erro
 	}
 	reply, err := peer.Renew(ctx, rpc.RenewRequest{Epoch: epoch})
 	return reply.Length, err
+}
+
+// checkUnit fails if the service manager could start the database writable.
+func (n *node) checkUnit() error {
+	for _, svc := range n.runner.Status().Services {
+		if svc.Traits.Primaries == 1 && svc.Unit.Unfit != "" {
+			return errors.New(svc.Unit.Unfit)
+		}
+	}
+	return nil
 }
 
 // safe makes sure that the database of this node, which is no primary with a

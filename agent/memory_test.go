@@ -190,3 +190,23 @@ func (l *line) Request(ctx context.Context, r ferryman.Request) error {
 	_, err := call(ctx, l, "Request", r, func(ctx context.Context, b rpc.Peer) (struct{}, error) { return struct{}{}, b.Request(ctx, r) })
 	return err
 }
+
+func (l *line) Challenge(ctx context.Context) (rpc.Challenge, error) {
+	return call(ctx, l, "Challenge", nil, func(ctx context.Context, b rpc.Peer) (rpc.Challenge, error) {
+		return b.(rpc.Direct).Challenge(ctx)
+	})
+}
+
+func (l *line) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
+	ctx = rpc.WithCaller(ctx, identity.Peer{Cluster: clusterID, Name: l.from.name})
+	_, err := call(ctx, l, "Confirm", req, func(ctx context.Context, b rpc.Peer) (bool, error) {
+		return true, b.(rpc.Direct).Confirm(ctx, req)
+	})
+	return err
+}
+
+func (l *line) Observe(ctx context.Context, req rpc.ObserveRequest) (ferryman.Instance, error) {
+	return call(ctx, l, "Observe", req, func(ctx context.Context, b rpc.Peer) (ferryman.Instance, error) {
+		return b.(rpc.Direct).Observe(ctx, req)
+	})
+}

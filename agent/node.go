@@ -53,6 +53,7 @@ type node struct {
 	wake     chan struct{} // hints for the loop
 	own      atomic.Pointer[offered]
 	pulse    pulse
+	failsafe failsafe
 	info     clusterInfoWriter
 	hooked   *hooked // nil where no program wants to hear of the services
 
@@ -336,6 +337,12 @@ func (n *node) exit(why string) {
 func (n *node) run(ctx context.Context) error {
 	ctx, stopped := context.WithCancel(ctx)
 	defer stopped()
+	// Until here the guard sends this node's failsafe confirmations, and again after running is closed.
+	running, err := guard.MarkAgentRunning(n.cfg.DataDir)
+	if err != nil {
+		return err
+	}
+	defer running.Close()
 	var leading, working, serving group
 	leading.open()
 	working.open()
@@ -353,6 +360,7 @@ func (n *node) run(ctx context.Context) error {
 		}
 	})
 	working.start(n.holder.Run)
+	working.start(n.confirmWithoutLeader)
 	working.start(n.withdraw)
 	working.start(n.offer)
 	working.start(n.inform)
@@ -398,6 +406,7 @@ func (n *node) run(ctx context.Context) error {
 		n.stepAside(why)
 	}
 	working.close()
+	running.Close()
 	if errors.Is(why.err, ErrDeparted) {
 		n.quitGuard()
 	}

@@ -101,6 +101,7 @@ func (n *node) stepAside(why ending) {
 	n.patience(askWithin + transferWithin + slack)
 	told := false
 	if why.stop && !why.leave {
+		n.warnOfQuorumLoss(s)
 		ctx, cancel := context.WithTimeout(context.Background(), askWithin)
 		err := n.atLeader(func(l rpc.Cluster) error {
 			return l.Request(ctx, ferryman.Request{

@@ -71,6 +71,9 @@ func (g *guard) lead(ctx context.Context) error {
 			}
 		})
 	}
+	if a.Failsafe != nil {
+		a.tasks.Go(func() { a.Failsafe(ctx) })
+	}
 	if a.Spec.Engine != "" {
 		a.tasks.Go(func() { a.calms(ctx) })
 	}

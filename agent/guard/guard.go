@@ -28,6 +28,9 @@ type Config struct {
 	// Cluster asks the agent what it knows of the cluster; used only where the Spec names one. For
 	// those who want to know alone: the agent may be dead.
 	Cluster func(context.Context) (ferryman.Report, error)
+	// Failsafe, if set, runs in the active guard until ctx is done. While the agent is stopped, it
+	// confirms to the primary that this node will not be promoted.
+	Failsafe func(ctx context.Context)
 	// Program and Args start another guard for the same Spec; --standby is added for a standby.
 	Program string
 	Args    []string

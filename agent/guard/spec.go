@@ -44,6 +44,9 @@ type Spec struct {
 	// health endpoints tell of the cluster, too.
 	Agent string `json:"agent,omitempty"`
 	Node  string `json:"node,omitempty"`
+	// AgentDir and TLSDir are the agent's data and certificate directories, for Config.Failsafe.
+	AgentDir string `json:"agentDir,omitempty"`
+	TLSDir   string `json:"tlsDir,omitempty"`
 	// Hooks are the user's programs, and Tells says of what service and cluster they are told.
 	Hooks []hooks.Hook  `json:"hooks,omitempty"`
 	Tells hooks.Message `json:"tells,omitzero"`

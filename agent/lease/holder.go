@@ -65,7 +65,9 @@ type Config struct {
 	Wanted func() (Wanted, <-chan struct{})
 	// Renew asks Raft's leader for a grant under the epoch.
 	Renew func(ctx context.Context, epoch uint64) (ferryman.Duration, error)
-	Guard Guard
+	// Failsafe, if set, returns the time to which a running lease may be extended when Renew fails.
+	Failsafe func(epoch uint64) time.Duration
+	Guard    Guard
 	// Safe makes sure that the database accepts no writes, when the lease is not
 	// wanted any more although the state does not let it write without one. It
 	// returns nil when that was seen.
@@ -179,7 +181,11 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 	defer cancel()
 	sent := h.cfg.Clock()
 	if err := h.renew(attempt, want, min(limit, patience)); err != nil {
-		if ctx.Err() == nil {
+		switch {
+		case ctx.Err() != nil:
+		case !errors.Is(err, ferryman.ErrRefused) && h.extend(ctx, want, limit):
+			h.say(failsafeProblem(want.Epoch))
+		default:
 			h.say(fmt.Sprintf("the lease of epoch %d is not renewed: %v", want.Epoch, err))
 		}
 		return min(max(shortest, length/retries), longest)
@@ -346,7 +352,7 @@ func (h *Holder) say(failing string) {
 	switch {
 	case failing == "":
 		h.cfg.Log.Info("the lease and its guard are as they should be again")
-	case h.failing == "":
+	case h.failing == "", failing == failsafeProblem(h.epoch):
 		h.cfg.Log.Warn(failing)
 	}
 	h.failing = failing

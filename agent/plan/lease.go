@@ -176,7 +176,7 @@ func keepLeaderAway(x *situation, p *proposal, n upgrade.Node) {
 // acknowledged before it was seen in force.
 func syncReplicas(x *situation, p *proposal, n upgrade.Node) {
 	primary, old := x.primaryService().Instance, x.s.Primary.SyncReplicas
-	if !n.View.Reachable || !primary.Writable || primary.SyncReplicas == old || x.s.Switchover != nil {
+	if !n.View.Reachable || !primary.Writable || primary.Unobservable != "" || primary.SyncReplicas == old || x.s.Switchover != nil {
 		return
 	}
 	if primary.SyncReplicas > old && x.holdAll("") < primary.SyncReplicas {

@@ -61,7 +61,7 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: s,
 		HandlerType: (*Peer)(nil),
-		Methods: []grpc.MethodDesc{
+		Methods: append(directMethods(b),
 			handle(s, callStatus, func(ctx context.Context, req StatusRequest) (ferryman.NodeStatus, error) {
 				return awaitStatus(ctx, b, req, stopping)
 			}),
@@ -77,7 +77,7 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 			command(s, callAddVoter, b.AddVoter),
 			command(s, callDemoteVoter, b.DemoteVoter),
 			command(s, callRemoveServer, b.RemoveServer),
-		},
+		),
 	}, b)
 }
 

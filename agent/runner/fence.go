@@ -32,6 +32,16 @@ func (r *Runner) Look() {
 	}
 }
 
+// Refresh observes every service, and returns once Status has the result.
+func (r *Runner) Refresh(ctx context.Context) error {
+	for _, w := range r.watchers {
+		if _, err := w.look(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // fence ends the process, marks the instance, and ends what was started in between: a process that
 // did not read the marker. One that is started later does. The first kill does not wait for the
 // disk. It is a receipt: nil means that nobody who could take writes answers for the service any

@@ -2,11 +2,13 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/agent"
 	"ferryman/agent/rpc"
 )
 
@@ -14,6 +16,7 @@ func stopCommand() *cobra.Command {
 	var k console
 	var r rpc.StopRequest
 	var away time.Duration
+	var yes bool
 	c := &cobra.Command{Use: "stop", Short: "Stop the agent of this host for a while", Args: cobra.NoArgs,
 		Long: "Stop the agent of this host, as SIGTERM does, with a time of your own: the node stays a member, and is not replaced\nbefore it is over. The database keeps running. Without --for the time is `maintenance` of the configuration,\nand a node with leave_on_terminate leaves for good.",
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -21,6 +24,12 @@ func stopCommand() *cobra.Command {
 				return usage("--for %s: must be more than 0", away)
 			}
 			r.For = ferryman.Duration(away)
+			if warning := stopWarning(c, k); warning != "" {
+				say(c, "warning: %s", warning)
+				if !yes && !agreed(c, "Stop this agent anyway?") {
+					return fmt.Errorf("%w: the agent was not stopped", ferryman.ErrRefused)
+				}
+			}
 			if err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error { return client.Stop(ctx, r) }); err != nil {
 				return err
 			}
@@ -30,5 +39,22 @@ func stopCommand() *cobra.Command {
 	k.flags(c)
 	c.Flags().StringVar(&r.Reason, "reason", "", "why, for the others who read it")
 	c.Flags().DurationVar(&away, "for", 0, "how long the node may be away before it counts as dead")
+	c.Flags().BoolVar(&yes, "yes", false, "do not ask before breaking the quorum")
 	return c
+}
+
+// stopWarning returns a warning if the cluster has no quorum without the local agent.
+func stopWarning(c *cobra.Command, k console) (warning string) {
+	k.timeout = min(k.timeout, 3*time.Second)
+	// If the agent is unreachable, the stop itself reports that.
+	_ = k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+		local, err := client.Local(ctx)
+		if err != nil {
+			return err
+		}
+		report, _ := client.Report(ctx) // without a leader, the empty view has no quorum
+		warning = agent.QuorumWarning(local.State, report.View, local.Status.ID)
+		return nil
+	})
+	return warning
 }

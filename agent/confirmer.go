@@ -1,0 +1,124 @@
+package agent
+
+import (
+	"context"
+	"log/slog"
+	"reflect"
+	"sync"
+	"time"
+
+	"ferryman/agent/guard"
+	"ferryman/agent/identity"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+)
+
+const (
+	// confirmPoll is how often a node checks whether it has to send confirmations.
+	confirmPoll = 200 * time.Millisecond
+	// confirmationsPerLease is how many confirmations are sent within one leaseTTL.
+	confirmationsPerLease = 10
+)
+
+// confirmer sends one node's failsafe confirmations. It works from contactsFile, because neither
+// the guard nor an agent that started without quorum has the replicated state.
+type confirmer struct {
+	name, dataDir string
+	dial          func(name, address string) (rpc.Direct, error)
+	// active reports whether the node may confirm now.
+	active func() bool
+	// promise binds the node before a confirmation is sent.
+	promise func(length time.Duration)
+}
+
+// run confirms until c is no longer active, the contacts change or ctx is done.
+func (c confirmer) run(ctx context.Context) {
+	if !c.active() {
+		return
+	}
+	known := readContacts(c.dataDir)
+	if known.LeaseTTL == 0 {
+		return
+	}
+	req := rpc.ConfirmRequest{Length: known.LeaseTTL}
+	for _, m := range known.Members {
+		req.Members = append(req.Members, m.ID)
+		if m.Name == c.name {
+			req.Node = m.ID
+		}
+	}
+	valid := func() bool { return c.active() && reflect.DeepEqual(readContacts(c.dataDir), known) }
+	ctx, cancel := context.WithCancel(ctx)
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	defer cancel()
+	// Any member may be the primary, and an unreachable one must not delay the others.
+	for _, m := range known.Members {
+		if m.Name == c.name {
+			continue
+		}
+		senders.Go(func() {
+			for ctx.Err() == nil {
+				c.confirm(ctx, m, req, valid)
+				pause(ctx, req.Length.Std()/confirmationsPerLease)
+			}
+		})
+	}
+	for ctx.Err() == nil && valid() {
+		pause(ctx, confirmPoll)
+	}
+}
+
+// confirm makes one attempt. Errors are expected, as all members but the primary refuse.
+func (c confirmer) confirm(ctx context.Context, to rpc.Node, req rpc.ConfirmRequest, valid func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, req.Length.Std()/4)
+	defer cancel()
+	peer, err := c.dial(to.Name, to.Address)
+	if err != nil {
+		return
+	}
+	// The check and the promise must come after the challenge, from which the primary counts.
+	if req.Challenge, err = peer.Challenge(ctx); err != nil || !valid() {
+		return
+	}
+	c.promise(req.Length.Std())
+	_ = peer.Confirm(ctx, req)
+}
+
+// standIn returns the confirmer that a guard runs for its stopped agent.
+func standIn(name, dataDir string, dial func(name, address string) (rpc.Direct, error)) confirmer {
+	return confirmer{
+		name: name, dataDir: dataDir, dial: dial,
+		active:  func() bool { return guard.AgentStopped(dataDir) },
+		promise: func(time.Duration) {}, // the next agent assumes one when it starts
+	}
+}
+
+// confirmForAgent is the guard's part in failsafe. It runs until ctx is done.
+func confirmForAgent(ctx context.Context, spec guard.Spec, log *slog.Logger) {
+	warned := false
+	for ; spec.AgentDir != "" && ctx.Err() == nil; pause(ctx, confirmPoll) {
+		if !guard.AgentStopped(spec.AgentDir) {
+			continue
+		}
+		known := readContacts(spec.AgentDir)
+		if known.LeaseTTL == 0 {
+			continue
+		}
+		id, err := identity.Open(spec.TLSDir, log)
+		if err != nil {
+			if !warned {
+				log.Warn("guard: cannot send failsafe confirmations for the stopped agent", "error", err)
+			}
+			warned = true
+			continue
+		}
+		members := rpc.NewMembers(membership{state.NewStore(log, nil)})
+		members.Admit(known.Members...)
+		id.Listen(members.Judge)
+		clients := rpc.NewClients(id)
+		dial := func(name, address string) (rpc.Direct, error) { return clients.Peer(name, address) }
+		standIn(id.Self().Name, spec.AgentDir, dial).run(ctx)
+		clients.Close()
+	}
+}

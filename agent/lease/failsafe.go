@@ -1,0 +1,133 @@
+package lease
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"ferryman"
+)
+
+// Confirmation is a node's promise to take no part in a failover for a while. The safety argument
+// is in docs/decisions/0016-failsafe.md.
+type Confirmation struct {
+	// At is when the primary issued the challenge, on the primary's clock.
+	At     time.Duration
+	Length time.Duration
+	// Members are the nodes that the confirming node knows.
+	Members []ferryman.NodeID
+}
+
+func (c Confirmation) deadline() time.Duration {
+	return c.At + c.Length - ferryman.Allowance(c.Length)
+}
+
+// Confirmations holds the newest Confirmation of each node. The zero value is ready to use.
+type Confirmations struct {
+	mu     sync.Mutex
+	newest map[ferryman.NodeID]Confirmation
+}
+
+// Add records a confirmation.
+func (cs *Confirmations) Add(node ferryman.NodeID, c Confirmation) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.newest == nil {
+		cs.newest = map[ferryman.NodeID]Confirmation{}
+	}
+	if c.At >= cs.newest[node].At {
+		cs.newest[node] = c
+	}
+}
+
+// Deadline returns the time to which the primary of s may extend a lease that is still running.
+// It is zero or in the past if confirmations are missing.
+func (cs *Confirmations) Deadline(s ferryman.State, voters []ferryman.NodeID) time.Duration {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	unknown := func(id ferryman.NodeID) bool {
+		_, member := s.Members[id]
+		return !member && !slices.Contains(s.Departed, id)
+	}
+	deadline := func(id ferryman.NodeID) time.Duration {
+		if c := cs.newest[id]; !slices.ContainsFunc(c.Members, unknown) {
+			return c.deadline()
+		}
+		return 0
+	}
+	var votes, needed []time.Duration
+	for _, id := range voters {
+		if id != s.Primary.Node {
+			votes = append(votes, deadline(id))
+		}
+	}
+	// Up to half of all voters may be silent, as they cannot commit anything by themselves.
+	slices.Sort(votes)
+	needed = append(needed, votes[min(len(votes), len(voters)/2):]...)
+	for id, m := range s.Members {
+		if id != s.Primary.Node && !m.Witness && !m.Lost {
+			needed = append(needed, deadline(id))
+		}
+	}
+	if len(needed) == 0 {
+		return 0
+	}
+	return slices.Min(needed)
+}
+
+// Promise tracks how long this node must stay out of a failover. The zero value is ready to use.
+type Promise struct {
+	mu    sync.Mutex
+	until time.Duration
+}
+
+// Make promises for length from now, plus the margin for clock drift.
+func (p *Promise) Make(now, length time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.until = max(p.until, now+ferryman.Lease{Longest: ferryman.Duration(length)}.Over())
+}
+
+// Remaining returns how long the promise still binds this node.
+func (p *Promise) Remaining(now time.Duration) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return max(0, p.until-now)
+}
+
+// extend prolongs a running lease as far as the other nodes have confirmed. It reports whether the
+// lease now rests on their confirmations.
+func (h *Holder) extend(ctx context.Context, want Wanted, limit time.Duration) bool {
+	if h.cfg.Failsafe == nil {
+		return false
+	}
+	// In this order, every confirmation that counts was given while the lease was running.
+	until := h.cfg.Failsafe(want.Epoch)
+	h.mu.Lock()
+	current, length := h.until, h.length
+	running := h.epoch == want.Epoch && h.serial == want.Serial && h.cfg.Clock() < current
+	h.mu.Unlock()
+	if !running || until <= current {
+		return running && until == current
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	if err := h.cfg.Guard.Arm(ctx, want.Epoch, until); err != nil {
+		return false
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.until != current { // it expired meanwhile, and the database is being fenced
+		return false
+	}
+	h.change(want, until, length)
+	return true
+}
+
+func failsafeProblem(epoch uint64) string {
+	return fmt.Sprintf("failsafe: no Raft leader renews the lease of epoch %d; the primary keeps "+
+		"serving while all replicas confirm that they will not be promoted; there is no failover "+
+		"or repair until a majority of the agents is back", epoch)
+}

@@ -1,0 +1,70 @@
+package rpc
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"ferryman"
+)
+
+// Direct holds the calls between any two members, which work without a Raft leader. A Peer may
+// implement it, and PeerClient does. Agents older than ferryman.FormatControls lack these calls.
+type Direct interface {
+	// Challenge begins a failsafe confirmation. Only a primary that holds its lease answers.
+	Challenge(context.Context) (Challenge, error)
+	// Confirm tells the primary that the caller takes no part in a failover for a while.
+	Confirm(context.Context, ConfirmRequest) error
+	// Observe returns the status of one database.
+	Observe(context.Context, ObserveRequest) (ferryman.Instance, error)
+}
+
+// Challenge is a reading of the primary's clock, valid for one run of its agent.
+type Challenge struct {
+	BootID string        `json:"bootID"`
+	At     time.Duration `json:"at"`
+}
+
+// ConfirmRequest is a promise that the caller made after it received the Challenge.
+type ConfirmRequest struct {
+	Challenge Challenge         `json:"challenge"`
+	Node      ferryman.NodeID   `json:"node"`
+	Length    ferryman.Duration `json:"length"`
+	// Members are the nodes that the caller knows.
+	Members []ferryman.NodeID `json:"members"`
+}
+
+// ObserveRequest names a service. Fresh queries its database instead of returning the last poll.
+type ObserveRequest struct {
+	Service string `json:"service"`
+	Fresh   bool   `json:"fresh,omitempty"`
+}
+
+func directMethods(b Peer) []grpc.MethodDesc {
+	d, ok := b.(Direct)
+	if !ok {
+		return nil
+	}
+	return []grpc.MethodDesc{
+		question(peerService, callChallenge, d.Challenge),
+		command(peerService, callConfirm, d.Confirm),
+		handle(peerService, callObserve, d.Observe),
+	}
+}
+
+// Challenge implements Direct.
+func (p *PeerClient) Challenge(ctx context.Context) (Challenge, error) {
+	return invoke[Challenge](ctx, p.caller, callChallenge, none{})
+}
+
+// Confirm implements Direct.
+func (p *PeerClient) Confirm(ctx context.Context, req ConfirmRequest) error {
+	_, err := invoke[none](ctx, p.caller, callConfirm, req)
+	return err
+}
+
+// Observe implements Direct.
+func (p *PeerClient) Observe(ctx context.Context, req ObserveRequest) (ferryman.Instance, error) {
+	return invoke[ferryman.Instance](ctx, p.caller, callObserve, req)
+}
