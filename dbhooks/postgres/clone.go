@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,17 +12,16 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/dbhooks"
 )
 
-// clone copies all of the source's data beside those that are here, and then puts them in their
-// place. For that the server ends; its next start has the copy.
+// clone copies the source's data into spare directories, stops the server, preserves the old data
+// and installs the copy. own is zero if the local data are missing or damaged. Data that can
+// replicate from the source are kept unless args.Force is set.
 func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.Args) (ferryman.Result, error) {
 	var result ferryman.Result
 	data, err := e.data(ctx)
 	if err != nil {
-		return result, err
-	}
-	if err := e.replaceable(st, data); err != nil {
 		return result, err
 	}
 	source, err := e.source(ctx, args.From)
@@ -35,8 +35,10 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 		}
 		own = place{}
 	}
-	if own.system != "" && own.system != st.Blank && source.past.contains(own.history(), own.at) {
+	usable := own.system != "" && own.system != st.Blank
+	if usable && !args.Force && source.past.contains(own.history(), own.at) {
 		if sends, err := source.sends(ctx, own.at); err != nil || sends {
+			e.setDiverged("")
 			return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 		}
 	}
@@ -48,11 +50,18 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	if err := source.ask(ctx, asksNeeds, &c.needs); err != nil {
 		return result, err
 	}
-	if c.here, err = e.placeCopy(ctx, c.needs, data, own.system == source.past.system); err != nil {
+	related := cmp.Or(own.system, st.System) == source.past.system
+	if c.here, err = e.placeCopy(ctx, c.needs, data, related); err != nil {
 		return result, err
 	}
 	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil { // what comes after the copy
 		return result, err
+	}
+	if args.Force {
+		// A standby that kept streaming would acknowledge commits that the copy lacks.
+		if err := c.stopServer(ctx); err != nil {
+			return result, err
+		}
 	}
 	if err := c.copy(ctx, own); err != nil {
 		return result, err
@@ -103,7 +112,7 @@ func (c *cloning) copy(ctx context.Context, own place) error {
 		return err
 	}
 	archive := c.cfg.Extra[CloneCommand] != ""
-	if c.st.Spared > 0 && (own.system != c.primary.past.system || uint64(own.at) < c.st.Spared) {
+	if c.lastCopyFailed(own) {
 		archive, donor = false, ""
 		c.failures = []string{"the last copy from elsewhere did not come to follow it"}
 	}
@@ -131,6 +140,22 @@ func (c *cloning) copy(ctx context.Context, own place) error {
 	return nil
 }
 
+// lastCopyFailed reports whether the last copy from the archive or a standby never caught up.
+func (c *cloning) lastCopyFailed(own place) bool {
+	if own.system == "" && c.st.From != "" && c.st.Spared != math.MaxUint64 {
+		return false // it replicated, and was damaged later
+	}
+	return c.st.Spared > 0 && (own.system != c.primary.past.system || uint64(own.at) < c.st.Spared)
+}
+
+// stopServer stops the local server, unless its role has changed since the clone began.
+func (c *cloning) stopServer(ctx context.Context) error {
+	if err := dbhooks.CheckMarker(c.cfg.Dir, c.st); err != nil {
+		return err
+	}
+	return c.shut(ctx, c.here.data())
+}
+
 // why is what failed so far.
 func (c *cloning) why() string {
 	if len(c.failures) == 0 {
@@ -156,7 +181,7 @@ func (c *cloning) attempt(origin string, fill func(volumes) error) error {
 		err = fill(to)
 	}
 	if err == nil {
-		err = c.forbidWrites(to.data())
+		err = errors.Join(removeFiles(to.data(), strayFiles...), c.forbidWrites(to.data()))
 	}
 	if err != nil {
 		c.failures = append(c.failures, origin+" failed: "+strings.Join(strings.Fields(err.Error()), " "))
@@ -175,7 +200,14 @@ func (c *cloning) swap(ctx context.Context, blank bool) (aside string, err error
 	if blank {
 		suffix = stamped(copyPrefix)
 	}
-	old, err := c.vacate(ctx, &c.st, c.here.data(), suffix)
+	data := c.here.data()
+	if !hasVersionFile(data) && len(entries(filepath.Join(data, tablespaceLinks))) > 0 {
+		// The version selects the directory to preserve in each tablespace.
+		if err := generate(filepath.Join(data, "PG_VERSION"), []byte(c.needs.Major+"\n")); err != nil {
+			return "", err
+		}
+	}
+	old, err := c.vacate(ctx, &c.st, data, suffix)
 	if err != nil {
 		return "", err
 	}

@@ -56,7 +56,7 @@ func (e *Engine) program(home string) (string, error) {
 
 // major is the version that can open the data; empty where any will do, as there are none.
 func (e *Engine) major() string {
-	major := e.dataFile("PG_VERSION")
+	major := majorVersion.FindString(e.dataFile("PG_VERSION"))
 	if of := clusters.FindStringSubmatch(e.cfg.Extra[ConfigFile]); of != nil {
 		return cmp.Or(major, of[1])
 	}

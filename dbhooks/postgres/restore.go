@@ -33,7 +33,7 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 	if len(spaces) > 0 && !strings.Contains(command, "TABLESPACES") {
 		return errors.New("it does not use $TABLESPACES, and would write over those that are here")
 	}
-	env := []string{"PGDATA=" + to.data(), "TABLESPACES=" + strings.Join(spaces, " ")}
+	env := e.toolEnvironment("PGDATA="+to.data(), "TABLESPACES="+strings.Join(spaces, " "))
 	if err := runLong(ctx, &transcript{}, shell, env, "-c", command); err != nil {
 		return err
 	}
@@ -112,21 +112,28 @@ func (e *Engine) fetchFirst(ctx context.Context, data, segment string) error {
 	if command == "" {
 		return errors.New("its backup has no WAL, and no restore_command is set that fetches it")
 	}
-	command = strings.NewReplacer("%%", "%", "%f", segment, "%p", path,
-		"%r", strings.Repeat("0", len(segment))).Replace(command)
-	command, env := fetchingFor(command, data)
-	if err := runLong(ctx, &transcript{}, shell, env, "-c", command); err != nil {
+	if err := e.fetchSegment(ctx, command, data, segment, path); err != nil {
 		return fmt.Errorf("restore_command does not fetch %s, which its backup needs: %w", segment, err)
 	}
 	return nil
 }
 
+// fetchSegment runs a restore_command for the database in data, to copy a WAL segment to path.
+func (e *Engine) fetchSegment(ctx context.Context, command, data, segment, path string) error {
+	command = strings.NewReplacer("%%", "%", "%f", segment, "%p", path,
+		"%r", strings.Repeat("0", len(segment))).Replace(command)
+	command, env := fetchingFor(command, data)
+	return runLong(ctx, &transcript{}, shell, e.toolEnvironment(env...), "-c", command)
+}
+
 var pgBackRestPath = regexp.MustCompile(`--pg1-path[= ]("[^"]*"|'[^']*'|\S+)`)
 
 // fetchingFor is a restore_command and its environment for data that are in a spare directory.
-// pgBackRest reads their control file, to find the archive that is theirs.
+// pgBackRest reads their control file, to find the archive that is theirs. Its asynchronous mode
+// would share the server's spool directory without sharing its locks.
 func fetchingFor(command, data string) (_ string, env []string) {
-	return pgBackRestPath.ReplaceAllString(command, ""), []string{"PGBACKREST_PG1_PATH=" + data}
+	env = []string{"PGBACKREST_PG1_PATH=" + data, "PGBACKREST_ARCHIVE_ASYNC=n"}
+	return pgBackRestPath.ReplaceAllString(command, ""), env
 }
 
 // restoreCommand is how a server with these data fetches WAL from the archive; empty where not.
@@ -146,10 +153,8 @@ func (e *Engine) restoreCommand(ctx context.Context, data string) (string, error
 // forgetRecovery takes away what a tool leaves for a server that is to end its recovery and take
 // writes. Its restore_command stays, for the directory to which the data go.
 func forgetRecovery(restored, data string) error {
-	for _, name := range []string{"recovery.signal", "promote", "postmaster.pid", "tablespace_map"} {
-		if err := ignore(os.Remove(filepath.Join(restored, name)), fs.ErrNotExist); err != nil {
-			return err
-		}
+	if err := removeFiles(restored, "tablespace_map"); err != nil {
+		return err
 	}
 	path := filepath.Join(restored, autoName)
 	raw, err := os.ReadFile(path)

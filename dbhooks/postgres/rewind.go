@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -23,9 +24,6 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if err := e.replaceable(st, data); err != nil {
-		return ferryman.Result{}, err
-	}
 	source, err := e.source(ctx, args.From)
 	if err != nil {
 		return ferryman.Result{}, err
@@ -36,9 +34,15 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 		if err == nil && !sends {
 			err = fmt.Errorf("%s has all that is here, and not the log of what came next; clone it", source.addr)
 		}
+		if err == nil {
+			e.setDiverged("")
+		}
 		return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 	}
 	from, err := source.parts(own)
+	if err == nil && exists(filepath.Join(data, "backup_label")) {
+		err = errors.New("the data directory has a backup_label, so it may not be consistent")
+	}
 	if err == nil {
 		err = source.settles(ctx)
 	}
@@ -54,9 +58,6 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	}
 	if err := e.shut(ctx, data); err != nil {
 		return ferryman.Result{}, err
-	}
-	if c, err := readControl(data); err != nil || !c.clean() {
-		return ferryman.Result{}, errors.Join(errors.New("it did not end in good order: start it, and try again"), err)
 	}
 	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil { // what it writes from now on
 		return ferryman.Result{}, err
@@ -113,14 +114,17 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 	if err := e.replace(st, next); err != nil {
 		return err
 	}
-	touched, failed := e.pgRewind(ctx, program, source.addr, target, fetch)
+	touched, failed := false, e.finishCrashRecovery(ctx, filepath.Dir(program), target.data())
+	if failed == nil {
+		touched, failed = e.pgRewind(ctx, program, source.addr, target, fetch)
+	}
 	if failed != nil && touched {
 		return errors.Join(failed, spoil(target.data()))
 	}
 	if failed != nil {
 		next.Rewound = ""
 	}
-	err = errors.Join(e.forbidWrites(target.data()),
+	err = errors.Join(removeFiles(target.data(), strayFiles...), e.forbidWrites(target.data()),
 		dbhooks.WriteFile(filepath.Join(target.data(), autoName), altered, 0o600))
 	if err != nil {
 		return errors.Join(failed, err)
@@ -138,6 +142,47 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 	return errors.Join(failed, e.replace(st, next))
 }
 
+var loggedHints = regexp.MustCompile(`(?m)^wal_log_hints setting: +on$`)
+
+// finishCrashRecovery gives crashed data in a spare directory the clean shutdown that pg_rewind
+// requires. pg_rewind's own attempt would lack the configuration and recycle the WAL that it needs.
+func (e *Engine) finishCrashRecovery(ctx context.Context, bin, data string) error {
+	c, err := readControl(data)
+	if err != nil || c.clean() {
+		return err
+	}
+	controlData, err := run(ctx, filepath.Join(bin, "pg_controldata"), nil, "-D", data)
+	if err == nil {
+		err = errors.Join(removeFiles(data, strayFiles...), removeFiles(data, signalName))
+	}
+	if err != nil {
+		return err
+	}
+	defer e.report("is finishing crash recovery before pg_rewind", func() (_, _ ferryman.Bytes) {
+		return bytesReadIn(data), 0
+	})()
+	err = runLong(ctx, &transcript{}, filepath.Join(bin, "postgres"), e.toolEnvironment(),
+		"--single", "-D", data,
+		"-c", "config_file="+filepath.Join(e.cfg.Dir, configName), "-c", "data_directory="+data,
+		"-c", "wal_keep_size=1TB", "-c", "log_destination=stderr",
+		// pg_rewind must see the value with which the diverged WAL was written.
+		"-c", fmt.Sprint("wal_log_hints=", loggedHints.MatchString(controlData)), "template1")
+	if err != nil {
+		return fmt.Errorf("crash recovery failed: %w; a new base backup is required", err)
+	}
+	return nil
+}
+
+// bytesReadIn returns how much the single-user server in data has read, or 0 if that is unknown.
+func bytesReadIn(data string) ferryman.Bytes {
+	var pid, read uint64
+	lock, _ := os.ReadFile(filepath.Join(data, "postmaster.pid"))
+	_, _ = fmt.Sscanf(string(lock), "-%d", &pid) // a single-user server negates its pid
+	counters, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+	_, _ = fmt.Sscanf(string(counters), "rchar: %d", &read)
+	return ferryman.Bytes(read)
+}
+
 // pgRewind also says whether the data were changed. fetch is a restore_command, or empty.
 func (e *Engine) pgRewind(ctx context.Context, program, from string, target volumes, fetch string) (bool, error) {
 	host, port, err := net.SplitHostPort(from)
@@ -148,9 +193,13 @@ func (e *Engine) pgRewind(ctx context.Context, program, from string, target volu
 		setting{"host", host}, setting{"port", port}, setting{"user", e.user()},
 		setting{"dbname", "postgres"})}
 	fetch, env := fetchingFor(fetch, target.data())
-	if fetch != "" { // it reads that with the data: --config-file is there from 15 on only
+	if fetch != "" {
+		// pg_rewind reads the command from the target's configuration, where postgresql.auto.conf
+		// wins. The caller restores that file.
 		line := setting{"restore_command", fetch}.String() + "\n"
-		if err := generate(filepath.Join(target.data(), "postgresql.conf"), []byte(line)); err != nil {
+		err := errors.Join(generate(filepath.Join(target.data(), "postgresql.conf"), nil),
+			generate(filepath.Join(target.data(), autoName), []byte(line)))
+		if err != nil {
 			return false, err
 		}
 		args = append(args, "--restore-target-wal")
@@ -164,7 +213,7 @@ func (e *Engine) pgRewind(ctx context.Context, program, from string, target volu
 		}
 		return max(sizeOf(wal), before) - before, 0 // what it has fetched from the archive
 	})()
-	err = runLong(ctx, &said, program, append(e.login(), env...), args...)
+	err = runLong(ctx, &said, program, e.toolEnvironment(append(e.login(), env...)...), args...)
 	// It says how much there is to copy before it changes anything.
 	touched := said.counts || strings.Contains(said.String(), "need to copy") ||
 		len(said.String()) == transcriptLength

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -109,31 +108,4 @@ func (e *Engine) clear(ctx context.Context, st *state, data string) error {
 func spoil(data string) error {
 	control := filepath.Join(data, "global", "pg_control")
 	return ignore(os.Rename(control, control+".half-rewound"), fs.ErrNotExist)
-}
-
-// shut ends the server and waits for all of its processes.
-func (e *Engine) shut(ctx context.Context, data string) error {
-	p, err := server(data)
-	if err != nil {
-		return err
-	}
-	if err := p.stop(ctx); err != nil {
-		return err
-	}
-	return bury(ctx, data)
-}
-
-// replaceable refuses the data of a server that takes writes, and those that somebody put here.
-func (e *Engine) replaceable(st state, data string) error {
-	c, err := readControl(data)
-	if err == nil {
-		err = st.foreign(c, data)
-	}
-	if err != nil || c.state != inProduction || !st.Primary || st.Fenced {
-		return ignore(err, fs.ErrNotExist)
-	}
-	if p, err := server(data); err != nil || p != nil {
-		return errors.Join(fmt.Errorf("%w: this is a writable primary", ferryman.ErrConflict), err)
-	}
-	return nil
 }

@@ -185,7 +185,8 @@ var (
 	hostsFiles = regexp.MustCompile(
 		`\.(conf|crt|cer|key|pem|crl|keytab)($|\.)|^(conf\.d|certs|ssl|tls|log|pg_log)$`)
 	walFiles     = regexp.MustCompile(`^([0-9A-F]{8}|xlogtemp\.|RECOVERY|archive_status$|summaries$)`)
-	serversFiles = regexp.MustCompile(`^(base|global|PG_VERSION|pg_\w+|\w+\.signal|backup_label)$`)
+	serversFiles = regexp.MustCompile(`^(base|global|PG_VERSION|pg_\w+|\w+\.signal|backup_label|` +
+		`tablespace_map|promote|recovery\.conf|postmaster\.(pid|opts))$`)
 )
 
 // ofHost tells what belongs to the host at the top of a data directory: configuration, keys, logs,
@@ -197,7 +198,7 @@ func ofHost(path string) bool {
 	case err != nil:
 		return false
 	case name == scratch, name == probeName, name == lostAndFound,
-		name != autoName && hostsFiles.MatchString(name):
+		name != autoName && name != "recovery.conf" && hostsFiles.MatchString(name):
 		return true
 	case serversFiles.MatchString(name) && name != "pg_stat_tmp": // which people keep in memory
 		return false

@@ -1,0 +1,143 @@
+package postgres_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+func (n *instance) signalPostmaster(sig syscall.Signal) {
+	n.t.Helper()
+	raw, err := os.ReadFile(n.inData("postmaster.pid"))
+	succeed(n.t, err)
+	pid, err := strconv.Atoi(strings.Fields(string(raw))[0])
+	succeed(n.t, err)
+	succeed(n.t, syscall.Kill(pid, sig))
+}
+
+// stopImmediately leaves the data as a crash does.
+func (n *instance) stopImmediately() {
+	n.t.Helper()
+	n.signalPostmaster(syscall.SIGQUIT)
+	<-n.ended
+}
+
+func (n *instance) plantFiles(content string, names ...string) {
+	n.t.Helper()
+	for _, name := range names {
+		succeed(n.t, os.WriteFile(n.inData(name), []byte(content), 0o600))
+	}
+}
+
+// eachFile applies change to the files in the data directory that match pattern.
+func (n *instance) eachFile(pattern string, change func(path string) error) {
+	n.t.Helper()
+	paths, err := filepath.Glob(n.inData(pattern))
+	succeed(n.t, err)
+	for _, path := range paths {
+		succeed(n.t, change(path))
+	}
+}
+
+func TestCloneReplacesDamagedData(t *testing.T) {
+	t.Parallel()
+	primary, n := newInstance(t, server(t), nil).founds(), newInstance(t, server(t), nil)
+	primary.addTablespace()
+	n.rejoins(ferryman.OpClone, primary, 1)
+	for _, tt := range []struct {
+		diagnosis string
+		damage    func()
+	}{
+		{"pg_control: no such file", func() { n.eachFile("[gP]*", os.RemoveAll) }},
+		{"pg_control is corrupt", func() { n.plantFiles("garbage", "global/pg_control") }},
+		{"PG_VERSION is corrupt", func() { n.plantFiles("\x00\x00\x00", "PG_VERSION") }},
+		{"is truncated", func() {
+			n.eachFile("pg_wal/"+strings.Repeat("?", 24), func(path string) error {
+				return os.Truncate(path, 8<<20)
+			})
+		}},
+		{"backup_label", func() {
+			n.plantFiles("garbage", "backup_label", "recovery.conf", "postmaster.pid", "promote",
+				"postgresql.auto.conf")
+		}},
+	} {
+		t.Log(tt.diagnosis)
+		n.stopImmediately()
+		tt.damage()
+		_, err := n.try(ferryman.OpRewind, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+		failsWith(t, err, tt.diagnosis)
+		preserved := n.rejoins(ferryman.OpClone, primary, 1).SetAside
+		if found, _ := filepath.Glob(preserved + "/pg_tblspc/*/PG_*"); len(found) != 1 {
+			t.Fatalf("tablespaces preserved in %q: got %v, want one", preserved, found)
+		}
+		n.answers("select count(*) from spaced where pg_is_in_recovery()", "1000")
+		succeed(t, os.RemoveAll(preserved))
+	}
+}
+
+func TestForcedClone(t *testing.T) {
+	t.Parallel()
+	primary, n := pair(t, server(t), nil)
+	forced := ferryman.Args{Epoch: 1, From: primary.cfg.Address, Force: true}
+	for _, tt := range []struct {
+		name    string
+		prepare func()
+	}{
+		{"streaming", func() {}},
+		{"frozen", func() { n.signalPostmaster(syscall.SIGSTOP) }},
+		{"half wiped while running", func() { n.eachFile("p*", os.RemoveAll) }},
+		{"another system identifier", func() {
+			other := newInstance(t, n.cfg.Program, nil)
+			_, err := other.Command(t.Context(), "")
+			n.stopImmediately()
+			succeed(t, err, os.RemoveAll(n.inData("")), os.Rename(other.inData(""), n.inData("")))
+		}},
+	} {
+		t.Log(tt.name)
+		tt.prepare()
+		n.plantFiles(tt.name, "base/note")
+		preserved := n.must(ferryman.OpClone, forced).SetAside
+		fileHas(t, preserved+"/base/note", tt.name)
+		<-n.ended
+		n.start()
+		n.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+		succeed(t, os.RemoveAll(preserved))
+	}
+
+	backwards := ferryman.Args{Epoch: 1, From: n.cfg.Address, Force: true}
+	_, err := primary.try(ferryman.OpClone, backwards)
+	failsWith(t, err, "writable primary")
+	primary.stopImmediately()
+	if _, err := primary.try(ferryman.OpClone, backwards); !errors.Is(err, dbhooks.ErrEpoch) {
+		t.Errorf("forced clone of the crashed primary: got %v, want %v", err, dbhooks.ErrEpoch)
+	}
+	_, err = n.try(ferryman.OpClone, forced)
+	failsWith(t, err, "the source")
+	n.answers("select 'still serving'", "still serving")
+}
+
+// Neither a crashed primary nor a crashed standby has to be started before it is rewound.
+func TestRewindCrashedServers(t *testing.T) {
+	t.Parallel()
+	old, next := pair(t, server(t), nil)
+	standby := newInstance(t, old.cfg.Program, nil)
+	standby.rejoins(ferryman.OpClone, old, 1)
+	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	old.ask("create table lost (n int); select pg_switch_wal()")
+	const lost = "select count(*) from pg_class where relname = 'lost'"
+	standby.comesTo("1", lost)
+	for _, n := range []*instance{standby, old} {
+		n.stopImmediately()
+		n.plantFiles("", "postmaster.pid", "recovery.signal", "promote")
+		n.rejoins(ferryman.OpRewind, next, 2)
+		n.answers(lost, "0")
+		n.answers("select pg_is_in_recovery()", "t")
+	}
+}
