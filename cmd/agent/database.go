@@ -42,6 +42,7 @@ func databaseCommand() *cobra.Command {
 				err = os.Chdir(run.Dir)
 			}
 			if err == nil {
+				agent.PrepareDatabaseProcess(db, newLogger(c.ErrOrStderr(), cfg.Log))
 				err = syscall.Exec(program, run.Exec, run.Env)
 			}
 			return fmt.Errorf("start %s without writes: %w", db.Slot, err)

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -66,6 +65,8 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return e.unfence(ctx, args)
 	case ferryman.OpConfigure:
 		return e.configure(ctx, args)
+	case ferryman.OpClone, ferryman.OpRewind:
+		return e.repair(ctx, op, args)
 	}
 	c, in, err := e.ready(ctx, op, args)
 	if absent(err) {
@@ -90,14 +91,6 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return e.follow(ctx, st, c, in, args)
 	case ferryman.OpSync:
 		return e.sync(ctx, st, c, args)
-	case ferryman.OpClone:
-		return e.clone(ctx, st, in.place(), args)
-	case ferryman.OpRewind:
-		own, err := e.own(ctx, in)
-		if err != nil {
-			return ferryman.Result{}, err
-		}
-		return e.rewind(ctx, st, own, args)
 	case ferryman.OpCheckpoint:
 		return ferryman.Result{History: in.place().history(), Position: uint64(in.at)}, c.ask(ctx, "checkpoint", nil)
 	case ferryman.OpPreflight:
@@ -112,7 +105,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 func (e *Engine) ready(ctx context.Context, op ferryman.Op, args ferryman.Args) (*client, info, error) {
 	var c *client
 	var in info
-	waits := slices.Contains([]ferryman.Op{ferryman.OpFollow, ferryman.OpClone, ferryman.OpRewind, ferryman.OpVerify}, op) ||
+	waits := slices.Contains([]ferryman.Op{ferryman.OpFollow, ferryman.OpVerify}, op) ||
 		op == ferryman.OpPreflight && args.Alone // a failover takes the answer for all that is here
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		if c == nil {
@@ -141,20 +134,7 @@ func (e *Engine) doDown(ctx context.Context, op ferryman.Op, args ferryman.Args,
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	switch op {
-	case ferryman.OpClone:
-		at, err := e.held(ctx)
-		if err != nil && !errors.Is(err, errNoData) {
-			return ferryman.Result{}, err
-		}
-		return e.clone(ctx, st, at.place, args)
-	case ferryman.OpRewind:
-		at, err := e.held(ctx)
-		if err != nil {
-			return ferryman.Result{}, err
-		}
-		return e.rewind(ctx, st, at, args)
-	case ferryman.OpPreflight:
+	if op == ferryman.OpPreflight {
 		return e.preflightDown(ctx, st, args)
 	}
 	return ferryman.Result{}, fmt.Errorf("it does not run: %w", down)

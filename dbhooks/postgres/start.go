@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"ferryman/dbhooks"
@@ -87,7 +86,7 @@ func (e *Engine) command(ctx context.Context, home string) (dbhooks.Command, err
 	for _, s := range fixed {
 		args = append(args, "-c", s.name+"="+s.value)
 	}
-	return dbhooks.Command{Exec: args, Env: slices.Concat(environment, protected), Dir: e.cfg.Dir}, nil
+	return dbhooks.Command{Exec: args, Env: e.serverEnvironment(), Dir: e.cfg.Dir}, nil
 }
 
 // endOther ends a server that runs with the data and was not started by this command, as by

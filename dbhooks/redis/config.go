@@ -51,7 +51,7 @@ func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error
 	}
 	return dbhooks.Command{
 		Exec: append([]string{program, filepath.Join(e.cfg.Dir, configName)}, e.pausedArguments()...),
-		Env:  environment,
+		Env:  dbhooks.InheritEnvironment(os.Environ(), environment),
 		Dir:  e.cfg.Dir,
 	}, nil
 }
