@@ -28,6 +28,10 @@ type Failover struct {
 	// asked after that.
 	Proof  string `json:"fenced,omitempty"`
 	Survey uint64 `json:"survey,omitempty"`
+	// Fenced is a read-only copy of Proof.
+	//
+	// Deprecated: Use Proof.
+	Fenced string `json:"-"`
 }
 
 // Held is what an instance holds, as it said after the old primary was fenced.

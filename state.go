@@ -47,6 +47,10 @@ type State struct {
 	Rollout *Rollout `json:"rollout,omitempty"`
 	// Past are the newest rollouts that ended, newest last.
 	Past []Rollout `json:"history,omitempty"`
+	// History is a read-only copy of Past.
+	//
+	// Deprecated: Use Past.
+	History []Rollout `json:"-"`
 	// Ledger holds every open step and the newest closed ones, in order of id.
 	Ledger   []Step `json:"ledger,omitempty"`
 	LastStep uint64 `json:"lastStep"`

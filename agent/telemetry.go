@@ -59,6 +59,10 @@ func (n *node) introspect(ctx context.Context, server *telemetry.Server) {
 func (n *node) facts(raft cluster.Status) telemetry.Facts {
 	f := telemetry.Facts{At: time.Now(), Hangs: n.pulse.late(), Raft: telemetry.Raft{LastContact: raft.LastContact}}
 	f.Status, _ = n.board.look()
+	if c := f.Status.Certificate; c != nil {
+		//lint:ignore SA1019 The deprecated field is still filled in.
+		f.CertificateEnds = c.Ends
+	}
 	f.State, _ = n.store.State()
 	for _, s := range n.raft.Configuration() {
 		if s.Suffrage == cluster.Voter {

@@ -25,6 +25,7 @@ func Apply(s ferryman.State, c Command) (ferryman.State, []ferryman.Event, error
 		return s, nil, err
 	}
 	a.trim()
+	a.fillDeprecated()
 	return a.s, a.events, nil
 }
 

@@ -19,6 +19,7 @@ func (s *Store) Recover(node ferryman.NodeID, by string, at time.Time) error {
 		return err
 	}
 	a.trim()
+	a.fillDeprecated()
 	s.set(a.s)
 	return nil
 }

@@ -25,6 +25,11 @@ type Facts struct {
 	// Report is the leader's; nil on a node that does not lead.
 	Report *ferryman.Report
 	Raft   Raft
+	// CertificateEnds is when the node's certificate expires. Metrics use it only if
+	// Status.Certificate is nil.
+	//
+	// Deprecated: Use Status.Certificate.
+	CertificateEnds time.Time
 	// Guarded tells that this node is to have a guard, and GuardFails why the
 	// guard did not answer when it was last asked.
 	Guarded    bool

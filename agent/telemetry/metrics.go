@@ -77,7 +77,11 @@ func (p *page) own(f Facts, self Self) {
 		p.of(node, "ready", "Whether the node does its work, as /readyz says it.", truth(c.Reason == ""), "check", c.Name)
 	}
 	p.of(node, "problems", "What is wrong with the node by its own word; `ferryman status` has the sentences.", float64(len(f.Status.Problems)))
-	if c := f.Status.Certificate; c != nil {
+	c := f.Status.Certificate
+	if c == nil && !f.CertificateEnds.IsZero() {
+		c = &ferryman.Certificate{Ends: f.CertificateEnds}
+	}
+	if c != nil {
 		p.of(node, "certificate_expiry_timestamp_seconds", "When the node's certificate ends, or that of an authority which it needs, in Unix time.", unix(c.Ends))
 		p.of(node, "certificate_overdue", "Whether it ought to have been renewed by now; `ferryman status` says why it was not.", truth(!c.Overdue.IsZero()))
 	}

@@ -23,6 +23,9 @@ const password = `p' "w\$:%@/=#`
 // server is the program to try with, from POSTGRES_SERVER or where Debian has it.
 func server(t *testing.T) string {
 	t.Helper()
+	if os.Getenv("FERRYMAN_REAL_SERVERS") == "" && os.Getenv("POSTGRES_SERVER") == "" {
+		t.Skip("starts real servers; set FERRYMAN_REAL_SERVERS=1 or use scripts/lab/test")
+	}
 	if os.Getuid() == 0 {
 		t.Skip("PostgreSQL does not run as root: go test -exec scripts/lab/as-nobody; scripts/lab/test runs this")
 	}

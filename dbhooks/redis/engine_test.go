@@ -22,6 +22,9 @@ import (
 // server is the program to try with, from REDIS_SERVER or PATH.
 func server(t *testing.T) string {
 	t.Helper()
+	if os.Getenv("FERRYMAN_REAL_SERVERS") == "" && os.Getenv("REDIS_SERVER") == "" {
+		t.Skip("starts real servers; set FERRYMAN_REAL_SERVERS=1 or use scripts/lab/test")
+	}
 	for _, name := range []string{os.Getenv("REDIS_SERVER"), "redis-server", "valkey-server"} {
 		if path, err := exec.LookPath(name); name != "" && err == nil {
 			return path
