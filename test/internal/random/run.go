@@ -1,0 +1,116 @@
+// Package random runs a seeded sequence of operator tasks, settings and faults against a cluster
+// while clients write to every node. After each step it checks that
+//
+//   - the cluster converged,
+//   - only one node accepted writes at a time,
+//   - no committed row is missing on any node,
+//   - no write failed unless the step was a fault, and
+//   - the reported status agreed with what the clients saw.
+//
+// An engine's test implements [Cluster], lists its [Action] values and calls [Test.Run].
+// The environment selects what runs:
+//
+//	FERRYMAN_SEED      a number, or "fresh"
+//	FERRYMAN_DURATION  how long to keep starting steps, such as 1h
+//	FERRYMAN_ACTIONS   "all", or a list of steps such as "slow-archive,switchover:1,-slow-archive"
+//
+// In a list, ":N" is the step's choice and a leading "-" reverts a setting. A seed determines the
+// steps, but not the timing of the servers.
+package random
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+// Kind determines how an action is scheduled and checked.
+type Kind int
+
+const (
+	// Task is an action during which an unmanaged database keeps serving.
+	Task Kind = iota
+	// Setting is a task whose effect lasts until a later step reverts it.
+	Setting
+	// Fault is an action that may interrupt writes or move the primary.
+	Fault
+)
+
+// Action is something that an operator or a failure does to a healthy cluster.
+type Action struct {
+	Name string
+	Kind Kind
+	// Do performs the action. A task or fault ends whatever would prevent convergence.
+	Do func(*testing.T, Target)
+	// Revert undoes a setting. Target.Replica is the node that Do was given.
+	Revert func(*testing.T, Target)
+	// Conflicts names settings that are reverted before this action runs.
+	Conflicts []string
+}
+
+// Target names the nodes that a step acts on.
+type Target struct {
+	Primary string
+	Replica string   // selected by the step's choice
+	Others  []string // the remaining replicas
+	Clients *Monitor
+}
+
+// Test is the random test of one engine.
+type Test struct {
+	Cluster Cluster
+	Actions []Action
+	// Defaults apply where the environment selects nothing.
+	Defaults Options
+	// Command is the shell command that runs the test.
+	Command string
+	// Diagnose logs what the cluster has done since a failed step began.
+	Diagnose func(t *testing.T, since time.Time)
+}
+
+// Run runs the selected steps as subtests, and stops at the first that fails.
+func (test Test) Run(t *testing.T) {
+	options, err := test.Defaults.override(os.Getenv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	steps, err := options.steps(test.Actions)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("seed %d", options.Seed)
+	monitor, err := Start(t.Context(), test.Cluster)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer monitor.Stop()
+
+	var done []string
+	appliedTo := map[string]string{}
+	for step := range steps {
+		done = append(done, step.String())
+		do, target := step.Do, monitor.target(step.choice)
+		if step.revert {
+			do, target.Replica = step.Revert, appliedTo[step.Name]
+		}
+		appliedTo[step.Name] = target.Replica
+		passed := t.Run(step.String(), func(t *testing.T) {
+			defer func(began time.Time) {
+				if t.Failed() {
+					t.Logf("primary %s, replica %s", target.Primary, target.Replica)
+					test.Diagnose(t, began)
+				}
+			}(time.Now())
+			do(t, target)
+			if err := monitor.Check(t.Context(), step.Kind); err != nil {
+				t.Error(err)
+			}
+		})
+		if !passed {
+			t.Fatalf("step %d of seed %d failed; to replay:\nFERRYMAN_ACTIONS=%s %s",
+				len(done), options.Seed, strings.Join(done, ","), test.Command)
+		}
+	}
+	t.Logf("%d steps, %d committed rows", len(done), len(monitor.committed))
+}
