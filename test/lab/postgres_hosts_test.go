@@ -5,6 +5,7 @@ package lab
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -35,6 +36,7 @@ func (s postgresSite) scenes() []postgresScene {
 		{name: "the primary's host is cut off", play: s.cutFromOthers},
 		{name: "the postmaster is stopped", play: s.frozen},
 		{name: "the postmaster is killed", play: s.postmasterEnds},
+		{name: "the primary is restarted", play: s.restartPrimary},
 		{name: "a backend crashes", play: s.backendCrashes},
 		{name: "the primary's host is lost while a standby lacks writes", play: s.lostWithOneBehind},
 		{name: "an old primary is started by hand", play: s.oldPrimaryByHand},
@@ -66,13 +68,15 @@ func (s postgresSite) scenes() []postgresScene {
 // acknowledged whatever happens to its hosts, its processes and its packages.
 func TestPostgreSQLOnHosts(t *testing.T) {
 	s := postgresSite{newSite(t)}
-	page := commands(t, "From nothing")
 	began := time.Now()
-	s.found(t, page[0], page[1], page[2])
-	first := harness.PrimaryHost(s.whole(t))
-	t.Logf("%d hosts are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
-	s.types(t, labHosts[1], page[3])
-	s.executes(t, first, "create table ferryman_demo (k text primary key, v text)")
+	s.bootstrapProduction(t, "")
+	t.Logf("bootstrap took %s", time.Since(began).Round(100*time.Millisecond))
+	s.types(t, labHosts[1], commands(t, "From nothing")[3])
+	// A restore discards committed rows, so it runs without the scenarios' client.
+	t.Run("point-in-time restore", func(t *testing.T) {
+		defer s.diagnoseOnFailure(t, time.Now())
+		s.restoreToPointInTime(t)
+	})
 	for i, scene := range s.scenes() {
 		if scene.long && !harness.Long() {
 			continue
@@ -85,7 +89,7 @@ func TestPostgreSQLOnHosts(t *testing.T) {
 
 // performs plays a scene under a client of that name, and judges what that wrote.
 func (s postgresSite) performs(t *testing.T, client string, scene postgresScene) {
-	before, began := s.now(t), time.Now()
+	began := time.Now()
 	t.Cleanup(func() {
 		s.lab(t, "heal")
 		for _, h := range labHosts {
@@ -94,11 +98,7 @@ func (s postgresSite) performs(t *testing.T, client string, scene postgresScene)
 			}
 		}
 	})
-	defer func() {
-		if t.Failed() {
-			s.explains(t, before, began)
-		}
-	}()
+	defer s.diagnoseOnFailure(t, began)
 	s.wants(t, cmp.Or(scene.database, onTwo))
 	least, open := harness.Acknowledged, openPostgres
 	if scene.database == asynchronous {
@@ -113,20 +113,36 @@ func (s postgresSite) performs(t *testing.T, client string, scene postgresScene)
 	scene.play(t, e)
 	e.AwaitWrite(t)
 	e.Verify(t, s.whole(t), onNames{})
-	for _, h := range labHosts { // the disks of the hosts are in memory
-		s.run(t, h, "ferryman set-aside remove --older-than 0s")
-	}
+	s.removePreservedData(t)
 }
 
-// explains tells what cluster and servers have said since a scene began.
-func (s postgresSite) explains(t *testing.T, before ferryman.Report, began time.Time) {
-	if r, err := s.report(t.Context()); err == nil {
-		status, _ := s.try(harness.NameOf(r, r.View.Self), "ferryman", "status")
-		t.Logf("the scene went so:\n%s%s", eventsBetween(before, r), status)
+// removePreservedData frees the hosts' disks, which are in memory.
+func (s postgresSite) removePreservedData(t *testing.T) {
+	t.Helper()
+	s.onEach(t, "ferryman set-aside remove --older-than 0s")
+}
+
+// diagnoseOnFailure logs the status, recent events, and each server's log and processes.
+func (s postgresSite) diagnoseOnFailure(t *testing.T, since time.Time) {
+	if !t.Failed() {
+		return
 	}
-	for _, h := range labHosts {
-		said, _ := s.try(h, "sh", "-c", fmt.Sprintf(`journalctl -o cat --since=@%d -u %s -u ferryman-guard |
-			grep -v 'read-only trans\|STATEMENT\|DETAIL\|FATAL:  the database system is' | tail -n 40; ps -u postgres -o pid,stat,args`, began.Unix(), instance))
-		t.Logf("the server of %s:\n%s", h, said)
+	if r, err := s.report(t.Context()); err == nil {
+		r.State.Events = slices.DeleteFunc(r.State.Events, func(e ferryman.Event) bool {
+			return e.Time.Before(since)
+		})
+		status, _ := s.try(harness.NameOf(r, r.View.Self), "ferryman", "status")
+		t.Logf("events and status:\n%s%s", harness.EventLog(r), status)
+	}
+	script := fmt.Sprintf(`
+		relevant() {
+			grep -av 'read-only trans\|STATEMENT\|FATAL:  the database system is' | tail -n 40
+		}
+		journalctl -o cat --since=@%d -u %s -u ferryman-guard | relevant
+		relevant </var/log/postgresql/postgresql-15-main.log
+		ps -u postgres -o pid,stat,args`, since.Unix(), instance)
+	for _, host := range labHosts {
+		out, _ := s.try(host, "sh", "-c", script)
+		t.Logf("server on %s:\n%s", host, out)
 	}
 }

@@ -80,12 +80,28 @@ func (s postgresSite) idleSession(t *testing.T, host string) (pid string) {
 	return pid
 }
 
-// recovered waits until the primary, or another, writes on a new timeline.
+// restartPrimary restarts the primary's unit, which must keep its timeline and unlogged tables.
+func (s postgresSite) restartPrimary(t *testing.T, e *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.PrimaryHost(before)
+	s.executes(t, host, "create unlogged table cache as select 1")
+	s.run(t, host, "systemctl restart "+instance)
+	after := s.recovered(t, e, before)
+	if got, want := after.State.Primary.History, before.State.Primary.History; got != want {
+		t.Fatalf("timeline is %s after the restart, want %s", got, want)
+	}
+	if rows := s.executes(t, host, "select count(*) from cache", "drop table cache"); rows != "1" {
+		t.Errorf("unlogged table has %s rows after the restart, want 1", rows)
+	}
+	s.run(t, host, "test ! -e "+pgData+"/standby.signal")
+}
+
+// recovered waits until writes resume after a crash and the cluster is healthy.
 func (s postgresSite) recovered(t *testing.T, e *harness.Recorder, before ferryman.Report) ferryman.Report {
 	t.Helper()
 	at := time.Now()
-	s.reports(t, "a new timeline", func(r ferryman.Report) bool {
-		return r.State.Primary.History != before.State.Primary.History
+	harness.Soon(t, "writes resume", func() error {
+		return e.AnsweredSince(at.Add(time.Second)) // sessions can briefly outlive the crash
 	})
 	e.AwaitWrite(t)
 	after := s.whole(t)

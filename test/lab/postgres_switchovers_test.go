@@ -127,7 +127,8 @@ func (s postgresSite) besideAStuckStandby(t *testing.T, e *harness.Recorder) {
 
 // withArchive has an archive that takes nothing while a file is there, and notes what it took.
 const withArchive = onTwo + `, parameters: {archive_mode: 'on', archive_command: ` +
-	`'while test -e /srv/archive-hangs; do sleep 0.2; done; echo %f >>` + pgHome + `/archived'}`
+	`'while test -e /srv/archive-hangs; do sleep 0.2; done; ` +
+	archivePush + ` && echo %f >>` + pgHome + `/archived'}`
 
 // archiveHangs gives the primary a backlog. What it returns ends that, and wants all archived.
 func (s postgresSite) archiveHangs(t *testing.T, host string) (drain func()) {

@@ -57,7 +57,8 @@ func (s postgresSite) founded(t *testing.T, more string) {
 	page := commands(t, "From nothing")
 	every := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1)
 	s.found(t, every+more, page[1], page[2])
-	s.executes(t, harness.PrimaryHost(s.whole(t)), clientTables)
+	s.executes(t, harness.PrimaryHost(s.whole(t)), clientTables,
+		"alter role postgres password '"+ownerPassword+"'")
 }
 
 // unhurried is a client that leaves the cores to the hosts.

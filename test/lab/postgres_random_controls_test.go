@@ -1,0 +1,100 @@
+//go:build lab
+
+package lab
+
+import (
+	"slices"
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+	"ferryman/test/internal/random"
+)
+
+// controls returns operator commands, and actions on the agents themselves.
+func (c postgresCluster) controls() []random.Action {
+	onReplica := func(command string) actionFunc {
+		return func(t *testing.T, on random.Target) {
+			c.disturbReplica(t, on, "ferryman "+command+" --yes "+on.Replica)
+		}
+	}
+	return slices.Concat([]random.Action{
+		{Name: "reinit", Do: onReplica("reinit")},
+		{Name: "restart-replica", Do: onReplica("restart")},
+		{Name: "kill-agent", Do: c.killOnPrimary("ferryman")},
+		{Name: "kill-guard", Do: c.killOnPrimary("ferryman-guard")},
+		{Name: "stop-replica-agents", Do: c.stopReplicaAgents},
+		{Name: "freeze-and-stop-agents", Do: c.freezeAndStopAgents},
+		{Name: "pause-and-stop-agents", Do: c.pauseAndStopAgents},
+	}, withKind(random.Fault, []random.Action{
+		{Name: "restart-primary", Do: c.shellOnPrimary("ferryman restart --yes $(hostname)")},
+		{Name: "restart-primary-agent", Do: c.restartPrimaryAgent},
+		{Name: "scheduled-switchover", Do: c.scheduledSwitchover},
+		{Name: "pause-and-restart", Do: c.pauseAndRestart},
+		{Name: "lose-primary-with-apply-delay", Do: c.losePrimaryWithApplyDelay,
+			Conflicts: []string{"never-promote", "failover-priority"}},
+	}))
+}
+
+// outlastLease waits for a commit after the current lease would have expired.
+func (c postgresCluster) outlastLease(t *testing.T, on random.Target) {
+	t.Helper()
+	c.awaitCommit(t, on, 2*ferryman.DefaultLeaseTTL.Std())
+}
+
+func (c postgresCluster) killOnPrimary(unit string) actionFunc {
+	return func(t *testing.T, on random.Target) {
+		c.run(t, on.Primary, "systemctl kill --kill-whom=main --signal=KILL "+unit)
+		c.outlastLease(t, on)
+	}
+}
+
+func (c postgresCluster) withoutAgents(t *testing.T, on random.Target, hosts ...string) {
+	t.Helper()
+	for _, host := range hosts {
+		defer c.meanwhile(t, host, "systemctl stop ferryman", "systemctl start ferryman")()
+	}
+	c.outlastLease(t, on)
+}
+
+func (c postgresCluster) stopReplicaAgents(t *testing.T, on random.Target) {
+	c.withoutAgents(t, on, append(on.Others, on.Replica)...)
+}
+
+func (c postgresCluster) restartPrimaryAgent(t *testing.T, on random.Target) {
+	c.withoutAgents(t, on, on.Primary)
+}
+
+func (c postgresCluster) freezeAndStopAgents(t *testing.T, on random.Target) {
+	c.says(t, on.Primary, "freeze --reason test")
+	c.stopReplicaAgents(t, on)
+	c.says(t, on.Primary, "unfreeze")
+}
+
+func (c postgresCluster) pauseAndStopAgents(t *testing.T, on random.Target) {
+	c.run(t, on.Replica, "ferryman pause")
+	c.withoutAgents(t, on, labHosts...)
+	c.says(t, on.Replica, "resume")
+}
+
+func (c postgresCluster) pauseAndRestart(t *testing.T, on random.Target) {
+	c.run(t, on.Primary, "ferryman pause; systemctl restart "+instance)
+	c.awaitCommit(t, on, 0)
+	c.says(t, on.Primary, "resume")
+}
+
+func (c postgresCluster) scheduledSwitchover(t *testing.T, on random.Target) {
+	to := c.candidate(t, on)
+	c.run(t, on.Primary, "ferryman switchover --yes --at +3s "+to)
+	c.reports(t, to+" is the primary", func(r ferryman.Report) bool {
+		return harness.PrimaryHost(r) == to
+	})
+}
+
+// losePrimaryWithApplyDelay leaves a delayed replica as the only one that can confirm commits.
+func (c postgresCluster) losePrimaryWithApplyDelay(t *testing.T, on random.Target) {
+	c.executes(t, on.Replica, "alter system set recovery_min_apply_delay = '1h'", reloadConfig)
+	c.comesTrue(t, on.Replica, "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 5000")
+	c.losePrimary(t, on)
+	c.executes(t, on.Replica, "alter system reset recovery_min_apply_delay", reloadConfig)
+}

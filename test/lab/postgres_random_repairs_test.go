@@ -1,0 +1,48 @@
+//go:build lab
+
+package lab
+
+import (
+	"testing"
+
+	"ferryman/test/internal/random"
+)
+
+// repairs returns damage to one replica, which must not affect writes on the primary.
+func (c postgresCluster) repairs() []random.Action {
+	online := func(script string) actionFunc {
+		return func(t *testing.T, on random.Target) { c.disturbReplica(t, on, script) }
+	}
+	offline := func(script string) actionFunc {
+		return online("systemctl stop ferryman; systemctl stop " + instance + "\n" +
+			"cd " + pgData + "\n" + script + "\nsystemctl start ferryman")
+	}
+	return []random.Action{
+		{Name: "kill-replica", Do: online(killPostmaster)},
+		{Name: "restart-replica-unit", Do: online("systemctl restart " + instance)},
+		// The archive still has the first WAL segment when this node starts empty.
+		{Name: "wipe-replica", Do: offline("find . -mindepth 1 -delete")},
+		{Name: "truncate-wal", Do: offline("truncate -s 4096 pg_wal/????????????????????????")},
+		{Name: "remove-control-file", Do: offline("rm global/pg_control")},
+		{Name: "remove-standby-signal", Do: offline("rm standby.signal")},
+		{Name: "lose-replica", Do: c.loseReplica},
+		{Name: "drop-member-slots", Do: c.sqlOnAll("select pg_drop_replication_slot(slot_name) " +
+			"from pg_replication_slots where not active and slot_name ~ '^ferryman_'")},
+	}
+}
+
+// disturbReplica runs a script on the replica and waits until a new postmaster runs there.
+func (c postgresCluster) disturbReplica(t *testing.T, on random.Target, script string) {
+	t.Helper()
+	started := c.executes(t, on.Replica, "select "+startTime)
+	c.run(t, on.Replica, script)
+	c.comesTrue(t, on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started)
+}
+
+const startTime = "extract(epoch from pg_postmaster_start_time())"
+
+func (c postgresCluster) loseReplica(t *testing.T, on random.Target) {
+	c.lab(t, "kill", on.Replica)
+	c.outlastLease(t, on)
+	c.lab(t, "start", on.Replica)
+}

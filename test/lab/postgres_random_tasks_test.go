@@ -1,0 +1,142 @@
+//go:build lab
+
+package lab
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman"
+	"ferryman/test/internal/random"
+)
+
+// detectionTime is longer than Ferryman takes to replace a primary that it considers hung.
+var detectionTime = 5 * ferryman.DefaultLeaseTTL.Std()
+
+type actionFunc = func(*testing.T, random.Target)
+
+// tasks returns routine DBA work, none of which may interrupt the application.
+func (c postgresCluster) tasks() []random.Action {
+	const app = `\connect app`
+	return []random.Action{
+		{Name: "checkpoint", Do: c.sqlOnAll("checkpoint")},
+		{Name: "switch-wal", Do: c.sqlOnPrimary(segments(3)...)},
+		{Name: "vacuum-freeze", Do: c.sqlOnPrimary(app, "vacuum (freeze, analyze)")},
+		{Name: "vacuum-full-catalogs", Do: c.sqlOnPrimary(
+			"vacuum full pg_class, pg_proc, pg_authid, pg_database")},
+		{Name: "reindex-concurrently", Do: c.sqlOnPrimary(app, "reindex table concurrently writes")},
+		{Name: "bulk-load", Do: c.sqlOnPrimary(
+			"create table bulk as select generate_series(1, 300000)", "drop table bulk")},
+		{Name: "create-database", Do: c.sqlOnPrimary(
+			"create database scratch strategy file_copy", "drop database scratch with (force)")},
+		{Name: "amcheck", Do: c.shellOnPrimary(asPostgres + pgBin + "pg_amcheck --install-missing app")},
+		{Name: "reset-statistics", Do: c.sqlOnAll("select pg_stat_reset(), " +
+			"pg_stat_reset_shared('archiver'), pg_stat_reset_shared('wal')")},
+		{Name: "terminate-sessions", Do: c.sqlOnAll("select pg_terminate_backend(pid) " +
+			"from pg_stat_activity where usename = '" + agentRole + "'")},
+		{Name: "alter-system-reset-all", Do: c.sqlOnAll("alter system reset all", reloadConfig)},
+		{Name: "rotate-logs", Do: c.shellOnAll(
+			"truncate -cs0 /var/log/postgresql/*.log; systemctl reload postgresql")},
+		{Name: "renew-certificate", Do: c.shellOnAll(
+			"make-ssl-cert generate-default-snakeoil --force-overwrite; systemctl reload " + instance)},
+		{Name: "dump", Do: c.shellOnPrimary(asPostgres + "pg_dumpall >/dev/null")},
+		{Name: "backup", Do: c.shellOnPrimary(asPostgres + pgBackRest + "backup"),
+			Conflicts: []string{"failing-archive"}},
+		{Name: "start-base-backup", Do: c.startBaseBackup},
+		{Name: "pause-replay", Do: c.pauseReplay},
+		{Name: "lock-catalog", Do: c.sqlOnPrimary("begin", "reindex table pg_class",
+			fmt.Sprintf("select pg_sleep(%f)", detectionTime.Seconds()), "commit")},
+		{Name: "rotate-password", Do: c.rotatePassword},
+		{Name: "lock-out-agents", Do: c.lockOutAgents},
+		{Name: "exhaust-connections", Do: c.exhaustConnections},
+	}
+}
+
+const reloadConfig = "select pg_reload_conf()"
+
+func (c postgresCluster) sqlOnPrimary(statements ...string) actionFunc {
+	return func(t *testing.T, on random.Target) { c.executes(t, on.Primary, statements...) }
+}
+
+func (c postgresCluster) sqlOnAll(statements ...string) actionFunc {
+	return func(t *testing.T, _ random.Target) {
+		for _, host := range labHosts {
+			c.executes(t, host, statements...)
+		}
+	}
+}
+
+func (c postgresCluster) shellOnPrimary(script string) actionFunc {
+	return func(t *testing.T, on random.Target) { c.run(t, on.Primary, script) }
+}
+
+func (c postgresCluster) shellOnAll(script string) actionFunc {
+	return func(t *testing.T, _ random.Target) { c.onEach(t, script) }
+}
+
+// scratchSQL runs a statement on the server that startScratchCopy starts.
+const scratchSQL = asPostgres + "psql -XAtq -h /tmp -p 5499 -c "
+
+// startScratchCopy starts a base backup of a host's server as a separate server.
+func (s postgresSite) startScratchCopy(t *testing.T, host, prepare string) (remove func()) {
+	t.Helper()
+	return s.meanwhile(t, host, asPostgres+`pg_basebackup -D /tmp/scratch -c fast --no-sync
+		cd /tmp/scratch
+		echo 'local all all peer' >pg_hba.conf
+		printf '%s\n' port=5499 "unix_socket_directories='/tmp'" "listen_addresses=''" \
+			max_connections=200 max_prepared_transactions=10 max_wal_senders=50 >postgresql.conf
+		`+prepare+"\n"+asPostgres+pgBin+"pg_ctl -D . -l server.log start || ! cat server.log",
+		asPostgres+pgBin+"pg_ctl -D /tmp/scratch stop; rm -r /tmp/scratch")
+}
+
+// startBaseBackup checks that other tools see the primary, and a copy of it, as a primary.
+func (c postgresCluster) startBaseBackup(t *testing.T, on random.Target) {
+	defer c.startScratchCopy(t, on.Primary, "")()
+	c.run(t, on.Primary, "timeout 30 "+scratchSQL+"'create table only_in_copy ()'")
+	if out := c.run(t, on.Primary, "pg_lsclusters"); strings.Contains(out, "recovery") {
+		t.Errorf("pg_lsclusters shows the primary in recovery:\n%s", out)
+	}
+}
+
+func (c postgresCluster) pauseReplay(t *testing.T, on random.Target) {
+	c.executes(t, on.Replica, "select pg_wal_replay_pause()")
+	c.awaitCommit(t, on, 5*time.Second)
+	c.executes(t, on.Replica, "select pg_wal_replay_resume()")
+}
+
+func (c postgresCluster) rotatePassword(t *testing.T, on random.Target) {
+	password := fmt.Sprintf("rotated: %d", time.Now().Unix())
+	c.executes(t, on.Primary, "alter role "+agentRole+" password '"+password+"'")
+	c.onEach(t, "echo '"+password+"' >/etc/ferryman/database-password")
+	c.awaitCommit(t, on, detectionTime)
+}
+
+// lockOutAgents refuses the agents' logins, while established replication continues.
+func (c postgresCluster) lockOutAgents(t *testing.T, on random.Target) {
+	c.executes(t, on.Primary, "alter role "+agentRole+" nologin",
+		"select pg_terminate_backend(pid) from pg_stat_activity "+
+			"where usename = '"+agentRole+"' and application_name !~ ':5432$'")
+	c.awaitCommit(t, on, detectionTime)
+	c.executes(t, on.Primary, "alter role "+agentRole+" login")
+}
+
+// exhaustConnections uses up all connection slots, including those reserved for superusers.
+func (c postgresCluster) exhaustConnections(t *testing.T, on random.Target) {
+	conninfo := fmt.Sprintf("host=%s port=5432 user=postgres dbname=postgres password='%s'",
+		addressOf(on.Primary), ownerPassword)
+	for {
+		conn, err := pgconn.Connect(t.Context(), conninfo)
+		if err != nil {
+			if !strings.Contains(err.Error(), "too many clients") {
+				t.Fatal(err)
+			}
+			break
+		}
+		defer conn.Close(t.Context())
+	}
+	c.awaitCommit(t, on, detectionTime)
+}

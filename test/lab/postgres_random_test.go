@@ -1,0 +1,194 @@
+//go:build lab
+
+package lab
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+	"ferryman/test/internal/random"
+)
+
+// TestPostgreSQLRandom mixes DBA work with faults. Package random describes what is checked and
+// how to select a seed, a duration or particular actions.
+func TestPostgreSQLRandom(t *testing.T) {
+	c := newPostgresCluster(t)
+	random.Test{
+		Cluster:  c,
+		Actions:  c.actions(),
+		Defaults: random.Options{Seed: 1, Duration: 3 * time.Minute},
+		Command:  `scripts/lab/test "PostgreSQL random on hosts"`,
+		Diagnose: c.diagnoseOnFailure,
+	}.Run(t)
+}
+
+// postgresCluster implements random.Cluster. Its clients use the role and the database "app".
+type postgresCluster struct {
+	postgresSite
+}
+
+func newPostgresCluster(t *testing.T) postgresCluster {
+	t.Helper()
+	s := postgresSite{newSite(t)}
+	s.bootstrapProduction(t, "")
+	s.executes(t, harness.PrimaryHost(s.now(t)),
+		"create role app login password 'app'", "create database app owner app",
+		`\connect app`, "set role app", "create table writes (id bigint primary key)",
+		`create function try_write(bigint) returns bool language plpgsql as $$ begin
+			insert into writes values ($1); return true;
+		exception when read_only_sql_transaction then return false; end $$`)
+	return postgresCluster{s}
+}
+
+func (c postgresCluster) actions() []random.Action {
+	actions := slices.Concat(c.tasks(), c.settings(), c.faults(), c.repairs(), c.controls())
+	for i, action := range actions {
+		actions[i].Do = func(t *testing.T, on random.Target) {
+			c.removePreservedData(t)
+			action.Do(t, on)
+		}
+	}
+	return actions
+}
+
+func (postgresCluster) Nodes() []string { return labHosts }
+
+func (postgresCluster) Client(node string, durable bool) random.Client {
+	return &appClient{host: node, durable: durable}
+}
+
+func (postgresCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
+	client := appClient{host: node}
+	defer client.Close()
+	results, err := client.exec(ctx, "select id from writes")
+	if err != nil {
+		return nil, err
+	}
+	rows := map[int64]bool{}
+	for _, row := range results[0].Rows {
+		id, err := strconv.ParseInt(string(row[0]), 10, 64)
+		if err != nil {
+			return nil, err
+		}
+		rows[id] = true
+	}
+	return rows, nil
+}
+
+func (c postgresCluster) Converged(ctx context.Context) (random.Roles, error) {
+	r, err := c.report(ctx)
+	if err != nil {
+		return random.Roles{}, err
+	}
+	c.allowFailover(r)
+	roles := random.Roles{Epoch: r.State.Primary.Epoch, Primary: harness.PrimaryHost(r)}
+	for id, member := range r.State.Members {
+		if r.State.Settings(id).ApplyDelay > 0 {
+			roles.Delayed = append(roles.Delayed, member.Name)
+		}
+	}
+	return roles, wholeness(r)
+}
+
+// allowFailover gives the confirmation that is required after three failovers in ten minutes.
+// Callers poll, so a failed attempt is repeated.
+func (c postgresCluster) allowFailover(r ferryman.Report) {
+	if waitsWith("flapping")(r) {
+		_, _ = c.try(harness.NameOf(r, r.View.Self), "ferryman", "failover")
+	}
+}
+
+func (c postgresCluster) Writable(ctx context.Context) (bool, error) {
+	r, err := c.report(ctx)
+	if err != nil {
+		return false, err
+	}
+	switch r.Writes.Status {
+	case ferryman.WritesAvailable:
+		return true, nil
+	case ferryman.WritesUnavailable:
+		return false, nil
+	}
+	return false, fmt.Errorf("write status is %q: %s", r.Writes.Status, r.Writes.Reason)
+}
+
+// awaitCommit waits until a write that is sent after the delay has been committed.
+func (c postgresCluster) awaitCommit(t *testing.T, on random.Target, delay time.Duration) {
+	t.Helper()
+	since := time.Now().Add(delay)
+	harness.Soon(t, "a client commits", func() error {
+		if r, err := c.report(t.Context()); err == nil {
+			c.allowFailover(r)
+		}
+		return on.Clients.CommittedSince(since)
+	})
+}
+
+// editDesired publishes the next generation of the desired state and waits until it is accepted.
+func (s postgresSite) editDesired(t *testing.T, edit func(*ferryman.Document)) {
+	t.Helper()
+	doc := s.now(t).State.Accepted.Document
+	doc.Generation++
+	doc.Rollout = ferryman.Policy{Canary: new(0), MinHealthy: ferryman.Duration(time.Second)}
+	if doc.Database.Parameters == nil {
+		doc.Database.Parameters = map[string]string{}
+	}
+	edit(&doc)
+	encoded, err := json.Marshal(doc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, host := range labHosts {
+		s.put(t, host, map[string]string{"/etc/ferryman/desired.yaml": string(encoded)})
+	}
+	s.reports(t, "the desired state is accepted", func(r ferryman.Report) bool {
+		return r.State.Accepted.Document.Generation == doc.Generation
+	})
+}
+
+type appClient struct {
+	host    string
+	durable bool
+	conn    *pgconn.PgConn
+}
+
+func (c *appClient) Write(ctx context.Context, row int64) error {
+	// The function keeps standbys from logging every refusal.
+	results, err := c.exec(ctx, fmt.Sprintf("select try_write(%d)", row))
+	if err == nil && string(results[0].Rows[0][0]) != "t" {
+		return errors.New("server is read-only")
+	}
+	return err
+}
+
+func (c *appClient) exec(ctx context.Context, query string) ([]*pgconn.Result, error) {
+	if c.conn == nil || c.conn.IsClosed() {
+		conninfo := "port=5432 user=app password=app dbname=app sslmode=require host=" +
+			addressOf(c.host)
+		if !c.durable {
+			conninfo += " synchronous_commit=local"
+		}
+		conn, err := pgconn.Connect(ctx, conninfo)
+		if err != nil {
+			return nil, err
+		}
+		c.conn = conn
+	}
+	return c.conn.Exec(ctx, query).ReadAll()
+}
+
+func (c *appClient) Close() {
+	if c.conn != nil {
+		_ = c.conn.Conn().Close()
+	}
+}

@@ -1,0 +1,65 @@
+//go:build lab
+
+package lab
+
+import (
+	"os"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// TestPostgreSQLFromReleaseOnHosts upgrades the agents of a running cluster from the previous
+// release to this build under writes. The cluster must then survive a restart and a failover.
+func TestPostgreSQLFromReleaseOnHosts(t *testing.T) {
+	s := postgresSite{newSite(t)}
+	released := os.Getenv("FERRYMAN_RELEASED_DEB")
+	if released == "" {
+		t.Fatal("FERRYMAN_RELEASED_DEB must name the package of the previous release")
+	}
+	for _, host := range labHosts {
+		s.copy(t, host, "/srv/released.deb", released)
+	}
+	s.bootstrapProduction(t, "mv ferryman_*.deb new.deb; mv released.deb ferryman_released.deb\n")
+	writes := unhurried.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
+	writes.AwaitWriteSoon(t)
+	s.handsOver(t, writes, harness.Others(s.whole(t))[0]) // leaves a former primary behind
+
+	for _, step := range []onHosts{
+		{"upgrade", s.upgradeAgents},
+		{"backend crash", s.backendCrashes}, // in a server that the previous release started
+		{"restart", s.restartPrimary},
+		{"failover", s.hostLost},
+		{"power loss", s.allLost},
+	} {
+		began := time.Now()
+		if !t.Run(step.name, func(t *testing.T) { step.play(t, writes) }) {
+			s.diagnoseOnFailure(t, began)
+			return
+		}
+	}
+	writes.Verify(t, s.whole(t), onNames{})
+}
+
+// upgradeAgents follows docs/install.md. No server may restart, and the primary may not move.
+func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
+	before, began := s.whole(t), time.Now()
+	s.onEach(t, aptKeep+"./new.deb")
+	s.editDesired(t, func(doc *ferryman.Document) { doc.Agent.RestartGeneration++ })
+	s.reports(t, "the state format is raised", func(r ferryman.Report) bool {
+		return r.State.Format >= ferryman.FormatControls
+	})
+	after := s.whole(t)
+	writes.AwaitWrite(t)
+	for _, host := range labHosts {
+		if harness.StartID(t, after, host) != harness.StartID(t, before, host) {
+			t.Errorf("the upgrade restarted PostgreSQL on %s", host)
+		}
+	}
+	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
+		t.Errorf("epoch is %d after the upgrade, want %d", got, want)
+	}
+	t.Logf("longest write gap: %s", writes.Gap(began))
+}
