@@ -83,6 +83,7 @@ var folders = []struct {
 	}},
 
 	{"test/internal/harness", []string{".", "agent/state", "dbhooks/redis", "internal/sandbox"}},
+	{"test/internal/random", nil},
 
 	{"scripts/lab/delay", nil},
 	{"scripts/tally", nil},
