@@ -38,6 +38,7 @@ type database struct {
 	config.Database
 	unit    string   // its whole name
 	user    string   // who runs it
+	groups  []string // the groups of a PostgreSQL server
 	own     bool     // the unit says so itself
 	enabled bool     // it is started at boot
 	signal  string   // what ends it in good order; empty is what the unit says
@@ -92,7 +93,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	first := fmt.Sprintf("[Unit]\n# When the host shuts down, the agent hands the primary over before its database is stopped.\nAfter=%s\n", strings.Join(units, " "))
 	who := fmt.Sprintf("[Service]\n# The database's user: to the agent and the guard belong its data, and its end.\nUser=%s\n", dbs[0].user)
 	return append(all,
-		file{dropInOf(config.AgentUnit), header + first + who + writable(writes)},
+		file{dropInOf(config.AgentUnit), header + first + who + writable(writes) + restoreAccess(dbs)},
 		file{dropInOf(config.GuardUnit), header + who + writable(data)},
 		file{polkitRule, rule(dbs[0].user, units)},
 		file{restarts, keep},

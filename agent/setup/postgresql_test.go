@@ -19,6 +19,7 @@ func TestPGDataOfTheUnit(t *testing.T) {
 	} {
 		root := image(t, map[string]string{
 			"etc/group": "ferryman:x:999:postgres\n", "etc/postgresql-15": "PGDATA='/srv/filed'\n",
+			"etc/passwd": "postgres:x:26:27::/var/lib/pgsql:/bin/sh\n",
 			"usr/lib/systemd/system/postgresql-15.service": "[Service]\nUser=postgres\n" +
 				"Environment=PGDATA=/var/lib/pgsql/15/data/\n",
 			"etc/systemd/system/postgresql-15.service.d/override.conf": "[Service]\n" + override,
@@ -35,6 +36,10 @@ func TestPGDataOfTheUnit(t *testing.T) {
 			TablespaceDirs: "/ts"}
 		if err := (Host{Root: root, Out: io.Discard}).Apply(cfg, DefaultConfig); err != nil {
 			t.Fatal(err)
+		}
+		const restore = "\nSupplementaryGroups=27\nSystemCallFilter=@chown\n"
+		if raw, _ := os.ReadFile(root + dropInOf(config.AgentUnit)); !strings.Contains(string(raw), restore) {
+			t.Errorf("the agent's drop-in: got\n%s\nwant%s", raw, restore)
 		}
 		for file, text := range map[string]string{
 			"/etc/ferryman/agent.d/00-pgdata.yaml": `pgdata: "` + want + `"`,

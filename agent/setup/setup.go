@@ -241,6 +241,9 @@ func (h Host) look(d config.Database) (*database, error) {
 	if strings.ContainsAny(db.user, "%$ ") {
 		return nil, fmt.Errorf("unit %s: user %q: only a plain name can be the agent's too", unit, db.user)
 	}
+	if db.groups, err = h.serverGroups(db, path); err != nil {
+		return nil, err
+	}
 	// What was written before says so of the time before; systemd is asked only then.
 	before, err := os.ReadFile(filepath.Join(h.Root, dropInOf(unit)))
 	switch {
