@@ -118,6 +118,10 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 		p.of(node, "database_writable", "Whether the database accepts writes.", truth(in.Running && in.Writable), "slot", slot)
 		p.of(node, "database_streaming", "Whether the replica is connected to its primary and has caught up so far.", truth(in.Streaming), "slot", slot)
 		p.of(node, "database_lag_bytes", "How far the replica knows itself to be behind.", float64(in.Lag), "slot", slot)
+		p.of(node, "database_unobservable", "Whether the database is running but cannot be queried.",
+			truth(in.Unobservable != ""), "slot", slot)
+		p.of(node, "database_warnings", "Number of warnings that `ferryman status` shows for the database.",
+			float64(len(in.Warnings)), "slot", slot)
 		p.of(node, "database_epoch", "The newest epoch that the database was promoted or told to follow under.", float64(in.Epoch), "slot", slot)
 		for _, role := range []ferryman.Role{ferryman.RolePrimary, ferryman.RoleReplica} {
 			p.of(node, "database_role", "1 for the role that the database has.", truth(in.Role == role), "slot", slot, "role", string(role))
@@ -127,6 +131,7 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 
 // led is what the leader alone says, of the cluster and of every node.
 func (p *page) led(r ferryman.Report) {
+	p.writes(r.AssessWrites())
 	p.document(r)
 	p.failover(r.State)
 	p.rollout(r.State)
@@ -137,6 +142,19 @@ func (p *page) led(r ferryman.Report) {
 	}
 	for w, n := range counts {
 		p.all("waits", "Reasons why nothing happens, by the plan's rule and a short code; `ferryman status` has the sentences.", float64(n), "rule", string(w.Rule), "code", w.Code)
+	}
+}
+
+func (p *page) writes(w ferryman.Writes) {
+	for _, status := range []ferryman.WriteStatus{
+		ferryman.WritesAvailable, ferryman.WritesUnavailable, ferryman.WritesUnknown,
+	} {
+		p.all("writes_status", "1 for the status that says whether clients can commit writes.",
+			truth(w.Status == status), "status", string(status))
+	}
+	if w.Status == ferryman.WritesUnavailable && !w.Since.IsZero() {
+		p.all("writes_unavailable_timestamp_seconds", "When the current write outage began, in Unix time.",
+			unix(w.Since), "code", w.Code)
 	}
 }
 
@@ -154,6 +172,7 @@ func (p *page) document(r ferryman.Report) {
 	p.all("desired_refused", "Whether the newest document was refused; the one before stays in force.", truth(refused))
 	_, paused := s.RolloutHold()
 	p.all("paused", "Whether the rollout is paused, by a person or the document.", truth(paused))
+	p.all("unmanaged", "Whether `ferryman pause` is in effect.", truth(s.Unmanaged != nil))
 	p.all("frozen", "Whether a person froze the cluster.", truth(s.Frozen != nil))
 	p.all("quarantined_releases", "Releases that failed and are not used until a person lifts them.", float64(len(s.Quarantined)))
 }
@@ -202,6 +221,10 @@ func (p *page) nodes(r ferryman.Report) {
 		v := r.View.Nodes[id]
 		p.of(m.Name, "node_up", "Whether the agent of the node answers the leader.", truth(v.Reachable))
 		p.of(m.Name, "node_caught_up", "Whether the node proved to the leader that it has caught up.", truth(v.CaughtUp))
+		svc, _ := v.Status.Service(s.Primary.Slot)
+		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node {
+			p.of(m.Name, "replication_lag_bytes", "How far the replica is behind the primary.", float64(lag))
+		}
 		p.of(m.Name, "node_voter", "Whether the node has a vote.", truth(r.View.Raft[id] == ferryman.Voter))
 		p.of(m.Name, "node_maintenance", "Whether the node is away on purpose.", truth(m.Want == ferryman.WantMaintenance))
 	}

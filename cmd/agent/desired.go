@@ -13,7 +13,8 @@ import (
 )
 
 func desiredCommand() *cobra.Command {
-	return family("desired", "Check, sign and verify desired-state documents",
+	return family("desired", "Show, edit, validate and sign the desired state",
+		desiredShowCommand(), desiredEditCommand(),
 		desiredValidateCommand(), desiredKeygenCommand(), desiredSignCommand(), desiredVerifyCommand())
 }
 

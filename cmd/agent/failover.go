@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -43,7 +45,7 @@ A primary that is well is moved with ` + "`ferryman switchover`" + `, which lose
 					return err
 				}
 				say(c, "taken; `ferryman status --watch` follows it")
-				return k.outcome(ctx, c, client, report.State.Primary.Epoch)
+				return k.awaitFailover(c, client, report, r.Node)
 			})
 		}}
 	k.flags(c)
@@ -52,26 +54,37 @@ A primary that is well is moved with ` + "`ferryman switchover`" + `, which lose
 	return c
 }
 
-// failoverTold is how long a failover is followed that a person asked for, within what
-// a question may take.
-const failoverTold = 6 * time.Second
+// failoverWait is how long the command waits, beyond the old primary's lease, by default.
+const failoverWait = 30 * time.Second
 
-// outcome waits a while until there is another primary, and else says why there is none
-// yet: that a word was taken helps nobody.
-func (k *console) outcome(ctx context.Context, c *cobra.Command, client *rpc.ControlClient, epoch uint64) error {
-	late := time.After(min(failoverTold, k.timeout/2))
-	for {
-		r, err := client.Report(ctx)
-		if err == nil && r.State.Primary.Epoch > epoch {
-			say(c, "%s is the primary of epoch %d", r.State.Members[r.State.Primary.Node].Name, r.State.Primary.Epoch)
-			return nil
-		}
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-late:
-			return notYet(r)
-		}
+// awaitFailover waits until a primary can commit, which must be the named node if there is one.
+func (k *console) awaitFailover(
+	c *cobra.Command, client *rpc.ControlClient, before ferryman.Report, named string,
+) error {
+	old, limit := before.State.Primary, failoverWait
+	if old.Lease != nil {
+		limit += old.Lease.Over()
 	}
+	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
+		return r.State.Failover == nil && canCommit(r) == nil, nil
+	})
+	now := last.State.Primary
+	switch wanted, _ := before.State.Member(named); {
+	case errors.Is(err, errStillWaiting) && now.Epoch > old.Epoch:
+		return cmp.Or(canCommit(last), err)
+	case errors.Is(err, errStillWaiting):
+		return cmp.Or(notYet(last), fmt.Errorf("no new primary: %w; see `ferryman status`", err))
+	case err != nil:
+		return err
+	case named != "" && wanted.ID != now.Node:
+		return fmt.Errorf("%s is the primary, not %s; `ferryman switchover %[2]s` moves the role",
+			primaryOf(last), named)
+	case now.Epoch == old.Epoch:
+		say(c, "%s accepts writes and remains the primary", primaryOf(last))
+	default:
+		say(c, "%s is the primary of epoch %d", primaryOf(last), now.Epoch)
+	}
+	return nil
 }
 
 // notYet says why a failover that was asked for has not come to its end.

@@ -66,6 +66,9 @@ func newRoot() *cobra.Command {
 	root := family("ferryman", "Carry a database cluster on plain hosts across versions, losses and changes of size")
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		if ours, ok := patronictlFlags[c.Name()+strings.TrimPrefix(err.Error(), "unknown flag:")]; ok {
+			return usage("%w; use %s", err, ours)
+		}
 		return usage("%w; `%s --help` lists what there is", err, c.CommandPath())
 	})
 	add := func(id, title string, verbs ...*cobra.Command) {
@@ -76,10 +79,11 @@ func newRoot() *cobra.Command {
 		}
 	}
 	add(groupWatch, "See what happens:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(), eventsCommand(), debugCommand())
-	add(groupChange, "Ask for something:", switchoverCommand(), failoverCommand(), restartCommand(), freezeCommand(), unfreezeCommand(), adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
+	add(groupChange, "Ask for something:", switchoverCommand(), failoverCommand(), restartCommand(), reinitCommand(), freezeCommand(), unfreezeCommand(), adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
 	add(groupSetUp, "Set up:", setupCommand(), initCommand(), joinCommand(), certsCommand(), configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Run:", agentCommand(), apiServerCommand(), demoCommand())
 	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(), installCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
+	root.AddCommand(patronictlCommands()...)
 	return root
 }
 

@@ -24,13 +24,22 @@ type nodeData struct {
 	Leader  bool              `json:"leader,omitempty"`
 	Primary bool              `json:"primary,omitempty"`
 	View    ferryman.NodeView `json:"view"`
+	// LagBytes is measured against the primary; it is absent where that is not possible.
+	LagBytes *int64                `json:"lagBytes,omitempty"`
+	Settings ferryman.NodeSettings `json:"settings,omitzero"`
 }
 
 func nodesData(r ferryman.Report) any {
 	all := []nodeData{}
 	for _, m := range render.Members(r) {
-		all = append(all, nodeData{Member: m, Raft: r.View.Raft[m.ID], Leader: r.View.Self == m.ID,
-			Primary: r.State.Primary.Epoch > 0 && r.State.Primary.Node == m.ID, View: r.View.Nodes[m.ID]})
+		node := nodeData{Member: m, Raft: r.View.Raft[m.ID], Leader: r.View.Self == m.ID,
+			Primary: r.State.Primary.Epoch > 0 && r.State.Primary.Node == m.ID, View: r.View.Nodes[m.ID],
+			Settings: r.State.Settings(m.ID)}
+		svc, _ := node.View.Status.Service(r.State.Primary.Slot)
+		if lag, ok := r.Lag(svc); ok && !node.Primary && node.View.Reachable {
+			node.LagBytes = new(int64(lag))
+		}
+		all = append(all, node)
 	}
 	return all
 }

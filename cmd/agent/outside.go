@@ -61,7 +61,7 @@ func (o *outside) show(c *cobra.Command, v *viewer) error {
 	} else {
 		say(c, "%s", told)
 	}
-	if err := v.draw(c.OutOrStdout(), r, page{table: render.Status, data: func(r ferryman.Report) any { return r }}); err != nil {
+	if err := v.draw(c.OutOrStdout(), r, page{table: render.Status, data: statusData}); err != nil {
 		return err
 	}
 	if age > late {

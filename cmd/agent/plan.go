@@ -1,18 +1,68 @@
 package main
 
 import (
+	"context"
+
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/render"
 )
 
 func planCommand() *cobra.Command {
 	var v viewer
-	c := &cobra.Command{Use: "plan", Short: "Show what would be done next, and why no more (changes nothing)", Args: cobra.NoArgs,
+	var file string
+	c := &cobra.Command{
+		Use:   "plan",
+		Short: "Show the next steps, or what a new desired state would do (changes nothing)",
+		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
+			if c.Flags().Changed("file") {
+				return v.planFile(c, file)
+			}
 			return v.show(c, page{table: render.Plan, data: func(r ferryman.Report) any { return r.Decision }})
-		}}
+		},
+	}
 	v.flags(c, false)
+	c.Flags().StringVarP(&file, "file", "f", "", "preview this desired state (- is the standard input)")
 	return c
+}
+
+func (v *viewer) planFile(c *cobra.Command, name string) error {
+	if err := v.check(); err != nil {
+		return err
+	}
+	raw, err := readDocument(c, name)
+	if err != nil {
+		return err
+	}
+	doc, err := source.Read(raw, name)
+	if err != nil {
+		return unusable(err)
+	}
+	var envelope []byte
+	if source.Signed(raw) {
+		envelope = raw
+	}
+	return v.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+		r, err := client.Report(ctx)
+		if err != nil {
+			return err
+		}
+		p, err := newPreview(r, doc, envelope)
+		if err != nil {
+			return err
+		}
+		out := c.OutOrStdout()
+		if v.form != formTable {
+			return v.write(out, p)
+		}
+		if err := p.print(out); err != nil {
+			return err
+		}
+		r.Decision = p.Decision
+		return render.Plan(out, r, look(out))
+	})
 }

@@ -4,9 +4,46 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/agent/rpc"
 )
 
 func restartCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestRestart, use: "restart", short: "Restart the database of every node, one after the other",
-		said: "a rolling restart was asked for; `ferryman rollout status --watch` follows it"}.command()
+	n := nodeRequest{kind: ferryman.RequestRestartNode, cancelKind: ferryman.RequestCancelRestart}
+	c := &cobra.Command{
+		Use:   "restart [NODE]",
+		Short: "Restart the database on NODE, or on all nodes in turn",
+		Long: `Restart the database on NODE and wait until it is healthy. A primary is switched over first.
+The request is refused if commits would block without NODE, or if it would exceed
+rollout.maxUnavailable.
+
+Without NODE, begin a rolling restart of all nodes and return at once.`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return n.restartAll(c)
+			}
+			return n.run(c, args[0], func(r ferryman.Report, m ferryman.Member) error {
+				question := m.Name + " is the primary. Switch over, then restart it?"
+				if m.ID == r.State.Primary.Node && !agreed(c, question) {
+					return errDeclined
+				}
+				return nil
+			})
+		},
+	}
+	n.flags(c)
+	return c
+}
+
+func (n *nodeRequest) restartAll(c *cobra.Command) error {
+	if n.cancel {
+		return usage("--cancel needs a node; `ferryman rollout abort` stops a rolling restart")
+	}
+	return n.with(c, func(client *rpc.ControlClient) error {
+		err := n.submit(c, client, ferryman.Request{Kind: ferryman.RequestRestart, Reason: n.reason})
+		if err == nil {
+			say(c, "a rolling restart was asked for; `ferryman rollout status --watch` follows it")
+		}
+		return err
+	})
 }

@@ -22,7 +22,7 @@ func statusCommand() *cobra.Command {
 			if o.asked(c) {
 				return o.show(c, &v)
 			}
-			err := v.show(c, page{table: render.Status, data: func(r ferryman.Report) any { return r }})
+			err := v.show(c, page{table: render.Status, data: statusData})
 			var status exitStatus
 			if errors.As(err, &status) && status.code == exitUnreachable && !v.watch {
 				return v.alone(c, err)
@@ -34,8 +34,15 @@ func statusCommand() *cobra.Command {
 	return c
 }
 
+// statusData is the report as `status -o json` prints it, with Writes also under an older leader.
+func statusData(r ferryman.Report) any {
+	r.Writes = r.AssessWrites()
+	return r
+}
+
 // localStatus is what `status -o json` says where no leader answers.
 type localStatus struct {
+	Writes  ferryman.Writes `json:"writes"`
 	Missing string          `json:"missing"`
 	Local   rpc.LocalReport `json:"local"`
 }
@@ -61,7 +68,7 @@ func (v *viewer) alone(c *cobra.Command, why error) error {
 	if v.form == formTable {
 		err = render.Local(out, view, look(out))
 	} else {
-		err = v.write(out, localStatus{Missing: view.Missing(), Local: local})
+		err = v.write(out, localStatus{Writes: view.Writes(), Missing: view.Missing(), Local: local})
 	}
 	if err != nil {
 		return err

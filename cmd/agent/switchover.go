@@ -1,10 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,44 +16,71 @@ import (
 
 func switchoverCommand() *cobra.Command {
 	var k console
-	var sure bool
-	r := ferryman.Request{Kind: ferryman.RequestSwitchover}
-	c := &cobra.Command{Use: "switchover [NODE]", Short: "Make NODE the database's primary, or the node that a rollout would choose", Args: cobra.MaximumNArgs(1),
-		Long: `Make NODE the database's primary, or the node that a rollout would choose, without losing a write.
+	var yes, cancel bool
+	var at string
+	c := &cobra.Command{
+		Use:   "switchover [NODE]",
+		Short: "Make NODE, or the best candidate, the primary",
+		Long: `Make NODE, or the best candidate, the primary without losing a write.
 
-It returns when the switchover has ended: with 0 when NODE is the primary, and with 1 when it is not, as the
-switchover went back. It does that where the new primary cannot have every write in time; the old one has its
-writes again then.`,
+The command exits with 0 once the new primary can commit, and with 1 if it cannot or if the
+switchover was aborted. After an aborted switchover the old primary accepts writes again.
+
+With --at, the switchover is scheduled and the command returns at once. It is skipped if the
+primary has changed by then, or if it cannot begin within five minutes of that time.`,
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			return k.with(c, func(client *rpc.ControlClient) error {
-				var before ferryman.Report
-				err := k.within(c, func(ctx context.Context) (err error) {
-					if before, err = client.Report(ctx); err != nil {
-						return err
-					}
-					r.Node, err = successor(before, args)
-					return err
-				})
-				if err != nil {
-					return err
-				}
-				costs := differences(before, r.Node)
-				for _, what := range costs {
-					say(c, "warning: %s", what)
-				}
-				if len(costs) > 0 && !sure && !agreed(c, "Make "+r.Node+" the primary all the same?") {
-					return exitStatus{exitFailed, errors.New("nothing was changed")}
-				}
-				if err := k.within(c, func(ctx context.Context) error { return ask(ctx, client, r) }); err != nil {
-					return err
-				}
-				say(c, "switchover from %s to %s; `ferryman status --watch` follows it", primaryOf(before), r.Node)
-				return k.switched(c, client, before, r.Node)
-			})
-		}}
+			switch timed := c.Flags().Changed("at"); {
+			case cancel && (timed || len(args) > 0):
+				return usage("--cancel takes neither a node nor --at")
+			case cancel:
+				return k.cancelSwitchover(c)
+			case timed && at != "now":
+				return k.scheduleSwitchover(c, args, at, yes)
+			}
+			return k.switchOver(c, args, yes)
+		},
+	}
 	k.flags(c)
-	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask, whatever works otherwise on the new primary")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation after a warning")
+	c.Flags().StringVar(&at, "at", "",
+		`schedule it for a time such as "2030-01-31 02:00", "tomorrow 02:00 UTC" or "+45m"`)
+	c.Flags().BoolVar(&cancel, "cancel", false, "withdraw the scheduled switchover")
 	return c
+}
+
+func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
+	return k.with(c, func(client *rpc.ControlClient) error {
+		before, err := k.report(c, client)
+		if err != nil {
+			return err
+		}
+		to, err := successor(before, args)
+		if err != nil {
+			return err
+		}
+		if err := confirmDifferences(c, before, to, yes); err != nil {
+			return err
+		}
+		request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
+		if err := k.submit(c, client, request); err != nil {
+			return err
+		}
+		say(c, "switchover from %s to %s; `ferryman status --watch` follows it", primaryOf(before), to)
+		return k.awaitSwitchover(c, client, before, to)
+	})
+}
+
+// confirmDifferences warns of what will work differently on the new primary, and asks to go on.
+func confirmDifferences(c *cobra.Command, r ferryman.Report, to string, yes bool) error {
+	warnings := differences(r, to)
+	for _, warning := range warnings {
+		say(c, "warning: %s", warning)
+	}
+	if len(warnings) > 0 && !yes && !agreed(c, "Switch over anyway?") {
+		return errDeclined
+	}
+	return nil
 }
 
 // differences are what the databases say of a change of the primary to that node.
@@ -77,37 +104,27 @@ func (k *console) within(c *cobra.Command, f func(context.Context) error) error 
 
 func primaryOf(r ferryman.Report) string { return r.State.Members[r.State.Primary.Node].Name }
 
-// switched waits for the end of a switchover that was taken, and says which it was. The leader ends
-// it within the document's own limits; what comes on top is for one that is lost meanwhile.
-func (k *console) switched(c *cobra.Command, client *rpc.ControlClient, before ferryman.Report, to string) error {
-	limit := k.timeout
-	if !c.Flags().Changed("timeout") && before.State.Accepted != nil {
-		rules := before.State.Accepted.Document.WithDefaults().Rollout
-		limit += rules.SwitchoverTimeout.Std() + rules.WriteBudget.Std()
-	}
-	late := time.After(limit)
-	for {
-		var now ferryman.Report
-		err := k.within(c, func(ctx context.Context) (err error) {
-			now, err = client.Report(ctx)
-			return err
-		})
-		if err == nil {
-			if over, err := endOfSwitchover(before, now, to); over {
-				if err == nil {
-					say(c, "%s is the primary of epoch %d", primaryOf(now), now.State.Primary.Epoch)
-				}
-				return err
-			}
+// awaitSwitchover waits until the new primary can commit or the switchover has been aborted.
+func (k *console) awaitSwitchover(
+	c *cobra.Command, client *rpc.ControlClient, before ferryman.Report, to string,
+) error {
+	policy := before.State.Policy()
+	limit := k.timeout + policy.SwitchoverTimeout.Std() + policy.WriteBudget.Std()
+	var blocked error
+	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
+		if over, err := endOfSwitchover(before, r, to); !over || err != nil {
+			return over, err
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-c.Context().Done():
-			return context.Cause(c.Context())
-		case <-late:
-			return exitStatus{exitFailed, fmt.Errorf("the switchover has not ended within %s; `ferryman status` says what it waits for, and `ferryman events` how it ends", limit)}
-		}
+		blocked = canCommit(r)
+		return blocked == nil, nil
+	})
+	switch {
+	case err == nil:
+		say(c, "%s is the primary of epoch %d", primaryOf(last), last.State.Primary.Epoch)
+	case errors.Is(err, errStillWaiting):
+		return cmp.Or(blocked, fmt.Errorf("the switchover has not ended: %w; see `ferryman status`", err))
 	}
+	return err
 }
 
 // endOfSwitchover tells whether the switchover is over that began after a report, and why its
@@ -173,6 +190,9 @@ func nodeOf(r ferryman.Report, m ferryman.Member) upgrade.Node {
 	}
 	if ok, why := n.View.Status.Healthy(); !ok {
 		n.Down = why
+	}
+	if pending, ok := r.State.NodeRequests[m.ID]; ok {
+		n.Down = "its " + pending.Command() + " is pending"
 	}
 	if !n.View.Reachable {
 		n.Down = "it does not answer"

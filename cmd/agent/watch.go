@@ -181,5 +181,5 @@ func digest(r ferryman.Report) string {
 	for id, n := range r.View.Nodes {
 		nodes[id] = [2]bool{n.Reachable, n.CaughtUp}
 	}
-	return fmt.Sprint(r.State.LastEvent, r.View.Self, r.View.Raft, open, waits, nodes)
+	return fmt.Sprint(r.AssessWrites().Code, r.State.LastEvent, r.View.Self, r.View.Raft, open, waits, nodes)
 }

@@ -22,6 +22,7 @@ type LocalView struct {
 func Local(w io.Writer, v LocalView, o Options) error {
 	r := report{ferryman.Report{Time: v.Time, State: v.State}}
 	p := newPage(w, o)
+	r.writes(p, v.Writes())
 	r.header(p)
 	p.line(text{"Missing ", red}, text{s: v.Missing()})
 	p.line()
@@ -36,6 +37,11 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	}
 	if v.Status.Installed != "" {
 		p.line(text{"  " + waitsForRestart(v.Status), amber})
+	}
+	for _, s := range v.Status.Services {
+		for _, condition := range conditions(s.Instance) {
+			p.line(text{s: "  "}, condition)
+		}
 	}
 	for _, problem := range v.Status.Problems {
 		p.line(text{"  " + problem, red})

@@ -15,6 +15,7 @@ var nodeHeading = []string{"NODE", "RAFT", "AGENT", "DATABASE", "ROLE", "POSITIO
 func Nodes(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.nodes(p)
+	r.nodeSettings(p)
 	return p.err
 }
 
@@ -55,7 +56,12 @@ func (r report) node(m ferryman.Member) [][]text {
 		if len(v.Status.Services) > 1 {
 			role.s = named(s.Slot, role.s)
 		}
-		row := append(append([]text{}, first...), text{s: orDash(in.Version)}, role, text{s: position(in)}, text{s: lag(in, r.stream(m, s).Behind)}, here)
+		in.Lag, _ = r.Lag(s)
+		behind := lag(in, r.stream(m, s).Behind)
+		if !v.Reachable {
+			behind = "-"
+		}
+		row := append(append([]text{}, first...), text{s: orDash(in.Version)}, role, text{s: position(in)}, text{s: behind}, here)
 		rows = append(rows, row)
 	}
 	return rows
@@ -138,6 +144,8 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 		return text{because("diverged", in.Reason), red}
 	case !in.Running:
 		return text{because("not running", first(in.Reason, s.Unit.Result)), red}
+	case in.Unobservable != "":
+		return text{"running, not observable", amber}
 	case !in.Healthy:
 		return text{because("not healthy", in.Reason), red}
 	case in.Drained:
@@ -188,13 +196,15 @@ func lag(in ferryman.Instance, behind ferryman.Duration) string {
 	switch {
 	case in.Role != ferryman.RoleReplica || !in.Running:
 		return "-"
+	case !in.Streaming && in.Lag > 0:
+		return about(in.Lag).String() + ", not streaming"
 	case !in.Streaming:
 		return "not streaming"
 	}
 	if behind.Std() >= 100*time.Millisecond {
 		return fmt.Sprintf("%s, %s", about(in.Lag), behind.Round(100*time.Millisecond))
 	}
-	return in.Lag.String()
+	return about(in.Lag).String()
 }
 
 func orDash(s string) string { return first(s, "-") }

@@ -64,6 +64,9 @@ func Events(w io.Writer, rep ferryman.Report, o Options) error {
 		if e.Node != "" {
 			who = r.name(e.Node)
 		}
+		if e.Count > 1 {
+			e.Text += fmt.Sprintf(" (%d times since %s)", e.Count, Timestamp(e.First))
+		}
 		rows = append(rows, []text{{e.Time.UTC().Format("2006-01-02 15:04:05"), dim}, {s: who}, {e.Kind, look}, {e.Text, look}})
 	}
 	p.table("", nil, rows)

@@ -53,7 +53,7 @@ func healthy() ferryman.Report {
 		View: ferryman.View{Self: "b2", Term: 7, Since: before(time.Hour),
 			Nodes: map[ferryman.NodeID]ferryman.NodeView{"a1": primary("a1", "n1", old), "b2": replica("b2", "n2", old), "c3": replica("c3", "n10", old)},
 			Raft:  map[ferryman.NodeID]ferryman.Suffrage{"a1": ferryman.Voter, "b2": ferryman.Voter, "c3": ferryman.Voter}},
-		Decision: ferryman.Decision{Waits: []ferryman.Wait{{Rule: ferryman.RuleUpgrade, Code: "done", Reason: "generation 6 is done"}}},
+		Decision: ferryman.Decision{Waits: []ferryman.Wait{{Rule: ferryman.RuleUpgrade, Code: "complete", Reason: "generation 6 is done"}}},
 	}
 }
 

@@ -14,12 +14,15 @@ import (
 // Status writes one screen: who is who, what happens, and why it waits.
 func Status(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
+	r.writes(p, r.AssessWrites())
 	r.header(p)
 	r.primary(p)
+	r.schedule(p)
 	r.rollout(p)
 	p.line()
 	r.nodes(p)
 	r.details(p)
+	r.nodeSettings(p)
 	r.now(p)
 	r.waits(p)
 	r.trouble(p)
@@ -66,6 +69,10 @@ func (r report) primary(p *page) {
 	line := []text{{"Primary ", dim}, {r.name(s.Primary.Node), bold}}
 	l := s.Primary.Lease
 	switch votes := r.votes(); {
+	case s.Unmanaged != nil:
+		line = append(line, text{"   no failover while Ferryman is paused", amber})
+	case s.Frozen != nil:
+		line = append(line, text{"   no automatic failover while the cluster is frozen", amber})
 	case l != nil && l.Enforced && votes < 3:
 		left := fmt.Sprintf("%d votes are", votes)
 		if votes == 1 {
@@ -163,17 +170,21 @@ func (r report) step(s ferryman.Step) []text {
 }
 
 func (r report) waits(p *page) {
-	if len(r.Decision.Waits) == 0 {
+	rows := r.waitRows()
+	if len(rows) == 0 {
 		return
 	}
 	p.line()
 	p.heading("Waits")
-	p.table("  ", nil, r.waitRows())
+	p.table("  ", nil, rows)
 }
 
 func (r report) waitRows() [][]text {
 	var rows [][]text
 	for _, w := range r.Decision.Waits {
+		if w.Code == "complete" || w.Code == "idle" {
+			continue // the planner's way of saying that nothing is pending
+		}
 		who := ""
 		if w.Node != "" {
 			who = r.name(w.Node)
@@ -205,9 +216,13 @@ func (r report) trouble(p *page) {
 		add(amber, what, detail+"; "+lift)
 	}
 	hold("paused", "ferryman rollout resume", r.State.Paused)
+	hold("Ferryman paused", "ferryman resume", r.State.Unmanaged)
 	hold("frozen", "ferryman unfreeze", r.State.Frozen)
 	if a := r.State.Accepted; a != nil && a.Document.Paused {
 		add(amber, "paused", "by the desired state (paused: true)")
+	}
+	for _, warning := range SettingsWarnings(r.Report) {
+		add(amber, "settings", warning)
 	}
 	voters, answer := r.votes(), 0
 	for id, s := range r.View.Raft {
@@ -241,6 +256,9 @@ func (r report) trouble(p *page) {
 			add(red, m.Name, problem)
 		}
 		for _, svc := range r.View.Nodes[m.ID].Status.Services {
+			for _, condition := range conditions(svc.Instance) {
+				add(condition.style, m.Name, condition.s)
+			}
 			for _, what := range svc.Instance.Differs {
 				add(amber, m.Name, "before a switchover: "+what)
 			}

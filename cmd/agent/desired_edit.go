@@ -1,0 +1,222 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/config"
+	"ferryman/agent/rpc"
+	"ferryman/agent/source"
+	"ferryman/agent/text"
+	"ferryman/cmd/agent/internal/edit"
+	"ferryman/cmd/agent/internal/render"
+)
+
+// desiredEditor is one run of `ferryman desired edit`.
+type desiredEditor struct {
+	console
+	yes bool
+	out string // --out; if set, the result is saved there and not published
+
+	cmd    *cobra.Command
+	client *rpc.ControlClient
+	path   string          // source.file
+	onDisk []byte          // its content when editing began
+	before ferryman.Report // the cluster when editing began
+}
+
+func desiredEditCommand() *cobra.Command {
+	var e desiredEditor
+	c := &cobra.Command{
+		Use:   "edit",
+		Short: "Edit the desired state, review the changes and publish them",
+		Long: `Open the desired state in $VISUAL or $EDITOR. The result is validated against the cluster,
+its generation is raised, and the changes are shown for confirmation. It then replaces
+source.file on this host, from which the cluster reads it. Comments are kept.
+
+If the desired state is signed or comes from a server, pass --out and publish that file.`,
+		Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			cfg, err := loadConfig(e.config)
+			if err != nil {
+				return err
+			}
+			if how := howToPublish(cfg.Source); how != "" && e.out == "" {
+				return usage("the desired state cannot be published from here; "+
+					"run `ferryman desired edit --out FILE`, then %s", how)
+			}
+			return e.with(c, func(client *rpc.ControlClient) (err error) {
+				e.cmd, e.client, e.path = c, client, cfg.Source.File
+				if e.before, err = e.report(c, client); err != nil {
+					return err
+				}
+				if err := e.run(); err != nil {
+					// A file error here must not be explained as an error of the agent's socket.
+					return exitStatus{exitCode(err), err}
+				}
+				return nil
+			})
+		},
+	}
+	e.flags(c)
+	c.Flags().BoolVarP(&e.yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().StringVar(&e.out, "out", "", "save the result to this file instead of publishing it")
+	return c
+}
+
+// howToPublish returns what an operator must do with an edited file, or "" if saving it suffices.
+func howToPublish(src config.Source) string {
+	switch {
+	case len(src.TrustedKeys) > 0:
+		return "sign it with `ferryman desired sign` and publish the signed file"
+	case src.File == "":
+		return "publish it on the server that source.url names"
+	}
+	return ""
+}
+
+func (e *desiredEditor) run() error {
+	original, err := e.startingText()
+	if err != nil {
+		return err
+	}
+	draft, err := edit.NewDraft(original)
+	if err != nil {
+		return err
+	}
+	if err := e.editDraft(draft, original); err != nil {
+		return fmt.Errorf("%w\nyour draft is kept in %s", err, draft)
+	}
+	return os.Remove(string(draft))
+}
+
+// startingText returns the text to edit. The local file has the comments, but editing an outdated
+// one would undo the changes that were published on another node.
+func (e *desiredEditor) startingText() (_ []byte, err error) {
+	if e.onDisk, err = os.ReadFile(e.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	active := e.before.State.Accepted
+	if active == nil {
+		return text.Decode(e.onDisk)
+	}
+	if envelope, err := source.ParseEnvelope(active.Envelope); err == nil {
+		return text.Decode(envelope.Payload)
+	}
+	doc, err := source.Parse(e.onDisk, e.path)
+	if err == nil && (source.Digest(doc) == active.Digest || doc.Generation > active.Document.Generation) {
+		return text.Decode(e.onDisk)
+	}
+	if len(e.onDisk) > 0 {
+		say(e.cmd, "warning: %s differs from the active generation %d, which is edited instead",
+			e.path, active.Document.Generation)
+	}
+	var out bytes.Buffer
+	if err := writeYAML(&out, activeDocument(e.before.State)); err != nil {
+		return nil, err
+	}
+	return edit.CopyComments(out.Bytes(), e.onDisk), nil
+}
+
+// editDraft runs the editor until the draft is acceptable or the operator gives up.
+func (e *desiredEditor) editDraft(draft edit.Draft, original []byte) error {
+	c := e.cmd
+	for {
+		edited, err := draft.Edit(c.InOrStdin(), c.OutOrStdout(), c.ErrOrStderr())
+		if err != nil {
+			return err
+		}
+		if bytes.Equal(edited, original) {
+			say(c, "nothing was changed")
+			return nil
+		}
+		edited, doc, err := e.review(edited, string(draft))
+		if err == nil {
+			return e.publish(edited, doc)
+		}
+		if !terminal(c.InOrStdin()) {
+			return err
+		}
+		complain(c.ErrOrStderr(), err)
+		if !agreed(c, "Edit again?") {
+			return errDeclined
+		}
+	}
+}
+
+// review validates the edited text, raises its generation if needed, and prints the changes.
+func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Document, error) {
+	doc, err := source.Parse(edited, name)
+	if err != nil {
+		return nil, doc, err
+	}
+	if active := e.before.State.Accepted; active != nil {
+		changed := source.Digest(doc) != active.Digest ||
+			doc.Rollout.ZeroBake != active.Document.Rollout.ZeroBake
+		numbered := doc.Generation > 0 || !active.Implicit
+		if changed && numbered && doc.Generation <= active.Document.Generation {
+			doc.Generation = active.Document.Generation + 1
+			if edited, err = edit.SetGeneration(edited, doc.Generation); err != nil {
+				return nil, doc, err
+			}
+		}
+	}
+	p, err := newPreview(e.before, doc, nil)
+	if err != nil {
+		return nil, doc, err
+	}
+	return edited, doc, p.print(e.cmd.OutOrStdout())
+}
+
+// publish saves the edited text and waits until the cluster has accepted it.
+func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
+	if e.out != "" {
+		err := edit.Save(e.out, edited)
+		if err == nil {
+			say(e.cmd, "saved to %s; the cluster is unchanged until you publish that file", e.out)
+		}
+		return err
+	}
+	if !e.yes && !agreed(e.cmd, "Apply these changes?") {
+		return errDeclined
+	}
+	now, err := e.report(e.cmd, e.client)
+	if err != nil {
+		return err
+	}
+	current, _ := os.ReadFile(e.path) // an unreadable file counts as changed
+	if acceptedDigest(now) != acceptedDigest(e.before) || !bytes.Equal(current, e.onDisk) {
+		return fmt.Errorf("%w: the desired state changed while you were editing; run the command again",
+			ferryman.ErrConflict)
+	}
+	if err := edit.Save(e.path, edited); err != nil {
+		return err
+	}
+	digest := source.Digest(doc)
+	after, err := e.await(e.cmd, e.client, 30*time.Second, func(r ferryman.Report) (bool, error) {
+		if f := render.Refused(r.State); f != nil && f.Digest == digest && f.At.After(now.Time) {
+			return true, fmt.Errorf("%w: %s", ferryman.ErrRefused, f.Reason)
+		}
+		return acceptedDigest(r) == digest, nil
+	})
+	if err != nil {
+		return fmt.Errorf("%s was saved but not accepted: %w; see `ferryman status`", e.path, err)
+	}
+	say(e.cmd, "generation %d is active; `ferryman rollout status --watch` shows its progress",
+		after.State.Accepted.Document.Generation)
+	return nil
+}
+
+func acceptedDigest(r ferryman.Report) string {
+	if r.State.Accepted == nil {
+		return ""
+	}
+	return r.State.Accepted.Digest
+}

@@ -1,0 +1,80 @@
+package edit
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"ferryman"
+)
+
+// Change is one setting that differs between two desired states.
+type Change struct {
+	Path string `json:"path"`
+	// Old and New are nil where the setting is absent.
+	Old any `json:"old,omitempty"`
+	New any `json:"new,omitempty"`
+}
+
+// String returns the change as the lines of a diff.
+func (c Change) String() string {
+	var lines []string
+	add := func(sign string, value any) {
+		if value == "" {
+			value = `""`
+		}
+		if value != nil {
+			lines = append(lines, fmt.Sprintf("%s %s: %v", sign, c.Path, value))
+		}
+	}
+	add("-", c.Old)
+	add("+", c.New)
+	return strings.Join(lines, "\n")
+}
+
+// Diff returns the settings that differ between old and next, sorted by path.
+func Diff(old, next ferryman.Document) ([]Change, error) {
+	var settings [2]map[string]any
+	for i, doc := range []ferryman.Document{old, next} {
+		raw, err := json.Marshal(doc)
+		if err != nil {
+			return nil, err
+		}
+		var tree any
+		decoder := json.NewDecoder(bytes.NewReader(raw))
+		decoder.UseNumber()
+		if err := decoder.Decode(&tree); err != nil {
+			return nil, err
+		}
+		settings[i] = map[string]any{}
+		flatten(settings[i], "", tree)
+	}
+	all := maps.Clone(settings[0])
+	maps.Copy(all, settings[1])
+	changes := []Change{}
+	for _, path := range slices.Sorted(maps.Keys(all)) {
+		if c := (Change{path, settings[0][path], settings[1][path]}); c.Old != c.New {
+			changes = append(changes, c)
+		}
+	}
+	return changes, nil
+}
+
+// flatten stores the scalars below value in settings, by path.
+func flatten(settings map[string]any, path string, value any) {
+	switch value := value.(type) {
+	case map[string]any:
+		for key, child := range value {
+			flatten(settings, strings.TrimPrefix(path+"."+key, "."), child)
+		}
+	case []any:
+		for i, child := range value {
+			flatten(settings, fmt.Sprintf("%s[%d]", path, i), child)
+		}
+	default:
+		settings[path] = value
+	}
+}

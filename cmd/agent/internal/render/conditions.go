@@ -1,0 +1,34 @@
+package render
+
+import "ferryman"
+
+// conditions returns what an engine reports for the operator's attention.
+func conditions(in ferryman.Instance) (lines []text) {
+	if in.LastError != "" {
+		lines = append(lines, text{"last error in the server log: " + ferryman.Brief(in.LastError), red})
+	}
+	if in.Unobservable != "" {
+		lines = append(lines, text{because("the agent cannot query the server", in.Unobservable), amber})
+	}
+	for _, warning := range in.Warnings {
+		lines = append(lines, text{warning, amber})
+	}
+	return lines
+}
+
+// schedule prints the scheduled switchover, if there is one.
+func (r report) schedule(p *page) {
+	s := r.State.Scheduled
+	if s == nil {
+		return
+	}
+	to, when := "the best candidate", "overdue"
+	if s.To != "" {
+		to = r.name(s.To)
+	}
+	if s.At.After(r.Time) {
+		when = "in " + r.until(s.At)
+	}
+	p.printf("        switchover from %s to %s scheduled by %s for %s (%s)",
+		r.name(s.From), to, s.By, Timestamp(s.At), when)
+}

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/plan"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+)
+
+// errDeclined is the result of answering no to a confirmation.
+var errDeclined = errors.New("nothing was changed")
+
+// nodeRequest holds what `restart NODE` and `reinit NODE` have in common.
+type nodeRequest struct {
+	console
+	kind, cancelKind    ferryman.RequestKind
+	reason              string
+	yes, noWait, cancel bool
+}
+
+func (n *nodeRequest) flags(c *cobra.Command) {
+	n.console.flags(c)
+	c.Flags().StringVar(&n.reason, "reason", "", "a reason to record in the events")
+	c.Flags().BoolVarP(&n.yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().BoolVar(&n.noWait, "no-wait", false, "return without waiting for NODE to be healthy")
+	c.Flags().BoolVar(&n.cancel, "cancel", false, "withdraw the pending request for NODE")
+}
+
+// run checks the request, has it confirmed, submits it and waits for the result.
+func (n *nodeRequest) run(
+	c *cobra.Command, node string, confirm func(ferryman.Report, ferryman.Member) error,
+) error {
+	request := ferryman.Request{Kind: n.kind, Node: node, Reason: n.reason}
+	return n.with(c, func(client *rpc.ControlClient) error {
+		if n.cancel {
+			request.Kind = n.cancelKind
+			err := n.submit(c, client, request)
+			if err == nil {
+				say(c, "the %s of %s is cancelled; a step that has begun will finish", c.Name(), node)
+			}
+			return err
+		}
+		before, err := n.report(c, client)
+		if err != nil {
+			return err
+		}
+		m, err := checkNodeRequest(before, request)
+		if err == nil && !n.yes {
+			err = confirm(before, m)
+		}
+		if err == nil {
+			err = n.submit(c, client, request)
+		}
+		if err != nil {
+			return err
+		}
+		say(c, "%s of %s requested; it continues if this command is interrupted", c.Name(), m.Name)
+		if n.noWait {
+			return nil
+		}
+		return n.wait(c, client, m, before.State.LastEvent)
+	})
+}
+
+// checkNodeRequest returns the member that request names, or why it cannot begin now.
+func checkNodeRequest(r ferryman.Report, request ferryman.Request) (ferryman.Member, error) {
+	m, _ := r.State.Member(request.Node)
+	if _, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request}); err != nil {
+		return m, err
+	}
+	err := plan.CheckNodeRequest(r, request.Kind, m.ID)
+	if err != nil && len(r.State.Members) == 1 {
+		err = fmt.Errorf("%w; `ferryman restart` without a node restarts it in place", err)
+	}
+	return m, err
+}
+
+// wait prints the node's events after seen until its request has finished.
+func (n *nodeRequest) wait(
+	c *cobra.Command, client *rpc.ControlClient, m ferryman.Member, seen uint64,
+) error {
+	_, err := n.await(c, client, 0, func(r ferryman.Report) (bool, error) {
+		for _, e := range r.State.Events {
+			if e.Seq <= seen || e.Node != m.ID {
+				continue
+			}
+			seen = e.Seq
+			final := e.Kind == ferryman.NodeRequest{Kind: n.kind}.Command()
+			if final && e.Bad {
+				return true, errors.New(e.Text)
+			}
+			say(c, "%s", ferryman.Brief(e.Text))
+			if final {
+				return true, nil
+			}
+		}
+		return false, nil
+	})
+	if errors.Is(err, errStillWaiting) {
+		return fmt.Errorf("%w; the %s continues, see `ferryman status`", err, c.Name())
+	}
+	return err
+}

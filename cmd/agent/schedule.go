@@ -1,0 +1,53 @@
+package main
+
+import (
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/cmd/agent/internal/render"
+	"ferryman/cmd/agent/internal/when"
+)
+
+// scheduleSwitchover implements `switchover [NODE] --at TIME`.
+func (k *console) scheduleSwitchover(c *cobra.Command, args []string, at string, yes bool) error {
+	due, err := when.Parse(at, time.Now())
+	if err != nil {
+		return usage("--at: %w", err)
+	}
+	request := ferryman.Request{Kind: ferryman.RequestScheduleSwitchover, At: due}
+	if len(args) > 0 {
+		request.Node = args[0]
+	}
+	return k.with(c, func(client *rpc.ControlClient) error {
+		r, err := k.report(c, client)
+		if err != nil {
+			return err
+		}
+		if err := confirmDifferences(c, r, request.Node, yes); err != nil {
+			return err
+		}
+		if err := k.submit(c, client, request); err != nil {
+			return err
+		}
+		say(c, "switchover scheduled for %s (in %s); `ferryman switchover --cancel` withdraws it",
+			render.Timestamp(due), time.Until(due).Round(time.Second))
+		if _, err := successor(r, args); err != nil {
+			say(c, "warning: at the moment it would be %v", err)
+		}
+		return nil
+	})
+}
+
+// cancelSwitchover implements `switchover --cancel`.
+func (k *console) cancelSwitchover(c *cobra.Command) error {
+	return k.with(c, func(client *rpc.ControlClient) error {
+		err := k.submit(c, client, ferryman.Request{Kind: ferryman.RequestCancelSwitchover})
+		if err == nil {
+			say(c, "the scheduled switchover is cancelled")
+		}
+		return err
+	})
+}
