@@ -25,6 +25,9 @@ func (x *situation) begin(p *proposal, part ferryman.Part, pp ferryman.PartProgr
 		p.wait(what, "", "the next node waits for the end of the %s", what)
 		return
 	}
+	if x.yieldToRequests(p) {
+		return
+	}
 	upgrade.Order(part, x.tiers, left)
 	all := left // who has to go back first does not wait for its turn
 	if part == ferryman.PartDatabase {

@@ -36,6 +36,8 @@ func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
 	}
 	a.hear(ferryman.RulePrimary, primary(x))
 	a.hear(ferryman.RuleResume, resume(x))
+	a.hear(ferryman.RulePrimary, scheduledSwitchover(x))
+	a.hear(ferryman.RuleRepair, nodeRequests(x))
 	a.hear(ferryman.RuleRepair, repair(x))
 	a.hear(ferryman.RuleMembers, members(x))
 	a.hear(ferryman.RuleUpgrade, upgrades(x))
