@@ -15,7 +15,7 @@ type Detailer interface {
 
 // Show completes a status that is to be shown, where the engine can.
 func Show(ctx context.Context, e Engine, in *ferryman.Instance) {
-	if d, ok := e.(Detailer); ok && in.Running && in.Detail != nil {
+	if d, ok := e.(Detailer); ok && in.Running && in.Unobservable == "" && in.Detail != nil {
 		d.Detail(ctx, in.Detail)
 	}
 }

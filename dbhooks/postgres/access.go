@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/user"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -27,26 +26,10 @@ const rulesHead = `# From database.access of the desired state: changes here are
 // quoted is a name as pg_hba.conf has it, where it means nothing else.
 func quoted(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
-// rules are pg_hba.conf with the document's lines. The agents and the replicas come first, as no
-// line may lock them out. "md5" asks for SCRAM where the password is stored so.
+// rules returns pg_hba.conf with the lines of the desired state. The members come first, so that
+// no line can lock them out.
 func (e *Engine) rules(lines string) []byte {
-	var b bytes.Buffer
-	b.WriteString(rulesHead + "\n# The agents and the replicas.\n")
-	who := "all,replication " + quoted(e.user())
-	if filepath.IsAbs(e.cfg.Extra[Connect]) {
-		method := "md5"
-		if me, err := user.Current(); err == nil && me.Username == e.user() {
-			method = "peer"
-		}
-		fmt.Fprintf(&b, "local %s %s\n", who, method)
-	}
-	if e.cfg.Password == "" && e.cfg.Extra[TLSCert] != "" {
-		fmt.Fprintf(&b, "hostssl %s all cert\n", who)
-	} else {
-		fmt.Fprintf(&b, "host %s all md5\n", who)
-	}
-	b.WriteString("\n" + lines + "\n")
-	return b.Bytes()
+	return []byte(rulesHead + memberRulesHead + e.memberRules() + "\n" + lines + "\n")
 }
 
 // admit has the file hold the document's rules, or the host's own again where it has none. It says
@@ -116,6 +99,11 @@ func (e *Engine) admitNext(ctx context.Context, data string) error {
 	if err != nil {
 		return err
 	}
+	e.rulesMu.Lock()
+	defer e.rulesMu.Unlock()
+	if said && len(e.loadAdmission().Resolved) == 0 {
+		_, _ = e.updateAdmission(ctx, nil, info{}) // Tend retries, and reports a failure
+	}
 	if _, _, err = e.admit(path, parameters); errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return nil
 	}
@@ -137,6 +125,17 @@ func (e *Engine) rulesPath(ctx context.Context, parameters map[string]string, da
 // admitNow has a running server take the rules. Where those do not let the agent in, the ones of
 // before are put back.
 func (e *Engine) admitNow(ctx context.Context, st state, c *client, parameters map[string]string) error {
+	e.rulesMu.Lock()
+	defer e.rulesMu.Unlock()
+	if _, managed := parameters[ferryman.ParameterAccess]; managed {
+		in, err := c.look(ctx)
+		if err == nil {
+			_, err = e.updateAdmission(ctx, c, in)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	var path string
 	if err := c.ask(ctx, "select to_json(current_setting('hba_file'))", &path); err != nil {
 		return err

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"ferryman"
 )
 
@@ -67,6 +69,9 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	if !sameFile(f.Data, data) {
 		wrong("its data are in %s, and the next start would be with %s: name its postgresql.conf in database.config_file, or move the data", f.Data, data)
 	}
+	if why := e.checkDir(); why != "" {
+		wrong("%s", why)
+	}
 	if f.Level == "minimal" || f.Senders == 0 {
 		wrong("wal_level is %s and max_wal_senders %d, so that it can have no replicas: set replica and 10, and restart it first", f.Level, f.Senders)
 	}
@@ -109,6 +114,16 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	}
 	changes("these stay as they are: %s", strings.Join(f.Stays, "; "))
 	return a, nil
+}
+
+// checkDir says why the engine cannot keep its state and generated configuration, if it cannot.
+func (e *Engine) checkDir() string {
+	err := unix.Access(e.cfg.Dir+"/.", unix.R_OK|unix.W_OK|unix.X_OK)
+	if err == nil {
+		return ""
+	}
+	return fmt.Sprintf("cannot write to database.data_dir %s: %v; "+
+		"run `sudo ferryman setup` on that host and restart its agent", e.cfg.Dir, err)
 }
 
 // sameFile says whether two paths lead to one file.

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"math"
 	"path/filepath"
 	"syscall"
@@ -69,18 +70,10 @@ func detail(in info, data string) *ferryman.Detail {
 // by the connection of the last look. What it cannot learn in time stays as it was.
 func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 	e.mu.Lock()
-	s, c := e.slow, e.kept
-	due := !s.of.Equal(d.Started) || time.Since(s.at) >= slowly
-	if due {
-		e.kept = nil
-	}
+	s := e.slow
 	e.mu.Unlock()
-	if due && c != nil {
-		s = c.slowly(ctx, s, d.Started)
-		e.keep(c)
-		e.mu.Lock()
-		e.slow = s
-		e.mu.Unlock()
+	if due := !s.of.Equal(d.Started) || time.Since(s.at) >= slowly; due {
+		s = e.refreshSlow(ctx, s, d.Started)
 	}
 	d.Slots, d.Restart = s.Slots, s.Restart
 	d.HeldBy, d.Encoding, d.Locale, d.Checksums = s.HeldBy, s.Encoding, s.Locale, s.Checksums
@@ -92,12 +85,33 @@ func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 	}
 }
 
+// refreshSlow returns s unchanged if the server cannot be queried.
+func (e *Engine) refreshSlow(ctx context.Context, s slow, started time.Time) slow {
+	ctx, cancel := queryContext(ctx)
+	defer cancel()
+	if e.monitor.lockedRecently() {
+		return s
+	}
+	c := e.monitor.borrow(ctx)
+	if c == nil {
+		var err error
+		if c, err = e.dial(ctx); err != nil {
+			return s
+		}
+	}
+	s = c.slowly(ctx, s, started)
+	e.keep(c)
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.slow = s
+	return s
+}
+
 // slowly looks at a process that was started then.
 func (c *client) slowly(ctx context.Context, before slow, started time.Time) slow {
-	ctx, cancel := context.WithTimeout(ctx, slowTime)
-	defer cancel()
+	limit := fmt.Sprintf("set local statement_timeout = %d;", slowTime.Milliseconds())
 	now := slow{at: time.Now(), of: started}
-	if err := c.ask(ctx, slows, &now); err == nil {
+	if err := c.ask(ctx, limit+slows, &now); err == nil {
 		now.forecast(before)
 		return now
 	}

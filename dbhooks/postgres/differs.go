@@ -73,10 +73,15 @@ func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string,
 		Databases []string `json:"databases"`
 		Libraries string   `json:"libraries"`
 	}
+	local, err := e.dial(ctx)
+	if err != nil {
+		return nil, err
+	}
 	// Whoever is connected to a template keeps databases from being made of it.
-	err := e.askIn(ctx, "postgres", `select json_build_object(
+	err = local.ask(ctx, `select json_build_object(
 		'databases', (select json_agg(datname order by datname) from pg_database where datallowconn and not datistemplate),
 		'libraries', (select setting from pg_config where name = 'PKGLIBDIR'))`, &host)
+	local.Close()
 	var sorted, missing, unlogged []string
 	for _, database := range host.Databases {
 		between()
@@ -103,7 +108,7 @@ func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string,
 }
 
 func (e *Engine) askIn(ctx context.Context, database, sql string, v any) error {
-	c, err := e.reachIn(ctx, cmp.Or(e.cfg.Extra[Connect], e.cfg.Address), database)
+	c, err := e.reachIn(ctx, e.localAddress(), database)
 	if err != nil {
 		return fmt.Errorf("database %s: %w", database, err)
 	}

@@ -27,16 +27,13 @@ type info struct {
 	Sync     string `json:"sync"`
 	Config   string `json:"config"` // ours, unless somebody else started it
 	// What concerns people alone; see detail.
-	Number    int     `json:"number"`
-	Since     instant `json:"since"`
-	Committed instant `json:"committed"`
-	Receiver  *struct {
-		Status string `json:"status"`
-		Latest lsn    `json:"latest"`
-		Host   string `json:"host"`
-		Port   int    `json:"port"`
-	} `json:"receiver"`
-	Replicas []struct {
+	Number    int       `json:"number"`
+	Since     instant   `json:"since"`
+	Committed instant   `json:"committed"`
+	Loaded    instant   `json:"loaded"` // when the configuration was last read
+	Receiver  *receiver `json:"receiver"`
+	Replicas  []struct {
+		PID      int     `json:"pid"`
 		Name     string  `json:"name"`
 		State    string  `json:"state"`
 		Sync     string  `json:"sync"`
@@ -54,6 +51,18 @@ type info struct {
 	drained  bool // it was seen to wait for more at the place where it is
 }
 
+// receiver describes a standby's WAL receiver.
+type receiver struct {
+	PID     int     `json:"pid"`
+	Status  string  `json:"status"`
+	Latest  lsn     `json:"latest"`
+	Host    string  `json:"host"`
+	Port    int     `json:"port"`
+	Heard   instant `json:"heard"`   // when its last message arrived
+	Silence float64 `json:"silence"` // seconds since then
+	Timeout float64 `json:"timeout"` // wal_receiver_timeout, in seconds
+}
+
 // A receiver says "streaming" before it has asked for anything, also one that is about to be
 // refused. Until its first message the two times of that are those of its start.
 const looks = `select json_build_object(
@@ -65,25 +74,45 @@ const looks = `select json_build_object(
 	'replayed', pg_last_wal_replay_lsn(),
 	'upstream', current_setting('primary_conninfo') <> '',
 	'restores', current_setting('restore_command') <> '',
-	'startup', (select coalesce(wait_event, '') from pg_stat_activity where backend_type = 'startup'),
+	'startup', (select coalesce(wait_event, '') from pg_stat_get_activity(null) where pg_is_in_recovery() and backend_type = 'startup'),
 	'paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
-	'copies', (select count(*) from pg_stat_progress_basebackup),
-	'sync', case when current_setting('synchronous_commit') in ('off', 'local') then '' else current_setting('synchronous_standby_names') end,
+	'copies', (select count(*) from pg_stat_get_wal_senders() where state = 'backup'),
+	'sync', case when current_setting('synchronous_standby_names') = '' then ''
+		when ` + commitWaits + ` then current_setting('synchronous_standby_names') else '' end,
+	'loaded', extract(epoch from pg_conf_load_time()),
 	'config', current_setting('config_file'),
 	'number', current_setting('server_version_num')::int,
 	'since', extract(epoch from pg_postmaster_start_time()),
 	'received', pg_last_wal_receive_lsn(),
 	'committed', extract(epoch from pg_last_xact_replay_timestamp()),
-	'receiver', (select json_build_object('status', status, 'latest', latest_end_lsn, 'host', sender_host, 'port', sender_port)
+	'receiver', (select json_build_object('status', status, 'latest', latest_end_lsn, 'host', sender_host, 'port', sender_port,
+			'pid', pid, 'heard', extract(epoch from last_msg_receipt_time),
+			'silence', extract(epoch from now() - last_msg_receipt_time),
+			'timeout', extract(epoch from current_setting('wal_receiver_timeout')::interval))
 		from pg_stat_wal_receiver where last_msg_send_time <> last_msg_receipt_time or last_msg_receipt_time < now() - interval '1s'),
-	'replicas', (select json_agg(json_build_object('name', application_name, 'state', state, 'sync', sync_state,
+	'replicas', (select json_agg(json_build_object('pid', pid, 'name', application_name, 'state', state, 'sync', sync_state,
 			'user', usename, 'host', host(client_addr), 'priority', sync_priority, 'behind', extract(epoch from replay_lag)) order by application_name)
 		from pg_stat_replication where state in ('streaming', 'catchup') and application_name <> 'pg_basebackup'))`
+
+// prepareLook makes c a monitoring session. Planning the query costs more than running it, and a
+// lock timeout on the server preserves the session, which a deadline in the client would not.
+func (c *client) prepareLook(ctx context.Context) error {
+	if c.prepared {
+		return nil
+	}
+	err := c.ask(ctx, "set lock_timeout = '150ms'; prepare look as "+looks, nil)
+	c.prepared = err == nil
+	return err
+}
 
 // look asks a server what it is and how far it has come.
 func (c *client) look(ctx context.Context) (info, error) {
 	var in info
-	if err := c.ask(ctx, looks, &in); err != nil {
+	query := looks
+	if c.prepared {
+		query = "execute look"
+	}
+	if err := c.ask(ctx, query, &in); err != nil {
 		return in, err
 	}
 	// Of a replica this is what it has received, too, and its timeline, which nothing else says.
@@ -113,6 +142,7 @@ func (e *Engine) look(ctx context.Context, c *client) (info, error) {
 	if err != nil {
 		return in, err
 	}
+	e.markStalled(in)
 	data, err := e.data(ctx)
 	in.names = nameTimelines(data, in.timeline)
 	e.mu.Lock()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -32,7 +33,9 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	if err != nil {
 		return out, err
 	}
-	c, in, err := e.watch(ctx, p)
+	queryCtx, cancel := queryContext(ctx)
+	defer cancel()
+	c, in, err := e.watch(queryCtx, p)
 	if err == nil {
 		defer e.keep(c)
 	}
@@ -45,17 +48,26 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		return out, nil
 	case notYet(err):
 		out.Running, out.Reason = true, "does not answer yet: "+err.Error()
-		if p == nil || !p.stops() { // else it may acknowledge what was sent before, and who tells a version takes no writes for certain
+		// A version would certify that it accepts no writes, but a primary soon will.
+		if (p == nil || !p.stops()) && exists(filepath.Join(data, signalName)) {
 			out.Version = e.versionOf(ctx)
 		}
 		out.Work = cmp.Or(out.Work, p.replays())
 		return out, nil
 	case err != nil:
-		out.Running, out.Reason = true, fmt.Sprintf("does not answer: %v", err)
-		return out, nil
+		cause := err
+		// A server that no cluster has accepted yet must be inspected first.
+		if st.Epoch > 0 && e.isAlive(ctx, p, cause) {
+			in, err = e.lookWithoutSession(ctx, st, p)
+		}
+		if err != nil {
+			out.Running, out.Reason = true, fmt.Sprintf("does not answer: %v", cause)
+			return out, nil
+		}
+		out.Unobservable = describeFailure(cause)
 	}
 	if why := e.probe.trouble(in.at, time.Now()); why != "" { // no version: as one that does not answer
-		out.Running, out.Reason = true, why
+		out.Running, out.Reason, out.Unobservable = true, why, ""
 		return out, nil
 	}
 	out.Running, out.Version = true, in.version()
@@ -86,6 +98,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 			out.Healthy, out.Reason = false, err.Error()
 		}
 	}
+	out.Warnings = e.warnings(c)
 	out.Detail = detail(in, data)
 	return out, nil
 }
@@ -141,6 +154,8 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 		out.Reason = "follows nobody and is not promoted"
 	case in.Paused:
 		out.Healthy, out.Reason = false, "does not replay what it receives: somebody paused that, or it has less of "+strings.Join(limits, ", ")+" than its primary"
+	case in.stalled():
+		out.Reason = "replication from " + out.Following + " is stalled: connected, but no WAL arrives"
 	case !in.streams():
 		out.Reason = "is not connected to " + out.Following
 	}

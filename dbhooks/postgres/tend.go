@@ -3,6 +3,8 @@ package postgres
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net"
 	"syscall"
 	"time"
 
@@ -12,6 +14,8 @@ import (
 const (
 	// slotsEvery is how often a standby asks its primary for the slots there, by a new connection.
 	slotsEvery = 10 * time.Second
+	// idleEvery replaces slotsEvery while no WAL arrives.
+	idleEvery = 30 * time.Second
 	// slotsTime bounds that: the disk is not tried meanwhile.
 	slotsTime = 5 * time.Second
 )
@@ -20,12 +24,21 @@ const (
 type upkeep struct {
 	of        dbhooks.Marker       // the role that the rest is true of
 	idle      map[string]time.Time // since when each slot of ours has had no reader
-	asked     time.Time            // the primary, by a standby
+	asked     time.Time            // when the slots were last checked
 	surveyed  time.Time            // the databases
 	ofSlots   []string             // what would differ after a switchover
 	ofCatalog []string
 	timeline  uint32 // the last for which a checkpoint was asked
 	stuck     stragglers
+
+	askedAt     string // the server's activity when its slots were last checked
+	suspect     stallSuspect
+	loggedIn    time.Time // when the login was last tested
+	admitted    time.Time // when the members' rules were last checked
+	admittedFor string    // and their inputs at that time
+	audited     time.Time // when ofOverrides was last updated
+	ofOverrides []string
+	ofAccess    []string
 }
 
 // Tend implements dbhooks.Tender: it tries the disks, keeps the replication slots, and looks for
@@ -50,9 +63,11 @@ func (e *Engine) Tend(ctx context.Context) error {
 		e.setDiffers(nil)
 		return nil // whatever changed its role is still at it, and clients may be waiting
 	}
-	in, err := e.tendSlots(ctx, st, p)
+	defer e.publishWarnings()
+	loginErr := e.tendLogin(ctx, st)
+	in, err := e.tendServer(ctx, st, p)
 	if absent(err) || notYet(err) {
-		return nil
+		return loginErr
 	}
 	if in.system != "" && time.Since(e.upkeep.surveyed) >= surveyEvery {
 		var failed error
@@ -60,25 +75,57 @@ func (e *Engine) Tend(ctx context.Context) error {
 		e.upkeep.surveyed, err = time.Now(), errors.Join(err, failed)
 	}
 	e.setDiffers(e.upkeep.ofSlots, e.upkeep.ofCatalog)
-	return err
+	return errors.Join(loginErr, err)
 }
 
-func (e *Engine) tendSlots(ctx context.Context, st state, p *process) (info, error) {
-	if !st.Primary && time.Since(e.upkeep.asked) < slotsEvery {
-		return info{}, nil
-	}
+// tendServer does the upkeep that uses the monitoring session.
+func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, error) {
 	ctx, cancel := context.WithTimeout(ctx, slotsTime)
 	defer cancel()
 	c, in, err := e.watch(ctx, p)
 	if err != nil {
+		if says(err, notAuthorized, invalidPassword) {
+			err = errors.Join(err, e.tendAccess(ctx, nil, info{}, p))
+		}
 		return info{}, err
 	}
 	defer e.keep(c)
+	err = e.tendAccess(ctx, c, in, p)
+	if time.Since(e.upkeep.audited) >= overridesEvery {
+		found, failed := e.findOverrides(ctx, st, c, in)
+		if failed == nil {
+			e.upkeep.ofOverrides, e.upkeep.audited = found, time.Now()
+		}
+		err = errors.Join(err, failed)
+	}
+	if !e.upkeep.slotsDue(in) {
+		return info{}, err
+	}
+	in, failed := e.tendSlots(ctx, st, c, in, p)
+	return in, errors.Join(err, failed)
+}
+
+// activity returns a value that stays the same while the server is idle.
+func (in info) activity() string {
+	return fmt.Sprint(in.at, in.Loaded, in.Paused, in.streams(), len(in.Replicas))
+}
+
+// slotsDue reports whether to check the slots in this round. An idle server is checked less often.
+func (u *upkeep) slotsDue(in info) bool {
+	busy, age := in.activity() != u.askedAt || u.suspect != stallSuspect{}, time.Since(u.asked)
+	if in.Replica {
+		return busy && age >= slotsEvery || age >= idleEvery
+	}
+	return busy || age >= slotsEvery
+}
+
+func (e *Engine) tendSlots(ctx context.Context, st state, c *client, in info, p *process) (info, error) {
 	switch {
 	case st.Primary && !in.Replica:
+		e.upkeep.asked, e.upkeep.askedAt = time.Now(), in.activity()
 		return in, errors.Join(e.tendPrimary(ctx, c, in, p.data), e.firstCheckpoint(ctx, in, p.data))
-	case in.follows(st.From):
-		e.upkeep.asked = time.Now()
+	case in.follows(st.From), in.stalled() && st.From != "":
+		e.upkeep.asked, e.upkeep.askedAt = time.Now(), in.activity()
 		return in, e.tendStandby(ctx, c, in, p, st.From)
 	case in.held() && !in.streams() && st.From != "":
 		return info{}, e.reconnect(ctx, c, st.From)
@@ -126,11 +173,16 @@ func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data strin
 }
 
 func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process, from string) error {
-	primary, err := e.reach(ctx, from)
+	primary, err := e.loginAnyDatabase(ctx, from, e.user())
 	if err != nil {
+		var unreachable *net.OpError
+		e.noteStall(in, errors.As(err, &unreachable) && in.Receiver.Silence > maxSilence)
 		return err
 	}
 	defer primary.Close()
+	if err := e.checkStream(ctx, in, primary); err != nil {
+		return err
+	}
 	there, err := primary.slots(ctx)
 	if err != nil {
 		return err

@@ -5,67 +5,181 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 	"time"
+
+	"ferryman/dbhooks"
 )
 
-// renewed is how old the connection of the looks becomes. A new one shows that the server still
-// lets clients in.
-const renewed = 10 * time.Second
+const (
+	// pingEvery is how often the postmaster is checked. Sessions keep working while it hangs.
+	pingEvery = 10 * time.Second
+	// borrowTime is how long a caller waits for the monitoring session before it opens another.
+	borrowTime = 200 * time.Millisecond
+	// lockBackoff is how long mainDatabase is avoided after its catalogs were found locked.
+	lockBackoff = 3 * time.Second
+)
 
-// watch looks at the server by the connection of the last look, if there is one: so an agent that
-// has nothing to do costs next to nothing. Whoever gets a client gives it to keep.
-func (e *Engine) watch(ctx context.Context, p *process) (*client, info, error) {
-	e.mu.Lock()
-	kept := e.kept
-	e.kept = nil
-	e.mu.Unlock()
-	// Sessions go on to answer while the first process is stopped, and lets in nobody.
-	lives := kept != nil && p != nil && !p.frozen()
-	if lives && time.Since(kept.made) < renewed {
-		if in, err := e.look(ctx, kept); err == nil {
-			return kept, in, nil
+// observer is the part of an Engine that logs in to the server and observes it.
+type observer struct {
+	monitor   monitor
+	abandoned abandonedLogins
+	passwords acceptedPasswords
+	tail      walTail
+	rulesMu   sync.Mutex // serializes changes to pg_hba.conf
+}
+
+// monitor holds the monitoring session and its findings. The session is kept for as long as it
+// works: that is cheap, and it survives changes to the role and to pg_hba.conf.
+type monitor struct {
+	mu       sync.Mutex
+	idle     *client
+	lent     *client
+	pinged   time.Time
+	locked   time.Time // when a query in mainDatabase last ran into a lock
+	loginErr error
+	warnings []string // from Tend
+	stalled  receiverPosition
+	last     info // the last successful look
+	lastPID  int  // and the postmaster that it describes
+}
+
+// borrow takes the session, or returns nil if there is none or it stays in use.
+func (m *monitor) borrow(ctx context.Context) (c *client) {
+	ctx, cancel := context.WithTimeout(ctx, borrowTime)
+	defer cancel()
+	_ = dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.idle != nil {
+			c, m.lent, m.idle = m.idle, m.idle, nil
 		}
-		lives = false
+		return c != nil || m.lent == nil, "", nil
+	})
+	return c
+}
+
+func (m *monitor) lockedRecently() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.locked) < lockBackoff
+}
+
+func (m *monitor) setLoginError(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.loginErr = err
+}
+
+func (m *monitor) loginError() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.loginErr
+}
+
+// lastLook returns the last successful look at p, or the zero value.
+func (m *monitor) lastLook(p *process) info {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if p.Pid != m.lastPID {
+		return info{}
+	}
+	return m.last
+}
+
+// watch looks at the server through the monitoring session. The caller passes the client to keep.
+func (e *Engine) watch(ctx context.Context, p *process) (*client, info, error) {
+	if p != nil && !p.frozen() && !e.monitor.lockedRecently() && e.acceptsConnections(ctx, p) {
+		if c := e.monitor.borrow(ctx); c != nil {
+			if c, in, err := e.watchWith(ctx, c, p); err == nil || ctx.Err() != nil {
+				return c, in, err
+			}
+		}
 	}
 	c, err := e.dial(ctx)
-	if lives && full(err) { // it lets in nobody else, and works
-		c, err = kept, nil
-	} else if kept != nil {
-		kept.Close()
-	}
 	if err != nil {
 		return nil, info{}, err
 	}
-	in, err := e.look(ctx, c)
-	if err != nil {
+	return e.watchWith(ctx, c, p)
+}
+
+// acceptsConnections reports whether the postmaster has answered a ping recently.
+func (e *Engine) acceptsConnections(ctx context.Context, p *process) bool {
+	m := &e.monitor
+	m.mu.Lock()
+	due := time.Since(m.pinged) >= pingEvery
+	m.mu.Unlock()
+	if !due {
+		return true
+	}
+	if p.stops() || e.ping(ctx) != nil {
+		return false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.pinged = time.Now()
+	return true
+}
+
+// watchWith looks through c, and releases c if that fails.
+func (e *Engine) watchWith(ctx context.Context, c *client, p *process) (*client, info, error) {
+	var in info
+	err := c.prepareLook(ctx)
+	if err == nil {
+		in, err = e.look(ctx, c)
+	}
+	m := &e.monitor
+	m.mu.Lock()
+	if err == nil && p != nil {
+		m.last, m.lastPID = in, p.Pid
+	}
+	if says(err, lockTimeout) && c.database == mainDatabase {
+		m.locked = time.Now()
+	}
+	m.mu.Unlock()
+	if err == nil {
+		return c, in, nil
+	}
+	if !says(err, lockTimeout) {
 		c.Close()
-		return nil, in, err
 	}
-	return c, in, nil
+	e.keep(c)
+	return nil, in, err
 }
 
-// keep leaves a connection to the next look.
+// keep saves a session for the next look, or closes it. A session in template1 is never saved,
+// because it would make CREATE DATABASE fail.
 func (e *Engine) keep(c *client) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.kept != nil {
-		e.kept.Close()
+	m := &e.monitor
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.lent == c {
+		m.lent = nil
 	}
-	e.kept = c
+	if c.conn.IsClosed() || c.database != mainDatabase {
+		c.Close()
+		return
+	}
+	if m.idle != nil {
+		m.idle.Close()
+	}
+	m.idle = c
 }
 
-// Close ends the connection that is kept. The engine can go on to be used.
+// Close closes the engine's idle connections. The engine remains usable.
 func (e *Engine) Close() error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.kept != nil {
-		e.kept.Close()
+	e.abandoned.close()
+	m := &e.monitor
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.idle != nil {
+		m.idle.Close()
 	}
-	e.kept = nil
+	m.idle = nil
 	return nil
 }
 
-// frozen says whether somebody stopped the process.
+// frozen reports whether the process was stopped by a signal.
 func (p *process) frozen() bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Pid))
 	// The state follows the name, which is in parentheses and may hold anything.

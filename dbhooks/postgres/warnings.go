@@ -1,0 +1,119 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// overridesEvery is how often the server is checked for settings that defeat the desired state.
+const overridesEvery = 10 * time.Second
+
+// commitWaits is an SQL condition: the server-wide synchronous_commit waits for standbys. The value
+// in the agent's session may come from its role or database instead.
+const commitWaits = `(case when current_setting('synchronous_commit') not in ('off', 'local') then true
+	when (select source from pg_settings where name = 'synchronous_commit')
+		not in ('global', 'database', 'user', 'database user') then false
+	else not exists (select from pg_file_settings
+		where lower(name) = 'synchronous_commit' and applied and lower(setting) in ` + noWait + `) end)`
+
+// noWait lists the values of synchronous_commit that do not wait for standbys.
+const noWait = `('off', 'local', 'false', 'no', '0')`
+
+const asynchronousScopes = `select coalesce(json_agg(scope order by scope), '[]') from (
+	select case when setrole <> 0 then
+			concat('ROLE ', quote_ident(pg_get_userbyid(setrole)), ' IN DATABASE ' || quote_ident(datname))
+		else coalesce('DATABASE ' || quote_ident(datname), 'ROLE ALL') end as scope
+	from pg_db_role_setting left join pg_database d on d.oid = setdatabase, unnest(setconfig) setting
+	where split_part(setting, '=', 1) = 'synchronous_commit'
+		and lower(split_part(setting, '=', 2)) in ` + noWait + `) scopes`
+
+// warnings returns the conditions that an operator should fix. The session may be nil.
+func (e *Engine) warnings(c *client) []string {
+	m := &e.monitor
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	all := slices.Clone(m.warnings)
+	if c == nil { // Instance.Unobservable has the cause
+		return all
+	}
+	if c.database != mainDatabase {
+		all = append(all, "database postgres is missing, locked or closed to the agent, "+
+			"which uses template1 instead; make it available again")
+	}
+	if errors.Is(m.loginErr, errOldPassword) {
+		all = append(all, m.loginErr.Error())
+	} else if m.loginErr != nil {
+		all = append(all, "new logins of agents and replicas fail: "+describeFailure(m.loginErr))
+	}
+	return all
+}
+
+// publishWarnings makes the findings of Tend visible to Status.
+func (e *Engine) publishWarnings() {
+	all := slices.Concat(e.upkeep.ofOverrides, e.upkeep.ofAccess)
+	if why := e.checkDir(); why != "" {
+		all = append(all, why)
+	}
+	if e.cfg.ReadPassword != nil {
+		if _, err := e.cfg.ReadPassword(); err != nil {
+			all = append(all, fmt.Sprintf("%v; fix the file before the agent or the server restarts", err))
+		}
+	}
+	e.monitor.mu.Lock()
+	defer e.monitor.mu.Unlock()
+	e.monitor.warnings = all
+}
+
+// findOverrides returns a warning for each kind of setting that defeats the desired state.
+func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info) ([]string, error) {
+	parameters, err := e.parameters()
+	if err != nil {
+		return nil, err
+	}
+	wanted := map[string]string{}
+	for name, value := range parameters {
+		wanted[strings.ToLower(name)] = value
+	}
+	if st.Sync.By {
+		wanted[standbyNames] = st.Sync.Names
+	}
+	all := finding("ALTER SYSTEM overrides the desired state for %s; "+
+		"run ALTER SYSTEM RESET and reload, or change the desired state",
+		overridden(e.dataFile(autoName), wanted))
+	if in.Replica || st.Sync.Names == "" {
+		return all, nil
+	}
+	var scopes []string
+	var waits bool
+	if err := c.ask(ctx, asynchronousScopes, &scopes); err != nil {
+		return nil, err
+	}
+	if in.Sync == "" {
+		if err := c.ask(ctx, "select to_json("+commitWaits+")", &waits); err != nil {
+			return nil, err
+		}
+		if !waits {
+			scopes = append(scopes, "SYSTEM (or postgresql.conf)")
+		}
+	}
+	return append(all, finding("synchronous_commit defeats database.durability for %s, "+
+		"so a failover can lose those commits; run ALTER … RESET synchronous_commit", scopes)...), nil
+}
+
+// overridden returns the names of the wanted settings to which config gives another value.
+func overridden(config string, wanted map[string]string) []string {
+	differs := map[string]bool{}
+	for line := range strings.Lines(config) {
+		s := parseSetting(line)
+		delete(differs, s.name) // the last line counts
+		if value, ok := wanted[s.name]; ok && value != s.value {
+			differs[s.name] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(differs))
+}
