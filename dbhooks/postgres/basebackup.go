@@ -89,7 +89,7 @@ func unreadable(err error, source string) error {
 // read.
 func (e *Engine) login() []string {
 	names := map[string]string{"sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT", "sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY"}
-	env := []string{"PGPASSWORD=" + e.cfg.Password}
+	env := []string{"PGPASSWORD=" + e.password()}
 	for _, s := range e.transport() {
 		env = append(env, names[s.name]+"="+s.value)
 	}

@@ -87,7 +87,7 @@ func (vs volumes) vacant() error {
 func (e *Engine) initdb(ctx context.Context, to volumes) error {
 	locale := cmp.Or(e.cfg.Extra[Locale], "C.UTF-8")
 	password := filepath.Join(e.cfg.Dir, ".ferryman-password")
-	args := []string{"--pgdata=" + to.data(), "--no-sync", "--username=" + e.user(),
+	args := []string{"--pgdata=" + to.data(), "--no-sync", "--username=" + bootstrapRole,
 		"--pwfile=" + password, "--auth=scram-sha-256", "--locale=" + locale,
 		"--encoding=" + cmp.Or(e.cfg.Extra[Encoding], "UTF8")}
 	const without = "--no-data-checksums" // from 18 on
@@ -99,12 +99,15 @@ func (e *Engine) initdb(ctx context.Context, to volumes) error {
 	if wal := to.behind(walDir); wal != "" {
 		args = append(args, "--waldir="+wal)
 	}
-	if err := dbhooks.WriteFile(password, []byte(e.cfg.Password+"\n"), 0o600); err != nil {
+	if err := dbhooks.WriteFile(password, []byte(e.cfg.CurrentPassword()+"\n"), 0o600); err != nil {
 		return err
 	}
 	_, err := e.run(ctx, "initdb", args...)
 	if err = errors.Join(err, os.Remove(password)); err != nil {
 		return cmp.Or(e.hasLocales(ctx, locale), err)
+	}
+	if err := e.createAgentRole(ctx, to.data()); err != nil {
+		return err
 	}
 	rules, err := os.OpenFile(filepath.Join(to.data(), "pg_hba.conf"), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {

@@ -239,7 +239,7 @@ func (e *Engine) configuration(st state, data string, parameters map[string]stri
 // savePassword writes the file from which the server takes the password of whom it follows. It
 // would log one that is in its configuration.
 func (e *Engine) savePassword() error {
-	quoted := strings.NewReplacer(`\`, `\\`, `:`, `\:`).Replace(e.cfg.Password)
+	quoted := strings.NewReplacer(`\`, `\\`, `:`, `\:`).Replace(e.password())
 	return generate(filepath.Join(e.cfg.Dir, passwordName), []byte("*:*:*:*:"+quoted+"\n"))
 }
 

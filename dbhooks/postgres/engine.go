@@ -15,6 +15,7 @@ type Engine struct {
 	cfg    dbhooks.Config
 	probe  probe
 	upkeep upkeep
+	observer
 
 	mu       sync.Mutex
 	dataDir  string // once it is known
@@ -28,7 +29,6 @@ type Engine struct {
 	ended    ended
 	diverged string         // why it could not follow, when that was divergence; until it is cloned or promoted
 	work     *ferryman.Work // of an operation that is under way
-	kept     *client        // of the last look; nil while a look has it
 	slow     slow
 }
 

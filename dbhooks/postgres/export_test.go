@@ -7,4 +7,7 @@ const ProbeName, Promotes = probeName, promotes
 var Slot = slot
 
 // Due has the next round of upkeep do what it does only now and then.
-func (e *Engine) Due() { e.upkeep.asked, e.upkeep.surveyed = time.Time{}, time.Time{} }
+func (e *Engine) Due() {
+	u, never := &e.upkeep, time.Time{}
+	u.asked, u.surveyed, u.loggedIn, u.audited = never, never, never, never
+}

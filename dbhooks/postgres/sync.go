@@ -98,7 +98,8 @@ func (e *Engine) sync(ctx context.Context, st state, c *client, args ferryman.Ar
 		return ferryman.Result{}, err
 	}
 	var commit string
-	err = c.ask(ctx, "select to_json(current_setting('synchronous_commit'))", &commit)
+	err = c.ask(ctx, "select to_json(case when "+commitWaits+
+		" then 'on' else current_setting('synchronous_commit') end)", &commit)
 	if err == nil && st.Sync.Names != "" && (commit == "off" || commit == "local") {
 		err = fmt.Errorf("%w: synchronous_commit is %s, so that no write waits for a replica: take it out of the parameters and of PostgreSQL's own configuration, or have database.durability be local", ferryman.ErrInvalid, commit)
 	}
