@@ -1,5 +1,7 @@
 //go:build bench
 
+// Package bench measures clusters of real processes, and Patroni and Sentinel for comparison.
+// scripts/bench and scripts/bench-postgresql run it; docs/BENCHMARKS.md has the results.
 package bench
 
 import (
@@ -17,10 +19,6 @@ import (
 	"ferryman"
 	"ferryman/internal/sandbox"
 )
-
-// What is measured of a cluster of real processes. Nothing
-// here is asserted but that the cluster does what it is told; scripts/bench runs
-// all of it, and docs/BENCHMARKS.md tells what came of it.
 
 // troupe is a cluster of three, formed, that a benchmark has for itself.
 type troupe struct {

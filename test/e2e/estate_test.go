@@ -32,8 +32,8 @@ import (
 // leave makes the data anew that hosts of the release left. It takes some minutes, and needs a
 // redis-server:
 //
-//	scripts/released-agent /tmp/released
-//	FERRYMAN_RELEASED=/tmp/released go test ./demo -run DataOfTheRelease -leave
+//	scripts/released-agent /tmp/released ee89409
+//	FERRYMAN_RELEASED=/tmp/released go test -tags e2e ./test/e2e -run DataOfTheRelease -leave
 var leave = flag.Bool("leave", false, "make test/e2e/testdata/released-*.tar.gz anew, with the agent that FERRYMAN_RELEASED names")
 
 // estate is what a cluster of the release said of itself last.

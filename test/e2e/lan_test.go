@@ -1,5 +1,3 @@
-//go:build e2e
-
 package e2e
 
 import (
@@ -33,7 +31,7 @@ var lans atomic.Int64
 func newLAN(t *testing.T) lan {
 	t.Helper()
 	if os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
-		t.Skip("cuts networks, as root in a network of its own: scripts/lab/test runs it, and what takes long with --all")
+		t.Skip("needs root and a network namespace; run it with scripts/lab/test")
 	}
 	l := lan(lans.Add(1))
 	t.Cleanup(func() {

@@ -7,10 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -28,9 +26,6 @@ import (
 func TestALeaderThatDiesAtAnyStepIsSucceeded(t *testing.T) {
 	t.Parallel()
 	c := newCompany(t, "cluster: {dead_after: 60s}\n") // who was killed comes back
-	if err := os.WriteFile(filepath.Join(c.Cluster.Dir, sandbox.DropInDir, slowSteps), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
 	c.open(t)
 	for _, s := range []struct {
 		name   string
@@ -51,32 +46,20 @@ func TestALeaderThatDiesAtAnyStepIsSucceeded(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// tries is how often a leader is killed for one operation: some end in the very
-// moment in which it dies, and were over for the others.
-const tries = 2
-
-// killDuring makes the change, again and again, until a leader died in each of
-// the operations. Each change is complete in the end, and each database was
-// started as often as that takes, no more.
+// killDuring repeats the change until a leader has been killed during each of the operations. Every
+// change must complete, and start each database exactly starts times.
+//
+// Breakpoints keep the steps of nodes open until the leader is dead. The leader's own steps have no
+// breakpoint, so it is not an error to miss them.
 func (c *company) killDuring(t *testing.T, ops []ferryman.Op, change func(n int), starts int) {
-	left, tried := map[ferryman.Op]bool{}, map[ferryman.Op]int{}
+	left := map[ferryman.Op]bool{}
 	for _, op := range ops {
 		left[op] = true
+		if err := os.WriteFile(breakpointFile(c.Cluster.Dir, op), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
-	struck := 0
-	defer func() {
-		if !t.Failed() && struck*2 < len(ops) {
-			t.Errorf("only %d of %d operations were open when their leader died", struck, len(ops))
-		}
-	}()
-	for n := 1; len(left) > 0; n++ {
-		if n > lightUpgrades {
-			maps.DeleteFunc(left, func(op ferryman.Op, _ bool) bool { return tried[op] > 0 }) // once, in the moment in which it ended
-			if len(left) > 0 {
-				t.Fatalf("in %d changes no leader was killed while one of these ran: %v", n-1, slices.Collect(maps.Keys(left)))
-			}
-			return
-		}
+	for n := 1; len(left) > 0 && n <= lightUpgrades; n++ {
 		before := c.settle(t)
 		started := c.starts(t, harness.Names(before))
 		begin := func() {
@@ -89,13 +72,14 @@ func (c *company) killDuring(t *testing.T, ops []ferryman.Op, change func(n int)
 				break
 			}
 			begin = func() {}
-			open := c.succeeded(t, step, leader)
-			if tried[step.Op]++; open {
-				struck++
+			if !c.isOpen(t, step) && !step.Op.ByLeader() {
+				t.Errorf("step %d (%s) finished despite its breakpoint", step.ID, step.Op)
 			}
-			if open || tried[step.Op] == tries {
-				delete(left, step.Op)
+			delete(left, step.Op)
+			if err := os.Remove(breakpointFile(c.Cluster.Dir, step.Op)); err != nil {
+				t.Fatal(err)
 			}
+			c.awaitTakeover(t, step, leader)
 		}
 		after := c.settle(t)
 		for name, now := range c.starts(t, harness.Names(after)) {
@@ -107,6 +91,12 @@ func (c *company) killDuring(t *testing.T, ops []ferryman.Op, change func(n int)
 			if got := after.State.Rollout.Part(part); got.Status != ferryman.PartComplete {
 				t.Errorf("the rollout of the %s is %s: %s\n%s", part, got.Status, got.Reason, harness.EventLog(after))
 			}
+		}
+	}
+	for op := range left {
+		t.Logf("no leader was killed during %s", op)
+		if !op.ByLeader() {
+			t.Fail()
 		}
 	}
 }
@@ -173,12 +163,9 @@ func (c *company) follow(ctx context.Context, client *rpc.ControlClient, name st
 	return step, false
 }
 
-// succeeded sees another lead, brings the dead agent back, and sees the step
-// end well. It reports whether the step was really open when its leader died.
-func (c *company) succeeded(t *testing.T, step ferryman.Step, dead string) bool {
+// isOpen reports whether no running agent has seen the step finish.
+func (c *company) isOpen(t *testing.T, step ferryman.Step) bool {
 	t.Helper()
-	// Until there is another leader nothing more is committed.
-	open := true
 	hosts, err := c.Cluster.Hosts()
 	if err != nil {
 		t.Fatal(err)
@@ -186,10 +173,17 @@ func (c *company) succeeded(t *testing.T, step ferryman.Step, dead string) bool 
 	for _, h := range hosts {
 		if l, err := c.local(t.Context(), h); err == nil {
 			if st, ok := l.State.Step(step.ID); ok && !st.Open() {
-				open = false
+				return false
 			}
 		}
 	}
+	return true
+}
+
+// awaitTakeover waits for a new leader, restarts the dead agent, and checks that the step succeeds
+// without another attempt.
+func (c *company) awaitTakeover(t *testing.T, step ferryman.Step, dead string) {
+	t.Helper()
 	r := c.wait(t, "another leads", func(r ferryman.Report) error {
 		if harness.NameOf(r, r.View.Self) == dead {
 			return fmt.Errorf("%s leads, which was killed", dead)
@@ -209,8 +203,7 @@ func (c *company) succeeded(t *testing.T, step ferryman.Step, dead string) bool 
 	if !st.Outcome.Done() || st.Attempt != step.Attempt {
 		t.Errorf("%s on %s, attempt %d, was open when its leader %s died; it ended as attempt %d: %+v\n%s", step.Op, where, step.Attempt, dead, st.Attempt, st.Outcome, harness.EventLog(r))
 	}
-	t.Logf("%s was killed during %s on %s (attempt %d, open %v); %s went on", dead, step.Op, where, step.Attempt, open, next)
-	return open
+	t.Logf("%s was killed during %s on %s (attempt %d); %s went on", dead, step.Op, where, step.Attempt, next)
 }
 
 // The leader is stopped while a step runs, as by a hypervisor, until another

@@ -1,5 +1,3 @@
-//go:build e2e
-
 package e2e
 
 import (
@@ -14,12 +12,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
-	"ferryman/agent/runner"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/sandbox"
 )
@@ -46,28 +42,14 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// slowSteps is a file among the settings: with it every step of a node is open for
-// long enough to be seen, as the disk takes its time with each record of it.
-const slowSteps = "slow-steps"
-
-type slowJournal struct{ runner.File }
-
-func (j slowJournal) Save(content []byte) error {
-	time.Sleep(100 * time.Millisecond)
-	return j.File.Save(content)
-}
-
 var verbs = map[string]func(context.Context, []string) int{
 	"agent": func(ctx context.Context, args []string) int {
 		cfg, err := config.Load(args[1], os.Environ()) // after --config
 		if err != nil {
 			return failed(err)
 		}
-		deps := agent.Deps{Version: "0.1.0-test", Log: slog.New(slog.NewTextHandler(os.Stderr, nil))}
-		if _, err := os.Stat(filepath.Join(filepath.Dir(args[1]), sandbox.DropInDir, slowSteps)); err == nil {
-			deps.Journal = slowJournal{runner.OpenFile(filepath.Join(cfg.DataDir, "journal.json"))}
-		}
-		a, err := agent.New(cfg, deps)
+		log := slog.New(breakpoints{slog.NewTextHandler(os.Stderr, nil), filepath.Dir(args[1])})
+		a, err := agent.New(cfg, agent.Deps{Version: "0.1.0-test", Log: log})
 		if err == nil {
 			err = a.Run(ctx)
 		}

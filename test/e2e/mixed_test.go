@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/state"
 	"ferryman/test/internal/harness"
 )
 
@@ -27,6 +28,7 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 	for _, name := range hosts {
 		m.programs[name] = theirs
 	}
+	format := c.guard(t).State.Format
 	m.runs(t, hosts[0], ours)
 	for i, name := range hosts {
 		m.lead(t, name)
@@ -38,11 +40,20 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 	m.runs(t, hosts[0], theirs)
 
 	before, at := c.guard(t), time.Now()
+	if before.State.Format != format {
+		t.Errorf("the state format rose from %d to %d beside older agents", format, before.State.Format)
+	}
 	c.offerAgent(t, nextAgent, ours)
 	c.Doc.Agent.Version = nextAgent
 	c.change(t)
 	r := c.settle(t)
 	harness.CheckAgentVersion(t, r, nextAgent)
+	c.wait(t, "the state format rises", func(r ferryman.Report) error {
+		if r.State.Format != state.Format {
+			return fmt.Errorf("got format %d, want %d", r.State.Format, state.Format)
+		}
+		return nil
+	})
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}

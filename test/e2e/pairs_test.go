@@ -69,14 +69,14 @@ func TestFaultsInPairs(t *testing.T) {
 	c, e := watched(t, backOnDisk)
 	seen, count := map[end]int{}, 0
 	for _, in := range injuries {
+		if !in.short && !harness.Long() {
+			continue
+		}
 		var name []string
 		for _, f := range in.faults {
 			name = append(name, f.String())
 		}
 		if !t.Run(strings.Join(name, " and "), func(t *testing.T) {
-			if !in.short && !harness.Long() {
-				t.Skip("there are many of them; scripts/lab/test --all runs all")
-			}
 			count++
 			how, gap := c.injure(t, e, in.faults)
 			seen[how]++

@@ -1,5 +1,7 @@
 //go:build lab
 
+// Package lab tests Ferryman on hosts with systemd, which scripts/lab/lab boots. The tests run in
+// the network of those hosts, but outside them. Start them with scripts/lab/test.
 package lab
 
 import (
@@ -23,9 +25,6 @@ import (
 	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
-
-// These run on hosts with systemd, which scripts/lab/lab makes and which the
-// test is among: in their network, outside of all of them.
 
 // hostFiles are what a person writes on each host of a database, beside the
 // packages: as docs/install.md has it. NAME and ADDRESS are the host's.
@@ -72,7 +71,7 @@ type site struct{ script string }
 func newSite(t *testing.T) site {
 	t.Helper()
 	if os.Getenv("FERRYMAN_LAB") == "" {
-		t.Skip("installs and kills hosts with systemd; scripts/lab/test runs it among three, and what takes long with --all")
+		t.Skip("needs lab hosts; run it with scripts/lab/test")
 	}
 	s := site{script: filepath.Join("..", "..", "scripts", "lab", "lab")}
 	s.closed(t)

@@ -10,17 +10,13 @@ func Exists(path string) bool {
 	return err == nil
 }
 
-// Patroni with etcd, on the same machine, with the same servers, the same writers and the same
-// count of what is lost.
-
 // PatroniEnv names what scripts/patroni-newer made.
 const PatroniEnv = "FERRYMAN_PATRONI"
 
-// Long tells that the lab runs the tests, which then repeat what they do more
-// often: scripts/lab/test --all sets it.
+// Long reports whether to add slow scenarios and more repetitions (scripts/lab/test --long).
 func Long() bool { return os.Getenv("FERRYMAN_LONG") != "" }
 
-// Rounds is how often something is repeated, by default and in the lab's whole set.
+// Rounds returns many in a long run, and few otherwise.
 func Rounds(few, many int) int {
 	if Long() {
 		return many
