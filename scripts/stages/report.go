@@ -1,0 +1,64 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+)
+
+// A report sums up a run.
+type report struct {
+	results  []*result
+	deferred []stage
+	expected []test // each must have run, or belong to a deferred stage
+}
+
+// print writes the summary, and returns an error if a test failed or is run by no stage.
+func (r report) print(out io.Writer) error {
+	var all outcomes
+	var failures []string
+	ran := map[string]bool{}
+	for _, res := range r.results {
+		fmt.Fprintln(out, res)
+		all = append(all, res.outcomes...)
+		for _, o := range res.outcomes {
+			ran[o.id] = ran[o.id] || o.status != skipped
+			if o.status == failed {
+				failures = append(failures, fmt.Sprintf("%s: %s: %s", res.stage.name, o.id, o.detail))
+			}
+		}
+	}
+	neverRun := slices.DeleteFunc(slices.Clone(all), func(o outcome) bool { return ran[o.id] })
+
+	for _, s := range r.deferred {
+		fmt.Fprintf(out, "deferred stage: %s\n", s.name)
+	}
+	postponed := 0
+	for _, t := range r.expected {
+		id := t.pkg + " " + t.name
+		skip := slices.IndexFunc(neverRun, func(o outcome) bool { return strings.HasPrefix(o.id+"/", id+"/") })
+		if ran[id] && skip < 0 {
+			continue
+		}
+		later := slices.IndexFunc(r.deferred, func(s stage) bool { return !s.maySkip && s.includes(t) })
+		switch {
+		case later >= 0:
+			postponed++
+			fmt.Fprintf(out, "deferred test: %s (%s)\n", id, r.deferred[later].name)
+		case skip >= 0:
+			failures = append(failures, neverRun[skip].id+" was skipped everywhere: "+neverRun[skip].detail)
+		case all.count(failed) == 0: // a stage that broke explains why its tests are missing
+			failures = append(failures, id+" ran in no stage; add it to scripts/stages/table.go")
+		}
+	}
+	for _, f := range failures {
+		fmt.Fprintln(out, "failed:", f)
+	}
+	fmt.Fprintf(out, "all stages: %s, %d deferred\n", all, postponed)
+	if len(failures) > 0 {
+		return errors.New("FAILED")
+	}
+	return nil
+}

@@ -1,0 +1,135 @@
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// The statuses of a test, as go test -json names them.
+const (
+	passed  = "pass"
+	failed  = "fail"
+	skipped = "skip"
+)
+
+// An outcome is how one test or subtest ended.
+type outcome struct {
+	id     string // "./package TestName/subtest"
+	status string
+	detail string
+}
+
+func (o outcome) isSubtest() bool {
+	_, name, _ := strings.Cut(o.id, " ")
+	return strings.Contains(name, "/")
+}
+
+type outcomes []outcome
+
+func (all outcomes) count(status string) (n int) {
+	for _, o := range all {
+		if o.status == status {
+			n++
+		}
+	}
+	return n
+}
+
+func (all outcomes) String() string {
+	return fmt.Sprintf("%d passed, %d failed, %d skipped",
+		all.count(passed), all.count(failed), all.count(skipped))
+}
+
+// A result holds the outcomes of one stage.
+type result struct {
+	stage              stage
+	outcomes           outcomes
+	setupTime, runTime time.Duration
+}
+
+func (r *result) String() string {
+	return fmt.Sprintf("%s: %s in %.0f s (estimate %d s, setup %.0f s)",
+		r.stage.name, r.outcomes, r.runTime.Seconds(), r.stage.seconds, r.setupTime.Seconds())
+}
+
+// read records the events of go test -json, and prints the output of packages and failed tests.
+func (r *result) read(events io.Reader, out io.Writer, verbose bool) error {
+	running := map[string]string{} // output by test
+	fail := func(id, prefix string) {
+		if !verbose {
+			fmt.Fprint(out, running[id])
+		}
+		r.outcomes = append(r.outcomes, outcome{id, failed, prefix + summarize(running[id])})
+	}
+	lines := bufio.NewReader(events)
+	for {
+		line, err := lines.ReadBytes('\n')
+		if err == io.EOF {
+			break
+		} else if err != nil {
+			return err
+		}
+		var e struct{ Action, Package, Test, Output string }
+		if json.Unmarshal(line, &e) != nil {
+			e.Output = string(line)
+		}
+		if verbose || e.Test == "" && e.Output != "PASS\n" {
+			fmt.Fprint(out, e.Output)
+		}
+		if e.Test == "" {
+			continue
+		}
+		id := "." + strings.TrimPrefix(e.Package, "ferryman") + " " + e.Test
+		switch {
+		case e.Action == failed:
+			fail(id, "")
+		case e.Action == skipped && !r.stage.maySkip:
+			fail(id, "skipped in a stage that must run it: ")
+		case e.Action == passed || e.Action == skipped:
+			r.outcomes = append(r.outcomes, outcome{id, e.Action, summarize(running[id])})
+		default:
+			if _, ok := running[id]; ok || e.Action == "run" {
+				running[id] += e.Output
+			} else if !verbose {
+				fmt.Fprint(out, e.Output) // after the end of the test
+			}
+			continue
+		}
+		delete(running, id)
+	}
+	// A panic or a timeout leaves tests unfinished. The silent ones were only bystanders.
+	for _, id := range slices.Sorted(maps.Keys(running)) {
+		if summarize(running[id]) != "" {
+			fail(id, "did not finish: ")
+		}
+	}
+	return nil
+}
+
+// finish records a failure that no test accounts for: err, or that nothing ran.
+func (r *result) finish(err error, wantSubtest bool) {
+	switch {
+	case r.outcomes.count(failed) > 0:
+	case err != nil:
+		r.outcomes = append(r.outcomes, outcome{"stage", failed, err.Error() + "; see its output above"})
+	case r.outcomes.count(passed) == 0, wantSubtest && !slices.ContainsFunc(r.outcomes, outcome.isSubtest):
+		r.outcomes = append(r.outcomes, outcome{"stage", failed, "no matching test ran"})
+	}
+}
+
+// summarize returns the start of a test's own output, on one line.
+func summarize(output string) string {
+	var words []string
+	for line := range strings.Lines(output) {
+		if f := strings.Fields(line); len(f) > 0 && f[0] != "===" && f[0] != "---" {
+			words = append(words, f...)
+		}
+	}
+	return fmt.Sprintf("%.1500s", strings.Join(words, " "))
+}

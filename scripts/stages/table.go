@@ -1,0 +1,210 @@
+package main
+
+import (
+	"fmt"
+	"time"
+)
+
+// The suites that several stages share.
+var (
+	everything = suite{packages: "./..."}
+	simulation = suite{packages: "./agent/reconcile"}
+
+	redisEngine    = suite{packages: "./dbhooks/redis", setup: "redis"}
+	postgresEngine = suite{packages: "./dbhooks/postgres", setup: "postgresql",
+		wrappers: []string{"in-memory", "as-nobody"}}
+
+	e2e         = suite{packages: "./test/e2e", tag: "e2e"}
+	e2eIsolated = suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network"}}
+	e2eAsNobody = suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"as-nobody"}}
+
+	// The hosts' disks are in memory, and PostgreSQL's data does not fit in the default limit.
+	postgresHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
+		wrappers: []string{"lab run 3"}, memory: "2G"}
+)
+
+// hosts returns the suite that drives a lab of n hosts.
+func hosts(n int) suite {
+	return suite{packages: "./test/lab", tag: "lab", setup: "image deb",
+		wrappers: []string{fmt.Sprint("lab run ", n)}}
+}
+
+// insideHost returns the suite that runs a package's tests inside a host with systemd.
+func insideHost(pkg string) suite {
+	return suite{packages: pkg, setup: "image", wrappers: []string{"host"}}
+}
+
+const (
+	long = "FERRYMAN_LONG=1"
+
+	failoverCode = "agent/plan/ agent/lease agent/guard/ "
+	postgresCode = "dbhooks/postgres/ "
+	redisCode    = "dbhooks/redis/ "
+	hostCode     = "systemd/ agent/setup/ "
+	installCode  = "upgrade/install/ agent/install "
+	memberCode   = "agent/identity/ agent/cluster/ agent/enrol agent/certificate "
+	launchCode   = "agent/launch agent/plan/upgrades "
+	adoptionCode = "agent/found agent/setup/ "
+
+	// The end-to-end tests that need nothing but Go.
+	rolloutTests = "AgentsComeAndGo HostsComeAndGo ALeaderThatDiesAtAnyStepIsSucceeded " +
+		"AMinimalAPIServerIsEnough QuorumIsLostForGood DataOfTheRelease " +
+		"KeysOutliveTheirAgents AgentsComeAndGoBesideThePrimary "
+	failoverTests = "PrimariesInARow FaultsInPairs WithoutA.* " +
+		"ReadsAndWritesAreThoseOfOneRegister TheRegisterModelFindsStaleReads "
+	agentUpgradeTests = "AgentsUpgradeThemselves TheFormatRisesWithTheLastAgent "
+)
+
+// table lists every stage. When more stages are touched than fit in CI's budget, the earlier ones
+// are preferred.
+var table = []stage{
+	{name: "lint", tier: core, seconds: 100, command: "scripts/lint"},
+	{name: "apidiff", tier: core, seconds: 20, command: "scripts/apidiff"},
+	{name: "unit", tier: core, seconds: 180, suite: everything, maySkip: true},
+	// Each simulation runs in one goroutine, so it has no races to find.
+	{name: "race", tier: core, seconds: 330, suite: everything, maySkip: true,
+		skip: "World.* ClusterLifecycle", flags: "-race", env: "CGO_ENABLED=1"},
+	{name: "simulation", tier: core, seconds: 50, suite: simulation,
+		tests: "World", flags: "-world.seeds=3000"},
+	{name: "as another user", tier: core, seconds: 20, needs: "root",
+		suite: suite{packages: "./agent/cluster ./agent/identity", wrappers: []string{"as-nobody"}}},
+	{name: "as root", tier: core, seconds: 15, needs: "root",
+		suite: suite{packages: "./agent/hooks ./agent/installer ./agent/rpc ./agent/setup"}},
+	{name: "clusters", tier: core, seconds: 200, suite: e2e,
+		tests: rolloutTests + failoverTests + agentUpgradeTests},
+	{name: "beside release ee89409", tier: core, seconds: 35, suite: e2eIsolated,
+		tests: "AgentsOfTheReleaseBesideOurs", needs: "release=ee89409"},
+	{name: "beside release cb26b98", tier: core, seconds: 35, suite: e2eIsolated,
+		tests: "AgentsOfTheReleaseBesideOurs", needs: "release=cb26b98"},
+	{name: "Redis", tier: core, seconds: 100, suite: redisEngine, needs: "redis-releases redis-newer"},
+	{name: "PostgreSQL", tier: core, seconds: 240, suite: postgresEngine},
+	{name: "PostgreSQL on hosts", tier: core, seconds: 180, suite: postgresHosts, tests: "PostgreSQLOnHosts"},
+
+	{name: "PostgreSQL random on hosts", seconds: 240, suite: postgresHosts, tests: "PostgreSQLRandom",
+		covers: postgresCode + failoverCode + "test/lab/postgres_random"},
+	{name: "PostgreSQL from the release on hosts", seconds: 80, suite: postgresHosts,
+		tests: "PostgreSQLFromReleaseOnHosts", needs: "release=cb26b98",
+		covers: postgresCode + hostCode + "agent/state/ packaging/ test/lab/postgres_release"},
+	{name: "Redis loses its primary", seconds: 70, suite: e2eIsolated, needs: "redis-releases",
+		tests:  "RedisKeepsItsPromises TheClientFindsASecondPrimary ParametersOfRedis",
+		covers: redisCode + failoverCode + "test/e2e/redis test/e2e/parameters"},
+	{name: "hosts with systemd", seconds: 130, suite: hosts(3), tests: "HostsWithSystemd",
+		covers: hostCode + failoverCode + "packaging/ test/lab/site"},
+	{name: "PostgreSQL moves from Patroni on hosts", seconds: 120, suite: postgresHosts,
+		tests: "MovingFromPatroni", needs: "patroni",
+		covers: adoptionCode + "dbhooks/postgres/adopt agent/patroni/ docs/from-patroni test/lab/patroni"},
+	{name: "PostgreSQL adopted on hosts", seconds: 60, suite: postgresHosts, tests: "PostgreSQLIsAdoptedOnHosts",
+		covers: adoptionCode + postgresCode + "docs/postgresql test/lab/postgres_adopted"},
+	{name: "PostgreSQL upgrades on hosts", seconds: 150, suite: postgresHosts, tests: "PostgreSQLUpgradesOnHosts",
+		covers: postgresCode + "upgrade/ docs/postgresql-upgrades test/lab/postgres_upgrades"},
+	{name: "clusters of PostgreSQL", seconds: 70, suite: e2eAsNobody,
+		tests: "ClientsOfPostgreSQL DurabilityOfPostgreSQL", needs: "postgresql apt=haproxy apt=pgbouncer",
+		covers: postgresCode + "agent/guard/ configs/postgresql/ test/e2e/clients test/e2e/durability"},
+	{name: "Redis comes back", seconds: 50, suite: e2eIsolated, needs: "redis",
+		tests:  "RedisComesBackFromNothing RedisDataOfTheRelease AFullDiskMovesThePrimary",
+		covers: redisCode + "agent/plan/ test/e2e/together test/e2e/released test/e2e/full"},
+	{name: "demo", seconds: 110, command: "scripts/lab/demo demodb redis", needs: "redis-releases",
+		covers: "demo/ internal/sandbox/ apiserver/"},
+	{name: "adoption on hosts", seconds: 50, suite: hosts(3), tests: "Adoption",
+		covers: adoptionCode + redisCode + "test/lab/adopt"},
+	{name: "PostgreSQL made by hand on hosts", seconds: 60, suite: postgresHosts,
+		tests:  "AClusterMadeByHandIsAdoptedOnHosts",
+		covers: adoptionCode + "dbhooks/postgres/adopt test/lab/postgres_handmade"},
+	{name: "clients find the primary", seconds: 40, suite: e2eIsolated,
+		tests: "ClientsFindThePrimary", needs: "redis redis-clients",
+		covers: "agent/sentinel/ agent/guard/ configs/haproxy test/e2e/clients"},
+	{name: "alert rules", seconds: 10, suite: suite{packages: "./agent/telemetry"},
+		tests: "Promtool", needs: "apt=prometheus", covers: "agent/telemetry/ configs/"},
+	{name: "packages", seconds: 60, suite: suite{packages: "./packaging"},
+		skip: ".*Host .*Clones", needs: "packages", covers: "packaging/ configs/agent.yaml"},
+	{name: "packages on a host", seconds: 90, suite: insideHost("./packaging"),
+		tests: ".*Host", skip: "Dnf.* Removal.*", needs: "packages", covers: "packaging/ agent/setup/"},
+	{name: "members on hosts", seconds: 150, suite: hosts(5), tests: "MembersOnHosts", needs: "release=ee89409",
+		covers: memberCode + "agent/recover test/lab/members"},
+	{name: "packages as releases", seconds: 150, suite: hosts(3), tests: "ReleasesThatArePackages",
+		covers: installCode + "test/lab/packages test/lab/releases test/lab/refused"},
+	{name: "network cuts of Redis", seconds: 80, suite: e2eIsolated, tests: "NetworkCutsOfRedis",
+		needs: "redis-releases", covers: redisCode + failoverCode + "test/e2e/cuts"},
+	// The skipped test needs a real disk, and runs in the unit stage.
+	{name: "a host with systemd", seconds: 25, suite: insideHost("./systemd"),
+		skip: "StopWaitsForWhatIsWritten", covers: "systemd/"},
+	{name: "control groups", seconds: 5, suite: suite{packages: "./systemd"},
+		tests: ".*Cgroup.*", needs: "root", covers: "systemd/"},
+	{name: "the journal of a host", seconds: 10, suite: insideHost("./agent/telemetry"),
+		tests: "TheJournalOfAHost", covers: "agent/telemetry/journal"},
+	{name: "the lab itself", seconds: 60, suite: suite{packages: "./scripts/lab"},
+		needs: "image", env: "FERRYMAN_LAB_ITSELF=1", covers: "scripts/lab/"},
+
+	// Debian 12's pgBackRest does not support these versions.
+	{name: "PostgreSQL 18", seconds: 240, suite: postgresEngine, skip: ".*PgBackRest.*",
+		needs: "postgresql=18", covers: postgresCode},
+	{name: "PostgreSQL 17", seconds: 240, suite: postgresEngine, skip: ".*PgBackRest.*",
+		needs: "postgresql=17", covers: postgresCode},
+	{name: "Redis 8.0", seconds: 70, suite: redisEngine, skip: ".*BetweenBuilds .*AcrossReleases",
+		needs: "redis-releases redis-newer=redis-8.0", covers: redisCode},
+	{name: "Valkey 8.1", seconds: 70, suite: redisEngine, skip: ".*BetweenBuilds .*AcrossReleases",
+		needs: "redis-releases redis-newer=valkey-8.1", covers: redisCode},
+	{name: "Redis with race detector", seconds: 90, suite: redisEngine, skip: ".*BetweenBuilds .*AcrossReleases",
+		needs: "redis-releases", flags: "-race", env: "CGO_ENABLED=1", covers: redisCode},
+	{name: "PostgreSQL layouts on hosts", seconds: 120, suite: postgresHosts, tests: "PostgreSQLLayoutsOnHosts",
+		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes agent/setup/ test/lab/postgres_layout"},
+	{name: "PostgreSQL hooks on hosts", seconds: 90, suite: postgresHosts, tests: "HooksOnHosts",
+		covers: "agent/hook configs/ test/lab/hooks"},
+	{name: "units of PostgreSQL", seconds: 80, suite: postgresHosts, tests: "UnitsOfPostgreSQL",
+		covers: hostCode + "dbhooks/exec/ test/lab/postgresql"},
+	{name: "units on hosts", seconds: 90, suite: hosts(3), tests: "UnitsOnHosts",
+		covers: hostCode + "test/lab/units"},
+	{name: "hosts that are seen", seconds: 90, suite: hosts(3), tests: "HostsThatAreSeen",
+		covers: "agent/telemetry test/lab/seen"},
+	{name: "hosts on bad networks", seconds: 150, suite: hosts(3), tests: "HostsOnBadNetworks",
+		covers: "agent/lease agent/cluster/ agent/rpc/ test/lab/networks"},
+	{name: "network cuts", seconds: 180, suite: e2eIsolated, tests: "NetworkCuts",
+		covers: failoverCode + "test/e2e/cuts test/e2e/lan"},
+	{name: "faults in all pairs", seconds: 240, suite: e2eIsolated, env: long,
+		tests:  "FaultsInPairs ReadsAndWritesAreThoseOfOneRegister",
+		covers: failoverCode + "test/e2e/pairs test/e2e/linear"},
+	{name: "agents on hosts", seconds: 240, suite: hosts(3), tests: "AgentsOnHosts",
+		covers: launchCode + "test/lab/agents"},
+	{name: "agents of an older format", seconds: 90, suite: hosts(3), tests: "AgentsOfAnOlderFormat",
+		covers: launchCode + "agent/state/command test/lab/agents"},
+	{name: "a newer package on hosts", seconds: 90, suite: hosts(3), tests: "ANewerPackageOnHosts",
+		needs: "deb=next", covers: launchCode + "packaging/ test/lab/newer"},
+	{name: "archives as releases", seconds: 240, suite: hosts(3), tests: "ReleasesThatAreArchives",
+		needs: "redis-releases", covers: installCode + "test/lab/archives"},
+	{name: "external CA on hosts", seconds: 90, suite: hosts(3), tests: "AnAuthorityOfTheCompanyOnHosts",
+		covers: memberCode + "test/lab/authority"},
+	{name: "removal of a member", seconds: 70, suite: insideHost("./packaging"), tests: "RemovalOnAHost",
+		needs: "packages", covers: "packaging/"},
+	{name: "packages of dnf", seconds: 150, suite: insideHost("./packaging"), tests: "DnfOnAHost",
+		needs: "packages image=dnf", covers: installCode + "packaging/"},
+	{name: "packages of two clones", seconds: 150, suite: suite{packages: "./packaging"},
+		tests: "PackagesOfTwoClones", needs: "clones", covers: "packaging/build packaging/nfpm"},
+	{name: "write gaps of cuts", seconds: 120, suite: e2eIsolated, tests: "WriteGapsOfCuts",
+		needs: "redis", covers: "test/e2e/cuts"},
+	{name: "PostgreSQL figures on hosts", seconds: 150, suite: postgresHosts, tests: "FiguresOfFerryman",
+		covers: "test/lab/figures"},
+	{name: "PostgreSQL figures of Patroni on hosts", seconds: 270, suite: postgresHosts,
+		tests: "FiguresOfPatroni", needs: "patroni", covers: "test/lab/figures"},
+	{name: "agents and power cuts", seconds: 780, suite: hosts(3), tests: "AgentsAndPowerCuts",
+		covers: launchCode + "test/lab/cuts"},
+	{name: "PostgreSQL all scenarios on hosts", seconds: 780, suite: postgresHosts,
+		tests: "PostgreSQLOnHosts", env: long, covers: postgresCode + "test/lab/postgres_"},
+
+	{name: "fuzz", tier: manual, seconds: 420, command: "scripts/fuzz"},
+	{name: "simulation with new seeds", tier: manual, seconds: 330, suite: simulation, tests: "World",
+		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},
+	{name: "PostgreSQL all random actions on hosts", tier: manual, seconds: 600, suite: postgresHosts,
+		tests: "PostgreSQLRandom", env: "FERRYMAN_ACTIONS=all"},
+	// The failover tests are left out: their leases are too short for the race detector.
+	{name: "clusters with race detector", tier: manual, seconds: 600, suite: e2e,
+		tests: rolloutTests, flags: "-race", env: "CGO_ENABLED=1"},
+	{name: "repeated failovers", tier: manual, seconds: 900, suite: e2eIsolated, env: long,
+		tests: "PrimariesInARow RedisKeepsItsPromises", needs: "redis-releases"},
+	{name: "clients beside Redis Sentinel", tier: manual, seconds: 120, suite: e2eIsolated, env: long,
+		tests: "ClientsFindThePrimary", needs: "redis redis-clients"},
+	{name: "five hosts: systemd", tier: manual, seconds: 200, suite: hosts(5), tests: "HostsWithSystemd"},
+	{name: "five hosts: agents", tier: manual, seconds: 360, suite: hosts(5), tests: "AgentsOnHosts"},
+	{name: "five hosts: packages", tier: manual, seconds: 240, suite: hosts(5), tests: "ReleasesThatArePackages"},
+	{name: "five hosts: a newer package", tier: manual, seconds: 150, suite: hosts(5),
+		tests: "ANewerPackageOnHosts", needs: "deb=next"},
+}
