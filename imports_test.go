@@ -89,7 +89,7 @@ var folders = []struct {
 	{"test/internal/random", nil},
 
 	{"scripts/lab/delay", nil},
-	{"scripts/tally", nil},
+	{"scripts/stages", nil},
 }
 
 // modules says which folders may import each module of others. Tests may import any that is listed.
