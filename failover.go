@@ -107,11 +107,12 @@ func (s State) Preceding(history string) string {
 	return ""
 }
 
-// Holders are the members that may hold a write which the primary has
-// acknowledged: all with services but itself.
+// Holders returns the members that an acknowledged write may depend on: all that have services,
+// except the primary and those that are committed to be outside the synchronous set.
 func (s State) Holders() (ids []NodeID) {
 	for id, m := range s.Members {
-		if id != s.Primary.Node && !m.Witness && !m.Lost && len(m.Services) > 0 {
+		excluded := s.Primary.SyncReplicas > 0 && slices.Contains(s.Asynchronous, id)
+		if id != s.Primary.Node && !m.Witness && !m.Lost && len(m.Services) > 0 && !excluded {
 			ids = append(ids, id)
 		}
 	}
@@ -148,10 +149,19 @@ func (s State) CannotReplace(id NodeID) string {
 		return name + " has not said what it holds since " + s.Members[f.From].Name + " was fenced"
 	case len(survey[i].Blockers) > 0:
 		return name + ": " + survey[i].Blockers[0]
+	case s.barred(id):
+		return name + " is never promoted (nodeSettings)"
 	case f.By != "":
 		return ""
 	}
 	return s.holdsLess(survey, i)
+}
+
+// barred reports whether a member's settings exclude it from the current failover. The old primary
+// may keep its role, and an operator may name any member.
+func (s State) barred(id NodeID) bool {
+	f := s.Failover
+	return s.Format >= FormatControls && !s.Settings(id).Promotable() && id != f.From && id != f.To
 }
 
 // promoting tells that the newest promotion of the primary has not told how it
@@ -177,20 +187,30 @@ func (s State) stranded(h Held, survey []Held) bool {
 			sound++
 		}
 	}
-	if h.Node != s.Failover.From || h.Rank != 2 || s.Format < FormatKeys || sound < s.Required() {
+	if h.Node != s.Failover.From || s.Format < FormatKeys || sound < s.Required() {
 		return false
 	}
-	starts, failed := 0, false // since it last got its writes; one that is done may end in recovery
+	// A primary that was chosen and never became writable is still on the previous history. If
+	// that history's synchronous count did not carry over, only all holders together are safe.
+	neverWrote := s.Format >= FormatControls && h.Rank == 1 && s.Primary.History == "" &&
+		(s.Required() > 0 || sound == len(holders))
+	if h.Rank != 2 && !neverWrote {
+		return false
+	}
+	// Count since the last promotion. A successful start may still have exited during recovery.
+	starts, promotions, failed := 0, 0, false
 	for _, st := range s.Ledger {
 		switch {
 		case st.Node != h.Node || st.Service != s.Failover.Slot || st.Open():
 		case st.Op == OpStart:
 			starts, failed = starts+1, !st.Outcome.Done()
 		case st.Op == OpPromote && st.Outcome.Done():
-			starts, failed = 0, false
+			starts, promotions, failed = 0, 0, false
+		case st.Op == OpPromote && st.Outcome.Status != StatusCancelled && s.Format >= FormatControls:
+			promotions++
 		}
 	}
-	return failed || starts >= 2
+	return failed || starts >= 2 || promotions >= 2
 }
 
 // holdsLess says why the i-th of the survey may lack a write that was
@@ -198,11 +218,18 @@ func (s State) stranded(h Held, survey []Held) bool {
 func (s State) holdsLess(survey []Held, i int) string {
 	best, sync := survey[i], s.Primary.SyncReplicas > 0
 	name := func(h Held) string { return s.Members[h.Node].Name }
+	holders, passedOver := s.Holders(), 0
 	for _, h := range survey[:i] {
 		if s.stranded(h, survey) {
 			continue
 		}
-		if more := h.Rank != best.Rank || h.Position != best.Position; more && (sync || len(h.Blockers) == 0) {
+		switch ahead := h.Rank != best.Rank || h.Position != best.Position; {
+		case ahead && s.barred(h.Node):
+			// It counts as if it had not answered: the others must make the quorum.
+			if slices.Contains(holders, h.Node) {
+				passedOver++
+			}
+		case ahead && (sync || len(h.Blockers) == 0):
 			return name(h) + " holds more than " + name(best)
 		}
 	}
@@ -219,10 +246,10 @@ func (s State) holdsLess(survey []Held, i int) string {
 			}
 		}
 	}
-	if best.Node == s.Failover.From {
+	if best.Node == s.Failover.From && passedOver == 0 {
 		return "" // it holds all that it acknowledged itself
 	}
-	holders, answers := s.Holders(), 0
+	answers := 0
 	for _, h := range survey {
 		if slices.Contains(holders, h.Node) {
 			answers++
@@ -230,6 +257,9 @@ func (s State) holdsLess(survey []Held, i int) string {
 	}
 	if need := s.Required(); answers < need {
 		return fmt.Sprintf("%d of the %d members that may hold an acknowledged write have answered, and %d must", answers, len(holders), need)
+	}
+	if answers-passedOver < s.Required() {
+		return "a synchronous replica that is never promoted is ahead of " + name(best)
 	}
 	return ""
 }

@@ -24,6 +24,10 @@ type Node struct {
 	Switched string
 	// Down says why it does not count as available; empty when it does.
 	Down string
+	// Settings are the node's settings in the desired state.
+	Settings ferryman.NodeSettings
+	// Rejected is why the node recently failed a switchover's preflight. Successor skips it.
+	Rejected string
 }
 
 // Only is the node as if it ran that one of its services: what a passage is about. Without a slot
@@ -49,7 +53,8 @@ func (n Node) Name() string { return n.Member.Name }
 // else is wrong with it, such as a full disk.
 func (n Node) serves() bool {
 	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
-		return s.Instance.Running && (s.Instance.Streaming || s.Instance.Writable || s.Instance.Fenced)
+		return s.Instance.Running && (s.Instance.Streaming || s.Instance.Writable || s.Instance.Fenced ||
+			s.Instance.Unobservable != "")
 	})
 }
 

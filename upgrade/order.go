@@ -51,11 +51,11 @@ func TierOf(tiers []string, n Node) (place int) {
 }
 
 // Successor chooses the node that takes the primary's place in a planned
-// switchover: streaming and healthy, preferably carried already, then the one
-// that has most. It returns false when nobody qualifies now, with the reason.
+// switchover: streaming and healthy, preferably carried already, then by priority,
+// then the most advanced. It returns false when nobody qualifies now, with the reason.
 func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus, goal ferryman.Target) (Node, string, bool) {
 	var best Node
-	found, why := false, "there is no other node with services"
+	found, why := false, ""
 	score := func(n Node) []int64 {
 		s, _ := n.View.Status.Service(p.Slot)
 		carried, follower := int64(0), int64(0)
@@ -65,21 +65,23 @@ func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus,
 		if !n.Leader {
 			follower = 1
 		}
-		return []int64{carried, int64(s.Instance.Position >> 16), follower}
+		return []int64{carried, int64(n.Settings.FailoverPriority), int64(s.Instance.Position >> 16), follower}
 	}
 	for _, n := range nodes {
 		if n.ID() == p.Node || n.Member.Witness {
 			continue
 		}
-		if reason := CannotSucceed(n, p, primary); reason != "" {
-			why = reason
+		if reason := cmp.Or(CannotSucceed(n, p, primary), n.Rejected); reason != "" {
+			if why == "" || n.Settings.Promotable() {
+				why = reason
+			}
 			continue
 		}
 		if !found || slices.Compare(score(n), score(best)) > 0 {
 			best, found = n, true
 		}
 	}
-	return best, why, found
+	return best, cmp.Or(why, "there is no other node with services"), found
 }
 
 // CannotSucceed says why a node cannot become the primary in a planned
@@ -87,6 +89,8 @@ func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus,
 func CannotSucceed(n Node, p ferryman.Primary, primary ferryman.ServiceStatus) string {
 	s, ok := n.View.Status.Service(p.Slot)
 	switch {
+	case !n.Settings.Promotable():
+		return n.Name() + " is never promoted (nodeSettings)"
 	case n.Member.Want != ferryman.WantActive:
 		return n.Name() + " is wanted " + string(n.Member.Want)
 	case n.Carried:

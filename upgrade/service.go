@@ -170,7 +170,8 @@ func prove(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next)
 		return Next{Done: true}
 	}
 	next := do(ferryman.OpVerify)
-	if f.Primary.Epoch > 0 && !n.Primary && s.Slot == f.Primary.Slot && s.Instance.Streaming {
+	delayed := n.Settings.ApplyDelay > 0 // would replay the primary's position only after its delay
+	if f.Primary.Epoch > 0 && !n.Primary && s.Slot == f.Primary.Slot && s.Instance.Streaming && !delayed {
 		primary := f.PrimaryService.Instance
 		if s.Instance.History != primary.History { // one of the two reports is older than a promotion
 			return wait("catching-up", n.Name()+" streams, and is not seen in the primary's history yet")

@@ -18,7 +18,7 @@ func (x *situation) sync(replicas func(ferryman.Database) int) *ferryman.Sync {
 	to := &ferryman.Sync{Replicas: replicas(x.s.Accepted.Document.Database)}
 	for _, n := range x.serve {
 		for _, svc := range n.Member.Services {
-			if svc.Slot == x.s.Primary.Slot {
+			if svc.Slot == x.s.Primary.Slot && (n.Primary || n.Settings.Synchronous()) {
 				to.Of = append(to.Of, svc.Address)
 			}
 		}
@@ -34,7 +34,9 @@ func (x *situation) stays(st ferryman.Step) *ferryman.Sync {
 		if !primary.Traits.Can(ferryman.OpSync) {
 			return nil
 		}
-		to.Replicas = primary.Instance.SyncReplicas
+		if primary.Instance.Unobservable == "" {
+			to.Replicas = primary.Instance.SyncReplicas
+		}
 	}
 	return to
 }
@@ -44,7 +46,7 @@ func (x *situation) stays(st ferryman.Step) *ferryman.Sync {
 func durable(x *situation, p *proposal) {
 	n, ok := x.node(x.s.Primary.Node)
 	svc := x.primaryService()
-	if !ok || x.s.Accepted == nil || !n.View.Reachable || !svc.Instance.Writable || x.gaining(n.ID()) {
+	if !ok || x.s.Accepted == nil || !n.View.Reachable || !svc.Instance.Writable || x.gaining(n.ID()) || svc.Instance.Unobservable != "" {
 		return
 	}
 	db := x.s.Accepted.Document.Database
@@ -85,9 +87,49 @@ func (x *situation) confirm() (there int) {
 	primary := x.primaryService().Instance
 	for _, n := range x.serve {
 		s, ok := n.View.Status.Service(x.s.Primary.Slot)
-		if ok && !n.Primary && slices.Contains(primary.Replicas, s.Address) && (s.Instance.Streaming || !n.View.Reachable) && x.silent(n) < x.ttl().Std() {
+		streaming := s.Instance.Streaming || !n.View.Reachable || s.Instance.Unobservable != ""
+		if ok && !n.Primary && n.Settings.Synchronous() && slices.Contains(primary.Replicas, s.Address) && streaming && x.silent(n) < x.ttl().Std() {
 			there++
 		}
 	}
 	return there
+}
+
+// isSynchronous reports whether a replica's copy of a write counts toward durability: the replica
+// is in the committed synchronous set, and is not about to leave it.
+func (x *situation) isSynchronous(n upgrade.Node) bool {
+	if x.s.Primary.SyncReplicas > 0 && slices.Contains(x.s.Asynchronous, n.ID()) {
+		return false
+	}
+	return n.Settings.Synchronous() || x.s.Accepted.Document.Database.Durability == ""
+}
+
+// commitSyncSet keeps State.Asynchronous in line with the replicas that the primary waits for. A
+// member is left out only once enough others have every write that it may have confirmed.
+func commitSyncSet(x *situation, p *proposal) {
+	primary, in := x.s.Primary, x.primaryService().Instance
+	if !x.primaryIsHealthy() || in.SyncReplicas == 0 || x.s.Format < ferryman.FormatControls {
+		return
+	}
+	managed := x.s.Accepted != nil && x.s.Accepted.Document.Database.Durability != "" && in.SyncOf != nil
+	var excluded []ferryman.NodeID
+	for _, n := range x.nodes {
+		if n.Primary || n.Settings.Synchronous() || n.Member.Witness {
+			continue
+		}
+		counted := slices.ContainsFunc(n.Member.Services, func(s ferryman.Service) bool {
+			return slices.Contains(in.SyncOf, s.Address) || slices.Contains(in.SyncOf, "*")
+		})
+		switch {
+		case !managed:
+			p.wait("durability", n.ID(), "%s may act as a synchronous replica despite its nodeSettings: "+
+				"the synchronous set is managed only with database.durability", n.Name())
+		case !counted && (slices.Contains(x.s.Asynchronous, n.ID()) || x.holdAll("") >= in.SyncReplicas):
+			excluded = append(excluded, n.ID())
+		}
+	}
+	if in.SyncReplicas == primary.SyncReplicas && !slices.Equal(excluded, x.s.Asynchronous) {
+		p.move(ferryman.Transition{Kind: ferryman.MoveSyncReplicas, Node: primary.Node, Epoch: primary.Epoch,
+			SyncReplicas: primary.SyncReplicas, Asynchronous: excluded})
+	}
 }

@@ -27,7 +27,7 @@ const (
 
 // replaces begins a failover when the primary is lost.
 func (x *situation) replaces(p *proposal) bool {
-	why := x.lost()
+	why := x.lost(p)
 	if why == "" {
 		return false
 	}
@@ -44,78 +44,6 @@ func (x *situation) replaces(p *proposal) bool {
 	}
 	p.move(ferryman.Transition{Kind: ferryman.MoveBeginFailover, Node: x.s.Primary.Node, Reason: why})
 	return true
-}
-
-// lost says why the primary is to be replaced; empty while it is not. Most ways
-// to be lost end in one: its agent renews the lease no more.
-func (x *situation) lost() string {
-	if !x.enforced() || !x.automatic() || len(x.s.Holders()) == 0 {
-		return ""
-	}
-	n, ok := x.node(x.s.Primary.Node)
-	if !ok {
-		return ""
-	}
-	lease := x.s.Primary.Lease
-	// A shorter lease is asked for anew only after its holder has heard of it.
-	quiet := min(x.v.Lease.Quiet.Std(), x.steady())
-	if x.v.Lease.Epoch == x.s.Primary.Epoch && quiet >= lease.Length.Std() {
-		return fmt.Sprintf("its lease of %s was not renewed for %s%s", lease.Length, quiet.Round(time.Millisecond), colon(n.View.Error))
-	}
-	sw := x.s.Switchover // one that is committed only goes forward, to what may be lost by now
-	if !n.View.Reachable || sw != nil && !sw.Committed {
-		return ""
-	}
-	svc, down := x.primaryService(), x.unwell(n)
-	if x.works(n) && !svc.Instance.Writable && (unready(svc.Instance) || !svc.Instance.Running) {
-		if name := x.spared(); name != "" && down >= lease.Length.Std() {
-			return fmt.Sprintf("it %s, for %s by now, and %s has all that it had", svc.Instance.Work, down.Round(time.Second), name)
-		}
-		return ""
-	}
-	switch {
-	case svc.Instance.Running && !svc.Instance.Initialised:
-		return "it came up without its data" + colon(svc.Instance.Reason)
-	case svc.Instance.Running && !svc.Instance.Writable && x.behind(n.ID(), svc) != "":
-		return x.behind(n.ID(), svc)
-	}
-	if pg, carried := x.passages()[n.ID()]; carried && pg.Part == ferryman.PartDatabase {
-		return "" // what it is carried to may be what makes it run
-	}
-	idle := min(down, x.now.Sub(n.View.Moved)) // the time that its recovery took is not held against it
-	switch {
-	case ended(svc) && (!x.othersHold() || x.unrivalled()):
-	case ended(svc) && x.failedLast(n.ID(), svc.Slot, ferryman.OpStart):
-		return "its database ended (" + svc.Unit.Result + ") and could not be started again"
-	case ended(svc) && x.endedOften(n.ID(), svc):
-		return "its database ended again and again (" + svc.Unit.Result + ")"
-	case idle >= 2*lease.Length.Std() && !(svc.Instance.Running && svc.Instance.Writable): // of one that hangs the last answer stays
-		return fmt.Sprintf("it has not accepted writes for %s%s", down.Round(time.Millisecond), colon(svc.Instance.Reason))
-	}
-	return ""
-}
-
-// othersHold tells that a member beside the primary may have data. Where none has, to
-// replace a primary that ends would only keep it from being started, or carried to a
-// version that holds.
-func (x *situation) othersHold() bool {
-	return slices.ContainsFunc(x.s.Holders(), func(id ferryman.NodeID) bool {
-		svc, ok := x.v.Nodes[id].Status.Service(x.s.Primary.Slot)
-		return !ok || svc.Instance.Initialised
-	})
-}
-
-// unrivalled tells that the primary was just chosen, and that its disk holds more than any that
-// runs: another failover could only choose it again.
-func (x *situation) unrivalled() bool {
-	svc := x.primaryService()
-	if x.s.Primary.History != "" || !svc.Traits.TellsDown || svc.Instance.History == "" {
-		return false
-	}
-	return !slices.ContainsFunc(x.nodes, func(n upgrade.Node) bool {
-		in, ok := x.says(n)
-		return ok && !n.Primary && !x.more(svc.Instance, in)
-	})
 }
 
 // unwell is how long the primary has not been healthy, as far as this leader saw.
@@ -249,7 +177,8 @@ func (x *situation) survey(p *proposal, f *ferryman.Failover) bool {
 	}
 	if waiting && x.s.Required() > 0 && f.By == "" { // a person may take less than all, but never less than there is
 		best, why := x.candidate(f, x.s.Survey())
-		waiting = why != "" || best == f.From // which may have come up with less than it acknowledged
+		waiting = why != "" || best == f.From || // which may have come up with less than it acknowledged
+			x.awaitsHigherPriority(best, x.s.Survey())
 	}
 	if waiting {
 		p.wait("survey", "", "the failover asks the others what they hold")
@@ -268,6 +197,9 @@ func (x *situation) fuller(in ferryman.Instance) bool {
 // outdated tells that an instance may answer otherwise by now: it could not
 // become the primary, or is seen to hold something else than it said.
 func (x *situation) outdated(answer ferryman.Step, now ferryman.Instance) bool {
+	if x.lastClosed(answer.Node, answer.Service, ferryman.OpFollow, answer.ID) != nil {
+		return true // see catchUp
+	}
 	r := answer.Outcome.Result
 	old := x.now.Sub(answer.Outcome.Ended) >= surveyAgain || x.startedSince(answer) && !unready(now)
 	return old && (len(r.Blockers) > 0 || r.History != now.History || r.Position != now.Position)
@@ -330,6 +262,9 @@ func (x *situation) succeed(p *proposal, f *ferryman.Failover) {
 	if why == "" {
 		why = x.lagging(f, survey, best)
 	}
+	if why != "" && x.catchUp(p, f, survey) {
+		return
+	}
 	if why != "" {
 		p.wait("failover-candidate", "", "nobody can take the place of %s by itself: %s (%s); bring more nodes back, or accept the loss with `ferryman failover NODE --primary-is-dead`",
 			x.name(f.From), why, strings.Join(append(told, x.unheard(survey)...), "; "))
@@ -338,7 +273,7 @@ func (x *situation) succeed(p *proposal, f *ferryman.Failover) {
 	missing := ""
 	for _, h := range survey {
 		if h.Node == best {
-			missing = cmp.Or(x.lacks(h.History, h.Position), x.unsent(f, h, survey), x.unseen(h, survey))
+			missing = cmp.Or(x.lacks(h.History, h.Position), x.unsent(f, h, survey), x.passedOver(h, survey), x.unseen(h, survey))
 		}
 	}
 	if missing != "" {
@@ -351,37 +286,29 @@ func (x *situation) succeed(p *proposal, f *ferryman.Failover) {
 // candidate is the best that may become the primary, or why there is none. Of
 // equals the one that runs, does not lead Raft and is not being carried is taken.
 func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (best ferryman.NodeID, why string) {
-	score := -1
+	var score []int
+	var barred string
 	for _, h := range survey {
 		n, ok := x.node(h.Node)
 		if !ok || f.To != "" && h.Node != f.To || n.Member.Want == ferryman.WantMaintenance || n.Member.Lost {
 			continue
 		}
-		no := cmp.Or(x.s.CannotReplace(h.Node), x.shrunk(f, n, h), x.untold(f, h, survey), x.outdone(f, h, survey), x.older(f, h, survey))
+		no := cmp.Or(x.s.CannotReplace(h.Node), x.promotedByHand(f, h), x.shrunk(f, n, h), x.untold(f, h, survey), x.outdone(f, h, survey), x.older(f, h, survey))
 		if svc, _ := n.View.Status.Service(f.Slot); no == "" && x.s.Primary.Lease != nil {
 			no = svc.Unit.Unfit // it would wait for a lease that it does not ask for
+		}
+		if no != "" && !n.Settings.Promotable() {
+			barred = no
+			continue
 		}
 		if no != "" {
 			why = cmp.Or(why, no) // that of the one that holds most
 			continue
 		}
-		s := 0
-		if !n.Leader {
-			s++
-		}
-		if !n.Carried {
-			s += 2
-		}
-		if h.Node != f.From {
-			s += 4
-		}
-		if n.Member.Want == ferryman.WantActive {
-			s += 16 // one that leaves hands over what nobody else has
-		}
-		if _, up := x.says(n); up {
-			s += 8 // one that is down may come up with less than it said
-		}
-		if s > score {
+		_, up := x.says(n) // a stopped server may come up with less than it reported
+		s := []int{rank(n.Member.Want == ferryman.WantActive), rank(up), rank(h.Node != f.From),
+			n.Settings.FailoverPriority, rank(!n.Carried), rank(!n.Leader)}
+		if slices.Compare(s, score) > 0 {
 			best, score = h.Node, s
 		}
 		if f.By != "" {
@@ -391,7 +318,26 @@ func (x *situation) candidate(f *ferryman.Failover, survey []ferryman.Held) (bes
 	if best != "" {
 		return best, ""
 	}
-	return "", cmp.Or(why, "none of the others answers")
+	return "", cmp.Or(why, barred, "none of the others answers")
+}
+
+// rank orders true before false in a score.
+func rank(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// promotedByHand returns an objection if a replica is on a history on which it was fenced as a
+// stray primary. An operator who wants its data has to name it.
+func (x *situation) promotedByHand(f *ferryman.Failover, h ferryman.Held) string {
+	fence := x.lastDone(h.Node, f.Slot, ferryman.OpFence)
+	if h.Node == f.From || h.Node == f.To || x.s.Order(h.History) > 0 ||
+		fence == nil || h.History == "" || fence.Outcome.Result.History != h.History {
+		return ""
+	}
+	return fmt.Sprintf("%s is on history %s, which this cluster did not start", x.name(h.Node), h.History)
 }
 
 // untold says who has data and answered before it could tell which, where it takes that one to be
@@ -404,6 +350,10 @@ func (x *situation) untold(f *ferryman.Failover, h ferryman.Held, survey []ferry
 		case !slices.Contains(holders, o.Node):
 		case o.History == "" && len(o.Blockers) > 0 && svc.Instance.Initialised:
 			why = x.name(o.Node) + " may hold an acknowledged write, and cannot tell yet: " + o.Blockers[0]
+		case o.History != "" && o.Rank == 0 && x.s.Order(o.History) == 0 && svc.Instance.Initialised:
+			// Its position does not show how much it had confirmed before it branched off.
+			why = x.name(o.Node) + " may hold an acknowledged write, and is on a history that this cluster did not start"
+		case !x.s.Settings(o.Node).Promotable() && x.more(holds(o), holds(h)):
 		default:
 			told++
 		}
@@ -417,7 +367,8 @@ func (x *situation) untold(f *ferryman.Failover, h ferryman.Held, survey []ferry
 // outdone says who holds more than one that has the newest history and has not caught up
 // with where that began, or that the old primary does and runs. A person who names one takes it.
 func (x *situation) outdone(f *ferryman.Failover, h ferryman.Held, survey []ferryman.Held) string {
-	if from, _ := x.node(f.From); f.By == "" && x.unsent(f, h, survey) != "" && x.primaryService().Instance.Running && from.View.Reachable {
+	if from, _ := x.node(f.From); f.By == "" && x.unsent(f, h, survey) != "" && x.primaryService().Instance.Running && from.View.Reachable &&
+		!x.failsToPromote(f.From) {
 		return from.Name() + " runs, and holds more than " + x.name(h.Node)
 	}
 	if f.To != "" || x.truly(holds(h)).History == h.History {
@@ -458,24 +409,27 @@ func (x *situation) older(f *ferryman.Failover, h ferryman.Held, survey []ferrym
 	return ""
 }
 
-// lagging says whether the best lacks more than maxLagBytes, where replication
-// is asynchronous. A person who asks for the failover takes it.
+// lagging returns an objection if replication is asynchronous and best lacks more than maxLagBytes.
+// An operator who requests the failover accepts that.
 func (x *situation) lagging(f *ferryman.Failover, survey []ferryman.Held, best ferryman.NodeID) string {
-	if f.By != "" || x.s.Primary.SyncReplicas > 0 || best == f.From || x.s.Accepted == nil {
+	if f.By != "" || x.s.Primary.SyncReplicas > 0 || x.s.Accepted == nil {
 		return ""
 	}
 	var most, has uint64
-	if last := x.primaryService().Instance; last.History == x.s.Primary.History {
+	history := cmp.Or(x.s.Primary.History, x.s.Primary.Before)
+	if last := x.primaryService().Instance; last.History == history && best != f.From {
 		most = last.Position
 	}
 	for _, h := range survey {
 		if h.Node == best {
 			has = h.Position
+		} else if h.History == history && !x.s.Settings(h.Node).Promotable() {
+			most = max(most, h.Position)
 		}
 	}
-	limit := x.s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
-	if most > has && most-has > uint64(limit) {
-		return fmt.Sprintf("%s lacks %d of what %s had when it was seen last, and maxLagBytes is %s", x.name(best), most-has, x.name(f.From), limit)
+	if limit := x.maxLag(); most > has && most-has > uint64(limit) {
+		return fmt.Sprintf("%s lacks %d of what %s had when it was seen last, and maxLagBytes is %s",
+			x.name(best), most-has, x.name(f.From), limit)
 	}
 	return ""
 }
@@ -539,7 +493,7 @@ func (x *situation) needed(n upgrade.Node) string {
 func (x *situation) holdsMore(n upgrade.Node) string {
 	stay := 0
 	for _, o := range x.serve {
-		if o.ID() != n.ID() && !o.Primary {
+		if o.ID() != n.ID() && !o.Primary && x.isSynchronous(o) {
 			stay++
 		}
 	}
@@ -561,12 +515,12 @@ func (x *situation) holdsMore(n upgrade.Node) string {
 // holdAll counts those who stay, n aside, and hold all that the primary does.
 func (x *situation) holdAll(n ferryman.NodeID) (all int) {
 	primary := x.primaryService().Instance
-	if primary.History != x.s.Primary.History {
+	if primary.History != x.s.Primary.History || primary.Unobservable != "" { // its position is only a lower bound
 		return 0
 	}
 	for _, o := range x.serve {
 		if s, ok := o.View.Status.Service(x.s.Primary.Slot); ok && o.ID() != n && !o.Primary && o.View.Reachable && s.Instance.Streaming &&
-			s.Instance.History == primary.History && s.Instance.Position >= primary.Position {
+			x.isSynchronous(o) && s.Instance.History == primary.History && s.Instance.Position >= primary.Position {
 			all++
 		}
 	}

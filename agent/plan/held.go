@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"ferryman"
@@ -33,10 +34,13 @@ func (x *situation) more(a, b ferryman.Instance) bool {
 // a replica takes on the history of its primary before it has caught up.
 func (x *situation) truly(in ferryman.Instance) ferryman.Instance {
 	for _, st := range x.s.Ledger {
-		if st.Op == ferryman.OpPromote && st.Outcome.Done() && st.Outcome.Result.History == in.History && in.Position < st.Outcome.Result.Position {
-			in.History = cmp.Or(st.Args.History, x.s.Preceding(in.History), in.History)
-			return in
+		if st.Op != ferryman.OpPromote || !st.Outcome.Done() || st.Outcome.Result.History != in.History {
+			continue
 		}
+		if in.Position < st.Outcome.Result.Position {
+			in.History = cmp.Or(st.Args.History, x.s.Preceding(in.History), in.History)
+		}
+		break // later promotions only resumed this history after a restart
 	}
 	return in
 }
@@ -70,7 +74,7 @@ func (x *situation) spared() string {
 	w := x.v.Written
 	for _, n := range x.nodes {
 		if in, ok := x.says(n); ok && !n.Primary && w.Epoch == x.s.Primary.Epoch && in.History == w.History && in.Position >= w.Position &&
-			n.Member.Want == ferryman.WantActive && in.Refuses == "" {
+			n.Member.Want == ferryman.WantActive && in.Refuses == "" && n.Settings.Promotable() {
 			return n.Name()
 		}
 	}
@@ -103,39 +107,38 @@ func (x *situation) own() ferryman.Instance {
 	return in
 }
 
-// fullest is the member that holds most, if that is more than the primary does.
+// fullest returns the most advanced member, if it is ahead of the primary. That is a member which is
+// never promoted only if its data cannot be done without.
 func (x *situation) fullest() (best upgrade.Node, found bool) {
 	most := x.own()
-	for _, n := range x.nodes {
-		in, ok := x.says(n)
-		if !ok || n.Primary || n.Member.Witness || n.Member.Lost {
-			continue
-		}
-		same := found && in.History == most.History && in.Position == most.Position
-		if x.more(in, most) || same && preferred(n, best) {
-			best, most, found = n, in, true
+	// The failover that chose the primary has already judged the nodes that it passed over.
+	start := x.lastDone(x.s.Primary.Node, x.s.Primary.Slot, ferryman.OpStart)
+	judged := x.s.Primary.History == "" && (start == nil || !start.Outcome.Ended.After(x.s.Primary.Since))
+	for _, promotable := range []bool{true, false} {
+		for _, n := range x.nodes {
+			in, ok := x.says(n)
+			switch {
+			case !ok || n.Primary || n.Member.Witness || n.Member.Lost || n.Settings.Promotable() != promotable:
+			case judged && (!promotable || x.failsToPromote(n.ID())), x.mayPassOver(n, most):
+			case x.more(in, most),
+				found && promotable && in.History == most.History && in.Position == most.Position && preferred(n, best):
+				best, most, found = n, in, true
+			}
 		}
 	}
 	return best, found
 }
 
-// preferred is the choice between two that hold the same.
+// preferred reports whether a is a better primary than the equally advanced b.
 func preferred(a, b upgrade.Node) bool {
-	rank := func(n upgrade.Node) (r int) {
-		if n.Member.Want == ferryman.WantActive {
-			r += 4
-		}
-		for _, s := range n.View.Status.Services {
-			if s.Instance.Refuses == "" && s.Unit.Unfit == "" {
-				r += 2
-			}
-		}
-		if !n.Leader {
-			r++
-		}
-		return r
+	score := func(n upgrade.Node) []int {
+		unfit := slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+			return s.Instance.Refuses != "" || s.Unit.Unfit != ""
+		})
+		return []int{rank(n.Member.Want == ferryman.WantActive), rank(!unfit),
+			n.Settings.FailoverPriority, rank(!n.Leader)}
 	}
-	return rank(a) > rank(b)
+	return slices.Compare(score(a), score(b)) > 0
 }
 
 // yields hands the epoch of a primary that came up with less than another holds to
@@ -163,13 +166,15 @@ func (x *situation) yields(p *proposal, n upgrade.Node) bool {
 	need, heard := x.s.Required(), 0
 	for _, id := range x.s.Holders() {
 		if o, ok := x.node(id); ok {
-			if _, ok := x.says(o); ok {
+			if in, ok := x.says(o); ok && (in.Unobservable == "" || in.History != "") {
 				heard++
 			}
 		}
 	}
 	leaves := to.Member.Want == ferryman.WantLeaving // then it is the primary until the others have what it holds
 	switch {
+	case !to.Settings.Promotable():
+		p.wait("primary-behind", n.ID(), "%s, but is never promoted; change its nodeSettings, or %s", why, take)
 	case to.Member.Want == ferryman.WantMaintenance, leaves && x.s.Format < ferryman.FormatKeys:
 		p.wait("primary-behind", n.ID(), "%s, which is wanted %s; end that, or %s", why, to.Member.Want, take)
 	case heard < need:
@@ -198,7 +203,7 @@ func (x *situation) better(sw *ferryman.Switchover, fenced ferryman.Result) stri
 	to, _ := x.node(sw.To)
 	next, _ := x.says(to)
 	for _, n := range x.nodes {
-		if in, ok := x.says(n); ok && n.ID() != sw.From && n.ID() != sw.To && x.more(in, own) && x.more(in, next) {
+		if in, ok := x.says(n); ok && n.ID() != sw.From && n.ID() != sw.To && x.more(in, own) && x.more(in, next) && !x.mayPassOver(n, next) {
 			return fmt.Sprintf("%s holds %s, and %s was fenced with %s", n.Name(), holding(in), x.name(sw.From), holding(own))
 		}
 	}
@@ -227,12 +232,10 @@ func (x *situation) unseen(next ferryman.Held, survey []ferryman.Held) string {
 	if x.v.Written.Epoch == x.s.Primary.Epoch {
 		return ""
 	}
-	heard, most, proven := 0, true, false
+	heard, most, proven := x.answeredHolders(survey), true, false
 	for _, h := range survey {
 		most = most && !x.more(holds(h), holds(next))
-		if h.Node != x.s.Primary.Node {
-			heard++
-		} else if !x.more(holds(next), holds(h)) {
+		if h.Node == x.s.Primary.Node && !x.more(holds(next), holds(h)) {
 			proven = true
 		}
 	}

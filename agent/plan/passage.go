@@ -78,7 +78,9 @@ func later(a, b time.Time) time.Time {
 // facts are what the next operation on a node depends on, with what was tried there since a step
 // id.
 func (x *situation) facts(n upgrade.Node, goal ferryman.Goal, since uint64) upgrade.Facts {
-	can := len(x.serve) > 1
+	can := len(x.serve) > 1 && slices.ContainsFunc(x.serve, func(o upgrade.Node) bool {
+		return !o.Primary && o.Settings.Promotable()
+	})
 	if n.Primary && !can {
 		_, _, can = upgrade.Successor(x.nodes, x.s.Primary, x.primaryService(), goal.Target)
 	}

@@ -32,6 +32,7 @@ func primary(x *situation) (p proposal) {
 		record(x, &p)
 		relieve(x, &p)
 		durable(x, &p)
+		commitSyncSet(x, &p)
 	}
 	leases(x, &p)
 	return p
@@ -101,14 +102,18 @@ func revive(x *situation, p *proposal) {
 		p.wait("primary-lost", n.ID(), "the primary %s does not answer for %s; it is replaced when its lease has run out", n.Name(), x.silent(n).Round(time.Second))
 	case !n.View.Reachable:
 		p.wait("primary-lost", n.ID(), "the primary %s does not answer (failover is manual): bring its host back, or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
-	case ended(svc) && x.unrivalled():
-		p.wait("primary-down", n.ID(), "the primary %s is down and holds more than any that runs: mend what keeps it from starting, or accept the loss with `ferryman failover NODE --primary-is-dead`", n.Name())
+	case mayBeServing(svc.Instance) && x.s.Primary.History != "":
+		p.wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s", n.Name(), svc.Instance.Unobservable)
 	case !svc.Instance.Running || svc.Instance.Writable && svc.Instance.Adoption == nil: // an adopted one has writes, and has to learn whose it is
 	case unready(svc.Instance):
 		p.wait("working", n.ID(), "the primary %s %s; it accepts writes after that", n.Name(), svc.Instance.Work)
 	case !svc.Instance.Writable && x.yields(p, n): // of one that writes, the others are only seen later
 	case !svc.Instance.Initialised:
 		p.wait("primary-empty", n.ID(), "the primary %s has no database any more; restore its data directory from a backup or from what was set aside", n.Name())
+	case x.onForeignHistory(svc):
+		p.wait("foreign-history", n.ID(), "the primary %s is on history %s, which this cluster did not start, and is not promoted; "+
+			"to keep these data run `ferryman pause` and `ferryman resume --authoritative %[1]s --yes`, otherwise `ferryman failover NODE --primary-is-dead`",
+			n.Name(), svc.Instance.History)
 	case confirms < x.s.Primary.SyncReplicas: // it came up with other parameters: committed before a write is acknowledged by them
 		p.move(ferryman.Transition{Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: x.s.Primary.Epoch, SyncReplicas: confirms})
 	case fenced:
@@ -116,6 +121,24 @@ func revive(x *situation, p *proposal) {
 	default:
 		x.resumes(p, n, ferryman.OpPromote)
 	}
+}
+
+// onForeignHistory reports whether the primary's data are on a history that no promotion by this
+// cluster can have started. An engine that does not read its history from disk may invent one at
+// every start, so it is not judged.
+func (x *situation) onForeignHistory(svc ferryman.ServiceStatus) bool {
+	history := svc.Instance.History
+	if !svc.Traits.TellsDown || x.s.Primary.History == "" || history == "" || x.s.Order(history) > 0 {
+		return false
+	}
+	unreported := false
+	for _, st := range x.tried(x.s.Primary.Node, svc.Slot, ferryman.OpPromote, 0) {
+		if st.Args.History == history {
+			return false
+		}
+		unreported = !st.Outcome.Done()
+	}
+	return !unreported
 }
 
 // relieve has a primary hand over that has its writes and answers them with errors,
@@ -175,6 +198,10 @@ func towards(x *situation, p *proposal, sw *ferryman.Switchover) {
 		giveUp("its successor left")
 		return
 	}
+	if !to.Settings.Promotable() {
+		giveUp(to.Name() + " is never promoted (nodeSettings)")
+		return
+	}
 	if elapsed := x.since(sw.Began); elapsed >= x.policy.SwitchoverTimeout.Std() {
 		giveUp("it took longer than switchoverTimeout " + x.policy.SwitchoverTimeout.String() + colon(x.mayStop(from).Reason))
 		return
@@ -197,7 +224,12 @@ func towards(x *situation, p *proposal, sw *ferryman.Switchover) {
 			p.wait(g.Code, sw.From, "the switchover stops the database of %s, and waits: %s", from.Name(), g.Reason)
 			return
 		}
-		if !x.quickStop(p, sw) {
+		passed, why := x.checkCandidate(p, sw, to)
+		if why != "" {
+			giveUp(why)
+			return
+		}
+		if checkpointed := x.quickStop(p, sw); !passed || !checkpointed {
 			return
 		}
 		p.step(ferryman.Step{Op: ferryman.OpFence, Node: sw.From, Service: sw.Slot, Attempt: 1, Deadline: x.heldUp(), Args: ferryman.Args{Epoch: x.s.Primary.Epoch}})

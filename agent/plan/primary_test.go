@@ -235,7 +235,7 @@ func TestSwitchover(t *testing.T) {
 	t.Run("forward", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"first the old primary is fenced", begun(), "fence n1 epoch 3", ""},
+			{"first the old primary is fenced", begun().checked(), "fence n1 epoch 3", ""},
 			{"the fence runs", begun().open(ferryman.OpFence, "n1", nil), "", "step"},
 			{"the successor is asked beforehand", keyed(begun().open(ferryman.OpFence, "n1", nil)), "verify n2 :0", "step"},
 			{"once", keyed(begun().open(ferryman.OpFence, "n1", nil).open(ferryman.OpVerify, "n2", nil)), "", "step"},
@@ -277,7 +277,7 @@ func TestSwitchover(t *testing.T) {
 			{"the proof failed", fenced(begun()).failed(ferryman.OpVerify, "n2", proof), "back-switchover", ""},
 			{"the old primary was seen to write more than its fence says", wrote(verified(begun()), 72), "back-switchover", ""},
 			{"switchoverTimeout", long(), "back-switchover", ""},
-			{"switchoverTimeout is the leader's own", newLeader(long()), "fence n1 epoch 3", ""},
+			{"switchoverTimeout is the leader's own", newLeader(long().checked()), "fence n1 epoch 3", ""},
 			{"writeBudget before the fence ended", begun().open(ferryman.OpFence, "n1", ago(5*time.Second)), "back-switchover", ""},
 			{"writeBudget before the proof", past(fenced(begun())), "back-switchover", ""},
 			{"writeBudget is the leader's own", newLeader(past(fenced(begun()))), "verify n2 h:71", ""},

@@ -60,6 +60,7 @@ func (x *situation) mend(p *proposal, n upgrade.Node, s ferryman.ServiceStatus) 
 	f := x.facts(n, want, x.started(n.ID(), s.Slot))
 	f.GivesWay = x.givesWay(n, s)
 	next := upgrade.Service(n, s, f)
+	next = x.escalate(p, n, s, next)
 	st := ferryman.Step{Op: next.Op, Node: n.ID(), Service: next.Service, Args: next.Args}
 	since := uint64(0)
 	switch {
@@ -83,7 +84,10 @@ func (x *situation) mend(p *proposal, n upgrade.Node, s ferryman.ServiceStatus) 
 	}
 	switch next.Op {
 	case ferryman.OpStart:
-		if x.flapping(p, n, s) || x.early(p, n, s) {
+		if x.dataReplaced(n, s) {
+			since = x.s.LastStep + 1 // earlier failures were those of the old data
+		}
+		if !x.dataReplaced(n, s) && x.flapping(p, n, s) || x.early(p, n, s) {
 			return
 		}
 		if !x.single && x.s.Overtaken() && x.s.Rollout.Supersedable() {
@@ -277,7 +281,7 @@ func (x *situation) initialise(p *proposal, n upgrade.Node, s ferryman.ServiceSt
 		}
 	}
 	begun := func(o ferryman.Step) bool { return o.Op == ferryman.OpInitialise && o.Open() }
-	if slices.ContainsFunc(x.s.Ledger, begun) || slices.ContainsFunc(p.steps, begun) {
+	if slices.ContainsFunc(x.s.Ledger, begun) || slices.ContainsFunc(p.steps, begun) || !x.mayBootstrap(p, n) {
 		return
 	}
 	x.again(p, st, 0)

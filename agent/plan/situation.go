@@ -31,7 +31,8 @@ func newSituation(s ferryman.State, v ferryman.View, now time.Time) *situation {
 	x.nodes = make([]upgrade.Node, 0, len(s.Members))
 	for id, m := range s.Members {
 		n := upgrade.Node{Member: m, View: v.Nodes[id], Suffrage: v.Raft[id], Leader: id == v.Self,
-			Primary: s.Primary.Epoch > 0 && s.Primary.Node == id, Carried: x.carried(id)}
+			Primary: s.Primary.Epoch > 0 && s.Primary.Node == id, Carried: x.carried(id),
+			Settings: s.Settings(id), Rejected: x.rejected(id)}
 		for _, st := range n.View.Status.Services {
 			if len(st.Traits.Tiers) > 0 { // else it has not told yet
 				x.tiers = st.Traits.Tiers
@@ -288,7 +289,8 @@ func (x *situation) lastDone(node ferryman.NodeID, service string, op ferryman.O
 // so are the stages of an agent and of a database, which are both the node's.
 func (x *situation) asked(st ferryman.Step, since uint64) []ferryman.Step {
 	return slices.DeleteFunc(x.tried(st.Node, st.Service, st.Op, since), func(o ferryman.Step) bool {
-		return o.Args.Alone != st.Args.Alone || st.Op == ferryman.OpStage && !o.Open() && (o.Args.Engine != st.Args.Engine || o.Args.Version != st.Args.Version)
+		return o.Args.Alone != st.Args.Alone || isCandidateCheck(o) != isCandidateCheck(st) ||
+			st.Op == ferryman.OpStage && !o.Open() && (o.Args.Engine != st.Args.Engine || o.Args.Version != st.Args.Version)
 	})
 }
 

@@ -294,6 +294,9 @@ func acts(d ferryman.Decision) string {
 			if a.From != "" {
 				text += " from " + a.From
 			}
+			if a.Force {
+				text += " force"
+			}
 			if a.Kill {
 				text += " kill"
 			}

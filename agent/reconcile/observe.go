@@ -112,7 +112,7 @@ func (t *term) saw(w *watch, seen sighting) {
 		switch {
 		case !now.HealthySince.IsZero():
 			now.DownSince = time.Time{}
-		case old.DownSince.IsZero():
+		case old.DownSince.IsZero(), wasUnobservable(old):
 			now.DownSince = seen.at
 		}
 		now.CaughtUp = w.prove(seen.status, t.Self, max(index, t.barrier), t.barrier, t.leader.Term())
@@ -200,4 +200,15 @@ func written(old ferryman.Written, p ferryman.Primary, seen sighting) ferryman.W
 		return ferryman.Written{Epoch: p.Epoch, History: in.History, Position: in.Position, At: seen.at}
 	}
 	return old
+}
+
+// wasUnobservable reports whether a server of the node was last seen alive but could not be queried,
+// and may have been serving writes. That time does not count toward a later outage.
+func wasUnobservable(v ferryman.NodeView) bool {
+	for _, svc := range v.Status.Services {
+		if in := svc.Instance; in.Running && in.Unobservable != "" && in.Role != ferryman.RoleReplica {
+			return true
+		}
+	}
+	return false
 }

@@ -129,6 +129,9 @@ func (a *applier) syncReplicas(t ferryman.Transition) error {
 			return refuse("step %d may change that", st.ID)
 		}
 	}
+	if err := a.setAsynchronous(t.Asynchronous); err != nil {
+		return err
+	}
 	a.s.Primary.SyncReplicas = t.SyncReplicas
 	a.event("primary", t.Node, 0, false, "each write that %s acknowledges is held by %d more", a.name(t.Node), t.SyncReplicas)
 	return nil

@@ -101,6 +101,8 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 		return refuse("%s is the primary already", a.name(to))
 	case !ok || !stays || m.Witness:
 		return refuse("%s cannot become the primary: it is no active node with services", a.name(to))
+	case a.s.Format >= ferryman.FormatControls && !a.s.Settings(to).Promotable():
+		return refuse("%s has neverPromote or applyDelay set; change its nodeSettings first", m.Name)
 	case a.s.Frozen != nil:
 		return refuse("the cluster is frozen by %s", a.s.Frozen.By)
 	}
@@ -188,6 +190,7 @@ func (a *applier) primary(t ferryman.Transition) error {
 		}
 	}
 	a.nextHistory("") // if it began none, nothing was written under that epoch's own
+	a.makeSynchronous(func(id ferryman.NodeID) bool { return id == t.Node })
 	holds := 0
 	if a.s.Accepted != nil { // it has all that was acknowledged, as that many others have, and is promoted under the same rule
 		holds = min(p.SyncReplicas, a.s.Accepted.Document.Database.Guarantees())

@@ -44,6 +44,7 @@ func (a *applier) step(st ferryman.Step) error {
 	if a.primarys(st) { // before it may come true; what holds afterwards is seen afterwards
 		a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, a.leaves(st))
 	}
+	a.widenSyncSet(st)
 	if st.Op == ferryman.OpRequestHosts {
 		a.s.HostRequest = &ferryman.HostRequest{Step: a.s.LastStep + 1, Total: st.Args.Total, Remove: st.Args.Remove, Lost: st.Args.Lost, At: a.at}
 	}
@@ -207,6 +208,8 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	switch {
 	case !o.Done():
 		a.event("step", st.Node, st.ID, o.Status != ferryman.StatusCancelled, "%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)
+	case st.Op == ferryman.OpPreflight && st.Args.Epoch > 0 && a.s.Format >= ferryman.FormatControls:
+		// The switchover or failover that asked reports the blockers.
 	case st.Op == ferryman.OpPreflight && len(o.Result.Blockers) > 0:
 		// Agents of before FormatKeys have no such event, and a lease has the number of the last
 		// one.

@@ -1,0 +1,48 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func TestRepairEscalates(t *testing.T) {
+	t.Parallel()
+	const follow, clone = "follow n2 epoch 3 from n1:5000", "clone n2 epoch 3 from n1:5000"
+	earlier := ago(2 * time.Minute)
+	thrice := func(x *sit, op ferryman.Op) *sit {
+		return x.failed(op, "n2", earlier).failed(op, "n2", earlier).failed(op, "n2", earlier)
+	}
+	stuck := func() *sit {
+		return calm(3).format3().down("n2", 10*time.Minute).instance("n2", func(in *instance) { in.Streaming, in.Healthy = false, false })
+	}
+	retried := func() *sit { return thrice(stuck(), ferryman.OpFollow) }
+	crashing := func() *sit { return thrice(stuck().stopped("n2"), ferryman.OpStart) }
+	damaged := func(x *sit) *sit {
+		return x.instance("n2", func(in *instance) { in.Initialised, in.Diverged = true, true })
+	}
+	rewinds := func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpRewind} }
+	cloned := func(x *sit) *sit { return x.did(ferryman.OpClone, "n2", earlier) }
+	older := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }
+	try(t, []row{
+		{"a short interruption", stuck().down("n2", time.Second), "", ""},
+		{"reconnect", stuck(), follow, "not-streaming"},
+		{"restart", retried(), "stop n2", "not-streaming"},
+		{"only once", retried().did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), follow, "not-streaming"},
+		{"not for an external cause", retried().blockers("login refused"), follow, "not-streaming"},
+		{"not while unobservable", retried().instance("n2", func(in *instance) { in.Unobservable = "login refused" }), "", ""},
+		{"not without a primary", retried().silent("n1", time.Second), "", ""},
+		{"a hung replica", stuck().instance("n2", func(in *instance) { in.Running = false }), "stop n2", ""},
+		{"a configuration error", crashing(), "start n2", "cannot-start"},
+		{"rewind while stopped", damaged(crashing()).service("n2", rewinds), "rewind n2", ""},
+		{"clone while stopped", damaged(crashing()), clone + " force", ""},
+		{"no clone without a primary", damaged(crashing()).silent("n1", time.Second), "start n2", ""},
+		{"start after the clone", cloned(damaged(crashing())), "start n2", ""},
+		{"rewinds that do not help", damaged(stuck()).service("n2", rewinds).did(ferryman.OpRewind, "n2", nil).did(ferryman.OpRewind, "n2", nil), clone, ""},
+		{"a clone that does not help", cloned(damaged(stuck())), clone + " force", ""},
+		{"beside older agents", older(cloned(damaged(stuck()))), clone, ""},
+		{"three clones", cloned(cloned(cloned(damaged(stuck())))), follow, "repair-exhausted"},
+		{"three preserved directories", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]ferryman.Aside, 3) }), "start n2", "repair-exhausted"},
+	})
+}

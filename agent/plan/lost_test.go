@@ -1,0 +1,69 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func (x *sit) format3() *sit { x.s.Format = ferryman.FormatControls; return x }
+
+func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
+	t.Parallel()
+	primary := func(change func(*instance)) *sit { return watched(3).down("n1", time.Hour).instance("n1", change) }
+	hung := func() *sit { return primary(func(in *instance) { in.Running, in.Writable = false, false }) }
+	standby := func() *sit { return primary(func(in *instance) { in.Writable, in.Role = false, ferryman.RoleReplica }) }
+	unobservable := func() *sit {
+		return primary(func(in *instance) { *in = instance{Running: true, Unobservable: "login refused"} })
+	}
+	promoting := func(d time.Duration) *sit {
+		return standby().open(ferryman.OpPromote, "n1", func(st *step) { st.Since, st.Deadline = t0.Add(-d), seconds(600) })
+	}
+	try(t, []row{
+		{"unobservable", sync(unobservable(), 1), "", "unobservable"},
+		{"unobservable, lease expired", unobservable().quiet(time.Minute), "begin-failover n1", ""},
+		{"hung, with a candidate", sync(hung(), 1), "begin-failover n1", ""},
+		{"hung, without the quorum", sync(hung(), 1).silent("n3", time.Second), "", "no-candidate"},
+		{"hung, replicas empty", empty(empty(hung(), "n2"), "n3"), "", "no-candidate"},
+		{"hung, replicas lag", hung().instance("n1", func(in *instance) { in.Position = 1 << 30 }), "", "no-candidate"},
+		{"it would be chosen again", standby().instance("n1", func(in *instance) { in.Position++ }), "promote n1 epoch 3", "no-candidate"},
+		{"slow promotion", promoting(time.Minute), "", "step"},
+		{"stuck promotion", promoting(2 * time.Minute), "begin-failover n1", ""},
+		{"just started", standby().did(ferryman.OpStart, "n1", nil), "promote n1 epoch 3", ""},
+	})
+}
+
+func TestChosenPrimaryThatNeverStarts(t *testing.T) {
+	t.Parallel()
+	chosen := func() *sit {
+		x := watched(3).stopped("n1").failed(ferryman.OpStart, "n1", nil).service("n1", func(s *ferryman.ServiceStatus) {
+			s.Traits.TellsDown, s.Instance = true, instance{Initialised: true, History: "h", Position: 75}
+		})
+		x.s.Primary.History, x.s.Primary.Before = "", "h"
+		return x
+	}
+	surveyed := fencedNow(sync(chosen(), 1).format3().failing(nil)).says("n1", "h", 75).says("n2", "h", 70).says("n3", "h", 70)
+	try(t, []row{
+		{"is replaced", sync(chosen(), 1).format3(), "begin-failover n1", ""},
+		{"by a replica", surveyed, "primary n3 lost epoch 4", ""},
+		{"not beside older agents", sync(chosen(), 1), "", "no-candidate"},
+		{"not while a replica is silent", chosen().format3().silent("n3", time.Second), "", "no-candidate"},
+		{"not beyond maxLagBytes", chosen().format3().instance("n1", func(in *instance) { in.Position = 1 << 30 }), "", "no-candidate"},
+	})
+}
+
+func TestForeignHistory(t *testing.T) {
+	t.Parallel()
+	restored := calm(3).service("n1", func(s *ferryman.ServiceStatus) {
+		s.Traits.TellsDown, s.Instance.Writable, s.Instance.History = true, false, "x"
+	})
+	forced := safe(3).silent("n3", 30*time.Second).did(ferryman.OpFence, "n2", func(st *step) { st.Outcome.Result.History = "x" })
+	forced.s.Failover.By = "operator"
+	try(t, []row{
+		{"the primary is not promoted on it", restored, "", "foreign-history"},
+		{"nor is a replica", safe(3).says("n2", "x", 99).says("n3", "h", 70), "primary n3 epoch 4", ""},
+		{"even by a forced failover", forced.says("n2", "x", 99), "", "failover-candidate"},
+		{"its answer is no part of the quorum", sync(safe(3), 1).says("n2", "x", 99).says("n3", "h", 70), "", "failover-candidate"},
+	})
+}

@@ -1,0 +1,56 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func (x *sit) set(settings ferryman.NodeSettings, names ...string) *sit {
+	return x.format3().document(func(d *ferryman.Document) {
+		d.NodeSettings = map[string]ferryman.NodeSettings{}
+		for _, name := range names {
+			d.NodeSettings[name] = settings
+		}
+	})
+}
+
+func TestNodeSettings(t *testing.T) {
+	t.Parallel()
+	never, first := ferryman.NodeSettings{NeverPromote: true}, ferryman.NodeSettings{FailoverPriority: 5}
+	delayed := ferryman.NodeSettings{ApplyDelay: seconds(3600)}
+	answered := func(n3 uint64) *sit { return safe(3).says("n2", "h", 70).says("n3", "h", n3) }
+	excluded := func(x *sit) *sit { x.s.Asynchronous = []ferryman.NodeID{"n3"}; return sync(x, 1) }
+	named := func(x *sit) *sit { x.s.Failover.By, x.s.Failover.To = "operator", "n3"; return x }
+	restarted := func() *sit {
+		return calm(3).set(never, "n3").instance("n1", func(in *instance) { in.Writable = false }).
+			instance("n3", func(in *instance) { in.Position++ })
+	}
+	leaves := func() *sit { return calm(3).member("n1", leaving).document(nodes(2)) }
+	updating := func(name string) *sit {
+		return calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, name)
+	}
+	blank := func() *sit { x := empty(unborn(), "n2"); x.s.Initialised = false; return x }
+	try(t, []row{
+		{"priority breaks a tie", answered(70).set(first, "n2"), "primary n2 epoch 4", ""},
+		{"priority loses no data", answered(71).set(first, "n2"), "primary n3 epoch 4", ""},
+		{"neverPromote, equal", sync(answered(70), 1).set(never, "n3"), "primary n2 epoch 4", ""},
+		{"neverPromote, ahead", answered(71).set(never, "n3"), "primary n2 lost epoch 4", ""},
+		{"neverPromote, far ahead", answered(1<<30).set(never, "n3"), "", "failover-candidate"},
+		{"neverPromote, ahead and synchronous", sync(answered(71), 1).set(never, "n3"), "follow n2 epoch 3 from n3:5000", "catching-up"},
+		{"the candidate is then asked again", sync(answered(71), 1).set(never, "n3").did(ferryman.OpFollow, "n2", nil), "preflight n2 alone", ""},
+		{"an operator may name it", named(answered(70)).set(never, "n3"), "primary n3 epoch 4", ""},
+		{"a delayed replica is passed over", excluded(answered(71)).set(delayed, "n3"), "primary n2 lost epoch 4", ""},
+		{"and not waited for", excluded(safe(3)).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "primary n2 epoch 4", ""},
+		{"until that is committed", sync(safe(3), 1).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "", "failover-candidate"},
+		{"a restarted primary reports what it lacks", restarted(), "want n3 active lost; promote n1 epoch 3", ""},
+		{"but drops no acknowledged write", sync(restarted(), 1), "", "primary-behind"},
+		{"switchover by priority", leaves().set(first, "n3"), "begin-switchover n3", ""},
+		{"switchover avoids neverPromote", leaves().set(never, "n2"), "begin-switchover n3", ""},
+		{"a rollout restarts the only promotable node in place", updating("n1").set(never, "n2", "n3"), "stop n1", ""},
+		{"a rollout does not wait for delayed replay", updating("n2").runs("n2", "2").set(delayed, "n2"), "verify n2 :0", ""},
+		{"bootstrap avoids neverPromote", blank().set(never, "n1"), "initialise n2", ""},
+		{"bootstrap by priority", blank().set(first, "n3"), "initialise n3", ""},
+	})
+}
