@@ -224,6 +224,8 @@ type Transition struct {
 	// old primary can run any more.
 	Expired      bool `json:"expired,omitempty"`
 	SyncReplicas int  `json:"syncReplicas,omitempty"`
+	// Asynchronous accompanies MoveSyncReplicas and replaces State.Asynchronous.
+	Asynchronous []NodeID `json:"asynchronous,omitempty"`
 	// History accompanies MoveHistory.
 	History string `json:"history,omitempty"`
 	// Maintenance accompanies MoveWant to maintenance.

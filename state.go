@@ -41,6 +41,9 @@ type State struct {
 	// Failovers are the times of the newest automatic failovers, oldest first; a
 	// person's failover request forgets them.
 	Failovers []time.Time `json:"failovers,omitempty"`
+	// Asynchronous are the members that do not count toward Primary.SyncReplicas: every
+	// acknowledged write is on that many of the others. It requires FormatControls.
+	Asynchronous []NodeID `json:"asynchronous,omitempty"`
 	// Histories are the newest that were begun before Primary.Before, oldest first.
 	Histories []string `json:"histories,omitempty"`
 

@@ -185,6 +185,7 @@ func successor(r ferryman.Report, named []string) (string, error) {
 
 func nodeOf(r ferryman.Report, m ferryman.Member) upgrade.Node {
 	n := upgrade.Node{Member: m, View: r.View.Nodes[m.ID], Suffrage: r.View.Raft[m.ID], Leader: m.ID == r.View.Self, Primary: m.ID == r.State.Primary.Node}
+	n.Settings = r.State.Settings(m.ID)
 	if r.State.Rollout.Open() {
 		_, n.Carried = r.State.Rollout.Passages[m.ID]
 	}
