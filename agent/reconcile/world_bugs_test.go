@@ -54,6 +54,14 @@ const (
 	freeFence    bug = "a fence that stops counts for nothing"
 	deafToDisk   bug = "nobody hears what a database that is down holds"
 
+	refusalIsDeath bug = "a server that refuses a login counts as hung"
+	killsPromotion bug = "a slow promotion counts as a failure"
+	needsNoHeir    bug = "the primary is fenced without a candidate"
+	clonesAnyway   bug = "every replica that fails is cloned"
+	neverForces    bug = "a clone is never forced"
+	excludesEarly  bug = "a member leaves the synchronous set while the primary still counts it"
+	ignoresDelay   bug = "a rollout waits for delayed replay"
+
 	anyOrder   bug = "tiers are carried in any order"
 	wholeGroup bug = "a group loses all of its members"
 	eachZone   bug = "a zone is taken down beside one that is short"
@@ -96,6 +104,27 @@ func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferry
 			n.Moved = time.Time{}
 			v.Nodes[id] = n
 		}
+	case w.plant == refusalIsDeath:
+		v = changed(v, func(in *ferryman.Instance) { in.Running = in.Running && in.Unobservable == "" })
+		if n := v.Nodes[s.Primary.Node]; n.DownSince.IsZero() {
+			n.DownSince = n.HealthySince
+			v.Nodes[s.Primary.Node] = n
+		}
+	case w.plant == killsPromotion:
+		s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), func(st ferryman.Step) bool {
+			return st.Open() && st.Op == ferryman.OpPromote
+		})
+	case w.plant == clonesAnyway:
+		v = changed(v, func(in *ferryman.Instance) { in.Diverged = in.Diverged || in.LastError != "" })
+	case w.plant == excludesEarly:
+		v = changed(v, func(in *ferryman.Instance) {
+			in.SyncOf = slices.DeleteFunc(slices.Clone(in.SyncOf), func(address string) bool {
+				return !s.Settings(w.byAddress(address).id).Synchronous()
+			})
+		})
+	case w.plant == ignoresDelay && s.Accepted != nil:
+		accepted := *s.Accepted
+		accepted.Document.NodeSettings, s.Accepted = nil, &accepted
 	case w.plant == allIsWell:
 		v = changed(v, func(in *ferryman.Instance) { in.Refuses = "" })
 	case w.plant == freeFence:
@@ -142,6 +171,12 @@ func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferry
 				d.Moves[i].Lease.Length = w.doc.Database.Failover.LeaseTTL
 			}
 		}
+	case needsNoHeir:
+		if slices.ContainsFunc(d.Waits, func(x ferryman.Wait) bool { return x.Code == "no-candidate" }) {
+			d.Moves = []ferryman.Transition{{Kind: ferryman.MoveBeginFailover, Node: s.Primary.Node}}
+		}
+	case neverForces:
+		d.Steps = slices.DeleteFunc(d.Steps, func(st ferryman.Step) bool { return st.Args.Force })
 	case neverStarts:
 		without(ferryman.OpStart)
 	case neverAsks:
@@ -301,6 +336,13 @@ func TestWorldFindsPlantedBugs(t *testing.T) {
 		{plant: byRecord, want: "I2"},
 		{plant: impatient, want: "I9"},
 		{plant: allIsWell, want: "I8"},
+		{plant: refusalIsDeath, want: "alive"},
+		{plant: killsPromotion, want: "alive"},
+		{plant: needsNoHeir, want: "candidate"},
+		{plant: clonesAnyway, want: "repair"},
+		{plant: neverForces, want: "I8"},
+		{plant: excludesEarly, want: "I2"},
+		{plant: ignoresDelay, want: "settings"},
 		{plant: wakesWriting, want: "I1", kind: kindStops},
 		{plant: freeFence, want: "I3", kind: kindStops},
 		{plant: deafToDisk, want: "I2", kind: kindStops},

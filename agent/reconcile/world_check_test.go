@@ -99,6 +99,9 @@ func (w *world) settleDown() {
 	w.faults = false
 	w.heal()
 	w.healDisks()
+	if w.doc.NodeSettings != nil {
+		w.setSettings(nil) // the only node with the data may be one that is never promoted
+	}
 	for _, n := range w.nodes {
 		n.cut = false
 		if !n.gone && (!n.alive || !n.agent) && n.wakes.IsZero() {
@@ -118,6 +121,7 @@ func (w *world) settleDown() {
 	}
 	w.settle()
 	w.restartAgents()
+	w.drill()
 }
 
 // settle waits for the world to become what the document says.

@@ -253,6 +253,9 @@ func (w *world) forgive(to, but *wnode, decided time.Time, what string) {
 		if o == to || o == but || !member || o.gone || o.db.there.IsZero() || decided.Sub(o.db.there) < 4*time.Second {
 			continue
 		}
+		if !w.state.Settings(o.id).Promotable() && (w.state.Required() == 0 || !slices.Contains(w.state.Holders(), o.id)) {
+			continue // an asynchronous copy that its settings rule out
+		}
 		if kept := len(lost) - len(missing(lost, o.db.log)); kept > 0 {
 			w.violated("I2", "%s %s without %d acknowledged writes, which %s holds, and that was there", to.name, what, kept, o.name)
 		}

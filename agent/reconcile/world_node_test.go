@@ -70,6 +70,7 @@ type wdb struct {
 	untold                bool           // it is down, and its disk does not tell how far it came
 	crashed               bool           // since it was started last
 	wkept
+	whealth
 }
 
 func (n *wnode) address() string { return n.name + ":5000" }
@@ -141,6 +142,7 @@ func (w *world) run(n *wnode, st ferryman.Step) {
 	if w.faults && w.rng.IntN(40) == 0 && st.Op != ferryman.OpExit && st.Op != ferryman.OpDepart {
 		r.fail = "an injected failure"
 	}
+	w.slowDown(r)
 	n.running[st.Service] = r
 	w.log("%s begins step %d: %s %s", n.name, st.ID, st.Op, st.Args.Version)
 	if w.auto {
@@ -212,16 +214,22 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 	if w.kind == kindGroups && st.Service != "" {
 		return w.effectOn(n, st)
 	}
+	if fail = w.applyDefect(n, st); fail != "" {
+		return res, fail, false
+	}
 	switch {
 	case st.Op == ferryman.OpFence && st.Args.Kill:
 		w.kill(n, st.Args.Epoch)
 		return res, "", false
-	case st.Op.ByEngine() && !d.running && !(w.kind == kindStops && answersDown(st)):
+	case st.Op.ByEngine() && !d.running && !st.Args.Force && !(w.kind == kindStops && answersDown(st)):
 		return res, "the database does not run", false
 	case st.Op.ByEngine() && (d.hung || w.loading(n)), w.unheld(n, st):
 		return res, "", true
 	case w.kind == kindStops && st.Op == ferryman.OpFence:
 		return w.fenceStops(n, st)
+	}
+	if st.Args.Sync != nil && st.Op != ferryman.OpPreflight {
+		d.syncOf = st.Args.Sync.Of
 	}
 	switch st.Op {
 	case ferryman.OpStage:
@@ -271,7 +279,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		}
 		d.epoch, d.held, d.fenced, d.writable, d.role, d.following, d.streaming = st.Args.Epoch, st.Args.Epoch, 0, true, ferryman.RolePrimary, "", false
 		d.named = true
-		d.next(fmt.Sprintf("h%d.%d", st.Args.Epoch, d.start))
+		w.beginHistory(n, st.Args.Epoch)
 		d.diverged, d.had = false, 0
 		w.gains(n, st)
 		res.Position, res.History = uint64(len(d.log)), d.history
@@ -301,6 +309,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		}
 		d.named, d.fenced, d.wasWritableWhenFenced = true, 0, false // a replica has no writes to get back
 		d.epoch, d.writable, d.role, d.following, d.diverged = st.Args.Epoch, false, ferryman.RoleReplica, st.Args.From, false
+		d.cascades, d.began = st.Rule == ferryman.RulePrimary, ""
 		w.stream(n)
 		return res, "", !d.streaming
 	case ferryman.OpFence:
@@ -323,6 +332,9 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		if st.Args.Version != "" && d.launched.Version != st.Args.Version {
 			return res, "another version", false
 		}
+		if st.Args.History != "" && st.Generation == w.doc.Generation && w.state.Settings(n.id).ApplyDelay > 0 {
+			w.violated("settings", "step %d waits for the delayed replica %s to replay", st.ID, n.name)
+		}
 		w.stream(n)
 		return res, "", st.Args.History != "" && !d.holds(st.Args.History, st.Args.Position)
 	}
@@ -334,11 +346,11 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 func (w *world) stream(n *wnode) {
 	d := &n.db
 	d.streaming = false
-	if !d.running || d.hung || d.following == "" || !n.alive || n.cut || w.loading(n) {
+	if !d.running || d.hung || d.following == "" || !n.alive || n.cut || w.loading(n) || d.defect.preventsStream() {
 		return
 	}
 	src := w.byAddress(d.following)
-	if src == nil || !src.alive || !w.linked(n, src) || !src.db.running || src.db.hung || src.db.following != "" || !src.db.initialised || w.loading(src) {
+	if src == nil || !src.alive || !w.linked(n, src) || !src.db.running || src.db.hung || src.db.following != "" && !d.cascades || !src.db.initialised || w.loading(src) {
 		return
 	}
 	if !prefix(d.log, src.db.log) {

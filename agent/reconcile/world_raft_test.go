@@ -252,7 +252,7 @@ func (w *world) ttl() time.Duration {
 
 func (w *world) status(n *wnode) ferryman.NodeStatus {
 	st := n.status()
-	st.Outcomes = w.outcomes(n)
+	st.Outcomes, st.Format = w.outcomes(n), w.formatOf(n)
 	if w.kind == kindGroups {
 		st.Services = w.shownGroups(n)
 		return st
@@ -273,5 +273,6 @@ func (w *world) status(n *wnode) ferryman.NodeStatus {
 		}
 		st.Problems = append(st.Problems, fmt.Sprintf("guard out %v", n.guard.out))
 	}
+	w.showHealth(n, &st.Services[0])
 	return st
 }

@@ -57,9 +57,12 @@ var (
 		"agents paused", "guards paused", "guards killed", "guards that killed", "databases hung", "cuts from the leader", "one-way cuts", "splits", "slow answers",
 		"mode changes in force", "lengths of the lease in force", "leases held", "leases expired", "leases waited out", "fence receipts",
 		"deposed leaders that answered", "failovers", "failovers by a person", "writes lost", "quiet restarts of agents",
-		"blackouts", "databases that came back older", "databases that loaded for long", "full disks", "writes lost with their disks"}
+		"blackouts", "databases that came back older", "databases that loaded for long", "full disks", "writes lost with their disks",
+		"formats raised", "logins refused", "slow promotions", "members out of the synchronous set", "restricted replicas ahead",
+		string(stuckReceiver), string(corruptLog), string(corruptData), string(badDisk), string(badConfig), string(firewalled),
+		string(badRecovery), string(handPromoted)}
 	triedWithMemory = []string{"databases that came back empty"}
-	triedWithStops  = []string{"fences that stopped", "fences of what was down"}
+	triedWithStops  = []string{"histories kept", "fences that stopped", "fences of what was down"}
 	triedWithGroups = []string{"databases without a group", "stops refused"}
 )
 

@@ -53,6 +53,7 @@ type world struct {
 	wfailover
 	wdisk
 	wgroups
+	wsettings
 	endsAt []wending
 }
 
@@ -68,14 +69,18 @@ func newWorld(seed uint64) *world {
 	w.automatic(seed)
 	w.makeDisks(seed)
 	w.layOut()
+	w.chooseSettings(seed)
 	first := w.host()
 	w.start(first)
 	w.raft[first.id] = ferryman.Voter
-	w.commit(state.Command{Bootstrap: &state.Bootstrap{Cluster: "world-1", Format: state.Format, Member: w.member(first)}})
+	w.commit(state.Command{Bootstrap: &state.Bootstrap{Cluster: "world-1", Format: w.format, Member: w.member(first)}})
 	w.doc = ferryman.Document{Nodes: 3, Database: ferryman.Database{Engine: "demodb", Version: "1"}, Rollout: ferryman.Policy{
 		Bake: ferryman.Duration(2 * time.Second), MinHealthy: ferryman.Duration(time.Second), StepDeadline: ferryman.Duration(40 * time.Second),
 		ProgressDeadline: ferryman.Duration(4 * time.Minute), SwitchoverTimeout: ferryman.Duration(20 * time.Second), WriteBudget: ferryman.Duration(8 * time.Second)}}
 	w.doc.Database.Failover = w.policy
+	if w.namedSync {
+		w.doc.Database.Durability = ferryman.DurabilityRequired
+	}
 	if w.kind == kindGroups {
 		w.doc.Nodes, w.doc.Rollout.MaxUnavailable = len(w.places), 1+w.rng.IntN(3)
 	}
@@ -137,6 +142,7 @@ func (w *world) commit(c state.Command) bool {
 	before := w.state
 	w.state = next
 	w.intends(before)
+	w.checkSettings(before)
 	w.beforehand(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
@@ -298,6 +304,7 @@ func (w *world) decide() {
 	}
 	cmd, d := w.batch(outcomes)
 	w.decision = d
+	w.checkFailoverStart(d, outcomes)
 	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
 		w.violated("why", "the plan does nothing and does not say why")
 	}
@@ -379,6 +386,7 @@ func (w *world) turn(step time.Duration) {
 	w.write()
 	if w.faults {
 		w.trouble()
+		w.healthTrouble()
 	}
 	w.elect()
 	w.arrive()
@@ -406,7 +414,7 @@ func (w *world) write() {
 		for _, r := range w.nodes {
 			if r.db.following == n.address() && w.rng.IntN(3) > 0 {
 				w.stream(r)
-				acked = acked || r.db.streaming && len(r.db.log) == len(d.log)
+				acked = acked || r.db.streaming && len(r.db.log) == len(d.log) && w.confirms(n, r)
 			}
 		}
 		if acked || w.auto && w.sync == 0 {

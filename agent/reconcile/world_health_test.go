@@ -1,0 +1,153 @@
+package reconcile_test
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// defect is a lasting reason why a server does not work.
+type defect string
+
+const (
+	stuckReceiver defect = "stuck receivers"     // a restart fixes it
+	corruptLog    defect = "corrupt logs"        // cannot stream; a forced clone fixes it
+	corruptData   defect = "corrupt data"        // cannot start; a forced clone fixes it
+	badDisk       defect = "bad disks"           // cannot start, not even after a clone
+	badConfig     defect = "bad configurations"  // cannot start
+	firewalled    defect = "firewalled replicas" // cannot stream
+	badRecovery   defect = "failing recoveries"  // exits when it is promoted
+	handPromoted  defect = "promotions by hand"  // writable on a history of its own
+)
+
+// whealth is what is wrong with a database besides crashes and hangs.
+type whealth struct {
+	defect       defect
+	clones       int       // since the defect appeared
+	refusesLogin time.Time // until then
+	began        string    // the history that it last wrote as the primary
+	syncOf       []string
+	cascades     bool // it replicates from a replica
+}
+
+func (d defect) preventsStart() bool { return d == corruptData || d == badDisk || d == badConfig }
+func (d defect) inData() bool        { return d == corruptLog || d == corruptData || d == badDisk }
+func (d defect) preventsStream() bool {
+	return d == stuckReceiver || d == corruptLog || d == firewalled
+}
+
+// healthTrouble injects events that are harmless without Ferryman.
+func (w *world) healthTrouble() {
+	if !w.eventful {
+		return
+	}
+	switch w.dice.IntN(80) {
+	case 0:
+		n := w.nodes[w.dice.IntN(len(w.nodes))]
+		w.log("the database of %s refuses its agent's login", n.name)
+		w.struck["logins refused"]++
+		n.db.refusesLogin = w.now.Add(w.roll(time.Minute))
+	case 1:
+		w.changeSettings()
+	}
+}
+
+// slowDown makes some promotions take longer than two leases.
+func (w *world) slowDown(r *wstep) {
+	if w.eventful && w.faults && r.step.Op == ferryman.OpPromote && w.dice.IntN(4) == 0 {
+		w.struck["slow promotions"]++
+		r.ends = r.ends.Add(w.roll(20 * time.Second))
+	}
+}
+
+// showHealth adds defects, the synchronous set and refused logins to a status.
+func (w *world) showHealth(n *wnode, s *ferryman.ServiceStatus) {
+	d, in := &n.db, &s.Instance
+	if w.namedSync {
+		s.Traits.Ops, in.SyncOf = append(slices.Clip(s.Traits.Ops), ferryman.OpSync), d.syncOf
+	}
+	if w.eventful && n.id == w.state.Primary.Node && !in.Writable {
+		in.Healthy = false
+	}
+	if d.defect != "" {
+		in.Healthy, in.LastError = false, string(d.defect)
+		in.Diverged = in.Diverged || d.defect.inData()
+		in.Writable = in.Writable || d.defect == handPromoted
+	}
+	if in.Running && w.now.Before(d.refusesLogin) {
+		in.Unobservable, in.SyncOf = "login refused", nil
+		if in.Writable {
+			in.SyncReplicas = 0
+		}
+	}
+}
+
+// applyDefect lets an operation cure a server's defect, or returns why the defect makes it fail.
+func (w *world) applyDefect(n *wnode, st ferryman.Step) (fail string) {
+	d := &n.db
+	switch op := st.Op; {
+	case d.defect == "":
+	case op == ferryman.OpStop && d.defect == stuckReceiver, op == ferryman.OpFence && d.defect == handPromoted:
+		d.defect = ""
+	case op == ferryman.OpStart && d.defect.preventsStart(), op == ferryman.OpFollow && d.defect.preventsStream():
+		return string(d.defect)
+	case op == ferryman.OpPromote && d.defect == badRecovery:
+		d.crashed = true
+		n.stopDB()
+		return string(d.defect)
+	case op == ferryman.OpClone && d.defect != badRecovery:
+		if d.clones++; d.clones > 3 || !d.defect.inData() && !d.diverged && d.initialised {
+			w.violated("repair", "clone %d of %s is no remedy for %s", d.clones, n.name, d.defect)
+		}
+		if st.Args.Force && d.defect != badDisk {
+			d.defect = ""
+		}
+	}
+	return ""
+}
+
+// beginHistory starts a new history at a promotion. As in PostgreSQL, a restarted primary of the
+// kind that stops keeps its own, unless it has lost writes that another node received.
+func (w *world) beginHistory(n *wnode, epoch uint64) {
+	d := &n.db
+	lost := slices.ContainsFunc(w.nodes, func(o *wnode) bool {
+		_, branched := o.db.past[d.history]
+		return branched || o.db.history == d.history && !prefix(o.db.log, d.log)
+	})
+	if w.kind == kindStops && d.began == d.history && !lost {
+		w.struck["histories kept"]++
+		return
+	}
+	d.next(fmt.Sprintf("h%d.%d", epoch, d.start))
+	d.began = d.history
+}
+
+// checkFailoverStart checks a decision to fail over from a primary that still holds its lease,
+// against what the leader knew.
+func (w *world) checkFailoverStart(d ferryman.Decision, outcomes []ferryman.Outcome) {
+	p := w.state.Primary
+	i := slices.IndexFunc(d.Moves, func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveBeginFailover })
+	if i < 0 || d.Moves[i].Node != p.Node || w.state.Failover != nil || p.Lease == nil || w.view.Lease.Quiet >= p.Lease.Length {
+		return
+	}
+	candidate := false
+	for id, v := range w.view.Nodes {
+		svc, _ := v.Status.Service(p.Slot)
+		in := svc.Instance
+		if id == p.Node && in.Unobservable != "" && in.Writable {
+			w.violated("alive", "the primary only refuses a login, and is replaced: %s", d.Moves[i].Reason)
+		}
+		candidate = candidate || id != p.Node && v.Reachable && in.Initialised && w.state.Settings(id).Promotable()
+	}
+	if !candidate {
+		w.violated("candidate", "no node can be promoted, and the primary is fenced: %s", d.Moves[i].Reason)
+	}
+	for _, st := range w.state.Ledger {
+		ended := slices.ContainsFunc(outcomes, func(o ferryman.Outcome) bool { return o.Step == st.ID })
+		if st.Open() && !ended && st.Op == ferryman.OpPromote && st.Node == p.Node && w.now.Sub(st.Since) < 25*time.Second {
+			w.violated("alive", "a promotion is killed after %s", w.now.Sub(st.Since))
+		}
+	}
+}

@@ -1,0 +1,91 @@
+package reconcile_test
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/state"
+)
+
+// wsettings is the part of a world that has state formats, node settings and a synchronous set.
+type wsettings struct {
+	dice      *rand.Rand // separate, so that these draws do not shift the others
+	format    uint32     // of the agents that the cluster starts with
+	upgradeAt time.Time  // when the last of them knows the newest format
+	eventful  bool       // settings change, logins are refused and promotions are slow
+	namedSync bool       // durability is required, and the primary counts replicas by name
+}
+
+func (w *world) chooseSettings(seed uint64) {
+	w.dice, w.format = rand.New(rand.NewPCG(seed, 15)), state.Format
+	if w.dice.IntN(4) == 0 {
+		w.format = 1 + w.dice.Uint32N(state.Format-1)
+		w.upgradeAt = begin.Add(w.roll(4 * time.Minute))
+	}
+	if w.kind == kindGroups {
+		w.format = max(w.format, ferryman.FormatKeys) // format 1 has one service per node
+		return
+	}
+	w.eventful = w.dice.IntN(2) == 0
+	w.namedSync = w.eventful && w.sync > 0 && !w.volatile && w.format >= ferryman.FormatKeys
+}
+
+func (w *world) roll(limit time.Duration) time.Duration {
+	return time.Duration(w.dice.Int64N(int64(limit)))
+}
+
+// formatOf returns the newest format that a node's agent knows. Each of the first nodes knows one
+// more than the one before.
+func (w *world) formatOf(n *wnode) uint32 {
+	if !w.now.Before(w.upgradeAt) {
+		return state.Format
+	}
+	return min(state.Format, w.format+uint32(slices.Index(w.nodes, n)))
+}
+
+// changeSettings restricts one node and gives another a priority.
+func (w *world) changeSettings() {
+	if w.state.Format < ferryman.FormatControls {
+		return
+	}
+	choices := []ferryman.NodeSettings{
+		{}, {NeverPromote: true}, {NeverSynchronous: true}, {ApplyDelay: ferryman.Duration(time.Hour)},
+	}
+	settings := map[string]ferryman.NodeSettings{}
+	settings[w.nodes[w.dice.IntN(len(w.nodes))].name] = ferryman.NodeSettings{FailoverPriority: 1}
+	settings[w.nodes[w.dice.IntN(len(w.nodes))].name] = choices[w.dice.IntN(len(choices))]
+	w.setSettings(settings)
+}
+
+func (w *world) setSettings(settings map[string]ferryman.NodeSettings) {
+	w.log("node settings are %+v", settings)
+	w.struck["settings changed"]++
+	w.doc.NodeSettings = settings
+	w.publish()
+}
+
+// confirms reports whether the primary counts a replica's confirmation.
+func (w *world) confirms(primary, replica *wnode) bool {
+	return !w.namedSync || slices.Contains(primary.db.syncOf, replica.address())
+}
+
+// checkSettings checks a commit against the node settings and the state format.
+func (w *world) checkSettings(before ferryman.State) {
+	s := w.state
+	moved := before.Primary.Epoch > 0 && s.Primary.Node != before.Primary.Node
+	if moved && before.Unmanaged == nil && !before.Settings(s.Primary.Node).Promotable() {
+		w.violated("settings", "%s is never promoted, and became the primary", s.Primary.Node)
+	}
+	if len(s.Asynchronous) > len(before.Asynchronous) {
+		w.struck["members out of the synchronous set"]++
+	}
+	if s.Format > before.Format && before.Format > 0 {
+		w.struck["formats raised"]++
+	}
+	forced := func(st ferryman.Step) bool { return st.Args.Force }
+	if s.Format < ferryman.FormatControls && (s.Asynchronous != nil || slices.ContainsFunc(s.Ledger, forced)) {
+		w.violated("format", "the state has fields that agents of format %d reject", s.Format)
+	}
+}
