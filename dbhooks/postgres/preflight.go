@@ -45,6 +45,13 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 		if in.Replica && !in.streams() && !args.Alone {
 			block("it is not connected to a primary")
 		}
+		if in.Replica && st.From != "" && !args.Alone { // in a failover, any primary beats none
+			blockers, err := e.switchoverBlockers(ctx, st, c, args)
+			if err != nil {
+				return result, err
+			}
+			result.Blockers = append(result.Blockers, blockers...)
+		}
 	}
 	return result, nil
 }

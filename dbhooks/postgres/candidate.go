@@ -1,0 +1,182 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// lookupTime bounds each inquiry of a switchover's preflight that leaves this host.
+const lookupTime = time.Second
+
+// capacity is what decides whether a server can commit and serve standbys as the primary.
+type capacity struct {
+	MaxSenders, FreeSlots int
+	TLS, ReadOnly         bool
+	Listen                string
+	SyncNames             string
+	Senders               []struct{ Name, Host string }
+}
+
+const capacityQuery = `select json_build_object(
+	'maxSenders', current_setting('max_wal_senders')::int,
+	'freeSlots', current_setting('max_replication_slots')::int - (select count(*)
+		from pg_replication_slots where not starts_with(slot_name, '` + slots + `')),
+	'tls', current_setting('ssl')::bool, 'listen', current_setting('listen_addresses'),
+	'readOnly', exists (select from pg_file_settings
+		where lower(name) = 'default_transaction_read_only' and applied
+			and lower(setting) ~ '^(on|t|y|1)'),
+	'syncNames', current_setting('synchronous_standby_names'),
+	'senders', (select json_agg(json_build_object('name', application_name, 'host', host(client_addr)))
+		from pg_stat_replication))`
+
+// switchoverBlockers returns the reasons why this standby could not commit or serve the other
+// members after a promotion. Anything that cannot be determined is no reason.
+func (e *Engine) switchoverBlockers(
+	ctx context.Context, st state, c *client, args ferryman.Args,
+) ([]string, error) {
+	st, err := st.tell(args.Sync)
+	if err != nil {
+		return []string{err.Error()}, nil
+	}
+	data, err := e.data(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var own capacity
+	if err := c.ask(ctx, capacityQuery, &own); err != nil {
+		return nil, err
+	}
+	var rules hbaRules
+	if c.ask(ctx, hbaQuery, &rules) != nil { // the server keeps its rules if the file is unreadable
+		rules = nil
+	}
+	primary := e.primaryCapacity(ctx, st.From)
+	standbys := e.futureStandbys(st, primary)
+	blockers := slices.Concat(own.connectionBlockers(standbys), e.networkBlockers(own),
+		e.hbaBlockers(ctx, rules, own.TLS, standbys, primary))
+	if primary != nil {
+		blockers = append(blockers, own.commitBlockers(*primary, st.Sync.By, standbys)...)
+	}
+	if why := refuses(data); why != "" {
+		blockers = append(blockers, why)
+	}
+	return blockers, nil
+}
+
+// primaryCapacity returns nil if the primary cannot be queried.
+func (e *Engine) primaryCapacity(ctx context.Context, addr string) *capacity {
+	ctx, cancel := context.WithTimeout(ctx, lookupTime)
+	defer cancel()
+	c, err := e.reach(ctx, addr)
+	if err != nil {
+		return nil
+	}
+	defer c.Close()
+	var primary capacity
+	if c.ask(ctx, capacityQuery, &primary) != nil {
+		return nil
+	}
+	return &primary
+}
+
+// futureStandbys returns the primary and the other members that stream from it. Members that are
+// down lose nothing by a switchover.
+func (e *Engine) futureStandbys(st state, primary *capacity) []string {
+	standbys := []string{st.From}
+	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir) // without it, only the primary is known
+	for _, member := range cluster.Members {
+		if member != e.cfg.Address && member != st.From && primary.sourceOf(member).IsValid() {
+			standbys = append(standbys, member)
+		}
+	}
+	return standbys
+}
+
+// sourceOf returns the address from which member streams, or the zero value. c may be nil.
+func (c *capacity) sourceOf(member string) netip.Addr {
+	if c == nil {
+		return netip.Addr{}
+	}
+	for _, s := range c.Senders {
+		if addr, err := netip.ParseAddr(s.Host); err == nil && s.Name == member {
+			return addr.Unmap()
+		}
+	}
+	return netip.Addr{}
+}
+
+func (c capacity) connectionBlockers(standbys []string) (blockers []string) {
+	const agentSessions = 2 // this agent's, and that of a standby's agent while it reconnects
+	needed := len(standbys) + agentSessions
+	for _, s := range c.Senders {
+		if !strings.HasPrefix(s.Name, ownName) && !slices.Contains(standbys, s.Name) {
+			needed++
+		}
+	}
+	if c.MaxSenders < needed {
+		blockers = append(blockers, fmt.Sprintf("max_wal_senders is %d, but the members, the agents "+
+			"and the current replication clients need %d; raise it", c.MaxSenders, needed))
+	}
+	if c.FreeSlots < len(standbys) {
+		blockers = append(blockers, fmt.Sprintf("max_replication_slots leaves %d slots for the "+
+			"other members, which need %d; raise it or drop unused slots", c.FreeSlots, len(standbys)))
+	}
+	return blockers
+}
+
+// commitBlockers ignores settings that the primary shares: a switchover would not change them.
+func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []string) []string {
+	var blockers []string
+	if c.ReadOnly && !primary.ReadOnly {
+		blockers = append(blockers, "default_transaction_read_only is on here but off on the "+
+			"primary, so clients could not write; reset it and reload")
+	}
+	if managedSync || c.SyncNames == primary.SyncNames {
+		return blockers
+	}
+	needed, names := confirms(c.SyncNames)
+	receivers := slices.Clone(standbys)
+	for _, s := range c.Senders {
+		if !strings.HasPrefix(s.Name, ownName) {
+			receivers = append(receivers, s.Name)
+		}
+	}
+	for _, receiver := range receivers {
+		matches := func(name string) bool { return name == "*" || strings.EqualFold(name, receiver) }
+		if slices.ContainsFunc(names, matches) {
+			needed--
+		}
+	}
+	if needed > 0 {
+		blockers = append(blockers, fmt.Sprintf("synchronous_standby_names is %q, which the other "+
+			"members cannot satisfy, so commits would hang; reset it or set database.durability",
+			c.SyncNames))
+	}
+	return blockers
+}
+
+// networkBlockers finds what the agent does not notice while it uses a local connection.
+func (e *Engine) networkBlockers(own capacity) (blockers []string) {
+	if e.cfg.Extra[TLSCA] != "" && !own.TLS {
+		blockers = append(blockers, "ssl is off, but database.tls_ca_file makes the members "+
+			"require TLS; turn it on and reload")
+	}
+	isRemote := func(host string) bool {
+		host = strings.TrimSpace(host)
+		return host != "" && host != "localhost" && !net.ParseIP(host).IsLoopback()
+	}
+	host, _, _ := net.SplitHostPort(e.cfg.Bind())
+	if isRemote(host) && !slices.ContainsFunc(strings.Split(own.Listen, ","), isRemote) {
+		blockers = append(blockers, fmt.Sprintf("listen_addresses is %q, so the other members "+
+			"cannot connect; restart this server with `ferryman restart`", own.Listen))
+	}
+	return blockers
+}
