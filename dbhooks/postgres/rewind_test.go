@@ -223,8 +223,10 @@ func TestRewindWithTheArchive(t *testing.T) {
 	old.start()
 	old.answers("select count(*) from kv", "2")
 
-	with["restore_command"] = "cp " + archive + "/%f %p"
-	old.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
+	// Like the command that pgBackRest writes, this one fails if it is told the wrong directory.
+	command := `sh -c "test \$# = 0" sh --pg1-path=` + old.inData("") + ` && cp $ARCHIVE/%f %p`
+	old.ask("alter system set restore_command = '" + command + "'")
+	succeed(t, postgres.SaveEnvironment(old.cfg.Dir, []string{"ARCHIVE=" + archive}))
 	old.rejoins(ferryman.OpRewind, next, 2)
 	old.answers("select count(*) from kv", "1")
 }
