@@ -38,8 +38,9 @@ func (e *Engine) donor(ctx context.Context, primary *source, size ferryman.Bytes
 	return "", err
 }
 
-// baseBackup copies an instance, with the WAL that the copy needs.
-func (e *Engine) baseBackup(ctx context.Context, from string, to volumes) error {
+// baseBackup copies an instance, with the WAL that the copy needs. If slot is empty, the WAL is
+// streamed through a temporary slot.
+func (e *Engine) baseBackup(ctx context.Context, from, slot string, to volumes) error {
 	host, port, err := net.SplitHostPort(from)
 	if err != nil {
 		return err
@@ -62,6 +63,9 @@ func (e *Engine) baseBackup(ctx context.Context, from string, to volumes) error 
 	args := []string{"--pgdata=" + to.data(), "--host=" + host, "--port=" + port,
 		"--username=" + e.user(), "--no-password", "--wal-method=stream", "--checkpoint=fast",
 		"--no-manifest"}
+	if slot != "" {
+		args = append(args, "--slot="+slot)
+	}
 	escape := strings.NewReplacer("=", `\=`).Replace
 	for _, v := range to[1:] {
 		if v.link == walDir {

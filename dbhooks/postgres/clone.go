@@ -41,6 +41,9 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 			e.setDiverged("")
 			return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 		}
+		if err := e.checkOutrun(ctx, source); err != nil {
+			return result, err
+		}
 	}
 	if err := errors.Join(os.MkdirAll(e.cfg.Dir, 0o700), e.sweep(data)); err != nil {
 		return result, err
@@ -64,6 +67,7 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 		}
 	}
 	if err := c.copy(ctx, own); err != nil {
+		c.dropCloneSlot(ctx)
 		return result, err
 	}
 	// Hours may have passed, in which the slot was lost, or the primary.
@@ -83,10 +87,24 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	if c.restored { // the rest of its WAL is in the archive
 		at.place, _, err = backupStart(data, source.past.names)
 	}
-	// All of the slot's limit is for the time in which the copy replays its WAL. It does without.
-	_ = primary.advanceSlot(ctx, slot(e.cfg.Address), at.at)
+	c.recordCompletion(ctx, primary, at.at)
 	result.History, result.Position = at.history(), uint64(at.at)
 	return result, errors.Join(err, e.writeConfig(ctx, c.st, data))
+}
+
+// recordCompletion does the bookkeeping for a copy that has WAL up to end. The copy is usable even
+// if all of it fails.
+func (c *cloning) recordCompletion(ctx context.Context, primary *source, end lsn) {
+	for _, name := range []string{slot(c.cfg.Address), c.cloneSlot()} {
+		_ = primary.advanceSlot(ctx, name, end)
+	}
+	_, _ = c.trackArchive(ctx, primary.client, primary.past.place, nil)
+	record := c.lastClone()
+	record.CatchingUp, record.Fallback = true, ""
+	if c.cfg.Extra[CloneCommand] != "" && !c.restored {
+		record.Fallback = c.failures[0]
+	}
+	_ = c.saveClone(record)
 }
 
 // cloning is one clone that is under way.
@@ -128,7 +146,9 @@ func (c *cloning) copy(ctx context.Context, own place) error {
 		return nil
 	}
 	from := func(addr string) error {
-		return c.attempt(addr, func(to volumes) error { return c.baseBackup(ctx, addr, to) })
+		return c.attempt(addr, func(to volumes) error {
+			return c.baseBackup(ctx, addr, c.createCloneSlot(ctx, addr), to)
+		})
 	}
 	if donor != "" && from(donor) == nil {
 		return nil
@@ -183,7 +203,9 @@ func (c *cloning) attempt(origin string, fill func(volumes) error) error {
 	if err == nil {
 		err = errors.Join(removeFiles(to.data(), strayFiles...), c.forbidWrites(to.data()))
 	}
-	if err != nil {
+	if err == nil {
+		to.inheritGroup(c.here.data())
+	} else {
 		c.failures = append(c.failures, origin+" failed: "+strings.Join(strings.Fields(err.Error()), " "))
 	}
 	return err

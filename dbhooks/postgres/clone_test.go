@@ -272,9 +272,12 @@ func TestCloneFromPgBackRest(t *testing.T) {
 		restore: "it does not use $TABLESPACES", mapped: "restore_command does not fetch",
 	} {
 		n := newInstance(t, primary.cfg.Program, map[string]string{"clone_command": command})
-		n.must(ferryman.OpClone, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+		n.rejoins(ferryman.OpClone, primary, 1)
 		n.cameFrom(primary.cfg.Address + " (database.clone_command failed: " + why)
 		n.leftNoCopies(space)
+		n.tended("it warns of the fallback", func(in ferryman.Instance) bool {
+			return strings.Contains(strings.Join(in.Warnings, ""), why)
+		})
 	}
 }
 

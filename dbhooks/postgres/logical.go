@@ -25,6 +25,9 @@ func syncsSlots(primary []slotInfo) []setting {
 func standbysFirst(all []slotInfo, synchronous bool) []setting {
 	var there, away []string
 	for _, s := range all {
+		if s.isClone() {
+			continue
+		}
 		if s.ours() && s.Active {
 			there = append(there, s.Name)
 		} else if s.ours() {

@@ -11,6 +11,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres"
 )
 
 func (n *instance) signalPostmaster(sig syscall.Signal) {
@@ -140,4 +141,33 @@ func TestRewindCrashedServers(t *testing.T) {
 		n.answers(lost, "0")
 		n.answers("select pg_is_in_recovery()", "t")
 	}
+}
+
+// A limit that the user has set is respected, so repeated clones end in a diagnosis.
+func TestCloneOutrunByThePrimary(t *testing.T) {
+	t.Parallel()
+	primary, n := newInstance(t, server(t), nil).founds(), newInstance(t, server(t), nil)
+	setLimit := func(limit string) {
+		primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+			"max_slot_wal_keep_size": limit, "wal_keep_size": "0"}})
+	}
+	setLimit("1MB")
+	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
+	for range 2 {
+		n.must(ferryman.OpClone, from)
+		primary.recycles()
+	}
+	_, err := n.try(ferryman.OpClone, from)
+	failsWith(t, err, "raise max_slot_wal_keep_size")
+
+	setLimit("1GB")
+	n.must(ferryman.OpClone, from)
+	own := postgres.Slot(n.cfg.Address)
+	primary.ask("select pg_drop_replication_slot('" + own + "')") // as it is at 4 GB
+	primary.recycles()
+	n.start()
+	n.must(ferryman.OpFollow, from)
+	n.tended("the clone slot is dropped", func(ferryman.Instance) bool {
+		return primary.ask(slotNames) == own
+	})
 }

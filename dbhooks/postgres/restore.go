@@ -35,6 +35,9 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 	}
 	env := e.toolEnvironment("PGDATA="+to.data(), "TABLESPACES="+strings.Join(spaces, " "))
 	if err := runLong(ctx, &transcript{}, shell, env, "-c", command); err != nil {
+		if strings.Contains(err.Error(), "unable to set ownership") { // pgBackRest's wording
+			err = fmt.Errorf("%w; run `sudo ferryman setup` and restart the agent", err)
+		}
 		return err
 	}
 	begins, segment, err := backupStart(to.data(), primary.past.names)

@@ -132,6 +132,7 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 	here = slices.DeleteFunc(here, func(v volume) bool { // tablespaces that the source has not
 		return !exists(filepath.Join(target.data(), v.link))
 	})
+	target.inheritGroup(data)
 	if err := here.spare(st.Spare).moveTo(here); err != nil {
 		return errors.Join(failed, err)
 	}

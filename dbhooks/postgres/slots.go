@@ -49,7 +49,7 @@ type slotInfo struct {
 	Synced    bool   `json:"synced"`
 	Lost      bool   `json:"lost"`
 	Feedback  bool   `json:"feedback"`  // it holds vacuum back
-	Unbounded bool   `json:"unbounded"` // there is no limit, and that is not the user's wish
+	Unbounded bool   `json:"unbounded"` // the limit is off or raised, and not by the user
 }
 
 func (s slotInfo) ours() bool { return s.Type == "physical" && strings.HasPrefix(s.Name, slots) }
@@ -57,7 +57,7 @@ func (s slotInfo) ours() bool { return s.Type == "physical" && strings.HasPrefix
 func (c *client) slots(ctx context.Context) (all []slotInfo, err error) {
 	err = c.ask(ctx, `select coalesce(json_agg(s order by slot_name), '[]') from (
 		select *, wal_status = 'lost' as lost, xmin is not null or catalog_xmin is not null as feedback,
-			(select setting = '-1' and coalesce(sourcefile like '%/`+slotSettingsName+`', true)
+			(select coalesce(sourcefile like '%/`+slotSettingsName+`', setting = '-1')
 				from pg_settings where name = 'max_slot_wal_keep_size') as unbounded
 		from pg_replication_slots) s`, &all)
 	return all, err
@@ -90,12 +90,10 @@ func idleSince(all []slotInfo, before map[string]time.Time, now time.Time) map[s
 // spent tells that a slot without a reader does more harm than good: a new copy for one member is
 // better than a primary whose disk is full.
 func (s slotInfo) spent(end lsn, idle time.Duration, room *ferryman.Disk) bool {
-	var keeps ferryman.Bytes
-	if s.Restart > 0 && end > s.Restart {
-		keeps = ferryman.Bytes(end - s.Restart)
-	}
+	keeps := s.retained(end)
 	return s.Lost || idle >= keptFor || s.Feedback && idle >= keptWithFeedback ||
-		s.Unbounded && keeps > keptWAL || room != nil && room.Short() && keeps > room.Free
+		s.Unbounded && !s.isClone() && keeps > keptWAL ||
+		room != nil && room.Short() && keeps > room.Free
 }
 
 // dropSlots leaves those alone that have got a reader since they were looked at.

@@ -133,6 +133,20 @@ func (vs volumes) moveTo(to volumes) error {
 	return moveEntries(vs.data(), to.data(), only("global"))
 }
 
+// inheritGroup gives all files the group of dir, where permitted. The agent's unit has another group
+// than the server's, which would defeat group access to the data and end up in backups.
+func (vs volumes) inheritGroup(dir string) {
+	var want syscall.Stat_t
+	if syscall.Stat(dir, &want) != nil || int(want.Gid) == os.Getegid() {
+		return
+	}
+	for _, v := range vs {
+		_ = filepath.WalkDir(v.dir, func(path string, _ fs.DirEntry, _ error) error {
+			return os.Lchown(path, -1, int(want.Gid))
+		})
+	}
+}
+
 // holds says whether an entry of one of the volumes is a part of the database.
 func (vs volumes) holds(v volume, name, major string) bool {
 	switch v.link {

@@ -1,0 +1,235 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// With archive_mode=on, a standby marks every segment as archived on receipt, so the backlog of a
+// lost primary would never reach the archive. Standbys therefore track that backlog and retain it,
+// and a promoted standby queues these inherited segments for its own archiver.
+
+const archiveMarkName = "ferryman-archive.json"
+
+// archiveMark is what this node knew about the archive on one timeline.
+type archiveMark struct {
+	System   string `json:"system"`
+	Timeline uint32 `json:"timeline"`
+	// Unarchived is an LSN in the oldest segment that the primary had not archived. It is zero if
+	// this node was the primary.
+	Unarchived uint64 `json:"unarchived,omitempty"`
+	// Inherited is set while segments of earlier timelines may be queued.
+	Inherited bool `json:"inherited,omitempty"`
+}
+
+// archiver is the state of a server's WAL archiving.
+type archiver struct {
+	Standby     bool
+	Mode        string
+	Command     string
+	SegmentSize uint64
+	Oldest      string // the oldest queued segment, without its timeline
+	Failing     string // the file of the last attempt, if that failed
+}
+
+const archiverQuery = `select json_build_object('standby', pg_is_in_recovery(),
+	'mode', current_setting('archive_mode'), 'command', current_setting('archive_command'),
+	'segmentSize', pg_size_bytes(current_setting('wal_segment_size')),
+	'oldest', (select min(substr(name, 9, 16) collate "C") from pg_ls_dir('pg_wal/archive_status') name
+		where length(name) = 30 and right(name, 6) = '.ready'),
+	'failing', (select last_failed_wal from pg_stat_archiver
+		where last_failed_time > coalesce(last_archived_time, '-infinity')))`
+
+// trackArchive records how much of the WAL up to own the primary has archived. It returns the LSN
+// from which this standby should retain WAL, also on failure.
+func (e *Engine) trackArchive(
+	ctx context.Context, primary *client, own place, space *ferryman.Disk,
+) (lsn, error) {
+	var a archiver
+	if err := primary.ask(ctx, archiverQuery, &a); err != nil || a.Standby {
+		return own.at, err
+	}
+	if a.Mode == "off" {
+		return own.at, removeFiles(e.cfg.Dir, archiveMarkName)
+	}
+	from := own.at
+	var high, low uint64
+	if _, err := fmt.Sscanf(a.Oldest, "%8X%8X", &high, &low); err == nil {
+		from = min(from, lsn(high<<32+low*a.SegmentSize))
+	}
+	err := saveRecord(e.cfg.Dir, archiveMarkName, archiveMark{System: own.system,
+		Timeline: own.timeline, Unarchived: uint64(from) - uint64(from)%a.SegmentSize})
+	// The rest of the slot's limit is for the former primary's return after a failover.
+	retain := min(ferryman.Bytes(own.at-from), keptWAL/2)
+	if space != nil {
+		retain = min(retain, space.Free)
+	}
+	return own.at - lsn(retain), err
+}
+
+// archiveUpkeep is what one round of tendArchive leaves to the next.
+type archiveUpkeep struct {
+	failingSince time.Time // on inherited segments
+	gapChecked   time.Time
+}
+
+// tendArchive has a promoted server archive the segments that it inherited.
+func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
+	mark := loadRecord[archiveMark](e.cfg.Dir, archiveMarkName)
+	promoted := mark.Timeline < in.timeline
+	inherits := !in.Replica && mark.System == in.system && (promoted || mark.Inherited)
+	recheck := time.Since(e.upkeep.archive.gapChecked) >= gapCheckEvery && len(e.archiveGap()) > 0
+	if !inherits && !recheck {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, slotsTime)
+	defer cancel()
+	c, err := e.dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	q := archiveQueue{Engine: e, server: p}
+	if err := c.ask(ctx, archiverQuery, &q.archiver); err != nil {
+		return err
+	}
+	switch {
+	case q.Mode == "off":
+		return removeFiles(e.cfg.Dir, archiveMarkName, archiveGapName)
+	case !inherits:
+		return q.recheckGap(ctx)
+	case promoted:
+		err = q.enqueue(ctx, mark.inheritedSegments(branches(p.data, in.timeline), q.SegmentSize))
+	default:
+		err = q.skipRejected(ctx, q.queuedBefore(in.timeline))
+	}
+	if err != nil {
+		return fmt.Errorf("archive the former primary's WAL: %w", err)
+	}
+	return saveRecord(e.cfg.Dir, archiveMarkName, archiveMark{System: in.system,
+		Timeline: in.timeline, Inherited: len(q.queuedBefore(in.timeline)) > 0})
+}
+
+// inheritedSegments returns the complete segments of earlier timelines that may be unarchived,
+// oldest first. The segment in which a timeline ends is archived under the next timeline's name.
+func (m archiveMark) inheritedSegments(history []branch, size uint64) (segments []string) {
+	at := m.Unarchived
+	for _, b := range history {
+		if at == 0 && b.timeline == m.Timeline {
+			at = uint64(b.end)
+		}
+		for ; at != 0 && at/size < uint64(b.end)/size; at += size {
+			segments = append(segments, segmentName(b.timeline, lsn(at), size))
+		}
+	}
+	return segments
+}
+
+// archiveQueue is the archive_status directory of a running server.
+type archiveQueue struct {
+	*Engine
+	archiver
+	server *process
+}
+
+func (q archiveQueue) dir() string { return filepath.Join(q.server.data, walDir, "archive_status") }
+
+var readySegment = regexp.MustCompile(`^[0-9A-F]{24}\.ready$`)
+
+// queuedBefore returns the queued segments of earlier timelines, oldest first.
+func (q archiveQueue) queuedBefore(timeline uint32) (segments []string) {
+	for _, name := range entries(q.dir()) {
+		if readySegment.MatchString(name) && name < fmt.Sprintf("%08X", timeline) {
+			segments = append(segments, strings.TrimSuffix(name, ".ready"))
+		}
+	}
+	return segments
+}
+
+// enqueue queues the segments that this server has, and records the others as a gap.
+func (q archiveQueue) enqueue(ctx context.Context, segments []string) error {
+	if q.Mode == "always" { // it archived them as a standby
+		return nil
+	}
+	var present, missing []string
+	for _, name := range segments {
+		switch {
+		case q.inArchiveDirectory(name):
+		case exists(filepath.Join(q.server.data, walDir, name)):
+			present = append(present, name)
+		default:
+			missing = append(missing, name)
+		}
+	}
+	if err := q.setStatus(present, ".done", ".ready"); err != nil {
+		return err
+	}
+	// The former primary archived in order, so the newest segment stands for all.
+	if len(missing) == 0 || q.isArchived(ctx, missing[len(missing)-1]) {
+		return nil
+	}
+	return q.addGap(missing)
+}
+
+// rejectedFor is how long inherited segments may block the archiver.
+const rejectedFor = 10 * time.Minute
+
+// skipRejected keeps inherited segments from blocking the archiver until the disk is full. The
+// former primary may have archived some of them, and many commands refuse to overwrite a file.
+//
+// An archive that has been down since the promotion loses nothing here: the archiver then fails on
+// the new timeline's history file, which comes first.
+func (q archiveQueue) skipRejected(ctx context.Context, queued []string) error {
+	since := &q.upkeep.archive.failingSince
+	if q.Failing == "" {
+		*since = time.Time{}
+	}
+	if len(queued) == 0 || q.Failing != queued[0] {
+		return nil
+	}
+	if since.IsZero() {
+		*since = time.Now()
+	}
+	skip := 0
+	for skip < len(queued) && q.isArchived(ctx, queued[skip]) {
+		skip++
+	}
+	if skip == 0 && time.Since(*since) >= rejectedFor {
+		skip = 1
+		if err := q.addGap(queued[:skip]); err != nil {
+			return err
+		}
+	}
+	return q.setStatus(queued[:skip], ".ready", ".done")
+}
+
+// setStatus replaces the segments' status files and wakes the archiver.
+func (q archiveQueue) setStatus(segments []string, from, to string) error {
+	if len(segments) == 0 {
+		return nil
+	}
+	for _, name := range segments {
+		path := filepath.Join(q.dir(), name)
+		err := os.Rename(path+from, path+to)
+		if errors.Is(err, os.ErrNotExist) {
+			err = os.WriteFile(path+to, nil, 0o600)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for pid := range q.server.titles("archiver") {
+		_ = syscall.Kill(pid, syscall.SIGUSR1) // otherwise it wakes within a minute
+	}
+	return dbhooks.SyncDir(q.dir())
+}

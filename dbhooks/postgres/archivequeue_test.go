@@ -1,0 +1,127 @@
+package postgres_test
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"ferryman"
+)
+
+// archivingPair shares an archive whose command refuses to overwrite files.
+type archivingPair struct {
+	old, next *instance
+	archive   string
+}
+
+func newArchivingPair(t *testing.T, restores bool) archivingPair {
+	t.Helper()
+	p := archivingPair{newInstance(t, server(t), nil), newInstance(t, server(t), nil), t.TempDir()}
+	file := p.archive + "/%f"
+	with := map[string]string{"archive_mode": "on", "wal_keep_size": "0",
+		// The parentheses keep the engine from finding the directory.
+		"archive_command": "(test ! -f ../blocked && test ! -f " + file + " && cp %p " + file + ")"}
+	if restores {
+		with["restore_command"] = "cp " + file + " %p"
+	}
+	p.old.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
+	p.next.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
+	p.old.founds().ask("create table kv (k int)")
+	return p
+}
+
+// completeSegment returns the segment's name.
+func (n *instance) completeSegment() string {
+	n.t.Helper()
+	n.ask("insert into kv values (1)")
+	return n.ask("select pg_walfile_name(pg_switch_wal() - 1)")
+}
+
+func (p archivingPair) catchUp() {
+	p.old.ask("insert into kv values (0)")
+	p.next.comesTo(p.old.ask("select count(*) from kv"), "select count(*) from kv")
+	for range 2 { // the first round in a role does nothing
+		p.next.Due()
+		succeed(p.next.t, p.next.Tend(p.next.t.Context()))
+	}
+}
+
+func (p archivingPair) failOver() {
+	p.catchUp()
+	p.old.stopImmediately()
+	p.next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+}
+
+func (p archivingPair) archiveByHand(segment string) {
+	raw, err := os.ReadFile(p.old.inData("pg_wal/" + segment))
+	succeed(p.old.t, err, os.WriteFile(p.archive+"/"+segment, raw, 0o600))
+}
+
+func (p archivingPair) has(segment string) bool {
+	_, err := os.Stat(p.archive + "/" + segment)
+	return err == nil
+}
+
+func warnsOfGap(in ferryman.Instance) bool {
+	return strings.Contains(strings.Join(in.Warnings, "\n"), "WAL archive may lack")
+}
+
+func TestFailoverArchivesTheBacklog(t *testing.T) {
+	t.Parallel()
+	p := newArchivingPair(t, true)
+	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.old.archived()
+	p.old.plantFiles("", "../blocked")
+	duplicate, unarchived := p.old.completeSegment(), p.old.completeSegment()
+	for range 2 { // restartpoints would remove both
+		p.catchUp()
+		p.old.ask("checkpoint")
+		p.catchUp()
+		p.next.ask("checkpoint")
+	}
+	p.failOver()
+	p.archiveByHand(duplicate)
+	in := p.next.tended("the backlog is archived", func(in ferryman.Instance) bool {
+		return p.has(unarchived) || warnsOfGap(in)
+	})
+	if warnsOfGap(in) {
+		t.Errorf("got warnings %q, want no gap", in.Warnings)
+	}
+}
+
+func TestFailoverReportsAnArchiveGap(t *testing.T) {
+	t.Parallel()
+	p := newArchivingPair(t, true)
+	p.old.plantFiles("", "../blocked")
+	lost := p.old.completeSegment() // before the standby's base backup
+	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.failOver()
+	in := p.next.tended("the gap is reported", warnsOfGap)
+	p.next.Detail(t.Context(), in.Detail)
+	if a := in.Detail.Archive; a == nil || !strings.Contains(a.Gap, lost) {
+		t.Errorf("archive: got %+v, want a gap at %s", a, lost)
+	}
+	listed, err := os.ReadFile(p.next.cfg.Dir + "/ferryman-archive-gap")
+	succeed(t, err)
+	for _, segment := range strings.Fields(string(listed)) {
+		p.archiveByHand(segment)
+	}
+	p.next.ExpireArchiveTimers()
+	p.next.tended("the gap is closed", func(in ferryman.Instance) bool { return !warnsOfGap(in) })
+}
+
+// Without restore_command a duplicate cannot be recognized, but it must not block the archiver.
+func TestRejectedSegmentIsSkipped(t *testing.T) {
+	t.Parallel()
+	p := newArchivingPair(t, false)
+	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.old.archived()
+	p.old.plantFiles("", "../blocked")
+	duplicate, unarchived := p.old.completeSegment(), p.old.completeSegment()
+	p.failOver()
+	p.archiveByHand(duplicate)
+	p.next.tended("archiving continues", func(in ferryman.Instance) bool {
+		p.next.ExpireArchiveTimers()
+		return p.has(unarchived) && warnsOfGap(in)
+	})
+}

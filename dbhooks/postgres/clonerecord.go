@@ -1,0 +1,65 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+)
+
+const cloneRecordName = "ferryman-clone.json"
+
+// cloneRecord describes how the last clone went.
+type cloneRecord struct {
+	// Fallback is why database.clone_command did not make the copy.
+	Fallback string `json:"fallback,omitempty"`
+	// CatchingUp is set from the end of the clone until the standby streams.
+	CatchingUp bool `json:"catchingUp,omitempty"`
+	// Outrun counts consecutive clones for which the primary removed WAL before they had caught up,
+	// and Limits are the primary's retention settings at that time.
+	Outrun int    `json:"outrun,omitempty"`
+	Limits string `json:"limits,omitempty"`
+}
+
+func (e *Engine) lastClone() cloneRecord {
+	return loadRecord[cloneRecord](e.cfg.Dir, cloneRecordName)
+}
+
+func (e *Engine) saveClone(r cloneRecord) error { return saveRecord(e.cfg.Dir, cloneRecordName, r) }
+
+// checkOutrun is called when the primary has removed WAL that the local data need. It fails if that
+// has happened to two fresh clones under the same settings: more would only fill the local disk.
+func (e *Engine) checkOutrun(ctx context.Context, primary *source) error {
+	var limits string
+	err := primary.ask(ctx, `select to_json(concat_ws(' ', current_setting('max_slot_wal_keep_size'),
+		current_setting('wal_keep_size'), current_setting('archive_mode')))`, &limits)
+	if err != nil {
+		return err
+	}
+	last := e.lastClone()
+	if last.Limits != limits {
+		last.Outrun, last.Limits = 0, limits
+	}
+	if last.CatchingUp {
+		last.Outrun, last.CatchingUp = last.Outrun+1, false
+	}
+	if err := e.saveClone(last); err != nil || last.Outrun < 2 {
+		return err
+	}
+	return fmt.Errorf("%s removed WAL before each of the last %d clones had caught up; raise "+
+		"max_slot_wal_keep_size, or set restore_command and run `ferryman reinit`",
+		primary.addr, last.Outrun)
+}
+
+// cloneWarnings returns a warning if the last clone did not use database.clone_command.
+func (e *Engine) cloneWarnings() []string {
+	if e.cfg.Extra[CloneCommand] == "" {
+		return nil
+	}
+	why := e.lastClone().Fallback
+	if why == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("the last clone fell back to pg_basebackup (%s); fix "+
+		"database.clone_command, then delete %s to clear this warning",
+		why, filepath.Join(e.cfg.Dir, cloneRecordName))}
+}

@@ -1,0 +1,35 @@
+//go:build lab
+
+package lab
+
+import (
+	"testing"
+
+	"ferryman/test/internal/harness"
+)
+
+// cloneFromBackup runs pgBackRest under the packaged units. The stanza comes from the environment
+// of the database's unit.
+func (s postgresSite) cloneFromBackup(t *testing.T) {
+	host := harness.Others(s.whole(t))[0]
+	s.run(t, host, `set -e
+cat >/etc/ferryman/agent.d/clone.yaml <<'END'
+database:
+  clone_command: pgbackrest --stanza="$STANZA" --pg1-path="$PGDATA" restore
+END
+unit=$(systemctl show --value --property=Id `+instance+`)
+printf '[Service]\nEnvironment=STANZA=main\n' >/etc/systemd/system/$unit.d/stanza.conf
+systemctl daemon-reload
+systemctl stop ferryman
+systemctl stop $unit
+find `+pgData+` -mindepth 1 -delete
+truncate -s 0 /var/log/postgresql/postgresql-15-main.log
+systemctl start ferryman`)
+	s.comesTrue(t, host, "select status = 'streaming' from pg_stat_wal_receiver")
+	s.prints(t, host, "cat "+pgData+"/../ferryman-clone.log", `copy from database\.clone_command`)
+	s.prints(t, host, "stat -c %G "+pgData+"/PG_VERSION", "postgres")
+	s.prints(t, host, "cat /var/log/postgresql/postgresql-15-main.log", "started streaming WAL")
+	s.executes(t, host, `copy (select where false) to program 'test -d "$HOME" -a "$STANZA" = main'`)
+	s.run(t, host, "rm /etc/ferryman/agent.d/clone.yaml; systemctl restart ferryman")
+	s.whole(t)
+}
