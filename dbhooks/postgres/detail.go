@@ -83,6 +83,7 @@ func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 			d.Archive.Failed, d.Archive.File = a.Failed.Time, a.File
 		}
 	}
+	e.reportGap(d)
 }
 
 // refreshSlow returns s unchanged if the server cannot be queried.

@@ -39,6 +39,7 @@ type upkeep struct {
 	audited     time.Time // when ofOverrides was last updated
 	ofOverrides []string
 	ofAccess    []string
+	archive     archiveUpkeep
 }
 
 // Tend implements dbhooks.Tender: it tries the disks, keeps the replication slots, and looks for
@@ -68,6 +69,9 @@ func (e *Engine) Tend(ctx context.Context) error {
 	in, err := e.tendServer(ctx, st, p)
 	if absent(err) || notYet(err) {
 		return loginErr
+	}
+	if in.system != "" {
+		err = errors.Join(err, e.tendArchive(ctx, in, p))
 	}
 	if in.system != "" && time.Since(e.upkeep.surveyed) >= surveyEvery {
 		var failed error
@@ -168,7 +172,8 @@ func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data strin
 	}
 	waitsFor, _ := confirms(in.Sync)
 	// First, as the setting must name no slot that is gone.
-	err = e.setSlotSettings(ctx, c, standbysFirst(kept, waitsFor > 0), sparesOthers(all))
+	err = e.setSlotSettings(ctx, c, standbysFirst(kept, waitsFor > 0),
+		cloneRetention(kept, in.at, disk(data)), sparesOthers(all))
 	return errors.Join(err, c.dropSlots(ctx, spent))
 }
 
@@ -200,13 +205,15 @@ func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process
 		return p.Signal(syscall.SIGINT)
 	}
 	e.upkeep.ofSlots = append(notSynced(here, there), unlikeSettings(own, theirs)...)
-	wanted := map[string]lsn{slot(from): in.Replayed} // the primary comes back as a standby
+	unarchived, err := e.trackArchive(ctx, primary, in.place(), disk(p.data))
+	err = errors.Join(err, e.finishClone(ctx, primary, there, in.at))
+	wanted := map[string]lsn{slot(from): min(in.Replayed, unarchived)} // the primary comes back as a standby
 	for _, s := range there {
-		if s.ours() && !s.spent(in.Replayed, 0, disk(p.data)) && s.Name != slot(e.cfg.Address) {
+		if s.ours() && !s.isClone() && !s.spent(in.Replayed, 0, disk(p.data)) && s.Name != slot(e.cfg.Address) {
 			wanted[s.Name] = min(s.Restart, in.Replayed)
 		}
 	}
-	return errors.Join(c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSettings(ctx, c, syncsSlots(there), sparesOthers(here)))
+	return errors.Join(err, c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSettings(ctx, c, syncsSlots(there), sparesOthers(here)))
 }
 
 var _ dbhooks.Tender = (*Engine)(nil)

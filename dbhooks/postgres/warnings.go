@@ -55,7 +55,7 @@ func (e *Engine) warnings(c *client) []string {
 
 // publishWarnings makes the findings of Tend visible to Status.
 func (e *Engine) publishWarnings() {
-	all := slices.Concat(e.upkeep.ofOverrides, e.upkeep.ofAccess)
+	all := slices.Concat(e.upkeep.ofOverrides, e.upkeep.ofAccess, e.archiveWarnings(), e.cloneWarnings())
 	if why := e.checkDir(); why != "" {
 		all = append(all, why)
 	}

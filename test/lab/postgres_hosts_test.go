@@ -72,6 +72,10 @@ func TestPostgreSQLOnHosts(t *testing.T) {
 	s.bootstrapProduction(t, "")
 	t.Logf("bootstrap took %s", time.Since(began).Round(100*time.Millisecond))
 	s.types(t, labHosts[1], commands(t, "From nothing")[3])
+	t.Run("clone from a backup", func(t *testing.T) {
+		defer s.diagnoseOnFailure(t, time.Now())
+		s.cloneFromBackup(t)
+	})
 	// A restore discards committed rows, so it runs without the scenarios' client.
 	t.Run("point-in-time restore", func(t *testing.T) {
 		defer s.diagnoseOnFailure(t, time.Now())
