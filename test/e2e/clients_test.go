@@ -118,7 +118,7 @@ func TestClientsFindThePrimary(t *testing.T) {
 	if err := os.WriteFile(file, []byte(harness.Password), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c := newCompanyOf(t, harness.AuthRedis{realRedis(t)}, fmt.Sprintf("%sdatabase: {password_file: %q, health_listen: \":8008\", sentinel_listen: \":%s\", sentinel_master: %s}\n",
+	c := newCompanyOf(t, harness.AuthRedis{Engine: realRedis(t)}, fmt.Sprintf("%sdatabase: {password_file: %q, health_listen: \":8008\", sentinel_listen: \":%s\", sentinel_master: %s}\n",
 		backOnDisk, file, sentinelPort, masterName))
 	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
 	c.Cluster.Network, c.Cluster.Address = l, l.address(apiServer)+":8000"

@@ -61,7 +61,7 @@ func TestNetworkCutsOfRedis(t *testing.T) {
 	if err := os.WriteFile(file, []byte(harness.Password), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d := newDivided(t, harness.AuthRedis{eng}, harness.OpenAuthRedis, fmt.Sprintf("database: {password_file: %q}\n", file))
+	d := newDivided(t, harness.AuthRedis{Engine: eng}, harness.OpenAuthRedis, fmt.Sprintf("database: {password_file: %q}\n", file))
 	d.volatile = true
 	d.run(t, "all from each other", d.keptInPlace)
 	for _, s := range []scene{

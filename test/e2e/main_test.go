@@ -3,7 +3,6 @@ package e2e
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -18,6 +17,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/sandbox"
+	"ferryman/internal/testflag"
 )
 
 // TestMain plays the ferryman binary where it is called by one of its verbs, so
@@ -33,12 +33,7 @@ func TestMain(m *testing.M) {
 		stop()
 		os.Exit(code)
 	}
-	// The tests mostly wait, each for a cluster of its own: more of them run at a
-	// time than there are cores.
-	flag.Parse()
-	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		_ = f.Value.Set("4")
-	}
+	testflag.MinParallel(4)
 	os.Exit(m.Run())
 }
 
