@@ -26,6 +26,7 @@ var folders = []struct {
 }{
 	{".", nil},
 	{"demo/port", nil},
+	{"internal/testflag", nil},
 
 	{"dbhooks", []string{"."}},
 	{"dbhooks/conformance", []string{".", "dbhooks", "demo/port"}},

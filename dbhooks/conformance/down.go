@@ -51,8 +51,8 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 	}()
 	select {
 	case err := <-fenced:
-		t.Errorf("fence: got %+v, %v while a replica that streams had not got everything; want it to wait", final, err)
-		fenced <- err
+		slow.signal(t, syscall.SIGCONT)
+		t.Fatalf("fence: got %+v, %v while a replica that streams had not got everything; want it to wait", final, err)
 	case <-time.After(300 * time.Millisecond): // an engine that waits is never taken for one that does not
 	}
 	slow.signal(t, syscall.SIGCONT)

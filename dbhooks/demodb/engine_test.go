@@ -9,6 +9,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/demodb"
+	"ferryman/internal/testflag"
 )
 
 // TestMain makes the test binary a demodb, as the ferryman binary is one.
@@ -16,6 +17,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "demodb" {
 		os.Exit(demodb.Main(context.Background(), os.Args[2:], os.Stdout, os.Stderr))
 	}
+	testflag.MinParallel(4)
 	os.Exit(m.Run())
 }
 
