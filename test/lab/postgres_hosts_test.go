@@ -111,7 +111,11 @@ func (s postgresSite) performs(t *testing.T, client string, scene postgresScene)
 		s.reports(t, "writes wait for a standby", func(r ferryman.Report) bool { return r.State.Primary.SyncReplicas > 0 })
 	}
 	writers := max(1, scene.writers)
-	calm := harness.Load{writers, time.Duration(writers) * 10 * time.Millisecond, 500 * time.Millisecond}
+	calm := harness.Load{
+		Writers:  writers,
+		Interval: time.Duration(writers) * 10 * time.Millisecond,
+		Reports:  500 * time.Millisecond,
+	}
 	e := calm.Start(t, s.report, client, least, open)
 	e.AwaitWriteSoon(t)
 	scene.play(t, e)
