@@ -35,7 +35,7 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		}()
 		select {
 		case err := <-ended:
-			if err != nil || !over {
+			if err != nil || !over && at > 0 { // an engine may promote without a connection
 				t.Errorf("promote: got %v after %d pieces; want it done, after one that was its last answer", err, at)
 			}
 			way.arm(never)

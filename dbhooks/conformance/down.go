@@ -109,5 +109,6 @@ func tellsWhenDown(t T, s Suite) {
 	if r := primary.alone(t, 2); crashed.History != "" && (r.History != crashed.History || r.Position < crashed.Position) {
 		t.Errorf("it came up with %+v, and told before that it had %d of history %s", r, crashed.Position, crashed.History)
 	}
+	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // it need not serve reads before
 	primary.has(t, "b", "2")
 }

@@ -1,13 +1,16 @@
 package postgres
 
 import (
+	"bytes"
 	"context"
+	"fmt"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 )
 
 // autoName is the file of ALTER SYSTEM. It counts for more than any other, and copies and rewinds
@@ -34,18 +37,53 @@ func without(text []byte, names []string) (rest []byte) {
 	return rest
 }
 
-// resetOnDisk is ALTER SYSTEM RESET for a server that is down. One that runs owns the file.
+// resetOnDisk is ALTER SYSTEM RESET for a server that is down. It leaves a running one alone.
 func resetOnDisk(data string, names []string) error {
-	path := filepath.Join(data, autoName)
-	text, err := os.ReadFile(path)
-	rest := without(text, names)
-	if err != nil || len(rest) == len(text) {
-		return ignore(err, fs.ErrNotExist)
-	}
 	if p, err := server(data); err != nil || p != nil {
 		return err
 	}
-	return replaceConfig(path, rest)
+	return editAuto(data, names)
+}
+
+// editAuto removes settings from postgresql.auto.conf and appends others. It writes only if that
+// changes the file, because it cannot lock out a concurrent ALTER SYSTEM.
+func editAuto(data string, remove []string, add ...setting) error {
+	path := filepath.Join(data, autoName)
+	text, err := os.ReadFile(path)
+	if err = ignore(err, fs.ErrNotExist); err != nil {
+		return err
+	}
+	next := without(text, remove)
+	for _, s := range add {
+		if len(next) > 0 && next[len(next)-1] != '\n' {
+			next = append(next, '\n')
+		}
+		next = fmt.Appendln(next, s)
+	}
+	if bytes.Equal(next, text) {
+		return nil
+	}
+	return replaceConfig(path, next)
+}
+
+// signalReload makes p apply the replication settings, without a session and without waiting. An
+// adopted server does not read the generated configuration, and gets them as by ALTER SYSTEM.
+func (e *Engine) signalReload(st state, p *process) error {
+	var add []setting
+	if !e.readsGenerated(p) {
+		add = slices.DeleteFunc(e.ours(st), func(s setting) bool {
+			return slices.Contains(recoveryTargets, s.name) // these need a restart
+		})
+	}
+	if err := editAuto(p.data, e.managed(st, nil), add...); err != nil {
+		return err
+	}
+	return p.Signal(syscall.SIGHUP)
+}
+
+// readsGenerated reports whether p was started with the generated configuration.
+func (e *Engine) readsGenerated(p *process) bool {
+	return slices.Contains(commandLine(p.Pid), "config_file="+filepath.Join(e.cfg.Dir, configName))
 }
 
 // reset takes back what ALTER SYSTEM said of these settings.

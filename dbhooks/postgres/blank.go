@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -36,6 +37,9 @@ func (e *Engine) makeBlank(ctx context.Context, st *state, data string) error {
 		return fmt.Errorf("%w: a new database needs a password, by which the agent and the replicas log in: set database.password_file, on every node", ferryman.ErrInvalid)
 	}
 	here, err := volumesOf(data)
+	if err == nil {
+		err = removeOwnFiles(data)
+	}
 	if err == nil {
 		err = here.vacant()
 	}
@@ -68,6 +72,24 @@ func (e *Engine) makeBlank(ctx context.Context, st *state, data string) error {
 		return err
 	}
 	return e.replace(st, next)
+}
+
+// ownFiles matches what the agent or an exiting server writes into a directory that was wiped.
+var ownFiles = regexp.MustCompile(`^(\.?ferryman-timelines\.json.*|standby\.signal|promote|` +
+	interlockDir + `|postmaster\.opts)$`)
+
+// removeOwnFiles removes those files, unless the directory holds other remains of a database.
+func removeOwnFiles(data string) (err error) {
+	names := slices.DeleteFunc(entries(data), func(name string) bool {
+		return !ownFiles.MatchString(name)
+	})
+	if hasAny(data, "base", "global") {
+		return nil
+	}
+	for _, name := range names {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(data, name)))
+	}
+	return err
 }
 
 // vacant fails where volumes hold more than the host's own files.

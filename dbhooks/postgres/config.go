@@ -32,6 +32,9 @@ const (
 	configName   = "ferryman.conf"
 	passwordName = "ferryman-password"
 	signalName   = "standby.signal" // its presence makes a start one without writes
+
+	recoverySignal  = "recovery.signal"
+	backupLabelName = "backup_label"
 )
 
 // setting is one line of a configuration.
@@ -69,7 +72,7 @@ func (e *Engine) fixed(ctx context.Context) ([]setting, error) {
 		e.listens = known
 		e.mu.Unlock()
 	}
-	return []setting{{"port", port}, {"listen_addresses", known.on}, {"hot_standby", "on"}}, nil
+	return []setting{{"port", port}, {"listen_addresses", known.on}, {"hot_standby", "on"}, e.fetchSetting()}, nil
 }
 
 // listens is where a server listens that has certain parameters. To ask for that takes a moment,
@@ -135,7 +138,7 @@ func (e *Engine) ours(st state) []setting {
 		all[len(all)-2].value = e.conninfo(from)
 		all[len(all)-1].value = slot(e.cfg.Address)
 	}
-	return all
+	return append(all, e.applyDelay()...)
 }
 
 // upstream is whom the server is to stream from, if anybody.
@@ -200,6 +203,16 @@ func (e *Engine) writeConfig(ctx context.Context, st state, data string) error {
 		return err
 	}
 	if err := e.savePassword(); err != nil {
+		return err
+	}
+	if _, err := dbhooks.ReadClusterInfo(e.cfg.Dir); err != nil {
+		return err
+	}
+	// On a full disk the previous script remains, which must not prevent a start.
+	if err := ignore(e.writeFetchScript(st, data), syscall.ENOSPC); err != nil {
+		return err
+	}
+	if err := e.dropStaleDelay(data); err != nil {
 		return err
 	}
 	if err := resetOnDisk(data, e.managed(st, parameters)); err != nil {

@@ -17,6 +17,9 @@ type Engine struct {
 	upkeep upkeep
 	observer
 
+	// operating is shared by operations. Upkeep takes it exclusively to change their files.
+	operating sync.RWMutex
+
 	mu       sync.Mutex
 	dataDir  string // once it is known
 	started  string // the server's program, as Command had it
@@ -30,6 +33,10 @@ type Engine struct {
 	diverged string         // why it could not follow, when that was divergence; until it is cloned or promoted
 	work     *ferryman.Work // of an operation that is under way
 	slow     slow
+
+	written           place // the last position at which the server was seen as a primary
+	scanned           scanned
+	archivedTimelines archivedTimelines
 }
 
 // New returns the engine of the server that cfg describes.
@@ -58,17 +65,45 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 }
 
 func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	switch op {
-	case ferryman.OpFence:
+	if op == ferryman.OpFence { // waits for nothing
 		return e.fence(ctx, args)
+	}
+	e.operating.RLock()
+	defer e.operating.RUnlock()
+	switch op {
 	case ferryman.OpUnfence:
 		return e.unfence(ctx, args)
 	case ferryman.OpConfigure:
 		return e.configure(ctx, args)
+	case ferryman.OpPromote:
+		return e.promote(ctx, args)
+	case ferryman.OpFollow:
+		return e.follow(ctx, args)
+	case ferryman.OpVerify:
+		return e.verify(ctx, args)
 	case ferryman.OpClone, ferryman.OpRewind:
+		if err := e.stopGate(ctx); err != nil {
+			return ferryman.Result{}, err
+		}
 		return e.repair(ctx, op, args)
+	case ferryman.OpPreflight:
+		if args.Alone {
+			return e.preflightAlone(ctx, args)
+		}
 	}
-	c, in, err := e.ready(ctx, op, args)
+	return e.doInSession(ctx, op, args)
+}
+
+// doInSession runs the operations that use SQL.
+func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	data, err := e.data(ctx)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	if op == ferryman.OpCheckpoint && e.findGate(data) != nil { // nothing is in memory
+		return ferryman.Result{}, nil
+	}
+	c, err := e.dial(ctx)
 	if absent(err) {
 		return e.doDown(ctx, op, args, err)
 	}
@@ -76,8 +111,11 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return ferryman.Result{}, err
 	}
 	defer c.Close()
-	// Only now: a process that came up after the marker was fenced is not the one that is
-	// connected, unless the fence is read here.
+	in, err := e.look(ctx, c)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	// The marker is read after connecting, so that it is at least as new as the process.
 	st, err := e.load()
 	if err != nil {
 		return ferryman.Result{}, err
@@ -85,47 +123,14 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	switch op {
 	case ferryman.OpInitialise:
 		return e.initialise(ctx, st, c, in)
-	case ferryman.OpPromote:
-		return e.promote(ctx, st, c, in, args)
-	case ferryman.OpFollow:
-		return e.follow(ctx, st, c, in, args)
 	case ferryman.OpSync:
 		return e.sync(ctx, st, c, args)
 	case ferryman.OpCheckpoint:
-		return ferryman.Result{History: in.place().history(), Position: uint64(in.at)}, c.ask(ctx, "checkpoint", nil)
-	case ferryman.OpPreflight:
-		return e.preflight(ctx, st, c, in, args)
+		result := ferryman.Result{History: in.place().history(), Position: uint64(in.at)}
+		return result, c.ask(ctx, "checkpoint", nil)
 	default:
-		return e.verify(ctx, st, c, in, args)
+		return e.preflight(ctx, st, c, in, args)
 	}
-}
-
-// ready connects to the server. One that replays its log is waited for by those operations that
-// need to know what it holds.
-func (e *Engine) ready(ctx context.Context, op ferryman.Op, args ferryman.Args) (*client, info, error) {
-	var c *client
-	var in info
-	waits := slices.Contains([]ferryman.Op{ferryman.OpFollow, ferryman.OpVerify}, op) ||
-		op == ferryman.OpPreflight && args.Alone // a failover takes the answer for all that is here
-	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		if c == nil {
-			if c, err = e.dial(ctx); waits && notYet(err) {
-				if op == ferryman.OpFollow {
-					return false, err.Error(), e.stranded(ctx, args.From)
-				}
-				return false, err.Error(), nil
-			}
-		}
-		if err == nil {
-			in, err = e.look(ctx, c)
-		}
-		return !waits || !in.replays(), "it replays its log", err
-	})
-	if err != nil && c != nil {
-		c.Close()
-		c = nil
-	}
-	return c, in, err
 }
 
 // doDown is for the operations that ask nothing of a process.

@@ -2,7 +2,7 @@ package postgres
 
 import "time"
 
-const ProbeName, Promotes = probeName, promotes
+const ProbeName = probeName
 
 var Slot = slot
 

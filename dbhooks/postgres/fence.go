@@ -35,12 +35,13 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if err := end(ctx, data); err != nil {
+	if err := errors.Join(e.stopGate(ctx), end(ctx, data)); err != nil {
 		return ferryman.Result{}, err
 	}
-	// It is there, unless a promotion was cut short or was somebody else's. The unit's start sees
-	// to it where this cannot.
-	_ = e.forbidWrites(data)
+	// A server that was promoted by hand has neither. If this fails, the unit's start repeats it.
+	if e.system(st) != "" && !(st.Primary && e.interlocked(data)) {
+		_ = e.forbidWrites(data)
+	}
 	at, err := e.held(ctx)
 	if err != nil {
 		return ferryman.Result{}, fmt.Errorf("it is down, and where its log ends cannot be told: %w", err)
@@ -71,9 +72,10 @@ func end(ctx context.Context, data string) error {
 		}
 		if time.Since(began) > lateReplicas { // most have ended by then, and a look costs them time
 			stuck.dismiss(p)
+			p.hurryBackends(time.Since(began))
 		}
 		c, err := readControl(data)
-		if err != nil || !c.clean() {
+		if err != nil || !c.clean() || !p.stops() { // one that is starting has not changed it yet
 			return false, "it was told to end, and has not written its last record yet", err
 		}
 		if since.IsZero() {

@@ -1,116 +1,250 @@
 package postgres
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
 )
 
-// follow replicates from a source that has all that is here. A running server takes on another
-// source without a restart; one that is a primary has to end first.
-func (e *Engine) follow(ctx context.Context, st state, c *client, in info, args ferryman.Args) (ferryman.Result, error) {
-	next := st
-	var err error
-	if next.Marker, err = st.Follow(args.Epoch, args.From); err == nil {
-		next, err = next.tell(args.Sync)
+// follow replicates from a source that has all the local WAL. A standby changes its source without
+// a restart; a primary is shut down first. It needs no session on the local server.
+func (e *Engine) follow(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+	defer e.allowFetch()
+	p, err := e.standbyFor(ctx, args)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	c, in, err := e.awaitPosition(ctx, p, func() error { return e.stranded(ctx, args.From) })
+	if errors.Is(err, errUnreadableWAL) {
+		e.setDiverged(err.Error())
 	}
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if st.Blank == in.system {
-		return ferryman.Result{}, errNoData
-	}
-	next.Rewound = ""
-	data, err := e.data(ctx)
-	if err != nil {
-		return ferryman.Result{}, err
+	if c != nil {
+		defer c.Close()
+		e.alignToRecord(p.data, &in)
 	}
 	source, err := e.source(ctx, args.From)
 	if err != nil {
-		return ferryman.Result{}, err
+		return ferryman.Result{Blockers: []string{err.Error()}}, err
 	}
 	defer source.Close()
-	if err := e.compare(in.place(), source); err != nil {
+	st, err := e.recordSource(ctx, p, in, source, args)
+	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if !next.Sync.By && !e.generated(in.Config) && in.streams() { // under a name of its own so far
-		if err := source.counts(e.cfg.Address); err != nil {
-			return ferryman.Result{}, err
-		}
+	if !in.Replica || c != nil && !e.readsGenerated(p) && !in.Upstream { // a former primary
+		return ferryman.Result{}, errors.Join(errors.New("it follows from its next start on: start it"),
+			e.forbidWrites(p.data), end(ctx, p.data))
 	}
-	if !in.Restores && !in.streams() { // else it may come by the WAL in another way
-		if err := e.reaches(ctx, in.at, source); err != nil {
-			return ferryman.Result{}, err
-		}
-	}
-	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil {
+	if err := e.signalReload(st, p); err != nil {
 		return ferryman.Result{}, err
 	}
-	if err := in.place().names.learn(data, source.past.names); err != nil {
-		return ferryman.Result{}, err
+	in, err = e.catchUp(ctx, p, c, in, source)
+	if errors.Is(err, errNoStream) {
+		return e.explainNoStream(ctx, st, p, in, source, err)
 	}
-	if err := e.replace(&st, next); err != nil {
-		return ferryman.Result{}, err
-	}
-	if err := e.writeConfig(ctx, st, data); err != nil {
-		return ferryman.Result{}, err
-	}
-	if !in.Replica || !e.generated(in.Config) && !in.Upstream { // an old primary, started by hand
-		return ferryman.Result{}, errors.Join(errors.New("it follows from its next start on: start it"), end(ctx, data))
-	}
-	if err := e.reload(ctx, st, c, nil); err != nil {
-		return ferryman.Result{}, err
-	}
-	if in, err = e.catchUp(ctx, c, source); err != nil {
+	if err != nil {
 		return ferryman.Result{}, err
 	}
 	e.setDiverged("")
 	return ferryman.Result{History: in.place().history(), Position: uint64(in.at)}, nil
 }
 
+// standbyFor returns the server that is to follow, after releasing a gate as a standby.
+func (e *Engine) standbyFor(ctx context.Context, args ferryman.Args) (*process, error) {
+	st, err := e.load()
+	if err == nil {
+		_, err = st.Follow(args.Epoch, args.From)
+	}
+	if err != nil {
+		return nil, err
+	}
+	data, err := e.data(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if e.system(st) == "" {
+		return nil, errNoData
+	}
+	if g := e.findGate(data); g != nil {
+		return e.releaseAsStandby(ctx, g)
+	}
+	p, err := server(data)
+	if err == nil && p == nil {
+		err = errors.New("it does not run")
+	}
+	return p, err
+}
+
+// recordSource checks that the server can replicate from s, and saves and returns the new state.
+func (e *Engine) recordSource(ctx context.Context, p *process, in info, s *source, args ferryman.Args) (state, error) {
+	st, err := e.load()
+	if err != nil {
+		return st, err
+	}
+	next, err := st.tell(args.Sync)
+	if err == nil {
+		next.Marker, err = st.Follow(args.Epoch, args.From)
+	}
+	if err == nil {
+		err = e.compare(in.place(), s)
+	}
+	if err == nil && !next.Sync.By && !e.readsGenerated(p) && in.streams() { // under another name
+		err = s.counts(e.cfg.Address)
+	}
+	archive, _ := e.userSetting(p.data, restoreSetting) // writeConfig reports an error
+	if err == nil && archive == "" && !in.streams() {
+		err = e.reaches(ctx, in.at, s)
+	}
+	if err == nil {
+		err = s.keeps(ctx, slot(e.cfg.Address))
+	}
+	if err == nil {
+		err = s.copyHistories(ctx, p.data, in.timeline)
+	}
+	if err == nil {
+		err = in.place().names.learn(p.data, s.past.names)
+	}
+	if next.Rewound = ""; err == nil {
+		err = e.replace(&st, next)
+	}
+	if err != nil {
+		return st, err
+	}
+	return st, e.writeConfig(ctx, st, p.data)
+}
+
 // stuckAfter is how long a standby that is told to follow may neither stream nor replay.
 const stuckAfter = 20 * time.Second
 
-// catchUp waits until the server streams, and has what the source had when it was told to.
-func (e *Engine) catchUp(ctx context.Context, c *client, s *source) (in info, err error) {
+var (
+	errNoStream         = errors.New("it does not stream")
+	errIncompleteRecord = errors.New("the standby was stopped to discard an incomplete WAL record; " +
+		"it will replicate after its next start")
+)
+
+// catchUp waits until the server streams and has what the source had at the start. c may be nil.
+func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s *source) (info, error) {
+	// PostgreSQL tries the archive before it connects, and synchronous commits may be waiting.
+	if !in.follows(s.addr) && hasAny(e.cfg.Dir, fetchName) {
+		if sends, _ := s.sends(ctx, in.at); sends {
+			e.restrictFetch(p, fetchNothing)
+		} else {
+			e.allowFetch()
+		}
+	}
+	// A standby that has received the start of a record that the new timeline lacks waits for the
+	// rest until the source has written that far. Only a restart makes it read from the fork again.
+	fork, _ := s.past.end(in.place().history())
+	incomplete := in.timeline < s.past.timeline && in.Received > fork
 	began := time.Now()
-	moved, looked := began, began
-	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		why = fmt.Sprintf("at %s of timeline %d; %s is at %s of %d", in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
+	moved, looked, streams := began, began, false
+	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
+		why = fmt.Sprintf("at %s of timeline %d; %s is at %s of %d",
+			in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
 		if time.Since(looked) < min(time.Since(began)/10, time.Second) { // it may take hours
 			return false, why, nil
 		}
-		before := in
-		if in, err = e.look(ctx, c); err != nil {
-			return false, "", err
+		replayed, streamed := in.Replayed, streams
+		if c != nil {
+			in, err = e.look(ctx, c)
+			streams = in.follows(s.addr)
+		} else {
+			streams, err = e.observeFromSource(ctx, p, s, &in)
 		}
-		if looked = time.Now(); in.Replayed != before.Replayed || in.streams() && before.streams() {
+		if looked = time.Now(); in.Replayed != replayed || streams && streamed {
 			moved = looked
 		}
-		if looked.Sub(moved) > stuckAfter {
-			return false, "", cmp.Or(e.reaches(ctx, in.at, s),
-				fmt.Errorf("it does not stream, %s: the database's log says why; pg_hba.conf there needs a line for replication", why))
+		switch {
+		case err != nil:
+			return false, "", err
+		case looked.Sub(moved) > stuckAfter:
+			return false, "", fmt.Errorf("%w, %s", errNoStream, why)
+		case incomplete && in.Replayed == fork && looked.Sub(began) > time.Second:
+			return false, "", errors.Join(errIncompleteRecord, end(ctx, p.data))
+		case streams:
+			// The position of a source that is a standby can lie inside a record.
+			received := in.Received >= s.past.at && (c == nil || in.waits() || s.standby && in.idle()) &&
+				(!incomplete || in.Replayed > fork)
+			caughtUp := in.timeline >= s.past.timeline && in.Replayed >= s.past.at
+			return caughtUp || received, why, resumeDelay(p, p.data)
+		case c == nil || in.held():
+			e.unblockReplay(ctx, p)
+			err = e.suspendDelay(p)
 		}
-		if in.held() && !in.follows(s.addr) {
-			return false, why, c.endReaders(ctx)
+		if looked.Sub(began) < time.Second { // cut wal_retrieve_retry_interval short
+			p.signalChildren("startup", syscall.SIGHUP)
 		}
-		has := in.timeline >= s.past.timeline && in.Replayed >= s.past.at || in.waits() && in.Received >= s.past.at
-		return in.follows(s.addr) && has, why, nil
+		return false, why, err
 	})
-	return in, err
+	return in, errors.Join(err, resumeDelay(p, p.data))
+}
+
+// observeFromSource updates in from the source's pg_stat_replication, and reports whether the
+// local server streams.
+func (e *Engine) observeFromSource(ctx context.Context, p *process, s *source, in *info) (bool, error) {
+	if !p.alive() {
+		return false, errExited
+	}
+	var flushed lsn
+	err := s.ask(ctx, `select to_json(coalesce(max(flush_lsn), '0/0')) from pg_stat_replication
+		where state in ('streaming', 'catchup') and application_name = `+quote(e.cfg.Address)+`::name`,
+		&flushed)
+	if err != nil || flushed == 0 || !p.has("walreceiver") {
+		in.Replayed = lsn(p.replays().Done)
+		return false, err
+	}
+	if in.Received, in.at = flushed, max(in.at, flushed); flushed >= s.past.at {
+		in.timeline, in.names = s.past.timeline, s.past.names
+	}
+	return true, nil
+}
+
+// explainNoStream adds the cause to the error of a standby that does not connect.
+func (e *Engine) explainNoStream(ctx context.Context, st state, p *process, in info, s *source, stuck error) (ferryman.Result, error) {
+	if damage := e.dataDamage(ctx, st, p.data); damage != "" {
+		e.setDiverged(damage)
+		return ferryman.Result{}, fmt.Errorf("%w: %s", dbhooks.ErrDiverged, damage)
+	}
+	if err := e.reaches(ctx, in.at, s); err != nil {
+		return ferryman.Result{}, err
+	}
+	cause := e.tryReplicationLogin(ctx, s.addr)
+	if cause == nil && in.Paused {
+		cause = errors.New("WAL replay is paused; run pg_wal_replay_resume() on this standby")
+	}
+	if cause != nil { // a restart would not help, or would undo what an operator did
+		return ferryman.Result{Blockers: []string{cause.Error()}}, fmt.Errorf("%w: %w", stuck, cause)
+	}
+	return ferryman.Result{}, fmt.Errorf("%w, although the source accepts replication connections "+
+		"and has the WAL; see this server's log", stuck)
+}
+
+// tryReplicationLogin connects as the WAL receiver does. pg_hba.conf has separate rules for that.
+func (e *Engine) tryReplicationLogin(ctx context.Context, addr string) error {
+	// With these options pg_receivewal only checks that our slot exists, and exits.
+	_, err := e.run(ctx, "pg_receivewal", "--no-password", "--create-slot", "--if-not-exists",
+		"--slot="+slot(e.cfg.Address), "--dbname="+e.conninfo(addr)+" connect_timeout=10")
+	if err != nil {
+		return fmt.Errorf("a replication connection to %s fails: %w", addr, err)
+	}
+	return nil
 }
 
 // source is the instance to replicate from.
 type source struct {
 	*client
-	past past
-	sync string // its synchronous_standby_names
+	past    past
+	sync    string // its synchronous_standby_names
+	standby bool
 }
 
 func (e *Engine) source(ctx context.Context, from string) (*source, error) {
@@ -122,7 +256,7 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 		return nil, fmt.Errorf("the source: %w", err)
 	}
 	in, err := c.look(ctx)
-	s := &source{client: c, sync: in.Sync}
+	s := &source{client: c, sync: in.Sync, standby: in.Replica}
 	if err == nil {
 		s.past, err = c.past(ctx, in)
 	}
@@ -175,38 +309,4 @@ func (s *source) sends(ctx context.Context, from lsn) (bool, error) {
 		return false, err
 	}
 	return log.First <= segmentName(0, from, log.Size)[8:], nil
-}
-
-// verify waits for the position to be replayed: what is read here then has it.
-func (e *Engine) verify(ctx context.Context, st state, c *client, in info, args ferryman.Args) (ferryman.Result, error) {
-	data, err := e.data(ctx)
-	if err != nil {
-		return ferryman.Result{}, err
-	}
-	looked := true // just before
-	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		if args.History == "" {
-			return true, "", nil
-		}
-		if !looked {
-			in, err = e.look(ctx, c)
-		}
-		if looked = false; err != nil {
-			return false, "", err
-		}
-		own := past{place: in.place()}
-		if in.Replica && !in.held() { // a promotion ends who holds it up
-			own.at = in.Replayed
-		}
-		own.before = branches(data, in.timeline)
-		return own.contains(args.History, lsn(args.Position)), fmt.Sprintf("has %s of history %s and not %s of %s", own.at, own.history(), lsn(args.Position), args.History), nil
-	})
-	if err != nil {
-		return ferryman.Result{}, err
-	}
-	result := ferryman.Result{Position: uint64(in.at), History: in.place().history()}
-	if version := in.version(); args.Version != "" && version != args.Version {
-		return result, fmt.Errorf("runs version %s and not %s", version, args.Version)
-	}
-	return result, e.runsWith(ctx, c, args.Parameters)
 }

@@ -19,13 +19,13 @@ var limits = []string{"max_connections", "max_worker_processes", "max_wal_sender
 
 var limitOfControl = regexp.MustCompile(`(?m)^max_\w+ setting: +(\d+)$`)
 
-// fit returns the settings without which these data would not start as a standby, as all do here:
-// the limits of the primary that wrote them, where the configuration has less.
+// fit returns the settings without which these data would not start as a standby: the limits of the
+// primary that wrote them, where the configuration has less.
 //
-// By that rule a primary could never get lower limits. So one that was stopped in good order first
-// writes them to its WAL, in a run that lets in no client.
+// A new database, and a primary that has a standby.signal, could then never get lower limits. After
+// a clean shutdown they first write the new limits to the WAL in single-user mode.
 func (e *Engine) fit(ctx context.Context, st state, data string) ([]setting, error) {
-	if p, err := server(data); err != nil || p != nil || crashed(data) {
+	if p, err := server(data); err != nil || p != nil {
 		return nil, err
 	}
 	short, err := e.short(ctx, data)
@@ -45,15 +45,6 @@ func (e *Engine) fit(ctx context.Context, st state, data string) ([]setting, err
 		short = nil
 	}
 	return short, e.forbidWrites(data)
-}
-
-// crashed tells that a primary ran with the limits of its configuration until it was killed. Its
-// clients wait, so that nothing is tried first. A start that fails takes the pid file away.
-func crashed(data string) bool {
-	c, _ := readControl(data)
-	pid, _ := noted(data)
-	options, _ := os.ReadFile(filepath.Join(data, "postmaster.opts"))
-	return c.state == inProduction && pid != 0 && !strings.Contains(string(options), "max_")
 }
 
 // short are the limits of the control file that the next start would have less of.

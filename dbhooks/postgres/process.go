@@ -7,9 +7,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -112,20 +115,83 @@ func ignore(err, what error) error {
 	return err
 }
 
-// stops says whether the server is about to end, as it notes itself.
-func (p *process) stops() bool {
-	raw, err := os.ReadFile(filepath.Join(p.data, "postmaster.pid"))
-	lines := strings.Split(string(raw), "\n")
-	return err == nil && len(lines) > 7 && strings.TrimSpace(lines[7]) == "stopping"
+// stops reports whether the server is shutting down.
+func (p *process) stops() bool { return p.phase() == "stopping" }
+
+// phase returns the status line of postmaster.pid: starting, ready, stopping, or none yet.
+func (p *process) phase() string {
+	raw, _ := os.ReadFile(filepath.Join(p.data, "postmaster.pid")) // gone once it has exited
+	if lines := strings.Split(string(raw), "\n"); len(lines) > 7 {
+		return strings.TrimSpace(lines[7])
+	}
+	return ""
 }
 
+// isPrimary reports whether the server has finished recovery: only then is there a WAL writer.
+func (p *process) isPrimary() bool { return p.phase() == "ready" && p.has("walwriter") }
+
 // children are the processes that it has started.
-func (p *process) children() []int {
-	return processes(func(pid int) bool {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		// The state and the parent follow the name, which is in parentheses and may hold anything.
-		rest := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-		return err == nil && len(rest) > 1 && rest[1] == strconv.Itoa(p.Pid)
+func (p *process) children() []int { return childrenOf(p.Pid) }
+
+// childrenOf returns the children of a single-threaded process.
+func childrenOf(parent int) (all []int) {
+	list, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", parent))
+	if err != nil { // not every kernel has that file
+		return processes(func(pid int) bool {
+			fields := statFields(pid)
+			return len(fields) > 1 && fields[1] == strconv.Itoa(parent)
+		})
+	}
+	for word := range strings.FieldsSeq(string(list)) {
+		if pid, err := strconv.Atoi(word); err == nil {
+			all = append(all, pid)
+		}
+	}
+	return all
+}
+
+// descendantsOf returns the descendants of a process, each before its own children.
+func descendantsOf(parent int) (all []int) {
+	for _, pid := range childrenOf(parent) {
+		all = append(append(all, pid), descendantsOf(pid)...)
+	}
+	return all
+}
+
+// statFields returns the fields of /proc/PID/stat from the state on; none if the process is gone.
+func statFields(pid int) []string {
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	// The name before them is in parentheses and may contain anything.
+	return strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+}
+
+func exited(pid int) bool {
+	fields := statFields(pid)
+	return len(fields) == 0 || fields[0] == "Z" || fields[0] == "X"
+}
+
+// commandLine returns the arguments of a process, or one empty string if it has exited.
+func commandLine(pid int) []string {
+	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+	return strings.Split(string(line), "\x00")
+}
+
+func (p *process) signalChildren(kind string, sig syscall.Signal) {
+	for pid := range p.titles(kind) {
+		_ = syscall.Kill(pid, sig) // it may have exited
+	}
+}
+
+// clientTitle matches the client's address in the part of a title that is set even when
+// update_process_title is off.
+var clientTitle = regexp.MustCompile(` (\[local\]|\S+\(\d+\))( |$)`)
+
+// clientBackends returns the processes that serve SQL clients.
+func (p *process) clientBackends() []int {
+	return slices.DeleteFunc(p.children(), func(pid int) bool {
+		title := commandLine(pid)[0]
+		at := clientTitle.FindStringIndex(title)
+		return at == nil || strings.Contains(title[:at[0]], ": walsender ")
 	})
 }
 
@@ -182,6 +248,11 @@ func (p *process) replays() *ferryman.Work {
 			w.What = fmt.Sprintf("recovers, and has waited for its disk %d times", waited(pid))
 		}
 	}
+	if !hasAny(p.data, signalName) { // crash recovery ends with a checkpoint, which can take long
+		for pid := range p.titles("checkpointer") {
+			w.Done += ferryman.Bytes(waited(pid))
+		}
+	}
 	return w
 }
 
@@ -202,8 +273,10 @@ func (p *process) stop(ctx context.Context) error {
 		return fmt.Errorf("end the server (process %d): %w", p.Pid, err)
 	}
 	var stuck stragglers
+	began := time.Now()
 	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
 		stuck.dismiss(p)
+		p.hurryBackends(time.Since(began))
 		return !p.alive(), fmt.Sprintf("the server (process %d) has not ended yet", p.Pid), nil
 	})
 }

@@ -1,9 +1,14 @@
 package postgres
 
-import "context"
+import (
+	"context"
+	"strings"
+	"syscall"
+)
 
 // holdsReplay chooses from pg_stat_activity the sessions that the replay may be waiting for.
-const holdsReplay = `backend_type = 'client backend' and xact_start is not null and exists (select from pg_stat_activity
+const holdsReplay = `backend_type = 'client backend' and pid in (select pid from pg_locks where locktype = 'virtualxid')
+	and exists (select from pg_stat_activity
 	where backend_type = 'startup' and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin')))`
 
 // endReaders ends the sessions that keep a standby from its primary. A standby connects anew only
@@ -21,4 +26,21 @@ func (e *Engine) reconnect(ctx context.Context, c *client, from string) error {
 	}
 	primary.Close()
 	return c.endReaders(ctx)
+}
+
+// unblockReplay terminates the sessions that a standby's replay is waiting for. If the agent gets no
+// session to identify them, it terminates all clients.
+func (e *Engine) unblockReplay(ctx context.Context, p *process) {
+	ctx, cancel := context.WithTimeout(ctx, sessionPatience/4)
+	defer cancel()
+	c, err := e.dial(ctx)
+	if err == nil {
+		defer c.Close()
+		err = c.endReaders(ctx)
+	}
+	if err != nil && strings.HasSuffix(p.title("startup"), " waiting") {
+		for _, pid := range p.clientBackends() {
+			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
+		}
+	}
 }

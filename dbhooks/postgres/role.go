@@ -7,39 +7,21 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
+	"syscall"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
 )
 
-// promotes ends recovery and says where it has led, in one exchange: who had the answer needs no
-// other, and who had none knows that something may have happened. A server whose stream has just
-// broken can miss the word, and would hear it after wal_retrieve_retry_interval: so it is told
-// again.
-//
-// Readers whose snapshot holds the replay up are ended: nothing is written until they are. The
-// server itself puts standby.signal back, as the agent may be gone by then.
-const promotes = `do $$ begin
-	for i in 0 .. 10000000 loop
-		exit when not pg_is_in_recovery();
-		begin
-			if i % 50 = 0 then perform pg_promote(false); end if;
-		exception when object_not_in_prerequisite_state then exit;
-		end;
-		if i % 50 = 49 then
-			perform pg_stat_clear_snapshot();
-			perform pg_terminate_backend(pid) from pg_stat_activity where ` + holdsReplay + `;
-		end if;
-		perform pg_sleep(0.001);
-	end loop;
-	begin
-		execute format('copy (select where false) to %L', current_setting('data_directory') || '/` + signalName + `');
-	exception when others then null;
-	end;
-end $$;
-select pg_reload_conf();
-select json_build_object('at', pg_current_wal_flush_lsn(), 'file', pg_walfile_name(pg_current_wal_insert_lsn()))`
+const (
+	// promoteName is the file that, with SIGUSR1, makes a standby end recovery.
+	promoteName = "promote"
+	// pendingPromoteName is renamed to promoteName. Each start removes it, so that an agent that
+	// was suspended in the middle of a promotion cannot promote a later process.
+	pendingPromoteName = "pgsql_tmp.ferryman-promote"
+)
 
 var errNoData = errors.New("there are no data here: initialise or clone it first")
 
@@ -54,66 +36,262 @@ func promotable(st state, in info) error {
 	return nil
 }
 
-func (e *Engine) promote(ctx context.Context, st state, c *client, in info, args ferryman.Args) (ferryman.Result, error) {
-	var result ferryman.Result
-	marker, err := st.Promote(args.Epoch)
-	if err == nil {
-		err = promotable(st, in)
-	}
-	if err != nil {
-		return result, err
-	}
+// promote makes the unit's current process a primary. It needs no SQL session.
+func (e *Engine) promote(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	data, err := e.data(ctx)
 	if err != nil {
-		return result, err
+		return ferryman.Result{}, err
 	}
-	next, err := st.tell(args.Sync)
+	g := e.findGate(data)
+	p, err := server(data)
+	if err == nil && p == nil && g == nil {
+		err = errors.New("it does not run")
+	}
 	if err != nil {
-		return result, err
+		return ferryman.Result{}, err
 	}
-	next.Marker, next.Rewound = marker, ""
-	if err := e.replace(&st, next); err != nil {
-		return result, err
-	}
-	if err := e.writeConfig(ctx, st, data); err != nil {
-		return result, err
-	}
-	has, _ := confirms(in.Sync)
-	if needs, _ := confirms(st.Sync.Names); has < needs { // no write is acknowledged by fewer
-		if err := e.obey(ctx, st, c); err != nil {
-			return result, err
-		}
-	}
-	if !in.Replica {
-		return ferryman.Result{History: in.place().history(), Position: uint64(in.at)}, e.stays(ctx, st, data)
-	}
-	if err := e.forbidWrites(data); err != nil { // recovery ends by removing it, and the server with that where it is not there
-		return result, err
-	}
-	var now struct {
-		At   lsn    `json:"at"`
-		File string `json:"file"`
-	}
-	if err := c.ask(ctx, promotes, &now); err != nil {
-		return result, err
-	}
-	timeline, err := strconv.ParseUint(now.File[:min(8, len(now.File))], 16, 32)
+	// The marker is read after the process was found: a later fence stops that very process.
+	before, err := e.load()
 	if err != nil {
-		return result, fmt.Errorf("the timeline of %q: %w", now.File, err)
+		return ferryman.Result{}, err
 	}
-	history := nameTimelines(data, uint32(timeline)).history(in.system, uint32(timeline))
-	return ferryman.Result{History: history, Position: uint64(now.At)}, e.stays(ctx, st, data)
-}
-
-// stays sees to it that the next start of a primary comes up without writes, and that it is one
-// still: who was fenced meanwhile ends.
-func (e *Engine) stays(ctx context.Context, st state, data string) error {
-	err := errors.Join(e.forbidWrites(data), dbhooks.SyncDir(data)) // the server waits for no disk
-	// A word too much would have the server promote itself after a crash.
-	err = errors.Join(err, ignore(os.Remove(filepath.Join(data, "promote")), fs.ErrNotExist))
-	if now := dbhooks.CheckMarker(e.cfg.Dir, st); now != nil {
-		err = errors.Join(err, now, end(ctx, data))
+	st, err := e.recordPromotion(before, p, data, args)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	defer e.allowFetch()
+	var at place
+	switch {
+	case p == nil:
+		at, err = e.promoteAtGate(ctx, before, st, g)
+	case p.isPrimary():
+		at, err = e.confirmPrimary(ctx, st, p)
+	default:
+		at, err = e.promoteStandby(ctx, before, st, p)
+	}
+	if err == nil {
+		err = e.protectPrimary(data)
+	}
+	if fenced := dbhooks.CheckMarker(e.cfg.Dir, st); fenced != nil {
+		err = errors.Join(err, fenced, end(ctx, data))
+	}
+	if err != nil {
+		return ferryman.Result{}, err
 	}
 	e.setDiverged("")
-	return err
+	return ferryman.Result{History: at.history(), Position: uint64(at.at)}, nil
+}
+
+// recordPromotion checks that the promotion is allowed, and saves and returns the new state.
+func (e *Engine) recordPromotion(st state, p *process, data string, args ferryman.Args) (state, error) {
+	next, err := st.tell(args.Sync)
+	if err == nil {
+		next.Marker, err = st.Promote(args.Epoch)
+	}
+	switch system := e.system(st); {
+	case err != nil:
+		return st, err
+	case system == "" || st.Torn:
+		return st, errNoData
+	case st.Rewound != "" && (p == nil || p.phase() != "ready"):
+		return st, errors.New("recovery has not reached a consistent state since the rewind or restore")
+	case args.Epoch > st.Epoch: // an operator may have declared other data authoritative
+		next.System = system
+	}
+	next.Rewound = ""
+	if err := e.replace(&st, next); err != nil {
+		return st, err
+	}
+	e.setInterlock(data) // before standby.signal goes; protectPrimary handles a failure
+	return st, nil
+}
+
+// promoteAtGate restarts a primary, on its old timeline if that is safe.
+func (e *Engine) promoteAtGate(ctx context.Context, before, st state, g *gate) (place, error) {
+	own, err := e.held(ctx)
+	if err == nil && hasAny(g.data, recoverySignal, backupLabelName) {
+		err = errors.New("the data directory was replaced after the unit had started")
+	}
+	if err != nil {
+		return place{}, errors.Join(err, e.stopGate(ctx))
+	}
+	if err := errors.Join(e.writeConfig(ctx, st, g.data), e.admitNext(ctx, g.data)); err != nil {
+		return place{}, err
+	}
+	uninterrupted := resumable(before, g.data) && st.Epoch <= before.Epoch+1
+	if uninterrupted && e.keepsTimeline(ctx, g.data, own.place) {
+		p, err := g.release(ctx, nil)
+		if err != nil {
+			return place{}, err
+		}
+		return own.place, e.awaitPrimary(ctx, p, func(time.Duration) {})
+	}
+	p, err := e.releaseAsStandby(ctx, g)
+	if err != nil {
+		return place{}, err
+	}
+	e.setInterlock(g.data) // as in recordPromotion
+	return e.promoteStandby(ctx, st, st, p)
+}
+
+// confirmPrimary takes over a server that already accepts writes.
+func (e *Engine) confirmPrimary(ctx context.Context, st state, p *process) (place, error) {
+	if err := e.writeConfig(ctx, st, p.data); err != nil {
+		return place{}, err
+	}
+	c, in, err := e.trySession(ctx, sessionPatience)
+	if err != nil {
+		own, err := e.held(ctx)
+		return own.place, errors.Join(ctx.Err(), err, e.signalReload(st, p))
+	}
+	defer c.Close()
+	if fewerStandbys(in.Sync, st.Sync.Names) {
+		err = e.obey(ctx, st, c)
+	}
+	return in.place(), err
+}
+
+// fewerStandbys compares the numbers in two values of synchronous_standby_names.
+func fewerStandbys(a, b string) bool {
+	has, _ := confirms(a)
+	needs, _ := confirms(b)
+	return has < needs
+}
+
+// promoteStandby ends recovery and returns the start of the new timeline.
+func (e *Engine) promoteStandby(ctx context.Context, before, st state, p *process) (place, error) {
+	// The postmaster deletes a promote file that it finds before it starts recovery.
+	err := dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
+		if !p.alive() {
+			return false, "", errExited
+		}
+		return p.has("startup") || p.isPrimary(), "recovery has not started", nil
+	})
+	if err != nil {
+		return place{}, err
+	}
+	known := historyFiles(p.data)
+	if err := e.preparePromotion(ctx, before, st, p); err != nil {
+		return place{}, err
+	}
+	trigger := filepath.Join(p.data, promoteName)
+	defer os.Remove(trigger) // PostgreSQL leaves it if recovery ends for another reason
+	if err := e.requestPromotion(st, p); err != nil {
+		return place{}, err
+	}
+	var replayed ferryman.Bytes
+	var stalledAt time.Duration
+	err = e.awaitPrimary(ctx, p, func(elapsed time.Duration) {
+		if exists(trigger) {
+			_ = p.Signal(syscall.SIGUSR1) // an exit is noticed by awaitPrimary
+		}
+		if done := p.replays().Done; done>>20 != replayed>>20 {
+			replayed, stalledAt = done, elapsed
+		}
+		if elapsed-stalledAt > archivePatience {
+			e.restrictFetch(p, fetchNothing)
+		}
+		if elapsed > 100*time.Millisecond {
+			e.unblockReplay(ctx, p)
+		}
+		if elapsed < time.Second { // it can miss the request and sleep until its next retry
+			p.signalChildren("startup", syscall.SIGUSR2)
+		}
+	})
+	if err != nil {
+		return place{}, err
+	}
+	return e.newTimeline(ctx, p.data, known)
+}
+
+// preparePromotion gives a standby the settings of a primary and takes it off the archive.
+func (e *Engine) preparePromotion(ctx context.Context, before, st state, p *process) error {
+	e.mu.Lock()
+	archive := e.archivedTimelines
+	e.mu.Unlock()
+	mode := fetchNumbers
+	if archive.slow && !hasAny(p.data, recoverySignal) {
+		mode = fetchNothing
+	}
+	if err := errors.Join(e.writeConfig(ctx, st, p.data), reserveTimelines(p.data, archive.newest)); err != nil {
+		return err
+	}
+	e.restrictFetch(p, mode)
+	if err := e.signalReload(st, p); err != nil || !fewerStandbys(before.Sync.Names, st.Sync.Names) {
+		return err
+	}
+	// Commits start to wait for standbys only when the checkpointer has reloaded, too.
+	c, _, err := e.trySession(ctx, sessionPatience)
+	if err != nil {
+		return ctx.Err()
+	}
+	defer c.Close()
+	return e.obey(ctx, st, c)
+}
+
+// requestPromotion does what pg_ctl promote does, to p only.
+func (e *Engine) requestPromotion(st state, p *process) error {
+	c, err := readControl(p.data)
+	if err == nil && c.state == inReplica && !hasAny(p.data, recoverySignal, promoteName) && !p.isPrimary() {
+		err = e.forbidWrites(p.data) // recovery fails at its end if someone has removed the file
+	}
+	pending := filepath.Join(p.data, pendingPromoteName)
+	if err = errors.Join(err, os.WriteFile(pending, nil, 0o600)); err != nil {
+		return err
+	}
+	if err := errors.Join(p.Signal(syscall.Signal(0)), dbhooks.CheckMarker(e.cfg.Dir, st)); err != nil {
+		return errors.Join(err, ignore(os.Remove(pending), fs.ErrNotExist))
+	}
+	if err := os.Rename(pending, filepath.Join(p.data, promoteName)); err != nil {
+		return err
+	}
+	return p.Signal(syscall.SIGUSR1)
+}
+
+// awaitPrimary reports progress until p accepts writes. It calls nudge at growing intervals.
+func (e *Engine) awaitPrimary(ctx context.Context, p *process, nudge func(elapsed time.Duration)) error {
+	defer e.setWork(nil)
+	began := time.Now()
+	var nudged time.Duration
+	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
+		if !p.alive() {
+			return false, "", errExited
+		}
+		if p.isPrimary() {
+			return true, "", nil
+		}
+		elapsed := time.Since(began)
+		if elapsed-nudged > min(10*time.Millisecond+elapsed/4, time.Second) {
+			e.setWork(p.replays())
+			nudge(elapsed)
+			nudged = elapsed
+		}
+		return false, "recovery has not finished", nil
+	})
+}
+
+// newTimeline returns the end of the first record of the timeline that a promotion has added to
+// the known ones. If it added none, as after crash recovery, it returns the end of the WAL.
+func (e *Engine) newTimeline(ctx context.Context, data string, known []uint32) (place, error) {
+	c, err := readControl(data)
+	if err != nil {
+		return place{}, err
+	}
+	l, err := openLog(filepath.Join(data, walDir))
+	if err != nil {
+		return place{}, fmt.Errorf("read the new timeline: %w", err)
+	}
+	defer l.Close()
+	for _, timeline := range slices.Backward(historyFiles(data)) {
+		if slices.Contains(known, timeline) {
+			continue
+		}
+		if parents := branches(data, timeline); len(parents) > 0 {
+			if at, err := l.next(timeline, parents[len(parents)-1].end); err == nil {
+				return place{c.system, timeline, at, nameTimelines(data, timeline)}, nil
+			}
+		}
+	}
+	own, err := e.held(ctx)
+	return own.place, err
 }

@@ -60,6 +60,28 @@ func (s *stragglers) dismiss(p *process) {
 	}
 }
 
+// killBackendsAfter is how long a client backend may ignore a fast shutdown.
+const killBackendsAfter = 5 * time.Second
+
+// hurryBackends deals with client backends that are still there some time into a fast shutdown. It
+// first wakes them and kills the programs that they wait for. Killing a backend is the last resort:
+// the server then exits without a checkpoint, which loses no commit but requires crash recovery.
+func (p *process) hurryBackends(elapsed time.Duration) {
+	if elapsed < stuckFor || !p.stops() {
+		return
+	}
+	for _, pid := range p.clientBackends() {
+		victims := descendantsOf(pid)
+		if elapsed >= killBackendsAfter {
+			victims = append(victims, pid)
+		}
+		_ = syscall.Kill(pid, syscall.SIGCONT) // any of them may have exited meanwhile
+		for _, victim := range victims {
+			_ = syscall.Kill(victim, syscall.SIGKILL)
+		}
+	}
+}
+
 // senders are the server's WAL senders, and how far each has sent, as its title says.
 func (p *process) senders() map[int]lsn {
 	all := map[int]lsn{}

@@ -67,6 +67,9 @@ func nameTimelines(data string, timeline uint32) names {
 }
 
 func (n names) save(data string) error {
+	if there, err := hasData(data); err != nil || !there { // a wiped directory must stay empty
+		return err
+	}
 	raw, err := json.Marshal(map[uint32]string(n))
 	if err != nil {
 		return err

@@ -1,0 +1,172 @@
+package postgres
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// recoveryTargets are the settings that make recovery stop early or leave the newest timeline.
+var recoveryTargets = []string{
+	"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time",
+	"recovery_target_xid", "recovery_target_timeline",
+}
+
+// refuseRecoveryTarget fails if an operator has prepared a point-in-time recovery. A member would
+// replay past the target.
+func (e *Engine) refuseRecoveryTarget(data string) error {
+	all := map[string]string{}
+	c, _ := readControl(data)
+	standby := c.state == inReplica || c.state == shutDownInReplica
+	var err error
+	switch {
+	case hasAny(data, recoverySignal):
+		all, err = e.hostSettings(data)
+	case hasAny(data, signalName) && (standby || hasAny(data, backupLabelName)):
+		// A target in the host's file may be left over from a recovery long ago.
+		err = ignore(readSettings(filepath.Join(data, autoName), all, 0), fs.ErrNotExist)
+	}
+	for _, name := range recoveryTargets {
+		value := all[name]
+		if value == "" || value == interlockValue || name == "recovery_target_timeline" && value == "latest" {
+			continue
+		}
+		return fmt.Errorf("%w: %s is set up for point-in-time recovery (%s), but a cluster member "+
+			"replays all WAL; run `ferryman pause` before starting it, or remove the setting",
+			ferryman.ErrConflict, data, setting{name, value})
+	}
+	return err
+}
+
+// deposed reports whether data are those of a primary that the cluster has fenced or replaced.
+// Such data do not start writable even during a pause.
+func (e *Engine) deposed(ctx context.Context, st state, cluster dbhooks.ClusterInfo, data string) bool {
+	if !ranAsPrimary(data) || !e.interlocked(data) {
+		return false
+	}
+	own, err := e.held(ctx)
+	return !st.Primary || st.Fenced || err == nil && outdatedTimeline(cluster, own.place)
+}
+
+// handOver leaves it to the signal files and the operator's settings how the data start.
+func (e *Engine) handOver(ctx context.Context, st state, cluster dbhooks.ClusterInfo, data string) error {
+	if e.deposed(ctx, st, cluster, data) {
+		if err := e.forbidWrites(data); err != nil {
+			return err
+		}
+	}
+	return clearInterlock(data)
+}
+
+// prepareManualStart writes the configuration for a start during a pause. A standby without a
+// recovery target is still kept from foreign timelines.
+func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhooks.ClusterInfo, data string) ([]setting, error) {
+	if there, err := hasData(data); err != nil || !there {
+		return nil, errors.Join(err, fmt.Errorf("%w: %s holds no database and the cluster is "+
+			"paused; restore a backup there, or run `ferryman resume`", ferryman.ErrConflict, data))
+	}
+	if err := errors.Join(e.handOver(ctx, st, cluster, data), bury(ctx, data)); err != nil {
+		return nil, err
+	}
+	parameters, err := e.parameters()
+	if err != nil {
+		return nil, err
+	}
+	options, err := e.fixed(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if hasAny(data, recoverySignal, backupLabelName) || e.refuseRecoveryTarget(data) != nil {
+		options = slices.DeleteFunc(options, func(s setting) bool { return s.name == restoreSetting })
+	}
+	text := without(e.configuration(st, data, parameters, options), recoveryTargets)
+	err = errors.Join(e.savePassword(), e.writeFetchScript(st, data),
+		generate(filepath.Join(e.cfg.Dir, configName), text))
+	if err != nil || !hasAny(data, signalName, recoverySignal) {
+		return options, err
+	}
+	limits, err := e.short(ctx, data)
+	return append(options, limits...), err
+}
+
+// ClusterInfoChanged applies a new dbhooks.ClusterInfo: it permits manual starts during a pause,
+// forbids them afterwards, and sets the node's apply delay.
+func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
+	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	if !cluster.Paused {
+		return e.refreshFiles(ctx)
+	}
+	e.operating.RLock() // after a refreshFiles that has not seen the pause
+	defer e.operating.RUnlock()
+	st, err := e.load()
+	if err != nil || st.Epoch == 0 || e.system(st) == "" {
+		return err
+	}
+	data, err := e.data(ctx)
+	if err != nil {
+		return err
+	}
+	return e.handOver(ctx, st, cluster, data)
+}
+
+// tendRole is the part of Tend that needs no session.
+func (e *Engine) tendRole(ctx context.Context, st state, data string) error {
+	if err := e.refreshFiles(ctx); err != nil || st.From == "" {
+		return err
+	}
+	return e.checkArchivedTimelines(ctx, data)
+}
+
+// refreshFiles updates the generated files of a member and undoes what an interrupted operation
+// has left. It does nothing while an operation runs.
+func (e *Engine) refreshFiles(ctx context.Context) error {
+	if !e.operating.TryLock() {
+		return nil
+	}
+	defer e.operating.Unlock()
+	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
+	if err != nil || cluster.Paused {
+		return err
+	}
+	st, err := e.load()
+	if err != nil || !st.Primary && st.From == "" || st.Torn || e.system(st) == "" {
+		return err
+	}
+	data, err := e.data(ctx)
+	if err != nil {
+		return err
+	}
+	p, err := server(data)
+	switch {
+	case err != nil:
+		return err
+	case p != nil && st.Primary && !st.Fenced && p.isPrimary():
+		err = e.protectPrimary(data)
+	case ranAsPrimary(data):
+		e.setInterlock(data) // if that fails, the next fence or start creates standby.signal
+	case !st.Primary && hasAny(data, signalName):
+		err = clearInterlock(data)
+	}
+	if p == nil || hasAny(data, recoverySignal) {
+		return err
+	}
+	e.allowFetch()
+	path := filepath.Join(e.cfg.Dir, configName)
+	before, _ := os.ReadFile(path) // a missing file counts as a change
+	err = errors.Join(err, resumeDelay(p, data), e.writeConfig(ctx, st, data))
+	if after, _ := os.ReadFile(path); !bytes.Equal(before, after) {
+		err = errors.Join(err, e.signalReload(st, p))
+	}
+	return err
+}

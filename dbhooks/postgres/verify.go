@@ -1,0 +1,70 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// verify waits until the position has been replayed. Without a session it waits until the position
+// is in pg_wal, all of which a promotion replays.
+func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+	data, err := e.data(ctx)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	var c *client
+	var in info
+	p, err := server(data)
+	switch {
+	case err != nil:
+	case p != nil:
+		c, in, err = e.awaitPosition(ctx, p, ctx.Err)
+	case e.findGate(data) != nil:
+		in, err = e.infoFromDisk(ctx, nil)
+	default:
+		err = errors.New("it does not run")
+	}
+	needsSession := args.Version != "" || len(args.Parameters) > 0
+	if err == nil && c == nil && needsSession {
+		c, in, err = e.trySession(ctx, connectTime)
+	}
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	if c != nil {
+		defer c.Close()
+	}
+	want, fresh := lsn(args.Position), true
+	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
+		switch {
+		case fresh:
+			fresh = false
+		case c != nil:
+			in, err = e.look(ctx, c)
+		default:
+			in, err = e.infoFromDisk(ctx, p)
+		}
+		own := past{in.place(), branches(data, in.timeline)}
+		if in.Replica && !in.held() { // a promotion ends whatever holds up the replay
+			own.at = in.Replayed
+		}
+		why = fmt.Sprintf("has %s of history %s and not %s of %s",
+			own.at, own.history(), want, args.History)
+		return args.History == "" || own.contains(args.History, want), why, err
+	})
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	result := ferryman.Result{Position: uint64(in.at), History: in.place().history()}
+	if !needsSession {
+		return result, nil
+	}
+	if version := in.version(); args.Version != "" && version != args.Version {
+		return result, fmt.Errorf("runs version %s and not %s", version, args.Version)
+	}
+	return result, e.runsWith(ctx, c, args.Parameters)
+}
