@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -47,7 +46,6 @@ type info struct {
 	timeline uint32
 	at       lsn
 	names    names
-	beyond   bool // it has WAL of a timeline that it has not come to
 	drained  bool // it was seen to wait for more at the place where it is
 }
 
@@ -152,26 +150,10 @@ func (e *Engine) look(ctx context.Context, c *client) (info, error) {
 	}
 	in.drained = e.drained == here
 	e.mu.Unlock()
-	if err == nil && in.waits() && in.Received == 0 {
-		in.at, in.beyond = unreplayed(data, in)
+	if err == nil {
+		e.refine(data, &in)
 	}
 	return in, err
-}
-
-// unreplayed is where the WAL on the disk ends, of a standby that was held up on its way there: it
-// tells only what it has replayed, and confirmed more to its primary before it was restarted.
-// Where that is on a newer timeline it says only so.
-func unreplayed(data string, in info) (at lsn, beyond bool) {
-	l, err := openLog(filepath.Join(data, "pg_wal"))
-	if err != nil {
-		return in.at, false
-	}
-	defer l.Close()
-	timeline, at, err := l.end(in.timeline, in.Replayed)
-	if err != nil || timeline != in.timeline {
-		return in.at, err == nil
-	}
-	return max(in.at, at), false
 }
 
 // past is the place of a server with all timelines that led there, as it tells others.
@@ -232,5 +214,5 @@ func (in info) idle() bool {
 // be seen idle. What it has left then is at most a record that did not come whole.
 func (in info) replays() bool {
 	through := in.Received > 0 && in.Received <= in.at && in.at-in.Replayed < 1<<20
-	return in.Replica && !in.streams() && !in.drained && !through && (!in.waits() || in.beyond)
+	return in.Replica && !in.streams() && !in.drained && !through && !in.waits()
 }

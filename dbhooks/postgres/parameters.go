@@ -100,7 +100,8 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	}
 	// What the file says and cannot be applied now has an error there. A server that somebody else
 	// started reads another one.
-	err = c.ask(ctx, "select to_json(exists(select from pg_file_settings where error is not null))", &result.RestartNeeded)
+	err = c.ask(ctx, "select to_json(exists(select from pg_file_settings where error is not null"+
+		" and setting is distinct from "+quote(interlockValue)+"))", &result.RestartNeeded)
 	result.RestartNeeded = result.RestartNeeded || e.runsWith(ctx, c, args.Parameters) != nil
 	return result, err
 }
@@ -164,7 +165,8 @@ func (e *Engine) runsWith(ctx context.Context, c *client, parameters map[string]
 		return err
 	}
 	for _, name := range names {
-		if v := now[strings.ToLower(name)]; !v.is(parameters[name]) {
+		v := now[strings.ToLower(name)]
+		if !v.is(parameters[name]) && !v.is(e.fetchSetting().value) { // which runs restore_command
 			return fmt.Errorf("runs with %s %s and not %q", name, v, parameters[name])
 		}
 	}

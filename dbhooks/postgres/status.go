@@ -30,7 +30,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	out.Initialised = err == nil && held.system != st.Blank && !st.Torn
 	p, err := server(data)
-	if err != nil {
+	if err != nil || e.gateStatus(ctx, p, data, &out) {
 		return out, err
 	}
 	queryCtx, cancel := queryContext(ctx)
@@ -159,7 +159,9 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	case !in.streams():
 		out.Reason = "is not connected to " + out.Following
 	}
-	if stuck {
+	if e.keepsDelay(in) {
+		out.Reason += "; it will reconnect when its applyDelay has passed"
+	} else if stuck {
 		out.Following = ""
 	}
 }

@@ -44,7 +44,7 @@ type upkeep struct {
 
 // Tend implements dbhooks.Tender: it tries the disks, keeps the replication slots, and looks for
 // what would bite after a switchover.
-func (e *Engine) Tend(ctx context.Context) error {
+func (e *Engine) Tend(ctx context.Context) (err error) {
 	st, err := e.load()
 	if err != nil || st.Epoch == 0 { // what no cluster has yet is left alone
 		return err
@@ -64,6 +64,7 @@ func (e *Engine) Tend(ctx context.Context) error {
 		e.setDiffers(nil)
 		return nil // whatever changed its role is still at it, and clients may be waiting
 	}
+	defer func() { err = errors.Join(err, e.tendRole(ctx, st, data)) }()
 	defer e.publishWarnings()
 	loginErr := e.tendLogin(ctx, st)
 	in, err := e.tendServer(ctx, st, p)
