@@ -41,6 +41,11 @@ func (b backend) Request(ctx context.Context, r ferryman.Request) error {
 	if err != nil {
 		return err
 	}
+	if r.Kind == ferryman.RequestManage {
+		if r, err = b.n.prepareResume(ctx, r); err != nil {
+			return err
+		}
+	}
 	if r.Kind == ferryman.RequestAdopt {
 		if err := b.n.holdsDatabase(r.Node); err != nil {
 			return err
@@ -124,7 +129,7 @@ func (n *node) runStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 		return ferryman.Outcome{}, err
 	}
 	if st.Op != ferryman.OpFence { // a fence must not wait for the disk
-		n.writeClusterInfo()
+		n.writeClusterInfo(ctx)
 	}
 	return n.runner.Run(st)
 }
@@ -390,7 +395,7 @@ func (c control) Stop(_ context.Context, req rpc.StopRequest) error {
 	if why == "" {
 		why = "the agent was told to stop"
 	}
-	c.n.end(ending{stop: true, stay: true, leave: c.n.cfg.LeaveOnTerminate && req.For == 0, why: why, away: req.For.Std()})
+	c.n.end(ending{stop: true, stay: true, leave: c.n.cfg.LeaveOnTerminate && req.For == 0 && !c.n.paused(), why: why, away: req.For.Std()})
 	return nil
 }
 

@@ -7,9 +7,11 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman"
+	"ferryman/agent/guard"
 	"ferryman/agent/sentinel"
 )
 
@@ -34,7 +36,7 @@ const (
 func (n *node) inform(ctx context.Context) {
 	asked := n.cfg.Clients()
 	listen := asked.SentinelListen
-	if listen == "" && !asksAll(asked) {
+	if listen == "" && (asked.HealthListen == "" || n.cfg.Node.Witness) {
 		return
 	}
 	var serving sync.WaitGroup
@@ -56,6 +58,8 @@ func (n *node) inform(ctx context.Context) {
 			pause(ctx, reachAgain)
 		}
 	})
+	var latest atomic.Pointer[primarySighting]
+	serving.Go(func() { n.watchPrimary(ctx, &latest) })
 	var told sentinel.Topology
 	var again, contact time.Duration
 	for ctx.Err() == nil {
@@ -65,7 +69,16 @@ func (n *node) inform(ctx context.Context) {
 			contact = max(contact, now-time.Since(raft.LastContact))
 		}
 		s, _ := n.store.State()
+		var position uint64
+		seen := latest.Load()
+		if seen != nil && seen.epoch == s.Primary.Epoch {
+			position = seen.position
+			if s.Unmanaged != nil {
+				s.Primary.Node, contact = seen.node, now
+			}
+		}
 		if t, ok := n.topology(s); ok && n.caughtUp.Load() {
+			t.Position = position
 			t = others.mark(t)
 			if now-contact < touch(s.Primary) {
 				t.Until = now + ferryman.RestartLease.Std()
@@ -116,8 +129,10 @@ func (n *node) tell(ctx context.Context, t sentinel.Topology) {
 	switch {
 	case ctx.Err() != nil:
 		return
+	case err != nil && n.cfg.Clients().SentinelListen == "" && !asksAll(n.cfg.Clients()):
+		n.log.Debug("the guard did not take the topology; an older one has no use for it", "error", err)
 	case err != nil && n.cfg.Clients().SentinelListen == "":
-		why = "the health endpoints may not know which replicas writes wait for: " + err.Error()
+		why = "the health endpoints may not know the replication lag and the node's settings: " + err.Error()
 	case err != nil:
 		why = "applications may hear of an old primary on database.sentinel_listen: " + err.Error()
 	case unbound != "":
@@ -152,7 +167,7 @@ func (n *node) topology(s ferryman.State) (sentinel.Topology, bool) {
 	t := sentinel.Topology{
 		Name:  cmp.Or(asked.SentinelMaster, ferryman.ClusterName(s.Cluster)),
 		Epoch: p.Epoch, Self: sentinel.Instance{ID: string(n.id)}, Lost: s.Failover != nil,
-		Sync: p.SyncReplicas, Held: s.Frozen != nil || s.FailoverMode() != ferryman.FailoverAutomatic,
+		Sync: p.SyncReplicas, Held: s.Frozen != nil || s.Unmanaged != nil || s.FailoverMode() != ferryman.FailoverAutomatic,
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
 		m := s.Members[id]
@@ -163,7 +178,8 @@ func (n *node) topology(s ferryman.State) (sentinel.Topology, bool) {
 		address := m.Address // a witness is a Sentinel only
 		if i >= 0 {
 			address = m.Services[i].Address
-			db := sentinel.Instance{ID: string(id), Address: address}
+			db := sentinel.Instance{ID: string(id), Address: address,
+				Tags: guard.Tags(s.Settings(id)), Superseded: s.IsSuperseded(id)}
 			if id == p.Node {
 				t.Primary = db
 			} else {

@@ -3,12 +3,15 @@ package agent
 import (
 	"context"
 	"errors"
+	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/agent/runner"
 	"ferryman/dbhooks"
 )
 
@@ -18,8 +21,38 @@ const clusterInfoInterval = 5 * time.Second
 // clusterInfoWriter serializes the writes of dbhooks.ClusterInfo, so that an older state never
 // replaces a newer one.
 type clusterInfoWriter struct {
-	mu      sync.Mutex
-	failing bool
+	mu       sync.Mutex
+	failing  bool
+	services []informedService
+	paused   atomic.Bool // all engines know of the pause
+}
+
+type informedService struct {
+	runner.Service
+	known *dbhooks.ClusterInfo // what the engine was last notified of
+}
+
+// notifyTimeout bounds a call of dbhooks.ClusterInfoListener, which a step may be waiting for.
+const notifyTimeout = 2 * time.Second
+
+// publish writes info and notifies the engine of a change. The caller holds w.mu.
+func (w *clusterInfoWriter) publish(ctx context.Context, db config.Database, info dbhooks.ClusterInfo) error {
+	if err := dbhooks.WriteClusterInfo(db.DataDir, info); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
+	defer cancel()
+	for i, s := range w.services {
+		listener, ok := s.Engine.(dbhooks.ClusterInfoListener)
+		if !ok || s.Slot != db.Slot || reflect.DeepEqual(s.known, &info) {
+			continue
+		}
+		if err := listener.ClusterInfoChanged(ctx); err != nil {
+			return err
+		}
+		w.services[i].known = &info
+	}
+	return nil
 }
 
 // maintainClusterInfo keeps the engines' dbhooks.ClusterInfo current until ctx is done.
@@ -28,7 +61,7 @@ func (n *node) maintainClusterInfo(ctx context.Context) {
 		changed, wait := n.store.Changed(), touchAgain
 		// While the Raft log is being replayed, the file is newer than the state.
 		if n.caughtUp.Load() {
-			n.writeClusterInfo()
+			n.writeClusterInfo(ctx)
 			wait = clusterInfoInterval
 		}
 		select {
@@ -41,11 +74,11 @@ func (n *node) maintainClusterInfo(ctx context.Context) {
 
 // writeClusterInfo updates the file of each service. A failure is only logged, because a failover
 // must also work on a full disk.
-func (n *node) writeClusterInfo() {
+func (n *node) writeClusterInfo(ctx context.Context) {
 	n.info.mu.Lock()
 	defer n.info.mu.Unlock()
 	s, _ := n.store.State()
-	if s.Accepted == nil {
+	if s.Accepted == nil && s.Unmanaged == nil && !n.info.paused.Load() {
 		return
 	}
 	verified := n.trust.keys.None() || n.trust.look(s) == ""
@@ -60,12 +93,16 @@ func (n *node) writeClusterInfo() {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings = previous.Settings
 		}
-		err = errors.Join(err, dbhooks.WriteClusterInfo(db.DataDir, info))
+		err = errors.Join(err, n.info.publish(ctx, db, info))
 	}
 	if err != nil && !n.info.failing {
 		n.log.Warn("cannot update the cluster information for the database; retrying", "error", err)
 	}
 	n.info.failing = err != nil
+	n.info.paused.Store(err == nil && s.Unmanaged != nil)
+	if s.Unmanaged != nil {
+		n.nudge()
+	}
 }
 
 // clusterInfo returns what the engine of a service on node self needs to know of s.

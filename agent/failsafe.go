@@ -90,10 +90,11 @@ func (n *node) awaitPromise(ctx context.Context, s ferryman.State, st ferryman.S
 		if n.caughtUp.Load() { // which includes the promise of the previous agent
 			wait = n.failsafe.promise.Remaining(n.deps.Clock())
 		}
-		if wait == 0 {
+		// Another node's answer already proves that the lease has expired.
+		if s, _ = n.store.State(); wait == 0 || len(s.Survey()) > 0 {
 			return nil
 		}
-		pause(ctx, wait)
+		pause(ctx, min(wait, confirmPoll))
 	}
 	return fmt.Errorf("step %d: %w: waiting for this node's failsafe promise to expire",
 		st.ID, ferryman.ErrUnavailable)

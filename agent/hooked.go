@@ -141,7 +141,7 @@ func hookFacts(s ferryman.State, id ferryman.NodeID, svc ferryman.ServiceStatus)
 		Up: svc.Up() || in.Running, StartID: svc.Unit.StartID, Role: ferryman.RoleReplica, Version: in.Version, Parameters: fingerprint(svc.Launched.Parameters),
 		HandsOver: handsOver(s, id, svc.Slot), Carried: carried(s, id, svc.Slot),
 	}
-	here := !single || p.Node == id && p.Slot == svc.Slot
+	here := !single || s.Unmanaged != nil || p.Node == id && p.Slot == svc.Slot
 	switch {
 	case here && f.Up && in.Version == "": // it has not answered yet, such as after a restart of this agent
 		return f, false

@@ -133,7 +133,7 @@ func (n *node) checkUnit() error {
 // stood on this host before there was a primary.
 func (n *node) safe(ctx context.Context) error {
 	s, _ := n.store.State()
-	if s.Primary.Epoch == 0 || s.Primary.Node == n.id && s.Primary.Lease == nil {
+	if s.Primary.Epoch == 0 || s.Unmanaged != nil || s.Primary.Node == n.id && s.Primary.Lease == nil {
 		return nil
 	}
 	writable, err := n.runner.Writable(ctx)
@@ -155,7 +155,7 @@ const fenceRetry = 100 * time.Millisecond
 // tries until the database has ended, or may accept writes again, or this node
 // is the primary of that epoch no more, which is for safe.
 func (n *node) expired(ctx context.Context, epoch uint64) {
-	for ctx.Err() == nil {
+	for ctx.Err() == nil && !n.paused() {
 		if n.guard.Fenced(ctx, epoch) {
 			n.runner.Look()
 			return

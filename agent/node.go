@@ -170,6 +170,7 @@ func (n *node) openRunner(ctx context.Context) error {
 		Exit:     n.exit,
 		Hold:     n.holdLease,
 		Before:   func(ctx context.Context, s ferryman.Step) { n.hooked.before(ctx, s) },
+		Paused:   n.paused,
 		Leased:   n.leased,
 		Turns:    func(slot string, wait time.Duration) { n.pulse.turns("what observes "+slot, wait) },
 		Log:      n.log,
@@ -193,6 +194,7 @@ func (n *node) openRunner(ctx context.Context) error {
 	}
 	for _, s := range d.Services {
 		n.services = append(n.services, s.Service)
+		n.info.services = append(n.info.services, informedService{Service: s})
 		n.guarded = n.guarded || leads(s.Engine)
 	}
 	if g == nil {
@@ -384,7 +386,7 @@ func (n *node) run(ctx context.Context) error {
 	case <-n.raft.Done():
 		why = ending{err: n.raft.Err()}
 	case <-ctx.Done():
-		why = ending{stop: true, leave: n.cfg.LeaveOnTerminate, why: "the agent was told to stop"}
+		why = ending{stop: true, leave: n.cfg.LeaveOnTerminate && !n.paused(), why: "the agent was told to stop"}
 	}
 	n.log.Info("the agent ends", "why", cmp.Or(why.why, fmt.Sprint(why.err)))
 	if err := systemd.Stopping(); err != nil {

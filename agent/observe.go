@@ -1,8 +1,12 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"sync"
+	"time"
 
 	"ferryman"
 	"ferryman/agent/rpc"
@@ -26,16 +30,47 @@ func (b backend) Observe(ctx context.Context, req rpc.ObserveRequest) (ferryman.
 	return svc.Instance, nil
 }
 
+// observeTimeout bounds the observation of one member.
+const observeTimeout = 3 * time.Second
+
+// observation is the status of a member's database, or why it is unknown.
+type observation struct {
+	ferryman.Instance
+	member ferryman.Member
+	err    error
+}
+
 // observe returns the status of a member's database without asking the leader.
-func (n *node) observe(ctx context.Context, m ferryman.Member, req rpc.ObserveRequest) (ferryman.Instance, error) {
-	if m.ID == n.id {
-		return backend{n}.Observe(ctx, req)
+func (n *node) observe(ctx context.Context, m ferryman.Member, req rpc.ObserveRequest) observation {
+	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
+	defer cancel()
+	o := observation{member: m}
+	var peer rpc.Direct = backend{n}
+	if m.ID != n.id {
+		peer, o.err = n.direct(m.Name, m.Address)
 	}
-	peer, err := n.direct(m.Name, m.Address)
-	if err != nil {
-		return ferryman.Instance{}, err
+	if o.err == nil {
+		o.Instance, o.err = peer.Observe(ctx, req)
 	}
-	return peer.Observe(ctx, req)
+	return o
+}
+
+// observeAll observes all members that run the service, and returns them sorted by name.
+func (n *node) observeAll(ctx context.Context, s ferryman.State, req rpc.ObserveRequest) []observation {
+	var found []observation
+	wanted := func(svc ferryman.Service) bool { return svc.Slot == req.Service }
+	for _, m := range s.Members {
+		if !m.Lost && slices.ContainsFunc(m.Services, wanted) {
+			found = append(found, observation{member: m})
+		}
+	}
+	slices.SortFunc(found, func(a, b observation) int { return cmp.Compare(a.member.Name, b.member.Name) })
+	var calls sync.WaitGroup
+	for i, o := range found {
+		calls.Go(func() { found[i] = n.observe(ctx, o.member, req) })
+	}
+	calls.Wait()
+	return found
 }
 
 // direct returns the client for the calls that need no leader.

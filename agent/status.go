@@ -53,6 +53,7 @@ func (b *board) look() (ferryman.NodeStatus, <-chan struct{}) {
 		next.Problems = append(slices.Clip(next.Problems), why)
 	}
 	s, _ := n.store.State()
+	next.Paused = n.pauseInEffect(s)
 	// A log that is replayed holds documents that are older than what is known.
 	if why := n.trust.look(s); why != "" && n.caughtUp.Load() {
 		next.Problems = append(slices.Clip(next.Problems), why)

@@ -2,6 +2,7 @@ package dbhooks
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -27,6 +28,13 @@ type ClusterInfo struct {
 	Settings ferryman.NodeSettings `json:"settings,omitzero"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
+}
+
+// ClusterInfoListener is implemented by engines that act on a change of the ClusterInfo.
+type ClusterInfoListener interface {
+	// ClusterInfoChanged is called after the agent has started and after each change, also during a
+	// pause. It is retried until it succeeds.
+	ClusterInfoChanged(context.Context) error
 }
 
 // ReadClusterInfo returns the ClusterInfo in dir, or the zero value if the agent has written none.

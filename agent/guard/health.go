@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
 )
 
@@ -30,6 +31,8 @@ type health struct {
 	ctx    context.Context // ends with the endpoints; the looks live in it
 	engine func(context.Context) (dbhooks.Engine, error)
 	lease  func() lease
+	// topology returns what the agent last said of the cluster.
+	topology func() sentinel.Topology
 
 	seen   *glance[ferryman.Instance]
 	looker dbhooks.Engine // of whoever looks
@@ -44,7 +47,8 @@ type lease struct {
 func (s state) lease(now time.Duration) lease { return lease{s.Armed && !s.due(now), s.Enforced} }
 
 func newHealth(ctx context.Context, engine func(context.Context) (dbhooks.Engine, error), l func() lease) *health {
-	return &health{ctx: ctx, engine: engine, lease: l, seen: newGlance[ferryman.Instance]()}
+	return &health{ctx: ctx, engine: engine, lease: l, seen: newGlance[ferryman.Instance](),
+		topology: func() sentinel.Topology { return sentinel.Topology{} }}
 }
 
 // serveHTTP answers until ctx ends.
@@ -72,7 +76,8 @@ type question func(in ferryman.Instance, l lease, args url.Values) (reason strin
 func (h *health) handler() http.Handler {
 	mux := http.NewServeMux()
 	for path, q := range map[string]question{
-		"/primary": isPrimary, "/read-write": isPrimary, "/replica": isReplica, "/read-only": isReadable, "/health": isHealthy,
+		"/primary": isPrimary, "/read-write": isPrimary, "/health": isHealthy,
+		"/replica": h.balanced(isReplica), "/read-only": h.balanced(isReadable),
 	} {
 		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) { h.reply(w, r, q) })
 	}
@@ -204,7 +209,7 @@ func (h *health) look(ctx context.Context) (ferryman.Instance, error) {
 	if errors.Is(err, errBusy) {
 		err = fmt.Errorf("the database did not answer: %w", ctx.Err())
 	}
-	return in, err
+	return withPrimaryLag(in, h.topology().Position), err
 }
 
 // open makes the engine, if there is none.

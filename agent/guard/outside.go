@@ -16,6 +16,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/sentinel"
+	"ferryman/dbhooks"
 )
 
 // outside answers others than the agent: load balancers over HTTP, and clients that look for the
@@ -39,6 +40,7 @@ type told struct {
 // openOutside goes on with what the guard before this one was told.
 func (a *active) openOutside(ctx context.Context) *outside {
 	o := &outside{guard: a.guard, health: newHealth(ctx, a.Engine, func() lease { return a.now().lease(Boottime()) })}
+	o.health.topology = o.topology
 	cfg := sentinel.Config{Clock: Boottime, Vouch: o.vouch, Log: a.Log, Lost: func() bool {
 		l := o.health.lease()
 		return l.enforced && !l.held
@@ -67,6 +69,15 @@ func (a *active) openOutside(ctx context.Context) *outside {
 	return o
 }
 
+// topology returns what the agent last said. Before it has, only the node's settings are known.
+func (o *outside) topology() sentinel.Topology {
+	if t := o.told.Load(); t != nil {
+		return *t
+	}
+	info, _ := dbhooks.ReadClusterInfo(o.Spec.Database.Dir)
+	return sentinel.Topology{Self: sentinel.Instance{Tags: Tags(info.Settings)}, Held: info.Paused}
+}
+
 // vouch tells that the database here is the primary and takes writes, as /primary does.
 func (o *outside) vouch(ctx context.Context) bool {
 	in, err := o.health.look(ctx)
@@ -75,7 +86,7 @@ func (o *outside) vouch(ctx context.Context) bool {
 }
 
 // informs tells that somebody asks here for more than this host.
-func (o *outside) informs() bool { return o.Spec.Sentinel != "" || o.Spec.Agent != "" }
+func (o *outside) informs() bool { return o.Spec.Sentinel != "" || o.Spec.Listen != "" }
 
 func (o *outside) hears(t sentinel.Topology) {
 	if o.Spec.Sentinel != "" {
@@ -92,11 +103,8 @@ func (o *outside) handler() http.Handler {
 	_, port, _ := net.SplitHostPort(o.Spec.Listen)
 	p := &patroni{health: o.health, node: o.Spec.Node, version: o.Version, port: port, cluster: o.Cluster, asked: newGlance[ferryman.Report](), heard: o.heard.Load}
 	p.told = func() (sentinel.Topology, bool) {
-		t := o.told.Load()
-		if t == nil {
-			return sentinel.Topology{}, false
-		}
-		return *t, Boottime() < t.Until
+		t := o.topology()
+		return t, Boottime() < t.Until
 	}
 	return p.handler()
 }

@@ -47,7 +47,7 @@ var elsewhere = map[string]string{
 	"/switchover":   "`ferryman switchover` on a node moves the primary",
 	"/failover":     "`ferryman failover` on a node replaces a lost primary",
 	"/restart":      "`ferryman restart` on a node restarts the databases one after the other",
-	"/reinitialize": "a replica that cannot follow is copied anew by itself",
+	"/reinitialize": "`ferryman reinit NODE` re-clones a replica",
 	"/reload":       "parameters of the desired state are applied by themselves",
 	"/config":       "the desired state has the parameters: `ferryman status -o json` shows it, and its newer generation changes them",
 	"/failsafe":     "the agents agree among themselves",
@@ -131,7 +131,7 @@ func (p *patroni) lag(in ferryman.Instance) (ferryman.Bytes, bool) {
 	if n == nil || time.Since(n.at) > nearby {
 		return 0, false
 	}
-	return n.lag, true
+	return max(n.lag, in.Lag), true
 }
 
 func isUp(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
@@ -152,7 +152,7 @@ func (p *patroni) or(q question) question {
 			return q(in, l, args)
 		}
 		reason, err := isPrimary(in, l, args)
-		return cmp.Or(reason, tagged(args)), err
+		return cmp.Or(reason, tagMismatch(p.topology().Self.Tags, args)), err
 	}
 }
 
@@ -177,17 +177,8 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 	case most >= 0 && lag > most:
 		return fmt.Sprintf("lags by %v, and at most %v was asked for", lag, most), nil
 	}
-	return tagged(args), nil
-}
-
-// tagged refuses who wants a node with a tag.
-func tagged(args url.Values) string {
-	for key := range args {
-		if strings.HasPrefix(key, "tag_") {
-			return "nodes have no tags"
-		}
-	}
-	return ""
+	node := p.topology().Self
+	return cmp.Or(whyNoReads(node), tagMismatch(node.Tags, args)), nil
 }
 
 // counts asks for replicas that count as such when a write is acknowledged.
@@ -197,13 +188,13 @@ func (p *patroni) counts(as string) question {
 			return reason, err
 		}
 		t, current := p.told()
-		switch is := standing(t.Sync, len(t.Replicas)); {
+		switch is := standingOf(t, t.Self.Tags); {
 		case !current:
 			return "what writes wait for is not known, as the agent of this host has not told it lately", nil
 		case is == as:
 			return "", nil
 		case is == "":
-			return "no write waits for a replica", nil
+			return "no write waits for this replica", nil
 		case is == "quorum_standby" && as != "":
 			return fmt.Sprintf("writes wait for %d of %d replicas, whichever they are: ask /quorum", t.Sync, len(t.Replicas)), nil
 		}

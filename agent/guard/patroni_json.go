@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/sentinel"
 )
 
 // likeness is the release of Patroni whose fields these are. Monitoring goes by it.
@@ -65,6 +66,7 @@ type about struct {
 	System      string            `json:"database_system_identifier,omitempty"`
 	Restart     bool              `json:"pending_restart,omitempty"`
 	Pending     map[string]values `json:"pending_restart_reason,omitempty"`
+	Tags        sentinel.Tags     `json:"tags,omitzero"`
 	Patroni     self              `json:"patroni"`
 	Ferryman    self              `json:"ferryman"`
 	Writable    bool              `json:"writable"`
@@ -121,7 +123,7 @@ func (p *patroni) about(in ferryman.Instance, l lease, reason string) about {
 	t, current := p.told()
 	a := about{
 		State: stateOf(in), Role: cmp.Or(string(in.Role), "uninitialized"), Replicating: replicationOf(in), Paused: t.Held, Unlocked: !current || t.Lost,
-		Patroni: self{likeness, t.Name, p.node}, Ferryman: self{p.version, t.Name, p.node},
+		Patroni: self{likeness, t.Name, p.node}, Ferryman: self{p.version, t.Name, p.node}, Tags: t.Self.Tags,
 		Writable: in.Writable, Epoch: in.Epoch, Lease: "none", Lag: in.Lag, Reason: reason, Heard: p.heard(),
 	}
 	if in.Initialised && in.Role == "" {
@@ -131,7 +133,7 @@ func (p *patroni) about(in ferryman.Instance, l lease, reason string) about {
 		a.Lease = "held"
 	}
 	if in.Streaming && current {
-		is := standing(t.Sync, len(t.Replicas))
+		is := standingOf(t, t.Self.Tags)
 		a.Sync, a.Quorum = is == "sync_standby", is == "quorum_standby"
 	}
 	d := in.Detail
@@ -174,6 +176,7 @@ type member struct {
 	Timeline uint32            `json:"timeline,omitempty"`
 	Restart  bool              `json:"pending_restart,omitempty"`
 	Pending  map[string]values `json:"pending_restart_reason,omitempty"`
+	Tags     sentinel.Tags     `json:"tags,omitzero"`
 	// Each of these is a number and a place in the log, or "unknown"; a leader has none.
 	ReceiveLag any `json:"receive_lag,omitempty"`
 	ReceiveLSN any `json:"receive_lsn,omitempty"`
@@ -205,8 +208,15 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 		Scope   string   `json:"scope"`
 		Paused  bool     `json:"pause,omitempty"`
 	}{[]member{}, ferryman.ClusterName(rep.State.Cluster), rep.State.Frozen != nil || rep.State.FailoverMode() != ferryman.FailoverAutomatic}
+	all.Paused = all.Paused || rep.State.Unmanaged != nil
+	t := sentinel.Topology{Sync: rep.State.Primary.SyncReplicas}
 	for _, m := range with {
-		all.Members = append(all.Members, p.member(rep, m, standing(rep.State.Primary.SyncReplicas, len(with)-1)))
+		if m.ID != rep.State.Primary.Node {
+			t.Replicas = append(t.Replicas, sentinel.Instance{Tags: Tags(rep.State.Settings(m.ID))})
+		}
+	}
+	for _, m := range with {
+		all.Members = append(all.Members, p.member(rep, m, standingOf(t, Tags(rep.State.Settings(m.ID)))))
 	}
 	say(w, r, http.StatusOK, all)
 }
@@ -231,7 +241,12 @@ func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) 
 		one.Timeline = d.Timeline
 		one.Restart, one.Pending = pending(d.Restart)
 	}
-	if m.ID == s.Primary.Node && s.Failover == nil {
+	one.Tags = Tags(s.Settings(m.ID))
+	leader := m.ID == s.Primary.Node && s.Failover == nil
+	if s.Unmanaged != nil && v.Reachable {
+		leader = in.Writable
+	}
+	if leader {
 		one.Role = "leader"
 		return one
 	}

@@ -69,8 +69,10 @@ var (
 
 // answering is the guard of a PostgreSQL that is as in says, whose agent told t.
 func answering(ctx context.Context, in *ferryman.Instance, l lease, t sentinel.Topology) *patroni {
+	h := healthOf(ctx, l, func(context.Context) (ferryman.Instance, error) { return *in, nil })
+	h.topology = func() sentinel.Topology { return t }
 	return &patroni{
-		health: healthOf(ctx, l, func(context.Context) (ferryman.Instance, error) { return *in, nil }),
+		health: h,
 		node:   "n1", version: "0.2.0", port: "8008", asked: newGlance[ferryman.Report](), heard: func() int64 { return 1724873966 },
 		told: func() (sentinel.Topology, bool) { return t, t.Name != "" },
 		cluster: func(context.Context) (ferryman.Report, error) {

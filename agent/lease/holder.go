@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman"
@@ -97,6 +98,8 @@ type Holder struct {
 	ended   string        // how the lease ended, until it is held again
 	moved   chan struct{} // closed and replaced when the above change
 
+	dismissed atomic.Bool
+
 	armed bool // as far as Run knows; Run alone touches it
 }
 
@@ -160,6 +163,9 @@ const longestStep = 20 * time.Second
 func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 	ctx, done := h.whileWanted(ctx, want)
 	defer done()
+	if want.Soon || want.Epoch != 0 {
+		h.dismissed.Store(false)
+	}
 	switch {
 	case !want.Known:
 		return learning
@@ -171,6 +177,9 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 				h.say(fmt.Sprintf("the guard is not as it should be: %v", err))
 			}
 			return longest
+		}
+		if h.dismissed.Swap(!want.Soon) == want.Soon {
+			h.cfg.Changed()
 		}
 		h.say("")
 		return idle
@@ -368,6 +377,9 @@ func (h *Holder) Status() *ferryman.LeaseStatus {
 	}
 	return &ferryman.LeaseStatus{Epoch: h.epoch, Serial: h.serial, Length: h.length}
 }
+
+// Dismissed reports whether the guard is disarmed and knows that no lease is required.
+func (h *Holder) Dismissed() bool { return h.dismissed.Load() }
 
 // Problem says why the lease is not what it should be; empty when it is.
 func (h *Holder) Problem() string {

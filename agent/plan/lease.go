@@ -114,6 +114,9 @@ func (x *situation) leaseLength(p *proposal, n upgrade.Node, old ferryman.Lease)
 	if m := n.Member.Maintenance; n.Member.Want == ferryman.WantMaintenance && m != nil {
 		left := ferryman.Duration(m.Until.Sub(x.now)).Round(time.Second)
 		stays := n.View.Reachable && n.View.Status.BootID == m.BootID
+		if stays && x.s.Frozen != nil { // a freeze allows no switchover
+			return max(old.Length, left)
+		}
 		if stays && x.s.Switchover == nil {
 			to, why, ok := upgrade.Successor(x.nodes, x.s.Primary, x.primaryService(), x.primaryService().Selected)
 			if ok && old.Enforced {
@@ -147,6 +150,9 @@ func (x *situation) soon() (name, what string) {
 		s, ok := n.View.Status.Service(x.s.Primary.Slot)
 		in := s.Instance
 		if !ok || n.Primary || n.Carried || n.Member.Want != ferryman.WantActive || !n.View.Reachable || !s.Up() || !in.Initialised || in.Diverged || s.Unit.Unfit != "" {
+			continue
+		}
+		if !x.s.Settings(n.ID()).Promotable() {
 			continue
 		}
 		if in.Work != nil {

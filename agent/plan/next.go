@@ -12,7 +12,12 @@ import (
 
 // Next returns what is to be done now. Doing nothing always has a Wait.
 func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
-	x := newSituation(s, v, now)
+	x := newSituation(s, hideSuperseded(s, v), now)
+	return x.recloneSuperseded(applyRules(x))
+}
+
+func applyRules(x *situation) ferryman.Decision {
+	s, v := x.s, x.v
 	if s.Cluster == "" {
 		return ferryman.Decision{Waits: []ferryman.Wait{{Rule: ferryman.RuleMembers, Code: "no-cluster", Reason: "there is no cluster yet"}}}
 	}
@@ -22,7 +27,13 @@ func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
 	var a admission
 	a.begin(x)
 	a.hear(ferryman.RuleResume, endHolds(x))
+	if s.Unmanaged != nil {
+		a.hear(ferryman.RuleResume, paused(x))
+		return a.decision()
+	}
+	a.hear(ferryman.RulePrimary, claimPrimary(x))
 	if s.Frozen != nil {
+		a.hear(ferryman.RulePrimary, keepFrozenPrimary(x))
 		if s.Switchover != nil || s.Failover != nil { // it is one unit, and may need its databases started
 			a.hear(ferryman.RulePrimary, primary(x))
 			a.hear(ferryman.RuleRepair, repair(x))

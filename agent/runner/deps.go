@@ -80,6 +80,8 @@ type Deps struct {
 	// Leased tells that a primary has or gets a lease: then no unit is started that may come up
 	// with writes by itself. Nil means never.
 	Leased func() bool
+	// Paused reports whether the engines' upkeep is suspended. Nil means never.
+	Paused func() bool
 	// Before is called as an attempt of a step begins, and may hold it up for a part of its time.
 	// Nil where nobody has to hear of that.
 	Before func(ctx context.Context, s ferryman.Step)
@@ -108,6 +110,9 @@ func (d Deps) withDefaults() Deps {
 	}
 	if d.Leased == nil {
 		d.Leased = func() bool { return false }
+	}
+	if d.Paused == nil {
+		d.Paused = func() bool { return false }
 	}
 	if d.Before == nil {
 		d.Before = func(context.Context, ferryman.Step) {}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman"
@@ -17,6 +18,8 @@ import (
 
 // Runner carries steps out on this node and observes its services.
 type Runner struct {
+	tending atomic.Int32 // rounds of upkeep in progress
+
 	deps    Deps
 	log     *slog.Logger
 	journal *journal

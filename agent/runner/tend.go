@@ -19,7 +19,7 @@ func (w *watcher) tend(ctx context.Context) {
 		if !w.status().Up() {
 			continue
 		}
-		err := tender.Tend(ctx)
+		err := w.r.tendUnlessPaused(ctx, tender)
 		if failures++; err == nil {
 			failures = 0
 		}
@@ -28,3 +28,15 @@ func (w *watcher) tend(ctx context.Context) {
 		}
 	}
 }
+
+func (r *Runner) tendUnlessPaused(ctx context.Context, tender dbhooks.Tender) error {
+	r.tending.Add(1) // before the check, so that Idle cannot miss a round
+	defer r.tending.Add(-1)
+	if r.deps.Paused() {
+		return nil
+	}
+	return tender.Tend(ctx)
+}
+
+// Idle reports whether neither a step nor upkeep is running.
+func (r *Runner) Idle() bool { return r.tending.Load() == 0 && len(r.Status().Running) == 0 }

@@ -232,8 +232,9 @@ func (t Topology) answer(r *reply, sub string) {
 	case "master":
 		t.describePrimary(r)
 	case "replicas", "slaves":
-		r.list(len(t.Replicas))
-		for _, i := range t.Replicas {
+		replicas := t.announced()
+		r.list(len(replicas))
+		for _, i := range replicas {
 			t.describeReplica(r, i)
 		}
 	case "sentinels":
@@ -290,14 +291,17 @@ func (t Topology) describePrimary(r *reply) {
 
 func (t Topology) describeReplica(r *reply, i Instance) {
 	host, port := t.Primary.hostPort()
-	link := "ok"
+	link, priority := "ok", "100"
+	if i.Tags.NoFailover {
+		priority = "0"
+	}
 	if i.Away || t.Lost {
 		link = "err"
 	}
 	describe(r, i.Address, i, flags("slave", i.Away), [][2]string{
 		{"info-refresh", "0"}, {"role-reported", "slave"}, {"role-reported-time", "0"},
 		{"master-link-down-time", "0"}, {"master-link-status", link}, {"master-host", host}, {"master-port", port},
-		{"slave-priority", "100"}, {"slave-repl-offset", "0"}, {"replica-announced", "1"},
+		{"slave-priority", priority}, {"slave-repl-offset", "0"}, {"replica-announced", "1"},
 	})
 }
 

@@ -32,6 +32,8 @@ type Topology struct {
 	Sentinels []Instance `json:"sentinels,omitempty"`
 	// Sync is how many of the Replicas hold every write that the primary acknowledged.
 	Sync int `json:"sync,omitempty"`
+	// Position is the primary's last known LSN or replication offset, or zero.
+	Position uint64 `json:"position,omitempty"`
 	// Held tells that nobody takes the place of a lost primary by itself.
 	Held bool `json:"held,omitempty"`
 	// Until is how long this may be said without being told anew: an instant of the
@@ -47,12 +49,30 @@ type Instance struct {
 	Address string `json:"address"`
 	// Away tells that it is not expected to answer now.
 	Away bool `json:"away,omitempty"`
+	// Superseded reports that its data are void and will be re-cloned.
+	Superseded bool `json:"superseded,omitempty"`
+	Tags       Tags `json:"tags,omitzero"`
+}
+
+// Tags are a node's settings, under the names that Patroni gives them.
+type Tags struct {
+	NoFailover       bool `json:"nofailover,omitempty"`
+	NoLoadBalance    bool `json:"noloadbalance,omitempty"`
+	NoSync           bool `json:"nosync,omitempty"`
+	FailoverPriority int  `json:"failover_priority,omitempty"`
+}
+
+// announced returns the replicas that clients may read from.
+func (t Topology) announced() []Instance {
+	return slices.DeleteFunc(slices.Clone(t.Replicas), func(i Instance) bool {
+		return i.Tags.NoLoadBalance || i.Superseded
+	})
 }
 
 // Same tells whether two topologies say the same, whatever their time.
 func (t Topology) Same(o Topology) bool {
 	return t.Name == o.Name && t.Epoch == o.Epoch && t.Self == o.Self && t.Primary == o.Primary && t.Lost == o.Lost && t.Sync == o.Sync && t.Held == o.Held &&
-		slices.Equal(t.Replicas, o.Replicas) && slices.Equal(t.Sentinels, o.Sentinels)
+		t.Position == o.Position && slices.Equal(t.Replicas, o.Replicas) && slices.Equal(t.Sentinels, o.Sentinels)
 }
 
 // usable counts the nodes that answer as Sentinels now.

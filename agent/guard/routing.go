@@ -1,0 +1,83 @@
+package guard
+
+import (
+	"fmt"
+	"net/url"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/sentinel"
+)
+
+// withPrimaryLag returns in with its lag measured against the primary's position. A replica on a
+// stalled stream does not know that it is behind.
+func withPrimaryLag(in ferryman.Instance, primary uint64) ferryman.Instance {
+	applied := in.Position
+	if in.Detail != nil && in.Detail.Replayed > 0 {
+		applied = in.Detail.Replayed
+	}
+	if in.Role == ferryman.RoleReplica && primary > applied {
+		in.Lag = max(in.Lag, ferryman.Bytes(primary-applied))
+	}
+	return in
+}
+
+// whyNoReads returns why a healthy replica must not get reads, or "".
+func whyNoReads(self sentinel.Instance) string {
+	switch {
+	case self.Superseded:
+		return "its data were superseded and will be re-cloned"
+	case self.Tags.NoLoadBalance:
+		return "is excluded from load balancing (noLoadBalance)"
+	}
+	return ""
+}
+
+// balanced extends q to fail on a replica that must not get reads.
+func (h *health) balanced(q question) question {
+	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
+		reason, err := q(in, l, args)
+		if reason == "" && !in.Writable {
+			reason = whyNoReads(h.topology().Self)
+		}
+		return reason, err
+	}
+}
+
+// Tags returns a node's settings as clients see them.
+func Tags(s ferryman.NodeSettings) sentinel.Tags {
+	return sentinel.Tags{
+		NoFailover: !s.Promotable(), NoSync: !s.Synchronous(),
+		NoLoadBalance: s.NoLoadBalance, FailoverPriority: s.FailoverPriority,
+	}
+}
+
+// tagMismatch returns the reason if a tag_NAME=VALUE argument does not match tags.
+func tagMismatch(tags sentinel.Tags, args url.Values) string {
+	values := map[string]any{
+		"nofailover": tags.NoFailover, "nosync": tags.NoSync,
+		"noloadbalance": tags.NoLoadBalance, "failover_priority": tags.FailoverPriority,
+	}
+	for key := range args {
+		name, isTag := strings.CutPrefix(key, "tag_")
+		value, known := values[name]
+		if isTag && !(known && strings.EqualFold(fmt.Sprint(value), args.Get(key))) {
+			return fmt.Sprintf("does not have the tag %s=%s", name, args.Get(key))
+		}
+	}
+	return ""
+}
+
+// standingOf returns Patroni's term for the part of replica self in synchronous replication.
+func standingOf(t sentinel.Topology, self sentinel.Tags) string {
+	if self.NoSync {
+		return ""
+	}
+	eligible := 0
+	for _, r := range t.Replicas {
+		if !r.Tags.NoSync {
+			eligible++
+		}
+	}
+	return standing(t.Sync, eligible)
+}

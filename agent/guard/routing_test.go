@@ -1,0 +1,59 @@
+package guard
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/agent/sentinel"
+)
+
+func TestRouting(t *testing.T) {
+	t.Parallel()
+	unobservable := primary
+	unobservable.Unobservable, unobservable.Detail = "password authentication failed", nil
+	ahead := sentinel.Topology{Position: position + 48<<20}
+	excluded := sentinel.Topology{Self: sentinel.Instance{Tags: sentinel.Tags{NoLoadBalance: true}}}
+	superseded := sentinel.Topology{Self: sentinel.Instance{Superseded: true}}
+	for _, tt := range []struct {
+		in   ferryman.Instance
+		told sentinel.Topology
+		path string
+		want int
+	}{
+		{replica, ahead, "/replica?lag=1MB", 503},
+		{replica, ahead, "/replica?lag=64MB", 200},
+		{replica, sentinel.Topology{Position: 1}, "/replica?lag=0", 200},
+		{replica, excluded, "/replica", 503},
+		{replica, excluded, "/read-only", 503},
+		{replica, excluded, "/health", 200},
+		{primary, excluded, "/read-only", 200},
+		{replica, superseded, "/replica", 503},
+		{unobservable, ahead, "/primary", 200},
+	} {
+		p := answering(t.Context(), &tt.in, lease{held: true, enforced: true}, tt.told)
+		for name, h := range map[string]http.Handler{"patroni": p.handler(), "plain": p.health.handler()} {
+			w := httptest.NewRecorder()
+			if h.ServeHTTP(w, httptest.NewRequest("GET", tt.path, nil)); w.Code != tt.want {
+				t.Errorf("%s %s = %d, want %d: %s", name, tt.path, w.Code, tt.want, w.Body)
+			}
+		}
+	}
+}
+
+func TestTags(t *testing.T) {
+	t.Parallel()
+	node := sentinel.Instance{Tags: Tags(ferryman.NodeSettings{NeverPromote: true, NeverSynchronous: true})}
+	told := sentinel.Topology{Name: "orders", Sync: 1, Self: node, Replicas: []sentinel.Instance{node, {}}}
+	p := answering(t.Context(), &replica, lease{}, told)
+	for path, want := range map[string]int{
+		"/replica?tag_nofailover=True": 200, "/replica?tag_nosync=false": 503, "/async": 200, "/quorum": 503,
+	} {
+		w := p.get("GET", path)
+		if w.Code != want || !strings.Contains(w.Body.String(), `"tags":{"nofailover":true,"nosync":true}`) {
+			t.Errorf("%s = %d, want %d and the tags: %s", path, w.Code, want, w.Body)
+		}
+	}
+}

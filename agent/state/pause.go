@@ -1,0 +1,140 @@
+package state
+
+import (
+	"maps"
+	"slices"
+
+	"ferryman"
+)
+
+// pause hands the databases over to the operator. Repeating it is harmless.
+func (a *applier) pause(r ferryman.Request) error {
+	if a.s.Unmanaged != nil {
+		return nil
+	}
+	// A stalled switchover or failover is a reason to pause, but a recent one is about to restore
+	// writes.
+	timeout := a.s.Policy().SwitchoverTimeout
+	sw, f := a.s.Switchover, a.s.Failover
+	if sw != nil && a.at.Sub(sw.Began) < timeout.Std() || f != nil && a.at.Sub(f.Began) < timeout.Std() {
+		return refuse("a switchover or failover is in progress; retry when it has finished, "+
+			"or has been running for %s", timeout)
+	}
+	if sw != nil || f != nil {
+		a.s.Switchover, a.s.Failover = nil, nil
+		a.event("hold", "", 0, true, "the stalled switchover or failover was abandoned for a pause")
+	}
+	a.s.Unmanaged = &ferryman.Hold{By: r.By, Reason: r.Reason, At: a.at}
+	if p := &a.s.Primary; p.Lease != nil {
+		p.Lease, p.Granted = nil, p.Lease.Longest
+	}
+	return nil
+}
+
+// resume ends a pause. The leader has inspected the databases and completed r accordingly.
+func (a *applier) resume(r ferryman.Request) error {
+	if a.s.Unmanaged == nil {
+		return refuse("Ferryman is not paused; for a paused rollout, run `ferryman rollout resume`")
+	}
+	a.s.Unmanaged = nil
+	a.heldUp()
+	if r.Node == "" {
+		return nil
+	}
+	m, err := a.member(r.Node)
+	if err != nil {
+		return err
+	}
+	if m.Witness || m.Lost || a.s.Primary.Epoch == 0 {
+		return refuse("%s cannot become the primary", m.Name)
+	}
+	if r.Resume.Authoritative {
+		a.supersedeOthers(m)
+	}
+	if err := a.checkNotSuperseded(m.ID); err != nil {
+		return err
+	}
+	a.acceptPrimary(m, r.Resume.History)
+	return nil
+}
+
+// supersedeOthers marks the data of all nodes but m, and the timelines that led to them, as void.
+func (a *applier) supersedeOthers(m ferryman.Member) {
+	a.s.Superseded = slices.DeleteFunc(slices.Sorted(maps.Keys(a.s.Members)), func(id ferryman.NodeID) bool {
+		return id == m.ID || a.s.Members[id].Witness
+	})
+	a.s.Histories, a.s.Primary.Before, a.s.Primary.History = nil, "", ""
+	a.event("data", m.ID, 0, true, "the data on %s were declared authoritative; "+
+		"the other nodes' data will be preserved and then re-cloned", m.Name)
+}
+
+// acceptPrimary begins an epoch for the primary that the operator chose.
+func (a *applier) acceptPrimary(m ferryman.Member, history string) {
+	for i, st := range a.s.Ledger {
+		if st.Open() && st.Service != "" {
+			a.cancel(i, "the primary was changed during a pause")
+		}
+	}
+	delete(a.s.NodeRequests, m.ID)
+	a.s.Asynchronous = nil
+	if history != a.s.Primary.History {
+		a.nextHistory(history)
+	}
+	p := a.s.Primary
+	a.s.Primary = ferryman.Primary{Node: m.ID, Slot: p.Slot, Epoch: p.Epoch + 1, Since: a.at,
+		History: p.History, Before: p.Before, Granted: p.Granted}
+	a.event("primary", m.ID, 0, false, "%s is the primary of epoch %d after a pause", m.Name, p.Epoch+1)
+}
+
+// checkPause refuses the parts of c that would touch a database during a pause, or would promote
+// superseded data.
+func (a *applier) checkPause(c Command) error {
+	touches := len(c.Steps) > 0
+	for _, m := range c.Moves {
+		switch m.Kind {
+		case ferryman.MovePrimary, ferryman.MoveBeginSwitchover, ferryman.MoveRunSchedule:
+			if err := a.checkNotSuperseded(m.Node); err != nil {
+				return err
+			}
+			touches = true
+		case ferryman.MoveBeginFailover, ferryman.MoveLease, ferryman.MoveBeginPassage:
+			touches = true
+		}
+	}
+	r := c.Request
+	if r != nil && (r.Kind == ferryman.RequestSwitchover || r.Kind == ferryman.RequestFailover) {
+		m, _ := a.s.Member(r.Node)
+		if err := a.checkNotSuperseded(m.ID); err != nil {
+			return err
+		}
+		touches = true
+	}
+	if touches && a.s.Unmanaged != nil {
+		return refuse("Ferryman is paused; run `ferryman resume` first")
+	}
+	return nil
+}
+
+func (a *applier) checkNotSuperseded(id ferryman.NodeID) error {
+	if !a.s.IsSuperseded(id) {
+		return nil
+	}
+	return refuse("the data on %[1]s were superseded; wait until it has been re-cloned, or run "+
+		"`ferryman pause` and `ferryman resume --authoritative %[1]s`", a.name(id))
+}
+
+// clearSuperseded removes a node from State.Superseded once st has replaced its data.
+func (a *applier) clearSuperseded(st ferryman.Step) {
+	if st.Op == ferryman.OpClone && st.Args.Force && st.Outcome.Done() {
+		a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id ferryman.NodeID) bool {
+			_, member := a.s.Members[id]
+			return id == st.Node || !member
+		})
+	}
+}
+
+// restoresPrimary reports whether st only brings the recorded primary back, which a freeze allows.
+func (a *applier) restoresPrimary(st ferryman.Step) bool {
+	return a.s.Format >= ferryman.FormatControls && a.primarys(st) &&
+		(st.Op == ferryman.OpStart || st.Op == ferryman.OpUnfence || st.Op == ferryman.OpPromote)
+}

@@ -1,0 +1,132 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+)
+
+func pauseCommand() *cobra.Command {
+	var k console
+	r := ferryman.Request{Kind: ferryman.RequestUnmanage}
+	c := &cobra.Command{Use: "pause", Short: "Leave the databases alone, for manual work", Args: cobra.NoArgs,
+		Long: `Stop managing the databases until ` + "`ferryman resume`" + `: no failover, fencing, repair, rollout
+or upkeep. The databases keep running and the agents can be stopped.
+
+The command returns once the pause is in effect on every node. It can be repeated.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+				if err := ask(ctx, client, r); err != nil {
+					return err
+				}
+				if _, pending := awaitSettled(ctx, client, pausePending); pending != "" {
+					return fmt.Errorf("the pause is recorded but not yet in effect everywhere: %s; "+
+						"repeat the command to keep waiting", pending)
+				}
+				say(c, "Ferryman is paused: there is no failover or repair until `ferryman resume`")
+				return nil
+			})
+		}}
+	k.flags(c)
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason to show in status and events")
+	return c
+}
+
+func resumeCommand() *cobra.Command {
+	var k console
+	var yes bool
+	r := ferryman.Request{Kind: ferryman.RequestManage}
+	c := &cobra.Command{Use: "resume", Short: "Manage the databases again after a pause", Args: cobra.NoArgs,
+		Long: `End a pause. If exactly one database accepts writes, it is the primary, even after a manual
+switchover. If none does, the previous primary is started.
+
+After a restore, name the restored node with --authoritative. It becomes the primary even if
+other nodes are ahead. Their data are preserved on their hosts and then re-cloned.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			r.Resume.Authoritative = c.Flags().Changed("authoritative")
+			if r.Resume.Authoritative && !yes {
+				question := fmt.Sprintf("Replace the data of all other nodes with those of %s?", r.Node)
+				if !terminal(c.InOrStdin()) || !agreed(c, question) {
+					return usage("--authoritative replaces the data of all other nodes; confirm with --yes")
+				}
+			}
+			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+				if err := ask(ctx, client, r); err != nil {
+					return err
+				}
+				report, pending := awaitSettled(ctx, client, resumePending)
+				if pending != "" {
+					return fmt.Errorf("the pause has ended, but %s; see `ferryman status --watch`", pending)
+				}
+				say(c, "Ferryman is managing the databases again")
+				if p := report.State.Primary; p.Epoch > 0 {
+					say(c, "%s is the primary of epoch %d", report.State.Members[p.Node].Name, p.Epoch)
+				}
+				return nil
+			})
+		}}
+	k.flags(c)
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason to show in events")
+	c.Flags().StringVar(&r.Node, "authoritative", "", "keep the data of this `node` and re-clone all others")
+	c.Flags().BoolVar(&r.Resume.Force, "force", false, "resume although nodes are unreachable or ahead")
+	c.Flags().BoolVar(&yes, "yes", false, "confirm --authoritative")
+	return c
+}
+
+// awaitSettled polls until pending returns "" or ctx is done, and returns the last results.
+func awaitSettled(ctx context.Context, client *rpc.ControlClient, pending func(ferryman.Report) string) (ferryman.Report, string) {
+	last := "the leader is not responding"
+	for {
+		report, err := client.Report(ctx)
+		if err == nil {
+			if last = pending(report); last == "" {
+				return report, ""
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return report, last
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+// pausePending lists what may still touch a database.
+func pausePending(r ferryman.Report) string {
+	var pending []string
+	for _, st := range r.State.Ledger {
+		if st.Open() && !st.Op.ByLeader() {
+			pending = append(pending, fmt.Sprintf("%s is running on %s", st.Op, r.State.Members[st.Node].Name))
+		}
+	}
+	for id, m := range r.State.Members {
+		switch v := r.View.Nodes[id]; {
+		case m.Witness || m.Lost:
+		case !v.Reachable:
+			pending = append(pending, m.Name+" is unreachable")
+		case !v.Status.Paused:
+			pending = append(pending, m.Name+" has not confirmed it")
+		}
+	}
+	slices.Sort(pending)
+	return strings.Join(pending, ", ")
+}
+
+// resumePending is empty once the primary accepts writes in the current epoch.
+func resumePending(r ferryman.Report) string {
+	p := r.State.Primary
+	v := r.View.Nodes[p.Node]
+	svc, _ := v.Status.Service(p.Slot)
+	serving := v.Reachable && !v.Status.Paused && svc.Instance.Writable && svc.Instance.Epoch == p.Epoch
+	if p.Epoch == 0 || serving {
+		return ""
+	}
+	return fmt.Sprintf("the primary %s is not ready yet", r.State.Members[p.Node].Name)
+}
