@@ -54,12 +54,12 @@ type ScheduledSwitchover struct {
 // ScheduleGrace is how long after its time a scheduled switchover may still begin.
 const ScheduleGrace = 5 * time.Minute
 
-// isControl reports whether r needs FormatControls because of a kind or field in this file.
+// isControl reports whether r needs FormatControls.
 func (r Request) isControl() bool {
 	switch r.Kind {
 	case RequestReinit, RequestRestartNode, RequestCancelReinit, RequestCancelRestart,
-		RequestScheduleSwitchover, RequestCancelSwitchover:
+		RequestScheduleSwitchover, RequestCancelSwitchover, RequestUnmanage, RequestManage:
 		return true
 	}
-	return !r.At.IsZero()
+	return !r.At.IsZero() || r.Resume != Resumption{}
 }

@@ -57,6 +57,9 @@ func (s State) Survey() []Held {
 			continue
 		}
 		h := Held{Node: st.Node, Result: st.Outcome.Result}
+		if s.IsSuperseded(st.Node) {
+			h.Result = Result{Blockers: []string{"its data were superseded and will be re-cloned"}}
+		}
 		switch {
 		case h.History == "":
 		case h.History == s.Primary.History:

@@ -255,6 +255,8 @@ type NodeStatus struct {
 	Outcomes []Outcome `json:"outcomes,omitempty"`
 	// Lease is the primary's lease as this node holds it; nil while it holds none.
 	Lease *LeaseStatus `json:"lease,omitempty"`
+	// Paused reports that `ferryman pause` is in effect on this node.
+	Paused bool `json:"paused,omitempty"`
 	// Offer is the document in this node's own file, where that is newer than the one
 	// in force: for the leader to judge, which leaves it out of what it reports.
 	Offer []byte `json:"offer,omitempty"`

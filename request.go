@@ -50,6 +50,8 @@ type Request struct {
 	// Revoke, for leave, throws the node out: nobody listens to it again.
 	Revoke bool   `json:"revoke,omitempty"`
 	BootID string `json:"bootID,omitempty"`
+	// Resume accompanies RequestManage.
+	Resume Resumption `json:"resume,omitzero"`
 	// At is the time of a scheduled switchover.
 	At time.Time `json:"at,omitzero"`
 }

@@ -66,6 +66,8 @@ type State struct {
 	Frozen *Hold `json:"frozen,omitempty"`
 	// Unmanaged is set by `ferryman pause`: agents and guards leave the databases alone.
 	Unmanaged *Hold `json:"unmanaged,omitempty"`
+	// Superseded are the nodes to re-clone after `ferryman resume --authoritative`.
+	Superseded []NodeID `json:"superseded,omitempty"`
 	// Restarts counts rolling restarts that were asked for locally, beside the
 	// document's generation.
 	Restarts uint64 `json:"restarts,omitempty"`

@@ -222,7 +222,7 @@ const (
 // begun: so it waits while that would lose data, and says why.
 func PrepareDatabaseStop(ctx context.Context, cfg config.Config, log *slog.Logger) error {
 	db, err := cfg.Service("")
-	if err != nil {
+	if err != nil || pausedOnDisk(db) {
 		return err
 	}
 	bound, cancel := context.WithTimeout(ctx, prepareStop)

@@ -49,7 +49,7 @@ func TestPrimary(t *testing.T) {
 		{"or nobody recorded the one that it has", unrecorded(calm(3)), "history n1 epoch 3", ""},
 		{"a primary that does not answer may have", calm(3).instance("n1", another).silent("n1", time.Second), "", "primary-lost"},
 		{"what does not accept writes is not the primary's", calm(3).instance("n1", another).instance("n1", notWritable), "promote n1 epoch 3", ""},
-		{"nor that of another epoch", calm(3).instance("n1", another).instance("n1", func(in *instance) { in.Epoch = 2 }), "", "complete"},
+		{"nor that of another epoch", calm(3).instance("n1", another).instance("n1", func(in *instance) { in.Epoch = 2 }), "promote n1 epoch 3", ""},
 		{"a promotion that runs will tell", unrecorded(calm(3)).open(ferryman.OpPromote, "n1", nil), "", "complete"},
 		{"nobody has any data", empty(empty(empty(calm(3), "n1"), "n2"), "n3"), "", "primary-empty"},
 		{"the primary is started like any other", calm(3).stopped("n1"), "start n1", ""},

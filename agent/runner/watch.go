@@ -179,7 +179,7 @@ func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
 	case !i.Running && i.History == "" && w.heard && !w.svc.Engine.Traits().TellsDown:
 		// This engine sees nothing of a database that does not run.
 		i.Initialised, i.Epoch, i.History, i.Position = last.Initialised, last.Epoch, last.History, last.Position
-		i.Fenced, i.Group = last.Fenced, last.Group
+		i.Fenced, i.Group = i.Fenced || last.Fenced, last.Group
 	case i.Running:
 		w.heard = true
 	}

@@ -55,6 +55,9 @@ func (a *applier) command(c Command) error {
 			return err
 		}
 	}
+	if err := a.checkPause(c); err != nil {
+		return err
+	}
 	for _, m := range c.Moves {
 		if err := a.move(m); err != nil {
 			return fmt.Errorf("%s: %w", m.Kind, err)

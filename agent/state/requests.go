@@ -43,6 +43,10 @@ func (a *applier) requested(r ferryman.Request) error {
 		}
 		a.s.Frozen = nil
 		a.heldUp()
+	case ferryman.RequestUnmanage:
+		return a.pause(r)
+	case ferryman.RequestManage:
+		return a.resume(r)
 	case ferryman.RequestContinue:
 		return a.goOn()
 	case ferryman.RequestAbort:

@@ -32,7 +32,7 @@ func (a *applier) step(st ferryman.Step) error {
 		}
 	}
 	unit := (a.s.Switchover != nil || a.s.Failover != nil) && (st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair)
-	if a.s.Frozen != nil && !unit {
+	if a.s.Frozen != nil && !unit && !a.restoresPrimary(st) {
 		return refuse("the cluster is frozen by %s", a.s.Frozen.By)
 	}
 	if err := a.allowed(m, st); err != nil {
@@ -205,6 +205,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	st.Outcome = &o
 	a.s.Ledger[i] = st
 	a.ended(st)
+	a.clearSuperseded(st)
 	switch {
 	case !o.Done():
 		a.event("step", st.Node, st.ID, o.Status != ferryman.StatusCancelled, "%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)

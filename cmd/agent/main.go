@@ -79,7 +79,7 @@ func newRoot() *cobra.Command {
 		}
 	}
 	add(groupWatch, "See what happens:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(), eventsCommand(), debugCommand())
-	add(groupChange, "Ask for something:", switchoverCommand(), failoverCommand(), restartCommand(), reinitCommand(), freezeCommand(), unfreezeCommand(), adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
+	add(groupChange, "Ask for something:", switchoverCommand(), failoverCommand(), restartCommand(), reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(), adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
 	add(groupSetUp, "Set up:", setupCommand(), initCommand(), joinCommand(), certsCommand(), configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Run:", agentCommand(), apiServerCommand(), demoCommand())
 	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(), installCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
