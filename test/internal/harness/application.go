@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// PostgresApplication writes by a connection that it makes anew when it has to.
+// PostgresApplication returns an application and its write function, which reconnects as needed.
 func PostgresApplication(name, conninfo string) (*Application, func(context.Context) error) {
 	var conn *pgconn.PgConn
 	return &Application{Name: name, Errors: map[string]int{}}, func(ctx context.Context) (err error) {
@@ -28,7 +28,7 @@ func PostgresApplication(name, conninfo string) (*Application, func(context.Cont
 	}
 }
 
-// Application writes through a client library that asks Sentinels for the primary.
+// Application records the writes of a client that finds the primary by itself.
 type Application struct {
 	Name string
 
@@ -37,7 +37,7 @@ type Application struct {
 	Errors map[string]int // what came in the place of an answer, since it was asked last
 }
 
-// Tried notes how a write ended.
+// Tried records the result of a write; failed is empty if the write succeeded.
 func (a *Application) Tried(failed string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -62,8 +62,7 @@ func (a *Application) Write(ctx context.Context, put func(context.Context) error
 	}
 }
 
-// Since tells how often it wrote since then, the longest time in which it did not,
-// and what it was told instead.
+// Since returns the number of writes since t, the longest write downtime, and the errors received.
 func (a *Application) Since(t time.Time) (writes int, gap time.Duration, said string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -87,8 +86,7 @@ func (a *Application) Forget() {
 	a.wrote, a.Errors = nil, map[string]int{}
 }
 
-// AwaitWrites waits until each application writes again for a while, and tells how long
-// it did not, and what it was told in the meantime.
+// AwaitWrites waits until every application writes steadily again, and logs its downtime.
 func AwaitWrites(t *testing.T, what string, began time.Time, all []*Application) {
 	t.Helper()
 	now := time.Now()

@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// Exists reports whether the file exists.
 func Exists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil
@@ -24,6 +25,7 @@ func Rounds(few, many int) int {
 	return few
 }
 
+// ReadFile returns the contents of a file, or fails the test.
 func ReadFile(t *testing.T, path string) string {
 	t.Helper()
 	raw, err := os.ReadFile(path)

@@ -15,7 +15,7 @@ type Write struct {
 // ReadFunc looks keys up at the primary.
 type ReadFunc func(keys []string) (map[string]string, error)
 
-// Impact is what became of the writes around one event.
+// Impact is the write downtime and data loss that one event caused.
 type Impact struct {
 	Writes  int
 	Gap     time.Duration // the longest between two writes that were not lost
@@ -24,7 +24,7 @@ type Impact struct {
 	Lost    []Write
 }
 
-// MeasureImpact reads all back. A write that is lost ends no gap.
+// MeasureImpact reads all writes back. A lost write counts as downtime.
 func MeasureImpact(all []Write, read ReadFunc) (d Impact, err error) {
 	keys := make([]string, len(all))
 	for i, w := range all {
@@ -50,7 +50,7 @@ func MeasureImpact(all []Write, read ReadFunc) (d Impact, err error) {
 	return d, nil
 }
 
-// LostOver is how long writes were acknowledged that are lost.
+// LostOver returns the length of the period whose acknowledged writes were lost.
 func (d Impact) LostOver() time.Duration {
 	if len(d.Lost) == 0 {
 		return 0

@@ -101,7 +101,7 @@ func blame(w Attempt, writes []Attempt, last int, reigns []Epoch) string {
 	return text
 }
 
-// Missing are the writes of an outcome that the primary does not hold.
+// Missing returns the writes with the given outcome that are not in held.
 func Missing(writes []Attempt, of Outcome, held map[string]string) (lost []Attempt) {
 	for _, w := range writes {
 		if w.Outcome == of && held[w.Key] != ValueOf(w.Key) {

@@ -56,7 +56,7 @@ type Load struct {
 	Reports  time.Duration // between two questions for what is committed
 }
 
-// StartRecorder has every instance written to of which the reports tell.
+// StartRecorder starts writing to every instance that the reports list, until the test ends.
 func StartRecorder(t *testing.T, report func(context.Context) (ferryman.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
 	return Load{1, WriteInterval, 50 * time.Millisecond}.Start(t, report, name, least, open)
@@ -170,7 +170,7 @@ func (e *Recorder) write(ctx context.Context, addr string, first int) {
 	}
 }
 
-// AnsweredSince returns nil once a write was answered well after an instant.
+// AnsweredSince returns nil if a write has succeeded since at.
 func (e *Recorder) AnsweredSince(at time.Time) error {
 	e.Mu.Lock()
 	defer e.Mu.Unlock()
@@ -180,22 +180,21 @@ func (e *Recorder) AnsweredSince(at time.Time) error {
 	return nil
 }
 
-// AwaitWrite wants writes from now on to be answered well.
+// AwaitWrite waits for the next successful write.
 func (e *Recorder) AwaitWrite(t *testing.T) {
 	t.Helper()
 	now := time.Now()
 	Eventually(t, "writes go on", func() error { return e.AnsweredSince(now) })
 }
 
-// Written are the writes so far.
+// Written returns the writes so far.
 func (e *Recorder) Written() []Attempt {
 	e.Mu.Lock()
 	defer e.Mu.Unlock()
 	return slices.Clone(e.writes)
 }
 
-// Record is what was written so far, and all that was committed until then of
-// primaries, in order.
+// Record returns the writes and the committed epochs so far, in order.
 func (e *Recorder) Record(t *testing.T) ([]Attempt, []Epoch) {
 	t.Helper()
 	writes := e.Written()
@@ -211,7 +210,7 @@ func (e *Recorder) Record(t *testing.T) ([]Attempt, []Epoch) {
 	return writes, slices.SortedFunc(maps.Values(e.reigns), func(a, b Epoch) int { return cmp.Compare(a.epoch, b.epoch) })
 }
 
-// CheckEpochs fails the test if an instance took a write that was not its to take.
+// CheckEpochs fails the test if an instance accepted a write while it was not the primary.
 func (e *Recorder) CheckEpochs(t *testing.T) {
 	t.Helper()
 	_, problems := EpochViolations(e.Record(t))
@@ -238,7 +237,7 @@ func (e *Recorder) tell(t *testing.T) {
 	}
 }
 
-// CountOutcomes counts what came of the writes.
+// CountOutcomes summarises the outcomes of the writes.
 func CountOutcomes(writes []Attempt) string {
 	n := map[Outcome]int{}
 	for _, w := range writes {
@@ -247,6 +246,7 @@ func CountOutcomes(writes []Attempt) string {
 	return fmt.Sprintf("%d acknowledged, %d only accepted, %d unknown, %d refused", n[Acknowledged], n[Accepted], n[Unknown], n[Refused])
 }
 
+// Verify stops the recorder and checks for split brain and data loss. It returns the lost writes.
 func (e *Recorder) Verify(t *testing.T, r ferryman.Report, eng sandbox.Engine) (lostPromised, lostTaken []Attempt) {
 	t.Helper()
 	e.Stop()
@@ -290,13 +290,13 @@ func (e *Recorder) Gap(from time.Time) time.Duration {
 	return Gap(e.Written(), e.Least, from, time.Now())
 }
 
-// AwaitWriteSoon waits for the first write that is answered well.
+// AwaitWriteSoon is like AwaitWrite, but polls less often.
 func (e *Recorder) AwaitWriteSoon(t *testing.T) {
 	t.Helper()
 	Soon(t, "writes begin", func() error { return e.AnsweredSince(time.Time{}) })
 }
 
-// OutlastsLease waits for a write that is answered well after any lease of now has run out.
+// OutlastsLease waits for a write that succeeds after the current lease would have expired.
 func (e *Recorder) OutlastsLease(t *testing.T) {
 	t.Helper()
 	over := time.Now().Add(ferryman.DefaultLeaseTTL.Std())

@@ -17,10 +17,6 @@ func RedisClient(addr string) *goredis.Client {
 	return goredis.NewClient(&goredis.Options{Addr: addr, Protocol: 2, DisableIdentity: true, MaxRetries: -1, PoolSize: 4, ReadTimeout: time.Second})
 }
 
-// Redis Sentinel, as Debian has it, on the same machine, with the same servers,
-// the same log of commands on disk, the same writers and the same count of what is
-// lost.
-
 // SentinelTimings are what a Sentinel and its servers are set to.
 type SentinelTimings struct {
 	name              string

@@ -13,10 +13,12 @@ import (
 	"ferryman/internal/sandbox"
 )
 
+// Automatic returns the policy for automatic failover with the given lease.
 func Automatic(lease time.Duration) ferryman.FailoverPolicy {
 	return ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: ferryman.Duration(lease)}
 }
 
+// Idle returns a condition that holds when the cluster matches doc and no step is open.
 func Idle(doc ferryman.Document, version string) func(ferryman.Report) error {
 	return func(r ferryman.Report) error {
 		if err := sandbox.Settled(doc, version)(r); err != nil {
@@ -39,7 +41,7 @@ func Idle(doc ferryman.Document, version string) func(ferryman.Report) error {
 	}
 }
 
-// EventLog is what the cluster did, for a test that failed.
+// EventLog formats the cluster's events and open steps for a failure message.
 func EventLog(r ferryman.Report) string {
 	var b strings.Builder
 	for _, e := range r.State.Events {
@@ -53,7 +55,7 @@ func EventLog(r ferryman.Report) string {
 	return b.String()
 }
 
-// Names are the hosts of members, in order.
+// Names returns the sorted names of the members.
 func Names(r ferryman.Report) []string {
 	var out []string
 	for _, m := range r.State.Members {
@@ -63,9 +65,10 @@ func Names(r ferryman.Report) []string {
 	return out
 }
 
+// NameOf returns the name of a member.
 func NameOf(r ferryman.Report, id ferryman.NodeID) string { return r.State.Members[id].Name }
 
-// StatusOf is what a host's node said of itself last.
+// StatusOf returns the last status that the named node reported.
 func StatusOf(t *testing.T, r ferryman.Report, name string) ferryman.NodeStatus {
 	t.Helper()
 	m, ok := r.State.Member(name)
@@ -75,7 +78,7 @@ func StatusOf(t *testing.T, r ferryman.Report, name string) ferryman.NodeStatus 
 	return r.View.Nodes[m.ID].Status
 }
 
-// StartID is that of the database's process.
+// StartID returns the start ID of the named node's database process.
 func StartID(t *testing.T, r ferryman.Report, name string) string {
 	t.Helper()
 	services := StatusOf(t, r, name).Services
@@ -85,6 +88,7 @@ func StartID(t *testing.T, r ferryman.Report, name string) string {
 	return services[0].Unit.StartID
 }
 
+// FailoverArmed extends quiet: automatic failover is active with this lease and number of copies.
 func FailoverArmed(quiet func(ferryman.Report) error, length ferryman.Duration, copies int) func(ferryman.Report) error {
 	return func(r ferryman.Report) error {
 		if err := quiet(r); err != nil {
@@ -114,6 +118,7 @@ func FailoverArmed(quiet func(ferryman.Report) error, length ferryman.Duration, 
 	}
 }
 
+// Guarded extends watching: no longer lease from an earlier period can delay a failover.
 func Guarded(watching func(ferryman.Report) error) func(ferryman.Report) error {
 	return func(r ferryman.Report) error {
 		err := watching(r)
@@ -124,14 +129,15 @@ func Guarded(watching func(ferryman.Report) error) func(ferryman.Report) error {
 	}
 }
 
-// PrimaryHost is the name of the primary's host, and others those of the rest.
+// PrimaryHost returns the name of the primary's node.
 func PrimaryHost(r ferryman.Report) string { return NameOf(r, r.State.Primary.Node) }
 
+// Others returns the names of all members but the primary.
 func Others(r ferryman.Report) []string {
 	return slices.DeleteFunc(Names(r), func(n string) bool { return n == PrimaryHost(r) })
 }
 
-// CheckAgentVersion wants every agent to run a version.
+// CheckAgentVersion fails the test unless every agent runs the version.
 func CheckAgentVersion(t *testing.T, r ferryman.Report, version string) {
 	t.Helper()
 	for _, name := range Names(r) {

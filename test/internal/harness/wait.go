@@ -8,13 +8,13 @@ import (
 	"ferryman/internal/sandbox"
 )
 
-// Eventually asks until the answer is nil.
+// Eventually calls f until it returns nil, and fails the test after sandbox.Timeout.
 func Eventually(t *testing.T, what string, f func() error) {
 	t.Helper()
 	Poll(t, 10*time.Millisecond, what, f)
 }
 
-// Poll is eventually for a question that costs the cores which the cluster needs.
+// Poll is like Eventually, with the given interval between calls.
 func Poll(t *testing.T, every time.Duration, what string, f func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
@@ -34,7 +34,7 @@ func Poll(t *testing.T, every time.Duration, what string, f func() error) {
 	}
 }
 
-// Soon is eventually at the pace of hosts.
+// Soon is like Eventually, with an interval that suits lab hosts.
 func Soon(t *testing.T, what string, f func() error) {
 	t.Helper()
 	Poll(t, 250*time.Millisecond, what, f)
