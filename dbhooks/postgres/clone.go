@@ -38,7 +38,6 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	usable := own.system != "" && own.system != st.Blank
 	if usable && !args.Force && source.past.contains(own.history(), own.at) {
 		if sends, err := source.sends(ctx, own.at); err != nil || sends {
-			e.setDiverged("")
 			return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 		}
 		if err := e.checkOutrun(ctx, source); err != nil {

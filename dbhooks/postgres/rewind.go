@@ -34,9 +34,6 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 		if err == nil && !sends {
 			err = fmt.Errorf("%s has all that is here, and not the log of what came next; clone it", source.addr)
 		}
-		if err == nil {
-			e.setDiverged("")
-		}
 		return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 	}
 	from, err := source.parts(own)
@@ -116,7 +113,7 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 	}
 	touched, failed := false, e.finishCrashRecovery(ctx, filepath.Dir(program), target.data())
 	if failed == nil {
-		touched, failed = e.pgRewind(ctx, program, source.addr, target, fetch)
+		touched, failed = e.pgRewind(ctx, program, source, target, fetch)
 	}
 	if failed != nil && touched {
 		return errors.Join(failed, spoil(target.data()))
@@ -185,14 +182,16 @@ func bytesReadIn(data string) ferryman.Bytes {
 }
 
 // pgRewind also says whether the data were changed. fetch is a restore_command, or empty.
-func (e *Engine) pgRewind(ctx context.Context, program, from string, target volumes, fetch string) (bool, error) {
-	host, port, err := net.SplitHostPort(from)
+func (e *Engine) pgRewind(
+	ctx context.Context, program string, from *source, target volumes, fetch string,
+) (bool, error) {
+	host, port, err := net.SplitHostPort(from.addr)
 	if err != nil {
 		return false, err
 	}
 	args := []string{"--progress", "--target-pgdata=" + target.data(), "--source-server=" + words(
 		setting{"host", host}, setting{"port", port}, setting{"user", e.user()},
-		setting{"dbname", "postgres"})}
+		setting{"dbname", from.database})}
 	fetch, env := fetchingFor(fetch, target.data())
 	if fetch != "" {
 		// pg_rewind reads the command from the target's configuration, where postgresql.auto.conf
@@ -221,7 +220,7 @@ func (e *Engine) pgRewind(ctx context.Context, program, from string, target volu
 	if err == nil && !exists(filepath.Join(target.data(), "backup_label")) {
 		err = errors.New("pg_rewind saw nothing to take back, though the two went apart; clone it")
 	}
-	return touched, unreadable(err, from)
+	return touched, unreadable(err, from.addr)
 }
 
 // parts is where the source's history left that of an instance. pg_rewind goes by the numbers of
