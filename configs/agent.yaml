@@ -100,7 +100,7 @@ database:
   # Who the agent and the replicas log in as. Without it, the database's default user.
   #username: ferryman
   # The database's password, one line, the same on every node. Without it, it asks for none.
-  # It is read at the agent's start.
+  # The file is re-read, so a rotation needs no restart.
   #password_file: /etc/ferryman/database-password
   # How the agent reaches the database of this node where that is not by address, with engine
   # redis: host:port, or the path of a unix socket.

@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,9 @@ type watcher struct {
 	// late is a question that was not answered in time; run alone touches it.
 	late chan answer
 	own  atomic.Pointer[own]
+	// Only run uses these.
+	output      outputError
+	unitChecked time.Time
 
 	mu       sync.Mutex
 	instance ferryman.Instance
@@ -109,14 +113,16 @@ func (w *watcher) run(ctx context.Context) {
 	idle := time.Now() // when the database was last seen without work
 	for {
 		var done chan struct{}
+		periodic := false
 		select {
 		case <-ctx.Done():
 			return
 		case <-next.C:
+			periodic = true
 		case <-w.wake:
 		case done = <-w.asks:
 		}
-		w.observe(ctx)
+		w.observe(ctx, periodic)
 		if done != nil {
 			close(done)
 		}
@@ -135,10 +141,35 @@ func (w *watcher) run(ctx context.Context) {
 	}
 }
 
+// unitEvery is how often the service manager is asked about a service that is running normally.
+const unitEvery = 5 * time.Second
+
+// query returns the states of the unit and the database. Asking systemd costs more than asking the
+// database, so a periodic query skips it while the same process keeps answering.
+func (w *watcher) query(ctx context.Context, periodic bool) (unit ferryman.UnitState, problem string, in ferryman.Instance, err error) {
+	w.mu.Lock()
+	unit, problem, last := w.unit, w.problem, w.instance
+	w.mu.Unlock()
+	steady := periodic && problem == "" && unit.Active && unit.Unfit == "" && last.Healthy &&
+		last.PID != 0 && time.Since(w.unitChecked) < unitEvery && !w.r.busy(w.svc.Slot)
+	if steady {
+		if in, err = w.ask(ctx); err == nil && in.Healthy && in.PID == last.PID {
+			return unit, "", in, nil
+		}
+	}
+	w.unitChecked = time.Now()
+	unit, problem = w.observeUnit(ctx)
+	// An answer from before the unit stopped would look like another process in its place.
+	if !steady || in.Running && !unit.Active {
+		in, err = w.ask(ctx)
+	}
+	return unit, problem, in, err
+}
+
 // observe looks once, at the unit and then at the database, and publishes what it saw.
-func (w *watcher) observe(ctx context.Context) {
-	unit, problem := w.observeUnit(ctx)
-	instance, err := w.ask(ctx)
+func (w *watcher) observe(ctx context.Context, periodic bool) {
+	unit, problem, instance, err := w.query(ctx, periodic)
+	instance.LastError = cmp.Or(w.lastError(ctx, instance), instance.LastError)
 	other := w.other(ctx, unit, instance)
 	if ctx.Err() != nil {
 		return
@@ -171,7 +202,9 @@ func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
 	switch {
 	case err != nil || i.Running && i.Version == "":
 		last.Running, last.Healthy, last.Streaming, last.Replicas = false, false, false, nil
-		last.Reason, last.Work = i.Reason, i.Work
+		last.Reason, last.Work, last.LastError = i.Reason, i.Work, i.LastError
+		last.Unobservable = "" // nothing proves any longer that it is alive
+		last.Adoption = cmp.Or(i.Adoption, last.Adoption)
 		if err != nil {
 			last.Reason = err.Error()
 		}

@@ -3,6 +3,7 @@ package postgres
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -121,7 +122,7 @@ func (e *Engine) updateAdmission(ctx context.Context, c *client, in info) ([]str
 	old := e.loadAdmission()
 	a := admission{Resolved: map[string][]netip.Addr{}, Seen: map[string]netip.Addr{}, TLS: old.TLS}
 	if offered, err := e.offersTLS(ctx); err == nil {
-		a.TLS = offered
+		a.TLS = offered && (old.TLS || e.logsInWithTLS(ctx))
 	}
 	if c != nil {
 		err := c.ask(ctx, `select to_json(exists (select from pg_authid
@@ -159,6 +160,18 @@ func (e *Engine) updateAdmission(ctx context.Context, c *client, in info) ([]str
 		finding("members connect from addresses that another primary may not admit (%s); "+
 			"add a line for each address to database.access", elsewhere),
 	), generate(filepath.Join(e.cfg.Dir, admissionName), raw)
+}
+
+// logsInWithTLS reports whether requiring TLS is safe. With some certificates the handshake works
+// but SCRAM does not, and clients silently fall back to an unencrypted connection.
+func (e *Engine) logsInWithTLS(ctx context.Context) bool {
+	c, err := e.reach(ctx, e.cfg.Address)
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	_, secured := c.conn.Conn().(*tls.Conn)
+	return secured
 }
 
 // resolve returns the sorted IP addresses of a member, or none if the lookup fails.

@@ -65,6 +65,9 @@ func (e *Engine) isLocal(addr string) bool {
 // dial connects to this node's server, through its Unix socket if the configured login fails.
 func (e *Engine) dial(ctx context.Context) (*client, error) {
 	c, err := e.reach(ctx, e.localAddress())
+	if absent(err) && filepath.IsAbs(e.localAddress()) && e.socketPath() != "" {
+		return e.reach(ctx, e.cfg.Address) // the socket file may have been deleted
+	}
 	if err == nil || absent(err) || notYet(err) || full(err) || timedOut(err) {
 		return c, err
 	}
@@ -75,16 +78,23 @@ func (e *Engine) dial(ctx context.Context) (*client, error) {
 	return nil, err
 }
 
+// socketPath returns the Unix socket that the server has created, or "".
+func (e *Engine) socketPath() string {
+	const portLine, socketLine = 3, 4
+	lines := strings.Split(e.dataFile("postmaster.pid"), "\n")
+	if len(lines) <= socketLine || !filepath.IsAbs(lines[socketLine]) {
+		return ""
+	}
+	return filepath.Join(lines[socketLine], ".s.PGSQL."+lines[portLine])
+}
+
 // dialSocket logs in as psql would on this host, which most installations allow by peer
 // authentication. It returns nil if that fails or if the server does not belong to a cluster yet.
 func (e *Engine) dialSocket(ctx context.Context) *client {
-	const portLine, socketLine = 3, 4
-	lines := strings.Split(e.dataFile("postmaster.pid"), "\n")
-	st, err := e.load()
-	if err != nil || st.Epoch == 0 || len(lines) <= socketLine || !filepath.IsAbs(lines[socketLine]) {
+	socket := e.socketPath()
+	if st, err := e.load(); err != nil || st.Epoch == 0 || socket == "" {
 		return nil
 	}
-	socket := filepath.Join(lines[socketLine], ".s.PGSQL."+lines[portLine])
 	roles := []string{e.user()}
 	if me, err := user.Current(); err == nil && me.Username != e.user() {
 		roles = []string{me.Username, e.user()}
@@ -183,6 +193,9 @@ func (e *Engine) connect(ctx context.Context, to endpoint, role, password string
 	switch {
 	case err == nil:
 		last.established.Store(true)
+		if ip, ok := last.RemoteAddr().(*net.TCPAddr); ok && e.isLocal(to.addr) {
+			e.localIP.Store(ip)
+		}
 		return &client{conn: conn, addr: to.addr, database: to.database, password: password}, nil
 	case last != nil && (timedOut(err) || ctx.Err() != nil):
 		e.abandoned.add(to, last.Conn)

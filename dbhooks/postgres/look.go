@@ -19,7 +19,6 @@ type info struct {
 	Received lsn    `json:"received"` // zero until it has replayed what it came up with
 	Replayed lsn    `json:"replayed"`
 	Upstream bool   `json:"upstream"` // it was told to follow somebody
-	Restores bool   `json:"restores"` // it takes WAL from an archive, too
 	Startup  string `json:"startup"`  // what the process waits for that replays the log
 	Paused   bool   `json:"paused"`
 	Copies   int    `json:"copies"` // that are taken of its data just now
@@ -71,7 +70,6 @@ const looks = `select json_build_object(
 	'names', coalesce(pg_read_file('` + timelinesName + `', 0, 1000000, true), ''),
 	'replayed', pg_last_wal_replay_lsn(),
 	'upstream', current_setting('primary_conninfo') <> '',
-	'restores', current_setting('restore_command') <> '',
 	'startup', (select coalesce(wait_event, '') from pg_stat_get_activity(null) where pg_is_in_recovery() and backend_type = 'startup'),
 	'paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
 	'copies', (select count(*) from pg_stat_get_wal_senders() where state = 'backup'),

@@ -3,9 +3,12 @@ package postgres
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"io"
 	"net"
+	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -34,14 +37,26 @@ func (e *Engine) withSocket(ctx context.Context, addr string, f func(net.Conn) e
 
 // ping returns nil if the postmaster accepts connections and starts processes for them. The server
 // closes an empty connection without authenticating, locking or logging anything.
-func (e *Engine) ping(ctx context.Context) error {
-	return e.withSocket(ctx, e.localAddress(), func(conn net.Conn) error {
-		if err := closeWrite(conn); err != nil {
-			return err
+func (e *Engine) ping(ctx context.Context) (err error) {
+	// Names come last, because a DNS failure says nothing about the server.
+	addrs := []string{e.socketPath(), e.localAddress(), e.cfg.Address}
+	if ip := e.localIP.Load(); ip != nil {
+		addrs = slices.Insert(addrs, 0, ip.String())
+	}
+	for _, addr := range addrs {
+		if err = e.withSocket(ctx, addr, awaitClose); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			break
 		}
-		_, err := io.Copy(io.Discard, conn)
+	}
+	return err
+}
+
+func awaitClose(conn net.Conn) error {
+	if err := closeWrite(conn); err != nil {
 		return err
-	})
+	}
+	_, err := io.Copy(io.Discard, conn)
+	return err
 }
 
 // offersTLS reports whether the server completes a TLS handshake. The ssl setting does not tell:

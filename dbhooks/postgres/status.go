@@ -13,7 +13,7 @@ import (
 	"ferryman"
 )
 
-// Status asks the server, and where that is down its disk.
+// Status queries the server. If it cannot, it describes the server from its files and processes.
 func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	st, err := e.load()
 	if err != nil {
@@ -24,57 +24,81 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		return ferryman.Instance{}, err
 	}
 	out := ferryman.Instance{Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.asides(data), Work: e.working(data)}
+	// A corrupt control file is no error: the planner must hear of it to repair the node.
 	held, err := readControl(data)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrPermission) {
 		return out, err
 	}
-	out.Initialised = err == nil && held.system != st.Blank && !st.Torn
+	out.Initialised = !errors.Is(err, fs.ErrNotExist) && !st.Torn && (err != nil || held.system != st.Blank)
 	p, err := server(data)
-	if err != nil || e.gateStatus(ctx, p, data, &out) {
+	if err != nil {
 		return out, err
 	}
+	if !e.gateStatus(ctx, p, data, &out) {
+		e.observe(ctx, st, p, data, &out)
+	}
+	e.describeStuck(ctx, st, p, data, &out)
+	return out, nil
+}
+
+// observe finds out whether the server is down, starting, stopping, hung or serving.
+func (e *Engine) observe(ctx context.Context, st state, p *process, data string, out *ferryman.Instance) {
 	queryCtx, cancel := queryContext(ctx)
 	defer cancel()
+	unadopted := out.Initialised && !st.Initialised && st.Epoch == 0
 	c, in, err := e.watch(queryCtx, p)
-	if err == nil {
-		defer e.keep(c)
-	}
 	switch {
-	case absent(err), notYet(err) && held.clean() && p != nil && p.stops(): // what it does yet concerns nobody
-		e.down(ctx, p, data, &out)
-		return out, nil
-	case notYet(err) && p != nil && p.stops(): // no version: it may acknowledge a write yet
+	case err == nil:
+		defer e.keep(c)
+		e.describeServing(st, in, p, data, out)
+		out.Warnings = e.warnings(c)
+		if unadopted {
+			if out.Adoption, err = e.adoption(ctx, c, in); err != nil {
+				out.Healthy, out.Reason = false, err.Error()
+			}
+		}
+	case absent(err), notYet(err) && p.lingers():
+		e.down(ctx, p, data, out)
+	case notYet(err) && p != nil && p.stops(): // no version: it may still acknowledge a write
 		out.Running, out.Reason = true, "is about to end"
-		return out, nil
 	case notYet(err):
 		out.Running, out.Reason = true, "does not answer yet: "+err.Error()
 		// A version would certify that it accepts no writes, but a primary soon will.
-		if (p == nil || !p.stops()) && exists(filepath.Join(data, signalName)) {
+		if exists(filepath.Join(data, signalName)) {
 			out.Version = e.versionOf(ctx)
 		}
 		out.Work = cmp.Or(out.Work, p.replays())
-		return out, nil
-	case err != nil:
-		cause := err
-		// A server that no cluster has accepted yet must be inspected first.
-		if st.Epoch > 0 && e.isAlive(ctx, p, cause) {
-			in, err = e.lookWithoutSession(ctx, st, p)
-		}
-		if err != nil {
-			out.Running, out.Reason = true, fmt.Sprintf("does not answer: %v", cause)
-			return out, nil
-		}
-		out.Unobservable = describeFailure(cause)
+	default:
+		e.observeWithoutSession(ctx, st, p, err, out)
 	}
-	if why := e.probe.trouble(in.at, time.Now()); why != "" { // no version: as one that does not answer
-		out.Running, out.Reason, out.Unobservable = true, why, ""
-		return out, nil
+	if unadopted && out.Running && err != nil {
+		out.Adoption = &ferryman.Adoption{Wrong: []string{"the agent cannot query it: " + describeFailure(err)}}
 	}
-	out.Running, out.Version = true, in.version()
+}
+
+// observeWithoutSession tells an unobservable server from a hung one. A server that belongs to no
+// cluster yet is not described, because no decision about it is safe before it has been inspected.
+func (e *Engine) observeWithoutSession(ctx context.Context, st state, p *process, cause error, out *ferryman.Instance) {
+	if st.Epoch > 0 && e.isAlive(ctx, p, cause) {
+		if in, err := e.lookWithoutSession(ctx, st, p); err == nil {
+			out.Unobservable, out.Warnings = describeFailure(cause), e.warnings(nil)
+			e.describeServing(st, in, p, p.data, out)
+			return
+		}
+	}
+	out.Running, out.Reason = true, fmt.Sprintf("does not answer: %v", cause)
+}
+
+func (e *Engine) describeServing(st state, in info, p *process, data string, out *ferryman.Instance) {
+	out.Running = true
+	if why := e.probe.trouble(in.at, time.Now()); why != "" { // no version: it counts as hung
+		out.Reason, out.Unobservable = why, ""
+		return
+	}
 	if p != nil {
 		out.PID = p.Pid
 	}
-	out.History, out.Position = in.place().history(), uint64(in.at)
+	out.Version, out.History, out.Position = in.version(), in.place().history(), uint64(in.at)
 	for _, r := range in.Replicas {
 		out.Replicas = append(out.Replicas, r.Name)
 	}
@@ -83,9 +107,9 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		out.Blockers = append(out.Blockers, "a copy is taken of its data")
 	}
 	if in.Replica {
-		e.replica(st, in, &out)
+		e.replica(st, in, out)
 	} else {
-		primary(st, &out)
+		primary(st, out)
 	}
 	if out.Initialised && out.Healthy {
 		out.Differs = e.differences()
@@ -93,14 +117,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	if out.Refuses = refuses(data); out.Refuses != "" {
 		out.Healthy, out.Reason = false, cmp.Or(out.Reason, out.Refuses)
 	}
-	if out.Initialised && !st.Initialised && st.Epoch == 0 {
-		if out.Adoption, err = e.adoption(ctx, c, in); err != nil {
-			out.Healthy, out.Reason = false, err.Error()
-		}
-	}
-	out.Warnings = e.warnings(c)
 	out.Detail = detail(in, data)
-	return out, nil
 }
 
 func primary(st state, out *ferryman.Instance) {

@@ -35,9 +35,7 @@ func queryContext(ctx context.Context) (context.Context, context.CancelFunc) {
 
 // isAlive reports whether a server that could not be queried is provably serving.
 func (e *Engine) isAlive(ctx context.Context, p *process, cause error) bool {
-	const statusLine = 7
-	lines := strings.Split(e.dataFile("postmaster.pid"), "\n")
-	if p == nil || p.frozen() || len(lines) <= statusLine || lines[statusLine] != "ready" {
+	if p == nil || p.frozen() || p.phase() != "ready" {
 		return false
 	}
 	return serverError(cause) != nil || e.ping(ctx) == nil

@@ -85,6 +85,10 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 	all := finding("ALTER SYSTEM overrides the desired state for %s; "+
 		"run ALTER SYSTEM RESET and reload, or change the desired state",
 		overridden(e.dataFile(autoName), wanted))
+	if data, err := e.pgdata(); err == nil && st.Primary && !in.Replica && hasAny(data, signalName) {
+		all = append(all, "the primary has standby.signal, so a restart will start a new timeline and "+
+			"empty unlogged tables; let the agent write to postgresql.conf or its conf.d")
+	}
 	if in.Replica || st.Sync.Names == "" {
 		return all, nil
 	}

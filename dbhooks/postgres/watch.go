@@ -3,9 +3,11 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman/dbhooks"
@@ -26,7 +28,9 @@ type observer struct {
 	abandoned abandonedLogins
 	passwords acceptedPasswords
 	tail      walTail
-	rulesMu   sync.Mutex // serializes changes to pg_hba.conf
+	recovery  recoveryProgress
+	localIP   atomic.Pointer[net.TCPAddr] // where the last local login went
+	rulesMu   sync.Mutex                  // serializes changes to pg_hba.conf
 }
 
 // monitor holds the monitoring session and its findings. The session is kept for as long as it

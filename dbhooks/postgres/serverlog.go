@@ -1,0 +1,92 @@
+package postgres
+
+import (
+	"encoding/json"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	logTail        = 64 << 10 // bytes that are searched for an error
+	maxErrorLength = 500
+)
+
+// fatalLevels matches FATAL and PANIC in the languages of lc_messages.
+const fatalLevels = `(FATAL[ET]?|PANI(?:CO?|K)|ВАЖНО|ПАНИКА|ФАТАЛЬНО|ПАНІКА|ფატალური|პანიკა|` +
+	`치명적오류|손상|致命错误|灾难性错误|致命錯誤|嚴重錯誤)`
+
+var (
+	plainFatal = regexp.MustCompile(fatalLevels + `:  (.*)`)
+	csvFatal   = regexp.MustCompile(`,` + fatalLevels + `,\w{5},"((?:[^"]|"")*)`)
+	jsonFatal  = regexp.MustCompile(`"error_severity":"` + fatalLevels + `".*?"message":("(?:[^"\\]|\\.)*")`)
+	// recovered matches the lines that make earlier errors obsolete.
+	recovered = regexp.MustCompile(`PostgreSQL \d+\.\d+.* compiled by|started streaming WAL|` +
+		`redirecting log output|ending log output|ready to accept connections`)
+	// sessionError matches errors that concern only one client or follow from a shutdown.
+	sessionError = regexp.MustCompile(`^(?:\w{5}: )?(?:the database system is|terminating |role "|` +
+		`database "|\S+ authentication failed|no pg_hba.conf entry|pg_hba.conf rejects|` +
+		`connection to client lost|sorry, too many|remaining connection slots)`)
+)
+
+// LastError returns the last FATAL or PANIC message in the text of a server log, or "" if there is
+// none or the server has since recovered. It understands the stderr, CSV and JSON formats.
+func (*Engine) LastError(text string) string {
+	for _, line := range slices.Backward(strings.Split(text, "\n")) {
+		level, message := parseFatal(line)
+		if level == "" && recovered.MatchString(line) {
+			break
+		}
+		if level != "" && !sessionError.MatchString(message) {
+			message, _, _ = strings.Cut(message[:min(len(message), maxErrorLength)], "\n")
+			return level + ": " + strings.ToValidUTF8(message, "?")
+		}
+	}
+	return ""
+}
+
+func parseFatal(line string) (level, message string) {
+	if m := jsonFatal.FindStringSubmatch(line); m != nil && json.Unmarshal([]byte(m[2]), &message) == nil {
+		return m[1], message
+	}
+	if m := csvFatal.FindStringSubmatch(line); m != nil {
+		return m[1], strings.ReplaceAll(m[2], `""`, `"`)
+	}
+	if m := plainFatal.FindStringSubmatch(line); m != nil {
+		return m[1], m[2]
+	}
+	return "", ""
+}
+
+// lastLoggedError returns the last error in the most recently written log file. Any other
+// destination of standard error is known only to the runner, which calls LastError.
+func (e *Engine) lastLoggedError(data string) string {
+	paths := []string{DebianLogFile(e.cfg.Extra[ConfigFile])}
+	for line := range strings.Lines(e.dataFile("current_logfiles")) {
+		_, path, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(data, path)
+		}
+		paths = append(paths, path)
+	}
+	var newest string
+	var written time.Time
+	var size int64
+	for _, path := range paths {
+		file, err := os.Stat(path)
+		if err == nil && file.Mode().IsRegular() && !file.ModTime().Before(written) {
+			newest, written, size = path, file.ModTime(), file.Size()
+		}
+	}
+	f, err := os.Open(newest)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	text, _ := io.ReadAll(io.NewSectionReader(f, max(0, size-logTail), logTail))
+	return e.LastError(string(text))
+}

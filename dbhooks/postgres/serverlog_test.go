@@ -1,0 +1,23 @@
+package postgres
+
+import "testing"
+
+func TestLastError(t *testing.T) {
+	t.Parallel()
+	const fatal = "12:00:00 UTC [7] FATAL:  could not access file \"x\"\n"
+	const want = `FATAL: could not access file "x"`
+	for _, tt := range []struct{ name, log, want string }{
+		{"empty", "", ""},
+		{"stderr", fatal + "LOG:  database system is shut down\n", want},
+		{"client errors", fatal + "FATAL:  the database system is starting up\n", want},
+		{"recovered", fatal + "LOG:  started streaming WAL from primary\n", ""},
+		{"csv", `12:00,,,7,,0,FATAL,58P01,"could not access file ""x""",,,`, want},
+		{"json", `{"error_severity":"FATAL","state_code":"58P01","message":"could not access file \"x\""}`, want},
+		{"translated", "[7] PANIK:  kein Platz", "PANIK: kein Platz"},
+		{"from the primary", `FATAL:  could not connect: FATAL:  role "r"`, `FATAL: could not connect: FATAL:  role "r"`},
+	} {
+		if got := new(Engine).LastError(tt.log); got != tt.want {
+			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
+		}
+	}
+}

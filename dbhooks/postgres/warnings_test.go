@@ -1,0 +1,82 @@
+package postgres_test
+
+import (
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres"
+)
+
+func TestOverridesAreReported(t *testing.T) {
+	t.Parallel()
+	o := newObserved(t, map[string]string{"work_mem": "8MB"})
+	n := o.primary
+	sync := ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: []string{o.replica.cfg.Address}}}
+	n.must(ferryman.OpSync, sync)
+	for _, scope := range []string{"DATABASE postgres", "ROLE agent", "ROLE agent IN DATABASE app", "ROLE ALL"} {
+		o.admin("alter " + scope + " set synchronous_commit = 'OFF'")
+		n.replaceEngine()
+		n.must(ferryman.OpSync, sync)
+		if in := n.tended(scope, warnsOf("for "+scope+",")); in.SyncReplicas != 1 {
+			t.Errorf("%s: got %d synchronous replicas, want 1", scope, in.SyncReplicas)
+		}
+		o.admin("alter " + scope + " reset all")
+	}
+	o.admin("alter system set work_mem = '9MB'")
+	n.tended("ALTER SYSTEM is reported", warnsOf("desired state for work_mem"))
+	o.admin("alter system reset work_mem")
+	n.tended("nothing is overridden", noWarnings)
+}
+
+func TestStalledStreamIsReportedAndRestarted(t *testing.T) {
+	t.Parallel()
+	o := newObserved(t, map[string]string{
+		"wal_receiver_timeout": "0", "logging_collector": "on", "log_destination": "csvlog",
+	})
+	sender, err := strconv.Atoi(o.admin("select pid from pg_stat_replication where state <> 'startup'"))
+	if err == nil {
+		err = syscall.Kill(sender, syscall.SIGSTOP)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	o.admin("create table t ()")
+	o.replica.tended("the stall is found", func(in ferryman.Instance) bool {
+		return !in.Healthy && !in.Streaming && strings.Contains(in.LastError, "is active for PID")
+	})
+	if err := syscall.Kill(sender, syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	o.replica.until("it streams again", observable)
+}
+
+func TestAdoptionRequiresDataDir(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil)
+	n.start()
+	n.cfg.Extra = map[string]string{postgres.PGData: filepath.Join(n.cfg.Dir, "data")}
+	n.cfg.Dir = filepath.Join(t.TempDir(), "missing")
+	n.replaceEngine()
+	in := n.until("it is inspected", func(in ferryman.Instance) bool { return in.Adoption != nil })
+	if !strings.Contains(strings.Join(in.Adoption.Wrong, "\n"), "database.data_dir") {
+		t.Errorf("got %q, want database.data_dir named", in.Adoption.Wrong)
+	}
+}
+
+func TestCorruptControlFileIsReportedAsDamage(t *testing.T) {
+	t.Parallel()
+	_, n := pair(t, server(t), nil)
+	n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	<-n.ended
+	if err := os.Truncate(filepath.Join(n.cfg.Dir, "data", "global", "pg_control"), 10); err != nil {
+		t.Fatal(err)
+	}
+	if in, err := n.Status(t.Context()); err != nil || in.Running || !in.Initialised || !in.Diverged {
+		t.Errorf("got %+v, %v; want a stopped server whose data must be replaced", in, err)
+	}
+}
