@@ -13,6 +13,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent"
+	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
 )
 
@@ -194,5 +195,38 @@ func TestFreezeRestoresOnlyAPrimaryThatFerrymanFenced(t *testing.T) {
 		primary.start()
 		primary.units.Exit("db", 0)
 		l.requireWriters(30 * time.Second)
+	})
+}
+
+type recordedClients struct {
+	atomic.Pointer[sentinel.Topology]
+}
+
+func (c *recordedClients) Tell(_ context.Context, t sentinel.Topology) (string, error) {
+	c.Store(&t)
+	return "", nil
+}
+
+func TestGuardLearnsPrimaryPositionAndManualSwitchover(t *testing.T) {
+	inLab(t, 175, three, func(t *testing.T, l *lab) {
+		told := map[*host]*recordedClients{}
+		for _, h := range l.hosts {
+			told[h], h.cfg.Database.HealthListen = &recordedClients{}, "127.0.0.1:8008"
+			h.change = func(d *agent.Deps) { d.Clients = told[h] }
+		}
+		_, old := l.watched("5s")
+		stalled, next := l.others(old)[0], l.others(old)[1]
+		l.db.Cut(old.cfg.Database.Address, stalled.cfg.Database.Address, true)
+		l.write(old, "unseen")
+		in, _ := old.db.Status(t.Context())
+		l.until("the position is known", 5*time.Second, func(ferryman.Report) bool {
+			return told[stalled].Load().Position == in.Position
+		})
+		r := l.pause()
+		old.units.Exit("db", 0)
+		next.promoteByHand(r)
+		l.until("the new primary is announced", 5*time.Second, func(ferryman.Report) bool {
+			return told[stalled].Load().Primary.Address == next.cfg.Database.Address
+		})
 	})
 }

@@ -156,3 +156,12 @@ func TestWhoIsAway(t *testing.T) {
 		t.Errorf("%d replicas are down, %v: %q; want one", n, err, said)
 	}
 }
+
+func TestExcludedReplicasAreNotAnnounced(t *testing.T) {
+	t.Parallel()
+	s, address := serve(t, sentinel.Config{})
+	topology := of(1)
+	topology.Replicas[0].Tags.NoLoadBalance, topology.Replicas[1].Superseded = true, true
+	s.Tell(topology)
+	dial(t, address).says("sentinel replicas mymaster", "*0")
+}
