@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -123,10 +124,9 @@ func TestWithoutAnAPIServerThePrimaryIsReplaced(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// Two of the three agents are killed and the databases go on. The primary's takes
-// no more writes once its lease is over, and is read from all the while. The agent
-// that is left says why and what to do, be it the primary's or another. Once they
-// are back the same process has its writes again.
+// One agent is killed and another hangs, which also rules out failsafe. The primary refuses writes
+// once its lease has expired, but still serves reads. The remaining agent reports the cause and the
+// remedy. When the quorum returns, the same database process accepts writes again.
 func TestWithoutAMajorityThePrimaryTakesNoWrites(t *testing.T) {
 	t.Parallel()
 	c, e := watched(t, backOnDisk)
@@ -154,14 +154,12 @@ func (c *company) minority(t *testing.T, e *harness.Recorder, primary bool) {
 	if err := db.Put(t.Context(), "to be read", "1"); err != nil {
 		t.Fatal(err)
 	}
+	killed, hung := harness.Others(before)[0], harness.Others(before)[1]
 	if !primary {
-		left = harness.Others(before)[0]
+		left, killed = killed, left
 	}
-	for _, name := range harness.Names(before) {
-		if name != left {
-			c.kill(t, name)
-		}
-	}
+	c.signal(t, hung, syscall.SIGSTOP)
+	c.kill(t, killed)
 	harness.Eventually(t, "the primary's database takes no writes", func() error {
 		st, err := db.Status(t.Context())
 		if err == nil && st.Writable {
@@ -203,11 +201,9 @@ func (c *company) minority(t *testing.T, e *harness.Recorder, primary bool) {
 			t.Errorf("%s was sent after the primary's database was fenced, and acknowledged by %s", w.Key, w.Instance)
 		}
 	}
-	for _, name := range harness.Names(before) {
-		if name != left {
-			c.revive(t, name)
-		}
-	}
+	c.kill(t, hung)
+	c.revive(t, killed)
+	c.revive(t, hung)
 	after := c.guard(t)
 	c.write(t)
 	e.CheckEpochs(t)
