@@ -22,7 +22,7 @@ import (
 // onNames are servers whose addresses have names that only the lab's hosts know.
 type onNames struct{ sandbox.Engine }
 
-func (onNames) read(ctx context.Context, addr string, keys []string) (map[string]string, error) {
+func (onNames) Read(ctx context.Context, addr string, keys []string) (map[string]string, error) {
 	return postgres.Read(ctx, reachable(addr), "", ownerPassword, keys)
 }
 
