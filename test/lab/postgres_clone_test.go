@@ -23,12 +23,15 @@ systemctl daemon-reload
 systemctl stop ferryman
 systemctl stop $unit
 find `+pgData+` -mindepth 1 -delete
+chgrp postgres `+pgData+`
 truncate -s 0 /var/log/postgresql/postgresql-15-main.log
 systemctl start ferryman`)
 	s.comesTrue(t, host, "select status = 'streaming' from pg_stat_wal_receiver")
-	s.prints(t, host, "cat "+pgData+"/../ferryman-clone.log", `copy from database\.clone_command`)
-	s.prints(t, host, "stat -c %G "+pgData+"/PG_VERSION", "postgres")
-	s.prints(t, host, "cat /var/log/postgresql/postgresql-15-main.log", "started streaming WAL")
+	s.run(t, host, `set -ex
+cat `+pgData+`/../ferryman-clone.log
+grep 'copy from database.clone_command' `+pgData+`/../ferryman-clone.log
+test "$(stat -c %G `+pgData+`/PG_VERSION)" = postgres
+grep 'database system is ready' /var/log/postgresql/postgresql-15-main.log`)
 	s.executes(t, host, `copy (select where false) to program 'test -d "$HOME" -a "$STANZA" = main'`)
 	s.run(t, host, "rm /etc/ferryman/agent.d/clone.yaml; systemctl restart ferryman")
 	s.whole(t)
