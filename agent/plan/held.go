@@ -112,8 +112,7 @@ func (x *situation) own() ferryman.Instance {
 func (x *situation) fullest() (best upgrade.Node, found bool) {
 	most := x.own()
 	// The failover that chose the primary has already judged the nodes that it passed over.
-	start := x.lastDone(x.s.Primary.Node, x.s.Primary.Slot, ferryman.OpStart)
-	judged := x.s.Primary.History == "" && (start == nil || !start.Outcome.Ended.After(x.s.Primary.Since))
+	judged := x.s.Primary.History == "" && !x.restartedSinceChosen()
 	for _, promotable := range []bool{true, false} {
 		for _, n := range x.nodes {
 			in, ok := x.says(n)
@@ -127,6 +126,36 @@ func (x *situation) fullest() (best upgrade.Node, found bool) {
 		}
 	}
 	return best, found
+}
+
+// restartedSinceChosen reports whether the primary was started during its epoch. It may then have
+// less than when it was chosen.
+func (x *situation) restartedSinceChosen() bool {
+	start := x.lastDone(x.s.Primary.Node, x.s.Primary.Slot, ferryman.OpStart)
+	return start != nil && start.Outcome.Ended.After(x.s.Primary.Since)
+}
+
+// startingAhead names a member that is starting and is known, from its disk or its last fence, to
+// be ahead of the restarted primary. It returns "" if there is none.
+func (x *situation) startingAhead() string {
+	if !x.restartedSinceChosen() {
+		return ""
+	}
+	for _, n := range x.serve {
+		svc, _ := n.View.Status.Service(x.s.Primary.Slot)
+		in, up := x.says(n)
+		if up || n.Primary || !n.View.Reachable || !svc.Traits.TellsDown || !n.Settings.Promotable() ||
+			x.since(later(n.View.DownSince, n.View.Moved)) >= stillFor {
+			continue
+		}
+		if fence := x.lastDone(n.ID(), svc.Slot, ferryman.OpFence); fence != nil && in.History == "" {
+			in.History, in.Position = fence.Outcome.Result.History, fence.Outcome.Result.Position
+		}
+		if in.History != "" && x.more(in, x.own()) {
+			return n.Name()
+		}
+	}
+	return ""
 }
 
 // preferred reports whether a is a better primary than the equally advanced b.
@@ -157,7 +186,11 @@ func (x *situation) yields(p *proposal, n upgrade.Node) bool {
 	}
 	to, found := x.fullest()
 	if !found {
-		return false
+		name := x.startingAhead()
+		if name != "" {
+			p.wait("comparing", n.ID(), "the primary %s restarted with less data than %s, which is still starting", n.Name(), name)
+		}
+		return name != ""
 	}
 	own, _ := x.says(n)
 	other, _ := x.says(to)

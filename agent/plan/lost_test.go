@@ -67,3 +67,19 @@ func TestForeignHistory(t *testing.T) {
 		{"its answer is no part of the quorum", sync(safe(3), 1).says("n2", "x", 99).says("n3", "h", 70), "", "failover-candidate"},
 	})
 }
+
+func TestRestartedPrimaryWaitsForAStoppedNodeThatIsAhead(t *testing.T) {
+	t.Parallel()
+	ahead := func(down time.Duration) *sit {
+		x := calm(3).did(ferryman.OpStart, "n1", nil).instance("n1", func(in *instance) { in.Writable = false })
+		return x.stopped("n2").down("n2", down).service("n2", func(s *ferryman.ServiceStatus) {
+			s.Traits.TellsDown, s.Instance = true, instance{Initialised: true, History: "h", Position: 75}
+		})
+	}
+	committed := func(sw *switchover) { sw.From, sw.To, sw.Committed = "n2", "n1", true }
+	try(t, []row{
+		{"while it starts", ahead(10 * time.Second), "start n2", "comparing"},
+		{"also after a switchover", ahead(time.Second).switching(committed), "end-switchover; start n2", ""},
+		{"not indefinitely", ahead(time.Minute), "want n2 active lost; promote n1 epoch 3; start n2", ""},
+	})
+}

@@ -342,7 +342,7 @@ func forward(x *situation, p *proposal, sw *ferryman.Switchover) {
 	if svc := x.primaryService(); ok && n.View.Reachable && !svc.Instance.Running {
 		p.wait("primary-down", sw.To, "%s became the primary of epoch %d and its database does not run; it is promoted when it does", n.Name(), x.s.Primary.Epoch)
 		return // the lane is left to the rule that starts it
-	} else if _, found := x.fullest(); ok && n.View.Reachable && found && !svc.Instance.Writable && !x.gaining(sw.To) {
+	} else if _, found := x.fullest(); ok && n.View.Reachable && (found || x.startingAhead() != "") && !svc.Instance.Writable && !x.gaining(sw.To) {
 		// It was started since it proved that it has everything.
 		p.move(ferryman.Transition{Kind: ferryman.MoveEndSwitchover})
 		return
