@@ -4,7 +4,7 @@ import "time"
 
 // The requests for operations on single nodes. They require FormatControls.
 const (
-	RequestReinit             RequestKind = "reinit"              // preserve Node's data, then clone
+	RequestReinit             RequestKind = "reinit"              // replace Node's data
 	RequestRestartNode        RequestKind = "restart-node"        // restart Node's databases
 	RequestCancelReinit       RequestKind = "cancel-reinit"       // withdraw Node's reinit
 	RequestCancelRestart      RequestKind = "cancel-restart"      // withdraw Node's restart

@@ -37,6 +37,19 @@ tests:
               summary: "orders has no leader: nothing is decided, and a lost primary is not replaced."
               runbook: docs/trouble.md#messages
 
+  # The primary has no synchronous replica.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_writes_unavailable_timestamp_seconds{cluster="orders", code="sync-replicas"}', values: '1x5'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: FerrymanCommitsBlocked
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: critical}
+            exp_annotations:
+              summary: "The primary of orders is running but cannot commit."
+              runbook: docs/operations.md#write-availability
+
   # The primary is gone; it was n1.
   - interval: 1m
     input_series:

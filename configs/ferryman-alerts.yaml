@@ -31,6 +31,14 @@ groups:
           summary: No database of {{ $labels.cluster }} accepts writes.
           runbook: docs/trouble.md#a-host-is-lost
 
+      - alert: FerrymanCommitsBlocked
+        expr: max by (cluster) (ferryman_writes_unavailable_timestamp_seconds{code=~"rejected|sync-replicas"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The primary of {{ $labels.cluster }} is running but cannot commit.
+          runbook: docs/operations.md#write-availability
+
       - alert: FerrymanPrimaryLost
         expr: max by (cluster, code) (ferryman_waits{code=~"primary-lost|primary-empty|primary-down|no-primary|failover-candidate|flapping", rule="primary"}) > 0
         for: 1m

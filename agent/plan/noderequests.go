@@ -45,7 +45,7 @@ func (x *situation) advanceRequest(p *proposal, n upgrade.Node, r ferryman.NodeR
 		unit := x.unit(n, service.Slot)
 		steps := x.requestSteps(n.ID(), service.Slot, r)
 		done := slices.IndexFunc(steps, func(st ferryman.Step) bool { return st.Outcome.Done() })
-		if done >= 0 && unit.Down == "" && x.changing() == "" {
+		if done >= 0 && x.backInService(unit, steps) {
 			continue
 		}
 		progress, obstacle := r.At, x.requestObstacle(unit, r.Kind)
@@ -72,6 +72,13 @@ func (x *situation) advanceRequest(p *proposal, n upgrade.Node, r ferryman.NodeR
 		return
 	}
 	p.endRequest(n.ID(), "")
+}
+
+// backInService reports whether a service has recovered from the steps of a request.
+func (x *situation) backInService(n upgrade.Node, steps []ferryman.Step) bool {
+	last := steps[len(steps)-1]
+	stale := last.Op == ferryman.OpStop && n.View.HealthySince.Before(last.Since)
+	return n.Down == "" && !last.Open() && !stale && x.changing() == ""
 }
 
 // requestSteps returns the steps that fulfil r for one service if they succeed. Any start counts

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"go.yaml.in/yaml/v3"
+
+	"ferryman"
 )
 
 const (
@@ -50,6 +52,7 @@ func rules(t *testing.T) []rule {
 func TestAlertsAreAboutMetricsThatThereAre(t *testing.T) {
 	t.Parallel()
 	guarded := facts()
+	guarded.Report.Writes = ferryman.Writes{Status: ferryman.WritesUnavailable, Since: now}
 	exported := scrape(t, guarded)
 	name := regexp.MustCompile(`ferryman_[a-z_]+`)
 	for _, r := range rules(t) {

@@ -113,7 +113,7 @@ func TestHealthIsAnswered(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			t.Parallel()
+			// Not parallel: the facts would go stale while the subtest waits for its turn.
 			s, url := serve(t)
 			s.Show(test.facts)
 			code, body := ask(t, test.method, url+test.path)

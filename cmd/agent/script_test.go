@@ -51,7 +51,13 @@ func TestScript(t *testing.T) {
 			}
 			return os.Geteuid() == 0, nil
 		},
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){"exits": exits, "until": until},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"exits": exits, "until": until,
+			// Ends the script's own databases, as the loss of their host would.
+			"kill-databases": func(ts *testscript.TestScript, _ bool, _ []string) {
+				endDatabases(t, ts.Getenv("WORK"))
+			},
+		},
 	})
 }
 

@@ -63,7 +63,8 @@ func (v *viewer) alone(c *cobra.Command, why error) error {
 	case err != nil:
 		return exitStatus{exitUnreachable, fmt.Errorf("the agent of this host runs and does not answer; look at its log and at `systemctl status ferryman`: %w", err)}
 	}
-	view := render.LocalView{Time: time.Now(), Status: local.Status, State: local.State, Leader: local.Leader.Name}
+	view := render.LocalView{Time: time.Now(), Status: local.Status, State: local.State,
+		Leader: local.Leader.Name, LeaderContact: local.LeaderContact}
 	out := c.OutOrStdout()
 	if v.form == formTable {
 		err = render.Local(out, view, look(out))

@@ -101,3 +101,18 @@ rollout:
 
 # Stops new steps of rollouts; what is broken is repaired all the same.
 paused: false
+
+# Settings of individual nodes, by node name.
+nodeSettings:
+  n1:
+    # Of equally advanced candidates, the one with the highest priority is promoted.
+    failoverPriority: 10
+  n3:
+    # Not a candidate for a switchover or an automatic failover.
+    neverPromote: true
+    # Commits do not wait for this node.
+    neverSynchronous: true
+    # Fails the health checks that route reads to replicas.
+    noLoadBalance: true
+    # PostgreSQL only: replays each commit this much later.
+    applyDelay: 0s

@@ -15,6 +15,8 @@ type LocalView struct {
 	Status ferryman.NodeStatus
 	State  ferryman.State
 	Leader string // its name, if the node believes to know one
+	// LeaderContact is when the node last heard from a leader; zero if it never has.
+	LeaderContact time.Time
 }
 
 // Local writes what one node knows: as much of Status as needs no leader, and

@@ -43,12 +43,12 @@ func (v LocalView) Writes() ferryman.Writes {
 	case primary.Epoch == 0:
 		return ferryman.Writes{Status: ferryman.WritesUnknown, Code: "no-leader", Reason: leaderless}
 	case primary.Node != v.Status.ID:
-		return ferryman.Writes{Status: ferryman.WritesUnknown, Code: "no-leader",
+		return ferryman.Writes{Status: ferryman.WritesUnknown, Code: "no-leader", Since: v.LeaderContact,
 			Reason: leaderless + "; run `ferryman status` on " + r.name(primary.Node)}
 	}
 	if w.Status == ferryman.WritesUnavailable && primary.Lease != nil {
 		// A majority beyond the partition may have promoted another node.
-		w.Status, w.Since, w.OrEarlier = ferryman.WritesUnknown, time.Time{}, false
+		w.Status, w.Since, w.OrEarlier = ferryman.WritesUnknown, v.LeaderContact, false
 		w.Reason = "none on this node: " + w.Reason
 	}
 	w.Code, w.Reason = "no-leader", w.Reason+"; "+leaderless

@@ -1,0 +1,74 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func (x *sit) requested(kind ferryman.RequestKind, age time.Duration, ids ...ferryman.NodeID) *sit {
+	x.s.Format, x.s.NodeRequests = ferryman.FormatControls, map[ferryman.NodeID]ferryman.NodeRequest{}
+	for _, id := range ids {
+		x.s.NodeRequests[id] = ferryman.NodeRequest{Kind: kind, At: t0.Add(-age), FirstStep: x.s.LastStep + 1}
+	}
+	return x
+}
+
+func TestNodeRequests(t *testing.T) {
+	t.Parallel()
+	const clone = "clone n2 epoch 3 from n1:5000 force"
+	restart := func(x *sit, ids ...ferryman.NodeID) *sit { return x.requested(ferryman.RequestRestartNode, 0, ids...) }
+	reinit := func(x *sit, ids ...ferryman.NodeID) *sit { return x.requested(ferryman.RequestReinit, 0, ids...) }
+	forced := func(st *ferryman.Step) { st.Args.Force, st.Rule = true, ferryman.RuleRepair }
+	byRepair := func(st *ferryman.Step) { st.Rule = ferryman.RuleRepair }
+	synchronous := func(nodes int) *sit {
+		x := calm(nodes).instance("n1", func(in *ferryman.Instance) { in.SyncReplicas = 1 })
+		x.s.Primary.SyncReplicas = 1
+		return x
+	}
+	degraded := func() *sit { return calm(3).silent("n3", time.Second) }
+	failing := reinit(calm(3), "n2")
+	for range 3 {
+		failing.failed(ferryman.OpClone, "n2", forced)
+	}
+	try(t, []row{
+		{"restart stops", restart(calm(3), "n2"), "stop n2", ""},
+		{"repair starts", restart(calm(3), "n2").did(ferryman.OpStop, "n2", byRepair).stopped("n2"), "start n2", "restart"},
+		{"status older than the stop", restart(calm(3), "n2").did(ferryman.OpStop, "n2", byRepair), "", "restart"},
+		{"restart completes", restart(calm(3), "n2").did(ferryman.OpStart, "n2", nil), "end-node-request n2", ""},
+		{"primary switches over", restart(calm(3), "n1"), "begin-switchover n2", ""},
+		{"but only once", restart(calm(3), "n1").failed(ferryman.OpFence, "n1", nil), "end-node-request n1", ""},
+		{"budget is spent", restart(degraded(), "n2"), "", "restart"},
+		{"request expires", degraded().requested(ferryman.RequestRestartNode, time.Hour, "n2"), "end-node-request n2", ""},
+		{"reinit clones", reinit(synchronous(3), "n2"), clone, ""},
+		{"one at a time", reinit(calm(3), "n2", "n3"), clone, ""},
+		{"also before the status shows it", reinit(calm(3), "n2", "n3").open(ferryman.OpClone, "n2", forced), "", "reinit"},
+		{"a broken replica needs no budget", reinit(degraded(), "n2").stopped("n2"), clone, ""},
+		{"last synchronous replica", reinit(synchronous(2), "n2"), "", "reinit"},
+		{"primary is down", reinit(calm(3), "n2").stopped("n1"), "start n1", "reinit"},
+		{"promoted meanwhile", reinit(calm(3), "n1"), "", "reinit"},
+		{"stuck step", reinit(calm(3).open(ferryman.OpFollow, "n2", byRepair), "n2"), "close 101 cancelled", ""},
+		{"reinit completes", reinit(calm(3), "n2").did(ferryman.OpClone, "n2", forced), "end-node-request n2", ""},
+		{"reinit fails", failing, "end-node-request n2", ""},
+		{"rollout yields", reinit(calm(3).upgrade().preflighted(ferryman.Result{}), "n2"), clone, "node-request"},
+		{"node left", reinit(calm(3), "n9"), "end-node-request n9", ""},
+	})
+}
+
+func TestScheduledSwitchover(t *testing.T) {
+	t.Parallel()
+	due := func(from, to ferryman.NodeID, in time.Duration) *sit {
+		x := calm(3)
+		x.s.Scheduled = &ferryman.ScheduledSwitchover{From: from, To: to, At: t0.Add(in)}
+		return x
+	}
+	try(t, []row{
+		{"early", due("n1", "n3", time.Second), "", ""},
+		{"due", due("n1", "n3", 0), "run-schedule n3", ""},
+		{"any candidate", due("n1", "", 0).silent("n2", time.Second), "run-schedule n3", ""},
+		{"candidate is down", due("n1", "n3", 0).silent("n3", time.Second), "", "schedule"},
+		{"overdue", due("n1", "n3", -time.Hour), "drop-schedule", ""},
+		{"primary changed", due("n2", "n3", 0), "drop-schedule", ""},
+	})
+}

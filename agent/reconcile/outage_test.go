@@ -1,0 +1,46 @@
+package reconcile
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/state"
+)
+
+func TestOutageSurvivesALeaderChange(t *testing.T) {
+	t.Parallel()
+	began := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
+	s := ferryman.State{Cluster: "c", Format: ferryman.FormatControls,
+		Primary:  ferryman.Primary{Node: "n1", Epoch: 1},
+		Complete: map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: {}}}
+	view := func(up bool) ferryman.View {
+		svc := ferryman.ServiceStatus{Instance: ferryman.Instance{Running: up, Writable: up}}
+		return ferryman.View{Nodes: map[ferryman.NodeID]ferryman.NodeView{
+			"n1": {Reachable: true, Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}}}}
+	}
+	turn := func(leader *outageTracker, v ferryman.View, after time.Duration, commits bool) {
+		t.Helper()
+		now := began.Add(after)
+		cmd := state.Command{At: now, Writes: leader.change(s, v, now)}
+		var err error
+		if s, _, err = state.Apply(s, cmd); err != nil || cmd.Empty() == commits {
+			t.Fatalf("after %s: committed %+v, %v", after, cmd.Writes, err)
+		}
+	}
+	var first, second outageTracker
+	turn(&first, view(true), -time.Second, false)
+	turn(&first, view(false), 0, false)
+	turn(&first, view(false), recordOutageAfter, true)
+	turn(&second, ferryman.View{}, time.Minute, false)
+	turn(&second, ferryman.View{}, 2*time.Minute, false)
+	turn(&second, view(false), time.Hour, false)
+	if !second.last.Since.Equal(began) || second.last.OrEarlier {
+		t.Errorf("the second leader reports %+v, want since %s", second.last, began)
+	}
+	turn(&second, view(true), 2*time.Hour, true)
+
+	s.Format = ferryman.FormatKeys // older agents would reject the entry
+	turn(&second, view(false), 3*time.Hour, false)
+	turn(&second, view(false), 4*time.Hour, false)
+}

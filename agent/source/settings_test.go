@@ -1,0 +1,70 @@
+package source_test
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/agent/source"
+)
+
+func TestNodeSettings(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct{ database, settings, want string }{
+		{"engine: postgresql, durability: required", "a: {applyDelay: 1h}, b: {failoverPriority: 2}", ""},
+		{"engine: redis", "a: {neverPromote: yes, neverSynchronous: yes, noLoadBalance: yes}", ""},
+		{"engine: redis", "a: {applyDelay: 1h}", "only for PostgreSQL"},
+		{"", "a: {applyDelay: -1s}", "expected 1ms"},
+		{"", "a: {applyDelay: 600h}", "expected 1ms"},
+		{"", "a: {neverPromot: true}", "did you mean neverPromote"},
+		{"", "a b: {}", "not a node name"},
+		{"", "a: {neverPromote: true, failoverPriority: 1}", "no effect"},
+		{"", "a: {neverPromote: true}, b: {neverPromote: true}, c: {applyDelay: 1s}", "no node could be"},
+		{"durability: required", "a: {neverSynchronous: true}, b: {applyDelay: 1s}", "only 0 would be"},
+		{"durability: required, syncReplicas: 2", "a: {neverSynchronous: true}", "only 1 would be"},
+	} {
+		text := fmt.Sprintf("nodes: 3\ndatabase: {%s}\nnodeSettings: {%s}", tt.database, tt.settings)
+		_, err := source.Parse([]byte(text), "")
+		if (err == nil) != (tt.want == "") || !strings.Contains(fmt.Sprint(err), tt.want) {
+			t.Errorf("%s\ngot %v, want %q", text, err, tt.want)
+		}
+	}
+}
+
+func TestExplicitZerosSurviveReplication(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"rollout: {canary: 1}":                     "1m0s 1MiB",
+		"rollout: {canary: 1, bake: 0s}":           "0s 1MiB",
+		"rollout: {bake: 0s}":                      "0s 1MiB",
+		"database: {failover: {maxLagBytes: 0}}":   "1m0s 0",
+		`database: {failover: {maxLagBytes: "0"}}`: "1m0s 0",
+	} {
+		doc, err := source.Parse([]byte("nodes: 3\n"+text), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw, _ := json.Marshal(doc)
+		var stored ferryman.Document
+		if err := json.Unmarshal(raw, &stored); err != nil {
+			t.Fatal(err)
+		}
+		stored = stored.WithDefaults()
+		if got := fmt.Sprint(stored.Rollout.Bake, stored.Database.Failover.MaxLagBytes); got != want {
+			t.Errorf("%s: got %s, want %s", text, got, want)
+		}
+	}
+}
+
+// Nodes store the digests of signed documents, so a new release must compute the same ones.
+func TestDigestOfZeroBakeIsUnchanged(t *testing.T) {
+	t.Parallel()
+	doc, err := source.Parse([]byte("nodes: 3\nrollout: {canary: 1, bake: 0s}"), "")
+	want := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(`{"nodes":3,"rollout":{"canary":1}}`)))
+	if got := source.Digest(doc); err != nil || got != want {
+		t.Errorf("got %s, %v; want %s", got, err, want)
+	}
+}

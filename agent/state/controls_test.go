@@ -1,0 +1,85 @@
+package state_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/state"
+)
+
+func TestControlRequests(t *testing.T) {
+	t.Parallel()
+	of := func(kind ferryman.RequestKind, name string) command {
+		return ask(kind, func(r *request) { r.Node = name })
+	}
+	schedule := func(name string, after time.Duration) command {
+		return ask(ferryman.RequestScheduleSwitchover, func(r *request) { r.Node, r.At = name, t0.Add(after) })
+	}
+	settings, noLag := document(2, "1"), document(2, "1")
+	settings.NodeSettings = map[string]ferryman.NodeSettings{"n2": {NeverPromote: true}}
+	noLag.Database.Failover.ZeroLag = true
+	delayed := ferryman.Document{Nodes: 3, NodeSettings: map[string]ferryman.NodeSettings{"n2": {ApplyDelay: 1}}}
+	up, mixed, paused := running(t), running(t), running(t)
+	mixed.Format, paused.Unmanaged = ferryman.FormatKeys, &ferryman.Hold{}
+	pending := apply(t, up, of(ferryman.RequestReinit, "n2"))
+	run := moves(change{Kind: ferryman.MoveRunSchedule, Node: "id-n2"})
+	try(t, []row{
+		{"settings with old agents", mixed, accept(settings), "older agent"},
+		{"zero lag with old agents", mixed, accept(noLag), "older agent"},
+		{"reinit with old agents", mixed, of(ferryman.RequestReinit, "n2"), "older agent"},
+		{"schedule with old agents", mixed, schedule("", 2*time.Hour), "older agent"},
+		{"delay for the members' engine", born(t), accept(delayed), "only for PostgreSQL"},
+		{"reinit of the primary", up, of(ferryman.RequestReinit, "n1"), "is the primary"},
+		{"restart while paused", paused, of(ferryman.RequestRestartNode, "n2"), "paused"},
+		{"second request", pending, of(ferryman.RequestRestartNode, "n2"), "is pending"},
+		{"cancel", pending, of(ferryman.RequestCancelReinit, "n2"), ""},
+		{"cancel another kind", pending, of(ferryman.RequestCancelRestart, "n2"), "no restart"},
+		{"past", up, schedule("n2", time.Minute), "in the past"},
+		{"never promoted", apply(t, up, accept(settings)), schedule("n2", 2*time.Hour), "neverPromote"},
+		{"second schedule", apply(t, up, schedule("", time.Hour)), schedule("", 2*time.Hour), "already"},
+		{"on time", apply(t, up, schedule("", time.Hour)), run, ""},
+		{"late", apply(t, up, schedule("", time.Minute)), run, "is scheduled for"},
+	})
+}
+
+func TestZeroBakeAppliesDespiteAnEqualDigest(t *testing.T) {
+	t.Parallel()
+	s := running(t)
+	next := *s.Accepted
+	next.Document.Rollout.ZeroBake = true
+	if s = apply(t, s, command{Accept: &next}); s.Policy().Bake != 0 || state.ChangesBakeOnly(s, next) {
+		t.Errorf("bake is %s", s.Policy().Bake)
+	}
+}
+
+func TestCrashLoopKeepsItsCause(t *testing.T) {
+	t.Parallel()
+	const rounds = 150
+	for _, format := range []uint32{ferryman.FormatKeys, ferryman.FormatControls} {
+		s := running(t)
+		s.Format = format
+		fail := func(reason string) {
+			s = apply(t, s, steps(step(ferryman.OpStart, "n3")))
+			failed := ferryman.Outcome{Step: s.LastStep, Status: ferryman.StatusFailed, Reason: reason}
+			s = apply(t, s, command{Outcomes: []ferryman.Outcome{failed}})
+		}
+		fail("the cause")
+		for i := range rounds {
+			s = apply(t, s, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"},
+				change{Kind: ferryman.MoveBackSwitchover, Reason: "timeout"},
+				change{Kind: ferryman.MoveEndSwitchover}))
+			fail(fmt.Sprintf("[%d] FATAL: invalid record at 0/%X", 900+i, i))
+		}
+		kept := slices.ContainsFunc(s.Events, func(e ferryman.Event) bool {
+			return strings.HasSuffix(e.Text, "the cause")
+		})
+		last, collapses := s.Events[len(s.Events)-1], format == ferryman.FormatControls
+		if kept != collapses || last.Seq != s.LastEvent || (last.Count == rounds-1) != collapses {
+			t.Errorf("format %d: cause kept: %t; last of %d events: %+v", format, kept, len(s.Events), last)
+		}
+	}
+}

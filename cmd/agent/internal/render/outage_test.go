@@ -1,0 +1,34 @@
+package render_test
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/cmd/agent/internal/render"
+)
+
+func TestStatusOfAnOutage(t *testing.T) {
+	t.Parallel()
+	r := healthy()
+	r.State.Outage = &ferryman.Writes{Status: ferryman.WritesUnavailable, Since: before(46 * time.Minute)}
+	r.State.Scheduled = &ferryman.ScheduledSwitchover{From: "a1", At: now.Add(time.Hour), By: "root"}
+	r.State.Accepted.Document.NodeSettings = map[string]ferryman.NodeSettings{
+		"n2": {NeverPromote: true, NoLoadBalance: true}, "n3": {FailoverPriority: 1}}
+	r.State.Events = []ferryman.Event{{Time: now, Kind: "step", Text: "start failed", Count: 40,
+		First: before(45 * time.Minute)}}
+	primary := &r.View.Nodes["a1"].Status.Services[0]
+	primary.Unit.Active = false
+	primary.Instance = ferryman.Instance{Position: 48 << 20, LastError: "FATAL: no space left on device"}
+	r.View.Nodes["b2"].Status.Services[0].Instance.Unobservable = "password authentication failed"
+	r.View.Nodes["c3"].Status.Services[0].Instance.Warnings = []string{"work_mem is overridden"}
+	var got bytes.Buffer
+	if err := render.Status(&got, r, render.Options{}); err != nil {
+		t.Fatal(err)
+	}
+	if err := render.Events(&got, r, render.Options{}); err != nil {
+		t.Fatal(err)
+	}
+	compare(t, "status-outage", got.Bytes())
+}

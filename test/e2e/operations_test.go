@@ -1,0 +1,69 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// The operator's commands work under writes, and their effect is complete when they return.
+func TestOperatorCommands(t *testing.T) {
+	t.Parallel()
+	cli := harness.BuildAgent(t, "0.1.0-dev")
+	t.Run("demodb", func(t *testing.T) { runOperatorCommands(t, cli, light{}) })
+	t.Run("redis", func(t *testing.T) { runOperatorCommands(t, cli, realRedis(t)) })
+}
+
+func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
+	c := newCompanyAs(t, engine, cli, "")
+	c.open(t)
+	before := c.settle(t)
+	primary, replica := harness.PrimaryHost(before), harness.Others(before)[0]
+	run := func(want string, args ...string) ferryman.Report {
+		t.Helper()
+		args = append(args, "--socket", c.Cluster.Socket(replica), "--timeout", "1m")
+		out, err := exec.CommandContext(t.Context(), cli, args...).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), want) {
+			t.Fatalf("%v: %v; want %q in:\n%s", args, err, want, out)
+		}
+		t.Logf("%v:\n%s", args, out)
+		r, err := c.Cluster.Report(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
+	for _, node := range []string{replica, primary} {
+		after := run("is complete", "restart", node)
+		for _, name := range harness.Names(after) {
+			restarted := harness.StartID(t, after, name) != harness.StartID(t, before, name)
+			if restarted != (name == node) {
+				t.Errorf("restart %s: %s restarted: %t", node, name, restarted)
+			}
+		}
+		before = c.settle(t)
+	}
+	after := run("set aside", "reinit", primary, "--yes")
+	if in := harness.StatusOf(t, after, primary).Services[0].Instance; !in.Streaming {
+		t.Errorf("not streaming after reinit: %+v", in)
+	}
+	run("scheduled for", "switchover", primary, "--at", "+3s")
+	c.wait(t, "the scheduled switchover", func(r ferryman.Report) error {
+		if r.Writes.On != primary || r.State.Scheduled != nil {
+			return errors.New("it has not finished")
+		}
+		return nil
+	})
+	c.settle(t)
+	run(replica+" is the primary", "switchover", replica)
+	run("Writes  available on "+replica, "status")
+	c.settle(t)
+	c.checkWrites(t)
+}

@@ -1,0 +1,102 @@
+package ferryman_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// pair is a report of the primary n1 and its synchronous replica n2.
+type pair struct {
+	ferryman.Report
+	primary, replica *ferryman.Instance
+}
+
+func newPair() *pair {
+	p := &pair{}
+	p.State.Primary = ferryman.Primary{Node: "n1", Slot: "db", Epoch: 1, History: "h"}
+	p.State.Members = map[ferryman.NodeID]ferryman.Member{}
+	p.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{}
+	add := func(name string, in ferryman.Instance) *ferryman.Instance {
+		in.Running, in.History, in.Position = true, "h", 100
+		id, svc := ferryman.NodeID(name), ferryman.Service{Slot: "db", Address: name + ":1"}
+		status := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{{Service: svc, Instance: in}}}
+		p.State.Members[id] = ferryman.Member{ID: id, Name: name, Services: []ferryman.Service{svc}}
+		p.View.Nodes[id] = ferryman.NodeView{Reachable: true, Status: status}
+		return &status.Services[0].Instance
+	}
+	p.primary = add("n1", ferryman.Instance{Writable: true, SyncReplicas: 1, Replicas: []string{"n2:1"}})
+	p.replica = add("n2", ferryman.Instance{Streaming: true, Following: "n1:1"})
+	return p
+}
+
+func (p *pair) lose(id ferryman.NodeID) {
+	p.View.Nodes[id] = ferryman.NodeView{Status: p.View.Nodes[id].Status}
+}
+
+func TestAssessWrites(t *testing.T) {
+	t.Parallel()
+	const yes, no, unknown = ferryman.WritesAvailable, ferryman.WritesUnavailable, ferryman.WritesUnknown
+	for _, tt := range []struct {
+		name   string
+		change func(*pair)
+		status ferryman.WriteStatus
+		text   string
+	}{
+		{"healthy", func(*pair) {}, yes, "n1"},
+		{"crashed", func(p *pair) { *p.primary = ferryman.Instance{LastError: "FATAL: x"} }, no, "FATAL: x"},
+		{"fenced", func(p *pair) { p.primary.Writable = false }, no, "read-only"},
+		{"full disk", func(p *pair) { p.primary.Refuses = "disk full" }, no, "disk full"},
+		{"unobservable", func(p *pair) { p.primary.Unobservable = "login" }, unknown, "login"},
+		{"replica down", func(p *pair) { p.replica.Running = false }, no, "0 connected, 1 required"},
+		{"replica not eligible", func(p *pair) { p.primary.SyncOf = []string{"n3:1"} }, no, "0 connected"},
+		{"replica unreachable", func(p *pair) { p.lose("n2") }, unknown, "synchronous"},
+		{"engine lists no replicas", func(p *pair) { p.primary.Replicas = nil }, yes, "n1"},
+		{"only a backup streams", func(p *pair) {
+			backup := ferryman.Stream{Name: "backup", State: "streaming", Sync: "async"}
+			p.primary.Replicas, p.primary.Detail = nil, &ferryman.Detail{Streams: []ferryman.Stream{backup}}
+		}, no, "0 connected"},
+		{"primary unreachable", func(p *pair) { p.lose("n1") }, unknown, "unreachable"},
+		{"lease expired", func(p *pair) {
+			p.lose("n1")
+			p.State.Primary.Lease = &ferryman.Lease{Enforced: true, Longest: ferryman.DefaultLeaseTTL}
+			p.View.Lease.Quiet = ferryman.Duration(time.Minute)
+		}, no, "expired"},
+		{"stopped while paused", func(p *pair) {
+			p.State.Unmanaged, *p.primary = &ferryman.Hold{}, ferryman.Instance{}
+		}, no, "paused"},
+		{"promoted while paused", func(p *pair) {
+			p.State.Unmanaged, p.primary.Writable, p.replica.Writable = &ferryman.Hold{}, false, true
+		}, yes, "n2"},
+		{"multi-primary", func(p *pair) { p.State.Primary.Epoch, p.replica.Writable = 0, true }, yes, "n1, n2"},
+	} {
+		p := newPair()
+		tt.change(p)
+		if w := p.AssessWrites(); w.Status != tt.status || !strings.Contains(w.On+w.Reason, tt.text) {
+			t.Errorf("%s: got %+v, want %s and %q", tt.name, w, tt.status, tt.text)
+		}
+	}
+}
+
+func TestLagIsMeasuredAgainstThePrimary(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name   string
+		change func(*pair)
+		lag    ferryman.Bytes
+		known  bool
+	}{
+		{"stalled stream", func(p *pair) { p.primary.Position += 48 << 20 }, 48 << 20, true},
+		{"sampled after the primary", func(p *pair) { p.replica.Position++ }, 0, true},
+		{"not replayed", func(p *pair) { p.replica.Detail = &ferryman.Detail{Replayed: 60} }, 40, true},
+		{"foreign timeline", func(p *pair) { p.replica.History, p.replica.Position = "x", 1 }, 0, false},
+	} {
+		p := newPair()
+		tt.change(p)
+		if lag, known := p.Lag(p.View.Nodes["n2"].Status.Services[0]); lag != tt.lag || known != tt.known {
+			t.Errorf("%s: got %s, %t; want %s, %t", tt.name, lag, known, tt.lag, tt.known)
+		}
+	}
+}
