@@ -340,7 +340,8 @@ func (c control) Request(ctx context.Context, r ferryman.Request) error {
 func (c control) Local(context.Context) (rpc.LocalReport, error) {
 	status, _ := c.n.board.look()
 	s, _ := c.n.store.State()
-	return rpc.LocalReport{Status: status, State: s, Leader: c.n.leaderNode()}, nil
+	return rpc.LocalReport{Status: status, State: s, Leader: c.n.leaderNode(),
+		LeaderContact: c.n.raft.Status().LastContact}, nil
 }
 
 // maxGoroutines bounds a dump, in bytes.

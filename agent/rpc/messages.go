@@ -139,6 +139,8 @@ type LocalReport struct {
 	Status ferryman.NodeStatus `json:"status"`
 	State  ferryman.State      `json:"state"`
 	Leader Node                `json:"leader,omitzero"` // empty while none is known
+	// LeaderContact is when this node last heard from a leader.
+	LeaderContact time.Time `json:"leaderContact,omitzero"`
 }
 
 // DebugReport is what an agent knows of its own insides.
