@@ -1,0 +1,165 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+func TestPauseAndFailsafeWithRedis(t *testing.T) {
+	t.Parallel()
+	testPauseAndFailsafe(t, realRedis(t), func(addr string) *exec.Cmd {
+		return exec.Command("redis-cli", "-u", "redis://"+addr, "replicaof", "no", "one")
+	})
+}
+
+func TestPauseAndFailsafeWithPostgreSQL(t *testing.T) {
+	t.Parallel()
+	eng, err := sandbox.NewPostgresEngine()
+	if err != nil {
+		t.Skip(err)
+	}
+	testPauseAndFailsafe(t, eng, func(addr string) *exec.Cmd {
+		uri := "postgres://postgres:" + sandbox.PostgresPassword + "@" + addr
+		return exec.Command("psql", "-X", uri, "-c", "SELECT pg_promote()")
+	})
+}
+
+// operated is a cluster that an operator works on by hand.
+type operated struct {
+	*company
+	promoteCommand func(addr string) *exec.Cmd
+}
+
+func testPauseAndFailsafe(t *testing.T, eng sandbox.Engine, promote func(addr string) *exec.Cmd) {
+	c := operated{newCompanyOf(t, eng, backOnDisk), promote}
+	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.open(t)
+	_ = t.Run("failsafe", c.failsafe) && t.Run("switchover", c.manualSwitchover) &&
+		t.Run("authoritative", c.authoritative)
+}
+
+// primaryFirst returns the statuses of the nodes, beginning with the primary.
+func primaryFirst(r ferryman.Report) []ferryman.NodeStatus {
+	nodes := []ferryman.NodeStatus{r.View.Nodes[r.State.Primary.Node].Status}
+	for id, v := range r.View.Nodes {
+		if id != r.State.Primary.Node {
+			nodes = append(nodes, v.Status)
+		}
+	}
+	return nodes
+}
+
+func (c operated) failsafe(t *testing.T) {
+	before := c.guard(t)
+	nodes := primaryFirst(before)
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestFreeze, By: "a test"})
+	c.stop(t, nodes[1].Name)
+	c.kill(t, nodes[2].Name)
+	for start := time.Now(); time.Since(start) < 3*ferryman.DefaultLeaseTTL.Std(); {
+		acked, _, _ := c.Writer.Seen("")
+		harness.Eventually(t, "a write without quorum", func() error {
+			if now, _, _ := c.Writer.Seen(""); now == acked {
+				return errors.New("none was acknowledged")
+			}
+			return nil
+		})
+	}
+	local, err := c.local(t.Context(), nodes[0].Name)
+	if !strings.Contains(fmt.Sprint(local.Status.Problems), "failsafe") {
+		t.Errorf("problems of the primary = %q, %v; want failsafe", local.Status.Problems, err)
+	}
+	c.revive(t, nodes[1].Name)
+	c.revive(t, nodes[2].Name)
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "a test"})
+	if steps := acted(c.guard(t), before.State.LastStep); len(steps) > 0 {
+		t.Errorf("the databases needed %q", steps)
+	}
+}
+
+func (c operated) manualSwitchover(t *testing.T) {
+	nodes := c.pause(t)
+	c.shutDown(t, nodes[0])
+	c.promote(t, nodes[1])
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestManage, By: "a test"})
+	if got := primaryFirst(c.guard(t))[0]; got.Services[0].Instance.PID != nodes[1].Services[0].Instance.PID {
+		t.Errorf("the primary is %s, want %s without a restart", got.Name, nodes[1].Name)
+	}
+	c.checkWrites(t)
+}
+
+func (c operated) authoritative(t *testing.T) {
+	nodes := c.pause(t)
+	c.promote(t, nodes[1]) // like a restore to this moment
+	w := c.Cluster.Engine.Writer(func() []string { return []string{nodes[0].Services[0].Address} })
+	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
+	defer cancel()
+	_, err := w.Put(ctx, "mistake", "1")
+	if err = errors.Join(err, w.Close()); err != nil {
+		t.Fatal(err)
+	}
+	c.shutDown(t, nodes[0])
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestManage, By: "a test", Node: nodes[1].Name,
+		Resume: ferryman.Resumption{Authoritative: true}})
+	c.wait(t, "re-cloned", func(r ferryman.Report) error {
+		if len(r.State.Superseded) > 0 {
+			return fmt.Errorf("%v are superseded", r.State.Superseded)
+		}
+		return nil
+	})
+	r := c.guard(t)
+	for _, n := range nodes {
+		got, err := c.Cluster.Engine.Read(t.Context(), n.Services[0].Address, []string{"mistake"})
+		preserved := slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
+			return st.Node == n.ID && st.Args.Force && st.Outcome.Result.SetAside != ""
+		})
+		if err != nil || got["mistake"] != "" || preserved == (n.ID == nodes[1].ID) {
+			t.Errorf("%s: has %v, preserved = %v, error %v", n.Name, got, preserved, err)
+		}
+	}
+}
+
+func (c operated) pause(t *testing.T) []ferryman.NodeStatus {
+	t.Helper()
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"})
+	return primaryFirst(c.wait(t, "paused", func(r ferryman.Report) error {
+		for id, m := range r.State.Members {
+			if !r.View.Nodes[id].Status.Paused {
+				return fmt.Errorf("%s has not confirmed", m.Name)
+			}
+		}
+		return nil
+	}))
+}
+
+func (c operated) promote(t *testing.T, n ferryman.NodeStatus) {
+	t.Helper()
+	if out, err := c.promoteCommand(n.Services[0].Address).CombinedOutput(); err != nil {
+		t.Fatalf("promote %s: %v: %s", n.Name, err, out)
+	}
+}
+
+func (c operated) shutDown(t *testing.T, n ferryman.NodeStatus) {
+	t.Helper()
+	if pid := n.Services[0].Instance.PID; pid <= 0 || syscall.Kill(pid, syscall.SIGINT) != nil {
+		t.Fatalf("cannot signal the database on %s (pid %d)", n.Name, pid)
+	}
+	c.wait(t, "shut down", func(r ferryman.Report) error {
+		if svc, ok := r.View.Nodes[n.ID].Status.Service(r.State.Primary.Slot); !ok || svc.Up() {
+			return errors.New("the database is running")
+		}
+		return nil
+	})
+}
