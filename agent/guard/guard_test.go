@@ -180,10 +180,16 @@ func (r *rig) guards() []int {
 	return pids
 }
 
-// killGuards ends them all, though each starts others.
+// killGuards kills every guard. It stops them all first, because a survivor would start a
+// replacement faster than a busy machine can find it.
 func (r *rig) killGuards() {
 	r.Helper()
 	for pids := r.guards(); len(pids) > 0; pids = r.guards() {
+		for stopped := []int(nil); !slices.Equal(pids, stopped); stopped, pids = pids, r.guards() {
+			for _, pid := range pids {
+				_ = syscall.Kill(pid, syscall.SIGSTOP)
+			}
+		}
 		for _, pid := range pids {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}

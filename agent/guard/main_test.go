@@ -17,6 +17,7 @@ import (
 	"ferryman/agent/guard"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
+	"ferryman/internal/testflag"
 )
 
 // TestMain plays the ferryman binary where it is called as a guard or as a database, and an agent
@@ -32,6 +33,7 @@ func TestMain(m *testing.M) {
 			os.Exit(demodb.Main(context.Background(), os.Args[2:], os.Stdout, os.Stderr))
 		}
 	}
+	testflag.MinParallel(4)
 	os.Exit(m.Run())
 }
 
