@@ -89,7 +89,7 @@ func reckonAt(t *testing.T, host string, attempts []harness.Attempt) harness.Imp
 		}
 	}
 	d, err := harness.MeasureImpact(all, func(keys []string) (map[string]string, error) {
-		held, err := onNames{}.read(t.Context(), host+":5432", keys)
+		held, err := onNames{}.Read(t.Context(), host+":5432", keys)
 		for key, value := range held {
 			held[key] = strings.TrimPrefix(value, harness.ValueOf(""))
 		}
