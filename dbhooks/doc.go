@@ -12,6 +12,11 @@
 // They share these rules; package conformance tries every one of them.
 //
 //   - A process comes up without accepting writes, whatever it was before: only promote gives them.
+//     A former primary need not serve reads before promote or follow. The exception is a pause
+//     (ClusterInfo.Paused), during which the data start as the operator has left them. Afterwards,
+//     promote with a new epoch accepts an instance that was restored or promoted manually.
+//   - Status distinguishes a server that is down, one that is hung, and one that is alive but
+//     unobservable; see Engine.Status. Any refusal by the server proves that it is alive.
 //   - What was acknowledged is on disk by default, and what is on disk is not put aside before
 //     something newer is there. Instance.Unsaved says where that is not so, and configure mends it,
 //     or Instance.Work that is under way.
@@ -28,7 +33,9 @@
 //   - promote{epoch} makes the instance writable. It is refused (ErrEpoch) below the newest epoch
 //     that was heard of here, and at that epoch unless it was this instance that had it; and
 //     (ErrFenced) at the epoch at which it was fenced. Where a promotion begins a new history, it
-//     may begin one each time. The Result names history and position.
+//     may begin one each time. A restarted primary may keep its history only if it has lost nothing
+//     that a replica has. A long promotion reports Instance.Work. The Result names history and
+//     position.
 //   - fence{epoch} is given the epoch of the primary that is to stop. When it returns, no write is
 //     accepted any more, and Result.Position of Result.History covers every write that was or will
 //     ever be acknowledged. It stays so over restarts, until unfence or a promotion with a newer
@@ -72,7 +79,8 @@
 //     client or the database's own tool would, and the unit ends by itself, with success: no
 //     restart policy revives it. The fence returns when the process has ended in good order, and
 //     the replicas that stream have got everything. It waits for that as long as ctx lets it, and
-//     kills nothing. A process that has written its last, and only has others to tell, such as an
+//     kills only sessions that ignore the shutdown, after which the unit may end with a failure.
+//     A process that has written its last, and only has others to tell, such as an
 //     archive, counts as ended, for status too: whoever starts the next one waits for it. As long
 //     as a write may yet be acknowledged, status has Writable, or no Version, as of one that does
 //     not answer.

@@ -55,6 +55,8 @@ type Suite struct {
 	Slowly func(dbhooks.Command) dbhooks.Command
 	// PutElsewhere is Put into another of the databases (keyspaces, schemas) that an instance has.
 	PutElsewhere func(ctx context.Context, cfg dbhooks.Config, key, value string) error
+	// LockedOut, if set, is like New, but returns an engine whose login the server refuses.
+	LockedOut func(dbhooks.Config) dbhooks.Engine
 	// Without names tests that have no meaning for this engine, each with the reason. They are left
 	// out; any other that lacks what it needs is skipped, and says so.
 	Without map[string]string
@@ -118,6 +120,9 @@ func (s Suite) cases() []oneCase {
 	}
 	if len(s.Parameters) > 0 {
 		all = append(all, oneCase{"ParametersHoldFromTheFirstStart", parametersFromTheStart})
+	}
+	if s.LockedOut != nil {
+		all = append(all, oneCase{"RefusedLoginIsNotDown", refusedLoginIsNotDown})
 	}
 	if s.NextHome != "" {
 		all = append(all, oneCase{"RollingUpgradeLosesNothing", rollingUpgrade})

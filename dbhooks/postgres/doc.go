@@ -8,9 +8,10 @@
 //
 // What the contract asks for beyond what PostgreSQL does by itself:
 //
-//   - No writes at start. standby.signal is in the data directory before each start, and again
-//     right after each promotion: so whoever starts the server, and also one that restarts by
-//     itself after a crash, comes up as a replica.
+//   - No writes at start. The data of a primary wait at a gate until promote or follow starts the
+//     server, and an interlock refuses manual starts. All other data start as a standby. See
+//     docs/decisions/0013-postgresql-restart.md.
+//   - Only the cluster's timelines. A script around restore_command hides archived history files.
 //   - A process without data. PostgreSQL has none, so that Command makes an empty database where
 //     there is nothing. It counts as no data until initialise, and a copy takes its place.
 //   - The fence is a fast shutdown (SIGINT). The control file says when the last record is
@@ -18,13 +19,12 @@
 //     nobody.
 //   - An instance that is down tells what it holds: its log is followed from the last checkpoint
 //     to the last record that is whole.
-//   - One process. A promotion is one question over one connection; its answer is the last thing
-//     that is needed from the server.
+//   - One process. A promotion uses files and signals that reach only the process that it found.
+//     Like follow, it needs no SQL session on the local server.
 //   - Divergence. A server would stream from another whose timeline has the same number. follow
 //     compares histories first, and refuses.
 //
 // The marker, parameters and the generated configuration are in dbhooks.Config's Dir, the data
 // directory in Dir/data, Extra's pgdata, or where the host's own postgresql.conf (config_file) has
-// it. That file is included, and never changed; parameters go over it, and what replication needs
-// over both.
+// it. That file is included; parameters override it, and the replication settings override both.
 package postgres

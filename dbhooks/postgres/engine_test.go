@@ -98,6 +98,10 @@ func suite(program string) conformance.Suite {
 			cfg.Program, cfg.Password = program, password
 			return postgres.New(cfg)
 		},
+		LockedOut: func(cfg dbhooks.Config) dbhooks.Engine {
+			cfg.Program, cfg.Username, cfg.Password = program, "missing", password
+			return postgres.New(cfg)
+		},
 		Put: put, Get: get,
 		Parameters: map[string]string{"work_mem": "8MB", "max_connections": "110"},
 		Refused:    map[string]string{"port": "1"},

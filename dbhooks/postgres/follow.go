@@ -75,6 +75,9 @@ func (e *Engine) standbyFor(ctx context.Context, args ferryman.Args) (*process, 
 		return nil, errNoData
 	}
 	if g := e.findGate(data); g != nil {
+		if err := e.writeConfig(ctx, st, data); err != nil { // parameters may have changed
+			return nil, err
+		}
 		return e.releaseAsStandby(ctx, g)
 	}
 	p, err := server(data)

@@ -24,11 +24,13 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 	case p != nil:
 		c, in, err = e.awaitPosition(ctx, p, ctx.Err)
 	case e.findGate(data) != nil:
-		in, err = e.infoFromDisk(ctx, nil)
+		if err = e.verifyAtGate(ctx, data, args); err == nil {
+			in, err = e.infoFromDisk(ctx, nil)
+		}
 	default:
 		err = errors.New("it does not run")
 	}
-	needsSession := args.Version != "" || len(args.Parameters) > 0
+	needsSession := p != nil && (args.Version != "" || len(args.Parameters) > 0)
 	if err == nil && c == nil && needsSession {
 		c, in, err = e.trySession(ctx, connectTime)
 	}
@@ -67,4 +69,20 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		return result, fmt.Errorf("runs version %s and not %s", version, args.Version)
 	}
 	return result, e.runsWith(ctx, c, args.Parameters)
+}
+
+// verifyAtGate checks the version and the parameters with which a waiting server will start.
+func (e *Engine) verifyAtGate(ctx context.Context, data string, args ferryman.Args) error {
+	var status ferryman.Instance
+	e.gateStatus(ctx, nil, data, &status)
+	if args.Version != "" && status.Version != args.Version {
+		return fmt.Errorf("runs version %s and not %s", status.Version, args.Version)
+	}
+	stored, err := e.parameters()
+	for name, want := range args.Parameters {
+		if err == nil && stored[name] != want {
+			err = fmt.Errorf("will start with %s = %q, not %q", name, stored[name], want)
+		}
+	}
+	return err
 }

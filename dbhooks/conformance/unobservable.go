@@ -1,0 +1,17 @@
+package conformance
+
+import "ferryman"
+
+// refusedLoginIsNotDown checks that an engine that cannot log in reports its primary as alive and
+// writable, and never reports a fence that has not happened.
+func refusedLoginIsNotDown(t T, s Suite) {
+	primary := newCluster(t, s, 2)[0]
+	primary.Engine = s.LockedOut(primary.cfg)
+	if in := primary.status(t); !in.Running || in.Version == "" || !in.Writable || in.Unobservable == "" {
+		t.Errorf("got %+v, want it running, writable and unobservable, with a version", in)
+	}
+	primary.put(t, "a", "1")
+	if _, err := primary.try(t, ferryman.OpFence, ferryman.Args{Epoch: 1}); err == nil {
+		primary.refusesWrites(t)
+	}
+}
