@@ -74,11 +74,11 @@ func TestLimitsGoDown(t *testing.T) {
 		t.Error("a standby with less than its primary: got nil, want verify to fail")
 	}
 	primary.restartWith(fewer.Parameters)
-	if got := primary.ask("select pg_is_in_recovery()"); got != "t" {
+	if in, err := primary.Status(t.Context()); err != nil || in.Writable {
 		t.Error("the primary came up with writes")
 	}
-	primary.must(ferryman.OpVerify, fewer)
 	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.must(ferryman.OpVerify, fewer)
 	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
 	replica.must(ferryman.OpFollow, from)
 	replica.restartWith(fewer.Parameters)
