@@ -168,12 +168,6 @@ func (c *client) past(ctx context.Context, in info) (past, error) {
 	return p, nil
 }
 
-// own is the place of this node's server, with the timelines that led there.
-func (e *Engine) own(ctx context.Context, in info) (past, error) {
-	data, err := e.data(ctx)
-	return past{in.place(), branches(data, in.timeline)}, err
-}
-
 // place is where the server is.
 func (in info) place() place { return place{in.system, in.timeline, in.at, in.names} }
 
