@@ -286,6 +286,7 @@ func TestCloneFromAnArchiveWithAGap(t *testing.T) {
 	t.Parallel()
 	primary, backup := newInstance(t, server(t), nil).founds(), t.TempDir()
 	primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
+	primary.ask("alter system set update_process_title = off")
 	label := primary.ask(`do $$ begin perform pg_backup_start('gap', true), pg_switch_wal(); end $$;
 		copy (select where false) to program 'cp -a . ` + backup + ` || true';
 		select labelfile from pg_backup_stop(false)`)

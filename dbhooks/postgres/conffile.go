@@ -53,6 +53,9 @@ func readSettings(file string, into map[string]string, depth int) error {
 		return err
 	}
 	for line := range strings.Lines(string(raw)) {
+		if text := strings.TrimSpace(line); text == "" || text[0] == '#' {
+			continue // most lines are comments, and Tend reads the file in every round
+		}
 		s := parseSetting(line)
 		path := s.value
 		if !filepath.IsAbs(path) {

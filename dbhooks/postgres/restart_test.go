@@ -273,6 +273,9 @@ func TestRoleChangesWithoutASession(t *testing.T) {
 	}
 	_, err := client(t.Context(), replica.cfg, "postgres")
 	failsWith(t, err, "57P03")
+	replica.until("it reports its position", func(in ferryman.Instance) bool {
+		return in.Role == ferryman.RoleReplica && in.History != "" && !in.Diverged
+	})
 	replica.promoteAt(2)
 	replica.answers("select count(*) from t", "1")
 }

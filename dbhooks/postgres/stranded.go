@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"strings"
 	"time"
 )
 
@@ -48,8 +47,7 @@ func (e *Engine) lostSegment(ctx context.Context, data, from string) string {
 	if p == nil {
 		return ""
 	}
-	title := p.title("startup") // "waiting for" it, or "recovering" an old file of that name
-	segment := title[strings.LastIndex(title, " ")+1:]
+	segment := e.awaitedSegment(ctx, data)
 	if len(segment) != 24 || !endsWith(data, segment) {
 		return ""
 	}
@@ -65,6 +63,23 @@ func (e *Engine) lostSegment(ctx context.Context, data, from string) string {
 		return ""
 	}
 	return segment
+}
+
+// awaitedSegment returns the WAL segment that recovery needs next, or "" if that is unknown.
+func (e *Engine) awaitedSegment(ctx context.Context, data string) string {
+	if _, first, err := backupStart(data, nil); err == nil { // replay has not begun
+		return first
+	}
+	end, err := e.held(ctx)
+	if err != nil {
+		return ""
+	}
+	l, err := openLog(filepath.Join(data, walDir))
+	if err != nil {
+		return ""
+	}
+	defer l.Close()
+	return segmentName(end.timeline, end.at, l.segment)
 }
 
 // hopelessAfter is how many servers may end with data that were rewound or restored.
