@@ -1,6 +1,18 @@
 package ferryman
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
+
+// stalledAfter is long enough that the age of the nodes' status cannot explain a stall.
+const stalledAfter = 5 * time.Second
+
+// Stalled reports whether the node's replica receives nothing although the primary is ahead. Both
+// ends of such a connection can list it as streaming until it times out.
+func (v NodeView) Stalled() bool {
+	return !v.StalledSince.IsZero() && v.Contact.Sub(v.StalledSince) >= stalledAfter
+}
 
 // SyncReplicas counts the replicas, other than except, that can acknowledge a commit on primary.
 // A replica is doubtful if its agent is unreachable: a primary keeps listing a dead host until the
@@ -35,7 +47,7 @@ func (r Report) SyncReplicas(primary ServiceStatus, except NodeID) (certain, dou
 		case !counts || id == except:
 		case !node.Reachable:
 			doubtful++
-		case svc.Instance.Running:
+		case svc.Instance.Running && !node.Stalled():
 			certain++
 		}
 	}

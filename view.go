@@ -52,6 +52,9 @@ type NodeView struct {
 	// Moved is when what its services work at last moved (Instance.Work), as far as
 	// this leader saw; zero while it did not see any.
 	Moved time.Time `json:"moved,omitzero"`
+	// StalledSince is since when its replica has been behind the primary without receiving
+	// anything; zero otherwise.
+	StalledSince time.Time `json:"stalledSince,omitzero"`
 	// Error says why the last call failed.
 	Error string `json:"error,omitempty"`
 }

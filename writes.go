@@ -146,7 +146,7 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 	switch certain, doubtful := r.SyncReplicas(svc, ""); {
 	case certain+doubtful < in.SyncReplicas:
 		return writesUnavailable("sync-replicas",
-			"commits on %s are waiting for synchronous replicas (%d connected, %d required)",
+			"commits on %s are waiting for synchronous replicas (%d streaming, %d required)",
 			name, certain+doubtful, in.SyncReplicas)
 	case certain < in.SyncReplicas:
 		return writesUnknown("sync-replicas",

@@ -50,14 +50,19 @@ func TestAssessWrites(t *testing.T) {
 		{"fenced", func(p *pair) { p.primary.Writable = false }, no, "read-only"},
 		{"full disk", func(p *pair) { p.primary.Refuses = "disk full" }, no, "disk full"},
 		{"unobservable", func(p *pair) { p.primary.Unobservable = "login" }, unknown, "login"},
-		{"replica down", func(p *pair) { p.replica.Running = false }, no, "0 connected, 1 required"},
-		{"replica not eligible", func(p *pair) { p.primary.SyncOf = []string{"n3:1"} }, no, "0 connected"},
+		{"replica down", func(p *pair) { p.replica.Running = false }, no, "0 streaming, 1 required"},
+		{"replica not eligible", func(p *pair) { p.primary.SyncOf = []string{"n3:1"} }, no, "0 streaming"},
+		{"replica stalled", func(p *pair) {
+			node := p.View.Nodes["n2"]
+			node.StalledSince, node.Contact = time.Unix(100, 0), time.Unix(110, 0)
+			p.View.Nodes["n2"] = node
+		}, no, "0 streaming"},
 		{"replica unreachable", func(p *pair) { p.lose("n2") }, unknown, "synchronous"},
 		{"engine lists no replicas", func(p *pair) { p.primary.Replicas = nil }, yes, "n1"},
 		{"only a backup streams", func(p *pair) {
 			backup := ferryman.Stream{Name: "backup", State: "streaming", Sync: "async"}
 			p.primary.Replicas, p.primary.Detail = nil, &ferryman.Detail{Streams: []ferryman.Stream{backup}}
-		}, no, "0 connected"},
+		}, no, "0 streaming"},
 		{"primary unreachable", func(p *pair) { p.lose("n1") }, unknown, "unreachable"},
 		{"lease expired", func(p *pair) {
 			p.lose("n1")

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"time"
 
 	"ferryman"
@@ -23,6 +24,8 @@ func (o *outageTracker) observe(s ferryman.State, v ferryman.View, now time.Time
 	switch {
 	case w.Status == ferryman.WritesAvailable:
 		o.sawWrites = true
+	case o.last.Code == "no-primary" && s.Primary.Epoch > 0:
+		w.Since = now // the time that the bootstrap took is no outage
 	case w.Status == o.last.Status:
 		w.Since, w.OrEarlier = o.last.Since, o.last.OrEarlier
 	case s.Outage != nil && s.Outage.Status == w.Status: // AssessWrites used the recorded time
@@ -51,4 +54,21 @@ func (o *outageTracker) change(s ferryman.State, v ferryman.View, now time.Time)
 		return nil
 	}
 	return &w
+}
+
+// stalledSince returns a node's NodeView.StalledSince after a new status.
+func stalledSince(
+	old ferryman.NodeView, seen sighting, p ferryman.Primary, head ferryman.Written,
+) time.Time {
+	before, _ := old.Status.Service(p.Slot)
+	svc, _ := seen.status.Service(p.Slot)
+	in := svc.Instance
+	behind := head.Epoch == p.Epoch && in.History == head.History && in.Position < head.Position
+	if !behind || in.Role != ferryman.RoleReplica || in.Position != before.Instance.Position {
+		return time.Time{}
+	}
+	if in.Unobservable != "" {
+		return time.Time{} // its position is only a lower bound
+	}
+	return cmp.Or(old.StalledSince, seen.at)
 }

@@ -44,3 +44,25 @@ func TestOutageSurvivesALeaderChange(t *testing.T) {
 	turn(&second, view(false), 3*time.Hour, false)
 	turn(&second, view(false), 4*time.Hour, false)
 }
+
+func TestStalledReplica(t *testing.T) {
+	t.Parallel()
+	node := ferryman.NodeView{Contact: time.Unix(0, 0)}
+	for i, tt := range []struct {
+		replica, primary uint64
+		stalled          bool
+	}{
+		{10, 10, false}, {10, 10, false}, {10, 10, false}, // idle
+		{10, 20, false}, {10, 20, true},
+		{11, 30, false}, {12, 40, false}, // slow, but receiving
+	} {
+		in := ferryman.Instance{Role: ferryman.RoleReplica, Position: tt.replica}
+		seen := sighting{at: node.Contact.Add(time.Minute)}
+		seen.status.Services = []ferryman.ServiceStatus{{Instance: in}}
+		since := stalledSince(node, seen, ferryman.Primary{}, ferryman.Written{Position: tt.primary})
+		node = ferryman.NodeView{Status: seen.status, Contact: seen.at, StalledSince: since}
+		if node.Stalled() != tt.stalled {
+			t.Errorf("sample %d: stalled is %t", i, node.Stalled())
+		}
+	}
+}

@@ -148,6 +148,8 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 		return text{"running, not observable", amber}
 	case !in.Healthy:
 		return text{because("not healthy", in.Reason), red}
+	case v.Stalled() && s.Slot == r.State.Primary.Slot:
+		return text{"replication stalled for " + r.ago(v.StalledSince), amber}
 	case in.Drained:
 		return text{"healthy, drained", amber}
 	case !v.HealthySince.IsZero():
