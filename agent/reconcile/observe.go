@@ -109,6 +109,7 @@ func (t *term) saw(w *watch, seen sighting) {
 		s, index := t.Store.State()
 		now.Moved = moved(old, seen)
 		t.view.Written = written(t.view.Written, s.Primary, seen)
+		now.StalledSince = stalledSince(old, seen, s.Primary, t.view.Written)
 		switch {
 		case !now.HealthySince.IsZero():
 			now.DownSince = time.Time{}
