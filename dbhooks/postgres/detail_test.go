@@ -20,6 +20,9 @@ func (n *instance) shows(in *ferryman.Instance) bool {
 func TestDetail(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
+	replica.tended("its clone slot is dropped", func(ferryman.Instance) bool {
+		return primary.ask("select count(*) from pg_replication_slots") == "1"
+	})
 	primary.ask("alter system set max_connections = 123")
 	primary.ask("select pg_create_physical_replication_slot('unused', true); create table t (n int); insert into t values (1)")
 	primary.ask("select pg_reload_conf()")
