@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -134,8 +135,8 @@ func (e *Recorder) see(r ferryman.Report) {
 
 // epochOf reads the event of a new primary; zero for any other.
 func epochOf(ev ferryman.Event) (epoch uint64) {
-	var name string
-	if n, _ := fmt.Sscanf(ev.Text, "%s was made the primary of epoch %d", &name, &epoch); ev.Kind != "primary" || n != 2 {
+	_, number, _ := strings.Cut(ev.Text, " the primary of epoch ")
+	if n, _ := fmt.Sscanf(number, "%d", &epoch); ev.Kind != "primary" || n != 1 {
 		return 0
 	}
 	return epoch
