@@ -46,7 +46,7 @@ func (x *situation) stays(st ferryman.Step) *ferryman.Sync {
 func durable(x *situation, p *proposal) {
 	n, ok := x.node(x.s.Primary.Node)
 	svc := x.primaryService()
-	if !ok || x.s.Accepted == nil || !n.View.Reachable || !svc.Instance.Writable || x.gaining(n.ID()) || svc.Instance.Unobservable != "" {
+	if !ok || x.s.Accepted == nil || !n.View.Reachable || !svc.Instance.Writable || x.gaining(n.ID()) {
 		return
 	}
 	db := x.s.Accepted.Document.Database
@@ -57,6 +57,9 @@ func durable(x *situation, p *proposal) {
 		return
 	case !svc.Traits.Can(ferryman.OpSync):
 		p.wait("durability", n.ID(), "the document has durability %s, and %s cannot wait for replicas: leave it out, or write local", db.Durability, x.engine)
+		return
+	case svc.Instance.Unobservable != "":
+		x.lowerUnobserved(p, n, to)
 		return
 	case db.Durability == ferryman.DurabilityPreferred:
 		to.Replicas = min(wanted, there, max(now, x.holdAll("")))
@@ -69,6 +72,24 @@ func durable(x *situation, p *proposal) {
 		p.wait("unprotected-writes", n.ID(), "%s acknowledges writes that are on %d replicas and not on %d%s: if it is lost, so may be the last of them", n.Name(), now, wanted, x.sinceSync(n))
 	case there < wanted && db.Durability == ferryman.DurabilityRequired:
 		p.wait("writes-wait", n.ID(), "writes on %s wait: durability is required, and %d of the %d replicas are there that have to hold each", n.Name(), there, wanted)
+	}
+}
+
+// lowerUnobserved keeps an unobservable primary from waiting for more replicas than it must. Its own
+// report is incomplete, so its setting is taken from the step history, and is never raised.
+func (x *situation) lowerUnobserved(p *proposal, n upgrade.Node, to *ferryman.Sync) {
+	primary := x.s.Primary
+	if x.s.Accepted.Document.Database.Durability == ferryman.DurabilityPreferred {
+		to.Replicas = min(to.Replicas, x.confirm())
+	}
+	current := primary.SyncReplicas
+	if last := x.lastDone(n.ID(), primary.Slot, ferryman.OpSync); last != nil && last.Args.Sync != nil {
+		current = max(current, last.Args.Sync.Replicas)
+	}
+	// A step lowers the committed count even if it then fails.
+	if to.Replicas < current || x.failedLast(n.ID(), primary.Slot, ferryman.OpSync) && to.Replicas == current {
+		x.again(p, ferryman.Step{Op: ferryman.OpSync, Node: n.ID(), Service: primary.Slot,
+			Deadline: ferryman.Duration(time.Minute), Args: ferryman.Args{Sync: to}}, 0)
 	}
 }
 
@@ -88,7 +109,8 @@ func (x *situation) confirm() (there int) {
 	for _, n := range x.serve {
 		s, ok := n.View.Status.Service(x.s.Primary.Slot)
 		streaming := s.Instance.Streaming || !n.View.Reachable || s.Instance.Unobservable != ""
-		if ok && !n.Primary && n.Settings.Synchronous() && slices.Contains(primary.Replicas, s.Address) && streaming && x.silent(n) < x.ttl().Std() {
+		connected := slices.Contains(primary.Replicas, s.Address) || primary.Unobservable != "" && s.Instance.Healthy
+		if ok && !n.Primary && n.Settings.Synchronous() && connected && streaming && x.silent(n) < x.ttl().Std() {
 			there++
 		}
 	}

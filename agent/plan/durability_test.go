@@ -63,3 +63,24 @@ func TestDurability(t *testing.T) {
 		}
 	}
 }
+
+func TestDurabilityOfAnUnobservablePrimary(t *testing.T) {
+	t.Parallel()
+	set := func(replicas int) func(*step) {
+		return func(st *step) { st.Args.Sync = &ferryman.Sync{Replicas: replicas} }
+	}
+	with := func(d ferryman.Durability) *sit {
+		x := calm(2).document(func(doc *ferryman.Document) { doc.Database.Durability = d })
+		return x.did(ferryman.OpSync, "n1", set(1)).service("n1", func(s *ferryman.ServiceStatus) {
+			s.Traits.Ops, s.Instance.Unobservable = []ferryman.Op{ferryman.OpSync}, "login refused"
+		})
+	}
+	const preferred = ferryman.DurabilityPreferred
+	try(t, []row{
+		{"kept while a replica streams", with(preferred), "", ""},
+		{"lowered when the last one stops", with(preferred).stopped("n2"), "sync n1 0; start n2", ""},
+		{"once", with(preferred).stopped("n2").did(ferryman.OpSync, "n1", set(0)), "start n2", ""},
+		{"not raised", with(preferred).did(ferryman.OpSync, "n1", set(0)), "", ""},
+		{"required is kept", with(ferryman.DurabilityRequired).stopped("n2"), "start n2", ""},
+	})
+}

@@ -108,6 +108,9 @@ func (x *situation) escalate(p *proposal, n upgrade.Node, s ferryman.ServiceStat
 		in.Unobservable == "" && x.primaryIsHealthy():
 		p.wait("not-streaming", n.ID(), "the replica %s has not streamed for %s%s",
 			n.Name(), stalled.Round(time.Second), colon(diagnosis(s)))
+		if next.Done && n.Settings.ApplyDelay > 0 {
+			break // reconnecting would replay the delayed WAL; its engine asks when that is needed
+		}
 		if r.follows >= attempts && len(r.lastFollow.Result.Blockers) == 0 && x.mayRestart(n, s, r) {
 			return restart
 		}

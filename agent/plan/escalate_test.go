@@ -28,6 +28,7 @@ func TestRepairEscalates(t *testing.T) {
 	try(t, []row{
 		{"a short interruption", stuck().down("n2", time.Second), "", ""},
 		{"reconnect", stuck(), follow, "not-streaming"},
+		{"a delayed replica keeps its delay", retried().set(ferryman.NodeSettings{ApplyDelay: seconds(3600)}, "n2"), "", "not-streaming"},
 		{"restart", retried(), "stop n2", "not-streaming"},
 		{"only once", retried().did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), follow, "not-streaming"},
 		{"not for an external cause", retried().blockers("login refused"), follow, "not-streaming"},

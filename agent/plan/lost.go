@@ -121,6 +121,7 @@ func (x *situation) whyNoCandidate() string {
 	for _, n := range x.nodes {
 		in, answers := x.says(n)
 		svc, _ := n.View.Status.Service(f.Slot)
+		answers = answers && (in.Unobservable == "" || svc.Traits.TellsDown) // others need a session
 		fromDisk := n.View.Reachable && !svc.Up() && svc.Traits.TellsDown && in.History != ""
 		if !answers && !fromDisk || n.Member.Lost || n.Suffrage == "" {
 			continue

@@ -20,7 +20,14 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 	promoting := func(d time.Duration) *sit {
 		return standby().open(ferryman.OpPromote, "n1", func(st *step) { st.Since, st.Deadline = t0.Add(-d), seconds(600) })
 	}
+	lockedOut := func(tellsDown bool) *sit {
+		return hung().silent("n3", time.Second).service("n2", func(s *ferryman.ServiceStatus) {
+			s.Instance.Unobservable, s.Traits.TellsDown = "login refused", tellsDown
+		})
+	}
 	try(t, []row{
+		{"hung, the replica needs a session to answer", lockedOut(false), "", "no-candidate"},
+		{"hung, the replica answers from disk", lockedOut(true), "begin-failover n1", ""},
 		{"unobservable", sync(unobservable(), 1), "", "unobservable"},
 		{"unobservable, lease expired", unobservable().quiet(time.Minute), "begin-failover n1", ""},
 		{"hung, with a candidate", sync(hung(), 1), "begin-failover n1", ""},
