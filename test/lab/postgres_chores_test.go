@@ -37,7 +37,8 @@ func (s postgresSite) oldPrimaryByHand(t *testing.T, e *harness.Recorder) {
 		"systemctl stop " + instance + "; systemctl start " + instance,
 		"systemctl restart postgresql",
 		"pg_ctlcluster 15 main restart",
-		"systemctl stop " + instance + "; runuser -u postgres -- pg_ctlcluster 15 main start", // outside of its unit
+		// Outside the unit, the start is refused unless the node has already become a standby.
+		"systemctl stop " + instance + "; " + asPostgres + "pg_ctlcluster 15 main start || true",
 	} {
 		s.run(t, host, start)
 		s.takesNoWrites(t, host, "after "+start)

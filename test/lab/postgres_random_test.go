@@ -134,7 +134,7 @@ func (c postgresCluster) awaitCommit(t *testing.T, on random.Target, delay time.
 	})
 }
 
-// editDesired publishes the next generation of the desired state and waits until it is accepted.
+// editDesired publishes the next generation of the desired state and waits for its rollout.
 func (s postgresSite) editDesired(t *testing.T, edit func(*ferryman.Document)) {
 	t.Helper()
 	doc := s.now(t).State.Accepted.Document
@@ -154,6 +154,11 @@ func (s postgresSite) editDesired(t *testing.T, edit func(*ferryman.Document)) {
 	s.reports(t, "the desired state is accepted", func(r ferryman.Report) bool {
 		return r.State.Accepted.Document.Generation == doc.Generation
 	})
+	// A rollout that was rolled back also ends in a healthy cluster.
+	part := s.whole(t).State.Rollout.Part(ferryman.PartDatabase)
+	if part.Status != ferryman.PartComplete {
+		t.Fatalf("rollout of generation %d is %s", doc.Generation, part.Status)
+	}
 }
 
 type appClient struct {
