@@ -70,6 +70,9 @@ type Instance struct {
 	// Before is how far it had come in another history when it went on with this one, as
 	// its agent saw; nil while that saw no other.
 	Before *Place `json:"before,omitempty"`
+	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents
+	// look it up only when a pause ends.
+	Fork uint64 `json:"fork,omitempty"`
 	// Following is the address of the primary that it was told to follow.
 	Following string `json:"following,omitempty"`
 	// Streaming tells that it is connected there and has caught up so far.

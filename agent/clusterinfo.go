@@ -118,6 +118,7 @@ func clusterInfo(s ferryman.State, self ferryman.NodeID, service string) dbhooks
 	slices.Sort(info.Members)
 	info.Members = slices.Compact(info.Members)
 	if s.Primary.Slot == service {
+		info.Epoch = s.Primary.Epoch
 		all := append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History)
 		info.Histories = slices.Compact(slices.DeleteFunc(all, func(h string) bool { return h == "" }))
 	}

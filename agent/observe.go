@@ -10,6 +10,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/dbhooks"
 )
 
 // Observe implements rpc.Direct.
@@ -27,7 +28,24 @@ func (b backend) Observe(ctx context.Context, req rpc.ObserveRequest) (ferryman.
 		return ferryman.Instance{}, fmt.Errorf("database is not responding: %s", svc.Instance.Reason)
 	}
 	svc.Instance.Detail = nil
-	return svc.Instance, nil
+	var err error
+	if req.Fresh && svc.Instance.Writable {
+		svc.Instance.Fork, err = b.n.forkPosition(ctx, req.Service)
+	}
+	return svc.Instance, err
+}
+
+// forkPosition returns where the current history of a service began, or 0 if its engine cannot say.
+func (n *node) forkPosition(ctx context.Context, service string) (uint64, error) {
+	n.info.mu.Lock()
+	services := slices.Clone(n.info.services)
+	n.info.mu.Unlock()
+	for _, s := range services {
+		if finder, ok := s.Engine.(dbhooks.ForkFinder); ok && s.Slot == service {
+			return finder.ForkPosition(ctx)
+		}
+	}
+	return 0, nil
 }
 
 // observeTimeout bounds the observation of one member.

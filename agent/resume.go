@@ -108,6 +108,10 @@ func checkResumable(s ferryman.State, o, primary observation, authoritative bool
 	case primary.History != "" && o.Position > primary.Position:
 		return refusal("%s is %s ahead of the primary %s; %s",
 			name, ferryman.Bytes(o.Position-primary.Position), primary.member.Name, choose)
+	case primary.History != s.Primary.History && o.History == s.Primary.History &&
+		primary.Fork > 0 && o.Position > primary.Fork:
+		return refusal("%s has %s of changes that %s lacked when it was promoted; %s",
+			name, ferryman.Bytes(o.Position-primary.Fork), primary.member.Name, choose)
 	case !primary.Writable && s.Order(o.History) == 0:
 		return refusal("no node accepts writes, and %s was promoted or restored during the pause; "+
 			"start the primary, or %s", name, choose)

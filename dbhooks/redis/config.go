@@ -37,7 +37,7 @@ const (
 
 // Command writes the configuration and runs bin/redis-server (or bin/valkey-server) of the release,
 // or the configured program.
-func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error) {
+func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	program, err := e.program(home)
 	if err != nil {
 		return dbhooks.Command{}, err
@@ -50,7 +50,7 @@ func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error
 		return dbhooks.Command{}, fmt.Errorf("redis: generate the configuration: %w", err)
 	}
 	return dbhooks.Command{
-		Exec: append([]string{program, filepath.Join(e.cfg.Dir, configName)}, e.pausedArguments()...),
+		Exec: append([]string{program, filepath.Join(e.cfg.Dir, configName)}, e.pausedArguments(ctx)...),
 		Env:  dbhooks.InheritEnvironment(os.Environ(), environment),
 		Dir:  e.cfg.Dir,
 	}, nil

@@ -201,3 +201,23 @@ func TestRestartDuringPauseKeepsTheRole(t *testing.T) {
 	setPaused(replica, false)
 	restart(replica, func(in ferryman.Instance) bool { return in.Role == ferryman.RoleReplica })
 }
+
+func TestReplacedPrimaryStartsReadOnlyDuringPause(t *testing.T) {
+	t.Parallel()
+	old, promoted := newPair(t)
+	promoted.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	for _, cluster := range []dbhooks.ClusterInfo{
+		{Paused: true, Epoch: 2},
+		{Paused: true, Epoch: 1, Members: []string{old.cfg.Address, promoted.cfg.Address}},
+	} {
+		old.stop()
+		_ = os.Remove(filepath.Join(old.cfg.Dir, "ferryman-paused-role.json")) // of the previous case
+		if err := dbhooks.WriteClusterInfo(old.cfg.Dir, cluster); err != nil {
+			t.Fatal(err)
+		}
+		old.start()
+		if in, err := old.Status(t.Context()); err != nil || in.Writable {
+			t.Errorf("with %+v: got %+v, %v; want a read-only server", cluster, in, err)
+		}
+	}
+}

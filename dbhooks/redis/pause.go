@@ -1,10 +1,13 @@
 package redis
 
 import (
+	"context"
 	"encoding/json"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -39,18 +42,20 @@ func (e *Engine) recordRole(in ferryman.Instance) {
 
 // pausedArguments make a server that starts during a pause resume its role, since no agent will
 // assign one. They are not written to the configuration file, which outlives the pause.
-func (e *Engine) pausedArguments() []string {
+func (e *Engine) pausedArguments(ctx context.Context) []string {
 	st, err := e.load()
-	if err != nil || !e.paused() {
+	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir)
+	if err != nil || !cluster.Paused {
 		return nil
 	}
 	var role pausedRole
 	raw, err := os.ReadFile(filepath.Join(e.cfg.Dir, pausedRoleName))
 	if err != nil || json.Unmarshal(raw, &role) != nil || role.Epoch != st.Epoch {
-		role = pausedRole{Primary: st.Primary && !st.Fenced, From: st.From}
+		role = pausedRole{Primary: st.Primary && !st.Fenced && st.Epoch >= cluster.Epoch, From: st.From}
 	}
 	switch {
-	case role.Primary && e.hasFiles(): // an empty primary would empty its replicas
+	// An empty primary would empty its replicas.
+	case role.Primary && e.hasFiles() && !e.anotherPrimary(ctx, cluster.Members):
 		args := []string{"--replicaof", "no", "one"}
 		log, _ := e.readLog()
 		snapshot, _ := e.snapshot()
@@ -63,6 +68,26 @@ func (e *Engine) pausedArguments() []string {
 		return []string{"--replicaof", host, port}
 	}
 	return nil
+}
+
+// anotherPrimary reports whether a reachable member is a primary. The pause may have ended, or the
+// operator may have promoted a replica, while this host was down.
+func (e *Engine) anotherPrimary(ctx context.Context, members []string) bool {
+	return slices.ContainsFunc(members, func(address string) bool {
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		in, err := e.source(ctx, address) // fails for this node's own address
+		return err == nil && in.master()
+	})
+}
+
+// ForkPosition implements dbhooks.ForkFinder.
+func (e *Engine) ForkPosition(ctx context.Context) (position uint64, err error) {
+	err = e.whileRunning(ctx, func(_ *server, in info) error {
+		position = max(in.number("second_repl_offset"), 1) - 1
+		return nil
+	})
+	return position, err
 }
 
 // splitAddress splits an address that is known to be valid.
