@@ -114,7 +114,7 @@ var modules = map[string][]string{
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
-	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "systemd", "upgrade/install"},
+	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "dbhooks/postgres", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent", "agent/cluster", "agent/rpc"},
