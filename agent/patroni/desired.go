@@ -36,12 +36,24 @@ func (v *conversion) patroniSyncs() bool {
 	return v.live.on("synchronous_mode") || strings.EqualFold(v.live.str("synchronous_mode"), "quorum")
 }
 
-// durability is that of the document, which takes none that no write could keep.
-func (v *conversion) durability(db *doc, nodes int) {
-	durability := v.synchronous()
-	if most := nodes - 1; v.sync > most && durability == ferryman.DurabilityRequired {
-		v.say(Remark{First, "synchronous_node_count", v.live.where("synchronous_node_count"), fmt.Sprintf("asks for %d replicas that hold each write, and %d nodes have %d: no write would ever be acknowledged. That many were taken.", v.sync, nodes, most)})
-		if v.sync = most; most == 0 {
+// durability converts the synchronous mode. Like Patroni, it asks for no more synchronous replicas
+// than are eligible.
+func (v *conversion) durability(db *doc, nodes int, settings map[string]ferryman.NodeSettings) {
+	durability, eligible := v.synchronous(), nodes-1
+	for _, s := range settings {
+		if s.NeverSynchronous {
+			eligible = max(0, eligible-1)
+		}
+	}
+	excluded := eligible < nodes-1
+	if v.sync > eligible && (durability == ferryman.DurabilityRequired || excluded) {
+		v.say(Remark{First, "synchronous_node_count", v.live.where("synchronous_node_count"),
+			fmt.Sprintf("is %d, but the number of eligible replicas is %d, and it was lowered to that. "+
+				"Check database.durability in %s.", v.sync, eligible, DesiredFile)})
+		switch v.sync = eligible; {
+		case eligible == 0 && excluded:
+			durability = ferryman.DurabilityLocal
+		case eligible == 0:
 			durability = ferryman.DurabilityPreferred
 		}
 	}
@@ -105,9 +117,10 @@ func (v *conversion) desired() ([]byte, error) {
 		v.say(Remark{First, "maximum_lag_on_failover", at, "is not a number of bytes and was not converted. Set database.failover.maxLagBytes."})
 	}
 	db.sub("failover", failover)
-	v.durability(db, nodes)
+	settings := v.convertAllTags(nodes)
+	v.durability(db, nodes, settings)
 	all.sub("database", db)
-	all.sub("nodeSettings", v.nodeSettings())
+	all.sub("nodeSettings", nodeSettingsDoc(settings))
 	return all.bytes("# What the cluster shall be, from Patroni's store.\n# Every key: /usr/share/doc/ferryman/examples/desired/full.yaml\n\n")
 }
 

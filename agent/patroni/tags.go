@@ -8,6 +8,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"ferryman"
 	"ferryman/agent/text"
 )
 
@@ -41,15 +42,29 @@ func readMembers(f File) (map[string]*value, error) {
 	return members, nil
 }
 
-// nodeSettings converts the members' tags. Patroni keeps tags in each node's own file, so without
-// the member list only this node's are known.
-func (v *conversion) nodeSettings() *doc {
-	all := newDoc()
-	for _, name := range slices.Sorted(maps.Keys(v.members)) {
-		all.sub(name, convertTags(v.members[name]))
+// convertAllTags returns the settings of each node that has any. Patroni keeps tags in each node's
+// own file, so without the member list only this node's are known.
+func (v *conversion) convertAllTags(nodes int) map[string]ferryman.NodeSettings {
+	members := v.members
+	if members == nil {
+		members = map[string]*value{v.name(): v.local.get("tags")}
 	}
-	if own := convertTags(v.local.get("tags")); v.members == nil && len(own.Content) > 0 {
-		all.sub(v.name(), own)
+	all, promotable := map[string]ferryman.NodeSettings{}, nodes
+	for name, tags := range members {
+		s := convertTags(tags)
+		if s != (ferryman.NodeSettings{}) {
+			all[name] = s
+		}
+		if s.NeverPromote {
+			promotable--
+		}
+	}
+	switch {
+	case promotable < 1:
+		v.say(Remark{First, "tags", v.local.where("tags"), "exclude every node from being the primary, " +
+			"and were not converted. Write nodeSettings in " + DesiredFile + " by hand."})
+		return nil
+	case v.members == nil && len(all) > 0:
 		v.say(Remark{First, "tags", v.local.where("tags"), "were converted for this node only, but " +
 			DesiredFile + " must be identical on all nodes. Run `patronictl list -f json > members.json`, " +
 			"and import again on every node with --members members.json."})
@@ -59,7 +74,7 @@ func (v *conversion) nodeSettings() *doc {
 
 // convertTags follows Patroni's precedence: nofailover and nosync override the priorities, and a
 // priority of zero or less excludes the node.
-func convertTags(tags *value) *doc {
+func convertTags(tags *value) ferryman.NodeSettings {
 	excluded := func(flag, priority string) bool {
 		if tags.get(flag) != nil {
 			return tags.on(flag)
@@ -67,20 +82,33 @@ func convertTags(tags *value) *doc {
 		n, ok := tags.number(priority)
 		return ok && n <= 0
 	}
-	settings := newDoc()
-	enable := func(key string) {
-		settings.put(key, &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!bool", Value: "true"}, "")
+	s := ferryman.NodeSettings{
+		NeverPromote:     excluded("nofailover", "failover_priority"),
+		NeverSynchronous: excluded("nosync", "sync_priority"),
+		NoLoadBalance:    tags.on("noloadbalance"),
 	}
-	if excluded("nofailover", "failover_priority") {
-		enable("neverPromote")
-	} else if n, _ := tags.number("failover_priority"); n > 1 { // 1 is Patroni's default
-		settings.put("failoverPriority", number(n), "")
+	if n, _ := tags.number("failover_priority"); n > 1 && !s.NeverPromote { // 1 is the default
+		s.FailoverPriority = n
 	}
-	if excluded("nosync", "sync_priority") {
-		enable("neverSynchronous")
+	return s
+}
+
+func nodeSettingsDoc(settings map[string]ferryman.NodeSettings) *doc {
+	all := newDoc()
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		s, node := settings[name], newDoc()
+		flag := func(key string, on bool) {
+			if on {
+				node.put(key, &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!bool", Value: "true"}, "")
+			}
+		}
+		flag("neverPromote", s.NeverPromote)
+		flag("neverSynchronous", s.NeverSynchronous)
+		flag("noLoadBalance", s.NoLoadBalance)
+		if s.FailoverPriority != 0 {
+			node.put("failoverPriority", number(s.FailoverPriority), "")
+		}
+		all.sub(name, node)
 	}
-	if tags.on("noloadbalance") {
-		enable("noLoadBalance")
-	}
-	return settings
+	return all
 }

@@ -103,6 +103,8 @@ var table = []stage{
 	{name: "pause and failsafe", seconds: 70, suite: e2eAsNobody, needs: "postgresql redis",
 		tests:  "PauseAndFailsafeWithPostgreSQL PauseAndFailsafeWithRedis",
 		covers: failoverCode + "agent/pause agent/resume agent/failsafe agent/confirmer test/e2e/pause"},
+	{name: "operator commands", seconds: 50, suite: e2e, tests: "OperatorCommands", needs: "redis",
+		covers: "agent/plan/ agent/state/ cmd/agent/ test/e2e/operations"},
 	{name: "Redis comes back", seconds: 50, suite: e2eIsolated, needs: "redis",
 		tests:  "RedisComesBackFromNothing RedisDataOfTheRelease AFullDiskMovesThePrimary",
 		covers: redisCode + "agent/plan/ test/e2e/together test/e2e/released test/e2e/full"},
