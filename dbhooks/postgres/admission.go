@@ -99,10 +99,32 @@ func (e *Engine) memberRules() string {
 	} else if a.TLS && e.configuredForTLS() {
 		kind = "hostssl"
 	}
+	b.WriteString(e.inheritedRule(who))
 	for _, source := range a.sources(e.members()) {
-		fmt.Fprintf(&b, "%s %s %s %s\n", kind, who, source, method)
+		fmt.Fprintf(&b, "%s %s %s %s", kind, who, source, method)
+		if source == "all" { // the comment also distinguishes it from an inherited rule
+			b.WriteString(" # until the members are known")
+		}
+		b.WriteByte('\n')
 	}
 	return b.String()
+}
+
+// inheritedRule returns the line with which an earlier release admitted who from every address, if
+// it is still in the members' block. Only an operator can remove it safely: a standby cannot know
+// from which addresses members and other users of the role will connect after its promotion.
+func (e *Engine) inheritedRule(who string) string {
+	text, _ := os.ReadFile(filepath.Join(e.cfg.Dir, rulesName)) // missing without database.access
+	_, block, _ := strings.Cut(string(text), memberRulesHead)
+	for line := range strings.Lines(block) {
+		switch line {
+		case "\n":
+			return ""
+		case "host " + who + " all md5\n", "hostssl " + who + " all cert\n":
+			return line
+		}
+	}
+	return ""
 }
 
 // configuredForTLS reports whether ssl will still be on after the next reload or start.

@@ -9,6 +9,7 @@ import (
 	"encoding/pem"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -90,4 +91,14 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	admin("set password_encryption = md5; alter role postgres password " + passwordLiteral)
 	n.replaceEngine()
 	rulesBecome("host 127.0.0.3,::1,samehost md5")
+
+	path := admin("show hba_file")
+	current, err := os.ReadFile(path)
+	released := strings.Replace(string(current), "samehost md5", "all md5", 1)
+	succeed(t, err, os.WriteFile(path, []byte(released), 0o600))
+	n.setMembers("127.0.0.4:5432")
+	rulesBecome("host all,127.0.0.4,samehost md5")
+	succeed(t, os.WriteFile(path, current, 0o600))
+	n.replaceEngine()
+	rulesBecome("host 127.0.0.4,samehost md5")
 }
