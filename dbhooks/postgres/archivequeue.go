@@ -28,8 +28,9 @@ type archiveMark struct {
 	// Unarchived is an LSN in the oldest segment that the primary had not archived. It is zero if
 	// this node was the primary.
 	Unarchived uint64 `json:"unarchived,omitempty"`
-	// Inherited is set while segments of earlier timelines may be queued.
-	Inherited bool `json:"inherited,omitempty"`
+	// InheritedBefore is the first timeline that this node wrote itself, as long as segments of
+	// earlier ones are queued.
+	InheritedBefore uint32 `json:"inheritedBefore,omitempty"`
 }
 
 // archiver is the state of a server's WAL archiving.
@@ -87,7 +88,7 @@ type archiveUpkeep struct {
 func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
 	mark := loadRecord[archiveMark](e.cfg.Dir, archiveMarkName)
 	promoted := mark.Timeline < in.timeline
-	inherits := !in.Replica && mark.System == in.system && (promoted || mark.Inherited)
+	inherits := !in.Replica && mark.System == in.system && (promoted || mark.InheritedBefore > 0)
 	recheck := time.Since(e.upkeep.archive.gapChecked) >= gapCheckEvery && len(e.archiveGap()) > 0
 	if !inherits && !recheck {
 		return nil
@@ -109,15 +110,22 @@ func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
 	case !inherits:
 		return q.recheckGap(ctx)
 	case promoted:
-		err = q.enqueue(ctx, mark.inheritedSegments(branches(p.data, in.timeline), q.SegmentSize))
+		segments := mark.inheritedSegments(branches(p.data, in.timeline), q.SegmentSize)
+		if mark.Unarchived != 0 || len(segments) > 0 { // otherwise it has succeeded itself
+			mark.InheritedBefore = in.timeline
+		}
+		err = q.enqueue(ctx, segments)
 	default:
-		err = q.skipRejected(ctx, q.queuedBefore(in.timeline))
+		err = q.skipRejected(ctx, q.queuedBefore(mark.InheritedBefore))
 	}
 	if err != nil {
 		return fmt.Errorf("archive the former primary's WAL: %w", err)
 	}
+	if len(q.queuedBefore(mark.InheritedBefore)) == 0 {
+		mark.InheritedBefore = 0
+	}
 	return saveRecord(e.cfg.Dir, archiveMarkName, archiveMark{System: in.system,
-		Timeline: in.timeline, Inherited: len(q.queuedBefore(in.timeline)) > 0})
+		Timeline: in.timeline, InheritedBefore: mark.InheritedBefore})
 }
 
 // inheritedSegments returns the complete segments of earlier timelines that may be unarchived,
@@ -206,11 +214,30 @@ func (q archiveQueue) skipRejected(ctx context.Context, queued []string) error {
 	}
 	if skip == 0 && time.Since(*since) >= rejectedFor {
 		skip = 1
+		if err := q.preserve(queued[0]); err != nil {
+			return err
+		}
 		if err := q.addGap(queued[:skip]); err != nil {
 			return err
 		}
 	}
+	if skip > 0 {
+		*since = time.Time{}
+	}
 	return q.setStatus(queued[:skip], ".ready", ".done")
+}
+
+// unarchivedDir, in Config.Dir, holds the skipped segments until an operator deletes them.
+const unarchivedDir = "ferryman-unarchived"
+
+// preserve copies a segment that the server will recycle although it may not be archived.
+func (q archiveQueue) preserve(segment string) error {
+	dir := filepath.Join(q.cfg.Dir, unarchivedDir)
+	if err := errors.Join(os.MkdirAll(dir, 0o700), removeFiles(dir, segment)); err != nil {
+		return err
+	}
+	err := copyFile(filepath.Join(q.server.data, walDir, segment), filepath.Join(dir, segment))
+	return errors.Join(err, dbhooks.SyncDir(dir), dbhooks.SyncDir(q.cfg.Dir))
 }
 
 // setStatus replaces the segments' status files and wakes the archiver.

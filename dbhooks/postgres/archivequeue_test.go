@@ -124,4 +124,23 @@ func TestRejectedSegmentIsSkipped(t *testing.T) {
 		p.next.ExpireArchiveTimers()
 		return p.has(unarchived) && warnsOfGap(in)
 	})
+	_, err := os.Stat(p.next.cfg.Dir + "/ferryman-unarchived/" + duplicate)
+	succeed(t, err)
+
+	p.next.archived()
+	p.next.plantFiles("", "../blocked")
+	own := p.next.completeSegment()
+	p.next.stopImmediately()
+	succeed(t, os.WriteFile(p.archive+"/"+own, nil, 0o600), os.Remove(p.next.inData("../blocked")))
+	p.next.start()
+	p.next.promoteAt(4) // on a new timeline
+	p.next.comesTo(own, "select last_failed_wal from pg_stat_archiver")
+	for range 4 {
+		p.next.Due()
+		p.next.ExpireArchiveTimers()
+		succeed(t, p.next.Tend(t.Context()))
+	}
+	if _, err := os.Stat(p.next.inData("pg_wal/archive_status/" + own + ".ready")); err != nil {
+		t.Errorf("the primary's own segment was skipped: %v", err)
+	}
 }
