@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"net"
 	"os"
@@ -262,14 +261,19 @@ func generate(path string, content []byte) error {
 	if now, err := os.ReadFile(path); err == nil && bytes.Equal(now, content) {
 		return os.Chmod(path, 0o600)
 	}
-	part := path + ".new"
-	if err := ignore(os.Remove(part), fs.ErrNotExist); err != nil {
+	// Upkeep, operations and the server's unit can write the same file at the same time.
+	part, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".new*")
+	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(part, content, 0o600); err != nil {
-		return err
+	_, err = part.Write(content)
+	if err = errors.Join(err, part.Close()); err == nil {
+		err = os.Rename(part.Name(), path)
 	}
-	return os.Rename(part, path)
+	if err != nil {
+		return errors.Join(err, os.Remove(part.Name()))
+	}
+	return nil
 }
 
 // keepFile writes a file, unless it holds that already: then a full disk does not matter. A
