@@ -79,6 +79,8 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return e.promote(ctx, args)
 	case ferryman.OpFollow:
 		return e.follow(ctx, args)
+	case ferryman.OpSync:
+		return e.sync(ctx, args)
 	case ferryman.OpVerify:
 		return e.verify(ctx, args)
 	case ferryman.OpClone, ferryman.OpRewind:
@@ -123,8 +125,6 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 	switch op {
 	case ferryman.OpInitialise:
 		return e.initialise(ctx, st, c, in)
-	case ferryman.OpSync:
-		return e.sync(ctx, st, c, args)
 	case ferryman.OpCheckpoint:
 		result := ferryman.Result{History: in.place().history(), Position: uint64(in.at)}
 		return result, c.ask(ctx, "checkpoint", nil)

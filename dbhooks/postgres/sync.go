@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -74,11 +75,28 @@ func confirms(names string) (replicas int, of []string) {
 	return replicas, of
 }
 
-// sync has the server acknowledge a write once as many replicas hold it as args say, and returns
-// when it does.
-func (e *Engine) sync(ctx context.Context, st state, c *client, args ferryman.Args) (ferryman.Result, error) {
+// sync sets the number of synchronous standbys and waits until that is in effect. Without a session
+// it only signals a reload, because commits may be waiting for a standby that is gone.
+func (e *Engine) sync(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	if args.Sync == nil {
 		return ferryman.Result{}, fmt.Errorf("%w: nobody says how many replicas", ferryman.ErrInvalid)
+	}
+	p, err := e.postmaster()
+	if err == nil && p == nil {
+		err = errors.New("it does not run")
+	}
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	c, _, err := e.trySession(ctx, queryTime)
+	if err == nil {
+		defer c.Close()
+	} else if ctx.Err() != nil || !e.isAlive(ctx, p, err) {
+		return ferryman.Result{}, err
+	}
+	st, err := e.load()
+	if err != nil {
+		return ferryman.Result{}, err
 	}
 	next, err := st.tell(args.Sync)
 	if err != nil {
@@ -87,12 +105,11 @@ func (e *Engine) sync(ctx context.Context, st state, c *client, args ferryman.Ar
 	if err := e.replace(&st, next); err != nil {
 		return ferryman.Result{}, err
 	}
-	data, err := e.data(ctx)
-	if err == nil {
-		err = e.writeConfig(ctx, st, data)
-	}
-	if err != nil {
+	if err := e.writeConfig(ctx, st, p.data); err != nil {
 		return ferryman.Result{}, err
+	}
+	if c == nil {
+		return ferryman.Result{}, e.signalReload(st, p)
 	}
 	if err := e.obey(ctx, st, c); err != nil {
 		return ferryman.Result{}, err
