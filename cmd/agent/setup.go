@@ -33,6 +33,9 @@ func setupCommand() *cobra.Command {
 				if err := h.Remove(); err != nil {
 					return fmt.Errorf("setup --remove: %w", err)
 				}
+				if root == "" {
+					removeInterlocks(c.Context(), path, h.Out)
+				}
 				return nil
 			}
 			cfg, err := loadConfig(filepath.Join(root, path))
@@ -64,6 +67,19 @@ func setupCommand() *cobra.Command {
 	c.Flags().BoolVar(&remove, "remove", false, "undo it: the database's unit is again as its own package made it")
 	c.Flags().StringVar(&root, "root", "", "write below this directory, for a host that does not run (an image)")
 	return c
+}
+
+// removeInterlocks only reports a failure, so that the package can be removed even if the
+// configuration is unusable.
+func removeInterlocks(ctx context.Context, path string, out io.Writer) {
+	cfg, err := loadConfig(path)
+	if err == nil {
+		err = agent.RemoveInterlocks(ctx, cfg)
+	}
+	if err != nil {
+		fmt.Fprintf(out, "cannot check the data directories: %v; if a PostgreSQL primary refuses "+
+			"to start, delete pgsql_tmp/ferryman.conf from its data directory\n", err)
+	}
 }
 
 // engines asks the engine of each service what setup has to know. That of the user's own is a

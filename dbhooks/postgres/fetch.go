@@ -33,6 +33,8 @@ const (
 	fetchNothing fetchMode = "nothing"
 	// fetchNumbers only looks up which timeline numbers are taken, and reserves them.
 	fetchNumbers fetchMode = "numbers"
+	// fetchFork is like fetchNumbers, but fetches no WAL even with recovery.signal.
+	fetchFork fetchMode = "fork"
 )
 
 // archivePatience is how long an operation waits for one call of restore_command.
@@ -46,14 +48,14 @@ fetch() { /bin/sh -c %s; }
 mode=
 [ -e "$0.mode" ] && read -r mode <"$0.mode"
 case $mode:$1 in
-numbers:*.history)
+numbers:*.history | fork:*.history)
 	[ ! -e "pg_wal/$1" ] && fetch "$@" && printf %%s %s >"pg_wal/$1"
 	exit 1;;
 :*.history)
 	[ -e backup_label ] && [ ! -e "pg_wal/$1" ] && [ $((0x${1%%.*})) -le %d ] || exit 1;;
 numbers:*)
 	[ -e recovery.signal ] || exit 1;;
-nothing:*)
+nothing:* | fork:*)
 	exit 1;;
 esac
 fetch "$@" && exit

@@ -75,6 +75,9 @@ func (e *Engine) standbyFor(ctx context.Context, args ferryman.Args) (*process, 
 		return nil, errNoData
 	}
 	if g := e.findGate(data); g != nil {
+		if err := e.refuseRestoredData(ctx, g); err != nil {
+			return nil, err
+		}
 		if err := e.writeConfig(ctx, st, data); err != nil { // parameters may have changed
 			return nil, err
 		}
@@ -150,6 +153,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 	incomplete := in.timeline < s.past.timeline && in.Received > fork
 	began := time.Now()
 	moved, looked, streams := began, began, false
+	var progress uint64
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		why = fmt.Sprintf("at %s of timeline %d; %s is at %s of %d",
 			in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
@@ -162,6 +166,9 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 			streams = in.follows(s.addr)
 		} else {
 			streams, err = e.observeFromSource(ctx, p, s, &in)
+			if now := p.replayProgress(); now != progress {
+				progress, moved = now, time.Now()
+			}
 		}
 		if looked = time.Now(); in.Replayed != replayed || streams && streamed {
 			moved = looked
@@ -180,7 +187,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 			caughtUp := in.timeline >= s.past.timeline && in.Replayed >= s.past.at
 			return caughtUp || received, why, resumeDelay(p, p.data)
 		case c == nil || in.held():
-			e.unblockReplay(ctx, p)
+			e.unblockReplay(ctx, p, looked.Sub(moved))
 			err = e.suspendDelay(p)
 		}
 		if looked.Sub(began) < time.Second { // cut wal_retrieve_retry_interval short

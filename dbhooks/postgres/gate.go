@@ -122,6 +122,19 @@ func (e *Engine) releaseAsStandby(ctx context.Context, g *gate) (*process, error
 	return g.release(ctx, limits)
 }
 
+// refuseRestoredData stops the gate and fails if a backup was restored while it waited. It must
+// precede any change of the configuration, which would remove the operator's recovery target.
+func (e *Engine) refuseRestoredData(ctx context.Context, g *gate) error {
+	err := e.refuseRecoveryTarget(g.data)
+	if err == nil && hasAny(g.data, recoverySignal, backupLabelName) {
+		err = errors.New("the data directory was replaced after the unit had started")
+	}
+	if err != nil {
+		return errors.Join(err, e.stopGate(ctx))
+	}
+	return nil
+}
+
 // stopGate makes a gate exit. One that was just released may have become a postmaster instead.
 func (e *Engine) stopGate(ctx context.Context) error {
 	data, err := e.data(ctx)
@@ -161,6 +174,11 @@ func (e *Engine) gateStatus(ctx context.Context, p *process, data string, out *f
 	}
 	out.Version, out.Role = cmp.Or(out.Version, e.versionOf(ctx)), ferryman.RoleReplica
 	out.Reason = "last ran as the primary and is waiting for the cluster to assign its role"
+	if cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir); cluster.Paused {
+		out.Reason = "PostgreSQL was waiting for its role when the cluster was paused; " +
+			"restart its unit, or run `ferryman resume`"
+		out.Warnings = append(out.Warnings, out.Reason)
+	}
 	out.Refuses = refuses(data)
 	if at, err := e.held(ctx); err == nil {
 		out.History, out.Position = at.history(), uint64(at.at)

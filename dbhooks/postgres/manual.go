@@ -90,6 +90,15 @@ func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhoo
 	text := without(e.configuration(st, data, parameters, options), recoveryTargets)
 	err = errors.Join(e.savePassword(), e.writeFetchScript(st, data),
 		generate(filepath.Join(e.cfg.Dir, configName), text))
+	if p, _ := server(data); err == nil && p == nil && ranAsPrimary(data) {
+		switch {
+		case e.anotherPrimary(ctx, cluster): // the pause may have ended while this host was down
+			err = e.prepareStandby(data)
+		case e.archiveIsAhead(ctx, data):
+			options = append(options, setting{"recovery_target_timeline", "current"})
+			err = e.prepareFork(data)
+		}
+	}
 	if err != nil || !hasAny(data, signalName, recoverySignal) {
 		return options, err
 	}

@@ -245,7 +245,8 @@ func (p *process) replays() *ferryman.Work {
 		if n, _ := fmt.Sscanf(does[strings.LastIndex(does, " ")+1:], "%8X%8X%8X", &timeline, &high, &low); n == 3 {
 			w.Done = ferryman.Bytes(high<<32 + low<<24) // as long as files are of 16 MB; it moves in any case
 		} else {
-			w.What = fmt.Sprintf("recovers, and has waited for its disk %d times", waited(pid))
+			w.What = fmt.Sprintf("recovers, and has waited for its disk %d times (CPU time %s)",
+				waited(pid), cpuTime(pid))
 		}
 	}
 	if !hasAny(p.data, signalName) { // crash recovery ends with a checkpoint, which can take long
@@ -254,6 +255,29 @@ func (p *process) replays() *ferryman.Work {
 		}
 	}
 	return w
+}
+
+// replayProgress returns a value that changes while recovery advances. With update_process_title
+// off, the CPU time of the startup process stands in for the current segment.
+func (p *process) replayProgress() uint64 {
+	for pid, title := range p.titles("startup") {
+		if title == "" {
+			return uint64(cpuTime(pid) / (100 * time.Millisecond)) // coarse, to ignore idle retries
+		}
+	}
+	return uint64(p.replays().Done >> 20)
+}
+
+// cpuTime returns the user and system time of a process, or zero if it has exited.
+func cpuTime(pid int) time.Duration {
+	const tick = 10 * time.Millisecond // USER_HZ
+	fields := statFields(pid)
+	if len(fields) < 13 {
+		return 0
+	}
+	user, _ := strconv.Atoi(fields[11])
+	system, _ := strconv.Atoi(fields[12])
+	return time.Duration(user+system) * tick
 }
 
 // waited is how often a process has gone to sleep. Unlike what it has read, everybody may see that.

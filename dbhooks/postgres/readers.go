@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"syscall"
+	"time"
 )
 
 // holdsReplay chooses from pg_stat_activity the sessions that the replay may be waiting for.
@@ -28,9 +29,13 @@ func (e *Engine) reconnect(ctx context.Context, c *client, from string) error {
 	return c.endReaders(ctx)
 }
 
+// conflictAfter is how long replay must have stalled before a recovery conflict is assumed, if
+// neither a session nor a process title shows the cause.
+const conflictAfter = 5 * time.Second
+
 // unblockReplay terminates the sessions that a standby's replay is waiting for. If the agent gets no
 // session to identify them, it terminates all clients.
-func (e *Engine) unblockReplay(ctx context.Context, p *process) {
+func (e *Engine) unblockReplay(ctx context.Context, p *process, stalled time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, sessionPatience/4)
 	defer cancel()
 	c, err := e.dial(ctx)
@@ -38,7 +43,9 @@ func (e *Engine) unblockReplay(ctx context.Context, p *process) {
 		defer c.Close()
 		err = c.endReaders(ctx)
 	}
-	if err != nil && strings.HasSuffix(p.title("startup"), " waiting") {
+	title := p.title("startup")
+	assumed := title == "" && stalled >= conflictAfter && p.has("startup")
+	if err != nil && (assumed || strings.HasSuffix(title, " waiting")) {
 		for _, pid := range p.clientBackends() {
 			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 		}

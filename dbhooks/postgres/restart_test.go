@@ -138,6 +138,8 @@ func TestPrimaryThatLostWALStartsANewTimeline(t *testing.T) {
 	primary, replica := pair(t, server(t), nil)
 	primary.setCluster(dbhooks.ClusterInfo{Members: []string{primary.cfg.Address, replica.cfg.Address}})
 	primary.stopWith(syscall.SIGQUIT)
+	outdated := primary.Engine
+	primary.replaceEngine()
 	snapshot := filepath.Join(t.TempDir(), "snapshot")
 	succeed(t, os.CopyFS(snapshot, os.DirFS(primary.inData(""))))
 	primary.start()
@@ -151,6 +153,9 @@ func TestPrimaryThatLostWALStartsANewTimeline(t *testing.T) {
 		if when != "the agent saw more" {
 			primary.Engine = postgres.New(primary.cfg)
 		}
+		if when == "the agent saw less" {
+			primary.Engine = outdated
+		}
 		primary.start()
 		if primary.promoteAt(1).History == history {
 			t.Fatalf("%s: the primary kept its timeline", when)
@@ -160,6 +165,7 @@ func TestPrimaryThatLostWALStartsANewTimeline(t *testing.T) {
 	rollBack("the replica is ahead")
 	replica.stopWith(syscall.SIGINT)
 	rollBack("the replica is away")
+	rollBack("the agent saw less")
 	replica.start()
 	_, err := replica.try(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
 	failsWith(t, err, "diverged")

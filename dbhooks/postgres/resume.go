@@ -59,8 +59,10 @@ func (e *Engine) keepsTimeline(ctx context.Context, data string, own place) bool
 	e.mu.Lock()
 	written := e.written
 	e.mu.Unlock()
-	if written.system == own.system && written.timeline == own.timeline {
-		return coversLSN(data, own, written.at) // this agent outlived the server, as did the kernel
+	// The server may have written more since it was last seen, so this can only prove a loss.
+	if written.system == own.system && written.timeline == own.timeline &&
+		!coversLSN(data, own, written.at) {
+		return false
 	}
 	c, err := readControl(data)
 	if err != nil {
@@ -68,25 +70,40 @@ func (e *Engine) keepsTimeline(ctx context.Context, data string, own place) bool
 	}
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	doubts := make([]bool, len(cluster.Members))
+	return !e.anyMember(ctx, cluster, !c.clean(), func(member *source) bool {
+		end, shared := member.past.end(own.history())
+		return shared && !coversLSN(data, own, end)
+	})
+}
+
+// anotherPrimary reports whether another member is reachable and accepts writes.
+func (e *Engine) anotherPrimary(ctx context.Context, cluster dbhooks.ClusterInfo) bool {
+	ctx, cancel := context.WithTimeout(ctx, queryTime)
+	defer cancel()
+	return e.anyMember(ctx, cluster, false, func(member *source) bool { return !member.standby })
+}
+
+// anyMember reports whether test is true of another member. For a member that cannot be queried,
+// the result is ifUnreachable.
+func (e *Engine) anyMember(
+	ctx context.Context, cluster dbhooks.ClusterInfo, ifUnreachable bool, test func(*source) bool,
+) bool {
+	results := make([]bool, len(cluster.Members))
 	var asking sync.WaitGroup
 	for i, addr := range cluster.Members {
 		if addr == e.cfg.Address {
 			continue
 		}
 		asking.Go(func() {
-			member, err := e.source(ctx, addr)
-			if err != nil {
-				doubts[i] = !c.clean()
-				return
+			results[i] = ifUnreachable
+			if member, err := e.source(ctx, addr); err == nil {
+				defer member.Close()
+				results[i] = test(member)
 			}
-			defer member.Close()
-			end, shared := member.past.end(own.history())
-			doubts[i] = shared && !coversLSN(data, own, end)
 		})
 	}
 	asking.Wait()
-	return !slices.Contains(doubts, true)
+	return slices.Contains(results, true)
 }
 
 // coversLSN reports whether the WAL in data, whose last complete record ends at own, extends to at.

@@ -46,6 +46,8 @@ func (e *Engine) promote(ctx context.Context, args ferryman.Args) (ferryman.Resu
 	p, err := server(data)
 	if err == nil && p == nil && g == nil {
 		err = errors.New("it does not run")
+	} else if err == nil && p == nil {
+		err = e.refuseRestoredData(ctx, g)
 	}
 	if err != nil {
 		return ferryman.Result{}, err
@@ -109,9 +111,6 @@ func (e *Engine) recordPromotion(st state, p *process, data string, args ferryma
 // promoteAtGate restarts a primary, on its old timeline if that is safe.
 func (e *Engine) promoteAtGate(ctx context.Context, before, st state, g *gate) (place, error) {
 	own, err := e.held(ctx)
-	if err == nil && hasAny(g.data, recoverySignal, backupLabelName) {
-		err = errors.New("the data directory was replaced after the unit had started")
-	}
 	if err != nil {
 		return place{}, errors.Join(err, e.stopGate(ctx))
 	}
@@ -131,7 +130,8 @@ func (e *Engine) promoteAtGate(ctx context.Context, before, st state, g *gate) (
 		return place{}, err
 	}
 	e.setInterlock(g.data) // as in recordPromotion
-	return e.promoteStandby(ctx, st, st, p)
+	before.Sync = st.Sync  // the server has started with it
+	return e.promoteStandby(ctx, before, st, p)
 }
 
 // confirmPrimary takes over a server that already accepts writes.
@@ -160,14 +160,7 @@ func fewerStandbys(a, b string) bool {
 
 // promoteStandby ends recovery and returns the start of the new timeline.
 func (e *Engine) promoteStandby(ctx context.Context, before, st state, p *process) (place, error) {
-	// The postmaster deletes a promote file that it finds before it starts recovery.
-	err := dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
-		if !p.alive() {
-			return false, "", errExited
-		}
-		return p.has("startup") || p.isPrimary(), "recovery has not started", nil
-	})
-	if err != nil {
+	if err := e.awaitRecovery(ctx, p); err != nil {
 		return place{}, err
 	}
 	known := historyFiles(p.data)
@@ -179,20 +172,20 @@ func (e *Engine) promoteStandby(ctx context.Context, before, st state, p *proces
 	if err := e.requestPromotion(st, p); err != nil {
 		return place{}, err
 	}
-	var replayed ferryman.Bytes
+	var replayed uint64
 	var stalledAt time.Duration
-	err = e.awaitPrimary(ctx, p, func(elapsed time.Duration) {
+	err := e.awaitPrimary(ctx, p, func(elapsed time.Duration) {
 		if exists(trigger) {
 			_ = p.Signal(syscall.SIGUSR1) // an exit is noticed by awaitPrimary
 		}
-		if done := p.replays().Done; done>>20 != replayed>>20 {
+		if done := p.replayProgress(); done != replayed {
 			replayed, stalledAt = done, elapsed
 		}
 		if elapsed-stalledAt > archivePatience {
 			e.restrictFetch(p, fetchNothing)
 		}
 		if elapsed > 100*time.Millisecond {
-			e.unblockReplay(ctx, p)
+			e.unblockReplay(ctx, p, elapsed-stalledAt)
 		}
 		if elapsed < time.Second { // it can miss the request and sleep until its next retry
 			p.signalChildren("startup", syscall.SIGUSR2)
@@ -204,6 +197,30 @@ func (e *Engine) promoteStandby(ctx context.Context, before, st state, p *proces
 	return e.newTimeline(ctx, p.data, known)
 }
 
+// awaitRecovery waits until a starting server has chosen its target timeline, which it does before
+// it first updates pg_control. Until then it would take a placeholder history file for the latest
+// timeline, and the postmaster might delete a promote file.
+func (e *Engine) awaitRecovery(ctx context.Context, p *process) error {
+	defer e.setWork(nil)
+	began := time.Now()
+	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
+		if !p.alive() {
+			return false, "", errExited
+		}
+		if time.Since(began) > archivePatience {
+			e.setWork(p.replays())
+			e.restrictFetch(p, fetchNothing)
+		}
+		const why = "recovery has not started"
+		if ready := p.phase() == "ready"; ready || !p.has("startup") {
+			return ready, why, nil
+		}
+		started, _ := changed(filepath.Join(p.data, "postmaster.opts")) // else the state decides
+		c, err := readControl(p.data)
+		return !c.clean() && c.state != inProduction && !c.changed.Before(started), why, err
+	})
+}
+
 // preparePromotion gives a standby the settings of a primary and takes it off the archive.
 func (e *Engine) preparePromotion(ctx context.Context, before, st state, p *process) error {
 	e.mu.Lock()
@@ -213,7 +230,8 @@ func (e *Engine) preparePromotion(ctx context.Context, before, st state, p *proc
 	if archive.slow && !hasAny(p.data, recoverySignal) {
 		mode = fetchNothing
 	}
-	if err := errors.Join(e.writeConfig(ctx, st, p.data), reserveTimelines(p.data, archive.newest)); err != nil {
+	taken := e.takenTimeline(p.data, archive.newest, before.Epoch, st.Epoch)
+	if err := errors.Join(e.writeConfig(ctx, st, p.data), reserveTimelines(p.data, taken)); err != nil {
 		return err
 	}
 	e.restrictFetch(p, mode)

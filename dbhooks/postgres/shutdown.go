@@ -53,11 +53,24 @@ func (s *stragglers) dismiss(p *process) {
 		return
 	}
 	*s = s.next(p.senders(), c.clean(), time.Now())
+	titles := p.titles("walsender")
 	for pid, sender := range *s {
-		if time.Since(sender.since) >= stuckFor {
+		if time.Since(sender.since) >= senderPatience(titles[pid]) {
 			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have ended meanwhile
 		}
 	}
+}
+
+// untitledStuckFor replaces stuckFor if a sender's progress cannot be seen.
+const untitledStuckFor = 30 * time.Second
+
+// senderPatience returns how long a WAL sender with this title may show no progress. With
+// update_process_title off, the title ends with the client's address.
+func senderPatience(title string) time.Duration {
+	if at := clientTitle.FindStringIndex(title); at != nil && at[1] == len(title) {
+		return untitledStuckFor
+	}
+	return stuckFor
 }
 
 // killBackendsAfter is how long a client backend may ignore a fast shutdown.

@@ -26,3 +26,15 @@ func TestOnlySendersThatHoldUpAShutdownAreStragglers(t *testing.T) {
 		}
 	}
 }
+
+func TestSenderPatience(t *testing.T) {
+	for title, want := range map[string]time.Duration{
+		"agent 127.0.0.1(4000) streaming 0/3000000": stuckFor,
+		"agent [local] START_REPLICATION":           stuckFor,
+		"agent 127.0.0.1(4000)":                     untitledStuckFor,
+	} {
+		if got := senderPatience(title); got != want {
+			t.Errorf("%q: got %s, want %s", title, got, want)
+		}
+	}
+}

@@ -267,3 +267,22 @@ func TestPasswordRotation(t *testing.T) {
 	}
 	reconnect()
 }
+
+func TestSyncAndPromotionWithoutSessionsOrTitles(t *testing.T) {
+	t.Parallel()
+	o := newObserved(t, map[string]string{
+		"update_process_title": "off", "max_standby_streaming_delay": "-1",
+	})
+	o.replicate("create table t ()")
+	o.replica.openSession("app")("begin; select from t")
+	o.replicate("alter role agent nologin")
+	for _, sync := range []ferryman.Sync{{Replicas: 1, Of: []string{o.replica.cfg.Address}}, {}} {
+		o.primary.must(ferryman.OpSync, ferryman.Args{Sync: &sync})
+		o.primary.until("it has reloaded", func(ferryman.Instance) bool {
+			return (o.admin("show synchronous_standby_names") == "") == (sync.Replicas == 0)
+		})
+	}
+	o.admin("drop table t") // its replay waits for the reader
+	o.primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	o.replica.promoteAt(2)
+}

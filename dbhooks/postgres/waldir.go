@@ -60,6 +60,23 @@ func (e *Engine) clusterTimeline(data string) uint32 {
 	return newest
 }
 
+// maxMissedPromotions bounds the numbers that are skipped for epochs that a node has missed.
+const maxMissedPromotions = 16
+
+// takenTimeline returns the highest number that may be in the archive, given the highest one seen
+// there. The primary of each epoch between lastEpoch and epoch may have archived a history file
+// without reporting it, and an archive rejects a second file of that name indefinitely.
+func (e *Engine) takenTimeline(data string, archived uint32, lastEpoch, epoch uint64) uint32 {
+	if mode, err := e.userSetting(data, "archive_mode"); err == nil && (mode == "" || mode == "off") {
+		return archived
+	}
+	taken := slices.Max(append(historyFiles(data), 1, archived, e.clusterTimeline(data)))
+	if lastEpoch > 0 && epoch > lastEpoch {
+		taken += uint32(min(epoch-lastEpoch-1, maxMissedPromotions))
+	}
+	return taken
+}
+
 // reserveTimelines makes the next promotion choose a number above newest.
 func reserveTimelines(data string, newest uint32) (err error) {
 	for n := slices.Max(append(historyFiles(data), 1)) + 1; n <= newest && err == nil; n++ {

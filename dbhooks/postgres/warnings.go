@@ -89,6 +89,16 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 		all = append(all, "the primary has standby.signal, so a restart will start a new timeline and "+
 			"empty unlogged tables; let the agent write to postgresql.conf or its conf.d")
 	}
+	if in.Replica {
+		var command string
+		if err := c.ask(ctx, "select to_json(current_setting('restore_command'))", &command); err != nil {
+			return nil, err
+		}
+		if command != "" && command != e.fetchSetting().value {
+			all = append(all, "this standby runs restore_command directly, so a foreign timeline or "+
+				"a hung archive can stop it; run `ferryman restart NODE` for this node")
+		}
+	}
 	if in.Replica || st.Sync.Names == "" {
 		return all, nil
 	}

@@ -1,0 +1,99 @@
+package postgres_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+const currentTimeline = "select left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+
+func TestRestoreAtTheGateKeepsItsTarget(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	n.stopWith(syscall.SIGINT)
+	const target = "recovery_target_name = 'before'\n"
+	auto, signal := n.inData("postgresql.auto.conf"), n.inData("recovery.signal")
+	for _, op := range []ferryman.Op{ferryman.OpPromote, ferryman.OpFollow} {
+		n.start()
+		succeed(t, os.WriteFile(signal, nil, 0o600), os.WriteFile(auto, []byte(target), 0o600))
+		_, err := n.try(op, ferryman.Args{Epoch: 1, From: n.cfg.Address})
+		failsWith(t, err, "ferryman pause")
+		<-n.ended
+		fileHas(t, auto, target)
+		succeed(t, os.Remove(signal))
+	}
+}
+
+func TestRestoredSnapshotStartsANewTimeline(t *testing.T) {
+	t.Parallel()
+	n, replica, _ := archiving(t)
+	replica.stopWith(syscall.SIGINT)
+	n.setCluster(dbhooks.ClusterInfo{Paused: true, Members: []string{replica.cfg.Address}})
+	startsOn := func(timeline string) {
+		t.Helper()
+		n.launch()
+		n.until("it accepts writes", func(in ferryman.Instance) bool { return in.Writable })
+		n.answers(currentTimeline, timeline)
+	}
+	n.stopWith(syscall.SIGINT)
+	snapshot := filepath.Join(t.TempDir(), "snapshot")
+	succeed(t, os.CopyFS(snapshot, os.DirFS(n.inData(""))), os.Chmod(snapshot, 0o700))
+	startsOn("00000002")
+	n.ask("drop table t")
+	n.archived()
+	n.stopWith(syscall.SIGINT)
+	succeed(t, os.RemoveAll(n.inData("")), os.Rename(snapshot, n.inData("")))
+	startsOn("00000003")
+	n.setCluster(dbhooks.ClusterInfo{})
+	n.promoteAt(2)
+	n.answers("select count(*) from t", "0")
+}
+
+func TestPausedStartBesideAnotherPrimary(t *testing.T) {
+	t.Parallel()
+	old, next, _ := archiving(t)
+	old.stopWith(syscall.SIGINT)
+	old.start()
+	old.setCluster(dbhooks.ClusterInfo{Paused: true, Members: []string{next.cfg.Address}})
+	old.until("it says how to leave the gate", func(in ferryman.Instance) bool {
+		return strings.Contains(in.Reason, "restart its unit")
+	})
+	old.stopWith(syscall.SIGINT)
+	next.promoteAt(3)
+	next.answers(currentTimeline, "00000004") // epoch 2 may have taken timeline 3
+	old.start()
+	old.answers("select pg_is_in_recovery()", "t")
+}
+
+func TestRemoveInterlock(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	n.stopWith(syscall.SIGINT)
+	succeed(t, n.RemoveInterlock(t.Context()))
+	if !n.startsManually(n.inData("")) {
+		t.Error("the primary does not start")
+	}
+	n.start()
+	n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	succeed(t, n.RemoveInterlock(t.Context()))
+	if _, err := os.Stat(n.inData("standby.signal")); err != nil {
+		t.Errorf("a fenced primary would start writable: %v", err)
+	}
+}
+
+func TestStandbyWithItsOwnRestoreCommandWarns(t *testing.T) {
+	t.Parallel()
+	_, n := pair(t, server(t), nil)
+	n.ask("alter system set restore_command = 'false'")
+	n.stopWith(syscall.SIGINT)
+	n.setCluster(dbhooks.ClusterInfo{Paused: true})
+	n.plantFiles("", "recovery.signal") // it starts without the script, like an adopted standby
+	n.start()
+	n.tended("it asks for a restart", warnsOf("ferryman restart"))
+}
