@@ -339,7 +339,8 @@ func (n *node) exit(why string) {
 func (n *node) run(ctx context.Context) error {
 	ctx, stopped := context.WithCancel(ctx)
 	defer stopped()
-	// Until here the guard sends this node's failsafe confirmations, and again after running is closed.
+	// Until here the guard sends this node's failsafe confirmations, and again after running is
+	// closed.
 	running, err := guard.MarkAgentRunning(n.cfg.DataDir)
 	if err != nil {
 		return err

@@ -75,8 +75,8 @@ func durable(x *situation, p *proposal) {
 	}
 }
 
-// lowerUnobserved keeps an unobservable primary from waiting for more replicas than it must. Its own
-// report is incomplete, so its setting is taken from the step history, and is never raised.
+// lowerUnobserved keeps an unobservable primary from waiting for more replicas than it must. Its
+// own report is incomplete, so its setting is taken from the step history, and is never raised.
 func (x *situation) lowerUnobserved(p *proposal, n upgrade.Node, to *ferryman.Sync) {
 	primary := x.s.Primary
 	if x.s.Accepted.Document.Database.Durability == ferryman.DurabilityPreferred {

@@ -107,8 +107,8 @@ func (x *situation) own() ferryman.Instance {
 	return in
 }
 
-// fullest returns the most advanced member, if it is ahead of the primary. That is a member which is
-// never promoted only if its data cannot be done without.
+// fullest returns the most advanced member, if it is ahead of the primary. That is a member which
+// is never promoted only if its data cannot be done without.
 func (x *situation) fullest() (best upgrade.Node, found bool) {
 	most := x.own()
 	// The failover that chose the primary has already judged the nodes that it passed over.

@@ -53,7 +53,8 @@ func mayBeServing(in ferryman.Instance) bool {
 		(in.Writable || in.Role != ferryman.RoleReplica && !in.Fenced)
 }
 
-// primaryFailure returns how the database of a primary that still holds its lease has failed, or "".
+// primaryFailure returns how the database of a primary that still holds its lease has failed, or
+// "".
 func (x *situation) primaryFailure(n upgrade.Node, lease time.Duration) string {
 	svc, down := x.primaryService(), x.unwell(n)
 	in := svc.Instance

@@ -70,8 +70,8 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 	return v
 }
 
-// recloneSuperseded adapts the steps for superseded databases. Their clones are forced, and they stay
-// down while the authoritative node is not writable, because it could replicate from them.
+// recloneSuperseded adapts the steps for superseded databases. Their clones are forced, and they
+// stay down while the authoritative node is not writable, because it could replicate from them.
 func (x *situation) recloneSuperseded(d ferryman.Decision) ferryman.Decision {
 	steps, primary := d.Steps, x.primaryService()
 	d.Steps = nil
@@ -95,7 +95,8 @@ func (x *situation) recloneSuperseded(d ferryman.Decision) ferryman.Decision {
 	return d
 }
 
-// followsFailedClone reports whether the newest step on the service of next is a failed forced clone.
+// followsFailedClone reports whether the newest step on the service of next is a failed forced
+// clone.
 func (x *situation) followsFailedClone(next ferryman.Step) bool {
 	for _, st := range slices.Backward(x.s.Ledger) {
 		if st.Node == next.Node && st.Service == next.Service {

@@ -74,7 +74,8 @@ func (x *situation) awaitsHigherPriority(best ferryman.NodeID, survey []ferryman
 	})
 }
 
-// mayPassOver reports whether next may become writable although n, which is never promoted, is ahead.
+// mayPassOver reports whether next may become writable although n, which is never promoted, is
+// ahead.
 func (x *situation) mayPassOver(n upgrade.Node, next ferryman.Instance) bool {
 	in, _ := x.says(n)
 	switch {

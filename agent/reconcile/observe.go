@@ -203,8 +203,8 @@ func written(old ferryman.Written, p ferryman.Primary, seen sighting) ferryman.W
 	return old
 }
 
-// wasUnobservable reports whether a server of the node was last seen alive but could not be queried,
-// and may have been serving writes. That time does not count toward a later outage.
+// wasUnobservable reports whether a server of the node was last seen alive but could not be
+// queried, and may have been serving writes. That time does not count toward a later outage.
 func wasUnobservable(v ferryman.NodeView) bool {
 	for _, svc := range v.Status.Services {
 		if in := svc.Instance; in.Running && in.Unobservable != "" && in.Role != ferryman.RoleReplica {

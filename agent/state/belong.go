@@ -46,7 +46,8 @@ func (a *applier) castOut(r ferryman.Request) error {
 	m, member := a.s.Member(r.Node)
 	if member {
 		if m.ID == a.s.Primary.Node {
-			return refuse("%s is the primary; have another take its place first: `ferryman switchover`, or `ferryman failover %s --primary-is-dead` if it does not answer", m.Name, m.Name)
+			return refuse("%s is the primary; run `ferryman switchover` first, or "+
+				"`ferryman failover --primary-is-dead` if it is unreachable", m.Name)
 		}
 		out.ID, out.Name, out.Keys, out.Foreign, signs = m.ID, m.Name, m.AllKeys(), m.Foreign, m.Signs
 	}

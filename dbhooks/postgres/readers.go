@@ -33,8 +33,8 @@ func (e *Engine) reconnect(ctx context.Context, c *client, from string) error {
 // neither a session nor a process title shows the cause.
 const conflictAfter = 5 * time.Second
 
-// unblockReplay terminates the sessions that a standby's replay is waiting for. If the agent gets no
-// session to identify them, it terminates all clients.
+// unblockReplay terminates the sessions that a standby's replay is waiting for. If the agent gets
+// no session to identify them, it terminates all clients.
 func (e *Engine) unblockReplay(ctx context.Context, p *process, stalled time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, sessionPatience/4)
 	defer cancel()

@@ -133,8 +133,8 @@ func (vs volumes) moveTo(to volumes) error {
 	return moveEntries(vs.data(), to.data(), only("global"))
 }
 
-// inheritGroup gives all files the group of dir, where permitted. The agent's unit has another group
-// than the server's, which would defeat group access to the data and end up in backups.
+// inheritGroup gives all files the group of dir, where permitted. The agent's unit has another
+// group than the server's, which would defeat group access to the data and end up in backups.
 func (vs volumes) inheritGroup(dir string) {
 	var want syscall.Stat_t
 	if syscall.Stat(dir, &want) != nil || int(want.Gid) == os.Getegid() {

@@ -126,7 +126,8 @@ func (s postgresSite) sql(host, query string) string {
 	return strings.TrimSpace(said)
 }
 
-// takesNoWrites checks for one lease that a host's server is read-only or not accepting connections.
+// takesNoWrites checks for one lease that a host's server is read-only or not accepting
+// connections.
 func (s postgresSite) takesNoWrites(t *testing.T, host, when string) {
 	t.Helper()
 	began := time.Now()
