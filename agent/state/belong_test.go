@@ -52,7 +52,7 @@ func TestBelonging(t *testing.T) {
 	thrown := apply(t, run, throw("n3"))
 	try(t, []row{
 		{"throw a replica out", run, throw("n3"), ""},
-		{"throw the primary out", run, throw(primary), "have another take its place"},
+		{"throw the primary out", run, throw(primary), "run `ferryman switchover` first"},
 		{"throw nobody out", run, throw("n9"), "none of that name left"},
 		{"throw out among older agents", old, throw("n3"), "older release"},
 		{"throw out who could sign, while one has told no key", untold, throw("n1"), "n2 has not told its key"},

@@ -178,7 +178,7 @@ func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
 	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != ferryman.Voter })] // the others decide
 	stay = slices.DeleteFunc(stay, func(n string) bool { return n == away })
 	if harness.PrimaryHost(r) == stolen {
-		if said, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(said, "have another take its place first") {
+		if said, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(said, "run `ferryman switchover` first") {
 			t.Errorf("the primary is thrown out: %v, %s", err, said)
 		}
 	}
