@@ -1,173 +1,176 @@
-# The configuration of one agent: ferryman agent --config /etc/ferryman/agent.yaml
+# Agent configuration: ferryman agent --config /etc/ferryman/agent.yaml
 #
-# A line "#key: value" shows a setting that has no default, or one that follows
-# from others; every other line shows the default. Drop-ins in agent.d/*.yaml
-# beside this file are read after it, in order of their names; a variable such
-# as FERRYMAN_NODE_NAME overrides both. What the cluster shall be is not said
-# here but in the desired state.
+# A line "#key: value" is an example of a setting that has no fixed default. All other
+# lines show the default. Drop-in files in agent.d/*.yaml are read after this file, in
+# name order. Environment variables such as FERRYMAN_NODE_NAME override both. Cluster-wide
+# settings belong in the desired state.
 #
 # Check a file with: ferryman config validate --config FILE
 
-# Who this node is.
+# Identity of this node.
 node:
-  # Its name, unique in the cluster; it stands in the node's certificate.
-  # Without it, the host's name.
+  # Node name, unique in the cluster and recorded in the node's certificate. Defaults to
+  # the host name.
   #name: n1
-  # Where other agents reach this one. Without it, the name and the port of listen.
+  # Address at which other agents reach this one. Defaults to the node name and the port
+  # of listen.
   #address: n1.example.com:7440
-  # The address that the agents' port is bound to.
+  # Address to bind for connections from other agents.
   listen: ":7440"
-  # The failure zone (rack, room, region); votes are spread over zones.
+  # Failure zone, such as a rack or region. Raft voters are spread across zones.
   #zone: rack-1
-  # A witness runs no database; it only votes.
+  # A witness votes in Raft but runs no database.
   witness: false
 
-# What the agent must not lose: its id, Raft's log, the journal of its steps.
+# Directory for persistent state: the node ID, Raft log and step journal.
 data_dir: /var/lib/ferryman
 
-# The unix socket on which `ferryman status` and the other verbs reach this agent.
+# Unix socket through which commands such as `ferryman status` reach the agent.
 control_socket: /run/ferryman/agent.sock
 
-# Agents that a new node asks for the cluster, beside the api-server's list.
+# Addresses of agents that a new node contacts, in addition to those that the api-server
+# lists.
 join: []
 
-# The join token of a node that has no certificate yet. `ferryman certs token` on a
-# member makes it; `sudo ferryman join` here takes it and puts it there.
+# File with the join token of a node that has no certificate yet. Create the token with
+# `ferryman certs token` on a member, and save it with `sudo ferryman join`.
 #join_token_file: /etc/ferryman/join-token
 
+# Mutual TLS between agents.
 tls:
-  # ca.crt, node.crt and node.key; changed files are used without a restart.
-  # Without it, tls in data_dir.
+  # Directory of ca.crt, node.crt and node.key. Changes need no restart. Defaults to tls
+  # in data_dir.
   #dir: /var/lib/ferryman/tls
 
-# Where the desired state comes from: url or file, one of them.
+# Source of the desired state. Set either url or file.
 source:
-  # The api-server; /desired_state and the other paths are below it.
+  # Base URL of the api-server.
   #url: https://control.example.com
-  # A file on every node, for clusters without an api-server.
+  # Path of the desired state on every node, for clusters without an api-server.
   #file: /etc/ferryman/desired.yaml
-  # The bearer token for url.
+  # File with the bearer token for url.
   #token_file: /etc/ferryman/api-token
-  # The authorities that url's certificate must lead to. Without it, those that the host trusts.
+  # CA certificates for url. Defaults to the system trust store.
   #ca_file: /etc/ferryman/api-ca.crt
-  # The keys that the desired state must be signed by: files, and directories of *.pub.
-  # Without any, it is not signed. They are read at the agent's start; give every node the same.
+  # Public keys that may sign the desired state: files, or directories of `*.pub` files.
+  # If empty, no signature is required. Read at startup; use the same keys on every node.
   trusted_keys: []
-  # By how many of these keys.
+  # Number of trusted keys that must sign the desired state.
   signatures: 1
-  # How often it is asked where it does not hold an answer until something changes.
+  # Polling interval for a source that does not support long polling.
   poll_interval: 30s
 
-# How this node judges the others while it leads.
+# Limits that apply while this node is the Raft leader.
 cluster:
-  # At most so many nodes have a vote; odd. The others follow, and step in.
+  # Maximum number of Raft voters; must be odd. Other nodes stand by as non-voters.
   max_voters: 5
-  # A node that did not answer for so long, and is not away on purpose, is replaced.
+  # A node that is unreachable for this long is replaced, unless it is in maintenance.
   dead_after: 1m0s
-  # How long the api-server may take to make a host before it is asked again.
+  # How long to wait for the api-server to provision a host before retrying.
   provision_timeout: 5m0s
 
-# What a stop of the agent (SIGTERM) means: false, the node comes back;
-# true, it leaves the cluster for good.
+# Whether SIGTERM removes the node from the cluster permanently.
 leave_on_terminate: false
 
-# How long a stopped node may be away before it counts as dead.
+# How long a stopped node may be down before it is considered dead.
 maintenance: 15m0s
 
-# The database beside this agent.
+# The database that this agent manages.
 database:
-  # redis, postgresql, exec or demodb. A witness has none.
+  # Database engine: redis, postgresql, exec or demodb. Leave unset on a witness.
   #engine: redis
-  # Its kind, where the engine has several.
+  # Kind of service, for engines that have several.
   #tier: data
-  # The name of the service on this node.
+  # Name of the service on this node. Unrelated to replication slots.
   slot: db
-  # Where clients and the other databases reach it.
+  # Address at which clients and replicas reach the database.
   #address: n1.example.com:6379
-  # The address that it binds. Without it, address.
+  # Address that the database binds. Defaults to address.
   #listen: 0.0.0.0:6379
-  # Its data. Without it, a directory named as the slot in data_dir.
+  # Data directory of the service. Defaults to a directory named after the slot in the
+  # agent's data_dir.
   #data_dir: /var/lib/ferryman/db
-  # Where its versions are installed. Without it, releases in data_dir.
+  # Directory of installed releases. Defaults to releases in the agent's data_dir.
   #home: /var/lib/ferryman/releases
-  # What runs while the desired state names no version: a path, or a name in PATH.
-  # Without it, what the engine looks for: redis-server or valkey-server.
+  # Executable to run if the desired state has no version: a path, or a name in PATH. The
+  # default depends on the engine; for Redis it is redis-server or valkey-server.
   #program: /usr/bin/redis-server
-  # The database's own configuration on this host, with engine redis: what it says holds, but for
-  # what has to be the cluster's, which `ferryman setup` lists. It is read at each start of the
-  # database. Without it, only the desired state configures it.
+  # The database's own configuration file, such as redis.conf or postgresql.conf, read at
+  # each database start. Ferryman overrides the settings that it manages; for Redis,
+  # `ferryman setup` lists them.
   #config_file: /etc/redis/redis.conf
-  # Who the agent and the replicas log in as. Without it, the database's default user.
+  # Database user for the agent and replicas. Defaults to the database's default user.
   #username: ferryman
-  # The database's password, one line, the same on every node. Without it, it asks for none.
-  # The file is re-read, so a rotation needs no restart.
+  # File with the database password on one line, the same on every node. If unset, no
+  # password is used. The file is re-read, so a rotation needs no restart.
   #password_file: /etc/ferryman/database-password
-  # How the agent reaches the database of this node where that is not by address, with engine
-  # redis: host:port, or the path of a unix socket.
+  # Redis and PostgreSQL: host:port or Unix socket path for the agent's connection to the
+  # local database, if it should not use address.
   #connect: /run/redis/redis-server.sock
-  # The authorities of the databases' certificates, with engine redis. With it the agent speaks
-  # to them by TLS; without it, it does not.
+  # Redis and PostgreSQL: CA certificates of the database servers. Enables TLS for the
+  # agent's connections to them.
   #tls_ca_file: /etc/redis/tls/ca.crt
-  # The certificate that this node shows to them.
+  # Client certificate for database connections.
   #tls_cert_file: /etc/redis/tls/redis.crt
-  # Its key, readable by the database's user.
+  # Private key of the client certificate. The database user must be able to read it.
   #tls_key_file: /etc/redis/tls/redis.key
-  # The name in their certificates. Without it, the host of each one's address.
+  # Name expected in server certificates. Defaults to the host in each server's address.
   #tls_server_name: redis.example.com
-  # Who runs the process: process, the agent itself (it outlives the agent), or systemd.
+  # How the database is run: process (started by the agent, which it outlives) or systemd.
   supervisor: process
-  # The unit, with supervisor systemd, by its own name. `ferryman setup` makes it the cluster's.
+  # With supervisor systemd: the database unit, not an alias. `ferryman setup` configures
+  # it.
   #unit: redis-server.service
-  # The user's program, with engine exec.
+  # With engine exec: path of the custom engine.
   #exec: /usr/local/lib/ferryman/engine
-  # Where load balancers ask over HTTP whether this is the primary (/primary), a replica
-  # that is near enough (/replica?lag=1MiB), either (/read-only), or well (/health).
-  # Without it, nothing answers them.
+  # Address for HTTP health checks by load balancers: /primary, /replica?lag=1MiB,
+  # /read-only and /health. Disabled if unset.
   #health_listen: :8008
-  # Where applications ask who the primary is, as they ask a Redis Sentinel. Give every
-  # node the same port. Without it, nothing answers them.
+  # Address of the Redis Sentinel-compatible endpoint. Use the same port on every node.
+  # Disabled if unset.
   #sentinel_listen: :26379
-  # What they call the primary: the master's name. Without it, the cluster's name.
+  # Master name for Sentinel clients. Defaults to the cluster name.
   #sentinel_master: mymaster
-  # With engine postgresql: how a database that is made anew sorts text. It stays so.
+  # PostgreSQL: locale of a new database. It cannot be changed later.
   #locale: C.UTF-8
-  # How it stores text.
+  # PostgreSQL: encoding of a new database.
   #encoding: UTF8
-  # Whether its pages have checksums: on or off.
+  # PostgreSQL: data checksums of a new database, on or off. Defaults to on.
   #data_checksums: on
-  # PostgreSQL's data directory. Without it, data_directory of config_file, or the unit's PGDATA
-  # as `ferryman setup` finds it, or data in data_dir.
+  # PostgreSQL: data directory. Defaults to data_directory in config_file, the unit's
+  # PGDATA as found by `ferryman setup`, or data in data_dir.
   #pgdata: /srv/pg
-  # Where its tablespaces are, or will be: `ferryman setup` makes these, and lets the agent write.
+  # PostgreSQL: comma-separated tablespace directories. `ferryman setup` creates them and
+  # gives the agent write access.
   #tablespace_dirs: /srv/ts, /srv/fast
-  # A shell command that restores the newest backup into $PGDATA, to make a replica of. Without
-  # it, or where it fails, pg_basebackup does: docs/postgresql-data.md.
+  # PostgreSQL: shell command that creates a replica by restoring the latest backup into
+  # $PGDATA. If it is unset or fails, pg_basebackup is used.
   #clone_command: pgbackrest --stanza=main --pg1-path="$PGDATA" restore
-  # Whom pg_basebackup copies: primary, or replica where one is fit. Without it, a replica
-  # from 1 GiB on.
+  # PostgreSQL: source for pg_basebackup, primary or replica (if one is suitable). By
+  # default, databases of 1 GiB or more are cloned from a replica.
   #clone_from: replica
-  # With demodb: how many replicas must hold a write before it counts as written, 0 or 1. For
-  # PostgreSQL the desired state says it (durability).
+  # demodb: number of synchronous replicas, 0 or 1. For PostgreSQL, set durability in the
+  # desired state.
   sync_replicas: 1
 
-# The databases of a node that runs several: a list, in the place of `database`. Each entry has the
-# same keys; services.yaml, among the examples, shows three.
+# Replaces `database` on a node that runs several services. Each entry has the keys of
+# `database`; see the example services.yaml.
 #services: [{engine: redis, address: "n1.example.com:6379"}]
 
-# Programs of yours that are told what happens to the databases of this node: docs/hooks.md. Each is
-# a path, with arguments if it has any, and may take as long as timeout says; 5s without it.
+# Programs to run on database events; see docs/hooks.md. In each entry, `on` lists the
+# events, `run` is a path with optional arguments, and `timeout` defaults to 5s.
 #hooks: [{on: [on_role_change], run: /etc/ferryman/hooks/address 192.0.2.10/24 eth0, timeout: 5s}]
 
-# What the agent says of itself to machines.
+# Monitoring endpoints.
 telemetry:
-  # Where monitoring asks over HTTP: /metrics for Prometheus, /livez and /readyz. It has
-  # no password: bind it to an address that only monitoring reaches. Without it, nothing
-  # answers.
+  # Address for /metrics (Prometheus), /livez and /readyz. There is no authentication, so
+  # use an address that only your monitoring can reach. Disabled if unset.
   #listen: 127.0.0.1:7442
 
-# What the agent writes to stderr.
+# Logging to standard error.
 log:
-  # debug, info, warn or error.
+  # Minimum level: debug, info, warn or error.
   level: info
-  # text or json. Where stderr is systemd's journal, text goes there with its fields.
+  # Format: text or json. Under systemd, text is sent to the journal with structured
+  # fields.
   format: text

@@ -1,39 +1,43 @@
-# The configuration of the reference api-server:
+# Configuration of the reference api-server:
 #   ferryman api-server --config /etc/ferryman/api-server.yaml
 #
-# A line "#key: value" shows a setting that has no default, or one that follows
-# from others; every other line shows the default. Drop-ins in api-server.d/*.yaml
-# are read after this file; a variable such as FERRYMAN_LISTEN overrides both.
+# A line "#key: value" is an example of a setting that has no fixed default. All other
+# lines show the default. Drop-in files in api-server.d/*.yaml are read after this file.
+# Environment variables such as FERRYMAN_LISTEN override both.
 
-# The address that it serves on.
+# Address to listen on.
 listen: 127.0.0.1:7480
 
-# The desired state that it serves; the file is watched.
+# Desired state to serve. The file is watched for changes.
 #file: /etc/ferryman/desired.yaml
 
-# The bearer token that agents must show. Without it, anyone who can connect may ask.
+# File with the bearer token that agents must present. If unset, there is no
+# authentication.
 #token_file: /etc/ferryman/api-token
 
-# A directory that is served below /artefacts/, for release archives.
+# Directory of release tarballs to serve under /artefacts/.
 #artefacts: /srv/ferryman/artefacts
 
-# The certificate; without it, plain HTTP is served.
+# HTTPS settings. If unset, the server uses plain HTTP.
 tls:
+  # Server certificate file.
   #cert: /etc/ferryman/api-server.crt
+  # Private key file.
   #key: /etc/ferryman/api-server.key
 
-# How hosts come and go when the agents ask for a number of them.
+# How hosts are created and removed at the agents' request.
 provisioner:
-  # none; process, agents as processes of this host (for a demo); or exec.
+  # Provisioner: none, process (local agent processes, for demos) or exec.
   kind: none
-  # Where the process provisioner keeps its hosts. Without it, hosts beside file.
+  # With kind process: directory for the hosts. Defaults to hosts in the directory of
+  # file.
   #base_dir: /var/lib/ferryman/hosts
-  # The user's program, with kind exec.
+  # With kind exec: path of the provisioning program.
   #exec: /usr/local/lib/ferryman/hosts
 
-# What it writes to stderr.
+# Logging to standard error.
 log:
-  # debug, info, warn or error.
+  # Minimum level: debug, info, warn or error.
   level: info
-  # text or json.
+  # Format: text or json.
   format: text

@@ -1,16 +1,17 @@
-# A node that runs three processes of one database, as those of NDB: the configuration of its agent.
-# agent.yaml explains every key. Take out what this host does not run.
+# Agent configuration for a node that runs three services of one database, here MySQL NDB
+# Cluster. agent.yaml describes every key. Remove the services that this host does not
+# run.
 node:
   name: n1
   address: n1.example.com:7440
 source:
   url: https://control.example.com
 
-# Each entry has the keys of `database`. No two have the same slot, address, data directory or unit;
-# supervisor and home are the same for all.
+# Each entry has the keys of `database`. Slot, address, data directory and unit must be
+# unique. All entries must have the same supervisor and home.
 services:
-  # The management server. Its tier is one that the program names in its `traits`, in the order of
-  # a rollout, and the program is told it as FERRYMAN_EXTRA_TIER.
+  # The management server. The tier must be one that the engine lists in `traits`, in
+  # rollout order. The engine receives it as FERRYMAN_EXTRA_TIER.
   - tier: management
     engine: exec
     exec: /usr/local/lib/ferryman/ndb
@@ -18,8 +19,8 @@ services:
     supervisor: systemd
     unit: ndb_mgmd.service
 
-  # A data node. Slot, the name of a service in `ferryman status` and in paths, is the tier unless it
-  # is given: two of one tier need it.
+  # A data node. The slot is the service name in `ferryman status` and in paths. It
+  # defaults to the tier, so set it if two services share a tier.
   - tier: data
     slot: data1
     engine: exec
@@ -29,8 +30,8 @@ services:
     supervisor: systemd
     unit: ndbmtd@data1.service
 
-  # An SQL node. Load balancers ask for it at health_listen. One service of a node at most has that,
-  # or an engine with a primary.
+  # An SQL node. Load balancers check it at health_listen. At most one service per node
+  # may have health_listen or an engine with a primary.
   - tier: sql
     engine: exec
     exec: /usr/local/lib/ferryman/ndb

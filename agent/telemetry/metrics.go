@@ -26,7 +26,7 @@ func (gauges) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector.
 func (g gauges) Collect(out chan<- prometheus.Metric) {
 	p := &page{out: out, cluster: g.self.Cluster, said: map[string]bool{}}
-	p.of(g.self.Node, "build_info", "Always 1; the labels say what runs.", 1, "version", g.self.Version, "goversion", runtime.Version())
+	p.of(g.self.Node, "build_info", "Always 1; the labels give the agent and Go versions.", 1, "version", g.self.Version, "goversion", runtime.Version())
 	f, ok := g.facts()
 	if !ok {
 		return
@@ -74,28 +74,28 @@ func (p *page) of(node, name, help string, value float64, labels ...string) {
 func (p *page) own(f Facts, self Self) {
 	node := self.Node
 	for _, c := range Ready(f, self.ID) {
-		p.of(node, "ready", "Whether the node does its work, as /readyz says it.", truth(c.Reason == ""), "check", c.Name)
+		p.of(node, "ready", "Whether the readiness check passes, as in /readyz.", truth(c.Reason == ""), "check", c.Name)
 	}
-	p.of(node, "problems", "What is wrong with the node by its own word; `ferryman status` has the sentences.", float64(len(f.Status.Problems)))
+	p.of(node, "problems", "Number of problems that the node reports; see `ferryman status`.", float64(len(f.Status.Problems)))
 	c := f.Status.Certificate
 	if c == nil && !f.CertificateEnds.IsZero() {
 		c = &ferryman.Certificate{Ends: f.CertificateEnds}
 	}
 	if c != nil {
-		p.of(node, "certificate_expiry_timestamp_seconds", "When the node's certificate ends, or that of an authority which it needs, in Unix time.", unix(c.Ends))
-		p.of(node, "certificate_overdue", "Whether it ought to have been renewed by now; `ferryman status` says why it was not.", truth(!c.Overdue.IsZero()))
+		p.of(node, "certificate_expiry_timestamp_seconds", "Earliest expiry of the node's certificate and its CAs, in Unix time.", unix(c.Ends))
+		p.of(node, "certificate_overdue", "Whether certificate renewal is overdue; see `ferryman status`.", truth(!c.Overdue.IsZero()))
 	}
 	if a := f.State.Accepted; a != nil {
-		p.of(node, "accepted_generation", "Generation of the accepted document in the node's own state.", float64(a.Document.Generation))
-		p.of(node, "accepted_timestamp_seconds", "When that was accepted, in Unix time.", unix(a.At))
+		p.of(node, "accepted_generation", "Generation of the active desired state on this node.", float64(a.Document.Generation))
+		p.of(node, "accepted_timestamp_seconds", "When the active desired state was accepted, in Unix time.", unix(a.At))
 	}
 
-	p.of(node, "raft_leader", "Whether the node leads Raft, and with it the cluster.", truth(f.Raft.Leads))
-	p.of(node, "raft_term", "The newest term that the node knows.", float64(f.Status.Term))
-	p.of(node, "raft_applied_index", "The last entry of the log that the node's state holds.", float64(f.Status.Applied))
-	p.of(node, "raft_voters", "Nodes with a vote, in the configuration that the node knows.", float64(f.Raft.Voters))
+	p.of(node, "raft_leader", "Whether the node is the Raft leader.", truth(f.Raft.Leads))
+	p.of(node, "raft_term", "Latest Raft term known to the node.", float64(f.Status.Term))
+	p.of(node, "raft_applied_index", "Index of the last Raft log entry that the node applied.", float64(f.Status.Applied))
+	p.of(node, "raft_voters", "Number of voters in the node's Raft configuration.", float64(f.Raft.Voters))
 	if !f.Raft.LastContact.IsZero() {
-		p.of(node, "raft_last_contact_seconds", "How long ago the node heard a leader; 0 on the leader.", max(0, f.At.Sub(f.Raft.LastContact).Seconds()))
+		p.of(node, "raft_last_contact_seconds", "Time since the last contact with the Raft leader; 0 on the leader.", max(0, f.At.Sub(f.Raft.LastContact).Seconds()))
 	}
 
 	held := ferryman.LeaseStatus{}
@@ -103,9 +103,9 @@ func (p *page) own(f Facts, self Self) {
 		held = *f.Status.Lease
 	}
 	p.of(node, "lease_held", "Whether the node holds the primary's lease.", truth(f.Status.Lease != nil))
-	p.of(node, "lease_length_seconds", "Length of the lease that it holds; 0 without one.", held.Length.Std().Seconds())
+	p.of(node, "lease_length_seconds", "Duration of the node's lease; 0 if it holds none.", held.Length.Std().Seconds())
 	if f.Guarded {
-		p.of(node, "guard_up", "Whether the node's guard answered when it was last asked; only where there is to be one.", truth(f.GuardFails == ""))
+		p.of(node, "guard_up", "Whether the guard responded to the last check; absent if none is needed.", truth(f.GuardFails == ""))
 	}
 }
 
@@ -114,17 +114,17 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 	for _, svc := range s.Services {
 		in, slot := svc.Instance, svc.Slot
 		ok, _ := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}.Healthy()
-		p.of(node, "database_healthy", "Whether the database runs and is as it should be by itself.", truth(ok), "slot", slot)
+		p.of(node, "database_healthy", "Whether the database is running and passes its local health check.", truth(ok), "slot", slot)
 		p.of(node, "database_writable", "Whether the database accepts writes.", truth(in.Running && in.Writable), "slot", slot)
-		p.of(node, "database_streaming", "Whether the replica is connected to its primary and has caught up so far.", truth(in.Streaming), "slot", slot)
-		p.of(node, "database_lag_bytes", "How far the replica knows itself to be behind.", float64(in.Lag), "slot", slot)
+		p.of(node, "database_streaming", "Whether the replica is streaming from the primary.", truth(in.Streaming), "slot", slot)
+		p.of(node, "database_lag_bytes", "Replication lag as reported by the replica.", float64(in.Lag), "slot", slot)
 		p.of(node, "database_unobservable", "Whether the database is running but cannot be queried.",
 			truth(in.Unobservable != ""), "slot", slot)
 		p.of(node, "database_warnings", "Number of warnings that `ferryman status` shows for the database.",
 			float64(len(in.Warnings)), "slot", slot)
-		p.of(node, "database_epoch", "The newest epoch that the database was promoted or told to follow under.", float64(in.Epoch), "slot", slot)
+		p.of(node, "database_epoch", "Latest epoch in which the database was promoted or made a replica.", float64(in.Epoch), "slot", slot)
 		for _, role := range []ferryman.Role{ferryman.RolePrimary, ferryman.RoleReplica} {
-			p.of(node, "database_role", "1 for the role that the database has.", truth(in.Role == role), "slot", slot, "role", string(role))
+			p.of(node, "database_role", "1 for the current role of the database.", truth(in.Role == role), "slot", slot, "role", string(role))
 		}
 	}
 }
@@ -141,7 +141,7 @@ func (p *page) led(r ferryman.Report) {
 		counts[ferryman.Wait{Rule: w.Rule, Code: w.Code}]++
 	}
 	for w, n := range counts {
-		p.all("waits", "Reasons why nothing happens, by the plan's rule and a short code; `ferryman status` has the sentences.", float64(n), "rule", string(w.Rule), "code", w.Code)
+		p.all("waits", "Number of waits by planner rule and code; see `ferryman status`.", float64(n), "rule", string(w.Rule), "code", w.Code)
 	}
 }
 
@@ -161,29 +161,29 @@ func (p *page) writes(w ferryman.Writes) {
 func (p *page) document(r ferryman.Report) {
 	s, src := r.State, r.View.Source
 	if src.Generation > 0 {
-		p.all("desired_generation", "Generation of the document that was fetched last, accepted or not; absent where it names none.", float64(src.Generation))
+		p.all("desired_generation", "Generation of the last fetched desired state, accepted or not; absent if unset.", float64(src.Generation))
 	}
 	answered := src.Answered
 	if r.View.Since.After(answered) {
 		answered = r.View.Since // of the time before only the leader before knows
 	}
-	p.all("desired_fetch_timestamp_seconds", "When the source of the desired state last answered, in Unix time, or this leader began to lead if it has not since.", unix(answered))
+	p.all("desired_fetch_timestamp_seconds", "Last response from the desired-state source, or leader election if later, in Unix time.", unix(answered))
 	refused := s.Refused != nil && (s.Accepted == nil || s.Refused.At.After(s.Accepted.At))
-	p.all("desired_refused", "Whether the newest document was refused; the one before stays in force.", truth(refused))
+	p.all("desired_refused", "Whether the latest desired state was rejected; the previous one stays active.", truth(refused))
 	_, paused := s.RolloutHold()
-	p.all("paused", "Whether the rollout is paused, by a person or the document.", truth(paused))
+	p.all("paused", "Whether the rollout is paused by an operator or the desired state.", truth(paused))
 	p.all("unmanaged", "Whether `ferryman pause` is in effect.", truth(s.Unmanaged != nil))
-	p.all("frozen", "Whether a person froze the cluster.", truth(s.Frozen != nil))
-	p.all("quarantined_releases", "Releases that failed and are not used until a person lifts them.", float64(len(s.Quarantined)))
+	p.all("frozen", "Whether `ferryman freeze` is in effect.", truth(s.Frozen != nil))
+	p.all("quarantined_releases", "Number of quarantined releases.", float64(len(s.Quarantined)))
 }
 
 func (p *page) failover(s ferryman.State) {
-	p.all("primary_epoch", "Counts primaries; 0 before the first.", float64(s.Primary.Epoch))
-	p.all("failover_automatic", "Whether the document wants a lost primary to be replaced by itself.",
+	p.all("primary_epoch", "Epoch of the current primary; 0 before the first promotion.", float64(s.Primary.Epoch))
+	p.all("failover_automatic", "Whether automatic failover is configured.",
 		truth(s.FailoverMode() == ferryman.FailoverAutomatic))
-	p.all("failover_in_force", "Whether a lost primary is replaced by itself: it holds a lease under an armed guard.", truth(s.Primary.Lease != nil && s.Primary.Lease.Enforced))
-	p.all("failover_running", "Whether a lost primary is being replaced.", truth(s.Failover != nil))
-	p.all("switchover_running", "Whether the primary is being moved.", truth(s.Switchover != nil))
+	p.all("failover_in_force", "Whether automatic failover is active: the primary has a lease and an armed guard.", truth(s.Primary.Lease != nil && s.Primary.Lease.Enforced))
+	p.all("failover_running", "Whether a failover is in progress.", truth(s.Failover != nil))
+	p.all("switchover_running", "Whether a switchover is in progress.", truth(s.Switchover != nil))
 }
 
 func (p *page) rollout(s ferryman.State) {
@@ -192,18 +192,18 @@ func (p *page) rollout(s ferryman.State) {
 		return
 	}
 	name := func(id ferryman.NodeID) string { return s.Members[id].Name }
-	p.all("rollout_generation", "Generation of the newest rollout.", float64(r.Generation))
-	p.all("rollout_open", "Whether it has not ended.", truth(r.Open()))
+	p.all("rollout_generation", "Generation of the latest rollout.", float64(r.Generation))
+	p.all("rollout_open", "Whether the latest rollout is unfinished.", truth(r.Open()))
 	for _, part := range ferryman.Parts {
 		pp := r.Parts[part]
 		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting, ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
-			p.all("rollout_status", "1 for the status of a part of the newest rollout.", truth(pp.Status == status), "part", string(part), "status", string(status))
+			p.all("rollout_status", "1 for the current status of each part of the latest rollout.", truth(pp.Status == status), "part", string(part), "status", string(status))
 		}
-		p.all("rollout_carried_nodes", "Nodes that were carried.", float64(len(pp.Carried)), "part", string(part))
-		p.all("rollout_progress_timestamp_seconds", "When a node was last carried, or the part began, in Unix time.", unix(pp.Progress), "part", string(part))
+		p.all("rollout_carried_nodes", "Number of nodes that the rollout has updated.", float64(len(pp.Carried)), "part", string(part))
+		p.all("rollout_progress_timestamp_seconds", "When this part of the rollout began or last updated a node, in Unix time.", unix(pp.Progress), "part", string(part))
 	}
 	for id, passage := range r.Passages {
-		p.of(name(id), "rollout_passage", "1 for a node that is being carried.", 1, "part", string(passage.Part))
+		p.of(name(id), "rollout_passage", "1 for a node that is being updated.", 1, "part", string(passage.Part))
 	}
 }
 
@@ -219,17 +219,17 @@ func (p *page) nodes(r ferryman.Report) {
 		}
 		members++
 		v := r.View.Nodes[id]
-		p.of(m.Name, "node_up", "Whether the agent of the node answers the leader.", truth(v.Reachable))
-		p.of(m.Name, "node_caught_up", "Whether the node proved to the leader that it has caught up.", truth(v.CaughtUp))
+		p.of(m.Name, "node_up", "Whether the leader can reach the node's agent.", truth(v.Reachable))
+		p.of(m.Name, "node_caught_up", "Whether the node has caught up with the Raft log.", truth(v.CaughtUp))
 		svc, _ := v.Status.Service(s.Primary.Slot)
 		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node {
 			p.of(m.Name, "replication_lag_bytes", "How far the replica is behind the primary.", float64(lag))
 		}
-		p.of(m.Name, "node_voter", "Whether the node has a vote.", truth(r.View.Raft[id] == ferryman.Voter))
-		p.of(m.Name, "node_maintenance", "Whether the node is away on purpose.", truth(m.Want == ferryman.WantMaintenance))
+		p.of(m.Name, "node_voter", "Whether the node is a Raft voter.", truth(r.View.Raft[id] == ferryman.Voter))
+		p.of(m.Name, "node_maintenance", "Whether the node is in maintenance.", truth(m.Want == ferryman.WantMaintenance))
 	}
-	p.all("nodes_wanted", "Nodes that the accepted document wants.", float64(wanted))
-	p.all("nodes", "Members of the cluster.", float64(members))
+	p.all("nodes_wanted", "Number of nodes in the desired state.", float64(wanted))
+	p.all("nodes", "Number of cluster members.", float64(members))
 	p.steps(s)
 }
 
@@ -237,7 +237,7 @@ func (p *page) nodes(r ferryman.Report) {
 func (p *page) steps(s ferryman.State) {
 	for _, st := range s.Ledger { // the oldest first, and of several alike only that is said
 		if st.Open() {
-			p.of(s.Members[st.Node].Name, "step_begin_timestamp_seconds", "Since when a step is open on the node, in Unix time; only while it is.", unix(st.Since), "op", string(st.Op))
+			p.of(s.Members[st.Node].Name, "step_begin_timestamp_seconds", "When the step in progress on the node began, in Unix time.", unix(st.Since), "op", string(st.Op))
 		}
 	}
 }

@@ -39,11 +39,11 @@ func NewTally(self Self, since time.Time) *Tally {
 	t := &Tally{
 		self: self.ID, since: since,
 		events: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "ferryman_events_total", ConstLabels: labels,
-			Help: "Events of the cluster since this agent started, by kind. Every agent counts all: take the greatest, not the sum."}, []string{"kind"}),
+			Help: "Cluster events since the agent started. Every agent counts all events, so aggregate with max."}, []string{"kind"}),
 		rollbacks: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "ferryman_rollbacks_total", ConstLabels: labels,
-			Help: "Parts of rollouts that were carried back since this agent started, by why: failed, or asked for by a person. Every agent counts all."}, []string{"part", "reason"}),
+			Help: "Rollbacks since the agent started, by reason (failed or asked). Aggregate with max."}, []string{"part", "reason"}),
 		steps: prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "ferryman_step_duration_seconds", ConstLabels: labels,
-			Help:    "How long the steps on this node took, by operation and outcome.",
+			Help:    "Duration of steps on this node, by operation and outcome.",
 			Buckets: []float64{0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800}}, []string{"op", "outcome"}),
 		closed: map[uint64]bool{}, turned: map[ferryman.Part]time.Time{},
 	}

@@ -8,8 +8,13 @@ import (
 )
 
 func adoptCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestAdopt, use: "adopt NODE", short: "Make the database that a node holds already the cluster's",
-		long: "Make the database that a node holds already the cluster's: it becomes the primary, and the other nodes follow it.\nData on them that are not a part of its history are set aside, never deleted. Only a cluster without a database can adopt one.\n--dry-run says beforehand what is done, what changes, and what has to be mended before.",
+	return wish{kind: ferryman.RequestAdopt, use: "adopt NODE", short: "Adopt the existing database on NODE as the primary",
+		long: `Adopt the existing database on NODE. It becomes the primary, and the other nodes
+replicate from it. Diverged data on those nodes are preserved, never deleted. Only a
+cluster that has no database yet can adopt one.
+
+Use --dry-run to see the steps, the settings that will change, and any problems to
+fix first.`,
 		args: cobra.ExactArgs(1), about: func(r *ferryman.Request, args []string) { r.Node = args[0] },
 		dry: render.Adoption, said: "the database is the cluster's; `ferryman status --watch` follows what comes of it"}.command()
 }

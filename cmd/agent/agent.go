@@ -19,7 +19,7 @@ import (
 
 func agentCommand() *cobra.Command {
 	var path string
-	c := &cobra.Command{Use: "agent", Short: "Run the agent beside a database node", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "agent", Short: "Run the agent on this node", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {
@@ -76,7 +76,7 @@ func watchCommand() *cobra.Command {
 	var pid int
 	var step uint64
 	var detach bool
-	c := &cobra.Command{Use: "watch-trial", Short: "End an agent whose release is not back in the cluster in time", Hidden: true, Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "watch-trial", Short: "Stop an upgraded agent that does not rejoin in time", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if detach {
 				self, err := os.Executable()
@@ -89,10 +89,10 @@ func watchCommand() *cobra.Command {
 			}
 			return agent.WatchTrial(c.Context(), store, pid, step, newLogger(c.ErrOrStderr(), config.Default().Log))
 		}}
-	c.Flags().StringVar(&store, "store", "", "where the releases are")
-	c.Flags().IntVar(&pid, "agent", 0, "the agent's process")
-	c.Flags().Uint64Var(&step, "step", 0, "the step that began the trial")
-	c.Flags().BoolVar(&detach, "detach", false, "go on as a process that is nobody's child")
+	c.Flags().StringVar(&store, "store", "", "directory of installed releases")
+	c.Flags().IntVar(&pid, "agent", 0, "process ID of the agent")
+	c.Flags().Uint64Var(&step, "step", 0, "ID of the step that started the upgrade")
+	c.Flags().BoolVar(&detach, "detach", false, "detach from the parent process")
 	return c
 }
 

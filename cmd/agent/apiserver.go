@@ -15,7 +15,7 @@ import (
 
 func apiServerCommand() *cobra.Command {
 	var path string
-	c := &cobra.Command{Use: "api-server", Short: "Serve a desired state and make hosts (the reference api-server)", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "api-server", Short: "Serve the desired state and provision hosts (reference api-server)", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := config.LoadAPIServer(path, environment())
 			if err != nil {
@@ -47,6 +47,6 @@ func apiServerCommand() *cobra.Command {
 			}
 			return s.Run(c.Context(), ln)
 		}}
-	c.Flags().StringVar(&path, "config", "/etc/ferryman/api-server.yaml", "the api-server's configuration")
+	c.Flags().StringVar(&path, "config", "/etc/ferryman/api-server.yaml", "path of the api-server configuration")
 	return c
 }

@@ -13,11 +13,13 @@ import (
 
 func backupCommand() *cobra.Command {
 	var k console
-	c := &cobra.Command{Use: "backup FILE", Short: "Write what the agents know to a file; the database's data are not in it", Args: cobra.ExactArgs(1),
-		Long: `Write what the agents know to a file: members, the document in force, versions, who is the primary, events.
-` + "`ferryman recover --from FILE`" + ` begins from it where no host has its agent's state any more.
+	c := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state (not the database)", Args: cobra.ExactArgs(1),
+		Long: `Save the cluster state to a file: members, desired state, versions, current primary
+and events. "ferryman recover --from FILE" restores it if every host has lost its
+state.
 
-Neither the database's data nor the certificates in tls.dir are in it: back those up as well.`,
+The file contains neither the database nor the certificates in tls.dir. Back them up
+separately.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				local, err := client.Local(ctx)

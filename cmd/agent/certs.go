@@ -22,7 +22,7 @@ import (
 )
 
 func certsCommand() *cobra.Command {
-	return family("certs", "Make certificates and join tokens, and show this node's", certsIssueCommand(), certsTokenCommand(), certsTokensCommand(), certsRotateCommand(), certsShowCommand())
+	return family("certs", "Manage certificates and join tokens", certsIssueCommand(), certsTokenCommand(), certsTokensCommand(), certsRotateCommand(), certsShowCommand())
 }
 
 func certsIssueCommand() *cobra.Command {
@@ -30,8 +30,10 @@ func certsIssueCommand() *cobra.Command {
 	var dir string
 	var life time.Duration
 	var sign bool
-	c := &cobra.Command{Use: "issue NODE", Short: "Make the certificate of another node beforehand, for its tls.dir", Args: cobra.ExactArgs(1),
-		Long: "Make the certificate of another node beforehand, in a directory that is to become that node's tls.dir.\nRun it on a node of the cluster, or before the first agent starts where `ferryman init` ran.",
+	c := &cobra.Command{Use: "issue NODE", Short: "Issue a certificate for another node", Args: cobra.ExactArgs(1),
+		Long: `Issue a certificate for another node. Copy the resulting directory to tls.dir on
+that node. Run this command on a cluster member or, before the first agent starts,
+on the host where you ran "ferryman init".`,
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			if !identity.ValidName(name) {
@@ -69,9 +71,9 @@ func certsIssueCommand() *cobra.Command {
 			return nil
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&dir, "dir", "", "where to put it (default: NODE-tls here)")
-	c.Flags().DurationVar(&life, "ttl", certificateLife, "how long it is valid")
-	c.Flags().BoolVar(&sign, "with-ca-key", false, "add the CA's key, where it is here: only agents of the release before need it")
+	c.Flags().StringVar(&dir, "dir", "", "output directory (default: ./NODE-tls)")
+	c.Flags().DurationVar(&life, "ttl", certificateLife, "validity period of the certificate")
+	c.Flags().BoolVar(&sign, "with-ca-key", false, "include the CA key, if this host has it (only older agents need it)")
 	return c
 }
 
@@ -120,7 +122,7 @@ func certsTokenCommand() *cobra.Command {
 	var k console
 	var life time.Duration
 	var node string
-	c := &cobra.Command{Use: "token", Short: "Print a token with which one node can join", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "token", Short: "Create a single-use join token", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if life <= 0 {
 				return usage("--ttl %s: must be more than 0", life)
@@ -139,16 +141,17 @@ func certsTokenCommand() *cobra.Command {
 			})
 		}}
 	k.flags(c)
-	c.Flags().DurationVar(&life, "ttl", time.Hour, "how long it can be used")
-	c.Flags().StringVar(&node, "node", "", "the only name that it admits (default: any that is free)")
+	c.Flags().DurationVar(&life, "ttl", time.Hour, "validity period of the token")
+	c.Flags().StringVar(&node, "node", "", "restrict the token to this node name (default: any unused name)")
 	return c
 }
 
 func certsRotateCommand() *cobra.Command {
 	var k console
-	c := &cobra.Command{Use: "rotate", Short: "Give every member a new key, and have the old ones speak for nobody", Args: cobra.NoArgs,
-		Long: "Give every member a new key, and have the old ones speak for nobody, nor an authority whose key was on a member.\n" +
-			"It goes by itself, without a restart, and waits for members that are away.",
+	c := &cobra.Command{Use: "rotate", Short: "Rotate the keys of all members", Args: cobra.NoArgs,
+		Long: `Give every member a new key. The old keys are revoked, as is any certificate
+authority whose key was stored on a member. The rotation runs in the background,
+needs no restart, and waits for unreachable members.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestKeys}); err != nil {
@@ -176,7 +179,7 @@ type certificate struct {
 func certsShowCommand() *cobra.Command {
 	var path, dir string
 	var o output
-	c := &cobra.Command{Use: "show", Short: "Show whose certificate this node has, and until when", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "show", Short: "Show this node's certificate and its expiry date", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := o.check(); err != nil {
 				return err
@@ -212,7 +215,7 @@ func certsShowCommand() *cobra.Command {
 		}}
 	configFlag(c, &path)
 	o.flags(c)
-	c.Flags().StringVar(&dir, "dir", "", "the certificates to show (default: tls.dir of the configuration)")
+	c.Flags().StringVar(&dir, "dir", "", "certificate directory (default: tls.dir in agent.yaml)")
 	return c
 }
 

@@ -16,7 +16,7 @@ func configCommand() *cobra.Command {
 func configValidateCommand() *cobra.Command {
 	var path string
 	var server bool
-	c := &cobra.Command{Use: "validate", Short: "Tell all that is wrong with a configuration", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "validate", Short: "Check a configuration for errors", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
 			var cfg config.Config
 			if server {
@@ -46,13 +46,13 @@ func configValidateCommand() *cobra.Command {
 			return nil
 		}}
 	configFlag(c, &path)
-	c.Flags().BoolVar(&server, "api-server", false, "it is that of an api-server")
+	c.Flags().BoolVar(&server, "api-server", false, "validate an api-server configuration")
 	return c
 }
 
 func configShowCommand() *cobra.Command {
 	var path string
-	c := &cobra.Command{Use: "show", Short: "Print the configuration in force: file, drop-ins, environment, defaults; no secrets", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "show", Short: "Print the effective configuration, without secrets", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {

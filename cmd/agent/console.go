@@ -29,9 +29,9 @@ type console struct {
 
 // flags are those of every verb that asks the agent.
 func (k *console) flags(c *cobra.Command) {
-	c.Flags().StringVar(&k.socket, "socket", "", "the agent's control socket (default: $"+socketEnv+", or control_socket of the configuration)")
+	c.Flags().StringVar(&k.socket, "socket", "", "the agent's control socket (default: $"+socketEnv+", or control_socket in agent.yaml)")
 	configFlag(c, &k.config)
-	c.Flags().DurationVar(&k.timeout, "timeout", answerTime, "how long to wait for an answer")
+	c.Flags().DurationVar(&k.timeout, "timeout", answerTime, "how long to wait for a response")
 }
 
 // path is where the agent is asked.

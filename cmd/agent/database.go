@@ -16,7 +16,7 @@ import (
 func databaseCommand() *cobra.Command {
 	var path, slot string
 	var stop bool
-	c := &cobra.Command{Use: "database", Short: "Become a database of this node, without writes", Hidden: true, Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "database", Short: "Start this node's database read-only", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {
@@ -48,7 +48,7 @@ func databaseCommand() *cobra.Command {
 			return fmt.Errorf("start %s without writes: %w", db.Slot, err)
 		}}
 	configFlag(c, &path)
-	c.Flags().StringVar(&slot, "slot", "", "which one, where this node runs several services")
-	c.Flags().BoolVar(&stop, "stop", false, "prepare the database that runs for its stop")
+	c.Flags().StringVar(&slot, "slot", "", "service name, if this node runs several services")
+	c.Flags().BoolVar(&stop, "stop", false, "prepare the running database for shutdown")
 	return c
 }

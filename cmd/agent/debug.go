@@ -31,14 +31,16 @@ import (
 )
 
 func debugCommand() *cobra.Command {
-	return family("debug", "Collect what others need to help", bundleCommand())
+	return family("debug", "Collect diagnostic information", bundleCommand())
 }
 
 func bundleCommand() *cobra.Command {
 	var k console
 	var path string
-	c := &cobra.Command{Use: "bundle", Short: "Write a tar.gz with reports, events, logs, configuration and versions; no secrets", Args: cobra.NoArgs,
-		Long: "Write a tar.gz with reports, events, logs, configuration and versions, without secrets.\nIt works also while no agent runs, and says what is missing.",
+	c := &cobra.Command{Use: "bundle", Short: "Create a support bundle, without secrets", Args: cobra.NoArgs,
+		Long: `Write a tar.gz file with status reports, events, logs, configuration and versions.
+Secrets are removed. The command also works while the agent is down, and lists what
+it could not collect.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			b := bundle{at: time.Now()}
 			name := b.collect(c, &k)
@@ -63,7 +65,7 @@ func bundleCommand() *cobra.Command {
 			return err
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&path, "out", "", "the file to write; - is the standard output (default: a name with node and time, here)")
+	c.Flags().StringVar(&path, "out", "", "output file, or - for standard output (default: named after the node and time)")
 	return c
 }
 

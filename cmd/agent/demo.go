@@ -14,7 +14,7 @@ import (
 func demoCommand() *cobra.Command {
 	var o demo.Options
 	var stop string
-	c := &cobra.Command{Use: "demo", Short: "Show a cluster on this machine: upgrade, loss, growth, restart, a bad release", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "demo", Short: "Run a local demo of upgrades, failover, scaling and rollback", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if stop != "" {
 				return demo.Stop(stop)
@@ -25,10 +25,10 @@ func demoCommand() *cobra.Command {
 			}
 			return demo.Run(c.Context(), o)
 		}}
-	c.Flags().StringVar(&o.Engine, "engine", "demodb", "the database: demodb, redis or postgresql")
-	c.Flags().BoolVar(&o.Keep, "keep", false, "leave the cluster running, and print how to talk to it")
-	c.Flags().BoolVar(&o.Plain, "plain", false, "lines rather than a live view")
-	c.Flags().StringVar(&stop, "stop", "", "end the demo that was left running in this directory, and remove it")
+	c.Flags().StringVar(&o.Engine, "engine", "demodb", "database engine: demodb, redis or postgresql")
+	c.Flags().BoolVar(&o.Keep, "keep", false, "leave the cluster running and print how to connect to it")
+	c.Flags().BoolVar(&o.Plain, "plain", false, "print plain lines instead of a live view")
+	c.Flags().StringVar(&stop, "stop", "", "stop and remove the demo that is running in this directory")
 	return c
 }
 

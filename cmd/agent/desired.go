@@ -19,7 +19,7 @@ func desiredCommand() *cobra.Command {
 }
 
 func desiredValidateCommand() *cobra.Command {
-	return &cobra.Command{Use: "validate FILE", Short: "Tell all that is wrong with a document, signed or not (- is the standard input)", Args: cobra.ExactArgs(1),
+	return &cobra.Command{Use: "validate FILE", Short: "Check a signed or unsigned desired state (- for standard input)", Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			raw, err := readDocument(c, name)

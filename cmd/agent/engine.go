@@ -19,7 +19,7 @@ import (
 )
 
 func engineCommand() *cobra.Command {
-	return family("engine", "Try an engine of your own", engineCheckCommand())
+	return family("engine", "Test a custom engine", engineCheckCommand())
 }
 
 // check is what `engine check` is told.
@@ -32,10 +32,16 @@ type check struct {
 
 func engineCheckCommand() *cobra.Command {
 	var k check
-	c := &cobra.Command{Use: "check", Short: "Hold a program against what an engine has to do", Args: cobra.NoArgs,
-		Long: "Hold a program that drives a database (`engine: exec`) against what an engine has to do.\n\n" +
-			"It runs instances of the database on ports of loopback, with data in temporary directories, and\nkills them, too. Nothing else on this host is touched. To write and read, the program is called with\n" +
-			"`put` and `get`, with FERRYMAN_KEY and FERRYMAN_VALUE, unless --client names another one for that.\n`put` ends once a replica has the write, too; `get` prints the value, and nothing where there is none.",
+	c := &cobra.Command{Use: "check", Short: "Run the conformance tests against a custom engine", Args: cobra.NoArgs,
+		Long: `Run the conformance tests against a custom engine (engine: exec).
+
+The tests start and kill database instances on loopback ports, with data in
+temporary directories. Nothing else on this host is affected.
+
+To write and read data, the tests call the engine, or the --client program, with the
+argument "put" or "get" and the variables FERRYMAN_KEY and FERRYMAN_VALUE. "put"
+must wait until a replica has the write. "get" must print the value, or nothing if
+the key does not exist.`,
 		Example: "  ferryman engine check --exec /usr/local/lib/ferryman/engine --program /usr/bin/mydb\n" +
 			"  ferryman engine check --exec ./engine --run 'Fence|Promotes'",
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -54,15 +60,15 @@ func engineCheckCommand() *cobra.Command {
 			return k.run(c.Context(), match, c.OutOrStdout())
 		}}
 	f := c.Flags()
-	f.StringVar(&k.engine, "exec", "", "the program that is tried, as database.exec has it")
-	f.StringVar(&k.client, "client", "", "the program that writes and reads; the engine's own if not given")
-	f.StringVar(&k.program, "program", "", "the database itself, as database.program has it")
-	f.StringVar(&k.home, "home", "", "the directory of a release to run, rather than --program")
-	f.StringVar(&k.match, "run", "", "only cases whose names match this pattern")
-	f.BoolVar(&k.volatile, "volatile", false, "a database that is killed loses its data")
-	f.IntVar(&k.syncReplicas, "sync-replicas", 0, "how many replicas the database waits for before it acknowledges a write")
-	f.StringToStringVar(&k.parameters, "parameter", nil, "name=value that can be configured and is no default; may be repeated")
-	f.IntVar(&k.parallel, "parallel", 2, "how many cases run at a time")
+	f.StringVar(&k.engine, "exec", "", "engine to test, as in database.exec")
+	f.StringVar(&k.client, "client", "", "program that writes and reads test data (default: the engine)")
+	f.StringVar(&k.program, "program", "", "database executable, as in database.program")
+	f.StringVar(&k.home, "home", "", "release directory to run instead of --program")
+	f.StringVar(&k.match, "run", "", "run only the tests whose names match this pattern")
+	f.BoolVar(&k.volatile, "volatile", false, "expect the database to lose its data when killed")
+	f.IntVar(&k.syncReplicas, "sync-replicas", 0, "number of replicas that must confirm each write")
+	f.StringToStringVar(&k.parameters, "parameter", nil, "a non-default setting to test with, as name=value (repeatable)")
+	f.IntVar(&k.parallel, "parallel", 2, "number of tests to run in parallel")
 	_ = c.MarkFlagRequired("exec") // fails for a flag that there is not
 	return c
 }

@@ -12,7 +12,7 @@ import (
 
 func eventsCommand() *cobra.Command {
 	var v viewer
-	c := &cobra.Command{Use: "events", Short: "Show what happened lately, oldest first", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "events", Short: "Show recent events, oldest first", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			var shown uint64 // of a watch: up to here
 			fresh := func(r ferryman.Report) []ferryman.Event {

@@ -34,13 +34,15 @@ type meaning struct {
 // exitStatuses is the one table of them; the help topic prints it.
 func exitStatuses() []meaning {
 	return []meaning{
-		{exitOK, "it was done; for `rollout status --watch`: the rollout is complete"},
-		{exitFailed, "it was tried and failed; for `rollout status`: what the document wants was not applied, as the rollout was reverted, halted or superseded, or a node is not ready for it; with --watch also: the time was over"},
-		{exitUsage, "the command line, a configuration or a document cannot be meant; nothing was done"},
-		{exitUnreachable, "the agent, or the cluster's leader, does not answer"},
-		{exitRefused, "the cluster refused it, and says why; nothing was changed"},
-		{exitRestart, "`ferryman agent` only: whoever started the agent is to start it again"},
-		{exitStay, "`ferryman agent` only: it is to stay down, as its node left the cluster, or a person said `ferryman stop`"},
+		{exitOK, "success; for `rollout status --watch`, the rollout is complete"},
+		{exitFailed, "the operation failed; for `rollout status`, the rollout was rolled back, " +
+			"halted or superseded, a preflight check failed, or --watch timed out"},
+		{exitUsage, "the command line, configuration or desired state is invalid; nothing was done"},
+		{exitUnreachable, "the agent or the Raft leader is unreachable"},
+		{exitRefused, "the cluster refused the request; nothing was changed"},
+		{exitRestart, "`ferryman agent` only: the supervisor should restart the agent"},
+		{exitStay, "`ferryman agent` only: do not restart the agent; " +
+			"its node left the cluster or an operator ran `ferryman stop`"},
 	}
 }
 
@@ -51,7 +53,7 @@ func exitCodesTopic() *cobra.Command {
 	for _, m := range exitStatuses() {
 		fmt.Fprintf(&text, "  %2d  %s\n", m.code, m.text)
 	}
-	return &cobra.Command{Use: "exit-codes", Short: "What the exit codes mean", Long: strings.TrimRight(text.String(), "\n")}
+	return &cobra.Command{Use: "exit-codes", Short: "Exit codes and their meanings", Long: strings.TrimRight(text.String(), "\n")}
 }
 
 // exitStatus is an error that says its exit status; err may be nil where all

@@ -17,18 +17,19 @@ import (
 func failoverCommand() *cobra.Command {
 	var k console
 	r := ferryman.Request{Kind: ferryman.RequestFailover}
-	c := &cobra.Command{Use: "failover [NODE]", Short: "Replace a primary that is lost, by NODE or by the one that holds most", Args: cobra.MaximumNArgs(1),
-		Long: `Replace a primary that is lost.
+	c := &cobra.Command{Use: "failover [NODE]", Short: "Replace a failed primary with NODE or the most advanced replica", Args: cobra.MaximumNArgs(1),
+		Long: `Replace a failed primary by promoting NODE, or the most advanced replica.
 
-With failover.mode automatic the cluster does that by itself. It stops and waits for a person after several
-failovers within minutes, and when nobody that answers holds all that was promised to be kept. This verb is that
-person's word: alone it clears the first condition, and nothing is lost by it; with NODE or --primary-is-dead you
-take the loss of the second.
+With failover.mode automatic, this command is needed in two cases. After several
+failovers within minutes, run it without arguments to allow the next one. If no
+reachable replica satisfies durability or maxLagBytes, give NODE or
+--primary-is-dead to promote one anyway. That can lose committed writes.
 
-With failover.mode manual nothing in the cluster knows whether a primary that does not answer still accepts
-writes. Make sure that it does not (switch its host off, or its network), and say so with --primary-is-dead.
+With failover.mode manual, Ferryman cannot know whether an unreachable primary still
+accepts writes. To prevent split brain, power off or disconnect its host, then pass
+--primary-is-dead.
 
-A primary that is well is moved with ` + "`ferryman switchover`" + `, which loses nothing.`,
+To replace a healthy primary without data loss, use "ferryman switchover".`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				r.Node = args[0]
@@ -49,8 +50,8 @@ A primary that is well is moved with ` + "`ferryman switchover`" + `, which lose
 			})
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "why, for the others who read it")
-	c.Flags().BoolVar(&r.Dead, "primary-is-dead", false, "you made sure that the old primary accepts no writes, and will not")
+	c.Flags().StringVar(&r.Reason, "reason", "", "a reason to record in the events")
+	c.Flags().BoolVar(&r.Dead, "primary-is-dead", false, "confirm that the old primary is down and will stay down")
 	return c
 }
 

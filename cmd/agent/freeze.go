@@ -7,7 +7,7 @@ import (
 )
 
 func freezeCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestFreeze, use: "freeze", short: "Let nothing be changed: no rollout, no switchover, no repair", lasts: true,
+	return wish{kind: ferryman.RequestFreeze, use: "freeze", short: "Suspend rollouts, switchovers and repairs", lasts: true,
 		said: "the cluster is frozen: nothing is repaired either; `ferryman unfreeze` ends it"}.command()
 }
 

@@ -27,23 +27,24 @@ type importer struct {
 
 func importCommand() *cobra.Command {
 	var i importer
-	c := &cobra.Command{Use: "import PATRONI.YML", Short: "Write what this node needs in the place of its Patroni configuration", Args: cobra.ExactArgs(1),
-		Long: "Write what this node needs in the place of its Patroni configuration: agent.yaml, the cluster's desired state, this host's\n" +
-			"settings of PostgreSQL, and the database's password in a file of its own. It says what becomes of each key that has no\n" +
-			"counterpart. Nothing else on the host is changed, and Patroni is not asked.",
+	c := &cobra.Command{Use: "import PATRONI.YML", Short: "Convert a Patroni configuration", Args: cobra.ExactArgs(1),
+		Long: `Convert this node's Patroni configuration into agent.yaml, the desired state, this
+host's PostgreSQL settings and a password file. Keys that have no equivalent are
+listed with an explanation. The command does not contact Patroni and changes nothing
+else on the host.`,
 		Example: "  patronictl -c /etc/patroni/patroni.yml show-config > dcs.yml\n" +
 			"  ferryman import /etc/patroni/patroni.yml --dcs dcs.yml --nodes 3 --print\n" +
 			"  ferryman import /etc/patroni/patroni.yml --dcs dcs.yml --nodes 3 --out /etc/ferryman --force",
 		RunE: func(c *cobra.Command, args []string) error { return i.run(c, args[0]) }}
 	f := c.Flags()
-	f.StringVar(&i.live, "dcs", "", "what `patronictl show-config` prints: the settings that all nodes share")
-	f.StringVar(&i.env, "env", "", "a file with the PATRONI_ variables that the node is started with")
+	f.StringVar(&i.live, "dcs", "", "a `file` with the output of patronictl show-config")
+	f.StringVar(&i.env, "env", "", "a `file` with the node's PATRONI_ environment variables")
 	f.StringVar(&i.members, "members", "", "a `file` with the output of patronictl list -f json, for every node's tags")
 	f.StringVar(&i.role, "role", "ferryman", "the database role for agents and replicas; name Patroni's superuser to keep using it")
-	f.IntVar(&i.nodes, "nodes", 0, "how many nodes of the cluster have a database")
-	f.StringVar(&i.out, "out", ".", "the directory that the files are written to, and stay in: they name each other")
-	f.BoolVar(&i.print, "print", false, "show the files, but for the password, and write nothing")
-	f.BoolVar(&i.force, "force", false, "overwrite files")
+	f.IntVar(&i.nodes, "nodes", 0, "number of database nodes in the cluster")
+	f.StringVar(&i.out, "out", ".", "final directory of the files, which refer to each other by path")
+	f.BoolVar(&i.print, "print", false, "print the files, except the password, instead of writing them")
+	f.BoolVar(&i.force, "force", false, "overwrite existing files")
 	return c
 }
 

@@ -27,9 +27,12 @@ const certificateLife = 365 * 24 * time.Hour
 func initCommand() *cobra.Command {
 	var path string
 	c := &cobra.Command{Use: "init CLUSTER", Short: "Make this host the first node of a new cluster", Args: cobra.ExactArgs(1),
-		Long: "Make this host the first node of a new cluster: its certificate authority, this node's certificate,\n" +
-			"and the permission to found the cluster, which the agent uses once, at its first start.\n" +
-			"CLUSTER is a name for people; the cluster's id is the name and 8 random digits.",
+		Long: `Make this host the first node of a new cluster. The command creates the certificate
+authority and this node's certificate. The agent bootstraps the cluster when it
+first starts.
+
+CLUSTER is the cluster name. The cluster ID is that name followed by 8 random
+digits.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {

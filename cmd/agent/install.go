@@ -16,7 +16,7 @@ import (
 // installCommand is what ferryman-install@.service runs, as root.
 func installCommand() *cobra.Command {
 	var instance string
-	c := &cobra.Command{Use: "install", Short: "Carry out what an agent asks of root: stage or switch a package", Hidden: true, Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "install", Short: "Download or install a package as root for the agent", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 {
 				return errors.New("install: it installs packages, and is run by ferryman-install@.service alone")
@@ -28,7 +28,7 @@ func installCommand() *cobra.Command {
 			}
 			return nil
 		}}
-	c.Flags().StringVar(&instance, "instance", "", "what is asked for: the instance of the unit")
+	c.Flags().StringVar(&instance, "instance", "", "systemd unit instance that identifies the request")
 	_ = c.MarkFlagRequired("instance") // it is there
 	return c
 }

@@ -26,10 +26,14 @@ import (
 func joinCommand() *cobra.Command {
 	var path, tokenFile string
 	var timeout time.Duration
-	c := &cobra.Command{Use: "join", Short: "Give this node a certificate with a join token, so that its agent can join",
-		Long: "Give this node a certificate with a join token (`ferryman certs token` on a node of the cluster makes one).\n" +
-			"The token is read from --token-file or from the standard input. Where the configuration has join_token_file,\n" +
-			"it is put there and the agent uses it at its start; otherwise the nodes of `join`, and those that the\napi-server lists, are asked at once.",
+	c := &cobra.Command{Use: "join", Short: "Join this node to a cluster with a token",
+		Long: `Obtain a certificate for this node, so that its agent can join the cluster. Create a
+token with "ferryman certs token" on a member, and pass it on standard input or with
+--token-file.
+
+If agent.yaml sets join_token_file, the token is saved there and the agent uses it
+at startup. Otherwise the command contacts the nodes listed under "join" and those
+known to the api-server.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return usage("join takes no argument: a token on a command line can be read by every user of this host (ps) and stays in the shell's history; give it with --token-file, or on the standard input")
@@ -78,8 +82,8 @@ func joinCommand() *cobra.Command {
 			return nil
 		}}
 	configFlag(c, &path)
-	c.Flags().StringVar(&tokenFile, "token-file", "", "the file that holds the join token (default: the standard input)")
-	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to ask the cluster")
+	c.Flags().StringVar(&tokenFile, "token-file", "", "file that contains the join token (default: standard input)")
+	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to keep trying to reach the cluster")
 	return c
 }
 

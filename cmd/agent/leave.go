@@ -17,10 +17,14 @@ func leaveCommand() *cobra.Command {
 	var k console
 	var sure bool
 	r := ferryman.Request{Kind: ferryman.RequestLeave}
-	c := &cobra.Command{Use: "leave NODE", Short: "Take a node out of the cluster for good", Args: cobra.MaximumNArgs(1),
-		Long: "Take a node out of the cluster for good: its database is drained and stopped, its agent ends.\nIts data stay on its disk. A node that is only to be away for a while is stopped, not told to leave.\n" +
-			"With --revoke it is thrown out: nobody listens to it again, whatever is on its disk. That is for a host that was\n" +
-			"stolen or broken into, also if it left before; it then knows the database's passwords, so change those next.",
+	c := &cobra.Command{Use: "leave NODE", Short: "Remove a node from the cluster permanently", Args: cobra.MaximumNArgs(1),
+		Long: `Remove a node from the cluster permanently. Its database is drained and stopped, and
+its agent exits. The data stay on its disk. For temporary maintenance, use
+"ferryman stop" instead.
+
+Use --revoke for a stolen or compromised host, even if it has already left. The
+cluster then rejects all of its keys. Change the database passwords afterwards,
+because the host knows them.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			var costs string
 			err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
@@ -61,9 +65,9 @@ func leaveCommand() *cobra.Command {
 			})
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "why, for the others who read it")
-	c.Flags().BoolVar(&r.Revoke, "revoke", false, "throw it out: its certificate, its keys and open join tokens admit nobody any more")
-	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask, whatever it costs")
+	c.Flags().StringVar(&r.Reason, "reason", "", "a reason to record in the events")
+	c.Flags().BoolVar(&r.Revoke, "revoke", false, "also revoke the node's certificate and keys, and unused join tokens")
+	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask for confirmation, even after a warning")
 	return c
 }
 

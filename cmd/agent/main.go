@@ -63,7 +63,7 @@ const (
 )
 
 func newRoot() *cobra.Command {
-	root := family("ferryman", "Carry a database cluster on plain hosts across versions, losses and changes of size")
+	root := family("ferryman", "Manage failover, rolling upgrades and scaling of a database cluster")
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		if ours, ok := patronictlFlags[c.Name()+strings.TrimPrefix(err.Error(), "unknown flag:")]; ok {
@@ -78,10 +78,10 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	add(groupWatch, "See what happens:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(), eventsCommand(), debugCommand())
-	add(groupChange, "Ask for something:", switchoverCommand(), failoverCommand(), restartCommand(), reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(), adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
-	add(groupSetUp, "Set up:", setupCommand(), initCommand(), joinCommand(), certsCommand(), configCommand(), desiredCommand(), importCommand(), engineCommand())
-	add(groupRun, "Run:", agentCommand(), apiServerCommand(), demoCommand())
+	add(groupWatch, "Monitoring:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(), eventsCommand(), debugCommand())
+	add(groupChange, "Operations:", switchoverCommand(), failoverCommand(), restartCommand(), reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(), adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
+	add(groupSetUp, "Setup:", setupCommand(), initCommand(), joinCommand(), certsCommand(), configCommand(), desiredCommand(), importCommand(), engineCommand())
+	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())
 	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(), installCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
 	root.AddCommand(patronictlCommands()...)
 	return root

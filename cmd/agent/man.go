@@ -10,7 +10,7 @@ import (
 
 // manCommand prints ferryman(1), for packages.
 func manCommand() *cobra.Command {
-	return &cobra.Command{Use: "man", Short: "Print the manual page of the command line", Hidden: true, Args: cobra.NoArgs,
+	return &cobra.Command{Use: "man", Short: "Print the man page", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error { return writeMan(c.OutOrStdout(), c.Root()) }}
 }
 
@@ -18,8 +18,8 @@ func manCommand() *cobra.Command {
 func writeMan(w io.Writer, root *cobra.Command) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, ".TH FERRYMAN 1 \"\" \"Ferryman\"\n.SH NAME\nferryman \\- %s\n", roff(strings.ToLower(root.Short[:1])+root.Short[1:]))
-	fmt.Fprintf(&b, ".SH SYNOPSIS\n.B ferryman\n.I verb\n[\\fIarguments\\fR] [\\fIflags\\fR]\n")
-	fmt.Fprintf(&b, ".SH DESCRIPTION\nOne program is the agent beside a database node, the reference api-server, and the verbs by which a person talks to a cluster.\n")
+	fmt.Fprintf(&b, ".SH SYNOPSIS\n.B ferryman\n.I command\n[\\fIarguments\\fR] [\\fIflags\\fR]\n")
+	fmt.Fprintf(&b, ".SH DESCRIPTION\nThe ferryman program contains the agent, the reference api-server and the administration commands.\n")
 	for _, g := range root.Groups() {
 		fmt.Fprintf(&b, ".SH %s\n", roff(strings.ToUpper(strings.TrimSuffix(g.Title, ":"))))
 		for _, c := range root.Commands() {
@@ -32,7 +32,7 @@ func writeMan(w io.Writer, root *cobra.Command) error {
 	for _, m := range exitStatuses() {
 		fmt.Fprintf(&b, ".TP\n%d\n%s\n", m.code, roff(m.text))
 	}
-	fmt.Fprintf(&b, ".SH ENVIRONMENT\n.TP\n.B %s\nThe agent's control socket, for the verbs that ask it.\n.TP\n.B NO_COLOR\nNo colours.\n", socketEnv)
+	fmt.Fprintf(&b, ".SH ENVIRONMENT\n.TP\n.B %s\nPath of the agent's control socket.\n.TP\n.B NO_COLOR\nDisables coloured output.\n", socketEnv)
 	fmt.Fprintf(&b, ".SH SEE ALSO\n.BR ferryman\\-agent.yaml (5),\n.BR ferryman\\-service (8)\n")
 	_, err := io.WriteString(w, b.String())
 	return err

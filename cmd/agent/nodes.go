@@ -9,7 +9,7 @@ import (
 
 func nodesCommand() *cobra.Command {
 	var v viewer
-	c := &cobra.Command{Use: "nodes", Short: "Show every node: agent, database, role, lag", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "nodes", Short: "List nodes with their health, role and replication lag", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return v.show(c, page{table: render.Nodes, data: nodesData})
 		}}

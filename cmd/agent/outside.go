@@ -19,9 +19,9 @@ import (
 type outside struct{ url, tokenFile, caFile string }
 
 func (o *outside) flags(c *cobra.Command) {
-	c.Flags().StringVar(&o.url, "api-server", "", "show what the leader last reported to the api-server at this URL")
-	c.Flags().StringVar(&o.tokenFile, "token-file", "", "the file with the bearer token for --api-server")
-	c.Flags().StringVar(&o.caFile, "ca-file", "", "the authorities that its certificate must lead to (default: those that this host trusts)")
+	c.Flags().StringVar(&o.url, "api-server", "", "show the leader's last report to the api-server at this URL")
+	c.Flags().StringVar(&o.tokenFile, "token-file", "", "file that contains the bearer token for --api-server")
+	c.Flags().StringVar(&o.caFile, "ca-file", "", "CA certificates for --api-server (default: the system trust store)")
 }
 
 // asked tells whether any of the flags was given.

@@ -16,7 +16,7 @@ import (
 func pauseCommand() *cobra.Command {
 	var k console
 	r := ferryman.Request{Kind: ferryman.RequestUnmanage}
-	c := &cobra.Command{Use: "pause", Short: "Leave the databases alone, for manual work", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "pause", Short: "Stop managing the databases, for manual maintenance", Args: cobra.NoArgs,
 		Long: `Stop managing the databases until ` + "`ferryman resume`" + `: no failover, fencing, repair, rollout
 or upkeep. The databases keep running and the agents can be stopped.
 

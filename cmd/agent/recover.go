@@ -21,15 +21,18 @@ import (
 func recoverCommand() *cobra.Command {
 	var path, from string
 	var sure bool
-	c := &cobra.Command{Use: "recover", Short: "Go on with this host alone, when most of the voters are gone for good", Args: cobra.NoArgs,
-		Long: `Go on with this host alone, when the disks of most of the voters are gone for good.
+	c := &cobra.Command{Use: "recover", Short: "Rebuild the cluster from this host after permanent loss of quorum", Args: cobra.NoArgs,
+		Long: `Rebuild the cluster from this host after a majority of the voters is permanently
+lost.
 
-Stop the agent here first. Without --yes this says what the host has and what may be lost, and changes nothing.
-With it, or when you agree at the terminal, the agent's state is copied, and this host becomes the whole cluster:
-the other members count as lost, and come back, or are replaced, as new nodes.
+Stop the agent on this host first. The command shows the state that this host has
+and what may be lost. Nothing changes unless you confirm or pass --yes. The state is
+then backed up and this host becomes the only member. The other hosts must join as
+new nodes. The database is not modified.
 
-Do it on one host only. Of several that are left, take the one that has most: run this on each, and compare the
-term first, then the entry. The database is not touched.`,
+Recover on one host only. If several survive, run the command on each without
+confirming, and choose the host with the highest Raft term, then the highest log
+entry.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {
@@ -80,8 +83,8 @@ term first, then the entry. The database is not touched.`,
 			return nil
 		}}
 	configFlag(c, &path)
-	c.Flags().StringVar(&from, "from", "", "a file of `ferryman backup`, for a host that has nothing of the agent's state any more")
-	c.Flags().BoolVarP(&sure, "yes", "y", false, "do it, and do not ask")
+	c.Flags().StringVar(&from, "from", "", "restore a `file` written by ferryman backup, if this host has no state")
+	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask for confirmation")
 	return c
 }
 

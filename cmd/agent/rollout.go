@@ -13,17 +13,17 @@ import (
 )
 
 func rolloutCommand() *cobra.Command {
-	return family("rollout", "Follow and steer the rollout of the desired state",
+	return family("rollout", "Monitor and control rollouts",
 		rolloutStatusCommand(),
-		wish{kind: ferryman.RequestPause, use: "pause", short: "Begin no more nodes until resumed; repairs go on", lasts: true,
+		wish{kind: ferryman.RequestPause, use: "pause", short: "Pause the rollout before the next node; repairs continue", lasts: true,
 			said: "the rollout is paused; `ferryman rollout resume` ends it"}.command(),
-		wish{kind: ferryman.RequestResume, use: "resume", short: "End a pause",
+		wish{kind: ferryman.RequestResume, use: "resume", short: "Resume a paused rollout",
 			said: "the rollout goes on"}.command(),
-		wish{kind: ferryman.RequestContinue, use: "continue", short: "Go on past the canary, finalize, or try again after a halt",
+		wish{kind: ferryman.RequestContinue, use: "continue", short: "Skip the canary's bake time, finalize, or retry after a halt",
 			said: "the rollout goes on; `ferryman rollout status --watch` follows it"}.command(),
-		wish{kind: ferryman.RequestAbort, use: "abort", short: "Carry what is open back to the last complete version",
+		wish{kind: ferryman.RequestAbort, use: "abort", short: "Abort the rollout and roll back to the last fully deployed version",
 			said: "the rollout is being carried back; `ferryman rollout status --watch` follows it"}.command(),
-		wish{kind: ferryman.RequestUndo, use: "undo", short: "Go back from the last complete version to the one before; it is quarantined",
+		wish{kind: ferryman.RequestUndo, use: "undo", short: "Roll back the last completed rollout and quarantine its release",
 			said: "the last rollout is being undone; `ferryman rollout status --watch` follows it"}.command(),
 		historyCommand(),
 		wish{kind: ferryman.RequestLift, use: "lift RELEASE", short: "Take a release, such as redis/7.0.15, out of quarantine", args: cobra.ExactArgs(1),
@@ -35,10 +35,14 @@ func rolloutCommand() *cobra.Command {
 func rolloutStatusCommand() *cobra.Command {
 	var v viewer
 	var w watched
-	c := &cobra.Command{Use: "status", Short: "Show how far the rollout is; with --watch until it ended", Args: cobra.NoArgs,
-		Long: "Show how far the rollout is, what it does now, and why it waits.\n\n" +
-			"With --watch it ends with the rollout: with success when it is complete, with exit code 1\nwhen it was reverted or superseded, or stands still.\n\n" +
-			"Right after a document was published its rollout has not begun, and the one before is over.\n--generation waits for that of the document which was published, and ends as it does.",
+	c := &cobra.Command{Use: "status", Short: "Show the progress of the rollout", Args: cobra.NoArgs,
+		Long: `Show the progress of the rollout, its current step, and what it is waiting for.
+
+With --watch, the command exits with 0 when the rollout completes, and with 1 if it
+is rolled back, superseded or halted.
+
+Just after you publish a desired state, the latest rollout is still the previous
+one. Use --generation to wait for the new rollout and its result.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("generation") && w.generation == 0 {
 				return usage("--generation: must be at least 1, as the document has it")
@@ -47,13 +51,13 @@ func rolloutStatusCommand() *cobra.Command {
 			return v.show(c, page{table: render.Rollout, data: rolloutData, done: w.done})
 		}}
 	v.flags(c, true)
-	c.Flags().Uint64Var(&w.generation, "generation", 0, "watch the rollout of this generation, also before it begins")
+	c.Flags().Uint64Var(&w.generation, "generation", 0, "watch the rollout of this generation, waiting for it to begin")
 	return c
 }
 
 func historyCommand() *cobra.Command {
 	var v viewer
-	c := &cobra.Command{Use: "history", Short: "Show the rollouts that ended, newest first", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "history", Short: "List finished rollouts, newest first", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return v.show(c, page{table: render.History, data: func(r ferryman.Report) any {
 				return append([]ferryman.Rollout{}, render.Ended(r.State)...)

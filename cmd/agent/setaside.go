@@ -18,7 +18,7 @@ import (
 func setAsideCommand() *cobra.Command {
 	var k console
 	var o output
-	c := &cobra.Command{Use: "set-aside", Short: "List old data that were set aside on this host, or remove them", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "set-aside", Short: "List or remove preserved data directories on this host", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := o.check(); err != nil {
 				return err
@@ -46,8 +46,9 @@ func setAsideCommand() *cobra.Command {
 func setAsideRemoveCommand() *cobra.Command {
 	var k console
 	var older time.Duration
-	c := &cobra.Command{Use: "remove [PATH...]", Short: "Remove old data that were set aside on this host, for good",
-		Long: "Remove old data that were set aside on this host, for good: those that are named, or all that are older than a time.\n`ferryman set-aside` lists them.",
+	c := &cobra.Command{Use: "remove [PATH...]", Short: "Permanently delete preserved data directories",
+		Long: `Permanently delete preserved data directories on this host, selected by path or by
+age. "ferryman set-aside" lists them.`,
 		RunE: func(c *cobra.Command, paths []string) error {
 			byAge := c.Flags().Changed("older-than")
 			if byAge == (len(paths) > 0) || older < 0 {
@@ -78,7 +79,7 @@ func setAsideRemoveCommand() *cobra.Command {
 			})
 		}}
 	k.flags(c)
-	c.Flags().DurationVar(&older, "older-than", 0, "all that were set aside longer ago than this")
+	c.Flags().DurationVar(&older, "older-than", 0, "delete all data preserved for longer than this")
 	return c
 }
 

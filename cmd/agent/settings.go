@@ -27,7 +27,7 @@ func environment() []string {
 
 // configFlag lets a verb read the agent's configuration.
 func configFlag(c *cobra.Command, path *string) {
-	c.Flags().StringVar(path, "config", defaultConfig, "the agent's configuration")
+	c.Flags().StringVar(path, "config", defaultConfig, "path of the agent configuration")
 }
 
 // loadConfig reads the agent's configuration as the agent does.

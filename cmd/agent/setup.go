@@ -19,10 +19,14 @@ import (
 func setupCommand() *cobra.Command {
 	var path, root string
 	var remove bool
-	c := &cobra.Command{Use: "setup", Short: "Make this host fit for its agent: units, users, and what the agent may do (as root)", Args: cobra.NoArgs,
-		Long: "Make this host fit for its agent. Where systemd runs the database (database.supervisor), a drop-in keeps the database's unit\n" +
-			"from coming up with writes, agent and guard run as the database's user, and a polkit rule allows the agent that unit.\n" +
-			"It says what it writes, and changes nothing the second time. Nothing is started or stopped.",
+	c := &cobra.Command{Use: "setup", Short: "Configure units, users and permissions for the agent (as root)", Args: cobra.NoArgs,
+		Long: `Prepare this host for the agent. With database.supervisor systemd, the command
+installs a drop-in that starts the database read-only, makes the agent and the guard
+(the fencing watchdog) run as the database user, and adds a polkit rule that lets
+the agent manage the database unit.
+
+The command lists the files that it writes and is safe to repeat. It starts and
+stops nothing.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 && root == "" {
 				return errors.New("setup: it writes below /etc: run it as root (sudo ferryman setup)")
@@ -64,8 +68,8 @@ func setupCommand() *cobra.Command {
 			return nil
 		}}
 	configFlag(c, &path)
-	c.Flags().BoolVar(&remove, "remove", false, "undo it: the database's unit is again as its own package made it")
-	c.Flags().StringVar(&root, "root", "", "write below this directory, for a host that does not run (an image)")
+	c.Flags().BoolVar(&remove, "remove", false, "undo the setup and restore the original database unit")
+	c.Flags().StringVar(&root, "root", "", "write under this root directory, for example to build an image")
 	return c
 }
 

@@ -16,8 +16,10 @@ import (
 
 func desiredKeygenCommand() *cobra.Command {
 	out := "desired.key"
-	c := &cobra.Command{Use: "keygen", Short: "Make a key that signs documents, and print its id", Args: cobra.NoArgs,
-		Long: "Make a key that signs documents, and print its id.\nThe private key goes where documents are released, and to no node; the public one, in a file\nof the same name that ends in .pub, to every node (source.trusted_keys).",
+	c := &cobra.Command{Use: "keygen", Short: "Generate a signing key pair", Args: cobra.NoArgs,
+		Long: `Generate a key pair for signing the desired state, and print the key ID. Keep the
+private key where you publish the desired state, never on a node. Copy the public
+key, whose file name ends in .pub, to every node and list it in source.trusted_keys.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if out == "" {
 				return usage("--out: must name a file")
@@ -48,7 +50,7 @@ func desiredKeygenCommand() *cobra.Command {
 			_, err = fmt.Fprintln(c.OutOrStdout(), key.Public().ID)
 			return err
 		}}
-	c.Flags().StringVar(&out, "out", out, "the file of the private key")
+	c.Flags().StringVar(&out, "out", out, "output file for the private key")
 	return c
 }
 
@@ -68,8 +70,10 @@ func writeNew(path string, content []byte, mode fs.FileMode) error {
 
 func desiredSignCommand() *cobra.Command {
 	var paths []string
-	c := &cobra.Command{Use: "sign --key FILE DOCUMENT", Short: "Print a document in an envelope that carries a signature (- is the standard input)", Args: cobra.ExactArgs(1),
-		Long: "Print a document in an envelope that carries a signature: that is what the api-server then serves.\nOne that is in an envelope already gets one signature more, or a new one in the place of the same key's.",
+	c := &cobra.Command{Use: "sign --key FILE DOCUMENT", Short: "Sign a desired state", Args: cobra.ExactArgs(1),
+		Long: `Sign a desired state and print the signed envelope for the api-server to serve. If
+the input is already signed, the new signature is added, replacing any earlier one
+by the same key. Use - to read standard input.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			if len(paths) == 0 {
@@ -114,15 +118,17 @@ func desiredSignCommand() *cobra.Command {
 			_, err = fmt.Fprintf(c.OutOrStdout(), "%s\n", signed)
 			return err
 		}}
-	c.Flags().StringArrayVar(&paths, "key", nil, "the file of a private key; may be given again")
+	c.Flags().StringArrayVar(&paths, "key", nil, "private key file (repeatable)")
 	return c
 }
 
 func desiredVerifyCommand() *cobra.Command {
 	var paths []string
 	var need int
-	c := &cobra.Command{Use: "verify --keys FILE ENVELOPE", Short: "Print the document in an envelope if trusted keys signed it (- is the standard input)", Args: cobra.ExactArgs(1),
-		Long: "Print the document in an envelope, as it was signed, if enough trusted keys signed it.\nWhether it may follow the one in force is for the cluster to judge.",
+	c := &cobra.Command{Use: "verify --keys FILE ENVELOPE", Short: "Verify a signed desired state and print it", Args: cobra.ExactArgs(1),
+		Long: `Verify that enough trusted keys signed an envelope, and print the desired state in
+it. The command does not check whether the cluster would accept that state. Use - to
+read standard input.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			if len(paths) == 0 {
@@ -154,7 +160,7 @@ func desiredVerifyCommand() *cobra.Command {
 			_, err = c.OutOrStdout().Write(e.Payload)
 			return err
 		}}
-	c.Flags().StringArrayVar(&paths, "keys", nil, "a file with a public key, or a directory of them (*.pub); may be given again")
-	c.Flags().IntVar(&need, "signatures", 1, "by how many of the keys it must be signed")
+	c.Flags().StringArrayVar(&paths, "keys", nil, "public key file, or directory of *.pub files (repeatable)")
+	c.Flags().IntVar(&need, "signatures", 1, "number of signatures required")
 	return c
 }

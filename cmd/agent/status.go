@@ -16,8 +16,12 @@ import (
 func statusCommand() *cobra.Command {
 	var v viewer
 	var o outside
-	c := &cobra.Command{Use: "status", Short: "Show who is who, what happens, and why it waits", Args: cobra.NoArgs,
-		Long: "Show who is who, what happens, and why it waits: as the leader says it by way of the agent of this host, or,\nwith --api-server, as it last reported it there. That works from anywhere, and reaches no host of the cluster.",
+	c := &cobra.Command{Use: "status", Short: "Show cluster health and operations in progress", Args: cobra.NoArgs,
+		Long: `Show the role and health of each node, the operations in progress, and what they are
+waiting for. The report comes from the Raft leader through the local agent.
+
+With --api-server, show the leader's last report to that server. This needs no
+access to the nodes.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if o.asked(c) {
 				return o.show(c, &v)

@@ -17,8 +17,12 @@ func stopCommand() *cobra.Command {
 	var r rpc.StopRequest
 	var away time.Duration
 	var yes bool
-	c := &cobra.Command{Use: "stop", Short: "Stop the agent of this host for a while", Args: cobra.NoArgs,
-		Long: "Stop the agent of this host, as SIGTERM does, with a time of your own: the node stays a member, and is not replaced\nbefore it is over. The database keeps running. Without --for the time is `maintenance` of the configuration,\nand a node with leave_on_terminate leaves for good.",
+	c := &cobra.Command{Use: "stop", Short: "Stop the agent on this host for maintenance", Args: cobra.NoArgs,
+		Long: `Stop the agent on this host for maintenance. The database keeps running. The node
+remains a member and is not replaced until the period given with --for has passed.
+
+Without --for, the command acts like SIGTERM: the period is "maintenance" in
+agent.yaml, and a node with leave_on_terminate leaves the cluster permanently.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("for") && away <= 0 {
 				return usage("--for %s: must be more than 0", away)
@@ -37,8 +41,8 @@ func stopCommand() *cobra.Command {
 			return nil
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "why, for the others who read it")
-	c.Flags().DurationVar(&away, "for", 0, "how long the node may be away before it counts as dead")
+	c.Flags().StringVar(&r.Reason, "reason", "", "a reason to record in the events")
+	c.Flags().DurationVar(&away, "for", 0, "how long the node may be down before it is considered dead")
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask before breaking the quorum")
 	return c
 }

@@ -26,7 +26,7 @@ type invitation struct {
 func certsTokensCommand() *cobra.Command {
 	var k console
 	var o output
-	c := &cobra.Command{Use: "tokens", Short: "List the join tokens that can still be used, or take them back", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "tokens", Short: "List or revoke unused join tokens", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := o.check(); err != nil {
 				return err
@@ -72,7 +72,7 @@ func invitations(s ferryman.State, now time.Time) []invitation {
 
 func certsTokensRevokeCommand() *cobra.Command {
 	var k console
-	c := &cobra.Command{Use: "revoke TOKEN...", Short: "Take join tokens back, by their ids: they admit nobody any more", Args: cobra.MinimumNArgs(1),
+	c := &cobra.Command{Use: "revoke TOKEN...", Short: "Revoke join tokens by ID", Args: cobra.MinimumNArgs(1),
 		RunE: func(c *cobra.Command, ids []string) error {
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				for _, id := range ids {

@@ -40,7 +40,7 @@ func (v *viewer) flags(c *cobra.Command, watchable bool) {
 	v.console.flags(c)
 	v.output.flags(c)
 	if watchable {
-		c.Flags().BoolVarP(&v.watch, "watch", "w", false, "go on showing it; --timeout then bounds the whole")
+		c.Flags().BoolVarP(&v.watch, "watch", "w", false, "keep updating the output; --timeout then limits the total time")
 	}
 }
 

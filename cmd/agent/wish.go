@@ -63,12 +63,12 @@ func (w wish) command() *cobra.Command {
 		c.Args = w.args
 	}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "why, for the others who read it")
+	c.Flags().StringVar(&r.Reason, "reason", "", "a reason to record in the events")
 	if w.dry != nil {
-		c.Flags().BoolVar(&dry, "dry-run", false, "say what would be done, and change nothing")
+		c.Flags().BoolVar(&dry, "dry-run", false, "show what would be done without changing anything")
 	}
 	if w.lasts {
-		c.Flags().DurationVar(&lasts, "for", 0, "end it by itself after so long")
+		c.Flags().DurationVar(&lasts, "for", 0, "expire automatically after this time")
 	}
 	return c
 }

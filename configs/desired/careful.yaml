@@ -1,6 +1,6 @@
-# A rollout that leaves little to chance: two nodes are watched for an hour, the
-# others follow only at night, nothing goes back by itself, and a person has the
-# last word with `ferryman rollout continue`.
+# A cautious rollout: two canaries are observed for an hour, nodes are updated only on
+# weekend nights, a failure halts the rollout instead of rolling it back, and an operator
+# finalizes it with `ferryman rollout continue`.
 generation: 12
 nodes: 5
 database:

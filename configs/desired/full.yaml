@@ -1,105 +1,128 @@
-# Every key that a desired state can have. All but nodes may be left out; what
-# is then done is the value shown, unless a remark says otherwise.
+# Every key of the desired state. Only nodes is required. The values are examples;
+# docs/reference/desired-state.md lists the defaults.
 
-# The cluster that this is meant for; without it, any.
+# Name of the cluster. If unset, any cluster accepts this desired state.
 cluster: orders
-# Grows with each change. Without it, every change of the content counts.
+# Increase this number with each change. If unset, every change of the content is applied.
 generation: 7
-# A document is not accepted after this time; one that was accepted stays in force.
+# The desired state is rejected after this time. If already accepted, it stays active.
 expires: 2036-01-01T00:00:00Z
 
-# How many nodes with a database: 1 to 1000. To go below half of what there is,
-# confirmShrink repeats the number.
+# Number of database nodes, from 1 to 1000. Required.
 nodes: 3
+# Must equal nodes to shrink the cluster to less than half its size.
 #confirmShrink: 1
 
+# The managed database.
 database:
+  # Database engine, as in agent.yaml.
   engine: redis
-  # In quotes: without them 8.10 is the number 8.1. Raising it is the upgrade.
+  # Changing the version starts a rolling upgrade. Quote it: YAML reads 8.10 as 8.1.
   version: "8.10"
-  # Raising it is a rolling restart.
+  # Increasing this number starts a rolling restart.
   restartGeneration: 5
-  # Values are text, whatever they look like.
+  # Database settings by name. All values are treated as text.
   parameters:
     maxmemory: 2gb
-  # PostgreSQL: who may log in, as lines of pg_hba.conf. Without it, each host's own file says it.
+  # PostgreSQL: lines of pg_hba.conf. If unset, each host's own file applies.
   #access: ["local all all peer", "host all all 10.0.0.0/8 scram-sha-256"]
+  # What happens when the primary fails.
   failover:
-    # automatic: a lost primary is replaced within about leaseTTL and a second; one that
-    # loses touch with the cluster accepts no writes. It takes three votes. Without it,
-    # manual: a lost primary is replaced by nobody but a person.
+    # With automatic, a failed primary is replaced in about leaseTTL plus one second, and
+    # a partitioned primary is fenced; this requires three voters. With manual, an
+    # operator must run `ferryman failover`. The default is automatic only if there are
+    # several nodes and neither generation nor database is set.
     mode: automatic
-    # How long a primary may write without hearing of the cluster: 1s to 60s. Shorter is
-    # sooner, and forgives less of a slow network or disk.
+    # How long the primary may accept writes without contact with the cluster, from 1s to
+    # 60s. A shorter lease fails over sooner but tolerates less network and disk latency.
     leaseTTL: 5s
-    # How far behind a replica may be that is promoted, when replication is asynchronous.
+    # Maximum replication lag of a failover candidate under asynchronous replication.
     maxLagBytes: 1MiB
-  # PostgreSQL: what becomes of writes while fewer replicas are there than syncReplicas.
-  # required: they wait, and nothing that was acknowledged is lost with the primary.
-  # preferred: they go on, and status says so. local: no write waits for a replica.
-  # Without it, the database's own parameters say it.
+  # PostgreSQL: with required, commits wait for syncReplicas replicas, so a failover loses
+  # no acknowledged write. With preferred, commits continue with a warning if too few
+  # replicas are available. With local, commits never wait. If unset, the database's own
+  # settings apply.
   #durability: required
-  # How many replicas are to hold a write before it is acknowledged; 1 without it.
+  # Number of replicas that must confirm each commit. Defaults to 1 with durability
+  # required or preferred.
   #syncReplicas: 1
-  # Engines with several kinds of service say here how many of each there are.
+  # Services by tier, for engines that have several kinds of service.
   #roles:
-  #  data: {count: 4}
+    #data:
+      # Number of services in this tier.
+      #count: 4
 
-# The agents themselves.
+# The Ferryman agents.
 agent:
-  # Raising it has them upgrade themselves, one after the other, before the database is.
-  # Without it, each is what its host has installed.
+  # Changing the version upgrades the agents one at a time, before the database. If unset,
+  # each host runs its installed version.
   version: 0.2.0
-  # Raising it restarts them, one after the other.
+  # Increasing this number restarts the agents one at a time.
   restartGeneration: 0
 
-# How each version is installed: an archive (tar.gz or tar.zst), or a package of the
-# host (package.yaml beside this has one). What a key stands for never changes. Versions that the
-# cluster may go back to stay listed.
+# How to install each version, keyed by ENGINE/VERSION (ferryman/VERSION for the agent).
+# Set either archive or package. An entry cannot be changed once accepted. Keep the
+# versions that a rollback may need.
 releases:
   redis/8.9:
+    # A release tarball (tar.gz or tar.zst).
     archive:
-      url: https://artefacts.example.com/redis-8.9.tar.gz # or http://, or file:///
+      # Location of the tarball: an https, http or file URL.
+      url: https://artefacts.example.com/redis-8.9.tar.gz
+      # SHA-256 digest of the tarball, in hexadecimal.
       sha256: 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08
-      size: 1843200 # bytes
+      # Size of the tarball in bytes.
+      size: 1843200
+    # A package from the host's repositories; see the example package.yaml.
+    #package:
+      # Package name.
+      #name: redis-server
+      # Exact package version.
+      #version: "5:8.9.0-1"
   redis/8.10:
     archive:
       url: https://artefacts.example.com/redis-8.10.tar.gz
       sha256: 60303ae22b998861bce3b28f33eec1be758a213c86c93c076dbe9f558c11c752
       size: 1847296
 
-  ferryman/0.2.0: # of the agent, as packaging/build makes it
+  ferryman/0.2.0: # the agent, built by packaging/build
     archive:
       url: https://artefacts.example.com/ferryman_0.2.0_amd64.tar.gz
       sha256: 2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae
       size: 7955930
 
+# How rolling upgrades and restarts proceed.
 rollout:
-  # How many nodes may be down at once, whatever the cause; at least 1.
+  # Maximum number of nodes that may be down at once, for any reason; at least 1.
   maxUnavailable: 1
-  # How many nodes go first, and how long they are watched before the others.
+  # Number of nodes to update first.
   canary: 1
+  # How long to observe the canaries before updating the other nodes.
   bake: 60s
-  # How long a node must be healthy before it counts.
+  # How long an updated node must be healthy before the rollout continues.
   minHealthy: 10s
-  # How long one step may take, and how long the rollout may stand still.
+  # Time limit for one step.
   stepDeadline: 10m
+  # How long the rollout may go without progress.
   progressDeadline: 20m
-  # How long a switchover may take, and how long it may hold up writes.
+  # Time limit for a switchover.
   switchoverTimeout: 60s
+  # How long a switchover may block writes before it is aborted.
   writeBudget: 5s
-  # revert or halt.
+  # What a failed rollout does: revert (roll back) or halt.
   onFailure: revert
-  # automatic, or manual: a person says `ferryman rollout continue` at the end.
+  # With automatic, the rollout completes after the last node. With manual, it waits for
+  # `ferryman rollout continue`.
   finalize: automatic
-  # How many versions stay installed on each node.
+  # Number of versions to keep installed on each node.
   keepVersions: 2
-  # safe or always: whether a voter is demoted around its agent's restart.
+  # When a Raft voter gives up its vote for an agent restart: always, or safe (if three
+  # voters remain or a non-voter can replace it).
   demoteOnRestart: safe
-  # When nodes may be begun, in UTC; without it, always.
+  # Maintenance windows, in UTC, in which node updates may begin. If unset, any time.
   windows: ["Sun 02:00-05:00 UTC", "Mon,Tue 23:00-01:00 UTC"]
 
-# Stops new steps of rollouts; what is broken is repaired all the same.
+# Pauses rollouts before the next node. Repairs continue.
 paused: false
 
 # Settings of individual nodes, by node name.

@@ -1,4 +1,4 @@
-# The smallest desired state: how many nodes, and nothing else. Lost ones are
-# replaced by themselves, the primary's too.
-# As JSON, {"NumberReplicas": 3} says the same.
+# The smallest desired state: only the number of nodes. Failed nodes, including the
+# primary, are replaced automatically.
+# The JSON equivalent is {"NumberReplicas": 3}.
 NumberReplicas: 3

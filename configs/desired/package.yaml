@@ -1,8 +1,6 @@
-# Three nodes with the Redis that Debian's apt installs, carried from one version
-# of its package to the next by raising database.version. Each entry of releases
-# names the package and its exact version, as `apt-cache madison redis-server`
-# shows it (`dnf repoquery`, where the host has that). List the installed version first: it is the
-# way back.
+# Three nodes with Debian's Redis package. Change database.version to upgrade. Each
+# release gives an exact package version, as shown by `apt-cache madison redis-server` or
+# `dnf repoquery`. Start with the installed version, so that a rollback is possible.
 cluster: sessions
 generation: 2
 nodes: 3

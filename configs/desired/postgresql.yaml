@@ -1,6 +1,6 @@
-# Three nodes with Debian's PostgreSQL, carried from 15.18 to 15.20 by raising
-# database.version: the replicas first, the primary last, after one switchover.
-# docs/postgresql-upgrades.md has the commands.
+# Three nodes with Debian's PostgreSQL. Changing database.version from 15.18 to 15.20
+# upgrades the replicas, switches over, and upgrades the old primary. See
+# docs/postgresql-upgrades.md.
 cluster: orders
 generation: 3
 nodes: 3
@@ -10,12 +10,12 @@ database:
   failover: {mode: automatic}
   # Every acknowledged write is on two hosts.
   durability: required
-  # The names of postgresql.conf; each value is text.
+  # Settings as in postgresql.conf. All values are treated as text.
   parameters:
     max_connections: "200"
     shared_buffers: 1GB
-# Exact versions, as `apt-cache madison postgresql-15` shows them. Have
-# database.version name the installed one first: it is the way back.
+# Exact versions, as shown by `apt-cache madison postgresql-15`. Set database.version to
+# the installed version first, so that a rollback is possible.
 releases:
   postgresql/15.18:
     package: {name: postgresql-15, version: 15.18-0+deb12u1}

@@ -1,13 +1,13 @@
-# Three nodes with Redis, carried to another version by raising
-# database.version: the replicas first, the primary last, after a switchover.
+# Three Redis nodes. Changing database.version upgrades the replicas, switches over, and
+# upgrades the old primary.
 cluster: sessions
 generation: 2
 nodes: 3
 database:
   engine: redis
   version: 7.0.15-10
-  # The names of redis.conf; each value is text, as CONFIG SET takes it. What a
-  # host's own redis.conf says holds beside them: database.config_file in agent.yaml.
+  # Settings as for CONFIG SET. They apply in addition to each host's redis.conf
+  # (database.config_file in agent.yaml).
   parameters:
     maxmemory: 2gb
     maxmemory-policy: noeviction
