@@ -1,0 +1,86 @@
+package main
+
+import (
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+const glossaryFile = "testdata/reference/glossary.yaml"
+
+// terms maps names found in the code to the table cells that precede their descriptions.
+type terms map[string][]string
+
+// glossaryTables returns the tables of codes and exec fields. It fails the test unless the
+// glossary describes exactly the names that the code has.
+func glossaryTables(t *testing.T) map[string]string {
+	var glossary map[string]map[string]string
+	if err := yaml.Unmarshal([]byte(fileText(t, glossaryFile)), &glossary); err != nil {
+		t.Fatal(err)
+	}
+	found := map[string]terms{
+		"waits": findCodes(t, `\b(?:wait|shut)\((?:[\w.]+,)?|\bCode:`,
+			"agent/plan", "agent/reconcile", "upgrade"),
+		"events":     findCodes(t, `\.event\(`, "agent/state"),
+		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(`, "."),
+		"operations": findCodes(t, `\bOp =`, "."),
+		"traits":     jsonFields(ferryman.Traits{}),
+		"status":     jsonFields(ferryman.Instance{}),
+		"command":    jsonFields(dbhooks.Command{}),
+		"arguments":  jsonFields(ferryman.Args{}),
+		"result":     jsonFields(ferryman.Result{}),
+	}
+	maps.DeleteFunc(found["operations"], func(op string, _ []string) bool {
+		return !ferryman.Op(op).ByEngine()
+	})
+	// The codes of node requests are computed, so findCodes does not see them.
+	for _, r := range []ferryman.NodeRequest{{}, {Kind: ferryman.RequestReinit}} {
+		found["waits"][r.Command()], found["events"][r.Command()] = nil, nil
+	}
+
+	tables := map[string]string{}
+	for section, names := range found {
+		for _, name := range slices.Sorted(maps.Keys(names)) {
+			if glossary[section][name] == "" {
+				t.Errorf("%s: describe %q under %s", glossaryFile, name, section)
+			}
+			tables[section] += tableRow(name, append(names[name], glossary[section][name])...)
+			delete(glossary[section], name)
+		}
+		for name := range glossary[section] {
+			t.Errorf("%s: %q under %s was not found in the code", glossaryFile, name, section)
+		}
+	}
+	return tables
+}
+
+// findCodes returns the one-word string literals that follow the pattern prefix in dirs.
+func findCodes(t *testing.T, prefix string, dirs ...string) terms {
+	pattern := regexp.MustCompile(`(?:` + prefix + `)\s*"([\w-]+)"`)
+	codes := terms{}
+	for _, dir := range dirs {
+		for _, text := range repoFiles(t, dir+"/*.go") {
+			for _, match := range pattern.FindAllStringSubmatch(text, -1) {
+				codes[match[1]] = nil
+			}
+		}
+	}
+	return codes
+}
+
+func jsonFields(v any) terms {
+	fields := terms{}
+	for field := range reflect.TypeOf(v).Fields() {
+		if name := keyName(field); name != "" {
+			fields[name] = []string{typeName(field.Type)}
+		}
+	}
+	return fields
+}

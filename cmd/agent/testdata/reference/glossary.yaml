@@ -1,0 +1,220 @@
+# Descriptions for docs/reference/codes.md and exec.md. TestReference checks the names against the
+# code.
+waits:
+  admit: A new node is waiting for the member that it replaces to leave.
+  agent-lost: An agent is unreachable, but its database is still replicating. Restart the agent.
+  backoff: A step failed and will be retried after a delay.
+  bake: The canary is being observed for `rollout.bake`.
+  blocked: The database reports that it must not be stopped now.
+  budget: Stopping another node would exceed `rollout.maxUnavailable`.
+  busy: Another step on the node, or another Raft membership change, must finish first.
+  cannot-start: A replica keeps exiting. Check its server log.
+  catching-up: A replica is catching up.
+  comparing: A restarted primary stays read-only until its position is compared with the replicas.
+  complete: The latest rollout has finished or was rolled back.
+  dead: A dead node cannot be replaced automatically. Add a node or run `ferryman leave`.
+  durability: The durability or synchronous replica settings cannot be enforced.
+  failover: A failover must finish first.
+  failover-candidate: No replica can be promoted safely. Restore more nodes or accept data loss with `ferryman failover`.
+  finalize: All nodes are updated. Run `ferryman rollout continue` to finalize the rollout.
+  flapping: Repeated crashes are delaying a restart, or repeated failovers have suspended automatic failover.
+  foreign-data: A node has a database that the cluster did not create. Adopt it or move it away.
+  foreign-history: The primary has a timeline or replication ID that the cluster did not start.
+  found-down: An existing database is stopped and has not been adopted, so the agent will not start it.
+  frozen: The cluster is frozen. Run `ferryman unfreeze` to continue.
+  group: Stopping the service could leave its node group without a copy of the data.
+  halted: The rollout has halted and needs an operator.
+  hosts: More hosts are needed, a provisioning request is pending, or the api-server cannot list hosts.
+  idle: There is nothing to do.
+  installing: A new node is not running its database yet.
+  keys: A key rotation is waiting for a member.
+  lease: A failover is waiting for the old lease to expire, or the primary's lease is not enforced yet.
+  leave: A node cannot leave safely yet, or a rollout is waiting for it to leave.
+  maintenance: A node is in maintenance.
+  min-healthy: A node has not yet been healthy for `rollout.minHealthy`.
+  no-answer: A database was started but is not responding.
+  no-candidate: The primary has failed and no replica can be promoted safely.
+  no-cluster: The cluster has not been bootstrapped.
+  no-configuration: The leader has not loaded the Raft configuration yet.
+  no-document: No desired state has been accepted, or it does not say what to run.
+  no-nodes: The rollout has no nodes to update.
+  no-primary: The action needs a reachable, writable primary.
+  no-service: An agent is not reporting one of its services.
+  node-request: The rollout is waiting for a `ferryman restart` or `ferryman reinit`.
+  not-streaming: A replica has stopped streaming from the primary.
+  observing: A new leader is collecting the status of every node.
+  other-process: A database process that the agent did not start is running.
+  passage: A node update is in progress.
+  paused: The rollout is paused by `ferryman rollout pause` or the desired state.
+  preflight: A node failed the checks that precede a rollout.
+  primary-behind: The primary restarted with less data than a replica and is kept read-only.
+  primary-down: A switchover is waiting for the primary's database to start.
+  primary-empty: The primary has no data. Restore its data directory.
+  primary-first: A parameter must change on the primary first, so the primary is restarted in place.
+  primary-lost: The primary's node is unreachable.
+  put-back: An agent upgrade failed and was rolled back on a node.
+  quorum: The action would endanger the Raft quorum.
+  refused: The cluster state does not allow a planned change now.
+  refuses-writes: The primary rejects writes, for example because its disk is full.
+  reinit: A `ferryman reinit` is pending or in progress.
+  repair-exhausted: A replica will not be re-cloned again. Fix the cause and run `ferryman reinit`.
+  restart: A `ferryman restart NODE` is pending or in progress.
+  schedule: A scheduled switchover is due but cannot begin yet.
+  shrink: The cluster has too many nodes, but none can be removed now.
+  source: The desired state cannot be fetched. The accepted one stays active.
+  step: A step is running.
+  step-refused: An agent refused a step.
+  stray-primary: A node other than the primary accepts writes and is being fenced.
+  supersede: A newer generation was accepted and will begin after the current node update.
+  superseded: After `ferryman resume --authoritative`, a node will be re-cloned once the primary accepts writes.
+  survey: A failover is collecting the positions of the replicas.
+  swap: A dead node cannot be removed yet, for example because its replacement is catching up.
+  switchover: A switchover must finish first.
+  switchover-candidate: No replica is ready to become the primary in a switchover.
+  tier: A service is waiting for an earlier tier.
+  transfer: The Raft leader cannot leave until it has transferred leadership.
+  two-voters: Automatic failover needs three voters. Add a node or a witness.
+  unheard: The database will not be created until every node has reported whether it has one.
+  unmanaged: Management is paused. Run `ferryman resume` to continue.
+  unobservable: The agent cannot query the primary, which is alive and is left running.
+  unprotected-writes: Commits are confirmed by fewer replicas than configured, so a failover could lose data.
+  unreachable: The action needs a node that is unreachable.
+  unsaved: Recently acknowledged writes might not survive a power failure.
+  versions: An update would put three versions in use, or a crashing service is waiting for another version.
+  vote: A departing voter is waiting for a new node to become a voter.
+  window: The current time is outside `rollout.windows`.
+  working: The primary is loading or recovering its data.
+  writes-wait: Commits are blocked because too few synchronous replicas are available.
+  zone: A node in another zone is already unavailable.
+
+writes:
+  failover: A failover is in progress.
+  lease-expired: The primary is unreachable and its lease has expired.
+  no-primary: The cluster has no primary yet.
+  not-responding: The primary is running but not responding.
+  primary-down: The primary's database is down.
+  read-only: The primary is read-only.
+  rejected: The primary rejects writes with an error.
+  starting: The primary is loading or recovering its data.
+  switchover: A switchover is in progress.
+  sync-replicas: Too few synchronous replicas are streaming, or the agent of a required one is unreachable.
+  unobservable: The agent cannot query the primary. Availability is unknown.
+  unreachable: The primary's agent is unreachable. Availability is unknown.
+
+events:
+  cluster: The cluster was bootstrapped or recovered, or its state format was upgraded.
+  data: Data were lost (marked MISSING), preserved before a re-clone, or declared authoritative.
+  database: A database was initialized, adopted or restarted.
+  document: A desired state was accepted, rejected or signed again.
+  failover: A failover began, fenced the primary, chose a replica or was cancelled.
+  hold: A rollout pause or freeze expired, or a pause interrupted a switchover or failover.
+  hook: A hook failed.
+  lease: The primary's lease was granted, enforced, changed or removed.
+  member: A node joined, left, changed maintenance state or was revoked, or keys were rotated.
+  passage: A node update began, finished or was abandoned.
+  preflight: A node failed the checks that precede a rollout.
+  primary: A primary was chosen, began accepting writes or changed its replication state.
+  quarantine: A release was quarantined.
+  reinit: A `ferryman reinit` finished or failed.
+  request: An operator made a request.
+  restart: A `ferryman restart NODE` finished or failed.
+  rollout: A rollout began, changed status or finished.
+  schedule: A switchover was scheduled, or a scheduled one was skipped.
+  step: A step failed or was cancelled.
+  switchover: A switchover began, finished or was aborted.
+  writes: A write outage began or ended.
+
+operations:
+  checkpoint: Flush data so that the next shutdown or promotion is fast.
+  clone: Take a full copy of `from`, preserving the old data.
+  configure: Apply `parameters`.
+  drain: Direct clients away from this instance.
+  fence: Stop accepting writes and return the final position.
+  follow: Replicate from `from` in `epoch`.
+  initialise: Create the first, empty database of the cluster.
+  preflight: Report whether the change in the arguments is possible, without making it.
+  promote: Start accepting writes in `epoch`.
+  rewind: Discard changes that diverge from the history of `from`.
+  sync: Apply the synchronous replication settings in `sync`.
+  undrain: Undo `drain`.
+  unfence: Undo `fence`.
+  verify: Check that the instance has reached `position` in `history`. If `engine` is set, check that it is healthy and runs `version`.
+
+traits:
+  fenceStops: Fencing stops the server, which next starts read-only. Otherwise a fenced server keeps running and serving its replicas.
+  maxDownPerGroup: Maximum number of services of one `group` that may be down; 0 leaves only the rollout's limit.
+  ops: Supported operations.
+  primaries: 1 for a single primary; 0 if all instances accept writes or the database elects its own.
+  stopSignal: Signal for a fast, clean shutdown, such as SIGINT. Defaults to SIGTERM.
+  tellsDown: A stopped instance still reports `history` and `position`, and supports `preflight` with `alone`.
+  tiers: Kinds of service, in rollout order.
+
+status:
+  adoption: For a database not yet adopted, lists of problems to fix first (`wrong`) and of what adoption will change (`changes`).
+  before: Last `history` and `position` before the current history. Set by the agent.
+  blockers: Reasons why the instance must not be stopped now.
+  detail: Optional monitoring data; see `Detail` in [detail.go](../../detail.go).
+  differs: Behaviour that would change if the primary role moved to or from this instance.
+  diverged: The instance has changes that are not in the primary's history.
+  drained: The instance is drained.
+  epoch: Latest epoch passed to `promote` or `follow`.
+  fenced: The instance is fenced.
+  following: Address of the primary that the instance is configured to replicate from.
+  fork: Position at which `history` branched from its parent, or 0 if unknown. Used when a pause ends.
+  group: Group of instances with the same data, such as an NDB node group. Its last running member is never stopped.
+  healthy: The instance is healthy.
+  history: Timeline or replication ID. Positions are comparable only within one history.
+  initialised: The data directory contains a database.
+  lag: Replication lag as known to the instance.
+  lastError: Last fatal line in the log of a server that is down or cannot replicate.
+  pid: Process ID of the server, if known.
+  position: Replication position, such as an LSN or offset.
+  reason: Why the instance is unhealthy.
+  refuses: Why writes fail, or would fail after a promotion, for example a full disk.
+  replicas: Addresses of the replicas that stream from this instance.
+  role: Either `primary` or `replica`.
+  running: The server is running.
+  setAside: Preserved data directories, each with `path`, `bytes` and the timestamp `since`.
+  streaming: The replica is connected and has finished its initial synchronization.
+  syncOf: Addresses of the instances that may act as synchronous replicas.
+  syncReplicas: Number of replicas that must confirm a write; 0 for asynchronous replication.
+  unobservable: Why a live server cannot be queried. Also set `running`; the server is left running.
+  unsaved: Why recently acknowledged writes might not survive a power failure.
+  version: Database version.
+  warnings: Conditions for an operator to fix. They do not make the instance unhealthy.
+  work: Progress of a long task, with the description `what` and the sizes `done` and `total`. The agent waits while `done` grows.
+  writable: The instance is allowed to accept writes.
+
+command:
+  dir: Working directory.
+  env: Complete environment, as KEY=value.
+  exec: Path and arguments of the database server. Required.
+
+arguments:
+  alone: For `preflight`, the primary has failed, so the instance need not be streaming.
+  engine: Engine name of the target release.
+  epoch: Epoch of the primary. Refuse an epoch older than the latest one seen.
+  force: For `clone`, preserve and replace the local data even if they look usable.
+  from: Address of the instance to replicate or clone from.
+  history: History to which `position` refers.
+  keep: Used only by the agent.
+  kill: For `fence`, the process is to be killed because it may not respond.
+  lost: Used only by the agent.
+  parameters: Database settings.
+  position: Replication position to reach.
+  release: Entry of `releases` in the desired state.
+  remove: Used only by the agent.
+  restartGeneration: Target restart generation.
+  sync: Number of synchronous `replicas`, and the addresses eligible for that role (`of`).
+  to: Used only by the agent.
+  total: Used only by the agent.
+  version: Target version.
+
+result:
+  blockers: For `preflight`, reasons why the change is not possible.
+  history: History to which `position` refers.
+  noReturn: The old version cannot replicate from the new one or read its data, so there is no rollback after the switchover.
+  position: Replication position after the operation.
+  primaryFirst: The parameters must be applied to the primary before the replicas.
+  restartNeeded: The parameters take effect only after a restart.
+  setAside: Directory to which the replaced data were moved.
