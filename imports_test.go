@@ -110,6 +110,7 @@ var modules = map[string][]string{
 	"github.com/prometheus/client_golang":       {"agent/telemetry"},
 	"github.com/redis/go-redis/v9":              {"dbhooks/redis", "test/internal/harness"},
 	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
+	"github.com/santhosh-tekuri/jsonschema/v6":  nil, // tests of the published schemas
 	"github.com/spf13/cobra":                    {"cmd/agent"},
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster"},
