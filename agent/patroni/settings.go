@@ -235,5 +235,9 @@ func (v *conversion) settingsFile() []byte {
 			fmt.Fprintln(&b, s)
 		}
 	}
+	if v.data != "" { // the agent cannot add this line, because the file belongs to root
+		b.WriteString("\n# Refuses a manual start of a primary. Keep this line last.\n")
+		fmt.Fprintln(&b, setting{"include_if_exists", filepath.Join(v.data, "pgsql_tmp/ferryman.conf")})
+	}
 	return b.Bytes()
 }

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"ferryman/dbhooks"
 )
@@ -28,16 +29,37 @@ func (e *Engine) hostConfig(data string) string {
 	return cmp.Or(e.cfg.Extra[ConfigFile], filepath.Join(data, "postgresql.conf"))
 }
 
-// interlocked reports whether a start with the host's configuration would be refused.
-func (e *Engine) interlocked(data string) bool {
+// interlocked reports whether a manual start would be refused.
+func (e *Engine) interlocked(data string) bool { return len(e.unprotectedConfigs(data)) == 0 }
+
+// unprotectedConfigs returns the configuration files with which a manual start would succeed.
+// Besides the host's file, that can be one that Patroni or initdb left for pg_ctl to find.
+func (e *Engine) unprotectedConfigs(data string) (paths []string) {
+	host := e.hostConfig(data)
 	all, err := e.hostSettings(data)
-	return err == nil && all[interlockSetting] == interlockValue
+	if err != nil || all[interlockSetting] != interlockValue {
+		paths = append(paths, host)
+	}
+	for _, dir := range slices.Compact([]string{data, filepath.Dir(all["hba_file"])}) {
+		path := filepath.Join(dir, "postgresql.conf")
+		if !filepath.IsAbs(path) || !exists(path) || sameFile(path, host) {
+			continue
+		}
+		if other, err := settingsWith(path, data); err == nil && other[interlockSetting] != interlockValue {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 // hostSettings returns the settings in the host's configuration and in postgresql.auto.conf.
 func (e *Engine) hostSettings(data string) (map[string]string, error) {
+	return settingsWith(e.hostConfig(data), data)
+}
+
+func settingsWith(config, data string) (map[string]string, error) {
 	all := map[string]string{}
-	err := ignore(readSettings(e.hostConfig(data), all, 0), fs.ErrNotExist)
+	err := ignore(readSettings(config, all, 0), fs.ErrNotExist)
 	altered := ignore(readSettings(filepath.Join(data, autoName), all, 0), fs.ErrNotExist)
 	return all, errors.Join(err, altered)
 }
@@ -52,16 +74,26 @@ func (e *Engine) setInterlock(data string) bool {
 		editAuto(data, recoveryTargets) != nil {
 		return false
 	}
-	host, path := e.hostConfig(data), filepath.Join(data, interlockName)
-	if e.cfg.Extra[ConfigFile] == "" {
+	for _, config := range e.unprotectedConfigs(data) {
+		includeInterlock(config, data)
+	}
+	return e.interlocked(data)
+}
+
+// includeInterlock tries to make config include the interlock, preferably through its conf.d.
+func includeInterlock(config, data string) {
+	path := filepath.Join(data, interlockName)
+	if filepath.Dir(config) == data {
 		path = interlockName // relative, because backups contain this postgresql.conf
 	}
 	include := fmt.Appendf(nil, "\n%s # Ferryman: refuses a manual start of a primary\n",
 		setting{"include_if_exists", path})
-	if dropIns := filepath.Join(filepath.Dir(host), "conf.d"); filepath.IsAbs(path) && exists(dropIns) {
-		_ = appendOnce(filepath.Join(dropIns, "ferryman.conf"), include) // else postgresql.conf
+	if dropIns := filepath.Join(filepath.Dir(config), "conf.d"); filepath.IsAbs(path) && exists(dropIns) {
+		_ = appendOnce(filepath.Join(dropIns, "ferryman.conf"), include)
 	}
-	return e.interlocked(data) || appendOnce(host, include) == nil && e.interlocked(data)
+	if all, _ := settingsWith(config, data); all[interlockSetting] != interlockValue {
+		_ = appendOnce(config, include)
+	}
 }
 
 // clearInterlock empties the file. PostgreSQL would log a missing one at each reload.
