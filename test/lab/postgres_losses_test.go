@@ -151,8 +151,9 @@ func (s postgresSite) holdsUpReplay(t *testing.T, unit string) ferryman.Report {
 	return before
 }
 
-// withLittleWAL keeps two segments for a standby that is away.
-const withLittleWAL = onTwo + ", parameters: {max_slot_wal_keep_size: 32MB, wal_keep_size: '0'}"
+// withLittleWAL keeps two segments for a standby that is away, and denies it the archive.
+const withLittleWAL = onTwo +
+	", parameters: {max_slot_wal_keep_size: 32MB, wal_keep_size: '0', restore_command: 'exit 1'}"
 
 // awayForLong has a standby miss more WAL than its slot may keep.
 func (s postgresSite) awayForLong(t *testing.T, _ *harness.Recorder) {
