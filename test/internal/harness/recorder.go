@@ -32,6 +32,7 @@ type Recorder struct {
 	addrs  map[ferryman.NodeID]string // of all that ever were members
 	Began  map[string]bool            // instances that are written to
 	reigns map[uint64]Epoch
+	first  uint64    // the first epoch seen; the events of earlier ones may have been collapsed
 	last   time.Time // when a write was answered well last
 }
 
@@ -124,10 +125,11 @@ func (e *Recorder) see(r ferryman.Report) {
 		}
 	}
 	if p := r.State.Primary; p.Epoch > 0 {
+		e.first = cmp.Or(e.first, p.Epoch)
 		e.reigns[p.Epoch] = Epoch{p.Epoch, e.addrs[p.Node], p.Since}
 	}
 	for _, ev := range r.State.Events {
-		if epoch := epochOf(ev); epoch > 0 {
+		if epoch := epochOf(ev); epoch > 0 && epoch >= e.first {
 			e.reigns[epoch] = Epoch{epoch, e.addrs[ev.Node], ev.Time}
 		}
 	}
