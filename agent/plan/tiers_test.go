@@ -83,7 +83,22 @@ func TestTiers(t *testing.T) {
 		return of(x, "n3", "data", func(s *ferryman.ServiceStatus) { s.Instance.Group = group })
 	}
 	elsewhere := func(m *ferryman.Member) { m.Zone = "b" }
+	// The updates of n1 and n2 began while they were down, and both have started since.
+	both := func() *sit {
+		return carrying(carrying(managers().document(two), "n1", "data"), "n2", "data")
+	}
+	data := func(st *step) { st.Service = "data" }
+	longAgo := func(st *step) { data(st); ago(time.Minute)(st) }
+	unhealthy := func(s *ferryman.ServiceStatus) { s.Instance.Healthy = false }
 	try(t, []row{
+		{"two updates in a group take turns", both(), "stop n1", "group"},
+		{"the unhealthy one goes first", of(both(), "n2", "data", unhealthy), "stop n2", "group"},
+		{"not while the other is stopping", both().open(ferryman.OpStop, "n2", data), "", "group"},
+		{"or is stopped", of(both(), "n2", "data", down), "switch n2 2", "group"},
+		{"or is not verified", done(both(), "data", "n2"), "verify n2 :0", "group"},
+		{"the last to attempt a stop keeps its turn",
+			both().failed(ferryman.OpStop, "n1", longAgo).failed(ferryman.OpStop, "n2", longAgo),
+			"stop n2", "group"},
 		{"a first version that has lasted is complete when another is wanted", overtaken(time.Minute), "part database complete", ""},
 		{"one that was just started is watched", overtaken(time.Second), "", "supersede"},
 		{"one that ended is given up", of(overtaken(time.Second), "n1", "manager", down), "supersede", ""},

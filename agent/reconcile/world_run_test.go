@@ -148,6 +148,7 @@ func TestWorldOnceMore(t *testing.T) {
 		2000000000592: "newer documents overtake the first rollout",
 		2000000000887: "a host too many is in the other zone of a dead one's group",
 		2000000001120: "the engine objects to the stop of a node that leaves",
+		2000880002608: "two updates in one group began while both services were down",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
