@@ -42,6 +42,8 @@ func TestControlRequests(t *testing.T) {
 		{"never promoted", apply(t, up, accept(settings)), schedule("n2", 2*time.Hour), "neverPromote"},
 		{"second schedule", apply(t, up, schedule("", time.Hour)), schedule("", 2*time.Hour), "already"},
 		{"on time", apply(t, up, schedule("", time.Hour)), run, ""},
+		{"after a pause with a new epoch", apply(t, apply(t, apply(t, up, schedule("", time.Hour)), of(ferryman.RequestUnmanage, "")),
+			of(ferryman.RequestManage, "n1")), run, "no switchover is scheduled"},
 		{"late", apply(t, up, schedule("", time.Minute)), run, "is scheduled for"},
 	})
 }

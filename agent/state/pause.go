@@ -38,6 +38,11 @@ func (a *applier) resume(r ferryman.Request) error {
 	}
 	a.s.Unmanaged = nil
 	a.heldUp()
+	if s := a.s.Scheduled; s != nil && (r.Node != "" || !a.at.Before(s.At)) {
+		if err := a.dropSchedule("its time passed, or the primary changed, during a pause"); err != nil {
+			return err
+		}
+	}
 	if r.Node == "" {
 		return nil
 	}

@@ -25,7 +25,9 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	r := report{ferryman.Report{Time: v.Time, State: v.State}}
 	p := newPage(w, o)
 	r.writes(p, v.Writes())
-	r.header(p)
+	if !v.awaitsState() {
+		r.header(p)
+	}
 	p.line(text{"Missing ", red}, text{s: v.Missing()})
 	p.line()
 	p.heading("This node, %s", v.Status.Name)
@@ -67,6 +69,10 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	return p.err
 }
 
+// awaitsState reports whether the node is a member whose agent has restarted without a quorum. Raft
+// applies no log entry until a leader confirms it, so the state is empty.
+func (v LocalView) awaitsState() bool { return len(v.State.Members) == 0 && v.Status.Term > 0 }
+
 // Missing says what keeps this node from showing the cluster.
 func (v LocalView) Missing() string {
 	refused := v.Status.Certificate != nil && v.Status.Certificate.Refused
@@ -90,6 +96,9 @@ func (v LocalView) Missing() string {
 		}
 	}
 	switch {
+	case v.awaitsState():
+		return "a leader: this node is a member, and will load the cluster's state once a majority " +
+			"of the voters is running; start the other agents, and do not run `init` or `join`"
 	case len(v.State.Members) == 0:
 		return "this node is in no cluster yet: it asks the hosts of `join` and of the api-server; its log says what they answer"
 	case len(others) == 0:
@@ -97,7 +106,10 @@ func (v LocalView) Missing() string {
 	}
 	missing := "a leader: more than half of the voters must reach each other; look at the agents of " + strings.Join(others, ", ")
 	if l := v.State.Primary.Lease; l != nil && l.Enforced {
-		missing += "; nothing is promoted until then, and the primary accepts no writes once its lease of " + l.Length.String() + " has run out"
+		missing += "; until then there is no failover, and the primary accepts writes only while it holds its lease"
+		if v.State.Format >= ferryman.FormatControls {
+			missing += ", which failsafe extends if all replica hosts are reachable"
+		}
 	}
 	return missing
 }

@@ -88,6 +88,7 @@ func TestLocal(t *testing.T) {
 		{"local-leaderless", render.LocalView{Time: now, Status: self, State: whole.State}},
 		{"local-leader-silent", render.LocalView{Time: now, Status: self, State: whole.State, Leader: "n1"}},
 		{"local-elected", render.LocalView{Time: now, Status: self, State: whole.State, Leader: self.Name}},
+		{"local-restarted", render.LocalView{Time: now, Status: ferryman.NodeStatus{ID: "e5", Name: "n5", Term: 3}}},
 		{"local-newcomer", render.LocalView{Time: now, Status: ferryman.NodeStatus{ID: "e5", Name: "n5"}}},
 		{"local-only", render.LocalView{Time: now, Status: self, State: alone}},
 	}
