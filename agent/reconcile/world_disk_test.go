@@ -237,13 +237,13 @@ func (w *world) blackout() {
 // the others have. What nobody had to show is lost; what somebody had is not.
 func (w *world) gains(n *wnode, st ferryman.Step) {
 	if w.disks || w.volatile || w.yielded {
-		w.forgive(n, nil, st.Since, "accepts writes")
+		w.forgive(n, nil, st.Since, w.ruledOutAt[st.ID], "accepts writes")
 	}
 }
 
 // forgive forgets the acknowledged writes that to does not hold, unless another
-// that had been there for a while does.
-func (w *world) forgive(to, but *wnode, decided time.Time, what string) {
+// that had been there for a while does and was not ruled out when the decision was made.
+func (w *world) forgive(to, but *wnode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
 	lost := missing(w.acked, to.db.log)
 	if len(lost) == 0 {
 		return
@@ -253,8 +253,8 @@ func (w *world) forgive(to, but *wnode, decided time.Time, what string) {
 		if o == to || o == but || !member || o.gone || o.db.there.IsZero() || decided.Sub(o.db.there) < 4*time.Second {
 			continue
 		}
-		if !w.state.Settings(o.id).Promotable() && (w.state.Required() == 0 || !slices.Contains(w.state.Holders(), o.id)) {
-			continue // an asynchronous copy that its settings rule out
+		if slices.Contains(ruledOut, o.id) {
+			continue
 		}
 		if kept := len(lost) - len(missing(lost, o.db.log)); kept > 0 {
 			w.violated("I2", "%s %s without %d acknowledged writes, which %s holds, and that was there", to.name, what, kept, o.name)

@@ -151,7 +151,7 @@ func (w *world) replaced(before ferryman.State) {
 	w.struck["writes lost"] += len(lost)
 	w.log("%s takes the place of %s without %d acknowledged writes", to.name, from.name, len(lost))
 	if f.By == "" && w.disks {
-		w.forgive(to, from, w.now, "takes the place of "+from.name)
+		w.forgive(to, from, w.now, ruledOut(w.state), "takes the place of "+from.name)
 		return
 	}
 	w.acked = slices.DeleteFunc(w.acked, func(id int) bool { _, gone := slices.BinarySearch(lost, id); return gone })

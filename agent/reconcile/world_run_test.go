@@ -140,6 +140,9 @@ func TestWorldOnceMore(t *testing.T) {
 		340539: "who is seen to hold more fails to answer twice",
 		352123: "only a replica holds what the primary began just before it was lost",
 
+		880004100: "a replica that is ahead becomes promotable during a switchover's promotion",
+		880005514: "a replica that is ahead becomes promotable during a promotion in place",
+
 		1000000000017: "who has answered a failover crashes, and comes up with less",
 		1000000000412: "the primary is first, and a replica has a third version",
 		1000000000953: "a person's switchover stops the primary while a replica is carried",

@@ -16,10 +16,13 @@ type wsettings struct {
 	upgradeAt time.Time  // when the last of them knows the newest format
 	eventful  bool       // settings change, logins are refused and promotions are slow
 	namedSync bool       // durability is required, and the primary counts replicas by name
+
+	ruledOutAt map[uint64][]ferryman.NodeID // by step ID, as of the step's commit
 }
 
 func (w *world) chooseSettings(seed uint64) {
 	w.dice, w.format = rand.New(rand.NewPCG(seed, 15)), state.Format
+	w.ruledOutAt = map[uint64][]ferryman.NodeID{}
 	if w.dice.IntN(4) == 0 {
 		w.format = 1 + w.dice.Uint32N(state.Format-1)
 		w.upgradeAt = begin.Add(w.roll(4 * time.Minute))
@@ -69,6 +72,25 @@ func (w *world) setSettings(settings map[string]ferryman.NodeSettings) {
 // confirms reports whether the primary counts a replica's confirmation.
 func (w *world) confirms(primary, replica *wnode) bool {
 	return !w.namedSync || slices.Contains(primary.db.syncOf, replica.address())
+}
+
+// ruledOut returns the asynchronous members that are never promoted. Writes that reached only them
+// may be lost.
+func ruledOut(s ferryman.State) (ids []ferryman.NodeID) {
+	for id := range s.Members {
+		if !s.Settings(id).Promotable() && (s.Required() == 0 || !slices.Contains(s.Holders(), id)) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// recordRuledOut records which members the steps just committed may pass over. A running promotion
+// cannot be recalled, so settings that change later neither condemn nor excuse it.
+func (w *world) recordRuledOut(before ferryman.State) {
+	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
+		w.ruledOutAt[id] = ruledOut(w.state)
+	}
 }
 
 // checkSettings checks a commit against the node settings and the state format.

@@ -143,6 +143,7 @@ func (w *world) commit(c state.Command) bool {
 	w.state = next
 	w.intends(before)
 	w.checkSettings(before)
+	w.recordRuledOut(before)
 	w.beforehand(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
