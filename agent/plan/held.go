@@ -206,6 +206,8 @@ func (x *situation) yields(p *proposal, n upgrade.Node) bool {
 	}
 	leaves := to.Member.Want == ferryman.WantLeaving // then it is the primary until the others have what it holds
 	switch {
+	case x.gaining(n.ID()): // a fence would run after that step, too late to save anything
+		p.wait("step", n.ID(), "%s, but %s is already being made writable", why, n.Name())
 	case !to.Settings.Promotable():
 		p.wait("primary-behind", n.ID(), "%s, but is never promoted; change its nodeSettings, or %s", why, take)
 	case to.Member.Want == ferryman.WantMaintenance, leaves && x.s.Format < ferryman.FormatKeys:

@@ -46,6 +46,8 @@ func TestNodeSettings(t *testing.T) {
 		{"until that is committed", sync(safe(3), 1).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "", "failover-candidate"},
 		{"a restarted primary reports what it lacks", restarted(), "want n3 active lost; promote n1 epoch 3", ""},
 		{"but drops no acknowledged write", sync(restarted(), 1), "", "primary-behind"},
+		{"it yields once the restriction is lifted", restarted().set(never), "begin-switchover n3", ""},
+		{"unless its promotion is running", restarted().set(never).open(ferryman.OpPromote, "n1", nil), "", "step"},
 		{"switchover by priority", leaves().set(first, "n3"), "begin-switchover n3", ""},
 		{"switchover avoids neverPromote", leaves().set(never, "n2"), "begin-switchover n3", ""},
 		{"a rollout restarts the only promotable node in place", updating("n1").set(never, "n2", "n3"), "stop n1", ""},
