@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -23,6 +24,15 @@ func (x *situation) checkCandidate(p *proposal, sw *ferryman.Switchover, to upgr
 	if !x.primaryService().Instance.Writable || !svc.Traits.Can(ferryman.OpPreflight) {
 		return true, ""
 	}
+	if why := x.standingBlocker(sw.From); why != "" {
+		return false, why
+	}
+	for _, n := range x.serve { // the other replicas must be able to change their source
+		if why := x.standingBlocker(n.ID()); why != "" && n.ID() != sw.To {
+			p.wait("blocked", n.ID(), "the switchover is waiting: %s", why)
+			return false, ""
+		}
+	}
 	check := ferryman.Step{Op: ferryman.OpPreflight, Node: sw.To, Service: sw.Slot,
 		Deadline: x.policy.SwitchoverTimeout,
 		Args:     ferryman.Args{Engine: x.engine, Epoch: x.s.Primary.Epoch + 1}}
@@ -33,6 +43,20 @@ func (x *situation) checkCandidate(p *proposal, sw *ferryman.Switchover, to upgr
 	}
 	x.again(p, check, sw.FirstStep)
 	return false, ""
+}
+
+// standingBlocker returns a node's blocker that is also a warning, such as an invalid configuration.
+// It lasts until an operator acts. It never prevents leaving an unhealthy primary.
+func (x *situation) standingBlocker(id ferryman.NodeID) string {
+	node := x.v.Nodes[id]
+	svc, _ := node.Status.Service(x.s.Primary.Slot)
+	for _, why := range svc.Instance.Blockers {
+		if node.Reachable && slices.Contains(svc.Instance.Warnings, why) &&
+			svc.Instance.Healthy && x.primaryService().Instance.Healthy {
+			return "on " + x.name(id) + ", " + why
+		}
+	}
+	return ""
 }
 
 // rejection returns why a closed candidate check rules its node out, or "".
@@ -46,8 +70,11 @@ func (x *situation) rejection(check *ferryman.Step) string {
 	return ""
 }
 
-// rejected returns why a node recently failed a candidate check, or "".
+// rejected returns why a node would fail or recently failed a candidate check, or "".
 func (x *situation) rejected(id ferryman.NodeID) string {
+	if why := x.standingBlocker(x.s.Primary.Node); why != "" {
+		return why
+	}
 	last := x.lastClosed(id, x.s.Primary.Slot, ferryman.OpPreflight, 0)
 	if last == nil || !isCandidateCheck(*last) || x.now.Sub(last.Outcome.Ended) >= rejectFor {
 		return ""

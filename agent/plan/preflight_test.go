@@ -20,7 +20,12 @@ func TestSwitchoverPreflight(t *testing.T) {
 			st.Args.Epoch, st.Attempt, st.Outcome.Ended = 4, attempt, t0.Add(-time.Second)
 		})
 	}
+	busy := func(in *ferryman.Instance) { in.Blockers = []string{"a reason"} }
+	invalid := func(in *ferryman.Instance) { busy(in); in.Warnings = in.Blockers }
 	try(t, []row{
+		{"the primary could not restart", begun().instance("n1", invalid), "back-switchover", ""},
+		{"a replica could not reload", begun().instance("n3", invalid), "", "blocked"},
+		{"a replica is only busy", begun().instance("n3", busy), "preflight n2 ", ""},
 		{"precedes the fence", begun(), "preflight n2 ", ""},
 		{"a blocker aborts", begun().checked("pg_hba.conf admits no replicas"), "back-switchover", ""},
 		{"an error is retried", failed(1), "preflight n2 ", ""},

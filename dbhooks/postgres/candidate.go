@@ -30,9 +30,7 @@ const capacityQuery = `select json_build_object(
 	'freeSlots', current_setting('max_replication_slots')::int - (select count(*)
 		from pg_replication_slots where not starts_with(slot_name, '` + slots + `')),
 	'tls', current_setting('ssl')::bool, 'listen', current_setting('listen_addresses'),
-	'readOnly', exists (select from pg_file_settings
-		where lower(name) = 'default_transaction_read_only' and applied
-			and lower(setting) ~ '^(on|t|y|1)'),
+	'readOnly', ` + readOnlyByDefault + `,
 	'syncNames', current_setting('synchronous_standby_names'),
 	'senders', (select json_agg(json_build_object('name', application_name, 'host', host(client_addr)))
 		from pg_stat_replication))`
@@ -64,6 +62,9 @@ func (e *Engine) switchoverBlockers(
 		e.hbaBlockers(ctx, rules, own.TLS, standbys, primary))
 	if primary != nil {
 		blockers = append(blockers, own.commitBlockers(*primary, st.Sync.By, standbys)...)
+	}
+	if why := e.configProblem(ctx, data); why != "" {
+		blockers = append(blockers, why)
 	}
 	if why := refuses(data); why != "" {
 		blockers = append(blockers, why)

@@ -51,7 +51,7 @@ select json_build_object(
 		from pg_stat_archiver where current_setting('archive_mode') = 'always' or current_setting('archive_mode') = 'on' and not pg_is_in_recovery()),
 	'restart', (select json_agg(json_build_object('name', name, 'old', current_setting(name),
 			'new', coalesce((select f.setting from pg_file_settings f where f.name = s.name order by f.seqno desc limit 1), reset_val)) order by name)
-		from pg_settings s where pending_restart))`
+		from pg_settings s where pending_restart and (pg_is_in_recovery() or name !~ '^recovery_target')))`
 
 // detail is what people want to know of a server that answers, as far as the look has it.
 func detail(in info, data string) *ferryman.Detail {

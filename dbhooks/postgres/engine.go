@@ -37,6 +37,8 @@ type Engine struct {
 	written           place // the last position at which the server was seen as a primary
 	scanned           scanned
 	archivedTimelines archivedTimelines
+
+	configCheck configCheck
 }
 
 // New returns the engine of the server that cfg describes.

@@ -48,6 +48,9 @@ func (e *Engine) follow(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		return ferryman.Result{}, err
 	}
 	in, err = e.catchUp(ctx, p, c, in, source)
+	if errors.Is(err, errReloadRejected) {
+		return ferryman.Result{Blockers: []string{err.Error()}}, err
+	}
 	if errors.Is(err, errNoStream) {
 		return e.explainNoStream(ctx, st, p, in, source, err)
 	}
@@ -152,7 +155,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 	fork, _ := s.past.end(in.place().history())
 	incomplete := in.timeline < s.past.timeline && in.Received > fork
 	began := time.Now()
-	moved, looked, streams := began, began, false
+	moved, looked, checked, streams := began, began, began, false
 	var progress uint64
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		why = fmt.Sprintf("at %s of timeline %d; %s is at %s of %d",
@@ -170,7 +173,14 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 				progress, moved = now, time.Now()
 			}
 		}
-		if looked = time.Now(); in.Replayed != replayed || streams && streamed {
+		if err == nil && !streams && time.Since(checked) > time.Second {
+			checked, err = time.Now(), e.ensureSourceLoaded(ctx, p, c, s.addr)
+			if err == nil && time.Since(began) > resumeReplayAfter {
+				err = e.resumeReplayForCommits(ctx, c, in, s)
+			}
+		}
+		wrongSource := in.streams() && !streams
+		if looked = time.Now(); in.Replayed != replayed && !wrongSource || streams && streamed {
 			moved = looked
 		}
 		switch {
@@ -228,6 +238,9 @@ func (e *Engine) explainNoStream(ctx context.Context, st state, p *process, in i
 		return ferryman.Result{}, err
 	}
 	cause := e.tryReplicationLogin(ctx, s.addr)
+	if problem := e.configProblem(ctx, p.data); cause == nil && problem != "" {
+		cause = errors.New(problem)
+	}
 	if cause == nil && in.Paused {
 		cause = errors.New("WAL replay is paused; run pg_wal_replay_resume() on this standby")
 	}

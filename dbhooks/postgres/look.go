@@ -21,6 +21,7 @@ type info struct {
 	Upstream bool   `json:"upstream"` // it was told to follow somebody
 	Startup  string `json:"startup"`  // what the process waits for that replays the log
 	Paused   bool   `json:"paused"`
+	Target   string `json:"target"` // the recovery target, if any
 	Copies   int    `json:"copies"` // that are taken of its data just now
 	Sync     string `json:"sync"`
 	Config   string `json:"config"` // ours, unless somebody else started it
@@ -60,6 +61,8 @@ type receiver struct {
 	Timeout float64 `json:"timeout"` // wal_receiver_timeout, in seconds
 }
 
+func (r *receiver) address() string { return net.JoinHostPort(r.Host, strconv.Itoa(r.Port)) }
+
 // A receiver says "streaming" before it has asked for anything, also one that is about to be
 // refused. Until its first message the two times of that are those of its start.
 const looks = `select json_build_object(
@@ -72,6 +75,9 @@ const looks = `select json_build_object(
 	'upstream', current_setting('primary_conninfo') <> '',
 	'startup', (select coalesce(wait_event, '') from pg_stat_get_activity(null) where pg_is_in_recovery() and backend_type = 'startup'),
 	'paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
+	'target', concat(current_setting('recovery_target'), current_setting('recovery_target_lsn'),
+		current_setting('recovery_target_name'), current_setting('recovery_target_time'),
+		current_setting('recovery_target_xid')),
 	'copies', (select count(*) from pg_stat_get_wal_senders() where state = 'backup'),
 	'sync', case when current_setting('synchronous_standby_names') = '' then ''
 		when ` + commitWaits + ` then current_setting('synchronous_standby_names') else '' end,
@@ -184,7 +190,7 @@ func (in info) streams() bool { return in.Receiver != nil && in.Receiver.Status 
 
 // follows says that it streams from that address.
 func (in info) follows(addr string) bool {
-	return in.streams() && net.JoinHostPort(in.Receiver.Host, strconv.Itoa(in.Receiver.Port)) == addr
+	return in.streams() && in.Receiver.address() == addr
 }
 
 // held says that readers, or recovery_min_apply_delay, hold up what it replays. A promotion waits

@@ -215,7 +215,12 @@ func TestSwitchoverWithAHungArchive(t *testing.T) {
 	t.Parallel()
 	primary, replica, archive := archiving(t)
 	succeed(t, os.WriteFile(filepath.Join(archive, "hang"), nil, 0o600))
+	// The stream ends before its last records have been replayed.
+	startup, err := strconv.Atoi(replica.ask("select pid from pg_stat_activity where backend_type = 'startup'"))
+	succeed(t, err)
+	succeed(t, syscall.Kill(startup, syscall.SIGSTOP))
 	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	succeed(t, syscall.Kill(startup, syscall.SIGCONT))
 	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
 	replica.promoteAt(2)
 	<-primary.ended

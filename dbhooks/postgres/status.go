@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/dbhooks"
 )
 
 // Status queries the server. If it cannot, it describes the server from its files and processes.
@@ -34,10 +35,17 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	if err != nil {
 		return out, err
 	}
+	checkCtx, cancel := queryContext(ctx) // Tend completes a check for which no time is left
+	defer cancel()
 	if !e.gateStatus(ctx, p, data, &out) {
 		e.observe(ctx, st, p, data, &out)
 	}
 	e.describeStuck(ctx, st, p, data, &out)
+	if p != nil && st.Epoch > 0 && out.Role != "" {
+		if problem := e.configProblem(checkCtx, data); problem != "" {
+			out.Warnings, out.Blockers = append(out.Warnings, problem), append(out.Blockers, problem)
+		}
+	}
 	return out, nil
 }
 
@@ -165,29 +173,52 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 		out.Work = cmp.Or(out.Work, &ferryman.Work{What: "replays its log", Done: ferryman.Bytes(in.Replayed)})
 	case diverged != "":
 		out.Diverged, out.Reason = true, diverged
+	case in.Paused && in.Target != "":
+		out.Healthy, out.Reason = false, "recovery is paused (recovery target: "+in.Target+
+			"); check the data, then run `ferryman resume --authoritative NODE`"
 	case st.Fenced:
 		out.Reason = "fenced: accepts no writes"
 	case out.Following == "":
 		out.Reason = "follows nobody and is not promoted"
+	case e.hasWrongSource(st, in):
+		out.Healthy, out.Following = false, in.Receiver.address()
+		out.Reason = "is streaming from " + out.Following + " instead of " + st.From
 	case in.Paused:
-		out.Healthy, out.Reason = false, "does not replay what it receives: somebody paused that, or it has less of "+strings.Join(limits, ", ")+" than its primary"
+		out.Healthy, out.Reason = false, "WAL replay is paused; run pg_wal_replay_resume(), unless "+
+			"a limit such as max_connections is lower than on the primary"
 	case in.stalled():
 		out.Reason = "replication from " + out.Following + " is stalled: connected, but no WAL arrives"
 	case !in.streams():
 		out.Reason = "is not connected to " + out.Following
 	}
 	if e.keepsDelay(in) {
-		out.Reason += "; it will reconnect when its applyDelay has passed"
+		out.Reason += awaitsDelay
 	} else if stuck {
 		out.Following = ""
 	}
 }
 
+// hasWrongSource reports whether a standby streams from a server other than its assigned source.
+// During a pause the operator chooses the source.
+func (e *Engine) hasWrongSource(st state, in info) bool {
+	if !in.streams() || in.follows(st.From) {
+		return false
+	}
+	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir) // Tend reports an error
+	return !cluster.Paused
+}
+
 // down tells what the disk holds.
 func (e *Engine) down(ctx context.Context, p *process, data string, out *ferryman.Instance) {
 	out.Reason = "does not run: nothing listens on " + cmp.Or(e.cfg.Extra[Connect], e.cfg.Address)
-	if p != nil && !p.stops() { // as Debian has it
-		out.Reason += fmt.Sprintf("; process %d does elsewhere: name that in database.connect", p.Pid)
+	if p != nil && !p.stops() {
+		// The server may have become ready since the connection was refused.
+		at, _ := changed(filepath.Join(data, "postmaster.pid"))
+		if phase := p.phase(); phase == "" || phase == "starting" || time.Since(at) < time.Second {
+			out.Reason += fmt.Sprintf("; process %d is starting", p.Pid)
+		} else {
+			out.Reason += fmt.Sprintf("; process %d listens elsewhere: name that in database.connect", p.Pid)
+		}
 	}
 	out.Reason = cmp.Or(p.archives(), refuses(data), out.Reason)
 	if !out.Initialised {

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -47,7 +48,9 @@ func (e *Engine) describeStuck(ctx context.Context, st state, p *process, data s
 	if out.Writable || out.Streaming {
 		return
 	}
-	out.LastError = e.lastLoggedError(data)
+	if !strings.HasSuffix(out.Reason, awaitsDelay) {
+		out.LastError = e.lastLoggedError(data)
+	}
 	standby := out.Version != "" && out.Initialised
 	if down := p == nil && !out.Running; !down && !standby || e.working(data) != nil {
 		return

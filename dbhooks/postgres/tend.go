@@ -40,6 +40,8 @@ type upkeep struct {
 	ofOverrides []string
 	ofAccess    []string
 	archive     archiveUpkeep
+
+	brokenConfig bool // in the last round
 }
 
 // Tend implements dbhooks.Tender: it tries the disks, keeps the replication slots, and looks for
@@ -95,7 +97,7 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 		return info{}, err
 	}
 	defer e.keep(c)
-	err = e.tendAccess(ctx, c, in, p)
+	err = errors.Join(e.tendAccess(ctx, c, in, p), e.repeatRejectedReload(ctx, in, p))
 	if time.Since(e.upkeep.audited) >= overridesEvery {
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {

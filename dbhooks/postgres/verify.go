@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -41,6 +42,7 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		defer c.Close()
 	}
 	want, fresh := lsn(args.Position), true
+	replayed, moved := in.Replayed, time.Now()
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		switch {
 		case fresh:
@@ -51,7 +53,12 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 			in, err = e.infoFromDisk(ctx, p)
 		}
 		own := past{in.place(), branches(data, in.timeline)}
-		if in.Replica && !in.held() { // a promotion ends whatever holds up the replay
+		if in.Replayed != replayed {
+			replayed, moved = in.Replayed, time.Now()
+		}
+		// Once its stream has ended, a standby asks the archive even for WAL that it has received.
+		fetching := in.Startup == "RestoreCommand" && time.Since(moved) > archivePatience
+		if in.Replica && !in.held() && !fetching { // a promotion ends whatever holds up the replay
 			own.at = in.Replayed
 		}
 		why = fmt.Sprintf("has %s of history %s and not %s of %s",

@@ -32,6 +32,20 @@ const asynchronousScopes = `select coalesce(json_agg(scope order by scope), '[]'
 	where split_part(setting, '=', 1) = 'synchronous_commit'
 		and lower(split_part(setting, '=', 2)) in ` + noWait + `) scopes`
 
+// readOnlyByDefault is an SQL condition: default_transaction_read_only is on for the whole server.
+// The agent's own session overrides the setting.
+const readOnlyByDefault = `(coalesce(
+	(select split_part(setting, '=', 2) from pg_db_role_setting, unnest(setconfig) setting
+		where setrole = 0 and setdatabase = 0 and setting ~ '^default_transaction_read_only='),
+	(select setting from pg_file_settings
+		where lower(name) = 'default_transaction_read_only' and applied order by seqno desc limit 1),
+	'off') ~* '^(on|t|y|1)')`
+
+// readOnlyWarning must begin with the setting's name, by which `ferryman status` selects it for
+// its first line.
+const readOnlyWarning = "default_transaction_read_only is on in the server's configuration, " +
+	"so clients must override it to write; reset it and reload unless that is intended"
+
 // warnings returns the conditions that an operator should fix. The session may be nil.
 func (e *Engine) warnings(c *client) []string {
 	m := &e.monitor
@@ -97,6 +111,14 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 		if command != "" && command != e.fetchSetting().value {
 			all = append(all, "this standby runs restore_command directly, so a foreign timeline or "+
 				"a hung archive can stop it; run `ferryman restart NODE` for this node")
+		}
+	} else {
+		var readOnly bool
+		if err := c.ask(ctx, "select to_json("+readOnlyByDefault+")", &readOnly); err != nil {
+			return nil, err
+		}
+		if readOnly {
+			all = append(all, readOnlyWarning)
 		}
 	}
 	if in.Replica || st.Sync.Names == "" {

@@ -1,0 +1,97 @@
+package postgres_test
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"ferryman"
+)
+
+// includeFile makes the host's configuration include an empty file, and returns its name.
+func (n *instance) includeFile() string {
+	const name = "site.conf"
+	text, err := os.ReadFile(n.inData("postgresql.conf"))
+	succeed(n.t, err)
+	n.plantFiles("", name)
+	n.plantFiles("include '"+name+"'\n"+string(text), "postgresql.conf")
+	return name
+}
+
+func TestInvalidConfigurationBlocksPlannedWork(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	for _, n := range []*instance{primary, replica} {
+		file := n.includeFile()
+		for _, tt := range []struct{ line, want string }{
+			{"work_mem = 16 MB x", "syntax error"},
+			{"wrok_mem = 16MB", "wrok_mem"},
+			{"work_mem = lots", "work_mem"},
+			{"max_files_per_process = many", "max_files_per_process"},
+			{"shared_preload_libraries = 'absent'", "absent"},
+			{"superuser_reserved_connections = 9999", "must be less"},
+			{"include 'gone.conf'", "gone.conf"},
+			{"max_files_per_process = 999", ""}, // only needs a restart
+		} {
+			n.plantFiles(tt.line+"\n", file)
+			matches := func(all []string) bool {
+				return (len(all) == 0) == (tt.want == "") && strings.Contains(strings.Join(all, ""), tt.want)
+			}
+			n.tended(tt.line, func(in ferryman.Instance) bool {
+				return observable(in) && matches(in.Blockers) && matches(in.Warnings)
+			})
+			got := replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers
+			if n == replica && !matches(got) {
+				t.Errorf("%s: got switchover blockers %q, want %q", tt.line, got, tt.want)
+			}
+			failover := replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
+			if len(failover.Blockers) > 0 {
+				t.Errorf("%s: a failover is blocked by %q", tt.line, failover.Blockers)
+			}
+		}
+	}
+}
+
+func TestFollowReportsRejectedReload(t *testing.T) {
+	t.Parallel()
+	primary, n := pair(t, server(t), nil)
+	other := newInstance(t, server(t), nil)
+	other.rejoins(ferryman.OpClone, primary, 1)
+	n.until("it streams", observable)
+	file := n.includeFile()
+	n.plantFiles("work_mem = 16 MB x\n", file)
+	primary.ask("create table t ()")
+	other.comesTo("1", "select count(*) from pg_class where relname = 't'")
+	n.until("follow names the cause", func(ferryman.Instance) bool {
+		_, err := n.Do(t.Context(), ferryman.OpFollow, ferryman.Args{Epoch: 2, From: other.cfg.Address})
+		return err != nil && strings.Contains(err.Error(), file+`" line 1`)
+	})
+	n.until("it reports its real source", func(in ferryman.Instance) bool {
+		return !in.Healthy && in.Following == primary.cfg.Address
+	})
+	for range 2 { // the first round only notes the new source
+		_ = n.Tend(t.Context())
+	}
+	n.plantFiles("", file)
+	n.tended("it recovers", func(in ferryman.Instance) bool {
+		return observable(in) && in.Following == other.cfg.Address
+	})
+}
+
+func TestReadOnlyDefaultIsOnlyAWarning(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	admin := n.openSession("postgres")
+	admin("set default_transaction_read_only = off")
+	for _, scope := range []string{"system", "role all"} {
+		admin("alter " + scope + " set default_transaction_read_only = on")
+		admin("select pg_reload_conf()")
+		in := n.tended(scope, warnsOf("default_transaction_read_only is on"))
+		if !in.Writable || in.Refuses != "" {
+			t.Errorf("%s: got %+v, want a writable primary", scope, in)
+		}
+		admin("alter " + scope + " reset default_transaction_read_only")
+		admin("select pg_reload_conf()")
+		n.tended("the default is reset", noWarnings)
+	}
+}

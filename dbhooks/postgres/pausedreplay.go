@@ -1,0 +1,32 @@
+package postgres
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// resumeReplayAfter is how long other standbys have to connect before a paused one is needed.
+const resumeReplayAfter = 5 * time.Second
+
+// resumeReplayForCommits ends a pg_wal_replay_pause() if commits on the source are waiting for this
+// standby, which cannot reconnect while it is paused. At a recovery target, resuming would promote.
+func (e *Engine) resumeReplayForCommits(ctx context.Context, c *client, in info, s *source) error {
+	if c == nil || !in.Paused || in.Target != "" || s.standby || e.applyDelay() != nil {
+		return nil
+	}
+	primary, err := s.look(ctx)
+	if err != nil {
+		return err
+	}
+	needed, names := confirms(primary.Sync)
+	for _, r := range primary.Replicas {
+		if r.Priority > 0 {
+			needed--
+		}
+	}
+	if needed <= 0 || !slices.Contains(names, e.cfg.Address) && !slices.Contains(names, "*") {
+		return nil
+	}
+	return c.ask(ctx, "select pg_wal_replay_resume()", nil)
+}
