@@ -143,7 +143,8 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 	case in.Diverged:
 		return text{because("diverged", in.Reason), red}
 	case !in.Running:
-		return text{because("not running", first(in.Reason, s.Unit.Result)), red}
+		reason := strings.TrimPrefix(in.Reason, "does not run: ")
+		return text{because("not running", first(reason, s.Unit.Result)), red}
 	case in.Unobservable != "":
 		return text{"running, not observable", amber}
 	case !in.Healthy:
