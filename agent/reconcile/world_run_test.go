@@ -143,6 +143,8 @@ func TestWorldOnceMore(t *testing.T) {
 		880004100: "a replica that is ahead becomes promotable during a switchover's promotion",
 		880005514: "a replica that is ahead becomes promotable during a promotion in place",
 		880006362: "the same, after the only other candidate was lost",
+		880010042: "the same, after the new primary restarted with less data",
+		880010792: "the same, with neverPromote instead of applyDelay",
 
 		1000000000017: "who has answered a failover crashes, and comes up with less",
 		1000000000412: "the primary is first, and a replica has a third version",
