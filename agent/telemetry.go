@@ -60,7 +60,6 @@ func (n *node) facts(raft cluster.Status) telemetry.Facts {
 	f := telemetry.Facts{At: time.Now(), Hangs: n.pulse.late(), Raft: telemetry.Raft{LastContact: raft.LastContact}}
 	f.Status, _ = n.board.look()
 	if c := f.Status.Certificate; c != nil {
-		//lint:ignore SA1019 The deprecated field is still filled in.
 		f.CertificateEnds = c.Ends
 	}
 	f.State, _ = n.store.State()

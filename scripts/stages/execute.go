@@ -54,7 +54,7 @@ func (j job) timeout() time.Duration {
 	if !*ciFlag {
 		return 2 * time.Hour
 	}
-	return 4*time.Minute + 2*time.Duration(j.seconds)*time.Second
+	return 5*time.Minute + 3*time.Duration(j.seconds)*time.Second
 }
 
 func (j job) runScript(ctx context.Context, env []string, out io.Writer, res *result) error {

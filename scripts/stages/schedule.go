@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	budgetSeconds   = 40 * 60 // for the estimates of all stages that CI selects
+	budgetSeconds   = 45 * 60 // for the estimates of all stages that CI selects
 	rotationSeconds = 6 * 60  // of the budget, reserved for the rotation
 	secondsPerDay   = 24 * 60 * 60
 

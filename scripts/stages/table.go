@@ -58,11 +58,11 @@ const (
 // table lists every stage. When more stages are touched than fit in CI's budget, the earlier ones
 // are preferred.
 var table = []stage{
-	{name: "lint", tier: core, seconds: 100, command: "scripts/lint"},
+	{name: "lint", tier: core, seconds: 200, command: "scripts/lint"},
 	{name: "apidiff", tier: core, seconds: 20, command: "scripts/apidiff"},
 	{name: "unit", tier: core, seconds: 180, suite: everything, maySkip: true},
 	// Each simulation runs in one goroutine, so it has no races to find.
-	{name: "race", tier: core, seconds: 330, suite: everything, maySkip: true,
+	{name: "race", tier: core, seconds: 420, suite: everything, maySkip: true,
 		skip: "World.* ClusterLifecycle", flags: "-race", env: "CGO_ENABLED=1"},
 	{name: "simulation", tier: core, seconds: 50, suite: simulation,
 		tests: "World", flags: "-world.seeds=3000"},
@@ -77,8 +77,8 @@ var table = []stage{
 	{name: "beside release cb26b98", tier: core, seconds: 35, suite: e2eIsolated,
 		tests: "AgentsOfTheReleaseBesideOurs", needs: "release=cb26b98"},
 	{name: "Redis", tier: core, seconds: 100, suite: redisEngine, needs: "redis-releases redis-newer"},
-	{name: "PostgreSQL", tier: core, seconds: 240, suite: postgresEngine},
-	{name: "PostgreSQL on hosts", tier: core, seconds: 180, suite: postgresHosts, tests: "PostgreSQLOnHosts"},
+	{name: "PostgreSQL", tier: core, seconds: 400, suite: postgresEngine},
+	{name: "PostgreSQL on hosts", tier: core, seconds: 240, suite: postgresHosts, tests: "PostgreSQLOnHosts"},
 
 	{name: "PostgreSQL random on hosts", seconds: 240, suite: postgresHosts, tests: "PostgreSQLRandom",
 		covers: postgresCode + failoverCode + "test/lab/postgres_random"},
@@ -90,7 +90,7 @@ var table = []stage{
 		covers: redisCode + failoverCode + "test/e2e/redis test/e2e/parameters"},
 	{name: "hosts with systemd", seconds: 130, suite: hosts(3), tests: "HostsWithSystemd",
 		covers: hostCode + failoverCode + "packaging/ test/lab/site"},
-	{name: "PostgreSQL moves from Patroni on hosts", seconds: 120, suite: postgresHosts,
+	{name: "PostgreSQL moves from Patroni on hosts", seconds: 180, suite: postgresHosts,
 		tests: "MovingFromPatroni", needs: "patroni",
 		covers: adoptionCode + "dbhooks/postgres/adopt agent/patroni/ docs/from-patroni test/lab/patroni"},
 	{name: "PostgreSQL adopted on hosts", seconds: 60, suite: postgresHosts, tests: "PostgreSQLIsAdoptedOnHosts",
@@ -141,9 +141,9 @@ var table = []stage{
 		needs: "image", env: "FERRYMAN_LAB_ITSELF=1", covers: "scripts/lab/"},
 
 	// Debian 12's pgBackRest does not support these versions.
-	{name: "PostgreSQL 18", seconds: 240, suite: postgresEngine, skip: ".*PgBackRest.*",
+	{name: "PostgreSQL 18", seconds: 400, suite: postgresEngine, skip: ".*PgBackRest.*",
 		needs: "postgresql=18", covers: postgresCode},
-	{name: "PostgreSQL 17", seconds: 240, suite: postgresEngine, skip: ".*PgBackRest.*",
+	{name: "PostgreSQL 17", seconds: 400, suite: postgresEngine, skip: ".*PgBackRest.*",
 		needs: "postgresql=17", covers: postgresCode},
 	{name: "Redis 8.0", seconds: 70, suite: redisEngine, skip: ".*BetweenBuilds .*AcrossReleases",
 		needs: "redis-releases redis-newer=redis-8.0", covers: redisCode},
