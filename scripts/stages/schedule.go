@@ -27,9 +27,9 @@ type job struct {
 	subtest string // pattern; empty selects all
 }
 
-// mayStart reports whether CI has time left for j, even if j takes twice its estimate.
+// mayStart reports whether CI has time left for j, even if j exceeds its estimate by half.
 func (j job) mayStart(elapsed time.Duration) bool {
-	return j.tier == core || elapsed+2*time.Duration(j.seconds)*time.Second <= cutoff
+	return j.tier == core || elapsed+time.Duration(j.seconds)*time.Second*3/2 <= cutoff
 }
 
 // schedule returns CI's jobs: the core stages, the stages that the changed files touch, and the

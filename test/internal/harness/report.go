@@ -107,7 +107,7 @@ func FailoverArmed(quiet func(ferryman.Report) error, length ferryman.Duration, 
 		case p.History == "":
 			return errors.New("it is not known what the primary began")
 		case r.View.Self == p.Node:
-			return errors.New("the Raft's leader is beside the primary")
+			return errors.New("the Raft leader is beside the primary")
 		}
 		for id := range r.State.Members { // Redis begins another with its first replica, which is committed a moment later
 			if h := r.View.Nodes[id].Status.Services[0].Instance.History; h != p.History {
