@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -90,7 +91,11 @@ func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
 	promoted := mark.Timeline < in.timeline
 	inherits := !in.Replica && mark.System == in.system && (promoted || mark.InheritedBefore > 0)
 	recheck := time.Since(e.upkeep.archive.gapChecked) >= gapCheckEvery && len(e.archiveGap()) > 0
-	if !inherits && !recheck {
+	q := archiveQueue{Engine: e, server: p}
+	partial := !in.Replica && slices.ContainsFunc(entries(q.dir()), func(name string) bool {
+		return strings.HasSuffix(name, partialSuffix+".ready")
+	})
+	if !inherits && !recheck && !partial {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, slotsTime)
@@ -100,8 +105,10 @@ func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
 		return err
 	}
 	defer c.Close()
-	q := archiveQueue{Engine: e, server: p}
 	if err := c.ask(ctx, archiverQuery, &q.archiver); err != nil {
+		return err
+	}
+	if err := q.skipRejectedPartial(); err != nil || !inherits && !recheck {
 		return err
 	}
 	switch {
@@ -187,6 +194,19 @@ func (q archiveQueue) enqueue(ctx context.Context, segments []string) error {
 		return nil
 	}
 	return q.addGap(missing)
+}
+
+// partialSuffix marks the last segment of the timeline that a promotion ended.
+const partialSuffix = ".partial"
+
+// skipRejectedPartial keeps a partial segment from blocking the archiver. Another server that was
+// promoted within the same segment has taken its name. Recovery never reads such a file, because
+// the first segment of the new timeline holds the same WAL.
+func (q archiveQueue) skipRejectedPartial() error {
+	if !strings.HasSuffix(q.Failing, partialSuffix) || !hasAny(q.dir(), q.Failing+".ready") {
+		return nil
+	}
+	return q.setStatus([]string{q.Failing}, ".ready", ".done")
 }
 
 // rejectedFor is how long inherited segments may block the archiver.

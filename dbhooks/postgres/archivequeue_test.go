@@ -144,3 +144,21 @@ func TestRejectedSegmentIsSkipped(t *testing.T) {
 		t.Errorf("the primary's own segment was skipped: %v", err)
 	}
 }
+
+// A copy that was promoted earlier has archived a partial segment of the same name.
+func TestRejectedPartialSegmentIsSkipped(t *testing.T) {
+	t.Parallel()
+	primary, replica, archive := archiving(t)
+	primary.ask("insert into t values (1)")
+	replica.followAt(1, primary)
+	segment := primary.ask("select pg_walfile_name(pg_current_wal_lsn())")
+	succeed(t, os.WriteFile(archive+"/"+segment+".partial", nil, 0o600))
+	primary.stopImmediately()
+	replica.promoteAt(2)
+	replica.comesTo(segment+".partial", "select last_failed_wal from pg_stat_archiver")
+	next := replica.ask("select pg_walfile_name(pg_switch_wal())")
+	replica.tended("archiving continues", func(ferryman.Instance) bool {
+		_, err := os.Stat(archive + "/" + next)
+		return err == nil
+	})
+}
