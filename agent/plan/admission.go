@@ -127,7 +127,7 @@ func (a *admission) hear(rule ferryman.Rule, p proposal) {
 func (a *admission) room(rule ferryman.Rule, st ferryman.Step) (g upgrade.Gate) {
 	if n, ok := a.x.node(st.Node); ok && st.Op == ferryman.OpStop {
 		if n = a.x.unit(n, st.Service); rule == ferryman.RuleUpgrade {
-			g = a.x.apart(ferryman.PartDatabase, n, a.updatesAhead(st))
+			g = a.checkUpdateStop(n, st)
 		} else {
 			g = upgrade.InGroup(a.x.nodes, n)
 		}

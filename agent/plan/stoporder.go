@@ -8,6 +8,23 @@ import (
 	"ferryman/upgrade"
 )
 
+// checkUpdateStop judges the stop in a node's open update against groups, zones and maxUnavailable.
+func (a *admission) checkUpdateStop(n upgrade.Node, stop ferryman.Step) upgrade.Gate {
+	x, ahead := a.x, a.updatesAhead(stop)
+	g := x.apart(ferryman.PartDatabase, n, ahead)
+	if !g.Open() || len(upgrade.Taken(x.s)) <= x.policy.MaxUnavailable {
+		return g
+	}
+	// The limit was lowered after the updates began, so they take turns.
+	down := maps.Clone(a.down)
+	for id := range x.passages() {
+		if _, ok := ahead[id]; !ok {
+			delete(down, id)
+		}
+	}
+	return upgrade.Room(x.s, down, n.ID())
+}
+
 // updatesAhead returns the open node updates whose services count as down when stop is judged,
 // whatever they report.
 //
@@ -24,15 +41,15 @@ func (a *admission) updatesAhead(stop ferryman.Step) map[ferryman.NodeID]ferryma
 	return ahead
 }
 
-// awaitsStop reports whether a node's update has a previous process left to stop, and no stop is
-// running there or has been admitted. A primary never qualifies, because a fence can stop it too.
+// awaitsStop reports whether a node's update has a previous process left to stop, and no stop or
+// fence is running there or has been admitted.
 func (a *admission) awaitsStop(id ferryman.NodeID, pg ferryman.Passage) bool {
 	n, ok := a.x.node(id)
-	if !ok || n.Primary || pg.Part != ferryman.PartDatabase {
+	if !ok || pg.Part != ferryman.PartDatabase {
 		return false
 	}
 	for l, op := range a.busy {
-		if l.node == id && op.Disrupts() {
+		if l.node == id && (op.Disrupts() || op == ferryman.OpFence) {
 			return false
 		}
 	}

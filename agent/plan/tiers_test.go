@@ -90,7 +90,12 @@ func TestTiers(t *testing.T) {
 	data := func(st *step) { st.Service = "data" }
 	longAgo := func(st *step) { data(st); ago(time.Minute)(st) }
 	unhealthy := func(s *ferryman.ServiceStatus) { s.Instance.Healthy = false }
+	// Two updates are open, and maxUnavailable has been lowered to 1 since they began.
+	lowered := func() *sit { return carrying(carrying(managers(), "n1", "data"), "n3", "data") }
 	try(t, []row{
+		{"a lowered limit applies to open updates", lowered(), "stop n1", "budget"},
+		{"the stopped one finishes first", of(lowered(), "n1", "data", down), "switch n1 2", "budget"},
+		{"both stop within the limit", lowered().document(two), "stop n1; stop n3", ""},
 		{"two updates in a group take turns", both(), "stop n1", "group"},
 		{"the unhealthy one goes first", of(both(), "n2", "data", unhealthy), "stop n2", "group"},
 		{"not while the other is stopping", both().open(ferryman.OpStop, "n2", data), "", "group"},

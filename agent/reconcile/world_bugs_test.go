@@ -290,12 +290,13 @@ func (w *world) replaceEarly() {
 	w.committed(before)
 }
 
-// maxUnavailable is what the user was promised.
+// maxUnavailable is what the user was promised. Lowering it cannot undo stops that are already
+// committed, so a lower limit applies from the next stop.
 func (w *world) maxUnavailable() int {
 	if w.plant == largerBudget {
 		return ferryman.DefaultMaxUnavailable
 	}
-	return w.state.Policy().MaxUnavailable
+	return max(w.state.Policy().MaxUnavailable, w.limitAtStop)
 }
 
 // TestWorldFindsPlantedBugs shows that the checkers see what they are there for.

@@ -19,7 +19,8 @@ var wtiers = []string{tierManagement, tierData, tierSQL}
 
 // wgroups is what a world has in addition whose database has several kinds of service.
 type wgroups struct {
-	places []wplace
+	places      []wplace
+	limitAtStop int // maxUnavailable when the last disruptive step was committed
 }
 
 // wplace is what one host of the layout runs, and where. A host that takes the place of another

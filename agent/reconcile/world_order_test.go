@@ -80,6 +80,9 @@ func (w *world) intends(before ferryman.State) {
 		}
 	}
 	for _, st := range w.state.Ledger {
+		if st.ID > before.LastStep && st.Op.Disrupts() {
+			w.limitAtStop = w.state.Policy().MaxUnavailable
+		}
 		if st.ID <= before.LastStep || !st.Open() || st.Service == "" {
 			continue
 		}

@@ -155,6 +155,8 @@ func TestWorldOnceMore(t *testing.T) {
 		2000000000887: "a host too many is in the other zone of a dead one's group",
 		2000000001120: "the engine objects to the stop of a node that leaves",
 		2000880002608: "two updates in one group began while both services were down",
+		2000880016378: "maxUnavailable is lowered while two services are stopped",
+		2000880016708: "maxUnavailable is lowered before two open updates stop their services",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
