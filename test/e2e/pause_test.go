@@ -83,7 +83,14 @@ func (c operated) failsafe(t *testing.T) {
 	}
 	c.revive(t, nodes[1].Name)
 	c.revive(t, nodes[2].Name)
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "a test"})
+	// During the election a request can be committed although it fails, so the state decides.
+	c.wait(t, "unfrozen", func(r ferryman.Report) error {
+		if r.State.Frozen == nil {
+			return nil
+		}
+		err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "a test"})
+		return errors.Join(errors.New("still frozen"), err)
+	})
 	if steps := acted(c.guard(t), before.State.LastStep); len(steps) > 0 {
 		t.Errorf("the databases needed %q", steps)
 	}
