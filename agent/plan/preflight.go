@@ -45,8 +45,8 @@ func (x *situation) checkCandidate(p *proposal, sw *ferryman.Switchover, to upgr
 	return false, ""
 }
 
-// standingBlocker returns a node's blocker that is also a warning, such as an invalid configuration.
-// It lasts until an operator acts. It never prevents leaving an unhealthy primary.
+// standingBlocker returns a node's blocker that is also a warning, such as an invalid
+// configuration. It lasts until an operator acts. It never prevents leaving an unhealthy primary.
 func (x *situation) standingBlocker(id ferryman.NodeID) string {
 	node := x.v.Nodes[id]
 	svc, _ := node.Status.Service(x.s.Primary.Slot)
