@@ -19,6 +19,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	// The variable is for the engines' tests. The agent would reject it as an unknown setting.
+	os.Unsetenv("FERRYMAN_REAL_SERVERS")
 	testscript.Main(m, map[string]func(){"ferryman": main})
 }
 
