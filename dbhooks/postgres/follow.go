@@ -189,7 +189,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 		case looked.Sub(moved) > stuckAfter:
 			return false, "", fmt.Errorf("%w, %s", errNoStream, why)
 		case incomplete && in.Replayed == fork && looked.Sub(began) > time.Second:
-			return false, "", errors.Join(errIncompleteRecord, end(ctx, p.data))
+			return false, "", errors.Join(errIncompleteRecord, e.discardIncompleteRecord(ctx, p.data, fork))
 		case streams:
 			// The position of a source that is a standby can lie inside a record.
 			received := in.Received >= s.past.at && (c == nil || in.waits() || s.standby && in.idle()) &&

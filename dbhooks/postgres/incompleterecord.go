@@ -1,0 +1,35 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+)
+
+// discardIncompleteRecord stops a standby and clears the length of the unfinished record at fork,
+// where the primary's timeline begins. A restart alone is not enough: the server would read the
+// record again, and request its continuation from an LSN that the primary has not reached.
+func (e *Engine) discardIncompleteRecord(ctx context.Context, data string, fork lsn) error {
+	if err := end(ctx, data); err != nil {
+		return err
+	}
+	own, err := e.held(ctx)
+	if err != nil || own.at != fork { // a complete record is never touched
+		return err
+	}
+	l, err := openLog(filepath.Join(data, walDir))
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	if uint64(fork)%l.page == 0 {
+		fork += lsn(l.head(fork))
+	}
+	f, err := os.OpenFile(filepath.Join(l.dir, segmentName(own.timeline, fork, l.segment)), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt(make([]byte, 4), int64(uint64(fork)%l.segment))
+	return errors.Join(err, f.Sync(), f.Close())
+}
