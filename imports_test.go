@@ -27,6 +27,8 @@ var folders = []struct {
 	{".", nil},
 	{"demo/port", nil},
 	{"internal/testflag", nil},
+	{"internal/atomicfile", nil},
+	{"internal/proc", nil},
 
 	{"dbhooks", []string{"."}},
 	{"dbhooks/conformance", []string{".", "dbhooks", "demo/port"}},
@@ -101,6 +103,7 @@ var modules = map[string][]string{
 	"github.com/coreos/go-systemd/v22":          {"systemd"},
 	"github.com/go-viper/mapstructure/v2":       {"agent/config"},
 	"github.com/godbus/dbus/v5":                 {"systemd"},
+	"github.com/google/renameio/v2":             {"internal/atomicfile"},
 	"github.com/hashicorp/go-hclog":             {"agent/telemetry"},
 	"github.com/hashicorp/raft":                 {"agent/cluster"},
 	"github.com/hashicorp/raft-boltdb/v2":       {"agent/cluster"},
@@ -108,6 +111,7 @@ var modules = map[string][]string{
 	"golang.org/x/text":                         {"dbhooks/postgres"},
 	"github.com/klauspost/compress":             {"upgrade/install"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry"},
+	"github.com/prometheus/procfs":              {"internal/proc"},
 	"github.com/redis/go-redis/v9":              {"dbhooks/redis", "test/internal/harness"},
 	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
 	"github.com/santhosh-tekuri/jsonschema/v6":  nil, // tests of the published schemas
@@ -121,6 +125,12 @@ var modules = map[string][]string{
 	"google.golang.org/grpc":                    {"agent", "agent/cluster", "agent/rpc"},
 	"google.golang.org/protobuf":                {"agent/rpc"},
 }
+
+// Every folder may import osHelpers, except for pureFolders, which do no I/O.
+var (
+	osHelpers   = []string{"internal/atomicfile", "internal/proc"}
+	pureFolders = []string{".", "upgrade", "agent/plan", "agent/state", "agent/reconcile"}
+)
 
 // source is one Go file of the module.
 type source struct {
@@ -221,6 +231,9 @@ func TestFoldersImportDownwards(t *testing.T) {
 			}
 		}
 		may[row.folder] = row.may
+		if !slices.Contains(pureFolders, row.folder) {
+			may[row.folder] = slices.Concat(row.may, osHelpers)
+		}
 	}
 	seen := map[string]bool{}
 	for _, s := range sources(t) {

@@ -1,0 +1,26 @@
+package proc
+
+import (
+	"os"
+	"strconv"
+	"strings"
+)
+
+// BootID returns an identifier that changes with each boot of the host.
+func BootID() (string, error) {
+	raw, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(raw)), err
+}
+
+// SharedMemoryUsers returns the number of attachments to a System V shared memory segment,
+// including those of hidden processes. It returns 0 if the segment does not exist.
+func SharedMemoryUsers(key int32, id uint64) (int, error) {
+	segments, err := os.ReadFile("/proc/sysvipc/shm")
+	for line := range strings.Lines(string(segments)) {
+		f := strings.Fields(line) // key, shmid, perms, size, cpid, lpid, nattch
+		if len(f) > 6 && f[0] == strconv.Itoa(int(key)) && f[1] == strconv.FormatUint(id, 10) {
+			return strconv.Atoi(f[6])
+		}
+	}
+	return 0, err
+}
