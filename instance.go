@@ -111,6 +111,9 @@ type Instance struct {
 	// load them. As long as that moves it is waited for. One that cannot tell yet what
 	// it will hold has no History meanwhile.
 	Work *Work `json:"work,omitempty"`
+	// ReadOnly is why client sessions are read-only by default although the instance is Writable,
+	// for example because default_transaction_read_only is on. It causes no repair or failover.
+	ReadOnly string `json:"readOnly,omitempty"`
 	// Refuses says why it answers writes with an error although it has the right to
 	// them, or would if it had, such as a full disk. Writable tells of the right alone.
 	Refuses string `json:"refuses,omitempty"`
@@ -129,12 +132,6 @@ type Instance struct {
 	// Detail is what people and their monitoring want to know beside; nil of engines that
 	// tell none.
 	Detail *Detail `json:"detail,omitempty"`
-}
-
-// Place is a position in a history.
-type Place struct {
-	History  string `json:"history"`
-	Position uint64 `json:"position"`
 }
 
 // Adoption is what would become of a database that is there already.

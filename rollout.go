@@ -218,6 +218,9 @@ type Transition struct {
 	Lost   bool   `json:"lost,omitempty"`
 	By     string `json:"by,omitempty"`
 	Reason string `json:"reason,omitempty"`
+	// Loss accompanies a MoveWant that reports data loss and is copied to its event. It is dropped
+	// from the Raft log before FormatControls, so Reason must name the node and print both places.
+	Loss Loss `json:"loss,omitzero"`
 	// Lease accompanies MoveLease.
 	Lease *Lease `json:"lease,omitempty"`
 	// Expired accompanies MoveFenced: the leader has waited until no lease of the

@@ -381,19 +381,3 @@ type Token struct {
 	// Node is the only name that it admits; empty for any.
 	Node string `json:"node,omitempty"`
 }
-
-// Event is something that happened and that a person may want to know.
-type Event struct {
-	Seq  uint64    `json:"seq"`
-	Time time.Time `json:"time"`
-	Kind string    `json:"kind"`
-	Node NodeID    `json:"node,omitempty"`
-	Step uint64    `json:"step,omitempty"`
-	Text string    `json:"text"`
-	// Bad tells that a person should look.
-	Bad bool `json:"bad,omitempty"`
-	// Count is the number of similar events, from First to Time, that this one stands for. It is
-	// zero for a single event.
-	Count int       `json:"count,omitempty"`
-	First time.Time `json:"first,omitzero"`
-}

@@ -51,6 +51,18 @@ func (b Bytes) String() string {
 	return strconv.FormatInt(int64(b), 10)
 }
 
+// Human returns b rounded for messages, always with a unit: "512 B", "1.5 MiB", "80 MiB".
+func (b Bytes) Human() string {
+	n, unit := float64(b), "B"
+	for _, larger := range []string{"KiB", "MiB", "GiB", "TiB", "PiB"} {
+		if n < 1023.95 {
+			break
+		}
+		n, unit = n/1024, larger
+	}
+	return strings.TrimSuffix(strconv.FormatFloat(n, 'f', 1, 64), ".0") + " " + unit
+}
+
 // MarshalJSON writes the number with its largest exact unit.
 func (b Bytes) MarshalJSON() ([]byte, error) { return json.Marshal(b.String()) }
 

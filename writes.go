@@ -142,6 +142,8 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 			"primary %s is running, but its agent cannot query it: %s", name, in.Unobservable)
 	case !in.Writable:
 		return writesUnavailable("read-only", "primary %s is read-only%s", name, cause)
+	case in.ReadOnly != "":
+		return writesUnavailable("read-only-default", "primary %s is read-only by default: %s", name, in.ReadOnly)
 	}
 	switch certain, doubtful := r.SyncReplicas(svc, ""); {
 	case certain+doubtful < in.SyncReplicas:

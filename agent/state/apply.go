@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -98,7 +99,7 @@ func (a *applier) bootstrap(b Bootstrap) error {
 	}
 	a.s.Cluster, a.s.Format = b.Cluster, b.Format // a later build applies this entry as well
 	a.s.Members = map[ferryman.NodeID]ferryman.Member{}
-	a.event("cluster", "", 0, false, "cluster %s was made by %s", b.Cluster, b.Member.Name)
+	a.event("cluster", ferryman.EventClusterCreated, "", 0, false, "cluster %s was made by %s", b.Cluster, b.Member.Name)
 	return a.join(b.Member)
 }
 
@@ -107,9 +108,18 @@ func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ferryman.ErrRefused, fmt.Sprintf(format, args...))
 }
 
-func (a *applier) event(kind string, node ferryman.NodeID, step uint64, bad bool, format string, args ...any) {
+func (a *applier) event(
+	kind string, code ferryman.EventCode, node ferryman.NodeID, step uint64, bad bool, format string, args ...any,
+) {
+	a.emit(ferryman.Event{Kind: kind, Code: code, Node: node, Step: step, Bad: bad, Text: fmt.Sprintf(format, args...)})
+}
+
+// emit completes e from the state and records it. A lease's serial number is taken from the event
+// counter, so the number of events that a command emits is part of the state format.
+func (a *applier) emit(e ferryman.Event) {
 	a.s.LastEvent++
-	e := ferryman.Event{Seq: a.s.LastEvent, Time: a.at, Kind: kind, Node: node, Step: step, Bad: bad, Text: fmt.Sprintf(format, args...)}
+	e.Seq, e.Time, e.Epoch = a.s.LastEvent, a.at, a.s.Primary.Epoch
+	e.NodeName = cmp.Or(e.NodeName, a.s.Members[e.Node].Name)
 	a.record(e)
 	a.events = append(a.events, e)
 }

@@ -80,7 +80,7 @@ func (a *applier) castOut(r ferryman.Request) error {
 	dropped := len(a.s.Tokens)
 	a.s.Tokens = nil
 	a.s.Outcasts = append(slices.Clip(a.s.Outcasts), out)
-	a.event("member", out.ID, 0, true, "%s was thrown out by %s%s: nobody listens to its keys any more%s", out.Name, r.By, because(r.Reason), also(signs != "", dropped))
+	a.event("member", ferryman.EventMemberRevoked, out.ID, 0, true, "%s was thrown out by %s%s: nobody listens to its keys any more%s", out.Name, r.By, because(r.Reason), also(signs != "", dropped))
 	if member && !m.Lost {
 		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true, Reason: "thrown out by " + r.By + because(r.Reason)})
 	}
@@ -133,6 +133,6 @@ func (a *applier) keys() error {
 		a.s.Members[id] = m
 	}
 	a.s.Renewal = nil
-	a.event("member", "", 0, false, "every member has a new key; the old ones speak for nobody")
+	a.event("member", ferryman.EventKeysRotated, "", 0, false, "every member has a new key; the old ones speak for nobody")
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"ferryman"
@@ -54,6 +55,12 @@ func Encode(s ferryman.State, c Command) ([]byte, error) {
 	if c.Request != nil {
 		if err := s.Takes(*c.Request); err != nil {
 			return nil, fmt.Errorf("%s: %w", c.Request.Kind, err)
+		}
+	}
+	if s.Format < ferryman.FormatControls { // older agents reject unknown fields
+		c.Moves = slices.Clone(c.Moves)
+		for i := range c.Moves {
+			c.Moves[i].Loss = ferryman.Loss{}
 		}
 	}
 	data, err := json.Marshal(c)

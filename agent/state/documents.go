@@ -49,7 +49,7 @@ func (a *applier) accept(n ferryman.Accepted) error {
 	}
 	n.At = a.at
 	a.s.Accepted, a.s.Refused = &n, nil
-	a.event("document", "", 0, false, "generation %d was accepted", n.Document.Generation)
+	a.event("document", ferryman.EventDesiredAccepted, "", 0, false, "generation %d was accepted", n.Document.Generation)
 	if a.s.Stale() && a.opensAtOnce() {
 		a.open()
 	}
@@ -64,7 +64,7 @@ func (a *applier) signedAnew(old, n ferryman.Accepted) error {
 	}
 	old.Envelope = n.Envelope
 	a.s.Accepted, a.s.Refused = &old, nil
-	a.event("document", "", 0, false, "generation %d, which is in force, was signed anew", old.Document.Generation)
+	a.event("document", ferryman.EventDesiredSigned, "", 0, false, "generation %d, which is in force, was signed anew", old.Document.Generation)
 	return nil
 }
 
@@ -146,5 +146,5 @@ func (a *applier) refused(r ferryman.Refusal) {
 	}
 	r.At = a.at
 	a.s.Refused = &r
-	a.event("document", "", 0, true, "a document was refused: %s", r.Reason)
+	a.event("document", ferryman.EventDesiredRejected, "", 0, true, "a document was refused: %s", r.Reason)
 }

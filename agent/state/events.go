@@ -10,6 +10,12 @@ import (
 	"ferryman"
 )
 
+// phrase is an event's code and the words that its text uses for it.
+type phrase struct {
+	code ferryman.EventCode
+	text string
+}
+
 // repeatWindow is the longest gap between two events that count as repeats of each other.
 const repeatWindow = 30 * time.Minute
 
@@ -31,7 +37,7 @@ func (a *applier) record(e ferryman.Event) {
 // collapsible reports whether e may replace an earlier repeat. Requests, membership changes and
 // reports of lost or preserved data never do; role changes only when the history is filling up.
 func (a *applier) collapsible(e ferryman.Event) bool {
-	if strings.Contains(e.Text, "MISSING") {
+	if e.ReportsDataLoss() {
 		return false
 	}
 	crowded := len(a.s.Events) >= keepEvents/2

@@ -29,7 +29,7 @@ func (a *applier) beginFailover(f ferryman.Failover) error {
 	}
 	if sw := a.s.Switchover; sw != nil {
 		a.s.Switchover = nil
-		a.event("switchover", sw.To, 0, true, "the switchover from %s to %s ends: %s is lost", a.name(sw.From), a.name(sw.To), a.name(p.Node))
+		a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true, "the switchover from %s to %s ends: %s is lost", a.name(sw.From), a.name(sw.To), a.name(p.Node))
 	}
 	// Nothing that would give the old primary its writes is carried on.
 	for i, st := range a.s.Ledger {
@@ -43,7 +43,7 @@ func (a *applier) beginFailover(f ferryman.Failover) error {
 	if f.By != "" {
 		by = ", asked for by " + f.By
 	}
-	a.event("failover", f.From, 0, true, "failover from %s (epoch %d) began%s: %s", a.name(f.From), p.Epoch, by, f.Why)
+	a.event("failover", ferryman.EventFailoverStarted, f.From, 0, true, "failover from %s (epoch %d) began%s: %s", a.name(f.From), p.Epoch, by, f.Why)
 	return nil
 }
 
@@ -65,7 +65,7 @@ func (a *applier) backFailover(reason string) error {
 		}
 	}
 	a.s.Failover = nil
-	a.event("failover", f.From, 0, false, "%s stays the primary of epoch %d: %s", a.name(f.From), a.s.Primary.Epoch, reason)
+	a.event("failover", ferryman.EventFailoverCancelled, f.From, 0, false, "%s stays the primary of epoch %d: %s", a.name(f.From), a.s.Primary.Epoch, reason)
 	return nil
 }
 
@@ -87,7 +87,7 @@ func (a *applier) fenced(t ferryman.Transition) error {
 		return refuse("%s is not fenced, and its lease may still run", a.name(f.From))
 	}
 	f.Survey = a.s.LastStep + 1
-	a.event("failover", f.From, 0, false, "%s accepts no writes: %s%s", a.name(f.From), f.Proof, because(t.Reason))
+	a.event("failover", ferryman.EventFailoverFenced, f.From, 0, false, "%s accepts no writes: %s%s", a.name(f.From), f.Proof, because(t.Reason))
 	return nil
 }
 
@@ -112,7 +112,7 @@ func (a *applier) succeed(to ferryman.Member) error {
 		a.s.Failovers = append(slices.Clip(a.s.Failovers[max(0, len(a.s.Failovers)-keepFailovers+1):]), a.at)
 	}
 	a.s.Failover = nil
-	a.event("failover", to.ID, 0, false, "failover from %s to %s was decided after %s", a.name(f.From), to.Name, a.at.Sub(f.Began).Round(time.Millisecond))
+	a.event("failover", ferryman.EventFailoverDecided, to.ID, 0, false, "failover from %s to %s was decided after %s", a.name(f.From), to.Name, a.at.Sub(f.Began).Round(time.Millisecond))
 	return nil
 }
 
@@ -133,7 +133,7 @@ func (a *applier) syncReplicas(t ferryman.Transition) error {
 		return err
 	}
 	a.s.Primary.SyncReplicas = t.SyncReplicas
-	a.event("primary", t.Node, 0, false, "each write that %s acknowledges is held by %d more", a.name(t.Node), t.SyncReplicas)
+	a.event("primary", ferryman.EventSyncReplicasChanged, t.Node, 0, false, "each write that %s acknowledges is held by %d more", a.name(t.Node), t.SyncReplicas)
 	return nil
 }
 
@@ -153,7 +153,7 @@ func (a *applier) history(t ferryman.Transition) error {
 		}
 	}
 	a.nextHistory(t.History)
-	a.event("primary", t.Node, 0, false, "%s goes on with history %s in epoch %d", a.name(t.Node), t.History, p.Epoch)
+	a.event("primary", ferryman.EventHistoryChanged, t.Node, 0, false, "%s goes on with history %s in epoch %d", a.name(t.Node), t.History, p.Epoch)
 	return nil
 }
 
@@ -170,7 +170,7 @@ func (a *applier) lease(next *ferryman.Lease) error {
 		return refuse("there is no lease")
 	case next == nil:
 		a.s.Primary.Lease, a.s.Primary.Granted = nil, p.Lease.Longest
-		a.event("lease", p.Node, 0, false, "%s accepts writes without a lease: failover is manual", a.name(p.Node))
+		a.event("lease", ferryman.EventLeaseRemoved, p.Node, 0, false, "%s accepts writes without a lease: failover is manual", a.name(p.Node))
 		return nil
 	case next.Length < ferryman.MinLeaseTTL || next.Longest < next.Length:
 		return refuse("a lease of %s, at most %s, cannot be", next.Length, next.Longest)
@@ -183,7 +183,7 @@ func (a *applier) lease(next *ferryman.Lease) error {
 		if next.Longest < p.Granted {
 			return refuse("a lease of %s may still run", p.Granted)
 		}
-		a.event("lease", p.Node, 0, false, "%s is to accept writes under a lease of %s", a.name(p.Node), next.Length)
+		a.event("lease", ferryman.EventLeaseStarted, p.Node, 0, false, "%s is to accept writes under a lease of %s", a.name(p.Node), next.Length)
 	} else {
 		settled := next.Length == old.Length && next.Longest == next.Length
 		if next.Longest < old.Longest && !settled {
@@ -194,9 +194,9 @@ func (a *applier) lease(next *ferryman.Lease) error {
 		}
 		switch {
 		case next.Enforced && !old.Enforced:
-			a.event("lease", p.Node, 0, false, "%s holds its lease and its guard is armed: failover is automatic", a.name(p.Node))
+			a.event("lease", ferryman.EventLeaseEnforced, p.Node, 0, false, "%s holds its lease and its guard is armed: failover is automatic", a.name(p.Node))
 		case next.Length != old.Length:
-			a.event("lease", p.Node, 0, false, "%s takes a lease of %s instead of %s", a.name(p.Node), next.Length, old.Length)
+			a.event("lease", ferryman.EventLeaseChanged, p.Node, 0, false, "%s takes a lease of %s instead of %s", a.name(p.Node), next.Length, old.Length)
 		}
 	}
 	lease := *next

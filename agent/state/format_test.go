@@ -53,6 +53,22 @@ func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 	}
 }
 
+// Older agents stop at a field that they do not know.
+func TestLossIsEncodedOnlyFromFormatControls(t *testing.T) {
+	t.Parallel()
+	loss := ferryman.Loss{Node: "a", Held: ferryman.Place{History: "h", Position: 7}}
+	c := moves(change{Kind: ferryman.MoveWant, Node: "a", Want: ferryman.WantActive, Lost: true, Loss: loss})
+	for format, want := range map[uint32]bool{1: false, 2: false, 3: true} {
+		data, err := state.Encode(ferryman.State{Format: format}, c)
+		if err != nil || strings.Contains(string(data), `"loss"`) != want {
+			t.Errorf("format %d: %s, %v", format, data[1:], err)
+		}
+	}
+	if c.Moves[0].Loss != loss {
+		t.Error("Encode changed its argument")
+	}
+}
+
 // What is in a format is in a file. Once an agent was released that knows it,
 // the file stays as it is: a field more is a format more.
 func TestTheFormatIsWhatItWas(t *testing.T) {
@@ -136,7 +152,8 @@ func words(t *testing.T) (out string) {
 				return true
 			}
 			of, named := spec.Type.(*ast.Ident)
-			if text, ok := spec.Values[0].(*ast.BasicLit); ok && named && text.Kind == token.STRING && ast.IsExported(of.Name) {
+			if text, ok := spec.Values[0].(*ast.BasicLit); ok && named && text.Kind == token.STRING &&
+				ast.IsExported(of.Name) && of.Name != "EventCode" { // no agent rejects an unknown code
 				out += "  " + of.Name + " " + text.Value + "\n"
 			}
 			return true

@@ -38,7 +38,7 @@ func (a *applier) join(m ferryman.Member) error {
 	m.Want, m.Maintenance, m.Lost, m.Why, m.Joined = ferryman.WantActive, nil, false, "", a.at
 	a.s.Members[m.ID] = m
 	a.s.Admitted = slices.DeleteFunc(slices.Clone(a.s.Admitted), func(n ferryman.Admission) bool { return slices.Contains(m.Keys, n.Key) })
-	a.event("member", m.ID, 0, false, "%s joined from %s", m.Name, m.Address)
+	a.event("member", ferryman.EventMemberJoined, m.ID, 0, false, "%s joined from %s", m.Name, m.Address)
 	return nil
 }
 
@@ -78,18 +78,18 @@ func (a *applier) want(t ferryman.Transition) error {
 	m.Want = t.Want
 	a.s.Members[t.Node] = m
 	if t.Lost && t.Want == ferryman.WantActive && was == t.Want { // it stays, and some of what it held does not
-		a.event("data", t.Node, 0, true, "%s", t.Reason)
+		a.emit(ferryman.Event{Kind: "data", Code: ferryman.EventDataLoss, Node: t.Node, Loss: t.Loss, Bad: true, Text: t.Reason})
 		return nil
 	}
-	a.event("member", t.Node, 0, t.Lost, "%s %s%s", m.Name, wanted[t.Want], because(t.Reason))
+	a.event("member", wanted[t.Want].code, t.Node, 0, t.Lost, "%s %s%s", m.Name, wanted[t.Want].text, because(t.Reason))
 	return nil
 }
 
 // wanted is what a change of a member's Want is called.
-var wanted = map[ferryman.Want]string{
-	ferryman.WantActive:      "is active again",
-	ferryman.WantMaintenance: "is in maintenance",
-	ferryman.WantLeaving:     "is to leave the cluster",
+var wanted = map[ferryman.Want]phrase{
+	ferryman.WantActive:      {ferryman.EventMemberActive, "is active again"},
+	ferryman.WantMaintenance: {ferryman.EventMemberMaintenance, "is in maintenance"},
+	ferryman.WantLeaving:     {ferryman.EventMemberLeaving, "is to leave the cluster"},
 }
 
 // abandon closes what is open on a node that will not answer. Steps that the
@@ -119,7 +119,8 @@ func (a *applier) forget(id ferryman.NodeID) error {
 	delete(a.s.Members, id)
 	a.s.Departed = append(slices.Clip(a.s.Departed[max(0, len(a.s.Departed)-keepDeparted):]), id)
 	a.mayReturn(m)
-	a.event("member", id, 0, false, "%s left: %s", m.Name, m.Why)
+	a.emit(ferryman.Event{Kind: "member", Code: ferryman.EventMemberLeft, Node: id, NodeName: m.Name,
+		Text: m.Name + " left: " + m.Why})
 	return nil
 }
 

@@ -61,7 +61,7 @@ func (a *applier) move(t ferryman.Transition) error {
 		if t.Format <= a.s.Format || t.Format > Format {
 			return refuse("the format is %d", a.s.Format)
 		}
-		a.event("cluster", "", 0, false, "the state has format %d from here on: agents before it, which know %d, cannot come back", t.Format, a.s.Format)
+		a.event("cluster", ferryman.EventFormatRaised, "", 0, false, "the state has format %d from here on: agents before it, which know %d, cannot come back", t.Format, a.s.Format)
 		a.s.Format = t.Format
 		return nil
 	}
@@ -79,7 +79,7 @@ func (a *applier) endHolds() error {
 		return refuse("nothing ran out")
 	}
 	a.heldUp()
-	a.event("hold", "", 0, false, "a pause or freeze ran out")
+	a.event("hold", ferryman.EventHoldExpired, "", 0, false, "a pause or freeze ran out")
 	return nil
 }
 
@@ -107,7 +107,7 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 		return refuse("the cluster is frozen by %s", a.s.Frozen.By)
 	}
 	a.s.Switchover = &ferryman.Switchover{From: p.Node, To: to, Slot: p.Slot, By: by, Began: a.at, FirstStep: a.s.LastStep + 1}
-	a.event("switchover", to, 0, false, "switchover from %s to %s began (%s)", a.name(p.Node), a.name(to), by)
+	a.event("switchover", ferryman.EventSwitchoverStarted, to, 0, false, "switchover from %s to %s began (%s)", a.name(p.Node), a.name(to), by)
 	return nil
 }
 
@@ -124,7 +124,7 @@ func (a *applier) backSwitchover(reason string) error {
 			a.s.Ledger[i] = st
 		}
 	}
-	a.event("switchover", sw.To, 0, true, "switchover from %s to %s goes back: %s", a.name(sw.From), a.name(sw.To), reason)
+	a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true, "switchover from %s to %s goes back: %s", a.name(sw.From), a.name(sw.To), reason)
 	return nil
 }
 
@@ -143,9 +143,9 @@ func (a *applier) endSwitchover() error {
 	}
 	a.s.Switchover = nil
 	if sw.Committed {
-		a.event("switchover", sw.To, 0, false, "%s is the primary of epoch %d; it took %s", a.name(sw.To), a.s.Primary.Epoch, a.at.Sub(sw.Began).Round(time.Millisecond))
+		a.event("switchover", ferryman.EventSwitchoverCompleted, sw.To, 0, false, "%s is the primary of epoch %d; it took %s", a.name(sw.To), a.s.Primary.Epoch, a.at.Sub(sw.Began).Round(time.Millisecond))
 	} else {
-		a.event("switchover", sw.From, 0, false, "%s stays the primary of epoch %d", a.name(sw.From), a.s.Primary.Epoch)
+		a.event("switchover", ferryman.EventSwitchoverRolledBack, sw.From, 0, false, "%s stays the primary of epoch %d", a.name(sw.From), a.s.Primary.Epoch)
 	}
 	return nil
 }
@@ -196,7 +196,11 @@ func (a *applier) primary(t ferryman.Transition) error {
 		holds = min(p.SyncReplicas, a.s.Accepted.Document.Database.Guarantees())
 	}
 	a.s.Primary = ferryman.Primary{Node: t.Node, Slot: t.Slot, Epoch: t.Epoch, Since: a.at, Before: a.s.Primary.Before, Lease: a.nextLease(t.Node), SyncReplicas: holds}
-	a.event("primary", t.Node, 0, t.Lost, "%s was made the primary of epoch %d%s", m.Name, t.Epoch, because(t.Reason))
+	code := ferryman.EventPrimaryChosen
+	if t.Lost {
+		code = ferryman.EventPrimaryChosenWithLoss
+	}
+	a.event("primary", code, t.Node, 0, t.Lost, "%s was made the primary of epoch %d%s", m.Name, t.Epoch, because(t.Reason))
 	return nil
 }
 

@@ -58,6 +58,10 @@ func (a *applier) endNodeRequest(id ferryman.NodeID, failure string) error {
 	if failure != "" {
 		result = "did not complete: " + failure
 	}
-	a.event(r.Command(), id, 0, failure != "", "%s of %s %s", r.Command(), a.name(id), result)
+	code := ferryman.EventRestartFinished
+	if r.Kind == ferryman.RequestReinit {
+		code = ferryman.EventReinitFinished
+	}
+	a.event(r.Command(), code, id, 0, failure != "", "%s of %s %s", r.Command(), a.name(id), result)
 	return nil
 }

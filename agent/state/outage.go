@@ -15,12 +15,12 @@ func (a *applier) recordWrites(w ferryman.Writes) error {
 	a.s.Outage = &w
 	switch w.Status {
 	case ferryman.WritesUnavailable:
-		a.event("writes", "", 0, false, "writes are unavailable since %s: %s",
+		a.event("writes", ferryman.EventWritesUnavailable, "", 0, false, "writes are unavailable since %s: %s",
 			formatTime(w.Since), w.Reason)
 	case ferryman.WritesAvailable:
 		a.s.Outage = nil
 		if old != nil && old.Status == ferryman.WritesUnavailable {
-			a.event("writes", "", 0, false, "writes are available again on %s after %s",
+			a.event("writes", ferryman.EventWritesAvailable, "", 0, false, "writes are available again on %s after %s",
 				w.On, max(0, a.at.Sub(old.Since)).Round(100*time.Millisecond))
 		}
 	}

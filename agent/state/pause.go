@@ -22,7 +22,7 @@ func (a *applier) pause(r ferryman.Request) error {
 	}
 	if sw != nil || f != nil {
 		a.s.Switchover, a.s.Failover = nil, nil
-		a.event("hold", "", 0, true, "the stalled switchover or failover was abandoned for a pause")
+		a.event("hold", ferryman.EventRoleChangeAbandoned, "", 0, true, "the stalled switchover or failover was abandoned for a pause")
 	}
 	a.s.Unmanaged = &ferryman.Hold{By: r.By, Reason: r.Reason, At: a.at}
 	if p := &a.s.Primary; p.Lease != nil {
@@ -69,7 +69,7 @@ func (a *applier) supersedeOthers(m ferryman.Member) {
 		return id == m.ID || a.s.Members[id].Witness
 	})
 	a.s.Histories, a.s.Primary.Before, a.s.Primary.History = nil, "", ""
-	a.event("data", m.ID, 0, true, "the data on %s were declared authoritative; "+
+	a.event("data", ferryman.EventDataAuthoritative, m.ID, 0, true, "the data on %s were declared authoritative; "+
 		"the other nodes' data will be preserved and then re-cloned", m.Name)
 }
 
@@ -88,7 +88,7 @@ func (a *applier) acceptPrimary(m ferryman.Member, history string) {
 	p := a.s.Primary
 	a.s.Primary = ferryman.Primary{Node: m.ID, Slot: p.Slot, Epoch: p.Epoch + 1, Since: a.at,
 		History: p.History, Before: p.Before, Granted: p.Granted}
-	a.event("primary", m.ID, 0, false, "%s is the primary of epoch %d after a pause", m.Name, p.Epoch+1)
+	a.event("primary", ferryman.EventPrimaryChosen, m.ID, 0, false, "%s is the primary of epoch %d after a pause", m.Name, p.Epoch+1)
 }
 
 // checkPause refuses the parts of c that would touch a database during a pause, or would promote

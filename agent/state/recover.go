@@ -28,7 +28,7 @@ func (a *applier) recover(node ferryman.NodeID, by string) error {
 	if a.s.Cluster == "" {
 		return refuse("there is no cluster yet")
 	}
-	a.event("cluster", node, 0, true, "%s recovered the cluster on %s alone; what only the others had is lost", by, a.name(node))
+	a.event("cluster", ferryman.EventClusterRecovered, node, 0, true, "%s recovered the cluster on %s alone; what only the others had is lost", by, a.name(node))
 	a.s.Format = Format // no other agent is left that could not read it
 	a.s.Recovered = &ferryman.Recovery{At: a.at, By: by, Node: node}
 	for _, id := range slices.Sorted(maps.Keys(a.s.Members)) {

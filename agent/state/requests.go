@@ -14,7 +14,7 @@ func (a *applier) request(r ferryman.Request) error {
 		return err
 	}
 	if r.Kind != ferryman.RequestMaintain && r.Kind != ferryman.RequestUseToken && r.Kind != ferryman.RequestToken && r.Kind != ferryman.RequestAdmit && r.Kind != ferryman.RequestNote {
-		a.event("request", "", 0, false, "%s by %s%s", r.Kind, r.By, because(r.Reason))
+		a.event("request", ferryman.EventRequested, "", 0, false, "%s by %s%s", r.Kind, r.By, because(r.Reason))
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func (a *applier) requested(r ferryman.Request) error {
 			return refuse("%s is no active node with services", m.Name)
 		}
 		a.s.Initialised, a.s.Founder = true, m.ID
-		a.event("database", m.ID, 0, false, "the database that %s holds is now the cluster's", m.Name)
+		a.event("database", ferryman.EventDatabaseAdopted, m.ID, 0, false, "the database that %s holds is now the cluster's", m.Name)
 	case ferryman.RequestLeave:
 		if r.Revoke {
 			return a.castOut(r)
@@ -133,7 +133,7 @@ func (a *applier) requested(r ferryman.Request) error {
 			return refuse("the join token was used already, or ran out; make a new one with `ferryman certs token`")
 		}
 		delete(a.s.Tokens, r.TokenID)
-		a.event("member", "", 0, false, "a join token was used by %s", r.By)
+		a.event("member", ferryman.EventTokenUsed, "", 0, false, "a join token was used by %s", r.By)
 		if r.Key != "" {
 			return a.admit(r.By, r.Key, t.Expires.Add(joinWithin))
 		}
@@ -149,7 +149,7 @@ func (a *applier) requested(r ferryman.Request) error {
 		if err != nil {
 			return err
 		}
-		a.event("hook", m.ID, 0, true, "%s: %s", m.Name, r.Reason)
+		a.event("hook", ferryman.EventHookFailed, m.ID, 0, true, "%s: %s", m.Name, r.Reason)
 	case ferryman.RequestAdmit:
 		return a.admit(r.Node, r.Key, a.at.Add(r.For.Std()))
 	default:
@@ -226,7 +226,7 @@ func (a *applier) reopen(part ferryman.Part, pp *ferryman.PartProgress) {
 		case p.Part != part:
 		case !p.Goal.Target.Equal(pp.To.Target):
 			delete(a.s.Rollout.Passages, id)
-			a.event("passage", id, 0, false, "%s: %s is not carried back any more", part, a.name(id))
+			a.event("passage", ferryman.EventNodeUpdateAbandoned, id, 0, false, "%s: %s is not carried back any more", part, a.name(id))
 		default:
 			p.FirstStep = a.s.LastStep + 1
 			a.s.Rollout.Passages[id] = p

@@ -24,7 +24,7 @@ func (a *applier) open() {
 				}
 				kept.Parts[p] = pp
 			}
-			a.event("rollout", "", 0, false, "the rollout of generation %d was superseded", old.Generation)
+			a.event("rollout", ferryman.EventRolloutSuperseded, "", 0, false, "the rollout of generation %d was superseded", old.Generation)
 		}
 		a.s.Past = append(a.s.Past, kept)
 	}
@@ -35,12 +35,12 @@ func (a *applier) open() {
 		if q, bad := a.s.Quarantined[pp.To.Release.Digest()]; bad && !pp.To.Target.Equal(from.Target) {
 			pp.Status = ferryman.PartHalted
 			pp.Reason = fmt.Sprintf("release %s is in quarantine since generation %d (%s); name another version, or lift it with `ferryman rollout lift %s`", q.Key, q.Generation, q.Reason, q.Key)
-			a.event("rollout", "", 0, true, "%s: %s", p, pp.Reason)
+			a.event("rollout", ferryman.EventRolloutHalted, "", 0, true, "%s: %s", p, pp.Reason)
 		}
 		r.Parts[p] = pp
 	}
 	a.s.Rollout = r
-	a.event("rollout", "", 0, false, "the rollout of generation %d began", r.Generation)
+	a.event("rollout", ferryman.EventRolloutStarted, "", 0, false, "the rollout of generation %d began", r.Generation)
 }
 
 // opensAtOnce tells that what is wanted anew needs no word of the plan to begin. Only that sees
@@ -58,7 +58,7 @@ func (a *applier) keepTo(part ferryman.Part, pp ferryman.PartProgress) {
 	}
 	a.s.Complete = put(a.s.Complete, part, pp.To)
 	delete(a.s.Previous, part)
-	a.event("rollout", "", 0, false, "%s of generation %d count as complete: there is no way back from %s", part, a.s.Rollout.Generation, describe(pp.To.Target))
+	a.event("rollout", ferryman.EventRolloutPartCompleted, "", 0, false, "%s of generation %d count as complete: there is no way back from %s", part, a.s.Rollout.Generation, describe(pp.To.Target))
 }
 
 // carryAgents has the rollout that ended go on for the agent of a node that came,
@@ -79,7 +79,7 @@ func (a *applier) carryAgents(node ferryman.NodeID) error {
 	}
 	next.Parts[ferryman.PartAgents] = part
 	a.s.Rollout = &next
-	a.event("rollout", node, 0, false, "%s has another agent: agents are carried to %s", a.name(node), describe(complete.Target))
+	a.event("rollout", ferryman.EventRolloutStarted, node, 0, false, "%s has another agent: agents are carried to %s", a.name(node), describe(complete.Target))
 	return nil
 }
 
@@ -137,7 +137,7 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 		return refuse("%s has no service %q", m.Name, slot)
 	}
 	a.s.Rollout.Passages[t.Node] = ferryman.Passage{Part: t.Part, Service: slot, Began: a.at, FirstStep: a.s.LastStep + 1, BootID: t.BootID, Voter: t.Voter, Goal: t.Goal}
-	a.event("passage", t.Node, 0, false, "%s: %s is carried to %s", t.Part, a.which(t.Node, slot), describe(t.Goal.Target))
+	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false, "%s: %s is carried to %s", t.Part, a.which(t.Node, slot), describe(t.Goal.Target))
 	return nil
 }
 
@@ -148,14 +148,14 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 	}
 	delete(a.s.Rollout.Passages, t.Node)
 	if t.Lost {
-		a.event("passage", t.Node, 0, true, "%s: the passage of %s was given up: %s", p.Part, a.which(t.Node, p.Service), t.Reason)
+		a.event("passage", ferryman.EventNodeUpdateAbandoned, t.Node, 0, true, "%s: the passage of %s was given up: %s", p.Part, a.which(t.Node, p.Service), t.Reason)
 		return nil
 	}
 	pp := a.s.Rollout.Parts[p.Part]
 	pp.Carried = append(slices.Clip(pp.Carried), ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: p.Goal.Target.Version})
 	pp.Progress = a.at
 	a.s.Rollout.Parts[p.Part] = pp
-	a.event("passage", t.Node, 0, false, "%s: %s was carried to %s in %s", p.Part, a.which(t.Node, p.Service), describe(p.Goal.Target), a.at.Sub(p.Began).Round(1e6))
+	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false, "%s: %s was carried to %s in %s", p.Part, a.which(t.Node, p.Service), describe(p.Goal.Target), a.at.Sub(p.Began).Round(1e6))
 	return nil
 }
 
@@ -165,6 +165,14 @@ func (a *applier) which(node ferryman.NodeID, slot string) string {
 		return a.name(node)
 	}
 	return slot + " of " + a.name(node)
+}
+
+// partEvents describes the change of a rollout part to each status.
+var partEvents = map[ferryman.PartStatus]phrase{
+	ferryman.PartComplete:  {ferryman.EventRolloutPartCompleted, "is complete"},
+	ferryman.PartReverting: {ferryman.EventRolloutRollingBack, "is being rolled back"},
+	ferryman.PartReverted:  {ferryman.EventRolloutRolledBack, "was rolled back"},
+	ferryman.PartHalted:    {ferryman.EventRolloutHalted, "is halted"},
 }
 
 // part moves one part of the rollout on.
@@ -221,7 +229,7 @@ func (a *applier) part(t ferryman.Transition) error {
 	}
 	a.s.Rollout.Parts[t.Part] = pp
 	bad := t.Status == ferryman.PartReverting || t.Status == ferryman.PartHalted || t.Status == ferryman.PartReverted
-	a.event("rollout", "", 0, bad, "%s of generation %d: %s%s", t.Part, a.s.Rollout.Generation, t.Status, because(t.Reason))
+	a.event("rollout", partEvents[t.Status].code, "", 0, bad, "%s of generation %d: %s%s", t.Part, a.s.Rollout.Generation, t.Status, because(t.Reason))
 	a.closeRollout()
 	return nil
 }
@@ -257,7 +265,7 @@ func (a *applier) quarantine(part ferryman.Part, bad, back ferryman.Goal, reason
 	}
 	key := ferryman.ReleaseKey(a.engine(part), bad.Target.Version)
 	a.s.Quarantined = put(a.s.Quarantined, digest, ferryman.Quarantine{Key: key, Reason: reason, Generation: a.s.Rollout.Generation, At: a.at})
-	a.event("quarantine", "", 0, true, "release %s (%s) was put in quarantine: %s", key, digest, reason)
+	a.event("quarantine", ferryman.EventReleaseQuarantined, "", 0, true, "release %s (%s) was put in quarantine: %s", key, digest, reason)
 }
 
 func (a *applier) engine(p ferryman.Part) string {
@@ -275,7 +283,7 @@ func (a *applier) closeRollout() {
 		}
 	}
 	a.s.Rollout.Ended = a.at
-	a.event("rollout", "", 0, false, "the rollout of generation %d ended after %s", a.s.Rollout.Generation, a.at.Sub(a.s.Rollout.Opened).Round(1e6))
+	a.event("rollout", ferryman.EventRolloutFinished, "", 0, false, "the rollout of generation %d ended after %s", a.s.Rollout.Generation, a.at.Sub(a.s.Rollout.Opened).Round(1e6))
 }
 
 func put[K comparable, V any](m map[K]V, k K, v V) map[K]V {

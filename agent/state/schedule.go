@@ -30,7 +30,7 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		next.To = m.ID
 	}
 	a.s.Scheduled = &next
-	a.event("schedule", next.To, 0, false, "a switchover from %s is scheduled for %s",
+	a.event("schedule", ferryman.EventSwitchoverScheduled, next.To, 0, false, "a switchover from %s is scheduled for %s",
 		a.name(next.From), formatTime(next.At))
 	return nil
 }
@@ -61,7 +61,7 @@ func (a *applier) dropSchedule(reason string) error {
 	if err != nil {
 		return err
 	}
-	a.event("schedule", scheduled.To, 0, true, "the switchover scheduled for %s was skipped: %s",
+	a.event("schedule", ferryman.EventSwitchoverSkipped, scheduled.To, 0, true, "the switchover scheduled for %s was skipped: %s",
 		formatTime(scheduled.At), reason)
 	return nil
 }

@@ -208,18 +208,18 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	a.clearSuperseded(st)
 	switch {
 	case !o.Done():
-		a.event("step", st.Node, st.ID, o.Status != ferryman.StatusCancelled, "%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)
+		a.event("step", ferryman.EventStepFailed, st.Node, st.ID, o.Status != ferryman.StatusCancelled, "%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)
 	case st.Op == ferryman.OpPreflight && st.Args.Epoch > 0 && a.s.Format >= ferryman.FormatControls:
 		// The switchover or failover that asked reports the blockers.
 	case st.Op == ferryman.OpPreflight && len(o.Result.Blockers) > 0:
 		// Agents of before FormatKeys have no such event, and a lease has the number of the last
 		// one.
 		if a.s.Format >= ferryman.FormatKeys && !a.blockedBefore(a.s.Ledger[:i], st) {
-			a.event("preflight", st.Node, st.ID, true, "generation %d is not applied yet: %s is not ready for it: %s", st.Generation, a.name(st.Node), o.Result.Blockers[0])
+			a.event("preflight", ferryman.EventPreflightFailed, st.Node, st.ID, true, "generation %d is not applied yet: %s is not ready for it: %s", st.Generation, a.name(st.Node), o.Result.Blockers[0])
 		}
 	case st.Op == ferryman.OpInitialise:
 		a.s.Initialised, a.s.Founder = true, st.Node
-		a.event("database", st.Node, st.ID, false, "the database was initialised on %s", a.name(st.Node))
+		a.event("database", ferryman.EventDatabaseInitialised, st.Node, st.ID, false, "the database was initialised on %s", a.name(st.Node))
 	case st.Op == ferryman.OpPromote:
 		a.promoted(st)
 	case st.Op == ferryman.OpStart && st.Rule == ferryman.RuleRepair && a.s.Primary.Epoch > 0:
@@ -227,9 +227,9 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 		if o.Reason != "" {
 			text += ": " + o.Reason
 		}
-		a.event("database", st.Node, st.ID, false, "%s", text)
+		a.event("database", ferryman.EventDatabaseStarted, st.Node, st.ID, false, "%s", text)
 	case o.Result.SetAside != "" && (st.Op == ferryman.OpClone || a.s.Format >= ferryman.FormatKeys):
-		a.event("data", st.Node, st.ID, true, "old data on %s were set aside in %s; they are kept until you remove them", a.name(st.Node), o.Result.SetAside)
+		a.event("data", ferryman.EventDataPreserved, st.Node, st.ID, true, "old data on %s were set aside in %s; they are kept until you remove them", a.name(st.Node), o.Result.SetAside)
 	}
 	if st.Op == ferryman.OpRequestHosts && a.s.HostRequest != nil && a.s.HostRequest.Step == st.ID {
 		h := *a.s.HostRequest
@@ -257,7 +257,7 @@ func (a *applier) promoted(st ferryman.Step) {
 	if st.Node != p.Node || st.Args.Epoch != p.Epoch {
 		return
 	}
-	a.event("primary", st.Node, st.ID, false, "%s accepts writes in epoch %d, from position %d of history %s", a.name(st.Node), p.Epoch, st.Outcome.Result.Position, st.Outcome.Result.History)
+	a.event("primary", ferryman.EventPrimaryPromoted, st.Node, st.ID, false, "%s accepts writes in epoch %d, from position %d of history %s", a.name(st.Node), p.Epoch, st.Outcome.Result.Position, st.Outcome.Result.History)
 	if st.Outcome.Result.History == p.History {
 		return
 	}

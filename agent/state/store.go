@@ -93,7 +93,7 @@ func (s *Store) Apply(index uint64, data []byte) any {
 		if e.Bad {
 			level = slog.LevelWarn
 		}
-		s.log.Log(context.Background(), level, e.Text, "kind", e.Kind, "node", string(e.Node), "step", e.Step, "event", e.Seq)
+		s.log.Log(context.Background(), level, e.Text, "kind", e.Kind, "code", string(e.Code), "node", string(e.Node), "step", e.Step, "event", e.Seq)
 	}
 	return Applied{Events: events}
 }

@@ -32,19 +32,7 @@ func (r report) name(id ferryman.NodeID) string {
 	if v, ok := r.View.Nodes[id]; ok && v.Status.Name != "" {
 		return v.Status.Name
 	}
-	return cmp.Or(r.departed(id), string(id), "-")
-}
-
-// departed is the name of a node that left. Its events outlive its membership, and those of members
-// begin with the name.
-func (r report) departed(id ferryman.NodeID) string {
-	for _, e := range slices.Backward(r.State.Events) {
-		if e.Node == id && e.Kind == "member" {
-			name, _, _ := strings.Cut(e.Text, " ")
-			return name
-		}
-	}
-	return ""
+	return cmp.Or(r.State.NodeName(id), "-")
 }
 
 // members are all nodes, by name.
