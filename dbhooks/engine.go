@@ -25,7 +25,9 @@ type Engine interface {
 	//     Running and has a Version, Unobservable gives the cause, and Writable is false only if
 	//     the server certainly accepts no writes.
 	//
-	// An error means that the engine itself cannot work, such as a marker that cannot be read.
+	// An error means that the engine itself cannot work, for example because its marker is corrupt.
+	// While the server's process runs, the agent then treats the server as unobservable and leaves
+	// it serving. Only a timeout (see IsTimeout) counts as a hang.
 	Status(ctx context.Context) (ferryman.Instance, error)
 
 	// Do carries out one operation and returns on its observed effect. It is idempotent. An
@@ -43,6 +45,13 @@ type Engine interface {
 	// none is managed, and the program that the agent's configuration names is run. A host whose
 	// unit exists already uses the unit's own command, and calls this for the preparation only.
 	Command(ctx context.Context, home string) (Command, error)
+}
+
+// IsTimeout reports whether an error from Engine.Status means that the server did not respond in
+// time, as opposed to a failure of the engine.
+func IsTimeout(err error) bool {
+	var timeout interface{ Timeout() bool }
+	return errors.Is(err, context.DeadlineExceeded) || errors.As(err, &timeout) && timeout.Timeout()
 }
 
 // StopSignal is what ends the process of an engine with these traits.

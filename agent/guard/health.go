@@ -33,6 +33,8 @@ type health struct {
 	lease  func() lease
 	// topology returns what the agent last said of the cluster.
 	topology func() sentinel.Topology
+	// processRuns reports whether the database's unit has a process.
+	processRuns func() bool
 
 	seen   *glance[ferryman.Instance]
 	looker dbhooks.Engine // of whoever looks
@@ -48,7 +50,8 @@ func (s state) lease(now time.Duration) lease { return lease{s.Armed && !s.due(n
 
 func newHealth(ctx context.Context, engine func(context.Context) (dbhooks.Engine, error), l func() lease) *health {
 	return &health{ctx: ctx, engine: engine, lease: l, seen: newGlance[ferryman.Instance](),
-		topology: func() sentinel.Topology { return sentinel.Topology{} }}
+		topology:    func() sentinel.Topology { return sentinel.Topology{} },
+		processRuns: func() bool { return false }}
 }
 
 // serveHTTP answers until ctx ends.
@@ -204,12 +207,28 @@ func (h *health) look(ctx context.Context) (ferryman.Instance, error) {
 		// Not in the asker's context, which ends when it hangs up: the others want the answer too.
 		ctx, cancel := context.WithTimeout(h.ctx, lookTime)
 		defer cancel()
-		return h.ask(ctx)
+		in, err := h.ask(ctx)
+		if err != nil && ctx.Err() == nil && !dbhooks.IsTimeout(err) && h.isRecordedPrimary() && h.processRuns() {
+			// The engine failed, not the server. Failing the check would take it out of service.
+			return ferryman.Instance{Running: true, Initialised: true, Role: ferryman.RolePrimary,
+				Writable: true, Healthy: true, Epoch: h.topology().Epoch, Unobservable: err.Error()}, nil
+		}
+		return in, err
 	})
 	if errors.Is(err, errBusy) {
 		err = fmt.Errorf("the database did not answer: %w", ctx.Err())
 	}
 	return withPrimaryLag(in, h.topology().Position), err
+}
+
+// isRecordedPrimary reports whether this node holds the lease or, with manual failover, whether the
+// agent has recently named it as the primary.
+func (h *health) isRecordedPrimary() bool {
+	if l := h.lease(); l.enforced {
+		return l.held
+	}
+	t := h.topology()
+	return t.Self.ID != "" && t.Primary.ID == t.Self.ID && Boottime() < t.Until
 }
 
 // open makes the engine, if there is none.

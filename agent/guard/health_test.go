@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
 )
 
@@ -183,5 +184,40 @@ func TestHealthWithoutAnEngine(t *testing.T) {
 	h.seen.at = time.Time{}
 	if in, err := h.look(t.Context()); !in.Running || err != nil {
 		t.Errorf("look: got %+v, %v; want it running", in, err)
+	}
+}
+
+// A load balancer must not drop a primary only because the engine cannot observe it.
+func TestHealthWhenTheEngineFails(t *testing.T) {
+	t.Parallel()
+	corrupt := errors.New("the marker is corrupt")
+	held := lease{held: true, enforced: true}
+	self, until := sentinel.Instance{ID: "a"}, Boottime()+time.Hour
+	named := sentinel.Topology{Self: self, Primary: self, Until: until}
+	for _, tt := range []struct {
+		name    string
+		err     error
+		lease   lease
+		told    sentinel.Topology
+		stopped bool
+		want    int
+	}{
+		{name: "lease held", err: corrupt, lease: held, want: 200},
+		{name: "lease expired", err: corrupt, lease: lease{enforced: true}, told: named, want: 503},
+		{name: "process stopped", err: corrupt, lease: held, stopped: true, want: 503},
+		{name: "timeout", err: context.DeadlineExceeded, lease: held, want: 503},
+		{name: "manual failover, primary", err: corrupt, told: named, want: 200},
+		{name: "manual failover, replica", err: corrupt, told: sentinel.Topology{Self: self, Until: until}, want: 503},
+		{name: "manual failover, stale", err: corrupt, told: sentinel.Topology{Self: self, Primary: self}, want: 503},
+	} {
+		h := healthOf(t.Context(), tt.lease, func(context.Context) (ferryman.Instance, error) {
+			return ferryman.Instance{}, tt.err
+		})
+		h.topology = func() sentinel.Topology { return tt.told }
+		h.processRuns = func() bool { return !tt.stopped }
+		w := httptest.NewRecorder()
+		if h.handler().ServeHTTP(w, httptest.NewRequest("GET", "/primary", nil)); w.Code != tt.want {
+			t.Errorf("%s: /primary = %d, want %d: %s", tt.name, w.Code, tt.want, w.Body)
+		}
 	}
 }

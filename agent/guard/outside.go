@@ -41,6 +41,10 @@ type told struct {
 func (a *active) openOutside(ctx context.Context) *outside {
 	o := &outside{guard: a.guard, health: newHealth(ctx, a.Engine, func() lease { return a.now().lease(Boottime()) })}
 	o.health.topology = o.topology
+	o.health.processRuns = func() bool {
+		empty, err := a.Spec.Target.Empty()
+		return err == nil && !empty
+	}
 	cfg := sentinel.Config{Clock: Boottime, Vouch: o.vouch, Log: a.Log, Lost: func() bool {
 		l := o.health.lease()
 		return l.enforced && !l.held

@@ -139,6 +139,9 @@ func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (e
 	if err != nil {
 		return effect{result: result}, fmt.Errorf("%s %s: %w", op, w.svc.Slot, err)
 	}
+	if op == ferryman.OpPromote || op == ferryman.OpUnfence {
+		w.promotions.Add(1)
+	}
 	e := effect{result: result}
 	if op == ferryman.OpConfigure {
 		e.note = func(b *book) {

@@ -231,7 +231,7 @@ func TestStartOfAProcessThatDies(t *testing.T) {
 		}
 		h.db.Faults(database.Faults{Hang: true})
 		slow := step(2, ferryman.OpStart, ferryman.Args{})
-		if out := a.carry(t, slow); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "does not answer") {
+		if out := a.carry(t, slow); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "did not respond") {
 			t.Errorf("start of a process that hangs: got %+v", out)
 		}
 	})
@@ -792,8 +792,8 @@ func TestHungDatabase(t *testing.T) {
 		h.db.Faults(database.Faults{Hang: true})
 		time.Sleep(5 * time.Second)
 		s := a.service(t)
-		if !s.Unit.Active || s.Instance.Running || s.Instance.Healthy || s.Instance.Streaming || !strings.Contains(s.Instance.Reason, "does not answer") {
-			t.Errorf("hung: got %+v, want an active unit whose database does not answer", s)
+		if !s.Unit.Active || s.Instance.Running || s.Instance.Healthy || s.Instance.Streaming || !strings.Contains(s.Instance.Reason, "did not respond") {
+			t.Errorf("hung: got %+v, want an active unit whose database did not respond", s)
 		}
 		if !s.Instance.Initialised || s.Instance.History == "" {
 			t.Errorf("hung: got %+v, want its data remembered", s.Instance)

@@ -265,6 +265,7 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 			return effect{}, fmt.Errorf("verify %s: %w; at last: %s", w.svc.Slot, err, w.status().Instance.Reason)
 		}
 		switch {
+		case st.Instance.Version == "": // wait until the server has responded
 		case st.Instance.Running && want.Version != "" && st.Instance.Version != want.Version:
 			return effect{}, fmt.Errorf("verify %s: it runs version %s, not %s", w.svc.Slot, st.Instance.Version, want.Version)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && st.Launched.RestartGeneration != want.RestartGeneration:

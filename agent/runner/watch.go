@@ -29,6 +29,14 @@ type watcher struct {
 	// Only run uses these.
 	output      outputError
 	unitChecked time.Time
+	unitKnown   bool
+	// alive is the start of the unit whose server has responded, or that predates this agent. Any
+	// other start accepts no writes, because the planner promotes only a server that has responded.
+	alive *string
+	// promotions counts completed promote and unfence operations. promotionsSeen is its value when
+	// the last successful observation began.
+	promotions     atomic.Uint64
+	promotionsSeen uint64
 
 	mu       sync.Mutex
 	instance ferryman.Instance
@@ -168,7 +176,17 @@ func (w *watcher) query(ctx context.Context, periodic bool) (unit ferryman.UnitS
 
 // observe looks once, at the unit and then at the database, and publishes what it saw.
 func (w *watcher) observe(ctx context.Context, periodic bool) {
+	promotions := w.promotions.Load()
 	unit, problem, instance, err := w.query(ctx, periodic)
+	if problem == "" && !w.unitKnown {
+		w.unitKnown, w.alive = true, &unit.StartID
+	}
+	switch {
+	case err == nil && instance.Running && instance.Version != "":
+		w.alive, w.promotionsSeen = &unit.StartID, promotions
+	case !unit.Active, err == nil && !instance.Running:
+		w.alive = nil
+	}
 	instance.LastError = cmp.Or(w.lastError(ctx, instance), instance.LastError)
 	other := w.other(ctx, unit, instance)
 	if ctx.Err() != nil {
@@ -181,7 +199,11 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	if unit.Other = other; other != "" {
 		unit.Unfit = w.beside(other)
 	}
-	instance = w.judge(instance, err)
+	if w.isUnobservable(unit, err) {
+		instance = w.describeUnobservable(err)
+	} else {
+		instance = w.judge(instance, err)
+	}
 	instance.Before = w.before(instance)
 	if now, old := instance.Work, w.instance.Work; now != nil && (old == nil || *now != *old) {
 		w.moved = time.Now()
@@ -194,9 +216,30 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	w.r.publish()
 }
 
-// judge is what the answer means. What is on disk did not change because nobody answers: forgetting
-// it could make an old database look like an empty directory. Every database that answers tells its
-// version. w.mu is held.
+// isUnobservable reports whether err is a failure of the engine, such as a corrupt marker, while a
+// server that was in service still runs. Unlike a timeout, that is no evidence against the server.
+// w.mu is held.
+func (w *watcher) isUnobservable(unit ferryman.UnitState, err error) bool {
+	return err != nil && !dbhooks.IsTimeout(err) && !errors.Is(err, errNoResponse) &&
+		unit.Active && w.alive != nil && *w.alive == unit.StartID && w.instance.Initialised
+}
+
+// describeUnobservable returns the last observation without the conditions that may have changed
+// since. The result is unhealthy, so that no rollout relies on it. w.mu is held.
+func (w *watcher) describeUnobservable(err error) ferryman.Instance {
+	in := w.instance
+	in.Running, in.Unobservable, in.Reason = true, err.Error(), "its status cannot be read: "+err.Error()
+	in.Healthy, in.Streaming, in.Diverged, in.Replicas = false, false, false, nil
+	in.Work, in.Detail, in.Refuses, in.Unsaved, in.LastError = nil, nil, "", "", ""
+	if w.promotions.Load() != w.promotionsSeen && !in.Writable {
+		in.Role, in.Fenced, in.Following = "", false, "" // it may be the primary by now
+	}
+	return in
+}
+
+// judge interprets the engine's reply. If the server did not respond, which a missing version
+// indicates, the last known state of its data is kept: otherwise an existing database could look
+// like an empty directory. w.mu is held.
 func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
 	last := w.instance
 	switch {
@@ -271,11 +314,13 @@ func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) 
 	return unit, ""
 }
 
-// ask returns what the database says of itself, or why it does not within the time it has. A call
-// that does not even end with its context is left behind, alone, until it does.
+var errNoResponse = errors.New("did not respond")
+
+// ask calls Engine.Status with a timeout. If a call outlives its context, no other is made until it
+// has returned.
 func (w *watcher) ask(ctx context.Context) (ferryman.Instance, error) {
 	limit := w.r.deps.Answer
-	silent := fmt.Errorf("does not answer within %s", limit)
+	silent := fmt.Errorf("%w within %s", errNoResponse, limit)
 	timeout := time.NewTimer(limit)
 	defer timeout.Stop()
 	if w.late != nil {

@@ -2,6 +2,7 @@ package runner_test
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -80,4 +81,113 @@ func TestUnobservableHungAndDown(t *testing.T) {
 			t.Errorf("stopped: got the last error %q", got)
 		}
 	})
+}
+
+// broken is an engine whose Status fails with the stored error.
+type broken struct {
+	dbhooks.Engine
+	err atomic.Pointer[error]
+}
+
+func (e *broken) Status(ctx context.Context) (ferryman.Instance, error) {
+	if err := e.err.Load(); err != nil {
+		return ferryman.Instance{}, *err
+	}
+	return e.Engine.Status(ctx)
+}
+
+func TestEngineErrorIsNotAHang(t *testing.T) {
+	t.Parallel()
+	corrupt := errors.New("the marker is corrupt")
+	promote := step(10, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	type rig struct {
+		*host
+		agent
+		deps runner.Deps
+		// fail makes Status return err, and returns what the runner reports a minute later.
+		fail func(a agent, err error) ferryman.Instance
+	}
+	for name, test := range map[string]func(*testing.T, rig){
+		"a primary keeps serving": func(t *testing.T, r rig) {
+			r.must(t, promote)
+			in := r.fail(r.agent, corrupt)
+			if !in.Running || !in.Writable || in.Role != ferryman.RolePrimary || in.Unobservable != corrupt.Error() {
+				t.Errorf("got %+v, want a writable primary that is unobservable", in)
+			}
+			if in := r.fail(r.agent, nil); !in.Healthy || in.Unobservable != "" {
+				t.Errorf("after the repair: got %+v, want it healthy", in)
+			}
+		},
+		"a replica is not assumed to be streaming": func(t *testing.T, r rig) {
+			in := r.fail(r.agent, corrupt)
+			if !in.Running || in.Unobservable == "" || in.Role != ferryman.RoleReplica || in.Healthy || in.Streaming {
+				t.Errorf("got %+v, want an unobservable replica", in)
+			}
+		},
+		"a promotion voids the last known role": func(t *testing.T, r rig) {
+			r.fail(r.agent, corrupt)
+			r.must(t, promote)
+			if in := r.service(t).Instance; !in.Running || in.Unobservable == "" || in.Role != "" {
+				t.Errorf("got %+v, want it unobservable and without a role", in)
+			}
+		},
+		"a server that predates the agent may be serving": func(t *testing.T, r rig) {
+			r.fail(r.agent, corrupt)
+			r.end()
+			if in := r.fail(run(t, r.deps), corrupt); !in.Running || in.Unobservable == "" || in.Role != "" {
+				t.Errorf("got %+v, want it unobservable and without a role", in)
+			}
+		},
+		"a timeout inside the engine is a hang": func(t *testing.T, r rig) {
+			r.must(t, promote)
+			if in := r.fail(r.agent, context.DeadlineExceeded); in.Running || in.Unobservable != "" {
+				t.Errorf("got %+v, want no claim that it is alive", in)
+			}
+		},
+		"a stopped or restarted server is not serving": func(t *testing.T, r rig) {
+			r.must(t, promote)
+			r.fail(r.agent, corrupt)
+			r.must(t, step(11, ferryman.OpStop, ferryman.Args{}))
+			if in := r.service(t).Instance; in.Running || in.Unobservable != "" {
+				t.Errorf("stopped: got %+v, want it down", in)
+			}
+			if out := r.carry(t, step(12, ferryman.OpStart, ferryman.Args{})); out.Done() {
+				t.Error("the start succeeded although the server was never observed")
+			}
+			if s := r.service(t); !s.Up() || s.Instance.Running || s.Instance.Unobservable != "" {
+				t.Errorf("restarted: got %+v, want no claim that it is alive", s)
+			}
+		},
+		"an error never proves a fence": func(t *testing.T, r rig) {
+			r.fail(r.agent, corrupt)
+			if writable, err := r.Writable(t.Context()); !writable || !errors.Is(err, corrupt) {
+				t.Errorf("Writable = %v, %v; want true and the error", writable, err)
+			}
+			if err := r.Fence(t.Context(), 2); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			if s := r.service(t); s.Up() || s.Instance.Running {
+				t.Errorf("got %+v, want it killed", s)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				h := newHost(t)
+				deps, engine := h.deps(), &broken{Engine: h.db}
+				deps.Services[0].Engine = engine
+				a := run(t, deps)
+				a.follower(t, 1)
+				test(t, rig{h, a, deps, func(a agent, err error) ferryman.Instance {
+					if engine.err.Store(&err); err == nil {
+						engine.err.Store(nil)
+					}
+					time.Sleep(time.Minute)
+					return a.service(t).Instance
+				}})
+			})
+		})
+	}
 }
