@@ -13,7 +13,7 @@ import (
 	"syscall"
 
 	"ferryman"
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // ownerSuffix is where the host's own rules are kept while the document's are in their place.
@@ -79,7 +79,7 @@ func replaceConfig(path string, text []byte) error {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
 	}
-	return dbhooks.WriteFile(path, text, mode)
+	return atomicfile.Write(path, text, mode)
 }
 
 // rulesName is a link to the file that the document's rules are in, while they are.

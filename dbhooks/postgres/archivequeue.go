@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"ferryman"
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // With archive_mode=on, a standby marks every segment as archived on receipt, so the backlog of a
@@ -257,7 +257,7 @@ func (q archiveQueue) preserve(segment string) error {
 		return err
 	}
 	err := copyFile(filepath.Join(q.server.data, walDir, segment), filepath.Join(dir, segment))
-	return errors.Join(err, dbhooks.SyncDir(dir), dbhooks.SyncDir(q.cfg.Dir))
+	return errors.Join(err, atomicfile.SyncDir(dir), atomicfile.SyncDir(q.cfg.Dir))
 }
 
 // setStatus replaces the segments' status files and wakes the archiver.
@@ -278,5 +278,5 @@ func (q archiveQueue) setStatus(segments []string, from, to string) error {
 	for pid := range q.server.titles("archiver") {
 		_ = syscall.Kill(pid, syscall.SIGUSR1) // otherwise it wakes within a minute
 	}
-	return dbhooks.SyncDir(q.dir())
+	return atomicfile.SyncDir(q.dir())
 }

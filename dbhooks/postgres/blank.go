@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"ferryman"
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // The keys of dbhooks.Config's Extra that say how a new database sorts and stores text. It cannot
@@ -121,7 +121,7 @@ func (e *Engine) initdb(ctx context.Context, to volumes) error {
 	if wal := to.behind(walDir); wal != "" {
 		args = append(args, "--waldir="+wal)
 	}
-	if err := dbhooks.WriteFile(password, []byte(e.cfg.CurrentPassword()+"\n"), 0o600); err != nil {
+	if err := atomicfile.Write(password, []byte(e.cfg.CurrentPassword()+"\n"), 0o600); err != nil {
 		return err
 	}
 	_, err := e.run(ctx, "initdb", args...)

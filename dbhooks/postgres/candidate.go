@@ -66,6 +66,9 @@ func (e *Engine) switchoverBlockers(
 	if why := e.configProblem(ctx, data); why != "" {
 		blockers = append(blockers, why)
 	}
+	if err := checkControlVersion(data); err != nil {
+		blockers = append(blockers, err.Error())
+	}
 	if why := refuses(data); why != "" {
 		blockers = append(blockers, why)
 	}

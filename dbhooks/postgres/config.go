@@ -16,6 +16,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // ConfigFile is the key of dbhooks.Config's Extra that names the host's own postgresql.conf.
@@ -255,32 +256,15 @@ func (e *Engine) savePassword() error {
 	return generate(filepath.Join(e.cfg.Dir, passwordName), []byte("*:*:*:*:"+quoted+"\n"))
 }
 
-// generate is keepFile for what each start makes anew. So it waits for no disk: a promotion has not
-// the time.
-func generate(path string, content []byte) error {
-	if now, err := os.ReadFile(path); err == nil && bytes.Equal(now, content) {
-		return os.Chmod(path, 0o600)
-	}
-	// Upkeep, operations and the server's unit can write the same file at the same time.
-	part, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".new*")
-	if err != nil {
-		return err
-	}
-	_, err = part.Write(content)
-	if err = errors.Join(err, part.Close()); err == nil {
-		err = os.Rename(part.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(part.Name()))
-	}
-	return nil
-}
+// generate is keepFile for files that each start writes again. It does not wait for the disk,
+// which would delay a promotion.
+func generate(path string, content []byte) error { return keepFile(path, content, atomicfile.NoSync()) }
 
-// keepFile writes a file, unless it holds that already: then a full disk does not matter. A
-// password that others can read, as after a copy by hand, is not taken from it.
-func keepFile(path string, content []byte) error {
+// keepFile replaces a file unless it is up to date, so that a full disk matters only for a change.
+// It always restores the mode, because libpq ignores a password file that others can read.
+func keepFile(path string, content []byte, options ...atomicfile.Option) error {
 	if now, err := os.ReadFile(path); err == nil && bytes.Equal(now, content) {
 		return os.Chmod(path, 0o600)
 	}
-	return dbhooks.WriteFile(path, content, 0o600)
+	return atomicfile.Write(path, content, 0o600, options...)
 }

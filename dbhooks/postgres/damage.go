@@ -2,10 +2,8 @@ package postgres
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -44,7 +42,8 @@ func (e *Engine) dataDamage(ctx context.Context, st state, data string) string {
 	if err == nil && st.Rewound == "" { // rewound and restored data have yet to fetch their WAL
 		_, err = e.inspect(ctx, data)
 	}
-	if err == nil || errors.Is(err, ferryman.ErrConflict) || errors.Is(err, fs.ErrPermission) {
+	if err == nil || errors.Is(err, ferryman.ErrConflict) || errors.Is(err, fs.ErrPermission) ||
+		errors.Is(err, errUnknownControl) {
 		return ""
 	}
 	return fmt.Sprintf("the data directory is damaged: %v; a new base backup is required", err)
@@ -80,18 +79,6 @@ func checkRequiredFiles(data string) error {
 		}
 	}
 	return errors.New("global/pg_control is corrupt")
-}
-
-// hasControlChecksum reports whether raw is a complete control file. Its checksum follows the
-// fields, whose length depends on the release and is at most one disk sector.
-func hasControlChecksum(raw []byte) bool {
-	const shortest, sector, fileSize = 128, 512, 8192
-	for n := shortest; n < sector && len(raw) == fileSize; n += 4 {
-		if crc32.Checksum(raw[:n], castagnoli) == binary.LittleEndian.Uint32(raw[n:]) {
-			return true
-		}
-	}
-	return false
 }
 
 // checkWALFiles fails if the WAL only seems to end at end because a segment was truncated. The data

@@ -141,11 +141,11 @@ func (s *slow) forecast(before slow) {
 func disk(data string) *ferryman.Disk {
 	var least *ferryman.Disk
 	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
-		var fs syscall.Statfs_t
-		if syscall.Statfs(dir, &fs) != nil {
+		var stat syscall.Statfs_t
+		if syscall.Statfs(dir, &stat) != nil {
 			continue
 		}
-		d := ferryman.Disk{Path: dir, Free: ferryman.Bytes(fs.Bavail) * ferryman.Bytes(fs.Bsize), Size: ferryman.Bytes(fs.Blocks) * ferryman.Bytes(fs.Bsize)}
+		d := ferryman.Disk{Path: dir, Free: ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize), Size: ferryman.Bytes(stat.Blocks) * ferryman.Bytes(stat.Bsize)}
 		if least == nil || d.Free < least.Free {
 			least = &d
 		}

@@ -2,58 +2,12 @@ package postgres
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"sync"
-	"time"
 )
-
-// control is the head of global/pg_control, which is the same in all releases.
-type control struct {
-	system     string // the system identifier
-	state      uint32
-	checkpoint lsn // where the record of the last checkpoint begins
-	timeline   uint32
-	changed    time.Time
-}
-
-// The states of a database, by pg_control.
-const (
-	shutDown          = 1 // as a primary
-	shutDownInReplica = 2
-	inReplica         = 5
-	inProduction      = 6
-)
-
-func readControl(data string) (control, error) {
-	path := filepath.Join(data, "global", "pg_control")
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		return control{}, err
-	}
-	if len(raw) < 52 {
-		return control{}, fmt.Errorf("%s is cut short", path)
-	}
-	if version := binary.LittleEndian.Uint32(raw[8:]); version < 1100 || version > 9999 {
-		return control{}, fmt.Errorf("%s is of no release that is known here (%d)", path, version)
-	}
-	info, err := os.Stat(path)
-	if err != nil {
-		return control{}, err
-	}
-	return control{
-		system: strconv.FormatUint(binary.LittleEndian.Uint64(raw), 10), state: binary.LittleEndian.Uint32(raw[16:]),
-		checkpoint: lsn(binary.LittleEndian.Uint64(raw[32:])), timeline: binary.LittleEndian.Uint32(raw[48:]), changed: info.ModTime(),
-	}, nil
-}
-
-// clean says whether the database ended in good order.
-func (c control) clean() bool { return c.state == shutDown || c.state == shutDownInReplica }
 
 // hasData tells whether there is a database in a directory.
 func hasData(data string) (bool, error) {

@@ -107,7 +107,8 @@ func (e *Engine) writeFetchScript(st state, data string) error {
 		return err
 	}
 	// For a database fresh from initdb, whatever the archive holds belongs to another one.
-	if command == "" || e.system(st) == "" || st.Initialised && st.Epoch == 0 {
+	placeholder := e.system(st) == "" && checkControlVersion(data) == nil
+	if command == "" || placeholder || st.Initialised && st.Epoch == 0 {
 		return ignore(os.Remove(path), fs.ErrNotExist)
 	}
 	return generate(path, fmt.Appendf(nil, fetchScript,

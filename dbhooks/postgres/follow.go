@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -75,7 +76,7 @@ func (e *Engine) standbyFor(ctx context.Context, args ferryman.Args) (*process, 
 		return nil, err
 	}
 	if e.system(st) == "" {
-		return nil, errNoData
+		return nil, cmp.Or(checkControlVersion(data), errNoData)
 	}
 	if g := e.findGate(data); g != nil {
 		if err := e.refuseRestoredData(ctx, g); err != nil {

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // The interlock keeps pg_ctl and pg_ctlcluster from starting a primary's data, which have no
@@ -109,7 +109,7 @@ func clearInterlock(data string) error {
 func writeInterlock(data string, text []byte) error {
 	err := os.Mkdir(filepath.Join(data, interlockDir), 0o700)
 	if err == nil {
-		err = dbhooks.SyncDir(data)
+		err = atomicfile.SyncDir(data)
 	}
 	if err = ignore(err, fs.ErrExist); err != nil {
 		return err
@@ -127,7 +127,7 @@ func appendOnce(path string, text []byte) error {
 		return err
 	}
 	_, err = f.Write(text)
-	return errors.Join(err, f.Sync(), f.Close(), dbhooks.SyncDir(filepath.Dir(path)))
+	return errors.Join(err, f.Sync(), f.Close(), atomicfile.SyncDir(filepath.Dir(path)))
 }
 
 // protectPrimary ensures that a manual start of a running primary's data would not be writable.

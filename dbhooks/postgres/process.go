@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +15,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/proc"
 )
 
 // process is the first one of a server.
@@ -33,30 +33,30 @@ func (p *process) alive() bool {
 	return ok || err != nil
 }
 
-// serves tells whether a process is the first one of the server that runs with the data. The
-// kernel shows where a process works to those alone who share its user and its group, and the unit
-// of the agent has a group of its own. Then the command line has to tell: all may read that.
+// serves reports whether pid is the postmaster for data. The kernel shows a working directory only
+// to the same user and group, and the agent's unit has its own group. The command line, which
+// everyone may read, is the fallback.
 func serves(pid int, data string) (bool, error) {
-	if dir, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); err == nil {
+	if dir, err := proc.Cwd(pid); err == nil {
 		return dir == data, nil
 	}
-	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	words := strings.Split(string(line), "\x00")
-	program := filepath.Base(words[0])
-	switch {
-	case err != nil && syscall.Kill(pid, 0) == nil:
-		return false, fmt.Errorf("what process %d is cannot be told, which %s/postmaster.pid names: /proc hides it (hidepid, or ProtectProc in the unit)", pid, data)
-	case err != nil || program != "postgres" && program != "postmaster": // of one that has ended it is empty
+	args, err := proc.Cmdline(pid)
+	if err != nil && !errors.Is(err, proc.ErrGone) && syscall.Kill(pid, 0) == nil {
+		return false, fmt.Errorf("cannot inspect process %d, which is named in %s/postmaster.pid: /proc "+
+			"hides it; check the hidepid mount option and ProtectProc in the agent's unit", pid, data)
+	}
+	if len(args) == 0 || !slices.Contains([]string{"postgres", "postmaster"}, filepath.Base(args[0])) {
 		return false, nil
 	}
-	named := directory(words[1:])
+	named := directory(args[1:])
 	if named == data {
 		return true, nil
 	}
 	if other, err := noted(named); named != "" && err == nil && other == pid {
-		return false, nil // it has the number that the server here had before it
+		return false, nil // another server has reused the process ID
 	}
-	return false, fmt.Errorf("whether process %d is the server of %s cannot be told: start it with -D %s, or have the agent run with its group", pid, data, data)
+	return false, fmt.Errorf("cannot determine whether process %d is the server for %s; "+
+		"start the server with -D %[2]s, or run the agent with the server's group", pid, data)
 }
 
 // directory is that of the data by the arguments of a server; empty where they do not name it.
@@ -133,21 +133,10 @@ func (p *process) isPrimary() bool { return p.phase() == "ready" && p.has("walwr
 // children are the processes that it has started.
 func (p *process) children() []int { return childrenOf(p.Pid) }
 
-// childrenOf returns the children of a single-threaded process.
-func childrenOf(parent int) (all []int) {
-	list, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", parent))
-	if err != nil { // not every kernel has that file
-		return processes(func(pid int) bool {
-			fields := statFields(pid)
-			return len(fields) > 1 && fields[1] == strconv.Itoa(parent)
-		})
-	}
-	for word := range strings.FieldsSeq(string(list)) {
-		if pid, err := strconv.Atoi(word); err == nil {
-			all = append(all, pid)
-		}
-	}
-	return all
+// childrenOf returns the children of a process, or none if it has exited.
+func childrenOf(parent int) []int {
+	children, _ := proc.Children(parent)
+	return children
 }
 
 // descendantsOf returns the descendants of a process, each before its own children.
@@ -158,22 +147,15 @@ func descendantsOf(parent int) (all []int) {
 	return all
 }
 
-// statFields returns the fields of /proc/PID/stat from the state on; none if the process is gone.
-func statFields(pid int) []string {
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	// The name before them is in parentheses and may contain anything.
-	return strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-}
-
 func exited(pid int) bool {
-	fields := statFields(pid)
-	return len(fields) == 0 || fields[0] == "Z" || fields[0] == "X"
+	done, _ := proc.Exited(pid) // a hidden process may still be running
+	return done
 }
 
-// commandLine returns the arguments of a process, or one empty string if it has exited.
+// commandLine returns the arguments of a process, or none if it has exited.
 func commandLine(pid int) []string {
-	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	return strings.Split(string(line), "\x00")
+	args, _ := proc.Cmdline(pid)
+	return args
 }
 
 func (p *process) signalChildren(kind string, sig syscall.Signal) {
@@ -189,34 +171,24 @@ var clientTitle = regexp.MustCompile(` (\[local\]|\S+\(\d+\))( |$)`)
 // clientBackends returns the processes that serve SQL clients.
 func (p *process) clientBackends() []int {
 	return slices.DeleteFunc(p.children(), func(pid int) bool {
-		title := commandLine(pid)[0]
+		title := proc.Title(pid)
 		at := clientTitle.FindStringIndex(title)
 		return at == nil || strings.Contains(title[:at[0]], ": walsender ")
 	})
 }
 
-// processes are those of this host for which is says yes.
-func processes(is func(pid int) bool) []int {
-	dirs, err := filepath.Glob("/proc/[0-9]*")
-	if err != nil {
-		return nil
-	}
-	var all []int
-	for _, dir := range dirs {
-		if pid, err := strconv.Atoi(filepath.Base(dir)); err == nil && is(pid) {
-			all = append(all, pid)
-		}
-	}
-	return all
+// processes returns the processes on this host for which match is true.
+func processes(match func(pid int) bool) []int {
+	all, _ := proc.All() // none without /proc
+	return slices.DeleteFunc(all, func(pid int) bool { return !match(pid) })
 }
 
 // titles are what the server's processes of a kind say that they do.
 func (p *process) titles(kind string) map[int]string {
 	all := map[int]string{}
 	for _, pid := range p.children() {
-		title, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if _, does, ok := strings.Cut(string(title), ": "+kind+" "); err == nil && ok {
-			all[pid] = strings.TrimRight(does, "\x00 ")
+		if _, does, ok := strings.Cut(proc.Title(pid), ": "+kind+" "); ok {
+			all[pid] = strings.TrimRight(does, " ")
 		}
 	}
 	return all
@@ -270,21 +242,13 @@ func (p *process) replayProgress() uint64 {
 
 // cpuTime returns the user and system time of a process, or zero if it has exited.
 func cpuTime(pid int) time.Duration {
-	const tick = 10 * time.Millisecond // USER_HZ
-	fields := statFields(pid)
-	if len(fields) < 13 {
-		return 0
-	}
-	user, _ := strconv.Atoi(fields[11])
-	system, _ := strconv.Atoi(fields[12])
-	return time.Duration(user+system) * tick
+	stat, _ := proc.ReadStat(pid)
+	return stat.CPU
 }
 
-// waited is how often a process has gone to sleep. Unlike what it has read, everybody may see that.
-func waited(pid int) (times uint64) {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // of one that has ended it is zero
-	_, count, _ := strings.Cut(string(status), "\nvoluntary_ctxt_switches:")
-	_, _ = fmt.Sscan(count, &times)
+// waited returns how often a process has blocked, or zero if it has exited.
+func waited(pid int) uint64 {
+	times, _ := proc.VoluntarySwitches(pid)
 	return times
 }
 
@@ -316,12 +280,8 @@ func bury(ctx context.Context, data string) error {
 		return err
 	}
 	session := func(pid int) bool {
-		dir, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid))
-		if err != nil || dir != data {
-			return false
-		}
-		title, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		return err == nil && strings.HasPrefix(string(title), "postgres: ")
+		dir, err := proc.Cwd(pid)
+		return err == nil && dir == data && strings.HasPrefix(proc.Title(pid), "postgres: ")
 	}
 	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
 		left := processes(session)
@@ -348,16 +308,6 @@ func attached(data string) int {
 	if n, _ := fmt.Sscan(lines[6], &key, &id); n != 2 {
 		return 0
 	}
-	segments, err := os.ReadFile("/proc/sysvipc/shm")
-	if err != nil {
-		return 0
-	}
-	for line := range strings.Lines(string(segments)) {
-		// key, shmid, perms, size, cpid, lpid, nattch
-		if f := strings.Fields(line); len(f) > 6 && f[0] == strconv.Itoa(int(int32(key))) && f[1] == strconv.FormatUint(id, 10) {
-			n, _ := strconv.Atoi(f[6])
-			return n
-		}
-	}
-	return 0
+	n, _ := proc.SharedMemoryUsers(int32(key), id) // zero if unknown
+	return n
 }

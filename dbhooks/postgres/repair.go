@@ -7,12 +7,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/proc"
 )
 
 // repair runs a clone or a rewind. Both judge the local data by the files alone, because the server
@@ -47,6 +47,9 @@ func (e *Engine) repair(
 // that an operator has put in the data directory.
 func checkReplaceable(st state, data string, args ferryman.Args) error {
 	c, unreadable := readControl(data)
+	if errors.Is(unreadable, errUnknownControl) && !args.Force {
+		return unreadable
+	}
 	if unreadable == nil && !args.Force {
 		if err := st.foreign(c, data); err != nil {
 			return err
@@ -98,11 +101,10 @@ func findPostmaster(data string) (*process, error) {
 		return p, err
 	}
 	pids := processes(func(pid int) bool {
-		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		args := strings.Split(string(line), "\x00")
+		args := commandLine(pid)
 		// A server in a container can have the same path, so compare the directories themselves.
-		return filepath.Base(args[0]) == "postgres" && directory(args[1:]) == data &&
-			sameFile(fmt.Sprintf("/proc/%d/cwd", pid), data)
+		return len(args) > 0 && filepath.Base(args[0]) == "postgres" && directory(args[1:]) == data &&
+			proc.InDir(pid, data)
 	})
 	if len(pids) == 0 {
 		return nil, nil

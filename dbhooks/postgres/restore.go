@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // CloneCommand is the key of dbhooks.Config's Extra with a shell command that restores the newest
@@ -174,5 +174,5 @@ func forgetRecovery(restored, data string) error {
 			kept.WriteString(line)
 		}
 	}
-	return dbhooks.WriteFile(path, []byte(kept.String()), 0o600)
+	return atomicfile.Write(path, []byte(kept.String()), 0o600)
 }

@@ -14,7 +14,8 @@ import (
 	"strings"
 
 	"ferryman"
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
+	"ferryman/internal/proc"
 )
 
 // rewind takes back what the source does not have, which is quicker than a copy of all data. It
@@ -69,7 +70,7 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 		return ferryman.Result{}, fmt.Errorf("set aside what is taken back: %w", err)
 	}
 	aside := here.spare(stamped(asidePrefix)).data()
-	if err := errors.Join(os.Rename(kept, aside), dbhooks.SyncDir(filepath.Dir(aside))); err != nil {
+	if err := errors.Join(os.Rename(kept, aside), atomicfile.SyncDir(filepath.Dir(aside))); err != nil {
 		return ferryman.Result{}, err
 	}
 	if err := e.rewindTo(ctx, &st, source, data); err != nil {
@@ -122,7 +123,7 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 		next.Rewound = ""
 	}
 	err = errors.Join(removeFiles(target.data(), strayFiles...), e.forbidWrites(target.data()),
-		dbhooks.WriteFile(filepath.Join(target.data(), autoName), altered, 0o600))
+		atomicfile.Write(filepath.Join(target.data(), autoName), altered, 0o600))
 	if err != nil {
 		return errors.Join(failed, err)
 	}
@@ -173,12 +174,11 @@ func (e *Engine) finishCrashRecovery(ctx context.Context, bin, data string) erro
 
 // bytesReadIn returns how much the single-user server in data has read, or 0 if that is unknown.
 func bytesReadIn(data string) ferryman.Bytes {
-	var pid, read uint64
+	var pid int
 	lock, _ := os.ReadFile(filepath.Join(data, "postmaster.pid"))
 	_, _ = fmt.Sscanf(string(lock), "-%d", &pid) // a single-user server negates its pid
-	counters, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
-	_, _ = fmt.Sscanf(string(counters), "rchar: %d", &read)
-	return ferryman.Bytes(read)
+	counters, _ := proc.IO(pid)
+	return ferryman.Bytes(counters.RChar)
 }
 
 // pgRewind also says whether the data were changed. fetch is a restore_command, or empty.
@@ -309,7 +309,7 @@ func keepLog(data, to string, from, end lsn) error {
 			}
 		}
 	}
-	return errors.Join(dbhooks.SyncDir(to), dbhooks.SyncDir(filepath.Dir(to)))
+	return errors.Join(atomicfile.SyncDir(to), atomicfile.SyncDir(filepath.Dir(to)))
 }
 
 func copyFile(from, to string) error {

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -94,7 +95,7 @@ func (e *Engine) recordPromotion(st state, p *process, data string, args ferryma
 	case err != nil:
 		return st, err
 	case system == "" || st.Torn:
-		return st, errNoData
+		return st, cmp.Or(checkControlVersion(data), errNoData)
 	case st.Rewound != "" && (p == nil || p.phase() != "ready"):
 		return st, errors.New("recovery has not reached a consistent state since the rewind or restore")
 	case args.Epoch > st.Epoch: // an operator may have declared other data authoritative

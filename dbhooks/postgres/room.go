@@ -12,11 +12,11 @@ import (
 // its log ends.
 func refuses(data string) string {
 	for _, dir := range []string{filepath.Join(data, "pg_wal"), data} {
-		var fs syscall.Statfs_t
-		if err := syscall.Statfs(dir, &fs); err != nil {
+		var stat syscall.Statfs_t
+		if err := syscall.Statfs(dir, &stat); err != nil {
 			continue
 		}
-		if free := ferryman.Bytes(fs.Bavail) * ferryman.Bytes(fs.Bsize); free < 16<<20 {
+		if free := ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize); free < 16<<20 {
 			return fmt.Sprintf("its disk is full, with %s left: make room in %s", free, dir)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // releaseSetting passes the name of the release to the server, from which Status reads it.
@@ -190,5 +191,5 @@ func (e *Engine) forbidWrites(data string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close(), dbhooks.SyncDir(data))
+	return errors.Join(f.Sync(), f.Close(), atomicfile.SyncDir(data))
 }

@@ -31,9 +31,10 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		return out, err
 	}
 	out.Initialised = !errors.Is(err, fs.ErrNotExist) && !st.Torn && (err != nil || held.system != st.Blank)
-	p, err := server(data)
-	if err != nil {
-		return out, err
+	unsupported := errors.Is(err, errUnknownControl)
+	p, failed := server(data)
+	if failed != nil {
+		return out, failed
 	}
 	checkCtx, cancel := queryContext(ctx) // Tend completes a check for which no time is left
 	defer cancel()
@@ -41,6 +42,9 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		e.observe(ctx, st, p, data, &out)
 	}
 	e.describeStuck(ctx, st, p, data, &out)
+	if unsupported { // the server could not be promoted or follow after a stop
+		out.Warnings, out.Blockers = append(out.Warnings, err.Error()), append(out.Blockers, err.Error())
+	}
 	if p != nil && st.Epoch > 0 && out.Role != "" {
 		if problem := e.configProblem(checkCtx, data); problem != "" {
 			out.Warnings, out.Blockers = append(out.Warnings, problem), append(out.Blockers, problem)

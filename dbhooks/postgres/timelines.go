@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // timelinesName is a file in the data directory: what it says is true of the data, and so a copy
@@ -74,7 +74,7 @@ func (n names) save(data string) error {
 	if err != nil {
 		return err
 	}
-	return dbhooks.WriteFile(filepath.Join(data, timelinesName), raw, 0o600)
+	return atomicfile.Write(filepath.Join(data, timelinesName), raw, 0o600)
 }
 
 // learn takes over the names that a source has, and this instance has not.

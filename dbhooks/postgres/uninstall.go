@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // RemoveInterlock lets the server start without Ferryman. A primary that was fenced or replaced
@@ -34,7 +35,7 @@ func (e *Engine) RemoveInterlock(ctx context.Context) error {
 		f, err := dir.OpenFile(signalName, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if err == nil {
 			owner := int(info.Sys().(*syscall.Stat_t).Uid)
-			err = errors.Join(f.Chown(owner, -1), f.Close(), dbhooks.SyncDir(data))
+			err = errors.Join(f.Chown(owner, -1), f.Close(), atomicfile.SyncDir(data))
 		}
 		if err = ignore(err, fs.ErrExist); err != nil {
 			return err

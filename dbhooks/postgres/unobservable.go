@@ -55,6 +55,9 @@ var releaseOption = regexp.MustCompile(`"ferryman\.release=([^"]*)"`)
 // lookWithoutSession describes a running server from its files, its processes and the last look.
 func (e *Engine) lookWithoutSession(ctx context.Context, st state, p *process) (info, error) {
 	c, err := readControl(p.data)
+	if errors.Is(err, errUnknownControl) { // a live server must not be reported as hung
+		return e.lastKnown(ctx, p), nil
+	}
 	if err != nil {
 		return info{}, err
 	}
@@ -93,6 +96,14 @@ func (e *Engine) lookWithoutSession(ctx context.Context, st state, p *process) (
 		in.Receiver.Port, _ = strconv.Atoi(port)
 	}
 	return in, nil
+}
+
+// lastKnown describes a running server from its processes and the last look alone.
+func (e *Engine) lastKnown(ctx context.Context, p *process) info {
+	in := e.monitor.lastLook(p)
+	in.Replica, in.Receiver, in.Replicas = !p.isPrimary(), nil, nil
+	in.Version = cmp.Or(in.Version, e.versionOf(ctx), e.major())
+	return in
 }
 
 // walTail follows the end of the WAL of a running server, and the process that receives it.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 // volume is a directory with a part of a database. It may be a mount point, or in a directory of
@@ -168,7 +168,7 @@ func (v volume) linkFrom(data string) error {
 	if err != nil || sameFile(link, v.dir) {
 		return err
 	}
-	return errors.Join(os.Symlink(v.dir, link), dbhooks.SyncDir(filepath.Dir(link)))
+	return errors.Join(os.Symlink(v.dir, link), atomicfile.SyncDir(filepath.Dir(link)))
 }
 
 func moveEntries(from, to string, moves func(name string) bool) error {
@@ -184,7 +184,7 @@ func moveEntries(from, to string, moves func(name string) bool) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(dbhooks.SyncDir(to), dbhooks.SyncDir(from))
+	return errors.Join(atomicfile.SyncDir(to), atomicfile.SyncDir(from))
 }
 
 // stays tells the entries of the data directory that do not move with the database.

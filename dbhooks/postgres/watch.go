@@ -2,15 +2,13 @@ package postgres
 
 import (
 	"context"
-	"fmt"
 	"net"
-	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/proc"
 )
 
 const (
@@ -185,8 +183,6 @@ func (e *Engine) Close() error {
 
 // frozen reports whether the process was stopped by a signal.
 func (p *process) frozen() bool {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Pid))
-	// The state follows the name, which is in parentheses and may hold anything.
-	_, rest, _ := strings.Cut(string(stat), ") ")
-	return err == nil && strings.HasPrefix(rest, "T")
+	stat, err := proc.ReadStat(p.Pid)
+	return err == nil && stat.Stopped()
 }

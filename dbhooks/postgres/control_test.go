@@ -1,0 +1,79 @@
+package postgres
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// futureData returns a data directory whose control file has an unknown version and layout.
+func futureData(t *testing.T) string {
+	t.Helper()
+	data := t.TempDir()
+	raw := bytes.Repeat([]byte{7}, 8192)
+	binary.LittleEndian.PutUint32(raw[8:], 9900)
+	binary.LittleEndian.PutUint32(raw[300:], crc32.Checksum(raw[:300], castagnoli))
+	files := map[string][]byte{"PG_VERSION": []byte("99\n"), "global/pg_control": raw}
+	for _, name := range requiredFiles {
+		path := filepath.Join(data, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), generate(path, files[name])); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return data
+}
+
+func TestUnknownControlVersion(t *testing.T) {
+	const script = `#!/bin/sh
+[ "$1" = --version ] && echo 'pg_controldata (PostgreSQL) %s' && exit
+echo "Database system identifier:      42
+Database cluster state:          %s
+Latest checkpoint location:      1/0000A028
+Latest checkpoint's TimeLineID:  3"
+`
+	for _, tt := range []struct {
+		name, release, state string
+		ok                   bool
+	}{
+		{"matching pg_controldata", "99.1", "in archive recovery", true},
+		{"pg_controldata of another release", "15.4", "in archive recovery", false},
+		{"unknown state", "99.1", "hibernating", false},
+	} {
+		data, bin := futureData(t), t.TempDir()
+		err := errors.Join(
+			os.WriteFile(filepath.Join(bin, "pg_controldata"), fmt.Appendf(nil, script, tt.release, tt.state), 0o700),
+			generate(filepath.Join(data, "postmaster.opts"), []byte(bin+`/postgres "-D" "data"`)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := readControl(data)
+		want := control{"42", inReplica, 1<<32 + 0xA028, 3, got.changed}
+		if tt.ok && (err != nil || got != want) || !tt.ok && !errors.Is(err, errUnknownControl) {
+			t.Errorf("%s: got %+v, %v", tt.name, got, err)
+		}
+	}
+}
+
+func TestUnknownControlVersionIsNoDamage(t *testing.T) {
+	t.Parallel()
+	e := New(dbhooks.Config{Address: "127.0.0.1:1", Dir: t.TempDir(), Extra: map[string]string{PGData: futureData(t)}})
+	if err := e.replace(&state{}, state{System: "42"}); err != nil {
+		t.Fatal(err)
+	}
+	in, err := e.Status(t.Context())
+	if err != nil || in.Diverged || !in.Initialised || !strings.Contains(fmt.Sprint(in.Blockers), "version 9900") {
+		t.Errorf("got %+v, %v; want intact data and a blocker", in, err)
+	}
+	if _, err := e.Do(t.Context(), ferryman.OpClone, ferryman.Args{}); !errors.Is(err, errUnknownControl) {
+		t.Errorf("clone: got %v, want %v", err, errUnknownControl)
+	}
+}
