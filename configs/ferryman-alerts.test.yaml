@@ -48,7 +48,7 @@ tests:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
               summary: "The primary of orders is running but cannot commit."
-              runbook: docs/operations.md#write-availability
+              runbook: docs/status.md#write-availability
 
   # The primary is gone; it was n1.
   - interval: 1m

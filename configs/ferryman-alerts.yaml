@@ -37,7 +37,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The primary of {{ $labels.cluster }} is running but cannot commit.
-          runbook: docs/operations.md#write-availability
+          runbook: docs/status.md#write-availability
 
       - alert: FerrymanPrimaryLost
         expr: max by (cluster, code) (ferryman_waits{code=~"primary-lost|primary-empty|primary-down|no-primary|failover-candidate|flapping", rule="primary"}) > 0

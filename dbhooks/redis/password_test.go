@@ -21,7 +21,7 @@ import (
 	"ferryman/dbhooks/redis"
 )
 
-// TestThePasswordIsChanged follows docs/redis.md, "Another password", word by word, while a client
+// TestThePasswordIsChanged follows docs/redis.md, "Rotate the password", exactly, while a client
 // writes: no write fails, and afterwards only the new password is let in, by replicas and after a
 // restart too.
 func TestThePasswordIsChanged(t *testing.T) {
@@ -119,7 +119,7 @@ func TestAPasswordInTheHostsOwnFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(page), "## Another password")
+	_, section, _ := strings.Cut(string(page), "## Rotate the password")
 	section, _, _ = strings.Cut(section, "\n## ")
 	const old, next, rights = "the old one", `"new" \ # one`, " ~* &* +@all"
 	for name, test := range map[string]struct {

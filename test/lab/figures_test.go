@@ -186,7 +186,7 @@ func (m byFerryman) upgrade(t *testing.T, to debVersion) {
 func TestFiguresOfFerryman(t *testing.T) {
 	m := newMinors(t)
 	unwatched := "sed -i 's/^rollout:.*/rollout: {canary: 0, minHealthy: 1ms}/' /etc/ferryman/desired.yaml"
-	m.founded(t, m.page(t, "Name the version that runs")[0]+unwatched)
+	m.founded(t, m.page(t, "Declare the installed version")[0]+unwatched)
 	m.figures(t, byFerryman{m})
 }
 

@@ -104,8 +104,8 @@ func (s hooked) setUp(t *testing.T) {
 			"postgres", ownerPassword, "pgbouncer", "its password"),
 	})
 	s.run(t, "n1", "systemctl restart pgbouncer")
-	address := commandsOf(t, "hooks.md", "An address that is where the primary is")
-	pooler := commandsOf(t, "hooks.md", "PgBouncer: a pause and no error")
+	address := commandsOf(t, "hooks.md", "Virtual IP")
+	pooler := commandsOf(t, "hooks.md", "PgBouncer")
 	for _, h := range labHosts {
 		s.types(t, h, address[0]+pooler[0])
 		s.put(t, h, map[string]string{"/etc/ferryman/agent.d/hooks.yaml": `hooks:

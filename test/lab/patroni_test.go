@@ -169,14 +169,14 @@ func TestMovingFromPatroni(t *testing.T) {
 	t.Logf("under Patroni:\n%s", before)
 
 	at := time.Now()
-	s.moves(t, "Prepare", "Move")
+	s.moves(t, "Prepare", "Migrate")
 	s.whole(t)
 	t.Logf("moved to Ferryman after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(e, at))
 	s.keeps(t, first, before)
 	s.switchedOver(t, e)
 
 	at = time.Now()
-	s.moves(t, "Move back")
+	s.moves(t, "Roll back")
 	s.streams(t, first)
 	e.AwaitWrite(t)
 	t.Logf("moved back after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(e, at))

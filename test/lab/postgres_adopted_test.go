@@ -33,7 +33,7 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 			t.Fatal(said)
 		}
 	}
-	page, found := commands(t, "From a running cluster"), commands(t, "From nothing")
+	page, found := commands(t, "From a running cluster"), commands(t, "New cluster")
 	s.types(t, first, page[0])
 	state := func() string {
 		return s.property(t, first, instance, "MainPID") + s.sql(first, `select pg_postmaster_start_time();

@@ -66,7 +66,7 @@ func TestAClusterMadeByHandIsAdoptedOnHosts(t *testing.T) {
 		}
 	}
 
-	page, found := commands(t, "From a running cluster"), commands(t, "From nothing")
+	page, found := commands(t, "From a running cluster"), commands(t, "New cluster")
 	theirs := strings.NewReplacer(":5432", ":5544", "data_dir: /var/lib/postgresql/15", "data_dir: /srv/pg", "grep -q ferryman", "true")
 	s.found(t, theirs.Replace(page[1]), found[1], found[2])
 	harness.Eventually(t, "the databases are found, and left alone", func() error {

@@ -71,7 +71,7 @@ func TestPostgreSQLOnHosts(t *testing.T) {
 	began := time.Now()
 	s.bootstrapProduction(t, "")
 	t.Logf("bootstrap took %s", time.Since(began).Round(100*time.Millisecond))
-	s.types(t, labHosts[1], commands(t, "From nothing")[3])
+	s.types(t, labHosts[1], commands(t, "New cluster")[3])
 	t.Run("clone from a backup", func(t *testing.T) {
 		defer s.diagnoseOnFailure(t, time.Now())
 		s.cloneFromBackup(t)

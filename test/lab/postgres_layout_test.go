@@ -69,7 +69,7 @@ ferryman setup
 // of their own.
 func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 	s := postgresSite{newSite(t)}
-	page := commands(t, "From nothing")
+	page := commands(t, "New cluster")
 	s.found(t, likeRHEL, page[1], page[2])
 	const psql = "PGPASSWORD='" + ownerPassword + "' psql -XAtq -v ON_ERROR_STOP=1 -U postgres "
 	s.run(t, harness.PrimaryHost(s.whole(t)), psql+`-c "create tablespace ts location '/srv/ts'" `+

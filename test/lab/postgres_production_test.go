@@ -50,7 +50,7 @@ ferryman setup
 // Each host runs the prepare script before the quick start.
 func (s postgresSite) bootstrapProduction(t *testing.T, prepare string) {
 	t.Helper()
-	page := commands(t, "From nothing")
+	page := commands(t, "New cluster")
 	install := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1)
 	s.found(t, prepare+install+productionHost, page[1], page[2])
 	primary := harness.PrimaryHost(s.whole(t))

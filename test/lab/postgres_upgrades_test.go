@@ -54,7 +54,7 @@ const clientTables = "create table ferryman_demo (k text primary key, v text); c
 // with more typed on each host before its agent starts.
 func (s postgresSite) founded(t *testing.T, more string) {
 	t.Helper()
-	page := commands(t, "From nothing")
+	page := commands(t, "New cluster")
 	every := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1)
 	s.found(t, every+more, page[1], page[2])
 	s.executes(t, harness.PrimaryHost(s.whole(t)), clientTables,
@@ -229,7 +229,7 @@ func TestPostgreSQLUpgradesOnHosts(t *testing.T) {
 // named has the document name the version that runs.
 func (m minors) named(t *testing.T) {
 	t.Helper()
-	m.onEach(t, m.page(t, "Name the version that runs")[0])
+	m.onEach(t, m.page(t, "Declare the installed version")[0])
 	m.accepted(t, 2)
 	m.watches(t)
 }
@@ -252,7 +252,7 @@ func (m minors) upgraded(t *testing.T, e *harness.Recorder) {
 
 // undone goes back and forth again while no source has any package.
 func (m minors) undone(t *testing.T, e *harness.Recorder) {
-	page := m.page(t, "Go back")
+	page := m.page(t, "Roll back")
 	m.onEach(t, "mount -t tmpfs empty /srv/packages")
 	m.rolls(t, e, m.older.number(), func() { m.types(t, labHosts[0], page[0]) })
 	m.has(t, m.older)
@@ -359,7 +359,7 @@ func (m minors) archive(t *testing.T, on *shelf, of debVersion, name, change str
 	t.Helper()
 	dir := "/srv/" + name
 	typed := strings.NewReplacer(string(m.newer), string(of), m.newer.number()+"-archive", name,
-		"\ntar ", "\n"+change+"tar ").Replace(m.page(t, "From an archive")[0])
+		"\ntar ", "\n"+change+"tar ").Replace(m.page(t, "Upgrade from a tarball")[0])
 	said := m.run(t, "api", "mkdir "+dir+"; cd "+dir+"\n"+typed)
 	raw, err := os.ReadFile(filepath.Join(m.lab(t, "root", "api"), dir, "postgresql.tar.gz"))
 	if err != nil {
@@ -382,7 +382,7 @@ func (m minors) byArchive(t *testing.T, e *harness.Recorder) {
 		m.rolls(t, e, name, func() { m.publish(t, name, release) })
 		m.runs(t, v, store)
 	}
-	undo := m.page(t, "Go back")[0]
+	undo := m.page(t, "Roll back")[0]
 	m.rolls(t, e, m.older.number()+"-archive", func() { m.types(t, labHosts[0], undo) })
 	m.reverts(t, e, "15.99-archive", m.archive(t, on, m.newer, "15.99-archive", failsToStart))
 	m.refuses(t, "17.6-archive", m.archive(t, on, m.newer, "17.6-archive", ""))
