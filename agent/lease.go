@@ -174,7 +174,7 @@ func (n *node) expired(ctx context.Context, epoch uint64) {
 func (n *node) holdLease(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error) {
 	s, _ := n.store.State()
 	if l := s.Primary.Lease; l == nil || !l.Enforced {
-		return ctx, func() {}, nil
+		return ctx, n.holder.Bypass(), nil
 	}
 	return n.holder.Hold(ctx, epoch)
 }

@@ -48,7 +48,7 @@ func (b *board) look() (ferryman.NodeStatus, <-chan struct{}) {
 		next.Installed = n.installed.Load().(string)
 	}
 	next.Applied, next.Term, next.Leader = raft.Applied, raft.Term, ferryman.NodeID(raft.LeaderID)
-	next.Lease = n.holder.Status()
+	next.Lease = n.holder.GuardedStatus()
 	if why := n.holder.Problem(); why != "" {
 		next.Problems = append(slices.Clip(next.Problems), why)
 	}

@@ -98,6 +98,8 @@ type Holder struct {
 	ended   string        // how the lease ended, until it is held again
 	moved   chan struct{} // closed and replaced when the above change
 
+	bypasses bypasses // guarded by mu
+
 	dismissed atomic.Bool
 
 	armed bool // as far as Run knows; Run alone touches it
@@ -248,6 +250,7 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 	}
 	until := sent + length.Std() - ferryman.Allowance(length.Std())
 	h.armed = true
+	bypassed := h.endedBypasses()
 	if err := h.cfg.Guard.Arm(ctx, want.Epoch, until); err != nil {
 		return fmt.Errorf("arm the guard: %w", err)
 	}
@@ -258,6 +261,7 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 	defer h.mu.Unlock()
 	h.ended = ""
 	h.change(want, until, length)
+	h.coverBypasses(bypassed)
 	return nil
 }
 
