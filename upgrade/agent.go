@@ -16,16 +16,16 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 	if n.At(ferryman.PartAgents, target) {
 		switch {
 		case !n.View.Reachable || !n.View.CaughtUp:
-			return Next{Wait: n.Name() + " has come back and is catching up with the Raft log"}
+			return Next{Wait: n.Name() + " has restarted its agent and is catching up with the Raft log"}
 		case p.Voter && n.Suffrage != ferryman.Voter && !seatTaken(nodes):
 			return Next{Op: ferryman.OpVote}
 		case f.leased(n) && !f.holds(n) && !f.FailingOver:
-			return Next{Wait: n.Name() + " has come back and does not hold the primary's lease yet"}
+			return Next{Wait: n.Name() + " has restarted its agent and has not reacquired the primary lease yet"}
 		}
 		return Next{Done: true}
 	}
 	if p.BootID != "" && n.View.Status.BootID == p.BootID && ended(f.Ended("", ferryman.OpExit)) {
-		return Next{Wait: n.Name() + " ends its agent, which has not come back yet"}
+		return Next{Wait: n.Name() + " is restarting its agent, which has not reported back yet"}
 	}
 	if back := n.View.Status.PutBack; back != nil && PutBack(n, f.Goal) && ended(f.Ended("", ferryman.OpExit)) {
 		return Next{Failed: back.Reason}
@@ -39,7 +39,7 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 			if voters(nodes) == 1 {
 				return Restart(n, f.Goal, f)
 			}
-			return Next{Wait: "no other voter has caught up to take Raft's leadership from " + n.Name()}
+			return Next{Wait: "no other voter is up to date enough to take over Raft leadership from " + n.Name()}
 		}
 		return Next{Op: ferryman.OpTransfer, Args: ferryman.Args{To: to}}
 	}
@@ -61,7 +61,7 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 func Restart(n Node, goal ferryman.Goal, f Facts) Next {
 	args := agentArgs(goal.Target)
 	if f.leased(n) && !(f.holds(n) && n.View.Status.Lease.Length >= ferryman.RestartLease) {
-		return Next{Wait: n.Name() + " takes a lease of " + ferryman.RestartLease.String() + " before its agent restarts"}
+		return Next{Wait: n.Name() + " is extending its primary lease to " + ferryman.RestartLease.String() + " before its agent restarts"}
 	}
 	if !starts(n.View.Status, args.Version) {
 		return Next{Op: ferryman.OpSwitch, Args: args}

@@ -38,7 +38,7 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 		}
 		others++
 		if a, b := s.Members[id], s.Members[o]; s.Format >= ferryman.FormatKeys && twoZones(a, b) {
-			return shut("zone", "%s is down because of us in zone %s, and no two zones are left short at once", b.Name, b.Zone)
+			return shut("zone", "Ferryman has already taken %s down in zone %s, and disrupts only one zone at a time", b.Name, b.Zone)
 		}
 	}
 	if max := s.Policy().MaxUnavailable; others >= max {
@@ -62,7 +62,7 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 			why = ""
 		}
 		if _, carried := passages[n.ID()]; carried {
-			why = "is being carried"
+			why = "is being updated"
 		}
 		switch {
 		case n.ID() == id:
@@ -75,7 +75,7 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 	if self && len(passages) < max || down+1 <= max {
 		return Gate{}
 	}
-	return shut("budget", "maxUnavailable is %d and %d nodes are unavailable already (%s)", max, down, first)
+	return shut("budget", "maxUnavailable is %d, and %d node(s) are already unavailable (%s)", max, down, first)
 }
 
 // Settled says whether enough of the nodes beside n have been healthy for minHealthy to leave a
@@ -87,7 +87,7 @@ func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferry
 			continue
 		}
 		if unready++; unready >= policy.MaxUnavailable {
-			return o.ID(), shut("min-healthy", "%s waits until %s has been healthy for %s%s", n.Name(), o.Name(), policy.MinHealthy, colon(o.Down))
+			return o.ID(), shut("min-healthy", "%s will be updated after %s has been healthy for %s%s", n.Name(), o.Name(), policy.MinHealthy, colon(o.Down))
 		}
 	}
 	return "", Gate{}
@@ -104,7 +104,8 @@ func Apart(nodes []Node, n Node) Gate {
 	}
 	for _, o := range nodes {
 		if o.ID() != n.ID() && twoZones(o.Member, n.Member) && (o.Carried || o.Down != "") {
-			return shut("zone", "%s in zone %s is not available%s, and no two zones are left short at once", o.Name(), o.Member.Zone, colon(o.Down))
+			return shut("zone", "only one zone is disrupted at a time, and %s in zone %s is unavailable%s",
+				o.Name(), o.Member.Zone, colon(o.Down))
 		}
 	}
 	return Gate{}
@@ -143,10 +144,12 @@ func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
 		}
 	}
 	if down == 0 && !others {
-		return shut("group", "%s has the only copy of what group %s holds: bring another member of it up", n.Name(), s.Instance.Group)
+		return shut("group", "%s has the only copy of the data of group %s; start another member of that group",
+			n.Name(), s.Instance.Group)
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
-		return shut("group", "%s is down, which may hold the only other copy of what %s holds (group %s)", first, n.Name(), s.Instance.Group)
+		return shut("group", "%s is down and may have the only other copy of the data on %s (group %s)",
+			first, n.Name(), s.Instance.Group)
 	}
 	return Gate{}
 }

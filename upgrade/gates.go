@@ -21,7 +21,7 @@ func shut(code, format string, args ...any) Gate { return Gate{code, fmt.Sprintf
 // person's hold keeps it waiting: a way back is not delayed.
 func Gates(s ferryman.State, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
 	if hold, held := s.RolloutHold(); held {
-		return shut("paused", "the rollout is %s; `ferryman rollout resume` lets it go on", hold)
+		return shut("paused", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
 	}
 	if pp.Status == ferryman.PartReverting {
 		return Gate{}
@@ -51,7 +51,7 @@ func window(windows []ferryman.Window, now time.Time) Gate {
 		}
 		text += ", " + w.String()
 	}
-	return shut("window", "no node is carried outside of the window %s", text[2:])
+	return shut("window", "nodes are updated only during the maintenance window %s", text[2:])
 }
 
 // bake holds the rollout after its canaries until they have been healthy for
@@ -66,7 +66,8 @@ func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, 
 	}
 	for _, c := range pp.Carried[:canaries] {
 		if rest := policy.Bake.Std() - now.Sub(c.Ended); rest > 0 {
-			return shut("bake", "the canary bakes for another %s; `ferryman rollout continue` goes on at once", rest.Round(time.Second))
+			return shut("bake", "the canary's bake time ends in %s; run `ferryman rollout continue` to skip it",
+				rest.Round(time.Second))
 		}
 		for _, n := range nodes {
 			if n.ID() == c.Node && !n.HealthyFor(part, policy.Bake, now) {
@@ -112,7 +113,7 @@ func votersBeside(nodes []Node, id ferryman.NodeID) (total, alive int) {
 
 func majority(total, alive int) Gate {
 	if total > 1 && alive < total/2+1 {
-		return shut("quorum", "only %d of %d voters would answer, fewer than a majority", alive, total)
+		return shut("quorum", "only %d of %d Raft voters would be reachable, which is not a quorum", alive, total)
 	}
 	return Gate{}
 }

@@ -90,21 +90,23 @@ func CannotSucceed(n Node, p ferryman.Primary, primary ferryman.ServiceStatus) s
 	s, ok := n.View.Status.Service(p.Slot)
 	switch {
 	case !n.Settings.Promotable():
-		return n.Name() + " is never promoted (nodeSettings)"
+		return n.Name() + " has neverPromote or applyDelay set in nodeSettings"
+	case n.Member.Want == ferryman.WantMaintenance:
+		return n.Name() + " is in maintenance"
 	case n.Member.Want != ferryman.WantActive:
-		return n.Name() + " is wanted " + string(n.Member.Want)
+		return n.Name() + " is leaving the cluster"
 	case n.Carried:
-		return n.Name() + " is being carried"
+		return n.Name() + " is being updated by a rollout"
 	case n.Down != "":
 		return n.Name() + ": " + n.Down
 	case !ok:
 		return n.Name() + " has no service " + p.Slot
 	case !s.Instance.Streaming || !Follows(s, primary, p): // it may still stream from an earlier one
-		return n.Name() + " does not stream from the primary"
+		return n.Name() + " is not replicating from the primary"
 	case p.Lease != nil && s.Unit.Unfit != "":
 		return n.Name() + ": " + s.Unit.Unfit
 	case s.Instance.Diverged:
-		return n.Name() + " has data that the primary does not have"
+		return n.Name() + " has diverged from the primary"
 	case s.Instance.Work != nil:
 		return n.Name() + " " + s.Instance.Work.What
 	}

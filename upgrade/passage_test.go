@@ -77,7 +77,7 @@ func TestDatabasePassage(t *testing.T) {
 		{"after a checkpoint where the engine can", replica("n2", can(ferryman.OpCheckpoint)), goal, nil, nil, "checkpoint"},
 		{"once", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{did(ferryman.OpCheckpoint, ferryman.Result{})}, nil, "stop"},
 		{"again if that failed", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{failed(ferryman.OpCheckpoint)}, nil, "checkpoint"},
-		{"not while the engine says no", replica("n2", in(func(i *ferryman.Instance) { i.Blockers = []string{"a backup runs"} })), goal, nil, nil, "wait: n2 must not be stopped now: a backup runs"},
+		{"not while the engine says no", replica("n2", in(func(i *ferryman.Instance) { i.Blockers = []string{"a backup runs"} })), goal, nil, nil, "wait: n2 cannot be stopped safely now: a backup runs"},
 		{"what does not answer is stopped without more", replica("n2", can(ferryman.OpDrain, ferryman.OpCheckpoint), in(func(i *ferryman.Instance) { *i = ferryman.Instance{} })), goal, nil, nil, "stop"},
 		{"the primary hands over first", replica("n1", primary), goal, nil, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
 		{"if there is another", replica("n1", primary), goal, nil, nil, "stop"},
@@ -100,22 +100,22 @@ func TestDatabasePassage(t *testing.T) {
 			func(f *upgrade.Facts) {
 				p := replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false }))
 				f.PrimaryService = p.View.Status.Services[0]
-			}, "wait: the primary does not accept writes yet, so that n2 cannot follow it"},
+			}, "wait: n2 cannot start replicating: the primary is not accepting writes yet"},
 		{"not for one that is still to be carried", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch, i.Streaming = 2, false })), goal, nil,
 			func(f *upgrade.Facts) { f.PrimaryService.Instance = ferryman.Instance{} }, "verify"},
 		{"but for one that a new leader has not heard of", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, nil,
-			func(f *upgrade.Facts) { f.PrimaryService, f.PrimaryAnswers = ferryman.ServiceStatus{}, false }, "wait: the primary's node does not answer, so that n2 cannot follow it"},
+			func(f *upgrade.Facts) { f.PrimaryService, f.PrimaryAnswers = ferryman.ServiceStatus{}, false }, "wait: n2 cannot start replicating: the primary's agent is unreachable"},
 		{"it catches up", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Streaming = false })), goal, nil, nil, "wait: n2 is catching up with the primary"},
 		{"then it is verified: version and position", replica("n2", runs("2")), goal, nil, nil, "verify h:70"},
 		{"again if that failed", replica("n2", runs("2")), goal, steps{failed(ferryman.OpVerify)}, nil, "verify h:70"},
 		{"again if it was started since", replica("n2", runs("2")), goal, steps{did(ferryman.OpVerify, ferryman.Result{}), did(ferryman.OpStart, ferryman.Result{})}, nil, "verify h:70"},
 		{"then clients come back", replica("n2", runs("2"), can(ferryman.OpUndrain), drained), goal, verified, nil, "undrain"},
 		{"then it is done", replica("n2", runs("2")), goal, verified, nil, "done"},
-		{"a primary alone waits for its writes", replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false })), goal, nil, nil, "wait: n1 is the primary and does not accept writes yet"},
+		{"a primary alone waits for its writes", replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false })), goal, nil, nil, "wait: n1 is the primary and is not accepting writes yet"},
 		{"a primary alone is verified", replica("n1", primary, runs("2")), goal, nil, nil, "verify"},
 		{"an engine without a primary follows nobody", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, verified,
 			func(f *upgrade.Facts) { f.Primary = ferryman.Primary{} }, "done"},
-		{"a service that is not reported", replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil }), goal, nil, nil, "wait: n2 does not report db"},
+		{"a service that is not reported", replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil }), goal, nil, nil, "wait: the agent on n2 reports no status for service db"},
 		{"a witness has nothing to carry", replica("w", witness), goal, nil, nil, "done"},
 
 		{"parameters are taken while it runs", replica("n2"), params, nil, nil, "configure"},
@@ -187,12 +187,12 @@ func TestAgentPassage(t *testing.T) {
 		{"not to a nonvoter", replica("n1", leader), []upgrade.Node{spare, replica("n5")}, restart, false, "transfer n5"},
 		{"nor to one that leaves", replica("n1", leader), []upgrade.Node{replica("n2", leaving), replica("n3")}, restart, false, "transfer n3"},
 		{"it waits for one that has caught up", replica("n1", leader), []upgrade.Node{replica("n2", behind), replica("n3", silent)}, restart, false,
-			"wait: no other voter has caught up to take Raft's leadership from n1"},
+			"wait: no other voter is up to date enough to take over Raft leadership from n1"},
 
 		{"a version is switched first", replica("n1"), two(), version, false, "switch"},
 		{"then the agent ends", replica("n1", selected), two(), version, false, "exit"},
-		{"then it has to come back", replica("n1", upgraded, silent), two(), version, false, "wait: n1 has come back and is catching up with the Raft log"},
-		{"and to catch up", replica("n1", upgraded, behind), two(), version, false, "wait: n1 has come back and is catching up with the Raft log"},
+		{"then it has to come back", replica("n1", upgraded, silent), two(), version, false, "wait: n1 has restarted its agent and is catching up with the Raft log"},
+		{"and to catch up", replica("n1", upgraded, behind), two(), version, false, "wait: n1 has restarted its agent and is catching up with the Raft log"},
 		{"then it is done", replica("n1", upgraded), two(), version, false, "done"},
 		{"a spare has its seat", replica("n1", restarted, nonvoter), append(two(), replica("n4")), restart, false, "done"},
 		{"its vote comes back in a group of four", replica("n1", restarted, nonvoter), four(), restart, false, "vote"},
@@ -221,7 +221,7 @@ func TestAnAgentThatEndsIsNotAskedToEndAgain(t *testing.T) {
 		want string
 	}{
 		{"it was not asked yet", nil, "b1", "exit"},
-		{"its exit was done", done, "b1", "wait: n1 ends its agent, which has not come back yet"},
+		{"its exit was done", done, "b1", "wait: n1 is restarting its agent, which has not reported back yet"},
 		{"it came back as what it was", done, "b2", "exit"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -248,7 +248,7 @@ func TestAPrimarysAgentTakesALongerLeaseFirst(t *testing.T) {
 	offer := &ferryman.Lease{Length: 30 * second, Longest: 30 * second}
 	restart := ferryman.Target{RestartGeneration: 1}
 	back := func(n *upgrade.Node) { n.View.Status.Agent.RestartGeneration = 1 }
-	wait := "wait: n1 takes a lease of 30s before its agent restarts"
+	wait := "wait: n1 is extending its primary lease to 30s before its agent restarts"
 	for _, tt := range []struct {
 		name   string
 		node   upgrade.Node
@@ -269,8 +269,8 @@ func TestAPrimarysAgentTakesALongerLeaseFirst(t *testing.T) {
 		{"a lease that is not in force is not waited for", replica("n1", primary), offer, restart, false, "exit"},
 		{"nor one that there is not", replica("n1", primary), nil, restart, false, "exit"},
 		{"a replica needs none", replica("n1"), force, restart, false, "exit"},
-		{"when it has come back it takes its lease", replica("n1", primary, back), force, restart, false, "wait: n1 has come back and does not hold the primary's lease yet"},
-		{"not that of another epoch", replica("n1", primary, back, holds(2, 30*second)), force, restart, false, "wait: n1 has come back and does not hold the primary's lease yet"},
+		{"when it has come back it takes its lease", replica("n1", primary, back), force, restart, false, "wait: n1 has restarted its agent and has not reacquired the primary lease yet"},
+		{"not that of another epoch", replica("n1", primary, back, holds(2, 30*second)), force, restart, false, "wait: n1 has restarted its agent and has not reacquired the primary lease yet"},
 		{"and is done with that", replica("n1", primary, back, holds(3, 30*second)), force, restart, false, "done"},
 		{"or if there is none to take", replica("n1", primary, back), offer, restart, false, "done"},
 		{"or if it is no primary", replica("n1", back), force, restart, false, "done"},

@@ -51,7 +51,7 @@ func Database(n Node, _ ferryman.Passage, f Facts) Next {
 	for _, svc := range n.Member.Services {
 		s, ok := n.View.Status.Service(svc.Slot)
 		if !ok {
-			return wait("no-service", n.Name()+" does not report "+svc.Slot)
+			return wait("no-service", "the agent on "+n.Name()+" reports no status for service "+svc.Slot)
 		}
 		if next := Service(n, s, f); !next.Done {
 			return next
@@ -71,7 +71,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	do := func(op ferryman.Op) Next { return Next{Op: op, Service: s.Slot, Args: args} }
 	switch {
 	case f.GivesWay && !s.Up():
-		return wait("switchover", n.Name()+" stays down until another has taken its place as the primary")
+		return wait("switchover", n.Name()+" stays stopped until the switchover has promoted the new primary")
 	case !Selects(s, target):
 		return change(n, s, f, do)
 	case f.Carried && s.Up() && !launches(s, target):
@@ -81,7 +81,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until it answers
 		return do(ferryman.OpStart)
 	case !s.Instance.Running:
-		return wait("no-answer", n.Name()+": "+s.Slot+" is started and does not answer"+colon(s.Instance.Reason))
+		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+colon(s.Instance.Reason))
 	}
 	next := replicate(n, s, f, do)
 	if next.Done && f.Carried {
@@ -123,9 +123,9 @@ func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) 
 	case n.Primary && f.CanSwitchOver:
 		return Next{Switchover: true}
 	case s.Unit.Other != "":
-		return wait("other-process", n.Name()+" goes on when that ended: "+s.Unit.Unfit)
+		return wait("other-process", "the update of "+n.Name()+" is blocked by another process: "+s.Unit.Unfit)
 	case len(s.Instance.Blockers) > 0:
-		return wait("blocked", n.Name()+" must not be stopped now: "+s.Instance.Blockers[0])
+		return wait("blocked", n.Name()+" cannot be stopped safely now: "+s.Instance.Blockers[0])
 	case s.Traits.Can(ferryman.OpDrain) && !s.Instance.Drained && s.Instance.Running:
 		return do(ferryman.OpDrain)
 	case s.Traits.Can(ferryman.OpCheckpoint) && s.Instance.Running && !ended(f.Ended(s.Slot, ferryman.OpCheckpoint)):
@@ -141,7 +141,7 @@ func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) N
 	}
 	if n.Primary {
 		if f.Carried && !s.Instance.Writable {
-			return wait("no-primary", n.Name()+" is the primary and does not accept writes yet")
+			return wait("no-primary", n.Name()+" is the primary and is not accepting writes yet")
 		}
 		return Next{Done: true}
 	}
@@ -153,9 +153,9 @@ func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) N
 		next.Args.From, next.Args.Epoch = f.PrimaryService.Address, f.Primary.Epoch
 		return next
 	case !f.PrimaryAnswers && (missing || f.Carried && !s.Instance.Streaming):
-		return wait("no-primary", "the primary's node does not answer, so that "+n.Name()+" cannot follow it")
+		return wait("no-primary", n.Name()+" cannot start replicating: the primary's agent is unreachable")
 	case missing && (!f.Carried || Runs(f.PrimaryService, f.Goal.Target)):
-		return wait("no-primary", "the primary does not accept writes yet, so that "+n.Name()+" cannot follow it")
+		return wait("no-primary", n.Name()+" cannot start replicating: the primary is not accepting writes yet")
 	case missing: // the primary is down and still to be carried, and may run once it is
 	case f.Carried && !s.Instance.Streaming:
 		return wait("catching-up", n.Name()+" is catching up with the primary")
@@ -174,7 +174,7 @@ func prove(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next)
 	if f.Primary.Epoch > 0 && !n.Primary && s.Slot == f.Primary.Slot && s.Instance.Streaming && !delayed {
 		primary := f.PrimaryService.Instance
 		if s.Instance.History != primary.History { // one of the two reports is older than a promotion
-			return wait("catching-up", n.Name()+" streams, and is not seen in the primary's history yet")
+			return wait("catching-up", n.Name()+" is replicating but is not on the primary's timeline or replication ID yet")
 		}
 		next.Args.History, next.Args.Position = primary.History, primary.Position
 	}

@@ -105,9 +105,9 @@ func (t *term) sourceFailed(text string) {
 		return
 	}
 	if text != "" && t.sourceErr == "" {
-		t.log.Warn("the desired state cannot be fetched; the accepted one stays in force", "error", text)
+		t.log.Warn("the desired state cannot be fetched; the last accepted one remains in effect", "error", text)
 	} else if text == "" {
-		t.log.Info("the desired state can be fetched again")
+		t.log.Info("the source of the desired state is reachable again")
 	}
 	t.sourceErr, t.changed = text, true
 }
@@ -151,7 +151,7 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 		if errors.Is(err, ferryman.ErrRefused) {
 			t.by(now) // the state moved in between: judge it again
 		} else {
-			t.log.Warn("a document was not committed; it is tried again", "error", err)
+			t.log.Warn("could not commit the desired state to the Raft log; retrying", "error", err)
 			t.by(now.Add(retryFirst))
 		}
 		return true

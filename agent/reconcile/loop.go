@@ -340,7 +340,7 @@ func (t *term) turn() {
 		return // the state has changed, or will be tried again
 	}
 	if !t.lookedAround(s, now) {
-		t.decision = ferryman.Decision{Waits: []ferryman.Wait{{Rule: ruleLeader, Code: "observing", Reason: "the leader is new and looks at every node first"}}}
+		t.decision = ferryman.Decision{Waits: []ferryman.Wait{{Rule: ruleLeader, Code: "observing", Reason: "the newly elected Raft leader is collecting the status of all nodes"}}}
 		t.by(t.began.Add(lookFor(s)))
 		t.publish(s, now)
 		return
@@ -355,7 +355,7 @@ func (t *term) turn() {
 		t.by(t.second.Add(time.Second))
 	default:
 		if err := t.propose(cmd); err != nil {
-			t.log.Warn("a decision was not committed; it is made anew", "error", err)
+			t.log.Warn("could not commit the planned steps to the Raft log; replanning", "error", err)
 			t.by(now.Add(retryFirst))
 		}
 		s, index = t.Store.State()
@@ -397,7 +397,8 @@ func (t *term) restless(now time.Time) bool {
 	}
 	t.commands++
 	if t.commands == mostCommands+1 {
-		t.log.Error("the plan does not come to rest; it is slowed down", "commands", mostCommands, "within", time.Second)
+		t.log.Error("the planner is writing Raft entries too fast and is being throttled; please report this bug",
+			"commands", mostCommands, "within", time.Second)
 	}
 	return t.commands > mostCommands
 }
@@ -410,10 +411,12 @@ const ruleLeader ferryman.Rule = "leader"
 func (t *term) troubles(s ferryman.State) []ferryman.Wait {
 	var waits []ferryman.Wait
 	if t.sourceErr != "" {
-		waits = append(waits, ferryman.Wait{Rule: ruleLeader, Code: "source", Reason: "the desired state cannot be fetched, so the accepted one stays in force: " + t.sourceErr})
+		waits = append(waits, ferryman.Wait{Rule: ruleLeader, Code: "source",
+			Reason: "the desired state cannot be fetched, so the last accepted one remains in effect: " + t.sourceErr})
 	}
 	if t.hostsErr != "" {
-		waits = append(waits, ferryman.Wait{Rule: ruleLeader, Code: "hosts", Reason: "the api-server does not say which hosts there are: " + t.hostsErr})
+		waits = append(waits, ferryman.Wait{Rule: ruleLeader, Code: "hosts",
+			Reason: "cannot get the list of hosts from the api-server: " + t.hostsErr})
 	}
 	for _, st := range s.Ledger {
 		if !st.Open() {
@@ -425,7 +428,7 @@ func (t *term) troubles(s ferryman.State) []ferryman.Wait {
 		}
 		if why != "" {
 			waits = append(waits, ferryman.Wait{Rule: st.Rule, Code: "step-refused", Node: st.Node,
-				Reason: fmt.Sprintf("%s on %s is not carried out: %s", st.Op, s.Members[st.Node].Name, why)})
+				Reason: fmt.Sprintf("step %s on %s was refused: %s", st.Op, s.Members[st.Node].Name, why)})
 		}
 	}
 	return waits

@@ -273,7 +273,7 @@ func TestLeadershipGoesToNobodyWhoDoesNotHear(t *testing.T) {
 		asks bool
 	}{
 		{"it hears", "", "not here", true},
-		{"it does not", "n2", "n2, to which leadership is to go, does not hear this leader", false},
+		{"it does not", "n2", "to n2: that node is not receiving the Raft log", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -394,10 +394,10 @@ func TestAStepThatIsRefusedIsTold(t *testing.T) {
 			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "step-refused" && strings.Contains(w.Reason, what) })
 		}
 		time.Sleep(20 * time.Second)
-		if g.count(ferryman.OpAdmit) != 0 || !told("admit on n2 is not carried out: nobody signed it here") {
+		if g.count(ferryman.OpAdmit) != 0 || !told("admit on n2 was refused: nobody signed it here") {
 			t.Errorf("the leader's own step was carried out %d times, or its refusal is not told", g.count(ferryman.OpAdmit))
 		}
-		if !stepOf(g, 2).Open() || !told("start on n3 is not carried out: step 2: nobody signed it there") {
+		if !stepOf(g, 2).Open() || !told("start on n3 was refused: step 2: nobody signed it there") {
 			t.Errorf("the node's refusal is not told; its step is %+v", stepOf(g, 2).Outcome)
 		}
 		trusted.Store(true)

@@ -63,7 +63,8 @@ func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
 			return
 		}
 		if err == nil && status.ID != m.ID {
-			err = fmt.Errorf("%w: node %q (%s) answers at %s, not %s", ferryman.ErrConflict, status.ID, status.Name, m.Address, m.ID)
+			err = fmt.Errorf("%w: found node %q (%s) at %s, expected node %s",
+				ferryman.ErrConflict, status.ID, status.Name, m.Address, m.ID)
 		}
 		seen := sighting{node: m.ID, at: time.Now(), status: status, err: err}
 		if !t.tell(func(t *term) {

@@ -132,7 +132,7 @@ func (t *term) operation(ctx context.Context, op operation) (err error) {
 	case ferryman.OpRequestHosts:
 		return t.ask(ctx, op)
 	default:
-		return fmt.Errorf("%w: the leader knows no operation %q", ferryman.ErrUnsupported, st.Op)
+		return fmt.Errorf("%w: this Raft leader does not implement operation %q", ferryman.ErrUnsupported, st.Op)
 	}
 	return err
 }
@@ -160,7 +160,7 @@ func (t *term) heardOf(ctx context.Context, m ferryman.Member, index uint64) {
 func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 	index, err := t.leader.Barrier(ctx)
 	if err != nil {
-		return fmt.Errorf("confirm leadership before it is handed over: %w", err)
+		return fmt.Errorf("confirm Raft leadership before transferring it: %w", err)
 	}
 	s, _ := t.Store.State()
 	m := s.Members[id]
@@ -169,7 +169,7 @@ func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 	for {
 		s, err := t.Peers.Status(ctx, m, 0, 0)
 		if err != nil {
-			return fmt.Errorf("%s, to which leadership is to go: %w", m.Name, err)
+			return fmt.Errorf("transfer Raft leadership to %s: %w", m.Name, err)
 		}
 		if s.Applied >= index {
 			return nil
@@ -177,7 +177,8 @@ func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 		select {
 		case <-time.After(retryFirst):
 		case <-ctx.Done():
-			return fmt.Errorf("%s, to which leadership is to go, does not hear this leader: %w", m.Name, ferryman.ErrUnavailable)
+			return fmt.Errorf("transfer Raft leadership to %s: that node is not receiving the Raft log: %w",
+				m.Name, ferryman.ErrUnavailable)
 		}
 	}
 }
@@ -189,21 +190,22 @@ func (t *term) gone(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	case <-time.After(operationFor):
-		return errors.New("leadership was handed over, and this node leads all the same")
+		return errors.New("this node is still the Raft leader after transferring leadership")
 	}
 }
 
 // ask puts a host request to the api-server, once.
 func (t *term) ask(ctx context.Context, op operation) error {
 	if t.Hosts == nil {
-		return fmt.Errorf("%w: no api-server is configured to ask for hosts; set source.url", ferryman.ErrUnsupported)
+		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", ferryman.ErrUnsupported)
 	}
 	if op.inherited && t.minimal(ctx) {
-		return errors.New("the leader changed while hosts were asked for, and this api-server would count again; it is asked again when its hosts have stood still")
+		return errors.New("the Raft leader changed during a host request, and repeating it now could " +
+			"create duplicate hosts; it will be retried once the api-server's host list is stable")
 	}
 	// A leader that was deposed without knowing must not ask.
 	if _, err := t.leader.Barrier(ctx); err != nil {
-		return Unheard{fmt.Errorf("confirm leadership before asking for hosts: %w", err)}
+		return Unheard{fmt.Errorf("confirm Raft leadership before requesting hosts: %w", err)}
 	}
 	a := op.step.Args
 	return t.Hosts.Ask(ctx, Ask{Total: a.Total, Remove: a.Remove, Lost: a.Lost, Term: t.leader.Term(), Generation: op.step.Generation})

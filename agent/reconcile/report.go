@@ -52,7 +52,7 @@ func (t *term) push() {
 				pause = reportAgain
 			}
 			if err != nil && t.ctx.Err() == nil {
-				t.log.Debug("the report did not reach the api-server", "error", err)
+				t.log.Debug("could not send the status report to the api-server", "error", err)
 			}
 		}
 		select {
