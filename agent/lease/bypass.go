@@ -13,7 +13,7 @@ type bypasses struct {
 // which is allowed until the lease is enforced. The caller must call done when it has returned.
 //
 // The guard drops its deadline once it has fenced the database in place. Such an operation can undo
-// that fence while the lease still counts as held, leaving a writable database that nothing watches.
+// that fence while the lease still counts as held, leaving a writable database unguarded.
 func (h *Holder) Bypass() (done func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
