@@ -12,32 +12,33 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"ferryman/internal/proc"
 )
 
-// cgroupMounts are where a host has the hierarchy that systemd sorts its units into: version 2, and
-// version 1.
+// cgroupMounts are the mount points of systemd's hierarchy under cgroup v2 and v1.
 var cgroupMounts = []string{"/sys/fs/cgroup", "/sys/fs/cgroup/systemd"}
 
-// cgroupDir returns the directory of a unit's control group, whether or not it is there now.
+// cgroupDir returns the directory of a unit's control group, which need not exist.
 func cgroupDir(group string) (string, error) {
 	for _, mount := range cgroupMounts {
 		if _, err := os.Stat(filepath.Join(mount, "cgroup.procs")); err == nil {
 			return filepath.Join(mount, group), nil
 		}
 	}
-	return "", fmt.Errorf("control group %s: no hierarchy of systemd's at %s", group, strings.Join(cgroupMounts, " or "))
+	return "", fmt.Errorf("control group %s: systemd's cgroup hierarchy is not mounted at %s", group, strings.Join(cgroupMounts, " or "))
 }
 
-// unitCgroup is the control group that systemd gives a unit while it runs: one that is down has
-// none, and its slice says where it would be.
+// unitCgroup returns the control group that a unit has while it runs. For a stopped unit, the group
+// is derived from the slice.
 func unitCgroup(service string, svc map[string]any) (string, error) {
 	if group, _ := svc["ControlGroup"].(string); group != "" {
 		return group, nil
 	}
 	slice, _ := svc["Slice"].(string)
 	name, ok := strings.CutSuffix(slice, ".slice")
-	if !ok || strings.HasPrefix(service, "_") { // systemd writes such a name otherwise
-		return "", fmt.Errorf("unit %s is down, and its slice %q does not say where it would run: start it first", service, slice)
+	if !ok || strings.HasPrefix(service, "_") { // systemd escapes such names
+		return "", fmt.Errorf("cannot derive the control group of stopped unit %s from its slice %q; start the unit first", service, slice)
 	}
 	group := "/"
 	if name != "-" {
@@ -51,7 +52,7 @@ func unitCgroup(service string, svc map[string]any) (string, error) {
 	return filepath.Join(group, service), nil
 }
 
-// killCgroup kills until the group was seen empty.
+// killCgroup kills the processes of a control group until the group is empty.
 func killCgroup(ctx context.Context, dir string) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -71,19 +72,19 @@ func killCgroup(ctx context.Context, dir string) error {
 	}
 }
 
-// killOnce kills what is in the group now, and says whether there was anything. A group that is not
-// there is empty, if the place where it would be is one for control groups.
+// killOnce kills the current processes of the group and reports whether there were any. A missing
+// group counts as empty if its path is inside a cgroup hierarchy.
 func killOnce(dir string) (left bool, err error) {
 	pids, err := cgroupPids(dir)
 	if err != nil {
 		return false, err
 	}
-	// The kernel's own kill reaches what is forked meanwhile too. Version 1, and a kernel before
-	// 5.14, have none: there each round kills what it finds.
+	// cgroup.kill also catches processes that are being forked. Cgroup v1 and kernels before 5.14
+	// lack it, so there each round kills the processes that it finds.
 	killed := kernelKill(dir) == nil
 	for _, pid := range pids {
-		s, err := readStat(pid)
-		if gone(err) || err == nil && s.dead() {
+		s, err := proc.ReadStat(pid)
+		if gone(err) || err == nil && s.Exited() {
 			continue
 		}
 		if err != nil {
@@ -93,7 +94,7 @@ func killOnce(dir string) (left bool, err error) {
 		if killed {
 			continue
 		}
-		if err := s.process.signal(syscall.SIGKILL); err != nil {
+		if err := process(s.ID).signal(syscall.SIGKILL); err != nil {
 			return false, err
 		}
 	}
@@ -103,14 +104,14 @@ func killOnce(dir string) (left bool, err error) {
 	return populated(dir)
 }
 
-// emptyCgroup is killOnce without a kill.
+// emptyCgroup reports whether the group has no live processes.
 func emptyCgroup(dir string) (bool, error) {
 	pids, err := cgroupPids(dir)
 	if err != nil {
 		return false, err
 	}
 	for _, pid := range pids {
-		if s, err := readStat(pid); !gone(err) && (err != nil || !s.dead()) {
+		if s, err := proc.ReadStat(pid); !gone(err) && (err != nil || !s.Exited()) {
 			return false, err
 		}
 	}
@@ -118,7 +119,7 @@ func emptyCgroup(dir string) (bool, error) {
 	return err == nil && !left, err
 }
 
-// populated asks the kernel about a group in which no process was found.
+// populated asks the kernel whether a group in which no process was found has any.
 func populated(dir string) (bool, error) {
 	events, err := os.ReadFile(filepath.Join(dir, "cgroup.events"))
 	if err == nil {
@@ -136,22 +137,21 @@ func kernelKill(dir string) error {
 	return errors.Join(err, f.Close())
 }
 
-// inHierarchy refuses a directory that is not, and never will be, a control group: nothing would
-// ever be found in it.
+// inHierarchy rejects a directory outside any cgroup hierarchy, which would always look empty.
 func inHierarchy(dir string) error {
 	for at := dir; at != "/"; at = filepath.Dir(at) {
 		if _, err := os.Stat(at); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if _, err := os.Stat(filepath.Join(at, "cgroup.procs")); err != nil {
-			return fmt.Errorf("%s is no control group: %w", at, err)
+			return fmt.Errorf("%s is not a control group: %w", at, err)
 		}
 		return nil
 	}
 	return fmt.Errorf("%s: %w", dir, fs.ErrNotExist)
 }
 
-// cgroupPids lists the processes in a control group and below it; one that is not there has none.
+// cgroupPids lists the processes of a control group and its subgroups. A missing group has none.
 func cgroupPids(dir string) ([]int, error) {
 	var pids []int
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -166,8 +166,8 @@ func cgroupPids(dir string) ([]int, error) {
 				pids = append(pids, pid)
 			}
 		}
-		// A group that is removed while we look is empty: ENODEV is what its files say then. A
-		// threaded one leaves the answer to the one above it.
+		// A group that is removed during the walk returns ENODEV and is empty. The processes of a
+		// threaded group are listed in its parent.
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENODEV) || errors.Is(err, syscall.EOPNOTSUPP) {
 			return nil
 		}

@@ -15,17 +15,17 @@ import (
 )
 
 const (
-	// dialLimit is how long the bus may take to let us in. Its socket is systemd's and accepts
-	// although nobody answers.
+	// dialLimit bounds a connection attempt. systemd owns the bus socket, which accepts connections
+	// even when the bus is down.
 	dialLimit = 5 * time.Second
-	// patience is how long the bus and systemd may be away from it: a restart of either takes a
-	// second, and more on a busy host.
+	// patience is how long the bus or systemd may be unavailable. Restarting either takes a second,
+	// or longer on a busy host.
 	patience = 30 * time.Second
-	// retry is how soon they are asked again meanwhile.
+	// retry is the interval between attempts during that time.
 	retry = 100 * time.Millisecond
 )
 
-// manager is systemd as one connection shows it: what Bus uses of dbus.Conn.
+// manager is the part of dbus.Conn that Bus uses.
 type manager interface {
 	Connected() bool
 	Close()
@@ -37,11 +37,11 @@ type manager interface {
 	GetUnitTypePropertiesContext(ctx context.Context, unit, unitType string) (map[string]any, error)
 }
 
-// dial connects to the system bus. The connection ends with ctx.
+// dial connects to the system bus. The connection is closed when ctx is done.
 func (b *Bus) dial(ctx context.Context) (manager, error) {
 	conn, err := dbus.NewSystemConnectionContext(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("system bus: %w; is dbus running, and may this user connect to it?", err)
+		return nil, fmt.Errorf("system bus: %w; check that dbus is running and that this user may connect to it", err)
 	}
 	conn.SetPropertiesSubscriber(b.updates, b.lost)
 	if err := conn.Subscribe(); err != nil {
@@ -51,7 +51,7 @@ func (b *Bus) dial(ctx context.Context) (manager, error) {
 	return conn, nil
 }
 
-// connection returns a live connection: a bus that was restarted is dialled again.
+// connection returns a live connection, reconnecting if the bus was restarted.
 func (b *Bus) connection(ctx context.Context) (manager, error) {
 	var conn manager
 	select {
@@ -69,9 +69,9 @@ func (b *Bus) connection(ctx context.Context) (manager, error) {
 		}
 		conn.Close()
 		conn = nil
-		b.log.Warn("system bus: connection lost; connecting again")
+		b.log.Warn("lost the connection to the D-Bus system bus; reconnecting")
 	}
-	// The connection lives in this context, so that it ends by hand while nobody answers.
+	// Cancelling this context is the only way to abort a connection attempt that hangs.
 	life, end := context.WithCancel(b.ctx)
 	limit := time.AfterFunc(dialLimit, end)
 	abandoned := context.AfterFunc(ctx, end)
@@ -89,15 +89,15 @@ func (b *Bus) connection(ctx context.Context) (manager, error) {
 	case !wanted:
 		return nil, fmt.Errorf("system bus: connect: %w", context.Cause(ctx))
 	case !inTime:
-		return nil, fmt.Errorf("system bus: %w within %s: is dbus running?", errNoAnswer, dialLimit)
+		return nil, fmt.Errorf("system bus: %w within %s; check that dbus is running", errNoAnswer, dialLimit)
 	}
 	return nil, err
 }
 
-var errNoAnswer = errors.New("no answer")
+var errNoAnswer = errors.New("no response")
 
-// away tells that the bus, or systemd on it, was not there to answer, as while either is restarted.
-// Whether what was asked for is done, nobody said.
+// away reports whether err means that the bus or systemd was unavailable, as during a restart. The
+// outcome of the request is then unknown.
 func away(err error) bool {
 	for _, gone := range []error{
 		errNoAnswer, bus.ErrClosed, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.EPIPE, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.ENOENT,
@@ -111,9 +111,9 @@ func away(err error) bool {
 		return false
 	}
 	switch said.Name {
-	case "org.freedesktop.DBus.Error.NoReply", // it left the bus while it was asked
+	case "org.freedesktop.DBus.Error.NoReply", // systemd left the bus during the call
 		"org.freedesktop.DBus.Error.Disconnected",
-		"org.freedesktop.DBus.Error.ServiceUnknown", // it has not come back to the bus yet
+		"org.freedesktop.DBus.Error.ServiceUnknown", // systemd has not reconnected yet
 		"org.freedesktop.DBus.Error.NameHasNoOwner",
 		"org.freedesktop.DBus.Error.Spawn.ChildExited":
 		return true
@@ -121,7 +121,7 @@ func away(err error) bool {
 	return false
 }
 
-// patient calls f again while bus or systemd are away, for as long as a restart may take.
+// patient retries f while the bus or systemd is unavailable, for as long as a restart may take.
 func patient(ctx context.Context, f func() error) error {
 	for end := time.Now().Add(patience); ; {
 		err := f()
@@ -131,7 +131,7 @@ func patient(ctx context.Context, f func() error) error {
 		select {
 		case <-time.After(retry):
 		case <-ctx.Done():
-			return fmt.Errorf("%w, when %w", err, context.Cause(ctx))
+			return fmt.Errorf("%w (stopped retrying: %w)", err, context.Cause(ctx))
 		}
 	}
 }

@@ -15,12 +15,12 @@ import (
 	"github.com/coreos/go-systemd/v22/dbus"
 )
 
-// Bus runs units of the host's systemd. The answer to a job proves little ("done" means ready only
-// for notify and forking units, and is lost when the bus restarts), so every method looks at the
-// unit itself before it reports success.
+// Bus controls the units of the host's systemd. A job's result proves little: "done" means ready
+// only for notify and forking units, and the result is lost when the bus restarts. Every method
+// therefore checks the unit itself before it reports success.
 type Bus struct {
 	log     *slog.Logger
-	ctx     context.Context // ends with Close; the connection and its reader live in it
+	ctx     context.Context // cancelled by Close; owns the connection and its reader
 	end     context.CancelFunc
 	reader  sync.WaitGroup
 	updates chan *dbus.PropertiesUpdate
@@ -28,11 +28,11 @@ type Bus struct {
 	changed chan struct{}
 
 	connect func(context.Context) (manager, error)
-	conn    chan manager // holds the connection, nil for none; whoever has it may dial
+	conn    chan manager // holds the connection, or nil; only the holder may dial
 }
 
-// NewBus connects to the system bus, which may take its time while the host
-// starts. Close it in the end.
+// NewBus connects to the system bus, waiting for it if the host is still booting. The caller must
+// call Close.
 func NewBus(ctx context.Context, log *slog.Logger) (*Bus, error) {
 	b := newBus(log)
 	b.connect = b.dial
@@ -61,7 +61,7 @@ func newBus(log *slog.Logger) *Bus {
 	return b
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (b *Bus) Close() error {
 	b.end()
 	b.reader.Wait()
@@ -73,8 +73,7 @@ func (b *Bus) Close() error {
 	return nil
 }
 
-// Changed is described at Units. Any unit's change wakes: there are few on a database host, and
-// Status tells.
+// Changed implements [Units]. It signals a change to any unit of the host.
 func (b *Bus) Changed() <-chan struct{} { return b.changed }
 
 func (b *Bus) read() {
@@ -83,7 +82,7 @@ func (b *Bus) read() {
 		case <-b.ctx.Done():
 			return
 		case <-b.updates:
-		case <-b.lost: // updates came faster than we read; one wake-up stands for all of them
+		case <-b.lost: // the update channel overflowed; one wake-up covers all lost updates
 		}
 		select {
 		case b.changed <- struct{}{}:
@@ -105,14 +104,14 @@ func explain(err error) error {
 	text := err.Error()
 	switch {
 	case strings.Contains(text, "nteractive authentication required"), strings.Contains(text, "Access denied"), strings.Contains(text, "Permission denied"):
-		return fmt.Errorf("%w: the polkit rule must allow this user this unit and verb (packaging installs one)", err)
+		return fmt.Errorf("%w; a polkit rule must allow this user to manage this unit (`ferryman setup` installs one)", err)
 	case strings.Contains(text, "not loaded"), strings.Contains(text, "not found"):
 		return fmt.Errorf("%w: %w", ErrNoUnit, err)
 	}
 	return err
 }
 
-// Start is described at Units.
+// Start implements [Units].
 func (b *Bus) Start(ctx context.Context, u Unit) error {
 	before, _, err := b.see(ctx, u.Name)
 	if err != nil || before.State == StateRunning {
@@ -121,7 +120,7 @@ func (b *Bus) Start(ctx context.Context, u Unit) error {
 	return b.run(ctx, starts, u.Name, before)
 }
 
-// Restart is described at Units.
+// Restart implements [Units].
 func (b *Bus) Restart(ctx context.Context, u Unit) error {
 	before, _, err := b.see(ctx, u.Name)
 	if err != nil {
@@ -130,8 +129,8 @@ func (b *Bus) Restart(ctx context.Context, u Unit) error {
 	return b.run(ctx, restarts, u.Name, before)
 }
 
-// run has systemd start the unit, by that verb, and checks the effect. One that could not come up
-// again is not stopped for a restart.
+// run starts or restarts the unit and verifies the result. It does not stop a unit that systemd
+// could not start again.
 func (b *Bus) run(ctx context.Context, v verb, name string, before UnitStatus) error {
 	if before.Missing != "" {
 		return fmt.Errorf("%s unit %s: %w: %s", v.name, name, ErrNoUnit, before.Missing)
@@ -143,7 +142,7 @@ func (b *Bus) run(ctx context.Context, v verb, name string, before UnitStatus) e
 	return b.started(ctx, v, name, result, before)
 }
 
-// see is look that waits for a bus which is being restarted just now.
+// see is like look, but waits for a bus that is restarting.
 func (b *Bus) see(ctx context.Context, name string) (st UnitStatus, group string, err error) {
 	err = patient(ctx, func() error {
 		st, group, err = b.look(ctx, name)
@@ -152,9 +151,8 @@ func (b *Bus) see(ctx context.Context, name string) (st UnitStatus, group string
 	return st, group, err
 }
 
-// Once starts a unit that ends by itself (Type=oneshot), and returns when it did; one that runs
-// already is waited for. The error says that it failed, or that nobody could tell; why is for the
-// unit to have said.
+// Once starts a Type=oneshot unit, or joins a run in progress, and waits for it to finish. An error
+// means that the unit failed or that the outcome is unknown; the unit must report the cause itself.
 func (b *Bus) Once(ctx context.Context, name string) error {
 	before, _, err := b.see(ctx, name)
 	if err != nil {
@@ -165,12 +163,12 @@ func (b *Bus) Once(ctx context.Context, name string) error {
 	}
 	result, err := b.do(ctx, starts, "start", name, before)
 	if err == nil && result != "done" {
-		err = fmt.Errorf("start unit %s: systemd says %q", name, result)
+		err = fmt.Errorf("start unit %s: the systemd job finished with result %q", name, result)
 	}
 	return err
 }
 
-// started checks the effect: it runs, and after a restart it is another start than before.
+// started verifies that the unit is running and, after a restart, that this is a new invocation.
 func (b *Bus) started(ctx context.Context, v verb, name, result string, before UnitStatus) error {
 	now, _, err := b.see(ctx, name)
 	if err != nil {
@@ -180,24 +178,25 @@ func (b *Bus) started(ctx context.Context, v verb, name, result string, before U
 		return nil
 	}
 	hint := "see journalctl -u " + service(name)
-	if result == "failed" && now.StartID == before.StartID && before.State != StateStarting { // else it joined a start
-		hint = fmt.Sprintf("it was not even begun: mostly because it ended too often (StartLimitBurst=); mend why (journalctl -u %[1]s), then systemctl reset-failed %[1]s",
+	if result == "failed" && now.StartID == before.StartID && before.State != StateStarting { // otherwise the job joined a start in progress
+		hint = fmt.Sprintf("systemd did not launch it, probably because it failed too often "+
+			"(StartLimitBurst=); fix the cause (journalctl -u %[1]s), then run systemctl reset-failed %[1]s",
 			service(name))
 	}
-	return fmt.Errorf("%s unit %s: systemd says %q, and the unit is %s (result %q, exit code %d); %s", v.name, name, result, now.State, now.Result, now.ExitCode, hint)
+	return fmt.Errorf("%s unit %s: the systemd job finished with result %q and the unit is %s (result %q, exit code %d); %s", v.name, name, result, now.State, now.Result, now.ExitCode, hint)
 }
 
-// Stop is described at Units.
+// Stop implements [Units].
 func (b *Bus) Stop(ctx context.Context, name string) error {
 	before, group, err := b.see(ctx, name)
 	if err != nil {
 		return err
 	}
-	// Also when it is not active: the job cancels a restart that the unit's own policy has planned.
+	// Stop an inactive unit too: the job cancels a pending automatic restart.
 	return b.down(ctx, "stop", name, before, group)
 }
 
-// Kill is described at Units.
+// Kill implements [Units].
 func (b *Bus) Kill(ctx context.Context, name string) error {
 	before, group, err := b.see(ctx, name)
 	if err != nil {
@@ -209,18 +208,18 @@ func (b *Bus) Kill(ctx context.Context, name string) error {
 			err = conn.KillUnitWithTarget(ctx, service(name), dbus.All, int32(syscall.SIGKILL))
 		}
 		if err != nil {
-			// It may have ended just now. The stop and the look at its group below decide.
-			b.log.Warn("kill unit", "unit", name, "err", explain(err))
+			// The unit may have just exited. The stop job and the control group check below decide.
+			b.log.Warn("could not kill the unit; stopping it instead", "unit", name, "err", explain(err))
 		}
 	}
 	return b.down(ctx, "kill", name, before, group)
 }
 
-// down has systemd stop the unit, also one that it could not start, and checks the effect: the unit
-// says that it is down, and its control group, which no process can leave by itself, is empty.
+// down stops the unit, even one that systemd cannot start, and verifies that the unit is inactive
+// and that its control group, which no process can leave by itself, is empty.
 func (b *Bus) down(ctx context.Context, what, name string, before UnitStatus, group string) error {
 	result, err := b.do(ctx, stops, what, name, before)
-	if errors.Is(err, ErrNoUnit) { // it is down, and systemd knows nothing of it: what is meant may run under another name
+	if errors.Is(err, ErrNoUnit) { // systemd does not know the unit; the program may run under another name
 		return fmt.Errorf("%w: %s", err, before.Missing)
 	}
 	if err != nil {
@@ -232,28 +231,28 @@ func (b *Bus) down(ctx context.Context, what, name string, before UnitStatus, gr
 	}
 	left, err := cgroupProcs(group)
 	if err != nil {
-		return fmt.Errorf("%s unit %s: look for its processes: %w", what, name, err)
+		return fmt.Errorf("%s unit %s: list its processes: %w", what, name, err)
 	}
 	if now.Active || len(left) > 0 {
-		return fmt.Errorf("%s unit %s: %w: systemd says %q, the unit is %s, processes left: %v", what, name, ErrNotEmpty, result, now.State, left)
+		return fmt.Errorf("%s unit %s: %w: the systemd job finished with result %q, the unit is %s, remaining PIDs: %v", what, name, ErrNotEmpty, result, now.State, left)
 	}
 	return nil
 }
 
-// Status is described at Units.
+// Status implements [Units].
 func (b *Bus) Status(ctx context.Context, name string) (UnitStatus, error) {
 	st, _, err := b.look(ctx, name)
 	return st, err
 }
 
-// Target is described at Units.
+// Target implements [Units].
 func (b *Bus) Target(ctx context.Context, name string) (Target, error) {
 	unit, svc, err := b.properties(ctx, name)
 	if err != nil {
 		return Target{}, err
 	}
-	if st := unitStatus(unit, svc); st.Missing != "" && !st.Active { // its slice is in its file
-		return Target{}, fmt.Errorf("target of unit %s: %w: %s", name, ErrNoUnit, st.Missing)
+	if st := unitStatus(unit, svc); st.Missing != "" && !st.Active { // the slice is unknown without the unit file
+		return Target{}, fmt.Errorf("find the control group of unit %s: %w: %s", name, ErrNoUnit, st.Missing)
 	}
 	group, err := unitCgroup(service(name), svc)
 	if err != nil {
@@ -273,7 +272,7 @@ func (b *Bus) look(ctx context.Context, name string) (UnitStatus, string, error)
 	return unitStatus(unit, svc), group, nil
 }
 
-// properties reads what org.freedesktop.systemd1(5) says of the unit, and of it as a service.
+// properties returns the Unit and Service properties; see org.freedesktop.systemd1(5).
 func (b *Bus) properties(ctx context.Context, name string) (unit, svc map[string]any, err error) {
 	if err := checkName(name); err != nil {
 		return nil, nil, err
@@ -293,7 +292,7 @@ func (b *Bus) properties(ctx context.Context, name string) (unit, svc map[string
 	return unit, svc, nil
 }
 
-// unloaded says why systemd cannot start a unit, and what to do; empty when it can.
+// unloaded returns why systemd cannot start a unit and how to fix that, or "" if it can.
 func unloaded(unit map[string]any) string {
 	load, _ := unit["LoadState"].(string)
 	id, _ := unit["Id"].(string)
@@ -301,11 +300,12 @@ func unloaded(unit map[string]any) string {
 	case "loaded":
 		return ""
 	case "not-found":
-		return "systemd finds no unit file of that name: is its package installed, and the name right (systemctl list-unit-files)?"
+		return "systemd has no unit file with this name; check that its package is installed and the name is " +
+			"correct (systemctl list-unit-files)"
 	case "masked":
-		return "it is masked, so that nothing can start it: systemctl unmask " + id
+		return "the unit is masked and cannot be started; run systemctl unmask " + id
 	}
-	return fmt.Sprintf("its load state is %q: systemctl status %s says why", load, id)
+	return fmt.Sprintf("the unit's load state is %q; see systemctl status %s", load, id)
 }
 
 func unitStatus(unit, svc map[string]any) UnitStatus {
@@ -352,8 +352,8 @@ func unitStatus(unit, svc map[string]any) UnitStatus {
 	return st
 }
 
-// command is a property such as ExecStart: of each command its path, its arguments, and how it
-// went.
+// command formats a property such as ExecStart, which lists the path, arguments and status of each
+// command.
 func command(property any) string {
 	commands, _ := property.([][]any)
 	var all []string
@@ -366,7 +366,7 @@ func command(property any) string {
 	return strings.Join(all, "; ")
 }
 
-// exits is a property such as RestartForceExitStatus: exit codes, and the numbers of signals.
+// exits formats a property such as RestartForceExitStatus, which lists exit codes and signals.
 func exits(property any) string {
 	sets, _ := property.([]any)
 	var all []string
@@ -379,7 +379,7 @@ func exits(property any) string {
 	return strings.Join(all, " ")
 }
 
-// cgroupProcs lists the processes in a unit's control group and below it; one that is not there has
+// cgroupProcs lists the processes of a unit's control group and its subgroups. A missing group has
 // none.
 func cgroupProcs(group string) ([]int, error) {
 	if group == "" || group == "/" {

@@ -59,7 +59,7 @@ func TestUnitStatus(t *testing.T) {
 			map[string]any{"Id": "db.service", "LoadState": "masked", "ActiveState": "active", "InvocationID": id},
 			map[string]any{"MainPID": uint32(7)},
 			UnitStatus{State: StateRunning, Active: true, PID: 7, StartID: "abcd", ExitCode: -1,
-				Missing: "it is masked, so that nothing can start it: systemctl unmask db.service"},
+				Missing: "the unit is masked and cannot be started; run systemctl unmask db.service"},
 		},
 		{
 			"failed by exit code",
@@ -176,7 +176,7 @@ func TestUnitsThatCannotRun(t *testing.T) {
 		if !errors.Is(err, ErrNoUnit) {
 			t.Errorf("%s of a unit that is not there: got %v, want ErrNoUnit", what, err)
 		}
-		refused(t, what, err, missing, "systemd finds no unit file", "list-unit-files")
+		refused(t, what, err, missing, "systemd has no unit file", "list-unit-files")
 	}
 
 	const masked = "ferryman-masked-test"
@@ -202,8 +202,8 @@ func TestUnitsThatCannotRun(t *testing.T) {
 		err := b.Start(ctx, Unit{Name: broken})
 		refused(t, "start of what fails", err, broken, "failed", "exit code 1", "see journalctl -u "+broken+".service")
 	}
-	refused(t, "start of what failed too often", b.Start(ctx, Unit{Name: broken}), broken, "it was not even begun", "systemctl reset-failed "+broken+".service")
-	refused(t, "restart of what failed too often", b.Restart(ctx, Unit{Name: broken}), broken, "it was not even begun", "systemctl reset-failed "+broken+".service")
+	refused(t, "start of what failed too often", b.Start(ctx, Unit{Name: broken}), broken, "systemd did not launch it", "systemctl reset-failed "+broken+".service")
+	refused(t, "restart of what failed too often", b.Restart(ctx, Unit{Name: broken}), broken, "systemd did not launch it", "systemctl reset-failed "+broken+".service")
 	if err := b.Stop(ctx, broken); err != nil {
 		t.Errorf("stop of what failed too often: %v", err)
 	}
@@ -288,7 +288,7 @@ func TestUnitsThatCannotRunAgain(t *testing.T) {
 		lose       func(name, path string) error
 	}{
 		{"masked", "systemctl unmask", func(name, _ string) error { return exec.Command("systemctl", "mask", "--runtime", name).Run() }},
-		{"removed", "systemd finds no unit file", func(_, path string) error {
+		{"removed", "systemd has no unit file", func(_, path string) error {
 			return errors.Join(os.Remove(path), exec.Command("systemctl", "daemon-reload").Run())
 		}},
 	} {

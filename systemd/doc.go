@@ -1,4 +1,4 @@
-// Package systemd starts, stops and watches the programs that a node runs: as systemd units over
-// D-Bus (Bus), or as child processes where there is no systemd to ask (Supervisor). Both are Units.
-// It also speaks the other direction, from the agent to systemd: readiness.
+// Package systemd starts, stops and monitors the programs of a node. [Bus] runs them as systemd
+// units over D-Bus, and [Supervisor] runs them as child processes on hosts without systemd. Both
+// implement [Units]. The package also sends the agent's readiness and watchdog notifications.
 package systemd

@@ -11,8 +11,8 @@ import (
 	"syscall"
 )
 
-// check fills what was left out and refuses what cannot be run, with the reason that the shell in
-// between could only write to the log.
+// check fills in defaults and rejects a unit that cannot run. Otherwise the intermediate shell
+// could report the cause only in the unit's log.
 func (u *Unit) check() error {
 	if err := checkName(u.Name); err != nil {
 		return err
@@ -37,8 +37,7 @@ func (u *Unit) check() error {
 	return nil
 }
 
-// program finds the executable: a path as it is, a bare name in the PATH of the unit's own
-// environment.
+// program resolves the executable. A bare name is looked up in the PATH of the unit's environment.
 func (u *Unit) program() (string, error) {
 	name := u.Exec[0]
 	if strings.Contains(name, "/") {
@@ -70,12 +69,11 @@ func executable(path string) error {
 	return nil
 }
 
-// maxLog is the size above which a unit's log is set aside at its next start. One older log is
-// kept.
+// maxLog is the size above which a unit's log is rotated at the next start. One old log is kept.
 const maxLog = 16 << 20
 
-// openLog opens a log for appending. It is not turned over while the program runs: the program
-// holds the file itself, so that it outlives the agent.
+// openLog opens a log for appending. The log is not rotated while the program runs: the program
+// holds the file open so that it can outlive the agent.
 func openLog(path string) (*os.File, error) {
 	info, err := os.Stat(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -1,21 +1,30 @@
 package systemd
 
-import "context"
+import (
+	"context"
+
+	"ferryman/internal/proc"
+)
 
 // ProcessAlive says whether a process of that pid runs code.
 func ProcessAlive(pid int) bool {
-	s, err := readStat(pid)
-	return err == nil && !s.dead()
+	s, err := proc.ReadStat(pid)
+	return err == nil && !s.Exited()
 }
 
 // WaitGone returns when the process that has this pid now has ended.
 func WaitGone(ctx context.Context, pid int) error {
-	s, err := readStat(pid)
+	s, err := proc.ReadStat(pid)
 	if gone(err) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return s.wait(ctx)
+	return process(s.ID).wait(ctx)
+}
+
+// ReplaceSave makes s call save instead of writing records.
+func ReplaceSave(s *Supervisor, save func() error) {
+	s.save = func(record, string) error { return save() }
 }

@@ -6,15 +6,14 @@ import (
 	"time"
 )
 
-// unsaid is the result of a job that ended while nobody could tell us: its unit has to.
-const unsaid = "unsaid"
+// unsaid stands for a job result that was lost. The unit's state shows the outcome instead.
+const unsaid = "unknown"
 
-// glance is how often a unit is asked whether it still has a job: what systemd says when that ends
-// is lost with the connection, and when systemd is executed anew.
+// glance is the interval at which a unit is checked for a pending job. The job's completion signal
+// is lost when the connection breaks or systemd re-executes.
 const glance = time.Second
 
-// verb is one job as systemd is asked for it, and how a unit looks for which the job was begun, or
-// need not be.
+// verb is a kind of job. Its done function reports whether the job has begun or is unnecessary.
 type verb struct {
 	name string
 	ask  func(m manager, ctx context.Context, unit, mode string, ch chan<- string) (int, error)
@@ -29,10 +28,9 @@ var (
 	stops    = verb{"stop", manager.StopUnitContext, func(_, now UnitStatus) bool { return !now.Active }}
 )
 
-// do carries out one job and returns systemd's result for it: done, failed, timeout, canceled,
-// dependency, skipped; unsaid where the unit alone tells. A bus that is restarted meanwhile is
-// waited for. A job that was not begun by then is asked for again, and one that was is not: a
-// second restart would be one too many.
+// do runs a job and returns its result: done, failed, timeout, canceled, dependency, skipped or
+// unsaid. If the bus restarts meanwhile, do waits for it and resubmits the job only if the job had
+// not begun, so that a unit is never restarted twice.
 func (b *Bus) do(ctx context.Context, v verb, what, name string, before UnitStatus) (string, error) {
 	for {
 		result, err := b.ask(ctx, v, name)
@@ -42,10 +40,10 @@ func (b *Bus) do(ctx context.Context, v verb, what, name string, before UnitStat
 		if !away(err) {
 			return "", fmt.Errorf("%s unit %s: %w", what, name, explain(err))
 		}
-		b.log.Warn("the bus went away during a job; what became of that is looked at when it is back", "unit", name, "job", what, "err", err)
+		b.log.Warn("lost the D-Bus connection during a systemd job; the result will be checked after reconnecting", "unit", name, "job", what, "err", err)
 		now, err := b.settled(ctx, name)
 		if err != nil {
-			return "", fmt.Errorf("%s unit %s: the system bus went away meanwhile, and what became of it is not known: %w", what, name, err)
+			return "", fmt.Errorf("%s unit %s: lost the D-Bus connection, so the result is unknown: %w", what, name, err)
 		}
 		if v.done(before, now) {
 			return unsaid, nil
@@ -53,7 +51,7 @@ func (b *Bus) do(ctx context.Context, v verb, what, name string, before UnitStat
 	}
 }
 
-// ask begins the job and waits for its end.
+// ask submits the job and waits for it to finish.
 func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 	var conn manager
 	err := patient(ctx, func() (err error) {
@@ -63,7 +61,7 @@ func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	result := make(chan string, 1) // buffered: go-systemd sends under its lock, also when we are gone
+	result := make(chan string, 1) // buffered: go-systemd sends under its lock, even if nobody is waiting
 	if _, err := v.ask(conn, ctx, service(name), "replace", result); err != nil {
 		return "", err
 	}
@@ -74,13 +72,13 @@ func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 		case r := <-result:
 			return r, nil
 		case <-ctx.Done():
-			return "", fmt.Errorf("no answer from systemd: %w", context.Cause(ctx))
+			return "", fmt.Errorf("no response from systemd: %w", context.Cause(ctx))
 		case <-look.C:
 		}
-		if idle { // and was at the last glance: its result would have come by now
+		if idle { // no job at the previous tick, so its result would have arrived by now
 			return unsaid, nil
 		}
-		unit, _, err := b.properties(ctx, name) // by another connection, if this one was lost
+		unit, _, err := b.properties(ctx, name) // reconnects if necessary
 		if err != nil {
 			return "", err
 		}
@@ -88,7 +86,7 @@ func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 	}
 }
 
-// settled waits until systemd answers again and the unit has no job, and returns how it is.
+// settled waits until systemd responds and the unit has no job, and returns the unit's status.
 func (b *Bus) settled(ctx context.Context, name string) (UnitStatus, error) {
 	for {
 		var unit, svc map[string]any
@@ -105,13 +103,13 @@ func (b *Bus) settled(ctx context.Context, name string) (UnitStatus, error) {
 		select {
 		case <-time.After(retry):
 		case <-ctx.Done():
-			return UnitStatus{}, fmt.Errorf("systemd is still at it: %w", context.Cause(ctx))
+			return UnitStatus{}, fmt.Errorf("the systemd job is still running: %w", context.Cause(ctx))
 		}
 	}
 }
 
-// hasJob tells whether a job waits or runs for the unit: its property is (id, path), and id 0 where
-// there is none.
+// hasJob reports whether the unit has a queued or running job. The property is (id, path), with id
+// 0 for none.
 func hasJob(unit map[string]any) bool {
 	job, _ := unit["Job"].([]any)
 	if len(job) == 0 {

@@ -228,14 +228,14 @@ func TestTheBusGoesAwayDuringAJob(t *testing.T) {
 		{"away before it begins", true, restart, func(s *systemdOf) { s.restart(3 * time.Second) }, 1, 2, "", 10 * time.Second},
 		{"twice", true, restart, func(s *systemdOf) { after(time.Second, time.Second)(s); after(4*time.Second, time.Second)(s) }, 1, 2, "", 8 * time.Second},
 		{"a restart that fails meanwhile", true, restart, func(s *systemdOf) { s.fails = true; after(time.Second, time.Second)(s) }, 1, 2,
-			`unit db: systemd says "unsaid", and the unit is failed (result "exit-code"`, 6 * time.Second},
+			`unit db: the systemd job finished with result "unknown" and the unit is failed (result "exit-code"`, 6 * time.Second},
 		{"the answer to a restart is lost", true, restart, func(s *systemdOf) { s.mute = true }, 1, 2, "", 6 * time.Second},
 		{"a restart is lost", true, restart, func(s *systemdOf) { s.drop = true }, 1, 2, "", 9 * time.Second},
 		{"a stop is lost", true, stop, func(s *systemdOf) { s.drop = true }, 1, 1, "", 9 * time.Second},
 		{"the end of a job is not told", true, restart, func(s *systemdOf) { s.deaf = true }, 1, 2, "", 7 * time.Second},
-		{"it stays away", true, restart, after(time.Second, time.Hour), 1, 2, "what became of it is not known", 40 * time.Second},
+		{"it stays away", true, restart, after(time.Second, time.Hour), 1, 2, "the result is unknown", 40 * time.Second},
 		{"it hangs when it is back", true, restart, func(s *systemdOf) { s.hangs = true; after(time.Second, time.Second)(s) }, 1, 2,
-			"no answer within 5s: is dbus running?", 45 * time.Second},
+			"no response within 5s; check that dbus is running", 45 * time.Second},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

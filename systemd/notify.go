@@ -10,32 +10,30 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// What follows is sd_notify(3): what this process says to the systemd that started it. It does
-// nothing, without error, where none did.
+// The functions below implement sd_notify(3). They do nothing if systemd did not start this
+// process.
 
-// Ready tells that start-up is finished.
+// Ready reports to systemd that startup has finished.
 func Ready() error { return notify(daemon.SdNotifyReady) }
 
-// Stopping tells that this process is about to end.
+// Stopping reports to systemd that this process is shutting down.
 func Stopping() error { return notify(daemon.SdNotifyStopping) }
 
-// Say tells in one line what this process does; `systemctl status` shows it.
+// Say sets the status line that `systemctl status` shows.
 func Say(text string) error { return notify("STATUS=" + strings.Join(strings.Fields(text), " ")) }
 
-// Extend asks for so much more time, from now on, before systemd loses its patience with a start or
-// a stop.
+// Extend extends the start or stop timeout to the given duration from now.
 func Extend(by time.Duration) error {
 	return notify("EXTEND_TIMEOUT_USEC=" + strconv.FormatInt(by.Microseconds(), 10))
 }
 
-// Watchdog tells that this process lives, twice in the time that its unit gives (WatchdogSec=),
-// until ctx ends: one that hangs is killed and started again. Before each time it asks alive, if
-// that is set: it lives when that returns, and returns nil; else it is asked again soon, as what
-// was only slow may go on. Where systemd watches nothing it returns at once.
+// Watchdog pings systemd's watchdog twice per WatchdogSec= until ctx is done. If alive is not nil,
+// a ping is sent only after alive returns nil; after an error alive is called again soon, in case
+// the process was merely slow. Watchdog returns immediately if the unit has no watchdog.
 func Watchdog(ctx context.Context, alive func(context.Context) error) error {
 	within, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
-		return fmt.Errorf("systemd's watchdog: %w", err)
+		return fmt.Errorf("systemd watchdog: %w", err)
 	}
 	if within <= 0 {
 		return nil
@@ -57,7 +55,7 @@ func Watchdog(ctx context.Context, alive func(context.Context) error) error {
 			err = notify(daemon.SdNotifyWatchdog)
 		} else {
 			tick.Reset(within / 10)
-			err = Say("hangs, and will be ended by the watchdog: " + hangs.Error())
+			err = Say("not responding; the systemd watchdog will kill this process: " + hangs.Error())
 		}
 		if err != nil {
 			return err

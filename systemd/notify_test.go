@@ -83,7 +83,7 @@ func TestWatchdogOfOneThatHangs(t *testing.T) {
 		return nil
 	}
 	go func() { done <- systemd.Watchdog(ctx, alive) }()
-	for _, want := range []string{"WATCHDOG=1", "STATUS=hangs, and will be ended by the watchdog: the loop stands still", "WATCHDOG=1"} {
+	for _, want := range []string{"WATCHDOG=1", "STATUS=not responding; the systemd watchdog will kill this process: the loop stands still", "WATCHDOG=1"} {
 		if got := next(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

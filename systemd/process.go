@@ -1,98 +1,46 @@
 package systemd
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
-	"strconv"
-	"strings"
+	"slices"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ferryman/internal/proc"
 )
 
-// process names one process for as long as the host is up. A pid alone does not: it is used again.
-type process struct {
-	PID   int    `json:"pid"`
-	Start uint64 `json:"start"` // clock ticks since boot, field 22 of /proc/<pid>/stat
-}
+// process identifies a process within one boot; see proc.ID.
+type process proc.ID
 
-// stat holds what we use of /proc/<pid>/stat; proc(5) describes it.
-type stat struct {
-	process
-	state         byte
-	threads       int
-	pgrp, session int
-	worked        uint64 // clock ticks for which it, and children that it waited for, had a processor
-}
-
-// dead says that the process runs no code any more, though its parent may not have asked for its
-// exit code yet. One whose first thread ended looks like a zombie, but counts its other threads.
-func (s stat) dead() bool { return s.state == 'X' || s.state == 'Z' && s.threads <= 1 }
-
-func readStat(pid int) (stat, error) {
-	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return stat{}, err
-	}
-	return parseStat(pid, string(raw))
-}
-
-func parseStat(pid int, raw string) (stat, error) {
-	// The program's name is in parentheses and may itself hold spaces and parentheses, so fields
-	// count from the last one.
-	i := strings.LastIndexByte(raw, ')')
-	f := strings.Fields(raw[i+1:])
-	if i < 0 || len(f) < 20 {
-		return stat{}, fmt.Errorf("/proc/%d/stat: cannot be read: %q", pid, raw)
-	}
-	s := stat{process: process{PID: pid}, state: f[0][0]}
-	for _, i := range []int{11, 12, 13, 14} {
-		n, err := strconv.ParseUint(f[i], 10, 64)
-		if err != nil {
-			return stat{}, fmt.Errorf("/proc/%d/stat: %w", pid, err)
-		}
-		s.worked += n
-	}
-	var err1, err2, err3, err4 error
-	s.pgrp, err1 = strconv.Atoi(f[2])
-	s.session, err2 = strconv.Atoi(f[3])
-	s.threads, err3 = strconv.Atoi(f[17])
-	s.Start, err4 = strconv.ParseUint(f[19], 10, 64)
-	if err := errors.Join(err1, err2, err3, err4); err != nil {
-		return stat{}, fmt.Errorf("/proc/%d/stat: %w", pid, err)
-	}
-	return s, nil
-}
-
-// alive says whether exactly this process still runs. An error means that it is not known.
+// alive reports whether exactly this process is still running. An error means that this is unknown.
 func (p process) alive() (bool, error) {
-	s, err := readStat(p.PID)
+	alive, err := proc.ID(p).Alive()
 	if gone(err) {
 		return false, nil
 	}
-	if err != nil {
-		return false, err
-	}
-	return s.Start == p.Start && !s.dead(), nil
+	return alive, err
 }
 
-// before says that the process was started before that instant of CLOCK_BOOTTIME, or within the
-// same tick: /proc has a hundred in each second.
+// before reports whether the process started before or in the same tick as at, a CLOCK_BOOTTIME
+// value.
 func (p process) before(at time.Duration) bool {
-	return time.Duration(p.Start)*(time.Second/100) <= at
+	return time.Duration(p.Start)*proc.Tick <= at
 }
 
-// gone says that err is how the kernel tells that a process ended, before or while its file was
-// read.
-func gone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) }
+// gone reports whether err means that a process has exited. A process that hidepid makes invisible
+// also counts: it belongs to another user, so the PID has been reused.
+func gone(err error) bool {
+	return errors.Is(err, proc.ErrGone) || errors.Is(err, syscall.ESRCH) ||
+		errors.Is(err, proc.ErrHidden) && !errors.Is(err, fs.ErrPermission)
+}
 
-// signal sends sig to exactly this process; one that ended already is no error.
+// signal sends sig to exactly this process. It succeeds if the process has already exited.
 func (p process) signal(sig syscall.Signal) error {
 	fd, err := p.open()
 	if err == nil && fd < 0 {
@@ -103,9 +51,9 @@ func (p process) signal(sig syscall.Signal) error {
 		unix.Close(fd)
 	}
 	if err != nil && !gone(err) {
-		// No pidfd: a kernel before 5.3, no file left, or a filter of system calls that does not
-		// know them and says ENOSYS, or EPERM as in containers of RHEL 8. The pid can be used again
-		// between the look and the signal only if the process ends just then.
+		// No pidfd is available: the kernel is older than 5.3, descriptors are exhausted, or a
+		// seccomp filter returns ENOSYS or EPERM (as in RHEL 8 containers). The PID can be reused
+		// only if the process exits between the check and the signal.
 		if alive, err := p.alive(); err != nil || !alive {
 			return err
 		}
@@ -117,7 +65,7 @@ func (p process) signal(sig syscall.Signal) error {
 	return nil
 }
 
-// open returns a pidfd for exactly this process, or -1 when it ended.
+// open returns a pidfd for exactly this process, or -1 if it has exited.
 func (p process) open() (int, error) {
 	fd, err := unix.PidfdOpen(p.PID, 0)
 	if gone(err) {
@@ -126,8 +74,7 @@ func (p process) open() (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	// The look comes after the opening: a process that is older than its record and still there now
-	// was there in between.
+	// Check after opening: if the recorded process still exists now, the pidfd refers to it.
 	if alive, err := p.alive(); err != nil || !alive {
 		unix.Close(fd)
 		return -1, err
@@ -135,14 +82,13 @@ func (p process) open() (int, error) {
 	return fd, nil
 }
 
-// pollFirst is how soon it is looked again whether a process still runs, where there is no pidfd;
-// each pause is twice the last, up to pollMost.
+// Without a pidfd, the polling interval starts at pollFirst and doubles up to pollMost.
 const (
 	pollFirst = 5 * time.Millisecond
 	pollMost  = 200 * time.Millisecond
 )
 
-// wait returns nil when the process has ended.
+// wait waits for the process to exit.
 func (p process) wait(ctx context.Context) error {
 	fd, err := p.open()
 	if err != nil {
@@ -155,8 +101,8 @@ func (p process) wait(ctx context.Context) error {
 		unix.Close(fd)
 		return err
 	}
-	// A non-blocking file is watched by the runtime's poller: no thread waits, and a deadline in
-	// the past ends the wait.
+	// The runtime's poller watches a non-blocking file, so no thread is blocked and a past deadline
+	// cancels the wait.
 	f := os.NewFile(uintptr(fd), "pidfd")
 	defer f.Close()
 	defer context.AfterFunc(ctx, func() { _ = f.SetReadDeadline(time.Unix(1, 0)) })()
@@ -196,42 +142,36 @@ func (p process) poll(ctx context.Context) error {
 	}
 }
 
-// members finds the living processes of a start: those in its session or group, and those that left
-// both but carry its mark in their environment (as a program does that puts itself into the
-// background). The mark alone would not do: some databases overwrite their environment with a
-// title.
+// members returns the live processes of an invocation: those in its session or process group, and
+// daemonized ones that have its mark in their environment. The mark alone is not enough, because
+// some databases overwrite their environment with a process title.
 func members(leader process, mark string) ([]process, error) {
-	// When the leader's pid names another process by now, a session of that number is that
-	// process's, not ours. While one of ours is left in the session, the kernel does not give its
-	// number away.
+	// If the leader's PID has been reused, a session with that number is not ours. The kernel does
+	// not reuse the number while any of our processes remains in the session.
 	ours := true
-	if s, err := readStat(leader.PID); err == nil {
+	if s, err := proc.ReadStat(leader.PID); err == nil {
 		ours = s.Start == leader.Start
 	} else if !gone(err) {
 		return nil, err
 	}
-	dirs, err := os.ReadDir("/proc")
+	pids, err := proc.All()
 	if err != nil {
 		return nil, err
 	}
 	var found []process
-	for _, d := range dirs {
-		pid, err := strconv.Atoi(d.Name())
-		if err != nil {
-			continue
-		}
-		s, err := readStat(pid)
+	for _, pid := range pids {
+		s, err := proc.ReadStat(pid)
 		if gone(err) {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		if s.dead() || s.Start < leader.Start {
+		if s.Exited() || s.Start < leader.Start {
 			continue
 		}
-		if ours && (s.session == leader.PID || s.pgrp == leader.PID) || marked(pid, mark) {
-			found = append(found, s.process)
+		if ours && (s.Session == leader.PID || s.Group == leader.PID) || marked(pid, mark) {
+			found = append(found, process(s.ID))
 		}
 	}
 	return found, nil
@@ -241,18 +181,10 @@ func marked(pid int, mark string) bool {
 	if mark == "" {
 		return false
 	}
-	// What cannot be read belongs to another user, or ended: not ours either way.
-	env, _ := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "environ"))
-	for v := range bytes.SplitSeq(env, []byte{0}) {
-		if string(v) == mark {
-			return true
-		}
-	}
-	return false
+	// An unreadable environment belongs to another user or to a process that has exited.
+	env, _ := proc.Environ(pid)
+	return slices.Contains(env, mark)
 }
 
-// BootID is another one after each boot of this host; start times count from a boot.
-func BootID() (string, error) {
-	raw, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return strings.TrimSpace(string(raw)), err
-}
+// BootID returns an identifier that changes with each boot of the host.
+func BootID() (string, error) { return proc.BootID() }

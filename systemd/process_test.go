@@ -7,23 +7,9 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
-)
 
-func TestParseStat(t *testing.T) {
-	t.Parallel()
-	// A program may call itself what it likes.
-	raw := "42 (a) Z 1 (b) S 1 40 41 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 3 0 9876 1 2 3"
-	got, err := parseStat(42, raw)
-	want := stat{process: process{PID: 42, Start: 9876}, state: 'S', threads: 3, pgrp: 40, session: 41, worked: 26}
-	if err != nil || got != want {
-		t.Errorf("parseStat: got %+v, %v; want %+v", got, err, want)
-	}
-	for _, raw := range []string{"", "42", "42 (x) S 1 2", "42 (x) S 1 a b 0 -1 1 1 2 3 4 5 6 7 8 20 0 3 0 9876"} {
-		if got, err := parseStat(42, raw); err == nil {
-			t.Errorf("parseStat(%q): got %+v, want an error", raw, got)
-		}
-	}
-}
+	"ferryman/internal/proc"
+)
 
 func startSleep(t *testing.T) (*exec.Cmd, process) {
 	t.Helper()
@@ -32,11 +18,11 @@ func startSleep(t *testing.T) (*exec.Cmd, process) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	s, err := readStat(cmd.Process.Pid)
+	s, err := proc.ReadStat(cmd.Process.Pid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return cmd, s.process
+	return cmd, process(s.ID)
 }
 
 func TestProcessWait(t *testing.T) {
@@ -96,7 +82,7 @@ func TestWaitUsesPoller(t *testing.T) {
 	for range waits {
 		go func() { done <- p.wait(ctx) }()
 	}
-	self, err := readStat(os.Getpid())
+	self, err := proc.ReadStat(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +90,7 @@ func TestWaitUsesPoller(t *testing.T) {
 	for range waits {
 		<-done
 	}
-	if self.threads >= waits {
-		t.Errorf("threads while %d waits are under way: %d", waits, self.threads)
+	if self.Threads >= waits {
+		t.Errorf("threads while %d waits are under way: %d", waits, self.Threads)
 	}
 }

@@ -9,9 +9,11 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"ferryman/internal/atomicfile"
 )
 
-// record is what the next agent must know to find a program again, and to know how it ended.
+// record lets a restarted agent find a program again, or learn how it exited.
 type record struct {
 	Name string `json:"name"`
 	process
@@ -24,12 +26,12 @@ type record struct {
 	Ended       *ending        `json:"ended,omitempty"`
 }
 
-// ending is how a start ended, once nothing of it is left.
+// ending is the result of an invocation whose processes have all exited.
 type ending struct {
 	At       time.Time `json:"at"`
 	Result   string    `json:"result"`
 	ExitCode int       `json:"exitCode"`
-	Asked    bool      `json:"asked"` // it was stopped or killed; it did not end by itself
+	Asked    bool      `json:"asked"` // exited because of Stop or Kill
 }
 
 const (
@@ -54,32 +56,16 @@ func (r record) status() UnitStatus {
 
 func recordPath(dir, name string) string { return filepath.Join(dir, name+recordSuffix) }
 
-// write makes the record durable: after it returns, it is there also when the power fails.
+// write stores the record durably.
 func (r record) write(dir string) error {
 	raw, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
 		return err
 	}
-	tmp := filepath.Join(dir, "."+r.Name+".tmp")
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(append(raw, '\n'))
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, recordPath(dir, r.Name)); err != nil {
-		return err
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return atomicfile.Write(recordPath(dir, r.Name), append(raw, '\n'), 0o600, atomicfile.RemoveLeftovers())
 }
 
-// readRecord returns the record of name; found is false when it was never started here.
+// readRecord returns the record of a unit. found is false if the unit was never started here.
 func readRecord(dir, name string) (r record, found bool, err error) {
 	path := recordPath(dir, name)
 	raw, err := os.ReadFile(path)
@@ -90,11 +76,11 @@ func readRecord(dir, name string) (r record, found bool, err error) {
 		err = json.Unmarshal(raw, &r)
 	}
 	if err == nil && (r.Name != name || r.PID <= 1) {
-		err = errors.New("not a record of this unit")
+		err = errors.New("the file does not describe this unit")
 	}
 	if err != nil {
-		// Starting all the same could make two of what must be one.
-		return record{}, false, fmt.Errorf("record of unit %s: %w; look whether it runs, stop it by hand, then delete %s", name, err, path)
+		// Starting the unit anyway could run the database twice.
+		return record{}, false, fmt.Errorf("read the state file of unit %s: %w; stop the unit's processes manually if they are running, then delete %s", name, err, path)
 	}
 	return r, true, nil
 }

@@ -9,46 +9,48 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ferryman/internal/proc"
 )
 
-// Supervisor runs units as child processes, each in a session of its own and with a durable record,
-// so that they outlive the agent and are adopted by the next one. It stops like systemd's
-// KillMode=mixed: the signal goes to the main process, SIGKILL to what that leaves.
+// Supervisor runs units as child processes. Each has its own session and a durable record, so it
+// outlives the agent and is adopted after a restart. Stopping works like systemd's KillMode=mixed:
+// the main process gets the stop signal, and any remaining processes get SIGKILL.
 type Supervisor struct {
 	dir  string
 	boot string
 	log  *slog.Logger
 	lock *os.File
+	save func(r record, dir string) error // record.write, except in tests
 
-	ctx     context.Context // ends with Close; the watches live in it
+	ctx     context.Context // cancelled by Close; owns the watch goroutines
 	end     context.CancelFunc
 	watches sync.WaitGroup
 	changed chan struct{}
 
-	mu    sync.Mutex // held for looks and forks, never while something is waited for
+	mu    sync.Mutex // held while inspecting and forking, never while waiting
 	units map[string]*run
 }
 
-// run is one start of a unit: alive, or the last one there was.
+// run is the current or most recent invocation of a unit.
 type run struct {
-	rec      record        // as it was at the start; never changes
-	ended    *ending       // nil while anything of it may be left; under the Supervisor's mu
-	asked    bool          // Stop or Kill was called; under mu
-	stopping bool          // asked, or the main process ended and the rest is being killed; under mu
-	timedOut bool          // the main process did not end in time; under mu
-	done     chan struct{} // closed when nothing of it is left
-	err      error         // instead, the watch ended because the supervisor was closed; read after done
+	rec      record        // as of the start; immutable
+	ended    *ending       // nil while any process may remain; guarded by Supervisor.mu
+	asked    bool          // Stop or Kill was called; guarded by mu
+	stopping bool          // asked, or the main process exited and the rest are being killed; guarded by mu
+	timedOut bool          // the main process did not exit in time; guarded by mu
+	done     chan struct{} // closed when no process remains
+	err      error         // set if the supervisor was closed first; read after done
 }
 
-// NewSupervisor opens dir, which it makes if need be, and adopts every program recorded there that
-// still runs. ErrInUse when another process holds it. Close it in the end; the programs go on.
+// NewSupervisor opens or creates dir and adopts the programs recorded there that are still running.
+// It returns [ErrInUse] if another process holds the directory. The caller must call Close.
 func NewSupervisor(dir string, log *slog.Logger) (*Supervisor, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -73,7 +75,10 @@ func NewSupervisor(dir string, log *slog.Logger) (*Supervisor, error) {
 		return nil, fmt.Errorf("supervisor: %s: %w", dir, err)
 	}
 	ctx, end := context.WithCancel(context.Background())
-	s := &Supervisor{dir: dir, boot: boot, log: log, lock: lock, ctx: ctx, end: end, changed: make(chan struct{}, 1), units: map[string]*run{}}
+	s := &Supervisor{
+		dir: dir, boot: boot, log: log, lock: lock, save: record.write,
+		ctx: ctx, end: end, changed: make(chan struct{}, 1), units: map[string]*run{},
+	}
 	if err := s.adopt(); err != nil {
 		s.Close()
 		return nil, err
@@ -81,15 +86,15 @@ func NewSupervisor(dir string, log *slog.Logger) (*Supervisor, error) {
 	return s, nil
 }
 
-// Close stops watching and gives the directory free. The programs go on.
+// Close stops monitoring and releases the directory. The programs keep running.
 func (s *Supervisor) Close() error {
 	s.end()
 	s.watches.Wait()
-	// Said aloud, because a fork that has not reached its exec yet holds the lock too.
+	// Unlock explicitly, because a child between fork and exec also holds the lock.
 	return errors.Join(unix.Flock(int(s.lock.Fd()), unix.LOCK_UN), s.lock.Close())
 }
 
-// Changed is described at Units.
+// Changed implements [Units].
 func (s *Supervisor) Changed() <-chan struct{} { return s.changed }
 
 func (s *Supervisor) wake() {
@@ -114,23 +119,23 @@ func (s *Supervisor) adopt() error {
 			continue
 		}
 		if rec.BootID != s.boot {
-			// Nothing survives a boot; the pid may be anybody's now. As with systemd, it was not
-			// started since.
+			// The host has rebooted, so the PID may belong to another process. Like systemd, report
+			// the unit as not started in this boot.
 			rec.StartID, rec.Ended = "", &ending{At: time.Now(), Result: ResultUnknown, ExitCode: -1}
-			if err := rec.write(s.dir); err != nil {
+			if err := s.save(rec, s.dir); err != nil {
 				return fmt.Errorf("supervisor: %w", err)
 			}
 			continue
 		}
-		// Whether the main process still runs, the watch finds out; if not, it kills what that left
-		// behind, and notes the end.
-		s.log.Info("adopting unit", "unit", name, "pid", rec.PID, "start_id", rec.StartID)
+		// If the main process has exited, the watch kills the remaining processes and records the
+		// result.
+		s.log.Info("adopting a unit started by a previous agent process", "unit", name, "pid", rec.PID, "start_id", rec.StartID)
 		s.watch(rec)
 	}
 	return nil
 }
 
-// Start is described at Units. A start of the same name that is being stopped is waited for.
+// Start implements [Units]. If the unit is stopping, Start first waits for it to stop.
 func (s *Supervisor) Start(ctx context.Context, u Unit) error {
 	if err := u.check(); err != nil {
 		return err
@@ -147,13 +152,13 @@ func (s *Supervisor) Start(ctx context.Context, u Unit) error {
 			return nil
 		}
 		if err := r.wait(ctx); err != nil {
-			return fmt.Errorf("start unit %s: its last start has not ended: %w", u.Name, err)
+			return fmt.Errorf("start unit %s: the previous invocation has not stopped: %w", u.Name, err)
 		}
 	}
 }
 
-// start forks if nothing of the unit runs. It returns the start that must end first, if there is
-// one.
+// start forks unless the unit has processes. It returns the invocation that must exit first, if
+// any.
 func (s *Supervisor) start(u Unit) (*run, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -164,13 +169,13 @@ func (s *Supervisor) start(u Unit) (*run, error) {
 		if r.stopping {
 			return r, nil
 		}
-		// The watch may not have seen the end yet; that must not count as running.
+		// The watch may not have noticed an exit yet.
 		if alive, err := r.rec.alive(); err != nil || !alive {
 			return r, err
 		}
 		return nil, nil
 	}
-	// A record that cannot be read must stop us here too.
+	// An unreadable record also prevents the start.
 	if _, _, err := readRecord(s.dir, u.Name); err != nil {
 		return nil, err
 	}
@@ -184,9 +189,9 @@ func (s *Supervisor) start(u Unit) (*run, error) {
 	return nil, nil
 }
 
-// gate is what is forked first: a shell that turns into the program once it is told to. It is told
-// after the record is durable. If the agent dies before, the shell reads the end of its pipe and
-// ends: there never is a program without a record. Pid and start time stay through exec.
+// gate is a shell script that execs the program after it receives "go", which is sent once the
+// record is durable. If the agent dies first, the shell reads EOF and exits, so no program ever
+// runs without a record. The PID and start time survive the exec.
 const gate = `read -r go <&3 && [ "$go" = go ] && exec 3<&- && exec "$@"`
 
 func (s *Supervisor) fork(u Unit) (record, error) {
@@ -224,17 +229,16 @@ func (s *Supervisor) fork(u Unit) (record, error) {
 	if err != nil {
 		return record{}, fmt.Errorf("fork in %s: %w", u.Dir, err)
 	}
-	st, err := readStat(rec.PID)
+	st, err := proc.ReadStat(rec.PID)
 	if err == nil {
 		rec.Start = st.Start
-		err = rec.write(s.dir)
+		err = s.save(rec, s.dir)
 	}
 	if err == nil {
 		_, err = gateW.WriteString("go\n")
 	}
 	if err != nil {
-		// The program was not let in. The shell ends by itself now; it is our child, so it is
-		// waited for.
+		// The program was not released. The shell now exits and must be reaped.
 		gateW.Close()
 		_, _ = syscall.Wait4(rec.PID, nil, 0, nil)
 		return record{}, err
@@ -252,8 +256,8 @@ func (s *Supervisor) watch(rec record) {
 	})
 }
 
-// follow waits for the end of the main process, kills what it left, and notes how it ended. Its
-// error means that the supervisor was closed before.
+// follow waits for the main process to exit, kills the remaining processes and records the result.
+// It returns an error if the supervisor is closed first.
 func (s *Supervisor) follow(r *run) error {
 	if err := s.insist(r, r.rec.wait); err != nil {
 		return err
@@ -273,26 +277,25 @@ func (s *Supervisor) follow(r *run) error {
 		end.Result = "timeout"
 	}
 	r.ended = &end
-	s.log.Info("unit ended", "unit", r.rec.Name, "pid", r.rec.PID, "result", end.Result, "exit_code", end.ExitCode, "asked", end.Asked)
+	s.log.Info("unit exited", "unit", r.rec.Name, "pid", r.rec.PID, "result", end.Result, "exit_code", end.ExitCode, "asked", end.Asked)
 	rec := r.rec
 	rec.Ended = r.ended
-	if err := rec.write(s.dir); err != nil {
-		// Nothing depends on it but the history: the next agent looks for the process and finds it
-		// gone.
-		s.log.Warn("cannot record that a unit ended", "unit", r.rec.Name, "err", err)
+	if err := s.save(rec, s.dir); err != nil {
+		// This is harmless: the next agent will look for the process and find that it is gone.
+		s.log.Warn("could not record the unit's exit status", "unit", r.rec.Name, "err", err)
 	}
 	return nil
 }
 
-// insist repeats try until it succeeds or the supervisor is closed: a unit must not go unwatched
-// because a file could not be opened for a while.
+// insist retries try until it succeeds or the supervisor is closed, so that a transient error does
+// not leave a unit unmonitored.
 func (s *Supervisor) insist(r *run, try func(context.Context) error) error {
 	for {
 		err := try(s.ctx)
 		if err == nil || s.ctx.Err() != nil {
 			return err
 		}
-		s.log.Error("watching a unit failed; trying again", "unit", r.rec.Name, "pid", r.rec.PID, "err", err)
+		s.log.Error("could not monitor the unit; retrying", "unit", r.rec.Name, "pid", r.rec.PID, "err", err)
 		select {
 		case <-s.ctx.Done():
 			return err
@@ -301,8 +304,7 @@ func (s *Supervisor) insist(r *run, try func(context.Context) error) error {
 	}
 }
 
-// reap asks for the exit code. Only the parent is told, so that of a program which an earlier agent
-// started is not known.
+// reap returns the exit status. It is unknown for a program that an earlier agent process started.
 func reap(pid int) ending {
 	var ws syscall.WaitStatus
 	for {
@@ -322,7 +324,7 @@ func reap(pid int) ending {
 	}
 }
 
-// wait returns nil when nothing of this start is left.
+// wait waits until no process of this invocation remains.
 func (r *run) wait(ctx context.Context) error {
 	select {
 	case <-r.done:
@@ -332,8 +334,8 @@ func (r *run) wait(ctx context.Context) error {
 	}
 }
 
-// asked returns the start of name that still has processes, or nil, and notes that its end is
-// wanted.
+// asked marks the unit's current invocation as being stopped and returns it, or nil if there is
+// none.
 func (s *Supervisor) asked(name string) (*run, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
@@ -348,7 +350,7 @@ func (s *Supervisor) asked(name string) (*run, error) {
 	return r, nil
 }
 
-// Stop is described at Units.
+// Stop implements [Units].
 func (s *Supervisor) Stop(ctx context.Context, name string) error {
 	r, err := s.asked(name)
 	if err != nil || r == nil {
@@ -373,9 +375,9 @@ func (s *Supervisor) Stop(ctx context.Context, name string) error {
 	return s.kill(ctx, r)
 }
 
-// stops waits for the end of a unit that was asked to stop. It gives up once the main process did
-// next to nothing for StopTimeout: one that works, such as a database that saves its data, is
-// waited for, however much there is, and however slow its disk.
+// stops waits for a unit that was told to stop. It gives up once the main process has been idle for
+// StopTimeout. A busy process, such as a database that is saving its data, gets as long as it
+// needs.
 func (r *run) stops(ctx context.Context) (ended bool, err error) {
 	timeout := time.NewTimer(r.rec.StopTimeout)
 	defer timeout.Stop()
@@ -395,35 +397,29 @@ func (r *run) stops(ctx context.Context) (ended bool, err error) {
 	}
 }
 
-// effort is what a process, and children that it waited for, have done so far.
+// effort is the cumulative activity of a process and its reaped children.
 type effort struct {
-	worked, wrote uint64 // clock ticks, and bytes for a disk
-	blocked       bool   // it waits for a disk just now, so that no signal would end it
+	worked, wrote uint64 // CPU ticks, and bytes written to disk
+	blocked       bool   // in uninterruptible sleep, where no signal can kill it
 }
 
 func (p process) effort() effort {
-	s, err := readStat(p.PID)
+	s, err := proc.ReadStat(p.PID)
 	if err != nil || s.Start != p.Start {
 		return effort{}
 	}
-	e := effort{worked: s.worked, blocked: s.state == 'D'}
-	io, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.PID)) // where it may not be read, its time has to tell
-	for line := range strings.Lines(string(io)) {
-		if n, ok := strings.CutPrefix(line, "write_bytes: "); ok {
-			e.wrote, _ = strconv.ParseUint(strings.TrimSpace(n), 10, 64)
-		}
-	}
-	return e
+	io, _ := proc.IO(p.PID) // if the counters are not readable, CPU time alone decides
+	return effort{worked: uint64((s.CPU + s.ChildCPU) / proc.Tick), wrote: io.WriteBytes, blocked: s.Blocked()}
 }
 
-// idle says that next to nothing was done since before. Of a hundred ticks a second, one that idles
-// takes less than one; and what it logs is less than a page a second.
+// idle reports whether there was almost no activity since before. An idle process uses less than
+// one of the 100 ticks per second and logs less than a page per second.
 func (e effort) idle(before effort, since time.Duration) bool {
 	worked, wrote := float64(e.worked)-float64(before.worked), float64(e.wrote)-float64(before.wrote)
 	return !e.blocked && worked <= 5*since.Seconds() && wrote <= 8192*since.Seconds()
 }
 
-// Kill is described at Units.
+// Kill implements [Units].
 func (s *Supervisor) Kill(ctx context.Context, name string) error {
 	r, err := s.asked(name)
 	if err != nil || r == nil {
@@ -434,7 +430,7 @@ func (s *Supervisor) Kill(ctx context.Context, name string) error {
 }
 
 func (s *Supervisor) kill(ctx context.Context, r *run) error {
-	// Not left to the watch alone, which waits for the main process first.
+	// The watch alone is not enough, because it waits for the main process first.
 	if err := r.rec.killAll(ctx); err != nil {
 		return fmt.Errorf("kill: %w", err)
 	}
@@ -444,7 +440,7 @@ func (s *Supervisor) kill(ctx context.Context, r *run) error {
 	return nil
 }
 
-// Restart is described at Units.
+// Restart implements [Units].
 func (s *Supervisor) Restart(ctx context.Context, u Unit) error {
 	if err := u.check(); err != nil {
 		return err
@@ -455,12 +451,12 @@ func (s *Supervisor) Restart(ctx context.Context, u Unit) error {
 	return s.Start(ctx, u)
 }
 
-// Target is described at Units.
+// Target implements [Units].
 func (s *Supervisor) Target(_ context.Context, name string) (Target, error) {
 	return Target{Record: recordPath(s.dir, name)}, checkName(name)
 }
 
-// Status is described at Units. A name that was never started is stopped, without StartID.
+// Status implements [Units]. A unit that was never started is stopped and has no StartID.
 func (s *Supervisor) Status(_ context.Context, name string) (UnitStatus, error) {
 	if err := checkName(name); err != nil {
 		return UnitStatus{}, err

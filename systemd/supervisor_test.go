@@ -444,7 +444,7 @@ func TestAdoptedAfterKill(t *testing.T) {
 func TestKilledBeforeRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	must(t, unix.Mkfifo(filepath.Join(dir, ".db.tmp"), 0o600)) // to open it for writing waits for a reader
+	must(t, unix.Mkfifo(filepath.Join(dir, "hang"), 0o600)) // blocks the agent instead of the record
 	ran := filepath.Join(t.TempDir(), "ran")
 	cmd, _ := startAgent(t, dir, "touch "+ran+"; exec sleep 1000")
 
@@ -478,8 +478,8 @@ func TestKilledBeforeRecord(t *testing.T) {
 
 func TestRecordFails(t *testing.T) {
 	t.Parallel()
-	s, dir := supervise(t)
-	must(t, os.Mkdir(filepath.Join(dir, ".db.tmp"), 0o700))
+	s, _ := supervise(t)
+	systemd.ReplaceSave(s, func() error { return unix.ENOSPC })
 	ran := filepath.Join(t.TempDir(), "ran")
 	if err := s.Start(t.Context(), shell("db", "touch "+ran+"; exec sleep 1000")); err == nil {
 		t.Error("start without a record: got nil, want an error")

@@ -3,37 +3,37 @@ package systemd
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"ferryman/internal/proc"
 )
 
-// Target says where a unit's processes are found by somebody who has neither the agent that started
-// them nor a bus: by the record of the Supervisor, or by their control group. Exactly one of the
-// two is set.
+// Target locates a unit's processes without the agent or D-Bus, either by the Supervisor's record
+// or by control group. Exactly one field is set.
 type Target struct {
 	Record string `json:"record,omitempty"` // absolute path of the Supervisor's record
 	Cgroup string `json:"cgroup,omitempty"` // absolute path of the control group's directory
 }
 
-// Check refuses a target that names nothing to kill: its end would be taken for seen.
+// Check rejects a target that identifies nothing, which would otherwise appear to have been killed.
 func (t Target) Check() error {
 	path := t.Record + t.Cgroup
 	if (t.Record == "") == (t.Cgroup == "") || !filepath.IsAbs(path) || filepath.Clean(path) != path {
-		return fmt.Errorf("target with record %q and control group %q: want the clean absolute path of one of the two", t.Record, t.Cgroup)
+		return fmt.Errorf("invalid kill target (record %q, control group %q): exactly one must be set, as a clean absolute path", t.Record, t.Cgroup)
 	}
 	if t.Record != "" && filepath.Ext(path) != recordSuffix {
-		return fmt.Errorf("target record %s: want a path that ends in %s", path, recordSuffix)
+		return fmt.Errorf("invalid kill target: record path %s must end in %s", path, recordSuffix)
 	}
 	return nil
 }
 
-// Kill sends SIGKILL to all of the unit until it has seen that nothing is left: only then it
-// returns nil. A stopped process dies of it too. ErrNotEmpty when ctx ended before. What is started
-// after its return is not its concern.
+// Kill sends SIGKILL to all processes of the unit, including stopped ones, and returns nil only
+// after verifying that none remains. It returns [ErrNotEmpty] if ctx is done first. It does not
+// prevent a later start.
 func (t Target) Kill(ctx context.Context) error {
 	if err := t.Check(); err != nil {
 		return err
@@ -44,7 +44,7 @@ func (t Target) Kill(ctx context.Context) error {
 	return killCgroup(ctx, t.Cgroup)
 }
 
-// Empty tells that nothing of the unit was seen to be left, and touches nothing.
+// Empty reports whether the unit has no processes.
 func (t Target) Empty() (bool, error) {
 	if err := t.Check(); err != nil {
 		return false, err
@@ -64,7 +64,7 @@ func (t Target) Empty() (bool, error) {
 	return err == nil && len(left) == 0, err
 }
 
-// Runs tells whether a process is one of the unit's.
+// Runs reports whether a process belongs to the unit.
 func (t Target) Runs(pid int) (bool, error) {
 	if err := t.Check(); err != nil {
 		return false, err
@@ -77,20 +77,18 @@ func (t Target) Runs(pid int) (bool, error) {
 	if err != nil || !found || rec.Ended != nil {
 		return false, err
 	}
-	if rec.PID == pid { // mostly
+	if rec.PID == pid { // the common case
 		return rec.alive()
 	}
 	all, err := members(rec.process, rec.mark())
 	return slices.ContainsFunc(all, func(p process) bool { return p.PID == pid }), err
 }
 
-// UnitOf is the name of the unit of the host's systemd that a process is in; empty where it is in
-// none.
+// UnitOf returns the name of the systemd unit that contains a process, or "" if there is none.
 func UnitOf(pid int) string {
-	raw, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-	for line := range strings.Lines(string(raw)) {
-		_, path, _ := strings.Cut(line, "/")
-		for _, name := range slices.Backward(strings.Split(strings.TrimSpace(path), "/")) {
+	paths, _ := proc.Cgroups(pid)
+	for _, path := range paths {
+		for _, name := range slices.Backward(strings.Split(path, "/")) {
 			if ext := filepath.Ext(name); ext == ".service" || ext == ".scope" {
 				return name
 			}
@@ -99,8 +97,8 @@ func UnitOf(pid int) string {
 	return ""
 }
 
-// StartedSince tells that the unit runs, and nothing of it was started before that instant of
-// CLOCK_BOOTTIME, by which the kernel notes starts too.
+// StartedSince reports whether the unit is running and all its processes started after at, a
+// CLOCK_BOOTTIME value.
 func (t Target) StartedSince(at time.Duration) (bool, error) {
 	if err := t.Check(); err != nil {
 		return false, err
@@ -109,10 +107,10 @@ func (t Target) StartedSince(at time.Duration) (bool, error) {
 		pids, err := cgroupPids(t.Cgroup)
 		runs := false
 		for _, pid := range pids {
-			s, err := readStat(pid)
+			s, err := proc.ReadStat(pid)
 			switch {
-			case gone(err) || err == nil && s.dead():
-			case err != nil || s.before(at):
+			case gone(err) || err == nil && s.Exited():
+			case err != nil || process(s.ID).before(at):
 				return false, err
 			default:
 				runs = true
@@ -131,8 +129,7 @@ func (t Target) StartedSince(at time.Duration) (bool, error) {
 	return rec.alive()
 }
 
-// killRecorded kills what the record of a name says, and looks again: a start may have come in
-// between.
+// killRecorded kills the recorded invocation, and repeats if the unit was started again meanwhile.
 func killRecorded(ctx context.Context, dir, name string) error {
 	boot, err := BootID()
 	if err != nil {
@@ -146,7 +143,7 @@ func killRecorded(ctx context.Context, dir, name string) error {
 		if !found || rec.Ended != nil || rec.BootID != boot || rec.StartID == seen {
 			return nil
 		}
-		// The main process first: to look for the others takes the longer the more a host runs.
+		// Kill the main process first, because finding the others is slow on a busy host.
 		if err := rec.signal(syscall.SIGKILL); err != nil {
 			return fmt.Errorf("kill unit %s: %w", name, err)
 		}
@@ -157,13 +154,13 @@ func killRecorded(ctx context.Context, dir, name string) error {
 	}
 }
 
-// killAll sends SIGKILL until no process of this start is left. What forks meanwhile is found by
-// the next round.
+// killAll sends SIGKILL until no process of this invocation remains. Each round catches the
+// processes forked during the previous one.
 func (r record) killAll(ctx context.Context) error {
 	for {
 		left, err := members(r.process, r.mark())
 		if err != nil {
-			return fmt.Errorf("look for processes of unit %s: %w", r.Name, err)
+			return fmt.Errorf("list the processes of unit %s: %w", r.Name, err)
 		}
 		if len(left) == 0 {
 			return nil

@@ -10,36 +10,33 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// beatsAgain is how long heartbeats go by calls after a stream broke, which is for good where the
-// peer serves none.
+// beatsAgain is how long heartbeats use unary calls after a stream breaks. With a peer that does
+// not support the stream, this repeats indefinitely.
 const beatsAgain = 10 * time.Second
 
-// beats sends one peer's heartbeats over a stream that lasts. A call for each was most of what an
-// idle leader did. What the peer sees is the same: its transport hands each message of a stream to
-// raft as it does a call, and the stream is not that of the log's entries, so that no heartbeat
-// waits behind those.
+// beats sends one peer's heartbeats over a long-lived stream, because one call per heartbeat would
+// dominate an idle leader's CPU use. The peer's transport passes stream messages to raft exactly
+// like calls. Log entries use another stream, so they never delay a heartbeat.
 //
-// The stream is opened after a call that was answered, and ends by itself some time after the last
-// heartbeat: it has no goroutine of ours.
+// The stream is opened after a successful call and closes itself when idle. It needs no goroutine.
 type beats struct {
-	busy   sync.Mutex // while a heartbeat is under way; another one is a call
+	busy   sync.Mutex // held during a heartbeat; a concurrent one uses a call
 	stream pb.RaftTransport_AppendEntriesPipelineClient
-	ctx    context.Context // the stream's; nil while there is none
+	ctx    context.Context // the stream's context; nil without a stream
 	end    context.CancelFunc
 	idle   *time.Timer
-	again  time.Time // no stream before
+	again  time.Time // earliest time for a new stream
 }
 
-// isHeartbeat is how raft and its transport tell a heartbeat.
+// isHeartbeat recognizes a heartbeat in the same way as raft and its transport.
 func isHeartbeat(req any) bool {
 	m, ok := req.(*pb.AppendEntriesRequest)
 	return ok && m.GetTerm() != 0 && len(m.GetLeader()) != 0 && m.GetPrevLogEntry() == 0 && m.GetPrevLogTerm() == 0 &&
 		len(m.GetEntries()) == 0 && m.GetLeaderCommitIndex() == 0
 }
 
-// send delivers a heartbeat and reads its answer: over the stream if there is one, and else, or if
-// that breaks, by call. It fails as the call does when ctx ends first. The stream is given up when
-// no heartbeat follows for as long as idle.
+// send delivers a heartbeat and reads the response. It uses the stream if there is one, and
+// otherwise falls back to call. The stream is closed when no heartbeat follows within idle.
 func (b *beats) send(ctx context.Context, cc *grpc.ClientConn, req, reply any, idle time.Duration, call func() error) error {
 	if !b.busy.TryLock() {
 		return call()
@@ -75,7 +72,7 @@ func (b *beats) exchange(ctx context.Context, req, reply any) error {
 	return b.stream.RecvMsg(reply)
 }
 
-// open makes the stream for the next heartbeats. It may fail: they are calls then.
+// open opens the stream for later heartbeats. If that fails, they use calls.
 func (b *beats) open(ctx context.Context, cc *grpc.ClientConn, idle time.Duration) {
 	lasting, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, end)()

@@ -2,8 +2,7 @@ package cluster
 
 import "sync"
 
-// bell wakes everyone who waits. Take the channel first, then look at what is
-// waited for, then wait: so no ring is missed.
+// bell wakes all waiters. To miss no ring, get the channel, then check the condition, then wait.
 type bell struct {
 	mu sync.Mutex
 	ch chan struct{}

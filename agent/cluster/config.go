@@ -8,47 +8,44 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// MaxEntry is the most bytes that one proposal may have, and so what bounds a
-// message between nodes.
+// MaxEntry is the maximum size of a proposal in bytes. It also bounds messages between nodes.
 const MaxEntry = 256 << 10
 
 // maxEntriesPerMessage bounds an AppendEntries message to 4 MiB.
 const maxEntriesPerMessage = 16
 
-// commitTimeout is how long (up to twice as long: raft adds chance) a leader
-// without anything to append waits before it tells the others how far is
-// committed, and before it tries again to reach one that it lost. Raft's default
-// of 50 ms was the greater part of what an idle leader did. It can be rare,
-// because spread tells of each commit at once.
+// commitTimeout is how long an idle leader waits before it sends its commit index or retries an
+// unreachable follower; raft randomizes it up to double. Raft's default of 50 ms would dominate an
+// idle leader's CPU use. It can be long because spread announces each commit immediately.
 const commitTimeout = 500 * time.Millisecond
 
 // enqueueTimeout is how long raft's main loop may take to accept a request.
 const enqueueTimeout = 5 * time.Second
 
-// Config is what a node is and how fast it reacts.
+// Config holds a node's identity and Raft timings.
 type Config struct {
-	// ID is the node's identity for all time; an empty disk gets a new one.
+	// ID is the node's permanent identity. A node with an empty disk gets a new one.
 	ID string
 	// Address is where the other nodes reach this one, host:port.
 	Address string
 
-	// Heartbeat is how long a follower waits for its leader before it asks for
-	// an election (up to twice as long: raft adds chance).
+	// Heartbeat is how long a follower waits for the leader before it starts an election. Raft
+	// randomizes it up to double.
 	Heartbeat time.Duration
 	// Election is how long a candidate waits before it tries again.
 	Election time.Duration
-	// Lease is how long a leader may be without contact to a majority before
-	// it steps down. Always Lease ≤ Heartbeat ≤ Election.
+	// Lease is how long a leader may lack contact with a majority before it steps down. Lease ≤
+	// Heartbeat ≤ Election must hold.
 	Lease time.Duration
 
-	// SnapshotThreshold is the number of entries after which the log is
-	// replaced by a snapshot; as many stay in the log for followers that lag.
+	// SnapshotThreshold is the number of entries after which a snapshot is taken. The same number
+	// of entries is retained for lagging followers.
 	SnapshotThreshold uint64
-	// SnapshotInterval is how often that is looked at (up to twice as long).
+	// SnapshotInterval is how often the threshold is checked. Raft randomizes it up to double.
 	SnapshotInterval time.Duration
 }
 
-// NewConfig returns every default; ID and Address have none.
+// NewConfig returns the defaults. The caller must set ID and Address.
 func NewConfig() Config {
 	return Config{
 		Heartbeat:         time.Second,
@@ -59,13 +56,12 @@ func NewConfig() Config {
 	}
 }
 
-// ForLease returns c with timings under which the usual election ends in less
-// than half of ttl, the lease of the database's primary: a follower notices
-// within three heartbeats (its timer runs for one to two, and starts anew if
-// the leader was heard in the meantime), and one split vote costs two more.
-// The timings are never slower than the defaults. A leader may be without
-// contact for as long as a follower is: less would let it step down for a
-// moment's lack of processor, and each new leader waits for the whole lease.
+// ForLease returns c with timings under which a typical election takes less than half of ttl, the
+// lease of the database's primary. A follower notices a lost leader within three heartbeats (its
+// timer runs for one to two, and restarts if the leader was heard meanwhile), and a split vote
+// costs two more. The timings are never slower than the defaults. Lease equals Heartbeat, because a
+// shorter one would depose a leader that briefly lacks CPU time, and each new leader has to wait
+// out the primary's whole lease.
 func (c Config) ForLease(ttl time.Duration) Config {
 	d := NewConfig()
 	c.Heartbeat = min(ttl/10, d.Heartbeat)
@@ -74,8 +70,8 @@ func (c Config) ForLease(ttl time.Duration) Config {
 	return c
 }
 
-// Pace is ForLease for the lease of an enforced automatic failover, and the
-// defaults where there is none (zero).
+// Pace returns ForLease(ttl), or the default timings if ttl is zero because automatic failover is
+// not in effect.
 func (c Config) Pace(ttl time.Duration) Config {
 	if ttl > 0 {
 		return c.ForLease(ttl)
@@ -85,28 +81,28 @@ func (c Config) Pace(ttl time.Duration) Config {
 	return c
 }
 
-// Validate reports everything that cannot work.
+// Validate returns all errors in the configuration.
 func (c Config) Validate() error {
 	var errs []error
 	if c.ID == "" {
-		errs = append(errs, errors.New("the node has no id"))
+		errs = append(errs, errors.New("node ID is not set"))
 	}
 	if c.Address == "" {
-		errs = append(errs, errors.New("the node has no address that others can reach"))
+		errs = append(errs, errors.New("advertised node address is not set"))
 	}
 	if c.Lease < 10*time.Millisecond {
-		errs = append(errs, fmt.Errorf("lease %v: less than 10ms is shorter than a network's own delays", c.Lease))
+		errs = append(errs, fmt.Errorf("the Raft leader lease %v is below the minimum of 10ms", c.Lease))
 	}
 	if c.Lease > c.Heartbeat || c.Heartbeat > c.Election {
-		errs = append(errs, fmt.Errorf("lease %v, heartbeat %v, election %v: each must be at most the next", c.Lease, c.Heartbeat, c.Election))
+		errs = append(errs, fmt.Errorf("invalid Raft timeouts: leader lease (%v) <= heartbeat (%v) <= election (%v) must hold", c.Lease, c.Heartbeat, c.Election))
 	}
 	if c.SnapshotThreshold == 0 || c.SnapshotInterval < 5*time.Millisecond {
-		errs = append(errs, fmt.Errorf("snapshots every %d entries, looked at every %v: both must be more than nothing", c.SnapshotThreshold, c.SnapshotInterval))
+		errs = append(errs, fmt.Errorf("the Raft snapshot threshold (%d entries) must be positive and snapshot interval (%v) at least 5ms", c.SnapshotThreshold, c.SnapshotInterval))
 	}
 	return errors.Join(errs...)
 }
 
-// raft is the configuration in raft's own words.
+// raft converts c to raft's configuration.
 func (c Config) raft() *raft.Config {
 	r := raft.DefaultConfig()
 	r.ProtocolVersion = 3
@@ -119,8 +115,7 @@ func (c Config) raft() *raft.Config {
 	r.SnapshotThreshold = c.SnapshotThreshold
 	r.SnapshotInterval = c.SnapshotInterval
 	r.TrailingLogs = c.SnapshotThreshold
-	// A node that was removed goes on as a node without a vote and says so; it
-	// does not vanish.
+	// A removed node keeps running without a vote, so that it can report its removal.
 	r.ShutdownOnRemove = false
 	r.NoLegacyTelemetry = true
 	return r

@@ -17,27 +17,27 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"ferryman/agent/telemetry"
+	"ferryman/internal/atomicfile"
 )
 
 const (
 	storeDir  = "raft"
 	storeFile = "raft.db"
-	// openTimeout bounds the wait for the file's lock; bbolt's default waits
-	// for ever.
+	// openTimeout bounds the wait for the file lock. By default bbolt waits forever.
 	openTimeout = time.Second
 	// keepSnapshots is how many snapshots stay on disk.
 	keepSnapshots = 2
-	rejoin        = "the other nodes have everything: move away what is in the agent's data directory, but for tls (keep it until the cluster is whole again), and start the agent; it joins as a new node"
+	rejoin        = "to recover from the other nodes, move everything except tls/ out of the agent's data " +
+		"directory (keep it until the cluster is healthy) and start the agent, which joins as a new node"
 )
 
-// OnDisk opens the stores in the agent's data directory dir, below raft/, and
-// makes them if there are none. What is there is checked in full first and
-// never emptied: the errors are ErrInUse, ErrCorrupt and those of the file
-// system, with what to do.
+// OnDisk opens or creates the stores in raft/ under the agent's data directory dir. Existing stores
+// are verified in full and never reset. It returns [ErrInUse], [ErrCorrupt] or a file system error,
+// with advice for the operator.
 func OnDisk(dir string, logger *slog.Logger) (Stores, error) {
 	base := filepath.Join(dir, storeDir)
 	if err := os.MkdirAll(base, 0o700); err != nil {
-		return Stores{}, fmt.Errorf("make the raft store in the data directory %s: %w; it must be a directory that the agent's user can write", dir, err)
+		return Stores{}, fmt.Errorf("create the Raft store in data directory %s: %w; the directory must be writable by the agent's user", dir, err)
 	}
 	path := filepath.Join(base, storeFile)
 	if err := check(base, path); err != nil {
@@ -52,7 +52,7 @@ func OnDisk(dir string, logger *slog.Logger) (Stores, error) {
 	}
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(base, keepSnapshots, telemetry.HCLog(logger, "raft.snapshots"))
 	if err != nil {
-		return Stores{}, errors.Join(fmt.Errorf("open the snapshots below %s: %w", base, err), store.Close())
+		return Stores{}, errors.Join(fmt.Errorf("open the Raft snapshots in %s: %w", base, err), store.Close())
 	}
 	kept := &roomy{BoltStore: store, log: logger}
 	kept.keep()
@@ -65,54 +65,53 @@ func boltOptions() *bbolt.Options {
 	return &o
 }
 
-// check makes the store if there was never one, and otherwise reads all of it.
+// check creates the store if there never was one, and otherwise verifies it.
 func check(base, path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		if snapshot := anySnapshot(base); snapshot != "" {
-			return fmt.Errorf("%w: %s is missing, but there is a snapshot, %s: the node's votes and its newest entries are lost; %s", ErrCorrupt, path, snapshot, rejoin)
+			return fmt.Errorf("%w: %s is missing although snapshot %s exists, so this node's votes and latest log entries are lost; %s", ErrCorrupt, path, snapshot, rejoin)
 		}
-		return create(base, path)
+		return create(path)
 	case err != nil:
-		return fmt.Errorf("open the raft store %s: %w", path, err)
+		return fmt.Errorf("open the Raft store %s: %w", path, err)
 	case info.Size() == 0:
-		// bbolt would take it for a new one. Ours are never empty: see create.
+		// bbolt would treat an empty file as a new store. Ours are never empty; see create.
 		return fmt.Errorf("%w: %s is empty; %s", ErrCorrupt, path, rejoin)
 	}
 	return verify(path)
 }
 
-// create makes the store beside its place and moves it there complete, so that
-// an empty or half-written file is never one that a crash left behind.
-func create(base, path string) error {
+// create builds the store under a temporary name and then renames it, so that a crash never leaves
+// an empty or partial store.
+func create(path string) error {
 	fresh := path + ".new"
 	if err := os.Remove(fresh); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("make the raft store %s: %w", path, err)
+		return fmt.Errorf("create the Raft store %s: %w", path, err)
 	}
 	store, err := raftboltdb.New(raftboltdb.Options{Path: fresh, BoltOptions: boltOptions()})
 	if err != nil {
-		return fmt.Errorf("make the raft store %s: %w; the directory must be writable for the agent's user", path, err)
+		return fmt.Errorf("create the Raft store %s: %w; the directory must be writable by the agent's user", path, err)
 	}
 	if err := store.Close(); err != nil {
-		return fmt.Errorf("make the raft store %s: %w", path, err)
+		return fmt.Errorf("create the Raft store %s: %w", path, err)
 	}
-	if err := os.Rename(fresh, path); err != nil {
-		return fmt.Errorf("make the raft store %s: %w", path, err)
+	if err := atomicfile.Rename(fresh, path); err != nil {
+		return fmt.Errorf("create the Raft store %s: %w", path, err)
 	}
-	return syncDir(base)
+	return nil
 }
 
-// verify reads everything. bbolt itself would panic, or read beyond the end of a
-// file that was cut, when it comes across the damage later.
+// verify reads the whole store. Otherwise bbolt would panic, or read past the end of a truncated
+// file, when it reached the damage later.
 func verify(path string) (err error) {
 	defer guard(path, &err)()
 	o := boltOptions()
 	o.ReadOnly = true
 	o.PreLoadFreelist = true
 	o.OpenFile = func(name string, _ int, mode os.FileMode) (*os.File, error) {
-		// Opened for writing, so that a store that cannot be written is found
-		// now.
+		// Open for writing, to detect a read-only store now.
 		return os.OpenFile(name, os.O_RDWR, mode)
 	}
 	db, err := bbolt.Open(path, 0o600, o)
@@ -123,13 +122,13 @@ func verify(path string) (err error) {
 	return db.View(func(tx *bbolt.Tx) error {
 		info, err := os.Stat(path)
 		if err != nil {
-			return fmt.Errorf("open the raft store %s: %w", path, err)
+			return fmt.Errorf("open the Raft store %s: %w", path, err)
 		}
 		if info.Size() < tx.Size() {
-			return storeError(path, fmt.Errorf("%d of %d bytes are there", info.Size(), tx.Size()))
+			return storeError(path, fmt.Errorf("the file is truncated to %d of %d bytes", info.Size(), tx.Size()))
 		}
-		// Not bbolt's own check: on a damaged file it faults in a goroutine of
-		// its own, which ends the process, or runs for ever.
+		// Avoid bbolt's own check. On a damaged file it can loop forever, or fault in its own
+		// goroutine and crash the process.
 		if err := tx.ForEach(func(_ []byte, bucket *bbolt.Bucket) error { return walk(bucket) }); err != nil {
 			return storeError(path, err)
 		}
@@ -137,27 +136,26 @@ func verify(path string) (err error) {
 	})
 }
 
-// walk reads every byte of a bucket and finds every key on its way from the
-// root.
+// walk reads every byte of a bucket and looks up every key from the root.
 func walk(bucket *bbolt.Bucket) error {
 	var last []byte
 	return bucket.ForEach(func(k, v []byte) error {
 		if v == nil {
-			return fmt.Errorf("key %x is a bucket", k)
+			return fmt.Errorf("key %x is a bucket instead of a value", k)
 		}
 		if last != nil && bytes.Compare(last, k) >= 0 {
-			return fmt.Errorf("key %x comes after key %x", k, last)
+			return fmt.Errorf("key %x is out of order after key %x", k, last)
 		}
 		last = k
 		if found := bucket.Get(k); !bytes.Equal(found, v) {
-			return fmt.Errorf("key %x is not where it belongs", k)
+			return fmt.Errorf("lookup of key %x returns the wrong value", k)
 		}
 		return nil
 	})
 }
 
-// guard turns panics and faults while a damaged file is read into an error. It
-// belongs into a defer of the goroutine that reads.
+// guard turns panics and faults from reading a damaged file into an error. The reading goroutine
+// must defer its result.
 func guard(path string, err *error) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {
@@ -180,9 +178,9 @@ func open(path string) (store *raftboltdb.BoltStore, err error) {
 func storeError(path string, err error) error {
 	switch {
 	case errors.Is(err, bolterrors.ErrTimeout):
-		return fmt.Errorf("%w: %s is held by another process", ErrInUse, path)
+		return fmt.Errorf("%w: %s is locked by another process", ErrInUse, path)
 	case errors.Is(err, os.ErrPermission), errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("open the raft store %s: %w; it must be readable and writable for the agent's user", path, err)
+		return fmt.Errorf("open the Raft store %s: %w; it must be readable and writable by the agent's user", path, err)
 	default:
 		return fmt.Errorf("%w: %s: %w; %s", ErrCorrupt, path, err, rejoin)
 	}
@@ -201,13 +199,4 @@ func anySnapshot(base string) string {
 		}
 	}
 	return ""
-}
-
-// syncDir makes the names in a directory durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

@@ -1,5 +1,4 @@
-// Package cluster makes a group of agents one: it runs hashicorp/raft below a
-// state machine that it is given, lends leadership to one function at a time,
-// and allows only those changes of the configuration that are safe. It is the
-// only package that knows raft, its store and its transport.
+// Package cluster joins agents into a Raft group. It runs a state machine on hashicorp/raft, runs
+// one function at a time while the node is the leader, and allows only safe membership changes. No
+// other package depends on raft, its store or its transport.
 package cluster

@@ -5,14 +5,13 @@ import (
 	"fmt"
 )
 
-// An entry in the log is the term in which it was proposed, eight bytes, then
-// what the machine gets. Every node compares that term with the one raft gave
-// the entry: what a leader decided and raft appended only under a later term
-// (it lost leadership and won it back in between) is refused everywhere alike.
+// A log entry is the eight-byte term in which it was proposed, followed by the payload. Every node
+// compares that term with the one that raft assigned. If a leader lost and regained leadership in
+// between, its stale decision is therefore rejected on all nodes alike.
 //
-// An entry without content is a barrier: it advances what is applied on every
-// node, which raft's own barrier does only on the leader, and never reaches
-// the machine. Term 0 stands for any; only barriers use it.
+// An entry without a payload is a barrier, which never reaches the state machine. It advances the
+// applied index on every node, whereas raft's own barrier does so only on the leader. Term 0
+// matches any term; only barriers use it.
 const entryHeader = 8
 
 func encodeEntry(term uint64, data []byte) []byte {
@@ -23,7 +22,7 @@ func encodeEntry(term uint64, data []byte) []byte {
 
 func decodeEntry(entry []byte) (term uint64, data []byte, err error) {
 	if len(entry) < entryHeader {
-		return 0, nil, fmt.Errorf("an entry of %d bytes is too short to be one", len(entry))
+		return 0, nil, fmt.Errorf("the Raft log entry is too short (%d bytes)", len(entry))
 	}
 	return binary.BigEndian.Uint64(entry), entry[entryHeader:], nil
 }

@@ -9,38 +9,36 @@ import (
 	"ferryman"
 )
 
-// Errors that callers tell apart with errors.Is. Besides these, what only the
-// leader does fails with ferryman.ErrNotLeader elsewhere, and nothing was done.
+// Errors for use with errors.Is. In addition, leader-only operations fail without effect with
+// ferryman.ErrNotLeader on other nodes.
 var (
-	// ErrUnknownOutcome means that leadership ended, or the node was closed,
-	// while an entry was under way: it may be carried out yet, or never. Whoever
-	// leads next sees in the state which it was.
-	ErrUnknownOutcome = errors.New("the outcome is not known")
-	// ErrTransferring means that leadership is being handed over: nothing was
-	// done; try again when the transfer has ended.
-	ErrTransferring = errors.New("leadership is being handed over")
-	// ErrBusy means that raft's main loop did not take the request in time:
-	// nothing was done. It is usually a disk that does not answer.
-	ErrBusy = errors.New("raft is busy")
+	// ErrUnknownOutcome means that leadership was lost, or the node was closed, while an entry was
+	// in flight. The entry may or may not be applied; the next leader's state shows which.
+	ErrUnknownOutcome = errors.New("it is unknown whether the change was committed")
+	// ErrTransferring means that a leadership transfer is in progress. Nothing was done; retry
+	// after the transfer.
+	ErrTransferring = errors.New("a Raft leadership transfer is in progress")
+	// ErrBusy means that raft's main loop did not accept the request in time, usually because of a
+	// stalled disk. Nothing was done.
+	ErrBusy = errors.New("timed out submitting the request to Raft")
 	// ErrTooLarge means that an entry is empty or larger than MaxEntry.
-	ErrTooLarge = errors.New("the entry is too large")
-	// ErrHasState means that a node that is already part of a cluster was told
-	// to found one. Nothing changed; that is harmless.
+	ErrTooLarge = errors.New("the Raft log entry is too large")
+	// ErrHasState means that Bootstrap was called on a node that already belongs to a cluster.
+	// Nothing changed.
 	ErrHasState = errors.New("this node already belongs to a cluster")
 	// ErrClosed means that the node was closed.
-	ErrClosed = errors.New("the cluster node is closed")
-	// ErrCorrupt means that the store cannot be read in full. It is never
-	// emptied; the error says which path, and how to go on.
-	ErrCorrupt = errors.New("the raft store is corrupt")
+	ErrClosed = errors.New("the Raft node has shut down")
+	// ErrCorrupt means that the store cannot be read in full. The store is left as it is; the error
+	// gives its path and the recovery steps.
+	ErrCorrupt = errors.New("the Raft store is corrupt")
 	// ErrInUse means that another agent runs on the same data directory.
 	ErrInUse = errors.New("an agent is already running on this data directory")
-	// ErrMarkerUsed means that the permission to found a cluster was used and
-	// yet there is no cluster here.
-	ErrMarkerUsed = errors.New("the marker to found a cluster was used already")
+	// ErrMarkerUsed means that the bootstrap marker was consumed, but the node has no Raft state.
+	ErrMarkerUsed = errors.New("the bootstrap marker was already used")
 )
 
-// outcome gives raft's errors our words: above all whether an entry may still
-// be carried out after its proposer has heard of the failure.
+// outcome translates raft's errors, chiefly to distinguish whether a failed entry may still be
+// applied.
 func outcome(err error) error {
 	switch {
 	case err == nil:

@@ -16,23 +16,22 @@ const (
 	// appendTimeout bounds the delivery of entries; the transport has no
 	// deadlines of its own.
 	appendTimeout = 10 * time.Second
-	// maxMessage holds maxEntriesPerMessage entries of MaxEntry bytes, and
-	// what is around them; gRPC's own limit is 4 MiB.
+	// maxMessage fits maxEntriesPerMessage entries of MaxEntry bytes plus framing. gRPC's default
+	// limit is 4 MiB.
 	maxMessage = 2 * maxEntriesPerMessage * MaxEntry
 	// raftService is the transport's gRPC service.
 	raftService = "/RaftTransport/"
 )
 
-// GRPCTransport carries raft's messages over gRPC. It knows nothing of who may
-// speak: the credentials in its dial options, and the interceptors of the
-// server that it is registered with, must see to that, with SenderOf.
+// GRPCTransport sends Raft messages over gRPC. It does no authorization: that is the job of the
+// credentials in the dial options and of the server's interceptors, which use [SenderOf].
 type GRPCTransport struct {
 	noFastPath
 	rpcs
 	manager *transport.Manager
-	ctx     context.Context // ends with Abort
+	ctx     context.Context // cancelled by Abort
 	abort   context.CancelFunc
-	idle    time.Duration // after which a stream of heartbeats is given up
+	idle    time.Duration // idle timeout of a heartbeat stream
 	beats   sync.Map      // of *beats, by the peer's *grpc.ClientConn
 }
 
@@ -44,17 +43,16 @@ type rpcs interface {
 
 var _ Transport = (*GRPCTransport)(nil)
 
-// NewGRPCTransport returns the transport of the node that cfg describes. The
-// dial options must carry credentials; keepalive, back-off, limits and
-// deadlines are set here.
+// NewGRPCTransport returns the transport for the node that cfg describes. The dial options must
+// include credentials. Keepalive, backoff, limits and deadlines are set here.
 func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
 	// Heartbeats are a fifth of cfg.Heartbeat apart, or of the default's if the lease changes.
 	t := &GRPCTransport{idle: max(cfg.Heartbeat, NewConfig().Heartbeat)}
 	t.ctx, t.abort = context.WithCancel(context.Background())
 	votes := max(cfg.Election, 100*time.Millisecond)
 	options := []grpc.DialOption{
-		// A peer that returns is reached within a second; gRPC's own back-off
-		// grows to two minutes.
+		// Reconnect to a returning peer within a second. gRPC's default backoff grows to two
+		// minutes.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: time.Second,
@@ -71,8 +69,8 @@ func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
 	return t
 }
 
-// ServerOptions are what a gRPC server needs to let the transport's keepalive
-// and messages pass.
+// ServerOptions returns the options that a gRPC server needs for the transport's keepalives and
+// message sizes.
 func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
@@ -82,15 +80,14 @@ func ServerOptions() []grpc.ServerOption {
 	}
 }
 
-// Register offers the transport's service on s. Every call to it, unary and
-// stream, must be authorised by s's interceptors: whoever reaches it can
-// otherwise depose the leader.
+// Register registers the transport's service on s. The interceptors of s must authorize every unary
+// and streaming call, or any client could depose the leader.
 func (t *GRPCTransport) Register(s grpc.ServiceRegistrar) { t.manager.Register(s) }
 
-// SetHeartbeatHandler is that of noFastPath.
+// SetHeartbeatHandler does nothing; see noFastPath.
 func (t *GRPCTransport) SetHeartbeatHandler(f func(raft.RPC)) { t.noFastPath.SetHeartbeatHandler(f) }
 
-// Abort ends the calls that are under way, and every later one.
+// Abort cancels all current and future calls.
 func (t *GRPCTransport) Abort() { t.abort() }
 
 // Close aborts and closes the connections.
@@ -99,8 +96,8 @@ func (t *GRPCTransport) Close() error {
 	return t.rpcs.Close()
 }
 
-// unary gives each call a deadline and ends it with Abort. Heartbeats have a deadline, and go over
-// a stream where they can.
+// unary gives each call a deadline and cancels it on Abort. Heartbeats already have a deadline and
+// use a stream where possible.
 func (t *GRPCTransport) unary(votes time.Duration) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		call := func() error {
@@ -124,7 +121,7 @@ func (t *GRPCTransport) unary(votes time.Duration) grpc.UnaryClientInterceptor {
 	}
 }
 
-// stream ends a stream with Abort.
+// stream cancels a stream on Abort.
 func (t *GRPCTransport) stream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(t.ctx, cancel)

@@ -5,14 +5,13 @@ import (
 	"time"
 )
 
-// inflight counts the calls to raft that are under way, so that closing can
-// wait for them: raft leaves those unanswered that it has handed to the state
-// machine's goroutine when it is shut down.
+// inflight counts the calls to raft in progress so that Close can wait for them. On shutdown, raft
+// never answers calls that it has already passed to the state machine's goroutine.
 type inflight struct {
 	mu     sync.Mutex
 	n      int
 	closed bool
-	idle   chan struct{} // closed when the last one ended after close
+	idle   chan struct{} // closed when the last call returns after close
 }
 
 // start runs call in a goroutine of its own, unless closing has begun.
@@ -40,8 +39,7 @@ func (i *inflight) end() {
 	}
 }
 
-// close refuses new calls and waits, no longer than limit, until none is under
-// way. It reports whether none is.
+// close rejects new calls and waits up to limit for current ones. It reports whether all returned.
 func (i *inflight) close(limit time.Duration) bool {
 	i.mu.Lock()
 	i.closed = true

@@ -9,16 +9,14 @@ import (
 	"ferryman"
 )
 
-// Leader is what only the leader can do. It is lent to the function that Lead
-// runs and serves as long as that leadership lasts; after it, everything fails
-// with ferryman.ErrNotLeader, also if this node leads again.
+// Leader holds the operations that only the leader can perform. It is passed to the function that
+// [Node.Lead] runs and is valid for that leadership only. Afterwards all methods fail with
+// ferryman.ErrNotLeader, even if this node becomes the leader again.
 //
-// Every index returned is one that WaitApplied and Status.Applied can be
-// compared with, on every node.
+// Every returned index can be used with WaitApplied and Status.Applied on any node.
 type Leader interface {
-	// Propose commits data, at most MaxEntry bytes, and returns what the
-	// machine made of it on this node. If the error is ErrUnknownOutcome or
-	// ctx's, the entry may be carried out yet.
+	// Propose commits data of at most MaxEntry bytes and returns the local state machine's result.
+	// After ErrUnknownOutcome or a context error, the entry may still be applied.
 	Propose(ctx context.Context, data []byte) (index uint64, result any, err error)
 	// Barrier returns when everything committed before is applied here, and a
 	// majority of voters has confirmed this leader since the call.
@@ -26,29 +24,29 @@ type Leader interface {
 	// Term is the term of this leadership.
 	Term() uint64
 
-	// AddNonvoter adds a node that receives everything and has no vote, or
-	// gives such a node a new address. It refuses an address in use, and voters.
+	// AddNonvoter adds a node without a vote, or changes the address of such a node. It rejects
+	// voters and addresses that are in use.
 	AddNonvoter(ctx context.Context, id, address string) (index uint64, err error)
-	// AddVoter gives a node of the configuration its vote, at once: that it has
-	// caught up is for the caller to know.
+	// AddVoter promotes a member to voter immediately. The caller must ensure that the member has
+	// caught up.
 	AddVoter(ctx context.Context, id string) (index uint64, err error)
-	// DemoteVoter takes the vote from any node but this one. It is over when
-	// the node itself has applied index.
+	// DemoteVoter makes another node a nonvoter. The change is complete when that node has applied
+	// index.
 	DemoteVoter(ctx context.Context, id string) (index uint64, err error)
-	// Remove takes any node but this one out of the configuration.
+	// Remove removes another node from the configuration.
 	Remove(ctx context.Context, id string) (index uint64, err error)
-	// Transfer hands leadership to a voter and returns nil once that node is
-	// seen to lead. That ends this leadership and its context, not this call.
+	// Transfer transfers leadership to a voter and returns nil once that node is seen as the
+	// leader. The resulting cancellation of the leadership's context does not abort the call.
 	Transfer(ctx context.Context, id string) error
 	// Configuration returns the committed configuration.
 	Configuration() ([]Server, error)
 }
 
-// leadership is one time of leading, from raft's word to raft's word.
+// leadership is one continuous period as the leader.
 type leadership struct {
 	node *Node
-	// ctx ends with the leadership; the cause is ferryman.ErrNotLeader, or the
-	// node's end.
+	// ctx is cancelled when the leadership ends, with ferryman.ErrNotLeader or the node's error as
+	// the cause.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 
@@ -56,10 +54,10 @@ type leadership struct {
 	term        uint64
 }
 
-// turn is called by watch when raft says that this node leads, or no longer.
+// turn is called by watch when this node gains or loses leadership.
 func (n *Node) turn(leads bool) {
 	if old := n.current.Swap(nil); old != nil {
-		old.cancel(fmt.Errorf("leadership ended: %w", ferryman.ErrNotLeader))
+		old.cancel(fmt.Errorf("lost Raft leadership: %w", ferryman.ErrNotLeader))
 	}
 	if !leads {
 		return
@@ -69,9 +67,8 @@ func (n *Node) turn(leads bool) {
 	n.current.Store(l)
 }
 
-// Leader returns the present leadership, for calls from outside of Lead's
-// function; false if this node does not lead, or Lead has not yet taken its
-// first barrier.
+// Leader returns the current leadership, for use outside the function that Lead runs. It returns
+// false if this node is not the leader or Lead has not completed its first barrier.
 func (n *Node) Leader() (Leader, bool) {
 	l := n.current.Load()
 	if l == nil || l.ctx.Err() != nil {
@@ -85,16 +82,16 @@ func (n *Node) Leader() (Leader, bool) {
 	}
 }
 
-// Lead runs f whenever this node leads, after a barrier: what was committed
-// before is applied. The context of f ends with the leadership, with the cause
-// ferryman.ErrNotLeader; f must return then, and does not run again before it
-// has. If f returns nil before, it is not run again in that leadership.
+// Lead runs f whenever this node becomes the leader, after all earlier commits have been applied.
+// When leadership is lost, the context of f is cancelled with the cause ferryman.ErrNotLeader, and
+// f must return; calls of f never overlap. If f returns nil earlier, it is not run again during
+// that leadership.
 //
-// Lead itself returns nil when ctx ends, the node's Err when the node ends, and
-// f's error if f fails while this node leads.
+// Lead returns nil when ctx is done, the node's Err when the node stops, and the error of f if f
+// fails while this node is the leader.
 func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) error {
 	if !n.leading.TryLock() {
-		return errors.New("lead: already leading by another function")
+		return errors.New("only one call of Lead may run at a time")
 	}
 	defer n.leading.Unlock()
 	for {
@@ -103,12 +100,12 @@ func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) 
 			return err
 		}
 		if err := n.lead(ctx, l, f); err != nil {
-			return fmt.Errorf("lead in term %d: %w", l.term, err)
+			return fmt.Errorf("as Raft leader in term %d: %w", l.term, err)
 		}
 	}
 }
 
-// awaitLeadership returns nil when ctx ends first.
+// awaitLeadership returns nil if ctx is done first.
 func (n *Node) awaitLeadership(ctx context.Context) (*leadership, error) {
 	for {
 		heard := n.turned.heard()
@@ -134,18 +131,18 @@ func (n *Node) lead(ctx context.Context, l *leadership, f func(context.Context, 
 	if !l.establish(ctx) {
 		return nil
 	}
-	n.log.Info("leading", "term", l.term)
+	n.log.Info("became the Raft leader", "term", l.term)
 	err := f(ctx, l)
 	if err != nil && ctx.Err() == nil {
 		return err
 	}
 	<-ctx.Done()
-	n.log.Info("leading no longer", "term", l.term, "cause", context.Cause(ctx))
+	n.log.Info("no longer the Raft leader", "term", l.term, "cause", context.Cause(ctx))
 	return nil
 }
 
-// establish takes the barrier without which a new leader may not yet know what
-// its predecessors committed. It tries until ctx ends.
+// establish commits a barrier, without which a new leader may not have applied its predecessors'
+// commits. It retries until ctx is done.
 func (l *leadership) establish(ctx context.Context) bool {
 	select {
 	case <-l.established: // by an earlier call of Lead
@@ -159,7 +156,7 @@ func (l *leadership) establish(ctx context.Context) bool {
 			close(l.established)
 			return true
 		}
-		l.node.log.Warn("the first barrier of a leadership failed", "error", err)
+		l.node.log.Warn("the new Raft leader could not commit its first entry; retrying", "error", err)
 		select {
 		case <-time.After(l.node.cfg.Heartbeat / 4):
 		case <-ctx.Done():
@@ -182,11 +179,9 @@ func (l *leadership) Propose(ctx context.Context, data []byte) (uint64, any, err
 	return index, a.result, nil
 }
 
-// spread has the others hear of a commit at once. They learn of it with the
-// next message, which raft sends for that purpose only after commitTimeout. But
-// a node waits for the intents of its steps, so that this would be most of a
-// switchover's write gap. An empty entry is a message with a reason of its own.
-// Nobody waits for it.
+// spread announces a commit to the followers immediately, by appending an empty entry without
+// waiting for it. Raft would otherwise announce it only after commitTimeout. Nodes wait for the
+// intent of each step, so that delay would dominate the write downtime of a switchover.
 func (l *leadership) spread() {
 	l.node.calls.start(func() {
 		_ = l.node.raft.Apply(encodeEntry(l.term, nil), enqueueTimeout).Error()
@@ -202,7 +197,7 @@ func (l *leadership) Barrier(ctx context.Context) (uint64, error) {
 	return index, nil
 }
 
-// commit gives raft an entry and waits until it is applied here.
+// commit submits an entry to raft and waits until it is applied locally.
 func (l *leadership) commit(ctx context.Context, entry []byte) (uint64, answer, error) {
 	type committed struct {
 		index uint64
@@ -220,8 +215,8 @@ func (l *leadership) commit(ctx context.Context, entry []byte) (uint64, answer, 
 	return got.index, got.answer, err
 }
 
-// await makes a call to raft that cannot be cut short, in a goroutine that the
-// node owns, and waits for it or for ctx.
+// await runs an uninterruptible raft call in a goroutine owned by the node, and waits for the call
+// or for ctx.
 func await[T any](ctx context.Context, l *leadership, call func() (T, error)) (T, error) {
 	type reply struct {
 		value T
@@ -251,8 +246,8 @@ func await[T any](ctx context.Context, l *leadership, call func() (T, error)) (T
 			over = ctx
 			break
 		}
-		// Raft answers what is under way when leadership ends, and its answer
-		// says more. Only a node that closes may owe it.
+		// When leadership ends, raft answers pending calls with a more specific error, unless the
+		// node is closing.
 		select {
 		case r := <-done:
 			return r.value, r.err

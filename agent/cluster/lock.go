@@ -13,24 +13,23 @@ import (
 
 const lockFile = "agent.lock"
 
-// Lock takes the data directory for this process until the lock is closed, or
-// the process ends, however it ends. ErrInUse names the process that has it.
+// Lock locks the data directory until the result is closed or the process exits. An [ErrInUse]
+// error includes the PID of the holder.
 func Lock(dir string) (io.Closer, error) {
 	path := filepath.Join(dir, lockFile)
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("lock the data directory %s: %w; it must be a directory that the agent's user can write", dir, err)
+		return nil, fmt.Errorf("lock the data directory %s: %w; the directory must be writable by the agent's user", dir, err)
 	}
 	if err := flock(f); err != nil {
 		holder := readPID(f)
 		f.Close()
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%w: %s (pid %s); stop that agent, or give this one a data directory of its own", ErrInUse, dir, holder)
+			return nil, fmt.Errorf("%w: %s (pid %s); stop that agent or use a different data directory", ErrInUse, dir, holder)
 		}
 		return nil, fmt.Errorf("lock the data directory %s: %w", dir, err)
 	}
-	// The pid is for people; the lock is the kernel's. Written over the last one it
-	// needs no room on a full disk.
+	// The PID is informational only. Overwriting the previous one works on a full disk.
 	pid := []byte(strconv.Itoa(os.Getpid()) + "\n")
 	if err := errors.Join(writeAt(f, pid), f.Truncate(int64(len(pid)))); err != nil {
 		f.Close()
@@ -39,8 +38,7 @@ func Lock(dir string) (io.Closer, error) {
 	return held{f}, nil
 }
 
-// held is a lock that is given back when it is closed, also where a process that
-// was just forked still has the file.
+// held unlocks explicitly on Close, because a newly forked child may still have the file open.
 type held struct{ *os.File }
 
 func (h held) Close() error {

@@ -14,14 +14,13 @@ import (
 	"ferryman"
 )
 
-// Machine is the replicated state. Its methods are called by one goroutine,
-// never at the same time, and must depend on nothing but what they are given.
+// Machine is the replicated state machine. Its methods are called from one goroutine and must be
+// deterministic.
 type Machine interface {
-	// Apply carries out the committed entry at index and returns what its
-	// proposer is told. It must not keep or change data, which nodes in one
-	// process share. If it returns an error with a method `Fatal() bool` that
-	// says true, this node cannot go on (it does not know the command, say):
-	// it applies nothing more, and Node.Done is closed.
+	// Apply applies the committed entry at index and returns the result for the proposer. It must
+	// not retain or modify data, which nodes in one process share. If the result is an error whose
+	// `Fatal() bool` method returns true, for example for an unknown command, the node stops
+	// applying entries and Node.Done is closed.
 	Apply(index uint64, data []byte) any
 	// Snapshot returns the whole state.
 	Snapshot() ([]byte, error)
@@ -29,19 +28,19 @@ type Machine interface {
 	Restore(data []byte) error
 }
 
-// configuration is a committed configuration and the index of its entry, which
-// is what a change compares and swaps against.
+// configuration is a committed configuration with its log index, which changes use for
+// compare-and-swap.
 type configuration struct {
 	Index   uint64   `json:"index"`
 	Servers []Server `json:"servers"`
 }
 
-// replica stands between raft and the Machine. It knows what was really
-// applied, because raft's own AppliedIndex is only what was handed over, and
-// the committed configuration with its index, because raft does not tell.
+// replica adapts a Machine to raft. It tracks the applied index, because raft's AppliedIndex counts
+// entries that were only dispatched, and the committed configuration with its index, which raft
+// does not expose.
 type replica struct {
 	machine Machine
-	halt    func(error) // called once, when the machine cannot go on
+	halt    func(error) // called once, on a fatal error
 	moved   bell        // rings when applied moves
 
 	mu      sync.Mutex
@@ -55,7 +54,7 @@ var (
 	_ raft.ConfigurationStore = (*replica)(nil)
 )
 
-// answer is what the proposer of an entry hears through raft.
+// answer is the response that raft returns to the proposer of an entry.
 type answer struct {
 	term   uint64
 	result any
@@ -70,7 +69,7 @@ func (r *replica) Apply(l *raft.Log) any {
 	term, data, err := decodeEntry(l.Data)
 	switch {
 	case err != nil:
-		err = fmt.Errorf("entry %d of term %d: %w", l.Index, l.Term, err)
+		err = fmt.Errorf("apply Raft log entry %d (term %d): %w", l.Index, l.Term, err)
 		r.stop(err)
 		return answer{err: err}
 	case len(data) == 0: // a barrier
@@ -78,11 +77,11 @@ func (r *replica) Apply(l *raft.Log) any {
 			out.err = ferryman.ErrNotLeader
 		}
 	case term != l.Term:
-		out.err = fmt.Errorf("%w: the entry is of term %d and came into the log in term %d", ferryman.ErrNotLeader, term, l.Term)
+		out.err = fmt.Errorf("%w: the entry was proposed in Raft term %d but appended in term %d", ferryman.ErrNotLeader, term, l.Term)
 	default:
 		out.result = r.machine.Apply(l.Index, data)
 		if fatal := fatalOf(out.result); fatal != nil {
-			fatal = fmt.Errorf("entry %d of term %d: %w", l.Index, l.Term, fatal)
+			fatal = fmt.Errorf("apply Raft log entry %d (term %d): %w", l.Index, l.Term, fatal)
 			r.stop(fatal)
 			return answer{err: fatal}
 		}
@@ -99,14 +98,15 @@ func (r *replica) StoreConfiguration(index uint64, c raft.Configuration) {
 	r.advance(index, &configuration{Index: index, Servers: serversOf(c)})
 }
 
-// Snapshot is the machine's, below a line of JSON with what the replica knows.
+// Snapshot returns a JSON header line with the replica's fields, followed by the machine's
+// snapshot.
 func (r *replica) Snapshot() (raft.FSMSnapshot, error) {
 	if err := r.stopped(); err != nil {
 		return nil, err
 	}
 	state, err := r.machine.Snapshot()
 	if err != nil {
-		return nil, fmt.Errorf("take a snapshot of the state: %w", err)
+		return nil, fmt.Errorf("take a snapshot of the cluster state: %w", err)
 	}
 	r.mu.Lock()
 	head, err := json.Marshal(snapshotHead{Applied: r.applied, Configuration: r.conf})
@@ -123,17 +123,17 @@ func (r *replica) Restore(from io.ReadCloser) error {
 	}
 	all, err := io.ReadAll(from)
 	if err != nil {
-		return fmt.Errorf("read a snapshot: %w", err)
+		return fmt.Errorf("read a Raft snapshot: %w", err)
 	}
 	line, state, found := bytes.Cut(all, []byte{'\n'})
 	var head snapshotHead
 	if err := json.Unmarshal(line, &head); !found || err != nil {
-		err = fmt.Errorf("read a snapshot of %d bytes: its first line is not ours: %w", len(all), err)
+		err = fmt.Errorf("read a Raft snapshot of %d bytes: invalid header: %w", len(all), err)
 		r.stop(err)
 		return err
 	}
 	if err := r.machine.Restore(state); err != nil {
-		err = fmt.Errorf("restore the state up to entry %d: %w", head.Applied, err)
+		err = fmt.Errorf("restore the cluster state from the Raft snapshot at index %d: %w", head.Applied, err)
 		r.stop(err)
 		return err
 	}
@@ -178,7 +178,7 @@ func (r *replica) stop(err error) {
 	r.halt(err)
 }
 
-// wait returns when the machine has applied index, or ctx or the node ended.
+// wait waits until the machine has applied index, ctx is done or the node stops.
 func (r *replica) wait(ctx, node context.Context, index uint64) error {
 	for {
 		heard := r.moved.heard()
@@ -190,7 +190,7 @@ func (r *replica) wait(ctx, node context.Context, index uint64) error {
 		case <-node.Done():
 			return context.Cause(node)
 		case <-ctx.Done():
-			return fmt.Errorf("wait for entry %d, applied is %d: %w", index, r.at(), context.Cause(ctx))
+			return fmt.Errorf("wait for Raft index %d to be applied (currently at %d): %w", index, r.at(), context.Cause(ctx))
 		}
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"ferryman/internal/atomicfile"
 )
 
 const (
@@ -13,16 +15,16 @@ const (
 	usedFile   = "bootstrap.used.json"
 )
 
-// Marker is the permission to found a cluster, once. `ferryman init` puts it
-// into the data directory; a node without one only ever joins, so that a first
-// host that was wiped or restarted does not make a second cluster.
+// Marker is a one-time permission to bootstrap a cluster, written to the data directory by
+// `ferryman init`. A node without it can only join, so a first host that was wiped or restarted
+// never creates a second cluster.
 type Marker struct {
-	// Cluster is the name of the cluster to found.
+	// Cluster is the name of the cluster to bootstrap.
 	Cluster string `json:"cluster"`
 }
 
-// WriteMarker allows the node with the data directory dir to found a cluster.
-// It is durable when it returns. A marker for another cluster is not replaced.
+// WriteMarker durably allows the node with data directory dir to bootstrap a cluster. It does not
+// replace a marker for another cluster.
 func WriteMarker(dir string, m Marker) error {
 	path := filepath.Join(dir, markerFile)
 	old, err := readMarker(path)
@@ -30,29 +32,28 @@ func WriteMarker(dir string, m Marker) error {
 	case err == nil && old == m:
 		return nil
 	case err == nil:
-		return fmt.Errorf("allow to found cluster %q: %s is there for cluster %q; remove it if that was a mistake", m.Cluster, path, old.Cluster)
+		return fmt.Errorf("cannot bootstrap cluster %q: the bootstrap marker %s already exists for cluster "+
+			"%q; remove the file if that was a mistake", m.Cluster, path, old.Cluster)
 	case !errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("allow to found cluster %q: %w", m.Cluster, err)
+		return fmt.Errorf("write the bootstrap marker for cluster %q: %w", m.Cluster, err)
 	}
 	b, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	if err := writeDurably(path, append(b, '\n')); err != nil {
-		return fmt.Errorf("allow to found cluster %q: %w", m.Cluster, err)
+	if err := atomicfile.Write(path, append(b, '\n'), 0o600); err != nil {
+		return fmt.Errorf("write the bootstrap marker for cluster %q: %w", m.Cluster, err)
 	}
 	return nil
 }
 
-// ConsumeMarker returns the marker at most once, true if it may be used now:
-// it is put aside durably before it is returned. Call it at every start;
-// hasState is Node.HasState. A node with state belongs to a cluster: a marker
-// that is still there is put aside and not returned.
+// ConsumeMarker returns the marker and true at most once, after durably recording it as used. Call
+// it at every start with the result of Node.HasState. If the node has state, a remaining marker is
+// recorded as used and the result is false.
 //
-// ErrMarkerUsed means that the marker was used before and yet there is no
-// state: the agent stopped between the two, or the state was lost. The node may
-// still join; it must not found a cluster by itself, because the one that it
-// founded may live on other nodes.
+// [ErrMarkerUsed] means that the marker was used but there is no state: the agent stopped in
+// between, or the state was lost. The node may join but must not bootstrap, because its cluster may
+// still exist on other nodes.
 func ConsumeMarker(dir string, hasState bool) (Marker, bool, error) {
 	path, used := filepath.Join(dir, markerFile), filepath.Join(dir, usedFile)
 	m, err := readMarker(path)
@@ -64,20 +65,17 @@ func ConsumeMarker(dir string, hasState bool) (Marker, bool, error) {
 		case errors.Is(err, os.ErrNotExist):
 			return Marker{}, false, nil
 		case err != nil:
-			return Marker{}, false, fmt.Errorf("look whether this node founded a cluster: %w", err)
+			return Marker{}, false, fmt.Errorf("check whether this node has bootstrapped a cluster: %w", err)
 		default:
-			return old, false, fmt.Errorf("%w: %s says that this node was to found cluster %q, but it has no raft state: the agent stopped just before, or the state was deleted; "+
-				"if any other node is in that cluster, let this one join it; if there is none and never was, run `ferryman init` again", ErrMarkerUsed, used, old.Cluster)
+			return old, false, fmt.Errorf("%w: according to %s this node was to bootstrap cluster %q, but it has no Raft state; either the agent stopped during bootstrap or the state was deleted; "+
+				"if the cluster has other nodes, let this node join them; if it never had any, run `ferryman init` again", ErrMarkerUsed, used, old.Cluster)
 		}
 	}
 	if err != nil {
-		return Marker{}, false, fmt.Errorf("read the permission to found a cluster: %w", err)
+		return Marker{}, false, fmt.Errorf("read the bootstrap marker: %w", err)
 	}
-	if err := os.Rename(path, used); err != nil {
-		return Marker{}, false, fmt.Errorf("use the permission to found a cluster: %w", err)
-	}
-	if err := syncDir(dir); err != nil {
-		return Marker{}, false, fmt.Errorf("use the permission to found a cluster: %w", err)
+	if err := atomicfile.Rename(path, used); err != nil {
+		return Marker{}, false, fmt.Errorf("record the bootstrap marker as used: %w", err)
 	}
 	return m, !hasState, nil
 }
@@ -89,24 +87,7 @@ func readMarker(path string) (Marker, error) {
 	}
 	var m Marker
 	if err := json.Unmarshal(b, &m); err != nil {
-		return Marker{}, fmt.Errorf("%s: %w; remove it and run `ferryman init` again if this node shall found the cluster", path, err)
+		return Marker{}, fmt.Errorf("%s: %w; to bootstrap the cluster on this node, remove the file and run `ferryman init` again", path, err)
 	}
 	return m, nil
-}
-
-// writeDurably writes a file beside its place, syncs it and moves it there.
-func writeDurably(path string, b []byte) error {
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name()) // fails once it has moved
-	_, err = f.Write(b)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
 }

@@ -9,8 +9,8 @@ import (
 	"ferryman"
 )
 
-// A change looks at the committed configuration and returns the call that
-// changes it, given the index to compare with; nil if nothing is to be done.
+// A change inspects the committed configuration and returns the raft call that modifies it, or nil
+// if there is nothing to do. The call takes the expected configuration index.
 type change func(now configuration) (func(prev uint64) raft.IndexFuture, error)
 
 func (l *leadership) Configuration() ([]Server, error) {
@@ -23,14 +23,14 @@ func (l *leadership) Configuration() ([]Server, error) {
 func (l *leadership) AddNonvoter(ctx context.Context, id, address string) (uint64, error) {
 	return l.change(ctx, "add "+id+" at "+address, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		if id == "" || address == "" {
-			return nil, fmt.Errorf("%w: a node needs an id and an address", ferryman.ErrInvalid)
+			return nil, fmt.Errorf("%w: a node needs an ID and an address", ferryman.ErrInvalid)
 		}
 		if other, ok := byAddress(now.Servers, address); ok && other.ID != id {
-			return nil, fmt.Errorf("%w: the address is that of %s; remove that node first", ferryman.ErrConflict, other.ID)
+			return nil, fmt.Errorf("%w: the address is in use by %s; remove that node first", ferryman.ErrConflict, other.ID)
 		}
 		if s, ok := byID(now.Servers, id); ok {
 			if s.Suffrage == Voter {
-				return nil, fmt.Errorf("%w: it is a voter already, at %s; adding it would not take its vote", ferryman.ErrConflict, s.Address)
+				return nil, fmt.Errorf("%w: the node is already a voter at %s and must be demoted first", ferryman.ErrConflict, s.Address)
 			}
 			if s.Address == address {
 				return nil, nil
@@ -43,10 +43,10 @@ func (l *leadership) AddNonvoter(ctx context.Context, id, address string) (uint6
 }
 
 func (l *leadership) AddVoter(ctx context.Context, id string) (uint64, error) {
-	return l.change(ctx, "give a vote to "+id, func(now configuration) (func(uint64) raft.IndexFuture, error) {
+	return l.change(ctx, "grant a Raft vote to "+id, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		s, ok := byID(now.Servers, id)
 		if !ok {
-			return nil, fmt.Errorf("%w: it is not in the configuration; add it without a vote first and let it catch up", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is not a Raft member; add it as a nonvoter first and let it catch up", ferryman.ErrConflict)
 		}
 		if s.Suffrage == Voter {
 			return nil, nil
@@ -60,11 +60,11 @@ func (l *leadership) AddVoter(ctx context.Context, id string) (uint64, error) {
 func (l *leadership) DemoteVoter(ctx context.Context, id string) (uint64, error) {
 	return l.change(ctx, "demote "+id, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		if id == l.node.cfg.ID {
-			return nil, fmt.Errorf("%w: it is the leader; transfer leadership first", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is the Raft leader; transfer leadership first", ferryman.ErrConflict)
 		}
 		s, ok := byID(now.Servers, id)
 		if !ok {
-			return nil, fmt.Errorf("%w: it is not in the configuration", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is not a Raft member", ferryman.ErrConflict)
 		}
 		if s.Suffrage != Voter {
 			return nil, nil
@@ -78,7 +78,7 @@ func (l *leadership) DemoteVoter(ctx context.Context, id string) (uint64, error)
 func (l *leadership) Remove(ctx context.Context, id string) (uint64, error) {
 	return l.change(ctx, "remove "+id, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		if id == l.node.cfg.ID {
-			return nil, fmt.Errorf("%w: it is the leader; transfer leadership first", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is the Raft leader; transfer leadership first", ferryman.ErrConflict)
 		}
 		if _, ok := byID(now.Servers, id); !ok {
 			return nil, nil
@@ -89,9 +89,9 @@ func (l *leadership) Remove(ctx context.Context, id string) (uint64, error) {
 	})
 }
 
-// change makes one change at a time, each on exactly the configuration that it
-// was judged by: raft refuses it if that is no longer the newest. What is so
-// already succeeds, with the index of the present configuration.
+// change serializes membership changes. Raft rejects a change if the configuration on which it was
+// decided is no longer the latest. A change that is already in effect succeeds with the index of
+// the current configuration.
 func (l *leadership) change(ctx context.Context, what string, decide change) (uint64, error) {
 	n := l.node
 	select {
@@ -105,8 +105,8 @@ func (l *leadership) change(ctx context.Context, what string, decide change) (ui
 	}
 	now := n.replica.committed()
 	if now.Index == 0 {
-		// Zero would turn raft's comparison off without a word.
-		return 0, fmt.Errorf("%s: %w: the committed configuration is not known here yet", what, ferryman.ErrConflict)
+		// Index zero would silently disable raft's comparison.
+		return 0, fmt.Errorf("%s: %w: this node has not applied the committed Raft membership yet", what, ferryman.ErrConflict)
 	}
 	call, err := decide(now)
 	if err != nil {
@@ -126,6 +126,6 @@ func (l *leadership) change(ctx context.Context, what string, decide change) (ui
 		return 0, fmt.Errorf("%s: %w", what, err)
 	}
 	l.spread()
-	n.log.Info("changed the configuration", "change", what, "index", index)
+	n.log.Info("changed the Raft membership", "change", what, "index", index)
 	return index, nil
 }

@@ -15,10 +15,9 @@ import (
 // memoryTimeout is how long a call in memory waits for its answer.
 const memoryTimeout = 500 * time.Millisecond
 
-// Network joins nodes in one process, for tests in virtual time: links can be
-// cut, each direction for itself, and lose messages. What is cut or lost looks
-// like a silent peer: the caller waits until its time is over. A node that was
-// closed refuses at once, as a host without the process does.
+// Network connects nodes within one process, for tests in virtual time. Links can be cut per
+// direction and can lose messages; in both cases the caller times out. A closed node refuses
+// connections immediately.
 type Network struct {
 	mu    sync.Mutex
 	rng   *rand.Rand
@@ -31,13 +30,13 @@ type Network struct {
 
 type link struct{ from, to string }
 
-// NewNetwork returns a network without faults that draws the messages to lose
-// from rng. It may be nil if none are to be lost.
+// NewNetwork returns a network without faults. rng selects the messages to lose, and may be nil if
+// Lose is not used.
 func NewNetwork(rng *rand.Rand) *Network {
 	return &Network{rng: rng, nodes: map[string]*MemoryTransport{}, cut: map[link]bool{}}
 }
 
-// Transport puts a node on the network, in the place of one that was there.
+// Transport attaches a node to the network, replacing any node at that address.
 func (n *Network) Transport(address string) *MemoryTransport {
 	t := &MemoryTransport{
 		network: n,
@@ -52,7 +51,7 @@ func (n *Network) Transport(address string) *MemoryTransport {
 	return t
 }
 
-// Cut stops what goes from one address to another, in this direction only.
+// Cut blocks messages from one address to another, in that direction only.
 func (n *Network) Cut(from, to string) { n.set(from, to, true) }
 
 // Heal undoes Cut.
@@ -89,16 +88,15 @@ func (n *Network) Lose(p float64) {
 	n.loss = p
 }
 
-// Faults says how many messages were lost by chance, and held by a cut.
+// Faults returns the number of messages lost at random and the number blocked by cuts.
 func (n *Network) Faults() (lost, cut int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.lost, n.held
 }
 
-// Pass reports whether one message from one address to another gets through
-// now. Other traffic of the same nodes asks it as well, once for the request
-// and once for the answer, so that a cut link is cut for everything.
+// Pass reports whether a message from one address to another is delivered. Non-Raft traffic calls
+// it too, for both request and response, so that a cut affects everything.
 func (n *Network) Pass(from, to string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -143,16 +141,16 @@ var _ Transport = (*MemoryTransport)(nil)
 
 var (
 	errRefused = errors.New("connection refused")
-	errSilent  = errors.New("no answer in time")
+	errSilent  = errors.New("request timed out")
 )
 
-// Consumer is where raft takes what came in.
+// Consumer returns the channel of incoming requests.
 func (t *MemoryTransport) Consumer() <-chan raft.RPC { return t.inbox }
 
 // LocalAddr is the node's address.
 func (t *MemoryTransport) LocalAddr() raft.ServerAddress { return raft.ServerAddress(t.address) }
 
-// Abort ends what is under way.
+// Abort cancels all current and future calls.
 func (t *MemoryTransport) Abort() { t.abortOnce.Do(func() { close(t.aborted) }) }
 
 // Close takes the node off the network.
@@ -165,38 +163,37 @@ func (t *MemoryTransport) Close() error {
 	return nil
 }
 
-// AppendEntriesPipeline is not offered: raft then sends entry by entry, and
-// every message passes the same faults.
+// AppendEntriesPipeline is not supported, so that every message is subject to the same faults.
 func (t *MemoryTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// AppendEntries carries raft's message.
+// AppendEntries implements raft.Transport.
 func (t *MemoryTransport) AppendEntries(_ raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	return send(t, to, req, nil, resp)
 }
 
-// RequestVote carries raft's message.
+// RequestVote implements raft.Transport.
 func (t *MemoryTransport) RequestVote(_ raft.ServerID, to raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	return send(t, to, req, nil, resp)
 }
 
-// RequestPreVote carries raft's message.
+// RequestPreVote implements raft.WithPreVote.
 func (t *MemoryTransport) RequestPreVote(_ raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	return send(t, to, req, nil, resp)
 }
 
-// TimeoutNow carries raft's message.
+// TimeoutNow implements raft.Transport.
 func (t *MemoryTransport) TimeoutNow(_ raft.ServerID, to raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
 	return send(t, to, req, nil, resp)
 }
 
-// InstallSnapshot carries raft's message.
+// InstallSnapshot implements raft.Transport.
 func (t *MemoryTransport) InstallSnapshot(_ raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	return send(t, to, req, data, resp)
 }
 
-// EncodePeer is the address.
+// EncodePeer encodes a peer as its address.
 func (t *MemoryTransport) EncodePeer(_ raft.ServerID, address raft.ServerAddress) []byte {
 	return []byte(address)
 }
@@ -204,7 +201,7 @@ func (t *MemoryTransport) EncodePeer(_ raft.ServerID, address raft.ServerAddress
 // DecodePeer undoes EncodePeer.
 func (t *MemoryTransport) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
 
-// send delivers one request and its answer, unless the network is in the way.
+// send delivers a request and its response, subject to the network's faults.
 func send[R any](t *MemoryTransport, to raft.ServerAddress, req any, data io.Reader, resp *R) error {
 	ctx, cancel := context.WithTimeoutCause(context.Background(), memoryTimeout, errSilent)
 	defer cancel()

@@ -14,8 +14,7 @@ import (
 	"ferryman/agent/telemetry"
 )
 
-// Stores is where a node keeps its log, its votes and its snapshots. Whoever
-// opened them closes them, after the node.
+// Stores holds a node's Raft log, votes and snapshots. The caller closes it after the node.
 type Stores struct {
 	Logs      raft.LogStore
 	Stable    raft.StableStore
@@ -23,8 +22,8 @@ type Stores struct {
 	close     func() error
 }
 
-// Close releases the files. In memory it does nothing: the stores can be given
-// to a new node, which is a restart.
+// Close closes the files. In-memory stores remain usable, so passing them to a new node simulates a
+// restart.
 func (s Stores) Close() error {
 	if s.close == nil {
 		return nil
@@ -38,30 +37,30 @@ func InMemory() Stores {
 	return Stores{Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore()}
 }
 
-// Deps is what a node is made of, beside its configuration.
+// Deps holds the dependencies of a node.
 type Deps struct {
 	Transport Transport // closed by the node
 	Stores    Stores    // not closed by the node
 	Logger    *slog.Logger
 }
 
-// Node is this agent's part of the group.
+// Node is this agent's member of the Raft group.
 type Node struct {
 	cfg     Config
 	log     *slog.Logger
 	deps    Deps
 	replica *replica
 	raft    *raft.Raft
-	opened  uint64 // the last entry of the log that it was opened with
+	opened  uint64 // the last log index at Open
 
-	// ctx ends when the node is closed, or halted; its cause says which.
+	// ctx is cancelled when the node is closed or halted; the cause shows which.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 
 	calls     inflight
 	leading   sync.Mutex                 // held by Lead
-	changing  chan struct{}              // held by the one change of the configuration
-	current   atomic.Pointer[leadership] // nil when another leads
+	changing  chan struct{}              // held during a membership change
+	current   atomic.Pointer[leadership] // nil unless this node is the leader
 	turned    bell                       // rings when leadership or the known leader changes
 	changes   chan struct{}
 	notify    chan bool
@@ -73,14 +72,14 @@ type Node struct {
 	closeErr  error
 }
 
-// Open starts the node with what its stores hold. A node without state waits
-// until a leader adds it, or until Bootstrap.
+// Open starts a node from its stores. A node without state waits for Bootstrap or for a leader to
+// add it.
 func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("cluster configuration: %w", err)
 	}
 	if got := string(deps.Transport.LocalAddr()); got != cfg.Address {
-		return nil, fmt.Errorf("cluster configuration: the node's address is %s and its transport's is %s", cfg.Address, got)
+		return nil, fmt.Errorf("cluster configuration: node address %s differs from transport address %s", cfg.Address, got)
 	}
 	if deps.Logger == nil {
 		deps.Logger = slog.New(slog.DiscardHandler)
@@ -101,7 +100,7 @@ func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 	rc := cfg.raft()
 	rc.Logger = telemetry.HCLog(deps.Logger, "raft")
 	rc.NotifyCh = n.notify
-	// The reader of NotifyCh is there before raft, which blocks on it.
+	// Start the reader of NotifyCh first, because raft blocks on that channel.
 	n.watching.Go(n.watch)
 	n.raft, err = start(rc, n.replica, deps)
 	if err != nil {
@@ -118,22 +117,21 @@ func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 	return n, nil
 }
 
-// start turns the panics of raft.NewRaft about a log with holes into errors.
+// start turns the panic of raft.NewRaft on a log with gaps into an error.
 func start(rc *raft.Config, fsm raft.FSM, deps Deps) (r *raft.Raft, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			r, err = nil, fmt.Errorf("%w: start raft: %v; %s", ErrCorrupt, p, rejoin)
+			r, err = nil, fmt.Errorf("%w: start Raft: %v; %s", ErrCorrupt, p, rejoin)
 		}
 	}()
 	r, err = raft.NewRaft(rc, fsm, deps.Stores.Logs, deps.Stores.Stable, deps.Stores.Snapshots, deps.Transport)
 	if err != nil {
-		return nil, fmt.Errorf("start raft: %w; if the store is corrupt: %s", err, rejoin)
+		return nil, fmt.Errorf("start Raft: %w; if the store is corrupt: %s", err, rejoin)
 	}
 	return r, nil
 }
 
-// worthWaking lets those observations pass that the leader's loop wants to look
-// around for. None of them is proof of anything.
+// worthWaking selects the observations that wake the leader's loop. They are only hints.
 func worthWaking(o *raft.Observation) bool {
 	switch o.Data.(type) {
 	case raft.LeaderObservation, raft.PeerObservation, raft.RaftState,
@@ -143,7 +141,7 @@ func worthWaking(o *raft.Observation) bool {
 	return false
 }
 
-// watch is the one reader of what raft tells, for as long as raft runs.
+// watch consumes raft's notifications for as long as raft runs.
 func (n *Node) watch() {
 	for {
 		select {
@@ -161,61 +159,59 @@ func (n *Node) watch() {
 	}
 }
 
-// Changes wakes its one reader after something may have changed: the leader,
-// the peers, a heartbeat that failed or came again. Wake-ups are dropped and
-// doubled, and a peer that restarts fast causes none: look at the world
-// whenever woken, and from time to time without.
+// Changes wakes its single reader when the leader, the peers or their reachability may have
+// changed. Wake-ups can be dropped or duplicated, and a peer that restarts quickly causes none, so
+// the reader must also poll.
 func (n *Node) Changes() <-chan struct{} { return n.changes }
 
-// Done is closed when the node was closed or cannot go on; Err says why.
+// Done is closed when the node is closed or halts. Err returns the reason.
 func (n *Node) Done() <-chan struct{} { return n.ctx.Done() }
 
-// Err is nil while the node runs, ErrClosed after Close, and otherwise why the
-// machine could not carry out an entry.
+// Err returns nil while the node runs, ErrClosed after Close, and otherwise the state machine's
+// fatal error.
 func (n *Node) Err() error { return context.Cause(n.ctx) }
 
 func (n *Node) halt(err error) {
-	n.log.Error("the replicated state cannot go on; this node stops", "error", err)
-	n.cancel(fmt.Errorf("node %s cannot go on: %w", n.cfg.ID, err))
+	n.log.Error("cannot apply the Raft log; stopping this node", "error", err)
+	n.cancel(fmt.Errorf("node %s cannot apply the Raft log: %w", n.cfg.ID, err))
 }
 
 // HasState reports whether the node was ever part of a cluster: it has a log, a
 // term or a snapshot.
 func (n *Node) HasState() (bool, error) { return n.deps.Stores.HasState() }
 
-// HasState is that of a node with these stores.
+// HasState reports whether the stores contain a log, a term or a snapshot.
 func (s Stores) HasState() (bool, error) {
 	has, err := raft.HasExistingState(s.Logs, s.Stable, s.Snapshots)
 	if err != nil {
-		return false, fmt.Errorf("look for raft's state: %w", err)
+		return false, fmt.Errorf("check for existing Raft state: %w", err)
 	}
 	return has, nil
 }
 
-// Bootstrap founds a cluster of the given members, this node among them, all of
-// them voters. It belongs once in the life of a cluster, on one node, and only
-// after ConsumeMarker allowed it. ErrHasState is harmless: nothing changed.
+// Bootstrap creates a cluster in which all members, including this node, are voters. Call it once
+// per cluster, on one node, and only if ConsumeMarker allows it. After [ErrHasState] nothing has
+// changed.
 func (n *Node) Bootstrap(members ...Server) error {
 	var conf raft.Configuration
 	for _, m := range members {
 		conf.Servers = append(conf.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
 	}
 	if _, ok := byID(members, n.cfg.ID); !ok {
-		return fmt.Errorf("found a cluster: this node, %s, is not among its members", n.cfg.ID)
+		return fmt.Errorf("bootstrap the cluster: this node (%s) is not in the member list", n.cfg.ID)
 	}
 	err := n.raft.BootstrapCluster(conf).Error()
 	if errors.Is(err, raft.ErrCantBootstrap) {
 		return ErrHasState
 	}
 	if err != nil {
-		return fmt.Errorf("found a cluster: %w", err)
+		return fmt.Errorf("bootstrap the cluster: %w", err)
 	}
 	return nil
 }
 
-// Status is what a node knows of itself. That Applied equals LastIndex proves
-// nothing (a wiped node has zero and zero): compare with a barrier of the
-// leader's.
+// Status is a node's local Raft status. Applied equal to LastIndex does not prove that the node has
+// caught up, since both are zero on a wiped node: compare with a barrier from the leader.
 type Status struct {
 	ID, Address string
 	// State is raft's: Follower, Candidate, Leader or Shutdown.
@@ -223,21 +219,19 @@ type Status struct {
 	Term  uint64
 	// LeaderID and LeaderAddress are empty while no leader is known.
 	LeaderID, LeaderAddress string
-	// Applied is the last entry that the machine has carried out.
+	// Applied is the index of the last entry that the machine has applied.
 	Applied uint64
-	// LastIndex is the last entry in the log, committed or not. Under a leader
-	// that has much to append Applied may never reach it: that an entry is
-	// committed is told with the next one.
+	// LastIndex is the last index in the log, committed or not. Under a busy leader Applied may
+	// never reach it, because each commit is announced with the next entry.
 	LastIndex uint64
-	// Opened is what LastIndex was when the node was opened, or less if a leader
-	// had others in the place of the last ones.
+	// Opened is LastIndex at the time of Open, or less if a leader has truncated the log since.
 	Opened uint64
-	// LastContact is when a leader was last heard; now, on the leader; zero if
-	// never.
+	// LastContact is when a leader was last heard from. It is the current time on the leader, and
+	// zero if there was never any contact.
 	LastContact time.Time
 }
 
-// Status returns what this node knows now.
+// Status returns the node's current status.
 func (n *Node) Status() Status {
 	address, id := n.raft.LeaderWithID()
 	s := Status{
@@ -258,25 +252,23 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// Stats are raft's own figures, as text, for a person who knows raft.
+// Stats returns raft's internal statistics, for debugging.
 func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 
-// Configuration returns the newest configuration that this node has in its log,
-// committed or not, as raft itself uses it; empty before the node was added.
+// Configuration returns the latest configuration in this node's log, committed or not. It is empty
+// until the node has been added.
 func (n *Node) Configuration() []Server {
 	return serversOf(n.raft.GetConfiguration().Configuration())
 }
 
-// WaitApplied returns once this node's machine has applied index, which must be
-// that of a proposal, a barrier or a change of the configuration: raft's own
-// entries are not seen by the machine.
+// WaitApplied waits until the local machine has applied index. The index must belong to a proposal,
+// barrier or membership change, because the machine does not see raft's internal entries.
 func (n *Node) WaitApplied(ctx context.Context, index uint64) error {
 	return n.replica.wait(ctx, n.ctx, index)
 }
 
-// Close stops the node and waits for its goroutines. Leadership ends with it;
-// end Lead and transfer leadership before, if others shall not wait for an
-// election. What is under way gets a moment to finish.
+// Close stops the node and waits for its goroutines, giving calls in progress a moment to finish.
+// To spare the other nodes an election, stop Lead and transfer leadership first.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() {
 		n.cancel(ErrClosed)

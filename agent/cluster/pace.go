@@ -7,16 +7,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Follow has raft's timings follow the primary's lease while it runs; zero is
-// none. Raft cannot change its leader's own lease while it runs, and does not
-// take a heartbeat that is shorter: what is left for the next start of the
-// agent, Slow says.
+// Follow adapts the Raft timings to the primary's lease, where zero means no lease. Raft cannot
+// change its leader lease at run time or use a shorter heartbeat than that lease. Slow reports when
+// the agent must be restarted for this reason.
 func (n *Node) Follow(ttl time.Duration) error {
 	want := n.cfg.Pace(ttl)
 	heartbeat := max(want.Heartbeat, n.cfg.Lease)
 	slow := ""
 	if heartbeat > want.Heartbeat {
-		slow = fmt.Sprintf("elections take longer than the primary's lease of %s wants (a heartbeat of %s instead of %s), until this agent is restarted: raise agent.restartGeneration in the desired state",
+		slow = fmt.Sprintf("Raft elections are too slow for the primary's lease of %s (heartbeat timeout %s "+
+			"instead of %s) until this agent is restarted; increase agent.restartGeneration in the desired state",
 			ttl, heartbeat, want.Heartbeat)
 	}
 	n.slow.Store(&slow)
@@ -28,13 +28,13 @@ func (n *Node) Follow(ttl time.Duration) error {
 		ElectionTimeout:   max(want.Election, heartbeat),
 	})
 	if err != nil {
-		return fmt.Errorf("raft's timings for a lease of %s: %w", ttl, err)
+		return fmt.Errorf("adjust Raft timeouts to a primary lease of %s: %w", ttl, err)
 	}
 	return nil
 }
 
-// Slow says why raft's timings are longer than the lease wants; empty when they
-// are not.
+// Slow returns a warning if the Raft timings are too slow for the primary's lease, and otherwise
+// "".
 func (n *Node) Slow() string {
 	if s := n.slow.Load(); s != nil {
 		return *s

@@ -11,31 +11,33 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"ferryman/internal/atomicfile"
 )
 
-// termStep is by how much at least a recovery raises the term: more elections than
-// survivors with the old configuration can hold. Twice as much bounds the chance in it,
-// so that two recoveries of one cluster do not give one term to two leaders.
+// termStep is the minimum by which a recovery raises the term: more elections than survivors with
+// the old configuration can hold. A random amount up to termStep is added, so that two recoveries
+// of one cluster do not give two leaders the same term.
 const termStep = 1 << 20
 
 // keyTerm is where raft keeps its term in the stable store.
 var keyTerm = []byte("CurrentTerm")
 
-// Past is all that the stores of one node hold, committed or not: who had a majority is
-// not known without the others.
+// Past is the content of one node's stores, including uncommitted entries: without the other nodes
+// it is unknown which entries reached a majority.
 type Past struct {
 	// Index and Term are those of the newest entry.
 	Index, Term uint64
-	// Servers are the newest configuration.
+	// Servers is the latest configuration.
 	Servers []Server
 
 	replica *replica
 }
 
-// Replay has the machine carry out all that the stores hold. It changes nothing there.
+// Replay applies the whole content of the stores to the machine. It does not modify the stores.
 func Replay(stores Stores, machine Machine) (Past, error) {
 	p := Past{replica: &replica{machine: machine, halt: func(error) {}}}
-	fail := func(err error) (Past, error) { return p, fmt.Errorf("read raft's state: %w", err) }
+	fail := func(err error) (Past, error) { return p, fmt.Errorf("read the Raft state: %w", err) }
 	snapshots, err := stores.Snapshots.List()
 	if err != nil {
 		return fail(err)
@@ -74,17 +76,18 @@ func Replay(stores Stores, machine Machine) (Past, error) {
 	return p, nil
 }
 
-// Recover makes a group of this node alone out of what Replay read, or of a past that the
-// machine was given otherwise, if the stores are empty. The machine is asked for its
-// snapshot, which is what the group goes on from.
+// Recover turns the stores into a single-node group whose state is a snapshot of past, which comes
+// from Replay or, for empty stores, from PastOf.
 //
-// It does what raft.RecoverCluster does, and raises the term: what survivors with the old
-// configuration send is refused as old, and no entry of theirs is taken for one of this
-// group. Whoever is cut short repeats it.
+// It works like raft.RecoverCluster but also raises the term, so that messages from survivors with
+// the old configuration are rejected as stale and their entries are never confused with the new
+// group's. An interrupted call can be repeated.
 func Recover(cfg Config, stores Stores, past Past) (term uint64, err error) {
-	fail := func(err error) (uint64, error) { return 0, fmt.Errorf("make a group of this node alone: %w", err) }
+	fail := func(err error) (uint64, error) {
+		return 0, fmt.Errorf("convert this node to a single-node Raft cluster: %w", err)
+	}
 	term, err = stores.Stable.GetUint64(keyTerm)
-	if err != nil && err.Error() != "not found" { // raft tells it by this text, too
+	if err != nil && err.Error() != "not found" { // raft also matches this text
 		return fail(err)
 	}
 	term = max(term, past.Term) + termStep + rand.Uint64N(termStep)
@@ -120,19 +123,19 @@ func Recover(cfg Config, stores Stores, past Past) (term uint64, err error) {
 	return term, nil
 }
 
-// PastOf is what a machine that was given its state holds, up to an entry.
+// PastOf returns the Past of a machine whose state was restored up to the given entry.
 func PastOf(machine Machine, index, term uint64) Past {
 	return Past{Index: index, Term: term, replica: &replica{machine: machine, halt: func(error) {}}}
 }
 
-// HasStores tells whether there is anything for OnDisk to open in a data directory.
+// HasStores reports whether a data directory contains Raft stores.
 func HasStores(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, storeDir, storeFile))
 	return err == nil || anySnapshot(filepath.Join(dir, storeDir)) != ""
 }
 
-// SetAside copies the stores of a data directory beside themselves, and says where. Who
-// does that holds the directory's lock, so that nothing changes meanwhile.
+// SetAside makes a backup copy of the stores in a data directory and returns its path. The caller
+// must hold the directory's lock.
 func SetAside(dir string, at time.Time) (string, error) {
 	from := filepath.Join(dir, storeDir)
 	to := fmt.Sprintf("%s.before-%s", from, at.UTC().Format("20060102T150405Z"))
@@ -155,9 +158,9 @@ func SetAside(dir string, at time.Time) (string, error) {
 	if err := syscall.Statfs(dir, &room); err != nil {
 		return fail(err)
 	}
-	// What comes after the copy takes at most as much again.
+	// The recovery that follows needs at most the same space again.
 	if free := room.Bavail * uint64(room.Bsize); free < 2*size {
-		return fail(fmt.Errorf("it takes %d MB, and %d MB are free; make room first", 2*size>>20+1, free>>20))
+		return fail(fmt.Errorf("%d MB of disk space is required but only %d MB is free", 2*size>>20+1, free>>20))
 	}
 	if err := os.Mkdir(to, 0o700); err != nil {
 		return fail(err)
@@ -173,10 +176,10 @@ func SetAside(dir string, at time.Time) (string, error) {
 		if e.IsDir() {
 			mode = 0o700
 		}
-		return errors.Join(os.Chmod(path, mode), syncDir(path)) // a file is synced alike
+		return errors.Join(os.Chmod(path, mode), atomicfile.SyncDir(path)) // also works on files
 	})
 	if err == nil {
-		err = syncDir(dir)
+		err = atomicfile.SyncDir(dir)
 	}
 	if err != nil {
 		return fail(err)

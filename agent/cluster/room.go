@@ -11,27 +11,26 @@ import (
 )
 
 const (
-	// room is how much of its file the store sets free whenever less than half of
-	// it is, for entries of a time when the disk has no room left. To move the
-	// primary away from such a disk takes a dozen small ones.
+	// room is the space that the store reserves inside its file for use when the disk is full. It
+	// is replenished when less than half remains. Moving the primary off a full disk takes about a
+	// dozen small entries.
 	room = 1 << 20
-	// roomAgain is how soon a disk that had no room for that is asked again.
+	// roomAgain is the delay before a failed reservation is retried.
 	roomAgain = time.Minute
 )
 
-// roomKey is where the room is written, to be given up at once. Agents that do not
-// know it do not look there.
+// roomKey is the key that is written and immediately shrunk to reserve space. Older agents ignore
+// it.
 var roomKey = []byte("ferryman-room")
 
-// roomy is a store that can be written for a while after its disk is full, also
-// when others on it take whatever is given up: free pages stay in the file, and
-// the store takes them first.
+// roomy is a store that stays writable for a while on a full disk. Its free pages remain in the
+// file, where other processes cannot take them, and bbolt uses them first.
 type roomy struct {
 	*raftboltdb.BoltStore
 	log *slog.Logger
 
 	mu    sync.Mutex
-	again time.Time // not before
+	again time.Time // earliest time for the next attempt
 }
 
 func (s *roomy) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
@@ -44,22 +43,22 @@ func (s *roomy) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// keep makes more room when there is too little. What is written is in nobody's
-// way: it is a value that no free pages hold, so that the file grows by it.
+// keep replenishes the reserve by writing a value too large for the free pages, which grows the
+// file.
 func (s *roomy) keep() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Stats().FreeAlloc >= room/2 || time.Now().Before(s.again) {
 		return
 	}
-	// Not zeros: a copy of the file may leave those out.
+	// Avoid zeros, which a sparse copy of the file could omit.
 	err := s.Set(roomKey, bytes.Repeat([]byte("room"), room/4))
 	if err == nil {
 		err = s.Set(roomKey, []byte{0})
 	}
 	if err != nil {
 		s.again = time.Now().Add(roomAgain)
-		s.log.Warn("the raft store cannot keep room for a full disk; make room in the data directory's file system",
+		s.log.Warn("could not reserve disk space for the Raft store; free up space on the data directory's file system",
 			"free", s.Stats().FreeAlloc, "want", room, "error", err)
 	}
 }

@@ -6,17 +6,15 @@ import (
 	pb "github.com/Jille/raft-grpc-transport/proto"
 )
 
-// SenderOf reads who says to have sent a message of the transport: raft
-// believes it. The id must be that of the certificate, and the address that of
-// the node with this id.
+// SenderOf returns the sender that a transport message claims, which raft trusts. The caller must
+// check that the ID matches the certificate and that the address belongs to that node.
 //
-// It is false for what is no request of the transport, and for requests that
-// name no sender, name two, or would make the transport panic: refuse those.
-// One exception: in an InstallSnapshot stream only the first message names its
-// sender, and must; the rest are data.
+// It returns false for a message that is not a transport request, names no sender or two, or would
+// make the transport panic. Reject those, with one exception: in an InstallSnapshot stream only the
+// first message names the sender, and the rest are data.
 func SenderOf(msg any) (id, address string, ok bool) {
 	var header *pb.RPCHeader
-	var legacy []byte // an older field, which raft believes when the header has no address
+	var legacy []byte // an older field that raft uses if the header has no address
 	switch m := msg.(type) {
 	case *pb.AppendEntriesRequest:
 		header, legacy = m.GetRpcHeader(), m.GetLeader()

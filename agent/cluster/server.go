@@ -8,13 +8,13 @@ import (
 type Suffrage string
 
 const (
-	// Voter elects, can be elected, and counts for every majority.
+	// Voter takes part in elections and counts toward the quorum.
 	Voter Suffrage = "voter"
-	// Nonvoter receives everything and decides nothing.
+	// Nonvoter replicates the log but has no vote.
 	Nonvoter Suffrage = "nonvoter"
 )
 
-// Server is one node of the group as raft's configuration holds it.
+// Server is a member of the Raft configuration.
 type Server struct {
 	ID       string
 	Address  string

@@ -13,7 +13,7 @@ import (
 
 func (l *leadership) Transfer(ctx context.Context, id string) error {
 	if err := l.transfer(ctx, id); err != nil {
-		return fmt.Errorf("transfer leadership to %s: %w", id, err)
+		return fmt.Errorf("transfer Raft leadership to %s: %w", id, err)
 	}
 	return nil
 }
@@ -28,17 +28,17 @@ func (l *leadership) transfer(ctx context.Context, id string) error {
 	}
 	s, ok := byID(n.replica.committed().Servers, id)
 	if !ok {
-		return fmt.Errorf("%w: it is not in the configuration", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the node is not a Raft member", ferryman.ErrConflict)
 	}
 	if s.Suffrage != Voter {
-		// Raft would give up leadership for it and say nil.
-		return fmt.Errorf("%w: it has no vote", ferryman.ErrConflict)
+		// Raft would step down anyway and report success.
+		return fmt.Errorf("%w: the node is not a voter", ferryman.ErrConflict)
 	}
 
-	// The end of leadership is what a transfer is for, so it does not end this
-	// wait, also if ctx is the leadership's own. Its other ends do.
+	// Losing leadership is the goal, so it must not abort this wait, even if ctx is the
+	// leadership's context. Any other cancellation does.
 	wait, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), 5*n.cfg.Election,
-		fmt.Errorf("after %v it does not lead", 5*n.cfg.Election))
+		fmt.Errorf("the node did not become the Raft leader within %v", 5*n.cfg.Election))
 	defer cancel()
 	wait, give := context.WithCancelCause(wait)
 	defer give(nil)
@@ -55,20 +55,20 @@ func (l *leadership) transfer(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	// Raft's nil means only that this node leads no longer.
+	// Raft's success means only that this node is no longer the leader.
 	return n.awaitLeader(wait, id, l.term)
 }
 
-// awaitLeader returns nil when id is seen to lead in a term after the given
-// one, and an error when another node is.
+// awaitLeader returns nil when id is seen as the leader in a later term than after, and an error if
+// another node is.
 func (n *Node) awaitLeader(ctx context.Context, id string, after uint64) error {
-	// Raft does not tell every change of the leader that it knows.
+	// Raft does not announce every change of the known leader.
 	tick := time.NewTicker(n.cfg.Heartbeat / 4)
 	defer tick.Stop()
 	for {
 		heard := n.turned.heard()
-		// Raft forgets the old leader before it takes a new term, so in this
-		// order the leader is not the old one.
+		// Raft clears the old leader before it enters a new term, so reading in this order never
+		// returns the old leader.
 		if n.raft.CurrentTerm() > after {
 			_, leader := n.raft.LeaderWithID()
 			switch string(leader) {
@@ -76,7 +76,7 @@ func (n *Node) awaitLeader(ctx context.Context, id string, after uint64) error {
 				return nil
 			case "":
 			default:
-				return fmt.Errorf("%s leads instead", leader)
+				return fmt.Errorf("%s became the Raft leader instead", leader)
 			}
 		}
 		select {

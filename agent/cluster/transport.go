@@ -2,23 +2,21 @@ package cluster
 
 import "github.com/hashicorp/raft"
 
-// Transport carries raft's messages. Pre-votes are required, so that a node
-// that comes back from isolation does not depose a healthy leader; a transport
-// that hides them turns them off without a word.
+// Transport sends Raft messages. Pre-votes are required so that a node returning from a partition
+// does not depose a healthy leader. Raft silently disables them if the transport lacks them.
 type Transport interface {
 	raft.Transport
 	raft.WithPreVote
 	raft.WithClose
-	// Abort ends the calls that are under way, and every later one at once.
-	// Without it a node that closes would wait for peers that do not answer.
+	// Abort cancels all current and future calls. Without it, closing a node would wait for
+	// unresponsive peers.
 	Abort()
 }
 
-// noFastPath ignores raft's short cut for heartbeats. The short cut changes
-// term and state from the transport's goroutine while the main loop runs: an
-// old leader that hears of its successor and takes a proposal in the same
-// moment would append it under its successor's term, and two nodes would hold
-// different entries of one index and term. So heartbeats queue like the rest.
+// noFastPath disables raft's heartbeat fast path, which changes the term and state from the
+// transport's goroutine while the main loop runs. An old leader that hears from its successor while
+// accepting a proposal would append it under the successor's term, and two nodes would then hold
+// different entries with the same index and term.
 type noFastPath struct{}
 
 func (noFastPath) SetHeartbeatHandler(func(raft.RPC)) {}

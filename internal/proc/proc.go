@@ -22,7 +22,8 @@ var (
 	// ErrGone means that the process does not exist.
 	ErrGone = errors.New("no such process")
 	// ErrHidden means that the process exists, but the information is not available to the caller:
-	// the process has another user or group, or /proc is mounted with hidepid.
+	// the process has another user or group, or /proc is mounted with hidepid. If the kernel denied
+	// access, rather than hiding the process altogether, the error also matches [fs.ErrPermission].
 	ErrHidden = errors.New("not permitted to inspect the process in /proc")
 )
 
@@ -39,7 +40,7 @@ func read[T any](pid int, get func(procfs.Proc) (T, error)) (T, error) {
 		case err == nil:
 			return v, nil
 		case errors.Is(err, fs.ErrPermission):
-			err = ErrHidden
+			err = fmt.Errorf("%w: %w", ErrHidden, err)
 		case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ESRCH):
 		case !Exists(pid):
 			err = ErrGone

@@ -1,5 +1,5 @@
-// Package fake is a service manager in memory, for tests in virtual time: its programs are values,
-// not processes.
+// Package fake is an in-memory service manager for tests in virtual time. Its programs are Go
+// values, not processes.
 package fake
 
 import (
@@ -14,15 +14,14 @@ import (
 
 // Program is what a unit runs.
 type Program interface {
-	// Start is told the unit's command. An error ends the program at once, as if it had exited with
-	// a code. Later it ends by itself by calling exit, not from within Start.
+	// Start receives the unit's command. An error counts as an immediate failure. The program may
+	// call exit later, but not from within Start.
 	Start(exec []string, exit func(code int)) error
-	// Stop ends it; after its return it does nothing more.
+	// Stop stops the program and waits for it.
 	Stop()
 }
 
-// kill ends a program as a crash does: one that has a method Kill loses what only a clean stop
-// keeps.
+// kill simulates a crash. A program with a Kill method loses what only a clean stop would keep.
 func (n *unit) kill() {
 	if p, ok := n.program.(interface{ Kill() }); ok {
 		p.Kill()
@@ -33,7 +32,7 @@ func (n *unit) kill() {
 
 func (n *unit) stop() { n.program.Stop() }
 
-// Units are a host's service manager; they outlive its agent. They are systemd.Units.
+// Units implements [systemd.Units] for one simulated host. It outlives the host's agent.
 type Units struct {
 	// StopTakes is how long a graceful stop lasts; read at each Stop.
 	StopTakes time.Duration
@@ -52,7 +51,7 @@ type unit struct {
 
 var _ systemd.Units = (*Units)(nil)
 
-// New returns a manager that knows no unit.
+// New returns a manager without units.
 func New() *Units {
 	return &Units{changed: make(chan struct{}, 1), units: map[string]*unit{}}
 }
@@ -64,8 +63,7 @@ func (u *Units) Install(name string, p Program) {
 	u.units[name] = &unit{program: p, status: systemd.UnitStatus{State: systemd.StateStopped, ExitCode: -1}}
 }
 
-// Mask keeps the unit from being started, as a person does, until it is installed again. What runs
-// of it runs on.
+// Mask prevents the unit from starting until it is installed again. A running program continues.
 func (u *Units) Mask(name string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -73,7 +71,7 @@ func (u *Units) Mask(name string) {
 	u.wake()
 }
 
-// Starts is how often the unit was started.
+// Starts returns the number of times that the unit was started.
 func (u *Units) Starts(name string) int {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -83,7 +81,7 @@ func (u *Units) Starts(name string) int {
 	return 0
 }
 
-// Exit ends the unit's program from outside, as a crash does.
+// Exit simulates a crash of the unit's program.
 func (u *Units) Exit(name string, code int) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -93,7 +91,7 @@ func (u *Units) Exit(name string, code int) {
 	}
 }
 
-// Crash ends every program, as the host's end does.
+// Crash simulates a crash of the host.
 func (u *Units) Crash() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -105,10 +103,10 @@ func (u *Units) Crash() {
 	}
 }
 
-// Changed is described at systemd.Units.
+// Changed implements [systemd.Units].
 func (u *Units) Changed() <-chan struct{} { return u.changed }
 
-// Start is described at systemd.Units.
+// Start implements [systemd.Units].
 func (u *Units) Start(ctx context.Context, want systemd.Unit) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -139,13 +137,13 @@ func (u *Units) Start(ctx context.Context, want systemd.Unit) error {
 	}
 	if err := n.program.Start(want.Exec, exit); err != nil {
 		u.ended(n, systemd.StateFailed, "exit-code", 1)
-		return nil // that it ended is for Status to see, as with Type=exec
+		return nil // as with Type=exec, only Status shows the failure
 	}
 	u.wake()
 	return nil
 }
 
-// Stop is described at systemd.Units.
+// Stop implements [systemd.Units].
 func (u *Units) Stop(ctx context.Context, name string) error {
 	if u.StopTakes > 0 && u.active(name) {
 		t := time.NewTimer(u.StopTakes)
@@ -159,7 +157,7 @@ func (u *Units) Stop(ctx context.Context, name string) error {
 	return u.end(ctx, name, (*unit).stop, "success", 0)
 }
 
-// Kill is described at systemd.Units.
+// Kill implements [systemd.Units].
 func (u *Units) Kill(ctx context.Context, name string) error {
 	return u.end(ctx, name, (*unit).kill, "signal", 128+int(syscall.SIGKILL))
 }
@@ -179,7 +177,7 @@ func (u *Units) end(ctx context.Context, name string, how func(*unit), result st
 	return nil
 }
 
-// Restart is described at systemd.Units.
+// Restart implements [systemd.Units].
 func (u *Units) Restart(ctx context.Context, want systemd.Unit) error {
 	if err := u.Stop(ctx, want.Name); err != nil {
 		return err
@@ -187,7 +185,7 @@ func (u *Units) Restart(ctx context.Context, want systemd.Unit) error {
 	return u.Start(ctx, want)
 }
 
-// Status is described at systemd.Units.
+// Status implements [systemd.Units].
 func (u *Units) Status(_ context.Context, name string) (systemd.UnitStatus, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -198,8 +196,7 @@ func (u *Units) Status(_ context.Context, name string) (systemd.UnitStatus, erro
 	return n.status, nil
 }
 
-// Target is described at systemd.Units. It names nothing that exists: who wants to kill a fake's
-// program calls Kill.
+// Target implements [systemd.Units]. The target does not exist; use Kill to kill a fake program.
 func (u *Units) Target(_ context.Context, name string) (systemd.Target, error) {
 	return systemd.Target{Record: "/nonexistent/" + name + ".json"}, nil
 }
@@ -211,7 +208,7 @@ func (u *Units) active(name string) bool {
 	return n != nil && n.status.Active
 }
 
-// ended notes the end of a unit. u.mu is held.
+// ended records the exit of a unit. u.mu must be held.
 func (u *Units) ended(n *unit, state systemd.State, result string, code int) {
 	n.status.State, n.status.Active, n.status.PID = state, false, 0
 	n.status.Since, n.status.Result, n.status.ExitCode = time.Now(), result, code

@@ -291,7 +291,7 @@ func (p *packaged) noUnit(t *testing.T, e *harness.Recorder) {
 		})
 		p.restarts++
 		p.publish(t, p.version)
-		return p.blocked(t, map[string]string{misspelt: "systemd finds no unit file of that name", masked: "systemctl unmask redis-server"})
+		return p.blocked(t, map[string]string{misspelt: "systemd has no unit file with this name", masked: "systemctl unmask redis-server"})
 	})
 }
 
