@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// getArtefact serves one regular file below the directory, in ranges where
-// asked. Nothing is listed, and no link leads out.
+// getArtefact serves a regular file from the directory and supports range requests. It lists no
+// directories and follows no links out of the directory.
 func (s *Server) getArtefact(w http.ResponseWriter, r *http.Request) {
 	allow(w, downloadTimeout)
 	name := filepath.FromSlash(r.PathValue("path"))

@@ -14,25 +14,25 @@ import (
 )
 
 const (
-	// look is how often the file is looked at; a change counts at the second look.
+	// look is the polling interval for the file. A change counts once two polls agree.
 	look = 30 * time.Millisecond
-	// maxHold is how long an answer is held at most.
+	// maxHold is the maximum duration of a long poll.
 	maxHold = time.Minute
-	// HeaderProblem, in answers to GET /desired_state, says why the file is not
-	// what is served.
+	// HeaderProblem is the header of GET /desired_state responses that explains why the current
+	// file is not being served.
 	HeaderProblem = "Ferryman-Problem"
 )
 
-// document is the newest content of the file that could be read.
+// document is the latest valid content of the file.
 type document struct {
 	mu      sync.Mutex
 	raw     []byte
 	etag    string
-	problem string        // why the file is not what is served; "" when it is
-	changed chan struct{} // closed, and made anew, when raw changes
+	problem string        // why the current file is not served, or ""
+	changed chan struct{} // closed and replaced when raw changes
 }
 
-// watch follows the file until ctx ends.
+// watch follows the file until ctx is done.
 func (d *document) watch(ctx context.Context, file source.Source, log *slog.Logger) {
 	etag := ""
 	for {
@@ -42,10 +42,10 @@ func (d *document) watch(ctx context.Context, file source.Source, log *slog.Logg
 		}
 		etag = next
 		if err == nil {
-			_, err = source.Read(raw, "") // who signed it is for the agents to judge
+			_, err = source.Read(raw, "") // the agents check who signed it
 		}
 		if err != nil {
-			log.Error("the desired state is not served; the last good one still is", "error", err)
+			log.Error("cannot load the desired state file; still serving the last valid version, if any", "error", err)
 			d.refuse(err)
 			continue
 		}
@@ -75,14 +75,14 @@ func (d *document) now() (raw []byte, etag, problem string, changed <-chan struc
 	return d.raw, d.etag, d.problem, d.changed
 }
 
-// getDesiredState answers with the document; with ?wait=30s and the ETag that
-// the caller has, only once there is another one, or the time is over.
+// getDesiredState returns the desired state. With ?wait=30s and a current ETag, it responds only
+// when the state changes or the wait expires.
 func (s *Server) getDesiredState(w http.ResponseWriter, r *http.Request) {
 	var hold time.Duration
 	if text := r.URL.Query().Get("wait"); text != "" {
 		var err error
 		if hold, err = time.ParseDuration(text); err != nil || hold < 0 {
-			http.Error(w, "wait is a duration such as 30s", http.StatusBadRequest)
+			http.Error(w, "the wait parameter must be a duration such as 30s", http.StatusBadRequest)
 			return
 		}
 		hold = min(hold, maxHold)
@@ -109,7 +109,7 @@ waiting:
 		w.Header().Set(HeaderProblem, line(problem))
 	}
 	if raw == nil {
-		http.Error(w, "there is no desired state to serve: "+problem, http.StatusServiceUnavailable)
+		http.Error(w, "no valid desired state is available: "+problem, http.StatusServiceUnavailable)
 		return
 	}
 	w.Header().Set("ETag", etag)
@@ -119,10 +119,10 @@ waiting:
 		return
 	}
 	w.Header().Set("Content-Type", "application/yaml")
-	_, _ = w.Write(raw) // who has gone needs no answer
+	_, _ = w.Write(raw) // the client may have disconnected
 }
 
-// matches tells whether an If-None-Match names etag (RFC 9110, 13.1.2).
+// matches reports whether an If-None-Match header includes etag (RFC 9110, 13.1.2).
 func matches(known, etag string) bool {
 	for one := range strings.SplitSeq(known, ",") {
 		if one = strings.TrimSpace(one); one == "*" || strings.TrimPrefix(one, "W/") == etag {
@@ -132,7 +132,7 @@ func matches(known, etag string) bool {
 	return false
 }
 
-// line makes a header's value of an error.
+// line converts an error message to a valid header value.
 func line(text string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {

@@ -16,23 +16,23 @@ import (
 	"ferryman/agent/source"
 )
 
-// Exec is the Provisioner that runs the user's program:
+// Exec is a Provisioner that runs a user-supplied program:
 //
-//	PROGRAM create NAME    makes a host that starts an agent named NAME, and
-//	                       returns once that is certain to happen
-//	PROGRAM remove NAME    ends it; that there is none is no error
-//	PROGRAM list           prints the hosts that run, a name or name:port a line
+//	PROGRAM create NAME    creates a host that will start an agent named NAME
+//	PROGRAM remove NAME    removes the host; a missing host is not an error
+//	PROGRAM list           prints the running hosts, one name or name:port per line
 //
-// Its standard input is one JSON object, {"operation": "remove", "name": "n2",
-// "lost": true}; a lost host is dead to the cluster, and need not be asked to
-// stop. An exit status other than 0 is a failure, told with the end of what it
-// wrote to standard error. Its environment is PATH, HOME and LANG only.
+// Standard input is a JSON object such as {"operation": "remove", "name": "n2", "lost": true}. A
+// lost host is one that the cluster considers dead; it needs no graceful shutdown. The create
+// operation must return only once the agent is certain to start. A nonzero exit status is a failure
+// and is reported with the end of standard error. The environment contains only PATH, HOME and
+// LANG.
 type Exec struct {
 	Program string
 
 	mu     sync.Mutex
-	hosts  []source.Host // what list printed last
-	listed time.Time     // when that was; zero if something changed since
+	hosts  []source.Host // cached output of list
+	listed time.Time     // time of that output; zero if invalidated
 }
 
 var _ Provisioner = (*Exec)(nil)
@@ -41,7 +41,7 @@ const (
 	createTimeout = 10 * time.Minute
 	removeTimeout = 5 * time.Minute
 	listTimeout   = 30 * time.Second
-	// fresh is how long the answer of list is used again: each agent may ask.
+	// fresh is how long the output of list is cached, since every agent may ask for it.
 	fresh = time.Second
 	// maxOutput is how much of a program's output is kept, in bytes.
 	maxOutput = 64 << 10
@@ -116,7 +116,7 @@ func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string,
 			command.Env = append(command.Env, key+"="+value)
 		}
 	}
-	// The program and what it started end together, also when the time is over.
+	// On a timeout, kill the program together with its children.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	command.Cancel = func() error { return syscall.Kill(-command.Process.Pid, syscall.SIGKILL) }
 	command.WaitDelay = time.Second
@@ -131,7 +131,7 @@ func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string,
 		}
 		return "", fmt.Errorf("%s: %w", what, err)
 	case stdout.cut:
-		return "", fmt.Errorf("%s: %w: it printed more than %d bytes", what, source.ErrTooLarge, maxOutput)
+		return "", fmt.Errorf("%s: %w: its output exceeds %d bytes", what, source.ErrTooLarge, maxOutput)
 	}
 	return string(stdout.text), nil
 }

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,18 +16,17 @@ import (
 
 	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/internal/atomicfile"
 )
 
-// hosts answers requests for a total number of hosts: it counts those that run
-// and are not going, and those that are being made, and makes or removes the
-// difference. What is under way is counted, so a request that is repeated asks
-// for nothing more.
+// hosts handles requests for a total number of hosts by creating or removing the difference.
+// Pending creations and removals are counted, so requests are idempotent.
 type hosts struct {
 	provisioner Provisioner
 	path        string
 	log         *slog.Logger
 
-	ctx     context.Context // of what is under way
+	ctx     context.Context // context of the background operations
 	cancel  context.CancelFunc
 	workers sync.WaitGroup
 
@@ -39,12 +37,12 @@ type hosts struct {
 	closed bool
 }
 
-// memory is what must survive a restart of the server.
+// memory is the state that must survive a restart of the server.
 type memory struct {
-	// Term is the newest leader's; an older one has been replaced.
+	// Term is the highest Raft term seen. Requests from earlier terms are rejected.
 	Term uint64 `json:"term"`
-	// Last is the newest host's number. A number is not used again: the agents
-	// may still know the name of the old one.
+	// Last is the highest host number. Numbers are never reused, because agents may still know the
+	// old host's name.
 	Last int `json:"last"`
 }
 
@@ -56,14 +54,14 @@ func newHosts(p Provisioner, path string, log *slog.Logger) (*hosts, error) {
 			err = json.Unmarshal(raw, &h.memory)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("read the api-server's state %s: %w", path, err)
+			return nil, fmt.Errorf("read the api-server's state file %s: %w", path, err)
 		}
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h, nil
 }
 
-// close ends what is under way, and waits for it.
+// close cancels the background operations and waits for them.
 func (h *hosts) close() {
 	h.mu.Lock()
 	h.closed = true
@@ -72,8 +70,8 @@ func (h *hosts) close() {
 	h.workers.Wait()
 }
 
-// RequestHosts does what POST /desired_hosts does; it makes the first host of a
-// cluster, before there is an agent that could ask.
+// RequestHosts is the equivalent of POST /desired_hosts. Use it to create the first host of a
+// cluster, when there is no agent to make the request.
 func (s *Server) RequestHosts(ctx context.Context, r source.HostRequest) error {
 	return s.hosts.request(ctx, r)
 }
@@ -83,19 +81,20 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		return fmt.Errorf("%w: numDesiredHosts is %d; expected 1 to %d", ferryman.ErrInvalid, r.NumDesiredHosts, source.MaxNodes)
 	}
 	if len(r.LostHosts)+len(r.RemoveHosts) > source.MaxNodes {
-		return fmt.Errorf("%w: more than %d hosts are named", ferryman.ErrInvalid, source.MaxNodes)
+		return fmt.Errorf("%w: the request names more than %d hosts", ferryman.ErrInvalid, source.MaxNodes)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
-		return fmt.Errorf("%w: the api-server is stopping", ferryman.ErrUnavailable)
+		return fmt.Errorf("%w: the api-server is shutting down", ferryman.ErrUnavailable)
 	}
 	if r.Term != 0 && r.Term < h.memory.Term {
 		forget := "restart the api-server"
 		if h.path != "" {
 			forget = "stop the api-server, delete " + h.path + ", and start it again"
 		}
-		return fmt.Errorf("%w: term %d is over, the leader of term %d has asked since; for a new cluster, %s",
+		return fmt.Errorf("%w: the request is from Raft term %d, but a leader of term %d has already made "+
+			"one; if this is a new cluster, %s",
 			ferryman.ErrConflict, r.Term, h.memory.Term, forget)
 	}
 	running, err := h.provisioner.List(ctx)
@@ -113,7 +112,7 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	var remove, lost []string
 	for _, name := range r.LostHosts {
 		if source.ValidName(name) && !h.going[name] && !h.making[name] && !slices.Contains(lost, name) {
-			lost = append(lost, name) // also one that runs no more: its end is confirmed
+			lost = append(lost, name) // even if it is not running, to confirm that it is gone
 		}
 	}
 	for _, name := range r.RemoveHosts {
@@ -130,14 +129,14 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		create = append(create, fmt.Sprintf("n%d", h.memory.Last))
 	}
 	if missing < 0 && r.Term == 0 {
-		// Who knows numDesiredHosts only leaves the choice to us: the newest go.
+		// A client that sends only numDesiredHosts leaves the choice to us: remove the newest.
 		slices.SortFunc(present, func(a, b string) int { return number(b) - number(a) })
 		remove = append(remove, present[:min(-missing, len(present))]...)
 	} else if missing < 0 {
-		h.log.Info("more hosts run than were asked for; which one goes is the cluster's to say", "running", len(present), "asked", r.NumDesiredHosts)
+		h.log.Info("more hosts are running than requested; waiting for the cluster to name the hosts to remove", "running", len(present), "asked", r.NumDesiredHosts)
 	}
 	if _, static := h.provisioner.(Static); static && len(create)+len(remove) > 0 {
-		return fmt.Errorf("%w: this api-server has no provisioner; make %d hosts by hand, and remove %v", ferryman.ErrUnsupported, len(create), remove)
+		return fmt.Errorf("%w: this api-server has no provisioner; manually create %d hosts and remove %v", ferryman.ErrUnsupported, len(create), remove)
 	} else if static {
 		return h.save()
 	}
@@ -145,7 +144,7 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		return fmt.Errorf("%w: %w", ferryman.ErrUnavailable, err)
 	}
 	for _, name := range create {
-		h.begin(h.making, name, "make", func(ctx context.Context) error { return h.provisioner.Create(ctx, name) })
+		h.begin(h.making, name, "create", func(ctx context.Context) error { return h.provisioner.Create(ctx, name) })
 	}
 	for _, name := range remove {
 		h.begin(h.going, name, "remove", func(ctx context.Context) error { return h.provisioner.Remove(ctx, name, false) })
@@ -156,8 +155,8 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	return nil
 }
 
-// begin does one thing to a host in the background, and notes it in under while
-// it lasts. What fails is not repeated here: the leader asks again.
+// begin runs a host operation in the background and records it in under until it finishes. A
+// failure is not retried here, because the leader repeats its request.
 func (h *hosts) begin(under map[string]bool, name, what string, do func(context.Context) error) {
 	under[name] = true
 	h.workers.Go(func() {
@@ -166,14 +165,14 @@ func (h *hosts) begin(under map[string]bool, name, what string, do func(context.
 		delete(under, name)
 		h.mu.Unlock()
 		if err != nil {
-			h.log.Error(what+" host", "host", name, "error", err)
+			h.log.Error("failed to "+what+" host", "host", name, "error", err)
 			return
 		}
-		h.log.Info(what+" host", "host", name)
+		h.log.Info("host operation finished", "operation", what, "host", name)
 	})
 }
 
-// number is the n of a host named n<number>, or 0.
+// number returns the number in a host name such as "n3", or 0.
 func number(name string) int {
 	n, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
 	if err != nil || !strings.HasPrefix(name, "n") {
@@ -182,7 +181,7 @@ func number(name string) int {
 	return n
 }
 
-// save makes the memory durable.
+// save writes the state file durably.
 func (h *hosts) save() error {
 	if h.path == "" {
 		return nil
@@ -191,24 +190,10 @@ func (h *hosts) save() error {
 	if err != nil {
 		return err
 	}
-	return writeFile(h.path, raw)
+	return atomicfile.Write(h.path, raw, 0o600)
 }
 
-// writeFile replaces a file as a whole, and durably.
-func writeFile(path string, raw []byte) error {
-	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(tmp.Name())
-	_, err = tmp.Write(raw)
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
-		return err
-	}
-	return os.Rename(tmp.Name(), path)
-}
-
-// maxRequest is the size of the largest host request that is taken, in bytes.
+// maxRequest is the maximum size of a host request in bytes.
 const maxRequest = 256 << 10
 
 func (s *Server) postDesiredHosts(w http.ResponseWriter, r *http.Request) {
@@ -216,18 +201,18 @@ func (s *Server) postDesiredHosts(w http.ResponseWriter, r *http.Request) {
 	if !ok {
 		return
 	}
-	var request source.HostRequest // keys of newer clients are let pass
+	var request source.HostRequest // unknown keys from newer clients are ignored
 	if err := json.Unmarshal(raw, &request); err != nil {
-		http.Error(w, "expected an object such as {\"numDesiredHosts\": 3}", http.StatusBadRequest)
+		http.Error(w, "the request body must be a JSON object such as {\"numDesiredHosts\": 3}", http.StatusBadRequest)
 		return
 	}
 	err := s.hosts.request(r.Context(), request)
 	if err != nil {
-		s.config.Log.Warn("host request refused", "error", err, "asked", request.NumDesiredHosts, "term", request.Term)
+		s.config.Log.Warn("rejected a host request", "error", err, "asked", request.NumDesiredHosts, "term", request.Term)
 		http.Error(w, err.Error(), code(err))
 		return
 	}
-	s.config.Log.Info("host request", "asked", request.NumDesiredHosts, "remove", request.RemoveHosts, "lost", request.LostHosts, "term", request.Term)
+	s.config.Log.Info("accepted a host request", "asked", request.NumDesiredHosts, "remove", request.RemoveHosts, "lost", request.LostHosts, "term", request.Term)
 	w.WriteHeader(http.StatusOK)
 }
 
@@ -246,11 +231,11 @@ func code(err error) int {
 func (s *Server) getCurrentHosts(w http.ResponseWriter, r *http.Request) {
 	running, err := s.config.Provisioner.List(r.Context())
 	if err != nil {
-		s.config.Log.Error("list hosts", "error", err)
-		http.Error(w, "the hosts cannot be listed now", http.StatusServiceUnavailable)
+		s.config.Log.Error("could not list the hosts", "error", err)
+		http.Error(w, "the provisioner could not list the hosts; see the api-server's log", http.StatusServiceUnavailable)
 		return
 	}
-	entries := make([]string, 0, len(running)) // [] and not null
+	entries := make([]string, 0, len(running)) // encodes as [] rather than null
 	for _, host := range running {
 		entries = append(entries, host.Address)
 	}

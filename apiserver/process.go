@@ -18,41 +18,39 @@ import (
 
 	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/internal/atomicfile"
+	"ferryman/internal/proc"
 )
 
-// Command is how the agent of one host is started.
+// Command describes how to start the agent of a host.
 type Command struct {
 	Exec []string // program and arguments
 	Env  []string // the whole environment, KEY=value; nothing is inherited
-	Dir  string   // working directory; the host's own if empty
-	Port int      // where its agent listens, for the list of hosts; 0 if it is the default
+	Dir  string   // working directory; the host's directory if empty
+	Port int      // the agent's port for the host list; 0 for the default
 }
 
-// Process is the Provisioner that starts agents as processes of this machine,
-// for a demonstration and for tests: a host is the directory <Base>/<name>. It
-// runs until its agent ends other than with 0 or ferryman.ExitRestart; a host
-// whose agent was killed is dead, and stays so. Hosts outlive the api-server, and are
-// restarted also while it is away: a small shell loop beside each sees to that.
+// Process is a Provisioner for demos and tests that starts agents as local processes. A host is the
+// directory <Base>/<name>. A small shell loop restarts the agent when it exits with status 0 or
+// ferryman.ExitRestart; after any other exit the host stays dead. Hosts outlive the api-server.
 type Process struct {
-	// Base is the directory that holds the hosts'.
+	// Base is the parent of the hosts' directories.
 	Base string
-	// Prepare makes a host's directory ready, which exists, and says what to run.
+	// Prepare fills a host's new directory and returns the command to run.
 	Prepare func(ctx context.Context, name, dir string) (Command, error)
-	// StopTimeout is how long an agent that is asked to stop has;
-	// DefaultStopTimeout if zero.
+	// StopTimeout limits an agent's graceful shutdown. Zero means DefaultStopTimeout.
 	StopTimeout time.Duration
 	Log         *slog.Logger
 }
 
 var _ Provisioner = (*Process)(nil)
 
-// DefaultStopTimeout is how long Remove waits before it kills.
+// DefaultStopTimeout is how long Remove waits by default before it kills a host.
 const DefaultStopTimeout = 20 * time.Second
 
-// loop runs in a session of its own for as long as the host lives: $1 is the
-// host's directory, $2 the restart status, the rest the agent. It begins only
-// once its process is on record, and reads the end of its pipe if that never
-// happens. What it leaves behind says how the host ended.
+// loop runs in its own session for the lifetime of a host. $1 is the host's directory, $2 the
+// restart status, and the rest the agent's command. It starts only after its process has been
+// recorded, and exits on EOF otherwise. It writes the final exit status to a file.
 const loop = `read -r go <&3 && [ "$go" = go ] || exit 1
 exec 3<&-
 dir=$1 again=$2
@@ -67,8 +65,8 @@ done
 echo "$status" >"$dir/exit"
 `
 
-// record is <Base>/<name>/host.json: the loop that keeps the host, by a pid
-// that is of use only with the time of its start and the boot of the machine.
+// record is the content of <Base>/<name>/host.json. It identifies the host's loop by PID, start
+// time and boot ID.
 type record struct {
 	PID   int    `json:"pid"`
 	Start uint64 `json:"start"`
@@ -98,20 +96,26 @@ func (p *Process) read(name string) (record, error) {
 	return r, nil
 }
 
-// alive tells whether the host's loop runs.
-func (p *Process) alive(r record) bool {
-	stat, err := readStat(r.PID)
-	if err != nil || stat.start != r.Start || r.Boot != bootID() {
-		return false
-	}
-	if stat.dead && stat.parent == os.Getpid() {
-		// Ours, and waiting for its status to be asked for.
-		_, _ = syscall.Wait4(r.PID, nil, syscall.WNOHANG, nil)
-	}
-	return !stat.dead
+// bootID returns "" if the boot ID is unavailable. PID and start time must then suffice.
+func bootID() string {
+	id, _ := proc.BootID()
+	return id
 }
 
-// List returns the hosts that run, in the order of their numbers.
+// alive reports whether the host's loop is running.
+func (p *Process) alive(r record) bool {
+	stat, err := proc.ReadStat(r.PID)
+	if err != nil || stat.Start != r.Start || r.Boot != bootID() {
+		return false
+	}
+	if stat.Exited() && stat.Parent == os.Getpid() {
+		// Reap our own child.
+		_, _ = syscall.Wait4(r.PID, nil, syscall.WNOHANG, nil)
+	}
+	return !stat.Exited()
+}
+
+// List returns the running hosts in numerical order.
 func (p *Process) List(context.Context) ([]source.Host, error) {
 	entries, err := os.ReadDir(p.Base)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -142,18 +146,18 @@ func (p *Process) List(context.Context) ([]source.Host, error) {
 	return hosts, nil
 }
 
-// Create prepares a host's directory and starts its agent. A name whose
-// directory is there already is refused: its disk would not be empty.
+// Create prepares a host's directory and starts its agent. It fails if the directory exists,
+// because a new host must have an empty disk.
 func (p *Process) Create(ctx context.Context, name string) error {
 	if err := p.create(ctx, name); err != nil {
-		return fmt.Errorf("make host %s in %s: %w", name, p.Base, err)
+		return fmt.Errorf("create host %s in %s: %w", name, p.Base, err)
 	}
 	return nil
 }
 
 func (p *Process) create(ctx context.Context, name string) error {
 	if !source.ValidName(name) {
-		return fmt.Errorf("%w: not the name of a host", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: invalid host name", ferryman.ErrInvalid)
 	}
 	if err := os.MkdirAll(p.Base, 0o755); err != nil {
 		return err
@@ -166,7 +170,7 @@ func (p *Process) create(ctx context.Context, name string) error {
 		return fmt.Errorf("prepare: %w", err)
 	}
 	if len(command.Exec) == 0 {
-		return fmt.Errorf("%w: nothing to run", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: the host has no command to run", ferryman.ErrInvalid)
 	}
 	if command.Dir == "" {
 		command.Dir = p.dir(name)
@@ -174,8 +178,8 @@ func (p *Process) create(ctx context.Context, name string) error {
 	return p.Start(name, command)
 }
 
-// Start starts the agent of a host whose directory is there: a new one's, or
-// that of a host that died and comes back with its disk.
+// Start starts the agent of a host whose directory exists: a new host, or a dead one that returns
+// with its disk.
 func (p *Process) Start(name string, command Command) error {
 	log, err := os.OpenFile(filepath.Join(p.dir(name), "agent.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -197,20 +201,20 @@ func (p *Process) Start(name string, command Command) error {
 	pid, err := syscall.ForkExec("/bin/sh", args, &syscall.ProcAttr{
 		Dir: command.Dir, Env: command.Env,
 		Files: []uintptr{null.Fd(), log.Fd(), log.Fd(), gate.Fd()},
-		Sys:   &syscall.SysProcAttr{Setsid: true}, // it outlives us, and no key pressed reaches it
+		Sys:   &syscall.SysProcAttr{Setsid: true}, // outlives the server and gets no terminal signals
 	})
 	if err != nil {
 		return fmt.Errorf("start in %s: %w", command.Dir, err)
 	}
-	stat, err := readStat(pid)
+	stat, err := proc.ReadStat(pid)
 	if err == nil {
-		err = p.write(name, record{PID: pid, Start: stat.start, Boot: bootID(), Port: command.Port})
+		err = p.write(name, record{PID: pid, Start: stat.Start, Boot: bootID(), Port: command.Port})
 	}
 	if err == nil {
 		_, err = open.WriteString("go\n")
 	}
 	if err != nil {
-		open.Close() // the loop ends by itself
+		open.Close() // the loop then exits
 		_, _ = syscall.Wait4(pid, nil, 0, nil)
 		return errors.Join(err, os.RemoveAll(p.recordPath(name)))
 	}
@@ -222,15 +226,14 @@ func (p *Process) write(name string, r record) error {
 	if err != nil {
 		return err
 	}
-	return writeFile(p.recordPath(name), raw)
+	return atomicfile.Write(p.recordPath(name), raw, 0o600)
 }
 
-// Remove asks the agent to stop, kills whatever of the host is left when it did
-// or its time is over, and forgets the host. Its directory stays: no data is
-// deleted by a machine.
+// Remove stops the agent, kills the host's remaining processes and deletes its record. The
+// directory is kept, because data is never deleted automatically.
 func (p *Process) Remove(ctx context.Context, name string, lost bool) error {
 	if !source.ValidName(name) {
-		return fmt.Errorf("remove host: %w: %q is not the name of a host", ferryman.ErrInvalid, name)
+		return fmt.Errorf("remove host: %w: %q is not a valid host name", ferryman.ErrInvalid, name)
 	}
 	r, err := p.read(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -243,7 +246,7 @@ func (p *Process) Remove(ctx context.Context, name string, lost bool) error {
 		err = p.Kill(ctx, name)
 	}
 	if err == nil && p.alive(r) {
-		err = errors.New("it still runs")
+		err = errors.New("the host is still running")
 	}
 	if err == nil {
 		err = os.Remove(p.recordPath(name))
@@ -254,8 +257,7 @@ func (p *Process) Remove(ctx context.Context, name string, lost bool) error {
 	return nil
 }
 
-// stop asks the agent to stop and waits until the host has ended, or its time
-// is over.
+// stop signals the agent and waits until the host exits or the timeout expires.
 func (p *Process) stop(ctx context.Context, name string, r record) error {
 	if err := os.WriteFile(filepath.Join(p.dir(name), "stop"), nil, 0o644); err != nil {
 		return err
@@ -268,7 +270,7 @@ func (p *Process) stop(ctx context.Context, name string, r record) error {
 	defer over.Stop()
 	again := time.NewTicker(20 * time.Millisecond)
 	defer again.Stop()
-	asked := 0 // the agent may be between two starts when we look
+	asked := 0 // the agent may be restarting, so signal each new one
 	for p.alive(r) {
 		if agent := p.Agent(name); agent != 0 && agent != asked {
 			asked = agent
@@ -288,7 +290,7 @@ func (p *Process) stop(ctx context.Context, name string, r record) error {
 	return nil
 }
 
-// Agent is the pid of a host's agent; 0 when none runs.
+// Agent returns the PID of a host's agent, or 0 if none is running.
 func (p *Process) Agent(name string) int {
 	r, err := p.read(name)
 	if err != nil || !p.alive(r) {
@@ -302,19 +304,19 @@ func (p *Process) Agent(name string) int {
 	if err != nil || pid <= 1 {
 		return 0
 	}
-	// Only a child of the loop is the agent; another one has its old pid.
-	if stat, err := readStat(pid); err != nil || stat.parent != r.PID || stat.dead {
+	// A process that is not a child of the loop has merely reused the PID.
+	if stat, err := proc.ReadStat(pid); err != nil || stat.Parent != r.PID || stat.Exited() {
 		return 0
 	}
 	return pid
 }
 
-// Kill ends a host as a power failure would: its agent, its database, and what
-// else belongs to it, with SIGKILL. The host is dead then, and not forgotten.
+// Kill simulates a power failure by sending SIGKILL to all processes of a host. The host's record
+// is kept.
 func (p *Process) Kill(ctx context.Context, name string) error {
 	again := time.NewTicker(10 * time.Millisecond)
 	defer again.Stop()
-	dying := map[int]uint64{} // what was killed, by pid and start: one that gives up its memory shows nothing of itself
+	dying := map[int]uint64{} // start times of killed processes, which lose their arguments before they exit
 	for unsure := 0; ; {
 		left, sure, err := p.processes(name)
 		if err != nil {
@@ -327,8 +329,8 @@ func (p *Process) Kill(ctx context.Context, name string) error {
 			}
 		}
 		maps.DeleteFunc(dying, func(pid int, start uint64) bool {
-			stat, err := readStat(pid)
-			return err != nil || stat.dead || stat.start != start
+			stat, err := proc.ReadStat(pid)
+			return err != nil || stat.Exited() || stat.Start != start
 		})
 		if !sure {
 			unsure++
@@ -339,46 +341,42 @@ func (p *Process) Kill(ctx context.Context, name string) error {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return fmt.Errorf("%d processes still run: %w", len(dying), ctx.Err())
+			return fmt.Errorf("%d processes are still running: %w", len(dying), ctx.Err())
 		}
 	}
 }
 
-// maxUnsure is how many looks at a process that does not show itself are waited
-// for; one that never does is none that we started.
+// maxUnsure limits the polls spent on a process without arguments. One that never shows any is not
+// ours.
 const maxUnsure = 50
 
-// processes are those that belong to a host, with the times of their start. A
-// database outlives the agent that started it, in a session and environment of
-// its own; what it has in common with its host is the directory: it works
-// there, was started from there, or was told of it. Whoever sits at a terminal
-// only looks on. It is not sure while a process is between two programs, and
-// shows no arguments.
+// processes returns the PIDs and start times of a host's processes. A database has its own session
+// and environment, so membership is decided by the host's directory appearing in the working
+// directory, executable or arguments. Processes with a terminal are excluded. sure is false while
+// some process is in the middle of an exec and shows no arguments.
 func (p *Process) processes(name string) (pids map[int]uint64, sure bool, err error) {
 	dir := p.dir(name)
 	within := func(text string) bool {
 		return text == dir || strings.HasSuffix(text, "="+dir) || strings.Contains(text, dir+"/")
 	}
-	entries, err := os.ReadDir("/proc")
+	all, err := proc.All()
 	if err != nil {
 		return nil, false, err
 	}
 	pids, sure = map[int]uint64{}, true
-	for _, entry := range entries {
-		pid, err := strconv.Atoi(entry.Name())
-		if err != nil || pid <= 1 || pid == os.Getpid() {
+	for _, pid := range all {
+		if pid <= 1 || pid == os.Getpid() {
 			continue
 		}
-		stat, err := readStat(pid)
-		if err != nil || stat.dead || stat.terminal {
+		stat, err := proc.ReadStat(pid)
+		if err != nil || stat.Exited() || stat.HasTerminal {
 			continue
 		}
-		proc := "/proc/" + entry.Name()
-		cwd, _ := os.Readlink(proc + "/cwd") // all are empty for a process of another user
-		exe, _ := os.Readlink(proc + "/exe")
-		args, _ := os.ReadFile(proc + "/cmdline")
-		if within(cwd) || within(exe) || slices.ContainsFunc(strings.Split(string(args), "\x00"), within) {
-			pids[pid] = stat.start
+		cwd, _ := proc.Cwd(pid) // empty for a process of another user
+		exe, _ := proc.Executable(pid)
+		args, _ := proc.Cmdline(pid)
+		if within(cwd) || within(exe) || slices.ContainsFunc(args, within) {
+			pids[pid] = stat.Start
 		} else if exe != "" && len(args) == 0 {
 			sure = false
 		}

@@ -226,7 +226,7 @@ func TestProcessCreateFails(t *testing.T) {
 	p.Prepare = func(context.Context, string, string) (apiserver.Command, error) {
 		return apiserver.Command{}, errors.New("no certificate")
 	}
-	if err := p.Create(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "make host n1") || !strings.Contains(err.Error(), "no certificate") {
+	if err := p.Create(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "create host n1") || !strings.Contains(err.Error(), "no certificate") {
 		t.Errorf("got %v", err)
 	}
 	if err := p.Create(t.Context(), "../n2"); err == nil {

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"ferryman/internal/proc"
 )
 
 // A process is dead when its last thread is, and not its first.
@@ -33,14 +35,14 @@ func TestStatOfWhatStillHasThreads(t *testing.T) {
 		}
 	}
 	status("State:\tZ")
-	if st, err := readStat(cmd.Process.Pid); err != nil || st.dead {
+	if st, err := proc.ReadStat(cmd.Process.Pid); err != nil || st.Exited() {
 		t.Errorf("with other threads: got %+v, %v; want it alive", st, err)
 	}
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	status("Threads:\t1\n")
-	if st, err := readStat(cmd.Process.Pid); err != nil || !st.dead {
+	if st, err := proc.ReadStat(cmd.Process.Pid); err != nil || !st.Exited() {
 		t.Errorf("with its last thread killed: got %+v, %v; want it dead", st, err)
 	}
 }

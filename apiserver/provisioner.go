@@ -8,22 +8,21 @@ import (
 	"ferryman/agent/source"
 )
 
-// Provisioner makes and removes hosts. Which, when and how many is not its
-// concern: the server decides that, calls each method for one name at most once
-// at a time, and never gives a name twice.
+// Provisioner creates and removes hosts on the server's instructions. The server runs at most one
+// operation per name at a time and never reuses a name.
 type Provisioner interface {
-	// List returns the hosts that run now.
+	// List returns the running hosts.
 	List(ctx context.Context) ([]source.Host, error)
-	// Create makes a host and starts the agent on it. An error means that
-	// nothing of it runs.
+	// Create creates a host and starts its agent. After an error, no part of the host may be
+	// running.
 	Create(ctx context.Context, name string) error
-	// Remove ends a host; one that is not there is no error. A lost one is dead
-	// to the cluster: if it still runs, it is ended without being asked.
+	// Remove removes a host. A missing host is not an error. A lost host is one that the cluster
+	// considers dead; if it is still running, it is killed without a graceful shutdown.
 	Remove(ctx context.Context, name string, lost bool) error
 }
 
-// Static is the Provisioner of those who make hosts themselves: it lists the
-// given ones, and makes or removes none.
+// Static is the Provisioner for manually managed hosts. It lists the given hosts and cannot create
+// or remove any.
 type Static []source.Host
 
 var _ Provisioner = Static{}
@@ -31,12 +30,12 @@ var _ Provisioner = Static{}
 // List returns the given hosts.
 func (s Static) List(context.Context) ([]source.Host, error) { return s, nil }
 
-// Create refuses.
+// Create returns ferryman.ErrUnsupported.
 func (Static) Create(_ context.Context, name string) error {
-	return fmt.Errorf("make host %s: %w: this api-server has no provisioner; start an agent by hand", name, ferryman.ErrUnsupported)
+	return fmt.Errorf("create host %s: %w: this api-server has no provisioner; start an agent manually", name, ferryman.ErrUnsupported)
 }
 
-// Remove refuses.
+// Remove returns ferryman.ErrUnsupported.
 func (Static) Remove(_ context.Context, name string, _ bool) error {
-	return fmt.Errorf("remove host %s: %w: this api-server has no provisioner; stop it by hand", name, ferryman.ErrUnsupported)
+	return fmt.Errorf("remove host %s: %w: this api-server has no provisioner; stop the host manually", name, ferryman.ErrUnsupported)
 }

@@ -12,22 +12,21 @@ import (
 	"ferryman/agent/source"
 )
 
-// reports keeps the newest report of the cluster's leader, and when it came.
+// reports holds the leader's latest status report and its arrival time.
 type reports struct {
 	mu  sync.Mutex
 	raw []byte
 	at  time.Time
 }
 
-// postStatus keeps a report as it is: whoever reads it may know more of it than
-// this server does.
+// postStatus stores a report verbatim, because readers may know fields that this server does not.
 func (s *Server) postStatus(w http.ResponseWriter, r *http.Request) {
 	raw, ok := body(w, r, source.MaxReport)
 	if !ok {
 		return
 	}
 	if !json.Valid(raw) {
-		http.Error(w, "the report is not JSON", http.StatusBadRequest)
+		http.Error(w, "the status report is not valid JSON", http.StatusBadRequest)
 		return
 	}
 	s.reports.mu.Lock()
@@ -36,14 +35,14 @@ func (s *Server) postStatus(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// getStatus gives the newest report as it came, and says by this server's own
-// clock how many seconds ago that was, in the header Age.
+// getStatus returns the latest report verbatim. The Age header gives its age in seconds by this
+// server's clock.
 func (s *Server) getStatus(w http.ResponseWriter, _ *http.Request) {
 	s.reports.mu.Lock()
 	raw, at := s.reports.raw, s.reports.at
 	s.reports.mu.Unlock()
 	if raw == nil {
-		// Not a 404, which would say that the server keeps no reports.
+		// A 404 would mean that the server does not support reports.
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
@@ -54,7 +53,7 @@ func (s *Server) getStatus(w http.ResponseWriter, _ *http.Request) {
 	_, _ = w.Write(raw)
 }
 
-// body reads a request's body up to limit, or answers why not.
+// body reads a request body of up to limit bytes, or sends an error response.
 func body(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, bool) {
 	raw, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	var tooLarge *http.MaxBytesError
@@ -62,7 +61,7 @@ func body(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, bool) {
 	case errors.As(err, &tooLarge):
 		http.Error(w, source.ErrTooLarge.Error(), http.StatusRequestEntityTooLarge)
 	case err != nil:
-		http.Error(w, "the body could not be read", http.StatusBadRequest)
+		http.Error(w, "could not read the request body", http.StatusBadRequest)
 	}
 	return raw, err == nil
 }

@@ -15,25 +15,24 @@ import (
 	"ferryman/agent/source"
 )
 
-// Config says what a Server serves.
+// Config configures a Server.
 type Config struct {
-	// Document is the file that holds the desired state. It is the truth: the
-	// server has no call that changes it.
+	// Document is the file that holds the desired state. The server never modifies it.
 	Document string
-	// TokenFile holds the bearer token that callers of the control API must
-	// show, read anew for each request; without it, everybody may call.
+	// TokenFile holds the bearer token for the control API and is read for each request. If it is
+	// empty, requests are not authenticated.
 	TokenFile string
-	// Artefacts is a directory that is served below /artefacts/, to everybody:
-	// what is taken from there is bound by digest. Without it, there is none.
+	// Artefacts is an optional directory served under /artefacts/ without authentication. Agents
+	// verify downloads by digest.
 	Artefacts string
-	// TLS holds the server's certificate; without it, the server speaks HTTP.
+	// TLS holds the server's certificate. If it is nil, the server uses plain HTTP.
 	TLS *tls.Config
-	// Provisioner makes and removes hosts; Static{} if nil.
+	// Provisioner creates and removes hosts. Nil means Static{}.
 	Provisioner Provisioner
-	// State is the file that keeps, over a restart, the newest leader's term
-	// and the numbers of hosts; without it, neither survives.
+	// State is an optional file that preserves the latest Raft term and host number across
+	// restarts.
 	State string
-	// Log takes what the server has to say.
+	// Log receives the server's log messages.
 	Log *slog.Logger
 }
 
@@ -44,40 +43,40 @@ type Server struct {
 	hosts     *hosts
 	reports   reports
 	artefacts *os.Root      // nil when there are none
-	closing   chan struct{} // closed when Run ends: nothing is held any longer
+	closing   chan struct{} // closed on shutdown, to end long polls
 }
 
-// The bounds of a request.
+// Request timeouts.
 const (
-	headerTimeout   = 10 * time.Second // to send the request's header
-	bodyTimeout     = 30 * time.Second // to send its body, and to take the answer
-	downloadTimeout = time.Hour        // to take an artefact
-	shutdownTimeout = 5 * time.Second  // to finish what is under way
+	headerTimeout   = 10 * time.Second // to read the request header
+	bodyTimeout     = 30 * time.Second // to read the body and write the response
+	downloadTimeout = time.Hour        // to download a release file
+	shutdownTimeout = 5 * time.Second  // to finish requests in progress
 )
 
-// New makes a server; Run makes it serve. A Document that is not there yet, or
-// is wrong, is no error: it is served once it is right.
+// New creates a server; call Run to start it. A missing or invalid Document is not an error, and is
+// served once it becomes valid.
 func New(config Config) (*Server, error) {
 	if config.Provisioner == nil {
 		config.Provisioner = Static{}
 	}
 	s := &Server{config: config, closing: make(chan struct{})}
 	s.document.changed = make(chan struct{})
-	s.document.problem = "it was not read yet"
+	s.document.problem = "the file has not been read yet"
 	var err error
 	if s.hosts, err = newHosts(config.Provisioner, config.State, config.Log); err != nil {
 		return nil, err
 	}
 	if config.Artefacts != "" {
 		if s.artefacts, err = os.OpenRoot(config.Artefacts); err != nil {
-			return nil, fmt.Errorf("serve artefacts: %w", err)
+			return nil, fmt.Errorf("open the artefacts directory: %w", err)
 		}
 	}
 	return s, nil
 }
 
-// Run serves on listener until ctx ends. It then answers what is under way,
-// waits for what it began, and leaves hosts as they are.
+// Run serves on listener until ctx is done. It then finishes the requests in progress, waits for
+// its background operations, and leaves the hosts running.
 func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	server := &http.Server{
 		Handler:           s.handler(),

@@ -45,6 +45,12 @@ func agent(dir, script string) error {
 	if err != nil {
 		return err
 	}
+	if _, err := os.Stat(filepath.Join(dir, "hang")); err == nil {
+		systemd.ReplaceSave(s, func() error {
+			_, err := os.ReadFile(filepath.Join(dir, "hang")) // a FIFO without a writer
+			return err
+		})
+	}
 	if err := s.Start(context.Background(), shell("db", script)); err != nil {
 		return err
 	}
@@ -444,7 +450,7 @@ func TestAdoptedAfterKill(t *testing.T) {
 func TestKilledBeforeRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	must(t, unix.Mkfifo(filepath.Join(dir, "hang"), 0o600)) // blocks the agent instead of the record
+	must(t, unix.Mkfifo(filepath.Join(dir, "hang"), 0o600)) // see agent
 	ran := filepath.Join(t.TempDir(), "ran")
 	cmd, _ := startAgent(t, dir, "touch "+ran+"; exec sleep 1000")
 

@@ -1,7 +1,6 @@
-// Package minimal is an api-server that knows the existing convention and
-// nothing else: three endpoints, one number, no ETag, no long poll, no names.
-// It is what agents must get along with, for tests and demonstrations of that;
-// it is careless on purpose.
+// Package minimal is a deliberately naive api-server that implements only the original
+// three-endpoint convention, without ETags, long polls or host names in requests. Tests and demos
+// use it to show that agents work with such servers.
 package minimal
 
 import (
@@ -12,21 +11,20 @@ import (
 	"sync"
 )
 
-// Hosts is the machinery behind the server.
+// Hosts is the server's backend.
 type Hosts interface {
-	// Running names the hosts that run at this moment, name or name:port.
+	// Running returns the running hosts as name or name:port.
 	Running() []string
-	// Start begins to make a host. It counts once Running names it, which may
-	// be a good while later.
+	// Start begins creating a host. The host counts only once Running lists it, which may be much
+	// later.
 	Start(name string) error
-	// Stop sends one SIGTERM to the host's agent, and nothing after it.
+	// Stop sends a single SIGTERM to the host's agent.
 	Stop(name string) error
 }
 
-// Server is an http.Handler with GET /desired_state, POST /desired_hosts and
-// GET /current_hosts. At each POST it counts what runs at that moment, and
-// starts or stops the difference, whatever it began before; what it stops are
-// the hosts that come first in its list.
+// Server is an http.Handler for GET /desired_state, POST /desired_hosts and GET /current_hosts.
+// Each POST starts or stops the difference from the hosts running at that moment, ignoring pending
+// operations. It stops the hosts that come first in the list.
 type Server struct {
 	hosts Hosts
 
@@ -38,7 +36,7 @@ type Server struct {
 
 var _ http.Handler = (*Server)(nil)
 
-// New makes a server of one document; the next host it starts is n1.
+// New creates a server for one desired state. The first host that it starts is n1.
 func New(hosts Hosts, document []byte) *Server {
 	return &Server{hosts: hosts, document: document, next: 1}
 }
@@ -50,14 +48,14 @@ func (s *Server) SetDocument(raw []byte) {
 	s.document = raw
 }
 
-// Requests are the totals that were asked for, in order.
+// Requests returns the requested totals in order.
 func (s *Server) Requests() []int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return append([]int(nil), s.requests...)
 }
 
-// ServeHTTP answers a request. Other paths are a 404.
+// ServeHTTP serves the three endpoints and returns 404 for other paths.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

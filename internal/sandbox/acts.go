@@ -12,8 +12,7 @@ import (
 	"ferryman"
 )
 
-// act is one scene: what is done, what must come of it, and how long that may
-// take before the promise counts as broken.
+// act is one scenario of the demo. Its do function acts on the cluster and checks the result.
 type act struct {
 	name  string
 	title string
@@ -22,22 +21,22 @@ type act struct {
 
 func acts() []act {
 	return []act{
-		{"form", "the cluster forms itself", (*Session).form},
-		{"upgrade", "the database is upgraded by bumping its version", (*Session).upgrade},
-		{"kill-first", "the first node is killed with its database, and replaced", (*Session).killFirst},
-		{"kill-leader", "Raft's leader is killed with its database, and replaced", (*Session).killLeader},
-		{"kill-primary", "the primary is killed with its host; another takes over", (*Session).killPrimary},
-		{"grow", "the cluster grows to five", (*Session).grow},
-		{"shrink", "the cluster shrinks to three", (*Session).shrink},
-		{"agents", "the agents are restarted one after the other", (*Session).RestartAgents},
-		{"revert", "a release that does not start is rolled back by itself", (*Session).revert},
+		{"form", "Bootstrap a three-node cluster", (*Session).form},
+		{"upgrade", "Perform a rolling upgrade of the database", (*Session).upgrade},
+		{"kill-first", "Kill the oldest node and replace it", (*Session).killFirst},
+		{"kill-leader", "Kill the Raft leader's host and replace it", (*Session).killLeader},
+		{"kill-primary", "Kill the primary's host and fail over", (*Session).killPrimary},
+		{"grow", "Scale out to five nodes", (*Session).grow},
+		{"shrink", "Scale in to three nodes", (*Session).shrink},
+		{"agents", "Restart the agents while the databases keep running", (*Session).RestartAgents},
+		{"revert", "Roll back a broken release automatically", (*Session).revert},
 	}
 }
 
-// Timeout is how long an act may take: far longer than it should.
+// Timeout is a generous limit for one scenario.
 const Timeout = 90 * time.Second
 
-// Session is a performance: the acts, what came of them, and what is seen.
+// Session is one run of the demo, with its results and the latest cluster report.
 type Session struct {
 	Cluster *Cluster
 	view    *view
@@ -52,11 +51,11 @@ type Session struct {
 	reportErr   error
 	interrupted bool
 	Checked     int      // keys read back
-	Lost        []string // and missing
+	Lost        []string // keys that were missing
 	nodeTimes   []time.Duration
 }
 
-// result is what came of one act.
+// result is the outcome of one scenario.
 type result struct {
 	act  act
 	took time.Duration
@@ -64,8 +63,8 @@ type result struct {
 	err  error
 }
 
-// run plays the acts in order. After one that failed the next would only show
-// what follows from it.
+// run runs the scenarios in order. It stops at the first failure, which later ones would only
+// repeat.
 func (p *Session) run(ctx context.Context) {
 	for _, a := range acts() {
 		if ctx.Err() != nil {
@@ -77,7 +76,7 @@ func (p *Session) run(ctx context.Context) {
 		err := a.do(p, scene)
 		cancel()
 		if ctx.Err() != nil {
-			break // interrupted: nothing is said of the promise
+			break // an interrupted scenario has no result
 		}
 		_, _, gap := p.Writer.Seen(a.name)
 		r := result{act: a, took: time.Since(began), gap: gap, err: err}
@@ -102,8 +101,8 @@ func (p *Session) enter(a act) {
 	p.view.began(a)
 }
 
-// Until looks at the cluster until f is content. In the end it tells what f
-// missed and what the cluster itself says that it waits for.
+// Until polls the cluster until f returns nil. If ctx is done first, the error includes the last
+// error of f and what the cluster is waiting for.
 func (p *Session) Until(ctx context.Context, f func(ferryman.Report) error) error {
 	ticker := time.NewTicker(50 * time.Millisecond)
 	defer ticker.Stop()
@@ -124,12 +123,12 @@ func (p *Session) Until(ctx context.Context, f func(ferryman.Report) error) erro
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return fmt.Errorf("%w; the cluster says: %s", errors.Join(missed, silent), strings.Join(waits, "; "))
+			return fmt.Errorf("%w; the cluster is waiting for: %s", errors.Join(missed, silent), strings.Join(waits, "; "))
 		}
 	}
 }
 
-// see takes a report in: for the view, and for the client's addresses.
+// see records a report for the view, and gives the client the current addresses.
 func (p *Session) see(r ferryman.Report, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -153,19 +152,19 @@ func (p *Session) see(r ferryman.Report, err error) {
 
 func (p *Session) Publish() error { return p.Cluster.Publish(&p.Doc) }
 
-// Settled is content with n nodes that all run the version, follow the one
-// primary, and vote as they should, and no rollout open.
+// Settled returns a check that the cluster has converged on d: every node runs version and
+// replicates from the primary, the number of voters is right, and no rollout is in progress.
 func Settled(d ferryman.Document, version string) func(ferryman.Report) error {
 	return func(r ferryman.Report) error {
 		s := r.State
 		if s.Accepted == nil || s.Accepted.Document.Generation != d.Generation {
-			return fmt.Errorf("generation %d is not accepted", d.Generation)
+			return fmt.Errorf("generation %d of the desired state has not been accepted", d.Generation)
 		}
 		if s.Rollout.Open() || s.Stale() {
-			return errors.New("the rollout is open")
+			return errors.New("a rollout is still in progress")
 		}
 		if len(s.Members) != d.Nodes {
-			return fmt.Errorf("there are %d nodes, not %d", len(s.Members), d.Nodes)
+			return fmt.Errorf("the cluster has %d nodes instead of %d", len(s.Members), d.Nodes)
 		}
 		voters := 0
 		for id, m := range s.Members {
@@ -174,20 +173,20 @@ func Settled(d ferryman.Document, version string) func(ferryman.Report) error {
 				voters++
 			}
 			if !v.Reachable || len(v.Status.Services) != 1 {
-				return fmt.Errorf("%s does not answer", m.Name)
+				return fmt.Errorf("%s is unreachable", m.Name)
 			}
 			in := v.Status.Services[0].Instance
 			switch {
 			case in.Version != version:
-				return fmt.Errorf("%s runs %q, not %s", m.Name, in.Version, version)
+				return fmt.Errorf("%s runs version %q instead of %s", m.Name, in.Version, version)
 			case id == s.Primary.Node && !in.Writable:
-				return fmt.Errorf("%s is the primary and accepts no writes", m.Name)
+				return fmt.Errorf("primary %s is not accepting writes", m.Name)
 			case id != s.Primary.Node && !in.Streaming:
-				return fmt.Errorf("%s does not stream", m.Name)
+				return fmt.Errorf("replica %s is not streaming from the primary", m.Name)
 			}
 		}
 		if want := d.Nodes - (d.Nodes+1)%2; voters != want {
-			return fmt.Errorf("%d nodes vote, not %d", voters, want)
+			return fmt.Errorf("the cluster has %d Raft voters instead of %d", voters, want)
 		}
 		return nil
 	}
@@ -207,12 +206,12 @@ func (p *Session) form(ctx context.Context) (err error) {
 	return p.Writes(ctx, 20)
 }
 
-// Writes waits until n more writes were acknowledged.
+// Writes waits until n more writes have been acknowledged.
 func (p *Session) Writes(ctx context.Context, n int) error {
 	from, _, _ := p.Writer.Seen("")
 	return p.Until(ctx, func(ferryman.Report) error {
 		if now, _, _ := p.Writer.Seen(""); now < from+n {
-			return fmt.Errorf("%d of %d writes were acknowledged", now-from, n)
+			return fmt.Errorf("only %d of %d test writes were acknowledged", now-from, n)
 		}
 		return nil
 	})
@@ -255,14 +254,14 @@ func (p *Session) killPrimary(ctx context.Context) error {
 	return p.kill(ctx, func(r ferryman.Report) ferryman.NodeID { return r.State.Primary.Node })
 }
 
-// kill ends a host as a power failure would, and waits for another in its
-// place. If the primary was there, the database has another long before.
+// kill simulates a power failure of a host and waits for its replacement. If the host ran the
+// primary, the failover finishes well before that.
 func (p *Session) kill(ctx context.Context, pick func(ferryman.Report) ferryman.NodeID) error {
 	var victim ferryman.Member
 	if err := p.Until(ctx, func(r ferryman.Report) error {
 		victim = r.State.Members[pick(r)]
 		if l := r.State.Primary.Lease; l == nil || !l.Enforced {
-			return errors.New("failover is not automatic yet")
+			return errors.New("automatic failover is not active yet")
 		}
 		return Settled(p.Doc, p.Doc.Database.Version)(r)
 	}); err != nil {
@@ -271,10 +270,10 @@ func (p *Session) kill(ctx context.Context, pick func(ferryman.Report) ferryman.
 	if err := p.Cluster.Processes().Kill(ctx, victim.Name); err != nil {
 		return err
 	}
-	p.view.note("%s is killed", victim.Name)
+	p.view.note("killed all processes of host %s", victim.Name)
 	if err := p.Until(ctx, func(r ferryman.Report) error {
 		if _, there := r.State.Members[victim.ID]; there {
-			return fmt.Errorf("%s is still a member", victim.Name)
+			return fmt.Errorf("%s has not been removed from the cluster", victim.Name)
 		}
 		return Settled(p.Doc, p.Doc.Database.Version)(r)
 	}); err != nil {
@@ -295,11 +294,11 @@ func (p *Session) scale(ctx context.Context, n int) error {
 	if err := p.Until(ctx, Settled(p.Doc, p.Doc.Database.Version)); err != nil {
 		return err
 	}
-	// The hosts that left must be gone as well, and no more than n may run.
+	// The removed hosts must also have stopped.
 	if err := p.Until(ctx, func(ferryman.Report) error {
 		hosts, err := p.Cluster.Hosts()
 		if err == nil && len(hosts) != n {
-			err = fmt.Errorf("%d hosts run, not %d", len(hosts), n)
+			err = fmt.Errorf("%d hosts are running instead of %d", len(hosts), n)
 		}
 		return err
 	}); err != nil {
@@ -331,11 +330,11 @@ func (p *Session) RestartAgents(ctx context.Context) error {
 		}
 		for _, v := range r.View.Nodes {
 			if boots[v.Status.Name] == v.Status.BootID {
-				return fmt.Errorf("the agent of %s was not restarted", v.Status.Name)
+				return fmt.Errorf("the agent on %s was not restarted", v.Status.Name)
 			}
 			for _, s := range v.Status.Services {
 				if starts[v.Status.Name] != s.Unit.StartID {
-					return fmt.Errorf("the database of %s was restarted with its agent", v.Status.Name)
+					return fmt.Errorf("the database on %s was unexpectedly restarted along with its agent", v.Status.Name)
 				}
 			}
 		}
@@ -355,16 +354,16 @@ func (p *Session) revert(ctx context.Context) error {
 			return err
 		}
 		if got := r.State.Rollout.Parts[ferryman.PartDatabase].Status; got != ferryman.PartReverted {
-			return fmt.Errorf("the rollout of %s is %s, not reverted", broken, got)
+			return fmt.Errorf("the rollout of %s has status %s instead of reverted", broken, got)
 		}
 		if len(r.State.Quarantined) != 1 {
-			return fmt.Errorf("%d releases are in quarantine, not one", len(r.State.Quarantined))
+			return fmt.Errorf("%d releases are quarantined instead of one", len(r.State.Quarantined))
 		}
 		return nil
 	}); err != nil {
 		return err
 	}
-	// The document names again what runs, as a person would have it do.
+	// Restore the running version in the desired state, as an operator would.
 	p.Doc.Database.Version = good
 	if err := p.Publish(); err != nil {
 		return err
@@ -389,7 +388,7 @@ func (p *Session) ReadBack(ctx context.Context) {
 		}
 		found, err := p.Cluster.Engine.Read(ctx, addrs[0], keys)
 		if err != nil {
-			p.Lost = append(p.Lost, fmt.Sprintf("reading back from %s: %v", addrs[0], err))
+			p.Lost = append(p.Lost, fmt.Sprintf("could not read the writes back from %s: %v", addrs[0], err))
 			return
 		}
 		for i, k := range keys {
@@ -401,7 +400,7 @@ func (p *Session) ReadBack(ctx context.Context) {
 	}
 }
 
-// broken tells whether any promise was.
+// broken reports whether any check failed.
 func (p *Session) broken() bool {
 	failed := slices.ContainsFunc(p.results, func(r result) bool { return r.err != nil })
 	acked, _, _ := p.Writer.Seen("")

@@ -20,6 +20,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/apiserver"
 	"ferryman/demo/port"
+	"ferryman/internal/proc"
 )
 
 const (
@@ -28,12 +29,12 @@ const (
 	ServerLog     = "api-server.log"
 	ServerPIDFile = "api-server.pid"
 	dirPattern    = "ferryman-demo-*"
-	// insideEnv marks the demo's processes: one that is not what it is taken for
-	// must not begin another demo, and so on without end.
+	// insideEnv marks the demo's child processes, so that a wrong executable cannot start demos
+	// recursively.
 	insideEnv = "FERRYMAN_DEMO"
 )
 
-// Cluster is everything on disk and all processes of one demo.
+// Cluster holds the files and processes of one demo.
 type Cluster struct {
 	Dir      string
 	Program  string // a copy of this executable, which outlives `go run`
@@ -43,14 +44,13 @@ type Cluster struct {
 	Address  string // of the api-server
 	Server   *exec.Cmd
 	Done     chan error
-	owner    *os.File // locked while the demo plays
+	owner    *os.File // locked while the demo runs
 }
 
-// New makes the demo's directory: a copy of the program, the cluster's CA,
-// releases.
+// New creates the demo's directory with a copy of the program, the cluster's CA and the releases.
 func New(ctx context.Context, eng Engine, program string) (*Cluster, error) {
 	if dir := os.Getenv(insideEnv); dir != "" {
-		return nil, fmt.Errorf("the program that the demo in %s started began a demo of its own; it must be the ferryman binary", dir)
+		return nil, fmt.Errorf("a child process of the demo in %s tried to start another demo; the demo must be run from the ferryman binary", dir)
 	}
 	dir, err := os.MkdirTemp("", dirPattern)
 	if err != nil {
@@ -59,7 +59,7 @@ func New(ctx context.Context, eng Engine, program string) (*Cluster, error) {
 	s := Open(dir)
 	s.Engine = eng
 	if err := errors.Join(s.own(), s.fill(ctx, program)); err != nil {
-		return nil, errors.Join(fmt.Errorf("set the stage in %s: %w", dir, err), os.RemoveAll(dir))
+		return nil, errors.Join(fmt.Errorf("prepare the demo directory %s: %w", dir, err), os.RemoveAll(dir))
 	}
 	return s, nil
 }
@@ -103,8 +103,7 @@ func CopyFile(to, from string) error {
 	return errors.Join(err, out.Close())
 }
 
-// Serve starts the api-server as a process of its own, where it was before if
-// it was.
+// Serve starts the api-server as a separate process, reusing its previous address if it had one.
 func (s *Cluster) Serve(context.Context) error {
 	if s.Address == "" {
 		s.Address = port.Free()
@@ -117,7 +116,7 @@ func (s *Cluster) Serve(context.Context) error {
 	cmd := exec.Command(s.Program, "demo-api-server", s.Dir, s.Address)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, s.Dir
 	cmd.Env = append(os.Environ(), insideEnv+"="+s.Dir)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // ^C is for the demo alone, which then ends this
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C goes to the demo only, which then stops the server
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the api-server: %w", err)
 	}
@@ -126,8 +125,8 @@ func (s *Cluster) Serve(context.Context) error {
 	return os.WriteFile(filepath.Join(s.Dir, ServerPIDFile), []byte(strconv.Itoa(cmd.Process.Pid)), 0o600)
 }
 
-// ServeAPI is the api-server of a demo: the reference one, with a provisioner
-// that prepares hosts below dir. It makes the first host by itself.
+// ServeAPI runs the reference api-server with a provisioner that prepares hosts under dir. It
+// creates the first host itself.
 func ServeAPI(ctx context.Context, dir, address string, log *slog.Logger) error {
 	s := Open(dir)
 	s.Address = address
@@ -137,7 +136,7 @@ func ServeAPI(ctx context.Context, dir, address string, log *slog.Logger) error 
 func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 	name, err := os.ReadFile(filepath.Join(s.Dir, "engine"))
 	if err != nil {
-		return fmt.Errorf("%s is not the directory of a demo: %w", s.Dir, err)
+		return fmt.Errorf("%s is not a demo directory: %w", s.Dir, err)
 	}
 	if s.Engine, err = newEngine(string(name)); err != nil {
 		return err
@@ -153,7 +152,7 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 	}
 	if hosts, err := s.provisioner(log).List(ctx); err == nil && len(hosts) == 0 {
 		if err := server.RequestHosts(ctx, firstHost); err != nil {
-			return errors.Join(fmt.Errorf("make the first host: %w", err), ln.Close())
+			return errors.Join(fmt.Errorf("create the first host: %w", err), ln.Close())
 		}
 	}
 	return server.Run(ctx, ln)
@@ -163,10 +162,10 @@ func (s *Cluster) provisioner(log *slog.Logger) *apiserver.Process {
 	return &apiserver.Process{Base: filepath.Join(s.Dir, "hosts"), Prepare: s.prepareHost, StopTimeout: 10 * time.Second, Log: log}
 }
 
-// Processes is the provisioner as the demo itself uses it: to see and to kill.
+// Processes returns a provisioner for inspecting and killing the demo's hosts.
 func (s *Cluster) Processes() *apiserver.Process { return s.provisioner(slog.New(slog.DiscardHandler)) }
 
-// Hosts are the names of those that run.
+// Hosts returns the names of the running hosts.
 func (s *Cluster) Hosts() ([]string, error) {
 	list, err := s.Processes().List(context.Background())
 	var names []string
@@ -180,8 +179,8 @@ func (s *Cluster) Socket(host string) string {
 	return filepath.Join(s.Dir, "hosts", host, "agent.sock")
 }
 
-// Report asks all agents at once for what the leader knows, and takes the first
-// answer: one that hangs holds nobody up.
+// Report asks all agents for the leader's report and returns the first one, so that a hung agent
+// causes no delay.
 func (s *Cluster) Report(ctx context.Context) (ferryman.Report, error) {
 	hosts, err := s.Hosts()
 	if err != nil {
@@ -200,7 +199,7 @@ func (s *Cluster) Report(ctx context.Context) (ferryman.Report, error) {
 			answers <- answer{r, err}
 		}()
 	}
-	last := errors.New("no host runs yet")
+	last := errors.New("no host is running yet")
 	for range hosts {
 		a := <-answers
 		if a.err == nil {
@@ -222,7 +221,7 @@ func (s *Cluster) Ask(ctx context.Context, host string) (ferryman.Report, error)
 	return c.Report(ctx)
 }
 
-// Destroy ends the demo and removes its directory.
+// Destroy stops the demo and removes its directory.
 func (s *Cluster) Destroy() error {
 	errs := []error{s.end(), os.RemoveAll(s.Dir)}
 	if s.owner != nil {
@@ -231,8 +230,8 @@ func (s *Cluster) Destroy() error {
 	return errors.Join(errs...)
 }
 
-// leave ends the demo and leaves what tells how it went, without its releases,
-// which are most of its size. No later demo removes it.
+// leave stops the demo and keeps its logs, but not the large releases. Later demos do not remove
+// the directory.
 func (s *Cluster) leave() error {
 	errs := []error{s.end(), os.RemoveAll(filepath.Join(s.Dir, "artefacts"))}
 	releases, _ := filepath.Glob(filepath.Join(s.Dir, "hosts", "*", "data", "releases"))
@@ -242,8 +241,7 @@ func (s *Cluster) leave() error {
 	return errors.Join(append(errs, s.disown())...)
 }
 
-// end ends every process of the demo. Each is found by records that the demo
-// itself wrote.
+// end stops every process of the demo, using the records that the demo wrote.
 func (s *Cluster) end() error {
 	var errs []error
 	if s.Server != nil {
@@ -257,7 +255,7 @@ func (s *Cluster) end() error {
 	} else {
 		s.endRecorded()
 	}
-	// Hosts that were killed may have left a database behind: all are asked.
+	// Include killed hosts, whose database may still be running.
 	entries, _ := os.ReadDir(filepath.Join(s.Dir, "hosts"))
 	for _, e := range entries {
 		errs = append(errs, s.Processes().Kill(context.Background(), e.Name()))
@@ -265,8 +263,8 @@ func (s *Cluster) end() error {
 	return errors.Join(errs...)
 }
 
-// endRecorded ends the api-server that another process started, and waits until
-// it is gone: while it runs, it may make hosts.
+// endRecorded stops an api-server that another process started. It waits for the exit, because the
+// server could still create hosts.
 func (s *Cluster) endRecorded() {
 	again := time.NewTicker(10 * time.Millisecond)
 	defer again.Stop()
@@ -285,7 +283,7 @@ func (s *Cluster) endRecorded() {
 	}
 }
 
-// recorded is the pid of the api-server, if it still is one of this demo.
+// recorded returns the PID of the api-server if that process still belongs to this demo.
 func (s *Cluster) recorded() (int, bool) {
 	raw, err := os.ReadFile(filepath.Join(s.Dir, ServerPIDFile))
 	if err != nil {
@@ -295,17 +293,17 @@ func (s *Cluster) recorded() (int, bool) {
 	if err != nil {
 		return 0, false
 	}
-	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	return pid, err == nil && strings.Contains(string(cmdline), s.Dir)
+	cmdline, err := proc.Cmdline(pid)
+	return pid, err == nil && strings.Contains(strings.Join(cmdline, " "), s.Dir)
 }
 
-// Request asks the cluster for something, through any agent.
+// Request submits an operator request through any agent.
 func (s *Cluster) Request(ctx context.Context, r ferryman.Request) error {
 	hosts, err := s.Hosts()
 	if err != nil {
 		return err
 	}
-	last := errors.New("no host runs")
+	last := errors.New("no host is running")
 	for _, h := range hosts {
 		c, err := rpc.DialControl(s.Socket(h))
 		if err != nil {

@@ -10,21 +10,21 @@ import (
 	"time"
 )
 
-// Options are what a person may choose.
+// Options configure Run.
 type Options struct {
 	Engine string // demodb, redis or postgresql
 	Keep   bool   // leave the cluster running at the end
 	Plain  bool   // lines rather than a live view
 	Out    io.Writer
-	// Width of the terminal; zero when Out is none.
+	// Width is the width of the terminal, or zero if Out is not a terminal.
 	Width int
 }
 
-// ErrBroken means that a promise was broken; the summary says which.
-var ErrBroken = errors.New("the demo broke a promise")
+// ErrBroken means that a check failed. The summary names the check.
+var ErrBroken = errors.New("the demo failed a check")
 
-// Run plays the acts. It ends everything that it started, unless Keep is set, and
-// removes its files, unless it broke a promise.
+// Run runs the scenarios. It stops every process that it started, unless Keep is set, and removes
+// its files, unless a check failed.
 func Run(ctx context.Context, o Options) (err error) {
 	eng, err := newEngine(o.Engine)
 	if err != nil {
@@ -35,12 +35,14 @@ func Run(ctx context.Context, o Options) (err error) {
 		return err
 	}
 	if err := sweep(os.TempDir(), o.Out); err != nil {
-		fmt.Fprintln(o.Out, err) // no reason not to play
+		fmt.Fprintln(o.Out, err) // the demo can run regardless
 	}
 	st, err := New(ctx, eng, self)
 	if err != nil {
 		return err
 	}
+	fmt.Fprintf(o.Out, "Running a %s cluster as local processes in %s.\n", eng.Name(), st.Dir)
+	fmt.Fprint(o.Out, "A client writes continuously; every acknowledged write is verified at the end.\n\n")
 	v := newView(o)
 	defer func() {
 		switch {
@@ -49,7 +51,7 @@ func Run(ctx context.Context, o Options) (err error) {
 			st.introduce(o.Out)
 		case errors.Is(err, ErrBroken):
 			err = errors.Join(err, st.leave())
-			fmt.Fprintf(o.Out, "What its hosts logged is kept: %s\nRemove it with: %s demo --stop %s\n", filepath.Join(st.Dir, "hosts", "*", "agent.log"), st.Program, st.Dir)
+			fmt.Fprintf(o.Out, "The agent logs have been kept: %s\nTo remove them: %s demo --stop %s\n", filepath.Join(st.Dir, "hosts", "*", "agent.log"), st.Program, st.Dir)
 		default:
 			err = errors.Join(err, st.Destroy())
 		}
@@ -71,29 +73,28 @@ func Run(ctx context.Context, o Options) (err error) {
 	p.summary(o.Out)
 	switch {
 	case context.Cause(ctx) != nil && p.interrupted:
-		return errors.New("the demo was interrupted; everything it started is ended")
+		return errors.New("the demo was interrupted; all its processes have been stopped")
 	case p.broken():
 		return ErrBroken
 	}
 	return nil
 }
 
-// introduce tells how to talk to a cluster that is left running.
+// introduce prints how to use a cluster that is left running.
 func (s *Cluster) introduce(w io.Writer) {
 	hosts, _ := s.Hosts()
-	fmt.Fprintf(w, "\nThe cluster keeps running in %s.\n", s.Dir)
+	fmt.Fprintf(w, "\nThe cluster is still running in %s.\n", s.Dir)
 	if len(hosts) > 0 {
-		fmt.Fprintf(w, "  %s status --socket %s\n", s.Program, s.Socket(hosts[0]))
+		fmt.Fprintf(w, "  Show its status:         %s status --socket %s\n", s.Program, s.Socket(hosts[0]))
 	}
-	fmt.Fprintf(w, "  change the desired state:  $EDITOR %s\n", s.Document)
-	fmt.Fprintf(w, "  end all of it:             %s demo --stop %s\n", s.Program, s.Dir)
+	fmt.Fprintf(w, "  Edit the desired state:  $EDITOR %s\n", s.Document)
+	fmt.Fprintf(w, "  Stop and remove it:      %s demo --stop %s\n", s.Program, s.Dir)
 }
 
-// Stop ends a demo that was left running, or that crashed, and removes its
-// directory, which Run made.
+// Stop stops a demo that was left running or has crashed, and removes its directory.
 func Stop(dir string) error {
 	if _, err := os.Stat(dir + "/" + documentFile); err != nil {
-		return fmt.Errorf("%s is not the directory of a demo: %w", dir, err)
+		return fmt.Errorf("%s is not a demo directory: %w", dir, err)
 	}
 	s := Open(dir)
 	return s.Destroy()

@@ -11,9 +11,10 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/atomicfile"
 )
 
-// DescribeArchive measures an archive that exists.
+// DescribeArchive returns the digest and size of a release tarball.
 func DescribeArchive(path string) (ferryman.Archive, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -25,7 +26,7 @@ func DescribeArchive(path string) (ferryman.Archive, error) {
 	return ferryman.Archive{SHA256: hex.EncodeToString(sum.Sum(nil)), Size: n}, err
 }
 
-// FirstDocument is the desired state that the demo begins with.
+// FirstDocument returns the demo's initial desired state.
 func (s *Cluster) FirstDocument() (ferryman.Document, error) {
 	first, next, broken := s.Engine.Versions()
 	d := ferryman.Document{
@@ -53,16 +54,12 @@ func (s *Cluster) FirstDocument() (ferryman.Document, error) {
 	return d, nil
 }
 
-// Publish makes d the desired state, under the next generation.
+// Publish increments the generation of d and makes it the desired state.
 func (s *Cluster) Publish(d *ferryman.Document) error {
 	d.Generation++
 	raw, err := json.MarshalIndent(d, "", "  ")
 	if err != nil {
 		return err
 	}
-	tmp := s.Document + ".new"
-	if err := os.WriteFile(tmp, append(raw, '\n'), 0o600); err != nil {
-		return err
-	}
-	return os.Rename(tmp, s.Document)
+	return atomicfile.Write(s.Document, append(raw, '\n'), 0o600, atomicfile.NoSync())
 }

@@ -16,13 +16,12 @@ import (
 	"ferryman/dbhooks/redis"
 )
 
-// Engine is what the demo must know of a database beyond the contract: where
-// its releases come from, and how a client of it writes and reads.
+// Engine supplies what the demo needs beyond the engine contract: releases and a client.
 type Engine interface {
 	Name() string
-	// Versions are the first, the next, and one that does not start.
+	// Versions returns the initial version, the upgrade target, and a version that fails to start.
 	Versions() (first, next, broken string)
-	// Prepare makes the release archives in dir.
+	// Prepare creates the release tarballs in dir.
 	Prepare(ctx context.Context, dir, program string) error
 	Writer(addrs func() []string) KeyWriter
 	// Read reads keys from one instance.
@@ -44,13 +43,13 @@ func newEngine(name string) (Engine, error) {
 	case config.EnginePostgreSQL:
 		return NewPostgresEngine()
 	}
-	return nil, fmt.Errorf("the demo has no engine %q; choose demodb, redis or postgresql", name)
+	return nil, fmt.Errorf("unknown demo engine %q; choose demodb, redis or postgresql", name)
 }
 
-// ArchiveName is a release's file among the artefacts.
+// ArchiveName returns the file name of a release tarball.
 func ArchiveName(engine, version string) string { return engine + "-" + version + ".tar.gz" }
 
-// SaveDigest writes an archive's digest beside it, for the document.
+// SaveDigest writes a tarball's digest next to it, for use in the desired state.
 func SaveDigest(dir, engine, version string, a ferryman.Archive) error {
 	raw, err := json.Marshal(a)
 	if err != nil {
@@ -97,9 +96,9 @@ func (DemoEngine) Read(ctx context.Context, addr string, keys []string) (map[str
 	return out, nil
 }
 
-// RedisEngine runs real servers. With archives of two builds in the directory
-// that releasesEnv names (scripts/redis-releases makes them) the upgrade is a
-// real one; otherwise the server of this host is offered under two names.
+// RedisEngine runs real Redis servers. If the directory in ReleasesEnv holds tarballs of two builds
+// (see scripts/redis-releases), the upgrade is real. Otherwise the host's server is offered under
+// two version names.
 type RedisEngine struct {
 	archives []string // two builds, older first
 	Program  string   // or the host's server
@@ -112,7 +111,7 @@ func NewRedisEngine() (Engine, error) {
 	if dir := os.Getenv(ReleasesEnv); dir != "" {
 		archives, err := filepath.Glob(filepath.Join(dir, "redis-*.tar.gz"))
 		if err != nil || len(archives) != 2 {
-			return nil, fmt.Errorf("%s is %s, which holds %d release archives and not two; scripts/redis-releases makes them", ReleasesEnv, dir, len(archives))
+			return nil, fmt.Errorf("%s=%s contains %d release tarballs instead of two; create them with scripts/redis-releases", ReleasesEnv, dir, len(archives))
 		}
 		// u10 sorts before u7 as text: the longer name is the newer build.
 		if len(archives[0]) > len(archives[1]) {
@@ -137,7 +136,8 @@ func NewRedisEngine() (Engine, error) {
 		}
 		return RedisEngine{Program: program, Version: version}, nil
 	}
-	return nil, fmt.Errorf("no redis-server or valkey-server in PATH; install one, or set %s to a directory made by scripts/redis-releases", ReleasesEnv)
+	return nil, fmt.Errorf("no redis-server or valkey-server in PATH; install one, "+
+		"or set %s to a directory created by scripts/redis-releases", ReleasesEnv)
 }
 
 func (RedisEngine) Name() string { return config.EngineRedis }

@@ -22,15 +22,14 @@ import (
 	"ferryman/demo/port"
 )
 
-// DropInDir is the directory of drop-ins to an agent's configuration. The demo
-// itself makes none.
+// DropInDir is the directory for drop-in files of the agents' configuration.
 const DropInDir = "agent.d"
 
-// firstHost asks for the one host that founds the cluster.
+// firstHost requests the host that bootstraps the cluster.
 var firstHost = source.HostRequest{NumDesiredHosts: 1}
 
-// prepareHost makes a host's directory ready: a certificate that was issued
-// beforehand, a configuration, and for the very first the right to found.
+// prepareHost fills a host's directory with a certificate, a configuration and, on the first host,
+// the bootstrap marker.
 func (s *Cluster) prepareHost(_ context.Context, name, dir string) (apiserver.Command, error) {
 	peer, database, err := s.Network.Add(name)
 	if err != nil {
@@ -59,14 +58,14 @@ func (s *Cluster) prepareHost(_ context.Context, name, dir string) (apiserver.Co
 	if err := os.WriteFile(config, []byte(s.Config(name, dir, peer, database, join)), 0o600); err != nil {
 		return apiserver.Command{}, err
 	}
-	// What is in settings holds for every host.
+	// The drop-ins apply to every host.
 	if err := os.Symlink(filepath.Join(s.Dir, DropInDir), filepath.Join(dir, DropInDir)); err != nil {
 		return apiserver.Command{}, err
 	}
 	return s.Command(dir, peer)
 }
 
-// Command is how a host's agent is run.
+// Command returns the command that runs a host's agent.
 func (s *Cluster) Command(dir, peer string) (apiserver.Command, error) {
 	_, port, err := net.SplitHostPort(peer)
 	if err != nil {
@@ -77,16 +76,15 @@ func (s *Cluster) Command(dir, peer string) (apiserver.Command, error) {
 	return apiserver.Command{Exec: append(s.Network.Enter(filepath.Base(dir)), agent...), Env: Environment(), Dir: dir, Port: n}, err
 }
 
-// Network is where the hosts of a stage are.
+// Network provides the hosts' network.
 type Network interface {
-	// Add makes room for a host; it returns the addresses of its agent and its
-	// database.
+	// Add attaches a host and returns the addresses of its agent and its database.
 	Add(name string) (agent, database string, err error)
-	// Enter is what a command begins with that runs on the host.
+	// Enter returns the command prefix that runs a program on the host.
 	Enter(name string) []string
 }
 
-// loopback has all hosts on this one.
+// loopback puts all hosts on the loopback interface.
 type loopback struct{}
 
 func (loopback) Add(string) (agent, database string, err error) {
@@ -99,7 +97,7 @@ func Environment() []string {
 	return []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME")}
 }
 
-// addresses are the peer addresses of all hosts that were ever made.
+// addresses returns the peer addresses of all hosts ever created.
 func (s *Cluster) addresses() ([]string, error) {
 	files, err := filepath.Glob(filepath.Join(s.Dir, "hosts", "*", "address"))
 	if err != nil {
@@ -116,7 +114,7 @@ func (s *Cluster) addresses() ([]string, error) {
 	return out, nil
 }
 
-// Config is an agent's configuration with the short times of a demo.
+// Config returns an agent configuration with timeouts shortened for the demo.
 func (s *Cluster) Config(name, dir, peer, database string, join []string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "node: {name: %s, address: %q, listen: %q}\n", name, peer, peer)

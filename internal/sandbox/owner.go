@@ -10,13 +10,11 @@ import (
 	"syscall"
 )
 
-// OwnerFile is locked for as long as the process lives whose demo it is. The
-// kernel takes the lock away even from one that is killed: a demo whose file is
-// there and not locked has lost its process, and the next demo ends it.
+// OwnerFile is locked for the lifetime of the demo's main process. If the file exists but is not
+// locked, that process was killed, and the next demo cleans up.
 const OwnerFile = "owner"
 
-// own locks the stage. The file gets its name once it is locked, so that nobody
-// finds it free in between.
+// own locks the demo's directory. The file is renamed after locking, so it is never seen unlocked.
 func (s *Cluster) own() error {
 	path := filepath.Join(s.Dir, OwnerFile)
 	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_RDWR, 0o600) // closed in children
@@ -34,12 +32,12 @@ func (s *Cluster) own() error {
 	return nil
 }
 
-// disown leaves the stage to a person: no later demo ends it.
+// disown prevents later demos from cleaning up this one.
 func (s *Cluster) disown() error {
 	return errors.Join(os.Remove(filepath.Join(s.Dir, OwnerFile)), s.owner.Close())
 }
 
-// sweep ends what demos below root left behind that were killed, and says so.
+// sweep cleans up after killed demos under root and reports each one.
 func sweep(root string, w io.Writer) error {
 	owners, err := filepath.Glob(filepath.Join(root, dirPattern, OwnerFile))
 	if err != nil {
@@ -50,19 +48,18 @@ func sweep(root string, w io.Writer) error {
 		dir := filepath.Dir(path)
 		lost, err := abandoned(dir)
 		if err == nil && lost {
-			fmt.Fprintf(w, "ending what a demo that was killed left in %s\n", dir)
+			fmt.Fprintf(w, "Cleaning up after a previous demo that was killed: %s\n", dir)
 			err = Open(dir).Destroy()
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // it may end just now
-			errs = append(errs, fmt.Errorf("end the demo in %s: %w", dir, err))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // the demo may have just finished
+			errs = append(errs, fmt.Errorf("clean up the demo in %s: %w", dir, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// abandoned tells whether nobody holds the lock of a demo of ours. The records
-// in the directory say which processes are ended, so that one of another user,
-// who may write anything into it, is not believed.
+// abandoned reports whether dir is an unlocked demo directory of this user. Its records determine
+// which processes are killed, so a directory that another user can write is never trusted.
 func abandoned(dir string) (bool, error) {
 	info, err := os.Lstat(dir)
 	if err != nil {

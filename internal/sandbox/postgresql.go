@@ -12,29 +12,28 @@ import (
 	"ferryman/dbhooks/postgres"
 )
 
-// PostgresEngine runs the PostgreSQL that this host has installed, which is offered under two
-// names.
+// PostgresEngine runs the host's PostgreSQL, which it offers under two version names.
 type PostgresEngine struct {
 	Program string // …/lib/postgresql/15/bin/postgres
 	version string
 }
 
-// startsNot answers questions, and cannot start: what only a start tells.
+// startsNot is a server that answers `postgres -C` but fails to start, so preflight checks pass.
 const startsNot = `#!/bin/sh
 for a; do [ "$a" != -C ] || exec %s "$@"; done
 exit 1
 `
 
-// PostgresPassword is the demo's: on loopback, for as long as it runs.
+// PostgresPassword is the password of the demo's temporary loopback-only servers.
 const PostgresPassword = "demo"
 
 func NewPostgresEngine() (Engine, error) {
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres")
 	if len(found) == 0 {
-		return nil, fmt.Errorf("no PostgreSQL is in /usr/lib/postgresql; install one, such as Debian's postgresql-15")
+		return nil, fmt.Errorf("no PostgreSQL installation found in /usr/lib/postgresql; install one, such as Debian's postgresql-15")
 	}
 	if os.Getuid() == 0 {
-		return nil, fmt.Errorf("PostgreSQL does not run as root: start the demo as another user")
+		return nil, fmt.Errorf("PostgreSQL cannot run as root; start the demo as another user")
 	}
 	e := PostgresEngine{Program: found[len(found)-1]}
 	out, err := exec.Command(e.Program, "--version").Output()
@@ -51,7 +50,7 @@ func (e PostgresEngine) Versions() (string, string, string) {
 	return e.version + "-a", e.version + "-b", e.version + "-broken"
 }
 
-// Prepare also writes what all agents need beside: a database that is made anew has a password.
+// Prepare also writes the password file and drop-in that the agents need to create a database.
 func (e PostgresEngine) Prepare(ctx context.Context, dir, _ string) error {
 	agents, password := filepath.Join(filepath.Dir(dir), DropInDir), filepath.Join(dir, "password")
 	err := os.WriteFile(password, []byte(PostgresPassword), 0o600)
@@ -73,7 +72,8 @@ func (e PostgresEngine) Prepare(ctx context.Context, dir, _ string) error {
 	return nil
 }
 
-// archive packs the server with what it needs of its own, where it finds that: beside itself.
+// archive packs the server with its libraries and shared files, which it finds relative to its
+// executable.
 func (e PostgresEngine) archive(ctx context.Context, dir, version string, broken bool) error {
 	home, err := os.MkdirTemp(dir, "release")
 	if err != nil {

@@ -13,13 +13,13 @@ import (
 	"ferryman"
 )
 
-// view shows what happens: lines, or a live picture below them on a terminal.
+// view prints progress lines and, on a terminal, a live table below them.
 type view struct {
 	mu    sync.Mutex
 	out   io.Writer
 	live  bool
 	width int
-	drawn int // lines of the picture that stand on the terminal
+	drawn int // number of table lines currently on the terminal
 	seen  uint64
 	start time.Time
 }
@@ -28,7 +28,7 @@ func newView(o Options) *view {
 	return &view{out: o.Out, live: !o.Plain && o.Width > 0, width: o.Width, start: time.Now()}
 }
 
-// line prints one line above the picture.
+// line prints one line above the table.
 func (v *view) line(format string, args ...any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -45,10 +45,10 @@ func (v *view) ended(r result) {
 		v.line("   FAILED after %.1fs: %v", r.took.Seconds(), r.err)
 		return
 	}
-	v.line("   done in %.1fs; longest write gap %s", r.took.Seconds(), r.gap.Round(time.Millisecond))
+	v.line("   passed in %.1fs; longest write pause %s", r.took.Seconds(), r.gap.Round(time.Millisecond))
 }
 
-// wipe takes the picture away.
+// wipe erases the table.
 func (v *view) wipe() {
 	if v.drawn > 0 {
 		fmt.Fprintf(v.out, "\x1b[%dA\x1b[J", v.drawn)
@@ -56,7 +56,7 @@ func (v *view) wipe() {
 	}
 }
 
-// watch prints events as they come and, live, the picture; until ctx ends.
+// watch prints new events and refreshes the table until ctx is done.
 func (v *view) watch(ctx context.Context, p *Session) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
@@ -84,7 +84,7 @@ func (v *view) watch(ctx context.Context, p *Session) <-chan struct{} {
 	return done
 }
 
-// told are the kinds of events that the demo prints; steps are too many.
+// told lists the event kinds that the demo prints. Step events would be too many.
 var told = []string{"document", "rollout", "passage", "primary", "lease", "switchover", "failover", "member", "quarantine", "database", "data", "cluster"}
 
 func (v *view) events(r ferryman.Report) {
@@ -101,11 +101,11 @@ func (v *view) events(r ferryman.Report) {
 	}
 }
 
-// draw puts the picture of the cluster on the terminal.
+// draw prints the live table.
 func (v *view) draw(r ferryman.Report, p *Session, current string) {
 	lines := picture(r)
 	acked, since, gap := p.Writer.Seen(current)
-	lines = append(lines, fmt.Sprintf("writes acknowledged %d, last %s ago, longest gap in this act %s", acked, since.Round(time.Millisecond), gap.Round(time.Millisecond)))
+	lines = append(lines, fmt.Sprintf("%d writes acknowledged, the latest %s ago; longest write pause in this scenario %s", acked, since.Round(time.Millisecond), gap.Round(time.Millisecond)))
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.wipe()
@@ -119,9 +119,9 @@ func (v *view) draw(r ferryman.Report, p *Session, current string) {
 	v.drawn = len(lines) + 1
 }
 
-// picture is the cluster in a few lines: nodes, and what it waits for.
+// picture returns the lines of the table: the nodes, and what the cluster is waiting for.
 func picture(r ferryman.Report) []string {
-	lines := []string{fmt.Sprintf("%-6s %-10s %-9s %-14s %-9s %s", "NODE", "RAFT", "DATABASE", "VERSION", "POSITION", "")}
+	lines := []string{fmt.Sprintf("%-6s %-10s %-9s %-14s %-16s %s", "NODE", "RAFT", "DATABASE", "VERSION", "POSITION", "")}
 	var members []ferryman.Member
 	for _, m := range r.State.Members {
 		members = append(members, m)
@@ -136,7 +136,7 @@ func picture(r ferryman.Report) []string {
 		role, version, position := "-", "-", "-"
 		for _, s := range n.Status.Services {
 			if s.Instance.Running {
-				role, version, position = string(s.Instance.Role), s.Instance.Version, fmt.Sprint(s.Instance.Position)
+				role, version, position = string(s.Instance.Role), s.Instance.Version, s.Instance.Place().PositionText()
 			} else {
 				role = "down"
 			}
@@ -146,17 +146,17 @@ func picture(r ferryman.Report) []string {
 		case m.Want != ferryman.WantActive:
 			state = string(m.Want)
 		case n.Known && !n.Reachable:
-			state = "does not answer"
+			state = "unreachable"
 		}
 		if r.State.Rollout.Open() {
 			if _, ok := r.State.Rollout.Passages[m.ID]; ok {
-				state = strings.TrimSpace(state + " being carried")
+				state = strings.TrimSpace(state + " updating")
 			}
 		}
-		lines = append(lines, fmt.Sprintf("%-6s %-10s %-9s %-14s %-9s %s", m.Name, raft, role, version, position, state))
+		lines = append(lines, fmt.Sprintf("%-6s %-10s %-9s %-14s %-16s %s", m.Name, raft, role, version, position, state))
 	}
 	for _, w := range r.Decision.Waits[:min(3, len(r.Decision.Waits))] {
-		lines = append(lines, "waits: "+w.Reason)
+		lines = append(lines, "waiting: "+w.Reason)
 	}
 	return lines
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Writer writes one key after the other, for as long as the demo plays, and
-// remembers each write that was acknowledged and how long none was.
+// Writer writes consecutive keys while the demo runs. It tracks the acknowledged writes and the
+// longest pause between them.
 type Writer struct {
 	client KeyWriter
 	cancel context.CancelFunc
@@ -22,8 +22,8 @@ type Writer struct {
 	gaps  map[string]time.Duration
 }
 
-// pace is the pause between two writes: a gap of a switchover shows to a few
-// milliseconds, and the log stays small.
+// pace is the interval between writes. It measures a switchover's pause to a few milliseconds while
+// keeping the data small.
 const pace = 4 * time.Millisecond
 
 func NewWriter(s *Cluster, e Engine) *Writer {
@@ -38,14 +38,14 @@ func (w *Writer) Instances() []string {
 	return w.addrs
 }
 
-// know tells the writer where instances are.
+// know sets the addresses of the database instances.
 func (w *Writer) know(addrs []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.addrs = addrs
 }
 
-// Start begins to write, in an act.
+// Start starts writing, and attributes pauses to the named scenario.
 func (w *Writer) Start(ctx context.Context, act string) {
 	ctx, w.cancel = context.WithCancel(ctx)
 	w.ended = make(chan struct{})
@@ -59,7 +59,7 @@ func (w *Writer) run(ctx context.Context) {
 	defer ticker.Stop()
 	for i := 0; ctx.Err() == nil; i++ {
 		if _, err := w.client.Put(ctx, Key(i), Value(i)); err != nil {
-			return // only the end of ctx ends a Put
+			return // Put fails only when ctx is done
 		}
 		w.took(i)
 		select {
@@ -83,15 +83,15 @@ func (w *Writer) took(i int) {
 	w.acked, w.last = i+1, now
 }
 
-// enter begins another act, for the gaps.
+// enter attributes further pauses to the named scenario.
 func (w *Writer) enter(act string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.act = act
 }
 
-// Seen returns how many writes were acknowledged, how long ago the last one
-// was, and the longest gap of an act.
+// Seen returns the number of acknowledged writes, the time since the latest one, and the longest
+// pause in the named scenario.
 func (w *Writer) Seen(act string) (acked int, since, gap time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
