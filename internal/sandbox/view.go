@@ -121,7 +121,7 @@ func (v *view) draw(r ferryman.Report, p *Session, current string) {
 
 // picture returns the lines of the table: the nodes, and what the cluster is waiting for.
 func picture(r ferryman.Report) []string {
-	lines := []string{fmt.Sprintf("%-6s %-10s %-9s %-14s %-16s %s", "NODE", "RAFT", "DATABASE", "VERSION", "POSITION", "")}
+	lines := []string{fmt.Sprintf("%-6s %-10s %-9s %-14s %-28s %s", "NODE", "RAFT", "DATABASE", "VERSION", "POSITION", "")}
 	var members []ferryman.Member
 	for _, m := range r.State.Members {
 		members = append(members, m)
@@ -153,7 +153,7 @@ func picture(r ferryman.Report) []string {
 				state = strings.TrimSpace(state + " updating")
 			}
 		}
-		lines = append(lines, fmt.Sprintf("%-6s %-10s %-9s %-14s %-16s %s", m.Name, raft, role, version, position, state))
+		lines = append(lines, fmt.Sprintf("%-6s %-10s %-9s %-14s %-28s %s", m.Name, raft, role, version, position, state))
 	}
 	for _, w := range r.Decision.Waits[:min(3, len(r.Decision.Waits))] {
 		lines = append(lines, "waiting: "+w.Reason)
