@@ -76,6 +76,8 @@ type Archiving struct {
 	// Failed is when that failed last, and File with which; zero where it went well since.
 	Failed time.Time `json:"failed,omitzero"`
 	File   string    `json:"file,omitempty"`
+	// Error is the archiver's message for that failure, if the agent can read the server log.
+	Error string `json:"error,omitempty"`
 	// Gap names the WAL segments of a former primary that are not known to be in the archive and
 	// that this node cannot archive.
 	Gap string `json:"gap,omitempty"`

@@ -39,6 +39,8 @@ const (
 	EventDatabaseAdopted EventCode = "database-adopted"
 	// A database that was down was started.
 	EventDatabaseStarted EventCode = "database-started"
+	// An engine changed a database as part of a step, for example by dropping a replication slot.
+	EventDatabaseChanged EventCode = "database-changed"
 	// A node had writes that the primary lacks or may lack.
 	EventDataLoss EventCode = "data-loss"
 	// A node's data directory was preserved before being replaced.

@@ -25,6 +25,7 @@ const (
 	OpVerify     Op = "verify"     // hold Args.Position of Args.History; with Args.Engine, run Args.Version, healthy
 	OpRewind     Op = "rewind"     // drop what diverged from Args.From's history
 	OpPreflight  Op = "preflight"  // say whether what Args ask for is possible; changes nothing
+	OpUpkeep     Op = "upkeep"     // run Args.Upkeep if it is still needed
 )
 
 // Operations on a node that its runner carries out.
@@ -35,6 +36,8 @@ const (
 	OpStop   Op = "stop"   // stop the service's unit
 	OpExit   Op = "exit"   // end the agent so that it is started anew
 	OpDepart Op = "depart" // end the agent for good; its node was removed
+
+	OpUpkeepStop Op = "upkeep-stop" // OpUpkeep for a task that stops the server
 )
 
 // Operations that the leader carries out itself, for a node.
@@ -60,7 +63,7 @@ func (o Op) ByLeader() bool {
 func (o Op) ByEngine() bool {
 	switch o {
 	case OpInitialise, OpClone, OpPromote, OpFollow, OpFence, OpUnfence, OpConfigure, OpSync,
-		OpCheckpoint, OpDrain, OpUndrain, OpVerify, OpRewind, OpPreflight:
+		OpCheckpoint, OpDrain, OpUndrain, OpVerify, OpRewind, OpPreflight, OpUpkeep:
 		return true
 	}
 	return false
@@ -75,7 +78,9 @@ func (o Op) Reconfigures() bool {
 
 // Disrupts tells whether the operation takes its node out of service. Such
 // steps are committed only inside a passage, a switchover or a leave.
-func (o Op) Disrupts() bool { return o == OpStop || o == OpExit || o == OpDepart }
+func (o Op) Disrupts() bool {
+	return o == OpStop || o == OpExit || o == OpDepart || o == OpUpkeepStop
+}
 
 // Args are what an operation needs to know; each operation reads the few
 // fields that its constant names.
@@ -101,6 +106,8 @@ type Args struct {
 	// Force makes a clone preserve and replace the local data even if they look usable. It
 	// requires FormatControls.
 	Force bool `json:"force,omitempty"`
+	// Upkeep is the task of an upkeep step.
+	Upkeep *Upkeep `json:"upkeep,omitempty"`
 	// Home is the directory of the release that is meant, on the node that carries
 	// the operation out: its agent knows it.
 	Home string `json:"-"`
@@ -137,6 +144,10 @@ type Result struct {
 	NoReturn bool `json:"noReturn,omitempty"`
 	// SetAside is the directory to which replaced data was moved.
 	SetAside string `json:"setAside,omitempty"`
+	// Notes describe side effects that an operator should know of, in the past tense: "dropped
+	// replication slot x because ...". From FormatControls on, each becomes an event, even if the
+	// operation failed.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // Rule names the part of the plan that asked for a step.
@@ -149,6 +160,7 @@ const (
 	RuleRepair  Rule = "repair"
 	RuleMembers Rule = "members"
 	RuleUpgrade Rule = "upgrade"
+	RuleUpkeep  Rule = "upkeep"
 )
 
 // Step is one idempotent operation on one node. Its intent is committed

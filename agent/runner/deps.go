@@ -82,6 +82,8 @@ type Deps struct {
 	Leased func() bool
 	// Paused reports whether the engines' upkeep is suspended. Nil means never.
 	Paused func() bool
+	// PlansUpkeep reports whether the state format has upkeep steps. Nil means always.
+	PlansUpkeep func() bool
 	// Before is called as an attempt of a step begins, and may hold it up for a part of its time.
 	// Nil where nobody has to hear of that.
 	Before func(ctx context.Context, s ferryman.Step)
@@ -113,6 +115,9 @@ func (d Deps) withDefaults() Deps {
 	}
 	if d.Paused == nil {
 		d.Paused = func() bool { return false }
+	}
+	if d.PlansUpkeep == nil {
+		d.PlansUpkeep = func() bool { return true }
 	}
 	if d.Before == nil {
 		d.Before = func(context.Context, ferryman.Step) {}

@@ -119,6 +119,9 @@ func (e *Engine) environment(args ferryman.Args) []string {
 	given("FERRYMAN_POSITION", strconv.FormatUint(args.Position, 10))
 	given("FERRYMAN_VERSION", args.Version)
 	given("FERRYMAN_HOME", args.Home)
+	if args.Upkeep != nil {
+		given("FERRYMAN_UPKEEP", args.Upkeep.ID)
+	}
 	if args.Force {
 		given("FERRYMAN_FORCE", "true")
 	}

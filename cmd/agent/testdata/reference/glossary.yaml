@@ -138,6 +138,7 @@ operations:
   sync: Apply the synchronous replication settings in `sync`.
   undrain: Undo `drain`.
   unfence: Undo `fence`.
+  upkeep: Run the task in `upkeep` if it is still needed, and describe what was done in `notes`.
   verify: Check that the instance has reached `position` in `history`. If `engine` is set, check that it is healthy and runs `version`.
 
 traits:
@@ -208,6 +209,7 @@ arguments:
   sync: Number of synchronous `replicas`, and the addresses eligible for that role (`of`).
   to: Used only by the agent.
   total: Used only by the agent.
+  upkeep: For `upkeep`, one of the tasks that `status` reported.
   version: Target version.
 
 result:
@@ -215,6 +217,7 @@ result:
   history: History to which `position` refers.
   noReturn: The old version cannot replicate from the new one or read its data, so there is no rollback after the switchover.
   position: Replication position after the operation.
+  notes: Side effects that an operator should know of, in the past tense. Each becomes an event.
   primaryFirst: The parameters must be applied to the primary before the replicas.
   restartNeeded: The parameters take effect only after a restart.
   setAside: Directory to which the replaced data were moved.

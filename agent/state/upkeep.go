@@ -1,0 +1,39 @@
+package state
+
+import (
+	"slices"
+
+	"ferryman"
+)
+
+// checkUpkeep refuses an upkeep step that could get in the way of more important work. Such a step
+// belongs to the node rather than the service, so that no fence or repair has to wait for it.
+func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
+	task := st.Args.Upkeep
+	switch {
+	case a.s.Format < ferryman.FormatControls:
+		return refuse("upkeep steps require state format %d", ferryman.FormatControls)
+	case task == nil || task.Op() != st.Op || st.Service != "":
+		return refuse("an upkeep step needs a matching task and must not name a service itself")
+	case !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == task.Service }):
+		return refuse("%s has no service %q", m.Name, task.Service)
+	case a.s.Switchover != nil || a.s.Failover != nil:
+		return refuse("a switchover or failover is in progress")
+	case !task.Stops:
+		return nil
+	case st.Node == a.s.Primary.Node && task.Service == a.s.Primary.Slot:
+		return refuse("upkeep never stops the primary")
+	}
+	st.Service = task.Service
+	return a.mayDisrupt(m, st)
+}
+
+// reportNotes emits an event for each side effect of a closed step, even a failed one.
+func (a *applier) reportNotes(st ferryman.Step) {
+	if a.s.Format < ferryman.FormatControls {
+		return
+	}
+	for _, note := range st.Outcome.Result.Notes {
+		a.event("database", ferryman.EventDatabaseChanged, st.Node, st.ID, false, "%s: %s", a.name(st.Node), note)
+	}
+}
