@@ -116,7 +116,7 @@ func (n *node) runStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 	case !st.Open():
 		return fail("it is closed (%s)", st.Outcome.Status)
 	}
-	if err := n.trust.allows(s, st); err != nil {
+	if err := n.trust.CheckStep(s, st); err != nil {
 		return fail("%v", err)
 	}
 	if before, ok := s.Step(st.After); ok && !before.Outcome.Done() {

@@ -13,6 +13,7 @@ import (
 	"ferryman"
 	"ferryman/agent/guard"
 	"ferryman/agent/sentinel"
+	"ferryman/internal/database"
 )
 
 // Clients are those who look for the primary and ask for it as they would ask a
@@ -129,7 +130,7 @@ func (n *node) tell(ctx context.Context, t sentinel.Topology) {
 	switch {
 	case ctx.Err() != nil:
 		return
-	case err != nil && n.cfg.Clients().SentinelListen == "" && !asksAll(n.cfg.Clients()):
+	case err != nil && n.cfg.Clients().SentinelListen == "" && !database.HasClusterEndpoints(n.cfg.Clients()):
 		n.log.Debug("the guard did not take the topology; an older one has no use for it", "error", err)
 	case err != nil && n.cfg.Clients().SentinelListen == "":
 		why = "the health endpoints may not know the replication lag and the node's settings: " + err.Error()

@@ -13,6 +13,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
+	"ferryman/internal/engine/builtin"
 )
 
 // clusterInfoInterval is how often a file that was deleted or could not be written is restored.
@@ -81,11 +82,11 @@ func (n *node) writeClusterInfo(ctx context.Context) {
 	if s.Accepted == nil && s.Unmanaged == nil && !n.info.paused.Load() {
 		return
 	}
-	verified := n.trust.keys.None() || n.trust.look(s) == ""
+	verified := n.trust.Trusts(s)
 	var err error
 	for _, db := range n.cfg.All() {
 		// The directory of an exec engine belongs to the user's program, which may need it empty.
-		if db.DataDir == "" || db.Engine == config.EngineExec {
+		if db.DataDir == "" || builtin.Get(db.Engine).External {
 			continue
 		}
 		info := clusterInfo(s, n.id, db.Slot)

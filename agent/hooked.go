@@ -15,6 +15,7 @@ import (
 	"ferryman"
 	"ferryman/agent/hooks"
 	"ferryman/agent/runner"
+	"ferryman/internal/guardctl"
 )
 
 // hooked shows the user's programs what this node sees and knows of its services.
@@ -52,8 +53,8 @@ func (n *node) openHooks() {
 		},
 	})
 	n.hooked = h
-	if k, ok := n.guard.Guard.(*keeper); ok {
-		k.spec.Tells.Cluster = ferryman.ClusterName(n.identity.Self().Cluster)
+	if k, ok := n.guard.Guard.(*guardctl.Controller); ok {
+		k.SetCluster(ferryman.ClusterName(n.identity.Self().Cluster))
 	}
 }
 

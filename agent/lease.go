@@ -184,17 +184,3 @@ func (n *node) leased() bool {
 	s, _ := n.store.State()
 	return s.Primary.Lease != nil
 }
-
-// unguarded stands in where there is nothing to guard.
-type unguarded struct{}
-
-var errUnguarded = errors.New("this agent has no guard, without which no lease is asked for")
-
-func (unguarded) Check(context.Context) error                      { return errUnguarded }
-func (unguarded) Arm(context.Context, uint64, time.Duration) error { return errUnguarded }
-func (unguarded) Disarm(context.Context) error                     { return nil }
-func (unguarded) Dismiss(context.Context) error                    { return nil }
-func (unguarded) Give(context.Context, uint64) error               { return errUnguarded }
-func (unguarded) Given(context.Context) error                      { return nil }
-func (unguarded) Fenced(context.Context, uint64) bool              { return false }
-func (unguarded) Quit(context.Context) error                       { return nil }

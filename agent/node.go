@@ -22,6 +22,11 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
+	"ferryman/internal/database"
+	"ferryman/internal/datadir"
+	"ferryman/internal/guardctl"
+	"ferryman/internal/launcher"
+	"ferryman/internal/trust"
 	"ferryman/systemd"
 )
 
@@ -34,7 +39,7 @@ type node struct {
 	id       ferryman.NodeID
 	bootID   string
 	identity *identity.Identity
-	trust    *trust
+	trust    *trust.Verifier
 	members  *rpc.Members
 	contacts contacts // as written down; see contactsFile
 	network  Network
@@ -46,7 +51,7 @@ type node struct {
 	hosts    reconcile.Hosts
 	granter  *lease.Granter
 	holder   *lease.Holder
-	guard    *watchedGuard
+	guard    *guardctl.Monitor
 	clients  Clients // nil where none are answered
 	loop     *reconcile.Loop
 	board    *board
@@ -63,9 +68,9 @@ type node struct {
 	unheard    atomic.Value         // string; why clients may not hear who the primary is
 	strangers  chan ferryman.Former // members that take this leader for a stranger
 	twice      atomic.Value         // string; which other cluster has this one's id
-	installed  atomic.Value         // string; the version that waits for a restart
-	keyring    atomic.Value         // string; the digest of the contacts that are on disk
-	caughtUp   atomic.Bool          // the state is as new as what this node knew before it started
+	pending    launcher.PendingUpgrade
+	keyring    atomic.Value // string; the digest of the contacts that are on disk
+	caughtUp   atomic.Bool  // the state is as new as what this node knew before it started
 
 	certificate atomic.Pointer[ferryman.Certificate] // nil until it was looked at
 
@@ -104,7 +109,7 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 			n.close()
 		}
 	}()
-	n.installed.Store("")
+	n.pending.Running, n.pending.Changed = deps.Version, n.nudge
 	n.unheard.Store("")
 	n.twice.Store("")
 	if n.deps.Rand == nil {
@@ -114,7 +119,7 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 		n.deps.Clock = guard.Boottime
 	}
 
-	if err := makeDir(cfg.DataDir); err != nil {
+	if err := datadir.Create(cfg.DataDir); err != nil {
 		return nil, err
 	}
 	lock, err := cluster.Lock(cfg.DataDir)
@@ -125,10 +130,10 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 	if err := n.openTelemetry(); err != nil {
 		return nil, err
 	}
-	if n.id, err = nodeID(cfg.DataDir, n.deps.Rand); err != nil {
+	if n.id, err = datadir.EnsureNodeID(cfg.DataDir, n.deps.Rand); err != nil {
 		return nil, err
 	}
-	if n.bootID, err = randomID(n.deps.Rand); err != nil {
+	if n.bootID, err = datadir.RandomID(n.deps.Rand); err != nil {
 		return nil, err
 	}
 
@@ -141,7 +146,7 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 	if err := n.openIdentity(ctx); err != nil {
 		return nil, err
 	}
-	if n.trust, err = openTrust(cfg, n.identity.Self().Cluster); err != nil {
+	if n.trust, err = trust.Open(cfg.Source, cfg.DataDir, n.identity.Self().Cluster); err != nil {
 		return nil, err
 	}
 	if err := n.openRaft(); err != nil {
@@ -181,31 +186,31 @@ func (n *node) openRunner(ctx context.Context) error {
 			return err
 		}
 		n.closers = append(n.closers, host.close)
-		d.Services, d.Units, d.Store, d.Release = host.services, host.units, host.releases, runningRelease(host.releases)
-		if g == nil {
+		d.Services, d.Units, d.Store, d.Release = host.services, host.units, host.releases, launcher.RunningRelease(host.releases)
+		if g == nil && host.guard != nil {
 			g = host.guard
 		}
-		if n.clients == nil {
-			n.clients = host.clients
+		if n.clients == nil && host.guard != nil {
+			n.clients = host.guard
 		}
 	}
 	if d.Journal == nil {
-		d.Journal = openJournal(n.cfg)
+		d.Journal = datadir.Journal(n.cfg.DataDir)
 	}
 	for _, s := range d.Services {
 		n.services = append(n.services, s.Service)
 		n.info.services = append(n.info.services, informedService{Service: s})
-		n.guarded = n.guarded || leads(s.Engine)
+		n.guarded = n.guarded || database.HasPrimary(s.Engine)
 	}
 	if g == nil {
-		g = unguarded{}
+		g = guardctl.None{}
 	}
-	n.guard = &watchedGuard{Guard: g}
+	n.guard = &guardctl.Monitor{Guard: g}
 	n.openLease()
 	var err error
 	n.runner, err = runner.New(d)
-	if k, ok := g.(*keeper); ok && err == nil {
-		k.fenced = n.runner.Look
+	if k, ok := g.(*guardctl.Controller); ok && err == nil {
+		k.OnRearm = n.runner.Look
 	}
 	return err
 }
@@ -295,9 +300,9 @@ func (n *node) openLoop() error {
 		Peers:  peers{n},
 		Source: src,
 		Files:  n.files(),
-		Parse:  n.trust.parse,
-		Renews: n.trust.renews,
-		Allows: n.trust.allows,
+		Parse:  n.trust.Parse,
+		Renews: n.trust.AddsSignatures,
+		Allows: n.trust.CheckStep,
 		Hosts:  n.hosts,
 		Lease:  n.granter,
 		Wake:   n.wake,
@@ -356,7 +361,7 @@ func (n *node) run(ctx context.Context) error {
 	serving.start(n.board.run)
 	serving.start(n.telemetry)
 	serving.start(n.notify)
-	serving.start(n.watchInstalled)
+	serving.start(n.pending.Run)
 	working.start(func(ctx context.Context) {
 		if err := n.runner.Loop(ctx); err != nil {
 			n.end(ending{err: fmt.Errorf("the runner: %w", err)})

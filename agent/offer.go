@@ -32,7 +32,7 @@ func (n *node) offer(ctx context.Context) {
 			continue // it looks past this error from now on
 		}
 		etag = next
-		a, err := n.trust.parse(raw)
+		a, err := n.trust.Parse(raw)
 		own := offered{raw: raw, generation: a.Document.Generation, digest: a.Digest, edited: file.Edited()}
 		if errors.As(err, new(source.Problem)) {
 			own.problem = fmt.Sprintf("%s on this node cannot be read: %v", n.cfg.Source.File, err)

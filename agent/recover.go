@@ -22,6 +22,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
+	"ferryman/internal/datadir"
 )
 
 // Recovery makes a cluster that lost its quorum for good go on with this node alone. It
@@ -57,7 +58,7 @@ func OpenRecovery(cfg config.Config, backup []byte) (_ *Recovery, err error) {
 	if !r.Anew && !cluster.HasStores(cfg.DataDir) {
 		return nil, nothing
 	}
-	if err := makeDir(cfg.DataDir); err != nil {
+	if err := datadir.Create(cfg.DataDir); err != nil {
 		return nil, err
 	}
 	lock, err := cluster.Lock(cfg.DataDir)
@@ -65,17 +66,16 @@ func OpenRecovery(cfg config.Config, backup []byte) (_ *Recovery, err error) {
 		return nil, err
 	}
 	r.closers = append(r.closers, lock.Close)
-	if why := runner.ReadDeparted(openJournal(cfg)); why != "" {
+	if why := runner.ReadDeparted(datadir.Journal(cfg.DataDir)); why != "" {
 		return nil, fmt.Errorf("%w: %w: %s; recover it on one that did not", ferryman.ErrRefused, ErrDeparted, why)
 	}
 	if r.identity, err = identity.Open(cfg.TLS.Dir, slog.New(slog.DiscardHandler)); err != nil {
 		return nil, err
 	}
-	raw, err := runner.OpenFile(filepath.Join(cfg.DataDir, idFile)).Load()
+	r.Self, err = datadir.ReadNodeID(cfg.DataDir)
 	if err != nil && !(r.Anew && errors.Is(err, fs.ErrNotExist)) {
-		return nil, fmt.Errorf("node id: %w", err)
+		return nil, err
 	}
-	r.Self = ferryman.NodeID(trimNewline(raw))
 	has := false // an agent that started on an empty disk left stores without anything in them
 	if cluster.HasStores(cfg.DataDir) {
 		if has, err = r.openStores(); err != nil {
@@ -228,7 +228,7 @@ func (r *Recovery) Others(ctx context.Context) []Other {
 func (r *Recovery) Carry(by string) (copied string, err error) {
 	now := time.Now()
 	if r.Anew {
-		if r.Self, err = nodeID(r.cfg.DataDir, rand.Reader); err != nil {
+		if r.Self, err = datadir.EnsureNodeID(r.cfg.DataDir, rand.Reader); err != nil {
 			return "", err
 		}
 		if r.stores.Logs == nil {

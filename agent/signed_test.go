@@ -213,7 +213,7 @@ func TestALeaderWithoutKeysMovesNoNodeThatHasThem(t *testing.T) {
 			told := 0
 			for _, v := range r.View.Nodes {
 				for _, p := range v.Status.Problems {
-					if strings.Contains(p, "this node carries out nothing: the accepted document, generation 2: not trusted: it is not signed") {
+					if strings.Contains(p, "this node refuses to run steps: desired state generation 2: not trusted: it is not signed") {
 						told++
 					}
 				}

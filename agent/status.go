@@ -45,7 +45,7 @@ func (b *board) look() (ferryman.NodeStatus, <-chan struct{}) {
 	next.Format = state.Format
 	next.Keyring, _ = n.keyring.Load().(string)
 	if next.Release == "" { // a restart of one that runs from a release starts that again
-		next.Installed = n.installed.Load().(string)
+		next.Installed = n.pending.Version()
 	}
 	next.Applied, next.Term, next.Leader = raft.Applied, raft.Term, ferryman.NodeID(raft.LeaderID)
 	next.Lease = n.holder.GuardedStatus()
@@ -55,7 +55,7 @@ func (b *board) look() (ferryman.NodeStatus, <-chan struct{}) {
 	s, _ := n.store.State()
 	next.Paused = n.pauseInEffect(s)
 	// A log that is replayed holds documents that are older than what is known.
-	if why := n.trust.look(s); why != "" && n.caughtUp.Load() {
+	if why := n.trust.Problem(s); why != "" && n.caughtUp.Load() {
 		next.Problems = append(slices.Clip(next.Problems), why)
 	}
 	if why := n.unheard.Load().(string); why != "" {
@@ -146,6 +146,24 @@ func (n *node) withdraw(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-moved:
+		}
+	}
+}
+
+// prove has the runner note what the cluster knows of this agent's release.
+func (n *node) prove(ctx context.Context) {
+	for {
+		status, changed := n.board.look()
+		s, _ := n.store.State()
+		if status.Leader != "" { // else the state is one of before
+			if err := n.runner.Prove(n.id, s); err != nil {
+				n.log.Warn("how far the agent's release has come could not be written down; it is put back if that lasts", "error", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
 		}
 	}
 }

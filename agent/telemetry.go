@@ -73,38 +73,6 @@ func (n *node) facts(raft cluster.Status) telemetry.Facts {
 		f.Report = &r
 	}
 	f.Guarded = f.State.Primary.Lease != nil && n.guarded
-	f.GuardFails = n.guard.fails()
+	f.GuardFails = n.guard.Failure()
 	return f
-}
-
-// watchedGuard remembers why the guard did not answer when it was last asked.
-type watchedGuard struct {
-	Guard
-	mu  sync.Mutex
-	why string
-}
-
-// Check implements lease.Guard.
-func (g *watchedGuard) Check(ctx context.Context) error { return g.note(g.Guard.Check(ctx)) }
-
-// Arm implements lease.Guard.
-func (g *watchedGuard) Arm(ctx context.Context, epoch uint64, deadline time.Duration) error {
-	return g.note(g.Guard.Arm(ctx, epoch, deadline))
-}
-
-func (g *watchedGuard) note(err error) error {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.why = ""
-	if err != nil {
-		g.why = err.Error()
-	}
-	return err
-}
-
-// fails says why the guard did not answer; empty when it did.
-func (g *watchedGuard) fails() string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.why
 }

@@ -347,7 +347,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	write(t, "/etc/ferryman/desired.yaml", "{\"NumberReplicas\": 1}\n")
 	must(t, "chgrp", "ferryman", "/etc/ferryman/agent.yaml", "/etc/ferryman/desired.yaml")
 	t.Log(must(t, "ferryman", "setup"))
-	if out := must(t, "ferryman", "setup"); !strings.Contains(out, "nothing was to be changed") {
+	if out := must(t, "ferryman", "setup"); !strings.Contains(out, "no changes made") {
 		t.Errorf("the second setup: got %s", out)
 	}
 	if got, _ := run(t, "systemctl", "is-enabled", unit); strings.TrimSpace(got) != "disabled" {

@@ -102,22 +102,18 @@ func (c Cluster) Limits() ferryman.Limits {
 	return ferryman.Limits{MaxVoters: c.MaxVoters, DeadAfter: c.DeadAfter, ProvisionTimeout: c.ProvisionTimeout}
 }
 
-// The engines that an agent can drive, and the ways in which it runs them.
+// The supervisors that can run a database.
 const (
-	EngineDemodb     = "demodb"
-	EngineRedis      = "redis"
-	EnginePostgreSQL = "postgresql"
-	EngineExec       = "exec"
-
 	SupervisorProcess = "process"
 	SupervisorSystemd = "systemd"
 )
 
-// Database is a database process beside the agent.
+// Database configures one database service. Fields tagged `engine:"extra"` reach the engine in
+// dbhooks.Config.Extra.
 type Database struct {
 	Engine string `yaml:"engine"`
 	// Tier is its kind, one of the engine's Traits.Tiers; empty with an engine that has one.
-	Tier string `yaml:"tier,omitempty"`
+	Tier string `yaml:"tier,omitempty" engine:"extra"`
 	// Slot names the service on this node.
 	Slot string `yaml:"slot"`
 	// Address is where clients and other instances reach it, host:port.
@@ -132,23 +128,23 @@ type Database struct {
 	Program string `yaml:"program"`
 	// ConfigFile is the database's own configuration on this host; empty means that
 	// it has none.
-	ConfigFile string `yaml:"config_file"`
+	ConfigFile string `yaml:"config_file" engine:"extra"`
 	// Username is who the agent and replicas log in as; empty means the default user.
 	Username string `yaml:"username"`
 	// PasswordFile holds the password; empty means that the database asks for none.
 	PasswordFile string `yaml:"password_file"`
 	// Connect is how the agent reaches its own database where that is not by
 	// Address: host:port, or the path of a unix socket.
-	Connect string `yaml:"connect"`
+	Connect string `yaml:"connect" engine:"extra"`
 	// TLSCAFile holds the authorities of the databases' certificates; empty means
 	// that the agent speaks to them without TLS.
-	TLSCAFile string `yaml:"tls_ca_file"`
+	TLSCAFile string `yaml:"tls_ca_file" engine:"extra"`
 	// TLSCertFile and TLSKeyFile are what this node shows to them.
-	TLSCertFile string `yaml:"tls_cert_file"`
-	TLSKeyFile  string `yaml:"tls_key_file"`
+	TLSCertFile string `yaml:"tls_cert_file" engine:"extra"`
+	TLSKeyFile  string `yaml:"tls_key_file" engine:"extra"`
 	// TLSServerName is the name in their certificates; empty means the host of
 	// each one's address.
-	TLSServerName string `yaml:"tls_server_name"`
+	TLSServerName string `yaml:"tls_server_name" engine:"extra"`
 	Supervisor    string `yaml:"supervisor"`
 	// Unit is the systemd unit, with supervisor systemd.
 	Unit string `yaml:"unit"`
@@ -163,23 +159,34 @@ type Database struct {
 	// SentinelMaster is what they call it; empty means the cluster's name.
 	SentinelMaster string `yaml:"sentinel_master"`
 	// Locale and Encoding are those of a database that is made anew, with engine postgresql.
-	Locale   string `yaml:"locale"`
-	Encoding string `yaml:"encoding"`
+	Locale   string `yaml:"locale" engine:"extra"`
+	Encoding string `yaml:"encoding" engine:"extra"`
 	// DataChecksums is whether it has checksums, on or off; empty means on.
-	DataChecksums string `yaml:"data_checksums,omitempty"`
+	DataChecksums string `yaml:"data_checksums,omitempty" engine:"extra"`
 	// PGData is PostgreSQL's data directory; empty means that of ConfigFile, or data in DataDir.
-	PGData string `yaml:"pgdata,omitempty"`
+	PGData string `yaml:"pgdata,omitempty" engine:"extra"`
 	// TablespaceDirs are where tablespaces are, or will be, with commas between them.
 	TablespaceDirs string `yaml:"tablespace_dirs,omitempty"`
 	// CloneCommand restores a backup into $PGDATA, and is tried before a base backup.
-	CloneCommand string `yaml:"clone_command,omitempty"`
+	CloneCommand string `yaml:"clone_command,omitempty" engine:"extra"`
 	// CloneFrom is whom a base backup is taken of, primary or replica; empty goes by its size.
-	CloneFrom string `yaml:"clone_from,omitempty"`
+	CloneFrom string `yaml:"clone_from,omitempty" engine:"extra"`
 	// SyncReplicas is how many replicas must hold a write before it counts.
-	SyncReplicas int `yaml:"sync_replicas"`
+	SyncReplicas int `yaml:"sync_replicas" engine:"extra"`
 }
 
-// Telemetry is what the agent says of itself to machines.
+// Tablespaces returns the directories in TablespaceDirs.
+func (d Database) Tablespaces() []string {
+	var all []string
+	for dir := range strings.SplitSeq(d.TablespaceDirs, ",") {
+		if dir = strings.TrimSpace(dir); dir != "" {
+			all = append(all, dir)
+		}
+	}
+	return all
+}
+
+// Telemetry configures the agent's monitoring endpoints.
 type Telemetry struct {
 	// Listen is where /livez, /readyz and /metrics are served over HTTP,
 	// host:port; empty means nowhere.

@@ -83,55 +83,55 @@ func TestLoadRefuses(t *testing.T) {
 		"unknown key":       {text: valid + "cluster: {max_voter: 3}\n", want: []string{"agent.yaml:5: cluster.max_voter: unknown key; did you mean cluster.max_voters?"}},
 		"wrong section":     {text: valid + "zone: a\n", want: []string{"agent.yaml:5: zone: unknown key; did you mean node.zone?"}},
 		"nothing near":      {text: valid + "colour: red\n", want: []string{"agent.yaml:5: colour: unknown key"}},
-		"all at once":       {text: valid + "clutser: {}\nmaintenance: 5\njoin: {a: b}\n", want: []string{"clutser: unknown key; did you mean cluster?", "5\" is not a duration", "join: is a section, expected a list"}},
+		"all at once":       {text: valid + "clutser: {}\nmaintenance: 5\njoin: {a: b}\n", want: []string{"clutser: unknown key; did you mean cluster?", "5\" is not a duration", "join: is a mapping, expected a list"}},
 		"wrong type":        {text: valid + "cluster:\n  max_voters: many\n", want: []string{`agent.yaml:6: cluster.max_voters: is "many", expected a whole number`}},
-		"not a section":     {text: valid + "cluster: 3\n", want: []string{"agent.yaml:5: cluster: must be a section of keys"}},
-		"set twice":         {text: valid + "maintenance: 5s\nmaintenance: 6s\n", want: []string{"agent.yaml:6: maintenance: is set twice, first in line 5"}},
+		"not a section":     {text: valid + "cluster: 3\n", want: []string{"agent.yaml:5: cluster: must be a mapping"}},
+		"set twice":         {text: valid + "maintenance: 5s\nmaintenance: 6s\n", want: []string{"agent.yaml:6: maintenance: is set twice, first on line 5"}},
 		"not yaml":          {text: "node: [", want: []string{"agent.yaml:1: "}},
 		"tab":               {text: valid + "cluster:\n\tmax_voters: 3\n", want: []string{"agent.yaml:6: is indented with a tab"}},
 		"no-break space":    {text: valid + "log:\n  level:\u00a0warn\n  format: json\n", want: []string{"agent.yaml:6: holds a no-break space (U+00A0)"}},
-		"odd key":           {text: valid + "\u00a0log: {}\n", want: []string{"unknown key; it holds a no-break space (U+00A0)"}},
+		"odd key":           {text: valid + "\u00a0log: {}\n", want: []string{"unknown key; it contains a no-break space (U+00A0)"}},
 		"not UTF-8":         {text: valid + "# f\xfcr\n", want: []string{"agent.yaml:5: is not UTF-8 text"}},
 		"fraction":          {text: valid + "cluster: {max_voters: 5.7}\n", want: []string{"agent.yaml:5: cluster.max_voters: is \"5.7\", expected a whole number"}},
 		"octal":             {text: valid + "cluster: {max_voters: 011}\n", want: []string{"agent.yaml:5: cluster.max_voters: is \"011\", expected a whole number"}},
-		"two documents":     {text: valid + "---\nlog: {}\n", want: []string{"more than one document"}},
+		"two documents":     {text: valid + "---\nlog: {}\n", want: []string{"more than one YAML document"}},
 		"even voters":       {text: valid + "cluster: {max_voters: 4}\n", want: []string{"agent.yaml:5: cluster.max_voters: 4: must be odd"}},
-		"negative time-out": {text: valid + "cluster: {dead_after: -1s}\n", want: []string{"cluster.dead_after: -1s: must be more than 0"}},
+		"negative time-out": {text: valid + "cluster: {dead_after: -1s}\n", want: []string{"cluster.dead_after: -1s: must be greater than 0"}},
 		"slash in name":     {text: strings.Replace(valid, "n1", "n/1", 1), want: []string{`agent.yaml:2: node.name: "n/1": only letters`}},
 		"no engine":         {text: "node: {name: n1}\nsource: {file: /x}\n", want: []string{"database.engine: must be set"}},
 		"witness and engine": {text: valid + "log: {level: loud}\n", env: []string{"FERRYMAN_NODE_WITNESS=true"},
 			want: []string{"agent.yaml:4: database.engine: is set on a witness", `log.level: "loud": must be one of debug`}},
-		"two sources":         {text: valid, env: []string{"FERRYMAN_SOURCE_FILE=/x"}, want: []string{"environment FERRYMAN_SOURCE_FILE: source.file: is set beside source.url"}},
+		"two sources":         {text: valid, env: []string{"FERRYMAN_SOURCE_FILE=/x"}, want: []string{"environment FERRYMAN_SOURCE_FILE: source.file: cannot be combined with source.url"}},
 		"no source":           {text: strings.Replace(valid, "source", "#", 1), want: []string{"source.url: must be set"}},
 		"password in URL":     {text: strings.Replace(valid, "http://", "ftp://u:hunter2@", 1), want: []string{"ftp://u:xxxxx@"}},
 		"unknown variable":    {text: valid, env: []string{"FERRYMAN_NODE_NAEM=n2"}, want: []string{"environment FERRYMAN_NODE_NAEM: unknown variable; did you mean FERRYMAN_NODE_NAME?"}},
 		"bad variable":        {text: valid, env: []string{"FERRYMAN_MAINTENANCE=soon"}, want: []string{`environment FERRYMAN_MAINTENANCE: maintenance: "soon" is not a duration`}},
-		"every address":       {text: valid + "join: ['0.0.0.0:1']\n", want: []string{"agent.yaml:5: join[0]:", "every address of this host"}},
+		"every address":       {text: valid + "join: ['0.0.0.0:1']\n", want: []string{"agent.yaml:5: join[0]:", "is a wildcard address"}},
 		"unit with process":   {text: strings.Replace(valid, "demodb,", "demodb, unit: x,", 1), want: []string{"database.unit: is for supervisor systemd only"}},
-		"ca of plain http":    {text: strings.Replace(valid, "url:", "ca_file: /ca, url:", 1), want: []string{"agent.yaml:3: source.ca_file: is for a source.url that begins with https://"}},
+		"ca of plain http":    {text: strings.Replace(valid, "url:", "ca_file: /ca, url:", 1), want: []string{"agent.yaml:3: source.ca_file: requires a source.url that starts with https://"}},
 		"token of a file":     {text: strings.Replace(valid, "url:", "token_file: /t, file:", 1), want: []string{"agent.yaml:3: source.token_file: is for source.url only"}},
 		"no key":              {text: strings.Replace(valid, "url:", "trusted_keys: [/a, ''], url:", 1), want: []string{"agent.yaml:3: source.trusted_keys[1]: must be set to a file or a directory"}},
 		"no signature":        {text: strings.Replace(valid, "url:", "trusted_keys: [/a], signatures: 0, url:", 1), want: []string{"agent.yaml:3: source.signatures: 0: must be 1 or more"}},
 		"no keys to count":    {text: strings.Replace(valid, "url:", "signatures: 2, url:", 1), want: []string{"agent.yaml:3: source.signatures: is set without source.trusted_keys"}},
-		"bind without host":   {text: strings.Replace(valid, "demodb,", "demodb, listen: ':1',", 1), want: []string{`agent.yaml:4: database.listen: ":1": must name an address`}},
+		"bind without host":   {text: strings.Replace(valid, "demodb,", "demodb, listen: ':1',", 1), want: []string{`agent.yaml:4: database.listen: ":1": must include a local address`}},
 		"user alone":          {text: strings.Replace(valid, "demodb,", "redis, username: a,", 1), want: []string{"agent.yaml:4: database.username: is set without database.password_file"}},
 		"space in user":       {text: strings.Replace(valid, "demodb,", "redis, username: a b, password_file: /p,", 1), want: []string{`database.username: "a b": only printable`}},
 		"a socket of another": {text: strings.Replace(valid, "demodb,", "demodb, connect: /run/db.sock,", 1), want: []string{"database.connect: is for engines redis and postgresql only"}},
 		"connect to nowhere":  {text: strings.Replace(valid, "demodb,", "redis, connect: db.sock,", 1), want: []string{`database.connect: "db.sock": must be host:port`}},
 		"a name without TLS":  {text: strings.Replace(valid, "demodb,", "redis, tls_server_name: a,", 1), want: []string{"is set without database.tls_ca_file"}},
-		"a certificate alone": {text: strings.Replace(valid, "demodb,", "redis, tls_ca_file: /a, tls_cert_file: /b,", 1), want: []string{"belongs to database.tls_key_file"}},
+		"a certificate alone": {text: strings.Replace(valid, "demodb,", "redis, tls_ca_file: /a, tls_cert_file: /b,", 1), want: []string{"must be set together with database.tls_key_file"}},
 		"demodb's password":   {text: strings.Replace(valid, "demodb,", "demodb, password_file: /p,", 1), want: []string{"database.password_file: is for engines redis, postgresql and exec only"}},
 		"relative path":       {text: valid + "data_dir: data\n", want: []string{`agent.yaml:5: data_dir: "data": must be an absolute path`}},
 		"long path":           {text: valid + "data_dir: /" + strings.Repeat("x", 84) + "\n", want: []string{"agent.yaml:5: data_dir:", "at most 84 characters"}},
 		"relative data":       {text: strings.Replace(valid, "demodb,", "demodb, data_dir: db,", 1), want: []string{`agent.yaml:4: database.data_dir: "db": must be an absolute path`}},
-		"one port twice":      {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':2',", 1), want: []string{`agent.yaml:4: database.health_listen: ":2": is taken by database.address "127.0.0.1:2"`}},
-		"a port of agents":    {text: strings.Replace(valid, "demodb,", "demodb, health_listen: '127.0.0.1:7440',", 1), want: []string{"database.health_listen:", `is taken by node.listen ":7440"`}},
+		"one port twice":      {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':2',", 1), want: []string{`agent.yaml:4: database.health_listen: ":2": conflicts with database.address "127.0.0.1:2"`}},
+		"a port of agents":    {text: strings.Replace(valid, "demodb,", "demodb, health_listen: '127.0.0.1:7440',", 1), want: []string{"database.health_listen:", `conflicts with node.listen ":7440"`}},
 		"witness's health":    {text: "node: {name: n1, witness: true}\nsource: {file: /x}\ndatabase: {health_listen: ':8'}\n", want: []string{"agent.yaml:3: database.health_listen: is set on a witness"}},
-		"a port alone":        {text: strings.Replace(valid, "demodb,", "demodb, health_listen: 8008,", 1), want: []string{`agent.yaml:4: database.health_listen: "8008": must be host:port; for every address of this host write 0.0.0.0:8008`}},
+		"a port alone":        {text: strings.Replace(valid, "demodb,", "demodb, health_listen: 8008,", 1), want: []string{`agent.yaml:4: database.health_listen: "8008": must be host:port; to listen on all interfaces, use 0.0.0.0:8008`}},
 		"metrics nowhere":     {text: valid + "telemetry: {listen: metrics}\n", want: []string{`agent.yaml:5: telemetry.listen: "metrics": must be host:port`}},
-		"metrics on a port":   {text: valid + "telemetry: {listen: ':7440'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":7440": is taken by node.listen ":7440"`}},
-		"one for both":        {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':8',", 1) + "telemetry: {listen: ':8'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":8": is taken by database.health_listen ":8"`}},
-		"the agent's port":    {text: strings.Replace(valid, "127.0.0.1:2", "127.0.0.1:7440", 1), want: []string{`agent.yaml:4: database.address: "127.0.0.1:7440": is taken by node.listen ":7440"`}},
+		"metrics on a port":   {text: valid + "telemetry: {listen: ':7440'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":7440": conflicts with node.listen ":7440"`}},
+		"one for both":        {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':8',", 1) + "telemetry: {listen: ':8'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":8": conflicts with database.health_listen ":8"`}},
+		"the agent's port":    {text: strings.Replace(valid, "127.0.0.1:2", "127.0.0.1:7440", 1), want: []string{`agent.yaml:4: database.address: "127.0.0.1:7440": conflicts with node.listen ":7440"`}},
 		"exec without path":   {text: strings.Replace(valid, "demodb", "exec", 1), want: []string{"database.exec: must be set with engine exec"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -183,8 +183,8 @@ func TestWarnings(t *testing.T) {
 		{"{engine: redis, address: '127.0.0.1:6379'}", ""},
 		{"{engine: redis, address: 'localhost:6379'}", ""},
 		{"{engine: exec, exec: /x, address: 'db.example.com:6379'}", ""},
-		{"{engine: exec, exec: /x, address: 'db.example.com:7440'}", "has the port of node.listen"},
-		{"{engine: demodb, address: '10.88.0.5:7440'}", "has the port of node.listen"},
+		{"{engine: exec, exec: /x, address: 'db.example.com:7440'}", "uses the same port as node.listen"},
+		{"{engine: demodb, address: '10.88.0.5:7440'}", "uses the same port as node.listen"},
 	} {
 		text := "node: {name: n1}\nsource: {file: /x}\ndatabase: " + test.database + "\n"
 		c, err := config.Load(write(t, t.TempDir(), "agent.yaml", text), nil)
@@ -244,7 +244,7 @@ func TestRedacted(t *testing.T) {
 func TestAPIServerRefuses(t *testing.T) {
 	t.Parallel()
 	_, err := config.LoadAPIServer(write(t, t.TempDir(), "api.yaml", "provisioner: {kind: exec}\ntls: {key: a}\n"), nil)
-	for _, want := range []string{"file: must be set", "provisioner.exec: must be set", "tls.cert: must be set beside tls.key"} {
+	for _, want := range []string{"file: must be set", "provisioner.exec: must be set", "tls.cert: must be set together with tls.key"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to contain %q", err, want)
 		}
@@ -275,15 +275,15 @@ func TestHooks(t *testing.T) {
 		t.Errorf("shown as %q, and then it is %q", got, c.Hooks[0].Run)
 	}
 	for hooks, want := range map[string]string{
-		"{on: [role_change], run: /x}":                     `agent.yaml:4: hooks[0].on: "role_change": is no event; did you mean on_role_change?`,
+		"{on: [role_change], run: /x}":                     `agent.yaml:4: hooks[0].on: "role_change": is not an event; did you mean on_role_change?`,
 		"{on: [promotion], run: /x}":                       `hooks[0].on: "promotion": must be one of on_role_change, on_start`,
 		"{run: /x}":                                        "hooks[0].on: must name one or more of on_role_change",
 		"{on: [on_stop]}":                                  "hooks[0].run: must be set",
 		"{on: [on_stop], run: vip.sh}":                     `hooks[0].run: "vip.sh": must be an absolute path`,
-		"{on: [on_stop], run: \"/x 'a b'\"}":               "no shell reads this",
-		"{on: [on_stop], run: /x, timeout: -1s}":           "hooks[0].timeout: -1s: must be more than 0",
+		"{on: [on_stop], run: \"/x 'a b'\"}":               "no shell is used",
+		"{on: [on_stop], run: /x, timeout: -1s}":           "hooks[0].timeout: -1s: must be greater than 0",
 		"{on: [on_stop], run: /x, timeuot: 1s}":            "hooks[0].timeuot: unknown key; did you mean hooks[0].timeout?",
-		"{on: [on_stop], run: /x},{on: [on_stop],run: /x}": "hooks[1].run: \"/x\": is in the list already",
+		"{on: [on_stop], run: /x},{on: [on_stop],run: /x}": "hooks[1].run: \"/x\": is already listed",
 	} {
 		if _, err := config.Load(write(t, t.TempDir(), "agent.yaml", head+"hooks: ["+hooks+"]\n"), nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %s", hooks, err, want)

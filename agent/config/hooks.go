@@ -8,11 +8,11 @@ import (
 	"ferryman/agent/hooks"
 )
 
-// hooks judges the user's programs by what is written of them. Their files are looked at when they
-// are run: an agent that did not start for want of one would cost the database more.
+// hooks validates the hook definitions. Their files are checked only when they run, because a
+// missing hook must not keep the agent from starting.
 func (c *checker) hooks(all []hooks.Hook, witness bool) {
 	if len(all) > 0 && witness {
-		c.bad("hooks", "is set on a witness (node.witness), which runs no database that anything could be told of")
+		c.errorf("hooks", setOnWitness)
 		return
 	}
 	known := map[string]bool{}
@@ -22,7 +22,7 @@ func (c *checker) hooks(all []hooks.Hook, witness bool) {
 	for i, h := range all {
 		key := fmt.Sprintf("hooks[%d]", i)
 		if len(h.On) == 0 {
-			c.bad(key+".on", "must name one or more of %s", strings.Join(hooks.Events, ", "))
+			c.errorf(key+".on", "must name one or more of %s", strings.Join(hooks.Events, ", "))
 		}
 		for _, e := range h.On {
 			if known[e] {
@@ -34,15 +34,16 @@ func (c *checker) hooks(all []hooks.Hook, witness bool) {
 				near = "on_" + e
 			}
 			if near != "" {
-				hint = "is no event; did you mean " + near + "?"
+				hint = "is not an event; did you mean " + near + "?"
 			}
-			c.bad(key+".on", "%q: %s", e, hint)
+			c.errorf(key+".on", "%q: %s", e, hint)
 		}
 		switch {
 		case strings.TrimSpace(h.Run) == "":
-			c.bad(key+".run", "must be set: the path of a program, and its arguments if it has any")
+			c.errorf(key+".run", "must be set to the path of a program, optionally followed by arguments")
 		case strings.ContainsAny(h.Run, "\"'\\"):
-			c.bad(key+".run", "%q: no shell reads this, and blanks alone keep arguments apart: put the call into a script, and name that", h.Run)
+			c.errorf(key+".run", "%q: quotes and backslashes are not supported because no shell is used; "+
+				"put the command in a script", h.Run)
 		default:
 			c.absolute(key+".run", h.Program())
 		}
@@ -50,7 +51,7 @@ func (c *checker) hooks(all []hooks.Hook, witness bool) {
 			c.positive(key+".timeout", h.Timeout)
 		}
 		if slices.ContainsFunc(all[:i], func(o hooks.Hook) bool { return o.Run == h.Run && slices.Equal(o.On, h.On) }) {
-			c.bad(key+".run", "%q: is in the list already, for the same events", h.Run)
+			c.errorf(key+".run", "%q: is already listed for the same events", h.Run)
 		}
 	}
 }

@@ -66,7 +66,7 @@ func (s schema) check(file string, raw []byte, values map[string]any, origin map
 	case err != nil:
 		return unreadable(file, text.Syntax(raw, err))
 	case d.Decode(new(yaml.Node)) != io.EOF:
-		return Problems{{place: place{File: file}, Text: "holds more than one document; only one is read"}}
+		return Problems{{place: place{File: file}, Text: "contains more than one YAML document; remove the extra ones"}}
 	case null(root.Content[0]):
 		return nil
 	}
@@ -91,7 +91,7 @@ func (s schema) walk(file, entry, prefix string, n *yaml.Node, values map[string
 		n = n.Alias
 	}
 	if n.Kind != yaml.MappingNode {
-		return Problems{{place: at, Key: strings.TrimSuffix(entry+prefix, "."), Text: "must be a section of keys"}}
+		return Problems{{place: at, Key: strings.TrimSuffix(entry+prefix, "."), Text: "must be a mapping of keys to values"}}
 	}
 	seen := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
@@ -99,7 +99,7 @@ func (s schema) walk(file, entry, prefix string, n *yaml.Node, values map[string
 		key := entry + prefix + name.Value
 		at := place{File: file, Line: name.Line}
 		if first, twice := seen[key]; twice {
-			problems = append(problems, Problem{place: at, Key: key, Text: fmt.Sprintf("is set twice, first in line %d", first)})
+			problems = append(problems, Problem{place: at, Key: key, Text: fmt.Sprintf("is set twice, first on line %d", first)})
 			continue
 		}
 		seen[key] = name.Line
@@ -108,7 +108,7 @@ func (s schema) walk(file, entry, prefix string, n *yaml.Node, values map[string
 		case !known:
 			hint := s.hint(entry, prefix+name.Value)
 			if odd := text.Odd(key); odd != "" {
-				hint = "; it holds " + odd
+				hint = "; it contains " + odd
 			}
 			problems = append(problems, Problem{place: at, Key: key, Text: "unknown key" + hint})
 		case null(value):
@@ -146,7 +146,7 @@ func entries(file, key string, t reflect.Type, n *yaml.Node, origin map[string]p
 		n = n.Alias
 	}
 	if n.Kind != yaml.SequenceNode {
-		return nil, Problems{{place: at, Key: key, Text: got(n) + ", expected a list of sections: begin each with a dash"}}
+		return nil, Problems{{place: at, Key: key, Text: got(n) + ", expected a list; start each entry with a dash"}}
 	}
 	s := schemaOf(t)
 	for i, item := range n.Content {
@@ -202,7 +202,7 @@ func read(t reflect.Type, n *yaml.Node) (any, error) {
 func got(n *yaml.Node) string {
 	switch n.Kind {
 	case yaml.MappingNode:
-		return "is a section"
+		return "is a mapping"
 	case yaml.SequenceNode:
 		return "is a list"
 	}
@@ -216,12 +216,12 @@ func expected(t reflect.Type) string {
 	case reflect.Int:
 		return "a whole number"
 	case reflect.Slice:
-		return "a list of texts"
+		return "a list of strings"
 	}
 	if t.Implements(reflect.TypeFor[encoding.TextMarshaler]()) {
-		return "a text such as 30s"
+		return "a duration such as 30s"
 	}
-	return "a text"
+	return "a string"
 }
 
 // checkEnv reads the variables that override settings and hands on the good
@@ -244,7 +244,7 @@ func (s schema) checkEnv(environ []string, set func(key string, value any, at pl
 		if !known {
 			text := "unknown variable"
 			if key := strings.ToLower(strings.TrimPrefix(name, envPrefix)); s[key] != nil && sections(s[key]) {
-				problems = append(problems, Problem{place: at, Text: key + " is a list of sections, which only a file can hold"})
+				problems = append(problems, Problem{place: at, Text: key + " can be set only in a configuration file"})
 				continue
 			}
 			if near := nearest(name, byName); near != "" {

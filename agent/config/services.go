@@ -8,9 +8,10 @@ import (
 	"strings"
 
 	"ferryman"
+	"ferryman/internal/engine/builtin"
 )
 
-// All are the services of this node, whichever way they were configured; a witness has none.
+// All returns this node's services, from either database or services. A witness has none.
 func (c Config) All() []Database {
 	if len(c.Services) > 0 || c.Database.Engine == "" {
 		return c.Services
@@ -18,7 +19,7 @@ func (c Config) All() []Database {
 	return []Database{c.Database}
 }
 
-// Service is the one in that slot. An empty slot is the only service that there is.
+// Service returns the service named slot. An empty slot selects the node's only service.
 func (c Config) Service(slot string) (Database, error) {
 	all := c.All()
 	if slot == "" && len(all) == 1 {
@@ -33,20 +34,23 @@ func (c Config) Service(slot string) (Database, error) {
 	}
 	switch {
 	case len(all) == 0:
-		return Database{}, fmt.Errorf("%w: this node runs no database: database.engine is not set", ferryman.ErrInvalid)
+		return Database{}, fmt.Errorf("%w: this node runs no database, because database.engine is not set",
+			ferryman.ErrInvalid)
 	case slot == "":
-		return Database{}, fmt.Errorf("%w: this node runs several services: name one of %s with --slot", ferryman.ErrInvalid, strings.Join(slots, ", "))
+		return Database{}, fmt.Errorf("%w: this node runs several services; select one of %s with --slot",
+			ferryman.ErrInvalid, strings.Join(slots, ", "))
 	}
-	return Database{}, fmt.Errorf("%w: this node runs no service %q: it runs %s", ferryman.ErrInvalid, slot, strings.Join(slots, ", "))
+	return Database{}, fmt.Errorf("%w: this node has no service %q; its services are %s",
+		ferryman.ErrInvalid, slot, strings.Join(slots, ", "))
 }
 
-// Narrow is the configuration of this host as if d were its only service.
+// Narrow returns the configuration with d as the only service.
 func (c Config) Narrow(d Database) Config {
 	c.Database, c.Services = d, nil
 	return c
 }
 
-// Clients is the section that says where others ask about the cluster; a witness has one, too.
+// Clients returns the section that configures the client endpoints. A witness can have one too.
 func (c Config) Clients() Database {
 	for _, d := range c.Services {
 		if d.SentinelListen != "" || d.HealthListen != "" {
@@ -56,7 +60,7 @@ func (c Config) Clients() Database {
 	return c.Database
 }
 
-// Supervisor is who runs the processes of this node's services.
+// Supervisor returns the supervisor of this node's services.
 func (c Config) Supervisor() string {
 	if len(c.Services) > 0 {
 		return c.Services[0].Supervisor
@@ -64,7 +68,7 @@ func (c Config) Supervisor() string {
 	return c.Database.Supervisor
 }
 
-// Home is where the releases of this host are, the agent's and those of all services.
+// Home returns the directory that holds the releases of the agent and of all services.
 func (c Config) Home() string {
 	home := c.Database.Home
 	if len(c.Services) > 0 {
@@ -107,10 +111,10 @@ func (c Config) sections() []section {
 	return all
 }
 
-// services judges the list, and what the services of one node must not share.
+// services validates each service, and checks for conflicts between them.
 func (c *checker) services(cfg Config) {
 	if cfg.Node.Witness {
-		c.bad("services", "is set on a witness (node.witness), which runs no database; remove one of the two")
+		c.errorf("services", setOnWitness)
 		return
 	}
 	c.alone()
@@ -125,13 +129,14 @@ func (c *checker) services(cfg Config) {
 	c.guard(all)
 }
 
-// agentsOwn are the directories below data_dir that the agent has for itself.
-var agentsOwn = []string{"guard", "raft", "releases", "snapshots", "tls", "units"}
+// reservedDirs are the directories below data_dir that the agent has for itself.
+var reservedDirs = []string{"guard", "raft", "releases", "snapshots", "tls", "units"}
 
 // ownData refuses a slot that would have the database among the agent's own files.
 func (c *checker) ownData(s section, dataDir string) {
-	if dir, name := filepath.Split(filepath.Clean(s.DataDir)); filepath.Clean(dir) == filepath.Clean(dataDir) && slices.Contains(agentsOwn, name) {
-		c.bad(s.key+".data_dir", "%q: is the agent's own; name another, or another slot", s.DataDir)
+	dir, name := filepath.Split(filepath.Clean(s.DataDir))
+	if filepath.Clean(dir) == filepath.Clean(dataDir) && slices.Contains(reservedDirs, name) {
+		c.errorf(s.key+".data_dir", "%q: is reserved for the agent; choose another data_dir or slot", s.DataDir)
 	}
 }
 
@@ -147,13 +152,13 @@ func (c *checker) alone() {
 		return
 	}
 	slices.Sort(keys)
-	c.bad(keys[0], "is set beside services (%s): `database` is the only service of a node, and `services` lists all of them; make it an entry of that list",
+	c.errorf(keys[0], "cannot be combined with services (%s); move the database section into the services list",
 		c.place("services"))
 }
 
 func (c *checker) neighbours(s, other section) {
 	taken := func(key, v string) {
-		c.bad(s.key+"."+key, "%q: is that of %s, too; each service has its own", v, other.key)
+		c.errorf(s.key+"."+key, "%q: is also used by %s; each service needs its own", v, other.key)
 	}
 	if s.Slot == other.Slot {
 		taken("slot", s.Slot)
@@ -169,25 +174,28 @@ func (c *checker) neighbours(s, other section) {
 	case a == b && s.Slot != other.Slot: // else that is why
 		taken("data_dir", s.DataDir)
 	case strings.HasPrefix(a, b+"/"), strings.HasPrefix(b, a+"/"):
-		c.bad(s.key+".data_dir", "%q: one of it and %s.data_dir %q is within the other; each service has its own", s.DataDir, other.key, other.DataDir)
+		c.errorf(s.key+".data_dir", "%q: overlaps %s.data_dir %q; each service needs a separate directory",
+			s.DataDir, other.key, other.DataDir)
 	}
 	if other.key != "services[0]" {
 		return // each is compared with the first
 	}
 	if s.Engine != other.Engine && s.Engine != "" && other.Engine != "" {
-		c.bad(s.key+".engine", "%s: is %s for %s: a cluster has one engine, whose versions and parameters its document names for all services; run the other database in a cluster of its own",
+		c.errorf(s.key+".engine", "%s: differs from %s in %s; all services of a cluster must use the same engine",
 			s.Engine, other.Engine, other.key)
 	}
 	if s.Supervisor != other.Supervisor {
-		c.bad(s.key+".supervisor", "%s: is %s for %s: all services of a node have the same", s.Supervisor, other.Supervisor, other.key)
+		c.errorf(s.key+".supervisor", "%s: differs from %s in %s; all services of a node must use the same "+
+			"supervisor", s.Supervisor, other.Supervisor, other.key)
 	}
 	if filepath.Clean(s.Home) != filepath.Clean(other.Home) {
-		c.bad(s.key+".home", "%q: is %q for %s: all services of a node, and its agent, have their releases in one place", s.Home, other.Home, other.key)
+		c.errorf(s.key+".home", "%q: differs from %q in %s; all services of a node must use the same "+
+			"release directory", s.Home, other.Home, other.key)
 	}
 }
 
-// guard wants one service at most that needs a guard. What an engine of the user's needs, its
-// program tells when the agent starts.
+// guard allows at most one service that needs the guard. A custom engine is checked again when the
+// agent starts, because only its program knows whether it has a primary.
 func (c *checker) guard(all []section) {
 	first := ""
 	for _, s := range all {
@@ -195,17 +203,18 @@ func (c *checker) guard(all []section) {
 		switch {
 		case s.Engine != all[0].Engine:
 			continue // which is refused anyway
-		case s.Engine != EngineExec:
-			key, why = "engine", s.Engine+" has a primary"
+		case builtin.Get(s.Engine).SinglePrimary:
+			key, why = "engine", s.Engine+" needs the guard to fence its primary"
 		case s.HealthListen != "":
-			key, why = "health_listen", "its guard answers there"
+			key, why = "health_listen", "this endpoint is served by the guard"
 		case s.SentinelListen != "":
-			key, why = "sentinel_listen", "its guard answers there"
+			key, why = "sentinel_listen", "this endpoint is served by the guard"
 		default:
 			continue
 		}
 		if first != "" {
-			c.bad(s.key+"."+key, "%s, and %s has a guard already: a cluster has one primary at most, and so a node one guard; run the other in a cluster of its own", why, first)
+			c.errorf(s.key+"."+key, "%s, but %s already uses the node's only guard; "+
+				"run this service in a separate cluster", why, first)
 			continue
 		}
 		first = s.key

@@ -4,9 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+
+	"ferryman/internal/engine"
+	"ferryman/internal/engine/builtin"
 )
 
-// Warnings are what works, and hardly as it was meant: each says what comes of it.
+// Warnings describes settings that are valid but probably unintended.
 func (c Config) Warnings() (all []string) {
 	for _, d := range c.sections() {
 		all = append(all, c.warnings(d)...)
@@ -15,11 +18,15 @@ func (c Config) Warnings() (all []string) {
 }
 
 func (c Config) warnings(d section) (all []string) {
-	if host, _, err := net.SplitHostPort(d.Address); err == nil && d.Engine == EngineRedis && d.PasswordFile == "" && !loopback(host) {
-		all = append(all, fmt.Sprintf("%s.password_file: is not set, and without a password Redis lets in nobody from another host, unless its protected-mode is off: no replica can copy %s, and no client elsewhere can use it", d.key, d.Address))
+	if warn := builtin.Get(d.Engine).Warnings; warn != nil {
+		for _, text := range warn(engine.ServiceOf(d.Database)) {
+			all = append(all, d.key+"."+text)
+		}
 	}
 	if agentsPort(c.Node, d.Database) == possible {
-		all = append(all, fmt.Sprintf("%s.address %q: has the port of node.listen %q: if it is an address of this host, the database cannot start, or the agent is asked in its place", d.key, d.Address, c.Node.Listen))
+		all = append(all, fmt.Sprintf("%s.address %q: uses the same port as node.listen %q; if this address is "+
+			"local, the database will fail to start or its clients will reach the agent instead",
+			d.key, d.Address, c.Node.Listen))
 	}
 	return all
 }
@@ -48,7 +55,7 @@ func agentsPort(n Node, d Database) likelihood {
 	host, _, _ := net.SplitHostPort(v) // it has two parts, as it overlaps
 	agent, _, _ := net.SplitHostPort(n.Listen)
 	public, _, _ := net.SplitHostPort(n.Address)
-	if d.Engine != EngineExec && (d.Listen != "" || host == agent || host == public || loopback(host)) {
+	if !builtin.Get(d.Engine).External && (d.Listen != "" || host == agent || host == public || loopback(host)) {
 		return certain
 	}
 	return possible

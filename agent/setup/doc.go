@@ -1,7 +1,6 @@
-// Package setup makes a host fit for its agent, which takes root once: the user that the agent runs
-// as, the drop-in that keeps the database from coming up with writes, and what the agent may do to
-// units.
+// Package setup prepares a host for the agent, as root. It selects the agent's user, installs the
+// drop-in that makes the database start read-only, and lets the agent control the database's unit.
 //
-// What it writes follows from the agent's configuration alone, under names that are always the
-// same, so that it can be written again, and removed without a configuration.
+// The files depend only on the agent's configuration and have fixed names, so setup can be repeated
+// and can be undone without a configuration.
 package setup

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"ferryman/agent/config"
+	"ferryman/internal/engine"
 )
 
 // The names of what is written. The package's postrm knows them too.
@@ -29,27 +30,26 @@ type file struct{ path, content string }
 
 func dropInOf(unit string) string { return filepath.Join(unitsDir, unit+".d", dropIn) }
 
-const header = "# Written by `ferryman setup` from the agent's configuration: changes are lost, `ferryman setup --remove` removes it.\n"
+const header = "# Written by `ferryman setup`, which overwrites manual changes. " +
+	"Remove it with `ferryman setup --remove`.\n"
 
 var unitName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9@_.:-]{0,199}\.service$`)
 
-// database is the unit of a database as it is now, without what setup wrote.
+// database is a service's unit as it was before setup.
 type database struct {
 	config.Database
-	unit    string   // its whole name
-	user    string   // who runs it
-	groups  []string // the groups of a PostgreSQL server
-	own     bool     // the unit says so itself
-	enabled bool     // it is started at boot
-	signal  string   // what ends it in good order; empty is what the unit says
-	stops   []string // the unit's own commands for that, which go on to be its way to stop
-	access  string   // the directory with the file that says who may log in, where that is not with the data
-	volumes []string // the directories with its data, which may be elsewhere than DataDir
-	learned bool     // PGData is that of the unit, and not in the configuration yet
-	first   bool     // signals are for its first process alone, and SIGHUP has it read its configuration
+	layout      engine.Layout
+	unit        string   // full unit name
+	user        string   // runs the server
+	groups      []string // the server's groups, if backup tools need them
+	hasUser     bool     // the unit sets User=
+	enabled     bool     // the unit was started at boot
+	signal      string   // overrides KillSignal= unless empty
+	stops       []string // the unit's own ExecStop commands that are kept
+	mainProcess bool     // see Engine.First
 }
 
-// files are what a host needs for this configuration. Dbs is empty where systemd does not run the
+// files returns the files that the host needs for cfg. dbs is empty unless systemd supervises the
 // databases.
 func files(cfg config.Config, configPath string, dbs []*database) []file {
 	own := []string{"/var/lib/ferryman", "/run/ferryman"} // the units give them
@@ -67,8 +67,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	for _, db := range cfg.All() {
 		add(db.DataDir, db.Home)
 		if db.Supervisor != config.SupervisorSystemd {
-			add(db.PGData)
-			add(db.Tablespaces()...)
+			add(configuredDirs(db)...)
 		}
 		data = append(data, db.DataDir)
 	}
@@ -82,18 +81,20 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	var all []file
 	keep := header
 	for _, db := range dbs {
-		add(db.volumes...)
-		add(db.access)
+		add(db.layout.Volumes...)
+		add(db.layout.ConfigDirs...)
 		all = append(all, file{dropInOf(db.unit), databaseDropIn(configPath, db, len(dbs) > 1)})
 		units = append(units, db.unit)
 		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", regexp.QuoteMeta(db.unit))
 	}
 	// The line also has systemd remember the database's unit, and its invocation, while that is
 	// down.
-	first := fmt.Sprintf("[Unit]\n# When the host shuts down, the agent hands the primary over before its database is stopped.\nAfter=%s\n", strings.Join(units, " "))
-	who := fmt.Sprintf("[Service]\n# The database's user: to the agent and the guard belong its data, and its end.\nUser=%s\n", dbs[0].user)
+	first := fmt.Sprintf("[Unit]\n# At host shutdown, the agent switches over before the database is stopped.\n"+
+		"After=%s\n", strings.Join(units, " "))
+	who := fmt.Sprintf("[Service]\n# Run as the database user, to manage its files and signal its processes.\n"+
+		"User=%s\n", dbs[0].user)
 	return append(all,
-		file{dropInOf(config.AgentUnit), header + first + who + writable(writes) + restoreAccess(dbs)},
+		file{dropInOf(config.AgentUnit), header + first + who + writable(writes) + backupToolAccess(dbs)},
 		file{dropInOf(config.GuardUnit), header + who + writable(data)},
 		file{polkitRule, rule(dbs[0].user, units)},
 		file{restarts, keep},
@@ -116,28 +117,30 @@ func escape(path string) string {
 		"\n", `\x0a`, "\r", `\x0d`).Replace(path)
 }
 
-// databaseDropIn has the unit run the engine's command in the place of its own: without writes, or
-// not at all. Of several services it names its own.
+// databaseDropIn replaces the unit's command with `ferryman database`, which starts the server
+// read-only. If the node has several services, the command names its service.
 func databaseDropIn(configPath string, db *database, several bool) string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	b.WriteString(header)
 	line("[Unit]")
-	line("# How often it is started is the cluster's to decide.")
+	line("# Ferryman limits the restart rate itself.")
 	line("StartLimitIntervalSec=0")
-	for _, dir := range db.volumes { // a disk that is missing is not an empty one
+	for _, dir := range db.layout.Volumes { // a disk that is missing is not an empty one
 		line("RequiresMountsFor=%s", escape(dir))
 	}
 	if db.enabled {
 		line("%s=yes", enabledBefore)
 	}
 	line("[Service]")
-	line("# However it is started, it comes up without writes, which only the agent gives it, under a lease. Nothing starts it again but the agent.")
+	line("# The database always starts read-only. Only the agent enables writes or restarts it.")
 	line("Type=exec")
 	line("Restart=no")
 	line("RestartForceExitStatus=")
 	line("PIDFile=")
-	for _, key := range []string{"ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"} {
+	for _, key := range []string{
+		"ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost",
+	} {
 		line("%s=", key)
 	}
 	command := "/usr/bin/ferryman database"
@@ -148,7 +151,7 @@ func databaseDropIn(configPath string, db *database, several bool) string {
 		command += " --slot " + db.Slot
 	}
 	line("ExecStart=%s", command)
-	line("# However it is stopped: it saves its data, for as long as there are more of them.")
+	line("# Save the data before every stop, however long that takes.")
 	line("ExecStop=-%s --stop", command)
 	for _, stop := range db.stops {
 		line("ExecStop=%s", stop)
@@ -156,36 +159,35 @@ func databaseDropIn(configPath string, db *database, several bool) string {
 	if db.signal != "" {
 		line("KillSignal=%s", db.signal)
 	}
-	if db.first {
-		line("# The first process ends the others, in their order. What it leaves behind when it is killed, nobody needs.")
+	if db.mainProcess {
+		line("# Signal only the main process, which stops its children. Any that remain are killed.")
 		line("KillMode=mixed")
 		line("ExecReload=/bin/kill -HUP $MAINPID")
 	}
 	line("TimeoutStopSec=infinity")
-	if !db.own {
+	if !db.hasUser {
 		line("User=%s", db.user)
 	}
 	line("ReadWritePaths=-%s", escape(db.DataDir))
-	for _, dir := range db.volumes {
+	for _, dir := range db.layout.Volumes {
 		if !within(dir, db.DataDir) {
 			line("ReadWritePaths=-%s", escape(dir))
 		}
 	}
-	if db.PGData != "" {
-		line("Environment=PGDATA=%s", escape(db.PGData))
+	for _, variable := range db.layout.Environment {
+		line("Environment=%s", escape(variable))
 	}
-	line("# For a unit with NoExecPaths; where there is ProtectSystem, systemd takes that away from what is named here. The database changes no program.")
+	line("# ExecPaths is for units with NoExecPaths. It lifts ProtectSystem, so mount the paths read-only.")
 	line("ExecPaths=-/usr/bin/ferryman -%s", escape(db.Home))
 	line("BindReadOnlyPaths=-/usr/bin/ferryman -%s", escape(db.Home))
 	return b.String()
 }
 
-// enabledBefore is a key that systemd passes over. It says that the unit was started at boot, for
-// whoever removes what was written.
+// enabledBefore is a key that systemd ignores. It tells Remove that the unit was enabled.
 const enabledBefore = "X-Ferryman-EnabledBefore"
 
-// rule allows the agent's user the verbs that the agent and its fence use, on the units that it is
-// there for; and to ask the installer, which judges by itself.
+// rule returns the polkit rule that lets the agent's user control the database and guard units, and
+// start the installer, which does its own authorization.
 func rule(user string, units []string) string {
 	quote := func(s string) string { raw, _ := json.Marshal(s); return string(raw) }
 	var named []string
@@ -210,7 +212,7 @@ func rule(user string, units []string) string {
 `, quote(user), one, quote(config.GuardUnit))
 }
 
-// written are the files that are there now, of any configuration.
+// written returns the existing files of any previous setup.
 func written(root string) ([]string, error) {
 	found, err := filepath.Glob(filepath.Join(root, unitsDir, "*.d", dropIn))
 	if err != nil {

@@ -102,11 +102,11 @@ func TestEachServiceHasItsUnit(t *testing.T) {
 	}
 
 	cfg.Services = append(cfg.Services, config.Database{Engine: config.EngineExec, Slot: "x", DataDir: "/x", Supervisor: config.SupervisorSystemd, Unit: "another"})
-	if err := h.Apply(cfg, DefaultConfig); err == nil || !strings.Contains(err.Error(), "another.service runs as user another, and mysql.service as mysql") {
+	if err := h.Apply(cfg, DefaultConfig); err == nil || !strings.Contains(err.Error(), "another.service runs as user another, but mysql.service runs as mysql") {
 		t.Errorf("two users: got %v, want it refused", err)
 	}
 	h.Engines["sql"] = Engine{StopSignal: "SIGINT\nExecStart=/bin/sh"}
-	if err := h.Apply(cfg, DefaultConfig); err == nil || !strings.Contains(err.Error(), "which is no signal") {
+	if err := h.Apply(cfg, DefaultConfig); err == nil || !strings.Contains(err.Error(), "not a signal name") {
 		t.Errorf("no signal: got %v, want it refused", err)
 	}
 }

@@ -16,51 +16,53 @@ import (
 	"syscall"
 
 	"ferryman/agent/config"
+	"ferryman/internal/atomicfile"
 )
 
 // DefaultConfig is where an agent's configuration is.
 const DefaultConfig = "/etc/ferryman/agent.yaml"
 
-// Host is where it is written.
+// Host is the machine or image to set up.
 type Host struct {
-	Root string // empty, or the directory of a host that does not run, such as an image's
+	Root string // the root directory of an image, or "" for this host
 	Out  io.Writer
-	// Engines is what the engine of each service says of it, by the service's slot.
+	// Engines describes the engine of each service, by service name.
 	Engines map[string]Engine
 }
 
-// Engine is what is to be known of a database, and not here.
+// Engine holds what setup can learn only from a service's engine.
 type Engine struct {
-	// StopSignal ends it in good order; empty is what its unit says, or SIGTERM.
+	// StopSignal requests a clean shutdown. If it is empty, the unit's own signal is kept.
 	StopSignal string
-	// Grouped tells that it has no primary of ours, but what administers it stops it: then the
-	// unit's own ExecStop, if it has one, goes on to do so. That of others belongs to the command
-	// that the unit had, and may ask another port, without a password, or a file that is not there.
+	// Grouped is set for a database without a single primary. The unit's own ExecStop commands are
+	// then kept. For other databases they are dropped, because they may use the wrong port,
+	// password or PID file.
 	Grouped bool
-	// First tells that its first process has the others in hand, as PostgreSQL's: a signal to stop
-	// is for that alone, and SIGHUP has it read its configuration anew.
+	// First is set if only the main process may receive the stop signal, and SIGHUP reloads its
+	// configuration.
 	First bool
-	// Unreached says why the agent cannot work with the database as it runs now;
-	// empty where it can. Nil where that is not to be found out.
+	// Unreached returns why the agent cannot use the running database, or "" if it can. It is nil
+	// if that cannot be checked.
 	Unreached func() string
 }
 
-// Apply writes what cfg needs, and removes what another configuration needed.
+// Apply writes the files that cfg needs and removes those left from a previous configuration.
 func (h Host) Apply(cfg config.Config, configPath string) error {
 	var dbs []*database
 	for _, d := range cfg.All() {
 		if d.Supervisor != config.SupervisorSystemd {
 			continue
 		}
-		db, err := h.look(d)
+		db, err := h.inspectUnit(d)
 		if err != nil {
 			return err
 		}
 		if len(dbs) > 0 && db.user != dbs[0].user {
-			return fmt.Errorf("unit %s runs as user %s, and %s as %s: the agent is the user of all databases of its host; give them one, by User= in a drop-in of their units",
+			return fmt.Errorf("unit %s runs as user %s, but %s runs as %s; all database units of a host "+
+				"must run as one user, which the agent shares; set User= in a drop-in",
 				db.unit, db.user, dbs[0].unit, dbs[0].user)
 		}
-		if err := h.notePGData(cfg, configPath, db); err != nil {
+		if err := h.recordDiscoveredDir(cfg, configPath, db); err != nil {
 			return err
 		}
 		dbs = append(dbs, db)
@@ -87,7 +89,7 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 		changed = true
 	}
 	if len(dbs) > 0 {
-		if err := h.own(cfg, dbs); err != nil {
+		if err := h.grantAccess(cfg, dbs); err != nil {
 			return err
 		}
 	}
@@ -96,11 +98,11 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 			if err := h.systemctl("disable", db.unit); err != nil {
 				return err
 			}
-			h.say("%s is not started at boot any more: the agent starts it", db.unit)
+			h.printf("disabled %s; the agent will start it instead", db.unit)
 		}
 	}
 	if !changed {
-		h.say("nothing was to be changed")
+		h.printf("already set up; no changes made")
 	}
 	err = h.reload() // also when nothing was: one that was interrupted wrote it
 	if h.Root == "" {
@@ -111,14 +113,14 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 	return err
 }
 
-// own has the databases' user have what it needs.
-func (h Host) own(cfg config.Config, dbs []*database) error {
+// grantAccess gives the database user the group and the directories that it needs.
+func (h Host) grantAccess(cfg config.Config, dbs []*database) error {
 	user := dbs[0].user
-	if err := h.join(user); err != nil {
+	if err := h.addToGroup(user); err != nil {
 		return err
 	}
 	for _, db := range dbs {
-		if err := h.give(user, db.DataDir, false); err != nil {
+		if err := h.ensureOwner(user, db.DataDir, false); err != nil {
 			return err
 		}
 		if err := h.ownVolumes(db); err != nil {
@@ -126,26 +128,26 @@ func (h Host) own(cfg config.Config, dbs []*database) error {
 		}
 	}
 	if home := cfg.Home(); !within(home, cfg.DataDir) { // there the agent makes it
-		if err := h.give(user, home, false); err != nil {
+		if err := h.ensureOwner(user, home, false); err != nil {
 			return err
 		}
 	}
 	if h.active(config.AgentUnit) {
-		h.say("%s runs: its next start is as user %s", config.AgentUnit, user)
+		h.printf("%s is running; after its next restart it will run as user %s", config.AgentUnit, user)
 		return nil
 	}
-	return h.give(user, cfg.DataDir, true)
+	return h.ensureOwner(user, cfg.DataDir, true)
 }
 
-// Remove removes all that Apply wrote, and has the database started at boot where it was before.
-// One that fails, or is interrupted, can be repeated: what is written there is forgotten last.
+// Remove undoes Apply and re-enables the database units that were enabled before. It can be
+// repeated after a failure, because the files that record the old state are removed last.
 func (h Host) Remove() error {
 	paths, err := written(h.Root)
 	if err != nil {
 		return err
 	}
 	if len(paths) == 0 {
-		h.say("nothing is there to be removed")
+		h.printf("nothing to remove")
 		return h.reload()
 	}
 	var enable []string
@@ -170,7 +172,7 @@ func (h Host) Remove() error {
 	}
 	if left != "" {
 		if _, err := h.run("gpasswd", append(h.chroot("-Q"), "-d", left, group)...); err == nil {
-			h.say("user %s is no member of group %s any more", left, group)
+			h.printf("removed user %s from group %s", left, group)
 		}
 	}
 	for _, path := range paths {
@@ -178,41 +180,43 @@ func (h Host) Remove() error {
 			return err
 		}
 	}
-	h.say("the database's unit is as its own package made it: with its next start it may come up with writes, whoever is the primary")
+	h.printf("restored the original database unit; after its next start the database may accept writes " +
+		"even if another node is the primary")
 	return h.reload()
 }
 
 // enable has a unit started at boot again, if it is still one that can be.
 func (h Host) enable(unit string) error {
 	if _, _, err := findUnit(h.Root, unit); err != nil {
-		h.say("%s is not started at boot again: %v", unit, err)
+		h.printf("cannot re-enable %s: %v", unit, err)
 		return nil
 	}
 	if err := h.systemctl("enable", unit); err != nil {
 		return err
 	}
-	h.say("%s is started at boot again", unit)
+	h.printf("re-enabled %s; it will start at boot", unit)
 	return nil
 }
 
 // signalName is one as systemd takes it; what a program says goes into a unit.
 var signalName = regexp.MustCompile(`^(SIG)?[A-Z][A-Z0-9]*([+-][0-9]+)?$`)
 
-// look finds a database's unit, whom it runs as, and how it is stopped.
-func (h Host) look(d config.Database) (*database, error) {
+// inspectUnit finds a database's unit, its user and its stop commands.
+func (h Host) inspectUnit(d config.Database) (*database, error) {
 	unit, path, err := findUnit(h.Root, d.Unit)
 	if err != nil {
 		return nil, fmt.Errorf("database.unit: %w", err)
 	}
-	engine := h.Engines[d.Slot]
-	db := &database{Database: d, unit: unit, signal: engine.StopSignal, first: engine.First}
-	if err := h.layout(db, path); err != nil {
+	traits := h.Engines[d.Slot]
+	db := &database{Database: d, unit: unit, signal: traits.StopSignal, mainProcess: traits.First}
+	if err := h.findLayout(db, path); err != nil {
 		return nil, err
 	}
 	if db.signal != "" && !signalName.MatchString(db.signal) {
-		return nil, fmt.Errorf("unit %s: the engine of service %s stops its database by %q, which is no signal", unit, d.Slot, db.signal)
+		return nil, fmt.Errorf("unit %s: the engine of service %s reports stop signal %q, "+
+			"which is not a signal name", unit, d.Slot, db.signal)
 	}
-	if engine.Grouped {
+	if traits.Grouped {
 		if db.stops, err = settings(h.Root, unit, path, "ExecStop"); err != nil {
 			return nil, err
 		}
@@ -221,25 +225,30 @@ func (h Host) look(d config.Database) (*database, error) {
 	if kind, err := setting(h.Root, unit, path, "Type"); err != nil {
 		return nil, err
 	} else if kind == "oneshot" {
-		return nil, fmt.Errorf("database.unit: unit %s runs no database itself (Type=oneshot), it starts others, which would come up with writes: name the one that does, such as postgresql@15-main.service", unit)
+		return nil, fmt.Errorf("database.unit: unit %s only starts other units (Type=oneshot), so Ferryman "+
+			"could not start the database read-only; use the server's own unit, such as "+
+			" postgresql@15-main.service", unit)
 	}
 	if db.user, err = setting(h.Root, unit, path, "User"); err != nil {
 		return nil, err
 	}
-	db.own = db.user != ""
-	if !db.own {
-		if db.user, err = h.owner(d.DataDir); err != nil && len(db.volumes) > 0 { // not made yet
-			db.user, err = h.owner(db.volumes[0])
+	db.hasUser = db.user != ""
+	if !db.hasUser {
+		if db.user, err = h.owner(d.DataDir); err != nil && len(db.layout.Volumes) > 0 { // not made yet
+			db.user, err = h.owner(db.layout.Volumes[0])
 		}
 		if err != nil {
-			return nil, fmt.Errorf("unit %s names no user, so it is the owner of database.data_dir: %w", unit, err)
+			return nil, fmt.Errorf("unit %s does not set User=, and the owner of database.data_dir "+
+				"cannot be determined: %w", unit, err)
 		}
 	}
 	if db.user == "root" || db.user == "0" {
-		return nil, fmt.Errorf("unit %s: user %s: the agent runs as the database's user, and never as root; give the database a user of its own", unit, db.user)
+		return nil, fmt.Errorf("unit %s runs as user %s; the agent shares the database user and must not "+
+			"run as root; run the database as a dedicated user", unit, db.user)
 	}
 	if strings.ContainsAny(db.user, "%$ ") {
-		return nil, fmt.Errorf("unit %s: user %q: only a plain name can be the agent's too", unit, db.user)
+		return nil, fmt.Errorf("unit %s: user %q contains a specifier, variable or space; "+
+			"set User= to a plain user name", unit, db.user)
 	}
 	if db.groups, err = h.serverGroups(db, path); err != nil {
 		return nil, err
@@ -257,7 +266,7 @@ func (h Host) look(d config.Database) (*database, error) {
 	return db, nil
 }
 
-// lastEmpty is the place of the last value that takes those before it away; -1 where none does.
+// lastEmpty returns the index of the last empty value, which resets a list in systemd, or -1.
 func lastEmpty(values []string) int {
 	for i, v := range slices.Backward(values) {
 		if v == "" {
@@ -267,21 +276,23 @@ func lastEmpty(values []string) int {
 	return -1
 }
 
-// hints are what a person should know of the database as it is at this moment.
+// hints prints warnings about the running database.
 func (h Host) hints(db *database) {
 	if unreached := h.Engines[db.Slot].Unreached; unreached != nil && h.active(db.unit) {
 		if why := unreached(); why != "" {
-			h.say("%s runs on as it was started, and its agent cannot work with it like that: %s", db.unit, why)
+			h.printf("%s is still running with its old settings, and the agent cannot use it: %s", db.unit, why)
 		}
 	}
-	if by, _ := h.run("systemctl", "show", "--property=WantedBy,RequiredBy", "--value", db.unit); strings.TrimSpace(by) != "" {
-		h.say("%s is still started at boot, by %s: that is safe, as it comes up without writes", db.unit, strings.Join(strings.Fields(by), ", "))
+	by, _ := h.run("systemctl", "show", "--property=WantedBy,RequiredBy", "--value", db.unit)
+	if strings.TrimSpace(by) != "" {
+		h.printf("%s is still started at boot by %s; this is safe because it starts read-only",
+			db.unit, strings.Join(strings.Fields(by), ", "))
 	}
 }
 
-func (h Host) say(format string, args ...any) { fmt.Fprintf(h.Out, format+"\n", args...) }
+func (h Host) printf(format string, args ...any) { fmt.Fprintf(h.Out, format+"\n", args...) }
 
-// write says whether the file was not as it is now.
+// write replaces the file if its content differs, and reports whether it did.
 func (h Host) write(path, content string) (bool, error) {
 	old, err := os.ReadFile(path)
 	if err == nil && string(old) == content {
@@ -290,14 +301,10 @@ func (h Host) write(path, content string) (bool, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return false, err
 	}
-	next := path + ".new"
-	if err := os.WriteFile(next, []byte(content), 0o644); err != nil {
+	if err := atomicfile.Write(path, []byte(content), 0o644, atomicfile.RemoveLeftovers()); err != nil {
 		return false, err
 	}
-	if err := os.Rename(next, path); err != nil {
-		return false, err
-	}
-	h.say("wrote %s", path)
+	h.printf("wrote %s", path)
 	return true, nil
 }
 
@@ -309,12 +316,12 @@ func (h Host) drop(path string) error {
 	if filepath.Base(path) == dropIn {
 		_ = os.Remove(filepath.Dir(path))
 	}
-	h.say("removed %s", path)
+	h.printf("removed %s", path)
 	return nil
 }
 
-// join makes the user a member of the group that has the configuration and the control socket.
-func (h Host) join(name string) error {
+// addToGroup adds the user to the group that owns the configuration and the control socket.
+func (h Host) addToGroup(name string) error {
 	raw, err := os.ReadFile(filepath.Join(h.Root, "/etc/group"))
 	if err != nil {
 		return err
@@ -327,12 +334,12 @@ func (h Host) join(name string) error {
 	if _, err := h.run("usermod", append(h.chroot("-R"), "-a", "-G", group, name)...); err != nil {
 		return err
 	}
-	h.say("user %s is a member of group %s now, which has the configuration and the control socket", name, group)
+	h.printf("added user %s to group %s for access to the configuration and the control socket", name, group)
 	return nil
 }
 
-// give makes a directory the user's, if it is another's.
-func (h Host) give(name, dir string, all bool) error {
+// ensureOwner creates dir if necessary and makes the user its owner, recursively if all is set.
+func (h Host) ensureOwner(name, dir string, all bool) error {
 	if h.Root != "" {
 		return nil // its users are not those of this host; the units do it at their first start
 	}
@@ -356,17 +363,18 @@ func (h Host) give(name, dir string, all bool) error {
 	if int(info.Sys().(*syscall.Stat_t).Uid) == uid {
 		return nil
 	}
-	if err := giveTo(uid, gid, dir, all); err != nil {
-		return fmt.Errorf("give %s to user %s: %w; by hand: chown -RH %s: %s", dir, name, err, name, dir)
+	if err := chownDir(uid, gid, dir, all); err != nil {
+		return fmt.Errorf("change the owner of %s to %s: %w; to do it manually: chown -RH %s: %s",
+			dir, name, err, name, dir)
 	}
-	h.say("%s is user %s's now", dir, name)
+	h.printf("changed the owner of %s to %s", dir, name)
 	return nil
 }
 
-// giveTo makes a directory a user's, or all of it. Whoever it belongs to until then may put links
-// into it meanwhile: nothing outside of it is reached by them. The directory itself comes last, so
-// that one that was interrupted is repeated.
-func giveTo(uid, gid int, dir string, all bool) error {
+// chownDir changes the owner of dir, recursively if all is set. It never follows a link out of dir,
+// even one that the previous owner adds meanwhile. dir itself is changed last, so that an
+// interrupted run is repeated.
+func chownDir(uid, gid int, dir string, all bool) error {
 	above, err := os.OpenRoot(filepath.Dir(dir))
 	if err != nil {
 		return err
@@ -423,7 +431,7 @@ func (h Host) active(unit string) bool {
 	return err == nil
 }
 
-// reload has systemd read its units anew, where it runs.
+// reload reloads the unit files if systemd is running.
 func (h Host) reload() error {
 	if _, err := os.Stat("/run/systemd/system"); err != nil || h.Root != "" {
 		return nil

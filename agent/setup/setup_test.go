@@ -40,7 +40,7 @@ func TestAllOfATreeIsGiven(t *testing.T) {
 	); err != nil {
 		t.Fatal(err)
 	}
-	if err := giveTo(nobody, nobody, tree, true); err != nil {
+	if err := chownDir(nobody, nobody, tree, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, path := range []string{"", "a", "a/b", "a/b/file", "a/link", "dangling"} {
@@ -95,7 +95,7 @@ func TestNothingOutsideOfATreeIsGiven(t *testing.T) {
 	}()
 	missed := 0 // tries that met a link
 	for range 100 {
-		if err := giveTo(nobody, nobody, tree, true); err != nil {
+		if err := chownDir(nobody, nobody, tree, true); err != nil {
 			missed++
 		}
 	}
@@ -116,7 +116,7 @@ func TestTheUserGetsToWhatIsMade(t *testing.T) {
 		t.Skip("gives files to another user; the lab runs this as root")
 	}
 	dir := t.TempDir()
-	if err := (Host{Out: io.Discard}).give("nobody", filepath.Join(dir, "a/b/c"), false); err != nil {
+	if err := (Host{Out: io.Discard}).ensureOwner("nobody", filepath.Join(dir, "a/b/c"), false); err != nil {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]string{"a": "0 drwxr-xr-x", "a/b": "0 drwxr-xr-x", "a/b/c": "65534 drwxr-x---"} {
@@ -144,15 +144,15 @@ func TestWhatIsBehindALinkIsGivenByHand(t *testing.T) {
 	}
 	h := Host{Out: io.Discard}
 	for _, all := range []bool{false, true} {
-		err := h.give("nobody", link, all)
+		err := h.ensureOwner("nobody", link, all)
 		if err == nil {
 			t.Fatalf("all %v: got no error, want it refused", all)
 		}
-		_, advice, _ := strings.Cut(err.Error(), "by hand: ")
+		_, advice, _ := strings.Cut(err.Error(), "manually: ")
 		if out, err := exec.Command("sh", "-c", advice).CombinedOutput(); err != nil || owner(t, target) != nobody {
 			t.Errorf("%s: got %v, %s; want the directory given", advice, err, out)
 		}
-		if err := errors.Join(h.give("nobody", link, all), os.Chown(target, 0, 0)); err != nil {
+		if err := errors.Join(h.ensureOwner("nobody", link, all), os.Chown(target, 0, 0)); err != nil {
 			t.Error(err)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -19,7 +20,7 @@ func findUnit(root, unit string) (name, path string, err error) {
 		unit += ".service"
 	}
 	if !unitName.MatchString(unit) {
-		return "", "", fmt.Errorf("%q is not the name of a service", unit)
+		return "", "", fmt.Errorf("%q is not a valid systemd service name", unit)
 	}
 	names := []string{unit}
 	if at := strings.IndexByte(unit, '@'); at >= 0 {
@@ -31,9 +32,10 @@ func findUnit(root, unit string) (name, path string, err error) {
 			target, err := os.Readlink(path)
 			switch {
 			case err == nil && target == os.DevNull:
-				return "", "", fmt.Errorf("unit %s is masked: systemctl unmask %s", unit, unit)
+				return "", "", fmt.Errorf("unit %s is masked; run `systemctl unmask %s`", unit, unit)
 			case err == nil && filepath.Base(target) != n && n == unit:
-				return "", "", fmt.Errorf("unit %s is another name of %s, which goes when that is not started at boot any more: name %s", unit, filepath.Base(target), filepath.Base(target))
+				return "", "", fmt.Errorf("unit %s is an alias of %s and disappears when that unit is disabled; "+
+					"use %s instead", unit, filepath.Base(target), filepath.Base(target))
 			}
 			if _, err := os.Stat(path); err == nil {
 				return unit, path, nil
@@ -42,7 +44,7 @@ func findUnit(root, unit string) (name, path string, err error) {
 			}
 		}
 	}
-	return "", "", fmt.Errorf("unit %s: there is no such unit: the database's package would bring it", unit)
+	return "", "", fmt.Errorf("unit %s: no such unit; install the database package first", unit)
 }
 
 // setting is the last value of a key of the section Service, in the unit's file and what others
@@ -89,8 +91,7 @@ func settings(root, unit, path, key string) (all []string, err error) {
 	return all, nil
 }
 
-// Command is what the database's unit runs by itself, without what setup wrote; empty where the
-// host has no such unit.
+// Command returns the unit's original ExecStart, or "" if the host has no such unit.
 func Command(root, unit string) string {
 	unit, path, err := findUnit(root, unit)
 	if err != nil {
@@ -108,4 +109,31 @@ func expand(unit, text string) string {
 	name := strings.TrimSuffix(unit, ".service")
 	prefix, instance, _ := strings.Cut(name, "@")
 	return strings.NewReplacer("%%", "%", "%i", instance, "%I", instance, "%p", prefix, "%P", prefix, "%n", unit, "%N", name).Replace(text)
+}
+
+var unitWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|[^\s"'])+`)
+
+// unitVariable returns a variable of a unit's environment. As in systemd, EnvironmentFile overrides
+// Environment.
+func unitVariable(root, unit, path, name string) (value string, err error) {
+	lines, err := settings(root, unit, path, "Environment")
+	if err != nil {
+		return "", err
+	}
+	files, err := settings(root, unit, path, "EnvironmentFile")
+	if err != nil {
+		return "", err
+	}
+	all := unitWord.FindAllString(expand(unit, strings.Join(lines[1+lastEmpty(lines):], " ")), -1)
+	for _, file := range files[1+lastEmpty(files):] {
+		raw, _ := os.ReadFile(filepath.Join(root, expand(unit, strings.TrimPrefix(file, "-"))))
+		all = slices.AppendSeq(all, strings.Lines(string(raw)))
+	}
+	for _, word := range all {
+		word = strings.NewReplacer(`"`, "", `'`, "").Replace(strings.TrimSpace(word))
+		if v, ok := strings.CutPrefix(word, name+"="); ok {
+			value = v
+		}
+	}
+	return value, nil
 }

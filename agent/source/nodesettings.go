@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/engine/builtin"
 )
 
 // maxApplyDelay is the upper limit of PostgreSQL's recovery_min_apply_delay.
@@ -49,7 +50,7 @@ func (c *checker) settingsOfNode(name string, n ferryman.NodeSettings, engine st
 	if delay := n.ApplyDelay.Std(); delay != 0 {
 		c.refuse(delay < time.Millisecond || delay > maxApplyDelay, path+".applyDelay",
 			"is %s; expected 1ms to 596h", delay)
-		c.refuse(engine != "" && !strings.HasPrefix(engine, "postgres"), path+".applyDelay",
-			"is supported only for PostgreSQL, not for %s", short(engine))
+		c.refuse(engine != "" && !builtin.Resolve(engine).ApplyDelay, path+".applyDelay",
+			"is supported only for %s, not for %s", strings.Join(builtin.WithApplyDelay(), " and "), short(engine))
 	}
 }

@@ -3,8 +3,10 @@ package state
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"ferryman"
+	"ferryman/internal/engine/builtin"
 )
 
 // checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
@@ -19,9 +21,9 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
 		m, _ := a.s.Member(name)
 		for _, svc := range m.Services {
-			if d.NodeSettings[name].ApplyDelay > 0 && svc.Engine != "postgresql" {
-				return refuse("nodeSettings[%s].applyDelay is supported only for PostgreSQL, not for %s",
-					name, svc.Engine)
+			if d.NodeSettings[name].ApplyDelay > 0 && !builtin.Get(svc.Engine).ApplyDelay {
+				return refuse("nodeSettings[%s].applyDelay is supported only for %s, not for %s",
+					name, strings.Join(builtin.WithApplyDelay(), " and "), svc.Engine)
 			}
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/setup"
+	"ferryman/internal/engine/builtin"
 )
 
 func setupCommand() *cobra.Command {
@@ -29,7 +30,7 @@ The command lists the files that it writes and is safe to repeat. It starts and
 stops nothing.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 && root == "" {
-				return errors.New("setup: it writes below /etc: run it as root (sudo ferryman setup)")
+				return errors.New("setup: root is required to write to /etc; run `sudo ferryman setup`")
 			}
 			syscall.Umask(0o022) // polkit reads what it writes, and the agent's user gets through what it makes
 			h := setup.Host{Root: root, Out: c.OutOrStdout()}
@@ -81,24 +82,33 @@ func removeInterlocks(ctx context.Context, path string, out io.Writer) {
 		err = agent.RemoveInterlocks(ctx, cfg)
 	}
 	if err != nil {
-		fmt.Fprintf(out, "cannot check the data directories: %v; if a PostgreSQL primary refuses "+
-			"to start, delete pgsql_tmp/ferryman.conf from its data directory\n", err)
+		advice := ""
+		for _, d := range builtin.All() {
+			if d.UninstallHint != "" {
+				advice += "; " + d.UninstallHint
+			}
+		}
+		fmt.Fprintf(out, "cannot check the data directories: %v%s\n", err, advice)
 	}
 }
 
-// engines asks the engine of each service what setup has to know. That of the user's own is a
-// program, which an image's would not run here.
+// engines queries the engine of each service. A custom engine inside an image cannot be run.
 func engines(ctx context.Context, cfg config.Config, root string, out io.Writer) map[string]setup.Engine {
 	all := map[string]setup.Engine{}
 	for _, db := range cfg.All() {
-		if db.Supervisor != config.SupervisorSystemd || root != "" && db.Engine == config.EngineExec {
+		desc := builtin.Get(db.Engine)
+		if db.Supervisor != config.SupervisorSystemd || root != "" && desc.External {
 			continue
 		}
 		traits, err := agent.Traits(ctx, db)
 		if err != nil {
-			fmt.Fprintf(out, "how %s is to be stopped is not known, and stays as it is: %v\n", db.Unit, err)
+			fmt.Fprintf(out, "cannot query the engine; keeping the stop signal of %s: %v\n", db.Unit, err)
 		}
-		e := setup.Engine{StopSignal: traits.StopSignal, Grouped: err == nil && traits.Primaries != 1, First: db.Engine == config.EnginePostgreSQL}
+		e := setup.Engine{
+			StopSignal: traits.StopSignal,
+			Grouped:    err == nil && traits.Primaries != 1,
+			First:      desc.SignalMainProcess,
+		}
 		if root == "" {
 			e.Unreached = func() string { return agent.Unreached(ctx, cfg.Narrow(db)) }
 		}

@@ -37,14 +37,14 @@ func insideHost(pkg string) suite {
 const (
 	long = "FERRYMAN_LONG=1"
 
-	failoverCode = "agent/plan/ agent/lease agent/guard/ "
+	failoverCode = "agent/plan/ agent/lease agent/guard/ internal/guardctl/ "
 	postgresCode = "dbhooks/postgres/ "
 	redisCode    = "dbhooks/redis/ "
-	hostCode     = "systemd/ agent/setup/ "
-	installCode  = "upgrade/install/ agent/install "
+	hostCode     = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ "
+	installCode  = "upgrade/install/ agent/installer/ "
 	memberCode   = "agent/identity/ agent/cluster/ agent/enrol agent/certificate "
-	launchCode   = "agent/launch agent/plan/upgrades "
-	adoptionCode = "agent/found agent/setup/ "
+	launchCode   = "internal/launcher/ agent/plan/upgrades "
+	adoptionCode = "internal/database/adoption agent/setup/ "
 
 	// The end-to-end tests that need nothing but Go.
 	rolloutTests = "AgentsComeAndGo HostsComeAndGo ALeaderThatDiesAtAnyStepIsSucceeded " +
@@ -152,7 +152,8 @@ var table = []stage{
 	{name: "Redis with race detector", seconds: 90, suite: redisEngine, skip: ".*BetweenBuilds .*AcrossReleases",
 		needs: "redis-releases", flags: "-race", env: "CGO_ENABLED=1", covers: redisCode},
 	{name: "PostgreSQL layouts on hosts", seconds: 120, suite: postgresHosts, tests: "PostgreSQLLayoutsOnHosts",
-		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes agent/setup/ test/lab/postgres_layout"},
+		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes dbhooks/postgres/hostsetup " +
+			"agent/setup/ test/lab/postgres_layout"},
 	{name: "PostgreSQL hooks on hosts", seconds: 90, suite: postgresHosts, tests: "HooksOnHosts",
 		covers: "agent/hook configs/ test/lab/hooks"},
 	{name: "units of PostgreSQL", seconds: 80, suite: postgresHosts, tests: "UnitsOfPostgreSQL",

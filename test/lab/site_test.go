@@ -629,7 +629,7 @@ func (s site) unfit(t *testing.T, _ *harness.Recorder) {
 	s.ownUnit(t, host)
 	harness.Eventually(t, "it is a problem, and on the screen", func() error {
 		said := s.says(t, host, "status")
-		if !strings.Contains(said, "not `ferryman database`") || !strings.Contains(said, "sudo ferryman setup") {
+		if !strings.Contains(said, "instead of `ferryman database`") || !strings.Contains(said, "sudo ferryman setup") {
 			return errors.New(said)
 		}
 		return nil

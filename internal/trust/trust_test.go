@@ -1,4 +1,4 @@
-package agent
+package trust
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ import (
 func trustedKey(n byte) source.PrivateKey { return source.KeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
 
 // trusting is the trust of a node with these keys, on the data directory dir.
-func trusting(t testing.TB, dir string, keys ...byte) *trust {
+func trusting(t testing.TB, dir string, keys ...byte) *Verifier {
 	t.Helper()
 	cfg := config.Default()
 	cfg.DataDir = dir
@@ -34,7 +34,7 @@ func trusting(t testing.TB, dir string, keys ...byte) *trust {
 		}
 		cfg.Source.TrustedKeys = append(cfg.Source.TrustedKeys, path)
 	}
-	tr, err := openTrust(cfg, "orders-0123")
+	tr, err := Open(cfg.Source, cfg.DataDir, "orders-0123")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func envelope(text string, keys ...byte) []byte {
 // acceptedBy is what a leader commits that has these keys, or none.
 func acceptedBy(t testing.TB, raw []byte, keys ...byte) *ferryman.Accepted {
 	t.Helper()
-	a, err := trusting(t, t.TempDir(), keys...).parse(raw)
+	a, err := trusting(t, t.TempDir(), keys...).Parse(raw)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,12 +89,12 @@ func TestWhatANodeCarriesOut(t *testing.T) {
 		"signed":                      {[]byte{1}, good, step(ferryman.OpStart), ""},
 		"planned under an older one":  {[]byte{1}, good, ferryman.Step{Op: ferryman.OpStart, Generation: 5}, ""},
 		"its release":                 {[]byte{1}, good, stage("2", "2"), ""},
-		"another release":             {[]byte{1}, good, stage("2", "3"), "no document that this node verified names the release fake/2"},
-		"a release by another name":   {[]byte{1}, good, stage("3", "2"), "names the release fake/3"},
+		"another release":             {[]byte{1}, good, stage("2", "3"), "no desired state verified by this node lists release fake/2"},
+		"a release by another name":   {[]byte{1}, good, stage("3", "2"), "lists release fake/3"},
 		"without keys, unsigned":      {nil, acceptedBy(t, []byte(gen7)), step(ferryman.OpStart), ""},
 		"without keys, signed":        {nil, good, step(ferryman.OpStart), ""},
 		"without keys, nothing":       {nil, nil, step(ferryman.OpStart), ""},
-		"nothing":                     {[]byte{1}, nil, step(ferryman.OpStart), "no document was accepted yet"},
+		"nothing":                     {[]byte{1}, nil, step(ferryman.OpStart), "no desired state has been accepted yet"},
 		"nothing, a vote":             {[]byte{1}, nil, step(ferryman.OpVote), ""},
 		"nothing, hosts":              {[]byte{1}, nil, step(ferryman.OpRequestHosts), ""},
 		"unsigned":                    {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpStart), "generation 7: not trusted: it is not signed"},
@@ -107,18 +107,18 @@ func TestWhatANodeCarriesOut(t *testing.T) {
 		"unsigned, the fence's end":   {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpUnfence), ""},
 		"unsigned, leadership":        {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpTransfer), ""},
 		"by another key":              {[]byte{2}, good, step(ferryman.OpStart), "is not trusted"},
-		"another document":            {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Document.Nodes = 1 }), step(ferryman.OpStart), "another document than the one in its envelope"},
-		"another digest":              {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Digest = "sha256:0" }), step(ferryman.OpStart), "another document than the one in its envelope"},
-		"another generation":          {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Document.Generation = 8 }), step(ferryman.OpStart), "another document"},
-		"an older envelope":           {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Envelope = envelope(gen6, 1) }), step(ferryman.OpStart), "another document"},
+		"another document":            {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Document.Nodes = 1 }), step(ferryman.OpStart), "differs from the signed one"},
+		"another digest":              {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Digest = "sha256:0" }), step(ferryman.OpStart), "differs from the signed one"},
+		"another generation":          {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Document.Generation = 8 }), step(ferryman.OpStart), "differs from the signed one"},
+		"an older envelope":           {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Envelope = envelope(gen6, 1) }), step(ferryman.OpStart), "differs from the signed one"},
 		"an envelope that is garbage": {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Envelope = []byte(`"x"`) }), step(ferryman.OpStart), "not signed"},
-		"a step of the future":        {[]byte{1}, good, ferryman.Step{Op: ferryman.OpStart, Generation: 8}, "planned under generation 8, and 7 is in force"},
+		"a step of the future":        {[]byte{1}, good, ferryman.Step{Op: ferryman.OpStart, Generation: 8}, "planned for generation 8, but the active generation is 7"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			tr := trusting(t, t.TempDir(), test.keys...)
 			for range 2 { // the second time from memory
-				err := tr.allows(ferryman.State{Accepted: test.accepted}, test.step)
+				err := tr.CheckStep(ferryman.State{Accepted: test.accepted}, test.step)
 				if test.want == "" && err != nil || test.want != "" && (!errors.Is(err, source.ErrUntrusted) || !strings.Contains(err.Error(), test.want)) {
 					t.Fatalf("got %v, want %q", err, test.want)
 				}
@@ -134,7 +134,7 @@ func TestANodeNeverGoesBack(t *testing.T) {
 	dir := t.TempDir()
 	start := ferryman.Step{Op: ferryman.OpStart}
 	allows := func(raw []byte) error {
-		return trusting(t, dir, 1).allows(ferryman.State{Accepted: acceptedBy(t, raw, 1)}, start)
+		return trusting(t, dir, 1).CheckStep(ferryman.State{Accepted: acceptedBy(t, raw, 1)}, start)
 	}
 	for i, test := range []struct {
 		raw  []byte
@@ -154,16 +154,16 @@ func TestANodeNeverGoesBack(t *testing.T) {
 	// The release of generation 7 is that to which a rollout of 8 goes back.
 	back := ferryman.Step{Op: ferryman.OpStage, Args: ferryman.Args{Engine: "fake", Version: "2",
 		Release: &ferryman.Release{Archive: &ferryman.Archive{SHA256: strings.Repeat("2", 64)}}}}
-	if err := trusting(t, dir, 1).allows(ferryman.State{Accepted: acceptedBy(t, envelope(gen8, 1), 1)}, back); err != nil {
+	if err := trusting(t, dir, 1).CheckStep(ferryman.State{Accepted: acceptedBy(t, envelope(gen8, 1), 1)}, back); err != nil {
 		t.Errorf("the release of an earlier document: %v", err)
 	}
 
-	if err := os.WriteFile(filepath.Join(dir, trustFile), []byte("{"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, memoryFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	cfg := config.Default()
 	cfg.DataDir, cfg.Source.TrustedKeys = dir, trustedFile(t)
-	if _, err := openTrust(cfg, "orders-0123"); err == nil || !strings.Contains(err.Error(), "move it away") {
+	if _, err := Open(cfg.Source, cfg.DataDir, "orders-0123"); err == nil || !strings.Contains(err.Error(), "move it away") {
 		t.Errorf("a record that cannot be read: got %v, want a refusal to start", err)
 	}
 }
@@ -187,13 +187,13 @@ func TestWhatCannotBeWrittenDownIsNotCarriedOut(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "later")
 	tr := trusting(t, dir, 1)
 	s, start := ferryman.State{Accepted: acceptedBy(t, envelope(gen7, 1), 1)}, ferryman.Step{Op: ferryman.OpStart}
-	if err := tr.allows(s, start); err == nil || !strings.Contains(err.Error(), "write down") {
+	if err := tr.CheckStep(s, start); err == nil || !strings.Contains(err.Error(), "record the verified") {
 		t.Errorf("without a directory: got %v, want that it is not written down", err)
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := tr.allows(s, start); err != nil {
+	if err := tr.CheckStep(s, start); err != nil {
 		t.Errorf("with one: %v", err)
 	}
 }
@@ -206,12 +206,12 @@ func TestALeaderParses(t *testing.T) {
 		want string
 	}{
 		"unsigned without keys":           {nil, []byte(gen7), ""},
-		"signed without keys":             {nil, envelope(gen7, 1), "this node has no key to verify it with; set source.trusted_keys here and on every other node"},
+		"signed without keys":             {nil, envelope(gen7, 1), "this node has no key to verify it; set source.trusted_keys on every node"},
 		"signed":                          {[]byte{1, 2}, envelope(gen7, 2), ""},
 		"unsigned":                        {[]byte{1}, []byte(gen7), "the document is not signed"},
 		"expired, for the state to judge": {[]byte{1}, envelope(gen7+"expires: 2001-01-01T00:00:00Z\n", 1), ""},
 	} {
-		a, err := trusting(t, t.TempDir(), test.keys...).parse(test.raw)
+		a, err := trusting(t, t.TempDir(), test.keys...).Parse(test.raw)
 		if test.want != "" {
 			if err == nil || !strings.Contains(err.Error(), test.want) {
 				t.Errorf("%s: got %v, want %q", name, err, test.want)
@@ -249,7 +249,7 @@ func TestSignaturesAreRenewed(t *testing.T) {
 			}
 			return a
 		}
-		if got := trusting(t, t.TempDir(), test.keys...).renews(of(test.old), of(test.now)); got != test.want {
+		if got := trusting(t, t.TempDir(), test.keys...).AddsSignatures(of(test.old), of(test.now)); got != test.want {
 			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
 	}

@@ -1,4 +1,4 @@
-package agent
+package database
 
 import (
 	"strings"
@@ -7,15 +7,15 @@ import (
 	"ferryman/agent/config"
 )
 
-func TestUnreadConfigurationOfDebian(t *testing.T) {
+func TestIgnoredDebianConfig(t *testing.T) {
 	t.Parallel()
 	const command = "-/usr/bin/pg_ctlcluster --skip-systemctl-redirect 15-my-orders start"
 	cfg := config.Config{Database: config.Database{Engine: config.EnginePostgreSQL, Unit: "postgresql@15-my-orders.service"}}
-	if got := Unread(cfg, "", command); !strings.Contains(got, "/etc/postgresql/15/my-orders/postgresql.conf") {
+	if got := IgnoredConfig(cfg.Database, "", command); !strings.Contains(got, "/etc/postgresql/15/my-orders/postgresql.conf") {
 		t.Errorf("without database.config_file: got %q, want the file named", got)
 	}
 	cfg.Database.ConfigFile = "/etc/postgresql/15/my-orders/postgresql.conf"
-	if got := Unread(cfg, "", command); got != "" {
+	if got := IgnoredConfig(cfg.Database, "", command); got != "" {
 		t.Errorf("with it: got %q, want nothing said", got)
 	}
 }

@@ -6,31 +6,29 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"ferryman/agent/config"
 )
 
-func isPostgreSQL(db *database) bool { return db.Engine == config.EnginePostgreSQL }
-
-// restoreAccess returns the lines of the agent's drop-in that PostgreSQL's backup tools need.
-func restoreAccess(dbs []*database) string {
-	if !slices.ContainsFunc(dbs, isPostgreSQL) {
-		return ""
-	}
-	text := "# Backup tools restore the group of each file, and keep a log and a spool directory.\n"
+// backupToolAccess returns the lines of the agent's drop-in that backup tools need.
+func backupToolAccess(dbs []*database) string {
+	var groups string
+	var dirs []string
 	for _, db := range dbs {
 		if len(db.groups) > 0 {
-			text += "SupplementaryGroups=" + strings.Join(db.groups, " ") + "\n"
+			groups += "SupplementaryGroups=" + strings.Join(db.groups, " ") + "\n"
 		}
+		dirs = append(dirs, db.layout.BackupToolDirs...)
 	}
-	return text + "SystemCallFilter=@chown\n" +
-		writable([]string{"/var/log/pgbackrest", "/var/spool/pgbackrest"})
+	if len(dirs) == 0 {
+		return ""
+	}
+	return "# Backup tools restore the group of each file, and keep a log and a spool directory.\n" +
+		groups + "SystemCallFilter=@chown\n" + writable(slices.Compact(dirs))
 }
 
-// serverGroups returns the groups that a PostgreSQL server has and the agent would lack, because
-// Group= in the agent's unit replaces the user's primary group.
+// serverGroups returns the server's groups if backup tools need them. The agent would lack them,
+// because Group= in its unit replaces the user's primary group.
 func (h Host) serverGroups(db *database, unitFile string) ([]string, error) {
-	if !isPostgreSQL(db) {
+	if len(db.layout.BackupToolDirs) == 0 {
 		return nil, nil
 	}
 	primary, err := setting(h.Root, db.unit, unitFile, "Group")

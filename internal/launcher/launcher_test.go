@@ -1,4 +1,4 @@
-package agent_test
+package launcher
 
 import (
 	"errors"
@@ -9,13 +9,12 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman/agent"
 	"ferryman/agent/config"
 )
 
 // The installed agent becomes the release that is current, unless what is there
 // says otherwise: then it runs itself.
-func TestLaunch(t *testing.T) {
+func TestSelect(t *testing.T) {
 	t.Parallel()
 	const journal, trial = "journal.json", "releases/releases/ferryman/trial.json"
 	for name, test := range map[string]struct {
@@ -50,9 +49,26 @@ func TestLaunch(t *testing.T) {
 			if test.release {
 				want = program
 			}
-			if got := agent.Launch(cfg, slog.New(slog.DiscardHandler)); got != want {
+			if got := Select(cfg.Home(), cfg.DataDir, slog.New(slog.DiscardHandler)); got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		})
+	}
+}
+
+func TestPendingVersion(t *testing.T) {
+	t.Parallel()
+	marker := filepath.Join(t.TempDir(), "restart-required")
+	if got := pendingVersion(marker, "0.1.1"); got != "" {
+		t.Errorf("without an upgrade of the package: got %q", got)
+	}
+	if err := os.WriteFile(marker, []byte("0.1.2\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if got := pendingVersion(marker, "0.1.1"); got != "0.1.2" {
+		t.Errorf("after one: got %q, want 0.1.2", got)
+	}
+	if got := pendingVersion(marker, "0.1.2"); got != "" {
+		t.Errorf("of what runs: got %q, want nothing", got)
 	}
 }

@@ -1,4 +1,4 @@
-package agent
+package database
 
 import (
 	"context"
@@ -20,7 +20,7 @@ func (o observed) Status(context.Context) (ferryman.Instance, error) { return o.
 
 // A database that is not ready for its stop in time is waited for while it answers and works at
 // something. Whatever else keeps it, it is stopped.
-func TestWhatWorksIsWaitedFor(t *testing.T) {
+func TestPendingWork(t *testing.T) {
 	t.Parallel()
 	late := fmt.Errorf("checkpoint: %w", context.DeadlineExceeded)
 	saves := &ferryman.Work{What: "saves its data"}
@@ -36,7 +36,7 @@ func TestWhatWorksIsWaitedFor(t *testing.T) {
 		{"it does nothing", late, ferryman.Instance{Running: true, Version: "7.0"}, false},
 		{"it hangs", late, ferryman.Instance{Running: true, Work: saves}, false},
 	} {
-		if got := works(t.Context(), observed{in: tt.in}, tt.err); (got != nil) != tt.waits {
+		if got := pendingWork(t.Context(), observed{in: tt.in}, tt.err); (got != nil) != tt.waits {
 			t.Errorf("%s: got %v, want it waited for: %t", tt.name, got, tt.waits)
 		}
 	}

@@ -1,4 +1,4 @@
-package agent
+package guardctl
 
 import (
 	"cmp"
@@ -17,15 +17,16 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/guard"
-	"ferryman/agent/runner"
 	"ferryman/demo/port"
 	"ferryman/systemd"
 )
 
-// TestMain plays the ferryman binary where a keeper starts it as a guard.
+// TestMain plays the ferryman binary where a Controller starts it as a guard.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 3 && os.Args[1] == "guard" {
-		err := RunGuard(context.Background(), os.Args[3], slices.Contains(os.Args, "--standby"), cmp.Or(os.Getenv("GUARD_VERSION"), "1"), slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		noFailsafe := func(context.Context, guard.Spec, *slog.Logger) {}
+		err := RunProcess(context.Background(), os.Args[3], slices.Contains(os.Args, "--standby"),
+			cmp.Or(os.Getenv("GUARD_VERSION"), "1"), slog.New(slog.NewTextHandler(os.Stderr, nil)), noFailsafe)
 		if err != nil {
 			os.Exit(1)
 		}
@@ -61,9 +62,9 @@ func TestGuardEndsWithTheMembership(t *testing.T) {
 	}
 	defer s.Close()
 	cfg := config.Config{DataDir: dir, Database: config.Database{Engine: config.EngineDemodb, Address: "127.0.0.1:1", DataDir: filepath.Join(dir, "db"), HealthListen: address}}
-	k := newKeeper(cfg, cfg.Database, "1", runner.Service{Unit: "db"}, s)
-	if err := k.Quit(t.Context()); err != nil || len(guards(t, guardDir(cfg))) > 0 {
-		t.Errorf("quit where there never was a guard: got %v and the processes %v; want none", err, guards(t, guardDir(cfg)))
+	k := New(cfg, cfg.Database, "1", "db", s)
+	if err := k.Quit(t.Context()); err != nil || len(guards(t, childDir(cfg))) > 0 {
+		t.Errorf("quit where there never was a guard: got %v and the processes %v; want none", err, guards(t, childDir(cfg)))
 	}
 	if err := k.Arm(t.Context(), 1, guard.Boottime()+time.Minute); err != nil {
 		t.Fatal(err)
@@ -88,7 +89,7 @@ func TestGuardEndsWithTheMembership(t *testing.T) {
 	if err := k.Quit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "all of the guard is gone", func() bool { return len(guards(t, guardDir(cfg))) == 0 })
+	until(t, "all of the guard is gone", func() bool { return len(guards(t, childDir(cfg))) == 0 })
 	if asked() == nil {
 		t.Error("something still answers on the health endpoints")
 	}
@@ -96,7 +97,7 @@ func TestGuardEndsWithTheMembership(t *testing.T) {
 
 // guardsUnit plays the guard's unit: it runs the guard that the spec in dir is for.
 type guardsUnit struct {
-	units
+	Units
 	dir      string
 	version  string
 	restarts int
@@ -148,12 +149,12 @@ func TestGuardOfAUnit(t *testing.T) {
 	dir := t.TempDir()
 	u := &guardsUnit{dir: dir, version: "1", end: func() {}}
 	defer func() { u.end() }()
-	agent := func(version string) *keeper {
-		k := newKeeper(config.Config{}, config.Database{DataDir: filepath.Join(dir, "db")}, version, runner.Service{Unit: "db"}, u)
-		k.kept, k.spec.Dir = true, dir
+	agent := func(version string) *Controller {
+		k := New(config.Config{}, config.Database{DataDir: filepath.Join(dir, "db")}, version, "db", u)
+		k.inUnit, k.spec.Dir = true, dir
 		return k
 	}
-	check := func(what string, k *keeper, restarts int) {
+	check := func(what string, k *Controller, restarts int) {
 		t.Helper()
 		if err := k.Check(t.Context()); err != nil || u.restarts != restarts {
 			t.Errorf("%s: got %v, and the unit was started %d times; want nil and %d", what, err, u.restarts, restarts)

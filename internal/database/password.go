@@ -1,4 +1,4 @@
-package agent
+package database
 
 import (
 	"fmt"
@@ -12,11 +12,10 @@ import (
 	"ferryman/agent/text"
 )
 
-// maxPassword is more than any password is long, in bytes.
+// maxPassword is the maximum length of a password file, in bytes.
 const maxPassword = 512
 
-// readPassword reads the database's password from a file of one line. An error
-// never holds any of it.
+// readPassword reads a one-line password file. Errors never include its content.
 func readPassword(path string) (string, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -29,9 +28,11 @@ func readPassword(path string) (string, error) {
 	}
 	decoded, err := text.Decode(raw)
 	password := strings.TrimRight(string(decoded), "\r\n")
-	// It ends up in the databases' own files of lines.
-	if err != nil || password == "" || len(raw) > maxPassword || strings.ContainsFunc(password, func(r rune) bool { return unicode.IsControl(r) && r != '\t' }) {
-		return "", fmt.Errorf("%w: database.password_file: %s does not hold a password: one line without control characters, at most %d bytes", ferryman.ErrInvalid, path, maxPassword)
+	// The password is written to line-based configuration files.
+	control := func(r rune) bool { return unicode.IsControl(r) && r != '\t' }
+	if err != nil || password == "" || len(raw) > maxPassword || strings.ContainsFunc(password, control) {
+		return "", fmt.Errorf("%w: database.password_file: %s must contain one line of at most %d bytes, "+
+			"without control characters", ferryman.ErrInvalid, path, maxPassword)
 	}
 	return password, nil
 }

@@ -1,0 +1,82 @@
+package postgres
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"ferryman/dbhooks"
+	"ferryman/internal/engine"
+)
+
+// tablespaceDirsKey is a comma-separated list of directories. Only host setup uses it.
+const tablespaceDirsKey = "tablespace_dirs"
+
+// Descriptor describes this engine to the agent.
+func Descriptor() engine.Descriptor {
+	return engine.Descriptor{
+		Name:    "postgresql",
+		Title:   "PostgreSQL",
+		Aliases: []string{"postgres"},
+		New: func(_ context.Context, cfg dbhooks.Config, _ string) (dbhooks.Engine, error) {
+			return New(cfg), nil
+		},
+		SinglePrimary:    true,
+		ApplyDelay:       true,
+		ClusterEndpoints: true,
+
+		Keys: []string{
+			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName,
+			Locale, Encoding, Checksums, PGData, tablespaceDirsKey, CloneCommand, CloneFrom,
+		},
+		UnicodeUsernames: true,
+		Validate:         validateService,
+
+		SignalMainProcess: true,
+		Directories:       configuredDirs,
+		Layout:            unitLayout,
+		PrepareProcess:    prepareServerProcess,
+		IgnoredConfig:     ignoredDebianConfig,
+		Uninstall: func(ctx context.Context, s engine.Service) error {
+			return New(s.Config).RemoveInterlock(ctx)
+		},
+		UninstallHint: "if a PostgreSQL primary refuses to start, delete pgsql_tmp/ferryman.conf " +
+			"from its data directory",
+	}
+}
+
+func validateService(s engine.Service, c engine.Checker) {
+	if data := s.Settings[PGData]; data != "" {
+		c.Absolute(PGData, data)
+		if strings.HasPrefix(filepath.Clean(s.Dir)+"/", filepath.Clean(data)+"/") {
+			c.Errorf("data_dir", "%q: is in pgdata, so base backups would copy it to other nodes; "+
+				"remove data_dir or choose another directory", s.Dir)
+		}
+	}
+	for _, dir := range configuredTablespaces(s) {
+		c.Absolute(tablespaceDirsKey, dir)
+	}
+	c.OneOf(Checksums, s.Settings[Checksums], "on", "off")
+	c.OneOf(CloneFrom, s.Settings[CloneFrom], "primary", "replica")
+	if command := s.Settings[CloneCommand]; command != "" && !strings.Contains(command, "PGDATA") {
+		c.Errorf(CloneCommand, `must restore into "$PGDATA", which Ferryman sets to an empty directory, `+
+			"so that existing data is not overwritten")
+	}
+}
+
+// configuredDirs returns pgdata, if it is set, and the tablespace directories.
+func configuredDirs(s engine.Service) (dirs []string) {
+	if data := s.Settings[PGData]; data != "" {
+		dirs = append(dirs, data)
+	}
+	return append(dirs, configuredTablespaces(s)...)
+}
+
+func configuredTablespaces(s engine.Service) (dirs []string) {
+	for dir := range strings.SplitSeq(s.Settings[tablespaceDirsKey], ",") {
+		if dir = strings.TrimSpace(dir); dir != "" {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}

@@ -1,0 +1,85 @@
+package redis
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/engine"
+)
+
+// Descriptor describes this engine to the agent.
+func Descriptor() engine.Descriptor {
+	return engine.Descriptor{
+		Name:    "redis",
+		Title:   "Redis",
+		Aliases: []string{"valkey"},
+		New: func(_ context.Context, cfg dbhooks.Config, _ string) (dbhooks.Engine, error) {
+			return New(cfg), nil
+		},
+		SinglePrimary: true,
+		Keys: []string{
+			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName, "sentinel_listen",
+		},
+		Warnings:           warnWithoutPassword,
+		OverriddenSettings: overriddenSettings,
+		IgnoredConfig:      ignoredConfig,
+		ConnectHint:        "if Redis listens only on loopback or a Unix socket, set database.connect",
+	}
+}
+
+func warnWithoutPassword(s engine.Service) []string {
+	host, _, err := net.SplitHostPort(s.Address)
+	if err != nil || s.Settings["password_file"] != "" || host == "localhost" || net.ParseIP(host).IsLoopback() {
+		return nil
+	}
+	return []string{fmt.Sprintf("password_file: is not set, so Redis rejects replicas and clients that "+
+		"connect to %s from other hosts; set a password or turn off protected-mode", s.Address)}
+}
+
+func overriddenSettings(s engine.Service, root string) ([]string, error) {
+	if s.Extra[ConfigFile] == "" {
+		return nil, nil
+	}
+	s.Extra = maps.Clone(s.Extra)
+	s.Extra[ConfigFile] = filepath.Join(root, s.Extra[ConfigFile])
+	changes, err := New(s.Config).Changes()
+	if err != nil {
+		return nil, err
+	}
+	var overridden, refused []string
+	for _, c := range changes {
+		if c.Refused {
+			refused = append(refused, c.String())
+		} else {
+			overridden = append(overridden, c.String())
+		}
+	}
+	if len(refused) > 0 {
+		err = fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(refused, "; "))
+	}
+	return overridden, err
+}
+
+func ignoredConfig(s engine.Service, root, command string) string {
+	args := strings.Fields(command)
+	if s.Extra[ConfigFile] != "" || len(args) < 2 {
+		return ""
+	}
+	path := strings.Trim(args[1], `"'`)
+	if !filepath.IsAbs(path) { // an option, or a path that depends on the working directory
+		return ""
+	}
+	if _, err := os.Stat(filepath.Join(root, path)); err != nil {
+		return ""
+	}
+	return fmt.Sprintf("%s uses %s, whose settings (databases, maxmemory, users, …) will be ignored once "+
+		"Ferryman starts Redis; to keep them, set `database.config_file: %s` in agent.yaml and rerun "+
+		"`ferryman setup`", s.Settings["unit"], path, path)
+}

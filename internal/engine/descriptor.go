@@ -1,0 +1,121 @@
+// Package engine defines the descriptor through which a built-in database engine plugs into
+// configuration, host setup and the agent. Package builtin lists the descriptors, and package
+// dbhooks defines the operations of a running engine.
+package engine
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+
+	"ferryman/dbhooks"
+)
+
+// Descriptor holds everything that code outside an engine's folder needs to know about the engine.
+// Only Name, Title and New are required. Each function receives one service, so an engine with
+// several roles can distinguish them by the "tier" key.
+type Descriptor struct {
+	// Name is the value of database.engine.
+	Name string
+	// Title is the name used in messages.
+	Title string
+	// Aliases are names that users may try instead. Configuration errors suggest Name for them.
+	Aliases []string
+	// New returns the engine of one service and applies the engine's defaults. program is the
+	// value of database.exec.
+	New func(ctx context.Context, cfg dbhooks.Config, program string) (dbhooks.Engine, error)
+
+	// SinglePrimary is set if every service can become the cluster's one primary, which limits a
+	// node to one service.
+	SinglePrimary bool
+	// External is set if a user's program implements the engine. The agent then does not write to
+	// its data directory, assume which ports it binds, or run it while preparing an image.
+	External bool
+	// ApplyDelay is set if replicas support nodeSettings.applyDelay. The replicated state machine
+	// reads it, so changing it for a released engine requires a new state format.
+	ApplyDelay bool
+	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
+	ClusterEndpoints bool
+
+	// Keys lists the engine-specific configuration keys that the engine accepts. A key listed by
+	// any engine is rejected for all engines that do not list it.
+	Keys []string
+	// UnicodeUsernames allows spaces and non-ASCII characters in database.username.
+	UnicodeUsernames bool
+	// Validate reports invalid settings. It must not access the host.
+	Validate func(Service, Checker)
+	// Warnings describes settings that are valid but probably unintended. Each text starts with
+	// the key that it concerns.
+	Warnings func(Service) []string
+
+	// SignalMainProcess is set if only the main process may receive the stop signal, and SIGHUP
+	// reloads its configuration.
+	SignalMainProcess bool
+	// Directories returns the data directories that the configuration names besides data_dir.
+	Directories func(Service) []string
+	// Layout locates the files of a service that runs in a systemd unit.
+	Layout func(Service, Unit) (Layout, error)
+	// PrepareProcess runs in the database's unit just before the server is executed. It can only
+	// log failures, because they must not keep the database down.
+	PrepareProcess func(Service, *slog.Logger)
+	// Uninstall removes whatever prevents the server from starting without Ferryman.
+	Uninstall func(context.Context, Service) error
+	// UninstallHint tells the operator what to do if Uninstall could not run.
+	UninstallHint string
+
+	// OverriddenSettings describes the lines of the server's own configuration file that Ferryman
+	// will override. An error means that the server would not start. root is the host's root
+	// directory, or "" for this host.
+	OverriddenSettings func(s Service, root string) ([]string, error)
+	// IgnoredConfig returns a warning if command, the unit's original ExecStart, uses a
+	// configuration file that the server will no longer read. Otherwise it returns "".
+	IgnoredConfig func(s Service, root, command string) string
+	// ConnectHint tells the operator what to do if the unit is active but nothing is listening.
+	ConnectHint string
+}
+
+// Accepts reports whether key is one of the engine's specific configuration keys.
+func (d Descriptor) Accepts(key string) bool { return slices.Contains(d.Keys, key) }
+
+// Checker collects configuration errors. Keys are relative to the service's section.
+type Checker interface {
+	Errorf(key, format string, args ...any)
+	// Absolute requires path to be absolute or empty.
+	Absolute(key, path string)
+	// OneOf requires value to be one of allowed, or empty.
+	OneOf(key, value string, allowed ...string)
+}
+
+// Unit is a database's systemd unit as it was before setup.
+type Unit struct {
+	// Root is the host's root directory, or "" for this host.
+	Root string
+	// Getenv returns a variable of the unit's environment.
+	Getenv func(name string) (string, error)
+}
+
+// Layout describes where a service keeps its files. Paths do not include Unit.Root.
+type Layout struct {
+	// Volumes must be mounted and writable before the server starts. The first one is the main
+	// data directory.
+	Volumes []string
+	// NestedMounts are directories inside Volumes that may be mount points of their own.
+	NestedMounts []string
+	// ConfigDirs hold configuration files that the agent rewrites.
+	ConfigDirs []string
+	// BackupToolDirs is set if the agent runs backup tools, and lists their working directories.
+	// The agent then also gets the server's groups and may change the group of files.
+	BackupToolDirs []string
+	// Environment holds NAME=value pairs for the database's unit.
+	Environment []string
+	// Discovered is set if only the unit names the data directory. Setup records it in the
+	// agent's configuration.
+	Discovered *DiscoveredDir
+}
+
+// DiscoveredDir is a data directory found in a unit's environment.
+type DiscoveredDir struct {
+	Path     string
+	Variable string // in the unit's environment
+	Key      string // in the agent's configuration
+}
