@@ -14,6 +14,30 @@ import (
 // The changes of role. Each runs alone (admin is held); each is durable before it takes effect and
 // before it is answered.
 
+// honorMarkerFence applies a fence that the agent or the guard wrote to the marker file. They
+// normally kill the process as well, but cannot if another unit runs it. Its copy of the marker
+// would then conflict with the file in every later role change.
+func (s *server) honorMarkerFence(ctx context.Context) error {
+	var saved dbhooks.Marker
+	if err := dbhooks.LoadMarker(s.dir, &saved); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	known := s.marker
+	s.mu.Unlock()
+	if saved == known || !saved.Fenced || saved.Epoch < known.Epoch {
+		return nil
+	}
+	if err := s.stopWrites(ctx, fmt.Errorf("%w at epoch %d", dbhooks.ErrFenced, saved.Epoch)); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.marker = saved
+	s.notify()
+	return nil
+}
+
 // initialise begins the first history. It is refused where data exist, but for those of an
 // initialisation that nothing followed.
 func (s *server) initialise() (response, error) {

@@ -292,6 +292,9 @@ func (s *server) change(ctx context.Context, req request) (response, error) {
 	case <-ctx.Done():
 		return response{}, codedError{codeTimeout, fmt.Errorf("%s: another change of role is under way: %w", req.Op, ctx.Err())}
 	}
+	if err := s.honorMarkerFence(ctx); err != nil {
+		return response{}, err
+	}
 	switch req.Op {
 	case "initialise":
 		return s.initialise()

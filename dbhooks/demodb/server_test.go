@@ -22,12 +22,17 @@ import (
 // tells its error.
 func serve(t *testing.T, release demodb.Release) (*demodb.Engine, string, func() error) {
 	t.Helper()
+	return serveIn(t, t.TempDir(), release)
+}
+
+func serveIn(t *testing.T, dir string, release demodb.Release) (*demodb.Engine, string, func() error) {
+	t.Helper()
 	if release.Version == "" {
 		release.Version = demodb.DefaultVersion
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	addr, ended := make(chan string, 1), make(chan error, 1)
-	cfg := demodb.Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", Release: release, SyncReplicas: 1, Log: slog.New(slog.DiscardHandler)}
+	cfg := demodb.Config{Dir: dir, Listen: "127.0.0.1:0", Release: release, SyncReplicas: 1, Log: slog.New(slog.DiscardHandler)}
 	go func() { ended <- demodb.Serve(ctx, cfg, func(a net.Addr) { addr <- a.String() }) }()
 	stop := func() error {
 		cancel()
@@ -286,4 +291,24 @@ func TestArchiveIsDeterministicAndComplete(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(home, "bin", "demodb")); err != nil || info.Mode().Perm() != 0o755 {
 		t.Errorf("bin/demodb: got %v, %v; want it executable", info, err)
 	}
+}
+
+// The agent and the guard fence through the marker file. A process that survives their kill, because
+// its unit does not run it, must honor that fence and stay usable.
+func TestMarkerFencedWhileTheServerRuns(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	e, _, _ := serveIn(t, dir, demodb.Release{})
+	do(t, e, ferryman.OpInitialise, ferryman.Args{})
+	do(t, e, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	if err := dbhooks.FenceMarker(dir, 1); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
+		t.Errorf("promote at the fenced epoch: got %v, want ErrFenced", err)
+	}
+	if in, err := e.Status(t.Context()); err != nil || in.Writable || !in.Fenced {
+		t.Errorf("got %+v, %v; want it fenced", in, err)
+	}
+	do(t, e, ferryman.OpPromote, ferryman.Args{Epoch: 2})
 }

@@ -15,6 +15,27 @@ import (
 	"ferryman/dbhooks/redis"
 )
 
+// A server that survives the agent's kill, because its unit does not run it, finds its marker fenced.
+func TestMarkerFencedWhileTheServerRuns(t *testing.T) {
+	t.Parallel()
+	conformance.WithCluster(t, suite(server(t)), 1, func(configs []dbhooks.Config) {
+		e := redis.New(configs[0])
+		defer e.Close()
+		if err := dbhooks.FenceMarker(configs[0].Dir, 1); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
+			t.Errorf("promote at the fenced epoch: got %v, want ErrFenced", err)
+		}
+		if _, err := e.Do(t.Context(), ferryman.OpFence, ferryman.Args{Epoch: 1}); err != nil {
+			t.Errorf("fence: %v", err)
+		}
+		if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 2}); err != nil {
+			t.Errorf("promote at the next epoch: %v", err)
+		}
+	})
+}
+
 // A full disk has no room for a new marker: a fence is noted in the place of the old one, and can
 // be taken back. Nor does another start with the same configuration need room.
 func TestFenceOnAFullDisk(t *testing.T) {
