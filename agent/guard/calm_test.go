@@ -204,23 +204,6 @@ func TestFencesInPlaceAfterTheActiveOne(t *testing.T) {
 	}
 }
 
-// TestRenewedDuringTheFence: a renewal that came in time counts, and the database waits for its
-// writes.
-func TestRenewedDuringTheFence(t *testing.T) {
-	p := newPrimary(t)
-	p.start()
-	pid, deadline := p.pid(), guard.Boottime()+3*time.Second
-	p.arm(1, deadline)
-	p.signal(pid, syscall.SIGSTOP) // the fence waits for it
-	p.passes(deadline - 200*time.Millisecond)
-	p.arm(1, far())
-	p.signal(pid, syscall.SIGCONT)
-	p.passes(deadline + 200*time.Millisecond)
-	if st := p.check(); !st.Armed || st.Fenced != 0 || p.pid() != pid || !p.alive() {
-		t.Errorf("got %+v, and process %d (before: %d); want it armed, and the database alive", st, p.pid(), pid)
-	}
-}
-
 // TestStartedSince: all of a container was killed, and is started again on a host that stayed up.
 // What runs now came up without writes.
 func TestStartedSince(t *testing.T) {

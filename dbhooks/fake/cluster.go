@@ -24,6 +24,7 @@ type Faults struct {
 	LieHealthy  bool          // a replica receives nothing, and says that all is well
 	Unhealthy   string        // it says so itself
 	Blockers    []string      // why it must not be stopped
+	StatusError string        // Status fails with this message, although the server works
 }
 
 func (f Faults) or(o Faults) Faults {
@@ -32,6 +33,9 @@ func (f Faults) or(o Faults) Faults {
 	}
 	if f.Unhealthy == "" {
 		f.Unhealthy = o.Unhealthy
+	}
+	if f.StatusError == "" {
+		f.StatusError = o.StatusError
 	}
 	f.CrashAfter = max(f.CrashAfter, o.CrashAfter)
 	f.SlowCatchUp = max(f.SlowCatchUp, o.SlowCatchUp)

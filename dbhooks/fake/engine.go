@@ -215,6 +215,9 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		return ferryman.Instance{Reason: "does not run"}, nil
 	}
 	f := e.bad()
+	if f.StatusError != "" {
+		return ferryman.Instance{}, errors.New(f.StatusError)
+	}
 	in := ferryman.Instance{
 		Running: true, Initialised: len(e.log) > 0, Role: ferryman.RoleReplica, Writable: e.writable, Fenced: e.marker.Fenced, Version: e.version,
 		Epoch: e.marker.Epoch, History: e.history(), Position: uint64(len(e.log)), Following: e.marker.From, Streaming: e.streaming, Diverged: e.diverged,
