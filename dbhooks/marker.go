@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"ferryman"
+	"ferryman/internal/atomicfile"
 )
 
 // ErrEpoch says that an operation came with an epoch that this instance may not act on: a newer
@@ -124,7 +125,7 @@ const markerLength = 512
 func writeMarker(dir string, raw []byte, check func() error) error {
 	raw = append(raw, bytes.Repeat([]byte{' '}, max(0, markerLength-1-len(raw)))...)
 	raw = append(raw, '\n')
-	err := writeFile(markerPath(dir), raw, 0o600, check)
+	err := atomicfile.Write(markerPath(dir), raw, 0o600, atomicfile.Check(check))
 	if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 		return err
 	}
@@ -211,37 +212,10 @@ func CheckMarker[M comparable](dir string, want M) error {
 
 func markerPath(dir string) string { return filepath.Join(dir, "ferryman-marker.json") }
 
-// WriteFile replaces the file at path, durably and in one step: whoever reads it sees the old
-// content or the new.
+// WriteFile atomically and durably replaces the file at path.
 func WriteFile(path string, content []byte, mode os.FileMode) error {
-	return writeFile(path, content, mode, func() error { return nil })
+	return atomicfile.Write(path, content, mode)
 }
 
-// writeFile is WriteFile, if check, which is asked last, does not object.
-func writeFile(path string, content []byte, mode os.FileMode, check func() error) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(content)
-	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
-	if err == nil {
-		err = check()
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-	return SyncDir(filepath.Dir(path))
-}
-
-// SyncDir makes the names in a directory durable: without it a rename can be undone by a power cut.
-func SyncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}
+// SyncDir makes the entries of a directory durable. Without it, a power failure can undo a rename.
+func SyncDir(dir string) error { return atomicfile.SyncDir(dir) }

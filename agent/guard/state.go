@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 	"ferryman/systemd"
 )
 
@@ -152,23 +153,25 @@ func (s state) save(dir string) error {
 	return nil
 }
 
-// replaceFile writes over the file in its place on a full disk, which takes no room: a database
-// would lose its lease there, and with it the right to hand over.
+// replaceFile writes content to path as JSON. On a full disk it overwrites the file in place, which
+// needs no free space. Otherwise the primary would lose its lease and could not be switched over.
 func replaceFile(path string, content any) error {
+	return replaceFileWith(atomicfile.Write, path, content)
+}
+
+type writeFunc func(string, []byte, fs.FileMode, ...atomicfile.Option) error
+
+func replaceFileWith(write writeFunc, path string, content any) error {
 	raw, err := json.Marshal(content)
 	if err != nil {
 		return err
 	}
-	err = os.WriteFile(path+".new", raw, 0o600)
+	err = write(path, raw, 0o600, atomicfile.NoSync())
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		_ = os.Remove(path + ".new") // what was begun of it
 		if over := overwrite(path, raw); over != nil {
 			return errors.Join(err, over)
 		}
 		return nil
-	}
-	if err == nil {
-		err = os.Rename(path+".new", path)
 	}
 	return err
 }

@@ -3,10 +3,12 @@ package guard
 import (
 	"errors"
 	"os"
+	"syscall"
 	"testing"
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
 )
 
 func TestStateRules(t *testing.T) {
@@ -112,21 +114,19 @@ func TestStateFile(t *testing.T) {
 // A lease goes on where the disk is full: the state is written over the one that is there.
 func TestStateFileOnAFullDisk(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
+	dir, write := t.TempDir(), atomicfile.Write
 	for _, s := range []state{
 		{Boot: "this", Epoch: 3, Armed: true, Deadline: time.Hour, Killed: "a long reason"},
 		{Boot: "this", Epoch: 4}, // shorter
 		{Boot: "this", Epoch: 5, Armed: true, Deadline: 2 * time.Hour, Fence: time.Hour, Killed: "a reason that is longer"},
 	} {
-		if err := s.save(dir); err != nil {
+		if err := replaceFileWith(write, statePath(dir), s); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := load(dir, "this"); got != s || err != nil {
 			t.Errorf("got %+v, %v; want %+v", got, err, s)
 		}
-		if err := os.Symlink("/dev/full", statePath(dir)+".new"); err != nil {
-			t.Fatal(err)
-		}
+		write = func(string, []byte, os.FileMode, ...atomicfile.Option) error { return syscall.ENOSPC }
 	}
 }
 

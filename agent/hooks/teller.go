@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/atomicfile"
 )
 
 var (
@@ -337,10 +338,7 @@ func (t *Teller) save() {
 	t.mu.Unlock()
 	raw, err := json.Marshal(all)
 	if err == nil {
-		err = os.WriteFile(t.cfg.File+".new", raw, 0o600)
-	}
-	if err == nil {
-		err = os.Rename(t.cfg.File+".new", t.cfg.File)
+		err = atomicfile.Write(t.cfg.File, raw, 0o600, atomicfile.NoSync(), atomicfile.RemoveLeftovers())
 	}
 	if err != nil {
 		t.cfg.Log.Warn("what hooks were told cannot be kept: after a restart they are told again", "error", err)

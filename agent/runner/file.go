@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman"
-	"ferryman/upgrade/install"
+	"ferryman/internal/atomicfile"
 )
 
 // File is where the journal lives.
@@ -28,11 +28,13 @@ type file string
 
 func (f file) Load() ([]byte, error) { return os.ReadFile(string(f)) }
 
-func (f file) Save(content []byte) error { return install.WriteFile(string(f), content, 0o600) }
+func (f file) Save(content []byte) error {
+	return atomicfile.Write(string(f), content, 0o600, atomicfile.RemoveLeftovers())
+}
 
 func (f file) SetAside(content []byte) (string, error) {
 	where := fmt.Sprintf("%s.unreadable-%s", string(f), time.Now().UTC().Format("20060102T150405.000"))
-	return where, install.WriteFile(where, content, 0o600)
+	return where, atomicfile.Write(where, content, 0o600)
 }
 
 // maxLog is how much of a log goes into the reason of a failed start: reasons are committed in

@@ -2,17 +2,13 @@ package conformance
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/proc"
 )
 
 func hungProcessIsBounded(t T, s Suite) {
@@ -48,18 +44,9 @@ func (n *node) freeze(t T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	err := dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
-		tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", n.process.Process.Pid))
-		for _, task := range tasks {
-			stat, err := os.ReadFile(task)
-			if err != nil {
-				return false, "", err
-			}
-			// The state follows the name, which is in parentheses and may hold anything.
-			if _, rest, _ := strings.Cut(string(stat), ") "); !strings.HasPrefix(rest, "T") {
-				return false, "the process runs on after SIGSTOP", nil
-			}
-		}
-		return len(tasks) > 0, "no such process", err
+		threads, err := proc.Threads(n.process.Process.Pid)
+		running := slices.ContainsFunc(threads, func(s proc.Stat) bool { return !s.Stopped() })
+		return len(threads) > 0 && !running, "the process is still running after SIGSTOP", err
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -85,22 +72,14 @@ func within[V any](t T, what string, f func(context.Context) V) V {
 // groups are the process groups of the instance: some databases give each process one of its own.
 func (n *node) groups(t T) []int {
 	t.Helper()
-	files, err := filepath.Glob("/proc/[0-9]*/stat")
+	pids, err := proc.All()
 	if err != nil {
 		t.Fatal(err)
 	}
 	parents, group := map[int]int{}, map[int]int{}
-	for _, file := range files {
-		stat, err := os.ReadFile(file)
-		if err != nil {
-			continue // it ended
-		}
-		var state string
-		var parent, leader int
-		pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file)))
-		_, rest, _ := strings.Cut(string(stat), ") ")
-		if _, scanned := fmt.Sscan(rest, &state, &parent, &leader); err == nil && scanned == nil {
-			parents[pid], group[pid] = parent, leader
+	for _, pid := range pids {
+		if stat, err := proc.ReadStat(pid); err == nil { // it may have exited
+			parents[pid], group[pid] = stat.Parent, stat.Group
 		}
 	}
 	all := []int{n.process.Process.Pid}

@@ -25,7 +25,10 @@ var environment = []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LANG=C.UTF-8"}
 
 // nobody is where nothing listens: port 1 of loopback. A replica of it takes no writes and finds no
 // primary.
-const nobody = "127.0.0.1:1"
+const (
+	nobodyHost, nobodyPort = "127.0.0.1", "1"
+	nobody                 = nobodyHost + ":" + nobodyPort
+)
 
 const (
 	configName     = "ferryman.conf"

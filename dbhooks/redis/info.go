@@ -4,10 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"ferryman/internal/proc"
 )
 
 // info is what INFO says, by field: https://redis.io/docs/latest/commands/info/
@@ -124,10 +125,7 @@ func (in info) replicas() (addrs, blockers []string) {
 // program of the host's, which has no release.json, it is the path by which the server was started:
 // a release of the host's package is started through a directory of its own.
 func (in info) version() string {
-	exe, err := os.Readlink("/proc/" + in["process_id"] + "/exe")
-	if err != nil {
-		exe = ""
-	}
+	exe, _ := proc.Executable(int(in.number("process_id")))
 	for _, path := range []string{exe, in["executable"]} {
 		if !filepath.IsAbs(path) {
 			continue
@@ -143,9 +141,9 @@ func (in info) version() string {
 // otherwise, and that is another's number here.
 func (in info) pid() int {
 	pid := int(in.number("process_id"))
-	name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
+	stat, err := proc.ReadStat(pid)
 	program := filepath.Base(in["executable"])
-	if err != nil || strings.TrimSpace(string(name)) != program[:min(len(program), 15)] { // the kernel keeps no more
+	if err != nil || stat.Name != program[:min(len(program), 15)] { // the kernel keeps no more
 		return 0
 	}
 	return pid

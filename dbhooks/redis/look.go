@@ -3,11 +3,11 @@ package redis
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
 	"ferryman"
+	"ferryman/internal/proc"
 )
 
 // renewed is how old the connection of the looks becomes. A new one shows that the server still
@@ -126,7 +126,7 @@ func (e *Engine) unseen(st state, out ferryman.Instance, refusal error) ferryman
 			out.Role, out.Writable = ferryman.RolePrimary, !st.Fenced
 			out.Healthy = out.Writable
 		}
-	case last.PID == 0 || exists(last.PID):
+	case last.PID == 0 || proc.Exists(last.PID):
 		out = last
 	default: // a new process starts read-only
 		out.Version, out.Role = "unknown", ferryman.RoleReplica
@@ -138,9 +138,4 @@ func (e *Engine) unseen(st state, out ferryman.Instance, refusal error) ferryman
 		out.Reason = "refuses the agent: " + refusal.Error()
 	}
 	return out
-}
-
-func exists(pid int) bool {
-	_, err := os.Stat(fmt.Sprintf("/proc/%d", pid))
-	return err == nil
 }

@@ -38,10 +38,6 @@ func (e *Engine) ours(said []directive) ([]directive, error) {
 	if err != nil {
 		return nil, err
 	}
-	nobodyHost, nobodyPort, err := net.SplitHostPort(nobody)
-	if err != nil {
-		return nil, err
-	}
 	var ours []directive
 	set := func(name string, args ...string) { ours = append(ours, directive{name: name, args: args}) }
 	set("bind", addresses(host, said)...)

@@ -64,8 +64,9 @@ func (e *Engine) pausedArguments(ctx context.Context) []string {
 		}
 		return args
 	case !role.Primary && role.From != "":
-		host, port := splitAddress(role.From)
-		return []string{"--replicaof", host, port}
+		if host, port, err := net.SplitHostPort(role.From); err == nil {
+			return []string{"--replicaof", host, port}
+		}
 	}
 	return nil
 }
@@ -88,10 +89,4 @@ func (e *Engine) ForkPosition(ctx context.Context) (position uint64, err error) 
 		return nil
 	})
 	return position, err
-}
-
-// splitAddress splits an address that is known to be valid.
-func splitAddress(address string) (host, port string) {
-	host, port, _ = net.SplitHostPort(address)
-	return host, port
 }

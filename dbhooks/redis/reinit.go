@@ -20,8 +20,7 @@ func (e *server) detach(ctx context.Context) error {
 		return err
 	}
 	// The ID changes only when a replica is promoted.
-	host, port := splitAddress(nobody)
-	for _, target := range [][2]string{{host, port}, {"no", "one"}, {host, port}} {
+	for _, target := range [][2]string{{nobodyHost, nobodyPort}, {"no", "one"}, {nobodyHost, nobodyPort}} {
 		if err := e.client.Do(ctx, "replicaof", target[0], target[1]).Err(); err != nil {
 			return err
 		}
