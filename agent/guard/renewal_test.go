@@ -29,8 +29,8 @@ func (fenceable) Status(context.Context) (ferryman.Instance, error) {
 	return ferryman.Instance{Running: true, Version: "1", Fenced: true}, nil
 }
 
-// A renewal that arrives before the deadline counts, even if the in-place fence has begun: the guard
-// stays armed, so that the database can be made writable again.
+// A renewal that arrives before the deadline counts, even if the in-place fence has begun: the
+// guard stays armed, so that the database can be made writable again.
 func TestRenewedDuringTheFence(t *testing.T) {
 	t.Parallel()
 	for _, renewed := range []bool{true, false} {

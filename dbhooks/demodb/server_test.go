@@ -293,8 +293,8 @@ func TestArchiveIsDeterministicAndComplete(t *testing.T) {
 	}
 }
 
-// The agent and the guard fence through the marker file. A process that survives their kill, because
-// its unit does not run it, must honor that fence and stay usable.
+// The agent and the guard fence through the marker file. A process that survives their kill,
+// because its unit does not run it, must honor that fence and stay usable.
 func TestMarkerFencedWhileTheServerRuns(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

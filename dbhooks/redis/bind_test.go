@@ -15,7 +15,7 @@ import (
 	"ferryman/dbhooks/redis"
 )
 
-// A server that survives the agent's kill, because its unit does not run it, finds its marker fenced.
+// A server outside its unit survives the agent's kill, and finds its marker fenced.
 func TestMarkerFencedWhileTheServerRuns(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(server(t)), 1, func(configs []dbhooks.Config) {
