@@ -153,7 +153,7 @@ func (e *Engine) admitNow(ctx context.Context, st state, c *client, parameters m
 		err = e.reload(ctx, st, c, nil)
 	}
 	if err == nil {
-		err = e.getsIn(ctx)
+		err = e.checkLogin(ctx)
 	}
 	if err != nil {
 		err = errors.Join(err, replaceConfig(path, before), e.reload(ctx, st, c, nil))
@@ -161,14 +161,14 @@ func (e *Engine) admitNow(ctx context.Context, st state, c *client, parameters m
 	return err
 }
 
-// getsIn fails where the agent is not let in any more, in its own way or in that of others.
-func (e *Engine) getsIn(ctx context.Context) error {
+// checkLogin fails where the agent is not let in any more, in its own way or in that of others.
+func (e *Engine) checkLogin(ctx context.Context) error {
 	for _, addr := range []string{e.cfg.Address, e.cfg.Extra[Connect]} {
 		if addr == "" {
 			continue
 		}
 		c, err := e.reach(ctx, addr)
-		if err != nil && !absent(err) && !full(err) {
+		if err != nil && !isNotListening(err) && !full(err) {
 			return fmt.Errorf("%w: database.access would lock the agent out of %s: %w", ferryman.ErrInvalid, addr, err)
 		}
 		if err == nil {
@@ -178,9 +178,9 @@ func (e *Engine) getsIn(ctx context.Context) error {
 	return nil
 }
 
-// wrongRules says what speaks against the document's rules, before anything is touched.
-func (e *Engine) wrongRules(ctx context.Context, parameters map[string]string) string {
-	if why := e.judge(ctx, parameters[ferryman.ParameterAccess]); why != "" {
+// checkRules says what speaks against the document's rules, before anything is touched.
+func (e *Engine) checkRules(ctx context.Context, parameters map[string]string) string {
+	if why := e.tryRules(ctx, parameters[ferryman.ParameterAccess]); why != "" {
 		return why
 	}
 	data, err := e.data(ctx)
@@ -193,7 +193,8 @@ func (e *Engine) wrongRules(ctx context.Context, parameters map[string]string) s
 	}
 	trial, err := os.CreateTemp(filepath.Dir(path), ".ferryman-trial-*")
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
-		return fmt.Sprintf("the agent may not write %s; `sudo ferryman setup` on this host allows that, and then restart the agent", path)
+		return fmt.Sprintf("the agent has no permission to write %s; run `sudo ferryman "+
+			"setup` on this host, then restart the agent", path)
 	} else if err != nil { // it may not be there yet, or the disk is full
 		return ""
 	}
@@ -201,16 +202,16 @@ func (e *Engine) wrongRules(ctx context.Context, parameters map[string]string) s
 	return ""
 }
 
-// judge has the server's program say what is wrong with the rules. It reads them on its way up, in
-// a directory without a database, so that it gets no further.
-func (e *Engine) judge(ctx context.Context, lines string) (wrong string) {
+// tryRules returns PostgreSQL's errors for the rules. The server reads them while it starts in a
+// directory without a database, where it can get no further.
+func (e *Engine) tryRules(ctx context.Context, lines string) (wrong string) {
 	t, _ := e.newTrial(ctx, "", nil)
 	if t == nil {
 		return "" // it could not be tried, which speaks against no rule
 	}
 	defer t.close()
 	dir, text := t.dir, e.rules(lines)
-	if errors.Join(t.furnish(), t.write("postgresql.conf", nil), t.write(autoName, nil), t.write("pg_hba.conf", text)) != nil {
+	if errors.Join(t.addRequiredFiles(), t.write("postgresql.conf", nil), t.write(autoName, nil), t.write("pg_hba.conf", text)) != nil {
 		return ""
 	}
 	args := []string{"-D", dir, "-c", "listen_addresses=", "-c", "unix_socket_directories=" + dir, "-c", "shared_buffers=128kB", "-c", "max_connections=5",
@@ -239,7 +240,7 @@ func refusals(said string, lines []string) string {
 		all = append(all, fmt.Sprintf("%q: %s", lines[n-1], m[1]))
 	}
 	if len(all) == 0 {
-		return complaint(said)
+		return serverComplaint(said)
 	}
 	return strings.Join(all, "; ")
 }

@@ -26,7 +26,7 @@ type found struct {
 	Options []string `json:"options"` // of its command line, and in no file
 }
 
-const finds = `select json_build_object(
+const adoptionQuery = `select json_build_object(
 	'config', current_setting('config_file'),
 	'data', current_setting('data_directory'),
 	'level', current_setting('wal_level'),
@@ -50,7 +50,7 @@ const oldest = 13
 // adoption says what becomes of a server that nobody gave the cluster.
 func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Adoption, error) {
 	var f found
-	if err := c.ask(ctx, finds, &f); err != nil {
+	if err := c.ask(ctx, adoptionQuery, &f); err != nil {
 		return nil, err
 	}
 	data, err := e.data(ctx)
@@ -61,58 +61,66 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	wrong := func(format string, args ...any) { a.Wrong = append(a.Wrong, fmt.Sprintf(format, args...)) }
 	changes := func(format string, args ...any) { a.Changes = append(a.Changes, fmt.Sprintf(format, args...)) }
 	if in.Replica {
-		wrong("it is a replica, and would miss what is written elsewhere from then on: adopt its primary")
+		wrong("the server is a standby; adopt its primary instead")
 	}
 	if in.major() < oldest {
-		wrong("it is version %s, and %d or newer is needed: upgrade it first", in.number(), oldest)
+		wrong("the server runs PostgreSQL %s, but %d or later is required; upgrade it first", in.number(), oldest)
 	}
 	if !sameFile(f.Data, data) {
-		wrong("its data are in %s, and the next start would be with %s: name its postgresql.conf in database.config_file, or move the data", f.Data, data)
+		wrong("the server's data directory is %s, but the agent would start "+
+			"it with %s; set database.config_file to its postgresql.conf, or move the data", f.Data, data)
 	}
 	if why := e.checkDir(); why != "" {
 		wrong("%s", why)
 	}
 	if f.Level == "minimal" || f.Senders == 0 {
-		wrong("wal_level is %s and max_wal_senders %d, so that it can have no replicas: set replica and 10, and restart it first", f.Level, f.Senders)
+		wrong("the server cannot have standbys with wal_level = %s and "+
+			"max_wal_senders = %d; set wal_level = replica and max_wal_senders = 10, then restart it", f.Level, f.Senders)
 	}
 	if e.cfg.Extra[Connect] != "" { // else it was reached as its replicas will
-		if as, err := e.reach(ctx, e.cfg.Address); absent(err) {
-			wrong("it does not listen on %s, where its replicas look for it: set listen_addresses, and restart it first", e.cfg.Address)
+		if as, err := e.reach(ctx, e.cfg.Address); isNotListening(err) {
+			wrong("the server is not listening on %s, where standbys will "+
+				"connect; set listen_addresses, then restart it", e.cfg.Address)
 		} else if err != nil {
-			wrong("its replicas would not get in by %s: %v", e.cfg.Address, err)
+			wrong("standbys would not be able to log in at %s: %v", e.cfg.Address, err)
 		} else {
 			as.Close()
 		}
 	}
 	for _, who := range f.Others {
-		wrong("%s gives it orders too, and would turn roles around behind the cluster's back: end it first", who)
+		wrong("%s also manages this server and could promote or demote it "+
+			"without Ferryman's knowledge; stop that program first", who)
 	}
 	if e.cfg.Extra[ConfigFile] == "" && !sameFile(f.Config, filepath.Join(f.Data, "postgresql.conf")) {
-		changes("from its next restart on its own configuration is not read, unless database.config_file names it: %s", f.Config)
+		changes("after the next restart, %s will be ignored unless database.config_file names it", f.Config)
 	}
 	if len(f.Options) > 0 {
-		changes("from its next restart on it lacks what only its command line says, unless database.parameters name it: %s", strings.Join(f.Options, ", "))
+		changes("settings given only on the command line will be lost at the "+
+			"next restart unless they are added to database.parameters: %s", strings.Join(f.Options, ", "))
 	}
-	if _, of := confirms(in.Sync); len(of) > 0 && !slices.Contains(of, "*") {
-		changes("members are known by their addresses, and no longer as %s: database.durability has to take the place of synchronous_standby_names", strings.Join(of, ", "))
+	if _, of := parseStandbyNames(in.Sync); len(of) > 0 && !slices.Contains(of, "*") {
+		changes("standbys will use their addresses as application_name and no "+
+			"longer match synchronous_standby_names (%s); set database.durability instead", strings.Join(of, ", "))
 	}
 	if !f.Hints {
-		changes("from its next restart on wal_log_hints is on: until then diverged data are copied anew, and not rewound")
+		changes("wal_log_hints will be turned on at the next restart; until " +
+			"then, a diverged node needs a new base backup instead of pg_rewind")
 	}
 	if len(f.Altered) > 0 {
-		changes("what ALTER SYSTEM said is for the cluster to say from now on: %s", strings.Join(f.Altered, ", "))
+		changes("Ferryman will take over these settings from ALTER SYSTEM: %s", strings.Join(f.Altered, ", "))
 	}
 	if len(f.Slots) > 0 {
-		changes("its replication slots stay as they are; members get slots of their own, so drop those that they used once they follow: %s", strings.Join(f.Slots, ", "))
+		changes("existing replication slots are kept (%s); members get new "+
+			"slots, so drop their old ones once they are replicating", strings.Join(f.Slots, ", "))
 	}
 	var replicas []string
 	for _, r := range in.Replicas {
 		replicas = append(replicas, r.Name)
 	}
 	if len(replicas) > 0 {
-		changes("its replicas go on to follow it: %s", strings.Join(replicas, ", "))
+		changes("existing standbys will keep replicating from this server: %s", strings.Join(replicas, ", "))
 	}
-	changes("these stay as they are: %s", strings.Join(f.Stays, "; "))
+	changes("these settings will not change: %s", strings.Join(f.Stays, "; "))
 	return a, nil
 }
 

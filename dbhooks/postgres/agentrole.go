@@ -30,7 +30,7 @@ func (e *Engine) createAgentRole(ctx context.Context, data string) error {
 		alter role current_user password null`, quoted(e.user()), quote(e.user())))
 	if output, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("create role %s (database.username): %w: %s",
-			e.user(), err, complaint(string(output)))
+			e.user(), err, serverComplaint(string(output)))
 	}
 	return nil
 }

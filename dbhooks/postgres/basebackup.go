@@ -13,14 +13,14 @@ import (
 // "primary", "replica" where one is fit, or, when empty, a replica for large databases only.
 const CloneFrom = "clone_from"
 
-// burdensome is from what size on a primary is spared. Less is copied before anybody notices.
-const burdensome = 1 << 30
+// largeDatabase is from what size on a primary is spared. Less is copied before anybody notices.
+const largeDatabase = 1 << 30
 
 // donor is a standby of the cluster that can be copied in the primary's place; empty where there is
 // none. It has replayed so far that the primary keeps all that comes after its copy. Those for
 // which commits wait come last.
 func (e *Engine) donor(ctx context.Context, primary *source, size ferryman.Bytes) (string, error) {
-	if from := e.cfg.Extra[CloneFrom]; from == "primary" || from == "" && size < burdensome {
+	if from := e.cfg.Extra[CloneFrom]; from == "primary" || from == "" && size < largeDatabase {
 		return "", nil
 	}
 	var standbys []struct{ Name, Slot string }
@@ -83,8 +83,8 @@ func unreadable(err error, source string) error {
 		return nil
 	}
 	if _, said, _ := strings.Cut(err.Error(), "ERROR:"); strings.Contains(said, "Permission denied") {
-		return fmt.Errorf("%w: on the host of %s, let the database's user read that, "+
-			"or move it out of the data directory", err, source)
+		return fmt.Errorf("%w; on the host of %s, make that file readable by the "+
+			"database's OS user, or move it out of the data directory", err, source)
 	}
 	return err
 }

@@ -69,7 +69,7 @@ func (e *Engine) switchoverBlockers(
 	if err := checkControlVersion(data); err != nil {
 		blockers = append(blockers, err.Error())
 	}
-	if why := refuses(data); why != "" {
+	if why := describeFullDisk(data); why != "" {
 		blockers = append(blockers, why)
 	}
 	return blockers, nil
@@ -146,7 +146,7 @@ func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []
 	if managedSync || c.SyncNames == primary.SyncNames {
 		return blockers
 	}
-	needed, names := confirms(c.SyncNames)
+	needed, names := parseStandbyNames(c.SyncNames)
 	receivers := slices.Clone(standbys)
 	for _, s := range c.Senders {
 		if !strings.HasPrefix(s.Name, ownName) {

@@ -13,25 +13,28 @@ import (
 
 // owned are the settings that no parameter names, each with the reason.
 var owned = map[string]string{
-	"port":                     "it is that of database.address",
-	"listen_addresses":         "it is that of database.address, or database.listen",
-	"data_directory":           "it belongs to the host: database.data_dir",
-	"config_file":              "it belongs to the host: database.config_file",
-	"hba_file":                 "it belongs to the host: database.config_file",
-	"ident_file":               "it belongs to the host: database.config_file",
-	"include":                  "files belong to the host: database.config_file",
-	"include_dir":              "files belong to the host: database.config_file",
-	"include_if_exists":        "files belong to the host: database.config_file",
-	"hot_standby":              "a replica has to answer the agent",
-	"primary_conninfo":         "whom a replica follows is for the cluster to say",
-	"primary_slot_name":        "whom a replica follows is for the cluster to say",
-	"promote_trigger_file":     "only the cluster promotes",
-	"recovery_target":          "a replica replays all that there is",
-	"recovery_target_lsn":      "a replica replays all that there is",
-	"recovery_target_name":     "a replica replays all that there is",
-	"recovery_target_time":     "a replica replays all that there is",
-	"recovery_target_xid":      "a replica replays all that there is",
-	"recovery_target_timeline": "a replica goes on with its primary",
+	"port":             "set database.address in agent.yaml instead",
+	"listen_addresses": "set database.address or database.listen in agent.yaml instead",
+	"data_directory":   "set database.pgdata in agent.yaml instead",
+	"config_file":      "file locations are set per host, through database.config_file in agent.yaml",
+	"hba_file":         "file locations are set per host, through database.config_file in agent.yaml",
+	"ident_file":       "file locations are set per host, through database.config_file in agent.yaml",
+	"include": "include files from the postgresql.conf named by " +
+		"database.config_file in agent.yaml",
+	"include_dir": "include files from the postgresql.conf named by " +
+		"database.config_file in agent.yaml",
+	"include_if_exists": "include files from the postgresql.conf named by " +
+		"database.config_file in agent.yaml",
+	"hot_standby":              "the agent must be able to query standbys",
+	"primary_conninfo":         "Ferryman configures the source of each standby",
+	"primary_slot_name":        "Ferryman configures the source of each standby",
+	"promote_trigger_file":     "only Ferryman may promote a standby",
+	"recovery_target":          "standbys must replay all WAL",
+	"recovery_target_lsn":      "standbys must replay all WAL",
+	"recovery_target_name":     "standbys must replay all WAL",
+	"recovery_target_time":     "standbys must replay all WAL",
+	"recovery_target_xid":      "standbys must replay all WAL",
+	"recovery_target_timeline": "standbys must follow the primary's timeline",
 }
 
 // fewestSenders is what a replica and the connections of agents and a guard take.
@@ -54,21 +57,25 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 		switch why := owned[strings.ToLower(name)]; {
 		case name == ferryman.ParameterAccess: // judged below
 		case why != "":
-			wrong = append(wrong, fmt.Sprintf("parameter %s is set by ferryman itself: %s", name, why))
+			wrong = append(wrong, fmt.Sprintf("parameter %s cannot be set in the desired state: %s", name, why))
 		case strings.ContainsAny(name, "\n\r\x00'\" =#") || name == "":
-			wrong = append(wrong, fmt.Sprintf("parameter %q: that is no name of one", name))
+			wrong = append(wrong, fmt.Sprintf("%q is not a valid parameter name", name))
 		case strings.ContainsRune(parameters[name], 0):
-			wrong = append(wrong, fmt.Sprintf("parameter %s: a value without a zero byte is expected", name))
+			wrong = append(wrong, fmt.Sprintf("the value of parameter %s must not contain a null byte", name))
 		case strings.EqualFold(name, standbyNames) && st.Sync.By:
-			wrong = append(wrong, "parameter synchronous_standby_names: database.durability says who has to hold a write; leave the parameter out")
+			wrong = append(wrong, "parameter synchronous_standby_names conflicts with "+
+				"database.durability, which manages it; remove the parameter")
 		case strings.EqualFold(name, "synchronous_commit") && st.Sync.Names != "" && slices.Contains([]string{"local", "off", "false", "no", "0"}, value):
-			wrong = append(wrong, fmt.Sprintf("parameter synchronous_commit: with %s no write waits for a replica, and by database.durability each does", value))
+			wrong = append(wrong, fmt.Sprintf("parameter synchronous_commit = %s conflicts with "+
+				"database.durability, which requires commits to wait for a standby; remove the parameter", value))
 		case strings.EqualFold(name, "max_wal_senders") && below(value, fewestSenders):
-			wrong = append(wrong, fmt.Sprintf("parameter max_wal_senders: agents connect as replicas do, and fewer than %d lock them out; 10 suit three nodes", fewestSenders))
+			wrong = append(wrong, fmt.Sprintf("parameter max_wal_senders must be at least %d, because the "+
+				"agents also use replication connections; 10 is enough for three nodes", fewestSenders))
 		case strings.EqualFold(name, "max_replication_slots") && below(value, 1):
-			wrong = append(wrong, "parameter max_replication_slots: each replica needs a slot")
+			wrong = append(wrong, "parameter max_replication_slots is too low: each standby "+
+				"needs a replication slot")
 		case strings.EqualFold(name, "wal_level") && strings.EqualFold(parameters[name], "minimal"):
-			wrong = append(wrong, "parameter wal_level: with minimal there are no replicas")
+			wrong = append(wrong, "parameter wal_level = minimal does not allow replication; use replica or logical")
 		}
 	}
 	if len(wrong) > 0 {
@@ -80,13 +87,13 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	}
 	defer t.close()
 	if _, err := t.show(ctx, "max_connections"); err != nil {
-		return []string{complaint(err.Error())}, ctx.Err()
+		return []string{serverComplaint(err.Error())}, ctx.Err()
 	}
 	if why := t.impossible(ctx, parameters); why != "" {
 		return []string{why}, ctx.Err()
 	}
 	if _, said := parameters[ferryman.ParameterAccess]; said {
-		if why := e.wrongRules(ctx, parameters); why != "" {
+		if why := e.checkRules(ctx, parameters); why != "" {
 			return []string{"database.access: " + why}, nil
 		}
 	}

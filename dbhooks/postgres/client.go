@@ -78,7 +78,7 @@ func (e *Engine) secure(host string) (*tls.Config, error) {
 		}
 		cfg.RootCAs = x509.NewCertPool()
 		if !cfg.RootCAs.AppendCertsFromPEM(raw) {
-			return nil, fmt.Errorf("database.tls_ca_file: %s holds no certificate", extra[TLSCA])
+			return nil, fmt.Errorf("database.tls_ca_file: %s contains no certificate", extra[TLSCA])
 		}
 	}
 	if extra[TLSCert] != "" {
@@ -116,7 +116,7 @@ func (c *client) ask(ctx context.Context, sql string, v any) error {
 			return json.Unmarshal(rows[len(rows)-1][0], v)
 		}
 	}
-	return fmt.Errorf("%s answered without a row", c.addr)
+	return fmt.Errorf("query on %s returned no rows", c.addr)
 }
 
 // settings are the values that the server runs with.
@@ -132,7 +132,7 @@ func (c *client) row(ctx context.Context, command string) ([]string, error) {
 		return nil, err
 	}
 	if len(results) != 1 || len(results[0].Rows) != 1 {
-		return nil, fmt.Errorf("%s answered %s without a row", c.addr, command)
+		return nil, fmt.Errorf("server %s returned no rows for %s", c.addr, command)
 	}
 	var all []string
 	for _, value := range results[0].Rows[0] {
@@ -149,31 +149,33 @@ func (e *Engine) explain(err error, addr string) error {
 	}
 	switch said.Code {
 	case invalidPassword:
-		return fmt.Errorf("%w: database.password_file does not hold the password of role %s, or the password has expired", said, e.user())
+		return fmt.Errorf("%w: database.password_file has the wrong password for role "+
+			"%s, or the password has expired", said, e.user())
 	case notAuthorized:
 		if said.Routine == "InitializeSessionUserId" {
-			return fmt.Errorf("%w: role %s of the agent must exist and have LOGIN", said, e.user())
+			return fmt.Errorf("%w: the agent's role %s must exist and have LOGIN", said, e.user())
 		}
-		return fmt.Errorf("%w: let role %s of this agent in, on every node, by a line of pg_hba.conf for all databases, and one for replication", said, e.user())
+		return fmt.Errorf("%w; on every node, add pg_hba.conf lines that admit the "+
+			"agent's role %s to all databases and to replication", said, e.user())
 	case "42501":
-		return fmt.Errorf("%w: role %s of the agent has to be a superuser", said, e.user())
+		return fmt.Errorf("%w: the agent's role %s must be a superuser", said, e.user())
 	case "53300":
 		if said.Routine != "InitProcess" { // a limit of the role or the database
 			return said
 		}
-		return fmt.Errorf("%w: all of max_wal_senders of %s are in use", said, addr)
+		return fmt.Errorf("%w: all WAL senders on %s are in use; raise max_wal_senders", said, addr)
 	}
 	return said
 }
 
-// absent says that nobody listens there.
-func absent(err error) bool {
+// isNotListening reports whether err means that no server listens at the address.
+func isNotListening(err error) bool {
 	var op *net.OpError
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, fs.ErrNotExist) && errors.As(err, &op) && op.Op == "dial"
 }
 
 // full says that a server lives, and has no room for another connection.
-func full(err error) bool { return says(err, "53300") }
+func full(err error) bool { return hasCode(err, "53300") }
 
-// notYet says that a server is there and lets in nobody, as it starts or ends.
-func notYet(err error) bool { return says(err, "57P03") }
+// isStartingOrStopping says that a server is there and lets in nobody, as it starts or ends.
+func isStartingOrStopping(err error) bool { return hasCode(err, "57P03") }

@@ -49,7 +49,7 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	}
 	defer e.sweep(data) // what it cannot remove, the next one tells
 	c := &cloning{Engine: e, st: st, primary: source}
-	if err := source.ask(ctx, asksNeeds, &c.needs); err != nil {
+	if err := source.ask(ctx, requirementsQuery, &c.needs); err != nil {
 		return result, err
 	}
 	related := cmp.Or(own.system, st.System) == source.past.system
@@ -131,7 +131,7 @@ func (c *cloning) copy(ctx context.Context, own place) error {
 	archive := c.cfg.Extra[CloneCommand] != ""
 	if c.lastCopyFailed(own) {
 		archive, donor = false, ""
-		c.failures = []string{"the last copy from elsewhere did not come to follow it"}
+		c.failures = []string{"the previous copy from a backup or standby never caught up with the primary"}
 	}
 	next := c.st
 	if next.Spared = 0; archive || donor != "" {
@@ -192,7 +192,7 @@ func (c *cloning) attempt(origin string, fill func(volumes) error) error {
 	for _, v := range to {
 		err = errors.Join(err, os.MkdirAll(v.dir, 0o700))
 	}
-	what := "receives a full copy from " + origin + c.why()
+	what := "is receiving a base backup from " + origin + c.why()
 	note := time.Now().UTC().Format(time.RFC3339) + " " + what + "\n"
 	err = errors.Join(err, generate(filepath.Join(c.cfg.Dir, cloneLog), []byte(note)))
 	defer c.report(what, func() (_, _ ferryman.Bytes) { return to.size(), c.needs.size() })()

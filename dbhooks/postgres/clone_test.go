@@ -73,7 +73,7 @@ func (n *instance) rejoins(op ferryman.Op, primary *instance, epoch uint64) ferr
 
 func (n *instance) cameFrom(origin string) {
 	n.t.Helper()
-	fileHas(n.t, filepath.Join(n.cfg.Dir, "ferryman-clone.log"), "copy from "+origin)
+	fileHas(n.t, filepath.Join(n.cfg.Dir, "ferryman-clone.log"), "base backup from "+origin)
 }
 
 // leftNoCopies looks beside the data directory, in it, and in other directories.
@@ -184,9 +184,9 @@ func TestCopiesThatFail(t *testing.T) {
 
 	large := primary.inData("base/1/large") // sparse; and unreadable, so that it is never copied
 	succeed(t, os.WriteFile(large, nil, 0o200), os.Truncate(large, 15<<40))
-	refused("make room")
+	refused("free disk space")
 	succeed(t, os.Truncate(large, 1))
-	refused("let the database's user read that")
+	refused("make that file readable")
 
 	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
 	refused("the source")
@@ -269,7 +269,7 @@ func TestCloneFromPgBackRest(t *testing.T) {
 
 	succeed(t, exec.Command("find", repo+"/archive", "-name", "*.lz4", "-delete").Run())
 	for command, why := range map[string]string{
-		restore: "it does not use $TABLESPACES", mapped: "restore_command does not fetch",
+		restore: "does not use $TABLESPACES", mapped: "restore_command cannot fetch",
 	} {
 		n := newInstance(t, primary.cfg.Program, map[string]string{"clone_command": command})
 		n.rejoins(ferryman.OpClone, primary, 1)
@@ -302,11 +302,11 @@ func TestCloneFromAnArchiveWithAGap(t *testing.T) {
 	n.launch()
 	n.until("it listens", func(in ferryman.Instance) bool { return in.Running })
 	_, err := n.try(ferryman.OpFollow, from)
-	failsWith(t, err, "neither from the archive")
+	failsWith(t, err, "neither in the WAL archive")
 	<-n.ended
 	n.start()
 	n.rejoins(ferryman.OpClone, primary, 1)
-	n.cameFrom(primary.cfg.Address + " (the last copy")
+	n.cameFrom(primary.cfg.Address + " (the previous copy")
 }
 
 // Status tells how far a command has come. One that hung is not asked again.
@@ -329,7 +329,7 @@ func TestCloneCommandHangs(t *testing.T) {
 	failsWith(t, <-ended, "canceled")
 	n.leftNoCopies()
 	n.rejoins(ferryman.OpClone, primary, 1)
-	n.cameFrom(primary.cfg.Address + " (the last copy")
+	n.cameFrom(primary.cfg.Address + " (the previous copy")
 }
 
 // A database that somebody made in the place of a member's is neither served nor replaced.
@@ -344,7 +344,7 @@ func TestForeignDatabase(t *testing.T) {
 		member.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
 		<-member.ended
 		succeed(t, os.RemoveAll(member.inData("")), os.Rename(other.inData(""), member.inData("")))
-		const why = "holds another database"
+		const why = "neither started nor replaced"
 		_, err = member.Command(t.Context(), "")
 		failsWith(t, err, why)
 		_, err = member.try(ferryman.OpClone, from)

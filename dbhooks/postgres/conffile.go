@@ -46,7 +46,7 @@ const includeDepth = 10
 
 func readSettings(file string, into map[string]string, depth int) error {
 	if depth > includeDepth {
-		return fmt.Errorf("%s includes itself", file)
+		return fmt.Errorf("includes are nested too deeply in %s; check for a cycle", file)
 	}
 	raw, err := os.ReadFile(file)
 	if err != nil {

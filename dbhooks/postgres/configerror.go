@@ -66,7 +66,7 @@ func (e *Engine) tryConfig(ctx context.Context) error {
 		return err
 	}
 	defer t.close()
-	if err := t.furnish(); err != nil {
+	if err := t.addRequiredFiles(); err != nil {
 		return err
 	}
 	_, err = t.show(ctx, "shared_memory_size", setting{"ssl", "off"})
@@ -83,7 +83,7 @@ func describeConfigError(output string) string {
 	if !configFailure.MatchString(output) || strings.Contains(output, "Permission denied") {
 		return ""
 	}
-	cause := complaint(output)
+	cause := serverComplaint(output)
 	for line := range strings.Lines(output) {
 		if _, text, ok := strings.Cut(line, "LOG:  "); ok && strings.Contains(text, ` in file "`) &&
 			!strings.Contains(text, trialPrefix) {
@@ -147,7 +147,7 @@ func (e *Engine) repeatRejectedReload(ctx context.Context, in info, p *process) 
 	return p.Signal(syscall.SIGHUP)
 }
 
-var errReloadRejected = errors.New("the server has not loaded its new source")
+var errReloadRejected = errors.New("the standby has not loaded its new primary_conninfo")
 
 // ensureSourceLoaded repeats the reload of a standby that still has its previous source, or returns
 // errReloadRejected with the cause. After a syntax error PostgreSQL applies nothing.

@@ -87,8 +87,8 @@ func TestReadOnlyDefaultIsOnlyAWarning(t *testing.T) {
 		admin("alter " + scope + " set default_transaction_read_only = on")
 		admin("select pg_reload_conf()")
 		in := n.tended(scope, warnsOf("default_transaction_read_only is on"))
-		if !in.Writable || in.Refuses != "" {
-			t.Errorf("%s: got %+v, want a writable primary", scope, in)
+		if !in.Writable || in.Refuses != "" || in.ReadOnly == "" {
+			t.Errorf("%s: got %+v, want a writable primary that is read-only by default", scope, in)
 		}
 		admin("alter " + scope + " reset default_transaction_read_only")
 		admin("select pg_reload_conf()")

@@ -84,7 +84,7 @@ func checkRequiredFiles(data string) error {
 // checkWALFiles fails if the WAL only seems to end at end because a segment was truncated. The data
 // files may then contain changes that neither a comparison of LSNs nor pg_rewind would find.
 func checkWALFiles(data string, end place) error {
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return err
 	}

@@ -67,7 +67,7 @@ func resumeDelay(p *process, data string) error {
 }
 
 // awaitsDelay ends the reason of a standby for which keepsDelay is true.
-const awaitsDelay = "; it will reconnect when its applyDelay has passed"
+const awaitsDelay = "; the standby will reconnect when its applyDelay has passed"
 
 // keepsDelay reports whether a node with applyDelay has lost its stream and is left to reconnect by
 // itself when the delay has passed. Telling it to follow again would cost the delay.

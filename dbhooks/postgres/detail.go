@@ -35,9 +35,10 @@ type archive struct {
 	Last    instant `json:"last"`
 	Failed  instant `json:"failed"`
 	File    string  `json:"file"`
+	cause   string
 }
 
-const slows = `with now as (select case when pg_is_in_recovery() then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) else pg_current_wal_lsn() end as at)
+const detailQuery = `with now as (select case when pg_is_in_recovery() then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) else pg_current_wal_lsn() end as at)
 select json_build_object(
 	'slots', (select json_agg(json_build_object('name', slot_name, 'logical', slot_type = 'logical', 'active', active,
 			'keeps', greatest(pg_wal_lsn_diff(at, restart_lsn), 0)::bigint, 'left', greatest(safe_wal_size, 0), 'lost', coalesce(wal_status = 'lost', false)) order by slot_name)
@@ -80,7 +81,7 @@ func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 	if a := s.Archive; a != nil {
 		d.Archive = &ferryman.Archiving{Waiting: a.Waiting, Last: a.Last.Time}
 		if a.Failed.After(a.Last.Time) {
-			d.Archive.Failed, d.Archive.File = a.Failed.Time, a.File
+			d.Archive.Failed, d.Archive.File, d.Archive.Error = a.Failed.Time, a.File, a.cause
 		}
 	}
 	e.reportGap(d)
@@ -102,6 +103,11 @@ func (e *Engine) refreshSlow(ctx context.Context, s slow, started time.Time) slo
 	}
 	s = c.slowly(ctx, s, started)
 	e.keep(c)
+	if data, err := e.pgdata(); err == nil && s.Archive != nil && s.Archive.Failed.After(s.Archive.Last.Time) {
+		failing := *s.Archive
+		failing.cause = archiverError(e.recentLog(data))
+		s.Archive = &failing
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.slow = s
@@ -112,7 +118,7 @@ func (e *Engine) refreshSlow(ctx context.Context, s slow, started time.Time) slo
 func (c *client) slowly(ctx context.Context, before slow, started time.Time) slow {
 	limit := fmt.Sprintf("set local statement_timeout = %d;", slowTime.Milliseconds())
 	now := slow{at: time.Now(), of: started}
-	if err := c.ask(ctx, limit+slows, &now); err == nil {
+	if err := c.ask(ctx, limit+detailQuery, &now); err == nil {
 		now.forecast(before)
 		return now
 	}

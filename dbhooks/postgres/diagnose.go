@@ -15,7 +15,7 @@ func (e *Engine) Diagnose(ctx context.Context) string {
 	if err != nil {
 		return ""
 	}
-	if full := refuses(data); full != "" {
+	if full := describeFullDisk(data); full != "" {
 		return full
 	}
 	const asked = "shared_memory_size" // which releases before 15 do not know
@@ -24,7 +24,7 @@ func (e *Engine) Diagnose(ctx context.Context) string {
 	if err == nil || ctx.Err() != nil || strings.Contains(err.Error(), asked) {
 		return ""
 	}
-	return complaint(err.Error())
+	return serverComplaint(err.Error())
 }
 
 var _ dbhooks.Diagnoser = (*Engine)(nil)

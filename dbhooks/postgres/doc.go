@@ -1,30 +1,29 @@
-// Package postgres drives PostgreSQL servers (13 or newer) with streaming replication as a database
-// with one primary.
+// Package postgres manages PostgreSQL 13 or later as one primary with streaming standbys.
 //
-// Position is a place in the write-ahead log (LSN). History is the system identifier, the timeline,
-// and the name of that timeline: two nodes that are promoted from one place begin timelines of one
-// number, and so each is named by the record that it begins with, which has the time in it. The
-// names are in a file in the data directory, and a copy has them too.
+// A position is an LSN. A history is "SYSTEM/TIMELINE/NAME": the system identifier, the timeline
+// number and a name. The name is needed because two standbys that are promoted at the same point
+// choose the same number. It is derived from the timeline's first record, which contains a
+// timestamp, and is stored in the data directory, so that base backups include it.
 //
-// What the contract asks for beyond what PostgreSQL does by itself:
+// The engine contract requires several things that PostgreSQL does not do by itself:
 //
-//   - No writes at start. The data of a primary wait at a gate until promote or follow starts the
-//     server, and an interlock refuses manual starts. All other data start as a standby. See
-//     docs/decisions/0013-postgresql-restart.md.
+//   - No writes at start. A former primary waits at a gate until promote or follow starts the
+//     server, and an interlock refuses manual starts. Any other data directory starts as a
+//     standby. See docs/decisions/0013-postgresql-restart.md.
 //   - Only the cluster's timelines. A script around restore_command hides archived history files.
-//   - A process without data. PostgreSQL has none, so that Command makes an empty database where
-//     there is nothing. It counts as no data until initialise, and a copy takes its place.
-//   - The fence is a fast shutdown (SIGINT). The control file says when the last record is
-//     written. A process that only hands files to a slow archive after that is waited for by
-//     nobody.
-//   - An instance that is down tells what it holds: its log is followed from the last checkpoint
-//     to the last record that is whole.
-//   - One process. A promotion uses files and signals that reach only the process that it found.
-//     Like follow, it needs no SQL session on the local server.
-//   - Divergence. A server would stream from another whose timeline has the same number. follow
-//     compares histories first, and refuses.
+//   - A process without data. Command creates a placeholder database in an empty directory. It
+//     counts as no data until initialise, and a clone replaces it.
+//   - Fencing. The fence is a fast shutdown (SIGINT), which is complete once pg_control records
+//     the shutdown checkpoint. The engine does not wait for a slow archiver.
+//   - The position of a stopped server. The engine reads the WAL from the last checkpoint to the
+//     last complete record.
+//   - One process per operation. A promotion uses files and signals that reach only the process
+//     that it found. Like follow, it needs no SQL session on the local server.
+//   - Divergence checks. A standby would stream from any server with the same timeline number, so
+//     follow compares the histories first.
 //
-// The marker, parameters and the generated configuration are in dbhooks.Config's Dir, the data
-// directory in Dir/data, Extra's pgdata, or where the host's own postgresql.conf (config_file) has
-// it. That file is included; parameters override it, and the replication settings override both.
+// The marker, the parameters and the generated configuration are in dbhooks.Config.Dir. The data
+// directory is Dir/data, unless Extra's pgdata or the host's postgresql.conf (config_file) names
+// another. The host's file is included in the generated one; parameters override it, and the
+// replication settings override both.
 package postgres

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -43,6 +44,8 @@ type Engine struct {
 
 // New returns the engine of the server that cfg describes.
 func New(cfg dbhooks.Config) *Engine { return &Engine{cfg: withLayout(cfg)} }
+
+var errNotRunning = errors.New("PostgreSQL is not running")
 
 var ops = []ferryman.Op{
 	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,
@@ -108,7 +111,7 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 		return ferryman.Result{}, nil
 	}
 	c, err := e.dial(ctx)
-	if absent(err) {
+	if isNotListening(err) {
 		return e.doDown(ctx, op, args, err)
 	}
 	if err != nil {
@@ -144,7 +147,7 @@ func (e *Engine) doDown(ctx context.Context, op ferryman.Op, args ferryman.Args,
 	if op == ferryman.OpPreflight {
 		return e.preflightDown(ctx, st, args)
 	}
-	return ferryman.Result{}, fmt.Errorf("it does not run: %w", down)
+	return ferryman.Result{}, fmt.Errorf("%w: %w", errNotRunning, down)
 }
 
 func (e *Engine) setDiverged(why string) {

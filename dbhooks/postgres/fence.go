@@ -44,7 +44,7 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	}
 	at, err := e.held(ctx)
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("it is down, and where its log ends cannot be told: %w", err)
+		return ferryman.Result{}, fmt.Errorf("the server has stopped, but its last LSN cannot be determined: %w", err)
 	}
 	return ferryman.Result{History: at.history(), Position: uint64(at.at)}, nil
 }
@@ -58,10 +58,10 @@ func end(ctx context.Context, data string) error {
 		return err
 	}
 	if p == nil {
-		return bury(ctx, data)
+		return killOrphans(ctx, data)
 	}
 	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("end the server (process %d): %w", p.Pid, err)
+		return fmt.Errorf("stop the server (process %d): %w", p.Pid, err)
 	}
 	var since time.Time
 	began := time.Now()
@@ -76,15 +76,15 @@ func end(ctx context.Context, data string) error {
 		}
 		c, err := readControl(data)
 		if err != nil || !c.clean() || !p.stops() { // one that is starting has not changed it yet
-			return false, "it was told to end, and has not written its last record yet", err
+			return false, "the server is shutting down and has not written its shutdown checkpoint yet", err
 		}
 		if since.IsZero() {
 			since = time.Now()
 		}
-		return time.Since(since) > lateReplicas || !p.has("walsender") && p.has("archiver"), "it has written its last record, and ends", nil
+		return time.Since(since) > lateReplicas || !p.has("walsender") && p.has("archiver"), "the server has written its shutdown checkpoint and is exiting", nil
 	})
 	if c, unknown := readControl(data); err == nil && (unknown != nil || !c.clean()) {
-		return bury(ctx, data) // somebody killed it meanwhile
+		return killOrphans(ctx, data) // somebody killed it meanwhile
 	}
 	return err
 }

@@ -21,7 +21,7 @@ func (e *Engine) follow(ctx context.Context, args ferryman.Args) (ferryman.Resul
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	c, in, err := e.awaitPosition(ctx, p, func() error { return e.stranded(ctx, args.From) })
+	c, in, err := e.awaitPosition(ctx, p, func() error { return e.abandonIfWALMissing(ctx, args.From) })
 	if errors.Is(err, errUnreadableWAL) {
 		e.setDiverged(err.Error())
 	}
@@ -42,7 +42,8 @@ func (e *Engine) follow(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		return ferryman.Result{}, err
 	}
 	if !in.Replica || c != nil && !e.readsGenerated(p) && !in.Upstream { // a former primary
-		return ferryman.Result{}, errors.Join(errors.New("it follows from its next start on: start it"),
+		return ferryman.Result{}, errors.Join(errors.New("the server was stopped because it needs a restart to become a "+
+			"standby; it will replicate after its next start"),
 			e.forbidWrites(p.data), end(ctx, p.data))
 	}
 	if err := e.signalReload(st, p); err != nil {
@@ -89,7 +90,7 @@ func (e *Engine) standbyFor(ctx context.Context, args ferryman.Args) (*process, 
 	}
 	p, err := server(data)
 	if err == nil && p == nil {
-		err = errors.New("it does not run")
+		err = errNotRunning
 	}
 	return p, err
 }
@@ -136,7 +137,7 @@ func (e *Engine) recordSource(ctx context.Context, p *process, in info, s *sourc
 const stuckAfter = 20 * time.Second
 
 var (
-	errNoStream         = errors.New("it does not stream")
+	errNoStream         = errors.New("the standby is not streaming")
 	errIncompleteRecord = errors.New("the standby was stopped to discard an incomplete WAL record; " +
 		"it will replicate after its next start")
 )
@@ -159,7 +160,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 	moved, looked, checked, streams := began, began, began, false
 	var progress uint64
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		why = fmt.Sprintf("at %s of timeline %d; %s is at %s of %d",
+		why = fmt.Sprintf("replay is at LSN %s on timeline %d, and %s is at LSN %s on timeline %d",
 			in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
 		if time.Since(looked) < min(time.Since(began)/10, time.Second) { // it may take hours
 			return false, why, nil
@@ -188,7 +189,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 		case err != nil:
 			return false, "", err
 		case looked.Sub(moved) > stuckAfter:
-			return false, "", fmt.Errorf("%w, %s", errNoStream, why)
+			return false, "", fmt.Errorf("%w: %s", errNoStream, why)
 		case incomplete && in.Replayed == fork && looked.Sub(began) > time.Second:
 			return false, "", errors.Join(errIncompleteRecord, e.discardIncompleteRecord(ctx, p.data, fork))
 		case streams:
@@ -248,8 +249,8 @@ func (e *Engine) explainNoStream(ctx context.Context, st state, p *process, in i
 	if cause != nil { // a restart would not help, or would undo what an operator did
 		return ferryman.Result{Blockers: []string{cause.Error()}}, fmt.Errorf("%w: %w", stuck, cause)
 	}
-	return ferryman.Result{}, fmt.Errorf("%w, although the source accepts replication connections "+
-		"and has the WAL; see this server's log", stuck)
+	return ferryman.Result{}, fmt.Errorf("%w; the source accepts replication connections and has the "+
+		"required WAL, so check this standby's server log", stuck)
 }
 
 // tryReplicationLogin connects as the WAL receiver does. pg_hba.conf has separate rules for that.
@@ -273,11 +274,11 @@ type source struct {
 
 func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 	if from == "" || from == e.cfg.Address {
-		return nil, fmt.Errorf("%w: source %q", ferryman.ErrInvalid, from)
+		return nil, fmt.Errorf("%w: cannot replicate from %q", ferryman.ErrInvalid, from)
 	}
 	c, err := e.reach(ctx, from)
 	if err != nil {
-		return nil, fmt.Errorf("the source: %w", err)
+		return nil, fmt.Errorf("connect to the replication source: %w", err)
 	}
 	in, err := c.look(ctx)
 	s := &source{client: c, sync: in.Sync, standby: in.Replica}
@@ -286,25 +287,27 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 	}
 	if err != nil {
 		c.Close()
-		return nil, fmt.Errorf("the source %s: %w", from, err)
+		return nil, fmt.Errorf("query the replication source %s: %w", from, err)
 	}
 	return s, nil
 }
 
 // counts fails where the source's commits wait for standbys, and for none of that name.
 func (s *source) counts(name string) error {
-	if _, of := confirms(s.sync); len(of) == 0 || slices.Contains(of, "*") || slices.Contains(of, name) {
+	if _, of := parseStandbyNames(s.sync); len(of) == 0 || slices.Contains(of, "*") || slices.Contains(of, name) {
 		return nil
 	}
-	return fmt.Errorf("%w: commits on %s wait for %s, and as a member this standby is named %s: set database.durability",
+	return fmt.Errorf("%w: synchronous_standby_names on %s is %s, which will not "+
+		"match this standby's new application_name %s; set database.durability",
 		ferryman.ErrInvalid, s.addr, s.sync, name)
 }
 
 // compare fails when the source may not have what is here.
 func (e *Engine) compare(own place, s *source) error {
 	if !s.past.contains(own.history(), own.at) {
-		err := fmt.Errorf("%w: it has the log up to %s of history %s, which %s (at %s of %s) may not have; rewind or clone it",
-			dbhooks.ErrDiverged, own.at, own.history(), s.addr, s.past.at, s.past.history())
+		err := fmt.Errorf("%w: local WAL ends at %s and may contain changes that %s (%s) "+
+			"lacks; pg_rewind or a new base backup is required",
+			dbhooks.ErrDiverged, own, s.addr, s.past.place)
 		e.setDiverged(err.Error())
 		return err
 	}
@@ -315,7 +318,8 @@ func (e *Engine) compare(own place, s *source) error {
 func (e *Engine) reaches(ctx context.Context, at lsn, s *source) error {
 	sends, err := s.sends(ctx, at)
 	if err == nil && !sends {
-		err = fmt.Errorf("%w: it was away for so long that %s has not kept the log from %s on; clone it", dbhooks.ErrDiverged, s.addr, at)
+		err = fmt.Errorf("%w: %s has already removed the WAL that this standby needs, "+
+			"starting at LSN %s; a new base backup is required", dbhooks.ErrDiverged, s.addr, at)
 		e.setDiverged(err.Error())
 	}
 	return err

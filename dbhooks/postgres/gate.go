@@ -67,7 +67,7 @@ func (g *gate) pending() bool {
 	if !slices.Contains(args, g.data) { // it has exited, or the ID has been reused
 		return false
 	}
-	pid, _ := noted(g.data)
+	pid, _ := readPIDFile(g.data)
 	return pid != g.Pid || args[0] == shell
 }
 
@@ -98,7 +98,7 @@ func (g *gate) release(ctx context.Context, options []setting) (*process, error)
 		if exited(g.Pid) {
 			return false, "", errExited
 		}
-		pid, err := noted(g.data)
+		pid, err := readPIDFile(g.data)
 		return pid == g.Pid && p.alive(), "PostgreSQL has not written postmaster.pid yet", err
 	})
 	if err != nil {
@@ -163,7 +163,7 @@ func (e *Engine) gateStatus(ctx context.Context, p *process, data string, out *f
 	if g == nil {
 		return false
 	}
-	out.Running, out.PID, out.Reason = true, g.Pid, "is starting"
+	out.Running, out.PID, out.Reason = true, g.Pid, "PostgreSQL is starting"
 	if !g.waiting() { // no version: it may be about to accept writes
 		return true
 	}
@@ -173,13 +173,14 @@ func (e *Engine) gateStatus(ctx context.Context, p *process, data string, out *f
 		}
 	}
 	out.Version, out.Role = cmp.Or(out.Version, e.versionOf(ctx)), ferryman.RoleReplica
-	out.Reason = "last ran as the primary and is waiting for the cluster to assign its role"
+	out.Reason = "the server last ran as the primary and is waiting for the " +
+		"cluster to assign its role"
 	if cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir); cluster.Paused {
 		out.Reason = "PostgreSQL was waiting for its role when the cluster was paused; " +
 			"restart its unit, or run `ferryman resume`"
 		out.Warnings = append(out.Warnings, out.Reason)
 	}
-	out.Refuses = refuses(data)
+	out.Refuses = describeFullDisk(data)
 	if at, err := e.held(ctx); err == nil {
 		out.History, out.Position = at.history(), uint64(at.at)
 		out.Detail = &ferryman.Detail{

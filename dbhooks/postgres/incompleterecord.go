@@ -18,7 +18,7 @@ func (e *Engine) discardIncompleteRecord(ctx context.Context, data string, fork 
 	if err != nil || own.at != fork { // a complete record is never touched
 		return err
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return err
 	}

@@ -41,8 +41,8 @@ func namedData(cfg dbhooks.Config) (string, error) {
 		return "", fmt.Errorf("read database.config_file: %w", err)
 	}
 	if said != "" && named != "" && !sameFile(said, named) {
-		return "", fmt.Errorf("%w: database.pgdata is %s, and data_directory in %s is %s: "+
-			"leave one out", ferryman.ErrInvalid, named, file, said)
+		return "", fmt.Errorf("%w: database.pgdata is %s, but data_directory in %s is %s; "+
+			"remove one of the two settings", ferryman.ErrInvalid, named, file, said)
 	}
 	return cmp.Or(named, said), nil
 }
@@ -59,8 +59,8 @@ func (e *Engine) pgdata() (string, error) {
 		return known, nil
 	}
 	if _, err := os.Stat(filepath.Join(e.cfg.Dir, "PG_VERSION")); !errors.Is(err, fs.ErrNotExist) {
-		return "", cmp.Or(err, fmt.Errorf("%w: database.data_dir is %s, a data directory of "+
-			"PostgreSQL itself: name that in database.pgdata, and leave data_dir out",
+		return "", cmp.Or(err, fmt.Errorf("%w: database.data_dir (%s) is a PostgreSQL data directory; "+
+			"set database.pgdata to that path and remove data_dir",
 			ferryman.ErrInvalid, e.cfg.Dir))
 	}
 	dir, err := namedData(e.cfg)

@@ -67,8 +67,8 @@ func (e *Engine) short(ctx context.Context, data string) (all []setting, err err
 	return all, err
 }
 
-// fallsShort tells that a standby runs with a lower limit than its primary.
-func fallsShort(standby, primary map[string]string) bool {
+// hasLowerLimit tells that a standby runs with a lower limit than its primary.
+func hasLowerLimit(standby, primary map[string]string) bool {
 	return slices.ContainsFunc(limits, func(name string) bool {
 		n, _ := strconv.Atoi(primary[name])
 		return below(standby[name], n)
@@ -119,7 +119,8 @@ func (e *Engine) order(ctx context.Context, home string, parameters map[string]s
 		}
 	}
 	if len(up) > 0 && len(down) > 0 {
-		wrong = fmt.Sprintf("%s goes up and %s down: a replica needs as much as its primary has, so that one reaches the replicas first and the other the primary; change them one after the other",
+		wrong = fmt.Sprintf("cannot raise %s and lower %s in one rollout: increases must "+
+			"reach the standbys first, and decreases the primary; change them separately",
 			strings.Join(up, ", "), strings.Join(down, ", "))
 	}
 	return len(down) > 0, wrong, errors.Join(err, unknown)

@@ -13,11 +13,11 @@ func parseLSN(text string) (lsn, error) {
 	high, low, _ := strings.Cut(text, "/")
 	h, err := strconv.ParseUint(high, 16, 32)
 	if err != nil {
-		return 0, fmt.Errorf("a place in the log, such as 0/16B3748, is expected, and not %q", text)
+		return 0, fmt.Errorf("invalid LSN %q: expected a value such as 0/16B3748", text)
 	}
 	l, err := strconv.ParseUint(low, 16, 32)
 	if err != nil {
-		return 0, fmt.Errorf("a place in the log, such as 0/16B3748, is expected, and not %q", text)
+		return 0, fmt.Errorf("invalid LSN %q: expected a value such as 0/16B3748", text)
 	}
 	return lsn(h<<32 | l), nil
 }
@@ -40,6 +40,9 @@ type place struct {
 
 // history is the name by which the positions of a timeline compare.
 func (p place) history() string { return p.names.history(p.system, p.timeline) }
+
+// String returns the LSN and the timeline, for messages.
+func (p place) String() string { return fmt.Sprintf("LSN %s on timeline %d", p.at, p.timeline) }
 
 // names tell the timelines apart that have one number: two nodes that are promoted from the same
 // place begin such ones. Each is named by the record that it begins with, which has the time in it.

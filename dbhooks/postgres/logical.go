@@ -61,19 +61,20 @@ func named(all []slotInfo, name string) slotInfo {
 	return slotInfo{}
 }
 
-// leftBehind tells of the logical slots of a primary that no standby copies.
-func leftBehind(all []slotInfo, major int) []string {
+// unsyncedLogicalSlots tells of the logical slots of a primary that no standby copies.
+func unsyncedLogicalSlots(all []slotInfo, major int) []string {
 	var names []string
 	for _, s := range all {
 		if s.Type == "logical" && !s.Temporary && !s.Failover {
 			names = append(names, s.Name)
 		}
 	}
-	advice := "end their consumers before, and have them copy everything anew"
+	advice := "stop their consumers before a switchover and resynchronize them afterwards"
 	if major >= slotSyncSince {
-		advice = "give the slots or their subscriptions the option failover"
+		advice = "enable the failover option on the slots or their subscriptions"
 	}
-	return finding("logical replication slots are here alone, and the next primary does not have them (%s): "+advice, names)
+	return finding("logical replication slots exist only on this node and will be "+
+		"missing after a switchover or failover (%s); "+advice, names)
 }
 
 // notSynced tells of the slots that a standby ought to have a copy of, and has not. PostgreSQL
@@ -85,5 +86,7 @@ func notSynced(here, primary []slotInfo) []string {
 			names = append(names, s.Name)
 		}
 	}
-	return finding("logical replication slots are not synchronised here yet (%s): wait until their consumers have caught up; if this stays, the database's log says why", names)
+	return finding("logical replication slots are not synchronized to this "+
+		"standby yet (%s); wait for their consumers to catch up, and check the server log if "+
+		"this persists", names)
 }

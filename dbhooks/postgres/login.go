@@ -65,10 +65,10 @@ func (e *Engine) isLocal(addr string) bool {
 // dial connects to this node's server, through its Unix socket if the configured login fails.
 func (e *Engine) dial(ctx context.Context) (*client, error) {
 	c, err := e.reach(ctx, e.localAddress())
-	if absent(err) && filepath.IsAbs(e.localAddress()) && e.socketPath() != "" {
+	if isNotListening(err) && filepath.IsAbs(e.localAddress()) && e.socketPath() != "" {
 		return e.reach(ctx, e.cfg.Address) // the socket file may have been deleted
 	}
-	if err == nil || absent(err) || notYet(err) || full(err) || timedOut(err) {
+	if err == nil || isNotListening(err) || isStartingOrStopping(err) || full(err) || timedOut(err) {
 		return c, err
 	}
 	if c := e.dialSocket(ctx); c != nil {
@@ -111,7 +111,7 @@ func (e *Engine) dialSocket(ctx context.Context) *client {
 func (e *Engine) reach(ctx context.Context, addr string) (*client, error) {
 	for began := time.Now(); ; {
 		c, err := e.loginAnyDatabase(ctx, addr, e.user())
-		if !says(err, notAuthorized) || !e.awaitsAdmission(addr) || time.Since(began) > admissionTime {
+		if !hasCode(err, notAuthorized) || !e.awaitsAdmission(addr) || time.Since(began) > admissionTime {
 			return c, err
 		}
 		select {
@@ -129,11 +129,11 @@ func (e *Engine) loginAnyDatabase(ctx context.Context, addr, role string) (*clie
 	}
 	c, err := e.loginAs(ctx, endpoint{addr, first}, role)
 	if ctx.Err() != nil || !errors.Is(err, errLoginBlocked) &&
-		!says(err, noSuchDatabase, databaseClosed, notAuthorized) {
+		!hasCode(err, noSuchDatabase, databaseClosed, notAuthorized) {
 		return c, err
 	}
 	c, failed := e.loginAs(ctx, endpoint{addr, second}, role)
-	if failed == nil || absent(failed) || notYet(failed) {
+	if failed == nil || isNotListening(failed) || isStartingOrStopping(failed) {
 		return c, failed
 	}
 	return nil, err
@@ -147,7 +147,7 @@ func (e *Engine) reachIn(ctx context.Context, addr, database string) (*client, e
 // loginAs tries the current password, and then those that were valid before a rotation.
 func (e *Engine) loginAs(ctx context.Context, to endpoint, role string) (c *client, err error) {
 	for _, password := range e.candidatePasswords() {
-		if c, err = e.connect(ctx, to, role, password); !says(err, invalidPassword) {
+		if c, err = e.connect(ctx, to, role, password); !hasCode(err, invalidPassword) {
 			break
 		}
 	}
@@ -155,7 +155,7 @@ func (e *Engine) loginAs(ctx context.Context, to endpoint, role string) (c *clie
 		return nil, e.explain(err, to.addr)
 	}
 	if c.conn.ParameterStatus("is_superuser") == "off" {
-		err = fmt.Errorf("role %s of the agent has to be a superuser", role)
+		err = fmt.Errorf("the agent's role %s must be a superuser", role)
 	} else {
 		err = c.ask(ctx, disableTimeouts, nil)
 	}
@@ -212,7 +212,7 @@ func (e *Engine) connectionConfig(addr string) (*pgconn.Config, error) {
 	}
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil {
-		return nil, fmt.Errorf("the port of %s: %w", addr, err)
+		return nil, fmt.Errorf("invalid port in %s: %w", addr, err)
 	}
 	cfg, err := pgconn.ParseConfig(
 		"host=127.0.0.1 port=1 user=nobody dbname=postgres sslmode=disable passfile=/dev/null")
@@ -252,8 +252,8 @@ func serverError(err error) *pgconn.PgError {
 	return nil
 }
 
-// says reports whether err is a server's error with one of the codes.
-func says(err error, codes ...string) bool {
+// hasCode reports whether err is a server's error with one of the codes.
+func hasCode(err error, codes ...string) bool {
 	said := serverError(err)
 	return said != nil && slices.Contains(codes, said.Code)
 }

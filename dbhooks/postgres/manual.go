@@ -70,10 +70,10 @@ func (e *Engine) handOver(ctx context.Context, st state, cluster dbhooks.Cluster
 // recovery target is still kept from foreign timelines.
 func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhooks.ClusterInfo, data string) ([]setting, error) {
 	if there, err := hasData(data); err != nil || !there {
-		return nil, errors.Join(err, fmt.Errorf("%w: %s holds no database and the cluster is "+
-			"paused; restore a backup there, or run `ferryman resume`", ferryman.ErrConflict, data))
+		return nil, errors.Join(err, fmt.Errorf("%w: %s contains no database and the cluster is paused; "+
+			"restore a backup there, or run `ferryman resume`", ferryman.ErrConflict, data))
 	}
-	if err := errors.Join(e.handOver(ctx, st, cluster, data), bury(ctx, data)); err != nil {
+	if err := errors.Join(e.handOver(ctx, st, cluster, data), killOrphans(ctx, data)); err != nil {
 		return nil, err
 	}
 	parameters, err := e.parameters()

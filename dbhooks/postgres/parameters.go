@@ -29,7 +29,7 @@ func (e *Engine) parameters() (map[string]string, error) {
 		err = json.Unmarshal(raw, &p)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the parameters %s: %w", path, err)
+		return nil, fmt.Errorf("read the parameters in %s: %w", path, err)
 	}
 	return p, nil
 }
@@ -77,7 +77,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 		return result, err
 	}
 	c, err := e.dial(ctx)
-	if absent(err) || notYet(err) { // the next start writes the configuration
+	if isNotListening(err) || isStartingOrStopping(err) { // the next start writes the configuration
 		_, err = e.fixed(ctx) // for a promotion, which comes soon
 		return result, err
 	}
@@ -126,7 +126,7 @@ func (e *Engine) reload(ctx context.Context, st state, c *client, parameters map
 	}
 	return dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		err := c.ask(ctx, "select to_json(pg_conf_load_time()::text)", &now)
-		return now != before, "it has not read its configuration yet", err
+		return now != before, "the server has not reloaded its configuration yet", err
 	})
 }
 
@@ -167,7 +167,7 @@ func (e *Engine) runsWith(ctx context.Context, c *client, parameters map[string]
 	for _, name := range names {
 		v := now[strings.ToLower(name)]
 		if !v.is(parameters[name]) && !v.is(e.fetchSetting().value) { // which runs restore_command
-			return fmt.Errorf("runs with %s %s and not %q", name, v, parameters[name])
+			return fmt.Errorf("the server is running with %s = %s instead of %q", name, v, parameters[name])
 		}
 	}
 	return nil

@@ -53,7 +53,7 @@ func TestImpossibleParameters(t *testing.T) {
 		{"max_connections", "2", "superuser_reserved_connections"},
 		{"shared_buffers", "7TB", "this host has"},
 		{"ssl", "on", "server.crt"},
-		{"max_wal_senders", "0", "lock them out"},
+		{"max_wal_senders", "0", "at least 5"},
 		{"log_statement", "some", "ddl"},
 		{"include", "other.conf", "config_file"},
 	} {

@@ -88,7 +88,7 @@ func (e *Engine) tendLogin(ctx context.Context, st state) error {
 		defer cancel()
 		if c, err := e.loginAnyDatabase(ctx, from, e.user()); err == nil {
 			c.Close()
-		} else if says(err, invalidPassword, notAuthorized) {
+		} else if hasCode(err, invalidPassword, notAuthorized) {
 			e.passwords.accept(current) // nothing works, so the operator's file is the best guess
 		}
 	}
@@ -107,7 +107,7 @@ func (e *Engine) testLogin(ctx context.Context, st state) {
 	// The replicas' way in is tested too if the agent has another.
 	for _, addr := range slices.Compact([]string{e.cfg.Address, e.localAddress()}) {
 		c, err := e.reach(ctx, addr)
-		if absent(err) || notYet(err) {
+		if isNotListening(err) || isStartingOrStopping(err) {
 			continue
 		}
 		if err == nil {

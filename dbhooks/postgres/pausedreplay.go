@@ -19,7 +19,7 @@ func (e *Engine) resumeReplayForCommits(ctx context.Context, c *client, in info,
 	if err != nil {
 		return err
 	}
-	needed, names := confirms(primary.Sync)
+	needed, names := parseStandbyNames(primary.Sync)
 	for _, r := range primary.Replicas {
 		if r.Priority > 0 {
 			needed--

@@ -31,7 +31,9 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			result.PrimaryFirst = first
 			block(wrong)
 			if first && args.Version != "" && args.Version != in.version() {
-				block("a new version reaches the replicas first, and a lower limit such as max_connections the primary: change one after the other")
+				block("cannot upgrade and lower a limit such as max_connections in " +
+					"one rollout: upgrades start with the standbys, and lower limits with the primary; " +
+					"change them separately")
 			}
 		}
 	}
@@ -43,7 +45,7 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			block(err.Error())
 		}
 		if in.Replica && !in.streams() && !args.Alone {
-			block("it is not connected to a primary")
+			block("the standby is not connected to a primary")
 		}
 		if in.Replica && st.From != "" && !args.Alone { // in a failover, any primary beats none
 			blockers, err := e.switchoverBlockers(ctx, st, c, args)
@@ -60,7 +62,7 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 func (e *Engine) preflightDown(ctx context.Context, st state, args ferryman.Args) (ferryman.Result, error) {
 	at, err := e.held(ctx)
 	if err != nil {
-		return ferryman.Result{Blockers: []string{"what it holds cannot be told while it is down: " + err.Error()}}, nil
+		return ferryman.Result{Blockers: []string{"the server is down and its last LSN cannot be determined: " + err.Error()}}, nil
 	}
 	result := ferryman.Result{Position: uint64(at.at), History: at.history()}
 	if st.Blank == at.system {
@@ -71,7 +73,7 @@ func (e *Engine) preflightDown(ctx context.Context, st state, args ferryman.Args
 			result.Blockers = append(result.Blockers, err.Error())
 		}
 		if !args.Alone {
-			result.Blockers = append(result.Blockers, "it does not run")
+			result.Blockers = append(result.Blockers, errNotRunning.Error())
 		}
 	}
 	return result, nil
@@ -97,5 +99,6 @@ func otherMajor(now, next string) string {
 	if n, _ := fmt.Sscanf(next, "%d.", &b); n < 1 || a == b {
 		return ""
 	}
-	return fmt.Sprintf("PostgreSQL %d cannot open the data of %d: make a new cluster of %[1]d, and bring the data there by pg_dump or logical replication", b, a)
+	return fmt.Sprintf("PostgreSQL %d cannot open a data directory of version %d; "+
+		"create a new cluster with version %[1]d and migrate with pg_dump or logical replication", b, a)
 }

@@ -51,7 +51,7 @@ func overwrite(path string) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString("Ferryman writes this to see that the disk works.\n")
+	_, err = f.WriteString("Ferryman writes this file to check that the disk works.\n")
 	return errors.Join(err, f.Close())
 }
 
@@ -66,9 +66,10 @@ func (p *probe) trouble(at lsn, now time.Time) string {
 	switch {
 	case now.Sub(p.moved) < hangsAfter:
 	case p.dir != "" && now.Sub(p.began) >= hangsAfter:
-		return fmt.Sprintf("its disk hangs: a write in %s has not ended since %s; the kernel's log may say why", p.dir, p.began.UTC().Format("15:04:05 MST"))
+		return fmt.Sprintf("the disk is not responding: a write in %s has been pending "+
+			"since %s; check the kernel log", p.dir, p.began.UTC().Format("15:04:05 MST"))
 	case p.failed != nil:
-		return fmt.Sprintf("its disk fails: %v; the kernel's log may say why", p.failed)
+		return fmt.Sprintf("the disk is failing: %v; check the kernel log", p.failed)
 	}
 	return ""
 }

@@ -28,7 +28,7 @@ func TestAWriteThatHangs(t *testing.T) {
 	tended := make(chan error, 1)
 	go func() { tended <- n.Tend(t.Context()) }()
 	in := n.until("it is not well", func(in ferryman.Instance) bool { return !in.Healthy })
-	if !strings.Contains(in.Reason, "its disk hangs") || dbhooks.ClosedToWrites(in, nil) == nil {
+	if !strings.Contains(in.Reason, "the disk is not responding") || dbhooks.ClosedToWrites(in, nil) == nil {
 		t.Errorf("got %+v, want the disk named, and no word that it takes no writes", in)
 	}
 	reader, err := os.Open(pipe)

@@ -52,7 +52,7 @@ func serves(pid int, data string) (bool, error) {
 	if named == data {
 		return true, nil
 	}
-	if other, err := noted(named); named != "" && err == nil && other == pid {
+	if other, err := readPIDFile(named); named != "" && err == nil && other == pid {
 		return false, nil // another server has reused the process ID
 	}
 	return false, fmt.Errorf("cannot determine whether process %d is the server for %s; "+
@@ -73,8 +73,8 @@ func directory(args []string) string {
 	return ""
 }
 
-// noted is the process that a server's data name as its first one; zero where they name none.
-func noted(data string) (int, error) {
+// readPIDFile returns the process ID in postmaster.pid, or zero if there is none.
+func readPIDFile(data string) (int, error) {
 	raw, err := os.ReadFile(filepath.Join(data, "postmaster.pid"))
 	if err != nil {
 		return 0, ignore(err, os.ErrNotExist)
@@ -94,7 +94,7 @@ func server(data string) (*process, error) {
 	if err != nil {
 		return nil, ignore(err, os.ErrNotExist)
 	}
-	pid, err := noted(data)
+	pid, err := readPIDFile(data)
 	if err != nil || pid == 0 {
 		return nil, err
 	}
@@ -208,7 +208,7 @@ func (p *process) has(kind string) bool { return len(p.titles(kind)) > 0 }
 // at. Before the first one it syncs all its files, which can take longer than the replay: that
 // moves for as long as the disk answers.
 func (p *process) replays() *ferryman.Work {
-	w := &ferryman.Work{What: "replays its log"}
+	w := &ferryman.Work{What: "is replaying WAL"}
 	if p == nil {
 		return w
 	}
@@ -217,7 +217,7 @@ func (p *process) replays() *ferryman.Work {
 		if n, _ := fmt.Sscanf(does[strings.LastIndex(does, " ")+1:], "%8X%8X%8X", &timeline, &high, &low); n == 3 {
 			w.Done = ferryman.Bytes(high<<32 + low<<24) // as long as files are of 16 MB; it moves in any case
 		} else {
-			w.What = fmt.Sprintf("recovers, and has waited for its disk %d times (CPU time %s)",
+			w.What = fmt.Sprintf("is in recovery (%d I/O waits, CPU time %s)",
 				waited(pid), cpuTime(pid))
 		}
 	}
@@ -258,20 +258,20 @@ func (p *process) stop(ctx context.Context) error {
 		return nil
 	}
 	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("end the server (process %d): %w", p.Pid, err)
+		return fmt.Errorf("stop the server (process %d): %w", p.Pid, err)
 	}
 	var stuck stragglers
 	began := time.Now()
 	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
 		stuck.dismiss(p)
 		p.hurryBackends(time.Since(began))
-		return !p.alive(), fmt.Sprintf("the server (process %d) has not ended yet", p.Pid), nil
+		return !p.alive(), fmt.Sprintf("the server (process %d) has not exited yet", p.Pid), nil
 	})
 }
 
-// bury ends what a server has left behind that was killed. Its sessions go on by themselves until
-// they notice, and may acknowledge a write yet; and no other server starts beside them.
-func bury(ctx context.Context, data string) error {
+// killOrphans kills the processes that a killed postmaster has left. They could still acknowledge a
+// commit, and they prevent a new server from starting.
+func killOrphans(ctx context.Context, data string) error {
 	data, err := filepath.EvalSymlinks(data)
 	if err != nil {
 		return ignore(err, os.ErrNotExist)
@@ -291,7 +291,7 @@ func bury(ctx context.Context, data string) error {
 			}
 		}
 		n := attached(data)
-		return len(left) == 0 && n == 0, fmt.Sprintf("%d processes of a server that was killed have not ended: %v", max(n, len(left)), left), nil
+		return len(left) == 0 && n == 0, fmt.Sprintf("%d processes of the killed server have not exited yet: %v", max(n, len(left)), left), nil
 	})
 }
 

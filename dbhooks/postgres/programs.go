@@ -51,7 +51,8 @@ func (e *Engine) program(home string) (string, error) {
 	if path, err := exec.LookPath("postgres"); err == nil {
 		return path, nil
 	}
-	return "", errors.New("no postgres is in /usr/lib/postgresql, /usr/pgsql-* or PATH: install one, or name the program in database.program of the agent's configuration")
+	return "", errors.New("postgres was not found in /usr/lib/postgresql, /usr/pgsql-* " +
+		"or PATH; install PostgreSQL, or set database.program in agent.yaml")
 }
 
 // major is the version that can open the data; empty where any will do, as there are none.
@@ -94,9 +95,9 @@ func inRelease(home, major string) (string, error) {
 		}
 	}
 	if major != "" {
-		return "", fmt.Errorf("the release %s has no bin/postgres for data of version %s", home, major)
+		return "", fmt.Errorf("release %s has no bin/postgres for a data directory of version %s", home, major)
 	}
-	return "", fmt.Errorf("the release %s has no bin/postgres", home)
+	return "", fmt.Errorf("release %s has no bin/postgres", home)
 }
 
 // installed is the newest server of that major version below a directory such as /usr.

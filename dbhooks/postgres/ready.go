@@ -39,7 +39,7 @@ func (e *Engine) awaitPosition(ctx context.Context, p *process, giveUp func() er
 	began := time.Now()
 	var replayed lsn
 	moved, looked := began, time.Time{}
-	why := "it replays its log"
+	why := "the server is replaying WAL"
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (_ bool, _ string, err error) {
 		if time.Since(looked) < min(time.Since(began)/10, time.Second) {
 			return false, why, nil
@@ -58,7 +58,7 @@ func (e *Engine) awaitPosition(ctx context.Context, p *process, giveUp func() er
 			return !in.replays(), why, nil
 		case err != nil:
 			why = err.Error()
-			if starting := notYet(err) || absent(err); starting && looked.Sub(began) < sessionPatience {
+			if starting := isStartingOrStopping(err) || isNotListening(err); starting && looked.Sub(began) < sessionPatience {
 				return false, why, giveUp()
 			}
 		}
@@ -109,7 +109,7 @@ func (e *Engine) checkConsistent(ctx context.Context, data string, end lsn) erro
 	}
 	needed, err := parseLSN(m[1])
 	if now, _ := e.held(ctx); needed > max(end, now.at) { // it may be receiving more
-		return fmt.Errorf("%w: it ends at %s, but recovery must reach %s", errUnreadableWAL, end, needed)
+		return fmt.Errorf("%w: the WAL ends at LSN %s, but recovery must reach LSN %s", errUnreadableWAL, end, needed)
 	}
 	return err
 }
@@ -158,7 +158,7 @@ func (e *Engine) alignToRecord(data string, in *info) {
 	if from.started != in.Started || from.at <= in.Replayed {
 		from = scanned{in.Started, in.timeline, in.Replayed}
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return
 	}

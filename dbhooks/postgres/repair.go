@@ -92,7 +92,7 @@ func (e *Engine) shut(ctx context.Context, data string) error {
 	if err != nil {
 		return err
 	}
-	return bury(ctx, data)
+	return killOrphans(ctx, data)
 }
 
 // findPostmaster is like server, but also finds a postmaster whose pid file has been deleted.

@@ -31,7 +31,8 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 		}
 	}
 	if len(spaces) > 0 && !strings.Contains(command, "TABLESPACES") {
-		return errors.New("it does not use $TABLESPACES, and would write over those that are here")
+		return errors.New("the command does not use $TABLESPACES, so it would overwrite " +
+			"the existing tablespaces")
 	}
 	env := e.toolEnvironment("PGDATA="+to.data(), "TABLESPACES="+strings.Join(spaces, " "))
 	if err := runLong(ctx, &transcript{}, shell, env, "-c", command); err != nil {
@@ -42,11 +43,11 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 	}
 	begins, segment, err := backupStart(to.data(), primary.past.names)
 	if err != nil {
-		return fmt.Errorf("it left no backup in $PGDATA: %w", err)
+		return fmt.Errorf("the command did not restore a backup into $PGDATA: %w", err)
 	}
 	if !primary.past.contains(begins.history(), begins.at) {
-		return fmt.Errorf("its backup, at %s of history %s, is not of the past of %s",
-			begins.at, begins.history(), primary.addr)
+		return fmt.Errorf("the restored backup starts at %s, which is not in the timeline history of %s",
+			begins, primary.addr)
 	}
 	if err := errors.Join(relink(to), e.fetchFirst(ctx, to.data(), segment)); err != nil {
 		return err
@@ -69,7 +70,7 @@ func backupStart(data string, known names) (at place, segment string, err error)
 	label, err := os.ReadFile(filepath.Join(data, "backup_label"))
 	m := backupLabel.FindStringSubmatch(string(label))
 	if m == nil {
-		return at, "", errors.Join(errors.New("no backup_label says where it begins"), err)
+		return at, "", errors.Join(errors.New("backup_label is missing or has no start LSN"), err)
 	}
 	timeline, _ := strconv.ParseUint(m[2][:8], 16, 32)
 	raw, _ := os.ReadFile(filepath.Join(data, timelinesName))
@@ -89,7 +90,7 @@ func relink(to volumes) error {
 	for _, v := range slices.Concat(found[1:], to[1:]) {
 		got, want := found.behind(v.link), to.behind(v.link)
 		if !sameFile(got, want) && (v.link != walDir || got != "") {
-			return fmt.Errorf("it restored %s to %q and not to %q", v.link, got, want)
+			return fmt.Errorf("the command restored %s to %q instead of %q", v.link, got, want)
 		}
 	}
 	wal, elsewhere := filepath.Join(to.data(), walDir), to.behind(walDir)
@@ -113,10 +114,10 @@ func (e *Engine) fetchFirst(ctx context.Context, data, segment string) error {
 		return err
 	}
 	if command == "" {
-		return errors.New("its backup has no WAL, and no restore_command is set that fetches it")
+		return errors.New("the restored backup contains no WAL, and restore_command is not set")
 	}
 	if err := e.fetchSegment(ctx, command, data, segment, path); err != nil {
-		return fmt.Errorf("restore_command does not fetch %s, which its backup needs: %w", segment, err)
+		return fmt.Errorf("restore_command cannot fetch WAL segment %s, which the restored backup needs: %w", segment, err)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ func resumable(st state, data string) bool {
 	if err != nil || !st.Primary || c.system == st.Blank || !ranAsPrimary(data) {
 		return false
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return false
 	}
@@ -112,7 +112,7 @@ func coversLSN(data string, own place, at lsn) bool {
 	if at <= own.at {
 		return true
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return false
 	}

@@ -33,16 +33,17 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	if source.past.contains(own.history(), own.at) {
 		sends, err := source.sends(ctx, own.at)
 		if err == nil && !sends {
-			err = fmt.Errorf("%s has all that is here, and not the log of what came next; clone it", source.addr)
+			err = fmt.Errorf("this standby has not diverged, but %s has already removed the "+
+				"WAL that it needs; a new base backup is required", source.addr)
 		}
 		return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 	}
-	from, err := source.parts(own)
+	from, err := source.divergencePoint(own)
 	if err == nil && exists(filepath.Join(data, "backup_label")) {
 		err = errors.New("the data directory has a backup_label, so it may not be consistent")
 	}
 	if err == nil {
-		err = source.settles(ctx)
+		err = source.ensureCheckpoint(ctx)
 	}
 	var here volumes
 	if err == nil {
@@ -52,7 +53,7 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 		err = errors.Join(e.use(here), here.changeable(e.major()))
 	}
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("%w; clone it", err)
+		return ferryman.Result{}, fmt.Errorf("%w; a new base backup is required", err)
 	}
 	if err := e.shut(ctx, data); err != nil {
 		return ferryman.Result{}, err
@@ -64,10 +65,10 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	defer e.sweep(data) // what it cannot remove, the next clone tells
 	end, err := e.held(ctx)
 	if err == nil {
-		err = keepLog(data, kept, from, max(end.at, own.at))
+		err = copyWAL(data, kept, from, max(end.at, own.at))
 	}
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("set aside what is taken back: %w", err)
+		return ferryman.Result{}, fmt.Errorf("preserve the diverged WAL: %w", err)
 	}
 	aside := here.spare(stamped(asidePrefix)).data()
 	if err := errors.Join(os.Rename(kept, aside), atomicfile.SyncDir(filepath.Dir(aside))); err != nil {
@@ -117,7 +118,7 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 		touched, failed = e.pgRewind(ctx, program, source, target, fetch)
 	}
 	if failed != nil && touched {
-		return errors.Join(failed, spoil(target.data()))
+		return errors.Join(failed, markHalfRewound(target.data()))
 	}
 	if failed != nil {
 		next.Rewound = ""
@@ -207,7 +208,7 @@ func (e *Engine) pgRewind(
 	var said transcript
 	wal := filepath.Join(target.data(), walDir) + "/"
 	before := sizeOf(wal)
-	defer e.report("takes back what the primary does not have", func() (_, _ ferryman.Bytes) {
+	defer e.report("is running pg_rewind", func() (_, _ ferryman.Bytes) {
 		if done, total := said.progress(); total > 0 {
 			return done, total
 		}
@@ -218,19 +219,20 @@ func (e *Engine) pgRewind(
 	touched := said.counts || strings.Contains(said.String(), "need to copy") ||
 		len(said.String()) == transcriptLength
 	if err == nil && !exists(filepath.Join(target.data(), "backup_label")) {
-		err = errors.New("pg_rewind saw nothing to take back, though the two went apart; clone it")
+		err = errors.New("pg_rewind found nothing to rewind although the servers have " +
+			"diverged; a new base backup is required")
 	}
 	return touched, unreadable(err, from.addr)
 }
 
-// parts is where the source's history left that of an instance. pg_rewind goes by the numbers of
-// timelines, and would do nothing where two have the same.
-func (s *source) parts(own past) (lsn, error) {
+// divergencePoint returns the LSN at which the source's history left that of own. pg_rewind
+// compares timeline numbers, and would do nothing if both servers had the same.
+func (s *source) divergencePoint(own past) (lsn, error) {
 	if own.system != s.past.system {
-		return 0, fmt.Errorf("it is another database than %s", s.addr)
+		return 0, fmt.Errorf("the system identifier differs from that of %s", s.addr)
 	}
 	if own.timeline == s.past.timeline {
-		return 0, fmt.Errorf("both began a timeline %d of their own", own.timeline)
+		return 0, fmt.Errorf("both servers started their own timeline %d, which pg_rewind cannot distinguish", own.timeline)
 	}
 	if end, ok := s.past.end(own.history()); ok {
 		return end, nil
@@ -241,12 +243,12 @@ func (s *source) parts(own past) (lsn, error) {
 			return min(end, b.end), nil
 		}
 	}
-	return 0, errors.New("where the two went apart is not known any more")
+	return 0, errors.New("the point at which the servers diverged cannot be determined")
 }
 
-// settles makes a checkpoint at the source: until the first one after its promotion its control
-// file has the timeline of before, by which pg_rewind goes.
-func (s *source) settles(ctx context.Context) error {
+// ensureCheckpoint runs a checkpoint on the source. Until the first one after a promotion,
+// pg_control has the previous timeline, which pg_rewind would use.
+func (s *source) ensureCheckpoint(ctx context.Context) error {
 	if err := s.ask(ctx, "checkpoint", nil); err != nil {
 		return err
 	}
@@ -255,7 +257,7 @@ func (s *source) settles(ctx context.Context) error {
 		return err
 	}
 	if timeline != s.past.timeline {
-		return fmt.Errorf("the control file of %s is on timeline %d, and its log on %d", s.addr, timeline, s.past.timeline)
+		return fmt.Errorf("pg_control on %s is still on timeline %d, but its WAL is on timeline %d", s.addr, timeline, s.past.timeline)
 	}
 	return nil
 }
@@ -270,7 +272,7 @@ func (vs volumes) changeable(major string) error {
 		case !d.IsDir() && !d.Type().IsRegular():
 			return fmt.Errorf("%s is a link or a special file, which pg_rewind cannot handle", path)
 		case !mayWrite(path) && exists(path):
-			return fmt.Errorf("%s cannot be written, as pg_rewind has to", path)
+			return fmt.Errorf("%s is not writable, which pg_rewind requires", path)
 		}
 		return nil
 	}
@@ -287,9 +289,9 @@ func (vs volumes) changeable(major string) error {
 	return nil
 }
 
-// keepLog copies the log between two places. The files after it are old ones that wait for reuse.
-func keepLog(data, to string, from, end lsn) error {
-	l, err := openLog(filepath.Join(data, "pg_wal"))
+// copyWAL copies the log between two places. The files after it are old ones that wait for reuse.
+func copyWAL(data, to string, from, end lsn) error {
+	l, err := openWAL(filepath.Join(data, "pg_wal"))
 	if err != nil {
 		return err
 	}

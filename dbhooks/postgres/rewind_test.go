@@ -239,7 +239,7 @@ func TestRewindFailsHalfWay(t *testing.T) {
 	succeed(t, os.WriteFile(old.inData("pg_ident.conf"), []byte("# of old\n"), 0o600),
 		os.WriteFile(next.inData("unreadable"), []byte("x"), 0o200))
 	_, err := old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
-	failsWith(t, err, "let the database's user read that")
+	failsWith(t, err, "make that file readable")
 	if found, _ := filepath.Glob(old.cfg.Dir + "/*/global/pg_control"); len(found) > 0 {
 		t.Errorf("got %v, want nothing that can be started", found)
 	}

@@ -24,7 +24,7 @@ const (
 	pendingPromoteName = "pgsql_tmp.ferryman-promote"
 )
 
-var errNoData = errors.New("there are no data here: initialise or clone it first")
+var errNoData = errors.New("this node has no database yet; it must be initialized or cloned first")
 
 // promotable says why the data that are here cannot be those of a primary.
 func promotable(st state, in info) error {
@@ -32,7 +32,7 @@ func promotable(st state, in info) error {
 	case st.Blank == in.system:
 		return errNoData
 	case in.replays():
-		return errors.New("it still replays its log")
+		return errors.New("the server is still replaying WAL")
 	}
 	return nil
 }
@@ -46,7 +46,7 @@ func (e *Engine) promote(ctx context.Context, args ferryman.Args) (ferryman.Resu
 	g := e.findGate(data)
 	p, err := server(data)
 	if err == nil && p == nil && g == nil {
-		err = errors.New("it does not run")
+		err = errNotRunning
 	} else if err == nil && p == nil {
 		err = e.refuseRestoredData(ctx, g)
 	}
@@ -147,15 +147,15 @@ func (e *Engine) confirmPrimary(ctx context.Context, st state, p *process) (plac
 	}
 	defer c.Close()
 	if fewerStandbys(in.Sync, st.Sync.Names) {
-		err = e.obey(ctx, st, c)
+		err = e.applyStandbyNames(ctx, st, c)
 	}
 	return in.place(), err
 }
 
 // fewerStandbys compares the numbers in two values of synchronous_standby_names.
 func fewerStandbys(a, b string) bool {
-	has, _ := confirms(a)
-	needs, _ := confirms(b)
+	has, _ := parseStandbyNames(a)
+	needs, _ := parseStandbyNames(b)
 	return has < needs
 }
 
@@ -245,7 +245,7 @@ func (e *Engine) preparePromotion(ctx context.Context, before, st state, p *proc
 		return ctx.Err()
 	}
 	defer c.Close()
-	return e.obey(ctx, st, c)
+	return e.applyStandbyNames(ctx, st, c)
 }
 
 // requestPromotion does what pg_ctl promote does, to p only.
@@ -296,7 +296,7 @@ func (e *Engine) newTimeline(ctx context.Context, data string, known []uint32) (
 	if err != nil {
 		return place{}, err
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return place{}, fmt.Errorf("read the new timeline: %w", err)
 	}

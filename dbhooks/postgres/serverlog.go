@@ -63,9 +63,38 @@ func parseFatal(line string) (level, message string) {
 	return "", ""
 }
 
-// lastLoggedError returns the last error in the most recently written log file. Any other
-// destination of standard error is known only to the runner, which calls LastError.
-func (e *Engine) lastLoggedError(data string) string {
+// lastLoggedError returns the last error in the server's log files. Any other destination of
+// standard error is known only to the runner, which calls LastError.
+func (e *Engine) lastLoggedError(data string) string { return e.LastError(e.recentLog(data)) }
+
+var (
+	archiveFailure = regexp.MustCompile(
+		`archive command (failed with exit code \d+|was terminated by signal \d+)`)
+	// serverLine matches what PostgreSQL itself logs, as opposed to the output of a command.
+	serverLine = regexp.MustCompile(
+		`\b(LOG|DETAIL|HINT|CONTEXT|STATEMENT|WARNING|ERROR|FATAL|PANIC)(:  |,\w{5},)|^[\t{]`)
+)
+
+// archiverError returns the last failure of archive_command in the text of a server log, with the
+// last line that the command printed. It omits the command itself, which may contain credentials.
+func archiverError(text string) string {
+	lines := strings.Split(text, "\n")
+	for i, line := range slices.Backward(lines) {
+		failure := archiveFailure.FindString(line)
+		if failure == "" {
+			continue
+		}
+		if i == 0 || strings.TrimSpace(lines[i-1]) == "" || serverLine.MatchString(lines[i-1]) {
+			return failure
+		}
+		output := strings.TrimSpace(lines[i-1])
+		return failure + ": " + strings.ToValidUTF8(output[:min(len(output), maxErrorLength)], "?")
+	}
+	return ""
+}
+
+// recentLog returns the end of the most recently written log file, or "" if none is known.
+func (e *Engine) recentLog(data string) string {
 	paths := []string{DebianLogFile(e.cfg.Extra[ConfigFile])}
 	for line := range strings.Lines(e.dataFile("current_logfiles")) {
 		_, path, _ := strings.Cut(strings.TrimSpace(line), " ")
@@ -89,5 +118,5 @@ func (e *Engine) lastLoggedError(data string) string {
 	}
 	defer f.Close()
 	text, _ := io.ReadAll(io.NewSectionReader(f, max(0, size-logTail), logTail))
-	return e.LastError(string(text))
+	return string(text)
 }

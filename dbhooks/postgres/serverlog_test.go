@@ -21,3 +21,21 @@ func TestLastError(t *testing.T) {
 		}
 	}
 }
+
+func TestArchiverError(t *testing.T) {
+	t.Parallel()
+	const want = "archive command failed with exit code 1"
+	const failure = "12:00:00 UTC [7] LOG:  " + want + "\n" +
+		"12:00:00 UTC [7] DETAIL:  The failed archive command was: KEY=secret push\n"
+	for log, want := range map[string]string{
+		"LOG:  checkpoint starting\n":                 "",
+		failure + failure:                             want,
+		"cp: Permission denied\n" + failure:           want + ": cp: Permission denied",
+		"ERROR: [103]: no repository\n" + failure:     want + ": ERROR: [103]: no repository",
+		"STATEMENT:  select\n\t'private'\n" + failure: want,
+	} {
+		if got := archiverError(log); got != want {
+			t.Errorf("%q: got %q, want %q", log, got, want)
+		}
+	}
+}

@@ -122,8 +122,9 @@ func (p *process) archives() string {
 	if !p.lingers() || !p.has("archiver") {
 		return ""
 	}
-	return fmt.Sprintf("has shut down and still archives WAL, which no other node will: "+
-		"mend archive_command, or accept a gap in the archive with `kill -QUIT %d`", p.Pid)
+	return fmt.Sprintf("the server has shut down but is still archiving WAL that no "+
+		"other node will archive; fix archive_command, or accept a gap in the WAL archive with "+
+		"`kill -QUIT %d`", p.Pid)
 }
 
 // quit ends a server that lingers. Its backlog stays, and is archived once it is a primary again.
@@ -132,7 +133,7 @@ func (p *process) quit() error {
 		return nil
 	}
 	if err := p.Signal(syscall.SIGQUIT); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("end the server (process %d), which has shut down: %w", p.Pid, err)
+		return fmt.Errorf("terminate the postmaster (process %d) after its shutdown checkpoint: %w", p.Pid, err)
 	}
 	return nil
 }

@@ -63,9 +63,9 @@ func (c *client) slots(ctx context.Context) (all []slotInfo, err error) {
 	return all, err
 }
 
-// sparesOthers lifts our preset of max_slot_wal_keep_size while there are slots of others, which it
-// would cost their WAL too. Ours are then bounded by spent.
-func sparesOthers(all []slotInfo) []setting {
+// liftLimitForUserSlots lifts our default max_slot_wal_keep_size while users have slots, which it
+// would invalidate too. The engine then enforces the limit for its own slots.
+func liftLimitForUserSlots(all []slotInfo) []setting {
 	if !slices.ContainsFunc(all, func(s slotInfo) bool { return !s.ours() && !s.Temporary }) {
 		return nil
 	}
@@ -100,8 +100,8 @@ func (s slotInfo) spent(end lsn, idle time.Duration, room *ferryman.Disk) bool {
 func (c *client) dropSlots(ctx context.Context, names []string) error {
 	for _, name := range names {
 		err := c.ask(ctx, "select pg_drop_replication_slot("+quote(name)+")", nil)
-		if err != nil && !says(err, objectInUse) && !says(err, undefinedObject) {
-			return fmt.Errorf("drop the replication slot %s on %s: %w", name, c.addr, err)
+		if err != nil && !hasCode(err, objectInUse) && !hasCode(err, undefinedObject) {
+			return fmt.Errorf("drop replication slot %s on %s: %w", name, c.addr, err)
 		}
 	}
 	return nil
@@ -109,8 +109,9 @@ func (c *client) dropSlots(ctx context.Context, names []string) error {
 
 func (c *client) createSlot(ctx context.Context, name string) error {
 	err := c.ask(ctx, "select pg_create_physical_replication_slot("+quote(name)+", true)", nil)
-	if err != nil && !says(err, duplicateObject) {
-		return fmt.Errorf("create the replication slot %s on %s, of which max_replication_slots must allow one for each member: %w", name, c.addr, err)
+	if err != nil && !hasCode(err, duplicateObject) {
+		return fmt.Errorf("create replication slot %s on %s (max_replication_slots must "+
+			"allow one per member): %w", name, c.addr, err)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ func (e *Engine) archiveIsAhead(ctx context.Context, data string) bool {
 	if err != nil {
 		return false
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return false
 	}

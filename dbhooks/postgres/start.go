@@ -107,7 +107,7 @@ func (e *Engine) prepareData(ctx context.Context, st *state, data string) error 
 		there, err = hasData(data)
 	}
 	if err == nil && !there {
-		err = e.makeBlank(ctx, st, data)
+		err = e.createPlaceholder(ctx, st, data)
 	}
 	if c, unread := readControl(data); err == nil && unread == nil {
 		err = st.foreign(c, data)
@@ -116,10 +116,10 @@ func (e *Engine) prepareData(ctx context.Context, st *state, data string) error 
 		err = e.refuseRecoveryTarget(data)
 	}
 	if err == nil {
-		err = e.endOther(ctx, *st, data)
+		err = e.stopUnmanaged(ctx, *st, data)
 	}
 	if err == nil {
-		err = bury(ctx, data)
+		err = killOrphans(ctx, data)
 	}
 	if info, unread := os.Stat(data); err == nil && unread == nil && info.Mode().Perm() != 0o750 {
 		err = os.Chmod(data, 0o700) // PostgreSQL refuses other modes, which a manual copy may have
@@ -164,10 +164,10 @@ func (e *Engine) prepareStandby(data string) error {
 	return errors.Join(clearInterlock(data), removeUnknownHistories(data))
 }
 
-// endOther ends a server that runs with the data and was not started by this command, as by
+// stopUnmanaged ends a server that runs with the data and was not started by this command, as by
 // pg_ctlcluster outside of its unit: no other can start beside it, and it follows nobody. One that
 // takes writes, or that no cluster has yet, is left alone.
-func (e *Engine) endOther(ctx context.Context, st state, data string) error {
+func (e *Engine) stopUnmanaged(ctx context.Context, st state, data string) error {
 	p, err := server(data)
 	if err != nil || p == nil || st.Epoch == 0 {
 		return err

@@ -75,8 +75,8 @@ func (st state) foreign(c control, data string) error {
 	if st.System == "" || st.System == c.system || st.Torn {
 		return nil
 	}
-	return fmt.Errorf("%w: %s holds another database (system identifier %s) than the cluster's (%s), "+
-		"as after initdb or pg_upgrade, and is neither started nor replaced: move what is in it "+
-		"away to have this node copy the primary, or put the old data back",
+	return fmt.Errorf("%w: %s has system identifier %s instead of the cluster's %s, "+
+		"as after initdb or pg_upgrade, so it will be neither started nor replaced; move its "+
+		"contents elsewhere to clone the primary, or restore the previous data directory",
 		ferryman.ErrConflict, data, c.system, st.System)
 }

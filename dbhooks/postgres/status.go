@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -64,17 +65,20 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 		defer e.keep(c)
 		e.describeServing(st, in, p, data, out)
 		out.Warnings = e.warnings(c)
+		if out.Writable && slices.Contains(out.Warnings, readOnlyWarning) {
+			out.ReadOnly = readOnlyCause
+		}
 		if unadopted {
 			if out.Adoption, err = e.adoption(ctx, c, in); err != nil {
 				out.Healthy, out.Reason = false, err.Error()
 			}
 		}
-	case absent(err), notYet(err) && p.lingers():
+	case isNotListening(err), isStartingOrStopping(err) && p.lingers():
 		e.down(ctx, p, data, out)
-	case notYet(err) && p != nil && p.stops(): // no version: it may still acknowledge a write
-		out.Running, out.Reason = true, "is about to end"
-	case notYet(err):
-		out.Running, out.Reason = true, "does not answer yet: "+err.Error()
+	case isStartingOrStopping(err) && p != nil && p.stops(): // no version: it may still acknowledge a write
+		out.Running, out.Reason = true, "PostgreSQL is shutting down"
+	case isStartingOrStopping(err):
+		out.Running, out.Reason = true, "PostgreSQL is not accepting connections yet: "+err.Error()
 		// A version would certify that it accepts no writes, but a primary soon will.
 		if exists(filepath.Join(data, signalName)) {
 			out.Version = e.versionOf(ctx)
@@ -84,7 +88,7 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 		e.observeWithoutSession(ctx, st, p, err, out)
 	}
 	if unadopted && out.Running && err != nil {
-		out.Adoption = &ferryman.Adoption{Wrong: []string{"the agent cannot query it: " + describeFailure(err)}}
+		out.Adoption = &ferryman.Adoption{Wrong: []string{"the agent cannot query the server: " + describeFailure(err)}}
 	}
 }
 
@@ -98,7 +102,7 @@ func (e *Engine) observeWithoutSession(ctx context.Context, st state, p *process
 			return
 		}
 	}
-	out.Running, out.Reason = true, fmt.Sprintf("does not answer: %v", cause)
+	out.Running, out.Reason = true, fmt.Sprintf("PostgreSQL is not responding: %v", cause)
 }
 
 func (e *Engine) describeServing(st state, in info, p *process, data string, out *ferryman.Instance) {
@@ -114,9 +118,9 @@ func (e *Engine) describeServing(st state, in info, p *process, data string, out
 	for _, r := range in.Replicas {
 		out.Replicas = append(out.Replicas, r.Name)
 	}
-	out.SyncReplicas, out.SyncOf = confirms(in.Sync)
+	out.SyncReplicas, out.SyncOf = parseStandbyNames(in.Sync)
 	if in.Copies > 0 {
-		out.Blockers = append(out.Blockers, "a copy is taken of its data")
+		out.Blockers = append(out.Blockers, "a base backup is being taken from this server")
 	}
 	if in.Replica {
 		e.replica(st, in, out)
@@ -126,7 +130,7 @@ func (e *Engine) describeServing(st state, in info, p *process, data string, out
 	if out.Initialised && out.Healthy {
 		out.Differs = e.differences()
 	}
-	if out.Refuses = refuses(data); out.Refuses != "" {
+	if out.Refuses = describeFullDisk(data); out.Refuses != "" {
 		out.Healthy, out.Reason = false, cmp.Or(out.Reason, out.Refuses)
 	}
 	out.Detail = detail(in, data)
@@ -136,16 +140,15 @@ func primary(st state, out *ferryman.Instance) {
 	out.Role, out.Writable, out.Healthy = ferryman.RolePrimary, true, st.Primary && !st.Fenced
 	switch {
 	case st.Fenced:
-		out.Reason = "was fenced, and has not ended yet"
+		out.Reason = "the server was fenced and is still shutting down"
 	case !st.Primary:
-		out.Reason = "accepts writes, and was not promoted by ferryman: somebody made it a primary by hand"
+		out.Reason = "the server accepts writes but was promoted outside Ferryman"
 	}
 }
 
-// retellAfter is how long a standby may be without its stream until it counts as following nobody.
-// Then it is told again, which finds a slot that is gone, or WAL that is: by itself it would ask
-// for those for ever.
-const retellAfter = 5 * time.Second
+// refollowAfter is how long a standby may be disconnected until it reports no source. The resulting
+// follow detects a missing slot or missing WAL, for which PostgreSQL would retry forever.
+const refollowAfter = 5 * time.Second
 
 // stream is how far a standby had replayed, and when it last streamed or got on.
 type stream struct {
@@ -159,7 +162,7 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	if in.streams() || in.Replayed != e.stream.at {
 		e.stream.at, e.stream.moved = in.Replayed, time.Now()
 	}
-	stuck := time.Since(e.stream.moved) > retellAfter
+	stuck := time.Since(e.stream.moved) > refollowAfter
 	e.mu.Unlock()
 	out.Role, out.Streaming = ferryman.RoleReplica, in.streams()
 	if in.Upstream {
@@ -171,29 +174,29 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	out.Healthy = in.streams() && out.Initialised
 	switch {
 	case !out.Initialised:
-		out.Reason, out.Role = "has no data: initialise or clone it", ""
+		out.Reason, out.Role = "waiting to be initialized or cloned", ""
 	case in.replays():
-		out.Reason, out.History, out.Position = "replays its log", "", 0 // what it holds is not known yet
-		out.Work = cmp.Or(out.Work, &ferryman.Work{What: "replays its log", Done: ferryman.Bytes(in.Replayed)})
+		out.Reason, out.History, out.Position = "the standby is replaying WAL", "", 0 // what it holds is not known yet
+		out.Work = cmp.Or(out.Work, &ferryman.Work{What: "is replaying WAL", Done: ferryman.Bytes(in.Replayed)})
 	case diverged != "":
 		out.Diverged, out.Reason = true, diverged
 	case in.Paused && in.Target != "":
 		out.Healthy, out.Reason = false, "recovery is paused (recovery target: "+in.Target+
 			"); check the data, then run `ferryman resume --authoritative NODE`"
 	case st.Fenced:
-		out.Reason = "fenced: accepts no writes"
+		out.Reason = "the server is fenced and accepts no writes"
 	case out.Following == "":
-		out.Reason = "follows nobody and is not promoted"
+		out.Reason = "the standby has no replication source and has not been promoted"
 	case e.hasWrongSource(st, in):
 		out.Healthy, out.Following = false, in.Receiver.address()
-		out.Reason = "is streaming from " + out.Following + " instead of " + st.From
+		out.Reason = "the standby is streaming from " + out.Following + " instead of " + st.From
 	case in.Paused:
 		out.Healthy, out.Reason = false, "WAL replay is paused; run pg_wal_replay_resume(), unless "+
 			"a limit such as max_connections is lower than on the primary"
 	case in.stalled():
 		out.Reason = "replication from " + out.Following + " is stalled: connected, but no WAL arrives"
 	case !in.streams():
-		out.Reason = "is not connected to " + out.Following
+		out.Reason = "the standby is not connected to " + out.Following
 	}
 	if e.keepsDelay(in) {
 		out.Reason += awaitsDelay
@@ -214,23 +217,24 @@ func (e *Engine) hasWrongSource(st state, in info) bool {
 
 // down tells what the disk holds.
 func (e *Engine) down(ctx context.Context, p *process, data string, out *ferryman.Instance) {
-	out.Reason = "does not run: nothing listens on " + cmp.Or(e.cfg.Extra[Connect], e.cfg.Address)
+	out.Reason = "nothing is listening on " + cmp.Or(e.cfg.Extra[Connect], e.cfg.Address)
 	if p != nil && !p.stops() {
 		// The server may have become ready since the connection was refused.
 		at, _ := changed(filepath.Join(data, "postmaster.pid"))
 		if phase := p.phase(); phase == "" || phase == "starting" || time.Since(at) < time.Second {
 			out.Reason += fmt.Sprintf("; process %d is starting", p.Pid)
 		} else {
-			out.Reason += fmt.Sprintf("; process %d listens elsewhere: name that in database.connect", p.Pid)
+			out.Reason += fmt.Sprintf("; process %d is listening on another address, which must be "+
+				"set in database.connect", p.Pid)
 		}
 	}
-	out.Reason = cmp.Or(p.archives(), refuses(data), out.Reason)
+	out.Reason = cmp.Or(p.archives(), describeFullDisk(data), out.Reason)
 	if !out.Initialised {
 		return
 	}
 	at, err := e.held(ctx)
 	if err != nil {
-		out.Reason += fmt.Sprintf(", and where its log ends cannot be told: %v", err)
+		out.Reason += fmt.Sprintf("; the last LSN cannot be determined: %v", err)
 		return
 	}
 	out.History, out.Position = at.history(), uint64(at.at)

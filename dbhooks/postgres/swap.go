@@ -22,7 +22,8 @@ func (e *Engine) lockData() (unlock func(), err error) {
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("%w: its data are being replaced, after which the agent starts it (%w)",
+		return nil, fmt.Errorf("%w: the data directory is being replaced; the agent will "+
+			"start the server afterwards (%w)",
 			ferryman.ErrConflict, err)
 	}
 	return func() {
@@ -94,7 +95,7 @@ func (e *Engine) clear(ctx context.Context, st *state, data string) error {
 	}
 	here, err := e.vacate(ctx, st, data, suffix)
 	if err == nil && st.Rewound != "" {
-		err = spoil(here.spare(suffix).data())
+		err = markHalfRewound(here.spare(suffix).data())
 	}
 	if err != nil {
 		return err
@@ -104,8 +105,8 @@ func (e *Engine) clear(ctx context.Context, st *state, data string) error {
 	return e.replace(st, next)
 }
 
-// spoil keeps a person, too, from starting data that are half rewound.
-func spoil(data string) error {
+// markHalfRewound keeps a person, too, from starting data that are half rewound.
+func markHalfRewound(data string) error {
 	control := filepath.Join(data, "global", "pg_control")
 	return ignore(os.Rename(control, control+".half-rewound"), fs.ErrNotExist)
 }

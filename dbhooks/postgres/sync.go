@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -32,17 +31,17 @@ func tell(s *ferryman.Sync) (told, error) {
 	var all []string
 	for _, addr := range s.Of {
 		if len(addr) > longestName {
-			return told{}, fmt.Errorf("%w: PostgreSQL knows a replica by at most %d bytes, and %s has %d: give its node a shorter database.address", ferryman.ErrInvalid, longestName, addr, len(addr))
+			return told{}, fmt.Errorf("%w: PostgreSQL limits standby names to %d bytes, but %s has "+
+				"%d; give that node a shorter database.address", ferryman.ErrInvalid, longestName, addr, len(addr))
 		}
 		all = append(all, `"`+strings.ReplaceAll(addr, `"`, `""`)+`"`)
 	}
 	return told{true, fmt.Sprintf("ANY %d (%s)", s.Replicas, strings.Join(all, ", "))}, nil
 }
 
-// confirms is how many replicas have to hold a write before it is acknowledged, and who they may
-// be: "ANY 1 (*)", "FIRST 2 (a, b, c)", "2 (a, b, c)", or names alone, of which the first that is
-// there counts.
-func confirms(names string) (replicas int, of []string) {
+// parseStandbyNames returns the number and the names of the standbys in a value of
+// synchronous_standby_names: "ANY 1 (*)", "FIRST 2 (a, b, c)", "2 (a, b, c)" or a plain list.
+func parseStandbyNames(names string) (replicas int, of []string) {
 	var word strings.Builder
 	quoted, begun := false, false
 	end := func() {
@@ -79,11 +78,11 @@ func confirms(names string) (replicas int, of []string) {
 // it only signals a reload, because commits may be waiting for a standby that is gone.
 func (e *Engine) sync(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	if args.Sync == nil {
-		return ferryman.Result{}, fmt.Errorf("%w: nobody says how many replicas", ferryman.ErrInvalid)
+		return ferryman.Result{}, fmt.Errorf("%w: the number of synchronous standbys is missing", ferryman.ErrInvalid)
 	}
 	p, err := e.postmaster()
 	if err == nil && p == nil {
-		err = errors.New("it does not run")
+		err = errNotRunning
 	}
 	if err != nil {
 		return ferryman.Result{}, err
@@ -111,14 +110,16 @@ func (e *Engine) sync(ctx context.Context, args ferryman.Args) (ferryman.Result,
 	if c == nil {
 		return ferryman.Result{}, e.signalReload(st, p)
 	}
-	if err := e.obey(ctx, st, c); err != nil {
+	if err := e.applyStandbyNames(ctx, st, c); err != nil {
 		return ferryman.Result{}, err
 	}
 	var commit string
 	err = c.ask(ctx, "select to_json(case when "+commitWaits+
 		" then 'on' else current_setting('synchronous_commit') end)", &commit)
 	if err == nil && st.Sync.Names != "" && (commit == "off" || commit == "local") {
-		err = fmt.Errorf("%w: synchronous_commit is %s, so that no write waits for a replica: take it out of the parameters and of PostgreSQL's own configuration, or have database.durability be local", ferryman.ErrInvalid, commit)
+		err = fmt.Errorf("%w: synchronous_commit is %s, so commits do not wait for a "+
+			"standby; remove it from database.parameters and postgresql.conf, or set "+
+			"database.durability to local", ferryman.ErrInvalid, commit)
 	}
 	return ferryman.Result{}, err
 }
@@ -133,8 +134,9 @@ func (st state) tell(s *ferryman.Sync) (state, error) {
 	return st, err
 }
 
-// obey has the server read whom it waits for. Its sessions learn that from the checkpointer.
-func (e *Engine) obey(ctx context.Context, st state, c *client) error {
+// applyStandbyNames reloads synchronous_standby_names and waits for the checkpointer, from which
+// the sessions learn whether to wait.
+func (e *Engine) applyStandbyNames(ctx context.Context, st state, c *client) error {
 	if err := e.reload(ctx, st, c, nil); err != nil {
 		return err
 	}
@@ -146,8 +148,9 @@ func (e *Engine) obey(ctx context.Context, st state, c *client) error {
 		err := c.ask(ctx, `select json_build_object('names', current_setting('synchronous_standby_names'),
 			'idle', exists(select from pg_stat_activity where backend_type = 'checkpointer' and wait_event in ('CheckpointerMain', 'CheckpointWriteDelay')))`, &now)
 		if err == nil && now.Names != st.Sync.Names {
-			err = fmt.Errorf("it has %s %q and not %q: does its unit start it with another configuration?", standbyNames, now.Names, st.Sync.Names)
+			err = fmt.Errorf("%s is %q instead of %q after a reload; check whether the unit "+
+				"starts the server with another configuration", standbyNames, now.Names, st.Sync.Names)
 		}
-		return now.Idle, "its checkpointer is busy, and has not read it yet", err
+		return now.Idle, "the checkpointer is busy and has not reloaded the configuration yet", err
 	})
 }

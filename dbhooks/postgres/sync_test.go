@@ -17,7 +17,7 @@ func TestConfirms(t *testing.T) {
 		"": {0, ""}, " ": {0, ""}, "*": {1, "*"}, "a, b": {1, "a b"}, `"a(b)"`: {1, "a(b)"}, "ANY 1 (*)": {1, "*"}, "any 2(a,b, c)": {2, "a b c"},
 		"FIRST 3 (a, b, c)": {3, "a b c"}, "2 (a, b)": {2, "a b"}, `"a""b", ""`: {1, `a"b `}, `ANY 1 ("n1:5432", "[::1]:5")`: {1, "n1:5432 [::1]:5"},
 	} {
-		if got, of := confirms(names); got != want.replicas || strings.Join(of, " ") != want.of {
+		if got, of := parseStandbyNames(names); got != want.replicas || strings.Join(of, " ") != want.of {
 			t.Errorf("%q: got %d of %q, want %d of %q", names, got, of, want.replicas, want.of)
 		}
 	}
@@ -26,7 +26,7 @@ func TestConfirms(t *testing.T) {
 func FuzzConfirms(f *testing.F) {
 	f.Add("(", `a"b`)
 	f.Fuzz(func(t *testing.T, names, addr string) {
-		confirms(names)
+		parseStandbyNames(names)
 		if len(addr) > longestName {
 			return
 		}
@@ -34,7 +34,7 @@ func FuzzConfirms(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n, of := confirms(to.Names); n != 2 || !slices.Equal(of, []string{addr, "n1:5432"}) {
+		if n, of := parseStandbyNames(to.Names); n != 2 || !slices.Equal(of, []string{addr, "n1:5432"}) {
 			t.Errorf("%s: read as %d of %q", to.Names, n, of)
 		}
 	})

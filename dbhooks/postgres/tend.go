@@ -70,7 +70,7 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 	defer e.publishWarnings()
 	loginErr := e.tendLogin(ctx, st)
 	in, err := e.tendServer(ctx, st, p)
-	if absent(err) || notYet(err) {
+	if isNotListening(err) || isStartingOrStopping(err) {
 		return loginErr
 	}
 	if in.system != "" {
@@ -91,7 +91,7 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 	defer cancel()
 	c, in, err := e.watch(ctx, p)
 	if err != nil {
-		if says(err, notAuthorized, invalidPassword) {
+		if hasCode(err, notAuthorized, invalidPassword) {
 			err = errors.Join(err, e.tendAccess(ctx, nil, info{}, p))
 		}
 		return info{}, err
@@ -162,7 +162,7 @@ func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data strin
 	if err != nil {
 		return err
 	}
-	e.upkeep.ofSlots = leftBehind(all, in.major())
+	e.upkeep.ofSlots = unsyncedLogicalSlots(all, in.major())
 	e.upkeep.idle = idleSince(all, e.upkeep.idle, time.Now())
 	var kept []slotInfo
 	var spent []string
@@ -173,10 +173,10 @@ func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data strin
 			kept = append(kept, s)
 		}
 	}
-	waitsFor, _ := confirms(in.Sync)
+	waitsFor, _ := parseStandbyNames(in.Sync)
 	// First, as the setting must name no slot that is gone.
 	err = e.setSlotSettings(ctx, c, standbysFirst(kept, waitsFor > 0),
-		cloneRetention(kept, in.at, disk(data)), sparesOthers(all))
+		cloneRetention(kept, in.at, disk(data)), liftLimitForUserSlots(all))
 	return errors.Join(err, c.dropSlots(ctx, spent))
 }
 
@@ -204,10 +204,10 @@ func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process
 	if err = errors.Join(err, failed); err != nil {
 		return err
 	}
-	if in.Paused && fallsShort(own, theirs) { // it never goes on; its next start has what it needs
+	if in.Paused && hasLowerLimit(own, theirs) { // it never goes on; its next start has what it needs
 		return p.Signal(syscall.SIGINT)
 	}
-	e.upkeep.ofSlots = append(notSynced(here, there), unlikeSettings(own, theirs)...)
+	e.upkeep.ofSlots = append(notSynced(here, there), differingSettings(own, theirs)...)
 	unarchived, err := e.trackArchive(ctx, primary, in.place(), disk(p.data))
 	err = errors.Join(err, e.finishClone(ctx, primary, there, in.at))
 	wanted := map[string]lsn{slot(from): min(in.Replayed, unarchived)} // the primary comes back as a standby
@@ -216,7 +216,7 @@ func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process
 			wanted[s.Name] = min(s.Restart, in.Replayed)
 		}
 	}
-	return errors.Join(err, c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSettings(ctx, c, syncsSlots(there), sparesOthers(here)))
+	return errors.Join(err, c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSettings(ctx, c, syncsSlots(there), liftLimitForUserSlots(here)))
 }
 
 var _ dbhooks.Tender = (*Engine)(nil)

@@ -52,7 +52,7 @@ func nameTimelines(data string, timeline uint32) names {
 	if len(before) == 0 {
 		return all
 	}
-	l, err := openLog(filepath.Join(data, "pg_wal"))
+	l, err := openWAL(filepath.Join(data, "pg_wal"))
 	if err != nil {
 		return all
 	}

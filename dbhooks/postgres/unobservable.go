@@ -43,7 +43,7 @@ func (e *Engine) isAlive(ctx context.Context, p *process, cause error) bool {
 
 // describeFailure returns a single line that says why a session failed.
 func describeFailure(err error) string {
-	if timedOut(err) || says(err, lockTimeout) {
+	if timedOut(err) || hasCode(err, lockTimeout) {
 		return "the agent's session is blocked or too slow; " +
 			"check the host's load, and pg_locks for a lock on a system catalog"
 	}
@@ -125,7 +125,7 @@ func (t *walTail) advance(p *process, c control) (timeline uint32, at lsn, compl
 	if t.postmaster != p.Pid || t.at < c.checkpoint || t.timeline < c.timeline {
 		t.postmaster, t.timeline, t.from, t.at = p.Pid, c.timeline, c.checkpoint, c.checkpoint
 	}
-	l, err := openLog(filepath.Join(p.data, walDir))
+	l, err := openWAL(filepath.Join(p.data, walDir))
 	if err != nil {
 		return t.timeline, t.at, false
 	}

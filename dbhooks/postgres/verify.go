@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -29,7 +28,7 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 			in, err = e.infoFromDisk(ctx, nil)
 		}
 	default:
-		err = errors.New("it does not run")
+		err = errNotRunning
 	}
 	needsSession := p != nil && (args.Version != "" || len(args.Parameters) > 0)
 	if err == nil && c == nil && needsSession {
@@ -61,8 +60,8 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		if in.Replica && !in.held() && !fetching { // a promotion ends whatever holds up the replay
 			own.at = in.Replayed
 		}
-		why = fmt.Sprintf("has %s of history %s and not %s of %s",
-			own.at, own.history(), want, args.History)
+		why = fmt.Sprintf("the server has reached %s but not %s",
+			own.place, args.Place())
 		return args.History == "" || own.contains(args.History, want), why, err
 	})
 	if err != nil {
@@ -73,7 +72,7 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		return result, nil
 	}
 	if version := in.version(); args.Version != "" && version != args.Version {
-		return result, fmt.Errorf("runs version %s and not %s", version, args.Version)
+		return result, fmt.Errorf("the server is running version %s instead of %s", version, args.Version)
 	}
 	return result, e.runsWith(ctx, c, args.Parameters)
 }
@@ -83,12 +82,12 @@ func (e *Engine) verifyAtGate(ctx context.Context, data string, args ferryman.Ar
 	var status ferryman.Instance
 	e.gateStatus(ctx, nil, data, &status)
 	if args.Version != "" && status.Version != args.Version {
-		return fmt.Errorf("runs version %s and not %s", status.Version, args.Version)
+		return fmt.Errorf("the server is running version %s instead of %s", status.Version, args.Version)
 	}
 	stored, err := e.parameters()
 	for name, want := range args.Parameters {
 		if err == nil && stored[name] != want {
-			err = fmt.Errorf("will start with %s = %q, not %q", name, stored[name], want)
+			err = fmt.Errorf("the server will start with %s = %q instead of %q", name, stored[name], want)
 		}
 	}
 	return err

@@ -41,7 +41,7 @@ const (
 	endsRecovery, lastCheckpoint, checkpoints = 0x90, 0x00, 0x10
 )
 
-var errEnd = errors.New("the log ends there")
+var errEnd = errors.New("end of WAL")
 
 func segmentName(timeline uint32, at lsn, size uint64) string {
 	per := uint64(1<<32) / size
@@ -49,8 +49,8 @@ func segmentName(timeline uint32, at lsn, size uint64) string {
 	return fmt.Sprintf("%08X%08X%08X", timeline, n/per, n%per)
 }
 
-// openLog takes the sizes from any file that is there.
-func openLog(dir string) (*log, error) {
+// openWAL takes the sizes from any file that is there.
+func openWAL(dir string) (*log, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "[0-9A-F]*"))
 	if err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func openLog(dir string) (*log, error) {
 			return l, nil
 		}
 	}
-	return nil, fmt.Errorf("no file of the log can be read in %s", dir)
+	return nil, fmt.Errorf("no readable WAL segment in %s", dir)
 }
 
 func (l *log) Close() error {
@@ -176,7 +176,7 @@ func (l *log) end(timeline uint32, from lsn) (uint32, lsn, error) {
 			return 0, 0, err
 		}
 		if at == from {
-			return 0, 0, fmt.Errorf("the log in %s has no record at %s of timeline %d", l.dir, from, timeline)
+			return 0, 0, fmt.Errorf("the WAL in %s has no record at LSN %s on timeline %d", l.dir, from, timeline)
 		}
 		newer, begins, err := l.newer(timeline, from, at)
 		if err != nil || newer == 0 {
@@ -238,7 +238,7 @@ func endsWith(data, segment string) bool {
 	if _, err := fmt.Sscanf(segment, "%8X%8X%8X", &timeline, &high, &low); err != nil {
 		return false
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return false
 	}

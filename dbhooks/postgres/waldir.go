@@ -106,7 +106,7 @@ func (s *source) copyHistories(ctx context.Context, data string, own uint32) err
 			row, err := s.row(ctx, fmt.Sprintf("TIMELINE_HISTORY %d", n))
 			if err == nil {
 				text = row[1]
-			} else if !says(err, "58P01") { // a base backup lacks the files of older timelines
+			} else if !hasCode(err, "58P01") { // a base backup lacks the files of older timelines
 				return err
 			}
 		}

@@ -41,10 +41,11 @@ const readOnlyByDefault = `(coalesce(
 		where lower(name) = 'default_transaction_read_only' and applied order by seqno desc limit 1),
 	'off') ~* '^(on|t|y|1)')`
 
-// readOnlyWarning must begin with the setting's name, by which `ferryman status` selects it for
-// its first line.
-const readOnlyWarning = "default_transaction_read_only is on in the server's configuration, " +
-	"so clients must override it to write; reset it and reload unless that is intended"
+const (
+	readOnlyCause   = "default_transaction_read_only is on"
+	readOnlyWarning = readOnlyCause + " in the server's configuration, " +
+		"so clients must override it to write; reset it and reload unless that is intended"
+)
 
 // warnings returns the conditions that an operator should fix. The session may be nil.
 func (e *Engine) warnings(c *client) []string {
@@ -137,8 +138,8 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			scopes = append(scopes, "SYSTEM (or postgresql.conf)")
 		}
 	}
-	return append(all, finding("synchronous_commit defeats database.durability for %s, "+
-		"so a failover can lose those commits; run ALTER … RESET synchronous_commit", scopes)...), nil
+	return append(all, finding("synchronous_commit overrides database.durability for %s, so a "+
+		"failover can lose those commits; run ALTER … RESET synchronous_commit", scopes)...), nil
 }
 
 // overridden returns the names of the wanted settings to which config gives another value.

@@ -50,7 +50,7 @@ const table = "public.ferryman_demo"
 // Put writes until an instance acknowledges it, and returns which. The same key and value may be
 // written more than once on the way. When ctx ends first the write may have taken place or not.
 func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err error) {
-	last := errors.New("no instance is known")
+	last := errors.New("no server address is known")
 	ticker := time.NewTicker(between)
 	defer ticker.Stop()
 	for {
@@ -70,7 +70,7 @@ func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err e
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return "", fmt.Errorf("write %s: %w; last: %w", key, ctx.Err(), last)
+			return "", fmt.Errorf("write %s: %w; last error: %w", key, ctx.Err(), last)
 		}
 	}
 }

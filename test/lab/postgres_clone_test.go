@@ -29,7 +29,7 @@ systemctl start ferryman`)
 	s.comesTrue(t, host, "select status = 'streaming' from pg_stat_wal_receiver")
 	s.run(t, host, `set -ex
 cat `+pgData+`/../ferryman-clone.log
-grep 'copy from database.clone_command' `+pgData+`/../ferryman-clone.log
+grep 'base backup from database.clone_command' `+pgData+`/../ferryman-clone.log
 test "$(stat -c %G `+pgData+`/PG_VERSION)" = postgres
 grep 'database system is ready' /var/log/postgresql/postgresql-15-main.log`)
 	s.executes(t, host, `copy (select where false) to program 'test -d "$HOME" -a "$STANZA" = main'`)

@@ -112,7 +112,7 @@ func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 
 	host := slices.Max(harness.Others(s.whole(t)))
 	s.run(t, host, stop+"rm -r /srv/pg/* /srv/ts/PG_*\n"+asOwner+"initdb -N /srv/pg; systemctl start ferryman")
-	comesToSay(host, "ferryman status", "holds another database")
+	comesToSay(host, "ferryman status", "neither started nor replaced")
 	s.run(t, host, "test ! -e /srv/pg/postmaster.opts; mkdir /srv/away; mv /srv/pg/* /srv/away")
 	holdsAll(host)
 	s.whole(t)

@@ -148,7 +148,7 @@ func (s postgresSite) recoversSlowly(t *testing.T, e *harness.Recorder) {
 	for _, resume := range resumes {
 		resume()
 	}
-	s.prints(t, host, "status", "replays its")
+	s.prints(t, host, "status", "is replaying")
 	start, began := s.property(t, host, instance, "InvocationID"), time.Now()
 	startup := s.run(t, host, // the status reports recovery just before this process exists
 		`timeout 60 sh -c "until pgrep -f '^postgres: .*startup'; do sleep 0.1; done"`)

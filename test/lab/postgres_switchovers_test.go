@@ -159,7 +159,7 @@ func (s postgresSite) slowArchiver(t *testing.T, e *harness.Recorder) {
 	drain := s.archiveHangs(t, host)
 	t.Logf("no write was acknowledged for %s", s.handsOver(t, e, harness.Others(before)[0]))
 	e.OutlastsLease(t) // its guard has to leave it alone
-	s.prints(t, host, "status", "still archives")
+	s.prints(t, host, "status", "still archiving")
 	drain()
 	s.returned(t, host, s.now(t))
 }

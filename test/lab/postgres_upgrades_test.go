@@ -345,7 +345,7 @@ func (m minors) refuses(t *testing.T, version, release string) {
 	runs := harness.StatusOf(t, m.whole(t), labHosts[0]).Services[0].Instance.Version
 	was := m.servers().touched(t)
 	m.publish(t, version, release)
-	m.prints(t, labHosts[0], "status", "17 cannot open the data of 15: make a new cluster of 17")
+	m.prints(t, labHosts[0], "status", "17 cannot open a data directory of version 15")
 	m.publish(t, runs, "")
 	m.whole(t)
 	if now := m.servers().touched(t); !maps.Equal(was, now) {

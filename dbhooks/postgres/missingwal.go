@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// stranded gives up data that were rewound or restored, and cannot get the WAL without which they
-// let in nobody: it was that of another instance than they are to follow now, or it is gone.
-func (e *Engine) stranded(ctx context.Context, from string) error {
+// abandonIfWALMissing gives up rewound or restored data that cannot get the WAL needed for
+// consistency: only a previous source had it, or it has been removed.
+func (e *Engine) abandonIfWALMissing(ctx context.Context, from string) error {
 	st, err := e.load()
 	if err != nil || st.Rewound == "" {
 		return err
@@ -25,14 +25,14 @@ func (e *Engine) stranded(ctx context.Context, from string) error {
 		if segment == "" {
 			return nil
 		}
-		lacks = segment + ", which comes neither from the archive nor from " + from
+		lacks = "WAL segment " + segment + ", which is neither in the WAL archive nor on " + from
 	}
 	next := st
 	next.Torn, next.Rewound = true, ""
 	if err := e.replace(&st, next); err != nil {
 		return err
 	}
-	return errors.Join(fmt.Errorf("it lacks %s: start it, and clone it", lacks), e.shut(ctx, data))
+	return errors.Join(fmt.Errorf("recovery needs %s; the server was stopped and requires a new base backup", lacks), e.shut(ctx, data))
 }
 
 // lostSegment is the file of the WAL that a server has long been waiting for, if the source has
@@ -74,7 +74,7 @@ func (e *Engine) awaitedSegment(ctx context.Context, data string) string {
 	if err != nil {
 		return ""
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return ""
 	}
@@ -82,8 +82,8 @@ func (e *Engine) awaitedSegment(ctx context.Context, data string) string {
 	return segmentName(end.timeline, end.at, l.segment)
 }
 
-// hopelessAfter is how many servers may end with data that were rewound or restored.
-const hopelessAfter = 3
+// maxFailedStarts is how many servers may end with data that were rewound or restored.
+const maxFailedStarts = 3
 
 // tries are the servers that began with such data. A server writes postmaster.opts once its
 // configuration and its port were found good.
@@ -101,7 +101,7 @@ func (e *Engine) countStart(ctx context.Context, st *state, data string) error {
 	}
 	next := *st
 	next.Tries = tries{st.Tries.N + 1, at.UnixNano()}
-	if next.Tries.N >= hopelessAfter {
+	if next.Tries.N >= maxFailedStarts {
 		if c, err := e.reach(ctx, st.Rewound); err == nil {
 			defer c.Close()
 			_ = c.ask(ctx, "select to_json(not pg_is_in_recovery())", &next.Torn) // else they stay

@@ -135,14 +135,14 @@ func (e *Engine) watchWith(ctx context.Context, c *client, p *process) (*client,
 	if err == nil && p != nil {
 		m.last, m.lastPID = in, p.Pid
 	}
-	if says(err, lockTimeout) && c.database == mainDatabase {
+	if hasCode(err, lockTimeout) && c.database == mainDatabase {
 		m.locked = time.Now()
 	}
 	m.mu.Unlock()
 	if err == nil {
 		return c, in, nil
 	}
-	if !says(err, lockTimeout) {
+	if !hasCode(err, lockTimeout) {
 		c.Close()
 	}
 	e.keep(c)

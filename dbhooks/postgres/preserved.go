@@ -35,11 +35,11 @@ func (e *Engine) use(vs volumes) error {
 	all := e.usedVolumes()
 	for _, v := range vs {
 		if err := os.MkdirAll(v.dir, 0o700); err != nil || !mayWrite(v.dir) {
-			how := "run `sudo ferryman setup`, and restart the agent"
+			how := "run `sudo ferryman setup` and restart the agent"
 			if v.oid() != "" {
-				how = "name it in database.tablespace_dirs, " + how
+				how = "add it to database.tablespace_dirs, " + how
 			}
-			return errors.Join(fmt.Errorf("the agent may not write %s: %s", v.dir, how), err)
+			return errors.Join(fmt.Errorf("the agent has no permission to write to %s; %s", v.dir, how), err)
 		}
 		if v.link != "" && !slices.Contains(all, v.dir) {
 			all = append(all, v.dir)

@@ -24,7 +24,7 @@ type needs struct {
 	} `json:"tablespaces"`
 }
 
-const asksNeeds = `select json_build_object(
+const requirementsQuery = `select json_build_object(
 	'major', (current_setting('server_version_num')::int / 10000)::text,
 	'locales', (select json_agg(l) from (
 		select datcollate::text collate "C" l from pg_database
@@ -45,8 +45,9 @@ func (n needs) size() (all ferryman.Bytes) {
 // placeCopy finds the volumes of a copy, or says what this host lacks before hours are spent.
 func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bool) (volumes, error) {
 	if major := e.major(); major != "" && major != n.Major {
-		return nil, fmt.Errorf("the primary runs PostgreSQL %s, and this host %s: install %[1]s, "+
-			"name it in database.program, and move what is in %[3]s away", n.Major, major, data)
+		return nil, fmt.Errorf("the primary runs PostgreSQL %s, but this host uses %s; "+
+			"install version %[1]s, set database.program to it, and move the contents of %[3]s "+
+			"elsewhere", n.Major, major, data)
 	}
 	if err := e.hasLocales(ctx, n.Locales...); err != nil {
 		return nil, err
@@ -56,7 +57,7 @@ func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bo
 		return nil, err
 	}
 	here := old.withoutTablespaces()
-	sizes := map[string]ferryman.Bytes{here[len(here)-1].dir: walOfACopy}
+	sizes := map[string]ferryman.Bytes{here[len(here)-1].dir: minCloneWAL}
 	for _, t := range n.Tablespaces {
 		v := volume{filepath.Join(tablespaceLinks, t.OID), data}
 		if filepath.IsAbs(t.Location) {
@@ -70,11 +71,11 @@ func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bo
 	if err := e.use(slices.Concat(old, here)); err != nil {
 		return nil, err
 	}
-	return here, hasRoom(sizes)
+	return here, checkFreeSpace(sizes)
 }
 
-// walOfACopy is the least that comes with one, and that its start needs.
-const walOfACopy = 48 << 20
+// minCloneWAL is the least that comes with one, and that its start needs.
+const minCloneWAL = 48 << 20
 
 var instanceDir = regexp.MustCompile(`/` + slots + `\w+_[0-9a-f]{6}$`)
 
@@ -95,8 +96,8 @@ func (e *Engine) tablespaceDir(location, major string, old volumes) string {
 	return dir
 }
 
-// hasRoom adds up what directories of one file system are to take.
-func hasRoom(sizes map[string]ferryman.Bytes) error {
+// checkFreeSpace adds up what directories of one file system are to take.
+func checkFreeSpace(sizes map[string]ferryman.Bytes) error {
 	const zfs, btrfs = 0x2fc12fc1, 0x9123683e // they compress, so that more fits than is free
 	sums := map[uint64]ferryman.Bytes{}
 	for dir, size := range sizes {
@@ -109,9 +110,10 @@ func hasRoom(sizes map[string]ferryman.Bytes) error {
 		sums[uint64(file.Dev)] += size
 		free := ferryman.Bytes(disk.Bavail) * ferryman.Bytes(disk.Bsize)
 		if need := sums[uint64(file.Dev)]; need > free {
-			return fmt.Errorf("a copy needs %d MiB on the disk of %s, which has %d MiB free: "+
-				"make room, as by `ferryman set-aside`; old data are never deleted for it",
-				need>>20, dir, free>>20)
+			return fmt.Errorf("a base backup needs %s on the file system of %s, but only %s "+
+				"is free; free disk space (`ferryman set-aside` lists preserved data directories, which "+
+				"are never deleted automatically)",
+				need.Human(), dir, free.Human())
 		}
 	}
 	return nil
@@ -123,8 +125,9 @@ func (e *Engine) hasLocales(ctx context.Context, names ...string) error {
 		_, err := e.run(ctx, "postgres", "-C", "lc_time", "-D", e.cfg.Dir,
 			"-c", "config_file="+os.DevNull, "-c", "lc_time="+name)
 		if err != nil && strings.Contains(err.Error(), `"lc_time"`) {
-			return fmt.Errorf("this host lacks the locale %s, which the database needs: add it "+
-				"(Debian: dpkg-reconfigure locales; RHEL: dnf install glibc-all-langpacks)", name)
+			return fmt.Errorf("locale %s, which the database needs, is not installed on this "+
+				"host; install it (Debian: dpkg-reconfigure locales; RHEL: dnf install "+
+				"glibc-all-langpacks)", name)
 		}
 	}
 	return ctx.Err()

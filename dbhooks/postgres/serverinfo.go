@@ -65,7 +65,7 @@ func (r *receiver) address() string { return net.JoinHostPort(r.Host, strconv.It
 
 // A receiver says "streaming" before it has asked for anything, also one that is about to be
 // refused. Until its first message the two times of that are those of its start.
-const looks = `select json_build_object(
+const infoQuery = `select json_build_object(
 	'replica', pg_is_in_recovery(),
 	'version', current_setting('server_version'),
 	'release', coalesce(current_setting('ferryman.release', true), ''),
@@ -102,7 +102,7 @@ func (c *client) prepareLook(ctx context.Context) error {
 	if c.prepared {
 		return nil
 	}
-	err := c.ask(ctx, "set lock_timeout = '150ms'; prepare look as "+looks, nil)
+	err := c.ask(ctx, "set lock_timeout = '150ms'; prepare look as "+infoQuery, nil)
 	c.prepared = err == nil
 	return err
 }
@@ -110,7 +110,7 @@ func (c *client) prepareLook(ctx context.Context) error {
 // look asks a server what it is and how far it has come.
 func (c *client) look(ctx context.Context) (info, error) {
 	var in info
-	query := looks
+	query := infoQuery
 	if c.prepared {
 		query = "execute look"
 	}

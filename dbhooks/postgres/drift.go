@@ -100,11 +100,14 @@ func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string,
 		}
 	}
 	if !in.Replica {
-		return finding("unlogged tables are empty on the next primary, in database %s: ALTER TABLE … SET LOGGED keeps their rows", unlogged), err
+		return finding("unlogged tables in database %s will be empty after a "+
+			"switchover or failover; use ALTER TABLE … SET LOGGED to replicate them", unlogged), err
 	}
 	return slices.Concat(
-		finding("this host sorts text otherwise than the one on which it was indexed, so that queries may miss rows, in database %s: use the same release of the system on all hosts, or REINDEX there", sorted),
-		finding("libraries of extensions are not installed here, and their functions fail: %s", missing)), err
+		finding("this host's collation version differs from the one used to "+
+			"build the indexes in database %s, so queries may miss rows; use the same OS release on "+
+			"all hosts, or run REINDEX", sorted),
+		finding("extension libraries are missing on this host, so their functions will fail: %s", missing)), err
 }
 
 func (e *Engine) askIn(ctx context.Context, database, sql string, v any) error {
@@ -126,12 +129,13 @@ func lacksLibrary(dir, name string) bool {
 // the primary. Debian keeps them outside of the data, so that no copy brings them along.
 var shared = append([]string{"archive_mode", "shared_preload_libraries", "ssl", "wal_level"}, limits...)
 
-func unlikeSettings(here, there map[string]string) []string {
+func differingSettings(here, there map[string]string) []string {
 	var unlike []string
 	for _, name := range shared {
 		if strings.ReplaceAll(here[name], " ", "") != strings.ReplaceAll(there[name], " ", "") {
-			unlike = append(unlike, fmt.Sprintf("%s is %q and not %q", name, here[name], there[name]))
+			unlike = append(unlike, fmt.Sprintf("%s is %q here but %q on the primary", name, here[name], there[name]))
 		}
 	}
-	return finding("settings are not those of the primary (%s): name them in database.parameters, for all nodes", unlike)
+	return finding("settings differ from the primary's (%s); set them for all "+
+		"nodes in database.parameters", unlike)
 }

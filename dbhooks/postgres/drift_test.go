@@ -24,7 +24,7 @@ func TestWhatASwitchoverCosts(t *testing.T) {
 	primary.ask(`update pg_proc set probin = '$libdir/nowhere' where proname = 'gone'; update pg_database set datcollversion = '1.0' where datname = 'app'`)
 	primary.ask("create unlogged table cache (k text)")
 	primary.ask(waits)
-	says := func(n *instance, want ...string) {
+	hasCode := func(n *instance, want ...string) {
 		t.Helper()
 		in := n.tended("it says what it costs", func(in ferryman.Instance) bool { return len(in.Differs) == len(want) })
 		for i, w := range want {
@@ -33,6 +33,6 @@ func TestWhatASwitchoverCosts(t *testing.T) {
 			}
 		}
 	}
-	says(primary, "(cdc)", "unlogged tables")
-	says(replica, `wal_level is "replica" and not "logical"`, "in database app", "nowhere")
+	hasCode(primary, "(cdc)", "unlogged tables")
+	hasCode(replica, `wal_level is "replica" and not "logical"`, "in database app", "nowhere")
 }

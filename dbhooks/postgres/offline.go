@@ -51,7 +51,7 @@ func (e *Engine) held(ctx context.Context) (past, error) {
 	if st.Torn {
 		return past{}, errNoData
 	}
-	l, err := openLog(filepath.Join(data, walDir))
+	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
 		return past{}, err
 	}

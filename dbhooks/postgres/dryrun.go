@@ -66,8 +66,8 @@ func (t *trial) show(ctx context.Context, name string, over ...setting) (string,
 	return run(ctx, t.program, nil, args...)
 }
 
-// furnish adds what a server wants to see before it goes further than its configuration.
-func (t *trial) furnish() (err error) {
+// addRequiredFiles adds what a server wants to see before it goes further than its configuration.
+func (t *trial) addRequiredFiles() (err error) {
 	for _, name := range []string{"global", "pg_notify", "pg_dynshmem", "pg_stat_tmp"} {
 		err = errors.Join(err, os.Mkdir(filepath.Join(t.dir, name), 0o700))
 	}
@@ -82,7 +82,7 @@ func (t *trial) furnish() (err error) {
 // its setting takes. To tell its shared_memory_size, from release 15 on, a server holds settings
 // against each other and loads libraries and certificates, as at a start.
 func (t *trial) impossible(ctx context.Context, parameters map[string]string) string {
-	if t.furnish() != nil {
+	if t.addRequiredFiles() != nil {
 		return ""
 	}
 	said, err := t.show(ctx, "shared_memory_size", t.certificates(ctx, parameters)...)
@@ -94,7 +94,7 @@ func (t *trial) impossible(ctx context.Context, parameters map[string]string) st
 		if text := err.Error(); strings.Contains(text, `"shared_memory_size"`) || strings.Contains(text, "Permission denied") {
 			return ""
 		}
-		return complaint(err.Error())
+		return serverComplaint(err.Error())
 	}
 	var host syscall.Sysinfo_t
 	megabytes, _ := strconv.Atoi(said)
@@ -102,7 +102,8 @@ func (t *trial) impossible(ctx context.Context, parameters map[string]string) st
 		return ""
 	}
 	if has := ferryman.Bytes(host.Totalram) * ferryman.Bytes(host.Unit) >> 20; ferryman.Bytes(megabytes) > has {
-		return fmt.Sprintf("the server would take %d MB of shared memory, and this host has %d MB: lower shared_buffers or max_connections", megabytes, has)
+		return fmt.Sprintf("the server would need %d MiB of shared memory, but this host "+
+			"has %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
 	}
 	return ""
 }
@@ -131,8 +132,8 @@ func (e *Engine) effective(ctx context.Context, home string, parameters map[stri
 	return t.show(ctx, name)
 }
 
-// complaint is what a server said about its configuration, without where it was tried.
-func complaint(said string) string {
+// serverComplaint is what a server said about its configuration, without where it was tried.
+func serverComplaint(said string) string {
 	var all []string
 	for line := range strings.Lines(said) {
 		for _, mark := range []string{"LOG:  ", "FATAL:  ", "HINT:  ", ": postgres: "} {

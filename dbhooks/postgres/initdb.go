@@ -25,16 +25,17 @@ const (
 
 // access lets in whoever knows a password, from everywhere. It is where a new database begins.
 const access = `
-# Of a database that Ferryman made: clients and replicas of other hosts.
+# Added by Ferryman: clients and standbys on other hosts.
 host    all             all             all                     scram-sha-256
 host    replication     all             all                     scram-sha-256
 `
 
-// makeBlank makes a database with nothing in it: PostgreSQL has no process without data. It is none
-// until initialise says so, and a copy takes its place.
-func (e *Engine) makeBlank(ctx context.Context, st *state, data string) error {
+// createPlaceholder creates an empty database, because PostgreSQL cannot run without one. It counts
+// as no data until initialise, and a clone replaces it.
+func (e *Engine) createPlaceholder(ctx context.Context, st *state, data string) error {
 	if e.cfg.Password == "" {
-		return fmt.Errorf("%w: a new database needs a password, by which the agent and the replicas log in: set database.password_file, on every node", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: a new database needs a password for the agents and "+
+			"standbys; set database.password_file on every node", ferryman.ErrInvalid)
 	}
 	here, err := volumesOf(data)
 	if err == nil {
@@ -97,8 +98,8 @@ func (vs volumes) vacant() error {
 	for _, v := range vs {
 		for _, name := range entries(v.dir) {
 			if vs.holds(v, name, "") {
-				return fmt.Errorf("%w: %s holds no database, and is not empty (%s): nothing was "+
-					"touched; move it away", ferryman.ErrConflict, v.dir, name)
+				return fmt.Errorf("%w: %s contains no database but is not empty (it has %s); "+
+					"move its contents elsewhere", ferryman.ErrConflict, v.dir, name)
 			}
 		}
 	}
@@ -144,7 +145,7 @@ func (e *Engine) initialise(ctx context.Context, st state, c *client, in info) (
 	switch {
 	case st.Initialised && st.Epoch == 0:
 	case st.Blank != in.system:
-		return ferryman.Result{}, fmt.Errorf("%w: there is a database here; nothing was touched", ferryman.ErrConflict)
+		return ferryman.Result{}, fmt.Errorf("%w: the data directory already contains a database, which was left unchanged", ferryman.ErrConflict)
 	default:
 		data, err := e.data(ctx)
 		if err != nil {
