@@ -81,7 +81,7 @@ func TestKeysAreRenewed(t *testing.T) {
 			t.Fatal(err)
 		}
 		l.until("it waits for the one that is away", time.Minute, func(r ferryman.Report) bool {
-			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, "waits for "+away.name) })
+			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, "waiting for "+away.name) })
 		})
 		away.start()
 		after, _ := l.until("renewed", 5*time.Minute, func(r ferryman.Report) bool { return settled(3)(r) && r.State.Renewal == nil })

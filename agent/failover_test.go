@@ -496,7 +496,7 @@ func TestAFailoverWaitsForWhoMayHoldMore(t *testing.T) {
 		}
 		r, _ := l.until("it waits", time.Minute, func(r ferryman.Report) bool {
 			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
-				return w.Code == "failover-candidate" && strings.Contains(w.Reason, holder.name+" has not said")
+				return w.Code == "failover-candidate" && strings.Contains(w.Reason, holder.name+" has not reported")
 			})
 		})
 		time.Sleep(10 * time.Minute)

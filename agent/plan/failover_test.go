@@ -177,11 +177,11 @@ func TestLost(t *testing.T) {
 	t.Run("and it is said why", func(t *testing.T) {
 		t.Parallel()
 		for want, x := range map[string]*sit{
-			"its lease of 5s was not renewed for 5s: it broke":   watched(3).quiet(5*time.Second).view("n1", func(v *ferryman.NodeView) { v.Reachable, v.Error = false, "it broke" }),
-			"could not be started again":                         crashed().failed(ferryman.OpStart, "n1", nil),
-			"its database ended again and again (exit-code)":     repaired(repaired(crashed(), 50*time.Second), 10*time.Second),
-			"it came up without its data":                        watched(3).instance("n1", func(in *instance) { in.Writable, in.Initialised = false, false }),
-			"it has not accepted writes for 10s: it is too slow": watched(3).instance("n1", func(in *instance) { unwritable(in); in.Reason = "it is too slow" }).down("n1", 10*time.Second),
+			"5s lease was not renewed for 5s: it broke":       watched(3).quiet(5*time.Second).view("n1", func(v *ferryman.NodeView) { v.Reachable, v.Error = false, "it broke" }),
+			"could not be restarted":                          crashed().failed(ferryman.OpStart, "n1", nil),
+			"keeps crashing (exit-code)":                      repaired(repaired(crashed(), 50*time.Second), 10*time.Second),
+			"restarted without its data":                      watched(3).instance("n1", func(in *instance) { in.Writable, in.Initialised = false, false }),
+			"has not accepted writes for 10s: it is too slow": watched(3).instance("n1", func(in *instance) { unwritable(in); in.Reason = "it is too slow" }).down("n1", 10*time.Second),
 		} {
 			d := plan.Next(x.s, x.v, t0)
 			if len(d.Moves) == 0 || !strings.Contains(d.Moves[0].Reason, want) {
@@ -368,7 +368,7 @@ func TestCandidate(t *testing.T) {
 	t.Run("it is said what speaks against the one that holds most", func(t *testing.T) {
 		t.Parallel()
 		x := safe(3).says("n2", "h", 70, "it is broken").says("n3", "x", 7)
-		if text := waits(plan.Next(x.s, x.v, t0)); !strings.Contains(text, "by itself: n2: it is broken") {
+		if text := waits(plan.Next(x.s, x.v, t0)); !strings.Contains(text, "the primary n1: n2: it is broken") {
 			t.Errorf("waits %s", text)
 		}
 	})
@@ -376,7 +376,7 @@ func TestCandidate(t *testing.T) {
 		t.Parallel()
 		x := sync(safe(3).silent("n3", 3*time.Second), 1).says("n2", "h", 70)
 		text := waits(plan.Next(x.s, x.v, t0))
-		for _, want := range []string{"n2 holds 70 of history h", "n3 has not said", "does not answer since", "ferryman failover NODE"} {
+		for _, want := range []string{"n2 is at position 70 of history h", "n3 has not reported", "unreachable since", "ferryman failover NODE"} {
 			if !strings.Contains(text, want) {
 				t.Errorf("waits %s\nwant %q", text, want)
 			}

@@ -4,189 +4,156 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
 
-// leases keeps the committed lease what the document wants: none in manual
-// mode; with automatic failover first offered, then enforced once the primary
-// holds it under an armed guard; longer while its agent is away on purpose.
-func leases(x *situation, p *proposal) {
-	old := x.s.Primary.Lease
-	n, ok := x.node(x.s.Primary.Node)
+// candidateGrace is how long a primary whose agent is stopping waits for a replica that is almost
+// ready to take over. It is shorter than the time that the agent waits before it exits.
+const candidateGrace = 5 * time.Second
+
+// manageLease keeps the committed lease in line with the desired state. Manual failover has no
+// lease. For automatic failover a lease is first offered, and is enforced once the primary holds it
+// with its guard armed.
+func manageLease(c *facts.Cluster, p *proposal) {
+	lease, voters := c.State.Primary.Lease, countVoters(c)
+	n, ok := c.Node(c.State.Primary.Node)
 	switch {
-	case x.s.Accepted == nil || !ok:
-		return
-	case !x.automatic() && old != nil:
-		p.move(ferryman.Transition{Kind: ferryman.MoveLease})
-		return
-	case !x.automatic():
-		return
-	case old == nil && x.voters() < 3:
-		p.wait("two-voters", "", "failover is automatic and not in force: with %d of Raft's votes the loss of one node stops the group, so that nothing could be decided; add a node, or a witness that only votes", x.voters())
-		return
-	case old == nil:
-		ttl := x.ttl()
-		p.move(ferryman.Transition{Kind: ferryman.MoveLease, Node: n.ID(), Lease: &ferryman.Lease{Length: ttl, Longest: max(ttl, x.s.Primary.Granted)}})
-		return
+	case c.State.Accepted == nil || !ok:
+	case !c.AutomaticFailover():
+		if lease != nil {
+			p.move(ferryman.Transition{Kind: ferryman.MoveLease})
+		}
+	case lease == nil && voters < 3:
+		p.wait("two-voters", "", "automatic failover is configured but not active: with %s, Raft loses its "+
+			"quorum when one node fails; add a node or a witness", facts.Count(voters, "voter"))
+	case lease == nil:
+		offer := ferryman.Lease{Length: c.LeaseTTL(), Longest: max(c.LeaseTTL(), c.State.Primary.Granted)}
+		p.move(ferryman.Transition{Kind: ferryman.MoveLease, Node: n.ID(), Lease: &offer})
+	default:
+		if voters < 3 {
+			p.wait("two-voters", n.ID(), "Raft has only %s left: if one more node fails, the primary %s will be "+
+				"fenced and no failover will be possible; add a node or a witness", facts.Count(voters, "voter"), n.Name())
+		}
+		updateLease(c, p, n, *lease)
+		moveLeaderOffPrimary(c, p, n)
+		commitSyncCount(c, p, n)
 	}
-	if x.voters() < 3 {
-		p.wait("two-voters", n.ID(), "only %d of Raft's votes are left: the loss of one more node ends the primary %s, and nobody takes its place; add a node, or a witness", x.voters(), n.Name())
-	}
-	next := *old
-	held := n.View.Status.Lease
-	if !old.Enforced {
-		switch {
-		case !n.View.Reachable || held == nil || held.Epoch != x.s.Primary.Epoch || held.Serial != old.Serial:
-			p.wait("lease", n.ID(), "failover is automatic as soon as %s holds its lease and its guard is armed%s", n.Name(), problem(n))
-		case !x.primaryService().Instance.Writable || x.gaining(n.ID()):
-			p.wait("lease", n.ID(), "failover is automatic as soon as %s accepts writes", n.Name())
-		default:
-			next.Enforced = true
+}
+
+func countVoters(c *facts.Cluster) (count int) {
+	for _, suffrage := range c.View.Raft {
+		if suffrage == ferryman.Voter {
+			count++
 		}
 	}
-	if next.Length = x.leaseLength(p, n, *old); next.Length != old.Length {
-		next.Longest = max(old.Longest, next.Length)
-	} else if old.Longest > old.Length && x.steady() >= old.Over() {
-		next.Longest = old.Length
+	return count
+}
+
+// updateLease enforces the lease of the primary n as soon as that is safe, and extends it while n's
+// agent is away on purpose.
+func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current ferryman.Lease) {
+	next := current
+	if !current.Enforced {
+		pending := whyLeaseNotEnforced(c, n, current)
+		p.add(pending)
+		next.Enforced = pending == nil
 	}
-	if next != *old {
+	switch {
+	case n.Member.Want == ferryman.WantMaintenance && n.Member.Maintenance != nil:
+		coverMaintenance(c, p, n, &next)
+	case c.Updates()[n.ID()].Part == ferryman.PartAgents:
+		next.Length = max(c.LeaseTTL(), ferryman.RestartLease)
+	default:
+		next.Length = c.LeaseTTL()
+	}
+	if next.Length != current.Length {
+		next.Longest = max(current.Longest, next.Length)
+	} else if current.Longest > current.Length && c.LeaseLengthStableFor() >= current.Over() {
+		next.Longest = current.Length // every longer grant has expired
+	}
+	if next != current {
 		p.move(ferryman.Transition{Kind: ferryman.MoveLease, Node: n.ID(), Lease: &next})
 	}
-	keepLeaderAway(x, p, n)
-	syncReplicas(x, p, n)
 }
 
-func problem(n upgrade.Node) string {
-	if !n.View.Reachable {
-		return ": it does not answer"
-	}
-	if len(n.View.Status.Problems) > 0 {
-		return ": " + n.View.Status.Problems[0]
-	}
-	return ""
-}
-
-// automatic tells that the document wants failover without a person.
-func (x *situation) automatic() bool {
-	return x.single && x.s.FailoverMode() == ferryman.FailoverAutomatic
-}
-
-// enforced tells that failover is automatic in force.
-func (x *situation) enforced() bool { return x.s.Primary.Lease != nil && x.s.Primary.Lease.Enforced }
-
-func (x *situation) ttl() ferryman.Duration {
-	return x.s.Accepted.Document.WithDefaults().Database.Failover.LeaseTTL
-}
-
-// steady is how long this leader has seen the committed length be what it is. A
-// view of before it was changed says that of another.
-func (x *situation) steady() time.Duration {
-	if l := x.s.Primary.Lease; l == nil || x.v.Lease.Length != l.Length {
-		return 0
-	}
-	return x.v.Lease.Steady.Std()
-}
-
-func (x *situation) voters() (n int) {
-	for _, s := range x.v.Raft {
-		if s == ferryman.Voter {
-			n++
+// whyLeaseNotEnforced returns why the offered lease cannot be enforced on the primary n yet.
+func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered ferryman.Lease) *ferryman.Wait {
+	held := n.View.Status.Lease
+	if !n.View.Reachable || held == nil || held.Epoch != c.State.Primary.Epoch || held.Serial != offered.Serial {
+		var problem string
+		if !n.View.Reachable {
+			problem = "the node is unreachable"
+		} else if problems := n.View.Status.Problems; len(problems) > 0 {
+			problem = problems[0]
 		}
+		return wait("lease", n.ID(), "automatic failover will be active once the primary %s holds its lease "+
+			"and its guard (fencing watchdog) is armed%s", n.Name(), facts.Detail(problem))
 	}
-	return n
+	if !c.PrimaryService().Instance.Writable || c.Steps.IsBecomingWritable(n.ID()) {
+		return wait("lease", n.ID(), "automatic failover will be active once the primary %s accepts writes", n.Name())
+	}
+	return nil
 }
 
-// gaining tells that a step is open which may make the service writable.
-func (x *situation) gaining(id ferryman.NodeID) bool {
-	for _, st := range x.s.Ledger {
-		if st.Open() && st.Node == id && (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) {
-			return true
-		}
+// coverMaintenance handles a primary n whose agent has announced that it will stop. It switches
+// over if it can, and otherwise extends lease to the end of the maintenance.
+func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferryman.Lease) {
+	maintenance := n.Member.Maintenance
+	if !n.View.Reachable || n.View.Status.BootID != maintenance.BootID {
+		return // the agent has stopped already
 	}
-	return false
+	remaining := ferryman.Duration(maintenance.Until.Sub(c.Now)).Round(time.Second)
+	if c.State.Frozen != nil { // a freeze allows no switchover
+		lease.Length = max(lease.Length, remaining)
+		return
+	}
+	if c.State.Switchover != nil {
+		return
+	}
+	to, why, ok := c.Successor(c.PrimaryService().Selected)
+	switch name, activity := almostReadyCandidate(c); {
+	case ok && c.LeaseEnforced():
+		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
+			By: "the agent on " + n.Name() + " is stopping"})
+	case name != "" && c.Now.Sub(maintenance.Began) < candidateGrace:
+		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
+			"switch over to %s, which %s", n.Name(), name, activity)
+	case lease.Length < remaining:
+		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and no replica can take "+
+			"over (%s); its lease is extended to %s", n.Name(), why, remaining)
+		lease.Length = remaining
+	}
 }
 
-// leaseLength is what a grant is to run for: the document's length, more while
-// the primary's agent is restarted by a rollout, and all of an absence that was
-// announced and for which nobody could take the primary's place.
-func (x *situation) leaseLength(p *proposal, n upgrade.Node, old ferryman.Lease) ferryman.Duration {
-	ttl := x.ttl()
-	if m := n.Member.Maintenance; n.Member.Want == ferryman.WantMaintenance && m != nil {
-		left := ferryman.Duration(m.Until.Sub(x.now)).Round(time.Second)
-		stays := n.View.Reachable && n.View.Status.BootID == m.BootID
-		if stays && x.s.Frozen != nil { // a freeze allows no switchover
-			return max(old.Length, left)
-		}
-		if stays && x.s.Switchover == nil {
-			to, why, ok := upgrade.Successor(x.nodes, x.s.Primary, x.primaryService(), x.primaryService().Selected)
-			if ok && old.Enforced {
-				p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: n.Name() + " stops"})
-				return old.Length
-			}
-			if soon, what := x.soon(); soon != "" && x.now.Sub(m.Began) < heirWithin {
-				p.wait("switchover-candidate", n.ID(), "%s is the primary and stops; it waits for %s, which %s", n.Name(), soon, what)
-				return old.Length
-			}
-			if old.Length < left {
-				p.wait("switchover-candidate", n.ID(), "%s is the primary, stops, and nobody can take its place (%s): it keeps its lease for %s", n.Name(), why, left)
-				return left
-			}
-		}
-		return old.Length
-	}
-	if pg, carried := x.passages()[n.ID()]; carried && pg.Part == ferryman.PartAgents {
-		return max(ttl, ferryman.RestartLease)
-	}
-	return ttl
-}
-
-// heirWithin is how long a primary whose agent stops waits for a replica that is about to be ready:
-// less than its agent waits for all of that.
-const heirWithin = 5 * time.Second
-
-// soon names a replica that has all that it needs to be the next primary but a moment.
-func (x *situation) soon() (name, what string) {
-	for _, n := range x.serve {
-		s, ok := n.View.Status.Service(x.s.Primary.Slot)
-		in := s.Instance
-		if !ok || n.Primary || n.Carried || n.Member.Want != ferryman.WantActive || !n.View.Reachable || !s.Up() || !in.Initialised || in.Diverged || s.Unit.Unfit != "" {
-			continue
-		}
-		if !x.s.Settings(n.ID()).Promotable() {
-			continue
-		}
-		if in.Work != nil {
+// almostReadyCandidate returns a replica that could be promoted shortly, and what it is doing.
+func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
+	for _, n := range c.Serving {
+		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
+		in := svc.Instance
+		available := ok && !n.Primary && !n.Carried && n.Member.Want == ferryman.WantActive && n.View.Reachable
+		usable := svc.Up() && in.Initialised && !in.Diverged && svc.Unit.Unfit == "" && n.Settings.Promotable()
+		switch {
+		case !available || !usable:
+		case in.Work != nil:
 			return n.Name(), in.Work.What
+		default:
+			return n.Name(), "is about to start replicating"
 		}
-		return n.Name(), "is about to follow it"
 	}
 	return "", ""
 }
 
-// keepLeaderAway moves Raft's leadership off the primary's node: the loss of
-// that one host would otherwise cost an election before the lease, and the new
-// leader's wait for the longest lease after it.
-func keepLeaderAway(x *situation, p *proposal, n upgrade.Node) {
-	if !x.enforced() || !n.Leader || x.s.Switchover != nil || len(x.passages()) > 0 || n.Member.Want != ferryman.WantActive {
+// moveLeaderOffPrimary transfers Raft leadership away from the primary's node. Losing that host
+// would otherwise cost an election, followed by the new leader's wait for the longest lease.
+func moveLeaderOffPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	busy := c.State.Switchover != nil || len(c.Updates()) > 0 || n.Member.Want != ferryman.WantActive
+	if !c.LeaseEnforced() || !n.Leader || busy {
 		return
 	}
-	to, ok := upgrade.Heir(x.nodes, n.ID())
-	if !ok {
-		return
+	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {
+		p.attempt(c, ferryman.Step{
+			Op: ferryman.OpTransfer, Node: n.ID(), Args: ferryman.Args{To: to}, Deadline: shortDeadline,
+		}, 0)
 	}
-	x.again(p, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: ferryman.Args{To: to}, Deadline: ferryman.Duration(30 * time.Second)}, 0)
-}
-
-// syncReplicas has it committed how many others hold each write that is
-// acknowledged. A greater number counts once that many hold all that was
-// acknowledged before it was seen in force.
-func syncReplicas(x *situation, p *proposal, n upgrade.Node) {
-	primary, old := x.primaryService().Instance, x.s.Primary.SyncReplicas
-	if !n.View.Reachable || !primary.Writable || primary.Unobservable != "" || primary.SyncReplicas == old || x.s.Switchover != nil {
-		return
-	}
-	if primary.SyncReplicas > old && x.holdAll("") < primary.SyncReplicas {
-		return
-	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: x.s.Primary.Epoch, SyncReplicas: primary.SyncReplicas})
 }

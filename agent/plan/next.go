@@ -1,74 +1,104 @@
-// Package plan decides what is done next, as a pure function of the
-// replicated state, the leader's view and the time. It has five rules, each
-// in a file: primary, resume, repair, members, upgrade. All run; one admission
-// orders what they propose and turns what loses into reasons for waiting.
+// Package plan decides what the cluster does next. Next is a pure function of the replicated
+// state, the leader's view and the time, and works in three stages:
+//
+//  1. Packages internal/facts and internal/steplog derive read-only facts from the input.
+//  2. Each rule reads the facts and adds steps, transitions and waits to a proposal.
+//  3. Admission takes the proposals in order of priority and turns steps that conflict with an
+//     earlier one, or exceed the disruption budget, into waits.
+//
+// Only a function that takes a *proposal can propose anything, and no such function returns a
+// truth value. docs/planner.md lists the rules and has diagrams of switchover and failover.
 package plan
 
 import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/facts"
 )
 
-// Next returns what is to be done now. Doing nothing always has a Wait.
+// Next returns what to do now. A decision to do nothing always has a Wait that says why.
 func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
-	x := newSituation(s, hideSuperseded(s, v), now)
-	return x.recloneSuperseded(applyRules(x))
-}
-
-func applyRules(x *situation) ferryman.Decision {
-	s, v := x.s, x.v
-	if s.Cluster == "" {
-		return ferryman.Decision{Waits: []ferryman.Wait{{Rule: ferryman.RuleMembers, Code: "no-cluster", Reason: "there is no cluster yet"}}}
+	switch {
+	case s.Cluster == "":
+		return only(ferryman.RuleMembers, wait("no-cluster", "", "the cluster has not been created yet"))
+	case v.Raft[v.Self] == "":
+		return only(ferryman.RuleMembers,
+			wait("no-configuration", "", "the leader has not loaded the Raft configuration yet"))
 	}
-	if v.Raft[v.Self] == "" {
-		return ferryman.Decision{Waits: []ferryman.Wait{{Rule: ferryman.RuleMembers, Code: "no-configuration", Reason: "the leader does not know its Raft group yet"}}}
-	}
-	var a admission
-	a.begin(x)
-	a.hear(ferryman.RuleResume, endHolds(x))
-	if s.Unmanaged != nil {
-		a.hear(ferryman.RuleResume, paused(x))
-		return a.decision()
-	}
-	a.hear(ferryman.RulePrimary, claimPrimary(x))
-	if s.Frozen != nil {
-		a.hear(ferryman.RulePrimary, keepFrozenPrimary(x))
-		if s.Switchover != nil || s.Failover != nil { // it is one unit, and may need its databases started
-			a.hear(ferryman.RulePrimary, primary(x))
-			a.hear(ferryman.RuleRepair, repair(x))
-		}
-		a.hear(ferryman.RuleResume, resume(x))
+	c := facts.New(s, hideSuperseded(s, v), now)
+	a := newAdmission(c)
+	for _, r := range rulesFor(c) {
 		var p proposal
-		x.underWay(&p)
-		a.hear(ferryman.RuleUpgrade, p)
-		a.wait(ferryman.RuleResume, "frozen", "", "the cluster is frozen by %s%s; `ferryman unfreeze` lets it go on", s.Frozen.By, reasonOf(s.Frozen))
-		return a.decision()
+		r.propose(c, &p)
+		a.admit(r.name, p)
 	}
-	a.hear(ferryman.RulePrimary, primary(x))
-	a.hear(ferryman.RuleResume, resume(x))
-	a.hear(ferryman.RulePrimary, scheduledSwitchover(x))
-	a.hear(ferryman.RuleRepair, nodeRequests(x))
-	a.hear(ferryman.RuleRepair, repair(x))
-	a.hear(ferryman.RuleMembers, members(x))
-	a.hear(ferryman.RuleUpgrade, upgrades(x))
-	return a.decision()
+	d := a.decision
+	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
+		return only(ferryman.RuleUpgrade, wait("idle", "", "nothing to do"))
+	}
+	return recloneSuperseded(c, d)
 }
 
-func reasonOf(h *ferryman.Hold) string {
-	if h.Reason == "" {
-		return ""
-	}
-	return " (" + h.Reason + ")"
+// only returns a decision that consists of one wait.
+func only(name ferryman.Rule, w *ferryman.Wait) ferryman.Decision {
+	w.Rule = name
+	return ferryman.Decision{Waits: []ferryman.Wait{*w}}
 }
 
-// endHolds ends a pause or a freeze whose time is over.
-func endHolds(x *situation) (p proposal) {
-	for _, h := range []*ferryman.Hold{x.s.Paused, x.s.Frozen} {
-		if h != nil && !h.Until.IsZero() && !x.now.Before(h.Until) {
-			p.move(ferryman.Transition{Kind: ferryman.MoveEndHold})
-			break
+// A rule proposes what one concern needs. Its name is recorded in its steps and waits; several
+// rules can share a name.
+type rule struct {
+	name    ferryman.Rule
+	propose func(*facts.Cluster, *proposal)
+}
+
+// The rules in each mode of the cluster, highest priority first.
+var (
+	normalRules = []rule{
+		{ferryman.RuleResume, expireHolds},
+		{ferryman.RulePrimary, claimPrimary},
+		{ferryman.RulePrimary, managePrimary},
+		{ferryman.RuleResume, superviseSteps},
+		{ferryman.RulePrimary, runScheduledSwitchover},
+		{ferryman.RuleRepair, runNodeRequests},
+		{ferryman.RuleRepair, repairServices},
+		{ferryman.RuleMembers, manageMembers},
+		{ferryman.RuleUpgrade, runRollout},
+	}
+	frozenRules = []rule{
+		{ferryman.RuleResume, expireHolds},
+		{ferryman.RulePrimary, claimPrimary},
+		{ferryman.RulePrimary, keepFrozenPrimary},
+		// A switchover or failover runs to its end, and may need databases started.
+		{ferryman.RulePrimary, duringRoleChange(managePrimary)},
+		{ferryman.RuleRepair, duringRoleChange(repairServices)},
+		{ferryman.RuleResume, superviseSteps},
+		{ferryman.RuleUpgrade, advanceUpdates},
+		{ferryman.RuleResume, reportFreeze},
+	}
+	pausedRules = []rule{
+		{ferryman.RuleResume, expireHolds},
+		{ferryman.RuleResume, superviseSteps},
+		{ferryman.RuleResume, windDownForPause},
+	}
+)
+
+func rulesFor(c *facts.Cluster) []rule {
+	switch {
+	case c.State.Unmanaged != nil:
+		return pausedRules
+	case c.State.Frozen != nil:
+		return frozenRules
+	}
+	return normalRules
+}
+
+// duringRoleChange restricts a rule to the time of a switchover or failover.
+func duringRoleChange(propose func(*facts.Cluster, *proposal)) func(*facts.Cluster, *proposal) {
+	return func(c *facts.Cluster, p *proposal) {
+		if c.RoleChange() != "" {
+			propose(c, p)
 		}
 	}
-	return p
 }

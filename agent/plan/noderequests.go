@@ -1,155 +1,138 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
 	"ferryman/upgrade"
 )
 
-// nodeRequests runs `ferryman restart NODE` and `ferryman reinit NODE`. It plans only the
-// disruptive step, a stop or a forced clone, and repair brings the service back. It must be heard
+// runNodeRequests runs `ferryman restart NODE` and `ferryman reinit NODE`. It plans only the
+// disruptive step, a stop or a forced clone, and repair brings the service back. It must come
 // before repair, whose steps compete for the same service.
-func nodeRequests(x *situation) (p proposal) {
-	var gone []ferryman.NodeID
-	for id := range x.s.NodeRequests {
-		if m, ok := x.s.Members[id]; !ok || m.Want == ferryman.WantLeaving {
-			gone = append(gone, id)
+func runNodeRequests(c *facts.Cluster, p *proposal) {
+	for _, id := range slices.Sorted(maps.Keys(c.State.NodeRequests)) {
+		if m, ok := c.State.Members[id]; !ok || m.Want == ferryman.WantLeaving {
+			endRequest(p, id, "the node is leaving the cluster")
 		}
 	}
-	slices.Sort(gone)
-	for _, id := range gone {
-		p.endRequest(id, "the node is leaving the cluster")
-	}
-	for _, n := range x.stay {
+	for _, n := range c.Staying {
 		// One decision disrupts one node at most, so that the next decision sees the effect.
-		if r, ok := x.s.NodeRequests[n.ID()]; ok && len(p.steps)+len(p.moves) == 0 {
-			x.advanceRequest(&p, n, r)
+		if r, ok := c.State.NodeRequests[n.ID()]; ok && len(p.steps)+len(p.moves) == 0 {
+			advanceRequest(c, p, n, r)
 		}
 	}
-	return p
 }
 
-func (p *proposal) endRequest(id ferryman.NodeID, failure string) {
+// endRequest ends a node's request. An empty failure means success.
+func endRequest(p *proposal, id ferryman.NodeID, failure string) {
 	p.move(ferryman.Transition{Kind: ferryman.MoveEndNodeRequest, Node: id, Reason: failure})
 }
 
 // advanceRequest works on the first service of n for which r is unfinished.
-func (x *situation) advanceRequest(p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
+func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
 	for _, service := range n.Member.Services {
-		if r.Kind == ferryman.RequestReinit && service.Slot != x.s.Primary.Slot {
+		if r.Kind == ferryman.RequestReinit && service.Slot != c.State.Primary.Slot {
 			continue
 		}
-		unit := x.unit(n, service.Slot)
-		steps := x.requestSteps(n.ID(), service.Slot, r)
-		done := slices.IndexFunc(steps, func(st ferryman.Step) bool { return st.Outcome.Done() })
-		if done >= 0 && x.backInService(unit, steps) {
+		unit := c.Unit(n, service.Slot)
+		steps := requestSteps(c, unit, r)
+		done := steps.FirstDone()
+		if done != nil && isBackInService(c, unit, steps.Last()) {
 			continue
 		}
-		progress, obstacle := r.At, x.requestObstacle(unit, r.Kind)
-		if done >= 0 {
-			progress = later(steps[done].Outcome.Ended, n.View.Moved)
-			obstacle = n.Name() + " is not healthy yet" + colon(unit.Down)
-		} else if last := newest(steps); last != nil {
+		progress, obstacle := r.At, requestObstacle(c, unit, r.Kind)
+		if done != nil {
+			progress = facts.Later(done.Outcome.Ended, n.View.Moved)
+			obstacle = n.Name() + " is not healthy yet" + facts.Detail(unit.Down)
+		} else if last := steps.LastClosed(); last != nil {
 			progress = last.Outcome.Ended
 		}
-		switch deadline := x.policy.ProgressDeadline; {
+		switch deadline := c.Policy.ProgressDeadline; {
 		case slices.ContainsFunc(steps, ferryman.Step.Open):
 			p.wait(r.Command(), n.ID(), "%s of %s is in progress", r.Command(), n.Name())
-		case done < 0 && len(steps) >= attempts:
-			p.endRequest(n.ID(), cmp.Or(lastReason(steps), "all attempts failed"))
-		case x.now.Sub(progress) >= deadline.Std():
-			p.endRequest(n.ID(), fmt.Sprintf("no progress within %s%s", deadline, colon(obstacle)))
+		case done == nil && len(steps) >= facts.MaxAttempts:
+			endRequest(p, n.ID(), steps.LastReason())
+		case c.Now.Sub(progress) >= deadline.Std():
+			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, facts.Detail(obstacle)))
 		case obstacle != "":
 			p.wait(r.Command(), n.ID(), "%s of %s is waiting: %s", r.Command(), n.Name(), obstacle)
 		case unit.Primary:
-			x.switchOverForRestart(p, unit, r)
+			switchOverForRestart(c, p, unit, r)
 		default:
-			x.disrupt(p, unit, r)
+			cancelEarlierRepair(c, p, unit, r)
+			p.attempt(c, nextRequestStep(c, unit, r), r.FirstStep)
 		}
 		return
 	}
-	p.endRequest(n.ID(), "")
+	endRequest(p, n.ID(), "")
 }
 
-// backInService reports whether a service has recovered from the steps of a request.
-func (x *situation) backInService(n upgrade.Node, steps []ferryman.Step) bool {
-	last := steps[len(steps)-1]
+// isBackInService reports whether a service has recovered from the last step of a request.
+func isBackInService(c *facts.Cluster, n upgrade.Node, last *ferryman.Step) bool {
 	stale := last.Op == ferryman.OpStop && n.View.HealthySince.Before(last.Since)
-	return n.Down == "" && !last.Open() && !stale && x.changing() == ""
+	return n.Down == "" && !last.Open() && !stale && c.RoleChange() == ""
 }
 
 // requestSteps returns the steps that fulfil r for one service if they succeed. Any start counts
 // as a restart, such as the one after a switchover that shut the server down.
-func (x *situation) requestSteps(
-	id ferryman.NodeID, slot string, r ferryman.NodeRequest,
-) []ferryman.Step {
+func requestSteps(c *facts.Cluster, n upgrade.Node, r ferryman.NodeRequest) steplog.Attempts {
+	attempts := func(op ferryman.Op) steplog.Attempts { return c.Steps.Attempts(n.ID(), n.Slot, op, r.FirstStep) }
 	if r.Kind == ferryman.RequestReinit {
-		clones := x.tried(id, slot, ferryman.OpClone, r.FirstStep)
-		return slices.DeleteFunc(clones, func(st ferryman.Step) bool { return !st.Args.Force })
+		return slices.DeleteFunc(attempts(ferryman.OpClone), func(st ferryman.Step) bool { return !st.Args.Force })
 	}
-	return append(x.tried(id, slot, ferryman.OpStop, r.FirstStep),
-		x.tried(id, slot, ferryman.OpStart, r.FirstStep)...)
+	return append(attempts(ferryman.OpStop), attempts(ferryman.OpStart)...)
 }
 
 // switchOverForRestart moves the primary away. It tries once, since each try interrupts writes.
-func (x *situation) switchOverForRestart(p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
-	aborted := slices.ContainsFunc(x.s.Ledger, func(st ferryman.Step) bool {
-		return st.ID >= r.FirstStep && st.Node == n.ID() && st.Op == ferryman.OpFence
-	}) || slices.ContainsFunc(x.s.Events, func(e ferryman.Event) bool {
+func switchOverForRestart(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
+	abortedBeforeFence := slices.ContainsFunc(c.State.Events, func(e ferryman.Event) bool {
 		return e.Kind == "switchover" && e.Bad && e.Time.After(r.At)
 	})
-	if aborted {
-		p.endRequest(n.ID(), "the switchover was aborted; see `ferryman events`")
+	if abortedBeforeFence || c.Steps.Ran(n.ID(), r.FirstStep, ferryman.OpFence) {
+		endRequest(p, n.ID(), "the switchover was aborted; see `ferryman events`")
 		return
 	}
-	to, _ := x.switchoverCandidate("")
-	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to,
-		By: r.By + ", to restart " + n.Name()})
+	to, _ := c.SwitchoverCandidate("")
+	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to, By: r.By + ", to restart " + n.Name()})
 }
 
-// disrupt plans the stop or clone that r asks for, or the step that prepares it.
-func (x *situation) disrupt(p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
+// nextRequestStep returns the stop or clone that r asks for, or the step that prepares it.
+func nextRequestStep(c *facts.Cluster, n upgrade.Node, r ferryman.NodeRequest) ferryman.Step {
 	svc, _ := n.View.Status.Service(n.Slot)
-	untried := func(op ferryman.Op) bool {
-		return newest(x.tried(n.ID(), n.Slot, op, r.FirstStep)) == nil
-	}
-	prepare := func(op ferryman.Op) bool {
-		return svc.Instance.Healthy && svc.Traits.Can(op) && untried(op)
-	}
-	t := svc.Selected
-	st := ferryman.Step{Node: n.ID(), Service: n.Slot, Args: ferryman.Args{Engine: x.engine,
-		Version: t.Version, RestartGeneration: t.RestartGeneration, Parameters: t.Parameters}}
+	untried := func(op ferryman.Op) bool { return c.Steps.LastClosed(n.ID(), n.Slot, op, r.FirstStep) == nil }
+	prepares := func(op ferryman.Op) bool { return svc.Instance.Healthy && svc.Traits.Can(op) && untried(op) }
+	st := ferryman.Step{Node: n.ID(), Service: n.Slot, Args: targetArgs(c, svc.Selected)}
 	switch {
 	case svc.Up() && !svc.Instance.Running && untried(ferryman.OpStop):
 		st.Op = ferryman.OpStop
-	case !svc.Instance.Drained && prepare(ferryman.OpDrain):
+	case !svc.Instance.Drained && prepares(ferryman.OpDrain):
 		st.Op = ferryman.OpDrain
 	case r.Kind == ferryman.RequestReinit:
 		st.Op, st.Args.Force = ferryman.OpClone, true
-		st.Args.From, st.Args.Epoch = x.primaryService().Address, x.s.Primary.Epoch
+		st.Args.From, st.Args.Epoch = c.PrimaryService().Address, c.State.Primary.Epoch
 	case !svc.Up():
 		st.Op = ferryman.OpStart
-	case prepare(ferryman.OpCheckpoint):
+	case prepares(ferryman.OpCheckpoint):
 		st.Op = ferryman.OpCheckpoint
 	default:
 		st.Op = ferryman.OpStop
 	}
-	x.cancelEarlierRepair(p, n, r)
-	x.again(p, st, r.FirstStep)
+	return st
 }
 
-// cancelEarlierRepair withdraws a repair step that would hold the service until its deadline. A
+// cancelEarlierRepair cancels a repair step that would occupy the service until its deadline. A
 // stuck step is a common reason for the request.
-func (x *situation) cancelEarlierRepair(p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
-	for _, st := range x.s.Ledger {
-		earlier := st.Open() && st.ID < r.FirstStep && st.Rule == ferryman.RuleRepair
+func cancelEarlierRepair(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
+	for st := range c.Steps.Open() {
+		earlier := st.ID < r.FirstStep && st.Rule == ferryman.RuleRepair
 		obsolete := r.Kind == ferryman.RequestReinit || st.Op == ferryman.OpFollow
 		if earlier && obsolete && st.Node == n.ID() && st.Service == n.Slot {
-			p.cancel = append(p.cancel, ferryman.Outcome{Step: st.ID, Ended: x.now,
-				Status: ferryman.StatusCancelled, Reason: r.By + " requested a " + r.Command()})
+			p.close(c, st, ferryman.StatusCancelled, r.By+" requested a "+r.Command())
 		}
 	}
 }

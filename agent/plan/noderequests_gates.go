@@ -6,19 +6,20 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
 
 // CheckNodeRequest returns an error that wraps ferryman.ErrRefused if a restart or reinit of the
 // node could not begin now. The planner repeats the check before each disruptive step.
 func CheckNodeRequest(r ferryman.Report, kind ferryman.RequestKind, id ferryman.NodeID) error {
-	x := newSituation(r.State, r.View, r.Time)
-	n, _ := x.node(id)
+	c := facts.New(r.State, r.View, r.Time)
+	n, _ := c.Node(id)
 	for _, service := range n.Member.Services {
-		if kind == ferryman.RequestReinit && service.Slot != x.s.Primary.Slot {
+		if kind == ferryman.RequestReinit && service.Slot != c.State.Primary.Slot {
 			continue
 		}
-		if why := x.requestObstacle(x.unit(n, service.Slot), kind); why != "" {
+		if why := requestObstacle(c, c.Unit(n, service.Slot), kind); why != "" {
 			return fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
 		}
 	}
@@ -26,10 +27,10 @@ func CheckNodeRequest(r ferryman.Report, kind ferryman.RequestKind, id ferryman.
 }
 
 // requestObstacle returns why one service of n cannot be restarted or reinitialized now, or "".
-func (x *situation) requestObstacle(n upgrade.Node, kind ferryman.RequestKind) string {
+func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) string {
 	svc, reported := n.View.Status.Service(n.Slot)
 	in, reinit := svc.Instance, kind == ferryman.RequestReinit
-	primaryServes := x.v.Nodes[x.s.Primary.Node].Reachable && x.primaryService().Instance.Writable
+	primaryServes := c.PrimaryReachable() && c.PrimaryService().Instance.Writable
 	switch {
 	case !n.View.Reachable || !reported:
 		return "the agent on " + n.Name() + " is unreachable"
@@ -37,9 +38,9 @@ func (x *situation) requestObstacle(n upgrade.Node, kind ferryman.RequestKind) s
 		return n.Name() + " is not active"
 	case n.Carried:
 		return "a rollout is updating " + n.Name()
-	case x.changing() != "":
-		return "a " + x.changing() + " is in progress"
-	case x.single && x.s.Primary.Epoch == 0:
+	case c.RoleChange() != "":
+		return "a " + c.RoleChange() + " is in progress"
+	case c.SinglePrimary && c.State.Primary.Epoch == 0:
 		return "there is no primary yet"
 	case reinit && n.Primary:
 		return n.Name() + " is the primary"
@@ -48,38 +49,38 @@ func (x *situation) requestObstacle(n upgrade.Node, kind ferryman.RequestKind) s
 	case reinit && !primaryServes:
 		return "the primary is not accepting writes, so the data on " + n.Name() + " may be needed"
 	case svc.Unit.Other != "":
-		return "Ferryman does not control the database process on " + n.Name() + colon(svc.Unit.Unfit)
+		return "Ferryman does not control the database process on " + n.Name() + facts.Detail(svc.Unit.Unfit)
 	case !reinit && len(in.Blockers) > 0:
 		return n.Name() + " must not be stopped now: " + in.Blockers[0]
 	}
-	if _, why := x.switchoverCandidate(""); n.Primary && why != "" {
+	if _, why := c.SwitchoverCandidate(""); n.Primary && why != "" {
 		return n.Name() + " is the primary, and no replica can replace it: " + why
 	}
 	serving := in.Running && (in.Streaming || in.Writable || in.Fenced && !in.Diverged)
 	if n.Down != "" && !serving {
-		return x.durabilityObstacle(n) // it uses the budget already
+		return durabilityObstacle(c, n) // it uses the budget already
 	}
-	return cmp.Or(x.durabilityObstacle(n), x.budgetObstacle(n))
+	return cmp.Or(durabilityObstacle(c, n), budgetObstacle(c, n))
 }
 
 // durabilityObstacle returns why commits would block without n, or "".
-func (x *situation) durabilityObstacle(n upgrade.Node) string {
-	if n.Slot != x.s.Primary.Slot || x.s.Accepted == nil {
+func durabilityObstacle(c *facts.Cluster, n upgrade.Node) string {
+	if n.Slot != c.State.Primary.Slot || c.State.Accepted == nil {
 		return ""
 	}
-	primary, db := x.primaryService(), x.s.Accepted.Document.Database
+	primary, db := c.PrimaryService(), c.State.Accepted.Document.Database
 	need := db.Guarantees()
 	if db.Durability == "" {
 		need = primary.Instance.SyncReplicas
 	}
-	report := ferryman.Report{State: x.s, View: x.v}
+	report := ferryman.Report{State: c.State, View: c.View}
 	now, _ := report.SyncReplicas(primary, "")
 	left, _ := report.SyncReplicas(primary, n.ID())
 	if n.Primary {
 		left-- // one replica is promoted
 	}
-	for id := range x.s.NodeRequests {
-		if without, _ := report.SyncReplicas(primary, id); id != n.ID() && x.requestBegun(id) {
+	for id := range c.State.NodeRequests {
+		if without, _ := report.SyncReplicas(primary, id); id != n.ID() && requestBegun(c, id) {
 			left -= now - without
 		}
 	}
@@ -95,40 +96,36 @@ func (x *situation) durabilityObstacle(n upgrade.Node) string {
 }
 
 // budgetObstacle returns why the disruption budget does not allow taking n down, or "".
-func (x *situation) budgetObstacle(n upgrade.Node) string {
-	nodes := slices.Clone(x.serve)
+func budgetObstacle(c *facts.Cluster, n upgrade.Node) string {
+	nodes := slices.Clone(c.Serving)
 	for i, other := range nodes {
-		if other.ID() != n.ID() && x.requestBegun(other.ID()) {
-			nodes[i].Down = "its " + x.s.NodeRequests[other.ID()].Command() + " is in progress"
+		if other.ID() != n.ID() && requestBegun(c, other.ID()) {
+			nodes[i].Down = "its " + c.State.NodeRequests[other.ID()].Command() + " is in progress"
 		}
 	}
-	limit := x.policy.MaxUnavailable
-	budget := upgrade.Budget(limit, ferryman.PartDatabase, nodes, x.passages(), n.ID())
+	limit := c.Policy.MaxUnavailable
+	budget := upgrade.Budget(limit, ferryman.PartDatabase, nodes, c.Updates(), n.ID())
 	return cmp.Or(budget.Reason, upgrade.Apart(nodes, n).Reason)
 }
 
 // requestBegun reports whether a pending request has taken the node out of service, which the
 // node's status may not show yet.
-func (x *situation) requestBegun(id ferryman.NodeID) bool {
-	r, ok := x.s.NodeRequests[id]
-	disruptive := []ferryman.Op{ferryman.OpDrain, ferryman.OpStop, ferryman.OpClone}
-	return ok && slices.ContainsFunc(x.s.Ledger, func(st ferryman.Step) bool {
-		return st.ID >= r.FirstStep && st.Node == id && slices.Contains(disruptive, st.Op)
-	})
+func requestBegun(c *facts.Cluster, id ferryman.NodeID) bool {
+	r, ok := c.State.NodeRequests[id]
+	return ok && c.Steps.Ran(id, r.FirstStep, ferryman.OpDrain, ferryman.OpStop, ferryman.OpClone)
 }
 
-// yieldToRequests reports whether a rollout must wait for a node request that has begun or is
+// awaitNodeRequests returns a wait if a rollout must yield to a node request that has begun or is
 // about to. A blocked request does not hold up the rollout, which may be what unblocks it.
-func (x *situation) yieldToRequests(p *proposal) bool {
-	for _, n := range x.nodes {
-		r, ok := x.s.NodeRequests[n.ID()]
-		ready := func(s ferryman.Service) bool {
-			return x.requestObstacle(x.unit(n, s.Slot), r.Kind) == ""
+func awaitNodeRequests(c *facts.Cluster) *ferryman.Wait {
+	for _, n := range c.Nodes {
+		r, ok := c.State.NodeRequests[n.ID()]
+		ready := func(svc ferryman.Service) bool {
+			return requestObstacle(c, c.Unit(n, svc.Slot), r.Kind) == ""
 		}
-		if ok && (x.requestBegun(n.ID()) || slices.ContainsFunc(n.Member.Services, ready)) {
-			p.wait("node-request", n.ID(), "the rollout is waiting for the %s of %s", r.Command(), n.Name())
-			return true
+		if ok && (requestBegun(c, n.ID()) || slices.ContainsFunc(n.Member.Services, ready)) {
+			return wait("node-request", n.ID(), "the rollout is waiting for the %s of %s", r.Command(), n.Name())
 		}
 	}
-	return false
+	return nil
 }

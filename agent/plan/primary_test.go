@@ -141,11 +141,11 @@ func TestLossesAreTold(t *testing.T) {
 		wrote ferryman.Written
 		want  string
 	}{
-		{ferryman.Written{Epoch: 3, History: "h", Position: 75, At: t0}, "MISSING is 5 of what n1 wrote, from position 70 of history h, as seen at 12:00:00 UTC"},
-		{ferryman.Written{Epoch: 3, History: "i", Position: 75, At: t0}, "MISSING is what n1 wrote in history i, up to position 75"},
+		{ferryman.Written{Epoch: 3, History: "h", Position: 75, At: t0}, "5 positions that n1 wrote after position 70 of history h (last seen at 12:00:00 UTC) are MISSING"},
+		{ferryman.Written{Epoch: 3, History: "i", Position: 75, At: t0}, "the writes that n1 made up to position 75 of history i (last seen at 12:00:00 UTC) are MISSING"},
 		{ferryman.Written{Epoch: 3, History: "h", Position: 70, At: t0}, ""},
-		{ferryman.Written{Epoch: 2, History: "h", Position: 75, At: t0}, "what n1 wrote last may be MISSING"},
-		{ferryman.Written{}, "what n1 wrote last may be MISSING: how much, and since when, is not known, as this leader began at 11:00:00 UTC"},
+		{ferryman.Written{Epoch: 2, History: "h", Position: 75, At: t0}, "the last writes of n1 may be MISSING"},
+		{ferryman.Written{}, "the amount is unknown because the current Raft leader, elected at 11:00:00 UTC"},
 	} {
 		x := safe(3).says("n2", "h", 70).says("n3", "h", 70)
 		x.v.Written = tt.wrote
@@ -185,7 +185,7 @@ func TestALeaderThatNeverSawThePrimaryWrite(t *testing.T) {
 	} {
 		tt.x.v.Written = ferryman.Written{}
 		d := plan.Next(tt.x.s, tt.x.v, t0)
-		if len(d.Moves) == 0 || d.Moves[0].Kind != ferryman.MovePrimary || d.Moves[0].Lost != tt.lost || strings.Contains(d.Moves[0].Reason, "n1 wrote last may be MISSING") != tt.lost {
+		if len(d.Moves) == 0 || d.Moves[0].Kind != ferryman.MovePrimary || d.Moves[0].Lost != tt.lost || strings.Contains(d.Moves[0].Reason, "the last writes of n1 may be MISSING") != tt.lost {
 			t.Errorf("%s: moves %+v, lost is to be %t; %s", name, d.Moves, tt.lost, waits(d))
 		}
 	}

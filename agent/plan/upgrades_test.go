@@ -31,9 +31,9 @@ func TestARestartThatNobodyComesBackFrom(t *testing.T) {
 		}
 		return strings.Join(all, "\n")
 	}
-	const hint = "when its agent was restarted; there, `journalctl -u ferryman` says why"
+	const hint = "when its agent was restarted; check `journalctl -u ferryman`"
 	x := calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).silent("n2", 30*time.Second)
-	if got := says(x); !strings.Contains(got, "does not answer since 11:59:30 UTC") || strings.Contains(got, hint) {
+	if got := says(x); !strings.Contains(got, "unreachable since 11:59:30 UTC") || strings.Contains(got, hint) {
 		t.Errorf("a host that is away: got %q", got)
 	}
 	x.did(ferryman.OpExit, "n2", ago(30*time.Second))

@@ -1,0 +1,86 @@
+package plan
+
+import (
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// This file creates the first database and makes it the first primary.
+
+// createDatabase initializes the cluster's database on n, unless a node has one already or another
+// node is preferred.
+func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+	if c.State.Initialised {
+		return
+	}
+	create := ferryman.Step{
+		Op: ferryman.OpInitialise, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, svc.Selected),
+	}
+	for _, other := range c.Serving {
+		if c.AwaitsFirstReport(other) {
+			p.wait("unheard", other.ID(), "the database will be created once it is known whether %s has one: %s",
+				other.Name(), other.Down)
+			return
+		}
+		if existing, _ := other.View.Status.Service(svc.Slot); !existing.Instance.Initialised {
+			continue
+		}
+		switch last := c.Steps.LastClosed(other.ID(), svc.Slot, ferryman.OpInitialise, 0); {
+		case last == nil || last.Outcome.Status != ferryman.StatusTimedOut:
+			p.wait("foreign-data", other.ID(), "%s has a database that this cluster did not create; "+
+				"run `ferryman adopt %[1]s` to use it, or move its data directory away", other.Name())
+		case other.ID() == n.ID():
+			// The step that timed out may have created it. A retry confirms that or fails.
+			p.attempt(c, create, 0)
+		default:
+			p.wait("unheard", other.ID(), "creating the database on %s timed out and will be retried", other.Name())
+		}
+		return
+	}
+	proposed := slices.ContainsFunc(p.steps, func(st ferryman.Step) bool { return st.Op == ferryman.OpInitialise })
+	switch {
+	case proposed || c.Steps.IsRunning(ferryman.OpInitialise):
+	case !n.Settings.Promotable():
+		p.wait("no-primary", n.ID(), "%s is never promoted, and is waiting for another node to create the database",
+			n.Name())
+	case !isOutranked(c, n):
+		p.attempt(c, create, 0)
+	}
+}
+
+// isOutranked reports whether a node with a higher failover priority than n is ready to create the
+// database.
+func isOutranked(c *facts.Cluster, n upgrade.Node) bool {
+	return slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
+		ready := other.View.Reachable && other.Suffrage != "" && other.Member.Want == ferryman.WantActive &&
+			facts.AllRunning(other)
+		return ready && other.Settings.Promotable() && other.Settings.FailoverPriority > n.Settings.FailoverPriority
+	})
+}
+
+// chooseFirstPrimary makes the node on which the database was created or adopted the primary, even
+// if that node is leaving. An adopted database may have had epochs before.
+func chooseFirstPrimary(c *facts.Cluster, p *proposal) {
+	if !c.State.Initialised || c.State.Accepted == nil {
+		return
+	}
+	doc := c.State.Accepted.Document
+	n, _ := c.Node(c.State.Founder)
+	for _, svc := range n.View.Status.Services {
+		if !n.View.Reachable || svc.Traits.Primaries != 1 || !svc.Instance.Initialised || !svc.Instance.Running {
+			continue
+		}
+		release := doc.Releases[ferryman.ReleaseKey(c.Engine, svc.Selected.Version)]
+		p.move(ferryman.Transition{
+			Kind: ferryman.MovePrimary, Node: n.ID(), Slot: svc.Slot, Epoch: svc.Instance.Epoch + 1,
+			Goal: ferryman.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release},
+		})
+		return
+	}
+	p.wait("no-primary", c.State.Founder, "the database was created or adopted on %s, where it is now unreachable "+
+		"or not running; bring it back, or adopt another node's database with `ferryman adopt NODE`",
+		c.Name(c.State.Founder))
+}

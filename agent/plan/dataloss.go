@@ -1,0 +1,104 @@
+package plan
+
+import (
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// This file reports lost writes as events. Every text contains the word MISSING, on which users'
+// alerts rely. Before FormatControls an event has no Loss field, and State.LossReported recognizes
+// it by the node's name and the places in its text, so each text must contain those.
+
+// reportWritesLostByResuming reports what the primary n lacks as it becomes writable again: writes
+// that it was seen to make, and writes on replicas that cannot take over.
+func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	primary := c.PrimaryInstance()
+	kept, written := primary.Place(), c.View.Written
+	if written.Epoch == c.State.Primary.Epoch && written.Epoch > 0 && isBefore(c, kept, written.Place()) {
+		reportLoss(c, p, ferryman.Loss{Node: n.ID(), Held: written.Place(), Kept: kept}, fmt.Sprintf(
+			"possible data loss: the primary %s is resuming writes from %s, but had reached %s at %s; "+
+				"the writes in between may be MISSING", n.Name(), kept, written.Place(), facts.Clock(written.At)))
+	}
+	if primary.Writable {
+		return
+	}
+	for _, other := range c.Nodes {
+		in, _ := c.LiveInstance(other)
+		if !other.Primary && in.Role != ferryman.RolePrimary && c.IsAhead(in, primary) {
+			reportReplicaAhead(c, p, ferryman.Loss{Node: other.ID(), Held: in.Place(), Kept: kept}, n.ID(), c.Now)
+		}
+	}
+}
+
+// isBefore reports whether kept lies before written, a place that the primary was seen to reach.
+// If written's history is not recorded yet, the primary has just started it, so it is the newest.
+func isBefore(c *facts.Cluster, kept, written ferryman.Place) bool {
+	if written.History == kept.History {
+		return written.Position > kept.Position
+	}
+	order := c.State.Order(written.History)
+	return order == 0 || order > c.State.Order(kept.History)
+}
+
+// reportDiscardedWrites reports writes that a replica had and that an earlier promotion discarded.
+//
+// A partitioned replica may resynchronize by itself before the leader sees it again, so its
+// previous position counts too. The report does not wait for a healthy primary, because the
+// replica's agent forgets that position at the next change of history.
+func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
+	primary := c.PrimaryService().Instance
+	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable
+	for _, n := range c.Nodes {
+		in, _ := c.LiveInstance(n)
+		if n.Primary || !n.View.Reachable || !in.Initialised {
+			continue
+		}
+		places := []ferryman.Place{in.Place()}
+		if in.Before != nil {
+			places = append(places, *in.Before)
+		}
+		for _, held := range places {
+			if held.History == primary.History {
+				continue
+			}
+			if st := c.Steps.PromotionThatDiscarded(held); st != nil {
+				loss := ferryman.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
+				reportReplicaAhead(c, p, loss, st.Node, st.Since)
+			}
+		}
+		if primaryServes && in.Diverged && in.History != "" && c.State.Order(in.History) == 0 {
+			reportLoss(c, p, ferryman.Loss{Node: n.ID(), Held: ferryman.Place{History: in.History}}, fmt.Sprintf(
+				"possible data loss: %s has data up to %s, a history that no known primary started; those writes "+
+					"may be MISSING on the primary, and will be preserved on the node if it is re-cloned",
+				n.Name(), in.Place()))
+		}
+	}
+}
+
+// reportReplicaAhead reports that a primary continued from before a replica's position.
+func reportReplicaAhead(c *facts.Cluster, p *proposal, loss ferryman.Loss, primary ferryman.NodeID, at time.Time) {
+	reportLoss(c, p, loss, fmt.Sprintf(
+		"possible data loss: %s had reached %s, but the primary %s continued from %s at %s; the writes in between "+
+			"may be MISSING; if Ferryman re-clones %[1]s, an event will show where its old data were preserved",
+		c.Name(loss.Node), loss.Held, c.Name(primary), loss.Kept, facts.Clock(at)))
+}
+
+// reportLoss records a loss as an event, once. The transition that carries it also marks its node
+// active, so it is addressed to a node that is active already and cannot end a maintenance.
+func reportLoss(c *facts.Cluster, p *proposal, loss ferryman.Loss, text string) {
+	if c.State.LossReported(loss) {
+		return
+	}
+	for _, id := range []ferryman.NodeID{loss.Node, c.State.Primary.Node, c.View.Self} {
+		if c.State.Members[id].Want == ferryman.WantActive {
+			p.move(ferryman.Transition{
+				Kind: ferryman.MoveWant, Node: id, Want: ferryman.WantActive, Lost: true, Loss: loss, Reason: text,
+			})
+			return
+		}
+	}
+}

@@ -1,0 +1,134 @@
+package plan_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan"
+)
+
+// TestDroppedWritesAreTold is about writes that were acknowledged and that the primary
+// does not have: each loss is one event, which says where and since when.
+func TestDroppedWritesAreTold(t *testing.T) {
+	t.Parallel()
+	// n1 came up with 70 of h, and went on from there with i.
+	revived := func() *sit {
+		x := calm(3).did(ferryman.OpPromote, "n1", func(st *step) {
+			st.Args, st.Since = ferryman.Args{Epoch: 3, History: "h", Position: 70}, t0
+			st.Outcome.Result = ferryman.Result{History: "i", Position: 70}
+		})
+		x.s.Primary.Before, x.s.Primary.History = "h", "i"
+		for _, n := range []string{"n1", "n2", "n3"} {
+			x.instance(n, func(in *instance) { in.History = "i" })
+		}
+		return x
+	}
+	has := func(history string, position uint64) *sit {
+		return revived().instance("n3", func(in *instance) { in.History, in.Position = history, position })
+	}
+	comesUp := func(history string, position, wrote uint64) *sit {
+		x := calm(3).instance("n1", func(in *instance) { in.Writable, in.History, in.Position = false, history, position })
+		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: wrote, At: t0}
+		return x
+	}
+	told := func(x *sit, text string) *sit {
+		x.s.Events = append(x.s.Events, ferryman.Event{Kind: "data", Node: "n3", Bad: true, Text: text})
+		return x
+	}
+	empties := func(in *instance) { *in = instance{Running: true} }
+	more := "n3 had reached position 75 of history h, but the primary n1 continued from position 70 of history h"
+	for name, tt := range map[string]struct {
+		x          *sit
+		node, want string
+	}{
+		"who returns held more":                          {has("h", 75), "n3", more + " at 12:00:00 UTC; the writes in between may be MISSING"},
+		"its database fetched a copy before it was seen": {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 75} }), "n3", more},
+		"before it becomes the primary itself, which ends what its agent knows": {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 75} }).
+			instance("n1", func(in *instance) { in.Writable = false }).switching(func(sw *switchover) { sw.To = "n3" }), "n3", more},
+		"before that it held as much":                            {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 70} }), "", ""},
+		"who does not answer held more when the primary goes on": {comesUp("h", 70, 70).instance("n3", func(in *instance) { in.Position = 75 }).silent("n3", time.Minute/2), "n3", more},
+		"who is in maintenance stays so":                         {has("h", 75).member("n3", maintenance(time.Hour)), "n1", more},
+		"an older agent has reported it": {told(has("h", 75), "n3 held 75 of history h, and n1 went on from 70 of history h at 11:00:00 UTC: "+
+			"what came after that may be MISSING; where the agent has a copy take its place on n3, an event says where it was set aside"), "", ""},
+		"an older agent has reported the primary's loss": {told(comesUp("h", 71, 75), "n1 accepts writes again with 71 of history h for certain, "+
+			"and was seen to have written up to 75 of history h at 12:00:00 UTC: what came after the former may be MISSING"), "", ""},
+		"an older agent has reported the unknown history": {told(has("x", 9).instance("n3", func(in *instance) { in.Diverged = true }),
+			"n3 holds history x, which no primary is known to have begun, up to position 8: what is in it may be MISSING; "+
+				"where a copy takes its place it is set aside there"), "", ""},
+		"the primary went on from a history before": {func() *sit {
+			x := has("h", 5)
+			x.s.Ledger[0].Args.History, x.s.Histories = "g", []string{"g"}
+			return x
+		}(), "n3", "n3 had reached position 5 of history h, but the primary n1 continued from position 70 of history g"},
+		"it held as much":                        {has("h", 70), "", ""},
+		"it has what the primary writes":         {has("i", 99), "", ""},
+		"nobody knows where its history went on": {has("g", 99), "", ""},
+		"it diverged with a history of its own": {has("x", 9).instance("n3", func(in *instance) { in.Diverged = true }), "n3",
+			"n3 has data up to position 9 of history x, a history that no known primary started"},
+		"the primary comes up with less than it wrote": {comesUp("h", 71, 75), "n1",
+			"n1 is resuming writes from position 71 of history h, but had reached position 75 of history h at 12:00:00 UTC"},
+		"with a newer history than it wrote then": {func() *sit { x := comesUp("h", 71, 75); x.v.Written.History, x.s.Primary.Before = "g", "g"; return x }(), "", ""},
+		"with an older one": {func() *sit {
+			x := comesUp("g", 99, 75)
+			x.s.Primary.Before = "g"
+			return x.instance("n2", empties).instance("n3", empties)
+		}(), "n1",
+			"n1 is resuming writes from position 99 of history g, but had reached position 75 of history h"},
+		"with all of it":                 {comesUp("h", 75, 75), "", ""},
+		"with all, as it told in a step": {comesUp("h", 71, 75).did(ferryman.OpPreflight, "n1", func(st *step) { st.Outcome.Result = ferryman.Result{History: "h", Position: 75} }), "", ""},
+		"which it told before it was started": {comesUp("h", 71, 75).did(ferryman.OpPreflight, "n1", func(st *step) { st.Outcome.Result = ferryman.Result{History: "h", Position: 75} }).
+			did(ferryman.OpStart, "n1", nil), "n1", "n1 is resuming writes from position 71"},
+	} {
+		d := plan.Next(tt.x.s, tt.x.v, t0)
+		var lost []ferryman.Transition
+		for _, m := range d.Moves {
+			if m.Kind == ferryman.MoveWant {
+				lost = append(lost, m)
+			}
+		}
+		switch {
+		case tt.want == "" && len(lost) == 0:
+		case len(lost) != 1 || tt.want == "" || lost[0].Node != ferryman.NodeID(tt.node) || !lost[0].Lost || lost[0].Want != ferryman.WantActive || !strings.Contains(lost[0].Reason, tt.want):
+			t.Errorf("%s: got %+v, want one of %s that says %q", name, lost, tt.node, tt.want)
+		default:
+			// The event suppresses the next report, whether or not the state stores its Loss.
+			for _, loss := range []ferryman.Loss{lost[0].Loss, {}} {
+				s := tt.x.s
+				s.Events = []ferryman.Event{{Kind: "data", Code: ferryman.EventDataLoss, Loss: loss, Text: lost[0].Reason}}
+				if again := acts(plan.Next(s, tt.x.v, t0)); strings.Contains(again, "active lost") {
+					t.Errorf("%s: reported again after %+v: %s", name, s.Events[0], again)
+				}
+			}
+		}
+	}
+
+	d := plan.Next(comesUp("h", 71, 71).s, comesUp("h", 71, 71).v, t0)
+	if len(d.Steps) != 1 || d.Steps[0].Args.History != "h" || d.Steps[0].Args.Position != 71 {
+		t.Errorf("the steps are %+v, want a promotion that says from where it goes on", d.Steps)
+	}
+}
+
+// Who takes the place of a primary that came up with less goes on from somewhere, too: a
+// member that was cut off may have held more than both.
+func TestASuccessorSaysFromWhereItGoesOn(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		since ferryman.Op // what n1 did last
+		want  ferryman.Place
+	}{
+		"of a primary that came up with less":             {ferryman.OpStart, ferryman.Place{History: "h", Position: 70}},
+		"not of one that had its writes: nobody has more": {ferryman.OpPromote, ferryman.Place{}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := calm(3).did(ferryman.OpStart, "n1", nil).did(tt.since, "n1", nil).switching(func(sw *switchover) { sw.Committed = true })
+			x.s.Primary.Node, x.s.Primary.Epoch = "n2", 4
+			d := plan.Next(x.s, x.v, t0)
+			if len(d.Steps) != 1 || d.Steps[0].Op != ferryman.OpPromote || d.Steps[0].Args.History != tt.want.History || d.Steps[0].Args.Position != tt.want.Position {
+				t.Errorf("got %+v, want a promotion from %+v", d.Steps, tt.want)
+			}
+		})
+	}
+}

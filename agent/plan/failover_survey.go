@@ -1,0 +1,139 @@
+package plan
+
+import (
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// The survey asks every instance for its position once the old primary is fenced. That includes
+// the old primary and leaving nodes.
+
+const (
+	// surveyPatience is how long a failover waits for an answer that it can do without.
+	surveyPatience = 2 * time.Second
+	// answerLifetime is the age at which an answer that may have changed is requested again.
+	answerLifetime = 10 * time.Second
+)
+
+// question returns the step that asks a node for its position.
+func (f failover) question(node ferryman.NodeID) ferryman.Step {
+	return ferryman.Step{
+		Op: ferryman.OpPreflight, Node: node, Service: f.Slot, Deadline: f.c.Policy.WriteBudget,
+		Args: ferryman.Args{Engine: f.c.Engine, Epoch: f.c.State.Primary.Epoch + 1, Alone: true},
+	}
+}
+
+// askForPositions asks each node that can answer and has no current answer.
+func (f failover) askForPositions(p *proposal) {
+	for _, n := range f.c.Nodes {
+		if isSurveyed(n) && f.canAnswer(n) && f.needsAsking(n) {
+			f.cancelObsoleteSteps(p, n.ID(), f.Survey)
+			p.attempt(f.c, f.question(n.ID()), f.Survey)
+		}
+	}
+}
+
+func isSurveyed(n upgrade.Node) bool { return !n.Member.Witness && !n.Member.Lost && n.Suffrage != "" }
+
+// canAnswer reports whether n is reachable and can get its position from a session or from disk.
+func (f failover) canAnswer(n upgrade.Node) bool {
+	svc, _ := n.View.Status.Service(f.Slot)
+	return n.View.Reachable && (svc.Instance.Running || svc.Traits.TellsDown && svc.Instance.History != "")
+}
+
+// needsAsking reports whether n has not been asked, failed to answer, or may answer differently.
+func (f failover) needsAsking(n upgrade.Node) bool {
+	c := f.c
+	last := c.Steps.AttemptsOf(f.question(n.ID()), f.Survey).Last()
+	switch {
+	case last == nil:
+		return true
+	case last.Open():
+		return false
+	case !last.Outcome.Done():
+		return true
+	case c.Steps.LastClosed(n.ID(), f.Slot, ferryman.OpFollow, last.ID) != nil: // see catchUp
+		return true
+	}
+	svc, _ := n.View.Status.Service(f.Slot)
+	answer, in := last.Outcome.Result, svc.Instance
+	restarted := c.Steps.StartID(n.ID(), f.Slot) > last.ID && !facts.IsLoading(in)
+	stale := restarted || c.Now.Sub(last.Outcome.Ended) >= answerLifetime
+	return stale && (len(answer.Blockers) > 0 || answer.Place() != in.Place())
+}
+
+// awaitsAnswers reports whether the election must wait. With synchronous replication it need not,
+// once enough nodes have answered to know that no better candidate exists.
+func (f failover) awaitsAnswers() bool {
+	if !slices.ContainsFunc(f.c.Nodes, f.isAwaited) {
+		return false
+	}
+	if f.c.State.Required() == 0 || f.By != "" { // an operator accepts some loss, but no avoidable loss
+		return true
+	}
+	best, why := f.election.BestCandidate()
+	// The old primary may have restarted with less than it acknowledged.
+	return why != "" || best == f.From || f.election.AwaitsHigherPriority(best)
+}
+
+// isAwaited reports whether n's answer is outstanding and still worth waiting for.
+func (f failover) isAwaited(n upgrade.Node) bool {
+	c := f.c
+	svc, reported := n.View.Status.Service(f.Slot)
+	mayBeLate := n.ID() != f.From && c.UnreachableFor(n) < surveyPatience
+	switch {
+	case !isSurveyed(n):
+		return false
+	case !reported: // this leader may be new
+		return mayBeLate && !n.View.Known && len(n.Member.Services) > 0
+	case !f.canAnswer(n):
+		return mayBeLate && svc.Instance.Running
+	case n.ID() == f.From && !f.fences.AnyDone(): // the old primary counts only if it has just responded
+		return false
+	}
+	attempts, patience := 2, surveyPatience
+	if f.election.MayBeAheadOfAnswers(svc.Instance) {
+		attempts, patience = facts.MaxAttempts, c.Policy.WriteBudget.Std()
+	}
+	asked := c.Steps.AttemptsOf(f.question(n.ID()), f.Survey)
+	if last := asked.Last(); last != nil && last.Open() {
+		return c.Elapsed(last.Since) < patience
+	}
+	return len(asked) < attempts && !asked.AnyDone() && !f.isOccupied(n.ID())
+}
+
+// isOccupied reports whether a node has been running a step that the failover does not cancel for
+// longer than surveyPatience. A clone can take hours.
+func (f failover) isOccupied(node ferryman.NodeID) bool {
+	return f.c.Steps.AnyOpen(func(st *ferryman.Step) bool {
+		return st.Node == node && st.Service == f.Slot && !isObsolete(st, f.Survey) &&
+			f.c.Elapsed(st.Since) >= surveyPatience
+	})
+}
+
+// cancelObsoleteSteps cancels the steps on node that were planned for the old primary.
+func (f failover) cancelObsoleteSteps(p *proposal, node ferryman.NodeID, survey uint64) {
+	for st := range f.c.Steps.Open() {
+		if st.Node == node && st.Service == f.Slot && isObsolete(st, survey) {
+			p.close(f.c, st, ferryman.StatusCancelled, "the primary has failed")
+		}
+	}
+}
+
+// isObsolete reports whether a failover cancels st. It spares clones, starts and stops, and the
+// questions of its own survey, whose first step ID is given; that is 0 before the survey.
+func isObsolete(st *ferryman.Step, survey uint64) bool {
+	if survey > 0 && st.ID >= survey && st.Args.Alone {
+		return false
+	}
+	switch st.Op {
+	case ferryman.OpFollow, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpCheckpoint,
+		ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRewind:
+		return true
+	}
+	return false
+}

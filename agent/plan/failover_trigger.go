@@ -1,0 +1,53 @@
+package plan
+
+import (
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+)
+
+// After maxFailovers automatic failovers within failoverWindow, the next one needs an operator.
+const (
+	maxFailovers   = 3
+	failoverWindow = 10 * time.Minute
+)
+
+// failoverTrigger returns why an automatic failover must begin now. If the primary has failed and a
+// failover must not begin, it returns a wait instead.
+func failoverTrigger(c *facts.Cluster) (failure string, blocked *ferryman.Wait) {
+	n, ok := c.Node(c.State.Primary.Node)
+	if !ok || !c.LeaseEnforced() || !c.AutomaticFailover() || len(c.State.Holders()) == 0 {
+		return "", nil
+	}
+	if failure = c.LeaseExpiry(); failure == "" {
+		if sw := c.State.Switchover; !n.View.Reachable || sw != nil && !sw.Committed {
+			return "", nil
+		}
+		if failure = c.PrimaryFailure(n); failure == "" {
+			return "", nil
+		}
+		// A failover kills the primary, so while it has its lease there must be a replacement.
+		if why := c.WhyNoFailoverCandidate(); why != "" {
+			return "", wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
+				"promoted safely: %s; fix the primary, or accept possible data loss: stop it and run "+
+				"`ferryman failover NODE --primary-is-dead`",
+				n.Name(), failure, facts.Detail(c.PrimaryService().Instance.LastError), why)
+		}
+	}
+	if recent := recentFailovers(c); recent >= maxFailovers {
+		return "", wait("flapping", n.ID(), "the primary %s has failed (%s), but automatic failover is suspended "+
+			"after %d failovers within %s; find the cause, then run `ferryman failover` to allow the next one",
+			n.Name(), failure, recent, failoverWindow)
+	}
+	return failure, nil
+}
+
+func recentFailovers(c *facts.Cluster) (count int) {
+	for _, at := range c.State.Failovers {
+		if c.Now.Sub(at) < failoverWindow {
+			count++
+		}
+	}
+	return count
+}

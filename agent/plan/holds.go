@@ -1,0 +1,91 @@
+package plan
+
+import (
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+)
+
+// This file has the rules for `ferryman freeze` and `ferryman pause`.
+
+// expireHolds ends a rollout pause or a freeze whose time is up.
+func expireHolds(c *facts.Cluster, p *proposal) {
+	expired := func(h *ferryman.Hold) bool {
+		return h != nil && !h.Until.IsZero() && !c.Now.Before(h.Until)
+	}
+	if expired(c.State.Paused) || expired(c.State.Frozen) {
+		p.move(ferryman.Transition{Kind: ferryman.MoveEndHold})
+	}
+}
+
+func reportFreeze(c *facts.Cluster, p *proposal) {
+	p.wait("frozen", "", "the cluster was frozen by %s; run `ferryman unfreeze` to end the freeze",
+		holdOwner(c.State.Frozen))
+}
+
+// holdOwner returns who placed a hold, followed by the reason if there is one.
+func holdOwner(h *ferryman.Hold) string {
+	if h.Reason == "" {
+		return h.By
+	}
+	return h.By + " (" + h.Reason + ")"
+}
+
+// keepFrozenPrimary prevents or undoes what Ferryman itself does to the primary of a frozen
+// cluster. It adjusts the lease to a stop of the agent, restarts a fenced database and lets a
+// running one accept writes. A database that an operator stopped stays down.
+func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
+	n, ok := c.Node(c.State.Primary.Node)
+	if !ok || !n.View.Reachable || c.RoleChange() != "" || c.State.Format < ferryman.FormatControls {
+		return
+	}
+	if c.LeaseEnforced() {
+		manageLease(c, p)
+		p.steps = nil
+	}
+	switch svc := c.PrimaryService(); {
+	case svc.Up():
+		restorePrimary(c, p)
+	case svc.Instance.Fenced:
+		repairService(c, p, c.Unit(n, svc.Slot), svc)
+	}
+	p.steps = slices.DeleteFunc(p.steps, func(st ferryman.Step) bool {
+		return st.Op != ferryman.OpStart && st.Op != ferryman.OpUnfence && st.Op != ferryman.OpPromote
+	})
+	p.moves = slices.DeleteFunc(p.moves, func(m ferryman.Transition) bool {
+		return m.Kind == ferryman.MoveBeginSwitchover || m.Kind == ferryman.MoveBeginFailover
+	})
+}
+
+// windDownForPause cancels steps that were open when a pause began. Those that change data,
+// packages or processes are allowed to finish.
+func windDownForPause(c *facts.Cluster, p *proposal) {
+	for st := range c.Steps.Open() {
+		if st.Op.ByLeader() {
+			continue
+		}
+		onlyWaits := st.Op == ferryman.OpFollow || st.Op == ferryman.OpVerify || st.Op == ferryman.OpPreflight
+		// An unreachable node would run its step on its return, in the middle of manual work.
+		n, _ := c.Node(st.Node)
+		if onlyWaits || c.UnreachableFor(n) >= facts.ReportGrace {
+			p.close(c, st, ferryman.StatusCancelled, "Ferryman was paused")
+		}
+	}
+	p.wait("unmanaged", "", "Ferryman was paused by %s and is not managing the databases; "+
+		"run `ferryman resume` to end the pause", holdOwner(c.State.Unmanaged))
+}
+
+// claimPrimary promotes a primary that an operator made writable during a pause, so that its engine
+// learns the new epoch and the durability settings.
+func claimPrimary(c *facts.Cluster, p *proposal) {
+	primary, in := c.State.Primary, c.PrimaryService().Instance
+	unclaimed := in.Running && in.Writable && in.Epoch < primary.Epoch && primary.History != ""
+	if !unclaimed || !c.PrimaryReachable() || c.RoleChange() != "" || c.Steps.PromotedInEpoch() {
+		return
+	}
+	p.attempt(c, ferryman.Step{
+		Op: ferryman.OpPromote, Node: primary.Node, Service: primary.Slot,
+		Args: ferryman.Args{Epoch: primary.Epoch},
+	}, 0)
+}

@@ -1,0 +1,96 @@
+package facts
+
+import (
+	"time"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// MinAgentRestart is the least time that a restarted agent is given to rejoin the cluster.
+const MinAgentRestart = ferryman.Duration(10 * time.Second)
+
+// whyUnavailable returns why n does not count as available, or "".
+func (c *Cluster) whyUnavailable(n upgrade.Node) string {
+	m := n.Member
+	switch {
+	case m.Want == ferryman.WantMaintenance:
+		return "in maintenance until " + Clock(m.Maintenance.Until) + ": " + m.Maintenance.Reason
+	case !n.View.Known:
+		return "its agent has not reported to the current leader yet"
+	case !n.View.Reachable:
+		return "unreachable since " + Clock(n.View.Contact) + c.failedRestartHint(n)
+	}
+	if ok, why := n.View.Status.Healthy(); !ok {
+		return why
+	}
+	for _, declared := range m.Services {
+		svc, ok := n.View.Status.Service(declared.Slot)
+		switch {
+		case !ok:
+			return "its agent reports no status for service " + declared.Slot
+		case c.HasDrifted(svc):
+			return "its version (" + svc.Selected.Version + ") or parameters differ from the cluster's"
+		case svc.Traits.Primaries != 1 || c.State.Primary.Epoch == 0 || c.State.Switchover != nil:
+		case n.Primary && !svc.Instance.Writable:
+			return "the primary is not accepting writes"
+		case !n.Primary && !svc.Instance.Streaming:
+			return "not replicating from the primary"
+		}
+	}
+	return ""
+}
+
+// failedRestartHint returns advice if n became unreachable when its agent was told to restart. The
+// installed package may not run on that host.
+func (c *Cluster) failedRestartHint(n upgrade.Node) string {
+	exit := c.Steps.LastClosed(n.ID(), "", ferryman.OpExit, 0)
+	if exit == nil || n.View.Contact.After(exit.Since.Add(MinAgentRestart.Std())) {
+		return ""
+	}
+	return ", when its agent was restarted; check `journalctl -u ferryman` on that host, " +
+		"and reinstall the previous version if the new one does not start"
+}
+
+// UnreachableFor returns how long this leader has had no response from n, counting at most from
+// when n joined.
+func (c *Cluster) UnreachableFor(n upgrade.Node) time.Duration {
+	if n.View.Reachable {
+		return 0
+	}
+	return c.Elapsed(Later(n.View.Contact, n.Member.Joined))
+}
+
+// AwaitsFirstReport reports whether n has not reported to this leader yet and may still do so.
+func (c *Cluster) AwaitsFirstReport(n upgrade.Node) bool {
+	return !n.View.Known && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
+}
+
+// IsOverdue reports whether n has been unreachable for dead_after. An agent that is being updated
+// gets at least enough time to restart and to be rolled back.
+func (c *Cluster) IsOverdue(n upgrade.Node) bool {
+	limit := c.View.Limits.DeadAfter
+	if c.Updates()[n.ID()].Part == ferryman.PartAgents {
+		limit = max(limit, 2*MinAgentRestart)
+	}
+	return c.UnreachableFor(n) >= limit.Std()
+}
+
+// IsDead reports whether n is overdue and is neither in maintenance nor leaving.
+func (c *Cluster) IsDead(n upgrade.Node) bool {
+	return n.Member.Want == ferryman.WantActive && c.IsOverdue(n)
+}
+
+// Disrupted returns the nodes that use the disruption budget: those that committed steps and
+// updates take down, and those that repair or a switchover has stopped and that are not up again.
+func (c *Cluster) Disrupted() map[ferryman.NodeID]bool {
+	disrupted := upgrade.Taken(c.State)
+	for _, n := range c.Nodes {
+		for _, svc := range n.View.Status.Services {
+			if c.IsStoppedForSwitchover(n, svc) || !svc.Up() && c.Steps.StoppedOnPurpose(n.ID(), svc) {
+				disrupted[n.ID()] = true
+			}
+		}
+	}
+	return disrupted
+}

@@ -1,0 +1,185 @@
+// Package facts derives read-only facts about a cluster from the replicated state, the leader's
+// view and the time. It cannot make decisions: the planner's proposals are not visible from here.
+//
+// Cluster has the facts that several rules share. Election, Rollout and Replication group those of
+// one topic. Facts that come from the step history are in package steplog.
+package facts
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/steplog"
+	"ferryman/upgrade"
+)
+
+// Cluster is the input of one planning pass. It must not be modified.
+type Cluster struct {
+	State  ferryman.State
+	View   ferryman.View
+	Now    time.Time
+	Policy ferryman.Policy
+	Steps  steplog.Log
+
+	Nodes   []upgrade.Node // all members, sorted by name
+	Staying []upgrade.Node // the members that are not leaving
+	Serving []upgrade.Node // the staying members that run services, which excludes witnesses
+
+	Engine string
+	// SinglePrimary is true if the engine has exactly one writable instance. Otherwise there is no
+	// primary, and the rules for switchover, failover and leases do not apply.
+	SinglePrimary bool
+	// Tiers lists the engine's kinds of service in the order in which they start and are updated.
+	Tiers []string
+}
+
+// New derives the facts for one planning pass.
+func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
+	c := &Cluster{State: s, View: v, Now: now, Policy: s.Policy()}
+	c.Steps = steplog.Of(&c.State)
+	if s.Accepted != nil {
+		c.Engine = s.Accepted.Document.Database.Engine
+	}
+	c.Nodes = make([]upgrade.Node, 0, len(s.Members))
+	for id, m := range s.Members {
+		n := upgrade.Node{
+			Member:   m,
+			View:     v.Nodes[id],
+			Suffrage: v.Raft[id],
+			Leader:   id == v.Self,
+			Primary:  s.Primary.Epoch > 0 && s.Primary.Node == id,
+			Carried:  c.IsUpdating(id),
+			Settings: s.Settings(id),
+			Rejected: c.whyRejected(id),
+		}
+		for _, svc := range n.View.Status.Services {
+			if len(svc.Traits.Tiers) > 0 { // empty until the engine has reported
+				c.Tiers = svc.Traits.Tiers
+			}
+			c.SinglePrimary = c.SinglePrimary || svc.Traits.Primaries == 1
+		}
+		for _, svc := range m.Services {
+			n.Switched = cmp.Or(c.unobservedSwitch(n, svc.Slot), n.Switched)
+		}
+		n.Down = c.whyUnavailable(n)
+		c.Nodes = append(c.Nodes, n)
+	}
+	slices.SortFunc(c.Nodes, func(a, b upgrade.Node) int {
+		return cmp.Or(cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.ID(), b.ID()))
+	})
+	c.Staying = filter(c.Nodes, func(n *upgrade.Node) bool {
+		return n.Member.Want != ferryman.WantLeaving
+	})
+	c.Serving = filter(c.Staying, func(n *upgrade.Node) bool {
+		return !n.Member.Witness && len(n.Member.Services) > 0
+	})
+	return c
+}
+
+// filter returns the nodes for which keep is true. Nodes are large and usually all are kept, so
+// the result may share memory with nodes and must not be modified.
+func filter(nodes []upgrade.Node, keep func(*upgrade.Node) bool) []upgrade.Node {
+	for i := range nodes {
+		if keep(&nodes[i]) {
+			continue
+		}
+		kept := append(make([]upgrade.Node, 0, len(nodes)-1), nodes[:i]...)
+		for i++; i < len(nodes); i++ {
+			if keep(&nodes[i]) {
+				kept = append(kept, nodes[i])
+			}
+		}
+		return slices.Clip(kept)
+	}
+	return slices.Clip(nodes)
+}
+
+// Node returns the member with the given ID.
+func (c *Cluster) Node(id ferryman.NodeID) (upgrade.Node, bool) {
+	for i := range c.Nodes {
+		if c.Nodes[i].Member.ID == id {
+			return c.Nodes[i], true
+		}
+	}
+	return upgrade.Node{}, false
+}
+
+// Name returns a member's name, or its ID if it is not a member.
+func (c *Cluster) Name(id ferryman.NodeID) string {
+	if m, ok := c.State.Members[id]; ok {
+		return m.Name
+	}
+	return string(id)
+}
+
+// Unit returns n as if it ran only the named service. An empty name selects the whole node.
+func (c *Cluster) Unit(n upgrade.Node, service string) upgrade.Node {
+	n.Slot = service
+	if service == "" || len(n.Member.Services) < 2 {
+		return n
+	}
+	n = n.Only(service)
+	n.Primary = n.Primary && service == c.State.Primary.Slot
+	n.Switched = c.unobservedSwitch(n, service)
+	n.Down = c.whyUnavailable(n)
+	return n
+}
+
+func (c *Cluster) unobservedSwitch(n upgrade.Node, service string) string {
+	if n.View.Reachable {
+		return ""
+	}
+	return c.Steps.UnobservedSwitch(n.ID(), service, n.View.Known)
+}
+
+// Updates returns the node updates that a rollout has in progress.
+func (c *Cluster) Updates() map[ferryman.NodeID]ferryman.Passage {
+	if !c.State.Rollout.Open() {
+		return nil
+	}
+	return c.State.Rollout.Passages
+}
+
+// IsUpdating reports whether a rollout is updating the node.
+func (c *Cluster) IsUpdating(id ferryman.NodeID) bool {
+	_, ok := c.Updates()[id]
+	return ok
+}
+
+// AnyUpdating reports whether a rollout is updating the given part on any node.
+func (c *Cluster) AnyUpdating(part ferryman.Part) bool {
+	for _, update := range c.Updates() {
+		if update.Part == part {
+			return true
+		}
+	}
+	return false
+}
+
+// Elapsed returns the time since t, counting only this leader's term. A new leader therefore gives
+// everything its full time again.
+func (c *Cluster) Elapsed(t time.Time) time.Duration {
+	return c.Now.Sub(Later(t, c.View.Since))
+}
+
+// Later returns the later of two times.
+func Later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+// MaxAttempts is how often an operation is tried before the switchover, rollout or request that
+// needs it gives up.
+const MaxAttempts = 3
+
+// Backoff returns how long to wait before the next attempt after a number of failures.
+func Backoff(failures int) time.Duration {
+	if failures <= 0 {
+		return 0
+	}
+	return min(time.Minute, time.Second<<min(failures-1, 6))
+}

@@ -1,0 +1,90 @@
+package facts
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"ferryman"
+)
+
+// This file describes the writes that a new primary lacks. Every description contains the word
+// MISSING, on which users' alerts rely.
+
+// DataLoss describes the writes that are or may be lost if winner is promoted, or returns "".
+func (e Election) DataLoss(winner ferryman.NodeID) string {
+	i := slices.IndexFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == winner })
+	h := e.Answers[i]
+	return cmp.Or(
+		e.c.ObservedLoss(h.Place()),
+		e.unreplicatedWrites(h),
+		e.writesOnPassedOverReplica(h),
+		e.unobservedWrites(h),
+	)
+}
+
+// ObservedLoss describes the writes that the leader saw on the primary and that a successor at the
+// given place lacks, or returns "".
+func (c *Cluster) ObservedLoss(at ferryman.Place) string {
+	w := c.View.Written
+	if w.Epoch == 0 || w.Epoch != c.State.Primary.Epoch || w.History == at.History && w.Position <= at.Position {
+		return ""
+	}
+	lost := fmt.Sprintf("the writes that %s made up to %s", c.PrimaryName(), w.Place())
+	if w.History == at.History {
+		lost = fmt.Sprintf("%s that %s wrote after %s",
+			ferryman.DistanceText(at.History, w.Position-at.Position), c.PrimaryName(), at)
+	}
+	return fmt.Sprintf("data loss: %s (last seen at %s) are MISSING on the new primary; "+
+		"any that %s still has will be preserved on its host when it rejoins", lost, Clock(w.At), c.PrimaryName())
+}
+
+// UnknownLoss describes a possible loss of writes that this leader never observed.
+func (c *Cluster) UnknownLoss() string {
+	return fmt.Sprintf("possible data loss: the last writes of %s may be MISSING; the amount is unknown "+
+		"because the current Raft leader, elected at %s, never saw that node accept writes",
+		c.PrimaryName(), Clock(c.View.Since))
+}
+
+// unreplicatedWrites describes what the old primary reported beyond h in the same history.
+func (e Election) unreplicatedWrites(h ferryman.Held) string {
+	for _, old := range e.Answers {
+		if old.Node == e.f.From && len(old.Blockers) == 0 && old.History == h.History && old.Position > h.Position {
+			return fmt.Sprintf("data loss: %s that %s wrote after %s are MISSING on the new primary; "+
+				"they will be preserved on its host when the old primary rejoins",
+				ferryman.DistanceText(h.History, old.Position-h.Position), e.c.Name(old.Node), h.Place())
+		}
+	}
+	return ""
+}
+
+// writesOnPassedOverReplica describes what a replica that is never promoted has beyond h.
+func (e Election) writesOnPassedOverReplica(h ferryman.Held) string {
+	for _, other := range e.Answers {
+		if !e.c.State.Settings(other.Node).Promotable() && e.c.IsAhead(answered(other), answered(h)) {
+			return "data loss: writes that reached only " + e.c.Name(other.Node) + " (never promoted) are MISSING"
+		}
+	}
+	return ""
+}
+
+// unobservedWrites describes a possible loss if this leader was elected after the primary failed.
+// The answers rule a loss out if they include the old primary's, or enough synchronous replicas.
+func (e Election) unobservedWrites(h ferryman.Held) string {
+	c := e.c
+	if c.View.Written.Epoch == c.State.Primary.Epoch {
+		return ""
+	}
+	mostAdvanced, primaryAnswered := true, false
+	for _, other := range e.Answers {
+		mostAdvanced = mostAdvanced && !c.IsAhead(answered(other), answered(h))
+		if other.Node == c.State.Primary.Node && !c.IsAhead(answered(h), answered(other)) {
+			primaryAnswered = true
+		}
+	}
+	required := c.State.Required()
+	if mostAdvanced && (primaryAnswered || required > 0 && e.synchronousAnswers() >= required) {
+		return ""
+	}
+	return c.UnknownLoss()
+}

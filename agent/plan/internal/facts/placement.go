@@ -1,0 +1,90 @@
+package facts
+
+import (
+	"maps"
+	"slices"
+
+	"ferryman/upgrade"
+)
+
+// With an engine that has several tiers of service, nodes are not interchangeable. This file says
+// what the cluster would lack without a node.
+
+// Importance says how much the cluster needs a node.
+type Importance int
+
+// The levels of importance.
+const (
+	Redundant Importance = iota
+	// Useful means that without the node, its group would be smaller than another or uncovered.
+	Useful
+	// Essential means that no other node runs one of its services or has its data.
+	Essential
+)
+
+// UncoveredService returns a service of n that none of others replaces, or "". A service is not
+// replaced if none of its tier is left, if its group would be too small to ever stop a member, or
+// if the whole group would be in one other zone. A service that reports no group may be in any.
+func (c *Cluster) UncoveredService(n upgrade.Node, others []upgrade.Node) string {
+	if len(c.Tiers) < 2 {
+		return ""
+	}
+	for _, svc := range n.Member.Services {
+		zonesByGroup, maxDown := map[string][]string{}, 0
+		for _, other := range others {
+			for _, peer := range other.Member.Services {
+				if other.ID() == n.ID() || peer.Tier != svc.Tier {
+					continue
+				}
+				status, _ := other.View.Status.Service(peer.Slot)
+				group := status.Instance.Group
+				zonesByGroup[group] = append(zonesByGroup[group], other.Member.Zone)
+				maxDown = max(maxDown, status.Traits.MaxDownPerGroup)
+			}
+		}
+		tooSmall := func(group string) bool {
+			zones := slices.Concat(zonesByGroup[group], zonesByGroup[""])
+			return group != "" &&
+				(len(zones) <= maxDown || len(slices.Compact(zones)) == 1 && zones[0] != n.Member.Zone)
+		}
+		own, _ := n.View.Status.Service(svc.Slot)
+		groups := []string{own.Instance.Group}
+		if own.Instance.Group == "" {
+			groups = slices.Collect(maps.Keys(zonesByGroup))
+		}
+		if len(zonesByGroup) == 0 || slices.ContainsFunc(groups, tooSmall) {
+			return svc.Slot
+		}
+	}
+	return ""
+}
+
+// Importance returns how much the cluster needs n, and why if n is Essential.
+func (c *Cluster) Importance(n upgrade.Node) (importance Importance, why string) {
+	if len(c.Tiers) < 2 {
+		return Redundant, ""
+	}
+	for _, svc := range n.View.Status.Services {
+		group := svc.Instance.Group
+		peers, sizes := 0, map[string]int{group: 0}
+		for _, other := range c.Serving {
+			for _, peer := range other.View.Status.Services {
+				if other.ID() != n.ID() && peer.Tier == svc.Tier {
+					peers++
+					sizes[peer.Instance.Group]++
+				}
+			}
+		}
+		switch {
+		case peers == 0:
+			return Essential, n.Name() + " is the only node with a service of tier " + svc.Tier
+		case svc.Traits.MaxDownPerGroup == 0 || group == "":
+		case sizes[group] == 0:
+			return Essential, n.Name() + " has the only copy of the data of group " + group
+		case c.UncoveredService(n, c.Serving) != "",
+			sizes[group] < slices.Max(slices.Collect(maps.Values(sizes))):
+			importance = Useful
+		}
+	}
+	return importance, ""
+}

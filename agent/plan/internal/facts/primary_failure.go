@@ -1,0 +1,142 @@
+package facts
+
+import (
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// promotionGrace is how long a responding server may take to start or be promoted without showing
+// progress. A server that does not respond gets StallAfter.
+const promotionGrace = 2 * time.Minute
+
+// LeaseExpiry returns a description if the primary has not renewed its lease in time, or "". The
+// lease must exist.
+func (c *Cluster) LeaseExpiry() string {
+	primary := c.State.Primary
+	// The holder renews at the pace of a shortened lease only after it has learned of the change.
+	quiet := min(c.View.Lease.Quiet.Std(), c.LeaseLengthStableFor())
+	if c.View.Lease.Epoch != primary.Epoch || quiet < primary.Lease.Length.Std() {
+		return ""
+	}
+	return fmt.Sprintf("the primary's %s lease was not renewed for %s%s",
+		primary.Lease.Length, quiet.Round(time.Millisecond), Detail(c.View.Nodes[primary.Node].Error))
+}
+
+// PrimaryFailure returns how the database has failed on the primary n, which still holds its lease.
+// It returns "" if the database is working or should be given more time.
+func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
+	svc, lease := c.PrimaryService(), c.State.Primary.Lease.Length.Std()
+	in, downtime := svc.Instance, c.PrimaryUnhealthyFor()
+	switch {
+	case MayBeServing(in), c.primaryIsComingUp(n, ferryman.OpPromote):
+		return ""
+	case c.isMakingProgress(n) && !in.Writable && (IsLoading(in) || !in.Running):
+		if name := c.completeReplica(); name != "" && downtime >= lease {
+			return fmt.Sprintf("the primary %s and has been unavailable for %s, while %s has all of its data",
+				in.Work, downtime.Round(time.Second), name)
+		}
+		return ""
+	case in.Running && !in.Initialised:
+		return "the primary restarted without its data" + Detail(in.Reason)
+	case in.Running && in.Writable: // a hung server is not Running, and keeps its last Writable
+		return ""
+	}
+	if regression := c.primaryRegression(n, in); in.Running && regression != "" {
+		return regression
+	}
+	switch {
+	case c.Updates()[n.ID()].Part == ferryman.PartDatabase:
+		return "" // the rollout may be what fixes it
+	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart):
+		return "the primary's database exited (" + svc.Unit.Result + ") and could not be restarted"
+	case HasExited(svc) && c.primaryKeepsCrashing(n, svc):
+		return "the primary's database keeps crashing (" + svc.Unit.Result + ")"
+	case c.isMakingProgress(n), c.primaryIsComingUp(n, ferryman.OpStart), c.primaryStalledFor(n) < 2*lease:
+		return ""
+	}
+	return fmt.Sprintf("the primary has not accepted writes for %s%s",
+		downtime.Round(time.Millisecond), Detail(in.Reason))
+}
+
+// primaryRegression returns a description if a replica is ahead of the restarted primary, which has
+// therefore lost acknowledged writes in a crash. Otherwise it returns "".
+func (c *Cluster) primaryRegression(n upgrade.Node, in ferryman.Instance) string {
+	history := c.State.Primary.History
+	for _, other := range c.Serving {
+		svc, ok := other.View.Status.Service(c.State.Primary.Slot)
+		if !ok || other.ID() == n.ID() || history == "" || svc.Instance.History != history {
+			continue
+		}
+		if in.History != history || svc.Instance.Position > in.Position {
+			return fmt.Sprintf("the primary restarted at %s, behind %s at %s",
+				in.Place(), other.Name(), svc.Instance.Place())
+		}
+	}
+	return ""
+}
+
+// completeReplica returns the name of a promotable replica that has everything the primary was seen
+// to write, or "". With such a replica, nothing is gained by waiting for the primary.
+func (c *Cluster) completeReplica() string {
+	written := c.View.Written
+	for _, n := range c.Nodes {
+		in, live := c.LiveInstance(n)
+		complete := written.Epoch == c.State.Primary.Epoch &&
+			in.History == written.History && in.Position >= written.Position
+		eligible := n.Member.Want == ferryman.WantActive && in.Refuses == "" && n.Settings.Promotable()
+		if live && !n.Primary && complete && eligible {
+			return n.Name()
+		}
+	}
+	return ""
+}
+
+// primaryKeepsCrashing reports whether the primary exited soon after recent restarts, or repair is
+// delaying its next start for that reason.
+func (c *Cluster) primaryKeepsCrashing(n upgrade.Node, svc ferryman.ServiceStatus) bool {
+	restarts := c.Steps.CrashRestarts(n.ID(), svc)
+	if last := restarts.Last(); last != nil && last.Outcome.Ended.Before(c.State.Primary.Since) {
+		return false // it has been chosen as the best candidate since then
+	}
+	if _, delay := c.CrashLoop(n.ID(), svc); delay > 0 {
+		return true
+	}
+	recent := 0
+	for _, st := range restarts {
+		if st.Rule == ferryman.RuleRepair && c.Now.Sub(st.Outcome.Ended) < time.Minute {
+			recent++
+		}
+	}
+	return recent >= 2
+}
+
+// primaryIsComingUp reports whether op, a start or promotion, is running on the primary and is not
+// yet overdue.
+func (c *Cluster) primaryIsComingUp(n upgrade.Node, op ferryman.Op) bool {
+	grace := StallAfter
+	if c.PrimaryService().Instance.Running {
+		grace = promotionGrace
+	}
+	for st := range c.Steps.Open() {
+		if st.Op == op && st.Node == n.ID() && st.Service == c.State.Primary.Slot {
+			return c.Elapsed(Later(st.Since, n.View.Moved)) < grace
+		}
+	}
+	return false
+}
+
+// primaryStalledFor returns how long the primary has neither been writable nor made progress. Only
+// the first restart of an outage is progress.
+func (c *Cluster) primaryStalledFor(n upgrade.Node) time.Duration {
+	since := c.Now.Add(-c.PrimaryUnhealthyFor())
+	for _, st := range c.Steps.Starts(n.ID(), c.State.Primary.Slot) {
+		if st.Outcome.Done() && st.Outcome.Ended.After(since) {
+			since = st.Outcome.Ended
+			break
+		}
+	}
+	return c.Now.Sub(Later(since, n.View.Moved))
+}

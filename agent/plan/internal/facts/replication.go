@@ -1,0 +1,173 @@
+package facts
+
+import (
+	"fmt"
+	"slices"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// Replication has the facts about synchronous replication and about which copies of the data the
+// cluster can do without.
+type Replication struct{ c *Cluster }
+
+// Replication returns the facts about replication.
+func (c *Cluster) Replication() Replication { return Replication{c} }
+
+// SyncSetting returns the setting that makes an instance wait for as many replicas as count asks
+// for. It returns nil if the desired state leaves that to the database's parameters. Leaving nodes
+// are excluded, so that no write ends up on their disk alone.
+func (r Replication) SyncSetting(count func(ferryman.Database) int) *ferryman.Sync {
+	c := r.c
+	if !c.SinglePrimary || c.State.Accepted == nil || c.State.Accepted.Document.Database.Durability == "" {
+		return nil
+	}
+	setting := &ferryman.Sync{Replicas: count(c.State.Accepted.Document.Database)}
+	for _, n := range c.Serving {
+		for _, svc := range n.Member.Services {
+			if svc.Slot == c.State.Primary.Slot && (n.Primary || n.Settings.Synchronous()) {
+				setting.Of = append(setting.Of, svc.Address)
+			}
+		}
+	}
+	slices.Sort(setting.Of)
+	return setting
+}
+
+// UnchangedSyncSetting returns the setting that a configure step on a service must carry so that
+// new parameters do not change how many replicas the primary waits for.
+func (r Replication) UnchangedSyncSetting(node ferryman.NodeID, service string) *ferryman.Sync {
+	setting := r.SyncSetting(ferryman.Database.Guarantees)
+	if setting == nil || node != r.c.State.Primary.Node || service != r.c.State.Primary.Slot {
+		return setting
+	}
+	primary := r.c.PrimaryService()
+	if !primary.Traits.Can(ferryman.OpSync) {
+		return nil
+	}
+	if primary.Instance.Unobservable == "" {
+		setting.Replicas = primary.Instance.SyncReplicas
+	}
+	return setting
+}
+
+// Confirming counts the replicas that can confirm the primary's writes. A replica whose agent alone
+// is unreachable still can; if its host is down, the primary soon stops listing it.
+func (r Replication) Confirming() (count int) {
+	c := r.c
+	primary := c.PrimaryService().Instance
+	for _, n := range c.Serving {
+		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
+		streaming := svc.Instance.Streaming || !n.View.Reachable || svc.Instance.Unobservable != ""
+		connected := slices.Contains(primary.Replicas, svc.Address) ||
+			primary.Unobservable != "" && svc.Instance.Healthy
+		if ok && !n.Primary && n.Settings.Synchronous() && connected && streaming &&
+			c.UnreachableFor(n) < c.LeaseTTL().Std() {
+			count++
+		}
+	}
+	return count
+}
+
+// CaughtUp counts the staying synchronous replicas that have everything the primary has.
+func (r Replication) CaughtUp() int { return r.caughtUpExcept("") }
+
+func (r Replication) caughtUpExcept(except ferryman.NodeID) (count int) {
+	c := r.c
+	primary := c.PrimaryService().Instance
+	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
+		return 0 // the primary's position is only a lower bound
+	}
+	for _, n := range c.Serving {
+		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
+		in := svc.Instance
+		if ok && n.ID() != except && !n.Primary && n.View.Reachable && in.Streaming &&
+			r.isSynchronous(n) && in.History == primary.History && in.Position >= primary.Position {
+			count++
+		}
+	}
+	return count
+}
+
+// isSynchronous reports whether a replica's copy of a write counts toward durability: the replica
+// is in the committed synchronous set, and is not about to leave it.
+func (r Replication) isSynchronous(n upgrade.Node) bool {
+	s := &r.c.State
+	if s.Primary.SyncReplicas > 0 && slices.Contains(s.Asynchronous, n.ID()) {
+		return false
+	}
+	return n.Settings.Synchronous() || s.Accepted.Document.Database.Durability == ""
+}
+
+// WhyAllCopiesNeeded returns why no replica may be removed now, or "". While the primary is
+// unavailable, any replica may have the last copy of an acknowledged write.
+func (r Replication) WhyAllCopiesNeeded() string {
+	c := r.c
+	primary := c.PrimaryService().Instance
+	switch {
+	case c.State.Primary.Epoch == 0:
+	case !c.PrimaryReachable() || !primary.Initialised:
+		return "the primary " + c.PrimaryName() +
+			" is unreachable or has no data, so this node may have the only copy"
+	case c.State.Primary.SyncReplicas > 0 && !(primary.Running && primary.Writable):
+		return "the primary " + c.PrimaryName() +
+			" is not accepting writes, so this node may have the only copy of acknowledged writes"
+	}
+	return ""
+}
+
+// WhyLastReplica returns why the database of the leaving node n must keep running, or "": other
+// replicas exist, but none of them replicates from the primary yet.
+func (r Replication) WhyLastReplica(n upgrade.Node) (why string) {
+	c := r.c
+	if !c.SinglePrimary || c.State.Primary.Epoch == 0 || n.Primary || !AllRunning(n) {
+		return ""
+	}
+	for _, other := range c.Serving {
+		svc, ok := other.View.Status.Service(c.State.Primary.Slot)
+		switch {
+		case other.Primary:
+		case ok && other.View.Reachable && svc.Instance.Streaming &&
+			upgrade.Follows(svc, c.PrimaryService(), c.State.Primary):
+			return ""
+		case why == "":
+			why = fmt.Sprintf("no other replica is replicating from the primary %s yet (%s%s)",
+				c.PrimaryName(), other.Name(), Detail(other.Down))
+		}
+	}
+	return why
+}
+
+// WhyCopyNeeded returns why n, whose database is down, may not be removed yet, or "". It may have
+// acknowledged writes that too few staying replicas have, until enough of them have caught up with
+// the primary after n disconnected.
+func (r Replication) WhyCopyNeeded(n upgrade.Node) string {
+	c := r.c
+	staying := 0
+	for _, other := range c.Serving {
+		if other.ID() != n.ID() && !other.Primary && r.isSynchronous(other) {
+			staying++
+		}
+	}
+	needed := min(c.State.Primary.SyncReplicas, staying)
+	if needed == 0 {
+		return ""
+	}
+	if r.IsConnected(n) {
+		return "its database is still replicating from the primary"
+	}
+	if caughtUp := r.caughtUpExcept(n.ID()); caughtUp < needed {
+		return fmt.Sprintf("it may have acknowledged writes that too few other nodes have "+
+			"(remaining replicas that have caught up with the primary: %d, required: %d)", caughtUp, needed)
+	}
+	return ""
+}
+
+// IsConnected reports whether the primary last listed a service of n among its replicas.
+func (r Replication) IsConnected(n upgrade.Node) bool {
+	replicas := r.c.PrimaryService().Instance.Replicas
+	return slices.ContainsFunc(n.Member.Services, func(svc ferryman.Service) bool {
+		return slices.Contains(replicas, svc.Address)
+	})
+}

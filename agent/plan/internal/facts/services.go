@@ -1,0 +1,102 @@
+package facts
+
+import (
+	"time"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// CrashWindow is the period within which restarts of a service count as a crash loop.
+const CrashWindow = 10 * time.Minute
+
+// StallAfter is how long loading, recovery or copying may show no progress before it counts as
+// stalled.
+const StallAfter = 30 * time.Second
+
+// AllRunning reports whether every service that n reports is up and responding.
+func AllRunning(n upgrade.Node) bool {
+	for _, svc := range n.View.Status.Services {
+		if !svc.Up() || !svc.Instance.Running {
+			return false
+		}
+	}
+	return true
+}
+
+// HasExited reports whether a service was started and is no longer up. It is false after a reboot
+// of the host, and before the agent has inspected the service.
+func HasExited(svc ferryman.ServiceStatus) bool { return !svc.Up() && svc.Unit.StartID != "" }
+
+// IsLoading reports whether an instance is still loading or copying its data, and so has no
+// position yet.
+func IsLoading(in ferryman.Instance) bool { return in.Work != nil && in.History == "" }
+
+// NothingInstalled reports whether no database has ever been installed on n.
+func NothingInstalled(n upgrade.Node) bool {
+	for _, svc := range n.View.Status.Services {
+		if svc.Up() || !svc.Selected.Equal(ferryman.Target{}) {
+			return false
+		}
+	}
+	return n.View.Known
+}
+
+// HasDrifted reports whether a service differs from the cluster's version or parameters although no
+// rollout is open. That happens to a node that was away during a rollout.
+func (c *Cluster) HasDrifted(svc ferryman.ServiceStatus) bool {
+	complete, known := c.State.Complete[ferryman.PartDatabase]
+	return known && c.State.Accepted != nil && !c.State.Rollout.Open() && !c.State.Stale() &&
+		!svc.Selected.Equal(ferryman.Target{}) && !upgrade.Selects(svc, complete.Target)
+}
+
+// CrashLoop returns how often a service was restarted within CrashWindow, and how much longer its
+// next start is delayed because of that.
+func (c *Cluster) CrashLoop(node ferryman.NodeID, svc ferryman.ServiceStatus) (restarts int, delay time.Duration) {
+	if svc.Unit.StartID == "" { // not started since the host booted, so it did not crash
+		return 0, 0
+	}
+	var last time.Time
+	for _, st := range c.Steps.CrashRestarts(node, svc) {
+		if c.Now.Sub(st.Outcome.Ended) < CrashWindow {
+			restarts++
+			last = st.Outcome.Ended
+		}
+	}
+	return restarts, max(0, Backoff(restarts-1)-c.Now.Sub(last))
+}
+
+// isMakingProgress reports whether a service on n is loading, recovering or copying data and has
+// advanced recently.
+func (c *Cluster) isMakingProgress(n upgrade.Node) bool {
+	for _, svc := range n.View.Status.Services {
+		if svc.Instance.Work != nil && n.View.Reachable && c.Now.Sub(n.View.Moved) < StallAfter {
+			return true
+		}
+	}
+	return false
+}
+
+// ServiceFacts returns the input that package upgrade needs to choose the next operation that
+// brings n to goal. Steps with an ID below since are ignored.
+func (c *Cluster) ServiceFacts(n upgrade.Node, goal ferryman.Goal, since uint64) upgrade.Facts {
+	return upgrade.Facts{
+		Goal:           goal,
+		Engine:         c.Engine,
+		Primary:        c.State.Primary,
+		PrimaryService: c.PrimaryService(),
+		PrimaryAnswers: c.PrimaryReachable(),
+		CanSwitchOver:  c.canSwitchOver(n, goal.Target),
+		FailingOver:    c.State.Failover != nil,
+		Ended: func(service string, op ferryman.Op) *ferryman.Step {
+			// A failed rewind may stop the process, so it still counts after the next start.
+			if op == ferryman.OpRewind {
+				last := c.Steps.LastClosed(n.ID(), service, op, 0)
+				if last != nil && last.Args.Epoch == c.State.Primary.Epoch {
+					return last
+				}
+			}
+			return c.Steps.LastClosed(n.ID(), service, op, since)
+		},
+	}
+}

@@ -1,0 +1,157 @@
+package facts
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// rejectFor is how long a node that failed a switchover's preflight is not chosen automatically.
+const rejectFor = 20 * time.Second
+
+// Successor returns the best switchover candidate for a primary that is to run target, or why there
+// is none.
+func (c *Cluster) Successor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
+	return upgrade.Successor(c.Nodes, c.State.Primary, c.PrimaryService(), target)
+}
+
+// canSwitchOver reports whether there is a replica that could eventually replace n.
+func (c *Cluster) canSwitchOver(n upgrade.Node, target ferryman.Target) bool {
+	can := len(c.Serving) > 1 && slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
+		return !other.Primary && other.Settings.Promotable()
+	})
+	if n.Primary && !can {
+		_, _, can = c.Successor(target)
+	}
+	return can
+}
+
+// SwitchoverCandidate returns the node to which a requested switchover could begin now, or why
+// there is none. If named is set, only that node is considered.
+func (c *Cluster) SwitchoverCandidate(named ferryman.NodeID) (ferryman.NodeID, string) {
+	primary := c.PrimaryService()
+	_, member := c.State.Members[named]
+	switch {
+	case c.RoleChange() != "":
+		return "", "a " + c.RoleChange() + " is in progress"
+	case !c.PrimaryReachable() || !primary.Instance.Writable:
+		return "", "the primary is unreachable or not accepting writes"
+	case named != "" && !member:
+		return "", "the candidate has left the cluster"
+	}
+	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(n upgrade.Node) bool {
+		return named != "" && n.ID() != named
+	})
+	for i, n := range nodes {
+		if r, ok := c.State.NodeRequests[n.ID()]; ok {
+			nodes[i].Down = "its " + r.Command() + " is pending"
+		}
+	}
+	to, why, ok := upgrade.Successor(nodes, c.State.Primary, primary, primary.Selected)
+	if !ok {
+		return "", why
+	}
+	return to.ID(), ""
+}
+
+// SwitchoverJustFailed reports whether a fence, verify or other step of the primary rule failed on
+// one of nodes within ReportGrace.
+func (c *Cluster) SwitchoverJustFailed(nodes ...ferryman.NodeID) bool {
+	return slices.ContainsFunc(nodes, func(id ferryman.NodeID) bool {
+		return c.Steps.PrimaryRuleFailedAfter(id, c.Now.Add(-ReportGrace))
+	})
+}
+
+// StandingBlocker returns a node's blocker that is also a warning, such as an invalid
+// configuration. It lasts until an operator acts. It never prevents leaving an unhealthy primary.
+func (c *Cluster) StandingBlocker(id ferryman.NodeID) string {
+	node := c.View.Nodes[id]
+	svc, _ := node.Status.Service(c.State.Primary.Slot)
+	for _, why := range svc.Instance.Blockers {
+		if node.Reachable && slices.Contains(svc.Instance.Warnings, why) &&
+			svc.Instance.Healthy && c.PrimaryService().Instance.Healthy {
+			return "on " + c.Name(id) + ", " + why
+		}
+	}
+	return ""
+}
+
+// CandidateRejection returns why a switchover's closed preflight rules its node out, or "".
+func (c *Cluster) CandidateRejection(check *ferryman.Step) string {
+	switch o := check.Outcome; {
+	case len(o.Result.Blockers) > 0:
+		return c.Name(check.Node) + " cannot serve as the primary: " + strings.Join(o.Result.Blockers, "; ")
+	case !o.Done() && check.Attempt >= MaxAttempts:
+		return "the preflight on " + c.Name(check.Node) + " failed: " + o.Reason
+	}
+	return ""
+}
+
+// whyRejected returns why a node would fail or recently failed a switchover's preflight, or "".
+func (c *Cluster) whyRejected(id ferryman.NodeID) string {
+	if why := c.StandingBlocker(c.State.Primary.Node); why != "" {
+		return why
+	}
+	last := c.Steps.LastCandidateCheck(id)
+	if last == nil || c.Now.Sub(last.Outcome.Ended) >= rejectFor {
+		return ""
+	}
+	return c.CandidateRejection(last)
+}
+
+// IsStoppedForSwitchover reports whether a service is down, or about to be, because its engine
+// fences by shutting down (Traits.FenceStops). Nothing may start it until the switchover has been
+// committed or aborted.
+func (c *Cluster) IsStoppedForSwitchover(n upgrade.Node, svc ferryman.ServiceStatus) bool {
+	sw := c.State.Switchover
+	return c.isSwitchingFrom(n) && sw.Back == "" && sw.Slot == svc.Slot && svc.Traits.FenceStops &&
+		len(c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpFence, sw.FirstStep)) > 0
+}
+
+// IsBeingRestored reports whether n is the primary of an aborted switchover. Its database is
+// brought back as it was, whatever a rollout wants of it.
+func (c *Cluster) IsBeingRestored(n upgrade.Node) bool {
+	return c.isSwitchingFrom(n) && c.State.Switchover.Back != ""
+}
+
+func (c *Cluster) isSwitchingFrom(n upgrade.Node) bool {
+	sw := c.State.Switchover
+	return sw != nil && !sw.Committed && sw.From == n.ID()
+}
+
+// OldPrimaryMayHaveRegressed reports whether the old primary of sw has not been writable since it
+// was last started, so that it may have less than it once wrote. An unfence does not count: it does
+// not make a restarted server writable.
+func (c *Cluster) OldPrimaryMayHaveRegressed(sw *ferryman.Switchover) bool {
+	start := c.Steps.UnpromotedStart(sw.From, sw.Slot)
+	if written := c.View.Written; written.Epoch == c.State.Primary.Epoch {
+		if sw.Began.Sub(written.At) > ReportGrace {
+			return true // covers a start by hand, which leaves no step
+		}
+		return start != nil && !written.At.After(start.Outcome.Ended)
+	}
+	return start != nil
+}
+
+// BetterCandidate returns a description if a third node is ahead of both the fenced primary and the
+// candidate of sw, or "". The primary had then restarted with less than it wrote.
+func (c *Cluster) BetterCandidate(sw *ferryman.Switchover, fenced ferryman.Result) string {
+	old := instanceAt(fenced)
+	to, _ := c.Node(sw.To)
+	candidate, _ := c.LiveInstance(to)
+	for _, n := range c.Nodes {
+		in, live := c.LiveInstance(n)
+		if !live || n.ID() == sw.From || n.ID() == sw.To {
+			continue
+		}
+		if c.IsAhead(in, old) && c.IsAhead(in, candidate) && !c.mayPassOver(n, candidate) {
+			return fmt.Sprintf("%s is at %s, ahead of both the candidate and %s, which was fenced at %s",
+				n.Name(), in.Place(), c.Name(sw.From), old.Place())
+		}
+	}
+	return ""
+}

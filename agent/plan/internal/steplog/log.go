@@ -1,0 +1,188 @@
+// Package steplog answers every question that the planner asks of the step history
+// (State.Ledger). No other part of the planner reads that history.
+//
+// # Trimming
+//
+// The history is incomplete: state.Apply keeps about the newest thousand steps. This package
+// assumes that
+//
+//   - an open step is never trimmed, so the facts in open.go are exact;
+//   - closed steps are trimmed oldest first, so a closed step that is present is followed by every
+//     later step. The one exception, a rollout's preflight that reported NoReturn, is kept longer.
+//
+// A fact of the form "the newest step of some kind" is therefore either correct or absent, and
+// counts are lower bounds. A trimmed step looks like a step that never ran. docs/planner.md lists
+// the consequences.
+package steplog
+
+import (
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// Log is a read-only view of the step history. Callers must not modify the steps it returns.
+type Log struct {
+	state *ferryman.State
+}
+
+// Of returns the step history of s.
+func Of(s *ferryman.State) Log { return Log{s} }
+
+// WithCompleted returns a copy of s in which steps have been committed and have succeeded with
+// the results in their outcomes. It serves dry runs.
+func WithCompleted(s ferryman.State, steps []ferryman.Step) ferryman.State {
+	s.Ledger = slices.Clip(s.Ledger)
+	for _, st := range steps {
+		s.LastStep++
+		st.ID = s.LastStep
+		s.Ledger = append(s.Ledger, st)
+	}
+	return s
+}
+
+// Attempts is a series of steps, oldest first.
+type Attempts []ferryman.Step
+
+// Attempts returns the steps for op on a service whose ID is at least since. An empty service
+// means the node itself.
+func (l Log) Attempts(node ferryman.NodeID, service string, op ferryman.Op, since uint64) Attempts {
+	var found Attempts
+	for i := range l.state.Ledger { // by index: steps are large, and an idle leader spends its time here
+		st := &l.state.Ledger[i]
+		if st.ID >= since && st.Op == op && st.Node == node && st.Service == service {
+			found = append(found, *st)
+		}
+	}
+	return found
+}
+
+// AttemptsOf returns the earlier attempts of st whose ID is at least since. It distinguishes the
+// preflights of rollouts, switchovers and failovers, and the staging of different releases.
+func (l Log) AttemptsOf(st ferryman.Step, since uint64) Attempts {
+	return slices.DeleteFunc(l.Attempts(st.Node, st.Service, st.Op, since), func(o ferryman.Step) bool {
+		otherRelease := o.Args.Engine != st.Args.Engine || o.Args.Version != st.Args.Version
+		return o.Args.Alone != st.Args.Alone || isCandidateCheck(o) != isCandidateCheck(st) ||
+			st.Op == ferryman.OpStage && !o.Open() && otherRelease
+	})
+}
+
+// LastClosed returns the newest closed step for op on a service whose ID is at least since, or nil.
+func (l Log) LastClosed(node ferryman.NodeID, service string, op ferryman.Op, since uint64) *ferryman.Step {
+	for i := len(l.state.Ledger) - 1; i >= 0 && l.state.Ledger[i].ID >= since; i-- {
+		st := &l.state.Ledger[i]
+		if st.Op == op && st.Node == node && st.Service == service && st.Outcome != nil {
+			return st
+		}
+	}
+	return nil
+}
+
+// ByID returns the step with the given ID, or nil if it has been trimmed.
+func (l Log) ByID(id uint64) *ferryman.Step {
+	if st, ok := l.state.Step(id); ok {
+		return &st
+	}
+	return nil
+}
+
+// Ran reports whether node has a step for one of ops whose ID is at least since.
+func (l Log) Ran(node ferryman.NodeID, since uint64, ops ...ferryman.Op) bool {
+	return l.newest(func(st *ferryman.Step) bool {
+		return st.ID >= since && st.Node == node && slices.Contains(ops, st.Op)
+	}) != nil
+}
+
+// newest returns the newest step that matches, or nil.
+func (l Log) newest(match func(*ferryman.Step) bool) *ferryman.Step {
+	for i := len(l.state.Ledger) - 1; i >= 0; i-- {
+		if st := &l.state.Ledger[i]; match(st) {
+			return st
+		}
+	}
+	return nil
+}
+
+// lastOn returns the newest step of any kind on a service, or nil.
+func (l Log) lastOn(node ferryman.NodeID, service string) *ferryman.Step {
+	return l.newest(func(st *ferryman.Step) bool { return st.Node == node && st.Service == service })
+}
+
+// lastDone returns the newest successful step for op on a service, or nil.
+func (l Log) lastDone(node ferryman.NodeID, service string, op ferryman.Op) *ferryman.Step {
+	return l.newest(func(st *ferryman.Step) bool {
+		return st.Op == op && st.Node == node && st.Service == service && st.Outcome.Done()
+	})
+}
+
+// Last returns the newest attempt, or nil.
+func (a Attempts) Last() *ferryman.Step {
+	if len(a) == 0 {
+		return nil
+	}
+	return &a[len(a)-1]
+}
+
+// LastClosed returns the newest attempt that has an outcome, or nil.
+func (a Attempts) LastClosed() *ferryman.Step {
+	for i := len(a) - 1; i >= 0; i-- {
+		if !a[i].Open() {
+			return &a[i]
+		}
+	}
+	return nil
+}
+
+// FirstDone returns the oldest successful attempt, or nil.
+func (a Attempts) FirstDone() *ferryman.Step {
+	for i := range a {
+		if a[i].Outcome.Done() {
+			return &a[i]
+		}
+	}
+	return nil
+}
+
+// AnyDone reports whether an attempt has succeeded.
+func (a Attempts) AnyDone() bool { return a.FirstDone() != nil }
+
+// LastReason returns the newest reason that an outcome gave, abbreviated.
+func (a Attempts) LastReason() string {
+	for i := len(a) - 1; i >= 0; i-- {
+		if o := a[i].Outcome; o != nil && o.Reason != "" {
+			return ferryman.Brief(o.Reason)
+		}
+	}
+	return "no reason was reported"
+}
+
+// BlockedSince returns when the current run of attempts that reported blockers began. It returns
+// the zero time if the newest closed attempt reported none.
+func (a Attempts) BlockedSince() (since time.Time) {
+	for _, st := range slices.Backward(a) {
+		if st.Open() {
+			continue
+		}
+		if len(st.Outcome.Result.Blockers) == 0 {
+			break
+		}
+		since = st.Since
+	}
+	return since
+}
+
+// Failed reports whether st is closed and did not succeed. It returns false for nil.
+func Failed(st *ferryman.Step) bool { return st != nil && !st.Open() && !st.Outcome.Done() }
+
+// WasBlocked reports whether st is a stage that failed because the host was not ready, or a stop
+// that the engine refused. Such a failure says nothing about the release being rolled out.
+func WasBlocked(st ferryman.Step) bool {
+	return (st.Op == ferryman.OpStage || st.Op == ferryman.OpStop) &&
+		Failed(&st) && len(st.Outcome.Result.Blockers) > 0
+}
+
+// isCandidateCheck reports whether st is a switchover's preflight, not a rollout's or a failover's.
+func isCandidateCheck(st ferryman.Step) bool {
+	return st.Op == ferryman.OpPreflight && st.Args.Epoch > 0 && !st.Args.Alone
+}

@@ -1,0 +1,40 @@
+package steplog
+
+import (
+	"iter"
+
+	"ferryman"
+)
+
+// Open returns the steps that have no outcome yet, oldest first.
+func (l Log) Open() iter.Seq[*ferryman.Step] {
+	return func(yield func(*ferryman.Step) bool) {
+		for i := range l.state.Ledger {
+			if st := &l.state.Ledger[i]; st.Outcome == nil && !yield(st) {
+				return
+			}
+		}
+	}
+}
+
+// AnyOpen reports whether an open step matches.
+func (l Log) AnyOpen(match func(*ferryman.Step) bool) bool {
+	for st := range l.Open() {
+		if match(st) {
+			return true
+		}
+	}
+	return false
+}
+
+// IsRunning reports whether a step for op is open on any node.
+func (l Log) IsRunning(op ferryman.Op) bool {
+	return l.AnyOpen(func(st *ferryman.Step) bool { return st.Op == op })
+}
+
+// IsBecomingWritable reports whether a promote or unfence is open on node.
+func (l Log) IsBecomingWritable(node ferryman.NodeID) bool {
+	return l.AnyOpen(func(st *ferryman.Step) bool {
+		return st.Node == node && (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence)
+	})
+}

@@ -1,0 +1,155 @@
+package steplog
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// This file has the facts about promotions, fences and replication positions. They all concern
+// the service that has the primary, State.Primary.Slot.
+
+// EffectiveHistory returns the history to which a position really belongs. A replica reports the
+// new primary's history before it has reached the promotion point; until then it is still on the
+// parent history, and would otherwise rank too high as a candidate.
+func (l Log) EffectiveHistory(history string, position uint64) string {
+	for i := range l.state.Ledger {
+		st := &l.state.Ledger[i]
+		if st.Op != ferryman.OpPromote || !st.Outcome.Done() || st.Outcome.Result.History != history {
+			continue
+		}
+		if position < st.Outcome.Result.Position {
+			return cmp.Or(st.Args.History, l.state.Preceding(history), history)
+		}
+		break // later promotions only resumed this history after a restart
+	}
+	return history
+}
+
+// ProvenPosition returns the highest position that node is known to have reached in the history of
+// in. The result of a step since the last start can be newer than the last status report.
+func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
+	position := in.Position
+	for i := len(l.state.Ledger) - 1; i >= 0; i-- {
+		st := &l.state.Ledger[i]
+		if st.Node != node || st.Service != l.state.Primary.Slot || !st.Outcome.Done() {
+			continue
+		}
+		if st.Op == ferryman.OpStart {
+			break
+		}
+		if st.Outcome.Result.History == in.History {
+			position = max(position, st.Outcome.Result.Position)
+		}
+		if st.Op == ferryman.OpVerify && st.Args.History == in.History {
+			position = max(position, st.Args.Position)
+		}
+	}
+	return position
+}
+
+// PromotionThatDiscarded returns the promotion that branched off before held, so that the writes
+// up to held are not in the primary's history. It returns nil if there is none.
+func (l Log) PromotionThatDiscarded(held ferryman.Place) *ferryman.Step {
+	s := l.state
+	order := s.Order(held.History)
+	for i := len(s.Ledger) - 1; i >= 0; i-- {
+		st := &s.Ledger[i]
+		if st.Op != ferryman.OpPromote || st.Args.History == "" || st.Open() ||
+			st.Outcome.Result.History == st.Args.History {
+			continue
+		}
+		if held.History == st.Args.History {
+			if held.Position > st.Args.Position {
+				return st
+			}
+			return nil
+		}
+		if order > s.Order(st.Args.History) && order < s.Order(st.Outcome.Result.History) {
+			return st
+		}
+	}
+	return nil
+}
+
+// FencedAt returns the position that node reported when it was last fenced.
+func (l Log) FencedAt(node ferryman.NodeID, service string) (at ferryman.Place, ok bool) {
+	fence := l.lastDone(node, service, ferryman.OpFence)
+	if fence == nil {
+		return at, false
+	}
+	return ferryman.Place{History: fence.Outcome.Result.History, Position: fence.Outcome.Result.Position}, true
+}
+
+// PromotionMayExplain reports whether a promotion of the primary may account for history: one was
+// planned from it, or the newest one has not reported which history it started.
+func (l Log) PromotionMayExplain(history string) bool {
+	promotions := l.Attempts(l.state.Primary.Node, l.state.Primary.Slot, ferryman.OpPromote, 0)
+	if slices.ContainsFunc(promotions, func(st ferryman.Step) bool { return st.Args.History == history }) {
+		return true
+	}
+	return len(promotions) > 0 && !promotions.Last().Outcome.Done()
+}
+
+// LastPromotionFailed reports whether the last attempt to promote node failed or timed out.
+func (l Log) LastPromotionFailed(node ferryman.NodeID) bool {
+	return Failed(l.newest(func(st *ferryman.Step) bool {
+		return st.Op == ferryman.OpPromote && st.Node == node && st.Service == l.state.Primary.Slot &&
+			!st.Open() && st.Outcome.Status != ferryman.StatusCancelled
+	}))
+}
+
+// PromotedInEpoch reports whether the primary's last promotion succeeded and was for its epoch.
+func (l Log) PromotedInEpoch() bool {
+	primary := l.state.Primary
+	last := l.LastClosed(primary.Node, primary.Slot, ferryman.OpPromote, 0)
+	return last != nil && last.Args.Epoch >= primary.Epoch && last.Outcome.Done()
+}
+
+// PrimaryRestartedInEpoch reports whether the primary was started after it was chosen. It may then
+// have less data than it was chosen for.
+func (l Log) PrimaryRestartedInEpoch() bool {
+	primary := l.state.Primary
+	start := l.lastDone(primary.Node, primary.Slot, ferryman.OpStart)
+	return start != nil && start.Outcome.Ended.After(primary.Since)
+}
+
+// UnpromotedStart returns the newest successful start of a service if no successful promotion has
+// followed it, or nil.
+func (l Log) UnpromotedStart(node ferryman.NodeID, service string) *ferryman.Step {
+	start := l.lastDone(node, service, ferryman.OpStart)
+	promote := l.lastDone(node, service, ferryman.OpPromote)
+	if start == nil || promote != nil && promote.ID >= start.ID {
+		return nil
+	}
+	return start
+}
+
+// PrimaryRuleFailedAfter reports whether a step of the primary rule, such as a switchover's fence
+// or verify, has failed on node after t.
+func (l Log) PrimaryRuleFailedAfter(node ferryman.NodeID, t time.Time) bool {
+	return l.newest(func(st *ferryman.Step) bool {
+		return st.Rule == ferryman.RulePrimary && st.Node == node && Failed(st) && st.Outcome.Ended.After(t)
+	}) != nil
+}
+
+// LastCandidateCheck returns node's newest closed preflight if a switchover asked for it, or nil.
+func (l Log) LastCandidateCheck(node ferryman.NodeID) *ferryman.Step {
+	last := l.LastClosed(node, l.state.Primary.Slot, ferryman.OpPreflight, 0)
+	if last == nil || !isCandidateCheck(*last) {
+		return nil
+	}
+	return last
+}
+
+// LastSyncCount returns the number of synchronous replicas that the primary's last successful sync
+// step set, or 0.
+func (l Log) LastSyncCount() int {
+	last := l.lastDone(l.state.Primary.Node, l.state.Primary.Slot, ferryman.OpSync)
+	if last == nil || last.Args.Sync == nil {
+		return 0
+	}
+	return last.Args.Sync.Replicas
+}

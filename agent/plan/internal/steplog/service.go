@@ -1,0 +1,135 @@
+package steplog
+
+import (
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// This file has the facts about the starts, stops and repairs of a service.
+
+// LastAttemptFailed reports whether the newest step for op on a service is closed and failed.
+func (l Log) LastAttemptFailed(node ferryman.NodeID, service string, op ferryman.Op) bool {
+	return Failed(l.Attempts(node, service, op, 0).Last())
+}
+
+// LastSuccess returns the newest closed step for op on a service if it succeeded, or nil.
+func (l Log) LastSuccess(node ferryman.NodeID, service string, op ferryman.Op) *ferryman.Step {
+	if st := l.LastClosed(node, service, op, 0); st != nil && st.Outcome.Done() {
+		return st
+	}
+	return nil
+}
+
+// StartID returns the ID of the step that started a service's process, or 0 if it is not known.
+func (l Log) StartID(node ferryman.NodeID, service string) uint64 {
+	if st := l.LastSuccess(node, service, ferryman.OpStart); st != nil {
+		return st.ID
+	}
+	return 0
+}
+
+// Starts returns the attempts to start a service.
+func (l Log) Starts(node ferryman.NodeID, service string) Attempts {
+	return l.Attempts(node, service, ferryman.OpStart, 0)
+}
+
+// CrashRestarts returns the closed starts of a service that count toward a crash loop. If an
+// engine fences by shutting down, a start after a clean shutdown does not count.
+func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) Attempts {
+	return slices.DeleteFunc(l.Starts(node, svc.Slot), func(st ferryman.Step) bool {
+		return st.Open() || svc.Traits.FenceStops && st.Outcome.Done() && st.Outcome.Reason == ""
+	})
+}
+
+// StoppedOnPurpose reports whether repair or a switchover's fence stopped a service, and no start
+// has finished since.
+func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus) bool {
+	last := l.newest(func(st *ferryman.Step) bool {
+		stopsOrStarts := st.Op == ferryman.OpStart || st.Op == ferryman.OpStop ||
+			st.Op == ferryman.OpFence && svc.Traits.FenceStops
+		return stopsOrStarts && st.Node == node && st.Service == svc.Slot && !st.Open()
+	})
+	switch {
+	case last == nil || last.Op == ferryman.OpStart:
+		return false
+	case last.Op == ferryman.OpStop:
+		return last.Rule == ferryman.RuleRepair && last.Outcome.Done()
+	}
+	return !last.Args.Kill
+}
+
+// DataJustReplaced reports whether the newest step on a service is a successful rewind or clone.
+func (l Log) DataJustReplaced(node ferryman.NodeID, service string) bool {
+	st := l.lastOn(node, service)
+	return st != nil && (st.Op == ferryman.OpClone || st.Op == ferryman.OpRewind) && st.Outcome.Done()
+}
+
+// CloneFailedSinceStart reports whether a clone has failed since the last start of a service.
+func (l Log) CloneFailedSinceStart(node ferryman.NodeID, service string) bool {
+	clone := l.LastClosed(node, service, ferryman.OpClone, 0)
+	return Failed(clone) && l.LastClosed(node, service, ferryman.OpStart, clone.ID) == nil
+}
+
+// ForcedCloneJustFailed reports whether the newest step on a service is a forced clone that has
+// not succeeded.
+func (l Log) ForcedCloneJustFailed(node ferryman.NodeID, service string) bool {
+	st := l.lastOn(node, service)
+	return st != nil && st.Args.Force && !st.Outcome.Done()
+}
+
+// Remedies summarizes what has been tried on a replica under the current primary.
+type Remedies struct {
+	// Since the replica last connected to the primary:
+	Rewinds, Clones int // successful ones
+	RewindFailed    bool
+	Starts          int // since the last successful rewind or clone, if that is later
+
+	Follows      int // during the current outage
+	LastFollow   *ferryman.Outcome
+	Restarted    bool // during the current outage, or recently
+	RecentClones int  // that preserved a data directory
+	Busy         bool // a step is open
+}
+
+// Remedies returns what has been tried on a replica that has been down since downSince, which is
+// zero if it is not down. Steps that ended after recentAfter are recent.
+func (l Log) Remedies(node ferryman.NodeID, service string, downSince, recentAfter time.Time) (r Remedies) {
+	for i := range l.state.Ledger {
+		st := &l.state.Ledger[i]
+		if st.Node != node || st.Service != service {
+			continue
+		}
+		o := st.Outcome
+		r.Busy = r.Busy || o == nil
+		if o == nil || o.Status == ferryman.StatusCancelled || st.Since.Before(l.state.Primary.Since) {
+			continue
+		}
+		inOutage := !downSince.IsZero() && !o.Ended.Before(downSince)
+		recent := o.Ended.After(recentAfter)
+		switch {
+		case st.Op == ferryman.OpStart:
+			r.Starts++
+		case st.Op == ferryman.OpStop && st.Rule == ferryman.RuleRepair:
+			r.Restarted = r.Restarted || (inOutage || recent) && o.Done()
+		case st.Op == ferryman.OpFollow:
+			if inOutage {
+				r.Follows, r.LastFollow = r.Follows+1, o
+			}
+			if o.Done() {
+				r.Rewinds, r.Clones, r.Starts, r.RewindFailed = 0, 0, 0, false
+			}
+		case st.Op == ferryman.OpRewind && !o.Done():
+			r.RewindFailed = len(o.Result.Blockers) == 0
+		case st.Op == ferryman.OpRewind:
+			r.Rewinds, r.Starts, r.Follows = r.Rewinds+1, 0, 0
+		case st.Op == ferryman.OpClone && o.Done():
+			r.Clones, r.Starts, r.Follows = r.Clones+1, 0, 0
+			if recent && o.Result.SetAside != "" {
+				r.RecentClones++
+			}
+		}
+	}
+	return r
+}

@@ -1,0 +1,146 @@
+package plan
+
+import (
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
+)
+
+// This file asks the API server for hosts. A "minimal" server accepts only a total, creates the
+// difference to the agents that it sees running, and chooses by itself which host to stop.
+
+// noProvisionerFor is how long the leader believes an API server that said it cannot create hosts.
+const noProvisionerFor = time.Hour
+
+// grow requests hosts until want nodes are there. Leaving nodes are added to the total, because the
+// API server counts them and they may have to stay until their replacement has joined.
+func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
+	var lost []string
+	for _, n := range nodes.replaceable {
+		lost = append(lost, n.Name())
+	}
+	missing := facts.Count(want-nodes.kept, "more node")
+	if why := whyNoProvisioning(c); why != "" {
+		if len(lost) > 0 {
+			n := nodes.replaceable[0]
+			p.wait("dead", n.ID(), "%s has been unreachable for %s and cannot be replaced automatically, because %s; "+
+				"start an agent on a new host, or run `ferryman leave %[1]s`",
+				n.Name(), c.UnreachableFor(n).Round(time.Second), why)
+		} else {
+			p.wait("hosts", "", "the cluster needs %s, and %s; start agents on new hosts and let them join", missing, why)
+		}
+		return
+	}
+	p.wait("hosts", "", "the cluster needs %s", missing)
+	total := want
+	for _, n := range c.Nodes {
+		if n.Member.Want == ferryman.WantLeaving && !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std() {
+			total++
+		}
+	}
+	r := pendingHostRequest(c)
+	if r != nil && c.View.Hosts.Minimal && r.Total > total && c.Now.Sub(r.At) < c.View.Limits.ProvisionTimeout.Std() {
+		p.wait("hosts", "", "%s; a lower number will not be requested while hosts may still be booting, "+
+			"because the API server would create extra ones", describeRequest(c, r))
+		return
+	}
+	requestHosts(c, p, total, nil, lost)
+}
+
+// whyNoProvisioning returns why operators must create hosts themselves, or "".
+func whyNoProvisioning(c *facts.Cluster) string {
+	switch hosts := c.View.Hosts; {
+	case hosts.None:
+		return "no API server is configured to create hosts"
+	case !hosts.Unmade.IsZero() && c.Now.Sub(hosts.Unmade) < noProvisionerFor:
+		return "the API server has no provisioner to create hosts"
+	}
+	return ""
+}
+
+// releaseSurplusHosts tells the API server about hosts that are no longer members, and forgets a
+// request that has been met.
+func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
+	if hosts := c.View.Hosts; hosts.Known && !hosts.Minimal && len(hosts.Names) > want {
+		var surplus []string
+		for _, name := range hosts.Names {
+			if m, ok := c.State.Member(name); !ok || m.Lost {
+				surplus = append(surplus, name)
+			}
+		}
+		if len(surplus) > 0 && whyNoProvisioning(c) == "" {
+			requestHosts(c, p, want, surplus, nil)
+			return
+		}
+	}
+	if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) {
+		p.move(ferryman.Transition{Kind: ferryman.MoveForgetRequest})
+	}
+}
+
+// pendingHostRequest returns the newest request, or nil if it is known to have created no host.
+func pendingHostRequest(c *facts.Cluster) *ferryman.HostRequest {
+	r := c.State.HostRequest
+	if r == nil {
+		return nil
+	}
+	if st := c.Steps.ByID(r.Step); steplog.Failed(st) && len(st.Outcome.Result.Blockers) > 0 {
+		return nil
+	}
+	return r
+}
+
+func describeRequest(c *facts.Cluster, r *ferryman.HostRequest) string {
+	return "a total of " + facts.Count(r.Total, "host") + " was requested from the API server " +
+		c.Now.Sub(r.At).Round(time.Second).String() + " ago"
+}
+
+// requestHosts asks the API server for a total number of hosts.
+func requestHosts(c *facts.Cluster, p *proposal, total int, remove, lost []string) {
+	if c.Steps.IsRunning(ferryman.OpRequestHosts) {
+		return
+	}
+	args := ferryman.Args{Total: total, Remove: remove, Lost: lost}
+	if w := whyNotRequested(c, args); w != nil {
+		p.add(w)
+		return
+	}
+	p.attempt(c, ferryman.Step{Op: ferryman.OpRequestHosts, Node: c.View.Self, Deadline: shortDeadline, Args: args}, 0)
+}
+
+// whyNotRequested returns why a request could make a minimal server create too many hosts, or nil.
+// Such a server counts running agents, so nothing is requested while one is down on purpose. A
+// request is repeated only after the server's hosts have been unchanged for provisionTimeout, even
+// if its response was lost.
+func whyNotRequested(c *facts.Cluster, args ferryman.Args) *ferryman.Wait {
+	if c.AnyUpdating(ferryman.PartAgents) {
+		return wait("hosts", "", "hosts will not be requested while an agent is restarting")
+	}
+	for _, n := range c.Nodes {
+		if n.Member.Want == ferryman.WantMaintenance {
+			return wait("hosts", n.ID(), "hosts will not be requested while %s is in maintenance", n.Name())
+		}
+	}
+	r, hosts, timeout := pendingHostRequest(c), c.View.Hosts, c.View.Limits.ProvisionTimeout
+	if r == nil {
+		return nil
+	}
+	var unchanged time.Duration
+	if hosts.Known {
+		unchanged = c.Now.Sub(facts.Later(r.At, hosts.Stable))
+	}
+	sameDetails := r.Answered && slices.Equal(r.Remove, args.Remove) && slices.Equal(r.Lost, args.Lost)
+	switch {
+	case unchanged >= timeout.Std():
+	case r.Total < args.Total && hosts.Minimal && len(hosts.Names) < r.Total:
+		return wait("hosts", "", "%s; more will be requested once those have joined, "+
+			"because the API server would otherwise create them twice", describeRequest(c, r))
+	case r.Total == args.Total && (hosts.Minimal || sameDetails):
+		return wait("hosts", "", "%s; the request will be repeated if nothing changes for %s",
+			describeRequest(c, r), timeout)
+	}
+	return nil
+}

@@ -1,0 +1,154 @@
+package plan
+
+import (
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// removeMember takes a leaving node out of the cluster: first its roles, then its database, then
+// its vote, and last its membership.
+func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	switch {
+	case n.Primary:
+		switchOverForLeave(c, p, n)
+		return
+	case c.SinglePrimary && c.HasOnlyDatabase(n):
+		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only database, and there is no primary yet",
+			n.Name())
+		return
+	case n.Leader:
+		transferLeadership(c, p, n)
+		return
+	}
+	// A node outside the Raft group cannot read a step, just like one that is unreachable.
+	gone := n.Member.Lost || n.Suffrage == "" || c.UnreachableFor(n) >= c.View.Limits.DeadAfter.Std()
+	depart := c.Steps.Attempts(n.ID(), "", ferryman.OpDepart, 0).Last()
+	if why := whyNotStopped(c, n, gone, depart != nil, p.steps); why != "" {
+		p.wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), why)
+		return
+	}
+	services := n.View.Status.Services
+	active := slices.IndexFunc(services, func(svc ferryman.ServiceStatus) bool { return svc.Unit.Active })
+	switch needed := c.Replication().WhyCopyNeeded(n); {
+	case !gone && active >= 0:
+		stopForLeave(c, p, n, services[active])
+	case needed != "" && !n.Member.Lost && depart == nil:
+		p.wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), needed)
+	case n.Suffrage == ferryman.Voter:
+		demoteForLeave(c, p, n)
+	case !gone && (depart == nil || depart.Open()):
+		p.attempt(c, ferryman.Step{Op: ferryman.OpDepart, Node: n.ID(), Deadline: c.View.Limits.DeadAfter}, 0)
+	case n.Suffrage != "":
+		changeRaft(c, p, ferryman.OpRemove, n.ID())
+	case !c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == n.ID() && st.Op.ByLeader() }):
+		p.move(ferryman.Transition{Kind: ferryman.MoveForget, Node: n.ID()})
+	}
+}
+
+// whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the
+// steps that the rule has proposed for other leaving nodes.
+func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []ferryman.Step) string {
+	if why := c.Replication().WhyAllCopiesNeeded(); why != "" && !n.Member.Lost {
+		return why
+	}
+	if c.IsAheadOfPrimary(n) {
+		return "the primary " + c.PrimaryName() + " restarted with less data than this node has"
+	}
+	if gone {
+		return ""
+	}
+	if why := c.Replication().WhyLastReplica(n); why != "" {
+		return why
+	}
+	if !n.View.Known && !departing {
+		return n.Down
+	}
+	if isBeingTornDown(c, n, proposed) {
+		return ""
+	}
+	// Nodes leave one at a time, and a healthy one does not leave while another is down.
+	for _, other := range c.Nodes {
+		switch {
+		case other.ID() == n.ID() || other.Member.Witness:
+		case c.Updates()[other.ID()].Part == ferryman.PartDatabase:
+			return "a rollout is updating " + other.Name()
+		case isBeingTornDown(c, other, proposed):
+			return other.Name() + " is leaving first"
+		case other.Member.Want != ferryman.WantLeaving && other.Down != "" && n.Down == "":
+			return other.Name() + " is unavailable: " + other.Down
+		}
+	}
+	return ""
+}
+
+// isBeingTornDown reports whether n is a reachable leaving node whose database has been drained or
+// stopped, or is about to be by an open or proposed step.
+func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []ferryman.Step) bool {
+	if n.Member.Want != ferryman.WantLeaving || n.Member.Lost || n.Suffrage == "" || !n.View.Reachable {
+		return false
+	}
+	for _, svc := range n.View.Status.Services {
+		if !svc.Up() || svc.Instance.Drained {
+			return true
+		}
+	}
+	stops := func(st *ferryman.Step) bool {
+		return st.Node == n.ID() && (st.Op == ferryman.OpDrain || st.Op == ferryman.OpStop)
+	}
+	return c.Steps.AnyOpen(stops) || slices.ContainsFunc(proposed, func(st ferryman.Step) bool { return stops(&st) })
+}
+
+func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+	switch {
+	case len(svc.Instance.Blockers) > 0:
+		p.wait("blocked", n.ID(), "%s cannot leave yet, because its database must not be stopped now: %s",
+			n.Name(), svc.Instance.Blockers[0])
+	case svc.Traits.Can(ferryman.OpDrain) && !svc.Instance.Drained:
+		p.attempt(c, ferryman.Step{Op: ferryman.OpDrain, Node: n.ID(), Service: svc.Slot}, 0)
+	default:
+		p.attempt(c, ferryman.Step{Op: ferryman.OpStop, Node: n.ID(), Service: svc.Slot}, 0)
+	}
+}
+
+func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	seats := countSeats(c)
+	switch gate := upgrade.WithoutVote(c.Nodes, n.ID()); {
+	case c.AnyUpdating(ferryman.PartAgents):
+		p.wait("quorum", n.ID(), "%s is leaving, but stays a Raft voter while another agent is restarting", n.Name())
+	case !gate.Open():
+		p.wait(gate.Code, n.ID(), "%s is leaving, but cannot give up its Raft vote yet: %s", n.Name(), gate.Reason)
+	case len(seats.voters) < min(3, seats.target):
+		p.wait("vote", n.ID(), "%s is leaving, but stays a Raft voter until another node has become one", n.Name())
+	default:
+		changeRaft(c, p, ferryman.OpDemote, n.ID())
+	}
+}
+
+func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	if c.RoleChange() != "" {
+		return
+	}
+	to, why, ok := c.Successor(c.State.Desired(ferryman.PartDatabase).Target)
+	if !ok {
+		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s",
+			n.Name(), why)
+		return
+	}
+	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
+		By: n.Name() + " is leaving the cluster"})
+}
+
+// transferLeadership moves Raft leadership off the leaving node n. It chooses the new leader as for
+// an agent restart, by asking for a restart that n cannot have performed.
+func transferLeadership(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	restart := ferryman.Goal{Target: ferryman.Target{RestartGeneration: ^uint64(0)}}
+	next := upgrade.Agent(n, ferryman.Passage{}, upgrade.Facts{Goal: restart}, c.Nodes, false)
+	if next.Op != ferryman.OpTransfer {
+		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: %s", n.Name(), next.Wait)
+		return
+	}
+	p.attempt(c, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: next.Args, Deadline: shortDeadline}, 0)
+}

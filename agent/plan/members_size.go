@@ -1,0 +1,181 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// census classifies the nodes that run services.
+type census struct {
+	live        []upgrade.Node
+	replaceable []upgrade.Node // dead, and may be replaced
+	kept        int            // the number of live nodes and of dead ones that may not be replaced
+}
+
+// resize adds, replaces and removes nodes until there are as many as the desired state asks for.
+func resize(c *facts.Cluster, p *proposal) {
+	for _, n := range c.Staying {
+		if n.Member.Witness && c.IsDead(n) {
+			p.wait("dead", n.ID(), "the witness %s has been unreachable for %s; start a new witness, "+
+				"then run `ferryman leave %[1]s`", n.Name(), c.UnreachableFor(n).Round(time.Second))
+		}
+	}
+	var nodes census
+	for _, n := range c.Serving {
+		if !c.IsDead(n) {
+			nodes.live = append(nodes.live, n)
+		} else if w := whyNotReplaceable(c, n); w != nil {
+			p.add(w)
+		} else {
+			nodes.replaceable = append(nodes.replaceable, n)
+		}
+	}
+	nodes.kept = len(c.Serving) - len(nodes.replaceable)
+
+	want := c.State.Accepted.Document.Nodes
+	replaced := slices.IndexFunc(nodes.replaceable, func(n upgrade.Node) bool {
+		return c.UncoveredService(n, nodes.live) == ""
+	})
+	switch {
+	case nodes.kept < want:
+		grow(c, p, want, nodes)
+	case replaced >= 0:
+		removeDeadNode(c, p, nodes.replaceable[replaced], nodes.live)
+	case len(nodes.replaceable) > 0: // the new hosts run other services; the surplus leaves later
+		n := nodes.replaceable[0]
+		p.wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no node has taken over its "+
+			"service %s; add one that does, or run `ferryman leave %[1]s`", n.Name(), c.UncoveredService(n, nodes.live))
+		if more := want + len(nodes.replaceable); len(nodes.live) < more {
+			grow(c, p, more, nodes)
+		}
+	case len(c.Serving) > want:
+		shrink(c, p, nodes.live)
+	default:
+		releaseSurplusHosts(c, p, want)
+	}
+}
+
+// whyNotReplaceable returns why the dead node n must not be replaced, or nil.
+func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *ferryman.Wait {
+	switch away := c.UnreachableFor(n).Round(time.Second); {
+	case n.Primary:
+		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
+			"replaced until another node is the primary: bring it back, or fail over", n.Name(), away)
+	case c.HasOnlyDatabase(n):
+		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only database; bring it back",
+			n.Name(), away)
+	case c.Replication().IsConnected(n) && c.PrimaryReachable():
+		return wait("agent-lost", n.ID(), "the agent on %s has been unreachable for %s, but its database is still "+
+			"replicating from the primary; restart the agent on that host", n.Name(), away)
+	}
+	return nil
+}
+
+// removeDeadNode removes a dead node whose replacement has joined.
+func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upgrade.Node) {
+	if why := whyDeadNodeStays(c, dead, live); why != "" {
+		p.wait("swap", dead.ID(), "the unreachable node %s will not be removed yet: %s", dead.Name(), why)
+		return
+	}
+	p.move(ferryman.Transition{
+		Kind: ferryman.MoveWant, Node: dead.ID(), Want: ferryman.WantLeaving, Lost: true,
+		Reason: fmt.Sprintf("it was unreachable for %s and has been replaced", c.UnreachableFor(dead).Round(time.Second)),
+	})
+}
+
+func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) string {
+	if why := c.Replication().WhyAllCopiesNeeded(); why != "" {
+		return why
+	}
+	// A primary that keeps crashing may need a rollout, which may need the dead node to be gone.
+	primary := c.PrimaryService()
+	restarts, _ := c.CrashLoop(c.State.Primary.Node, primary)
+	serving := primary.Instance.Running && primary.Instance.Writable
+	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && restarts < 3 {
+		return "the primary " + c.PrimaryName() + " is not accepting writes and may have less data than that node"
+	}
+	for _, n := range c.Nodes {
+		if n.Member.Lost && n.Suffrage != "" {
+			return n.Name() + " is being removed first"
+		}
+	}
+	if why := c.Replication().WhyCopyNeeded(dead); why != "" {
+		return why
+	}
+	for _, n := range live {
+		if !n.View.CaughtUp {
+			return n.Name() + " has not caught up with the Raft log"
+		}
+	}
+	return ""
+}
+
+// shrink removes one surplus node. An API server that chooses by itself which host to stop is asked
+// only if any node may go; the chosen node then leaves when it is stopped.
+func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
+	postpone := func(node ferryman.NodeID, format string, args ...any) {
+		p.wait("shrink", node, "the cluster has more nodes than desired, but none can be removed now: %s",
+			fmt.Sprintf(format, args...))
+	}
+	for _, n := range c.Nodes {
+		if n.Member.Want == ferryman.WantLeaving {
+			postpone(n.ID(), "%s is still leaving", n.Name())
+			return
+		}
+	}
+	if len(c.Updates()) > 0 || c.RoleChange() != "" {
+		postpone("", "a %s is in progress", cmp.Or(c.RoleChange(), "node update"))
+		return
+	}
+	for _, n := range live {
+		if n.Down != "" {
+			postpone(n.ID(), "%s is unavailable: %s", n.Name(), n.Down)
+			return
+		}
+	}
+	if c.View.Hosts.Minimal && whyNoProvisioning(c) == "" {
+		for _, n := range live {
+			if !n.Member.LeaveOnTerminate {
+				postpone(n.ID(), "the API server chooses which host to stop, and %s would not leave the cluster "+
+					"when stopped; set leave_on_terminate there, or run `ferryman leave` on one node", n.Name())
+				return
+			}
+		}
+		requestHosts(c, p, len(live)-1, nil, nil)
+		return
+	}
+	surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
+	if _, why := c.Importance(surplus); why != "" {
+		postpone(surplus.ID(), "%s", why)
+		return
+	}
+	p.move(ferryman.Transition{Kind: ferryman.MoveWant, Node: surplus.ID(), Want: ferryman.WantLeaving,
+		Reason: "the desired state asks for fewer nodes"})
+}
+
+// compareForRemoval orders first the node that is least needed, is neither the primary nor the Raft
+// leader, and joined last.
+func compareForRemoval(c *facts.Cluster, a, b upgrade.Node) int {
+	weight := func(n upgrade.Node) int {
+		importance, _ := c.Importance(n)
+		w := 4 * int(importance)
+		if n.Primary {
+			w += 2
+		}
+		if n.Leader {
+			w++
+		}
+		return w
+	}
+	return cmp.Or(
+		cmp.Compare(weight(a), weight(b)),
+		b.Member.Joined.Compare(a.Member.Joined),
+		cmp.Compare(b.Name(), a.Name()),
+	)
+}

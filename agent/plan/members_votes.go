@@ -1,0 +1,96 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// seats classifies the staying nodes by their Raft vote.
+type seats struct {
+	voters     []upgrade.Node // live ones
+	deadVoters []upgrade.Node
+	candidates []upgrade.Node // non-voters that could be given a vote
+	target     int            // the number of voters that there should be
+}
+
+func countSeats(c *facts.Cluster) (s seats) {
+	for _, n := range c.Staying {
+		update := c.Updates()[n.ID()]
+		demotedForRestart := update.Part == ferryman.PartAgents && update.Voter
+		switch {
+		case n.Suffrage == ferryman.Voter && c.IsDead(n):
+			s.deadVoters = append(s.deadVoters, n)
+		case n.Suffrage == ferryman.Voter || demotedForRestart:
+			s.voters = append(s.voters, n)
+		case n.Suffrage == ferryman.Nonvoter && n.Member.Want == ferryman.WantActive &&
+			n.View.CaughtUp && n.View.Reachable && !n.Carried:
+			s.candidates = append(s.candidates, n)
+		}
+	}
+	s.target = min(c.View.Limits.MaxVoters, len(s.voters)+len(s.candidates))
+	if s.target%2 == 0 {
+		s.target--
+	}
+	return s
+}
+
+// compareZones orders nodes by the number of voters in their zones.
+func (s seats) compareZones(a, b upgrade.Node) (order int) {
+	for _, voter := range s.voters {
+		if voter.Member.Zone == a.Member.Zone {
+			order++
+		}
+		if voter.Member.Zone == b.Member.Zone {
+			order--
+		}
+	}
+	return order
+}
+
+// balanceVotes keeps an odd number of voters, at most maxVoters, spread over the zones. It makes
+// one change at a time, and adds a voter before it removes a dead one.
+func balanceVotes(c *facts.Cluster, p *proposal) {
+	if c.View.Limits.MaxVoters == 0 {
+		return
+	}
+	s := countSeats(c)
+	_, voterLeaving := leavingVoter(c)
+	switch live, dead := len(s.voters), len(s.deadVoters); {
+	case live < s.target:
+		changeRaft(c, p, ferryman.OpVote, slices.MinFunc(s.candidates, s.compareZones).ID())
+	case live > s.target && dead == 0 && !voterLeaving && len(c.Updates()) == 0:
+		demoteSurplusVoter(c, p, s)
+	case dead > 0 && live >= 3 && live+dead > s.target:
+		if id := s.deadVoters[0].ID(); upgrade.WithoutVote(c.Nodes, id).Open() {
+			changeRaft(c, p, ferryman.OpDemote, id)
+		}
+	}
+}
+
+// demoteSurplusVoter demotes the newest reachable follower of the zone with the most voters.
+func demoteSurplusVoter(c *facts.Cluster, p *proposal, s seats) {
+	followers := slices.DeleteFunc(slices.Clone(s.voters), func(n upgrade.Node) bool {
+		return n.Leader || !n.View.Reachable
+	})
+	if len(followers) == 0 {
+		return
+	}
+	surplus := slices.MaxFunc(followers, func(a, b upgrade.Node) int {
+		return cmp.Or(s.compareZones(a, b), a.Member.Joined.Compare(b.Member.Joined))
+	})
+	changeRaft(c, p, ferryman.OpDemote, surplus.ID())
+}
+
+// leavingVoter returns a leaving member that still has its vote.
+func leavingVoter(c *facts.Cluster) (upgrade.Node, bool) {
+	for _, n := range c.Nodes {
+		if n.Member.Want == ferryman.WantLeaving && n.Suffrage == ferryman.Voter {
+			return n, true
+		}
+	}
+	return upgrade.Node{}, false
+}

@@ -1,0 +1,149 @@
+package plan
+
+import (
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// restorePrimary makes the recorded primary writable again after a restart or a fence. No other
+// node can have become the primary, since that takes a newer epoch. The primary may have restarted
+// with less data than a replica, however, and then that replica takes over.
+func restorePrimary(c *facts.Cluster, p *proposal) {
+	n, ok := c.Node(c.State.Primary.Node)
+	if !ok {
+		return
+	}
+	in := c.PrimaryService().Instance
+	switch {
+	case !n.View.Reachable && c.LeaseEnforced():
+		p.wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; "+
+			"a failover will begin if its lease expires", n.Name(), c.UnreachableFor(n).Round(time.Second))
+	case !n.View.Reachable:
+		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; bring its host back, "+
+			"or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
+	case facts.MayBeServing(in) && c.State.Primary.History != "":
+		p.wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s",
+			n.Name(), in.Unobservable)
+	case !in.Running: // repair starts it
+	case in.Writable && in.Adoption == nil: // an adopted primary still has to learn its epoch
+	case facts.IsLoading(in):
+		p.wait("working", n.ID(), "the primary %s %s; it will accept writes afterwards", n.Name(), in.Work)
+	case in.Writable: // replicas that seem to be ahead of it were only observed later
+		reopenPrimary(c, p, n)
+	default:
+		reopenUnlessBehind(c, p, n)
+	}
+}
+
+// reopenUnlessBehind compares the read-only primary n with its replicas before making it writable.
+func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	// A primary that this leader has just chosen was compared then. Waiting for the failed host
+	// would only extend the outage.
+	justChosen := c.State.Primary.History == "" && c.State.Primary.Since.After(c.View.Since)
+	// Nor can a replica be ahead of a primary that was fenced and has kept running.
+	in := c.PrimaryService().Instance
+	keptRunning := in.Fenced && in.Role == ferryman.RolePrimary
+
+	if name := c.ExpectedReplica(); name != "" && !justChosen && !keptRunning {
+		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for %s to report "+
+			"its position, in case that node is ahead", n.Name(), facts.ReportGrace, name)
+	} else if ahead, found := c.MostAdvancedReplica(); found {
+		yieldToReplica(c, p, n, ahead)
+	} else if name := c.StartingReplicaAhead(); name != "" {
+		p.wait("comparing", n.ID(), "the primary %s restarted with less data than %s, which is still starting",
+			n.Name(), name)
+	} else {
+		reopenPrimary(c, p, n)
+	}
+}
+
+// yieldToReplica switches over from a primary that restarted with less data than to. Both nodes are
+// reachable and read-only, so a switchover can prove that nothing more is lost.
+func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
+	own, _ := c.LiveInstance(primary)
+	other, _ := c.LiveInstance(to)
+	behind := fmt.Sprintf("the primary %s restarted with %s, but %s has %s",
+		primary.Name(), facts.DataText(own), to.Name(), facts.DataText(other))
+	blocked := func(format string, args ...any) {
+		p.wait("primary-behind", primary.ID(), "%s; %s, or promote %s with `ferryman failover %[3]s --primary-is-dead`",
+			behind, fmt.Sprintf(format, args...), to.Name())
+	}
+	// A leaving node is the primary only until the others have its data.
+	leaving := to.Member.Want == ferryman.WantLeaving
+	switch reported, required := reportedPositions(c), c.State.Required(); {
+	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
+		p.wait("step", primary.ID(), "%s; %s is already being made writable", behind, primary.Name())
+	case !to.Settings.Promotable():
+		blocked("that node is never promoted: change its nodeSettings")
+	case to.Member.Want == ferryman.WantMaintenance:
+		blocked("that node is in maintenance: end the maintenance")
+	case leaving && c.State.Format < ferryman.FormatKeys:
+		blocked("that node is leaving the cluster: upgrade all agents so that it can take over first")
+	case reported < required:
+		blocked("other replicas may have more acknowledged writes (positions reported: %d, required: %d): "+
+			"bring them back", reported, required)
+	case c.SwitchoverJustFailed(primary.ID(), to.ID()):
+		p.wait("primary-behind", primary.ID(), "%s; the switchover to that node failed and will be retried", behind)
+	default:
+		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: behind, Lost: leaving})
+	}
+}
+
+// reportedPositions counts the members that may have acknowledged writes and whose current position
+// is known.
+func reportedPositions(c *facts.Cluster) (count int) {
+	for _, id := range c.State.Holders() {
+		n, _ := c.Node(id)
+		if in, live := c.LiveInstance(n); live && (in.Unobservable == "" || in.History != "") {
+			count++
+		}
+	}
+	return count
+}
+
+// reopenPrimary makes the running primary n writable if its data are the cluster's.
+func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
+	primary, svc := c.State.Primary, c.PrimaryService()
+	in := svc.Instance
+	fenced := in.Fenced && in.Epoch >= primary.Epoch // a promotion lifts the fence of an older epoch
+	syncReplicas := in.SyncReplicas
+	setting := c.Replication().SyncSetting(ferryman.Database.Guarantees)
+	if setting != nil && !fenced && !in.Writable && svc.Traits.Can(ferryman.OpSync) {
+		syncReplicas = max(syncReplicas, setting.Replicas) // the promotion applies the setting
+	}
+	switch {
+	case !in.Initialised:
+		p.wait("primary-empty", n.ID(), "the primary %s has no database; restore its data directory "+
+			"from a backup or from a preserved copy (`ferryman set-aside`)", n.Name())
+	case c.PrimaryOnForeignHistory():
+		p.wait("foreign-history", n.ID(), "the primary %s is on %s, which this cluster did not start, and will not "+
+			"be promoted; to keep these data run `ferryman pause` and `ferryman resume --authoritative %[1]s --yes`, "+
+			"otherwise `ferryman failover NODE --primary-is-dead`", n.Name(), ferryman.HistoryText(in.History))
+	case syncReplicas < primary.SyncReplicas:
+		// It started with weaker durability. Commit that before it acknowledges a write.
+		p.move(ferryman.Transition{
+			Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: primary.Epoch, SyncReplicas: syncReplicas,
+		})
+	case fenced:
+		resumeWrites(c, p, n, ferryman.OpUnfence)
+	default:
+		resumeWrites(c, p, n, ferryman.OpPromote)
+	}
+}
+
+// resumeWrites makes the recorded primary n writable with op, and reports the writes that this is
+// known to discard. A promotion records where the primary continues, so that further losses can be
+// reported when unreachable replicas return.
+func resumeWrites(c *facts.Cluster, p *proposal, n upgrade.Node, op ferryman.Op) {
+	reportWritesLostByResuming(c, p, n)
+	args := ferryman.Args{Epoch: c.State.Primary.Epoch}
+	if op == ferryman.OpPromote {
+		in := c.PrimaryInstance()
+		args.History, args.Position = in.History, in.Position
+	}
+	p.attempt(c, ferryman.Step{Op: op, Node: n.ID(), Service: c.State.Primary.Slot, Args: args}, 0)
+}

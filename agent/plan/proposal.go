@@ -1,0 +1,93 @@
+package plan
+
+import (
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+)
+
+// Deadlines of steps that do not get the policy's stepDeadline.
+const (
+	shortDeadline  = ferryman.Duration(30 * time.Second)
+	minuteDeadline = ferryman.Duration(time.Minute)
+)
+
+// proposal collects what one rule wants.
+type proposal struct {
+	steps   []ferryman.Step
+	moves   []ferryman.Transition
+	cancels []ferryman.Outcome
+	waits   []ferryman.Wait
+}
+
+// wait returns a reason for waiting. A check returns one, or nil, and the rule decides whether to
+// add it to its proposal.
+func wait(code string, node ferryman.NodeID, format string, args ...any) *ferryman.Wait {
+	return &ferryman.Wait{Code: code, Node: node, Reason: fmt.Sprintf(format, args...)}
+}
+
+// add adds w unless it is nil.
+func (p *proposal) add(w *ferryman.Wait) {
+	if w != nil {
+		p.waits = append(p.waits, *w)
+	}
+}
+
+func (p *proposal) wait(code string, node ferryman.NodeID, format string, args ...any) {
+	p.add(wait(code, node, format, args...))
+}
+
+// step proposes st exactly as given. Most rules use attempt instead.
+func (p *proposal) step(st ferryman.Step) { p.steps = append(p.steps, st) }
+
+func (p *proposal) move(t ferryman.Transition) { p.moves = append(p.moves, t) }
+
+// close proposes to close an open step without waiting for its node.
+func (p *proposal) close(c *facts.Cluster, st *ferryman.Step, status ferryman.OutcomeStatus, reason string) {
+	p.cancels = append(p.cancels, ferryman.Outcome{Step: st.ID, Status: status, Ended: c.Now, Reason: reason})
+}
+
+// attempt proposes the next attempt of st. If an attempt is still running, or recent ones failed
+// and the backoff has not passed, it adds a wait instead. Steps with an ID below since are ignored.
+func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
+	earlier := c.Steps.AttemptsOf(st, since)
+	failures := 0
+	for i := len(earlier) - 1; i >= 0 && !earlier[i].Outcome.Done(); i-- {
+		if earlier[i].Open() {
+			p.wait("step", st.Node, "step %s has been running on %s for %s (attempt %d)",
+				st.Op, c.Name(st.Node), c.Now.Sub(earlier[i].Since).Round(time.Second), earlier[i].Attempt)
+			return
+		}
+		failures++
+	}
+	if failures > 0 {
+		last := earlier.Last().Outcome
+		if delay := facts.Backoff(failures) - c.Now.Sub(last.Ended); delay > 0 {
+			p.wait("backoff", st.Node, "step %s on %s has failed %s and will be retried in %s: %s",
+				st.Op, c.Name(st.Node), facts.Count(failures, "time"), delay.Round(time.Second), last.Reason)
+			return
+		}
+	}
+	switch st.Op {
+	case ferryman.OpPromote, ferryman.OpFollow:
+		st.Args.Sync = c.Replication().SyncSetting(ferryman.Database.Guarantees)
+	case ferryman.OpPreflight:
+		st.Args.Sync = c.Replication().SyncSetting(ferryman.Database.Confirms)
+	case ferryman.OpConfigure:
+		st.Args.Sync = c.Replication().UnchangedSyncSetting(st.Node, st.Service)
+	}
+	st.Attempt = len(earlier) + 1
+	if st.Deadline == 0 {
+		st.Deadline = c.Policy.StepDeadline
+	}
+	p.step(st)
+}
+
+// targetArgs returns the arguments that describe a database version and its parameters.
+func targetArgs(c *facts.Cluster, t ferryman.Target) ferryman.Args {
+	return ferryman.Args{
+		Engine: c.Engine, Version: t.Version, RestartGeneration: t.RestartGeneration, Parameters: t.Parameters,
+	}
+}

@@ -1,0 +1,148 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
+	"ferryman/upgrade"
+)
+
+// The limits of replica repair; see docs/decisions/0015-repair.md.
+const (
+	reconnectAfter = 30 * time.Second // without a stream or any progress
+	hungAfter      = 5 * time.Minute  // without a response or any progress
+	repairWindow   = time.Hour
+	maxRewinds     = 2
+	maxClones      = 3
+)
+
+// failingReplica is a replica that is not streaming from the primary.
+type failingReplica struct {
+	c     *facts.Cluster
+	n     upgrade.Node
+	svc   ferryman.ServiceStatus
+	tried steplog.Remedies
+}
+
+// escalate returns the next operation for a service: next, or a stronger remedy if it is a replica
+// that next has not helped. It also returns waits that say why the replica is failing.
+func escalate(
+	c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus, next upgrade.Next,
+) (upgrade.Next, []*ferryman.Wait) {
+	in := svc.Instance
+	if n.Primary || c.State.Primary.Epoch == 0 || svc.Slot != c.State.Primary.Slot || in.Streaming && !in.Diverged {
+		return next, nil
+	}
+	r := failingReplica{c, n, svc, c.Steps.Remedies(n.ID(), svc.Slot, n.View.DownSince, c.Now.Add(-repairWindow))}
+	switch {
+	case next.Op == ferryman.OpStart && r.tried.Starts >= facts.MaxAttempts:
+		waits := []*ferryman.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s",
+			n.Name(), r.diagnosis())}
+		if !in.Diverged || !r.mayForce() {
+			return next, waits
+		}
+		replace, exhausted := r.replaceData()
+		// Starts alternate with failing clones, in case an operator has repaired the data.
+		if exhausted != nil || c.Steps.CloneFailedSinceStart(n.ID(), svc.Slot) {
+			return next, append(waits, exhausted)
+		}
+		return replace, waits
+	case (next.Op == ferryman.OpRewind || next.Op == ferryman.OpClone) && in.Initialised:
+		replace, exhausted := r.replaceData()
+		if exhausted != nil { // only reconnecting makes the engine look again
+			return r.fromPrimary(ferryman.OpFollow), []*ferryman.Wait{exhausted}
+		}
+		return replace, nil
+	case next.Code == "no-answer":
+		// A server that has not connected since its start may only be slow to load.
+		if r.stalledFor() >= hungAfter && r.tried.Starts == 0 && r.mayRestart() {
+			return r.restart(), nil
+		}
+	case (next.Op == ferryman.OpFollow || next.Done) && r.stalledFor() >= reconnectAfter &&
+		in.Unobservable == "" && c.PrimaryHealthy():
+		return r.reconnect(next), []*ferryman.Wait{wait("not-streaming", n.ID(),
+			"the replica %s has not been replicating for %s%s", n.Name(), r.stalledFor().Round(time.Second), r.diagnosis())}
+	}
+	return next, nil
+}
+
+// stalledFor returns how long the replica has been down without progress under this primary.
+func (r failingReplica) stalledFor() time.Duration {
+	view := r.n.View
+	if view.DownSince.IsZero() {
+		return 0
+	}
+	return r.c.Elapsed(facts.Later(facts.Later(view.DownSince, view.Moved), r.c.State.Primary.Since))
+}
+
+// reconnect returns the remedy for a running replica that does not stream: reconnecting it, or
+// restarting it if that has not helped.
+func (r failingReplica) reconnect(next upgrade.Next) upgrade.Next {
+	last := r.tried.LastFollow
+	switch {
+	case next.Done && r.n.Settings.ApplyDelay > 0:
+		// Reconnecting would replay the delayed WAL; its engine asks when that is needed.
+	case r.tried.Follows >= facts.MaxAttempts && len(last.Result.Blockers) == 0 && r.mayRestart():
+		return r.restart()
+	case next.Done && (last == nil || r.c.Now.Sub(last.Ended) >= facts.Backoff(r.tried.Follows)):
+		return r.fromPrimary(ferryman.OpFollow)
+	}
+	return next
+}
+
+// replaceData returns the rewind or clone for a replica whose engine blames the local data, or a
+// wait if the limits allow neither.
+func (r failingReplica) replaceData() (next upgrade.Next, exhausted *ferryman.Wait) {
+	tried := r.tried
+	if r.svc.Traits.Can(ferryman.OpRewind) && !tried.RewindFailed && tried.Rewinds < maxRewinds && tried.Clones == 0 {
+		return r.fromPrimary(ferryman.OpRewind), nil
+	}
+	clone := r.fromPrimary(ferryman.OpClone)
+	clone.Args.Force = (tried.Clones > 0 || !r.svc.Up()) && r.mayForce()
+	var limit string
+	switch preserved := len(r.svc.Instance.SetAside); {
+	case max(tried.Clones, tried.RecentClones) >= maxClones:
+		limit = fmt.Sprintf("%d clones have not fixed it", maxClones)
+	case clone.Args.Force && preserved >= maxClones:
+		limit = fmt.Sprintf("it already has %d preserved data directories (`ferryman set-aside`)", preserved)
+	default:
+		return clone, nil
+	}
+	return next, wait("repair-exhausted", r.n.ID(), "the replica %s will not be cloned again because %s%s; "+
+		"fix the cause, then run `ferryman reinit %[1]s`", r.n.Name(), limit, r.diagnosis())
+}
+
+func (r failingReplica) restart() upgrade.Next {
+	return upgrade.Next{Op: ferryman.OpStop, Service: r.svc.Slot}
+}
+
+// fromPrimary returns an operation whose source is the primary.
+func (r failingReplica) fromPrimary(op ferryman.Op) upgrade.Next {
+	args := targetArgs(r.c, r.svc.Selected)
+	args.From, args.Epoch = r.c.PrimaryService().Address, r.c.State.Primary.Epoch
+	return upgrade.Next{Op: op, Service: r.svc.Slot, Args: args}
+}
+
+// mayForce reports whether the replica may be restarted or cloned by force. Older agents know no
+// forced clone, and report a server that refuses their login as hung.
+func (r failingReplica) mayForce() bool {
+	unit, in := r.svc.Unit, r.svc.Instance
+	return r.c.State.Format >= ferryman.FormatControls && r.c.PrimaryHealthy() &&
+		r.n.Member.Want == ferryman.WantActive && unit.Other == "" && unit.Missing == "" &&
+		in.Unobservable == "" && in.Refuses == "" && len(in.Blockers) == 0
+}
+
+func (r failingReplica) mayRestart() bool {
+	// Without room in the budget the stop would only displace the reconnects.
+	return !r.tried.Restarted && !r.tried.Busy && r.svc.Instance.Adoption == nil && r.mayForce() &&
+		upgrade.Room(r.c.State, r.c.Disrupted(), r.n.ID()).Open()
+}
+
+// diagnosis returns the most specific known reason why the replica is failing, as a suffix.
+func (r failingReplica) diagnosis() string {
+	return facts.Detail(cmp.Or(r.svc.Instance.LastError, r.svc.Instance.Reason, r.svc.Unit.Result))
+}

@@ -1,0 +1,52 @@
+package plan
+
+import (
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+)
+
+// goalFor returns the version and parameters with which repair runs a service. known is false until
+// a desired state has been accepted. Repair never upgrades: that is left to rollouts.
+func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, known bool) {
+	complete, anyComplete := c.State.Complete[ferryman.PartDatabase]
+	switch {
+	case c.State.Accepted == nil:
+		return ferryman.Goal{}, false
+	case c.HasDrifted(svc):
+		return complete, true
+	case svc.Up() || anyComplete && svc.Selected.Version != "":
+		return ferryman.Goal{Target: svc.Selected}, true
+	case anyComplete:
+		return goalForNewNode(c, complete), true
+	}
+	if r := c.Rollout(ferryman.PartDatabase); c.State.Rollout.Open() && !r.Status.Done() {
+		return r.To, true // even if a newer desired state is waiting for this rollout
+	}
+	return c.State.Desired(ferryman.PartDatabase), true
+}
+
+// goalForNewNode returns the last complete version or, if no node runs that any more, the version
+// of the primary, from which the new node has to replicate.
+func goalForNewNode(c *facts.Cluster, complete ferryman.Goal) ferryman.Goal {
+	primaryVersion := c.PrimaryService().Selected.Version
+	if primaryVersion == "" {
+		return complete
+	}
+	for _, n := range c.Serving {
+		for _, svc := range n.View.Status.Services {
+			if svc.Selected.Version == complete.Target.Version {
+				return complete
+			}
+		}
+	}
+	goals := []ferryman.Goal{c.State.Desired(ferryman.PartDatabase)}
+	for i := range c.State.Past {
+		goals = append(goals, c.State.Past[i].Part(ferryman.PartDatabase).To)
+	}
+	for _, goal := range goals {
+		if goal.Target.Version == primaryVersion {
+			return goal
+		}
+	}
+	return complete
+}

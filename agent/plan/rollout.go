@@ -1,0 +1,258 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// runRollout brings the cluster to the accepted desired state, node by node. A rollout has two
+// parts: the agents are updated first, then the databases.
+func runRollout(c *facts.Cluster, p *proposal) {
+	if c.State.Accepted == nil {
+		return
+	}
+	if c.State.Stale() {
+		if c.State.Rollout.Supersedable() {
+			supersedeRollout(c, p)
+			return
+		}
+		p.wait("supersede", "", "generation %d has been accepted; its rollout will begin when the node updates "+
+			"or the rollback in progress have finished", c.State.Accepted.Document.Generation)
+	}
+	if !c.State.Rollout.Open() {
+		betweenRollouts(c, p)
+		return
+	}
+	advanceUpdates(c, p)
+	suspended := false
+	for _, part := range ferryman.Parts {
+		r := c.Rollout(part)
+		// A part is rolled back even while the part before it is suspended.
+		if r.Status.Done() || suspended && r.Status != ferryman.PartReverting {
+			continue
+		}
+		advancePart(c, p, r)
+		if suspended = r.IsSuspended(); !suspended {
+			return
+		}
+	}
+}
+
+// betweenRollouts updates an agent that missed the last rollout, and raises the state format. The
+// format is raised only now, because an agent that is rolled back must understand the state.
+func betweenRollouts(c *facts.Cluster, p *proposal) {
+	if n, ok := outdatedAgent(c); ok {
+		p.move(ferryman.Transition{Kind: ferryman.MoveCarryAgents, Node: n.ID()})
+		return
+	}
+	if format := commonFormat(c); format > c.State.Format {
+		p.move(ferryman.Transition{Kind: ferryman.MoveRaiseFormat, Format: format})
+	}
+	generation := c.State.Rollout.Generation
+	for _, part := range ferryman.Parts {
+		if r := c.Rollout(part); r.Status == ferryman.PartReverted {
+			p.wait("complete", "", "the rollout of generation %d has finished; the update of the %s was rolled back: %s",
+				generation, part, r.Reason)
+			return
+		}
+	}
+	p.wait("complete", "", "the rollout of generation %d is complete", generation)
+}
+
+// outdatedAgent returns a node whose agent's version differs from the cluster's, because its host
+// is new or was away.
+func outdatedAgent(c *facts.Cluster) (upgrade.Node, bool) {
+	complete, known := c.State.Complete[ferryman.PartAgents]
+	complete.Target.RestartGeneration = 0
+	for _, n := range c.Rollout(ferryman.PartAgents).Nodes() {
+		available := n.View.Reachable && n.View.CaughtUp && n.Member.Want == ferryman.WantActive
+		if known && available && !n.At(ferryman.PartAgents, complete.Target) {
+			return n, true
+		}
+	}
+	return upgrade.Node{}, false
+}
+
+// commonFormat returns the newest state format that all agents support, or 0 if one is unreachable.
+func commonFormat(c *facts.Cluster) (format uint32) {
+	for i, n := range c.Nodes {
+		if !n.View.Reachable {
+			return 0
+		}
+		if supported := n.View.Status.Format; i == 0 || supported < format {
+			format = supported
+		}
+	}
+	return format
+}
+
+// supersedeRollout replaces the rollout with that of the accepted desired state.
+//
+// An engine without a primary has no complete version until its first rollout ends, and services
+// that start meanwhile get the newest. To keep versions from piling up, one that has run for
+// minHealthy counts as complete before the next takes over.
+func supersedeRollout(c *facts.Cluster, p *proposal) {
+	if r := c.Rollout(ferryman.PartDatabase); !c.SinglePrimary && c.State.Overtaken() {
+		switch uptime, running := longestUptime(c, r.To.Target.Version); {
+		case running && uptime >= c.Policy.MinHealthy.Std():
+			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
+			return
+		case running:
+			p.wait("supersede", "", "generation %d has been accepted; its rollout will begin once %s, which has just "+
+				"started, has run for minHealthy or has failed", c.State.Accepted.Document.Generation, describe(r.To.Target))
+			return
+		}
+	}
+	p.move(ferryman.Transition{Kind: ferryman.MoveSupersede})
+}
+
+// longestUptime returns how long any service started with version has run without being seen to
+// exit, and whether there is such a service.
+func longestUptime(c *facts.Cluster, version string) (longest time.Duration, running bool) {
+	for _, n := range c.Nodes {
+		for _, declared := range n.Member.Services {
+			svc, _ := n.View.Status.Service(declared.Slot)
+			switch start := c.Steps.Starts(n.ID(), declared.Slot).Last(); {
+			case start == nil || start.Args.Version != version:
+			case start.Open():
+				running = true
+			case svc.Up() || !n.View.Reachable && start.Outcome.Status != ferryman.StatusFailed:
+				longest, running = max(longest, c.Now.Sub(start.Outcome.Ended)), true
+			}
+		}
+	}
+	return longest, running
+}
+
+// advancePart prepares a part, begins its next node updates, or finishes it.
+func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
+	if r.Status == ferryman.PartHalted {
+		p.wait("halted", "", "the rollout of the %s is halted: %s", r.Part, r.Reason)
+		return
+	}
+	if change := c.RoleChange(); r.Part == ferryman.PartAgents && change != "" {
+		p.wait(change, "", "agent updates are waiting for the %s to finish", change)
+		return
+	}
+	if why := failureAfterUpdate(c, r); why != "" {
+		failPart(c, p, r, why)
+		return
+	}
+	remaining := r.Remaining()
+	switch {
+	case len(remaining) == 0:
+		if !c.AnyUpdating(r.Part) {
+			finishPart(c, p, r)
+		}
+	case c.State.Stale() && r.Status != ferryman.PartReverting:
+		// No update begins toward a goal that is no longer wanted.
+	case r.First && r.Part == ferryman.PartDatabase && (c.SinglePrimary || isInstalling(c)):
+		// Repair does the first installation. With a primary, choosing the first one completes it.
+		p.wait("installing", remaining[0].ID(), "waiting for the initial installation of %s on %s",
+			describe(r.To.Target), facts.Count(len(c.Serving), "node"))
+	default:
+		if pending := pendingPreparations(c, r); len(pending) > 0 {
+			prepare(c, p, r, pending)
+		} else {
+			beginUpdates(c, p, r, remaining)
+		}
+	}
+}
+
+// isInstalling reports whether a service has yet to come up for the first time.
+func isInstalling(c *facts.Cluster) bool {
+	return slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+		return !n.View.Known || facts.NothingInstalled(n) || !facts.AllRunning(n)
+	})
+}
+
+// failureAfterUpdate returns how an updated node of an open part has failed since, or "". One crash
+// can have any cause; a second one is blamed on the release.
+func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
+	if r.Status != ferryman.PartOpen {
+		return ""
+	}
+	repaired := func(st ferryman.Step) bool { return st.ID >= r.FirstStep && st.Rule == ferryman.RuleRepair }
+	for _, updated := range r.Carried {
+		n, _ := c.Node(updated.Node)
+		if !n.View.Reachable || n.Carried {
+			continue
+		}
+		if r.Part == ferryman.PartAgents {
+			if !n.At(r.Part, r.To.Target) && upgrade.PutBack(n, r.To) {
+				return agentRolledBack(n, n.View.Status.PutBack.Reason)
+			}
+			continue
+		}
+		for _, svc := range c.Unit(n, updated.Service).View.Status.Services {
+			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) && !c.Steps.StoppedOnPurpose(n.ID(), svc)
+			if crashed && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
+				return fmt.Sprintf("service %s on %s keeps crashing since its update: %s", svc.Slot, n.Name(), svc.Unit.Result)
+			}
+		}
+	}
+	return ""
+}
+
+// finishPart ends a part whose nodes have all reached its goal.
+func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
+	if len(r.Nodes()) == 0 {
+		p.wait("no-nodes", "", "the cluster has no nodes to update")
+	} else if r.Status == ferryman.PartReverting {
+		p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartReverted, Reason: r.Reason})
+	} else if w := whyNotComplete(c, r); w != nil {
+		p.add(w)
+	} else {
+		p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
+	}
+}
+
+func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
+	if len(r.Carried) == 0 {
+		return nil
+	}
+	if c.Policy.Finalize == ferryman.FinalizeManual && !r.Continue {
+		alternative := ", or `ferryman rollout abort` to roll back"
+		if r.Part == ferryman.PartDatabase && c.State.Beyond(r.PartProgress) {
+			alternative = "; a rollback is impossible, because the previous version cannot read the data written since"
+		}
+		return wait("finalize", "", "all nodes are running %s; run `ferryman rollout continue` to finalize the rollout%s",
+			describe(r.To.Target), alternative)
+	}
+	for _, n := range r.Nodes() {
+		if !n.HealthyFor(r.Part, c.Policy.MinHealthy, c.Now) {
+			return wait("min-healthy", n.ID(), "%s has not been healthy for %s yet%s",
+				n.Name(), c.Policy.MinHealthy, facts.Detail(n.Down))
+		}
+	}
+	return nil
+}
+
+// failPart rolls a part back. It halts the part instead if the policy says so or if there is
+// nothing to roll back to.
+func failPart(c *facts.Cluster, p *proposal, r facts.Rollout, reason string) {
+	noFallback := r.First || r.Status == ferryman.PartReverting || r.To.Target.Equal(r.From.Target)
+	status := ferryman.PartReverting
+	if c.Policy.OnFailure == ferryman.FailureHalt || noFallback || r.CannotRollBack() {
+		status = ferryman.PartHalted
+	}
+	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: status, Reason: reason})
+}
+
+// describe names a target in messages.
+func describe(t ferryman.Target) string {
+	if t.Version == "" {
+		return "the desired configuration"
+	}
+	return "version " + t.Version
+}
+
+func agentRolledBack(n upgrade.Node, why string) string {
+	return fmt.Sprintf("the agent on %s was rolled back to the previous version: %s; "+
+		"see `journalctl -u ferryman` on that host", n.Name(), why)
+}

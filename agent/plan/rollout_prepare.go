@@ -1,0 +1,146 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
+	"ferryman/upgrade"
+)
+
+// Before a part touches any node, its release is staged on all of them and every engine runs a
+// preflight.
+
+// preparation is something that must happen first: a step to run, or a condition to wait for.
+type preparation struct {
+	step ferryman.Step
+	wait *ferryman.Wait
+}
+
+// pendingPreparations returns what must happen before an open part may begin another node update.
+func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparation) {
+	if r.Status != ferryman.PartOpen {
+		return nil
+	}
+	if hold, held := c.State.RolloutHold(); held {
+		return []preparation{{wait: wait("paused", "", "the rollout is %s; run `ferryman rollout resume` to continue", hold)}}
+	}
+	for _, n := range r.Nodes() {
+		switch {
+		case n.Member.Want != ferryman.WantActive, !n.View.Reachable && !c.AwaitsFirstReport(n):
+			// Its update stages the release when it is back.
+		case c.Updates()[n.ID()].Part == r.Part:
+		case c.AwaitsFirstReport(n):
+			w := wait("unreachable", n.ID(), "the rollout is waiting for %s: %s", n.Name(), n.Down)
+			pending = append(pending, preparation{wait: w})
+		default:
+			pending = append(pending, preparationsOn(c, r, n)...)
+		}
+	}
+	return pending
+}
+
+func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) (pending []preparation) {
+	args := targetArgs(c, r.To.Target)
+	args.Keep = c.Policy.KeepVersions
+	if r.Part == ferryman.PartAgents {
+		args.Engine = ferryman.AgentEngine
+	}
+	if release := r.To.Release; release.Digest() != "" {
+		args.Release = &release
+		if stage := (ferryman.Step{Op: ferryman.OpStage, Node: n.ID(), Args: args}); needsStaging(c, r, n, stage) {
+			return []preparation{{step: stage}}
+		}
+	}
+	if r.Part == ferryman.PartAgents || n.At(r.Part, r.To.Target) {
+		return nil
+	}
+	for _, svc := range n.View.Status.Services {
+		preflight := ferryman.Step{Op: ferryman.OpPreflight, Node: n.ID(), Service: svc.Slot, Args: args}
+		applicable := svc.Instance.Running && svc.Traits.Can(ferryman.OpPreflight) && !upgrade.Selects(svc, r.To.Target)
+		if why := whyCannotRestart(c, svc, r.To.Release); why != "" {
+			// This is not the release's fault, so it never fails the rollout.
+			pending = append(pending, preparation{wait: notReady(c, n.ID(), r.To.Target, why)})
+		} else if applicable && !hasPassed(c.Steps.AttemptsOf(preflight, r.FirstStep).Last()) {
+			pending = append(pending, preparation{step: preflight})
+		}
+	}
+	return pending
+}
+
+// needsStaging reports whether stage must run on n. Each rollout that installs a package stages it
+// again, because the package manager's verdict on it may have changed.
+func needsStaging(c *facts.Cluster, r facts.Rollout, n upgrade.Node, stage ferryman.Step) bool {
+	if !isStaged(n, r.To.Release) {
+		return true
+	}
+	last := c.Steps.AttemptsOf(stage, r.FirstStep).Last()
+	return r.To.Release.Package != nil && upgrade.Installs(n, r.To.Target) && (last == nil || !last.Outcome.Done())
+}
+
+func isStaged(n upgrade.Node, release ferryman.Release) bool {
+	return slices.Contains(n.View.Status.Staged, release.Digest())
+}
+
+func hasPassed(preflight *ferryman.Step) bool {
+	return preflight != nil && preflight.Outcome.Done() && len(preflight.Outcome.Result.Blockers) == 0
+}
+
+// whyCannotRestart returns why a service would not come up again after its update stopped it, or
+// "". A change of parameters may need a restart too. A package may provide a missing systemd unit.
+func whyCannotRestart(c *facts.Cluster, svc ferryman.ServiceStatus, release ferryman.Release) string {
+	switch {
+	case svc.Unit.Missing != "" && (svc.Unit.Active || svc.Instance.Running || release.Package == nil):
+		return svc.Unit.Missing
+	case svc.Unit.Other != "", svc.Unit.Active && c.State.Primary.Lease != nil:
+		return svc.Unit.Unfit
+	}
+	return ""
+}
+
+func notReady(c *facts.Cluster, node ferryman.NodeID, target ferryman.Target, why string) *ferryman.Wait {
+	return wait("preflight", node, "%s is not ready for %s: %s", c.Name(node), describe(target), why)
+}
+
+func prepare(c *facts.Cluster, p *proposal, r facts.Rollout, pending []preparation) {
+	for _, next := range pending {
+		if next.wait != nil {
+			p.add(next.wait)
+		} else {
+			attemptPreparation(c, p, r, next.step)
+		}
+	}
+}
+
+// attemptPreparation runs a stage or preflight. Repeated failures of a stage fail the part.
+// Blockers are rechecked until progressDeadline, and so is an instance that could not be queried,
+// because the release may be what fixes it.
+func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st ferryman.Step) {
+	attempts := c.Steps.AttemptsOf(st, r.FirstStep)
+	if since := attempts.BlockedSince(); !since.IsZero() {
+		last := attempts.LastClosed().Outcome
+		p.add(notReady(c, st.Node, r.To.Target, last.Result.Blockers[0]))
+		if r.StalledSince(since) {
+			failPart(c, p, r, fmt.Sprintf("preflight on %s: %s", c.Name(st.Node), last.Result.Blockers[0]))
+			return
+		}
+		if last.Done() && c.Now.Sub(last.Ended) < recheckInterval(c.Now.Sub(since)) {
+			return
+		}
+	}
+	failures := slices.DeleteFunc(slices.Clone(attempts), func(st ferryman.Step) bool {
+		return !steplog.Failed(&st) || steplog.WasBlocked(st)
+	})
+	if len(failures) >= facts.MaxAttempts && (blamesRelease(st.Op) || r.StalledSince(failures[0].Since)) {
+		failPart(c, p, r, fmt.Sprintf("step %s on %s failed: %s", st.Op, c.Name(st.Node), attempts.LastReason()))
+		return
+	}
+	p.attempt(c, st, r.FirstStep)
+}
+
+// recheckInterval returns how often a node that has been blocked for a given time is asked again.
+// The interval grows, so that the first answer is not trimmed from the step history.
+func recheckInterval(blocked time.Duration) time.Duration { return max(10*time.Second, blocked/32) }

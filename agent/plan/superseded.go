@@ -1,0 +1,62 @@
+package plan
+
+import (
+	"maps"
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+)
+
+// `ferryman resume --authoritative` supersedes the data of all other nodes. Rather than every rule
+// knowing about that, Next adjusts its input and its output.
+
+// hideSuperseded returns v with superseded databases shown as empty. No rule then takes them for
+// ahead or promotable, and repair clones them.
+func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
+	if len(s.Superseded) == 0 {
+		return v
+	}
+	v.Nodes = maps.Clone(v.Nodes)
+	for id, n := range v.Nodes {
+		if !s.IsSuperseded(id) {
+			continue
+		}
+		n.Status.Services = slices.Clone(n.Status.Services)
+		for i := range n.Status.Services {
+			if svc := &n.Status.Services[i]; svc.Slot == s.Primary.Slot {
+				in := &svc.Instance
+				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
+				in.History, in.Position, in.Before = "", 0, nil
+				in.Reason = "its data were superseded and will be re-cloned"
+			}
+		}
+		v.Nodes[id] = n
+	}
+	return v
+}
+
+// recloneSuperseded adapts the steps for superseded databases. Their clones are forced, and they
+// stay down while the authoritative node is not writable, because it could replicate from them.
+func recloneSuperseded(c *facts.Cluster, d ferryman.Decision) ferryman.Decision {
+	steps, primary := d.Steps, c.PrimaryService()
+	d.Steps = nil
+	for _, st := range steps {
+		switch {
+		case !c.State.IsSuperseded(st.Node) || st.Service != c.State.Primary.Slot:
+		case st.Op == ferryman.OpClone:
+			st.Args.Force = true
+		case st.Op == ferryman.OpStart && !primary.Instance.Writable:
+			d.Waits = append(d.Waits, ferryman.Wait{Rule: st.Rule, Code: "superseded", Node: st.Node,
+				Reason: c.Name(st.Node) + " will be re-cloned once the primary accepts writes"})
+			continue
+		case st.Op == ferryman.OpStart && !c.Steps.ForcedCloneJustFailed(st.Node, st.Service):
+			// Once started, it might resynchronize by itself before its data are preserved. Only
+			// engines that cannot clone a stopped database get the start.
+			st.Op, st.Args.Force = ferryman.OpClone, true
+			st.Args.From, st.Args.Epoch = primary.Address, c.State.Primary.Epoch
+		}
+		d.Steps = append(d.Steps, st)
+	}
+	return d
+}

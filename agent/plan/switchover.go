@@ -1,0 +1,268 @@
+package plan
+
+import (
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// A switchover fences the old primary, proves that the candidate has every acknowledged write,
+// commits the new epoch and promotes the candidate. It can be aborted until the commit; after that
+// it only goes forward. docs/planner.md has the diagram.
+
+// switchoverPhase is how far a switchover has come. It is never stored: switchoverPhaseOf derives
+// it from the replicated state, so a new leader continues where the last one stopped.
+type switchoverPhase int
+
+const (
+	switchoverPreparing  switchoverPhase = iota // the old primary has not been told to stop writes
+	switchoverFencing                           // the fence has been planned and has not succeeded
+	switchoverVerifying                         // the candidate must reach the fence's position
+	switchoverCommitting                        // the candidate has every write
+	switchoverPromoting                         // the new epoch is committed
+	switchoverDraining                          // aborted; the fence is still running
+	switchoverUnfencing                         // aborted; the fence must be lifted
+	switchoverRestoring                         // aborted and unfenced; the old primary must take writes
+	switchoverFinished                          // nothing is left to do
+)
+
+// switchover is the switchover in progress, with the facts that all its phases need.
+type switchover struct {
+	*ferryman.Switchover
+	c        *facts.Cluster
+	from, to upgrade.Node   // zero if the node is no longer a member
+	fence    *ferryman.Step // the newest attempt, or nil
+}
+
+func newSwitchover(c *facts.Cluster) switchover {
+	sw := switchover{Switchover: c.State.Switchover, c: c}
+	sw.from, _ = c.Node(sw.From)
+	sw.to, _ = c.Node(sw.To)
+	sw.fence = c.Steps.Attempts(sw.From, sw.Slot, ferryman.OpFence, sw.FirstStep).Last()
+	return sw
+}
+
+func switchoverPhaseOf(sw switchover) switchoverPhase {
+	steps := sw.c.Steps
+	switch {
+	case sw.Committed:
+		if steps.Attempts(sw.To, sw.Slot, ferryman.OpPromote, sw.FirstStep).AnyDone() {
+			return switchoverFinished
+		}
+		return switchoverPromoting
+	case sw.Back != "":
+		switch {
+		case sw.fence == nil:
+			return switchoverFinished
+		case sw.fence.Open():
+			return switchoverDraining
+		case sw.oldPrimaryFailed(): // an open switchover would block the failover or rollout that fixes it
+			return switchoverFinished
+		case steps.Attempts(sw.From, sw.Slot, ferryman.OpUnfence, sw.fence.ID).AnyDone():
+			return switchoverRestoring
+		}
+		return switchoverUnfencing
+	case sw.fence == nil:
+		return switchoverPreparing
+	}
+	switch fenced, verified := sw.c.State.SwitchoverProof(); {
+	case sw.fence.Open() || fenced == nil:
+		return switchoverFencing
+	case verified == nil:
+		return switchoverVerifying
+	}
+	return switchoverCommitting
+}
+
+// runSwitchover advances the switchover in progress.
+func runSwitchover(c *facts.Cluster, p *proposal) {
+	sw := newSwitchover(c)
+	if reason := sw.abortReason(); reason != "" {
+		abortSwitchover(p, reason)
+		return
+	}
+	switch switchoverPhaseOf(sw) {
+	case switchoverPreparing:
+		sw.prepare(p)
+	case switchoverFencing:
+		sw.awaitFence(p)
+	case switchoverVerifying:
+		sw.verify(p)
+	case switchoverCommitting:
+		sw.commit(p)
+	case switchoverPromoting:
+		sw.promote(p)
+	case switchoverDraining:
+		sw.drainFence(p)
+	case switchoverUnfencing:
+		sw.unfence(p)
+	case switchoverRestoring:
+		sw.restore(p)
+	case switchoverFinished:
+		endSwitchover(p)
+	}
+}
+
+func abortSwitchover(p *proposal, reason string) {
+	p.move(ferryman.Transition{Kind: ferryman.MoveBackSwitchover, Reason: reason})
+}
+
+func endSwitchover(p *proposal) { p.move(ferryman.Transition{Kind: ferryman.MoveEndSwitchover}) }
+
+// abortReason returns why the switchover must be aborted in any phase before the commit, or "".
+func (sw switchover) abortReason() string {
+	c := sw.c
+	switch {
+	case sw.Committed || sw.Back != "":
+		return ""
+	case sw.to.ID() == "" || sw.to.Member.Want == ferryman.WantLeaving && !c.IsAheadOfPrimary(sw.to):
+		return "the candidate is leaving the cluster"
+	case !sw.to.Settings.Promotable():
+		return sw.to.Name() + " is never promoted (nodeSettings)"
+	case c.Elapsed(sw.Began) >= c.Policy.SwitchoverTimeout.Std():
+		return fmt.Sprintf("it took longer than switchoverTimeout (%s)%s",
+			c.Policy.SwitchoverTimeout, facts.Detail(sw.checkBudget().Reason))
+	case sw.fence == nil:
+		return ""
+	case c.Elapsed(sw.fence.Since) >= sw.maxDowntime().Std():
+		return fmt.Sprintf("writes were blocked for longer than the %s allowed (see writeBudget)", sw.maxDowntime())
+	}
+	fenced, verified := c.State.SwitchoverProof()
+	switch {
+	case verified == nil && sw.fencedFor() >= c.Policy.WriteBudget.Std():
+		return fmt.Sprintf("%s did not catch up with the primary within writeBudget (%s)",
+			sw.to.Name(), c.Policy.WriteBudget)
+	case sw.fence.Open() || fenced == nil:
+		return ""
+	}
+	return c.BetterCandidate(sw.Switchover, fenced.Result)
+}
+
+// maxDowntime returns how long the switchover may block writes. A shutdown that has begun cannot be
+// called off, so an engine that fences by shutting down gets longer.
+func (sw switchover) maxDowntime() ferryman.Duration {
+	policy := sw.c.Policy
+	if sw.c.PrimaryService().Traits.FenceStops {
+		return max(policy.WriteBudget, policy.SwitchoverTimeout)
+	}
+	return policy.WriteBudget
+}
+
+// fencedFor returns the time since the fence succeeded, or 0. The fence's outcome is committed
+// together with the candidate's answer, and until then only the old primary's status has it.
+func (sw switchover) fencedFor() time.Duration {
+	if sw.fence.Outcome.Done() {
+		return sw.c.Elapsed(sw.fence.Outcome.Ended)
+	}
+	for _, o := range sw.c.View.Nodes[sw.From].Status.Outcomes {
+		if o.Step == sw.fence.ID && o.Done() {
+			return sw.c.Elapsed(sw.fence.Since.Add(o.Ended.Sub(o.Began)))
+		}
+	}
+	return 0
+}
+
+// awaitFence waits for the fence, and plans the candidate's verify ahead of time so that it starts
+// as soon as the old primary's final position is known. Agents older than FormatKeys do not support
+// that, and get the verify in the next phase.
+func (sw switchover) awaitFence(p *proposal) {
+	if !sw.fence.Open() {
+		abortSwitchover(p, "the primary "+sw.from.Name()+" could not be fenced: "+sw.fence.Outcome.Reason)
+		return
+	}
+	p.wait("step", sw.From, "the switchover is fencing the primary %s", sw.from.Name())
+	if sw.c.State.Format >= ferryman.FormatKeys && sw.lastVerify() == nil {
+		p.step(ferryman.Step{
+			Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot,
+			Attempt: 1, Deadline: sw.maxDowntime(), After: sw.fence.ID,
+		})
+	}
+}
+
+func (sw switchover) lastVerify() *ferryman.Step {
+	return sw.c.Steps.Attempts(sw.To, sw.Slot, ferryman.OpVerify, sw.fence.ID).Last()
+}
+
+// verify has the candidate prove that it has reached the fence's position. It is asked once.
+func (sw switchover) verify(p *proposal) {
+	c := sw.c
+	if last := sw.lastVerify(); last != nil {
+		if last.Open() {
+			p.wait("step", sw.To, "the switchover is waiting for %s to catch up", sw.to.Name())
+		} else {
+			abortSwitchover(p, sw.to.Name()+" could not confirm that it has all writes: "+last.Outcome.Reason)
+		}
+		return
+	}
+	fenced, _ := c.State.SwitchoverProof()
+	target := fenced.Result.Place()
+	if in, live := c.LiveInstance(sw.to); live && c.State.Format >= ferryman.FormatKeys {
+		order := c.State.Order(target.History)
+		if order > 0 && c.State.Order(c.Steps.EffectiveHistory(in.History, in.Position)) > order {
+			target = in.Place() // the old primary restarted on a history that the cluster has left
+		}
+	}
+	p.step(ferryman.Step{
+		Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot, Attempt: 1, Deadline: c.Policy.WriteBudget,
+		Args: ferryman.Args{History: target.History, Position: target.Position},
+	})
+}
+
+// commit gives the next epoch to the candidate. Writes can be lost only if the old primary had lost
+// them already, in a crash.
+func (sw switchover) commit(p *proposal) {
+	c, written := sw.c, sw.c.View.Written
+	fenced, _ := c.State.SwitchoverProof()
+	reached := fenced.Result.Place()
+	if in, _ := c.LiveInstance(sw.to); in.Position > reached.Position ||
+		c.State.Order(in.History) > c.State.Order(reached.History) {
+		reached = in.Place()
+	}
+	loss, regressed := c.ObservedLoss(reached), c.OldPrimaryMayHaveRegressed(sw.Switchover)
+	if loss != "" && written.History == reached.History && !regressed {
+		abortSwitchover(p, fmt.Sprintf("%s reported %s when it was fenced, but was seen at %s, "+
+			"so the fence cannot be trusted", sw.from.Name(), fenced.Result.Place(), written.Place()))
+		return
+	}
+	if written.Epoch != c.State.Primary.Epoch && regressed {
+		loss = c.UnknownLoss()
+	}
+	p.move(ferryman.Transition{
+		Kind: ferryman.MovePrimary, Node: sw.To, Slot: sw.Slot, Epoch: c.State.Primary.Epoch + 1,
+		Reason: loss, Lost: loss != "",
+	})
+}
+
+// promote makes the new primary writable, retrying until that succeeds.
+func (sw switchover) promote(p *proposal) {
+	c, epoch := sw.c, sw.c.State.Primary.Epoch
+	in, reachable := c.PrimaryService().Instance, sw.to.View.Reachable
+	switch {
+	case sw.to.ID() == "":
+	case !reachable:
+		p.wait("primary-lost", sw.To, "the new primary %s (epoch %d) is unreachable; "+
+			"it will be promoted when it responds", sw.to.Name(), epoch)
+	case !in.Running: // leave the lane to repair, which starts it
+		p.wait("primary-down", sw.To, "the database on the new primary %s (epoch %d) is not running; "+
+			"it will be promoted once it has started", sw.to.Name(), epoch)
+		return
+	case !in.Writable && !c.Steps.IsBecomingWritable(sw.To) && anyReplicaAhead(c):
+		endSwitchover(p) // it restarted after the verify; restorePrimary takes over
+		return
+	}
+	st := ferryman.Step{Op: ferryman.OpPromote, Node: sw.To, Service: sw.Slot, Args: ferryman.Args{Epoch: epoch}}
+	if reachable && in.Fenced && in.Epoch >= epoch {
+		st.Op = ferryman.OpUnfence // its lease expired before it was promoted
+	} else if c.OldPrimaryMayHaveRegressed(sw.Switchover) {
+		st.Args.History, st.Args.Position = in.History, c.Steps.ProvenPosition(sw.To, in)
+	}
+	p.attempt(c, st, sw.FirstStep)
+}
+
+func anyReplicaAhead(c *facts.Cluster) bool {
+	_, found := c.MostAdvancedReplica()
+	return found || c.StartingReplicaAhead() != ""
+}

@@ -1,0 +1,64 @@
+package plan
+
+import (
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
+)
+
+// This file has the phases of an aborted switchover, which make the old primary writable again.
+
+// drainFence waits for the fence's outcome, so that an unfence cannot overtake it.
+func (sw switchover) drainFence(p *proposal) {
+	p.wait("step", sw.From, "the switchover was aborted and is waiting for the fence on %s to finish",
+		sw.c.Name(sw.From))
+}
+
+func (sw switchover) unfence(p *proposal) {
+	if sw.from.ID() != "" && !sw.from.View.Reachable {
+		sw.awaitOldPrimary(p)
+		return
+	}
+	p.attempt(sw.c, ferryman.Step{
+		Op: ferryman.OpUnfence, Node: sw.From, Service: sw.Slot,
+		Args: ferryman.Args{Epoch: sw.c.State.Primary.Epoch},
+	}, sw.fence.ID)
+}
+
+// restore promotes an old primary that its fence shut down, after repair has started it.
+func (sw switchover) restore(p *proposal) {
+	c, svc := sw.c, sw.c.PrimaryService()
+	_, behind := c.MostAdvancedReplica()
+	switch expected := c.ExpectedReplica(); {
+	case sw.from.ID() == "" || !svc.Traits.FenceStops || sw.from.View.Reachable && svc.Instance.Writable:
+		endSwitchover(p)
+	case !sw.from.View.Reachable:
+		sw.awaitOldPrimary(p)
+	case !svc.Instance.Running:
+		p.wait("primary-down", sw.From, "the switchover was aborted; the database on %s, "+
+			"which was shut down for it, is being restarted as the primary", sw.from.Name())
+	case behind:
+		endSwitchover(p) // restorePrimary decides which node gets the writes
+	case expected != "":
+		p.wait("comparing", sw.From, "the switchover was aborted; %s is waiting up to %s for %s to report "+
+			"its position before it accepts writes again", sw.from.Name(), facts.ReportGrace, expected)
+	default:
+		resumeWrites(c, p, sw.from, ferryman.OpPromote)
+	}
+}
+
+func (sw switchover) awaitOldPrimary(p *proposal) {
+	p.wait("unreachable", sw.From, "the switchover was aborted; the primary %s is unreachable "+
+		"and will be made writable again when it responds", sw.from.Name())
+}
+
+// oldPrimaryFailed reports whether the old primary is down or hung although, since the fence, it
+// has been restarted or an unfence has failed.
+func (sw switchover) oldPrimaryFailed() bool {
+	c := sw.c
+	if !sw.from.View.Reachable || c.PrimaryService().Instance.Running || c.Steps.IsBecomingWritable(sw.From) {
+		return false
+	}
+	return c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpStart, sw.fence.ID) != nil ||
+		steplog.Failed(c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpUnfence, sw.fence.ID))
+}

@@ -1,0 +1,129 @@
+package plan
+
+import (
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// prepare does everything that can be done while the old primary still accepts writes, so that an
+// abort costs no downtime. It ends by planning the fence.
+func (sw switchover) prepare(p *proposal) {
+	c := sw.c
+	if why := upgrade.CannotSucceed(sw.to, c.State.Primary, c.PrimaryService()); why != "" &&
+		!c.IsAheadOfPrimary(sw.to) {
+		if in := c.PrimaryInstance(); in.Running && !in.Writable { // writes resume sooner without a switchover
+			abortSwitchover(p, "the primary "+sw.from.Name()+" is not accepting writes, and "+
+				sw.to.Name()+" is neither ahead of it nor ready: "+why)
+		} else {
+			p.wait("switchover-candidate", sw.To, "the switchover is waiting for its candidate: %s", why)
+		}
+		return
+	}
+	if !sw.from.View.Reachable {
+		abortSwitchover(p, "the primary "+sw.from.Name()+" is unreachable")
+		return
+	}
+	if gate := sw.checkBudget(); !gate.Open() {
+		p.wait(gate.Code, sw.From, "the switchover must stop the database on %s and is waiting: %s",
+			sw.from.Name(), gate.Reason)
+		return
+	}
+	check, checkpoint := sw.checkCandidate(), sw.needsCheckpoint()
+	if check.failure != "" {
+		abortSwitchover(p, check.failure)
+		return
+	}
+	p.add(check.wait)
+	if check.preflight != nil {
+		p.attempt(c, *check.preflight, sw.FirstStep)
+	}
+	if checkpoint {
+		p.attempt(c, ferryman.Step{Op: ferryman.OpCheckpoint, Node: sw.From, Service: sw.Slot}, sw.FirstStep)
+	}
+	if check.passed() && !checkpoint {
+		p.step(ferryman.Step{
+			Op: ferryman.OpFence, Node: sw.From, Service: sw.Slot, Attempt: 1, Deadline: sw.maxDowntime(),
+			Args: ferryman.Args{Epoch: c.State.Primary.Epoch},
+		})
+	}
+}
+
+// checkBudget returns whether the disruption budget allows a fence that shuts the primary down. A
+// primary that is not serving, or is going down anyway, costs nothing more; nor does a node whose
+// agent alone is restarting.
+func (sw switchover) checkBudget() upgrade.Gate {
+	svc := sw.c.PrimaryService()
+	serving := svc.Instance.Writable && svc.Instance.Refuses == ""
+	if !svc.Traits.FenceStops || !serving || sw.from.Member.Want != ferryman.WantActive {
+		return upgrade.Gate{}
+	}
+	disrupted := sw.c.Disrupted()
+	for id, update := range sw.c.Updates() {
+		if update.Part == ferryman.PartAgents {
+			delete(disrupted, id)
+		}
+	}
+	return upgrade.Room(sw.c.State, disrupted, sw.From)
+}
+
+// candidateCheck is the state of the check whether the candidate can serve as the primary. At most
+// one field is set.
+type candidateCheck struct {
+	failure   string
+	wait      *ferryman.Wait
+	preflight *ferryman.Step // has yet to succeed
+}
+
+func (check candidateCheck) passed() bool { return check == candidateCheck{} }
+
+func (sw switchover) checkCandidate() candidateCheck {
+	c := sw.c
+	svc, _ := sw.to.View.Status.Service(sw.Slot)
+	if !c.PrimaryService().Instance.Writable || !svc.Traits.Can(ferryman.OpPreflight) {
+		return candidateCheck{}
+	}
+	if why := c.StandingBlocker(sw.From); why != "" {
+		return candidateCheck{failure: why}
+	}
+	for _, n := range c.Serving { // the other replicas must be able to change their source
+		if why := c.StandingBlocker(n.ID()); why != "" && n.ID() != sw.To {
+			return candidateCheck{wait: wait("blocked", n.ID(), "the switchover is waiting: %s", why)}
+		}
+	}
+	preflight := ferryman.Step{
+		Op: ferryman.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
+		Args: ferryman.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1},
+	}
+	if last := c.Steps.AttemptsOf(preflight, sw.FirstStep).LastClosed(); last != nil {
+		if why := c.CandidateRejection(last); why != "" || last.Outcome.Done() {
+			return candidateCheck{failure: why}
+		}
+	}
+	return candidateCheck{preflight: &preflight}
+}
+
+// needsCheckpoint reports whether a checkpoint must still run to keep the fence's shutdown short.
+func (sw switchover) needsCheckpoint() bool {
+	traits := sw.c.PrimaryService().Traits
+	if !traits.FenceStops || !traits.Can(ferryman.OpCheckpoint) {
+		return false
+	}
+	last := sw.c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpCheckpoint, sw.FirstStep)
+	return last == nil || !last.Outcome.Done()
+}
+
+// switchAway begins a switchover from the primary n, which must be stopped to run target.
+func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target ferryman.Target) {
+	if change := c.RoleChange(); change != "" {
+		p.wait(change, n.ID(), "the update of %s is waiting for the %s to finish", n.Name(), change)
+		return
+	}
+	to, why, ok := c.Successor(target)
+	if !ok {
+		p.wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
+			"and no replica is ready: %s", n.Name(), why)
+		return
+	}
+	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: "rollout"})
+}
