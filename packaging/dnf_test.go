@@ -132,25 +132,25 @@ func (f *fedora) refuses(t *testing.T) {
 		do, undo string
 		want     string
 	}{
-		{redis("u99"), "", "", "no package source of this host offers redis-server 5:7.0.15-u99: they have 5:7.0.15-"},
-		{redis("unsigned"), "", "", "no key that rpm knows signed it"},
+		{redis("u99"), "", "", "no package repository of this host offers redis-server 5:7.0.15-u99 (available versions: 5:7.0.15-"},
+		{redis("unsigned"), "", "", "not signed by a key that rpm trusts"},
 		// dnf would import the key that the source names, and what is touched has rpm's keys.
-		{redis("u10"), "rpm -e --allmatches gpg-pubkey", "rpm --import /srv/key.asc", "no key that rpm knows signed it"},
-		{redis("unsigned"), "sed -i s/gpgcheck=1/gpgcheck=0/ /etc/yum.repos.d/lab.repo", "sed -i s/gpgcheck=0/gpgcheck=1/ /etc/yum.repos.d/lab.repo", "no key that rpm knows signed it"},
+		{redis("u10"), "rpm -e --allmatches gpg-pubkey", "rpm --import /srv/key.asc", "not signed by a key that rpm trusts"},
+		{redis("unsigned"), "sed -i s/gpgcheck=1/gpgcheck=0/ /etc/yum.repos.d/lab.repo", "sed -i s/gpgcheck=0/gpgcheck=1/ /etc/yum.repos.d/lab.repo", "not signed by a key that rpm trusts"},
 		{redis("u10"), "mv /srv/r/redis-tools-7.0.15-u7* /srv/gone && createrepo_c -q /srv/r && dnf-3 -q makecache --refresh", "mkdir -p /var/cache/dnf/mine/packages && mv /srv/gone/* /var/cache/dnf/mine/packages",
-			"there would be no way back, as redis-server 5:7.0.15-u7"},
+			"a rollback would be impossible because the installed version of redis-server (5:7.0.15-u7"},
 		{redis("u10"), "mkdir /srv/lost && mv /srv/r/redis-server-7.0.15-u10* /srv/lost; python3 -m http.server --bind 127.0.0.1 --directory /srv/r 8099 & echo $! >/srv/pid; " +
 			"sed -i s,file:///srv/r,http://127.0.0.1:8099, /etc/yum.repos.d/lab.repo; until dnf-3 -q makecache; do sleep 0.1; done",
-			"kill $(cat /srv/pid); sed -i s,http://127.0.0.1:8099,file:///srv/r, /etc/yum.repos.d/lab.repo; mv /srv/lost/* /srv/r", "no source of this host hands out redis-server-5:7.0.15-u10"},
-		{redis("removes"), "", "", "it would remove other"},
+			"kill $(cat /srv/pid); sed -i s,http://127.0.0.1:8099,file:///srv/r, /etc/yum.repos.d/lab.repo; mv /srv/lost/* /srv/r", "cannot download redis-server-5:7.0.15-u10"},
+		{redis("removes"), "", "", "would remove other"},
 		{redis("splits"), "", "", "redis-server = 5:7.0.15-splits is needed by"},
 		{redis("takes"), "", "", "/usr/share/doc/redis/release"},
-		{redis("touches"), "", "", "it would also change lib 1-1 → 2-1"},
+		{redis("touches"), "", "", "the installation would also change unrelated packages (lib 1-1 → 2-1"},
 		{redis("u10"), "sleep 60 & echo $! >/var/lib/dnf/rpmdb_lock.pid", "kill $(cat /var/lib/dnf/rpmdb_lock.pid)", "the package manager is locked: sleep"},
 		{redis("u10"), `perl -e 'use Fcntl; open F, ">>", "/var/lib/rpm/.rpm.lock"; fcntl(F, F_SETLK, pack("s s x4 q q i", F_WRLCK, 0 * time, 0, 0, 0)) or die; open G, ">/srv/locked"; sleep 60' & echo $! >/srv/pid; for i in $(seq 100); do [ -e /srv/locked ] || sleep 0.05; done`,
 			"kill $(cat /srv/pid)", "the package manager is locked: perl"},
-		{redis("u10"), "cp -a /var/lib/rpm /srv/rpm && dd if=/dev/urandom of=/var/lib/rpm/rpmdb.sqlite bs=4k seek=1 count=8 conv=notrunc status=none", "rm -r /var/lib/rpm && mv /srv/rpm /var/lib/rpm", "the package manager is broken: "},
-		{redis("u10"), "mkdir -p " + string(f.Keep) + " && mount -t tmpfs -o size=8M none " + string(f.Keep), "umount " + string(f.Keep), "no room: the file system of /var/lib/ferryman-install/kept has"},
+		{redis("u10"), "cp -a /var/lib/rpm /srv/rpm && dd if=/dev/urandom of=/var/lib/rpm/rpmdb.sqlite bs=4k seek=1 count=8 conv=notrunc status=none", "rm -r /var/lib/rpm && mv /srv/rpm /var/lib/rpm", "the package manager needs repair: "},
+		{redis("u10"), "mkdir -p " + string(f.Keep) + " && mount -t tmpfs -o size=8M none " + string(f.Keep), "umount " + string(f.Keep), "not enough disk space: the file system of /var/lib/ferryman-install/kept has"},
 	} {
 		at := time.Now()
 		if scene.do != "" {
@@ -181,7 +181,7 @@ func (f *fedora) refuses(t *testing.T) {
 		t.Errorf("the way back, one file of which is in dnf's cache alone: got %+v, %v", kept, err)
 	}
 	// Here anything can be started.
-	if err := f.Manager.Switch(t.Context(), redis("u7")); err == nil || !strings.Contains(err.Error(), "could start and stop what they like") {
+	if err := f.Manager.Switch(t.Context(), redis("u7")); err == nil || !strings.Contains(err.Error(), "package scripts could start or stop services") {
 		t.Errorf("a switch outside of the unit: got %v", err)
 	}
 }
@@ -256,7 +256,7 @@ func (f *fedora) cutOff(t *testing.T) {
 		if got, err := f.Client.Installed("redis-server"); err != nil || got != "" {
 			t.Errorf("%s: installed is %q, %v; want none that is whole", release, got, err)
 		}
-		if err := f.stage(t, redis("u10")); err == nil || !strings.Contains(err.Error(), "a switch was cut off") {
+		if err := f.stage(t, redis("u10")); err == nil || !strings.Contains(err.Error(), "a package installation was interrupted") {
 			t.Errorf("%s: stage another: got %v", release, err)
 		}
 	}

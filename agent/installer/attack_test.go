@@ -87,7 +87,7 @@ func TestFewRequestsWait(t *testing.T) {
 		ask(fmt.Sprint(i))
 	}
 	for range all - waiting {
-		if err := next(); !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), "4 requests wait already") {
+		if err := next(); !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), "4 requests are already queued") {
 			t.Fatalf("a request beside others: got %v, want it refused", err)
 		}
 	}
@@ -227,7 +227,7 @@ func (h *host) attack(content string) {
 			met["a link"]++
 		case errors.Is(err, os.ErrNotExist):
 			met["nothing"]++
-		case strings.Contains(err.Error(), "no plain file of its own"):
+		case strings.Contains(err.Error(), "must be a regular file"):
 			met["a pipe, a directory or a second name"]++
 		case strings.Contains(err.Error(), "not signed"), strings.Contains(err.Error(), "the agent's request"):
 			met["garbage"]++

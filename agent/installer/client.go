@@ -12,51 +12,51 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// Client is how the agent asks. It is install.Packages.
+// Client is the agent's side of the installer. It implements [install.Packages].
 type Client struct {
 	Run, State string // RunDir and StateDir
-	// Envelope is the signed document that is in force; nil where documents are not signed.
+	// Envelope returns the active signed desired state, or nil if signing is not used.
 	Envelope func() []byte
-	// Once runs a unit that ends by itself, to its end.
+	// Once runs a oneshot unit to completion.
 	Once func(ctx context.Context, unit string) error
-	// Look asks the package manager which version is installed.
+	// Look returns the installed version of a package.
 	Look func(ctx context.Context, name string) (string, error)
 }
 
 var _ install.Packages = Client{}
 
-// patience is how long the package manager may take to say what is installed.
+// patience limits a query for the installed version.
 const patience = 10 * time.Second
 
-// Stage is described at install.Packages.
+// Stage implements [install.Packages].
 func (c Client) Stage(ctx context.Context, key string, p ferryman.Package) error {
 	return c.ask(ctx, Stage, key, p)
 }
 
-// Switch is described at install.Packages.
+// Switch implements [install.Packages].
 func (c Client) Switch(ctx context.Context, key string, p ferryman.Package) error {
 	return c.ask(ctx, Switch, key, p)
 }
 
-// Kept is described at install.Packages.
+// Kept implements [install.Packages].
 func (c Client) Kept(p ferryman.Package) bool {
 	_, err := install.Keep(KeepDir(c.State)).Read(p)
 	return err == nil
 }
 
-// Installed is described at install.Packages.
+// Installed implements [install.Packages].
 func (c Client) Installed(name string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	return c.Look(ctx, name)
 }
 
-// ask returns what root made of it.
+// ask runs a request through the installer's unit and returns its result.
 func (c Client) ask(ctx context.Context, verb Verb, key string, p ferryman.Package) error {
 	r := NewRequest(verb, key, p)
 	document := c.Envelope()
 	if len(document) == 0 {
-		// Nobody vouches for more than this one release.
+		// Without signatures, a desired state with just this release is enough.
 		raw, err := json.Marshal(ferryman.Document{Nodes: 1, Releases: map[string]ferryman.Release{key: {Package: &p}}})
 		if err != nil {
 			return err
@@ -65,7 +65,7 @@ func (c Client) ask(ctx context.Context, verb Verb, key string, p ferryman.Packa
 	}
 	path := r.document(c.Run)
 	if err := os.WriteFile(path, document, 0o600); err != nil {
-		return fmt.Errorf("ask the installer: %w", err)
+		return fmt.Errorf("write the request for the package installer: %w", err)
 	}
 	defer os.Remove(path)
 	began := time.Now()
@@ -84,12 +84,12 @@ func (c Client) ask(ctx context.Context, verb Verb, key string, p ferryman.Packa
 		return install.NotReady{Err: errors.New(got.Error)}
 	case got.Error != "":
 		return errors.New(got.Error)
-	default: // it went well, and systemd could not say so
+	default: // the request succeeded, but systemd could not report that
 		return nil
 	}
-	failed = fmt.Errorf("%w; journalctl -u %s has more", failed, r.Unit())
+	failed = fmt.Errorf("%w; see journalctl -u %s", failed, r.Unit())
 	if ctx.Err() != nil {
 		return failed
 	}
-	return install.NotReady{Err: failed} // the unit could not be started, or not do its work
+	return install.NotReady{Err: failed} // the unit did not start or wrote no result
 }

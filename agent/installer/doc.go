@@ -1,13 +1,12 @@
-// Package installer is what takes root to install a package: the agent asks for it, and a unit of
-// root's judges by itself whether to do it.
+// Package installer separates the privileges for installing OS packages. The agent makes a request,
+// and a unit that runs as root decides independently whether to perform it.
 //
-// The agent has no right to install anything, and may be somebody else's by now. All that it can
-// say is in the name of the unit that it starts, ferryman-install@<verb>-<id>.service: what is to
-// be done, and an id of a release, which is a hash of its binding. Which package that is, root
-// takes from the document that the agent wrote beside it: with trusted keys only from one that they
-// signed, and that is no step behind any that root verified before; without, only a name on root's
-// own list. What came of it is in a file that everybody may read. It can ask as often as it likes:
-// few requests wait, and few results stay.
+// The agent is not trusted, since it may be compromised. Its request is the name of the unit that
+// it starts, ferryman-install@<verb>-<id>.service, where id is a hash of the release's binding.
+// Root looks the package up in a copy of the desired state that the agent supplies. With trusted
+// keys, that copy must be signed and no older than any that root has verified before. Without keys,
+// the package must be on root's allowlist. The result goes to a world-readable file. The numbers of
+// queued requests and stored results are bounded.
 package installer
 
 import (
@@ -21,43 +20,41 @@ import (
 	"ferryman"
 )
 
-// The places that both sides know.
+// Paths shared by the agent and the installer.
 const (
-	// RunDir is the agent's: it writes what it asks for there. Root owns the directory above, so
-	// that nobody can put another in its place.
+	// RunDir is where the agent writes its requests. Root owns the parent, so the directory cannot
+	// be replaced.
 	RunDir = "/run/ferryman"
-	// StateDir is root's: its memory, what it keeps of packages, and how requests ended.
+	// StateDir holds root's trust record, package cache and request results.
 	StateDir = "/var/lib/ferryman-install"
-	// List is the file with the names of packages that root installs where no keys are trusted, one
-	// a line.
+	// List is the allowlist of package names, one per line, that applies when no keys are trusted.
 	List = "/etc/ferryman/packages"
 )
 
-// KeepDir is where packages are kept below a state directory.
+// KeepDir returns the package cache directory under a state directory.
 func KeepDir(state string) string { return filepath.Join(state, "kept") }
 
-// Verb is what is asked for.
+// Verb is the operation of a request.
 type Verb string
 
-// To stage changes nothing but what is kept.
+// The operations. Stage changes only the package cache.
 const (
 	Stage  Verb = "stage"
 	Switch Verb = "switch"
 )
 
-// Request is what the agent asks for.
+// Request is a request from the agent to the installer.
 type Request struct {
 	Verb Verb
 	id   string
 }
 
-// NewRequest asks for a release that is a package.
+// NewRequest returns the request for a release that is a package.
 func NewRequest(verb Verb, key string, p ferryman.Package) Request {
 	return Request{verb, idOf(ferryman.Binding(key, ferryman.Release{Package: &p}))}
 }
 
-// idOf is short enough for the name of a unit, and a hash, so that there is nothing to escape and
-// nothing to be tricked by.
+// idOf hashes a binding, which makes it short enough for a unit name and avoids escaping.
 func idOf(binding string) string {
 	sum := sha256.Sum256([]byte(binding))
 	return hex.EncodeToString(sum[:])
@@ -65,19 +62,19 @@ func idOf(binding string) string {
 
 var instance = regexp.MustCompile(`^(stage|switch)-([0-9a-f]{64})$`)
 
-// ParseRequest reads the instance of a unit.
+// ParseRequest parses the instance name of a unit.
 func ParseRequest(text string) (Request, error) {
 	m := instance.FindStringSubmatch(text)
 	if m == nil {
-		return Request{}, fmt.Errorf("%w: %.100q is nothing that can be asked of the installer", ferryman.ErrInvalid, text)
+		return Request{}, fmt.Errorf("%w: %.100q is not a valid installer request", ferryman.ErrInvalid, text)
 	}
 	return Request{Verb(m[1]), m[2]}, nil
 }
 
-// String is the instance of the unit.
+// String returns the instance name of the unit.
 func (r Request) String() string { return string(r.Verb) + "-" + r.id }
 
-// Unit is the unit that carries it out.
+// Unit returns the name of the unit that performs the request.
 func (r Request) Unit() string { return "ferryman-install@" + r.String() + ".service" }
 
 func (r Request) document(run string) string {
@@ -87,10 +84,10 @@ func (r Request) result(state string) string {
 	return filepath.Join(state, "results", r.String()+".json")
 }
 
-// result is how a request ended.
+// result is the outcome of a request.
 type result struct {
-	Error string `json:"error,omitempty"` // empty when it ended well
-	// NotReady tells that Error is an install.NotReady.
+	Error string `json:"error,omitempty"` // empty on success
+	// NotReady is set if Error is an install.NotReady.
 	NotReady bool      `json:"notReady,omitempty"`
 	At       time.Time `json:"at"`
 }

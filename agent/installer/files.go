@@ -12,8 +12,8 @@ import (
 	"ferryman/agent/source"
 )
 
-// read reads a small file that somebody else may have put there: no link, no pipe that never ends,
-// no second name of another's file, and only so much.
+// read reads a small file that an untrusted user may have created. It rejects symbolic links, hard
+// links, special files and oversized content.
 func read(path string) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
 	if err != nil {
@@ -25,16 +25,16 @@ func read(path string) ([]byte, error) {
 		return nil, err
 	}
 	if st, ok := info.Sys().(*syscall.Stat_t); !info.Mode().IsRegular() || !ok || st.Nlink != 1 {
-		return nil, fmt.Errorf("%s is no plain file of its own", path)
+		return nil, fmt.Errorf("%s must be a regular file with no other hard links", path)
 	}
 	raw, err := io.ReadAll(io.LimitReader(f, source.MaxEnvelope+1))
 	if err == nil && len(raw) > source.MaxEnvelope {
-		err = fmt.Errorf("%s is longer than %d bytes", path, source.MaxEnvelope)
+		err = fmt.Errorf("%s is larger than %d bytes", path, source.MaxEnvelope)
 	}
 	return raw, err
 }
 
-// ownOrAbsent is own of what need not be there: then nobody else could have put it there.
+// ownOrAbsent is like own, but for a missing path it checks that only root could create it.
 func ownOrAbsent(path string) error {
 	err := own(path)
 	for errors.Is(err, fs.ErrNotExist) {
@@ -44,8 +44,8 @@ func ownOrAbsent(path string) error {
 	return err
 }
 
-// own refuses what others than root could have written, or put in its place. Links are not
-// followed: each would be another way to be looked at.
+// own rejects a path that anyone but root could modify or replace. It also rejects symbolic links,
+// each of which would add another path to check.
 func own(path string) error {
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -56,7 +56,7 @@ func own(path string) error {
 		return err
 	}
 	if real != path {
-		return fmt.Errorf("%s leads over a link to %s: name that", path, real)
+		return fmt.Errorf("%s contains a symbolic link; use the real path %s", path, real)
 	}
 	for at := path; ; at = filepath.Dir(at) {
 		info, err := os.Lstat(at)
@@ -65,10 +65,11 @@ func own(path string) error {
 		}
 		st, ok := info.Sys().(*syscall.Stat_t)
 		others := !ok || st.Uid != 0 && int(st.Uid) != os.Geteuid()
-		// In a directory like /tmp nobody can put something in the place of what is another's.
+		// In a sticky directory such as /tmp, users cannot replace each other's files.
 		shared := info.Mode().Perm()&0o022 != 0 && (at == path || info.Mode()&os.ModeSticky == 0)
 		if others || shared {
-			return fmt.Errorf("%s can be changed by others than root, who could have root install what they like by it: chown root %s; chmod go-w %s", at, at, at)
+			return fmt.Errorf("%s is writable by users other than root, "+
+				"who could use it to install arbitrary packages; run: chown root %s; chmod go-w %s", at, at, at)
 		}
 		if at == "/" {
 			return nil

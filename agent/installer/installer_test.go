@@ -148,16 +148,16 @@ func TestSignedDocumentsSayWhatIsInstalled(t *testing.T) {
 		"an older generation":    {good, {"redis/7-u7", redis("5:7-u7"), signed(document(1, u7), 1), "generation 1 is older than 2"}},
 		"two of one generation":  {good, {redisKey, redis("5:7-u10"), signed(document(2, u10), 1), "with other content"}},
 		"another cluster":        {good, {redisKey, redis("5:7-u10"), signed(strings.Replace(document(3, u10), "orders", "billing", 1), 1), "meant for cluster billing"}},
-		"one of a shorter name":  {{redisKey, redis("5:7-u10"), signed(strings.Replace(document(2, u7, u10), "orders", "orders-eu", 1), 1), ""}, {redisKey, redis("5:7-u10"), signed(document(3, u10), 1), "root knows this one as orders-eu"}},
-		"a release not in it":    {{"redis/7-u99", redis("5:7-u99"), signed(document(2, u7), 1), "no document that root verified on this host names the release"}},
-		"the key of another":     {{redisKey, redis("5:7-u7"), signed(document(2, u7, u10), 1), "names the release"}},
+		"one of a shorter name":  {{redisKey, redis("5:7-u10"), signed(strings.Replace(document(2, u7, u10), "orders", "orders-eu", 1), 1), ""}, {redisKey, redis("5:7-u10"), signed(document(3, u10), 1), "the package installer knows this cluster as orders-eu"}},
+		"a release not in it":    {{"redis/7-u99", redis("5:7-u99"), signed(document(2, u7), 1), "the requested release is not in any desired state that the package installer has verified"}},
+		"the key of another":     {{redisKey, redis("5:7-u7"), signed(document(2, u7, u10), 1), "not in any desired state"}},
 		"the way back":           {good, {"redis/7-u7", redis("5:7-u7"), signed(document(3, u10), 1), ""}},
-		"an archive":             {{redisKey, redis("5:7-u10"), signed(document(2, redisKey+`: {archive: {url: "https://a/b", sha256: "`+strings.Repeat("0", 64)+`", size: 1}}`), 1), "names the release"}},
+		"an archive":             {{redisKey, redis("5:7-u10"), signed(document(2, redisKey+`: {archive: {url: "https://a/b", sha256: "`+strings.Repeat("0", 64)+`", size: 1}}`), 1), "not in any desired state"}},
 		"an option":              {{redisKey, ferryman.Package{Name: "-oA", Version: "1"}, signed(document(2, release(redisKey, "-oA", "1")), 1), "not the name of a package"}},
 		"an option as a version": {{redisKey, redis("1 -oA=b"), signed(document(2, release(redisKey, "redis-server", "1 -oA=b")), 1), "not the version of a package"}},
 		"the agent":              {{"redis/1", ferryman.Package{Name: "ferryman", Version: "1"}, signed(document(2, release("redis/1", "ferryman", "1")), 1), "is the agent itself"}},
 		"nothing":                {{redisKey, redis("5:7-u10"), "", "not signed"}},
-		"too much":               {{redisKey, redis("5:7-u10"), strings.Repeat(" ", source.MaxEnvelope+1), "is longer than"}},
+		"too much":               {{redisKey, redis("5:7-u10"), strings.Repeat(" ", source.MaxEnvelope+1), "is larger than"}},
 	} {
 		h := newHost(t)
 		h.trust(1)
@@ -226,30 +226,30 @@ func TestTheListSaysWhatIsInstalledWithoutKeys(t *testing.T) {
 	}{
 		"on the list":        {func(h *host) { h.write(h.root.List, "# ours\nvalkey\n redis-server # the database\n", 0o644) }, text, ""},
 		"a list of Windows":  {func(h *host) { h.write(h.root.List, "\ufeffredis-server\r\n", 0o644) }, text, ""},
-		"no list":            {func(*host) {}, text, "there is no such file"},
-		"an empty list":      {func(h *host) { h.write(h.root.List, "", 0o644) }, text, "is not on the list"},
-		"another name":       {func(h *host) { h.write(h.root.List, "redis\nredis-server-ha\n#redis-server\n", 0o644) }, text, "is not on the list"},
-		"everybody's list":   {func(h *host) { h.write(h.root.List, "redis-server\n", 0o666) }, text, "can be changed by others than root"},
-		"the group's list":   {func(h *host) { h.write(h.root.List, "redis-server\n", 0o664) }, text, "can be changed by others than root"},
-		"a signed document":  {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, signed(text, 1), "the document is signed"},
-		"another release":    {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, document(1, release(redisKey, "redis-server", "2")), "another release than the one"},
+		"no list":            {func(*host) {}, text, "the file does not exist"},
+		"an empty list":      {func(h *host) { h.write(h.root.List, "", 0o644) }, text, "is not on the allowlist"},
+		"another name":       {func(h *host) { h.write(h.root.List, "redis\nredis-server-ha\n#redis-server\n", 0o644) }, text, "is not on the allowlist"},
+		"everybody's list":   {func(h *host) { h.write(h.root.List, "redis-server\n", 0o666) }, text, "is writable by users other than root"},
+		"the group's list":   {func(h *host) { h.write(h.root.List, "redis-server\n", 0o664) }, text, "is writable by users other than root"},
+		"a signed document":  {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, signed(text, 1), "the desired state is signed"},
+		"another release":    {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, document(1, release(redisKey, "redis-server", "2")), "does not contain the requested release"},
 		"garbage":            {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, "{", "the agent's request"},
-		"everybody's config": {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644); _ = os.Chmod(h.root.Config, 0o666) }, text, "can be changed by others than root"},
-		"a list in the open": {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644); _ = os.Chmod(h.dir, 0o777) }, text, "can be changed by others than root"},
+		"everybody's config": {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644); _ = os.Chmod(h.root.Config, 0o666) }, text, "is writable by users other than root"},
+		"a list in the open": {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644); _ = os.Chmod(h.dir, 0o777) }, text, "is writable by users other than root"},
 		"everybody's drop-in": {func(h *host) {
 			h.write(h.root.List, "redis-server\n", 0o644)
 			_ = os.Mkdir(filepath.Join(h.dir, "agent.d"), 0o755)
 			h.write(filepath.Join(h.dir, "agent.d", "more.yaml"), "", 0o666)
-		}, text, "can be changed by others than root"},
+		}, text, "is writable by users other than root"},
 		"drop-ins in the open": {func(h *host) {
 			h.write(h.root.List, "redis-server\n", 0o644)
 			_ = os.Mkdir(filepath.Join(h.dir, "agent.d"), 0o755)
 			_ = os.Chmod(filepath.Join(h.dir, "agent.d"), 0o777)
-		}, text, "can be changed by others than root"},
+		}, text, "is writable by users other than root"},
 		"a link": {func(h *host) {
 			h.write(filepath.Join(h.dir, "real"), "redis-server\n", 0o644)
 			_ = os.Symlink(filepath.Join(h.dir, "real"), h.root.List)
-		}, text, "leads over a link"},
+		}, text, "contains a symbolic link"},
 		"a bad configuration": {func(h *host) { h.write(h.root.Config, "nonsense: 1\n", 0o644) }, text, "nonsense"},
 	} {
 		h := newHost(t)
@@ -280,7 +280,7 @@ func TestTheListIsRoots(t *testing.T) {
 	if err := os.Chown(h.root.List, 65534, 65534); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.ask(installer.Stage, redisKey, redis("1"), document(1, release(redisKey, "redis-server", "1"))); err == nil || !strings.Contains(err.Error(), "can be changed by others") {
+	if err := h.ask(installer.Stage, redisKey, redis("1"), document(1, release(redisKey, "redis-server", "1"))); err == nil || !strings.Contains(err.Error(), "is writable by users other") {
 		t.Errorf("got %v, want it refused", err)
 	}
 }

@@ -21,35 +21,35 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// Root carries requests out. It trusts nothing that the agent wrote.
+// Root performs requests as root. It trusts nothing that the agent wrote.
 type Root struct {
 	Run, State, List string // RunDir, StateDir and List
-	// Config is the path of the agent's configuration, and Environ what overrides it. Who may
-	// change that, and the keys that it names, may have any package installed.
+	// Config is the path of the agent's configuration, and Environ holds its overrides. Anyone who
+	// can change them, or the trusted keys, can have any package installed.
 	Config  string
 	Environ []string
-	// Manager is the host's package manager, or says that there is none.
+	// Manager returns the host's package manager, or an error if there is none.
 	Manager func() (Manager, error)
 }
 
 // Manager installs packages as root.
 type Manager interface {
-	// Stage is described at install.Packages; keep is how many versions stay kept.
+	// Stage caches a package as described at [install.Packages]. keep is the number of versions to
+	// retain.
 	Stage(ctx context.Context, p ferryman.Package, keep int) error
 	Switch(ctx context.Context, p ferryman.Package) error
 }
 
-// How much stays of what the agent asks for, which may be as often and as much as its user likes.
+// Limits on the resources that the agent's user can consume through requests.
 const (
-	// places is how many requests there are at once, the one that is carried out among them. The
-	// agent asks for one after the other; but one that was started anew may ask while root is still
-	// at the last.
+	// places is the maximum number of concurrent requests, including the running one. The agent
+	// makes one at a time, but may restart while root is still busy.
 	places = 5
-	// results is how many of the newest results stay.
+	// results is the number of results that are retained.
 	results = 32
 )
 
-// Do carries one request out, and writes down what came of it.
+// Do performs a request and records its result.
 func (r Root) Do(ctx context.Context, text string) error {
 	req, err := ParseRequest(text)
 	if err != nil {
@@ -75,8 +75,8 @@ func (r Root) Do(ctx context.Context, text string) error {
 	return errors.Join(failed, err)
 }
 
-// makeRoom removes old results for that of a request; of those its own first, as one of another
-// time is not to be taken for this one's.
+// makeRoom deletes the oldest results, and any earlier result of the same request so that it is not
+// mistaken for the new one.
 func (r Root) makeRoom(req Request) error {
 	dir := filepath.Dir(req.result(r.State))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -113,8 +113,8 @@ func (r Root) do(ctx context.Context, req Request) error {
 		manager, err = r.Manager()
 	}
 	if err != nil {
-		// Only the package manager can say something against the release. What a person has yet to
-		// allow or to set up on this host is waited for.
+		// Only the package manager can blame the release. Missing permissions or setup on this host
+		// are retried until the operator fixes them.
 		return install.NotReady{Err: err}
 	}
 	if req.Verb == Stage {
@@ -123,7 +123,7 @@ func (r Root) do(ctx context.Context, req Request) error {
 	return manager.Switch(ctx, p)
 }
 
-// lock has one request after the other, and more than a few refused.
+// lock serializes requests, and rejects one if too many are queued.
 func (r Root) lock() (unlock func(), err error) {
 	for i := range places {
 		place, err := r.flock(fmt.Sprintf("place-%d", i), syscall.LOCK_EX|syscall.LOCK_NB)
@@ -139,7 +139,7 @@ func (r Root) lock() (unlock func(), err error) {
 		}
 		return func() { turn.Close(); place.Close() }, nil
 	}
-	return nil, fmt.Errorf("%w: %d requests wait already for root to be done with one", ferryman.ErrRefused, places-1)
+	return nil, fmt.Errorf("%w: %d requests are already queued for the package installer", ferryman.ErrRefused, places-1)
 }
 
 func (r Root) flock(name string, how int) (*os.File, error) {
@@ -153,11 +153,11 @@ func (r Root) flock(name string, how int) (*os.File, error) {
 	return f, nil
 }
 
-// judge returns the package that is asked for, if it may be had.
+// judge authorizes a request and returns its package.
 func (r Root) judge(req Request) (p ferryman.Package, keep int, err error) {
 	raw, err := read(req.document(r.Run))
 	if err != nil {
-		return p, 0, fmt.Errorf("the agent's request: %w", err)
+		return p, 0, fmt.Errorf("read the agent's request: %w", err)
 	}
 	files, err := config.Files(r.Config)
 	if err != nil {
@@ -191,15 +191,15 @@ func (r Root) judge(req Request) (p ferryman.Package, keep int, err error) {
 	return r.signed(req, raw, keys)
 }
 
-// memory is what root remembers, apart from the agent.
+// memory is root's own trust record, independent of the agent's.
 type memory struct {
 	source.Memory
-	// Cluster is that of the first document that was verified here.
+	// Cluster is the cluster of the first desired state verified here.
 	Cluster string `json:"cluster"`
 }
 
-// signed finds the package in documents that the trusted keys signed: this one, which must be no
-// step back, or one before.
+// signed finds the package in this signed desired state, which must not be older than the last one,
+// or in an earlier one.
 func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Package, keep int, err error) {
 	path := filepath.Join(r.State, "trust.json")
 	var known memory
@@ -208,7 +208,8 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 		err = json.Unmarshal(before, &known)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return p, 0, fmt.Errorf("read which document root verified last: %s: %w; restore it, or move it away: then any generation that the trusted keys signed is taken", path, err)
+		return p, 0, fmt.Errorf("read the installer's record of the last verified desired state: %s: %w; "+
+			"restore the file, or move it away to accept any generation signed by the trusted keys", path, err)
 	}
 	if known.Cluster == "" {
 		d, _, err := keys.Open(raw, "desired state")
@@ -221,8 +222,9 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 	if err != nil {
 		return p, 0, err
 	}
-	if d.Cluster != known.Cluster { // root cannot tell a name from an id, so that orders would pass for orders-eu
-		return p, 0, fmt.Errorf("%w: it is meant for cluster %s; root knows this one as %s: write that into the document, under a higher generation", source.ErrUntrusted, d.Cluster, known.Cluster)
+	if d.Cluster != known.Cluster { // exact: root cannot tell a name from an ID, so "orders" would match "orders-eu"
+		return p, 0, fmt.Errorf("%w: it is for cluster %s, but the package installer knows this cluster as "+
+			"%s; use that value in the desired state and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
 	}
 	next := memory{known.With(d, mark), known.Cluster}
 	if !next.Equal(known.Memory) {
@@ -231,7 +233,7 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 			err = install.WriteFile(path, append(content, '\n'), 0o600)
 		}
 		if err != nil {
-			return p, 0, fmt.Errorf("write down which document root verified: %w", err)
+			return p, 0, fmt.Errorf("record the verified desired state: %w", err)
 		}
 	}
 	for _, binding := range next.Releases {
@@ -240,33 +242,34 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 			return p, d.WithDefaults().Rollout.KeepVersions, err
 		}
 	}
-	return p, 0, fmt.Errorf("%w: no document that root verified on this host names the release that is asked for; list it under releases, raise the generation, and sign", source.ErrUntrusted)
+	return p, 0, fmt.Errorf("%w: the requested release is not in any desired state that the package "+
+		"installer has verified on this host; list it under releases, increase the generation and sign again", source.ErrUntrusted)
 }
 
-// packageOf reads a binding: "redis/7.0.15 package:redis-server=5:7.0.15-1".
+// packageOf parses a binding such as "redis/7.0.15 package:redis-server=5:7.0.15-1".
 func packageOf(binding string) (p ferryman.Package, err error) {
 	key, digest, _ := strings.Cut(binding, " ")
 	digest, ok := strings.CutPrefix(digest, "package:")
 	if !ok {
-		return p, fmt.Errorf("%w: release %s is no package", ferryman.ErrInvalid, key)
+		return p, fmt.Errorf("%w: release %s is not an OS package", ferryman.ErrInvalid, key)
 	}
 	p.Name, p.Version, _ = strings.Cut(digest, "=")
 	return p, allowed(key, p)
 }
 
-// allowed refuses what no document could name, whoever signed it.
+// allowed rejects packages that may never be installed, regardless of signatures.
 func allowed(key string, p ferryman.Package) error {
 	if engine, _, _ := strings.Cut(key, "/"); engine == ferryman.AgentEngine || p.Name == ferryman.AgentEngine {
-		return fmt.Errorf("%w: %s is the agent itself, which is not installed like this", ferryman.ErrInvalid, p.Name)
+		return fmt.Errorf("%w: %s is the agent itself, which cannot be upgraded as an OS package this way", ferryman.ErrInvalid, p.Name)
 	}
 	return p.Check()
 }
 
-// listed finds the package in a document for which nobody vouches. Its name must be on the list;
-// that its content is sound is for the host's package sources to sign.
+// listed finds the package in an unsigned desired state. Its name must be on the allowlist; the
+// repository's signature covers its content.
 func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err error) {
 	if source.Signed(raw) {
-		return p, 0, fmt.Errorf("%w: the document is signed, and %s names no source.trusted_keys to verify it with; set them", source.ErrUntrusted, r.Config)
+		return p, 0, fmt.Errorf("%w: the desired state is signed, but %s has no source.trusted_keys to verify it with; set that key", source.ErrUntrusted, r.Config)
 	}
 	d, err := source.Parse(raw, "the agent's request")
 	if err != nil {
@@ -282,14 +285,15 @@ func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err
 		}
 		return p, ferryman.DefaultKeepVersions, r.onList(p.Name)
 	}
-	return p, 0, fmt.Errorf("%w: the agent's request is of another release than the one that is asked for", ferryman.ErrInvalid)
+	return p, 0, fmt.Errorf("%w: the agent's request file does not contain the requested release", ferryman.ErrInvalid)
 }
 
 func (r Root) onList(name string) error {
-	advice := fmt.Sprintf("package %s is not on the list of what may be installed without signed documents: write it into %s, one name a line, as root and on every node, or set source.trusted_keys",
+	advice := fmt.Sprintf("package %s is not on the allowlist for unsigned desired states; "+
+		"add it to %s on every node (as root, one name per line), or set source.trusted_keys",
 		name, r.List)
 	if err := own(r.List); errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %s (there is no such file)", ferryman.ErrRefused, advice)
+		return fmt.Errorf("%w: %s (the file does not exist)", ferryman.ErrRefused, advice)
 	} else if err != nil {
 		return err
 	}

@@ -58,11 +58,11 @@ case $1 in agent) ;; *) exec "$real" "$@" ;; esac
 // unsound are releases of the agent that start and do not hold, by what their
 // program does as the agent, and what is said of them.
 var unsound = []struct{ name, does, said string }{
-	{"says that it is ready, and ends with 0", "exec systemd-notify --ready", "ended 2 times without being asked to"},
-	{"cannot read the configuration", `exec "$real" agent --config /etc/ferryman/none.yaml`, "ended 2 times without being asked to"},
-	{"hangs before it is ready", "exec sleep 3600", "was not back in its cluster within 15s"},
-	{"cannot reach its peers", `FERRYMAN_NODE_LISTEN=127.0.0.1:7440 exec "$real" agent`, "was not back in its cluster within 15s"},
-	{"dies after 20 seconds", `(sleep 20; kill -KILL $$) & exec "$real" agent`, "ended 2 times without being asked to"},
+	{"says that it is ready, and ends with 0", "exec systemd-notify --ready", "exited unexpectedly 2 times"},
+	{"cannot read the configuration", `exec "$real" agent --config /etc/ferryman/none.yaml`, "exited unexpectedly 2 times"},
+	{"hangs before it is ready", "exec sleep 3600", "did not rejoin the cluster within 15s"},
+	{"cannot reach its peers", `FERRYMAN_NODE_LISTEN=127.0.0.1:7440 exec "$real" agent`, "did not rejoin the cluster within 15s"},
+	{"dies after 20 seconds", `(sleep 20; kill -KILL $$) & exec "$real" agent`, "exited unexpectedly 2 times"},
 }
 
 // offer puts a release of the agent on every host, and into the document.
@@ -331,7 +331,7 @@ func TestAgentsOfAnOlderFormat(t *testing.T) {
 		}
 	}
 	part := r.State.Rollout.Parts[ferryman.PartAgents]
-	if part.Status != ferryman.PartReverted || !strings.Contains(part.Reason, "ended 2 times without being asked to") {
+	if part.Status != ferryman.PartReverted || !strings.Contains(part.Reason, "exited unexpectedly 2 times") {
 		t.Errorf("agents are %s: %s; want them to be reverted, because the older one ends\n%s", part.Status, part.Reason, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, "0.2.0")

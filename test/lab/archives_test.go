@@ -419,7 +419,7 @@ func (p *archived) noRoom(t *testing.T, e *harness.Recorder) {
 	p.whole(t)
 	p.refused(t, e, func() string {
 		p.publish(t, wideBuild)
-		return p.blocked(t, map[string]string{host: "no room in " + dir})
+		return p.blocked(t, map[string]string{host: "not enough disk space in " + dir})
 	})
 	p.publish(t, olderBuild)
 	p.ends(t, ferryman.PartComplete)

@@ -32,8 +32,8 @@ var halts = map[string][]struct{ before, put string }{
 	"upgrade/install/trial.go": {
 		{"\tif err := s.saveTrial(engine, t); err != nil {\n\t\treturn fail(err)", `halt("way back made")`},
 		{"\tif err := s.link(engine, currentLink, name); err != nil", `halt("trial recorded")`},
-		{"\ts.log.Info(\"release is on trial\"", `halt("on trial")`},
-		{"\t\ts.log.Info(\"release is gone back to\"", `halt("gone back to")`},
+		{"\ts.log.Info(\"switched to a new release; it will be rolled back if it fails\"", `halt("on trial")`},
+		{"\t\ts.log.Info(\"switched back to the previous release\"", `halt("gone back to")`},
 		{"\treturn t, nil\n}\n\n// startUnread", `halt("start counted")`},
 		{"\tif err := os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, currentLink)); err != nil {\n\t\treturn t,", `halt("about to be put back")`},
 		{"\tt.PutBack = why\n", `halt("put back")`},

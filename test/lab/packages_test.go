@@ -260,8 +260,8 @@ func (p *packaged) hostile(t *testing.T, _ *harness.Recorder) {
 	for want, make := range map[string]string{
 		"the document is not signed": `printf '{"nodes": 1}' >`,
 		"too many levels":            "ln -s /etc/shadow ",
-		"no plain file":              "mkfifo ",
-		"is longer than":             "head -c 200000 /dev/zero >",
+		"must be a regular file":     "mkfifo ",
+		"is larger than":             "head -c 200000 /dev/zero >",
 	} {
 		path := "/run/ferryman/install-switch-" + id + ".json"
 		out, err := p.try("n3", "runuser", "-u", "redis", "--", "sh", "-c", make+path+"; systemctl start ferryman-install@switch-"+id+"; rm "+path)

@@ -147,11 +147,11 @@ func (p *packaged) absent(t *testing.T, e *harness.Recorder) {
 		echo 'Acquire::Retries "0";' >/etc/apt/apt.conf.d/silent`)
 	p.refused(t, e, func() string {
 		p.publish(t, absentRedis)
-		says := "no package source of this host offers redis-server " + absentRedis
+		says := "no package repository of this host offers redis-server " + absentRedis
 		return p.blocked(t, map[string]string{"n1": says, "n2": says, "n3": says})
 	})
-	p.stagedNowhere(t, last, "redis", "no package source")
-	p.refusedOn(t, last, "n3", "not all could be asked anew: mend the one that fails")
+	p.stagedNowhere(t, last, "redis", "no package repository")
+	p.refusedOn(t, last, "n3", "not all repositories could be refreshed")
 	p.publish(t, was)
 	if r := p.ends(t, ferryman.PartComplete); len(r.State.Quarantined) > 0 {
 		t.Errorf("in quarantine: %+v", r.State.Quarantined)
@@ -163,9 +163,9 @@ func (p *packaged) absent(t *testing.T, e *harness.Recorder) {
 // is none of the release's faults.
 func (p *packaged) brokenManagers(t *testing.T, e *harness.Recorder) {
 	broken := []struct{ breaks, says, mend string }{
-		{"dpkg -i half.deb", "dpkg left half done: half;", "dpkg --purge half"},
-		{"dpkg -i torn.deb", "dpkg left half done: torn;", "dpkg --purge --force-remove-reinstreq torn"},
-		{"dpkg -i --force-depends lacks.deb", "as a package of this host lacks what it needs", "apt-get -f -y install"},
+		{"dpkg -i half.deb", "partially installed packages: half;", "dpkg --purge half"},
+		{"dpkg -i torn.deb", "partially installed packages: torn;", "dpkg --purge --force-remove-reinstreq torn"},
+		{"dpkg -i --force-depends lacks.deb", "an installed package has unmet dependencies", "apt-get -f -y install"},
 	}
 	says := map[string]string{}
 	for i, b := range broken {
@@ -214,13 +214,13 @@ func (p *packaged) otherBytes(t *testing.T, e *harness.Recorder) {
 	p.run(t, "n3", "rm /srv/more/redis-server_*"+strings.TrimPrefix(otherRedis, "5:")+"_*")
 	p.refused(t, e, func() string {
 		p.publish(t, otherRedis)
-		return p.reverted(t, ferryman.PartAgents, "sha256") + "; " + p.reverted(t, ferryman.PartDatabase, "mend the")
+		return p.reverted(t, ferryman.PartAgents, "sha256") + "; " + p.reverted(t, ferryman.PartDatabase, "package repository")
 	})
 	p.agent = ""
 	p.stagedNowhere(t, last, "ferryman", "sha256")
-	p.stagedNowhere(t, last, "redis", "mend the")
-	p.refusedOn(t, last, "n1", "serves another file than its own index says: mend the source")
-	p.refusedOn(t, last, "n3", "no source of this host hands out redis-server "+otherRedis)
+	p.stagedNowhere(t, last, "redis", "package repository")
+	p.refusedOn(t, last, "n1", "serves a file that does not match its own index")
+	p.refusedOn(t, last, "n3", "cannot download redis-server "+otherRedis)
 }
 
 // downgrade waits for a host whose disk has no room, and goes on where there is
@@ -232,7 +232,7 @@ func (p *packaged) downgrade(t *testing.T, e *harness.Recorder) {
 	last := p.lastStep(t)
 	p.refused(t, e, func() string {
 		p.publish(t, oldRedis)
-		said := p.blocked(t, map[string]string{"n3": "no room: the file system of /var/lib/ferryman-install/kept has 8 MiB left"})
+		said := p.blocked(t, map[string]string{"n3": "not enough disk space: the file system of /var/lib/ferryman-install/kept has 8 MiB free"})
 		p.until(t, "it is tried more often than what proves something", func(r ferryman.Report) error {
 			if n := p.tried(r, last, "n3"); n <= 3 {
 				return fmt.Errorf("it was tried %d times", n)

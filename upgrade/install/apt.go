@@ -13,18 +13,18 @@ import (
 	"ferryman"
 )
 
-// Apt is the Tool of apt and dpkg: what it installs is a whole transaction or nothing of it.
+// Apt is the [Tool] for apt and dpkg. It installs a whole transaction or nothing.
 type Apt struct{ Host Host }
 
 var (
 	policy   = "/usr/sbin/policy-rc.d"
 	aptCache = "/var/cache/apt/archives"
-	// aptAnswers are what apt is told in the place of a person: what is configured stays as it is.
+	// aptAnswers make apt non-interactive and keep existing configuration files.
 	aptAnswers = []string{"-y", "-q", "--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages",
 		"-o", "Dpkg::Options::=--force-confdef", "-o", "Dpkg::Options::=--force-confold", "-o", "Dpkg::Use-Pty=0"}
 )
 
-// Installed is described at Packages.
+// Installed returns the installed version of a package; see [Packages].
 func (a Apt) Installed(ctx context.Context, name string) (string, error) {
 	if err := (ferryman.Package{Name: name, Version: "0"}).Check(); err != nil {
 		return "", err
@@ -50,25 +50,28 @@ func (a Apt) broken(ctx context.Context) (string, error) {
 	if out = strings.TrimSpace(out); err != nil || out == "" {
 		return "", err
 	}
-	what := "dpkg --audit finds fault"
+	what := "dpkg --audit reports problems"
 	halves, err := a.halves(ctx)
 	if len(halves) > 0 {
-		what = "dpkg left half done: " + strings.Join(halves, ", ")
+		what = "partially installed packages: " + strings.Join(halves, ", ")
 	}
-	return fmt.Sprintf("%s; mend it first: dpkg --configure -a, and apt-get -f install; what dpkg --audit still names then is installed anew, or purged with --force-remove-reinstreq; it says:\n%s",
+	return fmt.Sprintf("%s; run dpkg --configure -a and apt-get -f install, "+
+		"then reinstall any package that dpkg --audit still lists, "+
+		"or purge it with --force-remove-reinstreq; dpkg --audit output:\n%s",
 		what, ferryman.LastLines(out, maxTail)), err
 }
 
-// quiet asks the program that scripts ask whether they may start anything.
+// quiet checks that policy-rc.d forbids package scripts to start or stop services.
 func (a Apt) quiet(ctx context.Context) error {
 	if _, err := a.Host.Run(ctx, "", policy); err == nil || !strings.Contains(err.Error(), "exit status 101") {
-		return fmt.Errorf("the scripts of packages could start and stop what they like: %s does not forbid it here, as it does in ferryman-install@.service, which alone runs this (%v)", policy, err)
+		return fmt.Errorf("refusing to install because package scripts could start or stop services: "+
+			"%s does not forbid it; this command must run in ferryman-install@.service (%v)", policy, err)
 	}
 	return nil
 }
 
-// mend has dpkg configure what was unpacked, and unpack anew what was being unpacked, as long as it
-// belongs to what is switched to.
+// mend finishes an interrupted dpkg run. It reinstalls half-unpacked packages only if they all
+// belong to p.
 func (a Apt) mend(ctx context.Context, p ferryman.Package, keep Keep) error {
 	if broken, err := a.broken(ctx); err != nil || broken == "" {
 		return err
@@ -93,12 +96,12 @@ func (a Apt) mend(ctx context.Context, p ferryman.Package, keep Keep) error {
 	}
 	err = unbroken(ctx, a)
 	if err != nil && failed != nil {
-		err = fmt.Errorf("%w; from here it cannot be mended: %w", err, failed)
+		err = fmt.Errorf("%w; automatic repair failed: %w", err, failed)
 	}
 	return err
 }
 
-// halves are the packages that are neither installed nor not.
+// halves returns the partially installed packages.
 func (a Apt) halves(ctx context.Context) (names []string, err error) {
 	out, err := run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "${Package} ${db:Status-Eflag} ${db:Status-Status}\n")
 	for line := range strings.Lines(out) {
@@ -113,14 +116,14 @@ func (a Apt) halves(ctx context.Context) (names []string, err error) {
 func (a Apt) versions(ctx context.Context, name string, anew bool) ([]string, error) {
 	var silent error
 	if anew {
-		// One that does not answer is no error to apt otherwise.
+		// By default apt does not treat an unreachable repository as an error.
 		_, silent = run(ctx, a.Host, "", "apt-get", "update", "-q", "-o", "APT::Update::Error-Mode=any")
 	}
 	out, err := run(ctx, a.Host, "", "apt-cache", "madison", name)
 	return madison(out), errors.Join(silent, err)
 }
 
-// madison reads the versions that sources have: "name | version | source".
+// madison parses the versions from lines of the form "name | version | repository".
 func madison(text string) (versions []string) {
 	for line := range strings.Lines(text) {
 		if f := strings.Split(line, "|"); len(f) == 3 && strings.HasSuffix(strings.TrimSpace(f[2]), "Packages") {
@@ -132,7 +135,7 @@ func madison(text string) (versions []string) {
 	return versions
 }
 
-// offered are the fields of a package's own metadata.
+// offered returns the control fields of an available package.
 func (a Apt) offered(ctx context.Context, p ferryman.Package) (map[string]string, error) {
 	out, err := run(ctx, a.Host, "", "apt-cache", "show", p.Name+"="+p.Version)
 	if err != nil {
@@ -158,9 +161,10 @@ func (a Apt) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	return needs, err
 }
 
-// siblings are built from the same source package. Debian's postgresql-15 takes any version of
-// postgresql-client-15 and libpq5, whose fixes would stay behind, and does not know of
-// postgresql-plpython3-15, which takes no other version of it.
+// siblings returns the installed packages built from the same source package as p. Dependencies do
+// not reveal them: Debian's postgresql-15 accepts any version of postgresql-client-15 and libpq5,
+// which would miss their fixes, and does not mention postgresql-plpython3-15, which requires its
+// exact version.
 func (a Apt) siblings(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
 	const format = "${db:Status-Status} ${source:Package} ${Package} ${Version}\n"
 	out, err := run(ctx, a.Host, "", "dpkg-query", "-W", "-f", format)
@@ -196,7 +200,7 @@ func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpack
 	for _, part := range parts {
 		fields, err := a.offered(ctx, part)
 		if err != nil {
-			continue // installed, and offered by nobody any more
+			continue // installed, but no longer in any repository
 		}
 		size, _ := strconv.ParseInt(fields["Size"], 10, 64)
 		kib, _ := strconv.ParseInt(fields["Installed-Size"], 10, 64)
@@ -205,7 +209,7 @@ func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpack
 	return files, unpacked
 }
 
-// control reads the first paragraph of what describes a package; lines that go on are not needed.
+// control parses the first paragraph of a control file, ignoring continuation lines.
 func control(text string) map[string]string {
 	fields := map[string]string{}
 	for line := range strings.Lines(text) {
@@ -221,7 +225,7 @@ func control(text string) map[string]string {
 
 var debExactly = regexp.MustCompile(`^([a-z0-9][a-z0-9+.-]+)(?::any)? \(= ([^()]+)\)$`)
 
-// names are what apt-get install takes.
+// names returns the arguments for apt-get install.
 func names(parts []ferryman.Package) (out []string) {
 	for _, p := range parts {
 		out = append(out, p.Name+"="+p.Version)
@@ -234,15 +238,15 @@ var (
 	wouldRemove  = regexp.MustCompile(`^(?:Remv|Purg) (\S+)`)
 )
 
-// simulate asks apt what it would do, and refuses what reaches further than the package. Added is
-// what the host has nothing of.
+// simulate does a dry run of apt and rejects changes to unrelated packages. It returns the
+// dependencies that would be newly installed.
 func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Package) (added []ferryman.Package, err error) {
 	out, err := run(ctx, a.Host, "", "apt-get", slices.Concat([]string{"install", "-s"}, aptAnswers, what)...)
 	if err != nil {
 		if strings.Contains(err.Error(), "--fix-broken install") {
-			return nil, fmt.Errorf("%w, as a package of this host lacks what it needs: mend it first: apt-get -f install: %w", errBroken, err)
+			return nil, fmt.Errorf("%w: an installed package has unmet dependencies; run apt-get -f install first: %w", errBroken, err)
 		}
-		return nil, fmt.Errorf("it cannot be installed as a whole: %w", err)
+		return nil, fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
 	}
 	var removes, touches []string
 	idle := true
@@ -271,10 +275,10 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 		return nil, fmt.Errorf("apt would do nothing for %s", strings.Join(what, " "))
 	}
 	if len(removes) > 0 {
-		return nil, fmt.Errorf("it would remove %s: apt is not let; free the host of what stands in the way first", strings.Join(removes, ", "))
+		return nil, fmt.Errorf("the installation would remove %s, which Ferryman never does; remove the conflicting packages manually first", strings.Join(removes, ", "))
 	}
 	if len(touches) > 0 {
-		return nil, fmt.Errorf("it would also change %s, which is none of it: bring these to that version on every host first", strings.Join(touches, ", "))
+		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); upgrade these on every host first", strings.Join(touches, ", "))
 	}
 	return added, nil
 }
@@ -302,8 +306,8 @@ func (a Apt) regather(ctx context.Context, dir string, parts []ferryman.Package)
 	return files, nil
 }
 
-// fetch brings a package's file into a directory: out of apt's cache, from the sources, which apt
-// verifies, or made from what is installed.
+// fetch puts a package file into dir. It tries apt's cache, then a download that apt verifies, then
+// dpkg-repack.
 func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string, error) {
 	pattern := p.Name + "_" + escaped(p.Version) + "_*.deb"
 	found := func(in string) (string, error) {
@@ -322,22 +326,23 @@ func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string,
 	if failed != nil {
 		now, err := a.Installed(ctx, p.Name)
 		if strings.Contains(failed.Error(), "Hash Sum mismatch") {
-			failed = fmt.Errorf("a source of this host serves another file than its own index says: mend the source; %w", failed)
+			failed = fmt.Errorf("a package repository serves a file that does not match its own index; fix the repository: %w", failed)
 		} else {
-			failed = NotReady{fmt.Errorf("no source of this host hands out %s %s: mend the one that should, or the way to it; %w", p.Name, p.Version, failed)}
-			_, _ = a.versions(ctx, p.Name, true) // an index that is old may name what is gone: the next try has a new one
+			failed = NotReady{fmt.Errorf("cannot download %s %s from any package repository; check the repository and the network: %w", p.Name, p.Version, failed)}
+			_, _ = a.versions(ctx, p.Name, true) // refresh a stale index for the next attempt
 		}
 		if err != nil || now != p.Version {
 			return "", failed
 		}
 		if _, err := run(ctx, a.Host, dir, "dpkg-repack", p.Name); err != nil {
-			return "", fmt.Errorf("%w; nor is it in apt's cache %s, nor is there dpkg-repack, which makes its file anew (%w): add the source that has it, or install dpkg-repack", failed, aptCache, err)
+			return "", fmt.Errorf("%w; the package is not in apt's cache %s either, "+
+				"and dpkg-repack could not rebuild it (%w); add a repository that has it, or install dpkg-repack", failed, aptCache, err)
 		}
 		pattern = p.Name + "_*.deb" // dpkg-repack leaves the epoch out
 	}
 	path, err := found(dir)
 	if err == nil && path == "" {
-		err = fmt.Errorf("package %s %s was fetched, and there is no file %s", p.Name, p.Version, pattern)
+		err = fmt.Errorf("package %s %s was downloaded, but no file matches %s", p.Name, p.Version, pattern)
 	}
 	return filepath.Base(path), err
 }

@@ -307,41 +307,41 @@ func TestStagingRefuses(t *testing.T) {
 	}{
 		"a version that nobody offers": {func(d *debian) {
 			delete(d.offered, "redis-server="+newer)
-		}, "no package source of this host offers redis-server " + newer + ": they have " + older},
-		"a package that nobody offers": {func(d *debian) { d.offered = map[string]map[string]string{} }, "they have no version of it"},
+		}, "no package repository of this host offers redis-server " + newer + " (available versions: " + older},
+		"a package that nobody offers": {func(d *debian) { d.offered = map[string]map[string]string{} }, "no version is available"},
 		"sources that do not answer": {func(d *debian) {
 			delete(d.offered, "redis-server="+newer)
 			d.fails = map[string]string{"apt-get update": "E: no route to host"}
-		}, "they have " + older + ", and not all could be asked anew: mend the one that fails, or the way to it; apt-get update: "},
+		}, "available versions: " + older + "), and not all repositories could be refreshed; check the failing repository and the network: apt-get update: "},
 		"other bytes": {func(d *debian) {
 			d.fails = map[string]string{"apt-get -q -o APT::Sandbox::User=root download redis-server=" + newer: "Get:1\nE: Failed to fetch  Hash Sum mismatch"}
-		}, "a source of this host serves another file than its own index says: mend the source; apt-get -q: "},
-		"a lock":           {func(d *debian) { d.lock = "unattended-upgr (process 7)" }, "the package manager is locked: unattended-upgr (process 7) holds /var/lib/dpkg/lock-frontend"},
+		}, "a package repository serves a file that does not match its own index; fix the repository: apt-get -q: "},
+		"a lock":           {func(d *debian) { d.lock = "unattended-upgr (process 7)" }, "the package manager is locked: unattended-upgr (process 7) has held /var/lib/dpkg/lock-frontend"},
 		"a broken dpkg":    {func(d *debian) { d.audit = "libc6 is half configured" }, "dpkg --configure -a"},
-		"no room":          {func(d *debian) { d.room = 1 << 20 }, "no room"},
-		"a removal":        {func(d *debian) { d.simulates = inst + "Remv redis-sentinel [7]\n" }, "it would remove redis-sentinel"},
-		"another's change": {func(d *debian) { d.simulates = inst + "Inst libc6 [2.36] (2.37 Debian)\n" }, "it would also change libc6 2.36 → 2.37"},
+		"no room":          {func(d *debian) { d.room = 1 << 20 }, "not enough disk space"},
+		"a removal":        {func(d *debian) { d.simulates = inst + "Remv redis-sentinel [7]\n" }, "would remove redis-sentinel"},
+		"another's change": {func(d *debian) { d.simulates = inst + "Inst libc6 [2.36] (2.37 Debian)\n" }, "the installation would also change unrelated packages (libc6 2.36 → 2.37"},
 		"a need that bars the way back": {func(d *debian) {
 			d.offered["redis-common=2"] = nil
 			d.simulates = inst + "Inst redis-common (2 Debian)\n"
 			d.beside = "Inst redis-common (2 Debian)\nInst redis-tools [" + older + "] (" + newer + " Debian)\n"
-		}, "there would be no way back to redis-server " + older + ", as what comes along with the new version stays: it would also change redis-tools"},
+		}, "a rollback to redis-server " + older + " would be impossible because it conflicts with dependencies of the new version: the installation would also change unrelated packages (redis-tools"},
 		"a package that breaks the old version": {func(d *debian) {
 			d.offered["redis-common=2"] = nil
 			d.simulates = inst + "Inst redis-common (2 Debian)\n"
 			d.beside = "Remv redis-tools [" + older + "]\nInst redis-common (2 Debian)\n"
-		}, "there would be no way back to redis-server " + older + ", as what comes along with the new version stays: it would remove redis-tools"},
+		}, "a rollback to redis-server " + older + " would be impossible because it conflicts with dependencies of the new version: the installation would remove redis-tools"},
 		"a source without the file": {func(d *debian) {
 			d.fails = map[string]string{"apt-get -q -o APT::Sandbox::User=root download redis-server=" + newer: "E: Failed to fetch http://…  404  Not Found"}
-		}, "no source of this host hands out redis-server " + newer + ": mend the one that should"},
+		}, "cannot download redis-server " + newer + " from any package repository"},
 		"another package that lacks something": {func(d *debian) {
 			d.fails = map[string]string{"apt-get install -s": "E: Unmet dependencies. Try 'apt --fix-broken install' with no packages (or specify a solution)."}
-		}, "mend it first: apt-get -f install"},
+		}, "run apt-get -f install first"},
 		"a conflict": {func(d *debian) { d.fails = map[string]string{"apt-get install -s": "unmet dependencies"} }, "unmet dependencies"},
 		"no way back": {func(d *debian) {
 			delete(d.offered, "redis-tools="+older)
 			d.fails = map[string]string{"dpkg-repack": "no such file"}
-		}, "there would be no way back"},
+		}, "a rollback would be impossible"},
 	} {
 		d := newDebian()
 		tt.change(d)
@@ -416,8 +416,8 @@ func TestStagingOfWhatIsKept(t *testing.T) {
 		"gone from the sources":     {func(d *debian) { d.offered = map[string]map[string]string{} }, ""},
 		"a lock":                    {func(d *debian) { d.lock = "unattended-upgr (process 7)" }, "the package manager is locked"},
 		"a broken dpkg":             {func(d *debian) { d.audit = "libc6 is half configured" }, "dpkg --configure -a"},
-		"no room":                   {func(d *debian) { d.room = 1 << 20 }, "no room"},
-		"what would be removed now": {func(d *debian) { d.simulates = "Remv redis-sentinel [7]\n" }, "it would remove redis-sentinel"},
+		"no room":                   {func(d *debian) { d.room = 1 << 20 }, "not enough disk space"},
+		"what would be removed now": {func(d *debian) { d.simulates = "Remv redis-sentinel [7]\n" }, "would remove redis-sentinel"},
 	} {
 		d := newDebian()
 		a := d.apt(t)
@@ -447,7 +447,7 @@ func TestSwitchingRefuses(t *testing.T) {
 		change func(*testing.T, *debian, install.Manager)
 		want   string
 	}{
-		"scripts that could start what they like": {func(_ *testing.T, d *debian, _ install.Manager) { d.loud = true }, "could start and stop what they like"},
+		"scripts that could start what they like": {func(_ *testing.T, d *debian, _ install.Manager) { d.loud = true }, "package scripts could start or stop services"},
 		"a file that was changed": {func(t *testing.T, _ *debian, a install.Manager) {
 			files, _ := filepath.Glob(filepath.Join(string(a.Keep), "redis-server@*u10", "redis-tools*"))
 			raw, err := os.ReadFile(files[0])
@@ -458,7 +458,7 @@ func TestSwitchingRefuses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-		}, "when it was kept"},
+		}, "when it was cached"},
 		"what was kept is gone": {func(t *testing.T, _ *debian, a install.Manager) {
 			if err := os.RemoveAll(string(a.Keep)); err != nil {
 				t.Fatal(err)
@@ -472,7 +472,7 @@ func TestSwitchingRefuses(t *testing.T) {
 		"no change": {func(_ *testing.T, d *debian, _ install.Manager) { d.simulates = "nothing\n" }, "apt would do nothing"},
 		"not mended": {func(_ *testing.T, d *debian, _ install.Manager) {
 			d.audit, d.fails = "broken", map[string]string{"dpkg --configure": "no"}
-		}, "it cannot be mended"},
+		}, "automatic repair failed"},
 		"hold failed": {func(_ *testing.T, d *debian, _ install.Manager) { d.fails = map[string]string{"apt-mark": "read-only"} }, "read-only"},
 	} {
 		d := newDebian()
@@ -509,7 +509,7 @@ func TestASwitchThatWasCutOffIsMended(t *testing.T) {
 		t.Errorf("half unpacked: got %v, and the host has %v", err, d.installed)
 	}
 	d.audit, d.halves = "libc6 is in a mess", []string{"libc6"}
-	if err := a.Switch(t.Context(), server(newer)); err == nil || !strings.Contains(err.Error(), "mend it first") || d.installed["redis-server"] != older {
+	if err := a.Switch(t.Context(), server(newer)); err == nil || !strings.Contains(err.Error(), "run dpkg --configure -a") || d.installed["redis-server"] != older {
 		t.Errorf("another's: got %v, and the host has %v; want it left to a person", err, d.installed)
 	}
 }

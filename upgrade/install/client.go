@@ -8,17 +8,16 @@ import (
 	"time"
 )
 
-// maxRedirects is how many times a server may send us on.
+// maxRedirects is the number of HTTP redirects that a download follows.
 const maxRedirects = 5
 
-// finalError is an answer that another try will not change, though it says nothing about the
-// artefact itself.
+// finalError is a failure that retrying will not fix, but that is not the release's fault.
 type finalError struct{ error }
 
 func (e *finalError) Unwrap() error { return e.error }
 
-// newClient adds our rules to a client. There is no time-out for a whole download: the caller's
-// context and the look for stalls bound it.
+// newClient adds the redirect policy to a client. A download has no overall timeout; the caller's
+// context and stall detection bound it.
 func newClient(c *http.Client, tokens map[string]string) *http.Client {
 	if c == nil {
 		t := http.DefaultTransport.(*http.Transport).Clone()
@@ -30,13 +29,14 @@ func newClient(c *http.Client, tokens map[string]string) *http.Client {
 		if len(via) > maxRedirects {
 			return &finalError{errors.New("too many redirects")}
 		}
-		// To another host only from https to https. The bytes are bound by their digest either way;
-		// but who reads along learns where artefacts are, and a link may hold a signature that is
-		// as good as a token. Download servers that hand out such links are why it is allowed at
-		// all.
+		// Cross-origin redirects are allowed because download servers hand out signed links, but
+		// only from https to https. The digest protects the content either way, but a signed link
+		// is as sensitive as a token.
 		from, to := via[len(via)-1].URL, req.URL
 		if origin(from) != origin(to) && (from.Scheme != "https" || to.Scheme != "https") {
-			return &finalError{fmt.Errorf("redirect from %s to %s: to another host or scheme only from https to https; name the final address in the document",
+			return &finalError{fmt.Errorf("refusing the redirect from %s to %s: "+
+				"a change of host or scheme is allowed only from https to https; "+
+				"put the final URL in the desired state",
 				origin(from), origin(to))}
 		}
 		req.Header.Del("Referer")
@@ -48,7 +48,7 @@ func newClient(c *http.Client, tokens map[string]string) *http.Client {
 
 func origin(u *url.URL) string { return u.Scheme + "://" + u.Host }
 
-// authorize sends a token to the origin that it is for, and to no other.
+// authorize sends a token only to the origin that it belongs to.
 func authorize(req *http.Request, tokens map[string]string) {
 	req.Header.Del("Authorization")
 	if token := tokens[origin(req.URL)]; token != "" {

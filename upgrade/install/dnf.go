@@ -10,38 +10,38 @@ import (
 	"strings"
 
 	"ferryman"
+	"ferryman/internal/atomicfile"
 )
 
-// Dnf is the Tool of dnf 4 and rpm. dnf finds and downloads; rpm alone installs, as it does just
-// what its files say: it looks for nothing, needs no source, and removes nothing but what they name
-// as obsolete.
+// Dnf is the [Tool] for dnf 4 and rpm. dnf resolves and downloads. rpm installs, because it needs
+// no repository and removes nothing except packages that the files declare obsolete.
 type Dnf struct {
 	Host Host
-	// Keep has what a loss of power must not take with it: that a switch was begun.
+	// Keep also holds the durable marker of an installation in progress.
 	Keep Keep
-	// Config is the file in which packages are held.
+	// Config is dnf's configuration file, in which packages are held.
 	Config string
 }
 
 const (
-	// dnf is what dnf 4 is called on every distribution, also where dnf is another.
+	// dnf is the name of dnf 4 on every distribution, including those where "dnf" is dnf 5.
 	dnf       = "dnf-3"
 	dnfConfig = "/etc/dnf/dnf.conf"
-	// signed has rpm take nothing but what a key that it knows signed, whatever is configured.
+	// signed makes rpm require a signature by a known key, regardless of its configuration.
 	signed = "_pkgverify_level all"
 	header = `%{NAME} %{EPOCHNUM}:%{VERSION}-%{RELEASE} %{ARCH}\n`
 )
 
-// managers are where systemd can be asked to start something.
+// managers are the sockets through which systemd can be asked to start a service.
 var managers = []string{"/run/systemd/private", "/run/dbus/system_bus_socket"}
 
-// rpm is a package's file, or an installed package.
+// rpm is a package file or an installed package.
 type rpm struct {
 	ferryman.Package
 	arch string
 }
 
-// rpms reads what a query with header printed.
+// rpms parses the output of a query with the header format.
 func rpms(out string) (all []rpm) {
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) == 3 {
@@ -51,8 +51,8 @@ func rpms(out string) (all []rpm) {
 	return all
 }
 
-// installed are the instances of a package; a kernel has several, and so has what a switch left
-// that was cut off.
+// installed returns the installed instances of a package. Kernels and interrupted upgrades have
+// several.
 func (d Dnf) installed(ctx context.Context, name string) ([]rpm, error) {
 	if err := (ferryman.Package{Name: name, Version: "0"}).Check(); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func (d Dnf) installed(ctx context.Context, name string) ([]rpm, error) {
 	return slices.DeleteFunc(rpms(out), func(r rpm) bool { return r.Name != name }), nil
 }
 
-// Installed is described at Packages.
+// Installed returns the installed version of a package; see [Packages].
 func (d Dnf) Installed(ctx context.Context, name string) (string, error) {
 	all, err := d.installed(ctx, name)
 	if err != nil || len(all) == 0 || d.begun(name) {
@@ -84,30 +84,33 @@ func (d Dnf) places() (changing, asking []string, database string) {
 
 func (d Dnf) broken(ctx context.Context) (string, error) {
 	if _, err := run(ctx, d.Host, "", "rpmdb", "--verifydb"); err != nil {
-		return fmt.Sprintf("%v\nmend it first: rpmdb --rebuilddb", err), nil
+		return fmt.Sprintf("%v\nrepair the rpm database first: rpmdb --rebuilddb", err), nil
 	}
 	cut, err := d.Host.Glob(d.mark("*"))
 	if err != nil || len(cut) == 0 {
 		return "", err
 	}
-	return fmt.Sprintf("a switch was cut off, as %s says: the agent's next switch or start of the database ends it; if it is no more, reinstall the package and remove that file", cut[0]), nil
+	return fmt.Sprintf("a package installation was interrupted (see %s); "+
+		"the agent completes it at the next upgrade or database start; if the agent no longer runs here, "+
+		"reinstall the package and remove that file", cut[0]), nil
 }
 
-// mend leaves rpm's database to a person. A switch that was cut off is ended by doing it again, as
-// its package counts as not installed.
+// mend leaves a damaged rpm database to the operator. An interrupted installation needs no repair:
+// its package counts as not installed, so it is installed again.
 func (d Dnf) mend(ctx context.Context, _ ferryman.Package, _ Keep) error {
 	if _, err := run(ctx, d.Host, "", "rpmdb", "--verifydb"); err != nil {
-		return fmt.Errorf("%w: %w\nmend it first: rpmdb --rebuilddb", errBroken, err)
+		return fmt.Errorf("%w: %w\nrepair the rpm database first: rpmdb --rebuilddb", errBroken, err)
 	}
 	return nil
 }
 
-// quiet tries to reach systemd. What knows that it is offline does not even try (SYSTEMD_OFFLINE):
-// that ends well, and what tries does not.
+// quiet checks that package scripts cannot reach systemd. Scripts that honor SYSTEMD_OFFLINE
+// succeed without trying; others fail.
 func (d Dnf) quiet(context.Context) error {
 	for _, path := range managers {
 		if d.Host.Answers(path) {
-			return fmt.Errorf("the scripts of packages could start and stop what they like: %s answers here, and does not in ferryman-install@.service as Ferryman's rpm has it, which alone runs this", path)
+			return fmt.Errorf("refusing to install because package scripts could start or stop services: "+
+				"%s is reachable; this command must run in ferryman-install@.service as shipped in Ferryman's rpm", path)
 		}
 	}
 	return nil
@@ -120,32 +123,31 @@ func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, ow
 	args := slices.Concat([]string{"--upgrade", "--oldpackage", "--replacepkgs", "--define", signed}, paths)
 	if _, err := run(ctx, d.Host, "", "rpm", append([]string{"--test"}, args...)...); err != nil || only {
 		if err != nil {
-			err = fmt.Errorf("it cannot be installed as a whole: %w", err)
+			err = fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
 		}
 		return err
 	}
-	// rpm does not wait for the disk, nor can what it left half done be told: until all is on the
-	// disk the package counts as not installed.
+	// rpm neither syncs its files nor records a partial installation, so a marker makes the package
+	// count as not installed until everything is on disk.
 	if err := context.Cause(ctx); err != nil {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx) // from here on it is ended, as with change
+	ctx = context.WithoutCancel(ctx) // from here on, run to completion
 	mark := d.mark(p.Name)
 	if err := WriteFile(mark, []byte(p.Version+"\n"), 0o644); err != nil {
 		return err
 	}
 	if _, err := d.Host.Run(ctx, "", "env", append([]string{"SYSTEMD_OFFLINE=1", "rpm"}, args...)...); err != nil {
-		// Whether it changed anything cannot be told: it may have written files before its database
-		// says so.
-		return fmt.Errorf("rpm %s: %w\nuntil the next switch ends this %s counts as not installed, as %s says", args[0], err, p.Name, mark)
+		// rpm may have written files without updating its database.
+		return fmt.Errorf("rpm %s: %w\n%s counts as not installed until an installation succeeds (marker file %s)", args[0], err, p.Name, mark)
 	}
 	if _, err := run(ctx, d.Host, "", "sync"); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(mark), syncDir(string(d.Keep)))
+	return errors.Join(os.Remove(mark), atomicfile.SyncDir(string(d.Keep)))
 }
 
-// mark is there while a package is being installed.
+// mark returns the path of the file that exists while a package is being installed.
 func (d Dnf) mark(name string) string { return filepath.Join(string(d.Keep), name+".begun") }
 
 func (d Dnf) begun(name string) bool {
@@ -153,7 +155,7 @@ func (d Dnf) begun(name string) bool {
 	return err == nil
 }
 
-// removes refuses files that name as obsolete what the host has, in whatever version.
+// removes rejects files that declare an installed package obsolete, in any version.
 func (d Dnf) removes(ctx context.Context, paths []string, own []ferryman.Package) error {
 	out, err := run(ctx, d.Host, "", "rpm", slices.Concat([]string{"-qp", "--obsoletes"}, paths)...)
 	if err != nil {
@@ -166,7 +168,7 @@ func (d Dnf) removes(ctx context.Context, paths []string, own []ferryman.Package
 		}
 		now, err := d.installed(ctx, f[0])
 		if err == nil && len(now) > 0 {
-			err = fmt.Errorf("it would remove %s: rpm is not let; free the host of what stands in the way first", f[0])
+			err = fmt.Errorf("the installation would remove %s, which Ferryman never does; remove the conflicting package manually first", f[0])
 		}
 		if err != nil {
 			return err

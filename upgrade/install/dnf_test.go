@@ -286,29 +286,29 @@ func TestRpmsAreRefused(t *testing.T) {
 		change func(*redhat)
 		want   string
 	}{
-		"nobody offers it":  {func(r *redhat) { delete(r.offered["db"], "7-2") }, "no package source of this host offers db 7-2: they have 7-1"},
-		"a lock":            {func(r *redhat) { r.locks = map[string]string{"rpmdb_lock.pid": "dnf (process 7)"} }, "the package manager is locked: dnf (process 7) holds /var/lib/dnf/rpmdb_lock.pid"},
+		"nobody offers it":  {func(r *redhat) { delete(r.offered["db"], "7-2") }, "no package repository of this host offers db 7-2 (available versions: 7-1"},
+		"a lock":            {func(r *redhat) { r.locks = map[string]string{"rpmdb_lock.pid": "dnf (process 7)"} }, "the package manager is locked: dnf (process 7) has held /var/lib/dnf/rpmdb_lock.pid"},
 		"a broken database": {func(r *redhat) { r.fails = map[string]string{"rpmdb": "malformed"} }, "rpmdb --rebuilddb"},
-		"another's change":  {func(r *redhat) { r.brings = []string{"lib-2-1"} }, "it would also change lib 1-1 → 2-1"},
-		"a removal":         {func(r *redhat) { r.offer("db", "7-2", "obsoletes lib < 9") }, "it would remove lib"},
-		"not signed":        {func(r *redhat) { r.fails = map[string]string{"rpmkeys": "NOT OK"} }, "no key that rpm knows signed it"},
-		"signed by nobody":  {func(r *redhat) { r.offer("db", "7-2", "unsigned") }, "no key that rpm knows signed it: "},
+		"another's change":  {func(r *redhat) { r.brings = []string{"lib-2-1"} }, "the installation would also change unrelated packages (lib 1-1 → 2-1"},
+		"a removal":         {func(r *redhat) { r.offer("db", "7-2", "obsoletes lib < 9") }, "would remove lib"},
+		"not signed":        {func(r *redhat) { r.fails = map[string]string{"rpmkeys": "NOT OK"} }, "not signed by a key that rpm trusts"},
+		"signed by nobody":  {func(r *redhat) { r.offer("db", "7-2", "unsigned") }, "not signed by a key that rpm trusts: "},
 		"rpm would not":     {func(r *redhat) { r.fails = map[string]string{"rpm --test": "conflicts with lib"} }, "conflicts with lib"},
-		"no way back":       {func(r *redhat) { delete(r.offered["db-tools"], "7-1") }, "there would be no way back"},
+		"no way back":       {func(r *redhat) { delete(r.offered["db-tools"], "7-1") }, "a rollback would be impossible"},
 		"what bars the way back": {func(r *redhat) {
 			r.offer("new", "1-1", "bars db = 7-2 is needed by new-1-1")
 			r.brings = []string{"new-1-1"}
-		}, "there would be no way back to db 7-1, as what comes along with the new version stays: it cannot be installed as a whole: rpm --test: exit status 1: db = 7-2 is needed by new-1-1"},
+		}, "a rollback to db 7-1 would be impossible because it conflicts with dependencies of the new version: the package cannot be installed with its dependencies: rpm --test: exit status 1: db = 7-2 is needed by new-1-1"},
 		"another's name": {func(r *redhat) { r.offered["db"]["7-2"] = "--root=/ 1-1" }, "not the name of a package"},
 		"two architectures": {func(r *redhat) {
 			r.brings = []string{"db-7-2"}
 			r.offer("x", "1-1")
 			r.offered["x"]["1-1"] = "db 7-2"
 			r.brings = []string{"x-1-1"}
-		}, "more than once"},
+		}, "for two architectures"},
 		"a source without the file": {func(r *redhat) {
 			r.fails = map[string]string{"dnf-3 install": "Error: Error downloading packages:\n  Cannot download db-7-2.x86_64.rpm: All mirrors were tried"}
-		}, "no source of this host hands out db-0:7-2, db-tools-0:7-2: mend the one that should, or the way to it; dnf-3 install: "},
+		}, "cannot download db-0:7-2, db-tools-0:7-2 from any package repository; check the repository and the network: dnf-3 install: "},
 		"what dnf cannot do": {func(r *redhat) { r.fails = map[string]string{"dnf-3 install": "nothing provides newlib"} }, "nothing provides newlib"},
 	} {
 		r := newRedhat()
@@ -340,7 +340,7 @@ func TestAnRpmThatWasCutOffIsInstalledAnew(t *testing.T) {
 			t.Error("it went well")
 		}
 		r.fails = map[string]string{"env SYSTEMD_OFFLINE=1 rpm": "no room"}
-		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), "no room\nuntil the next switch ends this db counts as not installed, as "+string(m.Keep)+"/db.begun says") {
+		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), "no room\ndb counts as not installed until an installation succeeds (marker file "+string(m.Keep)+"/db.begun)") {
 			t.Errorf("rpm failed: got %v", err)
 		}
 		r.fails = nil
@@ -348,7 +348,7 @@ func TestAnRpmThatWasCutOffIsInstalledAnew(t *testing.T) {
 		if now, err := m.Tool.Installed(t.Context(), "db"); err != nil || now != "" {
 			t.Errorf("installed is %q, %v; want none that is whole", now, err)
 		}
-		if err := m.Stage(t.Context(), db("7-1"), 2); err == nil || !strings.Contains(err.Error(), "was cut off") {
+		if err := m.Stage(t.Context(), db("7-1"), 2); err == nil || !strings.Contains(err.Error(), "was interrupted") {
 			t.Errorf("stage: got %v", err)
 		}
 		n := len(r.ran)
@@ -440,7 +440,7 @@ func TestAnRpmIsSwitchedWhereNothingAnswers(t *testing.T) {
 		m, _ := r.dnf(t)
 		must(t, m.Stage(t.Context(), db("7-2"), 2))
 		r.answers = socket
-		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), socket+" answers") || r.installed["db"][0] != "7-1" {
+		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), socket+" is reachable") || r.installed["db"][0] != "7-1" {
 			t.Errorf("%s: got %v, and the host has %v", socket, err, r.installed)
 		}
 	}
@@ -473,7 +473,7 @@ func TestTheHostsPackageManagerIsFound(t *testing.T) {
 	t.Parallel()
 	for there, want := range map[string]string{
 		"/usr/bin/apt-get /var/lib/dpkg/info/*.list /usr/bin/dnf-3": "install.Apt", "/usr/bin/apt-get /usr/bin/dnf-3": "install.Dnf", "/usr/bin/dnf-3": "install.Dnf",
-		"/usr/bin/dnf5": "nothing was tried", "": "neither apt-get nor dnf",
+		"/usr/bin/dnf5": "only dnf 5, which is not supported", "": "neither apt-get nor dnf",
 	} {
 		tool, err := install.ToolOf(found{newRedhat(), strings.Fields(there)}, "/nowhere")
 		if got := fmt.Sprintf("%T %v", tool, err); !strings.Contains(got, want) {

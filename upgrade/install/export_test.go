@@ -4,12 +4,22 @@ import (
 	"context"
 	"io"
 	"math"
+	"os"
+	"syscall"
 	"time"
 )
 
 // Hasten makes the waits of downloads short.
 func (s *Store) Hasten(backOff, stallAfter time.Duration) {
 	s.backOff, s.stallAfter = backOff, stallAfter
+}
+
+// SetDiskFull makes writes of the trial record fail, or succeed again.
+func (s *Store) SetDiskFull(full bool) {
+	s.write = WriteFile
+	if full {
+		s.write = func(string, []byte, os.FileMode) error { return syscall.ENOSPC }
+	}
 }
 
 // Unpack is unpack with as much room as it likes.

@@ -24,12 +24,12 @@ import (
 	"ferryman"
 )
 
-// maxTries is how often in a row a download may bring nothing new before it is given up.
+// maxTries is the number of consecutive attempts without progress after which a download fails.
 const maxTries = 5
 
 var (
-	errShort   = errors.New("the artefact ends before its size")
-	errStalled = errors.New("the connection brings nothing")
+	errShort   = errors.New("the download is shorter than the size in the desired state")
+	errStalled = errors.New("the download has stalled")
 )
 
 func (s *Store) downloads() string { return filepath.Join(s.base, "downloads") }
@@ -38,24 +38,23 @@ func (s *Store) part(sha string) string { return filepath.Join(s.downloads(), sh
 
 func (s *Store) validatorPath(sha string) string { return filepath.Join(s.downloads(), sha+".json") }
 
-// validator is what a server must confirm before a download goes on in the middle (RFC 9110,
-// 13.1.5).
+// validator holds the If-Range value for resuming a download (RFC 9110, 13.1.5).
 type validator struct {
 	URL     string `json:"url"`
 	IfRange string `json:"ifRange"`
 }
 
-// discard forgets what was fetched of an artefact.
+// discard removes a partial or complete download.
 func (s *Store) discard(sha string) {
 	for _, path := range []string{s.part(sha), s.validatorPath(sha)} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			s.log.Warn("cannot remove a download", "path", path, "err", err)
+			s.log.Warn("could not remove a downloaded file", "path", path, "err", err)
 		}
 	}
 }
 
-// fetch returns the whole artefact, verified, at its beginning. The file that is returned is the
-// one that was verified, whatever its name leads to later.
+// fetch returns the verified tarball, positioned at its start. The open file is the one that was
+// verified, even if its path is replaced later.
 func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error) {
 	u, err := url.Parse(a.URL)
 	if err != nil {
@@ -63,37 +62,37 @@ func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error)
 	}
 	switch {
 	case a.Size <= 0:
-		return nil, refuse("its size in the document is %d", a.Size)
+		return nil, refuse("its size in the desired state is %d bytes", a.Size)
 	case u.User != nil:
-		return nil, errors.New("the URL holds a user name or password, which would end up in logs: serve the artefact without authentication, or give a URL that needs none")
+		return nil, errors.New("the URL contains a user name or password, which would appear in logs; use a URL without credentials")
 	case u.Scheme != "file" && u.Scheme != "http" && u.Scheme != "https", u.Scheme != "file" && u.Host == "":
-		return nil, errors.New("the URL is none of http://host/…, https://host/… and file:///…")
+		return nil, errors.New("the URL must have the form http://host/…, https://host/… or file:///…")
 	case u.Scheme == "file" && u.Host != "" && u.Host != "localhost":
-		return nil, fmt.Errorf("file URL with a host %q: write file:///path", u.Host)
+		return nil, fmt.Errorf("a file URL cannot have a host (%q); use file:///path", u.Host)
 	}
 	if err := os.MkdirAll(s.downloads(), 0o700); err != nil {
 		return nil, err
 	}
 	f, resumed, err := s.fetchOnce(ctx, a, u)
 	if resumed && errors.Is(err, ErrRefused) {
-		// Two halves that do not fit accuse nobody: the first may come from before a power failure.
-		s.log.Warn("a resumed download is not what it should be; fetching all of it again", "url", a.URL, "err", err)
+		// The release may be fine: the first part could date from before a power failure.
+		s.log.Warn("a resumed download failed verification; restarting it from the beginning", "url", a.URL, "err", err)
 		f, _, err = s.fetchOnce(ctx, a, u)
 	}
 	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrRefused) {
-		// A 404 as well: the document may be published before the artefact is, or a proxy may
-		// answer for a server that is away.
+		// This includes a 404: the desired state may be published before the tarball, or a proxy
+		// may answer for a server that is down.
 		err = NotReady{err}
 	}
 	return f, err
 }
 
-// other refuses an artefact of another size than the document's. A shorter one is waited for:
-// mostly it is being uploaded still.
+// other rejects a tarball of the wrong size. A short one is retried, because it is usually still
+// being uploaded.
 func other(has, size int64, who string) error {
-	err := refuse("%s %d bytes, the document says %d", who, has, size)
+	err := refuse("%s %d bytes, but the desired state specifies %d", who, has, size)
 	if has < size {
-		return NotReady{fmt.Errorf("%w; if it is being uploaded, it goes on by itself", err)}
+		return NotReady{fmt.Errorf("%w; if it is still being uploaded, the download will be retried automatically", err)}
 	}
 	return err
 }
@@ -118,8 +117,8 @@ func (s *Store) fetchOnce(ctx context.Context, a ferryman.Archive, u *url.URL) (
 	return nil, resumed, err
 }
 
-// complete fetches what the file lacks, in as many tries as it takes while each brings something.
-// resumed says that not all came in one piece.
+// complete downloads the rest of the file, retrying for as long as attempts make progress. resumed
+// reports whether the file was assembled from several responses.
 func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f *os.File) (resumed bool, err error) {
 	best, tries, wait := int64(0), 0, s.backOff
 	for {
@@ -139,7 +138,7 @@ func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f 
 			return resumed, err
 		}
 		if room < a.Size-have {
-			return resumed, fmt.Errorf("no room: it needs %d bytes, and %s has %d free: %w", a.Size-have, s.base, room, syscall.ENOSPC)
+			return resumed, fmt.Errorf("not enough disk space: the download needs %d bytes, but %s has %d bytes free: %w", a.Size-have, s.base, room, syscall.ENOSPC)
 		}
 		if u.Scheme == "file" {
 			return false, copyLocal(ctx, a, u, f)
@@ -154,13 +153,13 @@ func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f 
 			return resumed, fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 		if tries++; tries == maxTries {
-			err = fmt.Errorf("given up after %d tries: %w", tries, err)
+			err = fmt.Errorf("download failed after %d attempts: %w", tries, err)
 			if errors.Is(err, errShort) {
 				err = NotReady{refuse("%w", err)}
 			}
 			return resumed, err
 		}
-		s.log.Info("download interrupted; trying again", "url", a.URL, "have", have, "size", a.Size, "after", wait, "err", err)
+		s.log.Info("download interrupted; retrying", "url", a.URL, "have", have, "size", a.Size, "after", wait, "err", err)
 		select {
 		case <-ctx.Done():
 			return resumed, fmt.Errorf("%w: %w", context.Cause(ctx), err)
@@ -170,7 +169,8 @@ func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f 
 	}
 }
 
-// have says how much of the artefact is there that can be gone on from; the rest is cut off.
+// have returns the number of bytes from which the download can resume. It truncates a file that
+// cannot be resumed.
 func (s *Store) have(f *os.File, a ferryman.Archive, u *url.URL) (int64, error) {
 	info, err := f.Stat()
 	if err != nil {
@@ -188,13 +188,13 @@ func (s *Store) have(f *os.File, a ferryman.Archive, u *url.URL) (int64, error) 
 
 func (s *Store) validator(sha string) (v validator) {
 	if raw, err := os.ReadFile(s.validatorPath(sha)); err == nil {
-		_ = json.Unmarshal(raw, &v) // one that cannot be read is none: it starts from the beginning
+		_ = json.Unmarshal(raw, &v) // without a validator, the download restarts
 	}
 	return v
 }
 
-// try makes one request, for what comes after the first have bytes, and returns how many of those
-// it went on from.
+// try requests the content after the first have bytes, and returns the offset at which the download
+// actually resumed.
 func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have int64) (from int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -213,8 +213,7 @@ func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have in
 	}
 	resp, err := s.client.Do(req)
 	if err != nil {
-		// Without the URL, which after a redirect may hold a signature that does not belong in a
-		// log.
+		// Drop the URL, which after a redirect may contain a signature that must not be logged.
 		if e := (*url.Error)(nil); errors.As(err, &e) {
 			err = e.Err
 		}
@@ -234,21 +233,21 @@ func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have in
 	case http.StatusPartialContent:
 		start, total, err := contentRange(resp.Header.Get("Content-Range"))
 		if err == nil && start != have {
-			err = fmt.Errorf("it begins at %d, not at %d", start, have)
+			err = fmt.Errorf("it starts at byte %d instead of %d", start, have)
 		}
 		if err != nil {
-			return 0, errors.Join(fmt.Errorf("the server sent another part than asked for: %w", err), f.Truncate(0))
+			return 0, errors.Join(fmt.Errorf("the server returned the wrong byte range: %w", err), f.Truncate(0))
 		}
 		if total != a.Size {
 			return have, other(total, a.Size, "the server offers")
 		}
 	case http.StatusRequestedRangeNotSatisfiable:
-		// It has less than we have, so it never was what we want, or is something else now.
-		return have, errors.Join(fmt.Errorf("%w: the server has no byte %d", errShort, have), f.Truncate(0))
+		// The server's file is shorter than our partial one, so it is a different file.
+		return have, errors.Join(fmt.Errorf("%w: the file on the server has at most %d bytes", errShort, have), f.Truncate(0))
 	case http.StatusRequestTimeout, http.StatusTooManyRequests:
-		return have, fmt.Errorf("the server answers %s", resp.Status)
+		return have, fmt.Errorf("the server responded with %s", resp.Status)
 	default:
-		err := fmt.Errorf("the server answers %s", resp.Status)
+		err := fmt.Errorf("the server responded with %s", resp.Status)
 		if resp.StatusCode/100 == 4 {
 			return have, &finalError{err}
 		}
@@ -266,14 +265,13 @@ func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have in
 	return have, stalled(ctx, err)
 }
 
-// restart empties the file for a download from the beginning, and keeps what is needed to go on
-// with it later.
+// restart truncates the file for a fresh download and saves the validator for resuming it.
 func (s *Store) restart(a ferryman.Archive, f *os.File, resp *http.Response) error {
 	if err := f.Truncate(0); err != nil {
 		return err
 	}
 	v := validator{URL: a.URL, IfRange: resp.Header.Get("ETag")}
-	if v.IfRange == "" || strings.HasPrefix(v.IfRange, "W/") { // a weak one says nothing about bytes
+	if v.IfRange == "" || strings.HasPrefix(v.IfRange, "W/") { // a weak ETag does not guarantee identical bytes
 		v.IfRange = resp.Header.Get("Last-Modified")
 	}
 	raw, err := json.Marshal(v)
@@ -283,14 +281,14 @@ func (s *Store) restart(a ferryman.Archive, f *os.File, resp *http.Response) err
 	return os.WriteFile(s.validatorPath(a.SHA256), raw, 0o600)
 }
 
-// contentRange reads "bytes 100-199/200".
+// contentRange parses "bytes 100-199/200".
 func contentRange(text string) (start, total int64, err error) {
 	span, size, ok1 := strings.Cut(strings.TrimPrefix(text, "bytes "), "/")
 	first, _, ok2 := strings.Cut(span, "-")
 	start, err1 := strconv.ParseInt(first, 10, 64)
 	total, err2 := strconv.ParseInt(size, 10, 64)
 	if !ok1 || !ok2 || err1 != nil || err2 != nil {
-		return 0, 0, fmt.Errorf("Content-Range %q", text)
+		return 0, 0, fmt.Errorf("invalid Content-Range header %q", text)
 	}
 	return start, total, nil
 }
@@ -313,8 +311,7 @@ func stalled(ctx context.Context, err error) error {
 	return err
 }
 
-// copyLocal fetches a file:// artefact. It is copied, so that nobody can change it between the look
-// at its digest and its use.
+// copyLocal copies a file:// tarball, so that it cannot change between verification and use.
 func copyLocal(ctx context.Context, a ferryman.Archive, u *url.URL, f *os.File) error {
 	src, err := os.Open(u.Path)
 	if err != nil {
@@ -326,7 +323,7 @@ func copyLocal(ctx context.Context, a ferryman.Archive, u *url.URL, f *os.File) 
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is not a plain file", u.Path)
+		return fmt.Errorf("%s is not a regular file", u.Path)
 	}
 	if info.Size() != a.Size {
 		return other(info.Size(), a.Size, "the file has")
@@ -341,7 +338,7 @@ func copyLocal(ctx context.Context, a ferryman.Archive, u *url.URL, f *os.File) 
 	return err
 }
 
-// verify reads all of the file and leaves it at its beginning.
+// verify checks the file's size and digest, and seeks back to its start.
 func verify(ctx context.Context, f *os.File, a ferryman.Archive) error {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
@@ -352,17 +349,17 @@ func verify(ctx context.Context, f *os.File, a ferryman.Archive) error {
 		return err
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); n != a.Size || got != a.SHA256 {
-		return refuse("it has %d bytes and sha256 %s, the document says %d and %s", n, got, a.Size, a.SHA256)
+		return refuse("the file has %d bytes and sha256 %s, but the desired state specifies %d bytes and %s", n, got, a.Size, a.SHA256)
 	}
 	_, err = f.Seek(0, io.SeekStart)
 	return err
 }
 
-// free is how many bytes an ordinary user may still write to the file system of path.
+// free returns the bytes available to an unprivileged user on the file system of path.
 func free(path string) (int64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
-		return 0, fmt.Errorf("free space of %s: %w", path, err)
+		return 0, fmt.Errorf("check the free disk space of %s: %w", path, err)
 	}
 	return int64(st.Bavail) * st.Bsize, nil
 }

@@ -92,10 +92,10 @@ func TestResume(t *testing.T) {
 	}{
 		{"in one piece", &flaky{etag: `"1"`, cut: 1 << 20}, []string{""}, ""},
 		{"in pieces", &flaky{etag: `"1"`, cut: 30_000}, []string{"", "bytes=30000-", "bytes=60000-"}, ""},
-		{"without ranges", &flaky{etag: `"1"`, cut: 30_000, plain: true}, []string{"", "bytes=30000-", "bytes=30000-", "bytes=30000-", "bytes=30000-", "bytes=30000-"}, "given up"},
+		{"without ranges", &flaky{etag: `"1"`, cut: 30_000, plain: true}, []string{"", "bytes=30000-", "bytes=30000-", "bytes=30000-", "bytes=30000-", "bytes=30000-"}, "download failed after"},
 		// What the server does not vouch for is not gone on with.
-		{"without an ETag", &flaky{cut: 30_000}, []string{"", "", "", "", ""}, "given up"},
-		{"with a weak ETag", &flaky{etag: `W/"1"`, cut: 30_000}, []string{"", "", "", "", ""}, "given up"},
+		{"without an ETag", &flaky{cut: 30_000}, []string{"", "", "", "", ""}, "download failed after"},
+		{"with a weak ETag", &flaky{etag: `W/"1"`, cut: 30_000}, []string{"", "", "", "", ""}, "download failed after"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()

@@ -7,9 +7,9 @@ import (
 	"ferryman"
 )
 
-// holding is dnf's configuration with packages among those that it leaves alone. dnf 4 has no
-// directory for that beside its file, and versionlock is a plugin that most hosts lack; PackageKit
-// and dnf-automatic heed this too.
+// holding returns dnf's configuration with the packages added to its exclusions. dnf 4 has no
+// drop-in directory, and most hosts lack the versionlock plugin. PackageKit and dnf-automatic also
+// honor exclusions.
 func holding(conf string, own []ferryman.Package) string {
 	lines := strings.Split(conf, "\n")
 	main, at := -1, -1 // [main], and the last line in it that excludes packages
@@ -31,7 +31,7 @@ func holding(conf string, own []ferryman.Package) string {
 		at = main + 1
 		lines = slices.Insert(lines, at, "excludepkgs=")
 	}
-	end := at + 1 // of what goes on in lines that are indented
+	end := at + 1 // skip indented continuation lines
 	for end < len(lines) && strings.TrimSpace(lines[end]) != "" && strings.ContainsAny(lines[end][:1], " \t") {
 		end++
 	}

@@ -16,19 +16,20 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ferryman"
+	"ferryman/internal/proc"
 )
 
-// OnHost is the Host that this process runs on.
+// OnHost is the [Host] on which this process runs.
 type OnHost struct{}
 
-// aptEnv is all that the package manager and the scripts of packages get: nothing is asked, no
-// pager, and nothing is restarted afterwards.
+// aptEnv is the whole environment of the package manager and of package scripts. It disables
+// prompts, pagers and automatic service restarts.
 var aptEnv = []string{
 	"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8", "DEBIAN_FRONTEND=noninteractive", "UCF_FORCE_CONFFOLD=1",
 	"NEEDRESTART_SUSPEND=1", "APT_LISTCHANGES_FRONTEND=none", "APT_LISTBUGS_FRONTEND=none",
 }
 
-// Run is described at Host.
+// Run implements [Host].
 func (OnHost) Run(ctx context.Context, dir, program string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Env = dir, aptEnv
@@ -43,8 +44,8 @@ func (OnHost) Run(ctx context.Context, dir, program string, args ...string) (str
 	return out.stdout.String(), err
 }
 
-// printed is what a program printed, and what it printed and complained, in order. The two come at
-// once.
+// printed collects a program's standard output, both alone and interleaved with standard error. The
+// two are written concurrently.
 type printed struct {
 	mu           sync.Mutex
 	stdout, both bytes.Buffer
@@ -65,14 +66,14 @@ func (p *aside) Write(b []byte) (int, error) {
 	return p.both.Write(b)
 }
 
-// Locked is described at Host. Locks are those of fcntl, which dpkg and rpm take, and files that
-// end with .pid, as dnf has them.
+// Locked implements [Host]. It understands the fcntl locks of dpkg and rpm, and the .pid files of
+// dnf.
 func (OnHost) Locked(path string) (string, error) {
 	if strings.HasSuffix(path, ".pid") {
 		raw, err := os.ReadFile(path)
 		pid, _ := strconv.Atoi(strings.TrimSpace(string(raw)))
-		if errors.Is(err, os.ErrNotExist) || err == nil && (pid <= 0 || errors.Is(unix.Kill(pid, 0), unix.ESRCH)) {
-			return "", nil // it died
+		if errors.Is(err, os.ErrNotExist) || err == nil && !proc.Exists(pid) {
+			return "", nil // stale
 		}
 		return process(pid), err
 	}
@@ -86,7 +87,7 @@ func (OnHost) Locked(path string) (string, error) {
 	defer f.Close()
 	lock := unix.Flock_t{Type: unix.F_WRLCK}
 	if err := unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock); err != nil {
-		return "", fmt.Errorf("look for the lock %s: %w", path, err)
+		return "", fmt.Errorf("check the lock %s: %w", path, err)
 	}
 	if lock.Type == unix.F_UNLCK {
 		return "", nil
@@ -94,16 +95,16 @@ func (OnHost) Locked(path string) (string, error) {
 	return process(int(lock.Pid)), nil
 }
 
-// process names one.
+// process describes a process for messages.
 func process(pid int) string {
-	name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
+	stat, err := proc.ReadStat(pid)
 	if err != nil {
 		return fmt.Sprintf("process %d", pid)
 	}
-	return fmt.Sprintf("%s (process %d)", strings.TrimSpace(string(name)), pid)
+	return fmt.Sprintf("%s (process %d)", stat.Name, pid)
 }
 
-// Answers is described at Host.
+// Answers implements [Host].
 func (OnHost) Answers(path string) bool {
 	conn, err := net.Dial("unix", path)
 	if err != nil {
@@ -113,10 +114,10 @@ func (OnHost) Answers(path string) bool {
 	return true
 }
 
-// Room is described at Host.
+// Room implements [Host].
 func (OnHost) Room(path string) (int64, error) { return free(path) }
 
-// Glob is described at Host.
+// Glob implements [Host].
 func (OnHost) Glob(pattern string) ([]string, error) { return filepath.Glob(pattern) }
 
 func run(ctx context.Context, h Host, dir, program string, args ...string) (string, error) {
@@ -127,8 +128,7 @@ func run(ctx context.Context, h Host, dir, program string, args ...string) (stri
 	return out, err
 }
 
-// change runs what must not be cut off in the middle, as a service that is stopped or a time-out
-// would do: what has begun comes to its own end.
+// change runs a command that must not be interrupted. Once started, it ignores ctx.
 func change(ctx context.Context, h Host, program string, args ...string) error {
 	if err := context.Cause(ctx); err != nil {
 		return err
@@ -137,6 +137,5 @@ func change(ctx context.Context, h Host, program string, args ...string) error {
 	return err
 }
 
-// maxTail is how much of what a package manager printed goes into an error, which is committed in
-// Raft.
+// maxTail limits the package manager output in an error, which is stored in the Raft log.
 const maxTail = 1200

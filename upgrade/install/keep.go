@@ -15,28 +15,28 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/atomicfile"
 )
 
-// Keep is the directory in which root keeps packages, so that they can be installed whatever has
-// become of their source. Everybody may read it. In the path of a file apt takes = and : for more
-// than they are, so that a version's colons are written %3a.
+// Keep is the world-readable directory in which root caches packages, so that they can be installed
+// even if their repository drops them. Colons in versions are written as %3a, because apt gives =
+// and : a meaning in paths.
 //
-//	<keep>/<name>@<version>/kept.json    what is kept for that package, written last
-//	<keep>/<name>@<version>/*.deb, *.rpm its file, and those of what goes with it
+//	<keep>/<name>@<version>/kept.json    the manifest, written last
+//	<keep>/<name>@<version>/*.deb, *.rpm the package and its companions
 type Keep string
 
-// Kept is what it takes to install one version of a package.
+// Kept lists the files needed to install one version of a package.
 type Kept struct {
 	Package ferryman.Package `json:"package"`
 	Files   []KeptFile       `json:"files"`
 	Time    time.Time        `json:"time"`
 }
 
-// KeptFile is one package's file.
+// KeptFile is a cached package file.
 type KeptFile struct {
 	ferryman.Package
-	// Extra tells that it is only there for a host that has no version of it: what the package
-	// depends on.
+	// Extra marks a dependency that is installed only if the host has no version of it.
 	Extra  bool   `json:"extra,omitempty"`
 	File   string `json:"file"`
 	SHA256 string `json:"sha256"`
@@ -49,14 +49,14 @@ func (k Keep) dir(p ferryman.Package) string {
 	return filepath.Join(string(k), p.Name+"@"+escaped(p.Version))
 }
 
-// escaped is a version as it stands in the names of files.
+// escaped returns a version as it appears in file names.
 func escaped(version string) string { return strings.ReplaceAll(version, ":", "%3a") }
 
-// Read returns what is kept for a package, once all of its files are there. ErrNotStaged when they
-// are not.
+// Read returns the manifest of a cached package. It returns [ErrNotStaged] unless all files are
+// present.
 func (k Keep) Read(p ferryman.Package) (Kept, error) {
 	fail := func(err error) (Kept, error) {
-		return Kept{}, fmt.Errorf("what is kept of package %s %s: %w: %w", p.Name, p.Version, ErrNotStaged, err)
+		return Kept{}, fmt.Errorf("cached copy of package %s %s: %w: %w", p.Name, p.Version, ErrNotStaged, err)
 	}
 	if err := p.Check(); err != nil {
 		return fail(err)
@@ -70,36 +70,36 @@ func (k Keep) Read(p ferryman.Package) (Kept, error) {
 		return fail(err)
 	}
 	if kept.Package != p || len(kept.Files) == 0 {
-		return fail(fmt.Errorf("it is of %s %s", kept.Package.Name, kept.Package.Version))
+		return fail(fmt.Errorf("its manifest describes %s %s", kept.Package.Name, kept.Package.Version))
 	}
 	for _, f := range kept.Files {
 		if info, err := os.Lstat(filepath.Join(k.dir(p), f.File)); err != nil {
 			return fail(err)
 		} else if !info.Mode().IsRegular() || info.Size() != f.Size {
-			return fail(fmt.Errorf("%s is another file now", f.File))
+			return fail(fmt.Errorf("%s has been modified", f.File))
 		}
 	}
 	return kept, nil
 }
 
-// verify returns the paths of files that are kept for p, after it has read all of them.
+// verify checks the digests of cached files of p and returns their paths.
 func (k Keep) verify(p ferryman.Package, files []KeptFile) ([]string, error) {
 	var paths []string
 	for _, f := range files {
 		path := filepath.Join(k.dir(p), f.File)
 		sum, _, err := hashFile(path)
 		if err == nil && sum != f.SHA256 {
-			err = fmt.Errorf("its SHA-256 is %s, and was %s when it was kept", sum, f.SHA256)
+			err = fmt.Errorf("its SHA-256 is %s, but was %s when it was cached", sum, f.SHA256)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("kept package %s: %w: remove %s and stage it again", path, err, k.dir(p))
+			return nil, fmt.Errorf("cached package %s: %w; remove %s and stage the release again", path, err, k.dir(p))
 		}
 		paths = append(paths, path)
 	}
 	return paths, nil
 }
 
-// put keeps the files that fill brings into a directory.
+// put caches the files that fill writes to a directory.
 func (k Keep) put(p ferryman.Package, fill func(dir string) ([]KeptFile, error)) error {
 	return makeDir(k.dir(p), func(dir string) (err error) {
 		kept := Kept{Package: p, Time: time.Now().UTC()}
@@ -110,7 +110,7 @@ func (k Keep) put(p ferryman.Package, fill func(dir string) ([]KeptFile, error))
 			f := &kept.Files[i]
 			path := filepath.Join(dir, f.File)
 			if f.SHA256, f.Size, err = hashFile(path); err == nil {
-				err = errors.Join(os.Chmod(path, 0o644), syncDir(path)) // a file is synced as a directory is
+				err = errors.Join(os.Chmod(path, 0o644), atomicfile.SyncDir(path)) // also works on files
 			}
 			if err != nil {
 				return err
@@ -124,8 +124,8 @@ func (k Keep) put(p ferryman.Package, fill func(dir string) ([]KeptFile, error))
 	})
 }
 
-// prune deletes what is kept of a package's other versions until count are left, oldest first, and
-// what was cut off in the middle.
+// prune deletes the oldest cached versions of a package, except those in but, until count remain.
+// It also deletes unfinished entries.
 func (k Keep) prune(name string, count int, but ...string) error {
 	entries, err := os.ReadDir(string(k))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -13,72 +13,68 @@ import (
 	"ferryman"
 )
 
-// Manager installs packages, as root: only what concerns the package, what belongs to the very same
-// version of it, and what the host has nothing of yet. Nothing that runs is touched by it:
-// packaging/systemd/ferryman-install@.service says how.
+// Manager installs packages as root. It changes only the package itself, packages tied to its exact
+// version, and dependencies that are not yet installed. It does not affect running services; see
+// packaging/systemd/ferryman-install@.service.
 type Manager struct {
 	Keep Keep
 	Host Host
-	// Patience is how long it waits for another that uses the package manager.
+	// Patience is how long to wait for the package manager's lock.
 	Patience time.Duration
 	Tool     Tool
 }
 
-// Tool is what apt and dnf do each in its own way. Nothing of it changes the host but install, mend
-// and hold.
+// Tool covers the differences between apt and dnf. Only install, mend and hold change the host.
 type Tool interface {
-	// Installed is described at Packages.
+	// Installed returns the installed version of a package; see [Packages].
 	Installed(ctx context.Context, name string) (string, error)
-	// places are the files that are locked while others change what is installed, and while they
-	// only ask sources, and the directory in which it remembers what is installed.
+	// places returns the lock files for installing and for querying repositories, and the directory
+	// of the package database.
 	places() (changing, asking []string, database string)
-	// broken is what was left by what was cut off, and how a person mends it; empty when all is
-	// well.
+	// broken describes damage from an interrupted installation and how to fix it, or returns "".
 	broken(ctx context.Context) (string, error)
-	// versions are those that the sources have of a package; these are asked anew first, or not.
-	// What those have that answered is told with the error.
+	// versions returns the available versions of a package, after refreshing the indexes if anew is
+	// set. If a repository fails, it returns the versions from the others along with the error.
 	versions(ctx context.Context, name string, anew bool) ([]string, error)
-	// needs are the packages that one needs in exactly one version each: of the one that is
-	// installed, or offered.
+	// needs returns the exact-version dependencies of an installed or available package.
 	needs(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
-	// siblings are the host's packages that are of one build with p, though p does not name their
-	// version: those that are installed in p's version, or offered in it.
+	// siblings returns the host's packages that come from the same build as p although p does not
+	// require their version. They must be installed or available in p's version.
 	siblings(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
-	// sizes are those of what sources offer: of the files, and once they are installed.
+	// sizes returns the download size and the installed size of available packages.
 	sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64)
-	// gather brings the files of parts into dir, with what the host lacks for them. It refuses what
-	// reaches further.
+	// gather downloads parts and their missing dependencies into dir. It rejects changes to
+	// unrelated packages.
 	gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error)
-	// regather brings the files of what is installed into dir.
+	// regather puts the files of installed packages into dir.
 	regather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error)
-	// quiet tells that scripts of packages start, restart and stop nothing now.
+	// quiet checks that package scripts cannot start, restart or stop services.
 	quiet(ctx context.Context) error
-	// mend ends what was cut off in the middle, as long as it belongs to p.
+	// mend finishes an interrupted installation, provided that it belongs to p.
 	mend(ctx context.Context, p ferryman.Package, keep Keep) error
-	// install installs the files that are kept for p, or only looks whether it would. Of what is
-	// installed only own may change.
+	// install installs the cached files of p, or does a dry run if only is set. Of the installed
+	// packages, only those in own may change.
 	install(ctx context.Context, p ferryman.Package, paths []string, own []ferryman.Package, only bool) error
-	// hold keeps everybody else from changing packages.
+	// hold prevents other tools from upgrading the packages.
 	hold(ctx context.Context, own []ferryman.Package) error
 }
 
-// Host is what a Tool does to a host, and asks of it.
+// Host is a Tool's access to the host.
 type Host interface {
-	// Run runs a program in a directory, and returns what it prints. An error ends with what it
-	// printed last.
+	// Run runs a program in dir and returns its standard output. An error includes the end of the
+	// output.
 	Run(ctx context.Context, dir, program string, args ...string) (string, error)
-	// Locked names the process that holds the lock at path, or that wrote its number there where
-	// that is how it is locked; empty when none does.
+	// Locked describes the process that holds the lock or PID file at path, or returns "".
 	Locked(path string) (string, error)
-	// Answers tells whether anybody listens at a socket.
+	// Answers reports whether a Unix socket accepts connections.
 	Answers(path string) bool
-	// Room is how many bytes may still be written to the file system of path.
+	// Room returns the free bytes on the file system of path.
 	Room(path string) (int64, error)
-	// Glob finds files.
+	// Glob is [filepath.Glob].
 	Glob(pattern string) ([]string, error)
 }
 
-// ToolOf is how packages are installed on a host. Where dpkg has installed something, that is apt.
+// ToolOf returns the host's package tool. It prefers apt if dpkg has installed anything.
 func ToolOf(h Host, keep Keep) (Tool, error) {
 	there := func(pattern string) bool {
 		found, err := h.Glob(pattern)
@@ -90,19 +86,21 @@ func ToolOf(h Host, keep Keep) (Tool, error) {
 	case there("/usr/bin/" + dnf):
 		return Dnf{h, keep, dnfConfig}, nil
 	case there("/usr/bin/dnf5"):
-		return nil, errors.New("this host has dnf 5 alone, with which nothing was tried yet: install dnf 4 beside it (/usr/bin/dnf-3), or offer the release as an archive")
+		return nil, errors.New("this host has only dnf 5, which is not supported; " +
+			"install dnf 4 (/usr/bin/dnf-3) as well, or provide the release as a tarball (archive)")
 	}
-	return nil, errors.New("this host has neither apt-get nor dnf, and packages of another package manager are not supported by this build: offer the release as an archive")
+	return nil, errors.New("this host has neither apt-get nor dnf, and other package managers are not " +
+		"supported; provide the release as a tarball (archive)")
 }
 
-// sparePart is how much more than the packages themselves there has to be room for.
+// sparePart is the free disk space required in addition to the packages.
 const sparePart = 64 << 20
 
-// errBroken is for a person to mend. Before a switch it is the host's fault; in one it may be the
-// package's.
-var errBroken = errors.New("the package manager is broken")
+// errBroken requires manual repair. During Stage the host is at fault; during Switch the package
+// may be.
+var errBroken = errors.New("the package manager needs repair")
 
-// Stage is described at Packages. Count is how many versions stay kept.
+// Stage caches a package as described at [Packages]. count is the number of versions to retain.
 func (m Manager) Stage(ctx context.Context, p ferryman.Package, count int) error {
 	err := m.stage(ctx, p, count)
 	if errors.Is(err, errBroken) {
@@ -121,7 +119,7 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 	}
 	kept, missing := m.Keep.Read(p)
 	var parts []ferryman.Package
-	for _, f := range kept.Files { // what is kept may be gone from the sources
+	for _, f := range kept.Files { // cached files may be gone from the repositories
 		parts = append(parts, f.Package)
 	}
 	if missing != nil {
@@ -165,9 +163,9 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 	}
 	if now != p.Version {
 		if _, err := m.install(ctx, p, true); err != nil {
-			err = fmt.Errorf("out of what is kept %w", err)
+			err = fmt.Errorf("dry run with the cached packages failed: %w", err)
 			if missing != nil {
-				err = errors.Join(err, os.RemoveAll(m.Keep.dir(p))) // what is kept counts as good
+				err = errors.Join(err, os.RemoveAll(m.Keep.dir(p))) // a cached package would count as verified
 			}
 			return err
 		}
@@ -175,12 +173,12 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 	return m.Keep.prune(p.Name, max(count, 2), p.Version, now)
 }
 
-// Switch is described at Packages.
+// Switch installs a cached package as described at [Packages].
 func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
 	if err := m.Tool.quiet(ctx); err != nil {
 		return err
 	}
-	// The database is stopped: it does not wait for who only asks sources.
+	// The database is stopped, so do not wait for processes that only query repositories.
 	changing, _, _ := m.Tool.places()
 	if err := m.unlocked(ctx, changing); err != nil {
 		return err
@@ -192,10 +190,10 @@ func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
 	if err != nil {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx) // it is done, and little is left to do
+	ctx = context.WithoutCancel(ctx) // only bookkeeping remains
 	now, err := m.Tool.Installed(ctx, p.Name)
 	if err == nil && now != p.Version {
-		err = fmt.Errorf("the package manager ended well, and %s is at %q, not at %s", p.Name, now, p.Version)
+		err = fmt.Errorf("the package manager reported success, but %s is at version %q instead of %s", p.Name, now, p.Version)
 	}
 	if err != nil {
 		return err
@@ -203,12 +201,12 @@ func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
 	return m.Tool.hold(ctx, own)
 }
 
-// install installs what is kept, or looks whether it would. It returns what holds the package
-// together.
+// install installs the cached files, or does a dry run if only is set. It returns the package and
+// those tied to its version.
 func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (own []ferryman.Package, err error) {
 	kept, err := m.Keep.Read(p)
 	if err != nil {
-		// It is the one that is installed, perhaps; then nothing of it is needed.
+		// The cache is not needed if this version is already installed.
 		if now, nowErr := m.Tool.Installed(ctx, p.Name); nowErr != nil || now != p.Version {
 			return nil, errors.Join(err, nowErr)
 		}
@@ -218,14 +216,14 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 	if err != nil {
 		return nil, err
 	}
-	var files []KeptFile // that are needed
+	var files []KeptFile // to be installed
 	there := true
 	for _, f := range kept.Files {
 		now, err := m.Tool.Installed(ctx, f.Name)
 		if err != nil {
 			return nil, err
 		}
-		// If a switch was cut off, what came with it may not be whole either.
+		// After an interrupted switch, its new dependencies may be incomplete too.
 		if f.Extra && now != "" && (whole != "" || now != f.Version) {
 			continue
 		}
@@ -244,7 +242,7 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 	return own, m.Tool.install(ctx, p, paths, own, only)
 }
 
-// sound refuses to begin where a package manager is at work, or was cut off.
+// sound returns an error if the package manager is in use or was interrupted.
 func (m Manager) sound(ctx context.Context) error {
 	changing, asking, _ := m.Tool.places()
 	if err := m.unlocked(ctx, slices.Concat(changing, asking)); err != nil {
@@ -271,14 +269,14 @@ func (m Manager) unlocked(ctx context.Context, locks []string) error {
 				return err
 			}
 			if by != "" {
-				who = fmt.Sprintf("%s holds %s", by, path)
+				who = fmt.Sprintf("%s has held %s", by, path)
 			}
 		}
 		if who == "" {
 			return nil
 		}
 		if !time.Now().Before(end) {
-			return NotReady{fmt.Errorf("the package manager is locked: %s for more than %s; it is tried again, and goes on once that has ended", who, m.Patience)}
+			return NotReady{fmt.Errorf("the package manager is locked: %s for more than %s; the operation will be retried once the lock is released", who, m.Patience)}
 		}
 		select {
 		case <-ctx.Done():
@@ -288,8 +286,8 @@ func (m Manager) unlocked(ctx context.Context, locks []string) error {
 	}
 }
 
-// offered waits for a version that no source of this host has, after it has asked them anew: the
-// document may be published before the package is, or before a mirror has it.
+// offered returns NotReady if no repository has the version even after a refresh. The desired state
+// may be published before the package is, or before a mirror has it.
 func (m Manager) offered(ctx context.Context, p ferryman.Package) error {
 	versions, err := m.Tool.versions(ctx, p.Name, false)
 	if err == nil && slices.Contains(versions, p.Version) {
@@ -302,18 +300,21 @@ func (m Manager) offered(ctx context.Context, p ferryman.Package) error {
 	if failed == nil || len(anew) > 0 {
 		versions = anew
 	}
-	has := "they have " + strings.Join(versions, ", ")
+	has := "available versions: " + strings.Join(versions, ", ")
 	if len(versions) == 0 {
-		has = "they have no version of it"
+		has = "no version is available"
 	}
 	if failed != nil {
-		return NotReady{fmt.Errorf("no package source of this host offers %s %s: %s, and not all could be asked anew: mend the one that fails, or the way to it; %w", p.Name, p.Version, has, failed)}
+		return NotReady{fmt.Errorf("no package repository of this host offers %s %s (%s), "+
+			"and not all repositories could be refreshed; check the failing repository and the network: %w", p.Name, p.Version, has, failed)}
 	}
-	return NotReady{fmt.Errorf("no package source of this host offers %s %s: %s; correct the version, or add the source that has it; if it is being published, it goes on by itself", p.Name, p.Version, has)}
+	return NotReady{fmt.Errorf("no package repository of this host offers %s %s (%s); "+
+		"correct the version or add a repository that has it; if it is still being published, "+
+		"the download will be retried automatically", p.Name, p.Version, has)}
 }
 
-// together are a package, its siblings, and what these need in exactly one version each, such as
-// Debian's redis-server and redis-tools: apt would not find the older one of them by itself.
+// together returns a package, its siblings and their exact-version dependencies, such as
+// redis-tools for Debian's redis-server. apt would not select an older version of these by itself.
 func (m Manager) together(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
 	siblings, err := m.Tool.siblings(ctx, p, installed)
 	if err != nil {
@@ -330,7 +331,7 @@ func (m Manager) together(ctx context.Context, p ferryman.Package, installed boo
 				continue
 			}
 			if err := part.Check(); err != nil {
-				return nil, fmt.Errorf("what %s %s depends on: %w", all[i].Name, all[i].Version, err)
+				return nil, fmt.Errorf("dependency of %s %s: %w", all[i].Name, all[i].Version, err)
 			}
 			all = append(all, part)
 		}
@@ -338,7 +339,7 @@ func (m Manager) together(ctx context.Context, p ferryman.Package, installed boo
 	return all, nil
 }
 
-// room refuses when the packages do not fit.
+// room checks that there is enough disk space for the packages.
 func (m Manager) room(ctx context.Context, parts []ferryman.Package) error {
 	files, unpacked := m.Tool.sizes(ctx, parts)
 	if err := os.MkdirAll(string(m.Keep), 0o755); err != nil {
@@ -354,14 +355,15 @@ func (m Manager) room(ctx context.Context, parts []ferryman.Package) error {
 			return err
 		}
 		if room < need.bytes {
-			return NotReady{fmt.Errorf("no room: the file system of %s has %d MiB left, and it takes %d MiB; make room", need.path, room>>20, need.bytes>>20)}
+			return NotReady{fmt.Errorf("not enough disk space: the file system of %s has %d MiB free, but %d MiB is required", need.path, room>>20, need.bytes>>20)}
 		}
 	}
 	return nil
 }
 
-// wayBack keeps the version that is installed, with what belongs to it and what files in dir are
-// going to replace. It refuses those that would stay and bar it.
+// wayBack prepares a rollback by caching the installed version, its companions, and the packages
+// that the files in dir will replace. It rejects new dependencies that would remain and block the
+// rollback.
 func (m Manager) wayBack(ctx context.Context, name, now, dir string, files []KeptFile) error {
 	p := ferryman.Package{Name: name, Version: now}
 	if now == "" || slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p }) {
@@ -386,25 +388,26 @@ func (m Manager) wayBack(ctx context.Context, name, now, dir string, files []Kep
 		err = m.keep(ctx, p, parts)
 	}
 	if err != nil {
-		return NotReady{fmt.Errorf("there would be no way back, as %s %s, which is installed, cannot be kept: %w", name, now, err)}
+		return NotReady{fmt.Errorf("a rollback would be impossible because the installed version of %s (%s) cannot be cached: %w", name, now, err)}
 	}
 	if len(stay) == 0 {
 		return nil
 	}
-	// The host has the old version now: what would not fit beside it bars the way back to it.
+	// The old version is still installed, so anything that conflicts with it now would block the
+	// rollback.
 	if err := m.Tool.install(ctx, p, stay, nil, true); err != nil {
-		return fmt.Errorf("there would be no way back to %s %s, as what comes along with the new version stays: %w", name, now, err)
+		return fmt.Errorf("a rollback to %s %s would be impossible because it conflicts with dependencies of the new version: %w", name, now, err)
 	}
 	return nil
 }
 
-// keep keeps all parts of a version that is installed. What is kept of it already may lack some:
-// they were installed later, or nothing of it names them.
+// keep caches all parts of an installed version. An existing cache entry may lack parts that were
+// installed later or that no dependency names.
 func (m Manager) keep(ctx context.Context, p ferryman.Package, parts []ferryman.Package) error {
 	kept, _ := m.Keep.Read(p)
 	lacks := func(files []KeptFile) []ferryman.Package {
 		return slices.DeleteFunc(slices.Clone(parts), func(part ferryman.Package) bool {
-			// What is extra would only be installed where there is nothing of it.
+			// An extra file would be installed only if the host had no version of it.
 			return slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == part && !f.Extra })
 		})
 	}
@@ -412,7 +415,7 @@ func (m Manager) keep(ctx context.Context, p ferryman.Package, parts []ferryman.
 		return nil
 	}
 	return m.Keep.put(p, func(dir string) (files []KeptFile, err error) {
-		// What is kept no source may have any more.
+		// Reuse cached files, which the repositories may no longer have.
 		for _, f := range kept.Files {
 			if slices.ContainsFunc(parts, func(part ferryman.Package) bool { return part.Name == f.Name && part.Version != f.Version }) {
 				continue
@@ -433,7 +436,7 @@ func (m Manager) keep(ctx context.Context, p ferryman.Package, parts []ferryman.
 		}
 		more, err := m.Tool.regather(ctx, dir, missing)
 		for _, f := range more {
-			if slices.Contains(missing, f.Package) { // and not one that was there
+			if slices.Contains(missing, f.Package) { // skip the files linked above
 				files = append(files, f)
 			}
 		}

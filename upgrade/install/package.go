@@ -15,28 +15,28 @@ import (
 	"ferryman"
 )
 
-// Packages is the host's package manager. What changes anything takes root, which judges by itself
-// whether it does it; the rest is looking.
+// Packages is the host's package manager. Stage and Switch are run by root, which authorizes each
+// request itself. The other methods only read.
 type Packages interface {
-	// Stage has everything kept on the host that it takes to install the package, and to go back to
-	// what is installed now. It changes nothing else.
+	// Stage caches everything needed to install the package and to roll back to the installed
+	// version. It changes nothing else.
 	Stage(ctx context.Context, key string, p ferryman.Package) error
-	// Switch installs what is kept, also over a newer version, and nothing is started or stopped by
-	// it.
+	// Switch installs the cached package, even over a newer version. It does not start or stop any
+	// service.
 	Switch(ctx context.Context, key string, p ferryman.Package) error
-	// Kept tells whether what Stage keeps is there.
+	// Kept reports whether the package is cached.
 	Kept(p ferryman.Package) bool
-	// Installed is the version that the host has of a package; empty when it has none, or not
-	// whole.
+	// Installed returns the installed version of a package, or "" if it is missing or partially
+	// installed.
 	Installed(name string) (string, error)
 }
 
-// ErrPackage means that the release is a package of the host's package manager, and nothing here
-// can install such.
-var ErrPackage = errors.New("packages need systemd and `ferryman setup` (database.supervisor: systemd); offer the release as an archive")
+// ErrPackage means that the release is an OS package, but this node cannot install packages.
+var ErrPackage = errors.New("installing OS packages requires systemd and `ferryman setup` " +
+	"(database.supervisor: systemd); otherwise provide the release as a tarball (archive)")
 
-// Digest is what a release goes by in a Store: an archive's SHA-256, and for a package that of its
-// name and version. Empty for no release.
+// Digest returns the key of a release in a Store: the SHA-256 of a tarball, or of a package's name
+// and version. It returns "" for an empty release.
 func Digest(r ferryman.Release) string {
 	switch {
 	case r.Archive != nil:
@@ -48,7 +48,7 @@ func Digest(r ferryman.Release) string {
 	return ""
 }
 
-// Release is what the installed one is bound to; without the place that it came from.
+// Release returns the identity of the installed release, without its URL.
 func (in Installed) Release() ferryman.Release {
 	if in.Package != nil {
 		return ferryman.Release{Package: in.Package}
@@ -56,10 +56,9 @@ func (in Installed) Release() ferryman.Release {
 	return ferryman.Release{Archive: &ferryman.Archive{SHA256: in.SHA256, Size: in.Size}}
 }
 
-// A package's files are where its distribution puts them. Its directory here has what an engine
-// looks for in a release: what this version is called, in release.json, and its programs, by a
-// link. So a release is the same to an engine, and a way from an archive to a package and back is
-// one of links.
+// A package's files are where the distribution puts them. Its directory in the store holds
+// release.json with the version, and a link to the programs. Engines therefore treat tarballs and
+// packages alike, and switching between the two only changes links.
 const (
 	programs    = "/usr/bin"
 	aboutName   = "release.json"
@@ -82,13 +81,13 @@ func (s *Store) stagePackage(ctx context.Context, engine, version string, r ferr
 		return Installed{}, err
 	}
 	defer leave()
-	// Also when it is the one that is installed: what is kept of it is the way back to it. And when
-	// it is kept: what stands in its way is of today.
+	// Stage even an installed package, to allow a rollback to it, and even a cached one, to check
+	// for new conflicts.
 	if err := s.packages.Stage(ctx, ferryman.ReleaseKey(engine, version), p); err != nil {
 		return Installed{}, err
 	}
 	if !s.packages.Kept(p) {
-		return Installed{}, errors.New("the installer ended well, and what it should keep is not there: journalctl -u 'ferryman-install@*' has what it did")
+		return Installed{}, errors.New("the installer reported success, but the package is not in its cache; see journalctl -u 'ferryman-install@*'")
 	}
 	if in, err := s.installed(engine, releaseName(version, sha)); err == nil || !errors.Is(err, ErrNotStaged) {
 		return in, err
@@ -108,7 +107,7 @@ func (s *Store) stagePackage(ctx context.Context, engine, version string, r ferr
 	return in, nil
 }
 
-// whole tells whether a package can be switched to: it is kept, or it is what the host has.
+// whole checks that a package is either cached or installed.
 func (s *Store) whole(p ferryman.Package) error {
 	if s.packages == nil || s.packages.Kept(p) {
 		return nil
@@ -118,13 +117,13 @@ func (s *Store) whole(p ferryman.Package) error {
 		return err
 	}
 	if now != p.Version {
-		return fmt.Errorf("package %s %s: %w: what was kept of it is gone", p.Name, p.Version, ErrNotStaged)
+		return fmt.Errorf("package %s %s: %w: its cached copy is missing", p.Name, p.Version, ErrNotStaged)
 	}
 	return nil
 }
 
-// unlike says that the host has another version of a package than the one that is current here:
-// somebody changed it, or a switch was cut off.
+// unlike returns an error if the installed version differs from p, after a manual change or an
+// interrupted switch.
 func (s *Store) unlike(p ferryman.Package) error {
 	if s.packages == nil {
 		return nil
@@ -132,15 +131,17 @@ func (s *Store) unlike(p ferryman.Package) error {
 	now, err := s.packages.Installed(p.Name)
 	if err == nil && now != p.Version {
 		if now == "" {
-			now = "no version"
+			now = "none"
 		}
-		err = fmt.Errorf("the host has %s of package %s, and %s is selected: somebody changed it, or a switch was cut off; the next start by the agent installs the selected one",
+		err = fmt.Errorf("the installed version (%s) of package %s differs from the selected version %s, "+
+			"because of a manual change or an interrupted upgrade; "+
+			"the agent will install the selected version when it next starts the database",
 			now, p.Name, p.Version)
 	}
 	return err
 }
 
-// install makes the host have the package.
+// install installs the package and verifies the result.
 func (s *Store) install(ctx context.Context, key string, p ferryman.Package) error {
 	if s.packages == nil {
 		return NotReady{ErrPackage}

@@ -98,7 +98,7 @@ func TestAPackageIsWhatTheHostHas(t *testing.T) {
 	must(t, err)
 	must(t, s.Switch(t.Context(), "valkey", "8.0", in.SHA256))
 	host.installed["valkey"] = "9" // by a person
-	if _, err := s.Current("valkey"); err == nil || !strings.Contains(err.Error(), "the host has 9 of package valkey, and 8 is selected") {
+	if _, err := s.Current("valkey"); err == nil || !strings.Contains(err.Error(), "the installed version (9) of package valkey differs from the selected version 8") {
 		t.Errorf("current: got %v, want that the host has another", err)
 	}
 	must(t, s.Switch(t.Context(), "valkey", "8.0", in.SHA256))
@@ -141,7 +141,7 @@ func TestPackagesAreRefused(t *testing.T) {
 	}{
 		"root refuses": {func(i *installer) { i.err = errors.New("not on the list") }, packaged("8"), "stage valkey 8.0, package valkey 8: not on the list"},
 		"an option":    {func(*installer) {}, packaged("-o"), "not the version of a package"},
-		"nothing kept": {func(i *installer) { i.idle = true }, packaged("8"), "is not there"},
+		"nothing kept": {func(i *installer) { i.idle = true }, packaged("8"), "is not in its cache"},
 	} {
 		host := newInstaller()
 		tt.change(host)
@@ -159,7 +159,7 @@ func TestPackagesAreRefused(t *testing.T) {
 	in, err := s.Stage(t.Context(), "valkey", "8.0", packaged("8"))
 	must(t, err)
 	host.idle = true
-	if err := s.Switch(t.Context(), "valkey", "8.0", in.SHA256); err == nil || !strings.Contains(err.Error(), "the host has 7") {
+	if err := s.Switch(t.Context(), "valkey", "8.0", in.SHA256); err == nil || !strings.Contains(err.Error(), "the installed version (7)") {
 		t.Errorf("a switch that did nothing: got %v", err)
 	}
 	if _, err := s.Current("valkey"); !errors.Is(err, install.ErrNone) {

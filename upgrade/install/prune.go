@@ -1,7 +1,6 @@
 package install
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,11 +10,14 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"ferryman/internal/atomicfile"
+	"ferryman/internal/proc"
 )
 
-// Prune deletes releases of an engine until keep are left, oldest first, and returns the versions
-// that went. Never deleted are the current and the previous one, and those that a program runs
-// from: found in /proc, or named in inUse by a path in them. So more than keep can stay.
+// Prune deletes the oldest releases of an engine until keep remain, and returns the deleted
+// versions. It never deletes the current or previous release, one that a process is running from,
+// or one that contains a path in inUse, so more than keep may remain.
 func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...string) ([]string, error) {
 	leave, err := s.enter(ctx)
 	if err != nil {
@@ -47,8 +49,8 @@ func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...str
 	return gone, nil
 }
 
-// held says of a directory whether something needs it. The links count by their names, whatever
-// state their targets are in.
+// held returns a function that reports whether a release directory is in use. Links count even if
+// their targets are damaged.
 func (s *Store) held(engine string, inUse []string) (func(dir string) bool, error) {
 	var paths []string
 	links, err := filepath.Glob(filepath.Join(s.engineDir(engine), own("*", "*")))
@@ -77,28 +79,28 @@ func (s *Store) held(engine string, inUse []string) (func(dir string) bool, erro
 		}
 		paths = append(paths, abs)
 	}
-	procs, err := filepath.Glob("/proc/[0-9]*")
+	pids, err := proc.All()
 	if err != nil {
 		return nil, err
 	}
-	var lines [][]byte
-	for _, p := range procs {
-		// Errors mean that it ended, or is another user's; the caller names those with inUse.
-		if exe, err := os.Readlink(filepath.Join(p, "exe")); err == nil {
+	var args []string
+	for _, pid := range pids {
+		// An error means that the process has exited or is another user's, which inUse covers.
+		if exe, err := proc.Executable(pid); err == nil {
 			paths = append(paths, exe)
 		}
-		// A script runs from where its interpreter was told to find it.
-		if line, err := os.ReadFile(filepath.Join(p, "cmdline")); err == nil {
-			lines = append(lines, line)
+		// A script appears only in the arguments of its interpreter.
+		if line, err := proc.Cmdline(pid); err == nil {
+			args = append(args, line...)
 		}
 	}
 	return func(dir string) bool {
 		return slices.ContainsFunc(paths, func(p string) bool { return p == dir || strings.HasPrefix(p, dir+"/") }) ||
-			slices.ContainsFunc(lines, func(l []byte) bool { return bytes.Contains(l, []byte(dir+"/")) })
+			slices.ContainsFunc(args, func(arg string) bool { return strings.Contains(arg, dir+"/") })
 	}, nil
 }
 
-// remove takes the name away first: a directory that is half deleted must not look whole.
+// remove renames the directory first, so that a partially deleted release never looks complete.
 func (s *Store) remove(dir string) error {
 	tmp, err := os.MkdirTemp(filepath.Dir(dir), tempPrefix)
 	if err != nil {
@@ -107,14 +109,14 @@ func (s *Store) remove(dir string) error {
 	if err := os.Rename(dir, filepath.Join(tmp, "deleted")); err != nil {
 		return errors.Join(err, os.Remove(tmp))
 	}
-	return errors.Join(syncDir(filepath.Dir(dir)), os.RemoveAll(tmp))
+	return errors.Join(atomicfile.SyncDir(filepath.Dir(dir)), os.RemoveAll(tmp))
 }
 
-// partialsAge is how long a download that nobody goes on with is kept.
+// partialsAge is how long an abandoned download is kept.
 const partialsAge = 24 * time.Hour
 
-// Clean removes what an agent that was killed left unfinished. The agent calls it once at its
-// start; a second process on the same store must not.
+// Clean removes unfinished files left by an agent that was killed. The agent calls it once at
+// startup. Other processes that use the same store must not call it.
 func (s *Store) Clean(ctx context.Context) error {
 	leave, err := s.enter(ctx)
 	if err != nil {
@@ -144,14 +146,14 @@ func (s *Store) cleanReleases() error {
 			if !unfinished && d.IsDir() {
 				in, err := s.installed(e.Name(), d.Name())
 				if err == nil && in.SHA256 != "" {
-					s.discard(in.SHA256) // it may have been killed just before it did
+					s.discard(in.SHA256) // the agent may have been killed just before this step
 				}
 				unfinished = errors.Is(err, ErrNotStaged) && !held(path)
 			}
 			if !unfinished {
 				continue
 			}
-			s.log.Info("removing an unfinished release", "path", path)
+			s.log.Info("removing a partially unpacked release", "path", path)
 			if err := os.RemoveAll(path); err != nil {
 				return fmt.Errorf("clean release store: %w", err)
 			}

@@ -15,11 +15,10 @@ import (
 )
 
 var (
-	// dnfAnswers are what dnf is told in the place of a person. What this package holds is not
-	// hidden from it.
+	// dnfAnswers make dnf non-interactive and let it see the packages that Ferryman holds.
 	dnfAnswers = []string{"-y", "-q", "--color=never", "--disableplugin=versionlock", "--disableexcludes=main", "--setopt=install_weak_deps=False",
 		"--setopt=exit_on_lock=True"}
-	// unfetched are dnf 4's words for what it found, and could not fetch.
+	// unfetched are dnf 4's messages for a package that it found but could not download.
 	unfetched = []string{"Error downloading packages", "Failed to download metadata"}
 	dnfCaches = []string{"/var/cache/dnf/*/packages", "/var/cache/libdnf5/*/packages"}
 )
@@ -38,8 +37,8 @@ func (d Dnf) versions(ctx context.Context, name string, anew bool) (versions []s
 	return versions, err
 }
 
-// exact is what rpm calls a need of one version: "redis-tools(x86-64) = 7.0-1". It may be of what
-// is no package's name.
+// exact matches an exact-version requirement such as "redis-tools(x86-64) = 7.0-1". The name may be
+// a capability rather than a package.
 var exact = regexp.MustCompile(`^([A-Za-z0-9][A-Za-z0-9+._-]+)(?:\([a-z0-9]+-(?:32|64)\))? = (\S+-\S+)$`)
 
 func exactly(requires string) (needs []ferryman.Package) {
@@ -83,12 +82,13 @@ func (d Dnf) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	return needs, nil
 }
 
-// siblings are none: rpms of one build name each other's version, so needs and gather find them.
+// siblings returns nothing: rpms of one build require each other's version, so needs and gather
+// find them.
 func (Dnf) siblings(context.Context, ferryman.Package, bool) ([]ferryman.Package, error) {
 	return nil, nil
 }
 
-// nevr is a version of a package as dnf takes it.
+// nevr formats a package and version for dnf.
 func nevr(p ferryman.Package) string {
 	if strings.Contains(p.Version, ":") {
 		return p.Name + "-" + p.Version
@@ -106,7 +106,7 @@ func nevrs(parts []ferryman.Package) (out []string) {
 func (d Dnf) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {
 	out, err := run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available", "--qf", "%{downloadsize} %{installsize}"}, nevrs(parts))...)
 	if err != nil {
-		return 0, 0 // rpm looks as well, before it begins
+		return 0, 0 // rpm also checks the disk space
 	}
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) == 2 {
@@ -118,19 +118,19 @@ func (d Dnf) sizes(ctx context.Context, parts []ferryman.Package) (files, unpack
 	return files, unpacked
 }
 
-// gather has dnf find out what it takes: what it downloads is what it would install.
+// gather lets dnf resolve the dependencies: it downloads exactly what it would install.
 func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
 	if err := d.download(ctx, dir, "install", parts); err != nil {
 		if slices.ContainsFunc(unfetched, func(words string) bool { return strings.Contains(err.Error(), words) }) {
-			return nil, NotReady{fmt.Errorf("no source of this host hands out %s: mend the one that should, or the way to it; %w", strings.Join(nevrs(parts), ", "), err)}
+			return nil, NotReady{fmt.Errorf("cannot download %s from any package repository; check the repository and the network: %w", strings.Join(nevrs(parts), ", "), err)}
 		}
-		return nil, fmt.Errorf("it cannot be installed as a whole: %w", err)
+		return nil, fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
 	}
 	files, err := d.read(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
-	// dnf brings nothing that is there already.
+	// dnf does not download installed packages.
 	missing := slices.DeleteFunc(slices.Clone(parts), func(p ferryman.Package) bool {
 		return slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p })
 	})
@@ -153,7 +153,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 		if f.Extra {
 			continue
 		}
-		// What needs the package in exactly one version goes with it too.
+		// A package that requires the exact version is upgraded along with it.
 		out, err := run(ctx, d.Host, dir, "rpm", "-qp", "--requires", filepath.Join(dir, f.File))
 		if err != nil {
 			return nil, err
@@ -163,12 +163,13 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 		}
 	}
 	if len(touches) > 0 {
-		return nil, fmt.Errorf("it would also change %s, which is none of it: bring these to that version on every host first", strings.Join(touches, ", "))
+		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); upgrade these on every host first", strings.Join(touches, ", "))
 	}
 	return files, nil
 }
 
-// regather takes dnf's caches first, where a person can put what no source has any more.
+// regather tries dnf's caches first, where an operator can put files that the repositories no
+// longer have.
 func (d Dnf) regather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
 	var missing []ferryman.Package
 	for _, p := range parts {
@@ -181,7 +182,7 @@ func (d Dnf) regather(ctx context.Context, dir string, parts []ferryman.Package)
 			return nil, err
 		}
 		arches := []string{"*"}
-		if len(now) > 0 { // no other can take its place
+		if len(now) > 0 { // only this architecture can replace it
 			arches = []string{now[0].arch, "noarch"}
 		}
 		var found []string
@@ -204,28 +205,31 @@ func (d Dnf) regather(ctx context.Context, dir string, parts []ferryman.Package)
 	}
 	if len(missing) > 0 {
 		if err := d.download(ctx, dir, "reinstall", missing); err != nil {
-			return nil, fmt.Errorf("%w; nor is it in dnf's caches %s: add the source that has it, or put its file into one of these", err, strings.Join(dnfCaches, ", "))
+			return nil, fmt.Errorf("%w; the package is not in dnf's caches (%s) either; "+
+				"add a repository that has it, or copy its file into one of those directories", err, strings.Join(dnfCaches, ", "))
 		}
 	}
 	files, err := d.read(ctx, dir)
 	for _, p := range parts {
 		if err == nil && !slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p }) {
-			err = fmt.Errorf("no package source of this host offers %s %s any more, nor is it in dnf's caches %s: add the source that has it, or put its file into one of these",
+			err = fmt.Errorf("%s %s is no longer in any package repository of this host or in dnf's caches "+
+				"(%s); add a repository that has it, or copy its file into one of those directories",
 				p.Name, p.Version, strings.Join(dnfCaches, ", "))
 		}
 	}
 	return files, err
 }
 
-// download has dnf judge no file: told -y, it would import the key that a source names. Read
-// judges. --nogpgcheck is not it, as it takes the check of the sources' own lists away too.
+// download disables dnf's package signature check, because with -y dnf would import any key that a
+// repository names. read checks the signatures instead. --nogpgcheck would also disable the check
+// of the repository metadata.
 func (d Dnf) download(ctx context.Context, dir, verb string, parts []ferryman.Package) error {
 	_, err := run(ctx, d.Host, dir, dnf, slices.Concat([]string{verb, "--downloadonly", "--downloaddir=" + dir, "--setopt=*.gpgcheck=0"}, dnfAnswers, nevrs(parts))...)
 	return err
 }
 
-// read reads the rpms in a directory, which a key has to have signed that rpm knows: dnf verifies
-// only what it installs itself. It gives them plain names.
+// read verifies the signatures of the rpms in dir, which dnf does only for packages that it
+// installs itself. It gives the files canonical names.
 func (d Dnf) read(ctx context.Context, dir string) (files []KeptFile, err error) {
 	paths, err := d.Host.Glob(filepath.Join(dir, "*.rpm"))
 	if err != nil {
@@ -234,25 +238,27 @@ func (d Dnf) read(ctx context.Context, dir string) (files []KeptFile, err error)
 	seen := map[string]string{}
 	for _, path := range paths {
 		out, err := run(ctx, d.Host, dir, "rpmkeys", "--define", signed, "--checksig", path)
-		if err == nil && !strings.Contains(out, "signatures OK") { // an rpm that does not know of levels
+		if err == nil && !strings.Contains(out, "signatures OK") { // old rpm versions ignore _pkgverify_level
 			err = errors.New(strings.TrimSpace(out))
 		}
 		if err != nil {
-			return nil, fmt.Errorf("no key that rpm knows signed it: %w\nimport the key of its source on every node (rpm --import), or have the package signed", err)
+			return nil, fmt.Errorf("the package is not signed by a key that rpm trusts: "+
+				"%w\nimport the repository's key on every node (rpm --import), or have the package signed", err)
 		}
 		if out, err = run(ctx, d.Host, dir, "rpm", "-qp", "--qf", header, path); err != nil {
 			return nil, err
 		}
 		all := rpms(out)
 		if len(all) != 1 {
-			return nil, fmt.Errorf("%s is no package: rpm says %.200q", path, out)
+			return nil, fmt.Errorf("%s is not a valid package; rpm output: %.200q", path, out)
 		}
 		r := all[0]
 		if err := r.Check(); err != nil {
 			return nil, err
 		}
 		if other := seen[r.Name]; other != "" {
-			return nil, fmt.Errorf("%s would be installed more than once, as %s and %s: remove what the host has of one of these first", r.Name, other, r.arch)
+			return nil, fmt.Errorf("%s would be installed for two architectures (%s and %s); "+
+				"remove the installed packages of one architecture first", r.Name, other, r.arch)
 		}
 		seen[r.Name] = r.arch
 		now, err := d.installed(ctx, r.Name)
@@ -260,7 +266,7 @@ func (d Dnf) read(ctx context.Context, dir string) (files []KeptFile, err error)
 			return nil, err
 		}
 		if slices.ContainsFunc(now, func(o rpm) bool { return o.arch != r.arch && o.arch != "noarch" && r.arch != "noarch" }) {
-			return nil, fmt.Errorf("%s is installed for %s, and would be for %s: remove that first", r.Name, now[0].arch, r.arch)
+			return nil, fmt.Errorf("%s is installed for architecture %s, but the new package is for %s; remove the installed package first", r.Name, now[0].arch, r.arch)
 		}
 		f := KeptFile{Package: r.Package, File: r.Name + "-" + escaped(r.Version) + "." + r.arch + ".rpm"}
 		if err := os.Rename(path, filepath.Join(dir, f.File)); err != nil {

@@ -13,9 +13,9 @@ import (
 	"ferryman"
 )
 
-// Stage makes the release whole on this node, and returns at once when it is. What is in use is not
-// touched. ErrRefused when the artefact is not what the document says; nothing of it is left then.
-// After any other error it may be called again, and goes on where the download ended.
+// Stage downloads, verifies and unpacks a release, unless it is already staged. It does not affect
+// the release in use. It returns [ErrRefused], and keeps nothing, if the tarball does not match the
+// desired state. After any other error it can be called again and resumes the download.
 func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Release) (Installed, error) {
 	if r.Package != nil {
 		in, err := s.stagePackage(ctx, engine, version, r)
@@ -25,7 +25,7 @@ func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Re
 		return in, err
 	}
 	if r.Archive == nil {
-		return Installed{}, fmt.Errorf("stage %s %s: the document has no release of that name", engine, version)
+		return Installed{}, fmt.Errorf("stage %s %s: the desired state does not list this version under releases", engine, version)
 	}
 	in, err := s.stage(ctx, engine, version, *r.Archive)
 	if errors.Is(err, syscall.ENOSPC) {
@@ -65,7 +65,7 @@ func (s *Store) stage(ctx context.Context, engine, version string, a ferryman.Ar
 			return err
 		}
 		if err := unpack(ctx, artefact, dir, s.limits, room); errors.Is(err, syscall.ENOSPC) {
-			return fmt.Errorf("no room in %s: %w", s.base, err)
+			return fmt.Errorf("not enough disk space in %s: %w", s.base, err)
 		} else if err != nil {
 			return err
 		}
@@ -85,7 +85,7 @@ func (s *Store) stage(ctx context.Context, engine, version string, a ferryman.Ar
 	return in, nil
 }
 
-// place has a release's directory filled, and marks it as whole.
+// place creates a release's directory with fill and marks it as complete.
 func (s *Store) place(in Installed, fill func(dir string) error) (path string, err error) {
 	path = filepath.Join(s.engineDir(in.Engine), releaseName(in.Version, in.SHA256))
 	return path, makeDir(path, func(dir string) error {

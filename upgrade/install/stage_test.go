@@ -150,16 +150,16 @@ func TestStageRefusesInput(t *testing.T) {
 		{"version with a slash", "valkey", "1/2", good, "version"},
 		{"no version", "valkey", "", good, "version"},
 		{"hidden version", "valkey", ".tmp-1", good, "version"},
-		{"no release", "valkey", "1", ferryman.Release{}, "no release"},
+		{"no release", "valkey", "1", ferryman.Release{}, "does not list this version"},
 		{"digest", "valkey", "1", archive(func(a *ferryman.Archive) { a.SHA256 = "abc" }), "64 hexadecimal"},
 		{"size", "valkey", "1", archive(func(a *ferryman.Archive) { a.Size = 0 }), "size"},
-		{"scheme", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "ftp://host/x" }), "none of"},
-		{"no host", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "https:///x" }), "none of"},
+		{"scheme", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "ftp://host/x" }), "must have the form"},
+		{"no host", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "https:///x" }), "must have the form"},
 		{"password", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "https://me:secret@host/x" }), "password"},
 		{"file elsewhere", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "file://host/x" }), "host"},
 		{"no file", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "file:///no/such/file" }), "no such file"},
-		{"directory", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "file:///tmp" }), "plain file"},
-		{"package", "valkey", "1", ferryman.Release{Package: &ferryman.Package{Name: "valkey", Version: "1"}}, "packages need systemd"},
+		{"directory", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "file:///tmp" }), "regular file"},
+		{"package", "valkey", "1", ferryman.Release{Package: &ferryman.Package{Name: "valkey", Version: "1"}}, "packages requires systemd"},
 		{"more than the disk holds", "valkey", "1", archive(func(a *ferryman.Archive) { a.Size = 1 << 60 }), "no space left"},
 	} {
 		if _, err := s.Stage(t.Context(), tt.engine, tt.version, tt.release); err == nil || !strings.Contains(err.Error(), tt.want) {
@@ -204,8 +204,8 @@ func TestStageRefusesArtefact(t *testing.T) {
 		{"too big", good, fixed(append(bytes.Clone(good), 'x')), "offers"},
 		{"too small", good, fixed(good[:len(good)-1]), "offers"},
 		{"changed, of unknown size", good, chunked(changed), "sha256"},
-		{"too small, of unknown size", good, chunked(good[:len(good)-1]), "ends before its size"},
-		{"malicious", evil, fixed(evil), ".. in it"},
+		{"too small, of unknown size", good, chunked(good[:len(good)-1]), "shorter than the size"},
+		{"malicious", evil, fixed(evil), ".. component"},
 		{"no archive", []byte("hello there"), fixed([]byte("hello there")), "neither"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -1,16 +1,15 @@
-// Package install puts releases on this node: it fetches an artefact, verifies it, unpacks it
-// beside the others, and switches between them and back. Nothing is unpacked before its size and
-// digest are those of the document, and nothing is used that was not unpacked completely.
+// Package install manages the releases on this node. It downloads, verifies and unpacks them side
+// by side, and switches between them. A tarball is unpacked only after its size and digest match
+// the desired state, and is used only after it has been unpacked completely.
 //
-//	<base>/downloads/<sha256>.part           what was fetched of an artefact so far
-//	<base>/releases/<engine>/<version>-<sha>/  an unpacked release; whole by its .complete
-//	<base>/releases/<engine>/current         a link to the one in use
-//	<base>/releases/<engine>/previous        a link to the one before it
-//	<base>/releases/<engine>/current@<slot>  the same for one of several services; also previous@
+//	<base>/downloads/<sha256>.part             a partial download
+//	<base>/releases/<engine>/<version>-<sha>/  a release; .complete marks it as usable
+//	<base>/releases/<engine>/current           a link to the release in use
+//	<base>/releases/<engine>/previous          a link to the release used before
+//	<base>/releases/<engine>/current@<slot>    the same for one service; also previous@
 //
-// A release that is a package of the host has such a directory too, with a link to where the host's
-// programs are (package.go). What root does for it, and what is kept of it, is in apt.go and
-// keep.go.
+// An OS package also has a release directory, with a link to the host's programs. [Manager]
+// installs packages as root and caches them in a [Keep].
 package install
 
 import (
@@ -32,44 +31,42 @@ import (
 )
 
 var (
-	// ErrRefused means that the artefact itself is bad: another size or digest than the document
-	// says, or contents that must not be unpacked. Trying again does not help; another release
-	// does.
-	ErrRefused = errors.New("artefact refused")
-	// ErrNotStaged means that the release is not on this node, or not whole.
+	// ErrRefused means that the tarball itself is bad: its size or digest differs from the desired
+	// state, or its contents are unsafe. Retrying does not help.
+	ErrRefused = errors.New("release tarball rejected")
+	// ErrNotStaged means that the release is missing or incomplete on this node.
 	ErrNotStaged = errors.New("release is not staged on this node")
-	// ErrNone means that the engine has no current, or no previous, release here. It is so until
-	// the first switch.
+	// ErrNone means that the engine has no current, or no previous, release on this node, as is the
+	// case before the first switch.
 	ErrNone = errors.New("no release")
 )
 
-// NotReady is an error of the host, or of who it fetches from, as they are now: another uses the
-// package manager, there is no room, a server does not answer. It says nothing against the release,
-// and goes away by itself or by a person's doing.
+// NotReady wraps a temporary problem of the host or the download server, such as a locked package
+// manager, a full disk or an unreachable server. The release is not at fault.
 type NotReady struct{ Err error }
 
-// Error is what is not ready, and what to do.
+// Error returns the message of the wrapped error.
 func (e NotReady) Error() string { return e.Err.Error() }
 
-// Unwrap returns what it was made of.
+// Unwrap returns the wrapped error.
 func (e NotReady) Unwrap() error { return e.Err }
 
-// Options is what a Store needs from outside; the zero value works.
+// Options configure a Store. The zero value is usable.
 type Options struct {
-	Client *http.Client      // its redirect policy is replaced; a client with sound time-outs when nil
-	Tokens map[string]string // bearer tokens by origin ("https://host:port"); sent there and nowhere else
+	Client *http.Client      // optional; its redirect policy is replaced
+	Tokens map[string]string // bearer tokens by origin ("https://host:port")
 	Log    *slog.Logger
 	Limits Limits
-	// Check looks at an unpacked release before it counts as staged; nil takes any. What it says
-	// against one is final.
+	// Check, if set, inspects an unpacked release before it counts as staged. Its errors are
+	// permanent.
 	Check func(ctx context.Context, engine, version, dir string) error
-	// Packages installs releases that are packages of the host; nil where nothing does.
+	// Packages installs releases that are OS packages. It is nil if they are unsupported.
 	Packages Packages
 }
 
-// Store is the releases on this node.
+// Store holds the releases on this node.
 type Store struct {
-	base   string // absolute and without links, as /proc shows running programs
+	base   string // absolute and without symlinks, to match paths in /proc
 	client *http.Client
 	tokens map[string]string
 	log    *slog.Logger
@@ -77,13 +74,14 @@ type Store struct {
 	check  func(ctx context.Context, engine, version, dir string) error
 
 	packages Packages
+	write    func(path string, content []byte, mode os.FileMode) error // WriteFile, except in tests
 
 	busy       chan struct{} // holds a value while files are being changed
-	backOff    time.Duration // before the second try of a download; doubles
-	stallAfter time.Duration // a connection that brings nothing for so long is given up
+	backOff    time.Duration // delay before the first retry of a download; doubles
+	stallAfter time.Duration // time without data after which a connection is dropped
 }
 
-// Open makes base if need be. It changes nothing that is there: that is for Clean.
+// Open opens the store in base, creating the directory if necessary. Use Clean to remove leftovers.
 func Open(base string, o Options) (*Store, error) {
 	if err := os.MkdirAll(base, 0o755); err != nil {
 		return nil, fmt.Errorf("open release store: %w", err)
@@ -103,14 +101,15 @@ func Open(base string, o Options) (*Store, error) {
 	}
 	return &Store{
 		base: base, client: newClient(o.Client, o.Tokens), tokens: o.Tokens, log: o.Log, limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages,
-		busy: make(chan struct{}, 1), backOff: 200 * time.Millisecond, stallAfter: 30 * time.Second,
+		write: WriteFile,
+		busy:  make(chan struct{}, 1), backOff: 200 * time.Millisecond, stallAfter: 30 * time.Second,
 	}, nil
 }
 
-// Base is the directory that the store is in.
+// Base returns the store's directory.
 func (s *Store) Base() string { return s.base }
 
-// enter waits until nobody else changes files; the caller calls leave in the end.
+// enter acquires the exclusive right to change files. The caller must call leave.
 func (s *Store) enter(ctx context.Context) (leave func(), err error) {
 	select {
 	case s.busy <- struct{}{}:
@@ -120,23 +119,22 @@ func (s *Store) enter(ctx context.Context) (leave func(), err error) {
 	}
 }
 
-// Installed is a release that is whole on this node.
+// Installed is a completely staged release.
 type Installed struct {
 	Engine  string    `json:"engine"`
 	Version string    `json:"version"`
 	SHA256  string    `json:"sha256"` // see Digest
-	Size    int64     `json:"size"`   // of the artefact
+	Size    int64     `json:"size"`   // of the tarball
 	Time    time.Time `json:"time"`   // when it was staged
-	// Package is what the host's package manager has to have installed for it; nil for an archive,
-	// which is all in Path.
+	// Package is the OS package that the release requires, or nil for a tarball.
 	Package *ferryman.Package `json:"package,omitempty"`
-	Path    string            `json:"-"` // the release's own directory, not a link: it stays this release's after a switch
+	Path    string            `json:"-"` // the release's own directory, which a switch does not change
 }
 
-// markName is the completeness mark at the top of a release; written last.
+// markName is the file that marks a release as complete. It is written last.
 const markName = ".complete"
 
-// tempPrefix begins the name of whatever is not finished; Clean removes it.
+// tempPrefix starts the names of unfinished files, which Clean removes.
 const tempPrefix = ".tmp-"
 
 var (
@@ -144,17 +142,17 @@ var (
 	versionName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.+~:_-]{0,127}$`)
 )
 
-// identify checks the names that become paths. The digest may begin with "sha256:".
+// identify validates the names that become paths. The digest may start with "sha256:".
 func identify(engine, version, digest string) (sha string, err error) {
 	if !engineName.MatchString(engine) {
-		return "", fmt.Errorf("engine name %q: use lower-case letters, digits, _ and -", engine)
+		return "", fmt.Errorf("invalid engine name %q: use lower-case letters, digits, _ and -", engine)
 	}
 	if !versionName.MatchString(version) {
-		return "", fmt.Errorf("version %q: use letters, digits and .+~:_- and begin with a letter or digit", version)
+		return "", fmt.Errorf("invalid version %q: use letters, digits and .+~:_-, starting with a letter or digit", version)
 	}
 	sha = strings.ToLower(strings.TrimPrefix(digest, "sha256:"))
 	if raw, err := hex.DecodeString(sha); err != nil || len(raw) != 32 {
-		return "", fmt.Errorf("digest %q: not 64 hexadecimal digits", digest)
+		return "", fmt.Errorf("invalid digest %q: expected 64 hexadecimal digits", digest)
 	}
 	return sha, nil
 }
@@ -163,7 +161,7 @@ func (s *Store) engineDir(engine string) string { return filepath.Join(s.base, "
 
 func releaseName(version, sha string) string { return version + "-" + sha[:12] }
 
-// installed reads the mark of one directory. ErrNotStaged when there is no sound one.
+// installed reads the marker of a release directory. It returns ErrNotStaged without a valid one.
 func (s *Store) installed(engine, name string) (Installed, error) {
 	dir := filepath.Join(s.engineDir(engine), name)
 	raw, err := os.ReadFile(filepath.Join(dir, markName))
@@ -177,13 +175,12 @@ func (s *Store) installed(engine, name string) (Installed, error) {
 	if err := json.Unmarshal(raw, &in); err != nil {
 		return Installed{}, fmt.Errorf("%s: %w: %w", dir, ErrNotStaged, err)
 	}
-	// The mark must be of this very directory: one that was copied or renamed by hand proves
-	// nothing.
+	// The marker must match the directory's name, or the directory was copied or renamed manually.
 	if sha, err := identify(in.Engine, in.Version, in.SHA256); err != nil || in.Engine != engine || releaseName(in.Version, sha) != name {
-		return Installed{}, fmt.Errorf("%s: %w: its mark is of %s %s", dir, ErrNotStaged, in.Engine, in.Version)
+		return Installed{}, fmt.Errorf("%s: %w: its .complete file describes %s %s", dir, ErrNotStaged, in.Engine, in.Version)
 	}
 	if in.Package != nil && (in.Package.Check() != nil || Digest(in.Release()) != in.SHA256) {
-		return Installed{}, fmt.Errorf("%s: %w: its mark is of another package", dir, ErrNotStaged)
+		return Installed{}, fmt.Errorf("%s: %w: its .complete file describes a different package", dir, ErrNotStaged)
 	}
 	in.Path = dir
 	return in, nil
@@ -197,7 +194,8 @@ func (s *Store) find(engine, version, digest string) (Installed, error) {
 	}
 	in, err := s.installed(engine, releaseName(version, sha))
 	if err == nil && in.SHA256 != sha {
-		return Installed{}, fmt.Errorf("%s holds digest %s, which begins like %s: give one of them another version", in.Path, in.SHA256, sha)
+		return Installed{}, fmt.Errorf("%s contains a release with digest %s, "+
+			"which has the same prefix as %s; give one of the two releases a different version", in.Path, in.SHA256, sha)
 	}
 	if err == nil && in.Package != nil {
 		err = s.whole(*in.Package)
@@ -205,14 +203,14 @@ func (s *Store) find(engine, version, digest string) (Installed, error) {
 	return in, err
 }
 
-// Staged says whether the release is whole on this node. The digest is hexadecimal, with or without
-// "sha256:".
+// Staged reports whether the release is completely staged. The digest is hexadecimal, with or
+// without "sha256:".
 func (s *Store) Staged(engine, version, digest string) bool {
 	_, err := s.find(engine, version, digest)
 	return err == nil
 }
 
-// List returns the whole releases of an engine, in no order.
+// List returns the completely staged releases of an engine, in no particular order.
 func (s *Store) List(engine string) ([]Installed, error) {
 	dirs, err := os.ReadDir(s.engineDir(engine))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

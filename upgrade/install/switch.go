@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"ferryman"
+	"ferryman/internal/atomicfile"
 )
 
 const (
@@ -16,8 +17,8 @@ const (
 	previousLink = "previous"
 )
 
-// Current returns the release that is to be used. ErrNone before the first switch. Of a package it
-// is asked whether the host has that version.
+// Current returns the selected release, or [ErrNone] before the first switch. For a package, it
+// also checks that the version is installed.
 func (s *Store) Current(engine string) (Installed, error) {
 	in, err := s.linked(engine, currentLink)
 	if err == nil && in.Package != nil {
@@ -26,12 +27,12 @@ func (s *Store) Current(engine string) (Installed, error) {
 	return in, err
 }
 
-// own is the name of a link that is one service's, of several with the same engine. No version has
-// an @ in it.
+// own returns the name of a link for one of several services with the same engine. Versions never
+// contain "@".
 func own(link, slot string) string { return link + "@" + slot }
 
-// CurrentOf is Current for one service: what SwitchOf chose for it, or else what is current of its
-// engine.
+// CurrentOf returns the release that SwitchOf selected for a service, or else the engine's current
+// release.
 func (s *Store) CurrentOf(engine, slot string) (Installed, error) {
 	in, err := s.linked(engine, own(currentLink, slot))
 	if errors.Is(err, ErrNone) {
@@ -43,44 +44,43 @@ func (s *Store) CurrentOf(engine, slot string) (Installed, error) {
 	return in, err
 }
 
-// Previous returns the release that was current before. ErrNone before the second switch.
+// Previous returns the release that was current before, or [ErrNone] before the second switch.
 func (s *Store) Previous(engine string) (Installed, error) { return s.linked(engine, previousLink) }
 
 func (s *Store) linked(engine, link string) (Installed, error) {
 	name, err := os.Readlink(filepath.Join(s.engineDir(engine), link))
 	if errors.Is(err, fs.ErrNotExist) {
-		return Installed{}, fmt.Errorf("%s of %s: %w", link, engine, ErrNone)
+		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, ErrNone)
 	}
 	if err != nil {
-		return Installed{}, fmt.Errorf("%s of %s: %w", link, engine, err)
+		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, err)
 	}
 	if name == asInstalled {
-		return Installed{}, fmt.Errorf("%s of %s: %w", link, engine, ErrNone)
+		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, ErrNone)
 	}
 	in, err := s.installed(engine, name)
 	if err != nil {
-		return Installed{}, fmt.Errorf("%s of %s: %w", link, engine, err)
+		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, err)
 	}
 	return in, nil
 }
 
-// Switch makes a staged release the current one. Whoever looks sees the old or the new one, also
-// after a crash; programs that run are not touched. For a package it first has the host install it,
-// where it is another version that the host has. The way back is a Switch to Previous. ErrNotStaged
-// when it is not whole here.
+// Switch makes a staged release current, atomically and durably. Running programs are not affected.
+// A package is installed first if the host has another version. To roll back, switch to Previous.
+// Switch returns [ErrNotStaged] if the release is missing or incomplete.
 func (s *Store) Switch(ctx context.Context, engine, version, digest string) error {
 	return s.turn(ctx, engine, version, digest, currentLink, previousLink)
 }
 
-// SwitchOf is Switch for one of several services with the same engine: the others keep theirs. A
-// package is the host's: where others have another version of it, that is gone, and this one is
-// current for them, too.
+// SwitchOf is Switch for one of several services with the same engine. The other services keep
+// their releases, unless they use another version of the same package, which is replaced for them
+// too.
 func (s *Store) SwitchOf(ctx context.Context, engine, slot, version, digest string) error {
 	return s.turn(ctx, engine, version, digest, own(currentLink, slot), own(previousLink, slot))
 }
 
-// Alone says that a service is the only one with its engine: what is current for it is so for the
-// engine from now on, where agents look that know of no other.
+// Alone declares a service to be the only one with its engine. Its release becomes the engine's
+// current release, where agents without multi-service support look for it.
 func (s *Store) Alone(ctx context.Context, engine, slot string) error {
 	leave, err := s.enter(ctx)
 	if err != nil {
@@ -93,7 +93,7 @@ func (s *Store) Alone(ctx context.Context, engine, slot string) error {
 		err = s.link(engine, currentLink, name)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("current of %s: %w", engine, err)
+		return fmt.Errorf("current release of %s: %w", engine, err)
 	}
 	others, err := filepath.Glob(filepath.Join(dir, own("*", "*")))
 	for _, link := range others {
@@ -105,7 +105,7 @@ func (s *Store) Alone(ctx context.Context, engine, slot string) error {
 func (s *Store) turn(ctx context.Context, engine, version, digest, current, previous string) error {
 	if in, err := s.find(engine, version, digest); err == nil {
 		if now, err := s.linked(engine, current); err == nil && now.Path == in.Path && (in.Package == nil || s.unlike(*in.Package) == nil) {
-			return nil // a database that ended is started again while another release is being fetched
+			return nil // without the lock, so that a download cannot delay restarting a crashed database
 		}
 	}
 	leave, err := s.enter(ctx)
@@ -117,8 +117,7 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 	if err != nil {
 		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
 	}
-	// What cannot be read now (a directory deleted by hand, say) must not keep us from switching to
-	// what can.
+	// A damaged current release, such as a deleted directory, must not prevent the switch.
 	now, err := os.Readlink(filepath.Join(s.engineDir(engine), current))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
@@ -131,7 +130,7 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 	}
 	if now != name {
 		if now != "" {
-			// First, so that there is a way back whenever there is a way forward.
+			// Link previous first, so that a rollback is always possible.
 			if err := s.link(engine, previous, now); err != nil {
 				return fmt.Errorf("switch to %s %s: %w", engine, version, err)
 			}
@@ -145,7 +144,7 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 		return nil
 	}
 	if err := s.share(in); err != nil {
-		return fmt.Errorf("switch the others to %s %s, package %s %s: %w", engine, version, in.Package.Name, in.Package.Version, err)
+		return fmt.Errorf("switch the other services to %s %s, package %s %s: %w", engine, version, in.Package.Name, in.Package.Version, err)
 	}
 	return nil
 }
@@ -160,7 +159,7 @@ func (s *Store) share(in Installed) error {
 		link = filepath.Base(link)
 		old, err := s.linked(in.Engine, link)
 		if err != nil || old.Package == nil || old.Package.Name != in.Package.Name || old.Path == in.Path {
-			continue // what cannot be read is nobody's package
+			continue // an unreadable release does not count as this package
 		}
 		if err := s.link(in.Engine, link, filepath.Base(in.Path)); err != nil {
 			return err
@@ -169,7 +168,7 @@ func (s *Store) share(in Installed) error {
 	return nil
 }
 
-// link replaces a link in one step: a rename has no moment in between.
+// link replaces a symbolic link atomically and durably.
 func (s *Store) link(engine, link, name string) error {
 	dir := s.engineDir(engine)
 	tmp := filepath.Join(dir, tempPrefix+link)
@@ -179,8 +178,5 @@ func (s *Store) link(engine, link, name string) error {
 	if err := os.Symlink(name, tmp); err != nil {
 		return err
 	}
-	if err := os.Rename(tmp, filepath.Join(dir, link)); err != nil {
-		return err
-	}
-	return syncDir(dir)
+	return atomicfile.Rename(tmp, filepath.Join(dir, link))
 }

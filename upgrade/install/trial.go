@@ -10,47 +10,49 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"ferryman/internal/atomicfile"
 )
 
 const (
-	// backLink is where a trial goes back to. It is made before the trial begins: to rename it over
-	// the current one takes no room on a full disk.
+	// backLink is the rollback target of a trial. It is created beforehand, because renaming it
+	// over the current link works on a full disk.
 	backLink  = "back"
 	trialFile = "trial.json"
-	// asInstalled is what a link leads to that leads to no release: the program is then the one
-	// that the host has installed.
+	// asInstalled is the link target that selects the program installed on the host instead of a
+	// release.
 	asInstalled = "installed"
 )
 
-// TrialFile is where the store of a directory keeps the newest trial of an engine, as JSON.
+// TrialFile returns the path of the JSON file that records an engine's latest trial.
 func TrialFile(store, engine string) string {
 	return filepath.Join((&Store{base: store}).engineDir(engine), trialFile)
 }
 
-// Trial is a release that was switched to and has not proved itself yet. Whoever starts the program
-// counts its starts, and puts back what was there before when it does not hold.
+// Trial is an unconfirmed upgrade. The launcher counts the starts of the new release, and rolls
+// back if it keeps crashing or does not rejoin the cluster.
 type Trial struct {
-	Version string        `json:"version,omitempty"` // empty: what the host has installed
+	Version string        `json:"version,omitempty"` // empty for the program installed on the host
 	SHA256  string        `json:"sha256,omitempty"`
-	Step    uint64        `json:"step"`  // that switched to it
-	Limit   time.Duration `json:"limit"` // how long it may take to arrive, from its first start in each boot of the host
-	// Boot is the boot of the host that Until is meant in, an instant of CLOCK_BOOTTIME; both are
-	// set with its first start.
+	Step    uint64        `json:"step"`  // the step that made the switch
+	Limit   time.Duration `json:"limit"` // time allowed to rejoin, from the first start in each boot
+	// Until is the deadline in CLOCK_BOOTTIME, and Boot the boot ID that it refers to. The first
+	// start sets both.
 	Boot  string        `json:"boot,omitempty"`
 	Until time.Duration `json:"until,omitempty"`
-	// Starts are those that did not end in order so far, with the one that runs.
+	// Starts counts the starts that did not exit cleanly, including the running one.
 	Starts  int       `json:"starts,omitempty"`
-	Started time.Time `json:"started,omitzero"` // the newest of them
+	Started time.Time `json:"started,omitzero"` // time of the latest start
 	Arrived bool      `json:"arrived,omitempty"`
-	// PutBack says why it did not hold; the release of before is current again.
+	// PutBack is the reason for the rollback, if the previous release has been restored.
 	PutBack string `json:"putBack,omitempty"`
 }
 
-// Open tells that the release is current, and still to prove itself.
+// Open reports whether the release is current and still unconfirmed.
 func (t Trial) Open() bool { return t.Step != 0 && t.PutBack == "" }
 
-// Digest is what a document knows the release by; empty for what the host has installed. No package
-// is ever on trial.
+// Digest returns the release's digest as used in the desired state, or "" for the program installed
+// on the host. Packages never have trials.
 func (t Trial) Digest() string {
 	if t.SHA256 == "" {
 		return ""
@@ -58,14 +60,14 @@ func (t Trial) Digest() string {
 	return Installed{SHA256: t.SHA256}.Release().Digest()
 }
 
-// maxStarts is how often a release on trial is started. One end may be anyone's doing; two are the
-// release's.
+// maxStarts is the number of starts that an unconfirmed release gets. One crash may have any cause;
+// two are blamed on the release.
 const maxStarts = 2
 
-// Try makes a staged release the current one on trial, or with an empty version what the host has
-// installed. Nothing changes when it is current already.
+// Try makes a staged release current as an unconfirmed upgrade. An empty version selects the
+// program installed on the host. Try does nothing if the release is already current.
 func (s *Store) Try(ctx context.Context, engine, version, digest string, step uint64, limit time.Duration) error {
-	fail := func(err error) error { return fmt.Errorf("try %s %s: %w", engine, version, err) }
+	fail := func(err error) error { return fmt.Errorf("switch to %s %s: %w", engine, version, err) }
 	leave, err := s.enter(ctx)
 	if err != nil {
 		return fail(err)
@@ -91,7 +93,7 @@ func (s *Store) Try(ctx context.Context, engine, version, digest string, step ui
 	}
 	open, err := s.Trial(engine)
 	onTrial := open.Open()
-	if err != nil { // the record is about to be written anew
+	if err != nil { // the record is about to be rewritten
 		onTrial = s.leadsBack(engine)
 	}
 	back, err := s.target(engine, backLink)
@@ -100,17 +102,16 @@ func (s *Store) Try(ctx context.Context, engine, version, digest string, step ui
 	}
 	switch {
 	case onTrial && back == name:
-		// The way back is there already, and needs no trial.
+		// Returning to the rollback target needs no trial.
 		if err := os.Rename(filepath.Join(s.engineDir(engine), backLink), filepath.Join(s.engineDir(engine), currentLink)); err != nil {
 			return fail(err)
 		}
-		s.log.Info("release is gone back to", "engine", engine, "version", version, "from", now, "to", name)
-		return errors.Join(os.Remove(filepath.Join(s.engineDir(engine), trialFile)), syncDir(s.engineDir(engine)))
+		s.log.Info("switched back to the previous release", "engine", engine, "version", version, "from", now, "to", name)
+		return errors.Join(os.Remove(filepath.Join(s.engineDir(engine), trialFile)), atomicfile.SyncDir(s.engineDir(engine)))
 	case onTrial:
-		// What is current has proved nothing: it is no way back.
+		// The current release is unconfirmed, so keep the existing rollback target.
 	default:
-		// Before the record, so that a crash leaves nothing that looks like a trial that was put
-		// back.
+		// Link before writing the record, so that a crash never looks like a rollback.
 		if err := s.link(engine, backLink, now); err != nil {
 			return fail(err)
 		}
@@ -121,11 +122,11 @@ func (s *Store) Try(ctx context.Context, engine, version, digest string, step ui
 	if err := s.link(engine, currentLink, name); err != nil {
 		return fail(err)
 	}
-	s.log.Info("release is on trial", "engine", engine, "version", version, "from", now, "to", name)
+	s.log.Info("switched to a new release; it will be rolled back if it fails", "engine", engine, "version", version, "from", now, "to", name)
 	return nil
 }
 
-// target is what a link leads to, by name.
+// target returns the name that a link points to.
 func (s *Store) target(engine, link string) (string, error) {
 	name, err := os.Readlink(filepath.Join(s.engineDir(engine), link))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -134,7 +135,7 @@ func (s *Store) target(engine, link string) (string, error) {
 	return name, err
 }
 
-// leadsBack tells by the links alone whether what is current has still to prove itself.
+// leadsBack reports, from the links alone, whether the current release is unconfirmed.
 func (s *Store) leadsBack(engine string) bool {
 	back, err := os.Readlink(filepath.Join(s.engineDir(engine), backLink))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -144,9 +145,9 @@ func (s *Store) leadsBack(engine string) bool {
 	return err != nil || nowErr != nil || back != now
 }
 
-// Trial returns the newest trial of an engine, also one that was put back; the zero Trial when
-// there is none, or when its switch was cut off. A record that cannot be read, or is of neither
-// what is current nor a switch to it, is an error.
+// Trial returns the latest trial of an engine, even if it was rolled back. It returns the zero
+// Trial if there is none or its switch was interrupted, and an error if the record is unreadable or
+// does not match the links.
 func (s *Store) Trial(engine string) (Trial, error) {
 	raw, err := os.ReadFile(filepath.Join(s.engineDir(engine), trialFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -157,35 +158,35 @@ func (s *Store) Trial(engine string) (Trial, error) {
 		err = json.Unmarshal(raw, &t)
 	}
 	if err == nil && t.Step == 0 && t.PutBack == "" {
-		err = errors.New("it names no step")
+		err = errors.New("the step number is missing")
 	}
 	if err != nil {
-		return Trial{}, fmt.Errorf("read the trial of %s: %w", engine, err)
+		return Trial{}, fmt.Errorf("read the upgrade record (trial.json) of %s: %w", engine, err)
 	}
 	if t.PutBack != "" {
 		return t, nil
 	}
 	now, err := s.target(engine, currentLink)
 	if err != nil {
-		return Trial{}, fmt.Errorf("read the trial of %s: %w", engine, err)
+		return Trial{}, fmt.Errorf("read the upgrade record (trial.json) of %s: %w", engine, err)
 	}
 	if on := t.Version == "" && now == asInstalled || t.Version != "" && now == releaseName(t.Version, t.SHA256); on {
 		return t, nil
 	}
 	if _, err := os.Lstat(filepath.Join(s.engineDir(engine), backLink)); errors.Is(err, fs.ErrNotExist) {
-		t.PutBack = "the release of before was put back, and why could not be written down"
+		t.PutBack = "the reason for the rollback could not be recorded"
 		return t, nil
 	}
 	if s.leadsBack(engine) {
-		return Trial{}, fmt.Errorf("read the trial of %s: it is of %s, and %s is current", engine, t.Version, now)
+		return Trial{}, fmt.Errorf("read the upgrade record (trial.json) of %s: it describes version %s, but the current release is %s", engine, t.Version, now)
 	}
 	return Trial{}, nil
 }
 
-// Start counts a start of the program at an instant of CLOCK_BOOTTIME, and puts back what was there
-// before when there were too many of them, or none led anywhere in time, or when they cannot be
-// counted. It returns the trial as it is then. Nothing happens where there is none. After an error,
-// what is current may be started for ever.
+// Start records a start of the program at now, a CLOCK_BOOTTIME value, and returns the updated
+// trial. It rolls back if there were too many starts, the deadline has passed, or the start cannot
+// be recorded. It does nothing without an open trial. After an error, the current release may be
+// restarted indefinitely.
 func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	t, err := s.Trial(engine)
 	if err != nil {
@@ -197,9 +198,9 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	last := t.Started
 	switch {
 	case t.Starts >= maxStarts:
-		return s.putBack(engine, t, fmt.Sprintf("it ended %d times without being asked to, the last time %s after its start", t.Starts, time.Since(last).Round(100*time.Millisecond)))
+		return s.putBack(engine, t, fmt.Sprintf("it exited unexpectedly %d times, most recently %s after starting", t.Starts, time.Since(last).Round(100*time.Millisecond)))
 	case !t.Arrived && t.Boot == boot && now >= t.Until:
-		return s.putBack(engine, t, fmt.Sprintf("it was not back in its cluster within %s", t.Limit))
+		return s.putBack(engine, t, fmt.Sprintf("it did not rejoin the cluster within %s", t.Limit))
 	}
 	if t.Boot != boot {
 		t.Boot, t.Until = boot, now+t.Limit
@@ -207,14 +208,14 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	t.Starts++
 	t.Started = time.Now().UTC()
 	if err := s.saveTrial(engine, t); err != nil {
-		// One that cannot be counted could be started for ever.
-		return s.putBack(engine, t, fmt.Sprintf("its start could not be written down: %v", err))
+		// Without a count, the release could be restarted indefinitely.
+		return s.putBack(engine, t, fmt.Sprintf("its start could not be recorded: %v", err))
 	}
 	return t, nil
 }
 
-// startUnread is Start where the record of the trial cannot be read. One that is open then cannot
-// be counted.
+// startUnread is Start for an unreadable record. An open trial is rolled back, because its starts
+// cannot be counted.
 func (s *Store) startUnread(engine string, cause error) (Trial, error) {
 	if s.leadsBack(engine) {
 		var t Trial
@@ -223,47 +224,45 @@ func (s *Store) startUnread(engine string, cause error) (Trial, error) {
 				t.Version, t.SHA256 = in.Version, in.SHA256
 			}
 		}
-		return s.putBack(engine, t, fmt.Sprintf("the record of its trial could not be used: %v", cause))
+		return s.putBack(engine, t, fmt.Sprintf("its upgrade record is unusable: %v", cause))
 	}
-	// What is current proved itself. Without the record, nobody knows any more what was put back
-	// before.
-	s.log.Error("the record of a trial that is over is removed, as it cannot be used", "engine", engine, "error", cause)
+	// The current release is confirmed. Only the memory of an earlier rollback is lost.
+	s.log.Error("removing the unusable record of a finished upgrade", "engine", engine, "error", cause)
 	if err := os.Remove(filepath.Join(s.engineDir(engine), trialFile)); err != nil {
-		s.log.Warn("the record of a trial could not be removed", "engine", engine, "error", err)
+		s.log.Warn("could not remove the upgrade record", "engine", engine, "error", err)
 	}
 	return Trial{}, nil
 }
 
-// putBack is one rename; what is written down of it may be missing afterwards.
+// putBack rolls back with a single rename. Recording the reason is best effort.
 func (s *Store) putBack(engine string, t Trial, why string) (Trial, error) {
 	dir := s.engineDir(engine)
 	if err := os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, currentLink)); err != nil {
-		return t, fmt.Errorf("put back what was before %s %s, as %s: %w", engine, t.Version, why, err)
+		return t, fmt.Errorf("roll back from %s %s (reason: %s): %w", engine, t.Version, why, err)
 	}
-	if err := syncDir(dir); err != nil {
-		s.log.Warn("a release that was put back may be back after a power cut", "engine", engine, "error", err)
+	if err := atomicfile.SyncDir(dir); err != nil {
+		s.log.Warn("could not sync the rollback to disk; a power failure may undo it", "engine", engine, "error", err)
 	}
 	t.PutBack = why
 	if err := s.saveTrial(engine, t); err != nil {
-		s.log.Warn("why a release was put back could not be written down", "engine", engine, "why", why, "error", err)
+		s.log.Warn("could not record the reason for the rollback", "engine", engine, "why", why, "error", err)
 	}
-	s.log.Error("release was put back", "engine", engine, "version", t.Version, "why", why)
+	s.log.Error("rolled back to the previous release", "engine", engine, "version", t.Version, "why", why)
 	return t, nil
 }
 
-// Arrive notes that the program is where it should be; from then on only its ends count. EndStart
-// notes that its newest start ended in order, and Confirm that it has proved itself: the trial is
-// over.
+// Arrive records that the program has rejoined the cluster. From then on only crashes cause a
+// rollback.
 func (s *Store) Arrive(engine string) error {
 	return s.note(engine, func(t *Trial) { t.Arrived = true })
 }
 
-// EndStart is described at Arrive.
+// EndStart records that the latest start exited cleanly.
 func (s *Store) EndStart(engine string) error {
 	return s.note(engine, func(t *Trial) { t.Starts = max(0, t.Starts-1) })
 }
 
-// Confirm is described at Arrive. What was there before is the previous release from then on.
+// Confirm ends the trial successfully. The rollback target becomes the previous release.
 func (s *Store) Confirm(engine string) error {
 	t, err := s.Trial(engine)
 	if err != nil || !t.Open() {
@@ -273,7 +272,7 @@ func (s *Store) Confirm(engine string) error {
 	if err := os.Remove(filepath.Join(dir, trialFile)); err != nil {
 		return err
 	}
-	if err := syncDir(dir); err != nil {
+	if err := atomicfile.SyncDir(dir); err != nil {
 		return err
 	}
 	if back, err := s.target(engine, backLink); err == nil && back == asInstalled {
@@ -300,10 +299,10 @@ func (s *Store) saveTrial(engine string, t Trial) error {
 	if err != nil {
 		return err
 	}
-	return WriteFile(filepath.Join(s.engineDir(engine), trialFile), append(raw, '\n'), 0o644)
+	return s.write(filepath.Join(s.engineDir(engine), trialFile), append(raw, '\n'), 0o644)
 }
 
-// Holds returns the release of the engine that a program belongs to, and whether there is one.
+// Holds returns the engine's release that contains a program, if there is one.
 func (s *Store) Holds(engine, program string) (Installed, bool) {
 	rel, err := filepath.Rel(s.engineDir(engine), program)
 	if err != nil || strings.HasPrefix(rel, "..") {

@@ -68,7 +68,7 @@ func began(t *testing.T, s *install.Store, boot string, now time.Duration, why s
 
 func TestTrial(t *testing.T) {
 	t.Parallel()
-	const twice = "it ended 2 times without being asked to"
+	const twice = "it exited unexpectedly 2 times"
 	for name, play := range map[string]func(t *testing.T, s *install.Store) (current string){
 		"it ends again and again": func(t *testing.T, s *install.Store) string {
 			began(t, s, "a", 1, "")
@@ -87,7 +87,7 @@ func TestTrial(t *testing.T) {
 		},
 		"it does not arrive": func(t *testing.T, s *install.Store) string {
 			began(t, s, "a", time.Hour, "")
-			began(t, s, "a", time.Hour+time.Minute, "it was not back in its cluster within 1m0s")
+			began(t, s, "a", time.Hour+time.Minute, "it did not rejoin the cluster within 1m0s")
 			return "1"
 		},
 		"it arrives and ends later": func(t *testing.T, s *install.Store) string {
@@ -135,7 +135,7 @@ func TestTrial(t *testing.T) {
 			must(t, s.Confirm("ferryman"))
 			try(t, s, "1", 10)
 			began(t, s, "a", 0, "")
-			began(t, s, "a", time.Minute, "not back in its cluster")
+			began(t, s, "a", time.Minute, "did not rejoin the cluster")
 			return "installed"
 		},
 		"what it switched to is current already": func(t *testing.T, s *install.Store) string {
@@ -159,16 +159,15 @@ func TestTrial(t *testing.T) {
 // is known afterwards, whatever could be written down of it.
 func TestTrialOnAFullDisk(t *testing.T) {
 	t.Parallel()
-	s, dir := tried(t)
+	s, _ := tried(t)
 	began(t, s, "a", 1, "")
-	full := filepath.Join(dir, ".tmp-trial.json")
-	must(t, os.Mkdir(full, 0o755))
-	began(t, s, "a", 2, "its start could not be written down")
+	s.SetDiskFull(true)
+	began(t, s, "a", 2, "its start could not be recorded")
 	currentIs(t, s, "1")
-	began(t, s, "a", 3, "could not be written down")
+	began(t, s, "a", 3, "could not be recorded")
 	currentIs(t, s, "1")
 	// With room again, the next trial is one like any other.
-	must(t, os.Remove(full))
+	s.SetDiskFull(false)
 	try(t, s, "2", 8)
 	began(t, s, "a", 4, "")
 	currentIs(t, s, "2")
@@ -178,7 +177,7 @@ func TestTrialOnAFullDisk(t *testing.T) {
 // what they say proved itself stays, and the next trial is one like any other.
 func TestTrialWhoseRecordCannotBeRead(t *testing.T) {
 	t.Parallel()
-	const why = "the record of its trial could not be used"
+	const why = "its upgrade record is unusable"
 	for state, play := range map[string]struct {
 		before func(t *testing.T, s *install.Store, dir string)
 		after  func(t *testing.T, s *install.Store)
@@ -210,7 +209,7 @@ func TestTrialWhoseRecordCannotBeRead(t *testing.T) {
 		"put back": {
 			func(t *testing.T, s *install.Store, _ string) {
 				began(t, s, "a", 1, "")
-				began(t, s, "a", time.Hour, "not back in its cluster")
+				began(t, s, "a", time.Hour, "did not rejoin the cluster")
 			},
 			func(t *testing.T, s *install.Store) { began(t, s, "a", time.Hour, "") },
 		},
@@ -264,7 +263,7 @@ func TestTrialOfAThirdReleaseIsCutOff(t *testing.T) {
 	must(t, err)
 	try(t, s, "", 9)
 	must(t, relink(filepath.Join(dir, "current"), two))
-	began(t, s, "a", 1, "could not be used")
+	began(t, s, "a", 1, "is unusable")
 	currentIs(t, s, "1")
 }
 
@@ -320,9 +319,9 @@ func TestTrialIsCutOff(t *testing.T) {
 // switch: here there is no room for its record.
 func TestTheWayBackOfATrialStays(t *testing.T) {
 	t.Parallel()
-	s, dir := tried(t)
+	s, _ := tried(t)
 	began(t, s, "a", 1, "")
-	must(t, os.Mkdir(filepath.Join(dir, ".tmp-trial.json"), 0o755))
+	s.SetDiskFull(true)
 	if err := s.Try(t.Context(), "ferryman", "", "", 9, time.Minute); err == nil {
 		t.Fatal("a trial without a record began")
 	}

@@ -21,18 +21,17 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Limits bound what an artefact may unpack to: a digest says whose it is, not that it is
+// Limits bound the unpacked size of a tarball. A digest proves its origin, not that it is
 // reasonable.
 type Limits struct {
-	Bytes   int64 // of all files together; 8 GiB when 0
-	Entries int   // files, links and directories, also those that are only implied; 200,000 when 0
+	Bytes   int64 // total size of all files; 8 GiB when 0
+	Entries int   // files, links and directories, including implied ones; 200,000 when 0
 }
 
 // maxPath is the longest path in an archive, in bytes.
 const maxPath = 1024
 
-// maxWindow is the memory that a zstd stream may ask for: what the zstd program accepts without
-// being told otherwise.
+// maxWindow limits the memory for a zstd stream. It equals the default of the zstd program.
 const maxWindow = 128 << 20
 
 func (l Limits) orDefault() Limits {
@@ -45,14 +44,14 @@ func (l Limits) orDefault() Limits {
 	return l
 }
 
-// refuse is an error for which the artefact is to blame.
+// refuse returns an error that blames the tarball.
 func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrRefused, fmt.Errorf(format, args...))
 }
 
-// unpack writes the contents of a tar.gz or tar.zst into dir, which is empty, and makes them
-// durable. It is refused as a whole for one entry that is not a plain file, directory, or link that
-// stays inside. At most room bytes are written (ENOSPC).
+// unpack extracts a tar.gz or tar.zst durably into the empty directory dir. It rejects the whole
+// tarball if any entry is not a regular file, a directory or a link that stays inside. It returns
+// ENOSPC rather than write more than room bytes.
 func unpack(ctx context.Context, r io.Reader, dir string, l Limits, room int64) error {
 	b := bufio.NewReader(r)
 	head, err := b.Peek(4)
@@ -75,7 +74,7 @@ func unpack(ctx context.Context, r io.Reader, dir string, l Limits, room int64) 
 		defer z.Close()
 		plain = z
 	default:
-		return refuse("neither a tar.gz nor a tar.zst")
+		return refuse("the file is neither a tar.gz nor a tar.zst")
 	}
 	return untar(ctx, plain, dir, l, room)
 }
@@ -88,7 +87,7 @@ func untar(ctx context.Context, r io.Reader, dir string, l Limits, room int64) e
 	}
 	defer root.Close()
 	u := &unpacker{root: root, limits: l, room: room, made: map[string]kind{".": kindDir}, named: map[string]bool{}}
-	// Headers and padding count too, so that a stream of them ends.
+	// The limit includes headers and padding, so that an endless stream of them is cut off.
 	t := tar.NewReader(&contextReader{ctx: ctx, r: io.LimitReader(r, l.Bytes+int64(l.Entries)*4096)})
 	for {
 		h, err := t.Next()
@@ -130,8 +129,8 @@ const (
 	kindLink
 )
 
-// unpacker keeps account of what it made, so that every entry is judged by that and not by what a
-// path happens to lead to. That all goes through os.Root, which no path leaves, is the second line.
+// unpacker tracks what it has created and checks each entry against that, not against the file
+// system. Using os.Root is a second line of defense.
 type unpacker struct {
 	root   *os.Root
 	limits Limits
@@ -147,10 +146,10 @@ func (u *unpacker) entry(h *tar.Header, body io.Reader) error {
 		return nil
 	case tar.TypeReg, tar.TypeDir, tar.TypeSymlink, tar.TypeLink:
 	default:
-		return refuse("type %q: only files, directories and links are unpacked", h.Typeflag)
+		return refuse("unsupported entry type %q: only files, directories and links are allowed", h.Typeflag)
 	}
 	if h.Mode&0o7000 != 0 {
-		return refuse("mode %#o: setuid, setgid and sticky bits are not unpacked", h.Mode)
+		return refuse("mode %#o: setuid, setgid and sticky bits are not allowed", h.Mode)
 	}
 	name, err := cleanName(h.Name)
 	if err != nil {
@@ -160,10 +159,10 @@ func (u *unpacker) entry(h *tar.Header, body io.Reader) error {
 		return nil
 	}
 	if name == "." || strings.SplitN(name, "/", 2)[0] == markName {
-		return refuse("the name is reserved")
+		return refuse("the entry name is reserved")
 	}
 	if u.named[name] {
-		return refuse("a second entry of that name")
+		return refuse("duplicate entry name")
 	}
 	u.named[name] = true
 	if err := u.dir(path.Dir(name)); err != nil {
@@ -188,41 +187,41 @@ func (u *unpacker) entry(h *tar.Header, body io.Reader) error {
 	return u.file(name, h, body)
 }
 
-// cleanName refuses every name that is not plainly below the top.
+// cleanName rejects any name that is not a plain relative path inside the release.
 func cleanName(name string) (string, error) {
 	if len(name) > maxPath {
-		return "", refuse("the name has more than %d bytes", maxPath)
+		return "", refuse("the entry name is longer than %d bytes", maxPath)
 	}
 	if !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
-		return "", refuse("the name is not plain text")
+		return "", refuse("the entry name contains control characters or invalid UTF-8")
 	}
 	if name == "" || path.IsAbs(name) {
-		return "", refuse("the name is empty or absolute")
+		return "", refuse("the entry name is empty or an absolute path")
 	}
 	for part := range strings.SplitSeq(name, "/") {
 		if part == ".." {
-			return "", refuse("the name has a .. in it")
+			return "", refuse("the entry name contains a .. component")
 		}
 		if len(part) > 255 {
-			return "", refuse("a part of the name has more than 255 bytes")
+			return "", refuse("a component of the entry name is longer than 255 bytes")
 		}
 	}
 	return path.Clean(name), nil
 }
 
-// add accounts for one more thing of that name.
+// add records a new entry.
 func (u *unpacker) add(name string, k kind) error {
 	if u.made[name] != 0 {
-		return refuse("there is something else of that name")
+		return refuse("another entry already has this name")
 	}
 	if len(u.made) > u.limits.Entries {
-		return refuse("more than %d entries", u.limits.Entries)
+		return refuse("the tarball has more than %d entries", u.limits.Entries)
 	}
 	u.made[name] = k
 	return nil
 }
 
-// dir makes a directory and those above it. None of them may be a link, wherever that leads.
+// dir creates a directory and its parents, none of which may be a link.
 func (u *unpacker) dir(name string) error {
 	switch u.made[name] {
 	case kindDir:
@@ -239,16 +238,16 @@ func (u *unpacker) dir(name string) error {
 	if err := u.root.Mkdir(name, 0o755); err != nil {
 		return err
 	}
-	return u.root.Chmod(name, 0o755) // whatever the umask
+	return u.root.Chmod(name, 0o755) // regardless of the umask
 }
 
 func (u *unpacker) file(name string, h *tar.Header, body io.Reader) error {
 	if h.Size > u.limits.Bytes-u.bytes {
-		return refuse("the contents have more than %d bytes", u.limits.Bytes)
+		return refuse("the unpacked size exceeds %d bytes", u.limits.Bytes)
 	}
 	u.bytes += h.Size
 	if u.bytes > u.room {
-		return fmt.Errorf("unpack: more than the %d bytes that are free: %w", u.room, syscall.ENOSPC)
+		return fmt.Errorf("unpack: the contents exceed the %d bytes of free disk space: %w", u.room, syscall.ENOSPC)
 	}
 	mode := fs.FileMode(0o644)
 	if h.Mode&0o111 != 0 {
@@ -262,13 +261,13 @@ func (u *unpacker) file(name string, h *tar.Header, body io.Reader) error {
 	if _, err := io.Copy(f, &blaming{body}); err != nil {
 		return err
 	}
-	// A sync for each file, not one for the file system: that would also write out whatever the
-	// database beside us has in memory.
+	// Sync each file rather than the file system, which would also flush the database's dirty
+	// pages.
 	return errors.Join(f.Chmod(mode), f.Sync(), f.Close())
 }
 
-// blaming turns errors of reading, which are the archive's, into refusals, and leaves those of
-// writing, which are ours.
+// blaming turns read errors into ErrRefused. Write errors are the host's fault and stay as they
+// are.
 type blaming struct{ io.Reader }
 
 func (b *blaming) Read(p []byte) (int, error) {
@@ -281,10 +280,10 @@ func (b *blaming) Read(p []byte) (int, error) {
 
 func (u *unpacker) symlink(name, target string) error {
 	if target == "" || len(target) > maxPath || !utf8.ValidString(target) || strings.ContainsFunc(target, unicode.IsControl) {
-		return refuse("link to %.200q: not a plain path", target)
+		return refuse("symbolic link to %.200q: invalid target path", target)
 	}
 	if path.IsAbs(target) || !filepath.IsLocal(path.Join(path.Dir(name), target)) {
-		return refuse("link to %.200q: it leads out of the release", target)
+		return refuse("symbolic link to %.200q: the target is outside the release", target)
 	}
 	return u.root.Symlink(target, name)
 }
@@ -295,21 +294,21 @@ func (u *unpacker) hardlink(name, target string) error {
 		return fmt.Errorf("hard link: %w", err)
 	}
 	if target == name || u.made[target] != kindFile {
-		return refuse("hard link to %q: no file of that name came before", target)
+		return refuse("hard link to %q: no earlier file has that name", target)
 	}
 	return u.root.Link(target, name)
 }
 
-// finish checks what can be known only when all is there, and makes the directories durable.
+// finish runs the checks that need all entries, and syncs the directories.
 func (u *unpacker) finish() error {
 	if len(u.made) == 1 {
-		return refuse("it holds nothing")
+		return refuse("the tarball is empty")
 	}
 	for name, k := range u.made {
 		switch k {
 		case kindLink:
-			// Links that are harmless alone can lead out together. os.Root follows them and stops
-			// at the border. One that leads nowhere is harmless.
+			// Individually harmless links can escape in combination, which os.Root detects. A
+			// dangling link is harmless.
 			if _, err := u.root.Stat(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return refuse("link %q: %w", name, err)
 			}

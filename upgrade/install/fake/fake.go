@@ -1,4 +1,4 @@
-// Package fake is a store of releases in memory, for tests in virtual time.
+// Package fake is an in-memory release store for tests in virtual time.
 package fake
 
 import (
@@ -13,8 +13,8 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// Store has the methods of install.Store. It outlives the agent that uses it, as a disk does. The
-// zero value holds nothing.
+// Store has the methods of install.Store. Like a disk, it outlives the agent that uses it. The zero
+// value is an empty store.
 type Store struct {
 	mu      sync.Mutex
 	staged  []install.Installed // oldest first
@@ -25,28 +25,28 @@ type Store struct {
 	trial   install.Trial
 }
 
-// Takes sets how long it takes to stage what is not there.
+// Takes sets how long it takes to stage a new release.
 func (s *Store) Takes(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.takes = d
 }
 
-// Fail asks before each staging of what is not there whether it fails; nil means that none does.
+// Fail sets a function that can fail the staging of a new release. Nil disables it.
 func (s *Store) Fail(fail func(engine, version string) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.fail = fail
 }
 
-// Stages is how often something was staged that was not there.
+// Stages returns the number of new releases that were staged.
 func (s *Store) Stages() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.stages
 }
 
-// Stage makes the release whole.
+// Stage stages a release.
 func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Release) (install.Installed, error) {
 	sha := install.Digest(r)
 	s.mu.Lock()
@@ -81,19 +81,19 @@ func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Re
 	return in, nil
 }
 
-// Path is where a release would be; its last element begins with the version and a dash.
+// Path returns the fake path of a release. Its last element starts with the version and a dash.
 func Path(engine, version, sha string) string {
 	return fmt.Sprintf("/fake/releases/%s/%s-%.12s", engine, version, sha)
 }
 
-// List returns the whole releases of an engine.
+// List returns the staged releases of an engine.
 func (s *Store) List(engine string) ([]install.Installed, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(s.staged), func(in install.Installed) bool { return in.Engine != engine }), nil
 }
 
-// Current is what Switch chose last; install.ErrNone before.
+// Current returns the release that Switch last selected, or install.ErrNone.
 func (s *Store) Current(engine string) (install.Installed, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +103,7 @@ func (s *Store) Current(engine string) (install.Installed, error) {
 			return in, nil
 		}
 	}
-	return install.Installed{}, fmt.Errorf("current of %s: %w", engine, install.ErrNone)
+	return install.Installed{}, fmt.Errorf("current release of %s: %w", engine, install.ErrNone)
 }
 
 // Switch makes a staged release the current one.
@@ -132,7 +132,8 @@ func (s *Store) turn(ctx context.Context, engine, of, version, digest string) er
 	return nil
 }
 
-// CurrentOf is what SwitchOf chose last for a service, or else what is current of its engine.
+// CurrentOf returns the release that SwitchOf selected for a service, or else the engine's current
+// release.
 func (s *Store) CurrentOf(engine, slot string) (install.Installed, error) {
 	if in, err := s.Current(engine + "@" + slot); err == nil {
 		return in, nil
@@ -145,7 +146,8 @@ func (s *Store) SwitchOf(ctx context.Context, engine, slot, version, digest stri
 	return s.turn(ctx, engine, engine+"@"+slot, version, digest)
 }
 
-// Try is a Switch on trial; an empty version is what the host has installed.
+// Try is Switch as an unconfirmed upgrade. An empty version selects the program installed on the
+// host.
 func (s *Store) Try(ctx context.Context, engine, version, digest string, step uint64, limit time.Duration) error {
 	t := install.Trial{Version: version, SHA256: strings.ToLower(strings.TrimPrefix(digest, "sha256:")), Step: step, Limit: limit}
 	if version != "" {
@@ -162,14 +164,14 @@ func (s *Store) Try(ctx context.Context, engine, version, digest string, step ui
 	return nil
 }
 
-// Trial is the newest one, of whatever engine.
+// Trial returns the latest trial of any engine.
 func (s *Store) Trial(string) (install.Trial, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.trial, nil
 }
 
-// PutBack ends the trial as the start of a program does that does not hold.
+// PutBack rolls the trial back, as the launcher does for a release that keeps crashing.
 func (s *Store) PutBack(engine, why string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -181,7 +183,7 @@ func (s *Store) PutBack(engine, why string) {
 	}
 }
 
-// Arrive notes that the program is where it should be.
+// Arrive records that the program has rejoined the cluster.
 func (s *Store) Arrive(string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -202,8 +204,8 @@ func (s *Store) Confirm(string) error {
 	return nil
 }
 
-// Prune deletes the oldest releases of engine until keep are left, but never the current and the
-// previous one and those inUse.
+// Prune deletes the oldest releases of engine until keep remain, except for the current one, the
+// previous one and those in inUse.
 func (s *Store) Prune(_ context.Context, engine string, keep int, inUse ...string) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
