@@ -44,22 +44,23 @@ func (s State) Takes(r Request) error {
 	what := ""
 	switch {
 	case r.Revoke:
-		what = "to throw a node out"
+		what = "revoking a node"
 	case r.Kind == RequestKeys:
-		what = "to renew the members' keys"
+		what = "rotating keys"
 	case r.Kind == RequestDropToken:
-		what = "to take a join token back"
+		what = "deleting a join token"
 	case r.Kind == RequestNote:
-		what = "to tell of what went wrong on a node"
+		what = "reporting a failed hook"
 	case r.Token != nil && r.Token.Node != "":
-		what = "a join token for one node alone"
+		what = "a join token for a named node"
 	case r.Key != "":
-		what = "to admit a newcomer by its key"
+		what = "admitting a node by its key"
 	}
 	if what == "" || s.Format >= FormatKeys {
 		return nil
 	}
-	return fmt.Errorf("%w: %s takes agents that know each other by their keys, and one of this cluster is of an older release; carry it to this one first (`ferryman nodes` shows which)",
+	return fmt.Errorf("%w: %s requires key-based membership, which an older agent in this cluster does not "+
+		"support; upgrade all agents first (`ferryman nodes` lists their versions)",
 		ErrRefused, what)
 }
 

@@ -112,9 +112,11 @@ var (
 func (p Package) Check() error {
 	switch {
 	case !packageName.MatchString(p.Name):
-		return fmt.Errorf("%w: %.100q is not the name of a package: 2 to 100 letters, digits and +._- that begin with a letter or digit", ErrInvalid, p.Name)
+		return fmt.Errorf("%w: %.100q is not a valid package name: use 2 to 100 letters, digits and +._-, "+
+			"starting with a letter or digit", ErrInvalid, p.Name)
 	case !packageVersion.MatchString(p.Version):
-		return fmt.Errorf("%w: %.100q is not the version of a package: up to 100 letters, digits and .+~^:_- that begin with a letter or digit", ErrInvalid, p.Version)
+		return fmt.Errorf("%w: %.100q is not a valid package version: use up to 100 letters, digits and .+~^:_-, "+
+			"starting with a letter or digit", ErrInvalid, p.Version)
 	}
 	return nil
 }

@@ -140,16 +140,16 @@ func (s State) Required() int {
 func (s State) CannotReplace(id NodeID) string {
 	f, name := s.Failover, s.Members[id].Name
 	if f == nil {
-		return "no failover is under way"
+		return "no failover is in progress"
 	}
 	if f.Proof == "" {
-		return s.Members[f.From].Name + " is not fenced, and its lease may still run"
+		return s.Members[f.From].Name + " is not fenced, and its lease may not have expired"
 	}
 	survey := s.Survey()
 	i := slices.IndexFunc(survey, func(h Held) bool { return h.Node == id })
 	switch {
 	case i < 0:
-		return name + " has not said what it holds since " + s.Members[f.From].Name + " was fenced"
+		return name + " has not reported its replication position since " + s.Members[f.From].Name + " was fenced"
 	case len(survey[i].Blockers) > 0:
 		return name + ": " + survey[i].Blockers[0]
 	case s.barred(id):
@@ -233,19 +233,22 @@ func (s State) holdsLess(survey []Held, i int) string {
 				passedOver++
 			}
 		case ahead && (sync || len(h.Blockers) == 0):
-			return name(h) + " holds more than " + name(best)
+			return name(h) + " is ahead of " + name(best)
 		}
 	}
 	switch {
 	case best.Rank == 0:
-		return fmt.Sprintf("%s holds history %q, and the primary's is %q", name(best), best.History, s.Primary.History)
+		return fmt.Sprintf("%s is on %s, but the primary was on %s",
+			name(best), HistoryText(best.History), HistoryText(s.Primary.History))
 	case best.Rank == 1 && s.Primary.History != "":
-		return fmt.Sprintf("%s holds nothing of history %s, which the primary began", name(best), s.Primary.History)
+		return fmt.Sprintf("%s has not replicated anything from the primary's %s",
+			name(best), HistoryText(s.Primary.History))
 	}
 	if best.Rank == 1 || best.Rank == 2 && s.promoting() { // it is not known which history was begun, if any
 		for _, h := range survey {
 			if h.Rank == 0 && h.History != "" && !slices.Contains(s.Histories, h.History) {
-				return fmt.Sprintf("%s holds history %s, which may be what the primary began", name(h), h.History)
+				return fmt.Sprintf("%s is on %s, which may contain the primary's latest writes",
+					name(h), HistoryText(h.History))
 			}
 		}
 	}
@@ -259,7 +262,8 @@ func (s State) holdsLess(survey []Held, i int) string {
 		}
 	}
 	if need := s.Required(); answers < need {
-		return fmt.Sprintf("%d of the %d members that may hold an acknowledged write have answered, and %d must", answers, len(holders), need)
+		return fmt.Sprintf("only %d of %d synchronous replicas have reported their position; "+
+			"%d are required to rule out data loss", answers, len(holders), need)
 	}
 	if answers-passedOver < s.Required() {
 		return "a synchronous replica that is never promoted is ahead of " + name(best)

@@ -156,9 +156,9 @@ type Work struct {
 func (w Work) String() string {
 	switch {
 	case w.Total > 0:
-		return fmt.Sprintf("%s, %s of %s", w.What, w.Done, w.Total)
+		return fmt.Sprintf("%s, %s of %s", w.What, w.Done.Human(), w.Total.Human())
 	case w.Done > 0:
-		return fmt.Sprintf("%s, %s so far", w.What, w.Done)
+		return fmt.Sprintf("%s, %s so far", w.What, w.Done.Human())
 	}
 	return w.What
 }
@@ -304,11 +304,11 @@ func (n NodeStatus) Healthy() (bool, string) {
 		case !s.Up():
 			return false, s.Slot + " is not running"
 		case !s.Instance.Running:
-			return false, s.Slot + " does not answer"
+			return false, s.Slot + " is not responding"
 		case s.Instance.Refuses != "" && s.Instance.Role == RoleReplica:
-			return false, s.Slot + " would answer writes with an error: " + s.Instance.Refuses
+			return false, s.Slot + " would reject writes: " + s.Instance.Refuses
 		case s.Instance.Refuses != "":
-			return false, s.Slot + " answers writes with an error: " + s.Instance.Refuses
+			return false, s.Slot + " rejects writes: " + s.Instance.Refuses
 		case !s.Instance.Healthy:
 			return false, s.Slot + ": " + s.Instance.Reason
 		}

@@ -211,7 +211,7 @@ func (s State) RolloutHold() (string, bool) {
 	case s.Paused != nil:
 		return "paused by " + s.Paused.By, true
 	case s.Accepted != nil && s.Accepted.Document.Paused:
-		return "paused by the document", true
+		return "paused by the desired state", true
 	}
 	return "", false
 }

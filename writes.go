@@ -19,6 +19,10 @@ const (
 	WritesUnknown     WriteStatus = "unknown"
 )
 
+// CodeReadOnlyDefault is the Writes.Code of a healthy primary whose sessions are read-only unless
+// they ask otherwise. See Instance.ReadOnly.
+const CodeReadOnlyDefault = "read-only-default"
+
 // Writes says whether clients can write and, if not, since when and why.
 type Writes struct {
 	Status WriteStatus `json:"status"`
@@ -142,8 +146,6 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 			"primary %s is running, but its agent cannot query it: %s", name, in.Unobservable)
 	case !in.Writable:
 		return writesUnavailable("read-only", "primary %s is read-only%s", name, cause)
-	case in.ReadOnly != "":
-		return writesUnavailable("read-only-default", "primary %s is read-only by default: %s", name, in.ReadOnly)
 	}
 	switch certain, doubtful := r.SyncReplicas(svc, ""); {
 	case certain+doubtful < in.SyncReplicas:
@@ -153,6 +155,8 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 	case certain < in.SyncReplicas:
 		return writesUnknown("sync-replicas",
 			"commits on %s depend on a synchronous replica whose agent is unreachable", name)
+	case in.ReadOnly != "":
+		return writesUnavailable(CodeReadOnlyDefault, "primary %s is read-only by default: %s", name, in.ReadOnly)
 	}
 	return Writes{Status: WritesAvailable, On: name}
 }

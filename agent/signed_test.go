@@ -127,7 +127,7 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 			{`{"NumberReplicas": 1}`, "the document is not signed"},
 			{"\x00garbage", "the document is not signed"},
 			{current[:len(current)/2], "the document is not signed"},
-			{first, "generation 1 is older than 2"},
+			{first, "generation 1 is older than the current generation, 2"},
 			{string(wrap(upgradeTo2(9)).Marshal()), "it has no signature, and needs 1"},
 			{string(swapped.Marshal()), "does not fit the content"},
 			{string(stolen.Marshal()), "does not fit the content"},

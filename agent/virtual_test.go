@@ -468,7 +468,7 @@ func TestARefusedDocumentIsSaidOnce(t *testing.T) {
 		})
 		refusals := 0
 		for _, e := range r.State.Events {
-			if strings.Contains(e.Text, "a document was refused") {
+			if e.Code == ferryman.EventDesiredRejected {
 				refusals++
 			}
 		}

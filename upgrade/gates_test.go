@@ -46,7 +46,7 @@ func TestGates(t *testing.T) {
 	}{
 		{"nothing was carried", state(plain), ferryman.PartProgress{}, replica("n2"), ""},
 		{"paused by a person", paused, ferryman.PartProgress{}, replica("n2"), "paused"},
-		{"paused by the document", document, ferryman.PartProgress{}, replica("n2"), "paused"},
+		{"paused by the desired state", document, ferryman.PartProgress{}, replica("n2"), "paused"},
 		{"a way back, paused by a person", paused, back, replica("n2"), "paused"},
 		{"outside of the window", state(windows(night)), ferryman.PartProgress{}, replica("n2"), "window"},
 		{"on another day", state(windows(sunday)), ferryman.PartProgress{}, replica("n2"), "window"},

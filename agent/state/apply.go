@@ -10,7 +10,7 @@ import (
 	"ferryman"
 )
 
-// Bounds of what the state remembers.
+// Limits on the history that the state retains.
 const (
 	keepClosedSteps = 1024
 	keepEvents      = 256
@@ -18,8 +18,8 @@ const (
 	keepDeparted    = 255
 )
 
-// Apply returns the state after c and the events that it caused. It never
-// changes s. A refusal wraps ferryman.ErrRefused, and then nothing of c holds.
+// Apply returns the state after c and the events that c caused. It never modifies s. If c is
+// refused, the error wraps ferryman.ErrRefused and no part of c takes effect.
 func Apply(s ferryman.State, c Command) (ferryman.State, []ferryman.Event, error) {
 	a := &applier{s: clone(s), at: c.At}
 	if err := a.command(c); err != nil {
@@ -44,7 +44,7 @@ func (a *applier) command(c Command) error {
 		}
 	}
 	if a.s.Cluster == "" {
-		return refuse("there is no cluster yet")
+		return refuse("the cluster has not been created yet")
 	}
 	if c.Writes != nil {
 		if err := a.recordWrites(*c.Writes); err != nil {
@@ -92,18 +92,19 @@ func (a *applier) command(c Command) error {
 
 func (a *applier) bootstrap(b Bootstrap) error {
 	if a.s.Cluster != "" {
-		return refuse("the cluster %s exists already", a.s.Cluster)
+		return refuse("cluster %s already exists", a.s.Cluster)
 	}
 	if b.Cluster == "" {
-		return refuse("a cluster needs an id")
+		return refuse("a cluster needs an ID")
 	}
 	a.s.Cluster, a.s.Format = b.Cluster, b.Format // a later build applies this entry as well
 	a.s.Members = map[ferryman.NodeID]ferryman.Member{}
-	a.event("cluster", ferryman.EventClusterCreated, "", 0, false, "cluster %s was made by %s", b.Cluster, b.Member.Name)
+	a.event("cluster", ferryman.EventClusterCreated, "", 0, false,
+		"cluster %s was created by %s", b.Cluster, b.Member.Name)
 	return a.join(b.Member)
 }
 
-// refuse makes an error that wraps ferryman.ErrRefused.
+// refuse returns an error that wraps ferryman.ErrRefused.
 func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ferryman.ErrRefused, fmt.Sprintf(format, args...))
 }
@@ -124,7 +125,7 @@ func (a *applier) emit(e ferryman.Event) {
 	a.events = append(a.events, e)
 }
 
-// name is how a node is called in events: by its name while it has one.
+// name returns a member's name, or its ID if it is not a member.
 func (a *applier) name(id ferryman.NodeID) string {
 	if m, ok := a.s.Members[id]; ok {
 		return m.Name
@@ -132,8 +133,7 @@ func (a *applier) name(id ferryman.NodeID) string {
 	return string(id)
 }
 
-// clone copies what Apply may change in place; the records themselves are
-// values that it replaces whole.
+// clone copies the parts of s that Apply modifies in place. Other records are replaced whole.
 func clone(s ferryman.State) ferryman.State {
 	s.Complete = maps.Clone(s.Complete)
 	s.Previous = maps.Clone(s.Previous)
@@ -161,8 +161,8 @@ func clone(s ferryman.State) ferryman.State {
 	return s
 }
 
-// trim keeps the state small: open steps stay, of the closed ones the newest, and
-// for as long as a rollout is open those that say there is no way back.
+// trim bounds the size of the state. It keeps all open steps and the newest closed ones. During a
+// rollout it also keeps the preflights that found a rollback impossible.
 func (a *applier) trim() {
 	if n := len(a.s.Events) - keepEvents; n > 0 {
 		a.s.Events = slices.Clone(a.s.Events[n:])

@@ -9,17 +9,17 @@ import (
 	"ferryman"
 )
 
-// Backup is a snapshot of the state for a person to keep. A store restores it as it is.
+// Backup is a snapshot of the state, as written by `ferryman backup`. Store.Restore accepts it.
 type Backup struct {
 	Format uint32 `json:"format"`
-	// Index and Term are those of the newest entry that is in it.
+	// Index and Term are those of the last Raft log entry that the snapshot includes.
 	Index uint64         `json:"index"`
 	Term  uint64         `json:"term"`
 	At    time.Time      `json:"at"`
 	State ferryman.State `json:"state"`
 }
 
-// ReadBackup reads what a Backup was written to.
+// ReadBackup decodes and validates a Backup.
 func ReadBackup(raw []byte) (Backup, error) {
 	var b Backup
 	if err := json.Unmarshal(raw, &b); err != nil {
@@ -29,7 +29,7 @@ func ReadBackup(raw []byte) (Backup, error) {
 		return b, tooNew(b.Format)
 	}
 	if b.State.Cluster == "" || b.Index == 0 || b.Term == 0 {
-		return b, errors.Join(ferryman.ErrInvalid, errors.New("this is no backup of a cluster: `ferryman backup` writes one"))
+		return b, errors.Join(ferryman.ErrInvalid, errors.New("the file was not written by `ferryman backup`"))
 	}
 	return b, nil
 }

@@ -8,23 +8,23 @@ import (
 	"ferryman"
 )
 
-// joinWithin is how much longer than its token a newcomer may take to join: its agent
-// is started after it got its certificate, perhaps by a person.
+// joinWithin is how long after its token expires a node may still join. Its agent may be started by
+// hand, long after it received its certificate.
 const joinWithin = 24 * time.Hour
 
-// keepAdmitted bounds the admissions; nodes that left come back by them.
+// keepAdmitted limits the number of admissions, which also let removed nodes rejoin.
 const keepAdmitted = 256
 
 // admit lets the holder of a key become a member.
 func (a *applier) admit(name, key string, until time.Time) error {
 	if name == "" || key == "" {
-		return refuse("a newcomer needs a name and a key")
+		return refuse("a joining node needs a name and a public key")
 	}
 	if o, out := a.s.Outcast(name, key); out {
 		if !slices.Contains(o.Keys, key) {
-			return refuse("the name %s was thrown out with its node; choose another one", name)
+			return refuse("the name %s belongs to a revoked node; choose another name", name)
 		}
-		return refuse("this key was thrown out with %s", o.Name)
+		return refuse("this key belongs to revoked node %s", o.Name)
 	}
 	a.admitted(ferryman.Admission{Name: name, Key: key, Until: until})
 	return nil
@@ -37,10 +37,9 @@ func (a *applier) admitted(n ferryman.Admission) {
 	a.s.Admitted = append(kept[max(0, len(kept)+1-keepAdmitted):], n)
 }
 
-// castOut throws a node out, or one that left before: its keys speak for nobody any
-// more, and neither does what it could have made with what is on its disk: tokens, the
-// admissions of newcomers, and certificates of an authority whose key it had.
-func (a *applier) castOut(r ferryman.Request) error {
+// revoke invalidates the keys of a current or former member, and everything that could have been
+// created with its files: join tokens, admissions and, if it had the CA key, certificates.
+func (a *applier) revoke(r ferryman.Request) error {
 	out := ferryman.Outcast{Name: r.Node, By: r.By, Reason: r.Reason, At: a.at}
 	signs := ""
 	m, member := a.s.Member(r.Node)
@@ -60,12 +59,14 @@ func (a *applier) castOut(r ferryman.Request) error {
 		}
 	}
 	if !member && len(out.Keys) == 0 {
-		return refuse("there is no node %q, and none of that name left lately; `ferryman nodes` lists them. If it left under the first release, `ferryman certs rotate` shuts out what it has on its disk", r.Node)
+		return refuse("%q is neither a member nor a recently removed node (see `ferryman nodes`); if it was "+
+			"removed by an agent without key-based membership, run `ferryman certs rotate` to invalidate its keys", r.Node)
 	}
 	if signs != "" {
 		for _, o := range a.s.Members {
 			if o.ID != m.ID && !o.Lost && len(o.Keys) == 0 {
-				return refuse("%s has not told its key yet, and would be shut out as well; wait until `ferryman nodes` shows it healthy, or let it leave first", o.Name)
+				return refuse("%s has not registered its key yet and would be locked out too; "+
+					"wait until `ferryman nodes` shows it as healthy, or remove it first", o.Name)
 			}
 		}
 		if !slices.Contains(a.s.Closed, signs) {
@@ -80,49 +81,52 @@ func (a *applier) castOut(r ferryman.Request) error {
 	dropped := len(a.s.Tokens)
 	a.s.Tokens = nil
 	a.s.Outcasts = append(slices.Clip(a.s.Outcasts), out)
-	a.event("member", ferryman.EventMemberRevoked, out.ID, 0, true, "%s was thrown out by %s%s: nobody listens to its keys any more%s", out.Name, r.By, because(r.Reason), also(signs != "", dropped))
+	a.event("member", ferryman.EventMemberRevoked, out.ID, 0, true,
+		"%s was revoked by %s%s; its keys are no longer accepted%s",
+		out.Name, r.By, because(r.Reason), revokedWith(signs != "", dropped))
 	if member && !m.Lost {
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true, Reason: "thrown out by " + r.By + because(r.Reason)})
+		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true, Reason: "revoked by " + r.By + because(r.Reason)})
 	}
 	return nil
 }
 
-// also says what else was closed with an outcast.
-func also(authority bool, tokens int) (text string) {
+// revokedWith describes what else a revocation invalidated.
+func revokedWith(authority bool, tokens int) (text string) {
 	if tokens > 0 {
-		text += "; open join tokens were dropped"
+		text += "; unused join tokens were deleted"
 	}
 	if authority {
-		text += "; certificates that were made beforehand admit nobody any more, as it had the authority's key"
+		text += "; the node had the CA key, so certificates issued in advance can no longer be used to join"
 	}
 	return text
 }
 
-// renewKeys begins the renewal of all members' keys.
+// renewKeys starts the rotation of all members' keys.
 func (a *applier) renewKeys(r ferryman.Request) error {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(a.s.Members)), func(m ferryman.Member) bool { return !m.Foreign }) {
-		return refuse("the certificates of all members are of an authority that is not Ferryman's; renew them there, and replace the files: the agents take the new ones by themselves")
+		return refuse("all members have certificates from an external CA; renew them with that CA " +
+			"and replace the files, which the agents reload automatically")
 	}
 	if on := a.s.Renewal; on != nil {
-		return refuse("the members' keys are being renewed since %s; `ferryman status` says what that waits for", on.At.UTC().Format(time.DateTime+" MST"))
+		return refuse("a key rotation has been in progress since %s; see `ferryman status`", formatTime(on.At))
 	}
 	a.s.Renewal = &ferryman.Renewal{By: r.By, At: a.at}
 	return nil
 }
 
-// keys gets the renewal of keys on, once every member did its part.
+// keys advances the key rotation once every member has finished the current phase.
 func (a *applier) keys() error {
 	switch late := a.s.Renewing(); {
 	case a.s.Renewal == nil:
-		return refuse("no keys are being renewed")
+		return refuse("no key rotation is in progress")
 	case len(late) > 0:
-		return refuse("%s has not done its part", late[0])
+		return refuse("the key rotation is waiting for %s", late[0])
 	case !a.s.Renewal.Use:
 		a.s.Renewal = &ferryman.Renewal{By: a.s.Renewal.By, At: a.s.Renewal.At, Use: true}
 		return nil
 	}
 	for id, m := range a.s.Members {
-		// The authority that could sign for the old ones goes with them.
+		// Retire the CA that could sign for the old keys.
 		if m.Signs != "" && !slices.Contains(a.s.Closed, m.Signs) {
 			a.s.Closed = append(slices.Clip(a.s.Closed), m.Signs)
 		}
@@ -133,6 +137,7 @@ func (a *applier) keys() error {
 		a.s.Members[id] = m
 	}
 	a.s.Renewal = nil
-	a.event("member", ferryman.EventKeysRotated, "", 0, false, "every member has a new key; the old ones speak for nobody")
+	a.event("member", ferryman.EventKeysRotated, "", 0, false,
+		"key rotation is complete; the old keys are no longer accepted")
 	return nil
 }

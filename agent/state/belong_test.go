@@ -53,16 +53,16 @@ func TestBelonging(t *testing.T) {
 	try(t, []row{
 		{"throw a replica out", run, throw("n3"), ""},
 		{"throw the primary out", run, throw(primary), "run `ferryman switchover` first"},
-		{"throw nobody out", run, throw("n9"), "none of that name left"},
-		{"throw out among older agents", old, throw("n3"), "older release"},
-		{"throw out who could sign, while one has told no key", untold, throw("n1"), "n2 has not told its key"},
+		{"throw nobody out", run, throw("n9"), "\"n9\" is neither a member nor a recently removed node (see `ferryman nodes`)"},
+		{"throw out among older agents", old, throw("n3"), "requires key-based membership, which an older agent in this cluster does not support"},
+		{"throw out who could sign, while one has told no key", untold, throw("n1"), "n2 has not registered its key yet and would be locked out too"},
 		{"throw it out twice", thrown, throw("n3"), ""},
 		{"admit a key", run, admit("n4", "key-n4"), ""},
-		{"admit among older agents", old, admit("n4", "key-n4"), "older release"},
-		{"admit no key", run, admit("n4", ""), "a key"},
-		{"admit the key of one thrown out", thrown, admit("n4", "key-n3"), "thrown out with n3"},
+		{"admit among older agents", old, admit("n4", "key-n4"), "requires key-based membership, which an older agent in this cluster does not support"},
+		{"admit no key", run, admit("n4", ""), "a joining node needs a name and a public key"},
+		{"admit the key of one thrown out", thrown, admit("n4", "key-n3"), "this key belongs to revoked node n3"},
 		{"take a token back", apply(t, run, token(ferryman.RequestToken)), token(ferryman.RequestDropToken), ""},
-		{"take one back among older agents", old, token(ferryman.RequestDropToken), "older release"},
+		{"take one back among older agents", old, token(ferryman.RequestDropToken), "requires key-based membership, which an older agent in this cluster does not support"},
 		{"take one back that is not there", run, token(ferryman.RequestDropToken), "certs tokens"},
 	})
 
@@ -117,8 +117,8 @@ func TestAnAuthorityOfSomebodyElse(t *testing.T) {
 		t.Errorf("n3 with a renewed key: %+v, %t, want it thrown out", o, out)
 	}
 	try(t, []row{
-		{"admit the name again", thrown, ask(ferryman.RequestAdmit, func(r *request) { r.Node, r.Key = "n3", "renewed" }), "choose another one"},
-		{"renew the keys of all", s, ask(ferryman.RequestKeys, nil), "renew them there"},
+		{"admit the name again", thrown, ask(ferryman.RequestAdmit, func(r *request) { r.Node, r.Key = "n3", "renewed" }), "the name n3 belongs to a revoked node"},
+		{"renew the keys of all", s, ask(ferryman.RequestKeys, nil), "all members have certificates from an external CA"},
 	})
 }
 
@@ -147,13 +147,13 @@ func TestKeysAreRenewedInHalves(t *testing.T) {
 	old.Format = 1
 	try(t, []row{
 		{"begin", keyed(t), begin, ""},
-		{"begin twice", begun, begin, "being renewed since"},
-		{"begin among older agents", old, begin, "older release"},
-		{"go on before all have told theirs", begun, on, "n1 has not done its part"},
+		{"begin twice", begun, begin, "a key rotation has been in progress since 2026-01-01 12:00:11 UTC"},
+		{"begin among older agents", old, begin, "requires key-based membership, which an older agent in this cluster does not support"},
+		{"go on before all have told theirs", begun, on, "the key rotation is waiting for n1"},
 		{"go on once they have", told, on, ""},
-		{"end before all use theirs", using, on, "n1 has not done its part"},
+		{"end before all use theirs", using, on, "the key rotation is waiting for n1"},
 		{"end once they do", turned, on, ""},
-		{"go on with nothing", keyed(t), on, "no keys are being renewed"},
+		{"go on with nothing", keyed(t), on, "no key rotation is in progress"},
 	})
 	s := apply(t, turned, on)
 	if m := s.Members["id-n1"]; s.Renewal != nil || !slices.Equal(m.Keys, []string{"next-n1"}) || !slices.Equal(s.Closed, []string{"authority"}) {

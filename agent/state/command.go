@@ -1,6 +1,6 @@
-// Package state is the replicated state machine: commands, how they apply,
-// and how they are encoded. Apply is a pure function; what it refuses cannot
-// happen, whatever a leader believed when it proposed it.
+// Package state is the replicated state machine: its commands, their encoding and their effects.
+// Apply is a pure function that enforces the safety rules, regardless of what the leader believed
+// when it proposed a command.
 package state
 
 import (
@@ -14,13 +14,13 @@ import (
 	"ferryman"
 )
 
-// Format is the newest format of commands and records that this build
-// understands. It rises with whatever an agent before it could not read, or would
-// apply otherwise; what came with a format is used only in a state of that format
-// (ferryman.State.Format), to which the plan raises it once all agents understand.
+// Format is the newest format of commands and records that this build supports. Raise it for any
+// change that older agents could not read or would apply differently. A feature may be used only
+// once ferryman.State.Format has reached its format, which the planner raises when all agents
+// support it.
 const Format uint32 = 3
 
-// Command is one log entry. All of it applies, or none.
+// Command is one Raft log entry. It is applied atomically.
 type Command struct {
 	// At is the proposing leader's clock; Apply reads no other.
 	At        time.Time             `json:"at"`
@@ -35,22 +35,22 @@ type Command struct {
 	Writes    *ferryman.Writes      `json:"writes,omitempty"`
 }
 
-// Bootstrap makes the cluster, with its first member, in that member's Format.
+// Bootstrap creates the cluster with its first member, in that member's Format.
 type Bootstrap struct {
 	Cluster string          `json:"cluster"`
 	Format  uint32          `json:"format"`
 	Member  ferryman.Member `json:"member"`
 }
 
-// Empty tells whether the command would change nothing.
+// Empty reports whether the command would change nothing.
 func (c Command) Empty() bool {
 	return c.Bootstrap == nil && len(c.Outcomes) == 0 && len(c.Moves) == 0 && len(c.Steps) == 0 &&
 		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil
 }
 
-// Encode writes a command as a log entry: one byte of format, then JSON. The
-// format is that of the state, which older agents may understand as well, or what
-// the command makes it: an agent that does not understand that must not go on.
+// Encode returns a command as a Raft log entry: one format byte, then JSON. The format is that of
+// the state, or the one that the command raises it to, so that an agent that does not support it
+// stops.
 func Encode(s ferryman.State, c Command) ([]byte, error) {
 	if c.Request != nil {
 		if err := s.Takes(*c.Request); err != nil {
@@ -77,18 +77,18 @@ func Encode(s ferryman.State, c Command) ([]byte, error) {
 	return append([]byte{byte(format)}, data...), nil
 }
 
-// ErrUnknownCommand means that a log entry or a snapshot was written by a newer
-// agent. The node must stop: to guess would make its state differ from the others'.
-var ErrUnknownCommand = errors.New("this agent does not understand the replicated state; install the version that the other agents run")
+// ErrUnknownCommand means that a newer agent wrote a Raft log entry or snapshot. The node must
+// stop, or its state would diverge from that of the others.
+var ErrUnknownCommand = errors.New("this agent cannot read the replicated cluster state; install the version that the other agents run")
 
 func tooNew(format uint32) error {
-	return fmt.Errorf("%w (it has format %d, and this agent knows %d)", ErrUnknownCommand, format, Format)
+	return fmt.Errorf("%w (the state has format %d; this agent supports up to %d)", ErrUnknownCommand, format, Format)
 }
 
 // Decode reads a log entry.
 func Decode(data []byte) (Command, error) {
 	if len(data) == 0 {
-		return Command{}, fmt.Errorf("%w (it is empty)", ErrUnknownCommand)
+		return Command{}, fmt.Errorf("%w (the Raft log entry is empty)", ErrUnknownCommand)
 	}
 	if uint32(data[0]) > Format {
 		return Command{}, tooNew(uint32(data[0]))

@@ -6,7 +6,7 @@ import (
 	"ferryman"
 )
 
-// accept puts a document in force, or says why the one before stays.
+// accept validates a desired state against the current one and puts it into effect.
 func (a *applier) accept(n ferryman.Accepted) error {
 	old := a.s.Accepted
 	d := n.Document
@@ -15,63 +15,68 @@ func (a *applier) accept(n ferryman.Accepted) error {
 		return nil
 	}
 	if old != nil && old.Digest == n.Digest {
-		return a.signedAnew(*old, n)
+		return a.updateSignatures(*old, n)
 	}
 	if d.Cluster != "" && d.Cluster != ferryman.ClusterName(a.s.Cluster) && d.Cluster != a.s.Cluster {
-		return refuse("it is meant for cluster %s; this is %s", d.Cluster, ferryman.ClusterName(a.s.Cluster))
+		return refuse("the desired state is for cluster %s, but this is cluster %s",
+			d.Cluster, ferryman.ClusterName(a.s.Cluster))
 	}
 	if db := d.Database; (db.Durability != "" || len(db.Access) > 0) && a.s.Format < ferryman.FormatKeys {
-		return refuse("database.durability and database.access take agents that know them, and one of this cluster is of an older release: leave them out until all are of this one")
+		return refuse("database.durability and database.access are not supported by an older agent in this cluster; " +
+			"omit them until all agents are upgraded")
 	}
 	if err := a.checkSupported(d); err != nil {
 		return err
 	}
 	if !d.Expires.IsZero() && !a.at.Before(d.Expires) {
-		return refuse("it expired at %s", d.Expires.Format("2006-01-02 15:04:05 MST"))
+		return refuse("the desired state expired at %s", d.Expires.Format("2006-01-02 15:04:05 MST"))
 	}
 	if err := a.generation(&n, old); err != nil {
 		return err
 	}
 	if old != nil {
-		if err := follows(d, old.Document); err != nil {
+		if err := checkChange(d, old.Document); err != nil {
 			return err
 		}
 	}
-	if err := a.wayBack(n); err != nil {
+	if err := a.checkRollbackRelease(n); err != nil {
 		return err
 	}
 	for key, r := range d.Releases {
 		for part, k := range a.s.Complete {
 			if k.Release.Digest() != "" && key == ferryman.ReleaseKey(a.engine(part), k.Target.Version) && k.Release.Digest() != r.Digest() {
-				return refuse("release %s has another digest than the one that was rolled out; a version's digest never changes", key)
+				return refuse("the digest of release %s differs from the one that was rolled out; "+
+					"a version's digest must not change", key)
 			}
 		}
 	}
 	n.At = a.at
 	a.s.Accepted, a.s.Refused = &n, nil
-	a.event("document", ferryman.EventDesiredAccepted, "", 0, false, "generation %d was accepted", n.Document.Generation)
+	a.event("document", ferryman.EventDesiredAccepted, "", 0, false,
+		"generation %d of the desired state was accepted", n.Document.Generation)
 	if a.s.Stale() && a.opensAtOnce() {
 		a.open()
 	}
 	return nil
 }
 
-// signedAnew takes other signatures of what is in force: after a rotation of
-// keys, or where there were none. Nothing else changes.
-func (a *applier) signedAnew(old, n ferryman.Accepted) error {
+// updateSignatures replaces the signatures of the current desired state, for example after the
+// signing keys were rotated.
+func (a *applier) updateSignatures(old, n ferryman.Accepted) error {
 	if len(n.Envelope) == 0 || bytes.Equal(old.Envelope, n.Envelope) {
-		return refuse("it is in force already")
+		return refuse("this desired state is already in effect")
 	}
 	old.Envelope = n.Envelope
 	a.s.Accepted, a.s.Refused = &old, nil
-	a.event("document", ferryman.EventDesiredSigned, "", 0, false, "generation %d, which is in force, was signed anew", old.Document.Generation)
+	a.event("document", ferryman.EventDesiredSigned, "", 0, false,
+		"the signatures of the current desired state (generation %d) were updated", old.Document.Generation)
 	return nil
 }
 
-// wayBack wants a signed document to list the release that a failed rollout
-// goes back to: a node that joins in the middle installs nothing that the
-// document it can verify does not name.
-func (a *applier) wayBack(n ferryman.Accepted) error {
+// checkRollbackRelease requires a signed desired state to list the release to which a failed
+// rollout would roll back. A node that joins during the rollout installs only releases that it can
+// verify.
+func (a *applier) checkRollbackRelease(n ferryman.Accepted) error {
 	for _, part := range ferryman.Parts {
 		k := a.s.Complete[part]
 		if len(n.Envelope) == 0 || k.Release.Digest() == "" {
@@ -79,14 +84,15 @@ func (a *applier) wayBack(n ferryman.Accepted) error {
 		}
 		key := ferryman.ReleaseKey(a.engine(part), k.Target.Version)
 		if _, ok := n.Document.Releases[key]; !ok {
-			return refuse("it does not list releases[%s], to which a failed rollout would go back; a signed document has to, as nothing else is installed", key)
+			return refuse("releases[%s] is missing; a signed desired state must list the running release, "+
+				"so that a failed rollout can be rolled back", key)
 		}
 	}
 	return nil
 }
 
-// generation judges the document's place in the line; the minimal form gets
-// the next number, until a document with a generation was accepted once.
+// generation checks that the generation increases. A desired state without one gets the next
+// number, unless an explicit generation has been accepted before.
 func (a *applier) generation(n *ferryman.Accepted, old *ferryman.Accepted) error {
 	g := n.Document.Generation
 	switch {
@@ -97,54 +103,63 @@ func (a *applier) generation(n *ferryman.Accepted, old *ferryman.Accepted) error
 			n.Document.Generation = old.Document.Generation + 1
 		}
 	case g == 0:
-		return refuse("it has no generation, but generation %d was accepted before; add generation: %d", old.Document.Generation, old.Document.Generation+1)
+		return refuse("the desired state has no generation, but generation %d was accepted before; add generation: %d",
+			old.Document.Generation, old.Document.Generation+1)
 	case old == nil || old.Implicit: // the user's own numbers begin where the user wants
 	case g < old.Document.Generation:
-		return refuse("generation %d is older than %d, which is in force", g, old.Document.Generation)
+		return refuse("generation %d is older than the current generation, %d", g, old.Document.Generation)
 	case g == old.Document.Generation:
-		return refuse("generation %d is in force with other content; raise the generation", g)
+		return refuse("generation %d is already in effect with different content; increase the generation", g)
 	}
 	return nil
 }
 
-// follows says whether d may come after old.
-func follows(d, old ferryman.Document) error {
+// checkChange returns an error if d may not replace old.
+func checkChange(d, old ferryman.Document) error {
 	if old.Database.Engine != "" && d.Database.Engine != old.Database.Engine {
-		return refuse("database.engine changes from %s to %q; a cluster keeps its engine", old.Database.Engine, d.Database.Engine)
+		return refuse("database.engine cannot change from %s to %q", old.Database.Engine, d.Database.Engine)
 	}
 	if old.Database.Version != "" && d.Database.Version == "" {
-		return refuse("database.version is missing, but %s is in force", old.Database.Version)
+		return refuse("database.version is missing, but is currently %s", old.Database.Version)
 	}
 	if old.Database.Durability != "" && d.Database.Durability == "" {
-		return refuse("database.durability is missing, but %s is in force; write local for a primary that waits for nobody", old.Database.Durability)
+		return refuse("database.durability is missing, but is currently %s; set it to local for asynchronous replication",
+			old.Database.Durability)
 	}
 	if d.Database.RestartGeneration < old.Database.RestartGeneration {
-		return refuse("database.restartGeneration goes from %d back to %d", old.Database.RestartGeneration, d.Database.RestartGeneration)
+		return refuse("database.restartGeneration cannot decrease from %d to %d",
+			old.Database.RestartGeneration, d.Database.RestartGeneration)
 	}
 	if d.Agent.RestartGeneration < old.Agent.RestartGeneration {
-		return refuse("agent.restartGeneration goes from %d back to %d", old.Agent.RestartGeneration, d.Agent.RestartGeneration)
+		return refuse("agent.restartGeneration cannot decrease from %d to %d",
+			old.Agent.RestartGeneration, d.Agent.RestartGeneration)
 	}
 	if d.Nodes*2 < old.Nodes && d.ConfirmShrink != d.Nodes {
 		if half := (old.Nodes + 1) / 2; d.Generation == 0 { // NumberReplicas stands alone, and can confirm nothing
-			return refuse("nodes goes from %d to %d, less than half; if that is meant, go to %d first", old.Nodes, d.Nodes, half)
+			return refuse("nodes would drop from %d to %d, which is less than half; scale down to %d first",
+				old.Nodes, d.Nodes, half)
 		}
-		return refuse("nodes goes from %d to %d, less than half; add confirmShrink: %d if that is meant", old.Nodes, d.Nodes, d.Nodes)
+		return refuse("nodes would drop from %d to %d, which is less than half; add confirmShrink: %d to confirm",
+			old.Nodes, d.Nodes, d.Nodes)
 	}
 	for key, r := range d.Releases {
 		if o, ok := old.Releases[key]; ok && o.Digest() != r.Digest() {
-			return refuse("release %s has another digest than before; a version's digest never changes. If it was mistyped, publish generation %d with the version that runs "+
-				"and without %s, and then the corrected one as generation %d", key, d.Generation, key, d.Generation+1)
+			return refuse("the digest of release %s has changed, which is not allowed; if it was mistyped, "+
+				"publish generation %d with the running version "+
+				"and without %s, then the corrected release as generation %d",
+				key, d.Generation, key, d.Generation+1)
 		}
 	}
 	return nil
 }
 
-// refused remembers the newest document that was not accepted.
+// refused records the most recently rejected desired state.
 func (a *applier) refused(r ferryman.Refusal) {
 	if old := a.s.Refused; old != nil && old.Digest == r.Digest && old.Reason == r.Reason {
 		return
 	}
 	r.At = a.at
 	a.s.Refused = &r
-	a.event("document", ferryman.EventDesiredRejected, "", 0, true, "a document was refused: %s", r.Reason)
+	a.event("document", ferryman.EventDesiredRejected, "", 0, true,
+		"a desired state was rejected: %s", r.Reason)
 }

@@ -8,42 +8,46 @@ import (
 	"ferryman"
 )
 
-// keepFailovers is how many times of automatic failovers are remembered.
+// keepFailovers is the number of automatic failovers whose times are retained.
 const keepFailovers = 8
 
-// beginFailover opens the way to a new primary without the old one. From the
-// moment that it is committed nobody is granted a lease of this epoch.
+// beginFailover starts to replace the primary. Once it is committed, no lease is granted in this
+// epoch.
 func (a *applier) beginFailover(f ferryman.Failover) error {
 	p := a.s.Primary
 	switch {
 	case p.Epoch == 0:
 		return refuse("there is no primary yet")
 	case a.s.Failover != nil:
-		return refuse("a failover from %s is under way", a.name(p.Node))
+		return refuse("a failover from %s is in progress", a.name(p.Node))
 	case f.By == "" && (p.Lease == nil || !p.Lease.Enforced):
-		return refuse("failover.mode is not automatic in force: only a person replaces %s", a.name(p.Node))
+		return refuse("automatic failover is not active; only `ferryman failover` can replace %s",
+			a.name(p.Node))
 	case f.By == "" && a.s.Frozen != nil:
-		return refuse("the cluster is frozen by %s", a.s.Frozen.By)
+		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	case f.To == p.Node:
-		return refuse("%s is the primary that is to be replaced", a.name(f.To))
+		return refuse("%s is the current primary; name the replica to promote", a.name(f.To))
 	}
 	if sw := a.s.Switchover; sw != nil {
 		a.s.Switchover = nil
-		a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true, "the switchover from %s to %s ends: %s is lost", a.name(sw.From), a.name(sw.To), a.name(p.Node))
+		a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true,
+			"switchover from %s to %s was aborted: primary %s has failed",
+			a.name(sw.From), a.name(sw.To), a.name(p.Node))
 	}
-	// Nothing that would give the old primary its writes is carried on.
+	// Cancel every step that could make the old primary writable.
 	for i, st := range a.s.Ledger {
 		if st.Open() && st.Rule == ferryman.RulePrimary {
-			a.cancel(i, "a failover began")
+			a.cancel(i, "a failover started")
 		}
 	}
 	f.From, f.Slot, f.Began, f.FirstStep = p.Node, p.Slot, a.at, a.s.LastStep+1
 	a.s.Failover = &f
 	by := ""
 	if f.By != "" {
-		by = ", asked for by " + f.By
+		by = ", requested by " + f.By
 	}
-	a.event("failover", ferryman.EventFailoverStarted, f.From, 0, true, "failover from %s (epoch %d) began%s: %s", a.name(f.From), p.Epoch, by, f.Why)
+	a.event("failover", ferryman.EventFailoverStarted, f.From, 0, true,
+		"failover from %s (epoch %d) started%s: %s", a.name(f.From), p.Epoch, by, f.Why)
 	return nil
 }
 
@@ -53,46 +57,49 @@ func (a *applier) cancel(i int, reason string) {
 	a.s.Ledger[i] = st
 }
 
-// backFailover gives a failover up: the primary is there after all.
+// backFailover cancels a failover because the primary is available again.
 func (a *applier) backFailover(reason string) error {
 	f := a.s.Failover
 	if f == nil || f.Proof != "" {
-		return refuse("no failover can go back")
+		return refuse("there is no failover that can still be cancelled")
 	}
 	for _, st := range a.s.Ledger {
 		if st.ID >= f.FirstStep && st.Op == ferryman.OpFence && st.Node == f.From {
-			return refuse("step %d was to fence it", st.ID)
+			return refuse("the failover cannot be cancelled: step %d may have fenced the primary", st.ID)
 		}
 	}
 	a.s.Failover = nil
-	a.event("failover", ferryman.EventFailoverCancelled, f.From, 0, false, "%s stays the primary of epoch %d: %s", a.name(f.From), a.s.Primary.Epoch, reason)
+	a.event("failover", ferryman.EventFailoverCancelled, f.From, 0, false,
+		"failover was cancelled; %s remains the primary (epoch %d): %s",
+		a.name(f.From), a.s.Primary.Epoch, reason)
 	return nil
 }
 
-// fenced notes that the old primary accepts no writes any more, and how that is
-// known: by the receipt of its own node, by the lease, or by a person's word.
+// fenced records the proof that the old primary accepts no writes: a completed fence, an expired
+// lease or an operator's confirmation.
 func (a *applier) fenced(t ferryman.Transition) error {
 	f := a.s.Failover
 	if f == nil || f.Proof != "" {
-		return refuse("no failover waits for a fence")
+		return refuse("no failover is waiting for the old primary to be fenced")
 	}
 	switch {
 	case f.Dead:
-		f.Proof = f.By + " vouches for it"
-	case a.receipt() != nil:
-		f.Proof = "its processes were seen gone and its marker is set"
+		f.Proof = f.By + " confirmed that it is down"
+	case a.fenceOutcome() != nil:
+		f.Proof = "its agent confirmed that the database is stopped and cannot restart as a primary"
 	case t.Expired && a.s.Primary.Lease != nil:
-		f.Proof = fmt.Sprintf("no lease of at most %s can run any more", a.s.Primary.Lease.Longest)
+		f.Proof = fmt.Sprintf("its lease (%s) has expired", a.s.Primary.Lease.Longest)
 	default:
-		return refuse("%s is not fenced, and its lease may still run", a.name(f.From))
+		return refuse("%s is not fenced, and its lease may not have expired", a.name(f.From))
 	}
 	f.Survey = a.s.LastStep + 1
-	a.event("failover", ferryman.EventFailoverFenced, f.From, 0, false, "%s accepts no writes: %s%s", a.name(f.From), f.Proof, because(t.Reason))
+	a.event("failover", ferryman.EventFailoverFenced, f.From, 0, false,
+		"old primary %s is fenced: %s%s", a.name(f.From), f.Proof, because(t.Reason))
 	return nil
 }
 
-// receipt is the outcome by which the old primary's node says that it is fenced.
-func (a *applier) receipt() *ferryman.Outcome {
+// fenceOutcome returns the outcome of the step that killed the old primary, or nil.
+func (a *applier) fenceOutcome() *ferryman.Outcome {
 	f := a.s.Failover
 	for _, st := range a.s.Ledger {
 		if st.ID >= f.FirstStep && st.Op == ferryman.OpFence && st.Node == f.From && st.Args.Kill && st.Outcome.Done() {
@@ -102,8 +109,8 @@ func (a *applier) receipt() *ferryman.Outcome {
 	return nil
 }
 
-// succeed is the commit point of a failover.
-func (a *applier) succeed(to ferryman.Member) error {
+// commitFailover is the commit point of a failover.
+func (a *applier) commitFailover(to ferryman.Member) error {
 	f := a.s.Failover
 	if why := a.s.CannotReplace(to.ID); why != "" {
 		return refuse("%s", why)
@@ -112,91 +119,109 @@ func (a *applier) succeed(to ferryman.Member) error {
 		a.s.Failovers = append(slices.Clip(a.s.Failovers[max(0, len(a.s.Failovers)-keepFailovers+1):]), a.at)
 	}
 	a.s.Failover = nil
-	a.event("failover", ferryman.EventFailoverDecided, to.ID, 0, false, "failover from %s to %s was decided after %s", a.name(f.From), to.Name, a.at.Sub(f.Began).Round(time.Millisecond))
+	a.event("failover", ferryman.EventFailoverDecided, to.ID, 0, false,
+		"failover from %s chose %s after %s",
+		a.name(f.From), to.Name, a.at.Sub(f.Began).Round(time.Millisecond))
 	return nil
 }
 
-// syncReplicas notes how many others hold each acknowledged write.
+// syncReplicas records how many replicas have each acknowledged write.
 func (a *applier) syncReplicas(t ferryman.Transition) error {
 	switch {
 	case a.s.Primary.Epoch == 0 || a.s.Failover != nil || t.SyncReplicas < 0:
-		return refuse("there is no primary of which that could be said")
+		return refuse("the primary is not established, or the reported value is invalid")
 	case t.Node != a.s.Primary.Node || t.Epoch != a.s.Primary.Epoch:
 		return refuse("the primary of epoch %d is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && (st.Op == ferryman.OpConfigure || st.Op == ferryman.OpSync) && st.Node == t.Node && t.SyncReplicas > a.s.Primary.SyncReplicas {
-			return refuse("step %d may change that", st.ID)
+			return refuse("running step %d may change the number of synchronous replicas", st.ID)
 		}
 	}
 	if err := a.setAsynchronous(t.Asynchronous); err != nil {
 		return err
 	}
 	a.s.Primary.SyncReplicas = t.SyncReplicas
-	a.event("primary", ferryman.EventSyncReplicasChanged, t.Node, 0, false, "each write that %s acknowledges is held by %d more", a.name(t.Node), t.SyncReplicas)
+	a.event("primary", ferryman.EventSyncReplicasChanged, t.Node, 0, false,
+		"commits on %s %s", a.name(t.Node), describeSync(t.SyncReplicas))
 	return nil
 }
 
-// history notes that the primary goes on with another history than its promotion
-// began. That one was begun by it, too: what holds neither is no copy of it.
+func describeSync(replicas int) string {
+	switch replicas {
+	case 0:
+		return "are not guaranteed to be on a replica"
+	case 1:
+		return "are confirmed by 1 synchronous replica"
+	}
+	return fmt.Sprintf("are confirmed by %d synchronous replicas", replicas)
+}
+
+// history records that the primary's history changed after its promotion.
 func (a *applier) history(t ferryman.Transition) error {
 	p := &a.s.Primary
 	switch {
 	case p.Epoch == 0 || a.s.Failover != nil || a.s.Switchover != nil || t.History == "" || t.History == p.History:
-		return refuse("there is no primary of which that could be said")
+		return refuse("the primary is not established, or the reported value is invalid")
 	case t.Node != p.Node || t.Epoch != p.Epoch:
 		return refuse("the primary of epoch %d is %s", p.Epoch, a.name(p.Node))
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && st.Op == ferryman.OpPromote && st.Node == t.Node {
-			return refuse("step %d begins another history", st.ID)
+			return refuse("the promotion in step %d has not finished", st.ID)
 		}
 	}
 	a.nextHistory(t.History)
-	a.event("primary", ferryman.EventHistoryChanged, t.Node, 0, false, "%s goes on with history %s in epoch %d", a.name(t.Node), t.History, p.Epoch)
+	a.event("primary", ferryman.EventHistoryChanged, t.Node, 0, false,
+		"primary %s now uses %s (epoch %d)", a.name(t.Node), ferryman.HistoryText(t.History), p.Epoch)
 	return nil
 }
 
-// lease changes what is granted to the primary. What a grant of before may
-// still run for is never forgotten, but by a leader that waited for its end.
+// lease changes the primary's lease. The longest outstanding grant may be shortened only by a
+// leader that has waited for it to expire.
 func (a *applier) lease(next *ferryman.Lease) error {
 	p := a.s.Primary
 	switch {
 	case p.Epoch == 0:
-		return refuse("there is no primary to have a lease")
+		return refuse("there is no primary yet")
 	case a.s.Failover != nil:
-		return refuse("a failover from %s is under way", a.name(p.Node))
+		return refuse("a failover from %s is in progress", a.name(p.Node))
 	case next == nil && p.Lease == nil:
-		return refuse("there is no lease")
+		return refuse("the primary has no lease")
 	case next == nil:
 		a.s.Primary.Lease, a.s.Primary.Granted = nil, p.Lease.Longest
-		a.event("lease", ferryman.EventLeaseRemoved, p.Node, 0, false, "%s accepts writes without a lease: failover is manual", a.name(p.Node))
+		a.event("lease", ferryman.EventLeaseRemoved, p.Node, 0, false,
+			"failover is now manual; primary %s no longer needs a lease", a.name(p.Node))
 		return nil
 	case next.Length < ferryman.MinLeaseTTL || next.Longest < next.Length:
-		return refuse("a lease of %s, at most %s, cannot be", next.Length, next.Longest)
+		return refuse("invalid lease: length %s, longest grant %s", next.Length, next.Longest)
 	}
 	old := p.Lease
 	if old == nil {
 		if next.Enforced || next.Longest > max(next.Length, p.Granted) {
-			return refuse("a lease begins without being enforced")
+			return refuse("a new lease must start unenforced and with its own length")
 		}
 		if next.Longest < p.Granted {
-			return refuse("a lease of %s may still run", p.Granted)
+			return refuse("an earlier lease of %s may not have expired", p.Granted)
 		}
-		a.event("lease", ferryman.EventLeaseStarted, p.Node, 0, false, "%s is to accept writes under a lease of %s", a.name(p.Node), next.Length)
+		a.event("lease", ferryman.EventLeaseStarted, p.Node, 0, false,
+			"enabling automatic failover: primary %s is acquiring a lease of %s", a.name(p.Node), next.Length)
 	} else {
 		settled := next.Length == old.Length && next.Longest == next.Length
 		if next.Longest < old.Longest && !settled {
-			return refuse("a lease of %s may still run", old.Longest)
+			return refuse("an earlier lease of %s may not have expired", old.Longest)
 		}
 		if old.Enforced && !next.Enforced {
-			return refuse("what is enforced stays so, until there is no lease")
+			return refuse("an enforced lease stays enforced until it is removed")
 		}
 		switch {
 		case next.Enforced && !old.Enforced:
-			a.event("lease", ferryman.EventLeaseEnforced, p.Node, 0, false, "%s holds its lease and its guard is armed: failover is automatic", a.name(p.Node))
+			a.event("lease", ferryman.EventLeaseEnforced, p.Node, 0, false,
+				"automatic failover is active: primary %s holds its lease, and its guard is armed",
+				a.name(p.Node))
 		case next.Length != old.Length:
-			a.event("lease", ferryman.EventLeaseChanged, p.Node, 0, false, "%s takes a lease of %s instead of %s", a.name(p.Node), next.Length, old.Length)
+			a.event("lease", ferryman.EventLeaseChanged, p.Node, 0, false,
+				"the lease of primary %s changed from %s to %s", a.name(p.Node), old.Length, next.Length)
 		}
 	}
 	lease := *next
@@ -207,7 +232,7 @@ func (a *applier) lease(next *ferryman.Lease) error {
 	return nil
 }
 
-// failover is a person's word about a lost primary.
+// failover handles `ferryman failover`.
 func (a *applier) failover(r ferryman.Request) error {
 	var to ferryman.NodeID
 	if r.Node != "" {
@@ -216,7 +241,8 @@ func (a *applier) failover(r ferryman.Request) error {
 			return err
 		}
 		if m.Witness || m.Lost || m.ID == a.s.Primary.Node {
-			return refuse("%s cannot become the primary in its own place: name another node with services", m.Name)
+			return refuse("%s is the current primary, a witness or a lost node; name the replica to promote",
+				m.Name)
 		}
 		to = m.ID
 	}
@@ -224,14 +250,16 @@ func (a *applier) failover(r ferryman.Request) error {
 	f := a.s.Failover
 	switch {
 	case f != nil && to == "" && !r.Dead:
-		return refuse("a failover is under way already; to have it take less than was promised to be kept, name a node or say --primary-is-dead")
+		return refuse("a failover is already in progress; to force it and accept possible data loss, " +
+			"name the node to promote or pass --primary-is-dead")
 	case f != nil:
 		f.By, f.To, f.Dead = r.By, to, f.Dead || r.Dead
 		return nil
 	case r.Dead:
-		return a.beginFailover(ferryman.Failover{Why: "a person says that the primary is lost", By: r.By, To: to, Dead: true})
+		return a.beginFailover(ferryman.Failover{Why: "an operator declared the primary dead", By: r.By, To: to, Dead: true})
 	case a.s.Primary.Lease == nil || !a.s.Primary.Lease.Enforced:
-		return refuse("failover is manual, so that nothing here knows whether %s still accepts writes; make sure that it does not, then say so with --primary-is-dead", a.name(a.s.Primary.Node))
+		return refuse("failover is manual, so Ferryman cannot tell whether %s still accepts writes; "+
+			"make sure that it is down, then rerun with --primary-is-dead", a.name(a.s.Primary.Node))
 	}
 	return nil // the plan replaces it if it is lost
 }

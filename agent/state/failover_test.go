@@ -88,9 +88,9 @@ func TestBeginFailover(t *testing.T) {
 	try(t, []row{
 		{"of a primary whose lease is in force", enforced(t), moves(beginFailover), ""},
 		{"before there is a primary", born(t), moves(beginFailover), "no primary yet"},
-		{"in manual mode, by the plan", manual, moves(beginFailover), "not automatic in force"},
-		{"under a lease that is not in force yet", offered, moves(beginFailover), "not automatic in force"},
-		{"a second one", lost(t, enforced(t)), moves(beginFailover), "is under way"},
+		{"in manual mode, by the plan", manual, moves(beginFailover), "automatic failover is not active"},
+		{"under a lease that is not in force yet", offered, moves(beginFailover), "automatic failover is not active"},
+		{"a second one", lost(t, enforced(t)), moves(beginFailover), "is in progress"},
 		{"while frozen, by the plan", apply(t, enforced(t), ask(ferryman.RequestFreeze, nil)), moves(beginFailover), "frozen by anna"},
 		{"while frozen, by a person", apply(t, enforced(t), ask(ferryman.RequestFreeze, nil)), dead(""), ""},
 
@@ -99,12 +99,12 @@ func TestBeginFailover(t *testing.T) {
 		{"under a lease that is not in force, without that word", offered, ask(ferryman.RequestFailover, nil), "--primary-is-dead"},
 		{"by a person, under a lease in force", enforced(t), ask(ferryman.RequestFailover, nil), ""},
 		{"by a person, to another node", manual, dead("n2"), ""},
-		{"by a person, to the primary itself", manual, dead("n1"), "in its own place"},
-		{"by a person, to a witness", apply(t, manual, command{Join: &witness}), dead("w"), "in its own place"},
+		{"by a person, to the primary itself", manual, dead("n1"), "is the current primary, a witness or a lost node"},
+		{"by a person, to a witness", apply(t, manual, command{Join: &witness}), dead("w"), "is the current primary, a witness or a lost node"},
 		{"by a person, to nobody", manual, dead("n9"), "ferryman nodes"},
 		{"by a person, before there is a primary", born(t), dead(""), "no primary yet"},
 		{"by a person, while one is open", lost(t, enforced(t)), dead("n3"), ""},
-		{"by a person, once more", lost(t, enforced(t)), ask(ferryman.RequestFailover, nil), "name a node"},
+		{"by a person, once more", lost(t, enforced(t)), ask(ferryman.RequestFailover, nil), "a failover is already in progress"},
 	})
 
 	t.Run("ends a switchover and withdraws its steps", func(t *testing.T) {
@@ -149,10 +149,10 @@ func TestBackFailover(t *testing.T) {
 	fencing := apply(t, open, steps(kill))
 	try(t, []row{
 		{"before anything was done", open, moves(backFailover), ""},
-		{"without a failover", enforced(t), moves(backFailover), "no failover can go back"},
-		{"once the old primary is fenced", over(t, enforced(t)), moves(backFailover), "no failover can go back"},
-		{"while its fence runs", fencing, moves(backFailover), "was to fence it"},
-		{"after a fence that failed, which may have worked", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(backFailover), "was to fence it"},
+		{"without a failover", enforced(t), moves(backFailover), "there is no failover that can still be cancelled"},
+		{"once the old primary is fenced", over(t, enforced(t)), moves(backFailover), "there is no failover that can still be cancelled"},
+		{"while its fence runs", fencing, moves(backFailover), "the failover cannot be cancelled: step 3 may have fenced the primary"},
+		{"after a fence that failed, which may have worked", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(backFailover), "the failover cannot be cancelled: step 3 may have fenced the primary"},
 		{"beside the fence of a stray", apply(t, open, steps(step(ferryman.OpFence, "n3"))), moves(backFailover), ""},
 	})
 }
@@ -171,21 +171,21 @@ func TestFenced(t *testing.T) {
 		{"by its own node's receipt", ended(t, fencing, ferryman.Result{}), moves(fence), ""},
 		{"by the end of its lease", open, moves(expired), ""},
 		{"by a person's word", manual, moves(fence), ""},
-		{"by nothing", open, moves(fence), "its lease may still run"},
-		{"by a fence that runs", fencing, moves(fence), "its lease may still run"},
-		{"by a fence that failed", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(fence), "its lease may still run"},
-		{"by one that only asked the database", ended(t, polite, ferryman.Result{}), moves(fence), "its lease may still run"},
-		{"by that of another node", ended(t, elsewhere, ferryman.Result{}), moves(fence), "its lease may still run"},
-		{"by one of before", earlier, moves(fence), "its lease may still run"},
-		{"by the end of a lease that there is not", failedOver(manual, func(f *ferryman.Failover) { f.Dead = false }), moves(expired), "its lease may still run"},
-		{"without a failover", enforced(t), moves(expired), "no failover waits"},
-		{"twice", over(t, enforced(t)), moves(expired), "no failover waits"},
+		{"by nothing", open, moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"by a fence that runs", fencing, moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"by a fence that failed", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"by one that only asked the database", ended(t, polite, ferryman.Result{}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"by that of another node", ended(t, elsewhere, ferryman.Result{}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"by one of before", earlier, moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"by the end of a lease that there is not", failedOver(manual, func(f *ferryman.Failover) { f.Dead = false }), moves(expired), "n1 is not fenced, and its lease may not have expired"},
+		{"without a failover", enforced(t), moves(expired), "no failover is waiting for the old primary to be fenced"},
+		{"twice", over(t, enforced(t)), moves(expired), "no failover is waiting for the old primary to be fenced"},
 	})
 	t.Run("says how it is known", func(t *testing.T) {
 		for want, s := range map[string]ferryman.State{
-			"its marker is set":                       apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
-			"no lease of at most 5s can run any more": over(t, enforced(t)),
-			"anna vouches for it":                     apply(t, manual, moves(expired)),
+			"cannot restart as a primary":                       apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
+			"its lease (5s) has expired": over(t, enforced(t)),
+			"anna confirmed that it is down":                     apply(t, manual, moves(expired)),
 		} {
 			if f := s.Failover; !strings.Contains(f.Proof, want) || f.Survey != s.LastStep+1 {
 				t.Errorf("fenced %q, questions from step %d; want %q, from step %d", f.Proof, f.Survey, want, s.LastStep+1)
@@ -239,58 +239,58 @@ func TestSucceed(t *testing.T) {
 	}
 	witness := ferryman.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
 	try(t, []row{
-		{"before the old primary is fenced", lost(t, enforced(t)), to("n2"), "its lease may still run"},
+		{"before the old primary is fenced", lost(t, enforced(t)), to("n2"), "n1 is not fenced, and its lease may not have expired"},
 		{"without a failover", enforced(t), to("n2"), "no switchover to n2"},
-		{"one that has not answered", async, to("n2"), "n2 has not said what it holds since n1 was fenced"},
-		{"one that answered before the fence", apply(t, says(t, lost(t, enforced(t)), "n2", "h1", 7), moves(expired)), to("n2"), "has not said"},
+		{"one that has not answered", async, to("n2"), "n2 has not reported its replication position since n1 was fenced"},
+		{"one that answered before the fence", apply(t, says(t, lost(t, enforced(t)), "n2", "h1", 7), moves(expired)), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
 		{"one that answered another question", func() ferryman.State {
 			s := apply(t, async, steps(with(step(ferryman.OpPreflight, "n2"), ferryman.Args{Epoch: 2})))
 			return ended(t, s, ferryman.Result{History: "h1", Position: 7})
-		}(), to("n2"), "has not said"},
-		{"a witness", apply(t, async, command{Join: &witness}), to("w"), "no node with services"},
+		}(), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
+		{"a witness", apply(t, async, command{Join: &witness}), to("w"), "id-w is not a database node"},
 		{"one that cannot", says(t, async, "n2", "h1", 7, "there are no data here"), to("n2"), "n2: there are no data here"},
 		{"the one that holds most", both(async, 7, 6), to("n2"), ""},
-		{"one that holds less", both(async, 7, 6), to("n3"), "n2 holds more than n3"},
+		{"one that holds less", both(async, 7, 6), to("n3"), "n2 is ahead of n3"},
 		{"equals, either", both(async, 7, 7), to("n3"), ""},
 		{"one that holds less, when the other cannot", says(t, says(t, async, "n2", "h1", 7, "it is broken"), "n3", "h1", 6), to("n3"), ""},
-		{"but not where every write must be there", says(t, says(t, two, "n2", "h1", 7, "it is broken"), "n3", "h1", 6), to("n3"), "n2 holds more than n3"},
+		{"but not where every write must be there", says(t, says(t, two, "n2", "h1", 7, "it is broken"), "n3", "h1", 6), to("n3"), "n2 is ahead of n3"},
 		{"its newest answer counts", says(t, both(async, 7, 6), "n3", "h1", 8), to("n3"), ""},
-		{"of another history, however far", says(t, async, "n2", "other", 99), to("n2"), "holds history \"other\""},
-		{"of no history", says(t, async, "n2", "", 0), to("n2"), "holds history \"\""},
-		{"of the history before, when the primary began one", says(t, over(t, again()), "n2", "h1", 99), to("n2"), "nothing of history h2"},
+		{"of another history, however far", says(t, async, "n2", "other", 99), to("n2"), "n2 is on history other, but the primary was on history h1"},
+		{"of no history", says(t, async, "n2", "", 0), to("n2"), "n2 is on an unknown history, but the primary was on history h1"},
+		{"of the history before, when the primary began one", says(t, over(t, again()), "n2", "h1", 99), to("n2"), "n2 has not replicated anything from the primary's history h2"},
 		{"of its history, beside one of the one before", says(t, says(t, over(t, again()), "n2", "h1", 99), "n3", "h2", 7), to("n3"), ""},
 		{"of the history before, when none is known to have begun", says(t, young(), "n3", "h1", 7), next("n3"), ""},
-		{"but not beside one that may be it", says(t, says(t, young(), "n3", "h1", 7), "n1", "h2", 8), next("n3"), "n1 holds history h2, which may be what the primary began"},
+		{"but not beside one that may be it", says(t, says(t, young(), "n3", "h1", 7), "n1", "h2", 8), next("n3"), "n1 is on history h2, which may contain the primary's latest writes"},
 
 		{"beside one that is of an earlier one", says(t, third(), "n1", "h1", 7), last, ""},
-		{"beside one that is of none that was heard of", says(t, third(), "n1", "h9", 7), last, "n1 holds history h9, which may be what the primary began"},
+		{"beside one that is of none that was heard of", says(t, third(), "n1", "h9", 7), last, "n1 is on history h9, which may contain the primary's latest writes"},
 		{"its history, when it may have begun another since", says(t, over(t, promoting()), "n2", "h1", 7), to("n2"), ""},
-		{"but not beside one that may be that", says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n3", "h2", 9), to("n2"), "n3 holds history h2, which may be what the primary began"},
+		{"but not beside one that may be that", says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n3", "h2", 9), to("n2"), "n3 is on history h2, which may contain the primary's latest writes"},
 		{"itself, with what it may have begun since", says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n1", "h2", 9), to("n1"), ""},
 		{"one that followed it there", says(t, says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n1", "h2", 9), "n3", "h2", 9), to("n3"), ""},
-		{"not one that did not", says(t, says(t, over(t, promoting()), "n2", "h1", 9), "n1", "h2", 9), to("n2"), "n1 holds more than n2"},
-		{"nor itself with a history that it did not begin", says(t, says(t, async, "n2", "h1", 7), "n1", "h2", 9), to("n1"), "n2 holds more than n1"},
+		{"not one that did not", says(t, says(t, over(t, promoting()), "n2", "h1", 9), "n1", "h2", 9), to("n2"), "n1 is ahead of n2"},
+		{"nor itself with a history that it did not begin", says(t, says(t, async, "n2", "h1", 7), "n1", "h2", 9), to("n1"), "n2 is ahead of n1"},
 		{"agents of before count it as any other", func() ferryman.State {
 			s := says(t, over(t, promoting()), "n1", "h2", 9)
 			s.Format = ferryman.FormatKeys - 1
 			return s
-		}(), to("n1"), "holds history \"h2\""},
+		}(), to("n1"), "n1 is on history h2, but the primary was on history h1"},
 		{"nor is another one, when it did not", says(t, says(t, async, "n2", "h1", 7), "n3", "h2", 9), to("n2"), ""},
-		{"one of two, where each write is on one", says(t, one, "n2", "h1", 7), to("n2"), "1 of the 2 members that may hold an acknowledged write have answered, and 2 must"},
+		{"one of two, where each write is on one", says(t, one, "n2", "h1", 7), to("n2"), "only 1 of 2 synchronous replicas have reported their position"},
 		{"two of two", both(one, 7, 7), to("n2"), ""},
 		{"one of two, where each write is on both", says(t, two, "n2", "h1", 7), to("n2"), ""},
 		{"itself, which holds all that it acknowledged", says(t, one, "n1", "h1", 7), to("n1"), ""},
-		{"itself, when another holds more", says(t, says(t, one, "n1", "h1", 7), "n2", "h1", 8), to("n1"), "n2 holds more than n1"},
-		{"another that equals it counts the others only", says(t, says(t, one, "n1", "h1", 7), "n2", "h1", 7), to("n2"), "1 of the 2 members"},
+		{"itself, when another holds more", says(t, says(t, one, "n1", "h1", 7), "n2", "h1", 8), to("n1"), "n2 is ahead of n1"},
+		{"another that equals it counts the others only", says(t, says(t, one, "n1", "h1", 7), "n2", "h1", 7), to("n2"), "only 1 of 2 synchronous replicas have reported their position"},
 		{"a member that is lost is not waited for", apply(t, says(t, one, "n2", "h1", 7), moves(change{Kind: ferryman.MoveWant, Node: "id-n3", Want: ferryman.WantLeaving, Lost: true})), to("n2"), ""},
 
 		{"a person takes one that holds less", by(both(async, 7, 6)), to("n3"), ""},
 		{"a person takes one of too few", by(says(t, one, "n2", "h1", 7)), to("n2"), ""},
 		{"a person takes another history", by(says(t, async, "n2", "other", 1)), to("n2"), ""},
 		{"a person does not take one that cannot", by(says(t, async, "n2", "h1", 7, "there are no data here")), to("n2"), "there are no data here"},
-		{"a person does not take one that has not answered", by(async), to("n2"), "has not said"},
-		{"a person waits for the fence too", by(lost(t, enforced(t))), to("n2"), "its lease may still run"},
-		{"an epoch too far", both(async, 7, 6), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "after epoch 1 comes 2"},
+		{"a person does not take one that has not answered", by(async), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
+		{"a person waits for the fence too", by(lost(t, enforced(t))), to("n2"), "n1 is not fenced, and its lease may not have expired"},
+		{"an epoch too far", both(async, 7, 6), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the epoch after 1 is 2, not"},
 	})
 
 	t.Run("what the new primary takes over", func(t *testing.T) {
@@ -336,29 +336,29 @@ func TestLease(t *testing.T) {
 	end := change{Kind: ferryman.MoveLease}
 	try(t, []row{
 		{"begins", manual, moves(leased(5*second, 5*second, false)), ""},
-		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "without being enforced"},
-		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "without being enforced"},
+		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "a new lease must start unenforced and with its own length"},
+		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "a new lease must start unenforced and with its own length"},
 		{"before there is a primary", born(t), moves(leased(5*second, 5*second, false)), "no primary"},
-		{"too short", manual, moves(leased(second/2, second/2, false)), "cannot be"},
-		{"longer than the longest", manual, moves(leased(5*second, second, false)), "cannot be"},
+		{"too short", manual, moves(leased(second/2, second/2, false)), "invalid lease"},
+		{"longer than the longest", manual, moves(leased(5*second, second, false)), "invalid lease"},
 		{"is enforced", offered, moves(leased(5*second, 5*second, true)), ""},
-		{"is not enforced any more", on, moves(leased(5*second, 5*second, false)), "what is enforced stays so"},
+		{"is not enforced any more", on, moves(leased(5*second, 5*second, false)), "an enforced lease stays enforced until it is removed"},
 		{"gets longer", on, moves(leased(30*second, 30*second, true)), ""},
 		{"gets shorter, and what was granted is not forgotten", longer, moves(leased(5*second, 30*second, true)), ""},
-		{"gets shorter, and forgets it", longer, moves(leased(5*second, 5*second, true)), "a lease of 30s may still run"},
+		{"gets shorter, and forgets it", longer, moves(leased(5*second, 5*second, true)), "an earlier lease of 30s may not have expired"},
 		{"settles", shorter, moves(leased(5*second, 5*second, true)), ""},
-		{"settles halfway", shorter, moves(leased(5*second, 20*second, true)), "a lease of 30s may still run"},
+		{"settles halfway", shorter, moves(leased(5*second, 20*second, true)), "an earlier lease of 30s may not have expired"},
 		{"gets longer again within the longest", shorter, moves(leased(20*second, 30*second, true)), ""},
-		{"gets longer and settles at once", shorter, moves(leased(20*second, 20*second, true)), "a lease of 30s may still run"},
+		{"gets longer and settles at once", shorter, moves(leased(20*second, 20*second, true)), "an earlier lease of 30s may not have expired"},
 		{"is longer than any mode's, for an absence", on, moves(leased(900*second, 900*second, true)), ""},
 		{"ends", on, moves(end), ""},
 		{"ends before it is in force", offered, moves(end), ""},
-		{"ends twice", manual, moves(end), "there is no lease"},
-		{"begins anew, and what was granted is forgotten", apply(t, longer, moves(end)), moves(leased(5*second, 5*second, false)), "a lease of 30s may still run"},
+		{"ends twice", manual, moves(end), "the primary has no lease"},
+		{"begins anew, and what was granted is forgotten", apply(t, longer, moves(end)), moves(leased(5*second, 5*second, false)), "an earlier lease of 30s may not have expired"},
 		{"begins anew, and it is not", apply(t, longer, moves(end)), moves(leased(5*second, 30*second, false)), ""},
-		{"begins anew twice", apply(t, longer, moves(end), moves(leased(5*second, 30*second, false)), moves(end)), moves(leased(5*second, 5*second, false)), "a lease of 30s may still run"},
-		{"in a failover it stays", lost(t, on), moves(leased(30*second, 30*second, true)), "a failover from n1 is under way"},
-		{"nor does it end there", lost(t, on), moves(end), "a failover from n1 is under way"},
+		{"begins anew twice", apply(t, longer, moves(end), moves(leased(5*second, 30*second, false)), moves(end)), moves(leased(5*second, 5*second, false)), "an earlier lease of 30s may not have expired"},
+		{"in a failover it stays", lost(t, on), moves(leased(30*second, 30*second, true)), "a failover from n1 is in progress"},
+		{"nor does it end there", lost(t, on), moves(end), "a failover from n1 is in progress"},
 	})
 }
 
@@ -370,13 +370,13 @@ func TestHistory(t *testing.T) {
 	one := enforced(t)
 	try(t, []row{
 		{"is another", one, goesOn("id-n1", 1, "g"), ""},
-		{"is the same", one, goesOn("id-n1", 1, one.Primary.History), "no primary"},
-		{"is none", one, goesOn("id-n1", 1, ""), "no primary"},
-		{"before there is a primary", born(t), goesOn("id-n1", 1, "g"), "no primary"},
+		{"is the same", one, goesOn("id-n1", 1, one.Primary.History), "not established"},
+		{"is none", one, goesOn("id-n1", 1, ""), "not established"},
+		{"before there is a primary", born(t), goesOn("id-n1", 1, "g"), "not established"},
 		{"of another epoch", one, goesOn("id-n1", 2, "g"), "the primary of epoch 1 is n1"},
 		{"of another node", one, goesOn("id-n2", 1, "g"), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "no primary"},
-		{"while a promotion begins one", apply(t, one, steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "begins another history"},
+		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "not established"},
+		{"while a promotion begins one", apply(t, one, steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "the promotion in step 3 has not finished"},
 	})
 	after := apply(t, one, goesOn("id-n1", 1, "g"))
 	if got := after.Primary; got.History != "g" || got.Before != one.Primary.History {
@@ -393,12 +393,12 @@ func TestSyncReplicas(t *testing.T) {
 		{"are noted", enforced(t), moves(replicas(1)), ""},
 		{"become more", one, moves(replicas(2)), ""},
 		{"become fewer", one, moves(replicas(0)), ""},
-		{"less than none", one, moves(replicas(-1)), "no primary"},
-		{"before there is a primary", born(t), moves(replicas(1)), "no primary"},
+		{"less than none", one, moves(replicas(-1)), "not established"},
+		{"before there is a primary", born(t), moves(replicas(1)), "not established"},
 		{"of another epoch", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n1", Epoch: 2, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
 		{"of another node", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n2", Epoch: 1, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), moves(replicas(0)), "no primary"},
-		{"while they may be changed", configuring, moves(replicas(1)), "may change that"},
+		{"in a failover", lost(t, one), moves(replicas(0)), "not established"},
+		{"while they may be changed", configuring, moves(replicas(1)), "running step 3 may change the number of synchronous replicas"},
 		{"while another's are", elsewhere, moves(replicas(2)), ""},
 	})
 	if got := configuring.Primary.SyncReplicas; got != 0 {
@@ -431,7 +431,7 @@ func TestDurability(t *testing.T) {
 			t.Errorf("%s: %d others are said to hold each write, want %d", what, got, tt.want)
 		}
 	}
-	try(t, []row{{"while they may be changed", told(ferryman.OpSync, 1), moves(replicas(2)), "may change that"}})
+	try(t, []row{{"while they may be changed", told(ferryman.OpSync, 1), moves(replicas(2)), "running step 3 may change the number of synchronous replicas"}})
 }
 
 // TestHistoryOfThePrimary is about which histories may hold what it acknowledged.
@@ -474,15 +474,15 @@ func TestStepsOfAFailover(t *testing.T) {
 	try(t, []row{
 		{"the old primary is killed", open, steps(kill), ""},
 		{"also when it is fenced already", after, steps(kill), ""},
-		{"but not asked", open, steps(epoch(step(ferryman.OpFence, "n1"), 1)), "only in a switchover or a failover"},
-		{"nor outside of one", enforced(t), steps(kill), "only in a switchover or a failover"},
-		{"it is not promoted again", open, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a failover is under way"},
+		{"but not asked", open, steps(epoch(step(ferryman.OpFence, "n1"), 1)), "the primary may be fenced only during a switchover or a failover"},
+		{"nor outside of one", enforced(t), steps(kill), "the primary may be fenced only during a switchover or a failover"},
+		{"it is not promoted again", open, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a failover is in progress"},
 		{"nor is its successor before the commit", after, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
-		{"its fence stays", after, steps(epoch(step(ferryman.OpUnfence, "n1"), 1)), "a failover is under way"},
-		{"its data stay", after, steps(step(ferryman.OpClone, "n1")), "not replaced"},
+		{"its fence stays", after, steps(epoch(step(ferryman.OpUnfence, "n1"), 1)), "a failover is in progress"},
+		{"its data stay", after, steps(step(ferryman.OpClone, "n1")), "the primary's data must not be replaced"},
 		{"it is started", after, steps(repair(step(ferryman.OpStart, "n1"))), ""},
-		{"its node does not depart", apply(t, after, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpDepart, "n1")), "it is the primary"},
-		{"no switchover begins", open, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"}), "a failover from n1 is under way"},
+		{"its node does not depart", apply(t, after, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpDepart, "n1")), "the node is the primary"},
+		{"no switchover begins", open, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"}), "a failover from n1 is in progress"},
 		{"a freeze does not stop the questions", frozen, steps(with(step(ferryman.OpPreflight, "n2"), ferryman.Args{Alone: true})), ""},
 		{"but everything else", frozen, steps(upgrade(step(ferryman.OpStage, "n2"))), "frozen"},
 	})

@@ -7,18 +7,19 @@ import (
 	"ferryman"
 )
 
-// join makes a member, or renews what one said of itself. A name belongs to
-// one member: who takes over the name of one that is gone comes after it left.
+// join adds a member or updates its record. A name can be reused only after its member has left or
+// is lost.
 func (a *applier) join(m ferryman.Member) error {
 	if m.ID == "" || m.Name == "" || m.Address == "" {
-		return refuse("a member needs an id, a name and an address")
+		return refuse("a member needs an ID, a name and an address")
 	}
 	for _, o := range a.s.Members {
 		if o.ID == m.ID || o.Lost {
 			continue
 		}
 		if o.Name == m.Name {
-			return refuse("the name %s belongs to node %s at %s; choose another name, or run `ferryman leave %s` if that node is gone for good", m.Name, o.ID, o.Address, o.ID)
+			return refuse("the name %s belongs to node %s at %s; choose another name, or run `ferryman leave %s` if that node is permanently gone",
+				m.Name, o.ID, o.Address, o.ID)
 		}
 		if o.Address == m.Address {
 			return refuse("the address %s belongs to %s", m.Address, o.Name)
@@ -33,7 +34,8 @@ func (a *applier) join(m ferryman.Member) error {
 		return nil
 	}
 	if slices.Contains(a.s.Departed, m.ID) {
-		return refuse("node %s left this cluster; its host joins as a new node when its data directory was moved away", m.ID)
+		return refuse("node %s was removed from this cluster; to rejoin as a new node, "+
+			"move the agent's data directory away and restart the agent", m.ID)
 	}
 	m.Want, m.Maintenance, m.Lost, m.Why, m.Joined = ferryman.WantActive, nil, false, "", a.at
 	a.s.Members[m.ID] = m
@@ -42,11 +44,11 @@ func (a *applier) join(m ferryman.Member) error {
 	return nil
 }
 
-// want changes what the cluster wants of a member.
+// want changes a member's membership state.
 func (a *applier) want(t ferryman.Transition) error {
 	m, ok := a.s.Members[t.Node]
 	if !ok {
-		return refuse("%s is no member", t.Node)
+		return refuse("%s is not a member of the cluster", t.Node)
 	}
 	if m.Want == ferryman.WantLeaving && t.Want != ferryman.WantLeaving {
 		return refuse("%s is leaving (%s)", m.Name, m.Why)
@@ -56,11 +58,11 @@ func (a *applier) want(t ferryman.Transition) error {
 		m.Maintenance = nil
 	case ferryman.WantMaintenance:
 		if t.Maintenance == nil {
-			return refuse("maintenance needs an owner and an end")
+			return refuse("maintenance needs an owner and an end time")
 		}
 		announced := *t.Maintenance
 		if announced.Began = a.at; a.s.Format < ferryman.FormatKeys {
-			announced.Began = time.Time{} // an agent of the release before would stop at it
+			announced.Began = time.Time{} // older agents reject the field
 		}
 		m.Maintenance = &announced
 	case ferryman.WantLeaving:
@@ -72,28 +74,29 @@ func (a *applier) want(t ferryman.Transition) error {
 			a.abandon(t.Node, "the node is lost")
 		}
 	default:
-		return refuse("%q is nothing to want", t.Want)
+		return refuse("unknown membership state %q", t.Want)
 	}
 	was := m.Want
 	m.Want = t.Want
 	a.s.Members[t.Node] = m
-	if t.Lost && t.Want == ferryman.WantActive && was == t.Want { // it stays, and some of what it held does not
+	if t.Lost && t.Want == ferryman.WantActive && was == t.Want { // a report of data loss
 		a.emit(ferryman.Event{Kind: "data", Code: ferryman.EventDataLoss, Node: t.Node, Loss: t.Loss, Bad: true, Text: t.Reason})
 		return nil
 	}
-	a.event("member", wanted[t.Want].code, t.Node, 0, t.Lost, "%s %s%s", m.Name, wanted[t.Want].text, because(t.Reason))
+	a.event("member", wanted[t.Want].code, t.Node, 0, t.Lost,
+		"%s %s%s", m.Name, wanted[t.Want].text, because(t.Reason))
 	return nil
 }
 
-// wanted is what a change of a member's Want is called.
+// wanted describes the change to each membership state.
 var wanted = map[ferryman.Want]phrase{
 	ferryman.WantActive:      {ferryman.EventMemberActive, "is active again"},
 	ferryman.WantMaintenance: {ferryman.EventMemberMaintenance, "is in maintenance"},
-	ferryman.WantLeaving:     {ferryman.EventMemberLeaving, "is to leave the cluster"},
+	ferryman.WantLeaving:     {ferryman.EventMemberLeaving, "is leaving the cluster"},
 }
 
-// abandon closes what is open on a node that will not answer. Steps that the
-// leader carries out itself go on.
+// abandon cancels the open steps of a node that will not respond. Steps that the leader runs itself
+// continue.
 func (a *applier) abandon(id ferryman.NodeID, reason string) {
 	for i, st := range a.s.Ledger {
 		if st.Open() && st.Node == id && !st.Op.ByLeader() {
@@ -103,14 +106,14 @@ func (a *applier) abandon(id ferryman.NodeID, reason string) {
 	}
 }
 
-// forget ends a membership.
+// forget removes a member that is leaving.
 func (a *applier) forget(id ferryman.NodeID) error {
 	m, ok := a.s.Members[id]
 	if !ok {
-		return refuse("%s is no member", id)
+		return refuse("%s is not a member of the cluster", id)
 	}
 	if m.Want != ferryman.WantLeaving {
-		return refuse("%s does not leave", m.Name)
+		return refuse("%s has not been asked to leave", m.Name)
 	}
 	if id == a.s.Primary.Node {
 		return refuse("%s is the primary", m.Name)
@@ -118,14 +121,14 @@ func (a *applier) forget(id ferryman.NodeID) error {
 	a.abandon(id, "the node left")
 	delete(a.s.Members, id)
 	a.s.Departed = append(slices.Clip(a.s.Departed[max(0, len(a.s.Departed)-keepDeparted):]), id)
-	a.mayReturn(m)
+	a.allowRejoin(m)
 	a.emit(ferryman.Event{Kind: "member", Code: ferryman.EventMemberLeft, Node: id, NodeName: m.Name,
-		Text: m.Name + " left: " + m.Why})
+		Text: m.Name + " left the cluster: " + m.Why})
 	return nil
 }
 
-// mayReturn lets the host of a member that is gone come back as a new node.
-func (a *applier) mayReturn(m ferryman.Member) {
+// allowRejoin lets the host of a removed member join again as a new node.
+func (a *applier) allowRejoin(m ferryman.Member) {
 	for _, key := range m.AllKeys() {
 		if _, out := a.s.Outcast("", key); !out {
 			a.admitted(ferryman.Admission{Name: m.Name, Key: key, Signs: m.Signs})

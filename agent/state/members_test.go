@@ -32,14 +32,14 @@ func TestMembers(t *testing.T) {
 	)
 	try(t, []row{
 		{"bootstrap", ferryman.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, ""},
-		{"bootstrap twice", run, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, "exists already"},
-		{"bootstrap without an id", ferryman.State{}, command{Bootstrap: &state.Bootstrap{Member: node("n1")}}, "needs an id"},
-		{"join nothing", ferryman.State{}, joins(node("n1"), same), "no cluster yet"},
+		{"bootstrap twice", run, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, "cluster orders-1a2b already exists"},
+		{"bootstrap without an id", ferryman.State{}, command{Bootstrap: &state.Bootstrap{Member: node("n1")}}, "an ID"},
+		{"join nothing", ferryman.State{}, joins(node("n1"), same), "the cluster has not been created yet"},
 		{"join", run, joins(node("n4"), same), ""},
 		{"join again", run, joins(node("n3"), func(m *ferryman.Member) { m.Address = "elsewhere:7400" }), ""},
-		{"without a name", run, joins(node("n4"), func(m *ferryman.Member) { m.Name = "" }), "needs an id, a name"},
-		{"without an id", run, joins(node("n4"), func(m *ferryman.Member) { m.ID = "" }), "needs an id, a name"},
-		{"without an address", run, joins(node("n4"), func(m *ferryman.Member) { m.Address = "" }), "needs an id, a name"},
+		{"without a name", run, joins(node("n4"), func(m *ferryman.Member) { m.Name = "" }), "a member needs an ID, a name and an address"},
+		{"without an id", run, joins(node("n4"), func(m *ferryman.Member) { m.ID = "" }), "a member needs an ID, a name and an address"},
+		{"without an address", run, joins(node("n4"), func(m *ferryman.Member) { m.Address = "" }), "a member needs an ID, a name and an address"},
 		{"with a name that is taken", run, joins(node("n3"), other), "the name n3 belongs to node id-n3"},
 		{"with an address that is taken", run, joins(node("n3"), func(m *ferryman.Member) { other(m); m.Name = "n4" }), "the address n3:7400 belongs to n3"},
 		{"with the name and address of one that leaves", leaver, joins(node("n3"), other), "the name n3 belongs"},
@@ -52,12 +52,12 @@ func TestMembers(t *testing.T) {
 		{"maintenance while leaving", leaver, ask(ferryman.RequestMaintain, func(r *request) { r.Node = "n3" }), "is leaving"},
 		{"come back from maintenance", absent, moves(want("n3", ferryman.WantActive, false)), ""},
 		{"maintenance without an end", run, moves(want("n3", ferryman.WantMaintenance, false)), "needs an owner and an end"},
-		{"nobody", run, moves(want("n9", ferryman.WantActive, false)), "no member"},
-		{"nothing", run, moves(want("n3", "happy", false)), "nothing to want"},
+		{"nobody", run, moves(want("n9", ferryman.WantActive, false)), "is not a member of the cluster"},
+		{"nothing", run, moves(want("n3", "happy", false)), "unknown membership state \"happy\""},
 		{"forget", leaver, forget("n3"), ""},
-		{"forget who stays", run, forget("n3"), "does not leave"},
+		{"forget who stays", run, forget("n3"), "has not been asked to leave"},
 		{"forget the primary", apply(t, run, moves(want("n1", ferryman.WantLeaving, false))), forget("n1"), "is the primary"},
-		{"forget nobody", run, forget("n9"), "no member"},
+		{"forget nobody", run, forget("n9"), "is not a member of the cluster"},
 	})
 
 	t.Run("the name of a lost node is the newcomer's", func(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"ferryman"
 )
 
-// move makes one transition, or says why it must not be.
+// move applies one transition.
 func (a *applier) move(t ferryman.Transition) error {
 	switch t.Kind {
 	case ferryman.MoveBeginPassage:
@@ -29,7 +29,7 @@ func (a *applier) move(t ferryman.Transition) error {
 	case ferryman.MoveBackFailover:
 		return a.backFailover(t.Reason)
 	case ferryman.MoveCarryAgents:
-		return a.carryAgents(t.Node)
+		return a.reopenForAgent(t.Node)
 	case ferryman.MoveFenced:
 		return a.fenced(t)
 	case ferryman.MoveSyncReplicas:
@@ -59,13 +59,15 @@ func (a *applier) move(t ferryman.Transition) error {
 		return a.keys()
 	case ferryman.MoveRaiseFormat:
 		if t.Format <= a.s.Format || t.Format > Format {
-			return refuse("the format is %d", a.s.Format)
+			return refuse("cannot raise the state format from %d to %d", a.s.Format, t.Format)
 		}
-		a.event("cluster", ferryman.EventFormatRaised, "", 0, false, "the state has format %d from here on: agents before it, which know %d, cannot come back", t.Format, a.s.Format)
+		a.event("cluster", ferryman.EventFormatRaised, "", 0, false,
+			"the cluster state was upgraded from format %d to %d; older agents can no longer run in this cluster",
+			a.s.Format, t.Format)
 		a.s.Format = t.Format
 		return nil
 	}
-	return refuse("this agent knows no such transition")
+	return refuse("this agent does not support the transition")
 }
 
 func (a *applier) endHolds() error {
@@ -76,83 +78,87 @@ func (a *applier) endHolds() error {
 		}
 	}
 	if !ended {
-		return refuse("nothing ran out")
+		return refuse("no freeze or rollout pause has expired")
 	}
-	a.heldUp()
-	a.event("hold", ferryman.EventHoldExpired, "", 0, false, "a pause or freeze ran out")
+	a.resetProgress()
+	a.event("hold", ferryman.EventHoldExpired, "", 0, false, "a timed freeze or rollout pause expired")
 	return nil
 }
 
-// beginSwitchover opens the one way to a new primary while the old one lives. One that
-// leaves becomes it only to hand over what the others lack; agents of before
-// FormatKeys would refuse that.
+// beginSwitchover starts a switchover. A leaving node may be the candidate only to pass on writes
+// that the others lack, and only from FormatKeys on.
 func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) error {
 	p := a.s.Primary
 	m, ok := a.s.Members[to]
 	stays := m.Want == ferryman.WantActive || lacking && m.Want == ferryman.WantLeaving && !m.Lost && a.s.Format >= ferryman.FormatKeys
 	switch {
 	case a.s.Switchover != nil:
-		return refuse("a switchover to %s is under way", a.name(a.s.Switchover.To))
+		return refuse("a switchover to %s is in progress", a.name(a.s.Switchover.To))
 	case a.s.Failover != nil:
-		return refuse("a failover from %s is under way", a.name(a.s.Failover.From))
+		return refuse("a failover from %s is in progress", a.name(a.s.Failover.From))
 	case p.Epoch == 0:
 		return refuse("there is no primary yet")
 	case to == p.Node:
-		return refuse("%s is the primary already", a.name(to))
+		return refuse("%s is already the primary", a.name(to))
 	case !ok || !stays || m.Witness:
-		return refuse("%s cannot become the primary: it is no active node with services", a.name(to))
+		return refuse("%s cannot become the primary: it is not an active database node", a.name(to))
 	case a.s.Format >= ferryman.FormatControls && !a.s.Settings(to).Promotable():
 		return refuse("%s has neverPromote or applyDelay set; change its nodeSettings first", m.Name)
 	case a.s.Frozen != nil:
-		return refuse("the cluster is frozen by %s", a.s.Frozen.By)
+		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
 	a.s.Switchover = &ferryman.Switchover{From: p.Node, To: to, Slot: p.Slot, By: by, Began: a.at, FirstStep: a.s.LastStep + 1}
-	a.event("switchover", ferryman.EventSwitchoverStarted, to, 0, false, "switchover from %s to %s began (%s)", a.name(p.Node), a.name(to), by)
+	a.event("switchover", ferryman.EventSwitchoverStarted, to, 0, false,
+		"switchover from %s to %s started (%s)", a.name(p.Node), a.name(to), by)
 	return nil
 }
 
 func (a *applier) backSwitchover(reason string) error {
 	sw := a.s.Switchover
 	if sw == nil || sw.Committed || sw.Back != "" {
-		return refuse("no switchover can go back")
+		return refuse("there is no switchover that can still be aborted")
 	}
 	sw.Back = reason
-	// What still runs for it must not finish under an unfenced primary.
+	// The switchover's remaining steps must not finish after the primary is unfenced.
 	for i, st := range a.s.Ledger {
 		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && st.Op != ferryman.OpFence {
-			st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusCancelled, Reason: "the switchover goes back", Ended: a.at}
+			st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusCancelled, Reason: "the switchover was aborted", Ended: a.at}
 			a.s.Ledger[i] = st
 		}
 	}
-	a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true, "switchover from %s to %s goes back: %s", a.name(sw.From), a.name(sw.To), reason)
+	a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true,
+		"switchover from %s to %s was aborted: %s", a.name(sw.From), a.name(sw.To), reason)
 	return nil
 }
 
 func (a *applier) endSwitchover() error {
 	sw := a.s.Switchover
 	if sw == nil {
-		return refuse("there is no switchover")
+		return refuse("no switchover is in progress")
 	}
 	if !sw.Committed && sw.Back == "" {
-		return refuse("the switchover is under way")
+		return refuse("the switchover is in progress")
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && (st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence) {
-			return refuse("step %d (%s) is open", st.ID, st.Op)
+			return refuse("step %d (%s) is still running", st.ID, st.Op)
 		}
 	}
 	a.s.Switchover = nil
 	if sw.Committed {
-		a.event("switchover", ferryman.EventSwitchoverCompleted, sw.To, 0, false, "%s is the primary of epoch %d; it took %s", a.name(sw.To), a.s.Primary.Epoch, a.at.Sub(sw.Began).Round(time.Millisecond))
+		a.event("switchover", ferryman.EventSwitchoverCompleted, sw.To, 0, false,
+			"switchover completed in %s; %s is the primary (epoch %d)",
+			a.at.Sub(sw.Began).Round(time.Millisecond), a.name(sw.To), a.s.Primary.Epoch)
 	} else {
-		a.event("switchover", ferryman.EventSwitchoverRolledBack, sw.From, 0, false, "%s stays the primary of epoch %d", a.name(sw.From), a.s.Primary.Epoch)
+		a.event("switchover", ferryman.EventSwitchoverRolledBack, sw.From, 0, false,
+			"%s remains the primary (epoch %d)", a.name(sw.From), a.s.Primary.Epoch)
 	}
 	return nil
 }
 
-// founded makes the version that the first primary runs the last complete one:
-// from now on there is something to go back to, and newcomers get it.
-func (a *applier) founded(k ferryman.Goal) {
+// recordFirstVersion makes the first primary's version the last complete one, which new nodes
+// install and rollbacks return to.
+func (a *applier) recordFirstVersion(k ferryman.Goal) {
 	a.s.Complete = put(a.s.Complete, ferryman.PartDatabase, k)
 	if !a.s.Rollout.Open() {
 		return
@@ -163,25 +169,24 @@ func (a *applier) founded(k ferryman.Goal) {
 	}
 }
 
-// primary is the commit point of a switchover or a failover: from here on the
-// epoch is the new node's. The proof that the old one accepts no writes, and
-// that nothing is lost that must not be, lies in the ledger.
+// primary is the commit point of a switchover or failover: it starts a new epoch. The step history
+// must prove that the old primary accepts no writes and that no guaranteed write is lost.
 func (a *applier) primary(t ferryman.Transition) error {
 	p := a.s.Primary
 	m, ok := a.s.Members[t.Node]
 	if !ok || m.Witness {
-		return refuse("%s is no node with services", t.Node)
+		return refuse("%s is not a database node", t.Node)
 	}
 	if t.Epoch != p.Epoch+1 && p.Epoch > 0 || t.Epoch == 0 {
-		return refuse("after epoch %d comes %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
+		return refuse("the epoch after %d is %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
 	}
 	switch {
 	case p.Epoch == 0 && !a.s.Initialised:
 		return refuse("the database is not initialised")
 	case p.Epoch == 0:
-		a.founded(t.Goal)
+		a.recordFirstVersion(t.Goal)
 	case a.s.Failover != nil:
-		if err := a.succeed(m); err != nil {
+		if err := a.commitFailover(m); err != nil {
 			return err
 		}
 	default:
@@ -189,10 +194,10 @@ func (a *applier) primary(t ferryman.Transition) error {
 			return err
 		}
 	}
-	a.nextHistory("") // if it began none, nothing was written under that epoch's own
+	a.nextHistory("") // the promotion will report the new one
 	a.makeSynchronous(func(id ferryman.NodeID) bool { return id == t.Node })
 	holds := 0
-	if a.s.Accepted != nil { // it has all that was acknowledged, as that many others have, and is promoted under the same rule
+	if a.s.Accepted != nil { // the new primary is promoted with the same synchronous setting
 		holds = min(p.SyncReplicas, a.s.Accepted.Document.Database.Guarantees())
 	}
 	a.s.Primary = ferryman.Primary{Node: t.Node, Slot: t.Slot, Epoch: t.Epoch, Since: a.at, Before: a.s.Primary.Before, Lease: a.nextLease(t.Node), SyncReplicas: holds}
@@ -200,12 +205,13 @@ func (a *applier) primary(t ferryman.Transition) error {
 	if t.Lost {
 		code = ferryman.EventPrimaryChosenWithLoss
 	}
-	a.event("primary", code, t.Node, 0, t.Lost, "%s was made the primary of epoch %d%s", m.Name, t.Epoch, because(t.Reason))
+	a.event("primary", code, t.Node, 0, t.Lost,
+		"%s was chosen as the primary of epoch %d%s", m.Name, t.Epoch, because(t.Reason))
 	return nil
 }
 
-// nextLease is that of another epoch. None of its grants was given yet, and
-// those of before allow another node nothing.
+// nextLease returns the lease for a new epoch. Grants of earlier epochs matter only if the same
+// node stays the primary.
 func (a *applier) nextLease(to ferryman.NodeID) *ferryman.Lease {
 	p := a.s.Primary
 	if p.Lease == nil {
@@ -213,16 +219,16 @@ func (a *applier) nextLease(to ferryman.NodeID) *ferryman.Lease {
 	}
 	l := *p.Lease
 	l.Length = a.s.Accepted.Document.WithDefaults().Database.Failover.LeaseTTL
-	if l.Longest = l.Length; to == p.Node { // which a person may have called dead while it writes
+	if l.Longest = l.Length; to == p.Node { // it may be writing although declared dead
 		l.Longest = max(l.Length, p.Lease.Longest)
 	}
 	return &l
 }
 
-// keepHistories is how many histories before the last two are remembered.
+// keepHistories is the number of histories retained in addition to the last two.
 const keepHistories = 16
 
-// nextHistory lets another history follow the primary's, if that has one.
+// nextHistory makes h the primary's history and retains the previous one.
 func (a *applier) nextHistory(h string) {
 	p := &a.s.Primary
 	if p.History != "" {
@@ -234,18 +240,18 @@ func (a *applier) nextHistory(h string) {
 	p.History = h
 }
 
-// commitSwitchover is where a switchover cannot go back any more.
+// commitSwitchover checks the proof for a switchover, which cannot be aborted afterwards.
 func (a *applier) commitSwitchover(to ferryman.Member) error {
 	sw := a.s.Switchover
 	if sw == nil || sw.Committed || sw.Back != "" || sw.To != to.ID {
-		return refuse("no switchover to %s is under way", to.Name)
+		return refuse("no switchover to %s is in progress", to.Name)
 	}
 	fenced, verified := a.s.SwitchoverProof()
 	if fenced == nil {
 		return refuse("%s is not fenced", a.name(sw.From))
 	}
 	if verified == nil {
-		return refuse("%s is not known to have everything that %s acknowledged", to.Name, a.name(sw.From))
+		return refuse("%s has not confirmed that it has all writes of %s", to.Name, a.name(sw.From))
 	}
 	sw.Committed = true
 	return nil

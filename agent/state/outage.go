@@ -20,7 +20,8 @@ func (a *applier) recordWrites(w ferryman.Writes) error {
 	case ferryman.WritesAvailable:
 		a.s.Outage = nil
 		if old != nil && old.Status == ferryman.WritesUnavailable {
-			a.event("writes", ferryman.EventWritesAvailable, "", 0, false, "writes are available again on %s after %s",
+			a.event("writes", ferryman.EventWritesAvailable, "", 0, false,
+				"writes are available again on %s after %s",
 				w.On, max(0, a.at.Sub(old.Since)).Round(100*time.Millisecond))
 		}
 	}

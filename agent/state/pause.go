@@ -22,7 +22,8 @@ func (a *applier) pause(r ferryman.Request) error {
 	}
 	if sw != nil || f != nil {
 		a.s.Switchover, a.s.Failover = nil, nil
-		a.event("hold", ferryman.EventRoleChangeAbandoned, "", 0, true, "the stalled switchover or failover was abandoned for a pause")
+		a.event("hold", ferryman.EventRoleChangeAbandoned, "", 0, true,
+			"`ferryman pause` abandoned the stalled switchover or failover")
 	}
 	a.s.Unmanaged = &ferryman.Hold{By: r.By, Reason: r.Reason, At: a.at}
 	if p := &a.s.Primary; p.Lease != nil {
@@ -37,7 +38,7 @@ func (a *applier) resume(r ferryman.Request) error {
 		return refuse("Ferryman is not paused; for a paused rollout, run `ferryman rollout resume`")
 	}
 	a.s.Unmanaged = nil
-	a.heldUp()
+	a.resetProgress()
 	if s := a.s.Scheduled; s != nil && (r.Node != "" || !a.at.Before(s.At)) {
 		if err := a.dropSchedule("its time passed, or the primary changed, during a pause"); err != nil {
 			return err
@@ -69,8 +70,9 @@ func (a *applier) supersedeOthers(m ferryman.Member) {
 		return id == m.ID || a.s.Members[id].Witness
 	})
 	a.s.Histories, a.s.Primary.Before, a.s.Primary.History = nil, "", ""
-	a.event("data", ferryman.EventDataAuthoritative, m.ID, 0, true, "the data on %s were declared authoritative; "+
-		"the other nodes' data will be preserved and then re-cloned", m.Name)
+	a.event("data", ferryman.EventDataAuthoritative, m.ID, 0, true,
+		"the data on %s were declared authoritative; "+
+			"the other nodes' data will be preserved and then re-cloned", m.Name)
 }
 
 // acceptPrimary begins an epoch for the primary that the operator chose.
@@ -88,7 +90,8 @@ func (a *applier) acceptPrimary(m ferryman.Member, history string) {
 	p := a.s.Primary
 	a.s.Primary = ferryman.Primary{Node: m.ID, Slot: p.Slot, Epoch: p.Epoch + 1, Since: a.at,
 		History: p.History, Before: p.Before, Granted: p.Granted}
-	a.event("primary", ferryman.EventPrimaryChosen, m.ID, 0, false, "%s is the primary of epoch %d after a pause", m.Name, p.Epoch+1)
+	a.event("primary", ferryman.EventPrimaryChosen, m.ID, 0, false,
+		"%s is the primary of epoch %d after `ferryman resume`", m.Name, p.Epoch+1)
 }
 
 // checkPause refuses the parts of c that would touch a database during a pause, or would promote
@@ -140,6 +143,6 @@ func (a *applier) clearSuperseded(st ferryman.Step) {
 
 // restoresPrimary reports whether st only brings the recorded primary back, which a freeze allows.
 func (a *applier) restoresPrimary(st ferryman.Step) bool {
-	return a.s.Format >= ferryman.FormatControls && a.primarys(st) &&
+	return a.s.Format >= ferryman.FormatControls && a.targetsPrimary(st) &&
 		(st.Op == ferryman.OpStart || st.Op == ferryman.OpUnfence || st.Op == ferryman.OpPromote)
 }

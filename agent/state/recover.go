@@ -8,9 +8,9 @@ import (
 	"ferryman"
 )
 
-// Recover has one node go on alone, as all others were lost for good: they leave, and none
-// comes back under its id, also one that still runs. Who is the primary stays as it was:
-// the plan, or a person, replaces one that was lost. It is for a store that no agent uses.
+// Recover makes node the only member, after all others were permanently lost. They cannot rejoin
+// under their IDs, even if they still run. The recorded primary is unchanged; if it was lost, a
+// failover replaces it. No agent may be using the store.
 func (s *Store) Recover(node ferryman.NodeID, by string, at time.Time) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -26,9 +26,11 @@ func (s *Store) Recover(node ferryman.NodeID, by string, at time.Time) error {
 
 func (a *applier) recover(node ferryman.NodeID, by string) error {
 	if a.s.Cluster == "" {
-		return refuse("there is no cluster yet")
+		return refuse("the cluster has not been created yet")
 	}
-	a.event("cluster", ferryman.EventClusterRecovered, node, 0, true, "%s recovered the cluster on %s alone; what only the others had is lost", by, a.name(node))
+	a.event("cluster", ferryman.EventClusterRecovered, node, 0, true,
+		"%s recovered the cluster from %s alone; changes that reached only the other nodes are lost",
+		by, a.name(node))
 	a.s.Format = Format // no other agent is left that could not read it
 	a.s.Recovered = &ferryman.Recovery{At: a.at, By: by, Node: node}
 	for _, id := range slices.Sorted(maps.Keys(a.s.Members)) {
@@ -42,7 +44,7 @@ func (a *applier) recover(node ferryman.NodeID, by string) error {
 		if err := a.want(ferryman.Transition{Node: id, Want: ferryman.WantLeaving, Lost: true, Reason: "the cluster was recovered without it"}); err != nil {
 			return err
 		}
-		a.mayReturn(m)
+		a.allowRejoin(m)
 		a.s.Departed = append(slices.Clip(a.s.Departed[max(0, len(a.s.Departed)-keepDeparted):]), id)
 	}
 	if m, ok := a.s.Members[node]; ok {

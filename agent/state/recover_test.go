@@ -41,7 +41,7 @@ func TestRecover(t *testing.T) {
 			t.Errorf("%s is %+v; that left are %v", m.Name, m, s.Departed)
 		}
 	}
-	if text := s.Events[len(before.Events)].Text; !strings.Contains(text, "anna recovered the cluster on n2 alone") {
+	if text := s.Events[len(before.Events)].Text; !strings.Contains(text, "anna recovered the cluster from n2 alone") {
 		t.Errorf("the event is %q", text)
 	}
 }
@@ -53,7 +53,7 @@ func TestReadBackup(t *testing.T) {
 		t.Errorf("got %q, %v", b.State.Cluster, err)
 	}
 	s.Format = state.Format + 1
-	for what, raw := range map[string][]byte{"install the version": kept(t, s), "no backup of a cluster": []byte(`{}`), "invalid backup": []byte("\x00")} {
+	for what, raw := range map[string][]byte{"install the version": kept(t, s), "not written by `ferryman backup`": []byte(`{}`), "invalid backup": []byte("\x00")} {
 		if _, err := state.ReadBackup(raw); err == nil || !strings.Contains(err.Error(), what) {
 			t.Errorf("got %v, want %q", err, what)
 		}

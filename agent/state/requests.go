@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -8,15 +9,44 @@ import (
 	"ferryman"
 )
 
-// request carries out what a person asked for.
+// request applies an operator's request and records it as an event.
 func (a *applier) request(r ferryman.Request) error {
 	if err := a.requested(r); err != nil {
 		return err
 	}
 	if r.Kind != ferryman.RequestMaintain && r.Kind != ferryman.RequestUseToken && r.Kind != ferryman.RequestToken && r.Kind != ferryman.RequestAdmit && r.Kind != ferryman.RequestNote {
-		a.event("request", ferryman.EventRequested, "", 0, false, "%s by %s%s", r.Kind, r.By, because(r.Reason))
+		a.event("request", ferryman.EventRequested, "", 0, false,
+			"%s requested %s%s", r.By, describeRequest(r), because(r.Reason))
 	}
 	return nil
+}
+
+// commandNames maps request kinds to the commands that make them, where the two differ.
+var commandNames = map[ferryman.RequestKind]string{
+	ferryman.RequestPause:              "rollout pause",
+	ferryman.RequestResume:             "rollout resume",
+	ferryman.RequestContinue:           "rollout continue",
+	ferryman.RequestAbort:              "rollout abort",
+	ferryman.RequestUndo:               "rollout undo",
+	ferryman.RequestLift:               "rollout lift",
+	ferryman.RequestUnmanage:           "pause",
+	ferryman.RequestManage:             "resume",
+	ferryman.RequestRestartNode:        "restart",
+	ferryman.RequestCancelRestart:      "restart --cancel",
+	ferryman.RequestCancelReinit:       "reinit --cancel",
+	ferryman.RequestScheduleSwitchover: "switchover --at",
+	ferryman.RequestCancelSwitchover:   "switchover --cancel",
+	ferryman.RequestKeys:               "certs rotate",
+	ferryman.RequestDropToken:          "certs tokens revoke",
+}
+
+// describeRequest returns a request as an operator would have typed it.
+func describeRequest(r ferryman.Request) string {
+	words := cmp.Or(commandNames[r.Kind], string(r.Kind))
+	if object := cmp.Or(r.Node, r.Release); object != "" && r.At.IsZero() && r.Kind != ferryman.RequestManage {
+		words += " " + object
+	}
+	return "`" + words + "`"
 }
 
 func (a *applier) requested(r ferryman.Request) error {
@@ -31,24 +61,24 @@ func (a *applier) requested(r ferryman.Request) error {
 	case ferryman.RequestResume:
 		if a.s.Paused == nil {
 			if a.s.Accepted != nil && a.s.Accepted.Document.Paused {
-				return refuse("the document itself says paused: true; change it there")
+				return refuse("the desired state has paused: true; change it there to resume")
 			}
-			return refuse("nothing is paused")
+			return refuse("rollouts are not paused")
 		}
 		a.s.Paused = nil
-		a.heldUp()
+		a.resetProgress()
 	case ferryman.RequestUnfreeze:
 		if a.s.Frozen == nil {
-			return refuse("nothing is frozen")
+			return refuse("the cluster is not frozen")
 		}
 		a.s.Frozen = nil
-		a.heldUp()
+		a.resetProgress()
 	case ferryman.RequestUnmanage:
 		return a.pause(r)
 	case ferryman.RequestManage:
 		return a.resume(r)
 	case ferryman.RequestContinue:
-		return a.goOn()
+		return a.continueRollout()
 	case ferryman.RequestAbort:
 		return a.abort(r)
 	case ferryman.RequestUndo:
@@ -76,11 +106,12 @@ func (a *applier) requested(r ferryman.Request) error {
 		return a.failover(r)
 	case ferryman.RequestRestart:
 		if a.s.Accepted == nil {
-			return refuse("no document was accepted yet")
+			return refuse("no desired state has been accepted yet")
 		}
 		want := a.s.Desired(ferryman.PartDatabase)
 		if q, bad := a.s.Quarantined[want.Release.Digest()]; bad {
-			return refuse("the document wants release %s, which is in quarantine; publish one that names the version that runs first", q.Key)
+			return refuse("the desired state names quarantined release %s; "+
+				"first publish one that names the running version", q.Key)
 		}
 		a.s.Restarts++
 		if a.opensAtOnce() {
@@ -92,15 +123,17 @@ func (a *applier) requested(r ferryman.Request) error {
 		case err != nil:
 			return err
 		case a.s.Primary.Epoch > 0:
-			return refuse("the cluster has its database already, with %s as its primary", a.name(a.s.Primary.Node))
+			return refuse("the cluster already has a database, with %s as its primary",
+				a.name(a.s.Primary.Node))
 		case m.Witness || m.Want != ferryman.WantActive:
-			return refuse("%s is no active node with services", m.Name)
+			return refuse("%s is not an active database node", m.Name)
 		}
 		a.s.Initialised, a.s.Founder = true, m.ID
-		a.event("database", ferryman.EventDatabaseAdopted, m.ID, 0, false, "the database that %s holds is now the cluster's", m.Name)
+		a.event("database", ferryman.EventDatabaseAdopted, m.ID, 0, false,
+			"the existing database on %s was adopted", m.Name)
 	case ferryman.RequestLeave:
 		if r.Revoke {
-			return a.castOut(r)
+			return a.revoke(r)
 		}
 		m, err := a.member(r.Node)
 		if err != nil {
@@ -109,7 +142,7 @@ func (a *applier) requested(r ferryman.Request) error {
 		if m.Want == ferryman.WantLeaving {
 			return nil
 		}
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Reason: "asked by " + r.By + because(r.Reason)})
+		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Reason: "requested by " + r.By + because(r.Reason)})
 	case ferryman.RequestMaintain:
 		m, err := a.member(r.Node)
 		if err != nil {
@@ -119,7 +152,7 @@ func (a *applier) requested(r ferryman.Request) error {
 			Maintenance: &ferryman.Maintenance{Owner: r.By, Reason: r.Reason, Until: a.at.Add(r.For.Std()), BootID: r.BootID}})
 	case ferryman.RequestToken:
 		if r.Token == nil || r.TokenID == "" {
-			return refuse("a token needs an id and a hash")
+			return refuse("a join token needs an ID and a hash")
 		}
 		for id, t := range a.s.Tokens {
 			if !a.at.Before(t.Expires) {
@@ -130,7 +163,7 @@ func (a *applier) requested(r ferryman.Request) error {
 	case ferryman.RequestUseToken:
 		t, ok := a.s.Tokens[r.TokenID]
 		if !ok || !a.at.Before(t.Expires) {
-			return refuse("the join token was used already, or ran out; make a new one with `ferryman certs token`")
+			return refuse("the join token has been used or has expired; create a new one with `ferryman certs token`")
 		}
 		delete(a.s.Tokens, r.TokenID)
 		a.event("member", ferryman.EventTokenUsed, "", 0, false, "a join token was used by %s", r.By)
@@ -139,7 +172,7 @@ func (a *applier) requested(r ferryman.Request) error {
 		}
 	case ferryman.RequestDropToken:
 		if _, ok := a.s.Tokens[r.TokenID]; !ok {
-			return refuse("there is no join token %q that could still be used; `ferryman certs tokens` lists them", r.TokenID)
+			return refuse("there is no unused join token %q; `ferryman certs tokens` lists them", r.TokenID)
 		}
 		delete(a.s.Tokens, r.TokenID)
 	case ferryman.RequestKeys:
@@ -153,14 +186,14 @@ func (a *applier) requested(r ferryman.Request) error {
 	case ferryman.RequestAdmit:
 		return a.admit(r.Node, r.Key, a.at.Add(r.For.Std()))
 	default:
-		return refuse("this agent knows no such request")
+		return refuse("this agent does not support the request")
 	}
 	return nil
 }
 
-// heldUp lets the time of what is open begin anew: while nothing was allowed
-// to go on, nothing could fail for want of progress.
-func (a *applier) heldUp() {
+// resetProgress restarts the rollout's progress deadline, so that time spent paused or frozen does
+// not count against it.
+func (a *applier) resetProgress() {
 	if !a.s.Rollout.Open() {
 		return
 	}
@@ -188,10 +221,11 @@ func (a *applier) member(nameOrID string) (ferryman.Member, error) {
 	return m, nil
 }
 
-// goOn is a person's word: past the canary, to finalize, or after a halt.
-func (a *applier) goOn() error {
+// continueRollout handles `ferryman rollout continue`: after the canary, to finalize, or after a
+// halt.
+func (a *applier) continueRollout() error {
 	if !a.s.Rollout.Open() {
-		return refuse("no rollout is open")
+		return refuse("no rollout is in progress")
 	}
 	moved := false
 	for _, p := range ferryman.Parts {
@@ -200,7 +234,7 @@ func (a *applier) goOn() error {
 			continue
 		}
 		if q, bad := a.s.Quarantined[pp.To.Release.Digest()]; bad {
-			return refuse("release %s is in quarantine; lift it first with `ferryman rollout lift %s`", q.Key, q.Key)
+			return refuse("release %s is quarantined; run `ferryman rollout lift %s` first", q.Key, q.Key)
 		}
 		pp.Continue, pp.Progress, moved = true, a.at, true
 		if pp.Status == ferryman.PartHalted {
@@ -210,14 +244,13 @@ func (a *applier) goOn() error {
 		break
 	}
 	if !moved {
-		return refuse("nothing waits for it")
+		return refuse("the rollout is not waiting for confirmation")
 	}
 	return nil
 }
 
-// reopen gives a part that stood still new attempts. A node that was on its way
-// back is carried anew, from where it is: what fails on the way back must not
-// speak against what the part goes to.
+// reopen gives a halted part new attempts. Node updates that were rolling back are dropped and
+// planned again, so that a failed rollback is not blamed on the new release.
 func (a *applier) reopen(part ferryman.Part, pp *ferryman.PartProgress) {
 	pp.Status, pp.Reason, pp.Progress, pp.FirstStep = ferryman.PartOpen, "", a.at, a.s.LastStep+1
 	for _, id := range slices.Sorted(maps.Keys(a.s.Rollout.Passages)) {
@@ -226,7 +259,8 @@ func (a *applier) reopen(part ferryman.Part, pp *ferryman.PartProgress) {
 		case p.Part != part:
 		case !p.Goal.Target.Equal(pp.To.Target):
 			delete(a.s.Rollout.Passages, id)
-			a.event("passage", ferryman.EventNodeUpdateAbandoned, id, 0, false, "%s: %s is not carried back any more", part, a.name(id))
+			a.event("passage", ferryman.EventNodeUpdateAbandoned, id, 0, false,
+				"the rollback of the %s on %s was cancelled", subject(part), a.name(id))
 		default:
 			p.FirstStep = a.s.LastStep + 1
 			a.s.Rollout.Passages[id] = p
@@ -234,10 +268,10 @@ func (a *applier) reopen(part ferryman.Part, pp *ferryman.PartProgress) {
 	}
 }
 
-// abort carries what is open back to where it was complete.
+// abort rolls the open parts back to their last complete version.
 func (a *applier) abort(r ferryman.Request) error {
 	if !a.s.Rollout.Open() {
-		return refuse("no rollout is open; `ferryman rollout undo` goes back from one that ended")
+		return refuse("no rollout is in progress; `ferryman rollout undo` rolls back a completed one")
 	}
 	moved, why := false, error(nil)
 	for _, p := range ferryman.Parts {
@@ -246,11 +280,12 @@ func (a *applier) abort(r ferryman.Request) error {
 			continue
 		}
 		if p == ferryman.PartDatabase && a.s.Beyond(pp) {
-			why = refuse("there is no way back: the primary has come up as %s, and %s cannot read what that writes; publish another version, or `ferryman rollout continue`",
+			why = refuse("cannot roll back: the primary already runs %s, whose data %s cannot read; "+
+				"publish another version, or run `ferryman rollout continue`",
 				describe(pp.To.Target), describe(pp.From.Target))
 			continue
 		}
-		if err := a.turnBack(p, &pp, "aborted by "+r.By+because(r.Reason), false); err != nil {
+		if err := a.rollBack(p, &pp, "aborted by "+r.By+because(r.Reason), false); err != nil {
 			why = err
 			continue
 		}
@@ -260,20 +295,20 @@ func (a *applier) abort(r ferryman.Request) error {
 		if why != nil {
 			return why
 		}
-		return refuse("it is being carried back already")
+		return refuse("the rollout is already being rolled back")
 	}
 	return nil
 }
 
-// undo goes back from a complete rollout to the one before it.
+// undo rolls a completed rollout back to the version before it.
 func (a *applier) undo(r ferryman.Request) error {
 	if a.s.Rollout.Open() {
-		return refuse("a rollout is open; `ferryman rollout abort` carries it back")
+		return refuse("a rollout is in progress; `ferryman rollout abort` rolls it back")
 	}
 	moved := false
 	for _, p := range ferryman.Parts {
 		prev, ok := a.s.Previous[p]
-		// A restart is not undone by another restart: what was, keeps its count.
+		// Keep the restart generation: undoing a restart would only restart again.
 		undone := a.s.Complete[p]
 		prev.Target.RestartGeneration = undone.Target.RestartGeneration
 		if !ok || prev.Target.Equal(undone.Target) {
@@ -290,7 +325,7 @@ func (a *applier) undo(r ferryman.Request) error {
 		pp := a.s.Rollout.Parts[p]
 		pp.To, pp.From, pp.First, pp.Status = a.s.Desired(p), prev, false, ferryman.PartOpen
 		reason := "undone by " + r.By + because(r.Reason)
-		if err := a.turnBack(p, &pp, reason, false); err != nil {
+		if err := a.rollBack(p, &pp, reason, false); err != nil {
 			return err
 		}
 		a.quarantine(p, undone, prev, reason)
@@ -298,13 +333,12 @@ func (a *applier) undo(r ferryman.Request) error {
 		delete(a.s.Previous, p)
 	}
 	if !moved {
-		return refuse("there is no earlier version to go back to, or none that could read what was written since")
+		return refuse("there is no previous version to roll back to, or it cannot read the current data")
 	}
 	return nil
 }
 
-// lift takes a release out of quarantine; a part that stood still because of
-// it goes on.
+// lift removes a release from quarantine and resumes a part that it halted.
 func (a *applier) lift(r ferryman.Request) error {
 	found := false
 	for digest, q := range a.s.Quarantined {
@@ -322,9 +356,10 @@ func (a *applier) lift(r ferryman.Request) error {
 		}
 	}
 	if !found {
-		return refuse("no release %q is in quarantine; `ferryman rollout status` lists them", r.Release)
+		return refuse("release %q is not quarantined; `ferryman rollout status` lists those that are",
+			r.Release)
 	}
-	// The document may still want it, although the rollout that failed ended.
+	// The desired state may still name the release, although the failed rollout has ended.
 	if a.s.Rollout != nil && !a.s.Rollout.Open() {
 		for _, p := range ferryman.Parts {
 			if !a.s.Desired(p).Target.Equal(a.s.Complete[p].Target) {

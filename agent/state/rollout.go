@@ -9,8 +9,8 @@ import (
 	"ferryman"
 )
 
-// open begins the rollout that the accepted document and local requests want.
-// The one before it, open or ended, goes into the history.
+// open starts a rollout to the desired state and moves the previous one, finished or not, to the
+// history.
 func (a *applier) open() {
 	if old := a.s.Rollout; old != nil {
 		kept := *old
@@ -19,12 +19,13 @@ func (a *applier) open() {
 			kept.Parts = map[ferryman.Part]ferryman.PartProgress{}
 			for p, pp := range old.Parts {
 				if !pp.Status.Done() {
-					a.keepTo(p, pp)
+					a.keepIrreversible(p, pp)
 					pp.Status = ferryman.PartSuperseded
 				}
 				kept.Parts[p] = pp
 			}
-			a.event("rollout", ferryman.EventRolloutSuperseded, "", 0, false, "the rollout of generation %d was superseded", old.Generation)
+			a.event("rollout", ferryman.EventRolloutSuperseded, "", 0, false,
+				"the rollout of generation %d was superseded by a newer one", old.Generation)
 		}
 		a.s.Past = append(a.s.Past, kept)
 	}
@@ -34,39 +35,43 @@ func (a *applier) open() {
 		pp := ferryman.PartProgress{Status: ferryman.PartOpen, From: from, To: a.s.Desired(p), First: !known, Progress: a.at, FirstStep: a.s.LastStep + 1}
 		if q, bad := a.s.Quarantined[pp.To.Release.Digest()]; bad && !pp.To.Target.Equal(from.Target) {
 			pp.Status = ferryman.PartHalted
-			pp.Reason = fmt.Sprintf("release %s is in quarantine since generation %d (%s); name another version, or lift it with `ferryman rollout lift %s`", q.Key, q.Generation, q.Reason, q.Key)
-			a.event("rollout", ferryman.EventRolloutHalted, "", 0, true, "%s: %s", p, pp.Reason)
+			pp.Reason = fmt.Sprintf("release %s was quarantined in generation %d (%s); "+
+				"choose another version, or run `ferryman rollout lift %s`", q.Key, q.Generation, q.Reason, q.Key)
+			a.event("rollout", ferryman.EventRolloutHalted, "", 0, true,
+				"the %s is halted: %s", partName(p), pp.Reason)
 		}
 		r.Parts[p] = pp
 	}
 	a.s.Rollout = r
-	a.event("rollout", ferryman.EventRolloutStarted, "", 0, false, "the rollout of generation %d began", r.Generation)
+	a.event("rollout", ferryman.EventRolloutStarted, "", 0, false,
+		"the rollout of generation %d started", r.Generation)
 }
 
-// opensAtOnce tells that what is wanted anew needs no word of the plan to begin. Only that sees
-// whether what a first rollout has started runs. Agents of before FormatKeys make no difference.
+// opensAtOnce reports whether a new rollout may start without the planner. From FormatKeys on, an
+// overtaken first rollout is left to the planner, which can see whether its services are running.
 func (a *applier) opensAtOnce() bool {
 	return a.s.Rollout.Supersedable() && (a.s.Format < ferryman.FormatKeys || !a.s.Overtaken())
 }
 
-// keepTo makes what a superseded part carried to the last complete version, once
-// the primary took writes there that the one before cannot read: nothing goes
-// back beyond the point of no return.
-func (a *applier) keepTo(part ferryman.Part, pp ferryman.PartProgress) {
+// keepIrreversible makes the target of a superseded part the last complete version if the primary
+// has already written data that the previous version cannot read.
+func (a *applier) keepIrreversible(part ferryman.Part, pp ferryman.PartProgress) {
 	if part != ferryman.PartDatabase || pp.Status == ferryman.PartReverting || !a.s.Beyond(pp) {
 		return
 	}
 	a.s.Complete = put(a.s.Complete, part, pp.To)
 	delete(a.s.Previous, part)
-	a.event("rollout", ferryman.EventRolloutPartCompleted, "", 0, false, "%s of generation %d count as complete: there is no way back from %s", part, a.s.Rollout.Generation, describe(pp.To.Target))
+	a.event("rollout", ferryman.EventRolloutPartCompleted, "", 0, false,
+		"the %s of generation %d is treated as complete: %s cannot be rolled back",
+		partName(part), a.s.Rollout.Generation, describe(pp.To.Target))
 }
 
-// carryAgents has the rollout that ended go on for the agent of a node that came,
-// or came back, with another than the last complete one.
-func (a *applier) carryAgents(node ferryman.NodeID) error {
+// reopenForAgent reopens the finished rollout for a node that joined or returned with a different
+// agent version.
+func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 	complete, known := a.s.Complete[ferryman.PartAgents]
 	if !known || a.s.Rollout == nil || a.s.Rollout.Open() || a.s.Stale() {
-		return refuse("no rollout is over")
+		return refuse("there is no finished rollout to reopen")
 	}
 	old := *a.s.Rollout
 	a.s.Past = append(a.s.Past, old)
@@ -75,22 +80,23 @@ func (a *applier) carryAgents(node ferryman.NodeID) error {
 	next.Parts = maps.Clone(old.Parts)
 	part := ferryman.PartProgress{Status: ferryman.PartOpen, From: complete, To: complete, Progress: a.at, FirstStep: a.s.LastStep + 1}
 	if was := old.Parts[ferryman.PartAgents]; !was.To.Target.Equal(complete.Target) {
-		part.Status, part.To, part.Reason = ferryman.PartReverting, was.To, was.Reason // what was turned back from stays so
+		part.Status, part.To, part.Reason = ferryman.PartReverting, was.To, was.Reason // it stays rolled back
 	}
 	next.Parts[ferryman.PartAgents] = part
 	a.s.Rollout = &next
-	a.event("rollout", ferryman.EventRolloutStarted, node, 0, false, "%s has another agent: agents are carried to %s", a.name(node), describe(complete.Target))
+	a.event("rollout", ferryman.EventRolloutStarted, node, 0, false,
+		"%s runs a different agent version; updating it to %s", a.name(node), describe(complete.Target))
 	return nil
 }
 
-// supersede turns to the accepted document at a safe point: between two nodes,
-// and not while something is carried back.
+// supersede switches to the current desired state at a safe point: between node updates, and not
+// during a rollback.
 func (a *applier) supersede() error {
 	if !a.s.Stale() {
-		return refuse("the rollout is the one that is wanted")
+		return refuse("the rollout already matches the desired state")
 	}
 	if !a.s.Rollout.Supersedable() {
-		return refuse("a node is being carried, or something is carried back first")
+		return refuse("a node update or a rollback must finish first")
 	}
 	a.open()
 	return nil
@@ -99,72 +105,79 @@ func (a *applier) supersede() error {
 func (a *applier) beginPassage(t ferryman.Transition) error {
 	m, ok := a.s.Members[t.Node]
 	if !ok || m.Want == ferryman.WantLeaving {
-		return refuse("%s is no member that stays", t.Node)
+		return refuse("%s is not a member, or is leaving", t.Node)
 	}
 	if !a.s.Rollout.Open() {
-		return refuse("no rollout is open")
+		return refuse("no rollout is in progress")
 	}
 	pp := a.s.Rollout.Parts[t.Part]
 	if pp.Status != ferryman.PartOpen && pp.Status != ferryman.PartReverting {
-		return refuse("%s are %s", t.Part, pp.Status)
+		return refuse("the %s has status %s", partName(t.Part), pp.Status)
 	}
 	if !t.Goal.Target.Equal(pp.To.Target) && !t.Goal.Target.Equal(pp.From.Target) {
-		return refuse("%s go to %s or back to %s, not to %s", t.Part, describe(pp.To.Target), describe(pp.From.Target), describe(t.Goal.Target))
+		return refuse("the %s updates to %s or rolls back to %s, not to %s",
+			partName(t.Part), describe(pp.To.Target), describe(pp.From.Target), describe(t.Goal.Target))
 	}
 	if _, twice := a.s.Rollout.Passages[t.Node]; twice {
-		return refuse("%s is being carried already", m.Name)
+		return refuse("%s is already being updated", m.Name)
 	}
 	if hold, held := a.s.RolloutHold(); held {
-		return refuse("%s", hold)
+		return refuse("the rollout is %s", hold)
 	}
 	if a.s.Frozen != nil {
-		return refuse("the cluster is frozen by %s", a.s.Frozen.By)
+		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
-	if err := a.room(t.Node); err != nil {
+	if err := a.checkBudget(t.Node); err != nil {
 		return err
 	}
 	if _, bad := a.s.Quarantined[t.Goal.Release.Digest()]; bad {
-		return refuse("its release is in quarantine")
+		return refuse("the target release is quarantined")
 	}
 	if a.s.Rollout.Passages == nil {
 		a.s.Rollout.Passages = map[ferryman.NodeID]ferryman.Passage{}
 	}
 	slot := ""
-	if a.s.Format >= ferryman.FormatKeys { // agents of before know of whole nodes only
+	if a.s.Format >= ferryman.FormatKeys { // older agents update whole nodes
 		slot = t.Slot
 	}
 	if slot != "" && !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == slot }) {
 		return refuse("%s has no service %q", m.Name, slot)
 	}
 	a.s.Rollout.Passages[t.Node] = ferryman.Passage{Part: t.Part, Service: slot, Began: a.at, FirstStep: a.s.LastStep + 1, BootID: t.BootID, Voter: t.Voter, Goal: t.Goal}
-	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false, "%s: %s is carried to %s", t.Part, a.which(t.Node, slot), describe(t.Goal.Target))
+	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false,
+		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot), describe(t.Goal.Target))
 	return nil
 }
 
 func (a *applier) endPassage(t ferryman.Transition) error {
 	p, ok := a.passage(t.Node)
 	if !ok {
-		return refuse("%s is not being carried", a.name(t.Node))
+		return refuse("%s is not being updated", a.name(t.Node))
 	}
 	delete(a.s.Rollout.Passages, t.Node)
 	if t.Lost {
-		a.event("passage", ferryman.EventNodeUpdateAbandoned, t.Node, 0, true, "%s: the passage of %s was given up: %s", p.Part, a.which(t.Node, p.Service), t.Reason)
+		a.event("passage", ferryman.EventNodeUpdateAbandoned, t.Node, 0, true,
+			"the update of the %s on %s was abandoned: %s",
+			subject(p.Part), a.serviceName(t.Node, p.Service), t.Reason)
 		return nil
 	}
 	pp := a.s.Rollout.Parts[p.Part]
 	pp.Carried = append(slices.Clip(pp.Carried), ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: p.Goal.Target.Version})
 	pp.Progress = a.at
 	a.s.Rollout.Parts[p.Part] = pp
-	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false, "%s: %s was carried to %s in %s", p.Part, a.which(t.Node, p.Service), describe(p.Goal.Target), a.at.Sub(p.Began).Round(1e6))
+	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false,
+		"updated the %s on %s to %s in %s",
+		subject(p.Part), a.serviceName(t.Node, p.Service), describe(p.Goal.Target), a.at.Sub(p.Began).Round(1e6))
 	return nil
 }
 
-// which is how a service is called in events: by its node, where that has no other.
-func (a *applier) which(node ferryman.NodeID, slot string) string {
+// serviceName returns the name of a service for events: that of its node, if the node has no other
+// service.
+func (a *applier) serviceName(node ferryman.NodeID, slot string) string {
 	if slot == "" || len(a.s.Members[node].Services) < 2 {
 		return a.name(node)
 	}
-	return slot + " of " + a.name(node)
+	return a.name(node) + "/" + slot
 }
 
 // partEvents describes the change of a rollout part to each status.
@@ -175,53 +188,53 @@ var partEvents = map[ferryman.PartStatus]phrase{
 	ferryman.PartHalted:    {ferryman.EventRolloutHalted, "is halted"},
 }
 
-// part moves one part of the rollout on.
+// part changes the status of one part of the rollout.
 func (a *applier) part(t ferryman.Transition) error {
 	if !a.s.Rollout.Open() {
-		return refuse("no rollout is open")
+		return refuse("no rollout is in progress")
 	}
 	pp, ok := a.s.Rollout.Parts[t.Part]
 	if !ok || pp.Status.Done() {
-		return refuse("%s are %s", t.Part, pp.Status)
+		return refuse("the %s has status %s", partName(t.Part), pp.Status)
 	}
 	if t.Status != ferryman.PartReverting && t.Status != ferryman.PartHalted {
 		for id, p := range a.s.Rollout.Passages {
 			if p.Part == t.Part {
-				return refuse("%s is still being carried", a.name(id))
+				return refuse("%s is still being updated", a.name(id))
 			}
 		}
 	}
 	switch t.Status {
 	case ferryman.PartComplete:
 		if pp.Status != ferryman.PartOpen {
-			return refuse("%s are %s", t.Part, pp.Status)
+			return refuse("the %s has status %s", partName(t.Part), pp.Status)
 		}
 		old, known := a.s.Complete[t.Part]
 		restarted := old.Target
 		restarted.RestartGeneration = pp.To.Target.RestartGeneration
 		switch {
 		case t.Part == ferryman.PartDatabase && a.s.NoReturn(pp):
-			delete(a.s.Previous, t.Part) // it could not read what is written from here on
-		case known && !restarted.Equal(pp.To.Target): // a restart leaves nothing to go back to
+			delete(a.s.Previous, t.Part) // the previous version cannot read the new data
+		case known && !restarted.Equal(pp.To.Target): // a restart cannot be undone
 			a.s.Previous = put(a.s.Previous, t.Part, old)
 		}
 		a.s.Complete = put(a.s.Complete, t.Part, pp.To)
 	case ferryman.PartReverting:
-		if err := a.turnBack(t.Part, &pp, t.Reason, true); err != nil {
+		if err := a.rollBack(t.Part, &pp, t.Reason, true); err != nil {
 			return err
 		}
 	case ferryman.PartReverted:
 		if pp.Status != ferryman.PartReverting {
-			return refuse("%s are %s", t.Part, pp.Status)
+			return refuse("the %s has status %s", partName(t.Part), pp.Status)
 		}
 		a.s.Complete = put(a.s.Complete, t.Part, pp.From)
 	case ferryman.PartHalted:
 		if pp.Status == ferryman.PartHalted {
-			return refuse("%s stand still already", t.Part)
+			return refuse("the %s is already halted", partName(t.Part))
 		}
 		pp.Reason = t.Reason
 	default:
-		return refuse("%q is no status to turn to", t.Status)
+		return refuse("a rollout cannot be set to status %q", t.Status)
 	}
 	pp.Status = t.Status
 	if t.Reason != "" {
@@ -229,19 +242,21 @@ func (a *applier) part(t ferryman.Transition) error {
 	}
 	a.s.Rollout.Parts[t.Part] = pp
 	bad := t.Status == ferryman.PartReverting || t.Status == ferryman.PartHalted || t.Status == ferryman.PartReverted
-	a.event("rollout", partEvents[t.Status].code, "", 0, bad, "%s of generation %d: %s%s", t.Part, a.s.Rollout.Generation, t.Status, because(t.Reason))
+	a.event("rollout", partEvents[t.Status].code, "", 0, bad,
+		"the %s of generation %d %s%s",
+		partName(t.Part), a.s.Rollout.Generation, partEvents[t.Status].text, because(t.Reason))
 	a.closeRollout()
 	return nil
 }
 
-// turnBack makes the last complete target the goal again, also of the nodes
-// that are being carried. What failed is not tried again until a person says so.
-func (a *applier) turnBack(part ferryman.Part, pp *ferryman.PartProgress, reason string, failed bool) error {
+// rollBack makes the last complete version the goal again, also for nodes that are being updated. A
+// release that failed is quarantined.
+func (a *applier) rollBack(part ferryman.Part, pp *ferryman.PartProgress, reason string, failed bool) error {
 	if pp.First {
-		return refuse("nothing was ever complete to go back to")
+		return refuse("this is the first rollout, so there is no version to roll back to")
 	}
 	if pp.Status == ferryman.PartReverting {
-		return refuse("%s are being carried back already", part)
+		return refuse("the %s is already being rolled back", partName(part))
 	}
 	if failed {
 		a.quarantine(part, pp.To, pp.From, reason)
@@ -256,8 +271,8 @@ func (a *applier) turnBack(part ferryman.Part, pp *ferryman.PartProgress, reason
 	return nil
 }
 
-// quarantine keeps a release from being used until a person lifts it, unless
-// it is the one that is gone back to.
+// quarantine blocks a release until an operator lifts it, unless the rollback returns to that
+// release.
 func (a *applier) quarantine(part ferryman.Part, bad, back ferryman.Goal, reason string) {
 	digest := bad.Release.Digest()
 	if digest == "" || digest == back.Release.Digest() {
@@ -265,7 +280,8 @@ func (a *applier) quarantine(part ferryman.Part, bad, back ferryman.Goal, reason
 	}
 	key := ferryman.ReleaseKey(a.engine(part), bad.Target.Version)
 	a.s.Quarantined = put(a.s.Quarantined, digest, ferryman.Quarantine{Key: key, Reason: reason, Generation: a.s.Rollout.Generation, At: a.at})
-	a.event("quarantine", ferryman.EventReleaseQuarantined, "", 0, true, "release %s (%s) was put in quarantine: %s", key, digest, reason)
+	a.event("quarantine", ferryman.EventReleaseQuarantined, "", 0, true,
+		"release %s (%s) was quarantined: %s", key, digest, reason)
 }
 
 func (a *applier) engine(p ferryman.Part) string {
@@ -283,7 +299,9 @@ func (a *applier) closeRollout() {
 		}
 	}
 	a.s.Rollout.Ended = a.at
-	a.event("rollout", ferryman.EventRolloutFinished, "", 0, false, "the rollout of generation %d ended after %s", a.s.Rollout.Generation, a.at.Sub(a.s.Rollout.Opened).Round(1e6))
+	a.event("rollout", ferryman.EventRolloutFinished, "", 0, false,
+		"the rollout of generation %d finished after %s",
+		a.s.Rollout.Generation, a.at.Sub(a.s.Rollout.Opened).Round(1e6))
 }
 
 func put[K comparable, V any](m map[K]V, k K, v V) map[K]V {
@@ -293,6 +311,16 @@ func put[K comparable, V any](m map[K]V, k K, v V) map[K]V {
 	m[k] = v
 	return m
 }
+
+// subject returns what a part updates on one node: "agent" or "database".
+func subject(p ferryman.Part) string {
+	if p == ferryman.PartAgents {
+		return "agent"
+	}
+	return string(p)
+}
+
+func partName(p ferryman.Part) string { return subject(p) + " rollout" }
 
 func describe(t ferryman.Target) string {
 	version := t.Version

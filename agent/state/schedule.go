@@ -21,7 +21,7 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		case err != nil:
 			return err
 		case m.ID == next.From:
-			return refuse("%s is the primary already", m.Name)
+			return refuse("%s is already the primary", m.Name)
 		case m.Witness || m.Want == ferryman.WantLeaving:
 			return refuse("%s cannot become the primary: it is a witness or is leaving", m.Name)
 		case !a.s.Settings(m.ID).Promotable():
@@ -30,7 +30,8 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		next.To = m.ID
 	}
 	a.s.Scheduled = &next
-	a.event("schedule", ferryman.EventSwitchoverScheduled, next.To, 0, false, "a switchover from %s is scheduled for %s",
+	a.event("schedule", ferryman.EventSwitchoverScheduled, next.To, 0, false,
+		"a switchover from %s is scheduled for %s",
 		a.name(next.From), formatTime(next.At))
 	return nil
 }
@@ -61,7 +62,8 @@ func (a *applier) dropSchedule(reason string) error {
 	if err != nil {
 		return err
 	}
-	a.event("schedule", ferryman.EventSwitchoverSkipped, scheduled.To, 0, true, "the switchover scheduled for %s was skipped: %s",
+	a.event("schedule", ferryman.EventSwitchoverSkipped, scheduled.To, 0, true,
+		"the switchover scheduled for %s was skipped: %s",
 		formatTime(scheduled.At), reason)
 	return nil
 }

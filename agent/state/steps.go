@@ -7,42 +7,43 @@ import (
 	"ferryman/upgrade"
 )
 
-// step commits the intent of one step, or says why it must not be.
+// step records the intent to run st, unless a safety rule forbids it.
 func (a *applier) step(st ferryman.Step) error {
 	m, ok := a.s.Members[st.Node]
 	if !ok {
-		return refuse("it is no member")
+		return refuse("the node is not a member of the cluster")
 	}
 	if st.Op == "" || st.Deadline <= 0 {
 		return refuse("a step needs an operation and a deadline")
 	}
 	if st.Service != "" && !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == st.Service }) {
-		return refuse("it has no service %q", st.Service)
+		return refuse("the node has no service %q", st.Service)
 	}
 	for _, o := range a.s.Ledger {
 		if o.Open() && o.Node == st.Node && o.Service == st.Service {
-			return refuse("step %d (%s) is still open there", o.ID, o.Op)
+			return refuse("step %d (%s) is still running on the node", o.ID, o.Op)
 		}
 	}
 	if st.Op.Reconfigures() {
 		for _, o := range a.s.Ledger {
 			if o.Open() && o.Op.Reconfigures() {
-				return refuse("step %d (%s of %s) is still open, and the Raft group changes one thing at a time", o.ID, o.Op, a.name(o.Node))
+				return refuse("step %d (%s of %s) is still running; Raft membership changes one step at a time",
+					o.ID, o.Op, a.name(o.Node))
 			}
 		}
 	}
 	unit := (a.s.Switchover != nil || a.s.Failover != nil) && (st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair)
 	if a.s.Frozen != nil && !unit && !a.restoresPrimary(st) {
-		return refuse("the cluster is frozen by %s", a.s.Frozen.By)
+		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
 	if err := a.allowed(m, st); err != nil {
 		return err
 	}
-	if err := a.beforehand(st); err != nil {
+	if err := a.checkDependency(st); err != nil {
 		return err
 	}
-	if a.primarys(st) { // before it may come true; what holds afterwards is seen afterwards
-		a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, a.leaves(st))
+	if a.targetsPrimary(st) { // lower the guarantee before the step can take effect
+		a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, a.syncReplicasDuring(st))
 	}
 	a.widenSyncSet(st)
 	if st.Op == ferryman.OpRequestHosts {
@@ -57,112 +58,114 @@ func (a *applier) step(st ferryman.Step) error {
 	return nil
 }
 
-// leaves is how many others hold each acknowledged write at least while a step changes the primary.
-func (a *applier) leaves(st ferryman.Step) int {
+// syncReplicasDuring returns how many replicas are certain to have each acknowledged write while st
+// changes the primary.
+func (a *applier) syncReplicasDuring(st ferryman.Step) int {
 	switch st.Op {
 	case ferryman.OpSync, ferryman.OpPromote, ferryman.OpConfigure:
 		if st.Args.Sync != nil {
 			return st.Args.Sync.Replicas
 		}
 	}
-	if st.Op == ferryman.OpConfigure { // a parameter may say that
+	if st.Op == ferryman.OpConfigure { // a parameter may turn synchronous replication off
 		return 0
 	}
 	return a.s.Primary.SyncReplicas
 }
 
-// allowed holds the rules that no plan may break, operation by operation.
+// allowed enforces the safety rules of each operation.
 func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 	sw, primary := a.s.Switchover, a.s.Primary
 	switch st.Op {
 	case ferryman.OpInitialise:
 		if a.s.Initialised {
-			return refuse("the database was initialised already; a new node clones it")
+			return refuse("the database is already initialised; new nodes must clone it")
 		}
 		for _, o := range a.s.Ledger {
 			if o.Open() && o.Op == ferryman.OpInitialise {
-				return refuse("step %d initialises it on %s", o.ID, a.name(o.Node))
+				return refuse("step %d is already initialising the database on %s", o.ID, a.name(o.Node))
 			}
 		}
 	case ferryman.OpPromote:
 		if st.Node != primary.Node || st.Args.Epoch != primary.Epoch || primary.Epoch == 0 {
-			return refuse("the primary of epoch %d is %s, not %s of epoch %d", primary.Epoch, a.name(primary.Node), m.Name, st.Args.Epoch)
+			return refuse("the primary of epoch %d is %s, not %s of epoch %d",
+				primary.Epoch, a.name(primary.Node), m.Name, st.Args.Epoch)
 		}
 		if sw != nil && !sw.Committed && sw.Back == "" {
-			return refuse("a switchover is under way")
+			return refuse("a switchover is in progress")
 		}
 		if a.s.Failover != nil {
-			return refuse("a failover is under way")
+			return refuse("a failover is in progress")
 		}
 	case ferryman.OpFollow:
 		if st.Args.Epoch != primary.Epoch {
 			return refuse("the epoch is %d, not %d", primary.Epoch, st.Args.Epoch)
 		}
 		if st.Node == primary.Node {
-			return refuse("it is the primary")
+			return refuse("the node is the primary")
 		}
 	case ferryman.OpFence:
 		if f := a.s.Failover; f != nil && st.Node == f.From && st.Args.Kill {
 			return nil
 		}
 		if st.Node == primary.Node && (sw == nil || sw.Committed || sw.Back != "") {
-			return refuse("the primary is fenced only in a switchover or a failover")
+			return refuse("the primary may be fenced only during a switchover or a failover")
 		}
 	case ferryman.OpUnfence:
 		if st.Node != primary.Node {
-			return refuse("only the primary's fence is taken away, and that is %s", a.name(primary.Node))
+			return refuse("only the primary, %s, may be unfenced", a.name(primary.Node))
 		}
 		if sw != nil && sw.Back == "" && !sw.Committed {
-			return refuse("a switchover is under way")
+			return refuse("a switchover is in progress")
 		}
 		if a.s.Failover != nil {
-			return refuse("a failover is under way")
+			return refuse("a failover is in progress")
 		}
 	case ferryman.OpClone, ferryman.OpRewind:
 		if st.Node == primary.Node {
-			return refuse("the primary's data are not replaced")
+			return refuse("the primary's data must not be replaced")
 		}
 	case ferryman.OpStop, ferryman.OpExit:
 		return a.mayDisrupt(m, st)
 	case ferryman.OpDepart, ferryman.OpRemove:
 		if m.Want != ferryman.WantLeaving {
-			return refuse("it does not leave")
+			return refuse("the node has not been asked to leave")
 		}
 		if st.Node == primary.Node {
-			return refuse("it is the primary")
+			return refuse("the node is the primary")
 		}
 	}
 	return nil
 }
 
-// mayDisrupt says whether a step may take its node out of service: inside a
-// passage, or within the budget for one that leaves or is repaired.
+// mayDisrupt allows a step to take its node out of service only during a node update or within the
+// disruption budget.
 func (a *applier) mayDisrupt(m ferryman.Member, st ferryman.Step) error {
 	p, carried := a.passage(st.Node)
 	if st.Op == ferryman.OpExit {
 		if !carried || p.Part != ferryman.PartAgents {
-			return refuse("an agent is restarted only while a rollout carries its node")
+			return refuse("an agent may be restarted only while a rollout is updating it")
 		}
 		return nil
 	}
 	if carried && p.Part == ferryman.PartDatabase && (p.Service == "" || p.Service == st.Service) {
 		return nil
 	}
-	if a.primarys(st) {
-		return refuse("it is the primary")
+	if a.targetsPrimary(st) {
+		return refuse("the node is the primary")
 	}
-	return a.room(st.Node)
+	return a.checkBudget(st.Node)
 }
 
-// primarys tells that a step is about the primary, and not about another service of its node.
-// Agents of before FormatKeys make no difference.
-func (a *applier) primarys(st ferryman.Step) bool {
+// targetsPrimary reports whether st concerns the primary's service. Before FormatKeys, any step on
+// the primary's node does.
+func (a *applier) targetsPrimary(st ferryman.Step) bool {
 	p := a.s.Primary
 	return st.Node == p.Node && (st.Service == p.Slot || a.s.Format < ferryman.FormatKeys)
 }
 
-// room refuses to have another node taken down than the budget allows.
-func (a *applier) room(id ferryman.NodeID) error {
+// checkBudget refuses to take another node down if that would exceed the disruption budget.
+func (a *applier) checkBudget(id ferryman.NodeID) error {
 	if g := upgrade.Room(a.s, upgrade.Taken(a.s), id); !g.Open() {
 		return refuse("%s", g.Reason)
 	}
@@ -177,8 +180,7 @@ func (a *applier) passage(id ferryman.NodeID) (ferryman.Passage, bool) {
 	return p, ok
 }
 
-// outcome closes a step. One that is closed already stays as it is: outcomes
-// arrive more than once, and the first is the one that was acted upon.
+// outcome closes a step. Outcomes can arrive more than once; only the first counts.
 func (a *applier) outcome(o ferryman.Outcome) error {
 	i := slices.IndexFunc(a.s.Ledger, func(st ferryman.Step) bool { return st.ID == o.Step })
 	if i < 0 {
@@ -191,45 +193,50 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	switch o.Status {
 	case ferryman.StatusDone, ferryman.StatusFailed, ferryman.StatusTimedOut, ferryman.StatusCancelled:
 	default:
-		return refuse("step %d cannot end as %q", o.Step, o.Status)
+		return refuse("step %d has invalid outcome %q", o.Step, o.Status)
 	}
-	o, err := a.proven(st, o)
+	o, err := a.checkDependentOutcome(st, o)
 	if err != nil {
 		return err
 	}
-	// The node's clock tells how long it took, the leader's when.
+	// Take the duration from the node's clock and the end time from the leader's.
 	if took := o.Ended.Sub(o.Began); !o.Began.IsZero() && took >= 0 {
 		o.Began = a.at.Add(-took)
 	}
 	o.Ended = a.at
 	st.Outcome = &o
 	a.s.Ledger[i] = st
-	a.ended(st)
+	a.resolveDependents(st)
 	a.clearSuperseded(st)
 	switch {
 	case !o.Done():
-		a.event("step", ferryman.EventStepFailed, st.Node, st.ID, o.Status != ferryman.StatusCancelled, "%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)
+		a.event("step", ferryman.EventStepFailed, st.Node, st.ID, o.Status != ferryman.StatusCancelled,
+			"%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)
 	case st.Op == ferryman.OpPreflight && st.Args.Epoch > 0 && a.s.Format >= ferryman.FormatControls:
 		// The switchover or failover that asked reports the blockers.
 	case st.Op == ferryman.OpPreflight && len(o.Result.Blockers) > 0:
-		// Agents of before FormatKeys have no such event, and a lease has the number of the last
-		// one.
+		// Older agents do not emit this event, and a lease's serial depends on the event count.
 		if a.s.Format >= ferryman.FormatKeys && !a.blockedBefore(a.s.Ledger[:i], st) {
-			a.event("preflight", ferryman.EventPreflightFailed, st.Node, st.ID, true, "generation %d is not applied yet: %s is not ready for it: %s", st.Generation, a.name(st.Node), o.Result.Blockers[0])
+			a.event("preflight", ferryman.EventPreflightFailed, st.Node, st.ID, true,
+				"the rollout of generation %d is blocked by a preflight check on %s: %s",
+				st.Generation, a.name(st.Node), o.Result.Blockers[0])
 		}
 	case st.Op == ferryman.OpInitialise:
 		a.s.Initialised, a.s.Founder = true, st.Node
-		a.event("database", ferryman.EventDatabaseInitialised, st.Node, st.ID, false, "the database was initialised on %s", a.name(st.Node))
+		a.event("database", ferryman.EventDatabaseInitialised, st.Node, st.ID, false,
+			"the database was initialised on %s", a.name(st.Node))
 	case st.Op == ferryman.OpPromote:
 		a.promoted(st)
 	case st.Op == ferryman.OpStart && st.Rule == ferryman.RuleRepair && a.s.Primary.Epoch > 0:
-		text := "the database of " + a.name(st.Node) + " was started"
+		text := "the database on " + a.name(st.Node) + " was started"
 		if o.Reason != "" {
 			text += ": " + o.Reason
 		}
 		a.event("database", ferryman.EventDatabaseStarted, st.Node, st.ID, false, "%s", text)
 	case o.Result.SetAside != "" && (st.Op == ferryman.OpClone || a.s.Format >= ferryman.FormatKeys):
-		a.event("data", ferryman.EventDataPreserved, st.Node, st.ID, true, "old data on %s were set aside in %s; they are kept until you remove them", a.name(st.Node), o.Result.SetAside)
+		a.event("data", ferryman.EventDataPreserved, st.Node, st.ID, true,
+			"the old data on %s were preserved in %s; remove them with `ferryman set-aside` when no longer needed",
+			a.name(st.Node), o.Result.SetAside)
 	}
 	if st.Op == ferryman.OpRequestHosts && a.s.HostRequest != nil && a.s.HostRequest.Step == st.ID {
 		h := *a.s.HostRequest
@@ -239,8 +246,8 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	return nil
 }
 
-// blockedBefore tells that something stood in the node's way already when it was asked the last
-// time for the same generation: it is asked again and again, and one event is enough.
+// blockedBefore reports whether the node's previous preflight for the same generation was blocked
+// too. Preflights repeat, and one event is enough.
 func (a *applier) blockedBefore(earlier []ferryman.Step, st ferryman.Step) bool {
 	for _, o := range slices.Backward(earlier) {
 		if o.Op == st.Op && o.Node == st.Node && o.Service == st.Service && o.Generation == st.Generation && o.Outcome.Done() {
@@ -250,14 +257,15 @@ func (a *applier) blockedBefore(earlier []ferryman.Step, st ferryman.Step) bool 
 	return false
 }
 
-// promoted notes the history that the primary began. One that was promoted
-// again, after a restart, may have begun another under the same epoch.
+// promoted records the history that the promotion started. A primary that is promoted again after a
+// restart may start another one in the same epoch.
 func (a *applier) promoted(st ferryman.Step) {
 	p := a.s.Primary
 	if st.Node != p.Node || st.Args.Epoch != p.Epoch {
 		return
 	}
-	a.event("primary", ferryman.EventPrimaryPromoted, st.Node, st.ID, false, "%s accepts writes in epoch %d, from position %d of history %s", a.name(st.Node), p.Epoch, st.Outcome.Result.Position, st.Outcome.Result.History)
+	a.event("primary", ferryman.EventPrimaryPromoted, st.Node, st.ID, false,
+		"%s accepts writes in epoch %d, starting at %s", a.name(st.Node), p.Epoch, st.Outcome.Result.Place())
 	if st.Outcome.Result.History == p.History {
 		return
 	}

@@ -33,63 +33,63 @@ func TestSteps(t *testing.T) {
 	)
 	try(t, []row{
 		{"an ordinary step", run, steps(step(ferryman.OpStart, "n2")), ""},
-		{"no member", run, steps(step(ferryman.OpStart, "n9")), "no member"},
+		{"no member", run, steps(step(ferryman.OpStart, "n9")), "is not a member of the cluster"},
 		{"no operation", run, steps(step("", "n2")), "needs an operation"},
 		{"no deadline", run, steps(func() ferryman.Step { st := step(ferryman.OpStart, "n2"); st.Deadline = 0; return st }()), "deadline"},
 		{"no such service", run, steps(func() ferryman.Step { st := step(ferryman.OpStart, "n2"); st.Service = "web"; return st }()), "no service"},
-		{"a busy lane", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpVerify, "n2")), "still open"},
+		{"a busy lane", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpVerify, "n2")), "step 2 (start) is still running on the node"},
 		{"another lane of the node", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpStage, "n2")), ""},
-		{"two for one lane at once", run, steps(step(ferryman.OpStart, "n2"), step(ferryman.OpVerify, "n2")), "still open"},
-		{"two changes of the Raft group", open(run, step(ferryman.OpVote, "n2")), steps(step(ferryman.OpDemote, "n3")), "one thing at a time"},
+		{"two for one lane at once", run, steps(step(ferryman.OpStart, "n2"), step(ferryman.OpVerify, "n2")), "step 2 (start) is still running on the node"},
+		{"two changes of the Raft group", open(run, step(ferryman.OpVote, "n2")), steps(step(ferryman.OpDemote, "n3")), "step 2 (vote of n2) is still running"},
 		{"a vote beside an admission", open(run, step(ferryman.OpAdmit, "n2")), steps(step(ferryman.OpVote, "n3")), ""},
 		{"frozen", frozen, steps(step(ferryman.OpStart, "n2")), "frozen by anna"},
 		{"frozen in a switchover: its own step", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(step(ferryman.OpFence, "n1")), ""},
 		{"frozen in a switchover: another's", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(func() ferryman.Step { st := step(ferryman.OpStage, "n2"); st.Rule = ferryman.RuleUpgrade; return st }()), "frozen"},
 
-		{"a second initialisation", run, steps(step(ferryman.OpInitialise, "n2")), "initialised already"},
-		{"two initialisations at once", open(apply(t, born(t), accept(document(1, "1"))), step(ferryman.OpInitialise, "n1")), steps(step(ferryman.OpInitialise, "n2")), "initialises it"},
+		{"a second initialisation", run, steps(step(ferryman.OpInitialise, "n2")), "the database is already initialised"},
+		{"two initialisations at once", open(apply(t, born(t), accept(document(1, "1"))), step(ferryman.OpInitialise, "n1")), steps(step(ferryman.OpInitialise, "n2")), "step 1 is already initialising the database on n1"},
 
 		{"promote the primary again", run, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), ""},
 		{"promote another", run, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "the primary of epoch 1 is n1"},
 		{"promote another under the next epoch", run, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
 		{"promote under an old epoch", promoted, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "epoch 2"},
 		{"promote before there is a primary", born(t), steps(step(ferryman.OpPromote, "n1")), "epoch 0"},
-		{"promote the old one before the commit", sw, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a switchover is under way"},
+		{"promote the old one before the commit", sw, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a switchover is in progress"},
 		{"promote the new one before the commit", proven(t), steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
 		{"promote the new one after the commit", promoted, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), ""},
 		{"promote the old one after the commit", promoted, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "the primary of epoch 2 is n2"},
 
 		{"follow", run, steps(epoch(step(ferryman.OpFollow, "n2"), 1)), ""},
 		{"follow under an old epoch", promoted, steps(epoch(step(ferryman.OpFollow, "n3"), 1)), "the epoch is 2"},
-		{"the primary follows", run, steps(epoch(step(ferryman.OpFollow, "n1"), 1)), "it is the primary"},
-		{"fence the primary", run, steps(step(ferryman.OpFence, "n1")), "only in a switchover"},
+		{"the primary follows", run, steps(epoch(step(ferryman.OpFollow, "n1"), 1)), "the node is the primary"},
+		{"fence the primary", run, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
 		{"fence it in a switchover", sw, steps(step(ferryman.OpFence, "n1")), ""},
-		{"fence it in one that goes back", back, steps(step(ferryman.OpFence, "n1")), "only in a switchover"},
-		{"fence the new primary", promoted, steps(step(ferryman.OpFence, "n2")), "only in a switchover"},
+		{"fence it in one that goes back", back, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
+		{"fence the new primary", promoted, steps(step(ferryman.OpFence, "n2")), "the primary may be fenced only during a switchover or a failover"},
 		{"fence a stray", run, steps(step(ferryman.OpFence, "n3")), ""},
-		{"unfence before the switchover goes back", sw, steps(step(ferryman.OpUnfence, "n1")), "a switchover is under way"},
+		{"unfence before the switchover goes back", sw, steps(step(ferryman.OpUnfence, "n1")), "a switchover is in progress"},
 		{"unfence the primary that was found fenced", run, steps(step(ferryman.OpUnfence, "n1")), ""},
 		{"unfence when it does", back, steps(step(ferryman.OpUnfence, "n1")), ""},
-		{"unfence another", back, steps(step(ferryman.OpUnfence, "n2")), "only the primary's fence"},
-		{"unfence after the commit", promoted, steps(step(ferryman.OpUnfence, "n1")), "only the primary's fence"},
+		{"unfence another", back, steps(step(ferryman.OpUnfence, "n2")), "may be unfenced"},
+		{"unfence after the commit", promoted, steps(step(ferryman.OpUnfence, "n1")), "may be unfenced"},
 		{"unfence the new primary then, whose lease ran out", promoted, steps(step(ferryman.OpUnfence, "n2")), ""},
-		{"clone over the primary", run, steps(step(ferryman.OpClone, "n1")), "not replaced"},
-		{"rewind the primary", run, steps(step(ferryman.OpRewind, "n1")), "not replaced"},
+		{"clone over the primary", run, steps(step(ferryman.OpClone, "n1")), "the primary's data must not be replaced"},
+		{"rewind the primary", run, steps(step(ferryman.OpRewind, "n1")), "the primary's data must not be replaced"},
 
 		{"stop a replica within the budget", run, steps(repaired(step(ferryman.OpStop, "n2"))), ""},
 		{"stop two", run, steps(step(ferryman.OpStop, "n2"), step(ferryman.OpStop, "n3")), "as many as maxUnavailable allows"},
 		{"stop one beside a passage", carried, steps(step(ferryman.OpStop, "n3")), "as many as maxUnavailable allows"},
 		{"stop the one that is carried", carried, steps(step(ferryman.OpStop, "n2")), ""},
 		{"stop one beside a passage that leaves", apply(t, carried, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(ferryman.OpStop, "n3")), "1 nodes are down because of us"},
-		{"stop the primary outside of a passage", run, steps(step(ferryman.OpStop, "n1")), "it is the primary"},
-		{"end an agent outside of a passage", run, steps(step(ferryman.OpExit, "n2")), "only while a rollout carries its node"},
-		{"end an agent in the database's passage", carried, steps(step(ferryman.OpExit, "n2")), "only while a rollout carries its node"},
+		{"stop the primary outside of a passage", run, steps(step(ferryman.OpStop, "n1")), "the node is the primary"},
+		{"end an agent outside of a passage", run, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
+		{"end an agent in the database's passage", carried, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
 		{"end the agent that is carried", agents, steps(step(ferryman.OpExit, "n2")), ""},
-		{"end the agent beside it", agents, steps(step(ferryman.OpExit, "n3")), "only while a rollout carries its node"},
-		{"depart who stays", run, steps(step(ferryman.OpDepart, "n3")), "does not leave"},
+		{"end the agent beside it", agents, steps(step(ferryman.OpExit, "n3")), "an agent may be restarted only while a rollout is updating it"},
+		{"depart who stays", run, steps(step(ferryman.OpDepart, "n3")), "has not been asked to leave"},
 		{"depart who leaves", leaver, steps(step(ferryman.OpDepart, "n3")), ""},
-		{"remove who stays", run, steps(step(ferryman.OpRemove, "n3")), "does not leave"},
-		{"remove the primary", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpRemove, "n1")), "it is the primary"},
+		{"remove who stays", run, steps(step(ferryman.OpRemove, "n3")), "has not been asked to leave"},
+		{"remove the primary", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpRemove, "n1")), "the node is the primary"},
 	})
 }
 
@@ -99,8 +99,8 @@ func TestOutcomes(t *testing.T) {
 	s := apply(t, running(t), steps(step(ferryman.OpClone, "n2")))
 	id := s.LastStep
 	try(t, []row{
-		{"as running", s, command{Outcomes: []ferryman.Outcome{{Step: id, Status: ferryman.StatusRunning}}}, "cannot end as"},
-		{"as nothing", s, command{Outcomes: []ferryman.Outcome{{Step: id}}}, "cannot end as"},
+		{"as running", s, command{Outcomes: []ferryman.Outcome{{Step: id, Status: ferryman.StatusRunning}}}, "has invalid outcome"},
+		{"as nothing", s, command{Outcomes: []ferryman.Outcome{{Step: id}}}, "has invalid outcome"},
 		{"of an unknown step", s, command{Outcomes: []ferryman.Outcome{{Step: 999, Status: ferryman.StatusDone}}}, ""},
 	})
 
@@ -123,7 +123,7 @@ func TestOutcomes(t *testing.T) {
 	again.Rule = ferryman.RuleRepair
 	s = apply(t, running(t), steps(again))
 	s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusDone, Reason: "it had ended with signal 9"}}})
-	if got, want := s.Events[len(s.Events)-1].Text, "the database of n2 was started: it had ended with signal 9"; got != want {
+	if got, want := s.Events[len(s.Events)-1].Text, "the database on n2 was started: it had ended with signal 9"; got != want {
 		t.Errorf("the event says %q, want %q", got, want)
 	}
 }
@@ -138,7 +138,7 @@ func TestANodeThatIsNotReadyIsToldOnce(t *testing.T) {
 	}
 	told := func() (n int) {
 		for _, e := range s.Events {
-			if e.Kind == "preflight" && e.Bad && e.Node == "id-n2" && strings.Contains(e.Text, "n2 is not ready for it: maxmemry: ") {
+			if e.Kind == "preflight" && e.Bad && e.Node == "id-n2" && strings.Contains(e.Text, "preflight check on n2: maxmemry: ") {
 				n++
 			}
 		}
@@ -193,7 +193,7 @@ func TestAServiceBesideThePrimaryIsNotThePrimary(t *testing.T) {
 		t.Errorf("after parameters of its neighbour the primary has %d synchronous replicas, want 1", got)
 	}
 	s.Format = 1 // agents of the release before judge by the node
-	try(t, []row{{"in format 1", s, steps(beside(ferryman.OpStop)), "it is the primary"}})
+	try(t, []row{{"in format 1", s, steps(beside(ferryman.OpStop)), "the node is the primary"}})
 	s.Format = ferryman.FormatKeys
-	try(t, []row{{"a neighbour", s, steps(beside(ferryman.OpStop)), ""}, {"itself", s, steps(step(ferryman.OpStop, "n1")), "it is the primary"}})
+	try(t, []row{{"a neighbour", s, steps(beside(ferryman.OpStop)), ""}, {"itself", s, steps(step(ferryman.OpStop, "n1")), "the node is the primary"}})
 }

@@ -11,19 +11,19 @@ import (
 	"ferryman"
 )
 
-// Applied is what a log entry came to: its events, or why it was refused.
+// Applied is the result of a Raft log entry: its events, or the reason why it was refused.
 type Applied struct {
 	Events []ferryman.Event
 	Err    error
 }
 
-// Proposer commits a log entry, and returns what the store made of it.
+// Proposer commits a Raft log entry and returns the store's result.
 type Proposer interface {
 	Propose(ctx context.Context, data []byte) (index uint64, result any, err error)
 }
 
-// Propose commits a command after the state s, and returns why it was refused, if
-// it was: somebody else may have changed the state in between.
+// Propose commits a command that was planned on state s. The command may be refused if the state
+// has changed since.
 func Propose(ctx context.Context, s ferryman.State, to Proposer, c Command) error {
 	data, err := Encode(s, c)
 	if err != nil {
@@ -35,13 +35,13 @@ func Propose(ctx context.Context, s ferryman.State, to Proposer, c Command) erro
 	}
 	applied, ok := result.(Applied)
 	if !ok {
-		return errors.New("the state machine gave no answer")
+		return errors.New("the state machine returned no result")
 	}
 	return applied.Err
 }
 
-// Store holds the replicated state on one node. Raft applies to it; everyone
-// else reads. What State returns is never changed afterwards.
+// Store holds the replicated state on one node. Only Raft modifies it, and a returned State is
+// never modified.
 type Store struct {
 	log  *slog.Logger
 	fail func(error)
@@ -52,8 +52,8 @@ type Store struct {
 	changed chan struct{}
 }
 
-// NewStore returns an empty store. fail is called when a log entry cannot be
-// understood; the node must then stop, and applies nothing more.
+// NewStore returns an empty store. It calls fail if a Raft log entry cannot be decoded; the node
+// must then stop.
 func NewStore(log *slog.Logger, fail func(error)) *Store {
 	return &Store{log: log, fail: fail, changed: make(chan struct{})}
 }
@@ -110,7 +110,7 @@ type snapshot struct {
 	State  ferryman.State `json:"state"`
 }
 
-// Snapshot writes the state as JSON, for every agent that understands its format.
+// Snapshot returns the state as JSON, readable by every agent that supports its format.
 func (s *Store) Snapshot() ([]byte, error) {
 	state, index := s.State()
 	return json.Marshal(snapshot{Format: state.Format, Index: index, State: state})

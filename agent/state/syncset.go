@@ -30,7 +30,7 @@ func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
 }
 
 func (a *applier) changesSyncSet(st ferryman.Step) bool {
-	return a.primarys(st) &&
+	return a.targetsPrimary(st) &&
 		(st.Op == ferryman.OpSync || st.Op == ferryman.OpPromote || st.Op == ferryman.OpConfigure)
 }
 

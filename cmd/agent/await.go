@@ -65,7 +65,7 @@ func (k *console) await(c *cobra.Command, client *rpc.ControlClient, limit time.
 func canCommit(r ferryman.Report) error {
 	r.Writes = ferryman.Writes{} // the leader may have assessed the previous primary
 	w := r.AssessWrites()
-	if w.Status == ferryman.WritesAvailable {
+	if w.Status == ferryman.WritesAvailable || w.Code == ferryman.CodeReadOnlyDefault {
 		return nil
 	}
 	return fmt.Errorf("%s is the primary of epoch %d, but writes are %s: %s; see `ferryman status`",

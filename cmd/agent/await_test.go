@@ -17,6 +17,10 @@ func TestPromotionAloneIsNoSuccess(t *testing.T) {
 	if err := canCommit(r); err != nil {
 		t.Errorf("asynchronous primary: %v", err)
 	}
+	services[0].Instance.ReadOnly = "default_transaction_read_only is on"
+	if err := canCommit(r); err != nil {
+		t.Errorf("primary that is read-only by default: %v", err)
+	}
 	services[0].Instance.SyncReplicas = 1
 	if err := canCommit(r); err == nil || !strings.Contains(err.Error(), "synchronous replicas") {
 		t.Errorf("primary without its synchronous replica: got %v", err)

@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"go.yaml.in/yaml/v3"
@@ -29,7 +30,7 @@ func glossaryTables(t *testing.T) map[string]string {
 		"waits": findCodes(t, `\b(?:wait|shut)\((?:[\w.]+,)?|\bCode:`,
 			"agent/plan", "agent/reconcile", "upgrade"),
 		"events":     findCodes(t, `\.event\(`, "agent/state"),
-		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(`, "."),
+		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(|\bCode\w+ =`, "."),
 		"operations": findCodes(t, `\bOp =`, "."),
 		"traits":     jsonFields(ferryman.Traits{}),
 		"status":     jsonFields(ferryman.Instance{}),
@@ -45,7 +46,7 @@ func glossaryTables(t *testing.T) map[string]string {
 		found["waits"][r.Command()], found["events"][r.Command()] = nil, nil
 	}
 
-	tables := map[string]string{}
+	tables := map[string]string{"eventCodes": eventCodeRows(t)}
 	for section, names := range found {
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			if glossary[section][name] == "" {
@@ -59,6 +60,22 @@ func glossaryTables(t *testing.T) map[string]string {
 		}
 	}
 	return tables
+}
+
+// eventCodeRows returns a row for each event code, described by its comment. It fails the test if
+// a code has no comment or is never emitted.
+func eventCodeRows(t *testing.T) (rows string) {
+	source := fileText(t, repoRoot+"event_codes.go")
+	emitters := strings.Join(slices.Collect(maps.Values(repoFiles(t, "agent/state/*.go"))), "")
+	declaration := regexp.MustCompile(`(?:// (.*)\n)?\t(\w+) EventCode = "(.*)"`)
+	for _, m := range declaration.FindAllStringSubmatch(source, -1) {
+		meaning, name, code := m[1], m[2], m[3]
+		if meaning == "" || !regexp.MustCompile(`ferryman\.`+name+`\b`).MatchString(emitters) {
+			t.Errorf("%s has no comment, or agent/state does not emit it", name)
+		}
+		rows += tableRow(code, meaning)
+	}
+	return rows
 }
 
 // findCodes returns the one-word string literals that follow the pattern prefix in dirs.

@@ -477,7 +477,7 @@ func (t *trial) unhindered(before ferryman.Report, unfrozen time.Time, ttl time.
 		t.b.Logf("%d terms passed: a vote was split, or a second leader lost its place and the lease was waited for anew", terms)
 	}
 	for _, e := range t.Report.State.Events {
-		if e.Kind == "failover" && e.Time.After(before.State.Primary.Since) && strings.Contains(e.Text, "began") {
+		if e.Code == ferryman.EventFailoverStarted && e.Time.After(before.State.Primary.Since) {
 			if e.Time.Sub(unfrozen) < ttl/4 {
 				t.b.Fatalf("the failover began %s after the freeze was lifted: that held it up", e.Time.Sub(unfrozen))
 			}

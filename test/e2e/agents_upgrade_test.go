@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -109,7 +108,7 @@ func TestTheFormatRisesWithTheLastAgent(t *testing.T) {
 		}
 		return err
 	})
-	at := slices.IndexFunc(r.State.Events, func(e ferryman.Event) bool { return strings.Contains(e.Text, "has format") })
+	at := slices.IndexFunc(r.State.Events, func(e ferryman.Event) bool { return e.Code == ferryman.EventFormatRaised })
 	if at < 0 || slices.ContainsFunc(r.State.Events[at:], func(e ferryman.Event) bool { return e.Kind == "passage" }) {
 		t.Errorf("it rose before all agents were carried:\n%s", harness.EventLog(r))
 	}

@@ -322,7 +322,7 @@ func (d *divided) setAside(t *testing.T, before, after ferryman.Report, began ti
 	old := before.State.Primary.Node
 	var dir string
 	for _, e := range after.State.Events {
-		if _, rest, ok := strings.Cut(e.Text, "were set aside in "); ok && e.Node == old && e.Time.After(began) {
+		if _, rest, ok := strings.Cut(e.Text, "were preserved in "); ok && e.Node == old && e.Time.After(began) {
 			dir, _, _ = strings.Cut(rest, ";")
 		}
 	}

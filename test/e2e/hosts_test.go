@@ -202,7 +202,7 @@ func (c *company) sameGeneration(t *testing.T) {
 	other := c.Doc
 	other.Nodes = 5
 	other.Generation-- // publish raises it
-	c.refused(t, &other, "is in force with other content")
+	c.refused(t, &other, "is already in effect with different content")
 }
 
 func (c *company) staleDocument(t *testing.T) {

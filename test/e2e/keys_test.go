@@ -21,7 +21,7 @@ func TestKeysOutliveTheirAgents(t *testing.T) {
 	if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestKeys, By: "a test"}); err != nil {
 		t.Fatal(err)
 	}
-	after := c.wait(t, "every member has a new key", func(r ferryman.Report) error {
+	after := c.wait(t, "key rotation is complete", func(r ferryman.Report) error {
 		if r.State.Renewal != nil {
 			return fmt.Errorf("it waits for %v", r.State.Renewing())
 		}

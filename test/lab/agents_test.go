@@ -326,7 +326,7 @@ func TestAgentsOfAnOlderFormat(t *testing.T) {
 	r := f.rests(t)
 	t.Logf("%s was refused after %s; the longest time without a write was %s", f.installed, time.Since(at).Round(100*time.Millisecond), f.gapSince(f.e, at))
 	for _, name := range harness.Names(r) {
-		if harness.StatusOf(t, r, name).PutBack != nil && !strings.Contains(f.run(t, name, "journalctl --unit ferryman --output cat"), fmt.Sprintf("it has format %d, and this agent knows %d", state.Format+1, state.Format)) {
+		if harness.StatusOf(t, r, name).PutBack != nil && !strings.Contains(f.run(t, name, "journalctl --unit ferryman --output cat"), fmt.Sprintf("the state has format %d; this agent supports up to %d", state.Format+1, state.Format)) {
 			t.Errorf("the log of %s does not say why", name)
 		}
 	}

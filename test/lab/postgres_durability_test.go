@@ -32,7 +32,7 @@ func (s postgresSite) cutWithoutStandbys(t *testing.T, e *harness.Recorder) {
 	if len(aside) == 0 {
 		t.Fatalf("%d writes are lost, and nothing is set aside on %s", len(lost), host)
 	}
-	s.prints(t, host, "events", "set aside in "+aside[len(aside)-1].Path)
+	s.prints(t, host, "events", "preserved in "+aside[len(aside)-1].Path)
 	for _, w := range []harness.Attempt{lost[0], lost[len(lost)-1]} {
 		s.run(t, host, "grep -rqF '"+w.Key+"' "+aside[len(aside)-1].Path)
 	}

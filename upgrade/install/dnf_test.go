@@ -299,7 +299,7 @@ func TestRpmsAreRefused(t *testing.T) {
 			r.offer("new", "1-1", "bars db = 7-2 is needed by new-1-1")
 			r.brings = []string{"new-1-1"}
 		}, "a rollback to db 7-1 would be impossible because it conflicts with dependencies of the new version: the package cannot be installed with its dependencies: rpm --test: exit status 1: db = 7-2 is needed by new-1-1"},
-		"another's name": {func(r *redhat) { r.offered["db"]["7-2"] = "--root=/ 1-1" }, "not the name of a package"},
+		"another's name": {func(r *redhat) { r.offered["db"]["7-2"] = "--root=/ 1-1" }, "not a valid package name"},
 		"two architectures": {func(r *redhat) {
 			r.brings = []string{"db-7-2"}
 			r.offer("x", "1-1")

@@ -140,7 +140,7 @@ func TestPackagesAreRefused(t *testing.T) {
 		want    string
 	}{
 		"root refuses": {func(i *installer) { i.err = errors.New("not on the list") }, packaged("8"), "stage valkey 8.0, package valkey 8: not on the list"},
-		"an option":    {func(*installer) {}, packaged("-o"), "not the version of a package"},
+		"an option":    {func(*installer) {}, packaged("-o"), "not a valid package version"},
 		"nothing kept": {func(i *installer) { i.idle = true }, packaged("8"), "is not in its cache"},
 	} {
 		host := newInstaller()

@@ -137,6 +137,10 @@ func (e *Recorder) see(r ferryman.Report) {
 
 // epochOf reads the event of a new primary; zero for any other.
 func epochOf(ev ferryman.Event) (epoch uint64) {
+	if ev.Code == ferryman.EventPrimaryChosen || ev.Code == ferryman.EventPrimaryChosenWithLoss {
+		return ev.Epoch
+	}
+	// Older agents report no code.
 	_, number, _ := strings.Cut(ev.Text, " the primary of epoch ")
 	if n, _ := fmt.Sscanf(number, "%d", &epoch); ev.Kind != "primary" || n != 1 {
 		return 0

@@ -2,8 +2,6 @@ package render
 
 import (
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"ferryman"
@@ -12,11 +10,6 @@ import (
 // writes prints the first line of the status.
 func (r report) writes(p *page, w ferryman.Writes) {
 	label := text{"Writes  ", dim}
-	if w.Status == ferryman.WritesAvailable && r.isReadOnlyByDefault(w.On) {
-		p.line(label, text{"READ-ONLY by default", amber},
-			text{s: " on " + w.On + ": " + readOnlySetting + " is on"})
-		return
-	}
 	if w.Status == ferryman.WritesAvailable {
 		p.line(label, text{"available", green}, text{s: " on " + w.On})
 		return
@@ -33,19 +26,6 @@ func (r report) writes(p *page, w ferryman.Writes) {
 		since += " or earlier"
 	}
 	p.line(label, status, text{s: since + ": " + w.Reason})
-}
-
-// readOnlySetting begins the PostgreSQL engine's warning about it.
-const readOnlySetting = "default_transaction_read_only"
-
-// isReadOnlyByDefault reports whether clients of a node must ask for writable transactions. That is
-// an operator's choice, so it does not count as an outage.
-func (r report) isReadOnlyByDefault(node string) bool {
-	m, _ := r.State.Member(node)
-	svc, _ := r.View.Nodes[m.ID].Status.Service(r.State.Primary.Slot)
-	return slices.ContainsFunc(svc.Instance.Warnings, func(warning string) bool {
-		return strings.HasPrefix(warning, readOnlySetting)
-	})
 }
 
 // Timestamp formats t in UTC, to the second.

@@ -88,6 +88,7 @@ waits:
   zone: A node in another zone is already unavailable.
 
 writes:
+  read-only-default: The primary is healthy, but `default_transaction_read_only` is on.
   failover: A failover is in progress.
   lease-expired: The primary is unreachable and its lease has expired.
   no-primary: The cluster has no primary yet.
@@ -171,6 +172,7 @@ status:
   pid: Process ID of the server, if known.
   position: Replication position, such as an LSN or offset.
   reason: Why the instance is unhealthy.
+  readOnly: Why sessions are read-only by default on a writable primary. Causes no repair.
   refuses: Why writes fail, or would fail after a promotion, for example a full disk.
   replicas: Addresses of the replicas that stream from this instance.
   role: Either `primary` or `replica`.
