@@ -102,6 +102,8 @@ type Instance struct {
 	// Warnings are conditions that an operator should fix, each with its remedy. They do not make
 	// the instance unhealthy.
 	Warnings []string `json:"warnings,omitempty"`
+	// Upkeep lists the destructive maintenance tasks that the instance needs.
+	Upkeep []Upkeep `json:"upkeep,omitempty"`
 	// LastError is the last fatal line in the log of a server that is down or cannot replicate.
 	LastError string `json:"lastError,omitempty"`
 	// Blockers say why it must not be stopped now.

@@ -183,9 +183,9 @@ func TestFenced(t *testing.T) {
 	})
 	t.Run("says how it is known", func(t *testing.T) {
 		for want, s := range map[string]ferryman.State{
-			"cannot restart as a primary":                       apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
-			"its lease (5s) has expired": over(t, enforced(t)),
-			"anna confirmed that it is down":                     apply(t, manual, moves(expired)),
+			"cannot restart as a primary":    apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
+			"its lease (5s) has expired":     over(t, enforced(t)),
+			"anna confirmed that it is down": apply(t, manual, moves(expired)),
 		} {
 			if f := s.Failover; !strings.Contains(f.Proof, want) || f.Survey != s.LastStep+1 {
 				t.Errorf("fenced %q, questions from step %d; want %q, from step %d", f.Proof, f.Survey, want, s.LastStep+1)

@@ -125,6 +125,8 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		if st.Node == primary.Node {
 			return refuse("the primary's data must not be replaced")
 		}
+	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
+		return a.checkUpkeep(m, st)
 	case ferryman.OpStop, ferryman.OpExit:
 		return a.mayDisrupt(m, st)
 	case ferryman.OpDepart, ferryman.OpRemove:
@@ -208,6 +210,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	a.s.Ledger[i] = st
 	a.resolveDependents(st)
 	a.clearSuperseded(st)
+	a.reportNotes(st)
 	switch {
 	case !o.Done():
 		a.event("step", ferryman.EventStepFailed, st.Node, st.ID, o.Status != ferryman.StatusCancelled,
