@@ -40,7 +40,8 @@ func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
 		if st.Op == ferryman.OpStart {
 			break
 		}
-		if st.Outcome.Result.History == in.History {
+		// A preflight that reported NoReturn is kept after later starts have been trimmed.
+		if st.Outcome.Result.History == in.History && !st.Outcome.Result.NoReturn {
 			position = max(position, st.Outcome.Result.Position)
 		}
 		if st.Op == ferryman.OpVerify && st.Args.History == in.History {
