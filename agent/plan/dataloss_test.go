@@ -9,11 +9,11 @@ import (
 	"ferryman/agent/plan"
 )
 
-// TestDroppedWritesAreTold is about writes that were acknowledged and that the primary
-// does not have: each loss is one event, which says where and since when.
-func TestDroppedWritesAreTold(t *testing.T) {
+// TestDataLossIsReportedOnce checks that each loss of acknowledged writes causes one event, which
+// names the node, the positions and the time.
+func TestDataLossIsReportedOnce(t *testing.T) {
 	t.Parallel()
-	// n1 came up with 70 of h, and went on from there with i.
+	// n1 restarted at position 70 of history h, and was promoted onto history i.
 	revived := func() *sit {
 		x := calm(3).did(ferryman.OpPromote, "n1", func(st *step) {
 			st.Args, st.Since = ferryman.Args{Epoch: 3, History: "h", Position: 70}, t0
@@ -69,7 +69,11 @@ func TestDroppedWritesAreTold(t *testing.T) {
 			"n3 has data up to position 9 of history x, a history that no known primary started"},
 		"the primary comes up with less than it wrote": {comesUp("h", 71, 75), "n1",
 			"n1 is resuming writes from position 71 of history h, but had reached position 75 of history h at 12:00:00 UTC"},
-		"with a newer history than it wrote then": {func() *sit { x := comesUp("h", 71, 75); x.v.Written.History, x.s.Primary.Before = "g", "g"; return x }(), "", ""},
+		"with a newer history than it wrote then": {func() *sit {
+			x := comesUp("h", 71, 75)
+			x.v.Written.History, x.s.Primary.Before = "g", "g"
+			return x
+		}(), "", ""},
 		"with an older one": {func() *sit {
 			x := comesUp("g", 99, 75)
 			x.s.Primary.Before = "g"
@@ -110,9 +114,9 @@ func TestDroppedWritesAreTold(t *testing.T) {
 	}
 }
 
-// Who takes the place of a primary that came up with less goes on from somewhere, too: a
-// member that was cut off may have held more than both.
-func TestASuccessorSaysFromWhereItGoesOn(t *testing.T) {
+// The promotion that replaces a regressed primary records its starting position, because a
+// partitioned member may have been ahead of both nodes.
+func TestPromotionRecordsItsStartingPosition(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		since ferryman.Op // what n1 did last

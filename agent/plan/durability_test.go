@@ -10,8 +10,8 @@ import (
 	"ferryman/agent/plan"
 )
 
-// durably is a calm cluster of three whose document has that durability, and whose primary waits
-// for as many replicas.
+// durably returns a healthy cluster of three with the given durability and number of synchronous
+// replicas.
 func durably(d ferryman.Durability, wanted, now int, replicas ...string) *sit {
 	x := watched(3)
 	x.document(func(doc *ferryman.Document) {

@@ -11,12 +11,12 @@ import (
 
 func (x *sit) quiet(d time.Duration) *sit { x.v.Lease.Quiet = ferryman.Duration(d); return x }
 
-// down is a node whose database has not been well for d.
+// down marks a node's database as unhealthy for d.
 func (x *sit) down(name string, d time.Duration) *sit {
 	return x.view(name, func(v *ferryman.NodeView) { v.HealthySince, v.DownSince = time.Time{}, t0.Add(-d) })
 }
 
-// failing has a failover from n1 that began a second ago. This leader saw n1 write.
+// failing adds a failover from n1 that began a second ago. This leader has seen n1 write.
 func (x *sit) failing(change func(*ferryman.Failover)) *sit {
 	x.v.Written = ferryman.Written{Epoch: 3, History: "h", At: t0}
 	x.s.Failover = &ferryman.Failover{From: "n1", Slot: "db", Why: "it is gone", Began: t0.Add(-time.Second), FirstStep: x.s.LastStep + 1}
@@ -26,16 +26,16 @@ func (x *sit) failing(change func(*ferryman.Failover)) *sit {
 	return x
 }
 
-// shut is failing, as the granter saw it.
+// shut records that the leader has stopped renewing the lease for the failover.
 func (x *sit) shut(quiet time.Duration) *sit {
 	x.v.Lease.Closed = x.s.Failover.FirstStep
 	return x.quiet(quiet)
 }
 
-// gone is failing from a host that does not answer.
+// gone returns a cluster that is failing over from an unreachable host.
 func gone(nodes int) *sit { return watched(nodes).silent("n1", 6*time.Second).failing(nil) }
 
-// safe is gone, and its lease is over.
+// safe is like gone, after the lease has expired.
 func safe(nodes int) *sit { return fencedNow(gone(nodes)) }
 
 func fencedNow(x *sit) *sit {
@@ -43,7 +43,7 @@ func fencedNow(x *sit) *sit {
 	return x
 }
 
-// says has a node answer what it holds.
+// says adds a node's answer to the failover's survey.
 func (x *sit) says(name, history string, position uint64, blockers ...string) *sit {
 	return x.did(ferryman.OpPreflight, name, func(st *step) {
 		st.Args.Alone, st.Outcome.Result = true, ferryman.Result{History: history, Position: position, Blockers: blockers}
@@ -52,8 +52,7 @@ func (x *sit) says(name, history string, position uint64, blockers ...string) *s
 
 func sync(x *sit, n int) *sit { x.s.Primary.SyncReplicas = n; return x }
 
-// TestLost is about when a primary is to be replaced.
-func TestLost(t *testing.T) {
+func TestFailoverTrigger(t *testing.T) {
 	t.Parallel()
 	unwritable := func(in *instance) { in.Writable, in.Healthy = false, false }
 	empty := func(in *instance) { in.Writable, in.Initialised, in.Healthy = false, false, false }
@@ -100,7 +99,11 @@ func TestLost(t *testing.T) {
 				}
 				return x
 			}(), "", "complete"},
-			{"while frozen", func() *sit { x := watched(3).quiet(time.Hour); x.s.Frozen = &ferryman.Hold{By: "a person"}; return x }(), "", "frozen"},
+			{"while frozen", func() *sit {
+				x := watched(3).quiet(time.Hour)
+				x.s.Frozen = &ferryman.Hold{By: "a person"}
+				return x
+			}(), "", "frozen"},
 		})
 	})
 	t.Run("by its database", func(t *testing.T) {
@@ -191,8 +194,7 @@ func TestLost(t *testing.T) {
 	})
 }
 
-// TestFence is about how it becomes known that the old primary accepts no writes.
-func TestFence(t *testing.T) {
+func TestFailoverFencing(t *testing.T) {
 	t.Parallel()
 	here := func() *sit { return watched(3).failing(nil) }
 	kill := func(st *step) { st.Args.Kill = true }
@@ -227,8 +229,7 @@ func TestFence(t *testing.T) {
 	})
 }
 
-// TestSurvey is about who is asked what it holds, and for how long.
-func TestSurvey(t *testing.T) {
+func TestFailoverSurvey(t *testing.T) {
 	t.Parallel()
 	old := func(st *step) { st.Since = t0.Add(-2 * time.Second) }
 	alone := func(st *step) { st.Args.Alone = true }
@@ -288,8 +289,7 @@ func TestSurvey(t *testing.T) {
 	})
 }
 
-// TestCandidate is about who becomes the primary, and why nobody does.
-func TestCandidate(t *testing.T) {
+func TestFailoverElection(t *testing.T) {
 	t.Parallel()
 	all := func(x *sit) *sit { return x.says("n2", "h", 70).says("n3", "h", 70) }
 	lag := func(limit ferryman.Bytes) func(*ferryman.Document) {
@@ -315,7 +315,7 @@ func TestCandidate(t *testing.T) {
 		}
 		return x
 	}
-	// n1 went on from 58 of g with h. n3 follows it and has not got there yet.
+	// n1 was promoted onto h at position 58 of g. n3 reports h and has not reached 58 yet.
 	behind := func(by string, position uint64) *sit {
 		x := watched(3).did(ferryman.OpPromote, "n1", func(st *step) {
 			st.Args, st.Outcome.Result = ferryman.Args{Epoch: 3, History: "g", Position: 58}, ferryman.Result{History: "h", Position: 58}
@@ -384,9 +384,9 @@ func TestCandidate(t *testing.T) {
 	})
 }
 
-// Of those that cannot take its place the one that holds most says why not: that
-// the next holds less is no help.
-func TestWhyNobodyCanTakeItsPlace(t *testing.T) {
+// The reason given is that of the most advanced node. That the others are behind it does not help
+// the operator.
+func TestReasonForHavingNoCandidate(t *testing.T) {
 	t.Parallel()
 	x := safe(3).says("n2", "x", 71).says("n3", "x", 70)
 	if text, want := waits(plan.Next(x.s, x.v, t0)), `n2 holds history "x", and the primary's is "h"`; !strings.Contains(text, want) {
@@ -394,8 +394,7 @@ func TestWhyNobodyCanTakeItsPlace(t *testing.T) {
 	}
 }
 
-// TestDuringAFailover is about what the other rules do meanwhile, and after it.
-func TestDuringAFailover(t *testing.T) {
+func TestOtherRulesDuringFailover(t *testing.T) {
 	t.Parallel()
 	waiting := func(x *sit) *sit { return sync(x, 1).says("n2", "h", 70) } // for n3, which does not answer
 	carried := func(x *sit, name string) *sit {
@@ -433,8 +432,7 @@ func TestDuringAFailover(t *testing.T) {
 	})
 }
 
-// TestACrashAfterTheAnswer is about an instance that no longer holds what it said.
-func TestACrashAfterTheAnswer(t *testing.T) {
+func TestCandidateCrashesAfterAnswering(t *testing.T) {
 	t.Parallel()
 	asked := func(n2 uint64) *sit { return safe(3).says("n2", "h", n2).says("n3", "h", 70) }
 	shrunk := func(x *sit) *sit {

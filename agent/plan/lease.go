@@ -33,7 +33,8 @@ func manageLease(c *facts.Cluster, p *proposal) {
 	default:
 		if voters < 3 {
 			p.wait("two-voters", n.ID(), "Raft has only %s left: if one more node fails, the primary %s will be "+
-				"fenced and no failover will be possible; add a node or a witness", facts.Count(voters, "voter"), n.Name())
+				"fenced and no failover will be possible; add a node or a witness",
+				facts.Count(voters, "voter"), n.Name())
 		}
 		updateLease(c, p, n, *lease)
 		moveLeaderOffPrimary(c, p, n)

@@ -11,8 +11,8 @@ import (
 
 const second = ferryman.Duration(time.Second)
 
-// automatic is calm, led by n2, and wants failover without a person under a
-// lease of 5s; it is not in force.
+// automatic returns a healthy cluster, led by n2, in which automatic failover with a 5s lease is
+// configured but not active yet.
 func automatic(nodes int) *sit {
 	x := calm(nodes).document(mode(ferryman.FailoverAutomatic))
 	x.v.Self = "n2"
@@ -25,20 +25,19 @@ func mode(m ferryman.FailoverMode) func(*ferryman.Document) {
 	}
 }
 
-// lease commits one; this leader has known its length for an hour, and its last
-// grant was a second ago.
+// lease commits a lease whose length has been stable for an hour. It was renewed a second ago.
 func (x *sit) lease(length, longest ferryman.Duration, enforced bool) *sit {
 	x.s.Primary.Lease = &ferryman.Lease{Length: length, Longest: longest, Enforced: enforced}
 	x.v.Lease = ferryman.LeaseView{Epoch: x.s.Primary.Epoch, Quiet: second, Steady: 3600 * second, Length: length}
 	return x
 }
 
-// holds has the primary's agent say that it holds a lease.
+// holds makes the primary's agent report that it holds a lease.
 func (x *sit) holds(epoch uint64, length ferryman.Duration) *sit {
 	return x.view("n1", func(v *ferryman.NodeView) { v.Status.Lease = &ferryman.LeaseStatus{Epoch: epoch, Length: length} })
 }
 
-// smallest is calm under {"NumberReplicas": n}.
+// smallest returns a healthy cluster whose desired state is only {"NumberReplicas": n}.
 func smallest(n int) *sit {
 	x := calm(n)
 	x.s.Accepted = &ferryman.Accepted{Document: ferryman.Document{Generation: 1, Nodes: n}, Implicit: true}
@@ -49,7 +48,7 @@ func smallest(n int) *sit {
 	return x
 }
 
-// watched is automatic, in force, with a primary that began history h.
+// watched returns a cluster with automatic failover active and a primary on history h.
 func watched(nodes int) *sit {
 	x := automatic(nodes).lease(5*second, 5*second, true).holds(3, 5*second)
 	x.s.Primary.History = "h"

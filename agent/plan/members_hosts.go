@@ -30,14 +30,16 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 				"start an agent on a new host, or run `ferryman leave %[1]s`",
 				n.Name(), c.UnreachableFor(n).Round(time.Second), why)
 		} else {
-			p.wait("hosts", "", "the cluster needs %s, and %s; start agents on new hosts and let them join", missing, why)
+			p.wait("hosts", "", "the cluster needs %s, and %s; start agents on new hosts and let them join",
+				missing, why)
 		}
 		return
 	}
 	p.wait("hosts", "", "the cluster needs %s", missing)
 	total := want
 	for _, n := range c.Nodes {
-		if n.Member.Want == ferryman.WantLeaving && !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std() {
+		alive := !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
+		if n.Member.Want == ferryman.WantLeaving && alive {
 			total++
 		}
 	}

@@ -102,9 +102,9 @@ func TestMembers(t *testing.T) {
 	})
 }
 
-// TestCopies is about members whose copies of acknowledged writes may be the
-// only ones beside the primary's: n4 leaves, or was lost and replaced.
-func TestCopies(t *testing.T) {
+// In these cases n4 is leaving or has been replaced, and may be the only replica that has some
+// acknowledged writes.
+func TestNeededReplicasAreNotRemoved(t *testing.T) {
 	t.Parallel()
 	at := func(position uint64) func(*ferryman.Instance) {
 		return func(in *ferryman.Instance) { in.Position = position }
@@ -137,11 +137,10 @@ func TestCopies(t *testing.T) {
 	})
 }
 
-// still is a replica that follows nobody.
+// still makes a replica stop replicating.
 func still(in *ferryman.Instance) { in.Streaming, in.Following = false, "" }
 
-// TestDead is about nodes that do not answer, with the hosts that replace them.
-func TestDead(t *testing.T) {
+func TestDeadNodes(t *testing.T) {
 	t.Parallel()
 	dead := func() *sit { return calm(3).silent("n3", time.Minute) }
 	asked := func(x *sit, at time.Duration, total int, lost ...string) *sit {
@@ -186,7 +185,6 @@ func TestDead(t *testing.T) {
 	})
 }
 
-// TestHosts is about what is asked of the api-server, and when again.
 func TestHosts(t *testing.T) {
 	t.Parallel()
 	grow := func() *sit { return calm(3).document(nodes(5)) }
@@ -214,7 +212,10 @@ func TestHosts(t *testing.T) {
 		ago(2 * time.Second)(st)
 		st.ID, st.Outcome.Result.Blockers = 1, []string{"connection refused"}
 	}
-	surplus := func(x *sit, names ...string) *sit { x.v.Hosts.Names = append(x.v.Hosts.Names, names...); return x }
+	surplus := func(x *sit, names ...string) *sit {
+		x.v.Hosts.Names = append(x.v.Hosts.Names, names...)
+		return x
+	}
 	agents := func(x *sit) *sit {
 		return x.rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).carrying(ferryman.PartAgents, "n2")
 	}
@@ -276,8 +277,8 @@ func TestHosts(t *testing.T) {
 	})
 }
 
-// unmade has the api-server say that it makes no hosts.
+// unmade makes the API server report that it has no provisioner.
 func unmade(x *sit, before time.Duration) *sit { x.v.Hosts.Unmade = t0.Add(-before); return x }
 
-// hosts sets since when the api-server's answer has not changed.
+// hosts sets how long the API server's list of hosts has been unchanged.
 func (x *sit) hosts(stable time.Duration) *sit { x.v.Hosts.Stable = t0.Add(-stable); return x }

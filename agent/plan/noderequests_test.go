@@ -18,8 +18,12 @@ func (x *sit) requested(kind ferryman.RequestKind, age time.Duration, ids ...fer
 func TestNodeRequests(t *testing.T) {
 	t.Parallel()
 	const clone = "clone n2 epoch 3 from n1:5000 force"
-	restart := func(x *sit, ids ...ferryman.NodeID) *sit { return x.requested(ferryman.RequestRestartNode, 0, ids...) }
-	reinit := func(x *sit, ids ...ferryman.NodeID) *sit { return x.requested(ferryman.RequestReinit, 0, ids...) }
+	restart := func(x *sit, ids ...ferryman.NodeID) *sit {
+		return x.requested(ferryman.RequestRestartNode, 0, ids...)
+	}
+	reinit := func(x *sit, ids ...ferryman.NodeID) *sit {
+		return x.requested(ferryman.RequestReinit, 0, ids...)
+	}
 	forced := func(st *ferryman.Step) { st.Args.Force, st.Rule = true, ferryman.RuleRepair }
 	byRepair := func(st *ferryman.Step) { st.Rule = ferryman.RuleRepair }
 	synchronous := func(nodes int) *sit {

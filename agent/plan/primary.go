@@ -52,7 +52,8 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 			if !svc.Instance.Writable || svc.Traits.Primaries != 1 {
 				continue
 			}
-			p.wait("stray-primary", n.ID(), "%s is accepting writes although %s is the primary (epoch %d); fencing %[1]s",
+			p.wait("stray-primary", n.ID(),
+				"%s is accepting writes although %s is the primary (epoch %d); fencing %[1]s",
 				n.Name(), c.PrimaryName(), c.State.Primary.Epoch)
 			p.attempt(c, ferryman.Step{
 				Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot,

@@ -15,7 +15,7 @@ type (
 	step       = ferryman.Step
 )
 
-// unborn is a cluster whose database has no primary yet.
+// unborn returns a cluster whose database has no primary yet.
 func unborn() *sit {
 	x := calm(3)
 	x.s.Primary, x.s.Founder = ferryman.Primary{}, "n2"
@@ -58,9 +58,8 @@ func TestPrimary(t *testing.T) {
 	})
 }
 
-// TestWhoComesUpWithLess is about a primary that came up: it accepts writes again
-// once nobody who is there is seen to hold more.
-func TestWhoComesUpWithLess(t *testing.T) {
+// A restarted primary accepts writes again only if no reachable replica is ahead of it.
+func TestPrimaryRestartsWithLessData(t *testing.T) {
 	t.Parallel()
 	up := func(position uint64, history string) *sit {
 		x := calm(3).instance("n1", func(in *instance) { in.Writable, in.Position, in.History = false, position, history })
@@ -116,8 +115,7 @@ func TestWhoComesUpWithLess(t *testing.T) {
 	})
 }
 
-// TestWhoAnswersWritesWithErrors is about a primary that has its writes and takes none.
-func TestWhoAnswersWritesWithErrors(t *testing.T) {
+func TestPrimaryRejectsWrites(t *testing.T) {
 	t.Parallel()
 	full := func(x *sit) *sit {
 		return x.instance("n1", func(in *instance) { in.Healthy, in.Refuses = false, "its disk is full" })
@@ -133,9 +131,8 @@ func TestWhoAnswersWritesWithErrors(t *testing.T) {
 	})
 }
 
-// TestLossesAreTold: who lacks something that the primary was seen to write becomes the
-// next one with an event that says so.
-func TestLossesAreTold(t *testing.T) {
+// Promoting a node that lacks writes which the primary was seen to make is reported as data loss.
+func TestFailoverReportsDataLoss(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		wrote ferryman.Written
@@ -156,9 +153,8 @@ func TestLossesAreTold(t *testing.T) {
 	}
 }
 
-// TestALeaderThatNeverSawThePrimaryWrite tells that something may be missing unless
-// those who answered show that nothing is.
-func TestALeaderThatNeverSawThePrimaryWrite(t *testing.T) {
+// A leader that never saw the primary write reports a possible loss unless the answers rule it out.
+func TestUnobservedWritesAreReportedAsPossibleLoss(t *testing.T) {
 	t.Parallel()
 	asked := func(sync int, by, to string) *sit {
 		x := safe(3)
@@ -195,7 +191,6 @@ func empty(x *sit, name string) *sit {
 	return x.instance(name, func(in *instance) { in.Writable, in.Initialised, in.History, in.Position = false, false, "", 0 })
 }
 
-// TestSwitchover goes through the one way to a new primary, and every way back.
 func TestSwitchover(t *testing.T) {
 	t.Parallel()
 	position := func(st *step) { st.Outcome.Result = ferryman.Result{Position: 71, History: "h"} }
@@ -215,7 +210,9 @@ func TestSwitchover(t *testing.T) {
 		})
 	}
 	begun := func() *sit { return calm(3).switching(nil) }
-	long := func() *sit { return calm(3).switching(func(sw *switchover) { sw.Began = t0.Add(-10 * time.Minute) }) }
+	long := func() *sit {
+		return calm(3).switching(func(sw *switchover) { sw.Began = t0.Add(-10 * time.Minute) })
+	}
 	back := func() *sit { return calm(3).switching(func(sw *switchover) { sw.Back = "it was too slow" }) }
 	newLeader := func(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 	keyed := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }

@@ -22,14 +22,16 @@ func repairServices(c *facts.Cluster, p *proposal) {
 		}
 		update := c.Updates()[n.ID()]
 		for _, declared := range n.Member.Services {
-			updating := update.Part == ferryman.PartDatabase && (update.Service == "" || update.Service == declared.Slot)
+			updating := update.Part == ferryman.PartDatabase &&
+				(update.Service == "" || update.Service == declared.Slot)
 			if updating && !c.IsBeingRestored(n) {
 				continue
 			}
 			if svc, ok := n.View.Status.Service(declared.Slot); ok {
 				repairService(c, p, c.Unit(n, declared.Slot), svc)
 			} else {
-				p.wait("no-service", n.ID(), "the agent on %s reports no status for service %s", n.Name(), declared.Slot)
+				p.wait("no-service", n.ID(), "the agent on %s reports no status for service %s",
+					n.Name(), declared.Slot)
 			}
 		}
 	}
@@ -102,7 +104,8 @@ func whyNotRepairable(
 			"agent does not start a database before it is adopted; start it the way it was started before "+
 			"(or set database.config_file and restart the agent), then run `ferryman adopt %[1]s`", n.Name())
 	case !goalKnown:
-		return wait("no-document", n.ID(), "%s is waiting for a desired state that says which database to run", n.Name())
+		return wait("no-document", n.ID(), "%s is waiting for a desired state that says which database to run",
+			n.Name())
 	case goal.Target.Version != "" && svc.Selected.Version == "" && awaitsPrimaryReport(c):
 		return wait("no-primary", n.ID(), "the database will be installed on %s once the primary %s "+
 			"has reported its version", n.Name(), c.PrimaryName())
@@ -167,7 +170,8 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 	restarts, delay := c.CrashLoop(n.ID(), svc)
 	switch tier := missingTier(c, svc); {
 	case delay > 0 && !c.Steps.DataJustReplaced(n.ID(), svc.Slot):
-		return wait("flapping", n.ID(), "service %s on %s has exited %d times within %s (%s) and will be restarted in %s",
+		return wait("flapping", n.ID(),
+			"service %s on %s has exited %d times within %s (%s) and will be restarted in %s",
 			svc.Slot, n.Name(), restarts, facts.CrashWindow, svc.Unit.Result, delay.Round(time.Second))
 	case tier != "":
 		return wait("tier", n.ID(), "service %s on %s will be started once a service of tier %s is running",

@@ -65,7 +65,8 @@ func escalate(
 	case (next.Op == ferryman.OpFollow || next.Done) && r.stalledFor() >= reconnectAfter &&
 		in.Unobservable == "" && c.PrimaryHealthy():
 		return r.reconnect(next), []*ferryman.Wait{wait("not-streaming", n.ID(),
-			"the replica %s has not been replicating for %s%s", n.Name(), r.stalledFor().Round(time.Second), r.diagnosis())}
+			"the replica %s has not been replicating for %s%s",
+			n.Name(), r.stalledFor().Round(time.Second), r.diagnosis())}
 	}
 	return next, nil
 }

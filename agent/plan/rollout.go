@@ -56,7 +56,8 @@ func betweenRollouts(c *facts.Cluster, p *proposal) {
 	generation := c.State.Rollout.Generation
 	for _, part := range ferryman.Parts {
 		if r := c.Rollout(part); r.Status == ferryman.PartReverted {
-			p.wait("complete", "", "the rollout of generation %d has finished; the update of the %s was rolled back: %s",
+			p.wait("complete", "",
+				"the rollout of generation %d has finished; the update of the %s was rolled back: %s",
 				generation, part, r.Reason)
 			return
 		}
@@ -104,7 +105,8 @@ func supersedeRollout(c *facts.Cluster, p *proposal) {
 			return
 		case running:
 			p.wait("supersede", "", "generation %d has been accepted; its rollout will begin once %s, which has just "+
-				"started, has run for minHealthy or has failed", c.State.Accepted.Document.Generation, describe(r.To.Target))
+				"started, has run for minHealthy or has failed",
+				c.State.Accepted.Document.Generation, describe(r.To.Target))
 			return
 		}
 	}
@@ -190,9 +192,11 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 			continue
 		}
 		for _, svc := range c.Unit(n, updated.Service).View.Status.Services {
-			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) && !c.Steps.StoppedOnPurpose(n.ID(), svc)
+			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) &&
+				!c.Steps.StoppedOnPurpose(n.ID(), svc)
 			if crashed && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
-				return fmt.Sprintf("service %s on %s keeps crashing since its update: %s", svc.Slot, n.Name(), svc.Unit.Result)
+				return fmt.Sprintf("service %s on %s keeps crashing since its update: %s",
+					svc.Slot, n.Name(), svc.Unit.Result)
 			}
 		}
 	}
@@ -204,7 +208,9 @@ func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	if len(r.Nodes()) == 0 {
 		p.wait("no-nodes", "", "the cluster has no nodes to update")
 	} else if r.Status == ferryman.PartReverting {
-		p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartReverted, Reason: r.Reason})
+		p.move(ferryman.Transition{
+			Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartReverted, Reason: r.Reason,
+		})
 	} else if w := whyNotComplete(c, r); w != nil {
 		p.add(w)
 	} else {
@@ -221,7 +227,8 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 		if r.Part == ferryman.PartDatabase && c.State.Beyond(r.PartProgress) {
 			alternative = "; a rollback is impossible, because the previous version cannot read the data written since"
 		}
-		return wait("finalize", "", "all nodes are running %s; run `ferryman rollout continue` to finalize the rollout%s",
+		return wait("finalize", "",
+			"all nodes are running %s; run `ferryman rollout continue` to finalize the rollout%s",
 			describe(r.To.Target), alternative)
 	}
 	for _, n := range r.Nodes() {

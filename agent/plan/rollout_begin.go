@@ -42,7 +42,9 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 			p.wait("primary-first", c.State.Primary.Node, "the new parameters must be applied on the primary %s "+
 				"first, which will be restarted without a switchover", c.PrimaryName())
 			// A replica that is down does not wait: updating it may be what frees the budget.
-			due = slices.DeleteFunc(slices.Clone(remaining), func(n upgrade.Node) bool { return isRunningReplica(c, n) })
+			due = slices.DeleteFunc(slices.Clone(remaining), func(n upgrade.Node) bool {
+				return isRunningReplica(c, n)
+			})
 		}
 	}
 	newUpdateQueue(c, r, remaining, due).begin(p)
@@ -122,7 +124,9 @@ func (q updateQueue) begin(p *proposal) {
 				return
 			}
 			n, goal = stray, r.From
-			peers = slices.DeleteFunc(slices.Clone(q.due), func(o upgrade.Node) bool { return o.At(r.Part, goal.Target) })
+			peers = slices.DeleteFunc(slices.Clone(q.due), func(o upgrade.Node) bool {
+				return o.At(r.Part, goal.Target)
+			})
 		}
 		v, w := q.check(n, peers)
 		p.add(w)

@@ -26,7 +26,8 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 		return nil
 	}
 	if hold, held := c.State.RolloutHold(); held {
-		return []preparation{{wait: wait("paused", "", "the rollout is %s; run `ferryman rollout resume` to continue", hold)}}
+		w := wait("paused", "", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
+		return []preparation{{wait: w}}
 	}
 	for _, n := range r.Nodes() {
 		switch {

@@ -69,7 +69,7 @@ func TestVotes(t *testing.T) {
 	})
 }
 
-// TestDemotion is the rule of the design's section 7 for an agent's restart.
+// TestDemotion checks when a voter is demoted before its agent restarts.
 func TestDemotion(t *testing.T) {
 	t.Parallel()
 	restart := func(n int, always bool) *sit {

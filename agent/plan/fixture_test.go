@@ -11,21 +11,20 @@ import (
 	"ferryman/agent/plan"
 )
 
-// t0 is a Thursday noon, when every situation takes place.
+// t0 is the time at which every test calls Next.
 var t0 = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
 var traits = ferryman.Traits{Primaries: 1, Ops: []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow,
 	ferryman.OpFence, ferryman.OpUnfence, ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight}}
 
-// sit is a situation: what is replicated, what the leader saw, and the time.
+// sit is the planner's input: the replicated state and the leader's view at t0.
 type sit struct {
 	s ferryman.State
 	v ferryman.View
 }
 
-// calm is a cluster in which nothing is to be done: n1 leads Raft and is the
-// primary, all others stream from it, everybody runs version 1 of the document
-// of generation 1 and has been healthy for an hour.
+// calm returns a cluster with nothing to do. n1 is the Raft leader and the primary, the others
+// stream from it, and all have been healthy for an hour on version 1 of generation 1.
 func calm(nodes int) *sit {
 	x := &sit{
 		s: ferryman.State{Format: 1, Cluster: "test-1", Members: map[ferryman.NodeID]ferryman.Member{}, Initialised: true, LastStep: 100,
@@ -55,7 +54,7 @@ func calm(nodes int) *sit {
 
 func id(i int) ferryman.NodeID { return ferryman.NodeID(fmt.Sprintf("n%d", i)) }
 
-// add lets a node that is as it should be join, without a vote.
+// add adds a healthy replica that has no vote.
 func (x *sit) add(name string) *sit {
 	n := ferryman.NodeID(name)
 	svc := ferryman.Service{Slot: "db", Engine: "demodb", Address: name + ":5000"}
@@ -97,25 +96,25 @@ func (x *sit) instance(name string, change func(*ferryman.Instance)) *sit {
 	return x.service(name, func(s *ferryman.ServiceStatus) { change(&s.Instance) })
 }
 
-// stopped is a node whose database does not run.
+// stopped stops a node's database.
 func (x *sit) stopped(name string) *sit {
 	return x.service(name, func(s *ferryman.ServiceStatus) {
 		s.Unit.Active, s.Instance = false, ferryman.Instance{Reason: "the process ended"}
 	}).view(name, func(v *ferryman.NodeView) { v.HealthySince = time.Time{} })
 }
 
-// silent is a node that has not answered for d.
+// silent makes a node unreachable for the last d.
 func (x *sit) silent(name string, d time.Duration) *sit {
 	return x.view(name, func(v *ferryman.NodeView) { v.Reachable, v.CaughtUp, v.Contact = false, false, t0.Add(-d) })
 }
 
-// unheard is a node that this leader has not heard, and leads without for a second.
+// unheard makes the leader a second old, without any report from the node.
 func (x *sit) unheard(name string) *sit {
 	x.v.Since = t0.Add(-time.Second)
 	return x.view(name, func(v *ferryman.NodeView) { *v = ferryman.NodeView{Error: "connection refused"} })
 }
 
-// runs is a node that runs another version of the database.
+// runs sets a node's database version.
 func (x *sit) runs(name, version string) *sit {
 	return x.service(name, func(s *ferryman.ServiceStatus) {
 		s.Selected.Version, s.Launched.Version, s.Instance.Version = version, version, version
@@ -129,13 +128,12 @@ func (x *sit) document(change func(*ferryman.Document)) *sit {
 	return x
 }
 
-// upgrade is a rollout of the database from version 1 to 2 that has begun; the
-// agents' part is complete and no node was touched yet.
+// upgrade opens a rollout from database version 1 to 2 that has not touched any node.
 func (x *sit) upgrade() *sit {
 	return x.rollout(func(d *ferryman.Document) { d.Database.Version = "2" })
 }
 
-// rollout accepts the document of generation 2 and opens what differs.
+// rollout accepts generation 2 and opens the parts that differ from generation 1.
 func (x *sit) rollout(change func(*ferryman.Document)) *sit {
 	x.document(func(d *ferryman.Document) { d.Generation = 2; change(d) })
 	x.s.Rollout = &ferryman.Rollout{Generation: 2, Opened: t0, Parts: map[ferryman.Part]ferryman.PartProgress{}}
@@ -160,7 +158,7 @@ func (x *sit) database(change func(*ferryman.PartProgress)) *sit {
 	return x.part(ferryman.PartDatabase, change)
 }
 
-// preflighted has asked every node whether the upgrade is possible.
+// preflighted adds a finished preflight for every node.
 func (x *sit) preflighted(result ferryman.Result) *sit {
 	for name := range x.s.Members {
 		x.did(ferryman.OpPreflight, string(name), func(st *ferryman.Step) { st.Outcome.Result = result })
@@ -168,7 +166,7 @@ func (x *sit) preflighted(result ferryman.Result) *sit {
 	return x
 }
 
-// carrying has a passage open on a node, begun a minute ago.
+// carrying opens a node update that began a minute ago.
 func (x *sit) carrying(part ferryman.Part, name string) *sit {
 	if x.s.Rollout.Passages == nil {
 		x.s.Rollout.Passages = map[ferryman.NodeID]ferryman.Passage{}
@@ -179,7 +177,7 @@ func (x *sit) carrying(part ferryman.Part, name string) *sit {
 	return x
 }
 
-// carried has a passage that ended two minutes ago.
+// carried adds a node update that finished two minutes ago.
 func (x *sit) carried(name string) *sit {
 	return x.database(func(pp *ferryman.PartProgress) {
 		pp.Carried = append(pp.Carried, ferryman.Carried{Node: ferryman.NodeID(name), Ended: t0.Add(-2 * time.Minute), Version: "2"})
@@ -203,7 +201,7 @@ func (x *sit) open(op ferryman.Op, name string, change func(*ferryman.Step)) *si
 	return x
 }
 
-// did adds a step that is done, failed one that is not; both ended just now.
+// did adds a step that has just succeeded.
 func (x *sit) did(op ferryman.Op, name string, change func(*ferryman.Step)) *sit {
 	return x.ended(op, name, ferryman.Outcome{Status: ferryman.StatusDone}, change)
 }
@@ -222,7 +220,7 @@ func (x *sit) ended(op ferryman.Op, name string, o ferryman.Outcome, change func
 	})
 }
 
-// blockers has every step that ended say what stood in its way.
+// blockers makes every closed step report a blocker.
 func (x *sit) blockers(what string) *sit {
 	for _, st := range x.s.Ledger {
 		if st.Outcome != nil {
@@ -232,7 +230,7 @@ func (x *sit) blockers(what string) *sit {
 	return x
 }
 
-// ago lets a step be committed and, if it did, end earlier.
+// ago moves a step, and its outcome if it has one, d into the past.
 func ago(d time.Duration) func(*ferryman.Step) {
 	return func(st *ferryman.Step) {
 		st.Since = t0.Add(-d)
@@ -242,7 +240,7 @@ func ago(d time.Duration) func(*ferryman.Step) {
 	}
 }
 
-// switching has a switchover from n1 to n2 that began a second ago.
+// switching adds a switchover from n1 to n2 that began a second ago.
 func (x *sit) switching(change func(*ferryman.Switchover)) *sit {
 	x.s.Switchover = &ferryman.Switchover{From: "n1", To: "n2", Slot: "db", By: "a test", Began: t0.Add(-time.Second), FirstStep: x.s.LastStep + 1}
 	if change != nil {
@@ -251,7 +249,7 @@ func (x *sit) switching(change func(*ferryman.Switchover)) *sit {
 	return x
 }
 
-// acts writes down what a decision does, in its order.
+// acts summarizes a decision's cancellations, transitions and steps, in order.
 func acts(d ferryman.Decision) string {
 	var out []string
 	for _, o := range d.Cancel {
@@ -319,8 +317,7 @@ func acts(d ferryman.Decision) string {
 	return strings.Join(out, "; ")
 }
 
-// row is one line of a table: in a situation, what is done and, among the
-// reasons for waiting, which codes are given.
+// row is a test case: the input, the expected acts, and wait codes that must be present.
 type row struct {
 	name  string
 	in    *sit
@@ -355,7 +352,7 @@ func try(t *testing.T, rows []row) {
 	}
 }
 
-// oneALane holds for every decision: no step where one is open, and no two.
+// oneALane checks that a decision leaves at most one open step on each service.
 func oneALane(t *testing.T, s ferryman.State, d ferryman.Decision) {
 	t.Helper()
 	taken := map[string]bool{}

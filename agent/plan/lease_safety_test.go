@@ -7,8 +7,8 @@ import (
 	"ferryman"
 )
 
-// leased is a calm cluster under automatic failover: n2 leads, and n1 holds the
-// lease of 5s, which it has just renewed.
+// leased returns a healthy cluster with automatic failover. n2 is the Raft leader, and n1 has just
+// renewed its 5s lease.
 func leased(change func(*ferryman.Lease, *ferryman.LeaseView)) *sit {
 	x := calm(3)
 	x.v.Self = "n2"
@@ -24,8 +24,8 @@ func leased(change func(*ferryman.Lease, *ferryman.LeaseView)) *sit {
 	return x
 }
 
-// A lease that is held from before failover was manual may be let go any moment.
-func TestOnlyALeaseOfThisSerialIsEnforced(t *testing.T) {
+// A lease from before failover was switched to manual may be released at any moment.
+func TestLeaseIsEnforcedOnlyWithCurrentSerial(t *testing.T) {
 	t.Parallel()
 	offered := func(serial uint64) *sit {
 		return leased(func(l *ferryman.Lease, _ *ferryman.LeaseView) { l.Serial, l.Enforced = 8, false }).
@@ -39,8 +39,8 @@ func TestOnlyALeaseOfThisSerialIsEnforced(t *testing.T) {
 
 func seconds(n int) ferryman.Duration { return ferryman.Duration(n) * ferryman.Duration(time.Second) }
 
-// What the longest may still run for is forgotten after it cannot any more.
-func TestALeaseIsShortenedForGoodOnlyAfterTheLongest(t *testing.T) {
+// Lease.Longest is lowered only after every longer grant has expired.
+func TestLeaseIsShortenedAfterLongerGrantsExpire(t *testing.T) {
 	t.Parallel()
 	shortened := func(steady, length int) *sit {
 		return leased(func(l *ferryman.Lease, v *ferryman.LeaseView) {
@@ -55,7 +55,7 @@ func TestALeaseIsShortenedForGoodOnlyAfterTheLongest(t *testing.T) {
 	})
 }
 
-func TestAPrimaryThatRenewsNoMoreIsReplaced(t *testing.T) {
+func TestExpiredLeaseTriggersFailover(t *testing.T) {
 	t.Parallel()
 	quiet := func(quiet, steady int) *sit {
 		return leased(func(_ *ferryman.Lease, v *ferryman.LeaseView) { v.Quiet, v.Steady = seconds(quiet), seconds(steady) })
@@ -70,11 +70,11 @@ func TestAPrimaryThatRenewsNoMoreIsReplaced(t *testing.T) {
 	})
 }
 
-// surveying has a failover from n1, which is fenced, so that the others are asked.
+// surveying adds a failover in which n1 has been fenced.
 func surveying() *sit { return fencedNow(leased(nil).silent("n1", time.Second).failing(nil)) }
 
-// A rollout asks whether a version can be taken, a failover what is held.
-func TestAPreflightAnswersOnlyWhoAsked(t *testing.T) {
+// A rollout's preflight checks a version, and a failover's asks for a position.
+func TestPreflightsOfDifferentRulesAreSeparate(t *testing.T) {
 	t.Parallel()
 	alone := func(st *ferryman.Step) { st.Args.Alone = true }
 	told := func(x *sit) *sit { return x.did(ferryman.OpPreflight, "n3", alone) }
@@ -86,8 +86,8 @@ func TestAPreflightAnswersOnlyWhoAsked(t *testing.T) {
 	})
 }
 
-// Whoever is dead or leaves may hold the only copy, as long as there is no primary.
-func TestNoCopyIsGivenUpWithoutAPrimary(t *testing.T) {
+// Without a primary, a dead or leaving node may have the only copy of the data.
+func TestNoReplicaIsRemovedWithoutAPrimary(t *testing.T) {
 	t.Parallel()
 	dead := func(x *sit) *sit {
 		x.v.Self = "n2"
@@ -113,7 +113,7 @@ func TestNoCopyIsGivenUpWithoutAPrimary(t *testing.T) {
 	})
 }
 
-func TestAPrimaryThatLivesAndDoesNotServeIsReplaced(t *testing.T) {
+func TestRunningPrimaryThatDoesNotServeIsReplaced(t *testing.T) {
 	t.Parallel()
 	hangs := func(d int) *sit {
 		x := leased(nil).instance("n1", func(in *ferryman.Instance) { in.Running, in.Healthy = false, false })
@@ -134,8 +134,8 @@ func TestAPrimaryThatLivesAndDoesNotServeIsReplaced(t *testing.T) {
 	})
 }
 
-// What a member holds that leaves may be all that there is.
-func TestAMemberThatLeavesIsAskedToo(t *testing.T) {
+// A leaving member may have the only copy of a write.
+func TestSurveyIncludesLeavingMembers(t *testing.T) {
 	t.Parallel()
 	leaves := func(x *sit) *sit {
 		m := x.s.Members["n3"]

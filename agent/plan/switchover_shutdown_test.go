@@ -7,8 +7,8 @@ import (
 	"ferryman"
 )
 
-// TestAFenceThatStops is about engines whose fence ends their server.
-func TestAFenceThatStops(t *testing.T) {
+// TestSwitchoverWithShutdownFence covers engines that fence by shutting the server down.
+func TestSwitchoverWithShutdownFence(t *testing.T) {
 	t.Parallel()
 	kind := func(x *sit) *sit {
 		for name := range x.s.Members {

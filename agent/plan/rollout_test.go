@@ -16,12 +16,12 @@ var (
 	allowed = ferryman.Result{}
 )
 
-// ready is an upgrade to version 2 for which every engine has said yes.
+// ready returns an upgrade to version 2 whose preflights have all passed.
 func ready(n int) *sit { return calm(n).upgrade().preflighted(allowed) }
 
-// An agent that does not come back from its restart stands in the way of all others. Whoever is to
-// mend that is told where to look.
-func TestARestartThatNobodyComesBackFrom(t *testing.T) {
+// An agent that does not return from its restart blocks the rollout, so the wait says where to
+// look.
+func TestHintWhenRestartedAgentDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	says := func(x *sit) string {
 		d := plan.Next(x.s, x.v, t0)
@@ -54,7 +54,7 @@ func newLeader(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 
 func paused(x *sit) *sit { x.s.Paused = &ferryman.Hold{By: "a person"}; return x }
 
-// full is a node that was tried on four times and was not ready each time.
+// full adds four attempts on a node that each reported a blocker.
 func full(x *sit, name string, since time.Duration) *sit {
 	for i := range 4 {
 		x.failed(ferryman.OpStage, name, func(st *step) {
@@ -65,7 +65,6 @@ func full(x *sit, name string, since time.Duration) *sit {
 	return x
 }
 
-// TestRolloutBegins is about what comes before the first node is touched.
 func TestRolloutBegins(t *testing.T) {
 	t.Parallel()
 	both := func() *sit { // agents first
@@ -88,7 +87,9 @@ func TestRolloutBegins(t *testing.T) {
 			st.Outcome.Result.Blockers = []string{"a replication slot is in use"}
 		})
 	}
-	others := func(x *sit) *sit { return x.did(ferryman.OpPreflight, "n1", nil).did(ferryman.OpPreflight, "n3", nil) }
+	others := func(x *sit) *sit {
+		return x.did(ferryman.OpPreflight, "n1", nil).did(ferryman.OpPreflight, "n3", nil)
+	}
 	times := func(x *sit, n int, op ferryman.Op, name string, at time.Duration) *sit {
 		for range n {
 			x.failed(op, name, ago(at))
@@ -136,7 +137,9 @@ func TestRolloutBegins(t *testing.T) {
 	stale := func(x *sit) *sit { // generation 3 came while generation 2 is carried
 		return x.document(func(d *ferryman.Document) { d.Generation, d.Database.Version = 3, "3" })
 	}
-	slow := func(x *sit) *sit { return x.database(func(pp *progress) { pp.Progress = t0.Add(-20 * time.Minute) }) }
+	slow := func(x *sit) *sit {
+		return x.database(func(pp *progress) { pp.Progress = t0.Add(-20 * time.Minute) })
+	}
 	try(t, []row{
 		{"a new document begins a rollout", stale(calm(3)), "supersede", ""},
 		{"agents come before the database", both(), "begin-passage n2 agents", ""},
@@ -194,7 +197,6 @@ func TestRolloutBegins(t *testing.T) {
 	})
 }
 
-// TestRolloutOrder is about which node is carried next, and when.
 func TestRolloutOrder(t *testing.T) {
 	t.Parallel()
 	second := func() *sit { return ready(3).runs("n2", "2").carried("n2") }
@@ -278,8 +280,7 @@ func TestRolloutOrder(t *testing.T) {
 	})
 }
 
-// TestPassage is about one node on its way, and how it fails.
-func TestPassage(t *testing.T) {
+func TestNodeUpdate(t *testing.T) {
 	t.Parallel()
 	carry := func() *sit { return ready(3).carrying(ferryman.PartDatabase, "n2") }
 	selects := func(x *sit, version string) *sit {
@@ -494,7 +495,7 @@ func TestPassage(t *testing.T) {
 	})
 }
 
-// release makes version 2 come as an archive.
+// release makes version 2 a release tarball.
 func (x *sit) release(r ferryman.Release) *sit {
 	x.database(func(pp *progress) { pp.To.Release = r })
 	for n, pg := range x.s.Rollout.Passages {

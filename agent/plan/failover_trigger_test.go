@@ -13,7 +13,9 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 	t.Parallel()
 	primary := func(change func(*instance)) *sit { return watched(3).down("n1", time.Hour).instance("n1", change) }
 	hung := func() *sit { return primary(func(in *instance) { in.Running, in.Writable = false, false }) }
-	standby := func() *sit { return primary(func(in *instance) { in.Writable, in.Role = false, ferryman.RoleReplica }) }
+	standby := func() *sit {
+		return primary(func(in *instance) { in.Writable, in.Role = false, ferryman.RoleReplica })
+	}
 	unobservable := func() *sit {
 		return primary(func(in *instance) { *in = instance{Running: true, Unobservable: "login refused"} })
 	}

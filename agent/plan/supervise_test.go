@@ -7,7 +7,7 @@ import (
 	"ferryman"
 )
 
-func TestResume(t *testing.T) {
+func TestSuperviseSteps(t *testing.T) {
 	t.Parallel()
 	newLeader := func(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 	frozen := func(x *sit) *sit { x.s.Frozen = &ferryman.Hold{By: "a person"}; return x }
