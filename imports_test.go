@@ -55,7 +55,9 @@ var folders = []struct {
 	{"agent/setup", []string{"agent/config", "internal/engine", "internal/engine/builtin"}},
 	{"agent/telemetry", []string{"."}},
 	{"agent/state", []string{".", "upgrade", "internal/engine/builtin"}},
-	{"agent/plan", []string{".", "upgrade"}},
+	{"agent/plan/internal/steplog", []string{"."}},
+	{"agent/plan/internal/facts", []string{".", "upgrade", "agent/plan/internal/steplog"}},
+	{"agent/plan", []string{".", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/steplog"}},
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry"}},
 	{"agent/identity", []string{".", "agent/text"}},
 	{"agent/rpc", []string{".", "agent/identity"}},
@@ -84,12 +86,48 @@ var folders = []struct {
 		".", "agent/config", "agent/guard", "agent/hooks", "agent/lease", "agent/rpc", "agent/sentinel",
 		"dbhooks", "internal/database", "internal/engine", "systemd",
 	}},
+	{"internal/liveness", []string{".", "agent/telemetry", "systemd"}},
+	{"internal/peers", []string{".", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},
+	{"internal/contacts", []string{".", "agent/rpc", "agent/runner"}},
+	{"internal/certrenew", []string{".", "agent/identity", "agent/rpc", "internal/peers", "internal/wait"}},
+	{"internal/membership", []string{
+		".", "agent/cluster", "agent/identity", "agent/reconcile", "agent/rpc", "agent/state",
+		"internal/certrenew", "internal/contacts", "internal/liveness", "internal/peers", "internal/wait",
+	}},
+	{"internal/recovery", []string{
+		".", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/runner", "agent/state",
+		"internal/contacts", "internal/datadir", "internal/membership", "internal/peers",
+	}},
+	{"internal/observe", []string{".", "agent/rpc", "agent/runner", "dbhooks", "internal/peers"}},
+	{"internal/leasing", []string{
+		".", "agent/guard", "agent/identity", "agent/lease", "agent/rpc", "agent/runner", "agent/state",
+		"internal/contacts", "internal/liveness", "internal/peers", "internal/wait",
+	}},
+	{"internal/endpoints", []string{
+		".", "agent/config", "agent/guard", "agent/rpc", "agent/sentinel", "internal/database",
+		"internal/membership", "internal/observe", "internal/peers", "internal/wait",
+	}},
+	{"internal/clusterinfo", []string{
+		".", "agent/config", "agent/runner", "agent/state", "dbhooks", "internal/engine/builtin",
+		"internal/wait",
+	}},
+	{"internal/hooknotify", []string{".", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
+	{"internal/desired", []string{".", "agent/config", "agent/reconcile", "agent/source"}},
+	{"internal/shutdown", []string{".", "internal/liveness", "internal/peers", "internal/wait"}},
+	{"internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "internal/peers"}},
+	{"internal/statusboard", []string{"."}},
+	{"internal/dupcheck", []string{".", "agent/rpc", "internal/membership", "internal/peers"}},
+	{"internal/resume", []string{".", "agent/rpc", "internal/observe"}},
 	{"agent", []string{
-		".", "agent/cluster", "agent/config", "agent/guard", "agent/hooks", "agent/identity",
-		"agent/installer", "agent/lease", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel",
-		"agent/source", "agent/state", "agent/telemetry", "dbhooks", "internal/database",
-		"internal/datadir", "internal/engine/builtin", "internal/guardctl", "internal/launcher",
-		"internal/trust", "systemd", "upgrade/install",
+		".", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
+		"agent/lease", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source",
+		"agent/state", "agent/telemetry", "dbhooks", "internal/certrenew", "internal/clusterinfo",
+		"internal/contacts", "internal/database", "internal/datadir", "internal/desired",
+		"internal/dispatch", "internal/dupcheck", "internal/endpoints", "internal/guardctl",
+		"internal/hooknotify", "internal/launcher", "internal/leasing", "internal/liveness",
+		"internal/membership", "internal/observe", "internal/peers", "internal/recovery", "internal/resume",
+		"internal/shutdown", "internal/statusboard", "internal/trust", "internal/wait", "systemd",
+		"upgrade/install",
 	}},
 
 	{"apiserver", []string{".", "agent/source"}},
@@ -143,14 +181,17 @@ var modules = map[string][]string{
 	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "dbhooks/postgres", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
-	"google.golang.org/grpc":                    {"agent", "agent/cluster", "agent/rpc"},
+	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "internal/peers"},
 	"google.golang.org/protobuf":                {"agent/rpc"},
 }
 
 // Every folder may import osHelpers, except for pureFolders, which do no I/O.
 var (
 	osHelpers   = []string{"internal/atomicfile", "internal/proc"}
-	pureFolders = []string{".", "upgrade", "agent/plan", "agent/state", "agent/reconcile"}
+	pureFolders = []string{
+		".", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
+		"agent/state", "agent/reconcile",
+	}
 )
 
 // source is one Go file of the module.

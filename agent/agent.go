@@ -1,6 +1,6 @@
-// Package agent is the composition root: it makes one agent out of its parts,
-// runs it, and ends it in order. Nothing below main exits the process, and
-// every goroutine ends with Run.
+// Package agent assembles one agent from its components, runs it and shuts it down in order. The
+// components are in its subpackages and under internal. Nothing below main exits the process, and
+// every goroutine has returned when Run does.
 package agent
 
 import (
@@ -10,34 +10,36 @@ import (
 	"log/slog"
 
 	"ferryman/agent/config"
+	"ferryman/internal/datadir"
 )
 
-// Why Run returned, where that is neither a failure nor a stop.
+// Results of Run that are neither a failure nor the end of its context.
 var (
-	// ErrRestart means that a step asked for this agent to be started anew,
-	// perhaps as another version.
-	ErrRestart = errors.New("the agent is to be started anew")
-	// ErrStopped means that a person had this agent stop, who starts it again.
-	ErrStopped = errors.New("the agent was told to stop")
-	// ErrDeparted means that this node left its cluster for good: it must not
-	// be started again on this data directory.
-	ErrDeparted = errors.New("this node left its cluster")
+	// ErrRestart means that a step requested a restart, possibly into another version.
+	ErrRestart = errors.New("the agent is restarting")
+	// ErrStopped means that an operator stopped this agent, and that it must not be restarted
+	// automatically.
+	ErrStopped = errors.New(stopMessage)
+	// ErrDeparted means that this node permanently left its cluster. It must not be started again
+	// with this data directory.
+	ErrDeparted = datadir.ErrDeparted
 )
 
-// Agent is one agent, not started yet.
+// Agent is an agent that has not been started.
 type Agent struct {
 	cfg  config.Config
 	deps Deps
 }
 
-// New checks what can be checked without touching the host.
+// New checks the required settings. It does not access the host.
 func New(cfg config.Config, deps Deps) (*Agent, error) {
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
 	}
 	var missing []error
 	for _, need := range []struct{ value, key string }{
-		{cfg.Node.Name, "node.name"}, {cfg.Node.Address, "node.address"}, {cfg.DataDir, "data_dir"}, {cfg.TLS.Dir, "tls.dir"},
+		{cfg.Node.Name, "node.name"}, {cfg.Node.Address, "node.address"},
+		{cfg.DataDir, "data_dir"}, {cfg.TLS.Dir, "tls.dir"},
 	} {
 		if need.value == "" {
 			missing = append(missing, fmt.Errorf("%s is not set", need.key))
@@ -49,15 +51,14 @@ func New(cfg config.Config, deps Deps) (*Agent, error) {
 	return &Agent{cfg: cfg, deps: deps}, nil
 }
 
-// Run runs the agent until ctx ends, which is a stop (SIGTERM), or until it ends by itself. It
-// returns nil after a stop, ErrStopped after one that came by the control socket, ErrRestart after
-// a step that asked for it, ErrDeparted after the node left, and otherwise what made it impossible
-// to go on. The database keeps running, except after a departure.
+// Run runs the agent until ctx is done, which is treated like SIGTERM, or until it exits by itself.
+// It returns nil in the first case, and otherwise ErrStopped, ErrRestart, ErrDeparted or the cause
+// of a failure. The database keeps running unless the node has left the cluster.
 func (a *Agent) Run(ctx context.Context) error {
 	n, err := open(ctx, a.cfg, a.deps)
 	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
-			return nil // stopped before it had begun
+			return nil // stopped during startup
 		}
 		return err
 	}

@@ -1,70 +1,110 @@
 package agent
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"time"
+	"runtime"
 
 	"ferryman"
-	"ferryman/agent/config"
-	"ferryman/agent/reconcile"
-	"ferryman/agent/source"
+	"ferryman/agent/rpc"
 )
 
-// filePoll is how often a desired state in a file is looked at.
-const filePoll = time.Second
+// controlAPI answers the CLI on the control socket.
+type controlAPI struct{ n *node }
 
-// controlAPI makes what brings documents, and speaks with the api-server, as
-// configured; without either, the accepted document stays in force.
-func controlAPI(cfg config.Source) (source.Source, reconcile.Hosts, error) {
-	switch {
-	case cfg.File != "":
-		return source.NewFile(cfg.File, filePoll), nil, nil
-	case cfg.URL != "":
-		client, err := source.NewClient(Remote(cfg))
-		if err != nil {
-			return nil, nil, err
-		}
-		return client.Desired(), apiServer{client}, nil
+var _ rpc.Control = controlAPI{}
+
+// openControl binds the control socket, which must exist before the agent reports readiness.
+func (n *node) openControl() (err error) {
+	if n.cfg.ControlSocket == "" {
+		return nil
 	}
-	return nil, nil, nil
-}
-
-// Remote is how the api-server is reached, as configured.
-func Remote(cfg config.Source) source.Remote {
-	return source.Remote{URL: cfg.URL, TokenFile: cfg.TokenFile, CAFile: cfg.CAFile, Interval: cfg.PollInterval.Std()}
-}
-
-// apiServer is the client in the words of reconcile.
-type apiServer struct{ *source.Client }
-
-func (a apiServer) Current(ctx context.Context) (names []string, minimal bool, err error) {
-	hosts, err := a.CurrentHosts(ctx)
-	if err != nil {
-		return nil, false, err
-	}
-	for _, h := range hosts {
-		names = append(names, h.Address)
-	}
-	return names, a.Minimal(), nil
-}
-
-func (a apiServer) Ask(ctx context.Context, ask reconcile.Ask) error {
-	err := a.RequestHosts(ctx, source.HostRequest{NumDesiredHosts: ask.Total, RemoveHosts: ask.Remove, LostHosts: ask.Lost,
-		Term: ask.Term, Generation: ask.Generation})
-	if source.Unheard(err) {
-		return reconcile.Unheard{Err: err}
+	if n.controlListener, err = rpc.ListenControl(n.cfg.ControlSocket); err == nil {
+		n.closers = append(n.closers, n.controlListener.Close)
 	}
 	return err
 }
 
-// Report is ferryman.ErrUnsupported to a minimal server, which is sent few.
-func (a apiServer) Report(ctx context.Context, r ferryman.Report) error {
-	if err := a.Client.Report(ctx, r); err != nil {
+func (n *node) serveControl(ctx context.Context) {
+	if n.controlListener == nil {
+		return
+	}
+	err := rpc.NewControlServer(controlAPI{n}, n.log).Run(ctx, n.controlListener)
+	if err != nil && ctx.Err() == nil {
+		n.fail(fmt.Errorf("control socket: %w", err))
+	}
+}
+
+func (c controlAPI) Report(ctx context.Context) (r ferryman.Report, err error) {
+	err = c.n.group.AtLeader(c.n.peerAPI(), func(l rpc.Cluster) error {
+		r, err = l.Report(ctx)
 		return err
+	})
+	return r, err
+}
+
+func (c controlAPI) Request(ctx context.Context, r ferryman.Request) error {
+	// An older leader would silently drop the fields that it does not know.
+	if s := c.n.group.State(); s.Cluster != "" {
+		if err := s.Takes(r); err != nil {
+			return fmt.Errorf("%s: %w", r.Kind, err)
+		}
 	}
-	if a.Minimal() {
-		return fmt.Errorf("report to the api-server: it takes none: %w", ferryman.ErrUnsupported)
+	return c.n.requestAtLeader(ctx, r)
+}
+
+func (c controlAPI) Local(context.Context) (rpc.LocalReport, error) {
+	status, _ := c.n.board.Refresh()
+	g := &c.n.group
+	return rpc.LocalReport{
+		Status: status, State: g.State(), Leader: g.Leader(), LeaderContact: g.Raft.Status().LastContact,
+	}, nil
+}
+
+// maxStackDump bounds the goroutine dump, in bytes.
+const maxStackDump = 4 << 20
+
+func (c controlAPI) Debug(context.Context) (rpc.DebugReport, error) {
+	g := &c.n.group
+	d := rpc.DebugReport{Raft: g.Raft.Stats()}
+	s := g.State()
+	for _, server := range g.Raft.Configuration() {
+		id := ferryman.NodeID(server.ID)
+		d.Servers = append(d.Servers, rpc.RaftServer{
+			Node:     rpc.Node{ID: id, Name: s.Members[id].Name, Address: server.Address},
+			Suffrage: ferryman.Suffrage(server.Suffrage),
+		})
 	}
+	stacks := make([]byte, maxStackDump)
+	d.Goroutines = string(stacks[:runtime.Stack(stacks, true)])
+	return d, nil
+}
+
+func (c controlAPI) Token(ctx context.Context, req rpc.TokenRequest) (string, error) {
+	token, record, err := c.n.membership.NewToken(req)
+	if err == nil {
+		err = c.Request(ctx, record)
+	}
+	if err != nil {
+		return "", fmt.Errorf("create a join token: %w", err)
+	}
+	return token, nil
+}
+
+// Stop stops the agent like SIGTERM, but with an exit code that prevents an automatic restart.
+func (c controlAPI) Stop(_ context.Context, req rpc.StopRequest) error {
+	if req.For < 0 {
+		return errors.Join(ferryman.ErrInvalid, errors.New("the maintenance duration cannot be negative"))
+	}
+	c.n.exit(exitReason{
+		stop: true, manual: true, message: cmp.Or(req.Reason, stopMessage), absence: req.For.Std(),
+		leave: c.n.cfg.LeaveOnTerminate && req.For == 0 && !c.n.paused(),
+	})
 	return nil
+}
+
+func (c controlAPI) Discard(_ context.Context, req rpc.DiscardRequest) error {
+	return c.n.runner.Discard(req.Paths)
 }

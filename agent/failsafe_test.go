@@ -13,6 +13,7 @@ import (
 	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/rpc"
+	"ferryman/internal/leasing"
 )
 
 // startStandIns lets the guards of the hosts confirm for their stopped agents.
@@ -24,9 +25,12 @@ func (l *lab) startStandIns(hosts ...*host) (stop func()) {
 	for _, h := range hosts {
 		from := l.net.ends[h.cfg.Node.Address]
 		guards.Go(func() {
-			agent.RunStandIn(ctx, h.cfg, func(name, address string) (rpc.Direct, error) {
+			dial := func(name, address string) (rpc.Direct, error) {
 				return &line{from: from, name: name, address: address}, nil
-			})
+			}
+			for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) { // virtual time
+				leasing.StandIn(ctx, h.cfg.Node.Name, h.cfg.DataDir, dial)
+			}
 		})
 	}
 	return func() { cancel(); guards.Wait() }

@@ -7,6 +7,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/source"
 	"ferryman/internal/database"
+	"ferryman/internal/desired"
 	"ferryman/internal/guardctl"
 	"ferryman/internal/trust"
 )
@@ -48,3 +49,6 @@ func StoreDir(cfg config.Config) string { return cfg.Home() }
 
 // GuardDir returns the directory in which this host's guard keeps its state and its log.
 func GuardDir(cfg config.Config) string { return guardctl.Dir(cfg) }
+
+// Remote returns the connection settings of the api-server.
+func Remote(cfg config.Source) source.Remote { return desired.Remote(cfg) }

@@ -7,6 +7,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/internal/guardctl"
 	"ferryman/internal/launcher"
+	"ferryman/internal/leasing"
 	"ferryman/upgrade/install"
 )
 
@@ -30,5 +31,5 @@ func WatchTrial(ctx context.Context, base string, pid int, step uint64, log *slo
 
 // RunGuard runs the guard process with the spec that an agent wrote to path.
 func RunGuard(ctx context.Context, path string, standby bool, version string, log *slog.Logger) error {
-	return guardctl.RunProcess(ctx, path, standby, version, log, confirmForAgent)
+	return guardctl.RunProcess(ctx, path, standby, version, log, leasing.ConfirmForAgent)
 }

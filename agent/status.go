@@ -2,168 +2,107 @@ package agent
 
 import (
 	"context"
-	"reflect"
 	"slices"
-	"sync"
-	"time"
 
 	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/internal/database"
+	"ferryman/internal/shutdown"
 )
 
-// board is what this node says of itself: the runner's part, and where it is in
-// the Raft group.
-type board struct {
-	n *node
+// collectStatus combines the status of all components.
+func (n *node) collectStatus() ferryman.NodeStatus {
+	st := n.runner.Status()
+	raft := n.group.Raft.Status()
+	st.ID, st.Name, st.Cluster, st.BootID = n.self.ID, n.self.Name, n.clusterID(), n.bootID
+	st.Agent = ferryman.Target{Version: n.deps.Version, RestartGeneration: n.runner.RestartGeneration()}
+	st.Format = state.Format
+	st.Keyring = n.joiner.Keyring()
+	if st.Release == "" { // an agent that runs from a release restarts into that release
+		st.Installed = n.pending.Version()
+	}
+	st.Applied, st.Term, st.Leader = raft.Applied, raft.Term, ferryman.NodeID(raft.LeaderID)
+	st.Lease = n.lease.Holder.GuardedStatus()
 
-	mu      sync.Mutex
-	shown   ferryman.NodeStatus
-	runner  uint64 // the runner's own number of what is shown
-	changed chan struct{}
-}
-
-func newBoard(n *node) *board {
-	b := &board{n: n, changed: make(chan struct{})}
-	// Numbers of an earlier process must not come again: who waits for another
-	// number would wait on.
-	b.shown.Seq = uint64(time.Now().UnixMilli())
-	b.look()
-	return b
-}
-
-// look brings the board up to date. It returns the status and a channel that is
-// closed with the next change.
-func (b *board) look() (ferryman.NodeStatus, <-chan struct{}) {
-	n := b.n
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	next := n.runner.Status()
-	raft := n.raft.Status()
-	seq := next.Seq
-	next.ID, next.Name, next.Cluster, next.BootID = n.id, n.cfg.Node.Name, n.identity.Self().Cluster, n.bootID
-	next.Agent = ferryman.Target{Version: n.deps.Version, RestartGeneration: n.runner.RestartGeneration()}
-	next.Format = state.Format
-	next.Keyring, _ = n.keyring.Load().(string)
-	if next.Release == "" { // a restart of one that runs from a release starts that again
-		next.Installed = n.pending.Version()
-	}
-	next.Applied, next.Term, next.Leader = raft.Applied, raft.Term, ferryman.NodeID(raft.LeaderID)
-	next.Lease = n.holder.GuardedStatus()
-	if why := n.holder.Problem(); why != "" {
-		next.Problems = append(slices.Clip(next.Problems), why)
-	}
-	s, _ := n.store.State()
-	next.Paused = n.pauseInEffect(s)
-	// A log that is replayed holds documents that are older than what is known.
-	if why := n.trust.Problem(s); why != "" && n.caughtUp.Load() {
-		next.Problems = append(slices.Clip(next.Problems), why)
-	}
-	if why := n.unheard.Load().(string); why != "" {
-		next.Problems = append(slices.Clip(next.Problems), why)
-	}
-	if why := n.twice.Load().(string); why != "" {
-		next.Problems = append(slices.Clip(next.Problems), why)
-	}
-	if ferryman.NodeID(raft.LeaderID) != n.id { // the leader reads its own
-		next.Offer = n.newer(s)
-		if own := n.own.Load(); own != nil && own.problem != "" {
-			next.Problems = append(slices.Clip(next.Problems), own.problem)
+	addProblem := func(problem string) {
+		if problem != "" {
+			st.Problems = append(slices.Clip(st.Problems), problem)
 		}
 	}
-	if why := n.raft.Slow(); why != "" {
-		next.Problems = append(slices.Clip(next.Problems), why)
+	addProblem(n.lease.Holder.Problem())
+	s := n.group.State()
+	st.Paused = n.pauseInEffect(s)
+	// During replay the state passes through documents that are older than the verified one.
+	if problem := n.trust.Problem(s); n.caughtUp.Load() {
+		addProblem(problem)
 	}
-	// Last, as what waits for this node names its first problem.
-	if next.Certificate = n.certificate.Load(); next.Certificate != nil && next.Certificate.Problem != "" {
-		next.Problems = append(slices.Clip(next.Problems), next.Certificate.Problem)
+	addProblem(n.endpoints.Problem())
+	addProblem(n.duplicates.Problem())
+	if st.Leader != n.self.ID { // the leader reads its own file
+		st.Offer = n.localFile.Offer(s.Accepted)
+		addProblem(n.localFile.Problem())
 	}
-	next.Seq = b.shown.Seq
-	// The runner's number moves with all that is worth telling of its part.
-	if seq != b.runner || !reflect.DeepEqual(own(next), own(b.shown)) {
-		next.Seq++
-		close(b.changed)
-		b.changed = make(chan struct{})
+	addProblem(n.group.Raft.Slow())
+	// This comes last, because a wait for this node quotes its first problem.
+	if st.Certificate = n.certificate.Status(); st.Certificate != nil {
+		addProblem(st.Certificate.Problem)
 	}
-	b.shown, b.runner = next, seq
-	return next, b.changed
+	return st
 }
 
-// own is the part that is not the runner's.
-func own(s ferryman.NodeStatus) ferryman.NodeStatus {
-	s.Services, s.Staged, s.Running, s.Outcomes = nil, nil, nil, nil
-	s.Seq = 0
-	return s
+// statusChanged requests a refresh of the status without blocking.
+func (n *node) statusChanged() { signal(n.statusStale) }
+
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }
 
-// run looks whenever the runner, Raft or the state may have moved, and passes
-// Raft's hints on to the loop.
-func (b *board) run(ctx context.Context) {
-	var watching sync.WaitGroup
-	defer watching.Wait()
-	watching.Go(func() { b.follow(ctx) })
+// refreshOnChange refreshes the status when a component changes, and wakes the leader's loop when
+// Raft does.
+func (n *node) refreshOnChange(ctx context.Context) {
 	for {
-		// The runner's number is read after look took it, and never runs back.
-		b.mu.Lock()
-		seen := b.runner
-		b.mu.Unlock()
 		select {
 		case <-ctx.Done():
 			return
-		case <-b.n.runner.Changed(seen):
-		case <-b.n.leaseMoved:
-		case <-b.n.raft.Changes():
-			select {
-			case b.n.wake <- struct{}{}:
-			default:
-			}
+		case <-n.runner.Changed(n.board.RunnerSeq()):
+		case <-n.statusStale:
+		case <-n.group.Raft.Changes():
+			signal(n.wakeLoop)
 		}
-		b.look()
+		n.board.Refresh()
 	}
 }
 
-// follow looks after each entry that is applied here.
-func (b *board) follow(ctx context.Context) {
+// refreshOnApply refreshes the status after each applied log entry.
+func (n *node) refreshOnApply(ctx context.Context) {
 	for ctx.Err() == nil {
-		status, _ := b.look()
-		if err := b.n.raft.WaitApplied(ctx, status.Applied+1); err != nil {
+		status, _ := n.board.Refresh()
+		if err := n.group.Raft.WaitApplied(ctx, status.Applied+1); err != nil {
 			return
 		}
 	}
 }
 
-// withdraw ends attempts here whose steps the leader closed: a step that was
-// given up would hold its service otherwise.
-func (n *node) withdraw(ctx context.Context) {
-	for {
-		moved := n.store.Changed()
-		s, _ := n.store.State()
-		for _, id := range n.runner.Status().Running {
-			if st, ok := s.Step(id); ok && !st.Open() {
-				n.runner.Cancel(id, st.Outcome.Reason)
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-moved:
-		}
+// paused reports whether an operator manages the databases by hand. An agent that has not caught up
+// with a leader goes by what its predecessor wrote.
+func (n *node) paused() bool {
+	if !n.caughtUp.Load() {
+		return slices.ContainsFunc(n.cfg.All(), database.PausedOnDisk)
 	}
+	return n.group.State().Unmanaged != nil
 }
 
-// prove has the runner note what the cluster knows of this agent's release.
-func (n *node) prove(ctx context.Context) {
-	for {
-		status, changed := n.board.look()
-		s, _ := n.store.State()
-		if status.Leader != "" { // else the state is one of before
-			if err := n.runner.Prove(n.id, s); err != nil {
-				n.log.Warn("how far the agent's release has come could not be written down; it is put back if that lasts", "error", err)
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-changed:
-		}
-	}
+// pauseInEffect reports whether nothing on this node touches the databases any more: the engines
+// know of the pause, the guard is disarmed, and neither a step nor upkeep is running.
+func (n *node) pauseInEffect(s ferryman.State) bool {
+	return s.Unmanaged != nil && n.clusterInfo.Paused() && n.lease.Holder.Dismissed() && n.runner.Idle()
+}
+
+// QuorumWarning describes the consequences of stopping the agent of node id. It returns "" if the
+// cluster keeps its quorum, or is paused and does not need it.
+func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string {
+	return shutdown.QuorumWarning(s, v, id)
 }

@@ -2,58 +2,101 @@ package agent
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
-	"net"
+	"time"
 
-	"google.golang.org/grpc"
-
-	"ferryman/agent/cluster"
-	"ferryman/agent/config"
-	"ferryman/agent/identity"
-	"ferryman/agent/rpc"
+	"ferryman"
+	"ferryman/agent/reconcile"
+	"ferryman/agent/source"
+	"ferryman/internal/certrenew"
+	"ferryman/internal/clusterinfo"
+	"ferryman/internal/contacts"
+	"ferryman/internal/desired"
+	"ferryman/internal/dispatch"
+	"ferryman/internal/dupcheck"
+	"ferryman/internal/endpoints"
+	"ferryman/internal/hooknotify"
+	"ferryman/internal/launcher"
+	"ferryman/internal/leasing"
+	"ferryman/internal/membership"
+	"ferryman/internal/observe"
+	"ferryman/internal/statusboard"
 )
 
-// wire is the real Network: one port, gRPC over mutual TLS, Raft's messages and
-// our own side by side.
-type wire struct {
-	id        *identity.Identity
-	members   *rpc.Members
-	clients   *rpc.Clients
-	listener  net.Listener
-	transport *cluster.GRPCTransport
-	log       *slog.Logger
-}
+// wire creates the components that depend on the runner, the identity and Raft. It starts nothing.
+func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Hosts) {
+	cfg, g, log := n.cfg, &n.group, n.log
+	rejections := make(chan ferryman.Former, 1)
 
-func newWire(cfg config.Config, id *identity.Identity, members *rpc.Members, log *slog.Logger) (Network, error) {
-	ln, err := net.Listen("tcp", cfg.Node.Listen)
-	if err != nil {
-		return nil, fmt.Errorf("node.listen: %w", err)
+	n.lease = leasing.New(leasing.Config{
+		Group: g, Runner: n.runner, Guard: n.guard, CanBePrimary: n.canBePrimary, CaughtUp: &n.caughtUp,
+		PreviousTTL: known.LeaseTTL, Name: cfg.Node.Name, DataDir: cfg.DataDir, BootID: n.bootID,
+		Clock: n.deps.Clock, Paused: n.paused, Changed: n.statusChanged, Loops: &n.loops, Log: log,
+	})
+	n.clusterInfo = &clusterinfo.Publisher{
+		Self: g.Self, Store: g.Store, Databases: cfg.All(), Services: n.services,
+		CaughtUp: n.caughtUp.Load, Trusts: n.trust.Trusts, Changed: n.statusChanged, Log: log,
 	}
-	return &wire{id: id, members: members, clients: rpc.NewClients(id), listener: ln, log: log}, nil
-}
+	n.executor = &dispatch.Executor{
+		Group: g, Runner: n.runner,
+		CheckTrust: n.trust.CheckStep, AwaitPromise: n.lease.AwaitPromise, InformEngines: n.clusterInfo.Publish,
+	}
+	n.observer = &observe.Observer{Group: g, Runner: n.runner, Services: n.services}
 
-// Transport implements Network.
-func (w *wire) Transport(cfg cluster.Config) cluster.Transport {
-	w.transport = cluster.NewGRPCTransport(cfg, rpc.DialOptions(w.id, w.members.ExpectAt)...)
-	return w.transport
-}
+	n.localFile = &desired.FileWatcher{Parse: n.trust.Parse, Changed: func() { n.board.Refresh() }}
+	if n.deps.Source == nil {
+		n.localFile.Path = cfg.Source.File
+	}
+	localStatus := func(ctx context.Context, since uint64, timeout time.Duration) (ferryman.NodeStatus, error) {
+		return n.board.Await(ctx, since, timeout)
+	}
+	n.loop = reconcile.New(reconcile.Config{
+		Self:   g.Self,
+		Limits: cfg.Cluster.Limits(),
+		Store:  g.Store,
+		Peers:  dispatch.Client{Local: n.executor, LocalStatus: localStatus, Rejections: rejections},
+		Source: src,
+		Files:  n.localFile.Path != "",
+		Parse:  n.trust.Parse,
+		Renews: n.trust.AddsSignatures,
+		Allows: n.trust.CheckStep,
+		Hosts:  hosts,
+		Lease:  n.lease.Granter,
+		Wake:   n.wakeLoop,
+		Log:    log,
+	})
 
-// Peer implements Network.
-func (w *wire) Peer(name, address string) (Peer, error) { return w.clients.Peer(name, address) }
+	n.certificate = &certrenew.Renewer{
+		Group: g, Identity: n.identity, Members: n.members, Node: cfg.Node.Name, Dir: cfg.TLS.Dir,
+		Changed: n.statusChanged, Log: log,
+	}
+	n.membership = &membership.Server{
+		Group: g, Identity: n.identity, Loop: n.loop, MaxVoters: cfg.Cluster.MaxVoters, Log: log,
+	}
+	n.joiner = &membership.Joiner{
+		Group: g, Server: n.membership, Identity: n.identity, Members: n.members, Keys: n.certificate,
+		Seeds: n.seeds(hosts), Self: n.self, Contacts: known, DataDir: cfg.DataDir, TLSDir: cfg.TLS.Dir,
+		BootID: n.bootID, Version: n.deps.Version, Depart: n.runner.Depart, Loops: &n.loops, Log: log,
+	}
+	n.duplicates = &dupcheck.Checker{
+		Group: g, Self: n.self, Report: n.loop.Report, Suspects: rejections, Depart: n.runner.Depart, Log: log,
+	}
 
-// Serve implements Network.
-func (w *wire) Serve(ctx context.Context, backend rpc.Peer) error {
-	server := rpc.NewPeerServer(w.id, backend, w.members, w.log, func(r grpc.ServiceRegistrar) { w.transport.Register(r) })
-	return server.Run(ctx, w.listener)
-}
+	n.endpoints = &endpoints.Updater{
+		Group: g, Observer: n.observer, Server: n.deps.Clients, Config: cfg.Clients(), Witness: cfg.Node.Witness,
+		CaughtUp: n.caughtUp.Load, Clock: n.deps.Clock, Changed: n.statusChanged, Log: log,
+	}
+	if n.deps.Clients == nil && n.controller != nil {
+		n.endpoints.Server = n.controller
+	}
+	clusterName := ferryman.ClusterName(n.clusterID())
+	n.hooks = hooknotify.New(hooknotify.Config{
+		Hooks: cfg.Hooks, Self: n.self, Cluster: clusterName, DataDir: cfg.DataDir, Store: g.Store,
+		Runner: n.runner, CaughtUp: n.caughtUp.Load, Request: controlAPI{n}.Request, Log: log,
+	})
+	if n.hooks != nil && n.controller != nil {
+		n.controller.SetCluster(clusterName)
+	}
 
-// Keep implements Network.
-func (w *wire) Keep(keep func(rpc.Place) bool) { w.clients.Keep(keep) }
-
-// Close implements Network.
-func (w *wire) Close() error {
-	w.clients.Close()
-	_ = w.listener.Close() // the server has closed it, if it ran
-	return nil
+	n.pending = &launcher.PendingUpgrade{Running: n.deps.Version, Changed: n.statusChanged}
+	n.board = statusboard.New(n.collectStatus)
 }

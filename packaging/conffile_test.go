@@ -43,7 +43,7 @@ func said(t *testing.T, want string) {
 func comesUp(t *testing.T, version, db string) {
 	t.Helper()
 	must(t, "systemctl", "restart", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	eventually(t, "200 OK", "bash", "-c", livez)
 	if got := must(t, "ferryman", "version"); got != version+"\n" {
 		t.Errorf("the agent is %s, want %s", got, version)
@@ -91,7 +91,7 @@ func TestEditedFilesOnAHost(t *testing.T) {
 	must(t, "chgrp", "ferryman", config, mine, "/etc/ferryman/desired.yaml")
 	must(t, "runuser", "-u", "ferryman", "--", "ferryman", "init", "lab")
 	must(t, "systemctl", "enable", "--now", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	db := demodb(t)
 
 	// Nobody can be asked, and nothing is answered beforehand, which a frontend without questions

@@ -304,7 +304,7 @@ func (f *fedora) agent(t *testing.T) {
 	must(t, "ferryman", "setup")
 	must(t, "runuser", "-u", "redis", "--", "ferryman", "init", "lab")
 	must(t, "systemctl", "enable", "--now", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	starts := func() (n int) {
 		if _, err := fmt.Sscan(must(t, "sh", "-c", "journalctl --no-pager --output=cat --unit=redis-server | grep -c ^Started"), &n); err != nil {
 			t.Fatal(err)
@@ -339,7 +339,7 @@ func (f *fedora) another(t *testing.T) {
 	comesUp := func() {
 		t.Helper()
 		must(t, "systemctl", "restart", "ferryman")
-		eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+		eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 		eventually(t, "200 OK", "bash", "-c", livez)
 		same(t, "the database", property(t, "redis-server", "MainPID"), db)
 	}

@@ -119,7 +119,7 @@ func TestPackageOnAHost(t *testing.T) {
 	write(t, "/etc/ferryman/agent.d/token", "fm1.0123456789abcdef."+strings.Repeat("A", 43)+"."+strings.Repeat("A", 43)+"\n")
 	must(t, "chgrp", "-R", "ferryman", "/etc/ferryman/agent.d")
 	must(t, "systemctl", "--no-block", "start", "ferryman")
-	eventually(t, "has no certificate yet", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "waiting for a certificate", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	if out := must(t, "/var/lib/dpkg/info/ferryman.postinst", "configure", "0.1.0"); !strings.Contains(out, "the agent goes on as it is") {
 		t.Errorf("the upgrade under an agent without a certificate: got\n%s", out)
 	}
@@ -131,7 +131,7 @@ func TestPackageOnAHost(t *testing.T) {
 	must(t, "systemctl", "enable", "--now", "ferryman")
 	eventually(t, "primary", "ferryman", "nodes")
 	t.Logf("from systemctl start to a primary: %v", time.Since(began).Round(time.Millisecond))
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	if got := property(t, "ferryman", "User"); got != "ferryman" {
 		t.Errorf("the agent's user: got %q", got)
 	}
@@ -147,7 +147,7 @@ func TestPackageOnAHost(t *testing.T) {
 	agent := property(t, "ferryman", "MainPID")
 	must(t, "kill", "-STOP", agent)
 	eventually(t, "watchdog", "systemctl", "show", "--value", "--property=Result", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after the watchdog", demodb(t), db)
 	must(t, "rm", "-r", "/run/systemd/system/ferryman.service.d")
 	must(t, "systemctl", "daemon-reload")
@@ -158,7 +158,7 @@ func TestPackageOnAHost(t *testing.T) {
 	agent = property(t, "ferryman", "MainPID")
 	must(t, "kill", "-TERM", agent)
 	eventually(t, "1", "systemctl", "show", "--value", "--property=NRestarts", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	must(t, "ferryman", "stop")
 	eventually(t, "inactive", "systemctl", "show", "--value", "--property=ActiveState", "ferryman")
 	if got := property(t, "ferryman", "ExecMainStatus"); got != "79" {
@@ -169,7 +169,7 @@ func TestPackageOnAHost(t *testing.T) {
 		t.Errorf("the agent after `ferryman stop`: got %s, want that it stays down", got)
 	}
 	must(t, "systemctl", "start", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after the stops", demodb(t), db)
 
 	// An upgrade leaves the agent alone, and says that it waits.
@@ -188,7 +188,7 @@ func TestPackageOnAHost(t *testing.T) {
 	}
 	must(t, "systemctl", "restart", "ferryman")
 	exists(t, "/run/ferryman-restart-required", false)
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after the new agent's start", demodb(t), db)
 
 	// A downgrade, where the host's owner wants the agent restarted at once.
@@ -199,7 +199,7 @@ func TestPackageOnAHost(t *testing.T) {
 		t.Errorf("the agent after the downgrade with RESTART_ON_UPGRADE: got process %s, before %s", now, agent)
 	}
 	exists(t, "/run/ferryman-restart-required", false)
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after the downgrade", demodb(t), db)
 
 	// To remove it stops the agent, and nothing else.
@@ -217,7 +217,7 @@ func TestPackageOnAHost(t *testing.T) {
 	// Installed again it goes on as the node that it was.
 	apt(t, "install", first)
 	must(t, "systemctl", "enable", "--now", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	same(t, "the database after it was installed again", demodb(t), db)
 
 	// A purge keeps a member's data, unless it is told not to.
@@ -247,7 +247,7 @@ func TestPackageOnAHost(t *testing.T) {
 	must(t, "chgrp", "ferryman", config, "/etc/ferryman/desired.yaml")
 	must(t, "runuser", "-u", "ferryman", "--", "ferryman", "init", "lab")
 	must(t, "systemctl", "start", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	must(t, "systemctl", "stop", "ferryman")
 	must(t, "kill", "-9", demodb(t))
 	must(t, "sed", "-i", `1s/^{/{"departed":"as this test says",/`, "/var/lib/ferryman/journal.json")
@@ -375,7 +375,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	must(t, "runuser", "-u", "redis", "--", "ferryman", "init", "lab")
 	began := time.Now()
 	must(t, "systemctl", "enable", "--now", "ferryman")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	t.Logf("from systemctl start to a primary: %v", time.Since(began).Round(time.Millisecond))
 	if got := redisSays(t, "set", "a", "1"); got != "OK" {
 		t.Errorf("a write to the primary: got %q", got)
@@ -400,7 +400,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 	}
 	write(t, "/etc/ferryman/packages", "redis-server\n")
 	eventually(t, "database complete, the installed version → debian", "ferryman", "status")
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	eventually(t, "OK", "redis-cli", "set", "d", "4")
 	if held := must(t, "apt-mark", "showhold"); held != "redis-server\nredis-tools\n" {
 		t.Errorf("held packages: got %q", held)

@@ -57,7 +57,7 @@ func (m *member) start(t *testing.T) {
 // leads waits until the node is the primary, and the guard is of the agent's version.
 func (m *member) leads(t *testing.T) {
 	t.Helper()
-	eventually(t, "leads; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
+	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	version := strings.TrimSpace(must(t, "ferryman", "version"))
 	deadline := time.Now().Add(time.Minute)
 	for {

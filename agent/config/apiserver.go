@@ -32,7 +32,7 @@ type ServerTLS struct {
 	Key  string `yaml:"key"`
 }
 
-// Provisioner is how hosts come and go.
+// Provisioner configures how hosts are created and removed.
 type Provisioner struct {
 	Kind string `yaml:"kind"`
 	// BaseDir is where the process provisioner keeps its hosts.
@@ -41,7 +41,7 @@ type Provisioner struct {
 	Exec string `yaml:"exec"`
 }
 
-// DefaultAPIServer is the configuration of an api-server that was told nothing.
+// DefaultAPIServer returns the api-server's default configuration.
 func DefaultAPIServer() APIServer {
 	return APIServer{
 		Listen:      "127.0.0.1:7480",

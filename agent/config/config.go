@@ -1,8 +1,7 @@
-// Package config reads the configuration of an agent, and of the reference
-// api-server: a YAML file, the drop-ins beside it, and FERRYMAN_… variables of
-// the environment, in this order. It is the only importer of viper, holds every
-// default, and refuses what cannot be meant: all unknown keys and wrong types
-// at once, and then all impossible values, each with its file, line and key.
+// Package config reads the configuration of the agent and of the reference api-server from a YAML
+// file, its drop-ins and FERRYMAN_ environment variables, in that order. It holds all defaults. It
+// reports all unknown keys and wrong types at once, and then all invalid values, each with its
+// file, line and key.
 package config
 
 import (
@@ -25,36 +24,35 @@ const (
 	GuardUnit = "ferryman-guard.service"
 )
 
-// Config is what an agent is told on its own host. What the cluster shall be
-// is in the desired state, never here.
+// Config is the configuration of one agent. Cluster-wide settings belong to the desired state.
 type Config struct {
 	Node Node `yaml:"node"`
-	// DataDir holds what the agent must not lose: its id, Raft's log, journals.
+	// DataDir holds the agent's durable state: its ID, the Raft log and its journals.
 	DataDir string `yaml:"data_dir"`
 	// ControlSocket is the unix socket on which the CLI reaches the agent.
 	ControlSocket string `yaml:"control_socket"`
-	// Join are agents, host:port, that a new node asks for the cluster.
+	// Join lists the host:port of agents through which a new node finds the cluster.
 	Join []string `yaml:"join"`
-	// JoinTokenFile holds the token by which a node without a certificate joins.
+	// JoinTokenFile holds the token with which a node without a certificate joins.
 	JoinTokenFile string  `yaml:"join_token_file"`
 	TLS           TLS     `yaml:"tls"`
 	Source        Source  `yaml:"source"`
 	Cluster       Cluster `yaml:"cluster"`
-	// LeaveOnTerminate makes SIGTERM a leave for good rather than a stop.
+	// LeaveOnTerminate makes SIGTERM remove the node from the cluster permanently.
 	LeaveOnTerminate bool `yaml:"leave_on_terminate"`
 	// Maintenance is how long a stopped node may be away before it counts as dead.
 	Maintenance ferryman.Duration `yaml:"maintenance"`
-	// Database is the service of a node that runs one, and Services are those of a node that
-	// runs several; only one of the two is set. All has them either way.
+	// Database configures a node's only service, and Services configures several. Only one of them
+	// is set. All returns the services in either case.
 	Database Database   `yaml:"database,omitempty"`
 	Services []Database `yaml:"services,omitempty"`
-	// Hooks are programs that are told what happens to them.
+	// Hooks are programs that run when a service starts, stops or changes its role.
 	Hooks     []hooks.Hook `yaml:"hooks,omitempty"`
 	Telemetry Telemetry    `yaml:"telemetry"`
 	Log       Log          `yaml:"log"`
 }
 
-// Node is who this node is.
+// Node identifies this node.
 type Node struct {
 	Name string `yaml:"name"`
 	// Address is where other agents reach this one, host:port.
@@ -66,38 +64,38 @@ type Node struct {
 	Witness bool `yaml:"witness"`
 }
 
-// TLS is where the node's certificate is.
+// TLS locates the node's certificate.
 type TLS struct {
 	Dir string `yaml:"dir"`
 }
 
-// Source is where the desired state comes from: one of URL and File.
+// Source is where the desired state comes from. Either URL or File is set.
 type Source struct {
 	// URL is the api-server's base; the paths of the control API are beneath it.
 	URL  string `yaml:"url"`
 	File string `yaml:"file"`
 	// TokenFile holds the bearer token for URL.
 	TokenFile string `yaml:"token_file"`
-	// CAFile holds the authorities that URL's certificate must lead to; empty
-	// means those that the host trusts.
+	// CAFile holds the CAs that may sign the api-server's certificate. If it is empty, the host's
+	// CAs are used.
 	CAFile string `yaml:"ca_file"`
-	// TrustedKeys are files with the public keys that documents must be signed by,
-	// and directories of them; without any, documents are not signed.
+	// TrustedKeys lists files or directories with the public keys that may sign the desired state.
+	// If it is empty, signatures are not required.
 	TrustedKeys []string `yaml:"trusted_keys"`
-	// Signatures is by how many of them.
+	// Signatures is the number of trusted keys that must have signed.
 	Signatures int `yaml:"signatures"`
-	// PollInterval is how often it is asked where long polling is not offered.
+	// PollInterval applies to an api-server that does not support long polling.
 	PollInterval ferryman.Duration `yaml:"poll_interval"`
 }
 
-// Cluster is how this node judges the others while it leads.
+// Cluster holds the limits that this node applies while it is the leader.
 type Cluster struct {
 	MaxVoters        int               `yaml:"max_voters"`
 	DeadAfter        ferryman.Duration `yaml:"dead_after"`
 	ProvisionTimeout ferryman.Duration `yaml:"provision_timeout"`
 }
 
-// Limits is the part of the settings that the plan heeds.
+// Limits returns the settings that the planner uses.
 func (c Cluster) Limits() ferryman.Limits {
 	return ferryman.Limits{MaxVoters: c.MaxVoters, DeadAfter: c.DeadAfter, ProvisionTimeout: c.ProvisionTimeout}
 }
@@ -112,7 +110,7 @@ const (
 // dbhooks.Config.Extra.
 type Database struct {
 	Engine string `yaml:"engine"`
-	// Tier is its kind, one of the engine's Traits.Tiers; empty with an engine that has one.
+	// Tier is one of the engine's Traits.Tiers, or empty if the engine has only one.
 	Tier string `yaml:"tier,omitempty" engine:"extra"`
 	// Slot names the service on this node.
 	Slot string `yaml:"slot"`
@@ -123,23 +121,22 @@ type Database struct {
 	DataDir string `yaml:"data_dir"`
 	// Home is where its versions are installed, one directory each.
 	Home string `yaml:"home"`
-	// Program runs where no release is managed: a path, or a name in PATH;
-	// empty means the engine's own default.
+	// Program is the server to run if no release is managed: a path, or a name in PATH. If it is
+	// empty, the engine's default is used.
 	Program string `yaml:"program"`
 	// ConfigFile is the database's own configuration on this host; empty means that
 	// it has none.
 	ConfigFile string `yaml:"config_file" engine:"extra"`
-	// Username is who the agent and replicas log in as; empty means the default user.
+	// Username is the user that the agent and replicas log in as. Empty means the default user.
 	Username string `yaml:"username"`
 	// PasswordFile holds the password; empty means that the database asks for none.
 	PasswordFile string `yaml:"password_file"`
-	// Connect is how the agent reaches its own database where that is not by
-	// Address: host:port, or the path of a unix socket.
+	// Connect is the host:port or Unix socket through which the agent reaches its own database, if
+	// that is not Address.
 	Connect string `yaml:"connect" engine:"extra"`
-	// TLSCAFile holds the authorities of the databases' certificates; empty means
-	// that the agent speaks to them without TLS.
+	// TLSCAFile holds the CAs of the databases' certificates. If it is empty, TLS is not required.
 	TLSCAFile string `yaml:"tls_ca_file" engine:"extra"`
-	// TLSCertFile and TLSKeyFile are what this node shows to them.
+	// TLSCertFile and TLSKeyFile are this node's client certificate and key.
 	TLSCertFile string `yaml:"tls_cert_file" engine:"extra"`
 	TLSKeyFile  string `yaml:"tls_key_file" engine:"extra"`
 	// TLSServerName is the name in their certificates; empty means the host of
@@ -153,25 +150,25 @@ type Database struct {
 	// HealthListen is where the guard answers load balancers over HTTP, host:port;
 	// empty means that it does not.
 	HealthListen string `yaml:"health_listen"`
-	// SentinelListen is where clients ask for the primary as they would ask a Redis
-	// Sentinel, host:port; empty means nowhere.
+	// SentinelListen is the host:port of the Sentinel-compatible endpoint. Empty disables it.
 	SentinelListen string `yaml:"sentinel_listen"`
-	// SentinelMaster is what they call it; empty means the cluster's name.
+	// SentinelMaster is the master name that Sentinel clients use. Empty means the cluster name.
 	SentinelMaster string `yaml:"sentinel_master"`
-	// Locale and Encoding are those of a database that is made anew, with engine postgresql.
+	// Locale and Encoding are passed to initdb, with engine postgresql.
 	Locale   string `yaml:"locale" engine:"extra"`
 	Encoding string `yaml:"encoding" engine:"extra"`
-	// DataChecksums is whether it has checksums, on or off; empty means on.
+	// DataChecksums is on or off. Empty means on.
 	DataChecksums string `yaml:"data_checksums,omitempty" engine:"extra"`
 	// PGData is PostgreSQL's data directory; empty means that of ConfigFile, or data in DataDir.
 	PGData string `yaml:"pgdata,omitempty" engine:"extra"`
-	// TablespaceDirs are where tablespaces are, or will be, with commas between them.
+	// TablespaceDirs is a comma-separated list of current and future tablespace directories.
 	TablespaceDirs string `yaml:"tablespace_dirs,omitempty"`
 	// CloneCommand restores a backup into $PGDATA, and is tried before a base backup.
 	CloneCommand string `yaml:"clone_command,omitempty" engine:"extra"`
-	// CloneFrom is whom a base backup is taken of, primary or replica; empty goes by its size.
+	// CloneFrom selects the source of a base backup: primary or replica. If it is empty, the size
+	// of the database decides.
 	CloneFrom string `yaml:"clone_from,omitempty" engine:"extra"`
-	// SyncReplicas is how many replicas must hold a write before it counts.
+	// SyncReplicas is the number of replicas that must have a write before it is acknowledged.
 	SyncReplicas int `yaml:"sync_replicas" engine:"extra"`
 }
 
@@ -193,14 +190,14 @@ type Telemetry struct {
 	Listen string `yaml:"listen"`
 }
 
-// Log is what the agent writes to stderr.
+// Log configures the log on standard error.
 type Log struct {
 	Level  string `yaml:"level"`
 	Format string `yaml:"format"`
 }
 
-// Default is the configuration of an agent that was told nothing. What follows
-// from other settings (node.address, tls.dir, …) is empty here; Load fills it in.
+// Default returns the default configuration. Derived settings, such as node.address and tls.dir,
+// are empty here and are filled in by Load.
 func Default() Config {
 	return Config{
 		Node:          Node{Listen: ":7440"},
@@ -238,14 +235,13 @@ func (c *Config) derive() {
 	}
 }
 
-// derive has each service have a data directory of its own, and all of them the same releases.
+// derive gives each service its own data directory and all services one release directory.
 func (d *Database) derive(dataDir string) {
 	d.DataDir = cmp.Or(d.DataDir, filepath.Join(dataDir, d.Slot))
 	d.Home = cmp.Or(d.Home, filepath.Join(dataDir, "releases"))
 }
 
-// Redacted is c without what must not be shown. Secrets live in files of their
-// own; what is left is a password that somebody wrote into a URL.
+// Redacted returns c without the passwords in URLs. Other secrets are kept in separate files.
 func (c Config) Redacted() Config {
 	c.Source.URL = redactURL(c.Source.URL)
 	c.Hooks = slices.Clone(c.Hooks)

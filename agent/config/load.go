@@ -20,10 +20,9 @@ import (
 // FERRYMAN_NODE_NAME. Lists are separated by commas.
 const envPrefix = "FERRYMAN_"
 
-// Load reads an agent's configuration from the file at path, then from the
-// files agent.d/*.yaml beside it in order of their names (for a file of
-// another name: that name with .d), then from environ, which is os.Environ().
-// The error is a Problems when what was read cannot be meant.
+// Load reads an agent's configuration from the file at path, then from its drop-ins (agent.d/*.yaml
+// for agent.yaml) in name order, then from environ, which has the form of os.Environ. An invalid
+// configuration is reported as Problems.
 func Load(path string, environ []string) (Config, error) {
 	c := Default()
 	origin, err := load(&c, path, environ)
@@ -46,7 +45,7 @@ func LoadAPIServer(path string, environ []string) (APIServer, error) {
 	return c, c.validate(path, origin)
 }
 
-// load fills the struct behind into and tells where each key was set last.
+// load fills the struct that into points to, and returns where each key was last set.
 func load(into any, path string, environ []string) (map[string]place, error) {
 	s := schemaOf(reflect.TypeOf(into).Elem())
 	v := viper.New()
@@ -79,19 +78,21 @@ func load(into any, path string, environ []string) (map[string]place, error) {
 	if len(problems) > 0 {
 		return nil, problems
 	}
-	// Every value is of its type by now; UnmarshalExact is the belt.
-	err = v.UnmarshalExact(into, func(d *mapstructure.DecoderConfig) { d.TagName, d.WeaklyTypedInput, d.DecodeHook = "yaml", false, nil })
+	// The schema has already checked keys and types; UnmarshalExact is a second safeguard.
+	err = v.UnmarshalExact(into, func(d *mapstructure.DecoderConfig) {
+		d.TagName, d.WeaklyTypedInput, d.DecodeHook = "yaml", false, nil
+	})
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	return origin, nil
 }
 
-// DropIns is the directory of a configuration's drop-ins, which need not be there.
+// DropIns returns the drop-in directory of a configuration file. It need not exist.
 func DropIns(path string) string { return strings.TrimSuffix(path, filepath.Ext(path)) + ".d" }
 
-// Files lists the file and its drop-ins. A missing directory is fine, a
-// missing file is not: to run on defaults by accident is worse than to stop.
+// Files lists the file and its drop-ins. Only the drop-ins are optional, because running on
+// defaults by accident is worse than not starting.
 func Files(path string) ([]string, error) {
 	dir := DropIns(path)
 	names, err := os.ReadDir(dir)

@@ -20,7 +20,7 @@ func (p place) String() string {
 	return p.File
 }
 
-// Problem is one thing that is wrong with a configuration.
+// Problem is one error in a configuration.
 type Problem struct {
 	place
 	Key  string // "cluster.max_voters"; empty where no key is to blame
@@ -34,7 +34,7 @@ func (p Problem) Error() string {
 	return fmt.Sprintf("%s: %s: %s", p.place, p.Key, p.Text)
 }
 
-// Problems are all that is wrong, in the order in which it was found.
+// Problems lists the errors of a configuration in the order in which they were found.
 type Problems []Problem
 
 func (p Problems) Error() string {

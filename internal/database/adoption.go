@@ -1,9 +1,13 @@
 package database
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"strings"
 	"time"
 
+	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
@@ -56,4 +60,27 @@ func ConnectionProblem(ctx context.Context, db config.Database) string {
 		return in.Reason
 	}
 	return ""
+}
+
+// CheckAdoptable refuses to adopt the database of a node whose agent does not see a usable one,
+// because no other database could be adopted or created afterwards.
+func CheckAdoptable(r ferryman.Report, node string) error {
+	m, ok := r.State.Member(node)
+	if !ok {
+		return nil // the state machine rejects the request
+	}
+	refuse := func(reason string) error {
+		return fmt.Errorf("adopt the database of %s: %w: %s", m.Name, ferryman.ErrRefused, reason)
+	}
+	reason := "the agent has not reported to the leader yet"
+	for _, s := range r.View.Nodes[m.ID].Status.Services {
+		if a := s.Instance.Adoption; a != nil && len(a.Wrong) > 0 {
+			return refuse(strings.Join(a.Wrong, "; "))
+		}
+		if s.Instance.Initialised {
+			return nil
+		}
+		reason = cmp.Or(s.Instance.Reason, "the database is not initialized")
+	}
+	return refuse("its agent finds no database: " + reason)
 }

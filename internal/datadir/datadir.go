@@ -18,6 +18,9 @@ import (
 
 const idFile = "node-id"
 
+// ErrDeparted means that the data directory belongs to a node that permanently left its cluster.
+var ErrDeparted = errors.New("this node left its cluster")
+
 var idPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
 // Create creates the data directory if it does not exist.

@@ -37,13 +37,15 @@ func insideHost(pkg string) suite {
 const (
 	long = "FERRYMAN_LONG=1"
 
-	failoverCode = "agent/plan/ agent/lease agent/guard/ internal/guardctl/ "
+	failoverCode = "agent/plan/ agent/lease/ internal/leasing/ agent/guard/ internal/guardctl/ "
 	postgresCode = "dbhooks/postgres/ "
 	redisCode    = "dbhooks/redis/ "
-	hostCode     = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ "
-	installCode  = "upgrade/install/ agent/installer/ "
-	memberCode   = "agent/identity/ agent/cluster/ agent/enrol agent/certificate "
-	launchCode   = "internal/launcher/ agent/plan/upgrades "
+	hostCode     = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
+		"internal/shutdown/ "
+	installCode = "upgrade/install/ agent/installer/ "
+	memberCode  = "agent/identity/ agent/cluster/ internal/membership/ internal/certrenew/ " +
+		"internal/contacts/ internal/peers/ "
+	launchCode   = "internal/launcher/ agent/plan/rollout "
 	adoptionCode = "internal/database/adoption agent/setup/ "
 
 	// The end-to-end tests that need nothing but Go.
@@ -101,8 +103,9 @@ var table = []stage{
 		tests: "ClientsOfPostgreSQL DurabilityOfPostgreSQL", needs: "postgresql apt=haproxy apt=pgbouncer",
 		covers: postgresCode + "agent/guard/ configs/postgresql/ test/e2e/clients test/e2e/durability"},
 	{name: "pause and failsafe", seconds: 70, suite: e2eAsNobody, needs: "postgresql redis",
-		tests:  "PauseAndFailsafeWithPostgreSQL PauseAndFailsafeWithRedis",
-		covers: failoverCode + "agent/pause agent/resume agent/failsafe agent/confirmer test/e2e/pause"},
+		tests: "PauseAndFailsafeWithPostgreSQL PauseAndFailsafeWithRedis",
+		covers: failoverCode + "agent/status internal/resume/ internal/observe/ internal/clusterinfo/ " +
+			"test/e2e/pause"},
 	{name: "operator commands", seconds: 50, suite: e2e, tests: "OperatorCommands", needs: "redis",
 		covers: "agent/plan/ agent/state/ cmd/agent/ test/e2e/operations"},
 	{name: "Redis comes back", seconds: 50, suite: e2eIsolated, needs: "redis",
@@ -117,7 +120,7 @@ var table = []stage{
 		covers: adoptionCode + "dbhooks/postgres/adopt test/lab/postgres_handmade"},
 	{name: "clients find the primary", seconds: 40, suite: e2eIsolated,
 		tests: "ClientsFindThePrimary", needs: "redis redis-clients",
-		covers: "agent/sentinel/ agent/guard/ configs/haproxy test/e2e/clients"},
+		covers: "agent/sentinel/ agent/guard/ internal/endpoints/ configs/haproxy test/e2e/clients"},
 	{name: "alert rules", seconds: 10, suite: suite{packages: "./agent/telemetry"},
 		tests: "Promtool", needs: "apt=prometheus", covers: "agent/telemetry/ configs/"},
 	{name: "packages", seconds: 60, suite: suite{packages: "./packaging"},
@@ -125,7 +128,7 @@ var table = []stage{
 	{name: "packages on a host", seconds: 90, suite: insideHost("./packaging"),
 		tests: ".*Host", skip: "Dnf.* Removal.*", needs: "packages", covers: "packaging/ agent/setup/"},
 	{name: "members on hosts", seconds: 150, suite: hosts(5), tests: "MembersOnHosts", needs: "release=ee89409",
-		covers: memberCode + "agent/recover test/lab/members"},
+		covers: memberCode + "internal/recovery/ internal/dupcheck/ test/lab/members"},
 	{name: "packages as releases", seconds: 150, suite: hosts(3), tests: "ReleasesThatArePackages",
 		covers: installCode + "test/lab/packages test/lab/releases test/lab/refused"},
 	{name: "network cuts of Redis", seconds: 80, suite: e2eIsolated, tests: "NetworkCutsOfRedis",
@@ -155,15 +158,15 @@ var table = []stage{
 		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes dbhooks/postgres/hostsetup " +
 			"agent/setup/ test/lab/postgres_layout"},
 	{name: "PostgreSQL hooks on hosts", seconds: 90, suite: postgresHosts, tests: "HooksOnHosts",
-		covers: "agent/hook configs/ test/lab/hooks"},
+		covers: "agent/hooks/ internal/hooknotify/ configs/ test/lab/hooks"},
 	{name: "units of PostgreSQL", seconds: 80, suite: postgresHosts, tests: "UnitsOfPostgreSQL",
 		covers: hostCode + "dbhooks/exec/ test/lab/postgresql"},
 	{name: "units on hosts", seconds: 90, suite: hosts(3), tests: "UnitsOnHosts",
 		covers: hostCode + "test/lab/units"},
 	{name: "hosts that are seen", seconds: 90, suite: hosts(3), tests: "HostsThatAreSeen",
-		covers: "agent/telemetry test/lab/seen"},
+		covers: "agent/telemetry internal/liveness/ test/lab/seen"},
 	{name: "hosts on bad networks", seconds: 150, suite: hosts(3), tests: "HostsOnBadNetworks",
-		covers: "agent/lease agent/cluster/ agent/rpc/ test/lab/networks"},
+		covers: "agent/lease/ internal/leasing/ agent/cluster/ agent/rpc/ test/lab/networks"},
 	{name: "network cuts", seconds: 180, suite: e2eIsolated, tests: "NetworkCuts",
 		covers: failoverCode + "test/e2e/cuts test/e2e/lan"},
 	{name: "faults in all pairs", seconds: 240, suite: e2eIsolated, env: long,

@@ -74,7 +74,7 @@ func (c *company) adopts(t *testing.T) {
 func (c *company) restartsAgents(t *testing.T) {
 	before := c.settle(t)
 	begun := func(name string) int {
-		return strings.Count(harness.ReadFile(t, filepath.Join(c.host(name), "agent.log")), `msg="the agent runs"`)
+		return strings.Count(harness.ReadFile(t, filepath.Join(c.host(name), "agent.log")), `msg="the agent is running"`)
 	}
 	runs := map[string]int{}
 	for _, name := range harness.Names(before) {

@@ -106,7 +106,7 @@ func lostForGood(t *testing.T, mode ferryman.FailoverMode) {
 	})
 	for _, name := range []string{gone, primary} {
 		log := harness.ReadFile(t, filepath.Join(c.host(name), "agent.log"))
-		if log = log[strings.LastIndex(log, `msg="the agent runs"`):]; !strings.Contains(log, "goes on without it") || strings.Contains(log, "op=promote") || strings.Contains(log, "op=unfence") {
+		if log = log[strings.LastIndex(log, `msg="the agent is running"`):]; !strings.Contains(log, "removed from the cluster or replaced") || strings.Contains(log, "op=promote") || strings.Contains(log, "op=unfence") {
 			t.Errorf("%s came back and said:\n%s", name, log)
 		}
 	}

@@ -48,9 +48,9 @@ var halts = map[string][]struct{ before, put string }{
 		{"\tif _, carried := s.Rollout.Passages[self]; carried {", `if t.Arrived { halt("arrived") }`},
 		{"\treturn r.deps.Store.Arrive(", `halt("about to arrive")`},
 	},
-	"agent/node.go": {
+	"agent/run.go": {
 		{"\tif n.deps.Ready != nil {\n\t\tn.deps.Ready()", `halt("about to be ready")`},
-		{"\tserving.close()\n\tif why.err == nil && why.stay", `halt("about to end")`},
+		{"\tstopServers()\n\tif reason.err == nil && reason.manual", `halt("about to end")`},
 	},
 	"agent/reconcile/loop.go": {
 		{"\t\tif err := t.propose(cmd); err != nil", `haltAll("before ", cmd)`},

@@ -240,13 +240,13 @@ func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
 		m.empty(t, spare)
 		m.configure(t, spare)
 		m.run(t, spare, "cp -a /srv/old"+beforehand+" "+certificates+"; systemctl start --no-block ferryman")
-		m.logs(t, spare, "this node is not in a cluster yet")
+		m.logs(t, spare, "cannot join a cluster yet")
 		m.run(t, spare, "systemctl stop ferryman")
 	})
 	m.nothingComesOf(t, e, before, "a token of before", func() {
 		m.empty(t, spare)
 		m.put(t, spare, map[string]string{"/srv/token": token})
-		if said, err := m.try(spare, "sh", "-euc", joinAgent); err == nil || !strings.Contains(said, "used already, ran out, or is not of this cluster") {
+		if said, err := m.try(spare, "sh", "-euc", joinAgent); err == nil || !strings.Contains(said, "already used, has expired or belongs to another cluster") {
 			t.Errorf("it joins: %v, %s", err, said)
 		}
 	})

@@ -303,7 +303,7 @@ func (s site) bundled(t *testing.T, _ *harness.Recorder) {
 	agents := map[string]string{
 		"local.json": `"services"`, "report.json": `"decision"`, "status.txt": "Primary", "events.txt": "primary", "raft.json": `"`, "goroutines.txt": "goroutine ",
 	}
-	journals := map[string]string{"ferryman.log": "the agent runs", "database.log": "Redis is starting"}
+	journals := map[string]string{"ferryman.log": "the agent is running", "database.log": "Redis is starting"}
 	s.bundle(t, host, "root", secrets, nil, always, agents, journals)
 	s.bundle(t, host, "redis", secrets, []string{"ferryman.log", "database.log"}, always, agents)
 	s.run(t, host, "systemctl stop ferryman")
@@ -504,7 +504,7 @@ func (s site) hangs(t *testing.T, _ *harness.Recorder) {
 	host := harness.Others(s.whole(t))[0]
 	s.run(t, host, "kill -STOP $(systemctl show -P MainPID ferryman)")
 	took := s.bundle(t, host, "root", map[string]string{"password": harness.Password}, []string{"local.json", "report.json", "metrics.txt", "livez.txt", "readyz.txt"}, map[string]string{
-		"config.yaml": "unit: redis-server.service", "ferryman.log": "the agent runs", "database.log": "Redis is starting", "units.txt": "ActiveState=active", "journal.json": `"format"`,
+		"config.yaml": "unit: redis-server.service", "ferryman.log": "the agent is running", "database.log": "Redis is starting", "units.txt": "ActiveState=active", "journal.json": `"format"`,
 	})
 	if took > 15*time.Second {
 		t.Errorf("the bundle took %s, want less than 15 s: the watchdog ends the agent after 30", took)

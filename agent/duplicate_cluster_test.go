@@ -1,0 +1,167 @@
+package agent_test
+
+import (
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent"
+	"ferryman/agent/cluster"
+	"ferryman/agent/state"
+)
+
+// recovered has a host whose agent is stopped go on alone.
+func (h *host) recovered(id ferryman.NodeID) {
+	h.lab.t.Helper()
+	machine := state.NewStore(slog.New(slog.DiscardHandler), func(err error) { h.lab.t.Error(err) })
+	past, err := cluster.Replay(h.stores, machine)
+	if err == nil {
+		err = machine.Recover(id, "anna", time.Now())
+	}
+	if err == nil {
+		cfg := cluster.NewConfig()
+		cfg.ID, cfg.Address = string(id), h.cfg.Node.Address
+		_, err = cluster.Recover(cfg, h.stores, past)
+	}
+	if err != nil {
+		h.lab.t.Fatal(err)
+	}
+}
+
+// apart cuts hosts off from all others.
+func (l *lab) apart(hosts ...*host) {
+	for _, h := range hosts {
+		l.links.Isolate(h.cfg.Node.Address)
+	}
+}
+
+// calls lets all calls of a host pass, but for Raft's messages: on the wire those of a
+// stranger are refused.
+func (l *lab) calls(h *host) {
+	l.links.Isolate(h.cfg.Node.Address)
+	l.net.onlyRaft(h.cfg.Node.Address, true)
+}
+
+// says waits until a node that leads tells of a problem.
+func (h *host) says(what string) {
+	h.lab.t.Helper()
+	for range 600 {
+		if b, ok := h.backend(); ok {
+			s, _ := b.Status()
+			if slices.ContainsFunc(s.Problems, func(p string) bool { return strings.Contains(p, what) }) {
+				return
+			}
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	h.lab.t.Errorf("%s does not say %q within a minute", h.name, what)
+}
+
+func (h *host) departs() {
+	h.lab.t.Helper()
+	select {
+	case <-h.running.done:
+		if !errors.Is(h.running.err, agent.ErrDeparted) {
+			h.lab.t.Errorf("%s ended with %v", h.name, h.running.err)
+		}
+	case <-time.After(5 * time.Minute):
+		h.lab.t.Errorf("%s goes on", h.name)
+	}
+}
+
+// A cluster was recovered on one node, and the others come back, which are a majority of
+// before. They have a leader before they reach that one, and give way.
+func TestAMajorityThatComesBackGivesWay(t *testing.T) {
+	inLab(t, 40, three, func(t *testing.T, l *lab) {
+		before, _ := l.form()
+		primary := l.hosts[before.State.Members[before.State.Primary.Node].Name]
+		left, other := l.others(primary)[0], l.others(primary)[1]
+		l.apart(left, primary, other)
+		_ = left.stop()
+		left.recovered(l.id(before, left.name))
+		left.start()
+		time.Sleep(time.Minute)
+		l.links.Rejoin(primary.cfg.Node.Address)
+		l.apart(left)
+		leads := func(h *host) bool {
+			b, ok := h.backend()
+			if ok {
+				_, err := b.Report(t.Context())
+				ok = err == nil
+			}
+			return ok
+		}
+		for !leads(primary) && !leads(other) {
+			time.Sleep(10 * time.Millisecond)
+		}
+		time.Sleep(time.Minute) // until none asks around any more
+		l.calls(left)
+		primary.departs()
+		other.departs()
+		if p := l.db.Primaries(); len(p) > 0 {
+			t.Errorf("%q accept writes", p)
+		}
+	})
+}
+
+// A person was wrong: the others had a majority all the time. Nobody stops what works, and
+// both clusters say that there are two.
+func TestTwoClustersAreTold(t *testing.T) {
+	inLab(t, 41, three, func(t *testing.T, l *lab) {
+		before, leader := l.form()
+		left := l.others(leader)[0]
+		if l.id(before, left.name) == before.State.Primary.Node {
+			left = l.others(leader)[1]
+		}
+		l.apart(left)
+		_ = left.stop()
+		time.Sleep(time.Minute)
+		left.recovered(l.id(before, left.name))
+		left.start()
+		time.Sleep(time.Minute)
+		l.calls(left)
+		left.says("two clusters have the ID " + clusterID + "; " + leader.name + " leads the other")
+		leader.says("two clusters have the ID " + clusterID + "; " + left.name + " leads the other")
+
+		// Nor is a member sent away that asks around after a restart.
+		for _, h := range l.others(leader) {
+			if h == left {
+				continue
+			}
+			_ = h.stop()
+			h.start()
+			time.Sleep(time.Minute)
+			if _, ok := h.backend(); !ok {
+				t.Errorf("%s was sent away: %v", h.name, h.running.err)
+			}
+		}
+	})
+}
+
+// Two hosts were recovered, each without the other. The one that came first gives way.
+func TestOfTwoRecoveriesOneStays(t *testing.T) {
+	inLab(t, 42, three, func(t *testing.T, l *lab) {
+		before, leader := l.form()
+		first, second := l.others(leader)[0], l.others(leader)[1]
+		leader.die()
+		l.apart(first, second)
+		for _, h := range []*host{first, second} {
+			_ = h.stop()
+			time.Sleep(time.Minute)
+			h.recovered(l.id(before, h.name))
+		}
+		first.start()
+		second.start()
+		time.Sleep(time.Minute)
+		l.calls(first)
+		l.calls(second)
+		first.departs()
+		if _, ok := second.backend(); !ok {
+			t.Error("neither is left")
+		}
+	})
+}

@@ -1,0 +1,220 @@
+package agent_test
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent"
+	"ferryman/agent/identity"
+)
+
+// A node that was thrown out hears so, stops its database, and does not come back: not
+// on its disk, not as a new node with what its disk knew, and not with a certificate that
+// it made itself with the authority's key.
+func TestWhoIsThrownOutStaysOut(t *testing.T) {
+	inLab(t, 21, four, func(t *testing.T, l *lab) {
+		r, leader := l.form()
+		out := l.others(leader)[0]
+		if l.id(r, out.name) == r.State.Primary.Node {
+			out = l.others(leader)[1]
+		}
+		time.Sleep(10 * time.Second) // virtual; each removes it once its own key is known
+		for name, h := range l.hosts {
+			if _, err := os.Stat(filepath.Join(h.cfg.TLS.Dir, "ca.key")); !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("%s still has the authority's key (%v)", name, err)
+			}
+		}
+		backend, ok := leader.backend()
+		if !ok {
+			t.Fatal("the leader does not serve")
+		}
+		l.doc.set(document(3, 2, ""))
+		if err := backend.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestLeave, Node: out.name, Revoke: true, By: "a person"}); err != nil {
+			t.Fatal(err)
+		}
+		<-out.running.done
+		if err := out.running.err; !errors.Is(err, agent.ErrDeparted) {
+			t.Errorf("it ended with %v, want that it departed", err)
+		}
+		if in, err := out.db.Status(t.Context()); err != nil || in.Running {
+			t.Errorf("its database runs on (%v, %v)", in.Running, err)
+		}
+		l.until("three nodes", 5*time.Minute, settled(3))
+
+		stays := func(how string) {
+			t.Helper()
+			out.start()
+			time.Sleep(time.Minute)
+			if r, _, ok := l.report(); !ok || len(r.State.Members) != 3 {
+				t.Errorf("%s it is a member again\n%s", how, describe(r, ok))
+			}
+			_ = out.stop()
+		}
+		certificates := out.cfg.TLS.Dir
+		out.wipe()
+		out.cfg.TLS.Dir = certificates
+		stays("with an empty data directory and its old certificate")
+		out.wipe() // which has the authority sign a new one
+		stays("with a certificate of the authority")
+	})
+}
+
+// Every member gets a new key, one that is away when it is back, and none is shut out.
+func TestKeysAreRenewed(t *testing.T) {
+	inLab(t, 23, three, func(t *testing.T, l *lab) {
+		before, leader := l.form()
+		time.Sleep(10 * time.Second)
+		away := l.others(leader)[0]
+		away.crash()
+		backend, ok := leader.backend()
+		if !ok {
+			t.Fatal("the leader does not serve")
+		}
+		if err := backend.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestKeys, By: "a person"}); err != nil {
+			t.Fatal(err)
+		}
+		l.until("it waits for the one that is away", time.Minute, func(r ferryman.Report) bool {
+			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, "waiting for "+away.name) })
+		})
+		away.start()
+		after, _ := l.until("renewed", 5*time.Minute, func(r ferryman.Report) bool { return settled(3)(r) && r.State.Renewal == nil })
+		for id, m := range after.State.Members {
+			if old := before.State.Members[id].Keys; len(m.Keys) != 1 || slices.Contains(old, m.Keys[0]) {
+				t.Errorf("%s has the keys %v, before %v", m.Name, m.Keys, old)
+			}
+		}
+		if after.State.Primary != before.State.Primary || after.View.Term < before.View.Term {
+			t.Errorf("primary %+v, before %+v", after.State.Primary, before.State.Primary)
+		}
+	})
+}
+
+// Certificates run out while a host is away; it comes back by its key.
+func TestAnExpiredCertificateStopsNobody(t *testing.T) {
+	inLab(t, 22, three, func(t *testing.T, l *lab) {
+		for _, h := range l.hosts {
+			h.certify(10 * time.Minute)
+		}
+		_, leader := l.form()
+		away := l.others(leader)[0]
+		away.crash()
+		time.Sleep(11 * time.Minute)
+		id, err := identity.Open(away.cfg.TLS.Dir, l.log)
+		if err != nil || time.Now().Before(id.NotAfter()) {
+			t.Fatalf("the certificate is good until %s (%v), and it is %s", id.NotAfter(), err, time.Now())
+		}
+		away.start()
+		l.until("whole again, with a certificate that is good", 5*time.Minute, func(r ferryman.Report) bool {
+			return settled(3)(r) && time.Now().Before(id.NotAfter())
+		})
+	})
+}
+
+// A node that cannot renew its certificate says so in time, goes on, and says no more of it
+// once it could.
+func TestACertificateThatIsNotRenewedIsTold(t *testing.T) {
+	inLab(t, 24, three, func(t *testing.T, l *lab) {
+		for _, h := range l.hosts {
+			h.certify(10 * time.Minute)
+		}
+		_, leader := l.form()
+		stuck := l.others(leader)[0]
+		says := func(words string) func(ferryman.Report) bool {
+			return func(r ferryman.Report) bool {
+				for id, v := range r.View.Nodes {
+					told := strings.Join(v.Status.Problems, "; ")
+					if name := r.State.Members[id].Name; name != stuck.name && told != "" {
+						t.Fatalf("%s has problems: %s", name, told)
+					} else if name == stuck.name && (words == "" && told != "" || !strings.Contains(told, words)) {
+						return false
+					}
+				}
+				return settled(3)(r)
+			}
+		}
+		// Nobody, not even root, can put a file in the place of a directory.
+		file := filepath.Join(stuck.cfg.TLS.Dir, "node.crt")
+		if err := errors.Join(os.Remove(file), os.MkdirAll(filepath.Join(file, "in the way"), 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		r, _ := l.until("told that it ends", time.Hour, says("certificate expires at "))
+		if c := r.View.Nodes[l.id(r, stuck.name)].Status.Certificate; time.Until(c.Ends) < 2*time.Minute || !c.Overdue.Before(time.Now()) {
+			t.Errorf("told at %s of %+v", time.Now(), c)
+		}
+		l.until("told that it ran out", time.Hour, says("certificate expired at "))
+		if err := os.RemoveAll(file); err != nil {
+			t.Fatal(err)
+		}
+		r, _ = l.until("renewed", 5*time.Minute, says(""))
+		if c := r.View.Nodes[l.id(r, stuck.name)].Status.Certificate; !time.Now().Before(c.Ends) || !c.Overdue.IsZero() {
+			t.Errorf("renewed at %s, and told of %+v", time.Now(), c)
+		}
+	})
+}
+
+// A host that was made from a copy of another's disk does not take that one's place.
+func TestACopiedDiskIsNobody(t *testing.T) {
+	inLab(t, 24, three, func(t *testing.T, l *lab) {
+		before, leader := l.form()
+		time.Sleep(10 * time.Second) // virtual; each has told its key
+		original, copied := l.others(leader)[0], l.host("n4")
+		raw, err := os.ReadFile(filepath.Join(original.dir, "node-id"))
+		if err == nil {
+			err = os.WriteFile(filepath.Join(copied.dir, "node-id"), raw, 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		copied.start()
+		time.Sleep(time.Minute)
+		r, _, ok := l.report()
+		if m, found := r.State.Member("n4"); !ok || found {
+			t.Errorf("the copy is a member: %+v\n%s", m, describe(r, ok))
+		}
+		id := l.id(before, original.name)
+		if now, then := r.State.Members[id], before.State.Members[id]; now.Name != then.Name || now.Address != then.Address || !r.View.Nodes[id].Reachable {
+			t.Errorf("%s was %+v, and is %+v", original.name, then, now)
+		}
+		_ = copied.stop()
+	})
+}
+
+// A member takes another key while it runs, if the cluster admitted that for its name.
+func TestACertificateIsIssuedToAMember(t *testing.T) {
+	inLab(t, 26, three, func(t *testing.T, l *lab) {
+		r, leader := l.form()
+		time.Sleep(10 * time.Second) // virtual; each has told its key
+		member := l.others(leader)[0]
+		req, private, err := identity.NewRequest(member.name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		key, err := identity.KeyOf(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cert, err := l.ca.Sign(member.name, req, time.Hour)
+		if err != nil {
+			t.Fatal(err)
+		}
+		backend, ok := leader.backend()
+		if !ok {
+			t.Fatal("the leader does not serve")
+		}
+		admit := ferryman.Request{Kind: ferryman.RequestAdmit, Node: member.name, Key: key, For: ferryman.Duration(time.Hour), By: "a person"}
+		if err := errors.Join(backend.Request(t.Context(), admit), identity.WriteNode(member.cfg.TLS.Dir, l.ca.CertPEM(), cert, private)); err != nil {
+			t.Fatal(err)
+		}
+		id := l.id(r, member.name)
+		l.until("known by its new key", 5*time.Minute, func(r ferryman.Report) bool {
+			return slices.Contains(r.State.Members[id].Keys, key) && settled(3)(r)
+		})
+	})
+}

@@ -1,0 +1,93 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/internal/database"
+	"ferryman/internal/membership"
+	"ferryman/internal/resume"
+)
+
+// peerAPI routes the calls of other agents to the node's components.
+type peerAPI struct {
+	n *node
+	*membership.Server
+}
+
+var (
+	_ rpc.Peer   = peerAPI{}
+	_ rpc.Direct = peerAPI{}
+)
+
+func (n *node) peerAPI() peerAPI { return peerAPI{n, n.membership} }
+
+func (n *node) servePeers(ctx context.Context) {
+	if err := n.group.Network.Serve(ctx, n.peerAPI()); err != nil && ctx.Err() == nil {
+		n.fail(fmt.Errorf("peer port: %w", err))
+	}
+}
+
+// requestAtLeader sends r to the leader, which may be this node.
+func (n *node) requestAtLeader(ctx context.Context, r ferryman.Request) error {
+	return n.group.AtLeader(n.peerAPI(), func(l rpc.Cluster) error { return l.Request(ctx, r) })
+}
+
+func (p peerAPI) Report(context.Context) (ferryman.Report, error) {
+	if _, err := p.n.group.Leadership(); err != nil {
+		return ferryman.Report{}, err
+	}
+	r, ok := p.n.loop.Report()
+	if !ok {
+		return ferryman.Report{}, rpc.NotLeader{}
+	}
+	// A caller must see its own request, even if the loop has not run since.
+	r.State = p.n.group.State()
+	return r, nil
+}
+
+func (p peerAPI) Request(ctx context.Context, r ferryman.Request) error {
+	l, err := p.n.group.Leadership()
+	if err != nil {
+		return err
+	}
+	switch r.Kind {
+	case ferryman.RequestManage:
+		r, err = resume.Prepare(ctx, p.n.observer, p.n.group.State(), r)
+	case ferryman.RequestAdopt:
+		report, _ := p.n.loop.Report()
+		err = database.CheckAdoptable(report, r.Node)
+	}
+	if err != nil {
+		return err
+	}
+	return p.n.loop.Propose(ctx, l, state.Command{At: time.Now(), Request: &r})
+}
+
+func (p peerAPI) Status() (ferryman.NodeStatus, <-chan struct{}) { return p.n.board.Refresh() }
+
+func (p peerAPI) LeaderWithID(context.Context) (rpc.Node, error) { return p.n.group.Leader(), nil }
+
+func (p peerAPI) RunStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
+	return p.n.executor.RunForPeer(ctx, ref)
+}
+
+func (p peerAPI) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewReply, error) {
+	return p.n.lease.Renew(ctx, req)
+}
+
+func (p peerAPI) Challenge(ctx context.Context) (rpc.Challenge, error) {
+	return p.n.lease.Challenge(ctx)
+}
+
+func (p peerAPI) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
+	return p.n.lease.Confirm(ctx, req)
+}
+
+func (p peerAPI) Observe(ctx context.Context, req rpc.ObserveRequest) (ferryman.Instance, error) {
+	return p.n.observer.Local(ctx, req)
+}

@@ -1,0 +1,214 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/cluster"
+	"ferryman/agent/guard"
+	"ferryman/agent/telemetry"
+	"ferryman/internal/liveness"
+	"ferryman/internal/shutdown"
+	"ferryman/systemd"
+)
+
+// exitReason says why and how the agent exits.
+type exitReason struct {
+	err     error         // returned by Run
+	stop    bool          // a planned stop, announced as maintenance
+	manual  bool          // the agent stays down until an operator starts it
+	leave   bool          // the node leaves the cluster first
+	message string        // for the operator
+	absence time.Duration // zero means the maintenance key
+}
+
+const stopMessage = "the agent was told to stop"
+
+func (r exitReason) orderly() bool {
+	return r.err == nil || errors.Is(r.err, ErrRestart) || errors.Is(r.err, ErrDeparted)
+}
+
+// exit makes run return, unless there is an earlier reason.
+func (n *node) exit(reason exitReason) {
+	select {
+	case n.exits <- reason:
+	default:
+	}
+}
+
+func (n *node) fail(err error) { n.exit(exitReason{err: err}) }
+
+// exitAfterStep is called by the runner when a step restarts the agent or removes the node.
+func (n *node) exitAfterStep(message string) {
+	err := ErrRestart
+	if n.runner.Departed() != "" {
+		err = ErrDeparted
+	}
+	n.exit(exitReason{err: err, message: message})
+}
+
+// run runs the node's components until one fails, ctx is done or an exit is requested. They stop in
+// three groups: the leader's loop, the workers, and last the servers.
+func (n *node) run(ctx context.Context) error {
+	// The guard sends this node's failsafe confirmations whenever the marker is not held.
+	marker, err := guard.MarkAgentRunning(n.cfg.DataDir)
+	if err != nil {
+		return err
+	}
+	defer marker.Close()
+	notifier := liveness.Notifier{
+		Status: n.board.Refresh, State: n.group.State, Log: n.log,
+		Facts: func() telemetry.Facts { return n.facts(n.group.Raft.Status()) },
+	}
+	stopServers := startAll(n.servePeers, n.serveControl, n.serveTelemetry, n.refreshOnChange, n.refreshOnApply,
+		notifier.Run, n.pending.Run)
+	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader,
+		n.executor.CancelClosedSteps, n.localFile.Run, n.endpoints.Run, n.clusterInfo.Run, n.confirmRelease,
+		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run)
+	stopLeading := startAll(n.lead)
+	if n.deps.Ready != nil {
+		n.deps.Ready()
+	}
+	n.log.Info("the agent is running",
+		"id", n.self.ID, "address", n.self.Address, "version", n.deps.Version, "cluster", n.clusterID())
+
+	var reason exitReason
+	select {
+	case reason = <-n.exits:
+	case <-n.group.Raft.Done():
+		reason = exitReason{err: n.group.Raft.Err()}
+	case <-ctx.Done():
+		reason = exitReason{stop: true, leave: n.cfg.LeaveOnTerminate && !n.paused(), message: stopMessage}
+	}
+	n.log.Info("the agent is shutting down", "why", cmp.Or(reason.message, fmt.Sprint(reason.err)))
+	if err := systemd.Stopping(); err != nil {
+		n.log.Debug("cannot notify systemd of the shutdown", "error", err)
+	}
+
+	phases := shutdown.Sequence{
+		Group: &n.group, Name: n.self.Name, BootID: n.bootID, Request: n.requestAtLeader, Log: n.log,
+		Services: func() []ferryman.ServiceStatus { return n.runner.Status().Services },
+		Lease:    n.lease.Holder.Status,
+	}
+	if reason.leave { // needs a leader, which may be this node
+		reason.err = phases.Leave(reason.message, n.awaitExit)
+	}
+	if r, ok := n.loop.Report(); ok {
+		phases.LastView = r.View
+	}
+	departed := errors.Is(reason.err, ErrDeparted)
+	if departed {
+		phases.AwaitDeparture()
+	}
+	stopLeading()
+	if reason.orderly() {
+		var absence *shutdown.Absence
+		if reason.stop && !reason.leave {
+			length := cmp.Or(reason.absence, n.cfg.Maintenance.Std())
+			absence = &shutdown.Absence{Reason: reason.message, Length: length}
+		}
+		phases.HandOver(absence)
+	}
+	stopWorkers()
+	marker.Close()
+	if departed {
+		phases.StopGuard(n.guard.Quit)
+	}
+	if err := n.group.Raft.Close(); err != nil {
+		n.log.Warn("Raft did not shut down cleanly", "error", err)
+	}
+	if reason.orderly() {
+		if err := n.runner.EndStart(); err != nil {
+			n.log.Warn("cannot record the clean shutdown", "error", err)
+		}
+	}
+	stopServers()
+	if reason.err == nil && reason.manual {
+		return ErrStopped
+	}
+	return reason.err
+}
+
+// awaitExit waits up to timeout for another exit reason, and returns its error.
+func (n *node) awaitExit(ctx context.Context, timeout time.Duration) (bool, error) {
+	select {
+	case reason := <-n.exits:
+		return true, reason.err
+	case <-n.group.Raft.Done():
+		return true, n.group.Raft.Err()
+	case <-time.After(timeout):
+	case <-ctx.Done():
+	}
+	return false, nil
+}
+
+// startAll runs each task in a goroutine. stop cancels them and waits until they have returned.
+func startAll(tasks ...func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	for _, task := range tasks {
+		running.Go(func() { task(ctx) })
+	}
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+func (n *node) runRunner(ctx context.Context) {
+	if err := n.runner.Loop(ctx); err != nil {
+		n.fail(fmt.Errorf("step runner: %w", err))
+	}
+}
+
+// lead runs the reconcile loop whenever this node is the leader.
+func (n *node) lead(ctx context.Context) {
+	err := n.group.Raft.Lead(ctx, func(ctx context.Context, l cluster.Leader) error {
+		if err := n.membership.CommitBootstrap(ctx, l, n.self); err != nil {
+			return err
+		}
+		n.loop.Lead(ctx, leader{l})
+		return nil
+	})
+	if err != nil && ctx.Err() == nil {
+		n.fail(err)
+	}
+}
+
+// leader adapts cluster.Leader to reconcile.Leader.
+type leader struct{ cluster.Leader }
+
+func (l leader) Group() (map[ferryman.NodeID]ferryman.Suffrage, error) {
+	servers, err := l.Configuration()
+	if err != nil {
+		return nil, err
+	}
+	group := make(map[ferryman.NodeID]ferryman.Suffrage, len(servers))
+	for _, s := range servers {
+		group[ferryman.NodeID(s.ID)] = ferryman.Suffrage(s.Suffrage)
+	}
+	return group, nil
+}
+
+// confirmRelease records the progress of an unconfirmed agent release until ctx is done.
+func (n *node) confirmRelease(ctx context.Context) {
+	for {
+		status, changed := n.board.Refresh()
+		if status.Leader != "" { // otherwise the state may be stale
+			if err := n.runner.Prove(n.self.ID, n.group.State()); err != nil {
+				n.log.Warn("cannot record that the new agent release works; it will be rolled back if this "+
+					"persists", "error", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		}
+	}
+}

@@ -1,0 +1,105 @@
+package certrenew
+
+import (
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func TestStatus(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	began := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	at := func(d time.Duration) time.Time { return began.Add(d) }
+	own := certificate{node: "n4", notBefore: began, notAfter: at(300 * day), dir: "/tls"}
+	failing := own
+	failing.failure = renewalFailure{since: at(200 * day), reason: "/tls: no space left on device"}
+	stranger := failing
+	stranger.rejected = true
+	company := certificate{node: "n4", notBefore: began, notAfter: at(120 * day), dir: "/tls", external: true}
+	short := company
+	short.notAfter = at(24 * time.Hour)
+	under := func(p certificate, life, ends time.Duration) certificate {
+		p.issuer = &x509.Certificate{Subject: pkix.Name{CommonName: "Example 2026"}, NotBefore: at(ends - life), NotAfter: at(ends)}
+		return p
+	}
+	const again = "; automatic renewal keeps failing: /tls: no space left on device"
+	const renew = "; renew node.crt in /tls with your CA"
+	const next = "; add the new CA certificate to ca.crt on every member, then reissue node.crt in /tls"
+	tests := []struct {
+		name string
+		of   certificate
+		now  time.Duration
+		want ferryman.Certificate // without Ends, where that is the certificate's
+	}{
+		{"new", own, day, ferryman.Certificate{}},
+		{"about to be renewed", own, 200 * day, ferryman.Certificate{}},
+		{"one try failed", failing, 200*day + time.Minute, ferryman.Certificate{}},
+		{"all failed for an hour", failing, 200*day + time.Hour, ferryman.Certificate{Overdue: at(200 * day),
+			Problem: "the node's certificate expires at 2026-10-28 00:00 UTC" + again}},
+		{"ran out", failing, 300 * day, ferryman.Certificate{Overdue: at(200 * day),
+			Problem: "the node's certificate expired at 2026-10-28 00:00 UTC; other nodes still accept this node by its key" + again}},
+		{"ran out, of a node that nobody knows", stranger, 300 * day, ferryman.Certificate{Overdue: at(200 * day), Refused: true,
+			Problem: "the node's certificate expired at 2026-10-28 00:00 UTC, so other nodes reject this node; run `ferryman certs issue n4` on a member and copy the files to /tls on this host"}},
+		{"a company's, with a third left", company, 80 * day, ferryman.Certificate{}},
+		{"a company's, with a tenth left", company, 108 * day, ferryman.Certificate{}},
+		{"a company's, with a twelfth left", company, 110 * day, ferryman.Certificate{Overdue: at(110 * day),
+			Problem: "the node's certificate expires at 2026-05-01 00:00 UTC" + renew}},
+		{"a company's, ran out", company, 120 * day, ferryman.Certificate{Overdue: at(110 * day),
+			Problem: "the node's certificate expired at 2026-05-01 00:00 UTC; other nodes still accept this node by its key" + renew}},
+		{"of a day, with three hours left", short, 21 * time.Hour, ferryman.Certificate{}},
+		{"of a day, with two hours left", short, 22 * time.Hour, ferryman.Certificate{Overdue: at(22 * time.Hour),
+			Problem: "the node's certificate expires at 2026-01-02 00:00 UTC" + renew}},
+		{"its authority lasts", under(company, 3650*day, 2000*day), 80 * day, ferryman.Certificate{}},
+		{"its authority ends later, and soon", under(short, 3650*day, 20*day), time.Hour, ferryman.Certificate{Overdue: at(-10 * day),
+			Problem: `the certificate of CA "Example 2026" expires at 2026-01-21 00:00 UTC` + next}},
+		{"its authority ends before it", under(company, 3650*day, 100*day), 69 * day, ferryman.Certificate{Ends: at(100 * day)}},
+		{"its authority ends before it, and soon", under(company, 3650*day, 100*day), 70 * day, ferryman.Certificate{Ends: at(100 * day), Overdue: at(70 * day),
+			Problem: `the certificate of CA "Example 2026" expires at 2026-04-11 00:00 UTC` + next}},
+		{"its authority ends with it", under(company, 3650*day, 120*day), 115 * day, ferryman.Certificate{Overdue: at(90 * day),
+			Problem: `the certificate of CA "Example 2026" expires at 2026-05-01 00:00 UTC` + next}},
+		{"it ends before its authority, and both soon", under(company, 3650*day, 130*day), 115 * day, ferryman.Certificate{Overdue: at(110 * day),
+			Problem: "the node's certificate expires at 2026-05-01 00:00 UTC" + renew}},
+	}
+	for _, test := range tests {
+		if test.want.Ends.IsZero() {
+			test.want.Ends = test.of.notAfter
+		}
+		if got := test.of.status(at(test.now)); got != test.want {
+			t.Errorf("%s: got %+v, want %+v", test.name, got, test.want)
+		}
+	}
+}
+
+// A reason that changes with every try would be news each time.
+func TestFailureReasonIsStable(t *testing.T) {
+	t.Parallel()
+	full := func(file string) error {
+		return fmt.Errorf("renew certificate of n1: %w", &fs.PathError{Op: "open", Path: "/tls/" + file, Err: syscall.ENOSPC})
+	}
+	missing := &fs.PathError{Op: "open", Path: "/tls/ca.key", Err: syscall.ENOENT}
+	for _, test := range []struct {
+		err   error
+		known bool
+		want  string
+	}{
+		{full(".node.crt.123"), true, "/tls: no space left on device"},
+		{full(".node.crt.456"), true, "/tls: no space left on device"},
+		{&os.LinkError{Op: "rename", Old: "/tls/.node.crt.7", New: "/tls/node.crt", Err: syscall.EROFS}, false, "/tls: read-only file system"},
+		{missing, true, "/tls: no such file or directory"},
+		{missing, false, "renewal requires a reachable leader and upgraded agents on all members"},
+		{errors.New("its key cannot sign"), true, "its key cannot sign"},
+	} {
+		if got := failureReason(test.err, test.known, "/tls"); got != test.want {
+			t.Errorf("%v, known %v: got %q, want %q", test.err, test.known, got, test.want)
+		}
+	}
+}

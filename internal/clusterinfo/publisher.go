@@ -1,0 +1,142 @@
+// Package clusterinfo keeps each engine's dbhooks.ClusterInfo file in step with the replicated
+// state.
+package clusterinfo
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/config"
+	"ferryman/agent/runner"
+	"ferryman/agent/state"
+	"ferryman/dbhooks"
+	"ferryman/internal/engine/builtin"
+	"ferryman/internal/wait"
+)
+
+const (
+	// refreshInterval is how often a file that was deleted or could not be written is restored.
+	refreshInterval = 5 * time.Second
+	// catchUpPoll is how often the publisher checks whether the state has become current.
+	catchUpPoll = 500 * time.Millisecond
+	// notifyTimeout bounds a call of dbhooks.ClusterInfoListener, which a step may be waiting for.
+	notifyTimeout = 2 * time.Second
+)
+
+// Publisher writes the files and notifies the engines.
+type Publisher struct {
+	Self      ferryman.NodeID
+	Store     *state.Store
+	Databases []config.Database
+	Services  []runner.Service
+	CaughtUp  func() bool
+	// Trusts reports whether the settings of the active desired state may be passed on.
+	Trusts func(ferryman.State) bool
+	// Changed is called when Paused may have become true.
+	Changed func()
+	Log     *slog.Logger
+
+	mu       sync.Mutex // serializes writes, so that an older state never replaces a newer one
+	failing  bool
+	notified map[string]*dbhooks.ClusterInfo // by service
+	paused   atomic.Bool
+}
+
+// Paused reports whether all engines have been informed of a pause.
+func (p *Publisher) Paused() bool { return p.paused.Load() }
+
+// Run keeps the files current until ctx is done.
+func (p *Publisher) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed, delay := p.Store.Changed(), catchUpPoll
+		// While the Raft log is being replayed, the file is newer than the state.
+		if p.CaughtUp() {
+			p.Publish(ctx)
+			delay = refreshInterval
+		}
+		wait.ForChange(ctx, changed, delay)
+	}
+}
+
+// Publish updates the file of each service. A failure is only logged, because a failover must also
+// work on a full disk.
+func (p *Publisher) Publish(ctx context.Context) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s, _ := p.Store.State()
+	if s.Accepted == nil && s.Unmanaged == nil && !p.paused.Load() {
+		return
+	}
+	trusted := p.Trusts(s)
+	var err error
+	for _, db := range p.Databases {
+		// The directory of a custom engine belongs to the user's program, which may need it empty.
+		if db.DataDir == "" || builtin.Get(db.Engine).External {
+			continue
+		}
+		info := fromState(s, p.Self, db.Slot)
+		if !trusted {
+			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
+			info.Settings = previous.Settings
+		}
+		err = errors.Join(err, p.write(ctx, db, info))
+	}
+	if err != nil && !p.failing {
+		p.Log.Warn("cannot update the cluster information for the database; retrying", "error", err)
+	}
+	p.failing = err != nil
+	p.paused.Store(err == nil && s.Unmanaged != nil)
+	if s.Unmanaged != nil {
+		p.Changed()
+	}
+}
+
+// write saves info and notifies the engine of a change. The caller holds p.mu.
+func (p *Publisher) write(ctx context.Context, db config.Database, info dbhooks.ClusterInfo) error {
+	if err := dbhooks.WriteClusterInfo(db.DataDir, info); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
+	defer cancel()
+	for _, s := range p.Services {
+		listener, ok := s.Engine.(dbhooks.ClusterInfoListener)
+		if !ok || s.Slot != db.Slot || reflect.DeepEqual(p.notified[s.Slot], &info) {
+			continue
+		}
+		if err := listener.ClusterInfoChanged(ctx); err != nil {
+			return err
+		}
+		if p.notified == nil {
+			p.notified = map[string]*dbhooks.ClusterInfo{}
+		}
+		p.notified[s.Slot] = &info
+	}
+	return nil
+}
+
+// fromState returns what the engine of a service on node self needs to know of s.
+func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.ClusterInfo {
+	info := dbhooks.ClusterInfo{Settings: s.Settings(self), Paused: s.Unmanaged != nil}
+	for _, m := range s.Members {
+		for _, svc := range m.Services {
+			if svc.Slot == service {
+				info.Members = append(info.Members, svc.Address)
+			}
+		}
+	}
+	slices.Sort(info.Members)
+	info.Members = slices.Compact(info.Members)
+	if s.Primary.Slot == service {
+		info.Epoch = s.Primary.Epoch
+		all := append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History)
+		info.Histories = slices.Compact(slices.DeleteFunc(all, func(h string) bool { return h == "" }))
+	}
+	return info
+}

@@ -1,0 +1,77 @@
+// Package contacts persists the last known members of a node's cluster.
+//
+// After a restart the replicated state is empty until a leader reports what is committed, and
+// without contacts the node would reject that leader as unknown. Contacts are only a hint: the
+// state takes over as soon as it is available.
+package contacts
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/agent/runner"
+)
+
+const fileName = "contacts.json"
+
+// List is the content of the contacts file.
+type List struct {
+	Members []rpc.Node `json:"members"`
+	// LeaseTTL determines Raft's timeouts, which must be set before there is any state.
+	LeaseTTL ferryman.Duration `json:"leaseTTL,omitempty"`
+}
+
+// Read returns the contacts in dataDir, or none if they cannot be read.
+func Read(dataDir string) List {
+	var list List
+	raw, err := os.ReadFile(filepath.Join(dataDir, fileName))
+	if err != nil || json.Unmarshal(raw, &list) != nil {
+		return List{}
+	}
+	return list
+}
+
+// Load returns the contacts of a starting agent. A new node gets those that came with its
+// certificate.
+func Load(dataDir, tlsDir string, log *slog.Logger) (list List, err error) {
+	path := filepath.Join(dataDir, fileName)
+	raw, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		if list.Members, err = rpc.Introduced(tlsDir); err != nil {
+			log.Warn("cannot read the member list in tls.dir; authenticating peers by the CA only", "error", err)
+		}
+		return list, nil
+	}
+	if err != nil {
+		return List{}, fmt.Errorf("read the saved member list: %w", err)
+	}
+	if err := json.Unmarshal(raw, &list); err != nil {
+		log.Warn("the saved member list is corrupt; using the configured addresses", "file", path, "error", err)
+		return List{}, nil
+	}
+	return list, nil
+}
+
+// Write replaces the contacts in dataDir.
+func Write(dataDir string, list List) error {
+	raw, err := json.Marshal(list)
+	if err != nil {
+		return err
+	}
+	return runner.OpenFile(filepath.Join(dataDir, fileName)).Save(raw)
+}
+
+// LeaseTTL returns the configured lease length, or zero unless failover is automatic.
+func LeaseTTL(s ferryman.State) ferryman.Duration {
+	if s.FailoverMode() != ferryman.FailoverAutomatic {
+		return 0
+	}
+	return s.Accepted.Document.WithDefaults().Database.Failover.LeaseTTL
+}

@@ -1,0 +1,111 @@
+package endpoints
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"reflect"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/config"
+	"ferryman/agent/sentinel"
+)
+
+// Clients are sent to who was seen to take writes, and nowhere before that.
+func TestTopology(t *testing.T) {
+	t.Parallel()
+	member := func(id, host string) ferryman.Member {
+		return ferryman.Member{ID: ferryman.NodeID(id), Name: id, Services: []ferryman.Service{{Slot: "db", Address: host + ":6379"}}}
+	}
+	lost := member("4", "n4")
+	lost.Lost = true
+	s := ferryman.State{
+		Cluster: "orders-1a2b",
+		Members: map[ferryman.NodeID]ferryman.Member{"1": member("1", "n1"), "2": member("2", "n2"), "3": {ID: "3", Witness: true, Address: "n3:7440"}, "4": lost, "5": member("5", "n5")},
+		Primary: ferryman.Primary{Node: "2", Slot: "db", Epoch: 7, History: "abc", SyncReplicas: 1},
+	}
+	cfg := config.Database{SentinelListen: ":26379"}
+	at := func(id, address string) sentinel.Instance { return sentinel.Instance{ID: id, Address: address} }
+	want := sentinel.Topology{
+		Name: "orders", Epoch: 7, Self: at("1", "n1:6379"), Primary: at("2", "n2:6379"), Sync: 1, Held: true,
+		Replicas:  []sentinel.Instance{at("1", "n1:6379"), at("5", "n5:6379")},
+		Sentinels: []sentinel.Instance{at("2", "n2:26379"), at("3", "n3:26379"), at("5", "n5:26379")},
+	}
+	if got, ok := topology(s, "1", cfg); !ok || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, %t\nwant %+v", got, ok, want)
+	}
+	cfg.SentinelMaster, s.Failover = "mymaster", &ferryman.Failover{}
+	if got, _ := topology(s, "1", cfg); got.Name != "mymaster" || !got.Lost {
+		t.Errorf("under a failover, with a name of its own: got %+v", got)
+	}
+	for what, p := range map[string]ferryman.Primary{
+		"there is none yet":              {},
+		"it was not seen to take writes": {Node: "2", Slot: "db", Epoch: 8},
+		"it left":                        {Node: "4", Slot: "db", Epoch: 7, History: "abc"},
+	} {
+		s.Primary = p
+		if got, ok := topology(s, "1", cfg); ok {
+			t.Errorf("%s: got %+v, want nothing to tell", what, got)
+		}
+	}
+}
+
+// Replicas that take no connections are down, and a node that never answered as a Sentinel is none.
+func TestProber(t *testing.T) {
+	t.Parallel()
+	up := map[string]bool{"n1:6379": true, "n1:26379": true, "n2:6379": true}
+	r := &prober{dial: func(_ context.Context, address string) bool { return up[address] }, up: map[string]bool{}}
+	at := func(address string, away bool) sentinel.Instance {
+		return sentinel.Instance{Address: address, Away: away}
+	}
+	all := sentinel.Topology{Replicas: []sentinel.Instance{at("n1:6379", false), at("n2:6379", false)}, Sentinels: []sentinel.Instance{at("n1:26379", false), at("n2:26379", false)}}
+	expect := func(when string, want sentinel.Topology) {
+		t.Helper()
+		if got := r.annotate(all); !got.Same(want) {
+			t.Errorf("%s: got %+v, want %+v", when, got, want)
+		}
+	}
+	expect("before anything is known", sentinel.Topology{Replicas: all.Replicas})
+	r.probe(t.Context(), all)
+	expect("all are up", sentinel.Topology{Replicas: all.Replicas, Sentinels: all.Sentinels[:1]})
+	clear(up)
+	r.probe(t.Context(), all)
+	expect("all are down", sentinel.Topology{Replicas: []sentinel.Instance{at("n1:6379", true), at("n2:6379", true)}, Sentinels: []sentinel.Instance{at("n1:26379", true)}})
+}
+
+// A witness has no guard, and names the primary by itself.
+func TestAWitnessAnswersClients(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer cancel()
+	var address string
+	c := &witnessServer{listen: "127.0.0.1:0", server: sentinel.New(sentinel.Config{Clock: func() time.Duration { return 0 }, Log: slog.New(slog.DiscardHandler)}),
+		serve: func(s *sentinel.Server, ln net.Listener) {
+			address = ln.Addr().String()
+			serving.Go(func() { s.Serve(ctx, ln) })
+		}}
+	for range 2 {
+		if unbound, err := c.Tell(ctx, sentinel.Topology{Name: "orders", Primary: sentinel.Instance{Address: "n2:6379"}, Until: time.Hour}); unbound != "" || err != nil {
+			t.Fatalf("tell: %q, %v", unbound, err)
+		}
+	}
+	conn, err := net.Dial("tcp", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	const want = "*2\r\n$2\r\nn2\r\n$4\r\n6379\r\n"
+	got := make([]byte, len(want))
+	if _, err := io.WriteString(conn, "sentinel get-master-addr-by-name orders\r\n"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadFull(conn, got); err != nil || string(got) != want {
+		t.Errorf("got %q, %v", got, err)
+	}
+}

@@ -1,0 +1,78 @@
+package endpoints
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"ferryman/agent/sentinel"
+)
+
+const (
+	probeInterval = 2 * time.Second
+	probeTimeout  = time.Second
+)
+
+// prober tracks which replicas and Sentinels accept connections from this node.
+type prober struct {
+	// dial reports whether address accepts connections.
+	dial func(ctx context.Context, address string) bool
+
+	mu sync.Mutex
+	up map[string]bool // by address; a Sentinel that never answered has no entry
+}
+
+func canDial(ctx context.Context, address string) bool {
+	var d net.Dialer
+	conn, err := d.DialContext(ctx, "tcp", address)
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
+}
+
+// probe dials all replicas and Sentinels of t concurrently.
+func (p *prober) probe(ctx context.Context, t sentinel.Topology) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	var dials sync.WaitGroup
+	defer dials.Wait()
+	try := func(i sentinel.Instance, expected bool) {
+		dials.Go(func() {
+			up := p.dial(ctx, i.Address)
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			if _, known := p.up[i.Address]; up || known || expected {
+				p.up[i.Address] = up
+			}
+		})
+	}
+	for _, i := range t.Replicas {
+		try(i, true)
+	}
+	for _, i := range t.Sentinels {
+		try(i, false)
+	}
+}
+
+// annotate marks the unreachable instances of t. It omits nodes that never answered as a Sentinel,
+// because they may not have sentinel_listen set.
+func (p *prober) annotate(t sentinel.Topology) sentinel.Topology {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t.Replicas, t.Sentinels = slices.Clone(t.Replicas), slices.Clone(t.Sentinels)
+	for i, in := range t.Replicas {
+		up, known := p.up[in.Address]
+		t.Replicas[i].Away = known && !up
+	}
+	t.Sentinels = slices.DeleteFunc(t.Sentinels, func(i sentinel.Instance) bool {
+		_, known := p.up[i.Address]
+		return !known
+	})
+	for i, in := range t.Sentinels {
+		t.Sentinels[i].Away = !p.up[in.Address]
+	}
+	return t
+}

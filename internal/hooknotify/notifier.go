@@ -1,0 +1,163 @@
+// Package hooknotify derives hook events from the replicated state and the runner's status, and
+// reports failed hooks as cluster events. Package hooks runs the programs.
+package hooknotify
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/hooks"
+	"ferryman/agent/runner"
+	"ferryman/agent/state"
+	"ferryman/internal/wait"
+)
+
+const (
+	// catchUpPoll is how often the notifier checks whether the state has become current.
+	catchUpPoll = 500 * time.Millisecond
+	// reportTimeout bounds the attempts to report one failed hook, for example without a leader.
+	reportTimeout = time.Minute
+	reportRetry   = time.Second
+)
+
+// Config holds the dependencies of a Notifier.
+type Config struct {
+	Hooks    []hooks.Hook
+	Self     ferryman.Member
+	Cluster  string // the cluster's name
+	DataDir  string
+	Store    *state.Store
+	Runner   *runner.Runner
+	CaughtUp func() bool
+	// Request sends a request to the leader.
+	Request func(context.Context, ferryman.Request) error
+	Log     *slog.Logger
+}
+
+// Notifier runs this node's hooks. A nil Notifier does nothing.
+type Notifier struct {
+	cfg      Config
+	teller   *hooks.Teller
+	failures chan string
+	// mu is held from reading the state until it is published, so that hooks never see it regress.
+	mu sync.Mutex
+}
+
+// New returns a Notifier, or nil if the node has no hooks or no services.
+func New(cfg Config) *Notifier {
+	if len(cfg.Hooks) == 0 || len(cfg.Self.Services) == 0 {
+		return nil
+	}
+	for _, h := range cfg.Hooks {
+		if err := h.Check(); err != nil {
+			cfg.Log.Warn("a hook program cannot be executed", "run", h.Program(), "error", err)
+		}
+	}
+	var slots []string
+	for _, s := range cfg.Self.Services {
+		slots = append(slots, s.Slot)
+	}
+	n := &Notifier{cfg: cfg, failures: make(chan string, 16)}
+	n.teller = hooks.New(hooks.Config{
+		Hooks: cfg.Hooks, Slots: slots, Node: cfg.Self.Name, Cluster: cfg.Cluster,
+		File: filepath.Join(cfg.DataDir, "hooks.json"), Log: cfg.Log,
+		Failed: func(_, message string) {
+			select {
+			case n.failures <- message:
+			default: // it is still logged
+			}
+		},
+	})
+	return n
+}
+
+// Run publishes changes to the hooks until ctx is done.
+func (n *Notifier) Run(ctx context.Context) {
+	if n == nil {
+		return
+	}
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	workers.Go(func() { n.teller.Run(ctx) })
+	workers.Go(func() { n.reportFailures(ctx) })
+	for ctx.Err() == nil {
+		changed, seq := n.cfg.Store.Changed(), n.cfg.Runner.Status().Seq
+		var retry <-chan time.Time
+		if !n.publish() {
+			retry = time.After(catchUpPoll)
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-n.cfg.Runner.Changed(seq):
+		case <-retry:
+		}
+	}
+}
+
+// publish passes on the facts of every service. It returns false while the state is still stale
+// after a restart.
+func (n *Notifier) publish() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.cfg.CaughtUp() {
+		return false
+	}
+	s, _ := n.cfg.Store.State()
+	for _, svc := range n.cfg.Runner.Status().Services {
+		if facts, ok := serviceFacts(s, n.cfg.Self.ID, svc); ok {
+			n.teller.See(svc.Slot, facts)
+		}
+	}
+	return true
+}
+
+// BeforeStep runs the before_ hooks for st and waits for at most half of the step's deadline. A
+// fence that is not part of a switchover never waits.
+func (n *Notifier) BeforeStep(ctx context.Context, st ferryman.Step) {
+	if n == nil || st.Op != ferryman.OpFence && st.Op != ferryman.OpStop || !n.publish() {
+		return
+	}
+	n.mu.Lock()
+	s, _ := n.cfg.Store.State()
+	await := func(context.Context, time.Duration) {}
+	switch self := n.cfg.Self.ID; {
+	case st.Op == ferryman.OpStop && isUpdating(s, self, st.Service):
+		await = n.teller.Warn(st.Service, hooks.BeforeUpgrade)
+	case st.Op == ferryman.OpFence && !st.Args.Kill && isSwitchingOver(s, self, st.Service) &&
+		st.ID >= s.Switchover.FirstStep:
+		await = n.teller.Warn(st.Service, hooks.BeforeSwitchover)
+	}
+	n.mu.Unlock()
+	await(ctx, cmp.Or(st.Deadline, ferryman.DefaultStepDeadline).Std()/2)
+}
+
+// reportFailures records failed hooks as cluster events.
+func (n *Notifier) reportFailures(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case message := <-n.failures:
+			n.report(ctx, message)
+		}
+	}
+}
+
+func (n *Notifier) report(ctx context.Context, message string) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	self := n.cfg.Self
+	note := ferryman.Request{Kind: ferryman.RequestNote, Node: string(self.ID), By: self.Name, Reason: message}
+	for ; ctx.Err() == nil; wait.Sleep(ctx, reportRetry) {
+		if err := n.cfg.Request(ctx, note); err == nil || errors.Is(err, ferryman.ErrRefused) {
+			return
+		}
+	}
+}

@@ -1,0 +1,128 @@
+package leasing
+
+import (
+	"context"
+	"log/slog"
+	"reflect"
+	"sync"
+	"time"
+
+	"ferryman/agent/guard"
+	"ferryman/agent/identity"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/internal/contacts"
+	"ferryman/internal/peers"
+	"ferryman/internal/wait"
+)
+
+const (
+	// confirmPoll is how often a node checks whether it has to send confirmations.
+	confirmPoll = 200 * time.Millisecond
+	// confirmationsPerLease is how many confirmations are sent within one leaseTTL.
+	confirmationsPerLease = 10
+)
+
+// confirmer sends one node's failsafe confirmations. It works from the saved contacts, because
+// neither the guard nor an agent that started without quorum has the replicated state.
+type confirmer struct {
+	name, dataDir string
+	dial          func(name, address string) (rpc.Direct, error)
+	// active reports whether the node may confirm now.
+	active func() bool
+	// promise binds the node before a confirmation is sent.
+	promise func(length time.Duration)
+}
+
+// run confirms until c is no longer active, the contacts change or ctx is done.
+func (c confirmer) run(ctx context.Context) {
+	if !c.active() {
+		return
+	}
+	known := contacts.Read(c.dataDir)
+	if known.LeaseTTL == 0 {
+		return
+	}
+	req := rpc.ConfirmRequest{Length: known.LeaseTTL}
+	for _, m := range known.Members {
+		req.Members = append(req.Members, m.ID)
+		if m.Name == c.name {
+			req.Node = m.ID
+		}
+	}
+	valid := func() bool { return c.active() && reflect.DeepEqual(contacts.Read(c.dataDir), known) }
+	ctx, cancel := context.WithCancel(ctx)
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	defer cancel()
+	// Any member may be the primary, and an unreachable one must not delay the others.
+	for _, m := range known.Members {
+		if m.Name == c.name {
+			continue
+		}
+		senders.Go(func() {
+			for ctx.Err() == nil {
+				c.confirm(ctx, m, req, valid)
+				wait.Sleep(ctx, req.Length.Std()/confirmationsPerLease)
+			}
+		})
+	}
+	for ctx.Err() == nil && valid() {
+		wait.Sleep(ctx, confirmPoll)
+	}
+}
+
+// confirm makes one attempt. Errors are expected, as all members but the primary refuse.
+func (c confirmer) confirm(ctx context.Context, to rpc.Node, req rpc.ConfirmRequest, valid func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, req.Length.Std()/4)
+	defer cancel()
+	peer, err := c.dial(to.Name, to.Address)
+	if err != nil {
+		return
+	}
+	// The check and the promise must come after the challenge, from which the primary counts.
+	if req.Challenge, err = peer.Challenge(ctx); err != nil || !valid() {
+		return
+	}
+	c.promise(req.Length.Std())
+	_ = peer.Confirm(ctx, req)
+}
+
+// StandIn sends confirmations for a stopped agent. It returns when the agent is running, the
+// contacts change or ctx is done.
+func StandIn(ctx context.Context, name, dataDir string, dial func(name, address string) (rpc.Direct, error)) {
+	confirmer{
+		name: name, dataDir: dataDir, dial: dial,
+		active:  func() bool { return guard.AgentStopped(dataDir) },
+		promise: func(time.Duration) {}, // the next agent assumes one when it starts
+	}.run(ctx)
+}
+
+// ConfirmForAgent is the guard's part in failsafe. It runs until ctx is done.
+func ConfirmForAgent(ctx context.Context, spec guard.Spec, log *slog.Logger) {
+	warned := false
+	for ; spec.AgentDir != "" && ctx.Err() == nil; wait.Sleep(ctx, confirmPoll) {
+		if !guard.AgentStopped(spec.AgentDir) {
+			continue
+		}
+		known := contacts.Read(spec.AgentDir)
+		if known.LeaseTTL == 0 {
+			continue
+		}
+		id, err := identity.Open(spec.TLSDir, log)
+		if err != nil {
+			if !warned {
+				log.Warn("guard: cannot send failsafe confirmations for the stopped agent", "error", err)
+			}
+			warned = true
+			continue
+		}
+		members := rpc.NewMembers(peers.Directory{Store: state.NewStore(log, nil)})
+		members.Admit(known.Members...)
+		id.Listen(members.Judge)
+		clients := rpc.NewClients(id)
+		dial := func(name, address string) (rpc.Direct, error) { return clients.Peer(name, address) }
+		StandIn(ctx, id.Self().Name, spec.AgentDir, dial)
+		clients.Close()
+	}
+}

@@ -1,0 +1,61 @@
+// Package membership gets a node into a cluster: by bootstrap, or by enrolling with a token and
+// joining. It also implements the leader's side of these requests and of voter changes.
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/cluster"
+	"ferryman/agent/state"
+	"ferryman/internal/peers"
+	"ferryman/internal/wait"
+)
+
+// Bootstrap creates a new Raft group if `ferryman init` left a marker in dataDir. The marker works
+// once. Without it a node only ever joins, even a wiped first node that cannot reach any other.
+func Bootstrap(g *peers.Group, dataDir, address, clusterID string, log *slog.Logger) error {
+	hasState, err := g.Raft.HasState()
+	if err != nil {
+		return err
+	}
+	marker, allowed, err := cluster.ConsumeMarker(dataDir, hasState)
+	if errors.Is(err, cluster.ErrMarkerUsed) {
+		log.Warn("this node has already bootstrapped a cluster once; looking for a cluster to join", "reason", err)
+		return nil
+	}
+	if err != nil || !allowed {
+		return err
+	}
+	name := ferryman.ClusterName(clusterID)
+	if marker.Cluster != "" && marker.Cluster != name && marker.Cluster != clusterID {
+		return fmt.Errorf("%w: `ferryman init` was run for cluster %s, but the certificate is for %s",
+			ferryman.ErrWrongCluster, marker.Cluster, name)
+	}
+	log.Info("bootstrapping a new cluster", "cluster", clusterID)
+	err = g.Raft.Bootstrap(cluster.Server{ID: string(g.Self), Address: address, Suffrage: cluster.Voter})
+	if errors.Is(err, cluster.ErrHasState) {
+		return nil
+	}
+	return err
+}
+
+// CommitBootstrap commits the cluster ID and the first member if the state is empty, which means
+// that this node has just created the Raft group.
+func (srv *Server) CommitBootstrap(ctx context.Context, l cluster.Leader, self ferryman.Member) error {
+	for ctx.Err() == nil && srv.Group.State().Cluster == "" {
+		self.Keys, self.Signs = []string{srv.Identity.Key()}, srv.Identity.Signs()
+		bootstrap := state.Bootstrap{Cluster: srv.Identity.Self().Cluster, Format: state.Format, Member: self}
+		err := srv.Loop.Propose(ctx, l, state.Command{At: time.Now(), Bootstrap: &bootstrap})
+		if err == nil || errors.Is(err, ferryman.ErrRefused) {
+			return err
+		}
+		srv.Log.Warn("cannot commit the new cluster's ID; retrying", "error", err)
+		wait.Sleep(ctx, wait.MinRetry)
+	}
+	return nil
+}

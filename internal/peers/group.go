@@ -1,0 +1,111 @@
+// Package peers connects an agent to the other agents of its cluster: it provides the network,
+// finds the Raft leader and answers the questions of peer authorization.
+package peers
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/cluster"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+)
+
+// Group is this node's handle on the cluster's agents.
+type Group struct {
+	Self    ferryman.NodeID
+	Store   *state.Store
+	Raft    *cluster.Node
+	Network Network
+}
+
+// State returns this node's copy of the replicated state.
+func (g *Group) State() ferryman.State {
+	s, _ := g.Store.State()
+	return s
+}
+
+// Leader returns the leader as far as this node knows, or the zero Node.
+func (g *Group) Leader() rpc.Node {
+	raft := g.Raft.Status()
+	if raft.LeaderID == "" {
+		return rpc.Node{}
+	}
+	leader := rpc.Node{ID: ferryman.NodeID(raft.LeaderID), Address: raft.LeaderAddress}
+	if m, ok := g.State().Members[leader.ID]; ok {
+		leader.Name, leader.Address = m.Name, m.Address
+	}
+	return leader
+}
+
+// Leadership returns this node's leadership, or an rpc.NotLeader error.
+func (g *Group) Leadership() (cluster.Leader, error) {
+	if l, ok := g.Raft.Leader(); ok {
+		return l, nil
+	}
+	leader := g.Leader()
+	if leader.ID == g.Self {
+		leader = rpc.Node{} // elected, but not up to date yet
+	}
+	leader.Keys = strings.Join(g.State().Members[leader.ID].AllKeys(), ",")
+	return nil, rpc.NotLeader{Leader: leader}
+}
+
+// AtLeader calls f with local. If that reports another leader, it calls f again with the leader.
+func (g *Group) AtLeader(local rpc.Cluster, f func(rpc.Cluster) error) error {
+	err := f(local)
+	var notLeader rpc.NotLeader
+	if !errors.As(err, &notLeader) || notLeader.Leader.Address == "" {
+		return err
+	}
+	peer, err := g.Network.Peer(notLeader.Leader.Name, notLeader.Leader.Address)
+	if err != nil {
+		return err
+	}
+	return f(peer)
+}
+
+// Direct returns the client for the calls that need no leader.
+func (g *Group) Direct(name, address string) (rpc.Direct, error) {
+	peer, err := g.Network.Peer(name, address)
+	if err != nil {
+		return nil, err
+	}
+	direct, ok := peer.(rpc.Direct)
+	if !ok {
+		return nil, fmt.Errorf("call %s directly: %w", name, ferryman.ErrUnsupported)
+	}
+	return direct, nil
+}
+
+// Voters returns the voters of the current Raft configuration.
+func (g *Group) Voters() (ids []ferryman.NodeID) {
+	for _, server := range g.Raft.Configuration() {
+		if server.Suffrage == cluster.Voter {
+			ids = append(ids, ferryman.NodeID(server.ID))
+		}
+	}
+	return ids
+}
+
+// Replayed reports whether the state is at least as new as before the agent started: it contains
+// the leader and every entry that was on disk. Later entries are not awaited, because a busy leader
+// is always one ahead.
+func (g *Group) Replayed() bool {
+	s := g.State()
+	raft := g.Raft.Status()
+	_, known := s.Members[ferryman.NodeID(raft.LeaderID)]
+	return known && raft.Applied >= raft.Opened
+}
+
+// CountVoters returns the number of voters in a leader's view.
+func CountVoters(v ferryman.View) (count int) {
+	for _, suffrage := range v.Raft {
+		if suffrage == ferryman.Voter {
+			count++
+		}
+	}
+	return count
+}

@@ -1,0 +1,128 @@
+// Package resume decides which database is the primary when a pause ends, and refuses to resume if
+// that could lose data or leave two primaries.
+package resume
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/internal/observe"
+)
+
+// Prepare inspects the databases and completes a RequestManage, or returns why it is refused.
+// The leader's view is not used, because it can predate the operator's last command.
+func Prepare(
+	ctx context.Context, observer *observe.Observer, s ferryman.State, r ferryman.Request,
+) (ferryman.Request, error) {
+	if s.Unmanaged == nil {
+		return r, nil // Apply refuses it
+	}
+	req := rpc.ObserveRequest{Service: s.Primary.Slot, Fresh: true}
+	found := observer.All(ctx, s, req)
+	// Read the writer again, so that a replica cannot appear to be ahead of it.
+	for i, o := range found {
+		if o.Writable {
+			found[i] = observer.Member(ctx, o.Member, req)
+		}
+	}
+	return resolve(s, found, r)
+}
+
+// resolve sets r.Node if a new epoch has to begin.
+func resolve(s ferryman.State, found []observe.Result, r ferryman.Request) (ferryman.Request, error) {
+	if s.Primary.Epoch == 0 && !r.Resume.Authoritative {
+		return r, nil
+	}
+	primary, err := choosePrimary(s, found, r)
+	if err != nil {
+		return r, err
+	}
+	if !r.Resume.Force {
+		for _, o := range found {
+			if err := checkResumable(s, o, primary, r.Resume.Authoritative); err != nil {
+				return r, err
+			}
+		}
+	}
+	p := s.Primary
+	changed := primary.Member.ID != p.Node || primary.History != p.History ||
+		primary.Epoch != p.Epoch || primary.Fenced
+	r.Node = ""
+	if r.Resume.Authoritative || primary.Writable && changed {
+		r.Node, r.Resume.History = string(primary.Member.ID), primary.History
+	}
+	return r, nil
+}
+
+// choosePrimary returns the authoritative node, else the only writable one, else the recorded
+// primary.
+func choosePrimary(s ferryman.State, found []observe.Result, r ferryman.Request) (observe.Result, error) {
+	id := s.Primary.Node
+	var writers []string
+	for _, o := range found {
+		if o.Writable {
+			id, writers = o.Member.ID, append(writers, o.Member.Name)
+		}
+	}
+	if r.Resume.Authoritative {
+		m, _ := s.Member(r.Node)
+		id = m.ID
+	}
+	var chosen observe.Result
+	if i := slices.IndexFunc(found, func(o observe.Result) bool { return o.Member.ID == id }); i >= 0 {
+		chosen = found[i]
+	}
+	switch {
+	case len(writers) > 1:
+		return chosen, refusal("%s all accept writes; stop or demote all but one, then resume",
+			strings.Join(writers, ", "))
+	case !r.Resume.Authoritative:
+	case chosen.Member.ID == "":
+		return chosen, refusal("%q is not a primary or replica of this cluster; see `ferryman nodes`", r.Node)
+	case chosen.Err != nil:
+		return chosen, refusal("cannot inspect %s (%v); start its agent and database", r.Node, chosen.Err)
+	case !chosen.Running || !chosen.Initialised || chosen.History == "":
+		return chosen, refusal("the database on %s is not ready; start it and wait until it "+
+			"accepts connections", r.Node)
+	case len(writers) == 1 && !chosen.Writable:
+		return chosen, refusal("%s accepts writes; stop its database before declaring %s authoritative",
+			writers[0], r.Node)
+	}
+	return chosen, nil
+}
+
+// checkResumable refuses if o may be a second primary, or if ordinary repair might discard data or
+// undo a restore.
+func checkResumable(s ferryman.State, o, primary observe.Result, authoritative bool) error {
+	const choose = "run `ferryman resume --authoritative NODE` to choose whose data to keep, " +
+		"or `ferryman resume --force` to leave it to ordinary repair"
+	replicates := slices.ContainsFunc(o.Member.Services, func(svc ferryman.Service) bool {
+		return slices.Contains(primary.Replicas, svc.Address)
+	})
+	switch name := o.Member.Name; {
+	case o.Err != nil && !replicates:
+		return refusal("cannot inspect %s (%v); bring it back, or make sure that its database "+
+			"accepts no writes and pass --force", name, o.Err)
+	case authoritative || s.IsSuperseded(o.Member.ID) || !o.Initialised || o.History == "":
+	case o.Streaming && replicates && o.History == primary.History:
+	case primary.History != "" && o.Position > primary.Position:
+		return refusal("%s is %s ahead of the primary %s; %s",
+			name, ferryman.Bytes(o.Position-primary.Position), primary.Member.Name, choose)
+	case primary.History != s.Primary.History && o.History == s.Primary.History &&
+		primary.Fork > 0 && o.Position > primary.Fork:
+		return refusal("%s has %s of changes that %s lacked when it was promoted; %s",
+			name, ferryman.Bytes(o.Position-primary.Fork), primary.Member.Name, choose)
+	case !primary.Writable && s.Order(o.History) == 0:
+		return refusal("no node accepts writes, and %s was promoted or restored during the pause; "+
+			"start the primary, or %s", name, choose)
+	}
+	return nil
+}
+
+func refusal(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", ferryman.ErrRefused, fmt.Sprintf(format, args...))
+}

@@ -1,0 +1,20 @@
+package resume
+
+import (
+	"errors"
+	"testing"
+
+	"ferryman"
+	"ferryman/internal/observe"
+)
+
+func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
+	s := ferryman.State{Primary: ferryman.Primary{Node: "n1", Epoch: 1, History: "old"}}
+	stopped := observe.Result{Instance: ferryman.Instance{Initialised: true, History: "old", Position: 200}}
+	for fork, want := range map[uint64]error{100: ferryman.ErrRefused, 200: nil} {
+		promoted := observe.Result{Instance: ferryman.Instance{Writable: true, History: "new", Position: 300, Fork: fork}}
+		if err := checkResumable(s, stopped, promoted, false); !errors.Is(err, want) {
+			t.Errorf("promoted at %d: got %v, want %v", fork, err, want)
+		}
+	}
+}

@@ -1,0 +1,46 @@
+package shutdown
+
+import (
+	"ferryman"
+	"ferryman/internal/peers"
+)
+
+// QuorumWarning describes the consequences of stopping the agent of node id. It returns "" if the
+// cluster keeps its quorum, or is paused and does not need it.
+func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string {
+	left := 0
+	for other, suffrage := range v.Raft {
+		running := v.Nodes[other].Reachable && s.Members[other].Want != ferryman.WantMaintenance
+		if other != id && suffrage == ferryman.Voter && running {
+			left++
+		}
+	}
+	if left > peers.CountVoters(v)/2 || s.Unmanaged != nil || len(s.Members) < 2 {
+		return ""
+	}
+	const lost = "without this agent the cluster has no quorum, and so no failover or repair"
+	switch {
+	case s.Primary.Lease == nil:
+		return lost
+	case s.Primary.Node == id || s.Format < ferryman.FormatControls:
+		return lost + "; the primary can be fenced when its lease expires; start another agent first"
+	}
+	return lost + "; the primary keeps serving only while the hosts of all replicas are up and " +
+		"can reach it; run `ferryman pause` first to remove that condition"
+}
+
+// warnOfQuorumLoss logs QuorumWarning. A node that was not the leader knows only of the agents that
+// announced their stop.
+func (q *Sequence) warnOfQuorumLoss(s ferryman.State) {
+	v := q.LastView
+	if v.Raft == nil {
+		v.Raft, v.Nodes = map[ferryman.NodeID]ferryman.Suffrage{}, map[ferryman.NodeID]ferryman.NodeView{}
+		for _, server := range q.Group.Raft.Configuration() {
+			id := ferryman.NodeID(server.ID)
+			v.Raft[id], v.Nodes[id] = ferryman.Suffrage(server.Suffrage), ferryman.NodeView{Reachable: true}
+		}
+	}
+	if warning := QuorumWarning(s, v, q.Group.Self); warning != "" {
+		q.Log.Warn(warning)
+	}
+}

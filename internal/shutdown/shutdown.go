@@ -1,0 +1,223 @@
+// Package shutdown implements the phases of an orderly agent shutdown: leaving the cluster,
+// announcing maintenance, transferring leadership and waiting for a switchover.
+package shutdown
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/liveness"
+	"ferryman/internal/peers"
+	"ferryman/internal/wait"
+)
+
+// The timeouts of the phases. Before a phase, systemd is asked to wait that long.
+const (
+	announceTimeout   = 3 * time.Second
+	transferTimeout   = 6 * time.Second
+	switchoverTimeout = 10 * time.Second
+	leaveTimeout      = time.Minute
+	departureTimeout  = 3 * time.Second
+	guardTimeout      = 10 * time.Second
+)
+
+// Sequence runs the phases of one shutdown.
+type Sequence struct {
+	Group        *peers.Group
+	Name, BootID string
+	// Request sends a request to the leader.
+	Request  func(context.Context, ferryman.Request) error
+	Services func() []ferryman.ServiceStatus
+	Lease    func() *ferryman.LeaseStatus
+	// LastView is this node's last view as the leader, if it was the leader.
+	LastView ferryman.View
+	Log      *slog.Logger
+}
+
+// Leave asks the cluster to remove this node permanently, and waits for that. awaitExit waits for
+// at most the given time and reports whether, and with which error, the agent has to exit.
+func (q *Sequence) Leave(reason string, awaitExit func(context.Context, time.Duration) (bool, error)) error {
+	if len(q.Group.State().Members) <= 1 {
+		q.Log.Warn("the last node cannot leave its cluster; stopping instead")
+		return nil
+	}
+	liveness.ExtendTimeout(q.Log, leaveTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), leaveTimeout)
+	defer cancel()
+	leave := ferryman.Request{Kind: ferryman.RequestLeave, Node: string(q.Group.Self), By: q.Name, Reason: reason}
+	for accepted := false; ctx.Err() == nil; {
+		if !accepted {
+			err := q.Request(ctx, leave)
+			if accepted = err == nil; !accepted {
+				q.Log.Warn("the request to leave the cluster failed; retrying", "error", err)
+			}
+		}
+		if exit, err := awaitExit(ctx, wait.MinRetry); exit {
+			return err
+		}
+	}
+	q.Log.Warn("timed out waiting to be removed from the cluster; if the request was accepted, the other "+
+		"nodes will complete the removal", "waited", leaveTimeout)
+	return nil
+}
+
+// AwaitDeparture waits until the leader has recorded this node's departure. Exiting earlier would
+// leave the leader waiting for the step's outcome.
+func (q *Sequence) AwaitDeparture() {
+	deadline := time.After(departureTimeout)
+	for {
+		changed := q.Group.Store.Changed()
+		s := q.Group.State()
+		pending := slices.ContainsFunc(s.Ledger, func(st ferryman.Step) bool {
+			return st.Open() && st.Op == ferryman.OpDepart && st.Node == q.Group.Self
+		})
+		if _, member := s.Members[q.Group.Self]; !pending || !member {
+			return
+		}
+		select {
+		case <-changed:
+		case <-deadline:
+			return
+		}
+	}
+}
+
+// StopGuard calls quit to stop the guard of a node that has left the cluster.
+func (q *Sequence) StopGuard(quit func(context.Context) error) {
+	liveness.ExtendTimeout(q.Log, guardTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
+	defer cancel()
+	if err := quit(ctx); err != nil {
+		q.Log.Warn("cannot stop the guard; run `systemctl stop ferryman-guard` or, without that unit, "+
+			"kill this node's `ferryman guard` processes", "error", err)
+	}
+}
+
+// Absence is a planned stop of the agent.
+type Absence struct {
+	Reason string
+	Length time.Duration
+}
+
+// HandOver announces the absence, if there is one, and transfers Raft leadership, so that the other
+// nodes need not wait for timeouts. The leader's loop must have stopped.
+func (q *Sequence) HandOver(absence *Absence) {
+	s := q.Group.State()
+	if len(s.Members) <= 1 {
+		return
+	}
+	liveness.ExtendTimeout(q.Log, announceTimeout+transferTimeout)
+	announced := false
+	if absence != nil {
+		q.warnOfQuorumLoss(s)
+		announced = q.announce(*absence)
+	}
+	q.transferLeadership()
+	if announced {
+		q.awaitSwitchover()
+	}
+}
+
+func (q *Sequence) announce(absence Absence) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), announceTimeout)
+	defer cancel()
+	err := q.Request(ctx, ferryman.Request{
+		Kind: ferryman.RequestMaintain, Node: string(q.Group.Self), By: q.Name, Reason: absence.Reason,
+		For: ferryman.Duration(absence.Length), BootID: q.BootID,
+	})
+	if err != nil {
+		q.Log.Warn("cannot put this node into maintenance; the cluster will treat the stop as a failure",
+			"error", err)
+	}
+	return err == nil
+}
+
+// awaitSwitchover waits until the database no longer needs this agent: either it replicates from a
+// new primary, or its lease covers the absence.
+func (q *Sequence) awaitSwitchover() {
+	liveness.ExtendTimeout(q.Log, switchoverTimeout)
+	deadline := time.After(switchoverTimeout)
+	for {
+		changed := q.Group.Store.Changed()
+		s := q.Group.State()
+		held, maintenance := q.Lease(), s.Members[q.Group.Self].Maintenance
+		isPrimary := s.Primary.Node == q.Group.Self
+		switch {
+		case s.Primary.Lease == nil || !s.Primary.Lease.Enforced:
+			return
+		case !isPrimary && s.Switchover == nil && q.replicatesIn(s.Primary.Epoch):
+			return
+		case isPrimary && maintenance != nil && held != nil &&
+			time.Now().Add(held.Length.Std()).After(maintenance.Until.Add(-announceTimeout)):
+			return
+		}
+		select {
+		case <-changed:
+		case <-time.After(100 * time.Millisecond): // the held lease is not part of the state
+		case <-deadline:
+			message := "the database is not replicating from the new primary yet, and will serve stale data " +
+				"while the agent is stopped"
+			if isPrimary {
+				message = "the switchover did not finish in time; the primary's lease will expire while the " +
+					"agent is stopped"
+			}
+			q.Log.Warn(message, "waited", switchoverTimeout)
+			return
+		}
+	}
+}
+
+// replicatesIn reports whether every running replica on this node streams from the epoch's primary.
+func (q *Sequence) replicatesIn(epoch uint64) bool {
+	for _, svc := range q.Services() {
+		in := svc.Instance
+		if svc.Traits.Primaries == 1 && in.Running && in.Initialised && !(in.Streaming && in.Epoch == epoch) {
+			return false
+		}
+	}
+	return true
+}
+
+func (q *Sequence) transferLeadership() {
+	l, ok := q.Group.Raft.Leader()
+	if !ok {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
+	defer cancel()
+	for _, id := range q.transferTargets() {
+		err := l.Transfer(ctx, string(id))
+		if err == nil {
+			q.Log.Info("transferred Raft leadership", "to", id)
+			return
+		}
+		if ctx.Err() != nil || errors.Is(err, ferryman.ErrNotLeader) {
+			return
+		}
+		q.Log.Warn("cannot transfer Raft leadership", "to", id, "error", err)
+	}
+}
+
+// transferTargets returns the other voters, best first: active, caught up and not the primary.
+func (q *Sequence) transferTargets() []ferryman.NodeID {
+	s := q.Group.State()
+	ids := slices.DeleteFunc(q.Group.Voters(), func(id ferryman.NodeID) bool { return id == q.Group.Self })
+	rank := func(id ferryman.NodeID) int {
+		switch m, ok := s.Members[id]; {
+		case !ok || m.Want != ferryman.WantActive:
+			return 3
+		case !q.LastView.Nodes[id].Reachable || !q.LastView.Nodes[id].CaughtUp:
+			return 2
+		case s.Primary.Node == id:
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(ids, func(a, b ferryman.NodeID) int { return cmp.Compare(rank(a), rank(b)) })
+	return ids
+}

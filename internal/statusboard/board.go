@@ -1,0 +1,81 @@
+// Package statusboard numbers the versions of a node's status, so that callers can wait for it to
+// change.
+package statusboard
+
+import (
+	"context"
+	"reflect"
+	"sync"
+	"time"
+
+	"ferryman"
+)
+
+// Board holds the latest status of this node.
+type Board struct {
+	collect func() ferryman.NodeStatus
+
+	mu        sync.Mutex
+	status    ferryman.NodeStatus
+	runnerSeq uint64 // the runner's own sequence number for status
+	changed   chan struct{}
+}
+
+// New returns a Board that gets the status from collect, which must set Seq to the runner's
+// sequence number.
+func New(collect func() ferryman.NodeStatus) *Board {
+	b := &Board{collect: collect, changed: make(chan struct{})}
+	// A restarted agent must not reuse a number, or a caller waiting for a new one would hang.
+	b.status.Seq = uint64(time.Now().UnixMilli())
+	b.Refresh()
+	return b
+}
+
+// Refresh collects the status. It returns it with a channel that is closed at the next change.
+func (b *Board) Refresh() (ferryman.NodeStatus, <-chan struct{}) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	next := b.collect()
+	runnerSeq := next.Seq
+	next.Seq = b.status.Seq
+	if runnerSeq != b.runnerSeq || !reflect.DeepEqual(withoutRunner(next), withoutRunner(b.status)) {
+		next.Seq++
+		close(b.changed)
+		b.changed = make(chan struct{})
+	}
+	b.status, b.runnerSeq = next, runnerSeq
+	return next, b.changed
+}
+
+// withoutRunner clears the fields whose significant changes the runner's sequence number covers.
+func withoutRunner(s ferryman.NodeStatus) ferryman.NodeStatus {
+	s.Services, s.Staged, s.Running, s.Outcomes = nil, nil, nil, nil
+	s.Seq = 0
+	return s
+}
+
+// RunnerSeq returns the runner's sequence number at the last Refresh.
+func (b *Board) RunnerSeq() uint64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.runnerSeq
+}
+
+// Await returns the status once its sequence number differs from since, or after timeout.
+func (b *Board) Await(ctx context.Context, since uint64, timeout time.Duration) (ferryman.NodeStatus, error) {
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	for {
+		s, changed := b.Refresh()
+		if s.Seq != since || timeout <= 0 {
+			return s, nil
+		}
+		select {
+		case <-changed:
+		case <-timer.C:
+			return s, nil
+		case <-ctx.Done():
+			return ferryman.NodeStatus{}, ctx.Err()
+		}
+	}
+}

@@ -1,0 +1,33 @@
+package statusboard
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+)
+
+func TestSequenceAdvancesOnlyOnChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		current := ferryman.NodeStatus{Seq: 1}
+		b := New(func() ferryman.NodeStatus { return current })
+		first, changed := b.Refresh()
+
+		start := time.Now()
+		got, err := b.Await(t.Context(), first.Seq, time.Minute)
+		if err != nil || got.Seq != first.Seq || time.Since(start) != time.Minute {
+			t.Fatalf("unchanged: got Seq %d, %v after %v", got.Seq, err, time.Since(start))
+		}
+		for i, change := range []func(){
+			func() { current.Seq++ },
+			func() { current.Problems = []string{"slow disk"} },
+		} {
+			change()
+			if got, _ := b.Refresh(); got.Seq != first.Seq+uint64(i)+1 {
+				t.Errorf("change %d: got Seq %d, first was %d", i, got.Seq, first.Seq)
+			}
+		}
+		<-changed
+	})
+}
