@@ -217,6 +217,27 @@ type Outcome struct {
 	Ended  time.Time `json:"ended,omitzero"`
 	// Told is what a step with an After was about.
 	Told *Place `json:"told,omitempty"`
+	// PriorExit accompanies a successful start from FormatControls on.
+	PriorExit ProcessExit `json:"priorExit,omitempty"`
+}
+
+// ProcessExit says how a service's previous process exited.
+type ProcessExit string
+
+// The ways in which a process exits.
+const (
+	// ExitNormal means a clean shutdown, or that no abnormal exit is known.
+	ExitNormal ProcessExit = "normal"
+	// ExitAbnormal means a crash, a kill or a nonzero exit status.
+	ExitAbnormal ProcessExit = "abnormal"
+)
+
+// FollowsCrash reports whether a successful start replaced a process that had exited abnormally.
+func (o *Outcome) FollowsCrash() bool {
+	if o.PriorExit == "" { // older agents gave a successful start a reason only in that case
+		return o.Reason != ""
+	}
+	return o.PriorExit == ExitAbnormal
 }
 
 // Done tells whether the step reached its effect.

@@ -389,7 +389,7 @@ func TestFailoverElection(t *testing.T) {
 func TestReasonForHavingNoCandidate(t *testing.T) {
 	t.Parallel()
 	x := safe(3).says("n2", "x", 71).says("n3", "x", 70)
-	if text, want := waits(plan.Next(x.s, x.v, t0)), `n2 holds history "x", and the primary's is "h"`; !strings.Contains(text, want) {
+	if text, want := waits(plan.Next(x.s, x.v, t0)), "n2 is on history x, but the primary was on history h"; !strings.Contains(text, want) {
 		t.Errorf("waits %s\nwant %q", text, want)
 	}
 }

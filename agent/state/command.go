@@ -62,6 +62,10 @@ func Encode(s ferryman.State, c Command) ([]byte, error) {
 		for i := range c.Moves {
 			c.Moves[i].Loss = ferryman.Loss{}
 		}
+		c.Outcomes = slices.Clone(c.Outcomes)
+		for i := range c.Outcomes {
+			c.Outcomes[i].PriorExit = ""
+		}
 	}
 	data, err := json.Marshal(c)
 	if err != nil {

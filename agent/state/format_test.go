@@ -54,17 +54,19 @@ func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 }
 
 // Older agents stop at a field that they do not know.
-func TestLossIsEncodedOnlyFromFormatControls(t *testing.T) {
+func TestNewFieldsAreEncodedOnlyFromFormatControls(t *testing.T) {
 	t.Parallel()
 	loss := ferryman.Loss{Node: "a", Held: ferryman.Place{History: "h", Position: 7}}
 	c := moves(change{Kind: ferryman.MoveWant, Node: "a", Want: ferryman.WantActive, Lost: true, Loss: loss})
+	c.Outcomes = []ferryman.Outcome{{Step: 1, Status: ferryman.StatusDone, PriorExit: ferryman.ExitAbnormal}}
 	for format, want := range map[uint32]bool{1: false, 2: false, 3: true} {
 		data, err := state.Encode(ferryman.State{Format: format}, c)
-		if err != nil || strings.Contains(string(data), `"loss"`) != want {
+		if err != nil || strings.Contains(string(data), `"loss"`) != want ||
+			strings.Contains(string(data), `"priorExit"`) != want {
 			t.Errorf("format %d: %s, %v", format, data[1:], err)
 		}
 	}
-	if c.Moves[0].Loss != loss {
+	if c.Moves[0].Loss != loss || c.Outcomes[0].PriorExit == "" {
 		t.Error("Encode changed its argument")
 	}
 }
