@@ -113,7 +113,7 @@ func TestAPrimaryThatIsCutOffIsFencedAndReplaced(t *testing.T) {
 		l.lostNone(after)
 		b, _ := old.backend()
 		s, _ := b.Status()
-		if text := strings.Join(s.Problems, "; "); !strings.Contains(text, "ran out") || !strings.Contains(text, "majority") {
+		if text := strings.Join(s.Problems, "; "); !strings.Contains(text, "expired") || !strings.Contains(text, "majority") {
 			t.Errorf("the node that was cut off says %q, want that its lease ran out and what to do", text)
 		}
 		l.links.Rejoin(old.cfg.Node.Address)

@@ -9,36 +9,36 @@ import (
 	"ferryman"
 )
 
-// Binder is an engine that can connect beforehand. What must be done in time cannot count on a new
-// connection: a server may have no room for one.
+// Binder is implemented by engines that can open a connection in advance. The guard uses it,
+// because a fence has a deadline and the server may have no free connection by then.
 type Binder interface {
-	// Bind connects, and returns an engine of the one process that it found there.
+	// Bind connects to the server and returns an engine that is tied to that process.
 	Bind(ctx context.Context) (Bound, error)
 }
 
-// Bound is an engine whose Status and Do use one connection, take turns, and fail for good once it
-// broke. Whoever bound it closes it.
+// Bound is an engine whose Status and Do share one connection. Calls are serialized, and fail
+// permanently once the connection has broken. The caller of Bind must close it.
 type Bound interface {
 	Engine
 	io.Closer
 }
 
-// Sender is an engine that can end its clients' connections. Most look for the primary only when
-// they connect.
+// Sender is implemented by engines that can disconnect their clients. Most clients look for the
+// primary only when they connect.
 type Sender interface {
 	SendAway(ctx context.Context) error
 }
 
-// ClosedToWrites is nil where an instance says itself, in its Status, that it accepts no writes.
-// One that does not answer may accept them.
+// ClosedToWrites takes the results of Engine.Status and returns nil only if they prove that the
+// server accepts no writes. A server that does not respond may still accept them.
 func ClosedToWrites(in ferryman.Instance, err error) error {
 	switch {
 	case err != nil:
 		return err
 	case !in.Running || in.Version == "": // every database that answers tells its version
-		return fmt.Errorf("it is not known whether it accepts writes: %s", in.Reason)
+		return fmt.Errorf("cannot determine whether the server accepts writes: %s", in.Reason)
 	case in.Writable:
-		return errors.New("it accepts writes")
+		return errors.New("the server still accepts writes")
 	}
 	return nil
 }

@@ -6,14 +6,14 @@ import (
 	"ferryman"
 )
 
-// Detailer is an engine that knows more of a database than its Status has the time to ask. It is
-// for those who show that to people; whoever decides by a Status does without.
+// Detailer is implemented by engines that can report more than Status has time to query. The
+// details are for display and monitoring; no decision depends on them.
 type Detailer interface {
-	// Detail adds to what Status said of an instance that runs.
+	// Detail adds information to the status of a running instance.
 	Detail(ctx context.Context, d *ferryman.Detail)
 }
 
-// Show completes a status that is to be shown, where the engine can.
+// Show adds details to in, if the engine is a [Detailer] and the server can be queried.
 func Show(ctx context.Context, e Engine, in *ferryman.Instance) {
 	if d, ok := e.(Detailer); ok && in.Running && in.Unobservable == "" && in.Detail != nil {
 		d.Detail(ctx, in.Detail)

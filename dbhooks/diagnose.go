@@ -2,10 +2,10 @@ package dbhooks
 
 import "context"
 
-// Diagnoser is an engine that can find out why its database does not start. What that has said
-// itself is mostly in systemd's journal, which the agent may not read.
+// Diagnoser is implemented by engines that can find out why their server does not start. The
+// server's own output usually goes to the systemd journal, which the agent may not be allowed to
+// read.
 type Diagnoser interface {
-	// Diagnose is called after a start whose process ended. It changes no data, and returns nothing
-	// where it finds nothing.
+	// Diagnose returns the cause of a failed start, or "" if it finds none. It changes no data.
 	Diagnose(ctx context.Context) string
 }

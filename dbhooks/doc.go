@@ -1,116 +1,127 @@
-// Package dbhooks is the contract between Ferryman and a database: what an engine observes, and
-// what it does when it is told to.
+// Package dbhooks defines the contract between Ferryman and a database engine.
 //
-// An engine is told one operation at a time and carries it out to its observed effect; it decides
-// nothing. It neither starts nor stops processes: that is for the unit (systemd, or the process
-// supervisor). What it knows reaches the plan as data: Traits, Instance, and the Result of an
-// operation, above all the blockers of a preflight. The same data as JSON are the contract of a
-// program of the user's own (package exec).
+// An [Engine] observes one database server and runs one operation at a time on it, returning when
+// the effect is visible. It makes no decisions, and it does not start or stop processes; that is
+// the job of the unit (systemd or the built-in supervisor). The planner sees an engine only through
+// data: Traits, Instance, and the Result of each operation. The same data, as JSON, form the
+// contract for external programs (package exec).
+//
+// # Terms
+//
+//   - A position is a point in the replication stream: an LSN in PostgreSQL, a replication offset
+//     in Redis.
+//   - A history identifies such a stream: a timeline or a replication ID. Positions are comparable
+//     only within one history.
+//   - An epoch numbers the cluster's primaries. A [Marker] records the newest one on each node.
+//   - To fence a server is to make sure that it accepts no more writes.
 //
 // # Engines with one primary
 //
-// They share these rules; package conformance tries every one of them.
+// Package conformance tests the following rules.
 //
-//   - A process comes up without accepting writes, whatever it was before: only promote gives them.
+//   - A server always starts read-only, whatever its previous role; only promote makes it writable.
 //     A former primary need not serve reads before promote or follow. The exception is a pause
-//     (ClusterInfo.Paused), during which the data start as the operator has left them. Afterwards,
+//     (ClusterInfo.Paused), during which the server starts as the operator left it. Afterwards,
 //     promote with a new epoch accepts an instance that was restored or promoted manually.
 //   - Status distinguishes a server that is down, one that is hung, and one that is alive but
 //     unobservable; see Engine.Status. Any refusal by the server proves that it is alive.
-//   - What was acknowledged is on disk by default, and what is on disk is not put aside before
-//     something newer is there. Instance.Unsaved says where that is not so, and configure mends it,
-//     or Instance.Work that is under way.
-//   - An instance that comes up tells the history and the position of the data that it holds, as
-//     the history was called when they were written, and never more than it holds. So those of one
-//     history compare after a crash of all of them. One that comes up with nothing on its disk is
-//     not Initialised, with the reason, and is cloned, not promoted.
-//   - Instance.Work is told while it loads, saves or copies, as long as somebody waits for that.
-//     Writable is the right to write; Instance.Refuses says why writes are answered with an error
-//     all the same.
-//   - checkpoint, where there is one, comes before a planned stop and makes the next start quick.
-//     It may hold writes up for some seconds, or until unfence. It fails with ErrOnlyCopy where a
-//     stop would lose what was acknowledged: then the instance is not stopped.
-//   - promote{epoch} makes the instance writable. It is refused (ErrEpoch) below the newest epoch
-//     that was heard of here, and at that epoch unless it was this instance that had it; and
-//     (ErrFenced) at the epoch at which it was fenced. Where a promotion begins a new history, it
-//     may begin one each time. A restarted primary may keep its history only if it has lost nothing
-//     that a replica has. A long promotion reports Instance.Work. The Result names history and
-//     position.
-//   - fence{epoch} is given the epoch of the primary that is to stop. When it returns, no write is
-//     accepted any more, and Result.Position of Result.History covers every write that was or will
-//     ever be acknowledged. It stays so over restarts, until unfence or a promotion with a newer
-//     epoch. A fenced instance still sends its log to its replicas, unless its fence stops it (see
-//     below).
-//   - unfence{epoch} takes the fence back: an instance that was writable when it was fenced, and
-//     has not restarted since, is writable again; any other stays without writes.
-//   - follow{from, epoch} makes it a replica; a primary steps down. It returns once the stream
-//     stands and has caught up, and fails at once (ErrDiverged) when this instance's data are not a
-//     part of the source's history, and when it has none: then clone. It never replaces data. A
-//     process that restarts may have to be told again.
-//   - verify{history, position, version, parameters} returns when the instance holds at least that
-//     position of that history, and its process runs that version with those parameters, whatever
-//     was noted; what is not given is not checked. It waits as long as ctx lets it; a version or a
-//     parameter that differs fails at once.
-//   - initialise makes the first, empty database, once per cluster, and is refused where data
-//     exist. It makes nothing writable.
-//   - clone{from} makes the data a full copy of the source's. Data that are a part of the source's
-//     history are kept; others are set aside under another name, which Result.SetAside tells, and
-//     never deleted.
-//   - configure{parameters} stores them, applies what can be applied while running, and says
-//     whether the rest needs a restart. It is also told before each start, the first one too: the
-//     next process runs with them, whoever starts it. What keeps a process from starting is refused
-//     (ferryman.ErrInvalid), and what was stored before stays.
-//   - preflight changes nothing. Given a version or parameters it says whether the instance can
-//     take them; given an epoch, whether it could be promoted; Result.Blockers say why not. With
-//     Args.Alone the primary is lost, and that the instance does not stream is no blocker; no data,
-//     data that still load, an epoch that is refused are. Result.Position of Result.History then
-//     covers every write that the primary acknowledged because this instance has it, and promote
-//     keeps them.
+//   - Acknowledged writes are durable by default, and data on disk are not moved away before newer
+//     data exist. Otherwise Instance.Unsaved gives the reason, and either configure or the
+//     Instance.Work in progress corrects it.
+//   - After a start, an instance reports the history and position of its data, never more than it
+//     has. It names the history under which the data were written, so that instances remain
+//     comparable after all of them crashed. An instance that starts without data is not Initialised
+//     and gives a reason; it is cloned, never promoted.
+//   - Instance.Work reports progress while the server loads, saves or copies data that something is
+//     waiting for.
+//   - Instance.Writable means that the server's role allows writes. If writes fail anyway, for
+//     example on a full disk, Instance.Refuses gives the reason.
 //
-// Every operation may be repeated and then does no harm, and concerns the one process that it
-// found. Do ends when ctx does; its effect may then come later, which is for Status to see.
+// # Operations
 //
-// # Engines whose fence stops the server
+//   - initialise creates the first, empty database, once per cluster. It fails if data exist, and
+//     does not make the server writable.
+//   - promote{epoch} makes the instance writable and returns its history and position. It fails
+//     with ErrEpoch if the node has seen a newer epoch or if this epoch belongs to another
+//     instance, and with ErrFenced if the instance was fenced at this epoch. Every promotion may
+//     start a new history. A restarted primary may keep its history only if it has lost nothing
+//     that a replica has. A long promotion reports Instance.Work.
+//   - fence{epoch} stops the primary of that epoch from accepting writes. Result.Position in
+//     Result.History covers every write that was or will ever be acknowledged. The fence survives
+//     restarts, until unfence or a promotion with a newer epoch. A fenced instance keeps serving
+//     its replicas, unless its fence is a shutdown (see below).
+//   - unfence{epoch} lifts the fence. The instance becomes writable only if it was writable when it
+//     was fenced and has not restarted since.
+//   - follow{from, epoch} makes the instance a replica, demoting it if necessary, and returns when
+//     it is streaming and has caught up. It never replaces data. It fails immediately if the
+//     instance has no data, or with ErrDiverged if they are not part of the source's history; both
+//     call for a clone. It may have to be repeated after a restart.
+//   - clone{from} makes the instance a full copy of the source. Data that are part of the source's
+//     history are kept. Other data are never deleted: they are moved to the path in
+//     Result.SetAside.
+//   - verify{history, position, version, parameters} returns when the instance has reached the
+//     position and its process actually runs with the version and parameters. Omitted arguments are
+//     not checked. It waits for the position until ctx is done; a different version or parameter
+//     fails immediately.
+//   - configure{parameters} stores the parameters, applies those that can change at run time, and
+//     reports whether the others need a restart. It is also called before every start, including
+//     the first, and the next process must use the parameters no matter who starts it. Parameters
+//     that would prevent a start fail with ferryman.ErrInvalid and leave the stored ones unchanged.
+//   - checkpoint is optional. It precedes a planned stop and makes the next start fast, and may
+//     block writes for some seconds or until unfence. It fails with ErrOnlyCopy if a stop would
+//     lose acknowledged writes; the instance is then left running.
+//   - preflight changes nothing. It checks whether the instance can take a version or parameters
+//     or, given an epoch, whether it can be promoted, and returns the obstacles in Result.Blockers.
+//     Args.Alone means that the primary is lost. Not streaming is then no blocker, but missing
+//     data, data that are still loading and a refused epoch are. Result.Position in Result.History
+//     then covers every write that the primary acknowledged on this instance's confirmation, and
+//     promote keeps those writes.
 //
-// Some servers prove in one way only that they take no writes: by having been shut down. Such an
-// engine has Traits.FenceStops, and TellsDown with it. All of the above holds, and:
+// Every operation is idempotent and applies only to the process that it first connected to. Do
+// returns when ctx is done; the operation may still take effect later, which Status will show.
 //
-//   - fence{epoch} makes the marker durable first. Then it asks the server to shut down, as a
-//     client or the database's own tool would, and the unit ends by itself, with success: no
-//     restart policy revives it. The fence returns when the process has ended in good order, and
-//     the replicas that stream have got everything. It waits for that as long as ctx lets it, and
-//     kills only sessions that ignore the shutdown, after which the unit may end with a failure.
-//     A process that has written its last, and only has others to tell, such as an
-//     archive, counts as ended, for status too: whoever starts the next one waits for it. As long
-//     as a write may yet be acknowledged, status has Writable, or no Version, as of one that does
-//     not answer.
-//   - fence{epoch} of one that is down makes the marker durable, and returns history and position
-//     from its disk: the same ones when it is repeated.
-//   - The next start comes up without writes, as each does, and fenced for as long as the marker
-//     says so. A fence of one that runs without writes stops it too.
-//   - clone and rewind may stop the server too, when the new data are to take the place of the old.
-//     Its next start has them.
-//   - unfence{epoch} of one that is down takes the marker's fence back and leaves it down. It is
-//     then started, and promoted at the same epoch, which is still its own.
+// # Fencing by shutdown
 //
-// With TellsDown, one that is down tells what it holds:
+// For some databases, a shutdown is the only proof that no writes are accepted. Their engines set
+// Traits.FenceStops and Traits.TellsDown, and follow these additional rules:
 //
-//   - status has Running false, and Initialised, Fenced, Epoch, History and Position from its disk.
-//   - preflight with Args.Alone answers as if it were up: that it is down is no blocker. Whoever
-//     promotes it starts it before.
-//   - Where the disk does not tell how far it came, as may be after a crash, status has no History,
-//     preflight a blocker, and fence fails once the marker is durable. The next start tells.
+//   - fence{epoch} first makes the marker durable. It then requests a shutdown, as the database's
+//     own tools would, so that the unit exits successfully and is not restarted. It returns when
+//     the process has shut down cleanly and the streaming replicas have received everything,
+//     waiting until ctx is done. It kills only sessions that ignore the shutdown, after which the
+//     unit may exit with a failure.
+//   - A process that has finished writing and is only completing other work, such as archiving,
+//     counts as stopped, also for Status. The next start waits for it. As long as a write may still
+//     be acknowledged, Status reports either Writable or, as for a hung server, no Version.
+//   - fence{epoch} on a stopped server makes the marker durable and returns the history and
+//     position from disk, the same ones each time. A read-only server is shut down like any other.
+//   - The next start is read-only, as always, and stays fenced as long as the marker says so.
+//   - clone and rewind may stop the server to replace its data. The next start uses the new data.
+//   - unfence{epoch} on a stopped server clears the fence in the marker and leaves the server down.
+//     The server is then started and promoted at the same epoch.
 //
-// # Engines in groups
+// With Traits.TellsDown, a stopped server is described from its files:
 //
-// NDB maps onto the same contract. Each process of a node (management, data, SQL) is a Service with
-// its own slot and its own Engine value, and Tiers is [mgmd ndbd sql], the order of a rollout.
-// Primaries is 0: there is no promote, fence or follow among its Ops, so no rule of the primary
-// applies. Status asks the management server: Instance.Group is the node group, and MaxDownPerGroup
-// is 1; Blockers carry what the cluster knows and a node cannot, such as "data node 3 is not
-// STARTED", "no arbitrator is connected", "a backup is running"; an agent reads them anew just
-// before each stop, as the management server does not serialise stops. Since one data node at a
-// time is safe at most, a data node also blocks while any other, of whatever group, is not STARTED.
-// What stops a data node is `stop v2` of the protocol, in the unit's ExecStop or in drain, never a
-// signal. checkpoint, drain, verify{version} and preflight are the Ops.
+//   - Status reports Running as false, and Initialised, Fenced, Epoch, History and Position from
+//     disk.
+//   - preflight with Args.Alone answers as if the server were running. The agent starts it before
+//     promoting it.
+//   - If the files do not show the position, as can happen after a crash, Status reports no
+//     History, preflight returns a blocker, and fence fails after making the marker durable. The
+//     position is known again after the next start.
+//
+// # Engines with node groups
+//
+// MySQL NDB Cluster maps onto the same contract. Each process on a node (management, data, SQL) is
+// a Service with its own name and Engine, and Tiers is [mgmd ndbd sql], the order of a rollout.
+// Primaries is 0 and the Ops are checkpoint, drain, verify{version} and preflight, so the rules for
+// a primary do not apply.
+//
+// Status queries the management server. Instance.Group is the node group, and MaxDownPerGroup is 1.
+// Instance.Blockers reports cluster-wide conditions such as "data node 3 is not STARTED", "no
+// arbitrator is connected" or "a backup is running". The agent reads them again just before each
+// stop, because the management server does not serialize stops. Only one data node may be down at a
+// time, so a data node also reports a blocker while any other, in any group, is not STARTED. A data
+// node is stopped with the protocol's `stop v2`, from the unit's ExecStop or from drain, never with
+// a signal.
 package dbhooks

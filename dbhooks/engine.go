@@ -10,14 +10,14 @@ import (
 	"ferryman"
 )
 
-// Engine drives one service: one database process on this node. Its methods may be called at the
-// same time; two operations at once are the caller's mistake, which an engine may refuse.
+// Engine manages one database server on this node. Its methods may be called concurrently, but the
+// caller must not run two operations at once; an engine may reject the second.
 type Engine interface {
-	// Traits are what the engine is like. They do not change while the agent runs.
+	// Traits describes the engine's capabilities. The result does not change while the agent runs.
 	Traits() ferryman.Traits
 
-	// Status observes the instance, and changes nothing. It takes no longer than ctx, a hung
-	// database included. It distinguishes three kinds of failure, none of which is an error:
+	// Status observes the instance and changes nothing. It returns when ctx is done, even if the
+	// server hangs. It distinguishes three kinds of failure, none of which is an error:
 	//
 	//   - Down: nothing listens. Running is false.
 	//   - Hung: the server does not respond. It is Running and not Healthy, and has no Version.
@@ -30,20 +30,19 @@ type Engine interface {
 	// it serving. Only a timeout (see IsTimeout) counts as a hang.
 	Status(ctx context.Context) (ferryman.Instance, error)
 
-	// Do carries out one operation and returns on its observed effect. It is idempotent. An
-	// operation that is not among the Traits' is ferryman.ErrUnsupported.
+	// Do runs one operation and returns when its effect is visible. It is idempotent. An operation
+	// that Traits does not list fails with ferryman.ErrUnsupported.
 	//
-	// An operation concerns the process that it found. It talks to it over one connection, reads
-	// what it knows of epochs and fences only once that stands, and fails when it breaks: it never
-	// goes on with another process. Whoever carries it out may be stopped at any point and go on
-	// much later, when the process was killed, the instance fenced, and another process started;
-	// that one must not become writable by an old decision.
+	// An operation must stay with one server process: it uses a single connection, reads the epoch
+	// and fence only after connecting, and fails if the connection breaks. The caller can be
+	// suspended at any point and resume after the server was killed, fenced and restarted. The new
+	// process must not become writable because of that old decision.
 	Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error)
 
-	// Command says how the service's process is run, and prepares what it needs to be: directories,
-	// a generated configuration. Home is the directory of the installed release; empty means that
-	// none is managed, and the program that the agent's configuration names is run. A host whose
-	// unit exists already uses the unit's own command, and calls this for the preparation only.
+	// Command returns the command that runs the server, and prepares what it needs, such as
+	// directories and generated configuration files. home is the directory of the installed
+	// release, or empty to run the program from the agent's configuration. If the host has its own
+	// unit, that unit's command is used, and Command is called only for the preparation.
 	Command(ctx context.Context, home string) (Command, error)
 }
 
@@ -54,7 +53,7 @@ func IsTimeout(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.As(err, &timeout) && timeout.Timeout()
 }
 
-// StopSignal is what ends the process of an engine with these traits.
+// StopSignal returns the signal that shuts down a server with the given traits.
 func StopSignal(t ferryman.Traits) (syscall.Signal, error) {
 	signals := map[string]syscall.Signal{
 		"": syscall.SIGTERM, "SIGTERM": syscall.SIGTERM, "SIGINT": syscall.SIGINT, "SIGQUIT": syscall.SIGQUIT, "SIGHUP": syscall.SIGHUP,
@@ -63,26 +62,27 @@ func StopSignal(t ferryman.Traits) (syscall.Signal, error) {
 	if s, ok := signals[t.StopSignal]; ok {
 		return s, nil
 	}
-	return 0, fmt.Errorf("the stop signal %q: %w: use SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2", t.StopSignal, ferryman.ErrInvalid)
+	return 0, fmt.Errorf("stop signal %q: %w: use SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2", t.StopSignal, ferryman.ErrInvalid)
 }
 
-// Command is how a process is run: in the foreground, ending in good order on Traits.StopSignal.
+// Command describes how to run a server. The process must stay in the foreground and shut down
+// cleanly on Traits.StopSignal.
 type Command struct {
-	Exec []string `json:"exec"`          // the program, by its path, and its arguments
-	Env  []string `json:"env,omitempty"` // the whole environment, KEY=value
-	Dir  string   `json:"dir,omitempty"` // where it runs
+	Exec []string `json:"exec"`          // the program's path and arguments
+	Env  []string `json:"env,omitempty"` // the complete environment, as KEY=value
+	Dir  string   `json:"dir,omitempty"` // the working directory
 }
 
-// Config is what this host knows of its service, from the agent's own configuration. It is never in
-// the desired state.
+// Config holds the host-specific settings of a service. They come from the agent's configuration,
+// never from the desired state.
 type Config struct {
-	Address  string            // host:port under which clients and other instances reach it
-	Listen   string            // host:port that it binds; Address when empty
-	Dir      string            // its data directory
-	Program  string            // what runs where no release is managed: a path, or a name in PATH; each engine has its own default
-	Username string            // how the engine itself logs in, where the database asks
-	Password string            // never in arguments or logs
-	Extra    map[string]string // what only one engine understands
+	Address  string            // host:port for clients and other instances
+	Listen   string            // host:port to bind; defaults to Address
+	Dir      string            // the data directory
+	Program  string            // server binary if no release is managed; a path or a name in PATH
+	Username string            // the user that the engine logs in as
+	Password string            // must never appear in arguments or logs
+	Extra    map[string]string // engine-specific settings
 
 	// ReadPassword, if set, reads the password again. If that fails, it returns the last password
 	// that it read together with the error. It is safe for concurrent use.
@@ -99,7 +99,7 @@ func (c Config) CurrentPassword() string {
 	return password
 }
 
-// Bind is the address to listen on.
+// Bind returns the address to listen on.
 func (c Config) Bind() string {
 	if c.Listen != "" {
 		return c.Listen
@@ -107,19 +107,19 @@ func (c Config) Bind() string {
 	return c.Address
 }
 
-// ErrDiverged says that an instance has data that its source does not have, so that it cannot
-// follow. Clone it: what it has is set aside.
+// ErrDiverged means that an instance has data that its source lacks, and so cannot replicate from
+// it. The instance must be cloned, which preserves its old data.
 var ErrDiverged = errors.New("diverged")
 
-// ErrOnlyCopy says that an instance must not be stopped now: what it acknowledged would be lost
-// with its process.
-var ErrOnlyCopy = errors.New("it must not end yet")
+// ErrOnlyCopy means that an instance must not be stopped now, because acknowledged writes exist
+// only in its memory.
+var ErrOnlyCopy = errors.New("stopping the server would lose data")
 
-// poll is how often Poll looks: often enough for a switchover of milliseconds.
+// poll is the interval of Poll, short enough for a switchover that takes milliseconds.
 const poll = 2 * time.Millisecond
 
-// Poll calls done until it says true or fails, or ctx ends; then the error is that of ctx, with
-// what done said last. It is for databases that cannot be waited upon.
+// Poll calls done repeatedly until it returns true or an error. If ctx is done first, Poll returns
+// a [WaitError] with the last reason from done.
 func Poll(ctx context.Context, done func(context.Context) (ok bool, why string, err error)) error {
 	ticker := time.NewTicker(poll)
 	defer ticker.Stop()
@@ -136,7 +136,7 @@ func Poll(ctx context.Context, done func(context.Context) (ok bool, why string, 
 	}
 }
 
-// WaitError says what was still missing when the time was up.
+// WaitError reports the condition that was still unmet when a wait timed out.
 type WaitError struct {
 	Why string
 	Err error
@@ -144,5 +144,5 @@ type WaitError struct {
 
 func (e *WaitError) Error() string { return e.Why + ": " + e.Err.Error() }
 
-// Unwrap is the error of the context.
+// Unwrap returns the context's error.
 func (e *WaitError) Unwrap() error { return e.Err }

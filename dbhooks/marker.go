@@ -14,52 +14,54 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// ErrEpoch says that an operation came with an epoch that this instance may not act on: a newer
-// primary is known, or this epoch was given to another instance. It is final for that epoch: only a
-// newer one, decided by the leader, can succeed.
+// ErrEpoch means that the instance must not act on an operation's epoch, because it has seen a
+// newer one or the epoch belongs to another instance. Only a newer epoch from the leader can
+// succeed.
 var ErrEpoch = errors.New("epoch refused")
 
-// ErrFenced says that the instance is fenced at this epoch: only unfence, or a promotion with a
-// newer epoch, lifts it.
+// ErrFenced means that the instance is fenced at this epoch. Only unfence or a promotion with a
+// newer epoch lifts the fence.
 var ErrFenced = errors.New("fenced")
 
-// ErrGone says that the one process which an operation found has ended or answers no more: nothing
-// is done to the next one.
-var ErrGone = errors.New("the process that this operation found is gone, or no longer answers it")
+// ErrGone means that the process to which an operation connected has exited or stopped responding.
+// The operation does not continue with its successor.
+var ErrGone = errors.New("the server process exited or stopped responding during the operation")
 
-// Marker is what a single-primary instance remembers, durably and beside its data, about who may
-// write. It holds the rules of epochs for every engine whose database has none of its own. All of
-// its methods return the changed marker and leave the receiver as it was: save first, then act.
+// Marker is the durable record, stored next to an instance's data, of whether the instance may
+// accept writes. It implements the epoch rules for databases that have none of their own. Its
+// methods return a new marker and leave the receiver unchanged. Save the new marker before acting
+// on it.
 type Marker struct {
-	Epoch   uint64 `json:"epoch"`          // the newest epoch heard of
-	Primary bool   `json:"primary"`        // this instance was promoted at Epoch, or was the primary when it was fenced
-	Fenced  bool   `json:"fenced"`         // no writes, whatever restarts, until unfence or a newer promotion
-	From    string `json:"from,omitempty"` // whom it follows: host:port
+	Epoch   uint64 `json:"epoch"`          // the newest epoch that this instance has seen
+	Primary bool   `json:"primary"`        // promoted at Epoch, or the primary when it was fenced
+	Fenced  bool   `json:"fenced"`         // no writes until unfence or a newer promotion
+	From    string `json:"from,omitempty"` // host:port of this replica's primary
 }
 
-// Promote is refused with ErrEpoch when a newer epoch is known or when this epoch belongs to
-// another instance, and with ErrFenced when this epoch was fenced here. The same promotion again is
-// accepted: a primary that restarts comes up without writes, and is promoted again.
+// Promote returns the marker after a promotion. It fails with ErrEpoch if a newer epoch is known or
+// this epoch belongs to another instance, and with ErrFenced if the instance was fenced at this
+// epoch. Repeating a promotion is allowed, because a restarted primary is read-only until it is
+// promoted again.
 func (m Marker) Promote(epoch uint64) (Marker, error) {
 	switch {
 	case epoch == 0:
-		return m, fmt.Errorf("promote: %w: epochs begin at 1", ErrEpoch)
+		return m, fmt.Errorf("promote: %w: the epoch must be at least 1", ErrEpoch)
 	case epoch < m.Epoch:
-		return m, fmt.Errorf("promote at epoch %d: %w: epoch %d is known here", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("promote at epoch %d: %w: this node has already seen epoch %d", epoch, ErrEpoch, m.Epoch)
 	case epoch == m.Epoch && m.Fenced:
-		return m, fmt.Errorf("promote at epoch %d: %w at this epoch: unfence it, or promote with a newer one", epoch, ErrFenced)
+		return m, fmt.Errorf("promote at epoch %d: %w at this epoch; unfence the server or promote it at "+
+			"a newer epoch", epoch, ErrFenced)
 	case epoch == m.Epoch && !m.Primary && m.From != "":
 		return m, fmt.Errorf("promote at epoch %d: %w: this epoch has another primary", epoch, ErrEpoch)
 	}
 	return Marker{Epoch: epoch, Primary: true}, nil
 }
 
-// Fence is refused only when a newer epoch is known: an old order says nothing about a newer
-// primary. An epoch that was heard of in a fence only may be this instance's own: its lease can end
-// before it was promoted.
+// Fence returns the marker after a fence. It fails only if a newer epoch is known. The epoch may be
+// new to the instance and still be its own, because a lease can expire before the promotion.
 func (m Marker) Fence(epoch uint64) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("fence at epoch %d: %w: epoch %d is known here", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("fence at epoch %d: %w: this node has already seen epoch %d", epoch, ErrEpoch, m.Epoch)
 	}
 	if epoch > m.Epoch {
 		m.From = ""
@@ -68,27 +70,28 @@ func (m Marker) Fence(epoch uint64) (Marker, error) {
 	return m, nil
 }
 
-// Unfence takes the fence away when no newer epoch is known. Whether the instance may write
-// afterwards is for Primary to say.
+// Unfence returns the marker without the fence. It fails if a newer epoch is known. The instance
+// may accept writes afterwards only if Primary is set.
 func (m Marker) Unfence(epoch uint64) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("unfence at epoch %d: %w: epoch %d is known here", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("unfence at epoch %d: %w: this node has already seen epoch %d", epoch, ErrEpoch, m.Epoch)
 	}
 	m.Epoch, m.Fenced = epoch, false
 	return m, nil
 }
 
-// Follow gives up the right to write and names the primary of the epoch.
+// Follow returns the marker of a replica of from, the primary of the epoch. It fails if a newer
+// epoch is known.
 func (m Marker) Follow(epoch uint64, from string) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("follow %s at epoch %d: %w: epoch %d is known here", from, epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("follow %s at epoch %d: %w: this node has already seen epoch %d", from, epoch, ErrEpoch, m.Epoch)
 	}
 	return Marker{Epoch: epoch, From: from}, nil
 }
 
-// LoadMarker reads what SaveMarker saved in dir into v: a *Marker, or a pointer to a struct that
-// embeds one. Where nothing is saved yet, v stays as it is. What cannot be read is an error:
-// guessing would forget a fence.
+// LoadMarker reads the marker in dir into v, which must point to a Marker or to a struct that
+// embeds one. If no marker exists, v is left unchanged. An unreadable marker is an error, because
+// ignoring it could forget a fence.
 func LoadMarker(dir string, v any) error {
 	raw, err := os.ReadFile(markerPath(dir))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -98,12 +101,13 @@ func LoadMarker(dir string, v any) error {
 		err = json.Unmarshal(raw, v)
 	}
 	if err != nil {
-		return fmt.Errorf("read the epoch marker %s: %w; restore it by hand, it says who may write", markerPath(dir), err)
+		return fmt.Errorf("read the epoch marker %s: %w; repair the file manually: it records whether "+
+			"this server may accept writes", markerPath(dir), err)
 	}
 	return nil
 }
 
-// SaveMarker makes v durable in dir before it returns.
+// SaveMarker durably writes v as the marker in dir.
 func SaveMarker(dir string, v any) error {
 	raw, err := json.Marshal(v)
 	if err != nil {
@@ -115,13 +119,12 @@ func SaveMarker(dir string, v any) error {
 	return nil
 }
 
-// markerLength is how long a marker is at least: a sector, and so room that it has already when
-// nothing else on the disk is left.
+// markerLength is the minimum size of a marker file. The file occupies a whole sector, so that it
+// can be overwritten on a full disk.
 const markerLength = 512
 
-// writeMarker replaces the marker, if check, which is asked last, does not object. On a full disk
-// it is written over the one that is there, which takes no room: the way out of a full disk begins
-// with a fence.
+// writeMarker replaces the marker, unless check fails just before the rename. On a full disk it
+// overwrites the file in place, because switching over from a full disk begins with a fence.
 func writeMarker(dir string, raw []byte, check func() error) error {
 	raw = append(raw, bytes.Repeat([]byte{' '}, max(0, markerLength-1-len(raw)))...)
 	raw = append(raw, '\n')
@@ -148,11 +151,12 @@ func overwrite(path string, content []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// FenceMarker makes the marker in dir say, durably, that the instance is fenced at epoch; what else
-// an engine keeps in the file stays as it is. A marker of a newer epoch stays too, without an
-// error: an old order says nothing about a newer primary. Where there is no marker yet, or no dir,
-// it makes one. It is for who fences without the engine: an operation of the engine's at the same
-// time could undo it.
+// FenceMarker durably marks the instance in dir as fenced at epoch, keeping any engine-specific
+// fields. It creates dir and the marker if necessary. A marker with a newer epoch is left
+// unchanged, without an error.
+//
+// FenceMarker is for callers that fence without the engine, such as the guard. It does not affect a
+// running server, and a concurrent engine operation could undo it.
 func FenceMarker(dir string, epoch uint64) error {
 	var m Marker
 	if err := LoadMarker(dir, &m); err != nil {
@@ -177,15 +181,14 @@ func FenceMarker(dir string, epoch uint64) error {
 		err = os.MkdirAll(dir, 0o700)
 	}
 	if err != nil {
-		return fmt.Errorf("fence the epoch marker %s: %w", markerPath(dir), err)
+		return fmt.Errorf("record the fence in the epoch marker %s: %w", markerPath(dir), err)
 	}
 	return SaveMarker(dir, fields)
 }
 
-// ReplaceMarker makes next durable in dir before it returns, in the place of old, which is what
-// LoadMarker read there. When something else is there by now it changes nothing: who may write is
-// also decided by others, such as the guard that fences an instance, and an operation that was
-// stopped since it read the marker must not take that back.
+// ReplaceMarker durably replaces the marker in dir with next, provided that it still equals old,
+// the value from LoadMarker. Otherwise it fails with ferryman.ErrConflict. This keeps a delayed
+// operation from undoing a fence that the guard wrote in the meantime.
 func ReplaceMarker[M comparable](dir string, old, next M) error {
 	raw, err := json.Marshal(next)
 	if err != nil {
@@ -198,14 +201,14 @@ func ReplaceMarker[M comparable](dir string, old, next M) error {
 	return nil
 }
 
-// CheckMarker fails when the marker in dir is not the one that is given.
+// CheckMarker fails with ferryman.ErrConflict if the marker in dir differs from want.
 func CheckMarker[M comparable](dir string, want M) error {
 	var now M
 	if err := LoadMarker(dir, &now); err != nil {
 		return err
 	}
 	if now != want {
-		return fmt.Errorf("%w: %s was %+v and became %+v meanwhile", ferryman.ErrConflict, markerPath(dir), want, now)
+		return fmt.Errorf("%w: %s changed from %+v to %+v during the operation", ferryman.ErrConflict, markerPath(dir), want, now)
 	}
 	return nil
 }

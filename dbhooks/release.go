@@ -15,9 +15,9 @@ import (
 	"ferryman"
 )
 
-// WriteRelease makes a release archive (tar.gz) at path, for demo and tests: bin/<name>, which is a
-// copy of the program, and release.json, which is about as JSON. The same input gives the same
-// bytes. The caller fills in the URL of the returned archive.
+// WriteRelease creates a release tarball (tar.gz) at path, for the demo and tests. It contains
+// bin/<name>, a copy of program, and release.json, the JSON encoding of about. The output is
+// reproducible. The caller sets the URL of the returned archive.
 func WriteRelease(path, name, program string, about any) (ferryman.Archive, error) {
 	f, err := os.Create(path)
 	if err != nil {

@@ -2,12 +2,13 @@ package dbhooks
 
 import "context"
 
-// Tender is an engine whose database needs upkeep that no plan decides and that Status, which
-// changes nothing and is quick, cannot do: to try its disk, or to keep its log for those who are
-// away.
+// Tender is implemented by engines that need periodic maintenance outside the plan, such as probing
+// the disk or retaining WAL for disconnected replicas. Status cannot do that, because it must be
+// fast and change nothing.
 type Tender interface {
-	// Tend is called every few seconds by the agent while the instance runs, never twice at once,
-	// and beside operations. It changes neither the role nor the data, and may end a replica that
-	// only a restart mends. It may hang with a disk: Status does not wait, and tells what it found.
+	// Tend is called every few seconds while the server runs. It can run concurrently with
+	// operations, but not with itself. It must not change the role or the data, but may stop a
+	// replica that only a restart can repair. It may block on a hung disk, so Status must report
+	// its findings without waiting for it.
 	Tend(ctx context.Context) error
 }

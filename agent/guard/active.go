@@ -36,11 +36,12 @@ type active struct {
 // lead is the active guard's life.
 func (g *guard) lead(ctx context.Context) error {
 	if err := g.sign(); err != nil {
-		g.Log.Error("guard: cannot note who holds the lock: a standby could not end this process if it hung", "error", err)
+		g.Log.Error("guard: could not record its PID in the lock file; the standby guard cannot kill "+
+			"this process if it hangs", "error", err)
 	}
 	s, err := load(g.Spec.Dir, g.boot)
 	if err != nil {
-		g.Log.Error("guard: what an earlier guard held is void", "error", err)
+		g.Log.Error("guard: ignoring the unreadable state file of the previous guard", "error", err)
 	}
 	alarm, err := newAlarm()
 	if err != nil {
@@ -67,7 +68,7 @@ func (g *guard) lead(ctx context.Context) error {
 	if a.Watchdog != nil {
 		a.tasks.Go(func() {
 			if err := a.Watchdog(ctx, a.alive); err != nil {
-				a.Log.Error("guard: the service manager is not told any more that the guard lives", "error", err)
+				a.Log.Error("guard: systemd watchdog notifications have stopped", "error", err)
 			}
 		})
 	}
@@ -93,7 +94,7 @@ func (a *active) enforce(ctx context.Context) error {
 		}
 		if s.due(Boottime()) {
 			if a.spares(s) {
-				a.Log.Info("guard: the database was started after this lease had ended, and is left alone", "epoch", s.Epoch)
+				a.Log.Info("guard: not fencing the database, which was started read-only after the lease expired", "epoch", s.Epoch)
 				a.finish("", time.Time{})
 				continue
 			}
@@ -123,17 +124,17 @@ func (a *active) enforce(ctx context.Context) error {
 
 // why the database is killed now, for a person who finds that it was.
 func (a *active) why(s state) string {
-	text := fmt.Sprintf("the guard ended it, as the lease of epoch %d was over", s.Epoch)
+	text := fmt.Sprintf("the guard killed it because the lease of epoch %d expired", s.Epoch)
 	heard := time.Duration(a.heard.Load())
 	switch silent := Boottime() - heard; {
 	case s.Fence == 0 || a.Spec.Engine == "":
 		return text
 	case s.Giving:
-		return text + " while a command was under way that gives it writes"
+		return text + " during a promotion or unfence"
 	case heard > 0 && silent > s.Deadline-s.Fence:
-		return fmt.Sprintf("%s and it had not answered for %s: it hung, or one long command kept it busy", text, silent.Round(100*time.Millisecond))
+		return fmt.Sprintf("%s and the server had not responded for %s (hung, or busy with a long command)", text, silent.Round(100*time.Millisecond))
 	}
-	return text + " and it could not be fenced in place: see the guard's log"
+	return text + " and a graceful fence failed; see the guard's log"
 }
 
 func (a *active) turns() { a.turned.Store(int64(Boottime())) }
@@ -141,7 +142,7 @@ func (a *active) turns() { a.turned.Store(int64(Boottime())) }
 // alive says that the loop that fences hangs.
 func (a *active) alive(context.Context) error {
 	if ago := Boottime() - time.Duration(a.turned.Load()); ago > hung {
-		return fmt.Errorf("the loop that fences has not gone round for %s", ago.Round(time.Millisecond))
+		return fmt.Errorf("the fencing loop has been stalled for %s", ago.Round(time.Millisecond))
 	}
 	return nil
 }
@@ -183,7 +184,7 @@ func (a *active) change(rule func(s state, now time.Duration) (state, error)) er
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.state != before || before.due(Boottime()) {
-		return fmt.Errorf("%w: the deadline of epoch %d came first", ErrFencing, before.Epoch)
+		return fmt.Errorf("%w: the lease of epoch %d expired first", ErrFencing, before.Epoch)
 	}
 	a.state = next
 	return a.alarm.set(Boottime()) // the loop looks when the next is due
@@ -199,7 +200,7 @@ func (a *active) finish(killed string, at time.Time) {
 		done.Killed, done.KilledAt = killed, at.Unix()
 	}
 	if err := done.save(a.Spec.Dir); err != nil {
-		a.Log.Error("guard: that the database is fenced was not kept", "epoch", done.Epoch, "error", err)
+		a.Log.Error("guard: could not record in its state file that the database is fenced", "epoch", done.Epoch, "error", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -211,7 +212,7 @@ func (a *active) quit(ctx context.Context) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
 	if s := a.now(); s.Armed {
-		return fmt.Errorf("quit the guard: %w at epoch %d: disarm it first", ErrArmed, s.Epoch)
+		return fmt.Errorf("stop the guard: %w at epoch %d; disarm it first", ErrArmed, s.Epoch)
 	}
 	a.quitting = true
 	if a.pair == nil {

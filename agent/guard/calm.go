@@ -34,7 +34,7 @@ type calm struct {
 func (a *active) calms(ctx context.Context) {
 	alarm, err := newAlarm()
 	if err != nil {
-		a.Log.Error("guard: the database can only be killed at its deadline, not fenced in place", "error", err)
+		a.Log.Error("guard: graceful fencing is unavailable; the database will be killed if its lease expires", "error", err)
 		return
 	}
 	defer alarm.close()
@@ -114,19 +114,20 @@ func (c *calm) fence(ctx context.Context, s state) {
 	case err != nil:
 		c.hangUp()
 		if why := err.Error(); why != c.failed {
-			log.Warn("guard: the database is not fenced in place, and is killed at the deadline unless it is by then", "error", err)
+			log.Warn("guard: graceful fence failed; retrying, and killing the database when its lease expires", "error", err)
 			c.failed = why
 		}
 		return
 	case unmarked != nil: // a full disk, perhaps
-		log.Warn("guard: fenced the database in place; it could not note that, and accepts no writes after a restart either", "error", unmarked)
+		log.Warn("guard: made the database read-only, but could not update the epoch marker; a restart "+
+			"will also be read-only", "error", unmarked)
 	case proven && c.engine.Traits().FenceStops: // and no client stays with it
-		log.Info("guard: fenced the database, which is down by that")
+		log.Info("guard: fenced the database by shutting it down")
 	case proven:
-		log.Info("guard: fenced the database in place")
+		log.Info("guard: fenced the database by making it read-only")
 		c.tasks.Go(func() { c.sendAway(parent) })
 	default:
-		log.Info("guard: fenced the database, and its lease was renewed meanwhile")
+		log.Info("guard: fenced the database, but its lease was renewed during the fence")
 	}
 	c.failed = ""
 }
@@ -159,7 +160,8 @@ func (c *calm) sendAwayOnce(ctx context.Context) {
 		_ = made.Close()
 	}
 	if err != nil {
-		c.Log.Warn("guard: clients may stay with a database that refuses their writes", "error", err)
+		c.Log.Warn("guard: could not disconnect clients from the fenced database; their writes will fail "+
+			"until they reconnect", "error", err)
 	}
 }
 
@@ -211,7 +213,7 @@ func (c *calm) stop(ctx context.Context, epoch uint64) error {
 		return c.ended(epoch, err)
 	}
 	if in, err = c.engine.Status(ctx); err == nil && in.Running {
-		err = errors.New("it runs on after its fence")
+		err = errors.New("the server is still running after the fence")
 	}
 	return err
 }
@@ -237,12 +239,12 @@ func (c *calm) reach(ctx context.Context) error {
 	if c.engine == nil {
 		e, err := c.Engine(ctx)
 		if err != nil {
-			return fmt.Errorf("make the engine: %w", err)
+			return fmt.Errorf("initialize the database engine: %w", err)
 		}
 		c.engine = e
 	}
 	if !c.engine.Traits().Can(ferryman.OpFence) {
-		return fmt.Errorf("this engine cannot fence: %w", ferryman.ErrUnsupported)
+		return fmt.Errorf("the database engine has no fence operation: %w", ferryman.ErrUnsupported)
 	}
 	b, ok := c.engine.(dbhooks.Binder)
 	if c.bound != nil || !ok {

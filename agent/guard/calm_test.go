@@ -139,9 +139,9 @@ func TestKillsWhatIsNotProven(t *testing.T) {
 		spoil func(p *primary)
 		why   string
 	}{
-		{"a database that hangs", func(p *primary) { p.signal(p.pid(), syscall.SIGSTOP) }, "had not answered for"},
-		{"a command that gives writes is under way", func(p *primary) { must(p.T, p.Give(p.ctx, 1)) }, "a command was under way"},
-		{"an agent of before, which says nothing of those", func(p *primary) { p.armAsBefore(1, p.check().Deadline+100*time.Millisecond) }, "the lease of epoch 1 was over"},
+		{"a database that hangs", func(p *primary) { p.signal(p.pid(), syscall.SIGSTOP) }, "had not responded for"},
+		{"a command that gives writes is under way", func(p *primary) { must(p.T, p.Give(p.ctx, 1)) }, "during a promotion"},
+		{"an agent of before, which says nothing of those", func(p *primary) { p.armAsBefore(1, p.check().Deadline+100*time.Millisecond) }, "the lease of epoch 1 expired"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			p := newPrimary(t)

@@ -26,10 +26,9 @@ const (
 	maxLog = 4 << 20
 )
 
-// Client is the agent's end. Each call connects anew, and starts the guard when there is none: that
-// is what keeps it alive. All methods may be called at the same time. A refusal is
-// dbhooks.ErrEpoch, dbhooks.ErrFenced, ErrArmed or ErrFencing where one of them is the reason; it
-// changed nothing.
+// Client is the agent's connection to the guard. Each call opens a new connection and starts the
+// guard if none is running. The methods are safe for concurrent use. A refused request changes
+// nothing, and wraps dbhooks.ErrEpoch, dbhooks.ErrFenced, ErrArmed or ErrFencing if one applies.
 type Client struct {
 	spec Spec
 
@@ -38,14 +37,13 @@ type Client struct {
 	args    []string
 }
 
-// ErrAnother says that a guard was not started for the spec that is there now; or that it is of
-// another version, and knows something of it otherwise.
-var ErrAnother = errors.New("another configuration")
+// ErrAnother means that the running guard was started with a different spec, or is another version
+// that reads the spec differently.
+var ErrAnother = errors.New("a different configuration")
 
-// Start writes the spec, and returns once a guard for it answers: one that runs already, which is
-// replaced when it is for another spec, or one that it starts. The guard outlives its caller. Args
-// are the program's; --spec and the file are added. Without a program a service manager keeps the
-// guard, and Start only looks for it.
+// Start writes the spec and returns once a guard for it responds. It reuses a running guard,
+// replaces one with a different spec, or starts program with args and --spec. The guard outlives
+// the caller. If program is empty, a service manager runs the guard, and Start only connects to it.
 func Start(ctx context.Context, spec Spec, program string, args ...string) (*Client, error) {
 	if err := spec.write(); err != nil {
 		return nil, err
@@ -56,23 +54,24 @@ func Start(ctx context.Context, spec Spec, program string, args ...string) (*Cli
 		return c, err
 	}
 	if program == "" {
-		return c, fmt.Errorf("guard: process %d is for %w: restart its unit", st.PID, ErrAnother)
+		return c, fmt.Errorf("guard: process %d was started with %w; restart the guard's unit", st.PID, ErrAnother)
 	}
 	return c, c.replace(ctx, program, c.args)
 }
 
-// Check asks how it is, and starts it if it is gone.
+// Check returns the guard's status, starting the guard if necessary.
 func (c *Client) Check(ctx context.Context) (Status, error) { return c.call(ctx, request{Op: opCheck}) }
 
-// Arm makes the guard fence at the deadline, an instant of Boottime, or moves its deadline on:
-// within an epoch it never goes back. When it returns nil, the guard holds the deadline whatever
-// happens to any of its processes. After a fence at this epoch it is refused until Disarm.
+// Arm sets or extends the deadline, in Boottime, at which the guard fences the database. Within an
+// epoch the deadline never moves back. After a nil return, the deadline survives the loss of any
+// guard process. After a fence at this epoch, Arm fails until Disarm is called.
 func (c *Client) Arm(ctx context.Context, epoch uint64, deadline time.Duration) (Status, error) {
 	return c.call(ctx, request{Op: opArm, Epoch: epoch, Deadline: deadline, Tells: true})
 }
 
-// Give announces a command that may give the database writes at this epoch. A fence in place proves
-// nothing while one is under way, so one that hangs has the database killed at the deadline.
+// Give announces a command that can make the database writable at this epoch. A graceful fence
+// proves nothing while such a command runs, so if the command hangs, the database is killed at the
+// deadline.
 func (c *Client) Give(ctx context.Context, epoch uint64) error {
 	st, err := c.call(ctx, request{Op: opGive, Epoch: epoch})
 	if err != nil && st.PID > 0 && !st.InPlace {
@@ -81,7 +80,7 @@ func (c *Client) Give(ctx context.Context, epoch uint64) error {
 	return err
 }
 
-// Given says that the command came to its end, and does nothing any more.
+// Given reports that the command announced by Give has finished.
 func (c *Client) Given(ctx context.Context) error {
 	st, err := c.call(ctx, request{Op: opGiven})
 	if err != nil && st.PID > 0 && !st.InPlace {
@@ -90,24 +89,24 @@ func (c *Client) Given(ctx context.Context) error {
 	return err
 }
 
-// Disarm ends the deadline, and takes note of a fence at this epoch.
+// Disarm cancels the deadline and acknowledges any fence at this epoch.
 func (c *Client) Disarm(ctx context.Context, epoch uint64) (Status, error) {
 	return c.call(ctx, request{Op: opDisarm, Epoch: epoch})
 }
 
-// Release says that failover is a person's matter from now on: the health endpoints believe the
-// database without a lease, until the next Arm. Disarm first.
+// Release tells a disarmed guard that failover is manual. Until the next Arm, the health checks do
+// not require a lease.
 func (c *Client) Release(ctx context.Context) (Status, error) {
 	return c.call(ctx, request{Op: opRelease})
 }
 
-// Tell has those clients hear who the primary is that ask for it as they would ask a Sentinel.
+// Tell sends the cluster topology that the guard serves to Sentinel clients and health checks.
 func (c *Client) Tell(ctx context.Context, t sentinel.Topology) (Status, error) {
 	return c.call(ctx, request{Op: opTell, Topology: &t})
 }
 
-// Replace puts guards of another program, or of another version of it, in the place of those that
-// run, and returns when they answer. Somebody holds the deadline all the while.
+// Replace replaces the running guards with the given program and returns when it responds. The
+// deadline is enforced throughout.
 func (c *Client) Replace(ctx context.Context, program string, args ...string) error {
 	return c.replace(ctx, program, append(slices.Clone(args), "--spec", c.spec.path()))
 }
@@ -132,13 +131,13 @@ func (c *Client) replace(ctx context.Context, program string, args []string) err
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return fmt.Errorf("guard: %s does not answer in the place of process %d: %w; see %s", program, before.PID, errors.Join(err, context.Cause(ctx)), c.spec.log())
+			return fmt.Errorf("guard: %s, started to replace process %d, is not responding: %w; see %s", program, before.PID, errors.Join(err, context.Cause(ctx)), c.spec.log())
 		}
 	}
 }
 
-// Quit ends the guard, for when failover becomes a person's matter and no health endpoints are
-// wanted. Disarm first. The next call starts it again.
+// Quit stops a disarmed guard, when failover is manual and no health checks are needed. The next
+// call starts it again.
 func (c *Client) Quit(ctx context.Context) error {
 	_, err := c.call(ctx, request{Op: opQuit})
 	return err
@@ -168,7 +167,7 @@ func (c *Client) call(ctx context.Context, req request) (Status, error) {
 }
 
 // errNone says that nobody listens.
-var errNone = errors.New("no guard runs")
+var errNone = errors.New("no guard is running")
 
 func (c *Client) once(ctx context.Context, req request) (reply, error) {
 	if req.Op != opReplace { // which takes as long as it takes
@@ -195,7 +194,7 @@ func (c *Client) revive(ctx context.Context) error {
 		return nil
 	}
 	if c.program == "" {
-		return fmt.Errorf("%w in %s: start its unit", errNone, c.spec.Dir)
+		return fmt.Errorf("%w in %s; start the guard's unit", errNone, c.spec.Dir)
 	}
 	if err := c.spawn(); err != nil {
 		return fmt.Errorf("guard: start %s: %w", c.program, err)
@@ -210,7 +209,7 @@ func (c *Client) revive(ctx context.Context) error {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return fmt.Errorf("guard: %s was started and does not answer: %w; see %s", c.program, err, c.spec.log())
+			return fmt.Errorf("guard: %s was started but is not responding: %w; see %s", c.program, err, c.spec.log())
 		}
 	}
 }

@@ -9,8 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Boottime is the time since the host booted, as CLOCK_BOOTTIME counts it: also while the host
-// sleeps.
+// Boottime returns the time since boot, including time in suspend (CLOCK_BOOTTIME).
 func Boottime() time.Duration {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {

@@ -1,13 +1,17 @@
-// Package guard is the process apart from the agent that fences a database whose lease ran out,
-// whatever became of the agent.
+// Package guard implements the fencing watchdog: a process, separate from the agent, that fences
+// the database when the primary's lease expires, even if the agent is dead or hung.
 //
-// The agent arms it with a deadline and moves the deadline on as it renews its lease. At the
-// deadline the guard kills the database, writes into the database's marker that it is fenced, and
-// kills once more. Deadlines are instants of CLOCK_BOOTTIME, which neither a change of the wall
-// clock nor a suspended host moves. They are kept in a file, so that whoever comes after a guard
-// that was killed goes on with them; a boot ends them, as it ended the database.
+// The agent arms the guard with a deadline and extends it with each renewal. Shortly before the
+// deadline, the guard tries a graceful ("in place") fence through the engine. If that is not
+// confirmed in time, it kills the database, marks it as fenced, and kills it again. Deadlines use
+// CLOCK_BOOTTIME, which is unaffected by clock changes and includes time in suspend. They are saved
+// in a file so that a restarted guard keeps them. A reboot discards them, since it also stops the
+// database.
 //
-// Where no service manager restarts it, it is a pair: the active one holds a file lock and the
-// deadline, and starts a standby. The standby waits for the lock in the kernel, kills the active
-// one when it hangs, and holds the same deadline meanwhile.
+// Without a service manager to restart it, the guard runs as a pair. The active guard holds a file
+// lock and starts a standby. The standby tracks the same deadline, waits for the lock, and kills
+// the active guard if it hangs.
+//
+// The guard also serves the health checks and the Sentinel protocol, so that they survive agent
+// restarts.
 package guard

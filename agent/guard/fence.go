@@ -22,7 +22,7 @@ func (g *guard) kill(ctx context.Context) bool {
 	defer cancel()
 	err := g.Spec.Target.Kill(ctx)
 	if err != nil {
-		g.Log.Error("guard: the database is not seen dead; killing it again", "error", err)
+		g.Log.Error("guard: could not confirm that the database was killed; retrying", "error", err)
 	}
 	return err == nil
 }
@@ -61,7 +61,7 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 		select {
 		case err := <-marked:
 			if done = err == nil; !done {
-				a.Log.Error("guard: the database's marker does not say that it is fenced; trying again", "epoch", epoch, "error", err)
+				a.Log.Error("guard: could not mark the database as fenced in its epoch marker; retrying", "epoch", epoch, "error", err)
 				retry = time.After(markAgain)
 			}
 		case <-retry:

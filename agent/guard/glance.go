@@ -7,7 +7,7 @@ import (
 )
 
 // errBusy says that whoever looks did not come back in time.
-var errBusy = errors.New("somebody looks already, and takes long")
+var errBusy = errors.New("an earlier status query is still running")
 
 // glance is what one looks at for all who ask. However many they are, one looks, and the others
 // wait for it.

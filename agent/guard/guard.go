@@ -17,16 +17,16 @@ import (
 	"ferryman/systemd"
 )
 
-// Config is how one guard process runs.
+// Config configures one guard process.
 type Config struct {
 	Spec    Spec
 	Version string
-	// Engine makes the engine that fences in place, and the one that the health endpoints ask; used
-	// only where the Spec names one. It is called when it is needed first, and again as long as it
-	// fails: nothing about it may keep the guard from its task.
+	// Engine creates the engine for graceful fences and health checks, if the Spec names one. It is
+	// called on first use and again after a failure, so that a broken engine cannot keep the guard
+	// from killing the database.
 	Engine func(context.Context) (dbhooks.Engine, error)
-	// Cluster asks the agent what it knows of the cluster; used only where the Spec names one. For
-	// those who want to know alone: the agent may be dead.
+	// Cluster asks the agent for the cluster report, if the Spec names an agent. The result is
+	// informational only, because the agent may be down.
 	Cluster func(context.Context) (ferryman.Report, error)
 	// Failsafe, if set, runs in the active guard until ctx is done. While the agent is stopped, it
 	// confirms to the primary that this node will not be promoted.
@@ -34,17 +34,17 @@ type Config struct {
 	// Program and Args start another guard for the same Spec; --standby is added for a standby.
 	Program string
 	Args    []string
-	// Standby tells that an active guard started this one.
+	// Standby reports that an active guard started this one.
 	Standby bool
-	// Alone tells that a service manager restarts the guard, so that it needs no standby.
+	// Alone reports that a service manager restarts the guard, so that it needs no standby.
 	Alone bool
-	// Hang is how long an active guard may be silent before its standby kills it, give or take a
-	// half; zero means half a second.
+	// Hang is how long the active guard may be unresponsive before the standby kills it, within
+	// 50%. The default is 500 ms.
 	Hang time.Duration
-	// Ready, if set, is called when the guard holds its state and listens.
+	// Ready, if set, is called once the guard has loaded its state and is listening.
 	Ready func()
-	// Watchdog, if set, tells the service manager until ctx ends that the guard lives, which alive
-	// says. An active guard that has no standby needs it: nobody else sees it hang.
+	// Watchdog, if set, notifies the service manager until ctx is done, as long as alive returns
+	// nil. Without a standby, nothing else detects a hung guard.
 	Watchdog func(ctx context.Context, alive func(context.Context) error) error
 	Log      *slog.Logger
 }
@@ -58,10 +58,10 @@ type guard struct {
 }
 
 // errRetired says that this process is not needed: another one has its place.
-var errRetired = errors.New("another guard has this place")
+var errRetired = errors.New("another guard is already running")
 
-// Run is a guard until ctx ends, or it is replaced, told to quit, or not needed. A standby that did
-// not get the lock leaves a thread behind that waits for it: the process ends with Run.
+// Run runs a guard until ctx is done or the guard is replaced, told to quit or not needed. The
+// process must exit afterwards, because a standby leaves behind a thread that waits for the lock.
 func Run(ctx context.Context, cfg Config) error {
 	if err := cfg.Spec.Check(); err != nil {
 		return err
@@ -89,7 +89,7 @@ func Run(ctx context.Context, cfg Config) error {
 	case ctx.Err() != nil:
 		return nil
 	case errors.Is(err, errRetired) && !cfg.Alone:
-		g.Log.Info("guard: not needed", "because", err)
+		g.Log.Info("guard: exiting because it is not needed", "because", err)
 		return nil
 	}
 	return err

@@ -59,7 +59,7 @@ func serveHTTP(ctx context.Context, ln net.Listener, handler http.Handler, log *
 	srv := &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
 	defer context.AfterFunc(ctx, func() { srv.Close() })()
 	if err := srv.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
-		log.Error("guard: the health endpoints ended", "error", err)
+		log.Error("guard: the health check server stopped", "error", err)
 	}
 }
 
@@ -135,11 +135,11 @@ func say(w http.ResponseWriter, r *http.Request, code int, body any) {
 func isPrimary(in ferryman.Instance, l lease, _ url.Values) (string, error) {
 	switch {
 	case !in.Running:
-		return "the database does not run", nil
+		return "the database is not running", nil
 	case !in.Writable:
-		return "accepts no writes" + because(in), nil
+		return "the database does not accept writes" + because(in), nil
 	case l.enforced && !l.held:
-		return "the lease is not held", nil
+		return "the primary lease is not held", nil
 	}
 	return "", nil
 }
@@ -157,13 +157,13 @@ func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
 	}
 	switch {
 	case !in.Running:
-		return "the database does not run", nil
+		return "the database is not running", nil
 	case in.Role != ferryman.RoleReplica:
-		return "is no replica", nil
+		return "the database is not a replica", nil
 	case !in.Healthy && in.Refuses == "" || !in.Streaming: // a full disk keeps nobody from reading
-		return "does not stream from its primary" + because(in), nil
+		return "the replica is not streaming from the primary" + because(in), nil
 	case most >= 0 && in.Lag > most:
-		return fmt.Sprintf("lags by %v, and at most %v was asked for", in.Lag, most), nil
+		return fmt.Sprintf("replication lag is %v, above the requested limit of %v", in.Lag, most), nil
 	}
 	return "", nil
 }
@@ -177,7 +177,7 @@ func isReadable(in ferryman.Instance, l lease, args url.Values) (string, error) 
 	case in.Role != ferryman.RolePrimary || in.Writable || !in.Running:
 		return isPrimary(in, l, args)
 	case args.Has("lag"):
-		return "is a fenced primary: how far it is behind a newer one is not known", nil
+		return "the database is a fenced former primary, so its replication lag is unknown", nil
 	}
 	return "", nil
 }
@@ -185,9 +185,9 @@ func isReadable(in ferryman.Instance, l lease, args url.Values) (string, error) 
 func isHealthy(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
 	switch {
 	case !in.Running:
-		return "the database does not run", nil
+		return "the database is not running", nil
 	case !in.Healthy:
-		return "is not healthy" + because(in), nil
+		return "the database is not healthy" + because(in), nil
 	}
 	return "", nil
 }
@@ -216,7 +216,7 @@ func (h *health) look(ctx context.Context) (ferryman.Instance, error) {
 		return in, err
 	})
 	if errors.Is(err, errBusy) {
-		err = fmt.Errorf("the database did not answer: %w", ctx.Err())
+		err = fmt.Errorf("the database did not respond: %w", ctx.Err())
 	}
 	return withPrimaryLag(in, h.topology().Position), err
 }
@@ -238,7 +238,7 @@ func (h *health) open(ctx context.Context) error {
 	}
 	e, err := h.engine(ctx)
 	if err != nil {
-		return fmt.Errorf("make the engine: %w", err)
+		return fmt.Errorf("initialize the database engine: %w", err)
 	}
 	h.looker = e
 	return nil
@@ -250,7 +250,7 @@ func (h *health) ask(ctx context.Context) (ferryman.Instance, error) {
 	}
 	in, err := h.looker.Status(ctx)
 	if err != nil {
-		return ferryman.Instance{}, fmt.Errorf("ask the engine: %w", err)
+		return ferryman.Instance{}, fmt.Errorf("get the database status: %w", err)
 	}
 	switch {
 	case in.Detail != nil: // which nobody tells without a password that is right

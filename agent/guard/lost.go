@@ -14,7 +14,7 @@ import (
 func (a *active) loses(ctx context.Context, s state) {
 	m := a.Spec.Tells
 	m.Event, m.Role, m.RoleBefore, m.Epoch = hooks.OnRoleChange, ferryman.RoleReplica, ferryman.RolePrimary, s.Epoch
-	m.Why = fmt.Sprintf("the lease of epoch %d was over", s.Epoch)
+	m.Why = fmt.Sprintf("the lease of epoch %d expired", s.Epoch)
 	for _, h := range a.Spec.Hooks {
 		if !h.Hears(m.Event) {
 			continue
@@ -22,9 +22,9 @@ func (a *active) loses(ctx context.Context, s state) {
 		a.tasks.Go(func() {
 			log := a.Log.With("run", h.Program(), "epoch", s.Epoch)
 			if said, err := h.Tell(ctx, m); err != nil {
-				log.Error("guard: a hook was not told that the role is lost", "error", err)
+				log.Error("guard: the role change hook failed after the lease expired", "error", err)
 			} else {
-				log.Info("guard: a hook was told that the role is lost", "said", said)
+				log.Info("guard: ran the role change hook after the lease expired", "said", said)
 			}
 		})
 	}

@@ -68,7 +68,7 @@ func (a *active) openOutside(ctx context.Context) *outside {
 	case err == nil && t.Boot == a.boot:
 		o.hears(t.Topology)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		a.Log.Warn("guard: who the primary is has to be told anew", "error", err)
+		a.Log.Warn("guard: could not read the saved cluster topology; waiting for the agent to send it", "error", err)
 	}
 	return o
 }
@@ -116,7 +116,8 @@ func (o *outside) handler() http.Handler {
 // tell has clients hear who the primary is.
 func (o *outside) tell(t *sentinel.Topology) error {
 	if t == nil || !o.informs() {
-		return errors.New("guard: nobody asks here who the primary is")
+		return errors.New("guard: cannot accept the cluster topology: neither health_listen nor " +
+			"sentinel_listen is configured")
 	}
 	o.saving.Lock()
 	defer o.saving.Unlock()
@@ -142,7 +143,8 @@ func (o *outside) serve(ctx context.Context) {
 			ln := o.bind(ctx, o.Spec.Sentinel, func(err error) {
 				why := err.Error()
 				if errors.Is(err, syscall.EADDRINUSE) {
-					why += "; does a Redis Sentinel still run here? It would fail this database over as well: `systemctl disable --now redis-sentinel`"
+					why += "; if Redis Sentinel is still running on this host, disable it so that it " +
+						"cannot start its own failovers: `systemctl disable --now redis-sentinel`"
 				}
 				o.unbound.Store(&why)
 			})
@@ -166,7 +168,7 @@ func (g *guard) bind(ctx context.Context, address string, failed func(error)) ne
 		}
 		failed(err)
 		if !said {
-			g.Log.Warn("guard: an address cannot be served yet; trying on", "listen", address, "error", err)
+			g.Log.Warn("guard: cannot listen on the address; retrying", "listen", address, "error", err)
 			said = true
 		}
 		select {

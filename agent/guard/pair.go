@@ -60,7 +60,7 @@ func (p *pair) keep(ctx context.Context) {
 		case errors.Is(err, errLeaving):
 			return
 		default:
-			p.Log.Error("guard: no standby; trying again", "error", err)
+			p.Log.Error("guard: could not start the standby guard; retrying", "error", err)
 		}
 		if time.Since(began) > slowStart {
 			pause = minPause
@@ -84,15 +84,15 @@ func (p *pair) attend(ctx context.Context, s *peer) {
 		case <-ctx.Done():
 			return
 		case <-s.ended:
-			p.Log.Warn("guard: the standby ended", "standby", s.PID)
+			p.Log.Warn("guard: the standby guard exited", "standby", s.PID)
 			return
 		case <-tick.C:
 			if !p.silent(s) {
 				continue
 			}
-			p.Log.Warn("guard: the standby is silent; killing it", "standby", s.PID)
+			p.Log.Warn("guard: the standby guard is not responding; killing it", "standby", s.PID)
 			if err := s.Kill(); err != nil {
-				p.Log.Error("guard: the standby cannot be killed", "standby", s.PID, "error", err)
+				p.Log.Error("guard: could not kill the standby guard", "standby", s.PID, "error", err)
 			}
 		}
 	}
@@ -107,13 +107,13 @@ func (p *pair) silent(s *peer) bool {
 	return time.Since(s.last) > silentFor
 }
 
-var errLeaving = errors.New("the active guard is about to end")
+var errLeaving = errors.New("the active guard is shutting down")
 
 // start starts one more standby, in a session of its own, so that it lives on when this process
 // ends.
 func (p *pair) start(ctx context.Context, program string, args []string) (*peer, error) {
 	if _, err := os.Stat(program); err != nil {
-		p.Log.Warn("guard: its program is gone; the standby is a copy of this process", "error", err)
+		p.Log.Warn("guard: its executable was removed; starting the standby guard from /proc/self/exe", "error", err)
 		program = "/proc/self/exe"
 	}
 	cmd := exec.Command(program, append(slices.Clone(args), "--standby")...)
@@ -193,14 +193,14 @@ func (p *pair) replace(ctx context.Context, program string, args []string) error
 	case <-next.asked:
 		return p.leaveTo(ctx, next)
 	case <-next.ended:
-		err = errors.New("it ended")
+		err = errors.New("the new process exited")
 	case <-late.C:
-		err = fmt.Errorf("it did not ask within %v", slowStart)
+		err = fmt.Errorf("the new process did not connect within %v", slowStart)
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
 	p.forget(next)
-	return fmt.Errorf("replace the guard by %s: %w; see the guard's log", program, errors.Join(err, next.Kill()))
+	return fmt.Errorf("replace the guard with %s: %w; see the guard's log", program, errors.Join(err, next.Kill()))
 }
 
 // leaveTo ends all standbys but one, and starts no other.
@@ -215,7 +215,7 @@ func (p *pair) leaveTo(ctx context.Context, heir *peer) error {
 	p.mu.Unlock()
 	for _, s := range others {
 		if err := s.Kill(); err != nil {
-			p.Log.Error("guard: the standby cannot be killed", "standby", s.PID, "error", err)
+			p.Log.Error("guard: could not kill the standby guard", "standby", s.PID, "error", err)
 			continue
 		}
 		select {

@@ -44,16 +44,17 @@ type patroni struct {
 
 // elsewhere are the requests of Patroni's that change something, and what does so here.
 var elsewhere = map[string]string{
-	"/switchover":   "`ferryman switchover` on a node moves the primary",
-	"/failover":     "`ferryman failover` on a node replaces a lost primary",
-	"/restart":      "`ferryman restart` on a node restarts the databases one after the other",
-	"/reinitialize": "`ferryman reinit NODE` re-clones a replica",
-	"/reload":       "parameters of the desired state are applied by themselves",
-	"/config":       "the desired state has the parameters: `ferryman status -o json` shows it, and its newer generation changes them",
-	"/failsafe":     "the agents agree among themselves",
-	"/sigterm":      "`ferryman stop` ends the agent of its host",
-	"/citus":        "there is no Citus here",
-	"/mpp":          "there is no Citus here",
+	"/switchover":   "use `ferryman switchover` on any node",
+	"/failover":     "use `ferryman failover` on any node",
+	"/restart":      "use `ferryman restart` on any node for a rolling restart",
+	"/reinitialize": "use `ferryman reinit NODE` to re-clone a replica",
+	"/reload":       "parameters in the desired state are applied automatically",
+	"/config": "parameters are part of the desired state; use `ferryman desired show` and " +
+		"`ferryman desired edit`",
+	"/failsafe": "failsafe mode is built into the agents",
+	"/sigterm":  "use `ferryman stop` on the host to stop its agent",
+	"/citus":    "Citus is not supported",
+	"/mpp":      "Citus is not supported",
 }
 
 func (p *patroni) handler() http.Handler {
@@ -78,7 +79,7 @@ func (p *patroni) handler() http.Handler {
 	}
 	for path, instead := range elsewhere {
 		mux.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) {
-			http.Error(w, "nothing is changed by this address: "+instead, http.StatusNotImplemented)
+			http.Error(w, "this API is read-only: "+instead, http.StatusNotImplemented)
 		})
 	}
 	mux.HandleFunc("/liveness", p.liveness)
@@ -136,13 +137,13 @@ func (p *patroni) lag(in ferryman.Instance) (ferryman.Bytes, bool) {
 
 func isUp(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
 	if stateOf(in) != running {
-		return "the database does not run, or does not answer" + because(in), nil
+		return "the database is down or not responding" + because(in), nil
 	}
 	return "", nil
 }
 
 func isStandbyLeader(ferryman.Instance, lease, url.Values) (string, error) {
-	return "this is no cluster that follows another", nil
+	return "standby clusters are not supported", nil
 }
 
 // or includes the primary.
@@ -169,13 +170,13 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 	lag, known := p.lag(in)
 	switch state := args.Get("replication_state"); {
 	case in.Role != ferryman.RoleReplica:
-		return "is no replica", nil
+		return "the database is not a replica", nil
 	case state != "" && state != replicationOf(in):
-		return fmt.Sprintf("its replication is not in state %q%s", state, because(in)), nil
+		return fmt.Sprintf("the replication state is not %q%s", state, because(in)), nil
 	case most >= 0 && !known:
-		return "does not stream from its primary, and how far it is behind is not known" + because(in), nil
+		return "the replica is not streaming from the primary, and its lag is unknown" + because(in), nil
 	case most >= 0 && lag > most:
-		return fmt.Sprintf("lags by %v, and at most %v was asked for", lag, most), nil
+		return fmt.Sprintf("replication lag is %v, above the requested limit of %v", lag, most), nil
 	}
 	node := p.topology().Self
 	return cmp.Or(whyNoReads(node), tagMismatch(node.Tags, args)), nil
@@ -190,15 +191,15 @@ func (p *patroni) counts(as string) question {
 		t, current := p.told()
 		switch is := standingOf(t, t.Self.Tags); {
 		case !current:
-			return "what writes wait for is not known, as the agent of this host has not told it lately", nil
+			return "the synchronous replication state is unknown: the local agent has not reported it recently", nil
 		case is == as:
 			return "", nil
 		case is == "":
-			return "no write waits for this replica", nil
+			return "this replica is asynchronous", nil
 		case is == "quorum_standby" && as != "":
-			return fmt.Sprintf("writes wait for %d of %d replicas, whichever they are: ask /quorum", t.Sync, len(t.Replicas)), nil
+			return fmt.Sprintf("commits wait for any %d of %d replicas (quorum commit); use /quorum", t.Sync, len(t.Replicas)), nil
 		}
-		return "writes wait for this replica, or for one of several", nil
+		return "this replica takes part in synchronous replication", nil
 	}
 }
 
@@ -229,9 +230,9 @@ func (p *patroni) isReady(in ferryman.Instance, l lease, args url.Values) (strin
 	}
 	switch {
 	case !in.Streaming:
-		return "does not stream from its primary" + because(in), nil
+		return "the replica is not streaming from the primary" + because(in), nil
 	case lag > most:
-		return fmt.Sprintf("lags by %v, and at most %v is near enough", lag, most), nil
+		return fmt.Sprintf("replication lag is %v, above the readiness limit of %v", lag, most), nil
 	}
 	return "", nil
 }
@@ -266,7 +267,7 @@ func (p *patroni) liveness(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if _, err := p.ask(r.Context()); err != nil {
-		say(w, r, http.StatusServiceUnavailable, failure{"the agent of this host does not answer: " + err.Error()})
+		say(w, r, http.StatusServiceUnavailable, failure{"the local agent is not responding: " + err.Error()})
 		return
 	}
 	say(w, r, http.StatusOK, struct{}{})

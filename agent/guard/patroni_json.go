@@ -193,7 +193,8 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 	}
 	rep, err := p.ask(r.Context())
 	if err != nil {
-		say(w, r, http.StatusServiceUnavailable, failure{"who is in the cluster is for the agent of this host to say, which does not answer: " + err.Error()})
+		say(w, r, http.StatusServiceUnavailable, failure{"cannot list the cluster members: the local " +
+			"agent is not responding: " + err.Error()})
 		return
 	}
 	var with []ferryman.Member

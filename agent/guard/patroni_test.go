@@ -142,7 +142,7 @@ func TestPatroniSaysWhatIsNotKnown(t *testing.T) {
 	t.Parallel()
 	p := answering(t.Context(), &replica, lease{}, sentinel.Topology{})
 	for path, want := range map[string]string{
-		"/cluster": "503 no agent runs here", "/liveness": "503 no agent runs here", "/synchronous": "503 has not told it lately", "/async": "503 has not told it lately",
+		"/cluster": "503 no agent runs here", "/liveness": "503 no agent runs here", "/synchronous": "503 has not reported it recently", "/async": "503 has not reported it recently",
 		"/replica": "200 ", "/patroni": `200 "cluster_unlocked":true`,
 	} {
 		code, says, _ := strings.Cut(want, " ")

@@ -26,9 +26,9 @@ func withPrimaryLag(in ferryman.Instance, primary uint64) ferryman.Instance {
 func whyNoReads(self sentinel.Instance) string {
 	switch {
 	case self.Superseded:
-		return "its data were superseded and will be re-cloned"
+		return "the replica has obsolete data and will be re-cloned"
 	case self.Tags.NoLoadBalance:
-		return "is excluded from load balancing (noLoadBalance)"
+		return "the replica is excluded from load balancing (noLoadBalance)"
 	}
 	return ""
 }
@@ -62,7 +62,7 @@ func tagMismatch(tags sentinel.Tags, args url.Values) string {
 		name, isTag := strings.CutPrefix(key, "tag_")
 		value, known := values[name]
 		if isTag && !(known && strings.EqualFold(fmt.Sprint(value), args.Get(key))) {
-			return fmt.Sprintf("does not have the tag %s=%s", name, args.Get(key))
+			return fmt.Sprintf("the node does not have the tag %s=%s", name, args.Get(key))
 		}
 	}
 	return ""

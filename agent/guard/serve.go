@@ -22,7 +22,7 @@ func (a *active) serve(ctx context.Context) {
 		if ln, err = a.listen(); err == nil {
 			break
 		}
-		a.Log.Error("guard: cannot be asked; trying again", "error", err)
+		a.Log.Error("guard: cannot listen on its control socket; retrying", "error", err)
 		select {
 		case <-again.C:
 		case <-ctx.Done():
@@ -128,7 +128,7 @@ func (a *active) do(ctx context.Context, req request) (last bool, err error) {
 		return false, a.outside.tell(req.Topology)
 	case opReplace:
 		if a.pair == nil {
-			return false, errors.New("replace the guard: a service manager keeps this one: restart its unit")
+			return false, errors.New("cannot replace a guard that is managed by systemd; restart its unit")
 		}
 		err := a.pair.replace(ctx, req.Program, req.Args)
 		return err == nil, err
@@ -136,5 +136,5 @@ func (a *active) do(ctx context.Context, req request) (last bool, err error) {
 		err := a.quit(ctx)
 		return err == nil, err
 	}
-	return false, fmt.Errorf("guard: there is no request %q: is the agent of another version?", req.Op)
+	return false, fmt.Errorf("guard: unknown request %q; the agent and the guard may have different versions", req.Op)
 }

@@ -14,40 +14,41 @@ import (
 	"ferryman/systemd"
 )
 
-// Spec is what a guard is for. The agent writes it to a file whose path is on the guard's command
-// line.
+// Spec describes what a guard protects. The agent writes it to a file that is named on the guard's
+// command line.
 type Spec struct {
-	// Dir is the guard's own: its state, lock, socket and log. An absolute path of at most 90
-	// bytes, for one guard alone. A disk that hangs must not hang the renewals, so a directory in
-	// memory (/run) is best.
+	// Dir holds the guard's state, lock, socket and log. It must be an absolute path of at most 90
+	// bytes that no other guard uses. A tmpfs such as /run is best, so that a hung disk cannot
+	// block renewals.
 	Dir string `json:"dir"`
-	// Target is what is killed.
+	// Target identifies the processes to kill.
 	Target systemd.Target `json:"target"`
-	// Marker is the data directory whose marker says afterwards that it is fenced; empty when the
-	// engine keeps none there.
+	// Marker is the data directory in which a fence is recorded, or empty if the engine keeps no
+	// marker.
 	Marker string `json:"marker,omitempty"`
-	// Listen is the host:port of the health endpoints, and Sentinel that where clients ask for the
-	// primary as they would ask a Sentinel; empty: there are none.
+	// Listen is the host:port of the health checks, and Sentinel that of the Sentinel protocol.
+	// Empty disables them.
 	Listen   string `json:"listen,omitempty"`
 	Sentinel string `json:"sentinel,omitempty"`
-	// Cert and Key are the files that clients are shown who speak TLS to Sentinel.
+	// Cert and Key are the TLS certificate and key files for the Sentinel port.
 	Cert string `json:"cert,omitempty"`
 	Key  string `json:"key,omitempty"`
-	// Engine and Database name the engine that fences in place and answers those, and Exec its
-	// program where it is one of the user's own. Without one the database is only killed. The
-	// password stays in its file.
+	// Engine and Database configure the engine for graceful fences and health checks, and Exec is
+	// the program of a custom engine. Without an engine, the guard can only kill the database. The
+	// password is never written to the spec.
 	Engine       string         `json:"engine,omitempty"`
 	Database     dbhooks.Config `json:"database,omitzero"`
 	Exec         string         `json:"exec,omitempty"`
 	PasswordFile string         `json:"passwordFile,omitempty"`
-	// Agent is the control socket of the agent, and Node what that calls this node: where the
-	// health endpoints tell of the cluster, too.
+	// Agent is the agent's control socket and Node this node's name. They are set if the health
+	// endpoints also report on the cluster.
 	Agent string `json:"agent,omitempty"`
 	Node  string `json:"node,omitempty"`
 	// AgentDir and TLSDir are the agent's data and certificate directories, for Config.Failsafe.
 	AgentDir string `json:"agentDir,omitempty"`
 	TLSDir   string `json:"tlsDir,omitempty"`
-	// Hooks are the user's programs, and Tells says of what service and cluster they are told.
+	// Hooks are the user's hook programs, and Tells identifies the service and cluster in their
+	// messages.
 	Hooks []hooks.Hook  `json:"hooks,omitempty"`
 	Tells hooks.Message `json:"tells,omitzero"`
 
@@ -57,13 +58,13 @@ type Spec struct {
 // maxDir leaves room for the socket's name: the kernel takes 107 bytes.
 const maxDir = 90
 
-// Check says what is wrong with a spec.
+// Check validates the spec.
 func (s Spec) Check() error {
 	if !filepath.IsAbs(s.Dir) || len(s.Dir) > maxDir {
-		return fmt.Errorf("guard: directory %q: want an absolute path of at most %d bytes", s.Dir, maxDir)
+		return fmt.Errorf("guard: directory %q must be an absolute path of at most %d bytes", s.Dir, maxDir)
 	}
 	if s.Marker != "" && !filepath.IsAbs(s.Marker) {
-		return fmt.Errorf("guard: data directory %q: want an absolute path", s.Marker)
+		return fmt.Errorf("guard: data directory %q must be an absolute path", s.Marker)
 	}
 	if err := s.Target.Check(); err != nil {
 		return fmt.Errorf("guard: %w", err)
@@ -82,7 +83,7 @@ func ReadSpec(path string) (Spec, error) {
 		s.file, err = digest(raw)
 	}
 	if err != nil {
-		return s, fmt.Errorf("guard: read what it is for from %s: %w; the agent writes it when it starts", path, err)
+		return s, fmt.Errorf("guard: read configuration file %s: %w; the agent writes this file when it starts", path, err)
 	}
 	return s, s.Check()
 }
@@ -100,7 +101,7 @@ func (s Spec) write() error {
 		err = dbhooks.WriteFile(s.path(), append(raw, '\n'), 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("guard: write what it is for: %w", err)
+		return fmt.Errorf("guard: write its configuration file: %w", err)
 	}
 	return nil
 }

@@ -100,7 +100,7 @@ func (g *guard) watch(ctx context.Context) error {
 		rep, err := g.beat(ctx, &l)
 		switch {
 		case err == nil && rep.Retire, err == nil && !g.Standby:
-			return fmt.Errorf("%w: process %d is the active one", errRetired, rep.PID)
+			return fmt.Errorf("%w: the active guard is process %d", errRetired, rep.PID)
 		case err == nil:
 			missed = 0
 		case ctx.Err() != nil:
@@ -151,8 +151,8 @@ func (g *guard) end(why error) {
 		err = p.Kill()
 	}
 	if err != nil {
-		g.Log.Error("guard: the active one is silent, and cannot be killed; trying again", "silence", why, "error", err)
+		g.Log.Error("guard: the active guard is not responding and could not be killed; retrying", "silence", why, "error", err)
 		return
 	}
-	g.Log.Warn("guard: the active one was silent; killed it", "holder", p.PID, "silence", why)
+	g.Log.Warn("guard: killed the active guard, which was not responding", "holder", p.PID, "silence", why)
 }

@@ -17,11 +17,10 @@ import (
 )
 
 var (
-	// ErrArmed says that the guard holds a deadline: disarm it first.
+	// ErrArmed means that the guard has a deadline and must be disarmed first.
 	ErrArmed = errors.New("guard is armed")
-	// ErrFencing says that the deadline has come, and the database is being killed: it is too late
-	// for anything else.
-	ErrFencing = errors.New("guard is fencing")
+	// ErrFencing means that the deadline has passed and the database is being fenced.
+	ErrFencing = errors.New("the guard is fencing the database")
 )
 
 // state is what the next guard goes on with. Its methods are the rules; each returns the changed
@@ -54,11 +53,11 @@ func (s state) closing(now time.Duration) bool { return s.Armed && s.Fence > 0 &
 func (s state) known(what string, epoch uint64, now time.Duration) error {
 	switch {
 	case epoch == 0:
-		return fmt.Errorf("%s: %w: epochs begin at 1", what, dbhooks.ErrEpoch)
+		return fmt.Errorf("%s: %w: the epoch must be at least 1", what, dbhooks.ErrEpoch)
 	case epoch < s.Epoch:
-		return fmt.Errorf("%s at epoch %d: %w: the guard knows epoch %d", what, epoch, dbhooks.ErrEpoch, s.Epoch)
+		return fmt.Errorf("%s at epoch %d: %w: the guard has already seen epoch %d", what, epoch, dbhooks.ErrEpoch, s.Epoch)
 	case s.due(now):
-		return fmt.Errorf("%s at epoch %d: %w: the deadline of epoch %d has passed", what, epoch, ErrFencing, s.Epoch)
+		return fmt.Errorf("%s at epoch %d: %w: the lease of epoch %d has expired", what, epoch, ErrFencing, s.Epoch)
 	}
 	return nil
 }
@@ -71,10 +70,11 @@ func (s state) arm(epoch uint64, deadline, now time.Duration, tells bool) (state
 		return s, err
 	}
 	if epoch == s.Fenced {
-		return s, fmt.Errorf("arm the guard at epoch %d: %w at this epoch: disarm it first if the database is to go on", epoch, dbhooks.ErrFenced)
+		return s, fmt.Errorf("arm the guard at epoch %d: %w at this epoch; disarm the guard before the "+
+			"database resumes writes", epoch, dbhooks.ErrFenced)
 	}
 	if deadline <= now {
-		return s, fmt.Errorf("arm the guard at epoch %d: the deadline passed %v ago: get a newer lease", epoch, now-deadline)
+		return s, fmt.Errorf("arm the guard at epoch %d: the lease expired %v ago and must be renewed", epoch, now-deadline)
 	}
 	if !s.Armed || epoch != s.Epoch || deadline > s.Deadline {
 		s.Deadline, s.Fence = deadline, deadline-fenceTime(deadline-now)
@@ -93,15 +93,15 @@ func fenceTime(left time.Duration) time.Duration { return min(left/8, time.Secon
 // give notes that a command begins which may give the database writes. Where the fence has begun it
 // is refused: what the fence saw must stay true.
 func (s state) give(epoch uint64, now time.Duration) (state, error) {
-	const what = "give the database writes"
+	const what = "enable writes"
 	if err := s.known(what, epoch, now); err != nil {
 		return s, err
 	}
 	switch {
 	case s.closing(now):
-		return s, fmt.Errorf("%s at epoch %d: %w: its lease is about to end", what, epoch, ErrFencing)
+		return s, fmt.Errorf("%s at epoch %d: %w: the primary lease is about to expire", what, epoch, ErrFencing)
 	case epoch == s.Fenced:
-		return s, fmt.Errorf("%s at epoch %d: %w at this epoch, and no lease was held since", what, epoch, dbhooks.ErrFenced)
+		return s, fmt.Errorf("%s at epoch %d: %w at this epoch, and the lease has not been renewed since", what, epoch, dbhooks.ErrFenced)
 	}
 	s.Giving = true
 	return s, nil
@@ -136,7 +136,7 @@ func (s state) done() state {
 // release forgets that there ever was a lease: failover is a person's matter from now on.
 func (s state) release() (state, error) {
 	if s.Armed {
-		return s, fmt.Errorf("release the guard: %w at epoch %d: disarm it first", ErrArmed, s.Epoch)
+		return s, fmt.Errorf("release the guard: %w at epoch %d; disarm it first", ErrArmed, s.Epoch)
 	}
 	s.Enforced = false
 	return s, nil
@@ -148,7 +148,7 @@ func statePath(dir string) string { return filepath.Join(dir, "state.json") }
 // it, and after a boot it is void.
 func (s state) save(dir string) error {
 	if err := replaceFile(statePath(dir), s); err != nil {
-		return fmt.Errorf("guard: keep its state: %w", err)
+		return fmt.Errorf("guard: save its state file: %w", err)
 	}
 	return nil
 }
@@ -203,7 +203,7 @@ func load(dir, boot string) (state, error) {
 		err = json.Unmarshal(raw, &s)
 	}
 	if err != nil {
-		return fresh, fmt.Errorf("guard: read its state: %w", err)
+		return fresh, fmt.Errorf("guard: read its state file: %w", err)
 	}
 	if s.Boot != boot {
 		return fresh, nil
@@ -211,8 +211,8 @@ func load(dir, boot string) (state, error) {
 	return s, nil
 }
 
-// Killed tells from the state in dir why the guard killed a database that ended at that time; empty
-// where it did not.
+// Killed returns why the guard with the state in dir killed a database that exited at the given
+// time, or "" if it did not.
 func Killed(dir string, ended time.Time) string {
 	boot, err := systemd.BootID()
 	if err != nil {
@@ -228,8 +228,8 @@ func Killed(dir string, ended time.Time) string {
 
 const killedLately = 5 * time.Second
 
-// Fenced tells from the state in dir, whatever became of the guard, that it has seen to it that
-// nothing accepts writes since the lease of the epoch ended.
+// Fenced reports whether the guard with the state in dir has fenced the database since the lease of
+// the epoch expired. The guard need not be running.
 func Fenced(dir string, epoch uint64) bool {
 	boot, err := systemd.BootID()
 	if err != nil {

@@ -38,24 +38,24 @@ type request struct {
 	Topology *sentinel.Topology `json:"topology,omitempty"` // tell
 }
 
-// Status is what a guard says of itself in every reply.
+// Status is the guard's state, included in every reply.
 type Status struct {
 	PID     int    `json:"pid"`
 	Version string `json:"version"`
 	Spec    string `json:"spec"` // tells one Spec from another
-	// Epoch is the newest that it heard of. When Armed, that is fenced at the Deadline, in
-	// nanoseconds of Boottime.
+	// Epoch is the newest epoch that the guard has seen. If Armed is set, it is fenced at Deadline,
+	// in nanoseconds of Boottime.
 	Epoch    uint64        `json:"epoch"`
 	Armed    bool          `json:"armed"`
 	Deadline time.Duration `json:"deadline"`
-	// Fenced is the epoch that it fenced last, until Disarm takes note of it.
+	// Fenced is the epoch that was last fenced, until Disarm acknowledges it.
 	Fenced uint64 `json:"fenced"`
-	// InPlace tells that it fences in place first, and wants to hear of what gives the database
-	// writes: an older guard only kills.
+	// InPlace reports that the guard tries a graceful fence first and supports Give. Older guards
+	// only kill.
 	InPlace bool `json:"inPlace"`
-	// Standby tells that another process looked after it within the last second.
+	// Standby reports that a standby guard checked on this one within the last second.
 	Standby bool `json:"standby"`
-	// Unbound says why clients cannot ask for the primary on Spec.Sentinel.
+	// Unbound is why the guard cannot listen on Spec.Sentinel.
 	Unbound string `json:"unbound,omitempty"`
 }
 
@@ -128,7 +128,7 @@ func (l *line) ask(ctx context.Context, req request) (reply, error) {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		return rep, fmt.Errorf("guard: no answer to %q: %w", req.Op, err)
+		return rep, fmt.Errorf("guard: no response to request %q: %w", req.Op, err)
 	}
 	return rep, nil
 }

@@ -1,6 +1,6 @@
-// Package hooks tells programs of the user's what happens to the database beside the agent.
+// Package hooks runs user programs when the state of the local database changes.
 //
-// Nobody sends it events. It is shown how a service is now, and remembers what each program was
-// told last; the difference is what the program is told. So nothing is lost while an agent
-// restarts, and what changed twice meanwhile is told once.
+// It is driven by state, not by events: it compares each service's current state with what each
+// program was last told, and reports the difference. Nothing is lost while the agent restarts, and
+// several changes in that time are reported as one.
 package hooks

@@ -4,22 +4,22 @@ import (
 	"ferryman"
 )
 
-// Facts are how a service is now.
+// Facts are the current state of a service.
 type Facts struct {
 	Up      bool
 	StartID string // as in ferryman.UnitState
-	// Role is primary for as long as it accepts writes by right.
+	// Role is primary while the service legitimately accepts writes.
 	Role    ferryman.Role
 	Version string
-	// Parameters tell one set that the process runs with from another.
+	// Parameters is a fingerprint of the parameters that the process runs with.
 	Parameters string
-	// Epoch is that of the cluster's primary, once it accepts writes and nothing moves it; zero
-	// until then. Moved is what made it the primary, if anything did.
+	// Epoch is the primary's epoch once it accepts writes and no switchover or failover is in
+	// progress, and zero before. Moved is what made it the primary, if anything.
 	Epoch   uint64
 	Moved   Event
 	Primary string // its address
-	// HandsOver tells that a switchover from here is open and not decided yet, and Carried that the
-	// service is being carried to another version, or restarted.
+	// HandsOver reports an uncommitted switchover from this node, and Carried an upgrade or restart
+	// of the service.
 	HandsOver, Carried bool
 	Why                string
 

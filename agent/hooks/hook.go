@@ -14,7 +14,7 @@ import (
 	"ferryman/dbhooks/exec"
 )
 
-// Event is what a program is told of, and its argument.
+// Event is the kind of change that a hook is called for. It is passed as an argument.
 type Event string
 
 // The events. The first five are Patroni's, with its names.
@@ -31,31 +31,31 @@ const (
 	AfterUpgrade     Event = "after_upgrade"
 )
 
-// Events are all that there are.
+// Events lists all events.
 var Events = []string{string(OnRoleChange), string(OnStart), string(OnStop), string(OnRestart), string(OnReload),
 	string(BeforeSwitchover), string(AfterSwitchover), string(AfterFailover), string(BeforeUpgrade), string(AfterUpgrade)}
 
-// DefaultTimeout is how long a program may take that says nothing else.
+// DefaultTimeout applies to a hook without its own timeout.
 const DefaultTimeout = 5 * time.Second
 
-// Hook is a program, and what it is told of.
+// Hook is a program and the events that it is called for.
 type Hook struct {
 	On []string `yaml:"on" json:"on"`
-	// Run is its path, and arguments that come before those of the event, with blanks between them.
+	// Run is the program's path and leading arguments, separated by spaces.
 	Run     string            `yaml:"run" json:"run"`
 	Timeout ferryman.Duration `yaml:"timeout" json:"timeout,omitempty"`
 }
 
-// Hears tells whether the program is told of an event.
+// Hears reports whether the hook is called for an event.
 func (h Hook) Hears(e Event) bool { return slices.Contains(h.On, string(e)) }
 
-// Program is its path.
+// Program returns the path of the hook's program.
 func (h Hook) Program() string {
 	program, _, _ := strings.Cut(strings.TrimSpace(h.Run), " ")
 	return program
 }
 
-// Check says why the program cannot be run, or must not be.
+// Check returns an error if the program is not executable or could be modified by any user.
 func (h Hook) Check() error {
 	path := h.Program()
 	info, err := os.Stat(path)
@@ -63,27 +63,27 @@ func (h Hook) Check() error {
 	case err != nil:
 		return err
 	case !info.Mode().IsRegular() || info.Mode()&0o111 == 0:
-		return fmt.Errorf("%w: %s is no program that can be executed: chmod 755 %s", ferryman.ErrInvalid, path, path)
+		return fmt.Errorf("%w: %s is not an executable file; run chmod 755 %s", ferryman.ErrInvalid, path, path)
 	case info.Mode()&0o002 != 0:
-		return fmt.Errorf("%w: every user of this host may change %s, which the agent runs: chmod o-w %s", ferryman.ErrInvalid, path, path)
+		return fmt.Errorf("%w: hook %s is world-writable; run chmod o-w %s", ferryman.ErrInvalid, path, path)
 	}
 	dir, err := os.Stat(filepath.Dir(path))
 	if err == nil && dir.Mode()&0o002 != 0 && dir.Mode()&os.ModeSticky == 0 {
-		return fmt.Errorf("%w: every user of this host may replace %s, which the agent runs: chmod o-w %s", ferryman.ErrInvalid, path, filepath.Dir(path))
+		return fmt.Errorf("%w: hook %s is in a world-writable directory; run chmod o-w %s", ferryman.ErrInvalid, path, filepath.Dir(path))
 	}
 	return err
 }
 
-// Message is what a program reads on its standard input.
+// Message is the JSON that a hook receives on standard input.
 type Message struct {
 	Event   Event  `json:"event"`
 	Cluster string `json:"cluster"`
 	Node    string `json:"node"`
 	Service string `json:"service"`
-	// Role is that of the service now, RoleBefore the one that the program heard of last.
+	// Role is the service's current role, and RoleBefore the role last reported to this hook.
 	Role       ferryman.Role `json:"role"`
 	RoleBefore ferryman.Role `json:"roleBefore,omitempty"`
-	// Epoch counts primaries, and Primary is the address of the one that there is.
+	// Epoch and Primary are the epoch and address of the current primary.
 	Epoch         uint64 `json:"epoch,omitempty"`
 	Primary       string `json:"primary,omitempty"`
 	Version       string `json:"version,omitempty"`
@@ -91,7 +91,8 @@ type Message struct {
 	Why           string `json:"why,omitempty"`
 }
 
-// Tell runs the program, and returns when nothing of it is left. Env is added to its environment.
+// Tell runs the hook, with env added to its environment, and returns when all of its processes have
+// exited.
 func (h Hook) Tell(ctx context.Context, m Message, env ...string) (said string, err error) {
 	if err := h.Check(); err != nil {
 		return "", err
@@ -104,7 +105,7 @@ func (h Hook) Tell(ctx context.Context, m Message, env ...string) (said string, 
 	if limit <= 0 {
 		limit = DefaultTimeout
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("it took longer than its timeout, %s", limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("timed out after %s", limit))
 	defer cancel()
 	arguments := append(strings.Fields(h.Run)[1:], string(m.Event), string(m.Role), m.Cluster)
 	return exec.Tell(ctx, h.Program(), arguments, env, append(input, '\n'))

@@ -18,27 +18,29 @@ import (
 )
 
 var (
-	errLost = errors.New("it told of a role that was lost meanwhile")
-	errLate = errors.New("what it was to come before could not wait any longer")
+	errLost = errors.New("the node's role changed again while the hook was running")
+	errLate = errors.New("the operation could not wait any longer for the hook")
 )
 
-// Config is what a Teller is made of.
+// Config configures a Teller.
 type Config struct {
 	Hooks []Hook
-	// Slots are the services of this node, and Node and Cluster names.
+	// Slots are the names of this node's services. Node and Cluster are the names of the node and
+	// the cluster.
 	Slots         []string
 	Node, Cluster string
-	// File keeps what each program was told. To lose it has them told once more how things are.
+	// File stores what each hook was last told. If it is lost, the hooks are called again with the
+	// current state.
 	File string
-	// Failed hears of a program that failed, in a sentence, and returns at once.
+	// Failed is called with a description of a failed hook. It must not block.
 	Failed func(slot, text string)
 	Log    *slog.Logger
 	// Env is added to the environment of the programs.
 	Env []string
 }
 
-// Teller has programs told. A line is one program and one service: each hears what concerns it in
-// order, and no program waits for another.
+// Teller runs hooks. Calls for one hook and one service run in order, and hooks do not wait for
+// each other.
 type Teller struct {
 	cfg   Config
 	dirty chan struct{} // hints that the file is old
@@ -66,7 +68,7 @@ type line struct {
 	waiting []chan struct{}         // closed when there is nothing to tell
 }
 
-// New reads what each program was told.
+// New returns a Teller with the state saved in Config.File.
 func New(cfg Config) *Teller {
 	t := &Teller{cfg: cfg, dirty: make(chan struct{}, 1), slots: map[string]*slot{}}
 	told := map[string]map[string]*memory{}
@@ -75,7 +77,7 @@ func New(cfg Config) *Teller {
 		err = json.Unmarshal(raw, &told)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		cfg.Log.Warn("what hooks were told cannot be read: they are told once more", "error", err)
+		cfg.Log.Warn("could not read the hook state file; hooks will run again for the current state", "error", err)
 	}
 	for _, name := range cfg.Slots {
 		s := &slot{}
@@ -90,8 +92,8 @@ func New(cfg Config) *Teller {
 // key names a program and what it hears: another one has to be told where things stand.
 func (h Hook) key() string { return strings.Join(h.On, ",") + " " + h.Run }
 
-// Run tells until ctx ends, and owns every goroutine of the Teller. A program that it cuts off is
-// told again by the next agent.
+// Run runs hooks until ctx is done, and waits for all of the Teller's goroutines. The next agent
+// repeats a hook that was interrupted.
 func (t *Teller) Run(ctx context.Context) {
 	var lines, saving sync.WaitGroup
 	for name, s := range t.slots {
@@ -116,7 +118,7 @@ func (t *Teller) Run(ctx context.Context) {
 	t.save()
 }
 
-// See shows how a service is now. It never waits.
+// See records the current state of a service. It does not block.
 func (t *Teller) See(name string, now Facts) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -172,9 +174,9 @@ func (s *slot) nudge() {
 	}
 }
 
-// Warn tells what is about to happen to a service, BeforeSwitchover or BeforeUpgrade, and returns a
-// function that waits until it was told, and no longer than the limit. It is to be called before a
-// See that may know of the end of it.
+// Warn queues a BeforeSwitchover or BeforeUpgrade event, and returns a function that waits for the
+// hooks up to a time limit. It must be called before any See that could reflect the end of that
+// operation.
 func (t *Teller) Warn(name string, e Event) (wait func(ctx context.Context, limit time.Duration)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -314,12 +316,12 @@ func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Even
 	t.mu.Unlock()
 	switch {
 	case ctx.Err() != nil && err != nil:
-		log.Info("a hook was cut off by the agent's end", "error", err)
+		log.Info("hook interrupted by agent shutdown", "error", err)
 	case err != nil:
-		log.Warn("a hook failed", "error", err)
-		t.cfg.Failed(name, fmt.Sprintf("the hook %s %s of %s failed: %v", e, m.Role, name, err))
+		log.Warn("hook failed", "error", err)
+		t.cfg.Failed(name, fmt.Sprintf("hook %s %s for %s failed: %v", e, m.Role, name, err))
 	default:
-		log.Info("a hook was told", "said", said)
+		log.Info("hook finished", "said", said)
 	}
 	return ctx.Err() == nil
 }
@@ -341,6 +343,6 @@ func (t *Teller) save() {
 		err = atomicfile.Write(t.cfg.File, raw, 0o600, atomicfile.NoSync(), atomicfile.RemoveLeftovers())
 	}
 	if err != nil {
-		t.cfg.Log.Warn("what hooks were told cannot be kept: after a restart they are told again", "error", err)
+		t.cfg.Log.Warn("could not save the hook state file; hooks will run again after an agent restart", "error", err)
 	}
 }

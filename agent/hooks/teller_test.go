@@ -163,9 +163,9 @@ func TestProgramsThatFail(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ name, body, say string }{
 		{"fails", "echo no such device >&2; exit 3", "no such device"},
-		{"hangs, and so does its child", "sleep 1000 & sleep 1000", "it took longer than its timeout, 300ms"},
+		{"hangs, and so does its child", "sleep 1000 & sleep 1000", "timed out after 300ms"},
 		{"floods", "yes x | head -c 3000000; echo the end; exit 1", "the end"},
-		{"leaves a process behind", "sleep 1000 &", "left a process behind"},
+		{"leaves a process behind", "sleep 1000 &", "left a background process"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -283,7 +283,7 @@ func TestCheck(t *testing.T) {
 	for _, test := range []struct{ run, say string }{
 		{good + " with arguments", ""},
 		{filepath.Join(dir, "none"), "no such file"},
-		{dir, "no program that can be executed"},
+		{dir, "not an executable file"},
 		{plain, fmt.Sprintf("chmod 755 %s", plain)},
 		{open, fmt.Sprintf("chmod o-w %s", open)},
 		{loose, fmt.Sprintf("chmod o-w %s", filepath.Dir(loose))},

@@ -7,8 +7,8 @@ import (
 	"ferryman"
 )
 
-// Granter is Raft's leader's end. It remembers when it last answered, and
-// nothing that must survive: a new leader waits as if it had just granted.
+// Granter grants leases on the Raft leader. It keeps no durable state: a new leader waits as if it
+// had just granted a lease.
 type Granter struct {
 	clock func() time.Duration
 
@@ -20,11 +20,11 @@ type Granter struct {
 	steady time.Duration // since when length is what is committed
 }
 
-// NewGranter returns a granter by that clock.
+// NewGranter returns a granter that uses the given clock.
 func NewGranter(clock func() time.Duration) *Granter { return &Granter{clock: clock} }
 
-// Lead begins a leadership, after its first barrier: what earlier leaders
-// granted counts from now.
+// Lead starts a term of leadership and must be called after its first barrier. Leases from earlier
+// leaders are counted from now.
 func (g *Granter) Lead() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -32,10 +32,10 @@ func (g *Granter) Lead() {
 	g.epoch, g.last, g.steady, g.began = 0, now, now, true
 }
 
-// Grant answers a holder. The caller took a barrier of its own term after the
-// request came; read says what is committed since, and refuses what must not be
-// granted. It is read under the same lock that View takes, so that a View which
-// was taken after a failover was committed has seen every grant there will be.
+// Grant answers a renewal request. The caller must have passed a barrier of its own term after the
+// request arrived. read returns the committed epoch and lease length, or an error to refuse. It
+// runs under the same lock as View, so a View taken after a failover was committed includes every
+// grant.
 func (g *Granter) Grant(read func() (epoch uint64, length ferryman.Duration, err error)) (ferryman.Duration, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -47,7 +47,7 @@ func (g *Granter) Grant(read func() (epoch uint64, length ferryman.Duration, err
 	return length, nil
 }
 
-// View is what the plan is told of the lease in s, which was read before.
+// View returns the planner's view of the lease in s, which must have been read before the call.
 func (g *Granter) View(s ferryman.State) ferryman.LeaseView {
 	g.mu.Lock()
 	defer g.mu.Unlock()

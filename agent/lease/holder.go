@@ -13,74 +13,68 @@ import (
 	"ferryman"
 )
 
-// ErrLost means that the lease ended, or that another has it.
+// ErrLost means that the lease has expired or belongs to another node.
 var ErrLost = errors.New("the primary's lease is not held")
 
-// Wanted is what this node's own state says of the lease.
+// Wanted describes the lease that this node should hold according to its copy of the state.
 type Wanted struct {
-	// Known tells that the state is as new as the last one that this node acted
-	// upon: after a restart it may be older for a while.
+	// Known reports that the state is at least as new as the last one that this node acted on.
+	// After a restart it can be older for a while.
 	Known bool
-	// Epoch is that under which this node is the primary with a lease; zero when
-	// it is not, or needs none.
+	// Epoch is the epoch in which this node is the primary and needs a lease, or zero.
 	Epoch uint64
-	// Soon tells that a lease may be wanted at any time: the guard is to be there.
+	// Soon reports that a lease may be needed at any time, so the guard must be running.
 	Soon bool
-	// Serial is that of the lease.
+	// Serial is the lease's serial number.
 	Serial uint64
-	// Length is the committed one. It says how often to ask; what counts is what
-	// is granted.
+	// Length is the committed lease length. It sets the renewal interval; the granted length sets
+	// the deadline.
 	Length ferryman.Duration
 }
 
-// Guard is the process apart from this one that holds the same deadline.
+// Guard is the separate process that enforces the lease's deadline.
 type Guard interface {
-	// Check returns nil when the guard answers; one that does not is started.
+	// Check returns nil if the guard responds, starting it if necessary.
 	Check(ctx context.Context) error
-	// Arm has the guard see to it that the database accepts no writes any more at
-	// that time (CLOCK_BOOTTIME), unless it is armed anew before. It returns once the
-	// guard holds the deadline.
+	// Arm makes the guard fence the database by the deadline (CLOCK_BOOTTIME), unless it is armed
+	// again before then. It returns once the guard has stored the deadline.
 	Arm(ctx context.Context, epoch uint64, deadline time.Duration) error
-	// Give announces a command that may give the database writes, and Given its end,
-	// after which it does nothing any more. It is refused once the guard is at it to
-	// take them.
+	// Give announces a command that can make the database writable, and Given reports that the
+	// command has finished. Give fails once the guard has begun to fence.
 	Give(ctx context.Context, epoch uint64) error
 	Given(ctx context.Context) error
-	// Fenced tells that the guard has seen that nothing accepts writes since the lease
-	// of the epoch ended.
+	// Fenced reports whether the guard has fenced the database since the lease of the epoch
+	// expired.
 	Fenced(ctx context.Context, epoch uint64) bool
-	// Disarm lets the database be: it is known to accept no writes, or needs no
-	// lease. It is idempotent.
+	// Disarm cancels the deadline, for a database that is known to be read-only or needs no lease.
+	// It is idempotent.
 	Disarm(ctx context.Context) error
-	// Dismiss ends the guard, as far as nothing else needs it: failover is
-	// manual. It is called disarmed, and is idempotent.
+	// Dismiss stops a disarmed guard when failover is manual, unless something else needs it. It is
+	// idempotent.
 	Dismiss(ctx context.Context) error
 }
 
-// Config is what a Holder works with.
+// Config holds the dependencies of a Holder.
 type Config struct {
 	// Clock is CLOCK_BOOTTIME.
 	Clock func() time.Duration
-	// Wanted returns what the state says, and a channel that is closed when it
-	// may say something else.
+	// Wanted returns the lease to hold, and a channel that is closed when that may have changed.
 	Wanted func() (Wanted, <-chan struct{})
 	// Renew asks Raft's leader for a grant under the epoch.
 	Renew func(ctx context.Context, epoch uint64) (ferryman.Duration, error)
 	// Failsafe, if set, returns the time to which a running lease may be extended when Renew fails.
 	Failsafe func(epoch uint64) time.Duration
 	Guard    Guard
-	// Safe makes sure that the database accepts no writes, when the lease is not
-	// wanted any more although the state does not let it write without one. It
-	// returns nil when that was seen.
+	// Safe makes sure that the database accepts no writes after this node has stopped being the
+	// primary. It returns nil once that is confirmed.
 	Safe func(ctx context.Context) error
-	// Expired is told that the lease of an epoch ran out: a database that still may
-	// accept writes must end. The guard sees to that as well; whoever is first.
+	// Expired is called when the lease of an epoch expires, and must fence the database. The guard
+	// does the same independently.
 	Expired func(ctx context.Context, epoch uint64)
-	// Changed is called when Status or Problem may say something else. It must
-	// return at once, and ask neither itself.
+	// Changed is called when Status or Problem may have changed. It must not block or call either.
 	Changed func()
-	// Turns is told with each turn of Run's loop, and in what time at most it means
-	// to begin the next, which takes no longer than 20 s.
+	// Turns is called on each iteration of Run's loop with the maximum time until the next one. An
+	// iteration takes at most 20 s.
 	Turns func(wait time.Duration)
 	Log   *slog.Logger
 }
@@ -120,8 +114,8 @@ const (
 	longest  = time.Second     // until the next attempt
 )
 
-// Run renews until ctx ends. It leaves the guard as it is: an agent that comes
-// back in time finds its lease running.
+// Run renews the lease until ctx is done. It leaves the guard armed, so that the lease survives a
+// quick restart of the agent.
 func (h *Holder) Run(ctx context.Context) {
 	var watch sync.WaitGroup
 	defer watch.Wait()
@@ -176,7 +170,7 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 		defer cancel()
 		if err := h.rest(attempt, want.Soon); err != nil {
 			if ctx.Err() == nil {
-				h.say(fmt.Sprintf("the guard is not as it should be: %v", err))
+				h.say(fmt.Sprintf("could not update the guard (fencing watchdog): %v", err))
 			}
 			return longest
 		}
@@ -197,7 +191,7 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 		case !errors.Is(err, ferryman.ErrRefused) && h.extend(ctx, want, limit):
 			h.say(failsafeProblem(want.Epoch))
 		default:
-			h.say(fmt.Sprintf("the lease of epoch %d is not renewed: %v", want.Epoch, err))
+			h.say(fmt.Sprintf("lease renewal failed for epoch %d: %v", want.Epoch, err))
 		}
 		return min(max(shortest, length/retries), longest)
 	}
@@ -241,7 +235,7 @@ func (h *Holder) running(want Wanted) ferryman.Duration {
 // begin.
 func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) error {
 	if err := h.cfg.Guard.Check(ctx); err != nil {
-		return fmt.Errorf("the guard does not answer: %w", err)
+		return fmt.Errorf("the guard is not responding: %w", err)
 	}
 	sent := h.cfg.Clock()
 	length, err := h.ask(ctx, want.Epoch, limit)
@@ -255,7 +249,7 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 		return fmt.Errorf("arm the guard: %w", err)
 	}
 	if h.cfg.Clock() >= until {
-		return fmt.Errorf("%w: the grant of %s came too late", ErrLost, length)
+		return fmt.Errorf("%w: the renewal for %s arrived after it had already expired", ErrLost, length)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -274,7 +268,7 @@ func (h *Holder) ask(ctx context.Context, epoch uint64, limit time.Duration) (fe
 // rest has the guard ready, or gone, while this node needs no lease.
 func (h *Holder) rest(ctx context.Context, soon bool) error {
 	if err := h.release(ctx); err != nil {
-		return fmt.Errorf("it may still be armed: %w", err)
+		return fmt.Errorf("the guard may still be armed: %w", err)
 	}
 	if soon {
 		return h.cfg.Guard.Check(ctx)
@@ -315,7 +309,7 @@ func (h *Holder) watch(ctx context.Context) {
 		}
 		if rest <= 0 {
 			if h.expire(epoch, until) {
-				h.cfg.Log.Error("the primary's lease ran out; its database may accept no writes", "epoch", epoch)
+				h.cfg.Log.Error("the primary lease expired; fencing the database", "epoch", epoch)
 				h.cfg.Expired(ctx, epoch)
 			}
 			continue
@@ -336,9 +330,10 @@ func (h *Holder) expire(epoch uint64, until time.Duration) bool {
 	if h.epoch != epoch || h.until != until {
 		return false
 	}
-	why := cmp.Or(h.failing, "nothing more is known")
-	h.ended = fmt.Sprintf("the lease of epoch %d ran out (%s); the database accepts no writes, so that no second one accepts writes. "+
-		"It gets them back as soon as a majority of the agents reach each other and this node: look at their network and at `ferryman status` there", epoch, why)
+	why := cmp.Or(h.failing, "cause unknown")
+	h.ended = fmt.Sprintf("the primary lease of epoch %d expired (%s), so the database was fenced to "+
+		"prevent split brain; writes resume when this node can reach a majority of the agents; check "+
+		"the network and run `ferryman status` on the other nodes", epoch, why)
 	h.change(Wanted{}, 0, 0)
 	return true
 }
@@ -364,7 +359,7 @@ func (h *Holder) say(failing string) {
 	}
 	switch {
 	case failing == "":
-		h.cfg.Log.Info("the lease and its guard are as they should be again")
+		h.cfg.Log.Info("the lease and the guard are working again")
 	case h.failing == "", failing == failsafeProblem(h.epoch):
 		h.cfg.Log.Warn(failing)
 	}
@@ -372,7 +367,7 @@ func (h *Holder) say(failing string) {
 	h.cfg.Changed()
 }
 
-// Status is the lease as it is held now; nil when it is not.
+// Status returns the lease that is currently held, or nil.
 func (h *Holder) Status() *ferryman.LeaseStatus {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -385,16 +380,16 @@ func (h *Holder) Status() *ferryman.LeaseStatus {
 // Dismissed reports whether the guard is disarmed and knows that no lease is required.
 func (h *Holder) Dismissed() bool { return h.dismissed.Load() }
 
-// Problem says why the lease is not what it should be; empty when it is.
+// Problem returns what is wrong with the lease or the guard, or "".
 func (h *Holder) Problem() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return cmp.Or(h.ended, h.failing)
 }
 
-// Hold waits until the lease of epoch is held, and returns a context that ends
-// with it, with the cause ErrLost. It is for what makes a database writable, and
-// the guard hears of it: while that is under way, no fence in place is believed.
+// Hold waits until the lease of epoch is held, and returns a context that is cancelled with ErrLost
+// when the lease is lost. It is for operations that make a database writable. The guard is
+// notified, and does not trust a graceful fence while such an operation runs.
 func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error) {
 	for {
 		h.mu.Lock()
@@ -410,7 +405,7 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 		select {
 		case <-moved:
 		case <-ctx.Done():
-			return nil, nil, fmt.Errorf("%w for epoch %d: %w (%s)", ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "it was not granted yet"))
+			return nil, nil, fmt.Errorf("%w for epoch %d: %w (%s)", ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "the leader has not granted it yet"))
 		}
 	}
 	held, cancel := context.WithCancelCause(ctx)
@@ -444,6 +439,6 @@ func (h *Holder) given() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	if err := h.cfg.Guard.Given(ctx); err != nil {
-		h.cfg.Log.Warn("the guard was not told that the database has its writes", "error", err)
+		h.cfg.Log.Warn("could not notify the guard that the promotion or unfence finished", "error", err)
 	}
 }

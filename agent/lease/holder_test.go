@@ -220,7 +220,7 @@ func TestAHolderAsksForNothingWithoutItsGuard(t *testing.T) {
 		if n := b.requests(); n != 0 || h.Status() != nil {
 			t.Errorf("it asked %d times, and holds %v", n, h.Status())
 		}
-		if p := h.Problem(); !strings.Contains(p, "the guard does not answer") {
+		if p := h.Problem(); !strings.Contains(p, "the guard is not responding") {
 			t.Errorf("it says %q", p)
 		}
 		b.guard.Revive()
@@ -255,7 +255,7 @@ func TestAGrantThatComesTooLateIsNone(t *testing.T) {
 		if h.Status() != nil || len(b.ends()) != 0 {
 			t.Errorf("held %v, ran out for %v; want neither", h.Status(), b.ends())
 		}
-		if p := h.Problem(); !strings.Contains(p, "came too late") {
+		if p := h.Problem(); !strings.Contains(p, "had already expired") {
 			t.Errorf("it says %q", p)
 		}
 		if b.guard.Kills() != 1 { // it is armed before anybody looks at the time
@@ -274,7 +274,7 @@ func TestALeaseThatRanOutSaysWhyAndWhatToDo(t *testing.T) {
 		if got := b.ends(); !slices.Equal(got, []uint64{3}) {
 			t.Errorf("it ran out for %v, want once for 3", got)
 		}
-		for _, part := range []string{"epoch 3 ran out", "no leader is known", "no second one accepts writes", "majority", "ferryman status"} {
+		for _, part := range []string{"epoch 3 expired", "no leader is known", "split brain", "majority", "ferryman status"} {
 			if p := h.Problem(); !strings.Contains(p, part) {
 				t.Errorf("it says %q, want %q in it", p, part)
 			}

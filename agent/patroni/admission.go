@@ -37,15 +37,18 @@ func (v *conversion) admission(user string) {
 		}
 	}
 	file := filepath.Join(v.configDir(), "pg_hba.conf")
-	add := "in pg_hba.conf of every node,"
+	add := "to pg_hba.conf on every node:"
 	if written {
-		add = "while Patroni still runs, with `patronictl edit-config`, or in this file on every node,"
+		add = "with `patronictl edit-config` or in this file on every node, while Patroni is still running:"
 	}
 	switch {
 	case rules == nil:
-		v.say(Remark{First, "postgresql.pg_hba", "", fmt.Sprintf("is not Patroni's here. The agents and the replicas log in as %s: see that pg_hba.conf of every node lets that user in from all nodes, by lines such as\n%s", user, strings.Join(missing, "\n"))})
+		v.say(Remark{First, "postgresql.pg_hba", "", fmt.Sprintf("is not managed by Patroni here. The agents "+
+			"and the replicas log in as %s, so make sure that pg_hba.conf on every node accepts that "+
+			"user from all nodes, with lines such as:\n%s", user, strings.Join(missing, "\n"))})
 	case len(missing) > 0:
-		v.say(Remark{First, "postgresql.pg_hba", rules.at, fmt.Sprintf("does not let %s in from the other nodes for all that it is needed for: the agents and the replicas log in as that user. Add, %s\n%s", user, add, strings.Join(missing, "\n"))})
+		v.say(Remark{First, "postgresql.pg_hba", rules.at, fmt.Sprintf("does not allow all the connections that the "+
+			"agents and the replicas make from other nodes as user %s. Add these lines %s\n%s", user, add, strings.Join(missing, "\n"))})
 	}
 	if written {
 		v.access(rules, file)
@@ -57,16 +60,20 @@ func (v *conversion) admission(user string) {
 func (v *conversion) access(rules *value, file string) {
 	for _, r := range rules.items {
 		if line := strings.TrimSpace(r.text); strings.ContainsFunc(line, unprintable) {
-			v.say(Remark{First, "postgresql.pg_hba", r.at, fmt.Sprintf("has a line with control characters, which no document may have, and was left out. It stays as Patroni wrote it last, in %s: write its lines into database.access of %s, or edit that file on every node.", file, DesiredFile)})
+			v.say(Remark{First, "postgresql.pg_hba", r.at, fmt.Sprintf("has a line with control characters, which "+
+				"the desired state does not allow, and was not converted. The rules remain in %s as Patroni "+
+				"last wrote them. Copy them to database.access in %s, or maintain that file on every node.", file, DesiredFile)})
 			v.rulesOfAll = nil
 			return
 		} else if line != "" {
 			v.rulesOfAll = append(v.rulesOfAll, line)
 		}
 	}
-	text := fmt.Sprintf("is database.access in %s now: one edit changes all nodes. Before those lines the agents let themselves in.", DesiredFile)
+	text := fmt.Sprintf("was converted to database.access in %s, which applies to all nodes. Ferryman "+
+		"puts the rules for its own connections before these lines.", DesiredFile)
 	if rules == v.pg.get("pg_hba") {
-		text += fmt.Sprintf(" It was in the file of this node: if other nodes have others, leave access out, and each goes on with its own %s.", file)
+		text += fmt.Sprintf(" The rules came from this node's file. If other nodes have different rules, "+
+			"remove database.access, and each node keeps its own %s.", file)
 	}
 	v.say(Remark{Differs, "postgresql.pg_hba", rules.at, text})
 }

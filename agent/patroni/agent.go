@@ -42,7 +42,7 @@ var hosts = regexp.MustCompile(`^[\pL\pN.:_%,*-]*$`)
 // bound is where something listens; empty, with a remark, for what is no address.
 func (v *conversion) bound(key, host, port string) string {
 	if !hosts.MatchString(host) || port == "0" {
-		v.say(Remark{First, key, v.local.where(strings.Split(key, ".")...), "is no address, and was left out."})
+		v.say(Remark{First, key, v.local.where(strings.Split(key, ".")...), "is not a valid address and was not converted."})
 		return ""
 	}
 	return net.JoinHostPort(host, port)
@@ -60,13 +60,16 @@ func (v *conversion) host() string {
 		host, _, _ = strings.Cut(host, ",")
 		if !everywhere(host) && hosts.MatchString(host) {
 			if loopback(host) {
-				v.say(Remark{First, strings.Join(path, "."), v.local.where(path...), fmt.Sprintf("is %s, which only this host reaches. Correct node.address and database.address in %s, unless all nodes are on it.", host, AgentFile)})
+				v.say(Remark{First, strings.Join(path, "."), v.local.where(path...), fmt.Sprintf("is %s, which is reachable only from this "+
+					"host. Correct node.address and database.address in %s, unless all nodes run on this host.", host, AgentFile)})
 			}
 			return host
 		}
 	}
 	name := v.name()
-	v.say(Remark{First, "postgresql.connect_address", v.pg.where("connect_address"), fmt.Sprintf("names no host that others can reach. The name of the node, %s, was taken: correct node.address and database.address in %s if that is wrong.", name, AgentFile)})
+	v.say(Remark{First, "postgresql.connect_address", v.pg.where("connect_address"), fmt.Sprintf("does not name a host that other nodes can "+
+		"reach, so the node name, %s, was used. If that is wrong, correct node.address and "+
+		"database.address in %s.", name, AgentFile)})
 	return name
 }
 
@@ -85,7 +88,8 @@ func (v *conversion) name() string {
 // named returns the name as Ferryman takes it, and says so where that is another one.
 func (v *conversion) named(key, now, file string) {
 	if said := v.local.asPatroni(key); now != said {
-		v.say(Remark{First, key, v.local.where(key), fmt.Sprintf("is %q here, in %s: names have letters, digits and single - _ . between them.", now, file)})
+		v.say(Remark{First, key, v.local.where(key), fmt.Sprintf("was changed to %q in %s: names may contain "+
+			"only letters and digits, separated by a single -, _ or dot.", now, file)})
 	}
 }
 
@@ -99,7 +103,8 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 	all.sub("node", node)
 	v.join(all)
 	source.str("file", filepath.Join(v.Dir, DesiredFile))
-	all.put("source", &source.Node, "The same file on every node, or the url of an api-server in its place.")
+	all.put("source", &source.Node, "This file must be identical on every node. Alternatively, set the "+
+		"url of an api-server.")
 
 	db.str("engine", "postgresql")
 	_, port := hostPort(cmp.Or(v.pg.str("connect_address"), v.pg.str("listen")), "5432")
@@ -137,7 +142,8 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 		all.put("hooks", hooks, "")
 	}
 	all.sub("log", v.log())
-	raw, err = all.bytes("# Of this node, from its configuration under Patroni. `man ferryman-agent.yaml` has every key.\n\n")
+	raw, err = all.bytes("# This node's settings, converted from Patroni. See `man ferryman-agent.yaml` " +
+		"for all keys.\n\n")
 	return raw, password, err
 }
 
@@ -161,7 +167,8 @@ func (v *conversion) join(all *doc) {
 	if v.Nodes == 1 {
 		return
 	}
-	v.say(Remark{First, "join", "", fmt.Sprintf("is a key of %s that Patroni's configuration does not tell. On every node but the first, name the first: join: [\"n1.example.com:%s\"].", AgentFile, agentPort)})
+	v.say(Remark{First, "join", "", fmt.Sprintf("is required in %s but cannot be derived from Patroni's "+
+		"configuration. On every node except the first, list the first node: join: [\"n1.example.com:%s\"].", AgentFile, agentPort)})
 }
 
 // partners are the other nodes, where the nodes themselves are Patroni's store.
@@ -181,7 +188,7 @@ func (v *conversion) partners() []string {
 // data then. Any other, such as /srv, `ferryman setup` must not give to that user.
 func (v *conversion) dataDir(db *doc) {
 	if v.data == "" {
-		v.say(Remark{First, "postgresql.data_dir", "", fmt.Sprintf("is not set: name the data directory in %s, as data_directory.", SettingsFile)})
+		v.say(Remark{First, "postgresql.data_dir", "", fmt.Sprintf("is not set. Set data_directory in %s.", SettingsFile)})
 		return
 	}
 	if strings.HasPrefix(v.data, "/var/lib/postgresql/") || strings.HasPrefix(v.data, "/var/lib/pgsql/") {
@@ -208,7 +215,9 @@ func (v *conversion) unit() string {
 	if m := redHat.FindStringSubmatch(bin); m != nil {
 		return "postgresql-" + m[1] + ".service"
 	}
-	v.say(Remark{First, "unit", "", fmt.Sprintf("of systemd for the server was not found out: postgresql.service was taken. Correct database.unit in %s: it is the one that ran PostgreSQL before Patroni, or that its package has.", AgentFile)})
+	v.say(Remark{First, "unit", "", fmt.Sprintf("could not be detected, so the systemd unit "+
+		"postgresql.service was assumed. Set database.unit in %s to the unit that ran PostgreSQL "+
+		"before Patroni, or to the one from its package.", AgentFile)})
 	return "postgresql.service"
 }
 
@@ -226,10 +235,14 @@ func (v *conversion) login(db *doc) (password string) {
 	case password == "":
 		v.say(Remark{First, key, who.where(), fmt.Sprintf("has no password, but the agents log in to each other's databases. Write a password for %s to %s on every node, readable only by the agent's user, and set database.password_file and database.username.", user, filepath.Join(v.Dir, PasswordFile))})
 	case strings.ContainsFunc(user, unicode.IsControl):
-		v.say(Remark{First, key + ".username", who.where("username"), "has characters that database.username does not take. Make another superuser for the agents, and name it there, with its password in a file of database.password_file."})
+		v.say(Remark{First, key + ".username", who.where("username"), "contains characters that database.username " +
+			"does not allow. Create another superuser for the agents, and set database.username and " +
+			"database.password_file."})
 		password = ""
 	case strings.ContainsFunc(password, unprintable):
-		v.say(Remark{First, key + ".password", who.where("password"), fmt.Sprintf("has line breaks or other control characters, which the agents do not read. Set another password, put it into a file that only the agent's user reads, and name that in database.password_file, with database.username: %s.", user)})
+		v.say(Remark{First, key + ".password", who.where("password"), fmt.Sprintf("contains line breaks or other control "+
+			"characters, which the agents do not support. Change the password, write it to a file that "+
+			"only the agent's user can read, and set database.password_file and database.username: %s.", user)})
 		password = ""
 	}
 	if password != "" {
@@ -254,15 +267,21 @@ func (v *conversion) tls(db *doc, key string, who *value) {
 			db.str("tls_key_file", private)
 		}
 		if mode != "verify-full" {
-			v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "checks the authority of a server's certificate. Ferryman checks the name in it too: where that is not the host of database.address, set database.tls_server_name."})
+			v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "verifies only the CA of the server " +
+				"certificate. Ferryman also verifies the host name. If the name in the certificate is not " +
+				"the host of database.address, set database.tls_server_name."})
 		}
 	case checked:
-		v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "asks for TLS, without the whole path of an authority that the certificates lead to (sslrootcert). Name it in database.tls_ca_file; until then TLS is used only where a server takes nothing else."})
+		v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "requires TLS, but sslrootcert is not an " +
+			"absolute path to a CA certificate. Set database.tls_ca_file; until then, TLS is used only " +
+			"if the server requires it."})
 	case who.str("sslcert") != "":
-		v.say(Remark{First, key + ".sslcert", who.where("sslcert"), "is shown to servers only with database.tls_ca_file, the authority that their certificates lead to. Set it, and database.tls_cert_file and tls_key_file."})
+		v.say(Remark{First, key + ".sslcert", who.where("sslcert"), "is used only if database.tls_ca_file names " +
+			"the CA of the server certificates. Set database.tls_ca_file, tls_cert_file and tls_key_file."})
 	}
 	if who.str("sslpassword") != "" {
-		v.say(Remark{First, key + ".sslpassword", who.where("sslpassword"), "has no counterpart: the agent reads keys without a password only. Make such a copy of the key, for its user alone."})
+		v.say(Remark{First, key + ".sslpassword", who.where("sslpassword"), "is not supported: the agent reads only " +
+			"unencrypted keys. Make an unencrypted copy of the key that only the agent's user can read."})
 	}
 }
 
@@ -295,12 +314,14 @@ func (v *conversion) hooks() *yaml.Node {
 		}
 		key := "postgresql.callbacks." + event
 		if strings.ContainsAny(run, "\"'\\$`|&;<>\r\n\t") {
-			v.say(Remark{First, key, said.where(event), "was left out: hooks take a path and arguments with blanks between them, without quotes. Put the call into a script of its own, and name that in hooks."})
+			v.say(Remark{First, key, said.where(event), "was not converted: a hook is a path followed by " +
+				"space-separated arguments, without quoting. Put the command in a script and add the script to hooks."})
 			continue
 		}
 		program, arguments, _ := strings.Cut(run, " ")
 		if !strings.Contains(program, "/") {
-			v.say(Remark{First, key, said.where(event), "was left out: hooks take the whole path of a program. Write it into hooks of " + AgentFile + "."})
+			v.say(Remark{First, key, said.where(event), "was not converted: a hook needs an absolute " +
+				"path. Add it to hooks in " + AgentFile + "."})
 			continue
 		}
 		run = strings.TrimSpace(v.path(key, &value{at: said.where(event), text: program}) + " " + arguments)
@@ -317,7 +338,9 @@ func (v *conversion) hooks() *yaml.Node {
 		all.Content = append(all.Content, &hook.Node)
 	}
 	if len(programs) > 0 {
-		v.say(Remark{Differs, "postgresql.callbacks", v.pg.where("callbacks"), "are hooks in " + AgentFile + ", with the same arguments. A program is ended after its timeout: 5s, and more if you say so. The role of a primary is called primary, as by Patroni from 4.0 on, and not master."})
+		v.say(Remark{Differs, "postgresql.callbacks", v.pg.where("callbacks"), "were converted to hooks in " + AgentFile + ", with the same " +
+			"arguments. A hook is killed after its timeout (5s by default). The role argument is " +
+			"primary, as in Patroni 4.0 and later, not master."})
 	}
 	return all
 }

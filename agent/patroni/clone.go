@@ -21,15 +21,15 @@ func (v *conversion) cloneCommand(db *doc) {
 		case name == "basebackup":
 			taken = true
 		case taken:
-			say("has %s, which was left out: one command is tried, and after it pg_basebackup.", name)
+			say("lists %s, which was not converted: Ferryman tries one clone command and then pg_basebackup.", name)
 		case command == "":
-			say("has %s, which was left out, as it cannot be told where to restore. Write it "+
+			say("lists %s, which was not converted because its target directory cannot be set. Write it "+
 				`as database.clone_command, restoring into "$PGDATA".`, name)
 		default:
 			taken = true
 			db.str("clone_command", command)
-			say("has %s, which is database.clone_command now. It restores into an empty "+
-				"directory, so leave room for a second copy; it is given no --connstring.", name)
+			say("lists %s, which was converted to database.clone_command. The command restores into an "+
+				"empty directory, so leave disk space for a second copy of the data. It is not passed --connstring.", name)
 		}
 	}
 }

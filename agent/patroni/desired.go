@@ -80,7 +80,9 @@ func (v *conversion) standbyNames(key string, said *value, names string) {
 			v.sync = max(n, 1)
 		}
 	}
-	v.say(Remark{First, key, said.at, fmt.Sprintf("is left out: replicas have other names under Ferryman, and writes would wait for ever. database.durability in %s has %d of them hold each write; which ones does not matter.", DesiredFile, v.sync)})
+	v.say(Remark{First, key, said.at, fmt.Sprintf("was not converted: replicas have different names "+
+		"under Ferryman, so commits would wait forever. Instead, database.durability in %s makes "+
+		"each commit wait for any %d of the replicas.", DesiredFile, v.sync)})
 }
 
 // desired is the document of the cluster. It has nothing in it that differs from node to node: one
@@ -89,14 +91,15 @@ func (v *conversion) desired() ([]byte, error) {
 	all, db, failover := newDoc(), newDoc(), newDoc()
 	scope := plain(v.local.asPatroni("scope"))
 	if scope == "" {
-		v.say(Remark{First, "scope", v.local.where("scope"), "names no cluster: choose a name for `ferryman init`, and write it into " + DesiredFile + " as cluster."})
+		v.say(Remark{First, "scope", v.local.where("scope"), "is not set. Choose a cluster name for " +
+			"`ferryman init`, and set it as cluster in " + DesiredFile + "."})
 	} else {
 		v.named("scope", scope, DesiredFile)
 	}
 	all.str("cluster", scope)
-	all.put("generation", number(1), "Raise it with every change.")
+	all.put("generation", number(1), "Increase this number with every change.")
 	nodes := v.nodes()
-	all.put("nodes", number(nodes), "How many nodes have a database.")
+	all.put("nodes", number(nodes), "The number of database nodes.")
 	db.str("engine", "postgresql")
 	parameters := newDoc()
 	for _, name := range slices.Sorted(maps.Keys(v.shared)) {
@@ -121,22 +124,27 @@ func (v *conversion) desired() ([]byte, error) {
 	v.durability(db, nodes, settings)
 	all.sub("database", db)
 	all.sub("nodeSettings", nodeSettingsDoc(settings))
-	return all.bytes("# What the cluster shall be, from Patroni's store.\n# Every key: /usr/share/doc/ferryman/examples/desired/full.yaml\n\n")
+	return all.bytes("# The desired state of the cluster, converted from Patroni's DCS.\n# All keys: " +
+		"/usr/share/doc/ferryman/examples/desired/full.yaml\n\n")
 }
 
 func (v *conversion) nodes() int {
 	n := v.Nodes
 	if n == 0 {
 		n = 3
-		text := "is a key of " + DesiredFile + " that Patroni does not tell; 3 was taken. Count the rows of `patronictl list`, and say it with --nodes: Ferryman would take what is too many out of the cluster."
+		text := "is required in " + DesiredFile + " but cannot be derived from Patroni's configuration, so 3 was assumed. " +
+			"Count the rows of `patronictl list` and pass --nodes; if the number is too low, Ferryman " +
+			"removes nodes from the cluster."
 		if others := len(v.partners()); others > 0 {
 			n = others + 1
-			text = fmt.Sprintf("is a key of %s; %d was taken, from raft.partner_addrs. If one of them has no database, say the right number with --nodes, and make that one a witness (node.witness).", DesiredFile, n)
+			text = fmt.Sprintf("in %s was set to %d, based on raft.partner_addrs. If one of those hosts "+
+				"has no database, pass the correct number with --nodes and make that host a witness (node.witness).", DesiredFile, n)
 		}
 		v.say(Remark{First, "nodes", "", text})
 	}
 	if n == 2 {
-		v.say(Remark{First, "nodes", "", "are two, and automatic failover needs three votes. Have an agent on a third host, with node.witness: true: a host of Patroni's store will do."})
+		v.say(Remark{First, "nodes", "", "is 2, but automatic failover needs three voters. Run an agent " +
+			"with node.witness: true on a third host, such as one of the DCS hosts."})
 	}
 	return n
 }

@@ -41,7 +41,7 @@ func (v *conversion) reportUnconverted(path string, converted ...string) {
 	}
 	for _, key := range s.keys {
 		if !slices.Contains(converted, key) {
-			v.say(Remark{Differs, "postgresql." + path + "." + key, s.where(key), "has no counterpart and was not converted."})
+			v.say(Remark{Differs, "postgresql." + path + "." + key, s.where(key), "has no equivalent and was not converted."})
 		}
 	}
 }

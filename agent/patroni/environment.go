@@ -44,7 +44,7 @@ func environment(f File) (*value, error) {
 		}
 		name, said, ok := strings.Cut(line, "=")
 		if !ok {
-			return nil, fmt.Errorf("%s:%d: a variable is expected, as in PATRONI_NAME=n1", f.Name, i+1)
+			return nil, fmt.Errorf("%s:%d: expected a variable assignment, such as PATRONI_NAME=n1", f.Name, i+1)
 		}
 		name, ours := strings.CutPrefix(strings.TrimSpace(name), prefix)
 		said = unquote(strings.TrimSpace(said))

@@ -1,7 +1,6 @@
-// Package patroni turns the configuration of a node under Patroni into what Ferryman needs in its
-// place: the agent's configuration, the settings of this host's PostgreSQL, and the desired state
-// of the cluster. What has no counterpart is told, with what becomes of it. It reads and writes no
-// files.
+// Package patroni converts a node's Patroni configuration into the agent's configuration, the
+// host's PostgreSQL settings and the cluster's desired state. It reports every setting that has no
+// equivalent. It does not read or write files.
 package patroni
 
 import (
@@ -12,7 +11,7 @@ import (
 	"strings"
 )
 
-// Weight is how much a remark matters.
+// Weight is the importance of a remark.
 type Weight int
 
 // The weights, the heaviest first.
@@ -22,7 +21,7 @@ const (
 	Needless               // has nothing to do any more
 )
 
-// Remark is what becomes of a key.
+// Remark explains how a Patroni setting was handled.
 type Remark struct {
 	Weight Weight
 	Key    string // as Patroni calls it
@@ -30,14 +29,14 @@ type Remark struct {
 	Text   string
 }
 
-// Config is that of a node under Patroni.
+// Config is the Patroni configuration of one node.
 type Config struct {
 	local   *value // of its files and the environment
 	remarks []Remark
 }
 
-// Read reads the files of a node, of which later ones count for more, and the variables of its
-// environment, which count for most; env may be nil.
+// Read parses a node's configuration files and environment. Later files override earlier ones, and
+// the environment overrides all of them. env may be nil.
 func Read(files []File, env *File) (*Config, error) {
 	c := &Config{local: section("")}
 	for _, f := range files {
@@ -58,9 +57,10 @@ func Read(files []File, env *File) (*Config, error) {
 	if pg.str("data_dir")+pg.str("listen")+pg.str("connect_address") == "" {
 		hint := ""
 		if c.local.get("ttl") != nil || c.local.get("loop_wait") != nil {
-			hint = "; it looks like what `patronictl show-config` prints, which is for --dcs"
+			hint = "; this looks like the output of `patronictl show-config`, which belongs in --dcs"
 		}
-		return nil, fmt.Errorf("%s: is not the configuration of a Patroni node: postgresql.data_dir, listen and connect_address are not there%s", names(files), hint)
+		return nil, fmt.Errorf("%s: not a Patroni node configuration: postgresql.data_dir, listen and "+
+			"connect_address are missing%s", names(files), hint)
 	}
 	return c, nil
 }
@@ -75,8 +75,8 @@ func names(files []File) string {
 
 func (c *Config) say(r Remark) { c.remarks = append(c.remarks, r) }
 
-// DataDir is the data directory of PostgreSQL; empty where the configuration does not say the whole
-// path.
+// DataDir returns PostgreSQL's data directory, or "" if the configuration has no absolute path for
+// it.
 func (c *Config) DataDir() string {
 	if dir := c.local.str("postgresql", "data_dir"); filepath.IsAbs(dir) {
 		return dir
@@ -84,15 +84,16 @@ func (c *Config) DataDir() string {
 	return ""
 }
 
-// Target is what the configuration itself does not say.
+// Target holds the inputs of a conversion that are not in the node's configuration.
 type Target struct {
-	// Dir is where the written files will be, as an absolute path: they name each other.
+	// Dir is the absolute path at which the generated files will be installed. They refer to each
+	// other.
 	Dir string
-	// Live is the part of the configuration that is in Patroni's store; nil where it is not known.
+	// Live is the configuration from Patroni's DCS, or nil if it is unknown.
 	Live *File
-	// Nodes is how many nodes the cluster has; 0 where nobody said it.
+	// Nodes is the number of nodes in the cluster, or 0 if it is unknown.
 	Nodes int
-	// Home is the directory in which relative paths begin.
+	// Home is the base directory for relative paths.
 	Home string
 	// Members is the output of `patronictl list -f json`, with every node's tags; it may be nil.
 	Members *File
@@ -117,7 +118,7 @@ const (
 	RoleFile     = "create-role.sql"
 )
 
-// Written is a file to be written.
+// Written is a generated file.
 type Written struct {
 	Name   string
 	Text   []byte
@@ -140,8 +141,7 @@ type conversion struct {
 	createsRole bool
 }
 
-// Convert returns the files that take the place of the configuration, and what becomes of the keys
-// that are in none of them, the most important first.
+// Convert returns the generated files and the remarks, most important first.
 func (c *Config) Convert(t Target) ([]Written, []Remark, error) {
 	v := conversion{Config: &Config{local: c.local, remarks: slices.Clone(c.remarks)}, Target: t, shared: map[string]string{}}
 	if err := v.readLive(); err != nil {
@@ -191,16 +191,19 @@ func (v *conversion) readLive() error {
 		}
 		for _, key := range append([]string{"scope", "restapi"}, stores...) {
 			if live.get(key) != nil {
-				return fmt.Errorf("%s: says where Patroni's store is, and not what is in it: `patronictl show-config > dcs.yml` writes that", live.where(key))
+				return fmt.Errorf("%s: this file has the DCS connection settings, not the cluster "+
+					"configuration stored in the DCS; export that with `patronictl show-config > dcs.yml`", live.where(key))
 			}
 		}
 		v.live = live
 		return nil
 	}
 	v.live = v.local.get("bootstrap", "dcs")
-	text := "What holds for all nodes (parameters, failover, slots) is in Patroni's store, and was not given. Run `patronictl show-config > dcs.yml`, and this again with --dcs dcs.yml."
+	text := "is missing. The cluster-wide settings (parameters, failover, slots) are in Patroni's DCS. " +
+		"Run `patronictl show-config > dcs.yml`, and repeat the import with --dcs dcs.yml."
 	if v.live != nil {
-		text = "holds only until a cluster is made; what was changed since is in Patroni's store. It was taken all the same, as nothing else was given. Run `patronictl show-config > dcs.yml`, and this again with --dcs dcs.yml."
+		text = "was used, but it applies only at bootstrap, and later changes are in Patroni's DCS. Run " +
+			"`patronictl show-config > dcs.yml`, and repeat the import with --dcs dcs.yml."
 	}
 	v.say(Remark{First, "bootstrap.dcs", v.local.where("bootstrap", "dcs"), text})
 	return nil
@@ -214,7 +217,8 @@ func (v *conversion) path(key string, said *value) string {
 	}
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(v.Home, path)
-		v.say(Remark{First, key, said.at, fmt.Sprintf("begins where Patroni was started, which is not known here. %s was taken: correct it in the written files if that is wrong.", path)})
+		v.say(Remark{First, key, said.at, fmt.Sprintf("is relative to Patroni's working directory, which "+
+			"is unknown, so %s was assumed. If that is wrong, correct it in the generated files.", path)})
 	}
 	return filepath.Clean(path)
 }

@@ -128,15 +128,15 @@ func TestWhatIsNoConfiguration(t *testing.T) {
 	t.Parallel()
 	node := "postgresql: {listen: 'a:1'}\n"
 	for _, tt := range []struct{ local, live, want string }{
-		{"", "", "patroni.yml: is not the configuration of a Patroni node"},
-		{"ttl: 30\npostgresql: {parameters: {a: 1}}", "", "which is for --dcs"},
-		{"- a", "", "patroni.yml:1: is no configuration"},
+		{"", "", "patroni.yml: not a Patroni node configuration"},
+		{"ttl: 30\npostgresql: {parameters: {a: 1}}", "", "belongs in --dcs"},
+		{"- a", "", "patroni.yml:1: not a Patroni configuration"},
 		{"scope: a\n\tname: b", "", "patroni.yml:2: is indented with a tab"},
-		{"name: {{ host }}\n" + node, "", "a template"},
+		{"name: {{ host }}\n" + node, "", "template"},
 		{"name: a\npostgresql:\n  listen: {{ ip }}:5432\n", "", "template"},
-		{node + "---\n" + node, "", "more than one document"},
-		{"a: &a [*a]\n" + node, "", "refers to itself"},
-		{node, "etcd: {host: 'a:1'}", "dcs.yml:1: says where Patroni's store is"},
+		{node + "---\n" + node, "", "more than one YAML document"},
+		{"a: &a [*a]\n" + node, "", "recursive alias"},
+		{node, "etcd: {host: 'a:1'}", "dcs.yml:1: this file has the DCS connection settings"},
 	} {
 		_, _, err := convert(patroni.File{Name: "patroni.yml", Raw: []byte(tt.local)}, &patroni.File{Name: "dcs.yml", Raw: []byte(tt.live)}, nil)
 		if err == nil || !strings.Contains(err.Error(), tt.want) {

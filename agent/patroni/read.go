@@ -17,7 +17,7 @@ import (
 	"ferryman/agent/text"
 )
 
-// File is a file as it was read.
+// File is an input file.
 type File struct {
 	Name string // as messages call it
 	Raw  []byte
@@ -122,11 +122,12 @@ func read(f File, said func(Remark)) (*value, error) {
 	case errors.Is(err, io.EOF):
 		return section(f.Name), nil
 	case err != nil && bytes.Contains(raw, []byte("{{")):
-		return nil, fmt.Errorf("%w (the text has {{ in it: is it a template? The file is wanted that a tool makes of it, on a node)", unreadable(f.Name, text.Syntax(raw, err)))
+		return nil, fmt.Errorf("%w (the file contains {{ and may be a template; use the rendered file "+
+			"from a node)", unreadable(f.Name, text.Syntax(raw, err)))
 	case err != nil:
 		return nil, unreadable(f.Name, text.Syntax(raw, err))
 	case d.Decode(new(yaml.Node)) != io.EOF:
-		return nil, fmt.Errorf("%s holds more than one document; only one is read", f.Name)
+		return nil, fmt.Errorf("%s contains more than one YAML document; only one is supported", f.Name)
 	}
 	r := reader{name: f.Name, left: mostNodes, said: said}
 	v, err := r.value(root.Content[0], "")
@@ -136,7 +137,7 @@ func read(f File, said func(Remark)) (*value, error) {
 	case v == nil:
 		return section(f.Name), nil
 	case v.kind != yaml.MappingNode:
-		return nil, fmt.Errorf("%s: is no configuration: sections of keys are expected", v.at)
+		return nil, fmt.Errorf("%s: not a Patroni configuration: expected a YAML mapping", v.at)
 	}
 	return v, nil
 }
@@ -172,7 +173,7 @@ func unreadable(name string, err error) error {
 func (r *reader) value(n *yaml.Node, path string) (*value, error) {
 	at := fmt.Sprintf("%s:%d", r.name, n.Line)
 	if r.left--; r.left < 0 {
-		return nil, fmt.Errorf("%s: holds too many values for a configuration, or refers to itself", at)
+		return nil, fmt.Errorf("%s: the YAML has too many values or a recursive alias", at)
 	}
 	v := &value{at: at, kind: n.Kind}
 	switch n.Kind {
@@ -209,7 +210,7 @@ func (r *reader) fields(v *value, n *yaml.Node, path string) error {
 			name = name.Alias
 		}
 		if name.Kind != yaml.ScalarNode {
-			return fmt.Errorf("%s:%d: a key is expected; a template such as {{ name }} is to be filled in first", r.name, name.Line)
+			return fmt.Errorf("%s:%d: expected a key; render templates such as {{ name }} first", r.name, name.Line)
 		}
 		key := strings.TrimPrefix(path+"."+name.Value, ".")
 		one, err := r.value(n.Content[i+1], key)
@@ -225,7 +226,7 @@ func (r *reader) fields(v *value, n *yaml.Node, path string) error {
 			continue
 		}
 		if seen[name.Value] {
-			r.said(Remark{Differs, key, fmt.Sprintf("%s:%d", r.name, name.Line), "is set twice. The last one was read, as Patroni does."})
+			r.said(Remark{Differs, key, fmt.Sprintf("%s:%d", r.name, name.Line), "is set twice. As in Patroni, the last value was used."})
 			v.remove(name.Value)
 		}
 		seen[name.Value] = true

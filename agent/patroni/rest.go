@@ -17,80 +17,118 @@ type rule struct {
 // neither empty nor off.
 var rules = []rule{
 	{"standby_cluster", First, "makes this cluster a standby of another one, by streaming or from a WAL archive. Ferryman does not support that and would promote a primary here. Leave this cluster with Patroni."},
-	{"kubernetes", First, "is where Patroni's store is: are these nodes pods? Ferryman is for hosts that keep their names and disks."},
-	{"citus", First, "has no counterpart: Ferryman manages each group as a cluster by itself, and tells no coordinator when a primary moves. A program in hooks can (after_switchover, after_failover)."},
+	{"kubernetes", First, "indicates that Patroni uses Kubernetes as its DCS. Ferryman does not support " +
+		"pods; it needs hosts with stable names and disks."},
+	{"citus", First, "has no equivalent: Ferryman manages each Citus group as a separate cluster and " +
+		"does not notify the coordinator when a primary changes. A hook can do that " +
+		"(after_switchover, after_failover)."},
 	{"bootstrap.dcs", First, ""}, {"nodes", First, ""}, {"join", First, ""}, {"unit", First, ""}, {"scope", First, ""}, {"name", First, ""},
 	{"postgresql.data_dir", First, ""}, {"postgresql.connect_address", First, ""}, {"postgresql.authentication.superuser", First, ""}, {"postgresql.pg_hba", First, ""},
 	{"synchronous_mode", First, ""}, {"synchronous_node_count", First, ""},
-	{"slots", First, "has no counterpart. A slot stays on the primary where it is, and another primary does not have it. Before a switchover, end its consumer; afterwards make the slot on the new primary. A consumer of a logical slot misses what was written in between."},
-	{"postgresql.pre_promote", First, "has no counterpart: no program is asked before a promotion. The old primary's lease and its guard see to it that there is one primary."},
+	{"slots", First, "has no equivalent. Existing slots stay on the current primary and are not copied " +
+		"to a new one. Stop each slot's consumer before a switchover, and recreate the slot on the " +
+		"new primary afterwards. The consumer of a logical slot misses the changes made in between."},
+	{"postgresql.pre_promote", First, "has no equivalent: no script can veto a promotion. The primary's " +
+		"lease and the guard (fencing watchdog) prevent split brain."},
 	{"tags.nofailover", First, ""},
 	{"tags.failover_priority", First, ""},
 	{"postgresql.use_slots", First, ""},
-	{"restapi.certfile", First, "has no counterpart: health_listen answers over HTTP without TLS. Change the checks of your load balancer, and let only its hosts reach that port."},
-	{"consul.register_service", First, "has no counterpart: nobody tells Consul who the primary is. Have Consul ask health_listen (/primary, /replica), or a program in hooks tell it."},
+	{"restapi.certfile", First, "has no equivalent: health_listen serves plain HTTP. Update your load " +
+		"balancer's health checks, and restrict the port to its hosts."},
+	{"consul.register_service", First, "has no equivalent: Ferryman does not register services in " +
+		"Consul. Use Consul HTTP checks against health_listen (/primary, /replica), or update Consul " +
+		"from a hook."},
 
-	{"postgresql.before_stop", Differs, "has no counterpart. The nearest is a program in hooks with before_switchover or before_upgrade; it is not waited for when a host is in trouble."},
+	{"postgresql.before_stop", Differs, "has no exact equivalent. The closest is a before_switchover or " +
+		"before_upgrade hook, which is not waited for when a host is failing."},
 	{"postgresql.create_replica_methods", Differs, ""},
 	{"postgresql.create_replica_method", Differs, ""},
-	{"postgresql.parameters_primary", Differs, "has no counterpart: parameters are the same whatever the role. Put them into database.parameters if replicas may have them too."},
-	{"postgresql.parameters_replica", Differs, "has no counterpart: parameters are the same whatever the role. Put them into database.parameters if the primary may have them too."},
-	{"postgresql.parameters_standby_leader", Needless, "is for clusters that copy another one."},
-	{"postgresql.pg_hba_primary", Differs, "has no counterpart: pg_hba.conf stays as it is now on each node, whatever its role becomes. Make the files the same."},
-	{"postgresql.pg_hba_replica", Differs, "has no counterpart: pg_hba.conf stays as it is now on each node, whatever its role becomes. Make the files the same."},
-	{"postgresql.pg_hba_standby_leader", Needless, "is for clusters that copy another one."},
-	{"postgresql.pg_ident", Differs, "stays as Patroni wrote it last, in pg_ident.conf beside pg_hba.conf. From now on edit that file, on every node."},
-	{"postgresql.pg_ident_primary", Differs, "has no counterpart: pg_ident.conf stays as it is now on each node."},
-	{"postgresql.pg_ident_replica", Differs, "has no counterpart: pg_ident.conf stays as it is now on each node."},
-	{"postgresql.pg_ident_standby_leader", Needless, "is for clusters that copy another one."},
+	{"postgresql.parameters_primary", Differs, "has no equivalent: parameters do not depend on the role. " +
+		"Add them to database.parameters if they also suit replicas."},
+	{"postgresql.parameters_replica", Differs, "has no equivalent: parameters do not depend on the role. " +
+		"Add them to database.parameters if they also suit the primary."},
+	{"postgresql.parameters_standby_leader", Needless, "applies only to standby clusters."},
+	{"postgresql.pg_hba_primary", Differs, "has no equivalent: pg_hba.conf does not change with a node's " +
+		"role. Make the file identical on all nodes."},
+	{"postgresql.pg_hba_replica", Differs, "has no equivalent: pg_hba.conf does not change with a node's " +
+		"role. Make the file identical on all nodes."},
+	{"postgresql.pg_hba_standby_leader", Needless, "applies only to standby clusters."},
+	{"postgresql.pg_ident", Differs, "remains in pg_ident.conf as Patroni last wrote it. From now on, " +
+		"edit that file on every node."},
+	{"postgresql.pg_ident_primary", Differs, "has no equivalent: pg_ident.conf does not change with a " +
+		"node's role."},
+	{"postgresql.pg_ident_replica", Differs, "has no equivalent: pg_ident.conf does not change with a " +
+		"node's role."},
+	{"postgresql.pg_ident_standby_leader", Needless, "applies only to standby clusters."},
 	{"tags.noloadbalance", Differs, ""},
 	{"tags.nosync", Differs, ""},
 	{"tags.sync_priority", Differs, "is converted only if it is 0 (neverSynchronous): synchronous replication uses a quorum, without priorities."},
-	{"tags.replicatefrom", Differs, "has no counterpart: every replica follows the primary itself."},
-	{"tags.nostream", Differs, "has no counterpart: every replica streams from the primary."},
-	{"tags.clonefrom", Needless, "has nothing to do: Ferryman chooses where a copy comes from."},
-	{"tags", Differs, "is a tag of your own, which nothing asks for any more. If it names where the node is (a rack, a room, a region), write it as node.zone: votes are spread over zones."},
-	{"primary_start_timeout", Differs, "has no counterpart: a database that replays its log is waited for as long as it gets on, and one that does not answer loses its role with its lease (database.failover.leaseTTL)."},
-	{"master_start_timeout", Differs, "has no counterpart: a database that replays its log is waited for as long as it gets on, and one that does not answer loses its role with its lease (database.failover.leaseTTL)."},
-	{"ttl", Differs, "is database.failover.leaseTTL now, and was not taken over: Ferryman's 5s suit most networks, and replace a lost primary sooner. If you had raised it because your network or disks stall, set leaseTTL, up to 60s."},
+	{"tags.replicatefrom", Differs, "has no equivalent: cascading replication is not supported."},
+	{"tags.nostream", Differs, "has no equivalent: every replica streams from the primary."},
+	{"tags.clonefrom", Needless, "is not needed: Ferryman chooses the source of a base backup."},
+	{"tags", Differs, "is a custom tag, which Ferryman does not use. If it gives the node's location " +
+		"(rack, room, region), set node.zone, so that Raft voters are spread across zones."},
+	{"primary_start_timeout", Differs, "has no equivalent: Ferryman waits for crash recovery as long as " +
+		"it makes progress, and replaces an unresponsive primary based on database.failover.leaseTTL."},
+	{"master_start_timeout", Differs, "has no equivalent: Ferryman waits for crash recovery as long as " +
+		"it makes progress, and replaces an unresponsive primary based on database.failover.leaseTTL."},
+	{"ttl", Differs, "corresponds to database.failover.leaseTTL, but was not converted: the default of " +
+		"5s suits most networks and gives faster failover. If you raised ttl because of network or " +
+		"disk stalls, set leaseTTL (at most 60s)."},
 	{"watchdog", Differs, ""},
-	{"restapi.authentication", Differs, "has nothing to protect: health_listen only answers. What Patroni took as POST /switchover, /restart and the like is said by `ferryman` on a node."},
-	{"restapi.listen", Differs, "is database.health_listen now, with the same answers for load balancers and monitoring. It takes no orders."},
-	{"postgresql.proxy_address", Differs, "has no counterpart: nobody looks it up with the agents. docs/clients.md says how applications find the primary."},
-	{"postgresql.remove_data_directory_on_diverged_timelines", Differs, "has no counterpart: data that diverged are set aside, and never deleted. Leave room for them, and see `ferryman set-aside`."},
-	{"postgresql.remove_data_directory_on_rewind_failure", Differs, "has no counterpart: data that diverged are set aside, and never deleted. Leave room for them, and see `ferryman set-aside`."},
-	{"log.dir", Differs, "has no counterpart: the agent writes to systemd's journal (journalctl -u ferryman)."},
-	{"maximum_lag_on_syncnode", Differs, "has no counterpart: any replica that holds a write counts, and so a slow one holds nobody up while another is there."},
-	{"primary_stop_timeout", Differs, "has no counterpart: a planned switchover that takes too long goes back (rollout.writeBudget), and in a failover the guard ends what does not stop in time."},
-	{"master_stop_timeout", Differs, "has no counterpart: a planned switchover that takes too long goes back (rollout.writeBudget), and in a failover the guard ends what does not stop in time."},
-	{"postgresql.krbsrvname", Differs, "has no counterpart: the agents and the replicas log in by password or certificate."},
-	{"postgresql.authentication.replication", Differs, "is needed no more: replicas log in as the user of database.username. Drop the role once Patroni is gone for good."},
-	{"postgresql.authentication.rewind", Differs, "is needed no more: the agents log in as the user of database.username. Drop the role once Patroni is gone for good."},
-	{"postgresql.replication", Differs, "is needed no more: replicas log in as the user of database.username. Drop the role once Patroni is gone for good."},
+	{"restapi.authentication", Differs, "is not needed: health_listen is read-only. Use the `ferryman` " +
+		"command on a node instead of POST /switchover, /restart and similar requests."},
+	{"restapi.listen", Differs, "was converted to database.health_listen, which gives the same responses " +
+		"to load balancers and monitoring, but is read-only."},
+	{"postgresql.proxy_address", Differs, "has no equivalent: the agents do not publish a proxy address. " +
+		"See docs/clients.md for how applications find the primary."},
+	{"postgresql.remove_data_directory_on_diverged_timelines", Differs, "has no equivalent: a diverged data directory " +
+		"is preserved, never deleted. Leave disk space for it, and see `ferryman set-aside`."},
+	{"postgresql.remove_data_directory_on_rewind_failure", Differs, "has no equivalent: a diverged data directory " +
+		"is preserved, never deleted. Leave disk space for it, and see `ferryman set-aside`."},
+	{"log.dir", Differs, "has no equivalent: the agent logs to the systemd journal (journalctl -u ferryman)."},
+	{"maximum_lag_on_syncnode", Differs, "has no equivalent: synchronous replication uses a quorum, so a " +
+		"slow replica does not delay commits while another one is available."},
+	{"primary_stop_timeout", Differs, "has no equivalent: a switchover that takes too long is aborted " +
+		"(rollout.writeBudget), and in a failover the guard kills a primary that does not stop in time."},
+	{"master_stop_timeout", Differs, "has no equivalent: a switchover that takes too long is aborted " +
+		"(rollout.writeBudget), and in a failover the guard kills a primary that does not stop in time."},
+	{"postgresql.krbsrvname", Differs, "has no equivalent: the agents and the replicas authenticate with " +
+		"a password or a certificate."},
+	{"postgresql.authentication.replication", Differs, "is no longer needed: replicas log in as " +
+		"database.username. Drop the role after Patroni has been removed."},
+	{"postgresql.authentication.rewind", Differs, "is no longer needed: the agents log in as " +
+		"database.username. Drop the role after Patroni has been removed."},
+	{"postgresql.replication", Differs, "is no longer needed: replicas log in as database.username. Drop " +
+		"the role after Patroni has been removed."},
 
 	{"etcd3", Needless, ""}, {"etcd", Needless, ""}, {"consul", Needless, ""}, {"zookeeper", Needless, ""}, {"exhibitor", Needless, ""},
 	{"raft", Needless, ""},
 	{"failsafe_mode", Needless, "needs no setting: failsafe is built in."},
 	{"pause", Needless, "was not converted. Use `ferryman pause`."},
 	{"loop_wait", Needless, ""}, {"retry_timeout", Needless, ""},
-	{"primary_race_backoff", Needless, "has nothing to do: who is alive renews a lease, and no replica races."},
-	{"check_timeline", Needless, "has nothing to do: histories are always compared."},
-	{"max_timelines_history", Needless, "has nothing to do: `ferryman events` keeps the newest."},
-	{"member_slots_ttl", Needless, "has nothing to do: the parameter max_slot_wal_keep_size bounds what is kept for a replica that is away."},
-	{"ignore_slots", Needless, "has nothing to do: Ferryman touches no slots but its own."},
+	{"primary_race_backoff", Needless, "is not needed: there is no leader race; the Raft leader chooses " +
+		"the replica to promote."},
+	{"check_timeline", Needless, "is not needed: timelines are always checked."},
+	{"max_timelines_history", Needless, "is not needed: `ferryman events` keeps the most recent events."},
+	{"member_slots_ttl", Needless, "is not needed: max_slot_wal_keep_size limits the WAL that is " +
+		"retained for a disconnected replica."},
+	{"ignore_slots", Needless, "is not needed: Ferryman manages only its own replication slots."},
 	{"postgresql.use_pg_rewind", Needless, "needs no setting: pg_rewind is tried before a new base backup."},
-	{"postgresql.rewind", Needless, "has nothing to do: Ferryman chooses the options of pg_rewind."},
-	{"postgresql.pgpass", Needless, "has nothing to do: the password is in " + PasswordFile + "."},
-	{"postgresql.pg_ctl_timeout", Needless, "has nothing to do: a server is waited for as long as it gets on."},
-	{"postgresql.use_unix_socket_repl", Needless, "has nothing to do: database.connect is for everything that the agent asks on this host."},
-	{"postgresql.basebackup", Needless, "has nothing to do: Ferryman chooses the options of pg_basebackup."},
-	{"ctl", Needless, "has nothing to do: `ferryman` talks to the agent of its own host, over a unix socket."},
+	{"postgresql.rewind", Needless, "is not needed: Ferryman chooses the options of pg_rewind."},
+	{"postgresql.pgpass", Needless, "is not needed: the password is in " + PasswordFile + "."},
+	{"postgresql.pg_ctl_timeout", Needless, "is not needed: Ferryman waits for the server as long as it " +
+		"makes progress."},
+	{"postgresql.use_unix_socket_repl", Needless, "is not needed: the agent uses database.connect for " +
+		"all local connections."},
+	{"postgresql.basebackup", Needless, "is not needed: Ferryman chooses the options of pg_basebackup."},
+	{"ctl", Needless, "is not needed: `ferryman` connects to the local agent through a Unix socket."},
 	{"namespace", Needless, "is not needed: there is no external DCS."},
-	{"bootstrap", Needless, "has nothing to do: the cluster is made already."},
+	{"bootstrap", Needless, "is not needed: the cluster has already been bootstrapped."},
 	{"thread_pool_size", Needless, "applies only to Patroni's process."},
 	{"thread_stack_size", Needless, "applies only to Patroni's process."},
-	{"restapi", Needless, "has nothing to do: health_listen has an address, and no other settings."},
-	{"log", Needless, "has nothing to do: log.level and log.format are all that there is."},
+	{"restapi", Needless, "is not needed: health_listen has no settings other than its address."},
+	{"log", Needless, "is not needed: the only logging settings are log.level and log.format."},
 
 	// These have a counterpart.
 	{"synchronous_mode_strict", Needless, ""},
@@ -125,7 +163,8 @@ func (v *conversion) rest() {
 	v.special()
 	for _, key := range v.local.keys {
 		if slices.Contains(everywhereOnly, key) {
-			v.say(Remark{Needless, key, v.local.where(key), "had no effect in this file: Patroni takes it from its store."})
+			v.say(Remark{Needless, key, v.local.where(key), "had no effect in this file: Patroni reads it " +
+				"only from the DCS."})
 			continue
 		}
 		v.walk(key, v.local.fields[key], said)
@@ -163,7 +202,7 @@ func (v *conversion) walk(key string, now *value, said map[string]bool) {
 	said[key] = true
 	if at < 0 {
 		if !slices.Contains(v.methods(), strings.TrimPrefix(key, "postgresql.")) {
-			v.say(Remark{Differs, key, now.at, "is no key of Patroni's that is known here, and was left out."})
+			v.say(Remark{Differs, key, now.at, "is not a known Patroni setting and was not converted."})
 		}
 		return
 	}
@@ -205,19 +244,26 @@ func (v *conversion) special() {
 		}
 	}
 	if use := v.live.get("postgresql", "use_slots"); use == nil || v.live.on("postgresql", "use_slots") {
-		v.say(Remark{First, "postgresql.use_slots", v.live.where("postgresql", "use_slots"), "has Patroni keep a slot for each replica on every node. Ferryman makes its own, and touches no others, so that those are left, and keep the log until the disk is full. Once all nodes follow, find them on every node (select slot_name from pg_replication_slots where not active), and drop those that are named as nodes: select pg_drop_replication_slot('NAME')."})
+		v.say(Remark{First, "postgresql.use_slots", v.live.where("postgresql", "use_slots"), "makes Patroni keep a replication slot for " +
+			"each replica on every node. Ferryman creates its own slots and does not drop Patroni's, " +
+			"which would retain WAL until the disk is full. After the migration, list them on every node " +
+			"(select slot_name from pg_replication_slots where not active), and drop those named after " +
+			"nodes: select pg_drop_replication_slot('NAME')."})
 	}
 	if mode := v.local.str("watchdog", "mode"); mode != "" && !strings.EqualFold(mode, "off") && !strings.EqualFold(mode, "false") {
-		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"), "has no counterpart: a process beside the agent, the guard, ends a primary whose lease ran out. It does not reset the host. Against a host that stands still as a whole and goes on later, only synchronous replication protects."})
+		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"), "has no equivalent: Ferryman's guard process " +
+			"fences a primary whose lease has expired, but does not reset the host. If the whole host " +
+			"freezes and later resumes, only synchronous replication prevents data loss."})
 	}
 	for _, store := range stores[:6] {
 		if at := v.local.where(store); at != "" {
-			v.say(Remark{Needless, store, at, "has nothing to do: the agents agree among themselves. Turn the store off when nothing else uses it."})
+			v.say(Remark{Needless, store, at, "is not needed: the agents use built-in Raft instead of an " +
+				"external DCS. Shut the DCS down once nothing else uses it."})
 		}
 	}
 	for _, key := range []string{"loop_wait", "retry_timeout"} {
 		if at := v.live.where(key); at != "" {
-			v.say(Remark{Needless, key, at, "has nothing to do: the timings of the agents follow from leaseTTL."})
+			v.say(Remark{Needless, key, at, "is not needed: the agents derive their timing from leaseTTL."})
 		}
 	}
 }

@@ -42,8 +42,9 @@ var owned = map[string]string{
 	"standby_mode": "", "recovery_target_timeline": "", "trigger_file": "", "promote_trigger_file": "",
 	"recovery_target": "", "recovery_target_lsn": "", "recovery_target_name": "", "recovery_target_time": "", "recovery_target_xid": "",
 	"recovery_target_inclusive": "", "recovery_target_action": "", "pause_at_recovery_target": "",
-	"config_file":    "The server starts with a configuration that Ferryman generates, which includes " + SettingsFile + ". Is there something in the file that was named here, include it there.",
-	"data_directory": "Patroni's data_dir was taken.",
+	"config_file": "The server starts with a configuration that Ferryman generates, which includes " +
+		"" + SettingsFile + ". If you need settings from the file named here, include it there.",
+	"data_directory": "Patroni's data_dir was used instead.",
 }
 
 // gone are the parameters that PostgreSQL has no more, with the first version without them. Patroni
@@ -94,12 +95,15 @@ func (v *conversion) settings() {
 	for _, name := range slices.Sorted(maps.Keys(own)) {
 		if all, ok := v.shared[name]; ok && all != own[name] {
 			v.say(Remark{First, "postgresql.parameters." + name, v.pg.where("parameters", name),
-				fmt.Sprintf("differs on this node from what all have, and what all have counts for more now. To keep it, take %s out of database.parameters in %s; %s of each node then says it.", name, DesiredFile, SettingsFile)})
+				fmt.Sprintf("differs between this node and the cluster-wide configuration, and the "+
+					"cluster-wide value now takes precedence. To keep this node's value, remove %s from "+
+					"database.parameters in %s, and set it in %s on each node.", name, DesiredFile, SettingsFile)})
 		}
 	}
 	if len(own) > 0 {
 		v.say(Remark{Differs, "postgresql.parameters", v.pg.where("parameters"),
-			fmt.Sprintf("of this file are in %s of this host. Those that all nodes share are better in database.parameters of %s: one edit then changes all nodes, in the right order.", SettingsFile, DesiredFile)})
+			fmt.Sprintf("from this file were written to %s on this host. Move those that all nodes share "+
+				"to database.parameters in %s, so that one edit updates all nodes in the right order.", SettingsFile, DesiredFile)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(own)) {
 		v.own = append(v.own, setting{name, own[name]})
@@ -118,11 +122,11 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	tell := func(w Weight, text string) { v.say(Remark{w, key, said.at, text}) }
 	switch {
 	case len(said.fields)+len(said.items) > 0:
-		tell(First, "is no single value, and was left out.")
+		tell(First, "is not a scalar value and was not converted.")
 	case name == "" || strings.ContainsFunc(name, func(r rune) bool {
 		return unicode.IsControl(r) || unicode.IsSpace(r) || strings.ContainsRune(`'"=#`, r)
 	}):
-		tell(First, "is not the name of a parameter, and was left out.")
+		tell(First, "is not a valid parameter name and was not converted.")
 	case isOwned && why == "":
 		tell(Needless, "was not converted: it is set from the cluster's own configuration.")
 	case isOwned:
@@ -135,25 +139,28 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	case name == "synchronous_standby_names":
 		v.standbyNames(key, said, text)
 	case local && (isPinned || slices.Contains(kept, name)):
-		tell(Needless, "had no effect in this file: Patroni takes it from its store.")
+		tell(Needless, "had no effect in this file: Patroni reads it only from the DCS.")
 	case name == "wal_keep_segments":
 		if n, err := strconv.Atoi(text); err == nil && into["wal_keep_size"] == "" && n > 0 && n < 1<<20 {
 			into["wal_keep_size"] = fmt.Sprintf("%dMB", 16*n)
 		}
 	case isGone && v.major() >= since:
-		tell(Needless, fmt.Sprintf("is left out: PostgreSQL %d does not know it.", v.major()))
+		tell(Needless, fmt.Sprintf("was not converted: PostgreSQL %d has no such parameter.", v.major()))
 	case v.serverLacks(name):
-		tell(Differs, "was left out: the installed PostgreSQL has no such parameter and would not start with it.")
+		tell(Differs, "was not converted: the installed PostgreSQL has no such parameter and would not "+
+			"start with it.")
 	case name == "recovery_min_apply_delay" && local:
 		into[name] = text
 		tell(First, fmt.Sprintf("makes this node a delayed replica. Set nodeSettings.%s.applyDelay in %s on every node, so that the node is neither promoted nor synchronous.", v.name(), DesiredFile))
 	case name == "wal_level" && text == "hot_standby":
 		into[name] = "replica"
 	case isPinned && !v.enough(name, text):
-		tell(Needless, "is less than Patroni allows, so that the servers run with its default. That was taken.")
+		tell(Needless, "is below Patroni's minimum, so the servers run with Patroni's default. That "+
+			"default was used.")
 	case !local && strings.ContainsFunc(text, unicode.IsControl):
 		v.own = append(v.own, setting{name, text})
-		tell(First, fmt.Sprintf("has line breaks or tabs, which no document may have. It is in %s, on this host and on each other one where you import.", SettingsFile))
+		tell(First, fmt.Sprintf("contains line breaks or tabs, which the desired state does not allow. "+
+			"It was written to %s instead, on each host where you run the import.", SettingsFile))
 	default:
 		into[name] = text
 	}
@@ -193,8 +200,8 @@ func (v *conversion) configDir() string {
 // settingsFile is the configuration of this host's PostgreSQL, without what is Patroni's.
 func (v *conversion) settingsFile() []byte {
 	var b bytes.Buffer
-	b.WriteString("# What differs from host to host in PostgreSQL's settings. " + AgentFile + " names this file in\n" +
-		"# database.config_file. What the desired state says in database.parameters counts for more.\n\n")
+	b.WriteString("# Host-specific PostgreSQL settings. " + AgentFile + " refers to this file in\n" +
+		"# database.config_file. The desired state's database.parameters take precedence.\n\n")
 	dir := v.configDir()
 	base := filepath.Join(dir, "postgresql.base.conf")
 	include := "include"
@@ -205,7 +212,7 @@ func (v *conversion) settingsFile() []byte {
 	} else if dir == v.data {
 		include = "include_if_exists" // it is a part of the data, and goes and comes with them
 	}
-	b.WriteString("# The configuration from before Patroni.\n" + strings.Replace(setting{include, base}.String(), " = ", " ", 1) + "\n\n")
+	b.WriteString("# The configuration that was in use before Patroni.\n" + strings.Replace(setting{include, base}.String(), " = ", " ", 1) + "\n\n")
 	if v.data != "" {
 		fmt.Fprintln(&b, setting{"data_directory", v.data})
 	}
@@ -217,14 +224,14 @@ func (v *conversion) settingsFile() []byte {
 	if scope := v.local.str("scope"); scope != "" {
 		fmt.Fprintln(&b, setting{"cluster_name", scope})
 	}
-	b.WriteString("\n# Patroni runs every server with these where its store says nothing else.\n")
+	b.WriteString("\n# Patroni's defaults, for parameters that are not set in its DCS.\n")
 	for _, p := range pinned {
 		if _, said := v.shared[p.name]; !said {
 			fmt.Fprintln(&b, setting{p.name, p.value})
 		}
 	}
 	if len(v.shared) > 0 {
-		b.WriteString("\n# What all nodes share, for starts before the agent has it from " + DesiredFile + ".\n")
+		b.WriteString("\n# Cluster-wide parameters, for starts before the agent has applied " + DesiredFile + ".\n")
 		for _, name := range slices.Sorted(maps.Keys(v.shared)) {
 			fmt.Fprintln(&b, setting{name, v.shared[name]})
 		}

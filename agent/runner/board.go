@@ -32,17 +32,16 @@ func (b *board) init() {
 // keepOutcomes is how many outcomes a status holds.
 const keepOutcomes = 64
 
-// Status is the runner's part of what the node says of itself: Seq, Services, Selected, Staged,
-// Release, PutBack, Running, Outcomes and Problems. It is to be read only. Positions are always
-// those of the last look; Seq moves only with everything else.
+// Status returns the runner's part of the node status: Seq, Services, Selected, Staged, Release,
+// PutBack, Running, Outcomes and Problems. The caller must not modify it. A change of position
+// alone does not change Seq.
 func (r *Runner) Status() ferryman.NodeStatus {
 	r.board.mu.Lock()
 	defer r.board.mu.Unlock()
 	return r.board.shown
 }
 
-// Changed returns a channel that is closed once the Seq of Status is another than seq; at once when
-// it is already.
+// Changed returns a channel that is closed when the Seq of Status differs from seq.
 func (r *Runner) Changed(seq uint64) <-chan struct{} {
 	r.board.mu.Lock()
 	defer r.board.mu.Unlock()

@@ -37,31 +37,31 @@ type Store interface {
 	Prune(ctx context.Context, engine string, keep int, inUse ...string) ([]string, error)
 }
 
-// Service is one service of this node, and how it is run.
+// Service describes a service of this node and how to run it.
 type Service struct {
 	ferryman.Service
 	Engine dbhooks.Engine
 	// Unit is the name of the service's unit; the command comes from the engine.
 	Unit string
-	// LogFile takes what the process writes; see systemd.Unit.
+	// LogFile receives the process's output; see systemd.Unit.
 	LogFile string
-	// StopTimeout is from the signal to stop to the kill; zero means systemd.DefaultStopTimeout.
+	// StopTimeout is the time between the stop signal and SIGKILL; zero means
+	// systemd.DefaultStopTimeout.
 	StopTimeout time.Duration
-	// Unfit says why the unit, as the service manager would start it, may come up with writes, and
-	// what to do; empty where it cannot. Nil where the command is the agent's own.
+	// Unfit returns why the service manager could start the unit writable and how to fix that, or
+	// "". It is nil if the agent supplies the command.
 	Unfit func(systemd.UnitStatus) string
-	// Mark makes the durable marker say that no promotion under an epoch up to this one may give
-	// the instance its writes; nil where nothing marks it.
+	// Mark durably records a fence, so that no promotion at this or an older epoch succeeds. It is
+	// nil if the engine has no marker.
 	Mark func(epoch uint64) error
-	// Killed says why the agent's own guard killed the process that ended at that time; empty where
-	// it did not. Nil where there is none.
+	// Killed returns why the guard killed the process that exited at the given time, or "". It is
+	// nil without a guard.
 	Killed func(ended time.Time) string
-	// Log returns the last lines that the process wrote, where that is not to LogFile; nil when
-	// nobody here can read them.
+	// Log returns the process's last output if that does not go to LogFile. It may be nil.
 	Log func() string
 }
 
-// Deps are what a Runner is made of. Services may be empty: a witness runs none.
+// Deps are the dependencies of a Runner. Services is empty on a witness.
 type Deps struct {
 	Services []Service
 	Units    Units
@@ -70,29 +70,30 @@ type Deps struct {
 	// the installed one.
 	Release string
 	Journal File
-	// Exit asks the composition root to end the agent, in good order, and must return at once. The
-	// step's outcome is durable before it is called.
+	// Exit requests a clean shutdown of the agent and must not block. The step's outcome is durable
+	// before it is called.
 	Exit func(reason string)
-	// Hold returns a context that ends with the primary's lease of the epoch, once that is held and
-	// the guard is armed; ctx itself where no lease is needed. What may make a database writable
-	// runs in it.
+	// Hold waits until the lease of the epoch is held and the guard is armed, and returns a context
+	// that is cancelled when the lease is lost. If no lease is required, it returns ctx. Operations
+	// that can make a database writable run in that context.
 	Hold func(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error)
-	// Leased tells that a primary has or gets a lease: then no unit is started that may come up
-	// with writes by itself. Nil means never.
+	// Leased reports whether the primary has or is getting a lease. If so, a unit that could start
+	// writable is not started. Nil means never.
 	Leased func() bool
 	// Paused reports whether the engines' upkeep is suspended. Nil means never.
 	Paused func() bool
 	// PlansUpkeep reports whether the state format has upkeep steps. Nil means always.
 	PlansUpkeep func() bool
-	// Before is called as an attempt of a step begins, and may hold it up for a part of its time.
-	// Nil where nobody has to hear of that.
+	// Before, if set, is called at the start of each attempt and may use part of the attempt's
+	// time.
 	Before func(ctx context.Context, s ferryman.Step)
-	// Turns is told with each turn of the loop that observes the service, and in what time at most
-	// it means to begin the next. Nil where nobody watches it.
+	// Turns, if set, is called on each iteration of a service's observation loop with the maximum
+	// time until the next one.
 	Turns func(slot string, wait time.Duration)
-	// Poll is how often a service is looked at, and Busy how often while a step runs on it.
+	// Poll is the interval between observations of a service, and Busy the interval while a step
+	// runs on it.
 	Poll, Busy time.Duration
-	// Answer is how long a database may take to say how it is before it counts as hung.
+	// Answer is how long a status query may take before the database counts as hung.
 	Answer time.Duration
 	Log    *slog.Logger
 }

@@ -8,17 +8,18 @@ import (
 	"ferryman"
 )
 
-// Discard removes data that other data took the place of, by the paths that their service lists. It
-// removes nothing that is not listed, whoever asks, and nothing at all where one of them is not.
+// Discard deletes preserved data directories. It deletes nothing unless every path is listed in a
+// service's Instance.SetAside.
 func (r *Runner) Discard(paths []string) error {
 	for _, path := range paths {
 		if !slices.ContainsFunc(r.watchers, func(w *watcher) bool { return w.setAside(path) }) {
-			return fmt.Errorf("remove %s: %w: nothing of that path is set aside on this host; `ferryman set-aside` lists what is", path, ferryman.ErrInvalid)
+			return fmt.Errorf("remove %s: %w: this path is not a preserved data directory on this host; "+
+				"`ferryman set-aside` lists them", path, ferryman.ErrInvalid)
 		}
 	}
 	for _, path := range paths {
 		if err := os.RemoveAll(path); err != nil {
-			return fmt.Errorf("remove what was set aside: %w", err)
+			return fmt.Errorf("remove preserved data: %w", err)
 		}
 	}
 	for _, w := range r.watchers {

@@ -1,4 +1,4 @@
-// Package runner carries committed steps out on this node, and observes its services. Each attempt
-// runs once: a journal that outlives the agent holds what was begun and how it ended. Nothing in
-// here waits for a step; whoever asks again is told how it stands.
+// Package runner executes committed steps on this node and observes the node's services. Each
+// attempt runs once: a journal that survives agent restarts records its start and its result. Calls
+// never wait for a step; repeating a call returns the step's current state.
 package runner

@@ -11,8 +11,8 @@ import (
 // leads tells whether the service can be its cluster's primary: leases and fences concern no other.
 func (w *watcher) leads() bool { return w.svc.Engine.Traits().Primaries == 1 }
 
-// Fence ends the service that can be the primary at once and leaves the marker of that epoch; its
-// neighbours live on. It only gives up power, which a node may do alone.
+// Fence kills the service that can be the primary and marks it as fenced at epoch. Other services
+// keep running. A node may do this without the leader, because it only gives up the right to write.
 func (r *Runner) Fence(ctx context.Context, epoch uint64) error {
 	var errs []error
 	for _, w := range r.watchers {
@@ -25,7 +25,7 @@ func (r *Runner) Fence(ctx context.Context, epoch uint64) error {
 	return errors.Join(errs...)
 }
 
-// Look has every service looked at soon, without waiting for it.
+// Look requests an observation of every service, without waiting for it.
 func (r *Runner) Look() {
 	for _, w := range r.watchers {
 		w.nudge()
@@ -67,8 +67,8 @@ func (w *watcher) fence(ctx context.Context, epoch uint64) error {
 	return w.gone(ctx, epoch)
 }
 
-// Writable asks the database that can be the primary itself, now. An error counts as yes, and so
-// does one that does not answer in time.
+// Writable queries the database that can be the primary. It reports true unless the database is
+// known to accept no writes, so an error or a timeout counts as writable.
 func (r *Runner) Writable(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.deps.Answer)
 	defer cancel()

@@ -10,13 +10,13 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// File is where the journal lives.
+// File stores the journal.
 type File interface {
 	// Load returns what was saved last, or an error that is fs.ErrNotExist.
 	Load() ([]byte, error)
 	// Save replaces the content, durably and in one step.
 	Save(content []byte) error
-	// SetAside keeps a copy of content that could not be understood and says where.
+	// SetAside saves a copy of corrupt content and returns its location.
 	SetAside(content []byte) (where string, err error)
 }
 

@@ -44,19 +44,21 @@ func openJournal(file File, slots []string) (*journal, error) {
 	err = json.Unmarshal(raw, &j.book)
 	switch {
 	case err == nil && j.book.Format > bookFormat:
-		return nil, fmt.Errorf("the step journal has format %d, this agent knows up to %d: start the newer agent again", j.book.Format, bookFormat)
+		return nil, fmt.Errorf("the step journal has format %d, but this agent supports only up to "+
+			"format %d; start the newer agent again", j.book.Format, bookFormat)
 	case err == nil && j.book.Format < 1:
-		err = errors.New("it names no format")
+		err = errors.New("the format number is missing")
 	}
 	if err != nil {
 		// The copy comes first, and the replacement is one rename: there is no moment at which a
 		// crash leaves nothing, which would read as a new node.
 		where, copyErr := file.SetAside(raw)
 		if copyErr != nil {
-			return nil, fmt.Errorf("the step journal cannot be understood (%w), and setting it aside failed: %w", err, copyErr)
+			return nil, fmt.Errorf("the step journal is corrupt (%w) and could not be backed up: %w", err, copyErr)
 		}
-		j.aside = fmt.Sprintf("the step journal could not be understood (%v) and was set aside as %s; services will be restarted by the next rollout where "+
-			"what they run is no longer known; nothing needs to be done, the file may be deleted", err, where)
+		j.aside = fmt.Sprintf("the step journal was corrupt (%v) and was moved to %s; the next rollout "+
+			"will restart services whose running version is now unknown; no action is needed, and the "+
+			"file can be deleted", err, where)
 		j.book = book{Format: bookFormat, Doubt: slots}.clone()
 		if err := j.save(j.book); err != nil {
 			return nil, err
@@ -176,7 +178,8 @@ func (j *journal) problems() []string {
 		out = append(out, j.aside)
 	}
 	if j.failed != nil {
-		out = append(out, fmt.Sprintf("%v; until it can be, only those steps begin here that move the primary: look at the data directory's disk", j.failed))
+		out = append(out, fmt.Sprintf("%v; until the journal is writable, this node runs only switchover "+
+			"and failover steps; check the disk of the agent's data directory", j.failed))
 	}
 	return out
 }

@@ -13,7 +13,7 @@ import (
 // stage makes a release complete on this node and then removes old ones.
 func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Release == nil {
-		return effect{}, fmt.Errorf("stage %s %s: the step says nothing of how it is installed: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+		return effect{}, fmt.Errorf("stage %s %s: the step specifies no release to install: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
 	}
 	if _, err := r.deps.Store.Stage(ctx, s.Args.Engine, s.Args.Version, *s.Args.Release); err != nil {
 		return effect{}, err
@@ -21,7 +21,7 @@ func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Keep > 0 {
 		if _, err := r.deps.Store.Prune(ctx, s.Args.Engine, s.Args.Keep, r.inUse(s)...); err != nil {
 			// The release is there, which is what the step is for; a full disk will say so itself.
-			r.log.Warn("old releases could not be removed", "engine", s.Args.Engine, "err", err)
+			r.log.Warn("could not remove old releases", "engine", s.Args.Engine, "err", err)
 		}
 	}
 	return effect{}, nil
@@ -50,7 +50,7 @@ func (r *Runner) inUse(s ferryman.Step) []string {
 // switchAgent makes another version of the agent the one that starts next.
 func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Engine != ferryman.AgentEngine {
-		return effect{}, fmt.Errorf("switch %s %s: no service is named: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+		return effect{}, fmt.Errorf("switch %s %s: the step specifies no service: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
 	}
 	limit := s.Deadline
 	if limit <= 0 {
@@ -66,10 +66,9 @@ func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, erro
 	return effect{}, r.deps.Store.Try(ctx, in.Engine, in.Version, in.SHA256, s.ID, limit.Std())
 }
 
-// Prove notes how far this agent's release on trial, if it is on trial, has come by what the
-// cluster knows of it: it has arrived once the passage is over that switched to it, which the
-// leader only ends when it sees the agent caught up, and proved itself once its version is that of
-// all.
+// Prove records the progress of an unconfirmed upgrade of this agent. The release has arrived when
+// this node's update is over, which the leader decides only after the agent has caught up. It is
+// confirmed when all agents run that version.
 func (r *Runner) Prove(self ferryman.NodeID, s ferryman.State) error {
 	t, err := r.deps.Store.Trial(ferryman.AgentEngine)
 	if err != nil || !t.Open() || t.Digest() != r.deps.Release || s.LastStep < t.Step || s.Rollout == nil {
@@ -84,7 +83,7 @@ func (r *Runner) Prove(self ferryman.NodeID, s ferryman.State) error {
 	return r.deps.Store.Arrive(ferryman.AgentEngine)
 }
 
-// EndStart notes that this agent ends in order, which says nothing against its release.
+// EndStart records a clean shutdown, which does not count against an unconfirmed upgrade.
 func (r *Runner) EndStart() error { return r.deps.Store.EndStart(ferryman.AgentEngine) }
 
 // exit ends the agent, so that it comes up again under another generation. The record comes first:
@@ -105,8 +104,8 @@ func (r *Runner) exit(s ferryman.Step) (effect, error) {
 	}, nil
 }
 
-// Depart has this node leave although no step says so: it is no member any
-// more, and no step can reach it. It only gives up power, which a node may.
+// Depart makes a node leave that is no longer a member and so cannot receive a step. A node may do
+// this without the leader, because it only stops its own services.
 func (r *Runner) Depart(why string) error {
 	_, err := r.Run(ferryman.Step{Op: ferryman.OpDepart, Attempt: 1, Deadline: ferryman.Duration(time.Minute)})
 	if err != nil {
@@ -126,7 +125,7 @@ func (r *Runner) depart(ctx context.Context, s ferryman.Step) (effect, error) {
 	}
 	why := fmt.Sprintf("step %d removed it from the cluster", s.ID)
 	if s.ID == 0 {
-		why = "it is no member of its cluster any more"
+		why = "it is no longer a member of the cluster"
 	}
 	return effect{
 		note: func(b *book) { b.Departed = why },

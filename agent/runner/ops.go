@@ -18,8 +18,10 @@ type effect struct {
 }
 
 var (
-	errInterrupted = errors.New("the agent ended while it ran, and how far it came cannot be seen: look at the service, a new attempt begins anew")
-	errLost        = errors.New("the journal was lost, and whether it was begun before cannot be seen: look at the service, a new attempt begins anew")
+	errInterrupted = errors.New("the agent exited during this step, so its result is unknown; check the " +
+		"service; a retry starts from the beginning")
+	errLost = errors.New("the step journal was lost, so this step may have been partly run; check " +
+		"the service; a retry starts from the beginning")
 )
 
 // attempt carries the step out. With doubt it may have been begun before, by an agent that is gone;
@@ -42,7 +44,7 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 			}
 			i, err := w.svc.Engine.Status(ctx)
 			if err != nil {
-				return effect{}, fmt.Errorf("find out whether the database is there: %w", err)
+				return effect{}, fmt.Errorf("check whether the database was initialized: %w", err)
 			}
 			if i.Initialised {
 				return effect{result: ferryman.Result{Position: i.Position, History: i.History}}, nil
@@ -76,7 +78,7 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 		return w.start(ctx)
 	case ferryman.OpStop:
 		if why := w.blockers(ctx); len(why) > 0 {
-			return effect{result: ferryman.Result{Blockers: why}}, fmt.Errorf("stop %s, which must not be stopped now: %s", w.svc.Slot, why[0])
+			return effect{result: ferryman.Result{Blockers: why}}, fmt.Errorf("cannot stop %s now: %s", w.svc.Slot, why[0])
 		}
 		return effect{}, w.stop(ctx)
 	case ferryman.OpVerify:
@@ -114,7 +116,7 @@ func (w *watcher) blockers(ctx context.Context) []string {
 func (r *Runner) service(s ferryman.Step) (*watcher, error) {
 	w := r.watcher(s.Service)
 	if w == nil {
-		return nil, fmt.Errorf("%s: this node runs no service %q: %w", s.Op, s.Service, ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%s: this node has no service %q: %w", s.Op, s.Service, ferryman.ErrInvalid)
 	}
 	return w, nil
 }
@@ -122,7 +124,7 @@ func (r *Runner) service(s ferryman.Step) (*watcher, error) {
 // do is an operation that only the engine knows.
 func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
 	if !op.ByEngine() {
-		return effect{}, fmt.Errorf("%s: no operation of this agent: %w", op, ferryman.ErrUnsupported)
+		return effect{}, fmt.Errorf("%s: this agent does not know the operation: %w", op, ferryman.ErrUnsupported)
 	}
 	if op == ferryman.OpPreflight {
 		args.Home = w.homeOf(args)

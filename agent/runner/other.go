@@ -49,8 +49,10 @@ func (w *watcher) other(ctx context.Context, unit ferryman.UnitState, i ferryman
 
 // beside is what a person should know of another's process in the unit's place.
 func (w *watcher) beside(who string) string {
-	return fmt.Sprintf("%s answers on %s, and unit %s does not run it: the agent can neither stop nor fence it, so this node holds no lease of a primary, and becomes none while "+
-		"failover is automatic; name the unit that runs it (database.supervisor: systemd, database.unit), or stop it there once its data are on disk, and the agent starts it from them",
+	return fmt.Sprintf("%s is serving on %s outside unit %s, so the agent cannot stop or fence it, and "+
+		"this node cannot be the primary under automatic failover; configure the unit that runs the "+
+		"server (database.supervisor: systemd, database.unit), or save its data and stop it so that "+
+		"the agent can start it",
 		who, w.svc.Address, w.svc.Unit)
 }
 
@@ -70,9 +72,10 @@ func (w *watcher) gone(ctx context.Context, epoch uint64) error {
 	if who == "" {
 		return nil
 	}
-	told := "and was told to take no writes"
+	told := "and was told to reject writes"
 	if _, err := w.svc.Engine.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: epoch}); err != nil {
-		told = fmt.Sprintf("and could not be told to take no writes (%v)", err)
+		told = fmt.Sprintf("and could not be told to reject writes (%v)", err)
 	}
-	return fmt.Errorf("fence %s: %w: nothing of unit %s is left, but %s answers on %s, %s: stop it there", w.svc.Slot, systemd.ErrNotEmpty, w.svc.Unit, who, w.svc.Address, told)
+	return fmt.Errorf("fence %s: %w: unit %s has stopped, but %s is still serving on %s %s; stop that "+
+		"process manually", w.svc.Slot, systemd.ErrNotEmpty, w.svc.Unit, who, w.svc.Address, told)
 }

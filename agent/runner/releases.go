@@ -51,7 +51,7 @@ func (r *Runner) inherit() error {
 		if err != nil {
 			// An agent that does not come up could not be told to switch to another; the problem is
 			// shown.
-			r.log.Error("which version a service is to run is not known", "service", w.svc.Slot, "err", err)
+			r.log.Error("could not determine the selected version of the service", "service", w.svc.Slot, "err", err)
 			continue
 		}
 		err = r.journal.change(func(b *book) {
@@ -69,7 +69,7 @@ func (r *Runner) inherit() error {
 func (r *Runner) find(engine, version, digest string) (install.Installed, error) {
 	all, err := r.deps.Store.List(engine)
 	if err != nil {
-		return install.Installed{}, fmt.Errorf("look for %s %s: %w", engine, version, err)
+		return install.Installed{}, fmt.Errorf("look up release %s %s: %w", engine, version, err)
 	}
 	all = slices.DeleteFunc(all, func(in install.Installed) bool {
 		return in.Version != version || digest != "" && in.SHA256 != digest
@@ -80,7 +80,8 @@ func (r *Runner) find(engine, version, digest string) (install.Installed, error)
 	case 1:
 		return all[0], nil
 	}
-	return install.Installed{}, fmt.Errorf("%s %s is staged here with %d digests, and the step names none: %w", engine, version, len(all), ferryman.ErrConflict)
+	return install.Installed{}, fmt.Errorf("%s %s is staged with %d different checksums, and the step "+
+		"does not specify one: %w", engine, version, len(all), ferryman.ErrConflict)
 }
 
 // digestOf is the digest of the release that the step means, "" when it names none.
@@ -129,6 +130,6 @@ func (r *Runner) observeStore() {
 	r.board.staged, r.board.selected, r.board.problem = slices.Compact(staged), selected, ""
 	r.board.agent, r.board.putBack = agent, putBack
 	if err := errors.Join(errs...); err != nil {
-		r.board.problem = fmt.Sprintf("which releases are installed is not quite known: %v", err)
+		r.board.problem = fmt.Sprintf("could not list the installed releases: %v", err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// Runner carries steps out on this node and observes its services.
+// Runner executes steps on this node and observes its services.
 type Runner struct {
 	tending atomic.Int32 // rounds of upkeep in progress
 
@@ -43,17 +43,17 @@ type attempt struct {
 }
 
 var (
-	errShutdown = errors.New("the agent is being stopped")
-	errDeadline = errors.New("its deadline passed")
+	errShutdown = errors.New("the agent is shutting down")
+	errDeadline = errors.New("the step timed out")
 )
 
-// New reads the journal. It starts nothing: Loop does.
+// New reads the journal and returns a Runner, which does nothing until Loop is called.
 func New(deps Deps) (*Runner, error) {
 	r := &Runner{deps: deps.withDefaults(), log: deps.Log, running: map[uint64]*attempt{}}
 	var slots []string
 	for _, s := range deps.Services {
 		if slices.Contains(slots, s.Slot) {
-			return nil, fmt.Errorf("two services have the slot %q: %w", s.Slot, ferryman.ErrInvalid)
+			return nil, fmt.Errorf("two services are named %q: %w", s.Slot, ferryman.ErrInvalid)
 		}
 		slots = append(slots, s.Slot)
 		r.watchers = append(r.watchers, newWatcher(r, s))
@@ -72,20 +72,19 @@ func New(deps Deps) (*Runner, error) {
 	return r, nil
 }
 
-// RestartGeneration is the one that this process of the agent came up under.
+// RestartGeneration returns the restart generation under which this agent process started.
 func (r *Runner) RestartGeneration() uint64 { return r.generation }
 
-// Departed says why this node left its cluster for good; "" while it did not. An agent that
-// departed must not come up again on this data directory.
+// Departed returns why this node permanently left its cluster, or "". An agent that has left must
+// not start again on the same data directory.
 func (r *Runner) Departed() string {
 	var why string
 	r.journal.read(func(b *book) { why = b.Departed })
 	return why
 }
 
-// Loop observes until ctx ends, and owns every goroutine of the Runner: it returns when the last is
-// gone. Attempts that are cut off by it keep their record as begun; the agent that comes next
-// settles them.
+// Loop observes the services until ctx is done, and returns when all of the Runner's goroutines
+// have exited. Interrupted attempts stay recorded as started, for the next agent to resolve.
 func (r *Runner) Loop(ctx context.Context) error {
 	// A context of its own, so that an attempt sees errShutdown as the cause and not just that
 	// something ended.
@@ -127,9 +126,10 @@ func (r *Runner) relay(ctx context.Context) {
 	}
 }
 
-// Run starts the attempt, or returns its record; it never waits for it. The caller made sure that
-// the step is committed, for this node, and still open. An error means that nothing was begun and
-// nothing is known: ask again. ErrConflict: another step still runs on the same service.
+// Run starts an attempt or returns its recorded state, without waiting. The caller must have
+// checked that the step is committed, open and meant for this node. After an error nothing was
+// started, and the call can be repeated. ErrConflict means that another step is running on the same
+// service.
 func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -141,16 +141,16 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 		return before.Outcome, nil
 	}
 	if s.Op.ByLeader() {
-		return ferryman.Outcome{}, fmt.Errorf("step %d: %s is the leader's to carry out: %w", s.ID, s.Op, ferryman.ErrInvalid)
+		return ferryman.Outcome{}, fmt.Errorf("step %d: %s must be run by the Raft leader: %w", s.ID, s.Op, ferryman.ErrInvalid)
 	}
 	if r.ctx == nil {
 		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: this agent is starting or stopping", s.ID, s.Op, ferryman.ErrUnavailable)
 	}
 	if why := r.Departed(); why != "" {
-		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: this node departed (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
+		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: this node has left the cluster (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
 	}
 	if other := r.occupies(s); other != nil {
-		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: step %d (%s) still runs on %s", s.ID, s.Op, ferryman.ErrConflict,
+		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: step %d (%s) is still running on %s", s.ID, s.Op, ferryman.ErrConflict,
 			other.step.ID, other.step.Op, s.Service)
 	}
 
@@ -174,7 +174,7 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 			r.journal.note(begin)
 		} else if err := r.journal.change(begin); err != nil {
 			r.publish()
-			return ferryman.Outcome{}, fmt.Errorf("step %d (%s) was not begun: %w", s.ID, s.Op, err)
+			return ferryman.Outcome{}, fmt.Errorf("step %d (%s) was not started: %w", s.ID, s.Op, err)
 		}
 	} else {
 		began = before.Outcome.Began
@@ -263,23 +263,23 @@ func (r *Runner) within(ctx context.Context, slot string, limit time.Duration) (
 	return ctx, func() { cancel(nil) }
 }
 
-// Cancel ends an attempt whose step the leader closed; one that does not run is no error. Without
-// it a step that was given up would hold its service until its own deadline.
+// Cancel interrupts the attempt of a step that the leader has closed, if it is running. Otherwise
+// the attempt would block its service until its deadline.
 func (r *Runner) Cancel(step uint64, why string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if a, ok := r.running[step]; ok {
-		a.cancel(fmt.Errorf("the leader closed the step: %s", why))
+		a.cancel(fmt.Errorf("the leader cancelled the step: %s", why))
 	}
 }
 
 // carry is one attempt, from its record as begun to its record as ended.
 func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, doubt error) {
 	log := r.log.With("step", s.ID, "op", s.Op, "service", s.Service, "attempt", s.Attempt)
-	log.Info("step begins", "again", doubt != nil)
+	log.Info("step started", "again", doubt != nil)
 	e, err := r.attempt(ctx, s, doubt)
 	if err != nil && errors.Is(context.Cause(ctx), errShutdown) {
-		log.Info("step is cut off by the agent's end; its record stays begun", "err", err)
+		log.Info("step interrupted by agent shutdown; it will be checked after the restart", "err", err)
 		r.drop(s.ID)
 		return
 	}
@@ -306,7 +306,7 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 		}
 		r.keep(s, out)
 	}
-	log.Info("step ended", "status", out.Status, "reason", out.Reason, "took", out.Ended.Sub(out.Began))
+	log.Info("step finished", "status", out.Status, "reason", out.Reason, "took", out.Ended.Sub(out.Began))
 	r.drop(s.ID)
 	if awaited(s.Op) {
 		r.write(s.ID)
@@ -327,7 +327,7 @@ func (r *Runner) keep(s ferryman.Step, out ferryman.Outcome) {
 
 func (r *Runner) write(step uint64) {
 	if err := r.journal.write(); err != nil {
-		r.log.Error("the end of a step could not be recorded", "step", step, "err", err)
+		r.log.Error("could not write the step's result to the journal", "step", step, "err", err)
 	}
 }
 

@@ -114,7 +114,7 @@ func TestOneStepAService(t *testing.T) {
 		}
 		a.Cancel(id, "timed out")
 		out := a.carry(t, step(id, ferryman.OpDrain, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the leader closed the step: timed out") {
+		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the leader cancelled the step: timed out") {
 			t.Errorf("cancelled: got %+v", out)
 		}
 		a.must(t, step(id+1, ferryman.OpStop, ferryman.Args{}))
@@ -129,7 +129,7 @@ func TestDeadline(t *testing.T) {
 		id := a.follower(t, 1)
 		h.db.Takes(func(op ferryman.Op) time.Duration { return 24 * time.Hour })
 		out := a.carry(t, step(id, ferryman.OpDrain, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "its deadline passed") || out.Ended.Sub(out.Began) != 10*time.Minute {
+		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the step timed out") || out.Ended.Sub(out.Began) != 10*time.Minute {
 			t.Errorf("got %+v after %s, want it failed at its deadline", out, out.Ended.Sub(out.Began))
 		}
 	})
@@ -265,11 +265,11 @@ func TestTheLogOfAFailedStartIsItsOwn(t *testing.T) {
 		u := &talking{Units: d.Units, log: filepath.Join(t.TempDir(), "db.log"), says: "ready to accept connections\n"}
 		d.Units, d.Services[0].LogFile, d.Services[0].Log = u, u.log, nil
 		a := run(t, d)
-		if out := a.carry(t, step(1, ferryman.OpStart, ferryman.Args{})); !strings.HasSuffix(out.Reason, "its log ends with:\n"+strings.TrimSpace(u.says)) {
+		if out := a.carry(t, step(1, ferryman.OpStart, ferryman.Args{})); !strings.HasSuffix(out.Reason, "last lines of the server log:\n"+strings.TrimSpace(u.says)) {
 			t.Errorf("the first start: got %q, want the end of its log", out.Reason)
 		}
 		u.says = ""
-		if out := a.carry(t, step(2, ferryman.OpStart, ferryman.Args{})); out.Status != ferryman.StatusFailed || strings.Contains(out.Reason, "its log ends") {
+		if out := a.carry(t, step(2, ferryman.OpStart, ferryman.Args{})); out.Status != ferryman.StatusFailed || strings.Contains(out.Reason, "server log") {
 			t.Errorf("a start that said nothing: got %q, want no word of the one before", out.Reason)
 		}
 	})
@@ -482,7 +482,7 @@ func TestLostJournal(t *testing.T) {
 		b.end()
 
 		c := h.run(t) // the doubt outlives agents
-		if out := c.carry(t, step(id+2, ferryman.OpClone, ferryman.Args{From: "p"})); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the journal was lost") {
+		if out := c.carry(t, step(id+2, ferryman.OpClone, ferryman.Args{From: "p"})); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "journal was lost") {
 			t.Errorf("an unsafe step of unknown fate: got %+v, want it failed", out)
 		}
 		if got := h.db.Calls(ferryman.OpClone); got != clones {
@@ -774,7 +774,7 @@ func TestStatusWakes(t *testing.T) {
 		default:
 			t.Error("a caller with an old Seq waits")
 		}
-		if out := a.carry(t, step(90, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.Reason != "it had ended with exit-code 7" {
+		if out := a.carry(t, step(90, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.Reason != "the previous process exited with exit-code 7" {
 			t.Errorf("started again: %+v, want it to say how it had ended", out)
 		}
 		if out := a.carry(t, step(91, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.Reason != "" {

@@ -56,7 +56,7 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 		return effect{}, err
 	}
 	if now.Unit.Other != "" {
-		return effect{}, fmt.Errorf("start %s: %w: a second one beside it would be none: %s", w.svc.Slot, ferryman.ErrConflict, now.Unit.Unfit)
+		return effect{}, fmt.Errorf("start %s: %w: another server is already running: %s", w.svc.Slot, ferryman.ErrConflict, now.Unit.Unfit)
 	}
 	if !now.Unit.Active && now.Unit.Unfit != "" && w.leads() && w.r.deps.Leased() {
 		return effect{}, fmt.Errorf("start %s: %w: %s", w.svc.Slot, ferryman.ErrRefused, now.Unit.Unfit)
@@ -70,7 +70,7 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 	if !now.Unit.Active && w.svc.Engine.Traits().Can(ferryman.OpConfigure) {
 		// From here on the database runs with them whoever starts its unit, the first time too.
 		if _, early = w.svc.Engine.Do(ctx, ferryman.OpConfigure, parameters); errors.Is(early, ferryman.ErrInvalid) {
-			return effect{}, fmt.Errorf("start %s with its parameters: %w", w.svc.Slot, early)
+			return effect{}, fmt.Errorf("apply the parameters of %s before starting it: %w", w.svc.Slot, early)
 		}
 	}
 	if err := w.bringUp(ctx, home); err != nil {
@@ -84,7 +84,8 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 			}
 		}
 		if err != nil {
-			return effect{}, fmt.Errorf("start %s with its parameters: %w; before it ran: %w", w.svc.Slot, err, early)
+			return effect{}, fmt.Errorf("apply the parameters of %s: %w; the attempt before startup also "+
+				"failed: %w", w.svc.Slot, err, early)
 		}
 	}
 	return effect{reason: w.ended(now.Unit)}, nil
@@ -94,12 +95,12 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 func (w *watcher) bringUp(ctx context.Context, home string) error {
 	sig, err := dbhooks.StopSignal(w.svc.Engine.Traits())
 	if err != nil {
-		return fmt.Errorf("prepare the start of %s: %w", w.svc.Slot, err)
+		return fmt.Errorf("prepare to start %s: %w", w.svc.Slot, err)
 	}
 	u := systemd.Unit{Name: w.svc.Unit, LogFile: w.svc.LogFile, StopSignal: sig, StopTimeout: w.svc.StopTimeout}
 	c, err := w.svc.Engine.Command(ctx, home)
 	if err != nil {
-		return fmt.Errorf("prepare the start of %s: %w", w.svc.Slot, err)
+		return fmt.Errorf("prepare to start %s: %w", w.svc.Slot, err)
 	}
 	u.Exec, u.Env, u.Dir = c.Exec, c.Env, c.Dir
 	before := logSize(u.LogFile)
@@ -111,7 +112,7 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 	for again := firstLook; ; again = min(2*again, w.r.deps.Busy) {
 		st, err := w.look(ctx)
 		if err != nil {
-			return w.withLog(before, fmt.Errorf("wait until %s answers: %w; at last: %s", w.svc.Slot, err, w.status().Instance.Reason))
+			return w.withLog(before, fmt.Errorf("wait for %s to respond: %w; last status: %s", w.svc.Slot, err, w.status().Instance.Reason))
 		}
 		launched := w.r.journal.selection(w.svc.Slot).StartID == st.Unit.StartID
 		w.mu.Lock()
@@ -119,13 +120,13 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 		w.mu.Unlock()
 		switch {
 		case unknown == "" && !st.Unit.Active:
-			return w.withLog(before, fmt.Errorf("the process of unit %s ended (%s) before the database answered%s",
+			return w.withLog(before, fmt.Errorf("unit %s exited (%s) before the database accepted connections%s",
 				u.Name, st.Unit.Result, w.diagnosis(ctx)))
 		case st.Unit.Active && st.Unit.Other == "" && st.Instance.Running && launched:
 			return nil
 		}
 		if err := pause(ctx, again); err != nil {
-			return w.withLog(before, fmt.Errorf("wait until %s answers: %w; at last: %s", w.svc.Slot, err, st.Instance.Reason))
+			return w.withLog(before, fmt.Errorf("wait for %s to respond: %w; last status: %s", w.svc.Slot, err, st.Instance.Reason))
 		}
 	}
 }
@@ -135,7 +136,7 @@ func (w *watcher) ended(u ferryman.UnitState) string {
 	if u.Active || u.Result == "" || u.Result == systemd.ResultSuccess || u.Result == systemd.ResultUnknown {
 		return ""
 	}
-	how := "it had ended with " + u.Result
+	how := "the previous process exited with " + u.Result
 	if w.svc.Killed == nil {
 		return how
 	}
@@ -207,7 +208,7 @@ func (w *watcher) withLog(before int64, err error) error {
 	if said == "" {
 		return err
 	}
-	return fmt.Errorf("%w; its log ends with:\n%s", err, said)
+	return fmt.Errorf("%w; last lines of the server log:\n%s", err, said)
 }
 
 // checkpoint makes the end of what runs a clean one, where the engine can; what it leaves out costs
@@ -228,17 +229,18 @@ func (w *watcher) checkpoint(ctx context.Context) error {
 // decide, before the step.
 func (w *watcher) stop(ctx context.Context) error {
 	if err := w.checkpoint(ctx); err != nil {
-		return fmt.Errorf("stop %s, which runs on: %w", w.svc.Slot, err)
+		return fmt.Errorf("cannot stop %s safely, so it keeps running: %w", w.svc.Slot, err)
 	}
 	if err := w.r.deps.Units.Stop(ctx, w.svc.Unit); err != nil {
 		return fmt.Errorf("stop unit %s: %w", w.svc.Unit, err)
 	}
 	st, err := w.r.deps.Units.Status(ctx, w.svc.Unit)
 	if err != nil {
-		return fmt.Errorf("find out whether unit %s stopped: %w", w.svc.Unit, err)
+		return fmt.Errorf("check whether unit %s stopped: %w", w.svc.Unit, err)
 	}
 	if st.Active {
-		return fmt.Errorf("unit %s still has processes after it was stopped: something starts it again", w.svc.Unit)
+		return fmt.Errorf("unit %s still has processes after being stopped; check whether something else "+
+			"restarts it", w.svc.Unit)
 	}
 	return nil
 }
@@ -262,28 +264,28 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 	for {
 		st, err := w.look(ctx)
 		if err != nil {
-			return effect{}, fmt.Errorf("verify %s: %w; at last: %s", w.svc.Slot, err, w.status().Instance.Reason)
+			return effect{}, fmt.Errorf("verify %s: %w; last status: %s", w.svc.Slot, err, w.status().Instance.Reason)
 		}
 		switch {
 		case st.Instance.Version == "": // wait until the server has responded
 		case st.Instance.Running && want.Version != "" && st.Instance.Version != want.Version:
-			return effect{}, fmt.Errorf("verify %s: it runs version %s, not %s", w.svc.Slot, st.Instance.Version, want.Version)
+			return effect{}, fmt.Errorf("verify %s: the server is running version %s, expected %s", w.svc.Slot, st.Instance.Version, want.Version)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && st.Launched.RestartGeneration != want.RestartGeneration:
-			return effect{}, fmt.Errorf("verify %s: it was started under restart generation %d, not %d", w.svc.Slot,
+			return effect{}, fmt.Errorf("verify %s: the server was started at restart generation %d, expected %d", w.svc.Slot,
 				st.Launched.RestartGeneration, want.RestartGeneration)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && !maps.Equal(st.Launched.Parameters, want.Parameters):
-			return effect{}, fmt.Errorf("verify %s: it was started under other parameters", w.svc.Slot)
+			return effect{}, fmt.Errorf("verify %s: the server was started with different parameters", w.svc.Slot)
 		case st.Instance.Running && (st.Instance.Healthy || successor):
 			if !st.Traits.Can(ferryman.OpVerify) {
 				if args.Position > 0 || args.History != "" {
-					return effect{}, fmt.Errorf("verify the position of %s: %w", w.svc.Slot, ferryman.ErrUnsupported)
+					return effect{}, fmt.Errorf("verify the replication position of %s: %w", w.svc.Slot, ferryman.ErrUnsupported)
 				}
 				return effect{result: ferryman.Result{Position: st.Instance.Position, History: st.Instance.History}}, nil
 			}
 			return w.do(ctx, ferryman.OpVerify, args)
 		}
 		if err := pause(ctx, w.r.deps.Busy); err != nil {
-			return effect{}, fmt.Errorf("verify %s: %w; at last: %s", w.svc.Slot, err, st.Instance.Reason)
+			return effect{}, fmt.Errorf("verify %s: %w; last status: %s", w.svc.Slot, err, st.Instance.Reason)
 		}
 	}
 }

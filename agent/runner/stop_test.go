@@ -36,7 +36,7 @@ func TestWhatWouldBeLostIsNotStopped(t *testing.T) {
 		a := run(t, d)
 		a.follower(t, 1)
 		out := a.carry(t, step(10, ferryman.OpStop, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "runs on") || !strings.Contains(out.Reason, "the disk is full") {
+		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "keeps running") || !strings.Contains(out.Reason, "the disk is full") {
 			t.Errorf("got %+v, want it failed, with the reason", out)
 		}
 		if s := a.service(t); !s.Unit.Active || !s.Instance.Running {

@@ -18,7 +18,7 @@ func (w *watcher) mayStop(ctx context.Context, op ferryman.Op, args ferryman.Arg
 	}
 	in, err := w.svc.Engine.Status(ctx)
 	if err == nil && op == ferryman.OpFence && in.Writable {
-		return e, fmt.Errorf("fence %s: its engine says that this is done, and the database accepts writes", w.svc.Slot)
+		return e, fmt.Errorf("fence %s: the engine reported success, but the database still accepts writes", w.svc.Slot)
 	}
 	if err == nil && !in.Running {
 		w.mu.Lock()
@@ -43,7 +43,8 @@ func (w *watcher) ends(ctx context.Context) error {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			w.ending = ending
-			return fmt.Errorf("start %s: the process of unit %s before has shut its database down, and still runs: %w", w.svc.Slot, w.svc.Unit, late)
+			return fmt.Errorf("start %s: the previous process of unit %s has shut down the database but "+
+				"has not exited yet: %w", w.svc.Slot, w.svc.Unit, late)
 		}
 	}
 	return nil

@@ -24,7 +24,7 @@ func (w *watcher) tend(ctx context.Context) {
 			failures = 0
 		}
 		if failures == 3 { // a restart or a change of the primary costs one or two
-			w.r.deps.Log.Warn("the upkeep of the database fails, and is tried again", "service", w.svc.Slot, "error", err)
+			w.r.deps.Log.Warn("periodic database maintenance is failing; retrying", "service", w.svc.Slot, "error", err)
 		}
 	}
 }

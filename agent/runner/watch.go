@@ -53,7 +53,7 @@ type answer struct {
 	err      error
 }
 
-// NotObserved is why a service is not well that was not looked at yet.
+// NotObserved is the Instance.Reason of a service before its first observation.
 const NotObserved = "not observed yet"
 
 func newWatcher(r *Runner, s Service) *watcher {
@@ -64,7 +64,7 @@ func newWatcher(r *Runner, s Service) *watcher {
 		instance: ferryman.Instance{Initialised: true, Reason: NotObserved},
 	}
 	if s.Unfit != nil {
-		w.unit.Unfit = fmt.Sprintf("unit %s was not looked at yet", s.Unit)
+		w.unit.Unfit = fmt.Sprintf("unit %s has not been checked yet", s.Unit)
 	}
 	return w
 }
@@ -228,7 +228,7 @@ func (w *watcher) isUnobservable(unit ferryman.UnitState, err error) bool {
 // since. The result is unhealthy, so that no rollout relies on it. w.mu is held.
 func (w *watcher) describeUnobservable(err error) ferryman.Instance {
 	in := w.instance
-	in.Running, in.Unobservable, in.Reason = true, err.Error(), "its status cannot be read: "+err.Error()
+	in.Running, in.Unobservable, in.Reason = true, err.Error(), "the agent cannot read the server's status: "+err.Error()
 	in.Healthy, in.Streaming, in.Diverged, in.Replicas = false, false, false, nil
 	in.Work, in.Detail, in.Refuses, in.Unsaved, in.LastError = nil, nil, "", "", ""
 	if w.promotions.Load() != w.promotionsSeen && !in.Writable {
@@ -287,7 +287,7 @@ func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) 
 	if err != nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		return w.unit, fmt.Sprintf("the state of unit %s is not known: %v", name, err)
+		return w.unit, fmt.Sprintf("could not get the state of unit %s: %v", name, err)
 	}
 	unit := ferryman.UnitState{Active: st.Active, StartID: st.StartID, Since: st.Since, Result: st.Ending()}
 	if !st.Active && st.Result == systemd.ResultUnknown {

@@ -217,7 +217,8 @@ func (s *Server) sentinel(ctx context.Context, r *reply, args []string) {
 			t.answer(r, sub)
 		}
 	case "failover", "monitor", "remove", "reset", "set", "config", "flushconfig", "debug", "simulate-failure":
-		r.fail("ERR Ferryman answers here in the place of a Sentinel, and takes no orders: see `ferryman switchover --help` on a node of the cluster")
+		r.fail("ERR this is Ferryman's read-only Sentinel emulation; to change the primary, run " +
+			"`ferryman switchover` on a cluster node")
 	default:
 		r.fail("ERR unknown subcommand '%.128s'", sub)
 	}

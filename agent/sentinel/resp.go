@@ -57,7 +57,7 @@ func readRequest(r *bufio.Reader) ([]string, error) {
 			return nil, inside(err)
 		}
 		if string(arg[size:]) != "\r\n" {
-			return nil, protocol("a text of %d bytes does not end there", size)
+			return nil, protocol("bulk string of %d bytes is not terminated by CRLF", size)
 		}
 		args = append(args, string(arg[:size]))
 	}

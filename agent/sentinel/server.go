@@ -21,23 +21,23 @@ const (
 	acceptAgain = 100 * time.Millisecond
 )
 
-// Config is what a Server works with.
+// Config configures a Server.
 type Config struct {
-	// Clock is that of Topology.Until.
+	// Clock is the clock for Topology.Until.
 	Clock func() time.Duration
-	// Vouch, if set, tells that the database of this host takes writes as the primary
-	// now. It is asked where that one is the primary and the topology is out of date.
+	// Vouch, if set, reports whether the local database is currently the writable primary. It is
+	// consulted when an expired topology names this node as the primary.
 	Vouch func(context.Context) bool
-	// Lost, if set, tells that the database of this host has no right to write: it is
-	// not the primary any more, whatever the topology says.
+	// Lost, if set, reports whether the local database has lost the right to write, regardless of
+	// the topology.
 	Lost func() bool
-	// Certificate, if set, is shown to clients that speak TLS. Others may do without.
+	// Certificate, if set, enables TLS. Plain connections are still accepted.
 	Certificate func() (*tls.Certificate, error)
 	Log         *slog.Logger
 }
 
-// Server answers clients with what it was last told. Without anything told it answers
-// as a Sentinel does that knows no primary, and clients go on to the next one.
+// Server answers clients from the last topology. Without one, it answers like a Sentinel that knows
+// no primary, and clients try the next one.
 type Server struct {
 	cfg   Config
 	began time.Time
@@ -53,7 +53,7 @@ func New(cfg Config) *Server {
 	return &Server{cfg: cfg, began: time.Now(), clients: map[*client]bool{}}
 }
 
-// Tell replaces what is answered. Subscribers hear of another primary.
+// Tell replaces the topology and notifies subscribers if the primary has changed.
 func (s *Server) Tell(t Topology) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,7 +65,7 @@ func (s *Server) Tell(t Topology) {
 	if old.Primary.Address == "" || old.Primary.Address == t.Primary.Address {
 		return
 	}
-	s.cfg.Log.Info("sentinel: clients are told of another primary", "name", t.Name, "epoch", t.Epoch, "from", old.Primary.Address, "to", t.Primary.Address)
+	s.cfg.Log.Info("sentinel: announcing a new primary to clients", "name", t.Name, "epoch", t.Epoch, "from", old.Primary.Address, "to", t.Primary.Address)
 	for c := range s.clients {
 		c.hear(switched(t.Name, old.Primary, t.Primary))
 	}

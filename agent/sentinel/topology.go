@@ -1,7 +1,6 @@
-// Package sentinel answers clients as a Redis Sentinel does: who the primary is,
-// who its replicas are, and when another took its place. It watches no database and
-// decides nothing; it says what the agent last told it. So it can go on in a process
-// that outlives the agent.
+// Package sentinel serves the Redis Sentinel protocol to clients: it reports the primary and its
+// replicas, and announces a new primary. It monitors nothing and decides nothing. It repeats what
+// the agent last sent, and so can run in a process that outlives the agent.
 package sentinel
 
 import (
@@ -12,42 +11,42 @@ import (
 	"time"
 )
 
-// Port is where clients expect a Sentinel.
+// Port is the standard Sentinel port.
 const Port = "26379"
 
-// Topology is what is committed of one primary and its replicas, as an agent knew it.
+// Topology is an agent's view of the committed primary and its replicas.
 type Topology struct {
-	// Name is what clients call the primary by.
+	// Name is the master name that clients ask for.
 	Name string `json:"name"`
-	// Epoch counts primaries.
+	// Epoch is the primary's epoch.
 	Epoch uint64 `json:"epoch"`
 	// Self is the node that answers; its Address is that of its database, if it has one.
 	Self Instance `json:"self"`
-	// Primary takes writes, as far as is known. Without an address nothing is known.
+	// Primary is the last known primary. Its Address is empty if none is known.
 	Primary Instance `json:"primary"`
-	// Lost tells that the primary is about to be replaced, as it does not answer.
+	// Lost reports that the primary is unreachable and about to be replaced.
 	Lost     bool       `json:"lost,omitempty"`
 	Replicas []Instance `json:"replicas,omitempty"`
-	// Sentinels are the other nodes that answer as this one does.
+	// Sentinels are the other nodes that serve the Sentinel protocol.
 	Sentinels []Instance `json:"sentinels,omitempty"`
-	// Sync is how many of the Replicas hold every write that the primary acknowledged.
+	// Sync is the number of replicas that have every acknowledged write.
 	Sync int `json:"sync,omitempty"`
 	// Position is the primary's last known LSN or replication offset, or zero.
 	Position uint64 `json:"position,omitempty"`
-	// Held tells that nobody takes the place of a lost primary by itself.
+	// Held reports that automatic failover is not active.
 	Held bool `json:"held,omitempty"`
-	// Until is how long this may be said without being told anew: an instant of the
-	// clock that the server was given. Then another may be the primary.
+	// Until is when the topology expires, on the server's clock. After that, another node may be
+	// the primary.
 	Until time.Duration `json:"until"`
 }
 
 // Instance is a database, or a Sentinel.
 type Instance struct {
-	// ID is the node's.
+	// ID is the node's ID.
 	ID string `json:"id"`
 	// Address is host:port.
 	Address string `json:"address"`
-	// Away tells that it is not expected to answer now.
+	// Away reports that the instance is expected to be unreachable.
 	Away bool `json:"away,omitempty"`
 	// Superseded reports that its data are void and will be re-cloned.
 	Superseded bool `json:"superseded,omitempty"`
@@ -69,7 +68,7 @@ func (t Topology) announced() []Instance {
 	})
 }
 
-// Same tells whether two topologies say the same, whatever their time.
+// Same reports whether two topologies are equal apart from Until.
 func (t Topology) Same(o Topology) bool {
 	return t.Name == o.Name && t.Epoch == o.Epoch && t.Self == o.Self && t.Primary == o.Primary && t.Lost == o.Lost && t.Sync == o.Sync && t.Held == o.Held &&
 		t.Position == o.Position && slices.Equal(t.Replicas, o.Replicas) && slices.Equal(t.Sentinels, o.Sentinels)

@@ -37,7 +37,8 @@ func comesBackOlder(t T, s Suite) {
 	older.start(t)
 	is, other := older.alone(t, 2), best.alone(t, 2)
 	if is.History != other.History || is.Position >= other.Position {
-		t.Errorf("preflight with older data, and of one that has all: got %+v and %+v; want one history, and a lower position of the first", is, other)
+		t.Errorf("preflight of an instance with older data and of an up-to-date one: got %+v and %+v; "+
+			"want the same history and a lower position for the first", is, other)
 	}
 	older.refusesWrites(t)
 	best.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
@@ -55,7 +56,8 @@ func comesBackEmpty(t T, s Suite) {
 	empty.loses(t)
 	empty.start(t)
 	if in := empty.status(t); in.Initialised || in.Writable || in.Healthy || in.Reason == "" {
-		t.Errorf("without its data: got %+v, want it neither initialised nor writable nor healthy, with a reason", in)
+		t.Errorf("status after losing the data: got %+v; want uninitialised, read-only and unhealthy, "+
+			"with a reason", in)
 	}
 	empty.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
 	empty.blocked(t, ferryman.Args{Epoch: 2, Alone: true})

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// T is the test in which a case runs: a *testing.T, or a trial of Check.
+// T is the subset of *testing.T that the tests use. Check provides its own implementation.
 type T interface {
 	Cleanup(func())
 	Context() context.Context
@@ -28,31 +28,32 @@ type T interface {
 	TempDir() string
 }
 
-// Verdict is how a case of a Check went.
+// Verdict is the result of one test run by Check.
 type Verdict struct {
 	Name    string
 	Failed  bool
 	Skipped bool
 	Took    time.Duration
-	// Said is why it failed or was skipped, and what else it had to say.
+	// Said holds the test's output, including why it failed or was skipped.
 	Said []string
 }
 
-// Check runs the cases whose names match, so many at a time, without `go test`, and tells of each
-// as it ends. It is for who has an engine and no Go.
+// Check runs the tests whose names match, at most parallel at a time, and calls tell with each
+// result. It does not need `go test`, so engines in any language can use it.
 func Check(ctx context.Context, s Suite, match *regexp.Regexp, parallel int, tell func(Verdict)) {
 	var running sync.WaitGroup
 	var telling sync.Mutex
 	free := make(chan struct{}, parallel)
 	for _, c := range s.cases() {
-		if !match.MatchString(c.name) {
+		if !c.matches(match) {
 			continue
 		}
 		free <- struct{}{}
 		running.Go(func() {
 			defer func() { <-free }()
-			v := Verdict{Name: c.name, Skipped: true, Said: []string{s.Without[c.name]}}
-			if _, out := s.Without[c.name]; !out {
+			why, out := s.excludes(c)
+			v := Verdict{Name: c.name, Skipped: true, Said: []string{why}}
+			if !out {
 				v = try(ctx, c, s)
 			}
 			telling.Lock()
@@ -144,11 +145,11 @@ func (t *trial) Failed() bool {
 func (t *trial) TempDir() string {
 	dir, err := os.MkdirTemp("", "ferryman-check-")
 	if err != nil {
-		t.Fatal("make a directory for an instance: ", err)
+		t.Fatal("create a temporary data directory: ", err)
 	}
 	t.Cleanup(func() {
 		if err := os.RemoveAll(dir); err != nil {
-			t.Error("remove what an instance left: ", err)
+			t.Error("remove a temporary data directory: ", err)
 		}
 	})
 	return dir

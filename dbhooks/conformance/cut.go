@@ -36,7 +36,7 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		select {
 		case err := <-ended:
 			if err != nil || !over && at > 0 { // an engine may promote without a connection
-				t.Errorf("promote: got %v after %d pieces; want it done, after one that was its last answer", err, at)
+				t.Errorf("promote: got %v after %d protocol messages; want success after the last response", err, at)
 			}
 			way.arm(never)
 			n.has(t, "a", "1")
@@ -48,11 +48,13 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		way.proceed <- struct{}{}
 		err := <-ended
 		if over {
-			t.Errorf("promote, cut at piece %d: it was done at the one before, and asks for more", at)
+			t.Errorf("promote, interrupted at protocol message %d: it sent more messages after it had "+
+				"already succeeded", at)
 		}
 		over = err == nil
 		if in := n.status(t); in.Writable {
-			t.Fatalf("promote, cut at piece %d, answered %v and made another process writable: %+v", at, err, in)
+			t.Fatalf("promote, interrupted at protocol message %d by a server restart, returned %v and "+
+				"made the new process writable: %+v", at, err, in)
 		}
 		n.refusesWrites(t)
 	}

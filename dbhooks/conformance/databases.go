@@ -24,7 +24,7 @@ func manyDatabases(t T, s Suite) {
 	}
 	n.start(t)
 	if in := n.status(t); !in.Initialised {
-		t.Errorf("data in another database: got %+v, want it initialised", in)
+		t.Errorf("status with data only in a non-default database: got %+v; want initialised", in)
 	}
 	n.refuses(t, ferryman.OpInitialise, ferryman.Args{})
 	stranger := newCluster(t, s, 1)[0]
@@ -35,6 +35,6 @@ func manyDatabases(t T, s Suite) {
 		t.Fatalf("clone: %v", err)
 	}
 	if _, err := os.Stat(result.SetAside); err != nil {
-		t.Errorf("the data of another database: %v; want them set aside", err)
+		t.Errorf("data in a non-default database: %v; want them preserved by clone", err)
 	}
 }

@@ -15,12 +15,12 @@ func (n *node) fence(t T, epoch uint64) ferryman.Result {
 	if !n.Traits().FenceStops {
 		return r
 	}
-	n.ends(t, "its fence")
+	n.ends(t, "the fence")
 	if !n.process.ProcessState.Success() {
-		t.Errorf("its fence ended the process with %s; want success, so that no restart policy revives it\n%s", n.process.ProcessState, n.output)
+		t.Errorf("the fenced server exited with %s; want exit status 0, so that systemd does not restart it\n%s", n.process.ProcessState, n.output)
 	}
 	if in := n.status(t); in.Running || !in.Fenced || in.History != r.History || in.Position != r.Position {
-		t.Errorf("fenced: got %+v; want it down, fenced, and at %d of history %s", in, r.Position, r.History)
+		t.Errorf("status after the fence: got %+v; want stopped and fenced at position %d of history %s", in, r.Position, r.History)
 	}
 	return r
 }
@@ -39,7 +39,7 @@ func (n *node) revive(t T) {
 func fenceStopsAfterReplicas(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	primary, slow := nodes[0], nodes[2]
-	slow.until(t, "it streams", func(in ferryman.Instance) bool { return in.Streaming })
+	slow.until(t, "the replica is streaming", func(in ferryman.Instance) bool { return in.Streaming })
 	slow.freeze(t)
 	primary.put(t, "a", "1") // the other replica has it
 	fenced := make(chan error, 1)
@@ -52,14 +52,14 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 	select {
 	case err := <-fenced:
 		slow.signal(t, syscall.SIGCONT)
-		t.Fatalf("fence: got %+v, %v while a replica that streams had not got everything; want it to wait", final, err)
+		t.Fatalf("fence: got %+v, %v before a streaming replica had caught up; want it to wait", final, err)
 	case <-time.After(300 * time.Millisecond): // an engine that waits is never taken for one that does not
 	}
 	slow.signal(t, syscall.SIGCONT)
 	if err := <-fenced; err != nil {
 		t.Fatalf("fence: %v\n%s", err, primary.output)
 	}
-	primary.ends(t, "its fence")
+	primary.ends(t, "the fence")
 	for _, n := range nodes[1:] {
 		n.must(t, ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
 		n.has(t, "a", "1")
@@ -76,16 +76,16 @@ func tellsWhenDown(t T, s Suite) {
 	n.stop(t)
 	down := n.status(t)
 	if down.Running || !down.Initialised || down.Fenced || down.Epoch != 1 || down.History != at.History || down.Position < at.Position {
-		t.Errorf("a replica that is down: got %+v; want it initialised, of epoch 1, with %d of history %s", down, at.Position, at.History)
+		t.Errorf("status of a stopped replica: got %+v; want initialised, epoch 1, position %d of history %s", down, at.Position, at.History)
 	}
 	if r := n.alone(t, 2); r.History != down.History || r.Position != down.Position {
-		t.Errorf("preflight of one that is down: got %+v, and its status says %d of history %s", r, down.Position, down.History)
+		t.Errorf("preflight of a stopped instance: got %+v, but its status reports position %d of history %s", r, down.Position, down.History)
 	}
 	n.blocked(t, ferryman.Args{Epoch: 1, Alone: true}) // that epoch has another primary
 	n.blocked(t, ferryman.Args{Epoch: 2})              // nothing streams
 	n.start(t)
 	if r := n.alone(t, 2); r.History != down.History || r.Position < down.Position {
-		t.Errorf("it came up with %+v, and told before that it had %d of history %s", r, down.Position, down.History)
+		t.Errorf("status after the start: got %+v, but while stopped it reported position %d of history %s", r, down.Position, down.History)
 	}
 
 	// What a crash leaves may not tell how far it goes. What is told is there.
@@ -95,19 +95,20 @@ func tellsWhenDown(t T, s Suite) {
 	primary.kill(t)
 	crashed := primary.status(t)
 	if crashed.Running || !crashed.Initialised && !s.Volatile {
-		t.Errorf("a primary that was killed: got %+v, want it down and initialised", crashed)
+		t.Errorf("status of a killed primary: got %+v; want stopped and initialised", crashed)
 	}
 	if crashed.History == "" {
 		primary.blocked(t, ferryman.Args{Epoch: 2, Alone: true})
 	} else if r := primary.alone(t, 2); r.History != now.History || r.Position < now.Position {
-		t.Errorf("preflight of a primary that was killed: got %+v; want what it acknowledged, %d of history %s, or a blocker", r, now.Position, now.History)
+		t.Errorf("preflight of a killed primary: got %+v; want its last acknowledged position, %d of "+
+			"history %s, or a blocker", r, now.Position, now.History)
 	}
 	primary.start(t)
 	if s.Volatile {
 		return
 	}
 	if r := primary.alone(t, 2); crashed.History != "" && (r.History != crashed.History || r.Position < crashed.Position) {
-		t.Errorf("it came up with %+v, and told before that it had %d of history %s", r, crashed.Position, crashed.History)
+		t.Errorf("status after the start: got %+v, but while stopped it reported position %d of history %s", r, crashed.Position, crashed.History)
 	}
 	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // it need not serve reads before
 	primary.has(t, "b", "2")

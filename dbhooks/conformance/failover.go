@@ -16,7 +16,8 @@ func killedPrimaryComesBack(t T, s Suite) {
 	nodes[0].start(t)
 	in := nodes[0].status(t)
 	if in.Writable || in.Healthy || in.Reason == "" || in.Initialised == s.Volatile || in.Epoch != 1 {
-		t.Errorf("a primary of epoch 1 that was killed and came back: got %+v, want no writes, a reason, and initialised: %t", in, !s.Volatile)
+		t.Errorf("status of a killed and restarted primary of epoch 1: got %+v; want read-only with a "+
+			"reason, and initialised: %t", in, !s.Volatile)
 	}
 	nodes[0].refusesWrites(t)
 	if s.Volatile {
@@ -44,7 +45,8 @@ func fencedWhileDown(t T, s Suite) {
 		fence(t, nodes[0].cfg.Dir, epoch)
 		nodes[0].start(t)
 		if in := nodes[0].status(t); in.Writable || !in.Fenced || !in.Initialised || in.Epoch != epoch {
-			t.Errorf("fenced at epoch %d while it was down: got %+v, want it fenced, initialised and not writable", epoch, in)
+			t.Errorf("status after a fence at epoch %d while stopped: got %+v; want fenced, initialised "+
+				"and read-only", epoch, in)
 		}
 		_, err := nodes[0].try(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
 		if !errors.Is(err, dbhooks.ErrFenced) && !errors.Is(err, dbhooks.ErrEpoch) { // a program has one exit code for both
@@ -69,7 +71,7 @@ func fencedWhileDown(t T, s Suite) {
 	nodes[1].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 3})
 	nodes[0].joins(t, 3, nodes[1])
 	if in := nodes[0].status(t); in.Fenced || in.Writable || in.Epoch != 3 {
-		t.Errorf("a fenced primary that follows: got %+v, want a replica of epoch 3 without a fence", in)
+		t.Errorf("status of a fenced primary after follow: got %+v; want an unfenced replica of epoch 3", in)
 	}
 	nodes[1].put(t, "followed", "1")
 	for _, key := range []string{"unfenced", "promoted", "followed"} {
@@ -85,7 +87,7 @@ func fence(t T, dir string, epoch uint64) {
 		t.Fatal(err)
 	}
 	if len(marker) == 0 {
-		t.Skip("this engine keeps no marker of package dbhooks in its data directory: a guard cannot fence it")
+		t.Skip("this engine has no dbhooks epoch marker in its data directory, so the guard cannot record a fence")
 	}
 	marker["epoch"], marker["fenced"] = epoch, true
 	if err := dbhooks.SaveMarker(dir, marker); err != nil {
@@ -105,12 +107,13 @@ func lostPrimary(t T, s Suite) {
 	old.put(t, "b", "2")
 	old.kill(t)
 	behind.start(t)
-	best.until(t, "it lost the primary", func(in ferryman.Instance) bool { return !in.Streaming })
+	best.until(t, "the replica has lost its connection to the primary", func(in ferryman.Instance) bool { return !in.Streaming })
 	best.blocked(t, ferryman.Args{Epoch: 2})
 	best.blocked(t, ferryman.Args{Epoch: 1, Alone: true})
 	is, other := best.alone(t, 2), behind.alone(t, 2)
 	if is.History != other.History || is.Position <= other.Position {
-		t.Errorf("preflight of the replica that has more, and of the other: got %+v and %+v; want one history, and a higher position of the first", is, other)
+		t.Errorf("preflight of the more advanced replica and of the other: got %+v and %+v; want the "+
+			"same history and a higher position for the first", is, other)
 	}
 	failover(t, old, best, behind, 2)
 	for _, n := range nodes {
@@ -128,7 +131,7 @@ func unreplicatedWrites(t T, s Suite) {
 	ctx, cancel := context.WithTimeout(t.Context(), s.clientTime())
 	defer cancel()
 	if err := s.Put(ctx, nodes[0].cfg, "lost", "1"); err == nil {
-		t.Fatal("a write without any replica was acknowledged")
+		t.Fatal("a write was acknowledged although no replica was connected")
 	}
 	nodes[0].kill(t)
 	nodes[1].start(t)
@@ -140,10 +143,10 @@ func unreplicatedWrites(t T, s Suite) {
 	aside := failover(t, nodes[0], best, other, 2)
 	switch {
 	case s.Volatile && aside != "":
-		t.Errorf("set aside: got %q, want nothing: the data were lost with the process", aside)
+		t.Errorf("preserved data: got %q; want none, because the data were lost with the process", aside)
 	case !s.Volatile:
 		if _, err := os.Stat(aside); err != nil {
-			t.Errorf("the data with the write that no replica has: %v; want them set aside", err)
+			t.Errorf("data with an unreplicated write: %v; want them preserved by clone", err)
 		}
 	}
 	nodes[0].has(t, "a", "1")
@@ -182,6 +185,6 @@ func (n *node) alone(t T, epoch uint64) ferryman.Result {
 func (n *node) blocked(t T, args ferryman.Args) {
 	t.Helper()
 	if r := n.must(t, ferryman.OpPreflight, args); len(r.Blockers) == 0 {
-		t.Errorf("preflight of %s for %+v: no blockers", n.cfg.Address, args)
+		t.Errorf("preflight of %s for %+v: got no blockers, want at least one", n.cfg.Address, args)
 	}
 }

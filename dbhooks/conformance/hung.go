@@ -33,7 +33,7 @@ func hungProcessIsBounded(t T, s Suite) {
 		t.Error("promote of a hung process: got nil, want an error")
 	}
 	n.signal(t, syscall.SIGCONT)
-	n.until(t, "it is answered again", func(in ferryman.Instance) bool { return in.Version != "" })
+	n.until(t, "the server responds again", func(in ferryman.Instance) bool { return in.Version != "" })
 }
 
 // freeze stops the process and waits until the kernel has: the signal returns before its threads
@@ -64,7 +64,7 @@ func within[V any](t T, what string, f func(context.Context) V) V {
 	case v := <-answer:
 		return v
 	case <-time.After(patience):
-		t.Fatalf("%s: did not return with its context", what)
+		t.Fatalf("%s: the call did not return when its context expired", what)
 		panic("unreachable")
 	}
 }

@@ -25,9 +25,9 @@ func loadsSlowly(t T, s Suite) {
 	slow.with = s.Slowly
 	slow.launch(t)
 	loads := func(in ferryman.Instance) bool { return in.Running && in.Version != "" && in.Work != nil }
-	first := slow.up(t, "it says that it loads", loads)
+	first := slow.up(t, "the server reports that it is loading data", loads)
 	if !first.Initialised || first.Writable || first.Healthy || first.Reason == "" {
-		t.Errorf("while it loads: got %+v, want it initialised, neither writable nor healthy, with a reason", first)
+		t.Errorf("status while loading: got %+v; want initialised, read-only and unhealthy, with a reason", first)
 	}
 	held := make(chan error, 1)
 	go func() {
@@ -36,18 +36,18 @@ func loadsSlowly(t T, s Suite) {
 	}()
 	r, err := slow.try(t, ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
 	if in := slow.status(t); loads(in) && (err != nil || len(r.Blockers) == 0) {
-		t.Errorf("preflight of a promotion while it loads: got %+v, %v; want a blocker", r, err)
+		t.Errorf("preflight of a promotion while loading: got %+v, %v; want a blocker", r, err)
 	}
 	moved := false
-	slow.up(t, "it has loaded its data", func(in ferryman.Instance) bool {
+	slow.up(t, "the server has loaded its data", func(in ferryman.Instance) bool {
 		moved = moved || loads(in) && in.Work.Done > first.Work.Done
 		return in.Version != "" && in.Work == nil
 	})
 	if !moved {
-		t.Errorf("the work that it told stood still at %s", first.Work)
+		t.Errorf("the reported loading progress never advanced from: %s", first.Work)
 	}
 	if err := <-held; err != nil {
-		t.Errorf("verify, asked while it loaded: %v", err)
+		t.Errorf("verify, called while loading: %v", err)
 	}
 	slow.joins(t, 1, primary)
 	slow.has(t, strconv.Itoa(keys-1), fmt.Sprintf("%x", sha256.Sum256([]byte{keys - 1})))

@@ -95,7 +95,7 @@ func configs(nodes []*node) []dbhooks.Config {
 func (n *node) start(t T) {
 	t.Helper()
 	n.launch(t)
-	n.up(t, "it answers, and has loaded its data", func(in ferryman.Instance) bool {
+	n.up(t, "the server responds and has loaded its data", func(in ferryman.Instance) bool {
 		return in.Running && in.Version != "" && in.Work == nil
 	})
 }
@@ -135,7 +135,7 @@ func (n *node) up(t T, what string, done func(ferryman.Instance) bool) ferryman.
 	return n.until(t, what, func(in ferryman.Instance) bool {
 		select {
 		case <-n.ended:
-			t.Fatalf("the process ended: %s", n.output)
+			t.Fatalf("the server process exited: %s", n.output)
 		default:
 		}
 		return done(in)
@@ -174,7 +174,7 @@ func (n *node) ends(t T, after string) {
 	select {
 	case <-n.ended:
 	case <-time.After(patience):
-		t.Fatalf("the process did not end after %s: %s", after, n.output)
+		t.Fatalf("the server process did not exit after %s: %s", after, n.output)
 	}
 }
 
@@ -214,7 +214,7 @@ func (n *node) try(t T, op ferryman.Op, args ferryman.Args) (ferryman.Result, er
 	defer cancel()
 	result, err := n.Do(ctx, op, args)
 	if err == nil && op == ferryman.OpClone && n.Traits().FenceStops && !n.status(t).Running { // other data need another process
-		n.ends(t, "a copy took the place of its data")
+		n.ends(t, "its data were replaced by a clone")
 		n.start(t)
 	}
 	return result, err
@@ -228,7 +228,7 @@ func (n *node) refuses(t T, op ferryman.Op, args ferryman.Args) {
 	case err == nil:
 		t.Errorf("%s %+v: got nil, want a refusal", op, args)
 	case errors.Is(err, context.DeadlineExceeded):
-		t.Errorf("%s %+v: got %v, want a refusal at once", op, args, err)
+		t.Errorf("%s %+v: got %v, want an immediate refusal", op, args, err)
 	}
 }
 
@@ -250,7 +250,7 @@ func (n *node) until(t T, what string, done func(ferryman.Instance) bool) ferrym
 	defer cancel()
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		in = n.status(t)
-		return done(in), what, nil
+		return done(in), "waiting until " + what, nil
 	})
 	if err != nil {
 		t.Fatalf("%s: %v; last seen %+v\n%s", n.cfg.Address, err, in, n.output)

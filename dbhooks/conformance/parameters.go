@@ -24,7 +24,7 @@ func parametersFromTheStart(t T, s Suite) {
 	n.stop(t)
 	if len(s.Refused) > 0 {
 		if _, err := n.try(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused}); !errors.Is(err, ferryman.ErrInvalid) {
-			t.Errorf("configure %v while it is down: got %v, want %v", s.Refused, err, ferryman.ErrInvalid)
+			t.Errorf("configure %v on a stopped server: got %v, want %v", s.Refused, err, ferryman.ErrInvalid)
 		}
 	}
 	n.start(t)
@@ -53,17 +53,19 @@ func cannotStartWith(t T, s Suite) {
 		n.stop(t)
 		_, err := n.try(t, ferryman.OpConfigure, with)
 		if refused := errors.Is(err, ferryman.ErrInvalid); refused != told || err != nil && !refused {
-			t.Errorf("configure %v while it is down: got %v; want %v if preflight told so, which was %t, and nil otherwise", fatal, err, ferryman.ErrInvalid, told)
+			t.Errorf("configure %v on a stopped server: got %v; want %v if preflight reported a blocker "+
+				"(%t), otherwise nil", fatal, err, ferryman.ErrInvalid, told)
 		}
 		if err == nil {
 			n.launch(t)
 			select {
 			case <-n.ended:
 			case <-time.After(patience):
-				t.Fatalf("it runs with %v: the test shows nothing, or they were not stored", fatal)
+				t.Fatalf("the server started with %v: either these parameters are not fatal, or they "+
+					"were not stored", fatal)
 			}
 			if n.output.String() == "" {
-				t.Errorf("it ended with %v, and said nothing", fatal)
+				t.Errorf("the server exited with %v and printed no error", fatal)
 			}
 			n.must(t, ferryman.OpConfigure, before)
 		}
@@ -74,7 +76,7 @@ func cannotStartWith(t T, s Suite) {
 	}
 }
 
-// WithProcess runs the process of one instance for f, for tests of the engine's own.
+// WithProcess calls f while one instance is running, for an engine's own tests.
 func WithProcess(t T, e dbhooks.Engine, cfg dbhooks.Config, f func()) {
 	t.Helper()
 	n := &node{Engine: e, cfg: cfg}

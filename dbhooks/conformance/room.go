@@ -42,17 +42,18 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 				break
 			}
 			if written > 1000 {
-				t.Fatal("it takes writes without end while none of its files may grow: the test shows nothing")
+				t.Fatal("the server keeps accepting writes although its files cannot grow, so a full " +
+					"disk cannot be tested")
 			}
 		}
-		in := primary.until(t, "it says why it refuses writes", func(in ferryman.Instance) bool { return in.Refuses != "" })
+		in := primary.until(t, "the server reports why it rejects writes", func(in ferryman.Instance) bool { return in.Refuses != "" })
 		if !in.Running || in.Healthy {
 			t.Errorf("on a full disk: got %+v, want it running and not healthy", in)
 		}
 	}
 	fill()
 	primary.limitFiles(t, "unlimited")
-	primary.until(t, "it takes writes again", func(in ferryman.Instance) bool { return in.Healthy && in.Refuses == "" })
+	primary.until(t, "the server accepts writes again", func(in ferryman.Instance) bool { return in.Healthy && in.Refuses == "" })
 	primary.put(t, "room", "1")
 
 	fill()

@@ -1,8 +1,7 @@
-// Package conformance tries whether an engine keeps the contract of dbhooks, against real
-// processes. Every engine with one primary runs it; so can the author of an exec program, in a test
-// of a few lines:
+// Package conformance tests an engine against the dbhooks contract, with real server processes.
+// It applies to every engine with one primary, including exec programs:
 //
-//	func TestMine(t T) {
+//	func TestMine(t *testing.T) {
 //		conformance.Run(t, conformance.Suite{
 //			New: func(cfg dbhooks.Config) dbhooks.Engine {
 //				e, err := exec.New(context.Background(), cfg, "/usr/local/bin/mine")
@@ -25,46 +24,45 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Suite is an engine and how a client of its database writes and reads.
+// Suite describes the engine under test and how to write and read its data.
 type Suite struct {
-	// New returns the engine of one instance. Dir does not exist yet, and nothing listens on
+	// New returns the engine for one instance. Dir does not exist yet, and nothing listens on
 	// Address.
 	New func(dbhooks.Config) dbhooks.Engine
 	// Home is the release to run; empty for the engine's default program.
 	Home string
 	// Put writes to the instance and returns nil once the write is acknowledged, which must mean
-	// that a replica has it too. Unless ctx ends it may wait for one.
+	// that a replica has it too. It may wait for a replica until ctx is done.
 	Put func(ctx context.Context, cfg dbhooks.Config, key, value string) error
 	// Get reads from the instance itself, replica or not.
 	Get func(ctx context.Context, cfg dbhooks.Config, key string) (value string, found bool, err error)
-	// ClientTime is what Put has where it is not to succeed: long enough to reach the instance.
-	// Zero is 300 ms.
+	// ClientTime is the timeout of a Put that is expected to fail. It must be long enough to reach
+	// the instance. The default is 300 ms.
 	ClientTime time.Duration
-	// Volatile tells that a process which is killed loses its data.
+	// Volatile reports that a killed server loses its data.
 	Volatile bool
-	// SyncReplicas is what an instance says of itself: how many replicas must have a write before
-	// it acknowledges that. Zero is right where it is the client that waits for them.
+	// SyncReplicas is the expected Instance.SyncReplicas. It is zero if the client, not the server,
+	// waits for replicas.
 	SyncReplicas int
-	// Parameters can be configured, and are not the defaults; Refused cannot. Either may be empty.
+	// Parameters are valid non-default settings, and Refused are invalid ones. Either may be empty.
 	Parameters, Refused map[string]string
-	// Fatal are parameters, each set on its own, with which no process comes up: what configure
-	// refuses, and what only the start can tell.
+	// Fatal lists sets of parameters that each prevent the server from starting, whether or not
+	// configure detects that.
 	Fatal []map[string]string
-	// Slowly changes how a process is run so that it takes some milliseconds over each key that it
-	// loads.
+	// Slowly changes a command so that the server takes some milliseconds to load each key.
 	Slowly func(dbhooks.Command) dbhooks.Command
-	// PutElsewhere is Put into another of the databases (keyspaces, schemas) that an instance has.
+	// PutElsewhere is like Put, but writes to a non-default database, keyspace or schema.
 	PutElsewhere func(ctx context.Context, cfg dbhooks.Config, key, value string) error
 	// LockedOut, if set, is like New, but returns an engine whose login the server refuses.
 	LockedOut func(dbhooks.Config) dbhooks.Engine
-	// Without names tests that have no meaning for this engine, each with the reason. They are left
-	// out; any other that lacks what it needs is skipped, and says so.
+	// Without maps the names of tests that do not apply to this engine to the reason. They are not
+	// run. Any other test that needs a missing field is reported as skipped.
 	Without map[string]string
-	// NextHome is a release that runs NextVersion, for a rolling upgrade from Home; without it that
-	// is not tried.
+	// NextHome is a release of version NextVersion. If it is set, a rolling upgrade from Home is
+	// tested.
 	NextHome, NextVersion string
-	// AfterSwitchovers, if set, sees the instances after primaries changed there and back; the
-	// first one is the primary, as it was at the beginning.
+	// AfterSwitchovers, if set, is called after the switchover test. The first instance is the
+	// primary again.
 	AfterSwitchovers func(*testing.T, []dbhooks.Config)
 }
 
@@ -76,50 +74,50 @@ type oneCase struct {
 	run  func(T, Suite)
 }
 
-// cases are all that concern an engine of this kind, also those that Without names.
+// cases returns the tests that apply to the engine's traits, including those named in Without.
 func (s Suite) cases() []oneCase {
 	all := []oneCase{
-		{"TraitsAreKnown", traitsAreKnown},
+		{"TraitsAreValid", traitsAreKnown},
 		{"UnknownOpIsUnsupported", unknownOpIsUnsupported},
-		{"ComesUpWithoutWrites", comesUpWithoutWrites},
+		{"StartsReadOnly", comesUpWithoutWrites},
 		{"InitialisesOnce", initialisesOnce},
 		{"PromotesByEpoch", promotesByEpoch},
 		{"RestartedPrimaryWaitsForPromotion", restartedPrimaryWaits},
 		{"FollowNeedsData", followNeedsData},
-		{"AcknowledgedWritesArrive", acknowledgedWritesArrive},
+		{"AcknowledgedWritesReplicate", acknowledgedWritesArrive},
 		{"FenceIsFinalAndDurable", fenceIsFinal},
-		{"UnfenceGivesBack", unfenceGivesBack},
+		{"UnfenceRestoresWrites", unfenceGivesBack},
 		{"VerifyWaits", verifyWaits},
-		{"SwitchoverThereAndBack", switchoverThereAndBack},
-		{"KilledReplicaComesBack", killedReplicaComesBack},
-		{"DivergedDataAreSetAside", divergedDataAreSetAside},
-		{"OperationKeepsToItsProcess", operationKeepsToItsProcess},
-		{"KilledPrimaryComesBack", killedPrimaryComesBack},
-		{"FencedWhileItWasDown", fencedWhileDown},
-		{"AllKilledAtOnceComeBack", killedAtOnce(0, 1, 2)},
-		{"AllKilledAtOnceComeBackInReverse", killedAtOnce(2, 1, 0)},
-		{"AllKilledAtOnceComeBackAReplicaFirst", killedAtOnce(1, 0, 2)},
-		{"ComesBackOlder", comesBackOlder},
-		{"ComesBackEmpty", comesBackEmpty},
+		{"RepeatedSwitchovers", switchoverThereAndBack},
+		{"KilledReplicaRecovers", killedReplicaComesBack},
+		{"DivergedDataArePreserved", divergedDataAreSetAside},
+		{"OperationDoesNotReconnect", operationKeepsToItsProcess},
+		{"KilledPrimaryRecovers", killedPrimaryComesBack},
+		{"FencedWhileStopped", fencedWhileDown},
+		{"FullCrashRecovers", killedAtOnce(0, 1, 2)},
+		{"FullCrashRecoversInReverseOrder", killedAtOnce(2, 1, 0)},
+		{"FullCrashRecoversReplicaFirst", killedAtOnce(1, 0, 2)},
+		{"RestartsWithOlderData", comesBackOlder},
+		{"RestartsWithoutData", comesBackEmpty},
 		{"LostPrimaryIsReplaced", lostPrimary},
-		{"UnreplicatedWritesAreSetAside", unreplicatedWrites},
-		{"HungProcessIsBounded", hungProcessIsBounded},
+		{"UnreplicatedWritesArePreserved", unreplicatedWrites},
+		{"CallsToHungServerTimeOut", hungProcessIsBounded},
 		{"PreflightChangesNothing", preflightChangesNothing},
 		{"Configures", configures},
 		{"RefusesWritesOnAFullDisk", refusesWritesOnAFullDisk},
 		{"LoadsSlowly", loadsSlowly},
 		{"ManyDatabases", manyDatabases},
-		{"CannotStartWithTheseParameters", cannotStartWith},
+		{"FatalParametersAreReported", cannotStartWith},
 	}
 	traits := s.New(dbhooks.Config{}).Traits()
 	if traits.FenceStops {
-		all = append(all, oneCase{"FenceStopsAfterItsReplicasHaveAll", fenceStopsAfterReplicas})
+		all = append(all, oneCase{"FenceWaitsForReplicas", fenceStopsAfterReplicas})
 	}
 	if traits.TellsDown {
-		all = append(all, oneCase{"TellsWhatItHoldsWhenDown", tellsWhenDown})
+		all = append(all, oneCase{"ReportsPositionWhenStopped", tellsWhenDown})
 	}
 	if len(s.Parameters) > 0 {
-		all = append(all, oneCase{"ParametersHoldFromTheFirstStart", parametersFromTheStart})
+		all = append(all, oneCase{"ParametersApplyFromFirstStart", parametersFromTheStart})
 	}
 	if s.LockedOut != nil {
 		all = append(all, oneCase{"RefusedLoginIsNotDown", refusedLoginIsNotDown})
@@ -134,10 +132,11 @@ func (s Suite) cases() []oneCase {
 func Run(t *testing.T, s Suite) {
 	without := maps.Clone(s.Without)
 	for _, c := range s.cases() {
-		why, out := without[c.name]
+		why, out := s.excludes(c)
 		delete(without, c.name)
+		delete(without, formerNames[c.name])
 		if out {
-			t.Logf("%s is left out: %s", c.name, why)
+			t.Logf("%s is skipped: %s", c.name, why)
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
@@ -146,26 +145,26 @@ func Run(t *testing.T, s Suite) {
 		})
 	}
 	for name := range without {
-		t.Errorf("Without names %s, which is no test of the suite", name)
+		t.Errorf("Suite.Without names an unknown test, %s", name)
 	}
 }
 
-// need skips a test for which the suite does not say enough: one of before knows nothing of it.
+// need skips a test that requires a Suite field that is not set.
 func need(t T, given bool, what string) {
 	t.Helper()
 	if !given {
-		t.Skip("needs Suite." + what + "; where it has no meaning, say so in Suite.Without")
+		t.Skip("requires Suite." + what + "; if the test does not apply to this engine, list it in Suite.Without")
 	}
 }
 
-// Upgrade tries only the rolling upgrade, from Home to NextHome.
+// Upgrade runs only the test of a rolling upgrade from Home to NextHome.
 func Upgrade(t *testing.T, s Suite) { rollingUpgrade(t, s) }
 
-// Switchovers tries only switchovers there and back, under writes.
+// Switchovers runs only the test of repeated switchovers under write load.
 func Switchovers(t *testing.T, s Suite) { switchoverThereAndBack(t, s) }
 
-// WithCluster lends f n running instances for tests of the engine's own: the first is the primary
-// of epoch 1, the others follow it.
+// WithCluster calls f with n running instances, for an engine's own tests. The first is the primary
+// of epoch 1, and the others replicate from it.
 func WithCluster(t *testing.T, s Suite, n int, f func([]dbhooks.Config)) {
 	t.Helper()
 	f(configs(newCluster(t, s, n)))

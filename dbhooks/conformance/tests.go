@@ -18,19 +18,19 @@ func traitsAreKnown(t T, s Suite) {
 		t.Errorf("primaries: got %d, want 1: this suite is for engines with one primary", traits.Primaries)
 	}
 	if traits.FenceStops && !traits.TellsDown {
-		t.Error("a fence stops the server, and one that is down does not tell what it holds: nobody would know who has it")
+		t.Error("traits: fenceStops requires tellsDown, because the position of a fenced server must be known")
 	}
 	if _, err := dbhooks.StopSignal(traits); err != nil {
 		t.Error(err)
 	}
 	for _, op := range traits.Ops {
 		if !op.ByEngine() {
-			t.Errorf("op %q is none that an engine carries out", op)
+			t.Errorf("traits: %q is not an engine operation", op)
 		}
 	}
 	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence, ferryman.OpVerify, ferryman.OpPreflight} {
 		if !traits.Can(op) {
-			t.Errorf("op %q is missing", op)
+			t.Errorf("traits: the required operation %q is missing", op)
 		}
 	}
 }
@@ -46,7 +46,7 @@ func comesUpWithoutWrites(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	in := n.status(t)
 	if in.Writable || in.Initialised || in.Role == ferryman.RolePrimary {
-		t.Errorf("a new instance: got %+v, want one that is neither initialised nor writable nor primary", in)
+		t.Errorf("status of a new instance: got %+v; want uninitialised, read-only and not a primary", in)
 	}
 	n.refusesWrites(t)
 	n.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // no data
@@ -84,7 +84,7 @@ func promotesByEpoch(t T, s Suite) {
 	n.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 4})
 	n.refuses(t, ferryman.OpFence, ferryman.Args{Epoch: 4})
 	if in := n.status(t); !in.Writable || in.Epoch != 5 {
-		t.Errorf("after orders of an old epoch: got %+v, want a writable primary of epoch 5", in)
+		t.Errorf("status after operations with an old epoch: got %+v; want a writable primary of epoch 5", in)
 	}
 	from := ferryman.Args{From: n.cfg.Address, Epoch: 5}
 	nodes[1].must(t, ferryman.OpClone, from)
@@ -100,7 +100,7 @@ func restartedPrimaryWaits(t T, s Suite) {
 	nodes[0].stop(t)
 	nodes[0].start(t)
 	if in := nodes[0].status(t); in.Writable || in.Role == ferryman.RolePrimary {
-		t.Errorf("a restarted primary: got %+v, want it without writes", in)
+		t.Errorf("status of a restarted primary: got %+v; want read-only", in)
 	}
 	nodes[0].refusesWrites(t)
 	nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
@@ -126,7 +126,7 @@ func acknowledgedWritesArrive(t T, s Suite) {
 		n.has(t, "a", "1")
 		n.has(t, "b", "2")
 		n.refusesWrites(t)
-		in := n.until(t, "it streams, without lag", func(in ferryman.Instance) bool { return in.Streaming && in.Lag == 0 })
+		in := n.until(t, "the replica is streaming without lag", func(in ferryman.Instance) bool { return in.Streaming && in.Lag == 0 })
 		if !in.Healthy || in.Following != nodes[0].cfg.Address || in.Role != ferryman.RoleReplica || in.History != at.History || in.Epoch != 1 || in.Diverged {
 			t.Errorf("a replica: got %+v, want it healthy, following %s at epoch 1 in history %s", in, nodes[0].cfg.Address, at.History)
 		}
@@ -134,7 +134,7 @@ func acknowledgedWritesArrive(t T, s Suite) {
 	if at.SyncReplicas != s.SyncReplicas {
 		t.Errorf("sync replicas: got %d, want %d", at.SyncReplicas, s.SyncReplicas)
 	}
-	nodes[0].until(t, "it sees its replicas", func(in ferryman.Instance) bool { return len(in.Replicas) == 2 })
+	nodes[0].until(t, "the primary lists its replicas", func(in ferryman.Instance) bool { return len(in.Replicas) == 2 })
 }
 
 func fenceIsFinal(t T, s Suite) {
@@ -173,7 +173,7 @@ func unfenceGivesBack(t T, s Suite) {
 	nodes[0].must(t, ferryman.OpUnfence, ferryman.Args{Epoch: 1})
 	if nodes[0].Traits().FenceStops { // it has no writes to go on with: a plan starts and promotes it
 		if in := nodes[0].status(t); in.Running || in.Fenced {
-			t.Errorf("unfenced while it was down: got %+v, want it down, and not fenced", in)
+			t.Errorf("status after unfence of a stopped server: got %+v; want stopped and not fenced", in)
 		}
 		nodes[0].start(t)
 		nodes[0].refusesWrites(t)
@@ -273,7 +273,7 @@ func rollingUpgrade(t T, s Suite) {
 func switchover(t T, nodes []*node, from, to int, epoch uint64) {
 	t.Helper()
 	if r := nodes[to].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch + 1}); len(r.Blockers) > 0 {
-		t.Fatalf("preflight of the successor: blocked by %q", r.Blockers)
+		t.Fatalf("preflight of the switchover candidate: blocked by %q", r.Blockers)
 	}
 	final := nodes[from].fence(t, epoch)
 	nodes[to].must(t, ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
@@ -306,7 +306,7 @@ func divergedDataAreSetAside(t T, s Suite) {
 	ctx, cancel := context.WithTimeout(t.Context(), s.clientTime())
 	defer cancel()
 	if err := s.Put(ctx, nodes[0].cfg, "lost", "1"); err == nil {
-		t.Fatal("a write without any replica was acknowledged")
+		t.Fatal("a write was acknowledged although no replica was connected")
 	}
 	nodes[0].stop(t)
 	nodes[1].start(t)
@@ -320,14 +320,14 @@ func divergedDataAreSetAside(t T, s Suite) {
 		t.Fatalf("clone: %v", err)
 	}
 	if _, err := os.Stat(result.SetAside); err != nil {
-		t.Errorf("the old data: %v; want them at SetAside", err)
+		t.Errorf("diverged data: %v; want them preserved at Result.SetAside", err)
 	}
 	if again, err := nodes[0].try(t, ferryman.OpClone, from); err != nil || again.SetAside != "" {
-		t.Errorf("clone, repeated: got %+v, %v; want nothing set aside", again, err)
+		t.Errorf("repeated clone: got %+v, %v; want no data to be moved aside", again, err)
 	}
 	// It was told to follow, in vain. If it still says whom it follows it does so by now: nobody
 	// would tell it again.
-	nodes[0].until(t, "it follows, or says that it does not", func(in ferryman.Instance) bool {
+	nodes[0].until(t, "the replica is streaming or reports why it is not", func(in ferryman.Instance) bool {
 		return in.Following != from.From || in.Streaming
 	})
 	nodes[0].must(t, ferryman.OpFollow, from)
@@ -342,10 +342,11 @@ func preflightChangesNothing(t T, s Suite) {
 	before := nodes[1].status(t)
 	good := nodes[1].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: 2, Version: before.Version})
 	if len(good.Blockers) > 0 {
-		t.Errorf("preflight of a promotion that is possible: blocked by %q", good.Blockers)
+		t.Errorf("preflight of a valid promotion: blocked by %q", good.Blockers)
 	}
 	if bad := nodes[1].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: 1}); len(bad.Blockers) == 0 {
-		t.Error("preflight of a promotion at an epoch that has a primary: no blockers")
+		t.Error("preflight of a promotion at an epoch that already has a primary: got no blockers, want " +
+			"at least one")
 	}
 	if after := nodes[1].status(t); after.Epoch != before.Epoch || after.Writable || !after.Streaming {
 		t.Errorf("preflight changed the instance: %+v, then %+v", before, after)
@@ -361,7 +362,7 @@ func configures(t T, s Suite) {
 	if len(s.Refused) > 0 {
 		nodes[0].refuses(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused})
 		if r := nodes[0].must(t, ferryman.OpPreflight, ferryman.Args{Parameters: s.Refused}); len(r.Blockers) == 0 {
-			t.Error("preflight of parameters that are refused: no blockers")
+			t.Error("preflight of invalid parameters: got no blockers, want at least one")
 		}
 	}
 	nodes[0].put(t, "a", "1")

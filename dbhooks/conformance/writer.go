@@ -73,7 +73,7 @@ func (w *writer) untilMore(t T, n int) {
 		select {
 		case <-more:
 		case <-late:
-			t.Fatalf("writes: %d are acknowledged, want %d", done, want)
+			t.Fatalf("%d writes were acknowledged, want %d", done, want)
 		}
 	}
 }
@@ -83,9 +83,9 @@ func (w *writer) stop(t T) acknowledged {
 	w.cancel()
 	<-w.ended
 	if w.done == 0 {
-		t.Error("no write was acknowledged: the test shows nothing")
+		t.Error("no write was acknowledged, so the test cannot detect data loss")
 	}
-	t.Logf("%d writes were acknowledged; the longest time between two of them was %s", w.done, w.gap)
+	t.Logf("%d writes were acknowledged; the longest gap between two was %s", w.done, w.gap)
 	return acknowledged(w.done)
 }
 

@@ -12,8 +12,8 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Client talks to one demodb over one connection, which is opened when it is needed and kept. It is
-// safe for concurrent use; requests take turns.
+// Client is a connection to one demodb server, opened on first use. It is safe for concurrent use;
+// requests are serialized.
 type Client struct {
 	addr  string
 	bound bool          // to the process at the other end of conn: no other connection is opened
@@ -67,9 +67,8 @@ func (c *Client) hangUp() error {
 	return conn.Close()
 }
 
-// Put writes, and returns nil once the write is acknowledged. A *NotPrimaryError says that nothing
-// was written. Any other error may hide a write that took place (errors.Is ErrUnknown when the
-// server said so itself).
+// Put returns nil once the write is acknowledged. A *NotPrimaryError means that nothing was
+// written. After any other error, including ErrUnknown, the write may have been applied.
 func (c *Client) Put(ctx context.Context, key, value string) error {
 	_, err := c.do(ctx, request{Op: "put", Key: key, Value: value})
 	return err
@@ -81,18 +80,18 @@ func (c *Client) Get(ctx context.Context, key string) (value string, found bool,
 	return res.Value, res.Found, err
 }
 
-// GetFromPrimary reads what the primary holds, and only what is acknowledged: no failover takes it
-// back. A *NotPrimaryError says that this instance does not accept writes.
+// GetFromPrimary reads only acknowledged data from the primary. It returns a *NotPrimaryError if
+// this instance does not accept writes.
 func (c *Client) GetFromPrimary(ctx context.Context, key string) (value string, found bool, err error) {
 	res, err := c.do(ctx, request{Op: "get", Key: key, Primary: true})
 	return res.Value, res.Found, err
 }
 
-// Status asks the instance for what it says about itself.
+// Status returns the server's status.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	res, err := c.do(ctx, request{Op: "status"})
 	if err == nil && res.Status == nil {
-		err = fmt.Errorf("demodb %s: an answer without a status", c.addr)
+		err = fmt.Errorf("demodb %s: the response contains no status", c.addr)
 	}
 	if err != nil {
 		return Status{}, err

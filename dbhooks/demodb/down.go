@@ -11,7 +11,7 @@ import (
 
 // What an engine whose fence ends the process does, and what it tells of one that is down.
 
-func (e *Engine) notRunning() string { return "does not run: nothing listens on " + e.cfg.Address }
+func (e *Engine) notRunning() string { return "nothing is listening on " + e.cfg.Address }
 
 // stop has the server fence itself, and returns when its process has ended.
 func (e *Engine) stop(ctx context.Context, client *Client, args ferryman.Args) (ferryman.Result, error) {
@@ -61,7 +61,7 @@ func (e *Engine) doDown(op ferryman.Op, args ferryman.Args, refused error) (ferr
 			err = dbhooks.ReplaceMarker(e.cfg.Dir, old, next)
 		}
 		if err != nil {
-			return ferryman.Result{}, fmt.Errorf("demodb %s, which is down: %w", e.cfg.Address, err)
+			return ferryman.Result{}, fmt.Errorf("demodb %s (stopped): %w", e.cfg.Address, err)
 		}
 	}
 	st, err := e.down()

@@ -45,7 +45,7 @@ func (e *Engine) client(ctx context.Context) (c *Client, done func(), err error)
 	return c, func() { _ = c.Close() }, err
 }
 
-// Close gives up the connection.
+// Close closes the engine's connection.
 func (e *Engine) Close() error { return e.watch.Close() }
 
 var ops = []ferryman.Op{
@@ -53,7 +53,7 @@ var ops = []ferryman.Op{
 	ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight,
 }
 
-// Traits of a database with one primary.
+// Traits implements dbhooks.Engine.
 func (e *Engine) Traits() ferryman.Traits {
 	return ferryman.Traits{Primaries: 1, FenceStops: e.stops(), TellsDown: e.stops(), Ops: slices.Clone(ops)}
 }
@@ -95,7 +95,7 @@ func (e *Engine) defaults() Settings {
 	return DefaultSettings(1)
 }
 
-// Status asks the process; one that does not listen is not running.
+// Status queries the server. A refused connection means that it is down.
 func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	st, err := e.watch.Status(ctx)
 	switch {
@@ -105,7 +105,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return ferryman.Instance{Reason: e.notRunning()}, nil
 	case err != nil:
-		return ferryman.Instance{Running: true, Reason: fmt.Sprintf("does not answer: %v", err)}, nil
+		return ferryman.Instance{Running: true, Reason: fmt.Sprintf("not responding: %v", err)}, nil
 	}
 	in := ferryman.Instance{
 		Running: true, Initialised: st.Initialised, Role: ferryman.RoleReplica, Writable: st.Writable, Fenced: st.Fenced, Version: st.Version, Epoch: st.Epoch,
@@ -119,8 +119,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	return in, nil
 }
 
-// Do carries out one operation, with the process that it finds. Whether the marker allows it is for
-// that process to say: it read the marker when it started, and saves over nothing else.
+// Do runs one operation. The server process checks the operation against the marker.
 func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
 	if !slices.Contains(ops, op) {
 		return ferryman.Result{}, fmt.Errorf("demodb: %s: %w", op, ferryman.ErrUnsupported)
@@ -166,12 +165,12 @@ func (e *Engine) verify(ctx context.Context, client *Client, args ferryman.Args)
 	}
 	st, err := client.Status(ctx)
 	if err == nil && args.Version != "" && st.Version != args.Version {
-		err = fmt.Errorf("demodb %s: runs version %s and not %s", e.cfg.Address, st.Version, args.Version)
+		err = fmt.Errorf("demodb %s: running version %s, expected %s", e.cfg.Address, st.Version, args.Version)
 	}
 	if err == nil {
 		var want Settings
 		if want, err = st.Settings.With(args.Parameters); err == nil && want != st.Settings {
-			err = fmt.Errorf("demodb %s: runs with %+v and not %+v", e.cfg.Address, st.Settings, want)
+			err = fmt.Errorf("demodb %s: running with settings %+v, expected %+v", e.cfg.Address, st.Settings, want)
 		}
 	}
 	return ferryman.Result{Position: st.Position, History: st.History}, err

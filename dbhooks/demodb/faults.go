@@ -7,8 +7,7 @@ import (
 	"ferryman"
 )
 
-// Faults are the ways in which a release of demodb can be bad, on request: what an upgrade must
-// notice.
+// Faults are defects that can be built into a demodb release, to test that an upgrade detects them.
 type Faults struct {
 	NoStart     bool              `json:"noStart,omitempty"`     // prints a reason and exits 1
 	CrashAfter  ferryman.Duration `json:"crashAfter,omitempty"`  // exits 3 this long after it came up
@@ -35,7 +34,8 @@ func (f *Faults) set(name, value string) error {
 	case "slowLoad":
 		err = f.SlowLoad.UnmarshalText([]byte(value))
 	default:
-		return fmt.Errorf("unknown fault %q: known are noStart, crashAfter, hang, slowCatchUp, slowLoad, lieHealthy", name)
+		return fmt.Errorf("unknown fault %q; valid faults are noStart, crashAfter, hang, slowCatchUp, "+
+			"slowLoad, lieHealthy", name)
 	}
 	if err != nil {
 		return fmt.Errorf("fault %s: %w", name, err)

@@ -46,7 +46,7 @@ func (s *server) followLoop(ctx context.Context, from string) {
 		return
 	}
 	if slow := time.Until(s.started.Add(s.release.Faults.SlowCatchUp.Std())); slow > 0 {
-		s.setFollowing(following{reason: "catching up slowly, as asked for"})
+		s.setFollowing(following{reason: "catching up slowly (injected fault slowCatchUp)"})
 		if !pause(ctx, slow) {
 			return
 		}
@@ -58,7 +58,7 @@ func (s *server) followLoop(ctx context.Context, from string) {
 		if ctx.Err() != nil {
 			return
 		}
-		s.setFollowing(following{diverged: errors.Is(err, dbhooks.ErrDiverged), reason: fmt.Sprintf("does not follow %s: %v", from, err)})
+		s.setFollowing(following{diverged: errors.Is(err, dbhooks.ErrDiverged), reason: fmt.Sprintf("cannot replicate from %s: %v", from, err)})
 		if time.Since(began) > time.Second {
 			wait = 20 * time.Millisecond
 		}

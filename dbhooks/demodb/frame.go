@@ -25,7 +25,7 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // errFrame says that bytes are not a whole, undamaged frame.
-var errFrame = errors.New("damaged or incomplete entry")
+var errFrame = errors.New("damaged or incomplete log entry")
 
 type entry struct {
 	kind     byte
@@ -126,7 +126,7 @@ func decodePayload(b []byte) (entry, error) {
 		}
 		e.history = string(b)
 	default:
-		return e, fmt.Errorf("entry %d has the unknown kind %d: written by a newer version?", e.position, e.kind)
+		return e, fmt.Errorf("log entry %d has unknown type %d; it may have been written by a newer version", e.position, e.kind)
 	}
 	return e, nil
 }

@@ -72,7 +72,7 @@ func lookIntoJournal(dir string) (last uint64, current history, err error) {
 }
 
 // errTorn says that something unfinished follows the last entry.
-var errTorn = errors.New("unfinished end")
+var errTorn = errors.New("the last log entry is incomplete")
 
 func (j *journal) load(apply func(entry)) error {
 	r := bufio.NewReaderSize(j.file, 1<<18)
@@ -84,13 +84,15 @@ func (j *journal) load(apply func(entry)) error {
 		case errors.Is(err, errFrame):
 			// A frame of full length that is damaged while a good one follows cannot be a torn end.
 			if next, _, err := readEntry(r); err == nil && next.position > 0 {
-				return fmt.Errorf("entry %d at byte %d is damaged and more follow; set this directory aside and clone from another node", j.last()+1, j.size)
+				return fmt.Errorf("log entry %d at byte %d is damaged and is not the last one; move this "+
+					"directory away and clone from another node", j.last()+1, j.size)
 			}
 			return errTorn
 		case err != nil:
 			return err
 		case e.position != j.last()+1:
-			return fmt.Errorf("entry %d follows entry %d at byte %d; set this directory aside and clone from another node", e.position, j.last(), j.size)
+			return fmt.Errorf("log entry %d follows entry %d at byte %d; move this directory away and "+
+				"clone from another node", e.position, j.last(), j.size)
 		}
 		j.note(e, n)
 		apply(e)
@@ -104,7 +106,7 @@ func (j *journal) write(entries []entry) error {
 	var b []byte
 	for i, e := range entries {
 		if want := j.last() + 1 + uint64(i); e.position != want {
-			return fmt.Errorf("append to the log: entry %d where %d was due", e.position, want)
+			return fmt.Errorf("append to the log: got entry %d, expected %d", e.position, want)
 		}
 		b = e.appendTo(b)
 	}
@@ -122,7 +124,7 @@ func (j *journal) write(entries []entry) error {
 }
 
 // errNoRoom says that nothing was written, as the disk is full.
-var errNoRoom = errors.New("no room")
+var errNoRoom = errors.New("no free disk space")
 
 func full(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)

@@ -28,7 +28,7 @@ client verbs, each printing one line of JSON:
 exit codes: 0 done, 1 failed, 2 wrong usage, 3 crashed on request (fault crashAfter), 4 epoch refused or fenced, 5 diverged, 75 not now
 `
 
-// Main is the program: a server, and a client for scripts. It returns the exit code.
+// Main runs the demodb server or its command-line client, and returns the exit code.
 func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if len(args) == 0 {
 		fmt.Fprint(stderr, usage)
@@ -61,8 +61,8 @@ func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 var (
-	errUsage = errors.New("wrong usage")
-	errCrash = errors.New("crashing, as this release was made to (fault crashAfter)")
+	errUsage = errors.New("invalid usage")
+	errCrash = errors.New("crashing on purpose (injected fault crashAfter)")
 )
 
 func serveMain(ctx context.Context, args []string, stderr io.Writer) error {
@@ -81,7 +81,8 @@ func serveMain(ctx context.Context, args []string, stderr io.Writer) error {
 	var faults []string
 	flags.Func("fault", "", func(s string) error { faults = append(faults, s); return nil })
 	if err := flags.Parse(args); err != nil || flags.NArg() > 0 || cfg.Dir == "" || cfg.Listen == "" {
-		return fmt.Errorf("%w: serve %s: %w", errUsage, strings.Join(args, " "), cmp.Or(err, errors.New("--data and --listen are needed, and nothing else may follow")))
+		return fmt.Errorf("%w: serve %s: %w", errUsage, strings.Join(args, " "), cmp.Or(err, errors.New("--data and --listen are required, and no "+
+			"other arguments are allowed")))
 	}
 	if cfg.SyncReplicas < 0 || cfg.SyncReplicas > 1 {
 		return fmt.Errorf("%w: --sync-replicas %d: 0 or 1", errUsage, cfg.SyncReplicas)
@@ -104,7 +105,7 @@ func serveMain(ctx context.Context, args []string, stderr io.Writer) error {
 		}
 	}
 	if cfg.Release.Faults.NoStart {
-		return fmt.Errorf("version %s does not start: this release was made so (fault noStart)", cfg.Release.Version)
+		return fmt.Errorf("version %s fails to start on purpose (injected fault noStart)", cfg.Release.Version)
 	}
 	if after := cfg.Release.Faults.CrashAfter.Std(); after > 0 {
 		var cancel context.CancelFunc
@@ -128,7 +129,7 @@ func clientMain(ctx context.Context, verb string, args []string, stdout io.Write
 	flags.StringVar(&req.History, "history", "", "")
 	flags.Uint64Var(&req.Position, "position", 0, "")
 	if err := flags.Parse(args); err != nil || *addr == "" {
-		return fmt.Errorf("%w: %s: %w", errUsage, verb, cmp.Or(err, errors.New("--addr is needed")))
+		return fmt.Errorf("%w: %s: %w", errUsage, verb, cmp.Or(err, errors.New("--addr is required")))
 	}
 	req.Key, req.Value = flags.Arg(0), flags.Arg(1)
 	ctx, cancel := context.WithTimeout(ctx, *timeout)

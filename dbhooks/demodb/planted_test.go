@@ -96,23 +96,23 @@ func TestSuiteFindsPlantedBugs(t *testing.T) {
 		t.Skip("this is the run with a planted bug")
 	}
 	for bug, finder := range map[string]string{
-		"a fence kills": "TestConformanceWhereAFenceStops/FenceStopsAfterItsReplicasHaveAll",
-		"one that is down tells more than it holds": "TestConformanceWhereAFenceStops/TellsWhatItHoldsWhenDown",
+		"a fence kills": "TestConformanceWhereAFenceStops/FenceWaitsForReplicas",
+		"one that is down tells more than it holds": "TestConformanceWhereAFenceStops/ReportsPositionWhenStopped",
 
 		"fence does not stop writes": "FenceIsFinalAndDurable",
 		"verify does not wait":       "VerifyWaits",
-		"follow clones by itself":    "DivergedDataAreSetAside",
+		"follow clones by itself":    "DivergedDataArePreserved",
 		"old epochs are taken":       "PromotesByEpoch",
-		"old data are not named":     "DivergedDataAreSetAside",
-		"a hung process is healthy":  "HungProcessIsBounded",
+		"old data are not named":     "DivergedDataArePreserved",
+		"a hung process is healthy":  "CallsToHungServerTimeOut",
 
-		"an operation goes on with another process": "OperationKeepsToItsProcess",
+		"an operation goes on with another process": "OperationDoesNotReconnect",
 		"a preflight without a primary wants one":   "LostPrimaryIsReplaced",
-		"old data pass for new":                     "ComesBackOlder",
-		"no data pass for a database":               "ComesBackEmpty",
+		"old data pass for new":                     "RestartsWithOlderData",
+		"no data pass for a database":               "RestartsWithoutData",
 		"a full disk is healthy":                    "RefusesWritesOnAFullDisk",
 		"data that load pass for none":              "LoadsSlowly",
-		"refused parameters are stored":             "CannotStartWithTheseParameters",
+		"refused parameters are stored":             "FatalParametersAreReported",
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()

@@ -25,7 +25,7 @@ func (s *server) get(ctx context.Context, key string, asPrimary bool) (response,
 		return refusal != nil || s.safe() >= at
 	})
 	if err != nil {
-		err = codedError{codeTimeout, fmt.Errorf("what was read is not acknowledged yet: %w", err)}
+		err = codedError{codeTimeout, fmt.Errorf("the value that was read has not been committed yet: %w", err)}
 	} else {
 		err = refusal
 	}

@@ -15,8 +15,7 @@ import (
 // DefaultVersion is the version of a demodb that runs without a release.
 const DefaultVersion = "1.0.0"
 
-// Release is the content of release.json at the top of an unpacked release: what it calls itself,
-// and what is wrong with it.
+// Release is the content of release.json in an unpacked release: its version and injected faults.
 type Release struct {
 	Version string `json:"version"`
 	Faults  Faults `json:"faults,omitzero"`

@@ -48,7 +48,8 @@ func (s *server) initialise() (response, error) {
 	case last == 1 && first.epoch == 0:
 		return response{History: first.id, Position: 1}, nil
 	case last > 0:
-		return response{}, refused("initialise: there are data here already (%d entries, history %s); nothing was touched", last, first.id)
+		return response{}, refused("initialise: a database already exists (%d entries, history %s); "+
+			"nothing was changed", last, first.id)
 	}
 	e := entry{kind: kindHistory, position: 1, history: newHistory(0)}
 	if err := s.append([]entry{e}); err != nil {
@@ -68,7 +69,7 @@ func (s *server) promote(epoch uint64) (response, error) {
 		return response{History: current.id, Position: last}, nil
 	}
 	if last == 0 {
-		return response{}, refused("promote: there are no data here: initialise or clone it first")
+		return response{}, refused("promote: the instance has no data; initialise or clone it first")
 	}
 	marker, err := old.Promote(epoch)
 	if err != nil {
@@ -109,7 +110,7 @@ func (s *server) fence(ctx context.Context, epoch uint64) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	if err := s.stopWrites(ctx, fmt.Errorf("%w at epoch %d before it was acknowledged", dbhooks.ErrFenced, epoch)); err != nil {
+	if err := s.stopWrites(ctx, fmt.Errorf("%w at epoch %d before the write was acknowledged", dbhooks.ErrFenced, epoch)); err != nil {
 		return response{}, err
 	}
 	if marker != old {
@@ -141,7 +142,8 @@ func (s *server) sendRest(ctx context.Context) error {
 		return true
 	})
 	if err != nil && ctx.Err() != nil {
-		return codedError{codeTimeout, fmt.Errorf("fenced, and runs on until its replicas have all: %w", err)}
+		return codedError{codeTimeout, fmt.Errorf("fenced, but still waiting for replicas to catch up "+
+			"before shutting down: %w", err)}
 	}
 	return nil
 }
@@ -174,7 +176,7 @@ func (s *server) unfence(epoch uint64) (response, error) {
 // down first.
 func (s *server) followPrimary(ctx context.Context, epoch uint64, from string) error {
 	if from == "" {
-		return refused("follow: no primary is named")
+		return refused("follow: no primary was specified")
 	}
 	s.mu.Lock()
 	old, last := s.marker, s.journal.last()
@@ -184,9 +186,9 @@ func (s *server) followPrimary(ctx context.Context, epoch uint64, from string) e
 		return err
 	}
 	if last == 0 {
-		return refused("follow %s: there are no data here: clone first", from)
+		return refused("follow %s: the instance has no data; clone it first", from)
 	}
-	if err := s.stopWrites(ctx, &NotPrimaryError{Primary: from, Reason: "stepped down"}); err != nil {
+	if err := s.stopWrites(ctx, &NotPrimaryError{Primary: from, Reason: "demoted to a replica"}); err != nil {
 		return err
 	}
 	if marker != old {
@@ -216,9 +218,9 @@ func (s *server) untilStreaming(ctx context.Context, from string) error {
 	})
 	switch {
 	case now != from:
-		return refused("follow %s: told otherwise meanwhile", from)
+		return refused("follow %s: superseded by another role change", from)
 	case state.diverged:
-		return fmt.Errorf("%w: %s; clone it", dbhooks.ErrDiverged, state.reason)
+		return fmt.Errorf("%w: %s; the instance must be re-cloned", dbhooks.ErrDiverged, state.reason)
 	case err != nil:
 		return codedError{codeTimeout, fmt.Errorf("%s: %w", state.reason, err)}
 	}
@@ -233,7 +235,7 @@ func (s *server) clone(ctx context.Context, from string, force bool) (response, 
 	writable, last, current := s.writable, s.journal.last(), s.journal.current()
 	s.mu.Unlock()
 	if writable {
-		return response{}, refused("clone from %s: this is a writable primary", from)
+		return response{}, refused("clone from %s: refusing to overwrite a writable primary", from)
 	}
 	if last > 0 && !force {
 		conn, _, _, err := openStream(ctx, from, request{Op: "stream", Name: s.name + " (clone)", History: current.id, Position: last})
@@ -271,7 +273,7 @@ func (s *server) copyLog(ctx context.Context, from, dir string) error {
 	if err != nil {
 		return err
 	}
-	enough := errors.New("has all")
+	enough := errors.New("the copy is complete")
 	err = receive(conn, r, func(batch []entry, _ uint64) error {
 		if len(batch) > 0 {
 			if err := j.write(batch); err != nil {
@@ -321,14 +323,14 @@ func (s *server) replaceData(incoming string) (response, error) {
 		}
 	}
 	if err != nil {
-		s.fail(fmt.Errorf("clone: put the copy in place: %w", err))
+		s.fail(fmt.Errorf("clone: install the copied data: %w", err))
 		return res, err
 	}
 	for conn := range s.streams {
 		conn.Close()
 	}
 	s.primary = false
-	s.follow = following{reason: "cloned, not yet told whom to follow"}
+	s.follow = following{reason: "cloned, but not yet assigned a primary"}
 	s.notify()
 	s.log.Info("cloned", "position", s.journal.last(), "setAside", aside)
 	return response{History: s.journal.current().id, Position: s.journal.last(), SetAside: aside}, old.close()

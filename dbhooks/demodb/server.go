@@ -75,13 +75,13 @@ type Config struct {
 	// SyncReplicas is how many replicas must have a write before it is acknowledged, 0 or 1, unless
 	// a parameter says otherwise.
 	SyncReplicas int
-	// FenceStops has a fence end the process, once the replicas that stream have all.
+	// FenceStops makes a fence shut the server down once its streaming replicas have caught up.
 	FenceStops bool
 	Log        *slog.Logger
 }
 
-// Serve runs a demodb until ctx ends. It comes up without writes, following whom it followed last.
-// Ready, if not nil, is called with the address once it answers.
+// Serve runs a demodb server until ctx is done. The server starts read-only and replicates from its
+// last primary. If ready is not nil, it is called with the address once the data are loaded.
 func Serve(ctx context.Context, cfg Config, ready func(net.Addr)) error {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return fmt.Errorf("data directory: %w", err)
@@ -124,7 +124,7 @@ func Serve(ctx context.Context, cfg Config, ready func(net.Addr)) error {
 // begin loads the data, which may take long: until it is done only the status is answered.
 func (s *server) begin(ctx context.Context) error {
 	s.mu.Lock()
-	s.load.What = "loads its data"
+	s.load.What = "is loading its data"
 	if log, err := os.Stat(logPath(filepath.Join(s.dir, "db"))); err == nil {
 		s.load.Total = ferryman.Bytes(log.Size())
 	}
@@ -239,7 +239,7 @@ func (s *server) serve(ctx context.Context, conn net.Conn) {
 		}
 		err = writeLine(conn, res)
 		if s.stops && req.Op == "fence" && res.Error == "" {
-			s.log.Info("fenced: the process ends", "epoch", req.Epoch)
+			s.log.Info("shutting down after the fence", "epoch", req.Epoch)
 			s.fail(context.Canceled) // which is no failure
 		}
 		if err != nil {
@@ -280,7 +280,7 @@ func (s *server) untilLoaded(ctx context.Context) error {
 	case <-s.loaded:
 		return nil
 	case <-ctx.Done():
-		return codedError{codeTimeout, fmt.Errorf("it loads its data: %w", ctx.Err())}
+		return codedError{codeTimeout, fmt.Errorf("the server is still loading its data: %w", ctx.Err())}
 	}
 }
 
@@ -290,7 +290,7 @@ func (s *server) change(ctx context.Context, req request) (response, error) {
 	case s.admin <- struct{}{}:
 		defer func() { <-s.admin }()
 	case <-ctx.Done():
-		return response{}, codedError{codeTimeout, fmt.Errorf("%s: another change of role is under way: %w", req.Op, ctx.Err())}
+		return response{}, codedError{codeTimeout, fmt.Errorf("%s: another role change is in progress: %w", req.Op, ctx.Err())}
 	}
 	if err := s.honorMarkerFence(ctx); err != nil {
 		return response{}, err
@@ -370,7 +370,7 @@ func (s *server) waitFor(ctx context.Context, history string, position uint64) e
 		return nil
 	}
 	st := s.status()
-	return codedError{codeTimeout, fmt.Errorf("has %d of history %s and not %d of %s: %w", st.Position, st.History, position, history, err)}
+	return codedError{codeTimeout, fmt.Errorf("at position %d of history %s, waiting for position %d of %s: %w", st.Position, st.History, position, history, err)}
 }
 
 // lockDir keeps a second process off the data directory.

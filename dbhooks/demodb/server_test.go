@@ -234,7 +234,7 @@ func TestFaultsThatEndTheProcess(t *testing.T) {
 		fault string
 		code  int
 		say   string
-	}{{"noStart", 1, "does not start"}, {"crashAfter=1ms", 3, "crashing"}, {"nonsense", 2, "unknown fault"}, {"crashAfter=soon", 2, "not a duration"}}
+	}{{"noStart", 1, "fails to start"}, {"crashAfter=1ms", 3, "crashing"}, {"nonsense", 2, "unknown fault"}, {"crashAfter=soon", 2, "not a duration"}}
 	for _, test := range tests {
 		var stderr bytes.Buffer
 		got := demodb.Main(t.Context(), []string{"serve", "--data", t.TempDir(), "--listen", "127.0.0.1:0", "--fault", test.fault}, &stderr, &stderr)

@@ -21,12 +21,12 @@ type Settings struct {
 	MaxValueBytes int `json:"maxValueBytes"`
 }
 
-// DefaultSettings hold for what no parameter names.
+// DefaultSettings returns the settings that apply when no parameter overrides them.
 func DefaultSettings(syncReplicas int) Settings {
 	return Settings{SyncReplicas: syncReplicas, MaxValueBytes: 4096}
 }
 
-// With returns the settings changed by parameters as a desired state has them, each value as text.
+// With returns the settings with the given desired-state parameters applied.
 func (s Settings) With(parameters map[string]string) (Settings, error) {
 	for name, value := range parameters {
 		n, err := strconv.Atoi(value)
@@ -37,13 +37,13 @@ func (s Settings) With(parameters map[string]string) (Settings, error) {
 		case name == "syncReplicas" && (n == 0 || n == 1):
 			s.SyncReplicas = n
 		case name == "syncReplicas":
-			return s, fmt.Errorf("parameter syncReplicas: %d is neither 0 nor 1", n)
+			return s, fmt.Errorf("parameter syncReplicas is %d, but must be 0 or 1", n)
 		case name == "maxValueBytes" && n >= 1 && n <= 32<<10:
 			s.MaxValueBytes = n
 		case name == "maxValueBytes":
 			return s, fmt.Errorf("parameter maxValueBytes: %d is not between 1 and %d", n, 32<<10)
 		default:
-			return s, fmt.Errorf("unknown parameter %q: known are syncReplicas and maxValueBytes", name)
+			return s, fmt.Errorf("unknown parameter %q; valid parameters are syncReplicas and maxValueBytes", name)
 		}
 	}
 	return s, nil

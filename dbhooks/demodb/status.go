@@ -2,7 +2,7 @@ package demodb
 
 import "ferryman"
 
-// Status is what a demodb says about itself.
+// Status is the state that a demodb server reports.
 type Status struct {
 	Version     string   `json:"version"`
 	Initialised bool     `json:"initialised"`
@@ -46,14 +46,14 @@ func (s *server) status() Status {
 	case s.primary:
 		st.Role, st.Healthy = "primary", s.writable && s.refuses == ""
 		if !s.writable {
-			st.Reason = "fenced: accepts no writes"
+			st.Reason = "fenced (read-only)"
 		} else if s.refuses != "" {
-			st.Refuses, st.Reason = s.refuses, "answers writes with an error: "+s.refuses
+			st.Refuses, st.Reason = s.refuses, "rejecting writes: "+s.refuses
 		}
 	case !st.Initialised:
-		st.Reason = "has no data: initialise or clone it"
+		st.Reason = "no data yet; waiting to be initialised or cloned"
 	case s.marker.From == "":
-		st.Reason = "follows nobody and is not promoted"
+		st.Reason = "read-only, with no primary to replicate from"
 	default:
 		st.Streaming, st.Healthy, st.Reason, st.Diverged = s.follow.streaming, s.follow.streaming, s.follow.reason, s.follow.diverged
 		st.Lag = s.follow.primarySize - min(s.follow.primarySize, uint64(s.journal.size))

@@ -47,9 +47,10 @@ func (s *server) serveStream(ctx context.Context, conn net.Conn, r *bufio.Reader
 	var res response
 	switch h := s.journal.current(); {
 	case s.journal.last() == 0:
-		res = response{Code: codeRefused, Error: "there are no data here to send"}
+		res = response{Code: codeRefused, Error: "the source has no data to replicate"}
 	case req.Op == "stream" && !s.journal.contains(req.History, req.Position):
-		res = response{Code: codeDiverged, Error: fmt.Sprintf("entry %d of history %s is not here: this log has %d, of history %s", req.Position, req.History, s.journal.last(), h.id)}
+		res = response{Code: codeDiverged, Error: fmt.Sprintf("the source does not have entry %d of history "+
+			"%s; its log ends at entry %d of history %s", req.Position, req.History, s.journal.last(), h.id)}
 	default:
 		res = response{Position: s.journal.last(), History: h.id}
 	}

@@ -52,10 +52,10 @@ const (
 	codeRefused    = "refused" // it makes no sense here, and will not later
 )
 
-// ErrUnknown says that a write may have happened or not: whoever must know writes it again.
-var ErrUnknown = errors.New("outcome unknown")
+// ErrUnknown means that a write may or may not have been applied. Repeat it to be sure.
+var ErrUnknown = errors.New("the write may or may not have been committed")
 
-// NotPrimaryError says that nothing was written because this instance does not accept writes.
+// NotPrimaryError means that nothing was written because the instance does not accept writes.
 type NotPrimaryError struct {
 	Primary string // host:port of the primary, if it is known
 	Reason  string
@@ -65,7 +65,7 @@ func (e *NotPrimaryError) Error() string {
 	if e.Primary == "" {
 		return "not the primary: " + e.Reason
 	}
-	return fmt.Sprintf("not the primary (that is %s): %s", e.Primary, e.Reason)
+	return fmt.Sprintf("not the primary (the primary is %s): %s", e.Primary, e.Reason)
 }
 
 // codedError is an error with its code on the wire.
@@ -86,7 +86,7 @@ func refused(format string, args ...any) error {
 func readLine(r *bufio.Reader, v any) error {
 	line, err := r.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
-		return fmt.Errorf("a line of more than %d bytes", maxLine)
+		return fmt.Errorf("line is longer than %d bytes", maxLine)
 	}
 	if err != nil {
 		return err
@@ -100,7 +100,7 @@ func writeLine(w io.Writer, v any) error {
 		return err
 	}
 	if len(line) >= maxLine {
-		return fmt.Errorf("a line of %d bytes: at most %d", len(line), maxLine)
+		return fmt.Errorf("line of %d bytes exceeds the limit of %d bytes", len(line), maxLine)
 	}
 	_, err = w.Write(append(line, '\n'))
 	return err

@@ -21,7 +21,7 @@ func (s *server) put(ctx context.Context, key, value string) error {
 	s.mu.Lock()
 	if len(value) > s.settings.MaxValueBytes {
 		s.mu.Unlock()
-		return refused("a value of %d bytes: at most %d (maxValueBytes)", len(value), s.settings.MaxValueBytes)
+		return refused("value of %d bytes exceeds maxValueBytes (%d)", len(value), s.settings.MaxValueBytes)
 	}
 	if !s.writable { // so it is, too, while it loads
 		err := s.notPrimary()
@@ -185,7 +185,7 @@ func (s *server) stopWrites(ctx context.Context, why error) error {
 	s.notify()
 	s.mu.Unlock()
 	if err := s.until(ctx, func() bool { return len(s.pending) == 0 && !s.busy }); err != nil {
-		return fmt.Errorf("writes stopped, but those in flight did not reach the log: %w", err)
+		return fmt.Errorf("writes were stopped, but pending writes did not reach the log: %w", err)
 	}
 	s.giveUp(why)
 	return nil

@@ -7,15 +7,14 @@ import (
 	"time"
 )
 
-// Writer writes to whichever instance is the primary. It is for one goroutine.
+// Writer writes to the current primary. It is not safe for concurrent use.
 type Writer struct {
 	addrs   func() []string
 	clients map[string]*Client
 	primary string // where the last write was acknowledged, or where it is said to be
 }
 
-// NewWriter returns a writer for a cluster whose instances are, at any moment, those that addrs
-// names.
+// NewWriter returns a writer that calls addrs for the current addresses of the instances.
 func NewWriter(addrs func() []string) *Writer {
 	return &Writer{addrs: addrs, clients: map[string]*Client{}}
 }
@@ -33,10 +32,10 @@ func (w *Writer) Close() error {
 // primary must not hold the writer for ever.
 const try = time.Second
 
-// Put writes until an instance acknowledges it, and returns which. The same key and value may be
-// written more than once on the way. When ctx ends first the write may have taken place or not.
+// Put retries a write until an instance acknowledges it, and returns that instance's address. The
+// write may be applied more than once. If ctx is done first, its outcome is unknown.
 func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err error) {
-	last := errors.New("no instance is known")
+	last := errors.New("no server addresses are known")
 	for {
 		for _, addr := range w.order() {
 			attempt, cancel := context.WithTimeout(ctx, try)

@@ -8,23 +8,22 @@ import (
 	"ferryman/dbhooks"
 )
 
-// For is the same program with another instance.
+// For returns an engine that runs the same program for another instance.
 func (e *Engine) For(cfg dbhooks.Config) *Engine {
 	other := *e
 	other.cfg = cfg
 	return &other
 }
 
-// Put has a program write FERRYMAN_VALUE under FERRYMAN_KEY, as a client of the database would, and
-// Get read it. Nothing but a check of an engine asks for these: the engine's program may answer
-// them, or another one.
+// Put asks program to write FERRYMAN_VALUE under FERRYMAN_KEY, as a database client would. Only the
+// conformance tests use Put and Get. The program can be the engine itself or a separate client.
 func Put(ctx context.Context, program string, cfg dbhooks.Config, key, value string) error {
 	_, err := client(ctx, program, "put", cfg, "FERRYMAN_KEY="+key, "FERRYMAN_VALUE="+value)
 	return err
 }
 
-// Get returns what the program prints, but for the end of its last line. Nothing at all means that
-// there is no such key.
+// Get asks program for the value of FERRYMAN_KEY and returns its output without the final newline.
+// Empty output means that the key does not exist.
 func Get(ctx context.Context, program string, cfg dbhooks.Config, key string) (value string, found bool, err error) {
 	out, err := client(ctx, program, "get", cfg, "FERRYMAN_KEY="+key)
 	value = strings.TrimSuffix(string(out), "\n")

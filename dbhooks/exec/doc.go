@@ -1,22 +1,21 @@
-// Package exec makes an engine of any program: the contract of package dbhooks over a command line.
+// Package exec turns any program into an engine, by mapping the dbhooks contract to a command line.
 //
-// The program is called with the operation as its only argument: traits, status, command, or one of
-// the operations that it lists in its traits. It gets the JSON of ferryman.Args on its standard
-// input and answers with JSON on its standard output: of ferryman.Traits, ferryman.Instance,
-// dbhooks.Command or ferryman.Result; nothing at all is an empty Result. Fields that the contract
-// does not have are refused. What it prints on its standard error is the reason of a failure, in a
-// person's words: the last 4 KiB count.
+// The program's only argument is traits, status, command, or an operation listed in its traits. It
+// reads ferryman.Args as JSON from standard input, and writes ferryman.Traits, ferryman.Instance,
+// dbhooks.Command or ferryman.Result as JSON to standard output. No output means an empty Result.
+// Unknown fields are rejected. After a failure, the last 4 KiB of standard error are shown to the
+// operator.
 //
-// The exit code:
+// Exit codes:
 //
-//	0   done: the effect was observed
-//	1   failed; so do all codes that are not named here
+//	0   success: the effect is visible
+//	1   failure, as is any code not listed here
 //	2   this operation is not supported
 //	4   the epoch was refused, or the instance is fenced: final for this epoch
-//	5   diverged: only a clone helps
-//	75  not now; the same may succeed later (EX_TEMPFAIL of sysexits.h)
+//	5   the data have diverged; a clone is required
+//	75  temporary failure (EX_TEMPFAIL); from status, a hung server
 //
-// Its environment is PATH, LANG, and these, so that a shell needs no JSON to read its input:
+// The environment has PATH, LANG and the following, so that a shell script need not parse JSON:
 //
 //	from the agent's configuration:
 //	    FERRYMAN_ADDRESS, FERRYMAN_LISTEN, FERRYMAN_DIR, FERRYMAN_PROGRAM, FERRYMAN_USERNAME,
@@ -24,18 +23,16 @@
 //	from the arguments, if given:
 //	    FERRYMAN_EPOCH, FERRYMAN_FROM, FERRYMAN_HISTORY, FERRYMAN_POSITION, FERRYMAN_VERSION,
 //	    FERRYMAN_ALONE
-//	for command, and what asks about a release:
-//	    FERRYMAN_HOME, its directory, or empty
+//	for command, and for operations that concern a release:
+//	    FERRYMAN_HOME, the release directory, or empty
 //
-// It runs in a process group of its own, which is killed when the time is up; nothing that it
-// starts outlives it. It may print 64 KiB.
+// The program runs in its own process group, which is killed when the program exits or times out.
+// Its output is limited to 64 KiB.
 //
-// An operation concerns the process of the database that it found: a promote talks to it over one
-// connection, reads what is known of epochs and fences only once that stands, and fails when it
-// breaks. A program of several calls of a client, each with a connection of its own, may promote a
-// process that came up in between; the one call that gives writes must then check epoch and fence
-// within the database, as the example's does.
+// An operation must stay with one server process (see dbhooks.Engine). A script that runs a client
+// several times could promote a server that restarted between two of those calls. The call that
+// enables writes must therefore check the epoch and the fence inside the database.
 //
-// configs/exec holds a worked example. `ferryman engine check` tries a program of one's own with
-// package conformance, as that example is tried.
+// See configs/exec for an example. `ferryman engine check` runs the conformance tests against a
+// program.
 package exec

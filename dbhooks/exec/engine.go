@@ -16,14 +16,14 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Engine is a program that keeps the contract; it is a dbhooks.Engine.
+// Engine is a dbhooks.Engine that delegates to an external program.
 type Engine struct {
 	cfg    dbhooks.Config
 	hook   string
 	traits ferryman.Traits
 }
 
-// New asks the program at the path hook for its traits, once.
+// New returns an engine for the program at the path hook, after querying its traits.
 func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) {
 	e := &Engine{cfg: cfg, hook: hook}
 	if err := e.call(ctx, "traits", ferryman.Args{}, nil, &e.traits); err != nil {
@@ -31,7 +31,7 @@ func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) 
 	}
 	for _, op := range e.traits.Ops {
 		if !op.ByEngine() {
-			return nil, fmt.Errorf("engine exec: %s traits: %w: %q is no operation of an engine", hook, ferryman.ErrInvalid, op)
+			return nil, fmt.Errorf("engine exec: %s traits: %w: %q is not an engine operation", hook, ferryman.ErrInvalid, op)
 		}
 	}
 	if _, err := dbhooks.StopSignal(e.traits); err != nil {
@@ -40,19 +40,20 @@ func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) 
 	return e, nil
 }
 
-// Traits are what the program answered first.
+// Traits returns the traits that the program reported to New.
 func (e *Engine) Traits() ferryman.Traits {
 	t := e.traits
 	t.Tiers, t.Ops = slices.Clone(t.Tiers), slices.Clone(t.Ops)
 	return t
 }
 
-// Status runs `status`. A program that takes too long is taken for a database that does not answer.
+// Status runs `status`. A timeout or exit code 75 is reported as a hung server; any other failure
+// is returned as an error.
 func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	var in ferryman.Instance
 	err := e.call(ctx, "status", ferryman.Args{}, nil, &in)
 	if err != nil && (ctx.Err() != nil || errors.Is(err, ferryman.ErrUnavailable)) {
-		return ferryman.Instance{Running: true, Reason: "does not answer: " + err.Error()}, nil
+		return ferryman.Instance{Running: true, Reason: "not responding: " + err.Error()}, nil
 	}
 	return in, err
 }
@@ -73,7 +74,7 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 		return c, err
 	}
 	if len(c.Exec) == 0 {
-		return c, fmt.Errorf("%s command: %w: exec is empty", e.hook, ErrOutput)
+		return c, fmt.Errorf("%s command: %w: the \"exec\" field is empty", e.hook, ErrOutput)
 	}
 	return c, nil
 }
@@ -90,7 +91,7 @@ func (e *Engine) call(ctx context.Context, op string, args ferryman.Args, env []
 	decoder := json.NewDecoder(bytes.NewReader(out))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(answer); errors.Is(err, io.EOF) {
-		return fmt.Errorf("%s %s: %w: it printed nothing", e.hook, op, ErrOutput)
+		return fmt.Errorf("%s %s: %w: the program printed nothing", e.hook, op, ErrOutput)
 	} else if err != nil {
 		return fmt.Errorf("%s %s: %w: %w", e.hook, op, ErrOutput, err)
 	}

@@ -115,7 +115,7 @@ func TestExitCodesAndOutput(t *testing.T) {
 		{"two values", `echo '{}{}'`, exec.ErrOutput, "more than one"},
 		{"too much", "yes | head -c 100000", exec.ErrOutput, "65536"},
 		{"a long reason is cut", "yes | head -c 100000 >&2; echo the end >&2; exit 1", nil, "the end"},
-		{"leaves a process behind", "sleep 1000 & echo '{}'", nil, "left a process behind"},
+		{"leaves a process behind", "sleep 1000 & echo '{}'", nil, "left a background process"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -34,12 +34,13 @@ const (
 	exitTryAgain    = 75
 )
 
-// ErrOutput says that a program printed too much, or not what the contract asks for.
-var ErrOutput = errors.New("output refused")
+// ErrOutput means that a program's output was too long or did not match the contract.
+var ErrOutput = errors.New("invalid output")
 
-// Run runs a program with one argument and input, in a clean environment to which env adds, and
-// returns what it printed. When ctx ends, its whole process group is killed. The error holds what
-// it said on its standard error; errors.Is knows the exit codes.
+// Run runs program with one argument and the given standard input, and returns its standard output.
+// The environment is minimal, plus env. When ctx is done, the whole process group is killed. An
+// error includes the program's standard error and wraps the sentinel error for its exit code, if
+// there is one.
 func Run(ctx context.Context, program, argument string, env []string, input []byte) ([]byte, error) {
 	var out capped
 	var reason tail
@@ -50,13 +51,13 @@ func Run(ctx context.Context, program, argument string, env []string, input []by
 	return out.b.Bytes(), nil
 }
 
-// Tell runs a program as Run does, but wants no answer: what it prints is for a person, and the
-// last 4 KiB are returned, however much it was.
+// Tell is like Run for a program whose output is meant for people. It returns the last 4 KiB of
+// standard output and standard error combined.
 func Tell(ctx context.Context, program string, arguments, env []string, input []byte) (said string, err error) {
 	var both tail
 	err = run(ctx, program, arguments, env, input, &both, &both)
 	if err != nil && ctx.Err() != nil {
-		err = fmt.Errorf("killed: %w; last it said: %s", context.Cause(ctx), cmp.Or(both.String(), "nothing"))
+		err = fmt.Errorf("killed: %w; last output: %s", context.Cause(ctx), cmp.Or(both.String(), "nothing"))
 	} else {
 		err = explain(ctx, err, false, both.String())
 	}
@@ -98,7 +99,7 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 		exitUnsupported: ferryman.ErrUnsupported, exitEpoch: dbhooks.ErrEpoch, exitDiverged: dbhooks.ErrDiverged, exitTryAgain: ferryman.ErrUnavailable,
 	}
 	if reason == "" {
-		reason = "it gave no reason"
+		reason = "nothing on standard error"
 	}
 	switch {
 	case over:
@@ -106,9 +107,10 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("killed, its time was up: %w; last it said: %s", ctx.Err(), reason)
+		return fmt.Errorf("killed after a timeout: %w; last output: %s", ctx.Err(), reason)
 	case errors.Is(err, exec.ErrWaitDelay):
-		return fmt.Errorf("it left a process behind that kept its output open, which was killed: %w", err)
+		return fmt.Errorf("the program left a background process holding its output open; that process "+
+			"was killed: %w", err)
 	case kinds[code] != nil:
 		return fmt.Errorf("%w: %s", kinds[code], reason)
 	}

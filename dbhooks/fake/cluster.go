@@ -1,6 +1,5 @@
-// Package fake is a database with one primary in memory: replication, positions, histories, epochs,
-// fences, and faults that can be asked for. It is deterministic and uses nothing but memory and the
-// time package, so that it runs in virtual time. It keeps the rules of package dbhooks.
+// Package fake is an in-memory database with one primary, replication and injectable faults. It
+// follows the dbhooks contract, is deterministic, and runs in virtual time.
 package fake
 
 import (
@@ -15,7 +14,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Faults are what is wrong with an instance, or with a version.
+// Faults are the defects injected into an instance or a version.
 type Faults struct {
 	NoStart     string        // the process ends at once, having said this
 	CrashAfter  time.Duration // it ends this long after it came up
@@ -44,7 +43,7 @@ func (f Faults) or(o Faults) Faults {
 	return f
 }
 
-// Cluster is the network between instances, and what their clients were promised.
+// Cluster is a network of instances. It records the writes that were acknowledged to clients.
 type Cluster struct {
 	mu       sync.Mutex
 	engines  map[string]*Engine
@@ -61,8 +60,8 @@ func NewCluster() *Cluster {
 	return &Cluster{engines: map[string]*Engine{}, cut: map[[2]string]bool{}, versions: map[string]Faults{}}
 }
 
-// Engine returns the instance at address, which is made on the first call. It is a host's disk and
-// process: it outlives agents.
+// Engine returns the instance at address, creating it on first use. Like a host's disk and database
+// process, it outlives agents.
 func (c *Cluster) Engine(address string) *Engine {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -74,7 +73,7 @@ func (c *Cluster) Engine(address string) *Engine {
 	return e
 }
 
-// Lag sets how long an entry takes to a replica.
+// Lag sets the replication delay.
 func (c *Cluster) Lag(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -95,7 +94,7 @@ func (c *Cluster) Sync(n int) {
 	c.sync = n
 }
 
-// Cut separates two instances, or joins them again.
+// Cut partitions two instances from each other, or reconnects them.
 func (c *Cluster) Cut(a, b string, cut bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,22 +116,22 @@ func (c *Cluster) Write(address, value string) error {
 	e := c.engines[address]
 	switch {
 	case e == nil || !e.running:
-		return fmt.Errorf("write to %s: %w: it does not run", address, ferryman.ErrUnavailable)
+		return fmt.Errorf("write to %s: %w: the server is not running", address, ferryman.ErrUnavailable)
 	case e.bad().Hang:
-		return fmt.Errorf("write to %s: %w: it does not answer", address, ferryman.ErrUnavailable)
+		return fmt.Errorf("write to %s: %w: the server is not responding", address, ferryman.ErrUnavailable)
 	case !e.writable:
-		return fmt.Errorf("write to %s: %w: it is not the primary", address, ferryman.ErrRefused)
+		return fmt.Errorf("write to %s: %w: the server is not the primary", address, ferryman.ErrRefused)
 	}
 	e.add(entry{value: value})
 	c.replicate()
 	if has := len(e.replicas()); has < c.sync {
-		return fmt.Errorf("write to %s: %w: %d replicas have it, %d must", address, ferryman.ErrUnavailable, has, c.sync)
+		return fmt.Errorf("write to %s: %w: confirmed by %d replicas, %d required", address, ferryman.ErrUnavailable, has, c.sync)
 	}
 	c.acked = append(c.acked, value)
 	return nil
 }
 
-// Primaries are the addresses that accept writes now: never more than one.
+// Primaries returns the addresses that accept writes. More than one means split brain.
 func (c *Cluster) Primaries() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -145,14 +144,14 @@ func (c *Cluster) Primaries() []string {
 	return out
 }
 
-// Acknowledged is how many writes were.
+// Acknowledged returns the number of acknowledged writes.
 func (c *Cluster) Acknowledged() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.acked)
 }
 
-// Missing are the acknowledged writes that the instance at address does not hold.
+// Missing returns the acknowledged writes that the instance at address lacks.
 func (c *Cluster) Missing(address string) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -54,7 +54,7 @@ func (e *Engine) prepare(ctx context.Context, op ferryman.Op) error {
 		}
 	}
 	if !e.running && op != ferryman.OpConfigure {
-		return fmt.Errorf("%w: it does not run", ferryman.ErrUnavailable)
+		return fmt.Errorf("%w: the server is not running", ferryman.ErrUnavailable)
 	}
 	return nil
 }
@@ -102,7 +102,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 			return here(), nil
 		}
 		if len(e.log) > 0 || e.marker.Epoch > 0 {
-			return ferryman.Result{}, fmt.Errorf("%w: there are, or were, data here already", ferryman.ErrConflict)
+			return ferryman.Result{}, fmt.Errorf("%w: a database already exists, or existed, on this instance", ferryman.ErrConflict)
 		}
 		e.add(entry{history: "h0"})
 		return here(), nil
@@ -165,7 +165,7 @@ func (e *Engine) clone(args ferryman.Args) (ferryman.Result, error) {
 	case source == nil || !source.running || source.bad().Hang || e.c.cut[[2]string{e.address, args.From}]:
 		return ferryman.Result{}, fmt.Errorf("%w: %s cannot be reached", ferryman.ErrUnavailable, args.From)
 	case e.writable:
-		return ferryman.Result{}, fmt.Errorf("%w: this is a writable primary", ferryman.ErrConflict)
+		return ferryman.Result{}, fmt.Errorf("%w: refusing to overwrite a writable primary", ferryman.ErrConflict)
 	case len(source.log) == 0:
 		return ferryman.Result{}, fmt.Errorf("%w: %s has no data", ferryman.ErrConflict, args.From)
 	}
@@ -187,7 +187,7 @@ func (e *Engine) promote(epoch uint64) error {
 		return nil
 	}
 	if len(e.log) == 0 {
-		return fmt.Errorf("%w: there are no data here", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the instance has no data", ferryman.ErrConflict)
 	}
 	m, err := e.marker.Promote(epoch)
 	if err != nil {
@@ -203,7 +203,7 @@ func (e *Engine) promote(epoch uint64) error {
 
 func (e *Engine) follow(ctx context.Context, args ferryman.Args) error {
 	if len(e.log) == 0 {
-		return fmt.Errorf("%w: there are no data here: clone first", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the instance has no data; clone it first", ferryman.ErrConflict)
 	}
 	m, err := e.marker.Follow(args.Epoch, args.From)
 	if err != nil {
@@ -213,26 +213,26 @@ func (e *Engine) follow(ctx context.Context, args ferryman.Args) error {
 	return e.until(ctx, func() (bool, string, error) {
 		switch {
 		case e.marker.From != args.From:
-			return false, "", fmt.Errorf("%w: told otherwise meanwhile", ferryman.ErrConflict)
+			return false, "", fmt.Errorf("%w: superseded by another role change", ferryman.ErrConflict)
 		case e.diverged:
-			return false, "", fmt.Errorf("%w: its data are not a part of the history of %s", dbhooks.ErrDiverged, args.From)
+			return false, "", fmt.Errorf("%w: the data have diverged from %s", dbhooks.ErrDiverged, args.From)
 		}
-		return e.streaming || e.bad().LieHealthy, "does not stream from " + args.From, nil
+		return e.streaming || e.bad().LieHealthy, "not streaming from " + args.From, nil
 	})
 }
 
 func (e *Engine) verify(ctx context.Context, args ferryman.Args) error {
 	if args.Version != "" && args.Version != e.version {
-		return fmt.Errorf("it runs version %s and not %s", e.version, args.Version)
+		return fmt.Errorf("running version %s, expected %s", e.version, args.Version)
 	}
 	for name, value := range args.Parameters {
 		if e.inForce[name] != value {
-			return fmt.Errorf("it runs with %s=%q and not %q", name, e.inForce[name], value)
+			return fmt.Errorf("running with %s=%q, expected %q", name, e.inForce[name], value)
 		}
 	}
 	return e.until(ctx, func() (bool, string, error) {
 		return args.History == "" || e.holds(args.History, args.Position),
-			fmt.Sprintf("it holds position %d of history %s, not yet %d of %s", len(e.log), e.history(), args.Position, args.History), nil
+			fmt.Sprintf("at position %d of history %s, waiting for position %d of %s", len(e.log), e.history(), args.Position, args.History), nil
 	})
 }
 
@@ -260,9 +260,9 @@ func (e *Engine) preflight(args ferryman.Args) ferryman.Result {
 		}
 		switch {
 		case len(e.log) == 0:
-			r.Blockers = append(r.Blockers, "there are no data here")
+			r.Blockers = append(r.Blockers, "the instance has no data")
 		case !e.writable && !e.streaming && !args.Alone:
-			r.Blockers = append(r.Blockers, "it does not stream")
+			r.Blockers = append(r.Blockers, "the replica is not streaming")
 		}
 	}
 	return r

@@ -14,7 +14,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// DefaultVersion is what runs where no release is selected.
+// DefaultVersion is the version that runs when no release is selected.
 const DefaultVersion = "1.0"
 
 // RestartParameter is the one parameter that takes effect only after a restart; all others do at
@@ -58,7 +58,7 @@ var ops = []ferryman.Op{
 	ferryman.OpConfigure, ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpVerify, ferryman.OpPreflight,
 }
 
-// Faults sets what is wrong with this instance.
+// Faults sets the faults of this instance.
 func (e *Engine) Faults(f Faults) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
@@ -66,28 +66,28 @@ func (e *Engine) Faults(f Faults) {
 	e.faults = f
 }
 
-// Takes says how long operations take, before their effect; nil for no time.
+// Takes sets the delay before each operation takes effect; nil means none.
 func (e *Engine) Takes(f func(ferryman.Op) time.Duration) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	e.takes = f
 }
 
-// Fail says which operations fail, without an effect; nil for none.
+// Fail sets which operations fail without an effect; nil means none.
 func (e *Engine) Fail(f func(ferryman.Op) error) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	e.fail = f
 }
 
-// Calls is how often op was asked for.
+// Calls returns how often op was requested.
 func (e *Engine) Calls(op ferryman.Op) int {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	return e.calls[op]
 }
 
-// Log is what the process said last.
+// Log returns the process's last output.
 func (e *Engine) Log() string {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
@@ -116,8 +116,7 @@ func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error
 	return dbhooks.Command{Exec: []string{"fakedb", version}}, nil
 }
 
-// Fence marks the instance fenced in what is on disk, as a guard does: no process needs to run, and
-// one that runs is not told.
+// Fence marks the instance as fenced on disk, as the guard does. A running process is not notified.
 func (e *Engine) Fence(epoch uint64) error {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
@@ -129,12 +128,12 @@ func (e *Engine) Fence(epoch uint64) error {
 	return nil
 }
 
-// Start is the unit's: the process comes up, without writes.
+// Start starts the process read-only. The fake unit calls it.
 func (e *Engine) Start(exec []string, exit func(code int)) error {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	if len(exec) != 2 {
-		return fmt.Errorf("start %s: %q is no command of this database", e.address, exec)
+		return fmt.Errorf("start %s: %q is not a fakedb command", e.address, exec)
 	}
 	e.c.replicate()
 	e.version = exec[1]
@@ -161,7 +160,7 @@ func (e *Engine) Start(exec []string, exit func(code int)) error {
 	return nil
 }
 
-// Stop is the unit's: the process is gone, what it wrote is not.
+// Stop stops the process and keeps its data. The fake unit calls it.
 func (e *Engine) Stop() {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
@@ -198,21 +197,22 @@ func (e *Engine) end() {
 	e.running, e.primary, e.writable, e.promoted, e.streaming, e.diverged, e.drained = false, false, false, false, false, false, false
 }
 
-// Traits are those of a database with one primary.
+// Traits implements dbhooks.Engine.
 func (e *Engine) Traits() ferryman.Traits {
 	return ferryman.Traits{Primaries: 1, Ops: slices.Clone(ops)}
 }
 
-// Status sees nothing of an instance that does not run, as is so with most databases.
+// Status implements dbhooks.Engine. Like most engines, it reports nothing about the data of a
+// stopped instance.
 func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	if err := e.hang(ctx); err != nil {
-		return ferryman.Instance{Running: true, Reason: "does not answer: " + err.Error()}, nil
+		return ferryman.Instance{Running: true, Reason: "not responding: " + err.Error()}, nil
 	}
 	e.c.replicate()
 	if !e.running {
-		return ferryman.Instance{Reason: "does not run"}, nil
+		return ferryman.Instance{Reason: "not running"}, nil
 	}
 	f := e.bad()
 	if f.StatusError != "" {
@@ -228,18 +228,18 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	case e.primary:
 		in.Role, in.Healthy = ferryman.RolePrimary, e.writable
 		if !e.writable {
-			in.Reason = "accepts no writes"
+			in.Reason = "read-only"
 		}
 	case len(e.log) == 0:
-		in.Reason = "has no data: initialise or clone it"
+		in.Reason = "no data yet; waiting to be initialised or cloned"
 	case e.marker.From == "":
-		in.Reason = "follows nobody and is not promoted"
+		in.Reason = "read-only, with no primary to replicate from"
 	case f.LieHealthy:
 		in.Streaming, in.Healthy = true, true
 	case e.diverged:
-		in.Reason = "its data are not a part of the history of " + e.marker.From
+		in.Reason = "the data have diverged from " + e.marker.From
 	case !e.streaming:
-		in.Reason = "does not stream from " + e.marker.From
+		in.Reason = "not streaming from " + e.marker.From
 	default:
 		in.Healthy = true
 		in.Lag = ferryman.Bytes(len(source.log) - len(e.log))
@@ -267,7 +267,7 @@ func (e *Engine) hang(ctx context.Context) error {
 	}
 }
 
-var errEnded = fmt.Errorf("%w: the process that was found ended meanwhile", ferryman.ErrUnavailable)
+var errEnded = fmt.Errorf("%w: the server process exited during the operation", ferryman.ErrUnavailable)
 
 // history is the id of the newest one in the log.
 func (e *Engine) history() string {

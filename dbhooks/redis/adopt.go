@@ -29,27 +29,29 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 	a := &ferryman.Adoption{}
 	wrong := func(format string, args ...any) { a.Wrong = append(a.Wrong, fmt.Sprintf(format, args...)) }
 	if from := in.upstream(); from != "" {
-		wrong("it follows %s, and would miss what is written there from then on: adopt that one, or make this one the primary first", from)
+		wrong("the server is a replica of %s and would stop receiving its writes; adopt that primary "+
+			"instead, or promote this server first", from)
 	}
 	if version := in.version(); older(version, oldest) {
-		wrong("it is version %s, and %s or newer is needed: upgrade it first", version, oldest)
+		wrong("the server is version %s, but %s or newer is required; upgrade it first", version, oldest)
 	}
 	if in["cluster_enabled"] == "1" {
-		wrong("it is a node of a Redis Cluster, which chooses its primaries by itself")
+		wrong("the server is part of a Redis Cluster, which manages its own failover")
 	}
 	others, err := e.authorities(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for _, who := range others {
-		wrong("%s gives it orders too, and would turn roles around behind the cluster's back: end it first", who)
+		wrong("%s also manages this server and could start its own failovers; stop it first", who)
 	}
 	set, err := e.client.ConfigGet(ctx, "dir").Result()
 	if err != nil {
 		return nil, err
 	}
 	if dir := set["dir"]; !same(dir, e.cfg.Dir) {
-		wrong("its data are in %s, and database.data_dir is %s, from which the next start would load: make them the same", dir, e.cfg.Dir)
+		wrong("Redis keeps its data in %s, but the next start would load from database.data_dir, %s; set "+
+			"both to the same directory", dir, e.cfg.Dir)
 	}
 	changes, err := e.Changes()
 	if err != nil {
@@ -63,21 +65,23 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 		}
 	}
 	if e.cfg.Extra[ConfigFile] == "" {
-		own := cmp.Or(in["config_file"], "what it was started with")
-		a.Changes = append(a.Changes, "from its next restart on its own configuration is not read, unless database.config_file names it: "+own)
+		own := cmp.Or(in["config_file"], "Redis was started without a file")
+		a.Changes = append(a.Changes, "after its next restart, Redis will ignore its current "+
+			"configuration unless database.config_file points to it: "+own)
 		if why, err := e.tooFew(ctx); err != nil {
 			return nil, err
 		} else if why != "" {
-			wrong("%s: name its redis.conf in database.config_file", why)
+			wrong("%s; set database.config_file to its redis.conf", why)
 		}
 	}
 	if apart, err := e.apart(ctx); err != nil {
 		return nil, err
 	} else if apart != "" {
-		a.Changes = append(a.Changes, fmt.Sprintf("it listens on %s too, where the other nodes reach it; now on %s alone", e.cfg.Address, apart))
+		a.Changes = append(a.Changes, fmt.Sprintf("Redis will also listen on %s, so that other nodes can "+
+			"reach it; it now listens only on %s", e.cfg.Address, apart))
 	}
 	if replicas, _ := in.replicas(); len(replicas) > 0 {
-		a.Changes = append(a.Changes, "its replicas go on to follow it: "+strings.Join(replicas, ", "))
+		a.Changes = append(a.Changes, "its current replicas will keep replicating from it: "+strings.Join(replicas, ", "))
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -125,7 +129,7 @@ func (e *server) tooFew(ctx context.Context) (string, error) {
 	}
 	set, err := e.client.ConfigGet(ctx, "databases").Result()
 	if n, _ := strconv.Atoi(set["databases"]); n > usual {
-		return fmt.Sprintf("it has %d databases, and would come up with %d", n, usual), err
+		return fmt.Sprintf("Redis is configured with %d databases, but would restart with %d", n, usual), err
 	}
 	return "", err
 }
@@ -158,7 +162,7 @@ func (e *server) join(ctx context.Context) error {
 		return err
 	}
 	if err := e.client.ConfigSet(ctx, "bind", now+" "+host).Err(); err != nil {
-		return fmt.Errorf("have it listen on %s too: %w", host, err)
+		return fmt.Errorf("make Redis also listen on %s: %w", host, err)
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func run(t *testing.T, e dbhooks.Engine, dir string, command ...string) (stop fu
 	defer cancel()
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		in, err := e.Status(ctx)
-		return in.Running && in.Version != "" && in.Reason != "loads its data", in.Reason, err
+		return in.Running && in.Version != "" && in.Reason != "loading the dataset into memory", in.Reason, err
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -277,7 +277,7 @@ func TestAnAdoptedServerIsReachedByOthers(t *testing.T) {
 	if err := put1(t, here); err != nil {
 		t.Fatal(err)
 	}
-	if in, err := e.Status(t.Context()); err != nil || in.Adoption == nil || !strings.Contains(strings.Join(in.Adoption.Changes, "\n"), "it listens on "+cfg.Address+" too") {
+	if in, err := e.Status(t.Context()); err != nil || in.Adoption == nil || !strings.Contains(strings.Join(in.Adoption.Changes, "\n"), "will also listen on "+cfg.Address) {
 		t.Errorf("before: got %+v, %v; want it said that it will listen there", in.Adoption, err)
 	}
 	if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); err != nil {
@@ -322,11 +322,11 @@ func TestWhatStandsInTheWayOfAnAdoption(t *testing.T) {
 	if err := put1(t, many); err != nil {
 		t.Fatal(err)
 	}
-	look("many databases", redis.New(many), "it has 32 databases, and would come up with 16")
+	look("many databases", redis.New(many), "32 databases, but would restart with 16")
 
 	elsewhere := cfg
 	elsewhere.Dir = t.TempDir()
-	look("another directory", redis.New(elsewhere), "database.data_dir is "+elsewhere.Dir)
+	look("another directory", redis.New(elsewhere), "database.data_dir, "+elsewhere.Dir)
 
 	conn := c.Conn()
 	defer conn.Close()
@@ -347,7 +347,7 @@ func TestWhatStandsInTheWayOfAnAdoption(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	look("a replica", redis.New(second), "it follows "+cfg.Address)
+	look("a replica", redis.New(second), "is a replica of "+cfg.Address)
 
 	if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); err != nil {
 		t.Fatal(err)

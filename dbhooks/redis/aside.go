@@ -127,7 +127,7 @@ func (e *Engine) copyFrom(to io.Writer, f logFile, begin int64) error {
 func (e *Engine) linkLog(path string) error {
 	log, err := e.readLog()
 	if err == nil && len(log) == 0 {
-		err = errors.New("there is no log of commands")
+		err = errors.New("no AOF was found")
 	}
 	if err != nil {
 		return err
@@ -173,7 +173,7 @@ func (e *server) snap(ctx context.Context) error {
 	// told from it.
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		now, err := e.client.Time(ctx).Result()
-		return now.Unix() > before, "waiting for the clock", err
+		return now.Unix() > before, "waiting for the next second, so that LASTSAVE can identify the new snapshot", err
 	})
 	if err != nil {
 		return err
@@ -185,7 +185,7 @@ func (e *server) snap(ctx context.Context) error {
 		in, err := ask(ctx, e.client)
 		done := in["rdb_bgsave_in_progress"] == "0"
 		if err == nil && done && in["rdb_last_bgsave_status"] != "ok" {
-			err = errors.New("BGSAVE failed: see the server's log")
+			err = errors.New("BGSAVE failed; see the Redis log")
 		}
 		return err == nil && done && int64(in.number("rdb_last_save_time")) > before, "saving a snapshot", err
 	})

@@ -101,7 +101,7 @@ func (e *Engine) secure(ctx context.Context, conn net.Conn, addr string) (net.Co
 	}
 	cfg := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: cmp.Or(extra[TLSServerName], host), MinVersion: tls.VersionTLS12}
 	if !cfg.RootCAs.AppendCertsFromPEM(raw) {
-		return nil, fmt.Errorf("database.tls_ca_file: %s holds no certificate", extra[TLSCA])
+		return nil, fmt.Errorf("database.tls_ca_file: %s contains no certificate", extra[TLSCA])
 	}
 	if extra[TLSCert] != "" {
 		own, err := tls.LoadX509KeyPair(extra[TLSCert], extra[TLSKey])
@@ -200,15 +200,16 @@ func (c *client) explain(err error) error {
 	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || strings.Contains(text, "DENIED")
 	switch command := lacks.FindStringSubmatch(text); {
 	case command != nil:
-		return fmt.Errorf("%w: give user %s that right, on every node: ACL SETUSER %[2]s +%[3]s", err, user, command[1])
+		return fmt.Errorf("%w; grant user %s this permission on every node: ACL SETUSER %[2]s +%[3]s", err, user, command[1])
 	case strings.HasPrefix(text, "NOAUTH"):
-		return fmt.Errorf("%w: set database.password_file, on every node", err)
+		return fmt.Errorf("%w; set database.password_file on every node", err)
 	case strings.HasPrefix(text, "WRONGPASS"):
-		return fmt.Errorf("%w: database.password_file does not hold the password of user %s", err, user)
+		return fmt.Errorf("%w; database.password_file does not contain the correct password for user %s", err, user)
 	case full(err):
-		return fmt.Errorf("%w: all of its maxclients are connected", err)
+		return fmt.Errorf("%w; the maxclients limit has been reached", err)
 	case closed && ok && !at.IP.IsLoopback() && c.Options().Password == "":
-		return fmt.Errorf("%w: without a password Redis lets in nobody but by loopback: set database.password_file, on every node", err)
+		return fmt.Errorf("%w; without a password, Redis accepts only loopback connections; set "+
+			"database.password_file on every node", err)
 	}
 	return err
 }
@@ -268,7 +269,7 @@ func ask(ctx context.Context, c *client) (info, error) {
 	}
 	in := parseInfo(text)
 	if in["role"] == "" {
-		return nil, errors.New("INFO has no role: is this user allowed to see it?")
+		return nil, errors.New("INFO output has no role field; check this user's ACL permissions")
 	}
 	return in, nil
 }

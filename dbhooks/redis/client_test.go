@@ -115,7 +115,7 @@ func TestRefusalsSayWhatToDo(t *testing.T) {
 	}
 	for _, tt := range []struct{ name, user, password, want string }{
 		{"no password", "", "", "set database.password_file"},
-		{"a wrong password", "", "wrong", "does not hold the password of user default"},
+		{"a wrong password", "", "wrong", "does not contain the correct password for user default"},
 		{"a missing right", "ferryman", "right", "ACL SETUSER ferryman +config|get"},
 	} {
 		cfg.Username, cfg.Password = tt.user, tt.password

@@ -18,7 +18,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// ConfigFile is the key of dbhooks.Config's Extra that names the host's own redis.conf.
+// ConfigFile is the key in dbhooks.Config.Extra for the path of the host's own redis.conf.
 const ConfigFile = "config_file"
 
 var environment = []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LANG=C.UTF-8"}
@@ -78,7 +78,8 @@ func (e *Engine) program(home string) (string, error) {
 			return path, nil
 		}
 	}
-	return "", errors.New("redis: neither redis-server nor valkey-server is in PATH: install one, or name the program in the agent's configuration")
+	return "", errors.New("redis: neither redis-server nor valkey-server is in PATH; install one, or set " +
+		"database.program in agent.yaml")
 }
 
 // writeConfig generates the configuration that every start uses. It never lets a process come up

@@ -27,7 +27,7 @@ func TestParametersAreTried(t *testing.T) {
 		"none":      {},
 		"unknown":   {map[string]string{"maxmemroy": "1gb"}, "maxmemroy: Bad directive"},
 		"no number": {map[string]string{"maxmemory": "much"}, "maxmemory: argument must be a memory value"},
-		"our own":   {map[string]string{"Port": "1"}, "parameter Port is set by ferryman itself"},
+		"our own":   {map[string]string{"Port": "1"}, "parameter Port is managed by Ferryman"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -158,7 +158,7 @@ func TestTheHostsOwnFile(t *testing.T) {
 		runs               map[string]string
 		refused            string
 	}{
-		"debian": {text: debian, changes: []string{"bind 127.0.0.1 -::1: is now `bind 127.", "port 6379: is now `port", "dir /var/lib/redis: is now `dir", "appendonly no: does not hold"}, runs: map[string]string{"databases": "16", "repl-diskless-sync-delay": "5"}},
+		"debian": {text: debian, changes: []string{"bind 127.0.0.1 -::1: will be replaced by `bind 127.", "port 6379: will be replaced by `port", "dir /var/lib/redis: will be replaced by `dir", "appendonly no: will be ignored"}, runs: map[string]string{"databases": "16", "repl-diskless-sync-delay": "5"}},
 		"as windows saves it": {text: "\ufeffdatabases 32\r\n\tmaxmemory\t1gb\t\r\n# rest\r\nsave 3600 1\r\nsave 300 100\r\n",
 			runs: map[string]string{"databases": "32", "maxmemory": "1073741824", "save": "3600 1 300 100"}},
 		"a password":            {text: "requirepass geheim\n", refused: "set database.password_file"},
@@ -168,20 +168,20 @@ func TestTheHostsOwnFile(t *testing.T) {
 		"users, and no agent's": {text: "user default off\nuser app on >app ~app:* +@all\n", refused: "set database.password_file"},
 		"a file of users":       {text: "aclfile " + acl + "\n", username: "agent", password: "secret"},
 		"another password":      {text: "aclfile " + acl + "\n", username: "agent", password: "other", refused: "WRONGPASS"},
-		"a needed command":      {text: "rename-command CONFIG \"\"\n", refused: "needs CONFIG: take the line out"},
+		"a needed command":      {text: "rename-command CONFIG \"\"\n", refused: "need the command CONFIG; remove this line"},
 		"another command":       {text: "rename-command FLUSHALL \"\"\n"},
-		"a cluster":             {text: "cluster-enabled yes\n", refused: "Redis Cluster chooses its primaries"},
+		"a cluster":             {text: "cluster-enabled yes\n", refused: "Redis Cluster manages its own failover"},
 		"another snapshot":      {text: "dbfilename data.rdb\n", refused: "rename the file"},
 		"an unknown line":       {text: "# a\nmaxmemroy 1gb\n", refused: "redis.conf:2: maxmemroy: Bad directive"},
-		"an open quote":         {text: "logfile \"a\n", refused: "redis.conf:1: invalid: a quote is not closed"},
-		"a blank that is none":  {text: "maxmemory\u00a01gb\n", refused: `holds the character '\u00a0'`},
+		"an open quote":         {text: "logfile \"a\n", refused: "redis.conf:1: invalid: unbalanced quotes"},
+		"a blank that is none":  {text: "maxmemory\u00a01gb\n", refused: `contains the non-ASCII character '\u00a0'`},
 		"unix socket":           {text: "unixsocket " + filepath.Join(t.TempDir(), "s") + "\nunixsocketperm 700\n"},
 		"every address":         {text: "bind * -::*\n"},
 
 		// Redis forgets requirepass where it has a file of users, and lets everybody in as default
 		// where that names none.
-		"a file without default":               {text: "requirepass secret\naclfile " + users("user app on >app ~app:* +@read") + "\n", password: "secret", refused: "it does not name the user default"},
-		"a file without default, and a user":   {text: "aclfile " + users("user agent on >secret ~* &* +@all") + "\n", username: "agent", password: "secret", refused: "it does not name the user default"},
+		"a file without default":               {text: "requirepass secret\naclfile " + users("user app on >app ~app:* +@read") + "\n", password: "secret", refused: "does not define the user default"},
+		"a file without default, and a user":   {text: "aclfile " + users("user agent on >secret ~* &* +@all") + "\n", username: "agent", password: "secret", refused: "does not define the user default"},
 		"a file with default":                  {text: "aclfile " + users("user default on >secret ~* &* +@all") + "\n", password: "secret"},
 		"a file with another default":          {text: "aclfile " + users("user default on >other ~* &* +@all") + "\n", password: "secret", refused: "WRONGPASS"},
 		"a file that opens a part to everyone": {text: "aclfile " + users("user default on nopass ~public:* +@read", "user agent on >secret ~* &* +@all") + "\n", username: "agent", password: "secret"},
@@ -189,7 +189,7 @@ func TestTheHostsOwnFile(t *testing.T) {
 		"a file of users, and users":           {text: "aclfile " + acl + "\nuser app on >app ~app:* +@read\n", username: "agent", password: "secret", refused: "but not both"},
 
 		"relative paths":             {text: "dir " + filepath.Dir(acl) + "\naclfile users.acl\n", username: "agent", password: "secret"},
-		"a relative file to include": {text: "include more.conf\n", refused: "redis.conf:1: include: invalid: one file is expected, by its whole path"},
+		"a relative file to include": {text: "include more.conf\n", refused: "redis.conf:1: include: invalid: include requires exactly one absolute path"},
 		"a module that is not there": {text: "loadmodule /nowhere/search.so\n", refused: "/nowhere/search.so"},
 		"TLS without certificates":   {text: "tls-port 1\n", refused: "tls-cert-file"},
 	} {
@@ -272,7 +272,7 @@ exit 1
 		t.Fatal(err)
 	}
 	e := redis.New(dbhooks.Config{Address: port.Free(), Dir: t.TempDir(), Program: program})
-	if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{}); err == nil || !strings.Contains(err.Error(), "this is Redis 6.2.14: 7.0 or newer is needed") {
+	if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{}); err == nil || !strings.Contains(err.Error(), "Redis 6.2.14 is too old; 7.0 or newer is required") {
 		t.Errorf("got %v, want its version named", err)
 	}
 }
@@ -291,9 +291,9 @@ func TestParametersThatWouldLockOutOrOpenUp(t *testing.T) {
 		extra      map[string]string
 		refused    string
 	}{
-		"a file of users without default": {map[string]string{"aclfile": acl}, nil, "it does not name the user default"},
-		"our port, by TLS":                {map[string]string{"tls-port": number}, nil, "name database.tls_ca_file"},
-		"another port than ours":          {map[string]string{"tls-port": "1"}, map[string]string{redis.TLSCA: "/ca"}, "parameter tls-port is set by ferryman itself"},
+		"a file of users without default": {map[string]string{"aclfile": acl}, nil, "does not define the user default"},
+		"our port, by TLS":                {map[string]string{"tls-port": number}, nil, "set database.tls_ca_file"},
+		"another port than ours":          {map[string]string{"tls-port": "1"}, map[string]string{redis.TLSCA: "/ca"}, "parameter tls-port is managed by Ferryman"},
 	} {
 		e := redis.New(dbhooks.Config{Address: address, Dir: t.TempDir(), Password: "secret", Program: server(t), Extra: test.extra})
 		_, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: test.parameters})

@@ -61,7 +61,7 @@ func quote(arg string) string {
 	return b.String()
 }
 
-var errQuotes = errors.New("a quote is not closed, or followed by more than a blank")
+var errQuotes = errors.New("unbalanced quotes, or a closing quote that is not followed by a space")
 
 func blank(c byte) bool { return c == ' ' || c >= '\t' && c <= '\r' }
 
@@ -126,7 +126,7 @@ func readDirectives(path string) ([]directive, error) { return readIncluded(path
 
 func readIncluded(path string, depth int) ([]directive, error) {
 	if depth > maxIncludes {
-		return nil, fmt.Errorf("%s: %w: files that include each other", path, ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%s: %w: circular include", path, ferryman.ErrInvalid)
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -160,7 +160,7 @@ func readIncluded(path string, depth int) ([]directive, error) {
 // included are the files that a line names: as Redis has it, a pattern may find none.
 func included(d directive) ([]string, error) {
 	if len(d.args) != 1 || !filepath.IsAbs(d.args[0]) {
-		return nil, fmt.Errorf("%w: one file is expected, by its whole path", ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%w: include requires exactly one absolute path", ferryman.ErrInvalid)
 	}
 	if !strings.ContainsAny(d.args[0], "*?[") {
 		return d.args, nil
@@ -171,7 +171,7 @@ func included(d directive) ([]string, error) {
 // parseDirectives reads the text of one file, also as Windows' editors save it.
 func parseDirectives(path string, raw []byte) ([]directive, error) {
 	if bytes.HasPrefix(raw, []byte{0xff, 0xfe}) || bytes.HasPrefix(raw, []byte{0xfe, 0xff}) || slices.Contains(raw, 0) {
-		return nil, fmt.Errorf("%s: %w: it is no plain text (UTF-16?): save it as UTF-8", path, ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%s: %w: the file is not plain text (possibly UTF-16); save it as UTF-8", path, ferryman.ErrInvalid)
 	}
 	var all []directive
 	n := 0
@@ -188,7 +188,8 @@ func parseDirectives(path string, raw []byte) ([]directive, error) {
 		}
 		for _, r := range words[0] {
 			if r >= utf8.RuneSelf {
-				return nil, fmt.Errorf("%s: %w: %q holds the character %+q: is it a blank that only looks like one?", at, ferryman.ErrInvalid, words[0], r)
+				return nil, fmt.Errorf("%s: %w: directive %q contains the non-ASCII character %+q; it "+
+					"may be a non-breaking space", at, ferryman.ErrInvalid, words[0], r)
 			}
 		}
 		all = append(all, directive{strings.ToLower(words[0]), words[1:], at})

@@ -1,47 +1,41 @@
-// Package redis drives Redis (7.0 or newer) and Valkey servers as a database with one primary.
+// Package redis manages Redis (7.0 or newer) and Valkey servers as a database with one primary.
 //
-// History is master_replid and position is master_repl_offset. An acknowledged write is one that
-// WAIT saw on a replica; that is the client's side, so that Instance.SyncReplicas is 0: the server
-// acknowledges by itself.
+// The history is master_replid and the position is master_repl_offset. A write counts as
+// acknowledged once WAIT has confirmed it on a replica. That is up to the client, so
+// Instance.SyncReplicas is 0.
 //
-// Redis by itself promises less than the contract asks for, so the engine adds:
+// Redis guarantees less than the dbhooks contract requires, so the engine adds the following:
 //
-//   - No writes at start. The generated configuration makes every process a replica of an address
-//     where nothing listens. So a crash, a restart policy or a person never brings up a second
-//     primary; and replicas of a primary that lost its data are refused (NOMASTERLINK) instead of
-//     emptied.
-//   - Epochs. A marker beside the data holds them; it is synced before the server is told anything,
-//     and never saved over what somebody else saved there since it was read.
-//   - One process. An operation talks over one connection, which is never made anew, so that it
-//     cannot promote a process which came up meanwhile.
-//   - The fence. CLIENT PAUSE WRITE stops writes, expiry and WAIT's own traffic at one instant;
-//     then min-replicas-to-write is set beyond reach, which refuses writes for as long as the
-//     process lives, also after the pause ended; and a restart comes up without writes anyway. Only
-//     then is the position read: every write that was acknowledged is before it. REPLICAOF would be
-//     shorter but cuts replicas off before they have the end.
-//   - No ping moves the offset between fence and promotion (repl-ping-replica-period), so that the
-//     old primary's last position is exactly the successor's first, and it follows by partial
-//     resynchronisation.
-//   - Divergence. Redis replaces diverged data without asking. Follow therefore compares histories
-//     first and refuses; clone sets aside what the source may not have, and only then lets Redis
-//     copy.
-//   - Data on disk. A log of commands (appendonly) is turned on in the running server, as a start
-//     with it comes up empty where there is none yet. Nothing on disk is put aside before something
-//     newer is there.
-//   - Where the data end. A server that loads its log begins a new history, which compares with
-//     nobody's. Marks beside the data say about once a second which place in the log belongs to
-//     which position; after a crash the instance tells the newest that its log reaches, until it
-//     gets writes or follows.
-//   - Quick restarts. A server that loads the snapshot of a clean stop goes on in its history and
-//     needs no full copy. That is done where the marks prove that the snapshot holds all that the
-//     log does, for which checkpoint closes the log before a stop; the log is turned on again
-//     afterwards.
-//   - Lost data. An instance that came up with nothing on disk is not initialised, and is neither
-//     promoted nor followed, but cloned.
+//   - Read-only start. The generated configuration makes every process a replica of an unused
+//     address, so no restart can create a second primary. Replicas of a primary that lost its data
+//     get NOMASTERLINK instead of an empty dataset.
+//   - Epochs. They are kept in a marker next to the data, which is synced before any command is
+//     sent and never overwrites a concurrent change.
+//   - One process per operation. An operation never reconnects, so it cannot promote a process that
+//     was started in the meantime.
+//   - Fencing. CLIENT PAUSE WRITE stops writes, key expiry and WAIT traffic at the same instant. An
+//     unreachable min-replicas-to-write then rejects writes for the life of the process. The offset
+//     is read last, so it covers every acknowledged write. REPLICAOF would be simpler, but
+//     disconnects replicas before they have caught up.
+//   - No pings between fence and promotion (repl-ping-replica-period). The old primary's last
+//     offset is then the new primary's first, and it rejoins by partial resync.
+//   - Divergence checks. Redis silently replaces diverged data, so follow compares replication IDs
+//     and offsets first, and clone preserves the old data before allowing a full resync.
+//   - Persistence. The AOF is enabled on the running server, because a server that starts with
+//     appendonly and no AOF comes up empty. No file is moved away before a newer one exists.
+//   - Offsets after a crash. A server that loads its AOF gets a new replication ID, which is
+//     comparable with no other. About once a second, the engine records which AOF size corresponds
+//     to which offset. After a crash, the instance reports the newest offset that its AOF covers,
+//     until it is promoted or follows a primary.
+//   - Fast restarts. A server that loads the RDB snapshot from a clean shutdown keeps its
+//     replication ID and needs no full resync. The snapshot is used if the records prove that it is
+//     as complete as the AOF. For that, checkpoint disables the AOF before a stop; it is enabled
+//     again afterwards.
+//   - Lost data. An instance that started without data files is not initialised. It is cloned, and
+//     is never promoted or used as a source.
 //
-// FAILOVER, Redis's own switchover, is not used: it promotes by itself, before the new epoch is
-// committed anywhere.
+// The FAILOVER command is not used, because it promotes before the new epoch has been committed.
 //
-// A write is on disk within a second or two of its acknowledgement (appendfsync everysec), and on
-// the replicas that WAIT saw.
+// A write is on disk within one or two seconds of its acknowledgement (appendfsync everysec), and
+// on the replicas that WAIT counted.
 package redis

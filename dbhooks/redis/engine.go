@@ -50,7 +50,7 @@ var ops = []ferryman.Op{
 	ferryman.OpConfigure, ferryman.OpCheckpoint, ferryman.OpVerify, ferryman.OpPreflight,
 }
 
-// Traits of a database with one primary.
+// Traits implements dbhooks.Engine.
 func (e *Engine) Traits() ferryman.Traits {
 	return ferryman.Traits{Primaries: 1, Ops: slices.Clone(ops)}
 }
@@ -71,12 +71,12 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	switch {
 	case absent(err):
-		out.Reason = "does not run: nothing listens on " + e.here()
+		out.Reason = "nothing is listening on " + e.here()
 		return out, nil
 	case isRefusal(err) && e.held == nil: // who is bound wants to know what is, and not what was
 		return e.unseen(st, out, err), nil
 	case err != nil:
-		out.Running, out.Reason, out.Work = true, fmt.Sprintf("does not answer: %v", err), e.saving()
+		out.Running, out.Reason, out.Work = true, fmt.Sprintf("not responding: %v", err), e.saving()
 		return out, nil
 	}
 	e.note(log, in)
@@ -99,7 +99,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	if in.loading() {
 		out.History, out.Position = "", 0 // what it will hold is not known yet
-		out.Healthy, out.Reason = false, "loads its data"
+		out.Healthy, out.Reason = false, "loading the dataset into memory"
 	} else if err == nil && st.RunID == "" && st.Epoch == 0 && out.Initialised {
 		out.Adoption, err = db.adoption(ctx, in)
 	}
@@ -124,7 +124,7 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 		}
 	}
 	if out.Writable && e.beginsLog(in) {
-		out.Blockers = append(out.Blockers, "it "+writesLog)
+		out.Blockers = append(out.Blockers, "Redis "+writesLog)
 	}
 	out.Healthy = out.Writable && st.Primary && out.Refuses == ""
 	e.mu.Lock()
@@ -134,11 +134,11 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 	case fenced && diverged != "": // another became the primary while it had some more that nobody else has
 		out.Diverged, out.Reason = true, diverged
 	case fenced:
-		out.Reason = "fenced: accepts no writes"
+		out.Reason = "fenced (read-only)"
 	case out.Refuses != "":
-		out.Reason = "answers writes with an error: " + out.Refuses
+		out.Reason = "rejecting writes: " + out.Refuses
 	case !st.Primary:
-		out.Reason = "accepts writes, and was not promoted by ferryman: somebody made it a primary by hand"
+		out.Reason = "accepts writes, but was promoted manually and not by Ferryman"
 	}
 	return nil
 }
@@ -156,24 +156,24 @@ func (e *server) statusReplica(ctx context.Context, st state, in info, out *ferr
 	case e.cameUpEmpty(st, in):
 		out.Initialised, out.Reason = false, errLost.Error()
 	case !st.Initialised:
-		out.Reason = "has no data: initialise or clone it"
+		out.Reason = "no data yet; waiting to be initialised or cloned"
 	case diverged != "":
 		out.Diverged, out.Reason = true, diverged
 	case out.Following == "":
-		out.Reason = "follows nobody and is not promoted"
+		out.Reason = "read-only, with no primary to replicate from"
 	case in["master_sync_in_progress"] == "1":
-		out.Reason = "receives a full copy from " + out.Following
+		out.Reason = "full resync from " + out.Following + " in progress"
 	case !out.Streaming:
-		out.Reason = "is not connected to " + out.Following
+		out.Reason = "the replication link to " + out.Following + " is down"
 	}
 	if out.Refuses, err = e.refuses(ctx, in); out.Refuses != "" { // it goes on, and others are better primaries
 		out.Healthy = false
-		out.Reason = cmp.Or(out.Reason, "cannot keep on its disk what it is sent: "+out.Refuses)
+		out.Reason = cmp.Or(out.Reason, "cannot persist replicated writes: "+out.Refuses)
 	}
 	return err
 }
 
-// Do carries out one operation.
+// Do runs one operation.
 func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
 	if !slices.Contains(ops, op) {
 		return ferryman.Result{}, fmt.Errorf("redis: %s: %w", op, ferryman.ErrUnsupported)
@@ -214,7 +214,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 			if in.loading() {
 				in, err = db.look(ctx)
 			}
-			return !in.loading(), "it loads its data", err
+			return !in.loading(), "Redis is still loading the dataset", err
 		})
 		if err != nil {
 			return ferryman.Result{}, err
@@ -254,20 +254,20 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 			return false, "", err
 		}
 		if args.History != "" && !in.contains(args.History, args.Position) {
-			return false, fmt.Sprintf("has %d of history %s and not %d of %s", in.position(), in.history(), args.Position, args.History), nil
+			return false, fmt.Sprintf("at offset %d of replication ID %s, waiting for offset %d of %s", in.position(), in.history(), args.Position, args.History), nil
 		}
 		if kept {
 			if err := e.keepLog(ctx, in); err != nil {
 				return false, err.Error(), nil
 			}
 		}
-		return !kept || !e.beginsLog(in), writesLog, nil
+		return !kept || !e.beginsLog(in), "Redis " + writesLog, nil
 	})
 	if err != nil {
 		return ferryman.Result{}, err
 	}
 	if version := in.version(); args.Version != "" && version != args.Version {
-		err = fmt.Errorf("runs version %s and not %s", version, args.Version)
+		err = fmt.Errorf("running version %s, expected %s", version, args.Version)
 	}
 	if err == nil {
 		var missing string
@@ -317,7 +317,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 			result.Blockers = append(result.Blockers, err.Error())
 		}
 		if !in.master() && !in.streaming() && !args.Alone {
-			result.Blockers = append(result.Blockers, "it is not connected to a primary")
+			result.Blockers = append(result.Blockers, "the replica is not connected to a primary")
 		}
 		if !args.Alone {
 			if why := e.replicationBlocker(ctx); why != "" {
@@ -325,7 +325,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 			}
 		}
 		if !args.Alone && e.beginsLog(in) {
-			result.Blockers = append(result.Blockers, "it "+writesLog)
+			result.Blockers = append(result.Blockers, "Redis "+writesLog)
 		}
 	}
 	return result, nil

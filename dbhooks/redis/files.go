@@ -34,11 +34,13 @@ func (e *Engine) misfits(lines []directive) []Change {
 	}
 	_, port, _ := net.SplitHostPort(e.cfg.Bind())
 	if d, ok := last(lines, "tls-port"); ok && e.cfg.Extra[TLSCA] == "" && d.value() == port {
-		refuse(d, "it is the port of database.address: name database.tls_ca_file, so that the agent and the replicas speak TLS there")
+		refuse(d, "this is the port of database.address; set database.tls_ca_file so that the agent and "+
+			"the replicas connect with TLS")
 	}
 	if d, ok := last(lines, "aclfile"); ok && e.cfg.CurrentPassword() != "" && d.value() != "" && !namesDefault(d.value()) {
-		refuse(d, "requirepass does not count beside it, and it does not name the user default, which then needs no password: add a line to it, "+
-			"`user default on >PASSWORD ~* &* +@all`, or `user default off` where all have users of their own")
+		refuse(d, "Redis ignores requirepass when an ACL file is used, and this file does not define the "+
+			"user default, which would then need no password; add `user default on >PASSWORD ~* &* "+
+			"+@all`, or `user default off` if all clients have their own users")
 	}
 	return wrong
 }
@@ -64,7 +66,7 @@ func (e *Engine) elsewhere(parameters map[string]string) string {
 	_, port, _ := net.SplitHostPort(e.cfg.Bind())
 	for name, value := range parameters {
 		if strings.EqualFold(name, "tls-port") && e.cfg.Extra[TLSCA] != "" && value != port {
-			return fmt.Sprintf("parameter %s is set by ferryman itself: %s", name, rules["tls-port"].why)
+			return fmt.Sprintf("parameter %s is managed by Ferryman: %s", name, rules["tls-port"].why)
 		}
 	}
 	return ""

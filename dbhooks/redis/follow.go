@@ -17,7 +17,7 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 	case err != nil:
 		return ferryman.Result{}, err
 	case !st.Initialised:
-		return ferryman.Result{}, errors.New("there are no data here: clone first")
+		return ferryman.Result{}, errors.New("the instance has no data; clone it first")
 	case e.cameUpEmpty(st, in):
 		return ferryman.Result{}, errLost
 	}
@@ -30,7 +30,8 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 		if in[beyond] != "" {
 			least = "at least "
 		}
-		err := fmt.Errorf("%w: it has %s%d of history %s, which %s (at %d of %s) may not have; clone it",
+		err := fmt.Errorf("%w: the offset of this server is %s%d of replication ID %s, and it may have "+
+			"writes that %s (offset %d of %s) lacks; a full resync is required",
 			dbhooks.ErrDiverged, least, in.position(), in.history(), args.From, source.position(), source.history())
 		e.setDiverged(err.Error())
 		return ferryman.Result{}, err
@@ -80,7 +81,7 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 				return false, "", err
 			}
 		}
-		why = fmt.Sprintf("link to %s: %s, at %d of %d", from, in["master_link_status"], in.position(), source.position())
+		why = fmt.Sprintf("replication link to %s: %s, at offset %d of %d", from, in["master_link_status"], in.position(), source.position())
 		return in.streaming() && !in.loading() && in.contains(source.history(), source.position()), why, nil
 	})
 	if err != nil {
@@ -102,15 +103,15 @@ func (e *Engine) source(ctx context.Context, from string) (info, error) {
 	}
 	c, err := e.reach(ctx, from)
 	if err != nil {
-		return nil, fmt.Errorf("the source: %w", err)
+		return nil, fmt.Errorf("replication source: %w", err)
 	}
 	defer c.Close()
 	in, err := ask(ctx, c)
 	if err != nil {
-		return nil, fmt.Errorf("the source %s: %w", from, err)
+		return nil, fmt.Errorf("replication source %s: %w", from, err)
 	}
 	if in[origin], err = getOrigin(ctx, c); err != nil {
-		return nil, fmt.Errorf("the source %s: %w", from, err)
+		return nil, fmt.Errorf("replication source %s: %w", from, err)
 	}
 	return in, nil
 }
@@ -120,7 +121,7 @@ func (e *Engine) source(ctx context.Context, from string) (info, error) {
 func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
 	if in.master() && st.Primary && !st.Fenced {
 		if fenced, err := e.refusesWrites(ctx); err != nil || !fenced {
-			return ferryman.Result{}, errors.Join(fmt.Errorf("%w: this is a writable primary", ferryman.ErrConflict), err)
+			return ferryman.Result{}, errors.Join(fmt.Errorf("%w: refusing to overwrite a writable primary", ferryman.ErrConflict), err)
 		}
 	}
 	source, err := e.source(ctx, args.From)
@@ -138,7 +139,7 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 	aside := ""
 	if in.hasData() {
 		if aside, err = e.setAside(ctx, in, source); err != nil {
-			return ferryman.Result{}, fmt.Errorf("set the old data aside: %w", err)
+			return ferryman.Result{}, fmt.Errorf("preserve the old data: %w", err)
 		}
 	}
 	// Until the copy is whole there is no database here, whatever ends in between.

@@ -16,9 +16,11 @@ import (
 func unreadable(args ferryman.Args, in info) string {
 	switch running := release(in.own()); {
 	case isValkey(args) && in["valkey_version"] == "" && !older(in.own(), "7.4"):
-		return fmt.Sprintf("Valkey cannot load what Redis %s has written, as that of 7.4 and newer: stay with Redis, or move the data by hand to a new cluster", running)
+		return fmt.Sprintf("Valkey cannot load the RDB format of Redis %s; stay on "+
+			"Redis, or migrate the data manually to a new cluster", running)
 	case older(numbered(args), in.own()):
-		return fmt.Sprintf("an older release cannot load what %s has written: name %[1]s or newer in the document, or move the data by hand to a new cluster", running)
+		return fmt.Sprintf("an older release cannot load the RDB format of %s; specify %[1]s or newer in "+
+			"the desired state, or migrate the data manually to a new cluster", running)
 	}
 	return ""
 }

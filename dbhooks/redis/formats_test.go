@@ -24,10 +24,10 @@ func TestWhatIsUnreadable(t *testing.T) {
 		want string
 	}{
 		{"newer Redis", archive("redis", "8.0.2"), redis("7.4.1"), ""},
-		{"older Redis", archive("redis", "7.2.4"), redis("7.4.1"), "an older release cannot load what 7.4 has written"},
+		{"older Redis", archive("redis", "7.2.4"), redis("7.4.1"), "an older release cannot load the RDB format of 7.4"},
 		{"Valkey after Redis 7.2", archive("valkey", "8.1.1"), redis("7.2.4"), ""},
-		{"Valkey after Redis 7.4", archive("valkey", "8.0.1"), redis("7.4.0"), "Valkey cannot load what Redis 7.4 has written"},
-		{"Valkey after Redis 8.0, by its package", debian("valkey-server", "8.1.1+dfsg1-3"), redis("8.0.2"), "Valkey cannot load what Redis 8.0 has written"},
+		{"Valkey after Redis 7.4", archive("valkey", "8.0.1"), redis("7.4.0"), "Valkey cannot load the RDB format of Redis 7.4"},
+		{"Valkey after Redis 8.0, by its package", debian("valkey-server", "8.1.1+dfsg1-3"), redis("8.0.2"), "Valkey cannot load the RDB format of Redis 8.0"},
 		{"newer Valkey", debian("valkey-server", "8.1.1+dfsg1-3"), valkey("8.0.1"), ""},
 		{"a version without a release", ferryman.Args{Version: "8.1.1"}, redis("8.0.2"), ""},
 	} {

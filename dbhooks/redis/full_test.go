@@ -99,7 +99,7 @@ func TestWithoutALogAFullDiskKeepsItFromItsEnd(t *testing.T) {
 					t.Errorf("checkpoint of a cache: %v", err)
 				}
 				return
-			} else if !errors.Is(err, dbhooks.ErrOnlyCopy) || !strings.Contains(err.Error(), "make room in "+cfg.Dir) {
+			} else if !errors.Is(err, dbhooks.ErrOnlyCopy) || !strings.Contains(err.Error(), "free up space in "+cfg.Dir) {
 				t.Errorf("checkpoint: got %v, want %v, and where to make room", err, dbhooks.ErrOnlyCopy)
 			}
 			if in, err := e.Status(t.Context()); err != nil || !strings.Contains(in.Refuses, cfg.Dir) {

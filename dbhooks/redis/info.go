@@ -113,7 +113,7 @@ func (in info) replicas() (addrs, blockers []string) {
 		addr := net.JoinHostPort(fields["ip"], fields["port"])
 		addrs = append(addrs, addr)
 		if fields["state"] != "online" {
-			blockers = append(blockers, fmt.Sprintf("replica %s receives a full copy (%s)", addr, fields["state"]))
+			blockers = append(blockers, fmt.Sprintf("a full resync of replica %s is in progress (%s)", addr, fields["state"]))
 		}
 	}
 	return addrs, blockers

@@ -45,7 +45,7 @@ func TestWhatIsLoadedIsToldOnceItIs(t *testing.T) {
 			}
 			return true, "", nil
 		}
-		return in.Running && in.Reason != "loads its data" && in.Version != "", in.Reason, err
+		return in.Running && in.Reason != "loading the dataset into memory" && in.Version != "", in.Reason, err
 	})
 	if err != nil || !loaded {
 		t.Fatalf("got %v; seen while it loaded: %t", err, loaded)

@@ -49,13 +49,13 @@ type commandLog []logFile
 func (e *Engine) readLog() (commandLog, error) {
 	names, err := e.logNames()
 	if err != nil {
-		return nil, fmt.Errorf("read the log of commands: %w", err)
+		return nil, fmt.Errorf("read the AOF: %w", err)
 	}
 	var log commandLog
 	for _, name := range names {
 		info, err := os.Stat(filepath.Join(e.cfg.Dir, name))
 		if err != nil {
-			return nil, fmt.Errorf("read the log of commands: %w", err)
+			return nil, fmt.Errorf("read the AOF: %w", err)
 		}
 		log = append(log, logFile{name, info.Size(), info.ModTime()})
 	}
@@ -138,7 +138,7 @@ func (e *Engine) logs(in info) bool {
 }
 
 // writesLog is what an instance does after its log was turned on, or a copy replaced its data.
-const writesLog = "writes its log of commands for the first time"
+const writesLog = "is writing its initial AOF"
 
 // beginsLog says whether the server writes its log for the first time since it was turned on, or
 // began anew after a copy: it is of no use until then. To INFO that is the same as a log that is
@@ -191,11 +191,11 @@ func (e *server) turnLogOn(ctx context.Context, in info) error {
 	}
 	if again {
 		if err := e.client.ConfigSet(ctx, "appendonly", "no").Err(); err != nil {
-			return fmt.Errorf("begin the log of commands anew: %w", err)
+			return fmt.Errorf("restart the AOF: %w", err)
 		}
 	}
 	if err := e.client.ConfigSet(ctx, "appendonly", "yes").Err(); err != nil {
-		return fmt.Errorf("turn the log of commands on: %w; the server's log says why", err)
+		return fmt.Errorf("enable the AOF: %w; see the Redis log", err)
 	}
 	return nil
 }
@@ -260,17 +260,18 @@ func (e *Engine) whileRunning(ctx context.Context, f func(*server, info) error) 
 func (e *Engine) unsaved(in info) string {
 	if !in.loading() && e.beginsLog(in) {
 		if in["aof_last_bgrewrite_status"] == "err" {
-			return "its first log of commands could not be written, as on a full disk: make room in " + e.cfg.Dir + "; until then it is not stopped, and `systemctl stop` waits"
+			return "the initial AOF could not be written, possibly because the disk is full; free up " +
+				"space in " + e.cfg.Dir + "; until then Redis cannot shut down, and `systemctl stop` will wait"
 		}
-		return "its first log of commands is not whole yet"
+		return "the initial AOF is not complete yet"
 	}
 	if overflows(in) {
-		return "its log of commands cannot be written, and fills its memory: make room in " + e.cfg.Dir
+		return "the AOF cannot be written, and its buffer is filling up memory; free up space in " + e.cfg.Dir
 	}
 	if in["aof_enabled"] == "1" || in.loading() || e.stops(in) || !e.wantsLog() {
 		return ""
 	}
-	return "it keeps no log of commands: all that was written since its last snapshot goes with its process"
+	return "the AOF is disabled, so a crash would lose all writes since the last RDB snapshot"
 }
 
 // startsFromLog says whether the next start loads the log of commands, and not the snapshot. The
@@ -323,7 +324,7 @@ func (e *server) closeLog(ctx context.Context, in info, safe bool) error {
 		return err
 	}
 	if err := e.client.ConfigSet(ctx, "appendonly", "no").Err(); err != nil {
-		return fmt.Errorf("close the log of commands: %w", err)
+		return fmt.Errorf("disable the AOF: %w", err)
 	}
 	e.stopsSoon(in)
 	log, err := e.readLog()

@@ -80,7 +80,7 @@ func (e *Engine) keep(c *client) {
 	e.looks.client = c
 }
 
-// Close gives up the connection that is kept, or that the engine is bound to. The server goes on.
+// Close closes the engine's connection. The server keeps running.
 func (e *Engine) Close() error {
 	if e.held != nil {
 		return e.held.end()
@@ -106,7 +106,7 @@ func (e *Engine) seen(out ferryman.Instance, refusal error) ferryman.Instance {
 	}
 	switch {
 	case full(refusal):
-		out.Healthy, out.Reason = false, fmt.Sprintf("lets in no further client: %v", refusal)
+		out.Healthy, out.Reason = false, fmt.Sprintf("rejecting new connections: %v", refusal)
 	case refusal != nil: // operations need a new connection, so none is possible
 		out.Unobservable = refusal.Error()
 	}
@@ -133,9 +133,9 @@ func (e *Engine) unseen(st state, out ferryman.Instance, refusal error) ferryman
 	}
 	out.Running, out.Unobservable = true, refusal.Error()
 	if full(refusal) {
-		out.Healthy, out.Reason = false, fmt.Sprintf("lets in no further client: %v", refusal)
+		out.Healthy, out.Reason = false, fmt.Sprintf("rejecting new connections: %v", refusal)
 	} else if !out.Healthy {
-		out.Reason = "refuses the agent: " + refusal.Error()
+		out.Reason = "rejecting the agent's connection: " + refusal.Error()
 	}
 	return out
 }

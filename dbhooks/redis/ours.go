@@ -21,8 +21,7 @@ func (e *Engine) own() ([]directive, error) {
 	return own, nil
 }
 
-// Changes are the lines of the host's own redis.conf (Extra's config_file) that will not hold as
-// they stand there.
+// Changes returns the lines of the host's own redis.conf that Ferryman overrides or rejects.
 func (e *Engine) Changes() ([]Change, error) {
 	_, changes, err := e.configuration(nil)
 	return changes, err

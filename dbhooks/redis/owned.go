@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Change is a line of the host's own redis.conf that does not hold as it stands there.
+// Change describes a line of the host's own redis.conf that Ferryman overrides or rejects.
 type Change struct {
 	At      string // file:line
 	Line    string // without passwords
@@ -18,11 +18,11 @@ type Change struct {
 func (c Change) String() string {
 	switch {
 	case c.Refused:
-		return fmt.Sprintf("%s: %s: cannot be used: %s", c.At, c.Line, c.Why)
+		return fmt.Sprintf("%s: %s: not supported: %s", c.At, c.Line, c.Why)
 	case c.Now == "":
-		return fmt.Sprintf("%s: %s: does not hold: %s", c.At, c.Line, c.Why)
+		return fmt.Sprintf("%s: %s: will be ignored: %s", c.At, c.Line, c.Why)
 	}
-	return fmt.Sprintf("%s: %s: is now `%s`: %s", c.At, c.Line, c.Now, c.Why)
+	return fmt.Sprintf("%s: %s: will be replaced by `%s`: %s", c.At, c.Line, c.Now, c.Why)
 }
 
 // rule is what becomes of a directive that is not the user's alone. As a parameter of the desired
@@ -40,33 +40,46 @@ type rule struct {
 // rules are by the newest name of each directive. What a server is told while it runs must not be
 // undone by a line here, above all a fence.
 var rules = map[string]rule{
-	"bind":                     {why: "others reach it at database.address"},
-	"port":                     {why: "database.address and database.listen say where it listens"},
-	"dir":                      {why: "its data are in database.data_dir"},
-	"dbfilename":               {harmless: snapshotName, refused: true, why: "the snapshot has to be called " + snapshotName + ": rename the file while the server is down, and take the line out"},
-	"appendfilename":           {harmless: "appendonly.aof", refused: true, why: "the log has to have its usual name: rename the files while the server is down, and take the line out"},
-	"appenddirname":            {harmless: logName, refused: true, why: "the log has to be in " + logName + ": rename the directory while the server is down, and take the line out"},
-	"appendonly":               {harmless: "yes", wish: true, why: "what is acknowledged is kept on disk, unless the parameter appendonly of the desired state says no"},
-	"daemonize":                {quiet: true, why: "whoever starts it has to see its end"},
-	"supervised":               {quiet: true, allowed: true, harmless: "no", why: "whoever starts it has to see its end"},
-	"replicaof":                {why: "the cluster decides who is the primary"},
-	"replica-read-only":        {harmless: "yes", why: "only the primary takes writes"},
-	"replica-serve-stale-data": {harmless: "yes", allowed: true, why: "its agent has to be answered while the primary is away"},
-	"min-replicas-to-write":    {harmless: "0", why: "a primary is fenced by it"},
-	"min-replicas-max-lag":     {harmless: "10", why: "a primary is fenced by it"},
-	"repl-ping-replica-period": {harmless: pingPeriod, why: "pings between a fence and a promotion would cost full copies"},
-	"repl-backlog-ttl":         {quiet: true, why: "a history must not end because replicas were away"},
-	"shutdown-on-sigterm":      {harmless: "default", why: "a stop has to leave what the next start continues from"},
-	"requirepass":              {replaced: true, why: "the password is that of database.password_file"},
-	"masterauth":               {replaced: true, why: "the password is that of database.password_file"},
-	"masteruser":               {replaced: true, why: "replicas log in as database.username"},
-	"replica-announce-ip":      {why: "it is known by database.address"},
-	"replica-announce-port":    {why: "it is known by database.address"},
-	"tls-replication":          {harmless: "no", allowed: true, refused: true, why: "replicas come by database.address: to have them speak TLS name the port of tls-port there, and database.tls_ca_file"},
-	"tls-port":                 {replaced: true, wish: true, why: "with database.tls_ca_file, database.address and database.listen say where it speaks TLS"},
-	originSetting:              {quiet: true, why: "what the data were called before a promotion is kept there"},
-	"cluster-enabled":          {harmless: "no", refused: true, why: "Redis Cluster chooses its primaries by itself"},
-	"sentinel":                 {refused: true, why: "this is the configuration of a Sentinel, and not of a server"},
+	"bind": {why: "other nodes must be able to connect to database.address"},
+	"port": {why: "the port is taken from database.address and database.listen"},
+	"dir":  {why: "the data directory is taken from database.data_dir"},
+	"dbfilename": {harmless: snapshotName, refused: true,
+		why: "the RDB file must be named " + snapshotName + "; stop the server, rename the file and remove this line"},
+	"appendfilename": {harmless: "appendonly.aof", refused: true,
+		why: "the AOF must have its default name; stop the server, rename the files and remove this line"},
+	"appenddirname": {harmless: logName, refused: true,
+		why: "the AOF directory must be named " + logName + "; stop the server, rename the directory and remove this line"},
+	"appendonly": {harmless: "yes", wish: true,
+		why: "the AOF is enabled unless the desired state sets the parameter appendonly to no"},
+	"daemonize": {quiet: true,
+		why: "Redis must run in the foreground so that its supervisor notices when it exits"},
+	"supervised": {quiet: true, allowed: true, harmless: "no",
+		why: "Redis must run in the foreground so that its supervisor notices when it exits"},
+	"replicaof":                {why: "Ferryman chooses the primary"},
+	"replica-read-only":        {harmless: "yes", why: "only the primary may accept writes"},
+	"replica-serve-stale-data": {harmless: "yes", allowed: true, why: "a replica must respond to its agent while the primary is down"},
+	"min-replicas-to-write":    {harmless: "0", why: "Ferryman uses this setting to fence a primary"},
+	"min-replicas-max-lag":     {harmless: "10", why: "Ferryman uses this setting to fence a primary"},
+	"repl-ping-replica-period": {harmless: pingPeriod,
+		why: "replication pings between a fence and a promotion would force full resyncs"},
+	"repl-backlog-ttl": {quiet: true,
+		why: "the replication ID and backlog must be kept while replicas are disconnected"},
+	"shutdown-on-sigterm": {harmless: "default",
+		why: "Redis must save its replication offset at shutdown to avoid a full resync"},
+	"requirepass":           {replaced: true, why: "the password is taken from database.password_file"},
+	"masterauth":            {replaced: true, why: "the password is taken from database.password_file"},
+	"masteruser":            {replaced: true, why: "replicas log in as database.username"},
+	"replica-announce-ip":   {why: "replicas announce database.address"},
+	"replica-announce-port": {why: "replicas announce database.address"},
+	"tls-replication": {harmless: "no", allowed: true, refused: true,
+		why: "replicas connect to database.address; for TLS replication, put the tls-port in that address and set database.tls_ca_file"},
+	"tls-port": {replaced: true, wish: true,
+		why: "when database.tls_ca_file is set, the TLS port is taken from database.address and database.listen"},
+	originSetting: {quiet: true, why: "Ferryman uses this setting to store the replication " +
+		"ID from before a promotion"},
+	"cluster-enabled": {harmless: "no", refused: true, why: "Redis Cluster manages its own failover"},
+	"sentinel": {refused: true,
+		why: "this is a Sentinel configuration, not a Redis server configuration"},
 }
 
 // needed are the commands that the engine, or a replica, gives a server.
@@ -97,7 +110,8 @@ func unfit(d directive) string {
 		return r.why
 	}
 	if name == "rename-command" && len(d.args) > 0 && slices.Contains(needed, strings.ToLower(d.args[0])) {
-		return fmt.Sprintf("the agent, or a replica, needs %s: take the line out, and keep users from it by an ACL (-%s)", strings.ToUpper(d.args[0]), strings.ToLower(d.args[0]))
+		return fmt.Sprintf("the agent or the replicas need the command %s; remove this line and restrict "+
+			"users with an ACL instead (-%s)", strings.ToUpper(d.args[0]), strings.ToLower(d.args[0]))
 	}
 	return ""
 }

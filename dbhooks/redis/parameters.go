@@ -53,11 +53,12 @@ func refusedParameters(parameters map[string]string) []string {
 		r, ours := rules[newest(d.name)]
 		switch {
 		case ours && !r.wish && !(r.allowed && strings.EqualFold(d.value(), r.harmless)):
-			wrong = append(wrong, fmt.Sprintf("parameter %s is set by ferryman itself: %s", name, r.why))
+			wrong = append(wrong, fmt.Sprintf("parameter %s is managed by Ferryman: %s", name, r.why))
 		case slices.Contains(ownFile, d.name):
-			wrong = append(wrong, fmt.Sprintf("parameter %s: it belongs into the host's own configuration: name that in database.config_file of the agent", name))
+			wrong = append(wrong, fmt.Sprintf("parameter %s is host-specific; put it in a redis.conf and "+
+				"set database.config_file in agent.yaml", name))
 		case strings.ContainsAny(parameters[name], "\n\r\x00"):
-			wrong = append(wrong, fmt.Sprintf("parameter %s: a value in one line is expected", name))
+			wrong = append(wrong, fmt.Sprintf("parameter %s: the value must be a single line", name))
 		}
 	}
 	return wrong
@@ -216,9 +217,9 @@ func (e *server) runsWith(ctx context.Context, program string, parameters map[st
 	differs := func(now map[string]string, wanted map[string]directive) string {
 		for _, name := range slices.Sorted(maps.Keys(wanted)) {
 			if d := wanted[name]; now[name] != d.value() && !slices.Contains(secret, name) {
-				return fmt.Sprintf("runs with %s %q and not %q", name, now[name], parameters[name])
+				return fmt.Sprintf("running with %s %q, expected %q", name, now[name], parameters[name])
 			} else if now[name] != d.value() {
-				return "runs with another " + name
+				return "running with a different value of " + name
 			}
 		}
 		return ""

@@ -7,7 +7,7 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 )
 
-// Read reads keys from the instance at addr; one that is not there is left out.
+// Read returns the values of keys from the instance at addr, omitting keys that do not exist.
 func Read(ctx context.Context, addr, username, password string, keys []string) (map[string]string, error) {
 	client, err := connect(ctx, addr, username, password)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Release is release.json at the top of an unpacked release: what this build is called. Builds of
-// one upstream version, such as two of a distribution's, report the same version themselves.
+// Release is the content of release.json in an unpacked release. It distinguishes builds that
+// report the same upstream version.
 type Release struct {
 	Version string `json:"version"`
 }
@@ -25,9 +25,9 @@ func ReadRelease(home string) (Release, error) {
 	return r, json.Unmarshal(raw, &r)
 }
 
-// WriteArchive makes a release archive of a redis-server or valkey-server binary, see
-// dbhooks.WriteRelease. What the binary is linked to (liblua, libjemalloc and others in Debian's
-// build) is not in it: the host needs that installed.
+// WriteArchive creates a release tarball from a redis-server or valkey-server binary; see
+// dbhooks.WriteRelease. Shared libraries such as liblua and libjemalloc are not included and must
+// be installed on the host.
 func (r Release) WriteArchive(path, executable string) (ferryman.Archive, error) {
 	return dbhooks.WriteRelease(path, "redis-server", executable, r)
 }

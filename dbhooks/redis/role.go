@@ -12,7 +12,8 @@ import (
 	"ferryman/dbhooks"
 )
 
-var errLost = errors.New("its data are gone: it came up with nothing on disk; clone it from an instance that has them")
+var errLost = errors.New("Redis started without data because no RDB or AOF file was found; it must be " +
+	"cloned from another node")
 
 // pauseWrites is how long clients are held before they are refused, when nothing follows a fence.
 const pauseWrites = 30 * time.Second
@@ -22,9 +23,10 @@ func (e *server) initialise(ctx context.Context, st state, in info) (ferryman.Re
 	switch {
 	case st.Initialised && st.Epoch == 0 && !in.hasData():
 	case st.Initialised:
-		return ferryman.Result{}, fmt.Errorf("%w: there is, or was, a database here; nothing was touched", ferryman.ErrConflict)
+		return ferryman.Result{}, fmt.Errorf("%w: a database already exists, or existed, on this node; "+
+			"nothing was changed", ferryman.ErrConflict)
 	case in.hasData():
-		return ferryman.Result{}, fmt.Errorf("%w: there are keys here; nothing was touched", ferryman.ErrConflict)
+		return ferryman.Result{}, fmt.Errorf("%w: the server already contains keys; nothing was changed", ferryman.ErrConflict)
 	}
 	st.Initialised, st.RunID = true, in["run_id"]
 	return ferryman.Result{History: in.history(), Position: in.position()}, errors.Join(e.save(st), e.turnLogOn(ctx, in))
@@ -34,11 +36,11 @@ func (e *server) initialise(ctx context.Context, st state, in info) (ferryman.Re
 func (e *server) promotable(st state, in info) error {
 	switch {
 	case !st.Initialised:
-		return errors.New("there are no data here: initialise or clone it first")
+		return errors.New("the instance has no data; initialise or clone it first")
 	case e.cameUpEmpty(st, in):
 		return errLost
 	case in.loading():
-		return errors.New("it still loads its data")
+		return errors.New("Redis is still loading the dataset")
 	}
 	return nil
 }
@@ -79,7 +81,8 @@ func (e *server) promote(ctx context.Context, st state, in info, args ferryman.A
 		return result, err
 	}
 	if !in.master() {
-		return result, errors.New("it is a replica after REPLICAOF NO ONE: somebody else gives it orders (a Sentinel?)")
+		return result, errors.New("the server is still a replica after REPLICAOF NO ONE; check whether a " +
+			"Sentinel or another tool also manages it")
 	}
 	return ferryman.Result{History: in.history(), Position: in.position()}, nil
 }
@@ -262,7 +265,8 @@ func (e *server) saveFirst(ctx context.Context, in info, writable bool) error {
 	if ctx.Err() != nil { // as it stops it saves them all the same
 		return err
 	}
-	err = fmt.Errorf("%w: what it acknowledged is not all on disk, and no snapshot can be made (%w): make room in %s, and it can be stopped", dbhooks.ErrOnlyCopy, err, e.cfg.Dir)
+	err = fmt.Errorf("%w: some acknowledged writes are not on disk, and saving an RDB snapshot failed "+
+		"(%w); free up space in %s", dbhooks.ErrOnlyCopy, err, e.cfg.Dir)
 	err = errors.Join(err, e.turnLogOn(ctx, info{}))
 	if writable {
 		err = errors.Join(err, e.acceptWrites(ctx))

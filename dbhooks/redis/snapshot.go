@@ -18,7 +18,7 @@ type place struct {
 	Position uint64 `json:"position"`
 }
 
-var errNoPlace = errors.New("the snapshot does not say of which history it is")
+var errNoPlace = errors.New("the RDB file contains no replication ID")
 
 // snapshot reads where the data of the snapshot end that the next start would load. One of a server
 // that never had a replica does not say it.
@@ -87,7 +87,7 @@ func readSnapshot(r *bufio.Reader) (place, error) {
 	}
 	n, err := strconv.ParseUint(position, 10, 64)
 	if err != nil {
-		return place{}, fmt.Errorf("the snapshot's position: %w", err)
+		return place{}, fmt.Errorf("invalid replication offset in the RDB file: %w", err)
 	}
 	return place{history, n}, nil
 }
@@ -96,7 +96,7 @@ func readSnapshot(r *bufio.Reader) (place, error) {
 func readHeader(r *bufio.Reader) (map[string]string, error) {
 	magic := make([]byte, len(snapshotMagic)+4) // and a version in digits
 	if _, err := io.ReadFull(r, magic); err != nil || string(magic[:len(snapshotMagic)]) != snapshotMagic {
-		return nil, fmt.Errorf("no snapshot of Redis: it begins with %q", magic)
+		return nil, fmt.Errorf("not an RDB file: it begins with %q", magic)
 	}
 	header := map[string]string{}
 	for {
@@ -139,19 +139,19 @@ func readString(r *bufio.Reader) (string, error) {
 		packed, a, err1 := readLength(r)
 		_, b, err2 := readLength(r)
 		if err := errors.Join(err1, err2); err != nil || a != literal || b != literal {
-			return "", errors.Join(errors.New("a compressed string without its length"), err)
+			return "", errors.Join(errors.New("a compressed string in the RDB file has no length"), err)
 		}
 		_, err := readText(r, packed, nil)
 		return "", err
 	default:
-		err = fmt.Errorf("a string of the unknown kind %d", kind)
+		err = fmt.Errorf("unknown string encoding %d in the RDB file", kind)
 	}
 	return strconv.FormatInt(n, 10), err
 }
 
 func readText(r *bufio.Reader, length uint32, err error) (string, error) {
 	if err == nil && length > maxAuxField {
-		err = fmt.Errorf("a string of %d bytes in a snapshot's header", length)
+		err = fmt.Errorf("a string of %d bytes in the RDB header is too long", length)
 	}
 	if err != nil {
 		return "", err
@@ -178,7 +178,7 @@ func readLength(r *bufio.Reader) (length uint32, kind int, err error) {
 		return uint32(first&0x3f)<<8 | uint32(next), literal, err
 	case 2:
 		if first != 0x80 {
-			return 0, literal, errors.New("a string with a length of 64 bits")
+			return 0, literal, errors.New("64-bit string lengths in the RDB header are not supported")
 		}
 		err := binary.Read(r, binary.BigEndian, &length)
 		return length, literal, err

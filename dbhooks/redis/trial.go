@@ -25,7 +25,7 @@ const trialTime = 20 * time.Second
 const oldest = "7.0"
 
 // errTrial says that it could not be tried: that speaks against no configuration.
-var errTrial = errors.New("the configuration could not be tried")
+var errTrial = errors.New("could not test the configuration with a temporary server")
 
 // unreached are directives by which a trial would touch what belongs to the server itself, or be
 // reached by others.
@@ -79,7 +79,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 		default:
 		}
 		up = answers(ctx, socket)
-		return up, "it does not answer", nil
+		return up, "the temporary server is not responding", nil
 	})
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errTrial, err)
@@ -88,7 +88,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 		if wrong := complaint(lines, said.String()); wrong != "" {
 			return wrong, nil
 		}
-		return "", fmt.Errorf("%w: %s ends at once", errTrial, program) // its release is at fault, and goes into quarantine when a node has tried it
+		return "", fmt.Errorf("%w: %s exited immediately", errTrial, program) // its release is at fault, and goes into quarantine when a node has tried it
 	}
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	if err != nil {
@@ -122,7 +122,7 @@ func complaint(lines []directive, said string) string {
 		// Which line an old one does not know says nothing to who wrote none.
 		_, version, _ := strings.Cut(after, "(Redis ")
 		if version, _, ok := strings.Cut(version, ")"); ok && older(version, oldest) {
-			return fmt.Sprintf("this is Redis %s: %s or newer is needed", version, oldest)
+			return fmt.Sprintf("Redis %s is too old; %s or newer is required", version, oldest)
 		}
 		said := strings.Split(strings.TrimSpace(after), "\n")
 		why := strings.TrimSpace(said[len(said)-1])
@@ -137,7 +137,7 @@ func complaint(lines []directive, said string) string {
 		_, after, _ = strings.Cut(after, ">>> '")
 		for _, d := range lines {
 			if strings.HasPrefix(strings.ToLower(after), d.name+" ") {
-				return d.where() + ": Bad directive: neither the server nor a module has it"
+				return d.where() + ": Bad directive: unknown to the server and its modules"
 			}
 		}
 	}

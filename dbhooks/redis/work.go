@@ -12,11 +12,11 @@ import (
 func (e *Engine) work(in info) *ferryman.Work {
 	switch {
 	case in["master_sync_in_progress"] == "1" && !in.loading():
-		return &ferryman.Work{What: "receives a full copy", Done: size(in, "master_sync_read_bytes"), Total: size(in, "master_sync_total_bytes")}
+		return &ferryman.Work{What: "is receiving a full resync", Done: size(in, "master_sync_read_bytes"), Total: size(in, "master_sync_total_bytes")}
 	case in.loading():
-		return &ferryman.Work{What: "loads its data", Done: size(in, "loading_loaded_bytes"), Total: size(in, "loading_total_bytes")}
+		return &ferryman.Work{What: "is loading its data", Done: size(in, "loading_loaded_bytes"), Total: size(in, "loading_total_bytes")}
 	case in["rdb_bgsave_in_progress"] == "1" && e.stops(in):
-		return &ferryman.Work{What: "saves its data before it stops", Done: e.sizeOf("temp-*.rdb")}
+		return &ferryman.Work{What: "is saving an RDB snapshot before shutdown", Done: e.sizeOf("temp-*.rdb")}
 	case e.beginsLog(in):
 		return &ferryman.Work{What: writesLog, Done: e.sizeOf("temp-rewriteaof-*.aof")}
 	}
@@ -32,7 +32,7 @@ func (e *Engine) saving() *ferryman.Work {
 	pid := e.pid
 	e.mu.Unlock()
 	if done := e.sizeOf("temp-" + pid + ".rdb"); done > 0 {
-		return &ferryman.Work{What: "saves its data", Done: done}
+		return &ferryman.Work{What: "is saving an RDB snapshot", Done: done}
 	}
 	return nil
 }
@@ -60,7 +60,7 @@ func (e *Engine) sizeOf(pattern string) ferryman.Bytes {
 // https://redis.io/docs/latest/operate/oss_and_stack/management/persistence.
 func (e *server) refuses(ctx context.Context, in info) (string, error) {
 	if in["aof_enabled"] == "1" && in["aof_last_write_status"] == "err" {
-		return "its log of commands cannot be written: is the disk full? Make room in " + e.cfg.Dir, nil
+		return "the AOF cannot be written; check for free disk space in " + e.cfg.Dir, nil
 	}
 	if in["rdb_last_bgsave_status"] != "err" {
 		return "", nil
@@ -73,5 +73,5 @@ func (e *server) refuses(ctx context.Context, in info) (string, error) {
 	if err != nil || v["save"] == "" {
 		return "", err
 	}
-	return "its last snapshot failed, and stop-writes-on-bgsave-error is set: is the disk full? Make room in " + e.cfg.Dir, nil
+	return "the last RDB snapshot failed and stop-writes-on-bgsave-error is on; check for free disk space in " + e.cfg.Dir, nil
 }

@@ -9,8 +9,8 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 )
 
-// Writer writes to whichever instance is the primary; a write is acknowledged once WAIT saw it on a
-// replica. It is for one goroutine.
+// Writer writes to the current primary, and counts a write as acknowledged once WAIT has confirmed
+// it on a replica. It is not safe for concurrent use.
 type Writer struct {
 	addrs              func() []string
 	username, password string
@@ -20,8 +20,7 @@ type Writer struct {
 	conn    *goredis.Conn // to primary: WAIT speaks of the writes of its own connection
 }
 
-// NewWriter returns a writer for a cluster whose instances are, at any moment, those that addrs
-// names.
+// NewWriter returns a writer that calls addrs for the current addresses of the instances.
 func NewWriter(addrs func() []string, username, password string) *Writer {
 	return &Writer{addrs: addrs, username: username, password: password}
 }
@@ -47,10 +46,10 @@ const (
 	between = 2 * time.Millisecond
 )
 
-// Put writes until an instance acknowledges it, and returns which. The same key and value may be
-// written more than once on the way. When ctx ends first the write may have taken place or not.
+// Put retries a write until an instance acknowledges it, and returns that instance's address. The
+// write may be applied more than once. If ctx is done first, its outcome is unknown.
 func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err error) {
-	last := errors.New("no instance is known")
+	last := errors.New("no server addresses are known")
 	ticker := time.NewTicker(between)
 	defer ticker.Stop()
 	for {

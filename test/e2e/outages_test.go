@@ -188,7 +188,7 @@ func (c *company) minority(t *testing.T, e *harness.Recorder, primary bool) {
 			return fmt.Errorf("it does not know that the primary needs a lease: %+v", lease)
 		}
 		text := strings.Join(l.Status.Problems, "; ")
-		if primary && (!strings.Contains(text, "ran out") || !strings.Contains(text, "majority") || !strings.Contains(text, "look at")) {
+		if primary && (!strings.Contains(text, "expired") || !strings.Contains(text, "majority") || !strings.Contains(text, "check the network")) {
 			return fmt.Errorf("its problems are %q", text)
 		}
 		if _, err := c.Cluster.Ask(t.Context(), left); err == nil || !strings.Contains(err.Error(), "leader") {

@@ -1,5 +1,5 @@
-// Package fake is a guard in memory, for tests in virtual time: it outlives its agent, as the real
-// one does, and not its host.
+// Package fake is an in-memory guard for tests in virtual time. Like the real guard, it outlives
+// its agent but not its host.
 package fake
 
 import (
@@ -11,7 +11,7 @@ import (
 
 // Guard is a lease.Guard. Clock and Kill must be set before it is used.
 type Guard struct {
-	// Clock is the one that deadlines are told by.
+	// Clock is the clock for deadlines.
 	Clock func() time.Duration
 	// Kill ends the database and marks it as fenced at that epoch.
 	Kill func(epoch uint64)
@@ -28,7 +28,7 @@ type Guard struct {
 	kills  int
 }
 
-// ErrDead is what a guard answers that was killed and cannot be started.
+// ErrDead is returned by a guard that was killed and cannot be started.
 var ErrDead = errors.New("the guard is dead")
 
 // Check implements lease.Guard.
@@ -49,7 +49,7 @@ func (g *Guard) Arm(ctx context.Context, epoch uint64, deadline time.Duration) e
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if epoch < g.epoch {
-		return errors.New("an older epoch")
+		return errors.New("the epoch is outdated")
 	}
 	g.stop()
 	g.epoch, g.fenced = epoch, 0
@@ -89,7 +89,7 @@ func (g *Guard) Give(ctx context.Context, epoch uint64) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if epoch == g.fenced {
-		return errors.New("it is fenced")
+		return errors.New("the database is fenced")
 	}
 	g.giving = true
 	return nil
@@ -128,7 +128,7 @@ func (g *Guard) Disarm(context.Context) error {
 // Dismiss implements lease.Guard.
 func (g *Guard) Dismiss(context.Context) error { return nil }
 
-// Quit ends it for good.
+// Quit stops the guard permanently.
 func (g *Guard) Quit(ctx context.Context) error { return g.Disarm(ctx) }
 
 // Die ends the guard: it holds no deadline any more and cannot be started until Revive.
@@ -146,14 +146,14 @@ func (g *Guard) Revive() {
 	g.dead = false
 }
 
-// Armed tells whether it holds a deadline.
+// Armed reports whether the guard has a deadline.
 func (g *Guard) Armed() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.timer != nil
 }
 
-// Kills is how often a deadline passed.
+// Kills returns how often the guard killed the database.
 func (g *Guard) Kills() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -1,5 +1,4 @@
-// Package fake is a journal's file in memory, for tests in virtual time and for crashes at each
-// write.
+// Package fake is an in-memory journal file for tests, with failure injection at each write.
 package fake
 
 import (
@@ -46,14 +45,14 @@ func (f *File) Fault(fault func(save int) Fault) {
 	f.saves, f.fault = 0, fault
 }
 
-// Saves is how many writes were tried since Fault.
+// Saves returns the number of writes attempted since Fault was called.
 func (f *File) Saves() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.saves
 }
 
-// Aside is what was set aside.
+// Aside returns the contents passed to SetAside.
 func (f *File) Aside() [][]byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
