@@ -1,6 +1,10 @@
 package ferryman
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
 
 // Errors that callers tell apart with errors.Is.
 var (
@@ -15,9 +19,22 @@ var (
 	// ErrConflict means that what is asked contradicts what is there.
 	ErrConflict = errors.New("conflict")
 	// ErrUnsupported means that the engine does not carry out the operation.
-	ErrUnsupported = errors.New("not supported by this engine")
+	ErrUnsupported = errors.New("not supported")
 	// ErrUnavailable means that the other side cannot be reached now.
 	ErrUnavailable = errors.New("unavailable")
 	// ErrInvalid means that what was given cannot be right; nothing changed.
 	ErrInvalid = errors.New("invalid")
 )
+
+// TrimRefusal returns a refusal without the context that callers put before ErrRefused. Other
+// errors are returned unchanged. An error that has crossed the network keeps only its sentinel and
+// its text, so the cut is made at the sentinel's own text.
+func TrimRefusal(err error) error {
+	if !errors.Is(err, ErrRefused) {
+		return err
+	}
+	if _, reason, ok := strings.Cut(": "+err.Error(), ": "+ErrRefused.Error()+": "); ok {
+		return fmt.Errorf("%w: %s", ErrRefused, reason)
+	}
+	return err
+}

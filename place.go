@@ -40,13 +40,29 @@ func (p Place) String() string {
 
 // PositionText returns the position alone: "LSN 0/18FF2A68" or "replication offset 1234".
 func (p Place) PositionText() string {
+	if replicationIDForm.MatchString(p.History) {
+		return "replication offset " + p.Number()
+	}
+	return p.Unit() + " " + p.Number()
+}
+
+// Unit returns the short term for the position: "LSN", "offset" or "position".
+func (p Place) Unit() string {
 	switch {
 	case timelineForm.MatchString(p.History):
-		return fmt.Sprintf("LSN %X/%X", p.Position>>32, uint32(p.Position))
+		return "LSN"
 	case replicationIDForm.MatchString(p.History):
-		return fmt.Sprintf("replication offset %d", p.Position)
+		return "offset"
 	}
-	return fmt.Sprintf("position %d", p.Position)
+	return "position"
+}
+
+// Number returns the position as the database prints it: "0/18FF2A68" or "1234".
+func (p Place) Number() string {
+	if timelineForm.MatchString(p.History) {
+		return fmt.Sprintf("%X/%X", p.Position>>32, uint32(p.Position))
+	}
+	return fmt.Sprint(p.Position)
 }
 
 // HistoryText returns the name of a history for messages: "timeline 16" or

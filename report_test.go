@@ -1,6 +1,8 @@
 package ferryman_test
 
 import (
+	"errors"
+	"fmt"
 	"slices"
 	"testing"
 
@@ -56,5 +58,18 @@ func TestShorten(t *testing.T) {
 		if got := ferryman.Shorten(text); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+func TestTrimRefusal(t *testing.T) {
+	t.Parallel()
+	err := fmt.Errorf("request: switchover: %w: dial: connection refused: n2", ferryman.ErrRefused)
+	const want = "refused: dial: connection refused: n2"
+	once := ferryman.TrimRefusal(err)
+	if twice := ferryman.TrimRefusal(once); twice.Error() != want || !errors.Is(twice, ferryman.ErrRefused) {
+		t.Errorf("got %q, want %q", twice, want)
+	}
+	if other := errors.New("dial: refused: no"); !errors.Is(ferryman.TrimRefusal(other), other) {
+		t.Error("an error that is no refusal was changed")
 	}
 }

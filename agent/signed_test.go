@@ -135,7 +135,7 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 			{string(otherCluster.Marshal()), "meant for cluster billing"},
 			{string(otherType.Marshal()), "a desired state is"},
 			{strings.Replace(current, "payloadType", "payloadtype2", 1), "payloadType is missing"},
-			{expired, "it expired at 2000-01-01"},
+			{expired, "expired at 2000-01-01"},
 		}
 		began := time.Now()
 		for _, a := range attacks {

@@ -314,7 +314,7 @@ func (f *fedora) agent(t *testing.T) {
 	before := starts()
 	want("u10")
 	at := time.Now()
-	eventually(t, "database complete, u7 → u10", "ferryman", "status")
+	eventually(t, "database complete, u7 → u10", "ferryman", "rollout", "status")
 	t.Logf("u7 → u10 by a document took %s", time.Since(at).Round(100*time.Millisecond))
 	f.has(t, "u10")
 	eventually(t, "OK", "redis-cli", "set", "a", "1")
@@ -322,7 +322,7 @@ func (f *fedora) agent(t *testing.T) {
 		t.Errorf("systemd started the database %d times, before %d; want once more", now, before)
 	}
 	want("fails")
-	eventually(t, "database reverted", "ferryman", "status")
+	eventually(t, "database rolled back", "ferryman", "status")
 	eventually(t, "OK", "redis-cli", "set", "a", "2")
 	f.has(t, "u10")
 	must(t, "sh", "-c", "for i in $(seq 100); do ferryman status | grep -q 'not quite known' || exit 0; sleep 0.1; done; ferryman status; exit 1")

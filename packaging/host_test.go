@@ -182,7 +182,7 @@ func TestPackageOnAHost(t *testing.T) {
 	if got := must(t, "cat", "/run/ferryman-restart-required"); got != "0.1.2\n" {
 		t.Errorf("what waits: got %q", got)
 	}
-	eventually(t, "agent 0.1.2 is installed and 0.1.1 runs: a higher agent.restartGeneration", "ferryman", "status")
+	eventually(t, "agent 0.1.2 is installed but 0.1.1 is still running; increase agent.restartGeneration", "ferryman", "status")
 	if got := must(t, "cat", config); got != edited {
 		t.Errorf("the edited configuration after the upgrade: got %q", got)
 	}
@@ -399,7 +399,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 		t.Errorf("the database was started %s times, before %s: it was touched for a release that is refused", now, before)
 	}
 	write(t, "/etc/ferryman/packages", "redis-server\n")
-	eventually(t, "database complete, the installed version → debian", "ferryman", "status")
+	eventually(t, "database complete, the installed version → debian", "ferryman", "rollout", "status")
 	eventually(t, "Raft leader; db is primary", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
 	eventually(t, "OK", "redis-cli", "set", "d", "4")
 	if held := must(t, "apt-mark", "showhold"); held != "redis-server\nredis-tools\n" {

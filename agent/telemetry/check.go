@@ -28,13 +28,13 @@ func Live(f Facts, now time.Time) []Check {
 	agent := Check{Name: "agent"}
 	switch ago := now.Sub(f.At); {
 	case f.At.IsZero():
-		agent.Reason = "the agent has not looked at itself yet"
+		agent.Reason = "the agent has not run its first self-check yet"
 	case ago > lively:
-		agent.Reason = fmt.Sprintf("the agent does not get round to looking at itself since %s; restart it, and keep `ferryman debug bundle`", ago.Round(time.Second))
+		agent.Reason = fmt.Sprintf("the agent's self-check has been stalled for %s; run `ferryman debug bundle`, then restart the agent", ago.Round(time.Second))
 	case f.Hangs != "":
 		agent.Reason = f.Hangs
 	case f.Report != nil && f.At.Sub(f.Report.Time) > turn:
-		agent.Reason = fmt.Sprintf("the leader's loop has not turned for %s", f.At.Sub(f.Report.Time).Round(time.Second))
+		agent.Reason = fmt.Sprintf("the leader's control loop has been stalled for %s", f.At.Sub(f.Report.Time).Round(time.Second))
 	}
 	return []Check{agent}
 }
@@ -49,13 +49,13 @@ func member(f Facts, self ferryman.NodeID) Check {
 	m, ok := f.State.Members[self]
 	switch {
 	case !ok && f.State.Cluster == "" && f.Raft.Voters > 0:
-		c.Reason = "this node has not read its log yet"
+		c.Reason = "this node has not loaded its Raft log yet"
 	case !ok && f.State.Cluster == "":
-		c.Reason = "this node is in no cluster yet"
+		c.Reason = "this node has not joined a cluster yet"
 	case !ok:
-		c.Reason = "this node is no member of its cluster"
+		c.Reason = "this node is not a member of the cluster"
 	case m.Want == ferryman.WantLeaving:
-		c.Reason = "this node leaves"
+		c.Reason = "this node is leaving the cluster"
 		if m.Why != "" {
 			c.Reason += ": " + m.Why
 		}
@@ -71,12 +71,12 @@ func caughtUp(f Facts) Check {
 	case f.Status.Leader == "":
 		c.Reason = "no leader is known"
 	case f.Raft.LastContact.IsZero() || f.At.Sub(f.Raft.LastContact) > touch:
-		c.Reason = fmt.Sprintf("the leader was not heard for more than %s", touch)
+		c.Reason = fmt.Sprintf("no contact with the leader for more than %s", touch)
 	case f.Status.Applied < f.Raft.Held:
-		c.Reason = fmt.Sprintf("entry %d of the log is applied, and it holds %d", f.Status.Applied, f.Raft.Held)
+		c.Reason = fmt.Sprintf("this node has applied Raft log entry %d of %d", f.Status.Applied, f.Raft.Held)
 	default:
 		if _, ok := f.State.Members[f.Status.Leader]; !ok {
-			c.Reason = "this node's state is older than its leader"
+			c.Reason = "this node has not caught up with the current leader"
 		}
 	}
 	return c

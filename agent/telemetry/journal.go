@@ -86,7 +86,7 @@ const (
 func (o *journalOut) tell(fields []byte) error {
 	var err error
 	if o.lost > 0 {
-		err = o.send(appendMessage(nil, priorityOf(slog.LevelWarn), fmt.Sprintf("%d lines are lost, as the journal did not take them in time", o.lost)))
+		err = o.send(appendMessage(nil, priorityOf(slog.LevelWarn), fmt.Sprintf("dropped %d log lines because journald did not accept them in time", o.lost)))
 		if err == nil {
 			o.lost = 0
 		}

@@ -153,7 +153,7 @@ func TestJournalThatHangs(t *testing.T) {
 		if strings.HasPrefix(text, "a line") {
 			took++
 		}
-		_, _ = fmt.Sscanf(text, "%d lines are lost, as the journal did not take them in time", &missed)
+		_, _ = fmt.Sscanf(text, "dropped %d log lines because journald did not accept them in time", &missed)
 		log.Info("more")
 		more++
 	}

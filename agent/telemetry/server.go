@@ -62,9 +62,9 @@ func Listen(address string) (net.Listener, error) {
 	ln, err := net.Listen("tcp", address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("telemetry.listen %s: %w; `ss -ltnp` says who has it: choose another port, or leave telemetry.listen out", address, err)
+		return nil, fmt.Errorf("telemetry.listen %s: %w; choose another port (`ss -ltnp` shows which process uses it), or remove telemetry.listen", address, err)
 	case err != nil:
-		return nil, fmt.Errorf("telemetry.listen %s: %w; name an address of this host, or leave telemetry.listen out", address, err)
+		return nil, fmt.Errorf("telemetry.listen %s: %w; use an address of this host, or remove telemetry.listen", address, err)
 	}
 	return ln, nil
 }

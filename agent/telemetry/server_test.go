@@ -95,7 +95,7 @@ func TestHealthIsAnswered(t *testing.T) {
 	}{
 		{"live", fresh(follower()), "GET", "/livez", 200, "ok\n"},
 		{"live, in words", fresh(follower()), "GET", "/livez?verbose", 200, "[+]agent ok\nlivez check passed\n"},
-		{"hangs", follower(), "GET", "/livez", 503, "[-]agent failed: the agent does not get round to looking at itself since"},
+		{"hangs", follower(), "GET", "/livez", 503, "[-]agent failed: the agent's self-check has been stalled for"},
 		{"ready", fresh(follower()), "GET", "/readyz", 200, "ok\n"},
 		{"ready, in words", fresh(facts()), "GET", "/readyz?verbose", 200, passed},
 		{"not ready", fresh(ill), "GET", "/readyz", 503, "[+]agent ok\n[+]member ok\n[+]caught-up ok\n[-]database failed: db: does not stream its log\n[+]certificate ok\nreadyz check failed\n"},
@@ -106,7 +106,7 @@ func TestHealthIsAnswered(t *testing.T) {
 			"[+]agent ok\n[+]member ok\n[-]caught-up failed: no leader is known\n[+]database ok\n[!]certificate warning: its certificate ran out at 03:02; have it renewed\nreadyz check failed\n"},
 		{"live all the same", fresh(ill), "GET", "/livez", 200, "ok\n"},
 		{"head", fresh(ill), "HEAD", "/readyz", 503, ""},
-		{"nothing was seen yet", telemetry.Facts{}, "GET", "/readyz", 503, "[-]agent failed: the agent has not looked at itself yet\n[-]member failed: this node is in no cluster yet\n"},
+		{"nothing was seen yet", telemetry.Facts{}, "GET", "/readyz", 503, "[-]agent failed: the agent has not run its first self-check yet\n[-]member failed: this node has not joined a cluster yet\n"},
 		{"post", fresh(follower()), "POST", "/readyz", 405, ""},
 		{"put", fresh(follower()), "PUT", "/metrics", 405, ""},
 		{"elsewhere", fresh(follower()), "GET", "/debug/pprof/", 404, ""},
@@ -221,7 +221,7 @@ func TestListenSaysWhatToDo(t *testing.T) {
 	defer taken.Close()
 	for address, want := range map[string]string{
 		taken.Addr().String(): fmt.Sprintf("telemetry.listen %s: ", taken.Addr()),
-		"192.0.2.1:7442":      "name an address of this host, or leave telemetry.listen out",
+		"192.0.2.1:7442":      "use an address of this host, or remove telemetry.listen",
 	} {
 		ln, err := telemetry.Listen(address)
 		if err == nil {
@@ -231,7 +231,7 @@ func TestListenSaysWhatToDo(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", address, err, want)
 		}
 	}
-	if _, err := telemetry.Listen(taken.Addr().String()); !strings.Contains(err.Error(), "`ss -ltnp` says who has it: choose another port") {
+	if _, err := telemetry.Listen(taken.Addr().String()); !strings.Contains(err.Error(), "choose another port") {
 		t.Errorf("got %q, want what to do", err)
 	}
 }

@@ -16,5 +16,5 @@ cluster that has no database yet can adopt one.
 Use --dry-run to see the steps, the settings that will change, and any problems to
 fix first.`,
 		args: cobra.ExactArgs(1), about: func(r *ferryman.Request, args []string) { r.Node = args[0] },
-		dry: render.Adoption, said: "the database is the cluster's; `ferryman status --watch` follows what comes of it"}.command()
+		dry: render.Adoption, said: "the database was adopted; run `ferryman status --watch` to see the progress"}.command()
 }

@@ -26,19 +26,20 @@ func agentCommand() *cobra.Command {
 				return err
 			}
 			if os.Geteuid() == 0 && cfg.Supervisor() == config.SupervisorSystemd {
-				return errors.New("agent: it never runs as root where systemd runs the database: `ferryman setup` has ferryman.service run as the database's user (systemctl start ferryman)")
+				return errors.New("the agent must not run as root when systemd runs the database; " +
+					"run `ferryman setup`, then `systemctl start ferryman`")
 			}
 			log := newLogger(c.ErrOrStderr(), cfg.Log)
 			for _, w := range cfg.Warnings() {
-				log.Warn("the configuration can be used, and hardly as it was meant", "because", w)
+				log.Warn("the configuration is valid but may not do what you intend", "because", w)
 			}
 			if program := agent.Launch(cfg, log); program != "" {
 				err := syscall.Exec(program, append([]string{program}, os.Args[1:]...), os.Environ())
-				log.Error("the installed agent runs, as its current release cannot", "program", program, "error", err)
+				log.Error("the selected agent release cannot be started; running the installed agent instead", "program", program, "error", err)
 			}
 			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, Ready: func() {
 				if err := systemd.Ready(); err != nil {
-					log.Warn("systemd was not told that the agent serves", "error", err)
+					log.Warn("could not notify systemd that the agent is ready", "error", err)
 				}
 			}})
 			if err != nil {

@@ -35,7 +35,7 @@ func apiServerCommand() *cobra.Command {
 			case config.ProvisionExec:
 				server.Provisioner = &apiserver.Exec{Program: cfg.Provisioner.Exec}
 			case config.ProvisionProcess:
-				return errors.New("provisioner.kind process is for `ferryman demo`, which prepares the hosts; use exec with a script of your own, or none")
+				return errors.New("provisioner.kind process works only in `ferryman demo`; use exec with your own script, or none")
 			}
 			s, err := apiserver.New(server)
 			if err != nil {

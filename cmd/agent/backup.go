@@ -34,9 +34,10 @@ separately.`,
 					return err
 				}
 				if local.Leader.ID == "" {
-					say(c, "warning: this node knows no leader now, so that the others may know more")
+					say(c, "warning: no leader is reachable; this node's copy of the state may be out of date")
 				}
-				say(c, "%s has what the agents of cluster %s know, up to entry %d; the database's data and the certificates are not in it", args[0], local.State.Cluster, local.Status.Applied)
+				say(c, "%s contains the state of cluster %s up to Raft log entry %d; "+
+					"it does not include the database or the certificates", args[0], local.State.Cluster, local.Status.Applied)
 				return nil
 			})
 		}}

@@ -109,7 +109,7 @@ telemetry: {listen: "%[6]s"}
 	for name, want := range map[string]string{
 		"config.yaml": "name: n1", "versions.txt": "ferryman " + version, "journal.json": `"maxmemory": "1gb"`, "trust.json": "broken",
 		"guard/guard.log": "control.example.com/desired_state", "database.log": "AUTH failed", "metrics.txt": "/metrics", "readyz.txt": "/readyz",
-		"missing.txt": "local.json: no agent answers on",
+		"missing.txt": "local.json: no agent is listening on",
 	} {
 		if !strings.Contains(files[name], want) {
 			t.Errorf("%s: got %q, want it to contain %q", name, files[name], want)

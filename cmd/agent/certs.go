@@ -37,16 +37,16 @@ on the host where you ran "ferryman init".`,
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			if !identity.ValidName(name) {
-				return usage("%q is no name of a node: letters, digits and single - _ . between them", name)
+				return usage("%q is not a valid node name: use letters and digits, separated by single -, _ or . characters", name)
 			}
 			if life <= 0 {
-				return usage("--ttl %s: must be more than 0", life)
+				return usage("--ttl %s: must be positive", life)
 			}
 			if dir == "" {
 				dir = name + "-tls"
 			}
 			if identity.Exists(dir) {
-				return fmt.Errorf("%w: %s holds a certificate already; move it away, or name another with --dir", ferryman.ErrConflict, dir)
+				return fmt.Errorf("%w: %s already contains a certificate; move it away, or choose another directory with --dir", ferryman.ErrConflict, dir)
 			}
 			cfg, err := loadConfig(k.config)
 			if err != nil {
@@ -67,7 +67,8 @@ on the host where you ran "ferryman init".`,
 			if err := issue(ca, name, dir, life); err != nil {
 				return err
 			}
-			say(c, "%s is a node of cluster %s with what is in %s; copy it to that node's tls.dir, for the agent's eyes only", name, ca.Cluster(), dir)
+			say(c, "issued a certificate for %s in cluster %s; copy the files in %s to that node's tls.dir, "+
+				"readable only by the agent", name, ca.Cluster(), dir)
 			return nil
 		}}
 	k.flags(c)
@@ -86,7 +87,8 @@ func admit(c *cobra.Command, k *console, own, name, dir string, life time.Durati
 			return err
 		}
 		if local.State.Format < ferryman.FormatKeys {
-			return fmt.Errorf("%w: the authority's key is not on this node, and agents of the release before are in the cluster; run this on a node that has it", ferryman.ErrRefused)
+			return fmt.Errorf("%w: the cluster has older agents, so this requires the CA key; "+
+				"run the command on a node that has that key", ferryman.ErrRefused)
 		}
 		ca, err := os.ReadFile(filepath.Join(own, "ca.crt"))
 		if err != nil {
@@ -113,7 +115,8 @@ func admit(c *cobra.Command, k *console, own, name, dir string, life time.Durati
 		if err := identity.WriteNode(dir, ca, cert, key); err != nil {
 			return err
 		}
-		say(c, "%s can join cluster %s with what is in %s; copy it to that node's tls.dir, for the agent's eyes only", name, local.State.Cluster, dir)
+		say(c, "%s can now join cluster %s; copy the files in %s to that node's tls.dir, "+
+			"readable only by the agent", name, local.State.Cluster, dir)
 		return nil
 	})
 }
@@ -125,17 +128,17 @@ func certsTokenCommand() *cobra.Command {
 	c := &cobra.Command{Use: "token", Short: "Create a single-use join token", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if life <= 0 {
-				return usage("--ttl %s: must be more than 0", life)
+				return usage("--ttl %s: must be positive", life)
 			}
 			if node != "" && !identity.ValidName(node) {
-				return usage("--node %q is no name of a node: letters, digits and single - _ . between them", node)
+				return usage("--node %q is not a valid node name: use letters and digits, separated by single -, _ or . characters", node)
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				token, err := client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node})
 				if err != nil {
 					return err
 				}
-				say(c, "one node can join with this within %s (`ferryman join` there); it is a password until then", strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(life.String()))
+				say(c, "this token admits one node within %s; keep it secret, and run `ferryman join` on the new node", strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(life.String()))
 				_, err = fmt.Fprintln(c.OutOrStdout(), token)
 				return err
 			})
@@ -157,7 +160,7 @@ needs no restart, and waits for unreachable members.`,
 				if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestKeys}); err != nil {
 					return err
 				}
-				say(c, "every member gets a new key; `ferryman status` says what that waits for, `ferryman events` when it is done")
+				say(c, "key rotation started; `ferryman status` shows its progress and `ferryman events` its completion")
 				return nil
 			})
 		}}
@@ -202,9 +205,9 @@ func certsShowCommand() *cobra.Command {
 			if cert.MaySign {
 				sign = "yes"
 			}
-			left := "expired; its agent makes a new one while it runs"
+			left := "expired; the running agent renews it automatically"
 			if cert.Foreign {
-				left = "expired; have your own authority renew it"
+				left = "expired; renew it with your CA"
 			}
 			if d := time.Until(cert.NotAfter); d > 0 {
 				left = fmt.Sprintf("%d days", int(d.Hours()/24))
@@ -222,7 +225,7 @@ func certsShowCommand() *cobra.Command {
 func readCertificate(dir string) (certificate, error) {
 	id, err := identity.Open(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
-		return certificate{}, fmt.Errorf("%w; `ferryman init` or `ferryman join` makes certificates", err)
+		return certificate{}, fmt.Errorf("%w; `ferryman init` or `ferryman join` creates the certificates", err)
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, "ca.crt"))
 	if err != nil {

@@ -39,10 +39,10 @@ func configValidateCommand() *cobra.Command {
 				say(c, "warning: %s", w)
 			}
 			if len(warnings) > 0 {
-				say(c, "%s can be used; see the warnings", path)
+				say(c, "%s is valid, with warnings", path)
 				return nil
 			}
-			say(c, "%s is good", path)
+			say(c, "%s is valid", path)
 			return nil
 		}}
 	configFlag(c, &path)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strings"
 	"syscall"
 	"time"
 
@@ -38,7 +37,7 @@ func (k *console) flags(c *cobra.Command) {
 func (k *console) path(c *cobra.Command) (string, error) {
 	switch {
 	case k.timeout <= 0:
-		return "", usage("--timeout %s: must be more than 0", k.timeout)
+		return "", usage("--timeout %s: must be positive", k.timeout)
 	case k.socket != "":
 		return k.socket, nil
 	case os.Getenv(socketEnv) != "":
@@ -87,32 +86,29 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 	case err == nil || errors.As(err, &status):
 		return err
 	case absent(err):
-		return exitStatus{exitUnreachable, fmt.Errorf("%w on %s: is it running? try `systemctl status ferryman`, or --socket with the control_socket of its configuration", errAbsent, path)}
+		return exitStatus{exitUnreachable, fmt.Errorf("%w on %s; check `systemctl status ferryman`, "+
+			"or pass its control_socket with --socket", errAbsent, path)}
 	case errors.Is(err, fs.ErrPermission):
-		return exitStatus{exitUnreachable, fmt.Errorf("user %d %w on %s: be root, the agent's user, or in the socket's group", os.Geteuid(), errForbidden, path)}
+		return exitStatus{exitUnreachable, fmt.Errorf("user %d %w on %s: run as root, as the agent's user, or as a member of the socket's group", os.Geteuid(), errForbidden, path)}
 	case errors.Is(err, context.Canceled) && c.Context().Err() != nil:
 		return exitStatus{exitFailed, errors.New("interrupted")}
 	case errors.Is(err, context.DeadlineExceeded):
-		return exitStatus{exitUnreachable, fmt.Errorf("no answer within %s; `ferryman status` shows what this node knows, --timeout waits longer: %w", k.timeout, err)}
+		return exitStatus{exitUnreachable, fmt.Errorf("no response within %s; check `ferryman status`, or increase --timeout: %w", k.timeout, err)}
 	case errors.Is(err, ferryman.ErrRefused):
-		// It says by itself what to do; the way that the answer took does not matter.
-		if _, why, ok := strings.Cut(err.Error(), ": refused: "); ok {
-			return fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
-		}
-		return err
+		return ferryman.TrimRefusal(err)
 	case errors.Is(err, ferryman.ErrNotLeader):
-		return exitStatus{exitUnreachable, fmt.Errorf("the cluster has no leader that answers; `ferryman status` shows what this node knows: %w", err)}
+		return exitStatus{exitUnreachable, fmt.Errorf("no Raft leader is reachable; see `ferryman status`: %w", err)}
 	case errors.Is(err, ferryman.ErrUnavailable):
-		return exitStatus{exitUnreachable, fmt.Errorf("this agent, or the cluster's leader, does not answer; `ferryman status` shows what this node knows: %w", err)}
+		return exitStatus{exitUnreachable, fmt.Errorf("the local agent or the Raft leader is not responding; see `ferryman status`: %w", err)}
 	}
 	return err
 }
 
 // errForbidden means that the agent does not speak to this user.
-var errForbidden = errors.New("may not speak to the agent")
+var errForbidden = errors.New("may not connect to the agent")
 
 // errAbsent means that nobody listens on the socket.
-var errAbsent = errors.New("no agent answers")
+var errAbsent = errors.New("no agent is listening")
 
 // absent tells whether nobody listens on the socket.
 func absent(err error) bool {

@@ -24,18 +24,18 @@ func databaseCommand() *cobra.Command {
 			}
 			db, err := cfg.Service(slot)
 			if err != nil {
-				return fmt.Errorf("start a database without writes: %w", err)
+				return fmt.Errorf("start the database read-only: %w", err)
 			}
 			cfg = cfg.Narrow(db)
 			if stop {
 				if err := agent.PrepareDatabaseStop(c.Context(), cfg, newLogger(c.ErrOrStderr(), cfg.Log)); err != nil {
-					return fmt.Errorf("prepare the stop of %s: %w", db.Slot, err)
+					return fmt.Errorf("prepare %s for shutdown: %w", db.Slot, err)
 				}
 				return nil
 			}
 			run, err := agent.DatabaseCommand(c.Context(), cfg, newLogger(c.ErrOrStderr(), cfg.Log))
 			if err != nil {
-				return fmt.Errorf("start %s without writes: %w", db.Slot, err)
+				return fmt.Errorf("start %s read-only: %w", db.Slot, err)
 			}
 			program, err := exec.LookPath(run.Exec[0])
 			if err == nil && run.Dir != "" {
@@ -45,7 +45,7 @@ func databaseCommand() *cobra.Command {
 				agent.PrepareDatabaseProcess(db, newLogger(c.ErrOrStderr(), cfg.Log))
 				err = syscall.Exec(program, run.Exec, run.Env)
 			}
-			return fmt.Errorf("start %s without writes: %w", db.Slot, err)
+			return fmt.Errorf("start %s read-only: %w", db.Slot, err)
 		}}
 	configFlag(c, &path)
 	c.Flags().StringVar(&slot, "slot", "", "service name, if this node runs several services")

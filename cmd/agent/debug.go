@@ -50,7 +50,7 @@ it could not collect.`,
 			file := cmp.Or(path, fmt.Sprintf("ferryman-debug-%s-%s.tar.gz", name, b.at.UTC().Format("20060102T150405Z")))
 			f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 			if err != nil {
-				return fmt.Errorf("write the bundle: %w; --out names another place for it", err)
+				return fmt.Errorf("write the bundle: %w; use --out to choose another location", err)
 			}
 			if err := errors.Join(b.write(f), f.Close()); err != nil {
 				return errors.Join(err, os.Remove(file))
@@ -60,7 +60,8 @@ it could not collect.`,
 					complain(c.ErrOrStderr(), fmt.Errorf("not in the bundle: %w", m))
 				}
 			}
-			say(c, "read it before you pass it on: taken out is what stands in the files of secrets that could be read here, and what its key calls one")
+			say(c, "review the bundle before sharing it: only the contents of readable secret files, "+
+				"and values whose key names suggest a secret, were redacted")
 			_, err = fmt.Fprintln(c.OutOrStdout(), file)
 			return err
 		}}
@@ -96,7 +97,7 @@ func (b *bundle) agent(c *cobra.Command, k *console) string {
 	})
 	b.data("local.json", local, err)
 	if err != nil {
-		b.missing = append(b.missing, errors.New("report.json, status.txt, events.txt, raft.json, goroutines.txt: no agent told them"))
+		b.missing = append(b.missing, errors.New("report.json, status.txt, events.txt, raft.json, goroutines.txt: the agent did not respond"))
 		return ""
 	}
 	err = k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
@@ -173,7 +174,7 @@ func get(ctx context.Context, listen, path string) ([]byte, error) {
 // host takes what this host keeps, whether or not an agent runs.
 func (b *bundle) host(ctx context.Context, cfg config.Config) {
 	trial := install.TrialFile(agent.StoreDir(cfg), ferryman.AgentEngine)
-	b.look(ctx, "what is kept in "+cfg.DataDir, func(_ context.Context, b *bundle) {
+	b.look(ctx, "the files in "+cfg.DataDir, func(_ context.Context, b *bundle) {
 		for _, name := range []string{"journal.json", "contacts.json", "trust.json"} {
 			b.kept(name, filepath.Join(cfg.DataDir, name))
 		}
@@ -184,7 +185,7 @@ func (b *bundle) host(ctx context.Context, cfg config.Config) {
 			}
 		}
 	})
-	b.look(ctx, "what guard and installer keep", func(_ context.Context, b *bundle) {
+	b.look(ctx, "the state files of the guard and the installer", func(_ context.Context, b *bundle) {
 		b.kept("installer/trust.json", filepath.Join(installer.StateDir, "trust.json"))
 		results, _ := filepath.Glob(filepath.Join(installer.StateDir, "results", "*.json"))
 		for _, path := range results {
@@ -243,7 +244,7 @@ func (b *bundle) look(ctx context.Context, what string, part func(context.Contex
 	case <-done:
 		b.files, b.missing = append(b.files, own.files...), append(b.missing, own.missing...)
 	case <-ctx.Done():
-		b.missing = append(b.missing, fmt.Errorf("%s: given up, as it took too long: %w", what, ctx.Err()))
+		b.missing = append(b.missing, fmt.Errorf("%s: timed out: %w", what, ctx.Err()))
 	}
 }
 
@@ -259,7 +260,7 @@ func (b *bundle) said(ctx context.Context, name string, command ...string) {
 		if len(out) > 0 {
 			err = nil // it says by itself what it lacks
 		} else if err == nil {
-			err = fmt.Errorf("%s says nothing", command[0])
+			err = fmt.Errorf("%s produced no output", command[0])
 		}
 		b.text(name, out[:min(len(out), maxTail)], err)
 	})
@@ -288,7 +289,7 @@ func (b *bundle) logged(ctx context.Context, name string, units ...string) {
 			err = fmt.Errorf("journalctl: %w: %s", err, strings.TrimSpace(string(exit.Stderr)))
 		}
 		if err == nil && len(bytes.TrimSpace(out)) == 0 {
-			err = errors.New("the journal has nothing of it, or nothing that this user may read")
+			err = errors.New("the journal has no entries for this unit that the current user can read")
 		}
 		b.text(name, out[max(0, len(out)-maxTail):], err)
 	})

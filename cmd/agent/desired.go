@@ -35,11 +35,11 @@ func desiredValidateCommand() *cobra.Command {
 			}
 			switch {
 			case source.Signed(raw):
-				say(c, "%s is good: generation %d, nodes: %d; who signed it is for `ferryman desired verify` to say", name, doc.Generation, doc.Nodes)
+				say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures", name, doc.Generation, doc.Nodes)
 			case doc.Generation == 0:
-				say(c, "%s is good; it names no generation, so it is refused once a cluster accepted one that does", name)
+				say(c, "%s is valid; it has no generation, so a cluster that already uses generations will reject it", name)
 			default:
-				say(c, "%s is good: generation %d, nodes: %d", name, doc.Generation, doc.Nodes)
+				say(c, "%s is valid: generation %d, nodes: %d", name, doc.Generation, doc.Nodes)
 			}
 			return nil
 		}}
@@ -50,7 +50,7 @@ func expired(d ferryman.Document) string {
 	if d.Expires.IsZero() || time.Now().Before(d.Expires) {
 		return ""
 	}
-	return fmt.Sprintf("it expired at %s: no cluster accepts it any more; where it is in force it stays so", d.Expires.Format("2006-01-02 15:04:05 MST"))
+	return fmt.Sprintf("the desired state expired at %s and will be rejected; clusters that already use it are not affected", d.Expires.Format("2006-01-02 15:04:05 MST"))
 }
 
 // readDocument reads a document or an envelope from a file, or from the
@@ -67,7 +67,7 @@ func readDocument(c *cobra.Command, name string) ([]byte, error) {
 	}
 	raw, err := io.ReadAll(io.LimitReader(in, source.MaxEnvelope+1)) // one more is too long
 	if err != nil {
-		return nil, unusable(fmt.Errorf("read the document: %w", err))
+		return nil, unusable(fmt.Errorf("read the desired state: %w", err))
 	}
 	return raw, nil
 }

@@ -86,7 +86,7 @@ func runnable(path string) (string, error) {
 	case err != nil:
 		return "", err
 	case info.IsDir() || info.Mode()&0o111 == 0:
-		return "", fmt.Errorf("%s is no program: `chmod +x` makes one of a script", path)
+		return "", fmt.Errorf("%s is not executable; if it is a script, run `chmod +x` on it", path)
 	}
 	return whole, nil
 }
@@ -141,11 +141,11 @@ func (k check) run(ctx context.Context, match *regexp.Regexp, out io.Writer) err
 		return errors.New("interrupted")
 	}
 	if passed+failed+skipped == 0 {
-		return usage("--run %s: no case has such a name", k.match)
+		return usage("--run %s: no test matches", k.match)
 	}
 	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", passed, failed, skipped)
 	if failed > 0 {
-		return exitStatus{exitFailed, errors.New("the program is not an engine yet")}
+		return exitStatus{exitFailed, errors.New("the engine failed the conformance tests")}
 	}
 	return nil
 }

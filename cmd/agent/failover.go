@@ -45,7 +45,7 @@ To replace a healthy primary without data loss, use "ferryman switchover".`,
 				if err := ask(ctx, client, r); err != nil {
 					return err
 				}
-				say(c, "taken; `ferryman status --watch` follows it")
+				say(c, "failover requested; waiting for a primary that accepts writes")
 				return k.awaitFailover(c, client, report, r.Node)
 			})
 		}}
@@ -92,7 +92,7 @@ func (k *console) awaitFailover(
 func notYet(r ferryman.Report) error {
 	for _, w := range r.Decision.Waits {
 		if w.Rule == ferryman.RulePrimary {
-			return fmt.Errorf("%w: there is no other primary yet: %s", ferryman.ErrUnavailable, w.Reason)
+			return fmt.Errorf("%w: no new primary has been promoted yet: %s", ferryman.ErrUnavailable, w.Reason)
 		}
 	}
 	return nil
@@ -104,12 +104,13 @@ func mayFailOver(r ferryman.Report, req ferryman.Request) error {
 	s := r.State
 	primary := s.Members[s.Primary.Node]
 	if s.Primary.Epoch == 0 {
-		return fmt.Errorf("%w: there is no primary yet; `ferryman status` says why", ferryman.ErrRefused)
+		return fmt.Errorf("%w: there is no primary yet; see `ferryman status`", ferryman.ErrRefused)
 	}
 	svc, _ := r.View.Nodes[primary.ID].Status.Service(s.Primary.Slot)
 	asked := slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Rule == ferryman.RulePrimary && w.Code == "flapping" })
 	if r.View.Nodes[primary.ID].Reachable && svc.Instance.Writable && (req.Dead || req.Node != "" || !asked) {
-		return fmt.Errorf("%w: the primary %s answers and accepts writes; `ferryman switchover` moves it without a loss", ferryman.ErrRefused, primary.Name)
+		return fmt.Errorf("%w: the primary %s is reachable and accepts writes; "+
+			"use `ferryman switchover` to replace it without data loss", ferryman.ErrRefused, primary.Name)
 	}
 	if req.Node == "" {
 		return nil

@@ -8,9 +8,9 @@ import (
 
 func freezeCommand() *cobra.Command {
 	return wish{kind: ferryman.RequestFreeze, use: "freeze", short: "Suspend rollouts, switchovers and repairs", lasts: true,
-		said: "the cluster is frozen: nothing is repaired either; `ferryman unfreeze` ends it"}.command()
+		said: "the cluster is frozen: rollouts, switchovers and repairs are suspended until `ferryman unfreeze`"}.command()
 }
 
 func unfreezeCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestUnfreeze, use: "unfreeze", short: "End a freeze", said: "the cluster may be changed again"}.command()
+	return wish{kind: ferryman.RequestUnfreeze, use: "unfreeze", short: "End a freeze", said: "the cluster is no longer frozen"}.command()
 }

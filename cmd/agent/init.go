@@ -61,7 +61,7 @@ For every other node:
 // last, so that an init that was interrupted can be repeated.
 func found(cfg config.Config, name string) (string, error) {
 	if !identity.ValidName(name) || len(name) > 100 {
-		return "", fmt.Errorf("%w cluster name %q: letters, digits and single - _ . between them, at most 100", ferryman.ErrInvalid, name)
+		return "", fmt.Errorf("%w cluster name %q: use at most 100 letters and digits, separated by single -, _ or . characters", ferryman.ErrInvalid, name)
 	}
 	id, err := given(cfg, name)
 	if err != nil {
@@ -104,7 +104,7 @@ func given(cfg config.Config, name string) (string, error) {
 	case !id.Foreign():
 		return "", nil
 	case self.Name != cfg.Node.Name || self.Cluster != name && ferryman.ClusterName(self.Cluster) != name:
-		return "", fmt.Errorf("%w: the certificate in %s is for %s; this would be %s", ferryman.ErrConflict, cfg.TLS.Dir, self, identity.Peer{Cluster: name, Name: cfg.Node.Name})
+		return "", fmt.Errorf("%w: the certificate in %s is for %s, not for %s", ferryman.ErrConflict, cfg.TLS.Dir, self, identity.Peer{Cluster: name, Name: cfg.Node.Name})
 	}
 	return self.Cluster, nil
 }
@@ -118,13 +118,15 @@ func fresh(cfg config.Config, brought bool) error {
 	for _, state := range []string{"raft", "node-id", "bootstrap.used.json"} {
 		path := filepath.Join(cfg.DataDir, state)
 		if _, err := os.Stat(path); err == nil {
-			return fmt.Errorf("%w: %s is there: this node is in a cluster, or was; `ferryman status` asks its agent. To make it the first node of a new cluster, move %s away", ferryman.ErrConflict, path, cfg.DataDir)
+			return fmt.Errorf("%w: %s exists, so this node is or was a cluster member (see `ferryman status`); "+
+				"to bootstrap a new cluster here, move %s away", ferryman.ErrConflict, path, cfg.DataDir)
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("data_dir: %w", err)
 		}
 	}
 	if !brought && identity.Exists(cfg.TLS.Dir) {
-		return fmt.Errorf("%w: %s holds the certificate of a node already: start the agent, or move it away to found a new cluster; `ferryman certs show` says whose it is", ferryman.ErrConflict, cfg.TLS.Dir)
+		return fmt.Errorf("%w: %s already contains a node certificate (see `ferryman certs show`); "+
+			"start the agent, or move the directory away to bootstrap a new cluster", ferryman.ErrConflict, cfg.TLS.Dir)
 	}
 	return nil
 }
@@ -137,7 +139,7 @@ func owned(dir string) error {
 		return nil // made by us, then
 	}
 	if st, ok := info.Sys().(*syscall.Stat_t); ok && int(st.Uid) != os.Geteuid() {
-		return fmt.Errorf("%s belongs to user %d, and this is user %d: run it as the agent's user (sudo -u '#%d' ferryman …)", dir, st.Uid, os.Geteuid(), st.Uid)
+		return fmt.Errorf("%s belongs to user %d, but you are user %d; run the command as the agent's user (sudo -u '#%d' ferryman …)", dir, st.Uid, os.Geteuid(), st.Uid)
 	}
 	return nil
 }
@@ -150,7 +152,7 @@ func authority(dir, name string) (*identity.CA, error) {
 	case err == nil && ferryman.ClusterName(ca.Cluster()) == name:
 		return ca, nil
 	case err == nil:
-		return nil, fmt.Errorf("%w: %s holds the authority of cluster %s; move it away first", ferryman.ErrConflict, dir, ca.Cluster())
+		return nil, fmt.Errorf("%w: %s contains the CA of cluster %s; move it away first", ferryman.ErrConflict, dir, ca.Cluster())
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	}

@@ -19,7 +19,7 @@ func installCommand() *cobra.Command {
 	c := &cobra.Command{Use: "install", Short: "Download or install a package as root for the agent", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 {
-				return errors.New("install: it installs packages, and is run by ferryman-install@.service alone")
+				return errors.New("install is an internal command that only ferryman-install@.service may run")
 			}
 			r := installer.Root{Run: installer.RunDir, State: installer.StateDir, List: installer.List, Config: setup.DefaultConfig, Environ: environment(),
 				Manager: packageManager}

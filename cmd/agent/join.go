@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"path/filepath"
 	"syscall"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
+	"ferryman/internal/atomicfile"
 )
 
 func joinCommand() *cobra.Command {
@@ -36,7 +36,8 @@ at startup. Otherwise the command contacts the nodes listed under "join" and tho
 known to the api-server.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return usage("join takes no argument: a token on a command line can be read by every user of this host (ps) and stays in the shell's history; give it with --token-file, or on the standard input")
+				return usage("join takes no argument, because a token on the command line is visible in ps " +
+					"and the shell history; use --token-file or standard input")
 			}
 			return nil
 		},
@@ -46,7 +47,8 @@ known to the api-server.`,
 				return err
 			}
 			if identity.Exists(cfg.TLS.Dir) {
-				return fmt.Errorf("%w: %s holds a certificate already: start the agent, it joins by itself; `ferryman certs show` says whose it is", ferryman.ErrConflict, cfg.TLS.Dir)
+				return fmt.Errorf("%w: %s already contains a certificate (see `ferryman certs show`); "+
+					"start the agent, which joins automatically", ferryman.ErrConflict, cfg.TLS.Dir)
 			}
 			// Root leaves the token for the agent, and what it need not be it is not: a
 			// certificate would be in a directory of root's.
@@ -66,7 +68,7 @@ known to the api-server.`,
 				if err := keepToken(cfg.JoinTokenFile, token, path); err != nil {
 					return err
 				}
-				say(c, "the token is in %s; start the agent, which joins with it", cfg.JoinTokenFile)
+				say(c, "saved the token in %s; start the agent to join the cluster", cfg.JoinTokenFile)
 				return nil
 			}
 			ctx, cancel := context.WithTimeout(c.Context(), timeout)
@@ -78,7 +80,7 @@ known to the api-server.`,
 			if err := rpc.Enroll(ctx, cfg.TLS.Dir, cfg.Node.Name, token, addresses); err != nil {
 				return err
 			}
-			say(c, "%s has a certificate now; start the agent: systemctl start ferryman", cfg.Node.Name)
+			say(c, "%s received its certificate; start the agent: systemctl start ferryman", cfg.Node.Name)
 			return nil
 		}}
 	configFlag(c, &path)
@@ -108,35 +110,23 @@ func readToken(c *cobra.Command, file string) (string, error) {
 	}
 	raw, err := io.ReadAll(io.LimitReader(c.InOrStdin(), maxToken))
 	if err == nil && len(raw) == 0 {
-		return "", usage("there is no token on the standard input; give it there, or with --token-file")
+		return "", usage("no token on standard input; pipe it in, or use --token-file")
 	}
 	return string(raw), err
 }
 
-// keepToken leaves the token for the agent. What root writes is for the eyes of
-// those who read the configuration: the agent's group.
+// keepToken saves the token for the agent. If root saves it, it is made readable by the group that
+// owns the configuration, which is the agent's.
 func keepToken(path string, token identity.Token, config string) error {
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*") // mode 0600
+	mode, gid := fs.FileMode(0o600), -1
+	if info, err := os.Stat(config); err == nil && os.Geteuid() == 0 {
+		mode, gid = 0o640, int(info.Sys().(*syscall.Stat_t).Gid)
+	}
+	err := atomicfile.Write(path, []byte(token.Encode()+"\n"), mode, atomicfile.Owner(-1, gid))
 	if errors.Is(err, fs.ErrPermission) {
-		return fmt.Errorf("join_token_file: %w; root may, and leaves it for the agent: sudo ferryman join", err)
+		return fmt.Errorf("join_token_file: %w; run `sudo ferryman join`", err)
 	}
 	if err != nil {
-		return fmt.Errorf("join_token_file: %w", err)
-	}
-	defer os.Remove(f.Name()) // fails once it has moved
-	if info, err := os.Stat(config); err == nil && os.Geteuid() == 0 {
-		if st, ok := info.Sys().(*syscall.Stat_t); ok {
-			if err := errors.Join(f.Chown(-1, int(st.Gid)), f.Chmod(0o640)); err != nil {
-				f.Close()
-				return fmt.Errorf("join_token_file: %w", err)
-			}
-		}
-	}
-	_, err = f.WriteString(token.Encode() + "\n")
-	if err := errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("join_token_file: %w", err)
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
 		return fmt.Errorf("join_token_file: %w", err)
 	}
 	return nil
@@ -163,7 +153,7 @@ func membersToAsk(ctx context.Context, cfg config.Config) ([]string, error) {
 		}
 	}
 	if len(addresses) == 0 {
-		return nil, errors.Join(fmt.Errorf("%w: there is nobody to ask: set `join` in the configuration to the address of a node of the cluster", ferryman.ErrInvalid), failed)
+		return nil, errors.Join(fmt.Errorf("%w: no cluster address is configured; set `join` in agent.yaml to the address of a member", ferryman.ErrInvalid), failed)
 	}
 	return addresses, nil
 }

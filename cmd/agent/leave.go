@@ -33,7 +33,7 @@ because the host knows them.`,
 					if err != nil {
 						return err
 					}
-					return usage("to leave is for good, so the node must be named; this one is `ferryman leave %s`", local.Status.Name)
+					return usage("removal is permanent, so you must name the node; for this host, run `ferryman leave %s`", local.Status.Name)
 				}
 				r.Node = args[0]
 				report, err := client.Report(ctx)
@@ -48,7 +48,7 @@ because the host knows them.`,
 			}
 			if costs != "" {
 				say(c, "warning: %s", costs)
-				if !sure && !agreed(c, "Take "+r.Node+" out all the same?") {
+				if !sure && !agreed(c, "Remove "+r.Node+" anyway?") {
 					return exitStatus{exitFailed, errors.New("nothing was changed")}
 				}
 			}
@@ -57,10 +57,10 @@ because the host knows them.`,
 					return err
 				}
 				if r.Revoke {
-					say(c, "%s is thrown out; it knows the database's passwords: change them next", r.Node)
+					say(c, "%s was revoked; change the database passwords now, because that host knows them", r.Node)
 					return nil
 				}
-				say(c, "%s leaves the cluster; `ferryman status --watch` follows it", r.Node)
+				say(c, "%s is leaving the cluster; run `ferryman status --watch` to see the progress", r.Node)
 				return nil
 			})
 		}}
@@ -76,8 +76,9 @@ because the host knows them.`,
 func leaveCosts(r ferryman.Report, node string) string {
 	leaver, ok := r.State.Member(node)
 	if away := indispensable(r, leaver.ID); ok && away != "" {
-		return fmt.Sprintf("%s does not answer, and without the vote of %s nothing would be decided: %s keeps it, and hears what the cluster decides, until %s is back; bring that back first, or let another node join",
-			away, leaver.Name, leaver.Name, away)
+		return fmt.Sprintf("%[1]s is unreachable, so removing %[2]s would break the quorum; "+
+			"%[2]s remains a voter and keeps receiving the cluster state until %[1]s returns; "+
+			"restore %[1]s first, or add another node", away, leaver.Name)
 	}
 	stay := 0
 	for id, m := range r.State.Members {
@@ -88,11 +89,11 @@ func leaveCosts(r ferryman.Report, node string) string {
 	if !ok || leaver.Want == ferryman.WantLeaving || stay != 2 {
 		return "" // of fewer there was one vote before, too
 	}
-	text := fmt.Sprintf("without %s one vote is left: if the host that has it is lost, the cluster decides nothing any more", leaver.Name)
+	text := fmt.Sprintf("without %s the cluster has a single Raft voter and loses quorum if that host fails", leaver.Name)
 	if r.State.FailoverMode() == ferryman.FailoverAutomatic {
-		text += ", and nobody takes a lost primary's place although failover is automatic"
+		text += "; automatic failover will be impossible"
 	}
-	return text + "; let another node join first, or a witness, which only votes"
+	return text + "; add another node or a witness first"
 }
 
 // indispensable names who would have to answer, so that the others could decide without a voter.

@@ -47,7 +47,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return status.code
 	}
 	if !began {
-		complain(stderr, fmt.Errorf("%w; it is `%s`, and `%s --help` says how it is meant", err, strings.TrimSuffix(c.UseLine(), " [flags]"), c.CommandPath()))
+		complain(stderr, fmt.Errorf("%w; usage: `%s` (see `%s --help`)", err, strings.TrimSuffix(c.UseLine(), " [flags]"), c.CommandPath()))
 		return exitUsage
 	}
 	complain(stderr, err)
@@ -69,7 +69,7 @@ func newRoot() *cobra.Command {
 		if ours, ok := patronictlFlags[c.Name()+strings.TrimPrefix(err.Error(), "unknown flag:")]; ok {
 			return usage("%w; use %s", err, ours)
 		}
-		return usage("%w; `%s --help` lists what there is", err, c.CommandPath())
+		return usage("%w; see `%s --help`", err, c.CommandPath())
 	})
 	add := func(id, title string, verbs ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: id, Title: title})
@@ -95,11 +95,11 @@ func family(use, short string, verbs ...*cobra.Command) *cobra.Command {
 			if len(args) == 0 {
 				return nil
 			}
-			hint := fmt.Sprintf("`%s --help` lists the verbs", c.CommandPath())
+			hint := fmt.Sprintf("`%s --help` lists the commands", c.CommandPath())
 			if near := c.SuggestionsFor(args[0]); len(near) > 0 {
 				hint = fmt.Sprintf("did you mean `%s %s`?", c.CommandPath(), near[0])
 			}
-			return usage("unknown verb %q; %s", args[0], hint)
+			return usage("unknown command %q; %s", args[0], hint)
 		},
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
 	c.SuggestionsMinimumDistance = 2

@@ -65,7 +65,7 @@ func (o *outside) show(c *cobra.Command, v *viewer) error {
 		return err
 	}
 	if age > late {
-		return exitStatus{exitUnreachable, fmt.Errorf("nobody has reported for %s: the cluster has no leader, or its leader does not reach %s; shown is what was", age, o.shown())}
+		return exitStatus{exitUnreachable, fmt.Errorf("this report is %s old: the cluster has no leader, or the leader cannot reach %s", age, o.shown())}
 	}
 	return nil
 }
@@ -73,13 +73,13 @@ func (o *outside) show(c *cobra.Command, v *viewer) error {
 func (o *outside) check(c *cobra.Command, v *viewer) error {
 	switch {
 	case o.url == "":
-		return usage("--token-file and --ca-file are for --api-server URL")
+		return usage("--token-file and --ca-file require --api-server")
 	case v.watch:
-		return usage("--watch asks the agent of this host, and --api-server no agent; leave one of them out")
+		return usage("--watch cannot be used with --api-server")
 	case c.Flags().Changed("socket"):
-		return usage("--socket names the agent of this host, and --api-server asks none; leave one of them out")
+		return usage("--socket cannot be used with --api-server")
 	case v.timeout <= 0:
-		return usage("--timeout %s: must be more than 0", v.timeout)
+		return usage("--timeout %s: must be positive", v.timeout)
 	}
 	return v.check()
 }
@@ -88,9 +88,9 @@ func (o *outside) check(c *cobra.Command, v *viewer) error {
 func (o *outside) explain(err error) error {
 	switch {
 	case errors.Is(err, source.ErrUnauthorized):
-		return exitStatus{exitRefused, fmt.Errorf("the api-server wants another token than that of --token-file: %w", err)}
+		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
 	case errors.Is(err, ferryman.ErrUnsupported):
-		return exitStatus{exitFailed, fmt.Errorf("this api-server keeps no reports; ask an agent with `ferryman status` on its host: %w", err)}
+		return exitStatus{exitFailed, fmt.Errorf("this api-server does not store reports; run `ferryman status` on a node: %w", err)}
 	case errors.Is(err, source.ErrNoReport):
 		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader reports within seconds of its election, if its source.url is this api-server", err)}
 	case errors.Is(err, ferryman.ErrInvalid):

@@ -49,7 +49,8 @@ entry.`,
 			}
 			r, err := agent.OpenRecovery(cfg, backup)
 			if errors.Is(err, cluster.ErrInUse) {
-				return fmt.Errorf("%w: the agent runs here: `ferryman status` says whether the cluster has a leader; if it has none any more, stop the agent and try again (%w)", ferryman.ErrRefused, err)
+				return fmt.Errorf("%w: the agent is running on this host; if `ferryman status` shows that the cluster "+
+					"has no leader, stop the agent and retry (%w)", ferryman.ErrRefused, err)
 			}
 			if err != nil && from != "" {
 				return fmt.Errorf("recover from %s: %w", from, err)
@@ -68,16 +69,16 @@ entry.`,
 			if _, err := fmt.Fprint(c.OutOrStdout(), mayBeLost); err != nil {
 				return err
 			}
-			if !sure && !(terminal(c.InOrStdin()) && agreed(c, "Are the others gone for good, and shall this host go on alone?")) {
-				say(c, "nothing was changed; `ferryman recover --yes` has this host go on alone")
+			if !sure && !(terminal(c.InOrStdin()) && agreed(c, "Are the other hosts permanently lost, and should this host become the only member?")) {
+				say(c, "nothing was changed; `ferryman recover --yes` makes this host the only member")
 				return nil
 			}
 			copied, err := r.Carry(person())
 			if copied != "" {
-				say(c, "what the agent had is copied to %s", copied)
+				say(c, "the previous state was backed up to %s", copied)
 			}
 			if err != nil {
-				return fmt.Errorf("%w; say the same again when that is mended", err)
+				return fmt.Errorf("%w; fix the problem and rerun the same command", err)
 			}
 			say(c, "%s", afterRecovery(r))
 			return nil
@@ -111,9 +112,9 @@ func mayRecover(r *agent.Recovery, others []agent.Other) error {
 	for _, o := range others {
 		switch {
 		case o.Leads != "":
-			return fmt.Errorf("%w: the cluster lives: %s says that %s leads it; start the agent here, and it goes on as a member", ferryman.ErrRefused, o.Name, o.Leads)
+			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the leader; start the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
 		case o.Err == nil && o.Applied > r.Past.Index:
-			return fmt.Errorf("%w: %s has more than this host: entry %d; recover the cluster there", ferryman.ErrRefused, o.Name, o.Applied)
+			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there", ferryman.ErrRefused, o.Name, o.Applied)
 		case o.Err == nil:
 			if o.Voter {
 				there++
@@ -122,7 +123,8 @@ func mayRecover(r *agent.Recovery, others []agent.Other) error {
 		}
 	}
 	if there > voters/2 {
-		return fmt.Errorf("%w: of the %d voters %d are there, which is a majority: this host%s; start the agent here, and the cluster goes on as it was", ferryman.ErrRefused, voters, there, strings.Join(answer, ""))
+		return fmt.Errorf("%w: no recovery is needed: of %d voters, a majority of %d is available (this host%s); "+
+			"start the agent here", ferryman.ErrRefused, voters, there, strings.Join(answer, ""))
 	}
 	return nil
 }
@@ -133,24 +135,24 @@ func writeRecovery(w io.Writer, r *agent.Recovery, others []agent.Other) error {
 		self = m.Name
 	}
 	fmt.Fprintf(w, "cluster  %s\n", r.State.Cluster)
-	fmt.Fprintf(w, "newest   term %d, entry %d; the last change is of %s\n", r.Past.Term, r.Past.Index, r.At.UTC().Format(time.DateTime+" MST"))
+	fmt.Fprintf(w, "raft log term %d, entry %d; last change at %s\n", r.Past.Term, r.Past.Index, r.At.UTC().Format(time.DateTime+" MST"))
 	primary := "none yet"
 	if p := r.State.Primary; p.Epoch > 0 {
 		primary = fmt.Sprintf("%s (epoch %d)", cmp.Or(r.State.Members[p.Node].Name, string(p.Node)), p.Epoch)
 	}
-	fmt.Fprintf(w, "primary  %s, as far as %s knows\n\n", primary, self)
+	fmt.Fprintf(w, "primary  %s, as last known to %s\n\n", primary, self)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "MEMBER\tADDRESS\tVOTE\tNOW")
+	fmt.Fprintln(t, "MEMBER\tADDRESS\tVOTE\tSTATE")
 	if m, ok := r.State.Members[r.Self]; ok {
 		fmt.Fprintf(t, "%s\t%s\t%s\tthis host\n", m.Name, m.Address, vote(r.Past.Servers, string(r.Self)))
 	}
 	for _, o := range others {
-		now := "answers, and knows no leader"
+		now := "reachable, has no leader"
 		switch {
 		case o.Leads != "":
-			now = "says that " + o.Leads + " leads"
+			now = "reports " + o.Leads + " as the leader"
 		case o.Err != nil:
-			now = "does not answer"
+			now = "unreachable"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", o.Name, o.Address, vote(r.Past.Servers, string(o.ID)), now)
 	}
@@ -159,9 +161,10 @@ func writeRecovery(w io.Writer, r *agent.Recovery, others []agent.Other) error {
 
 // mayBeLost is what a person takes into the bargain.
 const mayBeLost = `
-What may be lost: what the cluster decided after that entry (members, accepted documents, who is the primary),
-and what only the databases of the others had. Whoever was thrown out after it has to be thrown out again. Where another host is left that has a higher term, or the same
-term and a higher entry, recover the cluster there, and not here. Never do it on two.
+You may lose changes to the cluster state after that entry (members, desired state, primary),
+and writes that reached only the other hosts. Nodes revoked after it must be revoked again.
+If a surviving host has a higher term, or the same term and a higher entry, recover there
+instead. Never recover on more than one host.
 `
 
 func vote(servers []cluster.Server, id string) string {
@@ -178,9 +181,10 @@ func vote(servers []cluster.Server, id string) string {
 
 // afterRecovery says what comes next.
 func afterRecovery(r *agent.Recovery) string {
-	text := "this host is the whole cluster now. Next:\n  start the agent here, and see `ferryman status`\n"
+	text := "this host is now the only member. Next:\n  start the agent here, and see `ferryman status`\n"
 	if p := r.State.Primary; p.Epoch > 0 && p.Node != r.Self {
 		text += "  the primary was on another host: make sure that it accepts no writes, then `ferryman failover --primary-is-dead`\n"
 	}
-	return text + "  on every other host that is left: stop the agent, move away what is in its data directory but for tls, start it"
+	return text + "  on every other surviving host: stop the agent, move everything except tls " +
+		"out of its data directory, and start it again"
 }

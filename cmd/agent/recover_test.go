@@ -34,12 +34,12 @@ func TestMayRecover(t *testing.T) {
 		want   string // of the refusal; empty if there is none
 		shows  string
 	}{
-		{"both others are gone", of("n1", "n2", "n3"), []agent.Other{other("n2", 0, gone), other("n3", 0, gone)}, "", "n2               yes   does not answer"},
-		{"one answers, which is a majority", of("n1", "n2", "n3"), []agent.Other{other("n2", 40, nil), other("n3", 0, gone)}, "of the 3 voters 2 are there, which is a majority: this host, n2;", "n2               yes   answers, and knows no leader"},
-		{"one answers of five", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 40, nil)}, "", "newest   term 3, entry 40"},
-		{"and has more", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 41, nil)}, "n2 has more than this host: entry 41", "primary  n1 (epoch 2), as far as n1 knows"},
-		{"there is a leader", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{leads}, "n2 says that n3 leads it", "n2               yes   says that n3 leads"},
-		{"it is alone anyway", of("n1"), nil, "of the 1 voters 1 are there", "n1               yes   this host"},
+		{"both others are gone", of("n1", "n2", "n3"), []agent.Other{other("n2", 0, gone), other("n3", 0, gone)}, "", "n2               yes   unreachable"},
+		{"one answers, which is a majority", of("n1", "n2", "n3"), []agent.Other{other("n2", 40, nil), other("n3", 0, gone)}, "of 3 voters, a majority of 2 is available (this host, n2);", "n2               yes   reachable, has no leader"},
+		{"one answers of five", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 40, nil)}, "", "raft log term 3, entry 40"},
+		{"and has more", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{other("n2", 41, nil)}, "n2 has a newer Raft log than this host (entry 41)", "primary  n1 (epoch 2), as last known to n1"},
+		{"there is a leader", of("n1", "n2", "n3", "n4", "n5"), []agent.Other{leads}, "n2 reports that n3 is the leader", "n2               yes   reports n3 as the leader"},
+		{"it is alone anyway", of("n1"), nil, "of 1 voters, a majority of 1 is available", "n1               yes   this host"},
 		{"a backup tells nothing of votes", of(), []agent.Other{other("n2", 0, gone)}, "", "cluster  orders-1a2b"},
 	} {
 		t.Run(test.name, func(t *testing.T) {

@@ -42,7 +42,7 @@ func (n *nodeRequest) restartAll(c *cobra.Command) error {
 	return n.with(c, func(client *rpc.ControlClient) error {
 		err := n.submit(c, client, ferryman.Request{Kind: ferryman.RequestRestart, Reason: n.reason})
 		if err == nil {
-			say(c, "a rolling restart was asked for; `ferryman rollout status --watch` follows it")
+			say(c, "rolling restart requested; run `ferryman rollout status --watch` to see the progress")
 		}
 		return err
 	})

@@ -16,19 +16,19 @@ func rolloutCommand() *cobra.Command {
 	return family("rollout", "Monitor and control rollouts",
 		rolloutStatusCommand(),
 		wish{kind: ferryman.RequestPause, use: "pause", short: "Pause the rollout before the next node; repairs continue", lasts: true,
-			said: "the rollout is paused; `ferryman rollout resume` ends it"}.command(),
+			said: "the rollout is paused; run `ferryman rollout resume` to continue"}.command(),
 		wish{kind: ferryman.RequestResume, use: "resume", short: "Resume a paused rollout",
-			said: "the rollout goes on"}.command(),
+			said: "the rollout is resumed"}.command(),
 		wish{kind: ferryman.RequestContinue, use: "continue", short: "Skip the canary's bake time, finalize, or retry after a halt",
-			said: "the rollout goes on; `ferryman rollout status --watch` follows it"}.command(),
+			said: "the rollout continues; see `ferryman rollout status --watch`"}.command(),
 		wish{kind: ferryman.RequestAbort, use: "abort", short: "Abort the rollout and roll back to the last fully deployed version",
-			said: "the rollout is being carried back; `ferryman rollout status --watch` follows it"}.command(),
+			said: "the rollout is being rolled back; see `ferryman rollout status --watch`"}.command(),
 		wish{kind: ferryman.RequestUndo, use: "undo", short: "Roll back the last completed rollout and quarantine its release",
-			said: "the last rollout is being undone; `ferryman rollout status --watch` follows it"}.command(),
+			said: "the last rollout is being undone; see `ferryman rollout status --watch`"}.command(),
 		historyCommand(),
 		wish{kind: ferryman.RequestLift, use: "lift RELEASE", short: "Take a release, such as redis/7.0.15, out of quarantine", args: cobra.ExactArgs(1),
 			about: func(r *ferryman.Request, args []string) { r.Release = args[0] },
-			said:  "the release may be used again"}.command(),
+			said:  "the release is no longer quarantined"}.command(),
 	)
 }
 
@@ -45,7 +45,7 @@ Just after you publish a desired state, the latest rollout is still the previous
 one. Use --generation to wait for the new rollout and its result.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("generation") && w.generation == 0 {
-				return usage("--generation: must be at least 1, as the document has it")
+				return usage("--generation: must be at least 1")
 			}
 			v.watch = v.watch || w.generation > 0
 			return v.show(c, page{table: render.Rollout, data: rolloutData, done: w.done})
@@ -106,13 +106,13 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 	case w.generation == 0 || s.Rollout != nil && begun(*s.Rollout) || slices.ContainsFunc(s.Past, begun):
 		return false, nil
 	case accepted > w.generation:
-		return true, exitStatus{exitFailed, fmt.Errorf("generation %d has no rollout: generation %d is in force", w.generation, accepted)}
+		return true, exitStatus{exitFailed, fmt.Errorf("generation %d has no rollout: generation %d is already in effect", w.generation, accepted)}
 	case refused == nil:
 	case r.View.Source.Generation == w.generation:
-		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was refused: %s", w.generation, refused.Reason)}
+		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
 	case r.View.Source.Generation == 0 && r.View.Source.Answered.After(w.began):
 		// What cannot be read has no generation. The source has nothing newer: it was asked since.
-		return true, exitStatus{exitRefused, fmt.Errorf("generation %d did not come, and the newest document was refused: %s", w.generation, refused.Reason)}
+		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was not found, and the newest desired state was rejected: %s", w.generation, refused.Reason)}
 	}
 	return true, nil
 }
@@ -136,7 +136,7 @@ func (w *watched) done(r ferryman.Report) (bool, error) {
 				return true, verdict(old)
 			}
 		}
-		return true, exitStatus{exitFailed, fmt.Errorf("the rollout was superseded; `ferryman rollout history` has the older ones")}
+		return true, exitStatus{exitFailed, fmt.Errorf("the rollout was superseded; see `ferryman rollout history`")}
 	}
 	switch {
 	case now == nil:
@@ -155,11 +155,9 @@ func (w *watched) done(r ferryman.Report) (bool, error) {
 		if part.Status != ferryman.PartHalted {
 			continue
 		}
-		text := ferryman.Brief(part.Reason)
-		if !strings.Contains(text, "`ferryman ") { // most reasons say what to do
-			text += "; `ferryman rollout continue` tries again, `ferryman rollout abort` goes back"
-		}
-		return true, exitStatus{exitFailed, fmt.Errorf("the rollout of generation %d stands still: %s: %s", now.Generation, p, text)}
+		return true, exitStatus{exitFailed, fmt.Errorf("the rollout of generation %d is halted: %s: %s\n"+
+			"once the cause is fixed, `ferryman rollout continue` retries; `ferryman rollout abort` rolls back",
+			now.Generation, p, ferryman.Brief(part.Reason))}
 	}
 	return false, nil
 }
@@ -170,7 +168,7 @@ func outdated(r ferryman.Report) error {
 	if refused == nil {
 		return nil
 	}
-	return exitStatus{exitRefused, fmt.Errorf("the newest document was refused, and nothing was changed: %s", refused.Reason)}
+	return exitStatus{exitRefused, fmt.Errorf("the newest desired state was rejected, and nothing was changed: %s", refused.Reason)}
 }
 
 // verdict is nil when all parts of an ended rollout are complete.
@@ -181,7 +179,7 @@ func verdict(r ferryman.Rollout) error {
 		if part.Status == ferryman.PartComplete || part.Status == "" {
 			continue
 		}
-		text := fmt.Sprintf("%s %s", p, part.Status)
+		text := fmt.Sprintf("%s %s", p, render.PartStatus(part.Status))
 		if part.Reason != "" {
 			text += ": " + ferryman.Brief(part.Reason)
 		}

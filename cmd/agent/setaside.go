@@ -31,7 +31,7 @@ func setAsideCommand() *cobra.Command {
 				case o.form != formTable:
 					return o.write(c.OutOrStdout(), all)
 				case len(all) == 0:
-					say(c, "nothing is set aside on this host")
+					say(c, "there are no preserved data directories on this host")
 					return nil
 				}
 				return writeAsides(c.OutOrStdout(), all)
@@ -52,7 +52,7 @@ age. "ferryman set-aside" lists them.`,
 		RunE: func(c *cobra.Command, paths []string) error {
 			byAge := c.Flags().Changed("older-than")
 			if byAge == (len(paths) > 0) || older < 0 {
-				return usage("name what is to be removed, as `ferryman set-aside` lists it, or say --older-than 168h")
+				return usage("give either paths from `ferryman set-aside`, or an age such as --older-than 168h")
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if byAge {
@@ -73,7 +73,7 @@ age. "ferryman set-aside" lists them.`,
 					say(c, "removed %s", path)
 				}
 				if len(paths) == 0 {
-					say(c, "nothing on this host is older than %s", older)
+					say(c, "no preserved data directory on this host is older than %s", older)
 				}
 				return nil
 			})
@@ -96,7 +96,7 @@ func writeAsides(w io.Writer, all []ferryman.Aside) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "SINCE\tSIZE\tPATH")
 	for _, a := range all {
-		fmt.Fprintf(t, "%s\t%s\t%s\n", a.Since.UTC().Format(time.DateTime), a.Bytes, a.Path)
+		fmt.Fprintf(t, "%s\t%s\t%s\n", a.Since.UTC().Format(time.DateTime), a.Bytes.Human(), a.Path)
 	}
 	return t.Flush()
 }

@@ -38,7 +38,7 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 			}
 			trusted := strings.TrimSuffix(out, ".key") + ".pub"
 			if _, err := os.Lstat(trusted); err == nil {
-				return fmt.Errorf("%w: %s is there already; move it away, or name another with --out", ferryman.ErrConflict, trusted)
+				return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out", ferryman.ErrConflict, trusted)
 			}
 			if err := writeNew(out, private, 0o600); err != nil {
 				return err
@@ -46,7 +46,8 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 			if err := writeNew(trusted, public, 0o644); err != nil {
 				return err
 			}
-			say(c, "%s signs: keep it where documents are released, and on no node; %s is for source.trusted_keys of every node", out, trusted)
+			say(c, "keep the private key %s where you publish the desired state, never on a node; "+
+				"add the public key %s to source.trusted_keys on every node", out, trusted)
 			_, err = fmt.Fprintln(c.OutOrStdout(), key.Public().ID)
 			return err
 		}}
@@ -59,7 +60,7 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 func writeNew(path string, content []byte, mode fs.FileMode) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w: %s is there already; move it away, or name another with --out", ferryman.ErrConflict, path)
+		return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out", ferryman.ErrConflict, path)
 	}
 	if err != nil {
 		return err
@@ -77,7 +78,7 @@ by the same key. Use - to read standard input.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			if len(paths) == 0 {
-				return usage("--key: must name the file of the private key; `ferryman desired keygen` makes one")
+				return usage("--key: must name a private key file; `ferryman desired keygen` creates one")
 			}
 			raw, err := readDocument(c, name)
 			if err != nil {
@@ -111,7 +112,7 @@ by the same key. Use - to read standard input.`,
 			if err != nil {
 				return unusable(err)
 			}
-			say(c, "signed by %s: cluster %s, generation %d; signatures in all: %d", strings.Join(by, ", "), doc.Cluster, doc.Generation, len(e.Signatures))
+			say(c, "signed by %s: cluster %s, generation %d; total signatures: %d", strings.Join(by, ", "), doc.Cluster, doc.Generation, len(e.Signatures))
 			if why := expired(doc); why != "" { // other signatures of what is in force are taken all the same
 				say(c, "warning: %s", why)
 			}
@@ -132,7 +133,7 @@ read standard input.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			if len(paths) == 0 {
-				return usage("--keys: must name a file with a public key, or a directory of them, as source.trusted_keys does")
+				return usage("--keys: must name a public key file or a directory of them, as in source.trusted_keys")
 			}
 			keys, err := source.ReadKeys(paths, need)
 			if err != nil {
@@ -153,7 +154,7 @@ read standard input.`,
 			if err != nil {
 				return err
 			}
-			say(c, "%s is good: cluster %s, generation %d, signed by %s", name, doc.Cluster, doc.Generation, strings.Join(signers, ", "))
+			say(c, "%s is valid: cluster %s, generation %d, signed by %s", name, doc.Cluster, doc.Generation, strings.Join(signers, ", "))
 			if why := expired(doc); why != "" {
 				say(c, "warning: %s", why)
 			}

@@ -65,7 +65,8 @@ func (v *viewer) alone(c *cobra.Command, why error) error {
 	case errors.Is(err, errForbidden):
 		return err
 	case err != nil:
-		return exitStatus{exitUnreachable, fmt.Errorf("the agent of this host runs and does not answer; look at its log and at `systemctl status ferryman`: %w", err)}
+		return exitStatus{exitUnreachable, fmt.Errorf("the local agent is running but not responding; "+
+			"check its log and `systemctl status ferryman`: %w", err)}
 	}
 	view := render.LocalView{Time: time.Now(), Status: local.Status, State: local.State,
 		Leader: local.Leader.Name, LeaderContact: local.LeaderContact}
@@ -78,5 +79,5 @@ func (v *viewer) alone(c *cobra.Command, why error) error {
 	if err != nil {
 		return err
 	}
-	return exitStatus{exitUnreachable, fmt.Errorf("no leader answers; shown is what %s knows by itself", local.Status.Name)}
+	return exitStatus{exitUnreachable, fmt.Errorf("no leader is reachable; this is the local view of %s", local.Status.Name)}
 }

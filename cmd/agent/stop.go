@@ -25,7 +25,7 @@ Without --for, the command acts like SIGTERM: the period is "maintenance" in
 agent.yaml, and a node with leave_on_terminate leaves the cluster permanently.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("for") && away <= 0 {
-				return usage("--for %s: must be more than 0", away)
+				return usage("--for %s: must be positive", away)
 			}
 			r.For = ferryman.Duration(away)
 			if warning := stopWarning(c, k); warning != "" {
@@ -37,7 +37,7 @@ agent.yaml, and a node with leave_on_terminate leaves the cluster permanently.`,
 			if err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error { return client.Stop(ctx, r) }); err != nil {
 				return err
 			}
-			say(c, "the agent of this host stops; `ferryman status` on another node says until when it may be away")
+			say(c, "the agent is stopping; `ferryman status` on another node shows when its maintenance period ends")
 			return nil
 		}}
 	k.flags(c)

@@ -66,7 +66,7 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
 		if err := k.submit(c, client, request); err != nil {
 			return err
 		}
-		say(c, "switchover from %s to %s; `ferryman status --watch` follows it", primaryOf(before), to)
+		say(c, "switching over from %s to %s", primaryOf(before), to)
 		return k.awaitSwitchover(c, client, before, to)
 	})
 }
@@ -128,7 +128,7 @@ func (k *console) awaitSwitchover(
 	case err == nil:
 		say(c, "%s is the primary of epoch %d", primaryOf(last), last.State.Primary.Epoch)
 	case errors.Is(err, errStillWaiting):
-		return cmp.Or(blocked, fmt.Errorf("the switchover has not ended: %w; see `ferryman status`", err))
+		return cmp.Or(blocked, fmt.Errorf("the switchover has not finished: %w; see `ferryman status`", err))
 	}
 	return err
 }
@@ -162,7 +162,7 @@ func successor(r ferryman.Report, named []string) (string, error) {
 	s := r.State
 	primary := s.Members[s.Primary.Node]
 	if s.Primary.Epoch == 0 {
-		return "", fmt.Errorf("%w: there is no primary yet; `ferryman status` says why", ferryman.ErrRefused)
+		return "", fmt.Errorf("%w: there is no primary yet; see `ferryman status`", ferryman.ErrRefused)
 	}
 	running, _ := r.View.Nodes[primary.ID].Status.Service(s.Primary.Slot)
 	var nodes []upgrade.Node
@@ -172,7 +172,7 @@ func successor(r ferryman.Report, named []string) (string, error) {
 	if len(named) == 0 {
 		to, why, ok := upgrade.Successor(nodes, s.Primary, running, s.Desired(ferryman.PartDatabase).Target)
 		if !ok {
-			return "", fmt.Errorf("%w: nobody can take over from %s now: %s", ferryman.ErrRefused, primary.Name, why)
+			return "", fmt.Errorf("%w: no replica can replace %s at the moment: %s", ferryman.ErrRefused, primary.Name, why)
 		}
 		return to.Name(), nil
 	}
@@ -181,7 +181,7 @@ func successor(r ferryman.Report, named []string) (string, error) {
 	case !ok:
 		return "", fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", ferryman.ErrRefused, named[0])
 	case m.ID == primary.ID:
-		return "", fmt.Errorf("%w: %s is the primary already", ferryman.ErrRefused, m.Name)
+		return "", fmt.Errorf("%w: %s is already the primary", ferryman.ErrRefused, m.Name)
 	}
 	if why := upgrade.CannotSucceed(nodeOf(r, m), s.Primary, running); why != "" {
 		return "", fmt.Errorf("%w: %s cannot become the primary now: %s", ferryman.ErrRefused, m.Name, why)
@@ -202,7 +202,7 @@ func nodeOf(r ferryman.Report, m ferryman.Member) upgrade.Node {
 		n.Down = "its " + pending.Command() + " is pending"
 	}
 	if !n.View.Reachable {
-		n.Down = "it does not answer"
+		n.Down = "its agent is unreachable"
 	}
 	return n
 }

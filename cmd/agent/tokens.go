@@ -41,11 +41,11 @@ func certsTokensCommand() *cobra.Command {
 				case o.form != formTable:
 					return o.write(c.OutOrStdout(), open)
 				case len(open) == 0:
-					say(c, "no join token can be used; `ferryman certs token` makes one")
+					say(c, "there are no unused join tokens; `ferryman certs token` creates one")
 					return nil
 				}
 				t := tabwriter.NewWriter(c.OutOrStdout(), 0, 0, 2, ' ', 0)
-				fmt.Fprintln(t, "TOKEN\tADMITS\tUNTIL")
+				fmt.Fprintln(t, "TOKEN\tNODE\tEXPIRES")
 				for _, i := range open {
 					fmt.Fprintf(t, "%s\t%s\t%s\n", i.ID, cmp.Or(i.Node, "any node"), i.Expires.UTC().Format(time.DateTime+" MST"))
 				}
@@ -79,7 +79,7 @@ func certsTokensRevokeCommand() *cobra.Command {
 					if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestDropToken, TokenID: id}); err != nil {
 						return err
 					}
-					say(c, "token %s admits nobody any more", id)
+					say(c, "token %s was revoked", id)
 				}
 				return nil
 			})

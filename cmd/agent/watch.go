@@ -134,7 +134,7 @@ func (v *viewer) over(c *cobra.Command, p page) error {
 	case c.Context().Err() != nil:
 		return exitStatus{exitFailed, errors.New("interrupted")}
 	}
-	return exitStatus{exitFailed, fmt.Errorf("it has not ended within %s; `ferryman rollout status` says why it waits", v.timeout)}
+	return exitStatus{exitFailed, fmt.Errorf("the rollout did not finish within %s; see `ferryman rollout status`", v.timeout)}
 }
 
 // next draws one more time: live over what was there.

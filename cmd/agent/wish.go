@@ -37,7 +37,7 @@ func (w wish) command() *cobra.Command {
 	c := &cobra.Command{Use: w.use, Short: w.short, Long: w.long, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if c.Flags().Changed("for") && lasts <= 0 {
-				return usage("--for %s: must be more than 0", lasts)
+				return usage("--for %s: must be positive", lasts)
 			}
 			r.For = ferryman.Duration(lasts)
 			if w.about != nil {
@@ -77,7 +77,7 @@ func (w wish) command() *cobra.Command {
 func ask(ctx context.Context, client *rpc.ControlClient, r ferryman.Request) error {
 	err := client.Request(ctx, r)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("it may have been taken or not, `ferryman events` tells: %w", err)
+		return fmt.Errorf("the request may or may not have been accepted; check `ferryman events`: %w", err)
 	}
 	return err
 }

@@ -50,7 +50,7 @@ func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
 		}
 		before = c.settle(t)
 	}
-	after := run("set aside", "reinit", primary, "--yes")
+	after := run("were preserved in", "reinit", primary, "--yes")
 	if in := harness.StatusOf(t, after, primary).Services[0].Instance; !in.Streaming {
 		t.Errorf("not streaming after reinit: %+v", in)
 	}

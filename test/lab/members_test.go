@@ -475,7 +475,7 @@ func (m *membership) recovered(t *testing.T, e *harness.Recorder) {
 	m.lab(t, "kill", harness.PrimaryHost(before))
 	m.run(t, left, "systemctl stop ferryman")
 	said := m.run(t, left, asAgent+"ferryman recover </dev/null 2>&1")
-	if !strings.Contains(said, "newest   term ") || !strings.Contains(said, "nothing was changed") {
+	if !strings.Contains(said, "raft log term ") || !strings.Contains(said, "nothing was changed") {
 		t.Errorf("recover says %s", said)
 	}
 	m.run(t, left, asAgent+"ferryman recover --yes 2>&1; systemctl start ferryman")

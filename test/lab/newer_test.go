@@ -61,7 +61,7 @@ func (f *fleet) another(t *testing.T, version string) {
 	}
 	harness.Eventually(t, "each says that another version waits", func() error {
 		for _, h := range labHosts {
-			if want, said := fmt.Sprintf("agent %s is installed and %s runs: a higher agent.restartGeneration", version, running), f.says(t, h, "status"); !strings.Contains(said, want) {
+			if want, said := fmt.Sprintf("agent %s is installed but %s is still running; increase agent.restartGeneration", version, running), f.says(t, h, "status"); !strings.Contains(said, want) {
 				return errors.New(said)
 			}
 		}
@@ -92,7 +92,7 @@ func (f *fleet) another(t *testing.T, version string) {
 		t.Errorf("databases were started anew: before %v, after %v", databases, now)
 	}
 	for _, h := range labHosts {
-		if said := f.says(t, h, "status; ls /run/ferryman-restart-required 2>&1 || true"); strings.Contains(said, "is installed and") || !strings.Contains(said, "No such file") {
+		if said := f.says(t, h, "status; ls /run/ferryman-restart-required 2>&1 || true"); strings.Contains(said, "is installed but") || !strings.Contains(said, "No such file") {
 			t.Errorf("%s says that a restart still waits: %s", h, said)
 		}
 	}

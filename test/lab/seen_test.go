@@ -173,7 +173,7 @@ func (s site) missed(t *testing.T, host string) {
 	s.led(t, host+" is gone", func(m metrics) error { return m.says(0, "ferryman_node_up", `node="`+host+`"`) })
 	harness.Eventually(t, "status on the api-server's host shows "+host+" as gone", func() error {
 		said, age, err := s.outside()
-		if err == nil && (!strings.Contains(rowOf(said, host), "no answer for") || age > time.Minute) {
+		if err == nil && (!strings.Contains(rowOf(said, host), "unreachable for") || age > time.Minute) {
 			err = errors.New(said)
 		}
 		return err
@@ -490,7 +490,7 @@ func (s site) noMember(t *testing.T, _ *harness.Recorder) {
 	before := s.whole(t)
 	host := harness.Others(before)[0]
 	s.run(t, host, `systemctl stop ferryman; mkdir /srv/kept; cd /var/lib/ferryman; mv raft node-id contacts.json journal.json /srv/kept; systemctl start ferryman`)
-	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node is in no cluster yet", "[-]caught-up failed: no leader is known", "[+]database ok")
+	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node has not joined a cluster yet", "[-]caught-up failed: no leader is known", "[+]database ok")
 	s.run(t, host, `systemctl stop ferryman; cd /var/lib/ferryman; rm -rf raft node-id contacts.json journal.json; mv /srv/kept/* .; systemctl start ferryman`)
 	s.ready(t, host)
 	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch || len(harness.Names(after)) != len(labHosts) {

@@ -493,7 +493,7 @@ func (s site) primaryRestartsAlone(t *testing.T, e *harness.Recorder) {
 		return nil
 	})
 	harness.Eventually(t, "what its lease was for may still last", func() error {
-		if said := s.says(t, host, "status"); !strings.Contains(said, "one of 15m0s may still run") {
+		if said := s.says(t, host, "status"); !strings.Contains(said, "an earlier lease of 15m0s has not expired") {
 			return errors.New(said)
 		}
 		return nil

@@ -10,6 +10,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"syscall"
+
+	"ferryman/internal/atomicfile"
 )
 
 // Draft is the path of a temporary file. Editing the source itself would publish every save.
@@ -44,28 +46,15 @@ func Save(path string, text []byte) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
-		return fmt.Errorf("save %s: %w", path, err)
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(text)
-	if err = errors.Join(err, copyPermissions(f, path), f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("save %s: %w", path, err)
-	}
-	return os.Rename(f.Name(), path)
-}
-
-func copyPermissions(to *os.File, from string) error {
-	info, err := os.Stat(from)
+	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return to.Chmod(0o644)
+		return atomicfile.Write(path, text, 0o644)
 	case err != nil:
-		return err
+		return fmt.Errorf("save %s: %w", path, err)
 	case !info.Mode().IsRegular():
-		return errors.New("not a regular file")
+		return fmt.Errorf("save %s: not a regular file", path)
 	}
 	owner := info.Sys().(*syscall.Stat_t)
-	return errors.Join(to.Chown(int(owner.Uid), int(owner.Gid)), to.Chmod(info.Mode().Perm()))
+	return atomicfile.Write(path, text, info.Mode().Perm(), atomicfile.Owner(int(owner.Uid), int(owner.Gid)))
 }

@@ -1,27 +1,30 @@
 package render
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
 	"ferryman"
 )
 
-// From when on a slot that nobody uses, and an archive that lags, are worth a person's look.
+// The thresholds from which an inactive slot and an archive backlog are reported.
 const (
-	keepsMuch = 1 << 30
-	manyFiles = 10
+	largeRetention = 1 << 30
+	longBacklog    = 10
 )
 
-var detailHeading = []string{"NODE", "TIMELINE", "SYNC", "SLOTS", "ARCHIVE", "DISK", "MADE WITH"}
+var detailHeading = []string{"NODE", "REPLICATION SLOTS", "WAL ARCHIVE", "DISK FREE", "INITDB OPTIONS"}
 
-// details is a line for each database that tells more of itself than all do.
+// details prints a row for each database that reports a Detail.
 func (r report) details(p *page) {
 	var rows [][]text
 	for _, m := range r.members() {
 		for _, s := range r.View.Nodes[m.ID].Status.Services {
 			if d := s.Instance.Detail; d != nil {
-				rows = append(rows, []text{{m.Name, bold}, {s: fmt.Sprint(d.Timeline)}, {s: orDash(r.stream(m, s).Sync)}, {s: slots(d.Slots)}, archive(d.Archive), disk(d.Disk), {s: madeWith(d)}})
+				rows = append(rows, []text{
+					{m.Name, bold}, {s: slots(d.Slots)}, archive(d.Archive), disk(d.Disk), {s: initOptions(d)},
+				})
 			}
 		}
 	}
@@ -31,7 +34,7 @@ func (r report) details(p *page) {
 	}
 }
 
-// stream is how the primary sees a replica; nothing where it does not.
+// stream returns the primary's view of a replica, or the zero value.
 func (r report) stream(m ferryman.Member, s ferryman.ServiceStatus) ferryman.Stream {
 	primary := r.View.Nodes[r.State.Primary.Node]
 	from, ok := primary.Status.Service(r.State.Primary.Slot)
@@ -54,7 +57,7 @@ func slots(all []ferryman.Slot) string {
 	if len(all) == 0 {
 		return "-"
 	}
-	return fmt.Sprintf("%d, keep %s", len(all), about(most))
+	return fmt.Sprintf("%d, retaining %s", len(all), most.Human())
 }
 
 func archive(a *ferryman.Archiving) text {
@@ -62,27 +65,27 @@ func archive(a *ferryman.Archiving) text {
 	case a == nil:
 		return text{s: "-"}
 	case !a.Failed.IsZero():
-		return text{fmt.Sprintf("fails, %d wait", a.Waiting), red}
+		return text{"failing, " + files(a.Waiting) + " pending", red}
 	case a.Gap != "":
-		return text{"gap", red}
+		return text{"has a gap", red}
 	case a.Waiting > 1: // one is being archived
-		return text{s: fmt.Sprintf("%d wait", a.Waiting)}
+		return text{s: files(a.Waiting) + " pending"}
 	}
-	return text{s: "current"}
+	return text{s: "up to date"}
 }
 
 func disk(d *ferryman.Disk) text {
 	if d == nil {
 		return text{s: "-"}
 	}
-	t := text{s: fmt.Sprintf("%s of %s free", about(d.Free), about(d.Size))}
+	t := text{s: fmt.Sprintf("%s of %s", d.Free.Human(), d.Size.Human())}
 	if d.Short() {
 		t.style = amber
 	}
 	return t
 }
 
-func madeWith(d *ferryman.Detail) string {
+func initOptions(d *ferryman.Detail) string {
 	switch {
 	case d.Encoding == "":
 		return "-"
@@ -92,53 +95,56 @@ func madeWith(d *ferryman.Detail) string {
 	return d.Encoding + ", " + d.Locale
 }
 
-// about rounds a size to what a person reads at a glance.
-func about(b ferryman.Bytes) ferryman.Bytes {
-	for _, unit := range []ferryman.Bytes{1 << 30, 1 << 20, 1 << 10} {
-		if b >= 10*unit {
-			return (b + unit/2) / unit * unit
-		}
-	}
-	return b
-}
-
-// worries are what a person should look at in a database that tells more of itself.
-func (r report) worries(d *ferryman.Detail) []string {
+// detailWarnings returns the conditions in d that need an operator's attention.
+func (r report) detailWarnings(d *ferryman.Detail) (all []string) {
 	if d == nil {
 		return nil
 	}
-	var all []string
+	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	for _, s := range d.Slots {
 		switch {
 		case s.Lost:
-			all = append(all, fmt.Sprintf("replication slot %s lost some of the log that it was to keep: whoever reads by it needs a new copy", s.Name))
-		case !s.Active && s.Left > 0 && s.Keeps >= min(keepsMuch, s.Left):
+			add("replication slot %s has lost WAL that it needs; its consumer must be reinitialised", s.Name)
+		case !s.Active && s.Left > 0 && s.Keeps >= min(largeRetention, s.Left):
 			when := ""
 			if s.Lasts > 0 {
-				when = fmt.Sprintf(" (in %s at this pace)", s.Lasts)
+				when = " (about " + age(s.Lasts.Std()) + " at the current rate)"
 			}
-			all = append(all, fmt.Sprintf("replication slot %s keeps %s of the log, and nobody reads by it: after %s more%s whom it is for needs a new copy", s.Name, about(s.Keeps), about(s.Left), when))
-		case !s.Active && s.Keeps >= keepsMuch:
-			all = append(all, fmt.Sprintf("replication slot %s keeps %s of the log, and nobody reads by it: if nobody will, pg_drop_replication_slot('%s') makes room", s.Name, about(s.Keeps), s.Name))
+			add("inactive replication slot %s retains %s of WAL; it will be invalidated after another %s%s",
+				s.Name, s.Keeps.Human(), s.Left.Human(), when)
+		case !s.Active && s.Keeps >= largeRetention:
+			add("inactive replication slot %s retains %s of WAL; if it is no longer needed, "+
+				"run pg_drop_replication_slot('%[1]s')", s.Name, s.Keeps.Human())
 		}
 	}
 	if a := d.Archive; a != nil && !a.Failed.IsZero() {
-		all = append(all, fmt.Sprintf("its log is not archived: %s failed %s ago, and %d files wait on its disk; the database's log says why", a.File, r.ago(a.Failed), a.Waiting))
-	} else if a != nil && a.Waiting >= manyFiles {
-		all = append(all, fmt.Sprintf("%d files of its log are not archived yet: after a switchover it follows again once they are", a.Waiting))
+		add("WAL archiving is failing (%s, %s ago; %s pending): %s", a.File, r.ago(a.Failed),
+			files(a.Waiting), cmp.Or(ferryman.Brief(a.Error), "see the server log"))
+	} else if a != nil && a.Waiting >= longBacklog {
+		add("%d WAL files are waiting to be archived; after a switchover, "+
+			"this node replicates only once they are archived", a.Waiting)
 	}
 	if d.Disk != nil && d.Disk.Short() {
-		all = append(all, fmt.Sprintf("only %s of %s are free in %s: make room, as a database ends whose disk is full", about(d.Disk.Free), about(d.Disk.Size), d.Disk.Path))
+		add("only %s of %s is free in %s; free some space, because the database stops when its disk is full",
+			d.Disk.Free.Human(), d.Disk.Size.Human(), d.Disk.Path)
 	}
 	if d.HeldBy != "" {
-		all = append(all, fmt.Sprintf("it has received %s more than it has replayed, as readers hold that up, longest %s: pg_stat_activity has its query", about(ferryman.Bytes(d.Received-d.Replayed)), d.HeldBy))
+		add("queries on this replica are delaying the replay of %s of WAL; the oldest is %s (see pg_stat_activity)",
+			ferryman.Bytes(d.Received-d.Replayed).Human(), d.HeldBy)
 	}
 	if len(d.Restart) > 0 {
-		var names []string
+		var changes []string
 		for _, one := range d.Restart {
-			names = append(names, fmt.Sprintf("%s (%s, then %s)", one.Name, one.Old, one.New))
+			changes = append(changes, fmt.Sprintf("%s (%s → %s)", one.Name, one.Old, one.New))
 		}
-		all = append(all, "holds from its next start on: "+strings.Join(names, ", ")+"; `ferryman restart` restarts all, one after the other")
+		add("restart pending for %s; run `ferryman restart` for a rolling restart", strings.Join(changes, ", "))
 	}
 	return all
+}
+
+func files(n int) string {
+	if n == 1 {
+		return "1 file"
+	}
+	return fmt.Sprintf("%d files", n)
 }

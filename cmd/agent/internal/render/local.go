@@ -9,7 +9,7 @@ import (
 	"ferryman"
 )
 
-// LocalView is what a node knows by itself, where no leader answers.
+// LocalView is what a node knows when no leader is reachable.
 type LocalView struct {
 	Time   time.Time
 	Status ferryman.NodeStatus
@@ -19,8 +19,7 @@ type LocalView struct {
 	LeaderContact time.Time
 }
 
-// Local writes what one node knows: as much of Status as needs no leader, and
-// what is missing.
+// Local prints the part of the status that needs no leader, and why the rest is unavailable.
 func Local(w io.Writer, v LocalView, o Options) error {
 	r := report{ferryman.Report{Time: v.Time, State: v.State}}
 	p := newPage(w, o)
@@ -28,7 +27,7 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	if !v.awaitsState() {
 		r.header(p)
 	}
-	p.line(text{"Missing ", red}, text{s: v.Missing()})
+	p.line(text{"Problem ", red}, text{s: v.Missing()})
 	p.line()
 	p.heading("This node, %s", v.Status.Name)
 	var rows [][]text
@@ -37,10 +36,10 @@ func Local(w io.Writer, v LocalView, o Options) error {
 		rows = append(rows, []text{{s: s.Slot}, {s: orDash(in.Version)}, role(s), {s: position(in)}, {s: lag(in, 0)}, r.serviceState(ferryman.NodeView{}, s)})
 	}
 	if len(rows) > 0 {
-		p.table("  ", []string{"SERVICE", "VERSION", "ROLE", "POSITION", "LAG", "STATE"}, rows)
+		p.table("  ", []string{"SERVICE", "VERSION", "ROLE", positionHeading(v.Status.Services), "LAG", "STATE"}, rows)
 	}
 	if v.Status.Installed != "" {
-		p.line(text{"  " + waitsForRestart(v.Status), amber})
+		p.line(text{"  " + pendingAgentRestart(v.Status), amber})
 	}
 	for _, s := range v.Status.Services {
 		for _, condition := range conditions(s.Instance) {
@@ -63,8 +62,8 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	}
 	if len(rows) > 0 {
 		p.line()
-		p.heading("The cluster, as this node knew it last")
-		p.table("  ", []string{"NODE", "ADDRESS", "WANTED", "ROLE"}, rows)
+		p.heading("Last known members")
+		p.table("  ", []string{"NODE", "ADDRESS", "MEMBERSHIP", "ROLE"}, rows)
 	}
 	return p.err
 }
@@ -73,21 +72,21 @@ func Local(w io.Writer, v LocalView, o Options) error {
 // applies no log entry until a leader confirms it, so the state is empty.
 func (v LocalView) awaitsState() bool { return len(v.State.Members) == 0 && v.Status.Term > 0 }
 
-// Missing says what keeps this node from showing the cluster.
+// Missing returns why this node cannot show the cluster's status.
 func (v LocalView) Missing() string {
 	refused := v.Status.Certificate != nil && v.Status.Certificate.Refused
 	switch v.Leader {
 	case "":
 		if refused {
-			return "a leader: this node's certificate ran out, and the others refuse it; what to do stands below"
+			return "no leader is reachable: this node's certificate has expired, so the other nodes reject it (see below)"
 		}
 	case v.Status.Name:
-		return "a leader that is ready: this node was elected just now; ask again in a moment"
+		return "this node has just been elected Raft leader and is not ready yet; retry in a moment"
 	default:
 		if refused {
-			return fmt.Sprintf("the leader, %s, refuses this node, whose certificate ran out; what to do stands below", v.Leader)
+			return fmt.Sprintf("Raft leader %s rejects this node because its certificate has expired (see below)", v.Leader)
 		}
-		return fmt.Sprintf("the leader, %s, does not answer this node; look at its agent, and at the network between", v.Leader)
+		return fmt.Sprintf("Raft leader %s is unreachable; check its agent and the network", v.Leader)
 	}
 	var others []string
 	for _, m := range (report{ferryman.Report{State: v.State}}).members() {
@@ -97,14 +96,16 @@ func (v LocalView) Missing() string {
 	}
 	switch {
 	case v.awaitsState():
-		return "a leader: this node is a member, and will load the cluster's state once a majority " +
+		return "no leader: this node is a member, and will load the cluster's state once a majority " +
 			"of the voters is running; start the other agents, and do not run `init` or `join`"
 	case len(v.State.Members) == 0:
-		return "this node is in no cluster yet: it asks the hosts of `join` and of the api-server; its log says what they answer"
+		return "this node has not joined a cluster yet; it is contacting the hosts in `join` " +
+			"and those known to the api-server (see the agent's log)"
 	case len(others) == 0:
-		return "a leader; this node is the only one, and will lead within seconds"
+		return "no leader yet: this node is the only member and will elect itself within seconds"
 	}
-	missing := "a leader: more than half of the voters must reach each other; look at the agents of " + strings.Join(others, ", ")
+	missing := "no leader: a majority of the Raft voters must be able to reach each other; " +
+		"check the agents on " + strings.Join(others, ", ")
 	if l := v.State.Primary.Lease; l != nil && l.Enforced {
 		missing += "; until then there is no failover, and the primary accepts writes only while it holds its lease"
 		if v.State.Format >= ferryman.FormatControls {

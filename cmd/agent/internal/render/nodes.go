@@ -1,15 +1,15 @@
 package render
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"ferryman"
 )
-
-var nodeHeading = []string{"NODE", "RAFT", "AGENT", "DATABASE", "ROLE", "POSITION", "LAG", "STATE"}
 
 // Nodes writes one line for each node.
 func Nodes(w io.Writer, rep ferryman.Report, o Options) error {
@@ -24,51 +24,78 @@ func (r report) nodes(p *page) {
 		p.printf("no nodes yet")
 		return
 	}
+	var services []ferryman.ServiceStatus
 	var rows [][]text
 	for _, m := range r.members() {
+		services = append(services, r.View.Nodes[m.ID].Status.Services...)
 		rows = append(rows, r.node(m)...)
 	}
-	p.table("", nodeHeading, rows)
+	heading := []string{"NODE", "ROLE", "TL", positionHeading(services), "LAG", "VERSION", "AGENT", "RAFT", "STATE"}
+	if !slices.ContainsFunc(services, func(s ferryman.ServiceStatus) bool { return timeline(s.Instance) != "-" }) {
+		const column = 2
+		heading = slices.Delete(heading, column, column+1)
+		for i := range rows {
+			rows[i] = slices.Delete(rows[i], column, column+1)
+		}
+	}
+	p.table("", heading, rows)
 }
 
-// node is a line for each service of a node, or one for a witness.
+// node returns a row for each service of a node, or a single row if it has none.
 func (r report) node(m ferryman.Member) [][]text {
-	v := r.View.Nodes[m.ID]
-	first := []text{{m.Name, bold}, r.raft(m.ID), {s: orDash(v.Status.Agent.Version)}}
-	state := r.nodeState(m, v)
+	v, none := r.View.Nodes[m.ID], text{s: "-"}
+	name, agent, raft := text{m.Name, bold}, text{s: orDash(v.Status.Agent.Version)}, r.raft(m.ID)
+	nodeState := r.nodeState(m, v)
 	if len(v.Status.Services) == 0 {
-		role := text{s: "-"}
+		role := none
 		if m.Witness {
 			role = text{"witness", dim}
 		}
-		return [][]text{append(first, text{s: "-"}, role, text{s: "-"}, text{s: "-"}, state)}
+		return [][]text{{name, role, none, none, none, none, agent, raft, nodeState}}
 	}
 	var rows [][]text
-	for i, s := range v.Status.Services {
-		if i > 0 {
-			first = []text{{}, {}, {}}
-		}
-		here := state
+	for _, s := range v.Status.Services {
+		state := nodeState
 		if state.style == green {
-			here = r.serviceState(v, s)
+			state = r.serviceState(v, s)
 		}
-		in, role := s.Instance, r.role(m, v, s)
+		in, role, stream := s.Instance, r.role(m, v, s), r.stream(m, s)
+		if stream.Sync != "" && stream.Sync != "async" {
+			role.s += " (" + stream.Sync + ")"
+		}
 		if len(v.Status.Services) > 1 {
 			role.s = named(s.Slot, role.s)
 		}
 		in.Lag, _ = r.Lag(s)
-		behind := lag(in, r.stream(m, s).Behind)
-		if !v.Reachable {
-			behind = "-"
+		behind := none
+		if v.Reachable {
+			behind.s = lag(in, stream.Behind)
 		}
-		row := append(append([]text{}, first...), text{s: orDash(in.Version)}, role, text{s: position(in)}, text{s: behind}, here)
-		rows = append(rows, row)
+		rows = append(rows, []text{name, role, {s: timeline(in)}, {s: position(in)}, behind,
+			{s: orDash(in.Version)}, agent, raft, state})
+		name, agent, raft = text{}, text{}, text{}
 	}
 	return rows
 }
 
-// named puts a service's name, of several on its node, before what it is; its tier often is its
-// name.
+// positionHeading returns the engine's term for a position: LSN, OFFSET or POSITION.
+func positionHeading(services []ferryman.ServiceStatus) string {
+	for _, s := range services {
+		if s.Instance.History != "" {
+			return strings.ToUpper(s.Instance.Place().Unit())
+		}
+	}
+	return "POSITION"
+}
+
+func timeline(in ferryman.Instance) string {
+	if in.Detail == nil || in.Detail.Timeline == 0 {
+		return "-"
+	}
+	return fmt.Sprint(in.Detail.Timeline)
+}
+
+// named prefixes a role with the service's name, unless the role already starts with it.
 func named(slot, is string) string {
 	rest, same := strings.CutPrefix(is, slot)
 	switch {
@@ -90,28 +117,28 @@ func (r report) raft(id ferryman.NodeID) text {
 	return text{"-", dim}
 }
 
-// nodeState says what is up with the node itself; green when nothing is.
+// nodeState returns the state of the node's agent, in green if nothing is wrong.
 func (r report) nodeState(m ferryman.Member, v ferryman.NodeView) text {
 	var notes []string
 	look := green
 	switch {
-	case !v.Known && v.Error != "": // it may have answered the leader of before
+	case !v.Known && v.Error != "": // it may have responded to the previous leader
 		since := r.View.Since
 		if m.Joined.After(since) {
 			since = m.Joined
 		}
-		look, notes = red, append(notes, "no answer for at least "+r.ago(since)+": "+ferryman.Brief(v.Error))
+		look, notes = red, append(notes, "unreachable for at least "+r.ago(since)+": "+ferryman.Brief(v.Error))
 	case !v.Known:
 		look, notes = amber, append(notes, "not seen yet")
 	case !v.Reachable:
 		look = red
-		note := "no answer for " + r.ago(v.Contact)
+		note := "unreachable for " + r.ago(v.Contact)
 		if v.Error != "" {
 			note += ": " + ferryman.Brief(v.Error)
 		}
 		notes = append(notes, note)
 	case !v.CaughtUp && m.ID != r.View.Self:
-		look, notes = amber, append(notes, "catching up with the cluster's log")
+		look, notes = amber, append(notes, "catching up with the Raft log")
 	}
 	switch m.Want {
 	case ferryman.WantLeaving:
@@ -120,7 +147,7 @@ func (r report) nodeState(m ferryman.Member, v ferryman.NodeView) text {
 	case ferryman.WantMaintenance:
 		look = amber
 		if k := m.Maintenance; k != nil {
-			notes = append(notes, because("maintenance for "+r.until(k.Until)+" more, by "+k.Owner, k.Reason))
+			notes = append(notes, because("in maintenance for another "+r.until(k.Until)+", requested by "+k.Owner, k.Reason))
 		} else {
 			notes = append(notes, "maintenance")
 		}
@@ -137,18 +164,17 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 	case in.Work != nil && !in.Healthy:
 		still := ""
 		if !v.Moved.IsZero() && r.Time.Sub(v.Moved) >= 10*time.Second {
-			still = ", and does not get on for " + r.ago(v.Moved)
+			still = ", no progress for " + r.ago(v.Moved)
 		}
 		return text{in.Work.String() + still, amber}
 	case in.Diverged:
 		return text{because("diverged", in.Reason), red}
 	case !in.Running:
-		reason := strings.TrimPrefix(in.Reason, "does not run: ")
-		return text{because("not running", first(reason, s.Unit.Result)), red}
+		return text{because("not running", cmp.Or(in.Reason, s.Unit.Result)), red}
 	case in.Unobservable != "":
-		return text{"running, not observable", amber}
+		return text{"running, cannot be queried", amber}
 	case !in.Healthy:
-		return text{because("not healthy", in.Reason), red}
+		return text{because("unhealthy", in.Reason), red}
 	case v.Stalled() && s.Slot == r.State.Primary.Slot:
 		return text{"replication stalled for " + r.ago(v.StalledSince), amber}
 	case in.Drained:
@@ -159,11 +185,10 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 	return text{"healthy", green}
 }
 
-// role is what a database is; of one that does not answer it is what it was, and
-// another may have taken its place since.
+// role returns a service's role. An unreachable node's last reported role may be out of date.
 func (r report) role(m ferryman.Member, v ferryman.NodeView, s ferryman.ServiceStatus) text {
 	if p := r.State.Primary; !v.Reachable && s.Instance.Role == ferryman.RolePrimary && p.Epoch > 0 && p.Node != m.ID {
-		return text{"was primary", dim}
+		return text{"former primary", dim}
 	}
 	return role(s)
 }
@@ -191,37 +216,28 @@ func position(in ferryman.Instance) string {
 	if d := in.Detail; d != nil && d.Place != "" {
 		return d.Place
 	}
-	return fmt.Sprint(in.Position)
+	return in.Place().Number()
 }
 
-// lag is how far a replica is behind, and for how long where that is long enough to be felt.
+// lag returns how far a replica is behind in bytes and, from 100 ms on, in time.
 func lag(in ferryman.Instance, behind ferryman.Duration) string {
 	switch {
 	case in.Role != ferryman.RoleReplica || !in.Running:
 		return "-"
 	case !in.Streaming && in.Lag > 0:
-		return about(in.Lag).String() + ", not streaming"
+		return in.Lag.Human() + ", not streaming"
 	case !in.Streaming:
 		return "not streaming"
 	}
 	if behind.Std() >= 100*time.Millisecond {
-		return fmt.Sprintf("%s, %s", about(in.Lag), behind.Round(100*time.Millisecond))
+		return fmt.Sprintf("%s, %s", in.Lag.Human(), behind.Round(100*time.Millisecond))
 	}
-	return about(in.Lag).String()
+	return in.Lag.Human()
 }
 
-func orDash(s string) string { return first(s, "-") }
+func orDash(s string) string { return cmp.Or(s, "-") }
 
-func first(texts ...string) string {
-	for _, s := range texts {
-		if s != "" {
-			return s
-		}
-	}
-	return ""
-}
-
-// because joins what is and why.
+// because appends a one-line reason to a state.
 func because(what, why string) string {
 	if why == "" {
 		return what

@@ -1,5 +1,5 @@
-// Package render turns what the leader reports into text for people. It is
-// pure: the same report gives the same text.
+// Package render formats the leader's report for the terminal. The same report always gives the
+// same text.
 package render
 
 import (
@@ -14,7 +14,7 @@ import (
 	"ferryman"
 )
 
-// Options are about looks only.
+// Options control the appearance of the output.
 type Options struct {
 	Color bool
 }
@@ -24,7 +24,7 @@ type report struct {
 	ferryman.Report
 }
 
-// name is what a person calls a node.
+// name returns a node's name, or its ID if the name is not known.
 func (r report) name(id ferryman.NodeID) string {
 	if m, ok := r.State.Members[id]; ok && m.Name != "" {
 		return m.Name
@@ -35,7 +35,7 @@ func (r report) name(id ferryman.NodeID) string {
 	return cmp.Or(r.State.NodeName(id), "-")
 }
 
-// members are all nodes, by name.
+// members returns all nodes, sorted by name.
 func (r report) members() []ferryman.Member {
 	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b ferryman.Member) int {
 		return cmp.Or(compareNames(a.Name, b.Name), strings.Compare(string(a.ID), string(b.ID)))
@@ -51,7 +51,7 @@ func compareNames(a, b string) int {
 	return strings.Compare(a, b)
 }
 
-// ago is how long before the report something was, as a person says it.
+// ago returns the time from t to the report.
 func (r report) ago(t time.Time) string {
 	if t.IsZero() {
 		return "never"
@@ -59,10 +59,10 @@ func (r report) ago(t time.Time) string {
 	return age(r.Time.Sub(t))
 }
 
-// until is how long after the report something will be.
+// until returns the time from the report to t.
 func (r report) until(t time.Time) string { return age(t.Sub(r.Time)) }
 
-// age rounds a duration to what matters: 4s, 12m, 3h20m, 5d.
+// age formats a duration coarsely: 4s, 12m, 3h20m, 5d.
 func age(d time.Duration) string {
 	h, m := int(d.Hours()), int(d.Minutes())%60
 	switch {
@@ -76,7 +76,7 @@ func age(d time.Duration) string {
 	return fmt.Sprintf("%dd", h/24)
 }
 
-// took is how long something that is over lasted; parts of a second count.
+// took formats a duration, with tenths of a second if it is short.
 func took(d time.Duration) string {
 	if d < 10*time.Second {
 		return fmt.Sprintf("%.1fs", d.Seconds())
@@ -86,5 +86,5 @@ func took(d time.Duration) string {
 
 func newPage(w io.Writer, o Options) *page { return &page{w: w, color: o.Color} }
 
-// Members are all nodes of a report, by name, n2 before n10.
+// Members returns all nodes of a report, sorted by name with n2 before n10.
 func Members(rep ferryman.Report) []ferryman.Member { return report{rep}.members() }

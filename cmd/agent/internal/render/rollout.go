@@ -11,37 +11,36 @@ import (
 	"ferryman"
 )
 
-// Rollout writes how far the rollout is, what it does now and why it waits.
+// Rollout prints the rollout's progress, the running steps and the waits.
 func Rollout(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.refused(p)
 	r.rollout(p)
 	r.now(p)
 	r.waits(p)
-	r.trouble(p)
+	r.attention(p)
 	return p.err
 }
 
-// History writes the rollouts that ended, newest first.
+// History prints the finished rollouts, newest first.
 func History(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	all := Ended(r.State)
 	if len(all) == 0 {
-		p.printf("no rollout has ended yet")
+		p.printf("no rollout has finished yet")
 	}
 	for _, one := range all {
 		r.oneRollout(p, one)
 		for _, part := range ferryman.Parts {
 			for _, c := range one.Parts[part].Carried {
-				p.printf("          %s in %s", strings.TrimSpace(r.name(c.Node)+" "+c.Version), took(c.Ended.Sub(c.Began)))
+				p.printf("          updated %s in %s", strings.TrimSpace(r.name(c.Node)+" "+c.Version), took(c.Ended.Sub(c.Began)))
 			}
 		}
 	}
 	return p.err
 }
 
-// Ended are the rollouts that ended, newest first. The newest of them stays beside the older ones
-// until another begins.
+// Ended returns the finished rollouts, newest first, including State.Rollout if it has finished.
 func Ended(s ferryman.State) []ferryman.Rollout {
 	all := slices.Clone(s.Past)
 	if s.Rollout != nil && !s.Rollout.Open() {
@@ -51,7 +50,7 @@ func Ended(s ferryman.State) []ferryman.Rollout {
 	return all
 }
 
-// Events writes what happened, oldest first.
+// Events prints the events, oldest first.
 func Events(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	var rows [][]text
@@ -73,7 +72,7 @@ func Events(w io.Writer, rep ferryman.Report, o Options) error {
 	return p.err
 }
 
-// Plan writes what the plan would do next, and why it does no more.
+// Plan prints the planner's next actions and its waits.
 func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	var rows [][]text
@@ -82,23 +81,13 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 		rows = append(rows, []text{{"step", dim}, row[0], row[2]})
 	}
 	for _, m := range r.Decision.Moves {
-		what := string(m.Kind)
-		if m.Node != "" {
-			what += " " + r.name(m.Node)
-		}
-		if m.Part != "" {
-			what += " " + string(m.Part)
-		}
-		if m.Status != "" {
-			what += " " + string(m.Status)
-		}
-		rows = append(rows, []text{{"move", dim}, {s: what}, {m.Reason, dim}})
+		rows = append(rows, []text{{"change", dim}, {s: r.transition(m)}, {m.Reason, dim}})
 	}
 	for _, c := range r.Decision.Cancel {
 		rows = append(rows, []text{{"cancel", dim}, {s: fmt.Sprintf("step %d", c.Step)}, {c.Reason, dim}})
 	}
 	if len(rows) == 0 {
-		p.printf("nothing to do now")
+		p.printf("nothing to do")
 	} else {
 		p.heading("Next")
 		p.table("  ", nil, rows)
@@ -106,6 +95,20 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 	r.now(p)
 	r.waits(p)
 	return p.err
+}
+
+// rolloutSummary prints a successful rollout on one line, and any other in full.
+func (r report) rolloutSummary(p *page) {
+	one := r.State.Rollout
+	succeeded := one != nil && !one.Open()
+	for _, part := range ferryman.Parts {
+		succeeded = succeeded && one.Parts[part].Status == ferryman.PartComplete
+	}
+	if !succeeded {
+		r.rollout(p)
+		return
+	}
+	p.line(text{"Rollout ", dim}, text{s: fmt.Sprintf("generation %d, completed %s ago", one.Generation, r.ago(one.Ended))})
 }
 
 func (r report) rollout(p *page) {
@@ -116,19 +119,19 @@ func (r report) rollout(p *page) {
 	r.oneRollout(p, *r.State.Rollout)
 	for _, id := range slices.Sorted(maps.Keys(r.State.Rollout.Passages)) {
 		one := r.State.Rollout.Passages[id]
-		what := fmt.Sprintf("carrying %s (%s) to %s", r.name(id), one.Part, goal(one.Goal))
+		what := fmt.Sprintf("updating %s (%s) to %s", r.name(id), one.Part, goal(one.Goal))
 		if part := r.State.Rollout.Parts[one.Part]; !part.First && part.From.Target.Version == part.To.Target.Version {
 			what = fmt.Sprintf("restarting %s (%s)", r.name(id), one.Part)
 		}
-		p.line(text{"        ", dim}, text{s: what + " for " + r.ago(one.Began)})
+		p.line(text{"        ", dim}, text{s: what + ", started " + r.ago(one.Began) + " ago"})
 	}
 	if why := HeldUp(r.Report); why != "" {
-		p.line(text{"        ", dim}, text{"not applied: " + why, red})
+		p.line(text{"        ", dim}, text{"blocked: " + why, red})
 	}
 }
 
-// HeldUp says why the rollout touches no node: one of them is not ready for what is wanted, such as
-// a parameter that its database does not know. Empty where nothing of that kind is in the way.
+// HeldUp returns the failed preflight check that blocks the rollout, such as an unknown parameter,
+// or "" if there is none.
 func HeldUp(rep ferryman.Report) string {
 	if !rep.State.Rollout.Open() {
 		return ""
@@ -142,9 +145,9 @@ func HeldUp(rep ferryman.Report) string {
 }
 
 func (r report) oneRollout(p *page, one ferryman.Rollout) {
-	when := "open for " + r.ago(one.Opened)
+	when := "started " + r.ago(one.Opened) + " ago"
 	if !one.Ended.IsZero() {
-		when = "ended " + r.ago(one.Ended) + " ago, took " + took(one.Ended.Sub(one.Opened))
+		when = "finished " + r.ago(one.Ended) + " ago, took " + took(one.Ended.Sub(one.Opened))
 	}
 	p.line(text{"Rollout ", dim}, text{s: fmt.Sprintf("generation %d, %s", one.Generation, when)})
 	for _, name := range ferryman.Parts {
@@ -152,9 +155,10 @@ func (r report) oneRollout(p *page, one ferryman.Rollout) {
 		if !ok {
 			continue
 		}
-		parts := []text{{"        ", dim}, {s: fmt.Sprintf("%-9s", name)}, {string(part.Status), partStyle(part.Status)}, {s: ", " + change(part)}}
+		parts := []text{{"        ", dim}, {s: fmt.Sprintf("%-9s", name)},
+			{PartStatus(part.Status), partStyle(part.Status)}, {s: ", " + change(part)}}
 		if n := len(part.Carried); n > 0 && !one.Ended.After(one.Opened) {
-			parts = append(parts, text{s: ", carried " + r.carried(part.Carried)})
+			parts = append(parts, text{s: "; updated " + r.updated(part.Carried)})
 		}
 		if part.Reason != "" {
 			parts = append(parts, text{s: ": " + ferryman.Brief(part.Reason)})
@@ -163,7 +167,7 @@ func (r report) oneRollout(p *page, one ferryman.Rollout) {
 	}
 }
 
-func (r report) carried(all []ferryman.Carried) string {
+func (r report) updated(all []ferryman.Carried) string {
 	var names []string
 	for _, c := range all {
 		names = append(names, r.name(c.Node))
@@ -171,12 +175,12 @@ func (r report) carried(all []ferryman.Carried) string {
 	return strings.Join(names, ", ")
 }
 
-// change is what a part is about: a version, and what else is not as it was.
+// change describes what a part changes: the version, or else the parameters or restart.
 func change(part ferryman.PartProgress) string {
 	from, to := part.From.Target, part.To.Target
 	switch {
-	case part.First, part.From.Generation == part.To.Generation: // there was no other before
-		return "to " + goal(part.To)
+	case part.First, part.From.Generation == part.To.Generation: // there is no previous version
+		return goal(part.To)
 	case from.Version != to.Version:
 		return goal(part.From) + " → " + goal(part.To)
 	}
@@ -185,15 +189,28 @@ func change(part ferryman.PartProgress) string {
 		with = append(with, "a rolling restart")
 	}
 	if !maps.Equal(from.Parameters, to.Parameters) {
-		with = append(with, "other parameters")
+		with = append(with, "changed parameters")
 	}
 	if len(with) == 0 {
-		return goal(part.To) + " as before"
+		return goal(part.To) + " (unchanged)"
 	}
-	return goal(part.To) + " as before, with " + strings.Join(with, " and ")
+	return goal(part.To) + " with " + strings.Join(with, " and ")
 }
 
 func goal(k ferryman.Goal) string { return cmp.Or(k.Target.Version, "the installed version") }
+
+// PartStatus returns the status of a rollout part in words.
+func PartStatus(s ferryman.PartStatus) string {
+	switch s {
+	case ferryman.PartOpen:
+		return "in progress"
+	case ferryman.PartReverting:
+		return "rolling back"
+	case ferryman.PartReverted:
+		return "rolled back"
+	}
+	return string(s)
+}
 
 func partStyle(s ferryman.PartStatus) style {
 	switch s {

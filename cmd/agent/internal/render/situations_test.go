@@ -68,7 +68,7 @@ func forming() ferryman.Report {
 	mute.Joined = before(3 * time.Second)
 	v := replica("a1", "n1", "")
 	v.HealthySince = time.Time{}
-	v.Status.Services[0].Instance = ferryman.Instance{Reason: "does not run: nothing listens on n1.example.com:7441"}
+	v.Status.Services[0].Instance = ferryman.Instance{Reason: "nothing is listening on n1.example.com:7441"}
 	return ferryman.Report{Time: now,
 		State: ferryman.State{Cluster: "orders-0123abcd", Members: map[ferryman.NodeID]ferryman.Member{"a1": first, "b2": newcomer, "c3": mute},
 			Refused:     &ferryman.Refusal{At: before(2 * time.Second), Reason: "desired state:2: nodse: unknown key; did you mean nodes?\ndesired state:3: expires: is over"},

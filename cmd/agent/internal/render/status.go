@@ -11,21 +11,21 @@ import (
 	"ferryman"
 )
 
-// Status writes one screen: who is who, what happens, and why it waits.
+// Status prints the overview: write availability, nodes, operations in progress and warnings.
 func Status(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.writes(p, r.AssessWrites())
 	r.header(p)
 	r.primary(p)
 	r.schedule(p)
-	r.rollout(p)
+	r.rolloutSummary(p)
 	p.line()
 	r.nodes(p)
 	r.details(p)
 	r.nodeSettings(p)
 	r.now(p)
 	r.waits(p)
-	r.trouble(p)
+	r.attention(p)
 	return p.err
 }
 
@@ -36,23 +36,24 @@ func (r report) header(p *page) {
 		name = a.Document.Cluster
 	}
 	if a == nil {
-		p.line(text{"Cluster ", dim}, text{name, bold}, text{s: "   no desired state was accepted yet"})
+		p.line(text{"Cluster ", dim}, text{name, bold}, text{s: "   no desired state has been accepted yet"})
 	} else {
 		d := a.Document
 		p.line(text{"Cluster ", dim}, text{name, bold},
-			text{s: fmt.Sprintf("   generation %d, accepted %s ago: %s", d.Generation, r.ago(a.At), wanted(d))})
+			text{s: fmt.Sprintf("   %s (generation %d, accepted %s ago)", summarize(d), d.Generation, r.ago(a.At))})
 	}
 	r.refused(p)
 }
 
-// refused says that the newest document is not the one in force.
+// refused prints why the newest desired state was rejected, if it was.
 func (r report) refused(p *page) {
 	if f := Refused(r.State); f != nil {
-		p.line(text{"Refused ", red}, text{s: fmt.Sprintf("a document %s ago, nothing changed: %s", r.ago(f.At), strings.ReplaceAll(f.Reason, "\n", "; "))})
+		p.line(text{"Refused ", red}, text{s: fmt.Sprintf("a new desired state %s ago, nothing changed: %s",
+			r.ago(f.At), strings.ReplaceAll(f.Reason, "\n", "; "))})
 	}
 }
 
-// Refused is the newest document, where it was refused; nil where it is in force.
+// Refused returns the rejection of the newest desired state, or nil if that state was accepted.
 func Refused(s ferryman.State) *ferryman.Refusal {
 	if f := s.Refused; f != nil && (s.Accepted == nil || f.At.After(s.Accepted.At)) {
 		return f
@@ -60,42 +61,50 @@ func Refused(s ferryman.State) *ferryman.Refusal {
 	return nil
 }
 
-// primary says who accepts writes, and what happens when it is lost.
+// primary prints the primary, and what protects it.
 func (r report) primary(p *page) {
 	s := r.State
 	if s.Primary.Epoch == 0 || s.Accepted == nil {
 		return
 	}
-	line := []text{{"Primary ", dim}, {r.name(s.Primary.Node), bold}}
-	l := s.Primary.Lease
-	switch votes := r.votes(); {
+	p.line(text{"Primary ", dim}, text{r.name(s.Primary.Node), bold}, text{s: "   "},
+		r.failoverMode(), text{s: r.replicationMode()})
+}
+
+func (r report) failoverMode() text {
+	s, l := r.State, r.State.Primary.Lease
+	switch enforced := l != nil && l.Enforced; {
 	case s.Unmanaged != nil:
-		line = append(line, text{"   no failover while Ferryman is paused", amber})
+		return text{"no failover while Ferryman is paused", amber}
 	case s.Frozen != nil:
-		line = append(line, text{"   no automatic failover while the cluster is frozen", amber})
-	case l != nil && l.Enforced && votes < 3:
-		left := fmt.Sprintf("%d votes are", votes)
-		if votes == 1 {
-			left = "one vote is"
-		}
-		line = append(line, text{fmt.Sprintf("   failover is automatic, and cannot happen: %s left, and it takes three", left), amber})
-	case l != nil && l.Enforced:
-		more := fmt.Sprintf("   failover is automatic, lease %s", l.Length)
-		if l.Longest > l.Length {
-			more += fmt.Sprintf(" (one of %s may still run)", l.Longest)
-		}
-		if s.Primary.SyncReplicas > 0 {
-			more += fmt.Sprintf(", what it acknowledges is on %d more", s.Primary.SyncReplicas)
-		} else {
-			more += fmt.Sprintf(", at most %s of asynchronous writes lost", s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes)
-		}
-		line = append(line, text{s: more})
+		return text{"no automatic failover while the cluster is frozen", amber}
+	case enforced && r.votes() < 3:
+		return text{fmt.Sprintf("automatic failover is impossible: it needs 3 Raft voters, "+
+			"and the cluster has %d", r.votes()), amber}
+	case enforced && l.Longest > l.Length:
+		return text{s: fmt.Sprintf("failover is automatic (lease %s; an earlier lease of %s has not expired)",
+			l.Length, l.Longest)}
+	case enforced:
+		return text{s: fmt.Sprintf("failover is automatic (lease %s)", l.Length)}
 	case s.FailoverMode() == ferryman.FailoverAutomatic:
-		line = append(line, text{"   failover is automatic, and not in force yet", amber})
-	default:
-		line = append(line, text{s: "   failover is manual"})
+		return text{"automatic failover is not active yet", amber}
 	}
-	p.line(line...)
+	return text{s: "failover is manual"}
+}
+
+// replicationMode returns the guarantee that a failover can rely on, as a suffix of the line.
+func (r report) replicationMode() string {
+	s := r.State
+	switch n := s.Primary.SyncReplicas; {
+	case n == 1:
+		return ", 1 synchronous replica"
+	case n > 1:
+		return fmt.Sprintf(", %d synchronous replicas", n)
+	case s.Primary.Lease != nil && s.Primary.Lease.Enforced:
+		limit := s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
+		return ", asynchronous replication (maxLagBytes " + limit.Human() + ")"
+	}
+	return ""
 }
 
 func (r report) votes() (n int) {
@@ -107,8 +116,8 @@ func (r report) votes() (n int) {
 	return n
 }
 
-// wanted is the document in a phrase.
-func wanted(d ferryman.Document) string {
+// summarize returns the node count and versions of a desired state.
+func summarize(d ferryman.Document) string {
 	parts := []string{fmt.Sprintf("%d nodes", d.Nodes)}
 	if d.Nodes == 1 {
 		parts[0] = "1 node"
@@ -125,21 +134,23 @@ func wanted(d ferryman.Document) string {
 func (r report) now(p *page) {
 	var rows [][]text
 	if s := r.State.Switchover; s != nil {
-		stage := "can still go back"
+		stage := "not committed yet"
 		if s.Committed {
 			stage = "committed"
 		}
 		if s.Back != "" {
-			stage = "goes back: " + ferryman.Brief(s.Back)
+			stage = "aborting: " + ferryman.Brief(s.Back)
 		}
-		rows = append(rows, []text{{s: fmt.Sprintf("switchover %s → %s", r.name(s.From), r.name(s.To))}, {s: r.ago(s.Began)}, {s: "by " + s.By + ", " + stage, style: dim}})
+		rows = append(rows, []text{{s: fmt.Sprintf("switchover %s → %s", r.name(s.From), r.name(s.To))}, {s: r.ago(s.Began)},
+			{s: "requested by " + s.By + ", " + stage, style: dim}})
 	}
 	if f := r.State.Failover; f != nil {
-		stage := "waits until " + r.name(f.From) + " accepts no writes"
+		stage := "waiting for " + r.name(f.From) + " to be fenced"
 		if f.Proof != "" {
-			stage = f.Proof
+			stage = r.name(f.From) + " is fenced: " + f.Proof
 		}
-		rows = append(rows, []text{{"failover from " + r.name(f.From), red}, {s: r.ago(f.Began)}, {s: ferryman.Brief(f.Why) + "; " + stage, style: dim}})
+		rows = append(rows, []text{{"failover from " + r.name(f.From), red}, {s: r.ago(f.Began)},
+			{s: ferryman.Brief(f.Why) + "; " + stage, style: dim}})
 	}
 	for _, s := range r.State.Ledger {
 		if s.Open() {
@@ -150,7 +161,7 @@ func (r report) now(p *page) {
 		return
 	}
 	p.line()
-	p.heading("Now")
+	p.heading("In progress")
 	p.table("  ", nil, rows)
 }
 
@@ -194,13 +205,14 @@ func (r report) waitRows() [][]text {
 	return rows
 }
 
-// waitsForRestart is of a node whose package was upgraded under its agent.
-func waitsForRestart(v ferryman.NodeStatus) string {
-	return fmt.Sprintf("agent %s is installed and %s runs: a higher agent.restartGeneration in the desired state starts it, one node after the other", v.Installed, v.Agent.Version)
+// pendingAgentRestart describes a node whose package was upgraded while its agent was running.
+func pendingAgentRestart(v ferryman.NodeStatus) string {
+	return fmt.Sprintf("agent %s is installed but %s is still running; "+
+		"increase agent.restartGeneration in the desired state for a rolling restart", v.Installed, v.Agent.Version)
 }
 
-// trouble is what a person should look at: holds, quarantines, problems.
-func (r report) trouble(p *page) {
+// attention prints what an operator should look at: pauses, quarantines and problems.
+func (r report) attention(p *page) {
 	var rows [][]text
 	add := func(look style, what, detail string) {
 		rows = append(rows, []text{{what, look}, {s: detail}})
@@ -211,15 +223,15 @@ func (r report) trouble(p *page) {
 		}
 		detail := because("by "+h.By+" "+r.ago(h.At)+" ago", h.Reason)
 		if !h.Until.IsZero() {
-			detail += "; ends in " + r.until(h.Until)
+			detail += "; expires in " + r.until(h.Until)
 		}
-		add(amber, what, detail+"; "+lift)
+		add(amber, what, detail+"; to end it, run `"+lift+"`")
 	}
-	hold("paused", "ferryman rollout resume", r.State.Paused)
+	hold("rollout paused", "ferryman rollout resume", r.State.Paused)
 	hold("Ferryman paused", "ferryman resume", r.State.Unmanaged)
 	hold("frozen", "ferryman unfreeze", r.State.Frozen)
 	if a := r.State.Accepted; a != nil && a.Document.Paused {
-		add(amber, "paused", "by the desired state (paused: true)")
+		add(amber, "rollout paused", "by the desired state (paused: true)")
 	}
 	for _, warning := range SettingsWarnings(r.Report) {
 		add(amber, "settings", warning)
@@ -231,26 +243,27 @@ func (r report) trouble(p *page) {
 		}
 	}
 	if voters > 2 && answer == voters/2+1 {
-		add(amber, "votes", fmt.Sprintf("%d of %d answer: with one more lost nothing is decided any more, no failover either", answer, voters))
+		add(amber, "quorum", fmt.Sprintf("only %d of %d Raft voters are reachable; "+
+			"losing another breaks the quorum and prevents failover", answer, voters))
 	}
 	for _, digest := range slices.Sorted(maps.Keys(r.State.Quarantined)) {
 		q := r.State.Quarantined[digest]
-		what := fmt.Sprintf("%s since generation %d (ferryman rollout lift %s)", q.Key, q.Generation, q.Key)
-		if !r.says(q.Reason) {
+		what := fmt.Sprintf("%s since generation %d (`ferryman rollout lift %s` allows it again)", q.Key, q.Generation, q.Key)
+		if !r.rolloutShows(q.Reason) {
 			what += ": " + ferryman.Brief(q.Reason)
 		}
 		add(red, "quarantined", what)
 	}
 	if h := r.State.HostRequest; h != nil {
-		state := "not answered yet"
+		state := "not confirmed yet"
 		if h.Answered {
-			state = "answered"
+			state = "confirmed"
 		}
-		add(dim, "hosts", fmt.Sprintf("%d asked for %s ago, %s", h.Total, r.ago(h.At), state))
+		add(dim, "hosts", fmt.Sprintf("requested a total of %d hosts from the api-server %s ago, %s", h.Total, r.ago(h.At), state))
 	}
 	for _, m := range r.members() {
 		if v := r.View.Nodes[m.ID].Status; v.Installed != "" {
-			add(amber, m.Name, waitsForRestart(v))
+			add(amber, m.Name, pendingAgentRestart(v))
 		}
 		for _, problem := range r.View.Nodes[m.ID].Status.Problems {
 			add(red, m.Name, problem)
@@ -262,11 +275,11 @@ func (r report) trouble(p *page) {
 			for _, what := range svc.Instance.Differs {
 				add(amber, m.Name, "before a switchover: "+what)
 			}
-			for _, worry := range r.worries(svc.Instance.Detail) {
-				add(amber, m.Name, worry)
+			for _, warning := range r.detailWarnings(svc.Instance.Detail) {
+				add(amber, m.Name, warning)
 			}
 		}
-		if aside := r.aside(r.View.Nodes[m.ID].Status); aside != "" {
+		if aside := r.preserved(r.View.Nodes[m.ID].Status); aside != "" {
 			add(dim, m.Name, aside)
 		}
 	}
@@ -278,10 +291,9 @@ func (r report) trouble(p *page) {
 	p.table("  ", nil, rows)
 }
 
-// aside is how much old data a node keeps, since when, and where, as only a person
-// removes it.
-func (r report) aside(v ferryman.NodeStatus) string {
-	const mib = 1 << 20
+// preserved describes a node's preserved data directories, which only an operator removes.
+func (r report) preserved(v ferryman.NodeStatus) string {
+
 	var size ferryman.Bytes
 	var oldest time.Time
 	var paths []string
@@ -297,11 +309,13 @@ func (r report) aside(v ferryman.NodeStatus) string {
 	if len(paths) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("old data are set aside, %s, the oldest %s ago; `ferryman set-aside` there removes them, when no write is missed: %s", (size+mib-1)/mib*mib, r.ago(oldest), strings.Join(paths, " "))
+	return fmt.Sprintf("%s of old data are preserved (oldest: %s ago); check them for lost writes, "+
+		"then run `ferryman set-aside remove` on that host: %s",
+		size.Human(), r.ago(oldest), strings.Join(paths, " "))
 }
 
-// says tells whether the lines of the rollout have the reason already.
-func (r report) says(reason string) bool {
+// rolloutShows reports whether the rollout's lines already contain reason.
+func (r report) rolloutShows(reason string) bool {
 	if r.State.Rollout != nil {
 		for _, part := range r.State.Rollout.Parts {
 			if part.Reason == reason {

@@ -33,7 +33,7 @@ func Timestamp(t time.Time) string { return t.UTC().Format(time.DateTime + " MST
 
 // Writes returns what this node alone knows of writes. Only the primary's host can be certain.
 func (v LocalView) Writes() ferryman.Writes {
-	const leaderless = "this node reaches no leader (no quorum, or a network partition)"
+	const leaderless = "this node cannot reach a leader (no quorum, or a network partition)"
 	r := report{ferryman.Report{Time: v.Time, State: v.State}}
 	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{v.Status.ID: {Reachable: true, Status: v.Status}}
 	w, primary := r.AssessWrites(), v.State.Primary
@@ -49,7 +49,7 @@ func (v LocalView) Writes() ferryman.Writes {
 	if w.Status == ferryman.WritesUnavailable && primary.Lease != nil {
 		// A majority beyond the partition may have promoted another node.
 		w.Status, w.Since, w.OrEarlier = ferryman.WritesUnknown, v.LeaderContact, false
-		w.Reason = "none on this node: " + w.Reason
+		w.Reason = "this node accepts no writes: " + w.Reason
 	}
 	w.Code, w.Reason = "no-leader", w.Reason+"; "+leaderless
 	return w
