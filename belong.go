@@ -9,17 +9,18 @@ import (
 	"time"
 )
 
-// Admission lets whoever holds a key become a member under one name.
+// Admission allows the holder of a key to join under a given name.
 type Admission struct {
 	Name string `json:"name"`
 	Key  string `json:"key"` // fingerprint of the public key
-	// Until ends it; a node that left may come back at any time.
+	// Until is when the admission expires. It is zero for a removed node, which may rejoin at any
+	// time.
 	Until time.Time `json:"until,omitzero"`
-	// Signs is as in Member, of a node that left.
+	// Signs is Member.Signs of a removed node.
 	Signs string `json:"signs,omitempty"`
 }
 
-// Outcast is a node that was thrown out, with all that it can show of itself.
+// Outcast is a node whose keys were revoked.
 type Outcast struct {
 	ID     NodeID    `json:"id"`
 	Name   string    `json:"name"`
@@ -27,15 +28,15 @@ type Outcast struct {
 	By     string    `json:"by"`
 	Reason string    `json:"reason,omitempty"`
 	At     time.Time `json:"at"`
-	// Foreign bars the name, too: somebody else's authority may sign another key for it.
+	// Foreign also bans the name, because an external CA could sign another key for it.
 	Foreign bool `json:"foreign,omitempty"`
 }
 
-// FormatKeys is the first format of the state in which members are known by their keys.
+// FormatKeys is the first state format in which members are identified by their keys.
 const FormatKeys = 2
 
-// Takes is nil where every agent of the cluster understands a request. One of the release before
-// would stop at it in its log, or carry out something else.
+// Takes returns an error unless every agent in the cluster supports r. An older agent would stop at
+// the Raft log entry, or apply it differently.
 func (s State) Takes(r Request) error {
 	if r.isControl() && s.Format < FormatControls {
 		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
@@ -64,7 +65,7 @@ func (s State) Takes(r Request) error {
 		ErrRefused, what)
 }
 
-// Outcast returns the node that was thrown out and had that key, or bars that name.
+// Outcast returns the revoked node that had the key or that bans the name.
 func (s State) Outcast(name, key string) (Outcast, bool) {
 	i := slices.IndexFunc(s.Outcasts, func(o Outcast) bool { return slices.Contains(o.Keys, key) || o.Foreign && o.Name == name })
 	if i < 0 {
@@ -73,24 +74,24 @@ func (s State) Outcast(name, key string) (Outcast, bool) {
 	return s.Outcasts[i], true
 }
 
-// Admits tells whether the holder of a key may become a member of that name now.
+// Admits reports whether the holder of key may join under name at the given time.
 func (s State) Admits(name, key string, now time.Time) bool {
 	return slices.ContainsFunc(s.Admitted, func(a Admission) bool {
 		return a.Key == key && a.Name == name && (a.Until.IsZero() || now.Before(a.Until))
 	})
 }
 
-// Renewal gives every member a new key. First each tells its next one, so that all know
-// old and new; then each uses the new one; then the old ones speak for nobody.
+// Renewal is a rotation of all members' keys. First each member announces its next key, then each
+// starts to use it, and finally the old keys are revoked.
 type Renewal struct {
 	By string    `json:"by"`
 	At time.Time `json:"at"`
-	// Use tells that every member's next key is known.
+	// Use reports that every member's next key is known, so members may start to use them.
 	Use bool `json:"use,omitempty"`
 }
 
-// Renewing are the members whose part in a renewal of keys is not done yet: in its first
-// half they have told no next key, in the second they do not use it.
+// Renewing returns the names of the members that have not finished the current phase of a key
+// rotation.
 func (s State) Renewing() (names []string) {
 	for _, m := range s.Members {
 		if s.Renewal != nil && !m.Lost && !m.Foreign && (m.Next == "") != s.Renewal.Use {
@@ -101,7 +102,7 @@ func (s State) Renewing() (names []string) {
 	return names
 }
 
-// AllKeys are those that the member is known by, and the one that it is about to take.
+// AllKeys returns the member's current keys and, during a rotation, its next key.
 func (m Member) AllKeys() []string {
 	keys := slices.Clone(m.Keys)
 	if m.Next != "" {
@@ -110,8 +111,8 @@ func (m Member) AllKeys() []string {
 	return keys
 }
 
-// Keyring is a digest of who belongs and by which keys. A member tells that of what it has on its
-// disk: after a restart of all, each listens to those alone until there is a leader.
+// Keyring returns a digest of the members and their keys. Each node reports the digest of the copy
+// on its disk, which is all that it trusts after a restart until a leader is elected.
 func (s State) Keyring() string {
 	h := sha256.New()
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {

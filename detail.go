@@ -2,78 +2,80 @@ package ferryman
 
 import "time"
 
-// Detail is what people and their monitoring want to know of a database, and no plan decides by. An
-// engine leaves out what it does not know, or does not have.
+// Detail is information about a database for operators and monitoring. The planner does not use it.
+// An engine omits what it does not know.
 type Detail struct {
-	// System tells the data of one cluster from those of all others, whoever is their primary.
+	// System identifies the cluster's data regardless of the primary: PostgreSQL's system
+	// identifier.
 	System string `json:"system,omitempty"`
-	// Release is the version as a number that grows: 150018 is 15.18.
+	// Release is the version as a number: 150018 is 15.18.
 	Release int `json:"release,omitempty"`
 	// Started is when the process was started.
 	Started time.Time `json:"started,omitzero"`
-	// Timeline counts the promotions that led to these data.
+	// Timeline is the PostgreSQL timeline ID.
 	Timeline uint32 `json:"timeline,omitempty"`
-	// Place is Instance.Position as the database writes it.
+	// Place is Instance.Position in the database's own notation.
 	Place string `json:"place,omitempty"`
-	// Received and Replayed are how far a replica has come, as positions, and Committed is when the
-	// last transaction that it replayed was committed.
+	// Received and Replayed are a replica's positions. Committed is the commit time of the last
+	// transaction that it replayed.
 	Received  uint64    `json:"received,omitempty"`
 	Replayed  uint64    `json:"replayed,omitempty"`
 	Committed time.Time `json:"committed,omitzero"`
-	// Paused tells that a replica does not replay what it receives.
+	// Paused reports that replay is paused on a replica.
 	Paused bool `json:"paused,omitempty"`
-	// HeldBy is the oldest session on a replica whose readers hold up what it replays.
+	// HeldBy is the oldest session whose queries delay replay on a replica.
 	HeldBy string `json:"heldBy,omitempty"`
-	// Encoding, Locale and Checksums were chosen when the database was made.
+	// Encoding, Locale and Checksums are the options with which the database was initialised.
 	Encoding  string `json:"encoding,omitempty"`
 	Locale    string `json:"locale,omitempty"`
 	Checksums bool   `json:"checksums,omitempty"`
-	// Streams are those to which it sends its log.
+	// Streams are the outgoing replication connections.
 	Streams []Stream `json:"streams,omitempty"`
-	// Slots keep the log for somebody, who may be away.
+	// Slots are the replication slots.
 	Slots []Slot `json:"slots,omitempty"`
-	// Archive is where the log is archived; nil while it is not.
+	// Archive is the state of WAL archiving, or nil if it is off.
 	Archive *Archiving `json:"archive,omitempty"`
-	// Restart are parameters whose new values hold from the next start on.
+	// Restart lists the parameters whose new values take effect at the next restart.
 	Restart []Pending `json:"restart,omitempty"`
-	// Disk is that of its data, or of its log where that has less room.
+	// Disk is the file system of the data directory or of the WAL, whichever has less free space.
 	Disk *Disk `json:"disk,omitempty"`
 }
 
-// Stream is a connection to which a database sends its log.
+// Stream is an outgoing replication connection, as in pg_stat_replication.
 type Stream struct {
-	// Name is the replica's address, or what another program calls itself.
+	// Name is a replica's address, or the application name of another client.
 	Name string `json:"name"`
 	User string `json:"user,omitempty"`
 	Host string `json:"host,omitempty"`
-	// State is "streaming" of one that has caught up.
+	// State is "streaming" once the receiver has caught up.
 	State string `json:"state"`
-	// Sync says what it counts for when a write is acknowledged: async, potential, sync or quorum.
+	// Sync is the synchronous state: async, potential, sync or quorum.
 	Sync     string `json:"sync"`
 	Priority int    `json:"priority,omitempty"`
-	// Behind is how long ago a write was made that it has just replayed.
+	// Behind is the replay lag.
 	Behind Duration `json:"behind,omitempty"`
 }
 
-// Slot is a place in the log from which on the database keeps it.
+// Slot is a replication slot.
 type Slot struct {
 	Name    string `json:"name"`
 	Logical bool   `json:"logical,omitempty"`
-	Active  bool   `json:"active,omitempty"` // somebody reads by it now
-	Keeps   Bytes  `json:"keeps,omitempty"`  // how much log that is
-	Lost    bool   `json:"lost,omitempty"`   // some of it is gone: whom it was for needs a new copy
-	// Left is how much more may be written until it is lost, where there is a limit, and Lasts how
-	// long that takes at the pace of the last seconds.
+	Active  bool   `json:"active,omitempty"` // a consumer is connected
+	Keeps   Bytes  `json:"keeps,omitempty"`  // the amount of WAL retained
+	Lost    bool   `json:"lost,omitempty"`   // required WAL has been removed
+	// Left is how much more WAL may be written before the slot is invalidated, if there is a limit.
+	// Lasts is how long that takes at the recent write rate.
 	Left  Bytes    `json:"left,omitempty"`
 	Lasts Duration `json:"lasts,omitempty"`
 }
 
-// Archiving says how the log is archived.
+// Archiving is the state of WAL archiving.
 type Archiving struct {
-	// Waiting is how many files are not archived yet.
+	// Waiting is the number of files that have not been archived yet.
 	Waiting int       `json:"waiting,omitempty"`
 	Last    time.Time `json:"last,omitzero"`
-	// Failed is when that failed last, and File with which; zero where it went well since.
+	// Failed is when archiving last failed, and File is the file that failed. Both are zero if
+	// archiving has succeeded since.
 	Failed time.Time `json:"failed,omitzero"`
 	File   string    `json:"file,omitempty"`
 	// Error is the archiver's message for that failure, if the agent can read the server log.
@@ -83,28 +85,28 @@ type Archiving struct {
 	Gap string `json:"gap,omitempty"`
 }
 
-// Pending is a parameter that waits for a restart.
+// Pending is a parameter change that requires a restart.
 type Pending struct {
 	Name string `json:"name"`
 	Old  string `json:"old"`
 	New  string `json:"new"`
 }
 
-// Disk is the room that a database has.
+// Disk is the size and free space of a database's file system.
 type Disk struct {
 	Path string `json:"path"`
 	Free Bytes  `json:"free"`
 	Size Bytes  `json:"size"`
 }
 
-// Short tells that less than a tenth is free.
+// Short reports whether less than a tenth of the disk is free.
 func (d Disk) Short() bool { return d.Free < d.Size/10 }
 
-// Branch is where a timeline ended, and the next one began.
+// Branch is an entry of the timeline history: the point at which a timeline ended.
 type Branch struct {
 	Timeline uint32
 	End      uint64
 	Reason   string
-	// At is when this host heard of it: it happened then, or its data were copied then.
+	// At is when this host learned of the switch, either as it happened or when it was cloned.
 	At time.Time
 }

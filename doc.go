@@ -1,6 +1,4 @@
-// Package ferryman holds the nouns that every part of the agent shares: the
-// desired-state document, the replicated state, what a leader has observed,
-// and the steps between them. It does no I/O, holds no locks and imports the
-// standard library only, so that the plan, its simulation and every tool
-// speak of the same things.
+// Package ferryman defines the types that all parts of the agent share: the desired state, the
+// replicated cluster state, the leader's observations, and the steps that the planner derives from
+// them. It does no I/O, holds no locks and imports only the standard library.
 package ferryman

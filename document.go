@@ -9,19 +9,19 @@ import (
 	"time"
 )
 
-// Document is the desired state that the user edits. Zero values mean that
-// the user said nothing; WithDefaults fills in what the product then does.
+// Document is the desired state, which the user edits. Zero values mean unset; WithDefaults fills
+// them in.
 type Document struct {
-	// Cluster names the cluster the document is meant for; empty means any.
+	// Cluster is the name of the cluster that the document is for; empty means any.
 	Cluster string `json:"cluster,omitempty"`
-	// Generation only grows. Zero is the minimal form without generations.
+	// Generation must increase with every change. If it is zero, the cluster numbers the changes
+	// itself.
 	Generation uint64 `json:"generation,omitempty"`
-	// Expires is judged when the document is accepted, never afterwards.
+	// Expires is checked only when the document is accepted.
 	Expires time.Time `json:"expires,omitzero"`
-	// Nodes is the number of nodes with services that the cluster shall have.
+	// Nodes is the number of database nodes, not counting witnesses.
 	Nodes int `json:"nodes"`
-	// ConfirmShrink must equal Nodes when Nodes is less than half of what was
-	// accepted before.
+	// ConfirmShrink must equal Nodes if Nodes is less than half of its previous value.
 	ConfirmShrink int                `json:"confirmShrink,omitempty"`
 	Database      Database           `json:"database,omitzero"`
 	Agent         AgentSpec          `json:"agent,omitzero"`
@@ -29,35 +29,34 @@ type Document struct {
 	Rollout       Policy             `json:"rollout,omitzero"`
 	// NodeSettings holds the settings of individual nodes, by node name.
 	NodeSettings map[string]NodeSettings `json:"nodeSettings,omitempty"`
-	// Paused lets no further node be carried. The one under way is carried to its
-	// end, and repairs of what is broken go on.
+	// Paused stops the rollout after the current node. Repairs continue.
 	Paused bool `json:"paused,omitempty"`
 }
 
-// Database is what the managed database shall be.
+// Database is the desired state of the managed database.
 type Database struct {
 	Engine            string            `json:"engine,omitempty"`
 	Version           string            `json:"version,omitempty"`
 	RestartGeneration uint64            `json:"restartGeneration,omitempty"`
 	Parameters        map[string]string `json:"parameters,omitempty"`
-	// Access says who may log in, in the database's own words, such as lines of pg_hba.conf;
-	// without it each host's own file does.
+	// Access lists the access rules in the database's own syntax, such as pg_hba.conf lines. If it
+	// is empty, each host's own file applies.
 	Access   []string       `json:"access,omitempty"`
 	Failover FailoverPolicy `json:"failover,omitzero"`
-	// Durability is empty where the database's own parameters say whether it waits for replicas.
+	// Durability is empty if the database's own parameters control synchronous replication.
 	Durability Durability `json:"durability,omitempty"`
-	// SyncReplicas is how many replicas are to hold a write before it is acknowledged.
+	// SyncReplicas is the number of replicas that must confirm a write.
 	SyncReplicas int `json:"syncReplicas,omitempty"`
 	// Roles counts the services of each kind, for engines that have several.
 	Roles map[string]RoleSpec `json:"roles,omitempty"`
 }
 
-// RoleSpec is how many services of one kind an engine shall have.
+// RoleSpec is the desired number of services of one kind.
 type RoleSpec struct {
 	Count int `json:"count"`
 }
 
-// FailoverPolicy says what happens when the primary is lost.
+// FailoverPolicy controls what happens when the primary fails.
 type FailoverPolicy struct {
 	Mode        FailoverMode `json:"mode,omitempty"`
 	LeaseTTL    Duration     `json:"leaseTTL,omitempty"`
@@ -69,26 +68,26 @@ type FailoverPolicy struct {
 // FailoverMode is manual or automatic.
 type FailoverMode string
 
-// The failover modes. In manual mode nothing is fenced or promoted on another
-// node without a person or a rollout that asks for a switchover.
+// The failover modes. In manual mode the primary changes only at an operator's request or through a
+// rollout's switchover.
 const (
 	FailoverManual    FailoverMode = "manual"
 	FailoverAutomatic FailoverMode = "automatic"
 )
 
-// AgentSpec is what the agents themselves shall be.
+// AgentSpec is the desired state of the agents.
 type AgentSpec struct {
 	Version           string `json:"version,omitempty"`
 	RestartGeneration uint64 `json:"restartGeneration,omitempty"`
 }
 
-// Release tells how one version is installed. Exactly one form is set.
+// Release describes how to install one version. Exactly one field is set.
 type Release struct {
 	Archive *Archive `json:"archive,omitempty"`
 	Package *Package `json:"package,omitempty"`
 }
 
-// Archive is a tar.gz or tar.zst, bound by digest and size.
+// Archive is a release tarball (tar.gz or tar.zst), pinned by digest and size.
 type Archive struct {
 	URL    string `json:"url"`
 	SHA256 string `json:"sha256"`
@@ -101,14 +100,14 @@ type Package struct {
 	Version string `json:"version"`
 }
 
-// What packages may be called, for apt and dnf alike: nothing that one of them
-// could take for an option, a path, a pattern or another package.
+// Valid names and versions for apt and dnf. They exclude anything that could be read as an option,
+// a path, a pattern or another package.
 var (
 	packageName    = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9+._-]{1,99}$`)
 	packageVersion = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.+~^:_-]{0,99}$`)
 )
 
-// Check refuses what cannot be the name or the version of a package.
+// Check returns an error if the package's name or version is invalid.
 func (p Package) Check() error {
 	switch {
 	case !packageName.MatchString(p.Name):
@@ -121,8 +120,7 @@ func (p Package) Check() error {
 	return nil
 }
 
-// Digest identifies a release for quarantine: what is bound is refused, not
-// the name it goes by.
+// Digest identifies a release by its content, so that quarantine does not depend on its name.
 func (r Release) Digest() string {
 	switch {
 	case r.Archive != nil:
@@ -133,8 +131,8 @@ func (r Release) Digest() string {
 	return ""
 }
 
-// Binding is a release by its key, with what it is bound to: what a node
-// remembers of documents that it verified, and what it asks root for.
+// Binding returns a release's key and digest. Nodes record the bindings of the documents that they
+// have verified, and use them in requests to the installer.
 func Binding(key string, r Release) string { return key + " " + r.Digest() }
 
 // ReleaseKey is the key of a release in Document.Releases.
@@ -143,55 +141,53 @@ func ReleaseKey(engine, version string) string { return engine + "/" + version }
 // AgentEngine is the engine name under which releases of the agent are listed.
 const AgentEngine = "ferryman"
 
-// Policy is how a rollout proceeds.
+// Policy controls how rollouts proceed.
 type Policy struct {
 	MaxUnavailable int `json:"maxUnavailable,omitempty"`
-	// Canary is how many nodes are carried before Bake is waited for.
+	// Canary is the number of nodes that are updated before the bake time.
 	Canary *int     `json:"canary,omitempty"`
 	Bake   Duration `json:"bake,omitempty"`
 	// ZeroBake makes a Bake of zero mean no bake time, instead of the default.
 	ZeroBake bool `json:"-"`
-	// MinHealthy is how long a node must have been healthy before it counts.
+	// MinHealthy is how long an updated node must be healthy before the rollout continues.
 	MinHealthy       Duration `json:"minHealthy,omitempty"`
 	StepDeadline     Duration `json:"stepDeadline,omitempty"`
 	ProgressDeadline Duration `json:"progressDeadline,omitempty"`
-	// SwitchoverTimeout is how long a switchover may take in all.
+	// SwitchoverTimeout limits the total duration of a switchover.
 	SwitchoverTimeout Duration `json:"switchoverTimeout,omitempty"`
-	// WriteBudget is how long writes may be held up before a switchover that
-	// has not reached its commit point goes back.
+	// WriteBudget is how long writes may be blocked before an uncommitted switchover is aborted.
 	WriteBudget     Duration        `json:"writeBudget,omitempty"`
 	OnFailure       OnFailure       `json:"onFailure,omitempty"`
 	Finalize        Finalize        `json:"finalize,omitempty"`
 	KeepVersions    int             `json:"keepVersions,omitempty"`
 	DemoteOnRestart DemoteOnRestart `json:"demoteOnRestart,omitempty"`
-	// Windows are the times in which passages may begin; none means always.
+	// Windows are the periods in which node updates may start; none means at any time.
 	Windows []Window `json:"windows,omitempty"`
 }
 
-// OnFailure says what a failed rollout does.
+// OnFailure selects what a failed rollout does.
 type OnFailure string
 
-// A failed rollout goes back to the last complete version, or stands still.
+// A failed rollout rolls back to the last complete version, or halts.
 const (
 	FailureRevert OnFailure = "revert"
 	FailureHalt   OnFailure = "halt"
 )
 
-// Finalize says who ends a rollout whose nodes are all carried.
+// Finalize selects how a rollout completes once all nodes are updated.
 type Finalize string
 
-// A finished rollout becomes the last complete one by itself, or when a person
-// says `ferryman rollout continue`.
+// A rollout completes automatically, or on `ferryman rollout continue`.
 const (
 	FinalizeAutomatic Finalize = "automatic"
 	FinalizeManual    Finalize = "manual"
 )
 
-// DemoteOnRestart says when a voter is demoted around its agent's restart.
+// DemoteOnRestart selects when a Raft voter gives up its vote while its agent restarts.
 type DemoteOnRestart string
 
-// By default a voter is demoted when three voters remain without it or a
-// caught-up non-voter takes its seat.
+// By default a voter is demoted only if three voters remain, or if a caught-up non-voter can
+// replace it.
 const (
 	DemoteSafe   DemoteOnRestart = "safe"
 	DemoteAlways DemoteOnRestart = "always"
@@ -212,7 +208,7 @@ const (
 	DefaultMaxLagBytes       = Bytes(1 << 20)
 )
 
-// WithDefaults returns d with every unset choice filled in.
+// WithDefaults returns d with defaults in place of unset values.
 func (d Document) WithDefaults() Document {
 	p := &d.Rollout
 	or(&p.MaxUnavailable, DefaultMaxUnavailable)
@@ -248,15 +244,15 @@ func or[T comparable](v *T, fallback T) {
 	}
 }
 
-// Target is what one service shall run, or runs: the observable part of a
-// Database that a rollout carries a node to.
+// Target is what one service runs or should run: the part of the desired state that a rollout
+// applies to each node.
 type Target struct {
 	Version           string            `json:"version,omitempty"`
 	RestartGeneration uint64            `json:"restartGeneration,omitempty"`
 	Parameters        map[string]string `json:"parameters,omitempty"`
 }
 
-// Target is the part of the database's desired state that each node carries.
+// Target returns the part of the database's desired state that applies to each node.
 func (d Database) Target() Target {
 	t := Target{Version: d.Version, RestartGeneration: d.RestartGeneration, Parameters: maps.Clone(d.Parameters)}
 	if len(d.Access) > 0 {
@@ -268,15 +264,15 @@ func (d Database) Target() Target {
 	return t
 }
 
-// ParameterAccess is the parameter that holds Database.Access, a line each.
+// ParameterAccess is the parameter that holds Database.Access, one rule per line.
 const ParameterAccess = "access"
 
-// Target is what each agent shall run.
+// Target returns what each agent should run.
 func (a AgentSpec) Target() Target {
 	return Target{Version: a.Version, RestartGeneration: a.RestartGeneration}
 }
 
-// Equal tells whether two targets ask for the same.
+// Equal reports whether t and o are the same target.
 func (t Target) Equal(o Target) bool {
 	return t.Version == o.Version && t.RestartGeneration == o.RestartGeneration && maps.Equal(t.Parameters, o.Parameters)
 }

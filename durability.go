@@ -1,24 +1,25 @@
 package ferryman
 
-// Durability says what becomes of writes while fewer replicas are there than have to hold each.
+// Durability selects what happens to writes when too few synchronous replicas are available.
 type Durability string
 
-// A write that no replica can hold waits for one, or goes on. Local replicates without waiting.
+// With DurabilityRequired writes block, and with DurabilityPreferred they continue. DurabilityLocal
+// always replicates asynchronously.
 const (
 	DurabilityRequired  Durability = "required"
 	DurabilityPreferred Durability = "preferred"
 	DurabilityLocal     Durability = "local"
 )
 
-// Sync says which instances have to hold a write before it is acknowledged.
+// Sync is a synchronous replication setting.
 type Sync struct {
-	// Replicas is how many beside the primary; with none it acknowledges by itself.
+	// Replicas is the number of replicas that must confirm a write; zero is asynchronous.
 	Replicas int `json:"replicas"`
-	// Of are the addresses of all instances: whoever else copies the log counts for nothing.
+	// Of lists the addresses of the instances whose confirmations count.
 	Of []string `json:"of,omitempty"`
 }
 
-// Confirms is how many replicas are to hold each write while all are there.
+// Confirms returns the number of replicas that confirm each write while all are available.
 func (d Database) Confirms() int {
 	if d.Durability == "" || d.Durability == DurabilityLocal {
 		return 0
@@ -26,7 +27,7 @@ func (d Database) Confirms() int {
 	return max(1, d.SyncReplicas)
 }
 
-// Guarantees is how many replicas hold each write for certain, whoever is there.
+// Guarantees returns the number of replicas that confirm each write even when some are down.
 func (d Database) Guarantees() int {
 	if d.Durability != DurabilityRequired {
 		return 0

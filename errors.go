@@ -6,23 +6,23 @@ import (
 	"strings"
 )
 
-// Errors that callers tell apart with errors.Is.
+// Sentinel errors, to be tested with errors.Is.
 var (
-	// ErrNotLeader means that only Raft's leader does this; ask it.
+	// ErrNotLeader means that only the Raft leader can serve the request.
 	ErrNotLeader = errors.New("this node is not the leader")
 	// ErrRefused means that the replicated state did not allow a command.
 	ErrRefused = errors.New("refused")
-	// ErrNotMember means that the caller is no member of this cluster.
+	// ErrNotMember means that the caller is not a member of this cluster.
 	ErrNotMember = errors.New("not a member of this cluster")
-	// ErrWrongCluster means that the other side belongs to another cluster.
+	// ErrWrongCluster means that the peer belongs to another cluster.
 	ErrWrongCluster = errors.New("another cluster")
-	// ErrConflict means that what is asked contradicts what is there.
+	// ErrConflict means that the request contradicts the current state.
 	ErrConflict = errors.New("conflict")
-	// ErrUnsupported means that the engine does not carry out the operation.
+	// ErrUnsupported means that the engine or the peer does not implement the operation.
 	ErrUnsupported = errors.New("not supported")
-	// ErrUnavailable means that the other side cannot be reached now.
+	// ErrUnavailable means that the peer is unreachable.
 	ErrUnavailable = errors.New("unavailable")
-	// ErrInvalid means that what was given cannot be right; nothing changed.
+	// ErrInvalid means that the input is invalid; nothing was changed.
 	ErrInvalid = errors.New("invalid")
 )
 

@@ -1,14 +1,11 @@
 package ferryman
 
-// The exit statuses of an agent that are meant for whoever started it: its
-// unit, or the api-server's process provisioner. After any other, also 0, an
-// agent is wanted: the next start finds out what is to run.
+// Exit statuses by which an agent instructs its supervisor. After any other status, including 0,
+// the agent should be restarted too.
 const (
-	// ExitRestart asks for the agent to be started again. It is EX_TEMPFAIL of
-	// sysexits(3).
+	// ExitRestart requests a restart. It is EX_TEMPFAIL in sysexits(3).
 	ExitRestart = 75
-	// ExitStay asks for it to stay down: its node left the cluster, or a person
-	// said `ferryman stop`. It is none of sysexits(3), so that nothing means it
-	// by chance.
+	// ExitStay requests that the agent stay down, because its node left the cluster or an operator
+	// ran `ferryman stop`. It is outside the range of sysexits(3).
 	ExitStay = 79
 )

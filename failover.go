@@ -7,25 +7,24 @@ import (
 	"time"
 )
 
-// Failover replaces a primary that is lost. Until the next epoch is committed
-// it can go back.
+// Failover is the replacement of a failed primary. It can be cancelled until the old primary is
+// fenced.
 type Failover struct {
 	From NodeID `json:"from"`
 	Slot string `json:"slot"`
-	// Why says what was seen of the old primary.
+	// Why describes how the old primary failed.
 	Why   string    `json:"why"`
 	Began time.Time `json:"began"`
 	// FirstStep is the first step id that can belong to it.
 	FirstStep uint64 `json:"firstStep"`
-	// By is the person who asked for it; empty when the cluster decided by itself.
+	// By is the operator who requested it; empty for an automatic failover.
 	By string `json:"by,omitempty"`
-	// To is the node that a person chose; empty leaves the choice to the plan.
+	// To is the node that the operator named; if it is empty, the planner chooses.
 	To NodeID `json:"to,omitempty"`
-	// Dead tells that the person vouches for the old primary's end.
+	// Dead reports that the operator confirmed that the old primary is down.
 	Dead bool `json:"dead,omitempty"`
-	// Proof says how it is known that the old primary accepts no writes; empty
-	// while it is not. Survey is the first step id of the questions that were
-	// asked after that.
+	// Proof describes how the old primary is known to accept no writes; empty until it is. Survey
+	// is the ID of the first step after that, from which position reports count.
 	Proof  string `json:"fenced,omitempty"`
 	Survey uint64 `json:"survey,omitempty"`
 	// Fenced is a read-only copy of Proof.
@@ -34,18 +33,17 @@ type Failover struct {
 	Fenced string `json:"-"`
 }
 
-// Held is what an instance holds, as it said after the old primary was fenced.
+// Held is the position that an instance reported after the old primary was fenced.
 type Held struct {
 	Node NodeID
 	Result
-	// Rank orders histories: 3 is what the old primary began last and could not tell
-	// before it was lost, 2 the old primary's, 1 the one before it, which is all that
-	// there is when nobody followed it yet, 0 any other.
+	// Rank orders histories: 3 is one that the old primary started but could not report before it
+	// failed, 2 is its recorded history, 1 is the previous one, and 0 is any other.
 	Rank int
 }
 
-// Survey returns the answers of a failover that there are, the one that holds
-// most first. Positions compare within one history only.
+// Survey returns the positions reported in the current failover, most advanced first. Positions are
+// comparable only within one history.
 func (s State) Survey() []Held {
 	f := s.Failover
 	if f == nil || f.Proof == "" {
@@ -69,7 +67,7 @@ func (s State) Survey() []Held {
 		}
 		all = append(slices.DeleteFunc(all, func(o Held) bool { return o.Node == h.Node }), h)
 	}
-	begun := s.begun(all)
+	begun := s.unrecordedHistory(all)
 	for i := range all {
 		if begun != "" && all[i].History == begun {
 			all[i].Rank = 3
@@ -81,9 +79,9 @@ func (s State) Survey() []Held {
 	return all
 }
 
-// begun is the history that the old primary began and could not tell of before it was lost,
-// as it answers itself; empty where there is none. Agents of before FormatKeys count it as any.
-func (s State) begun(survey []Held) string {
+// unrecordedHistory returns the history that the old primary reports and that it started without
+// recording it before it failed, or "". Before FormatKeys it counts as any other.
+func (s State) unrecordedHistory(survey []Held) string {
 	for _, h := range survey {
 		if h.Node == s.Failover.From && h.Rank == 0 && s.Order(h.History) == 0 && s.promoting() && s.Format >= FormatKeys {
 			return h.History
@@ -92,8 +90,8 @@ func (s State) begun(survey []Held) string {
 	return ""
 }
 
-// Order says how new a history is among those that are committed: the primary's
-// is the newest. Zero is one that is not known, or none.
+// Order returns the rank of a recorded history; the primary's is the highest. It returns zero for
+// an unknown or empty history.
 func (s State) Order(history string) int {
 	if history == "" {
 		return 0
@@ -101,7 +99,7 @@ func (s State) Order(history string) int {
 	return 1 + slices.Index(append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History), history)
 }
 
-// Preceding is the history that was recorded before that one; empty where none is known.
+// Preceding returns the history recorded before the given one, or "" if none is known.
 func (s State) Preceding(history string) string {
 	all := append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History)
 	if i := slices.Index(all, history); i > 0 && history != "" {
@@ -123,9 +121,8 @@ func (s State) Holders() (ids []NodeID) {
 	return ids
 }
 
-// Required is how many of the Holders must answer so that at least one of
-// them holds every write that was acknowledged; zero while replication is
-// asynchronous, when none need.
+// Required returns how many of the Holders must report their position so that at least one has
+// every acknowledged write. It is zero with asynchronous replication.
 func (s State) Required() int {
 	n := s.Primary.SyncReplicas
 	if n == 0 {
@@ -134,9 +131,9 @@ func (s State) Required() int {
 	return max(1, len(s.Holders())-n+1)
 }
 
-// CannotReplace says why a member cannot become the primary in the place of the
-// one that is lost; empty when it can. The cluster by itself takes only one
-// that holds all that the mode of replication promises; a person may take less.
+// CannotReplace returns why a member cannot replace the failed primary, or "" if it can. An
+// automatic failover requires all writes that the replication mode guarantees; an operator may
+// accept less.
 func (s State) CannotReplace(id NodeID) string {
 	f, name := s.Failover, s.Members[id].Name
 	if f == nil {
@@ -157,7 +154,7 @@ func (s State) CannotReplace(id NodeID) string {
 	case f.By != "":
 		return ""
 	}
-	return s.holdsLess(survey, i)
+	return s.mayLackWrites(survey, i)
 }
 
 // barred reports whether a member's settings exclude it from the current failover. The old primary
@@ -167,8 +164,8 @@ func (s State) barred(id NodeID) bool {
 	return s.Format >= FormatControls && !s.Settings(id).Promotable() && id != f.From && id != f.To
 }
 
-// promoting tells that the newest promotion of the primary has not told how it
-// went: it may have begun a history that is not recorded, and taken writes in it.
+// promoting reports whether the primary's latest promotion has no successful outcome, so that it
+// may have started an unrecorded history and accepted writes in it.
 func (s State) promoting() bool {
 	unknown := false
 	for _, st := range s.Ledger {
@@ -179,10 +176,9 @@ func (s State) promoting() bool {
 	return unknown
 }
 
-// stranded tells that an answer is the old primary's, of what it wrote itself, and that it does not
-// come up. What it had not sent then counts as if its host were lost: under load there is always
-// some. That takes as many sound answers as hold all that it acknowledged. Agents of before
-// FormatKeys make no difference.
+// stranded reports whether h is the position of an old primary that cannot be started. Its unsent
+// writes are then treated as if its host were lost, provided that enough replicas have reported to
+// cover all acknowledged writes. It is always false before FormatKeys.
 func (s State) stranded(h Held, survey []Held) bool {
 	holders, sound := s.Holders(), 0
 	for _, o := range survey {
@@ -216,9 +212,8 @@ func (s State) stranded(h Held, survey []Held) bool {
 	return failed || starts >= 2 || promotions >= 2
 }
 
-// holdsLess says why the i-th of the survey may lack a write that was
-// acknowledged.
-func (s State) holdsLess(survey []Held, i int) string {
+// mayLackWrites returns why survey[i] may lack an acknowledged write, or "".
+func (s State) mayLackWrites(survey []Held, i int) string {
 	best, sync := survey[i], s.Primary.SyncReplicas > 0
 	name := func(h Held) string { return s.Members[h.Node].Name }
 	holders, passedOver := s.Holders(), 0
@@ -244,7 +239,7 @@ func (s State) holdsLess(survey []Held, i int) string {
 		return fmt.Sprintf("%s has not replicated anything from the primary's %s",
 			name(best), HistoryText(s.Primary.History))
 	}
-	if best.Rank == 1 || best.Rank == 2 && s.promoting() { // it is not known which history was begun, if any
+	if best.Rank == 1 || best.Rank == 2 && s.promoting() { // the primary may have started an unknown history
 		for _, h := range survey {
 			if h.Rank == 0 && h.History != "" && !slices.Contains(s.Histories, h.History) {
 				return fmt.Sprintf("%s is on %s, which may contain the primary's latest writes",
@@ -253,7 +248,7 @@ func (s State) holdsLess(survey []Held, i int) string {
 		}
 	}
 	if best.Node == s.Failover.From && passedOver == 0 {
-		return "" // it holds all that it acknowledged itself
+		return "" // the old primary has all its own writes
 	}
 	answers := 0
 	for _, h := range survey {

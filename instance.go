@@ -5,32 +5,29 @@ import (
 	"time"
 )
 
-// Traits are what an engine is like, as data: the plan never asks which
-// engine it is.
+// Traits describe an engine's capabilities. The planner uses them instead of the engine's name.
 type Traits struct {
 	// Primaries is how many instances accept writes: 1 for a single primary,
 	// 0 when all do or when the engine decides by itself.
 	Primaries int `json:"primaries"`
-	// Tiers are the kinds of service in the order in which a rollout carries
-	// them; an engine with one kind has one tier.
+	// Tiers are the kinds of service, in the order in which a rollout updates them.
 	Tiers []string `json:"tiers,omitempty"`
 	// MaxDownPerGroup is how many services of one Instance.Group may be down at
 	// once; zero means that only the rollout's budget counts.
 	MaxDownPerGroup int `json:"maxDownPerGroup,omitempty"`
-	// FenceStops tells that a fence ends the process, as there is no other way to be sure that it
-	// takes no writes; its next start comes up without them. Otherwise a fenced instance runs on,
-	// and sends its log to its replicas.
+	// FenceStops reports that fencing stops the process, which restarts read-only. Otherwise a
+	// fenced instance keeps running and serving its replicas.
 	FenceStops bool `json:"fenceStops,omitempty"`
-	// TellsDown tells that an instance which is down tells what it holds, from its disk: its status
+	// TellsDown reports that a stopped instance's position can be read from its disk: its status
 	// has History and Position, and it answers a preflight with Args.Alone.
 	TellsDown bool `json:"tellsDown,omitempty"`
-	// StopSignal ends the process quickly and in good order, such as SIGINT; empty is SIGTERM.
+	// StopSignal requests a fast, clean shutdown, such as SIGINT; empty means SIGTERM.
 	StopSignal string `json:"stopSignal,omitempty"`
-	// Ops are the operations that the engine carries out.
+	// Ops are the operations that the engine supports.
 	Ops []Op `json:"ops"`
 }
 
-// Can tells whether the engine carries out op.
+// Can reports whether the engine supports op.
 func (t Traits) Can(op Op) bool {
 	for _, o := range t.Ops {
 		if o == op {
@@ -40,7 +37,7 @@ func (t Traits) Can(op Op) bool {
 	return false
 }
 
-// Role is what an instance does in its database cluster.
+// Role is an instance's replication role.
 type Role string
 
 // The roles of a database with a primary.
@@ -52,45 +49,43 @@ const (
 // Instance is what an engine observes of one service.
 type Instance struct {
 	Running bool `json:"running"`
-	// PID is the process that answers, as this host calls it; zero where that is
-	// not known.
+	// PID is the server's process ID on this host, or zero if it is unknown.
 	PID int `json:"pid,omitempty"`
-	// Initialised tells that the data directory holds a database.
+	// Initialised reports that the data directory contains a database.
 	Initialised bool   `json:"initialised"`
 	Role        Role   `json:"role,omitempty"`
 	Writable    bool   `json:"writable,omitempty"`
 	Fenced      bool   `json:"fenced,omitempty"`
 	Version     string `json:"version,omitempty"`
-	// Epoch is the newest that the instance was promoted or told to follow under.
+	// Epoch is the latest epoch in which the instance was promoted or made a replica.
 	Epoch uint64 `json:"epoch,omitempty"`
-	// History names the line of positions (a timeline, a replication id);
-	// positions compare only within one history.
+	// History identifies the timeline or replication ID, and Position is the LSN or offset in it.
+	// See Place.
 	History  string `json:"history,omitempty"`
 	Position uint64 `json:"position,omitempty"`
-	// Before is how far it had come in another history when it went on with this one, as
-	// its agent saw; nil while that saw no other.
+	// Before is the last position in the previous history, or nil if the agent has seen no other.
 	Before *Place `json:"before,omitempty"`
 	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents
 	// look it up only when a pause ends.
 	Fork uint64 `json:"fork,omitempty"`
-	// Following is the address of the primary that it was told to follow.
+	// Following is the address of the primary that it is configured to replicate from.
 	Following string `json:"following,omitempty"`
-	// Streaming tells that it is connected there and has caught up so far.
+	// Streaming reports that it is connected to that primary and has caught up.
 	Streaming bool `json:"streaming,omitempty"`
-	// Diverged tells that its data are not a prefix of the primary's history.
+	// Diverged reports that its data are not a prefix of the primary's history.
 	Diverged bool `json:"diverged,omitempty"`
-	// Lag is how many bytes it knows itself to be behind.
+	// Lag is the replication lag as the replica itself measures it.
 	Lag Bytes `json:"lag,omitempty"`
 	// Replicas are the addresses of replicas seen streaming from here.
 	Replicas []string `json:"replicas,omitempty"`
 	// SyncReplicas is how many replicas must hold a write before this instance
 	// acknowledges it as the primary; zero is asynchronous replication.
 	SyncReplicas int `json:"syncReplicas,omitempty"`
-	// SyncOf are the addresses among which those have to be, where the instance knows them.
+	// SyncOf lists the addresses of the replicas that may confirm a write, if they are known.
 	SyncOf []string `json:"syncOf,omitempty"`
-	// Group is the set of instances that hold the same data, for engines that
-	// have several (NDB's node groups). One that is alone by design has none: of a
-	// group the last one is never stopped.
+	// Group names the set of instances that have the same data, for engines with several such sets
+	// (NDB's node groups). The last running instance of a group is never stopped, so an instance
+	// without peers has no group.
 	Group   string `json:"group,omitempty"`
 	Healthy bool   `json:"healthy"`
 	// Reason says why it is not healthy.
@@ -109,52 +104,46 @@ type Instance struct {
 	// Blockers say why it must not be stopped now.
 	Blockers []string `json:"blockers,omitempty"`
 	Drained  bool     `json:"drained,omitempty"`
-	// Work is what it does that takes longer the more data there are, such as to
-	// load them. As long as that moves it is waited for. One that cannot tell yet what
-	// it will hold has no History meanwhile.
+	// Work is a long-running task, such as loading the data. The planner waits for it while it
+	// makes progress. History may be empty in the meantime.
 	Work *Work `json:"work,omitempty"`
 	// ReadOnly is why client sessions are read-only by default although the instance is Writable,
 	// for example because default_transaction_read_only is on. It causes no repair or failover.
 	ReadOnly string `json:"readOnly,omitempty"`
-	// Refuses says why it answers writes with an error although it has the right to
-	// them, or would if it had, such as a full disk. Writable tells of the right alone.
+	// Refuses is why the instance rejects writes, or would after a promotion, such as a full disk.
+	// Writable reflects only its role.
 	Refuses string `json:"refuses,omitempty"`
-	// Unsaved says why what it acknowledged a moment ago may not outlive the loss of
-	// its host's power, where it should. To configure it anew mends that, or what it
-	// does already, which Work tells then.
+	// Unsaved is why recently acknowledged writes might not survive a power failure although they
+	// should. OpConfigure fixes that, unless Work shows that a fix is under way.
 	Unsaved string `json:"unsaved,omitempty"`
-	// Differs says what works otherwise, or no more, once the primary's role goes to this
-	// instance, or from it to another.
+	// Differs lists what would behave differently after a switchover to or from this instance.
 	Differs []string `json:"differs,omitempty"`
-	// SetAside is what was put aside in the place of which other data came.
+	// SetAside lists the preserved data directories.
 	SetAside []Aside `json:"setAside,omitempty"`
-	// Adoption is what there is to know before a database that nobody gave the
-	// cluster becomes its own; nil of all others.
+	// Adoption describes an existing database that the cluster has not adopted; nil for all others.
 	Adoption *Adoption `json:"adoption,omitempty"`
-	// Detail is what people and their monitoring want to know beside; nil of engines that
-	// tell none.
+	// Detail is additional information for operators; nil if the engine reports none.
 	Detail *Detail `json:"detail,omitempty"`
 }
 
-// Adoption is what would become of a database that is there already.
+// Adoption describes the consequences of adopting an existing database.
 type Adoption struct {
-	// Wrong says what has to be mended before, such as a Sentinel that gives it
-	// orders too. Until then it is not adopted.
+	// Wrong lists the problems that prevent adoption, such as a Sentinel that still manages it.
 	Wrong []string `json:"wrong,omitempty"`
-	// Changes are what will be otherwise, each with the reason.
+	// Changes lists what adoption will change, each with its reason.
 	Changes []string `json:"changes,omitempty"`
 }
 
-// Work is something whose length grows with the data, and how far it is.
+// Work is the progress of a task whose duration depends on the amount of data.
 type Work struct {
-	// What is said after the instance's name: "loads its data".
+	// What is a phrase that follows the instance's name: "is loading its data".
 	What string `json:"what"`
-	// Done grows for as long as it moves; Total is zero where it is not known.
+	// Done increases while the task makes progress. Total is zero if it is unknown.
 	Done  Bytes `json:"done"`
 	Total Bytes `json:"total,omitempty"`
 }
 
-// String is what it does and how far it is.
+// String returns the task and its progress.
 func (w Work) String() string {
 	switch {
 	case w.Total > 0:
@@ -165,7 +154,7 @@ func (w Work) String() string {
 	return w.What
 }
 
-// Aside is data that other data took the place of. A person clears it.
+// Aside is a data directory that was preserved when it was replaced. Only an operator removes it.
 type Aside struct {
 	Path  string    `json:"path"`
 	Bytes Bytes     `json:"bytes"`
@@ -174,7 +163,7 @@ type Aside struct {
 
 // Service is one database process that a node runs.
 type Service struct {
-	// Slot is its name on the node.
+	// Slot is the service's name on its node.
 	Slot   string `json:"slot"`
 	Engine string `json:"engine"`
 	// Tier is its kind, one of the engine's Traits.Tiers.
@@ -183,23 +172,23 @@ type Service struct {
 	Address string `json:"address"`
 }
 
-// UnitState is what the service manager says of a service's process.
+// UnitState is the service manager's view of a service's process.
 type UnitState struct {
 	Active bool `json:"active"`
-	// StartID changes with each start; it is empty where none was made since the host,
-	// or the container with the agent, was started.
+	// StartID changes with each start. It is empty if the service has not been started since the
+	// host or container booted.
 	StartID string    `json:"startID,omitempty"`
 	Since   time.Time `json:"since,omitzero"`
-	// Result says how it ended, when it is not active.
+	// Result describes how the process exited, if it is not active.
 	Result string `json:"result,omitempty"`
-	// Unfit says why it may come up with writes that nobody gave it, so that no
-	// lease of its node is worth anything.
+	// Unfit is why the service could start writable without the agent, which makes a lease on this
+	// node unsafe.
 	Unfit string `json:"unfit,omitempty"`
-	// Missing says why the service manager cannot start it, and what to do. What runs
-	// of it is seen, stopped and killed all the same.
+	// Missing is why the service manager cannot start the service, and how to fix that. A running
+	// process can still be observed and stopped.
 	Missing string `json:"missing,omitempty"`
-	// Other says who answers in the unit's place. The agent works with that by its
-	// connection, and can neither stop nor end it: it is not dead when the unit is.
+	// Other describes a process outside the unit that serves the address. The agent can query it
+	// but not stop it, and it may be running while the unit is inactive.
 	Other string `json:"other,omitempty"`
 }
 
@@ -215,12 +204,12 @@ type ServiceStatus struct {
 	Launched Target `json:"launched,omitzero"`
 }
 
-// Up tells that a process of the service may run, whoever started it.
+// Up reports whether the service's process may be running, inside or outside its unit.
 func (s ServiceStatus) Up() bool { return s.Unit.Active || s.Unit.Other != "" }
 
-// NodeStatus is what a node says of itself.
+// NodeStatus is an agent's report on its own node.
 type NodeStatus struct {
-	// Seq changes with every change of the rest; a caller waits for another one.
+	// Seq changes whenever another field does, so that callers can wait for a change.
 	Seq     uint64 `json:"seq"`
 	ID      NodeID `json:"id"`
 	Name    string `json:"name"`
@@ -229,17 +218,17 @@ type NodeStatus struct {
 	BootID string `json:"bootID"`
 	// Agent is what the agent runs and the restart generation it came up under.
 	Agent Target `json:"agent"`
-	// Release is the digest of the release that the agent runs from; empty when it
-	// is the one that the host has installed.
+	// Release is the digest of the running agent's release; empty for the one installed on the
+	// host.
 	Release string `json:"release,omitempty"`
-	// PutBack is the newest release of the agent that did not hold here.
+	// PutBack is the latest agent release that failed on this host and was rolled back.
 	PutBack *PutBack `json:"putBack,omitempty"`
-	// Installed is the version that the agent's package installed while this agent
-	// ran: its restart starts it. Empty where none waits.
+	// Installed is the version to which the agent's package was upgraded while this agent was
+	// running. It takes effect at the next restart.
 	Installed string `json:"installed,omitempty"`
 	// Format is the newest format of replicated state that the agent understands.
 	Format uint32 `json:"format"`
-	// Keyring is State.Keyring of whom the node has on its disk.
+	// Keyring is State.Keyring of the member list on the node's disk.
 	Keyring string `json:"keyring,omitempty"`
 	// Applied is the last log index that the node's replicated state holds,
 	// under Term, from Leader.
@@ -251,37 +240,35 @@ type NodeStatus struct {
 	Selected []string `json:"selected,omitempty"`
 	// Staged are the digests of releases that are complete on this node.
 	Staged []string `json:"staged,omitempty"`
-	// Running are the steps that are being carried out; Outcomes the newest
-	// ones of those that ended.
+	// Running are the IDs of the steps in progress, and Outcomes the latest results.
 	Running  []uint64  `json:"running,omitempty"`
 	Outcomes []Outcome `json:"outcomes,omitempty"`
 	// Lease is the primary's lease as this node holds it; nil while it holds none.
 	Lease *LeaseStatus `json:"lease,omitempty"`
 	// Paused reports that `ferryman pause` is in effect on this node.
 	Paused bool `json:"paused,omitempty"`
-	// Offer is the document in this node's own file, where that is newer than the one
-	// in force: for the leader to judge, which leaves it out of what it reports.
+	// Offer is the desired state in this node's source file, if it is newer than the accepted one.
+	// The leader validates it and omits it from its report.
 	Offer []byte `json:"offer,omitempty"`
-	// Certificate is that of the node; nil while it is not known, as from older agents.
+	// Certificate is the state of the node's certificate; nil from older agents.
 	Certificate *Certificate `json:"certificate,omitempty"`
-	// Problems are what is wrong with the node itself, each with what to do.
+	// Problems are faults of the node itself, each with its remedy.
 	Problems []string `json:"problems,omitempty"`
 }
 
-// Certificate is how long others can take a node for who it says it is.
+// Certificate is the validity of a node's certificate.
 type Certificate struct {
-	// Ends is until when it is good, and what it needs of an authority.
+	// Ends is the earliest expiry of the certificate and its CAs.
 	Ends time.Time `json:"ends"`
-	// Overdue is since when it ought to have been renewed, and Problem says why it was
-	// not, and what to do; zero and empty while all is well.
+	// Overdue is when the certificate should have been renewed, and Problem explains why it was
+	// not. Both are zero normally.
 	Overdue time.Time `json:"overdue,omitzero"`
 	Problem string    `json:"problem,omitempty"`
-	// Refused tells that it ran out, and that others do not know the node by its key.
+	// Refused reports that the certificate has expired and other nodes do not accept its key.
 	Refused bool `json:"refused,omitempty"`
 }
 
-// PutBack is a release of the agent in whose place the host put what it had
-// before, by itself.
+// PutBack is an agent release that the host rolled back automatically.
 type PutBack struct {
 	Version string `json:"version,omitempty"` // empty: what the host has installed
 	Digest  string `json:"digest,omitempty"`
@@ -298,8 +285,8 @@ func (n NodeStatus) Service(slot string) (ServiceStatus, bool) {
 	return ServiceStatus{}, false
 }
 
-// Healthy tells whether all services of the node are as they should be by
-// themselves, or why not. What the cluster wants of them is not judged here.
+// Healthy reports whether all services of the node pass their local health checks, and if not, why.
+// It does not compare them with the desired state.
 func (n NodeStatus) Healthy() (bool, string) {
 	for _, s := range n.Services {
 		switch {

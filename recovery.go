@@ -2,17 +2,16 @@ package ferryman
 
 import "time"
 
-// Recovery is how a cluster went on with one node alone, as the others were lost for good.
+// Recovery records that `ferryman recover` rebuilt the cluster from one node.
 type Recovery struct {
 	At   time.Time `json:"at"`
 	By   string    `json:"by"`
 	Node NodeID    `json:"node"`
-	// Without are the members of before. Where some of them go on as they were, there are
-	// two clusters of one.
+	// Without are the former members. If some of them keep running, the cluster is split in two.
 	Without []Former `json:"without,omitempty"`
 }
 
-// Former is a member of before: where it was, and the keys that it is known by.
+// Former is a member that a recovery removed.
 type Former struct {
 	Name    string   `json:"name"`
 	Address string   `json:"address"`

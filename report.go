@@ -9,20 +9,19 @@ import (
 	"unicode/utf8"
 )
 
-// Report is what the leader knows of the cluster: `ferryman status` prints it,
-// metrics are made from it, and it is pushed to the api-server.
+// Report is the leader's view of the cluster. It is the source of `ferryman status` and of the
+// metrics, and is sent to the api-server.
 type Report struct {
 	Time time.Time `json:"time"`
 	// Writes is empty in the report of an older leader; see AssessWrites.
 	Writes Writes `json:"writes,omitzero"`
 	State  State  `json:"state"`
 	View   View   `json:"view"`
-	// Decision is what the plan wants now; its waits say why nothing happens.
+	// Decision is the planner's current output. Its waits explain why nothing more is done.
 	Decision Decision `json:"decision"`
 }
 
-// Brief is a reason in one line: how it begins, and the last line of the log
-// that it quotes. `ferryman events` has the whole.
+// Brief reduces a reason to one line: its first line and the last line of any log that it quotes.
 func Brief(reason string) string {
 	first, rest, many := strings.Cut(strings.TrimSpace(reason), "\n")
 	if !many {
@@ -31,21 +30,19 @@ func Brief(reason string) string {
 	return first + " " + strings.TrimSpace(rest[strings.LastIndexByte(rest, '\n')+1:])
 }
 
-// long is what databases and digests are told apart by: too long to be read.
-var long = regexp.MustCompile(`(^|[^/\w.-])([0-9a-f]{7})(?:[0-9a-f]{33}|[0-9a-f]{57})\b`)
+// longID matches replication IDs and digests.
+var longID = regexp.MustCompile(`(^|[^/\w.-])([0-9a-f]{7})(?:[0-9a-f]{33}|[0-9a-f]{57})\b`)
 
-// Shorten cuts histories and digests in a text for people to their beginning, as git does. Paths
-// stay whole.
-func Shorten(text string) string { return long.ReplaceAllString(text, "$1$2") }
+// Shorten abbreviates the replication IDs and digests in a message, as git does. Paths are left
+// intact.
+func Shorten(text string) string { return longID.ReplaceAllString(text, "$1$2") }
 
-// retold is the length from which a reason is worth a reference, in bytes.
-const retold = 60
+// minRepeatedReason is the length in bytes from which TellOnce abbreviates a reason.
+const minRepeatedReason = 60
 
-// TellOnce is for those who read events one below the other: a long reason that
-// an earlier one ended with becomes "see above". Three attempts that fail alike
-// are six events with the same end of a log. Of that the last line counts, without
-// its numbers: each attempt adds lines, and each line has its time. Histories are
-// shortened.
+// TellOnce prepares events for display. It replaces a long reason that an earlier event already
+// gave with "see above", and applies Shorten. Quoted logs are compared by their last line, ignoring
+// digits.
 func TellOnce(events []Event) []Event {
 	events = slices.Clone(events)
 	told := map[string]bool{}
@@ -59,7 +56,7 @@ func TellOnce(events []Event) []Event {
 				continue
 			}
 			reason := e.Text[at+2:]
-			if len(reason) < retold {
+			if len(reason) < minRepeatedReason {
 				break
 			}
 			if log {
@@ -83,8 +80,8 @@ func TellOnce(events []Event) []Event {
 	return events
 }
 
-// LastLines cuts text to its last whole lines of at most size bytes: what goes
-// into a reason is committed in Raft.
+// LastLines returns the last whole lines of text that fit in size bytes. It bounds the reasons that
+// are stored in the Raft log.
 func LastLines(text string, size int) string {
 	text = strings.ToValidUTF8(strings.TrimSpace(text), "?")
 	if len(text) <= size {
@@ -94,7 +91,7 @@ func LastLines(text string, size int) string {
 	if _, rest, ok := strings.Cut(cut, "\n"); ok {
 		return rest
 	}
-	// One long line: its end, from the beginning of a character.
+	// A single long line: keep its end, starting at a character boundary.
 	cut = cut[1:]
 	for len(cut) > 0 && !utf8.RuneStart(cut[0]) {
 		cut = cut[1:]

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// Part is one half of a rollout. Agents are carried before the database, each
-// completed or reverted alone.
+// Part is one half of a rollout. Agents are updated before databases, and each part completes or
+// rolls back independently.
 type Part string
 
-// The parts of a rollout, in the order in which they are carried.
+// The parts of a rollout, in order.
 const (
 	PartAgents   Part = "agents"
 	PartDatabase Part = "database"
@@ -18,21 +18,21 @@ const (
 // Parts lists the parts in order.
 var Parts = [...]Part{PartAgents, PartDatabase}
 
-// Rollout is the way of the cluster from one accepted state to the next.
+// Rollout is the transition of the cluster from one desired state to the next.
 type Rollout struct {
 	Generation uint64                `json:"generation"`
 	Opened     time.Time             `json:"opened"`
 	Ended      time.Time             `json:"ended,omitzero"`
 	Parts      map[Part]PartProgress `json:"parts"`
-	// Passages are the nodes that are being carried now.
+	// Passages are the node updates in progress.
 	Passages map[NodeID]Passage `json:"passages,omitempty"`
 }
 
-// Open tells whether some part of the rollout is not done.
+// Open reports whether the rollout is unfinished.
 func (r *Rollout) Open() bool { return r != nil && r.Ended.IsZero() }
 
-// Supersedable tells whether another rollout may begin now: between two nodes,
-// and not while something is carried back. What stands still holds nothing up.
+// Supersedable reports whether a new rollout may start now: between node updates, and not during a
+// rollback. A halted part does not prevent it.
 func (r *Rollout) Supersedable() bool {
 	if !r.Open() {
 		return true
@@ -50,30 +50,30 @@ func (r *Rollout) Supersedable() bool {
 	return true
 }
 
-// Overtaken tells that the first rollout of the database has begun to start services, and that
-// another version is wanted by now.
+// Overtaken reports whether the first database rollout has begun to start services and the desired
+// version has changed since.
 func (s State) Overtaken() bool {
 	pp := s.Rollout.Part(PartDatabase)
 	return pp.First && pp.Status == PartOpen && pp.To.Target.Version != s.Desired(PartDatabase).Target.Version &&
 		slices.ContainsFunc(s.Ledger, func(st Step) bool { return st.Op == OpStart })
 }
 
-// Of tells that a step is of a part, also when it is of before a person let the
-// part go on: what comes then is counted anew, and what was learned stays so.
+// Of reports whether a step belongs to a part, including steps from before `rollout continue`,
+// which resets the attempts but not the preflight results.
 func (s State) Of(pp PartProgress, st Step) bool {
 	return st.ID >= pp.FirstStep || s.Rollout != nil && !st.Since.Before(s.Rollout.Opened)
 }
 
-// NoReturn tells that an engine said, when it was asked for a part, that the
-// version before cannot read what the new one writes.
+// NoReturn reports whether a preflight for the part found that the previous version cannot read the
+// new version's data.
 func (s State) NoReturn(pp PartProgress) bool {
 	return slices.ContainsFunc(s.Ledger, func(st Step) bool {
 		return s.Of(pp, st) && st.Op == OpPreflight && st.Outcome.Done() && st.Outcome.Result.NoReturn
 	})
 }
 
-// Beyond tells that a part is past its point of no return: the primary has come
-// up as the new version, and what that writes the version before cannot read.
+// Beyond reports whether a part can no longer be rolled back: the primary runs the new version,
+// whose data the previous one cannot read.
 func (s State) Beyond(pp PartProgress) bool {
 	version := ""
 	for _, c := range pp.Carried {
@@ -81,7 +81,7 @@ func (s State) Beyond(pp PartProgress) bool {
 			version = c.Version
 		}
 	}
-	for _, st := range s.Ledger { // also where its passage has not ended, or was given up
+	for _, st := range s.Ledger { // its update may be unfinished or abandoned
 		if s.Of(pp, st) && st.Node == s.Primary.Node && st.Service == s.Primary.Slot && st.Op == OpStart && st.Outcome.Done() {
 			version = st.Args.Version
 		}
@@ -89,7 +89,7 @@ func (s State) Beyond(pp PartProgress) bool {
 	return version != "" && version == pp.To.Target.Version && s.NoReturn(pp)
 }
 
-// Part returns one part; a rollout that never was has empty ones.
+// Part returns one part of the rollout, or the zero value if r is nil.
 func (r *Rollout) Part(p Part) PartProgress {
 	if r == nil {
 		return PartProgress{}
@@ -97,10 +97,10 @@ func (r *Rollout) Part(p Part) PartProgress {
 	return r.Parts[p]
 }
 
-// PartStatus is how far one part of a rollout is.
+// PartStatus is the status of one part of a rollout.
 type PartStatus string
 
-// A part is open, goes back, stands still until a person decides, or is done.
+// A part is in progress, rolling back, halted until an operator acts, or finished.
 const (
 	PartOpen       PartStatus = "open"
 	PartReverting  PartStatus = "reverting"
@@ -110,7 +110,7 @@ const (
 	PartSuperseded PartStatus = "superseded"
 )
 
-// Done tells whether the part needs no more steps.
+// Done reports whether the part needs no more steps.
 func (s PartStatus) Done() bool {
 	return s == PartComplete || s == PartReverted || s == PartSuperseded
 }
@@ -118,24 +118,24 @@ func (s PartStatus) Done() bool {
 // PartProgress is one part of a rollout.
 type PartProgress struct {
 	Status PartStatus `json:"status"`
-	// To is where the document wants the part, From the last complete one.
+	// To is the desired goal, and From the last complete one.
 	To   Goal `json:"to"`
 	From Goal `json:"from"`
-	// First tells that there is nothing to go back to.
+	// First reports that there is no previous version to roll back to.
 	First bool `json:"first,omitempty"`
-	// Reason says why it goes back, halted, or was refused.
+	// Reason is why the part is rolling back or halted.
 	Reason string `json:"reason,omitempty"`
-	// Progress is when a node was last carried, or the part began.
+	// Progress is when the part started or last finished a node update.
 	Progress time.Time `json:"progress"`
 	// FirstStep is the first step id that can belong to this status.
 	FirstStep uint64 `json:"firstStep"`
-	// Carried are the passages that ended, in order.
+	// Carried are the finished node updates, in order.
 	Carried []Carried `json:"carried,omitempty"`
-	// Continue is a person's word to go on past the canary or to finalize.
+	// Continue records `ferryman rollout continue`, which skips the bake time or finalizes.
 	Continue bool `json:"continue,omitempty"`
 }
 
-// Goal is what the part carries nodes to now.
+// Goal returns the goal to which the part is now updating nodes.
 func (p PartProgress) Goal() Goal {
 	if p.Status == PartReverting || p.Status == PartReverted {
 		return p.From
@@ -143,61 +143,60 @@ func (p PartProgress) Goal() Goal {
 	return p.To
 }
 
-// Passage is a service, or an agent, that is being carried: a list of ops, of which the next is
-// the first that is not yet true in the world. A node has one at a time.
+// Passage is the update of one service or agent. Its next step is derived from the observed state.
+// A node has at most one at a time.
 type Passage struct {
 	Part Part `json:"part"`
-	// Service is the slot of the service that is carried; empty for an agent, and for all services
-	// of the node before FormatKeys.
+	// Service is the name of the service being updated. It is empty for an agent, and before
+	// FormatKeys, when all services of a node were updated together.
 	Service string    `json:"service,omitempty"`
 	Began   time.Time `json:"began"`
 	// FirstStep is the first step id that can belong to it.
 	FirstStep uint64 `json:"firstStep"`
-	// BootID is the agent's when the passage began.
+	// BootID is the agent's boot ID when the update started.
 	BootID string `json:"bootID,omitempty"`
-	// Voter tells that the node had a vote when the passage began.
+	// Voter reports that the node was a Raft voter when the update started.
 	Voter bool `json:"voter,omitempty"`
-	// Goal is where this passage carries the node; it stays the same until the
-	// passage ends or the part turns back.
+	// Goal is the target of the update. It changes only if the part is rolled back.
 	Goal Goal `json:"goal"`
 }
 
-// Carried is a passage that ended.
+// Carried is a finished node update.
 type Carried struct {
 	Node    NodeID    `json:"node"`
 	Service string    `json:"service,omitempty"` // as in Passage
 	Began   time.Time `json:"began"`
 	Ended   time.Time `json:"ended"`
-	// Version is what the node ended with.
+	// Version is the version to which the node was updated.
 	Version string `json:"version,omitempty"`
 }
 
 // TransitionKind names a change of the replicated state that is not a step.
 type TransitionKind string
 
-// The transitions that the plan proposes; Apply refuses what must not be.
+// The transitions that the planner proposes. state.Apply refuses unsafe ones.
 const (
 	MoveBeginPassage    TransitionKind = "begin-passage"
 	MoveEndPassage      TransitionKind = "end-passage"
 	MovePart            TransitionKind = "part"             // Part goes to Status for Reason
-	MoveSupersede       TransitionKind = "supersede"        // the rollout turns to the accepted document
-	MoveCarryAgents     TransitionKind = "carry-agents"     // the rollout that ended goes on, for the agent of Node, which is another than all have
+	MoveSupersede       TransitionKind = "supersede"        // start the rollout of the current desired state
+	MoveCarryAgents     TransitionKind = "carry-agents"     // reopen the rollout to update Node's agent
 	MoveBeginSwitchover TransitionKind = "begin-switchover" // from the primary to Node
-	MoveBackSwitchover  TransitionKind = "back-switchover"  // give it up, for Reason
-	MoveEndSwitchover   TransitionKind = "end-switchover"   // forget it: done, or gone back
-	MoveBeginFailover   TransitionKind = "begin-failover"   // the primary is to be replaced, for Reason: no grant is given any more
-	MoveBackFailover    TransitionKind = "back-failover"    // give it up, for Reason: the primary is there
-	MoveFenced          TransitionKind = "fenced"           // the old primary accepts no writes: its lease ran out, or as Apply sees itself
-	MoveSyncReplicas    TransitionKind = "sync-replicas"    // every acknowledged write is held by SyncReplicas others
-	MoveHistory         TransitionKind = "history"          // the primary's database goes on with History, under the same epoch
+	MoveBackSwitchover  TransitionKind = "back-switchover"  // abort the switchover, for Reason
+	MoveEndSwitchover   TransitionKind = "end-switchover"   // remove the completed or aborted switchover
+	MoveBeginFailover   TransitionKind = "begin-failover"   // start a failover and stop granting the lease
+	MoveBackFailover    TransitionKind = "back-failover"    // cancel the failover, for Reason
+	MoveFenced          TransitionKind = "fenced"           // the old primary accepts no writes
+	MoveSyncReplicas    TransitionKind = "sync-replicas"    // SyncReplicas replicas confirm each write
+	MoveHistory         TransitionKind = "history"          // the primary's history changed within the epoch
 	MovePrimary         TransitionKind = "primary"          // Node is the primary of Epoch: the commit point
 	MoveLease           TransitionKind = "lease"            // the primary's lease is Lease; none ends it
 	MoveWant            TransitionKind = "want"             // Node's want becomes Want for Reason
-	MoveForget          TransitionKind = "forget"           // Node is no member any more
-	MoveEndHold         TransitionKind = "end-hold"         // a pause or freeze ran out
+	MoveForget          TransitionKind = "forget"           // remove Node from the members
+	MoveEndHold         TransitionKind = "end-hold"         // a rollout pause or freeze expired
 	MoveForgetRequest   TransitionKind = "forget-request"   // the host request was met, or is void
 	MoveRaiseFormat     TransitionKind = "raise-format"     // all agents understand Format
-	MoveKeys            TransitionKind = "keys"             // the renewal of the members' keys gets on
+	MoveKeys            TransitionKind = "keys"             // advance the key rotation
 )
 
 // Transition is a change of the replicated state that is not a step.
@@ -213,8 +212,8 @@ type Transition struct {
 	Goal   Goal           `json:"goal,omitzero"`
 	BootID string         `json:"bootID,omitempty"`
 	Voter  bool           `json:"voter,omitempty"`
-	// Lost tells that something is left out: a node that does not answer any more, or
-	// writes that the new primary does not hold, or that the old one came up without.
+	// Lost reports that Node is permanently unreachable, that its update was abandoned, or that
+	// writes are or may be lost.
 	Lost   bool   `json:"lost,omitempty"`
 	By     string `json:"by,omitempty"`
 	Reason string `json:"reason,omitempty"`
@@ -223,8 +222,8 @@ type Transition struct {
 	Loss Loss `json:"loss,omitzero"`
 	// Lease accompanies MoveLease.
 	Lease *Lease `json:"lease,omitempty"`
-	// Expired accompanies MoveFenced: the leader has waited until no lease of the
-	// old primary can run any more.
+	// Expired accompanies MoveFenced: the leader has waited for every lease of the old primary to
+	// expire.
 	Expired      bool `json:"expired,omitempty"`
 	SyncReplicas int  `json:"syncReplicas,omitempty"`
 	// Asynchronous accompanies MoveSyncReplicas and replaces State.Asynchronous.

@@ -9,67 +9,66 @@ import (
 	"time"
 )
 
-// State is what the agents replicate: small, plain records. It is a value that
-// only state.Apply makes anew; whoever holds one may read it without a lock.
+// State is the cluster state that the agents replicate with Raft. It is immutable: state.Apply
+// returns a new value, so readers need no lock.
 type State struct {
 	// Format is the version of commands and records that all agents understand.
 	Format  uint32 `json:"format"`
 	Cluster string `json:"cluster"`
-	// Accepted is the newest document that passed every check.
+	// Accepted is the desired state in effect.
 	Accepted *Accepted `json:"accepted,omitempty"`
-	// Refused is the newest document that did not, and why.
+	// Refused is the most recently rejected desired state.
 	Refused *Refusal `json:"refused,omitempty"`
-	// Complete is what the last complete rollout of each part ended with.
+	// Complete is the goal of the last complete rollout of each part.
 	Complete map[Part]Goal `json:"complete,omitempty"`
-	// Previous is what was complete before that; `ferryman rollout undo` goes there.
+	// Previous is the goal before that, to which `ferryman rollout undo` returns.
 	Previous map[Part]Goal `json:"previous,omitempty"`
 
 	Members map[NodeID]Member `json:"members"`
-	// Recovered is the newest time that the cluster went on with one node alone.
+	// Recovered is the latest `ferryman recover`.
 	Recovered *Recovery `json:"recovered,omitempty"`
-	// Departed are the newest nodes that were members and left; a node does not
-	// come back under the same id.
+	// Departed are the most recently removed nodes. Their IDs cannot rejoin.
 	Departed []NodeID `json:"departed,omitempty"`
 
-	// Initialised tells that the database was made, or adopted; it happens once,
-	// on Founder.
+	// Initialised reports that the database was created or adopted. That happens once, on the
+	// bootstrap node Founder.
 	Initialised bool        `json:"initialised"`
 	Founder     NodeID      `json:"founder,omitempty"`
 	Primary     Primary     `json:"primary,omitzero"`
 	Switchover  *Switchover `json:"switchover,omitempty"`
 	Failover    *Failover   `json:"failover,omitempty"`
-	// Failovers are the times of the newest automatic failovers, oldest first; a
-	// person's failover request forgets them.
+	// Failovers are the times of recent automatic failovers, oldest first. `ferryman failover`
+	// clears them.
 	Failovers []time.Time `json:"failovers,omitempty"`
 	// Asynchronous are the members that do not count toward Primary.SyncReplicas: every
 	// acknowledged write is on that many of the others. It requires FormatControls.
 	Asynchronous []NodeID `json:"asynchronous,omitempty"`
-	// Histories are the newest that were begun before Primary.Before, oldest first.
+	// Histories are the most recent histories before Primary.Before, oldest first.
 	Histories []string `json:"histories,omitempty"`
 
 	Rollout *Rollout `json:"rollout,omitempty"`
-	// Past are the newest rollouts that ended, newest last.
+	// Past are the most recent finished rollouts, oldest first.
 	Past []Rollout `json:"history,omitempty"`
 	// History is a read-only copy of Past.
 	//
 	// Deprecated: Use Past.
 	History []Rollout `json:"-"`
-	// Ledger holds every open step and the newest closed ones, in order of id.
+	// Ledger is the step history: all open steps and the newest closed ones, ordered by ID.
 	Ledger   []Step `json:"ledger,omitempty"`
 	LastStep uint64 `json:"lastStep"`
 
 	// Quarantined are the digests of releases that failed.
 	Quarantined map[string]Quarantine `json:"quarantined,omitempty"`
 	HostRequest *HostRequest          `json:"hostRequest,omitempty"`
-	// Paused and Frozen are local requests beside the document.
+	// Paused and Frozen are set by `ferryman rollout pause` and `ferryman freeze`.
 	Paused *Hold `json:"paused,omitempty"`
 	Frozen *Hold `json:"frozen,omitempty"`
 	// Unmanaged is set by `ferryman pause`: agents and guards leave the databases alone.
 	Unmanaged *Hold `json:"unmanaged,omitempty"`
 	// Superseded are the nodes to re-clone after `ferryman resume --authoritative`.
 	Superseded []NodeID `json:"superseded,omitempty"`
-	// Restarts counts rolling restarts that were asked for locally, beside the
-	// document's generation.
+	// Restarts counts the rolling restarts requested with `ferryman restart`. It is added to the
+	// desired state's restart generation.
 	Restarts uint64 `json:"restarts,omitempty"`
 	// NodeRequests are the unfinished restarts and reinits of single nodes.
 	NodeRequests map[NodeID]NodeRequest `json:"nodeRequests,omitempty"`
@@ -77,23 +76,22 @@ type State struct {
 	Scheduled *ScheduledSwitchover `json:"scheduled,omitempty"`
 	// Outage is the beginning of the current period in which writes are unavailable or unknown.
 	Outage *Writes `json:"outage,omitempty"`
-	// Tokens are join tokens that were not used yet, by id.
+	// Tokens are the unused join tokens, by ID.
 	Tokens map[string]Token `json:"tokens,omitempty"`
-	// Admitted are the newest keys whose holders may become members, and Outcasts
-	// the nodes that were thrown out: nobody listens to their keys again.
+	// Admitted are the keys with which nodes may join, and Outcasts the revoked nodes.
 	Admitted []Admission `json:"admitted,omitempty"`
 	Outcasts []Outcast   `json:"outcasts,omitempty"`
-	// Renewal is that of all members' keys, while it goes on.
+	// Renewal is the key rotation in progress, if any.
 	Renewal *Renewal `json:"renewal,omitempty"`
-	// Closed are the authorities, by fingerprint, whose signature admits nobody any more.
+	// Closed are the fingerprints of the CAs whose signatures no longer admit a node.
 	Closed []string `json:"closed,omitempty"`
 
 	Events    []Event `json:"events,omitempty"`
 	LastEvent uint64  `json:"lastEvent"`
 }
 
-// Member returns the member with that name or id. Where a node took over the
-// name of one that is lost, the name is the newcomer's.
+// Member returns the member with the given name or ID. If a new node has taken the name of a lost
+// one, the name refers to the new node.
 func (s State) Member(nameOrID string) (Member, bool) {
 	if m, ok := s.Members[NodeID(nameOrID)]; ok {
 		return m, true
@@ -116,7 +114,7 @@ func (s State) Step(id uint64) (Step, bool) {
 	return s.Ledger[i], true
 }
 
-// Desired is what the accepted document and local requests want of a part.
+// Desired returns the goal of a part according to the desired state and restart requests.
 func (s State) Desired(p Part) Goal {
 	if s.Accepted == nil {
 		return Goal{}
@@ -135,9 +133,9 @@ func (s State) Desired(p Part) Goal {
 	return k
 }
 
-// SwitchoverProof returns the outcomes that prove that a switchover may reach
-// its commit point: the old primary's fence with its final position, and the
-// successor's verification of that position. Either is nil while it is missing.
+// SwitchoverProof returns the outcomes that allow a switchover to commit: the old primary's fence
+// with its final position, and the candidate's verification of that position. Each is nil while it
+// is missing.
 func (s State) SwitchoverProof() (fenced, verified *Outcome) {
 	sw := s.Switchover
 	if sw == nil {
@@ -157,16 +155,15 @@ func (s State) SwitchoverProof() (fenced, verified *Outcome) {
 	return fenced, verified
 }
 
-// covers tells that who holds what args say needs nothing of what the old primary was fenced with:
-// it is the same, or that one came up with what was before a history that was written since.
+// covers reports whether an instance at the position in args needs nothing from the fenced primary:
+// the positions are equal, or the primary restarted on an older history.
 func (s State) covers(args Args, fenced Result) bool {
 	same := args.Position == fenced.Position && args.History == fenced.History
 	old := s.Order(fenced.History)
 	return same || s.Format >= FormatKeys && old > 0 && s.Order(args.History) > old
 }
 
-// Stale tells whether the rollout, open or ended, is not the one that the
-// accepted document and local requests want.
+// Stale reports whether the latest rollout, finished or not, differs from the desired state.
 func (s State) Stale() bool {
 	if s.Accepted == nil {
 		return false
@@ -182,10 +179,9 @@ func (s State) Stale() bool {
 	return s.Rollout.Generation != s.Accepted.Document.Generation
 }
 
-// FailoverMode is what the accepted document wants to happen when the primary is
-// lost. The smallest one, {"NumberReplicas": 3}, promises that many hosts that
-// heal by themselves, and has no words to ask for that: it says nothing of the
-// database. One host has nobody who could take its place.
+// FailoverMode returns the configured failover mode. The minimal desired state, such as
+// {"NumberReplicas": 3}, cannot set one and implies automatic failover if it has more than one
+// node.
 func (s State) FailoverMode() FailoverMode {
 	a := s.Accepted
 	switch {
@@ -197,7 +193,7 @@ func (s State) FailoverMode() FailoverMode {
 	return a.Document.WithDefaults().Database.Failover.Mode
 }
 
-// Policy is the accepted document's, or the defaults.
+// Policy returns the rollout policy in effect, with defaults.
 func (s State) Policy() Policy {
 	if s.Accepted == nil {
 		return Document{}.WithDefaults().Rollout
@@ -216,7 +212,7 @@ func (s State) RolloutHold() (string, bool) {
 	return "", false
 }
 
-// ClusterName is the name that the user gave, the first part of a cluster id.
+// ClusterName returns the user-chosen name with which a cluster ID begins.
 func ClusterName(id string) string {
 	if i := strings.LastIndexByte(id, '-'); i > 0 {
 		return id[:i]
@@ -224,34 +220,34 @@ func ClusterName(id string) string {
 	return id
 }
 
-// Accepted is a document in force.
+// Accepted is a desired state that is in effect.
 type Accepted struct {
 	Document Document  `json:"document"`
 	Digest   string    `json:"digest"`
 	At       time.Time `json:"at"`
-	// Envelope is what the document came in, with its signatures, so that every
-	// node can verify it by itself; empty where documents are not signed.
+	// Envelope is the signed form of the document, which every node verifies for itself. It is
+	// empty if documents are not signed.
 	Envelope json.RawMessage `json:"envelope,omitempty"`
-	// Implicit tells that the document named no generation: Document.Generation
-	// then counts changes of content.
+	// Implicit reports that the document had no generation. Document.Generation then counts changes
+	// of its content.
 	Implicit bool `json:"implicit,omitempty"`
 }
 
-// Refusal is a document that was not accepted.
+// Refusal records a rejected desired state.
 type Refusal struct {
 	Digest string    `json:"digest"`
 	Reason string    `json:"reason"`
 	At     time.Time `json:"at"`
 }
 
-// Goal is what a part of the cluster is to run, or ran, by which document, and how it is installed.
+// Goal is the target of a rollout part, with the generation that set it and its release.
 type Goal struct {
 	Generation uint64  `json:"generation"`
 	Target     Target  `json:"target"`
 	Release    Release `json:"release,omitzero"`
 }
 
-// Known is what Goal was called.
+// Known is the former name of Goal.
 //
 // Deprecated: use Goal.
 type Known = Goal
@@ -262,91 +258,90 @@ type Member struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
 	Zone    string `json:"zone,omitempty"`
-	// Witness tells that the node runs no services: it only votes.
+	// Witness reports that the node runs no services and only votes.
 	Witness     bool         `json:"witness,omitempty"`
 	Services    []Service    `json:"services,omitempty"`
 	Want        Want         `json:"want"`
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
-	// Lost tells that a leaving node will not answer again.
+	// Lost reports that a leaving node is permanently unreachable.
 	Lost bool `json:"lost,omitempty"`
-	// Why says why it leaves.
+	// Why is the reason why the node is leaving.
 	Why    string    `json:"why,omitempty"`
 	Joined time.Time `json:"joined"`
-	// LeaveOnTerminate tells that the node leaves for good when it is stopped.
+	// LeaveOnTerminate reports that the node leaves the cluster when its agent is stopped.
 	LeaveOnTerminate bool `json:"leaveOnTerminate,omitempty"`
-	// Keys are the fingerprints of the public keys that the node is known by, newest
-	// first. Until it has one, the authority's signature speaks for it.
+	// Keys are the fingerprints of the node's public keys, newest first. A node without any is
+	// identified by the CA's signature.
 	Keys []string `json:"keys,omitempty"`
-	// Next is the key that the node is to be known by, while keys are renewed.
+	// Next is the node's next key during a key rotation.
 	Next string `json:"next,omitempty"`
-	// Signs is the authority, by fingerprint, whose key was on this node's disk.
+	// Signs is the fingerprint of the CA whose key was stored on this node.
 	Signs string `json:"signs,omitempty"`
-	// Foreign tells that an authority of somebody else's signs for the node, and renews its
-	// key: the signature speaks for it, too.
+	// Foreign reports that an external CA issues and renews the node's certificate. Its signature
+	// also identifies the node.
 	Foreign bool `json:"foreign,omitempty"`
 }
 
-// Want is what the cluster wants of a member.
+// Want is a member's intended membership state.
 type Want string
 
-// A member is active, absent on purpose, or on its way out.
+// A member is active, in maintenance, or leaving.
 const (
 	WantActive      Want = "active"
 	WantMaintenance Want = "maintenance"
 	WantLeaving     Want = "leaving"
 )
 
-// Maintenance is a node's absence on purpose. It ends with its step, the
-// node's return, or its time.
+// Maintenance is a planned absence of a node. It ends when its step finishes, the node returns, or
+// it expires.
 type Maintenance struct {
 	Owner  string    `json:"owner"`
 	Reason string    `json:"reason"`
 	Until  time.Time `json:"until"`
-	// BootID is the agent's at the time; another one means that it returned.
+	// BootID is the agent's boot ID at the start; a different one means that the agent has
+	// returned.
 	BootID string `json:"bootID,omitempty"`
 	// Began is when it was announced.
 	Began time.Time `json:"began,omitzero"`
 }
 
-// Primary is the one instance that takes writes, where the engine has one.
+// Primary is the instance that accepts writes, for engines with a single writer.
 type Primary struct {
 	Node NodeID `json:"node"`
 	Slot string `json:"slot"`
 	// Epoch counts primaries; zero means that there has been none.
 	Epoch uint64    `json:"epoch"`
 	Since time.Time `json:"since"`
-	// History is what its promotion began, as the promotion's outcome told;
-	// empty until then. Before is that of the epoch before.
+	// History is the history that its promotion started, or empty until the promotion has reported
+	// it. Before is the previous history.
 	History string `json:"history,omitempty"`
 	Before  string `json:"before,omitempty"`
 	// Lease is nil in manual mode: the primary then accepts writes without one.
 	Lease *Lease `json:"lease,omitempty"`
-	// Granted is what a lease of this epoch that was ended may still run for: the
-	// next one begins with it.
+	// Granted is how long a grant of a removed lease of this epoch may still be valid. The next
+	// lease starts with it as its Longest.
 	Granted Duration `json:"granted,omitempty"`
-	// SyncReplicas is how many of the other members hold every write that this
-	// primary acknowledged. The leader commits a greater number after it has seen
-	// it in force, and a smaller one before it comes into force.
+	// SyncReplicas is how many replicas are guaranteed to have every acknowledged write. The leader
+	// commits an increase after it has taken effect, and a decrease before.
 	SyncReplicas int `json:"syncReplicas,omitempty"`
 }
 
-// Switchover moves the primary from one node to another as one unit. Before
-// Committed it can go back; after it only forward.
+// Switchover is a planned change of the primary. It can be aborted until it is Committed.
 type Switchover struct {
 	From NodeID `json:"from"`
 	To   NodeID `json:"to"`
 	Slot string `json:"slot"`
-	// By says who asked: a rollout, a leave, or a person.
+	// By is the requester: an operator, a rollout or a leaving node.
 	By    string    `json:"by"`
 	Began time.Time `json:"began"`
 	// FirstStep is the first step id that can belong to it.
 	FirstStep uint64 `json:"firstStep"`
 	Committed bool   `json:"committed,omitempty"`
-	// Back says why it goes back.
+	// Back is why the switchover is being aborted, if it is.
 	Back string `json:"back,omitempty"`
 }
 
-// Quarantine is a release that is not used until a person lifts it.
+// Quarantine marks a failed release, which is not used until an operator lifts it.
 type Quarantine struct {
 	Key        string    `json:"key"`
 	Reason     string    `json:"reason"`
@@ -354,23 +349,23 @@ type Quarantine struct {
 	At         time.Time `json:"at"`
 }
 
-// HostRequest is the leader's newest question for a total number of hosts.
+// HostRequest is the leader's latest request to the api-server for a total number of hosts.
 type HostRequest struct {
 	Step   uint64    `json:"step"`
 	Total  int       `json:"total"`
 	Remove []string  `json:"remove,omitempty"`
 	Lost   []string  `json:"lost,omitempty"`
 	At     time.Time `json:"at"`
-	// Answered tells that the api-server took it.
+	// Answered reports that the api-server accepted the request.
 	Answered bool `json:"answered,omitempty"`
 }
 
-// Hold is something that a person paused.
+// Hold records a pause or freeze.
 type Hold struct {
 	By     string    `json:"by"`
 	Reason string    `json:"reason,omitempty"`
 	At     time.Time `json:"at"`
-	// Until ends it by itself; zero means that a person ends it.
+	// Until is when it expires; zero means that an operator must end it.
 	Until time.Time `json:"until,omitzero"`
 }
 

@@ -2,55 +2,55 @@ package ferryman
 
 import "time"
 
-// NodeID identifies one data directory: it is random, made once, and lives
-// there. An empty disk is therefore a new node, whatever its name.
+// NodeID identifies an agent's data directory. It is generated randomly and stored there, so a host
+// with an empty disk is a new node, whatever its name.
 type NodeID string
 
 // Op is what a step does.
 type Op string
 
-// Operations on a service that its engine carries out.
+// Operations on a service, run by its engine.
 const (
 	OpInitialise Op = "initialise" // make the first, empty database; once per cluster
-	OpClone      Op = "clone"      // take a full copy of Args.From beside old data, which is set aside
+	OpClone      Op = "clone"      // clone Args.From, preserving the old data
 	OpPromote    Op = "promote"    // become writable under Args.Epoch
 	OpFollow     Op = "follow"     // replicate from Args.From under Args.Epoch
 	OpFence      Op = "fence"      // accept no more writes; the result holds the final position
-	OpUnfence    Op = "unfence"    // take a fence back
-	OpConfigure  Op = "configure"  // take Args.Parameters
-	OpSync       Op = "sync"       // acknowledge a write once as many replicas hold it as Args.Sync says
+	OpUnfence    Op = "unfence"    // lift a fence
+	OpConfigure  Op = "configure"  // apply Args.Parameters
+	OpSync       Op = "sync"       // apply Args.Sync
 	OpCheckpoint Op = "checkpoint" // make a following stop or promotion quick
 	OpDrain      Op = "drain"      // let clients go elsewhere
 	OpUndrain    Op = "undrain"    // let clients come back
-	OpVerify     Op = "verify"     // hold Args.Position of Args.History; with Args.Engine, run Args.Version, healthy
+	OpVerify     Op = "verify"     // reach Args.Position; with Args.Engine, check Args.Version and health
 	OpRewind     Op = "rewind"     // drop what diverged from Args.From's history
-	OpPreflight  Op = "preflight"  // say whether what Args ask for is possible; changes nothing
+	OpPreflight  Op = "preflight"  // check that Args can be applied; changes nothing
 	OpUpkeep     Op = "upkeep"     // run Args.Upkeep if it is still needed
 )
 
-// Operations on a node that its runner carries out.
+// Operations on a node, run by its agent.
 const (
 	OpStage  Op = "stage"  // fetch, verify and unpack Args.Release
 	OpSwitch Op = "switch" // make Args.Version the one that the next start runs
 	OpStart  Op = "start"  // start the service's unit
 	OpStop   Op = "stop"   // stop the service's unit
-	OpExit   Op = "exit"   // end the agent so that it is started anew
-	OpDepart Op = "depart" // end the agent for good; its node was removed
+	OpExit   Op = "exit"   // restart the agent
+	OpDepart Op = "depart" // stop the agent of a removed node permanently
 
 	OpUpkeepStop Op = "upkeep-stop" // OpUpkeep for a task that stops the server
 )
 
-// Operations that the leader carries out itself, for a node.
+// Operations that the leader runs on behalf of a node.
 const (
 	OpAdmit        Op = "admit"         // add the node to the Raft group without a vote
 	OpVote         Op = "vote"          // give the node a vote
 	OpDemote       Op = "demote"        // take the node's vote, keep replicating to it
 	OpRemove       Op = "remove"        // remove the node from the Raft group
-	OpTransfer     Op = "transfer"      // hand Raft leadership to Args.To
+	OpTransfer     Op = "transfer"      // transfer Raft leadership to Args.To
 	OpRequestHosts Op = "request-hosts" // ask the api-server for Args.Total hosts
 )
 
-// ByLeader tells whether the leader carries the operation out itself.
+// ByLeader reports whether the leader runs the operation.
 func (o Op) ByLeader() bool {
 	switch o {
 	case OpAdmit, OpVote, OpDemote, OpRemove, OpTransfer, OpRequestHosts:
@@ -59,7 +59,7 @@ func (o Op) ByLeader() bool {
 	return false
 }
 
-// ByEngine tells whether the operation is the engine's to carry out.
+// ByEngine reports whether the engine runs the operation.
 func (o Op) ByEngine() bool {
 	switch o {
 	case OpInitialise, OpClone, OpPromote, OpFollow, OpFence, OpUnfence, OpConfigure, OpSync,
@@ -69,47 +69,44 @@ func (o Op) ByEngine() bool {
 	return false
 }
 
-// Reconfigures tells whether the operation changes who votes or leads in the
-// Raft group. Each is judged against the group as it is, so that one goes at a
-// time.
+// Reconfigures reports whether the operation changes the voters or the leader of the Raft group.
+// Only one such operation runs at a time.
 func (o Op) Reconfigures() bool {
 	return o == OpVote || o == OpDemote || o == OpRemove || o == OpTransfer
 }
 
-// Disrupts tells whether the operation takes its node out of service. Such
-// steps are committed only inside a passage, a switchover or a leave.
+// Disrupts reports whether the operation takes its node out of service.
 func (o Op) Disrupts() bool {
 	return o == OpStop || o == OpExit || o == OpDepart || o == OpUpkeepStop
 }
 
-// Args are what an operation needs to know; each operation reads the few
-// fields that its constant names.
+// Args are the arguments of an operation. Each operation reads only the fields that its constant
+// mentions.
 type Args struct {
 	Engine            string            `json:"engine,omitempty"`
 	Version           string            `json:"version,omitempty"`
 	Release           *Release          `json:"release,omitempty"`
 	RestartGeneration uint64            `json:"restartGeneration,omitempty"`
 	Parameters        map[string]string `json:"parameters,omitempty"`
-	// Sync holds from before a promotion on; nil leaves it to the instance.
+	// Sync is the synchronous replication setting to apply, before any promotion; nil leaves it
+	// unchanged.
 	Sync *Sync `json:"sync,omitempty"`
-	// From is the address of the service to follow or to clone from.
+	// From is the address of the service to replicate or clone from.
 	From     string `json:"from,omitempty"`
 	Epoch    uint64 `json:"epoch,omitempty"`
 	Position uint64 `json:"position,omitempty"`
 	History  string `json:"history,omitempty"`
-	// Kill has a fence end the whole process at once rather than ask the
-	// database, which may not answer.
+	// Kill makes a fence kill the process instead of asking the database, which may be hung.
 	Kill bool `json:"kill,omitempty"`
-	// Alone tells a preflight that the primary is lost: that the instance does
-	// not stream from it speaks against nothing.
+	// Alone tells a preflight that the primary has failed, so that not streaming is no blocker.
 	Alone bool `json:"alone,omitempty"`
 	// Force makes a clone preserve and replace the local data even if they look usable. It
 	// requires FormatControls.
 	Force bool `json:"force,omitempty"`
 	// Upkeep is the task of an upkeep step.
 	Upkeep *Upkeep `json:"upkeep,omitempty"`
-	// Home is the directory of the release that is meant, on the node that carries
-	// the operation out: its agent knows it.
+	// Home is the release's directory on the node that runs the operation. That node's agent fills
+	// it in.
 	Home string `json:"-"`
 	// Keep is how many versions a stage leaves installed.
 	Keep int `json:"keep,omitempty"`
@@ -121,26 +118,25 @@ type Args struct {
 	Lost   []string `json:"lost,omitempty"`
 }
 
-// Target is what the arguments ask a service to run.
+// Target returns the target that the arguments describe.
 func (a Args) Target() Target {
 	return Target{Version: a.Version, RestartGeneration: a.RestartGeneration, Parameters: a.Parameters}
 }
 
-// Result is what an operation found or left behind.
+// Result is the result of an operation.
 type Result struct {
 	Position uint64 `json:"position,omitempty"`
 	History  string `json:"history,omitempty"`
-	// Blockers say why what a preflight asked for is not possible, why a stage
-	// failed for which the host was not ready, whatever the release is, or why no
-	// host can have been made for a request that failed.
+	// Blockers explain why a preflight failed, why the host was not ready to stage any release, or
+	// why a failed request cannot have created a host.
 	Blockers []string `json:"blockers,omitempty"`
-	// RestartNeeded tells that parameters take effect only after a restart.
+	// RestartNeeded reports that the parameters take effect only after a restart.
 	RestartNeeded bool `json:"restartNeeded,omitempty"`
-	// PrimaryFirst tells that parameters must reach the primary before replicas: where that
-	// takes a restart, it is restarted in place.
+	// PrimaryFirst reports that the parameters must reach the primary before the replicas. If that
+	// needs a restart, the primary is restarted in place.
 	PrimaryFirst bool `json:"primaryFirst,omitempty"`
-	// NoReturn tells that the old version cannot follow the new one or open
-	// its data: after the switchover there is no way back.
+	// NoReturn reports that the old version cannot replicate from the new one or open its data, so
+	// the rollout cannot be rolled back after the switchover.
 	NoReturn bool `json:"noReturn,omitempty"`
 	// SetAside is the directory to which replaced data was moved.
 	SetAside string `json:"setAside,omitempty"`
@@ -150,10 +146,10 @@ type Result struct {
 	Notes []string `json:"notes,omitempty"`
 }
 
-// Rule names the part of the plan that asked for a step.
+// Rule names the planner rule that produced a step.
 type Rule string
 
-// The plan's rules, in the order in which they are heard.
+// The planner's rules, in order of priority.
 const (
 	RulePrimary Rule = "primary"
 	RuleResume  Rule = "resume"
@@ -169,27 +165,25 @@ type Step struct {
 	ID   uint64 `json:"id"`
 	Op   Op     `json:"op"`
 	Node NodeID `json:"node"`
-	// Service is the slot of the service meant; empty means the node itself.
+	// Service is the name of the service; empty means the node itself.
 	Service string `json:"service,omitempty"`
 	Args    Args   `json:"args,omitzero"`
 	// Attempt counts from 1 for each operation on a service in a rollout.
 	Attempt int `json:"attempt"`
-	// Deadline is measured by each leader from Since or from the time it began
-	// to lead, whichever is later.
+	// Deadline is measured from Since or from the current leader's election, whichever is later.
 	Deadline Duration  `json:"deadline"`
 	Since    time.Time `json:"since"`
 	Rule     Rule      `json:"rule"`
-	// Generation is that of the accepted document under which it was planned.
+	// Generation is that of the desired state under which the step was planned.
 	Generation uint64 `json:"generation,omitempty"`
-	// After is an open step that has to be done before this one begins, and whose
-	// result says which position of which history this one is about; zero for
-	// none. If that one fails, this one is cancelled.
+	// After is the ID of an open step that must finish first and whose result supplies this step's
+	// history and position, or zero. If that step fails, this one is cancelled.
 	After uint64 `json:"after,omitempty"`
 	// Outcome is nil while the step is open.
 	Outcome *Outcome `json:"outcome,omitempty"`
 }
 
-// Open tells whether the step has no outcome yet.
+// Open reports whether the step has no outcome yet.
 func (s Step) Open() bool { return s.Outcome == nil }
 
 // OutcomeStatus is how a step ended.
@@ -205,17 +199,17 @@ const (
 	StatusCancelled OutcomeStatus = "cancelled"
 )
 
-// Outcome is how one attempt of a step went.
+// Outcome is the outcome of one attempt of a step.
 type Outcome struct {
 	Step   uint64        `json:"step"`
 	Status OutcomeStatus `json:"status"`
-	// Reason is a sentence for a person: why it did not reach its effect, or of a
-	// start that did, how badly what ran before had ended.
+	// Reason explains a failure. For a successful start it describes how the previous process
+	// crashed, if it did.
 	Reason string    `json:"reason,omitempty"`
 	Result Result    `json:"result,omitzero"`
 	Began  time.Time `json:"began,omitzero"`
 	Ended  time.Time `json:"ended,omitzero"`
-	// Told is what a step with an After was about.
+	// Told is the position that a step with After was given to verify.
 	Told *Place `json:"told,omitempty"`
 	// PriorExit accompanies a successful start from FormatControls on.
 	PriorExit ProcessExit `json:"priorExit,omitempty"`
@@ -240,5 +234,5 @@ func (o *Outcome) FollowsCrash() bool {
 	return o.PriorExit == ExitAbnormal
 }
 
-// Done tells whether the step reached its effect.
+// Done reports whether the step succeeded.
 func (o *Outcome) Done() bool { return o != nil && o.Status == StatusDone }

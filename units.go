@@ -17,13 +17,13 @@ func (d Duration) Std() time.Duration { return time.Duration(d) }
 // Round returns d rounded to a multiple of m.
 func (d Duration) Round(m time.Duration) Duration { return Duration(time.Duration(d).Round(m)) }
 
+// String formats the duration as time.Duration does.
 func (d Duration) String() string { return time.Duration(d).String() }
 
 // MarshalText writes the duration as Go does: "1m30s".
 func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
-// UnmarshalText reads a duration with a unit; a bare number is refused,
-// because nobody remembers whether it means seconds.
+// UnmarshalText reads a duration with a unit. A bare number is ambiguous and is rejected.
 func (d *Duration) UnmarshalText(text []byte) error {
 	v, err := time.ParseDuration(string(text))
 	if err != nil {
@@ -42,6 +42,7 @@ var byteUnits = []struct {
 	factor int64
 }{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"B", 1}}
 
+// String returns b exactly, in the syntax of the configuration files: "1MiB" or "1500".
 func (b Bytes) String() string {
 	for _, u := range byteUnits[:3] {
 		if b != 0 && int64(b)%u.factor == 0 {

@@ -2,23 +2,22 @@ package ferryman
 
 import "time"
 
-// View is what the leader has observed since it leads. It is memory only and
-// gone with leadership.
+// View is what the leader has observed since its election. It is kept only in memory.
 type View struct {
 	Self NodeID `json:"self"`
 	Term uint64 `json:"term"`
-	// Since is when this leader's barrier was passed.
+	// Since is when this leader had applied all earlier Raft log entries.
 	Since time.Time           `json:"since"`
 	Nodes map[NodeID]NodeView `json:"nodes"`
 	// Raft is the Raft group's configuration.
 	Raft map[NodeID]Suffrage `json:"raft"`
-	// Source is what this leader knows of the desired state's source.
+	// Source is the state of the desired state's source.
 	Source SourceView `json:"source,omitzero"`
-	// Hosts is what the api-server last said of its hosts.
+	// Hosts is the api-server's latest list of hosts.
 	Hosts HostsView `json:"hosts"`
 	// Lease is what this leader knows of the primary's lease.
 	Lease LeaseView `json:"lease"`
-	// Written is the most that this leader saw the primary write.
+	// Written is the most advanced position at which this leader saw the primary.
 	Written Written `json:"written,omitzero"`
 	Limits  Limits  `json:"limits"`
 }
@@ -26,7 +25,7 @@ type View struct {
 // Suffrage is a node's part in the Raft group.
 type Suffrage string
 
-// A voter counts for quorums; a non-voter only follows.
+// A voter counts toward the quorum; a non-voter only replicates the Raft log.
 const (
 	Voter    Suffrage = "voter"
 	Nonvoter Suffrage = "nonvoter"
@@ -35,22 +34,20 @@ const (
 // NodeView is what the leader has observed of one node.
 type NodeView struct {
 	Status NodeStatus `json:"status"`
-	// Known tells that the node answered this leader at least once.
+	// Known reports that the node has responded to this leader at least once.
 	Known bool `json:"known"`
-	// Contact is when it last answered, in the leader's time.
+	// Contact is when it last responded, by the leader's clock.
 	Contact time.Time `json:"contact,omitzero"`
-	// Reachable tells that the last call was answered.
+	// Reachable reports that the last call succeeded.
 	Reachable bool `json:"reachable"`
-	// CaughtUp tells that the node proved twice, under this leader's term, to
-	// have applied the index of a barrier (design, section 7).
+	// CaughtUp reports that the node has twice, in this leader's term, applied the Raft log up to a
+	// barrier (see docs/DESIGN.md).
 	CaughtUp bool `json:"caughtUp"`
 	// HealthySince is when its services became healthy; zero while they are not.
 	HealthySince time.Time `json:"healthySince,omitzero"`
-	// DownSince is since when they are not, as far as this leader saw; zero while
-	// they are.
+	// DownSince is when this leader first saw them unhealthy; zero while they are healthy.
 	DownSince time.Time `json:"downSince,omitzero"`
-	// Moved is when what its services work at last moved (Instance.Work), as far as
-	// this leader saw; zero while it did not see any.
+	// Moved is when this leader last saw progress in an Instance.Work, or zero.
 	Moved time.Time `json:"moved,omitzero"`
 	// StalledSince is since when its replica has been behind the primary without receiving
 	// anything; zero otherwise.
@@ -59,7 +56,7 @@ type NodeView struct {
 	Error string `json:"error,omitempty"`
 }
 
-// Written is how far the primary of an epoch had come when it accepted writes.
+// Written is a position that the primary of an epoch reached while it accepted writes.
 type Written struct {
 	Epoch    uint64    `json:"epoch"`
 	History  string    `json:"history"`
@@ -67,36 +64,34 @@ type Written struct {
 	At       time.Time `json:"at"`
 }
 
-// SourceView is what a leader knows of where the desired state comes from.
+// SourceView is the leader's view of the source of the desired state.
 type SourceView struct {
-	// Generation is that of the document that was fetched last, accepted or not;
-	// zero while none was, or where it names none that can be read.
+	// Generation is that of the last document fetched, accepted or not. It is zero if there is none
+	// or it has no readable generation.
 	Generation uint64 `json:"generation,omitempty"`
-	// Answered is when the source last answered, with a document or that there is
-	// no other one; zero while it has not.
+	// Answered is when the source last responded, even if nothing had changed; zero if it has not.
 	Answered time.Time `json:"answered,omitzero"`
 	// Error says why it cannot be fetched now.
 	Error string `json:"error,omitempty"`
 }
 
-// HostsView is what the api-server says of its hosts.
+// HostsView is the api-server's list of hosts.
 type HostsView struct {
-	// Known tells that it answered this leader.
+	// Known reports that the api-server has responded to this leader.
 	Known bool     `json:"known"`
 	Names []string `json:"names,omitempty"`
-	// Stable is since when the answer has not changed.
+	// Stable is when the list last changed.
 	Stable time.Time `json:"stable,omitzero"`
-	// Minimal tells that the server has the three conventional endpoints only:
-	// it chooses itself which host it stops.
+	// Minimal reports that the server has only the three conventional endpoints, and chooses which
+	// host to stop itself.
 	Minimal bool `json:"minimal,omitempty"`
-	// None tells that no api-server is configured to ask for hosts.
+	// None reports that no api-server is configured.
 	None bool `json:"none,omitempty"`
-	// Unmade is when the api-server answered that it makes no hosts: people do.
-	// Zero while it has not.
+	// Unmade is when the api-server responded that it does not provision hosts, or zero.
 	Unmade time.Time `json:"unmade,omitzero"`
 }
 
-// Limits are the leader's own settings that the plan heeds.
+// Limits are the leader's own settings that the planner obeys.
 type Limits struct {
 	MaxVoters        int      `json:"maxVoters"`
 	DeadAfter        Duration `json:"deadAfter"`
@@ -110,16 +105,16 @@ const (
 	DefaultProvisionTimeout = Duration(5 * time.Minute)
 )
 
-// Wait says why the plan does not go on.
+// Wait explains why the planner is not taking an action.
 type Wait struct {
 	Rule Rule   `json:"rule"`
 	Code string `json:"code"` // short and stable, for metrics and tests
 	Node NodeID `json:"node,omitempty"`
-	// Reason is a sentence for a person, with what to do where that helps.
+	// Reason is a message for the operator, with a remedy if there is one.
 	Reason string `json:"reason"`
 }
 
-// Decision is what the plan wants done now. To do nothing always has a Wait.
+// Decision is the planner's output. A decision without actions always has a Wait.
 type Decision struct {
 	Steps  []Step       `json:"steps,omitempty"`
 	Moves  []Transition `json:"moves,omitempty"`

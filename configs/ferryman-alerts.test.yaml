@@ -17,7 +17,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "No agent answers Prometheus, so that nothing else here can fire."
+              summary: "Prometheus cannot scrape any Ferryman agent, so no other Ferryman alert can fire."
               runbook: docs/monitoring.md#health
 
   # Three agents, and none leads for a minute; another cluster has a leader.
@@ -34,7 +34,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
-              summary: "orders has no leader: nothing is decided, and a lost primary is not replaced."
+              summary: "orders has no Raft leader, so failover and repairs are not possible."
               runbook: docs/trouble.md#messages
 
   # The primary has no synchronous replica.
@@ -63,10 +63,10 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
-              summary: "No database of orders accepts writes."
+              summary: "No database in orders accepts writes."
               runbook: docs/trouble.md#a-host-is-lost
 
-  # The plan waits for a person.
+  # The failover needs an operator.
   - interval: 1m
     input_series:
       - {series: 'ferryman_waits{cluster="orders", code="primary-lost", rule="primary"}', values: '1x5'}
@@ -78,10 +78,10 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, code: primary-lost, severity: critical}
             exp_annotations:
-              summary: "The primary of orders is lost and was not replaced (primary-lost); `ferryman status` says what it waits for."
+              summary: "The primary of orders is down and has not been replaced (primary-lost); see `ferryman status`."
               runbook: docs/trouble.md#a-host-is-lost
 
-  # Wanted, and not in force; elsewhere manual, and in force.
+  # Configured but not active. The other clusters are manual, or active.
   - interval: 1m
     input_series:
       - {series: 'ferryman_failover_automatic{cluster="orders"}', values: '1x15'}
@@ -98,7 +98,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
-              summary: "Automatic failover of orders is wanted and not in force, so that a lost primary is not replaced."
+              summary: "Automatic failover in orders is configured but not active, so a failed primary will not be replaced."
               runbook: docs/failover.md#messages
 
   # One guard of two.
@@ -114,10 +114,10 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, node: n1, severity: critical}
             exp_annotations:
-              summary: "The guard of n1 in orders does not answer, so that no lease is renewed there."
+              summary: "The guard (fencing watchdog) of n1 in orders is not responding, so the node cannot hold the primary's lease."
               runbook: docs/failover.md#messages
 
-  # It failed where nothing was before.
+  # The first rollout failed.
   - interval: 1m
     input_series:
       - {series: 'ferryman_rollout_status{cluster="orders", part="database", status="halted"}', values: '0 1x5'}
@@ -130,10 +130,10 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, part: database, severity: critical}
             exp_annotations:
-              summary: "The rollout of orders (database) stands still until a person decides."
+              summary: "The rollout of orders (database) is halted and needs an operator."
               runbook: docs/upgrades.md#messages
 
-  # It goes back, and then it is back.
+  # Rolling back, then rolled back.
   - interval: 1m
     input_series:
       - {series: 'ferryman_rollout_status{cluster="orders", part="database", status="reverting"}', values: '1 0x5'}
@@ -144,7 +144,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, part: database, severity: warning}
             exp_annotations:
-              summary: "The rollout of orders (database) was carried back; the cluster runs what it ran before."
+              summary: "The rollout of orders (database) has been or is being rolled back to the previous version."
               runbook: docs/upgrades.md#messages
 
   # No node for an hour; elsewhere it is paused, and elsewhere it has ended.
@@ -166,10 +166,10 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, part: database, severity: warning}
             exp_annotations:
-              summary: "The rollout of orders (database) has carried no node for an hour, and waits for nobody."
+              summary: "The rollout of orders (database) has updated no node for an hour, although it is not paused."
               runbook: docs/upgrades.md#messages
 
-  # A document with a mistake.
+  # An invalid desired state.
   - interval: 1m
     input_series:
       - {series: 'ferryman_desired_refused{cluster="orders"}', values: '0 1x5'}
@@ -181,7 +181,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
-              summary: "The newest desired state of orders was refused; the one before stays in force."
+              summary: "The newest desired state of orders was rejected; the previous one remains in effect."
               runbook: docs/desired-state.md#what-is-refused
 
   # The source answered at the beginning only; the leader changes meanwhile.
@@ -197,7 +197,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
-              summary: "The desired state of orders has not been fetched for 22m 0s; the accepted one stays in force."
+              summary: "The desired state of orders has not been fetched for 22m 0s; the last accepted one remains in effect."
               runbook: docs/api-server.md#messages
 
   # The certificate of n1 was not renewed, with an hour left. Less is left on n2, which lasts
@@ -216,7 +216,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, node: n1, severity: warning}
             exp_annotations:
-              summary: "The certificate of n1 in orders ends in 40m 0s, and was not renewed in time; `ferryman status` says why."
+              summary: "The certificate of n1 in orders expires in 40m 0s and its renewal is overdue; see `ferryman status`."
               runbook: docs/trouble.md#certificates
       - eval_time: 64m
         alertname: FerrymanCertificateExpired
@@ -227,10 +227,10 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, node: n1, severity: critical}
             exp_annotations:
-              summary: "The certificate of n1 in orders ran out 6m 0s ago; `ferryman status` says who still listens to that node, and what to do."
+              summary: "The certificate of n1 in orders expired 6m 0s ago; `ferryman status` shows the effect and the fix."
               runbook: docs/trouble.md#certificates
 
-  # The database of n2 is ill.
+  # The database on n2 is unhealthy.
   - interval: 1m
     input_series:
       - {series: 'ferryman_ready{cluster="orders", node="n2", check="database"}', values: '0x15'}
@@ -263,7 +263,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: orders, node: n2, severity: warning}
             exp_annotations:
-              summary: "n2 does not answer the leader of orders, and is not away on purpose."
+              summary: "n2 is unreachable from the Raft leader of orders and is not in maintenance."
               runbook: docs/trouble.md#a-host-is-lost
 
   # All is well, for two hours.

@@ -1,6 +1,6 @@
-# What wakes people: alert rules for Prometheus, made of what the agents tell on
-# telemetry.listen. Scrape every agent, name this file in rule_files, and route
-# severity critical to whoever is on call, warning to the next working day.
+# Prometheus alerting rules for the metrics on telemetry.listen. Scrape every agent
+# and list this file in rule_files. Page on severity critical; warnings can wait
+# for working hours.
 #
 # Check it with: promtool check rules ferryman-alerts.yaml
 # Its tests are in ferryman-alerts.test.yaml.
@@ -12,7 +12,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No agent answers Prometheus, so that nothing else here can fire.
+          summary: Prometheus cannot scrape any Ferryman agent, so no other Ferryman alert can fire.
           runbook: docs/monitoring.md#health
 
       - alert: FerrymanNoLeader
@@ -20,7 +20,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.cluster }} has no leader: nothing is decided, and a lost primary is not replaced."
+          summary: "{{ $labels.cluster }} has no Raft leader, so failover and repairs are not possible."
           runbook: docs/trouble.md#messages
 
       - alert: FerrymanNoWritablePrimary
@@ -28,7 +28,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No database of {{ $labels.cluster }} accepts writes.
+          summary: No database in {{ $labels.cluster }} accepts writes.
           runbook: docs/trouble.md#a-host-is-lost
 
       - alert: FerrymanCommitsBlocked
@@ -44,7 +44,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The primary of {{ $labels.cluster }} is lost and was not replaced ({{ $labels.code }}); `ferryman status` says what it waits for."
+          summary: "The primary of {{ $labels.cluster }} is down and has not been replaced ({{ $labels.code }}); see `ferryman status`."
           runbook: docs/trouble.md#a-host-is-lost
 
       - alert: FerrymanFailoverNotInForce
@@ -52,7 +52,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: Automatic failover of {{ $labels.cluster }} is wanted and not in force, so that a lost primary is not replaced.
+          summary: Automatic failover in {{ $labels.cluster }} is configured but not active, so a failed primary will not be replaced.
           runbook: docs/failover.md#messages
 
       - alert: FerrymanGuardMissing
@@ -60,21 +60,21 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The guard of {{ $labels.node }} in {{ $labels.cluster }} does not answer, so that no lease is renewed there.
+          summary: The guard (fencing watchdog) of {{ $labels.node }} in {{ $labels.cluster }} is not responding, so the node cannot hold the primary's lease.
           runbook: docs/failover.md#messages
 
       - alert: FerrymanRolloutHalted
         expr: max by (cluster, part) (ferryman_rollout_status{status="halted"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: "The rollout of {{ $labels.cluster }} ({{ $labels.part }}) stands still until a person decides."
+          summary: "The rollout of {{ $labels.cluster }} ({{ $labels.part }}) is halted and needs an operator."
           runbook: docs/upgrades.md#messages
 
       - alert: FerrymanRolloutFailed
         expr: max by (cluster, part) (ferryman_rollout_status{status=~"reverting|reverted"}) == 1
         labels: {severity: warning}
         annotations:
-          summary: "The rollout of {{ $labels.cluster }} ({{ $labels.part }}) was carried back; the cluster runs what it ran before."
+          summary: "The rollout of {{ $labels.cluster }} ({{ $labels.part }}) has been or is being rolled back to the previous version."
           runbook: docs/upgrades.md#messages
 
       - alert: FerrymanRolloutStuck
@@ -85,7 +85,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The rollout of {{ $labels.cluster }} ({{ $labels.part }}) has carried no node for an hour, and waits for nobody.
+          summary: The rollout of {{ $labels.cluster }} ({{ $labels.part }}) has updated no node for an hour, although it is not paused.
           runbook: docs/upgrades.md#messages
 
       - alert: FerrymanDocumentRefused
@@ -93,7 +93,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: The newest desired state of {{ $labels.cluster }} was refused; the one before stays in force.
+          summary: The newest desired state of {{ $labels.cluster }} was rejected; the previous one remains in effect.
           runbook: docs/desired-state.md#what-is-refused
 
       - alert: FerrymanDocumentNotFetched
@@ -101,16 +101,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The desired state of {{ $labels.cluster }} has not been fetched for {{ $value | humanizeDuration }}; the accepted one stays in force.
+          summary: The desired state of {{ $labels.cluster }} has not been fetched for {{ $value | humanizeDuration }}; the last accepted one remains in effect.
           runbook: docs/api-server.md#messages
 
-      # How early depends on how long the certificate lasts: the agent knows.
+      # The agent decides when renewal is overdue, from the certificate's lifetime.
       - alert: FerrymanCertificateExpires
         expr: min by (cluster, node) (ferryman_certificate_expiry_timestamp_seconds) - time() > 0 and on (cluster, node) max by (cluster, node) (ferryman_certificate_overdue) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.node }} in {{ $labels.cluster }} ends in {{ $value | humanizeDuration }}, and was not renewed in time; `ferryman status` says why.
+          summary: The certificate of {{ $labels.node }} in {{ $labels.cluster }} expires in {{ $value | humanizeDuration }} and its renewal is overdue; see `ferryman status`.
           runbook: docs/trouble.md#certificates
 
       - alert: FerrymanCertificateExpired
@@ -118,7 +118,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The certificate of {{ $labels.node }} in {{ $labels.cluster }} ran out {{ $value | humanizeDuration }} ago; `ferryman status` says who still listens to that node, and what to do.
+          summary: The certificate of {{ $labels.node }} in {{ $labels.cluster }} expired {{ $value | humanizeDuration }} ago; `ferryman status` shows the effect and the fix.
           runbook: docs/trouble.md#certificates
 
       - alert: FerrymanNodeNotReady
@@ -134,5 +134,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} does not answer the leader of {{ $labels.cluster }}, and is not away on purpose."
+          summary: "{{ $labels.node }} is unreachable from the Raft leader of {{ $labels.cluster }} and is not in maintenance."
           runbook: docs/trouble.md#a-host-is-lost

@@ -1,5 +1,5 @@
-// The ferryman binary: the agent beside a database node, the reference
-// api-server, the demo, and the verbs by which a person talks to a cluster.
+// The ferryman binary contains the agent, the reference api-server, the demo and the administration
+// commands.
 package main
 
 import (
@@ -32,7 +32,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	// What fails before a verb begins was wrong on the command line.
+	// An error before a command starts is a usage error.
 	began := false
 	root.PersistentPreRun = func(*cobra.Command, []string) { began = true }
 	c, err := root.ExecuteContextC(ctx)
@@ -54,7 +54,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return exitCode(err)
 }
 
-// The groups of verbs in the help.
+// The command groups in the help.
 const (
 	groupWatch  = "watch"
 	groupChange = "change"
@@ -87,8 +87,8 @@ func newRoot() *cobra.Command {
 	return root
 }
 
-// family is a verb that only has verbs below it. Cobra alone would answer an
-// unknown one with the help and success.
+// family returns a command that only has subcommands. Unlike cobra's default, it fails on an
+// unknown one.
 func family(use, short string, verbs ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short,
 		Args: func(c *cobra.Command, args []string) error {
