@@ -286,7 +286,7 @@ func TestSuccessor(t *testing.T) {
 		{"n5", "n5", ""},
 		{"e", "n5", ""},
 		{"n1", "", "n1 is already the primary"},
-		{"n2", "", "does not stream"},
+		{"n2", "", "is not replicating"},
 		{"n3", "", "unreachable"},
 		{"n4", "", "n4 cannot become the primary now"},
 		{"n9", "", "there is no node"},

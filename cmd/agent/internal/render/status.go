@@ -173,6 +173,9 @@ func (r report) step(s ferryman.Step) []text {
 	if s.Args.Version != "" {
 		what += " " + s.Args.Version
 	}
+	if s.Args.Upkeep != nil {
+		what += ": " + s.Args.Upkeep.Action
+	}
 	note := string(s.Rule)
 	if s.Attempt > 1 {
 		note += fmt.Sprintf(", attempt %d", s.Attempt)
