@@ -1,5 +1,5 @@
-# What is in the packages; packaging/build fills in the variables and makes what is in ${STAGE}. The
-# tool's documentation: https://nfpm.goreleaser.com
+# The contents of the packages. packaging/build sets the variables and fills ${STAGE}.
+# Format: https://nfpm.goreleaser.com
 name: ferryman
 arch: ${ARCH}
 platform: linux
@@ -8,12 +8,12 @@ section: database
 priority: optional
 maintainer: Ferryman maintainers <maintainers@ferryman.example>
 description: |
-  Carry a database cluster on plain hosts across versions and losses
+  High availability and rolling upgrades for PostgreSQL and Redis
   Ferryman is a sidecar agent for database clusters on virtual machines and
-  bare metal: one agent stands beside each database. The agents fetch a desired
-  state, and move the cluster towards it one safe step at a time: they grow and
-  shrink it, replace dead hosts, keep one primary writable, and carry the
-  database across versions by rolling upgrades.
+  bare metal. One agent runs next to each database server. The agents read a
+  desired state and move the cluster towards it one safe step at a time: they
+  scale it, replace failed hosts, fail over the primary, and perform rolling
+  upgrades.
 license: Apache-2.0
 
 contents:
@@ -81,11 +81,11 @@ archlinux:
   scripts: {postupgrade: packaging/scripts/postinst}
 rpm:
   group: Applications/Databases
-  summary: Carry a database cluster on plain hosts across versions and losses
+  summary: High availability and rolling upgrades for PostgreSQL and Redis
 overrides:
   deb:
     depends: [systemd]
-    recommends: [polkitd] # older ones (policykit-1) read no rules
+    recommends: [polkitd] # the older policykit-1 ignores .rules files
     suggests: [needrestart]
   rpm:
     recommends: [polkit]

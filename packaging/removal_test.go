@@ -272,7 +272,7 @@ func (f *fedora) removal(t *testing.T) {
 
 	agent := property(t, "ferryman", "MainPID")
 	out := must(t, "rpm", "--upgrade", next)
-	if !strings.Contains(out, "the agent goes on as it is") || strings.Contains(out, "nothing was started") {
+	if !strings.Contains(out, "the running agent was not restarted") || strings.Contains(out, "nothing was started") {
 		t.Errorf("rpm --upgrade: got\n%s", out)
 	}
 	if got := must(t, "cat", "/run/ferryman-restart-required"); got != "0.1.2\n" {

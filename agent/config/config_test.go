@@ -89,7 +89,7 @@ func TestLoadRefuses(t *testing.T) {
 		"set twice":         {text: valid + "maintenance: 5s\nmaintenance: 6s\n", want: []string{"agent.yaml:6: maintenance: is set twice, first on line 5"}},
 		"not yaml":          {text: "node: [", want: []string{"agent.yaml:1: "}},
 		"tab":               {text: valid + "cluster:\n\tmax_voters: 3\n", want: []string{"agent.yaml:6: is indented with a tab"}},
-		"no-break space":    {text: valid + "log:\n  level:\u00a0warn\n  format: json\n", want: []string{"agent.yaml:6: holds a no-break space (U+00A0)"}},
+		"no-break space":    {text: valid + "log:\n  level:\u00a0warn\n  format: json\n", want: []string{"agent.yaml:6: contains a no-break space (U+00A0)"}},
 		"odd key":           {text: valid + "\u00a0log: {}\n", want: []string{"unknown key; it contains a no-break space (U+00A0)"}},
 		"not UTF-8":         {text: valid + "# f\xfcr\n", want: []string{"agent.yaml:5: is not UTF-8 text"}},
 		"fraction":          {text: valid + "cluster: {max_voters: 5.7}\n", want: []string{"agent.yaml:5: cluster.max_voters: is \"5.7\", expected a whole number"}},

@@ -17,23 +17,25 @@ import (
 	"net/url"
 	"path/filepath"
 	"time"
+
+	"ferryman/internal/atomicfile"
 )
 
-// The life of a CA certificate, and how far back every certificate is dated so
-// that a host whose clock is behind accepts it.
+// The lifetime of a CA certificate, and the time by which every certificate is backdated to
+// tolerate clock skew.
 const (
 	caLife    = 20 * 365 * 24 * time.Hour
 	clockSkew = time.Hour
 )
 
-// CA is a cluster's certificate authority with its key: it can sign.
+// CA is a cluster's certificate authority, including its private key.
 type CA struct {
 	cluster string
 	cert    *x509.Certificate
 	key     crypto.Signer
 }
 
-// CreateCA makes a new authority (ECDSA P-256) for the cluster with this id.
+// CreateCA creates an ECDSA P-256 certificate authority for a cluster.
 func CreateCA(clusterID string) (*CA, error) {
 	if !ValidName(clusterID) {
 		return nil, fmt.Errorf("create CA: %w", invalidName("cluster id", clusterID))
@@ -50,7 +52,7 @@ func CreateCA(clusterID string) (*CA, error) {
 		NotBefore:             now.Add(-clockSkew),
 		NotAfter:              now.Add(caLife),
 		IsCA:                  true,
-		MaxPathLenZero:        true, // it signs nodes, never another CA
+		MaxPathLenZero:        true, // no intermediate CAs
 		BasicConstraintsValid: true,
 		KeyUsage:              x509.KeyUsageCertSign,
 	}
@@ -61,8 +63,8 @@ func CreateCA(clusterID string) (*CA, error) {
 	return newCA(der, key)
 }
 
-// ParseCA reads an authority from PEM: its certificate, and its private key.
-// It refuses a key that is not the certificate's.
+// ParseCA parses a CA's certificate and private key from PEM. It rejects a key that does not match
+// the certificate.
 func ParseCA(certPEM, keyPEM []byte) (*CA, error) {
 	der, err := onePEM(certPEM, typeCertificate)
 	if err != nil {
@@ -85,17 +87,17 @@ func newCA(der []byte, key crypto.Signer) (*CA, error) {
 		return nil, err
 	}
 	if !samePublicKey(cert.PublicKey, key.Public()) {
-		return nil, fmt.Errorf("the CA key is not that of the CA certificate of cluster %s", cluster)
+		return nil, fmt.Errorf("the CA key does not match the CA certificate of cluster %s", cluster)
 	}
 	return &CA{cluster: cluster, cert: cert, key: key}, nil
 }
 
-// LoadCA reads ca.crt and ca.key from dir. Where the node may not sign, there
-// is no ca.key: the error is fs.ErrNotExist then.
+// LoadCA reads ca.crt and ca.key from dir. On a node without the CA key, the error matches
+// fs.ErrNotExist.
 func LoadCA(dir string) (*CA, error) {
 	keyPEM, err := readKey(filepath.Join(dir, caKeyFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("this node may not sign certificates (run this on a node that has the CA key): %w", err)
+		return nil, fmt.Errorf("this node does not have the CA key and cannot sign certificates; run the command on a node that has it: %w", err)
 	}
 	if err != nil {
 		return nil, err
@@ -111,13 +113,12 @@ func LoadCA(dir string) (*CA, error) {
 	return ca, nil
 }
 
-// Save writes ca.crt and ca.key (mode 0600) into dir, which it makes if need be.
-// It refuses to replace the key of another authority: with it, a cluster's
-// nodes could no longer be given certificates.
+// Save writes ca.crt and ca.key (mode 0600) to dir, creating it if necessary. It refuses to
+// overwrite a different CA, whose cluster could then no longer issue certificates.
 func (ca *CA) Save(dir string) error {
 	old, err := LoadCA(dir)
 	if err == nil && !old.cert.Equal(ca.cert) {
-		return fmt.Errorf("save CA of cluster %s: %s already holds the CA of cluster %s; move it away first", ca.cluster, dir, old.cluster)
+		return fmt.Errorf("save CA of cluster %s: %s already contains the CA of cluster %s; move it away first", ca.cluster, dir, old.cluster)
 	}
 	keyPEM, err := ca.KeyPEM()
 	if err != nil {
@@ -126,36 +127,35 @@ func (ca *CA) Save(dir string) error {
 	if err := makeDir(dir); err != nil {
 		return err
 	}
-	if err := writeFile(filepath.Join(dir, caKeyFile), keyPEM, 0o600); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, caKeyFile), keyPEM, 0o600); err != nil {
 		return err
 	}
-	return writeFile(filepath.Join(dir, caFile), ca.CertPEM(), 0o644)
+	return atomicfile.Write(filepath.Join(dir, caFile), ca.CertPEM(), 0o644)
 }
 
-// Cluster is the id of the cluster whose authority this is.
+// Cluster returns the ID of the CA's cluster.
 func (ca *CA) Cluster() string { return ca.cluster }
 
-// CertPEM is the authority's certificate.
+// CertPEM returns the CA certificate.
 func (ca *CA) CertPEM() []byte { return encodePEM(typeCertificate, ca.cert.Raw) }
 
-// KeyPEM is the authority's private key. It leaves a node only inside a pinned
-// TLS channel, for a newcomer that is to sign as well.
+// KeyPEM returns the CA's private key. It may leave a node only over pinned TLS, to a joining node
+// that will also sign.
 func (ca *CA) KeyPEM() ([]byte, error) { return keyPEM(ca.key) }
 
-// Pin is the SHA-256 of the authority's certificate, by which a newcomer knows it.
+// Pin returns the SHA-256 of the CA certificate, by which a joining node recognizes it.
 func (ca *CA) Pin() [sha256.Size]byte { return sha256.Sum256(ca.cert.Raw) }
 
-// Issue signs a certificate for the node of this name, valid from an hour ago
-// until ttl from now, never beyond the authority's own end. The hosts (names or
-// IP addresses) are for tools that insist on them; nodes know each other by the
-// URI alone. The answer is PEM.
+// Issue returns a PEM certificate for the named node. It is valid from an hour ago until ttl from
+// now, but not beyond the CA's expiry. The hosts (DNS names or IP addresses) are only for external
+// tools; nodes identify each other by URI.
 func (ca *CA) Issue(name string, hosts []string, public crypto.PublicKey, ttl time.Duration) ([]byte, error) {
 	peer := Peer{Cluster: ca.cluster, Name: name}
 	if err := peer.valid(); err != nil {
 		return nil, fmt.Errorf("issue certificate: %w", err)
 	}
 	if ttl <= 0 {
-		return nil, fmt.Errorf("issue certificate for %s: lifetime %v, must be more than 0", peer, ttl)
+		return nil, fmt.Errorf("issue certificate for %s: lifetime %v must be positive", peer, ttl)
 	}
 	template := nodeTemplate(peer, ttl)
 	if template.NotAfter.After(ca.cert.NotAfter) {
@@ -175,7 +175,7 @@ func (ca *CA) Issue(name string, hosts []string, public crypto.PublicKey, ttl ti
 	return encodePEM(typeCertificate, der), nil
 }
 
-// nodeTemplate is what a node's certificate says, whoever signs it.
+// nodeTemplate returns the content of a node certificate.
 func nodeTemplate(peer Peer, ttl time.Duration) *x509.Certificate {
 	now := time.Now()
 	return &x509.Certificate{
@@ -189,8 +189,8 @@ func nodeTemplate(peer Peer, ttl time.Duration) *x509.Certificate {
 	}
 }
 
-// SignSelf makes a certificate that a node's key (PEM) signs itself, for a node that its
-// cluster knows by its key.
+// SignSelf returns a self-signed certificate for a PEM key, for a node that its cluster identifies
+// by key.
 func SignSelf(peer Peer, keyPEM []byte, ttl time.Duration) ([]byte, error) {
 	key, err := parseKey(keyPEM)
 	if err != nil {
@@ -199,7 +199,7 @@ func SignSelf(peer Peer, keyPEM []byte, ttl time.Duration) ([]byte, error) {
 	return selfSigned(peer, key, ttl)
 }
 
-// KeyOf is the fingerprint of the key in a certificate request (PEM).
+// KeyOf returns the fingerprint of the key in a PEM certificate request.
 func KeyOf(requestPEM []byte) (string, error) {
 	der, err := onePEM(requestPEM, typeRequest)
 	if err != nil {
@@ -215,7 +215,7 @@ func KeyOf(requestPEM []byte) (string, error) {
 	return fingerprint(req.RawSubjectPublicKeyInfo), nil
 }
 
-// selfSigned is a certificate (PEM) that a node signs for itself.
+// selfSigned returns a self-signed PEM certificate for a node.
 func selfSigned(peer Peer, key crypto.Signer, ttl time.Duration) ([]byte, error) {
 	if err := peer.valid(); err != nil {
 		return nil, fmt.Errorf("certificate of %s: %w", peer, err)
@@ -228,9 +228,8 @@ func selfSigned(peer Peer, key crypto.Signer, ttl time.Duration) ([]byte, error)
 	return encodePEM(typeCertificate, der), nil
 }
 
-// Sign issues a certificate for the key in a certificate request (PEM), after
-// it has proven that the asker holds that key. Nothing else is taken from the
-// request: the name is the caller's decision.
+// Sign issues a certificate for the key in a PEM certificate request, after verifying the request's
+// signature. Nothing else is taken from the request; the caller chooses the name.
 func (ca *CA) Sign(name string, requestPEM []byte, ttl time.Duration) ([]byte, error) {
 	der, err := onePEM(requestPEM, typeRequest)
 	if err != nil {
@@ -246,8 +245,8 @@ func (ca *CA) Sign(name string, requestPEM []byte, ttl time.Duration) ([]byte, e
 	return ca.Issue(name, nil, req.PublicKey, ttl)
 }
 
-// NewRequest makes a key (ECDSA P-256) and the request for its certificate, both
-// as PEM. The key never leaves the node that made it.
+// NewRequest generates an ECDSA P-256 key and a certificate request for it, both in PEM. The key
+// must not leave this node.
 func NewRequest(name string) (requestPEM, key []byte, err error) {
 	k, err := newKey()
 	if err != nil {
@@ -297,7 +296,7 @@ func onePEM(b []byte, kind string) ([]byte, error) {
 	return block.Bytes, nil
 }
 
-// allPEM reads the certificates of a file, of which there is at least one.
+// allPEM parses one or more PEM certificates.
 func allPEM(b []byte) (certs []*x509.Certificate, err error) {
 	for len(b) > 0 {
 		var block *pem.Block

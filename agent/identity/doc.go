@@ -1,8 +1,6 @@
-// Package identity says who is who among the nodes of one cluster: the
-// cluster's own certificate authority, the certificates it issues, mutual TLS
-// between nodes, and the join tokens with which a newcomer gets a certificate.
+// Package identity authenticates the nodes of a cluster. It provides the cluster's certificate
+// authority (CA), node certificates, mutual TLS, and the join tokens with which new nodes enroll.
 //
-// A node is known by a URI in its certificate,
-// ferryman://<cluster id>/node/<node name>, never by a host name or address:
-// addresses change, and a certificate must not have to change with them.
+// A node is identified by the URI ferryman://<cluster id>/node/<node name> in its certificate. Host
+// names and addresses are never used, so they can change without a new certificate.
 package identity

@@ -7,9 +7,11 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"ferryman/internal/atomicfile"
 )
 
-// The files of one node, all in one directory.
+// The files in a node's certificate directory.
 const (
 	caFile    = "ca.crt"
 	caKeyFile = "ca.key" // only on nodes that may sign
@@ -17,17 +19,15 @@ const (
 	keyFile   = "node.key"
 )
 
-// Exists tells whether dir holds a node's certificate already: a node without
-// one has to enrol first.
+// Exists reports whether dir contains a node certificate. A node without one must enroll first.
 func Exists(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, certFile))
 	return err == nil
 }
 
-// WriteNode writes what a node needs to be itself: the CA's certificate, the
-// node's certificate and its key (mode 0600), all PEM. It refuses what does
-// not fit together. The certificate comes last, so that a crash in between
-// leaves a directory for which Exists is false.
+// WriteNode writes the CA certificate, the node certificate and the node key (mode 0600), all in
+// PEM, after checking that they match. The node certificate is written last, so [Exists] stays
+// false after a crash in between.
 func WriteNode(dir string, caPEM, certPEM, keyPEM []byte) error {
 	if _, err := parseMaterial(caPEM, certPEM, keyPEM); err != nil {
 		return fmt.Errorf("write certificates to %s: %w", dir, err)
@@ -35,63 +35,21 @@ func WriteNode(dir string, caPEM, certPEM, keyPEM []byte) error {
 	if err := makeDir(dir); err != nil {
 		return err
 	}
-	if err := writeFile(filepath.Join(dir, keyFile), keyPEM, 0o600); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, keyFile), keyPEM, 0o600); err != nil {
 		return err
 	}
-	if err := writeFile(filepath.Join(dir, caFile), caPEM, 0o644); err != nil {
+	if err := atomicfile.Write(filepath.Join(dir, caFile), caPEM, 0o644); err != nil {
 		return err
 	}
-	return writeFile(filepath.Join(dir, certFile), certPEM, 0o644)
+	return atomicfile.Write(filepath.Join(dir, certFile), certPEM, 0o644)
 }
 
-// makeDir makes the directory with the strictest mode that serves; an existing
-// one keeps its own.
+// makeDir creates a private directory. An existing one keeps its mode.
 func makeDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make directory for certificates: %w", err)
+		return fmt.Errorf("create the certificate directory: %w", err)
 	}
 	return nil
-}
-
-// writeFile replaces a file whole, or not at all: written beside it, synced,
-// renamed.
-func writeFile(path string, b []byte, mode fs.FileMode) (err error) {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*") // mode 0600
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	defer func() {
-		if err != nil {
-			f.Close()
-			os.Remove(f.Name())
-			err = fmt.Errorf("write %s: %w", path, err)
-		}
-	}()
-	if _, err := f.Write(b); err != nil {
-		return err
-	}
-	if err := f.Chmod(mode); err != nil {
-		return err
-	}
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	if err := f.Close(); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync()
 }
 
 func readPublic(path string) ([]byte, error) {
@@ -102,7 +60,7 @@ func readPublic(path string) ([]byte, error) {
 	return b, nil
 }
 
-// readKey reads a private key and refuses one that others may read.
+// readKey reads a private key and rejects one that other users can access.
 func readKey(path string) ([]byte, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -113,27 +71,27 @@ func readKey(path string) ([]byte, error) {
 		return nil, unreadable(path, err)
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 {
-		return nil, fmt.Errorf("private key %s has mode %04o: others may read it; chmod 0600 %s, and if this host is shared, make a new key", path, mode, path)
+		return nil, fmt.Errorf("private key %s has mode %04o and is accessible to other users; "+
+			"run chmod 0600 %s, and replace the key if this host is shared", path, mode, path)
 	}
 	return b, nil
 }
 
-// unreadable adds to a read error what the person at the console would look up
-// next: mode, owner, and who we are.
+// unreadable adds the file's mode and owner and the process's user to a permission error.
 func unreadable(path string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
-		return fmt.Errorf("certificates: %w", err)
+		return fmt.Errorf("read certificates: %w", err)
 	}
 	info, statErr := os.Stat(path)
 	if statErr != nil {
-		return fmt.Errorf("certificates: this process (uid %d) may not look into %s: %w", os.Geteuid(), filepath.Dir(path), err)
+		return fmt.Errorf("read certificates: this process (uid %d) cannot access directory %s: %w", os.Geteuid(), filepath.Dir(path), err)
 	}
-	return fmt.Errorf("certificates: %s has mode %04o%s and this process is uid %d: %w", path, info.Mode().Perm(), owner(info), os.Geteuid(), err)
+	return fmt.Errorf("read certificates: %s has mode %04o%s, but this process runs as uid %d: %w", path, info.Mode().Perm(), owner(info), os.Geteuid(), err)
 }
 
 func owner(info fs.FileInfo) string {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {
-		return fmt.Sprintf(" of uid %d, gid %d", st.Uid, st.Gid)
+		return fmt.Sprintf(" and owner %d:%d", st.Uid, st.Gid)
 	}
 	return ""
 }

@@ -13,11 +13,12 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"ferryman/internal/atomicfile"
 )
 
-// Identity is a node's own: its certificate and key, and the CA by which it
-// knows the others. It notices when the files change and uses the new ones
-// from the next handshake on, without a restart. It is safe for concurrent use.
+// Identity holds a node's certificate, its key and the CAs that it trusts. Changed files take
+// effect at the next handshake, without a restart. It is safe for concurrent use.
 type Identity struct {
 	dir  string
 	self Peer
@@ -25,26 +26,26 @@ type Identity struct {
 
 	mu    sync.Mutex
 	judge Judge
-	files [3]os.FileInfo // what was last read, be it good or bad
-	now   material       // what was last read and good
+	files [3]os.FileInfo // the files as last read, valid or not
+	now   material       // the last valid content
 }
 
-// material is what the files hold.
+// material is the parsed content of the files.
 type material struct {
-	authorities []*x509.Certificate // the first is the one that newcomers pin
-	foreign     bool                // somebody else renews the node's certificate
+	authorities []*x509.Certificate // join tokens pin the first
+	foreign     bool                // an external CA renews the node's certificate
 	above       *x509.Certificate   // see Identity.Above
 	peer        Peer
-	tls         tls.Certificate // node, what signed it, then the first authority
+	tls         tls.Certificate // the node's chain, followed by the first CA
 }
 
-// Open reads ca.crt, node.crt and node.key from dir. An expired certificate is
-// opened, with a warning: a node must be able to say so rather than not start.
+// Open reads ca.crt, node.crt and node.key from dir. An expired certificate causes only a warning,
+// so that the agent can start and report it.
 func Open(dir string, log *slog.Logger) (*Identity, error) {
 	id := &Identity{dir: dir, log: log, judge: byAuthority}
 	if turned(dir) {
 		if err := endTurn(dir); err != nil {
-			return nil, fmt.Errorf("use the new key in %s: %w", dir, err)
+			return nil, fmt.Errorf("finish the key rotation in %s: %w", dir, err)
 		}
 	}
 	var err error
@@ -56,21 +57,21 @@ func Open(dir string, log *slog.Logger) (*Identity, error) {
 	}
 	id.self = id.now.peer
 	if end := id.now.tls.Leaf.NotAfter; time.Now().After(end) {
-		log.Warn("this node's certificate has expired; who does not know its key refuses it", "node", id.self.Name, "expired", end, "dir", dir)
+		log.Warn("this node's certificate has expired; nodes that do not know its key will reject it", "node", id.self.Name, "expired", end, "dir", dir)
 	}
 	return id, nil
 }
 
-// Self is who this node is.
+// Self returns this node's identity.
 func (id *Identity) Self() Peer { return id.self }
 
-// NotAfter is when the node's current certificate ends.
+// NotAfter returns the expiry time of the node's current certificate.
 func (id *Identity) NotAfter() time.Time { return id.current().tls.Leaf.NotAfter }
 
-// Key is the fingerprint of the node's current public key.
+// Key returns the fingerprint of the node's current public key.
 func (id *Identity) Key() string { return Fingerprint(id.current().tls.Leaf) }
 
-// Life is when the current certificate was made, and when it ends.
+// Life returns the issue and expiry times of the current certificate.
 func (id *Identity) Life() (began, ends time.Time) {
 	m := id.current()
 	if began = m.tls.Leaf.NotBefore; !m.foreign {
@@ -79,12 +80,13 @@ func (id *Identity) Life() (began, ends time.Time) {
 	return began, m.tls.Leaf.NotAfter
 }
 
-// Above is the certificate that ends first of those that a foreign one needs: that of the
-// root, and those between that end no later than the node's. It is nil for one of the
-// node's own, which needs none.
+// Above returns the first CA certificate to expire in the chain of an externally issued
+// certificate: the root, or an intermediate that expires no later than the node's certificate. It
+// returns nil if Ferryman manages the certificate.
 func (id *Identity) Above() *x509.Certificate { return id.current().above }
 
-// Late is an *Expired while the node's certificate is not valid, or one that it needs; else nil.
+// Late returns an [*Expired] if the node's certificate or a CA certificate that it needs is not
+// currently valid, and otherwise nil.
 func (id *Identity) Late() error {
 	m, now := id.current(), time.Now()
 	for _, c := range []*x509.Certificate{m.tls.Leaf, m.above} {
@@ -95,7 +97,7 @@ func (id *Identity) Late() error {
 	return nil
 }
 
-// Authorities are the certificates (PEM) of those that this node goes by.
+// Authorities returns the PEM certificates of the CAs that this node trusts.
 func (id *Identity) Authorities() (pem []byte) {
 	for _, c := range id.current().authorities {
 		pem = append(pem, encodePEM(typeCertificate, c.Raw)...)
@@ -103,7 +105,7 @@ func (id *Identity) Authorities() (pem []byte) {
 	return pem
 }
 
-// Signs is the fingerprint of the authority whose key this node has; empty if none.
+// Signs returns the fingerprint of the CA whose key this node has, or "".
 func (id *Identity) Signs() string {
 	ca, err := id.CA()
 	if err != nil {
@@ -112,22 +114,21 @@ func (id *Identity) Signs() string {
 	return pin(ca.cert)
 }
 
-// Foreign tells that an authority that is not Ferryman's signed the node's certificate:
-// somebody else renews it.
+// Foreign reports whether an external CA issued the node's certificate, and so must renew it.
 func (id *Identity) Foreign() bool { return id.current().foreign }
 
-// Listen has the judge decide on every handshake from now on.
+// Listen sets the judge for all future handshakes.
 func (id *Identity) Listen(judge Judge) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	id.judge = judge
 }
 
-// CA loads the authority with its key, where this node may sign: see LoadCA.
+// CA loads the CA with its key; see [LoadCA].
 func (id *Identity) CA() (*CA, error) { return LoadCA(id.dir) }
 
-// Renew gives the node a new key and a certificate of the given lifetime,
-// signed by the CA key it holds. It is used from the next handshake on.
+// Renew gives the node a new key and a certificate with the given lifetime, signed with the local
+// CA key. They are used from the next handshake on.
 func (id *Identity) Renew(ttl time.Duration) error {
 	ca, err := id.CA()
 	if err != nil {
@@ -144,9 +145,9 @@ func (id *Identity) Renew(ttl time.Duration) error {
 	return WriteNode(id.dir, ca.CertPEM(), cert, key)
 }
 
-// Extend gives the node's key a new certificate of the given lifetime, which it signs
-// itself: it serves where the others know the key. What an authority once signed for that key
-// stays beside it, for newcomers that know nothing but the authority.
+// Extend gives the node's key a new self-signed certificate with the given lifetime, which nodes
+// that know the key accept. An earlier CA-signed certificate for the key stays in the chain, for
+// joining nodes that know only the CA.
 func (id *Identity) Extend(ttl time.Duration) error {
 	m := id.current()
 	key, ok := m.tls.PrivateKey.(crypto.Signer)
@@ -162,16 +163,16 @@ func (id *Identity) Extend(ttl time.Duration) error {
 			cert = append(cert, encodePEM(typeCertificate, raw)...)
 		}
 	}
-	if err := writeFile(filepath.Join(id.dir, certFile), cert, 0o644); err != nil {
+	if err := atomicfile.Write(filepath.Join(id.dir, certFile), cert, 0o644); err != nil {
 		return fmt.Errorf("renew certificate of %s: %w", id.self, err)
 	}
 	return nil
 }
 
-// nextKeyFile is the key that the node will use, once the others know it.
+// nextKeyFile holds the node's next key until the other nodes know it.
 const nextKeyFile = "node.next.key"
 
-// Next is the fingerprint of the key that Turn will use; it is made on the first call.
+// Next returns the fingerprint of the key that Turn will use, generating the key on the first call.
 func (id *Identity) Next() (string, error) {
 	path := filepath.Join(id.dir, nextKeyFile)
 	raw, err := readKey(path)
@@ -181,26 +182,26 @@ func (id *Identity) Next() (string, error) {
 			raw, err = keyPEM(key)
 		}
 		if err == nil {
-			err = writeFile(path, raw, 0o600)
+			err = atomicfile.Write(path, raw, 0o600)
 		}
 	}
 	if err != nil {
-		return "", fmt.Errorf("next key of %s: %w", id.self, err)
+		return "", fmt.Errorf("prepare the next key of %s: %w", id.self, err)
 	}
 	key, err := parseKey(raw)
 	if err != nil {
-		return "", fmt.Errorf("next key of %s: %w", id.self, err)
+		return "", fmt.Errorf("prepare the next key of %s: %w", id.self, err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
 	if err != nil {
-		return "", fmt.Errorf("next key of %s: %w", id.self, err)
+		return "", fmt.Errorf("prepare the next key of %s: %w", id.self, err)
 	}
 	return fingerprint(public), nil
 }
 
-// Turn has the node use its next key, with a certificate of the given lifetime.
+// Turn rotates the node to its next key, with a certificate of the given lifetime.
 func (id *Identity) Turn(ttl time.Duration) error {
-	id.mu.Lock() // nobody reads half of it
+	id.mu.Lock() // readers must not see a mismatched pair
 	defer id.mu.Unlock()
 	raw, err := readKey(filepath.Join(id.dir, nextKeyFile))
 	if err != nil {
@@ -210,21 +211,19 @@ func (id *Identity) Turn(ttl time.Duration) error {
 	if err != nil {
 		return err
 	}
-	if err := writeFile(filepath.Join(id.dir, certFile), cert, 0o644); err != nil {
+	if err := atomicfile.Write(filepath.Join(id.dir, certFile), cert, 0o644); err != nil {
 		return err
 	}
 	return endTurn(id.dir)
 }
 
-// endTurn ends a turn that came as far as the certificate.
+// endTurn finishes a key rotation whose certificate has been written.
 func endTurn(dir string) error {
-	if err := os.Rename(filepath.Join(dir, nextKeyFile), filepath.Join(dir, keyFile)); err != nil {
-		return err
-	}
-	return syncDir(dir)
+	return atomicfile.Rename(filepath.Join(dir, nextKeyFile), filepath.Join(dir, keyFile))
 }
 
-// turned tells that a turn was interrupted: the certificate is that of the next key.
+// turned reports whether a key rotation was interrupted, so that the certificate belongs to the
+// next key.
 func turned(dir string) bool {
 	cert, certErr := os.ReadFile(filepath.Join(dir, certFile))
 	key, keyErr := os.ReadFile(filepath.Join(dir, nextKeyFile))
@@ -235,24 +234,24 @@ func turned(dir string) bool {
 	return err == nil
 }
 
-// DropCA removes the authority's key from this node's disk, if it is there. From then
-// on nobody who has this disk can make another node.
+// DropCA removes the CA key from this node, if present, so that its disk can no longer be used to
+// create nodes.
 func (id *Identity) DropCA() (dropped bool, err error) {
 	path := filepath.Join(id.dir, caKeyFile)
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
-		return false, nil // also where nothing can be removed, on a read-only file system
+		return false, nil // succeeds on a read-only file system too
 	}
 	if err = os.Remove(path); err == nil {
-		err = syncDir(id.dir)
+		err = atomicfile.SyncDir(id.dir)
 	}
 	if err != nil {
-		return false, fmt.Errorf("remove the authority's key from this node: %w", err)
+		return false, fmt.Errorf("remove the CA key from this node: %w", err)
 	}
 	return true, nil
 }
 
-// Verify says which node a presented chain belongs to, or why it is refused:
-// by the judge, in the given role.
+// Verify returns the node that a presented chain belongs to, if the judge accepts it for the given
+// usage.
 func (id *Identity) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage) (Peer, error) {
 	m := id.current()
 	shown, err := look(m.authorities, id.self.Cluster, chain, usage)
@@ -268,17 +267,16 @@ func (id *Identity) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage) (P
 	return shown.Peer, nil
 }
 
-// ServerConfig is for the peer port: TLS 1.3 only. A client certificate is
-// verified if one is given, and a bad one ends the handshake; whoever serves
-// must refuse a client without one every call but the enrolment.
+// ServerConfig returns the TLS 1.3 configuration for the peer port. A client certificate is
+// optional, but an invalid one fails the handshake. The server must deny clients without one every
+// call except enrollment.
 func (id *Identity) ServerConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
-		// Go then has the client prove that it owns the certificate, and
-		// leaves the chain to VerifyConnection, which knows the current CA
-		// and gives reasons.
+		// Go then checks possession of the key and leaves the chain to VerifyConnection, which
+		// knows the current CA and gives better errors.
 		ClientAuth: tls.RequestClientCert,
-		// Every connection is verified afresh; nothing is resumed.
+		// Disable resumption, so that every connection is verified.
 		SessionTicketsDisabled: true,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			m := id.current()
@@ -294,9 +292,9 @@ func (id *Identity) ServerConfig() *tls.Config {
 	}
 }
 
-// ClientConfig is for calls to other nodes: TLS 1.3 only, with this node's
-// certificate. The server is verified by the cluster's CA and its URI, not by
-// its address; expect then decides whether it is the node that was meant.
+// ClientConfig returns the TLS 1.3 configuration for calls to other nodes. The server is verified
+// by its certificate and URI, not by its address; expect then decides whether it is the intended
+// node.
 func (id *Identity) ClientConfig(expect func(Peer) error) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -304,8 +302,7 @@ func (id *Identity) ClientConfig(expect func(Peer) error) *tls.Config {
 			m := id.current()
 			return &m.tls, nil
 		},
-		// Host names say nothing here; VerifyConnection replaces the check,
-		// and runs on every connection.
+		// VerifyConnection replaces the host name check, and runs on every connection.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			p, err := id.Verify(cs.PeerCertificates, x509.ExtKeyUsageServerAuth)
@@ -317,28 +314,28 @@ func (id *Identity) ClientConfig(expect func(Peer) error) *tls.Config {
 	}
 }
 
-// AnyNode accepts every node of the cluster, for ClientConfig.
+// AnyNode is an expect function for ClientConfig that accepts every node of the cluster.
 func AnyNode(Peer) error { return nil }
 
-// OnlyNode accepts the node of this name, for ClientConfig.
+// OnlyNode returns an expect function for ClientConfig that accepts only the named node.
 func OnlyNode(name string) func(Peer) error {
 	return func(p Peer) error {
 		if p.Name != name {
-			return fmt.Errorf("%w: called %s, and %s answered; has its address changed?", ErrWrongPeer, name, p.Name)
+			return fmt.Errorf("%w: expected %s, but reached %s; check whether the node's address has changed", ErrWrongPeer, name, p.Name)
 		}
 		return nil
 	}
 }
 
-// current is the material in force, read anew if the files have changed. Bad
-// new files are logged once, and the old material stays.
+// current returns the active material, reloading it if the files have changed. Invalid new files
+// are logged once and ignored.
 func (id *Identity) current() material {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	files, err := id.stat()
 	if err != nil {
-		// Perhaps in the middle of being replaced; the next handshake looks again.
-		id.log.Warn("certificate files cannot be looked at; the loaded ones stay in use", "dir", id.dir, "error", err)
+		// The files may be in the middle of a replacement. The next handshake checks again.
+		id.log.Warn("cannot access the certificate files; continuing with the loaded certificates", "dir", id.dir, "error", err)
 		return id.now
 	}
 	if same(files, id.files) {
@@ -347,10 +344,10 @@ func (id *Identity) current() material {
 	id.files = files
 	m, err := readMaterial(id.dir)
 	if err == nil && m.peer != id.self {
-		err = fmt.Errorf("they are those of %s, and this node is %s", m.peer, id.self)
+		err = fmt.Errorf("the new certificate is for %s, but this node is %s", m.peer, id.self)
 	}
 	if err != nil {
-		id.log.Error("new certificate files refused; the loaded ones stay in use", "dir", id.dir, "error", err)
+		id.log.Error("the new certificate files are invalid; continuing with the loaded certificates", "dir", id.dir, "error", err)
 		return id.now
 	}
 	id.now = m
@@ -401,7 +398,7 @@ func parseMaterial(caPEM, certPEM, keyPEM []byte) (material, error) {
 	if err != nil {
 		return material{}, fmt.Errorf("%s: %w", caFile, err)
 	}
-	pair, err := tls.X509KeyPair(certPEM, keyPEM) // refuses a key that is not the certificate's
+	pair, err := tls.X509KeyPair(certPEM, keyPEM) // also checks that the key matches
 	if err != nil {
 		return material{}, fmt.Errorf("%s and %s: %w", certFile, keyFile, err)
 	}
@@ -412,8 +409,8 @@ func parseMaterial(caPEM, certPEM, keyPEM []byte) (material, error) {
 	m := material{authorities: authorities, peer: peer}
 	cluster, err := caCluster(authorities[0])
 	if errors.Is(err, ErrNotANode) {
-		// An authority of the company's own is not bound to one cluster. Who joined by a
-		// token has that authority's certificate, and signs for itself.
+		// An external CA is not bound to one cluster. A node that joined by token has that CA's
+		// certificate, but a self-signed one of its own.
 		cluster, m.foreign, err = peer.Cluster, !signsItself(pair.Leaf), nil
 	}
 	if err != nil {
@@ -438,7 +435,7 @@ func parseMaterial(caPEM, certPEM, keyPEM []byte) (material, error) {
 	return m, nil
 }
 
-// signsItself tells that a certificate was signed with its own key.
+// signsItself reports whether a certificate is self-signed.
 func signsItself(c *x509.Certificate) bool {
 	return c.CheckSignature(c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature) == nil
 }

@@ -207,7 +207,7 @@ func TestReload(t *testing.T) {
 		if got := serial(); got != second {
 			t.Errorf("%s: certificate %s in use, want the old one %s", c.name, got, second)
 		}
-		if !strings.Contains(logged.String(), "stay in use") {
+		if !strings.Contains(logged.String(), "continuing with the loaded certificates") {
 			t.Errorf("%s: nothing logged", c.name)
 		}
 	}

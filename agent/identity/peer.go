@@ -13,47 +13,46 @@ import (
 	"ferryman"
 )
 
-// Why a certificate is refused, beside ferryman.ErrWrongCluster. The errors that
-// wrap these say which certificate, and what to do.
+// Reasons for rejecting a certificate, in addition to ferryman.ErrWrongCluster. The errors that
+// wrap them name the certificate.
 var (
-	// ErrNoCertificate: the other side presented no certificate.
-	ErrNoCertificate = errors.New("no certificate")
-	// ErrNotANode: the certificate does not name exactly one node.
-	ErrNotANode = errors.New("not a node's certificate")
-	// ErrExpired: the certificate is past its time, or its time has not begun.
-	ErrExpired = errors.New("certificate not valid at this time")
-	// ErrUntrusted: this cluster's authority did not sign the certificate.
-	ErrUntrusted = errors.New("certificate not signed by this cluster's authority")
-	// ErrWrongPeer: the certificate is good, but another node answered than
-	// the one that was called.
-	ErrWrongPeer = errors.New("another node answered")
+	// ErrNoCertificate means that the peer presented no certificate.
+	ErrNoCertificate = errors.New("the peer presented no certificate")
+	// ErrNotANode means that the certificate does not name exactly one node.
+	ErrNotANode = errors.New("not a Ferryman node certificate")
+	// ErrExpired means that the certificate has expired or is not yet valid.
+	ErrExpired = errors.New("certificate has expired or is not yet valid")
+	// ErrUntrusted means that this cluster's CA did not sign the certificate.
+	ErrUntrusted = errors.New("certificate not signed by this cluster's CA")
+	// ErrWrongPeer means that the certificate is valid but belongs to a different node than the one
+	// that was called.
+	ErrWrongPeer = errors.New("connected to the wrong node")
 )
 
-// Expired is an ErrExpired that says whose certificate it is, and which: the node's own, or
-// that of an authority that it needs.
+// Expired is an [ErrExpired] that identifies the node and the certificate, which is either the
+// node's own or that of a CA in its chain.
 type Expired struct {
 	Node string
 	Cert *x509.Certificate
-	Now  time.Time // by this host's clock, which may be what is wrong
+	Now  time.Time // by this host's clock, which may itself be wrong
 }
 
-// Is makes it an ErrExpired.
+// Is reports whether target is ErrExpired.
 func (e *Expired) Is(target error) bool { return target == ErrExpired }
 
 func (e *Expired) Error() string {
 	whose := "the certificate of " + e.Node
 	if e.Cert.IsCA {
-		whose += "'s authority " + strconv.Quote(e.Cert.Subject.CommonName)
+		whose += "'s CA " + strconv.Quote(e.Cert.Subject.CommonName)
 	}
 	clock := e.Now.UTC().Format(minute)
 	if e.Now.Before(e.Cert.NotBefore) {
-		return fmt.Sprintf("%s is good from %s on, and this host's clock says %s", whose, e.Cert.NotBefore.UTC().Format(minute), clock)
+		return fmt.Sprintf("%s is not valid until %s; this host's clock reads %s", whose, e.Cert.NotBefore.UTC().Format(minute), clock)
 	}
-	return fmt.Sprintf("%s ran out at %s; this host's clock says %s", whose, e.Cert.NotAfter.UTC().Format(minute), clock)
+	return fmt.Sprintf("%s expired at %s; this host's clock reads %s", whose, e.Cert.NotAfter.UTC().Format(minute), clock)
 }
 
-// minute is how times are written that people read again and again: the text stays the
-// same for a while.
+// minute is a time format without seconds, so that a repeated message stays the same for a while.
 const minute = "2006-01-02 15:04 MST"
 
 const (
@@ -62,15 +61,14 @@ const (
 	caPath     = "/ca"
 )
 
-// word is what cluster ids and node names are made of. It is a subset of what
-// may stand in a URI's host and in a path segment without escaping, so that
-// one identity has one spelling only.
+// word matches cluster IDs and node names. It allows only characters that need no escaping in a
+// URI's host or path, so that each identity has a single spelling.
 var word = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9_-]*[A-Za-z0-9])?(\.[A-Za-z0-9]([A-Za-z0-9_-]*[A-Za-z0-9])?)*$`)
 
 const maxName = 128
 
-// ValidName tells whether s can be a cluster id or a node name: like a host
-// name, with _ allowed, of at most 128 characters.
+// ValidName reports whether s is a valid cluster ID or node name: like a host name, but with _
+// allowed, and at most 128 characters long.
 func ValidName(s string) bool { return len(s) <= maxName && word.MatchString(s) }
 
 // Peer is the identity of a node, as a verified certificate states it.
@@ -79,7 +77,7 @@ type Peer struct {
 	Name    string // the node's name, unique in its cluster
 }
 
-// URI is the peer as it stands in a certificate.
+// URI returns the peer's URI as it appears in a certificate.
 func (p Peer) URI() *url.URL {
 	return &url.URL{Scheme: scheme, Host: p.Cluster, Path: nodePrefix + p.Name}
 }
@@ -97,12 +95,11 @@ func (p Peer) valid() error {
 }
 
 func invalidName(what, s string) error {
-	return fmt.Errorf("%w %s %q: letters, digits, and - _ . between them, at most %d", ferryman.ErrInvalid, what, s, maxName)
+	return fmt.Errorf("%w %s %q: use letters and digits, with - _ . only between them, up to %d characters", ferryman.ErrInvalid, what, s, maxName)
 }
 
-// ParsePeer reads the identity that a certificate states. It does not verify
-// the certificate. A certificate with no URI of our scheme, or with more than
-// one, is refused with ErrNotANode: it must be clear who speaks.
+// ParsePeer returns the identity in a certificate without verifying it. It returns [ErrNotANode]
+// unless the certificate has exactly one ferryman:// URI.
 func ParsePeer(c *x509.Certificate) (Peer, error) {
 	u, err := ownURI(c)
 	if err != nil {
@@ -110,15 +107,14 @@ func ParsePeer(c *x509.Certificate) (Peer, error) {
 	}
 	name, ok := strings.CutPrefix(u.Path, nodePrefix)
 	p := Peer{Cluster: u.Host, Name: name}
-	// The comparison of the spelling refuses user info, ports, queries,
-	// fragments and escapes in one go.
+	// Comparing the spelling rejects user info, ports, queries, fragments and escapes.
 	if !ok || p.valid() != nil || p.String() != u.String() {
 		return Peer{}, fmt.Errorf("%w: its URI is %q, expected ferryman://<cluster id>/node/<node name>", ErrNotANode, u)
 	}
 	return p, nil
 }
 
-// caCluster reads the id of the cluster that a CA certificate is bound to.
+// caCluster returns the ID of the cluster that a CA certificate is bound to.
 func caCluster(c *x509.Certificate) (string, error) {
 	u, err := ownURI(c)
 	if err != nil {

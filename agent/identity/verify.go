@@ -11,32 +11,29 @@ import (
 	"ferryman"
 )
 
-// Shown is what a node shows of itself in a handshake: it has proven that it holds
-// the key of the certificate, and nothing more.
+// Shown is what a node presented in a handshake. The node has proved only that it holds the
+// certificate's key.
 type Shown struct {
 	Peer
 	// Key is the fingerprint of its public key; see Fingerprint.
 	Key string
-	// Authority is the fingerprint of the authority that signed the certificate, and
-	// that this node has. Where there is none, Doubt says why: the certificate ran out
-	// (ErrExpired), or somebody else signed it (ErrUntrusted).
+	// Authority is the fingerprint of the trusted CA that signed the certificate. If it is empty,
+	// Doubt gives the reason: [ErrExpired] or [ErrUntrusted].
 	Authority string
 	Doubt     error
-	// Vouched is the authority that once signed for the same key and name: the node has renewed
-	// its certificate by itself since.
+	// Vouched is the CA that signed an earlier certificate for the same key and name, if the node
+	// has since self-signed a renewal.
 	Vouched string
-	// Called tells that this node called the other; else it was called.
+	// Called is true if this node initiated the connection.
 	Called bool
 }
 
-// Judge decides whether a node is listened to. Without one the authority decides: who
-// has a doubtful certificate is refused.
+// Judge decides whether to accept a node. The default judge rejects any node with a Doubt.
 type Judge func(Shown) error
 
 func byAuthority(s Shown) error { return s.Doubt }
 
-// look reads what a chain, as presented in a handshake, shows. Every refusal says whose
-// certificate it was, where that can be read.
+// look evaluates a chain from a handshake. Its errors name the certificate's node where possible.
 func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certificate, usage x509.ExtKeyUsage) (Shown, error) {
 	if len(chain) == 0 {
 		return Shown{}, ErrNoCertificate
@@ -46,10 +43,10 @@ func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certifi
 	if err != nil {
 		return Shown{}, err
 	}
-	// First, because an authority of another cluster would only be reported
-	// as an unknown one. The claim is not verified yet; it only refuses.
+	// Check this first, because another cluster's CA would be reported merely as unknown. The
+	// unverified claim is used only to reject.
 	if peer.Cluster != cluster {
-		return Shown{}, fmt.Errorf("%w: the certificate of %s belongs to cluster %s, this node to %s", ferryman.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
+		return Shown{}, fmt.Errorf("%w: the certificate of %s is for cluster %s, but this node belongs to %s", ferryman.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
 	}
 	shown := Shown{Peer: peer, Key: Fingerprint(leaf), Called: usage == x509.ExtKeyUsageServerAuth}
 	paths, err := leaf.Verify(options(authorities, chain, time.Now(), usage))
@@ -61,7 +58,7 @@ func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certifi
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		shown.Doubt = &Expired{Node: peer.Name, Cert: invalid.Cert, Now: time.Now()}
 	case errors.As(err, &unknown):
-		shown.Doubt = fmt.Errorf("%w: the certificate of %s was signed by %q, which is not the CA that this node has", ErrUntrusted, peer, leaf.Issuer)
+		shown.Doubt = fmt.Errorf("%w: the certificate of %s was signed by %q, which this node does not trust", ErrUntrusted, peer, leaf.Issuer)
 	default:
 		shown.Doubt = fmt.Errorf("%w: %s: %w", ErrUntrusted, peer, err)
 	}
@@ -71,7 +68,7 @@ func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certifi
 	return shown, nil
 }
 
-// vouched looks for an authority's word among what a node shows beside its certificate; see Extend.
+// vouched looks in the chain for an earlier CA-signed certificate of the same node; see Extend.
 func vouched(authorities, chain []*x509.Certificate, usage x509.ExtKeyUsage) string {
 	for _, c := range chain[1:] {
 		if !sameNode(c, chain[0]) {
@@ -84,15 +81,15 @@ func vouched(authorities, chain []*x509.Certificate, usage x509.ExtKeyUsage) str
 	return ""
 }
 
-// sameNode tells that two certificates are of one key and one name.
+// sameNode reports whether two certificates have the same key and name.
 func sameNode(a, b *x509.Certificate) bool {
 	p, err := ParsePeer(a)
 	q, other := ParsePeer(b)
 	return err == nil && other == nil && p == q && Fingerprint(a) == Fingerprint(b)
 }
 
-// options have a certificate verified as of a time. Ferryman's own authorities sign nodes
-// directly; those of a company rarely do.
+// options returns the options for verifying a chain at the given time. External CAs usually have
+// intermediates.
 func options(authorities, chain []*x509.Certificate, at time.Time, usage x509.ExtKeyUsage) x509.VerifyOptions {
 	roots, between := x509.NewCertPool(), x509.NewCertPool()
 	for _, ca := range authorities {
@@ -104,18 +101,18 @@ func options(authorities, chain []*x509.Certificate, at time.Time, usage x509.Ex
 	return x509.VerifyOptions{Roots: roots, Intermediates: between, CurrentTime: at, KeyUsages: []x509.ExtKeyUsage{usage}}
 }
 
-// above is the certificate of an authority that ends first of those that a node's needs; of
-// several ways to a root, on the one that lasts longest. Nil where there is no way.
+// above returns the first CA certificate to expire in a node's chain, or nil if there is no path to
+// a root. Of several paths it uses the one that lasts longest.
 func above(authorities, chain []*x509.Certificate) (first *x509.Certificate) {
 	leaf := chain[0]
-	// What ran out verifies only as of a time before. An authority whose own certificate
-	// was renewed since did not have that one then.
+	// An expired certificate verifies only at an earlier time, when a since-renewed CA certificate
+	// was not yet valid. Try both.
 	for _, at := range []time.Time{time.Now(), leaf.NotBefore} {
 		paths, _ := leaf.Verify(options(authorities, chain, at, x509.ExtKeyUsageAny))
 		for _, path := range paths {
 			c := path[len(path)-1]
 			for _, between := range path[1:] {
-				// The next certificate of the node brings the next of these.
+				// An intermediate that outlives the leaf is replaced at the leaf's renewal.
 				if !between.NotAfter.After(leaf.NotAfter) && between.NotAfter.Before(c.NotAfter) {
 					c = between
 				}
@@ -128,7 +125,7 @@ func above(authorities, chain []*x509.Certificate) (first *x509.Certificate) {
 	return first
 }
 
-// verify accepts only what the authority signed, and what is valid now.
+// verify accepts only a currently valid certificate signed by a trusted CA.
 func verify(authorities []*x509.Certificate, cluster string, chain []*x509.Certificate, usage x509.ExtKeyUsage) (Peer, error) {
 	shown, err := look(authorities, cluster, chain, usage)
 	if err == nil {
@@ -140,8 +137,8 @@ func verify(authorities []*x509.Certificate, cluster string, chain []*x509.Certi
 	return shown.Peer, nil
 }
 
-// Fingerprint is the SHA-256 of a certificate's public key, as hex: a node is known by
-// it whoever signed the certificate, and however often that is renewed.
+// Fingerprint returns the hexadecimal SHA-256 of a certificate's public key. It identifies a node
+// across renewals and issuers.
 func Fingerprint(c *x509.Certificate) string { return fingerprint(c.RawSubjectPublicKeyInfo) }
 
 func fingerprint(publicKey []byte) string {

@@ -10,34 +10,33 @@ import (
 	"ferryman/agent/identity"
 )
 
-// Call is one message that a verified node of this cluster has sent.
+// Call is a message from an authenticated node of this cluster.
 type Call struct {
 	Peer identity.Peer
-	Key  string // fingerprint of the public key that it showed
-	// Known tells that this was the member's key when the connection was made. It stays
-	// good for that one when keys are renewed.
+	Key  string // fingerprint of the caller's public key
+	// Known is true if Key was the member's key when the connection was made. The connection stays
+	// valid across key rotations.
 	Known  bool
 	Method string // /service/method
-	// First is false for what follows the first message of a stream.
+	// First is false for the second and later messages of a stream.
 	First   bool
 	Message any
 }
 
-// Authorizer decides on each call and on each message of a stream, before the
-// handler sees it. The caller's certificate is verified already.
+// Authorizer authorizes each call and each stream message before the handler sees it. The caller's
+// certificate has already been verified.
 type Authorizer interface {
 	Authorize(Call) error
 }
 
-// gate is the interceptors: nothing reaches a handler past them.
+// gate provides the interceptors through which every call must pass.
 type gate struct{ authorizer Authorizer }
 
 func (g gate) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	caller, err := authenticate(ctx)
 	switch {
 	case info.FullMethod == fullMethod(peerService, callEnroll):
-		// The one call that a node may make before it has a certificate; its
-		// token is the proof.
+		// Enrollment needs no certificate, because the join token authenticates it.
 	case err != nil:
 		return nil, toStatus(err)
 	default:
@@ -63,8 +62,7 @@ func (g gate) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo,
 	}))
 }
 
-// gatedStream authorises each message that is received. After a refusal it
-// receives nothing more.
+// gatedStream authorizes each received message. After a refusal it receives nothing more.
 type gatedStream struct {
 	grpc.ServerStream
 	authorizer Authorizer
@@ -85,12 +83,12 @@ func (s *gatedStream) RecvMsg(m any) error {
 	return s.refused
 }
 
-// authenticate is who the connection's certificate says the caller is.
+// authenticate returns the caller's identity from the connection's certificate.
 func authenticate(ctx context.Context) (nodeInfo, error) {
 	if p, ok := peer.FromContext(ctx); ok {
 		if info, ok := p.AuthInfo.(nodeInfo); ok && info.peer != (identity.Peer{}) {
 			return info, nil
 		}
 	}
-	return nodeInfo{}, fmt.Errorf("%w: this call needs a certificate of the cluster; get one with a join token", ErrUnauthenticated)
+	return nodeInfo{}, fmt.Errorf("%w: this call requires a node certificate; get one with a join token", ErrUnauthenticated)
 }

@@ -17,9 +17,9 @@ import (
 	"ferryman/agent/identity"
 )
 
-// DialOptions are how this node calls a peer port; Raft's transport uses them as
-// well. expect decides whether the node that answers at an address is the one
-// that is meant (Members.ExpectAt); its certificate is verified before.
+// DialOptions returns the options for calling a peer port, which the Raft transport also uses.
+// After the certificate is verified, expect decides whether the node at an address is the intended
+// one; see [Members.ExpectAt].
 func DialOptions(id *identity.Identity, expect func(address string, p identity.Peer) error) []grpc.DialOption {
 	return dialOptions(nodeCreds(id, expect))
 }
@@ -30,8 +30,8 @@ func dialOptions(creds clientCreds) []grpc.DialOption {
 	)
 }
 
-// commonOptions are those of both services. The dialer bypasses the proxies of
-// the environment, and starts each attempt with a clean record.
+// commonOptions returns the options for both services. The dialer ignores proxy settings and
+// records the result of each attempt.
 func commonOptions(creds credentials.TransportCredentials, network string, last *failure) []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
@@ -52,7 +52,7 @@ func commonOptions(creds credentials.TransportCredentials, network string, last 
 	}
 }
 
-// caller makes calls to one service at one place.
+// caller calls one service at one address.
 type caller struct {
 	conn    *grpc.ClientConn
 	last    *failure
@@ -60,7 +60,7 @@ type caller struct {
 	whom    string // for errors
 }
 
-// invoke calls and brings the answer or the error's meaning back.
+// invoke makes a call and returns the response or the translated error.
 func invoke[Resp any](ctx context.Context, c caller, call string, req any) (Resp, error) {
 	var resp Resp
 	err := c.conn.Invoke(ctx, fullMethod(c.service, call), req, &resp, grpc.ForceCodecV2(newCodec()))
@@ -69,15 +69,14 @@ func invoke[Resp any](ctx context.Context, c caller, call string, req any) (Resp
 	}
 	err = fromStatus(err)
 	if why := c.last.get(); why != nil && errors.Is(err, ferryman.ErrUnavailable) {
-		// gRPC repeats the reason in many words; once is enough.
+		// Use the original cause instead of gRPC's verbose rendering of it.
 		err = fmt.Errorf("%w: %w", ferryman.ErrUnavailable, why)
 	}
-	return resp, fmt.Errorf("%s from %s: %w", call, c.whom, err)
+	return resp, fmt.Errorf("%s call to %s: %w", call, c.whom, err)
 }
 
-// Clients holds this node's connections to the others, one for each address and
-// name; they connect on use, and again after a failure. It is safe for
-// concurrent use.
+// Clients holds this node's connections to other nodes, one per name and address. They connect on
+// first use and reconnect after failures. It is safe for concurrent use.
 type Clients struct {
 	id *identity.Identity
 
@@ -86,24 +85,23 @@ type Clients struct {
 	closed bool
 }
 
-// Place is where a node is expected: who, at which address.
+// Place is a node's name and expected address.
 type Place struct{ Name, Address string }
 
-// NewClients makes calls with this identity.
+// NewClients returns clients that authenticate with id.
 func NewClients(id *identity.Identity) *Clients {
 	return &Clients{id: id, peers: make(map[Place]*PeerClient)}
 }
 
-// Peer is the client for the node of this name at this address (host:port of
-// its peer port). An empty name is any node of this cluster: for a newcomer,
-// which knows addresses only. If another node answers, calls fail with
-// identity.ErrWrongPeer.
+// Peer returns the client for the named node at address, the host:port of its peer port. Calls fail
+// with identity.ErrWrongPeer if another node answers. An empty name accepts any node of the
+// cluster, for a joining node that knows only addresses.
 func (c *Clients) Peer(name, address string) (*PeerClient, error) {
 	place := Place{name, address}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, fmt.Errorf("call %s at %s: %w: this agent is stopping", name, address, ferryman.ErrUnavailable)
+		return nil, fmt.Errorf("call %s at %s: %w: this agent is shutting down", name, address, ferryman.ErrUnavailable)
 	}
 	if p := c.peers[place]; p != nil {
 		return p, nil
@@ -113,8 +111,7 @@ func (c *Clients) Peer(name, address string) (*PeerClient, error) {
 		expect = identity.OnlyNode(name)
 	}
 	creds := nodeCreds(c.id, func(_ string, p identity.Peer) error { return expect(p) })
-	// passthrough leaves the resolution of names to each dial; gRPC's own
-	// resolver would look again after 30 s only.
+	// With passthrough, each dial resolves the name. gRPC's own resolver would cache it for 30 s.
 	conn, err := grpc.NewClient("passthrough:///"+address, dialOptions(creds)...)
 	if err != nil {
 		return nil, fmt.Errorf("call %s at %q: %w", name, address, err)
@@ -124,7 +121,7 @@ func (c *Clients) Peer(name, address string) (*PeerClient, error) {
 	return p, nil
 }
 
-// Keep closes the connections to places that keep does not want any more.
+// Keep closes the connections to places for which keep returns false.
 func (c *Clients) Keep(keep func(Place) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -136,7 +133,7 @@ func (c *Clients) Keep(keep func(Place) bool) {
 	}
 }
 
-// Close ends all connections and the calls on them.
+// Close closes all connections and cancels their calls.
 func (c *Clients) Close() {
 	c.Keep(func(Place) bool { return false })
 	c.mu.Lock()
@@ -151,19 +148,19 @@ func whom(p Place) string {
 	return p.Name + " (" + p.Address + ")"
 }
 
-// PeerClient calls one node. Errors tell who was called; their meaning is told
-// with errors.Is, and errors.As finds a NotLeader.
+// PeerClient calls one node. Its errors name the node and support errors.Is, and errors.As with
+// [NotLeader].
 type PeerClient struct{ caller }
 
 var _ Cluster = (*PeerClient)(nil)
 
-// Status waits up to wait for a status whose Seq is another than since; with a
-// wait of zero it answers at once. The deadline of ctx should lie beyond the wait.
+// Status waits up to wait for a status whose Seq differs from since. With a zero wait it returns
+// immediately. The deadline of ctx should be later than the wait.
 func (p *PeerClient) Status(ctx context.Context, since uint64, wait time.Duration) (ferryman.NodeStatus, error) {
 	return invoke[ferryman.NodeStatus](ctx, p.caller, callStatus, StatusRequest{Since: since, Wait: ferryman.Duration(wait)})
 }
 
-// RunStep has the node start a step, or says how far it is.
+// RunStep starts a step on the node, or returns its progress.
 func (p *PeerClient) RunStep(ctx context.Context, ref StepRef) (ferryman.Outcome, error) {
 	return invoke[ferryman.Outcome](ctx, p.caller, callRunStep, ref)
 }
@@ -173,12 +170,12 @@ func (p *PeerClient) Renew(ctx context.Context, req RenewRequest) (RenewReply, e
 	return invoke[RenewReply](ctx, p.caller, callRenew, req)
 }
 
-// Join asks to be a member.
+// Join requests membership.
 func (p *PeerClient) Join(ctx context.Context, req JoinRequest) (JoinReply, error) {
 	return invoke[JoinReply](ctx, p.caller, callJoin, req)
 }
 
-// Enroll passes a newcomer's request on to the leader.
+// Enroll forwards a new node's request to the leader.
 func (p *PeerClient) Enroll(ctx context.Context, req EnrollRequest) (EnrollReply, error) {
 	return invoke[EnrollReply](ctx, p.caller, callEnroll, req)
 }
@@ -194,24 +191,24 @@ func (p *PeerClient) Request(ctx context.Context, r ferryman.Request) error {
 	return err
 }
 
-// LeaderWithID asks who leads; the answer is empty if the node does not know.
+// LeaderWithID returns the leader, or the zero Node if the called node knows none.
 func (p *PeerClient) LeaderWithID(ctx context.Context) (Node, error) {
 	return invoke[Node](ctx, p.caller, callLeaderWithID, none{})
 }
 
-// AddVoter gives a member its vote.
+// AddVoter promotes a member to voter.
 func (p *PeerClient) AddVoter(ctx context.Context, id ferryman.NodeID) error {
 	_, err := invoke[none](ctx, p.caller, callAddVoter, id)
 	return err
 }
 
-// DemoteVoter takes a member's vote and leaves it in the group.
+// DemoteVoter makes a member a nonvoter.
 func (p *PeerClient) DemoteVoter(ctx context.Context, id ferryman.NodeID) error {
 	_, err := invoke[none](ctx, p.caller, callDemoteVoter, id)
 	return err
 }
 
-// RemoveServer takes a node out of the Raft group.
+// RemoveServer removes a node from the Raft group.
 func (p *PeerClient) RemoveServer(ctx context.Context, id ferryman.NodeID) error {
 	_, err := invoke[none](ctx, p.caller, callRemoveServer, id)
 	return err

@@ -10,9 +10,8 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 )
 
-// codec writes protobuf messages as protobuf, because Raft's transport shares
-// the server, and everything else as JSON. It is forced on our servers and
-// calls and registered nowhere.
+// codec encodes the Raft transport's messages as protobuf and everything else as JSON. It is set
+// explicitly on our servers and calls, not registered globally.
 type codec struct{ proto encoding.CodecV2 }
 
 func newCodec() encoding.CodecV2 { return codec{encoding.GetCodecV2(proto.Name)} }
@@ -34,8 +33,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if isProto(v) {
 		return c.proto.Unmarshal(data, v)
 	}
-	// Unknown fields pass: during a rolling upgrade of agents the other side
-	// may be newer.
+	// Ignore unknown fields, because the peer may be newer during a rolling upgrade.
 	if err := json.Unmarshal(data.Materialize(), v); err != nil {
 		return fmt.Errorf("decode %T: %w", v, err)
 	}

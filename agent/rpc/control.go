@@ -16,24 +16,23 @@ import (
 	"ferryman"
 )
 
-// Control is the backend of the control socket: the person on this host.
+// Control is the backend of the control socket, which serves the local operator.
 type Control interface {
-	// Report and Request are answered by the leader; other nodes ask it, at the
-	// place that NotLeader names.
+	// Report and Request are answered by the leader. Other nodes forward them.
 	Cluster
-	// Local is what this node knows by itself.
+	// Local returns this node's own view.
 	Local(context.Context) (LocalReport, error)
-	// Debug is what an expert asks for beside that.
+	// Debug returns internal diagnostics.
 	Debug(context.Context) (DebugReport, error)
-	// Token makes a join token and returns it as printed.
+	// Token creates a join token and returns its printed form.
 	Token(context.Context, TokenRequest) (string, error)
-	// Stop makes the agent end as on SIGTERM. It answers before it ends.
+	// Stop shuts the agent down as SIGTERM does. It returns before the agent exits.
 	Stop(context.Context, StopRequest) error
-	// Discard removes data that were set aside on this host.
+	// Discard removes preserved data directories on this host.
 	Discard(context.Context, DiscardRequest) error
 }
 
-// NewControlServer makes the server of the control socket (ListenControl).
+// NewControlServer returns the server for the control socket; see [ListenControl].
 func NewControlServer(backend Control, log *slog.Logger) *Server {
 	const s = controlService
 	server := newServer(controlErrors, grpc.Creds(socketCreds{log: log}))
@@ -43,7 +42,7 @@ func NewControlServer(backend Control, log *slog.Logger) *Server {
 		Methods: []grpc.MethodDesc{
 			question(s, callReport, backend.Report),
 			command(s, callRequest, func(ctx context.Context, r ferryman.Request) error {
-				r.By = userOf(ctx) // who the kernel says it is
+				r.By = userOf(ctx) // from the socket's peer credentials
 				return backend.Request(ctx, r)
 			}),
 			question(s, callLocal, backend.Local),
@@ -61,7 +60,7 @@ func controlErrors(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle
 	return resp, toStatus(err)
 }
 
-// userOf names the caller on the control socket.
+// userOf returns the name of the user who called on the control socket.
 func userOf(ctx context.Context) string {
 	uid, ok := uidOf(ctx)
 	if !ok {
@@ -74,13 +73,13 @@ func userOf(ctx context.Context) string {
 	return "uid " + id
 }
 
-// ControlClient is the command line's end of the control socket.
+// ControlClient is the client of the control socket.
 type ControlClient struct{ caller }
 
 var _ Control = (*ControlClient)(nil)
 
-// DialControl prepares calls to the agent of this host; it connects on the
-// first. Close it after use.
+// DialControl returns a client for the local agent, which connects on the first call. The caller
+// must call Close.
 func DialControl(path string) (*ControlClient, error) {
 	last := new(failure)
 	conn, err := grpc.NewClient("passthrough:///"+path, commonOptions(plainCreds(), "unix", last)...)
@@ -90,7 +89,7 @@ func DialControl(path string) (*ControlClient, error) {
 	return &ControlClient{caller{conn: conn, last: last, service: controlService, whom: path}}, nil
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *ControlClient) Close() error { return c.conn.Close() }
 
 // Report implements Cluster.
@@ -131,16 +130,17 @@ func (c *ControlClient) Discard(ctx context.Context, req DiscardRequest) error {
 	return err
 }
 
-// ask adds to an error what a person at the console does next.
+// ask makes a call and adds advice for the operator to connection errors.
 func ask[Resp any](ctx context.Context, c *ControlClient, call string, req any) (Resp, error) {
 	resp, err := invoke[Resp](ctx, c.caller, call, req)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		err = fmt.Errorf("no agent runs here, or its control socket is elsewhere: %w", err)
+		err = fmt.Errorf("no agent is running on this host, or it uses a different control socket: %w", err)
 	case errors.Is(err, syscall.ECONNREFUSED):
-		err = fmt.Errorf("the agent of this socket does not run any more; start it: %w", err)
+		err = fmt.Errorf("the agent that created this socket is no longer running; start it: %w", err)
 	case errors.Is(err, fs.ErrPermission):
-		err = fmt.Errorf("user %d may not speak to the agent; be root, the agent's user, or in the socket's group: %w", os.Geteuid(), err)
+		err = fmt.Errorf("uid %d may not use the control socket; run the command as root, "+
+			"as the agent's user, or as a member of the socket's group: %w", os.Geteuid(), err)
 	}
 	return resp, err
 }

@@ -130,7 +130,7 @@ func TestControlSocketThatIsNotThere(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "control.sock")
 	_, err := dialControl(t, path).Report(testContext(t))
-	if !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), "no agent runs here") {
+	if !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), "no agent is running on this host") {
 		t.Errorf("no socket: %v", err)
 	}
 
@@ -141,7 +141,7 @@ func TestControlSocketThatIsNotThere(t *testing.T) {
 	}
 	ln.(*net.UnixListener).SetUnlinkOnClose(false)
 	ln.Close()
-	if _, err := dialControl(t, path).Report(testContext(t)); !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), "does not run any more") {
+	if _, err := dialControl(t, path).Report(testContext(t)); !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), "is no longer running") {
 		t.Errorf("left behind: %v", err)
 	}
 	ln, err = rpc.ListenControl(path)

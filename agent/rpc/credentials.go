@@ -15,8 +15,8 @@ import (
 	"ferryman/agent/identity"
 )
 
-// nodeInfo is what a connection on the peer port is known by. peer is empty
-// where the client showed no certificate.
+// nodeInfo identifies a connection on the peer port. peer is empty if the client presented no
+// certificate.
 type nodeInfo struct {
 	credentials.TLSInfo
 	peer  identity.Peer
@@ -24,7 +24,7 @@ type nodeInfo struct {
 	known bool // as in Call
 }
 
-// serverCreds is TLS that remembers who called and logs who was refused.
+// serverCreds are TLS credentials that record the caller and log rejected connections.
 type serverCreds struct {
 	credentials.TransportCredentials
 	knows func(name, key string) bool
@@ -46,7 +46,7 @@ func (c serverCreds) Clone() credentials.TransportCredentials {
 func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := c.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
-		if !errors.Is(err, io.EOF) { // a port check of some balancer
+		if !errors.Is(err, io.EOF) { // EOF is a load balancer's port check
 			c.log.Warn("refused a connection to the peer port", "from", raw.RemoteAddr(), "error", err)
 		}
 		return nil, nil, err
@@ -65,9 +65,8 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	return &shortConn{Conn: conn, left: strangerLimit}, node, nil
 }
 
-// strangerLimit is all that a client without a certificate may send on one
-// connection: an enrolment and little more. gRPC reads messages before any
-// interceptor can refuse them.
+// strangerLimit is the number of bytes that a client without a certificate may send on a
+// connection, enough for an enrollment. gRPC reads messages before an interceptor can reject them.
 const strangerLimit = 64 << 10
 
 type shortConn struct {
@@ -77,24 +76,23 @@ type shortConn struct {
 
 func (c *shortConn) Read(p []byte) (int, error) {
 	if c.left <= 0 {
-		return 0, fmt.Errorf("%w: too much data for an enrolment", ErrUnauthenticated)
+		return 0, fmt.Errorf("%w: the enrollment request is too large", ErrUnauthenticated)
 	}
 	n, err := c.Conn.Read(p[:min(len(p), c.left)])
 	c.left -= n
 	return n, err
 }
 
-// clientCreds is TLS that knows which address was called, so that the node that
-// answers there can be compared with the one that is meant, and that remembers
-// why a connection failed: gRPC keeps the text only.
+// clientCreds are TLS credentials that check the responding node against the dialed address. They
+// also keep the error of a failed connection, of which gRPC keeps only the text.
 type clientCreds struct {
 	config func(address string) *tls.Config
-	late   func() error // what is wrong with the time of our own certificate
+	late   func() error // reports whether our own certificate has expired
 	last   *failure
-	met    *meeting // nil where nobody asks
+	met    *meeting // nil if not needed
 }
 
-// meeting is the newest connection, for who proves something on it.
+// meeting holds the TLS state of the latest connection, for token proofs.
 type meeting struct {
 	mu    sync.Mutex
 	state tls.ConnectionState
@@ -114,7 +112,7 @@ func (m *meeting) get() tls.ConnectionState {
 	return m.state
 }
 
-// nodeCreds are those of a node that calls another.
+// nodeCreds returns the credentials for calling another node.
 func nodeCreds(id *identity.Identity, expect func(address string, p identity.Peer) error) clientCreds {
 	return clientCreds{
 		config: func(address string) *tls.Config {
@@ -125,7 +123,7 @@ func nodeCreds(id *identity.Identity, expect func(address string, p identity.Pee
 	}
 }
 
-// tokenCreds are those of a newcomer that has a token only.
+// tokenCreds returns the credentials of a new node that has only a join token.
 func tokenCreds(token identity.Token) clientCreds {
 	return clientCreds{config: func(string) *tls.Config { return token.MeetConfig() }, last: new(failure), met: new(meeting)}
 }
@@ -136,7 +134,7 @@ func (c clientCreds) ClientHandshake(ctx context.Context, authority string, raw 
 		conn, err = awaitWelcome(ctx, conn)
 	}
 	if errors.Is(err, ErrUnauthenticated) && c.late != nil {
-		// The other side's alert does not say what it dislikes.
+		// The peer's TLS alert does not give the reason.
 		if late := c.late(); late != nil {
 			err = fmt.Errorf("%w; %w", err, late)
 		}
@@ -150,7 +148,7 @@ func (c clientCreds) ClientHandshake(ctx context.Context, authority string, raw 
 }
 
 func (clientCreds) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("these are a client's credentials")
+	return nil, nil, errors.New("client credentials cannot be used by a server")
 }
 
 func (clientCreds) Info() credentials.ProtocolInfo {
@@ -159,13 +157,12 @@ func (clientCreds) Info() credentials.ProtocolInfo {
 
 func (c clientCreds) Clone() credentials.TransportCredentials { return c }
 
-// OverrideServerName does nothing: names of hosts play no part here.
+// OverrideServerName does nothing, because host names are not verified.
 func (clientCreds) OverrideServerName(string) error { return nil }
 
-// awaitWelcome waits for the first byte of the server's settings, which it sends
-// by itself once it has accepted our certificate. In TLS 1.3 the client's
-// handshake is over before that, and a refusal that comes while the client
-// writes is lost in a reset connection.
+// awaitWelcome waits for the first byte of the server's HTTP/2 settings, which shows that the
+// server accepted our certificate. In TLS 1.3 the client's handshake finishes earlier, and a
+// rejection that arrives while the client is writing would be lost in a connection reset.
 func awaitWelcome(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	giveUp := context.AfterFunc(ctx, func() { conn.Close() })
 	first := make([]byte, 1)
@@ -175,7 +172,7 @@ func awaitWelcome(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	}
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" {
-		err = fmt.Errorf("%w: %s refused this node's certificate (%w); its log says why", ErrUnauthenticated, conn.RemoteAddr(), op.Err)
+		err = fmt.Errorf("%w: %s rejected this node's certificate (%w); see that node's log for the reason", ErrUnauthenticated, conn.RemoteAddr(), op.Err)
 	}
 	if err != nil {
 		conn.Close()
@@ -184,7 +181,7 @@ func awaitWelcome(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	return &startedConn{Conn: conn, first: first}, nil
 }
 
-// startedConn gives back what was read from it already.
+// startedConn replays the bytes that were already read from the connection.
 type startedConn struct {
 	net.Conn
 	first []byte // used by gRPC's one reader
@@ -199,7 +196,7 @@ func (c *startedConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// failure is why the newest connection attempt failed; nil if it did not.
+// failure holds the error of the latest connection attempt, or nil.
 type failure struct {
 	mu  sync.Mutex
 	err error

@@ -1,12 +1,11 @@
-// Package rpc is how agents and the command line speak to an agent. It has two
-// services and declares the backends that it serves:
+// Package rpc is the gRPC layer between agents, and between the command line and an agent. It has
+// two services and declares their backends:
 //
-//   - Peer, on the peer port, over mutual TLS and nothing else. Raft's
-//     transport shares the port. Every call is authorised by the identity in
-//     the caller's certificate before its handler sees it.
-//   - Control, on a unix socket, for the person on this host: allowed by file
-//     mode and by the credentials that the kernel tells of the caller.
+//   - [Peer] is served on the peer port over mutual TLS, together with the Raft transport. Every
+//     call is authorized by the caller's certificate before its handler runs.
+//   - [Control] is served on a Unix socket for the local operator. Access depends on the file mode
+//     and the caller's peer credentials.
 //
-// Messages are the project's own structs as JSON. An error keeps its meaning
-// across the wire: the caller tells errors apart with errors.Is.
+// Messages are JSON. Errors cross the wire with stable reason codes, so errors.Is works on the
+// calling side and nothing depends on their text.
 package rpc

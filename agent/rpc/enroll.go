@@ -20,26 +20,26 @@ import (
 
 	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/internal/atomicfile"
 )
 
-// firstLife is how long a newcomer's own certificate lasts; its agent renews it.
+// firstLife is the lifetime of a new node's first certificate. The agent renews it.
 const firstLife = 365 * 24 * time.Hour
 
-// Enroll turns a join token into what a node needs to join, in dir. It asks the
-// addresses (of any members) in turn and goes where they say the leader is. The token's
-// secret goes to no node that does not show that it belongs to the token's cluster.
+// Enroll uses a join token to obtain a node's credentials and writes them to dir. It tries the
+// members at the given addresses in turn and follows redirects to the leader. The token's secret is
+// sent only to a node that proves that it belongs to the token's cluster.
 //
-// A token is used up by the first answer. If that answer is lost on the way, a
-// new token is needed.
+// The first response consumes the token. If that response is lost, a new token is needed.
 func Enroll(ctx context.Context, dir, name string, token identity.Token, addresses []string) error {
 	if !identity.ValidName(name) {
-		return fmt.Errorf("enrol: %w node name %q", ferryman.ErrInvalid, name)
+		return fmt.Errorf("enroll: %w node name %q", ferryman.ErrInvalid, name)
 	}
 	if identity.Exists(dir) {
-		return fmt.Errorf("enrol %s: %w: %s already holds a certificate; move it away to enrol anew", name, ferryman.ErrConflict, dir)
+		return fmt.Errorf("enroll %s: %w: %s already contains a certificate; move it away to enroll again", name, ferryman.ErrConflict, dir)
 	}
 	if len(addresses) == 0 {
-		return fmt.Errorf("enrol %s: %w: no address of a member to ask", name, ferryman.ErrInvalid)
+		return fmt.Errorf("enroll %s: %w: no address of a cluster member was given", name, ferryman.ErrInvalid)
 	}
 	req, key, err := identity.NewRequest(name)
 	if err != nil {
@@ -47,42 +47,40 @@ func Enroll(ctx context.Context, dir, name string, token identity.Token, address
 	}
 	reply, err := askToEnroll(ctx, token, addresses, EnrollRequest{Name: name, Request: req, TokenID: token.ID})
 	if err != nil {
-		return fmt.Errorf("enrol %s with token %s: %w", name, token.ID, err)
+		return fmt.Errorf("enroll %s with token %s: %w", name, token.ID, err)
 	}
 	if len(reply.CAKey) > 0 {
 		return enrollSigned(dir, name, token, reply, key)
 	}
 	cert, err := identity.SignSelf(identity.Peer{Cluster: reply.Cluster, Name: name}, key, firstLife)
 	if err != nil {
-		return fmt.Errorf("enrol %s: %w", name, err)
+		return fmt.Errorf("enroll %s: %w", name, err)
 	}
 	if err := Introduce(dir, reply.Members); err != nil {
-		return fmt.Errorf("enrol %s: %w", name, err)
+		return fmt.Errorf("enroll %s: %w", name, err)
 	}
 	return identity.WriteNode(dir, reply.CACertificate, cert, key)
 }
 
-// enrollSigned takes what a cluster of the release before gives: a certificate, and the
-// authority's key.
+// enrollSigned stores the response of an older cluster: a certificate and the CA key.
 func enrollSigned(dir, name string, token identity.Token, reply EnrollReply, key []byte) error {
 	if err := token.CheckCA(reply.CACertificate); err != nil {
-		return fmt.Errorf("enrol %s: %w", name, err)
+		return fmt.Errorf("enroll %s: %w", name, err)
 	}
 	ca, err := identity.ParseCA(reply.CACertificate, reply.CAKey)
 	if err != nil {
-		return fmt.Errorf("enrol %s: %w", name, err)
+		return fmt.Errorf("enroll %s: %w", name, err)
 	}
 	if err := ca.Save(dir); err != nil {
-		return fmt.Errorf("enrol %s: %w", name, err)
+		return fmt.Errorf("enroll %s: %w", name, err)
 	}
 	return identity.WriteNode(dir, reply.CACertificate, reply.Certificate, key)
 }
 
-// membersFile names to a newcomer whom to listen to, by their keys, until its own
-// replicated state does.
+// membersFile lists the members and keys that a new node trusts until it has the replicated state.
 const membersFile = "members.json"
 
-// Present are the members that may answer, with the keys that they are known by.
+// Present returns the members that are not lost, with their keys.
 func Present(s ferryman.State) (nodes []Node) {
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
 		if m := s.Members[id]; !m.Lost {
@@ -92,22 +90,22 @@ func Present(s ferryman.State) (nodes []Node) {
 	return nodes
 }
 
-// Introduce writes the members down for a newcomer, beside its certificate.
+// Introduce writes the initial member list to a new node's certificate directory.
 func Introduce(dir string, members []Node) error {
 	raw, err := json.Marshal(members)
 	if err == nil {
 		err = os.MkdirAll(dir, 0o700)
 	}
 	if err == nil {
-		err = os.WriteFile(filepath.Join(dir, membersFile), raw, 0o600)
+		err = atomicfile.Write(filepath.Join(dir, membersFile), raw, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("write down whom to listen to: %w", err)
+		return fmt.Errorf("save the initial member list: %w", err)
 	}
 	return nil
 }
 
-// Introduced are the members that were named to a newcomer; none if it needed none.
+// Introduced returns the initial member list, or nil if there is none.
 func Introduced(dir string) (members []Node, err error) {
 	path := filepath.Join(dir, membersFile)
 	raw, err := os.ReadFile(path)
@@ -118,7 +116,7 @@ func Introduced(dir string) (members []Node, err error) {
 		err = json.Unmarshal(raw, &members)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("whom to listen to, in %s: %w", path, err)
+		return nil, fmt.Errorf("read the initial member list %s: %w", path, err)
 	}
 	return members, nil
 }
@@ -135,7 +133,7 @@ func askToEnroll(ctx context.Context, token identity.Token, addresses []string, 
 			return reply, nil
 		}
 		failed = append(failed, err)
-		// Only where nobody decided is there a point in asking another.
+		// Try another address only if no leader has decided.
 		if !errors.Is(err, ferryman.ErrUnavailable) && !errors.Is(err, ferryman.ErrNotLeader) {
 			break
 		}
@@ -147,16 +145,16 @@ func enrollAt(ctx context.Context, token identity.Token, address string, req Enr
 	creds := tokenCreds(token)
 	conn, err := grpc.NewClient("passthrough:///"+address, dialOptions(creds)...)
 	if err != nil {
-		return EnrollReply{}, fmt.Errorf("ask %q: %w", address, err)
+		return EnrollReply{}, fmt.Errorf("connect to %q: %w", address, err)
 	}
 	defer conn.Close()
 	if err := connected(ctx, conn, creds.last); err != nil {
-		return EnrollReply{}, fmt.Errorf("ask %s: %w", address, err)
+		return EnrollReply{}, fmt.Errorf("connect to %s: %w", address, err)
 	}
 	met := creds.met.get()
 	pinned := token.Pinned(met)
 	if pinned == nil {
-		req.Token = token.Encode() // a member of the release before knows nothing else
+		req.Token = token.Encode() // older agents do not support proofs
 	}
 	if req.Proof, err = identity.Proof(token.Hash(), identity.Newcomer, met); err != nil {
 		return EnrollReply{}, err
@@ -164,7 +162,7 @@ func enrollAt(ctx context.Context, token identity.Token, address string, req Enr
 	c := caller{conn: conn, last: creds.last, service: peerService, whom: address}
 	reply, err := invoke[EnrollReply](ctx, c, callEnroll, req)
 	if err == nil && pinned != nil && !identity.Proves(reply.Proof, token.Hash(), identity.Member, met) {
-		err = fmt.Errorf("%w: %s answered, and does not know the token: it belongs to another cluster, or is no agent", identity.ErrUntrusted, address)
+		err = fmt.Errorf("%w: %s could not prove that it knows the join token; it belongs to another cluster or is not a Ferryman agent", identity.ErrUntrusted, address)
 	}
 	return reply, err
 }
@@ -185,8 +183,8 @@ func connected(ctx context.Context, conn *grpc.ClientConn, last *failure) error 
 	}
 }
 
-// Meeting is the TLS connection of a call on the peer port, for who proves something on
-// it; false if there is none.
+// Meeting returns the TLS state of a call on the peer port, for token proofs. It returns false if
+// there is none.
 func Meeting(ctx context.Context) (tls.ConnectionState, bool) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {

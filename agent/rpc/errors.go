@@ -13,40 +13,41 @@ import (
 	"ferryman"
 )
 
-// Refusals that belong to the wire; the rest are ferryman's own errors.
+// Errors of the RPC layer. All others are defined in package ferryman.
 var (
-	// ErrUnauthenticated means that the caller showed no certificate, or that
-	// the other side refused ours.
+	// ErrUnauthenticated means that the caller presented no certificate, or that the peer rejected
+	// ours.
 	ErrUnauthenticated = errors.New("not authenticated")
-	// ErrWrongSender means that a Raft message names another sender than the
-	// node that its certificate belongs to.
-	ErrWrongSender = errors.New("the message's sender is not the caller")
+	// ErrWrongSender means that the sender named in a message differs from the node in the caller's
+	// certificate.
+	ErrWrongSender = errors.New("the message's sender does not match the caller's certificate")
 )
 
-// NotLeader is ferryman.ErrNotLeader with who is. Backends return it where only
-// the leader answers; it crosses the wire.
+// NotLeader is a ferryman.ErrNotLeader that names the leader. Backends return it from leader-only
+// calls, and it is preserved across the wire.
 type NotLeader struct {
 	Leader Node // empty while no leader is known
 }
 
 func (e NotLeader) Error() string {
 	if e.Leader.ID == "" {
-		return ferryman.ErrNotLeader.Error() + ", and no leader is known now"
+		return ferryman.ErrNotLeader.Error() + ", and no leader is currently known"
 	}
-	return fmt.Sprintf("%v; ask %s (%s) at %s", ferryman.ErrNotLeader, e.Leader.Name, e.Leader.ID, e.Leader.Address)
+	return fmt.Sprintf("%v; the leader is %s (%s) at %s", ferryman.ErrNotLeader, e.Leader.Name, e.Leader.ID, e.Leader.Address)
 }
 
-// Unwrap makes it a ferryman.ErrNotLeader.
+// Unwrap returns ferryman.ErrNotLeader.
 func (e NotLeader) Unwrap() error { return ferryman.ErrNotLeader }
 
-// meaning is one error that crosses the wire.
+// meaning maps an error to its wire representation.
 type meaning struct {
 	err    error
 	reason string // on the wire; never changes
 	code   codes.Code
 }
 
-// meanings lists them; where an error has several, the first gives the code.
+// meanings lists the errors that cross the wire. If an error matches several, the first determines
+// the gRPC code.
 func meanings() []meaning {
 	return []meaning{
 		{ErrUnauthenticated, "UNAUTHENTICATED", codes.Unauthenticated},
@@ -64,13 +65,13 @@ func meanings() []meaning {
 
 const errorDomain = "ferryman"
 
-// toStatus turns a handler's error into what goes over the wire.
+// toStatus converts a handler's error to a gRPC status.
 func toStatus(err error) error {
 	if err == nil {
 		return nil
 	}
 	if _, ok := status.FromError(err); ok {
-		return err // it is one already
+		return err // already a status
 	}
 	code := codes.Unknown
 	switch {
@@ -104,7 +105,7 @@ func toStatus(err error) error {
 	return st.Err()
 }
 
-// callError is an error that came over the wire, with its meanings.
+// callError is a remote error with the sentinel errors that it matches.
 type callError struct {
 	text string
 	is   []error

@@ -11,24 +11,22 @@ import (
 	"ferryman/agent/identity"
 )
 
-// Membership is what the authorisation must know of the cluster.
+// Membership provides the cluster facts that authorization needs.
 type Membership interface {
 	// MemberByName finds a current member by its name, in this node's own
 	// replicated state.
 	MemberByName(name string) (id, address string, ok bool)
-	// SenderOf is whom a message of Raft's transport names as its sender; false
-	// if it names nobody.
+	// SenderOf returns the sender named in a Raft transport message, or false if there is none.
 	SenderOf(message any) (id, address string, ok bool)
-	// KeysOf are those that the current member of that name is known by.
+	// KeysOf returns the key fingerprints of the named member.
 	KeysOf(name string) []string
-	// Admits tells whether the holder of a key may ask to be a member of that name.
+	// Admits reports whether the holder of a key may ask to join under that name.
 	Admits(name, key string) bool
-	// Outcast names the node that was thrown out with that key or name; empty if none was.
+	// Outcast returns the name of the revoked node with that key or name, or "".
 	Outcast(name, key string) string
-	// Foreign tells that the current member of that name is known by its authority's
-	// signature as well.
+	// Foreign reports whether the named member is also accepted by its external CA's signature.
 	Foreign(name string) bool
-	// Closed tells that an authority's signature admits nobody any more.
+	// Closed reports whether a CA's signature no longer admits any node.
 	Closed(authority string) bool
 }
 
@@ -38,13 +36,11 @@ const (
 	raftSnapshot = raftPrefix + "InstallSnapshot"
 )
 
-// Members authorises by membership: the caller's name must be that of a current
-// member, and the sender in a Raft message must be that member. Only Join is
-// open to every node with a certificate of the cluster.
+// Members authorizes calls by membership. The caller must be a current member, and must be the
+// sender named in a Raft message. Only Join is open to any node with a certificate of the cluster.
 //
-// A node whose replicated state is empty or old does not know all members, and
-// the leader may be one that it does not know. It therefore also accepts those
-// that a member named to it: see Admit.
+// A node with empty or stale replicated state may not know the leader. It therefore also accepts
+// the nodes passed to [Members.Admit].
 type Members struct {
 	membership Membership
 
@@ -52,13 +48,12 @@ type Members struct {
 	told map[string]Node // by name
 }
 
-// NewMembers authorises by what membership says.
+// NewMembers returns an authorizer backed by membership.
 func NewMembers(membership Membership) *Members { return &Members{membership: membership} }
 
-// Admit makes the node accept these beside the members of its own state, in
-// place of any it was told before. It is for the members of a JoinReply, which
-// came from a node that this one trusts. Admit() ends it, once the node has
-// caught up: from then on its own state alone counts.
+// Admit sets the nodes that are accepted in addition to the members in the local state. Pass the
+// members of a JoinReply from a trusted node. Once this node has caught up, call Admit without
+// arguments so that only its own state counts.
 func (m *Members) Admit(nodes ...Node) {
 	told := make(map[string]Node, len(nodes))
 	for _, n := range nodes {
@@ -69,23 +64,23 @@ func (m *Members) Admit(nodes ...Node) {
 	m.told = told
 }
 
-// ExpectAt is for DialOptions: it accepts the node that answers at an address
-// only if it is the member that lives there.
+// ExpectAt is an expect function for [DialOptions]. It accepts a node only at its registered
+// address.
 func (m *Members) ExpectAt(address string, p identity.Peer) error {
 	for _, n := range m.known(p.Name) {
 		if n.Address == address {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: %s answered at %s, which is not its address", identity.ErrWrongPeer, p.Name, address)
+	return fmt.Errorf("%w: reached %s at %s, which is not its registered address", identity.ErrWrongPeer, p.Name, address)
 }
 
-// ErrOutcast: the node was thrown out, and its key speaks for nobody any more.
-var ErrOutcast = errors.New("this node was thrown out of the cluster")
+// ErrOutcast means that the node was revoked and its key is no longer accepted.
+var ErrOutcast = errors.New("this node was revoked from the cluster")
 
-// Judge decides whose connection is taken, for identity.Listen. A member is known by
-// its key, whatever its certificate says of time or authority. Others may connect to ask
-// whether they can join, or to hear that they were thrown out; they are never called.
+// Judge decides which connections to accept; pass it to identity.Identity.Listen. A member is
+// accepted by its key, regardless of its certificate's validity period or issuer. Other nodes may
+// connect to ask to join or to learn that they were revoked, but are never called.
 func (m *Members) Judge(s identity.Shown) error {
 	keys := m.keys(s.Name)
 	switch {
@@ -99,19 +94,21 @@ func (m *Members) Judge(s identity.Shown) error {
 	case m.foreign(s.Name) && s.Doubt == nil && !m.membership.Closed(s.Authority):
 		return nil
 	case s.Called && len(keys) > 0:
-		return fmt.Errorf("%w: %s has another key than the member of that name", identity.ErrWrongPeer, s.Name)
+		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member", identity.ErrWrongPeer, s.Name)
 	case s.Called && s.Vouched != "" && !m.membership.Closed(s.Vouched):
-		return nil // a newcomer asks one that has renewed its certificate by itself
+		return nil // a joining node calls a member with a self-signed renewal
 	case s.Doubt != nil:
 		return s.Doubt
 	case m.membership.Closed(s.Authority):
-		return fmt.Errorf("%w: the certificate of %s was made before a node was thrown out that could make such; give it a new one: `ferryman certs token`, or `ferryman certs issue %s`",
+		return fmt.Errorf("%w: the certificate of %s is from a CA that is no longer trusted, "+
+			"because a node that had its key was revoked; issue a new one with `ferryman certs token` or "+
+			"`ferryman certs issue %s`",
 			identity.ErrUntrusted, s.Name, s.Name)
 	}
 	return nil
 }
 
-// keys are those that the member of that name is known by.
+// keys returns the key fingerprints of the named member.
 func (m *Members) keys(name string) []string {
 	keys := m.membership.KeysOf(name)
 	m.mu.Lock()
@@ -119,12 +116,12 @@ func (m *Members) keys(name string) []string {
 	return append(slices.Clip(keys), strings.FieldsFunc(m.told[name].Keys, func(r rune) bool { return r == ',' })...)
 }
 
-// knows tells that a key which the judge let pass is that of the member of that name.
+// knows reports whether a key that the judge accepted belongs to the named member.
 func (m *Members) knows(name, key string) bool {
 	return slices.Contains(m.keys(name), key) || m.foreign(name) && !m.membership.Admits(name, key)
 }
 
-// foreign tells that the member of that name is known by its authority's signature as well.
+// foreign reports whether the named member is also accepted by its external CA's signature.
 func (m *Members) foreign(name string) bool {
 	if m.membership.Foreign(name) {
 		return true
@@ -144,10 +141,10 @@ func (m *Members) Authorize(c Call) error {
 	}
 	known := m.known(c.Peer.Name)
 	if len(known) == 0 {
-		return fmt.Errorf("%w: %s has a certificate of this cluster, but this node knows no member of that name", ferryman.ErrNotMember, c.Peer.Name)
+		return fmt.Errorf("%w: %s has a certificate of this cluster, but is not in this node's member list", ferryman.ErrNotMember, c.Peer.Name)
 	}
 	if !c.Known && len(m.keys(c.Peer.Name)) > 0 && !m.knows(c.Peer.Name, c.Key) {
-		return fmt.Errorf("%w: %s shows another key than the member of that name has", ferryman.ErrNotMember, c.Peer.Name)
+		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member", ferryman.ErrNotMember, c.Peer.Name)
 	}
 	if !strings.HasPrefix(c.Method, raftPrefix) {
 		return nil
@@ -157,17 +154,17 @@ func (m *Members) Authorize(c Call) error {
 		return nil
 	}
 	if !ok || id == "" || address == "" {
-		return fmt.Errorf("%w: %s from %s names no sender", ErrWrongSender, c.Method, c.Peer.Name)
+		return fmt.Errorf("%w: the %s message from %s has no sender", ErrWrongSender, c.Method, c.Peer.Name)
 	}
 	for _, n := range known {
 		if string(n.ID) == id && n.Address == address {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: %s from %s (%s at %s) names %s at %s", ErrWrongSender, c.Method, c.Peer.Name, known[0].ID, known[0].Address, id, address)
+	return fmt.Errorf("%w: the %s message from %s (%s at %s) claims to be from %s at %s", ErrWrongSender, c.Method, c.Peer.Name, known[0].ID, known[0].Address, id, address)
 }
 
-// known is what this node knows under a name: by its own state, and as told.
+// known returns the nodes with this name in the local state and among those admitted.
 func (m *Members) known(name string) []Node {
 	var known []Node
 	if id, address, ok := m.membership.MemberByName(name); ok {

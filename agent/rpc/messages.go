@@ -6,32 +6,31 @@ import (
 	"ferryman"
 )
 
-// Node is where a node is found.
+// Node identifies a node and its address.
 type Node struct {
 	ID      ferryman.NodeID `json:"id"`
 	Name    string          `json:"name"`
 	Address string          `json:"address"` // of its peer port, host:port
-	// Keys are the fingerprints that it is known by, with commas between them; none in
-	// a cluster of the release before.
+	// Keys are the node's key fingerprints, separated by commas. Older clusters have none.
 	Keys string `json:"keys,omitempty"`
 	// Foreign is as in ferryman.Member.
 	Foreign bool `json:"foreign,omitempty"`
 }
 
-// StatusRequest asks for a node's status once it is another than Since, or when
-// Wait is over; a Wait of zero asks for it now.
+// StatusRequest asks for a node's status once its sequence number differs from Since, or after
+// Wait. A zero Wait returns it immediately.
 type StatusRequest struct {
 	Since uint64            `json:"since"`
 	Wait  ferryman.Duration `json:"wait"`
 }
 
-// StepRef points to a step's intent in the replicated state: what to do is read
-// there, never taken from the call.
+// StepRef refers to a step's intent in the replicated state. The node reads the instructions from
+// there, never from the call.
 type StepRef struct {
 	Step  uint64 `json:"step"`
 	Index uint64 `json:"index"` // the log index that holds the intent
 	Term  uint64 `json:"term"`  // the caller's
-	// Told is what the step's After came to, while that is not committed.
+	// Told is the result of the step's After, if it has not been committed yet.
 	Told *ferryman.Place `json:"told,omitempty"`
 }
 
@@ -40,13 +39,13 @@ type RenewRequest struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-// RenewReply is a grant. It runs from when the request was sent.
+// RenewReply grants a lease, which runs from the time that the request was sent.
 type RenewReply struct {
 	Length ferryman.Duration `json:"length"`
 }
 
-// JoinRequest is a node that wants to be a member, or tells that its address
-// has changed. The caller's certificate must bear the same name.
+// JoinRequest asks for membership or announces a changed address. Name must match the caller's
+// certificate.
 type JoinRequest struct {
 	ID               ferryman.NodeID    `json:"id"`
 	Name             string             `json:"name"`
@@ -57,57 +56,54 @@ type JoinRequest struct {
 	Services         []ferryman.Service `json:"services,omitempty"`
 	BootID           string             `json:"bootID"`
 	Version          string             `json:"version"` // of the agent
-	Format           uint32             `json:"format"`  // of replicated state, the newest it understands
-	// Signs is the authority, by fingerprint, whose key is on the node's disk.
+	Format           uint32             `json:"format"`  // the newest state format that the agent supports
+	// Signs is the fingerprint of the CA whose key is on the node's disk.
 	Signs string `json:"signs,omitempty"`
-	// Next is the key that the node will use, while keys are renewed.
+	// Next is the node's next key during a key rotation.
 	Next string `json:"next,omitempty"`
-	// Foreign tells that the node's certificate is of an authority that is not Ferryman's.
+	// Foreign is set if an external CA issued the node's certificate.
 	Foreign bool `json:"foreign,omitempty"`
-	// Ask tells that the node only wants to know who leads, and whether it is a member.
+	// Ask is set if the node only wants to know the leader and whether it is a member.
 	Ask bool `json:"ask,omitempty"`
 }
 
-// JoinReply tells a node which cluster answered, and whom to listen to until
-// its own replicated state says so.
+// JoinReply names the cluster, and the members to trust until the node has the replicated state.
 type JoinReply struct {
 	Cluster string `json:"cluster"`
 	Members []Node `json:"members"`
-	// Index is how far the log went then: a state that holds it names them as well. Zero
-	// from an agent of the release before.
+	// Index is a Raft index from which the replicated state lists these members. Older agents send
+	// zero.
 	Index uint64 `json:"index,omitempty"`
-	// Joined tells that the node is a member now. If it is not, the node asks
-	// again.
+	// Joined is set if the node is now a member. Otherwise the node retries.
 	Joined bool `json:"joined"`
-	// Left tells that the node was a member and left for good: it must end.
+	// Left is set if the node has permanently left the cluster and must exit.
 	Left string `json:"left,omitempty"`
-	// Leads names the leader that the answering node knows, and Recovered is when its
-	// cluster was recovered, for who only asks.
+	// Leads is the leader known to the responding node, and Recovered the time of its cluster's
+	// last recovery. They answer a request with Ask.
 	Leads     string    `json:"leads,omitempty"`
 	Recovered time.Time `json:"recovered,omitzero"`
 }
 
 // EnrollRequest asks for a certificate with a join token.
 type EnrollRequest struct {
-	// Token is whole, as printed. Only a server that the token's authority signed gets it.
+	// Token is the complete printed token. It is sent only to a server signed by the token's CA.
 	Token   string `json:"token,omitempty"`
 	Name    string `json:"name"`
 	Request []byte `json:"request"` // PEM
-	// TokenID and Proof stand for the token where members are known by their keys: see
-	// identity.Proof. The newcomer is then known by the key of Request.
+	// TokenID and Proof replace Token under key-based membership; see identity.Proof. The new node
+	// is then identified by the key in Request.
 	TokenID string `json:"tokenID,omitempty"`
 	Proof   []byte `json:"proof,omitempty"`
 }
 
-// EnrollReply makes the caller a node of the cluster.
+// EnrollReply gives the caller its credentials.
 type EnrollReply struct {
-	CACertificate []byte `json:"caCertificate"` // PEM, as the others
-	// Where members are known by their keys, these are they, with the proof that the
-	// answer comes from one.
+	CACertificate []byte `json:"caCertificate"` // PEM, like the other certificates and keys
+	// Under key-based membership: the members, and the proof that the reply is from one of them.
 	Cluster string `json:"cluster,omitempty"`
 	Members []Node `json:"members,omitempty"`
 	Proof   []byte `json:"proof,omitempty"`
-	// In a cluster of the release before, every member can sign, with the CA's key.
+	// In an older cluster: the node's certificate and the CA key, which every member has.
 	Certificate []byte `json:"certificate,omitempty"`
 	CAKey       []byte `json:"caKey,omitempty"`
 }
@@ -115,26 +111,26 @@ type EnrollReply struct {
 // String keeps the key out of logs.
 func (EnrollReply) String() string { return "certificate and CA" }
 
-// TokenRequest asks for a join token that ends after TTL.
+// TokenRequest asks for a join token that expires after TTL.
 type TokenRequest struct {
 	TTL ferryman.Duration `json:"ttl"`
-	// Node is the only name that it admits; empty for any.
+	// Node restricts the token to one node name, unless it is empty.
 	Node string `json:"node,omitempty"`
 }
 
-// StopRequest asks the agent to end as on SIGTERM: its node stays a member, in
-// maintenance for For (zero is the agent's default).
+// StopRequest asks the agent to shut down as on SIGTERM. The node remains a member, in maintenance
+// for the duration For; zero means the agent's default.
 type StopRequest struct {
 	Reason string            `json:"reason,omitempty"`
 	For    ferryman.Duration `json:"for,omitempty"`
 }
 
-// DiscardRequest names what is to be removed of what was set aside, by its paths.
+// DiscardRequest lists the paths of preserved data to remove.
 type DiscardRequest struct {
 	Paths []string `json:"paths"`
 }
 
-// LocalReport is what a node knows by itself, also while there is no leader.
+// LocalReport is a node's own view, which is available without a leader.
 type LocalReport struct {
 	Status ferryman.NodeStatus `json:"status"`
 	State  ferryman.State      `json:"state"`
@@ -143,12 +139,12 @@ type LocalReport struct {
 	LeaderContact time.Time `json:"leaderContact,omitzero"`
 }
 
-// DebugReport is what an agent knows of its own insides.
+// DebugReport holds an agent's internal diagnostics.
 type DebugReport struct {
-	// Raft are Raft's own statistics, Servers its configuration on this node.
+	// Raft holds Raft's statistics, and Servers its configuration on this node.
 	Raft    map[string]string `json:"raft"`
 	Servers []RaftServer      `json:"servers"`
-	// Goroutines is what each of them does now.
+	// Goroutines is a dump of the goroutine stacks.
 	Goroutines string `json:"goroutines,omitempty"`
 }
 
@@ -158,5 +154,5 @@ type RaftServer struct {
 	Suffrage ferryman.Suffrage `json:"suffrage"`
 }
 
-// none is the answer of a call that has nothing to say.
+// none is an empty request or response.
 type none struct{}

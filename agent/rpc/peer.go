@@ -11,51 +11,48 @@ import (
 	"ferryman/agent/identity"
 )
 
-// Cluster is what the leader answers for the whole cluster. On the peer port a
-// node that is not the leader answers NotLeader; on the control socket it asks
-// the leader.
+// Cluster holds the calls that the leader answers for the whole cluster. On the peer port other
+// nodes return [NotLeader]; on the control socket they forward the call.
 type Cluster interface {
-	// Report is everything the leader knows, and what it would do next.
+	// Report returns the leader's view of the cluster and its next decision.
 	Report(context.Context) (ferryman.Report, error)
-	// Request commits a person's (or a stopping node's) wish.
+	// Request commits a request from an operator or from a node that is stopping.
 	Request(context.Context, ferryman.Request) error
 }
 
-// Peer is the backend of the peer port. CallerFrom tells who called.
+// Peer is the backend of the peer port. [CallerFrom] returns the caller.
 type Peer interface {
 	Cluster
 
-	// Status is the node's status now, and a channel that is closed when it has
-	// changed. Package rpc does the waiting.
+	// Status returns the node's status and a channel that is closed when it changes. This package
+	// implements the long poll.
 	Status() (ferryman.NodeStatus, <-chan struct{})
-	// RunStep starts a step whose intent this node holds, or returns how far it
-	// is; it does not wait for the end.
+	// RunStep starts a step whose intent this node has, or returns its progress. It does not wait
+	// for the step to finish.
 	RunStep(context.Context, StepRef) (ferryman.Outcome, error)
-	// Renew grants the primary's lease to the caller, which must be the primary
-	// of that epoch. Only the leader does, after a barrier; others answer
-	// NotLeader.
+	// Renew grants the primary's lease to the caller, which must be the primary of that epoch. The
+	// leader answers after a barrier; other nodes return NotLeader.
 	Renew(context.Context, RenewRequest) (RenewReply, error)
-	// Join makes the caller a member. Only the leader does; others answer
-	// NotLeader. The name is the caller's own, which is verified already.
+	// Join makes the caller a member. The name has already been checked against the certificate.
+	// Nodes other than the leader return NotLeader.
 	Join(context.Context, JoinRequest) (JoinReply, error)
-	// Enroll gives a caller without a certificate one, for a token that was not
-	// used yet. The token is used up, in replicated state, before the answer
-	// leaves; hence only the leader answers.
+	// Enroll gives credentials to a caller with an unused join token. Only the leader answers,
+	// because the token is marked as used in the replicated state before the response is sent.
 	Enroll(context.Context, EnrollRequest) (EnrollReply, error)
 
-	// LeaderWithID says who leads, as far as this node knows; empty if nobody.
+	// LeaderWithID returns the leader known to this node, or the zero Node.
 	LeaderWithID(context.Context) (Node, error)
-	// AddVoter, DemoteVoter and RemoveServer change the Raft group. Only the
-	// leader does, by the same rules as its own steps; others answer NotLeader.
+	// AddVoter, DemoteVoter and RemoveServer change the Raft group, under the same rules as the
+	// leader's own steps. Other nodes return NotLeader.
 	AddVoter(context.Context, ferryman.NodeID) error
 	DemoteVoter(context.Context, ferryman.NodeID) error
 	RemoveServer(context.Context, ferryman.NodeID) error
 }
 
-// maxWait is the longest that a status may be waited for, whatever the caller says.
+// maxWait caps the duration of a status long poll.
 const maxWait = time.Minute
 
-// registerPeer serves the backend; stopping ends the long polls.
+// registerPeer registers the backend. Closing stopping ends the long polls.
 func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 	const s = peerService
 	r.RegisterService(&grpc.ServiceDesc{
@@ -101,27 +98,26 @@ func awaitStatus(ctx context.Context, b Peer, req StatusRequest, stopping <-chan
 	}
 }
 
-// join lets a node speak for itself only.
+// join allows a node to join only under its own name.
 func join(ctx context.Context, b Peer, req JoinRequest) (JoinReply, error) {
 	caller, _ := CallerFrom(ctx)
 	if caller.Name != req.Name {
-		return JoinReply{}, fmt.Errorf("%w: the certificate is that of %s, the request says %q", ErrWrongSender, caller, req.Name)
+		return JoinReply{}, fmt.Errorf("%w: the certificate is for %s, but the join request is for %q", ErrWrongSender, caller, req.Name)
 	}
 	if req.ID == "" || req.Address == "" {
-		return JoinReply{}, fmt.Errorf("join of %s: %w: a node needs an id and an address, got %q and %q", req.Name, ferryman.ErrInvalid, req.ID, req.Address)
+		return JoinReply{}, fmt.Errorf("join request from %s: %w: a node needs an ID and an address, got %q and %q", req.Name, ferryman.ErrInvalid, req.ID, req.Address)
 	}
 	return b.Join(ctx, req)
 }
 
 type callerKey struct{}
 
-// WithCaller returns a context of a call that comes from that node.
+// WithCaller returns a context for a call from the given node.
 func WithCaller(ctx context.Context, p identity.Peer) context.Context {
 	return context.WithValue(ctx, callerKey{}, p)
 }
 
-// CallerFrom is the node that a call on the peer port comes from; false for an
-// enrolment.
+// CallerFrom returns the node that made a call on the peer port, or false for an enrollment.
 func CallerFrom(ctx context.Context) (identity.Peer, bool) {
 	p, ok := ctx.Value(callerKey{}).(identity.Peer)
 	return p, ok
@@ -129,12 +125,12 @@ func CallerFrom(ctx context.Context) (identity.Peer, bool) {
 
 type keyKey struct{}
 
-// WithKey returns a context of a call by whoever showed that key.
+// WithKey returns a context for a call made with the given key.
 func WithKey(ctx context.Context, key string) context.Context {
 	return context.WithValue(ctx, keyKey{}, key)
 }
 
-// KeyFrom is the fingerprint of the public key that the caller on the peer port showed.
+// KeyFrom returns the fingerprint of the public key of the caller on the peer port.
 func KeyFrom(ctx context.Context) string {
 	key, _ := ctx.Value(keyKey{}).(string)
 	return key

@@ -145,7 +145,7 @@ func TestACertificateThatRanOutIsNamed(t *testing.T) {
 	for name, c := range map[string]*rpc.PeerClient{"theirs": theirs, "ours": w.client(t, late)} {
 		_, err := c.Status(testContext(t), 0, 0)
 		var expired *identity.Expired
-		if !errors.Is(err, ferryman.ErrUnavailable) || !errors.As(err, &expired) || !strings.HasPrefix(expired.Error(), "the certificate of n2 ran out at ") {
+		if !errors.Is(err, ferryman.ErrUnavailable) || !errors.As(err, &expired) || !strings.HasPrefix(expired.Error(), "the certificate of n2 expired at ") {
 			t.Errorf("%s: got %v, want that n2's certificate ran out", name, err)
 		}
 	}

@@ -15,20 +15,18 @@ import (
 )
 
 const (
-	// maxMessage limits a message in both directions. gRPC's own 4 MiB are too
-	// few for Raft's batches.
+	// maxMessage limits messages in both directions. gRPC's default of 4 MiB is too small for
+	// Raft's batches.
 	maxMessage = 16 << 20
-	// window is how much may be under way on a connection. Without one gRPC measures what the
-	// network can take, with a ping for almost every message: they woke idle agents as often as
-	// the messages did.
+	// window is a fixed flow-control window. Without it gRPC estimates the bandwidth with a ping
+	// for almost every message, which doubles the wake-ups of idle agents.
 	window = 1 << 20
-	// stopWithin is how long calls may go on after Run was told to end, linger
-	// how long the last answers have to leave where streams stay open.
+	// stopWithin is how long calls may continue during shutdown. linger is the time allowed for
+	// sending the last responses while streams remain open.
 	stopWithin = 5 * time.Second
 	linger     = 100 * time.Millisecond
 
-	// A dead connection is noticed after keepaliveTime and keepaliveTimeout;
-	// both ends look.
+	// Both ends detect a dead connection after keepaliveTime plus keepaliveTimeout.
 	keepaliveTime    = 10 * time.Second
 	keepaliveTimeout = 2 * time.Second
 	keepaliveMin     = 5 * time.Second
@@ -40,11 +38,11 @@ type Server struct {
 	stopping chan struct{}
 	stopOnce sync.Once
 	calls    calls
-	within   time.Duration // stopWithin, but in tests
+	within   time.Duration // stopWithin, except in tests
 }
 
-// NewPeerServer makes the server of the peer port. Others may register beside
-// it (Raft's transport); their calls pass the same authorisation.
+// NewPeerServer returns the server for the peer port. Other services, such as the Raft transport,
+// can be registered with it and get the same authorization.
 func NewPeerServer(id *identity.Identity, backend Peer, authorizer Authorizer, log *slog.Logger, others ...func(grpc.ServiceRegistrar)) *Server {
 	g := gate{authorizer}
 	s := newServer(g.unary, grpc.Creds(newServerCreds(id, authorizer, log)), grpc.StreamInterceptor(g.stream))
@@ -72,9 +70,9 @@ func newServer(intercept grpc.UnaryServerInterceptor, options ...grpc.ServerOpti
 	return s
 }
 
-// Run serves until ctx ends. Then it takes no new calls, answers the long polls,
-// gives the other calls a few seconds, and ends what is left. Raft must be shut
-// down before: its handlers wait for it.
+// Run serves until ctx is done. It then rejects new calls, answers the long polls, gives other
+// calls a few seconds, and cancels the rest. Shut Raft down first, because its handlers block on
+// it.
 func (s *Server) Run(ctx context.Context, ln net.Listener) error {
 	served := make(chan error, 1)
 	go func() { served <- s.grpc.Serve(ln) }()
@@ -96,8 +94,7 @@ func (s *Server) stop() {
 		defer close(graceful)
 		s.grpc.GracefulStop()
 	}()
-	// Streams are not waited for: a leader keeps its pipeline to us open for as
-	// long as it leads.
+	// Do not wait for streams: a leader keeps its pipeline open indefinitely.
 	deadline := time.NewTimer(s.within)
 	defer deadline.Stop()
 	select {
@@ -114,7 +111,7 @@ func (s *Server) stop() {
 	<-graceful
 }
 
-// calls counts the unary calls that are under way.
+// calls counts the unary calls in progress.
 type calls struct {
 	mu      sync.Mutex
 	open    int

@@ -11,7 +11,7 @@ const (
 	controlService = "ferryman.Control"
 )
 
-// Names of calls. They are on the wire and never change their meaning.
+// Method names. They are part of the wire protocol and must not change.
 const (
 	callStatus       = "Status"
 	callRunStep      = "RunStep"
@@ -36,7 +36,7 @@ const (
 
 func fullMethod(service, call string) string { return "/" + service + "/" + call }
 
-// handle makes a service's row for a function of ours.
+// handle returns the gRPC method description for f.
 func handle[Req, Resp any](service, call string, f func(context.Context, Req) (Resp, error)) grpc.MethodDesc {
 	return grpc.MethodDesc{
 		MethodName: call,
@@ -53,12 +53,12 @@ func handle[Req, Resp any](service, call string, f func(context.Context, Req) (R
 	}
 }
 
-// command is handle for a function that answers nothing.
+// command is handle for a function without a response.
 func command[Req any](service, call string, f func(context.Context, Req) error) grpc.MethodDesc {
 	return handle(service, call, func(ctx context.Context, req Req) (none, error) { return none{}, f(ctx, req) })
 }
 
-// question is handle for a function that is asked nothing.
+// question is handle for a function without a request.
 func question[Resp any](service, call string, f func(context.Context) (Resp, error)) grpc.MethodDesc {
 	return handle(service, call, func(ctx context.Context, _ none) (Resp, error) { return f(ctx) })
 }

@@ -18,29 +18,29 @@ import (
 	"ferryman"
 )
 
-// ListenControl listens on a unix socket of mode 0660 at path. A socket that an
-// agent left behind is replaced; one that answers is not.
+// ListenControl listens on a Unix socket with mode 0660 at path. It replaces a stale socket, but
+// not one that is in use.
 func ListenControl(path string) (net.Listener, error) {
 	ln, err := net.Listen("unix", path)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		conn, dialErr := net.Dial("unix", path)
 		if dialErr == nil {
 			conn.Close()
-			return nil, fmt.Errorf("control socket %s: %w: another agent answers there", path, ferryman.ErrConflict)
+			return nil, fmt.Errorf("control socket %s: %w: another agent is already listening on it", path, ferryman.ErrConflict)
 		}
 		info, statErr := os.Lstat(path)
 		if !errors.Is(dialErr, syscall.ECONNREFUSED) || statErr != nil || info.Mode().Type() != fs.ModeSocket {
 			return nil, fmt.Errorf("control socket: %w", err)
 		}
 		if err := os.Remove(path); err != nil {
-			return nil, fmt.Errorf("control socket: remove what an earlier agent left: %w", err)
+			return nil, fmt.Errorf("control socket: remove the stale socket file: %w", err)
 		}
 		ln, err = net.Listen("unix", path)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("control socket: %w", err)
 	}
-	// Until here others could at most connect; socketCreds still judges them.
+	// Other users could connect before this, but socketCreds would reject them.
 	if err := os.Chmod(path, 0o660); err != nil {
 		ln.Close()
 		return nil, fmt.Errorf("control socket: %w", err)
@@ -48,19 +48,18 @@ func ListenControl(path string) (net.Listener, error) {
 	return ln, nil
 }
 
-// process is who is at the other end of a unix socket, as the kernel says.
+// process holds the peer credentials of a Unix socket.
 type process struct {
 	uid, gid uint32
 	groups   []uint32
 }
 
-// mayControl is the rule of the control socket: root, the agent's own user, and
-// the members of the socket's group.
+// mayControl allows root, the agent's user and the members of the socket's group.
 func (p process) mayControl(self, socketGroup uint32) bool {
 	return p.uid == 0 || p.uid == self || p.gid == socketGroup || slices.Contains(p.groups, socketGroup)
 }
 
-// socketInfo is what a connection on the control socket is known by.
+// socketInfo identifies a connection on the control socket.
 type socketInfo struct {
 	credentials.CommonAuthInfo
 	uid uint32
@@ -78,14 +77,13 @@ func uidOf(ctx context.Context) (uint32, bool) {
 	return 0, false
 }
 
-// socketCreds refuses connections by the credentials of the process that made
-// them, whatever the socket's mode has become.
+// socketCreds rejects connections by their peer credentials, regardless of the socket's mode.
 type socketCreds struct{ log *slog.Logger }
 
 func (c socketCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	p, group, err := inspect(raw)
 	if err == nil && !p.mayControl(uint32(os.Geteuid()), group) {
-		err = fmt.Errorf("%w: user %d is neither root nor the agent's user nor in group %d of the socket", fs.ErrPermission, p.uid, group)
+		err = fmt.Errorf("%w: uid %d is not root, the agent's user, or a member of the socket's group %d", fs.ErrPermission, p.uid, group)
 	}
 	if err != nil {
 		c.log.Warn("refused a connection to the control socket", "error", err)
@@ -96,7 +94,7 @@ func (c socketCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (socketCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("these are a server's credentials")
+	return nil, nil, errors.New("server credentials cannot be used by a client")
 }
 
 func (socketCreds) Info() credentials.ProtocolInfo {

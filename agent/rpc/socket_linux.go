@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inspect asks the kernel who connected, and the file which group it has.
+// inspect returns the peer credentials and the group of the socket file.
 func inspect(raw net.Conn) (p process, group uint32, err error) {
 	conn, ok := raw.(*net.UnixConn)
 	if !ok {
-		return p, 0, fmt.Errorf("control socket: a connection of type %T", raw)
+		return p, 0, fmt.Errorf("control socket: unexpected connection type %T", raw)
 	}
 	var st unix.Stat_t
 	if err := unix.Stat(conn.LocalAddr().String(), &st); err != nil {
@@ -33,14 +33,13 @@ func inspect(raw net.Conn) (p process, group uint32, err error) {
 		p.groups, inner = peerGroups(fd)
 	})
 	if err = errors.Join(err, inner); err != nil {
-		return p, 0, fmt.Errorf("control socket: credentials of the caller: %w", err)
+		return p, 0, fmt.Errorf("control socket: read the caller's credentials: %w", err)
 	}
 	return p, st.Gid, nil
 }
 
-// peerGroups reads the supplementary groups of the process at the other end
-// (SO_PEERGROUPS, unix(7), Linux 4.13), for which x/sys has no function. A
-// kernel without it leaves the primary group.
+// peerGroups returns the peer's supplementary groups (SO_PEERGROUPS, Linux 4.13), for which x/sys
+// has no function. It returns none on older kernels.
 func peerGroups(fd uintptr) ([]uint32, error) {
 	groups := make([]uint32, 32)
 	for {

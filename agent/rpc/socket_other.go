@@ -7,8 +7,8 @@ import (
 	"os"
 )
 
-// inspect has no way to ask here (Ferryman runs on Linux; this is for those who
-// develop it elsewhere): the socket's file mode alone decides.
+// inspect is a stub for development on systems other than Linux, where only the socket's file mode
+// controls access.
 func inspect(net.Conn) (process, uint32, error) {
 	return process{uid: uint32(os.Geteuid())}, 0, nil
 }

@@ -24,42 +24,41 @@ const (
 	PathStatus       = "/status"
 )
 
-// HostRequest asks the api-server for a total number of hosts. A minimal
-// server understands NumDesiredHosts only, and ignores the rest.
+// HostRequest asks the api-server for a total number of hosts. A minimal server uses only
+// NumDesiredHosts.
 type HostRequest struct {
 	NumDesiredHosts int `json:"numDesiredHosts"`
-	// RemoveHosts have left the cluster, and shall go.
+	// RemoveHosts have left the cluster and should be removed.
 	RemoveHosts []string `json:"removeHosts,omitempty"`
-	// LostHosts are dead to the cluster, whether or not they still run.
+	// LostHosts are considered dead by the cluster, even if they are still running.
 	LostHosts []string `json:"lostHosts,omitempty"`
-	// Term is the leader's in Raft; a request of an older one is refused.
+	// Term is the leader's Raft term. Requests from earlier terms are rejected.
 	Term uint64 `json:"term,omitempty"`
-	// Generation is that of the accepted document.
+	// Generation is the generation of the accepted desired state.
 	Generation uint64 `json:"generation,omitempty"`
 }
 
 // Host is one entry of the api-server's list.
 type Host struct {
 	Name string
-	// Address is name, or name:port where the server tells the port.
+	// Address is name, or name:port if the server reports the port.
 	Address string
 }
 
-// MaxReport is the size of the largest report that is taken, in bytes.
+// MaxReport is the maximum size of a report in bytes.
 const MaxReport = 4 << 20
 
-// maxHostList is the size of the longest list that is read, in bytes.
+// maxHostList is the maximum size of a host list in bytes.
 const maxHostList = 256 << 10
 
 // Client is the leader's side of the control API.
 type Client struct {
 	connection *connection
 	remote     Remote
-	full       atomic.Bool // the server took a report
+	full       atomic.Bool // the server has accepted a report
 }
 
-// NewClient makes a client of the api-server whose base is r.URL. It does not
-// speak to the server yet.
+// NewClient returns a client for the api-server at base URL r.URL. It does not connect yet.
 func NewClient(r Remote) (*Client, error) {
 	c, err := r.connect()
 	if err != nil {
@@ -68,7 +67,7 @@ func NewClient(r Remote) (*Client, error) {
 	return &Client{connection: c, remote: r}, nil
 }
 
-// Desired is the server's document as a Source of its own.
+// Desired returns a [Source] for the server's desired state.
 func (c *Client) Desired() *HTTP {
 	return &HTTP{
 		connection: c.connection, url: c.connection.base.JoinPath(PathDesiredState),
@@ -76,16 +75,16 @@ func (c *Client) Desired() *HTTP {
 	}
 }
 
-// RequestHosts asks for a total. A ferryman.ErrConflict means that the server
-// heard of a newer leader, ferryman.ErrUnsupported that it makes no hosts.
+// RequestHosts asks for a total number of hosts. ferryman.ErrConflict means that the server knows a
+// newer leader, and ferryman.ErrUnsupported that it cannot create hosts.
 func (c *Client) RequestHosts(ctx context.Context, r HostRequest) error {
 	if err := c.post(ctx, PathDesiredHosts, r); err != nil {
-		return fmt.Errorf("ask for %d hosts: %w", r.NumDesiredHosts, err)
+		return fmt.Errorf("request %d hosts from the api-server: %w", r.NumDesiredHosts, err)
 	}
 	return nil
 }
 
-// CurrentHosts lists the hosts that run now, as the server sees it.
+// CurrentHosts returns the hosts that the server considers running.
 func (c *Client) CurrentHosts(ctx context.Context) ([]Host, error) {
 	u := c.connection.base.JoinPath(PathCurrentHosts)
 	got, err := c.connection.do(ctx, http.MethodGet, u, nil, nil, 0, maxHostList)
@@ -99,18 +98,18 @@ func (c *Client) CurrentHosts(ctx context.Context) ([]Host, error) {
 	return hosts, nil
 }
 
-// ParseHosts reads a list such as ["n1", "n2:7440"].
+// ParseHosts parses a list such as ["n1", "n2:7440"].
 func ParseHosts(raw []byte) ([]Host, error) {
 	raw, err := text.Decode(raw)
 	if err != nil {
-		return nil, fmt.Errorf("%w: it %w", ferryman.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: the host list %w", ferryman.ErrInvalid, err)
 	}
 	var entries []string
 	if err := json.Unmarshal(raw, &entries); err != nil {
-		return nil, fmt.Errorf("%w: expected a list of names: %w", ferryman.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: expected a JSON list of host names: %w", ferryman.ErrInvalid, err)
 	}
 	if len(entries) > MaxNodes {
-		return nil, fmt.Errorf("%w: %d hosts; at most %d are believed", ferryman.ErrInvalid, len(entries), MaxNodes)
+		return nil, fmt.Errorf("%w: the list has %d hosts; the limit is %d", ferryman.ErrInvalid, len(entries), MaxNodes)
 	}
 	hosts := make([]Host, 0, len(entries))
 	seen := map[string]bool{}
@@ -119,12 +118,12 @@ func ParseHosts(raw []byte) ([]Host, error) {
 		if strings.Contains(entry, ":") {
 			host, port, err := net.SplitHostPort(entry)
 			if err != nil || port == "" {
-				return nil, fmt.Errorf("%w: %q is neither a name nor name:port", ferryman.ErrInvalid, short(entry))
+				return nil, fmt.Errorf("%w: host list entry %q is neither a name nor name:port", ferryman.ErrInvalid, short(entry))
 			}
 			name = host
 		}
 		if !ValidName(name) {
-			return nil, fmt.Errorf("%w: %q is not the name of a host", ferryman.ErrInvalid, short(name))
+			return nil, fmt.Errorf("%w: %q is not a valid host name", ferryman.ErrInvalid, short(name))
 		}
 		if seen[name] {
 			return nil, fmt.Errorf("%w: %s is listed twice", ferryman.ErrInvalid, name)
@@ -135,12 +134,11 @@ func ParseHosts(raw []byte) ([]Host, error) {
 	return hosts, nil
 }
 
-// ValidName tells whether name can be that of a host or a cluster. It becomes
-// part of paths: no slash, and no dot or dash at its beginning.
+// ValidName reports whether name is valid for a host or cluster. Names become parts of paths, so
+// they cannot contain a slash or start with a dot or dash.
 func ValidName(name string) bool { return namePattern.MatchString(name) }
 
-// Report pushes what the leader knows. To a minimal server that is no error:
-// nothing was asked of it that it has.
+// Report sends the leader's status report. It succeeds without effect on a minimal server.
 func (c *Client) Report(ctx context.Context, r ferryman.Report) error {
 	err := c.post(ctx, PathStatus, r)
 	var status *StatusError
@@ -149,18 +147,17 @@ func (c *Client) Report(ctx context.Context, r ferryman.Report) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("report to the api-server: %w", err)
+		return fmt.Errorf("send the status report to the api-server: %w", err)
 	}
 	c.full.Store(true)
 	return nil
 }
 
-// ErrNoReport means that the server keeps reports and has none.
-var ErrNoReport = errors.New("no leader has reported yet")
+// ErrNoReport means that the server supports reports but has not received one.
+var ErrNoReport = errors.New("no leader has sent a status report yet")
 
-// LastReport returns the newest report that a leader pushed, and how long ago
-// that was by the server's clock. A server that keeps none is
-// ferryman.ErrUnsupported.
+// LastReport returns the latest report and its age by the server's clock. It returns
+// ferryman.ErrUnsupported if the server does not store reports.
 func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Duration, err error) {
 	u := c.connection.base.JoinPath(PathStatus)
 	got, err := c.connection.do(ctx, http.MethodGet, u, nil, nil, 0, MaxReport)
@@ -171,25 +168,24 @@ func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Du
 		return r, 0, fmt.Errorf("read the last report: GET %s: %w", u.Redacted(), ErrNoReport)
 	}
 	if err := json.Unmarshal(got.body, &r); err != nil {
-		return r, 0, fmt.Errorf("read the last report: GET %s: %w: the answer is not a report: %w", u.Redacted(), ferryman.ErrInvalid, err)
+		return r, 0, fmt.Errorf("read the last report: GET %s: %w: the response is not a status report: %w", u.Redacted(), ferryman.ErrInvalid, err)
 	}
 	if r.Time.IsZero() {
-		return r, 0, fmt.Errorf("read the last report: GET %s: %w: the answer is not a report: it has no time", u.Redacted(), ferryman.ErrInvalid)
+		return r, 0, fmt.Errorf("read the last report: GET %s: %w: the response is not a status report: it has no timestamp", u.Redacted(), ferryman.ErrInvalid)
 	}
-	age = max(0, time.Since(r.Time)) // by two clocks, where the server does not say
+	age = max(0, time.Since(r.Time)) // fallback that depends on two clocks
 	if seconds, err := strconv.ParseUint(got.header.Get("Age"), 10, 31); err == nil {
 		age = time.Duration(seconds) * time.Second
 	}
 	return r, age, nil
 }
 
-// Minimal tells whether the server has the three conventional endpoints only,
-// and therefore chooses itself which host it stops. Until it took a Report it
-// counts as minimal, which is the careful assumption: report first.
+// Minimal reports whether the server has only the three conventional endpoints, and so chooses
+// itself which host to stop. For safety it returns true until a Report has been accepted.
 func (c *Client) Minimal() bool { return !c.full.Load() }
 
-// post succeeds as soon as the server took the request: an answer that is too
-// long or too slow must not make the leader ask for the same hosts again.
+// post succeeds as soon as the server accepts the request, so that a long or slow response body
+// does not make the leader request the same hosts again.
 func (c *Client) post(ctx context.Context, path string, body any) error {
 	raw, err := json.Marshal(body)
 	if err != nil {

@@ -17,13 +17,12 @@ import (
 	"ferryman/agent/text"
 )
 
-// decoder carries a tree of YAML nodes into structs by their json tags. The
-// libraries' own decoders stop at the first unknown key, or tell no line or no
-// path; a person who corrects a file at night needs all three.
+// decoder decodes YAML nodes into structs by their json tags. Unlike the library decoders, it
+// reports every problem, each with its line and path.
 type decoder struct {
 	problems []Problem
 	lines    map[string]int // where each path is set
-	minimal  bool           // the document is the smallest form
+	minimal  bool           // the document has the minimal form
 }
 
 func valueOf(pointer any) reflect.Value { return reflect.ValueOf(pointer).Elem() }
@@ -37,15 +36,15 @@ var (
 	timeType = reflect.TypeFor[time.Time]()
 )
 
-// value decodes n, which stands at path, into v.
+// value decodes the node n at path into v.
 func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 	fail := func(format string, args ...any) { d.add(n.Line, path, format, args...) }
 	switch {
 	case n.Kind == yaml.AliasNode || n.Anchor != "":
-		fail("anchors and aliases are not accepted; write it out")
+		fail("YAML anchors and aliases are not supported; write the value in full")
 		return
 	case n.Style&yaml.TaggedStyle != 0:
-		fail("the tag %s is not accepted", short(n.Tag))
+		fail("the YAML tag %s is not supported", short(n.Tag))
 		return
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
 		fail("is empty; give it a value, or leave the key out")
@@ -60,7 +59,7 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 	if v.Type() == timeType {
 		m := instant.FindStringSubmatch(n.Value)
 		if n.Kind == yaml.ScalarNode && m != nil && m[4] == "" {
-			fail("is %q, which names no time zone: end it with Z (UTC) or +01:00", n.Value)
+			fail("is %q, which has no time zone; append Z (UTC) or an offset such as +01:00", n.Value)
 			return
 		}
 		t, err := parseTime(m)
@@ -73,10 +72,10 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 	}
 	if u, ok := v.Addr().Interface().(encoding.TextUnmarshaler); ok {
 		if n.Kind != yaml.ScalarNode {
-			wrong("one value")
+			wrong("a single value")
 		} else if err := u.UnmarshalText([]byte(n.Value)); err != nil {
 			if len(n.Value) > maxShown {
-				wrong("another value")
+				wrong("a shorter, valid value")
 				return
 			}
 			fail("%v", err)
@@ -86,13 +85,13 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 	switch v.Kind() {
 	case reflect.Struct:
 		if n.Kind != yaml.MappingNode {
-			wrong("keys with values")
+			wrong("a mapping")
 			return
 		}
 		d.fields(n, v, path)
 	case reflect.Map:
 		if n.Kind != yaml.MappingNode {
-			wrong("keys with values")
+			wrong("a mapping")
 			return
 		}
 		d.entries(n, v, path)
@@ -112,10 +111,10 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 		case n.Kind == yaml.ScalarNode && n.Tag == "!!str", plainNumber(n):
 			v.SetString(n.Value)
 		case n.Kind == yaml.ScalarNode:
-			// 15.20 without quotes is the number 15.2 to every other tool.
-			wrong("text: put it in quotes")
+			// Other tools read an unquoted 15.20 as the number 15.2.
+			wrong("a string; put it in quotes")
 		default:
-			wrong("text")
+			wrong("a string")
 		}
 	case reflect.Bool:
 		b, ok := text.Bool(n.Value)
@@ -134,7 +133,7 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 	case reflect.Uint64:
 		i, err := strconv.ParseUint(n.Value, 10, 64)
 		if !plainNumber(n) || err != nil {
-			wrong("a whole number from 0 on")
+			wrong("a non-negative whole number")
 			return
 		}
 		v.SetUint(i)
@@ -143,17 +142,16 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 	}
 }
 
-// plainNumber tells whether n is a number that everybody reads alike, in quotes
-// or without; 010 is 8 to some and 10 to others.
+// plainNumber reports whether n is an unambiguous integer, quoted or not. 010 is 8 to some parsers
+// and 10 to others.
 func plainNumber(n *yaml.Node) bool {
 	return n.Kind == yaml.ScalarNode && decimal.MatchString(n.Value)
 }
 
-// instant is a time as people and programs write it: date and time, of it the
-// seconds, and the zone.
+// instant matches a date and time with optional seconds and time zone.
 var instant = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)[Tt ](\d\d:\d\d)(:\d\d(?:\.\d+)?)? ?(Z|z|UTC|[+-]\d\d(?::?\d\d)?)?$`)
 
-// parseTime reads what instant found.
+// parseTime parses the submatches of instant.
 func parseTime(m []string) (time.Time, error) {
 	if m == nil {
 		return time.Time{}, ferryman.ErrInvalid
@@ -192,7 +190,7 @@ func (d *decoder) fields(n *yaml.Node, v reflect.Value, path string) {
 		if !ok {
 			hint := suggestion(key.Value, known)
 			if odd := text.Odd(key.Value); odd != "" {
-				hint = "; it holds " + odd
+				hint = "; it contains " + odd
 			}
 			d.add(key.Line, dotted(path, short(key.Value)), "unknown key%s", hint)
 			return
@@ -211,7 +209,7 @@ func (d *decoder) fields(n *yaml.Node, v reflect.Value, path string) {
 	}
 }
 
-// entries decodes a mapping into the map v, whose keys are the user's.
+// entries decodes a mapping with user-defined keys into the map v.
 func (d *decoder) entries(n *yaml.Node, v reflect.Value, path string) {
 	v.Set(reflect.MakeMap(v.Type()))
 	d.pairs(n, path, func(key, value *yaml.Node) {
@@ -219,7 +217,7 @@ func (d *decoder) entries(n *yaml.Node, v reflect.Value, path string) {
 		d.lines[at] = key.Line
 		item := reflect.New(v.Type().Elem()).Elem()
 		if item.Kind() == reflect.String && value.Tag == "!!null" {
-			d.add(value.Line, at, `is empty; write "" for an empty text, or leave the key out`)
+			d.add(value.Line, at, `is empty; write "" for an empty string, or leave the key out`)
 			return
 		}
 		d.value(value, item, at)
@@ -227,22 +225,21 @@ func (d *decoder) entries(n *yaml.Node, v reflect.Value, path string) {
 	})
 }
 
-// pairs calls f for each key of a mapping, and refuses what is not a key or is
-// set twice.
+// pairs calls f for each key of a mapping, and rejects invalid and duplicate keys.
 func (d *decoder) pairs(n *yaml.Node, path string, f func(key, value *yaml.Node)) {
 	first := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
 		switch {
 		case key.Kind == yaml.AliasNode || key.Anchor != "" || key.Tag == "!!merge":
-			d.add(key.Line, path, "anchors, aliases and merge keys are not accepted; write it out")
+			d.add(key.Line, path, "YAML anchors, aliases and merge keys are not supported; write the keys in full")
 			continue
 		case key.Kind != yaml.ScalarNode || key.Tag != "!!str":
-			d.add(key.Line, path, "a key is %s; expected text", describe(key))
+			d.add(key.Line, path, "a key is %s; expected a string", describe(key))
 			continue
 		}
 		if line, ok := first[key.Value]; ok {
-			d.add(key.Line, dotted(path, short(key.Value)), "is set twice, first in line %d", line)
+			d.add(key.Line, dotted(path, short(key.Value)), "is set twice, first on line %d", line)
 			continue
 		}
 		first[key.Value] = key.Line
@@ -257,7 +254,7 @@ func dotted(path, key string) string {
 	return path + "." + key
 }
 
-// maxShown is how much of a text from a document is repeated in an error.
+// maxShown limits how much input an error repeats.
 const maxShown = 60
 
 func short(text string) string {
@@ -267,11 +264,11 @@ func short(text string) string {
 	return text
 }
 
-// describe says what a node is, for an error about its type.
+// describe describes a node for a type error.
 func describe(n *yaml.Node) string {
 	switch n.Kind {
 	case yaml.MappingNode:
-		return "keys with values"
+		return "a mapping"
 	case yaml.SequenceNode:
 		return "a list"
 	case yaml.AliasNode:
@@ -286,21 +283,19 @@ func describe(n *yaml.Node) string {
 	return fmt.Sprintf("%q", short(n.Value))
 }
 
-// suggestion names the known key that is nearest to what was written, if one is
-// near enough to be what was meant.
+// suggestion returns a hint with the most similar known key, or with all of them if none is close.
 func suggestion(key string, known []string) string {
 	if len(key) > maxShown || len(known) == 0 {
 		return ""
 	}
 	nearest := slices.MinFunc(known, func(a, b string) int { return distance(key, a) - distance(key, b) })
 	if distance(key, nearest) > max(2, len(nearest)/3) {
-		return fmt.Sprintf("; known here: %s", strings.Join(known, ", "))
+		return fmt.Sprintf("; valid keys here: %s", strings.Join(known, ", "))
 	}
 	return fmt.Sprintf("; did you mean %s?", nearest)
 }
 
-// distance is how many letters must be changed, added or left out to make b of
-// a (Levenshtein's distance), upper and lower case being the same.
+// distance returns the case-insensitive Levenshtein distance.
 func distance(a, b string) int {
 	a, b = strings.ToLower(a), strings.ToLower(b)
 	row := make([]int, len(b)+1)

@@ -9,8 +9,8 @@ import (
 	"ferryman"
 )
 
-// Digest identifies what a document says, whatever it looks like: comments,
-// the order of keys, YAML or JSON, and a new signature do not change it.
+// Digest identifies the content of a desired state. Comments, key order, the choice of YAML or
+// JSON, and signatures do not affect it.
 func Digest(d ferryman.Document) string {
 	if d.Rollout.Canary != nil {
 		// Older agents accept this form and drop the zero. All agents must compute the same digest.

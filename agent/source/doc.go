@@ -1,6 +1,5 @@
-// Package source is the agent's side of the control API. Its pure half reads
-// and checks desired-state documents, and verifies their signatures; its other
-// half fetches them, from a file or over HTTP, and speaks with the api-server:
-// host requests, the list of hosts, and reports. Whatever the other side does
-// costs a bounded amount of memory and time, and comes back as an error.
+// Package source is the agent's side of the control API. It parses and validates the desired state
+// and verifies its signatures. It also fetches the desired state from a file or over HTTP, and
+// sends host requests and status reports to the api-server. Every interaction with the other side
+// is bounded in memory and time.
 package source

@@ -14,33 +14,32 @@ import (
 	"ferryman/agent/text"
 )
 
-// PayloadType is what an envelope says of its content when that is a
-// desired-state document, in YAML or JSON. It is signed with the content: what
-// was signed for another purpose is no document.
+// PayloadType is the DSSE payload type of a desired state in YAML or JSON. It is covered by the
+// signature, so content signed for another purpose is rejected.
 const PayloadType = "application/vnd.ferryman.desired-state+yaml"
 
-// MaxEnvelope is the size of the largest envelope that is read, in bytes: the
-// largest document in base64, and its signatures.
+// MaxEnvelope is the maximum size of an envelope in bytes: the largest desired state in base64,
+// plus signatures.
 const MaxEnvelope = 96 << 10
 
-// maxSignatures bounds what is verified, and with it the time that it takes.
+// maxSignatures bounds the time spent on verification.
 const maxSignatures = 16
 
-// Envelope is a signed document, as DSSE has it (https://github.com/secure-systems-lab/dsse).
+// Envelope is a signed desired state in DSSE format (https://github.com/secure-systems-lab/dsse).
 type Envelope struct {
 	Type       string
 	Payload    []byte
 	Signatures []Signature
 }
 
-// Signature is by one key. Its KeyID is a hint from whoever made the envelope:
-// messages name it, and nothing is decided by it.
+// Signature is one signature of an envelope. KeyID is an untrusted hint that is used only in
+// messages.
 type Signature struct {
 	KeyID string
 	Sig   []byte
 }
 
-// The envelope's JSON; a pointer tells what is missing.
+// The JSON form of an envelope. Pointers distinguish missing fields.
 type (
 	wireEnvelope struct {
 		Payload    *string         `json:"payload"`
@@ -53,8 +52,7 @@ type (
 	}
 )
 
-// Signed tells whether raw looks like an envelope rather than a document: no
-// document has its keys.
+// Signed reports whether raw looks like an envelope. A plain desired state has none of its keys.
 func Signed(raw []byte) bool {
 	var keys map[string]json.RawMessage
 	if raw, err := text.Decode(raw); err != nil || json.Unmarshal(raw, &keys) != nil {
@@ -68,15 +66,14 @@ func Signed(raw []byte) bool {
 	return false
 }
 
-// ParseEnvelope reads an envelope. It verifies nothing: see Keys. The envelope
-// may have been saved in another encoding; its Payload is what was signed, byte
-// by byte.
+// ParseEnvelope parses an envelope without verifying it; see [Keys]. The envelope may be in another
+// text encoding, but Payload holds exactly the signed bytes.
 func ParseEnvelope(raw []byte) (Envelope, error) {
 	fail := func(format string, args ...any) (Envelope, error) {
-		return Envelope{}, fmt.Errorf("%w: it is no DSSE envelope: %s", ferryman.ErrInvalid, fmt.Sprintf(format, args...))
+		return Envelope{}, fmt.Errorf("%w: not a valid DSSE signature envelope: %s", ferryman.ErrInvalid, fmt.Sprintf(format, args...))
 	}
 	if len(raw) > MaxEnvelope {
-		return fail("it is %d bytes long; at most %d are read", len(raw), MaxEnvelope)
+		return fail("it is %d bytes long; the limit is %d", len(raw), MaxEnvelope)
 	}
 	raw, err := text.Decode(raw)
 	if err != nil {
@@ -88,7 +85,7 @@ func ParseEnvelope(raw []byte) (Envelope, error) {
 		return fail("%s", short(err.Error()))
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return fail("something follows its end")
+		return fail("unexpected data after the JSON object")
 	}
 	switch {
 	case w.Payload == nil:
@@ -96,7 +93,7 @@ func ParseEnvelope(raw []byte) (Envelope, error) {
 	case w.Type == nil:
 		return fail("payloadType is missing")
 	case len(w.Signatures) > maxSignatures:
-		return fail("it has %d signatures; at most %d are read", len(w.Signatures), maxSignatures)
+		return fail("it has %d signatures; the limit is %d", len(w.Signatures), maxSignatures)
 	}
 	e := Envelope{Type: *w.Type}
 	if e.Payload, err = decodeBase64(*w.Payload); err != nil {
@@ -112,8 +109,8 @@ func ParseEnvelope(raw []byte) (Envelope, error) {
 	return e, nil
 }
 
-// decodeBase64 reads both alphabets, as DSSE wants, but no line breaks and no
-// bits that mean nothing.
+// decodeBase64 accepts both alphabets, as DSSE requires, but no line breaks or nonzero padding
+// bits.
 func decodeBase64(text string) ([]byte, error) {
 	if strings.ContainsAny(text, "\r\n") {
 		return nil, base64.CorruptInputError(0)
@@ -128,7 +125,7 @@ func decodeBase64(text string) ([]byte, error) {
 	return encoding.Strict().DecodeString(text)
 }
 
-// Marshal writes the envelope as one line of JSON, always alike.
+// Marshal encodes the envelope deterministically as one line of JSON.
 func (e Envelope) Marshal() []byte {
 	payload := base64.StdEncoding.EncodeToString(e.Payload)
 	w := wireEnvelope{Payload: &payload, Type: &e.Type, Signatures: []wireSignature{}}
@@ -142,21 +139,21 @@ func (e Envelope) Marshal() []byte {
 	return raw
 }
 
-// Sign adds the key's signature, in the place of an earlier one of the same key.
+// Sign adds the key's signature, replacing an earlier one by the same key.
 func (e *Envelope) Sign(key PrivateKey) {
 	id := key.Public().ID
 	e.Signatures = slices.DeleteFunc(slices.Clone(e.Signatures), func(s Signature) bool { return s.KeyID == id })
 	e.Signatures = append(e.Signatures, Signature{KeyID: id, Sig: ed25519.Sign(key.key, e.signed())})
 }
 
-// signed is what is signed: DSSE's pre-authentication encoding of type and
-// content, in which neither can be taken for a part of the other.
+// signed returns the message to sign: DSSE's unambiguous pre-authentication encoding of the type
+// and payload.
 func (e Envelope) signed() []byte {
 	return fmt.Appendf(nil, "DSSEv1 %d %s %d %s", len(e.Type), e.Type, len(e.Payload), e.Payload)
 }
 
-// Read parses a document that may be in an envelope, whose signatures it does
-// not check: it is for those who write documents or hand them on.
+// Read parses a desired state that may be in an envelope, without checking signatures. It is for
+// tools that write or relay desired states.
 func Read(raw []byte, name string) (ferryman.Document, error) {
 	if !Signed(raw) {
 		return Parse(raw, name)
@@ -168,12 +165,12 @@ func Read(raw []byte, name string) (ferryman.Document, error) {
 	return e.document(name)
 }
 
-// document reads the content, which must say what a signature is to bind: the
-// cluster, or it would be good for every cluster that trusts the key, and a
-// generation, or an older document could be put in force again.
+// document parses the payload. It requires a cluster, without which the signature would be valid
+// for every cluster that trusts the key, and a generation, without which an older desired state
+// could be replayed.
 func (e Envelope) document(name string) (ferryman.Document, error) {
 	var c checker
-	c.refuse(e.Type != PayloadType, "payloadType", "is %q; a desired state is %q", short(e.Type), PayloadType)
+	c.refuse(e.Type != PayloadType, "payloadType", "is %q; expected %q", short(e.Type), PayloadType)
 	if len(c.problems) > 0 {
 		return ferryman.Document{}, named(c.problems, name)
 	}
@@ -181,8 +178,9 @@ func (e Envelope) document(name string) (ferryman.Document, error) {
 	if err != nil {
 		return ferryman.Document{}, err
 	}
-	c.refuse(d.Cluster == "", "cluster", "is missing, and a signed document needs it: its signature would be good for every cluster that trusts the key")
-	c.refuse(d.Generation == 0, "generation", "is missing, and a signed document needs it: an older document could be put in force again")
+	c.refuse(d.Cluster == "", "cluster", "is required in a signed desired state; "+
+		"otherwise the signature would be valid for every cluster that trusts the key")
+	c.refuse(d.Generation == 0, "generation", "is required in a signed desired state; otherwise an older version could be replayed")
 	if len(c.problems) > 0 {
 		return ferryman.Document{}, named(c.problems, name)
 	}

@@ -21,16 +21,15 @@ type File struct {
 	answered
 }
 
-// Edited is when the file was last written, by its own time.
+// Edited returns the file's modification time as of the last read.
 func (f *File) Edited() time.Time { return time.Unix(0, f.edited.Load()) }
 
 var _ Source = (*File)(nil)
 
-// DefaultLook is how often File looks.
+// DefaultLook is the default polling interval of File.
 const DefaultLook = 200 * time.Millisecond
 
-// NewFile makes a source of the file at path, which is looked at so often
-// (DefaultLook if every is zero).
+// NewFile returns a source that polls the file at path. An interval of zero means DefaultLook.
 func NewFile(path string, every time.Duration) *File {
 	if every <= 0 {
 		every = DefaultLook
@@ -38,11 +37,10 @@ func NewFile(path string, every time.Duration) *File {
 	return &File{path: path, every: every}
 }
 
-// Fetch is described at Source. The file is read at each look: it is small,
-// and neither its time, its size nor its inode tells every change. A content
-// counts once two looks saw the same, so that a file that is being written is
-// left alone; to be certain, write a new one beside it and rename it. An error
-// is returned once, then looked past until it is another one.
+// Fetch implements [Source]. It reads the whole file on each poll, because time, size and inode do
+// not reveal every change. New content counts once two polls agree, which usually skips a partly
+// written file; to be safe, replace the file by renaming. Each distinct error is returned only
+// once.
 func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 	var last []byte
 	seen := false
@@ -93,8 +91,7 @@ func (f *File) read() ([]byte, error) {
 	return raw, nil
 }
 
-// ErrTooLarge means that the other side sent more than it may; the rest was
-// not read.
+// ErrTooLarge means that the input exceeded its size limit. The rest was not read.
 var ErrTooLarge = errors.New("too large")
 
 func readCapped(r io.Reader, limit int64) ([]byte, error) {

@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// HTTP is a Source that asks an HTTP server.
+// HTTP is a Source that polls an HTTP server.
 type HTTP struct {
 	connection *connection
 	url        *url.URL
-	wait       time.Duration // how long the server is asked to hold its answer; 0 for a plain poll
+	wait       time.Duration // long-poll duration; 0 for plain polling
 	interval   time.Duration
 
 	notBefore time.Time // of the next request
@@ -26,18 +26,17 @@ var _ Source = (*HTTP)(nil)
 const (
 	// longPoll is how long the api-server is asked to hold its answer.
 	longPoll = 30 * time.Second
-	// breath is the least time between two requests: a server whose document
-	// is another one at each look costs no more than that.
+	// breath is the minimum time between requests, in case the server's content changes on every
+	// request.
 	breath = 100 * time.Millisecond
-	// The wait after failures in a row grows from minBackOff to maxBackOff,
-	// each a little at random, so that a fleet does not return as one.
+	// The delay after consecutive failures grows from minBackOff to maxBackOff, with jitter so that
+	// agents do not all retry at once.
 	minBackOff = time.Second
 	maxBackOff = 30 * time.Second
 )
 
-// NewHTTP makes a source of the document at r.URL, which any HTTP server may
-// offer. It is asked at intervals. For an api-server use Client.Desired, which
-// hears of a change at once where the server knows long polls.
+// NewHTTP returns a source that polls r.URL on any HTTP server. For an api-server use
+// [Client.Desired], which sees changes immediately through long polls.
 func NewHTTP(r Remote) (*HTTP, error) {
 	c, err := r.connect()
 	if err != nil {
@@ -46,9 +45,8 @@ func NewHTTP(r Remote) (*HTTP, error) {
 	return &HTTP{connection: c, url: c.base, interval: orDefault(r.Interval, DefaultInterval)}, nil
 }
 
-// Fetch is described at Source. Its etag holds the digest of the document and
-// the server's ETag, if it gave one: a server may ignore If-None-Match, or give
-// the same document another ETag, and the document is still the same.
+// Fetch implements [Source]. Its etag combines the content's digest with the server's ETag, if any,
+// because a server may ignore If-None-Match or change the ETag of unchanged content.
 func (h *HTTP) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 	digest, tag, _ := strings.Cut(etag, " ")
 	for {
@@ -74,7 +72,7 @@ func (h *HTTP) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 				return got.body, strings.TrimSpace(now + " " + tag), nil
 			}
 		}
-		// Unchanged. A server that held its answer may be asked again at once.
+		// Unchanged. After a real long poll, the next request can follow immediately.
 		if held := time.Since(began); h.wait == 0 || held < h.wait/2 {
 			h.notBefore = began.Add(jitter(h.interval))
 		}
@@ -100,7 +98,7 @@ func (h *HTTP) backOff() time.Duration {
 	return jitter(min(maxBackOff, minBackOff<<min(h.failures-1, 10)))
 }
 
-// jitter is somewhere between three and five quarters of d.
+// jitter returns a random duration between 0.75 and 1.25 times d.
 func jitter(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * (0.75 + rand.Float64()/2))
 }

@@ -75,10 +75,10 @@ func TestHTTPFaultsAreErrors(t *testing.T) {
 		"announced 1 GB": {func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Length", "1000000000")
 			forever(w, r, make([]byte, 64<<10))
-		}, source.ErrTooLarge, "1000000000 bytes; at most 98304"},
+		}, source.ErrTooLarge, "1000000000 bytes; the limit is 98304"},
 		"unannounced 1 GB": {func(w http.ResponseWriter, r *http.Request) { forever(w, r, make([]byte, 64<<10)) }, source.ErrTooLarge, "more than 98304 bytes"},
-		"slow body":        {func(w http.ResponseWriter, r *http.Request) { forever(w, r, []byte{' '}) }, ferryman.ErrUnavailable, "did not come in time"},
-		"no answer":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, ferryman.ErrUnavailable, "did not come in time"},
+		"slow body":        {func(w http.ResponseWriter, r *http.Request) { forever(w, r, []byte{' '}) }, ferryman.ErrUnavailable, "timed out waiting for the response"},
+		"no answer":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, ferryman.ErrUnavailable, "timed out waiting for the response"},
 		"cut": {func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Length", "10")
 			_, _ = w.Write([]byte("nodes"))
@@ -106,7 +106,7 @@ func TestHTTPFaultsAreErrors(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			limit := patience
-			if strings.Contains(test.want, "in time") {
+			if strings.Contains(test.want, "timed out") {
 				limit = 500 * time.Millisecond
 			}
 			s := newHTTP(t, source.Remote{URL: server(t, test.handler).URL + "/x", Timeout: limit})

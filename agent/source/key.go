@@ -16,38 +16,37 @@ import (
 	"ferryman/agent/text"
 )
 
-// PublicKey verifies documents.
+// PublicKey verifies desired states.
 type PublicKey struct {
-	// ID is the SHA-256 of the key's 32 bytes, in hexadecimal digits.
+	// ID is the hexadecimal SHA-256 of the key's 32 bytes.
 	ID string
-	// File is where it was read.
+	// File is the path from which the key was read.
 	File string
 	key  ed25519.PublicKey
 }
 
-// PrivateKey signs documents. It is where documents are released, and never on
-// a node.
+// PrivateKey signs desired states. It must never be stored on a node.
 type PrivateKey struct{ key ed25519.PrivateKey }
 
-// The types of PEM blocks, as openssl and x509 have them.
+// The PEM block types used by openssl and crypto/x509.
 const (
 	pemPublic  = "PUBLIC KEY"
 	pemPrivate = "PRIVATE KEY"
 )
 
-// maxKeyFile is more than any file with a key has, in bytes.
+// maxKeyFile is the maximum size of a key file in bytes.
 const maxKeyFile = 16 << 10
 
-// NewKey makes a key out of the system's randomness.
+// NewKey generates a random key.
 func NewKey() (PrivateKey, error) {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	return PrivateKey{key}, err
 }
 
-// KeyFromSeed makes the key of a seed of 32 bytes.
+// KeyFromSeed derives a key from a 32-byte seed.
 func KeyFromSeed(seed []byte) PrivateKey { return PrivateKey{ed25519.NewKeyFromSeed(seed)} }
 
-// Public is the half that is trusted.
+// Public returns the public key.
 func (k PrivateKey) Public() PublicKey { return publicKey(k.key.Public().(ed25519.PublicKey), "") }
 
 func publicKey(key ed25519.PublicKey, file string) PublicKey {
@@ -55,7 +54,7 @@ func publicKey(key ed25519.PublicKey, file string) PublicKey {
 	return PublicKey{ID: hex.EncodeToString(sum[:]), File: file, key: key}
 }
 
-// PEM is the key as PKCS#8.
+// PEM encodes the key as PKCS#8.
 func (k PrivateKey) PEM() ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(k.key)
 	if err != nil {
@@ -64,7 +63,7 @@ func (k PrivateKey) PEM() ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: pemPrivate, Bytes: der}), nil
 }
 
-// PEM is the key as PKIX.
+// PEM encodes the key as PKIX.
 func (k PublicKey) PEM() ([]byte, error) {
 	der, err := x509.MarshalPKIXPublicKey(k.key)
 	if err != nil {
@@ -73,8 +72,7 @@ func (k PublicKey) PEM() ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: pemPublic, Bytes: der}), nil
 }
 
-// String names the key in messages: its file, if it has one, and the beginning
-// of its id.
+// String returns the key's file, if any, and a prefix of its ID.
 func (k PublicKey) String() string {
 	if k.File == "" {
 		return k.ID[:shownID]
@@ -82,11 +80,11 @@ func (k PublicKey) String() string {
 	return k.File + " (" + k.ID[:shownID] + ")"
 }
 
-// shownID is how many digits of an id a message shows.
+// shownID is the number of ID digits that messages show.
 const shownID = 16
 
-// ReadPublicKey reads a file with one public key in PEM, as `ferryman desired
-// keygen` and `openssl pkey -pubout` write it.
+// ReadPublicKey reads one PEM public key, as written by `ferryman desired keygen` or `openssl pkey
+// -pubout`.
 func ReadPublicKey(path string) (PublicKey, error) {
 	raw, _, err := readKeyFile(path)
 	if err != nil {
@@ -98,40 +96,42 @@ func ReadPublicKey(path string) (PublicKey, error) {
 	block, rest := pem.Decode(raw)
 	switch {
 	case block == nil:
-		return fail("holds no public key in PEM; `ferryman desired keygen` makes one")
+		return fail("contains no PEM public key; create one with `ferryman desired keygen`")
 	case strings.HasSuffix(block.Type, pemPrivate):
-		return fail("holds a private key; take it away from this host, and put the public one here")
+		return fail("contains a private key; remove it from this host and use the public key instead")
 	case block.Type != pemPublic:
-		return fail(fmt.Sprintf("holds a %q, not a public key", short(block.Type)))
+		return fail(fmt.Sprintf("contains a %q, not a public key", short(block.Type)))
 	case strings.TrimSpace(string(rest)) != "":
-		return fail("holds more than one key; give each a file of its own")
+		return fail("contains more than one key; put each key in its own file")
 	}
 	any, err := x509.ParsePKIXPublicKey(block.Bytes)
 	key, ok := any.(ed25519.PublicKey)
 	if err != nil || !ok {
-		return fail("holds a key that is not an ed25519 key; `ferryman desired keygen` makes one")
+		return fail("contains a key that is not an ed25519 key; create one with `ferryman desired keygen`")
 	}
 	return publicKey(key, path), nil
 }
 
-// ReadPrivateKey reads a file with one private key in PEM (PKCS#8). exposed
-// says why others may know the key: empty if the file's mode is for one user.
+// ReadPrivateKey reads one PEM private key (PKCS#8). exposed is a warning if the file's mode allows
+// access by other users, and otherwise "".
 func ReadPrivateKey(path string) (key PrivateKey, exposed string, err error) {
 	raw, mode, err := readKeyFile(path)
 	if err != nil {
 		return PrivateKey{}, "", err
 	}
 	if mode.IsRegular() && mode.Perm()&0o077 != 0 {
-		exposed = fmt.Sprintf("%s has mode %04o, so that others than its owner can use the key; chmod 0600 it, or make a new one if they may have", path, mode.Perm())
+		exposed = fmt.Sprintf("%s has mode %04o, so other users can use the key; run chmod 0600 on it, "+
+			"and replace the key if it may have been copied", path, mode.Perm())
 	}
 	block, rest := pem.Decode(raw)
 	if block == nil || block.Type != pemPrivate || strings.TrimSpace(string(rest)) != "" {
-		return PrivateKey{}, "", fmt.Errorf("%w: %s does not hold one private key in PEM (PKCS#8, not encrypted); `ferryman desired keygen` makes one", ferryman.ErrInvalid, path)
+		return PrivateKey{}, "", fmt.Errorf("%w: %s must contain exactly one unencrypted PEM private key "+
+			"(PKCS#8); create one with `ferryman desired keygen`", ferryman.ErrInvalid, path)
 	}
 	any, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	private, ok := any.(ed25519.PrivateKey)
 	if err != nil || !ok {
-		return PrivateKey{}, "", fmt.Errorf("%w: %s holds a key that is not an ed25519 key; `ferryman desired keygen` makes one", ferryman.ErrInvalid, path)
+		return PrivateKey{}, "", fmt.Errorf("%w: %s contains a key that is not an ed25519 key; create one with `ferryman desired keygen`", ferryman.ErrInvalid, path)
 	}
 	return PrivateKey{private}, exposed, nil
 }
@@ -150,7 +150,7 @@ func readKeyFile(path string) ([]byte, fs.FileMode, error) {
 	if err != nil {
 		return nil, 0, fmt.Errorf("read the key: %s: %w", path, err)
 	}
-	if decoded, err := text.Decode(raw); err == nil { // else it is for PEM to say what is wrong
+	if decoded, err := text.Decode(raw); err == nil { // otherwise PEM decoding reports the problem
 		raw = decoded
 	}
 	return raw, info.Mode(), nil

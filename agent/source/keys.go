@@ -12,21 +12,21 @@ import (
 	"ferryman"
 )
 
-// ErrUntrusted means that a document's signatures are not what the trusted keys
-// want, or that it is not the one that may come next.
+// ErrUntrusted means that a desired state lacks the required signatures, is for another cluster, or
+// conflicts with one verified earlier.
 var ErrUntrusted = errors.New("not trusted")
 
-// maxKeys bounds what is verified.
+// maxKeys bounds the time spent on verification.
 const maxKeys = 32
 
-// Keys are trusted, so many of them together. The zero value has none: then
-// documents come without envelopes.
+// Keys is a set of trusted keys with a signature threshold. The zero value has no keys, and means
+// that desired states are unsigned.
 type Keys struct {
 	keys []PublicKey
 	need int
 }
 
-// NewKeys trusts what need of these keys signed.
+// NewKeys returns a set that requires signatures by need of the keys.
 func NewKeys(need int, keys ...PublicKey) (Keys, error) {
 	for i, k := range keys {
 		if j := slices.IndexFunc(keys[:i], func(o PublicKey) bool { return o.ID == k.ID }); j >= 0 {
@@ -35,15 +35,15 @@ func NewKeys(need int, keys ...PublicKey) (Keys, error) {
 	}
 	switch {
 	case len(keys) > maxKeys:
-		return Keys{}, fmt.Errorf("%w: %d keys are trusted; at most %d may be", ferryman.ErrInvalid, len(keys), maxKeys)
+		return Keys{}, fmt.Errorf("%w: %d trusted keys are configured; the limit is %d", ferryman.ErrInvalid, len(keys), maxKeys)
 	case need < 1 || need > len(keys):
-		return Keys{}, fmt.Errorf("%w: %d signatures are wanted, of %d trusted keys; from 1 to %d can be", ferryman.ErrInvalid, need, len(keys), len(keys))
+		return Keys{}, fmt.Errorf("%w: cannot require %d signatures with %d trusted keys; expected 1 to %d", ferryman.ErrInvalid, need, len(keys), len(keys))
 	}
 	return Keys{keys: slices.Clone(keys), need: need}, nil
 }
 
-// ReadKeys reads trusted keys from files, and from directories all that end in
-// .pub. Without paths there are none.
+// ReadKeys reads trusted keys from files and from the *.pub files in directories. Without paths it
+// returns the zero Keys.
 func ReadKeys(paths []string, need int) (Keys, error) {
 	if len(paths) == 0 {
 		return Keys{}, nil
@@ -65,7 +65,7 @@ func ReadKeys(paths []string, need int) (Keys, error) {
 	return NewKeys(need, keys...)
 }
 
-// KeyFiles are the files that a path of a trusted key stands for.
+// KeyFiles expands the path of a key file or directory to its key files.
 func KeyFiles(path string) ([]string, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -85,15 +85,15 @@ func KeyFiles(path string) ([]string, error) {
 		}
 	}
 	if len(files) == 0 {
-		return nil, fmt.Errorf("%w: the directory %s holds no key: no file whose name ends in .pub", ferryman.ErrInvalid, path)
+		return nil, fmt.Errorf("%w: the directory %s contains no key files (*.pub)", ferryman.ErrInvalid, path)
 	}
 	return files, nil
 }
 
-// None tells that nothing is trusted, because nothing needs to be.
+// None reports whether there are no trusted keys.
 func (k Keys) None() bool { return len(k.keys) == 0 }
 
-// Signers are the trusted keys with a good signature in the envelope, by id.
+// Signers returns the IDs of the trusted keys that validly signed the envelope.
 func (k Keys) Signers(raw []byte) []string {
 	e, err := ParseEnvelope(raw)
 	if err != nil {
@@ -103,9 +103,8 @@ func (k Keys) Signers(raw []byte) []string {
 	return signers
 }
 
-// signers verifies every signature with every key, whatever its hint says. It
-// returns the keys that signed, each once, and what is wrong with the other
-// signatures.
+// signers tries every key on every signature, ignoring the key ID hints. It returns the distinct
+// keys that signed, and the problems of the other signatures.
 func (k Keys) signers(e Envelope) (good, bad []string) {
 	message := e.signed()
 	for _, s := range e.Signatures {
@@ -119,9 +118,9 @@ func (k Keys) signers(e Envelope) (good, bad []string) {
 		hint := slices.IndexFunc(k.keys, func(key PublicKey) bool { return key.ID == s.KeyID })
 		switch {
 		case hint >= 0:
-			bad = append(bad, fmt.Sprintf("that of %s does not fit the content, so one of them was changed after it was signed", k.keys[hint]))
+			bad = append(bad, fmt.Sprintf("the signature by %s does not match the content, so one of them was modified after signing", k.keys[hint]))
 		case s.KeyID == "":
-			bad = append(bad, "one without a key id is by none of the trusted keys")
+			bad = append(bad, "a signature without a key ID matches none of the trusted keys")
 		default:
 			bad = append(bad, fmt.Sprintf("the key %q is not trusted", first(s.KeyID, shownID)))
 		}
@@ -138,17 +137,17 @@ func first(text string, n int) string {
 	return strings.ToValidUTF8(text[:n], "")
 }
 
-// Open returns the document in an envelope that enough trusted keys signed, and
-// who they are. It reads nothing of the content before it verified it.
+// Open returns the desired state in an envelope with enough trusted signatures, and the signers. It
+// parses the payload only after verifying it.
 func (k Keys) Open(raw []byte, name string) (ferryman.Document, []string, error) {
 	fail := func(format string, args ...any) (ferryman.Document, []string, error) {
 		return ferryman.Document{}, nil, fmt.Errorf("%w: %s", ErrUntrusted, fmt.Sprintf(format, args...))
 	}
 	if k.None() {
-		return fail("no key is trusted, so that no signature says anything")
+		return fail("no trusted keys are configured, so signatures cannot be verified")
 	}
 	if !Signed(raw) {
-		return fail("the document is not signed, and the trusted keys want it to be; sign it with `ferryman desired sign`")
+		return fail("the desired state is not signed, but trusted keys are configured; sign it with `ferryman desired sign`")
 	}
 	e, err := ParseEnvelope(raw)
 	if err != nil {
@@ -156,12 +155,12 @@ func (k Keys) Open(raw []byte, name string) (ferryman.Document, []string, error)
 	}
 	good, bad := k.signers(e)
 	if len(good) < k.need {
-		why := fmt.Sprintf("it has %d of the %d signatures by trusted keys that it needs", len(good), k.need)
+		why := fmt.Sprintf("the desired state has %d of the %d required signatures by trusted keys", len(good), k.need)
 		if len(e.Signatures) == 0 {
-			why = fmt.Sprintf("it has no signature, and needs %d", k.need)
+			why = fmt.Sprintf("the desired state has no signature, but needs %d", k.need)
 		}
 		if extra := len(bad) - maxTold; extra > 0 {
-			bad = append(bad[:maxTold:maxTold], fmt.Sprintf("and so on (%d more)", extra))
+			bad = append(bad[:maxTold:maxTold], fmt.Sprintf("and %d more", extra))
 		}
 		return fail("%s", strings.Join(append([]string{why}, bad...), "; "))
 	}
@@ -169,21 +168,19 @@ func (k Keys) Open(raw []byte, name string) (ferryman.Document, []string, error)
 	return d, good, err
 }
 
-// maxTold is how many signatures a message says something about.
+// maxTold is the number of bad signatures that a message describes.
 const maxTold = 3
 
-// Mark is the newest document that was verified somewhere, by its generation
-// and what it says. It only moves on.
+// Mark is the generation and digest of the latest verified desired state. It never moves backward.
 type Mark struct {
 	Generation uint64 `json:"generation"`
 	Digest     string `json:"digest"`
 }
 
-// Verify is what every node asks before it acts on a document, whoever accepted
-// it, and what whoever acts with more rights asks again by itself: is it signed
-// by enough trusted keys, meant for this cluster (its name, or its id), and no
-// step back behind what this verifier has seen? It is a function of what it is
-// given. Keep the mark that it returns, durably, before you act.
+// Verify checks that a desired state is signed by enough trusted keys, is meant for this cluster
+// (by name or ID), and is not older than last. Every node calls it before acting, regardless of who
+// accepted the desired state, and privileged helpers call it again. It has no side effects: store
+// the returned mark durably before acting.
 func (k Keys) Verify(raw []byte, cluster string, last Mark) (ferryman.Document, Mark, error) {
 	fail := func(err error) (ferryman.Document, Mark, error) { return ferryman.Document{}, last, err }
 	d, _, err := k.Open(raw, "desired state")
@@ -193,11 +190,12 @@ func (k Keys) Verify(raw []byte, cluster string, last Mark) (ferryman.Document, 
 	next := Mark{Generation: d.Generation, Digest: Digest(d)}
 	switch {
 	case d.Cluster != cluster && d.Cluster != ferryman.ClusterName(cluster):
-		return fail(fmt.Errorf("%w: it is meant for cluster %s; this is %s", ErrUntrusted, d.Cluster, ferryman.ClusterName(cluster)))
+		return fail(fmt.Errorf("%w: the desired state is for cluster %s, but this cluster is %s", ErrUntrusted, d.Cluster, ferryman.ClusterName(cluster)))
 	case next.Generation < last.Generation:
-		return fail(fmt.Errorf("%w: generation %d is older than %d, which was verified here before", ErrUntrusted, next.Generation, last.Generation))
+		return fail(fmt.Errorf("%w: generation %d is older than %d, which this node has already verified", ErrUntrusted, next.Generation, last.Generation))
 	case next.Generation == last.Generation && next.Digest != last.Digest:
-		return fail(fmt.Errorf("%w: generation %d was verified here before with other content: somebody signed two documents as one; raise the generation",
+		return fail(fmt.Errorf("%w: this node has already verified generation %d with different content; "+
+			"increase the generation and sign again",
 			ErrUntrusted, next.Generation))
 	}
 	return d, next, nil

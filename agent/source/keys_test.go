@@ -66,15 +66,15 @@ func TestReadKeys(t *testing.T) {
 		"a directory":       {[]string{several}, 2, ""},
 		"saved as UTF-16":   {[]string{put(t, dir, "wide", wide(string(public)), 0o600)}, 1, ""},
 		"both, a key twice": {[]string{several, a}, 1, "are the same key"},
-		"too few":           {[]string{several}, 3, "3 signatures are wanted, of 2 trusted keys"},
-		"no signature":      {[]string{a}, 0, "0 signatures are wanted"},
+		"too few":           {[]string{several}, 3, "cannot require 3 signatures with 2 trusted keys"},
+		"no signature":      {[]string{a}, 0, "cannot require 0 signatures"},
 		"missing":           {[]string{filepath.Join(dir, "absent")}, 1, "absent: no such file"},
-		"empty directory":   {[]string{filepath.Join(several, "empty")}, 1, "holds no key: no file whose name ends in .pub"},
-		"a private key":     {[]string{put(t, dir, "x.key", private, 0o600)}, 1, "x.key holds a private key; take it away from this host"},
-		"no PEM":            {[]string{put(t, dir, "text", []byte("hello"), 0o600)}, 1, "text holds no public key in PEM"},
-		"two in one":        {[]string{put(t, dir, "two", append(public, public2...), 0o600)}, 1, "holds more than one key"},
+		"empty directory":   {[]string{filepath.Join(several, "empty")}, 1, "contains no key files (*.pub)"},
+		"a private key":     {[]string{put(t, dir, "x.key", private, 0o600)}, 1, "x.key contains a private key; remove it from this host"},
+		"no PEM":            {[]string{put(t, dir, "text", []byte("hello"), 0o600)}, 1, "text contains no PEM public key"},
+		"two in one":        {[]string{put(t, dir, "two", append(public, public2...), 0o600)}, 1, "contains more than one key"},
 		"another kind":      {[]string{put(t, dir, "p256", pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600)}, 1, "not an ed25519 key"},
-		"a certificate":     {[]string{put(t, dir, "crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)}, 1, `holds a "CERTIFICATE"`},
+		"a certificate":     {[]string{put(t, dir, "crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)}, 1, `contains a "CERTIFICATE"`},
 		"too long":          {[]string{put(t, dir, "long", make([]byte, 1<<20), 0o600)}, 1, "too large"},
 	} {
 		k, err := source.ReadKeys(test.paths, test.need)
@@ -96,8 +96,8 @@ func TestReadPrivateKey(t *testing.T) {
 	}{
 		"good":     {private, 0o600, "", ""},
 		"for all":  {private, 0o644, "has mode 0644", ""},
-		"public":   {public, 0o600, "", "does not hold one private key"},
-		"nonsense": {[]byte("x"), 0o600, "", "does not hold one private key"},
+		"public":   {public, 0o600, "", "must contain exactly one unencrypted PEM private key"},
+		"nonsense": {[]byte("x"), 0o600, "", "must contain exactly one unencrypted PEM private key"},
 		"broken":   {pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte("x")}), 0o600, "", "not an ed25519 key"},
 	} {
 		path := put(t, dir, name, test.raw, test.mode)

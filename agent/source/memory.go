@@ -6,19 +6,19 @@ import (
 	"ferryman"
 )
 
-// Memory is what a verifier remembers of the documents that it verified. It is
-// written down before anything is done for a document.
+// Memory is a verifier's record of the desired states that it has verified. It must be stored
+// before acting on one.
 type Memory struct {
 	Mark
-	// Releases are the bindings of releases that any of them named, those of the
-	// newest last: a failed rollout goes back to one that the newest need not name.
+	// Releases are the release bindings from all of them, newest last. A failed rollout may roll
+	// back to a release that the latest desired state no longer lists.
 	Releases []string `json:"releases,omitempty"`
 }
 
-// keepReleases is how many of them are remembered.
+// keepReleases is the number of bindings that are remembered.
 const keepReleases = 256
 
-// With is the memory once d was verified, as mark.
+// With returns the memory after d was verified with the given mark.
 func (m Memory) With(d ferryman.Document, mark Mark) Memory {
 	named := make([]string, 0, len(d.Releases))
 	for key, r := range d.Releases {
@@ -33,12 +33,12 @@ func (m Memory) With(d ferryman.Document, mark Mark) Memory {
 	return next
 }
 
-// Names tells whether a document that was verified binds the release to its key.
+// Names reports whether a verified desired state binds the release to key.
 func (m Memory) Names(key string, r ferryman.Release) bool {
 	return slices.Contains(m.Releases, ferryman.Binding(key, r))
 }
 
-// Equal tells whether two memories are the same.
+// Equal reports whether two memories are equal.
 func (m Memory) Equal(o Memory) bool {
 	return m.Mark == o.Mark && slices.Equal(m.Releases, o.Releases)
 }

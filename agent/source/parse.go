@@ -15,20 +15,17 @@ import (
 	"ferryman/agent/text"
 )
 
-// MaxDocument is the size of the largest document that is read, in bytes. An
-// accepted document travels through Raft twice, decoded and in its envelope, in
-// one entry of at most 256 KiB.
+// MaxDocument is the maximum size of a desired state in bytes. It is stored both decoded and in its
+// envelope in one Raft entry of at most 256 KiB.
 const MaxDocument = 64 << 10
 
-// maxDecoded bounds a document as the cluster keeps it: few bytes of YAML can be
-// many of JSON.
+// maxDecoded limits the stored JSON form, which can be much larger than the YAML.
 const maxDecoded = 128 << 10
 
-// Parse reads a desired-state document in YAML or JSON, and refuses whatever
-// Validate refuses or the text shows to be a mistake: unknown keys, a key that
-// is set twice, a zero that would silently become the default. All problems
-// come at once (up to ten, each a Problem); name is what they call the document.
-// Choices that the text does not make are zero; see Document.WithDefaults.
+// Parse parses a desired state in YAML or JSON. In addition to the checks of [Validate], it rejects
+// unknown keys, duplicate keys, and zeros that would silently become defaults. It reports up to ten
+// errors at once, each a [Problem] labeled with name. Unset fields are zero; see
+// Document.WithDefaults.
 func Parse(raw []byte, name string) (ferryman.Document, error) {
 	root, problem := load(raw)
 	if problem != nil {
@@ -38,7 +35,7 @@ func Parse(raw []byte, name string) (ferryman.Document, error) {
 	d := decoder{lines: map[string]int{}}
 	doc := d.document(root)
 	if len(d.problems) == 0 {
-		// Only values that could be read are worth a judgement.
+		// Validate only if every value could be decoded.
 		for _, p := range append(check(doc), d.zeros(doc)...) {
 			if d.minimal {
 				p.Path = minimalKey
@@ -51,7 +48,7 @@ func Parse(raw []byte, name string) (ferryman.Document, error) {
 		if size <= maxDecoded {
 			return doc, nil
 		}
-		d.add(0, "", "takes %d bytes where the cluster keeps it; at most %d are kept", size, maxDecoded)
+		d.add(0, "", "takes %d bytes when stored as JSON; the limit is %d", size, maxDecoded)
 	}
 	for i := range d.problems {
 		d.problems[i].Name = name
@@ -65,7 +62,7 @@ func load(raw []byte) (*yaml.Node, *Problem) {
 		return nil, &Problem{Reason: fmt.Sprintf(format, args...)}
 	}
 	if len(raw) > MaxDocument {
-		return fail("is %d bytes long; at most %d are read", len(raw), MaxDocument)
+		return fail("is %d bytes long; the limit is %d", len(raw), MaxDocument)
 	}
 	raw, err := text.Decode(raw)
 	if err != nil {
@@ -84,7 +81,7 @@ func load(raw []byte) (*yaml.Node, *Problem) {
 	}
 	switch err := decode.Decode(&second); {
 	case err == nil:
-		return nil, &Problem{Line: second.Line, Reason: "a second document begins here; one file holds one document"}
+		return nil, &Problem{Line: second.Line, Reason: "a second YAML document begins here; the file must contain only one"}
 	case !errors.Is(err, io.EOF):
 		return nil, syntax(raw, err)
 	}
@@ -102,7 +99,7 @@ func syntax(raw []byte, err error) *Problem {
 	return unreadable(text.Syntax(raw, err), "is neither YAML nor JSON: ")
 }
 
-// unreadable takes the line out of an error of package text.
+// unreadable converts an error of package text, keeping its line number.
 func unreadable(err error, what string) *Problem {
 	if e, ok := errors.AsType[*text.Error](err); ok {
 		return &Problem{Line: e.Line, Reason: what + e.Reason}
@@ -112,8 +109,7 @@ func unreadable(err error, what string) *Problem {
 
 var jsonEscape = regexp.MustCompile(`\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|.)`)
 
-// plainEscapes replaces the two escapes of JSON that the YAML parser does not
-// know, \/ and a pair of surrogates, by what they mean.
+// plainEscapes expands the two JSON escapes that the YAML parser lacks: \/ and surrogate pairs.
 func plainEscapes(raw []byte) []byte {
 	return jsonEscape.ReplaceAllFunc(raw, func(escape []byte) []byte {
 		switch {
@@ -129,8 +125,8 @@ func plainEscapes(raw []byte) []byte {
 	})
 }
 
-// minimalKey is the only key of the smallest document, {"NumberReplicas": 3}:
-// an existing convention, without a generation.
+// minimalKey is the only key of the conventional minimal desired state, {"NumberReplicas": 3},
+// which has no generation.
 const minimalKey = "NumberReplicas"
 
 // document decodes the root mapping.
@@ -143,7 +139,7 @@ func (d *decoder) document(root *yaml.Node) (doc ferryman.Document) {
 		return doc
 	}
 	if len(root.Content) > 2 {
-		d.add(root.Content[0].Line, minimalKey, "stands alone; in a document with other keys, write nodes")
+		d.add(root.Content[0].Line, minimalKey, "cannot be combined with other keys; use nodes instead")
 		return doc
 	}
 	var minimal struct {
@@ -164,7 +160,7 @@ func hasKey(mapping *yaml.Node, key string) bool {
 	return false
 }
 
-// line is where path stands in the text, or the nearest part of it that does.
+// line returns the line of path, or of its nearest ancestor that appears in the text.
 func (d *decoder) line(path string) int {
 	for path != "" {
 		if line, ok := d.lines[path]; ok {

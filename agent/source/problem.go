@@ -10,16 +10,15 @@ import (
 	"ferryman"
 )
 
-// Problem is one thing that is wrong with a document. It is a
-// ferryman.ErrInvalid.
+// Problem is one error in a desired state. It matches ferryman.ErrInvalid.
 type Problem struct {
-	Name   string // of the document, as given to Parse; may be empty
-	Line   int    // from 1; 0 where there is none
+	Name   string // as passed to Parse; may be empty
+	Line   int    // 1-based; 0 if unknown
 	Path   string // such as rollout.windows[0]; empty for the whole document
 	Reason string
 }
 
-// Error reads "orders.yaml:7: rollout.canary: must not be negative".
+// Error formats the problem as in "orders.yaml:7: rollout.canary: must not be negative".
 func (p Problem) Error() string {
 	var parts []string
 	switch {
@@ -36,14 +35,13 @@ func (p Problem) Error() string {
 	return strings.Join(append(parts, p.Reason), ": ")
 }
 
-// Unwrap makes every problem a ferryman.ErrInvalid.
+// Unwrap returns ferryman.ErrInvalid.
 func (p Problem) Unwrap() error { return ferryman.ErrInvalid }
 
-// maxProblems is how many problems are told at once: enough to correct a file
-// in one go, and few enough for an event.
+// maxProblems limits the problems reported at once, so that they fit in an event.
 const maxProblems = 10
 
-// join makes one error of problems, in the order of their lines.
+// join combines problems into one error, in line order.
 func join(problems []Problem) error {
 	slices.SortStableFunc(problems, func(a, b Problem) int { return cmp.Compare(a.Line, b.Line) })
 	var errs []error

@@ -21,21 +21,19 @@ import (
 	"ferryman/agent/text"
 )
 
-// Remote says how an HTTP server is reached.
+// Remote describes how to reach an HTTP server.
 type Remote struct {
-	// URL of the document, or the base of the control API.
+	// URL is the location of the desired state, or the base of the control API.
 	URL string
-	// TokenFile holds the bearer token; it is read anew for each request.
+	// TokenFile holds the bearer token. It is read for each request.
 	TokenFile string
-	// CAFile holds the certificates that the server's must lead to; without
-	// it, those that the host trusts.
+	// CAFile holds the CA certificates for verifying the server. The default is the host's trust
+	// store.
 	CAFile string
-	// Interval is how often a server is asked that answers at once;
-	// DefaultInterval if zero.
+	// Interval is the polling interval for a server without long polls. Zero means DefaultInterval.
 	Interval time.Duration
-	// Timeout bounds each request: its answer must begin within it (beyond the
-	// time that a long poll asks for) and be complete within it from then on;
-	// DefaultTimeout if zero.
+	// Timeout limits both the wait for a response, beyond any long poll, and the time to read its
+	// body. Zero means DefaultTimeout.
 	Timeout time.Duration
 	// Transport replaces the network in tests.
 	Transport http.RoundTripper
@@ -47,16 +45,15 @@ const (
 	DefaultTimeout  = 10 * time.Second
 )
 
-// StatusError is an answer of the server that is not the one hoped for. It is
-// ErrUnauthorized, ferryman.ErrConflict, ferryman.ErrUnsupported or
-// ferryman.ErrUnavailable by its code.
+// StatusError is an unexpected HTTP status. Depending on its code it matches ErrUnauthorized,
+// ferryman.ErrConflict, ferryman.ErrUnsupported or ferryman.ErrUnavailable.
 type StatusError struct {
 	Method, URL string
 	Code        int
-	Text        string // the beginning of the answer's body
+	Text        string // the start of the response body
 }
 
-// ErrUnauthorized means that the server did not take the bearer token.
+// ErrUnauthorized means that the server rejected the bearer token.
 var ErrUnauthorized = errors.New("not authorized")
 
 func (e *StatusError) Error() string {
@@ -65,12 +62,12 @@ func (e *StatusError) Error() string {
 		text += fmt.Sprintf(": %q", e.Text)
 	}
 	if errors.Is(e, ErrUnauthorized) {
-		text += "; look at source.token_file"
+		text += "; check source.token_file"
 	}
 	return text
 }
 
-// Unwrap returns what the code means to a caller.
+// Unwrap returns the sentinel error for the status code.
 func (e *StatusError) Unwrap() error {
 	switch {
 	case e.Code == http.StatusUnauthorized || e.Code == http.StatusForbidden:
@@ -85,8 +82,8 @@ func (e *StatusError) Unwrap() error {
 	return nil
 }
 
-// Unheard tells that a request which failed with err had no effect: it did not
-// reach the server, or was turned away there. Of all others nobody knows.
+// Unheard reports whether a request that failed with err certainly had no effect, because it never
+// reached the server or was rejected there.
 func Unheard(err error) bool {
 	var status *StatusError
 	if errors.As(err, &status) {
@@ -95,14 +92,14 @@ func Unheard(err error) bool {
 	return errors.Is(err, errUnsent) || errors.Is(err, ErrRedirect)
 }
 
-// errUnsent means that there was no connection, or no token, to send a request with.
-var errUnsent = errors.New("not sent")
+// errUnsent means that there was no connection or token for the request.
+var errUnsent = errors.New("request not sent")
 
-// ErrRedirect means that the server sent us to another host. The token and the
-// trust belong to the one that was configured.
+// ErrRedirect means that the server redirected to another host. The token is meant only for the
+// configured one.
 var ErrRedirect = errors.New("redirected to another host")
 
-// connection carries out single requests, each within bounds.
+// connection makes requests with time and size limits.
 type connection struct {
 	base      *url.URL
 	tokenFile string
@@ -113,7 +110,7 @@ type connection struct {
 func (r Remote) connect() (*connection, error) {
 	base, err := url.Parse(r.URL)
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
-		return nil, fmt.Errorf("%w: the source's URL must be https://host/… or http://host/…", ferryman.ErrInvalid) // it may hold a password
+		return nil, fmt.Errorf("%w: the source's URL must be https://host/… or http://host/…", ferryman.ErrInvalid) // omit the URL, which may contain a password
 	}
 	c := &connection{base: base, tokenFile: r.TokenFile, timeout: orDefault(r.Timeout, DefaultTimeout)}
 	transport := r.Transport
@@ -127,16 +124,16 @@ func (r Remote) connect() (*connection, error) {
 			IdleConnTimeout:        90 * time.Second,
 			MaxIdleConnsPerHost:    2,
 			MaxResponseHeaderBytes: 64 << 10,
-			DisableCompression:     true, // caps then mean what travels
+			DisableCompression:     true, // so that size limits apply to the transferred bytes
 		}
 		if r.CAFile != "" {
 			pem, err := os.ReadFile(r.CAFile)
 			if err != nil {
-				return nil, fmt.Errorf("read the certificates that the source's must lead to: %w", err)
+				return nil, fmt.Errorf("read the CA file of the desired state source: %w", err)
 			}
 			t.TLSClientConfig.RootCAs = x509.NewCertPool()
 			if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
-				return nil, fmt.Errorf("%w: %s holds no certificate in PEM", ferryman.ErrInvalid, r.CAFile)
+				return nil, fmt.Errorf("%w: %s contains no PEM certificate", ferryman.ErrInvalid, r.CAFile)
 			}
 		}
 		transport = t
@@ -145,19 +142,19 @@ func (r Remote) connect() (*connection, error) {
 	return c, nil
 }
 
-// redirected lets a request go elsewhere on its host only, as what it was. Go makes
-// a GET of a POST, as browsers do, and that would ask for nothing.
+// redirected allows redirects only within the host, and preserves the method. Go would turn a POST
+// into a GET, which would request nothing.
 func (c *connection) redirected(next *http.Request, via []*http.Request) (err error) {
 	first := via[0]
 	switch {
 	case next.URL.Host != c.base.Host || next.URL.Scheme != c.base.Scheme:
-		return fmt.Errorf("%w: %s; if that is right, configure it", ErrRedirect, next.URL.Redacted())
+		return fmt.Errorf("%w: %s; if this is intended, configure that URL", ErrRedirect, next.URL.Redacted())
 	case len(via) >= 5:
 		return errors.New("redirected more than 5 times")
 	case next.Method == first.Method:
 		return nil
 	case next.Response.StatusCode == http.StatusSeeOther:
-		return fmt.Errorf("answered with %s, which does not say whether it was taken", next.Response.Status)
+		return fmt.Errorf("the server responded with %s, so it is unknown whether the request was accepted", next.Response.Status)
 	}
 	next.Method, next.GetBody, next.ContentLength = first.Method, first.GetBody, first.ContentLength
 	next.Header.Set("Content-Type", first.Header.Get("Content-Type"))
@@ -172,19 +169,18 @@ func orDefault(d, fallback time.Duration) time.Duration {
 	return d
 }
 
-// answer is what came back: at most as much as was asked for.
+// answer is a response with a size-limited body.
 type answer struct {
 	status int
 	header http.Header
 	body   []byte
 }
 
-// errSlow is why a request is given up.
-var errSlow = errors.New("the answer did not come in time")
+// errSlow is the cause of a request timeout.
+var errSlow = errors.New("timed out waiting for the response")
 
-// do sends one request. hold is how long the server was asked to hold its
-// answer, limit how many bytes of it are accepted; with 0 the body is left
-// alone. An answer other than 2xx and 304 is a *StatusError.
+// do sends one request. hold is the long-poll duration, and limit the maximum body size; with 0 the
+// body is not read. Any status other than 2xx and 304 is a *StatusError.
 func (c *connection) do(ctx context.Context, method string, u *url.URL, header http.Header, body []byte, hold time.Duration, limit int64) (answer, error) {
 	fail := func(err error) (answer, error) {
 		return answer{}, fmt.Errorf("%s %s: %w: %w", method, u.Redacted(), ferryman.ErrUnavailable, err)
@@ -243,7 +239,7 @@ func (c *connection) do(ctx context.Context, method string, u *url.URL, header h
 		return answer{status: response.StatusCode, header: response.Header}, nil
 	}
 	if response.ContentLength > limit {
-		return fail(fmt.Errorf("%w: %d bytes; at most %d are read", ErrTooLarge, response.ContentLength, limit))
+		return fail(fmt.Errorf("%w: the response has %d bytes; the limit is %d", ErrTooLarge, response.ContentLength, limit))
 	}
 	raw, err := readCapped(response.Body, limit)
 	if err != nil {
@@ -269,7 +265,7 @@ func ReadToken(path string) (string, error) {
 	decoded, err := text.Decode(raw)
 	token := strings.TrimSpace(string(decoded))
 	if err != nil || token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "", fmt.Errorf("%w: %s does not hold a bearer token: one line of printable ASCII", ferryman.ErrInvalid, path)
+		return "", fmt.Errorf("%w: %s does not contain a bearer token; expected one line of printable ASCII", ferryman.ErrInvalid, path)
 	}
 	return token, nil
 }

@@ -8,17 +8,16 @@ import (
 
 // Source is where the desired state comes from.
 type Source interface {
-	// Fetch blocks until there is a document other than the one that etag
-	// stands for, and returns it with its own etag; any document differs from
-	// the empty etag. An etag means something only to the source that gave it.
+	// Fetch blocks until the desired state differs from the one that etag identifies, and returns
+	// it with a new etag. The empty etag matches nothing. An etag is meaningful only to the source
+	// that returned it.
 	//
-	// An error is returned when it happens, with etag unchanged. The caller
-	// tells it and calls again: Fetch itself waits before it bothers the other
-	// side anew. One caller at a time.
+	// Errors are returned immediately, with etag unchanged. The caller should report the error and
+	// call again; Fetch applies its own backoff. Fetch is not safe for concurrent use.
 	Fetch(ctx context.Context, etag string) (raw []byte, next string, err error)
 }
 
-// answered is when a source last answered, whether or not there was anything new.
+// answered records when a source last responded, with or without a change.
 type answered struct{ at atomic.Pointer[time.Time] }
 
 func (a *answered) now() {
@@ -26,8 +25,8 @@ func (a *answered) now() {
 	a.at.Store(&now)
 }
 
-// Answered is when the source last gave an answer, also one that there is no
-// other document; zero while it has not. Anybody may ask, at any time.
+// Answered returns the time of the source's last response, with or without a change, or the zero
+// time. It is safe for concurrent use.
 func (a *answered) Answered() time.Time {
 	if at := a.at.Load(); at != nil {
 		return *at
@@ -35,7 +34,7 @@ func (a *answered) Answered() time.Time {
 	return time.Time{}
 }
 
-// sleep waits for d, or returns why ctx ended before.
+// sleep waits for d, or returns the error of ctx.
 func sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()

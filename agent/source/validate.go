@@ -13,7 +13,7 @@ import (
 	"ferryman"
 )
 
-// The bounds of what a document may ask for.
+// Limits on a desired state.
 const (
 	MaxNodes      = 1000
 	MaxArchive    = 16 << 30 // bytes
@@ -27,8 +27,8 @@ var (
 	sha256Pattern  = regexp.MustCompile(`^[0-9a-f]{64}$`)
 )
 
-// Validate refuses a document that cannot be meant, whatever the cluster is
-// like. It names every problem (up to ten) with its path; each is a Problem.
+// Validate rejects a desired state that is invalid regardless of the cluster. It reports up to ten
+// errors, each a [Problem] with its path.
 func Validate(d ferryman.Document) error { return join(check(d)) }
 
 // checker collects problems.
@@ -44,13 +44,13 @@ func check(d ferryman.Document) []Problem {
 	var c checker
 	c.name("cluster", d.Cluster)
 	if year := d.Expires.UTC().Year(); !d.Expires.IsZero() {
-		c.refuse(year < 2000 || year > 9999, "expires", "is in the year %d", year) // JSON knows years of four digits only
+		c.refuse(year < 2000 || year > 9999, "expires", "is in the year %d", year) // JSON times have four-digit years
 	}
 	c.refuse(d.Nodes < 1 || d.Nodes > MaxNodes, "nodes", "is %d; expected 1 to %d", d.Nodes, MaxNodes)
 	c.refuse(d.ConfirmShrink < 0, "confirmShrink", "must not be negative")
-	// One that was left behind would confirm a later mistake.
+	// A stale confirmation would otherwise approve a later mistake.
 	c.refuse(d.ConfirmShrink > 0 && d.ConfirmShrink != d.Nodes, "confirmShrink",
-		"is %d, but nodes is %d: repeat the number of nodes, or leave confirmShrink out", d.ConfirmShrink, d.Nodes)
+		"is %d, but nodes is %d; set it to the same number, or remove it", d.ConfirmShrink, d.Nodes)
 	c.database(d)
 	c.version("agent.version", d.Agent.Version)
 	if d.Agent.Version != "" {
@@ -66,19 +66,19 @@ func check(d ferryman.Document) []Problem {
 
 func (c *checker) name(path, name string) {
 	c.refuse(name != "" && !namePattern.MatchString(name), path,
-		"%q is not a name: up to %d letters, digits and ._- that begin with a letter or digit", short(name), maxNameLength)
+		"%q is not a valid name: use up to %d letters, digits and ._-, starting with a letter or digit", short(name), maxNameLength)
 }
 
 func (c *checker) version(path, version string) {
 	c.refuse(version != "" && !versionPattern.MatchString(version), path,
-		"%q is not a version: up to 100 letters, digits and ._+~:- that begin with a letter or digit", short(version))
+		"%q is not a valid version: use up to 100 letters, digits and ._+~:-, starting with a letter or digit", short(version))
 }
 
-// listed wants the release of a version to be known.
+// listed requires a version to have an entry under releases.
 func (c *checker) listed(d ferryman.Document, path, engine, version string) {
 	key := ferryman.ReleaseKey(engine, version)
 	_, ok := d.Releases[key]
-	c.refuse(!ok, path, "nothing says how %s is installed: add releases[%s]", short(version), short(key))
+	c.refuse(!ok, path, "no release is defined for version %s; add releases[%s]", short(version), short(key))
 }
 
 func (c *checker) database(d ferryman.Document) {
@@ -94,16 +94,16 @@ func (c *checker) database(d ferryman.Document) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(db.Parameters)) {
 		path := fmt.Sprintf("database.parameters[%s]", short(key))
-		// They end up in files of lines; a line break would add a line.
+		// Parameters are written to line-based files, where a line break would inject a line.
 		c.refuse(key == "" || strings.ContainsFunc(key, func(r rune) bool { return unicode.IsControl(r) || unicode.IsSpace(r) }), path,
-			"a parameter's name is neither empty nor holds spaces or control characters")
-		c.refuse(strings.ContainsFunc(db.Parameters[key], unicode.IsControl), path, "must not hold line breaks or other control characters")
+			"a parameter name must not be empty or contain spaces or control characters")
+		c.refuse(strings.ContainsFunc(db.Parameters[key], unicode.IsControl), path, "must not contain line breaks or other control characters")
 	}
 	_, both := db.Parameters[ferryman.ParameterAccess]
-	c.refuse(both && len(db.Access) > 0, "database.access", "is a parameter, too: leave one of them out")
+	c.refuse(both && len(db.Access) > 0, "database.access", "is also set under database.parameters; remove one of the two")
 	for i, line := range db.Access {
 		c.refuse(strings.TrimSpace(line) == "" || strings.ContainsFunc(line, func(r rune) bool { return unicode.IsControl(r) && r != '\t' }), fmt.Sprintf("database.access[%d]", i),
-			"is one line, which is not empty and holds no control characters")
+			"must be a single non-empty line without control characters")
 	}
 	f := db.Failover
 	c.oneOf("database.failover.mode", string(f.Mode), string(ferryman.FailoverManual), string(ferryman.FailoverAutomatic))
@@ -113,12 +113,14 @@ func (c *checker) database(d ferryman.Document) {
 	c.oneOf("database.durability", string(db.Durability), string(ferryman.DurabilityRequired), string(ferryman.DurabilityPreferred), string(ferryman.DurabilityLocal))
 	c.refuse(db.SyncReplicas < 0, "database.syncReplicas", "must be at least 1")
 	c.refuse(db.SyncReplicas > 0 && db.Confirms() == 0, "database.syncReplicas",
-		"takes database.durability: required (writes wait for the replicas) or preferred (they go on without)")
+		"requires database.durability to be required (writes wait for the replicas) or preferred (writes "+
+			"continue without them)")
 	c.refuse(db.Guarantees() >= d.Nodes && d.Nodes > 0 && db.Guarantees() > 0, "database.durability",
-		"is required, and with %d nodes a write cannot be on %d replicas: no write would ever be acknowledged", d.Nodes, db.Guarantees())
+		"is required, but a cluster of %d nodes cannot have %d synchronous replicas, "+
+			"so no write would ever be acknowledged", d.Nodes, db.Guarantees())
 	for _, role := range slices.Sorted(maps.Keys(db.Roles)) {
 		path := fmt.Sprintf("database.roles[%s]", short(role))
-		c.refuse(!namePattern.MatchString(role), path, "%q is not the name of a role", short(role))
+		c.refuse(!namePattern.MatchString(role), path, "%q is not a valid role name", short(role))
 		c.refuse(db.Roles[role].Count < 0, path+".count", "must not be negative")
 	}
 }
@@ -127,11 +129,11 @@ func (c *checker) release(key string, r ferryman.Release) {
 	path := fmt.Sprintf("releases[%s]", short(key))
 	engine, version, ok := strings.Cut(key, "/")
 	c.refuse(!ok || !namePattern.MatchString(engine) || !versionPattern.MatchString(version), path,
-		"%q is not an engine and a version such as valkey/8.1.0", short(key))
-	c.refuse(r.Archive == nil && r.Package == nil, path, "says nothing: give it an archive or a package")
-	c.refuse(r.Archive != nil && r.Package != nil, path, "names an archive and a package: give it one of them")
+		"%q must have the form engine/version, such as valkey/8.1.0", short(key))
+	c.refuse(r.Archive == nil && r.Package == nil, path, "needs either an archive or a package")
+	c.refuse(r.Archive != nil && r.Package != nil, path, "has both an archive and a package; keep only one")
 	if p := r.Package; p != nil {
-		c.refuse(engine == ferryman.AgentEngine, path+".package", "the agent itself is not installed as a package of a release; give it an archive")
+		c.refuse(engine == ferryman.AgentEngine, path+".package", "the agent cannot be upgraded from an OS package this way; use an archive")
 		if err := p.Check(); err != nil {
 			c.refuse(true, path+".package", "%s", strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": "))
 		}
@@ -139,7 +141,7 @@ func (c *checker) release(key string, r ferryman.Release) {
 	if a := r.Archive; a != nil {
 		at := path + ".archive"
 		c.archiveURL(at+".url", a.URL)
-		c.refuse(!sha256Pattern.MatchString(a.SHA256), at+".sha256", "is not a SHA-256 digest: 64 digits 0-9 and a-f, as sha256sum prints it")
+		c.refuse(!sha256Pattern.MatchString(a.SHA256), at+".sha256", "is not a SHA-256 digest; expected 64 lower-case hexadecimal digits, as printed by sha256sum")
 		c.refuse(a.Size <= 0 || a.Size > MaxArchive, at+".size", "is %d; expected 1 to %d bytes", a.Size, int64(MaxArchive))
 	}
 }
@@ -148,12 +150,12 @@ func (c *checker) archiveURL(path, raw string) {
 	u, err := url.Parse(raw)
 	switch {
 	case err != nil:
-		c.refuse(true, path, "is not a URL") // err may hold a password
+		c.refuse(true, path, "is not a URL") // err may contain a password
 	case u.Scheme == "http" || u.Scheme == "https":
-		c.refuse(u.Host == "", path, "names no host")
-		c.refuse(u.User != nil, path, "holds a user name or password, which every agent and report would show")
+		c.refuse(u.Host == "", path, "has no host name")
+		c.refuse(u.User != nil, path, "contains a user name or password, which would be visible on every agent and in reports")
 	case u.Scheme == "file":
-		c.refuse(u.Host != "" || !strings.HasPrefix(u.Path, "/"), path, "is not file:///followed/by/a/path")
+		c.refuse(u.Host != "" || !strings.HasPrefix(u.Path, "/"), path, "must have the form file:///absolute/path")
 	default:
 		c.refuse(true, path, "must begin with https://, http:// or file:///")
 	}
@@ -172,7 +174,7 @@ func (c *checker) policy(p ferryman.Policy) {
 	for i, w := range p.Windows {
 		day := 24 * time.Hour
 		c.refuse(w.Start < 0 || w.Start >= day || w.End < 0 || w.End >= day || w.Start == w.End,
-			fmt.Sprintf("rollout.windows[%d]", i), "is not a span of time within a day")
+			fmt.Sprintf("rollout.windows[%d]", i), "must be a non-empty time range within a day")
 	}
 }
 
@@ -196,8 +198,8 @@ func durations(p ferryman.Policy) []namedDuration {
 	}
 }
 
-// zeros refuses each zero in the text that would silently become a default:
-// who wrote maxUnavailable: 0 meant something else than 1.
+// zeros rejects explicit zeros that would silently become defaults. The author of maxUnavailable: 0
+// did not mean 1.
 func (d *decoder) zeros(doc ferryman.Document) []Problem {
 	var c checker
 	refuse := func(zero bool, path, format string, args ...any) {

@@ -1,5 +1,5 @@
-// Package text reads files as people save them, with whatever editor they have, and says in their
-// words why one cannot be read.
+// Package text decodes text files from any common editor, and explains encoding and YAML syntax
+// errors in plain terms.
 package text
 
 import (
@@ -13,9 +13,9 @@ import (
 	"unicode/utf8"
 )
 
-// Error is why a text cannot be read.
+// Error describes why a text cannot be read.
 type Error struct {
-	Line   int // from 1; 0 where it is not known
+	Line   int // 1-based; 0 if unknown
 	Reason string
 }
 
@@ -26,9 +26,8 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("line %d: %s", e.Line, e.Reason)
 }
 
-// Decode returns raw as UTF-8 without a byte-order mark. What Windows saves as
-// "Unicode", with a mark or without, is UTF-16; the first character of a
-// configuration, a document or an envelope is one of ASCII's.
+// Decode returns raw as UTF-8 without a byte-order mark. It detects UTF-16, which Windows calls
+// "Unicode", even without a mark, by assuming that the first character is ASCII.
 func Decode(raw []byte) ([]byte, error) {
 	var order binary.ByteOrder
 	switch {
@@ -39,7 +38,7 @@ func Decode(raw []byte) ([]byte, error) {
 	}
 	if order != nil {
 		if len(raw)%2 != 0 {
-			return nil, &Error{Reason: "is UTF-16 text that was cut off; save it again, best as UTF-8"}
+			return nil, &Error{Reason: "is truncated UTF-16 text; save it again, preferably as UTF-8"}
 		}
 		units := make([]uint16, len(raw)/2)
 		for i := range units {
@@ -51,15 +50,15 @@ func Decode(raw []byte) ([]byte, error) {
 	for i := 0; i < len(raw); {
 		r, size := utf8.DecodeRune(raw[i:])
 		if r == utf8.RuneError && size == 1 {
-			return nil, &Error{Line: 1 + bytes.Count(raw[:i], []byte("\n")), Reason: fmt.Sprintf("is not UTF-8 text: it has the byte 0x%02x; save the file as UTF-8", raw[i])}
+			return nil, &Error{Line: 1 + bytes.Count(raw[:i], []byte("\n")), Reason: fmt.Sprintf("is not UTF-8 text: it contains the byte 0x%02x; save the file as UTF-8", raw[i])}
 		}
 		i += size
 	}
 	return raw, nil
 }
 
-// odd are characters that look like those of YAML and are none of them: word
-// processors, chats and web pages put them in.
+// odd lists characters that resemble YAML syntax. Word processors, chat programs and web pages
+// introduce them.
 var odd = map[rune]string{
 	'\u00a0': "a no-break space", '\u202f': "a narrow no-break space", '\u2007': "a figure space", '\u3000': "an ideographic space",
 	'\u200b': "a zero-width space", '\ufeff': "a byte-order mark",
@@ -67,8 +66,8 @@ var odd = map[rune]string{
 	'‘': "a typographic quotation mark", '’': "a typographic quotation mark", '：': "a full-width colon",
 }
 
-// Odd names the first character of s that looks like another one: "a no-break
-// space (U+00A0)". It is empty where there is none.
+// Odd describes the first look-alike character in s, as in "a no-break space (U+00A0)". It returns
+// "" if there is none.
 func Odd(s string) string {
 	for _, r := range s {
 		if name, ok := odd[r]; ok {
@@ -80,14 +79,14 @@ func Odd(s string) string {
 
 var (
 	yamlError = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)$`)
-	// harmless are the parts of a line in which any character may stand.
+	// harmless matches quoted strings and comments, where any character is allowed.
 	harmless = regexp.MustCompile(`"[^"]*"|'[^']*'|(^|\s)#.*`)
 	indented = regexp.MustCompile(`^ *\t`)
 	reserved = regexp.MustCompile("(?:^|[\\s\\[{,])([`@%])")
 )
 
-// Syntax says why YAML could not be read: err is the parser's, which names no
-// character, and for the first line no line. Decode returned the text.
+// Syntax explains the YAML parser's error err for a text returned by Decode. The parser names no
+// character, and omits the line number for the first line.
 func Syntax(text []byte, err error) *Error {
 	e := &Error{Reason: err.Error()}
 	if m := yamlError.FindStringSubmatch(e.Reason); m != nil {
@@ -100,26 +99,26 @@ func Syntax(text []byte, err error) *Error {
 		for n := at; n <= min(at+1, len(lines)); n++ { // some errors count from 0
 			line := harmless.ReplaceAllString(lines[n-1], "")
 			if indented.MatchString(line) {
-				return &Error{n, "is indented with a tab; YAML takes spaces only"}
+				return &Error{n, "is indented with a tab; YAML allows only spaces"}
 			}
 			if strings.HasPrefix(line, "```") {
-				return &Error{n, "begins with ```, which came along with copied text; take that line away"}
+				return &Error{n, "begins with ```, probably copied from Markdown; remove the line"}
 			}
 			if m := reserved.FindStringSubmatch(line); m != nil {
 				return &Error{n, fmt.Sprintf("the character %s cannot begin a value; put the value in quotes", m[1])}
 			}
 		}
 	}
-	// An odd character is a part of a word to the parser, which stumbles later.
+	// The parser treats a look-alike character as part of a word and fails later.
 	for n := min(at+1, len(lines)); n > 0; n-- {
 		if what := Odd(harmless.ReplaceAllString(lines[n-1], "")); what != "" {
-			return &Error{n, "holds " + what + ", which YAML takes for a letter; type the ordinary character"}
+			return &Error{n, "contains " + what + ", which YAML treats as a letter; replace it with the ASCII character"}
 		}
 	}
 	return e
 }
 
-// Bool reads what people write for true and false where nothing else is meant.
+// Bool parses true, yes and on, or false, no and off, ignoring case.
 func Bool(s string) (value, ok bool) {
 	switch strings.ToLower(s) {
 	case "true", "yes", "on":

@@ -142,7 +142,7 @@ func TestANodeNeverGoesBack(t *testing.T) {
 	}{
 		{envelope(gen7, 1), ""},
 		{envelope(gen6, 1), "generation 6 is older than 7"},
-		{envelope(strings.Replace(gen7, "nodes: 3", "nodes: 1", 1), 1), "generation 7 was verified here before with other content"},
+		{envelope(strings.Replace(gen7, "nodes: 3", "nodes: 1", 1), 1), "already verified generation 7 with different content"},
 		{envelope("# again\n"+gen7, 1), ""},
 		{envelope(gen8, 1), ""},
 		{envelope(gen7, 1), "generation 7 is older than 8"},
@@ -208,7 +208,7 @@ func TestALeaderParses(t *testing.T) {
 		"unsigned without keys":           {nil, []byte(gen7), ""},
 		"signed without keys":             {nil, envelope(gen7, 1), "this node has no key to verify it; set source.trusted_keys on every node"},
 		"signed":                          {[]byte{1, 2}, envelope(gen7, 2), ""},
-		"unsigned":                        {[]byte{1}, []byte(gen7), "the document is not signed"},
+		"unsigned":                        {[]byte{1}, []byte(gen7), "the desired state is not signed"},
 		"expired, for the state to judge": {[]byte{1}, envelope(gen7+"expires: 2001-01-01T00:00:00Z\n", 1), ""},
 	} {
 		a, err := trusting(t, t.TempDir(), test.keys...).Parse(test.raw)

@@ -1,4 +1,4 @@
 #!/bin/sh
-# Seen by ferryman-install@.service alone, as /usr/sbin/policy-rc.d: what a package's scripts would
-# start, restart or stop, they do not.
+# Mounted as /usr/sbin/policy-rc.d in ferryman-install@.service only. It forbids package scripts to
+# start, restart or stop services.
 exit 101

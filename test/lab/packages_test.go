@@ -258,10 +258,10 @@ func (p *packaged) hostile(t *testing.T, _ *harness.Recorder) {
 	// A document that nobody signed, and a link to what is none of the agent's.
 	id := p.run(t, "n3", "ls /var/lib/ferryman-install/results | sed -n 's/^switch-\\(.*\\).json/\\1/p' | head -1")
 	for want, make := range map[string]string{
-		"the document is not signed": `printf '{"nodes": 1}' >`,
-		"too many levels":            "ln -s /etc/shadow ",
-		"must be a regular file":     "mkfifo ",
-		"is larger than":             "head -c 200000 /dev/zero >",
+		"the desired state is not signed": `printf '{"nodes": 1}' >`,
+		"too many levels":                 "ln -s /etc/shadow ",
+		"must be a regular file":          "mkfifo ",
+		"is larger than":                  "head -c 200000 /dev/zero >",
 	} {
 		path := "/run/ferryman/install-switch-" + id + ".json"
 		out, err := p.try("n3", "runuser", "-u", "redis", "--", "sh", "-c", make+path+"; systemctl start ferryman-install@switch-"+id+"; rm "+path)
