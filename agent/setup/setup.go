@@ -227,7 +227,7 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 	} else if kind == "oneshot" {
 		return nil, fmt.Errorf("database.unit: unit %s only starts other units (Type=oneshot), so Ferryman "+
 			"could not start the database read-only; use the server's own unit, such as "+
-			" postgresql@15-main.service", unit)
+			"postgresql@15-main.service", unit)
 	}
 	if db.user, err = setting(h.Root, unit, path, "User"); err != nil {
 		return nil, err
