@@ -56,10 +56,29 @@ type Deps struct {
 }
 
 // Network carries the traffic between agents.
-type Network = peers.Network
+type Network interface {
+	// Transport returns the transport for Raft's messages. Raft closes it.
+	Transport(cfg cluster.Config) cluster.Transport
+	// Peer returns a client for the named node at address. An empty name accepts any node of the
+	// cluster.
+	Peer(name, address string) (Peer, error)
+	// Serve answers other agents, including their Raft messages, until ctx is done.
+	Serve(ctx context.Context, backend rpc.Peer) error
+	// Keep closes the connections for which keep returns false.
+	Keep(keep func(rpc.Place) bool)
+	// Close closes all connections. It is called after Serve has returned.
+	Close() error
+}
 
 // Peer is a client of another agent, such as *rpc.PeerClient.
-type Peer = peers.Peer
+type Peer interface{ peers.Peer }
+
+// customNetwork adapts a Network to peers.Network.
+type customNetwork struct{ Network }
+
+func (n customNetwork) Peer(name, address string) (peers.Peer, error) {
+	return n.Network.Peer(name, address)
+}
 
 // Guard fences this node's database when its lease expires.
 type Guard interface {

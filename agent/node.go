@@ -270,7 +270,9 @@ func (n *node) openRaft(known contacts.List) (err error) {
 	n.identity.Listen(n.members.Judge)
 	n.members.Admit(known.Members...)
 	if n.deps.Network != nil {
-		g.Network, err = n.deps.Network(n.cfg, n.identity, n.members, n.log)
+		var custom Network
+		custom, err = n.deps.Network(n.cfg, n.identity, n.members, n.log)
+		g.Network = customNetwork{custom}
 	} else {
 		g.Network, err = peers.Listen(n.cfg.Node.Listen, n.identity, n.members, n.log)
 	}

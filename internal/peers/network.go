@@ -15,18 +15,12 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// Network carries the traffic between agents.
+// Network carries the traffic between agents. agent.Network documents its methods.
 type Network interface {
-	// Transport returns the transport for Raft's messages. Raft closes it.
 	Transport(cfg cluster.Config) cluster.Transport
-	// Peer returns a client for the named node at address. An empty name accepts any node of the
-	// cluster.
 	Peer(name, address string) (Peer, error)
-	// Serve answers other agents, including their Raft messages, until ctx is done.
 	Serve(ctx context.Context, backend rpc.Peer) error
-	// Keep closes the connections for which keep returns false.
 	Keep(keep func(rpc.Place) bool)
-	// Close closes all connections. It is called after Serve has returned.
 	Close() error
 }
 

@@ -30,7 +30,7 @@ import (
 )
 
 // Recovery rebuilds a cluster from this node alone. It locks the data directory while it is open,
-// and changes nothing before Carry.
+// and changes nothing before Apply.
 type Recovery struct {
 	// Self is this node's ID, or empty if it will get a new one.
 	Self ferryman.NodeID
@@ -232,8 +232,8 @@ func (r *Recovery) Others(ctx context.Context) []Other {
 	return all
 }
 
-// Carry makes this node the only member. It first copies the Raft data to the path copied.
-func (r *Recovery) Carry(by string) (copied string, err error) {
+// Apply makes this node the only member. It first copies the Raft data to the path copied.
+func (r *Recovery) Apply(by string) (copied string, err error) {
 	now := time.Now()
 	if r.Anew {
 		if r.Self, err = datadir.EnsureNodeID(r.cfg.DataDir, rand.Reader); err != nil {
