@@ -123,17 +123,17 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 		expired := signed(strings.Replace(upgradeTo2(9), "nodes:", "expires: 2000-01-01T00:00:00Z\nnodes:", 1), 1)
 
 		attacks := []struct{ serves, told string }{
-			{upgradeTo2(9), "the document is not signed"},
-			{`{"NumberReplicas": 1}`, "the document is not signed"},
-			{"\x00garbage", "the document is not signed"},
-			{current[:len(current)/2], "the document is not signed"},
-			{first, "generation 1 is older than the current generation, 2"},
-			{string(wrap(upgradeTo2(9)).Marshal()), "it has no signature, and needs 1"},
-			{string(swapped.Marshal()), "does not fit the content"},
-			{string(stolen.Marshal()), "does not fit the content"},
+			{upgradeTo2(9), "the desired state is not signed"},
+			{`{"NumberReplicas": 1}`, "the desired state is not signed"},
+			{"\x00garbage", "the desired state is not signed"},
+			{current[:len(current)/2], "the desired state is not signed"},
+			{first, "generation 1 is older than 2"},
+			{string(wrap(upgradeTo2(9)).Marshal()), "has no signature, but needs 1"},
+			{string(swapped.Marshal()), "does not match the content"},
+			{string(stolen.Marshal()), "does not match the content"},
 			{signed(upgradeTo2(9), 9), "is not trusted"},
-			{string(otherCluster.Marshal()), "meant for cluster billing"},
-			{string(otherType.Marshal()), "a desired state is"},
+			{string(otherCluster.Marshal()), "cluster billing"},
+			{string(otherType.Marshal()), "payloadType: is"},
 			{strings.Replace(current, "payloadType", "payloadtype2", 1), "payloadType is missing"},
 			{expired, "expired at 2000-01-01"},
 		}

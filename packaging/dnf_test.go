@@ -346,7 +346,7 @@ func (f *fedora) another(t *testing.T) {
 	first, next := packages(t, "first", "rpm")[0], packages(t, "next", "rpm")[0]
 	for _, path := range []string{next, first} {
 		agent := property(t, "ferryman", "MainPID")
-		if out := must(t, "rpm", "-U", "--oldpackage", path); !strings.Contains(out, "the agent goes on as it is") {
+		if out := must(t, "rpm", "-U", "--oldpackage", path); !strings.Contains(out, "the running agent was not restarted") {
 			t.Errorf("rpm -U %s does not say that the restart waits:\n%s", path, out)
 		}
 		same(t, "the agent", property(t, "ferryman", "MainPID"), agent)

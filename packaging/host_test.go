@@ -120,7 +120,7 @@ func TestPackageOnAHost(t *testing.T) {
 	must(t, "chgrp", "-R", "ferryman", "/etc/ferryman/agent.d")
 	must(t, "systemctl", "--no-block", "start", "ferryman")
 	eventually(t, "waiting for a certificate", "systemctl", "show", "--value", "--property=StatusText", "ferryman")
-	if out := must(t, "/var/lib/dpkg/info/ferryman.postinst", "configure", "0.1.0"); !strings.Contains(out, "the agent goes on as it is") {
+	if out := must(t, "/var/lib/dpkg/info/ferryman.postinst", "configure", "0.1.0"); !strings.Contains(out, "the running agent was not restarted") {
 		t.Errorf("the upgrade under an agent without a certificate: got\n%s", out)
 	}
 	must(t, "systemctl", "stop", "ferryman")
@@ -175,7 +175,7 @@ func TestPackageOnAHost(t *testing.T) {
 	// An upgrade leaves the agent alone, and says that it waits.
 	agent = property(t, "ferryman", "MainPID")
 	out = apt(t, confold, "install", next)
-	if !strings.Contains(out, "the agent goes on as it is") {
+	if !strings.Contains(out, "the running agent was not restarted") {
 		t.Errorf("the upgrade does not say that the restart waits:\n%s", out)
 	}
 	same(t, "the agent after the upgrade", property(t, "ferryman", "MainPID"), agent)

@@ -52,7 +52,7 @@ func (f *fleet) another(t *testing.T, version string) {
 	for _, h := range labHosts {
 		config := f.run(t, h, "cat /etc/ferryman/agent.yaml")
 		f.copy(t, h, "/srv/ferryman.deb", debOf(t, version))
-		if said := f.run(t, h, aptKeep+"/srv/ferryman.deb 2>&1"); !strings.Contains(said, "the agent goes on as it is") {
+		if said := f.run(t, h, aptKeep+"/srv/ferryman.deb 2>&1"); !strings.Contains(said, "the running agent was not restarted") {
 			t.Errorf("%s: the package does not say that the restart waits: %s", h, said)
 		}
 		if now := f.run(t, h, "cat /etc/ferryman/agent.yaml"); now != config {

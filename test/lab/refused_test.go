@@ -120,8 +120,8 @@ func (p *packaged) compromised(t *testing.T, e *harness.Recorder) {
 	p.refused(t, e, func() string {
 		var said []string
 		for _, bad := range []struct{ document, why string }{
-			{"cat false.yaml", "the document is not signed"},
-			{"ferryman desired sign --key stranger false.yaml", "it has 0 of the 1 signatures by trusted keys that it needs"},
+			{"cat false.yaml", "the desired state is not signed"},
+			{"ferryman desired sign --key stranger false.yaml", "has 0 of the 1 required signatures by trusted keys"},
 			{"cat older.json", "generation 1 is older than 2"},
 		} {
 			p.run(t, "api", "cd /etc/ferryman; "+bad.document+" >next.json; mv next.json desired.json")
