@@ -48,7 +48,11 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 		if spare != "" {
 			return Next{Op: ferryman.OpVote, Node: spare}
 		}
+		// Other voters may have failed since the update began.
 		if demote {
+			if g := WithoutVote(nodes, n.ID()); !g.Open() {
+				return wait(g.Code, n.Name()+" cannot give up its Raft vote yet: "+g.Reason)
+			}
 			return Next{Op: ferryman.OpDemote}
 		}
 	}

@@ -172,6 +172,8 @@ func TestAgentPassage(t *testing.T) {
 		{"of one", replica("n1", leader), nil, restart, false, "exit"},
 		{"of one with a nonvoter", replica("n1", leader), []upgrade.Node{spare}, restart, false, "exit"},
 		{"of two", replica("n1"), []upgrade.Node{replica("n2", leader)}, restart, false, "exit"},
+		{"of five, two of them down", replica("n1"), append(two(), replica("n4", silent), replica("n5", silent)), restart, false,
+			"wait: n1 cannot give up its Raft vote yet: only 2 of 4 voters would answer, fewer than a majority"},
 		{"of three", replica("n1"), two(), restart, false, "exit"},
 		{"of three, if it is wished so", replica("n1"), two(), restart, true, "demote"},
 		{"of three and a spare", replica("n1"), append(two(), spare), restart, false, "vote n4"},

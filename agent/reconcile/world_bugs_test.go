@@ -39,6 +39,7 @@ const (
 	heldUnarmed      bug = "the lease counts as held before the guard is armed"
 	revives          bug = "a primary that was killed comes up as one"
 	givenAfterFence  bug = "a command gives writes back that the guard has just taken"
+	trustsBypass     bug = "a lease is enforced although an unfence has outlasted the guard's deadline"
 	acrossHistories  bug = "positions of two histories are compared"
 	shortRestart     bug = "the primary's agent restarts without a longer lease"
 	forgetsLonger    bug = "a lease that is made shorter does not wait for the longer one"
@@ -328,6 +329,7 @@ func TestWorldFindsPlantedBugs(t *testing.T) {
 		{plant: heldUnarmed, want: "I1"},
 		{plant: revives, want: "I1"},
 		{plant: givenAfterFence, want: "I1"},
+		{plant: trustsBypass, want: "I1"},
 		{plant: acrossHistories, want: "I2"},
 		{plant: shortRestart, want: "I9"},
 		{plant: forgetsLonger, want: "I1"},

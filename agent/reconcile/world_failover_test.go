@@ -76,6 +76,17 @@ func (w *world) unheld(n *wnode, st ferryman.Step) bool {
 	return l != nil && l.Enforced && (!w.holds(n, st.Args.Epoch) || n.guard.fenced == st.Args.Epoch && w.plant != givenAfterFence)
 }
 
+// noteBypass counts a step that may make a database writable and did not wait for the lease.
+func (w *world) noteBypass(n *wnode, st ferryman.Step) {
+	l := n.knows.Primary.Lease
+	if (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) && (l == nil || !l.Enforced) {
+		n.bypassed++
+	}
+}
+
+// isGuarded reports whether the guard was armed after the last step that bypassed the lease.
+func (w *world) isGuarded(n *wnode) bool { return n.covered == n.bypassed || w.plant == trustsBypass }
+
 // answer is what an instance says of itself when it is asked what it holds.
 func (w *world) answer(n *wnode, st ferryman.Step) ferryman.Result {
 	r := ferryman.Result{Position: uint64(len(n.db.log)), History: n.db.history}
@@ -221,14 +232,13 @@ func (w *world) unguarded() string {
 
 // person does what only a person can, where the cluster says that it waits.
 func (w *world) person() {
-	if !w.auto {
-		return
-	}
 	for _, x := range w.decision.Waits {
 		r := ferryman.Request{Kind: ferryman.RequestFailover, By: "a person"}
 		switch {
 		case x.Rule != ferryman.RulePrimary && x.Code != "primary-lost":
 			continue
+		case !w.auto && (x.Code != "primary-behind" || w.state.Format >= ferryman.FormatKeys):
+			continue // format 1 alone cannot switch over to a more advanced node that is leaving
 		case x.Code == "flapping":
 		case x.Code == "failover-candidate", x.Code == "primary-behind", x.Code == "primary-empty", x.Code == "primary-lost":
 			r.Dead = w.isDead(w.byID(w.state.Primary.Node))

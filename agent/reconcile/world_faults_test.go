@@ -56,7 +56,7 @@ func (w *world) trouble() {
 		if !n.cut && n.alive && unreachable == 0 {
 			w.log("%s is cut off", n.name)
 			w.struck["cuts"]++
-			n.cut = true
+			n.cut, n.cutAt = true, w.now
 		}
 	case 4:
 		for _, o := range w.nodes {

@@ -33,6 +33,9 @@ type wlease struct {
 	asked int
 	timer int // number of the look that comes next
 
+	bypassed int // promotions and unfences that ran without the lease
+	covered  int // how many of those had ended when the guard was last armed
+
 	guard wguard
 }
 
@@ -169,6 +172,7 @@ func (w *world) renew(n *wnode, want wwanted) {
 		}
 		until := sent + length - ferryman.Allowance(length)
 		n.armed = true
+		bypassed := n.bypassed
 		arms := w.some(20 * time.Millisecond)
 		if w.plant != heldUnarmed {
 			// What is on its way to the guard arrives, whatever becomes of the agent.
@@ -181,7 +185,7 @@ func (w *world) renew(n *wnode, want wwanted) {
 			case w.clock(n) >= until:
 				done(retry)
 			default:
-				n.held = wheld{want.epoch, want.serial, length, until}
+				n.held, n.covered = wheld{want.epoch, want.serial, length, until}, bypassed
 				w.later(n, own(n, until-w.clock(n)), func() { w.expire(n, until) })
 				w.struck["leases held"]++
 				done(length/5 - (w.clock(n) - began))
@@ -332,6 +336,9 @@ func (w *world) dies(n *wnode) {
 	n.db.lost = n.db.lost || w.volatile && n.db.running && w.copied(n)
 	n.db.untold = n.db.untold || w.kind == kindStops && n.db.running && n.db.start%3 > 0
 	n.db.crashed = n.db.crashed || n.db.running
+	if w.kind != kindStops || n.db.untold {
+		n.db.there = time.Time{} // the leader may decide before the next turn notes this
+	}
 	n.stopDB()
 }
 

@@ -15,9 +15,10 @@ type wnode struct {
 	id   ferryman.NodeID
 	name string
 
-	alive    bool // the host runs
-	agent    bool // the agent runs
-	cut      bool // no network
+	alive    bool      // the host runs
+	agent    bool      // the agent runs
+	cut      bool      // no network
+	cutAt    time.Time // when a random fault last took the network away
 	bootID   int
 	wakes    time.Time // when a stopped agent or host comes back; zero: never
 	gone     bool      // removed for good
@@ -178,6 +179,7 @@ func (w *world) finish(n *wnode) {
 			}
 		}
 		delete(n.running, lane)
+		w.noteBypass(n, r.step)
 		if n.runs[r.step.ID]++; n.runs[r.step.ID] > 1 {
 			w.violated("I6", "step %d ran twice on %s", r.step.ID, n.name)
 		}

@@ -29,8 +29,9 @@ func (w *world) stops(n *wnode, p *wproc, st ferryman.Step) {
 		return
 	}
 	for _, o := range w.nodes {
-		if q := o.proc(tierData); q != nil && o != n && o.group == n.group && q.fell.After(st.Since) {
-			return // it fell while this one was being stopped
+		q := o.proc(tierData)
+		if q != nil && o != n && o.group == n.group && (q.fell.After(st.Since) || q.started && o.cutAt.After(st.Since)) {
+			return // it failed or was partitioned while this one was being stopped
 		}
 	}
 	w.violated("groups", "%s of %s was stopped, and group %s has no member that is started", p.tier, n.name, n.group)

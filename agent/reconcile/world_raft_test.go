@@ -268,7 +268,7 @@ func (w *world) status(n *wnode) ferryman.NodeStatus {
 			in.Running, in.Healthy, in.Streaming, in.Reason = false, false, false, "does not answer within 2s"
 		}
 		in.SyncReplicas = w.sync
-		if h := n.held; h.epoch > 0 && w.holds(n, h.epoch) {
+		if h := n.held; h.epoch > 0 && w.holds(n, h.epoch) && w.isGuarded(n) {
 			st.Lease = &ferryman.LeaseStatus{Epoch: h.epoch, Serial: h.serial, Length: ferryman.Duration(h.length)}
 		}
 		st.Problems = append(st.Problems, fmt.Sprintf("guard out %v", n.guard.out))

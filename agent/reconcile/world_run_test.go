@@ -146,9 +146,14 @@ func TestWorldOnceMore(t *testing.T) {
 		880010042: "the same, after the new primary restarted with less data",
 		880010792: "the same, with neverPromote instead of applyDelay",
 
+		1798219325: "an unfence undoes the guard's fence before the lease is enforced",
+		1798225360: "format 1: the most advanced node is leaving, and the operator promotes it",
+
 		1000000000017: "who has answered a failover crashes, and comes up with less",
 		1000000000412: "the primary is first, and a replica has a third version",
 		1000000000953: "a person's switchover stops the primary while a replica is carried",
+		1001798223133: "an agent update retries a demotion while two of five voters are down",
+		1001798223213: "the most advanced replica crashes just before a failover is decided",
 
 		2000000000012: "the host that came for a dead one is of another group",
 		2000000000592: "newer documents overtake the first rollout",
@@ -157,6 +162,7 @@ func TestWorldOnceMore(t *testing.T) {
 		2000880002608: "two updates in one group began while both services were down",
 		2000880016378: "maxUnavailable is lowered while two services are stopped",
 		2000880016708: "maxUnavailable is lowered before two open updates stop their services",
+		2001798218038: "the other member of a group is partitioned during a stop",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
