@@ -55,6 +55,10 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 			}
 			return Next{Op: ferryman.OpDemote}
 		}
+		// Two voters lose their quorum at any restart, so waiting would not help.
+		if g := Quorum(nodes, n.ID()); !g.Open() && voters(nodes) > 2 {
+			return wait(g.Code, "the agent on "+n.Name()+" cannot be restarted yet: "+g.Reason)
+		}
 	}
 	return Restart(n, f.Goal, f)
 }

@@ -1,6 +1,8 @@
 package plan
 
 import (
+	"slices"
+
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
@@ -44,6 +46,11 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 		if move.Kind == ferryman.MoveBeginPassage && move.Part == ferryman.PartAgents && a.requestsHosts() {
 			a.addWait(name, wait("hosts", move.Node, "the agent on %s will be restarted after the API server "+
 				"has answered a request for hosts, because that server may count running agents", a.c.Name(move.Node)))
+			continue
+		}
+		if move.Kind == ferryman.MoveBeginSwitchover && a.primaryIsBehind() {
+			a.addWait(name, wait("switchover-candidate", move.Node, "the switchover to %s is waiting, "+
+				"because the primary restarted with less data than a replica", a.c.Name(move.Node)))
 			continue
 		}
 		a.decision.Moves = append(a.decision.Moves, move)
@@ -96,6 +103,13 @@ func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
 		gate = upgrade.Room(a.c.State, a.disrupted, st.Node)
 	}
 	return gate
+}
+
+// primaryIsBehind reports whether the primary's rule refuses to replace a primary that restarted with
+// less data than a replica. A planned switchover proves only that its candidate has what the primary
+// has now, so it would bypass that refusal.
+func (a *admission) primaryIsBehind() bool {
+	return slices.ContainsFunc(a.decision.Waits, func(w ferryman.Wait) bool { return w.Code == "primary-behind" })
 }
 
 // requestsHosts reports whether a request for hosts is open or has been admitted.

@@ -96,7 +96,9 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 		return false
 	}
 	attempts, patience := 2, surveyPatience
-	if f.election.MayBeAheadOfAnswers(svc.Instance) {
+	// Without a quorum of answers only the old primary can be chosen, and it would fail again.
+	needed := c.State.Required() > 0 && c.Steps.LastPromotionFailed(f.From)
+	if needed || f.election.MayBeAheadOfAnswers(svc.Instance) {
 		attempts, patience = facts.MaxAttempts, c.Policy.WriteBudget.Std()
 	}
 	asked := c.Steps.AttemptsOf(f.question(n.ID()), f.Survey)

@@ -113,6 +113,9 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 			return n.Name() + " has not caught up with the Raft log"
 		}
 	}
+	if name := c.UnknownGroup(dead, live); name != "" {
+		return name + " has not reported which group it belongs to"
+	}
 	return ""
 }
 

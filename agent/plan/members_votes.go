@@ -82,6 +82,10 @@ func demoteSurplusVoter(c *facts.Cluster, p *proposal, s seats) {
 	surplus := slices.MaxFunc(followers, func(a, b upgrade.Node) int {
 		return cmp.Or(s.compareZones(a, b), a.Member.Joined.Compare(b.Member.Joined))
 	})
+	if gate := upgrade.WithoutVote(c.Nodes, surplus.ID()); !gate.Open() {
+		p.wait(gate.Code, surplus.ID(), "%s cannot give up its Raft vote yet: %s", surplus.Name(), gate.Reason)
+		return
+	}
 	changeRaft(c, p, ferryman.OpDemote, surplus.ID())
 }
 

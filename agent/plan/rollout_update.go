@@ -61,8 +61,40 @@ func (u nodeUpdate) advance(p *proposal) {
 	case database && c.IsBeingRestored(n):
 		p.wait("switchover", n.ID(), "the update of %s will continue once the aborted switchover has been undone", n.Name())
 	default:
-		u.perform(p, u.next())
+		next := u.next()
+		if why := u.whyPostponed(next); why != "" {
+			u.abandon(p, "it will be retried later: "+why)
+			return
+		}
+		u.perform(p, next)
 	}
+}
+
+// whyPostponed returns why an update that has yet to stop anything must give up its share of the
+// budget, or "". An open update keeps other nodes from being updated, rolled back or replaced, and
+// that may be the only way to remove what blocks it.
+func (u nodeUpdate) whyPostponed(next upgrade.Next) string {
+	c, n := u.c, u.n
+	busy := c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == n.ID() })
+	if busy || c.RoleChange() != "" {
+		return ""
+	}
+	if next.Code == "quorum" && c.Elapsed(u.Began) >= c.View.Limits.DeadAfter.Std() {
+		return next.Wait
+	}
+	stops, late := next.Op == ferryman.OpStop, c.Elapsed(u.Began) >= c.Policy.StepDeadline.Std()
+	if !stops && !next.Switchover && next.Code != "blocked" {
+		return ""
+	}
+	switch gate := c.CheckAbandonedUpdates(n); {
+	case !gate.Open():
+		return gate.Reason
+	case late && stops:
+		return u.r.CheckPlacement(n, nil).Reason
+	case late && c.State.Stale() && u.r.Status == ferryman.PartOpen:
+		return next.Wait
+	}
+	return ""
 }
 
 // giveUpOnNode abandons the update of a node that has been unreachable for too long. The node is

@@ -58,6 +58,9 @@ func (sw switchover) checkBudget() upgrade.Gate {
 	if !svc.Traits.FenceStops || !serving || sw.from.Member.Want != ferryman.WantActive {
 		return upgrade.Gate{}
 	}
+	if gate := sw.c.CheckAbandonedUpdates(sw.from); !gate.Open() {
+		return gate
+	}
 	disrupted := sw.c.Disrupted()
 	for id, update := range sw.c.Updates() {
 		if update.Part == ferryman.PartAgents {

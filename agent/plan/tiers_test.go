@@ -92,6 +92,9 @@ func TestTiers(t *testing.T) {
 	unhealthy := func(s *ferryman.ServiceStatus) { s.Instance.Healthy = false }
 	// Two updates are open, and maxUnavailable has been lowered to 1 since they began.
 	lowered := func() *sit { return carrying(carrying(managers(), "n1", "data"), "n3", "data") }
+	blocked := func(d time.Duration) *sit {
+		return of(carrying(managers(), "n1", "data"), "n2", "data", down).updatingFor("n1", d)
+	}
 	try(t, []row{
 		{"a lowered limit applies to open updates", lowered(), "stop n1", "budget"},
 		{"the stopped one finishes first", of(lowered(), "n1", "data", down), "switch n1 2", "budget"},
@@ -104,10 +107,13 @@ func TestTiers(t *testing.T) {
 		{"the last to attempt a stop keeps its turn",
 			both().failed(ferryman.OpStop, "n1", longAgo).failed(ferryman.OpStop, "n2", longAgo),
 			"stop n2", "group"},
+		{"an update that its group blocks keeps its turn", blocked(time.Minute), "start n2", "group"},
+		{"but not beyond stepDeadline", blocked(11 * time.Minute), "end-passage n1 lost; start n2", ""},
 		{"a first version that has lasted is complete when another is wanted", overtaken(time.Minute), "part database complete", ""},
 		{"one that was just started is watched", overtaken(time.Second), "", "supersede"},
 		{"one that ended is given up", of(overtaken(time.Second), "n1", "manager", down), "supersede", ""},
 		{"the dead are replaced by one of their group", came("0"), "want n2 leaving lost", ""},
+		{"nor by one whose group is unknown", came(""), "", "swap"},
 		{"not by one of another", came("1"), "request-hosts 3 remove [] lost [n2]", "swap"},
 		{"nor so that the group is in one zone", came("0").member("n2", elsewhere), "request-hosts 3 remove [] lost [n2]", "swap"},
 		{"a first installation is waited for", of(first(upgrade()), "n2", "sql", down), "switch n2 2", "installing"},

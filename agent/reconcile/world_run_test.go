@@ -146,12 +146,16 @@ func TestWorldOnceMore(t *testing.T) {
 		880010042: "the same, after the new primary restarted with less data",
 		880010792: "the same, with neverPromote instead of applyDelay",
 
+		1798218989: "a version that was restarted three times, and runs, is taken for a crashing one",
+		1798224021: "a rollout switches over from a primary that restarted with less data",
 		1798219325: "an unfence undoes the guard's fence before the lease is enforced",
 		1798225360: "format 1: the most advanced node is leaving, and the operator promotes it",
 
 		1000000000017: "who has answered a failover crashes, and comes up with less",
 		1000000000412: "the primary is first, and a replica has a third version",
 		1000000000953: "a person's switchover stops the primary while a replica is carried",
+		1001798221883: "slow answers to the survey leave only the failing primary as a candidate",
+		1001798225233: "a hung primary recovers in its update, beside a node that a rollout left down",
 		1001798223133: "an agent update retries a demotion while two of five voters are down",
 		1001798223213: "the most advanced replica crashes just before a failover is decided",
 
@@ -162,6 +166,8 @@ func TestWorldOnceMore(t *testing.T) {
 		2000880002608: "two updates in one group began while both services were down",
 		2000880016378: "maxUnavailable is lowered while two services are stopped",
 		2000880016708: "maxUnavailable is lowered before two open updates stop their services",
+		2001798207668: "an open update is blocked by a node that only another update can fix",
+		2001798221348: "a dead node is to be replaced while no service reports its group",
 		2001798218038: "the other member of a group is partitioned during a stop",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {

@@ -94,3 +94,21 @@ func (c *Cluster) Disrupted() map[ferryman.NodeID]bool {
 	}
 	return disrupted
 }
+
+// CheckAbandonedUpdates returns whether the budget allows the open update of n to stop it, given the
+// nodes that abandoned updates have left down. An update can begin beside those while n is down as
+// well, and n can then recover.
+func (c *Cluster) CheckAbandonedUpdates(n upgrade.Node) upgrade.Gate {
+	if n.Down != "" || c.Updates()[n.ID()].Part != ferryman.PartDatabase {
+		return upgrade.Gate{}
+	}
+	leftDown := map[ferryman.NodeID]bool{}
+	for _, other := range c.Serving {
+		for _, svc := range other.Member.Services {
+			if other.Down != "" && !other.Carried && c.Steps.StoppedByRollout(other.ID(), svc.Slot) {
+				leftDown[other.ID()] = true
+			}
+		}
+	}
+	return upgrade.Room(c.State, leftDown, n.ID())
+}

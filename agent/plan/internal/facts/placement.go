@@ -59,6 +59,35 @@ func (c *Cluster) UncoveredService(n upgrade.Node, others []upgrade.Node) string
 	return ""
 }
 
+// UnknownGroup returns the name of a node among others that may replace a service of n and does not
+// report its group, or "". Such a service may simply have no group, unless another one of its tier
+// has one or the first tier, which may be the source of that information, is down.
+func (c *Cluster) UnknownGroup(n upgrade.Node, others []upgrade.Node) string {
+	if len(c.Tiers) < 2 {
+		return ""
+	}
+	grouped, firstTierUp := map[string]bool{}, false
+	for _, node := range c.Nodes {
+		for _, svc := range node.View.Status.Services {
+			grouped[svc.Tier] = grouped[svc.Tier] || svc.Instance.Group != ""
+			firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && node.View.Reachable && svc.Instance.Healthy
+		}
+	}
+	for _, own := range n.Member.Services {
+		if !grouped[own.Tier] && (firstTierUp || own.Tier == c.Tiers[0]) {
+			continue
+		}
+		for _, other := range others {
+			for _, svc := range other.View.Status.Services {
+				if svc.Tier == own.Tier && svc.Instance.Group == "" {
+					return other.Name()
+				}
+			}
+		}
+	}
+	return ""
+}
+
 // Importance returns how much the cluster needs n, and why if n is Essential.
 func (c *Cluster) Importance(n upgrade.Node) (importance Importance, why string) {
 	if len(c.Tiers) < 2 {

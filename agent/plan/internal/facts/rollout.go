@@ -108,7 +108,8 @@ func (r Rollout) KeepsTwoVersions(units []upgrade.Node, from, goal ferryman.Targ
 }
 
 // OldVersionCrashes reports whether the last complete database version is unusable: a service was
-// started with it three times within CrashWindow, and none is healthy with it.
+// started with it three times within CrashWindow, and none is healthy with it or has stayed up for
+// minHealthy.
 func (r Rollout) OldVersionCrashes() bool {
 	version := r.From.Target.Version
 	if version == "" {
@@ -116,7 +117,12 @@ func (r Rollout) OldVersionCrashes() bool {
 	}
 	for _, n := range r.c.Serving {
 		for _, svc := range n.View.Status.Services {
-			if svc.Launched.Version == version && svc.Instance.Running && svc.Instance.Healthy {
+			if svc.Launched.Version != version || !svc.Instance.Running {
+				continue
+			}
+			start := r.c.Steps.LastSuccess(n.ID(), svc.Slot, ferryman.OpStart)
+			stayedUp := start != nil && n.View.Contact.Sub(start.Outcome.Ended) >= r.c.Policy.MinHealthy.Std()
+			if svc.Instance.Healthy || stayedUp {
 				return false
 			}
 		}

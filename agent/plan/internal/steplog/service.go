@@ -133,3 +133,13 @@ func (l Log) Remedies(node ferryman.NodeID, service string, downSince, recentAft
 	}
 	return r
 }
+
+// StoppedByRollout reports whether a rollout stopped a service, and no start has succeeded since.
+func (l Log) StoppedByRollout(node ferryman.NodeID, service string) bool {
+	stop := l.lastDone(node, service, ferryman.OpStop)
+	if stop == nil || stop.Rule != ferryman.RuleUpgrade {
+		return false
+	}
+	start := l.lastDone(node, service, ferryman.OpStart)
+	return start == nil || start.ID < stop.ID
+}
