@@ -168,7 +168,7 @@ func (w *world) unsettled() string {
 	if s.Switchover != nil {
 		return "a switchover is open"
 	}
-	if why := cmp.Or(w.unguarded(), w.agentsUnsettled()); why != "" {
+	if why := cmp.Or(w.unguarded(), w.agentsUnsettled(), w.pendingRequest()); why != "" {
 		return why
 	}
 	if len(s.Members) != w.doc.Nodes {

@@ -54,6 +54,7 @@ type world struct {
 	wdisk
 	wgroups
 	wsettings
+	wrequests
 	endsAt []wending
 }
 
@@ -70,6 +71,7 @@ func newWorld(seed uint64) *world {
 	w.makeDisks(seed)
 	w.layOut()
 	w.chooseSettings(seed)
+	w.chooseOperator(seed)
 	first := w.host()
 	w.start(first)
 	w.raft[first.id] = ferryman.Voter
@@ -145,6 +147,7 @@ func (w *world) commit(c state.Command) bool {
 	w.checkSettings(before)
 	w.recordRuledOut(before)
 	w.beforehand(before)
+	w.noteRequests(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
 		w.hears(e)
@@ -388,6 +391,7 @@ func (w *world) turn(step time.Duration) {
 	if w.faults {
 		w.trouble()
 		w.healthTrouble()
+		w.operate()
 	}
 	w.elect()
 	w.arrive()
