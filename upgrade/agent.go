@@ -7,10 +7,10 @@ import (
 	"ferryman"
 )
 
-// Agent is the passage of one node's agent: leadership away, a vote given up
-// where that is safe, the version switched, the agent ended and, when it has
-// come back and caught up, the vote given back. The primary's is back when it
-// holds the lease again: until then the one that it took for this must last.
+// Agent returns the next operation in the update of a node's agent: transfer Raft leadership, give
+// up the vote where that is safe, switch the version, restart, and regain the vote after catching
+// up. The update of the primary's agent is complete only when it holds the lease again, because the
+// extended lease must last until then.
 func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next {
 	target := f.Goal.Target
 	if n.At(ferryman.PartAgents, target) {
@@ -63,9 +63,8 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 	return Restart(n, f.Goal, f)
 }
 
-// Restart is the end of the agent, after the primary's has taken a lease that
-// outlasts it, and after the switch to the goal's version. The plan sees to the
-// lease for as long as the passage is open.
+// Restart returns the next operation toward restarting the agent. The primary first waits for a
+// lease that outlasts the restart, and the version is switched before the agent exits.
 func Restart(n Node, goal ferryman.Goal, f Facts) Next {
 	args := agentArgs(goal.Target)
 	if f.leased(n) && !(f.holds(n) && n.View.Status.Lease.Length >= ferryman.RestartLease) {
@@ -77,12 +76,12 @@ func Restart(n Node, goal ferryman.Goal, f Facts) Next {
 	return Next{Op: ferryman.OpExit, Args: args}
 }
 
-// leased tells that the node is the primary and loses that with its lease.
+// leased reports whether n is the primary under an enforced lease.
 func (f Facts) leased(n Node) bool {
 	return n.Primary && f.Primary.Lease != nil && f.Primary.Lease.Enforced
 }
 
-// holds tells that the node's agent said it holds the lease, its guard armed.
+// holds reports whether n's agent holds the current lease under an armed guard.
 func (f Facts) holds(n Node) bool {
 	l := n.View.Status.Lease
 	return l != nil && l.Epoch == f.Primary.Epoch
@@ -92,8 +91,8 @@ func agentArgs(t ferryman.Target) ferryman.Args {
 	return ferryman.Args{Engine: ferryman.AgentEngine, Version: t.Version, RestartGeneration: t.RestartGeneration}
 }
 
-// starts tells whether the next start of the agent runs the version; an empty
-// one is what the host has installed.
+// starts reports whether the next start of the agent runs version. An empty version means the one
+// installed on the host.
 func starts(s ferryman.NodeStatus, version string) bool {
 	installed := !slices.ContainsFunc(s.Selected, func(key string) bool { return strings.HasPrefix(key, ferryman.AgentEngine+"/") })
 	switch {
@@ -105,16 +104,14 @@ func starts(s ferryman.NodeStatus, version string) bool {
 	return slices.Contains(s.Selected, ferryman.ReleaseKey(ferryman.AgentEngine, version))
 }
 
-// PutBack tells that the node tried this release of the agent and put back what
-// it had before.
+// PutBack reports whether n tried the goal's agent release and rolled it back.
 func PutBack(n Node, goal ferryman.Goal) bool {
 	b := n.View.Status.PutBack
 	return b != nil && b.Version == goal.Target.Version && b.Digest == goal.Release.Digest()
 }
 
-// Demotion says whether a voter is demoted before its agent restarts: when
-// three voters remain without it, or when a caught-up non-voter takes its
-// seat, which then has to get its vote first.
+// Demotion reports whether a voter is demoted before its agent restarts, which requires three
+// remaining voters. If a caught-up non-voter must be given a vote first, it is returned as spare.
 func Demotion(nodes []Node, id ferryman.NodeID, always bool) (demote bool, spare ferryman.NodeID) {
 	v := voters(nodes)
 	if v-1 >= 3 || always && v > 1 {
@@ -140,12 +137,12 @@ func voters(nodes []Node) (n int) {
 	return n
 }
 
-// seatTaken tells that an odd number of at least three voters stands without
-// the demoted node: a spare has its seat, and it stays one itself.
+// seatTaken reports whether there is an odd number of at least three voters without the demoted
+// node, which then remains a non-voter.
 func seatTaken(nodes []Node) bool { v := voters(nodes); return v >= 3 && v%2 == 1 }
 
-// Heir is the voter that takes leadership: caught up, not on its way out, and
-// not the primary's node, if there is another.
+// Heir returns the voter that should take over Raft leadership. It is caught up and active, and is
+// the primary's node only if there is no other.
 func Heir(nodes []Node, but ferryman.NodeID) (ferryman.NodeID, bool) {
 	best, rank := ferryman.NodeID(""), -1
 	for _, n := range nodes {

@@ -11,8 +11,8 @@ import (
 // all that it sees (Budget, Settled, Apart), and by the replicated state before it takes, from what
 // is committed (Taken, Room).
 
-// Taken are the nodes that are down because of us, or are about to be: those that are carried, and
-// those with a step that takes them out of service.
+// Taken returns the nodes that Ferryman has taken down or is about to: those with an open update or
+// an open disruptive step.
 func Taken(s ferryman.State) map[ferryman.NodeID]bool {
 	taken := map[ferryman.NodeID]bool{}
 	if s.Rollout.Open() {
@@ -28,8 +28,8 @@ func Taken(s ferryman.State) map[ferryman.NodeID]bool {
 	return taken
 }
 
-// Room says whether we may take a node down beside those that we have taken. What is broken by
-// itself does not count: it must not keep another from being mended.
+// Room returns whether Ferryman may take down node id in addition to the taken nodes. Nodes that
+// failed by themselves do not count, so that they cannot block the repair of another.
 func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) Gate {
 	others := 0
 	for o := range taken {
@@ -49,11 +49,10 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 
 func twoZones(a, b ferryman.Member) bool { return a.Zone != "" && b.Zone != "" && a.Zone != b.Zone }
 
-// Budget says whether id may be taken out of service beside what is down
-// already, whatever the cause. A node that is down itself and serves nothing costs
-// nothing more, but nodes are carried no more at a time than the budget has room for. For
-// agents only agents count: an agent that restarts leaves its database alone,
-// and a broken database must not keep its agent from being mended.
+// Budget returns whether node id may be taken out of service, given all nodes that are down for any
+// reason. A node that is already down and serves nothing costs nothing more, but the number of open
+// updates stays within the limit. For agent updates only agents count: restarting an agent leaves
+// its database running, and a broken database must not block the update of its agent.
 func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.NodeID]ferryman.Passage, id ferryman.NodeID) Gate {
 	down, self, first := 0, false, ""
 	for _, n := range nodes {
@@ -78,8 +77,8 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 	return shut("budget", "maxUnavailable is %d, and %d node(s) are already unavailable (%s)", max, down, first)
 }
 
-// Settled says whether enough of the nodes beside n have been healthy for minHealthy to leave a
-// sound cluster without it, and if not, who is waited for.
+// Settled returns whether enough nodes other than n have been healthy for minHealthy, and if not,
+// the node to wait for.
 func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferryman.NodeID, Gate) {
 	unready := 0
 	for _, o := range nodes {
@@ -93,8 +92,8 @@ func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferry
 	return "", Gate{}
 }
 
-// Apart says whether the services of n may be stopped beside what is down already, whatever the
-// cause: no group and no two zones are left short. What is down itself leaves nobody short.
+// Apart returns whether n's services may be stopped without disrupting two zones or too much of a
+// group, given all nodes that are down for any reason.
 func Apart(nodes []Node, n Node) Gate {
 	if g := InGroup(nodes, n); !g.Open() {
 		return g
@@ -111,8 +110,7 @@ func Apart(nodes []Node, n Node) Gate {
 	return Gate{}
 }
 
-// InGroup says whether the services of n may be stopped as far as those are concerned that hold the
-// same data.
+// InGroup returns whether n's services may be stopped, given the services that have the same data.
 func InGroup(nodes []Node, n Node) Gate {
 	for _, s := range n.View.Status.Services {
 		if s.Up() && s.Instance.Group != "" && s.Traits.MaxDownPerGroup > 0 {
@@ -124,8 +122,7 @@ func InGroup(nodes []Node, n Node) Gate {
 	return Gate{}
 }
 
-// inGroup counts who is down of the group that s belongs to. One that is down and does not say to
-// which may belong to it.
+// inGroup checks the group of s. A service that is down and reports no group may belong to it.
 func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
 	down, first, others := 0, "", false
 	for _, o := range nodes {

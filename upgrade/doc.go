@@ -1,4 +1,4 @@
-// Package upgrade holds the rules of a rollout: the order of nodes, what a
-// passage consists of, and the gates before it. All of it is pure: it reads
-// facts and answers with the next operation or with the reason for waiting.
+// Package upgrade has the rules of a rollout: the order of the nodes, the operations of a node
+// update (a Passage in the state), and the gates that an update must pass. Its functions are pure.
+// They read facts and return the next operation or the reason for waiting.
 package upgrade

@@ -7,18 +7,18 @@ import (
 	"ferryman"
 )
 
-// Gate lets a new passage begin, or says why not. Codes are short and stable.
+// Gate is the result of a check before a disruptive action. The zero value allows the action. Codes
+// are short and stable.
 type Gate struct {
 	Code, Reason string
 }
 
-// Open tells whether the gate lets the passage through.
+// Open reports whether the action is allowed.
 func (g Gate) Open() bool { return g.Code == "" }
 
 func shut(code, format string, args ...any) Gate { return Gate{code, fmt.Sprintf(format, args...)} }
 
-// Gates says whether a passage may begin now. When a part goes back only a
-// person's hold keeps it waiting: a way back is not delayed.
+// Gates returns whether a node update may begin now. Only a pause delays a rollback.
 func Gates(s ferryman.State, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
 	if hold, held := s.RolloutHold(); held {
 		return shut("paused", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
@@ -54,8 +54,8 @@ func window(windows []ferryman.Window, now time.Time) Gate {
 	return shut("window", "nodes are updated only during the maintenance window %s", text[2:])
 }
 
-// bake holds the rollout after its canaries until they have been healthy for
-// the bake time, or a person says continue.
+// bake holds the rollout until its canaries have been healthy for the bake time, or an operator
+// continues it.
 func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
 	canaries := 0
 	if policy.Canary != nil {
@@ -78,9 +78,8 @@ func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, 
 	return Gate{}
 }
 
-// Quorum says whether the node's agent may be taken down as far as Raft is
-// concerned: the voters that answer without it must still be a majority. A
-// single voter has nobody to lose.
+// Quorum returns whether the reachable voters would still be a majority without the node's agent. A
+// single voter may always restart.
 func Quorum(nodes []Node, id ferryman.NodeID) Gate {
 	total, alive := votersBeside(nodes, id)
 	for _, n := range nodes {
@@ -91,8 +90,8 @@ func Quorum(nodes []Node, id ferryman.NodeID) Gate {
 	return majority(total, alive)
 }
 
-// WithoutVote says whether the voter id may lose its vote: those that are left
-// and answer must be a majority of those that are left.
+// WithoutVote returns whether voter id may be demoted: a majority of the remaining voters must be
+// reachable.
 func WithoutVote(nodes []Node, id ferryman.NodeID) Gate {
 	total, alive := votersBeside(nodes, id)
 	return majority(total, alive)
@@ -118,10 +117,9 @@ func majority(total, alive int) Gate {
 	return Gate{}
 }
 
-// Versions says whether a node may be carried to goal without making three
-// versions of one thing, now or on the way back to from, which counts although
-// nobody may run it any more; if not, the nodes that are on neither side go back
-// first. A goal without a version brings none.
+// Versions reports whether node id can be updated to goal without three versions running, now or
+// during a rollback to from. That version counts even if no node runs it. A goal without a version
+// adds none.
 func Versions(nodes []Node, part ferryman.Part, from, goal ferryman.Target, id ferryman.NodeID) bool {
 	if goal.Version == "" {
 		return true

@@ -30,8 +30,7 @@ type Node struct {
 	Rejected string
 }
 
-// Only is the node as if it ran that one of its services: what a passage is about. Without a slot
-// it is the node as it is.
+// Only returns n as if it ran only the named service. An empty name selects the whole node.
 func (n Node) Only(slot string) Node {
 	if slot == "" {
 		return n
@@ -42,15 +41,14 @@ func (n Node) Only(slot string) Node {
 	return n
 }
 
-// ID is the member's.
+// ID returns the member's ID.
 func (n Node) ID() ferryman.NodeID { return n.Member.ID }
 
-// Name is the member's.
+// Name returns the member's name.
 func (n Node) Name() string { return n.Member.Name }
 
-// serves tells whether a database of the node follows or takes writes, or gave them up a moment ago
-// and is about to follow: then its data count, and to stop it costs a copy, also where something
-// else is wrong with it, such as a full disk.
+// serves reports whether a database of n is replicating, writable, just fenced or unobservable.
+// Stopping it then costs a copy of the data, even if it is unhealthy.
 func (n Node) serves() bool {
 	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
 		return s.Instance.Running && (s.Instance.Streaming || s.Instance.Writable || s.Instance.Fenced ||
@@ -58,7 +56,7 @@ func (n Node) serves() bool {
 	})
 }
 
-// At tells whether the node has reached goal for a part, as observed.
+// At reports whether n was observed to have reached goal for a part.
 func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
 	if !n.View.Known {
 		return false
@@ -75,20 +73,19 @@ func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
 	return true
 }
 
-// Runs tells whether the service runs goal: selected, launched and, by what
-// the process itself says, that version.
+// Runs reports whether the service has goal selected and launched, and reports that version.
 func Runs(s ferryman.ServiceStatus, goal ferryman.Target) bool {
 	return Selects(s, goal) && launches(s, goal) && s.Up() && s.Instance.Running &&
 		(goal.Version == "" || s.Instance.Version == goal.Version)
 }
 
-// Selects tells whether the next start of the service runs goal.
+// Selects reports whether the next start of the service runs goal.
 func Selects(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same(s.Selected, goal) }
 
 func launches(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same(s.Launched, goal) }
 
-// Installs tells whether a switch to goal installs another version on the node:
-// a restart, or other parameters, do not.
+// Installs reports whether a switch to goal changes the version on n, as opposed to only restarting
+// it or changing parameters.
 func Installs(n Node, goal ferryman.Target) bool {
 	return slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Selected.Version != goal.Version })
 }
@@ -101,8 +98,7 @@ func same(t, goal ferryman.Target) bool {
 	return t.Equal(goal)
 }
 
-// agentAt: a goal without a version is what each host has installed. What was
-// switched to counts as well as what runs: the next start may be nobody's doing.
+// agentAt reports whether the agent runs goal and would also start it after an unplanned restart.
 func agentAt(s ferryman.NodeStatus, goal ferryman.Target) bool {
 	return runsAgent(s, goal) && starts(s, goal.Version)
 }
@@ -115,8 +111,8 @@ func runsAgent(s ferryman.NodeStatus, goal ferryman.Target) bool {
 	return at && s.Agent.RestartGeneration >= goal.RestartGeneration
 }
 
-// HealthyFor tells whether what a part is about has been healthy for d: the
-// services, or the agent, which may be well beside a database that is not.
+// HealthyFor reports whether n's services have been healthy for d. For PartAgents it reports
+// whether the agent is reachable and caught up.
 func (n Node) HealthyFor(part ferryman.Part, d ferryman.Duration, now time.Time) bool {
 	if part == ferryman.PartAgents {
 		return n.View.Reachable && n.View.CaughtUp

@@ -7,9 +7,9 @@ import (
 	"ferryman"
 )
 
-// Order sorts what a part has still to carry: by tier; there what is down already first, since it
-// costs nothing more, and replicas before the primary; and for agents Raft's leader last of all.
-// Ties go by name, so that a new leader chooses the same.
+// Order sorts the nodes that remain to be updated: by tier, then those that are already down, then
+// replicas before the primary. For agents, the Raft leader is last. Ties are broken by name, so
+// that a new leader chooses the same order.
 func Order(part ferryman.Part, tiers []string, nodes []Node) {
 	rank := func(n Node) int {
 		switch {
@@ -42,7 +42,7 @@ func Order(part ferryman.Part, tiers []string, nodes []Node) {
 	})
 }
 
-// TierOf is the place in the order of tiers of the last of the node's services.
+// TierOf returns the highest index in tiers of any of n's services.
 func TierOf(tiers []string, n Node) (place int) {
 	for _, s := range n.Member.Services {
 		place = max(place, slices.Index(tiers, s.Tier))
@@ -50,9 +50,9 @@ func TierOf(tiers []string, n Node) (place int) {
 	return place
 }
 
-// Successor chooses the node that takes the primary's place in a planned
-// switchover: streaming and healthy, preferably carried already, then by priority,
-// then the most advanced. It returns false when nobody qualifies now, with the reason.
+// Successor chooses the candidate for a planned switchover among the healthy streaming replicas. It
+// prefers one that runs goal, then the highest priority, then the most advanced. If there is none,
+// it returns the reason and false.
 func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus, goal ferryman.Target) (Node, string, bool) {
 	var best Node
 	found, why := false, ""
@@ -84,8 +84,7 @@ func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus,
 	return best, cmp.Or(why, "there is no other node with services"), found
 }
 
-// CannotSucceed says why a node cannot become the primary in a planned
-// switchover now; empty when it can.
+// CannotSucceed returns why n cannot be the candidate of a planned switchover now, or "".
 func CannotSucceed(n Node, p ferryman.Primary, primary ferryman.ServiceStatus) string {
 	s, ok := n.View.Status.Service(p.Slot)
 	switch {

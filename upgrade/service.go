@@ -6,8 +6,7 @@ import (
 	"ferryman"
 )
 
-// Next is what is to be done next: an operation, or a reason for waiting, or that it is done. A
-// switchover is asked for by Switchover.
+// Next is an operation, a reason for waiting, a request for a switchover, or the end of an update.
 type Next struct {
 	Op         ferryman.Op
 	Service    string
@@ -19,7 +18,7 @@ type Next struct {
 	Failed     string // why it cannot be done
 }
 
-// Facts are what the next operation depends on beside its node.
+// Facts is what the next operation depends on besides its node.
 type Facts struct {
 	Goal   ferryman.Goal
 	Engine string
@@ -45,7 +44,8 @@ type Facts struct {
 	FailingOver bool
 }
 
-// Database is the passage of a node's services to a version, a restart or parameters.
+// Database returns the next operation that brings n's services to the goal's version, restart
+// generation and parameters.
 func Database(n Node, _ ferryman.Passage, f Facts) Next {
 	f.Carried = true
 	for _, svc := range n.Member.Services {
@@ -62,9 +62,9 @@ func Database(n Node, _ ferryman.Passage, f Facts) Next {
 
 func wait(code, why string) Next { return Next{Code: code, Wait: why} }
 
-// Service is what a service needs next to be where it should: the first thing that is not yet true
-// in the world. A rollout asks for those that it carries, and repair for all others. The ledger is
-// asked only for what leaves no trace in the world.
+// Service returns the next operation that a service needs to reach the goal. Both rollouts and
+// repair use it. It goes by the observed status, and consults the step history only for operations
+// that leave no trace there.
 func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	target := f.Goal.Target
 	args := ferryman.Args{Engine: f.Engine, Version: target.Version, RestartGeneration: target.RestartGeneration, Parameters: target.Parameters}
@@ -93,8 +93,8 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	return next
 }
 
-// change brings a service to run another version, or other parameters. What that needs is there
-// before anything is stopped.
+// change returns the next operation toward another version or other parameters. The release is
+// staged before anything is stopped.
 func change(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	if onlyParameters(s.Selected, f.Goal.Target) && s.Up() && s.Instance.Running {
 		if configured := f.Ended(s.Slot, ferryman.OpConfigure); !ended(configured) || !configured.Outcome.Result.RestartNeeded {
@@ -116,8 +116,7 @@ func change(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next
 	return do(ferryman.OpSwitch)
 }
 
-// stop is the way down: drained, not the primary if another node can be, and
-// nothing that the engine says against it.
+// stop returns the next operation toward stopping a service: switch over, drain, checkpoint, stop.
 func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	switch {
 	case n.Primary && f.CanSwitchOver:
@@ -134,7 +133,7 @@ func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) 
 	return do(ferryman.OpStop)
 }
 
-// replicate makes a service a replica of the primary, where there is one and it is another.
+// replicate returns the next operation that makes a service a replica of the primary.
 func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	if f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot { // a neighbour of another kind follows nobody
 		return Next{Done: true}
@@ -163,7 +162,7 @@ func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) N
 	return Next{Done: true}
 }
 
-// prove has a service that was carried show that it runs the goal and holds what the primary does.
+// prove verifies that an updated service runs the goal and has caught up with the primary.
 func prove(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	verified := f.Ended(s.Slot, ferryman.OpVerify)
 	if ended(verified) && !after(f.Ended(s.Slot, ferryman.OpStart), verified) {
@@ -181,14 +180,14 @@ func prove(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next)
 	return next
 }
 
-// Follows tells whether a service follows the primary of its epoch.
+// Follows reports whether a service is a replica of the current primary.
 func Follows(s, primary ferryman.ServiceStatus, p ferryman.Primary) bool {
 	return s.Instance.Role == ferryman.RoleReplica && s.Instance.Following == primary.Address && s.Instance.Epoch == p.Epoch
 }
 
-// Replicate is what makes a service a replica of the primary: a copy where it
-// has no data or others, a rewind where its engine can and has not failed to,
-// and then to follow. Nothing is missing when it follows already.
+// Replicate returns the operation that makes a service a replica of the primary: clone if it has no
+// data, rewind or clone if it has diverged, and otherwise follow. Missing is false if it already
+// follows the primary.
 func Replicate(s, primary ferryman.ServiceStatus, p ferryman.Primary, rewindFailed bool) (op ferryman.Op, missing bool) {
 	switch {
 	case !s.Instance.Initialised:

@@ -14,14 +14,12 @@ import (
 // It usually has no more to say in the second or third.
 const maxRounds = 8
 
-// Batch makes one log entry of everything that can be decided now: the
-// outcomes that came in, and then what the plan wants, and wants after that,
-// until it has no more to say. So a fence's outcome, the epoch that follows
-// from it and the promotion's intent are committed together or not at all.
+// Batch combines everything that can be decided now into one Raft entry: the outcomes that have
+// arrived, and the planner's decisions until it proposes nothing more. A fence's outcome, the new
+// epoch and the promotion step are thus committed atomically.
 //
-// Batch is pure. What Apply would refuse is left out of the command and
-// becomes a wait. The decision holds all that the command commits, and the
-// waits that are left.
+// Batch is pure. Whatever Apply would refuse is left out of the command and becomes a wait. The
+// decision has everything that the command commits, and the remaining waits.
 func Batch(s ferryman.State, v ferryman.View, outcomes []ferryman.Outcome, now time.Time) (state.Command, ferryman.Decision) {
 	return batch(plan.Next, s, v, outcomes, now)
 }

@@ -1,5 +1,4 @@
-// Package reconcile is the leader's loop: it observes the nodes, asks the plan
-// what to do, commits that, and has the open steps carried out. It holds
-// nothing that a new leader would miss; what must not be lost is in the
+// Package reconcile is the Raft leader's loop. It observes the nodes, asks the planner what to do,
+// commits the decision and dispatches the open steps. Everything that a new leader needs is in the
 // replicated state.
 package reconcile

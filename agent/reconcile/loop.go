@@ -12,7 +12,7 @@ import (
 	"ferryman/agent/state"
 )
 
-// Leader is what leadership lends for as long as it lasts.
+// Leader is the Raft functionality that is available for the duration of a term.
 type Leader interface {
 	Term() uint64
 	// Barrier returns an index at which everything committed before is applied
@@ -48,7 +48,7 @@ type Source interface {
 // other document.
 type answering interface{ Answered() time.Time }
 
-// Hosts is the api-server's side of hosts and reports.
+// Hosts is the api-server's interface for host requests and status reports.
 type Hosts interface {
 	// Current returns the names of the hosts that the api-server has, and
 	// whether it has the three conventional endpoints only.
@@ -68,8 +68,8 @@ type Ask struct {
 	Generation   uint64
 }
 
-// Unheard is why a host request had no effect: it did not reach the api-server,
-// or was turned away there.
+// Unheard is the error of a host request that certainly had no effect, because it did not reach the
+// api-server or was rejected.
 type Unheard struct{ Err error }
 
 func (u Unheard) Error() string { return u.Err.Error() }
@@ -139,7 +139,7 @@ const (
 	mostCommands = 200
 )
 
-// Loop leads a cluster while its node does.
+// Loop manages the cluster while its node is the Raft leader.
 type Loop struct {
 	cfg    Config
 	order  *order
@@ -149,8 +149,8 @@ type Loop struct {
 // New returns a loop that does nothing until it leads.
 func New(cfg Config) *Loop { return &Loop{cfg: cfg, order: newOrder()} }
 
-// Report is what this leader knows; false while this node does not lead, or
-// has not yet looked around once.
+// Report returns the leader's latest report, or false if this node is not the leader or has not
+// completed its first turn.
 func (l *Loop) Report() (ferryman.Report, bool) {
 	if r := l.report.Load(); r != nil {
 		return *r, true
@@ -158,9 +158,8 @@ func (l *Loop) Report() (ferryman.Report, bool) {
 	return ferryman.Report{}, false
 }
 
-// Lead runs until ctx ends, which it must when leadership does. The state must
-// be up to date: a barrier of this term was passed. When Lead returns, all that
-// it started has ended.
+// Lead runs until ctx is done, which must happen when leadership ends. All of its goroutines have
+// exited when it returns.
 func (l *Loop) Lead(ctx context.Context, leader Leader) {
 	barrier, ok := l.barrier(ctx, leader)
 	if !ok {

@@ -39,7 +39,7 @@ func (o *order) propose(ctx context.Context, s ferryman.State, to state.Proposer
 	return err
 }
 
-// Propose commits what the loop did not decide, between two of its own turns.
+// Propose commits an external command between two turns of the loop.
 func (l *Loop) Propose(ctx context.Context, to state.Proposer, c state.Command) error {
 	if err := l.order.take(ctx); err != nil {
 		return err
