@@ -42,7 +42,7 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 		}
 	}
 	if max := s.Policy().MaxUnavailable; others >= max {
-		return shut("budget", "%d nodes are down because of us already, as many as maxUnavailable allows", others)
+		return shut("budget", "Ferryman has already taken down %d node(s), as many as maxUnavailable allows", others)
 	}
 	return Gate{}
 }

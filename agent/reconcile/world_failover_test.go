@@ -116,7 +116,7 @@ func (w *world) committed(before ferryman.State) {
 	}
 	if f := w.state.Failover; f != nil && f.Proof != "" && (before.Failover == nil || before.Failover.Proof == "") {
 		switch {
-		case strings.HasPrefix(f.Proof, "no lease"):
+		case strings.HasSuffix(f.Proof, "has expired"):
 			w.struck["leases waited out"]++
 		case !f.Dead:
 			w.struck["fence receipts"]++
@@ -138,7 +138,7 @@ func (w *world) begins() {
 	if w.quiet {
 		w.violated("I9", "agents were restarted, and nothing else, and a failover began: %s", w.state.Failover.Why)
 	}
-	if n := w.byID(w.state.Failover.From); n.up() && w.loading(n) && w.judged.Instance.Work != nil && strings.HasPrefix(w.state.Failover.Why, "it has not accepted writes") {
+	if n := w.byID(w.state.Failover.From); n.up() && w.loading(n) && w.judged.Instance.Work != nil && strings.Contains(w.state.Failover.Why, "has not accepted writes") {
 		w.violated("I9", "%s loads its data, and is replaced: %s", n.name, w.state.Failover.Why)
 	}
 	for _, n := range w.nodes {

@@ -80,7 +80,7 @@ func TestSteps(t *testing.T) {
 		{"stop two", run, steps(step(ferryman.OpStop, "n2"), step(ferryman.OpStop, "n3")), "as many as maxUnavailable allows"},
 		{"stop one beside a passage", carried, steps(step(ferryman.OpStop, "n3")), "as many as maxUnavailable allows"},
 		{"stop the one that is carried", carried, steps(step(ferryman.OpStop, "n2")), ""},
-		{"stop one beside a passage that leaves", apply(t, carried, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(ferryman.OpStop, "n3")), "1 nodes are down because of us"},
+		{"stop one beside a passage that leaves", apply(t, carried, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(ferryman.OpStop, "n3")), "already taken down 1 node"},
 		{"stop the primary outside of a passage", run, steps(step(ferryman.OpStop, "n1")), "the node is the primary"},
 		{"end an agent outside of a passage", run, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
 		{"end an agent in the database's passage", carried, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
