@@ -232,6 +232,9 @@ func (w *world) unguarded() string {
 
 // person does what only a person can, where the cluster says that it waits.
 func (w *world) person() {
+	if w.kind == kindGroups {
+		w.fixLayout()
+	}
 	for _, x := range w.decision.Waits {
 		r := ferryman.Request{Kind: ferryman.RequestFailover, By: "a person"}
 		switch {

@@ -325,3 +325,24 @@ func (w *world) effectOn(n *wnode, st ferryman.Step) (res ferryman.Result, fail 
 	}
 	return res, "", false
 }
+
+// fixLayout is the operator who notices that a place of the layout never had a member, because its
+// host was released before it could join. Ferryman knows only its members. The operator removes a
+// node that duplicates another, so that a host is made for the empty place.
+func (w *world) fixLayout() {
+	hosts, known := make([][]*wnode, len(w.places)), make([]bool, len(w.places))
+	for _, n := range w.nodes {
+		if w.state.Members[n.id].Want == ferryman.WantLeaving {
+			return
+		}
+		_, member := w.state.Members[n.id]
+		known[n.at] = known[n.at] || member || !n.gone || slices.Contains(w.state.Departed, n.id)
+		if member && !n.gone {
+			hosts[n.at] = append(hosts[n.at], n)
+		}
+	}
+	duplicated := slices.IndexFunc(hosts, func(at []*wnode) bool { return len(at) > 1 })
+	if duplicated >= 0 && slices.Contains(known, false) && len(w.hosts) == 0 {
+		w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: hosts[duplicated][1].name, By: "an operator"})
+	}
+}

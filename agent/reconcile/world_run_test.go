@@ -166,6 +166,7 @@ func TestWorldOnceMore(t *testing.T) {
 		2000880002608: "two updates in one group began while both services were down",
 		2000880016378: "maxUnavailable is lowered while two services are stopped",
 		2000880016708: "maxUnavailable is lowered before two open updates stop their services",
+		2001820000988: "a host is released before it has joined, and its place stays empty",
 		2001798207668: "an open update is blocked by a node that only another update can fix",
 		2001798221348: "a dead node is to be replaced while no service reports its group",
 		2001798218038: "the other member of a group is partitioned during a stop",
