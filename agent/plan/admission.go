@@ -105,9 +105,9 @@ func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
 	return gate
 }
 
-// primaryIsBehind reports whether the primary's rule refuses to replace a primary that restarted with
-// less data than a replica. A planned switchover proves only that its candidate has what the primary
-// has now, so it would bypass that refusal.
+// primaryIsBehind reports whether the primary's rule refuses to replace a primary that restarted
+// with less data than a replica. A planned switchover proves only that its candidate has what the
+// primary has now, so it would bypass that refusal.
 func (a *admission) primaryIsBehind() bool {
 	return slices.ContainsFunc(a.decision.Waits, func(w ferryman.Wait) bool { return w.Code == "primary-behind" })
 }

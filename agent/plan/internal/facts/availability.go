@@ -95,9 +95,9 @@ func (c *Cluster) Disrupted() map[ferryman.NodeID]bool {
 	return disrupted
 }
 
-// CheckAbandonedUpdates returns whether the budget allows the open update of n to stop it, given the
-// nodes that abandoned updates have left down. An update can begin beside those while n is down as
-// well, and n can then recover.
+// CheckAbandonedUpdates returns whether the budget allows the open update of n to stop it, given
+// the nodes that abandoned updates have left down. An update can begin beside those while n is
+// down as well, and n can then recover.
 func (c *Cluster) CheckAbandonedUpdates(n upgrade.Node) upgrade.Gate {
 	if n.Down != "" || c.Updates()[n.ID()].Part != ferryman.PartDatabase {
 		return upgrade.Gate{}
