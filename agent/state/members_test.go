@@ -101,3 +101,17 @@ func TestMembers(t *testing.T) {
 		}
 	})
 }
+
+func TestDataLossEventsCarryTheLossAndAreNeverCollapsed(t *testing.T) {
+	t.Parallel()
+	loss := ferryman.Loss{Node: "id-n2", Held: ferryman.Place{History: "h", Position: 7}}
+	report := moves(change{Kind: ferryman.MoveWant, Node: "id-n2", Want: ferryman.WantActive, Lost: true, Loss: loss})
+	before := running(t)
+	s := apply(t, before, report, report, report)
+	if got := len(s.Events) - len(before.Events); got != 3 || !s.LossReported(loss) {
+		t.Fatalf("got %d new events, want 3 that report the loss: %+v", got, s.Events)
+	}
+	if e := s.Events[len(s.Events)-1]; !e.ReportsDataLoss() || e.NodeName != "n2" || e.Epoch != 1 {
+		t.Errorf("got %+v, want a data loss on n2 in epoch 1", e)
+	}
+}

@@ -8,22 +8,22 @@ import (
 	"ferryman"
 )
 
-// Check is one thing that must be so; Reason says why it is not, and is empty
-// when it is. Warning is what a person should see to while it still is.
+// Check is the result of one health check. Reason is empty if it passed. A check that passed may
+// have a Warning.
 type Check struct{ Name, Reason, Warning string }
 
-// The bounds of what counts as fresh.
+// The limits on the age of observations.
 const (
-	// lively is how old an agent's newest look at itself may be: it looks once a
-	// second, and asks all that its parts share.
+	// lively is the maximum age of the agent's self-check, which runs every second and reads all
+	// shared state.
 	lively = 10 * time.Second
-	// touch is how long ago a node may have heard its leader, and turn how long
-	// ago the leader's loop may have turned, which it does once a second.
+	// touch is the maximum time since the last contact with the leader, and turn that since the
+	// last pass of the leader's loop, which runs every second.
 	touch = 5 * time.Second
 	turn  = 15 * time.Second
 )
 
-// Live says whether the agent's own loops go round.
+// Live checks that the agent's own loops are running.
 func Live(f Facts, now time.Time) []Check {
 	agent := Check{Name: "agent"}
 	switch ago := now.Sub(f.At); {
@@ -39,7 +39,7 @@ func Live(f Facts, now time.Time) []Check {
 	return []Check{agent}
 }
 
-// Ready says whether the node is a part of its cluster that does its work.
+// Ready checks that the node is a working member of its cluster.
 func Ready(f Facts, self ferryman.NodeID) []Check {
 	return []Check{member(f, self), caughtUp(f), database(f)}
 }
@@ -63,7 +63,7 @@ func member(f Facts, self ferryman.NodeID) Check {
 	return c
 }
 
-// caughtUp is what a node can say of that by itself, in touch with a leader.
+// caughtUp checks, from local knowledge, that the node is in contact with a leader and up to date.
 func caughtUp(f Facts) Check {
 	c := Check{Name: "caught-up"}
 	switch {
@@ -82,8 +82,8 @@ func caughtUp(f Facts) Check {
 	return c
 }
 
-// certificate never fails: members go on with a node whose certificate ran out as they know
-// its key, and where they do not, it has no leader.
+// certificate only ever warns. Members accept a known key even with an expired certificate; if they
+// do not, the node has no leader and fails that check.
 func certificate(s ferryman.NodeStatus) Check {
 	c := Check{Name: "certificate"}
 	if s.Certificate != nil {
@@ -100,7 +100,7 @@ func database(f Facts) Check {
 	return c
 }
 
-// failed tells whether any check did.
+// failed reports whether any check failed.
 func failed(checks []Check) bool {
 	for _, c := range checks {
 		if c.Reason != "" {
@@ -110,7 +110,7 @@ func failed(checks []Check) bool {
 	return false
 }
 
-// list writes the checks as Kubernetes does, one a line.
+// list writes one line per check, in the format of Kubernetes.
 func list(checks []Check) string {
 	var text strings.Builder
 	for _, c := range checks {

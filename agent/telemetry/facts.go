@@ -6,7 +6,7 @@ import (
 	"ferryman"
 )
 
-// Self is who speaks.
+// Self identifies the local node.
 type Self struct {
 	Cluster string // its id
 	ID      ferryman.NodeID
@@ -14,11 +14,10 @@ type Self struct {
 	Version string // of the agent
 }
 
-// Facts are what an agent knew when it looked at itself. Metrics and health are
-// made of them and of nothing else.
+// Facts are the results of an agent's self-check, and the only input to metrics and health checks.
 type Facts struct {
 	At time.Time
-	// Hangs says which of the agent's own loops does; empty: none.
+	// Hangs describes a loop of the agent that is stalled, if any.
 	Hangs  string
 	Status ferryman.NodeStatus
 	State  ferryman.State
@@ -30,19 +29,18 @@ type Facts struct {
 	//
 	// Deprecated: Use Status.Certificate.
 	CertificateEnds time.Time
-	// Guarded tells that this node is to have a guard, and GuardFails why the
-	// guard did not answer when it was last asked.
+	// Guarded reports that this node needs a guard. GuardFails is why its last check failed.
 	Guarded    bool
 	GuardFails string
 }
 
-// Raft is this node's part of the Raft group, beside what its status says.
+// Raft is this node's Raft state, in addition to what Status has.
 type Raft struct {
 	Leads bool
 	// LastContact is when a leader was last heard; zero if never.
 	LastContact time.Time
-	// Held is the last entry that the log held at the look before: what is applied
-	// of what came since says nothing.
+	// Held is the last entry that the Raft log had at the previous self-check. Newer entries may
+	// not have been applied yet.
 	Held   uint64
 	Voters int
 }

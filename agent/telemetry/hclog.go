@@ -1,5 +1,4 @@
-// Package telemetry carries what the agent says about itself to where people
-// and machines read it.
+// Package telemetry provides the agent's logs, metrics and health endpoints.
 package telemetry
 
 import (
@@ -10,9 +9,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// HCLog returns a logger for libraries of HashiCorp that writes to l, each
-// message with the library's name as the attribute "component". The level is
-// l's own to judge; hclog's Trace is four below slog's Debug.
+// HCLog returns a logger for HashiCorp libraries that writes to l, with the library's name as the
+// attribute "component". l decides which levels are logged; hclog's Trace is four below slog's
+// Debug.
 func HCLog(l *slog.Logger, name string) hclog.Logger {
 	// The logger itself is off: only its sink writes.
 	h := hclog.NewInterceptLogger(&hclog.LoggerOptions{Name: name, Level: hclog.Off})
@@ -43,8 +42,7 @@ func (s sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 	s.log.Log(ctx, at, msg, attrs...)
 }
 
-// printable turns a value that would be read later, by reflection, into the
-// text that it is now: raft logs pointers to itself while it changes.
+// printable formats a value immediately, because raft logs pointers to data that keep changing.
 func printable(v any) any {
 	switch v := v.(type) {
 	case hclog.Format:

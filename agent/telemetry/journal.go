@@ -17,11 +17,11 @@ import (
 	"time"
 )
 
-// JournalSocket is where systemd's journal takes what has fields of its own.
+// JournalSocket is the socket of journald's native protocol.
 const JournalSocket = "/run/systemd/journal/socket"
 
-// OnJournal tells whether w is the journal's stream, as systemd says in
-// JOURNAL_STREAM: a process whose output goes elsewhere may have inherited that.
+// OnJournal reports whether w is the stream named in JOURNAL_STREAM. The variable alone is not
+// enough, because it may have been inherited.
 func OnJournal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	if !ok {
@@ -35,12 +35,10 @@ func OnJournal(w io.Writer) bool {
 	return ok && os.Getenv("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", st.Dev, st.Ino)
 }
 
-// NewJournal returns a handler that writes to the journal's socket in its native
-// protocol (https://systemd.io/JOURNAL_NATIVE_PROTOCOL/): the text as MESSAGE,
-// and each attribute also as a field, so that `journalctl FERRYMAN_STEP=7` finds
-// what was said of step 7. What the journal does not take goes to fallback, a
-// line each, with its priority; what waits too long for its queue is lost, and
-// counted.
+// NewJournal returns a handler that uses journald's native protocol
+// (https://systemd.io/JOURNAL_NATIVE_PROTOCOL/). Each attribute is also a field, so that
+// `journalctl FERRYMAN_STEP=7` finds the entries of step 7. Entries that journald rejects go to
+// fallback with their priority. Entries that wait too long for its queue are dropped and counted.
 func NewJournal(socket string, fallback io.Writer, level slog.Leveler) (slog.Handler, error) {
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram"}) // not connected: the journal may be restarted
 	if err != nil {
@@ -56,7 +54,7 @@ func NewJournal(socket string, fallback io.Writer, level slog.Leveler) (slog.Han
 	return journal{out: out, text: text, prefix: "FERRYMAN"}, nil
 }
 
-// journal is a handler with what was said once for all that comes.
+// journal is a handler with its preformatted attributes.
 type journal struct {
 	out    *journalOut
 	text   slog.Handler // writes the attributes to out.attrs
@@ -64,7 +62,7 @@ type journal struct {
 	prefix string       // of the names of fields
 }
 
-// journalOut is shared by all loggers that were made of one.
+// journalOut is shared by all handlers derived from one.
 type journalOut struct {
 	conn     *net.UnixConn
 	to       *net.UnixAddr
@@ -75,14 +73,13 @@ type journalOut struct {
 	lost  int // lines that the journal did not take, and was not told of
 }
 
-// How long a line waits for room in the journal's queue, and with it everybody who
-// logs; after one that found none it is the shorter time.
+// How long logging blocks while journald's queue is full. The shorter time applies after a drop.
 const (
 	queueWait = 100 * time.Millisecond
 	fullWait  = time.Millisecond
 )
 
-// tell sends a line, and what was lost before it. mu is held.
+// tell sends a line, after reporting any dropped ones. mu must be held.
 func (o *journalOut) tell(fields []byte) error {
 	var err error
 	if o.lost > 0 {
@@ -160,7 +157,7 @@ func appendMessage(to []byte, priority, message string) []byte {
 	return appendField(to, "MESSAGE", message)
 }
 
-// priorityOf is syslog's.
+// priorityOf returns the syslog priority of a level.
 func priorityOf(level slog.Level) string {
 	switch {
 	case level >= slog.LevelError:
@@ -192,8 +189,7 @@ func appendAttr(to []byte, prefix string, a slog.Attr) []byte {
 	return appendField(to, fieldName(name), v.String())
 }
 
-// fieldName is what the journal takes for a name: at most 64 of A to Z, digits
-// and _.
+// fieldName returns a valid journal field name: at most 64 characters of A to Z, digits and _.
 func fieldName(s string) string {
 	s = strings.Map(func(r rune) rune {
 		switch {

@@ -11,16 +11,15 @@ import (
 	"ferryman"
 )
 
-// gauges are all metrics that say how things are now: a pure function of the
-// newest facts. Names, units and labels follow Prometheus' own rules; the values
-// of labels come from short lists, and from the members of the cluster.
+// gauges computes the metrics of the current state from the latest Facts. Label values come from
+// short fixed lists or are member names.
 type gauges struct {
 	self  Self
 	facts func() (Facts, bool)
 }
 
-// Describe implements prometheus.Collector; nothing is told beforehand, as the
-// labels depend on the cluster.
+// Describe implements prometheus.Collector. It describes nothing, because the labels depend on the
+// cluster.
 func (gauges) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -38,14 +37,14 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// page is the metrics of one answer.
+// page collects the metrics of one scrape.
 type page struct {
 	out     chan<- prometheus.Metric
 	cluster string
 	said    map[string]bool // each name and labels once: names of members may be double for a moment
 }
 
-// all says something of the whole cluster. Labels are names and values, in turn.
+// all adds a cluster-wide metric. Labels are pairs of name and value.
 func (p *page) all(name, help string, value float64, labels ...string) {
 	labels = append([]string{"cluster", p.cluster}, labels...)
 	key := name + "\x00" + strings.Join(labels, "\x00")
@@ -65,12 +64,12 @@ func (p *page) all(name, help string, value float64, labels ...string) {
 	p.out <- m
 }
 
-// of says something of one node.
+// of adds a metric of one node.
 func (p *page) of(node, name, help string, value float64, labels ...string) {
 	p.all(name, help, value, append([]string{"node", node}, labels...)...)
 }
 
-// own is what every agent says of its own node.
+// own adds the metrics that every agent reports for its own node.
 func (p *page) own(f Facts, self Self) {
 	node := self.Node
 	for _, c := range Ready(f, self.ID) {
@@ -109,7 +108,7 @@ func (p *page) own(f Facts, self Self) {
 	}
 }
 
-// services are the databases of a node, as its own agent sees them.
+// services adds the metrics of the local databases.
 func (p *page) services(s ferryman.NodeStatus, node string) {
 	for _, svc := range s.Services {
 		in, slot := svc.Instance, svc.Slot
@@ -129,7 +128,7 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 	}
 }
 
-// led is what the leader alone says, of the cluster and of every node.
+// led adds the metrics that only the leader reports.
 func (p *page) led(r ferryman.Report) {
 	p.writes(r.AssessWrites())
 	p.document(r)
@@ -233,7 +232,7 @@ func (p *page) nodes(r ferryman.Report) {
 	p.steps(s)
 }
 
-// steps are those that are open, by node.
+// steps adds the open steps, by node.
 func (p *page) steps(s ferryman.State) {
 	for _, st := range s.Ledger { // the oldest first, and of several alike only that is said
 		if st.Open() {

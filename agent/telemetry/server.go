@@ -17,8 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// The bounds of a question. Nothing that is asked waits for the agent: what it
-// saw last is told.
+// The limits on a request. No request waits for the agent; all are served from its latest Facts.
 const (
 	readWithin  = 5 * time.Second
 	answerTime  = 10 * time.Second
@@ -28,7 +27,7 @@ const (
 	closeWithin = time.Second
 )
 
-// Server answers monitoring over HTTP with what it was shown last.
+// Server serves metrics and health checks over HTTP from the latest Facts.
 type Server struct {
 	self     Self
 	tally    *Tally
@@ -36,7 +35,7 @@ type Server struct {
 	shown    atomic.Pointer[Facts]
 }
 
-// NewServer makes a server that was shown nothing yet.
+// NewServer returns a server that has no Facts yet.
 func NewServer(self Self) *Server {
 	s := &Server{self: self, tally: NewTally(self, time.Now()), registry: prometheus.NewRegistry()}
 	s.registry.MustRegister(gauges{self, s.newest}, s.tally,
@@ -44,7 +43,7 @@ func NewServer(self Self) *Server {
 	return s
 }
 
-// Show has the server tell f from now on, and counts what is new in it.
+// Show makes f the current Facts and counts its new events.
 func (s *Server) Show(f Facts) {
 	s.tally.Observe(f.State)
 	s.shown.Store(&f)
@@ -89,7 +88,7 @@ func (s *Server) Run(ctx context.Context, ln net.Listener, log *slog.Logger) err
 	return nil
 }
 
-// handler serves GET and HEAD, which the patterns say; all else is refused.
+// handler serves GET and HEAD only.
 func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", s.reply("livez", s.live))
@@ -106,8 +105,7 @@ func (s *Server) live() []Check {
 	return Live(f, time.Now())
 }
 
-// reply answers as the endpoints of Kubernetes do: the checks on ?verbose and
-// where one failed, else only that all is well.
+// reply responds like the Kubernetes endpoints: it lists the checks on ?verbose or after a failure.
 func (s *Server) reply(name string, look func() []Check) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		checks := look()

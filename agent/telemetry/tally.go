@@ -10,15 +10,14 @@ import (
 	"ferryman"
 )
 
-// Why a part of a rollout was carried back.
+// The reasons for a rollback.
 const (
 	turnedFailed = "failed" // something failed, and the cluster decided
 	turnedAsked  = "asked"  // a person aborted or undid it
 )
 
-// Tally counts what happened since the agent started, out of the replicated
-// state. What happened before was counted by the agent that ran then: a log that
-// is replayed adds nothing.
+// Tally derives counters from the replicated state. It ignores what happened before the agent
+// started, so replaying the Raft log adds nothing.
 type Tally struct {
 	self  ferryman.NodeID
 	since time.Time
@@ -33,7 +32,7 @@ type Tally struct {
 	turned map[ferryman.Part]time.Time // when the rollout opened whose part goes back, and was counted
 }
 
-// NewTally counts from then on.
+// NewTally returns a Tally that counts from the given time.
 func NewTally(self Self, since time.Time) *Tally {
 	labels := prometheus.Labels{"cluster": self.Cluster, "node": self.Node}
 	t := &Tally{
@@ -69,8 +68,7 @@ func (t *Tally) Collect(out chan<- prometheus.Metric) {
 	t.steps.Collect(out)
 }
 
-// Observe counts what is new in a state, which must be no older than the one
-// before.
+// Observe counts what is new in s, which must not be older than the previous state.
 func (t *Tally) Observe(s ferryman.State) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -92,7 +90,7 @@ func (t *Tally) Observe(s ferryman.State) {
 	t.durations(s.Ledger)
 }
 
-// turns counts parts that have begun to go back.
+// turns counts the parts that have started to roll back.
 func (t *Tally) turns(r *ferryman.Rollout, reason string) {
 	for _, part := range ferryman.Parts {
 		pp := r.Part(part)

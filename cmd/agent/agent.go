@@ -51,13 +51,12 @@ func agentCommand() *cobra.Command {
 			case errors.Is(err, agent.ErrStopped):
 				return exitStatus{code: exitStay}
 			case errors.Is(err, agent.ErrDeparted):
-				// systemd takes one that ends before it was ready for a failure, whatever its
-				// status.
+				// systemd treats an exit before readiness as a failure, whatever the status.
 				_ = systemd.Ready()
 				_ = systemd.Say(err.Error())
 				if agent.IsRelease(cfg) {
-					// No release's word alone keeps a host down: the installed agent is started
-					// next, and finds the same.
+					// A release alone must not keep the host down. The installed agent starts next
+					// and checks again.
 					fmt.Fprintln(c.ErrOrStderr(), "ferryman:", err)
 					return nil
 				}
@@ -70,8 +69,7 @@ func agentCommand() *cobra.Command {
 	return c
 }
 
-// watchCommand is what the agent that the host has installed starts beside a
-// release of it that is on trial.
+// watchCommand is the watchdog that the installed agent starts next to an unconfirmed upgrade.
 func watchCommand() *cobra.Command {
 	var store string
 	var pid int
@@ -97,8 +95,8 @@ func watchCommand() *cobra.Command {
 	return c
 }
 
-// newLogger writes to w, and text to the journal with its fields where w is its
-// stream.
+// newLogger returns a logger that writes to w or, if w is the journal's stream, sends structured
+// entries to journald.
 func newLogger(w io.Writer, l config.Log) *slog.Logger {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(l.Level)); err != nil {

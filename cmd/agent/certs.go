@@ -78,8 +78,8 @@ on the host where you ran "ferryman init".`,
 	return c
 }
 
-// admit makes a certificate for a node of a cluster that knows its members by their
-// keys: nobody signs it, and the cluster is told whom to expect.
+// admit creates a certificate for a node of a cluster with key-based membership, and registers its
+// key with the cluster.
 func admit(c *cobra.Command, k *console, own, name, dir string, life time.Duration) error {
 	return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 		local, err := client.Local(ctx)
@@ -168,7 +168,7 @@ needs no restart, and waits for unreachable members.`,
 	return c
 }
 
-// certificate is what `certs show` tells.
+// certificate is the output of `certs show`.
 type certificate struct {
 	Node      string    `json:"node"`
 	Cluster   string    `json:"cluster"`

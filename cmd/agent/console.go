@@ -16,24 +16,24 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// answerTime is how long one question may take unless --timeout says otherwise.
+// answerTime is the default of --timeout.
 const answerTime = 10 * time.Second
 
-// console is how a verb talks to the agent of this host.
+// console is a command's connection to the local agent.
 type console struct {
 	socket  string
 	config  string
 	timeout time.Duration
 }
 
-// flags are those of every verb that asks the agent.
+// flags adds the flags of every command that contacts the agent.
 func (k *console) flags(c *cobra.Command) {
 	c.Flags().StringVar(&k.socket, "socket", "", "the agent's control socket (default: $"+socketEnv+", or control_socket in agent.yaml)")
 	configFlag(c, &k.config)
 	c.Flags().DurationVar(&k.timeout, "timeout", answerTime, "how long to wait for a response")
 }
 
-// path is where the agent is asked.
+// path returns the path of the control socket.
 func (k *console) path(c *cobra.Command) (string, error) {
 	switch {
 	case k.timeout <= 0:
@@ -50,13 +50,11 @@ func (k *console) path(c *cobra.Command) (string, error) {
 	if c.Flags().Changed("config") {
 		return "", err
 	}
-	// A configuration that is broken or for other eyes is no reason not to ask
-	// an agent that runs.
+	// The agent may be running even if its configuration is invalid or unreadable.
 	return config.Default().ControlSocket, nil
 }
 
-// with calls f with a connection to the agent. Errors of f are turned into what
-// a person can do about them.
+// with calls f with a connection to the agent, and adds advice to its error.
 func (k *console) with(c *cobra.Command, f func(*rpc.ControlClient) error) error {
 	path, err := k.path(c)
 	if err != nil {
@@ -70,7 +68,7 @@ func (k *console) with(c *cobra.Command, f func(*rpc.ControlClient) error) error
 	return k.explain(c, path, f(client))
 }
 
-// call is with for one question, bounded by --timeout.
+// call is like with, but limited by --timeout.
 func (k *console) call(c *cobra.Command, f func(context.Context, *rpc.ControlClient) error) error {
 	return k.with(c, func(client *rpc.ControlClient) error {
 		ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
@@ -104,13 +102,13 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 	return err
 }
 
-// errForbidden means that the agent does not speak to this user.
+// errForbidden means that the agent does not accept this user.
 var errForbidden = errors.New("may not connect to the agent")
 
-// errAbsent means that nobody listens on the socket.
+// errAbsent means that no process listens on the socket.
 var errAbsent = errors.New("no agent is listening")
 
-// absent tells whether nobody listens on the socket.
+// absent reports whether err means that no process listens on the socket.
 func absent(err error) bool {
 	return errors.Is(err, errAbsent) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTSOCK)
 }

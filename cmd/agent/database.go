@@ -11,8 +11,7 @@ import (
 	"ferryman/agent"
 )
 
-// databaseCommand is what the database's unit starts, once `ferryman setup`
-// said so.
+// databaseCommand is the command that the database's unit runs after `ferryman setup`.
 func databaseCommand() *cobra.Command {
 	var path, slot string
 	var stop bool

@@ -70,7 +70,8 @@ it could not collect.`,
 	return c
 }
 
-// collect asks for everything, keeps what answers, and returns this node's name.
+// collect gathers everything that is available and returns this node's name. If the configuration
+// is unreadable, cfg has the defaults.
 func (b *bundle) collect(c *cobra.Command, k *console) string {
 	cfg, err := loadConfig(k.config)
 	b.secrets = secretsOf(cfg)
@@ -132,11 +133,11 @@ func (b *bundle) agent(c *cobra.Command, k *console) string {
 	return local.Status.Name
 }
 
-// lookTime bounds one look at this host.
+// lookTime limits each part of the collection.
 const lookTime = 10 * time.Second
 
-// monitored asks what monitoring asks, all of it within one look: an agent that
-// hangs answers nothing.
+// monitored fetches the monitoring endpoints, under one deadline because a hung agent answers none
+// of them.
 func (b *bundle) monitored(ctx context.Context, listen string) {
 	if listen == "" {
 		b.missing = append(b.missing, errors.New("metrics.txt, livez.txt, readyz.txt: telemetry.listen is not set"))
@@ -171,7 +172,7 @@ func get(ctx context.Context, listen, path string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(response.Body, maxTail))
 }
 
-// host takes what this host keeps, whether or not an agent runs.
+// host collects the files on this host, whether or not an agent is running.
 func (b *bundle) host(ctx context.Context, cfg config.Config) {
 	trial := install.TrialFile(agent.StoreDir(cfg), ferryman.AgentEngine)
 	b.look(ctx, "the files in "+cfg.DataDir, func(_ context.Context, b *bundle) {
@@ -226,9 +227,8 @@ func logOf(cfg config.Config, db config.Database) string {
 	return "database.log"
 }
 
-// look takes what a part of the collection has within lookTime. What is ended shortly before has a
-// moment to hand over what it got; who waits for a disk that hangs cannot even be killed, and is
-// left behind.
+// look runs one part of the collection within lookTime. The part is cancelled slightly earlier, so
+// that it can return partial results. One that blocks on a hung disk is abandoned.
 func (b *bundle) look(ctx context.Context, what string, part func(context.Context, *bundle)) {
 	ctx, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
@@ -248,12 +248,12 @@ func (b *bundle) look(ctx context.Context, what string, part func(context.Contex
 	}
 }
 
-// unitProperties are what of a unit is asked; not its environment, which may
-// hold secrets.
+// unitProperties are the unit properties to collect. The environment is omitted because it may
+// contain secrets.
 const unitProperties = "Id,LoadState,ActiveState,SubState,Result,UnitFileState,FragmentPath,DropInPaths,NeedDaemonReload,InvocationID,MainPID,NRestarts,ExecMainCode,ExecMainStatus," +
 	"ActiveEnterTimestamp,InactiveEnterTimestamp,StatusText,User,Restart,MemoryCurrent,TasksCurrent,ControlGroup"
 
-// said adds what a command prints, also of one that failed.
+// said adds the output of a command, even if it failed.
 func (b *bundle) said(ctx context.Context, name string, command ...string) {
 	b.look(ctx, name, func(ctx context.Context, b *bundle) {
 		out, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput()
@@ -266,7 +266,7 @@ func (b *bundle) said(ctx context.Context, name string, command ...string) {
 	})
 }
 
-// kept adds a file of JSON that is kept in the data directory.
+// kept adds a JSON file from the data directory.
 func (b *bundle) kept(name, path string) {
 	raw, err := os.ReadFile(path)
 	if err == nil && !json.Valid(raw) {
@@ -276,7 +276,7 @@ func (b *bundle) kept(name, path string) {
 	b.data(name, json.RawMessage(raw), err)
 }
 
-// logged adds the newest that the journal has of units.
+// logged adds the latest journal entries of units.
 func (b *bundle) logged(ctx context.Context, name string, units ...string) {
 	args := []string{"--lines", "5000", "--no-pager", "--quiet", "--output", "short-iso-precise"}
 	for _, unit := range units {

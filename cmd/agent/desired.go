@@ -45,7 +45,7 @@ func desiredValidateCommand() *cobra.Command {
 		}}
 }
 
-// expired says that no cluster accepts a document any more; empty where one may.
+// expired returns a warning if the desired state has expired, or "".
 func expired(d ferryman.Document) string {
 	if d.Expires.IsZero() || time.Now().Before(d.Expires) {
 		return ""

@@ -22,7 +22,7 @@ func engineCommand() *cobra.Command {
 	return family("engine", "Test a custom engine", engineCheckCommand())
 }
 
-// check is what `engine check` is told.
+// check holds the options of `engine check`.
 type check struct {
 	engine, client, program, home, match string
 	volatile                             bool
@@ -73,7 +73,7 @@ the key does not exist.`,
 	return c
 }
 
-// runnable is the whole path of a program: it is run elsewhere.
+// runnable returns the absolute path of an executable, which is run from another directory.
 func runnable(path string) (string, error) {
 	if path == "" {
 		return "", nil
@@ -96,7 +96,7 @@ func (k check) run(ctx context.Context, match *regexp.Regexp, out io.Writer) err
 	if client == "" {
 		client = k.engine
 	}
-	// What is wrong with the program itself is said once, and not by every case.
+	// Report a broken program once, not in every test.
 	engine, err := exec.New(ctx, dbhooks.Config{Program: k.program}, k.engine)
 	if err != nil {
 		return err

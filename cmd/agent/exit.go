@@ -56,8 +56,7 @@ func exitCodesTopic() *cobra.Command {
 	return &cobra.Command{Use: "exit-codes", Short: "Exit codes and their meanings", Long: strings.TrimRight(text.String(), "\n")}
 }
 
-// exitStatus is an error that says its exit status; err may be nil where all
-// was said already.
+// exitStatus is an error with an exit status. err is nil if the message has been printed already.
 type exitStatus struct {
 	code int
 	err  error
@@ -72,12 +71,12 @@ func (e exitStatus) Error() string {
 
 func (e exitStatus) Unwrap() error { return e.err }
 
-// usage is an error of the command line.
+// usage returns a command-line error.
 func usage(format string, args ...any) error {
 	return exitStatus{exitUsage, fmt.Errorf(format, args...)}
 }
 
-// exitCode is the status for an error that says none by itself.
+// exitCode returns the exit status for an error that is not an exitStatus.
 func exitCode(err error) int {
 	var problems config.Problems
 	switch {
@@ -92,8 +91,7 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-// complain writes an error for a person; one that has several lines, such as a
-// list of problems, keeps them apart.
+// complain prints an error, with the program's name before each line.
 func complain(w io.Writer, err error) {
 	for line := range strings.SplitSeq(err.Error(), "\n") {
 		fmt.Fprintln(w, "ferryman:", line)

@@ -88,7 +88,7 @@ func (k *console) awaitFailover(
 	return nil
 }
 
-// notYet says why a failover that was asked for has not come to its end.
+// notYet returns the reason why a requested failover has not finished, if the planner gives one.
 func notYet(r ferryman.Report) error {
 	for _, w := range r.Decision.Waits {
 		if w.Rule == ferryman.RulePrimary {
@@ -98,8 +98,7 @@ func notYet(r ferryman.Report) error {
 	return nil
 }
 
-// mayFailOver refuses what a person cannot mean: to take the writes from a
-// primary that has them.
+// mayFailOver refuses a failover from a primary that accepts writes.
 func mayFailOver(r ferryman.Report, req ferryman.Request) error {
 	s := r.State
 	primary := s.Members[s.Primary.Node]

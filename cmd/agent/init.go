@@ -20,8 +20,7 @@ import (
 	"ferryman/agent/identity"
 )
 
-// certificateLife is how long a certificate lasts that is made here; an agent
-// that may sign renews its own in time.
+// certificateLife is the validity period of new certificates.
 const certificateLife = 365 * 24 * time.Hour
 
 func initCommand() *cobra.Command {
@@ -57,8 +56,8 @@ For every other node:
 	return c
 }
 
-// found prepares the founding of a cluster. The node's certificate is written
-// last, so that an init that was interrupted can be repeated.
+// found prepares the bootstrap of a cluster. The node's certificate is written last, so that an
+// interrupted init can be repeated.
 func found(cfg config.Config, name string) (string, error) {
 	if !identity.ValidName(name) || len(name) > 100 {
 		return "", fmt.Errorf("%w cluster name %q: use at most 100 letters and digits, separated by single -, _ or . characters", ferryman.ErrInvalid, name)
@@ -89,8 +88,8 @@ func found(cfg config.Config, name string) (string, error) {
 	return id, issue(ca, cfg.Node.Name, cfg.TLS.Dir, certificateLife)
 }
 
-// given is the cluster that a certificate of the user's own authority is for; empty where
-// there is none, and `init` makes one.
+// given returns the cluster named in a certificate from an external CA, or "" if there is no such
+// certificate.
 func given(cfg config.Config, name string) (string, error) {
 	if !identity.Exists(cfg.TLS.Dir) {
 		return "", nil
@@ -109,8 +108,8 @@ func given(cfg config.Config, name string) (string, error) {
 	return self.Cluster, nil
 }
 
-// fresh refuses a node that belongs to a cluster, or did. A certificate that the user
-// brought says nothing of that.
+// fresh refuses a node that is or was a cluster member. An externally issued certificate does not
+// imply that.
 func fresh(cfg config.Config, brought bool) error {
 	if err := owned(cfg.DataDir); err != nil {
 		return err
@@ -131,8 +130,8 @@ func fresh(cfg config.Config, brought bool) error {
 	return nil
 }
 
-// owned refuses to write into another user's directory: the agent could not
-// read what root leaves there.
+// owned refuses to write into another user's directory, where the agent could not read root's
+// files.
 func owned(dir string) error {
 	info, err := os.Stat(dir)
 	if err != nil {
@@ -144,8 +143,8 @@ func owned(dir string) error {
 	return nil
 }
 
-// authority makes the cluster's CA, or takes the one that an interrupted init
-// for the same name left.
+// authority creates the cluster's CA, or reuses the one that an interrupted init left for the same
+// name.
 func authority(dir, name string) (*identity.CA, error) {
 	ca, err := identity.LoadCA(dir)
 	switch {

@@ -50,8 +50,7 @@ known to the api-server.`,
 				return fmt.Errorf("%w: %s already contains a certificate (see `ferryman certs show`); "+
 					"start the agent, which joins automatically", ferryman.ErrConflict, cfg.TLS.Dir)
 			}
-			// Root leaves the token for the agent, and what it need not be it is not: a
-			// certificate would be in a directory of root's.
+			// Root only saves the token: a certificate would end up in a directory owned by root.
 			asRoot := cfg.JoinTokenFile != "" && os.Geteuid() == 0
 			if err := owned(cfg.DataDir); err != nil && !asRoot {
 				return err
@@ -89,7 +88,7 @@ known to the api-server.`,
 	return c
 }
 
-// maxToken is more than any token is long, in bytes.
+// maxToken is an upper bound on a token's length in bytes.
 const maxToken = 4 << 10
 
 func readToken(c *cobra.Command, file string) (string, error) {
@@ -132,8 +131,7 @@ func keepToken(path string, token identity.Token, config string) error {
 	return nil
 }
 
-// membersToAsk are where the cluster may be: the addresses of `join`, and the
-// hosts that the api-server lists.
+// membersToAsk returns the addresses in `join` and those that the api-server lists.
 func membersToAsk(ctx context.Context, cfg config.Config) ([]string, error) {
 	addresses := append([]string{}, cfg.Join...)
 	var failed error

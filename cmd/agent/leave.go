@@ -71,8 +71,8 @@ because the host knows them.`,
 	return c
 }
 
-// leaveCosts says what the cluster can no longer do without a node: with fewer
-// than three that may vote, one vote is left.
+// leaveCosts returns a warning about the effect of a node's removal on the quorum, or "". With
+// fewer than three nodes, only one is a voter.
 func leaveCosts(r ferryman.Report, node string) string {
 	leaver, ok := r.State.Member(node)
 	if away := indispensable(r, leaver.ID); ok && away != "" {
@@ -96,7 +96,8 @@ func leaveCosts(r ferryman.Report, node string) string {
 	return text + "; add another node or a witness first"
 }
 
-// indispensable names who would have to answer, so that the others could decide without a voter.
+// indispensable returns the name of an unreachable voter that the quorum needs if voter leaves, or
+// "".
 func indispensable(r ferryman.Report, voter ferryman.NodeID) string {
 	if r.View.Raft[voter] != ferryman.Voter {
 		return ""

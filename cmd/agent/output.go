@@ -20,7 +20,7 @@ const (
 	formYAML  = "yaml"
 )
 
-// output is the -o flag of a verb.
+// output is the -o flag of a command.
 type output struct{ form string }
 
 func (o *output) flags(c *cobra.Command) {
@@ -38,7 +38,7 @@ func (o *output) check() error {
 	return usage("-o %s: must be table, json or yaml", o.form)
 }
 
-// write writes data as JSON or YAML; tables are drawn by who knows what is in them.
+// write writes data as JSON or YAML.
 func (o *output) write(w io.Writer, data any) error {
 	if o.form == formYAML {
 		return writeYAML(w, data)
@@ -46,8 +46,7 @@ func (o *output) write(w io.Writer, data any) error {
 	return writeJSON(w, data, "  ")
 }
 
-// look has colours on a terminal only, and where nobody objects
-// (https://no-color.org).
+// look enables colours on a terminal, unless NO_COLOR is set (https://no-color.org).
 func look(w io.Writer) render.Options {
 	return render.Options{Color: terminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
 }
@@ -64,8 +63,8 @@ func writeJSON(w io.Writer, data any, indent string) error {
 	return e.Encode(data)
 }
 
-// writeYAML writes what JSON would say: JSON is YAML, so that names and order
-// are those of the json tags.
+// writeYAML converts the JSON encoding of data to YAML, so that both have the same keys in the same
+// order.
 func writeYAML(w io.Writer, data any) error {
 	var buffer bytes.Buffer
 	if err := writeJSON(&buffer, data, ""); err != nil {
@@ -81,7 +80,7 @@ func writeYAML(w io.Writer, data any) error {
 	return e.Encode(&root)
 }
 
-// plain drops the looks of JSON; quotes stay where YAML needs them.
+// plain removes JSON's flow style; quotes stay where YAML needs them.
 func plain(n *yaml.Node) {
 	n.Style = 0
 	for _, child := range n.Content {

@@ -14,8 +14,7 @@ import (
 	"ferryman/cmd/agent/internal/render"
 )
 
-// outside shows the cluster from outside: what its leader last reported to the
-// api-server.
+// outside shows the leader's last report to the api-server.
 type outside struct{ url, tokenFile, caFile string }
 
 func (o *outside) flags(c *cobra.Command) {
@@ -24,14 +23,13 @@ func (o *outside) flags(c *cobra.Command) {
 	c.Flags().StringVar(&o.caFile, "ca-file", "", "CA certificates for --api-server (default: the system trust store)")
 }
 
-// asked tells whether any of the flags was given.
+// asked reports whether any of the flags was given.
 func (o *outside) asked(c *cobra.Command) bool {
 	f := c.Flags()
 	return f.Changed("api-server") || f.Changed("token-file") || f.Changed("ca-file")
 }
 
-// late is how old a report can be while a leader is there: it reports twice a
-// minute although nothing happens.
+// late is the age at which a report is stale. A leader reports at least twice a minute.
 const late = 2 * time.Minute
 
 func (o *outside) show(c *cobra.Command, v *viewer) error {
@@ -84,7 +82,7 @@ func (o *outside) check(c *cobra.Command, v *viewer) error {
 	return v.check()
 }
 
-// explain says what a person can do about an answer that is not the report.
+// explain adds advice to an error from the api-server.
 func (o *outside) explain(err error) error {
 	switch {
 	case errors.Is(err, source.ErrUnauthorized):

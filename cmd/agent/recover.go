@@ -89,7 +89,7 @@ entry.`,
 	return c
 }
 
-// person is who types.
+// person returns the name of the operator.
 func person() string {
 	if u, err := user.Current(); err == nil {
 		return u.Username
@@ -97,7 +97,8 @@ func person() string {
 	return fmt.Sprintf("uid %d", os.Geteuid())
 }
 
-// mayRecover refuses where the cluster can go on without that, or where another host knows more.
+// mayRecover refuses if the cluster can continue without a recovery, or if another host has a newer
+// Raft log.
 func mayRecover(r *agent.Recovery, others []agent.Other) error {
 	voters, there := 0, 0
 	for _, s := range r.Past.Servers {
@@ -159,7 +160,7 @@ func writeRecovery(w io.Writer, r *agent.Recovery, others []agent.Other) error {
 	return t.Flush()
 }
 
-// mayBeLost is what a person takes into the bargain.
+// mayBeLost is the warning shown before the confirmation.
 const mayBeLost = `
 You may lose changes to the cluster state after that entry (members, desired state, primary),
 and writes that reached only the other hosts. Nodes revoked after it must be revoked again.
@@ -179,7 +180,7 @@ func vote(servers []cluster.Server, id string) string {
 	return "no"
 }
 
-// afterRecovery says what comes next.
+// afterRecovery returns the next steps for the operator.
 func afterRecovery(r *agent.Recovery) string {
 	text := "this host is now the only member. Next:\n  start the agent here, and see `ferryman status`\n"
 	if p := r.State.Primary; p.Epoch > 0 && p.Node != r.Self {

@@ -82,16 +82,15 @@ func rolloutData(r ferryman.Report) any {
 		append([]ferryman.Wait{}, r.Decision.Waits...)}
 }
 
-// watched is the rollout that a watch is about: that of a generation, or the
-// first that it saw open.
+// watched is the rollout that --watch follows: that of a given generation, or the first one seen in
+// progress.
 type watched struct {
 	generation uint64
 	opened     time.Time
 	began      time.Time // the time of the first report
 }
 
-// early tells whether the rollout of the generation has not begun, and the error
-// is why it never will.
+// early reports whether the generation's rollout has not started, with an error if it never will.
 func (w *watched) early(r ferryman.Report) (bool, error) {
 	s := r.State
 	begun := func(one ferryman.Rollout) bool { return one.Generation == w.generation }
@@ -111,13 +110,14 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 	case r.View.Source.Generation == w.generation:
 		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
 	case r.View.Source.Generation == 0 && r.View.Source.Answered.After(w.began):
-		// What cannot be read has no generation. The source has nothing newer: it was asked since.
+		// An unparsable document has no generation, and the source has been polled since the watch
+		// began.
 		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was not found, and the newest desired state was rejected: %s", w.generation, refused.Reason)}
 	}
 	return true, nil
 }
 
-// done tells whether the watched rollout is over, and the error is how badly.
+// done reports whether the watched rollout has finished, with an error unless it completed.
 func (w *watched) done(r ferryman.Report) (bool, error) {
 	if early, err := w.early(r); early {
 		return err != nil, err
@@ -162,7 +162,7 @@ func (w *watched) done(r ferryman.Report) (bool, error) {
 	return false, nil
 }
 
-// outdated is nil when the newest document is in force.
+// outdated returns an error if the newest desired state was rejected.
 func outdated(r ferryman.Report) error {
 	refused := render.Refused(r.State)
 	if refused == nil {
@@ -171,7 +171,7 @@ func outdated(r ferryman.Report) error {
 	return exitStatus{exitRefused, fmt.Errorf("the newest desired state was rejected, and nothing was changed: %s", refused.Reason)}
 }
 
-// verdict is nil when all parts of an ended rollout are complete.
+// verdict returns an error unless all parts of a finished rollout are complete.
 func verdict(r ferryman.Rollout) error {
 	var bad []string
 	for _, p := range ferryman.Parts {

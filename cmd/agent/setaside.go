@@ -13,8 +13,8 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// setAsideCommand is about old data that other data took the place of: no
-// machine removes them, so that a person has to see them and say so.
+// setAsideCommand lists and removes preserved data directories, which are never deleted
+// automatically.
 func setAsideCommand() *cobra.Command {
 	var k console
 	var o output

@@ -14,18 +14,18 @@ import (
 // defaultConfig is where an agent's configuration is.
 const defaultConfig = setup.DefaultConfig
 
-// socketEnv names the control socket for people's verbs.
+// socketEnv is the variable that names the control socket for the commands.
 const socketEnv = "FERRYMAN_SOCKET"
 
-// environment is what overrides a configuration: without the variables that
-// are for verbs, which the configuration would refuse as unknown.
+// environment returns the variables that override the configuration, without those meant for the
+// commands, which the configuration would reject.
 func environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(kv string) bool {
 		return strings.HasPrefix(kv, socketEnv+"=") || strings.HasPrefix(kv, "FERRYMAN_REDIS_RELEASES=")
 	})
 }
 
-// configFlag lets a verb read the agent's configuration.
+// configFlag adds the --config flag.
 func configFlag(c *cobra.Command, path *string) {
 	c.Flags().StringVar(path, "config", defaultConfig, "path of the agent configuration")
 }

@@ -55,8 +55,7 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 	return c
 }
 
-// writeNew writes a file that is not there yet, durably: a key that is lost
-// after it was trusted is a pity.
+// writeNew durably creates a file that must not exist yet.
 func writeNew(path string, content []byte, mode fs.FileMode) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if errors.Is(err, fs.ErrExist) {
@@ -88,7 +87,7 @@ by the same key. Use - to read standard input.`,
 			if source.Signed(raw) {
 				e, err = source.ParseEnvelope(raw)
 			} else {
-				// Whoever reads it later finds plain UTF-8, whatever editor wrote it.
+				// Sign plain UTF-8, whatever encoding the editor used.
 				e.Payload, err = text.Decode(raw)
 			}
 			if err != nil {
@@ -106,7 +105,7 @@ by the same key. Use - to read standard input.`,
 				e.Sign(key)
 				by = append(by, key.Public().String())
 			}
-			// What no node would take is not worth a signature.
+			// Do not sign a document that every node would reject.
 			signed := e.Marshal()
 			doc, err := source.Read(signed, name)
 			if err != nil {

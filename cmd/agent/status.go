@@ -44,15 +44,14 @@ func statusData(r ferryman.Report) any {
 	return r
 }
 
-// localStatus is what `status -o json` says where no leader answers.
+// localStatus is the output of `status -o json` when no leader is reachable.
 type localStatus struct {
 	Writes  ferryman.Writes `json:"writes"`
 	Missing string          `json:"missing"`
 	Local   rpc.LocalReport `json:"local"`
 }
 
-// alone shows what this node knows by itself; why is what the leader's answer
-// failed with.
+// alone prints the local node's view after the request to the leader failed with why.
 func (v *viewer) alone(c *cobra.Command, why error) error {
 	var local rpc.LocalReport
 	err := v.call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {

@@ -83,7 +83,7 @@ func confirmDifferences(c *cobra.Command, r ferryman.Report, to string, yes bool
 	return nil
 }
 
-// differences are what the databases say of a change of the primary to that node.
+// differences returns what will behave differently after a switchover to the named node.
 func differences(r ferryman.Report, to string) (all []string) {
 	m, _ := r.State.Member(to)
 	for _, id := range []ferryman.NodeID{r.State.Primary.Node, m.ID} {
@@ -101,7 +101,7 @@ func differences(r ferryman.Report, to string) (all []string) {
 	return all
 }
 
-// within bounds one question by --timeout.
+// within calls f with the deadline of --timeout.
 func (k *console) within(c *cobra.Command, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
 	defer cancel()
@@ -133,8 +133,8 @@ func (k *console) awaitSwitchover(
 	return err
 }
 
-// endOfSwitchover tells whether the switchover is over that began after a report, and why its
-// successor is not the primary if it is not.
+// endOfSwitchover reports whether the switchover that started after before has finished, with an
+// error if its candidate did not become the primary.
 func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err error) {
 	why, begun := "", false
 	for _, e := range now.State.Events {
@@ -156,8 +156,8 @@ func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err err
 	return true, exitStatus{exitFailed, fmt.Errorf("%s is the primary, not %s%s", primaryOf(now), to, why)}
 }
 
-// successor is the node that is to be the primary: the one that was named, if
-// it could be now, or the one that the plan itself would choose.
+// successor returns the switchover candidate: the named node if it is eligible, or else the
+// planner's choice.
 func successor(r ferryman.Report, named []string) (string, error) {
 	s := r.State
 	primary := s.Members[s.Primary.Node]

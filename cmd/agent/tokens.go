@@ -15,8 +15,7 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// invitation is a join token as it is listed: without its secret, which nobody has but
-// whom it was given to.
+// invitation is a join token as it is listed, without its secret.
 type invitation struct {
 	ID      string    `json:"id"`
 	Node    string    `json:"node,omitempty"`
@@ -58,7 +57,7 @@ func certsTokensCommand() *cobra.Command {
 	return c
 }
 
-// invitations are the tokens that still admit somebody, the next to end first.
+// invitations returns the unexpired tokens, ordered by expiry.
 func invitations(s ferryman.State, now time.Time) []invitation {
 	open := []invitation{}
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {

@@ -15,21 +15,21 @@ import (
 	"ferryman/cmd/agent/internal/render"
 )
 
-// watchEvery is how often a watched page is drawn anew.
+// watchEvery is the refresh interval of --watch.
 const watchEvery = time.Second
 
-// page is what a verb shows of the leader's report.
+// page is a command's presentation of the leader's report.
 type page struct {
 	table func(io.Writer, ferryman.Report, render.Options) error
 	data  func(ferryman.Report) any
 	// done ends a watch, perhaps with an error; nil watches until interrupted.
 	done func(ferryman.Report) (bool, error)
-	// log is set where a watch adds to what was shown, rather than showing all
-	// again: it tells whether there is something to add.
+	// log is set if a watch appends to its output instead of redrawing it. It reports whether there
+	// is anything to append.
 	log func(ferryman.Report) bool
 }
 
-// viewer is a verb that shows a page, once or again and again.
+// viewer is a command that shows a page, once or continuously.
 type viewer struct {
 	console
 	output
@@ -68,9 +68,8 @@ func (v *viewer) draw(w io.Writer, r ferryman.Report, p page) error {
 	return v.write(w, p.data(r))
 }
 
-// follow shows the page until the watch is over: drawn in place on a terminal,
-// one after the other where it is piped, and there only what is news. An agent
-// that is away for a moment does not end it.
+// follow shows the page until the watch ends. On a terminal it redraws in place; otherwise it
+// prints only after a change. A briefly unreachable agent does not end it.
 func (v *viewer) follow(c *cobra.Command, p page) error {
 	out := c.OutOrStdout()
 	live := terminal(out) && v.form == formTable
@@ -126,7 +125,7 @@ func (v *viewer) ask(ctx context.Context, client *rpc.ControlClient) (ferryman.R
 	return client.Report(call)
 }
 
-// over is the end of a watch that did not end by itself.
+// over returns the result of a watch that timed out or was interrupted.
 func (v *viewer) over(c *cobra.Command, p page) error {
 	switch {
 	case p.done == nil:
@@ -137,7 +136,7 @@ func (v *viewer) over(c *cobra.Command, p page) error {
 	return exitStatus{exitFailed, fmt.Errorf("the rollout did not finish within %s; see `ferryman rollout status`", v.timeout)}
 }
 
-// next draws one more time: live over what was there.
+// next draws the page again, over the previous one if live is set.
 func (v *viewer) next(w io.Writer, r ferryman.Report, p page, live, first bool) error {
 	if live {
 		var screen bytes.Buffer
@@ -162,7 +161,7 @@ func (v *viewer) next(w io.Writer, r ferryman.Report, p page, live, first bool) 
 	return v.draw(w, r, p)
 }
 
-// news tells whether a report says more than that time went by.
+// news reports whether two reports differ in more than their times and positions.
 func news(old, now ferryman.Report) bool { return digest(old) != digest(now) }
 
 // digest is what a page shows, without ages and positions. Maps print sorted.

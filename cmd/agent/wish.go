@@ -14,8 +14,7 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// wish is a verb that asks the cluster for something and says that it was
-// taken: the cluster then does it, or waits and says why.
+// wish describes a command that submits a request and returns without waiting for its effect.
 type wish struct {
 	kind  ferryman.RequestKind
 	use   string
@@ -25,7 +24,7 @@ type wish struct {
 	lasts bool                 // it may end by itself, after --for
 	about func(*ferryman.Request, []string)
 	said  string
-	// dry writes what the wish would do; nil where --dry-run is not offered.
+	// dry prints what the request would do; nil if the command has no --dry-run.
 	dry func(io.Writer, ferryman.Report, string) error
 }
 
@@ -73,7 +72,7 @@ func (w wish) command() *cobra.Command {
 	return c
 }
 
-// ask hands a request in. After a time-out nobody knows whether it was taken.
+// ask submits a request. After a timeout its outcome is unknown.
 func ask(ctx context.Context, client *rpc.ControlClient, r ferryman.Request) error {
 	err := client.Request(ctx, r)
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -82,8 +81,7 @@ func ask(ctx context.Context, client *rpc.ControlClient, r ferryman.Request) err
 	return err
 }
 
-// agreed asks the person at the terminal; without one nobody is asked, and what
-// was typed is meant.
+// agreed asks for confirmation on a terminal. Without a terminal it returns true.
 func agreed(c *cobra.Command, question string) bool {
 	if !terminal(c.InOrStdin()) {
 		return true
@@ -94,7 +92,7 @@ func agreed(c *cobra.Command, question string) bool {
 	return strings.EqualFold(answer, "y") || strings.EqualFold(answer, "yes")
 }
 
-// say is a message for a person; data go to stdout.
+// say prints a message to stderr; data go to stdout.
 func say(c *cobra.Command, format string, args ...any) {
 	fmt.Fprintf(c.ErrOrStderr(), format+"\n", args...)
 }
