@@ -18,10 +18,9 @@ const (
 	calmAgain = 20 * time.Millisecond
 )
 
-// calm has the database's own engine fence it shortly before the deadline, in place: its process,
-// its data and its readers stay. That counts only if the database says in time that it accepts no
-// writes, or, where a fence stops the server, if that has ended in time. Otherwise the deadline
-// comes, and enforce kills.
+// calm fences the database gracefully, through its engine, shortly before the deadline. The fence
+// counts only if the server confirms in time that it is read-only or, for an engine whose fence is
+// a shutdown, has stopped. Otherwise enforce kills it at the deadline.
 type calm struct {
 	*active
 	alarm  *alarm

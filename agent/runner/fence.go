@@ -42,10 +42,9 @@ func (r *Runner) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// fence ends the process, marks the instance, and ends what was started in between: a process that
-// did not read the marker. One that is started later does. The first kill does not wait for the
-// disk. It is a receipt: nil means that nobody who could take writes answers for the service any
-// more.
+// fence kills the unit, marks the instance as fenced, and kills the unit again in case a process
+// started before the marker was written. The first kill does not wait for the disk. A nil result
+// proves that the service accepts no writes.
 func (w *watcher) fence(ctx context.Context, epoch uint64) error {
 	kill := func() error {
 		if err := w.r.deps.Units.Kill(ctx, w.svc.Unit); err != nil {

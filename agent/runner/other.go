@@ -14,9 +14,8 @@ type own struct {
 	pid   int
 }
 
-// other says who gave that answer in the place of the service's unit: a server that somebody
-// started by hand, or another unit's. Empty when it is the unit's own, or when nobody answers. The
-// unit was looked at before the question.
+// other describes the process that responded if it does not belong to the service's unit, such as a
+// manually started server. Otherwise it returns "". unit must have been observed before i.
 func (w *watcher) other(ctx context.Context, unit ferryman.UnitState, i ferryman.Instance) string {
 	if known := w.own.Load(); !i.Running || unit.Active && (i.PID == 0 || known != nil && *known == own{unit.StartID, i.PID}) {
 		return ""
@@ -47,7 +46,7 @@ func (w *watcher) other(ctx context.Context, unit ferryman.UnitState, i ferryman
 	return who
 }
 
-// beside is what a person should know of another's process in the unit's place.
+// beside returns the warning for a server that runs outside its unit.
 func (w *watcher) beside(who string) string {
 	return fmt.Sprintf("%s is serving on %s outside unit %s, so the agent cannot stop or fence it, and "+
 		"this node cannot be the primary under automatic failover; configure the unit that runs the "+
@@ -56,9 +55,8 @@ func (w *watcher) beside(who string) string {
 		who, w.svc.Address, w.svc.Unit)
 }
 
-// gone looks whether anybody still answers after the unit was ended. What the unit does not run did
-// not end with it: that is told to take no writes, which lasts as long as it likes, and is no
-// receipt.
+// gone returns nil if no server responds after the unit was killed. A server outside the unit is
+// asked to fence itself, but that does not count as proof, because the agent cannot enforce it.
 func (w *watcher) gone(ctx context.Context, epoch uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
 	defer cancel()

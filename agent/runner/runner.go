@@ -183,10 +183,10 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 	return ferryman.Outcome{Step: s.ID, Status: ferryman.StatusRunning, Began: began}, nil
 }
 
-// handsOver tells whether the operation moves the right to write, or asks whether it can be moved.
-// Nobody can write meanwhile, and on a full or broken disk it is the way out. So it begins without
-// a record: to run it again, which only an agent that was started anew could do, finds what is true
-// already, and the epoch in the instance's own marker keeps an old one from counting.
+// handsOver reports whether op is part of a switchover or failover. Such steps start without
+// waiting for the journal, because writes are blocked and the disk may be full or broken. They are
+// safe to repeat after an agent restart, since they are idempotent and the marker rejects old
+// epochs.
 func handsOver(op ferryman.Op) bool {
 	switch op {
 	case ferryman.OpFence, ferryman.OpUnfence, ferryman.OpPreflight, ferryman.OpVerify, ferryman.OpPromote, ferryman.OpFollow:
@@ -195,9 +195,9 @@ func handsOver(op ferryman.Op) bool {
 	return false
 }
 
-// awaited tells that nobody can write until the operation's end is told, and so that is not held up
-// by its record. The end of one that gives writes is recorded first: what was acknowledged since is
-// looked for by it.
+// awaited reports whether op's outcome is published before the journal is synced. Fence and verify
+// run while writes are blocked, so they do not wait for the disk. Promote and unfence are journaled
+// first, because data-loss detection relies on their outcomes.
 func awaited(op ferryman.Op) bool { return op == ferryman.OpFence || op == ferryman.OpVerify }
 
 // occupies returns the attempt that runs on the service of s. Steps on the node itself run beside
@@ -234,9 +234,8 @@ func (r *Runner) start(s ferryman.Step, began time.Time, doubt error) {
 	})
 }
 
-// within ends ctx when the time for a step on the service is over. That begins anew for as long as
-// what the database works at moves, such as to load or to save its data: that takes longer the more
-// there are.
+// within returns a context that is cancelled at the step's deadline. The deadline is extended while
+// the database makes progress on work that depends on the data size, such as loading or saving.
 func (r *Runner) within(ctx context.Context, slot string, limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	w := r.watcher(slot)
@@ -273,7 +272,7 @@ func (r *Runner) Cancel(step uint64, why string) {
 	}
 }
 
-// carry is one attempt, from its record as begun to its record as ended.
+// carry runs one attempt and records its outcome.
 func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, doubt error) {
 	log := r.log.With("step", s.ID, "op", s.Op, "service", s.Service, "attempt", s.Attempt)
 	log.Info("step started", "again", doubt != nil)

@@ -14,8 +14,7 @@ import (
 	"ferryman/systemd"
 )
 
-// watcher observes one service. There is never more than one question to its database at a time,
-// however long that takes.
+// watcher observes one service. At most one status query is in flight, however long it takes.
 type watcher struct {
 	r   *Runner
 	svc Service
@@ -23,7 +22,7 @@ type watcher struct {
 	wake chan struct{}
 	asks chan chan struct{}
 
-	// late is a question that was not answered in time; run alone touches it.
+	// late delivers the result of a query that timed out. Only run uses it.
 	late chan answer
 	own  atomic.Pointer[own]
 	// Only run uses these.
@@ -69,7 +68,7 @@ func newWatcher(r *Runner, s Service) *watcher {
 	return w
 }
 
-// nudge asks for a look soon, without waiting for it.
+// nudge requests an observation without waiting for it.
 func (w *watcher) nudge() {
 	select {
 	case w.wake <- struct{}{}:
@@ -77,7 +76,7 @@ func (w *watcher) nudge() {
 	}
 }
 
-// look returns what an observation saw that began after the call.
+// look returns the result of an observation that began after the call.
 func (w *watcher) look(ctx context.Context) (ferryman.ServiceStatus, error) {
 	done := make(chan struct{})
 	select {
@@ -93,7 +92,7 @@ func (w *watcher) look(ctx context.Context) (ferryman.ServiceStatus, error) {
 	}
 }
 
-// status is the newest observation, with what is selected and launched now.
+// status returns the latest observation with the current selection.
 func (w *watcher) status() ferryman.ServiceStatus {
 	sel := w.r.journal.selection(w.svc.Slot)
 	w.mu.Lock()
@@ -174,7 +173,7 @@ func (w *watcher) query(ctx context.Context, periodic bool) (unit ferryman.UnitS
 	return unit, problem, in, err
 }
 
-// observe looks once, at the unit and then at the database, and publishes what it saw.
+// observe queries the unit and the database once, and publishes the result.
 func (w *watcher) observe(ctx context.Context, periodic bool) {
 	promotions := w.promotions.Load()
 	unit, problem, instance, err := w.query(ctx, periodic)
@@ -262,8 +261,8 @@ func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
 	return i
 }
 
-// before is where the database was in another history: of a replica that fetched a copy by itself
-// nothing else tells what it had. w.mu is held.
+// before returns the instance's last position in its previous history. For a replica that
+// resynchronized by itself, nothing else records what it had. w.mu is held.
 func (w *watcher) before(i ferryman.Instance) *ferryman.Place {
 	last := w.place
 	if i.History == "" {
@@ -276,9 +275,9 @@ func (w *watcher) before(i ferryman.Instance) *ferryman.Place {
 	return &last
 }
 
-// observeUnit asks the service manager, and notes under which target a start was made that nobody
-// noted yet. Whoever starts the unit, this runner, a person or systemd, starts what is selected;
-// and a selection changes only after a look. So a new start runs what is selected now.
+// observeUnit queries the service manager and records the target of a start that is not yet in the
+// journal. Every start runs the selected target, whoever initiated it, and the selection changes
+// only after an observation.
 func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) {
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
 	defer cancel()

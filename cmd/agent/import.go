@@ -81,7 +81,8 @@ func (i importer) run(c *cobra.Command, path string) error {
 	if data := cfg.DataDir(); i.live == "" && data != "" { // where Patroni keeps a copy of its store
 		if kept, err := optional(filepath.Join(data, "patroni.dynamic.json")); err == nil {
 			target.Live = kept
-			say(c, "without --dcs, what all nodes share is from %s: Patroni's copy of its store, as this node saw it last", kept.Name)
+			say(c, "--dcs was not given; reading the cluster-wide settings from %s, this node's last "+
+				"copy of Patroni's DCS", kept.Name)
 		}
 	}
 	written, remarks, err := cfg.Convert(target)
@@ -125,7 +126,7 @@ func optional(path string) (*patroni.File, error) {
 	defer f.Close()
 	raw, err := io.ReadAll(io.LimitReader(f, mostConfiguration+1))
 	if err == nil && len(raw) > mostConfiguration {
-		err = fmt.Errorf("%s: is larger than 1 MiB: that is no configuration", path)
+		err = fmt.Errorf("%s: too large for a configuration file (over 1 MiB)", path)
 	}
 	return &patroni.File{Name: path, Raw: raw}, err
 }
@@ -145,7 +146,7 @@ func configurations(path string) ([]patroni.File, error) {
 			}
 		}
 		if len(paths) == 0 {
-			return nil, fmt.Errorf("%s: has no files that end in .yml or .yaml", path)
+			return nil, fmt.Errorf("%s: the directory contains no .yml or .yaml files", path)
 		}
 	}
 	var all []patroni.File
@@ -180,7 +181,8 @@ func (i importer) write(dir string, files []patroni.Written, data string) error 
 		}
 	}
 	if len(there) > 0 && !i.force {
-		return unusable(fmt.Errorf("%s has %s already, and nothing was written: --force overwrites, --out names another directory, and --print only shows", dir, strings.Join(there, ", ")))
+		return unusable(fmt.Errorf("%s already contains %s, so nothing was written; use --force to "+
+			"overwrite, --out for another directory, or --print to preview", dir, strings.Join(there, ", ")))
 	}
 	for _, f := range files {
 		mode := fs.FileMode(0o640) // parameters may hold secrets too
@@ -230,9 +232,9 @@ func owners(path string) (*syscall.Stat_t, error) {
 // tell prints what becomes of the keys that have no counterpart.
 func tell(w io.Writer, remarks []patroni.Remark) error {
 	titles := map[patroni.Weight]string{
-		patroni.First:    "To decide or to do:",
-		patroni.Differs:  "Goes on in another way:",
-		patroni.Needless: "Needed no more:",
+		patroni.First:    "Action required:",
+		patroni.Differs:  "Works differently:",
+		patroni.Needless: "No longer needed:",
 	}
 	var b strings.Builder
 	for n, r := range remarks {

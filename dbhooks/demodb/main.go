@@ -21,11 +21,11 @@ import (
 )
 
 const usage = `usage: demodb serve --data DIR --listen HOST:PORT [--name HOST:PORT] [--home DIR] [--sync-replicas 0|1] [--fence-stops] [--fault NAME[=VALUE]]...
-       demodb CLIENT-VERB --addr HOST:PORT [--timeout 10s] ...
-client verbs, each printing one line of JSON:
+       demodb COMMAND --addr HOST:PORT [--timeout 10s] ...
+client commands, each printing one line of JSON:
        status | put KEY VALUE | get KEY | initialise | promote --epoch N | fence --epoch N | unfence --epoch N
        follow --from ADDR --epoch N | clone --from ADDR [--force] | wait --history ID --position N | reload
-exit codes: 0 done, 1 failed, 2 wrong usage, 3 crashed on request (fault crashAfter), 4 epoch refused or fenced, 5 diverged, 75 not now
+exit codes: 0 done, 1 failed, 2 invalid usage, 3 crashed on request (fault crashAfter), 4 epoch refused or fenced, 5 diverged, 75 temporary failure
 `
 
 // Main runs the demodb server or its command-line client, and returns the exit code.

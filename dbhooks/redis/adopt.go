@@ -65,9 +65,9 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 		}
 	}
 	if e.cfg.Extra[ConfigFile] == "" {
-		own := cmp.Or(in["config_file"], "Redis was started without a file")
-		a.Changes = append(a.Changes, "after its next restart, Redis will ignore its current "+
-			"configuration unless database.config_file points to it: "+own)
+		own := cmp.Or(in["config_file"], "command-line options")
+		a.Changes = append(a.Changes, "after its next restart, Redis will ignore its current configuration ("+own+
+			") unless database.config_file names a file with those settings")
 		if why, err := e.tooFew(ctx); err != nil {
 			return nil, err
 		} else if why != "" {
