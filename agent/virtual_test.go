@@ -464,7 +464,7 @@ func TestARefusedDocumentIsSaidOnce(t *testing.T) {
 		}
 		l.doc.set(document(1, 1, "agent: {restartGeneration: 7}")) // the same generation, other content
 		r, _ := l.until("the second refusal", time.Minute, func(r ferryman.Report) bool {
-			return r.State.Refused != nil && strings.Contains(r.State.Refused.Reason, "raise the generation")
+			return r.State.Refused != nil && strings.Contains(r.State.Refused.Reason, "increase the generation")
 		})
 		refusals := 0
 		for _, e := range r.State.Events {
