@@ -173,6 +173,7 @@ status:
   position: Replication position, such as an LSN or offset.
   reason: Why the instance is unhealthy.
   readOnly: Why sessions are read-only by default on a writable primary. Causes no repair.
+  upkeep: Destructive maintenance tasks that the instance needs; each runs as an `upkeep` step.
   refuses: Why writes fail, or would fail after a promotion, for example a full disk.
   replicas: Addresses of the replicas that stream from this instance.
   role: Either `primary` or `replica`.
