@@ -157,7 +157,7 @@ func (f *fedora) refuses(t *testing.T) {
 			must(t, "sh", "-c", "exec >/dev/null 2>&1; "+scene.do)
 		}
 		before := map[string]string{}
-		if !strings.Contains(scene.want, "broken") {
+		if !strings.Contains(scene.want, "needs repair") {
 			before = f.touched(t)
 		}
 		err := f.Manager.Stage(t.Context(), scene.p, 2)
@@ -325,7 +325,7 @@ func (f *fedora) agent(t *testing.T) {
 	eventually(t, "database rolled back", "ferryman", "status")
 	eventually(t, "OK", "redis-cli", "set", "a", "2")
 	f.has(t, "u10")
-	must(t, "sh", "-c", "for i in $(seq 100); do ferryman status | grep -q 'not quite known' || exit 0; sleep 0.1; done; ferryman status; exit 1")
+	must(t, "sh", "-c", "for i in $(seq 100); do ferryman status | grep -q 'could not list the installed releases' || exit 0; sleep 0.1; done; ferryman status; exit 1")
 }
 
 // another is a package of Ferryman whose agent.yaml is another than before, as a person's is. What

@@ -394,7 +394,7 @@ func TestDatabaseOfTheHost(t *testing.T) {
 		"releases: {redis/debian: {package: {name: redis-server, version: \""+version+"\"}}}\n")
 	must(t, "chgrp", "ferryman", "/etc/ferryman/desired.yaml")
 	before = starts()
-	eventually(t, "package redis-server is not on the list", "ferryman", "status")
+	eventually(t, "package redis-server is not on the allowlist", "ferryman", "status")
 	if now := starts(); now != before {
 		t.Errorf("the database was started %s times, before %s: it was touched for a release that is refused", now, before)
 	}

@@ -229,7 +229,7 @@ func TestStartsThatTakeTooLong(t *testing.T) {
 
 	const slow = "ferryman-slow-test" // systemd gives up the job, and not the start
 	hostUnit(t, slow, "[Unit]\nJobRunningTimeoutSec=1\n[Service]\nType=exec\nExecStartPre=/bin/sleep 3\nExecStart=/bin/sleep 1000\n")
-	refused(t, "start by a job that takes too long", b.Start(ctx, Unit{Name: slow}), slow, `systemd says "timeout"`, "starting")
+	refused(t, "start by a job that takes too long", b.Start(ctx, Unit{Name: slow}), slow, `job finished with result "timeout"`, "starting")
 	before, err := b.Status(ctx, slow)
 	if err != nil || before.State != StateStarting {
 		t.Fatalf("status after a job that took too long: got %+v, %v; want it to start still", before, err)

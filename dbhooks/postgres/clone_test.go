@@ -179,7 +179,7 @@ func TestCopiesThatFail(t *testing.T) {
 
 	const collate = "update pg_database set datcollate = '%s' where datname = 'template1'"
 	primary.ask(fmt.Sprintf(collate, "xx_XX.UTF-8"))
-	refused("lacks the locale xx_XX.UTF-8")
+	refused("locale xx_XX.UTF-8, which the database needs, is not installed")
 	primary.ask(fmt.Sprintf(collate, "C.UTF-8"))
 
 	large := primary.inData("base/1/large") // sparse; and unreadable, so that it is never copied
@@ -374,5 +374,5 @@ func TestLocaleEncodingAndChecksums(t *testing.T) {
 	}
 	n := newInstance(t, program, map[string]string{"locale": "xx_XX.UTF-8"})
 	_, err := n.Command(t.Context(), "")
-	failsWith(t, err, "lacks the locale xx_XX.UTF-8")
+	failsWith(t, err, "locale xx_XX.UTF-8, which the database needs, is not installed")
 }

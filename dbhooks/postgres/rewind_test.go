@@ -194,7 +194,7 @@ func TestRewindLeavesTheHostsFiles(t *testing.T) {
 	odd := filepath.Join(spaces[0], "odd")
 	succeed(t, os.WriteFile(odd, nil, 0o400))
 	_, err = old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
-	failsWith(t, err, "odd cannot be written")
+	failsWith(t, err, "odd is not writable")
 	succeed(t, os.Remove(odd))
 
 	old.rejoins(ferryman.OpRewind, next, 2)

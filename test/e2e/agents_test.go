@@ -170,7 +170,7 @@ func (c *company) unmoved(t *testing.T, of *sandbox.Cluster, name, why string) {
 func (c *company) refusedVisitor(t *testing.T, before ferryman.Report, out *output, why string) (after ferryman.Report) {
 	t.Helper()
 	harness.Eventually(t, "the visitor says why it is not let in", func() error {
-		if text := out.String(); !strings.Contains(text, "not in a cluster yet") || !strings.Contains(text, why) {
+		if text := out.String(); !strings.Contains(text, "cannot join a cluster yet") || !strings.Contains(text, why) {
 			return fmt.Errorf("it says: %s", text)
 		}
 		return nil

@@ -399,7 +399,7 @@ func (m *membership) expired(t *testing.T, e *harness.Recorder) {
 		if h == off {
 			continue
 		}
-		if said := m.run(t, h, fmt.Sprintf("journalctl --no-pager --output=cat --unit=ferryman --since=@%d | grep -i 'bad certificate\\|has expired or is not yet valid\\|the primary.s lease ran out' || true", began.Unix())); said != "" {
+		if said := m.run(t, h, fmt.Sprintf("journalctl --no-pager --output=cat --unit=ferryman --since=@%d | grep -i 'bad certificate\\|has expired or is not yet valid\\|the primary lease expired' || true", began.Unix())); said != "" {
 			t.Errorf("%s was refused, or lost its lease: %s", h, said)
 		}
 	}

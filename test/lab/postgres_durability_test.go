@@ -76,7 +76,7 @@ func (s postgresSite) keepsWriting(t *testing.T, e *harness.Recorder) {
 		returns = append(returns, s.keepsDown(t, h))
 		e.AwaitWrite(t)
 	}
-	s.prints(t, host, "status", "on 0 replicas and not on 1, since")
+	s.prints(t, host, "status", "with 0 synchronous replicas instead of 1 since")
 	e.AwaitWrite(t)
 	for _, back := range returns {
 		back()

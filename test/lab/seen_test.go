@@ -522,7 +522,7 @@ func (s site) unheard(t *testing.T, _ *harness.Recorder) {
 	host := harness.Others(before)[0]
 	harness.Eventually(t, "the report is of now", func() error {
 		said, _, err := s.outside()
-		if row := rowOf(said, host); err == nil && strings.Contains(row, "no answer") {
+		if row := rowOf(said, host); err == nil && strings.Contains(row, "unreachable for") {
 			err = errors.New(row)
 		}
 		return err
@@ -534,7 +534,7 @@ func (s site) unheard(t *testing.T, _ *harness.Recorder) {
 	harness.Eventually(t, "the report is as old as the cut", func() error {
 		since := time.Since(cut)
 		said, age, err := s.outside()
-		if row := rowOf(said, host); err == nil && strings.Contains(row, "no answer") {
+		if row := rowOf(said, host); err == nil && strings.Contains(row, "unreachable for") {
 			t.Fatalf("the cut let through what came after it: %s", row)
 		}
 		if err == nil && age < 5*time.Second {
