@@ -3,12 +3,14 @@ package postgres
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 )
@@ -112,4 +114,68 @@ func (c *client) alter(ctx context.Context, settings []setting) error {
 		}
 	}
 	return nil
+}
+
+// alteredStandbyNames returns the value that an operator has given to synchronous_standby_names
+// with ALTER SYSTEM, if it is not the one that the cluster has set.
+func (e *Engine) alteredStandbyNames() (value string, altered bool) {
+	for line := range strings.Lines(e.dataFile(autoName)) {
+		if s := parseSetting(line); s.name == standbyNames {
+			value, altered = s.value, true
+		}
+	}
+	if !altered {
+		return "", false
+	}
+	st, err := e.load()
+	return value, err == nil && (!st.Sync.By || value != st.Sync.Names)
+}
+
+// noteRevert adds a note if the running operation has reverted an ALTER SYSTEM to that value.
+func (e *Engine) noteRevert(ctx context.Context, value string) {
+	st, err := e.load()
+	if _, altered := e.alteredStandbyNames(); altered || err != nil || !st.Sync.By || st.Sync.Names == value {
+		return
+	}
+	note(ctx, "reverted ALTER SYSTEM SET %s, because Ferryman manages that setting; change "+
+		"database.durability or database.syncReplicas instead", setting{standbyNames, value})
+}
+
+// disableInvalidSettings comments out the lines of a new copy's postgresql.auto.conf that would keep
+// it from starting. The source can be running with such a file, which it has never loaded.
+func (e *Engine) disableInvalidSettings(ctx context.Context, data string) error {
+	path := filepath.Join(data, autoName)
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return ignore(err, fs.ErrNotExist)
+	}
+	t, err := e.newTrial(ctx, "", nil)
+	if t == nil {
+		return err
+	}
+	defer t.close()
+	rejects := func(config string) bool {
+		if errors.Join(t.write(configName, nil), t.write(autoName, []byte(config))) != nil {
+			return false
+		}
+		_, err := t.show(ctx, "max_connections")
+		return err != nil && strings.Contains(err.Error(), "contains errors")
+	}
+	if !rejects(string(text)) {
+		return nil
+	}
+	var fixed []byte
+	var numbers []string
+	for i, line := range strings.SplitAfter(string(text), "\n") {
+		if rejects(line) {
+			line, numbers = "# Invalid, disabled by Ferryman: "+line, append(numbers, strconv.Itoa(i+1))
+		}
+		fixed = append(fixed, line...)
+	}
+	if len(numbers) == 0 {
+		return nil
+	}
+	note(ctx, "disabled invalid lines (%s) in the copy of %s; correct that file on the source too, "+
+		"or its next start will fail", strings.Join(numbers, ", "), autoName)
+	return replaceConfig(path, fixed)
 }

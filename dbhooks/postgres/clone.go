@@ -69,6 +69,9 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 		c.dropCloneSlot(ctx)
 		return result, err
 	}
+	if err := e.disableInvalidSettings(ctx, c.here.spare(c.suffix).data()); err != nil {
+		return result, err
+	}
 	// Hours may have passed, in which the slot was lost, or the primary.
 	primary, err := e.source(ctx, args.From)
 	if err != nil {
@@ -193,8 +196,8 @@ func (c *cloning) attempt(origin string, fill func(volumes) error) error {
 		err = errors.Join(err, os.MkdirAll(v.dir, 0o700))
 	}
 	what := "is receiving a base backup from " + origin + c.why()
-	note := time.Now().UTC().Format(time.RFC3339) + " " + what + "\n"
-	err = errors.Join(err, generate(filepath.Join(c.cfg.Dir, cloneLog), []byte(note)))
+	entry := time.Now().UTC().Format(time.RFC3339) + " " + what + "\n"
+	err = errors.Join(err, generate(filepath.Join(c.cfg.Dir, cloneLog), []byte(entry)))
 	defer c.report(what, func() (_, _ ferryman.Bytes) { return to.size(), c.needs.size() })()
 	if err == nil {
 		err = fill(to)

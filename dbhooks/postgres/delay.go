@@ -2,11 +2,13 @@ package postgres
 
 import (
 	"bytes"
+	"context"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
 	"syscall"
+	"time"
 
 	"ferryman/dbhooks"
 )
@@ -36,19 +38,25 @@ func (e *Engine) dropStaleDelay(data string) error {
 const delayOverride = "\n" + delaySetting + " = 0 # Ferryman: until the standby has reconnected\n"
 
 // suspendDelay makes a delayed standby replay the WAL that it has. PostgreSQL starts a WAL receiver
-// only after that.
-func (e *Engine) suspendDelay(p *process) error {
+// only after that, and commits may be waiting for this standby. They never wait for a node with
+// applyDelay, which therefore keeps its delay.
+func (e *Engine) suspendDelay(ctx context.Context, p *process) error {
+	if e.applyDelay() != nil {
+		return nil
+	}
 	path := filepath.Join(p.data, autoName)
 	text, err := os.ReadFile(path)
 	if err = ignore(err, fs.ErrNotExist); err != nil || bytes.Contains(text, []byte(delayOverride)) {
 		return err
 	}
-	if value, err := e.userSetting(p.data, delaySetting); value == "" && e.applyDelay() == nil {
+	if value, err := e.userSetting(p.data, delaySetting); value == "" || value == "0" {
 		return err
 	}
 	if err := replaceConfig(path, append(text, delayOverride...)); err != nil {
 		return err
 	}
+	note(ctx, "suspended %s until the standby had reconnected; set applyDelay in nodeSettings to "+
+		"keep a delay", delaySetting)
 	return p.Signal(syscall.SIGHUP)
 }
 
@@ -66,12 +74,17 @@ func resumeDelay(p *process, data string) error {
 	return ignore(p.Signal(syscall.SIGHUP), os.ErrProcessDone)
 }
 
-// awaitsDelay ends the reason of a standby for which keepsDelay is true.
-const awaitsDelay = "; the standby will reconnect when its applyDelay has passed"
+// delayMemory bridges the moments in which a delayed standby is replaying instead of waiting.
+const delayMemory = 10 * time.Second
 
-// keepsDelay reports whether a node with applyDelay has lost its stream and is left to reconnect by
-// itself when the delay has passed. Telling it to follow again would cost the delay.
+// keepsDelay reports whether a node with applyDelay is disconnected only because it has not yet
+// replayed the WAL that it has. To connect sooner, it would have to give up the delay.
 func (e *Engine) keepsDelay(in info) bool {
-	return !in.streams() && in.Startup == "RecoveryApplyDelay" && in.Received > 0 &&
-		e.applyDelay() != nil
+	e.mu.Lock()
+	if in.Startup == "RecoveryApplyDelay" {
+		e.stream.delayed = time.Now()
+	}
+	recently := time.Since(e.stream.delayed) < delayMemory
+	e.mu.Unlock()
+	return recently && in.Receiver == nil && !in.idle() && !in.Paused && e.applyDelay() != nil
 }

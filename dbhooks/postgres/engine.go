@@ -62,7 +62,9 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	if !slices.Contains(ops, op) {
 		return ferryman.Result{}, fmt.Errorf("postgres: %s: %w", op, ferryman.ErrUnsupported)
 	}
-	result, err := e.do(ctx, op, args)
+	var notes []string
+	result, err := e.do(withNotes(ctx, &notes), op, args)
+	result.Notes = notes
 	if err != nil {
 		err = fmt.Errorf("postgres %s: %s: %w", e.cfg.Address, op, err)
 	}
@@ -75,6 +77,11 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	}
 	e.operating.RLock()
 	defer e.operating.RUnlock()
+	if args.Sync != nil && op != ferryman.OpPreflight {
+		if value, altered := e.alteredStandbyNames(); altered {
+			defer e.noteRevert(ctx, value)
+		}
+	}
 	switch op {
 	case ferryman.OpUnfence:
 		return e.unfence(ctx, args)

@@ -42,6 +42,7 @@ func (e *Engine) follow(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		return ferryman.Result{}, err
 	}
 	if !in.Replica || c != nil && !e.readsGenerated(p) && !in.Upstream { // a former primary
+		note(ctx, "stopped the server to restart it as a standby of %s", args.From)
 		return ferryman.Result{}, errors.Join(errors.New("the server was stopped because it needs a restart to become a "+
 			"standby; it will replicate after its next start"),
 			e.forbidWrites(p.data), end(ctx, p.data))
@@ -165,7 +166,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 		if time.Since(looked) < min(time.Since(began)/10, time.Second) { // it may take hours
 			return false, why, nil
 		}
-		replayed, streamed := in.Replayed, streams
+		replayed, received, streamed := in.Replayed, in.Received, streams
 		if c != nil {
 			in, err = e.look(ctx, c)
 			streams = in.follows(s.addr)
@@ -182,25 +183,32 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 			}
 		}
 		wrongSource := in.streams() && !streams
-		if looked = time.Now(); in.Replayed != replayed && !wrongSource || streams && streamed {
+		// A connection alone is no progress while recovery is waiting for WAL that does not come.
+		active := streams && streamed && (!in.idle() || in.Received != received)
+		if looked = time.Now(); in.Replayed != replayed && !wrongSource || active {
 			moved = looked
 		}
 		switch {
 		case err != nil:
 			return false, "", err
+		case c != nil && e.keepsDelay(in): // it connects once it has replayed the WAL that it has
+			return true, "", e.ensureSourceLoaded(ctx, p, c, s.addr)
+		case streams && in.waitsAtFork(s.past) && looked.Sub(moved) > stuckAfter/2:
+			// The timeline that was read from pg_wal can be ahead of the one that is being replayed.
+			return false, "", errors.Join(errIncompleteRecord, e.discardIncompleteRecord(ctx, p.data, in.Replayed))
 		case looked.Sub(moved) > stuckAfter:
 			return false, "", fmt.Errorf("%w: %s", errNoStream, why)
 		case incomplete && in.Replayed == fork && looked.Sub(began) > time.Second:
 			return false, "", errors.Join(errIncompleteRecord, e.discardIncompleteRecord(ctx, p.data, fork))
 		case streams:
 			// The position of a source that is a standby can lie inside a record.
-			received := in.Received >= s.past.at && (c == nil || in.waits() || s.standby && in.idle()) &&
+			complete := in.Received >= s.past.at && (c == nil || in.waits() || s.standby && in.idle()) &&
 				(!incomplete || in.Replayed > fork)
 			caughtUp := in.timeline >= s.past.timeline && in.Replayed >= s.past.at
-			return caughtUp || received, why, resumeDelay(p, p.data)
+			return caughtUp || complete, why, resumeDelay(p, p.data)
 		case c == nil || in.held():
 			e.unblockReplay(ctx, p, looked.Sub(moved))
-			err = e.suspendDelay(p)
+			err = e.suspendDelay(ctx, p)
 		}
 		if looked.Sub(began) < time.Second { // cut wal_retrieve_retry_interval short
 			p.signalChildren("startup", syscall.SIGHUP)

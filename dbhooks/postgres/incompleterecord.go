@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 )
 
 // discardIncompleteRecord stops a standby and clears the length of the unfinished record at fork,
@@ -14,6 +15,7 @@ func (e *Engine) discardIncompleteRecord(ctx context.Context, data string, fork 
 	if err := end(ctx, data); err != nil {
 		return err
 	}
+	note(ctx, "stopped the standby to discard an incomplete WAL record at LSN %s", fork)
 	own, err := e.held(ctx)
 	if err != nil || own.at != fork { // a complete record is never touched
 		return err
@@ -32,4 +34,11 @@ func (e *Engine) discardIncompleteRecord(ctx context.Context, data string, fork 
 	}
 	_, err = f.WriteAt(make([]byte, 4), int64(uint64(fork)%l.segment))
 	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// waitsAtFork reports whether a standby has replayed exactly up to a timeline switch of its source
+// and waits for more WAL although the source has some.
+func (in info) waitsAtFork(source past) bool {
+	return in.idle() && source.at > in.Replayed &&
+		slices.ContainsFunc(source.before, func(b branch) bool { return b.end == in.Replayed })
 }

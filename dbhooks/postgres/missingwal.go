@@ -32,6 +32,7 @@ func (e *Engine) abandonIfWALMissing(ctx context.Context, from string) error {
 	if err := e.replace(&st, next); err != nil {
 		return err
 	}
+	note(ctx, "stopped the standby, because its recovery needs %s", lacks)
 	return errors.Join(fmt.Errorf("recovery needs %s; the server was stopped and requires a new base backup", lacks), e.shut(ctx, data))
 }
 

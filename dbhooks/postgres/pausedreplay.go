@@ -28,5 +28,9 @@ func (e *Engine) resumeReplayForCommits(ctx context.Context, c *client, in info,
 	if needed <= 0 || !slices.Contains(names, e.cfg.Address) && !slices.Contains(names, "*") {
 		return nil
 	}
-	return c.ask(ctx, "select pg_wal_replay_resume()", nil)
+	if err := c.ask(ctx, "select pg_wal_replay_resume()", nil); err != nil {
+		return err
+	}
+	note(ctx, "resumed the paused WAL replay, because commits on %s were waiting for this standby", s.addr)
+	return nil
 }

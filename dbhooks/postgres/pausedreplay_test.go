@@ -20,6 +20,6 @@ func TestPausedReplayIsResumedOnlyForCommits(t *testing.T) {
 	}
 	sync := &ferryman.Sync{Replicas: 1, Of: []string{n.cfg.Address}}
 	primary.must(ferryman.OpSync, ferryman.Args{Sync: sync})
-	n.must(ferryman.OpFollow, from)
+	hasNote(t, n.must(ferryman.OpFollow, from), "resumed the paused WAL replay")
 	primary.ask("drop table t")
 }

@@ -338,8 +338,9 @@ func TestReceivedLSNInsideARecord(t *testing.T) {
 	}
 	other.followAt(1, next) // a standby can be the source
 	next.promoteAt(2)
-	if _, err := other.try(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: next.cfg.Address}); err != nil {
+	if r, err := other.try(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: next.cfg.Address}); err != nil {
 		failsWith(t, err, "incomplete WAL record")
+		hasNote(t, r, "stopped the standby")
 		<-other.ended
 		other.start()
 	}

@@ -64,7 +64,7 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 	case err == nil:
 		defer e.keep(c)
 		e.describeServing(st, in, p, data, out)
-		out.Warnings = e.warnings(c)
+		out.Warnings = append(out.Warnings, e.warnings(c)...)
 		if out.Writable && slices.Contains(out.Warnings, readOnlyWarning) {
 			out.ReadOnly = readOnlyCause
 		}
@@ -152,8 +152,9 @@ const refollowAfter = 5 * time.Second
 
 // stream is how far a standby had replayed, and when it last streamed or got on.
 type stream struct {
-	at    lsn
-	moved time.Time
+	at      lsn
+	moved   time.Time
+	delayed time.Time // when it was last seen waiting for its apply delay
 }
 
 func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
@@ -198,8 +199,10 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	case !in.streams():
 		out.Reason = "the standby is not connected to " + out.Following
 	}
-	if e.keepsDelay(in) {
-		out.Reason += awaitsDelay
+	if e.keepsDelay(in) && out.Initialised && out.Following != "" && diverged == "" {
+		out.Healthy, out.Reason = true, ""
+		out.Warnings = append(out.Warnings, "this delayed standby is not streaming; it will connect to "+
+			out.Following+" once it has replayed the WAL that it has")
 	} else if stuck {
 		out.Following = ""
 	}

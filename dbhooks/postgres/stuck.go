@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"strings"
 	"sync"
 	"time"
 
@@ -45,12 +44,10 @@ func (e *Engine) describeStuck(ctx context.Context, st state, p *process, data s
 	if p != nil {
 		stalled = e.recovery.stalledFor(p.Pid, out)
 	}
-	if out.Writable || out.Streaming {
+	if out.Writable || out.Streaming || out.Healthy {
 		return
 	}
-	if !strings.HasSuffix(out.Reason, awaitsDelay) {
-		out.LastError = e.lastLoggedError(data)
-	}
+	out.LastError = e.lastLoggedError(data)
 	standby := out.Version != "" && out.Initialised
 	if down := p == nil && !out.Running; !down && !standby || e.working(data) != nil {
 		return
