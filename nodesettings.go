@@ -30,3 +30,9 @@ func (n NodeSettings) Promotable() bool { return !n.NeverPromote && n.ApplyDelay
 
 // Synchronous reports whether the node may be a synchronous replica. A delayed replica may not.
 func (n NodeSettings) Synchronous() bool { return !n.NeverSynchronous && n.ApplyDelay == 0 }
+
+// Replicates reports whether a replica on such a node is replicating normally. A delayed replica
+// may have to stay disconnected until it has replayed what it has, and is healthy meanwhile.
+func (n NodeSettings) Replicates(in Instance) bool {
+	return in.Streaming || n.ApplyDelay > 0 && in.Healthy && in.Following != ""
+}

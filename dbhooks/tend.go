@@ -7,8 +7,8 @@ import "context"
 // fast and change nothing.
 type Tender interface {
 	// Tend is called every few seconds while the server runs. It can run concurrently with
-	// operations, but not with itself. It must not change the role or the data, but may stop a
-	// replica that only a restart can repair. It may block on a hung disk, so Status must report
-	// its findings without waiting for it.
+	// operations, but not with itself. It must not change the role or the data, or stop the server:
+	// destructive tasks belong in ferryman.Instance.Upkeep. It may block on a hung disk, so Status
+	// must report its findings without waiting for it.
 	Tend(ctx context.Context) error
 }

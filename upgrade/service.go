@@ -151,12 +151,12 @@ func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) N
 		next := do(op)
 		next.Args.From, next.Args.Epoch = f.PrimaryService.Address, f.Primary.Epoch
 		return next
-	case !f.PrimaryAnswers && (missing || f.Carried && !s.Instance.Streaming):
+	case !f.PrimaryAnswers && (missing || f.Carried && !n.Settings.Replicates(s.Instance)):
 		return wait("no-primary", n.Name()+" cannot start replicating: the primary's agent is unreachable")
 	case missing && (!f.Carried || Runs(f.PrimaryService, f.Goal.Target)):
 		return wait("no-primary", n.Name()+" cannot start replicating: the primary is not accepting writes yet")
 	case missing: // the primary is down and still to be carried, and may run once it is
-	case f.Carried && !s.Instance.Streaming:
+	case f.Carried && !n.Settings.Replicates(s.Instance):
 		return wait("catching-up", n.Name()+" is catching up with the primary")
 	}
 	return Next{Done: true}

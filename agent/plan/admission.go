@@ -55,6 +55,10 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 		}
 		a.decision.Moves = append(a.decision.Moves, move)
 	}
+	if name == ferryman.RuleUpkeep && len(a.decision.Moves) > 0 {
+		// A transition can make Apply refuse the step, and with it the whole decision.
+		p.steps = nil
+	}
 	for _, st := range p.steps {
 		st.Rule = name
 		a.admitStep(st)
@@ -91,6 +95,12 @@ func (a *admission) admitStep(st ferryman.Step) {
 // checkBudget returns whether st may take its node down now. The cluster may be in a worse state
 // than when the node's update began.
 func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
+	if n, ok := a.c.Node(st.Node); ok && st.Op == ferryman.OpUpkeepStop {
+		if gate = upgrade.InGroup(a.c.Nodes, a.c.Unit(n, st.Args.Upkeep.Service)); !gate.Open() {
+			return gate
+		}
+		return upgrade.Room(a.c.State, a.disrupted, st.Node)
+	}
 	if n, ok := a.c.Node(st.Node); ok && st.Op == ferryman.OpStop {
 		unit := a.c.Unit(n, st.Service)
 		if st.Rule == ferryman.RuleUpgrade {

@@ -65,6 +65,7 @@ var (
 		{ferryman.RuleRepair, repairServices},
 		{ferryman.RuleMembers, manageMembers},
 		{ferryman.RuleUpgrade, runRollout},
+		{ferryman.RuleUpkeep, runUpkeep},
 	}
 	frozenRules = []rule{
 		{ferryman.RuleResume, expireHolds},

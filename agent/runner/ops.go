@@ -58,6 +58,8 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 	switch s.Op {
 	case ferryman.OpStage:
 		return r.stage(ctx, s)
+	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
+		return r.upkeep(ctx, s)
 	case ferryman.OpExit:
 		return r.exit(s)
 	case ferryman.OpDepart:

@@ -94,6 +94,7 @@ func (r *Runner) Loop(ctx context.Context) error {
 	for _, w := range r.watchers {
 		r.work.Go(func() { w.run(inner) })
 		r.work.Go(func() { w.tend(inner) })
+		r.work.Go(func() { w.watchUpkeep(inner) })
 	}
 	if len(r.watchers) > 0 {
 		r.work.Go(func() { r.relay(inner) })

@@ -4,38 +4,48 @@ import (
 	"context"
 	"time"
 
+	"ferryman"
 	"ferryman/dbhooks"
 )
 
 // tendEvery is the pause between two rounds of an engine's upkeep.
 const tendEvery = 2 * time.Second
 
-// tend has the engine do its upkeep, where it has any. It is apart from the observer, which must go
-// on to tell of a disk that this hangs on.
+// tend runs the engine's routine upkeep, if it has any. It has its own goroutine because it can
+// hang on a disk, which the observer must still be able to report.
 func (w *watcher) tend(ctx context.Context) {
 	tender, ok := w.svc.Engine.(dbhooks.Tender)
 	failures := 0
 	for ok && pause(ctx, tendEvery) == nil {
-		if !w.status().Up() {
-			continue
-		}
-		err := w.r.tendUnlessPaused(ctx, tender)
-		if failures++; err == nil {
-			failures = 0
-		}
-		if failures == 3 { // a restart or a change of the primary costs one or two
-			w.r.deps.Log.Warn("periodic database maintenance is failing; retrying", "service", w.svc.Slot, "error", err)
-		}
+		w.whileManaged(func() {
+			err := tender.Tend(ctx)
+			if failures++; err == nil {
+				failures = 0
+			}
+			if failures == 3 { // a restart or a change of the primary costs one or two
+				w.r.deps.Log.Warn("database upkeep keeps failing; retrying", "service", w.svc.Slot, "error", err)
+			}
+		})
 	}
 }
 
-func (r *Runner) tendUnlessPaused(ctx context.Context, tender dbhooks.Tender) error {
-	r.tending.Add(1) // before the check, so that Idle cannot miss a round
-	defer r.tending.Add(-1)
-	if r.deps.Paused() {
-		return nil
+// watchUpkeep runs the reported tasks that cannot wait for a step.
+func (w *watcher) watchUpkeep(ctx context.Context) {
+	var pending pendingTasks
+	for w.svc.Engine.Traits().Can(ferryman.OpUpkeep) && pause(ctx, tendEvery) == nil {
+		before := pending
+		pending = nil // the wait starts again after a pause
+		w.whileManaged(func() { pending = w.runUnplanned(ctx, before) })
 	}
-	return tender.Tend(ctx)
+}
+
+// whileManaged calls f unless the service is down or the cluster is paused.
+func (w *watcher) whileManaged(f func()) {
+	w.r.tending.Add(1) // before the check, so that Idle cannot miss a round
+	defer w.r.tending.Add(-1)
+	if w.status().Up() && !w.r.deps.Paused() {
+		f()
+	}
 }
 
 // Idle reports whether neither a step nor upkeep is running.

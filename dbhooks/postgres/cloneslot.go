@@ -53,7 +53,7 @@ func (c *cloning) createCloneSlot(ctx context.Context, donor string) string {
 	}
 	defer primary.Close()
 	direct := donor == primary.addr // then pg_basebackup reserves the WAL and advances the slot
-	if err = primary.dropSlots(ctx, []string{c.cloneSlot()}); err == nil {
+	if _, err = primary.dropSlot(ctx, c.cloneSlot()); err == nil {
 		err = primary.ask(ctx, fmt.Sprintf("select pg_create_physical_replication_slot(%s, %t)",
 			quote(c.cloneSlot()), !direct), nil)
 	}
@@ -69,7 +69,7 @@ func (c *cloning) dropCloneSlot(ctx context.Context) {
 	defer cancel()
 	if primary, err := c.reach(ctx, c.primary.addr); err == nil {
 		defer primary.Close()
-		_ = primary.dropSlots(ctx, []string{c.cloneSlot()})
+		_, _ = primary.dropSlot(ctx, c.cloneSlot())
 	}
 }
 
@@ -84,7 +84,7 @@ func (e *Engine) finishClone(ctx context.Context, primary *client, there []slotI
 		if end > at+lsn(caughtUpWithin) {
 			return primary.advanceSlot(ctx, e.cloneSlot(), at)
 		}
-		if err := primary.dropSlots(ctx, []string{e.cloneSlot()}); err != nil {
+		if _, err := primary.dropSlot(ctx, e.cloneSlot()); err != nil {
 			return err
 		}
 	}

@@ -34,6 +34,7 @@ type Engine struct {
 	diverged string         // why it could not follow, when that was divergence; until it is cloned or promoted
 	work     *ferryman.Work // of an operation that is under way
 	slow     slow
+	pending  pendingUpkeep
 
 	written           place // the last position at which the server was seen as a primary
 	scanned           scanned
@@ -50,6 +51,7 @@ var errNotRunning = errors.New("PostgreSQL is not running")
 var ops = []ferryman.Op{
 	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,
 	ferryman.OpConfigure, ferryman.OpCheckpoint, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpRewind, ferryman.OpSync,
+	ferryman.OpUpkeep,
 }
 
 // Traits of a database with one primary, which takes no writes for certain once it was shut down.
@@ -137,6 +139,8 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 	switch op {
 	case ferryman.OpInitialise:
 		return e.initialise(ctx, st, c, in)
+	case ferryman.OpUpkeep:
+		return ferryman.Result{}, e.runUpkeep(ctx, st, c, in, args.Upkeep)
 	case ferryman.OpCheckpoint:
 		result := ferryman.Result{History: in.place().history(), Position: uint64(in.at)}
 		return result, c.ask(ctx, "checkpoint", nil)

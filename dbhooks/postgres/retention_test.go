@@ -27,10 +27,10 @@ func TestCloneRetention(t *testing.T) {
 	if want := "[max_slot_wal_keep_size = '49152MB']"; got != want {
 		t.Errorf("with a clone: got %s, want %s", got, want)
 	}
-	if !member.spent(11*gib, time.Hour, space) || clone.spent(11*gib, time.Hour, space) {
+	if member.dropReason(11*gib, time.Hour, space) == "" || clone.dropReason(11*gib, time.Hour, space) != "" {
 		t.Error("only the clone slot may retain 10 GiB")
 	}
-	if !clone.spent(11*gib, time.Hour, &ferryman.Disk{Free: gib, Size: 200 * gib}) {
+	if clone.dropReason(11*gib, time.Hour, &ferryman.Disk{Free: gib, Size: 200 * gib}) == "" {
 		t.Error("the clone slot must not fill the disk")
 	}
 }

@@ -99,6 +99,11 @@ func (n *instance) tended(what string, done func(ferryman.Instance) bool) ferrym
 		if err := n.Tend(n.t.Context()); err != nil {
 			n.t.Log(err) // as of a server that ends: the next round tries again
 		}
+		for _, task := range in.Upkeep {
+			if _, err := n.try(ferryman.OpUpkeep, ferryman.Args{Upkeep: &task}); err != nil {
+				n.t.Log(err)
+			}
+		}
 		return false
 	})
 }

@@ -87,24 +87,31 @@ func idleSince(all []slotInfo, before map[string]time.Time, now time.Time) map[s
 	return idle
 }
 
-// spent tells that a slot without a reader does more harm than good: a new copy for one member is
-// better than a primary whose disk is full.
-func (s slotInfo) spent(end lsn, idle time.Duration, room *ferryman.Disk) bool {
-	keeps := s.retained(end)
-	return s.Lost || idle >= keptFor || s.Feedback && idle >= keptWithFeedback ||
-		s.Unbounded && !s.isClone() && keeps > keptWAL ||
-		room != nil && room.Short() && keeps > room.Free
+// dropReason returns why an inactive slot does more harm than good, or "". A new base backup for
+// one member is better than a primary with a full disk.
+func (s slotInfo) dropReason(end lsn, idle time.Duration, space *ferryman.Disk) string {
+	switch retained := s.retained(end); {
+	case s.Lost:
+		return "PostgreSQL has invalidated the slot"
+	case space != nil && space.Short() && retained > space.Free:
+		return "the disk is nearly full"
+	case s.Unbounded && !s.isClone() && retained > keptWAL:
+		return "the slot exceeds the limit of " + keptWAL.Human()
+	case s.Feedback && idle >= keptWithFeedback:
+		return "the slot has been inactive for an hour and holds back vacuum"
+	case idle >= keptFor:
+		return "the slot has been inactive for 24 hours"
+	}
+	return ""
 }
 
-// dropSlots leaves those alone that have got a reader since they were looked at.
-func (c *client) dropSlots(ctx context.Context, names []string) error {
-	for _, name := range names {
-		err := c.ask(ctx, "select pg_drop_replication_slot("+quote(name)+")", nil)
-		if err != nil && !hasCode(err, objectInUse) && !hasCode(err, undefinedObject) {
-			return fmt.Errorf("drop replication slot %s on %s: %w", name, c.addr, err)
-		}
+// dropSlot drops a slot, unless it is gone or has become active.
+func (c *client) dropSlot(ctx context.Context, name string) (dropped bool, err error) {
+	err = c.ask(ctx, "select pg_drop_replication_slot("+quote(name)+")", nil)
+	if err != nil && !hasCode(err, objectInUse, undefinedObject) {
+		return false, fmt.Errorf("drop replication slot %s on %s: %w", name, c.addr, err)
 	}
-	return nil
+	return err == nil, nil
 }
 
 func (c *client) createSlot(ctx context.Context, name string) error {
@@ -121,15 +128,16 @@ func (c *client) advanceSlot(ctx context.Context, name string, to lsn) error {
 		where slot_name = %[1]s and not active and restart_lsn < '%[2]s'`, quote(name), to), nil)
 }
 
-// mirrorSlots has a standby keep its WAL from those places on, and by no other slot of ours.
+// mirrorSlots creates and advances the wanted slots of a standby. Dropping the others is a task.
 func (c *client) mirrorSlots(ctx context.Context, here []slotInfo, wanted map[string]lsn) (err error) {
 	missing := maps.Clone(wanted)
 	for _, s := range here {
 		to, ok := wanted[s.Name]
 		switch {
-		case !s.ours() || s.Active:
-		case !ok || s.Lost || s.Feedback: // of its time as the primary; it would hold back the new one
-			err = errors.Join(err, c.dropSlots(ctx, []string{s.Name}))
+		case !ok || s.Active:
+		case s.Lost || s.Feedback: // re-created, or its old xmin would hold back vacuum on the primary
+			_, failed := c.dropSlot(ctx, s.Name)
+			err = errors.Join(err, failed)
 			continue
 		case to > s.Restart:
 			err = errors.Join(err, c.advanceSlot(ctx, s.Name, to))
@@ -149,7 +157,7 @@ func (s *source) keeps(ctx context.Context, name string) error {
 		if one.Name == name && !one.Lost {
 			return nil
 		} else if one.Name == name {
-			err = s.dropSlots(ctx, []string{name})
+			_, err = s.dropSlot(ctx, name)
 		}
 	}
 	if err != nil {

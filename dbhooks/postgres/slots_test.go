@@ -109,3 +109,31 @@ func TestLogicalSlots(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAnUpkeepStepDropsASlot(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	const create = "select pg_create_physical_replication_slot('ferryman_left', true)"
+	const count = "select count(*) from pg_replication_slots where slot_name = 'ferryman_left'"
+	reported := func() ferryman.Args {
+		in := replica.until("it reports the slot", func(in ferryman.Instance) bool {
+			replica.Due()
+			succeed(t, replica.Tend(t.Context()))
+			return len(in.Upkeep) == 1
+		})
+		replica.answers(count, "1")
+		return ferryman.Args{Upkeep: &in.Upkeep[0]}
+	}
+	replica.ask(create)
+	args := reported()
+	primary.ask(create) // the slot is needed after all
+	if r := replica.must(ferryman.OpUpkeep, args); len(r.Notes) > 0 {
+		t.Errorf("got notes %q, want nothing done", r.Notes)
+	}
+	primary.ask("select pg_drop_replication_slot('ferryman_left')")
+	hasNote(t, replica.must(ferryman.OpUpkeep, reported()), "dropped replication slot ferryman_left")
+	replica.answers(count, "0")
+	if in, err := replica.Status(t.Context()); err != nil || len(in.Upkeep) > 0 {
+		t.Errorf("got %+v, %v; want no task left", in.Upkeep, err)
+	}
+}

@@ -65,6 +65,7 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 		defer e.keep(c)
 		e.describeServing(st, in, p, data, out)
 		out.Warnings = append(out.Warnings, e.warnings(c)...)
+		out.Upkeep = e.pendingTasks()
 		if out.Writable && slices.Contains(out.Warnings, readOnlyWarning) {
 			out.ReadOnly = readOnlyCause
 		}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"syscall"
+	"slices"
 	"time"
 
 	"ferryman/dbhooks"
@@ -44,8 +44,8 @@ type upkeep struct {
 	brokenConfig bool // in the last round
 }
 
-// Tend implements dbhooks.Tender: it tries the disks, keeps the replication slots, and looks for
-// what would bite after a switchover.
+// Tend implements dbhooks.Tender. It probes the disks, creates and advances replication slots, and
+// finds destructive tasks and the differences that would matter after a switchover.
 func (e *Engine) Tend(ctx context.Context) (err error) {
 	st, err := e.load()
 	if err != nil || st.Epoch == 0 { // what no cluster has yet is left alone
@@ -64,6 +64,7 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 	if e.upkeep.of != st.Marker {
 		e.upkeep = upkeep{of: st.Marker}
 		e.setDiffers(nil)
+		e.setPending(pendingUpkeep{})
 		return nil // whatever changed its role is still at it, and clients may be waiting
 	}
 	defer func() { err = errors.Join(err, e.tendRole(ctx, st, data)) }()
@@ -126,19 +127,27 @@ func (u *upkeep) slotsDue(in info) bool {
 	return busy || age >= slotsEvery
 }
 
-func (e *Engine) tendSlots(ctx context.Context, st state, c *client, in info, p *process) (info, error) {
+// tendSlots maintains the slots and publishes the tasks that it finds.
+func (e *Engine) tendSlots(ctx context.Context, st state, c *client, in info, p *process) (_ info, err error) {
+	var tasks []task
+	defer func() { e.setPending(pendingUpkeep{tasks, e.upkeep.idle}) }()
 	switch {
 	case st.Primary && !in.Replica:
 		e.upkeep.asked, e.upkeep.askedAt = time.Now(), in.activity()
-		return in, errors.Join(e.tendPrimary(ctx, c, in, p.data), e.firstCheckpoint(ctx, in, p.data))
-	case in.follows(st.From), in.stalled() && st.From != "":
+		tasks, err = e.tendPrimary(ctx, c, in, p.data)
+		return in, errors.Join(err, e.firstCheckpoint(ctx, in, p.data))
+	case in.connectedTo(st.From):
 		e.upkeep.asked, e.upkeep.askedAt = time.Now(), in.activity()
-		return in, e.tendStandby(ctx, c, in, p, st.From)
+		tasks, err = e.tendStandby(ctx, c, in, p, st.From)
+		return in, err
 	case in.held() && !in.streams() && st.From != "":
 		return info{}, e.reconnect(ctx, c, st.From)
 	}
 	return info{}, nil
 }
+
+// connectedTo reports whether the standby streams from addr, or has a stalled connection.
+func (in info) connectedTo(addr string) bool { return in.follows(addr) || in.stalled() && addr != "" }
 
 // firstCheckpoint hurries the checkpoint after a promotion, which the server spreads over minutes.
 // Until its end the control file has the timeline of before, and should this primary be lost,
@@ -157,66 +166,46 @@ func (e *Engine) firstCheckpoint(ctx context.Context, in info, data string) erro
 	return c.ask(ctx, "checkpoint", nil)
 }
 
-func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data string) error {
+func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data string) ([]task, error) {
 	all, err := c.slots(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	e.upkeep.ofSlots = unsyncedLogicalSlots(all, in.major())
 	e.upkeep.idle = idleSince(all, e.upkeep.idle, time.Now())
-	var kept []slotInfo
-	var spent []string
-	for _, s := range all {
-		if since, idle := e.upkeep.idle[s.Name]; idle && s.spent(in.at, time.Since(since), disk(data)) {
-			spent = append(spent, s.Name)
-		} else {
-			kept = append(kept, s)
-		}
-	}
+	tasks := primaryTasks(all, e.upkeep.idle, in.at, disk(data))
+	// The settings must stop naming a slot before it is dropped.
+	kept := slices.DeleteFunc(slices.Clone(all), func(s slotInfo) bool {
+		return slices.ContainsFunc(tasks, func(t task) bool { return t.slot.Name == s.Name })
+	})
 	waitsFor, _ := parseStandbyNames(in.Sync)
-	// First, as the setting must name no slot that is gone.
-	err = e.setSlotSettings(ctx, c, standbysFirst(kept, waitsFor > 0),
+	return tasks, e.setSlotSettings(ctx, c, standbysFirst(kept, waitsFor > 0),
 		cloneRetention(kept, in.at, disk(data)), liftLimitForUserSlots(all))
-	return errors.Join(err, c.dropSlots(ctx, spent))
 }
 
-func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process, from string) error {
+func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process, from string) ([]task, error) {
 	primary, err := e.loginAnyDatabase(ctx, from, e.user())
 	if err != nil {
 		var unreachable *net.OpError
 		e.noteStall(in, errors.As(err, &unreachable) && in.Receiver.Silence > maxSilence)
-		return err
+		return nil, err
 	}
 	defer primary.Close()
 	if err := e.checkStream(ctx, in, primary); err != nil {
-		return err
+		return nil, err
 	}
-	there, err := primary.slots(ctx)
+	s, err := e.readStandby(ctx, c, primary, in, p.data)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	here, err := c.slots(ctx)
-	if err != nil {
-		return err
-	}
-	own, err := c.settings(ctx, shared)
-	theirs, failed := primary.settings(ctx, shared)
-	if err = errors.Join(err, failed); err != nil {
-		return err
-	}
-	if in.Paused && hasLowerLimit(own, theirs) { // it never goes on; its next start has what it needs
-		return p.Signal(syscall.SIGINT)
-	}
-	e.upkeep.ofSlots = append(notSynced(here, there), differingSettings(own, theirs)...)
-	unarchived, err := e.trackArchive(ctx, primary, in.place(), disk(p.data))
-	err = errors.Join(err, e.finishClone(ctx, primary, there, in.at))
-	wanted := map[string]lsn{slot(from): min(in.Replayed, unarchived)} // the primary comes back as a standby
-	for _, s := range there {
-		if s.ours() && !s.isClone() && !s.spent(in.Replayed, 0, disk(p.data)) && s.Name != slot(e.cfg.Address) {
-			wanted[s.Name] = min(s.Restart, in.Replayed)
-		}
-	}
-	return errors.Join(err, c.mirrorSlots(ctx, here, wanted), c.dropSlots(ctx, superseded(here, there)), e.setSlotSettings(ctx, c, syncsSlots(there), liftLimitForUserSlots(here)))
+	e.upkeep.ofSlots = append(notSynced(s.slots, s.primarySlots),
+		differingSettings(s.settings, s.primarySettings)...)
+	unarchived, err := e.trackArchive(ctx, primary, in.place(), s.space)
+	wanted := s.wantedSlots()
+	wanted[slot(from)] = min(in.Replayed, unarchived)
+	return s.tasks(), errors.Join(err, e.finishClone(ctx, primary, s.primarySlots, in.at),
+		c.mirrorSlots(ctx, s.slots, wanted),
+		e.setSlotSettings(ctx, c, syncsSlots(s.primarySlots), liftLimitForUserSlots(s.slots)))
 }
 
 var _ dbhooks.Tender = (*Engine)(nil)

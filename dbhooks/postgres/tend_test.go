@@ -8,7 +8,7 @@ import (
 	"ferryman"
 )
 
-func TestSpent(t *testing.T) {
+func TestDropReason(t *testing.T) {
 	t.Parallel()
 	const gb = 1 << 30
 	roomy, short := &ferryman.Disk{Free: 50 * gb, Size: 100 * gb}, &ferryman.Disk{Free: gb, Size: 100 * gb}
@@ -30,7 +30,7 @@ func TestSpent(t *testing.T) {
 		{"something else does", slotInfo{}, 1 << 20, 0, short, false},
 	} {
 		tt.slot.Restart = 100
-		if got := tt.slot.spent(100+tt.keeps, tt.idle, tt.room); got != tt.want {
+		if got := tt.slot.dropReason(100+tt.keeps, tt.idle, tt.room) != ""; got != tt.want {
 			t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
 		}
 	}
@@ -71,5 +71,27 @@ func TestForecast(t *testing.T) {
 	now := slow{at: before.at.Add(6 * time.Second), Slots: []ferryman.Slot{{Name: "a", Left: 1000}, {Name: "b", Left: 7}}}
 	if now.forecast(before); now.Slots[0].Lasts.Std() != time.Minute || now.Slots[1].Lasts != 0 {
 		t.Errorf("got %+v, want a minute, and no forecast", now.Slots)
+	}
+}
+
+func TestSlotsThatCouldFillADiskAreUrgent(t *testing.T) {
+	t.Parallel()
+	const gb = 1 << 30
+	roomy, short := &ferryman.Disk{Free: 50 * gb, Size: 100 * gb}, &ferryman.Disk{Free: gb, Size: 100 * gb}
+	idle := map[string]time.Time{"": time.Now().Add(-keptFor)}
+	for name, tt := range map[string]struct {
+		slot  slotInfo
+		space *ferryman.Disk
+		want  bool
+	}{
+		"merely old":        {slotInfo{Restart: 1}, roomy, false},
+		"low disk space":    {slotInfo{Restart: 1}, short, true},
+		"over our limit":    {slotInfo{Restart: 1, Unbounded: true}, roomy, true},
+		"holds back vacuum": {slotInfo{Restart: 1, Feedback: true}, roomy, true},
+	} {
+		tasks := primaryTasks([]slotInfo{tt.slot}, idle, 5*gb, tt.space)
+		if len(tasks) != 1 || tasks[0].Urgent != tt.want {
+			t.Errorf("%s: got %+v, want one task with urgent = %t", name, tasks, tt.want)
+		}
 	}
 }

@@ -34,7 +34,7 @@ func (c *Cluster) whyUnavailable(n upgrade.Node) string {
 		case svc.Traits.Primaries != 1 || c.State.Primary.Epoch == 0 || c.State.Switchover != nil:
 		case n.Primary && !svc.Instance.Writable:
 			return "the primary is not accepting writes"
-		case !n.Primary && !svc.Instance.Streaming:
+		case !n.Primary && !n.Settings.Replicates(svc.Instance):
 			return "not replicating from the primary"
 		}
 	}

@@ -43,17 +43,20 @@ func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) Att
 	})
 }
 
-// StoppedOnPurpose reports whether repair or a switchover's fence stopped a service, and no start
-// has finished since.
+// StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and
+// no start has finished since.
 func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus) bool {
 	last := l.newest(func(st *ferryman.Step) bool {
 		stopsOrStarts := st.Op == ferryman.OpStart || st.Op == ferryman.OpStop ||
 			st.Op == ferryman.OpFence && svc.Traits.FenceStops
-		return stopsOrStarts && st.Node == node && st.Service == svc.Slot && !st.Open()
+		return st.Node == node && !st.Open() &&
+			(stopsOrStarts && st.Service == svc.Slot || stopsForUpkeep(st, svc.Slot))
 	})
 	switch {
 	case last == nil || last.Op == ferryman.OpStart:
 		return false
+	case last.Op == ferryman.OpUpkeepStop:
+		return last.Outcome.Done() && len(last.Outcome.Result.Notes) > 0 // otherwise it did nothing
 	case last.Op == ferryman.OpStop:
 		return last.Rule == ferryman.RuleRepair && last.Outcome.Done()
 	}

@@ -1,0 +1,23 @@
+package steplog
+
+import (
+	"time"
+
+	"ferryman"
+)
+
+// UpkeepAttempts returns the steps for a task that are open or finished after t.
+func (l Log) UpkeepAttempts(node ferryman.NodeID, task ferryman.Upkeep, t time.Time) (attempts Attempts) {
+	for _, st := range l.Attempts(node, "", task.Op(), 0) {
+		u := st.Args.Upkeep
+		if u != nil && u.ID == task.ID && u.Service == task.Service && (st.Open() || st.Outcome.Ended.After(t)) {
+			attempts = append(attempts, st)
+		}
+	}
+	return attempts
+}
+
+// stopsForUpkeep reports whether st is an upkeep step that may have stopped the service.
+func stopsForUpkeep(st *ferryman.Step, service string) bool {
+	return st.Op == ferryman.OpUpkeepStop && st.Args.Upkeep != nil && st.Args.Upkeep.Service == service
+}

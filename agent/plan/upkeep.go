@@ -1,0 +1,86 @@
+package plan
+
+import (
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// upkeepWindow is how long earlier attempts of a task lengthen its backoff.
+const upkeepWindow = 10 * time.Minute
+
+// runUpkeep commits a step for each destructive task that an engine reports. The steps belong to
+// the node rather than the service, so they never occupy the lane of a fence or a repair.
+func runUpkeep(c *facts.Cluster, p *proposal) {
+	if c.State.Format < ferryman.FormatControls { // the nodes run the tasks themselves
+		return
+	}
+	if change := c.RoleChange(); change != "" {
+		for st := range c.Steps.Open() {
+			if st.Rule == ferryman.RuleUpkeep {
+				p.close(c, st, ferryman.StatusCancelled, "a "+change+" began")
+			}
+		}
+		return
+	}
+	for _, n := range c.Nodes {
+		for _, declared := range n.Member.Services {
+			svc, _ := n.View.Status.Service(declared.Slot)
+			if n.View.Reachable && n.Suffrage != "" && svc.Instance.Running && svc.Traits.Can(ferryman.OpUpkeep) {
+				for _, task := range svc.Instance.Upkeep {
+					proposeUpkeep(c, p, n, svc, task)
+				}
+			}
+		}
+	}
+}
+
+func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus, task ferryman.Upkeep) {
+	task.Service = svc.Slot
+	report := func(code, state string) {
+		p.wait(code, n.ID(), "upkeep on %s (%s, because %s) %s", n.Name(), task.Action, task.Reason, state)
+	}
+	// A task that is still reported after a successful step backs off as after a failure.
+	earlier := c.Steps.UpkeepAttempts(n.ID(), task, c.Now.Add(-upkeepWindow))
+	if last := earlier.Last(); last != nil {
+		if last.Open() {
+			report("step", "is running")
+			return
+		}
+		if delay := facts.Backoff(len(earlier)) - c.Now.Sub(last.Outcome.Ended); delay > 0 {
+			state := "will be retried in " + delay.Round(time.Second).String()
+			if last.Outcome.Reason != "" {
+				state += ": " + last.Outcome.Reason
+			}
+			report("backoff", state)
+			return
+		}
+	}
+	deadline := shortDeadline
+	if task.Stops {
+		if why := whyNotStopForUpkeep(c, n, svc); why != "" {
+			report("blocked", "is waiting: "+why)
+			return
+		}
+		deadline = minuteDeadline
+	}
+	p.step(ferryman.Step{Op: task.Op(), Node: n.ID(), Args: ferryman.Args{Upkeep: &task},
+		Attempt: len(earlier) + 1, Deadline: deadline})
+}
+
+// whyNotStopForUpkeep returns why a server must keep running, or "". Admission checks the budget.
+func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) string {
+	switch {
+	case n.Primary && svc.Slot == c.State.Primary.Slot:
+		return "upkeep never stops the primary"
+	case svc.Traits.Primaries == 1 && !c.PrimaryHealthy():
+		return "the primary is not healthy"
+	case len(svc.Instance.Blockers) > 0:
+		return svc.Instance.Blockers[0]
+	case n.Member.Want != ferryman.WantActive || svc.Unit.Other != "" || svc.Unit.Missing != "":
+		return "the agent would not be able to start the server again"
+	}
+	return ""
+}

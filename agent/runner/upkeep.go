@@ -1,0 +1,79 @@
+package runner
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"ferryman"
+)
+
+const (
+	// urgentAfter is how long an urgent task waits for a step before the node runs it itself.
+	urgentAfter = 5 * time.Second
+	// unplannedTimeout bounds a task that runs without a step.
+	unplannedTimeout = 30 * time.Second
+)
+
+// upkeep runs an upkeep step. It may run beside a step on the same service.
+func (r *Runner) upkeep(ctx context.Context, s ferryman.Step) (effect, error) {
+	if s.Args.Upkeep == nil {
+		return effect{}, fmt.Errorf("%w: the %s step names no task", ferryman.ErrInvalid, s.Op)
+	}
+	s.Service = s.Args.Upkeep.Service
+	w, err := r.service(s)
+	if err != nil {
+		return effect{}, err
+	}
+	return w.runUpkeep(ctx, *s.Args.Upkeep)
+}
+
+// runUpkeep has the engine run a task, and then observes the service, so that the task is no longer
+// reported by the time its outcome is.
+func (w *watcher) runUpkeep(ctx context.Context, task ferryman.Upkeep) (effect, error) {
+	defer func() { _, _ = w.look(ctx) }() // it fails only if ctx is done
+	args := ferryman.Args{Upkeep: &task}
+	if !task.Stops {
+		return w.do(ctx, ferryman.OpUpkeep, args)
+	}
+	if why := w.blockers(ctx); len(why) > 0 {
+		return effect{result: ferryman.Result{Blockers: why}},
+			fmt.Errorf("%s must not be stopped now: %s", w.svc.Slot, why[0])
+	}
+	return w.mayStop(ctx, ferryman.OpUpkeep, args)
+}
+
+// pendingTasks holds the time since which each task has been waiting for a step, by its ID.
+type pendingTasks map[string]time.Time
+
+// runUnplanned runs the tasks that cannot wait for a step: all of them if the cluster's state format
+// has no upkeep steps, and otherwise the urgent ones for which none has come. It returns the tasks
+// that are still waiting.
+func (w *watcher) runUnplanned(ctx context.Context, before pendingTasks) pendingTasks {
+	tasks := w.status().Instance.Upkeep
+	if len(tasks) == 0 {
+		return nil
+	}
+	pending, planned := pendingTasks{}, w.r.deps.PlansUpkeep()
+	for _, task := range tasks {
+		since, known := before[task.ID]
+		if !known {
+			since = time.Now()
+		}
+		if planned && (!task.Urgent || task.Stops || time.Since(since) < urgentAfter) {
+			pending[task.ID] = since
+			continue
+		}
+		ctx, cancel := context.WithTimeout(ctx, unplannedTimeout)
+		e, err := w.runUpkeep(ctx, task)
+		cancel()
+		log := w.r.deps.Log.With("service", w.svc.Slot)
+		for _, note := range e.result.Notes {
+			log.Warn("upkeep ran without a step, so no event records it", "action", note)
+		}
+		if err != nil {
+			log.Warn("upkeep failed; retrying", "action", task.Action, "error", err)
+		}
+	}
+	return pending
+}

@@ -1,0 +1,108 @@
+package runner_test
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/runner"
+	"ferryman/dbhooks"
+)
+
+// needsUpkeep is an engine that reports its tasks until they have run.
+type needsUpkeep struct {
+	dbhooks.Engine
+	blockers []string
+
+	mu    sync.Mutex
+	tasks []ferryman.Upkeep
+}
+
+func (e *needsUpkeep) Traits() ferryman.Traits {
+	t := e.Engine.Traits()
+	t.Ops = append(slices.Clone(t.Ops), ferryman.OpUpkeep)
+	return t
+}
+
+func (e *needsUpkeep) Status(ctx context.Context) (ferryman.Instance, error) {
+	in, err := e.Engine.Status(ctx)
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	in.Upkeep, in.Blockers = slices.Clone(e.tasks), e.blockers
+	return in, err
+}
+
+func (e *needsUpkeep) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	if op != ferryman.OpUpkeep {
+		return e.Engine.Do(ctx, op, args)
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.tasks = slices.DeleteFunc(e.tasks, func(u ferryman.Upkeep) bool { return u.ID == args.Upkeep.ID })
+	return ferryman.Result{Notes: []string{"did " + args.Upkeep.ID}}, nil
+}
+
+// startWithUpkeep returns an agent whose running database has a routine, an urgent and a stopping
+// task.
+func startWithUpkeep(t *testing.T, blockers []string, change func(*runner.Deps)) agent {
+	d := newHost(t).deps()
+	d.Services[0].Engine = &needsUpkeep{Engine: d.Services[0].Engine, blockers: blockers,
+		tasks: []ferryman.Upkeep{{ID: "routine"}, {ID: "urgent", Urgent: true}, {ID: "stop", Urgent: true, Stops: true}}}
+	change(&d)
+	a := run(t, d)
+	a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
+	return a
+}
+
+func (a agent) pendingUpkeep(t *testing.T) (ids []string) {
+	for _, task := range a.service(t).Instance.Upkeep {
+		ids = append(ids, task.ID)
+	}
+	return ids
+}
+
+func TestUpkeepStep(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		a := startWithUpkeep(t, []string{"a backup is running"}, func(*runner.Deps) {})
+		task := ferryman.Upkeep{ID: "routine", Service: a.service(t).Slot}
+		out := a.must(t, node(2, task.Op(), ferryman.Args{Upkeep: &task}))
+		if !slices.Equal(out.Result.Notes, []string{"did routine"}) {
+			t.Errorf("got notes %q", out.Result.Notes)
+		}
+		stop := ferryman.Upkeep{ID: "stop", Stops: true, Service: task.Service}
+		if out := a.carry(t, node(3, stop.Op(), ferryman.Args{Upkeep: &stop})); out.Done() {
+			t.Error("the server was stopped in spite of a blocker")
+		}
+		if got := a.pendingUpkeep(t); !slices.Equal(got, []string{"urgent", "stop"}) {
+			t.Errorf("got pending tasks %q", got)
+		}
+	})
+}
+
+func TestUpkeepWithoutAStep(t *testing.T) {
+	t.Parallel()
+	always, never := func() bool { return true }, func() bool { return false }
+	for name, tt := range map[string]struct {
+		plans, paused func() bool
+		after         time.Duration
+		left          []string
+	}{
+		"a step may still come": {always, never, 5 * time.Second, []string{"routine", "urgent", "stop"}},
+		"no quorum":             {always, never, 10 * time.Second, []string{"routine", "stop"}},
+		"older state format":    {never, never, 5 * time.Second, nil},
+		"paused":                {never, always, time.Minute, []string{"routine", "urgent", "stop"}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			a := startWithUpkeep(t, nil, func(d *runner.Deps) { d.PlansUpkeep, d.Paused = tt.plans, tt.paused })
+			time.Sleep(tt.after)
+			if got := a.pendingUpkeep(t); !slices.Equal(got, tt.left) {
+				t.Errorf("%s: got pending tasks %q, want %q", name, got, tt.left)
+			}
+		})
+	}
+}
