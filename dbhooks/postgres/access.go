@@ -16,14 +16,15 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// ownerSuffix is where the host's own rules are kept while the document's are in their place.
+// ownerSuffix is appended to the name of the host's own pg_hba.conf while database.access replaces
+// it.
 const ownerSuffix = ".before-ferryman"
 
 const rulesHead = `# From database.access of the desired state: changes here are lost. What was here before is in
 # the file beside this with ` + ownerSuffix + ` in its name.
 `
 
-// quoted is a name as pg_hba.conf has it, where it means nothing else.
+// quoted returns name in the quoted form of pg_hba.conf, in which it is never a keyword.
 func quoted(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
 // rules returns pg_hba.conf with the lines of the desired state. The members come first, so that
@@ -32,8 +33,8 @@ func (e *Engine) rules(lines string) []byte {
 	return []byte(rulesHead + memberRulesHead + e.memberRules() + "\n" + lines + "\n")
 }
 
-// admit has the file hold the document's rules, or the host's own again where it has none. It says
-// what was there.
+// admit writes the rules of the desired state to path, or restores the host's own if there are
+// none. It returns the previous content.
 func (e *Engine) admit(path string, parameters map[string]string) (before []byte, changed bool, err error) {
 	before, err = os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -82,10 +83,10 @@ func replaceConfig(path string, text []byte) error {
 	return atomicfile.Write(path, text, mode)
 }
 
-// rulesName is a link to the file that the document's rules are in, while they are.
+// rulesName is a symbolic link to the pg_hba.conf that contains the rules of the desired state.
 const rulesName = "ferryman-pg_hba.conf"
 
-// admitNext is for the next start. A full disk keeps no server down.
+// admitNext writes the rules for the next start. A full disk must not prevent that start.
 func (e *Engine) admitNext(ctx context.Context, data string) error {
 	parameters, err := e.parameters()
 	if err != nil {
@@ -110,7 +111,7 @@ func (e *Engine) admitNext(ctx context.Context, data string) error {
 	return err
 }
 
-// rulesPath is where a server reads them that starts with these parameters.
+// rulesPath returns the pg_hba.conf of a server that starts with these parameters.
 func (e *Engine) rulesPath(ctx context.Context, parameters map[string]string, data string) (string, error) {
 	if path, err := os.Readlink(filepath.Join(e.cfg.Dir, rulesName)); err == nil {
 		return path, nil
@@ -122,8 +123,7 @@ func (e *Engine) rulesPath(ctx context.Context, parameters map[string]string, da
 	return path, err
 }
 
-// admitNow has a running server take the rules. Where those do not let the agent in, the ones of
-// before are put back.
+// admitNow loads the rules into a running server, and rolls them back if they lock the agent out.
 func (e *Engine) admitNow(ctx context.Context, st state, c *client, parameters map[string]string) error {
 	e.rulesMu.Lock()
 	defer e.rulesMu.Unlock()
@@ -161,7 +161,7 @@ func (e *Engine) admitNow(ctx context.Context, st state, c *client, parameters m
 	return err
 }
 
-// checkLogin fails where the agent is not let in any more, in its own way or in that of others.
+// checkLogin fails if the agent or the standbys can no longer log in.
 func (e *Engine) checkLogin(ctx context.Context) error {
 	for _, addr := range []string{e.cfg.Address, e.cfg.Extra[Connect]} {
 		if addr == "" {
@@ -178,7 +178,8 @@ func (e *Engine) checkLogin(ctx context.Context) error {
 	return nil
 }
 
-// checkRules says what speaks against the document's rules, before anything is touched.
+// checkRules returns why the rules of the desired state cannot be applied, or "". It changes
+// nothing.
 func (e *Engine) checkRules(ctx context.Context, parameters map[string]string) string {
 	if why := e.tryRules(ctx, parameters[ferryman.ParameterAccess]); why != "" {
 		return why
@@ -228,7 +229,7 @@ var (
 	off     = "because SSL is disabled" // it is a remark, and the trial has none
 )
 
-// refusals are what a server said about lines of pg_hba.conf, each with its line.
+// refusals extracts the errors about lines of pg_hba.conf from a server's output.
 func refusals(said string, lines []string) string {
 	var all []string
 	for _, m := range refusal.FindAllStringSubmatch(said, -1) {

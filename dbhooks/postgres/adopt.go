@@ -12,7 +12,7 @@ import (
 	"ferryman"
 )
 
-// found is what there is to know of a server that somebody else set up.
+// found describes a server that Ferryman did not set up.
 type found struct {
 	Config  string   `json:"config"`
 	Data    string   `json:"data"`
@@ -44,10 +44,10 @@ const adoptionQuery = `select json_build_object(
 	'altered', (select json_agg(distinct name) from pg_file_settings where sourcefile like '%/postgresql.auto.conf'
 		and name in ('primary_conninfo', 'primary_slot_name', 'recovery_target_timeline')))`
 
-// oldest is the first release that takes on another primary without a restart.
+// oldest is the first release in which a standby can change its source without a restart.
 const oldest = 13
 
-// adoption says what becomes of a server that nobody gave the cluster.
+// adoption returns what prevents the adoption of a server, and what it would change.
 func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Adoption, error) {
 	var f found
 	if err := c.ask(ctx, adoptionQuery, &f); err != nil {

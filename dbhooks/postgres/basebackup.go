@@ -9,16 +9,15 @@ import (
 	"ferryman"
 )
 
-// CloneFrom is the key of dbhooks.Config's Extra that says whom a base backup is taken of:
-// "primary", "replica" where one is fit, or, when empty, a replica for large databases only.
+// CloneFrom is the key in dbhooks.Config.Extra that selects the source of a base backup: "primary",
+// "replica" if one is suitable, or, if empty, a replica for large databases only.
 const CloneFrom = "clone_from"
 
-// largeDatabase is from what size on a primary is spared. Less is copied before anybody notices.
+// largeDatabase is the size from which a base backup is taken from a standby, to spare the primary.
 const largeDatabase = 1 << 30
 
-// donor is a standby of the cluster that can be copied in the primary's place; empty where there is
-// none. It has replayed so far that the primary keeps all that comes after its copy. Those for
-// which commits wait come last.
+// donor returns a standby that can be copied instead of the primary, or "". The primary must retain
+// all WAL from that standby's replay position on. Synchronous standbys come last.
 func (e *Engine) donor(ctx context.Context, primary *source, size ferryman.Bytes) (string, error) {
 	if from := e.cfg.Extra[CloneFrom]; from == "primary" || from == "" && size < largeDatabase {
 		return "", nil
@@ -77,7 +76,7 @@ func (e *Engine) baseBackup(ctx context.Context, from, slot string, to volumes) 
 	return unreadable(runLong(ctx, &transcript{}, program, e.login(), args...), from)
 }
 
-// unreadable says what to do where a source cannot send all of its files.
+// unreadable adds advice to err if the source cannot read one of its own files.
 func unreadable(err error, source string) error {
 	if err == nil {
 		return nil

@@ -11,7 +11,7 @@ import (
 	"ferryman"
 )
 
-// owned are the settings that no parameter names, each with the reason.
+// owned are the settings that parameters must not set, each with the reason or the alternative.
 var owned = map[string]string{
 	"port":             "set database.address in agent.yaml instead",
 	"listen_addresses": "set database.address or database.listen in agent.yaml instead",
@@ -37,11 +37,11 @@ var owned = map[string]string{
 	"recovery_target_timeline": "standbys must follow the primary's timeline",
 }
 
-// fewestSenders is what a replica and the connections of agents and a guard take.
+// fewestSenders is the number of WAL senders that one standby, the agents and a guard need.
 const fewestSenders = 5
 
-// check says what is wrong with parameters, if anything: by the rules, and then by the program that
-// is to run with them.
+// check returns the problems with the parameters. It applies Ferryman's rules first, and then asks
+// the server program that will run with them.
 func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error) {
 	st, err := e.load()
 	if err == nil {

@@ -20,13 +20,13 @@ import (
 	"ferryman/dbhooks"
 )
 
-// The keys of dbhooks.Config's Extra that say how the servers are reached.
+// Keys in dbhooks.Config.Extra that configure connections to the servers.
 const (
-	Connect       = "connect"         // of this node's own: host:port, or the directory of its unix socket; else its address
-	TLSCA         = "tls_ca_file"     // the authorities of the servers' certificates; without it those are not looked at
-	TLSCert       = "tls_cert_file"   // the certificate that is shown to them
-	TLSKey        = "tls_key_file"    // and its key
-	TLSServerName = "tls_server_name" // the name in their certificates, where that is not the host of their address
+	Connect       = "connect"         // host:port or socket directory of the local server
+	TLSCA         = "tls_ca_file"     // CA certificates; without them, servers are not verified
+	TLSCert       = "tls_cert_file"   // client certificate
+	TLSKey        = "tls_key_file"    // client key
+	TLSServerName = "tls_server_name" // name in the servers' certificates, if not their host
 )
 
 // ownName is what our connections are called in pg_stat_activity.
@@ -66,8 +66,8 @@ func split(addr, bind string) (host, port string, err error) {
 	return addr, port, err
 }
 
-// secure is how to speak TLS. The files are read each time, so that a new certificate is used at
-// once.
+// secure returns the TLS configuration. It reads the files each time, so that a renewed certificate
+// takes effect at once.
 func (e *Engine) secure(host string) (*tls.Config, error) {
 	extra := e.cfg.Extra
 	cfg := &tls.Config{ServerName: cmp.Or(extra[TLSServerName], host), MinVersion: tls.VersionTLS12, InsecureSkipVerify: extra[TLSCA] == ""}
@@ -98,8 +98,8 @@ func (c *client) Close() {
 	}
 }
 
-// ask carries out one or more statements, and decodes the first value of the last row into v, if
-// that is given.
+// ask runs one or more statements. If v is not nil, it decodes the first column of the last row as
+// JSON.
 func (c *client) ask(ctx context.Context, sql string, v any) error {
 	results, err := c.conn.Exec(ctx, sql).ReadAll()
 	if err != nil {
@@ -141,7 +141,7 @@ func (c *client) row(ctx context.Context, command string) ([]string, error) {
 	return all, nil
 }
 
-// explain says what to do where the server refuses the agent.
+// explain adds advice to an error with which the server refused the agent.
 func (e *Engine) explain(err error, addr string) error {
 	said := serverError(err)
 	if said == nil {
@@ -174,8 +174,9 @@ func isNotListening(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, fs.ErrNotExist) && errors.As(err, &op) && op.Op == "dial"
 }
 
-// full says that a server lives, and has no room for another connection.
+// full reports whether err means that the server has no free connection.
 func full(err error) bool { return hasCode(err, "53300") }
 
-// isStartingOrStopping says that a server is there and lets in nobody, as it starts or ends.
+// isStartingOrStopping reports whether err means that the server is not accepting connections yet,
+// or any more.
 func isStartingOrStopping(err error) bool { return hasCode(err, "57P03") }

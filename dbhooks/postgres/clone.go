@@ -121,7 +121,7 @@ type cloning struct {
 	failures []string
 }
 
-// cloneLog says where the last copy came from, and why not from elsewhere.
+// cloneLog records the source of the last clone, and why other sources failed.
 const cloneLog = "ferryman-clone.log"
 
 // copy tries what spares the primary first: the archive, then a standby. Where such a copy hung, or
@@ -213,7 +213,8 @@ func (c *cloning) attempt(origin string, fill func(volumes) error) error {
 	return err
 }
 
-// swap puts the copy in the place of the old data, and says where those are kept, unless blank.
+// swap replaces the old data with the copy. It returns the directory in which they are preserved,
+// unless they were the placeholder.
 func (c *cloning) swap(ctx context.Context, blank bool) (aside string, err error) {
 	unlock, err := c.lockData()
 	if err != nil {

@@ -19,13 +19,13 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// ConfigFile is the key of dbhooks.Config's Extra that names the host's own postgresql.conf.
+// ConfigFile is the key in dbhooks.Config.Extra for the path of the host's own postgresql.conf.
 const ConfigFile = "config_file"
 
 var environment = []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LANG=C.UTF-8", "LC_ALL=C.UTF-8"}
 
-// protected has sessions count as much as other processes where memory runs out, also where the
-// unit protects the first process, as Debian's does.
+// protected gives backends a normal OOM score even if the unit protects the postmaster, as Debian's
+// does.
 var protected = []string{"PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj"}
 
 const (
@@ -46,9 +46,8 @@ func (s setting) String() string {
 	return s.name + " = '" + quoted + "'"
 }
 
-// fixed are the settings of a process that nothing may overrule, as ALTER SYSTEM does with a file.
-// They hold until its end. The file has them too: else a server would want to be restarted for what
-// is said there before.
+// fixed returns the settings that are passed on the command line, where ALTER SYSTEM cannot
+// override them. They are in the file too, or the server would report a pending restart.
 func (e *Engine) fixed(ctx context.Context) ([]setting, error) {
 	host, port, err := net.SplitHostPort(e.cfg.Bind())
 	if err != nil {
@@ -75,8 +74,8 @@ func (e *Engine) fixed(ctx context.Context) ([]setting, error) {
 	return []setting{{"port", port}, {"listen_addresses", known.on}, {"hot_standby", "on"}, e.fetchSetting()}, nil
 }
 
-// listens is where a server listens that has certain parameters. To ask for that takes a moment,
-// which a promotion has not.
+// listens caches listen_addresses for a set of parameters, because a promotion cannot wait for the
+// lookup.
 type listens struct{ of, on string }
 
 // addresses are those that the host's own configuration names, and the one where others reach the
@@ -96,7 +95,7 @@ func addresses(own, host string) string {
 	return strings.Join(append(all, host), ",")
 }
 
-// presets are what a user's own configuration may say otherwise.
+// presets returns the defaults that the user's own configuration may override.
 func (e *Engine) presets(st state) []setting {
 	all := []setting{
 		{"wal_level", "replica"}, {"listen_addresses", ""},
@@ -113,8 +112,8 @@ func (e *Engine) presets(st state) []setting {
 	return all
 }
 
-// writable goes by owner and mode: the agent's unit may write next to nowhere, and has to come to
-// the same as the server's.
+// writable checks the owner and mode instead of trying: the agent's unit has a read-only view of
+// most directories, but must get the same result as the server's unit.
 func writable(dir string) bool {
 	info, err := os.Stat(dir)
 	if err != nil {
@@ -124,7 +123,8 @@ func writable(dir string) bool {
 	return info.Mode().Perm()&0o002 != 0 || mine && int(owner.Uid) == os.Geteuid() && info.Mode().Perm()&0o200 != 0
 }
 
-// ours are what replication needs. They come last, and change while the server runs.
+// ours returns the replication settings. They come last in the configuration, and change at run
+// time.
 func (e *Engine) ours(st state) []setting {
 	all := []setting{
 		{"recovery_target_timeline", "latest"}, {"recovery_target", ""}, {"recovery_target_lsn", ""}, {"recovery_target_name", ""},
@@ -141,7 +141,7 @@ func (e *Engine) ours(st state) []setting {
 	return append(all, e.applyDelay()...)
 }
 
-// upstream is whom the server is to stream from, if anybody.
+// upstream returns the address from which the server should stream, or "".
 func (st state) upstream() string {
 	if st.Primary {
 		return ""
@@ -249,8 +249,8 @@ func (e *Engine) configuration(st state, data string, parameters map[string]stri
 	return b.Bytes()
 }
 
-// savePassword writes the file from which the server takes the password of whom it follows. It
-// would log one that is in its configuration.
+// savePassword writes the WAL receiver's passfile. PostgreSQL would log a password that is in
+// primary_conninfo.
 func (e *Engine) savePassword() error {
 	quoted := strings.NewReplacer(`\`, `\\`, `:`, `\:`).Replace(e.password())
 	return generate(filepath.Join(e.cfg.Dir, passwordName), []byte("*:*:*:*:"+quoted+"\n"))

@@ -67,8 +67,8 @@ func detail(in info, data string) *ferryman.Detail {
 	return d
 }
 
-// Detail implements dbhooks.Detailer: it asks for slots, the archive and what waits for a restart,
-// by the connection of the last look. What it cannot learn in time stays as it was.
+// Detail implements dbhooks.Detailer. It adds the slots, the archiver's state and pending restarts,
+// and keeps the previous values if the server does not answer in time.
 func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 	e.mu.Lock()
 	s := e.slow
@@ -129,7 +129,7 @@ func (c *client) slowly(ctx context.Context, before slow, started time.Time) slo
 	return before
 }
 
-// forecast notes how long the slots without a reader last.
+// forecast estimates how long each inactive slot has until it exceeds its limit.
 func (s *slow) forecast(before slow) {
 	for i, now := range s.Slots {
 		for _, then := range before.Slots {
@@ -143,7 +143,7 @@ func (s *slow) forecast(before slow) {
 	}
 }
 
-// disk is the one that has less room, of the log's and that of the other data.
+// disk returns the file system with less free space, of those of pg_wal and the data directory.
 func disk(data string) *ferryman.Disk {
 	var least *ferryman.Disk
 	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {

@@ -8,8 +8,8 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Diagnose implements dbhooks.Diagnoser. To tell its shared_memory_size a server goes the first
-// part of a start: it reads its configuration and its control file, and loads its libraries.
+// Diagnose implements dbhooks.Diagnoser. To compute shared_memory_size, PostgreSQL runs the first
+// part of a start: it reads its configuration and control file, and loads its libraries.
 func (e *Engine) Diagnose(ctx context.Context) string {
 	data, err := e.data(ctx)
 	if err != nil {

@@ -18,8 +18,8 @@ const (
 	surveyTime  = 30 * time.Second
 )
 
-// setDiffers notes what works otherwise, or no more, once this instance becomes the primary, or no
-// longer is it.
+// setDiffers records what would behave differently after this server gains or loses the primary
+// role.
 func (e *Engine) setDiffers(found ...[]string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -32,7 +32,7 @@ func (e *Engine) differences() []string {
 	return e.differs
 }
 
-// finding is a sentence about names, where there are any.
+// finding formats a list of names into a message, or returns nil if the list is empty.
 func finding(format string, names []string) []string {
 	const most = 10
 	if len(names) == 0 {
@@ -125,8 +125,8 @@ func lacksLibrary(dir, name string) bool {
 	return os.IsNotExist(err) && os.IsNotExist(also)
 }
 
-// shared are settings that a standby runs well without, and its clients and backups miss once it is
-// the primary. Debian keeps them outside of the data, so that no copy brings them along.
+// shared are the settings that a standby does not need, but that clients and backups depend on
+// after its promotion. Debian keeps them outside the data directory, so a clone does not copy them.
 var shared = append([]string{"archive_mode", "shared_preload_libraries", "ssl", "wal_level"}, limits...)
 
 func differingSettings(here, there map[string]string) []string {

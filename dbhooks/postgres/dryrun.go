@@ -16,8 +16,8 @@ import (
 // trialPrefix is how the names of directories begin in which something is only tried.
 const trialPrefix = "ferryman-trial-"
 
-// trial is a directory with the configuration of a start and without a database, in which the
-// server's program says what it makes of it.
+// trial is a temporary directory with the configuration of the next start and no database, in which
+// the server program can check that configuration.
 type trial struct{ program, dir, data string }
 
 // newTrial is nil where nothing can be tried, as the program is not here yet or there is no room.
@@ -132,7 +132,8 @@ func (e *Engine) effective(ctx context.Context, home string, parameters map[stri
 	return t.show(ctx, name)
 }
 
-// serverComplaint is what a server said about its configuration, without where it was tried.
+// serverComplaint extracts the configuration errors from a server's output, without the trial's
+// paths.
 func serverComplaint(said string) string {
 	var all []string
 	for line := range strings.Lines(said) {

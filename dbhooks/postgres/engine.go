@@ -11,7 +11,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Engine drives one PostgreSQL server; it is a dbhooks.Engine.
+// Engine manages one PostgreSQL server. It implements dbhooks.Engine.
 type Engine struct {
 	cfg    dbhooks.Config
 	probe  probe
@@ -54,12 +54,12 @@ var ops = []ferryman.Op{
 	ferryman.OpUpkeep,
 }
 
-// Traits of a database with one primary, which takes no writes for certain once it was shut down.
+// Traits describes a database with one primary, which is fenced by shutting it down.
 func (e *Engine) Traits() ferryman.Traits {
 	return ferryman.Traits{Primaries: 1, FenceStops: true, TellsDown: true, StopSignal: "SIGINT", Ops: slices.Clone(ops)}
 }
 
-// Do carries out one operation.
+// Do runs one operation.
 func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
 	if !slices.Contains(ops, op) {
 		return ferryman.Result{}, fmt.Errorf("postgres: %s: %w", op, ferryman.ErrUnsupported)

@@ -12,11 +12,11 @@ import (
 	"ferryman/dbhooks"
 )
 
-// lateReplicas is how long a fence waits for replicas that do not confirm the end of the log. They
-// get it all the same, or from the next primary.
+// lateReplicas is how long a fence waits for standbys to confirm the end of the WAL. Late ones
+// receive it from the next primary.
 const lateReplicas = 500 * time.Millisecond
 
-// fence ends the server. It needs no connection: there may be no room for one.
+// fence shuts the server down. It needs no session, because there may be no free connection.
 func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	st, err := e.load()
 	if err != nil {
@@ -89,8 +89,8 @@ func end(ctx context.Context, data string) error {
 	return err
 }
 
-// unfence takes the fence away. A server that the fence has ended comes up without writes, and is
-// promoted: writes do not wait for its archive or its receivers.
+// unfence removes the fence. The stopped server then starts read-only and is promoted, without
+// waiting for its archiver or WAL senders.
 func (e *Engine) unfence(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	st, err := e.load()
 	if err != nil {

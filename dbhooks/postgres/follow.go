@@ -300,7 +300,7 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 	return s, nil
 }
 
-// counts fails where the source's commits wait for standbys, and for none of that name.
+// counts fails if commits on the source wait for standbys, but not for one of this name.
 func (s *source) counts(name string) error {
 	if _, of := parseStandbyNames(s.sync); len(of) == 0 || slices.Contains(of, "*") || slices.Contains(of, name) {
 		return nil
@@ -310,7 +310,7 @@ func (s *source) counts(name string) error {
 		ferryman.ErrInvalid, s.addr, s.sync, name)
 }
 
-// compare fails when the source may not have what is here.
+// compare fails if the local WAL may contain changes that the source lacks.
 func (e *Engine) compare(own place, s *source) error {
 	if !s.past.contains(own.history(), own.at) {
 		err := fmt.Errorf("%w: local WAL ends at %s and may contain changes that %s (%s) "+
@@ -322,7 +322,7 @@ func (e *Engine) compare(own place, s *source) error {
 	return nil
 }
 
-// reaches fails when the source cannot send what comes after a place.
+// reaches fails if the source has removed the WAL from at on.
 func (e *Engine) reaches(ctx context.Context, at lsn, s *source) error {
 	sends, err := s.sends(ctx, at)
 	if err == nil && !sends {
@@ -333,7 +333,7 @@ func (e *Engine) reaches(ctx context.Context, at lsn, s *source) error {
 	return err
 }
 
-// sends says whether the source still has the log from a place on.
+// sends reports whether the source still has the WAL from the given LSN on.
 func (s *source) sends(ctx context.Context, from lsn) (bool, error) {
 	var log struct {
 		Size  uint64 `json:"size"`

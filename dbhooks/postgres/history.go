@@ -14,8 +14,8 @@ import (
 	"ferryman"
 )
 
-// Timelines lists the promotions that led to the data of this node, the oldest first, by the files
-// that PostgreSQL keeps of them.
+// Timelines returns the promotions that led to this node's data, oldest first, from the timeline
+// history files.
 func (e *Engine) Timelines(ctx context.Context) ([]ferryman.Branch, error) {
 	data, err := e.data(ctx)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// The keys of dbhooks.Config's Extra that say how a new database sorts and stores text. It cannot
-// be changed later.
+// Keys in dbhooks.Config.Extra that are passed to initdb. They have no effect on an existing
+// database.
 const (
 	Locale    = "locale"         // C.UTF-8 when empty
 	Encoding  = "encoding"       // UTF8 when empty
@@ -93,7 +93,7 @@ func removeOwnFiles(data string) (err error) {
 	return err
 }
 
-// vacant fails where volumes hold more than the host's own files.
+// vacant fails if the volumes contain anything but the host's own files.
 func (vs volumes) vacant() error {
 	for _, v := range vs {
 		for _, name := range entries(v.dir) {
@@ -140,7 +140,7 @@ func (e *Engine) initdb(ctx context.Context, to volumes) error {
 	return errors.Join(err, rules.Close())
 }
 
-// initialise makes the blank one the cluster's database.
+// initialise turns the placeholder into the cluster's database.
 func (e *Engine) initialise(ctx context.Context, st state, c *client, in info) (ferryman.Result, error) {
 	switch {
 	case st.Initialised && st.Epoch == 0:

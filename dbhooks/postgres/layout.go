@@ -14,7 +14,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// PGData is the key of dbhooks.Config's Extra that names the data directory.
+// PGData is the key in dbhooks.Config.Extra for the path of the data directory.
 const PGData = "pgdata"
 
 // withLayout leaves out a ConfigFile that is the postgresql.conf in the data directory: that is

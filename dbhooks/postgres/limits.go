@@ -13,8 +13,8 @@ import (
 	"sync"
 )
 
-// limits are the settings of which a standby needs as much as its primary has, in the order in
-// which pg_controldata tells what that had.
+// limits are the settings that must be at least as high on a standby as on its primary, in the
+// order in which pg_controldata prints them.
 var limits = []string{"max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"}
 
 var limitOfControl = regexp.MustCompile(`(?m)^max_\w+ setting: +(\d+)$`)
@@ -47,7 +47,7 @@ func (e *Engine) fit(ctx context.Context, st state, data string) ([]setting, err
 	return short, e.forbidWrites(data)
 }
 
-// short are the limits of the control file that the next start would have less of.
+// short returns the limits in pg_control that are higher than those of the next start.
 func (e *Engine) short(ctx context.Context, data string) (all []setting, err error) {
 	said, err := e.run(ctx, "pg_controldata", "-D", data)
 	needed := limitOfControl.FindAllStringSubmatch(said, -1)
@@ -99,7 +99,7 @@ func (e *Engine) nextLimits(ctx context.Context, home string, parameters map[str
 	return next, nil
 }
 
-// order says whether parameters have to reach the primary first. What goes up and what goes down
+// order reports whether the parameters must reach the primary first. Raising and lowering a limit
 // need opposite orders.
 func (e *Engine) order(ctx context.Context, home string, parameters map[string]string, c *client) (primaryFirst bool, wrong string, err error) {
 	now, err := c.settings(ctx, limits)

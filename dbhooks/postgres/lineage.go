@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// lsn is a place in the write-ahead log. It is written as PostgreSQL does: "0/16B3748".
+// lsn is a position in the WAL. Its text form is PostgreSQL's: "0/16B3748".
 type lsn uint64
 
 func parseLSN(text string) (lsn, error) {
@@ -44,16 +44,16 @@ func (p place) history() string { return p.names.history(p.system, p.timeline) }
 // String returns the LSN and the timeline, for messages.
 func (p place) String() string { return fmt.Sprintf("LSN %s on timeline %d", p.at, p.timeline) }
 
-// names tell the timelines apart that have one number: two nodes that are promoted from the same
-// place begin such ones. Each is named by the record that it begins with, which has the time in it.
+// names distinguish timelines with the same number, which two standbys start if they are promoted
+// at the same point. A name is the checksum of the first record that has a timestamp.
 type names map[uint32]string
 
 func (n names) history(system string, timeline uint32) string {
 	return fmt.Sprintf("%s/%d/%s", system, timeline, n[timeline])
 }
 
-// same compares histories. Of one that began before anybody looked the name is not known: then its
-// number has to do.
+// same reports whether two histories are equal. If the name of one is unknown, the timeline number
+// decides.
 func same(a, b string) bool {
 	return a == b || strings.HasSuffix(a, "/") && strings.HasPrefix(b, a) || strings.HasSuffix(b, "/") && strings.HasPrefix(a, b)
 }

@@ -19,9 +19,9 @@ func syncsSlots(primary []slotInfo) []setting {
 	return []setting{{"sync_replication_slots", "on"}, {"hot_standby_feedback", "on"}}
 }
 
-// standbysFirst has a primary give consumers only what its standbys have: one that is ahead of the
-// next primary would skip what that writes first. Those that are away are not waited for, unless
-// all are, and commits wait for them too.
+// standbysFirst returns the setting that keeps logical consumers behind the standbys: one that is
+// ahead of the next primary would miss changes. Inactive standbys count only if all are inactive
+// and commits wait for them too.
 func standbysFirst(all []slotInfo, synchronous bool) []setting {
 	var there, away []string
 	for _, s := range all {
@@ -43,8 +43,8 @@ func standbysFirst(all []slotInfo, synchronous bool) []setting {
 	return []setting{{"synchronized_standby_slots", strings.Join(there, ",")}}
 }
 
-// superseded are the slots that an old primary still has, and that live on at the new one. One of
-// them keeps PostgreSQL from copying any slot here.
+// superseded returns the failover slots of a former primary that now exist on the new one. Any of
+// them blocks slot synchronization on this standby.
 func superseded(here, primary []slotInfo) (names []string) {
 	for _, s := range here {
 		if s.Failover && !s.Synced && named(primary, s.Name).failsOver() {

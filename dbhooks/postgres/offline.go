@@ -18,7 +18,7 @@ func hasData(data string) (bool, error) {
 	return err == nil, err
 }
 
-// ended is where the log of an instance that is down ends, and of which control file that is true.
+// ended caches the end of the WAL for one state of the control file.
 type ended struct {
 	mu       sync.Mutex // held while the log is read: who asks meanwhile gets the same answer
 	control  control

@@ -106,8 +106,8 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	return result, err
 }
 
-// reload has the server read its configuration anew, and waits until it has. What ALTER SYSTEM said
-// about the same settings goes, as it would count for more.
+// reload reloads the configuration and waits for it. It first resets the managed settings in
+// postgresql.auto.conf, which would take precedence.
 func (e *Engine) reload(ctx context.Context, st state, c *client, parameters map[string]string) error {
 	reads, err := c.settings(ctx, []string{"config_file"})
 	switch {

@@ -16,9 +16,9 @@ const probeName = "pgsql_tmp.ferryman-probe"
 // hangsAfter is how long a disk may take over one small write.
 const hangsAfter = 5 * time.Second
 
-// probe finds a disk that hangs or fails. A server on such a disk goes on to answer questions from
-// its memory, and commits nothing. A write through the server would show that too, but would keep
-// an idle database from ever being idle, for its archive as well.
+// probe detects a hung or failing disk, on which a server still answers queries but commits
+// nothing. A write through the server would show that too, but would keep an idle database from
+// being idle.
 type probe struct {
 	mu     sync.Mutex
 	dir    string    // where a write is under way

@@ -18,7 +18,7 @@ import (
 	"ferryman/internal/proc"
 )
 
-// process is the first one of a server.
+// process is a server's postmaster.
 type process struct {
 	*os.Process
 	data string
@@ -295,9 +295,8 @@ func killOrphans(ctx context.Context, data string) error {
 	})
 }
 
-// attached is how many processes use the memory that the last server of the data made for its own,
-// by which PostgreSQL itself finds those that were left behind. It counts also those into which
-// this process may not look.
+// attached returns the number of processes that are attached to the last server's shared memory,
+// which is how PostgreSQL itself finds orphans. It includes processes that /proc hides.
 func attached(data string) int {
 	raw, err := os.ReadFile(filepath.Join(data, "postmaster.pid"))
 	lines := strings.Split(string(raw), "\n")

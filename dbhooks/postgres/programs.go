@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// Release is release.json at the top of an unpacked release: what this build is called.
+// Release is the content of release.json at the top of an unpacked release.
 type Release struct {
 	Version string `json:"version"`
 }

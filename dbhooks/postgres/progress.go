@@ -53,7 +53,7 @@ func (vs volumes) size() (all ferryman.Bytes) {
 	return all
 }
 
-// transcript is the end of what a program says that runs for long.
+// transcript keeps the end of a long-running program's output, and its progress.
 type transcript struct {
 	mu          sync.Mutex
 	text        []byte

@@ -13,7 +13,7 @@ import (
 	"ferryman"
 )
 
-// needs is what a host must have for a copy of a database.
+// needs describes what a host must provide for a copy of a database.
 type needs struct {
 	Major       string   `json:"major"`
 	Locales     []string `json:"locales"`
@@ -42,7 +42,7 @@ func (n needs) size() (all ferryman.Bytes) {
 	return all
 }
 
-// placeCopy finds the volumes of a copy, or says what this host lacks before hours are spent.
+// placeCopy returns the volumes for a copy, or what this host lacks, before the copy takes hours.
 func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bool) (volumes, error) {
 	if major := e.major(); major != "" && major != n.Major {
 		return nil, fmt.Errorf("the primary runs PostgreSQL %s, but this host uses %s; "+

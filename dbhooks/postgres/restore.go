@@ -15,8 +15,8 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// CloneCommand is the key of dbhooks.Config's Extra with a shell command that restores the newest
-// backup into $PGDATA, and each tablespace as a word OID=DIRECTORY of $TABLESPACES says.
+// CloneCommand is the key in dbhooks.Config.Extra for a shell command that restores the latest
+// backup into $PGDATA, and each tablespace as given by the words OID=DIRECTORY in $TABLESPACES.
 const CloneCommand = "clone_command"
 
 const shell = "/bin/sh"

@@ -18,8 +18,7 @@ import (
 	"ferryman/internal/proc"
 )
 
-// rewind takes back what the source does not have, which is quicker than a copy of all data. It
-// ends the server. The log of what is taken back is set aside before.
+// rewind stops the server, preserves the diverged WAL and runs pg_rewind.
 func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.Args) (ferryman.Result, error) {
 	data, err := e.data(ctx)
 	if err != nil {
@@ -262,7 +261,7 @@ func (s *source) ensureCheckpoint(ctx context.Context) error {
 	return nil
 }
 
-// changeable fails where the database has a file that pg_rewind would stop at half-way.
+// changeable fails if the database contains a file at which pg_rewind would fail halfway.
 func (vs volumes) changeable(major string) error {
 	check := func(path string, d fs.DirEntry, err error) error {
 		switch {

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// info is what a server says of itself.
+// info is the state that a server reports of itself.
 type info struct {
 	Replica  bool   `json:"replica"` // it is in recovery, and so takes no writes
 	Version  string `json:"version"`
@@ -132,7 +132,7 @@ func (c *client) look(ctx context.Context) (info, error) {
 	return in, err
 }
 
-// drained is where a process had nothing more to replay.
+// drained records the LSN at which a server process had nothing left to replay.
 type drained struct {
 	started string
 	at      lsn

@@ -15,7 +15,7 @@ import (
 // stuckFor is how long a WAL sender may hold up a shutdown while it sends nothing.
 const stuckFor = 2 * time.Second
 
-// stragglers are the WAL senders that a shutdown waits for, by their process.
+// stragglers are the WAL senders that a shutdown is waiting for, by process ID.
 type stragglers map[int]straggler
 
 type straggler struct {
@@ -107,7 +107,7 @@ func (p *process) senders() map[int]lsn {
 	return all
 }
 
-// lingers tells that the server has written its last record, and has not ended.
+// lingers reports whether the server has written its shutdown checkpoint but has not exited.
 func (p *process) lingers() bool {
 	if p == nil || !p.stops() {
 		return false

@@ -15,8 +15,8 @@ import (
 	"ferryman"
 )
 
-// slots is how the names of the physical slots begin that this engine makes: one for each member,
-// on each other member, so that whoever is the primary has the WAL for one that is away.
+// slots is the prefix of the engine's physical slots. Each member has one for every other member,
+// so that any primary retains the WAL of a disconnected standby.
 const slots = "ferryman_"
 
 // How much WAL is kept for a member that is away, and for how long. One that has left for good is
@@ -72,7 +72,7 @@ func liftLimitForUserSlots(all []slotInfo) []setting {
 	return []setting{{"max_slot_wal_keep_size", "-1"}}
 }
 
-// idleSince is since when each slot of ours has had no reader, as far as this agent saw.
+// idleSince returns the time since which this agent has seen each member slot inactive.
 func idleSince(all []slotInfo, before map[string]time.Time, now time.Time) map[string]time.Time {
 	idle := map[string]time.Time{}
 	for _, s := range all {
@@ -150,7 +150,7 @@ func (c *client) mirrorSlots(ctx context.Context, here []slotInfo, wanted map[st
 	return err
 }
 
-// keeps has the source keep its WAL under that name from now on, unless it does already.
+// keeps ensures that the source has a valid slot of that name.
 func (s *source) keeps(ctx context.Context, name string) error {
 	all, err := s.slots(ctx)
 	for _, one := range all {

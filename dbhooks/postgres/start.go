@@ -164,9 +164,8 @@ func (e *Engine) prepareStandby(data string) error {
 	return errors.Join(clearInterlock(data), removeUnknownHistories(data))
 }
 
-// stopUnmanaged ends a server that runs with the data and was not started by this command, as by
-// pg_ctlcluster outside of its unit: no other can start beside it, and it follows nobody. One that
-// takes writes, or that no cluster has yet, is left alone.
+// stopUnmanaged stops a standby that was started outside its unit, as by pg_ctlcluster. It leaves a
+// primary, and a server that belongs to no cluster yet, running.
 func (e *Engine) stopUnmanaged(ctx context.Context, st state, data string) error {
 	p, err := server(data)
 	if err != nil || p == nil || st.Epoch == 0 {
@@ -181,7 +180,7 @@ func (e *Engine) stopUnmanaged(ctx context.Context, st state, data string) error
 	return p.stop(ctx)
 }
 
-// forbidWrites has each start of the data come up as a replica, whoever starts them.
+// forbidWrites creates standby.signal, so that the data start as a standby whoever starts them.
 func (e *Engine) forbidWrites(data string) error {
 	path := filepath.Join(data, signalName)
 	if exists(path) {

@@ -69,8 +69,8 @@ func (e *Engine) system(st state) string {
 	return ""
 }
 
-// foreign refuses a database that somebody put in the place of the cluster's. It may be the only
-// result of pg_upgrade, or empty: only that person knows.
+// foreign fails if an operator has replaced the cluster's database with another. Only that operator
+// knows whether it is valuable, such as the result of pg_upgrade.
 func (st state) foreign(c control, data string) error {
 	if st.System == "" || st.System == c.system || st.Torn {
 		return nil

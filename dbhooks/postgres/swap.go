@@ -105,7 +105,7 @@ func (e *Engine) clear(ctx context.Context, st *state, data string) error {
 	return e.replace(st, next)
 }
 
-// markHalfRewound keeps a person, too, from starting data that are half rewound.
+// markHalfRewound renames pg_control, so that nobody can start partly rewound data.
 func markHalfRewound(data string) error {
 	control := filepath.Join(data, "global", "pg_control")
 	return ignore(os.Rename(control, control+".half-rewound"), fs.ErrNotExist)

@@ -12,7 +12,8 @@ import (
 
 const standbyNames = "synchronous_standby_names"
 
-// told is what the cluster says of synchronous_standby_names, where it does.
+// told is the cluster's value for synchronous_standby_names. By is false if the cluster does not
+// manage it.
 type told struct {
 	By    bool   `json:"by"`
 	Names string `json:"names"`

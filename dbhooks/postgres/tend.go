@@ -20,7 +20,7 @@ const (
 	slotsTime = 5 * time.Second
 )
 
-// upkeep is what one round of Tend leaves to the next. Nothing else touches it.
+// upkeep is the state that one round of Tend passes to the next. Only Tend uses it.
 type upkeep struct {
 	of        dbhooks.Marker       // the role that the rest is true of
 	idle      map[string]time.Time // since when each slot of ours has had no reader
@@ -149,9 +149,9 @@ func (e *Engine) tendSlots(ctx context.Context, st state, c *client, in info, p 
 // connectedTo reports whether the standby streams from addr, or has a stalled connection.
 func (in info) connectedTo(addr string) bool { return in.follows(addr) || in.stalled() && addr != "" }
 
-// firstCheckpoint hurries the checkpoint after a promotion, which the server spreads over minutes.
-// Until its end the control file has the timeline of before, and should this primary be lost,
-// pg_rewind before 16 looks for its WAL there.
+// firstCheckpoint forces the checkpoint after a promotion, which PostgreSQL spreads over minutes.
+// Until then pg_control has the previous timeline, where pg_rewind before 16 would look for WAL if
+// this primary failed.
 func (e *Engine) firstCheckpoint(ctx context.Context, in info, data string) error {
 	held, err := readControl(data)
 	if err != nil || held.timeline == in.timeline || e.upkeep.timeline == in.timeline {

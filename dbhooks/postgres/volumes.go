@@ -14,8 +14,8 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// volume is a directory with a part of a database. It may be a mount point, or in a directory of
-// root's, and so it is never renamed: what is in it is.
+// volume is a directory that contains part of a database. It may be a mount point or have a parent
+// that only root can write, so its entries are renamed instead of the directory.
 type volume struct {
 	link string // how the data directory leads there: pg_wal, pg_tblspc/OID; empty for itself
 	dir  string

@@ -12,8 +12,7 @@ import (
 	"strconv"
 )
 
-// log reads the write-ahead log of an instance that is down, to find where it ends: what the next
-// start will hold. It knows no more of records than their heads.
+// log reads WAL files to find the last complete record. It decodes only record headers.
 type log struct {
 	dir     string // pg_wal
 	segment uint64 // the size of a file

@@ -12,7 +12,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// Writer writes keys to whichever instance is the primary. It is for one goroutine.
+// Writer writes keys to the current primary. It is not safe for concurrent use.
 type Writer struct {
 	addrs func() []string
 	login dbhooks.Config
@@ -21,8 +21,7 @@ type Writer struct {
 	client  *client
 }
 
-// NewWriter returns a writer for a cluster whose instances are, at any moment, those that addrs
-// names.
+// NewWriter returns a Writer for a cluster whose current addresses addrs returns.
 func NewWriter(addrs func() []string, username, password string) *Writer {
 	return &Writer{addrs: addrs, login: dbhooks.Config{Username: username, Password: password}}
 }
@@ -47,8 +46,8 @@ const (
 // table is where the writer's keys are.
 const table = "public.ferryman_demo"
 
-// Put writes until an instance acknowledges it, and returns which. The same key and value may be
-// written more than once on the way. When ctx ends first the write may have taken place or not.
+// Put retries a write until a server acknowledges it, and returns that server's address. The write
+// may be executed more than once. If ctx is done first, its outcome is unknown.
 func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err error) {
 	last := errors.New("no server address is known")
 	ticker := time.NewTicker(between)
@@ -108,7 +107,7 @@ func say(ctx context.Context, c *client, text string) error {
 // quote is a text as SQL has it.
 func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
 
-// Read reads keys from the instance at addr; one that is not there is left out.
+// Read returns the values of the keys that exist on the server at addr.
 func Read(ctx context.Context, addr, username, password string, keys []string) (map[string]string, error) {
 	w := NewWriter(nil, username, password)
 	c, err := w.open(ctx, addr)
