@@ -46,9 +46,9 @@ func (w *watcher) runUpkeep(ctx context.Context, task ferryman.Upkeep) (effect, 
 // pendingTasks holds the time since which each task has been waiting for a step, by its ID.
 type pendingTasks map[string]time.Time
 
-// runUnplanned runs the tasks that cannot wait for a step: all of them if the cluster's state format
-// has no upkeep steps, and otherwise the urgent ones for which none has come. It returns the tasks
-// that are still waiting.
+// runUnplanned runs the tasks that cannot wait for a step: all of them if the cluster's state
+// format has no upkeep steps, and otherwise the urgent ones for which none has come. It returns the
+// tasks that are still waiting.
 func (w *watcher) runUnplanned(ctx context.Context, before pendingTasks) pendingTasks {
 	tasks := w.status().Instance.Upkeep
 	if len(tasks) == 0 {

@@ -141,8 +141,8 @@ func (e *Engine) noteRevert(ctx context.Context, value string) {
 		"database.durability or database.syncReplicas instead", setting{standbyNames, value})
 }
 
-// disableInvalidSettings comments out the lines of a new copy's postgresql.auto.conf that would keep
-// it from starting. The source can be running with such a file, which it has never loaded.
+// disableInvalidSettings comments out the lines of a new copy's postgresql.auto.conf that would
+// keep it from starting. The source can be running with such a file, which it has never loaded.
 func (e *Engine) disableInvalidSettings(ctx context.Context, data string) error {
 	path := filepath.Join(data, autoName)
 	text, err := os.ReadFile(path)

@@ -194,7 +194,7 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 		case c != nil && e.keepsDelay(in): // it connects once it has replayed the WAL that it has
 			return true, "", e.ensureSourceLoaded(ctx, p, c, s.addr)
 		case streams && in.waitsAtFork(s.past) && looked.Sub(moved) > stuckAfter/2:
-			// The timeline that was read from pg_wal can be ahead of the one that is being replayed.
+			// The timeline found in pg_wal can be ahead of the one that is being replayed.
 			return false, "", errors.Join(errIncompleteRecord, e.discardIncompleteRecord(ctx, p.data, in.Replayed))
 		case looked.Sub(moved) > stuckAfter:
 			return false, "", fmt.Errorf("%w: %s", errNoStream, why)
