@@ -92,12 +92,6 @@ func differences(r ferryman.Report, to string) (all []string) {
 			all = append(all, r.State.Members[id].Name+": "+what)
 		}
 	}
-	for _, member := range render.Members(r) {
-		if delay := r.State.Settings(member.ID).ApplyDelay; delay > 0 && member.ID != r.State.Primary.Node {
-			all = append(all, fmt.Sprintf("%s: this delayed replica (applyDelay %s) will replay all "+
-				"pending WAL to reach the new primary; rescue any data from it first", member.Name, delay))
-		}
-	}
 	return all
 }
 

@@ -184,7 +184,6 @@ status:
   syncReplicas: Number of replicas that must confirm a write; 0 for asynchronous replication.
   unobservable: Why a live server cannot be queried. Also set `running`; the server is left running.
   unsaved: Why recently acknowledged writes might not survive a power failure.
-  upkeep: Destructive [maintenance tasks](../engines.md#destructive-upkeep) that the instance needs.
   version: Database version.
   warnings: Conditions for an operator to fix. They do not make the instance unhealthy.
   work: Progress of a long task, with the description `what` and the sizes `done` and `total`. The agent waits while `done` grows.
