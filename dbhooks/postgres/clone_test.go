@@ -189,7 +189,7 @@ func TestCopiesThatFail(t *testing.T) {
 	refused("make that file readable")
 
 	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
-	refused("the source")
+	refused("replication source")
 }
 
 func TestCloneFromAStandby(t *testing.T) {

@@ -120,7 +120,7 @@ func TestForcedClone(t *testing.T) {
 		t.Errorf("forced clone of the crashed primary: got %v, want %v", err, dbhooks.ErrEpoch)
 	}
 	_, err = n.try(ferryman.OpClone, forced)
-	failsWith(t, err, "the source")
+	failsWith(t, err, "replication source")
 	n.answers("select 'still serving'", "still serving")
 }
 
