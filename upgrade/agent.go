@@ -39,7 +39,7 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 			if voters(nodes) == 1 {
 				return Restart(n, f.Goal, f)
 			}
-			return Next{Wait: "no other voter is up to date enough to take over Raft leadership from " + n.Name()}
+			return wait("quorum", "no other voter is up to date enough to take over Raft leadership from "+n.Name())
 		}
 		return Next{Op: ferryman.OpTransfer, Args: ferryman.Args{To: to}}
 	}

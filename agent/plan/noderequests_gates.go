@@ -38,6 +38,8 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 		return n.Name() + " is not active"
 	case n.Carried:
 		return "a rollout is updating " + n.Name()
+	case facts.NothingInstalled(n):
+		return "the database has not been installed on " + n.Name() + " yet"
 	case c.RoleChange() != "":
 		return "a " + c.RoleChange() + " is in progress"
 	case c.SinglePrimary && c.State.Primary.Epoch == 0:

@@ -42,8 +42,9 @@ func restorePrimary(c *facts.Cluster, p *proposal) {
 // reopenUnlessBehind compares the read-only primary n with its replicas before making it writable.
 func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	// A primary that this leader has just chosen was compared then. Waiting for the failed host
-	// would only extend the outage.
-	justChosen := c.State.Primary.History == "" && c.State.Primary.Since.After(c.View.Since)
+	// would only extend the outage. A restart since then may have cost it data, though.
+	justChosen := c.State.Primary.History == "" && c.State.Primary.Since.After(c.View.Since) &&
+		!c.Steps.PrimaryRestartedInEpoch()
 	// Nor can a replica be ahead of a primary that was fenced and has kept running.
 	in := c.PrimaryService().Instance
 	keptRunning := in.Fenced && in.Role == ferryman.RolePrimary

@@ -41,6 +41,10 @@ func TestUpdateAfterTheClusterGotWorse(t *testing.T) {
 		{"a switchover does not shut it down", leftDown("n1").service("n1", fenceStops).switching(nil), "", "budget"},
 		{"an agent is not restarted at the cost of the quorum", agent(time.Second), "", "passage"},
 		{"its update gives way to the replacement of the other voter", agent(time.Minute), "end-passage n2 lost", ""},
+		{"so does that of a leader without a successor",
+			calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).
+				carrying(ferryman.PartAgents, "n1").silent("n2", time.Second).silent("n3", time.Second),
+			"end-passage n1 lost", ""},
 		{"an engine that refuses the stop is waited for", refuses(), "", "passage"},
 		{"but does not hold up a newer generation",
 			refuses().document(func(d *ferryman.Document) { d.Generation = 3 }), "end-passage n2 lost", ""},
@@ -97,4 +101,24 @@ func TestOldVersionThatStaysUp(t *testing.T) {
 		{"remains the rollback target", restarted(time.Minute), "begin-passage n2 database 1", ""},
 		{"one that keeps crashing does not", restarted(time.Second), "begin-passage n1 database 2", "versions"},
 	})
+}
+
+func TestChosenPrimaryThatRestartedWaitsForTheOthers(t *testing.T) {
+	t.Parallel()
+	chosen := func() *sit {
+		x := calm(3).instance("n1", func(in *instance) { in.Writable = false }).silent("n2", time.Second)
+		x.s.Primary.History, x.s.Primary.Before, x.s.Primary.Since = "", "h", t0.Add(-10*time.Second)
+		return x
+	}
+	try(t, []row{
+		{"it has kept running", chosen(), "promote n1 epoch 3", ""},
+		{"it has restarted", chosen().did(ferryman.OpStart, "n1", nil), "", "comparing"},
+	})
+}
+
+func TestRestartOfANewNode(t *testing.T) {
+	t.Parallel()
+	x := calm(3).stopped("n2").requested(ferryman.RequestRestartNode, 0, "n2").
+		service("n2", func(s *ferryman.ServiceStatus) { s.Selected = ferryman.Target{} })
+	try(t, []row{{"waits for the installation", x, "switch n2 1", "restart"}})
 }

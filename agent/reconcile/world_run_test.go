@@ -149,7 +149,11 @@ func TestWorldOnceMore(t *testing.T) {
 		1798218989: "a version that was restarted three times, and runs, is taken for a crashing one",
 		1798224021: "a rollout switches over from a primary that restarted with less data",
 		1798219325: "an unfence undoes the guard's fence before the lease is enforced",
+		1821000622: "the leader's agent update waits for a voter that cannot leave during it",
 		1798225360: "format 1: the most advanced node is leaving, and the operator promotes it",
+
+		500000000346: "a switchover's candidate restarts with less data while the old primary is unreachable",
+		500000000400: "an operator restarts a node on which nothing is installed yet",
 
 		1000000000017: "who has answered a failover crashes, and comes up with less",
 		1000000000412: "the primary is first, and a replica has a third version",
