@@ -85,7 +85,8 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upg
 	}
 	p.move(ferryman.Transition{
 		Kind: ferryman.MoveWant, Node: dead.ID(), Want: ferryman.WantLeaving, Lost: true,
-		Reason: fmt.Sprintf("it was unreachable for %s and has been replaced", c.UnreachableFor(dead).Round(time.Second)),
+		Reason: fmt.Sprintf("it was unreachable for %s and has been replaced",
+			c.UnreachableFor(dead).Round(time.Second)),
 	})
 }
 

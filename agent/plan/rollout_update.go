@@ -59,7 +59,8 @@ func (u nodeUpdate) advance(p *proposal) {
 		p.wait("unreachable", n.ID(), "%s is being updated and has been unreachable for %s",
 			n.Name(), c.UnreachableFor(n).Round(time.Second))
 	case database && c.IsBeingRestored(n):
-		p.wait("switchover", n.ID(), "the update of %s will continue once the aborted switchover has been undone", n.Name())
+		p.wait("switchover", n.ID(),
+			"the update of %s will continue once the aborted switchover has been undone", n.Name())
 	default:
 		next := u.next()
 		if why := u.whyPostponed(next); why != "" {

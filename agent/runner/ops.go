@@ -12,7 +12,8 @@ import (
 // end, and what follows once that is durable.
 type effect struct {
 	result ferryman.Result
-	reason string // as in Outcome
+	reason string               // as in Outcome
+	exit   ferryman.ProcessExit // Outcome.PriorExit
 	note   func(*book)
 	then   func()
 }

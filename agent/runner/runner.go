@@ -289,7 +289,10 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 		r.lookAfter(s)
 	}
 
-	out := ferryman.Outcome{Step: s.ID, Status: ferryman.StatusDone, Reason: e.reason, Result: e.result, Began: began, Ended: time.Now()}
+	out := ferryman.Outcome{
+		Step: s.ID, Status: ferryman.StatusDone, Reason: e.reason, PriorExit: e.exit, Result: e.result,
+		Began: began, Ended: time.Now(),
+	}
 	if s.After > 0 {
 		out.Told = &ferryman.Place{History: s.Args.History, Position: s.Args.Position}
 	}

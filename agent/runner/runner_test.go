@@ -774,10 +774,12 @@ func TestStatusWakes(t *testing.T) {
 		default:
 			t.Error("a caller with an old Seq waits")
 		}
-		if out := a.carry(t, step(90, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.Reason != "the previous process exited with exit-code 7" {
+		if out := a.carry(t, step(90, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.PriorExit != ferryman.ExitAbnormal ||
+			out.Reason != "the previous process exited with exit-code 7" {
 			t.Errorf("started again: %+v, want it to say how it had ended", out)
 		}
-		if out := a.carry(t, step(91, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.Reason != "" {
+		if out := a.carry(t, step(91, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.PriorExit != ferryman.ExitNormal ||
+			out.Reason != "" {
 			t.Errorf("started while it runs: %+v", out)
 		}
 	})

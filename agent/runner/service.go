@@ -88,7 +88,10 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 				"failed: %w", w.svc.Slot, err, early)
 		}
 	}
-	return effect{reason: w.ended(now.Unit)}, nil
+	if !exitedAbnormally(now.Unit) {
+		return effect{exit: ferryman.ExitNormal}, nil
+	}
+	return effect{exit: ferryman.ExitAbnormal, reason: w.ended(now.Unit)}, nil
 }
 
 // bringUp starts the unit, and returns when the database answers.
@@ -131,9 +134,14 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 	}
 }
 
+// exitedAbnormally reports whether a unit is down and is known not to have exited cleanly.
+func exitedAbnormally(u ferryman.UnitState) bool {
+	return !u.Active && u.Result != "" && u.Result != systemd.ResultSuccess && u.Result != systemd.ResultUnknown
+}
+
 // ended says how a service ended that did not end well; "" when it runs, or that is not known.
 func (w *watcher) ended(u ferryman.UnitState) string {
-	if u.Active || u.Result == "" || u.Result == systemd.ResultSuccess || u.Result == systemd.ResultUnknown {
+	if !exitedAbnormally(u) {
 		return ""
 	}
 	how := "the previous process exited with " + u.Result

@@ -8,7 +8,8 @@
 //
 //   - an open step is never trimmed, so the facts in open.go are exact;
 //   - closed steps are trimmed oldest first, so a closed step that is present is followed by every
-//     later step. The one exception, a rollout's preflight that reported NoReturn, is kept longer.
+//     later step on its service. The one exception, a preflight that reported NoReturn, is kept
+//     while its rollout is open.
 //
 // A fact of the form "the newest step of some kind" is therefore either correct or absent, and
 // counts are lower bounds. A trimmed step looks like a step that never ran. docs/planner.md lists

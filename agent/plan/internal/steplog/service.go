@@ -39,7 +39,7 @@ func (l Log) Starts(node ferryman.NodeID, service string) Attempts {
 // engine fences by shutting down, a start after a clean shutdown does not count.
 func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) Attempts {
 	return slices.DeleteFunc(l.Starts(node, svc.Slot), func(st ferryman.Step) bool {
-		return st.Open() || svc.Traits.FenceStops && st.Outcome.Done() && st.Outcome.Reason == ""
+		return st.Open() || svc.Traits.FenceStops && st.Outcome.Done() && !st.Outcome.FollowsCrash()
 	})
 }
 
