@@ -58,11 +58,13 @@ func TestNewFieldsAreEncodedOnlyFromFormatControls(t *testing.T) {
 	t.Parallel()
 	loss := ferryman.Loss{Node: "a", Held: ferryman.Place{History: "h", Position: 7}}
 	c := moves(change{Kind: ferryman.MoveWant, Node: "a", Want: ferryman.WantActive, Lost: true, Loss: loss})
-	c.Outcomes = []ferryman.Outcome{{Step: 1, Status: ferryman.StatusDone, PriorExit: ferryman.ExitAbnormal}}
+	c.Outcomes = []ferryman.Outcome{{Step: 1, Status: ferryman.StatusDone, PriorExit: ferryman.ExitAbnormal,
+		Result: ferryman.Result{Notes: []string{"stopped the server"}}}}
 	for format, want := range map[uint32]bool{1: false, 2: false, 3: true} {
 		data, err := state.Encode(ferryman.State{Format: format}, c)
 		if err != nil || strings.Contains(string(data), `"loss"`) != want ||
-			strings.Contains(string(data), `"priorExit"`) != want {
+			strings.Contains(string(data), `"priorExit"`) != want ||
+			strings.Contains(string(data), `"notes"`) != want {
 			t.Errorf("format %d: %s, %v", format, data[1:], err)
 		}
 	}
