@@ -28,6 +28,8 @@ type ClusterInfo struct {
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Settings are those of this node in the desired state.
 	Settings ferryman.NodeSettings `json:"settings,omitzero"`
+	// ApplyDelays holds the applyDelay of each delayed member, by its address in Members.
+	ApplyDelays map[string]ferryman.Duration `json:"applyDelays,omitempty"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
 }

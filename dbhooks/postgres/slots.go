@@ -87,6 +87,18 @@ func idleSince(all []slotInfo, before map[string]time.Time, now time.Time) map[s
 	return idle
 }
 
+// excludeApplyDelays returns idle with each delayed member's time starting after its delay. Such a
+// standby reconnects only when it has replayed its WAL, and still needs the slot then.
+func excludeApplyDelays(idle map[string]time.Time, delays map[string]ferryman.Duration) map[string]time.Time {
+	idle = maps.Clone(idle)
+	for addr, delay := range delays {
+		if since, ok := idle[slot(addr)]; ok {
+			idle[slot(addr)] = since.Add(delay.Std())
+		}
+	}
+	return idle
+}
+
 // dropReason returns why an inactive slot does more harm than good, or "". A new base backup for
 // one member is better than a primary with a full disk.
 func (s slotInfo) dropReason(end lsn, idle time.Duration, space *ferryman.Disk) string {

@@ -48,7 +48,11 @@ func dropTask(s slotInfo, reason string, end lsn, space *ferryman.Disk) task {
 }
 
 // primaryTasks returns the tasks of a primary with the given slots.
-func primaryTasks(all []slotInfo, idle map[string]time.Time, end lsn, space *ferryman.Disk) (tasks []task) {
+func (e *Engine) primaryTasks(
+	all []slotInfo, idle map[string]time.Time, end lsn, space *ferryman.Disk,
+) (tasks []task) {
+	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir) // writeConfig reports an error
+	idle = excludeApplyDelays(idle, cluster.ApplyDelays)
 	for _, s := range all {
 		since, known := idle[s.Name]
 		if !known || s.Active {
@@ -125,7 +129,7 @@ func (e *Engine) currentTasks(ctx context.Context, st state, c *client, in info,
 		e.mu.Lock()
 		idle := e.pending.idle
 		e.mu.Unlock()
-		return primaryTasks(all, idle, in.at, disk(data)), err
+		return e.primaryTasks(all, idle, in.at, disk(data)), err
 	}
 	if !in.connectedTo(st.From) {
 		return nil, nil

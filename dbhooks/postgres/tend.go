@@ -173,7 +173,7 @@ func (e *Engine) tendPrimary(ctx context.Context, c *client, in info, data strin
 	}
 	e.upkeep.ofSlots = unsyncedLogicalSlots(all, in.major())
 	e.upkeep.idle = idleSince(all, e.upkeep.idle, time.Now())
-	tasks := primaryTasks(all, e.upkeep.idle, in.at, disk(data))
+	tasks := e.primaryTasks(all, e.upkeep.idle, in.at, disk(data))
 	// The settings must stop naming a slot before it is dropped.
 	kept := slices.DeleteFunc(slices.Clone(all), func(s slotInfo) bool {
 		return slices.ContainsFunc(tasks, func(t task) bool { return t.slot.Name == s.Name })

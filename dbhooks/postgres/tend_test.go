@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/dbhooks"
 )
 
 func TestDropReason(t *testing.T) {
@@ -89,9 +90,25 @@ func TestSlotsThatCouldFillADiskAreUrgent(t *testing.T) {
 		"over our limit":    {slotInfo{Restart: 1, Unbounded: true}, roomy, true},
 		"holds back vacuum": {slotInfo{Restart: 1, Feedback: true}, roomy, true},
 	} {
-		tasks := primaryTasks([]slotInfo{tt.slot}, idle, 5*gb, tt.space)
+		tasks := New(dbhooks.Config{Dir: t.TempDir()}).primaryTasks([]slotInfo{tt.slot}, idle, 5*gb, tt.space)
 		if len(tasks) != 1 || tasks[0].Urgent != tt.want {
 			t.Errorf("%s: got %+v, want one task with urgent = %t", name, tasks, tt.want)
+		}
+	}
+}
+
+func TestSlotOfADelayedStandbyOutlastsItsDelay(t *testing.T) {
+	t.Parallel()
+	const addr, delay = "delayed:5432", 48 * time.Hour
+	e := New(dbhooks.Config{Dir: t.TempDir()})
+	cluster := dbhooks.ClusterInfo{ApplyDelays: map[string]ferryman.Duration{addr: ferryman.Duration(delay)}}
+	if err := dbhooks.WriteClusterInfo(e.cfg.Dir, cluster); err != nil {
+		t.Fatal(err)
+	}
+	for inactive, want := range map[time.Duration]int{delay: 0, delay + keptFor: 1} {
+		idle := map[string]time.Time{slot(addr): time.Now().Add(-inactive)}
+		if tasks := e.primaryTasks([]slotInfo{{Name: slot(addr)}}, idle, 0, nil); len(tasks) != want {
+			t.Errorf("inactive for %s: got %+v, want %d tasks", inactive, tasks, want)
 		}
 	}
 }

@@ -84,7 +84,7 @@ func (p *Publisher) Publish(ctx context.Context) {
 		info := fromState(s, p.Self, db.Slot)
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
-			info.Settings = previous.Settings
+			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays
 		}
 		err = errors.Join(err, p.write(ctx, db, info))
 	}
@@ -126,8 +126,15 @@ func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.C
 	info := dbhooks.ClusterInfo{Settings: s.Settings(self), Paused: s.Unmanaged != nil}
 	for _, m := range s.Members {
 		for _, svc := range m.Services {
-			if svc.Slot == service {
-				info.Members = append(info.Members, svc.Address)
+			if svc.Slot != service {
+				continue
+			}
+			info.Members = append(info.Members, svc.Address)
+			if delay := s.Settings(m.ID).ApplyDelay; delay > 0 {
+				if info.ApplyDelays == nil {
+					info.ApplyDelays = map[string]ferryman.Duration{}
+				}
+				info.ApplyDelays[svc.Address] = delay
 			}
 		}
 	}

@@ -1,0 +1,25 @@
+package clusterinfo
+
+import (
+	"maps"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func TestEnginesLearnTheApplyDelaysOfOtherMembers(t *testing.T) {
+	t.Parallel()
+	const delay = ferryman.Duration(time.Hour)
+	s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{}, Accepted: &ferryman.Accepted{}}
+	s.Accepted.Document.NodeSettings = map[string]ferryman.NodeSettings{"n2": {ApplyDelay: delay}}
+	for id, name := range map[ferryman.NodeID]string{"a": "n1", "b": "n2"} {
+		s.Members[id] = ferryman.Member{
+			ID: id, Name: name, Services: []ferryman.Service{{Slot: "db", Address: name + ":5432"}},
+		}
+	}
+	want := map[string]ferryman.Duration{"n2:5432": delay}
+	if got := fromState(s, "a", "db").ApplyDelays; !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
