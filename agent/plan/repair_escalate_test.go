@@ -31,6 +31,10 @@ func TestRepairEscalates(t *testing.T) {
 		{"a delayed replica keeps its delay", retried().set(ferryman.NodeSettings{ApplyDelay: seconds(3600)}, "n2"), "", "not-streaming"},
 		{"restart", retried(), "stop n2", "not-streaming"},
 		{"only once", retried().did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), follow, "not-streaming"},
+		{"a requested restart before the outage does not count", retried().did(ferryman.OpStop, "n2", func(st *step) {
+			st.Rule, st.Args.Engine = ferryman.RuleRepair, "demodb"
+			ago(11 * time.Minute)(st)
+		}), "stop n2", "not-streaming"},
 		{"not for an external cause", retried().blockers("login refused"), follow, "not-streaming"},
 		{"not while unobservable", retried().instance("n2", func(in *instance) { in.Unobservable = "login refused" }), "", ""},
 		{"not without a primary", retried().silent("n1", time.Second), "", ""},

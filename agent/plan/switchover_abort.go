@@ -42,6 +42,8 @@ func (sw switchover) restore(p *proposal) {
 	case expected != "":
 		p.wait("comparing", sw.From, "the switchover was aborted; %s is waiting up to %s for %s to report "+
 			"its position before it accepts writes again", sw.from.Name(), facts.ReportGrace, expected)
+	case svc.Instance.Fenced && svc.Instance.Epoch >= c.State.Primary.Epoch:
+		resumeWrites(c, p, sw.from, ferryman.OpUnfence) // its guard has fenced it again since
 	default:
 		resumeWrites(c, p, sw.from, ferryman.OpPromote)
 	}

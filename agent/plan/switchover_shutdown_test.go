@@ -90,6 +90,9 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 		{"starts what was stopped", unfenced(down(kind(calm(3)).switching(back))), "start n1", "primary-down"},
 		{"as it was, also where a rollout wants another version of it", unfenced(down(kind(last()).switching(back))), "start n1", "primary-down switchover"},
 		{"gives it its writes", up(unfenced(down(kind(calm(3)).switching(back)))), "promote n1 epoch 3", ""},
+		{"lifts a later fence by the guard first",
+			up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Fenced = true }),
+			"unfence n1 epoch 3", ""},
 		{"and has gone back then", up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Writable = true }), "end-switchover", ""},
 		{"it waits while a rollout has another down", kind(ready(3).carrying(ferryman.PartDatabase, "n3")).switching(nil), "stop n3", "budget"},
 		{"switchovers are no crashes of a release", down(kind(ready(3).runs("n1", "2").carried("n1")).

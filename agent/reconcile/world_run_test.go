@@ -152,6 +152,7 @@ func TestWorldOnceMore(t *testing.T) {
 		1821000622: "the leader's agent update waits for a voter that cannot leave during it",
 		1798225360: "format 1: the most advanced node is leaving, and the operator promotes it",
 
+		500000000064: "a replica gets stuck soon after an operator has restarted it",
 		500000000346: "a switchover's candidate restarts with less data while the old primary is unreachable",
 		500000000400: "an operator restarts a node on which nothing is installed yet",
 
@@ -160,6 +161,7 @@ func TestWorldOnceMore(t *testing.T) {
 		1000000000953: "a person's switchover stops the primary while a replica is carried",
 		1001798221883: "slow answers to the survey leave only the failing primary as a candidate",
 		1001798225233: "a hung primary recovers in its update, beside a node that a rollout left down",
+		1001823001083: "the guard fences the primary again while an aborted switchover restores it",
 		1001798223133: "an agent update retries a demotion while two of five voters are down",
 		1001798223213: "the most advanced replica crashes just before a failover is decided",
 

@@ -115,7 +115,9 @@ func (l Log) Remedies(node ferryman.NodeID, service string, downSince, recentAft
 		case st.Op == ferryman.OpStart:
 			r.Starts++
 		case st.Op == ferryman.OpStop && st.Rule == ferryman.RuleRepair:
-			r.Restarted = r.Restarted || (inOutage || recent) && o.Done()
+			// A stop that names a target was requested or changed the version, and was no remedy.
+			remedy := st.Args.Engine == ""
+			r.Restarted = r.Restarted || (inOutage || recent && remedy) && o.Done()
 		case st.Op == ferryman.OpFollow:
 			if inOutage {
 				r.Follows, r.LastFollow = r.Follows+1, o
