@@ -240,9 +240,9 @@ func (v *conversion) login(db *doc) (password string) {
 			"database.password_file."})
 		password = ""
 	case strings.ContainsFunc(password, unprintable):
-		v.say(Remark{First, key + ".password", who.where("password"), fmt.Sprintf("contains line breaks or other control "+
-			"characters, which the agents do not support. Change the password, write it to a file that "+
-			"only the agent's user can read, and set database.password_file and database.username: %s.", user)})
+		v.say(Remark{First, key + ".password", who.where("password"), fmt.Sprintf("contains line breaks or other control characters, which the agents do "+
+			"not support. Change the password of role %s, write it to a file that "+
+			"only the agent's user can read, and set database.password_file and database.username.", user)})
 		password = ""
 	}
 	if password != "" {

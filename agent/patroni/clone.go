@@ -23,8 +23,9 @@ func (v *conversion) cloneCommand(db *doc) {
 		case taken:
 			say("lists %s, which was not converted: Ferryman tries one clone command and then pg_basebackup.", name)
 		case command == "":
-			say("lists %s, which was not converted because its target directory cannot be set. Write it "+
-				`as database.clone_command, restoring into "$PGDATA".`, name)
+			say("lists %s, which was not converted because Ferryman cannot tell that "+
+				"method which directory to restore into. Set database.clone_command to a "+
+				"command that restores into \"$PGDATA\".", name)
 		default:
 			taken = true
 			db.str("clone_command", command)

@@ -48,8 +48,8 @@ func (v *conversion) durability(db *doc, nodes int, settings map[string]ferryman
 	excluded := eligible < nodes-1
 	if v.sync > eligible && (durability == ferryman.DurabilityRequired || excluded) {
 		v.say(Remark{First, "synchronous_node_count", v.live.where("synchronous_node_count"),
-			fmt.Sprintf("is %d, but the number of eligible replicas is %d, and it was lowered to that. "+
-				"Check database.durability in %s.", v.sync, eligible, DesiredFile)})
+			fmt.Sprintf("is %d, but was lowered to %d, the number of eligible replicas. Check "+
+				"database.durability in %s.", v.sync, eligible, DesiredFile)})
 		switch v.sync = eligible; {
 		case eligible == 0 && excluded:
 			durability = ferryman.DurabilityLocal
@@ -71,7 +71,7 @@ func (v *conversion) standbyNames(key string, said *value, names string) {
 		return
 	}
 	if v.patroniSyncs() {
-		v.say(Remark{Needless, key, said.at, "had no effect: Patroni sets it in synchronous mode."})
+		v.say(Remark{Needless, key, said.at, "had no effect: in synchronous mode, Patroni overwrites this parameter."})
 		return
 	}
 	v.sync = 1

@@ -40,7 +40,7 @@ var rules = []rule{
 		"from a hook."},
 
 	{"postgresql.before_stop", Differs, "has no exact equivalent. The closest is a before_switchover or " +
-		"before_upgrade hook, which is not waited for when a host is failing."},
+		"before_upgrade hook, but Ferryman does not wait for those hooks when a host is failing."},
 	{"postgresql.create_replica_methods", Differs, ""},
 	{"postgresql.create_replica_method", Differs, ""},
 	{"postgresql.parameters_primary", Differs, "has no equivalent: parameters do not depend on the role. " +
@@ -62,7 +62,8 @@ var rules = []rule{
 	{"postgresql.pg_ident_standby_leader", Needless, "applies only to standby clusters."},
 	{"tags.noloadbalance", Differs, ""},
 	{"tags.nosync", Differs, ""},
-	{"tags.sync_priority", Differs, "is converted only if it is 0 (neverSynchronous): synchronous replication uses a quorum, without priorities."},
+	{"tags.sync_priority", Differs, "is converted only if it is 0 (to neverSynchronous in nodeSettings): " +
+		"Ferryman's synchronous replication uses a quorum, without priorities."},
 	{"tags.replicatefrom", Differs, "has no equivalent: cascading replication is not supported."},
 	{"tags.nostream", Differs, "has no equivalent: every replica streams from the primary."},
 	{"tags.clonefrom", Needless, "is not needed: Ferryman chooses the source of a base backup."},
@@ -82,17 +83,21 @@ var rules = []rule{
 		"to load balancers and monitoring, but is read-only."},
 	{"postgresql.proxy_address", Differs, "has no equivalent: the agents do not publish a proxy address. " +
 		"See docs/clients.md for how applications find the primary."},
-	{"postgresql.remove_data_directory_on_diverged_timelines", Differs, "has no equivalent: a diverged data directory " +
-		"is preserved, never deleted. Leave disk space for it, and see `ferryman set-aside`."},
-	{"postgresql.remove_data_directory_on_rewind_failure", Differs, "has no equivalent: a diverged data directory " +
-		"is preserved, never deleted. Leave disk space for it, and see `ferryman set-aside`."},
+	{"postgresql.remove_data_directory_on_diverged_timelines", Differs, "has no equivalent: Ferryman keeps a diverged data directory and never " +
+		"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
+		"lists such directories."},
+	{"postgresql.remove_data_directory_on_rewind_failure", Differs, "has no equivalent: Ferryman keeps a diverged data directory and never " +
+		"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
+		"lists such directories."},
 	{"log.dir", Differs, "has no equivalent: the agent logs to the systemd journal (journalctl -u ferryman)."},
 	{"maximum_lag_on_syncnode", Differs, "has no equivalent: synchronous replication uses a quorum, so a " +
 		"slow replica does not delay commits while another one is available."},
-	{"primary_stop_timeout", Differs, "has no equivalent: a switchover that takes too long is aborted " +
-		"(rollout.writeBudget), and in a failover the guard kills a primary that does not stop in time."},
-	{"master_stop_timeout", Differs, "has no equivalent: a switchover that takes too long is aborted " +
-		"(rollout.writeBudget), and in a failover the guard kills a primary that does not stop in time."},
+	{"primary_stop_timeout", Differs, "has no equivalent: a switchover that exceeds rollout.writeBudget is " +
+		"aborted, and in a failover the fencing watchdog (ferryman-guard) kills " +
+		"a primary that does not stop in time."},
+	{"master_stop_timeout", Differs, "has no equivalent: a switchover that exceeds rollout.writeBudget is " +
+		"aborted, and in a failover the fencing watchdog (ferryman-guard) kills " +
+		"a primary that does not stop in time."},
 	{"postgresql.krbsrvname", Differs, "has no equivalent: the agents and the replicas authenticate with " +
 		"a password or a certificate."},
 	{"postgresql.authentication.replication", Differs, "is no longer needed: replicas log in as " +
@@ -104,8 +109,8 @@ var rules = []rule{
 
 	{"etcd3", Needless, ""}, {"etcd", Needless, ""}, {"consul", Needless, ""}, {"zookeeper", Needless, ""}, {"exhibitor", Needless, ""},
 	{"raft", Needless, ""},
-	{"failsafe_mode", Needless, "needs no setting: failsafe is built in."},
-	{"pause", Needless, "was not converted. Use `ferryman pause`."},
+	{"failsafe_mode", Needless, "needs no setting: the equivalent of Patroni's failsafe mode is always on."},
+	{"pause", Needless, "was not converted. To pause the cluster under Ferryman, run `ferryman pause`."},
 	{"loop_wait", Needless, ""}, {"retry_timeout", Needless, ""},
 	{"primary_race_backoff", Needless, "is not needed: there is no leader race; the Raft leader chooses " +
 		"the replica to promote."},
@@ -251,9 +256,9 @@ func (v *conversion) special() {
 			"nodes: select pg_drop_replication_slot('NAME')."})
 	}
 	if mode := v.local.str("watchdog", "mode"); mode != "" && !strings.EqualFold(mode, "off") && !strings.EqualFold(mode, "false") {
-		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"), "has no equivalent: Ferryman's guard process " +
-			"fences a primary whose lease has expired, but does not reset the host. If the whole host " +
-			"freezes and later resumes, only synchronous replication prevents data loss."})
+		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"), "has no equivalent: Ferryman's fencing watchdog (ferryman-guard) fences " +
+			"a primary whose lease has expired, but does not reset the host. If the " +
+			"whole host freezes and later resumes, only synchronous replication prevents data loss."})
 	}
 	for _, store := range stores[:6] {
 		if at := v.local.where(store); at != "" {
@@ -263,7 +268,7 @@ func (v *conversion) special() {
 	}
 	for _, key := range []string{"loop_wait", "retry_timeout"} {
 		if at := v.live.where(key); at != "" {
-			v.say(Remark{Needless, key, at, "is not needed: the agents derive their timing from leaseTTL."})
+			v.say(Remark{Needless, key, at, "is not needed: the agents derive their timing from database.failover.leaseTTL."})
 		}
 	}
 }

@@ -20,9 +20,9 @@ func (v *conversion) chooseRole(superuser string, login *value) string {
 		return superuser
 	}
 	v.createsRole = true
-	remark.Text = fmt.Sprintf("is replaced by the dedicated role %s, so that changes to %s do not affect "+
-		"the agents. Create the role once, on the primary; it gets the password in %s:\n"+
-		"runuser -u postgres -- psql < %s", v.Role, superuser, PasswordFile, filepath.Join(v.Dir, RoleFile))
+	remark.Text = fmt.Sprintf("is replaced by the dedicated role %s, so that changes to role %s do not "+
+		"affect the agents. Create the new role once, on the primary, with this "+
+		"command, which reads the password from %s:\nrunuser -u postgres -- psql < %s", v.Role, superuser, PasswordFile, filepath.Join(v.Dir, RoleFile))
 	v.say(remark)
 	return v.Role
 }

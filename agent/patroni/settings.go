@@ -43,7 +43,8 @@ var owned = map[string]string{
 	"recovery_target": "", "recovery_target_lsn": "", "recovery_target_name": "", "recovery_target_time": "", "recovery_target_xid": "",
 	"recovery_target_inclusive": "", "recovery_target_action": "", "pause_at_recovery_target": "",
 	"config_file": "The server starts with a configuration that Ferryman generates, which includes " +
-		"" + SettingsFile + ". If you need settings from the file named here, include it there.",
+		SettingsFile +
+		". If you still need your own config_file, add an include line for it there.",
 	"data_directory": "Patroni's data_dir was used instead.",
 }
 
@@ -128,7 +129,7 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	}):
 		tell(First, "is not a valid parameter name and was not converted.")
 	case isOwned && why == "":
-		tell(Needless, "was not converted: it is set from the cluster's own configuration.")
+		tell(Needless, "was not converted: Ferryman manages this parameter itself.")
 	case isOwned:
 		tell(Differs, why)
 	case name == "hba_file" || name == "ident_file": // of the host
@@ -155,8 +156,8 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	case name == "wal_level" && text == "hot_standby":
 		into[name] = "replica"
 	case isPinned && !v.enough(name, text):
-		tell(Needless, "is below Patroni's minimum, so the servers run with Patroni's default. That "+
-			"default was used.")
+		tell(Needless, "is below Patroni's minimum, so Patroni ran the servers with its default "+
+			"instead. The converted configuration uses that default too.")
 	case !local && strings.ContainsFunc(text, unicode.IsControl):
 		v.own = append(v.own, setting{name, text})
 		tell(First, fmt.Sprintf("contains line breaks or tabs, which the desired state does not allow. "+

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-var errLoginBlocked = errors.New("the server has not completed the agent's login")
+var errLoginBlocked = errors.New("the agent's login to PostgreSQL is hanging")
 
 // endpoint is one database of one server.
 type endpoint struct{ addr, database string }

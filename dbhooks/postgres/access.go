@@ -169,7 +169,7 @@ func (e *Engine) checkLogin(ctx context.Context) error {
 		}
 		c, err := e.reach(ctx, addr)
 		if err != nil && !isNotListening(err) && !full(err) {
-			return fmt.Errorf("%w: database.access would lock the agent out of %s: %w", ferryman.ErrInvalid, addr, err)
+			return fmt.Errorf("%w: database.access would lock the agent out of the server at %s: %w", ferryman.ErrInvalid, addr, err)
 		}
 		if err == nil {
 			c.Close()

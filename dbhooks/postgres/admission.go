@@ -178,9 +178,10 @@ func (e *Engine) updateAdmission(ctx context.Context, c *client, in info) ([]str
 		return nil, err
 	}
 	return slices.Concat(
-		finding("pg_hba.conf may not admit members whose names do not resolve (%s); check DNS", unresolved),
-		finding("members connect from addresses that another primary may not admit (%s); "+
-			"add a line for each address to database.access", elsewhere),
+		finding("pg_hba.conf might reject cluster members whose names do not resolve (%s); check DNS", unresolved),
+		finding("some members connect from an address that their name does not resolve "+
+			"to (%s), so a new primary might reject them; add a line for each "+
+			"address to database.access", elsewhere),
 	), generate(filepath.Join(e.cfg.Dir, admissionName), raw)
 }
 
@@ -227,7 +228,7 @@ func (e *Engine) tendAccess(ctx context.Context, c *client, in info, p *process)
 		err = e.replaceMemberRules(path, p)
 	}
 	if err != nil {
-		e.upkeep.ofAccess = []string{fmt.Sprintf("cannot update the members' rules in %s: %v", path, err)}
+		e.upkeep.ofAccess = []string{fmt.Sprintf("cannot update the rules for cluster members in %s: %v", path, err)}
 		return err
 	}
 	e.upkeep.admitted, e.upkeep.admittedFor = time.Now(), inputs

@@ -67,8 +67,9 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 		wrong("the server runs PostgreSQL %s, but %d or later is required; upgrade it first", in.number(), oldest)
 	}
 	if !sameFile(f.Data, data) {
-		wrong("the server's data directory is %s, but the agent would start "+
-			"it with %s; set database.config_file to its postgresql.conf, or move the data", f.Data, data)
+		wrong("the server's data directory is %s, but the agent would start the server "+
+			"on directory %s; set database.config_file to the server's "+
+			"postgresql.conf, or move the data", f.Data, data)
 	}
 	if why := e.checkDir(); why != "" {
 		wrong("%s", why)
@@ -92,7 +93,8 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 			"without Ferryman's knowledge; stop that program first", who)
 	}
 	if e.cfg.Extra[ConfigFile] == "" && !sameFile(f.Config, filepath.Join(f.Data, "postgresql.conf")) {
-		changes("after the next restart, %s will be ignored unless database.config_file names it", f.Config)
+		changes("after the next restart, PostgreSQL will no longer read %s unless you "+
+			"set database.config_file to that path", f.Config)
 	}
 	if len(f.Options) > 0 {
 		changes("settings given only on the command line will be lost at the "+
@@ -107,11 +109,11 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 			"then, a diverged node needs a new base backup instead of pg_rewind")
 	}
 	if len(f.Altered) > 0 {
-		changes("Ferryman will take over these settings from ALTER SYSTEM: %s", strings.Join(f.Altered, ", "))
+		changes("Ferryman will manage these settings, which are now set with ALTER SYSTEM: %s", strings.Join(f.Altered, ", "))
 	}
 	if len(f.Slots) > 0 {
-		changes("existing replication slots are kept (%s); members get new "+
-			"slots, so drop their old ones once they are replicating", strings.Join(f.Slots, ", "))
+		changes("existing replication slots are kept (%s); Ferryman creates new slots "+
+			"for its standbys, so drop each standby's old slot once that standby is replicating", strings.Join(f.Slots, ", "))
 	}
 	var replicas []string
 	for _, r := range in.Replicas {

@@ -61,8 +61,9 @@ func (e *Engine) archiveWarnings() []string {
 	if gap == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("the WAL archive may lack %s from a former primary, so older "+
-		"backups cannot be recovered past that point; take a new backup, then delete %s",
+	return []string{fmt.Sprintf("the WAL archive may lack WAL written by a former primary (segments: "+
+		"%s), so older backups cannot be recovered past that point; take a new "+
+		"backup, then delete %s to clear this warning",
 		gap, filepath.Join(e.cfg.Dir, archiveGapName))}
 }
 

@@ -126,7 +126,7 @@ func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
 		err = q.skipRejected(ctx, q.queuedBefore(mark.InheritedBefore))
 	}
 	if err != nil {
-		return fmt.Errorf("archive the former primary's WAL: %w", err)
+		return fmt.Errorf("cannot archive the former primary's WAL: %w", err)
 	}
 	if len(q.queuedBefore(mark.InheritedBefore)) == 0 {
 		mark.InheritedBefore = 0

@@ -126,12 +126,12 @@ func (c capacity) connectionBlockers(standbys []string) (blockers []string) {
 		}
 	}
 	if c.MaxSenders < needed {
-		blockers = append(blockers, fmt.Sprintf("max_wal_senders is %d, but the members, the agents "+
-			"and the current replication clients need %d; raise it", c.MaxSenders, needed))
+		blockers = append(blockers, fmt.Sprintf("max_wal_senders is %d, but the standbys, the agents and the other "+
+			"replication clients need %d; raise it", c.MaxSenders, needed))
 	}
 	if c.FreeSlots < len(standbys) {
-		blockers = append(blockers, fmt.Sprintf("max_replication_slots leaves %d slots for the "+
-			"other members, which need %d; raise it or drop unused slots", c.FreeSlots, len(standbys)))
+		blockers = append(blockers, fmt.Sprintf("max_replication_slots leaves only %d slots for the standbys, which need "+
+			"%d; raise it or drop unused slots", c.FreeSlots, len(standbys)))
 	}
 	return blockers
 }
@@ -170,8 +170,8 @@ func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []
 // networkBlockers finds what the agent does not notice while it uses a local connection.
 func (e *Engine) networkBlockers(own capacity) (blockers []string) {
 	if e.cfg.Extra[TLSCA] != "" && !own.TLS {
-		blockers = append(blockers, "ssl is off, but database.tls_ca_file makes the members "+
-			"require TLS; turn it on and reload")
+		blockers = append(blockers, "ssl is off, but the other members require TLS because "+
+			"database.tls_ca_file is set; set ssl = on and reload")
 	}
 	isRemote := func(host string) bool {
 		host = strings.TrimSpace(host)

@@ -13,21 +13,18 @@ import (
 
 // owned are the settings that parameters must not set, each with the reason or the alternative.
 var owned = map[string]string{
-	"port":             "set database.address in agent.yaml instead",
-	"listen_addresses": "set database.address or database.listen in agent.yaml instead",
-	"data_directory":   "set database.pgdata in agent.yaml instead",
-	"config_file":      "file locations are set per host, through database.config_file in agent.yaml",
-	"hba_file":         "file locations are set per host, through database.config_file in agent.yaml",
-	"ident_file":       "file locations are set per host, through database.config_file in agent.yaml",
-	"include": "include files from the postgresql.conf named by " +
-		"database.config_file in agent.yaml",
-	"include_dir": "include files from the postgresql.conf named by " +
-		"database.config_file in agent.yaml",
-	"include_if_exists": "include files from the postgresql.conf named by " +
-		"database.config_file in agent.yaml",
+	"port":                     "set database.address in agent.yaml instead",
+	"listen_addresses":         "set database.address or database.listen in agent.yaml instead",
+	"data_directory":           "set database.pgdata in agent.yaml instead",
+	"config_file":              "file locations are set per host, through database.config_file in agent.yaml",
+	"hba_file":                 "file locations are set per host, through database.config_file in agent.yaml",
+	"ident_file":               "file locations are set per host, through database.config_file in agent.yaml",
+	"include":                  "put the include in the postgresql.conf named by database.config_file in agent.yaml",
+	"include_dir":              "put the include in the postgresql.conf named by database.config_file in agent.yaml",
+	"include_if_exists":        "put the include in the postgresql.conf named by database.config_file in agent.yaml",
 	"hot_standby":              "the agent must be able to query standbys",
-	"primary_conninfo":         "Ferryman configures the source of each standby",
-	"primary_slot_name":        "Ferryman configures the source of each standby",
+	"primary_conninfo":         "Ferryman configures each standby's connection to the primary",
+	"primary_slot_name":        "Ferryman configures each standby's connection to the primary",
 	"promote_trigger_file":     "only Ferryman may promote a standby",
 	"recovery_target":          "standbys must replay all WAL",
 	"recovery_target_lsn":      "standbys must replay all WAL",

@@ -132,7 +132,7 @@ func (c *client) row(ctx context.Context, command string) ([]string, error) {
 		return nil, err
 	}
 	if len(results) != 1 || len(results[0].Rows) != 1 {
-		return nil, fmt.Errorf("server %s returned no rows for %s", c.addr, command)
+		return nil, fmt.Errorf("server %s returned no rows for replication command %s", c.addr, command)
 	}
 	var all []string
 	for _, value := range results[0].Rows[0] {

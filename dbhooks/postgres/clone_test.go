@@ -269,7 +269,7 @@ func TestCloneFromPgBackRest(t *testing.T) {
 
 	succeed(t, exec.Command("find", repo+"/archive", "-name", "*.lz4", "-delete").Run())
 	for command, why := range map[string]string{
-		restore: "the command does not use $TABLESPACES", mapped: "restore_command cannot fetch",
+		restore: "clone_command does not use $TABLESPACES", mapped: "restore_command cannot fetch",
 	} {
 		n := newInstance(t, primary.cfg.Program, map[string]string{"clone_command": command})
 		n.rejoins(ferryman.OpClone, primary, 1)

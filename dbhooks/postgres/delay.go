@@ -55,8 +55,8 @@ func (e *Engine) suspendDelay(ctx context.Context, p *process) error {
 	if err := replaceConfig(path, append(text, delayOverride...)); err != nil {
 		return err
 	}
-	note(ctx, "suspended %s until the standby had reconnected; set applyDelay in nodeSettings to "+
-		"keep a delay", delaySetting)
+	note(ctx, "temporarily set %s to 0 so that the standby could reconnect; to keep a "+
+		"replay delay at all times, set applyDelay in nodeSettings", delaySetting)
 	return p.Signal(syscall.SIGHUP)
 }
 

@@ -49,8 +49,8 @@ func validateService(s engine.Service, c engine.Checker) {
 	if data := s.Settings[PGData]; data != "" {
 		c.Absolute(PGData, data)
 		if strings.HasPrefix(filepath.Clean(s.Dir)+"/", filepath.Clean(data)+"/") {
-			c.Errorf("data_dir", "%q: is in pgdata, so base backups would copy it to other nodes; "+
-				"remove data_dir or choose another directory", s.Dir)
+			c.Errorf("data_dir", "%q: is in pgdata (the PostgreSQL data directory), so base backups would "+
+				"copy it to other nodes; remove data_dir or choose another directory", s.Dir)
 		}
 	}
 	for _, dir := range configuredTablespaces(s) {

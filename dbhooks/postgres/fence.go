@@ -61,7 +61,7 @@ func end(ctx context.Context, data string) error {
 		return killOrphans(ctx, data)
 	}
 	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("stop the server (process %d): %w", p.Pid, err)
+		return fmt.Errorf("cannot stop the server (process %d): %w", p.Pid, err)
 	}
 	var since time.Time
 	began := time.Now()

@@ -161,7 +161,8 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 	moved, looked, checked, streams := began, began, began, false
 	var progress uint64
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		why = fmt.Sprintf("replay is at LSN %s on timeline %d, and %s is at LSN %s on timeline %d",
+		why = fmt.Sprintf("this standby has replayed up to LSN %s on timeline %d; its source %s is "+
+			"at LSN %s on timeline %d",
 			in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
 		if time.Since(looked) < min(time.Since(began)/10, time.Second) { // it may take hours
 			return false, why, nil
@@ -257,8 +258,8 @@ func (e *Engine) explainNoStream(ctx context.Context, st state, p *process, in i
 	if cause != nil { // a restart would not help, or would undo what an operator did
 		return ferryman.Result{Blockers: []string{cause.Error()}}, fmt.Errorf("%w: %w", stuck, cause)
 	}
-	return ferryman.Result{}, fmt.Errorf("%w; the source accepts replication connections and has the "+
-		"required WAL, so check this standby's server log", stuck)
+	return ferryman.Result{}, fmt.Errorf("%w; the replication source accepts connections and has the required "+
+		"WAL, so check this standby's server log", stuck)
 }
 
 // tryReplicationLogin connects as the WAL receiver does. pg_hba.conf has separate rules for that.
@@ -286,7 +287,7 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 	}
 	c, err := e.reach(ctx, from)
 	if err != nil {
-		return nil, fmt.Errorf("connect to the replication source: %w", err)
+		return nil, fmt.Errorf("cannot connect to the replication source: %w", err)
 	}
 	in, err := c.look(ctx)
 	s := &source{client: c, sync: in.Sync, standby: in.Replica}
@@ -295,7 +296,7 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 	}
 	if err != nil {
 		c.Close()
-		return nil, fmt.Errorf("query the replication source %s: %w", from, err)
+		return nil, fmt.Errorf("cannot query the replication source %s: %w", from, err)
 	}
 	return s, nil
 }
@@ -313,8 +314,8 @@ func (s *source) counts(name string) error {
 // compare fails if the local WAL may contain changes that the source lacks.
 func (e *Engine) compare(own place, s *source) error {
 	if !s.past.contains(own.history(), own.at) {
-		err := fmt.Errorf("%w: local WAL ends at %s and may contain changes that %s (%s) "+
-			"lacks; pg_rewind or a new base backup is required",
+		err := fmt.Errorf("%w: local WAL ends at %s and may contain changes that primary %s (at "+
+			"%s) lacks; pg_rewind or a new base backup is required",
 			dbhooks.ErrDiverged, own, s.addr, s.past.place)
 		e.setDiverged(err.Error())
 		return err
@@ -326,7 +327,7 @@ func (e *Engine) compare(own place, s *source) error {
 func (e *Engine) reaches(ctx context.Context, at lsn, s *source) error {
 	sends, err := s.sends(ctx, at)
 	if err == nil && !sends {
-		err = fmt.Errorf("%w: %s has already removed the WAL that this standby needs, "+
+		err = fmt.Errorf("%w: primary %s has already removed the WAL that this standby needs, "+
 			"starting at LSN %s; a new base backup is required", dbhooks.ErrDiverged, s.addr, at)
 		e.setDiverged(err.Error())
 	}

@@ -127,7 +127,7 @@ func (e *Engine) releaseAsStandby(ctx context.Context, g *gate) (*process, error
 func (e *Engine) refuseRestoredData(ctx context.Context, g *gate) error {
 	err := e.refuseRecoveryTarget(g.data)
 	if err == nil && hasAny(g.data, recoverySignal, backupLabelName) {
-		err = errors.New("the data directory was replaced after the unit had started")
+		err = errors.New("the data directory was replaced after PostgreSQL's systemd unit had started")
 	}
 	if err != nil {
 		return errors.Join(err, e.stopGate(ctx))
@@ -150,7 +150,7 @@ func (e *Engine) stopGate(ctx context.Context) error {
 		err := ignore(g.Signal(syscall.SIGINT), os.ErrProcessDone)
 		p, _ := server(data)
 		done := exited(g.Pid) || p != nil && p.Pid == g.Pid
-		return done, fmt.Sprintf("process %d has not exited yet", g.Pid), err
+		return done, fmt.Sprintf("the PostgreSQL unit's process (PID %d) has not exited yet", g.Pid), err
 	})
 }
 
@@ -176,8 +176,9 @@ func (e *Engine) gateStatus(ctx context.Context, p *process, data string, out *f
 	out.Reason = "the server last ran as the primary and is waiting for the " +
 		"cluster to assign its role"
 	if cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir); cluster.Paused {
-		out.Reason = "PostgreSQL was waiting for its role when the cluster was paused; " +
-			"restart its unit, or run `ferryman resume`"
+		out.Reason = "PostgreSQL has not started, because it was waiting for its role " +
+			"(primary or standby) when the cluster was paused; restart its unit with " +
+			"systemctl, or run `ferryman resume`"
 		out.Warnings = append(out.Warnings, out.Reason)
 	}
 	out.Refuses = describeFullDisk(data)

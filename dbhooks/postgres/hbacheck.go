@@ -59,8 +59,8 @@ func (e *Engine) hbaBlockers(
 			refused = append(refused, mainDatabase)
 		}
 		if len(refused) > 0 {
-			blockers = append(blockers, fmt.Sprintf("pg_hba.conf does not admit member %s, which "+
-				"could not replicate from this node; add a line for database %s and role %s",
+			blockers = append(blockers, fmt.Sprintf("pg_hba.conf does not admit member %s, so that member could not "+
+				"replicate from this node; add a line for database %s and role %s",
 				member, strings.Join(refused, ","), e.user()))
 		}
 	}

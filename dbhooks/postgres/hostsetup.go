@@ -88,21 +88,23 @@ func ignoredDebianConfig(s engine.Service, _, command string) string {
 		return ""
 	}
 	path := fmt.Sprintf("/etc/postgresql/%s/%s/postgresql.conf", match[1], match[2])
-	return fmt.Sprintf("%s uses %s; that file and pg_hba.conf will be ignored once Ferryman starts "+
-		"PostgreSQL; to keep them, set `database.config_file: %s` in agent.yaml and rerun `ferryman setup`",
+	return fmt.Sprintf("unit %s uses %s; that file and pg_hba.conf will be ignored once "+
+		"Ferryman starts PostgreSQL; to keep them, set `database.config_file: "+
+		"%s` in agent.yaml and rerun `ferryman setup`",
 		s.Settings["unit"], path, path)
 }
 
 // prepareServerProcess saves the unit's environment and redirects output to Debian's server log.
 func prepareServerProcess(s engine.Service, log *slog.Logger) {
 	if err := SaveEnvironment(s.Dir, os.Environ()); err != nil {
-		log.Warn("cannot save the unit's environment; clone_command and pg_rewind may run without it", "err", err)
+		log.Warn("cannot save the environment variables of PostgreSQL's systemd unit; "+
+			"clone_command and pg_rewind might run without them", "err", err)
 	}
 	path := DebianLogFile(s.Settings[ConfigFile])
 	if path == "" {
 		return
 	}
-	log.Info("redirecting the server log", "file", path)
+	log.Info("redirecting PostgreSQL's output to its log file", "file", path)
 	if err := redirectOutput(path); err != nil {
 		log.Warn("cannot open the server log file; logging to the journal instead", "err", err)
 	}

@@ -119,8 +119,9 @@ func (e *Engine) order(ctx context.Context, home string, parameters map[string]s
 		}
 	}
 	if len(up) > 0 && len(down) > 0 {
-		wrong = fmt.Sprintf("cannot raise %s and lower %s in one rollout: increases must "+
-			"reach the standbys first, and decreases the primary; change them separately",
+		wrong = fmt.Sprintf("cannot raise %s and lower %s in one rollout: an increase must be "+
+			"applied to the standbys first, and a decrease to the primary first; "+
+			"change them separately",
 			strings.Join(up, ", "), strings.Join(down, ", "))
 	}
 	return len(down) > 0, wrong, errors.Join(err, unknown)

@@ -69,7 +69,7 @@ func unsyncedLogicalSlots(all []slotInfo, major int) []string {
 			names = append(names, s.Name)
 		}
 	}
-	advice := "stop their consumers before a switchover and resynchronize them afterwards"
+	advice := "stop the slots' consumers before a switchover and resynchronize them afterwards"
 	if major >= slotSyncSince {
 		advice = "enable the failover option on the slots or their subscriptions"
 	}

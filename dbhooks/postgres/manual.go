@@ -39,8 +39,9 @@ func (e *Engine) refuseRecoveryTarget(data string) error {
 		if value == "" || value == interlockValue || name == "recovery_target_timeline" && value == "latest" {
 			continue
 		}
-		return fmt.Errorf("%w: %s is set up for point-in-time recovery (%s), but a cluster member "+
-			"replays all WAL; run `ferryman pause` before starting it, or remove the setting",
+		return fmt.Errorf("%w: data directory %s is set up for point-in-time recovery (%s), but a "+
+			"cluster member must replay all WAL; run `ferryman pause` before "+
+			"starting PostgreSQL, or remove the setting",
 			ferryman.ErrConflict, data, setting{name, value})
 	}
 	return err

@@ -29,7 +29,7 @@ func (e *Engine) parameters() (map[string]string, error) {
 		err = json.Unmarshal(raw, &p)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the parameters in %s: %w", path, err)
+		return nil, fmt.Errorf("cannot read the parameters in %s: %w", path, err)
 	}
 	return p, nil
 }

@@ -31,9 +31,9 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			result.PrimaryFirst = first
 			block(wrong)
 			if first && args.Version != "" && args.Version != in.version() {
-				block("cannot upgrade and lower a limit such as max_connections in " +
-					"one rollout: upgrades start with the standbys, and lower limits with the primary; " +
-					"change them separately")
+				block("cannot both upgrade PostgreSQL and lower a limit such as " +
+					"max_connections in one rollout: an upgrade starts with the standbys, " +
+					"but a limit must be lowered on the primary first; change them separately")
 			}
 		}
 	}

@@ -37,7 +37,7 @@ func (e *Engine) use(vs volumes) error {
 		if err := os.MkdirAll(v.dir, 0o700); err != nil || !mayWrite(v.dir) {
 			how := "run `sudo ferryman setup` and restart the agent"
 			if v.oid() != "" {
-				how = "add it to database.tablespace_dirs, " + how
+				how = "add that directory to database.tablespace_dirs, " + how
 			}
 			return errors.Join(fmt.Errorf("the agent has no permission to write to %s; %s", v.dir, how), err)
 		}

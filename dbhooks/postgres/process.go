@@ -55,8 +55,9 @@ func serves(pid int, data string) (bool, error) {
 	if other, err := readPIDFile(named); named != "" && err == nil && other == pid {
 		return false, nil // another server has reused the process ID
 	}
-	return false, fmt.Errorf("cannot determine whether process %d is the server for %s; "+
-		"start the server with -D %[2]s, or run the agent with the server's group", pid, data)
+	return false, fmt.Errorf("cannot determine whether process %d is the PostgreSQL server for data "+
+		"directory %s; start the server with -D %[2]s, or run the agent with the "+
+		"server's OS group", pid, data)
 }
 
 // directory is that of the data by the arguments of a server; empty where they do not name it.
@@ -258,7 +259,7 @@ func (p *process) stop(ctx context.Context) error {
 		return nil
 	}
 	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("stop the server (process %d): %w", p.Pid, err)
+		return fmt.Errorf("cannot stop the server (process %d): %w", p.Pid, err)
 	}
 	var stuck stragglers
 	began := time.Now()

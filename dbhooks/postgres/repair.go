@@ -58,12 +58,12 @@ func checkReplaceable(st state, data string, args ferryman.Args) error {
 	primary := st.Primary && !st.Fenced
 	if primary && (unreadable != nil || c.state == inProduction) {
 		if p, err := server(data); err != nil || p != nil {
-			return errors.Join(fmt.Errorf("%w: this is a writable primary", ferryman.ErrConflict), err)
+			return errors.Join(fmt.Errorf("%w: cannot rewind or re-clone this node, because it is a writable primary", ferryman.ErrConflict), err)
 		}
 	}
 	if args.Force && (args.Epoch < st.Epoch || primary && args.Epoch == st.Epoch) {
-		return fmt.Errorf("%w: the forced clone was requested in epoch %d, but this node has since "+
-			"taken its role in epoch %d", dbhooks.ErrEpoch, args.Epoch, st.Epoch)
+		return fmt.Errorf("%w: the request for a forced clone is out of date: it was made in epoch "+
+			"(primary term) %d, and this node was given its current role in epoch %d", dbhooks.ErrEpoch, args.Epoch, st.Epoch)
 	}
 	return nil
 }

@@ -45,9 +45,8 @@ func (n needs) size() (all ferryman.Bytes) {
 // placeCopy returns the volumes for a copy, or what this host lacks, before the copy takes hours.
 func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bool) (volumes, error) {
 	if major := e.major(); major != "" && major != n.Major {
-		return nil, fmt.Errorf("the primary runs PostgreSQL %s, but this host uses %s; "+
-			"install version %[1]s, set database.program to it, and move the contents of %[3]s "+
-			"elsewhere", n.Major, major, data)
+		return nil, fmt.Errorf("the primary runs PostgreSQL %s, but this host uses version %s; install "+
+			"version %[1]s, set database.program to it, and move the contents of %[3]s elsewhere", n.Major, major, data)
 	}
 	if err := e.hasLocales(ctx, n.Locales...); err != nil {
 		return nil, err

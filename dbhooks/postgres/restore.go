@@ -31,8 +31,7 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 		}
 	}
 	if len(spaces) > 0 && !strings.Contains(command, "TABLESPACES") {
-		return errors.New("the command does not use $TABLESPACES, so it would overwrite " +
-			"the existing tablespaces")
+		return errors.New("clone_command does not use $TABLESPACES, so it would overwrite the existing tablespaces")
 	}
 	env := e.toolEnvironment("PGDATA="+to.data(), "TABLESPACES="+strings.Join(spaces, " "))
 	if err := runLong(ctx, &transcript{}, shell, env, "-c", command); err != nil {
@@ -43,10 +42,10 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 	}
 	begins, segment, err := backupStart(to.data(), primary.past.names)
 	if err != nil {
-		return fmt.Errorf("the command did not restore a backup into $PGDATA: %w", err)
+		return fmt.Errorf("clone_command did not restore a backup into $PGDATA: %w", err)
 	}
 	if !primary.past.contains(begins.history(), begins.at) {
-		return fmt.Errorf("the restored backup starts at %s, which is not in the timeline history of %s",
+		return fmt.Errorf("the restored backup starts at %s, which is not in the timeline history of primary %s",
 			begins, primary.addr)
 	}
 	if err := errors.Join(relink(to), e.fetchFirst(ctx, to.data(), segment)); err != nil {
@@ -90,7 +89,7 @@ func relink(to volumes) error {
 	for _, v := range slices.Concat(found[1:], to[1:]) {
 		got, want := found.behind(v.link), to.behind(v.link)
 		if !sameFile(got, want) && (v.link != walDir || got != "") {
-			return fmt.Errorf("the command restored %s to %q instead of %q", v.link, got, want)
+			return fmt.Errorf("clone_command restored %s to directory %q instead of %q", v.link, got, want)
 		}
 	}
 	wal, elsewhere := filepath.Join(to.data(), walDir), to.behind(walDir)

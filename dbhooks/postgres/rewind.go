@@ -32,8 +32,8 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	if source.past.contains(own.history(), own.at) {
 		sends, err := source.sends(ctx, own.at)
 		if err == nil && !sends {
-			err = fmt.Errorf("this standby has not diverged, but %s has already removed the "+
-				"WAL that it needs; a new base backup is required", source.addr)
+			err = fmt.Errorf("this standby has not diverged, but primary %s has already removed the "+
+				"WAL that the standby needs; a new base backup is required", source.addr)
 		}
 		return ferryman.Result{History: own.history(), Position: uint64(own.at)}, err
 	}
@@ -67,7 +67,7 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 		err = copyWAL(data, kept, from, max(end.at, own.at))
 	}
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("preserve the diverged WAL: %w", err)
+		return ferryman.Result{}, fmt.Errorf("cannot save a copy of the diverged WAL before pg_rewind: %w", err)
 	}
 	aside := here.spare(stamped(asidePrefix)).data()
 	if err := errors.Join(os.Rename(kept, aside), atomicfile.SyncDir(filepath.Dir(aside))); err != nil {
@@ -228,10 +228,11 @@ func (e *Engine) pgRewind(
 // compares timeline numbers, and would do nothing if both servers had the same.
 func (s *source) divergencePoint(own past) (lsn, error) {
 	if own.system != s.past.system {
-		return 0, fmt.Errorf("the system identifier differs from that of %s", s.addr)
+		return 0, fmt.Errorf("this node's system identifier differs from that of primary %s", s.addr)
 	}
 	if own.timeline == s.past.timeline {
-		return 0, fmt.Errorf("both servers started their own timeline %d, which pg_rewind cannot distinguish", own.timeline)
+		return 0, fmt.Errorf("this server and the primary each started a different timeline with the "+
+			"same number, %d, and pg_rewind cannot distinguish the two", own.timeline)
 	}
 	if end, ok := s.past.end(own.history()); ok {
 		return end, nil
@@ -256,7 +257,8 @@ func (s *source) ensureCheckpoint(ctx context.Context) error {
 		return err
 	}
 	if timeline != s.past.timeline {
-		return fmt.Errorf("pg_control on %s is still on timeline %d, but its WAL is on timeline %d", s.addr, timeline, s.past.timeline)
+		return fmt.Errorf("pg_rewind cannot run yet: pg_control on primary %s is still on timeline "+
+			"%d, but its WAL is on timeline %d", s.addr, timeline, s.past.timeline)
 	}
 	return nil
 }

@@ -298,7 +298,7 @@ func (e *Engine) newTimeline(ctx context.Context, data string, known []uint32) (
 	}
 	l, err := openWAL(filepath.Join(data, walDir))
 	if err != nil {
-		return place{}, fmt.Errorf("read the new timeline: %w", err)
+		return place{}, fmt.Errorf("cannot read the WAL of the new timeline: %w", err)
 	}
 	defer l.Close()
 	for _, timeline := range slices.Backward(historyFiles(data)) {

@@ -133,7 +133,7 @@ func (p *process) quit() error {
 		return nil
 	}
 	if err := p.Signal(syscall.SIGQUIT); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("terminate the postmaster (process %d) after its shutdown checkpoint: %w", p.Pid, err)
+		return fmt.Errorf("cannot terminate the postmaster (process %d) after its shutdown checkpoint: %w", p.Pid, err)
 	}
 	return nil
 }

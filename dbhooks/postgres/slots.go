@@ -108,7 +108,7 @@ func (s slotInfo) dropReason(end lsn, idle time.Duration, space *ferryman.Disk) 
 	case space != nil && space.Short() && retained > space.Free:
 		return "the disk is nearly full"
 	case s.Unbounded && !s.isClone() && retained > keptWAL:
-		return "the slot exceeds the limit of " + keptWAL.Human()
+		return "the WAL retained by the slot exceeds the limit of " + keptWAL.Human()
 	case s.Feedback && idle >= keptWithFeedback:
 		return "the slot has been inactive for an hour and holds back vacuum"
 	case idle >= keptFor:
@@ -121,7 +121,7 @@ func (s slotInfo) dropReason(end lsn, idle time.Duration, space *ferryman.Disk) 
 func (c *client) dropSlot(ctx context.Context, name string) (dropped bool, err error) {
 	err = c.ask(ctx, "select pg_drop_replication_slot("+quote(name)+")", nil)
 	if err != nil && !hasCode(err, objectInUse, undefinedObject) {
-		return false, fmt.Errorf("drop replication slot %s on %s: %w", name, c.addr, err)
+		return false, fmt.Errorf("cannot drop replication slot %s on %s: %w", name, c.addr, err)
 	}
 	return err == nil, nil
 }

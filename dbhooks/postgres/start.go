@@ -21,7 +21,7 @@ const releaseSetting = "ferryman.release"
 func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	c, err := e.command(ctx, home)
 	if err != nil {
-		err = fmt.Errorf("postgres %s: prepare the start: %w", e.cfg.Address, err)
+		err = fmt.Errorf("postgres %s: cannot prepare to start the server: %w", e.cfg.Address, err)
 	}
 	return c, err
 }

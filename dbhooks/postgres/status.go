@@ -193,8 +193,9 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 		out.Healthy, out.Following = false, in.Receiver.address()
 		out.Reason = "the standby is streaming from " + out.Following + " instead of " + st.From
 	case in.Paused:
-		out.Healthy, out.Reason = false, "WAL replay is paused; run pg_wal_replay_resume(), unless "+
-			"a limit such as max_connections is lower than on the primary"
+		out.Healthy, out.Reason = false, "WAL replay is paused; run pg_wal_replay_resume(), but first check that "+
+			"no limit such as max_connections is lower than on the primary, or the "+
+			"standby will shut down"
 	case in.stalled():
 		out.Reason = "replication from " + out.Following + " is stalled: connected, but no WAL arrives"
 	case !in.streams():
@@ -228,8 +229,8 @@ func (e *Engine) down(ctx context.Context, p *process, data string, out *ferryma
 		if phase := p.phase(); phase == "" || phase == "starting" || time.Since(at) < time.Second {
 			out.Reason += fmt.Sprintf("; process %d is starting", p.Pid)
 		} else {
-			out.Reason += fmt.Sprintf("; process %d is listening on another address, which must be "+
-				"set in database.connect", p.Pid)
+			out.Reason += fmt.Sprintf("; PostgreSQL (process %d) is listening on another address; set "+
+				"database.connect to that address", p.Pid)
 		}
 	}
 	out.Reason = cmp.Or(p.archives(), describeFullDisk(data), out.Reason)

@@ -32,8 +32,8 @@ func tell(s *ferryman.Sync) (told, error) {
 	var all []string
 	for _, addr := range s.Of {
 		if len(addr) > longestName {
-			return told{}, fmt.Errorf("%w: PostgreSQL limits standby names to %d bytes, but %s has "+
-				"%d; give that node a shorter database.address", ferryman.ErrInvalid, longestName, addr, len(addr))
+			return told{}, fmt.Errorf("%w: PostgreSQL limits standby names to %d bytes, but the name %s has %d "+
+				"bytes; give that node a shorter database.address", ferryman.ErrInvalid, longestName, addr, len(addr))
 		}
 		all = append(all, `"`+strings.ReplaceAll(addr, `"`, `""`)+`"`)
 	}
@@ -79,7 +79,7 @@ func parseStandbyNames(names string) (replicas int, of []string) {
 // it only signals a reload, because commits may be waiting for a standby that is gone.
 func (e *Engine) sync(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	if args.Sync == nil {
-		return ferryman.Result{}, fmt.Errorf("%w: the number of synchronous standbys is missing", ferryman.ErrInvalid)
+		return ferryman.Result{}, fmt.Errorf("%w: the request does not specify the number of synchronous standbys", ferryman.ErrInvalid)
 	}
 	p, err := e.postmaster()
 	if err == nil && p == nil {
@@ -149,8 +149,8 @@ func (e *Engine) applyStandbyNames(ctx context.Context, st state, c *client) err
 		err := c.ask(ctx, `select json_build_object('names', current_setting('synchronous_standby_names'),
 			'idle', exists(select from pg_stat_activity where backend_type = 'checkpointer' and wait_event in ('CheckpointerMain', 'CheckpointWriteDelay')))`, &now)
 		if err == nil && now.Names != st.Sync.Names {
-			err = fmt.Errorf("%s is %q instead of %q after a reload; check whether the unit "+
-				"starts the server with another configuration", standbyNames, now.Names, st.Sync.Names)
+			err = fmt.Errorf("%s is %q instead of %q after a reload; check whether the systemd unit "+
+				"starts PostgreSQL with another configuration file", standbyNames, now.Names, st.Sync.Names)
 		}
 		return now.Idle, "the checkpointer is busy and has not reloaded the configuration yet", err
 	})

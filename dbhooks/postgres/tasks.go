@@ -110,10 +110,11 @@ func (s standbyState) tasks() (tasks []task) {
 		switch _, keep := wanted[own.Name]; {
 		case own.Active:
 		case slices.Contains(moved, own.Name):
-			reason = "the new primary has this failover slot, and the old copy blocks slot synchronization"
+			reason = "the new primary now owns this failover slot, and the stale copy on this " +
+				"standby blocks slot synchronization"
 		case own.ours() && !keep:
 			reason = cmp.Or(named(s.primarySlots, own.Name).dropReason(s.Replayed, 0, s.space),
-				"the primary no longer retains WAL for that member")
+				"the primary no longer retains WAL for the member that the slot belongs to")
 		}
 		if reason != "" {
 			tasks = append(tasks, dropTask(own, reason, s.Replayed, s.space))
@@ -146,7 +147,7 @@ func (e *Engine) currentTasks(ctx context.Context, st state, c *client, in info,
 // runUpkeep runs the requested task if it is still needed.
 func (e *Engine) runUpkeep(ctx context.Context, st state, c *client, in info, requested *ferryman.Upkeep) error {
 	if requested == nil {
-		return fmt.Errorf("%w: no task was given", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: the request names no maintenance task", ferryman.ErrInvalid)
 	}
 	data, err := e.data(ctx)
 	if err != nil {

@@ -60,7 +60,7 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		if in.Replica && !in.held() && !fetching { // a promotion ends whatever holds up the replay
 			own.at = in.Replayed
 		}
-		why = fmt.Sprintf("the server has reached %s but not %s",
+		why = fmt.Sprintf("the server has reached %s but not yet the required position, %s",
 			own.place, args.Place())
 		return args.History == "" || own.contains(args.History, want), why, err
 	})

@@ -38,12 +38,13 @@ func volumesOf(data string) (volumes, error) {
 		case name == walDir && (isLink(path) || isMount(path)):
 			dir, err := filepath.EvalSymlinks(path)
 			if err != nil {
-				return nil, fmt.Errorf("resolve %s: %w; mount or create that directory", path, err)
+				return nil, fmt.Errorf("cannot resolve %s: %w; mount or create that directory", path, err)
 			}
 			all = append(all, volume{walDir, dir})
 		case isMount(path) && !ofHost(path):
-			return nil, fmt.Errorf("%s is a mount point, so its data cannot be replaced; use "+
-				"mount points only for the data directory, pg_wal or tablespaces", path)
+			return nil, fmt.Errorf("%s is a mount point inside the data directory, so a clone cannot "+
+				"replace its contents; use mount points only for the data directory "+
+				"itself, pg_wal or tablespaces", path)
 		}
 	}
 	for _, oid := range entries(filepath.Join(data, tablespaceLinks)) {

@@ -57,8 +57,8 @@ func (e *Engine) warnings(c *client) []string {
 		return all
 	}
 	if c.database != mainDatabase {
-		all = append(all, "database postgres is missing, locked or closed to the agent, "+
-			"which uses template1 instead; make it available again")
+		all = append(all, "database postgres is missing, locked or closed to the agent, which uses "+
+			"template1 instead; make database postgres accept the agent's connections again")
 	}
 	if errors.Is(m.loginErr, errOldPassword) {
 		all = append(all, m.loginErr.Error())
@@ -76,7 +76,7 @@ func (e *Engine) publishWarnings() {
 	}
 	if e.cfg.ReadPassword != nil {
 		if _, err := e.cfg.ReadPassword(); err != nil {
-			all = append(all, fmt.Sprintf("%v; fix the file before the agent or the server restarts", err))
+			all = append(all, fmt.Sprintf("%v; fix database.password_file before the agent or the server restarts", err))
 		}
 	}
 	e.monitor.mu.Lock()
@@ -101,8 +101,9 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 		"run ALTER SYSTEM RESET and reload, or change the desired state",
 		overridden(e.dataFile(autoName), wanted))
 	if data, err := e.pgdata(); err == nil && st.Primary && !in.Replica && hasAny(data, signalName) {
-		all = append(all, "the primary has standby.signal, so a restart will start a new timeline and "+
-			"empty unlogged tables; let the agent write to postgresql.conf or its conf.d")
+		all = append(all, "the primary has standby.signal in its data directory, so a restart will "+
+			"start a new timeline and empty unlogged tables; to avoid that, give the "+
+			"agent write access to postgresql.conf or its conf.d")
 	}
 	if in.Replica {
 		var command string
@@ -110,8 +111,9 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			return nil, err
 		}
 		if command != "" && command != e.fetchSetting().value {
-			all = append(all, "this standby runs restore_command directly, so a foreign timeline or "+
-				"a hung archive can stop it; run `ferryman restart NODE` for this node")
+			all = append(all, "this standby runs restore_command directly, without Ferryman's wrapper, "+
+				"so another server's timeline in the WAL archive, or a hung archive, can "+
+				"stall replication; run `ferryman restart NODE` for this node")
 		}
 	} else {
 		var readOnly bool
@@ -138,8 +140,8 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			scopes = append(scopes, "SYSTEM (or postgresql.conf)")
 		}
 	}
-	return append(all, finding("synchronous_commit overrides database.durability for %s, so a "+
-		"failover can lose those commits; run ALTER … RESET synchronous_commit", scopes)...), nil
+	return append(all, finding("synchronous_commit overrides database.durability for %s, so a failover "+
+		"can lose transactions committed with that setting; run ALTER … RESET synchronous_commit", scopes)...), nil
 }
 
 // overridden returns the names of the wanted settings to which config gives another value.
