@@ -53,7 +53,7 @@ func ReadClusterInfo(dir string) (ClusterInfo, error) {
 		err = json.Unmarshal(data, &info)
 	}
 	if err != nil {
-		return ClusterInfo{}, fmt.Errorf("read %s: %w; restart the agent to rewrite the file", path, err)
+		return ClusterInfo{}, fmt.Errorf("cannot read %s: %w; restart the agent to rewrite the file", path, err)
 	}
 	return info, nil
 }

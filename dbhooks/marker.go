@@ -47,12 +47,12 @@ func (m Marker) Promote(epoch uint64) (Marker, error) {
 	case epoch == 0:
 		return m, fmt.Errorf("promote: %w: the epoch must be at least 1", ErrEpoch)
 	case epoch < m.Epoch:
-		return m, fmt.Errorf("promote at epoch %d: %w: this node has already seen epoch %d", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot promote at epoch %d: %w: this node has already seen epoch %d, which is newer", epoch, ErrEpoch, m.Epoch)
 	case epoch == m.Epoch && m.Fenced:
-		return m, fmt.Errorf("promote at epoch %d: %w at this epoch; unfence the server or promote it at "+
-			"a newer epoch", epoch, ErrFenced)
+		return m, fmt.Errorf("cannot promote at epoch %d: the server was %w at this epoch; unfence "+
+			"the server or promote it at a newer epoch", epoch, ErrFenced)
 	case epoch == m.Epoch && !m.Primary && m.From != "":
-		return m, fmt.Errorf("promote at epoch %d: %w: this epoch has another primary", epoch, ErrEpoch)
+		return m, fmt.Errorf("cannot promote at epoch %d: %w: another node is already the primary of this epoch", epoch, ErrEpoch)
 	}
 	return Marker{Epoch: epoch, Primary: true}, nil
 }
@@ -61,7 +61,7 @@ func (m Marker) Promote(epoch uint64) (Marker, error) {
 // new to the instance and still be its own, because a lease can expire before the promotion.
 func (m Marker) Fence(epoch uint64) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("fence at epoch %d: %w: this node has already seen epoch %d", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot fence at epoch %d: %w: this node has already seen epoch %d, which is newer", epoch, ErrEpoch, m.Epoch)
 	}
 	if epoch > m.Epoch {
 		m.From = ""
@@ -74,7 +74,7 @@ func (m Marker) Fence(epoch uint64) (Marker, error) {
 // may accept writes afterwards only if Primary is set.
 func (m Marker) Unfence(epoch uint64) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("unfence at epoch %d: %w: this node has already seen epoch %d", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot unfence at epoch %d: %w: this node has already seen epoch %d, which is newer", epoch, ErrEpoch, m.Epoch)
 	}
 	m.Epoch, m.Fenced = epoch, false
 	return m, nil
@@ -84,7 +84,8 @@ func (m Marker) Unfence(epoch uint64) (Marker, error) {
 // epoch is known.
 func (m Marker) Follow(epoch uint64, from string) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("follow %s at epoch %d: %w: this node has already seen epoch %d", from, epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot replicate from %s at epoch %d: %w: this node has already seen "+
+			"epoch %d, which is newer", from, epoch, ErrEpoch, m.Epoch)
 	}
 	return Marker{Epoch: epoch, From: from}, nil
 }
@@ -101,8 +102,8 @@ func LoadMarker(dir string, v any) error {
 		err = json.Unmarshal(raw, v)
 	}
 	if err != nil {
-		return fmt.Errorf("read the epoch marker %s: %w; repair the file manually: it records whether "+
-			"this server may accept writes", markerPath(dir), err)
+		return fmt.Errorf("cannot read %s: %w; repair the file manually: it records whether this "+
+			"server may accept writes", markerPath(dir), err)
 	}
 	return nil
 }
@@ -114,7 +115,7 @@ func SaveMarker(dir string, v any) error {
 		return err
 	}
 	if err := writeMarker(dir, raw, func() error { return nil }); err != nil {
-		return fmt.Errorf("save the epoch marker: %w", err)
+		return fmt.Errorf("cannot save the server's role and fencing state in its data directory: %w", err)
 	}
 	return nil
 }
@@ -181,7 +182,7 @@ func FenceMarker(dir string, epoch uint64) error {
 		err = os.MkdirAll(dir, 0o700)
 	}
 	if err != nil {
-		return fmt.Errorf("record the fence in the epoch marker %s: %w", markerPath(dir), err)
+		return fmt.Errorf("cannot record in %s that the server is fenced: %w", markerPath(dir), err)
 	}
 	return SaveMarker(dir, fields)
 }
@@ -196,7 +197,7 @@ func ReplaceMarker[M comparable](dir string, old, next M) error {
 	}
 	err = writeMarker(dir, raw, func() error { return CheckMarker(dir, old) })
 	if err != nil {
-		return fmt.Errorf("save the epoch marker: %w", err)
+		return fmt.Errorf("cannot save the server's role and fencing state in its data directory: %w", err)
 	}
 	return nil
 }

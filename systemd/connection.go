@@ -41,12 +41,13 @@ type manager interface {
 func (b *Bus) dial(ctx context.Context) (manager, error) {
 	conn, err := dbus.NewSystemConnectionContext(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("system bus: %w; check that dbus is running and that this user may connect to it", err)
+		return nil, fmt.Errorf("cannot connect to the D-Bus system bus: %w; check that dbus is running "+
+			"and that this user may connect to it", err)
 	}
 	conn.SetPropertiesSubscriber(b.updates, b.lost)
 	if err := conn.Subscribe(); err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("system bus: subscribe to systemd: %w", err)
+		return nil, fmt.Errorf("system bus: cannot subscribe to systemd events: %w", err)
 	}
 	return conn, nil
 }

@@ -231,7 +231,7 @@ func (b *Bus) down(ctx context.Context, what, name string, before UnitStatus, gr
 	}
 	left, err := cgroupProcs(group)
 	if err != nil {
-		return fmt.Errorf("%s unit %s: list its processes: %w", what, name, err)
+		return fmt.Errorf("%s unit %s: cannot list its processes: %w", what, name, err)
 	}
 	if now.Active || len(left) > 0 {
 		return fmt.Errorf("%s unit %s: %w: the systemd job finished with result %q, the unit is %s, remaining PIDs: %v", what, name, ErrNotEmpty, result, now.State, left)
@@ -252,7 +252,7 @@ func (b *Bus) Target(ctx context.Context, name string) (Target, error) {
 		return Target{}, err
 	}
 	if st := unitStatus(unit, svc); st.Missing != "" && !st.Active { // the slice is unknown without the unit file
-		return Target{}, fmt.Errorf("find the control group of unit %s: %w: %s", name, ErrNoUnit, st.Missing)
+		return Target{}, fmt.Errorf("cannot find the control group of unit %s: %w: %s", name, ErrNoUnit, st.Missing)
 	}
 	group, err := unitCgroup(service(name), svc)
 	if err != nil {

@@ -60,7 +60,7 @@ func (p process) signal(sig syscall.Signal) error {
 		err = unix.Kill(p.PID, sig)
 	}
 	if err != nil && !gone(err) {
-		return fmt.Errorf("send signal %d to process %d: %w", int(sig), p.PID, err)
+		return fmt.Errorf("cannot send signal %d to process %d: %w", int(sig), p.PID, err)
 	}
 	return nil
 }

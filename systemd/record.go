@@ -80,7 +80,8 @@ func readRecord(dir, name string) (r record, found bool, err error) {
 	}
 	if err != nil {
 		// Starting the unit anyway could run the database twice.
-		return record{}, false, fmt.Errorf("read the state file of unit %s: %w; stop the unit's processes manually if they are running, then delete %s", name, err, path)
+		return record{}, false, fmt.Errorf("cannot read the state file of unit %s: %w; stop the unit's processes "+
+			"manually if they are running, then delete %s", name, err, path)
 	}
 	return r, true, nil
 }

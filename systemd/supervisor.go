@@ -152,7 +152,7 @@ func (s *Supervisor) Start(ctx context.Context, u Unit) error {
 			return nil
 		}
 		if err := r.wait(ctx); err != nil {
-			return fmt.Errorf("start unit %s: the previous invocation has not stopped: %w", u.Name, err)
+			return fmt.Errorf("cannot start unit %s: its previous process has not stopped: %w", u.Name, err)
 		}
 	}
 }
@@ -163,7 +163,7 @@ func (s *Supervisor) start(u Unit) (*run, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil {
-		return nil, errors.New("the supervisor is closed")
+		return nil, errors.New("the agent's built-in process supervisor has shut down")
 	}
 	if r := s.units[u.Name]; r != nil && r.ended == nil {
 		if r.stopping {

@@ -23,10 +23,12 @@ type Target struct {
 func (t Target) Check() error {
 	path := t.Record + t.Cgroup
 	if (t.Record == "") == (t.Cgroup == "") || !filepath.IsAbs(path) || filepath.Clean(path) != path {
-		return fmt.Errorf("invalid kill target (record %q, control group %q): exactly one must be set, as a clean absolute path", t.Record, t.Cgroup)
+		return fmt.Errorf("cannot identify the processes to kill when fencing: exactly one of the "+
+			"unit state file (%q) and the control group (%q) must be set, as a clean absolute path", t.Record, t.Cgroup)
 	}
 	if t.Record != "" && filepath.Ext(path) != recordSuffix {
-		return fmt.Errorf("invalid kill target: record path %s must end in %s", path, recordSuffix)
+		return fmt.Errorf("cannot identify the processes to kill when fencing: the name of unit "+
+			"state file %s must end in %s", path, recordSuffix)
 	}
 	return nil
 }
@@ -160,7 +162,7 @@ func (r record) killAll(ctx context.Context) error {
 	for {
 		left, err := members(r.process, r.mark())
 		if err != nil {
-			return fmt.Errorf("list the processes of unit %s: %w", r.Name, err)
+			return fmt.Errorf("cannot list the processes of unit %s: %w", r.Name, err)
 		}
 		if len(left) == 0 {
 			return nil
@@ -172,7 +174,7 @@ func (r record) killAll(ctx context.Context) error {
 		}
 		for _, p := range left {
 			if err := p.wait(ctx); err != nil {
-				return fmt.Errorf("unit %s: wait for killed process %d: %w: %w", r.Name, p.PID, ErrNotEmpty, err)
+				return fmt.Errorf("unit %s: process %d was killed, but its exit could not be confirmed: %w: %w", r.Name, p.PID, ErrNotEmpty, err)
 			}
 		}
 	}

@@ -114,7 +114,7 @@ func (a *active) enforce(ctx context.Context) error {
 			told = true
 		}
 		if err := a.alarm.wait(ctx); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("guard: wait for the deadline: %w", err)
+			return fmt.Errorf("guard: cannot wait on the lease expiry timer: %w", err)
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -184,7 +184,7 @@ func (a *active) change(rule func(s state, now time.Duration) (state, error)) er
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.state != before || before.due(Boottime()) {
-		return fmt.Errorf("%w: the lease of epoch %d expired first", ErrFencing, before.Epoch)
+		return fmt.Errorf("%w: the lease of epoch %d expired before this request took effect", ErrFencing, before.Epoch)
 	}
 	a.state = next
 	return a.alarm.set(Boottime()) // the loop looks when the next is due
@@ -212,7 +212,8 @@ func (a *active) quit(ctx context.Context) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
 	if s := a.now(); s.Armed {
-		return fmt.Errorf("stop the guard: %w at epoch %d; disarm it first", ErrArmed, s.Epoch)
+		return fmt.Errorf("cannot stop the fencing watchdog: %w (it is enforcing the primary lease "+
+			"of epoch %d); the agent must disarm it first", ErrArmed, s.Epoch)
 	}
 	a.quitting = true
 	if a.pair == nil {

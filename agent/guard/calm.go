@@ -118,15 +118,16 @@ func (c *calm) fence(ctx context.Context, s state) {
 		}
 		return
 	case unmarked != nil: // a full disk, perhaps
-		log.Warn("guard: made the database read-only, but could not update the epoch marker; a restart "+
-			"will also be read-only", "error", unmarked)
+		log.Warn("guard: made the database read-only, but could not record the fence in "+
+			"the data directory; the database will stay read-only if it restarts", "error", unmarked)
 	case proven && c.engine.Traits().FenceStops: // and no client stays with it
 		log.Info("guard: fenced the database by shutting it down")
 	case proven:
 		log.Info("guard: fenced the database by making it read-only")
 		c.tasks.Go(func() { c.sendAway(parent) })
 	default:
-		log.Info("guard: fenced the database, but its lease was renewed during the fence")
+		log.Info("guard: fenced the database because the primary lease was about to " +
+			"expire, but the lease was renewed in the meantime")
 	}
 	c.failed = ""
 }
@@ -238,7 +239,7 @@ func (c *calm) reach(ctx context.Context) error {
 	if c.engine == nil {
 		e, err := c.Engine(ctx)
 		if err != nil {
-			return fmt.Errorf("initialize the database engine: %w", err)
+			return fmt.Errorf("cannot initialize the database engine: %w", err)
 		}
 		c.engine = e
 	}

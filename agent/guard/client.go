@@ -54,7 +54,8 @@ func Start(ctx context.Context, spec Spec, program string, args ...string) (*Cli
 		return c, err
 	}
 	if program == "" {
-		return c, fmt.Errorf("guard: process %d was started with %w; restart the guard's unit", st.PID, ErrAnother)
+		return c, fmt.Errorf("the fencing watchdog (PID %d) was started with %w; run `systemctl "+
+			"restart ferryman-guard`", st.PID, ErrAnother)
 	}
 	return c, c.replace(ctx, program, c.args)
 }
@@ -131,7 +132,7 @@ func (c *Client) replace(ctx context.Context, program string, args []string) err
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return fmt.Errorf("guard: %s, started to replace process %d, is not responding: %w; see %s", program, before.PID, errors.Join(err, context.Cause(ctx)), c.spec.log())
+			return fmt.Errorf("the new fencing watchdog (%s), started to replace PID %d, is not responding: %w; see %s", program, before.PID, errors.Join(err, context.Cause(ctx)), c.spec.log())
 		}
 	}
 }
@@ -167,7 +168,7 @@ func (c *Client) call(ctx context.Context, req request) (Status, error) {
 }
 
 // errNone says that nobody listens.
-var errNone = errors.New("no guard is running")
+var errNone = errors.New("the fencing watchdog is not running")
 
 func (c *Client) once(ctx context.Context, req request) (reply, error) {
 	if req.Op != opReplace { // which takes as long as it takes
@@ -194,7 +195,7 @@ func (c *Client) revive(ctx context.Context) error {
 		return nil
 	}
 	if c.program == "" {
-		return fmt.Errorf("%w in %s; start the guard's unit", errNone, c.spec.Dir)
+		return fmt.Errorf("%w (directory %s); run `systemctl start ferryman-guard`", errNone, c.spec.Dir)
 	}
 	if err := c.spawn(); err != nil {
 		return fmt.Errorf("guard: start %s: %w", c.program, err)
@@ -209,7 +210,7 @@ func (c *Client) revive(ctx context.Context) error {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return fmt.Errorf("guard: %s was started but is not responding: %w; see %s", c.program, err, c.spec.log())
+			return fmt.Errorf("the fencing watchdog (%s) was started but is not responding: %w; see %s", c.program, err, c.spec.log())
 		}
 	}
 }

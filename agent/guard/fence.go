@@ -61,7 +61,7 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 		select {
 		case err := <-marked:
 			if done = err == nil; !done {
-				a.Log.Error("guard: could not mark the database as fenced in its epoch marker; retrying", "epoch", epoch, "error", err)
+				a.Log.Error("guard: could not record the fence in the database's data directory; retrying", "epoch", epoch, "error", err)
 				retry = time.After(markAgain)
 			}
 		case <-retry:

@@ -117,7 +117,7 @@ func reads(w http.ResponseWriter, r *http.Request) bool {
 		return true
 	}
 	w.Header().Set("Allow", "GET, HEAD, OPTIONS")
-	http.Error(w, "only GET, HEAD and OPTIONS", http.StatusMethodNotAllowed)
+	http.Error(w, "only GET, HEAD and OPTIONS requests are allowed", http.StatusMethodNotAllowed)
 	return false
 }
 
@@ -139,7 +139,7 @@ func isPrimary(in ferryman.Instance, l lease, _ url.Values) (string, error) {
 	case !in.Writable:
 		return "the database does not accept writes" + because(in), nil
 	case l.enforced && !l.held:
-		return "the primary lease is not held", nil
+		return "the primary lease is not held by this node", nil
 	}
 	return "", nil
 }
@@ -238,7 +238,7 @@ func (h *health) open(ctx context.Context) error {
 	}
 	e, err := h.engine(ctx)
 	if err != nil {
-		return fmt.Errorf("initialize the database engine: %w", err)
+		return fmt.Errorf("cannot initialize the database engine: %w", err)
 	}
 	h.looker = e
 	return nil
@@ -250,7 +250,7 @@ func (h *health) ask(ctx context.Context) (ferryman.Instance, error) {
 	}
 	in, err := h.looker.Status(ctx)
 	if err != nil {
-		return ferryman.Instance{}, fmt.Errorf("get the database status: %w", err)
+		return ferryman.Instance{}, fmt.Errorf("cannot get the database status: %w", err)
 	}
 	switch {
 	case in.Detail != nil: // which nobody tells without a password that is right

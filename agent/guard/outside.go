@@ -168,7 +168,7 @@ func (g *guard) bind(ctx context.Context, address string, failed func(error)) ne
 		}
 		failed(err)
 		if !said {
-			g.Log.Warn("guard: cannot listen on the address; retrying", "listen", address, "error", err)
+			g.Log.Warn("guard: cannot listen on the health_listen or sentinel_listen address; retrying", "listen", address, "error", err)
 			said = true
 		}
 		select {

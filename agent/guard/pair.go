@@ -193,14 +193,14 @@ func (p *pair) replace(ctx context.Context, program string, args []string) error
 	case <-next.asked:
 		return p.leaveTo(ctx, next)
 	case <-next.ended:
-		err = errors.New("the new process exited")
+		err = errors.New("the new guard process exited")
 	case <-late.C:
-		err = fmt.Errorf("the new process did not connect within %v", slowStart)
+		err = fmt.Errorf("the new guard process did not connect within %v", slowStart)
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
 	p.forget(next)
-	return fmt.Errorf("replace the guard with %s: %w; see the guard's log", program, errors.Join(err, next.Kill()))
+	return fmt.Errorf("cannot replace the running fencing watchdog with %s: %w; see the guard's log", program, errors.Join(err, next.Kill()))
 }
 
 // leaveTo ends all standbys but one, and starts no other.

@@ -51,7 +51,7 @@ var elsewhere = map[string]string{
 	"/reload":       "parameters in the desired state are applied automatically",
 	"/config": "parameters are part of the desired state; use `ferryman desired show` and " +
 		"`ferryman desired edit`",
-	"/failsafe": "failsafe mode is built into the agents",
+	"/failsafe": "failsafe mode is built into Ferryman and does not use this endpoint",
 	"/sigterm":  "use `ferryman stop` on the host to stop its agent",
 	"/citus":    "Citus is not supported",
 	"/mpp":      "Citus is not supported",
@@ -172,7 +172,7 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 	case in.Role != ferryman.RoleReplica:
 		return "the database is not a replica", nil
 	case state != "" && state != replicationOf(in):
-		return fmt.Sprintf("the replication state is not %q%s", state, because(in)), nil
+		return fmt.Sprintf("the replica is not in the requested replication state %q%s", state, because(in)), nil
 	case most >= 0 && !known:
 		return "the replica is not streaming from the primary, and its lag is unknown" + because(in), nil
 	case most >= 0 && lag > most:
@@ -199,7 +199,7 @@ func (p *patroni) counts(as string) question {
 		case is == "quorum_standby" && as != "":
 			return fmt.Sprintf("commits wait for any %d of %d replicas (quorum commit); use /quorum", t.Sync, len(t.Replicas)), nil
 		}
-		return "this replica takes part in synchronous replication", nil
+		return "this replica is synchronous, not asynchronous", nil
 	}
 }
 

@@ -128,7 +128,8 @@ func (a *active) do(ctx context.Context, req request) (last bool, err error) {
 		return false, a.outside.tell(req.Topology)
 	case opReplace:
 		if a.pair == nil {
-			return false, errors.New("cannot replace a guard that is managed by systemd; restart its unit")
+			return false, errors.New("cannot replace a fencing watchdog that is managed by systemd; run " +
+				"`systemctl restart ferryman-guard`")
 		}
 		err := a.pair.replace(ctx, req.Program, req.Args)
 		return err == nil, err

@@ -61,7 +61,7 @@ const maxDir = 90
 // Check validates the spec.
 func (s Spec) Check() error {
 	if !filepath.IsAbs(s.Dir) || len(s.Dir) > maxDir {
-		return fmt.Errorf("guard: directory %q must be an absolute path of at most %d bytes", s.Dir, maxDir)
+		return fmt.Errorf("the fencing watchdog's directory %q must be an absolute path of at most %d bytes", s.Dir, maxDir)
 	}
 	if s.Marker != "" && !filepath.IsAbs(s.Marker) {
 		return fmt.Errorf("guard: data directory %q must be an absolute path", s.Marker)
@@ -83,7 +83,7 @@ func ReadSpec(path string) (Spec, error) {
 		s.file, err = digest(raw)
 	}
 	if err != nil {
-		return s, fmt.Errorf("guard: read configuration file %s: %w; the agent writes this file when it starts", path, err)
+		return s, fmt.Errorf("guard: cannot read configuration file %s: %w; the agent writes this file when it starts", path, err)
 	}
 	return s, s.Check()
 }
@@ -101,7 +101,7 @@ func (s Spec) write() error {
 		err = dbhooks.WriteFile(s.path(), append(raw, '\n'), 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("guard: write its configuration file: %w", err)
+		return fmt.Errorf("cannot write the fencing watchdog's configuration file: %w", err)
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ func (g *guard) wait() error {
 			return nil
 		}
 		if !errors.Is(err, unix.EINTR) {
-			return fmt.Errorf("guard: wait for the lock of %s: %w", g.Spec.Dir, err)
+			return fmt.Errorf("guard: cannot acquire the lock file in %s: %w", g.Spec.Dir, err)
 		}
 	}
 }

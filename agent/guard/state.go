@@ -55,7 +55,7 @@ func (s state) known(what string, epoch uint64, now time.Duration) error {
 	case epoch == 0:
 		return fmt.Errorf("%s: %w: the epoch must be at least 1", what, dbhooks.ErrEpoch)
 	case epoch < s.Epoch:
-		return fmt.Errorf("%s at epoch %d: %w: the guard has already seen epoch %d", what, epoch, dbhooks.ErrEpoch, s.Epoch)
+		return fmt.Errorf("%s at epoch %d: %w: the fencing watchdog has already seen the newer epoch %d", what, epoch, dbhooks.ErrEpoch, s.Epoch)
 	case s.due(now):
 		return fmt.Errorf("%s at epoch %d: %w: the lease of epoch %d has expired", what, epoch, ErrFencing, s.Epoch)
 	}
@@ -70,11 +70,12 @@ func (s state) arm(epoch uint64, deadline, now time.Duration, tells bool) (state
 		return s, err
 	}
 	if epoch == s.Fenced {
-		return s, fmt.Errorf("arm the guard at epoch %d: %w at this epoch; disarm the guard before the "+
-			"database resumes writes", epoch, dbhooks.ErrFenced)
+		return s, fmt.Errorf("cannot enforce the primary lease of epoch %d: the database was %w at "+
+			"this epoch; the agent must disarm the fencing watchdog before writes resume", epoch, dbhooks.ErrFenced)
 	}
 	if deadline <= now {
-		return s, fmt.Errorf("arm the guard at epoch %d: the lease expired %v ago and must be renewed", epoch, now-deadline)
+		return s, fmt.Errorf("the fencing watchdog cannot accept the primary lease of epoch %d: the "+
+			"lease expired %v ago and must be renewed", epoch, now-deadline)
 	}
 	if !s.Armed || epoch != s.Epoch || deadline > s.Deadline {
 		s.Deadline, s.Fence = deadline, deadline-fenceTime(deadline-now)
@@ -101,7 +102,8 @@ func (s state) give(epoch uint64, now time.Duration) (state, error) {
 	case s.closing(now):
 		return s, fmt.Errorf("%s at epoch %d: %w: the primary lease is about to expire", what, epoch, ErrFencing)
 	case epoch == s.Fenced:
-		return s, fmt.Errorf("%s at epoch %d: %w at this epoch, and the lease has not been renewed since", what, epoch, dbhooks.ErrFenced)
+		return s, fmt.Errorf("%s at epoch %d: the database was %w at this epoch, and the primary "+
+			"lease has not been renewed since", what, epoch, dbhooks.ErrFenced)
 	}
 	s.Giving = true
 	return s, nil
@@ -136,7 +138,8 @@ func (s state) done() state {
 // release forgets that there ever was a lease: failover is a person's matter from now on.
 func (s state) release() (state, error) {
 	if s.Armed {
-		return s, fmt.Errorf("release the guard: %w at epoch %d; disarm it first", ErrArmed, s.Epoch)
+		return s, fmt.Errorf("cannot turn off lease enforcement in the fencing watchdog: %w (it is "+
+			"enforcing the primary lease of epoch %d); the agent must disarm it first", ErrArmed, s.Epoch)
 	}
 	s.Enforced = false
 	return s, nil
@@ -148,7 +151,7 @@ func statePath(dir string) string { return filepath.Join(dir, "state.json") }
 // it, and after a boot it is void.
 func (s state) save(dir string) error {
 	if err := replaceFile(statePath(dir), s); err != nil {
-		return fmt.Errorf("guard: save its state file: %w", err)
+		return fmt.Errorf("cannot save the fencing watchdog's state file: %w", err)
 	}
 	return nil
 }
@@ -203,7 +206,7 @@ func load(dir, boot string) (state, error) {
 		err = json.Unmarshal(raw, &s)
 	}
 	if err != nil {
-		return fresh, fmt.Errorf("guard: read its state file: %w", err)
+		return fresh, fmt.Errorf("cannot read the fencing watchdog's state file: %w", err)
 	}
 	if s.Boot != boot {
 		return fresh, nil

@@ -128,7 +128,7 @@ func (l *line) ask(ctx context.Context, req request) (reply, error) {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		return rep, fmt.Errorf("guard: no response to request %q: %w", req.Op, err)
+		return rep, fmt.Errorf("the fencing watchdog (ferryman-guard) did not respond to request %q: %w", req.Op, err)
 	}
 	return rep, nil
 }

@@ -19,7 +19,7 @@ import (
 
 var (
 	errLost = errors.New("the node's role changed again while the hook was running")
-	errLate = errors.New("the operation could not wait any longer for the hook")
+	errLate = errors.New("the hook was cancelled because the operation waiting for it ran out of time")
 )
 
 // Config configures a Teller.

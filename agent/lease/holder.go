@@ -14,7 +14,7 @@ import (
 )
 
 // ErrLost means that the lease has expired or belongs to another node.
-var ErrLost = errors.New("the primary's lease is not held")
+var ErrLost = errors.New("this node does not hold the primary lease")
 
 // Wanted describes the lease that this node should hold according to its copy of the state.
 type Wanted struct {
@@ -191,7 +191,7 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 		case !errors.Is(err, ferryman.ErrRefused) && h.extend(ctx, want, limit):
 			h.say(failsafeProblem(want.Epoch))
 		default:
-			h.say(fmt.Sprintf("lease renewal failed for epoch %d: %v", want.Epoch, err))
+			h.say(fmt.Sprintf("could not renew the primary lease of epoch %d: %v", want.Epoch, err))
 		}
 		return min(max(shortest, length/retries), longest)
 	}
@@ -235,7 +235,7 @@ func (h *Holder) running(want Wanted) ferryman.Duration {
 // begin.
 func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) error {
 	if err := h.cfg.Guard.Check(ctx); err != nil {
-		return fmt.Errorf("the guard is not responding: %w", err)
+		return fmt.Errorf("the fencing watchdog (ferryman-guard) is not responding: %w", err)
 	}
 	sent := h.cfg.Clock()
 	length, err := h.ask(ctx, want.Epoch, limit)
@@ -249,7 +249,8 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 		return fmt.Errorf("arm the guard: %w", err)
 	}
 	if h.cfg.Clock() >= until {
-		return fmt.Errorf("%w: the renewal for %s arrived after it had already expired", ErrLost, length)
+		return fmt.Errorf("%w: the Raft leader renewed the lease for a period of %s, but that "+
+			"period had already expired when the renewal arrived", ErrLost, length)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -268,7 +269,7 @@ func (h *Holder) ask(ctx context.Context, epoch uint64, limit time.Duration) (fe
 // rest has the guard ready, or gone, while this node needs no lease.
 func (h *Holder) rest(ctx context.Context, soon bool) error {
 	if err := h.release(ctx); err != nil {
-		return fmt.Errorf("the guard may still be armed: %w", err)
+		return fmt.Errorf("the fencing watchdog may still fence the database when the previous lease expires: %w", err)
 	}
 	if soon {
 		return h.cfg.Guard.Check(ctx)
@@ -359,7 +360,7 @@ func (h *Holder) say(failing string) {
 	}
 	switch {
 	case failing == "":
-		h.cfg.Log.Info("the lease and the guard are working again")
+		h.cfg.Log.Info("the problem with the primary lease or the fencing watchdog has cleared")
 	case h.failing == "", failing == failsafeProblem(h.epoch):
 		h.cfg.Log.Warn(failing)
 	}
@@ -405,7 +406,7 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 		select {
 		case <-moved:
 		case <-ctx.Done():
-			return nil, nil, fmt.Errorf("%w for epoch %d: %w (%s)", ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "the leader has not granted it yet"))
+			return nil, nil, fmt.Errorf("%w for epoch %d: %w (%s)", ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "the Raft leader has not granted the lease yet"))
 		}
 	}
 	held, cancel := context.WithCancelCause(ctx)
@@ -439,6 +440,7 @@ func (h *Holder) given() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	if err := h.cfg.Guard.Given(ctx); err != nil {
-		h.cfg.Log.Warn("could not notify the guard that the promotion or unfence finished", "error", err)
+		h.cfg.Log.Warn("could not notify the fencing watchdog (ferryman-guard) that the "+
+			"promotion or unfence finished", "error", err)
 	}
 }

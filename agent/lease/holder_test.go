@@ -220,7 +220,7 @@ func TestAHolderAsksForNothingWithoutItsGuard(t *testing.T) {
 		if n := b.requests(); n != 0 || h.Status() != nil {
 			t.Errorf("it asked %d times, and holds %v", n, h.Status())
 		}
-		if p := h.Problem(); !strings.Contains(p, "the guard is not responding") {
+		if p := h.Problem(); !strings.Contains(p, "the fencing watchdog (ferryman-guard) is not responding") {
 			t.Errorf("it says %q", p)
 		}
 		b.guard.Revive()

@@ -13,8 +13,8 @@ import (
 func (r *Runner) Discard(paths []string) error {
 	for _, path := range paths {
 		if !slices.ContainsFunc(r.watchers, func(w *watcher) bool { return w.setAside(path) }) {
-			return fmt.Errorf("remove %s: %w: this path is not a preserved data directory on this host; "+
-				"`ferryman set-aside` lists them", path, ferryman.ErrInvalid)
+			return fmt.Errorf("cannot remove %s: %w: this path is not a preserved data directory on "+
+				"this host; `ferryman set-aside` lists them", path, ferryman.ErrInvalid)
 		}
 	}
 	for _, path := range paths {

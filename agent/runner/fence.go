@@ -57,7 +57,7 @@ func (w *watcher) fence(ctx context.Context, epoch uint64) error {
 	}
 	if w.svc.Mark != nil {
 		if err := w.svc.Mark(epoch); err != nil {
-			return fmt.Errorf("mark %s as fenced at epoch %d: %w", w.svc.Slot, epoch, err)
+			return fmt.Errorf("cannot record that service %s is fenced at epoch %d: %w", w.svc.Slot, epoch, err)
 		}
 	}
 	if err := kill(); err != nil {

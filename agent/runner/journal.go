@@ -39,13 +39,14 @@ func openJournal(file File, slots []string) (*journal, error) {
 		return j, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the step journal: %w; make it readable for the agent's user", err)
+		return nil, fmt.Errorf("cannot read the step journal (the agent's record of its operations): "+
+			"%w; make it readable for the agent's user", err)
 	}
 	err = json.Unmarshal(raw, &j.book)
 	switch {
 	case err == nil && j.book.Format > bookFormat:
-		return nil, fmt.Errorf("the step journal has format %d, but this agent supports only up to "+
-			"format %d; start the newer agent again", j.book.Format, bookFormat)
+		return nil, fmt.Errorf("the step journal was written by a newer agent in format %d, but this "+
+			"agent supports only up to format %d; start the newer agent again", j.book.Format, bookFormat)
 	case err == nil && j.book.Format < 1:
 		err = errors.New("the format number is missing")
 	}
@@ -86,7 +87,7 @@ func (j *journal) save(b book) error {
 		err = j.file.Save(append(raw, '\n'))
 	}
 	if err != nil {
-		err = fmt.Errorf("write the step journal: %w", err)
+		err = fmt.Errorf("cannot write the step journal: %w", err)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 // stage makes a release complete on this node and then removes old ones.
 func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Release == nil {
-		return effect{}, fmt.Errorf("stage %s %s: the step specifies no release to install: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+		return effect{}, fmt.Errorf("cannot stage %s %s: the step specifies no release to install: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
 	}
 	if _, err := r.deps.Store.Stage(ctx, s.Args.Engine, s.Args.Version, *s.Args.Release); err != nil {
 		return effect{}, err
@@ -50,7 +50,7 @@ func (r *Runner) inUse(s ferryman.Step) []string {
 // switchAgent makes another version of the agent the one that starts next.
 func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Engine != ferryman.AgentEngine {
-		return effect{}, fmt.Errorf("switch %s %s: the step specifies no service: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+		return effect{}, fmt.Errorf("cannot switch to %s %s: the step specifies no service: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
 	}
 	limit := s.Deadline
 	if limit <= 0 {
@@ -125,7 +125,7 @@ func (r *Runner) depart(ctx context.Context, s ferryman.Step) (effect, error) {
 	}
 	why := fmt.Sprintf("step %d removed it from the cluster", s.ID)
 	if s.ID == 0 {
-		why = "it is no longer a member of the cluster"
+		why = "this node is no longer a member of the cluster"
 	}
 	return effect{
 		note: func(b *book) { b.Departed = why },

@@ -45,7 +45,7 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 			}
 			i, err := w.svc.Engine.Status(ctx)
 			if err != nil {
-				return effect{}, fmt.Errorf("check whether the database was initialized: %w", err)
+				return effect{}, fmt.Errorf("cannot check whether the database was initialized: %w", err)
 			}
 			if i.Initialised {
 				return effect{result: ferryman.Result{Position: i.Position, History: i.History}}, nil
@@ -127,7 +127,7 @@ func (r *Runner) service(s ferryman.Step) (*watcher, error) {
 // do is an operation that only the engine knows.
 func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
 	if !op.ByEngine() {
-		return effect{}, fmt.Errorf("%s: this agent does not know the operation: %w", op, ferryman.ErrUnsupported)
+		return effect{}, fmt.Errorf("%s: this agent version does not know this operation: %w", op, ferryman.ErrUnsupported)
 	}
 	if op == ferryman.OpPreflight {
 		args.Home = w.homeOf(args)

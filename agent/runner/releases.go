@@ -51,7 +51,7 @@ func (r *Runner) inherit() error {
 		if err != nil {
 			// An agent that does not come up could not be told to switch to another; the problem is
 			// shown.
-			r.log.Error("could not determine the selected version of the service", "service", w.svc.Slot, "err", err)
+			r.log.Error("could not determine which installed version the service should run", "service", w.svc.Slot, "err", err)
 			continue
 		}
 		err = r.journal.change(func(b *book) {
@@ -80,8 +80,8 @@ func (r *Runner) find(engine, version, digest string) (install.Installed, error)
 	case 1:
 		return all[0], nil
 	}
-	return install.Installed{}, fmt.Errorf("%s %s is staged with %d different checksums, and the step "+
-		"does not specify one: %w", engine, version, len(all), ferryman.ErrConflict)
+	return install.Installed{}, fmt.Errorf("%s %s is staged on this node in %d copies with different checksums, and "+
+		"the step does not specify which to use: %w", engine, version, len(all), ferryman.ErrConflict)
 }
 
 // digestOf is the digest of the release that the step means, "" when it names none.

@@ -43,8 +43,8 @@ func (w *watcher) ends(ctx context.Context) error {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			w.ending = ending
-			return fmt.Errorf("start %s: the previous process of unit %s has shut down the database but "+
-				"has not exited yet: %w", w.svc.Slot, w.svc.Unit, late)
+			return fmt.Errorf("cannot start %s: the previous process of unit %s has shut down the "+
+				"database but has not exited yet: %w", w.svc.Slot, w.svc.Unit, late)
 		}
 	}
 	return nil

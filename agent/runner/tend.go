@@ -23,7 +23,7 @@ func (w *watcher) tend(ctx context.Context) {
 				failures = 0
 			}
 			if failures == 3 { // a restart or a change of the primary costs one or two
-				w.r.deps.Log.Warn("database upkeep keeps failing; retrying", "service", w.svc.Slot, "error", err)
+				w.r.deps.Log.Warn("the agent's routine database maintenance keeps failing; retrying", "service", w.svc.Slot, "error", err)
 			}
 		})
 	}

@@ -18,7 +18,7 @@ const (
 // upkeep runs an upkeep step. It may run beside a step on the same service.
 func (r *Runner) upkeep(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Upkeep == nil {
-		return effect{}, fmt.Errorf("%w: the %s step names no task", ferryman.ErrInvalid, s.Op)
+		return effect{}, fmt.Errorf("%w: the %s step does not specify which maintenance task to run", ferryman.ErrInvalid, s.Op)
 	}
 	s.Service = s.Args.Upkeep.Service
 	w, err := r.service(s)
@@ -38,7 +38,7 @@ func (w *watcher) runUpkeep(ctx context.Context, task ferryman.Upkeep) (effect, 
 	}
 	if why := w.blockers(ctx); len(why) > 0 {
 		return effect{result: ferryman.Result{Blockers: why}},
-			fmt.Errorf("%s must not be stopped now: %s", w.svc.Slot, why[0])
+			fmt.Errorf("this maintenance task needs to stop service %s, which must not be stopped now: %s", w.svc.Slot, why[0])
 	}
 	return w.mayStop(ctx, ferryman.OpUpkeep, args)
 }
@@ -69,7 +69,7 @@ func (w *watcher) runUnplanned(ctx context.Context, before pendingTasks) pending
 		cancel()
 		log := w.r.deps.Log.With("service", w.svc.Slot)
 		for _, note := range e.result.Notes {
-			log.Warn("upkeep ran without a step, so no event records it", "action", note)
+			log.Warn("the agent ran a maintenance task on its own; it will not appear in `ferryman events`", "action", note)
 		}
 		if err != nil {
 			log.Warn("upkeep failed; retrying", "action", task.Action, "error", err)

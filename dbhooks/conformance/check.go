@@ -145,11 +145,11 @@ func (t *trial) Failed() bool {
 func (t *trial) TempDir() string {
 	dir, err := os.MkdirTemp("", "ferryman-check-")
 	if err != nil {
-		t.Fatal("create a temporary data directory: ", err)
+		t.Fatal("cannot create a temporary data directory: ", err)
 	}
 	t.Cleanup(func() {
 		if err := os.RemoveAll(dir); err != nil {
-			t.Error("remove a temporary data directory: ", err)
+			t.Error("cannot remove a temporary data directory: ", err)
 		}
 	})
 	return dir

@@ -48,13 +48,14 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		way.proceed <- struct{}{}
 		err := <-ended
 		if over {
-			t.Errorf("promote, interrupted at protocol message %d: it sent more messages after it had "+
-				"already succeeded", at)
+			t.Errorf("promote, interrupted at protocol message %d: got more messages after "+
+				"the point at which an earlier attempt had succeeded; want none", at)
 		}
 		over = err == nil
 		if in := n.status(t); in.Writable {
-			t.Fatalf("promote, interrupted at protocol message %d by a server restart, returned %v and "+
-				"made the new process writable: %+v", at, err, in)
+			t.Fatalf("promote, interrupted at protocol message %d by a server restart, "+
+				"returned %v and made the new process writable: %+v; want the restarted "+
+				"server to stay read-only", at, err, in)
 		}
 		n.refusesWrites(t)
 	}

@@ -35,6 +35,7 @@ func manyDatabases(t T, s Suite) {
 		t.Fatalf("clone: %v", err)
 	}
 	if _, err := os.Stat(result.SetAside); err != nil {
-		t.Errorf("data in a non-default database: %v; want them preserved by clone", err)
+		t.Errorf("clone over data in a non-default database: cannot find the preserved "+
+			"copy (%v); want the old data preserved at Result.SetAside", err)
 	}
 }

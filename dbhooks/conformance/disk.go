@@ -14,7 +14,7 @@ const settled = 1500 * time.Millisecond
 func killedAtOnce(order ...int) func(T, Suite) {
 	return func(t T, s Suite) {
 		if s.Volatile {
-			t.Skip("this engine loses its data when the server is killed")
+			t.Skip("not applicable: this engine keeps no data when the server is killed (Suite.Volatile)")
 		}
 		nodes := newCluster(t, s, 3)
 		w := startWriter(t, s, nodes[:1])
@@ -40,8 +40,8 @@ func killedAtOnce(order ...int) func(T, Suite) {
 			nodes[i].start(t)
 			r := nodes[i].alone(t, 2)
 			if best != nil && r.History != most.History {
-				t.Errorf("%s is on history %s and %s on %s; want the same history, so that positions are "+
-					"comparable", nodes[i].cfg.Address, r.History, best.cfg.Address, most.History)
+				t.Errorf("after all servers were killed, node %s reports history %s and node %s "+
+					"reports history %s; want the same history, so that positions are comparable", nodes[i].cfg.Address, r.History, best.cfg.Address, most.History)
 			}
 			if best == nil || r.Position > most.Position {
 				best, most = nodes[i], r

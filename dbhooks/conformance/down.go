@@ -52,7 +52,8 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 	select {
 	case err := <-fenced:
 		slow.signal(t, syscall.SIGCONT)
-		t.Fatalf("fence: got %+v, %v before a streaming replica had caught up; want it to wait", final, err)
+		t.Fatalf("fence returned (result %+v, error %v) before a streaming replica had "+
+			"caught up; want it to wait for the replica", final, err)
 	case <-time.After(300 * time.Millisecond): // an engine that waits is never taken for one that does not
 	}
 	slow.signal(t, syscall.SIGCONT)
@@ -79,13 +80,15 @@ func tellsWhenDown(t T, s Suite) {
 		t.Errorf("status of a stopped replica: got %+v; want initialised, epoch 1, position %d of history %s", down, at.Position, at.History)
 	}
 	if r := n.alone(t, 2); r.History != down.History || r.Position != down.Position {
-		t.Errorf("preflight of a stopped instance: got %+v, but its status reports position %d of history %s", r, down.Position, down.History)
+		t.Errorf("preflight of a stopped instance: got %+v; want position %d of history "+
+			"%s, as its status reports", r, down.Position, down.History)
 	}
 	n.blocked(t, ferryman.Args{Epoch: 1, Alone: true}) // that epoch has another primary
 	n.blocked(t, ferryman.Args{Epoch: 2})              // nothing streams
 	n.start(t)
 	if r := n.alone(t, 2); r.History != down.History || r.Position < down.Position {
-		t.Errorf("status after the start: got %+v, but while stopped it reported position %d of history %s", r, down.Position, down.History)
+		t.Errorf("preflight after a restart: got %+v; want at least position %d of "+
+			"history %s, as the status reported while the server was stopped", r, down.Position, down.History)
 	}
 
 	// What a crash leaves may not tell how far it goes. What is told is there.
@@ -100,15 +103,16 @@ func tellsWhenDown(t T, s Suite) {
 	if crashed.History == "" {
 		primary.blocked(t, ferryman.Args{Epoch: 2, Alone: true})
 	} else if r := primary.alone(t, 2); r.History != now.History || r.Position < now.Position {
-		t.Errorf("preflight of a killed primary: got %+v; want its last acknowledged position, %d of "+
-			"history %s, or a blocker", r, now.Position, now.History)
+		t.Errorf("preflight of a killed primary: got %+v; want either a blocker or at "+
+			"least the last acknowledged position (%d of history %s)", r, now.Position, now.History)
 	}
 	primary.start(t)
 	if s.Volatile {
 		return
 	}
 	if r := primary.alone(t, 2); crashed.History != "" && (r.History != crashed.History || r.Position < crashed.Position) {
-		t.Errorf("status after the start: got %+v, but while stopped it reported position %d of history %s", r, crashed.Position, crashed.History)
+		t.Errorf("preflight after a restart: got %+v; want at least position %d of "+
+			"history %s, as the status reported while the server was stopped", r, crashed.Position, crashed.History)
 	}
 	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // it need not serve reads before
 	primary.has(t, "b", "2")

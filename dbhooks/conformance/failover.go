@@ -16,8 +16,8 @@ func killedPrimaryComesBack(t T, s Suite) {
 	nodes[0].start(t)
 	in := nodes[0].status(t)
 	if in.Writable || in.Healthy || in.Reason == "" || in.Initialised == s.Volatile || in.Epoch != 1 {
-		t.Errorf("status of a killed and restarted primary of epoch 1: got %+v; want read-only with a "+
-			"reason, and initialised: %t", in, !s.Volatile)
+		t.Errorf("status of a killed and restarted primary of epoch 1: got %+v; want "+
+			"epoch 1, read-only, unhealthy with a reason, and Initialised=%t", in, !s.Volatile)
 	}
 	nodes[0].refusesWrites(t)
 	if s.Volatile {
@@ -50,7 +50,8 @@ func fencedWhileDown(t T, s Suite) {
 		}
 		_, err := nodes[0].try(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
 		if !errors.Is(err, dbhooks.ErrFenced) && !errors.Is(err, dbhooks.ErrEpoch) { // a program has one exit code for both
-			t.Errorf("promote at the epoch of the fence: got %v, want %v", err, dbhooks.ErrFenced)
+			t.Errorf("promote of a fenced server at the epoch at which it was fenced: got "+
+				"error %v; want error %v", err, dbhooks.ErrFenced)
 		}
 		nodes[0].blocked(t, ferryman.Args{Epoch: epoch, Alone: true})
 		nodes[0].refusesWrites(t)
@@ -87,7 +88,8 @@ func fence(t T, dir string, epoch uint64) {
 		t.Fatal(err)
 	}
 	if len(marker) == 0 {
-		t.Skip("this engine has no dbhooks epoch marker in its data directory, so the guard cannot record a fence")
+		t.Skip("not applicable: this engine keeps no epoch file (dbhooks.Marker) in its " +
+			"data directory, so the fencing watchdog cannot record a fence there")
 	}
 	marker["epoch"], marker["fenced"] = epoch, true
 	if err := dbhooks.SaveMarker(dir, marker); err != nil {
@@ -131,7 +133,8 @@ func unreplicatedWrites(t T, s Suite) {
 	ctx, cancel := context.WithTimeout(t.Context(), s.clientTime())
 	defer cancel()
 	if err := s.Put(ctx, nodes[0].cfg, "lost", "1"); err == nil {
-		t.Fatal("a write was acknowledged although no replica was connected")
+		t.Fatal("the primary acknowledged a write although no replica was connected; " +
+			"want synchronous replication to block the write")
 	}
 	nodes[0].kill(t)
 	nodes[1].start(t)
@@ -143,10 +146,12 @@ func unreplicatedWrites(t T, s Suite) {
 	aside := failover(t, nodes[0], best, other, 2)
 	switch {
 	case s.Volatile && aside != "":
-		t.Errorf("preserved data: got %q; want none, because the data were lost with the process", aside)
+		t.Errorf("clone of a killed in-memory primary: got old data preserved at %q; want "+
+			"none, because the data were lost with the process", aside)
 	case !s.Volatile:
 		if _, err := os.Stat(aside); err != nil {
-			t.Errorf("data with an unreplicated write: %v; want them preserved by clone", err)
+			t.Errorf("clone of a former primary with an unreplicated write: cannot find the "+
+				"preserved copy (%v); want the old data preserved at Result.SetAside", err)
 		}
 	}
 	nodes[0].has(t, "a", "1")
@@ -185,6 +190,7 @@ func (n *node) alone(t T, epoch uint64) ferryman.Result {
 func (n *node) blocked(t T, args ferryman.Args) {
 	t.Helper()
 	if r := n.must(t, ferryman.OpPreflight, args); len(r.Blockers) == 0 {
-		t.Errorf("preflight of %s for %+v: got no blockers, want at least one", n.cfg.Address, args)
+		t.Errorf("preflight on %s of a promotion that must be refused (arguments %+v): "+
+			"got no blockers, want at least one", n.cfg.Address, args)
 	}
 }

@@ -18,12 +18,12 @@ func hungProcessIsBounded(t T, s Suite) {
 	in := within(t, "status of a hung process", func(ctx context.Context) ferryman.Instance {
 		in, err := n.Status(ctx)
 		if err != nil {
-			t.Errorf("status of a hung process: %v; want it running and not healthy", err)
+			t.Errorf("status of a hung process: got error %v; want a status that says running and not healthy", err)
 		}
 		return in
 	})
 	if !in.Running || in.Healthy || in.Reason == "" {
-		t.Errorf("a hung process: got %+v, want it running, not healthy, with a reason", in)
+		t.Errorf("status of a hung process: got %+v; want running and not healthy, with a reason", in)
 	}
 	err := within(t, "an operation on a hung process", func(ctx context.Context) error {
 		_, err := n.Do(ctx, ferryman.OpPromote, ferryman.Args{Epoch: 2})
@@ -64,7 +64,8 @@ func within[V any](t T, what string, f func(context.Context) V) V {
 	case v := <-answer:
 		return v
 	case <-time.After(patience):
-		t.Fatalf("%s: the call did not return when its context expired", what)
+		t.Fatalf("%s: the call was still blocked after its context expired; want it to "+
+			"return at the deadline", what)
 		panic("unreachable")
 	}
 }

@@ -44,10 +44,11 @@ func loadsSlowly(t T, s Suite) {
 		return in.Version != "" && in.Work == nil
 	})
 	if !moved {
-		t.Errorf("the reported loading progress never advanced from: %s", first.Work)
+		t.Errorf("status while loading data: the reported progress stayed at %s; want it to advance", first.Work)
 	}
 	if err := <-held; err != nil {
-		t.Errorf("verify, called while loading: %v", err)
+		t.Errorf("verify, called while the server was loading data: got error %v; want it "+
+			"to wait and then succeed", err)
 	}
 	slow.joins(t, 1, primary)
 	slow.has(t, strconv.Itoa(keys-1), fmt.Sprintf("%x", sha256.Sum256([]byte{keys - 1})))

@@ -135,7 +135,7 @@ func (n *node) up(t T, what string, done func(ferryman.Instance) bool) ferryman.
 	return n.until(t, what, func(in ferryman.Instance) bool {
 		select {
 		case <-n.ended:
-			t.Fatalf("the server process exited: %s", n.output)
+			t.Fatalf("the server process exited unexpectedly; its output: %s", n.output)
 		default:
 		}
 		return done(in)
@@ -174,7 +174,7 @@ func (n *node) ends(t T, after string) {
 	select {
 	case <-n.ended:
 	case <-time.After(patience):
-		t.Fatalf("the server process did not exit after %s: %s", after, n.output)
+		t.Fatalf("the server process should have exited after %s, but is still running; its output: %s", after, n.output)
 	}
 }
 
@@ -226,9 +226,9 @@ func (n *node) refuses(t T, op ferryman.Op, args ferryman.Args) {
 	_, err := n.try(t, op, args)
 	switch {
 	case err == nil:
-		t.Errorf("%s %+v: got nil, want a refusal", op, args)
+		t.Errorf("operation %s with arguments %+v succeeded; want a refusal", op, args)
 	case errors.Is(err, context.DeadlineExceeded):
-		t.Errorf("%s %+v: got %v, want an immediate refusal", op, args, err)
+		t.Errorf("operation %s with arguments %+v timed out (%v); want an immediate refusal", op, args, err)
 	}
 }
 
@@ -284,7 +284,7 @@ func (n *node) has(t T, key, want string) {
 	defer cancel()
 	got, found, err := n.suite.Get(ctx, n.cfg, key)
 	if err != nil || !found || got != want {
-		t.Errorf("get %s from %s: got %q, %t, %v; want %q", key, n.cfg.Address, got, found, err, want)
+		t.Errorf("read of key %s from %s: got value %q (found: %t, error: %v); want %q", key, n.cfg.Address, got, found, err, want)
 	}
 }
 

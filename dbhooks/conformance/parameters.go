@@ -24,7 +24,7 @@ func parametersFromTheStart(t T, s Suite) {
 	n.stop(t)
 	if len(s.Refused) > 0 {
 		if _, err := n.try(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused}); !errors.Is(err, ferryman.ErrInvalid) {
-			t.Errorf("configure %v on a stopped server: got %v, want %v", s.Refused, err, ferryman.ErrInvalid)
+			t.Errorf("configure with invalid parameters %v on a stopped server: got error %v; want error %v", s.Refused, err, ferryman.ErrInvalid)
 		}
 	}
 	n.start(t)
@@ -53,19 +53,20 @@ func cannotStartWith(t T, s Suite) {
 		n.stop(t)
 		_, err := n.try(t, ferryman.OpConfigure, with)
 		if refused := errors.Is(err, ferryman.ErrInvalid); refused != told || err != nil && !refused {
-			t.Errorf("configure %v on a stopped server: got %v; want %v if preflight reported a blocker "+
-				"(%t), otherwise nil", fatal, err, ferryman.ErrInvalid, told)
+			t.Errorf("configure with fatal parameters %v on a stopped server: got error %v; "+
+				"want error %v if preflight reported a blocker (reported: %t), otherwise success", fatal, err, ferryman.ErrInvalid, told)
 		}
 		if err == nil {
 			n.launch(t)
 			select {
 			case <-n.ended:
 			case <-time.After(patience):
-				t.Fatalf("the server started with %v: either these parameters are not fatal, or they "+
-					"were not stored", fatal)
+				t.Fatalf("the server kept running with parameters %v; want it to exit: either "+
+					"these parameters are not fatal, or they were not stored", fatal)
 			}
 			if n.output.String() == "" {
-				t.Errorf("the server exited with %v and printed no error", fatal)
+				t.Errorf("the server, started with fatal parameters %v, exited without output; "+
+					"want an error message", fatal)
 			}
 			n.must(t, ferryman.OpConfigure, before)
 		}

@@ -48,7 +48,7 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 		}
 		in := primary.until(t, "the server reports why it rejects writes", func(in ferryman.Instance) bool { return in.Refuses != "" })
 		if !in.Running || in.Healthy {
-			t.Errorf("on a full disk: got %+v, want it running and not healthy", in)
+			t.Errorf("status on a full disk: got %+v; want running and not healthy", in)
 		}
 	}
 	fill()
@@ -80,6 +80,6 @@ func (n *node) limitFiles(t T, bytes string) {
 	t.Helper()
 	out, err := exec.Command("prlimit", "--pid", strconv.Itoa(n.process.Process.Pid), "--fsize="+bytes+":").CombinedOutput()
 	if err != nil {
-		t.Fatalf("prlimit (of util-linux): %v: %s", err, out)
+		t.Fatalf("cannot set the server's file size limit with prlimit (from util-linux): %v: %s", err, out)
 	}
 }

@@ -15,10 +15,11 @@ func traitsAreKnown(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	traits := n.Traits()
 	if traits.Primaries != 1 {
-		t.Errorf("primaries: got %d, want 1: this suite is for engines with one primary", traits.Primaries)
+		t.Errorf("traits: got primaries=%d, want 1; this suite is for engines with one primary", traits.Primaries)
 	}
 	if traits.FenceStops && !traits.TellsDown {
-		t.Error("traits: fenceStops requires tellsDown, because the position of a fenced server must be known")
+		t.Error("traits: fenceStops is set but tellsDown is not; an engine that fences " +
+			"by stopping the server must report the stopped server's position")
 	}
 	if _, err := dbhooks.StopSignal(traits); err != nil {
 		t.Error(err)
@@ -38,7 +39,7 @@ func traitsAreKnown(t T, s Suite) {
 func unknownOpIsUnsupported(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	if _, err := n.try(t, "no-such-op", ferryman.Args{}); !errors.Is(err, ferryman.ErrUnsupported) {
-		t.Errorf("an unknown op: got %v, want %v", err, ferryman.ErrUnsupported)
+		t.Errorf("an unknown operation: got error %v; want error %v", err, ferryman.ErrUnsupported)
 	}
 }
 
@@ -53,7 +54,7 @@ func comesUpWithoutWrites(t T, s Suite) {
 	n.blocked(t, ferryman.Args{Epoch: 1, Alone: true})
 	n.stop(t)
 	if in := n.status(t); in.Running || in.Healthy {
-		t.Errorf("a stopped instance: got %+v, want it not running", in)
+		t.Errorf("status of a stopped instance: got %+v; want not running and not healthy", in)
 	}
 }
 
@@ -61,7 +62,7 @@ func initialisesOnce(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	n.must(t, ferryman.OpInitialise, ferryman.Args{})
 	if in := n.status(t); !in.Initialised || in.Writable {
-		t.Errorf("initialised: got %+v, want it initialised and not writable", in)
+		t.Errorf("status after initialise: got %+v; want initialised and not writable", in)
 	}
 	n.refusesWrites(t)
 	nodes := newCluster(t, s, 2)
@@ -79,7 +80,8 @@ func promotesByEpoch(t T, s Suite) {
 	n.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 5})
 	in := n.status(t)
 	if !in.Writable || in.Role != ferryman.RolePrimary || in.Epoch != 5 || !in.Healthy || in.History == "" {
-		t.Errorf("promoted: got %+v, want a healthy, writable primary of epoch 5 with a history", in)
+		t.Errorf("status after promote: got %+v; want a healthy, writable primary of "+
+			"epoch 5 with a non-empty History", in)
 	}
 	n.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 4})
 	n.refuses(t, ferryman.OpFence, ferryman.Args{Epoch: 4})
@@ -128,11 +130,12 @@ func acknowledgedWritesArrive(t T, s Suite) {
 		n.refusesWrites(t)
 		in := n.until(t, "the replica is streaming without lag", func(in ferryman.Instance) bool { return in.Streaming && in.Lag == 0 })
 		if !in.Healthy || in.Following != nodes[0].cfg.Address || in.Role != ferryman.RoleReplica || in.History != at.History || in.Epoch != 1 || in.Diverged {
-			t.Errorf("a replica: got %+v, want it healthy, following %s at epoch 1 in history %s", in, nodes[0].cfg.Address, at.History)
+			t.Errorf("status of a replica: got %+v; want healthy and replicating from %s at "+
+				"epoch 1 with history %s", in, nodes[0].cfg.Address, at.History)
 		}
 	}
 	if at.SyncReplicas != s.SyncReplicas {
-		t.Errorf("sync replicas: got %d, want %d", at.SyncReplicas, s.SyncReplicas)
+		t.Errorf("number of synchronous replicas in the primary's status: got %d, want %d", at.SyncReplicas, s.SyncReplicas)
 	}
 	nodes[0].until(t, "the primary lists its replicas", func(in ferryman.Instance) bool { return len(in.Replicas) == 2 })
 }
@@ -145,11 +148,12 @@ func fenceIsFinal(t T, s Suite) {
 	nodes[0].refusesWrites(t)
 	acknowledged := w.stop(t)
 	if in := nodes[0].status(t); in.Writable || !in.Fenced {
-		t.Errorf("fenced: got %+v, want it fenced and not writable", in)
+		t.Errorf("status after a fence: got %+v; want fenced and not writable", in)
 	}
 	second := nodes[0].fence(t, 1)
 	if first.History != second.History || first.Position == 0 {
-		t.Errorf("fence: got %+v, then %+v; want a position in one history", first, second)
+		t.Errorf("repeated fence: got %+v, then %+v; want a non-zero position and the "+
+			"same history both times", first, second)
 	}
 	nodes[1].must(t, ferryman.OpVerify, ferryman.Args{History: first.History, Position: first.Position})
 	acknowledged.check(t, nodes[1])
@@ -157,7 +161,7 @@ func fenceIsFinal(t T, s Suite) {
 	nodes[0].stop(t)
 	nodes[0].start(t)
 	if in := nodes[0].status(t); in.Writable || !in.Fenced {
-		t.Errorf("fenced and restarted: got %+v, want it fenced and not writable", in)
+		t.Errorf("status after a fence and a restart: got %+v; want fenced and not writable", in)
 	}
 	nodes[0].refusesWrites(t)
 	nodes[0].refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
@@ -181,7 +185,7 @@ func unfenceGivesBack(t T, s Suite) {
 		nodes[1].joins(t, 1, nodes[0])
 	}
 	if in := nodes[0].status(t); !in.Writable || in.Fenced {
-		t.Errorf("unfenced: got %+v, want it writable", in)
+		t.Errorf("status after unfence: got %+v; want writable and not fenced", in)
 	}
 	nodes[0].put(t, "a", "1")
 	nodes[1].must(t, ferryman.OpUnfence, ferryman.Args{Epoch: 1})
@@ -196,7 +200,8 @@ func verifyWaits(t T, s Suite) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if _, err := nodes[1].Do(ctx, ferryman.OpVerify, later); err == nil {
-		t.Error("verify of a position that does not exist: got nil, want an error")
+		t.Error("verify of a replication position that the primary has not reached " +
+			"succeeded; want an error")
 	}
 	answer := make(chan error, 1)
 	next := ferryman.Args{History: at.History, Position: at.Position + 1}
@@ -206,7 +211,8 @@ func verifyWaits(t T, s Suite) {
 	}()
 	nodes[0].put(t, "b", "2")
 	if err := <-answer; err != nil {
-		t.Errorf("verify of the next position: %v", err)
+		t.Errorf("verify of the next write's position: got error %v; want it to wait for "+
+			"the write and then succeed", err)
 	}
 	nodes[1].has(t, "b", "2")
 	version := nodes[1].status(t).Version
@@ -273,7 +279,7 @@ func rollingUpgrade(t T, s Suite) {
 func switchover(t T, nodes []*node, from, to int, epoch uint64) {
 	t.Helper()
 	if r := nodes[to].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch + 1}); len(r.Blockers) > 0 {
-		t.Fatalf("preflight of the switchover candidate: blocked by %q", r.Blockers)
+		t.Fatalf("preflight of the switchover candidate: got blockers %q; want none", r.Blockers)
 	}
 	final := nodes[from].fence(t, epoch)
 	nodes[to].must(t, ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
@@ -306,7 +312,8 @@ func divergedDataAreSetAside(t T, s Suite) {
 	ctx, cancel := context.WithTimeout(t.Context(), s.clientTime())
 	defer cancel()
 	if err := s.Put(ctx, nodes[0].cfg, "lost", "1"); err == nil {
-		t.Fatal("a write was acknowledged although no replica was connected")
+		t.Fatal("the primary acknowledged a write although no replica was connected; " +
+			"want synchronous replication to block the write")
 	}
 	nodes[0].stop(t)
 	nodes[1].start(t)
@@ -320,10 +327,11 @@ func divergedDataAreSetAside(t T, s Suite) {
 		t.Fatalf("clone: %v", err)
 	}
 	if _, err := os.Stat(result.SetAside); err != nil {
-		t.Errorf("diverged data: %v; want them preserved at Result.SetAside", err)
+		t.Errorf("clone over diverged data: cannot find the preserved copy (%v); want the "+
+			"old data preserved at Result.SetAside", err)
 	}
 	if again, err := nodes[0].try(t, ferryman.OpClone, from); err != nil || again.SetAside != "" {
-		t.Errorf("repeated clone: got %+v, %v; want no data to be moved aside", again, err)
+		t.Errorf("repeated clone: got result %+v and error %v; want success and an empty Result.SetAside", again, err)
 	}
 	// It was told to follow, in vain. If it still says whom it follows it does so by now: nobody
 	// would tell it again.
@@ -342,14 +350,14 @@ func preflightChangesNothing(t T, s Suite) {
 	before := nodes[1].status(t)
 	good := nodes[1].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: 2, Version: before.Version})
 	if len(good.Blockers) > 0 {
-		t.Errorf("preflight of a valid promotion: blocked by %q", good.Blockers)
+		t.Errorf("preflight of a valid promotion: got blockers %q; want none", good.Blockers)
 	}
 	if bad := nodes[1].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: 1}); len(bad.Blockers) == 0 {
 		t.Error("preflight of a promotion at an epoch that already has a primary: got no blockers, want " +
 			"at least one")
 	}
 	if after := nodes[1].status(t); after.Epoch != before.Epoch || after.Writable || !after.Streaming {
-		t.Errorf("preflight changed the instance: %+v, then %+v", before, after)
+		t.Errorf("preflight changed the instance's status from %+v to %+v; want no change", before, after)
 	}
 	nodes[0].put(t, "a", "1")
 }

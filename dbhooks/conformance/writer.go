@@ -73,7 +73,7 @@ func (w *writer) untilMore(t T, n int) {
 		select {
 		case <-more:
 		case <-late:
-			t.Fatalf("%d writes were acknowledged, want %d", done, want)
+			t.Fatalf("timed out waiting for client writes: %d were acknowledged, want %d", done, want)
 		}
 	}
 }

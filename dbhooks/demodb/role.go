@@ -323,7 +323,7 @@ func (s *server) replaceData(incoming string) (response, error) {
 		}
 	}
 	if err != nil {
-		s.fail(fmt.Errorf("clone: install the copied data: %w", err))
+		s.fail(fmt.Errorf("clone: cannot install the copied data: %w", err))
 		return res, err
 	}
 	for conn := range s.streams {

@@ -370,7 +370,8 @@ func (s *server) waitFor(ctx context.Context, history string, position uint64) e
 		return nil
 	}
 	st := s.status()
-	return codedError{codeTimeout, fmt.Errorf("at position %d of history %s, waiting for position %d of %s: %w", st.Position, st.History, position, history, err)}
+	return codedError{codeTimeout, fmt.Errorf("the server is at position %d of history %s and has not reached position "+
+		"%d of history %s: %w", st.Position, st.History, position, history, err)}
 }
 
 // lockDir keeps a second process off the data directory.

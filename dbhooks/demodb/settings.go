@@ -59,7 +59,7 @@ func (s Settings) load(dir string) (Settings, error) {
 		err = json.Unmarshal(raw, &s)
 	}
 	if err != nil {
-		return s, fmt.Errorf("read settings.json in %s: %w", dir, err)
+		return s, fmt.Errorf("cannot read settings.json in %s: %w", dir, err)
 	}
 	return s, nil
 }

@@ -99,7 +99,7 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 		exitUnsupported: ferryman.ErrUnsupported, exitEpoch: dbhooks.ErrEpoch, exitDiverged: dbhooks.ErrDiverged, exitTryAgain: ferryman.ErrUnavailable,
 	}
 	if reason == "" {
-		reason = "nothing on standard error"
+		reason = "the program printed nothing on standard error"
 	}
 	switch {
 	case over:

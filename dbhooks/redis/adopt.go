@@ -43,15 +43,15 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 		return nil, err
 	}
 	for _, who := range others {
-		wrong("%s also manages this server and could start its own failovers; stop it first", who)
+		wrong("%s also manages this server and could start its own failovers; stop that process first", who)
 	}
 	set, err := e.client.ConfigGet(ctx, "dir").Result()
 	if err != nil {
 		return nil, err
 	}
 	if dir := set["dir"]; !same(dir, e.cfg.Dir) {
-		wrong("Redis keeps its data in %s, but the next start would load from database.data_dir, %s; set "+
-			"both to the same directory", dir, e.cfg.Dir)
+		wrong("Redis keeps its data in %s, but the next start would load from %s "+
+			"(database.data_dir); set both to the same directory", dir, e.cfg.Dir)
 	}
 	changes, err := e.Changes()
 	if err != nil {
@@ -71,7 +71,7 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 		if why, err := e.tooFew(ctx); err != nil {
 			return nil, err
 		} else if why != "" {
-			wrong("%s; set database.config_file to its redis.conf", why)
+			wrong("%s; set database.config_file to the server's redis.conf", why)
 		}
 	}
 	if apart, err := e.apart(ctx); err != nil {
@@ -81,7 +81,8 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 			"reach it; it now listens only on %s", e.cfg.Address, apart))
 	}
 	if replicas, _ := in.replicas(); len(replicas) > 0 {
-		a.Changes = append(a.Changes, "its current replicas will keep replicating from it: "+strings.Join(replicas, ", "))
+		a.Changes = append(a.Changes, "the server's current replicas will keep replicating from it: "+
+			strings.Join(replicas, ", "))
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -162,7 +163,7 @@ func (e *server) join(ctx context.Context) error {
 		return err
 	}
 	if err := e.client.ConfigSet(ctx, "bind", now+" "+host).Err(); err != nil {
-		return fmt.Errorf("make Redis also listen on %s: %w", host, err)
+		return fmt.Errorf("cannot make Redis also listen on %s: %w", host, err)
 	}
 	return nil
 }

@@ -50,7 +50,7 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 		return dbhooks.Command{}, err
 	}
 	if err := e.writeConfig(parameters); err != nil {
-		return dbhooks.Command{}, fmt.Errorf("redis: generate the configuration: %w", err)
+		return dbhooks.Command{}, fmt.Errorf("redis: cannot generate the configuration: %w", err)
 	}
 	return dbhooks.Command{
 		Exec: append([]string{program, filepath.Join(e.cfg.Dir, configName)}, e.pausedArguments(ctx)...),
@@ -183,7 +183,7 @@ func (e *Engine) parameters() (map[string]string, error) {
 		err = json.Unmarshal(raw, &p)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("redis: read the parameters %s: %w", path, err)
+		return nil, fmt.Errorf("redis: cannot read the parameters file %s: %w", path, err)
 	}
 	return p, nil
 }

@@ -30,8 +30,8 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 		if in[beyond] != "" {
 			least = "at least "
 		}
-		err := fmt.Errorf("%w: the offset of this server is %s%d of replication ID %s, and it may have "+
-			"writes that %s (offset %d of %s) lacks; a full resync is required",
+		err := fmt.Errorf("%w: this server is at offset %s%d of replication ID %s and may have "+
+			"writes that primary %s (offset %d of replication ID %s) lacks; a full resync is required",
 			dbhooks.ErrDiverged, least, in.position(), in.history(), args.From, source.position(), source.history())
 		e.setDiverged(err.Error())
 		return ferryman.Result{}, err
@@ -81,7 +81,7 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 				return false, "", err
 			}
 		}
-		why = fmt.Sprintf("replication link to %s: %s, at offset %d of %d", from, in["master_link_status"], in.position(), source.position())
+		why = fmt.Sprintf("the replication link to %s is %s; this replica is at offset %d, the primary at %d", from, in["master_link_status"], in.position(), source.position())
 		return in.streaming() && !in.loading() && in.contains(source.history(), source.position()), why, nil
 	})
 	if err != nil {
@@ -139,7 +139,7 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 	aside := ""
 	if in.hasData() {
 		if aside, err = e.setAside(ctx, in, source); err != nil {
-			return ferryman.Result{}, fmt.Errorf("preserve the old data: %w", err)
+			return ferryman.Result{}, fmt.Errorf("cannot preserve the old data before cloning: %w", err)
 		}
 	}
 	// Until the copy is whole there is no database here, whatever ends in between.

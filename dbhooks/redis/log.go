@@ -195,7 +195,7 @@ func (e *server) turnLogOn(ctx context.Context, in info) error {
 		}
 	}
 	if err := e.client.ConfigSet(ctx, "appendonly", "yes").Err(); err != nil {
-		return fmt.Errorf("enable the AOF: %w; see the Redis log", err)
+		return fmt.Errorf("cannot enable the AOF: %w; see the Redis log", err)
 	}
 	return nil
 }

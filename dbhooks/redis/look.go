@@ -135,7 +135,7 @@ func (e *Engine) unseen(st state, out ferryman.Instance, refusal error) ferryman
 	if full(refusal) {
 		out.Healthy, out.Reason = false, fmt.Sprintf("rejecting new connections: %v", refusal)
 	} else if !out.Healthy {
-		out.Reason = "rejecting the agent's connection: " + refusal.Error()
+		out.Reason = "Redis is rejecting the agent's connection: " + refusal.Error()
 	}
 	return out
 }

@@ -58,10 +58,11 @@ var rules = map[string]rule{
 	"replicaof":                {why: "Ferryman chooses the primary"},
 	"replica-read-only":        {harmless: "yes", why: "only the primary may accept writes"},
 	"replica-serve-stale-data": {harmless: "yes", allowed: true, why: "a replica must respond to its agent while the primary is down"},
-	"min-replicas-to-write":    {harmless: "0", why: "Ferryman uses this setting to fence a primary"},
-	"min-replicas-max-lag":     {harmless: "10", why: "Ferryman uses this setting to fence a primary"},
+	"min-replicas-to-write":    {harmless: "0", why: "Ferryman uses this setting to fence a primary (block its writes)"},
+	"min-replicas-max-lag":     {harmless: "10", why: "Ferryman uses this setting to fence a primary (block its writes)"},
 	"repl-ping-replica-period": {harmless: pingPeriod,
-		why: "replication pings between a fence and a promotion would force full resyncs"},
+		why: "Ferryman controls replication pings, because a ping after the old " +
+			"primary is fenced would force a full resync"},
 	"repl-backlog-ttl": {quiet: true,
 		why: "the replication ID and backlog must be kept while replicas are disconnected"},
 	"shutdown-on-sigterm": {harmless: "default",
@@ -75,8 +76,8 @@ var rules = map[string]rule{
 		why: "replicas connect to database.address; for TLS replication, put the tls-port in that address and set database.tls_ca_file"},
 	"tls-port": {replaced: true, wish: true,
 		why: "when database.tls_ca_file is set, the TLS port is taken from database.address and database.listen"},
-	originSetting: {quiet: true, why: "Ferryman uses this setting to store the replication " +
-		"ID from before a promotion"},
+	originSetting: {quiet: true, why: "Ferryman uses this setting to store the replication ID that the server " +
+		"had before its promotion"},
 	"cluster-enabled": {harmless: "no", refused: true, why: "Redis Cluster manages its own failover"},
 	"sentinel": {refused: true,
 		why: "this is a Sentinel configuration, not a Redis server configuration"},

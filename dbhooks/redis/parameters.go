@@ -219,7 +219,7 @@ func (e *server) runsWith(ctx context.Context, program string, parameters map[st
 			if d := wanted[name]; now[name] != d.value() && !slices.Contains(secret, name) {
 				return fmt.Sprintf("running with %s %q, expected %q", name, now[name], parameters[name])
 			} else if now[name] != d.value() {
-				return "running with a different value of " + name
+				return "the server is not running with the configured value of parameter " + name
 			}
 		}
 		return ""

@@ -54,7 +54,7 @@ func (e *Engine) preserveFiles(ctx context.Context, from string) (ferryman.Resul
 	for _, name := range []string{snapshotName, oldLogName, logName} {
 		err := os.Rename(filepath.Join(e.cfg.Dir, name), filepath.Join(result.SetAside, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return result, fmt.Errorf("preserve the old data: %w", err)
+			return result, fmt.Errorf("cannot preserve the old data: %w", err)
 		}
 	}
 	return result, errors.Join(dbhooks.SyncDir(result.SetAside), dbhooks.SyncDir(e.cfg.Dir))

@@ -79,7 +79,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 		default:
 		}
 		up = answers(ctx, socket)
-		return up, "the temporary server is not responding", nil
+		return up, "the temporary server started to test the configuration is not responding", nil
 	})
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errTrial, err)
