@@ -56,7 +56,7 @@ func (s State) Survey() []Held {
 		}
 		h := Held{Node: st.Node, Result: st.Outcome.Result}
 		if s.IsSuperseded(st.Node) {
-			h.Result = Result{Blockers: []string{"its data were superseded and will be re-cloned"}}
+			h.Result = Result{Blockers: []string{"its data were superseded by `ferryman resume --authoritative` and will be re-cloned"}}
 		}
 		switch {
 		case h.History == "":
@@ -150,7 +150,7 @@ func (s State) CannotReplace(id NodeID) string {
 	case len(survey[i].Blockers) > 0:
 		return name + ": " + survey[i].Blockers[0]
 	case s.barred(id):
-		return name + " is never promoted (nodeSettings)"
+		return name + " is never promoted (neverPromote or applyDelay in nodeSettings)"
 	case f.By != "":
 		return ""
 	}
@@ -261,7 +261,8 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 			"%d are required to rule out data loss", answers, len(holders), need)
 	}
 	if answers-passedOver < s.Required() {
-		return "a synchronous replica that is never promoted is ahead of " + name(best)
+		return "a synchronous replica that cannot be promoted (nodeSettings) is ahead of " +
+			name(best)
 	}
 	return ""
 }

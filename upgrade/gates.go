@@ -71,7 +71,7 @@ func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, 
 		}
 		for _, n := range nodes {
 			if n.ID() == c.Node && !n.HealthyFor(part, policy.Bake, now) {
-				return shut("bake", "the canary %s has not been healthy for %s yet%s", n.Name(), policy.Bake, colon(n.Down))
+				return shut("bake", "waiting until the canary %s has been healthy for %s%s", n.Name(), policy.Bake, colon(n.Down))
 			}
 		}
 	}

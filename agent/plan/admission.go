@@ -44,8 +44,9 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 	a.decision.Cancel = append(a.decision.Cancel, p.cancels...)
 	for _, move := range p.moves {
 		if move.Kind == ferryman.MoveBeginPassage && move.Part == ferryman.PartAgents && a.requestsHosts() {
-			a.addWait(name, wait("hosts", move.Node, "the agent on %s will be restarted after the API server "+
-				"has answered a request for hosts, because that server may count running agents", a.c.Name(move.Node)))
+			a.addWait(name, wait("hosts", move.Node, "the agent on %s will not be restarted until the api-server has answered "+
+				"the pending request for hosts, because the api-server may count a "+
+				"restarting agent as a missing host", a.c.Name(move.Node)))
 			continue
 		}
 		if move.Kind == ferryman.MoveBeginSwitchover && a.primaryIsBehind() {

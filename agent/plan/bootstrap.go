@@ -21,7 +21,8 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 	}
 	for _, other := range c.Serving {
 		if c.AwaitsFirstReport(other) {
-			p.wait("unheard", other.ID(), "the database will be created once it is known whether %s has one: %s",
+			p.wait("unheard", other.ID(), "the database will not be created until node %s has reported whether it "+
+				"already has one: %s",
 				other.Name(), other.Down)
 			return
 		}

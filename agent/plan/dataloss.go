@@ -20,8 +20,9 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	kept, written := primary.Place(), c.View.Written
 	if written.Epoch == c.State.Primary.Epoch && written.Epoch > 0 && isBefore(c, kept, written.Place()) {
 		reportLoss(c, p, ferryman.Loss{Node: n.ID(), Held: written.Place(), Kept: kept}, fmt.Sprintf(
-			"possible data loss: the primary %s is resuming writes from %s, but had reached %s at %s; "+
-				"the writes in between may be MISSING", n.Name(), kept, written.Place(), facts.Clock(written.At)))
+			"possible data loss: the primary %s is resuming writes from %s, but had reached %s "+
+				"(seen at %s); the writes in between may be MISSING",
+			n.Name(), kept, written.Place(), facts.Clock(written.At)))
 	}
 	if primary.Writable {
 		return
@@ -72,8 +73,9 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 		}
 		if primaryServes && in.Diverged && in.History != "" && c.State.Order(in.History) == 0 {
 			reportLoss(c, p, ferryman.Loss{Node: n.ID(), Held: ferryman.Place{History: in.History}}, fmt.Sprintf(
-				"possible data loss: %s has data up to %s, a history that no known primary started; those writes "+
-					"may be MISSING on the primary, and will be preserved on the node if it is re-cloned",
+				"possible data loss: %s has data up to %s, written by a primary unknown "+
+					"to this cluster; those writes may be MISSING on the current primary, "+
+					"and will be preserved on the node if it is re-cloned",
 				n.Name(), in.Place()))
 		}
 	}

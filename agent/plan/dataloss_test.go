@@ -66,9 +66,9 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 		"it has what the primary writes":         {has("i", 99), "", ""},
 		"nobody knows where its history went on": {has("g", 99), "", ""},
 		"it diverged with a history of its own": {has("x", 9).instance("n3", func(in *instance) { in.Diverged = true }), "n3",
-			"n3 has data up to position 9 of history x, a history that no known primary started"},
+			"n3 has data up to position 9 of history x, written by a primary unknown to this cluster"},
 		"the primary comes up with less than it wrote": {comesUp("h", 71, 75), "n1",
-			"n1 is resuming writes from position 71 of history h, but had reached position 75 of history h at 12:00:00 UTC"},
+			"n1 is resuming writes from position 71 of history h, but had reached position 75 of history h (seen at 12:00:00 UTC)"},
 		"with a newer history than it wrote then": {func() *sit {
 			x := comesUp("h", 71, 75)
 			x.v.Written.History, x.s.Primary.Before = "g", "g"

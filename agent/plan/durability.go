@@ -108,8 +108,8 @@ func commitSyncSet(c *facts.Cluster, p *proposal) {
 		})
 		switch {
 		case !managed:
-			p.wait("durability", n.ID(), "%s may act as a synchronous replica despite its nodeSettings: "+
-				"the synchronous set is managed only with database.durability", n.Name())
+			p.wait("durability", n.ID(), "%s may act as a synchronous replica despite its nodeSettings, because "+
+				"Ferryman chooses the synchronous replicas only if database.durability is set", n.Name())
 		case counted:
 		case slices.Contains(s.Asynchronous, n.ID()) || c.Replication().CaughtUp() >= in.SyncReplicas:
 			excluded = append(excluded, n.ID())

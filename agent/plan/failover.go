@@ -131,7 +131,8 @@ func (f failover) catchUp(p *proposal) {
 	if !ok {
 		return
 	}
-	p.wait("catching-up", target.ID(), "%s is fetching the last writes from %s, which is ahead and is never promoted",
+	p.wait("catching-up", target.ID(), "the failover candidate %s is fetching the last writes from %s, which is "+
+		"ahead but cannot be promoted (nodeSettings)",
 		target.Name(), source.Name())
 	attempts := f.catchUpAttempts(target.ID())
 	if last := attempts.LastClosed(); last != nil && c.Now.Sub(last.Outcome.Ended) < facts.Backoff(len(attempts)) {

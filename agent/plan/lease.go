@@ -89,7 +89,7 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered ferryman.Leas
 			problem = problems[0]
 		}
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s holds its lease "+
-			"and its guard (fencing watchdog) is armed%s", n.Name(), facts.Detail(problem))
+			"and its fencing watchdog (ferryman-guard) enforces that lease%s", n.Name(), facts.Detail(problem))
 	}
 	if !c.PrimaryService().Instance.Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s accepts writes", n.Name())
@@ -121,8 +121,8 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferr
 		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
 			"switch over to %s, which %s", n.Name(), name, activity)
 	case lease.Length < remaining:
-		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and no replica can take "+
-			"over (%s); its lease is extended to %s", n.Name(), why, remaining)
+		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and no replica can take over "+
+			"(%s); the primary's lease is extended to %s", n.Name(), why, remaining)
 		lease.Length = remaining
 	}
 }

@@ -47,8 +47,8 @@ func admitMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	for _, other := range c.Nodes {
 		sameHost := other.Member.Address == n.Member.Address || other.Name() == n.Name()
 		if sameHost && other.ID() != n.ID() && other.Suffrage != "" {
-			p.wait("admit", n.ID(), "%s will be admitted once member %s, which has the same name or address, "+
-				"has been removed", n.Name(), other.ID())
+			p.wait("admit", n.ID(), "%s can join once the old member %s, which has the same "+
+				"name or address, has been removed", n.Name(), other.ID())
 			return
 		}
 	}

@@ -49,8 +49,9 @@ func resize(c *facts.Cluster, p *proposal) {
 		removeDeadNode(c, p, nodes.replaceable[replaced], nodes.live)
 	case len(nodes.replaceable) > 0: // the new hosts run other services; the surplus leaves later
 		n := nodes.replaceable[0]
-		p.wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no node has taken over its "+
-			"service %s; add one that does, or run `ferryman leave %[1]s`", n.Name(), c.UncoveredService(n, nodes.live))
+		p.wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no other node has "+
+			"taken over its service %s; add a node that runs this service, or run "+
+			"`ferryman leave %[1]s`", n.Name(), c.UncoveredService(n, nodes.live))
 		if more := want + len(nodes.replaceable); len(nodes.live) < more {
 			grow(c, p, more, nodes)
 		}
@@ -66,7 +67,7 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *ferryman.Wait {
 	switch away := c.UnreachableFor(n).Round(time.Second); {
 	case n.Primary:
 		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
-			"replaced until another node is the primary: bring it back, or fail over", n.Name(), away)
+			"replaced until another node is the primary: bring the host back, or fail over", n.Name(), away)
 	case c.HasOnlyDatabase(n):
 		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only database; bring it back",
 			n.Name(), away)
@@ -99,7 +100,8 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	restarts, _ := c.CrashLoop(c.State.Primary.Node, primary)
 	serving := primary.Instance.Running && primary.Instance.Writable
 	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && restarts < 3 {
-		return "the primary " + c.PrimaryName() + " is not accepting writes and may have less data than that node"
+		return "the primary " + c.PrimaryName() +
+			" is not accepting writes and may have less data than the unreachable node"
 	}
 	for _, n := range c.Nodes {
 		if n.Member.Lost && n.Suffrage != "" {
@@ -146,8 +148,9 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	if c.View.Hosts.Minimal && whyNoProvisioning(c) == "" {
 		for _, n := range live {
 			if !n.Member.LeaveOnTerminate {
-				postpone(n.ID(), "the API server chooses which host to stop, and %s would not leave the cluster "+
-					"when stopped; set leave_on_terminate there, or run `ferryman leave` on one node", n.Name())
+				postpone(n.ID(), "cannot scale down: the API server chooses which host to stop, and %s "+
+					"would remain a member if stopped; set leave_on_terminate in its "+
+					"agent.yaml, or run `ferryman leave` for a node of your choice", n.Name())
 				return
 			}
 		}

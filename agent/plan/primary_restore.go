@@ -50,8 +50,8 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	keptRunning := in.Fenced && in.Role == ferryman.RolePrimary
 
 	if name := c.ExpectedReplica(); name != "" && !justChosen && !keptRunning {
-		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for %s to report "+
-			"its position, in case that node is ahead", n.Name(), facts.ReportGrace, name)
+		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for replica %s to "+
+			"report its replication position, in case the replica has more data", n.Name(), facts.ReportGrace, name)
 	} else if ahead, found := c.MostAdvancedReplica(); found {
 		yieldToReplica(c, p, n, ahead)
 	} else if name := c.StartingReplicaAhead(); name != "" {
@@ -67,7 +67,7 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	own, _ := c.LiveInstance(primary)
 	other, _ := c.LiveInstance(to)
-	behind := fmt.Sprintf("the primary %s restarted with %s, but %s has %s",
+	behind := fmt.Sprintf("the primary %s restarted with %s, but replica %s has %s",
 		primary.Name(), facts.DataText(own), to.Name(), facts.DataText(other))
 	blocked := func(format string, args ...any) {
 		p.wait("primary-behind", primary.ID(), "%s; %s, or promote %s with `ferryman failover %[3]s --primary-is-dead`",
@@ -85,8 +85,8 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	case leaving && c.State.Format < ferryman.FormatKeys:
 		blocked("that node is leaving the cluster: upgrade all agents so that it can take over first")
 	case reported < required:
-		blocked("other replicas may have more acknowledged writes (positions reported: %d, required: %d): "+
-			"bring them back", reported, required)
+		blocked("other replicas may have more acknowledged writes (positions reported: "+
+			"%d, required: %d): bring those replicas back", reported, required)
 	case c.SwitchoverJustFailed(primary.ID(), to.ID()):
 		p.wait("primary-behind", primary.ID(), "%s; the switchover to that node failed and will be retried", behind)
 	default:
@@ -121,9 +121,10 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("primary-empty", n.ID(), "the primary %s has no database; restore its data directory "+
 			"from a backup or from a preserved copy (`ferryman set-aside`)", n.Name())
 	case c.PrimaryOnForeignHistory():
-		p.wait("foreign-history", n.ID(), "the primary %s is on %s, which this cluster did not start, and will not "+
-			"be promoted; to keep these data run `ferryman pause` and `ferryman resume --authoritative %[1]s --yes`, "+
-			"otherwise `ferryman failover NODE --primary-is-dead`", n.Name(), ferryman.HistoryText(in.History))
+		p.wait("foreign-history", n.ID(), "the primary %s is on %s, which this cluster did not create, so it will "+
+			"not be made writable; to keep its data, run `ferryman pause` and "+
+			"`ferryman resume --authoritative %[1]s --yes`; to use another node's "+
+			"data, run `ferryman failover NODE --primary-is-dead`", n.Name(), ferryman.HistoryText(in.History))
 	case syncReplicas < primary.SyncReplicas:
 		// It started with weaker durability. Commit that before it acknowledges a write.
 		p.move(ferryman.Transition{

@@ -104,8 +104,8 @@ func supersedeRollout(c *facts.Cluster, p *proposal) {
 			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
 			return
 		case running:
-			p.wait("supersede", "", "generation %d has been accepted; its rollout will begin once %s, which has just "+
-				"started, has run for minHealthy or has failed",
+			p.wait("supersede", "", "generation %d has been accepted; its rollout will begin once the "+
+				"version that was just started (%s) has run for rollout.minHealthy or has failed",
 				c.State.Accepted.Document.Generation, describe(r.To.Target))
 			return
 		}
@@ -233,7 +233,7 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 	}
 	for _, n := range r.Nodes() {
 		if !n.HealthyFor(r.Part, c.Policy.MinHealthy, c.Now) {
-			return wait("min-healthy", n.ID(), "%s has not been healthy for %s yet%s",
+			return wait("min-healthy", n.ID(), "waiting until %s has been healthy for %s%s",
 				n.Name(), c.Policy.MinHealthy, facts.Detail(n.Down))
 		}
 	}

@@ -119,8 +119,8 @@ func (q updateQueue) begin(p *proposal) {
 		if !r.First && !r.KeepsTwoVersions(q.running, q.fallback, goal.Target, n) {
 			stray, ok := q.strayVersion()
 			if !ok {
-				p.wait("versions", n.ID(), "updating %s to %s would put three versions in the cluster, and the nodes "+
-					"that run a third version cannot be rolled back now", n.Name(), describe(goal.Target))
+				p.wait("versions", n.ID(), "node %s cannot be updated to %s yet: the cluster would run three "+
+					"versions at once, and the nodes on the third version cannot be rolled back now", n.Name(), describe(goal.Target))
 				return
 			}
 			n, goal = stray, r.From

@@ -64,7 +64,7 @@ func (u nodeUpdate) advance(p *proposal) {
 	default:
 		next := u.next()
 		if why := u.whyPostponed(next); why != "" {
-			u.abandon(p, "it will be retried later: "+why)
+			u.abandon(p, "the update will be retried later: "+why)
 			return
 		}
 		u.perform(p, next)
@@ -197,7 +197,7 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != ferryman.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():
-		failPart(c, p, u.r, fmt.Sprintf("step %s on %s ran %d times without lasting effect%s",
+		failPart(c, p, u.r, fmt.Sprintf("step %s on %s succeeded %d times, but the node is still not in the expected state%s",
 			st.Op, n.Name(), counted, facts.Detail(n.Down)))
 	default:
 		failPart(c, p, u.r, fmt.Sprintf("step %s on %s failed: %s", st.Op, n.Name(), attempts.LastReason()))

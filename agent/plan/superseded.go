@@ -28,7 +28,7 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 				in := &svc.Instance
 				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
 				in.History, in.Position, in.Before = "", 0, nil
-				in.Reason = "its data were superseded and will be re-cloned"
+				in.Reason = "its data were superseded by `ferryman resume --authoritative` and will be re-cloned"
 			}
 		}
 		v.Nodes[id] = n

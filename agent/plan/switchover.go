@@ -121,7 +121,8 @@ func (sw switchover) abortReason() string {
 	case sw.to.ID() == "" || sw.to.Member.Want == ferryman.WantLeaving && !c.IsAheadOfPrimary(sw.to):
 		return "the candidate is leaving the cluster"
 	case !sw.to.Settings.Promotable():
-		return sw.to.Name() + " is never promoted (nodeSettings)"
+		return sw.to.Name() +
+			" is never promoted (neverPromote or applyDelay in nodeSettings)"
 	case c.Elapsed(sw.Began) >= c.Policy.SwitchoverTimeout.Std():
 		return fmt.Sprintf("it took longer than switchoverTimeout (%s)%s",
 			c.Policy.SwitchoverTimeout, facts.Detail(sw.checkBudget().Reason))
@@ -223,8 +224,8 @@ func (sw switchover) commit(p *proposal) {
 	}
 	loss, regressed := c.ObservedLoss(reached), c.OldPrimaryMayHaveRegressed(sw.Switchover)
 	if loss != "" && written.History == reached.History && !regressed {
-		abortSwitchover(p, fmt.Sprintf("%s reported %s when it was fenced, but was seen at %s, "+
-			"so the fence cannot be trusted", sw.from.Name(), fenced.Result.Place(), written.Place()))
+		abortSwitchover(p, fmt.Sprintf("the old primary %s reported %s as its final position when fenced, but "+
+			"was seen at %s, so its fencing cannot be trusted", sw.from.Name(), fenced.Result.Place(), written.Place()))
 		return
 	}
 	if written.Epoch != c.State.Primary.Epoch && regressed {

@@ -40,8 +40,8 @@ func (sw switchover) restore(p *proposal) {
 	case behind:
 		endSwitchover(p) // restorePrimary decides which node gets the writes
 	case expected != "":
-		p.wait("comparing", sw.From, "the switchover was aborted; %s is waiting up to %s for %s to report "+
-			"its position before it accepts writes again", sw.from.Name(), facts.ReportGrace, expected)
+		p.wait("comparing", sw.From, "the switchover was aborted; before accepting writes again, the primary "+
+			"%s is waiting up to %s for %s to report its replication position", sw.from.Name(), facts.ReportGrace, expected)
 	case svc.Instance.Fenced && svc.Instance.Epoch >= c.State.Primary.Epoch:
 		resumeWrites(c, p, sw.from, ferryman.OpUnfence) // its guard has fenced it again since
 	default:

@@ -396,7 +396,8 @@ func (t *term) restless(now time.Time) bool {
 	}
 	t.commands++
 	if t.commands == mostCommands+1 {
-		t.log.Error("the planner is writing Raft entries too fast and is being throttled; please report this bug",
+		t.log.Error("the leader is writing to the Raft log too fast and is being throttled; "+
+			"please report this bug",
 			"commands", mostCommands, "within", time.Second)
 	}
 	return t.commands > mostCommands

@@ -63,7 +63,7 @@ func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
 			return
 		}
 		if err == nil && status.ID != m.ID {
-			err = fmt.Errorf("%w: found node %q (%s) at %s, expected node %s",
+			err = fmt.Errorf("%w: a different node, with ID %q and name %s, responded at %s; expected node ID %s",
 				ferryman.ErrConflict, status.ID, status.Name, m.Address, m.ID)
 		}
 		seen := sighting{node: m.ID, at: time.Now(), status: status, err: err}

@@ -160,7 +160,8 @@ func (t *term) heardOf(ctx context.Context, m ferryman.Member, index uint64) {
 func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 	index, err := t.leader.Barrier(ctx)
 	if err != nil {
-		return fmt.Errorf("confirm Raft leadership before transferring it: %w", err)
+		return fmt.Errorf("cannot confirm that this node is still the Raft leader before "+
+			"transferring leadership: %w", err)
 	}
 	s, _ := t.Store.State()
 	m := s.Members[id]
@@ -169,7 +170,7 @@ func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 	for {
 		s, err := t.Peers.Status(ctx, m, 0, 0)
 		if err != nil {
-			return fmt.Errorf("transfer Raft leadership to %s: %w", m.Name, err)
+			return fmt.Errorf("cannot transfer Raft leadership to %s: %w", m.Name, err)
 		}
 		if s.Applied >= index {
 			return nil
@@ -177,7 +178,7 @@ func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 		select {
 		case <-time.After(retryFirst):
 		case <-ctx.Done():
-			return fmt.Errorf("transfer Raft leadership to %s: that node is not receiving the Raft log: %w",
+			return fmt.Errorf("cannot transfer Raft leadership to %s: that node is not receiving the Raft log: %w",
 				m.Name, ferryman.ErrUnavailable)
 		}
 	}
@@ -205,7 +206,7 @@ func (t *term) ask(ctx context.Context, op operation) error {
 	}
 	// A leader that was deposed without knowing must not ask.
 	if _, err := t.leader.Barrier(ctx); err != nil {
-		return Unheard{fmt.Errorf("confirm Raft leadership before requesting hosts: %w", err)}
+		return Unheard{fmt.Errorf("cannot confirm that this node is still the Raft leader before requesting hosts: %w", err)}
 	}
 	a := op.step.Args
 	return t.Hosts.Ask(ctx, Ask{Total: a.Total, Remove: a.Remove, Lost: a.Lost, Term: t.leader.Term(), Generation: op.step.Generation})

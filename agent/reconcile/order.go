@@ -26,7 +26,7 @@ func (o *order) take(ctx context.Context) error {
 	case o.turn <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("wait for the previous Raft command to commit: %w", context.Cause(ctx))
+		return fmt.Errorf("stopped waiting for the previous Raft command to commit: %w", context.Cause(ctx))
 	}
 }
 

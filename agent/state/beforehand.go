@@ -17,13 +17,15 @@ func (a *applier) checkDependency(st ferryman.Step) error {
 	fence, ok := a.s.Step(st.After)
 	switch {
 	case a.s.Format < ferryman.FormatKeys:
-		return refuse("state format %d does not support a step that depends on another", a.s.Format)
+		return refuse("a step cannot depend on another step until all agents are upgraded (the "+
+			"cluster state has format %d)", a.s.Format)
 	case sw == nil || sw.Committed || sw.Back != "" || st.Rule != ferryman.RulePrimary || st.Op != ferryman.OpVerify || st.Node != sw.To || st.Service != sw.Slot:
 		return refuse("only the verification of a switchover candidate may depend on another step")
 	case !ok || !fence.Open() || fence.ID < sw.FirstStep || fence.Rule != ferryman.RulePrimary || fence.Op != ferryman.OpFence || fence.Node != sw.From:
-		return refuse("step %d is not a running fence of %s", st.After, a.name(sw.From))
+		return refuse("this step depends on step %d, which is not a running step that fences the primary %s", st.After, a.name(sw.From))
 	case st.Args.History != "" || st.Args.Position > 0:
-		return refuse("the position to verify must come from the result of the fence")
+		return refuse("the verification step must not specify a replication position; it uses " +
+			"the position at which the old primary was fenced")
 	}
 	return nil
 }
@@ -54,7 +56,8 @@ func (a *applier) checkDependentOutcome(st ferryman.Step, o ferryman.Outcome) (f
 		return o, refuse("the step depends on step %d (%s), which has not finished", before.ID, before.Op)
 	}
 	if want := (ferryman.Place{History: st.Args.History, Position: st.Args.Position}); ok && !before.Outcome.Done() || o.Told == nil || *o.Told != want {
-		o.Status, o.Reason = ferryman.StatusFailed, "the node did not verify the old primary's final position, "+want.String()
+		o.Status, o.Reason = ferryman.StatusFailed, "the candidate did not confirm that it has reached the old primary's final position, "+
+			want.String()
 	}
 	return o, nil
 }

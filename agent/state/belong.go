@@ -59,14 +59,15 @@ func (a *applier) revoke(r ferryman.Request) error {
 		}
 	}
 	if !member && len(out.Keys) == 0 {
-		return refuse("%q is neither a member nor a recently removed node (see `ferryman nodes`); if it was "+
-			"removed by an agent without key-based membership, run `ferryman certs rotate` to invalidate its keys", r.Node)
+		return refuse("%q is neither a member nor a recently removed node (see `ferryman "+
+			"nodes`); if an older Ferryman version removed it, run `ferryman certs "+
+			"rotate` to invalidate its keys", r.Node)
 	}
 	if signs != "" {
 		for _, o := range a.s.Members {
 			if o.ID != m.ID && !o.Lost && len(o.Keys) == 0 {
-				return refuse("%s has not registered its key yet and would be locked out too; "+
-					"wait until `ferryman nodes` shows it as healthy, or remove it first", o.Name)
+				return refuse("%s has not registered its key yet and would be locked out too by this "+
+					"revocation; wait until `ferryman nodes` shows it as healthy, or remove it first", o.Name)
 			}
 		}
 		if !slices.Contains(a.s.Closed, signs) {

@@ -84,8 +84,8 @@ func (a *applier) checkRollbackRelease(n ferryman.Accepted) error {
 		}
 		key := ferryman.ReleaseKey(a.engine(part), k.Target.Version)
 		if _, ok := n.Document.Releases[key]; !ok {
-			return refuse("releases[%s] is missing; a signed desired state must list the running release, "+
-				"so that a failed rollout can be rolled back", key)
+			return refuse("releases[%s] is missing; a signed desired state must also list the "+
+				"release that is running now, so that a failed rollout can be rolled back", key)
 		}
 	}
 	return nil
@@ -120,10 +120,11 @@ func checkChange(d, old ferryman.Document) error {
 		return refuse("database.engine cannot change from %s to %q", old.Database.Engine, d.Database.Engine)
 	}
 	if old.Database.Version != "" && d.Database.Version == "" {
-		return refuse("database.version is missing, but is currently %s", old.Database.Version)
+		return refuse("database.version is missing from the new desired state; the cluster currently uses %s", old.Database.Version)
 	}
 	if old.Database.Durability != "" && d.Database.Durability == "" {
-		return refuse("database.durability is missing, but is currently %s; set it to local for asynchronous replication",
+		return refuse("database.durability is missing from the new desired state, but is "+
+			"currently %s; keep that value, or set it to local for asynchronous replication",
 			old.Database.Durability)
 	}
 	if d.Database.RestartGeneration < old.Database.RestartGeneration {
@@ -144,9 +145,9 @@ func checkChange(d, old ferryman.Document) error {
 	}
 	for key, r := range d.Releases {
 		if o, ok := old.Releases[key]; ok && o.Digest() != r.Digest() {
-			return refuse("the digest of release %s has changed, which is not allowed; if it was mistyped, "+
-				"publish generation %d with the running version "+
-				"and without %s, then the corrected release as generation %d",
+			return refuse("the digest of release %s has changed, which is not allowed; to correct "+
+				"a mistyped digest, first publish generation %d with the running version "+
+				"and without release %s, then publish generation %d with the corrected release",
 				key, d.Generation, key, d.Generation+1)
 		}
 	}

@@ -120,7 +120,7 @@ func (a *applier) commitFailover(to ferryman.Member) error {
 	}
 	a.s.Failover = nil
 	a.event("failover", ferryman.EventFailoverDecided, to.ID, 0, false,
-		"failover from %s chose %s after %s",
+		"failover from %s chose %s as the new primary after %s",
 		a.name(f.From), to.Name, a.at.Sub(f.Began).Round(time.Millisecond))
 	return nil
 }
@@ -194,18 +194,20 @@ func (a *applier) lease(next *ferryman.Lease) error {
 			"failover is now manual; primary %s no longer needs a lease", a.name(p.Node))
 		return nil
 	case next.Length < ferryman.MinLeaseTTL || next.Longest < next.Length:
-		return refuse("invalid lease: length %s, longest grant %s", next.Length, next.Longest)
+		return refuse("invalid lease for the primary: its duration (%s) is below the minimum "+
+			"or exceeds the longest duration granted (%s)", next.Length, next.Longest)
 	}
 	old := p.Lease
 	if old == nil {
 		if next.Enforced || next.Longest > max(next.Length, p.Granted) {
-			return refuse("a new lease must start unenforced and with its own length")
+			return refuse("a new primary lease cannot be enforced from the start, or record a " +
+				"longer duration than was ever granted")
 		}
 		if next.Longest < p.Granted {
 			return refuse("an earlier lease of %s may not have expired", p.Granted)
 		}
 		a.event("lease", ferryman.EventLeaseStarted, p.Node, 0, false,
-			"enabling automatic failover: primary %s is acquiring a lease of %s", a.name(p.Node), next.Length)
+			"enabling automatic failover: primary %s is acquiring a lease (duration %s)", a.name(p.Node), next.Length)
 	} else {
 		settled := next.Length == old.Length && next.Longest == next.Length
 		if next.Longest < old.Longest && !settled {
@@ -217,11 +219,12 @@ func (a *applier) lease(next *ferryman.Lease) error {
 		switch {
 		case next.Enforced && !old.Enforced:
 			a.event("lease", ferryman.EventLeaseEnforced, p.Node, 0, false,
-				"automatic failover is active: primary %s holds its lease, and its guard is armed",
+				"automatic failover is active: primary %s holds its lease, enforced by "+
+					"the fencing watchdog (ferryman-guard)",
 				a.name(p.Node))
 		case next.Length != old.Length:
 			a.event("lease", ferryman.EventLeaseChanged, p.Node, 0, false,
-				"the lease of primary %s changed from %s to %s", a.name(p.Node), old.Length, next.Length)
+				"the lease duration of primary %s changed from %s to %s", a.name(p.Node), old.Length, next.Length)
 		}
 	}
 	lease := *next
@@ -241,7 +244,8 @@ func (a *applier) failover(r ferryman.Request) error {
 			return err
 		}
 		if m.Witness || m.Lost || m.ID == a.s.Primary.Node {
-			return refuse("%s is the current primary, a witness or a lost node; name the replica to promote",
+			return refuse("%s is the current primary, a witness or a lost node, and cannot be "+
+				"promoted; name the replica to promote",
 				m.Name)
 		}
 		to = m.ID

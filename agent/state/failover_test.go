@@ -290,7 +290,7 @@ func TestSucceed(t *testing.T) {
 		{"a person does not take one that cannot", by(says(t, async, "n2", "h1", 7, "there are no data here")), to("n2"), "there are no data here"},
 		{"a person does not take one that has not answered", by(async), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
 		{"a person waits for the fence too", by(lost(t, enforced(t))), to("n2"), "n1 is not fenced, and its lease may not have expired"},
-		{"an epoch too far", both(async, 7, 6), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the epoch after 1 is 2, not"},
+		{"an epoch too far", both(async, 7, 6), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "must have epoch 2, not"},
 	})
 
 	t.Run("what the new primary takes over", func(t *testing.T) {
@@ -336,8 +336,8 @@ func TestLease(t *testing.T) {
 	end := change{Kind: ferryman.MoveLease}
 	try(t, []row{
 		{"begins", manual, moves(leased(5*second, 5*second, false)), ""},
-		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "a new lease must start unenforced and with its own length"},
-		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "a new lease must start unenforced and with its own length"},
+		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "a new primary lease cannot be enforced from the start"},
+		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "a new primary lease cannot be enforced from the start"},
 		{"before there is a primary", born(t), moves(leased(5*second, 5*second, false)), "no primary"},
 		{"too short", manual, moves(leased(second/2, second/2, false)), "invalid lease"},
 		{"longer than the longest", manual, moves(leased(5*second, second, false)), "invalid lease"},

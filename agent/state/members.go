@@ -71,7 +71,7 @@ func (a *applier) want(t ferryman.Transition) error {
 			delete(a.s.Rollout.Passages, t.Node)
 		}
 		if t.Lost {
-			a.abandon(t.Node, "the node is lost")
+			a.abandon(t.Node, "the node was declared permanently lost")
 		}
 	default:
 		return refuse("unknown membership state %q", t.Want)

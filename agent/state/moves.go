@@ -67,7 +67,7 @@ func (a *applier) move(t ferryman.Transition) error {
 		a.s.Format = t.Format
 		return nil
 	}
-	return refuse("this agent does not support the transition")
+	return refuse("this agent's version does not support the requested change to the cluster state")
 }
 
 func (a *applier) endHolds() error {
@@ -178,7 +178,7 @@ func (a *applier) primary(t ferryman.Transition) error {
 		return refuse("%s is not a database node", t.Node)
 	}
 	if t.Epoch != p.Epoch+1 && p.Epoch > 0 || t.Epoch == 0 {
-		return refuse("the epoch after %d is %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
+		return refuse("the current epoch is %d, so the new primary must have epoch %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
 	}
 	switch {
 	case p.Epoch == 0 && !a.s.Initialised:

@@ -29,7 +29,8 @@ func (a *applier) recover(node ferryman.NodeID, by string) error {
 		return refuse("the cluster has not been created yet")
 	}
 	a.event("cluster", ferryman.EventClusterRecovered, node, 0, true,
-		"%s recovered the cluster from %s alone; changes that reached only the other nodes are lost",
+		"%s recovered the cluster from %s alone with `ferryman recover`; changes "+
+			"that reached only the other nodes are lost",
 		by, a.name(node))
 	a.s.Format = Format // no other agent is left that could not read it
 	a.s.Recovered = &ferryman.Recovery{At: a.at, By: by, Node: node}
@@ -41,7 +42,7 @@ func (a *applier) recover(node ferryman.NodeID, by string) error {
 		if !m.Lost {
 			a.s.Recovered.Without = append(a.s.Recovered.Without, ferryman.Former{Name: m.Name, Address: m.Address, Keys: m.AllKeys()})
 		}
-		if err := a.want(ferryman.Transition{Node: id, Want: ferryman.WantLeaving, Lost: true, Reason: "the cluster was recovered without it"}); err != nil {
+		if err := a.want(ferryman.Transition{Node: id, Want: ferryman.WantLeaving, Lost: true, Reason: "`ferryman recover` rebuilt the cluster without this node"}); err != nil {
 			return err
 		}
 		a.allowRejoin(m)

@@ -110,8 +110,8 @@ func (a *applier) requested(r ferryman.Request) error {
 		}
 		want := a.s.Desired(ferryman.PartDatabase)
 		if q, bad := a.s.Quarantined[want.Release.Digest()]; bad {
-			return refuse("the desired state names quarantined release %s; "+
-				"first publish one that names the running version", q.Key)
+			return refuse("the desired state names quarantined release %s; first publish a desired "+
+				"state that names the running version", q.Key)
 		}
 		a.s.Restarts++
 		if a.opensAtOnce() {
@@ -280,8 +280,9 @@ func (a *applier) abort(r ferryman.Request) error {
 			continue
 		}
 		if p == ferryman.PartDatabase && a.s.Beyond(pp) {
-			why = refuse("cannot roll back: the primary already runs %s, whose data %s cannot read; "+
-				"publish another version, or run `ferryman rollout continue`",
+			why = refuse("cannot roll back: the primary already runs version %s, whose data the "+
+				"previous version (%s) cannot read; publish another version, or run "+
+				"`ferryman rollout continue`",
 				describe(pp.To.Target), describe(pp.From.Target))
 			continue
 		}

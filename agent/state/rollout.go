@@ -62,7 +62,7 @@ func (a *applier) keepIrreversible(part ferryman.Part, pp ferryman.PartProgress)
 	a.s.Complete = put(a.s.Complete, part, pp.To)
 	delete(a.s.Previous, part)
 	a.event("rollout", ferryman.EventRolloutPartCompleted, "", 0, false,
-		"the %s of generation %d is treated as complete: %s cannot be rolled back",
+		"the %s of generation %d is treated as complete, because version %s cannot be rolled back",
 		partName(part), a.s.Rollout.Generation, describe(pp.To.Target))
 }
 
@@ -85,7 +85,7 @@ func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 	next.Parts[ferryman.PartAgents] = part
 	a.s.Rollout = &next
 	a.event("rollout", ferryman.EventRolloutStarted, node, 0, false,
-		"%s runs a different agent version; updating it to %s", a.name(node), describe(complete.Target))
+		"%s runs a different agent version than the rest of the cluster; updating it to %s", a.name(node), describe(complete.Target))
 	return nil
 }
 
@@ -115,7 +115,7 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 		return refuse("the %s has status %s", partName(t.Part), pp.Status)
 	}
 	if !t.Goal.Target.Equal(pp.To.Target) && !t.Goal.Target.Equal(pp.From.Target) {
-		return refuse("the %s updates to %s or rolls back to %s, not to %s",
+		return refuse("the %s can only update a node to %s or roll it back to %s, not move it to %s",
 			partName(t.Part), describe(pp.To.Target), describe(pp.From.Target), describe(t.Goal.Target))
 	}
 	if _, twice := a.s.Rollout.Passages[t.Node]; twice {

@@ -11,7 +11,7 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		return refuse("a switchover is already scheduled for %s; "+
 			"`ferryman switchover --cancel` withdraws it", formatTime(old.At))
 	case !r.At.After(a.at):
-		return refuse("%s is in the past; the leader's clock reads %s",
+		return refuse("the requested time, %s, is in the past; the leader's clock reads %s",
 			formatTime(r.At), formatTime(a.at))
 	}
 	next := ferryman.ScheduledSwitchover{From: a.s.Primary.Node, At: r.At.UTC(), By: r.By}
@@ -52,7 +52,7 @@ func (a *applier) runSchedule(to ferryman.NodeID) error {
 		return err
 	}
 	if late := a.at.Sub(scheduled.At); late < 0 || late > ferryman.ScheduleGrace {
-		return refuse("the switchover is scheduled for %s", formatTime(scheduled.At))
+		return refuse("the switchover is not due now; it is scheduled for %s", formatTime(scheduled.At))
 	}
 	return a.beginSwitchover(to, scheduled.By+", scheduled", false)
 }

@@ -12,8 +12,9 @@ import (
 // checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
 func (a *applier) checkSupported(d ferryman.Document) error {
 	if key := newerKey(d); key != "" && a.s.Format < ferryman.FormatControls {
-		return refuse("%s is not supported by an older agent in this cluster; upgrade all agents "+
-			"(`ferryman nodes` lists their versions), then publish it with a new generation", key)
+		return refuse("%s is not supported by an older agent in this cluster; upgrade all "+
+			"agents (`ferryman nodes` lists their versions), then publish the "+
+			"desired state again with a new generation", key)
 	}
 	if d.Database.Engine != "" {
 		return nil // the parser has checked the settings against it
@@ -22,7 +23,7 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 		m, _ := a.s.Member(name)
 		for _, svc := range m.Services {
 			if d.NodeSettings[name].ApplyDelay > 0 && !builtin.Get(svc.Engine).ApplyDelay {
-				return refuse("nodeSettings[%s].applyDelay is supported only for %s, not for %s",
+				return refuse("nodeSettings[%s].applyDelay is supported only for engine %s, not for %s",
 					name, strings.Join(builtin.WithApplyDelay(), " and "), svc.Engine)
 			}
 		}

@@ -27,7 +27,7 @@ func (a *applier) step(st ferryman.Step) error {
 	if st.Op.Reconfigures() {
 		for _, o := range a.s.Ledger {
 			if o.Open() && o.Op.Reconfigures() {
-				return refuse("step %d (%s of %s) is still running; Raft membership changes one step at a time",
+				return refuse("step %d (%s of %s) is still running; only one Raft membership change can run at a time",
 					o.ID, o.Op, a.name(o.Node))
 			}
 		}
@@ -88,7 +88,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		}
 	case ferryman.OpPromote:
 		if st.Node != primary.Node || st.Args.Epoch != primary.Epoch || primary.Epoch == 0 {
-			return refuse("the primary of epoch %d is %s, not %s of epoch %d",
+			return refuse("the primary of epoch %d is %s, so %s cannot be promoted for epoch %d",
 				primary.Epoch, a.name(primary.Node), m.Name, st.Args.Epoch)
 		}
 		if sw != nil && !sw.Committed && sw.Back == "" {
@@ -99,7 +99,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		}
 	case ferryman.OpFollow:
 		if st.Args.Epoch != primary.Epoch {
-			return refuse("the epoch is %d, not %d", primary.Epoch, st.Args.Epoch)
+			return refuse("the current epoch is %d, but the step is for epoch %d", primary.Epoch, st.Args.Epoch)
 		}
 		if st.Node == primary.Node {
 			return refuse("the node is the primary")

@@ -16,13 +16,14 @@ func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
 		a.s.Asynchronous = nil
 		return nil
 	case a.s.Format < ferryman.FormatControls:
-		return refuse("asynchronous members require state format %d", ferryman.FormatControls)
+		return refuse("replicas cannot be marked as asynchronous until all agents are upgraded "+
+			"(requires state format %d)", ferryman.FormatControls)
 	case slices.Contains(ids, a.s.Primary.Node):
 		return refuse("the primary cannot be an asynchronous replica")
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && a.changesSyncSet(st) {
-			return refuse("step %d may change the synchronous set", st.ID)
+			return refuse("running step %d might change which replicas are synchronous", st.ID)
 		}
 	}
 	a.s.Asynchronous = ids

@@ -73,7 +73,7 @@ func caughtUp(f Facts) Check {
 	case f.Raft.LastContact.IsZero() || f.At.Sub(f.Raft.LastContact) > touch:
 		c.Reason = fmt.Sprintf("no contact with the leader for more than %s", touch)
 	case f.Status.Applied < f.Raft.Held:
-		c.Reason = fmt.Sprintf("this node has applied Raft log entry %d of %d", f.Status.Applied, f.Raft.Held)
+		c.Reason = fmt.Sprintf("this node is catching up: it has applied Raft log entry %d of %d", f.Status.Applied, f.Raft.Held)
 	default:
 		if _, ok := f.State.Members[f.Status.Leader]; !ok {
 			c.Reason = "this node has not caught up with the current leader"

@@ -45,7 +45,7 @@ func TestReady(t *testing.T) {
 		{"no leader", func(f *telemetry.Facts) { f.Status.Leader = "" }, "caught-up: no leader is known"},
 		{"never in touch", func(f *telemetry.Facts) { f.Raft.LastContact = time.Time{} }, "caught-up: no contact with the leader for more than 5s"},
 		{"out of touch", func(f *telemetry.Facts) { f.Raft.LastContact = before(6 * time.Second) }, "caught-up: no contact with the leader for more than 5s"},
-		{"behind", func(f *telemetry.Facts) { f.Raft.Held = 100 }, "caught-up: this node has applied Raft log entry 41 of 100"},
+		{"behind", func(f *telemetry.Facts) { f.Raft.Held = 100 }, "caught-up: this node is catching up: it has applied Raft log entry 41 of 100"},
 		{"an old state", func(f *telemetry.Facts) { f.Status.Leader = "e5" }, "caught-up: this node has not caught up with the current leader"},
 		{"stopped", func(f *telemetry.Facts) { f.Status.Services[0].Unit.Active = false }, "database: db is not running"},
 		{"ill", func(f *telemetry.Facts) {

@@ -42,7 +42,7 @@ func OnJournal(w io.Writer) bool {
 func NewJournal(socket string, fallback io.Writer, level slog.Leveler) (slog.Handler, error) {
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram"}) // not connected: the journal may be restarted
 	if err != nil {
-		return nil, fmt.Errorf("write to the journal: %w", err)
+		return nil, fmt.Errorf("cannot open a socket to log to journald: %w", err)
 	}
 	out := &journalOut{conn: conn, to: &net.UnixAddr{Name: socket, Net: "unixgram"}, fallback: fallback}
 	text := slog.NewTextHandler(&out.attrs, &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {

@@ -73,7 +73,7 @@ func (p *page) of(node, name, help string, value float64, labels ...string) {
 func (p *page) own(f Facts, self Self) {
 	node := self.Node
 	for _, c := range Ready(f, self.ID) {
-		p.of(node, "ready", "Whether the readiness check passes, as in /readyz.", truth(c.Reason == ""), "check", c.Name)
+		p.of(node, "ready", "Whether the agent is ready, as reported by /readyz.", truth(c.Reason == ""), "check", c.Name)
 	}
 	p.of(node, "problems", "Number of problems that the node reports; see `ferryman status`.", float64(len(f.Status.Problems)))
 	c := f.Status.Certificate
@@ -81,7 +81,8 @@ func (p *page) own(f Facts, self Self) {
 		c = &ferryman.Certificate{Ends: f.CertificateEnds}
 	}
 	if c != nil {
-		p.of(node, "certificate_expiry_timestamp_seconds", "Earliest expiry of the node's certificate and its CAs, in Unix time.", unix(c.Ends))
+		p.of(node, "certificate_expiry_timestamp_seconds", "When the node's certificate or one of its CA certificates expires, "+
+			"whichever is first, in Unix time.", unix(c.Ends))
 		p.of(node, "certificate_overdue", "Whether certificate renewal is overdue; see `ferryman status`.", truth(!c.Overdue.IsZero()))
 	}
 	if a := f.State.Accepted; a != nil {
@@ -104,7 +105,8 @@ func (p *page) own(f Facts, self Self) {
 	p.of(node, "lease_held", "Whether the node holds the primary's lease.", truth(f.Status.Lease != nil))
 	p.of(node, "lease_length_seconds", "Duration of the node's lease; 0 if it holds none.", held.Length.Std().Seconds())
 	if f.Guarded {
-		p.of(node, "guard_up", "Whether the guard responded to the last check; absent if none is needed.", truth(f.GuardFails == ""))
+		p.of(node, "guard_up", "Whether the fencing watchdog (ferryman-guard) responded to the last "+
+			"check; absent if the node needs no watchdog.", truth(f.GuardFails == ""))
 	}
 }
 
@@ -121,9 +123,10 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 			truth(in.Unobservable != ""), "slot", slot)
 		p.of(node, "database_warnings", "Number of warnings that `ferryman status` shows for the database.",
 			float64(len(in.Warnings)), "slot", slot)
-		p.of(node, "database_epoch", "Latest epoch in which the database was promoted or made a replica.", float64(in.Epoch), "slot", slot)
+		p.of(node, "database_epoch", "Epoch (a number that increases with each new primary) in which the "+
+			"database was last promoted or made a replica.", float64(in.Epoch), "slot", slot)
 		for _, role := range []ferryman.Role{ferryman.RolePrimary, ferryman.RoleReplica} {
-			p.of(node, "database_role", "1 for the current role of the database.", truth(in.Role == role), "slot", slot, "role", string(role))
+			p.of(node, "database_role", "Whether the database has the role in the role label (primary or replica).", truth(in.Role == role), "slot", slot, "role", string(role))
 		}
 	}
 }
@@ -140,7 +143,8 @@ func (p *page) led(r ferryman.Report) {
 		counts[ferryman.Wait{Rule: w.Rule, Code: w.Code}]++
 	}
 	for w, n := range counts {
-		p.all("waits", "Number of waits by planner rule and code; see `ferryman status`.", float64(n), "rule", string(w.Rule), "code", w.Code)
+		p.all("waits", "Number of conditions that the leader is waiting on, by planner rule and "+
+			"reason code; `ferryman status` describes them.", float64(n), "rule", string(w.Rule), "code", w.Code)
 	}
 }
 
@@ -148,7 +152,8 @@ func (p *page) writes(w ferryman.Writes) {
 	for _, status := range []ferryman.WriteStatus{
 		ferryman.WritesAvailable, ferryman.WritesUnavailable, ferryman.WritesUnknown,
 	} {
-		p.all("writes_status", "1 for the status that says whether clients can commit writes.",
+		p.all("writes_status", "Whether write availability for clients is as in the status label "+
+			"(available, unavailable or unknown).",
 			truth(w.Status == status), "status", string(status))
 	}
 	if w.Status == ferryman.WritesUnavailable && !w.Since.IsZero() {
@@ -160,13 +165,15 @@ func (p *page) writes(w ferryman.Writes) {
 func (p *page) document(r ferryman.Report) {
 	s, src := r.State, r.View.Source
 	if src.Generation > 0 {
-		p.all("desired_generation", "Generation of the last fetched desired state, accepted or not; absent if unset.", float64(src.Generation))
+		p.all("desired_generation", "Generation of the last fetched desired state, even if it was rejected; "+
+			"absent if it has no generation.", float64(src.Generation))
 	}
 	answered := src.Answered
 	if r.View.Since.After(answered) {
 		answered = r.View.Since // of the time before only the leader before knows
 	}
-	p.all("desired_fetch_timestamp_seconds", "Last response from the desired-state source, or leader election if later, in Unix time.", unix(answered))
+	p.all("desired_fetch_timestamp_seconds", "When the source of the desired state last responded, or when the leader "+
+		"was elected if that is later, in Unix time.", unix(answered))
 	refused := s.Refused != nil && (s.Accepted == nil || s.Refused.At.After(s.Accepted.At))
 	p.all("desired_refused", "Whether the latest desired state was rejected; the previous one stays active.", truth(refused))
 	_, paused := s.RolloutHold()
@@ -177,10 +184,12 @@ func (p *page) document(r ferryman.Report) {
 }
 
 func (p *page) failover(s ferryman.State) {
-	p.all("primary_epoch", "Epoch of the current primary; 0 before the first promotion.", float64(s.Primary.Epoch))
+	p.all("primary_epoch", "Epoch of the current primary, a number that increases with each new "+
+		"primary; 0 before the first promotion.", float64(s.Primary.Epoch))
 	p.all("failover_automatic", "Whether automatic failover is configured.",
 		truth(s.FailoverMode() == ferryman.FailoverAutomatic))
-	p.all("failover_in_force", "Whether automatic failover is active: the primary has a lease and an armed guard.", truth(s.Primary.Lease != nil && s.Primary.Lease.Enforced))
+	p.all("failover_in_force", "Whether automatic failover is active: the primary has a lease that the "+
+		"fencing watchdog (ferryman-guard) enforces.", truth(s.Primary.Lease != nil && s.Primary.Lease.Enforced))
 	p.all("failover_running", "Whether a failover is in progress.", truth(s.Failover != nil))
 	p.all("switchover_running", "Whether a switchover is in progress.", truth(s.Switchover != nil))
 }
@@ -196,13 +205,15 @@ func (p *page) rollout(s ferryman.State) {
 	for _, part := range ferryman.Parts {
 		pp := r.Parts[part]
 		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting, ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
-			p.all("rollout_status", "1 for the current status of each part of the latest rollout.", truth(pp.Status == status), "part", string(part), "status", string(status))
+			p.all("rollout_status", "Whether this part (agents or database) of the latest rollout has the "+
+				"status in the status label.", truth(pp.Status == status), "part", string(part), "status", string(status))
 		}
 		p.all("rollout_carried_nodes", "Number of nodes that the rollout has updated.", float64(len(pp.Carried)), "part", string(part))
-		p.all("rollout_progress_timestamp_seconds", "When this part of the rollout began or last updated a node, in Unix time.", unix(pp.Progress), "part", string(part))
+		p.all("rollout_progress_timestamp_seconds", "When this part (agents or database) of the rollout began or last "+
+			"updated a node, in Unix time.", unix(pp.Progress), "part", string(part))
 	}
 	for id, passage := range r.Passages {
-		p.of(name(id), "rollout_passage", "1 for a node that is being updated.", 1, "part", string(passage.Part))
+		p.of(name(id), "rollout_passage", "Always 1; present only while the rollout is updating the node.", 1, "part", string(passage.Part))
 	}
 }
 
@@ -222,7 +233,7 @@ func (p *page) nodes(r ferryman.Report) {
 		p.of(m.Name, "node_caught_up", "Whether the node has caught up with the Raft log.", truth(v.CaughtUp))
 		svc, _ := v.Status.Service(s.Primary.Slot)
 		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node {
-			p.of(m.Name, "replication_lag_bytes", "How far the replica is behind the primary.", float64(lag))
+			p.of(m.Name, "replication_lag_bytes", "Number of bytes by which the replica is behind the primary.", float64(lag))
 		}
 		p.of(m.Name, "node_voter", "Whether the node is a Raft voter.", truth(r.View.Raft[id] == ferryman.Voter))
 		p.of(m.Name, "node_maintenance", "Whether the node is in maintenance.", truth(m.Want == ferryman.WantMaintenance))

@@ -35,7 +35,7 @@ func agentCommand() *cobra.Command {
 			}
 			if program := agent.Launch(cfg, log); program != "" {
 				err := syscall.Exec(program, append([]string{program}, os.Args[1:]...), os.Environ())
-				log.Error("the selected agent release cannot be started; running the installed agent instead", "program", program, "error", err)
+				log.Error("the upgraded agent binary cannot be started; running the installed agent instead", "program", program, "error", err)
 			}
 			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, Ready: func() {
 				if err := systemd.Ready(); err != nil {

@@ -87,8 +87,8 @@ func admit(c *cobra.Command, k *console, own, name, dir string, life time.Durati
 			return err
 		}
 		if local.State.Format < ferryman.FormatKeys {
-			return fmt.Errorf("%w: the cluster has older agents, so this requires the CA key; "+
-				"run the command on a node that has that key", ferryman.ErrRefused)
+			return fmt.Errorf("%w: some agents in the cluster are of an older version, so issuing a "+
+				"certificate requires the CA key; run the command on a node that has that key", ferryman.ErrRefused)
 		}
 		ca, err := os.ReadFile(filepath.Join(own, "ca.crt"))
 		if err != nil {

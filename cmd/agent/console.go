@@ -103,7 +103,7 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 }
 
 // errForbidden means that the agent does not accept this user.
-var errForbidden = errors.New("may not connect to the agent")
+var errForbidden = errors.New("is not permitted to connect to the agent")
 
 // errAbsent means that no process listens on the socket.
 var errAbsent = errors.New("no agent is listening")

@@ -23,7 +23,7 @@ func databaseCommand() *cobra.Command {
 			}
 			db, err := cfg.Service(slot)
 			if err != nil {
-				return fmt.Errorf("start the database read-only: %w", err)
+				return fmt.Errorf("cannot start the database read-only: %w", err)
 			}
 			cfg = cfg.Narrow(db)
 			if stop {

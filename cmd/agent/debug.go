@@ -50,7 +50,7 @@ it could not collect.`,
 			file := cmp.Or(path, fmt.Sprintf("ferryman-debug-%s-%s.tar.gz", name, b.at.UTC().Format("20060102T150405Z")))
 			f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 			if err != nil {
-				return fmt.Errorf("write the bundle: %w; use --out to choose another location", err)
+				return fmt.Errorf("cannot write the bundle: %w; use --out to choose another location", err)
 			}
 			if err := errors.Join(b.write(f), f.Close()); err != nil {
 				return errors.Join(err, os.Remove(file))
@@ -186,7 +186,7 @@ func (b *bundle) host(ctx context.Context, cfg config.Config) {
 			}
 		}
 	})
-	b.look(ctx, "the state files of the guard and the installer", func(_ context.Context, b *bundle) {
+	b.look(ctx, "the state files of the fencing watchdog (ferryman-guard) and the package installer", func(_ context.Context, b *bundle) {
 		b.kept("installer/trust.json", filepath.Join(installer.StateDir, "trust.json"))
 		results, _ := filepath.Glob(filepath.Join(installer.StateDir, "results", "*.json"))
 		for _, path := range results {

@@ -67,7 +67,7 @@ func readDocument(c *cobra.Command, name string) ([]byte, error) {
 	}
 	raw, err := io.ReadAll(io.LimitReader(in, source.MaxEnvelope+1)) // one more is too long
 	if err != nil {
-		return nil, unusable(fmt.Errorf("read the desired state: %w", err))
+		return nil, unusable(fmt.Errorf("cannot read the desired state: %w", err))
 	}
 	return raw, nil
 }

@@ -115,7 +115,8 @@ func (e *desiredEditor) startingText() (_ []byte, err error) {
 		return text.Decode(e.onDisk)
 	}
 	if len(e.onDisk) > 0 {
-		say(e.cmd, "warning: %s differs from the active generation %d, which is edited instead",
+		say(e.cmd, "warning: the file %s differs from the active desired state (generation "+
+			"%d); you are editing the active one, not the file's contents",
 			e.path, active.Document.Generation)
 	}
 	var out bytes.Buffer

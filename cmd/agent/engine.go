@@ -63,7 +63,7 @@ the key does not exist.`,
 	f.StringVar(&k.engine, "exec", "", "engine to test, as in database.exec")
 	f.StringVar(&k.client, "client", "", "program that writes and reads test data (default: the engine)")
 	f.StringVar(&k.program, "program", "", "database executable, as in database.program")
-	f.StringVar(&k.home, "home", "", "release directory to run instead of --program")
+	f.StringVar(&k.home, "home", "", "directory of an unpacked database release to run instead of --program")
 	f.StringVar(&k.match, "run", "", "run only the tests whose names match this pattern")
 	f.BoolVar(&k.volatile, "volatile", false, "expect the database to lose its data when killed")
 	f.IntVar(&k.syncReplicas, "sync-replicas", 0, "number of replicas that must confirm each write")

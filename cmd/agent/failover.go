@@ -78,7 +78,7 @@ func (k *console) awaitFailover(
 	case err != nil:
 		return err
 	case named != "" && wanted.ID != now.Node:
-		return fmt.Errorf("%s is the primary, not %s; `ferryman switchover %[2]s` moves the role",
+		return fmt.Errorf("%s is the primary, not %s; run `ferryman switchover %[2]s` to change that",
 			primaryOf(last), named)
 	case now.Epoch == old.Epoch:
 		say(c, "%s accepts writes and remains the primary", primaryOf(last))

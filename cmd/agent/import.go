@@ -42,7 +42,8 @@ else on the host.`,
 	f.StringVar(&i.members, "members", "", "a `file` with the output of patronictl list -f json, for every node's tags")
 	f.StringVar(&i.role, "role", "ferryman", "the database role for agents and replicas; name Patroni's superuser to keep using it")
 	f.IntVar(&i.nodes, "nodes", 0, "number of database nodes in the cluster")
-	f.StringVar(&i.out, "out", ".", "final directory of the files, which refer to each other by path")
+	f.StringVar(&i.out, "out", ".", "directory to write the files to; they refer to each other by path, so "+
+		"do not move them afterwards")
 	f.BoolVar(&i.print, "print", false, "print the files, except the password, instead of writing them")
 	f.BoolVar(&i.force, "force", false, "overwrite existing files")
 	return c

@@ -75,7 +75,7 @@ func checkNodeRequest(r ferryman.Report, request ferryman.Request) (ferryman.Mem
 	}
 	err := plan.CheckNodeRequest(r, request.Kind, m.ID)
 	if err != nil && len(r.State.Members) == 1 {
-		err = fmt.Errorf("%w; `ferryman restart` without a node restarts it in place", err)
+		err = fmt.Errorf("%w; to restart the database in place, run `ferryman restart` without naming a node", err)
 	}
 	return m, err
 }

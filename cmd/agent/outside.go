@@ -90,7 +90,8 @@ func (o *outside) explain(err error) error {
 	case errors.Is(err, ferryman.ErrUnsupported):
 		return exitStatus{exitFailed, fmt.Errorf("this api-server does not store reports; run `ferryman status` on a node: %w", err)}
 	case errors.Is(err, source.ErrNoReport):
-		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader reports within seconds of its election, if its source.url is this api-server", err)}
+		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader sends its report within seconds of being elected, provided "+
+			"that its source.url points to this api-server", err)}
 	case errors.Is(err, ferryman.ErrInvalid):
 		return exitStatus{exitFailed, err} // not the command line's fault
 	}

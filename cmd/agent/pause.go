@@ -75,7 +75,7 @@ other nodes are ahead. Their data are preserved on their hosts and then re-clone
 	k.flags(c)
 	c.Flags().StringVar(&r.Reason, "reason", "", "reason to show in events")
 	c.Flags().StringVar(&r.Node, "authoritative", "", "keep the data of this `node` and re-clone all others")
-	c.Flags().BoolVar(&r.Resume.Force, "force", false, "resume although nodes are unreachable or ahead")
+	c.Flags().BoolVar(&r.Resume.Force, "force", false, "resume even if some nodes are unreachable or have more data than the primary")
 	c.Flags().BoolVar(&yes, "yes", false, "confirm --authoritative")
 	return c
 }
@@ -112,7 +112,7 @@ func pausePending(r ferryman.Report) string {
 		case !v.Reachable:
 			pending = append(pending, m.Name+" is unreachable")
 		case !v.Status.Paused:
-			pending = append(pending, m.Name+" has not confirmed it")
+			pending = append(pending, m.Name+" has not confirmed the pause")
 		}
 	}
 	slices.Sort(pending)

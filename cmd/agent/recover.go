@@ -124,8 +124,9 @@ func mayRecover(r *agent.Recovery, others []agent.Other) error {
 		}
 	}
 	if there > voters/2 {
-		return fmt.Errorf("%w: no recovery is needed: of %d voters, a majority of %d is available (this host%s); "+
-			"start the agent here", ferryman.ErrRefused, voters, there, strings.Join(answer, ""))
+		return fmt.Errorf("%w: no recovery is needed: a majority of the voters is available "+
+			"(%d of %d: this host%s); start the agent here",
+			ferryman.ErrRefused, there, voters, strings.Join(answer, ""))
 	}
 	return nil
 }

@@ -105,7 +105,7 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 	case w.generation == 0 || s.Rollout != nil && begun(*s.Rollout) || slices.ContainsFunc(s.Past, begun):
 		return false, nil
 	case accepted > w.generation:
-		return true, exitStatus{exitFailed, fmt.Errorf("generation %d has no rollout: generation %d is already in effect", w.generation, accepted)}
+		return true, exitStatus{exitFailed, fmt.Errorf("generation %d will not be rolled out: the newer generation %d is already in effect", w.generation, accepted)}
 	case refused == nil:
 	case r.View.Source.Generation == w.generation:
 		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}

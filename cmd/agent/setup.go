@@ -102,7 +102,8 @@ func engines(ctx context.Context, cfg config.Config, root string, out io.Writer)
 		}
 		traits, err := agent.Traits(ctx, db)
 		if err != nil {
-			fmt.Fprintf(out, "cannot query the engine; keeping the stop signal of %s: %v\n", db.Unit, err)
+			fmt.Fprintf(out, "cannot ask the database engine for its stop signal, so unit %s keeps "+
+				"its current one: %v\n", db.Unit, err)
 		}
 		e := setup.Engine{
 			StopSignal: traits.StopSignal,

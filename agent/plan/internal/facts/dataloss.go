@@ -62,7 +62,8 @@ func (e Election) unreplicatedWrites(h ferryman.Held) string {
 func (e Election) writesOnPassedOverReplica(h ferryman.Held) string {
 	for _, other := range e.Answers {
 		if !e.c.State.Settings(other.Node).Promotable() && e.c.IsAhead(answered(other), answered(h)) {
-			return "data loss: writes that reached only " + e.c.Name(other.Node) + " (never promoted) are MISSING"
+			return "data loss: writes that reached only " + e.c.Name(other.Node) +
+				" (excluded from promotion by nodeSettings) are MISSING"
 		}
 	}
 	return ""

@@ -102,7 +102,7 @@ func (e Election) promotedByHand(h ferryman.Held) string {
 	if at, ok := e.c.Steps.FencedAt(h.Node, e.f.Slot); !ok || at.History != h.History {
 		return ""
 	}
-	return fmt.Sprintf("%s is on %s, which this cluster did not start",
+	return fmt.Sprintf("%s is on %s, which no primary of this cluster created",
 		e.c.Name(h.Node), ferryman.HistoryText(h.History))
 }
 
@@ -118,7 +118,8 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h ferryman.Held) string {
 			return ""
 		}
 	}
-	return fmt.Sprintf("%s restarted with %s after reporting its position, and will be asked again",
+	return fmt.Sprintf("%s restarted with %s after reporting its replication position, so it "+
+		"must report its position again",
 		n.Name(), DataText(in))
 }
 
@@ -137,7 +138,7 @@ func (e Election) inconclusiveAnswers(h ferryman.Held) (why string) {
 				other.Blockers[0]
 		case hasData && other.History != "" && other.Rank == 0 && c.State.Order(other.History) == 0:
 			// Its position does not show how much it had confirmed before it branched off.
-			why = fmt.Sprintf("%s may have acknowledged writes and is on %s, which this cluster did not start",
+			why = fmt.Sprintf("%s may have acknowledged writes and is on %s, which no primary of this cluster created",
 				c.Name(other.Node), ferryman.HistoryText(other.History))
 		case !c.State.Settings(other.Node).Promotable() && c.IsAhead(answered(other), answered(h)):
 		default:
@@ -169,7 +170,7 @@ func (e Election) beforePromotionPoint(h ferryman.Held) string {
 	}
 	for _, other := range e.Answers {
 		if len(other.Blockers) == 0 && e.c.IsAhead(answered(other), answered(h)) {
-			return fmt.Sprintf("%s has not replicated up to the start of %s, and %s is ahead of it",
+			return fmt.Sprintf("replica %s has not replicated up to the start of %s, and node %s has more data",
 				e.c.Name(h.Node), ferryman.HistoryText(h.History), e.c.Name(other.Node))
 		}
 	}
@@ -186,7 +187,8 @@ func (e Election) behindUnansweredReplica(h ferryman.Held) string {
 	for _, n := range e.c.Nodes {
 		in, live := e.c.LiveInstance(n)
 		if live && !e.hasAnswered(n.ID()) && !n.Member.Witness && !n.Member.Lost && e.c.IsAhead(in, old) {
-			return fmt.Sprintf("%s restarted at %s; %s appears to be ahead and has not confirmed its position yet",
+			return fmt.Sprintf("%s restarted with data up to %s; node %s appears to have more data and "+
+				"has not confirmed its replication position yet",
 				e.c.Name(h.Node), old.Place(), n.Name())
 		}
 	}
@@ -291,7 +293,7 @@ func (e Election) Unanswered() (texts []string) {
 	for _, id := range e.c.State.Holders() {
 		if !e.hasAnswered(id) {
 			n, _ := e.c.Node(id)
-			texts = append(texts, e.c.Name(id)+" has not reported its position"+Detail(n.Down))
+			texts = append(texts, e.c.Name(id)+" has not reported its replication position"+Detail(n.Down))
 		}
 	}
 	return texts
@@ -311,7 +313,7 @@ func (c *Cluster) WhyNoFailoverCandidate() string {
 	n, _ := c.Node(best)
 	switch _, live := c.LiveInstance(n); {
 	case n.Primary:
-		return "no eligible replica is known to have all of its data"
+		return "no replica that can be promoted is known to have all of the primary's data"
 	case !live && c.PrimaryService().Up():
 		return n.Name() + " is the most advanced replica and is not running"
 	}

@@ -35,7 +35,8 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 		return ""
 	case c.isMakingProgress(n) && !in.Writable && (IsLoading(in) || !in.Running):
 		if name := c.completeReplica(); name != "" && downtime >= lease {
-			return fmt.Sprintf("the primary %s and has been unavailable for %s, while %s has all of its data",
+			return fmt.Sprintf("the primary %s and has been unavailable for %s, while replica %s has "+
+				"all of the primary's data",
 				in.Work, downtime.Round(time.Second), name)
 		}
 		return ""
@@ -71,7 +72,7 @@ func (c *Cluster) primaryRegression(n upgrade.Node, in ferryman.Instance) string
 			continue
 		}
 		if in.History != history || svc.Instance.Position > in.Position {
-			return fmt.Sprintf("the primary restarted at %s, behind %s at %s",
+			return fmt.Sprintf("the primary restarted with data only up to %s, while replica %s has data up to %s",
 				in.Place(), other.Name(), svc.Instance.Place())
 		}
 	}

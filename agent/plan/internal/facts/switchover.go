@@ -149,7 +149,8 @@ func (c *Cluster) BetterCandidate(sw *ferryman.Switchover, fenced ferryman.Resul
 			continue
 		}
 		if c.IsAhead(in, old) && c.IsAhead(in, candidate) && !c.mayPassOver(n, candidate) {
-			return fmt.Sprintf("%s is at %s, ahead of both the candidate and %s, which was fenced at %s",
+			return fmt.Sprintf("node %s has data up to %s, which is ahead of both the switchover "+
+				"candidate and the old primary %s (fenced at %s)",
 				n.Name(), in.Place(), c.Name(sw.From), old.Place())
 		}
 	}

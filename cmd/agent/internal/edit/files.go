@@ -53,7 +53,7 @@ func Save(path string, text []byte) error {
 	case err != nil:
 		return fmt.Errorf("save %s: %w", path, err)
 	case !info.Mode().IsRegular():
-		return fmt.Errorf("save %s: not a regular file", path)
+		return fmt.Errorf("cannot save %s: not a regular file", path)
 	}
 	owner := info.Sys().(*syscall.Stat_t)
 	return atomicfile.Write(path, text, info.Mode().Perm(), atomicfile.Owner(int(owner.Uid), int(owner.Gid)))

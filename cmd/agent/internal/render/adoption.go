@@ -63,8 +63,9 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 	case s.Unit.Other != "":
 		step("leave its process under external control: %s", s.Unit.Unfit)
 	default:
-		step("apply the cluster's configuration at its next restart (`ferryman restart`), " +
-			"which interrupts writes for a switchover or, without replicas, for the restart")
+		step("apply the cluster's configuration at the database's next restart " +
+			"(`ferryman restart`); writes are then interrupted during a switchover " +
+			"or, if there are no replicas, during the restart")
 	}
 	list := func(heading string, lines []string) {
 		if len(lines) > 0 {

@@ -118,11 +118,11 @@ func (r report) detailWarnings(d *ferryman.Detail) (all []string) {
 		}
 	}
 	if a := d.Archive; a != nil && !a.Failed.IsZero() {
-		add("WAL archiving is failing (%s, %s ago; %s pending): %s", a.File, r.ago(a.Failed),
+		add("WAL archiving is failing (file %s failed %s ago; %s pending): %s", a.File, r.ago(a.Failed),
 			files(a.Waiting), cmp.Or(ferryman.Brief(a.Error), "see the server log"))
 	} else if a != nil && a.Waiting >= longBacklog {
-		add("%d WAL files are waiting to be archived; after a switchover, "+
-			"this node replicates only once they are archived", a.Waiting)
+		add("%d WAL files are waiting to be archived; after a switchover, this node "+
+			"cannot start replicating until they are archived", a.Waiting)
 	}
 	if d.Disk != nil && d.Disk.Short() {
 		add("only %s of %s is free in %s; free some space, because the database stops when its disk is full",

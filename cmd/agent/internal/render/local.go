@@ -109,7 +109,7 @@ func (v LocalView) Missing() string {
 	if l := v.State.Primary.Lease; l != nil && l.Enforced {
 		missing += "; until then there is no failover, and the primary accepts writes only while it holds its lease"
 		if v.State.Format >= ferryman.FormatControls {
-			missing += ", which failsafe extends if all replica hosts are reachable"
+			missing += "; failsafe mode extends that lease while the primary can reach all replica hosts"
 		}
 	}
 	return missing

@@ -60,7 +60,8 @@ func SettingsWarnings(r ferryman.Report) (warnings []string) {
 			problem = "cannot keep the node asynchronous: the database chooses its synchronous " +
 				"replicas itself; see database.durability"
 		case !s.Settings(m.ID).Promotable() && m.ID == s.Primary.Node:
-			problem = "excludes the current primary from promotion; `ferryman switchover` moves the role"
+			problem = "excludes the current primary from promotion; run `ferryman switchover` " +
+				"to make another node the primary"
 		default:
 			continue
 		}

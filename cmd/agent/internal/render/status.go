@@ -48,7 +48,7 @@ func (r report) header(p *page) {
 // refused prints why the newest desired state was rejected, if it was.
 func (r report) refused(p *page) {
 	if f := Refused(r.State); f != nil {
-		p.line(text{"Refused ", red}, text{s: fmt.Sprintf("a new desired state %s ago, nothing changed: %s",
+		p.line(text{"Refused ", red}, text{s: fmt.Sprintf("a new desired state %s ago, so nothing changed: %s",
 			r.ago(f.At), strings.ReplaceAll(f.Reason, "\n", "; "))})
 	}
 }
@@ -79,8 +79,7 @@ func (r report) failoverMode() text {
 	case s.Frozen != nil:
 		return text{"no automatic failover while the cluster is frozen", amber}
 	case enforced && r.votes() < 3:
-		return text{fmt.Sprintf("automatic failover is impossible: it needs 3 Raft voters, "+
-			"and the cluster has %d", r.votes()), amber}
+		return text{fmt.Sprintf("automatic failover is impossible (needs 3 Raft voters, has %d)", r.votes()), amber}
 	case enforced && l.Longest > l.Length:
 		return text{s: fmt.Sprintf("failover is automatic (lease %s; an earlier lease of %s has not expired)",
 			l.Length, l.Longest)}

@@ -27,7 +27,7 @@ var transitions = map[ferryman.TransitionKind]string{
 	ferryman.MoveWant:            "mark NODE as STATUS",
 	ferryman.MoveForget:          "remove NODE from the cluster",
 	ferryman.MoveEndHold:         "end the expired freeze or rollout pause",
-	ferryman.MoveForgetRequest:   "close the request for hosts",
+	ferryman.MoveForgetRequest:   "mark the request for new hosts as finished",
 	ferryman.MoveRaiseFormat:     "upgrade the state format",
 	ferryman.MoveKeys:            "advance the key rotation",
 	ferryman.MoveEndNodeRequest:  "finish the restart or reinit of NODE",
