@@ -76,8 +76,8 @@ func openHost(
 			continue
 		}
 		if err := h.releases.Alone(ctx, db.Engine, db.Slot); err != nil {
-			log.Warn("cannot record the current database release for older agents; after an agent "+
-				"downgrade, a different database version may start", "service", db.Slot, "error", err)
+			log.Warn("cannot record the current database release in the format that older "+
+				"agents read; if the agent is downgraded, it may start a different database version", "service", db.Slot, "error", err)
 		}
 	}
 	i, err := database.Guarded(all, traits)

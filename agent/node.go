@@ -236,7 +236,7 @@ func (n *node) openIdentity(ctx context.Context) (err error) {
 		return err
 	}
 	if name := n.identity.Self().Name; name != n.cfg.Node.Name {
-		return fmt.Errorf("the certificate in %s belongs to %s, but node.name is %s: %w",
+		return fmt.Errorf("the certificate in %s belongs to node %s, but node.name is %s: %w",
 			dir, name, n.cfg.Node.Name, ferryman.ErrConflict)
 	}
 	n.trust, err = trust.Open(n.cfg.Source, n.cfg.DataDir, n.clusterID())
@@ -303,7 +303,7 @@ func (n *node) openRaft(known contacts.List) (err error) {
 	}
 	n.closers = append(n.closers, g.Raft.Close)
 	if stored := g.State().Cluster; stored != "" && stored != n.clusterID() {
-		return fmt.Errorf("%w: the data in %s belongs to cluster %s, but the certificate is for %s",
+		return fmt.Errorf("%w: the data in %s belongs to cluster %s, but the certificate is for cluster %s",
 			ferryman.ErrWrongCluster, n.cfg.DataDir, stored, n.clusterID())
 	}
 	return membership.Bootstrap(g, n.cfg.DataDir, n.cfg.Node.Address, n.clusterID(), n.log)

@@ -54,7 +54,7 @@ func newHosts(p Provisioner, path string, log *slog.Logger) (*hosts, error) {
 			err = json.Unmarshal(raw, &h.memory)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("read the api-server's state file %s: %w", path, err)
+			return nil, fmt.Errorf("cannot read the api-server's state file %s: %w", path, err)
 		}
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
@@ -93,8 +93,8 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		if h.path != "" {
 			forget = "stop the api-server, delete " + h.path + ", and start it again"
 		}
-		return fmt.Errorf("%w: the request is from Raft term %d, but a leader of term %d has already made "+
-			"one; if this is a new cluster, %s",
+		return fmt.Errorf("%w: the request is from a leader of Raft term %d, but a newer leader "+
+			"(term %d) has already requested hosts; if this is a new cluster, %s",
 			ferryman.ErrConflict, r.Term, h.memory.Term, forget)
 	}
 	running, err := h.provisioner.List(ctx)
@@ -136,7 +136,7 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		h.log.Info("more hosts are running than requested; waiting for the cluster to name the hosts to remove", "running", len(present), "asked", r.NumDesiredHosts)
 	}
 	if _, static := h.provisioner.(Static); static && len(create)+len(remove) > 0 {
-		return fmt.Errorf("%w: this api-server has no provisioner; manually create %d hosts and remove %v", ferryman.ErrUnsupported, len(create), remove)
+		return fmt.Errorf("%w: this api-server has no provisioner; manually create %d hosts and remove the hosts %v", ferryman.ErrUnsupported, len(create), remove)
 	} else if static {
 		return h.save()
 	}

@@ -233,7 +233,7 @@ func (p *Process) write(name string, r record) error {
 // directory is kept, because data is never deleted automatically.
 func (p *Process) Remove(ctx context.Context, name string, lost bool) error {
 	if !source.ValidName(name) {
-		return fmt.Errorf("remove host: %w: %q is not a valid host name", ferryman.ErrInvalid, name)
+		return fmt.Errorf("cannot remove host: %w: %q is not a valid host name", ferryman.ErrInvalid, name)
 	}
 	r, err := p.read(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -281,7 +281,7 @@ func (p *Process) stop(ctx context.Context, name string, r record) error {
 		select {
 		case <-again.C:
 		case <-over.C:
-			p.Log.Warn("the agent did not stop in time; killing its host", "host", name, "after", timeout)
+			p.Log.Warn("the agent did not stop in time; killing all processes of its simulated host", "host", name, "after", timeout)
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()

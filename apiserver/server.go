@@ -62,14 +62,14 @@ func New(config Config) (*Server, error) {
 	}
 	s := &Server{config: config, closing: make(chan struct{})}
 	s.document.changed = make(chan struct{})
-	s.document.problem = "the file has not been read yet"
+	s.document.problem = "the desired state file has not been read yet"
 	var err error
 	if s.hosts, err = newHosts(config.Provisioner, config.State, config.Log); err != nil {
 		return nil, err
 	}
 	if config.Artefacts != "" {
 		if s.artefacts, err = os.OpenRoot(config.Artefacts); err != nil {
-			return nil, fmt.Errorf("open the artefacts directory: %w", err)
+			return nil, fmt.Errorf("cannot open the artefacts directory: %w", err)
 		}
 	}
 	return s, nil

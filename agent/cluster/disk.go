@@ -37,7 +37,8 @@ const (
 func OnDisk(dir string, logger *slog.Logger) (Stores, error) {
 	base := filepath.Join(dir, storeDir)
 	if err := os.MkdirAll(base, 0o700); err != nil {
-		return Stores{}, fmt.Errorf("create the Raft store in data directory %s: %w; the directory must be writable by the agent's user", dir, err)
+		return Stores{}, fmt.Errorf("cannot create the Raft store in data directory %s: %w; the directory "+
+			"must be writable by the agent's user", dir, err)
 	}
 	path := filepath.Join(base, storeFile)
 	if err := check(base, path); err != nil {
@@ -52,7 +53,7 @@ func OnDisk(dir string, logger *slog.Logger) (Stores, error) {
 	}
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(base, keepSnapshots, telemetry.HCLog(logger, "raft.snapshots"))
 	if err != nil {
-		return Stores{}, errors.Join(fmt.Errorf("open the Raft snapshots in %s: %w", base, err), store.Close())
+		return Stores{}, errors.Join(fmt.Errorf("cannot open the Raft snapshots in %s: %w", base, err), store.Close())
 	}
 	kept := &roomy{BoltStore: store, log: logger}
 	kept.keep()
@@ -71,11 +72,12 @@ func check(base, path string) error {
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		if snapshot := anySnapshot(base); snapshot != "" {
-			return fmt.Errorf("%w: %s is missing although snapshot %s exists, so this node's votes and latest log entries are lost; %s", ErrCorrupt, path, snapshot, rejoin)
+			return fmt.Errorf("%w: file %s is missing although snapshot %s exists, so this node's Raft "+
+				"votes and latest Raft log entries are lost; %s", ErrCorrupt, path, snapshot, rejoin)
 		}
 		return create(path)
 	case err != nil:
-		return fmt.Errorf("open the Raft store %s: %w", path, err)
+		return fmt.Errorf("cannot open the Raft store %s: %w", path, err)
 	case info.Size() == 0:
 		// bbolt would treat an empty file as a new store. Ours are never empty; see create.
 		return fmt.Errorf("%w: %s is empty; %s", ErrCorrupt, path, rejoin)
@@ -88,17 +90,17 @@ func check(base, path string) error {
 func create(path string) error {
 	fresh := path + ".new"
 	if err := os.Remove(fresh); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("create the Raft store %s: %w", path, err)
+		return fmt.Errorf("cannot create the Raft store %s: %w", path, err)
 	}
 	store, err := raftboltdb.New(raftboltdb.Options{Path: fresh, BoltOptions: boltOptions()})
 	if err != nil {
-		return fmt.Errorf("create the Raft store %s: %w; the directory must be writable by the agent's user", path, err)
+		return fmt.Errorf("cannot create the Raft store %s: %w; the directory must be writable by the agent's user", path, err)
 	}
 	if err := store.Close(); err != nil {
-		return fmt.Errorf("create the Raft store %s: %w", path, err)
+		return fmt.Errorf("cannot create the Raft store %s: %w", path, err)
 	}
 	if err := atomicfile.Rename(fresh, path); err != nil {
-		return fmt.Errorf("create the Raft store %s: %w", path, err)
+		return fmt.Errorf("cannot create the Raft store %s: %w", path, err)
 	}
 	return nil
 }
@@ -122,7 +124,7 @@ func verify(path string) (err error) {
 	return db.View(func(tx *bbolt.Tx) error {
 		info, err := os.Stat(path)
 		if err != nil {
-			return fmt.Errorf("open the Raft store %s: %w", path, err)
+			return fmt.Errorf("cannot open the Raft store %s: %w", path, err)
 		}
 		if info.Size() < tx.Size() {
 			return storeError(path, fmt.Errorf("the file is truncated to %d of %d bytes", info.Size(), tx.Size()))
@@ -180,7 +182,7 @@ func storeError(path string, err error) error {
 	case errors.Is(err, bolterrors.ErrTimeout):
 		return fmt.Errorf("%w: %s is locked by another process", ErrInUse, path)
 	case errors.Is(err, os.ErrPermission), errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("open the Raft store %s: %w; it must be readable and writable by the agent's user", path, err)
+		return fmt.Errorf("cannot open the Raft store %s: %w; it must be readable and writable by the agent's user", path, err)
 	default:
 		return fmt.Errorf("%w: %s: %w; %s", ErrCorrupt, path, err, rejoin)
 	}

@@ -91,7 +91,7 @@ func (n *Node) Leader() (Leader, bool) {
 // fails while this node is the leader.
 func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) error {
 	if !n.leading.TryLock() {
-		return errors.New("only one call of Lead may run at a time")
+		return errors.New("internal error: only one call of Node.Lead may run at a time")
 	}
 	defer n.leading.Unlock()
 	for {
@@ -100,7 +100,7 @@ func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) 
 			return err
 		}
 		if err := n.lead(ctx, l, f); err != nil {
-			return fmt.Errorf("as Raft leader in term %d: %w", l.term, err)
+			return fmt.Errorf("failed while acting as Raft leader in term %d: %w", l.term, err)
 		}
 	}
 }
@@ -169,7 +169,7 @@ func (l *leadership) Term() uint64 { return l.term }
 
 func (l *leadership) Propose(ctx context.Context, data []byte) (uint64, any, error) {
 	if len(data) == 0 || len(data) > MaxEntry {
-		return 0, nil, fmt.Errorf("propose %d bytes: %w (1 to %d are allowed)", len(data), ErrTooLarge, MaxEntry)
+		return 0, nil, fmt.Errorf("cannot submit a change of %d bytes to Raft: %w (1 to %d bytes are allowed)", len(data), ErrTooLarge, MaxEntry)
 	}
 	index, a, err := l.commit(ctx, encodeEntry(l.term, data))
 	if err != nil {

@@ -19,7 +19,8 @@ func Lock(dir string) (io.Closer, error) {
 	path := filepath.Join(dir, lockFile)
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("lock the data directory %s: %w; the directory must be writable by the agent's user", dir, err)
+		return nil, fmt.Errorf("cannot lock the data directory %s: %w; the directory must be writable "+
+			"by the agent's user", dir, err)
 	}
 	if err := flock(f); err != nil {
 		holder := readPID(f)
@@ -27,13 +28,13 @@ func Lock(dir string) (io.Closer, error) {
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, fmt.Errorf("%w: %s (pid %s); stop that agent or use a different data directory", ErrInUse, dir, holder)
 		}
-		return nil, fmt.Errorf("lock the data directory %s: %w", dir, err)
+		return nil, fmt.Errorf("cannot lock the data directory %s: %w", dir, err)
 	}
 	// The PID is informational only. Overwriting the previous one works on a full disk.
 	pid := []byte(strconv.Itoa(os.Getpid()) + "\n")
 	if err := errors.Join(writeAt(f, pid), f.Truncate(int64(len(pid)))); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("lock the data directory %s: %w", dir, err)
+		return nil, fmt.Errorf("cannot lock the data directory %s: %w", dir, err)
 	}
 	return held{f}, nil
 }

@@ -69,7 +69,7 @@ func (r *replica) Apply(l *raft.Log) any {
 	term, data, err := decodeEntry(l.Data)
 	switch {
 	case err != nil:
-		err = fmt.Errorf("apply Raft log entry %d (term %d): %w", l.Index, l.Term, err)
+		err = fmt.Errorf("cannot apply Raft log entry %d (term %d): %w", l.Index, l.Term, err)
 		r.stop(err)
 		return answer{err: err}
 	case len(data) == 0: // a barrier
@@ -77,11 +77,12 @@ func (r *replica) Apply(l *raft.Log) any {
 			out.err = ferryman.ErrNotLeader
 		}
 	case term != l.Term:
-		out.err = fmt.Errorf("%w: the entry was proposed in Raft term %d but appended in term %d", ferryman.ErrNotLeader, term, l.Term)
+		out.err = fmt.Errorf("%w: leadership changed while the entry was being written (proposed in "+
+			"Raft term %d, appended in term %d)", ferryman.ErrNotLeader, term, l.Term)
 	default:
 		out.result = r.machine.Apply(l.Index, data)
 		if fatal := fatalOf(out.result); fatal != nil {
-			fatal = fmt.Errorf("apply Raft log entry %d (term %d): %w", l.Index, l.Term, fatal)
+			fatal = fmt.Errorf("cannot apply Raft log entry %d (term %d): %w", l.Index, l.Term, fatal)
 			r.stop(fatal)
 			return answer{err: fatal}
 		}
@@ -106,7 +107,7 @@ func (r *replica) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	state, err := r.machine.Snapshot()
 	if err != nil {
-		return nil, fmt.Errorf("take a snapshot of the cluster state: %w", err)
+		return nil, fmt.Errorf("cannot take a snapshot of the cluster state: %w", err)
 	}
 	r.mu.Lock()
 	head, err := json.Marshal(snapshotHead{Applied: r.applied, Configuration: r.conf})
@@ -128,12 +129,12 @@ func (r *replica) Restore(from io.ReadCloser) error {
 	line, state, found := bytes.Cut(all, []byte{'\n'})
 	var head snapshotHead
 	if err := json.Unmarshal(line, &head); !found || err != nil {
-		err = fmt.Errorf("read a Raft snapshot of %d bytes: invalid header: %w", len(all), err)
+		err = fmt.Errorf("cannot read a Raft snapshot of %d bytes: invalid header: %w", len(all), err)
 		r.stop(err)
 		return err
 	}
 	if err := r.machine.Restore(state); err != nil {
-		err = fmt.Errorf("restore the cluster state from the Raft snapshot at index %d: %w", head.Applied, err)
+		err = fmt.Errorf("cannot restore the cluster state from the Raft snapshot at index %d: %w", head.Applied, err)
 		r.stop(err)
 		return err
 	}
@@ -190,7 +191,7 @@ func (r *replica) wait(ctx, node context.Context, index uint64) error {
 		case <-node.Done():
 			return context.Cause(node)
 		case <-ctx.Done():
-			return fmt.Errorf("wait for Raft index %d to be applied (currently at %d): %w", index, r.at(), context.Cause(ctx))
+			return fmt.Errorf("gave up waiting for this node to apply Raft log entry %d (it is at entry %d): %w", index, r.at(), context.Cause(ctx))
 		}
 	}
 }

@@ -32,17 +32,17 @@ func WriteMarker(dir string, m Marker) error {
 	case err == nil && old == m:
 		return nil
 	case err == nil:
-		return fmt.Errorf("cannot bootstrap cluster %q: the bootstrap marker %s already exists for cluster "+
-			"%q; remove the file if that was a mistake", m.Cluster, path, old.Cluster)
+		return fmt.Errorf("cannot bootstrap cluster %q: file %s shows that `ferryman init` was "+
+			"already run here for cluster %q; remove the file if that was a mistake", m.Cluster, path, old.Cluster)
 	case !errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("write the bootstrap marker for cluster %q: %w", m.Cluster, err)
+		return fmt.Errorf("cannot record that this node is to bootstrap cluster %q: %w", m.Cluster, err)
 	}
 	b, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
 	if err := atomicfile.Write(path, append(b, '\n'), 0o600); err != nil {
-		return fmt.Errorf("write the bootstrap marker for cluster %q: %w", m.Cluster, err)
+		return fmt.Errorf("cannot record that this node is to bootstrap cluster %q: %w", m.Cluster, err)
 	}
 	return nil
 }
@@ -65,17 +65,17 @@ func ConsumeMarker(dir string, hasState bool) (Marker, bool, error) {
 		case errors.Is(err, os.ErrNotExist):
 			return Marker{}, false, nil
 		case err != nil:
-			return Marker{}, false, fmt.Errorf("check whether this node has bootstrapped a cluster: %w", err)
+			return Marker{}, false, fmt.Errorf("cannot check whether this node has bootstrapped a cluster: %w", err)
 		default:
 			return old, false, fmt.Errorf("%w: according to %s this node was to bootstrap cluster %q, but it has no Raft state; either the agent stopped during bootstrap or the state was deleted; "+
 				"if the cluster has other nodes, let this node join them; if it never had any, run `ferryman init` again", ErrMarkerUsed, used, old.Cluster)
 		}
 	}
 	if err != nil {
-		return Marker{}, false, fmt.Errorf("read the bootstrap marker: %w", err)
+		return Marker{}, false, fmt.Errorf("cannot check whether this node is to bootstrap a cluster: %w", err)
 	}
 	if err := atomicfile.Rename(path, used); err != nil {
-		return Marker{}, false, fmt.Errorf("record the bootstrap marker as used: %w", err)
+		return Marker{}, false, fmt.Errorf("cannot record that this node has begun to bootstrap a cluster: %w", err)
 	}
 	return m, !hasState, nil
 }

@@ -26,11 +26,12 @@ func (l *leadership) AddNonvoter(ctx context.Context, id, address string) (uint6
 			return nil, fmt.Errorf("%w: a node needs an ID and an address", ferryman.ErrInvalid)
 		}
 		if other, ok := byAddress(now.Servers, address); ok && other.ID != id {
-			return nil, fmt.Errorf("%w: the address is in use by %s; remove that node first", ferryman.ErrConflict, other.ID)
+			return nil, fmt.Errorf("%w: the address is in use by node %s; remove that node first", ferryman.ErrConflict, other.ID)
 		}
 		if s, ok := byID(now.Servers, id); ok {
 			if s.Suffrage == Voter {
-				return nil, fmt.Errorf("%w: the node is already a voter at %s and must be demoted first", ferryman.ErrConflict, s.Address)
+				return nil, fmt.Errorf("%w: the node is already a Raft voter at address %s and must be demoted "+
+					"to a nonvoter first", ferryman.ErrConflict, s.Address)
 			}
 			if s.Address == address {
 				return nil, nil

@@ -126,7 +126,7 @@ func start(rc *raft.Config, fsm raft.FSM, deps Deps) (r *raft.Raft, err error) {
 	}()
 	r, err = raft.NewRaft(rc, fsm, deps.Stores.Logs, deps.Stores.Stable, deps.Stores.Snapshots, deps.Transport)
 	if err != nil {
-		return nil, fmt.Errorf("start Raft: %w; if the store is corrupt: %s", err, rejoin)
+		return nil, fmt.Errorf("cannot start Raft: %w; if the store is corrupt: %s", err, rejoin)
 	}
 	return r, nil
 }
@@ -184,7 +184,7 @@ func (n *Node) HasState() (bool, error) { return n.deps.Stores.HasState() }
 func (s Stores) HasState() (bool, error) {
 	has, err := raft.HasExistingState(s.Logs, s.Stable, s.Snapshots)
 	if err != nil {
-		return false, fmt.Errorf("check for existing Raft state: %w", err)
+		return false, fmt.Errorf("cannot check for existing Raft state: %w", err)
 	}
 	return has, nil
 }
@@ -198,7 +198,7 @@ func (n *Node) Bootstrap(members ...Server) error {
 		conf.Servers = append(conf.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
 	}
 	if _, ok := byID(members, n.cfg.ID); !ok {
-		return fmt.Errorf("bootstrap the cluster: this node (%s) is not in the member list", n.cfg.ID)
+		return fmt.Errorf("cannot bootstrap the cluster: this node (%s) is not in the initial member list", n.cfg.ID)
 	}
 	err := n.raft.BootstrapCluster(conf).Error()
 	if errors.Is(err, raft.ErrCantBootstrap) {

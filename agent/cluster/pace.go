@@ -15,8 +15,9 @@ func (n *Node) Follow(ttl time.Duration) error {
 	heartbeat := max(want.Heartbeat, n.cfg.Lease)
 	slow := ""
 	if heartbeat > want.Heartbeat {
-		slow = fmt.Sprintf("Raft elections are too slow for the primary's lease of %s (heartbeat timeout %s "+
-			"instead of %s) until this agent is restarted; increase agent.restartGeneration in the desired state",
+		slow = fmt.Sprintf("Raft elections are too slow for the primary's lease of %s (the "+
+			"heartbeat timeout is %s but should be %s) until this agent is "+
+			"restarted; to restart the agents, increase agent.restartGeneration in the desired state",
 			ttl, heartbeat, want.Heartbeat)
 	}
 	n.slow.Store(&slow)
@@ -28,7 +29,7 @@ func (n *Node) Follow(ttl time.Duration) error {
 		ElectionTimeout:   max(want.Election, heartbeat),
 	})
 	if err != nil {
-		return fmt.Errorf("adjust Raft timeouts to a primary lease of %s: %w", ttl, err)
+		return fmt.Errorf("cannot adjust Raft timeouts to a primary lease of %s: %w", ttl, err)
 	}
 	return nil
 }

@@ -57,7 +57,7 @@ func TestFollow(t *testing.T) {
 		{"one that asks for more than raft can change", 0, []time.Duration{time.Second}, "agent.restartGeneration"},
 		{"it was started for", time.Second, []time.Duration{time.Second}, ""},
 		{"until that is over", 0, []time.Duration{time.Second, 0}, ""},
-		{"and again", 0, []time.Duration{time.Second, 10 * time.Second, time.Second}, "heartbeat timeout 500ms instead of 100ms"},
+		{"and again", 0, []time.Duration{time.Second, 10 * time.Second, time.Second}, "heartbeat timeout is 500ms but should be 100ms"},
 		{"a longer one than it was started for", time.Second, []time.Duration{10 * time.Second}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -37,7 +37,7 @@ type Past struct {
 // Replay applies the whole content of the stores to the machine. It does not modify the stores.
 func Replay(stores Stores, machine Machine) (Past, error) {
 	p := Past{replica: &replica{machine: machine, halt: func(error) {}}}
-	fail := func(err error) (Past, error) { return p, fmt.Errorf("read the Raft state: %w", err) }
+	fail := func(err error) (Past, error) { return p, fmt.Errorf("cannot read the Raft state: %w", err) }
 	snapshots, err := stores.Snapshots.List()
 	if err != nil {
 		return fail(err)
@@ -84,7 +84,7 @@ func Replay(stores Stores, machine Machine) (Past, error) {
 // group's. An interrupted call can be repeated.
 func Recover(cfg Config, stores Stores, past Past) (term uint64, err error) {
 	fail := func(err error) (uint64, error) {
-		return 0, fmt.Errorf("convert this node to a single-node Raft cluster: %w", err)
+		return 0, fmt.Errorf("cannot convert this node to a single-node Raft cluster: %w", err)
 	}
 	term, err = stores.Stable.GetUint64(keyTerm)
 	if err != nil && err.Error() != "not found" { // raft also matches this text

@@ -13,7 +13,7 @@ import (
 
 func (l *leadership) Transfer(ctx context.Context, id string) error {
 	if err := l.transfer(ctx, id); err != nil {
-		return fmt.Errorf("transfer Raft leadership to %s: %w", id, err)
+		return fmt.Errorf("cannot transfer Raft leadership to %s: %w", id, err)
 	}
 	return nil
 }
@@ -32,7 +32,7 @@ func (l *leadership) transfer(ctx context.Context, id string) error {
 	}
 	if s.Suffrage != Voter {
 		// Raft would step down anyway and report success.
-		return fmt.Errorf("%w: the node is not a voter", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the node is not a Raft voter", ferryman.ErrConflict)
 	}
 
 	// Losing leadership is the goal, so it must not abort this wait, even if ctx is the

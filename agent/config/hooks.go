@@ -51,7 +51,7 @@ func (c *checker) hooks(all []hooks.Hook, witness bool) {
 			c.positive(key+".timeout", h.Timeout)
 		}
 		if slices.ContainsFunc(all[:i], func(o hooks.Hook) bool { return o.Run == h.Run && slices.Equal(o.On, h.On) }) {
-			c.errorf(key+".run", "%q: is already listed for the same events", h.Run)
+			c.errorf(key+".run", "%q: is already listed for the same events in an earlier hook; remove one of the two", h.Run)
 		}
 	}
 }

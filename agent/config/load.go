@@ -97,7 +97,7 @@ func Files(path string) ([]string, error) {
 	dir := DropIns(path)
 	names, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read the drop-ins of %s: %w", path, err)
+		return nil, fmt.Errorf("cannot read the drop-in directory of configuration file %s: %w", path, err)
 	}
 	files := []string{path}
 	for _, n := range names { // sorted by name

@@ -136,7 +136,7 @@ var reservedDirs = []string{"guard", "raft", "releases", "snapshots", "tls", "un
 func (c *checker) ownData(s section, dataDir string) {
 	dir, name := filepath.Split(filepath.Clean(s.DataDir))
 	if filepath.Clean(dir) == filepath.Clean(dataDir) && slices.Contains(reservedDirs, name) {
-		c.errorf(s.key+".data_dir", "%q: is reserved for the agent; choose another data_dir or slot", s.DataDir)
+		c.errorf(s.key+".data_dir", "%q: is reserved for the agent; choose another data_dir or service name (slot)", s.DataDir)
 	}
 }
 
@@ -213,7 +213,7 @@ func (c *checker) guard(all []section) {
 			continue
 		}
 		if first != "" {
-			c.errorf(s.key+"."+key, "%s, but %s already uses the node's only guard; "+
+			c.errorf(s.key+"."+key, "%s, but %s already uses the node's only guard (the fencing watchdog); "+
 				"run this service in a separate cluster", why, first)
 			continue
 		}

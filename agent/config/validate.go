@@ -124,7 +124,8 @@ func (c Config) validate(file string, origin map[string]place) error {
 	v.required("data_dir", c.DataDir, "")
 	v.absolute("data_dir", c.DataDir)
 	if len(c.DataDir) > maxDataDir {
-		v.errorf("data_dir", "%q: must have at most %d characters, because it contains the guard's Unix socket",
+		v.errorf("data_dir", "%q: must have at most %d characters, because a Unix socket is created "+
+			"in this directory and socket paths are limited in length",
 			c.DataDir, maxDataDir)
 	}
 	v.required("control_socket", c.ControlSocket, "")
@@ -352,7 +353,7 @@ func (c APIServer) validate(file string, origin map[string]place) error {
 	if c.Provisioner.Kind == ProvisionExec {
 		v.required("provisioner.exec", c.Provisioner.Exec, " with kind exec")
 	} else if c.Provisioner.Exec != "" {
-		v.errorf("provisioner.exec", "is for kind exec only")
+		v.errorf("provisioner.exec", "applies only when provisioner.kind is exec")
 	}
 	v.log(c.Log)
 	return v.problems.err()

@@ -42,7 +42,7 @@ func CreateCA(clusterID string) (*CA, error) {
 	}
 	key, err := newKey()
 	if err != nil {
-		return nil, fmt.Errorf("create CA of cluster %s: %w", clusterID, err)
+		return nil, fmt.Errorf("cannot create CA of cluster %s: %w", clusterID, err)
 	}
 	now := time.Now()
 	template := &x509.Certificate{
@@ -58,7 +58,7 @@ func CreateCA(clusterID string) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("create CA of cluster %s: %w", clusterID, err)
+		return nil, fmt.Errorf("cannot create CA of cluster %s: %w", clusterID, err)
 	}
 	return newCA(der, key)
 }
@@ -118,11 +118,12 @@ func LoadCA(dir string) (*CA, error) {
 func (ca *CA) Save(dir string) error {
 	old, err := LoadCA(dir)
 	if err == nil && !old.cert.Equal(ca.cert) {
-		return fmt.Errorf("save CA of cluster %s: %s already contains the CA of cluster %s; move it away first", ca.cluster, dir, old.cluster)
+		return fmt.Errorf("cannot save the CA of cluster %s: directory %s already contains the CA "+
+			"of cluster %s; move the existing CA files away first", ca.cluster, dir, old.cluster)
 	}
 	keyPEM, err := ca.KeyPEM()
 	if err != nil {
-		return fmt.Errorf("save CA of cluster %s: %w", ca.cluster, err)
+		return fmt.Errorf("cannot save CA of cluster %s: %w", ca.cluster, err)
 	}
 	if err := makeDir(dir); err != nil {
 		return err
@@ -155,7 +156,7 @@ func (ca *CA) Issue(name string, hosts []string, public crypto.PublicKey, ttl ti
 		return nil, fmt.Errorf("issue certificate: %w", err)
 	}
 	if ttl <= 0 {
-		return nil, fmt.Errorf("issue certificate for %s: lifetime %v must be positive", peer, ttl)
+		return nil, fmt.Errorf("cannot issue a certificate for %s: lifetime %v must be positive", peer, ttl)
 	}
 	template := nodeTemplate(peer, ttl)
 	if template.NotAfter.After(ca.cert.NotAfter) {
@@ -337,7 +338,7 @@ func parseKey(b []byte) (crypto.Signer, error) {
 	}
 	s, ok := k.(crypto.Signer)
 	if !ok {
-		return nil, fmt.Errorf("a key of type %T cannot sign", k)
+		return nil, fmt.Errorf("a private key of type %T cannot be used for signing", k)
 	}
 	return s, nil
 }

@@ -47,7 +47,7 @@ func WriteNode(dir string, caPEM, certPEM, keyPEM []byte) error {
 // makeDir creates a private directory. An existing one keeps its mode.
 func makeDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("create the certificate directory: %w", err)
+		return fmt.Errorf("cannot create the certificate directory: %w", err)
 	}
 	return nil
 }
@@ -84,9 +84,9 @@ func unreadable(path string, err error) error {
 	}
 	info, statErr := os.Stat(path)
 	if statErr != nil {
-		return fmt.Errorf("read certificates: this process (uid %d) cannot access directory %s: %w", os.Geteuid(), filepath.Dir(path), err)
+		return fmt.Errorf("cannot read certificates: this process (uid %d) cannot access directory %s: %w", os.Geteuid(), filepath.Dir(path), err)
 	}
-	return fmt.Errorf("read certificates: %s has mode %04o%s, but this process runs as uid %d: %w", path, info.Mode().Perm(), owner(info), os.Geteuid(), err)
+	return fmt.Errorf("cannot read certificates: %s has mode %04o%s, but this process runs as uid %d: %w", path, info.Mode().Perm(), owner(info), os.Geteuid(), err)
 }
 
 func owner(info fs.FileInfo) string {

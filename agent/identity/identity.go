@@ -45,7 +45,7 @@ func Open(dir string, log *slog.Logger) (*Identity, error) {
 	id := &Identity{dir: dir, log: log, judge: byAuthority}
 	if turned(dir) {
 		if err := endTurn(dir); err != nil {
-			return nil, fmt.Errorf("finish the key rotation in %s: %w", dir, err)
+			return nil, fmt.Errorf("cannot finish the key rotation in %s: %w", dir, err)
 		}
 	}
 	var err error
@@ -57,7 +57,8 @@ func Open(dir string, log *slog.Logger) (*Identity, error) {
 	}
 	id.self = id.now.peer
 	if end := id.now.tls.Leaf.NotAfter; time.Now().After(end) {
-		log.Warn("this node's certificate has expired; nodes that do not know its key will reject it", "node", id.self.Name, "expired", end, "dir", dir)
+		log.Warn("this node's certificate has expired; only nodes that already know this "+
+			"node's public key will still accept it", "node", id.self.Name, "expired", end, "dir", dir)
 	}
 	return id, nil
 }
@@ -152,7 +153,7 @@ func (id *Identity) Extend(ttl time.Duration) error {
 	m := id.current()
 	key, ok := m.tls.PrivateKey.(crypto.Signer)
 	if !ok {
-		return fmt.Errorf("renew certificate of %s: its key cannot sign", id.self)
+		return fmt.Errorf("cannot renew the certificate of %s: its private key cannot be used for signing", id.self)
 	}
 	cert, err := selfSigned(id.self, key, ttl)
 	if err != nil {
@@ -186,15 +187,15 @@ func (id *Identity) Next() (string, error) {
 		}
 	}
 	if err != nil {
-		return "", fmt.Errorf("prepare the next key of %s: %w", id.self, err)
+		return "", fmt.Errorf("cannot prepare a new key for node %s (key rotation): %w", id.self, err)
 	}
 	key, err := parseKey(raw)
 	if err != nil {
-		return "", fmt.Errorf("prepare the next key of %s: %w", id.self, err)
+		return "", fmt.Errorf("cannot prepare a new key for node %s (key rotation): %w", id.self, err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
 	if err != nil {
-		return "", fmt.Errorf("prepare the next key of %s: %w", id.self, err)
+		return "", fmt.Errorf("cannot prepare a new key for node %s (key rotation): %w", id.self, err)
 	}
 	return fingerprint(public), nil
 }
@@ -245,7 +246,7 @@ func (id *Identity) DropCA() (dropped bool, err error) {
 		err = atomicfile.SyncDir(id.dir)
 	}
 	if err != nil {
-		return false, fmt.Errorf("remove the CA key from this node: %w", err)
+		return false, fmt.Errorf("cannot remove the CA key from this node: %w", err)
 	}
 	return true, nil
 }
@@ -321,7 +322,8 @@ func AnyNode(Peer) error { return nil }
 func OnlyNode(name string) func(Peer) error {
 	return func(p Peer) error {
 		if p.Name != name {
-			return fmt.Errorf("%w: expected %s, but reached %s; check whether the node's address has changed", ErrWrongPeer, name, p.Name)
+			return fmt.Errorf("%w: expected node %s, but reached node %s; check whether the expected "+
+				"node's address has changed", ErrWrongPeer, name, p.Name)
 		}
 		return nil
 	}

@@ -46,7 +46,7 @@ func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certifi
 	// Check this first, because another cluster's CA would be reported merely as unknown. The
 	// unverified claim is used only to reject.
 	if peer.Cluster != cluster {
-		return Shown{}, fmt.Errorf("%w: the certificate of %s is for cluster %s, but this node belongs to %s", ferryman.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
+		return Shown{}, fmt.Errorf("%w: the certificate of node %s is for cluster %s, but this node belongs to cluster %s", ferryman.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
 	}
 	shown := Shown{Peer: peer, Key: Fingerprint(leaf), Called: usage == x509.ExtKeyUsageServerAuth}
 	paths, err := leaf.Verify(options(authorities, chain, time.Now(), usage))

@@ -65,7 +65,7 @@ func (c Client) ask(ctx context.Context, verb Verb, key string, p ferryman.Packa
 	}
 	path := r.document(c.Run)
 	if err := os.WriteFile(path, document, 0o600); err != nil {
-		return fmt.Errorf("write the request for the package installer: %w", err)
+		return fmt.Errorf("cannot write the request for the package installer: %w", err)
 	}
 	defer os.Remove(path)
 	began := time.Now()

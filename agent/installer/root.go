@@ -157,7 +157,7 @@ func (r Root) flock(name string, how int) (*os.File, error) {
 func (r Root) judge(req Request) (p ferryman.Package, keep int, err error) {
 	raw, err := read(req.document(r.Run))
 	if err != nil {
-		return p, 0, fmt.Errorf("read the agent's request: %w", err)
+		return p, 0, fmt.Errorf("cannot read the agent's request: %w", err)
 	}
 	files, err := config.Files(r.Config)
 	if err != nil {
@@ -208,8 +208,9 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 		err = json.Unmarshal(before, &known)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return p, 0, fmt.Errorf("read the installer's record of the last verified desired state: %s: %w; "+
-			"restore the file, or move it away to accept any generation signed by the trusted keys", path, err)
+		return p, 0, fmt.Errorf("cannot read the installer's record of the last verified desired state: "+
+			"%s: %w; restore the file, or move it away to accept any generation "+
+			"signed by the trusted keys", path, err)
 	}
 	if known.Cluster == "" {
 		d, _, err := keys.Open(raw, "desired state")
@@ -223,8 +224,9 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 		return p, 0, err
 	}
 	if d.Cluster != known.Cluster { // exact: root cannot tell a name from an ID, so "orders" would match "orders-eu"
-		return p, 0, fmt.Errorf("%w: it is for cluster %s, but the package installer knows this cluster as "+
-			"%s; use that value in the desired state and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
+		return p, 0, fmt.Errorf("%w: the desired state is for cluster %s, but the package installer "+
+			"knows this cluster as %s; set `cluster` to the latter in the desired "+
+			"state and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
 	}
 	next := memory{known.With(d, mark), known.Cluster}
 	if !next.Equal(known.Memory) {
@@ -233,7 +235,7 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 			err = install.WriteFile(path, append(content, '\n'), 0o600)
 		}
 		if err != nil {
-			return p, 0, fmt.Errorf("record the verified desired state: %w", err)
+			return p, 0, fmt.Errorf("cannot record the verified desired state: %w", err)
 		}
 	}
 	for _, binding := range next.Releases {
@@ -260,7 +262,8 @@ func packageOf(binding string) (p ferryman.Package, err error) {
 // allowed rejects packages that may never be installed, regardless of signatures.
 func allowed(key string, p ferryman.Package) error {
 	if engine, _, _ := strings.Cut(key, "/"); engine == ferryman.AgentEngine || p.Name == ferryman.AgentEngine {
-		return fmt.Errorf("%w: %s is the agent itself, which cannot be upgraded as an OS package this way", ferryman.ErrInvalid, p.Name)
+		return fmt.Errorf("%w: %s is the agent itself, which Ferryman cannot upgrade from an OS "+
+			"package; provide the release as a tarball (archive)", ferryman.ErrInvalid, p.Name)
 	}
 	return p.Check()
 }

@@ -47,7 +47,7 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	conn, info, err := c.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
 		if !errors.Is(err, io.EOF) { // EOF is a load balancer's port check
-			c.log.Warn("refused a connection to the peer port", "from", raw.RemoteAddr(), "error", err)
+			c.log.Warn("refused a connection to the agent's peer port (node.listen)", "from", raw.RemoteAddr(), "error", err)
 		}
 		return nil, nil, err
 	}

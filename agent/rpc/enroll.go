@@ -36,10 +36,11 @@ func Enroll(ctx context.Context, dir, name string, token identity.Token, address
 		return fmt.Errorf("enroll: %w node name %q", ferryman.ErrInvalid, name)
 	}
 	if identity.Exists(dir) {
-		return fmt.Errorf("enroll %s: %w: %s already contains a certificate; move it away to enroll again", name, ferryman.ErrConflict, dir)
+		return fmt.Errorf("cannot enroll node %s: %w: directory %s already contains a certificate; "+
+			"move the certificate away to enroll again", name, ferryman.ErrConflict, dir)
 	}
 	if len(addresses) == 0 {
-		return fmt.Errorf("enroll %s: %w: no address of a cluster member was given", name, ferryman.ErrInvalid)
+		return fmt.Errorf("cannot enroll node %s: %w: no address of a cluster member was given", name, ferryman.ErrInvalid)
 	}
 	req, key, err := identity.NewRequest(name)
 	if err != nil {
@@ -100,7 +101,7 @@ func Introduce(dir string, members []Node) error {
 		err = atomicfile.Write(filepath.Join(dir, membersFile), raw, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("save the initial member list: %w", err)
+		return fmt.Errorf("cannot save the initial member list: %w", err)
 	}
 	return nil
 }
@@ -116,7 +117,7 @@ func Introduced(dir string) (members []Node, err error) {
 		err = json.Unmarshal(raw, &members)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the initial member list %s: %w", path, err)
+		return nil, fmt.Errorf("cannot read the initial member list %s: %w", path, err)
 	}
 	return members, nil
 }

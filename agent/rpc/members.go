@@ -72,7 +72,7 @@ func (m *Members) ExpectAt(address string, p identity.Peer) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: reached %s at %s, which is not its registered address", identity.ErrWrongPeer, p.Name, address)
+	return fmt.Errorf("%w: node %s answered at %s, which is not its registered address", identity.ErrWrongPeer, p.Name, address)
 }
 
 // ErrOutcast means that the node was revoked and its key is no longer accepted.
@@ -101,8 +101,8 @@ func (m *Members) Judge(s identity.Shown) error {
 		return s.Doubt
 	case m.membership.Closed(s.Authority):
 		return fmt.Errorf("%w: the certificate of %s is from a CA that is no longer trusted, "+
-			"because a node that had its key was revoked; issue a new one with `ferryman certs token` or "+
-			"`ferryman certs issue %s`",
+			"because a node that had the CA key was revoked; issue a new certificate "+
+			"with `ferryman certs token` or `ferryman certs issue %s`",
 			identity.ErrUntrusted, s.Name, s.Name)
 	}
 	return nil
@@ -161,7 +161,7 @@ func (m *Members) Authorize(c Call) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: the %s message from %s (%s at %s) claims to be from %s at %s", ErrWrongSender, c.Method, c.Peer.Name, known[0].ID, known[0].Address, id, address)
+	return fmt.Errorf("%w: the %s message came from node %s (ID %s at %s) but claims to be from ID %s at %s", ErrWrongSender, c.Method, c.Peer.Name, known[0].ID, known[0].Address, id, address)
 }
 
 // known returns the nodes with this name in the local state and among those admitted.

@@ -33,7 +33,7 @@ func ListenControl(path string) (net.Listener, error) {
 			return nil, fmt.Errorf("control socket: %w", err)
 		}
 		if err := os.Remove(path); err != nil {
-			return nil, fmt.Errorf("control socket: remove the stale socket file: %w", err)
+			return nil, fmt.Errorf("cannot remove the stale control socket file: %w", err)
 		}
 		ln, err = net.Listen("unix", path)
 	}

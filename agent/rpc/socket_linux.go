@@ -33,7 +33,7 @@ func inspect(raw net.Conn) (p process, group uint32, err error) {
 		p.groups, inner = peerGroups(fd)
 	})
 	if err = errors.Join(err, inner); err != nil {
-		return p, 0, fmt.Errorf("control socket: read the caller's credentials: %w", err)
+		return p, 0, fmt.Errorf("cannot identify the user who connected to the control socket: %w", err)
 	}
 	return p, st.Gid, nil
 }

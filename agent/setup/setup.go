@@ -58,8 +58,8 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 			return err
 		}
 		if len(dbs) > 0 && db.user != dbs[0].user {
-			return fmt.Errorf("unit %s runs as user %s, but %s runs as %s; all database units of a host "+
-				"must run as one user, which the agent shares; set User= in a drop-in",
+			return fmt.Errorf("unit %s runs as user %s, but %s runs as %s; the agent and all database "+
+				"units of a host must run as one user; set User= in a drop-in",
 				db.unit, db.user, dbs[0].unit, dbs[0].user)
 		}
 		if err := h.recordDiscoveredDir(cfg, configPath, db); err != nil {
@@ -280,12 +280,12 @@ func lastEmpty(values []string) int {
 func (h Host) hints(db *database) {
 	if unreached := h.Engines[db.Slot].Unreached; unreached != nil && h.active(db.unit) {
 		if why := unreached(); why != "" {
-			h.printf("%s is still running with its old settings, and the agent cannot use it: %s", db.unit, why)
+			h.printf("%s is still running with its old settings, and the agent cannot use this database: %s", db.unit, why)
 		}
 	}
 	by, _ := h.run("systemctl", "show", "--property=WantedBy,RequiredBy", "--value", db.unit)
 	if strings.TrimSpace(by) != "" {
-		h.printf("%s is still started at boot by %s; this is safe because it starts read-only",
+		h.printf("%s is still started at boot by %s; this is safe because the database starts read-only",
 			db.unit, strings.Join(strings.Fields(by), ", "))
 	}
 }
@@ -364,7 +364,7 @@ func (h Host) ensureOwner(name, dir string, all bool) error {
 		return nil
 	}
 	if err := chownDir(uid, gid, dir, all); err != nil {
-		return fmt.Errorf("change the owner of %s to %s: %w; to do it manually: chown -RH %s: %s",
+		return fmt.Errorf("cannot change the owner of %s to %s: %w; to do it manually: chown -RH %s: %s",
 			dir, name, err, name, dir)
 	}
 	h.printf("changed the owner of %s to %s", dir, name)

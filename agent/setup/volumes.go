@@ -38,7 +38,8 @@ func (h Host) recordDiscoveredDir(cfg config.Config, configPath string, db *data
 	case found == nil:
 		return nil
 	case within(filepath.Clean(db.DataDir), found.Path):
-		return fmt.Errorf("database.data_dir is inside %s, the %s of unit %s; remove data_dir from agent.yaml",
+		return fmt.Errorf("database.data_dir is inside %s, which is the %s directory of unit %s; "+
+			"remove data_dir from agent.yaml",
 			found.Path, found.Variable, db.unit)
 	case len(cfg.Services) > 0: // a drop-in cannot extend an entry of a list
 		return fmt.Errorf("unit %s keeps its data in %s; set %s of service %s to that directory",

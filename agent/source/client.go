@@ -79,7 +79,7 @@ func (c *Client) Desired() *HTTP {
 // newer leader, and ferryman.ErrUnsupported that it cannot create hosts.
 func (c *Client) RequestHosts(ctx context.Context, r HostRequest) error {
 	if err := c.post(ctx, PathDesiredHosts, r); err != nil {
-		return fmt.Errorf("request %d hosts from the api-server: %w", r.NumDesiredHosts, err)
+		return fmt.Errorf("cannot request %d hosts from the api-server: %w", r.NumDesiredHosts, err)
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (c *Client) CurrentHosts(ctx context.Context) ([]Host, error) {
 	}
 	hosts, err := ParseHosts(got.body)
 	if err != nil {
-		return nil, fmt.Errorf("list the hosts: GET %s: %w", u.Redacted(), err)
+		return nil, fmt.Errorf("cannot get the host list from the api-server: GET %s: %w", u.Redacted(), err)
 	}
 	return hosts, nil
 }
@@ -147,7 +147,7 @@ func (c *Client) Report(ctx context.Context, r ferryman.Report) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("send the status report to the api-server: %w", err)
+		return fmt.Errorf("cannot send the status report to the api-server: %w", err)
 	}
 	c.full.Store(true)
 	return nil
@@ -162,16 +162,17 @@ func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Du
 	u := c.connection.base.JoinPath(PathStatus)
 	got, err := c.connection.do(ctx, http.MethodGet, u, nil, nil, 0, MaxReport)
 	if err != nil {
-		return r, 0, fmt.Errorf("read the last report: %w", err)
+		return r, 0, fmt.Errorf("cannot read the last report of the cluster's status: %w", err)
 	}
 	if got.status == http.StatusNoContent {
-		return r, 0, fmt.Errorf("read the last report: GET %s: %w", u.Redacted(), ErrNoReport)
+		return r, 0, fmt.Errorf("cannot read the last report of the cluster's status: GET %s: %w", u.Redacted(), ErrNoReport)
 	}
 	if err := json.Unmarshal(got.body, &r); err != nil {
-		return r, 0, fmt.Errorf("read the last report: GET %s: %w: the response is not a status report: %w", u.Redacted(), ferryman.ErrInvalid, err)
+		return r, 0, fmt.Errorf("cannot read the last report: GET %s: %w: the response is not a status report: %w", u.Redacted(), ferryman.ErrInvalid, err)
 	}
 	if r.Time.IsZero() {
-		return r, 0, fmt.Errorf("read the last report: GET %s: %w: the response is not a status report: it has no timestamp", u.Redacted(), ferryman.ErrInvalid)
+		return r, 0, fmt.Errorf("cannot read the last report: GET %s: %w: the response is not a status "+
+			"report: it has no timestamp", u.Redacted(), ferryman.ErrInvalid)
 	}
 	age = max(0, time.Since(r.Time)) // fallback that depends on two clocks
 	if seconds, err := strconv.ParseUint(got.header.Get("Age"), 10, 31); err == nil {

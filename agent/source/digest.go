@@ -22,7 +22,7 @@ func Digest(d ferryman.Document) string {
 func canonical(d ferryman.Document) []byte {
 	raw, err := json.Marshal(d) // sorts the keys of maps
 	if err != nil {
-		panic(fmt.Sprintf("source: a document cannot be written as JSON: %v", err)) // plain fields only
+		panic(fmt.Sprintf("internal error: the desired state cannot be written as JSON: %v", err)) // plain fields only
 	}
 	return raw
 }

@@ -134,7 +134,7 @@ func (e Envelope) Marshal() []byte {
 	}
 	raw, err := json.Marshal(w)
 	if err != nil {
-		panic(fmt.Sprintf("source: an envelope cannot be written as JSON: %v", err)) // plain fields only
+		panic(fmt.Sprintf("internal error: the signed desired state cannot be written as JSON: %v", err)) // plain fields only
 	}
 	return raw
 }
@@ -180,7 +180,8 @@ func (e Envelope) document(name string) (ferryman.Document, error) {
 	}
 	c.refuse(d.Cluster == "", "cluster", "is required in a signed desired state; "+
 		"otherwise the signature would be valid for every cluster that trusts the key")
-	c.refuse(d.Generation == 0, "generation", "is required in a signed desired state; otherwise an older version could be replayed")
+	c.refuse(d.Generation == 0, "generation", "is required in a signed desired state; otherwise an older signed "+
+		"version could be replayed in place of the current one")
 	if len(c.problems) > 0 {
 		return ferryman.Document{}, named(c.problems, name)
 	}

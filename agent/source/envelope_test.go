@@ -127,7 +127,7 @@ func TestVerify(t *testing.T) {
 		"one of two, under two names": {two, change(sign(orders7, 1, 1), func(e *source.Envelope) {
 			e.Signatures = append(e.Signatures, source.Signature{KeyID: key(2).Public().ID, Sig: e.Signatures[0].Sig})
 		}).Marshal(), seen, "has 1 of the 2"},
-		"a payload changed":                  {one, change(good, func(e *source.Envelope) { e.Payload[len(e.Payload)-2]++ }).Marshal(), seen, "does not match the content, so one of them was modified"},
+		"a payload changed":                  {one, change(good, func(e *source.Envelope) { e.Payload[len(e.Payload)-2]++ }).Marshal(), seen, "does not match the content; the content or the signature was modified"},
 		"a payload swapped":                  {one, change(good, func(e *source.Envelope) { e.Payload = sign("cluster: orders\ngeneration: 8\nnodes: 1", 2).Payload }).Marshal(), seen, "does not match the content"},
 		"another type, signed as ours":       {one, change(good, func(e *source.Envelope) { e.Type = "application/x" }).Marshal(), seen, "does not match the content"},
 		"another type, signed as that":       {one, other("application/vnd.in-toto+json").Marshal(), seen, `payloadType: is "application/vnd.in-toto+json"; expected`},

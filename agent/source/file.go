@@ -73,20 +73,20 @@ func (f *File) read() ([]byte, error) {
 	// Without O_NONBLOCK, the open of a named pipe would never return.
 	file, err := os.OpenFile(f.path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("read the desired state: %w", err)
+		return nil, fmt.Errorf("cannot read the desired state: %w", err)
 	}
 	defer file.Close()
 	info, err := file.Stat()
 	if err != nil {
-		return nil, fmt.Errorf("read the desired state: %w", err)
+		return nil, fmt.Errorf("cannot read the desired state: %w", err)
 	}
 	if !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("read the desired state: %s is not a regular file", f.path)
+		return nil, fmt.Errorf("cannot read the desired state: %s is not a regular file", f.path)
 	}
 	f.edited.Store(info.ModTime().UnixNano())
 	raw, err := readCapped(file, MaxEnvelope)
 	if err != nil {
-		return nil, fmt.Errorf("read the desired state: %s: %w", f.path, err)
+		return nil, fmt.Errorf("cannot read the desired state: %s: %w", f.path, err)
 	}
 	return raw, nil
 }

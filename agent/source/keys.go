@@ -37,7 +37,8 @@ func NewKeys(need int, keys ...PublicKey) (Keys, error) {
 	case len(keys) > maxKeys:
 		return Keys{}, fmt.Errorf("%w: %d trusted keys are configured; the limit is %d", ferryman.ErrInvalid, len(keys), maxKeys)
 	case need < 1 || need > len(keys):
-		return Keys{}, fmt.Errorf("%w: cannot require %d signatures with %d trusted keys; expected 1 to %d", ferryman.ErrInvalid, need, len(keys), len(keys))
+		return Keys{}, fmt.Errorf("%w: cannot require %d signatures with %d trusted keys; set "+
+			"source.signatures to a number from 1 to %d", ferryman.ErrInvalid, need, len(keys), len(keys))
 	}
 	return Keys{keys: slices.Clone(keys), need: need}, nil
 }
@@ -69,14 +70,14 @@ func ReadKeys(paths []string, need int) (Keys, error) {
 func KeyFiles(path string) ([]string, error) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the trusted keys: %w", err)
+		return nil, fmt.Errorf("cannot read the trusted keys: %w", err)
 	}
 	if !info.IsDir() {
 		return []string{path}, nil
 	}
 	entries, err := os.ReadDir(path) // sorted by name
 	if err != nil {
-		return nil, fmt.Errorf("read the trusted keys: %w", err)
+		return nil, fmt.Errorf("cannot read the trusted keys: %w", err)
 	}
 	var files []string
 	for _, e := range entries {
@@ -118,7 +119,8 @@ func (k Keys) signers(e Envelope) (good, bad []string) {
 		hint := slices.IndexFunc(k.keys, func(key PublicKey) bool { return key.ID == s.KeyID })
 		switch {
 		case hint >= 0:
-			bad = append(bad, fmt.Sprintf("the signature by %s does not match the content, so one of them was modified after signing", k.keys[hint]))
+			bad = append(bad, fmt.Sprintf("the signature by %s does not match the content; the content or the "+
+				"signature was modified after signing", k.keys[hint]))
 		case s.KeyID == "":
 			bad = append(bad, "a signature without a key ID matches none of the trusted keys")
 		default:
@@ -157,7 +159,7 @@ func (k Keys) Open(raw []byte, name string) (ferryman.Document, []string, error)
 	if len(good) < k.need {
 		why := fmt.Sprintf("the desired state has %d of the %d required signatures by trusted keys", len(good), k.need)
 		if len(e.Signatures) == 0 {
-			why = fmt.Sprintf("the desired state has no signature, but needs %d", k.need)
+			why = fmt.Sprintf("the desired state has no signature, but needs %d by trusted keys", k.need)
 		}
 		if extra := len(bad) - maxTold; extra > 0 {
 			bad = append(bad[:maxTold:maxTold], fmt.Sprintf("and %d more", extra))

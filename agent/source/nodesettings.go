@@ -32,7 +32,7 @@ func (c *checker) nodeSettings(d ferryman.Document) {
 		}
 	}
 	c.refuse(d.Nodes > 0 && promotable < 1, "nodeSettings",
-		"no node could be the primary; remove neverPromote and applyDelay from at least one")
+		"no node could be the primary; remove neverPromote and applyDelay from at least one node")
 	if both > 0 {
 		synchronous-- // one of them may be the primary
 	}

@@ -173,7 +173,7 @@ func TestParseRefuses(t *testing.T) {
 		"no lease":             {rest + "database: {failover: {leaseTTL: 0s}}\n", []string{"leaseTTL: is 0s"}},
 		"unknown durability":   {rest + "database: {durability: sure}\n", []string{`database.durability: is "sure"; expected required or preferred or local`}},
 		"replicas alone":       {rest + "database: {syncReplicas: 2}\n", []string{"database.syncReplicas: requires database.durability"}},
-		"no replicas":          {rest + "database: {durability: required, syncReplicas: 0}\n", []string{"database.syncReplicas: must be at least 1; for none, write durability: local"}},
+		"no replicas":          {rest + "database: {durability: required, syncReplicas: 0}\n", []string{"database.syncReplicas: must be at least 1; for no synchronous replicas, remove this key and write durability: local"}},
 		"too many replicas":    {rest + "database: {durability: required, syncReplicas: 99}\n", []string{"no write would ever be acknowledged"}},
 		"empty rule of access": {rest + "database: {access: [local all all peer, \" \"]}\n", []string{"database.access[1]: must be a single non-empty line"}},
 		"two lines in one":     {rest + "database: {access: [\"a\\nb\"]}\n", []string{"database.access[0]: must be a single non-empty line"}},
@@ -183,7 +183,7 @@ func TestParseRefuses(t *testing.T) {
 
 		"release key":        {rest + "releases: {redis: {archive: " + archive + "}}\n", []string{`releases[redis]: "redis" must have the form engine/version`}},
 		"release with slash": {rest + "releases: {redis/7/8: {archive: " + archive + "}}\n", []string{"releases[redis/7/8]: "}},
-		"release of nothing": {rest + "releases: {redis/7: {}}\n", []string{"releases[redis/7]: needs either an archive or a package"}},
+		"release of nothing": {rest + "releases: {redis/7: {}}\n", []string{"releases[redis/7]: needs either archive (a tarball) or package (an OS package)"}},
 		"release twice":      {rest + "releases:\n  redis/7: {archive: " + archive + "}\n  redis/7: {archive: " + archive + "}\n", []string{"orders.yaml:5: releases.redis/7: is set twice, first on line 4"}},
 		"bad digest":         {rest + "releases:\n  redis/7:\n    archive: {url: \"http://x/y\", sha256: abc, size: 1}\n", []string{"orders.yaml:5: releases[redis/7].archive.sha256: is not a SHA-256 digest"}},
 		"no digest":          {rest + "releases: {redis/7: {archive: {url: \"http://x/y\", size: 1}}}\n", []string{"releases[redis/7].archive.sha256: is missing"}},
@@ -194,8 +194,8 @@ func TestParseRefuses(t *testing.T) {
 		"password":           {rest + "releases: {redis/7: {archive: {url: \"https://u:p@x/y\", size: 1, sha256: \"" + hex64 + "\"}}}\n", []string{"archive.url: contains a user name or password"}},
 		"package's name":     {rest + "releases: {redis/7: {package: {name: -oA=b, version: \"1\"}}}\n", []string{`orders.yaml:3: releases[redis/7].package: "-oA=b" is not a valid package name`}},
 		"package's version":  {rest + "releases: {redis/7: {package: {name: redis, version: 1/bookworm}}}\n", []string{`orders.yaml:3: releases[redis/7].package: "1/bookworm" is not a valid package version`}},
-		"package of agent":   {rest + "releases: {ferryman/7: {package: {name: redis, version: \"1\"}}}\n", []string{"orders.yaml:3: releases[ferryman/7].package: the agent cannot be upgraded from an OS package this way; use an archive"}},
-		"package, archive":   {rest + "releases: {redis/7: {package: {name: redis, version: \"1\"}, archive: {url: \"https://a/b\", sha256: \"" + strings.Repeat("0", 64) + "\", size: 1}}}\n", []string{"orders.yaml:3: releases[redis/7]: has both an archive and a package; keep only one"}},
+		"package of agent":   {rest + "releases: {ferryman/7: {package: {name: redis, version: \"1\"}}}\n", []string{"orders.yaml:3: releases[ferryman/7].package: Ferryman cannot upgrade the agent from an OS package; use archive (a tarball) instead"}},
+		"package, archive":   {rest + "releases: {redis/7: {package: {name: redis, version: \"1\"}, archive: {url: \"https://a/b\", sha256: \"" + strings.Repeat("0", 64) + "\", size: 1}}}\n", []string{"orders.yaml:3: releases[redis/7]: has both archive (a tarball) and package (an OS package); keep only one"}},
 
 		"maxUnavailable 0":     {rest + "rollout: {maxUnavailable: 0}\n", []string{"orders.yaml:3: rollout.maxUnavailable: must be at least 1"}},
 		"maxUnavailable -1":    {rest + "rollout: {maxUnavailable: -1}\n", []string{"orders.yaml:3: rollout.maxUnavailable: must be at least 1"}},

@@ -110,7 +110,7 @@ type connection struct {
 func (r Remote) connect() (*connection, error) {
 	base, err := url.Parse(r.URL)
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
-		return nil, fmt.Errorf("%w: the source's URL must be https://host/… or http://host/…", ferryman.ErrInvalid) // omit the URL, which may contain a password
+		return nil, fmt.Errorf("%w: the URL of the desired state source must be https://host/… or http://host/…", ferryman.ErrInvalid) // omit the URL, which may contain a password
 	}
 	c := &connection{base: base, tokenFile: r.TokenFile, timeout: orDefault(r.Timeout, DefaultTimeout)}
 	transport := r.Transport
@@ -129,7 +129,7 @@ func (r Remote) connect() (*connection, error) {
 		if r.CAFile != "" {
 			pem, err := os.ReadFile(r.CAFile)
 			if err != nil {
-				return nil, fmt.Errorf("read the CA file of the desired state source: %w", err)
+				return nil, fmt.Errorf("cannot read the CA file of the desired state source: %w", err)
 			}
 			t.TLSClientConfig.RootCAs = x509.NewCertPool()
 			if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
@@ -255,12 +255,12 @@ func (c *connection) do(ctx context.Context, method string, u *url.URL, header h
 func ReadToken(path string) (string, error) {
 	file, err := os.Open(path)
 	if err != nil {
-		return "", fmt.Errorf("read the bearer token: %w", err)
+		return "", fmt.Errorf("cannot read the bearer token: %w", err)
 	}
 	defer file.Close()
 	raw, err := readCapped(file, 4096)
 	if err != nil {
-		return "", fmt.Errorf("read the bearer token: %s: %w", path, err)
+		return "", fmt.Errorf("cannot read the bearer token: %s: %w", path, err)
 	}
 	decoded, err := text.Decode(raw)
 	token := strings.TrimSpace(string(decoded))

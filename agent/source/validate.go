@@ -44,13 +44,13 @@ func check(d ferryman.Document) []Problem {
 	var c checker
 	c.name("cluster", d.Cluster)
 	if year := d.Expires.UTC().Year(); !d.Expires.IsZero() {
-		c.refuse(year < 2000 || year > 9999, "expires", "is in the year %d", year) // JSON times have four-digit years
+		c.refuse(year < 2000 || year > 9999, "expires", "is in the year %d; expected a year from 2000 to 9999", year) // JSON times have four-digit years
 	}
 	c.refuse(d.Nodes < 1 || d.Nodes > MaxNodes, "nodes", "is %d; expected 1 to %d", d.Nodes, MaxNodes)
 	c.refuse(d.ConfirmShrink < 0, "confirmShrink", "must not be negative")
 	// A stale confirmation would otherwise approve a later mistake.
 	c.refuse(d.ConfirmShrink > 0 && d.ConfirmShrink != d.Nodes, "confirmShrink",
-		"is %d, but nodes is %d; set it to the same number, or remove it", d.ConfirmShrink, d.Nodes)
+		"is %d, but nodes is %d; set confirmShrink to the same number as nodes, or remove it", d.ConfirmShrink, d.Nodes)
 	c.database(d)
 	c.version("agent.version", d.Agent.Version)
 	if d.Agent.Version != "" {
@@ -113,11 +113,11 @@ func (c *checker) database(d ferryman.Document) {
 	c.oneOf("database.durability", string(db.Durability), string(ferryman.DurabilityRequired), string(ferryman.DurabilityPreferred), string(ferryman.DurabilityLocal))
 	c.refuse(db.SyncReplicas < 0, "database.syncReplicas", "must be at least 1")
 	c.refuse(db.SyncReplicas > 0 && db.Confirms() == 0, "database.syncReplicas",
-		"requires database.durability to be required (writes wait for the replicas) or preferred (writes "+
-			"continue without them)")
+		"requires database.durability to be `required` (writes wait for the "+
+			"replicas) or `preferred` (writes continue without them)")
 	c.refuse(db.Guarantees() >= d.Nodes && d.Nodes > 0 && db.Guarantees() > 0, "database.durability",
-		"is required, but a cluster of %d nodes cannot have %d synchronous replicas, "+
-			"so no write would ever be acknowledged", d.Nodes, db.Guarantees())
+		"is set to `required`, but a cluster of %d nodes cannot have %d "+
+			"synchronous replicas, so no write would ever be acknowledged", d.Nodes, db.Guarantees())
 	for _, role := range slices.Sorted(maps.Keys(db.Roles)) {
 		path := fmt.Sprintf("database.roles[%s]", short(role))
 		c.refuse(!namePattern.MatchString(role), path, "%q is not a valid role name", short(role))
@@ -130,10 +130,10 @@ func (c *checker) release(key string, r ferryman.Release) {
 	engine, version, ok := strings.Cut(key, "/")
 	c.refuse(!ok || !namePattern.MatchString(engine) || !versionPattern.MatchString(version), path,
 		"%q must have the form engine/version, such as valkey/8.1.0", short(key))
-	c.refuse(r.Archive == nil && r.Package == nil, path, "needs either an archive or a package")
-	c.refuse(r.Archive != nil && r.Package != nil, path, "has both an archive and a package; keep only one")
+	c.refuse(r.Archive == nil && r.Package == nil, path, "needs either archive (a tarball) or package (an OS package)")
+	c.refuse(r.Archive != nil && r.Package != nil, path, "has both archive (a tarball) and package (an OS package); keep only one")
 	if p := r.Package; p != nil {
-		c.refuse(engine == ferryman.AgentEngine, path+".package", "the agent cannot be upgraded from an OS package this way; use an archive")
+		c.refuse(engine == ferryman.AgentEngine, path+".package", "Ferryman cannot upgrade the agent from an OS package; use archive (a tarball) instead")
 		if err := p.Check(); err != nil {
 			c.refuse(true, path+".package", "%s", strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": "))
 		}
@@ -207,9 +207,10 @@ func (d *decoder) zeros(doc ferryman.Document) []Problem {
 		c.refuse(zero && present, path, format, args...)
 	}
 	refuse(doc.Generation == 0, "generation", "must be at least 1")
-	refuse(doc.Expires.IsZero(), "expires", "is in the year 1")
+	refuse(doc.Expires.IsZero(), "expires", "is in the year 1; expected a year from 2000 to 9999")
 	refuse(doc.ConfirmShrink == 0, "confirmShrink", "must be at least 1, or left out")
-	refuse(doc.Database.SyncReplicas == 0, "database.syncReplicas", "must be at least 1; for none, write durability: local")
+	refuse(doc.Database.SyncReplicas == 0, "database.syncReplicas", "must be at least 1; for no synchronous replicas, remove this key and "+
+		"write durability: local")
 	refuse(doc.Rollout.MaxUnavailable == 0, "rollout.maxUnavailable", "must be at least 1")
 	refuse(doc.Rollout.KeepVersions == 0, "rollout.keepVersions", "must be at least 1")
 	refuse(doc.Database.Failover.LeaseTTL == 0, "database.failover.leaseTTL", "is 0s; expected %s to %s", ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)

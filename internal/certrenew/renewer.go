@@ -163,7 +163,8 @@ func (r *Renewer) removeCAKey() {
 		r.Log.Warn("cannot remove the CA key; anyone with access to this disk can issue certificates for "+
 			"the cluster", "error", err)
 	case removed:
-		r.Log.Info("removed the CA key from this node, because members are now identified by their own keys")
+		r.Log.Info("removed the CA key from this node; it is no longer needed, because " +
+			"members are now identified by their own keys")
 	}
 }
 

@@ -89,7 +89,7 @@ func (p *Publisher) Publish(ctx context.Context) {
 		err = errors.Join(err, p.write(ctx, db, info))
 	}
 	if err != nil && !p.failing {
-		p.Log.Warn("cannot update the cluster information for the database; retrying", "error", err)
+		p.Log.Warn("cannot pass the current cluster information to the database engine; retrying", "error", err)
 	}
 	p.failing = err != nil
 	p.paused.Store(err == nil && s.Unmanaged != nil)

@@ -45,12 +45,13 @@ func Load(dataDir, tlsDir string, log *slog.Logger) (list List, err error) {
 	raw, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if list.Members, err = rpc.Introduced(tlsDir); err != nil {
-			log.Warn("cannot read the member list in tls.dir; authenticating peers by the CA only", "error", err)
+			log.Warn("cannot read the member list in tls.dir; other nodes are authenticated "+
+				"by their CA-signed certificates only", "error", err)
 		}
 		return list, nil
 	}
 	if err != nil {
-		return List{}, fmt.Errorf("read the saved member list: %w", err)
+		return List{}, fmt.Errorf("cannot read the saved member list: %w", err)
 	}
 	if err := json.Unmarshal(raw, &list); err != nil {
 		log.Warn("the saved member list is corrupt; using the configured addresses", "file", path, "error", err)

@@ -70,7 +70,7 @@ func CheckAdoptable(r ferryman.Report, node string) error {
 		return nil // the state machine rejects the request
 	}
 	refuse := func(reason string) error {
-		return fmt.Errorf("adopt the database of %s: %w: %s", m.Name, ferryman.ErrRefused, reason)
+		return fmt.Errorf("cannot adopt the database of %s: %w: %s", m.Name, ferryman.ErrRefused, reason)
 	}
 	reason := "the agent has not reported to the leader yet"
 	for _, s := range r.View.Nodes[m.ID].Status.Services {

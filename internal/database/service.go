@@ -54,7 +54,7 @@ func unitProblem(unit, slot string, hasPrimary bool, st systemd.UnitStatus) stri
 		strings.Contains(st.Command, "; "):
 		risk := "the database may start writable"
 		if !hasPrimary {
-			risk = "it may run the wrong release"
+			risk = "the unit may run the wrong release"
 		}
 		problem = fmt.Sprintf("starts %q instead of `ferryman database`, so %s", st.Command, risk)
 	case slot != "" && (flag < 0 || flag+1 == len(args) || args[flag+1] != slot):
@@ -65,7 +65,8 @@ func unitProblem(unit, slot string, hasPrimary bool, st systemd.UnitStatus) stri
 		return ""
 	}
 	if hasPrimary {
-		problem += "; this node cannot hold the lease or be promoted while failover is automatic"
+		problem += "; this node cannot hold the lease or be promoted until the unit is " +
+			"fixed, as long as failover is automatic"
 	}
 	return fmt.Sprintf("unit %s %s; run `sudo ferryman setup` on this host", unit, problem)
 }
@@ -84,8 +85,9 @@ func Guarded(all []config.Database, traits []ferryman.Traits) (int, error) {
 			continue
 		}
 		if found >= 0 {
-			return -1, fmt.Errorf("services %s and %s: %w: both need the node's only guard, to fence a primary "+
-				"or to serve health_listen or sentinel_listen; run one of them in a separate cluster",
+			return -1, fmt.Errorf("services %s and %s: %w: both need the node's only guard (the fencing "+
+				"watchdog), to fence a primary or to serve health_listen or "+
+				"sentinel_listen; run one of them in a separate cluster",
 				all[found].Slot, db.Slot, ferryman.ErrInvalid)
 		}
 		found = i

@@ -50,8 +50,8 @@ func EnsureNodeID(dir string, random io.Reader) (ferryman.NodeID, error) {
 	path := filepath.Join(dir, idFile)
 	switch id, err := ReadNodeID(dir); {
 	case err == nil && !idPattern.MatchString(string(id)):
-		return "", fmt.Errorf("node ID: %s contains %q instead of 16 hexadecimal digits; restore the file, "+
-			"or move %s away so that this host joins as a new node", path, id, dir)
+		return "", fmt.Errorf("the node ID file %s contains %q instead of 16 hexadecimal digits; "+
+			"restore the file, or move directory %s away so that this host joins as a new node", path, id, dir)
 	case !errors.Is(err, fs.ErrNotExist):
 		return id, err
 	}

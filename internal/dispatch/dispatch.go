@@ -39,7 +39,7 @@ func refuse(ref rpc.StepRef, format string, args ...any) (ferryman.Outcome, erro
 func (e *Executor) RunForPeer(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
 	if caller, ok := rpc.CallerFrom(ctx); ok {
 		if leader := e.Group.Leader().Name; caller.Name != leader {
-			return refuse(ref, "requested by %s, but this node's leader is %q", caller.Name, leader)
+			return refuse(ref, "the step was requested by node %s, but this node's leader is %q", caller.Name, leader)
 		}
 	}
 	return e.Run(ctx, ref)
@@ -55,13 +55,13 @@ func (e *Executor) Run(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 		return ferryman.Outcome{}, fmt.Errorf("step %d has not been replicated to this node yet: %w", ref.Step, err)
 	}
 	if term := e.Group.Raft.Status().Term; term != ref.Term {
-		return refuse(ref, "requested in Raft term %d, but this node is in term %d", ref.Term, term)
+		return refuse(ref, "the step was requested by the leader of Raft term %d, but this node is in term %d", ref.Term, term)
 	}
 	s := e.Group.State()
 	st, ok := s.Step(ref.Step)
 	switch {
 	case !ok:
-		return refuse(ref, "the step is not in this node's state")
+		return refuse(ref, "the requested step is not in this node's copy of the cluster state")
 	case st.Node != e.Group.Self:
 		return refuse(ref, "the step is for node %s, but this is node %s", st.Node, e.Group.Self)
 	case !st.Open():

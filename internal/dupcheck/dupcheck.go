@@ -103,9 +103,10 @@ func (c *Checker) check(ctx context.Context, suspects []ferryman.Former) string 
 			}
 			return ""
 		}
-		return fmt.Sprintf("split brain: two clusters have the ID %s; %s leads the other one, according to %s at "+
-			"%s; choose one, and on each host of the other stop the agent, move everything except tls out of "+
-			"data_dir, and start the agent", s.Cluster, reply.Leads, node.Name, node.Address)
+		return fmt.Sprintf("split brain: two clusters have the ID %s; %s leads the other cluster, "+
+			"according to node %s at %s; choose the cluster to keep, and on each "+
+			"host of the discarded cluster stop the agent, move everything except "+
+			"tls out of data_dir, and start the agent", s.Cluster, reply.Leads, node.Name, node.Address)
 	}
 	return ""
 }

@@ -130,7 +130,8 @@ func (u *Updater) send(ctx context.Context, server Server, t sentinel.Topology) 
 	case err != nil && database.HasClusterEndpoints(u.Config):
 		problem = "the health endpoints may report stale replication lag and node settings: " + err.Error()
 	case err != nil:
-		u.Log.Debug("the guard did not accept the topology, which is expected of an older guard", "error", err)
+		u.Log.Debug("the fencing watchdog (ferryman-guard) did not accept the cluster "+
+			"topology; this is expected if it runs an older version", "error", err)
 	case unbound != "":
 		problem = "Sentinel clients cannot connect: cannot listen on database.sentinel_listen: " + unbound
 	}

@@ -93,7 +93,8 @@ func (c *Controller) UseUnit(ctx context.Context, log *slog.Logger) error {
 	case err != nil:
 		return err
 	case st.Missing != "" && !st.Active:
-		log.Warn("the guard's unit is not installed; running the guard as a child of the agent",
+		log.Warn("the guard's unit is not installed (ferryman-guard.service); running the "+
+			"fencing watchdog as a child process of the agent",
 			"unit", config.GuardUnit, "why", st.Missing)
 	default:
 		c.inUnit, c.spec.Dir = true, unitDir
@@ -117,7 +118,7 @@ func (c *Controller) connect(ctx context.Context) (*guard.Client, error) {
 	}
 	target, err := c.units.Target(ctx, c.databaseUnit)
 	if err != nil {
-		return nil, fmt.Errorf("find the database processes for the guard: %w", err)
+		return nil, fmt.Errorf("cannot find the database processes for the fencing watchdog (ferryman-guard): %w", err)
 	}
 	spec := c.spec
 	spec.Target = target

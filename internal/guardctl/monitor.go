@@ -50,7 +50,8 @@ func (m *Monitor) Failure() string {
 // None is the Guard of a node that has nothing to fence. It cannot be armed.
 type None struct{}
 
-var errNoGuard = errors.New("this agent has no guard, so it cannot request a lease")
+var errNoGuard = errors.New("this agent has no fencing watchdog (ferryman-guard), so it cannot " +
+	"request the primary's lease")
 
 func (None) Check(context.Context) error                      { return errNoGuard }
 func (None) Arm(context.Context, uint64, time.Duration) error { return errNoGuard }

@@ -39,7 +39,7 @@ func RunProcess(
 		Watchdog: systemd.Watchdog,
 		Ready: func() {
 			if err := systemd.Ready(); err != nil {
-				log.Warn("cannot notify systemd that the guard is ready", "error", err)
+				log.Warn("cannot notify systemd that the fencing watchdog (ferryman-guard) is ready", "error", err)
 			}
 		},
 	})

@@ -41,7 +41,8 @@ func Select(releasesDir, dataDir string, log *slog.Logger) string {
 		self, err = os.Executable()
 	}
 	if err != nil {
-		log.Error("cannot read the agent releases; running the installed agent", "error", err)
+		log.Error("cannot read the directory of agent releases; running the installed "+
+			"agent (the binary that systemd starts) instead", "error", err)
 		return ""
 	}
 	if _, isRelease := store.Holds(ferryman.AgentEngine, self); isRelease {
@@ -56,7 +57,8 @@ func Select(releasesDir, dataDir string, log *slog.Logger) string {
 	}
 	trial, err := store.Start(ferryman.AgentEngine, boot, guard.Boottime())
 	if err != nil {
-		log.Error("cannot record the start of the new agent release; running the installed agent", "error", err)
+		log.Error("cannot record the start of the new agent release; running the installed "+
+			"agent (the binary that systemd starts) instead", "error", err)
 		return ""
 	}
 	if trial.Open() && !trial.Arrived {
@@ -78,7 +80,8 @@ func currentProgram(store *install.Store, log *slog.Logger) string {
 		_, err = os.Stat(path)
 	}
 	if err != nil {
-		log.Error("cannot find the current agent release; running the installed agent", "error", err)
+		log.Error("cannot find the current agent release; running the installed agent (the "+
+			"binary that systemd starts) instead", "error", err)
 		return ""
 	}
 	return path

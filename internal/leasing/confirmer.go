@@ -112,7 +112,8 @@ func ConfirmForAgent(ctx context.Context, spec guard.Spec, log *slog.Logger) {
 		id, err := identity.Open(spec.TLSDir, log)
 		if err != nil {
 			if !warned {
-				log.Warn("guard: cannot send failsafe confirmations for the stopped agent", "error", err)
+				log.Warn("guard: while the agent is stopped, this node cannot send the failsafe "+
+					"confirmations that let the primary extend its lease without a quorum", "error", err)
 			}
 			warned = true
 			continue

@@ -16,7 +16,7 @@ import (
 // Challenge implements rpc.Direct.
 func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 	if m.cfg.Group.State().Format < ferryman.FormatControls || m.Holder.Status() == nil {
-		return rpc.Challenge{}, fmt.Errorf("%w: this node has no lease to extend", ferryman.ErrRefused)
+		return rpc.Challenge{}, fmt.Errorf("%w: this node does not hold a primary's lease that failsafe confirmations could extend", ferryman.ErrRefused)
 	}
 	return rpc.Challenge{BootID: m.cfg.BootID, At: m.cfg.Clock()}, nil
 }
@@ -25,10 +25,10 @@ func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 func (m *Manager) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	s := m.cfg.Group.State()
 	if caller, ok := rpc.CallerFrom(ctx); !ok || s.Members[req.Node].Name != caller.Name {
-		return fmt.Errorf("%w: a node can confirm only for itself", ferryman.ErrRefused)
+		return fmt.Errorf("%w: a node can send a failsafe lease confirmation only for itself", ferryman.ErrRefused)
 	}
 	if req.Challenge.BootID != m.cfg.BootID || req.Challenge.At > m.cfg.Clock() {
-		return fmt.Errorf("%w: this agent did not issue the challenge", ferryman.ErrRefused)
+		return fmt.Errorf("%w: the failsafe lease confirmation answers a challenge that this agent did not issue", ferryman.ErrRefused)
 	}
 	m.confirmations.Add(req.Node, lease.Confirmation{
 		At: req.Challenge.At, Length: min(req.Length, contacts.LeaseTTL(s)).Std(), Members: req.Members,
@@ -82,7 +82,8 @@ func (m *Manager) AwaitPromise(ctx context.Context, s ferryman.State, st ferryma
 		}
 		wait.Sleep(ctx, min(remaining, confirmPoll))
 	}
-	return fmt.Errorf("step %d: %w: waiting until the old primary's failsafe lease extension has expired",
+	return fmt.Errorf("step %d: %w: waiting until the old primary's lease, which it may have "+
+		"extended without a quorum (failsafe), has expired",
 		st.ID, ferryman.ErrUnavailable)
 }
 

@@ -75,7 +75,7 @@ func New(cfg Config) *Manager {
 func (m *Manager) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewReply, error) {
 	caller, ok := rpc.CallerFrom(ctx)
 	if !ok {
-		return rpc.RenewReply{}, fmt.Errorf("renew the lease: %w: the caller is not identified", ferryman.ErrInvalid)
+		return rpc.RenewReply{}, fmt.Errorf("cannot renew the primary's lease: %w: the calling node is not identified", ferryman.ErrInvalid)
 	}
 	id, _, _ := peers.Directory{Store: m.cfg.Group.Store}.MemberByName(caller.Name)
 	length, err := m.grant(ctx, ferryman.NodeID(id), req.Epoch)
@@ -90,14 +90,15 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 		return 0, err
 	}
 	if _, err := l.Barrier(ctx); err != nil {
-		return 0, fmt.Errorf("confirm leadership before granting the lease: %w", err)
+		return 0, fmt.Errorf("cannot grant the primary's lease, because this node could not confirm "+
+			"that it is still the Raft leader: %w", err)
 	}
 	return m.Granter.Grant(func() (uint64, ferryman.Duration, error) {
 		s := m.cfg.Group.State()
 		var reason string
 		switch p := s.Primary; {
 		case p.Node != to || p.Epoch != epoch:
-			reason = fmt.Sprintf("the primary is %s, in epoch %d", s.Members[p.Node].Name, p.Epoch)
+			reason = fmt.Sprintf("the current primary is %s (promotion epoch %d)", s.Members[p.Node].Name, p.Epoch)
 		case p.Lease == nil:
 			reason = "failover is manual, so no lease is needed"
 		case s.Failover != nil:
@@ -197,8 +198,8 @@ func (m *Manager) fenceExpired(ctx context.Context, epoch uint64) {
 		if err == nil || m.Holder.Status() != nil || p.Node != m.cfg.Group.Self || p.Epoch != epoch {
 			return
 		}
-		m.cfg.Log.Error("the lease expired and the agent cannot fence the database; retrying, "+
-			"and the guard also fences it", "epoch", epoch, "error", err)
+		m.cfg.Log.Error("the primary's lease expired and the agent cannot fence the database; "+
+			"retrying, while the fencing watchdog (ferryman-guard) fences it independently", "epoch", epoch, "error", err)
 		wait.Sleep(ctx, fenceRetry)
 	}
 }

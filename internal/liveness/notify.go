@@ -47,7 +47,7 @@ func (n Notifier) Run(ctx context.Context) {
 	defer watchdog.Wait()
 	watchdog.Go(func() {
 		if err := systemd.Watchdog(ctx, n.checkLive); err != nil {
-			n.Log.Warn("stopped sending watchdog pings to systemd", "error", err)
+			n.Log.Warn("stopped sending watchdog pings to systemd, which may now restart the agent", "error", err)
 		}
 	})
 	last := ""

@@ -33,7 +33,8 @@ func Bootstrap(g *peers.Group, dataDir, address, clusterID string, log *slog.Log
 	}
 	name := ferryman.ClusterName(clusterID)
 	if marker.Cluster != "" && marker.Cluster != name && marker.Cluster != clusterID {
-		return fmt.Errorf("%w: `ferryman init` was run for cluster %s, but the certificate is for %s",
+		return fmt.Errorf("%w: `ferryman init` was run for cluster %s, but this node's certificate "+
+			"is for cluster %s",
 			ferryman.ErrWrongCluster, marker.Cluster, name)
 	}
 	log.Info("bootstrapping a new cluster", "cluster", clusterID)

@@ -68,7 +68,7 @@ func Enroll(ctx context.Context, tlsDir, name string, token identity.Token, seed
 func (srv *Server) NewToken(req rpc.TokenRequest) (string, ferryman.Request, error) {
 	var none ferryman.Request
 	if req.TTL <= 0 {
-		return "", none, fmt.Errorf("the lifetime must be greater than 0: %w", ferryman.ErrInvalid)
+		return "", none, fmt.Errorf("the join token's lifetime must be greater than 0: %w", ferryman.ErrInvalid)
 	}
 	s := srv.Group.State()
 	if s.Format < ferryman.FormatKeys { // the leader will have to sign the new node's certificate
@@ -78,8 +78,9 @@ func (srv *Server) NewToken(req rpc.TokenRequest) (string, ferryman.Request, err
 	}
 	for _, revoked := range s.Outcasts {
 		if m, ok := s.Members[revoked.ID]; ok {
-			return "", none, fmt.Errorf("%w: %s was revoked but is still in the Raft group and would see the "+
-				"token; wait until it is removed (`ferryman status` shows why it has not been)",
+			return "", none, fmt.Errorf("%w: node %s was revoked but is still in the Raft group and would see "+
+				"the new join token; wait until the node is removed (`ferryman status` "+
+				"shows what delays the removal)",
 				ferryman.ErrRefused, m.Name)
 		}
 	}
@@ -132,7 +133,8 @@ func (srv *Server) enroll(
 	}
 	// Otherwise a token would be enough to impersonate a member.
 	if m, ok := s.Member(req.Name); ok && !m.Lost && srv.alive(m.ID) {
-		return reply, fmt.Errorf("%w: node %s has that name and is alive; choose another name",
+		return reply, fmt.Errorf("%w: the requested name belongs to a member (node ID %s) that is alive; "+
+			"choose another name",
 			ferryman.ErrConflict, m.ID)
 	}
 	use := ferryman.Request{Kind: ferryman.RequestUseToken, TokenID: id, By: req.Name}

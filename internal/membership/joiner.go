@@ -173,7 +173,8 @@ func (j *Joiner) saveContacts(s ferryman.State) {
 	// The TLS directory survives when an operator resets the host as a new node.
 	if s.Format >= ferryman.FormatKeys {
 		if err := rpc.Introduce(j.TLSDir, list.Members); err != nil {
-			j.Log.Debug("cannot save the member list in tls.dir; rejoining after a reset will need a token",
+			j.Log.Debug("cannot save the member list in tls.dir; if data_dir is ever emptied, "+
+				"this node will need a join token to rejoin",
 				"error", err)
 		}
 	}
@@ -240,7 +241,7 @@ func (j *Joiner) send(ctx context.Context, to rpc.Place, req rpc.JoinRequest) (r
 	defer cancel()
 	reply, err := peer.Join(ctx, req)
 	if own := j.Identity.Self().Cluster; err == nil && reply.Cluster != own {
-		err = fmt.Errorf("%w: %s is in cluster %s, but this node's certificate is for %s",
+		err = fmt.Errorf("%w: the node at %s is in cluster %s, but this node's certificate is for cluster %s",
 			ferryman.ErrWrongCluster, to.Address, reply.Cluster, own)
 	}
 	return reply, err

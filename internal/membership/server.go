@@ -87,8 +87,9 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 	}
 	old, exists := s.Members[req.ID]
 	if srv.isCopy(old, req, key, s.Admits(req.Name, key, time.Now())) {
-		return none, fmt.Errorf("%w: its data_dir was copied from %s (node %s), which has a different key; "+
-			"move everything except tls out of data_dir and restart the agent",
+		return none, fmt.Errorf("%w: the joining node is a clone: its data_dir was copied from %s (node "+
+			"ID %s), which has a different TLS key; on the joining node, move "+
+			"everything except tls out of data_dir and restart the agent",
 			ferryman.ErrConflict, old.Name, old.ID)
 	}
 	m := memberRecord(s, req, key)

@@ -17,10 +17,11 @@ func (srv *Server) AddVoter(ctx context.Context, id ferryman.NodeID) error {
 	}
 	r, _ := srv.Loop.Report()
 	if !r.View.Nodes[id].CaughtUp {
-		return fmt.Errorf("add voter %s: %w: it has not caught up with the leader", id, ferryman.ErrConflict)
+		return fmt.Errorf("cannot make node %s a Raft voter: %w: it has not caught up with the leader", id, ferryman.ErrConflict)
 	}
 	if voters := peers.CountVoters(r.View); voters >= srv.MaxVoters && r.View.Raft[id] != ferryman.Voter {
-		return fmt.Errorf("add voter %s: %w: there are already %d voters, the limit of cluster.max_voters",
+		return fmt.Errorf("cannot make node %s a Raft voter: %w: there are already %d voters, the "+
+			"limit of cluster.max_voters",
 			id, ferryman.ErrConflict, voters)
 	}
 	_, err = l.AddVoter(ctx, string(id))
@@ -47,7 +48,8 @@ func (srv *Server) RemoveServer(ctx context.Context, id ferryman.NodeID) error {
 		return err
 	}
 	if m, ok := srv.Group.State().Members[id]; ok && m.Want != ferryman.WantLeaving {
-		return fmt.Errorf("remove %s: %w: it is still a member; run `ferryman leave %s` first",
+		return fmt.Errorf("cannot remove node %s from the Raft group: %w: it is still a member; "+
+			"run `ferryman leave %s` first",
 			id, ferryman.ErrConflict, m.Name)
 	}
 	if err := srv.checkQuorumWithout(id); err != nil {

@@ -105,7 +105,7 @@ func Open(cfg config.Config, backup []byte) (_ *Recovery, err error) {
 	}
 	r.State, _ = r.machine.State()
 	if own := r.identity.Self().Cluster; r.State.Cluster != own {
-		return nil, fmt.Errorf("%w: the state belongs to cluster %q, but the certificate in %s is for %s",
+		return nil, fmt.Errorf("%w: the state belongs to cluster %q, but the certificate in %s is for cluster %s",
 			ferryman.ErrWrongCluster, r.State.Cluster, cfg.TLS.Dir, own)
 	}
 	if _, ok := r.State.Members[r.Self]; !ok && !r.Anew {
@@ -253,7 +253,7 @@ func (r *Recovery) Apply(by string) (copied string, err error) {
 	r.State, _ = r.machine.State()
 	// Otherwise the agent would accept the old members until it has loaded its state.
 	if err := contacts.Write(r.cfg.DataDir, contacts.List{LeaseTTL: contacts.LeaseTTL(r.State)}); err != nil {
-		return copied, fmt.Errorf("reset the saved member list: %w", err)
+		return copied, fmt.Errorf("cannot reset the saved member list: %w", err)
 	}
 	cc := cluster.NewConfig()
 	cc.ID, cc.Address = string(r.Self), r.cfg.Node.Address

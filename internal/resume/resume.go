@@ -78,7 +78,7 @@ func choosePrimary(s ferryman.State, found []observe.Result, r ferryman.Request)
 	}
 	switch {
 	case len(writers) > 1:
-		return chosen, refusal("%s all accept writes; stop or demote all but one, then resume",
+		return chosen, refusal("nodes %s all accept writes; stop or demote all but one, then resume",
 			strings.Join(writers, ", "))
 	case !r.Resume.Authoritative:
 	case chosen.Member.ID == "":
@@ -114,7 +114,7 @@ func checkResumable(s ferryman.State, o, primary observe.Result, authoritative b
 			name, ferryman.Bytes(o.Position-primary.Position), primary.Member.Name, choose)
 	case primary.History != s.Primary.History && o.History == s.Primary.History &&
 		primary.Fork > 0 && o.Position > primary.Fork:
-		return refusal("%s has %s of changes that %s lacked when it was promoted; %s",
+		return refusal("%s has %s of changes that the primary %s lacked when it was promoted; %s",
 			name, ferryman.Bytes(o.Position-primary.Fork), primary.Member.Name, choose)
 	case !primary.Writable && s.Order(o.History) == 0:
 		return refusal("no node accepts writes, and %s was promoted or restored during the pause; "+

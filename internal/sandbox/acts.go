@@ -354,10 +354,11 @@ func (p *Session) revert(ctx context.Context) error {
 			return err
 		}
 		if got := r.State.Rollout.Parts[ferryman.PartDatabase].Status; got != ferryman.PartReverted {
-			return fmt.Errorf("the rollout of %s has status %s instead of reverted", broken, got)
+			return fmt.Errorf("the rollout of the broken release %s has status %s; expected it to be "+
+				"reverted (rolled back)", broken, got)
 		}
 		if len(r.State.Quarantined) != 1 {
-			return fmt.Errorf("%d releases are quarantined instead of one", len(r.State.Quarantined))
+			return fmt.Errorf("%d releases are quarantined; expected only the broken one", len(r.State.Quarantined))
 		}
 		return nil
 	}); err != nil {

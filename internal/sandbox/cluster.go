@@ -59,7 +59,7 @@ func New(ctx context.Context, eng Engine, program string) (*Cluster, error) {
 	s := Open(dir)
 	s.Engine = eng
 	if err := errors.Join(s.own(), s.fill(ctx, program)); err != nil {
-		return nil, errors.Join(fmt.Errorf("prepare the demo directory %s: %w", dir, err), os.RemoveAll(dir))
+		return nil, errors.Join(fmt.Errorf("cannot prepare the demo directory %s: %w", dir, err), os.RemoveAll(dir))
 	}
 	return s, nil
 }
@@ -118,7 +118,7 @@ func (s *Cluster) Serve(context.Context) error {
 	cmd.Env = append(os.Environ(), insideEnv+"="+s.Dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C goes to the demo only, which then stops the server
 	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("start the api-server: %w", err)
+		return fmt.Errorf("cannot start the api-server: %w", err)
 	}
 	s.Server, s.Done = cmd, make(chan error, 1)
 	go func() { s.Done <- cmd.Wait() }()
@@ -152,7 +152,7 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 	}
 	if hosts, err := s.provisioner(log).List(ctx); err == nil && len(hosts) == 0 {
 		if err := server.RequestHosts(ctx, firstHost); err != nil {
-			return errors.Join(fmt.Errorf("create the first host: %w", err), ln.Close())
+			return errors.Join(fmt.Errorf("cannot create the first host: %w", err), ln.Close())
 		}
 	}
 	return server.Run(ctx, ln)

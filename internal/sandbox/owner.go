@@ -52,7 +52,7 @@ func sweep(root string, w io.Writer) error {
 			err = Open(dir).Destroy()
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // the demo may have just finished
-			errs = append(errs, fmt.Errorf("clean up the demo in %s: %w", dir, err))
+			errs = append(errs, fmt.Errorf("cannot clean up the demo in %s: %w", dir, err))
 		}
 	}
 	return errors.Join(errs...)

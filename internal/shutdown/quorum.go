@@ -25,8 +25,9 @@ func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string
 	case s.Primary.Node == id || s.Format < ferryman.FormatControls:
 		return lost + "; the primary can be fenced when its lease expires; start another agent first"
 	}
-	return lost + "; the primary keeps serving only while the hosts of all replicas are up and " +
-		"can reach it; run `ferryman pause` first to remove that condition"
+	return lost +
+		"; the primary keeps serving only while the hosts of all replicas are up " +
+		"and can reach it; run `ferryman pause` first to keep it serving regardless"
 }
 
 // warnOfQuorumLoss logs QuorumWarning. A node that was not the leader knows only of the agents that

@@ -55,8 +55,8 @@ func Open(cfg config.Source, dataDir, cluster string) (*Verifier, error) {
 		err = json.Unmarshal(raw, &v.memory)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the last verified generation from %s: %w; restore the file, or move it "+
-			"away to let this node accept any generation signed by a trusted key", v.path, err)
+		return nil, fmt.Errorf("cannot read the last verified generation from %s: %w; restore the file, "+
+			"or move it away to let this node accept any generation signed by a trusted key", v.path, err)
 	}
 	return v, nil
 }
@@ -133,7 +133,8 @@ func (v *Verifier) CheckStep(s ferryman.State, st ferryman.Step) error {
 		return err
 	}
 	if active := s.Accepted.Document.Generation; st.Generation > active {
-		return fmt.Errorf("%w: the step was planned for generation %d, but the active generation is %d",
+		return fmt.Errorf("%w: the step was planned for generation %d of the desired state, but "+
+			"the active generation is %d",
 			source.ErrUntrusted, st.Generation, active)
 	}
 	key := ferryman.ReleaseKey(st.Args.Engine, st.Args.Version)
@@ -189,7 +190,7 @@ func (v *Verifier) save(m source.Memory) error {
 		err = runner.OpenFile(v.path).Save(append(raw, '\n'))
 	}
 	if err != nil {
-		return fmt.Errorf("record the verified generation: %w", err)
+		return fmt.Errorf("cannot record the verified generation of the desired state: %w", err)
 	}
 	return nil
 }
@@ -203,8 +204,9 @@ func (v *Verifier) Problem(s ferryman.State) string {
 	case s.Accepted == nil:
 		return ""
 	case v.keys.None() && len(s.Accepted.Envelope) > 0:
-		return "the desired state is signed, but this node has no source.trusted_keys, so it verifies nothing " +
-			"and rejects signed updates while it is the leader; configure the same keys as on the other nodes"
+		return "the desired state is signed, but this node has no source.trusted_keys, " +
+			"so the node verifies nothing and, while it is the leader, rejects " +
+			"signed updates; configure the same keys as on the other nodes"
 	case v.keys.None():
 		return ""
 	}

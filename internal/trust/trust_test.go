@@ -112,7 +112,7 @@ func TestWhatANodeCarriesOut(t *testing.T) {
 		"another generation":          {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Document.Generation = 8 }), step(ferryman.OpStart), "differs from the signed one"},
 		"an older envelope":           {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Envelope = envelope(gen6, 1) }), step(ferryman.OpStart), "differs from the signed one"},
 		"an envelope that is garbage": {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Envelope = []byte(`"x"`) }), step(ferryman.OpStart), "not signed"},
-		"a step of the future":        {[]byte{1}, good, ferryman.Step{Op: ferryman.OpStart, Generation: 8}, "planned for generation 8, but the active generation is 7"},
+		"a step of the future":        {[]byte{1}, good, ferryman.Step{Op: ferryman.OpStart, Generation: 8}, "planned for generation 8 of the desired state, but the active generation is 7"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

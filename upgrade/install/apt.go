@@ -64,8 +64,9 @@ func (a Apt) broken(ctx context.Context) (string, error) {
 // quiet checks that policy-rc.d forbids package scripts to start or stop services.
 func (a Apt) quiet(ctx context.Context) error {
 	if _, err := a.Host.Run(ctx, "", policy); err == nil || !strings.Contains(err.Error(), "exit status 101") {
-		return fmt.Errorf("refusing to install because package scripts could start or stop services: "+
-			"%s does not forbid it; this command must run in ferryman-install@.service (%v)", policy, err)
+		return fmt.Errorf("refusing to install because package scripts could start or stop "+
+			"services: %s does not forbid them to; this command must run in "+
+			"ferryman-install@.service (%v)", policy, err)
 	}
 	return nil
 }
@@ -272,7 +273,7 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 		}
 	}
 	if idle && len(removes) == 0 {
-		return nil, fmt.Errorf("apt would do nothing for %s", strings.Join(what, " "))
+		return nil, fmt.Errorf("apt would do nothing when asked to install %s", strings.Join(what, " "))
 	}
 	if len(removes) > 0 {
 		return nil, fmt.Errorf("the installation would remove %s, which Ferryman never does; remove the conflicting packages manually first", strings.Join(removes, ", "))

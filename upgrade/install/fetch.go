@@ -62,7 +62,7 @@ func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error)
 	}
 	switch {
 	case a.Size <= 0:
-		return nil, refuse("its size in the desired state is %d bytes", a.Size)
+		return nil, refuse("the tarball's size in the desired state is %d bytes; it must be positive", a.Size)
 	case u.User != nil:
 		return nil, errors.New("the URL contains a user name or password, which would appear in logs; use a URL without credentials")
 	case u.Scheme != "file" && u.Scheme != "http" && u.Scheme != "https", u.Scheme != "file" && u.Host == "":
@@ -92,7 +92,7 @@ func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error)
 func other(has, size int64, who string) error {
 	err := refuse("%s %d bytes, but the desired state specifies %d", who, has, size)
 	if has < size {
-		return NotReady{fmt.Errorf("%w; if it is still being uploaded, the download will be retried automatically", err)}
+		return NotReady{fmt.Errorf("%w; in case the file is still being uploaded, the download will be retried automatically", err)}
 	}
 	return err
 }
@@ -359,7 +359,7 @@ func verify(ctx context.Context, f *os.File, a ferryman.Archive) error {
 func free(path string) (int64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
-		return 0, fmt.Errorf("check the free disk space of %s: %w", path, err)
+		return 0, fmt.Errorf("cannot check the free disk space of %s: %w", path, err)
 	}
 	return int64(st.Bavail) * st.Bsize, nil
 }

@@ -89,7 +89,7 @@ func (k Keep) verify(p ferryman.Package, files []KeptFile) ([]string, error) {
 		path := filepath.Join(k.dir(p), f.File)
 		sum, _, err := hashFile(path)
 		if err == nil && sum != f.SHA256 {
-			err = fmt.Errorf("its SHA-256 is %s, but was %s when it was cached", sum, f.SHA256)
+			err = fmt.Errorf("the file's SHA-256 is %s, but was %s when it was cached", sum, f.SHA256)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("cached package %s: %w; remove %s and stage the release again", path, err, k.dir(p))

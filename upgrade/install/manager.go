@@ -308,9 +308,9 @@ func (m Manager) offered(ctx context.Context, p ferryman.Package) error {
 		return NotReady{fmt.Errorf("no package repository of this host offers %s %s (%s), "+
 			"and not all repositories could be refreshed; check the failing repository and the network: %w", p.Name, p.Version, has, failed)}
 	}
-	return NotReady{fmt.Errorf("no package repository of this host offers %s %s (%s); "+
-		"correct the version or add a repository that has it; if it is still being published, "+
-		"the download will be retried automatically", p.Name, p.Version, has)}
+	return NotReady{fmt.Errorf("no package repository of this host offers %s %s (%s); correct the "+
+		"version or add a repository that has it; in case the package is still "+
+		"being published, the download will be retried automatically", p.Name, p.Version, has)}
 }
 
 // together returns a package, its siblings and their exact-version dependencies, such as

@@ -87,7 +87,8 @@ func (s *Store) stagePackage(ctx context.Context, engine, version string, r ferr
 		return Installed{}, err
 	}
 	if !s.packages.Kept(p) {
-		return Installed{}, errors.New("the installer reported success, but the package is not in its cache; see journalctl -u 'ferryman-install@*'")
+		return Installed{}, errors.New("the package installer reported success, but the package is not in its " +
+			"cache; see journalctl -u 'ferryman-install@*'")
 	}
 	if in, err := s.installed(engine, releaseName(version, sha)); err == nil || !errors.Is(err, ErrNotStaged) {
 		return in, err

@@ -144,7 +144,7 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 		return nil
 	}
 	if err := s.share(in); err != nil {
-		return fmt.Errorf("switch the other services to %s %s, package %s %s: %w", engine, version, in.Package.Name, in.Package.Version, err)
+		return fmt.Errorf("cannot switch this node's other services to release %s %s (package %s %s): %w", engine, version, in.Package.Name, in.Package.Version, err)
 	}
 	return nil
 }

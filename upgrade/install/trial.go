@@ -161,14 +161,14 @@ func (s *Store) Trial(engine string) (Trial, error) {
 		err = errors.New("the step number is missing")
 	}
 	if err != nil {
-		return Trial{}, fmt.Errorf("read the upgrade record (trial.json) of %s: %w", engine, err)
+		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: %w", engine, err)
 	}
 	if t.PutBack != "" {
 		return t, nil
 	}
 	now, err := s.target(engine, currentLink)
 	if err != nil {
-		return Trial{}, fmt.Errorf("read the upgrade record (trial.json) of %s: %w", engine, err)
+		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: %w", engine, err)
 	}
 	if on := t.Version == "" && now == asInstalled || t.Version != "" && now == releaseName(t.Version, t.SHA256); on {
 		return t, nil
@@ -178,7 +178,8 @@ func (s *Store) Trial(engine string) (Trial, error) {
 		return t, nil
 	}
 	if s.leadsBack(engine) {
-		return Trial{}, fmt.Errorf("read the upgrade record (trial.json) of %s: it describes version %s, but the current release is %s", engine, t.Version, now)
+		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: it describes version "+
+			"%s, but the current release is %s", engine, t.Version, now)
 	}
 	return Trial{}, nil
 }
@@ -238,7 +239,7 @@ func (s *Store) startUnread(engine string, cause error) (Trial, error) {
 func (s *Store) putBack(engine string, t Trial, why string) (Trial, error) {
 	dir := s.engineDir(engine)
 	if err := os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, currentLink)); err != nil {
-		return t, fmt.Errorf("roll back from %s %s (reason: %s): %w", engine, t.Version, why, err)
+		return t, fmt.Errorf("cannot roll back from %s %s (reason: %s): %w", engine, t.Version, why, err)
 	}
 	if err := atomicfile.SyncDir(dir); err != nil {
 		s.log.Warn("could not sync the rollback to disk; a power failure may undo it", "engine", engine, "error", err)

@@ -159,7 +159,7 @@ func (u *unpacker) entry(h *tar.Header, body io.Reader) error {
 		return nil
 	}
 	if name == "." || strings.SplitN(name, "/", 2)[0] == markName {
-		return refuse("the entry name is reserved")
+		return refuse("the entry name is reserved for Ferryman's own use")
 	}
 	if u.named[name] {
 		return refuse("duplicate entry name")
