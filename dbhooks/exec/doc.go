@@ -14,6 +14,7 @@
 //	4   the epoch was refused, or the instance is fenced: final for this epoch
 //	5   the data have diverged; a clone is required
 //	75  temporary failure (EX_TEMPFAIL); from status, a hung server
+//	124 the same; timeout(1) exits with it
 //
 // The environment has PATH, LANG and the following, so that a shell script need not parse JSON:
 //

@@ -47,8 +47,8 @@ func (e *Engine) Traits() ferryman.Traits {
 	return t
 }
 
-// Status runs `status`. A timeout or exit code 75 is reported as a hung server; any other failure
-// is returned as an error.
+// Status runs `status`. A timeout, or exit code 75 or 124, is reported as a hung server; any other
+// failure is returned as an error.
 func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	var in ferryman.Instance
 	err := e.call(ctx, "status", ferryman.Args{}, nil, &in)

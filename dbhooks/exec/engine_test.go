@@ -110,6 +110,7 @@ func TestExitCodesAndOutput(t *testing.T) {
 		{"epoch", "exit 4", dbhooks.ErrEpoch, ""},
 		{"diverged", "exit 5", dbhooks.ErrDiverged, ""},
 		{"try again", "exit 75", ferryman.ErrUnavailable, ""},
+		{"timeout(1)", "timeout 0.01 sleep 10", ferryman.ErrUnavailable, ""},
 		{"not JSON", "echo done", exec.ErrOutput, ""},
 		{"unknown field", `echo '{"postion": 3}'`, exec.ErrOutput, "postion"},
 		{"two values", `echo '{}{}'`, exec.ErrOutput, "more than one"},

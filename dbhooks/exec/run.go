@@ -32,6 +32,7 @@ const (
 	exitEpoch       = 4
 	exitDiverged    = 5
 	exitTryAgain    = 75
+	exitTimedOut    = 124 // of timeout(1)
 )
 
 // ErrOutput means that a program's output was too long or did not match the contract.
@@ -96,7 +97,8 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 		code = exit.ExitCode()
 	}
 	kinds := map[int]error{
-		exitUnsupported: ferryman.ErrUnsupported, exitEpoch: dbhooks.ErrEpoch, exitDiverged: dbhooks.ErrDiverged, exitTryAgain: ferryman.ErrUnavailable,
+		exitUnsupported: ferryman.ErrUnsupported, exitEpoch: dbhooks.ErrEpoch, exitDiverged: dbhooks.ErrDiverged,
+		exitTryAgain: ferryman.ErrUnavailable, exitTimedOut: ferryman.ErrUnavailable,
 	}
 	if reason == "" {
 		reason = "the program printed nothing on standard error"

@@ -12,8 +12,8 @@ import (
 	"ferryman/dbhooks"
 )
 
-var errLost = errors.New("Redis started without data because no RDB or AOF file was found; it must be " +
-	"cloned from another node")
+var errLost = errors.New("the server started without data because no RDB or AOF file was found; " +
+	"it must be cloned from another node")
 
 // pauseWrites is how long clients are held before they are refused, when nothing follows a fence.
 const pauseWrites = 30 * time.Second
@@ -40,7 +40,7 @@ func (e *server) promotable(st state, in info) error {
 	case e.cameUpEmpty(st, in):
 		return errLost
 	case in.loading():
-		return errors.New("Redis is still loading the dataset")
+		return errors.New("the server is still loading the dataset")
 	}
 	return nil
 }

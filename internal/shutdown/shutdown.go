@@ -176,7 +176,8 @@ func (q *Sequence) awaitSwitchover() {
 func (q *Sequence) replicatesIn(epoch uint64) bool {
 	for _, svc := range q.Services() {
 		in := svc.Instance
-		if svc.Traits.Primaries == 1 && in.Running && in.Initialised && !(in.Streaming && in.Epoch == epoch) {
+		replicates := in.Streaming || in.Healthy && in.Following != "" // a delayed replica may not stream
+		if svc.Traits.Primaries == 1 && in.Running && in.Initialised && !(replicates && in.Epoch == epoch) {
 			return false
 		}
 	}
