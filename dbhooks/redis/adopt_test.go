@@ -326,7 +326,7 @@ func TestWhatStandsInTheWayOfAnAdoption(t *testing.T) {
 
 	elsewhere := cfg
 	elsewhere.Dir = t.TempDir()
-	look("another directory", redis.New(elsewhere), "database.data_dir, "+elsewhere.Dir)
+	look("another directory", redis.New(elsewhere), elsewhere.Dir+" (database.data_dir)")
 
 	conn := c.Conn()
 	defer conn.Close()
