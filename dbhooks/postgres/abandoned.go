@@ -39,8 +39,8 @@ func (c *loginConn) discard() {
 }
 
 // abandonedLogins holds the sockets of logins that timed out. A backend that waits for a catalog
-// lock during login does not notice that its client has left, and occupies a WAL sender. The end
-// of its socket shows when it has exited.
+// lock during login does not notice that its client has left, and occupies a WAL sender. EOF on the
+// socket shows that the backend has exited.
 type abandonedLogins struct {
 	mu    sync.Mutex
 	conns map[endpoint][]net.Conn
@@ -50,7 +50,7 @@ func (a *abandonedLogins) add(to endpoint, conn net.Conn) {
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		failWithPeer(tcp)
 	}
-	_ = closeWrite(conn) // pending finds a broken connection
+	_ = closeWrite(conn) // on failure, pending detects the broken connection
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.conns == nil {

@@ -33,8 +33,8 @@ func (e *Engine) rules(lines string) []byte {
 	return []byte(rulesHead + memberRulesHead + e.memberRules() + "\n" + lines + "\n")
 }
 
-// admit writes the rules of the desired state to path, or restores the host's own if there are
-// none. It returns the previous content.
+// admit writes the pg_hba.conf rules of the desired state to path, or restores the host's own rules
+// if the desired state has none. It returns the previous content.
 func (e *Engine) admit(path string, parameters map[string]string) (before []byte, changed bool, err error) {
 	before, err = os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -86,7 +86,7 @@ func replaceConfig(path string, text []byte) error {
 // rulesName is a symbolic link to the pg_hba.conf that contains the rules of the desired state.
 const rulesName = "ferryman-pg_hba.conf"
 
-// admitNext writes the rules for the next start. A full disk must not prevent that start.
+// admitNext writes pg_hba.conf for the next start. A full disk must not prevent that start.
 func (e *Engine) admitNext(ctx context.Context, data string) error {
 	parameters, err := e.parameters()
 	if err != nil {
@@ -117,7 +117,8 @@ func (e *Engine) rulesPath(ctx context.Context, parameters map[string]string, da
 		return path, nil
 	}
 	path, err := e.effective(ctx, "", parameters, "hba_file")
-	if strings.HasPrefix(filepath.Base(filepath.Dir(path)), trialPrefix) { // it is with the data if nobody says otherwise
+	// By default, pg_hba.conf is in the data directory.
+	if strings.HasPrefix(filepath.Base(filepath.Dir(path)), trialPrefix) {
 		path = filepath.Join(data, "pg_hba.conf")
 	}
 	return path, err
@@ -145,7 +146,8 @@ func (e *Engine) admitNow(ctx context.Context, st state, c *client, parameters m
 		return err
 	}
 	var wrong string
-	err = c.ask(ctx, "select to_json(coalesce(string_agg(format('line %s: %s', line_number, error), '; '), '')) from pg_hba_file_rules where error is not null and type is null", &wrong)
+	err = c.ask(ctx, "select to_json(coalesce(string_agg(format('line %s: %s', line_number, error), '; '), '')) "+
+		"from pg_hba_file_rules where error is not null and type is null", &wrong)
 	if err == nil && wrong != "" {
 		err = fmt.Errorf("%w: database.access: %s", ferryman.ErrInvalid, wrong)
 	}
@@ -169,7 +171,8 @@ func (e *Engine) checkLogin(ctx context.Context) error {
 		}
 		c, err := e.reach(ctx, addr)
 		if err != nil && !isNotListening(err) && !full(err) {
-			return fmt.Errorf("%w: database.access would lock the agent out of the server at %s: %w", ferryman.ErrInvalid, addr, err)
+			return fmt.Errorf("%w: database.access would lock the agent out of the server at %s: %w",
+				ferryman.ErrInvalid, addr, err)
 		}
 		if err == nil {
 			c.Close()
@@ -196,7 +199,7 @@ func (e *Engine) checkRules(ctx context.Context, parameters map[string]string) s
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
 		return fmt.Sprintf("the agent has no permission to write %s; run `sudo ferryman "+
 			"setup` on this host, then restart the agent", path)
-	} else if err != nil { // it may not be there yet, or the disk is full
+	} else if err != nil { // the directory may not exist yet, or the disk is full
 		return ""
 	}
 	_, _ = trial.Close(), os.Remove(trial.Name())
@@ -208,14 +211,16 @@ func (e *Engine) checkRules(ctx context.Context, parameters map[string]string) s
 func (e *Engine) tryRules(ctx context.Context, lines string) (wrong string) {
 	t, _ := e.newTrial(ctx, "", nil)
 	if t == nil {
-		return "" // it could not be tried, which speaks against no rule
+		return "" // the rules could not be tested, so assume they are valid
 	}
 	defer t.close()
 	dir, text := t.dir, e.rules(lines)
-	if errors.Join(t.addRequiredFiles(), t.write("postgresql.conf", nil), t.write(autoName, nil), t.write("pg_hba.conf", text)) != nil {
+	if errors.Join(t.addRequiredFiles(), t.write("postgresql.conf", nil),
+		t.write(autoName, nil), t.write("pg_hba.conf", text)) != nil {
 		return ""
 	}
-	args := []string{"-D", dir, "-c", "listen_addresses=", "-c", "unix_socket_directories=" + dir, "-c", "shared_buffers=128kB", "-c", "max_connections=5",
+	args := []string{"-D", dir, "-c", "listen_addresses=", "-c", "unix_socket_directories=" + dir,
+		"-c", "shared_buffers=128kB", "-c", "max_connections=5",
 		"-c", "dynamic_shared_memory_type=mmap", "-c", "lc_messages=C"}
 	_, err := run(ctx, t.program, nil, args...)
 	if err == nil || !strings.Contains(err.Error(), "could not load ") {
@@ -226,7 +231,7 @@ func (e *Engine) tryRules(ctx context.Context, lines string) (wrong string) {
 
 var (
 	refusal = regexp.MustCompile(`LOG:  (.*)\n(?:.*HINT:  .*\n)?.*CONTEXT:  line (\d+) of configuration file`)
-	off     = "because SSL is disabled" // it is a remark, and the trial has none
+	off     = "because SSL is disabled" // only a warning; the trial runs without SSL
 )
 
 // refusals extracts the errors about lines of pg_hba.conf from a server's output.

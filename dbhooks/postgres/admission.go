@@ -32,8 +32,8 @@ const (
 	resolveTime   = time.Second
 )
 
-// admission says how pg_hba.conf admits the members. It is saved so that a start depends on neither
-// DNS nor a session.
+// admission describes how pg_hba.conf admits the members. It is saved so that a start depends on
+// neither DNS nor a session.
 type admission struct {
 	// Resolved holds the IP addresses of each member. A host name in pg_hba.conf would make every
 	// login depend on reverse DNS.
@@ -82,7 +82,7 @@ func (e *Engine) members() []string {
 // memberRules returns the lines of pg_hba.conf that admit the agents and the replicas.
 func (e *Engine) memberRules() string {
 	a, who := e.loadAdmission(), "all,replication "+quoted(e.user())
-	kind, method := "host", "md5" // which also accepts a password that is stored for SCRAM
+	kind, method := "host", "md5" // md5 also accepts a password stored for SCRAM
 	if a.SCRAM {
 		method = "scram-sha-256"
 	}
@@ -110,9 +110,10 @@ func (e *Engine) memberRules() string {
 	return b.String()
 }
 
-// inheritedRule returns the line with which an earlier release admitted who from every address, if
-// it is still in the members' block. Only an operator can remove it safely: a standby cannot know
-// from which addresses members and other users of the role will connect after its promotion.
+// inheritedRule returns the line with which an earlier release admitted who (the database and role
+// fields) from every address, if it is still in the members' block. Only an operator can remove it
+// safely: a standby cannot know from which addresses members and other users of the role will
+// connect after its promotion.
 func (e *Engine) inheritedRule(who string) string {
 	text, _ := os.ReadFile(filepath.Join(e.cfg.Dir, rulesName)) // missing without database.access
 	_, block, _ := strings.Cut(string(text), memberRulesHead)

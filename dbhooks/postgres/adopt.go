@@ -20,10 +20,10 @@ type found struct {
 	Senders int      `json:"senders"`
 	Hints   bool     `json:"hints"`
 	Slots   []string `json:"slots"`
-	Others  []string `json:"others"` // programs that give it orders
+	Others  []string `json:"others"` // other cluster managers that are connected
 	Altered []string `json:"altered"`
-	Stays   []string `json:"stays"`   // what people wonder about
-	Options []string `json:"options"` // of its command line, and in no file
+	Stays   []string `json:"stays"`   // notable settings that adoption leaves unchanged
+	Options []string `json:"options"` // settings given only on the command line
 }
 
 const adoptionQuery = `select json_build_object(
@@ -33,21 +33,27 @@ const adoptionQuery = `select json_build_object(
 	'senders', current_setting('max_wal_senders')::int,
 	'hints', current_setting('wal_log_hints')::bool or current_setting('data_checksums')::bool,
 	'slots', (select json_agg(slot_name) from pg_replication_slots where not starts_with(slot_name, '` + slots + `')),
-	'others', (select json_agg(distinct application_name) from pg_stat_activity where application_name ~* '^(patroni|repmgrd|pg_autoctl|stolon|pacemaker)'),
+	'others', (select json_agg(distinct application_name) from pg_stat_activity ` +
+	`where application_name ~* '^(patroni|repmgrd|pg_autoctl|stolon|pacemaker)'),
 	'stays', (select json_agg(what) from (
 		select name || ' ' || setting from pg_settings where setting <> ''
-			and name in ('data_directory', 'config_file', 'hba_file', 'port', 'unix_socket_directories', 'ssl', 'shared_preload_libraries', 'archive_mode')
-		union all select name from pg_settings where name in ('archive_command', 'restore_command') and reset_val <> '' -- they may hold keys
+			and name in ('data_directory', 'config_file', 'hba_file', 'port', 'unix_socket_directories', ` +
+	`'ssl', 'shared_preload_libraries', 'archive_mode')
+		union all select name from pg_settings where name in ('archive_command', 'restore_command') and reset_val <> '' ` +
+	`-- they may hold keys
 		union all select 'tablespace ' || l from pg_tablespace, pg_tablespace_location(oid) l where l <> '') s (what)),
-	'options', (select json_agg(name) from pg_settings where source = 'command line' and name not in ('port', 'listen_addresses', 'hot_standby', 'external_pid_file')
+	'options', (select json_agg(name) from pg_settings where source = 'command line' ` +
+	`and name not in ('port', 'listen_addresses', 'hot_standby', 'external_pid_file')
 		and name not in (select name from pg_file_settings where name is not null)),
 	'altered', (select json_agg(distinct name) from pg_file_settings where sourcefile like '%/postgresql.auto.conf'
 		and name in ('primary_conninfo', 'primary_slot_name', 'recovery_target_timeline')))`
 
-// oldest is the first release in which a standby can change its source without a restart.
+// oldest is the oldest supported major version: the first in which a standby can change its source
+// without a restart.
 const oldest = 13
 
-// adoption returns what prevents the adoption of a server, and what it would change.
+// adoption returns the problems that prevent adopting a server, and the changes that adoption would
+// make.
 func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Adoption, error) {
 	var f found
 	if err := c.ask(ctx, adoptionQuery, &f); err != nil {
@@ -78,7 +84,8 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 		wrong("the server cannot have standbys with wal_level = %s and "+
 			"max_wal_senders = %d; set wal_level = replica and max_wal_senders = 10, then restart it", f.Level, f.Senders)
 	}
-	if e.cfg.Extra[Connect] != "" { // else it was reached as its replicas will
+	// Otherwise the agent has already connected the way the standbys will.
+	if e.cfg.Extra[Connect] != "" {
 		if as, err := e.reach(ctx, e.cfg.Address); isNotListening(err) {
 			wrong("the server is not listening on %s, where standbys will "+
 				"connect; set listen_addresses, then restart it", e.cfg.Address)
@@ -126,7 +133,7 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	return a, nil
 }
 
-// checkDir says why the engine cannot keep its state and generated configuration, if it cannot.
+// checkDir returns why the engine cannot write its state and generated configuration, or "".
 func (e *Engine) checkDir() string {
 	err := unix.Access(e.cfg.Dir+"/.", unix.R_OK|unix.W_OK|unix.X_OK)
 	if err == nil {
@@ -136,7 +143,7 @@ func (e *Engine) checkDir() string {
 		"run `sudo ferryman setup` on that host and restart its agent", e.cfg.Dir, err)
 }
 
-// sameFile says whether two paths lead to one file.
+// sameFile reports whether two paths are equal after resolving symbolic links.
 func sameFile(a, b string) bool {
 	for _, p := range []*string{&a, &b} {
 		if real, err := filepath.EvalSymlinks(*p); err == nil {

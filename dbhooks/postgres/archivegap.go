@@ -17,7 +17,7 @@ import (
 // archiveGapName lists the inherited segments that this node could not archive, one per line.
 const archiveGapName = "ferryman-archive-gap"
 
-// gapCheckEvery is how often the archive is searched for them.
+// gapCheckEvery is how often the archive is searched for those segments.
 const gapCheckEvery = time.Minute
 
 func (e *Engine) archiveGap() []string {

@@ -79,13 +79,13 @@ func (e *Engine) trackArchive(
 	return own.at - lsn(retain), err
 }
 
-// archiveUpkeep is what one round of tendArchive leaves to the next.
+// archiveUpkeep is the state that tendArchive keeps between rounds.
 type archiveUpkeep struct {
-	failingSince time.Time // on inherited segments
+	failingSince time.Time // when archiving of inherited segments began to fail
 	gapChecked   time.Time
 }
 
-// tendArchive has a promoted server archive the segments that it inherited.
+// tendArchive makes a promoted server archive the segments that it inherited.
 func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
 	mark := loadRecord[archiveMark](e.cfg.Dir, archiveMarkName)
 	promoted := mark.Timeline < in.timeline
@@ -118,7 +118,8 @@ func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
 		return q.recheckGap(ctx)
 	case promoted:
 		segments := mark.inheritedSegments(branches(p.data, in.timeline), q.SegmentSize)
-		if mark.Unarchived != 0 || len(segments) > 0 { // otherwise it has succeeded itself
+		// Otherwise this node was also the previous primary, and inherited nothing.
+		if mark.Unarchived != 0 || len(segments) > 0 {
 			mark.InheritedBefore = in.timeline
 		}
 		err = q.enqueue(ctx, segments)
@@ -189,7 +190,7 @@ func (q archiveQueue) enqueue(ctx context.Context, segments []string) error {
 	if err := q.setStatus(present, ".done", ".ready"); err != nil {
 		return err
 	}
-	// The former primary archived in order, so the newest segment stands for all.
+	// The former primary archived in order, so checking the newest segment is enough.
 	if len(missing) == 0 || q.isArchived(ctx, missing[len(missing)-1]) {
 		return nil
 	}

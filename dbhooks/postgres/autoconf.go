@@ -15,11 +15,11 @@ import (
 	"syscall"
 )
 
-// autoName is the file of ALTER SYSTEM. It counts for more than any other, and copies and rewinds
-// bring that of their source along.
+// autoName is the file that ALTER SYSTEM writes. It overrides all other configuration files, and
+// base backups and pg_rewind copy it from their source.
 const autoName = "postgresql.auto.conf"
 
-// managed are the settings that the cluster decides, whatever ALTER SYSTEM said.
+// managed returns the names of the settings that the cluster controls, regardless of ALTER SYSTEM.
 func (e *Engine) managed(st state, parameters map[string]string) []string {
 	names := slices.Collect(maps.Keys(parameters))
 	for _, s := range e.ours(st) {
@@ -28,7 +28,7 @@ func (e *Engine) managed(st state, parameters map[string]string) []string {
 	return names
 }
 
-// without is a configuration without the lines that set these.
+// without returns the configuration text without the lines that set any of names.
 func without(text []byte, names []string) (rest []byte) {
 	for line := range strings.Lines(string(text)) {
 		words := strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t='", r) })
@@ -88,7 +88,7 @@ func (e *Engine) readsGenerated(p *process) bool {
 	return slices.Contains(commandLine(p.Pid), "config_file="+filepath.Join(e.cfg.Dir, configName))
 }
 
-// reset takes back what ALTER SYSTEM said of these settings.
+// reset runs ALTER SYSTEM RESET for those of the named settings that are in postgresql.auto.conf.
 func (c *client) reset(ctx context.Context, names []string) error {
 	var said []string
 	err := c.ask(ctx, `select coalesce(json_agg(distinct name), '[]') from pg_file_settings
@@ -101,11 +101,13 @@ func (c *client) reset(ctx context.Context, names []string) error {
 	return err
 }
 
-// alter tells a server that was adopted as it ran, and reads no file of ours until its restart.
+// alter applies settings with ALTER SYSTEM. It is for a server that was adopted while running,
+// which does not read the generated configuration until it restarts.
 func (c *client) alter(ctx context.Context, settings []setting) error {
 	for _, s := range settings {
 		var differs bool
-		err := c.ask(ctx, "select to_json(context <> 'postmaster' and setting <> "+quote(s.value)+") from pg_settings where name = "+quote(s.name), &differs)
+		err := c.ask(ctx, "select to_json(context <> 'postmaster' and setting <> "+quote(s.value)+
+			") from pg_settings where name = "+quote(s.name), &differs)
 		if err == nil && differs {
 			err = c.ask(ctx, "alter system set "+identifier(s.name)+" = "+quote(s.value), nil)
 		}

@@ -88,10 +88,11 @@ func unreadable(err error, source string) error {
 	return err
 }
 
-// login is how PostgreSQL's own programs log in: what is in their environment, only their user can
-// read.
+// login returns the environment variables with which PostgreSQL's tools log in. A process's
+// environment is readable only by its own user.
 func (e *Engine) login() []string {
-	names := map[string]string{"sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT", "sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY"}
+	names := map[string]string{"sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT",
+		"sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY"}
 	env := []string{"PGPASSWORD=" + e.password()}
 	for _, s := range e.transport() {
 		env = append(env, names[s.name]+"="+s.value)

@@ -13,10 +13,11 @@ import (
 	"ferryman/dbhooks"
 )
 
-// lookupTime bounds each inquiry of a switchover's preflight that leaves this host.
+// lookupTime bounds each network request of a switchover's preflight.
 const lookupTime = time.Second
 
-// capacity is what decides whether a server can commit and serve standbys as the primary.
+// capacity holds the facts that determine whether a server can commit and serve standbys as the
+// primary.
 type capacity struct {
 	MaxSenders, FreeSlots int
 	TLS, ReadOnly         bool
@@ -36,7 +37,7 @@ const capacityQuery = `select json_build_object(
 		from pg_stat_replication))`
 
 // switchoverBlockers returns the reasons why this standby could not commit or serve the other
-// members after a promotion. Anything that cannot be determined is no reason.
+// members after a promotion. A check that cannot be completed does not block.
 func (e *Engine) switchoverBlockers(
 	ctx context.Context, st state, c *client, args ferryman.Args,
 ) ([]string, error) {
@@ -167,7 +168,8 @@ func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []
 	return blockers
 }
 
-// networkBlockers finds what the agent does not notice while it uses a local connection.
+// networkBlockers returns the problems that other members would have connecting, which the agent
+// does not notice over a local connection.
 func (e *Engine) networkBlockers(own capacity) (blockers []string) {
 	if e.cfg.Extra[TLSCA] != "" && !own.TLS {
 		blockers = append(blockers, "ssl is off, but the other members require TLS because "+

@@ -52,7 +52,7 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		value := strings.ToLower(strings.TrimSpace(parameters[name]))
 		switch why := owned[strings.ToLower(name)]; {
-		case name == ferryman.ParameterAccess: // judged below
+		case name == ferryman.ParameterAccess: // checked below
 		case why != "":
 			wrong = append(wrong, fmt.Sprintf("parameter %s cannot be set in the desired state: %s", name, why))
 		case strings.ContainsAny(name, "\n\r\x00'\" =#") || name == "":
@@ -62,7 +62,8 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 		case strings.EqualFold(name, standbyNames) && st.Sync.By:
 			wrong = append(wrong, "parameter synchronous_standby_names conflicts with "+
 				"database.durability, which manages it; remove the parameter")
-		case strings.EqualFold(name, "synchronous_commit") && st.Sync.Names != "" && slices.Contains([]string{"local", "off", "false", "no", "0"}, value):
+		case strings.EqualFold(name, "synchronous_commit") && st.Sync.Names != "" &&
+			slices.Contains([]string{"local", "off", "false", "no", "0"}, value):
 			wrong = append(wrong, fmt.Sprintf("parameter synchronous_commit = %s conflicts with "+
 				"database.durability, which requires commits to wait for a standby; remove the parameter", value))
 		case strings.EqualFold(name, "max_wal_senders") && below(value, fewestSenders):
@@ -97,7 +98,7 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	return nil, nil
 }
 
-// sets tells whether parameters name any of these settings.
+// sets reports whether parameters contains any of the named settings.
 func sets(parameters map[string]string, names ...string) bool {
 	for name := range parameters {
 		if slices.Contains(names, strings.ToLower(name)) {

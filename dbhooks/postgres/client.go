@@ -29,10 +29,10 @@ const (
 	TLSServerName = "tls_server_name" // name in the servers' certificates, if not their host
 )
 
-// ownName is what our connections are called in pg_stat_activity.
+// ownName is the application_name of the agent's connections.
 const ownName = "ferryman"
 
-// Codes of the server's errors.
+// SQLSTATE error codes.
 const (
 	duplicateObject = "42710"
 	objectInUse     = "55006"
@@ -44,7 +44,7 @@ const (
 	lockTimeout     = "55P03"
 )
 
-// client talks to one process, over one connection.
+// client is a single connection to a server.
 type client struct {
 	conn     *pgconn.PgConn
 	addr     string
@@ -53,8 +53,8 @@ type client struct {
 	prepared bool   // see prepareLook
 }
 
-// split is host and port of an address, or the directory of a unix socket and the port that is in
-// its name.
+// split returns the host and port of addr. For a Unix socket it returns the directory, and the port
+// from the socket's name or, if addr is only a directory, from bind.
 func split(addr, bind string) (host, port string, err error) {
 	if !filepath.IsAbs(addr) {
 		return net.SplitHostPort(addr)
@@ -70,7 +70,8 @@ func split(addr, bind string) (host, port string, err error) {
 // takes effect at once.
 func (e *Engine) secure(host string) (*tls.Config, error) {
 	extra := e.cfg.Extra
-	cfg := &tls.Config{ServerName: cmp.Or(extra[TLSServerName], host), MinVersion: tls.VersionTLS12, InsecureSkipVerify: extra[TLSCA] == ""}
+	cfg := &tls.Config{ServerName: cmp.Or(extra[TLSServerName], host), MinVersion: tls.VersionTLS12,
+		InsecureSkipVerify: extra[TLSCA] == ""}
 	if extra[TLSCA] != "" {
 		raw, err := os.ReadFile(extra[TLSCA])
 		if err != nil {
@@ -91,7 +92,7 @@ func (e *Engine) secure(host string) (*tls.Config, error) {
 	return cfg, nil
 }
 
-// Close ends the connection without a word: an operation that had its answer has nothing to say.
+// Close closes the socket without sending a Terminate message.
 func (c *client) Close() {
 	if held, err := c.conn.Hijack(); err == nil {
 		held.Conn.Close()
@@ -119,13 +120,13 @@ func (c *client) ask(ctx context.Context, sql string, v any) error {
 	return fmt.Errorf("query on %s returned no rows", c.addr)
 }
 
-// settings are the values that the server runs with.
+// settings returns the current values of the named settings.
 func (c *client) settings(ctx context.Context, names []string) (all map[string]string, err error) {
 	err = c.ask(ctx, "select json_object_agg(name, current_setting(name)) from unnest(array["+literals(names)+"]) name", &all)
 	return all, err
 }
 
-// row is the only row of a command of replication.
+// row runs a replication command and returns its only row.
 func (c *client) row(ctx context.Context, command string) ([]string, error) {
 	results, err := c.conn.Exec(ctx, command).ReadAll()
 	if err != nil {

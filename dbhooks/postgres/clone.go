@@ -47,7 +47,7 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	if err := errors.Join(os.MkdirAll(e.cfg.Dir, 0o700), e.sweep(data)); err != nil {
 		return result, err
 	}
-	defer e.sweep(data) // what it cannot remove, the next one tells
+	defer e.sweep(data) // the next clone reports any failure
 	c := &cloning{Engine: e, st: st, primary: source}
 	if err := source.ask(ctx, requirementsQuery, &c.needs); err != nil {
 		return result, err
@@ -56,7 +56,8 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	if c.here, err = e.placeCopy(ctx, c.needs, data, related); err != nil {
 		return result, err
 	}
-	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil { // what comes after the copy
+	// The slot retains the WAL that is written after the copy.
+	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil {
 		return result, err
 	}
 	if args.Force {
@@ -72,7 +73,7 @@ func (e *Engine) clone(ctx context.Context, st state, own place, args ferryman.A
 	if err := e.disableInvalidSettings(ctx, c.here.spare(c.suffix).data()); err != nil {
 		return result, err
 	}
-	// Hours may have passed, in which the slot was lost, or the primary.
+	// The copy may have taken hours, during which the slot or the primary may have been lost.
 	primary, err := e.source(ctx, args.From)
 	if err != nil {
 		return result, err
@@ -109,23 +110,23 @@ func (c *cloning) recordCompletion(ctx context.Context, primary *source, end lsn
 	_ = c.saveClone(record)
 }
 
-// cloning is one clone that is under way.
+// cloning is the state of a clone in progress.
 type cloning struct {
 	*Engine
 	st       state
 	primary  *source
 	needs    needs
-	here     volumes // where the copy goes in the end
-	suffix   string  // of the spare directories in which it is made
-	restored bool    // it is from the archive
+	here     volumes // final location of the copy
+	suffix   string  // suffix of the spare directories that receive the copy
+	restored bool    // the copy was restored by clone_command
 	failures []string
 }
 
 // cloneLog records the source of the last clone, and why other sources failed.
 const cloneLog = "ferryman-clone.log"
 
-// copy tries what spares the primary first: the archive, then a standby. Where such a copy hung, or
-// could not follow, the next one is from the primary.
+// copy first tries the sources that put no load on the primary: the archive, then a standby. If the
+// previous copy from such a source hung or never caught up, it copies the primary instead.
 func (c *cloning) copy(ctx context.Context, own place) error {
 	donor, err := c.donor(ctx, c.primary, c.needs.size())
 	if err != nil {
@@ -178,7 +179,7 @@ func (c *cloning) stopServer(ctx context.Context) error {
 	return c.shut(ctx, c.here.data())
 }
 
-// why is what failed so far.
+// why returns the failures so far as a parenthesized suffix for a message, or "".
 func (c *cloning) why() string {
 	if len(c.failures) == 0 {
 		return ""
@@ -186,8 +187,8 @@ func (c *cloning) why() string {
 	return " (" + strings.Join(c.failures, "; ") + ")"
 }
 
-// attempt has one method fill spare directories. Each has its own: a program that an agent left
-// behind may still write to earlier ones.
+// attempt calls fill to copy the database into new spare directories. Each attempt gets its own,
+// because a program left running by a previous agent may still write to older ones.
 func (c *cloning) attempt(origin string, fill func(volumes) error) error {
 	c.suffix = stamped(copyPrefix)
 	err := c.sweep(c.here.data())
@@ -236,9 +237,12 @@ func (c *cloning) swap(ctx context.Context, blank bool) (aside string, err error
 	if err != nil {
 		return "", err
 	}
-	if dir := old.spare(suffix).data(); !blank && os.Remove(dir) != nil { // unless it is empty
+	// Remove succeeds only if there was nothing to preserve.
+	if dir := old.spare(suffix).data(); !blank && os.Remove(dir) != nil {
 		aside = dir
-		for _, name := range stock { // for whoever starts them, to look for what was lost
+		// Include the configuration, so that an operator can start the preserved data and look for
+		// lost writes.
+		for _, name := range stock {
 			_ = copyFile(filepath.Join(old.data(), name), filepath.Join(aside, name))
 		}
 	}

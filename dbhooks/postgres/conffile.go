@@ -15,7 +15,7 @@ var (
 	confEscape = regexp.MustCompile(`''|\\[0-7]{1,3}|\\.`)
 )
 
-// parseSetting reads a line of postgresql.conf. The name is empty where it sets nothing.
+// parseSetting parses a line of postgresql.conf. The name is empty if the line sets nothing.
 func parseSetting(line string) setting {
 	m := confLine.FindStringSubmatch(line)
 	if m == nil {
@@ -33,15 +33,15 @@ func parseSetting(line string) setting {
 	return setting{strings.ToLower(m[1]), text + m[3]}
 }
 
-// configured is what a configuration file, with those that it includes, says of a setting. It asks
-// no server: which of the host's servers to ask depends on the answer.
+// configured returns the value of a setting in a configuration file and its includes. It does not
+// query a server, because the result determines which of the host's servers to query.
 func configured(file, name string) (string, error) {
 	all := map[string]string{}
 	err := readSettings(file, all, 0)
 	return all[name], err
 }
 
-// includeDepth is as deep as the server follows includes.
+// includeDepth is PostgreSQL's limit on nested includes.
 const includeDepth = 10
 
 func readSettings(file string, into map[string]string, depth int) error {

@@ -31,7 +31,7 @@ var protected = []string{"PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj"}
 const (
 	configName   = "ferryman.conf"
 	passwordName = "ferryman-password"
-	signalName   = "standby.signal" // its presence makes a start one without writes
+	signalName   = "standby.signal" // makes the server start as a standby
 
 	recoverySignal  = "recovery.signal"
 	backupLabelName = "backup_label"
@@ -40,7 +40,7 @@ const (
 // setting is one line of a configuration.
 type setting struct{ name, value string }
 
-// String is the line as postgresql.conf has it.
+// String formats the setting as a line of postgresql.conf.
 func (s setting) String() string {
 	quoted := strings.NewReplacer(`\`, `\\`, `'`, `''`, "\n", `\n`, "\r", `\r`).Replace(s.value)
 	return s.name + " = '" + quoted + "'"
@@ -78,8 +78,8 @@ func (e *Engine) fixed(ctx context.Context) ([]setting, error) {
 // lookup.
 type listens struct{ of, on string }
 
-// addresses are those that the host's own configuration names, and the one where others reach the
-// server.
+// addresses returns a value for listen_addresses: own, the host's configured list, plus host, the
+// address at which other members connect.
 func addresses(own, host string) string {
 	var all []string
 	for word := range strings.SplitSeq(own, ",") {
@@ -89,7 +89,8 @@ func addresses(own, host string) string {
 			all = append(all, word)
 		}
 	}
-	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() { // after any other it finds its port taken
+	// A wildcard must come first, or binding it would find the port already in use.
+	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
 		return strings.Join(slices.Insert(all, 0, host), ",")
 	}
 	return strings.Join(append(all, host), ",")
@@ -99,11 +100,12 @@ func addresses(own, host string) string {
 func (e *Engine) presets(st state) []setting {
 	all := []setting{
 		{"wal_level", "replica"}, {"listen_addresses", ""},
-		{"wal_log_hints", "on"},    // without it, or checksums, diverged data can only be copied anew
-		{"wal_keep_size", "256MB"}, // a rewind needs the log from the last checkpoint that both have
+		{"wal_log_hints", "on"},    // pg_rewind requires this or data checksums
+		{"wal_keep_size", "256MB"}, // pg_rewind needs WAL from the last common checkpoint
 		{"max_slot_wal_keep_size", fmt.Sprintf("%dMB", keptWAL>>20)},
 	}
-	if st.upstream() != "" { // synchronous commits wait until a restarted primary is found again
+	// Retry quickly: after a primary restarts, synchronous commits wait until a standby reconnects.
+	if st.upstream() != "" {
 		all = append(all, setting{"wal_retrieve_retry_interval", "200ms"})
 	}
 	if !writable("/var/run/postgresql") {
@@ -127,7 +129,8 @@ func writable(dir string) bool {
 // time.
 func (e *Engine) ours(st state) []setting {
 	all := []setting{
-		{"recovery_target_timeline", "latest"}, {"recovery_target", ""}, {"recovery_target_lsn", ""}, {"recovery_target_name", ""},
+		{"recovery_target_timeline", "latest"}, {"recovery_target", ""},
+		{"recovery_target_lsn", ""}, {"recovery_target_name", ""},
 		{"recovery_target_time", ""}, {"recovery_target_xid", ""},
 		{"primary_conninfo", ""}, {"primary_slot_name", ""},
 	}
@@ -149,16 +152,17 @@ func (st state) upstream() string {
 	return cmp.Or(st.From, st.Rewound)
 }
 
-// conninfo is how the server reaches whom it follows.
+// conninfo returns the primary_conninfo for replicating from the given address.
 func (e *Engine) conninfo(from string) string {
 	host, port, err := net.SplitHostPort(from)
 	if err != nil {
 		return ""
 	}
 	all := []setting{{"host", host}, {"port", port}, {"user", e.user()}, {"application_name", e.cfg.Address},
-		{"dbname", "postgres"}} // for the copies of logical slots
-	// A WAL sender whose slot is given up tells its standby so, and waits for that beyond
-	// wal_sender_timeout. Where that host is dead, no checkpoint of the primary ends meanwhile.
+		{"dbname", "postgres"}} // required for logical slot synchronization
+	// A WAL sender whose slot is invalidated sends an error to its standby, and that send can block
+	// beyond wal_sender_timeout. If the standby's host is dead, no checkpoint on the primary
+	// finishes in the meantime.
 	all = append(all, setting{"options", "-c tcp_user_timeout=60s"})
 	if e.cfg.Password != "" {
 		all = append(all, setting{"passfile", filepath.Join(e.cfg.Dir, passwordName)})
@@ -166,7 +170,7 @@ func (e *Engine) conninfo(from string) string {
 	return words(append(all, e.transport()...)...)
 }
 
-// words are settings as PostgreSQL's programs take them for a connection.
+// words formats settings as a libpq connection string.
 func words(settings ...setting) string {
 	var all []string
 	for _, s := range settings {
@@ -175,13 +179,13 @@ func words(settings ...setting) string {
 	return strings.Join(all, " ")
 }
 
-// transport is how PostgreSQL's own programs are told of TLS.
+// transport returns the libpq TLS settings for PostgreSQL's own programs.
 func (e *Engine) transport() []setting {
 	extra := e.cfg.Extra
 	all := []setting{{"sslmode", "prefer"}}
 	switch {
 	case extra[TLSCA] == "":
-	case extra[TLSServerName] != "": // libpq checks no other name than that of the host
+	case extra[TLSServerName] != "": // libpq can verify only the host's own name
 		all = []setting{{"sslmode", "verify-ca"}, {"sslrootcert", extra[TLSCA]}}
 	default:
 		all = []setting{{"sslmode", "verify-full"}, {"sslrootcert", extra[TLSCA]}}
@@ -218,7 +222,7 @@ func (e *Engine) writeConfig(ctx context.Context, st state, data string) error {
 	if err := resetOnDisk(data, e.managed(st, parameters)); err != nil {
 		return err
 	}
-	// The server would remark at each reload that it is missing.
+	// Create the file, or the server would log at each reload that it is missing.
 	if f, err := os.OpenFile(filepath.Join(e.cfg.Dir, slotSettingsName), os.O_CREATE, 0o600); err == nil {
 		f.Close()
 	}

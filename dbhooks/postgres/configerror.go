@@ -54,8 +54,9 @@ func (e *Engine) configProblem(ctx context.Context, data string) string {
 	return next.problem
 }
 
-// tryConfig has PostgreSQL read the configuration of the next start. To compute shared_memory_size,
-// release 15 and later also check settings against each other and load the libraries.
+// tryConfig makes PostgreSQL read the configuration of the next start. To compute
+// shared_memory_size, PostgreSQL 15 and later also check settings against each other and load the
+// libraries.
 func (e *Engine) tryConfig(ctx context.Context) error {
 	parameters, err := e.parameters()
 	if err != nil {

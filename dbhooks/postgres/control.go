@@ -99,11 +99,11 @@ func runControlData(data string) (control, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), queryTime)
 	defer cancel()
 	version, _ := os.ReadFile(filepath.Join(data, "PG_VERSION"))      // without it, nothing matches
-	options, _ := os.ReadFile(filepath.Join(data, "postmaster.opts")) // missing before the first start
+	options, _ := os.ReadFile(filepath.Join(data, "postmaster.opts")) // absent until first start
 	major := strings.TrimSpace(string(version))
 	lastStarted, _, _ := strings.Cut(strings.TrimSpace(string(options)), ` "`)
 	for _, server := range []string{lastStarted, installed("/usr", major), ""} {
-		program := filepath.Join(filepath.Dir(server), "pg_controldata") // from PATH if server is empty
+		program := filepath.Join(filepath.Dir(server), "pg_controldata") // from PATH if no server
 		banner, _ := run(ctx, program, nil, "--version")
 		if m := programMajor.FindStringSubmatch(banner); m == nil || m[1] != major {
 			continue

@@ -24,10 +24,10 @@ func (e *Engine) applyDelay() []setting {
 	return nil
 }
 
-// dropStaleDelay takes an applyDelay that the node no longer has out of postgresql.auto.conf, where
-// an adopted server has it. It must run before the generated configuration is replaced.
+// dropStaleDelay removes an applyDelay that the node no longer has from postgresql.auto.conf, where
+// it is stored for an adopted server. It must run before the generated configuration is replaced.
 func (e *Engine) dropStaleDelay(data string) error {
-	previous, _ := os.ReadFile(filepath.Join(e.cfg.Dir, configName)) // missing before the first start
+	previous, _ := os.ReadFile(filepath.Join(e.cfg.Dir, configName)) // absent until first start
 	if e.applyDelay() != nil || !bytes.Contains(previous, []byte("\n"+delaySetting+" ")) {
 		return nil
 	}

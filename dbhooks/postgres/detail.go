@@ -13,16 +13,15 @@ import (
 )
 
 const (
-	// slowly is how often a server is asked for what moves slowly, and slowTime how long that may
-	// take.
+	// slowly is how often slow-changing details are queried, and slowTime is that query's timeout.
 	slowly   = 5 * time.Second
 	slowTime = 200 * time.Millisecond
 )
 
-// slow is what was seen last of what moves slowly, and when somebody looked.
+// slow caches the slow-changing details of a server, and when they were last queried.
 type slow struct {
 	at                       time.Time
-	of                       time.Time // the start of the process that it is true of
+	of                       time.Time // start time of the server process described
 	Slots                    []ferryman.Slot
 	Archive                  *archive
 	Restart                  []ferryman.Pending
@@ -38,30 +37,39 @@ type archive struct {
 	cause   string
 }
 
-const detailQuery = `with now as (select case when pg_is_in_recovery() then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) else pg_current_wal_lsn() end as at)
+const detailQuery = `with now as (select case when pg_is_in_recovery() ` +
+	`then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) else pg_current_wal_lsn() end as at)
 select json_build_object(
 	'slots', (select json_agg(json_build_object('name', slot_name, 'logical', slot_type = 'logical', 'active', active,
-			'keeps', greatest(pg_wal_lsn_diff(at, restart_lsn), 0)::bigint, 'left', greatest(safe_wal_size, 0), 'lost', coalesce(wal_status = 'lost', false)) order by slot_name)
+			'keeps', greatest(pg_wal_lsn_diff(at, restart_lsn), 0)::bigint, 'left', greatest(safe_wal_size, 0), ` +
+	`'lost', coalesce(wal_status = 'lost', false)) order by slot_name)
 		from pg_replication_slots, now),
 	'encoding', current_setting('server_encoding'), 'checksums', current_setting('data_checksums')::bool,
 	'locale', (select datcollate from pg_database where datname = current_database()),
-	'heldBy', (select format('process %s (role %s, database %s, application %L, %s)', pid, usename, datname, application_name, state)
+	'heldBy', (select format('process %s (role %s, database %s, application %L, %s)', ` +
+	`pid, usename, datname, application_name, state)
 		from pg_stat_activity where ` + holdsReplay + ` order by xact_start limit 1),
-	'archive', (select json_build_object('last', extract(epoch from last_archived_time), 'failed', extract(epoch from last_failed_time), 'file', last_failed_wal,
+	'archive', (select json_build_object('last', extract(epoch from last_archived_time), ` +
+	`'failed', extract(epoch from last_failed_time), 'file', last_failed_wal,
 			'waiting', (select count(*) from pg_ls_archive_statusdir() where name like '%.ready'))
-		from pg_stat_archiver where current_setting('archive_mode') = 'always' or current_setting('archive_mode') = 'on' and not pg_is_in_recovery()),
+		from pg_stat_archiver where current_setting('archive_mode') = 'always' ` +
+	`or current_setting('archive_mode') = 'on' and not pg_is_in_recovery()),
 	'restart', (select json_agg(json_build_object('name', name, 'old', current_setting(name),
-			'new', coalesce((select f.setting from pg_file_settings f where f.name = s.name order by f.seqno desc limit 1), reset_val)) order by name)
+			'new', coalesce((select f.setting from pg_file_settings f where f.name = s.name ` +
+	`order by f.seqno desc limit 1), reset_val)) order by name)
 		from pg_settings s where pending_restart and (pg_is_in_recovery() or name !~ '^recovery_target')))`
 
-// detail is what people want to know of a server that answers, as far as the look has it.
+// detail returns the details for operators that can be derived without another query.
 func detail(in info, data string) *ferryman.Detail {
-	d := &ferryman.Detail{System: in.system, Release: in.Number, Started: in.Since.Time, Timeline: in.timeline, Place: in.at.String(), Disk: disk(data)}
+	d := &ferryman.Detail{System: in.system, Release: in.Number, Started: in.Since.Time,
+		Timeline: in.timeline, Place: in.at.String(), Disk: disk(data)}
 	if in.Replica {
-		d.Received, d.Replayed, d.Committed, d.Paused = uint64(max(in.Received, in.Replayed)), uint64(in.Replayed), in.Committed.Time, in.Paused
+		d.Received, d.Replayed, d.Committed, d.Paused =
+			uint64(max(in.Received, in.Replayed)), uint64(in.Replayed), in.Committed.Time, in.Paused
 	}
 	for _, r := range in.Replicas {
-		d.Streams = append(d.Streams, ferryman.Stream{Name: r.Name, User: r.User, Host: r.Host, State: r.State, Sync: r.Sync, Priority: r.Priority,
+		d.Streams = append(d.Streams, ferryman.Stream{Name: r.Name, User: r.User, Host: r.Host,
+			State: r.State, Sync: r.Sync, Priority: r.Priority,
 			Behind: ferryman.Duration(r.Behind * float64(time.Second)).Round(time.Millisecond)})
 	}
 	return d
@@ -114,7 +122,8 @@ func (e *Engine) refreshSlow(ctx context.Context, s slow, started time.Time) slo
 	return s
 }
 
-// slowly looks at a process that was started then.
+// slowly queries the slow-changing details of the server that started at the given time. On failure
+// it keeps the values in before, if they describe the same process.
 func (c *client) slowly(ctx context.Context, before slow, started time.Time) slow {
 	limit := fmt.Sprintf("set local statement_timeout = %d;", slowTime.Milliseconds())
 	now := slow{at: time.Now(), of: started}
@@ -143,7 +152,8 @@ func (s *slow) forecast(before slow) {
 	}
 }
 
-// disk returns the file system with less free space, of those of pg_wal and the data directory.
+// disk returns the usage of the file system of pg_wal or of the data directory, whichever has less
+// free space.
 func disk(data string) *ferryman.Disk {
 	var least *ferryman.Disk
 	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
@@ -151,7 +161,8 @@ func disk(data string) *ferryman.Disk {
 		if syscall.Statfs(dir, &stat) != nil {
 			continue
 		}
-		d := ferryman.Disk{Path: dir, Free: ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize), Size: ferryman.Bytes(stat.Blocks) * ferryman.Bytes(stat.Bsize)}
+		d := ferryman.Disk{Path: dir, Free: ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize),
+			Size: ferryman.Bytes(stat.Blocks) * ferryman.Bytes(stat.Bsize)}
 		if least == nil || d.Free < least.Free {
 			least = &d
 		}
@@ -159,10 +170,11 @@ func disk(data string) *ferryman.Disk {
 	return least
 }
 
-// instant is a time that the server tells in seconds since 1970; null is none.
+// instant is a time that the server reports in seconds since the Unix epoch. JSON null decodes to
+// the zero time.
 type instant struct{ time.Time }
 
-// UnmarshalJSON keeps microseconds, which is what the server has.
+// UnmarshalJSON decodes the time with microsecond precision, like PostgreSQL's.
 func (i *instant) UnmarshalJSON(raw []byte) error {
 	var seconds *float64
 	if err := json.Unmarshal(raw, &seconds); err != nil || seconds == nil {

@@ -18,7 +18,7 @@ func (e *Engine) Diagnose(ctx context.Context) string {
 	if full := describeFullDisk(data); full != "" {
 		return full
 	}
-	const asked = "shared_memory_size" // which releases before 15 do not know
+	const asked = "shared_memory_size" // unknown before PostgreSQL 15
 	config := "config_file=" + filepath.Join(e.cfg.Dir, configName)
 	_, err = e.run(ctx, "postgres", "-C", asked, "-D", data, "-c", config)
 	if err == nil || ctx.Err() != nil || strings.Contains(err.Error(), asked) {

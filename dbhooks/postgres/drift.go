@@ -11,15 +11,15 @@ import (
 	"time"
 )
 
-// How often the catalogs are held against the host, and how long that may take. It costs a
-// connection to each database.
+// How often the catalogs are compared with the host's collations and libraries, and how long that
+// may take. It costs one connection per database.
 const (
 	surveyEvery = 5 * time.Minute
 	surveyTime  = 30 * time.Second
 )
 
-// setDiffers records what would behave differently after this server gains or loses the primary
-// role.
+// setDiffers records the things that would behave differently after this server gains or loses the
+// primary role.
 func (e *Engine) setDiffers(found ...[]string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -45,27 +45,29 @@ func finding(format string, names []string) []string {
 	return []string{fmt.Sprintf(format, list)}
 }
 
-// catalog is what one database says of itself.
+// catalog holds the survey's findings for one database.
 type catalog struct {
-	Sorted    bool     `json:"sorted"` // by another version of a collation than the host has
+	Sorted    bool     `json:"sorted"` // a collation version differs from the host's
 	Libraries []string `json:"libraries"`
 	Unlogged  bool     `json:"unlogged"`
 }
 
-// catalogs asks for that. Release 15 is the first that notes the version of a database's collation.
+// catalogs returns the query for a catalog. PostgreSQL records the version of a database's default
+// collation from version 15 on.
 func catalogs(major int) string {
 	sorted := `(select bool_or(collversion <> pg_collation_actual_version(oid)) from pg_collation
 		where collversion is not null and oid in (select unnest(indcollation) from pg_index))`
 	if major >= 15 {
-		sorted += ` or (select datcollversion <> pg_database_collation_actual_version(oid) from pg_database where datname = current_database())`
+		sorted += ` or (select datcollversion <> pg_database_collation_actual_version(oid) ` +
+			`from pg_database where datname = current_database())`
 	}
 	return `select json_build_object('sorted', ` + sorted + `,
 		'libraries', (select json_agg(distinct probin) from pg_proc where probin like '$libdir/%'),
 		'unlogged', exists(select from pg_class where relpersistence = 'u' and relkind = 'r'))`
 }
 
-// survey looks through all databases, and calls between before each. It tells what it found until
-// it failed, too.
+// survey checks every database for things that would differ after a switchover, calling between
+// before each one. On failure it also returns the findings so far.
 func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTime)
 	defer cancel()
@@ -77,7 +79,7 @@ func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string,
 	if err != nil {
 		return nil, err
 	}
-	// Whoever is connected to a template keeps databases from being made of it.
+	// Skip templates: a connection to one makes CREATE DATABASE from it fail.
 	err = local.ask(ctx, `select json_build_object(
 		'databases', (select json_agg(datname order by datname) from pg_database where datallowconn and not datistemplate),
 		'libraries', (select setting from pg_config where name = 'PKGLIBDIR'))`, &host)
@@ -94,7 +96,8 @@ func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string,
 			unlogged = append(unlogged, database)
 		}
 		for _, name := range c.Libraries {
-			if name = strings.TrimPrefix(name, "$libdir/"); lacksLibrary(host.Libraries, name) && !slices.Contains(missing, name) {
+			if name = strings.TrimPrefix(name, "$libdir/"); lacksLibrary(host.Libraries, name) &&
+				!slices.Contains(missing, name) {
 				missing = append(missing, name)
 			}
 		}

@@ -13,15 +13,15 @@ import (
 	"ferryman"
 )
 
-// trialPrefix is how the names of directories begin in which something is only tried.
+// trialPrefix is the name prefix of the temporary directories for dry runs.
 const trialPrefix = "ferryman-trial-"
 
 // trial is a temporary directory with the configuration of the next start and no database, in which
 // the server program can check that configuration.
 type trial struct{ program, dir, data string }
 
-// newTrial is nil where nothing can be tried, as the program is not here yet or there is no room.
-// That speaks against no parameter.
+// newTrial prepares a trial. It returns nil and no error if no trial is possible because the
+// program is not installed yet or the disk is full; that does not make the parameters invalid.
 func (e *Engine) newTrial(ctx context.Context, home string, parameters map[string]string) (*trial, error) {
 	program, err := e.program(home)
 	if home == "" {
@@ -44,7 +44,8 @@ func (e *Engine) newTrial(ctx context.Context, home string, parameters map[strin
 	}
 	t := &trial{program, dir, data}
 	altered, _ := os.ReadFile(filepath.Join(data, autoName))
-	if errors.Join(t.write(configName, e.configuration(st, data, parameters, nil)), t.write(autoName, without(altered, e.managed(st, parameters)))) != nil {
+	if errors.Join(t.write(configName, e.configuration(st, data, parameters, nil)),
+		t.write(autoName, without(altered, e.managed(st, parameters)))) != nil {
 		t.close()
 		return nil, nil
 	}
@@ -57,16 +58,17 @@ func (t *trial) write(name string, text []byte) error {
 	return os.WriteFile(filepath.Join(t.dir, name), text, 0o600)
 }
 
-// show is the value that a setting would have.
+// show returns the value that the named setting would have, with the overrides in over.
 func (t *trial) show(ctx context.Context, name string, over ...setting) (string, error) {
 	args := []string{"-C", name, "-D", t.dir}
-	for _, s := range append(over, setting{"data_directory", t.dir}, setting{"config_file", filepath.Join(t.dir, configName)}, setting{"lc_messages", "C"}) {
+	for _, s := range append(over, setting{"data_directory", t.dir},
+		setting{"config_file", filepath.Join(t.dir, configName)}, setting{"lc_messages", "C"}) {
 		args = append(args, "-c", s.name+"="+s.value)
 	}
 	return run(ctx, t.program, nil, args...)
 }
 
-// addRequiredFiles adds what a server wants to see before it goes further than its configuration.
+// addRequiredFiles adds the files that the server needs to get past reading its configuration.
 func (t *trial) addRequiredFiles() (err error) {
 	for _, name := range []string{"global", "pg_notify", "pg_dynshmem", "pg_stat_tmp"} {
 		err = errors.Join(err, os.Mkdir(filepath.Join(t.dir, name), 0o700))
@@ -78,9 +80,9 @@ func (t *trial) addRequiredFiles() (err error) {
 	return err
 }
 
-// impossible says why no server would come up, or let anybody in, although each value is one that
-// its setting takes. To tell its shared_memory_size, from release 15 on, a server holds settings
-// against each other and loads libraries and certificates, as at a start.
+// impossible returns why the server could not start or accept logins even though each value is
+// valid by itself, or "". To compute shared_memory_size, PostgreSQL 15 and later check settings
+// against each other and load libraries and certificates, as at a start.
 func (t *trial) impossible(ctx context.Context, parameters map[string]string) string {
 	if t.addRequiredFiles() != nil {
 		return ""
@@ -90,7 +92,8 @@ func (t *trial) impossible(ctx context.Context, parameters map[string]string) st
 		_, err = t.show(ctx, "shared_memory_size", setting{"ssl", "off"}, setting{"shared_preload_libraries", list})
 	}
 	if err != nil {
-		// An older release; a file that the server's unit may read, and the agent's not.
+		// Ignore an older PostgreSQL, and files that the server's unit can read but the agent's
+		// cannot.
 		if text := err.Error(); strings.Contains(text, `"shared_memory_size"`) || strings.Contains(text, "Permission denied") {
 			return ""
 		}
@@ -108,7 +111,8 @@ func (t *trial) impossible(ctx context.Context, parameters map[string]string) st
 	return ""
 }
 
-// certificates are where the server would find them, if the parameters say anything of them.
+// certificates returns overrides that resolve relative TLS file paths against the real data
+// directory. If the parameters do not mention TLS, it turns ssl off instead.
 func (t *trial) certificates(ctx context.Context, parameters map[string]string) (over []setting) {
 	files := []string{"ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"}
 	if !sets(parameters, append(files, "ssl")...) {
@@ -122,7 +126,8 @@ func (t *trial) certificates(ctx context.Context, parameters map[string]string) 
 	return over
 }
 
-// effective is the value that a start with the parameters has; empty where that cannot be tried.
+// effective returns the value that a setting would have after a start with the parameters, or "" if
+// no trial is possible.
 func (e *Engine) effective(ctx context.Context, home string, parameters map[string]string, name string) (string, error) {
 	t, err := e.newTrial(ctx, home, parameters)
 	if t == nil {

@@ -22,17 +22,17 @@ type Engine struct {
 	operating sync.RWMutex
 
 	mu       sync.Mutex
-	dataDir  string // once it is known
-	started  string // the server's program, as Command had it
-	version  string // and what that calls itself, once it was asked
+	dataDir  string // cached by pgdata
+	started  string // server program chosen by Command
+	version  string // its version, cached by versionOf
 	listens  listens
 	differs  []string
 	drained  drained
 	stream   stream
 	aside    []ferryman.Aside
 	ended    ended
-	diverged string         // why it could not follow, when that was divergence; until it is cloned or promoted
-	work     *ferryman.Work // of an operation that is under way
+	diverged string         // why follow found divergence; cleared by repair or promotion
+	work     *ferryman.Work // progress of the running operation
 	slow     slow
 	pending  pendingUpkeep
 
@@ -74,7 +74,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 }
 
 func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	if op == ferryman.OpFence { // waits for nothing
+	if op == ferryman.OpFence { // a fence must not wait for the lock
 		return e.fence(ctx, args)
 	}
 	e.operating.RLock()
@@ -149,7 +149,7 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 	}
 }
 
-// doDown is for the operations that ask nothing of a process.
+// doDown handles an operation while the server is down. Only preflight can succeed.
 func (e *Engine) doDown(ctx context.Context, op ferryman.Op, args ferryman.Args, down error) (ferryman.Result, error) {
 	st, err := e.load()
 	if err != nil {

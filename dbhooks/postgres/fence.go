@@ -26,8 +26,8 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	if next.Marker, err = st.Fence(args.Epoch); err != nil {
 		return ferryman.Result{}, err
 	}
-	// A full disk takes no note, and is a reason to fence. The server ends all the same, and no
-	// start gives writes.
+	// Fence even if the marker cannot be saved: a full disk is itself a reason to fence. The server
+	// still stops, and it never accepts writes directly after a start.
 	if err := e.replace(&st, next); err != nil && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 		return ferryman.Result{}, err
 	}
@@ -38,7 +38,8 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	if err := errors.Join(e.stopGate(ctx), end(ctx, data)); err != nil {
 		return ferryman.Result{}, err
 	}
-	// A server that was promoted by hand has neither. If this fails, the unit's start repeats it.
+	// A server that was promoted by hand has neither an interlock nor standby.signal. If this
+	// fails, the unit's next start repeats it.
 	if e.system(st) != "" && !(st.Primary && e.interlocked(data)) {
 		_ = e.forbidWrites(data)
 	}
@@ -49,9 +50,9 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	return ferryman.Result{History: at.history(), Position: uint64(at.at)}, nil
 }
 
-// end has the server stop, quickly and in good order. It returns once the control file says that
-// the last record is written, and the replicas that are there have it. A process that only hands
-// files to a slow archive after that is not waited for.
+// end performs a fast shutdown. It returns once pg_control records the shutdown checkpoint and the
+// connected standbys have received it, or have had lateReplicas to do so. It does not wait for a
+// slow archiver.
 func end(ctx context.Context, data string) error {
 	p, err := server(data)
 	if err != nil {
@@ -70,21 +71,24 @@ func end(ctx context.Context, data string) error {
 		if !p.alive() {
 			return true, "", nil
 		}
-		if time.Since(began) > lateReplicas { // most have ended by then, and a look costs them time
+		// Most processes exit before then, and inspecting them would slow the shutdown.
+		if time.Since(began) > lateReplicas {
 			stuck.dismiss(p)
 			p.hurryBackends(time.Since(began))
 		}
 		c, err := readControl(data)
-		if err != nil || !c.clean() || !p.stops() { // one that is starting has not changed it yet
+		// A server that is starting still has the control file of its previous shutdown.
+		if err != nil || !c.clean() || !p.stops() {
 			return false, "the server is shutting down and has not written its shutdown checkpoint yet", err
 		}
 		if since.IsZero() {
 			since = time.Now()
 		}
-		return time.Since(since) > lateReplicas || !p.has("walsender") && p.has("archiver"), "the server has written its shutdown checkpoint and is exiting", nil
+		return time.Since(since) > lateReplicas || !p.has("walsender") && p.has("archiver"),
+			"the server has written its shutdown checkpoint and is exiting", nil
 	})
 	if c, unknown := readControl(data); err == nil && (unknown != nil || !c.clean()) {
-		return killOrphans(ctx, data) // somebody killed it meanwhile
+		return killOrphans(ctx, data) // the postmaster was killed during the shutdown
 	}
 	return err
 }

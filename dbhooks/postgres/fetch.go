@@ -106,7 +106,7 @@ func (e *Engine) writeFetchScript(st state, data string) error {
 	} else if err != nil {
 		return err
 	}
-	// For a database fresh from initdb, whatever the archive holds belongs to another one.
+	// For a database fresh from initdb, anything in the archive belongs to another database.
 	placeholder := e.system(st) == "" && checkControlVersion(data) == nil
 	if command == "" || placeholder || st.Initialised && st.Epoch == 0 {
 		return ignore(os.Remove(path), fs.ErrNotExist)
@@ -116,7 +116,7 @@ func (e *Engine) writeFetchScript(st state, data string) error {
 }
 
 // restrictFetch sets the script's mode until allowFetch, and interrupts a call that is in progress.
-// It does its best: if it fails, the server merely waits for the archive.
+// It is best effort: if it fails, the server merely waits for the archive.
 func (e *Engine) restrictFetch(p *process, mode fetchMode) {
 	script := filepath.Join(e.cfg.Dir, fetchName)
 	restoring := hasAny(p.data, recoverySignal) // the archive has the only copy of the WAL

@@ -109,7 +109,8 @@ func (e *Engine) recordSource(ctx context.Context, p *process, in info, s *sourc
 	if err == nil {
 		err = e.compare(in.place(), s)
 	}
-	if err == nil && !next.Sync.By && !e.readsGenerated(p) && in.streams() { // under another name
+	// An adopted standby is streaming under another application_name, which is about to change.
+	if err == nil && !next.Sync.By && !e.readsGenerated(p) && in.streams() {
 		err = s.counts(e.cfg.Address)
 	}
 	archive, _ := e.userSetting(p.data, restoreSetting) // writeConfig reports an error
@@ -134,7 +135,7 @@ func (e *Engine) recordSource(ctx context.Context, p *process, in info, s *sourc
 	return st, e.writeConfig(ctx, st, p.data)
 }
 
-// stuckAfter is how long a standby that is told to follow may neither stream nor replay.
+// stuckAfter is how long follow waits for a standby that neither streams nor replays.
 const stuckAfter = 20 * time.Second
 
 var (
@@ -143,7 +144,8 @@ var (
 		"it will replicate after its next start")
 )
 
-// catchUp waits until the server streams and has what the source had at the start. c may be nil.
+// catchUp waits until the server streams and has all the WAL that the source had when follow began.
+// c may be nil.
 func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s *source) (info, error) {
 	// PostgreSQL tries the archive before it connects, and synchronous commits may be waiting.
 	if !in.follows(s.addr) && hasAny(e.cfg.Dir, fetchName) {
@@ -164,7 +166,8 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 		why = fmt.Sprintf("this standby has replayed up to LSN %s on timeline %d; its source %s is "+
 			"at LSN %s on timeline %d",
 			in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
-		if time.Since(looked) < min(time.Since(began)/10, time.Second) { // it may take hours
+		// Poll less and less often, because catching up may take hours.
+		if time.Since(looked) < min(time.Since(began)/10, time.Second) {
 			return false, why, nil
 		}
 		replayed, received, streamed := in.Replayed, in.Received, streams
@@ -240,7 +243,9 @@ func (e *Engine) observeFromSource(ctx context.Context, p *process, s *source, i
 }
 
 // explainNoStream adds the cause to the error of a standby that does not connect.
-func (e *Engine) explainNoStream(ctx context.Context, st state, p *process, in info, s *source, stuck error) (ferryman.Result, error) {
+func (e *Engine) explainNoStream(
+	ctx context.Context, st state, p *process, in info, s *source, stuck error,
+) (ferryman.Result, error) {
 	if damage := e.dataDamage(ctx, st, p.data); damage != "" {
 		e.setDiverged(damage)
 		return ferryman.Result{}, fmt.Errorf("%w: %s", dbhooks.ErrDiverged, damage)
@@ -301,7 +306,8 @@ func (e *Engine) source(ctx context.Context, from string) (*source, error) {
 	return s, nil
 }
 
-// counts fails if commits on the source wait for standbys, but not for one of this name.
+// counts returns an error if commits on the source wait for standbys, but a standby of this name
+// would not count as one.
 func (s *source) counts(name string) error {
 	if _, of := parseStandbyNames(s.sync); len(of) == 0 || slices.Contains(of, "*") || slices.Contains(of, name) {
 		return nil
@@ -323,7 +329,7 @@ func (e *Engine) compare(own place, s *source) error {
 	return nil
 }
 
-// reaches fails if the source has removed the WAL from at on.
+// reaches returns an error if the source no longer has the WAL starting at the given LSN.
 func (e *Engine) reaches(ctx context.Context, at lsn, s *source) error {
 	sends, err := s.sends(ctx, at)
 	if err == nil && !sends {

@@ -164,7 +164,8 @@ func (e *Engine) gateStatus(ctx context.Context, p *process, data string, out *f
 		return false
 	}
 	out.Running, out.PID, out.Reason = true, g.Pid, "PostgreSQL is starting"
-	if !g.waiting() { // no version: it may be about to accept writes
+	// Leave Version empty, because a released gate may be about to accept writes.
+	if !g.waiting() {
 		return true
 	}
 	for _, arg := range commandLine(g.Pid) {

@@ -26,7 +26,7 @@ func (e *Engine) Timelines(ctx context.Context) ([]ferryman.Branch, error) {
 	if err != nil || len(names) == 0 {
 		return nil, err
 	}
-	raw, err := os.ReadFile(names[len(names)-1]) // the newest has all before it
+	raw, err := os.ReadFile(names[len(names)-1]) // the newest file lists all earlier timelines
 	if err != nil {
 		return nil, ignore(err, fs.ErrNotExist)
 	}
@@ -61,7 +61,7 @@ func (e *Engine) Timelines(ctx context.Context) ([]ferryman.Branch, error) {
 	return all, nil
 }
 
-// changed is when a file was written; zero where there is none.
+// changed returns a file's modification time, or the zero time if the file does not exist.
 func changed(path string) (time.Time, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -23,7 +23,7 @@ const (
 	Checksums = "data_checksums" // on, unless "off"
 )
 
-// access lets in whoever knows a password, from everywhere. It is where a new database begins.
+// access is appended to a new database's pg_hba.conf. It allows password logins from any address.
 const access = `
 # Added by Ferryman: clients and standbys on other hosts.
 host    all             all             all                     scram-sha-256
@@ -50,7 +50,7 @@ func (e *Engine) createPlaceholder(ctx context.Context, st *state, data string) 
 	if err != nil {
 		return err
 	}
-	defer e.sweep(data) // what it cannot remove, the next one tells
+	defer e.sweep(data) // the next sweep reports any failure
 	suffix := stamped(copyPrefix)
 	made := here.spare(suffix)
 	if err := e.initdb(ctx, made); err != nil {
@@ -62,11 +62,13 @@ func (e *Engine) createPlaceholder(ctx context.Context, st *state, data string) 
 	}
 	next := *st
 	next.Blank, next.Initialised, next.System, next.Rewound = c.system, false, "", ""
-	if st.System != "" { // a person took the data away, which says nothing of the last copy
+	// An operator removed the data, which does not mean that the last copy failed.
+	if st.System != "" {
 		next.Spared = 0
 	}
 	next.Stock = st.Stock || !slices.ContainsFunc(entries(data), ofInitdb)
-	if err := e.replace(st, next); err != nil { // first: it is taken for a database otherwise
+	// Save the state first, or the placeholder would be mistaken for a real database.
+	if err := e.replace(st, next); err != nil {
 		return err
 	}
 	if err := e.install(st, here, suffix); err != nil {
@@ -106,14 +108,15 @@ func (vs volumes) vacant() error {
 	return nil
 }
 
-// initdb leaves nothing to the environment, or to the defaults of a version.
+// initdb runs initdb with explicit options, so that the result depends on neither the environment
+// nor a version's defaults.
 func (e *Engine) initdb(ctx context.Context, to volumes) error {
 	locale := cmp.Or(e.cfg.Extra[Locale], "C.UTF-8")
 	password := filepath.Join(e.cfg.Dir, ".ferryman-password")
 	args := []string{"--pgdata=" + to.data(), "--no-sync", "--username=" + bootstrapRole,
 		"--pwfile=" + password, "--auth=scram-sha-256", "--locale=" + locale,
 		"--encoding=" + cmp.Or(e.cfg.Extra[Encoding], "UTF8")}
-	const without = "--no-data-checksums" // from 18 on
+	const without = "--no-data-checksums" // PostgreSQL 18 and later
 	if e.cfg.Extra[Checksums] != "off" {
 		args = append(args, "--data-checksums")
 	} else if help, _ := e.run(ctx, "initdb", "--help"); strings.Contains(help, without) {
@@ -145,7 +148,8 @@ func (e *Engine) initialise(ctx context.Context, st state, c *client, in info) (
 	switch {
 	case st.Initialised && st.Epoch == 0:
 	case st.Blank != in.system:
-		return ferryman.Result{}, fmt.Errorf("%w: the data directory already contains a database, which was left unchanged", ferryman.ErrConflict)
+		return ferryman.Result{}, fmt.Errorf("%w: the data directory already contains a database, which was left unchanged",
+			ferryman.ErrConflict)
 	default:
 		data, err := e.data(ctx)
 		if err != nil {

@@ -100,7 +100,7 @@ func includeInterlock(config, data string) {
 func clearInterlock(data string) error {
 	path := filepath.Join(data, interlockName)
 	if info, err := os.Stat(path); err != nil || info.Size() == 0 {
-		_ = writeInterlock(data, nil) // a missing file refuses nothing either
+		_ = writeInterlock(data, nil) // best effort: a missing file also permits a start
 		return nil
 	}
 	return os.Truncate(path, 0)
@@ -132,7 +132,8 @@ func appendOnce(path string, text []byte) error {
 
 // protectPrimary ensures that a manual start of a running primary's data would not be writable.
 func (e *Engine) protectPrimary(data string) error {
-	if err := removeFiles(data, recoverySignal); err != nil { // left if there were both signal files
+	// PostgreSQL leaves recovery.signal behind if both signal files existed.
+	if err := removeFiles(data, recoverySignal); err != nil {
 		return err
 	}
 	if !e.setInterlock(data) {

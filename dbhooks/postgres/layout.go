@@ -17,8 +17,8 @@ import (
 // PGData is the key in dbhooks.Config.Extra for the path of the data directory.
 const PGData = "pgdata"
 
-// withLayout leaves out a ConfigFile that is the postgresql.conf in the data directory: that is
-// read anyway, and is not there before initdb.
+// withLayout returns cfg without ConfigFile if that names the postgresql.conf in the data
+// directory. That file is read anyway, and does not exist before initdb.
 func withLayout(cfg dbhooks.Config) dbhooks.Config {
 	dir, name := filepath.Split(cfg.Extra[ConfigFile])
 	data := cmp.Or(cfg.Extra[PGData], filepath.Join(cfg.Dir, "data"))
@@ -29,8 +29,8 @@ func withLayout(cfg dbhooks.Config) dbhooks.Config {
 	return cfg
 }
 
-// namedData is the data directory that a configuration names, by itself or by the host's
-// postgresql.conf; empty where it names none.
+// namedData returns the data directory that cfg specifies, directly or through the host's
+// postgresql.conf, or "" if it specifies none.
 func namedData(cfg dbhooks.Config) (string, error) {
 	named, file := cfg.Extra[PGData], cfg.Extra[ConfigFile]
 	if file == "" {
@@ -47,8 +47,8 @@ func namedData(cfg dbhooks.Config) (string, error) {
 	return cmp.Or(named, said), nil
 }
 
-// data is the data directory: where the configuration has it, or a directory of Dir. What is
-// remembered of it is outside, as all that is inside is copied from instance to instance.
+// data returns the configured data directory, or Dir/data by default. The engine keeps its state
+// outside that directory, because its contents are copied between nodes.
 func (e *Engine) data(context.Context) (string, error) { return e.pgdata() }
 
 func (e *Engine) pgdata() (string, error) {
@@ -70,7 +70,7 @@ func (e *Engine) pgdata() (string, error) {
 	dir = filepath.Clean(cmp.Or(dir, filepath.Join(e.cfg.Dir, "data")))
 	real, err := filepath.EvalSymlinks(dir)
 	if err != nil {
-		return dir, ignore(err, fs.ErrNotExist) // made soon
+		return dir, ignore(err, fs.ErrNotExist) // it will be created soon
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -15,7 +15,8 @@ import (
 
 // limits are the settings that must be at least as high on a standby as on its primary, in the
 // order in which pg_controldata prints them.
-var limits = []string{"max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"}
+var limits = []string{"max_connections", "max_worker_processes", "max_wal_senders",
+	"max_prepared_transactions", "max_locks_per_transaction"}
 
 var limitOfControl = regexp.MustCompile(`(?m)^max_\w+ setting: +(\d+)$`)
 
@@ -37,11 +38,13 @@ func (e *Engine) fit(ctx context.Context, st state, data string) ([]setting, err
 	if err != nil || c.state != shutDown || !leads {
 		return short, err
 	}
-	if err := os.Remove(filepath.Join(data, signalName)); err != nil { // a single user's run refuses it
+	// Single-user mode refuses to run with standby.signal.
+	if err := os.Remove(filepath.Join(data, signalName)); err != nil {
 		return nil, err
 	}
 	_, err = e.run(ctx, "postgres", "--single", "-D", data, "-c", "config_file="+filepath.Join(e.cfg.Dir, configName), "postgres")
-	if err == nil { // else it comes up as it was, and verify says so
+	// On failure the server starts with the old limits, and verify reports that.
+	if err == nil {
 		short = nil
 	}
 	return short, e.forbidWrites(data)
@@ -52,7 +55,7 @@ func (e *Engine) short(ctx context.Context, data string) (all []setting, err err
 	said, err := e.run(ctx, "pg_controldata", "-D", data)
 	needed := limitOfControl.FindAllStringSubmatch(said, -1)
 	if err != nil || len(needed) != len(limits) {
-		return nil, nil // the server says best what is wrong with its data or its programs
+		return nil, nil // the server's own error will describe the problem better
 	}
 	parameters, err := e.parameters()
 	if err != nil {
@@ -67,7 +70,7 @@ func (e *Engine) short(ctx context.Context, data string) (all []setting, err err
 	return all, err
 }
 
-// hasLowerLimit tells that a standby runs with a lower limit than its primary.
+// hasLowerLimit reports whether a standby runs with a lower limit than its primary.
 func hasLowerLimit(standby, primary map[string]string) bool {
 	return slices.ContainsFunc(limits, func(name string) bool {
 		n, _ := strconv.Atoi(primary[name])
@@ -75,7 +78,8 @@ func hasLowerLimit(standby, primary map[string]string) bool {
 	})
 }
 
-// nextLimits are those of a start with the parameters; nil where that cannot be tried.
+// nextLimits returns the limits that a start with the parameters would have, or nil if no trial is
+// possible.
 func (e *Engine) nextLimits(ctx context.Context, home string, parameters map[string]string) ([]int, error) {
 	t, err := e.newTrial(ctx, home, parameters)
 	if t == nil {
@@ -83,7 +87,7 @@ func (e *Engine) nextLimits(ctx context.Context, home string, parameters map[str
 	}
 	defer t.close()
 	next, failed := make([]int, len(limits)), make([]error, len(limits))
-	var asked sync.WaitGroup // at once: clients may be waiting for this start
+	var asked sync.WaitGroup // in parallel: clients may be waiting for this start
 	for i, name := range limits {
 		asked.Go(func() {
 			var text string
@@ -101,7 +105,9 @@ func (e *Engine) nextLimits(ctx context.Context, home string, parameters map[str
 
 // order reports whether the parameters must reach the primary first. Raising and lowering a limit
 // need opposite orders.
-func (e *Engine) order(ctx context.Context, home string, parameters map[string]string, c *client) (primaryFirst bool, wrong string, err error) {
+func (e *Engine) order(
+	ctx context.Context, home string, parameters map[string]string, c *client,
+) (primaryFirst bool, wrong string, err error) {
 	now, err := c.settings(ctx, limits)
 	if err != nil {
 		return false, "", err
@@ -114,7 +120,8 @@ func (e *Engine) order(ctx context.Context, home string, parameters map[string]s
 		switch last, _ := strconv.Atoi(now[name]); {
 		case next[i] > last:
 			up = append(up, name)
-		case next[i] < last && (sets(parameters, name) || sets(before, name)): // else it has what fit gave it
+		case next[i] < last && (sets(parameters, name) || sets(before, name)):
+			// If no parameter sets the limit, the higher current value came from fit.
 			down = append(down, name)
 		}
 	}

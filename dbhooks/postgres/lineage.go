@@ -24,13 +24,13 @@ func parseLSN(text string) (lsn, error) {
 
 func (l lsn) String() string { return fmt.Sprintf("%X/%X", uint64(l)>>32, uint64(l)&0xFFFFFFFF) }
 
-// UnmarshalText lets a place be a field of what the server answers.
+// UnmarshalText parses an LSN in PostgreSQL's text form, as found in query results.
 func (l *lsn) UnmarshalText(text []byte) (err error) {
 	*l, err = parseLSN(string(text))
 	return err
 }
 
-// place is how far an instance has come: in which history, and where.
+// place is a server's position: an LSN on a timeline of a database system.
 type place struct {
 	system   string // the system identifier
 	timeline uint32
@@ -38,7 +38,8 @@ type place struct {
 	names    names
 }
 
-// history is the name by which the positions of a timeline compare.
+// history returns the timeline's identifier, "SYSTEM/TIMELINE/NAME". LSNs are comparable only
+// within one history.
 func (p place) history() string { return p.names.history(p.system, p.timeline) }
 
 // String returns the LSN and the timeline, for messages.
@@ -58,13 +59,13 @@ func same(a, b string) bool {
 	return a == b || strings.HasSuffix(a, "/") && strings.HasPrefix(b, a) || strings.HasSuffix(b, "/") && strings.HasPrefix(a, b)
 }
 
-// branch is where a timeline went over into the next.
+// branch is a timeline and the LSN at which the next timeline forked from it.
 type branch struct {
 	timeline uint32
 	end      lsn
 }
 
-// parseBranches reads the file that PostgreSQL keeps of a timeline: one line for each before it.
+// parseBranches parses a timeline history file, which has one line per ancestor timeline.
 func parseBranches(text string) []branch {
 	var all []branch
 	for line := range strings.Lines(text) {
@@ -83,19 +84,20 @@ func parseBranches(text string) []branch {
 	return all
 }
 
-// past is a place with the timelines that led there.
+// past is a place together with its ancestor timelines.
 type past struct {
 	place
 	before []branch
 }
 
-// contains says whether what is there includes that position of that history.
+// contains reports whether p's WAL includes the given position of the given history.
 func (p past) contains(history string, position lsn) bool {
 	end, ok := p.end(history)
 	return ok && position <= end
 }
 
-// end is how far what is there goes in a history; not ok where it has nothing of that.
+// end returns the LSN up to which p's WAL follows history. ok is false if history is neither p's
+// timeline nor an ancestor.
 func (p past) end(history string) (end lsn, ok bool) {
 	if same(history, p.history()) {
 		return p.at, true

@@ -5,13 +5,14 @@ import (
 	"strings"
 )
 
-// From release 17 on standbys can keep copies of the logical slots that were made with the option
-// failover. What that takes is set while there is such a slot.
+// slotSyncSince is the first major version in which standbys can synchronize logical slots created
+// with the failover option. The required settings are enabled while such a slot exists.
 const slotSyncSince = 17
 
 func (s slotInfo) failsOver() bool { return s.Failover && !s.Temporary && !s.Lost }
 
-// syncsSlots is what a standby needs to keep copies of its primary's slots.
+// syncsSlots returns the settings that a standby needs to synchronize its primary's failover slots,
+// or nil if there are no such slots.
 func syncsSlots(primary []slotInfo) []setting {
 	if !slices.ContainsFunc(primary, slotInfo.failsOver) {
 		return nil
@@ -61,7 +62,8 @@ func named(all []slotInfo, name string) slotInfo {
 	return slotInfo{}
 }
 
-// unsyncedLogicalSlots tells of the logical slots of a primary that no standby copies.
+// unsyncedLogicalSlots returns a warning about a primary's logical slots that no standby
+// synchronizes.
 func unsyncedLogicalSlots(all []slotInfo, major int) []string {
 	var names []string
 	for _, s := range all {
@@ -77,8 +79,8 @@ func unsyncedLogicalSlots(all []slotInfo, major int) []string {
 		"missing after a switchover or failover (%s); "+advice, names)
 }
 
-// notSynced tells of the slots that a standby ought to have a copy of, and has not. PostgreSQL
-// keeps a copy as a temporary slot until the original has come as far as the standby.
+// notSynced returns a warning about failover slots that a standby has not synchronized yet.
+// PostgreSQL keeps the copy as a temporary slot until the original has caught up with the standby.
 func notSynced(here, primary []slotInfo) []string {
 	var names []string
 	for _, s := range primary {

@@ -57,7 +57,8 @@ func (e *Engine) deposed(ctx context.Context, st state, cluster dbhooks.ClusterI
 	return !st.Primary || st.Fenced || err == nil && outdatedTimeline(cluster, own.place)
 }
 
-// handOver leaves it to the signal files and the operator's settings how the data start.
+// handOver clears the interlock, so that the signal files and the operator's settings decide how
+// the server starts. A deposed primary gets standby.signal first.
 func (e *Engine) handOver(ctx context.Context, st state, cluster dbhooks.ClusterInfo, data string) error {
 	if e.deposed(ctx, st, cluster, data) {
 		if err := e.forbidWrites(data); err != nil {
@@ -117,7 +118,7 @@ func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
 	if !cluster.Paused {
 		return e.refreshFiles(ctx)
 	}
-	e.operating.RLock() // after a refreshFiles that has not seen the pause
+	e.operating.RLock() // waits for a refreshFiles that began before the pause
 	defer e.operating.RUnlock()
 	st, err := e.load()
 	if err != nil || st.Epoch == 0 || e.system(st) == "" {

@@ -33,13 +33,15 @@ func (e *Engine) abandonIfWALMissing(ctx context.Context, from string) error {
 		return err
 	}
 	note(ctx, "stopped the standby, because its recovery needs %s", lacks)
-	return errors.Join(fmt.Errorf("recovery needs %s; the server was stopped and requires a new base backup", lacks), e.shut(ctx, data))
+	return errors.Join(fmt.Errorf("recovery needs %s; the server was stopped and requires a new base backup", lacks),
+		e.shut(ctx, data))
 }
 
-// lostSegment is the file of the WAL that a server has long been waiting for, if the source has
-// recycled it.
+// lostSegment returns the WAL segment that the server has long been waiting for if the source has
+// recycled it, or "".
 func (e *Engine) lostSegment(ctx context.Context, data, from string) string {
-	for _, name := range []string{walDir, "postmaster.opts"} { // the last fetch, and the start
+	// Their modification times are those of the last WAL fetch and of the server's start.
+	for _, name := range []string{walDir, "postmaster.opts"} {
 		if at, err := changed(filepath.Join(data, name)); err != nil || time.Since(at) < stuckAfter {
 			return ""
 		}
@@ -83,21 +85,23 @@ func (e *Engine) awaitedSegment(ctx context.Context, data string) string {
 	return segmentName(end.timeline, end.at, l.segment)
 }
 
-// maxFailedStarts is how many servers may end with data that were rewound or restored.
+// maxFailedStarts is how many starts may fail with rewound or restored data.
 const maxFailedStarts = 3
 
-// tries are the servers that began with such data. A server writes postmaster.opts once its
-// configuration and its port were found good.
+// tries counts the starts with rewound or restored data. A server writes postmaster.opts once it
+// has validated its configuration and bound its port.
 type tries struct {
 	N    int   `json:"n"`
-	Last int64 `json:"last"` // when the last one wrote that
+	Last int64 `json:"last"` // modification time of postmaster.opts at the last start
 }
 
-// countStart gives up such data where no server lasts with them, so that a copy takes their place:
-// only while their primary takes writes, which then has all that they ever confirmed.
+// countStart counts a failed start. After maxFailedStarts it marks the rewound or restored data as
+// Torn, so that a clone replaces them. It does so only while their source is a primary, which then
+// has every write that this node acknowledged.
 func (e *Engine) countStart(ctx context.Context, st *state, data string) error {
 	at, _ := changed(filepath.Join(data, "postmaster.opts"))
-	if p, err := server(data); err != nil || p != nil || st.Rewound == "" || st.Torn || at.IsZero() || at.UnixNano() == st.Tries.Last {
+	if p, err := server(data); err != nil || p != nil || st.Rewound == "" || st.Torn ||
+		at.IsZero() || at.UnixNano() == st.Tries.Last {
 		return nil
 	}
 	next := *st
@@ -105,7 +109,8 @@ func (e *Engine) countStart(ctx context.Context, st *state, data string) error {
 	if next.Tries.N >= maxFailedStarts {
 		if c, err := e.reach(ctx, st.Rewound); err == nil {
 			defer c.Close()
-			_ = c.ask(ctx, "select to_json(not pg_is_in_recovery())", &next.Torn) // else they stay
+			// On failure the data are kept.
+			_ = c.ask(ctx, "select to_json(not pg_is_in_recovery())", &next.Torn)
 		}
 	}
 	return e.replace(st, next)

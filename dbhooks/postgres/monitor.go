@@ -42,8 +42,8 @@ type monitor struct {
 	loginErr error
 	warnings []string // from Tend
 	stalled  receiverPosition
-	last     info // the last successful look
-	lastPID  int  // and the postmaster that it describes
+	last     info // result of the last successful look
+	lastPID  int  // postmaster that last describes
 }
 
 // borrow takes the session, or returns nil if there is none or it stays in use.
@@ -79,7 +79,7 @@ func (m *monitor) loginError() error {
 	return m.loginErr
 }
 
-// lastLook returns the last successful look at p, or the zero value.
+// lastLook returns the result of the last successful status query of p, or the zero value.
 func (m *monitor) lastLook(p *process) info {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -89,7 +89,8 @@ func (m *monitor) lastLook(p *process) info {
 	return m.last
 }
 
-// watch looks at the server through the monitoring session. The caller passes the client to keep.
+// watch queries the server through the monitoring session. The caller must hand the returned client
+// to Engine.keep.
 func (e *Engine) watch(ctx context.Context, p *process) (*client, info, error) {
 	if p != nil && !p.frozen() && !e.monitor.lockedRecently() && e.acceptsConnections(ctx, p) {
 		if c := e.monitor.borrow(ctx); c != nil {
@@ -123,7 +124,7 @@ func (e *Engine) acceptsConnections(ctx context.Context, p *process) bool {
 	return true
 }
 
-// watchWith looks through c, and releases c if that fails.
+// watchWith queries the server through c, and releases c if that fails.
 func (e *Engine) watchWith(ctx context.Context, c *client, p *process) (*client, info, error) {
 	var in info
 	err := c.prepareLook(ctx)
@@ -149,7 +150,7 @@ func (e *Engine) watchWith(ctx context.Context, c *client, p *process) (*client,
 	return nil, in, err
 }
 
-// keep saves a session for the next look, or closes it. A session in template1 is never saved,
+// keep saves a session for the next query, or closes it. A session in template1 is never saved,
 // because it would make CREATE DATABASE fail.
 func (e *Engine) keep(c *client) {
 	m := &e.monitor

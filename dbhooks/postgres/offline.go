@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// hasData tells whether there is a database in a directory.
+// hasData reports whether the directory contains a database.
 func hasData(data string) (bool, error) {
 	_, err := os.Stat(filepath.Join(data, "global", "pg_control"))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -20,15 +20,15 @@ func hasData(data string) (bool, error) {
 
 // ended caches the end of the WAL for one state of the control file.
 type ended struct {
-	mu       sync.Mutex // held while the log is read: who asks meanwhile gets the same answer
+	mu       sync.Mutex // held while reading WAL, so that concurrent callers share the result
 	control  control
 	timeline uint32
 	at       lsn
 }
 
-// held is what an instance that is down holds, from its disk. After a crash that takes a look at
-// all of the log since the last checkpoint, and so it is kept until the control file changes or
-// the log goes on, as by sessions that outlived their server.
+// held returns the end of the WAL on disk and its timeline history, without querying the server.
+// After a crash that means reading all WAL since the last checkpoint, so the result is cached until
+// the control file changes or the WAL grows, as it can when backends outlive their postmaster.
 func (e *Engine) held(ctx context.Context) (past, error) {
 	data, err := e.data(ctx)
 	if err != nil {
@@ -66,5 +66,6 @@ func (e *Engine) held(ctx context.Context) (past, error) {
 		}
 		known.control, known.timeline, known.at = c, timeline, at
 	}
-	return past{place{c.system, known.timeline, known.at, nameTimelines(data, known.timeline)}, branches(data, known.timeline)}, nil
+	return past{place{c.system, known.timeline, known.at, nameTimelines(data, known.timeline)},
+		branches(data, known.timeline)}, nil
 }

@@ -45,15 +45,16 @@ func (e *Engine) saveParameters(parameters map[string]string) error {
 	return keepFile(filepath.Join(e.cfg.Dir, parametersName), raw)
 }
 
-// configure stores the parameters, and applies those that a running server takes. The others hold
-// from its next start on.
+// configure stores the parameters and applies those that a running server can reload. The others
+// take effect at its next start.
 func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	var result ferryman.Result
 	old, err := e.parameters()
 	if err != nil {
 		return result, err
 	}
-	if !maps.Equal(old, args.Parameters) { // those that stood the test already cost a start no time
+	// Unchanged parameters were already checked, and checking them again would delay a start.
+	if !maps.Equal(old, args.Parameters) {
 		wrong, err := e.check(ctx, args)
 		if err != nil {
 			return result, err
@@ -77,8 +78,9 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 		return result, err
 	}
 	c, err := e.dial(ctx)
-	if isNotListening(err) || isStartingOrStopping(err) { // the next start writes the configuration
-		_, err = e.fixed(ctx) // for a promotion, which comes soon
+	// The next start writes the configuration.
+	if isNotListening(err) || isStartingOrStopping(err) {
+		_, err = e.fixed(ctx) // fill the cache for the upcoming promotion
 		return result, err
 	}
 	if err != nil {
@@ -98,8 +100,8 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	if err := e.reload(ctx, st, c, args.Parameters); err != nil {
 		return result, err
 	}
-	// What the file says and cannot be applied now has an error there. A server that somebody else
-	// started reads another one.
+	// pg_file_settings shows an error for each setting that needs a restart. A server started
+	// outside Ferryman reads another file, so compare the running values too.
 	err = c.ask(ctx, "select to_json(exists(select from pg_file_settings where error is not null"+
 		" and setting is distinct from "+quote(interlockValue)+"))", &result.RestartNeeded)
 	result.RestartNeeded = result.RestartNeeded || e.runsWith(ctx, c, args.Parameters) != nil
@@ -114,7 +116,7 @@ func (e *Engine) reload(ctx context.Context, st state, c *client, parameters map
 	case err != nil:
 	case e.generated(reads["config_file"]):
 		err = c.reset(ctx, e.managed(st, parameters))
-	case st.Primary || st.From != "": // until then it is not the cluster's
+	case st.Primary || st.From != "": // leave the server alone until it has a role
 		err = c.alter(ctx, e.ours(st))
 	}
 	var before, now string
@@ -130,7 +132,8 @@ func (e *Engine) reload(ctx context.Context, st state, c *client, parameters map
 	})
 }
 
-// generated tells that a server's configuration is ours: else somebody else started it.
+// generated reports whether path is the generated configuration. A server that reads another file
+// was started outside Ferryman.
 func (e *Engine) generated(path string) bool { return path == filepath.Join(e.cfg.Dir, configName) }
 
 func identifier(name string) string {
@@ -149,15 +152,18 @@ func literals(all []string) string {
 	return strings.Join(quoted, ", ")
 }
 
-// runsWith fails when the server runs with other values.
+// runsWith returns an error if the server's current settings differ from parameters.
 func (e *Engine) runsWith(ctx context.Context, c *client, parameters map[string]string) error {
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(parameters)), func(name string) bool { return name == ferryman.ParameterAccess })
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(parameters)),
+		func(name string) bool { return name == ferryman.ParameterAccess })
 	if len(names) == 0 {
 		return nil
 	}
 	var now map[string]value
-	// reset_val is as a file has it, where setting may be "(disabled)" or what a socket says.
-	err := c.ask(ctx, `select json_object_agg(n, json_build_object('setting', coalesce(s.reset_val, current_setting(n, true)), 'unit', s.unit, 'kind', s.vartype,
+	// reset_val is the configured value, whereas setting may be "(disabled)" or read from the
+	// socket.
+	err := c.ask(ctx, `select json_object_agg(n, json_build_object('setting', coalesce(s.reset_val, current_setting(n, true)), `+
+		`'unit', s.unit, 'kind', s.vartype,
 			'applied', case when s.source is distinct from 'command line' then f.setting end))
 		from unnest(array[`+literals(names)+`]) n left join pg_settings s on lower(s.name) = n
 			left join pg_file_settings f on lower(f.name) = n and f.applied`, &now)
@@ -166,7 +172,8 @@ func (e *Engine) runsWith(ctx context.Context, c *client, parameters map[string]
 	}
 	for _, name := range names {
 		v := now[strings.ToLower(name)]
-		if !v.is(parameters[name]) && !v.is(e.fetchSetting().value) { // which runs restore_command
+		// The fetch script wraps the user's restore_command.
+		if !v.is(parameters[name]) && !v.is(e.fetchSetting().value) {
 			return fmt.Errorf("the server is running with %s = %s instead of %q", name, v, parameters[name])
 		}
 	}

@@ -105,7 +105,7 @@ var errOldPassword = errors.New("the server rejects the password in database.pas
 func (e *Engine) testLogin(ctx context.Context, st state) {
 	ctx, cancel := context.WithTimeout(ctx, slotsTime)
 	defer cancel()
-	// The replicas' way in is tested too if the agent has another.
+	// Also test the address that the standbys use, if the agent uses another.
 	for _, addr := range slices.Compact([]string{e.cfg.Address, e.localAddress()}) {
 		c, err := e.reach(ctx, addr)
 		if isNotListening(err) || isStartingOrStopping(err) {

@@ -38,7 +38,7 @@ func (e *Engine) withSocket(ctx context.Context, addr string, f func(net.Conn) e
 // ping returns nil if the postmaster accepts connections and starts processes for them. The server
 // closes an empty connection without authenticating, locking or logging anything.
 func (e *Engine) ping(ctx context.Context) (err error) {
-	// Names come last, because a DNS failure says nothing about the server.
+	// Try host names last, because a DNS failure says nothing about the server.
 	addrs := []string{e.socketPath(), e.localAddress(), e.cfg.Address}
 	if ip := e.localIP.Load(); ip != nil {
 		addrs = slices.Insert(addrs, 0, ip.String())
@@ -59,8 +59,8 @@ func awaitClose(conn net.Conn) error {
 	return err
 }
 
-// offersTLS reports whether the server completes a TLS handshake. The ssl setting does not tell:
-// it is also on after a reload that could not load the certificate.
+// offersTLS reports whether the server completes a TLS handshake. The ssl setting is unreliable: it
+// is also on after a reload that could not load the certificate.
 func (e *Engine) offersTLS(ctx context.Context) (offered bool, err error) {
 	err = e.withSocket(ctx, e.cfg.Address, func(conn net.Conn) error {
 		request, _ := new(pgproto3.SSLRequest).Encode(nil)

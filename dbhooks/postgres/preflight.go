@@ -8,7 +8,7 @@ import (
 	"ferryman"
 )
 
-// preflight says what stands in the way of a promotion, a version, or parameters.
+// preflight returns the blockers for a promotion, a version change or a parameter change.
 func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, args ferryman.Args) (ferryman.Result, error) {
 	result := ferryman.Result{Position: uint64(in.at), History: in.place().history()}
 	block := func(why string) {
@@ -23,7 +23,7 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			return result, err
 		}
 		result.Blockers = append(result.Blockers, wrong...)
-		if len(wrong) == 0 && !in.Upstream { // what the primary has decides
+		if len(wrong) == 0 && !in.Upstream { // the primary's values determine the order
 			first, wrong, err := e.order(ctx, args.Home, args.Parameters, c)
 			if err != nil {
 				return result, err
@@ -58,11 +58,12 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 	return result, nil
 }
 
-// preflightDown answers for an instance that is down, from its disk.
+// preflightDown answers a preflight from the disk, for a server that is down.
 func (e *Engine) preflightDown(ctx context.Context, st state, args ferryman.Args) (ferryman.Result, error) {
 	at, err := e.held(ctx)
 	if err != nil {
-		return ferryman.Result{Blockers: []string{"the server is down and its last LSN cannot be determined: " + err.Error()}}, nil
+		return ferryman.Result{Blockers: []string{
+			"the server is down and its last LSN cannot be determined: " + err.Error()}}, nil
 	}
 	result := ferryman.Result{Position: uint64(at.at), History: at.history()}
 	if st.Blank == at.system {
@@ -79,18 +80,18 @@ func (e *Engine) preflightDown(ctx context.Context, st state, args ferryman.Args
 	return result, nil
 }
 
-// numbered is the version that is asked for, of a package as that has it, whatever the document
-// calls it.
+// numbered returns the requested version. For a package release that is the package's version,
+// whatever the release is called in the desired state.
 func numbered(args ferryman.Args) string {
 	if args.Release == nil || args.Release.Package == nil {
 		return args.Version
 	}
 	version := args.Release.Package.Version
-	return version[strings.Index(version, ":")+1:] // without an epoch
+	return version[strings.Index(version, ":")+1:] // strip the package epoch
 }
 
-// otherMajor says why a version cannot take the place of another. One that a person named otherwise
-// than by its number is let through.
+// otherMajor returns why next cannot replace now if their major versions differ, or "". A release
+// whose name is not a version number is accepted.
 func otherMajor(now, next string) string {
 	var a, b int
 	if n, _ := fmt.Sscanf(now, "%d", &a); n < 1 {

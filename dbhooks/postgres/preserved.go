@@ -13,16 +13,17 @@ import (
 	"ferryman"
 )
 
-// The names of spare directories end in one of these, and the time.
+// The name of a spare directory ends in one of these prefixes followed by a timestamp.
 const (
-	copyPrefix  = ".copy-"      // of what is being made, or thrown away
-	asidePrefix = ".set-aside-" // of what only a person removes
+	copyPrefix  = ".copy-"      // data being created or discarded
+	asidePrefix = ".set-aside-" // preserved data, which only an operator removes
 	asideTime   = "20060102T150405.000000000Z"
 )
 
 func stamped(prefix string) string { return prefix + time.Now().UTC().Format(asideTime) }
 
-// volumesName lists the volumes that ever had spare directories, which outlast the links to them.
+// volumesName is the file that lists every volume that has had spare directories. Those can outlive
+// the links to the volume.
 const volumesName = "ferryman-volumes"
 
 func (e *Engine) usedVolumes() []string {
@@ -30,7 +31,7 @@ func (e *Engine) usedVolumes() []string {
 	return strings.FieldsFunc(string(raw), func(r rune) bool { return r == '\n' })
 }
 
-// use makes sure that volumes can be written, and notes them.
+// use checks that the volumes are writable, and records them in volumesName.
 func (e *Engine) use(vs volumes) error {
 	all := e.usedVolumes()
 	for _, v := range vs {
@@ -51,7 +52,7 @@ func (e *Engine) use(vs volumes) error {
 	return keepFile(filepath.Join(e.cfg.Dir, volumesName), []byte(strings.Join(all, "\n")+"\n"))
 }
 
-// spares are the spare directories of one kind, in all volumes.
+// spares returns the spare directories with the given prefix, in all volumes.
 func (e *Engine) spares(data, prefix string) []string {
 	stems := []string{data}
 	for _, dir := range append(e.usedVolumes(), data) {
@@ -69,20 +70,20 @@ func (e *Engine) spares(data, prefix string) []string {
 	return all
 }
 
-// sweep removes what copies left, also those of an agent that was killed.
+// sweep removes the temporary directories of copies, including those left by a killed agent.
 func (e *Engine) sweep(data string) error {
 	var err error
 	for _, dir := range e.spares(data, copyPrefix) {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
 	for _, dir := range append(e.usedVolumes(), data) {
-		_ = os.Remove(filepath.Join(dir, scratch)) // unless something is set aside in it
+		_ = os.Remove(filepath.Join(dir, scratch)) // fails if it contains preserved data
 	}
 	return err
 }
 
-// asides lists what was set aside, the oldest first. Nothing changes in there any more, so that
-// each is measured once.
+// asides returns the preserved data directories, oldest first. They never change, so each is
+// measured only once.
 func (e *Engine) asides(data string) []ferryman.Aside {
 	paths := e.spares(data, asidePrefix)
 	if len(paths) == 0 {
@@ -95,7 +96,7 @@ func (e *Engine) asides(data string) []ferryman.Aside {
 	var all []ferryman.Aside
 	for _, path := range paths {
 		if st.Torn && st.Spare != "" && strings.HasSuffix(path, st.Spare) {
-			continue // it is worked on
+			continue // an operation is still using it
 		}
 		at := slices.IndexFunc(known, func(a ferryman.Aside) bool { return a.Path == path })
 		if at >= 0 {
@@ -116,7 +117,7 @@ func (e *Engine) asides(data string) []ferryman.Aside {
 	return all
 }
 
-// sizeOf is how much there is in a directory, of what can be seen when it is looked at.
+// sizeOf returns the total size of the regular files under dir, skipping any that it cannot stat.
 func sizeOf(dir string) ferryman.Bytes {
 	var all ferryman.Bytes
 	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {

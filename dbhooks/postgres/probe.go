@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// probeName begins as those files do that pg_basebackup and pg_rewind leave out.
+// probeName has a prefix that pg_basebackup and pg_rewind exclude.
 const probeName = "pgsql_tmp.ferryman-probe"
 
-// hangsAfter is how long a disk may take over one small write.
+// hangsAfter is how long one small write may take before the disk counts as hung.
 const hangsAfter = 5 * time.Second
 
 // probe detects a hung or failing disk, on which a server still answers queries but commits
@@ -21,22 +21,22 @@ const hangsAfter = 5 * time.Second
 // being idle.
 type probe struct {
 	mu     sync.Mutex
-	dir    string    // where a write is under way
-	began  time.Time // and since when
-	failed error     // of the last round
-	at     lsn       // where the WAL ended at the last look
-	moved  time.Time // and since when it does
+	dir    string    // directory of the write in progress
+	began  time.Time // when that write began
+	failed error     // I/O error of the last round
+	at     lsn       // end of the WAL at the last check
+	moved  time.Time // when at last changed
 }
 
-// try writes durably beside the data and beside the WAL. It takes as long as the disks do.
+// try performs a synchronous write in pg_wal and in the data directory. It has no timeout.
 func (p *probe) try(data string) {
 	var failed error
 	for _, dir := range []string{filepath.Join(data, "pg_wal"), data} {
 		p.mu.Lock()
 		p.dir, p.began = dir, time.Now()
 		p.mu.Unlock()
-		// Other errors say nothing of the server: a full disk is told apart, and the agent may have
-		// fewer rights.
+		// Only EIO counts: a full disk is reported separately, and the agent may have fewer
+		// permissions than the server.
 		if err := overwrite(filepath.Join(dir, probeName)); errors.Is(err, syscall.EIO) {
 			failed = err
 		}
@@ -55,8 +55,8 @@ func overwrite(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// trouble says what is wrong with the disk of a server whose WAL is flushed up to a place. As long
-// as that moves, a disk is only slow.
+// trouble returns what is wrong with the disk of a server whose WAL is flushed up to at, or "".
+// While that LSN advances, the disk is only slow.
 func (p *probe) trouble(at lsn, now time.Time) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

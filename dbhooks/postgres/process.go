@@ -24,7 +24,7 @@ type process struct {
 	data string
 }
 
-// alive tells whether it still runs. One of which that cannot be told may.
+// alive reports whether the process is still running. If that is unknown, it returns true.
 func (p *process) alive() bool {
 	if p == nil {
 		return false
@@ -60,7 +60,7 @@ func serves(pid int, data string) (bool, error) {
 		"server's OS group", pid, data)
 }
 
-// directory is that of the data by the arguments of a server; empty where they do not name it.
+// directory returns the data directory given by -D in a server's arguments, or "".
 func directory(args []string) string {
 	for i, word := range args {
 		dir, ok := strings.CutPrefix(word, "-D")
@@ -83,13 +83,12 @@ func readPIDFile(data string) (int, error) {
 	first, _, _ := strings.Cut(string(raw), "\n")
 	pid, err := strconv.Atoi(strings.TrimSpace(first))
 	if err != nil || pid <= 1 {
-		return 0, nil // it was not written whole: a server that ended as it began
+		return 0, nil // incomplete file: the server died while starting
 	}
 	return pid, nil
 }
 
-// server is the first process of the server that runs with the data, as it notes itself; nil where
-// there is none.
+// server returns the postmaster named in data's postmaster.pid, or nil if it is not running.
 func server(data string) (*process, error) {
 	data, err := filepath.EvalSymlinks(data)
 	if err != nil {
@@ -99,7 +98,8 @@ func server(data string) (*process, error) {
 	if err != nil || pid == 0 {
 		return nil, err
 	}
-	found, err := os.FindProcess(pid) // from here on it is this one, and no other of the same number
+	// The handle keeps referring to this process even if its ID is reused.
+	found, err := os.FindProcess(pid)
 	if err != nil {
 		return nil, nil
 	}
@@ -131,7 +131,7 @@ func (p *process) phase() string {
 // isPrimary reports whether the server has finished recovery: only then is there a WAL writer.
 func (p *process) isPrimary() bool { return p.phase() == "ready" && p.has("walwriter") }
 
-// children are the processes that it has started.
+// children returns the process IDs of the postmaster's children.
 func (p *process) children() []int { return childrenOf(p.Pid) }
 
 // childrenOf returns the children of a process, or none if it has exited.
@@ -184,7 +184,7 @@ func processes(match func(pid int) bool) []int {
 	return slices.DeleteFunc(all, func(pid int) bool { return !match(pid) })
 }
 
-// titles are what the server's processes of a kind say that they do.
+// titles returns the activity part of the title of each child process of a kind, by process ID.
 func (p *process) titles(kind string) map[int]string {
 	all := map[int]string{}
 	for _, pid := range p.children() {
@@ -195,7 +195,7 @@ func (p *process) titles(kind string) map[int]string {
 	return all
 }
 
-// title is that of a kind of which there is one process; empty where there is none.
+// title is like titles for a kind that has a single process. It returns "" if there is none.
 func (p *process) title(kind string) string {
 	for _, does := range p.titles(kind) {
 		return does
@@ -205,9 +205,9 @@ func (p *process) title(kind string) string {
 
 func (p *process) has(kind string) bool { return len(p.titles(kind)) > 0 }
 
-// replays is how far a server that lets in nobody yet has replayed its log, by the file that it is
-// at. Before the first one it syncs all its files, which can take longer than the replay: that
-// moves for as long as the disk answers.
+// replays returns the recovery progress of a server that accepts no connections yet, based on the
+// WAL segment being replayed. Before the first segment the server syncs all its files, which can
+// take longer than the replay; the result then keeps changing as long as the disk responds.
 func (p *process) replays() *ferryman.Work {
 	w := &ferryman.Work{What: "is replaying WAL"}
 	if p == nil {
@@ -216,7 +216,8 @@ func (p *process) replays() *ferryman.Work {
 	for pid, does := range p.titles("startup") {
 		var timeline, high, low uint64
 		if n, _ := fmt.Sscanf(does[strings.LastIndex(does, " ")+1:], "%8X%8X%8X", &timeline, &high, &low); n == 3 {
-			w.Done = ferryman.Bytes(high<<32 + low<<24) // as long as files are of 16 MB; it moves in any case
+			// This assumes 16 MB segments, but increases with any segment size.
+			w.Done = ferryman.Bytes(high<<32 + low<<24)
 		} else {
 			w.What = fmt.Sprintf("is in recovery (%d I/O waits, CPU time %s)",
 				waited(pid), cpuTime(pid))
@@ -253,7 +254,7 @@ func waited(pid int) uint64 {
 	return times
 }
 
-// stop asks a server to end in good order, and returns once no process of it is left.
+// stop requests a fast shutdown and waits until the server has exited.
 func (p *process) stop(ctx context.Context) error {
 	if p == nil {
 		return nil
@@ -288,11 +289,12 @@ func killOrphans(ctx context.Context, data string) error {
 		left := processes(session)
 		for _, pid := range left {
 			if p, err := os.FindProcess(pid); err == nil && session(pid) {
-				_ = p.Signal(syscall.SIGKILL) // it may have ended meanwhile
+				_ = p.Signal(syscall.SIGKILL) // it may have exited
 			}
 		}
 		n := attached(data)
-		return len(left) == 0 && n == 0, fmt.Sprintf("%d processes of the killed server have not exited yet: %v", max(n, len(left)), left), nil
+		return len(left) == 0 && n == 0,
+			fmt.Sprintf("%d processes of the killed server have not exited yet: %v", max(n, len(left)), left), nil
 	})
 }
 

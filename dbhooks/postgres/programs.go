@@ -33,11 +33,11 @@ func ReadRelease(home string) (Release, error) {
 	return r, json.Unmarshal(raw, &r)
 }
 
-// clusters finds the major version in the path of a configuration as Debian has it.
+// clusters extracts the major version from the path of a Debian cluster's configuration.
 var clusters = regexp.MustCompile(`^/etc/postgresql/([0-9]+)/`)
 
-// program is the server of a release, or else the one that the agent's configuration names, or the
-// host's newest that can open the data.
+// program returns the path of the postgres binary: that of the release in home, or else the one in
+// the agent's configuration, or else the newest installed one that can open the data.
 func (e *Engine) program(home string) (string, error) {
 	if home != "" {
 		return inRelease(home, e.major())
@@ -55,7 +55,8 @@ func (e *Engine) program(home string) (string, error) {
 		"or PATH; install PostgreSQL, or set database.program in agent.yaml")
 }
 
-// major is the version that can open the data; empty where any will do, as there are none.
+// major returns the major version that the data require, or "" if there are no data and any version
+// will do.
 func (e *Engine) major() string {
 	major := majorVersion.FindString(e.dataFile("PG_VERSION"))
 	if of := clusters.FindStringSubmatch(e.cfg.Extra[ConfigFile]); of != nil {
@@ -64,7 +65,7 @@ func (e *Engine) major() string {
 	return major
 }
 
-// dataFile is the text of a file in the data directory; empty where it cannot be read.
+// dataFile returns the trimmed content of a file in the data directory, or "" if it is unreadable.
 func (e *Engine) dataFile(name string) string {
 	data, err := e.pgdata()
 	if err != nil {
@@ -74,8 +75,8 @@ func (e *Engine) dataFile(name string) string {
 	return strings.TrimSpace(string(raw))
 }
 
-// inRelease finds the server of a release. In that of a package bin is a link to the host's
-// programs, beside which Debian and others have PostgreSQL's in directories of their own.
+// inRelease returns the postgres binary of a release. In a package release, bin links to the host's
+// bin directory, and Debian and others install PostgreSQL in versioned directories next to it.
 func inRelease(home, major string) (string, error) {
 	path := filepath.Join(home, "bin", "postgres")
 	if _, err := os.Stat(path); err == nil {
@@ -83,7 +84,7 @@ func inRelease(home, major string) (string, error) {
 	}
 	if bin, err := filepath.EvalSymlinks(filepath.Join(home, "bin")); err == nil {
 		majors := []string{major}
-		if major == "" { // a release is mostly called by its number
+		if major == "" { // a release is usually named after its version
 			release, _ := ReadRelease(home)
 			number, _, _ := strings.Cut(cmp.Or(release.Version, filepath.Base(home)), ".")
 			majors = []string{number, "*"}
@@ -100,7 +101,8 @@ func inRelease(home, major string) (string, error) {
 	return "", fmt.Errorf("release %s has no bin/postgres", home)
 }
 
-// installed is the newest server of that major version below a directory such as /usr.
+// installed returns the newest postgres binary under a prefix such as /usr whose major version
+// matches the pattern major, or "".
 func installed(below, major string) string {
 	var best string
 	number := -1
@@ -119,14 +121,14 @@ func installed(below, major string) string {
 	return best
 }
 
-// setProgram notes what the next start runs: its other programs are beside it.
+// setProgram records the postgres binary of the next start. The other tools are in its directory.
 func (e *Engine) setProgram(path string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.started, e.version = path, ""
 }
 
-// tool is a program of PostgreSQL's own, of the release that this instance runs.
+// tool returns the path of a PostgreSQL program from the release that this server runs.
 func (e *Engine) tool(name string) (string, error) {
 	e.mu.Lock()
 	server := e.started
@@ -150,14 +152,15 @@ func (e *Engine) tool(name string) (string, error) {
 	if _, err := os.Stat(path); err == nil {
 		return path, nil
 	}
-	if real, err := filepath.EvalSymlinks(server); err == nil { // such as one in /usr/local/bin
+	// The binary may be a symbolic link, for example in /usr/local/bin.
+	if real, err := filepath.EvalSymlinks(server); err == nil {
 		path = filepath.Join(filepath.Dir(real), name)
 	}
 	_, err := os.Stat(path)
 	return path, err
 }
 
-// run carries out a program of PostgreSQL's own that this instance has.
+// run runs the named PostgreSQL program of this server's release and returns its output.
 func (e *Engine) run(ctx context.Context, name string, args ...string) (string, error) {
 	path, err := e.tool(name)
 	if err != nil {
@@ -166,8 +169,8 @@ func (e *Engine) run(ctx context.Context, name string, args ...string) (string, 
 	return run(ctx, path, nil, args...)
 }
 
-// run carries out a program that ends by itself, and returns what it said. It ends with this
-// process.
+// run runs a program to completion and returns its standard output. The program is killed if this
+// process dies.
 func run(ctx context.Context, path string, env []string, args ...string) (string, error) {
 	var out, said bytes.Buffer
 	cmd := exec.CommandContext(ctx, path, args...)
@@ -179,13 +182,13 @@ func run(ctx context.Context, path string, env []string, args ...string) (string
 	return strings.TrimSpace(out.String()), nil
 }
 
-// runLong is run for those that copy data. Their children end with them.
+// runLong is like run, for programs that copy data. Cancellation also kills their children.
 func runLong(ctx context.Context, said *transcript, path string, env []string, args ...string) error {
 	cmd := exec.CommandContext(ctx, path, args...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = slices.Concat(environment, env), said, said
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.Dir, cmd.WaitDelay = "/", 5*time.Second // tools leave helpers behind that fetch ahead
+	cmd.Dir, cmd.WaitDelay = "/", 5*time.Second // some tools leave prefetch helpers running
 	if err := ignore(cmd.Run(), exec.ErrWaitDelay); err != nil {
 		return fmt.Errorf("%s: %w: %s", filepath.Base(path), errors.Join(ctx.Err(), err),
 			strings.TrimSpace(said.String()))

@@ -9,20 +9,20 @@ import (
 	"ferryman"
 )
 
-// working is how far an operation is that copies data.
+// working returns the progress of the running operation, or nil.
 func (e *Engine) working(string) *ferryman.Work {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.work
 }
 
-// report has Status tell what measure says, until stop is called. To measure may take longer than
-// Status has.
+// report publishes the result of measure for Status every second, until stop is called. Measuring
+// runs in the background because it may take longer than Status can wait.
 func (e *Engine) report(what string, measure func() (done, total ferryman.Bytes)) (stop func()) {
 	tell := func() {
 		done, total := measure()
 		if total > 0 {
-			total = max(total, done) // it is an estimate
+			total = max(total, done) // total is an estimate
 		}
 		e.setWork(&ferryman.Work{What: what, Done: done, Total: total})
 	}
@@ -57,7 +57,7 @@ func (vs volumes) size() (all ferryman.Bytes) {
 type transcript struct {
 	mu          sync.Mutex
 	text        []byte
-	counts      bool // it has told its progress, as PostgreSQL's programs do with --progress
+	counts      bool // the program has printed a --progress line
 	done, total ferryman.Bytes
 }
 

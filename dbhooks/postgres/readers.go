@@ -7,19 +7,20 @@ import (
 	"time"
 )
 
-// holdsReplay chooses from pg_stat_activity the sessions that the replay may be waiting for.
+// holdsReplay is an SQL condition that selects from pg_stat_activity the sessions that may be
+// blocking WAL replay.
 const holdsReplay = `backend_type = 'client backend' and pid in (select pid from pg_locks where locktype = 'virtualxid')
 	and exists (select from pg_stat_activity
 	where backend_type = 'startup' and (wait_event like 'RecoveryConflict%' or wait_event_type in ('Lock', 'BufferPin')))`
 
-// endReaders ends the sessions that keep a standby from its primary. A standby connects anew only
-// when it has replayed what it has: until then it receives nothing, and confirms no commit.
+// endReaders terminates the sessions that block replay. A standby reconnects only after replaying
+// the WAL that it has; until then it receives nothing and acknowledges no commit.
 func (c *client) endReaders(ctx context.Context) error {
 	return c.ask(ctx, "select count(pg_terminate_backend(pid)) from pg_stat_activity where "+holdsReplay, nil)
 }
 
-// reconnect does that for a standby whose stream broke while the primary stayed the same, once that
-// answers again.
+// reconnect calls endReaders for a standby that lost its connection to an unchanged primary, once
+// that primary is reachable again.
 func (e *Engine) reconnect(ctx context.Context, c *client, from string) error {
 	primary, err := e.reach(ctx, from)
 	if err != nil {

@@ -58,7 +58,8 @@ func checkReplaceable(st state, data string, args ferryman.Args) error {
 	primary := st.Primary && !st.Fenced
 	if primary && (unreadable != nil || c.state == inProduction) {
 		if p, err := server(data); err != nil || p != nil {
-			return errors.Join(fmt.Errorf("%w: cannot rewind or re-clone this node, because it is a writable primary", ferryman.ErrConflict), err)
+			return errors.Join(fmt.Errorf("%w: cannot rewind or re-clone this node, because it is a writable primary",
+				ferryman.ErrConflict), err)
 		}
 	}
 	if args.Force && (args.Epoch < st.Epoch || primary && args.Epoch == st.Epoch) {

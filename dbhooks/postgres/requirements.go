@@ -19,7 +19,7 @@ type needs struct {
 	Locales     []string `json:"locales"`
 	Tablespaces []struct {
 		OID      string         `json:"oid"`
-		Location string         `json:"location"` // no whole path where it is with the data
+		Location string         `json:"location"` // not absolute if inside the data directory
 		Size     ferryman.Bytes `json:"size"`
 	} `json:"tablespaces"`
 }
@@ -42,7 +42,8 @@ func (n needs) size() (all ferryman.Bytes) {
 	return all
 }
 
-// placeCopy returns the volumes for a copy, or what this host lacks, before the copy takes hours.
+// placeCopy returns the volumes for a copy. It fails if this host lacks something that the copy
+// needs, rather than after hours of copying.
 func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bool) (volumes, error) {
 	if major := e.major(); major != "" && major != n.Major {
 		return nil, fmt.Errorf("the primary runs PostgreSQL %s, but this host uses version %s; install "+
@@ -73,13 +74,14 @@ func (e *Engine) placeCopy(ctx context.Context, n needs, data string, related bo
 	return here, checkFreeSpace(sizes)
 }
 
-// minCloneWAL is the least that comes with one, and that its start needs.
+// minCloneWAL is the minimum WAL space that a clone and its first start need.
 const minCloneWAL = 48 << 20
 
 var instanceDir = regexp.MustCompile(`/` + slots + `\w+_[0-9a-f]{6}$`)
 
-// tablespaceDir is the primary's location of a tablespace. Where that holds files to which the old
-// data do not lead, they may be another server's: then it is a directory of this instance in there.
+// tablespaceDir returns the local directory for a tablespace, normally its location on the primary.
+// If that contains files that the old data do not link to, they may be another server's, so it
+// returns a subdirectory named after this node.
 func (e *Engine) tablespaceDir(location, major string, old volumes) string {
 	dir := instanceDir.ReplaceAllString(location, "")
 	if real, err := filepath.EvalSymlinks(dir); err == nil {
@@ -95,9 +97,9 @@ func (e *Engine) tablespaceDir(location, major string, old volumes) string {
 	return dir
 }
 
-// checkFreeSpace adds up what directories of one file system are to take.
+// checkFreeSpace returns an error if the sizes, summed per file system, exceed the free space.
 func checkFreeSpace(sizes map[string]ferryman.Bytes) error {
-	const zfs, btrfs = 0x2fc12fc1, 0x9123683e // they compress, so that more fits than is free
+	const zfs, btrfs = 0x2fc12fc1, 0x9123683e // compression makes the free space an underestimate
 	sums := map[uint64]ferryman.Bytes{}
 	for dir, size := range sizes {
 		var file syscall.Stat_t
@@ -118,7 +120,8 @@ func checkFreeSpace(sizes map[string]ferryman.Bytes) error {
 	return nil
 }
 
-// hasLocales asks the server's own program, which goes by the same C library as it will later.
+// hasLocales returns an error if a locale is not installed. It asks the postgres binary, so that
+// the check uses the same C library as the server.
 func (e *Engine) hasLocales(ctx context.Context, names ...string) error {
 	for _, name := range names {
 		_, err := e.run(ctx, "postgres", "-C", "lc_time", "-D", e.cfg.Dir,

@@ -21,7 +21,8 @@ const CloneCommand = "clone_command"
 
 const shell = "/bin/sh"
 
-// restore has a backup tool make the copy, and fails unless that can go on to follow the primary.
+// restore runs clone_command to make the copy, and fails unless the result can replicate from the
+// primary.
 func (e *Engine) restore(ctx context.Context, primary *source, data string, to volumes) error {
 	command := e.cfg.Extra[CloneCommand]
 	var spaces []string
@@ -52,7 +53,7 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 		return err
 	}
 	err = errors.Join(forgetRecovery(to.data(), data), primary.past.names.save(to.data()))
-	if err == nil { // not every tool waits for the disk
+	if err == nil { // not every backup tool calls fsync
 		_, err = e.run(ctx, "initdb", "--sync-only", "--pgdata="+to.data())
 	}
 	return err
@@ -60,7 +61,7 @@ func (e *Engine) restore(ctx context.Context, primary *source, data string, to v
 
 var backupLabel = regexp.MustCompile(`^START WAL LOCATION: (\S+) \(file ([0-9A-F]{24})\)`)
 
-// backupStart is where the replay of a backup begins, and in which file.
+// backupStart returns the position and the WAL segment at which replay of a backup begins.
 func backupStart(data string, known names) (at place, segment string, err error) {
 	c, err := readControl(data)
 	if err != nil {
@@ -80,7 +81,8 @@ func backupStart(data string, known names) (at place, segment string, err error)
 	return place{c.system, uint32(timeline), position, known}, m[2], err
 }
 
-// relink has a restored directory lead to its volumes, and to no others.
+// relink checks that a restored data directory links to the given volumes and no others, and moves
+// pg_wal to its volume if it has one.
 func relink(to volumes) error {
 	found, err := volumesOf(to.data())
 	if err != nil {
@@ -102,7 +104,8 @@ func relink(to volumes) error {
 	return errors.Join(os.RemoveAll(wal), os.Symlink(elsewhere, wal))
 }
 
-// fetchFirst shows that the archive has the WAL of a backup: no server starts without.
+// fetchFirst fetches the backup's first WAL segment, to prove that the archive has it. The server
+// cannot start without it.
 func (e *Engine) fetchFirst(ctx context.Context, data, segment string) error {
 	path := filepath.Join(data, walDir, segment)
 	if exists(path) {
@@ -131,15 +134,15 @@ func (e *Engine) fetchSegment(ctx context.Context, command, data, segment, path 
 
 var pgBackRestPath = regexp.MustCompile(`--pg1-path[= ]("[^"]*"|'[^']*'|\S+)`)
 
-// fetchingFor is a restore_command and its environment for data that are in a spare directory.
-// pgBackRest reads their control file, to find the archive that is theirs. Its asynchronous mode
-// would share the server's spool directory without sharing its locks.
+// fetchingFor adapts a restore_command to data in a spare directory, and returns it with its
+// environment. pgBackRest reads the control file there to find the matching archive. Its
+// asynchronous mode would share the server's spool directory without sharing its locks.
 func fetchingFor(command, data string) (_ string, env []string) {
 	env = []string{"PGBACKREST_PG1_PATH=" + data, "PGBACKREST_ARCHIVE_ASYNC=n"}
 	return pgBackRestPath.ReplaceAllString(command, ""), env
 }
 
-// restoreCommand is how a server with these data fetches WAL from the archive; empty where not.
+// restoreCommand returns the restore_command of a server with these data, or "" if it has none.
 func (e *Engine) restoreCommand(ctx context.Context, data string) (string, error) {
 	const name = "restore_command"
 	parameters, err := e.parameters()
@@ -153,8 +156,9 @@ func (e *Engine) restoreCommand(ctx context.Context, data string) (string, error
 	return e.effective(ctx, "", parameters, name)
 }
 
-// forgetRecovery takes away what a tool leaves for a server that is to end its recovery and take
-// writes. Its restore_command stays, for the directory to which the data go.
+// forgetRecovery removes tablespace_map and the settings with which a backup tool makes the server
+// finish recovery and accept writes. It keeps restore_command, rewritten for the final data
+// directory.
 func forgetRecovery(restored, data string) error {
 	if err := removeFiles(restored, "tablespace_map"); err != nil {
 		return err

@@ -17,7 +17,8 @@ func ranAsPrimary(data string) bool {
 		!hasAny(data, signalName, recoverySignal, backupLabelName)
 }
 
-// resumable reports whether data can be restarted as the primary that the cluster made them.
+// resumable reports whether data belong to a primary that the cluster promoted, and can be
+// restarted as that primary.
 func resumable(st state, data string) bool {
 	c, err := readControl(data)
 	if err != nil || !st.Primary || c.system == st.Blank || !ranAsPrimary(data) {
@@ -45,7 +46,7 @@ func outdatedTimeline(cluster dbhooks.ClusterInfo, own place) bool {
 	return slices.ContainsFunc(all, isOwn) && !isOwn(all[len(all)-1])
 }
 
-// memberTimeout bounds the question to other members of how much WAL they have.
+// memberTimeout bounds the queries for the other members' WAL positions.
 const memberTimeout = time.Second
 
 // keepsTimeline reports whether a restarted primary may append to its timeline. It may not if its

@@ -57,11 +57,12 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	if err := e.shut(ctx, data); err != nil {
 		return ferryman.Result{}, err
 	}
-	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil { // what it writes from now on
+	// The slot retains the WAL that the source writes from now on.
+	if err := source.keeps(ctx, slot(e.cfg.Address)); err != nil {
 		return ferryman.Result{}, err
 	}
 	kept := here.spare(stamped(copyPrefix)).data()
-	defer e.sweep(data) // what it cannot remove, the next clone tells
+	defer e.sweep(data) // the next clone reports any failure
 	end, err := e.held(ctx)
 	if err == nil {
 		err = copyWAL(data, kept, from, max(end.at, own.at))
@@ -74,7 +75,7 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 		return ferryman.Result{}, err
 	}
 	if err := e.rewindTo(ctx, &st, source, data); err != nil {
-		if !st.Torn && st.Rewound == "" { // nothing was taken back
+		if !st.Torn && st.Rewound == "" { // nothing was rewound
 			return ferryman.Result{}, errors.Join(err, os.RemoveAll(aside))
 		}
 		return ferryman.Result{SetAside: aside}, err
@@ -83,8 +84,8 @@ func (e *Engine) rewind(ctx context.Context, st state, own past, args ferryman.A
 	return ferryman.Result{SetAside: aside}, nil
 }
 
-// rewindTo has pg_rewind work in spare directories. There it meets none of the host's own files,
-// which it would replace, remove or fail at, and what it leaves half done is in no server's way.
+// rewindTo runs pg_rewind in spare directories. That keeps it away from the host's own files, which
+// it would replace, remove or fail on, and no server can start on a half-finished result.
 func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data string) error {
 	program, err := e.tool("pg_rewind")
 	if err != nil {
@@ -127,14 +128,15 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 	if err != nil {
 		return errors.Join(failed, err)
 	}
-	here = slices.DeleteFunc(here, func(v volume) bool { // tablespaces that the source has not
+	// Drop the tablespaces that the source does not have.
+	here = slices.DeleteFunc(here, func(v volume) bool {
 		return !exists(filepath.Join(target.data(), v.link))
 	})
 	target.inheritGroup(data)
 	if err := here.spare(st.Spare).moveTo(here); err != nil {
 		return errors.Join(failed, err)
 	}
-	for _, v := range target { // what is left are the files of the source's host
+	for _, v := range target { // only the source host's own files remain
 		failed = errors.Join(failed, os.RemoveAll(v.dir))
 	}
 	next.Torn, next.Spare = false, ""
@@ -181,7 +183,8 @@ func bytesReadIn(data string) ferryman.Bytes {
 	return ferryman.Bytes(counters.RChar)
 }
 
-// pgRewind also says whether the data were changed. fetch is a restore_command, or empty.
+// pgRewind runs pg_rewind and reports whether it may have changed the data. fetch is a
+// restore_command, or empty.
 func (e *Engine) pgRewind(
 	ctx context.Context, program string, from *source, target volumes, fetch string,
 ) (bool, error) {
@@ -211,10 +214,10 @@ func (e *Engine) pgRewind(
 		if done, total := said.progress(); total > 0 {
 			return done, total
 		}
-		return max(sizeOf(wal), before) - before, 0 // what it has fetched from the archive
+		return max(sizeOf(wal), before) - before, 0 // WAL fetched from the archive so far
 	})()
 	err = runLong(ctx, &said, program, e.toolEnvironment(append(e.login(), env...)...), args...)
-	// It says how much there is to copy before it changes anything.
+	// pg_rewind prints how much it needs to copy before it changes anything.
 	touched := said.counts || strings.Contains(said.String(), "need to copy") ||
 		len(said.String()) == transcriptLength
 	if err == nil && !exists(filepath.Join(target.data(), "backup_label")) {
@@ -290,7 +293,8 @@ func (vs volumes) changeable(major string) error {
 	return nil
 }
 
-// copyWAL copies the log between two places. The files after it are old ones that wait for reuse.
+// copyWAL copies the history files and the WAL segments between two LSNs. Later segments are old
+// files that are waiting to be reused.
 func copyWAL(data, to string, from, end lsn) error {
 	l, err := openWAL(filepath.Join(data, "pg_wal"))
 	if err != nil {

@@ -26,7 +26,7 @@ const (
 
 var errNoData = errors.New("this node has no database yet; it must be initialized or cloned first")
 
-// promotable says why the data that are here cannot be those of a primary.
+// promotable returns an error if the server cannot be promoted yet.
 func promotable(st state, in info) error {
 	switch {
 	case st.Blank == in.system:
@@ -105,7 +105,7 @@ func (e *Engine) recordPromotion(st state, p *process, data string, args ferryma
 	if err := e.replace(&st, next); err != nil {
 		return st, err
 	}
-	e.setInterlock(data) // before standby.signal goes; protectPrimary handles a failure
+	e.setInterlock(data) // before standby.signal is removed; protectPrimary handles failure
 	return st, nil
 }
 
@@ -216,7 +216,8 @@ func (e *Engine) awaitRecovery(ctx context.Context, p *process) error {
 		if ready := p.phase() == "ready"; ready || !p.has("startup") {
 			return ready, why, nil
 		}
-		started, _ := changed(filepath.Join(p.data, "postmaster.opts")) // else the state decides
+		// If the file is missing, the state in pg_control alone decides.
+		started, _ := changed(filepath.Join(p.data, "postmaster.opts"))
 		c, err := readControl(p.data)
 		return !c.clean() && c.state != inProduction && !c.changed.Before(started), why, err
 	})

@@ -11,21 +11,21 @@ import (
 
 // info is the state that a server reports of itself.
 type info struct {
-	Replica  bool   `json:"replica"` // it is in recovery, and so takes no writes
+	Replica  bool   `json:"replica"` // in recovery, and therefore read-only
 	Version  string `json:"version"`
-	Release  string `json:"release"` // as Command told the process
+	Release  string `json:"release"` // release name passed by Command
 	Started  string `json:"started"`
 	Named    string `json:"names"`
-	Received lsn    `json:"received"` // zero until it has replayed what it came up with
+	Received lsn    `json:"received"` // zero until the WAL present at startup is replayed
 	Replayed lsn    `json:"replayed"`
-	Upstream bool   `json:"upstream"` // it was told to follow somebody
-	Startup  string `json:"startup"`  // what the process waits for that replays the log
+	Upstream bool   `json:"upstream"` // primary_conninfo is set
+	Startup  string `json:"startup"`  // wait event of the startup process
 	Paused   bool   `json:"paused"`
 	Target   string `json:"target"` // the recovery target, if any
-	Copies   int    `json:"copies"` // that are taken of its data just now
+	Copies   int    `json:"copies"` // number of base backups in progress
 	Sync     string `json:"sync"`
-	Config   string `json:"config"` // ours, unless somebody else started it
-	// What concerns people alone; see detail.
+	Config   string `json:"config"` // the generated file, unless started outside Ferryman
+	// Mainly for display to operators; see detail.
 	Number    int       `json:"number"`
 	Since     instant   `json:"since"`
 	Committed instant   `json:"committed"`
@@ -46,7 +46,7 @@ type info struct {
 	timeline uint32
 	at       lsn
 	names    names
-	drained  bool // it was seen to wait for more at the place where it is
+	drained  bool // was seen waiting for more WAL at the current LSN
 }
 
 // receiver describes a standby's WAL receiver.
@@ -63,8 +63,9 @@ type receiver struct {
 
 func (r *receiver) address() string { return net.JoinHostPort(r.Host, strconv.Itoa(r.Port)) }
 
-// A receiver says "streaming" before it has asked for anything, also one that is about to be
-// refused. Until its first message the two times of that are those of its start.
+// infoQuery returns an info as JSON. A WAL receiver reports "streaming" before it has requested
+// anything, even if it is about to be refused. Until its first message, the send and receipt times
+// both equal its start time, so the query ignores such a receiver for one second.
 const infoQuery = `select json_build_object(
 	'replica', pg_is_in_recovery(),
 	'version', current_setting('server_version'),
@@ -73,7 +74,8 @@ const infoQuery = `select json_build_object(
 	'names', coalesce(pg_read_file('` + timelinesName + `', 0, 1000000, true), ''),
 	'replayed', pg_last_wal_replay_lsn(),
 	'upstream', current_setting('primary_conninfo') <> '',
-	'startup', (select coalesce(wait_event, '') from pg_stat_get_activity(null) where pg_is_in_recovery() and backend_type = 'startup'),
+	'startup', (select coalesce(wait_event, '') from pg_stat_get_activity(null) ` +
+	`where pg_is_in_recovery() and backend_type = 'startup'),
 	'paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
 	'target', concat(current_setting('recovery_target'), current_setting('recovery_target_lsn'),
 		current_setting('recovery_target_name'), current_setting('recovery_target_time'),
@@ -91,9 +93,11 @@ const infoQuery = `select json_build_object(
 			'pid', pid, 'heard', extract(epoch from last_msg_receipt_time),
 			'silence', extract(epoch from now() - last_msg_receipt_time),
 			'timeout', extract(epoch from current_setting('wal_receiver_timeout')::interval))
-		from pg_stat_wal_receiver where last_msg_send_time <> last_msg_receipt_time or last_msg_receipt_time < now() - interval '1s'),
+		from pg_stat_wal_receiver where last_msg_send_time <> last_msg_receipt_time ` +
+	`or last_msg_receipt_time < now() - interval '1s'),
 	'replicas', (select json_agg(json_build_object('pid', pid, 'name', application_name, 'state', state, 'sync', sync_state,
-			'user', usename, 'host', host(client_addr), 'priority', sync_priority, 'behind', extract(epoch from replay_lag)) order by application_name)
+			'user', usename, 'host', host(client_addr), 'priority', sync_priority, ` +
+	`'behind', extract(epoch from replay_lag)) order by application_name)
 		from pg_stat_replication where state in ('streaming', 'catchup') and application_name <> 'pg_basebackup'))`
 
 // prepareLook makes c a monitoring session. Planning the query costs more than running it, and a
@@ -107,7 +111,7 @@ func (c *client) prepareLook(ctx context.Context) error {
 	return err
 }
 
-// look asks a server what it is and how far it has come.
+// look queries the server's role and position.
 func (c *client) look(ctx context.Context) (info, error) {
 	var in info
 	query := infoQuery
@@ -117,7 +121,7 @@ func (c *client) look(ctx context.Context) (info, error) {
 	if err := c.ask(ctx, query, &in); err != nil {
 		return in, err
 	}
-	// Of a replica this is what it has received, too, and its timeline, which nothing else says.
+	// On a standby, IDENTIFY_SYSTEM includes received WAL, and is the only source of the timeline.
 	row, err := c.row(ctx, "IDENTIFY_SYSTEM")
 	if err != nil {
 		return in, err
@@ -138,7 +142,8 @@ type drained struct {
 	at      lsn
 }
 
-// look is that of this node's own server, whose timelines get their names by it.
+// look is like client.look for the local server. It also names new timelines, detects a stalled
+// stream and refines the position.
 func (e *Engine) look(ctx context.Context, c *client) (info, error) {
 	in, err := c.look(ctx)
 	if err != nil {
@@ -160,7 +165,7 @@ func (e *Engine) look(ctx context.Context, c *client) (info, error) {
 	return in, err
 }
 
-// past is the place of a server with all timelines that led there, as it tells others.
+// past returns the server's position and ancestor timelines, as reported by TIMELINE_HISTORY.
 func (c *client) past(ctx context.Context, in info) (past, error) {
 	p := past{place: in.place()}
 	if in.timeline <= 1 {
@@ -174,10 +179,10 @@ func (c *client) past(ctx context.Context, in info) (past, error) {
 	return p, nil
 }
 
-// place is where the server is.
+// place returns the server's position.
 func (in info) place() place { return place{in.system, in.timeline, in.at, in.names} }
 
-// number is the version without what the distribution calls its build.
+// number returns the version without the distribution's build suffix.
 func (in info) number() string {
 	version, _, _ := strings.Cut(in.Version, " ")
 	return version
@@ -185,31 +190,32 @@ func (in info) number() string {
 
 func (in info) major() int { return in.Number / 10000 }
 
-// streams says that it is connected to whom it follows.
+// streams reports whether the standby is streaming from its source.
 func (in info) streams() bool { return in.Receiver != nil && in.Receiver.Status == "streaming" }
 
-// follows says that it streams from that address.
+// follows reports whether the standby is streaming from addr.
 func (in info) follows(addr string) bool {
 	return in.streams() && in.Receiver.address() == addr
 }
 
-// held says that readers, or recovery_min_apply_delay, hold up what it replays. A promotion waits
-// for neither.
+// held reports whether replay is blocked by queries or by recovery_min_apply_delay. A promotion
+// waits for neither.
 func (in info) held() bool {
-	return in.Replica && (strings.HasPrefix(in.Startup, "RecoveryConflict") || slices.Contains([]string{"relation", "BufferPin", "RecoveryApplyDelay"}, in.Startup))
+	return in.Replica && (strings.HasPrefix(in.Startup, "RecoveryConflict") ||
+		slices.Contains([]string{"relation", "BufferPin", "RecoveryApplyDelay"}, in.Startup))
 }
 
-// waits says that it does not replay what it has.
+// waits reports whether replay is paused or blocked.
 func (in info) waits() bool { return in.Paused || in.held() }
 
-// idle says that it waits for more WAL.
+// idle reports whether recovery is waiting for more WAL.
 func (in info) idle() bool {
 	return slices.Contains([]string{"RecoveryWalStream", "RecoveryRetrieveRetryInterval", "RecoveryWalAll"}, in.Startup)
 }
 
-// replays says that it still replays what is on its own disk: what it holds is not known yet. One
-// that has lost its primary goes round between its disk, the archive and the network, and may never
-// be seen idle. What it has left then is at most a record that did not come whole.
+// replays reports whether the standby is still replaying local WAL, so that its final position is
+// unknown. A standby that has lost its primary cycles between pg_wal, the archive and the network,
+// and may never be seen idle. At most an incomplete record is then left to replay.
 func (in info) replays() bool {
 	through := in.Received > 0 && in.Received <= in.at && in.at-in.Replayed < 1<<20
 	return in.Replica && !in.streams() && !in.drained && !through && !in.waits()

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A fast shutdown waits without a limit for two things: for each receiver of WAL to take and
-// confirm all of it, and for the archiver to work off its backlog.
+// A fast shutdown waits indefinitely for two things: for each WAL receiver to receive and confirm
+// all WAL, and for the archiver to clear its backlog.
 
 // stuckFor is how long a WAL sender may hold up a shutdown while it sends nothing.
 const stuckFor = 2 * time.Second
@@ -23,9 +23,9 @@ type straggler struct {
 	since time.Time
 }
 
-// next are those of a later look. Before its checkpoint the server waits for logical senders, which
-// tell no position, and for those whose connection is full, which are behind the others. After it,
-// for all.
+// next returns the stragglers updated with the senders' current positions. Before the shutdown
+// checkpoint the server waits for logical senders, which show no position, and for senders with a
+// full socket buffer, which lag behind the others. After the checkpoint it waits for all senders.
 func (old stragglers) next(senders map[int]lsn, checkpointed bool, now time.Time) stragglers {
 	var furthest lsn
 	for _, sent := range senders {
@@ -44,8 +44,8 @@ func (old stragglers) next(senders map[int]lsn, checkpointed bool, now time.Time
 	return all
 }
 
-// dismiss ends the WAL senders that are stuck, of a server that shuts down; it is called again and
-// again. Nothing is lost by that: a successor has to prove what it holds.
+// dismiss terminates the stuck WAL senders of a server that is shutting down. It must be called
+// repeatedly. No data is lost, because a switchover candidate must prove that it has all the WAL.
 func (s *stragglers) dismiss(p *process) {
 	c, err := readControl(p.data)
 	if err != nil || !p.stops() {
@@ -56,7 +56,7 @@ func (s *stragglers) dismiss(p *process) {
 	titles := p.titles("walsender")
 	for pid, sender := range *s {
 		if time.Since(sender.since) >= senderPatience(titles[pid]) {
-			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have ended meanwhile
+			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 		}
 	}
 }
@@ -95,7 +95,7 @@ func (p *process) hurryBackends(elapsed time.Duration) {
 	}
 }
 
-// senders are the server's WAL senders, and how far each has sent, as its title says.
+// senders returns the LSN that each WAL sender has sent according to its title, by process ID.
 func (p *process) senders() map[int]lsn {
 	all := map[int]lsn{}
 	for pid, title := range p.titles("walsender") {
@@ -116,8 +116,9 @@ func (p *process) lingers() bool {
 	return err == nil && c.clean()
 }
 
-// archives says what keeps a server from ending that has shut down; empty if it is no backlog. That
-// is waited for, as no standby archives it: the archive would have a gap.
+// archives returns a message if the archiver's backlog keeps a shut-down server from exiting, or
+// "". The agent waits for that backlog, because no standby archives it and the archive would have a
+// gap.
 func (p *process) archives() string {
 	if !p.lingers() || !p.has("archiver") {
 		return ""
@@ -127,7 +128,8 @@ func (p *process) archives() string {
 		"`kill -QUIT %d`", p.Pid)
 }
 
-// quit ends a server that lingers. Its backlog stays, and is archived once it is a primary again.
+// quit terminates a server that lingers after its shutdown checkpoint. Its archive backlog is kept,
+// and is archived once the server is a primary again.
 func (p *process) quit() error {
 	if !p.lingers() {
 		return nil

@@ -19,15 +19,16 @@ import (
 // so that any primary retains the WAL of a disconnected standby.
 const slots = "ferryman_"
 
-// How much WAL is kept for a member that is away, and for how long. One that has left for good is
-// not told from it. With hot_standby_feedback a slot also keeps dead rows from vacuum.
+// How much WAL is retained for a disconnected member, and for how long. A member that has left
+// permanently looks the same. With hot_standby_feedback, a slot also keeps vacuum from removing
+// dead rows.
 const (
-	keptWAL          ferryman.Bytes = 4 << 30 // unless max_slot_wal_keep_size says otherwise
+	keptWAL          ferryman.Bytes = 4 << 30 // unless the user sets max_slot_wal_keep_size
 	keptFor                         = 24 * time.Hour
 	keptWithFeedback                = time.Hour
 )
 
-// slot is the name under which others keep their WAL for the instance at that address.
+// slot returns the name of the replication slot that retains WAL for the member at addr.
 func slot(addr string) string {
 	plain := strings.Map(func(r rune) rune {
 		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
@@ -38,7 +39,7 @@ func slot(addr string) string {
 	return fmt.Sprintf("%s%.40s_%.3x", slots, plain, sha256.Sum256([]byte(addr)))
 }
 
-// slotInfo is a row of pg_replication_slots. What a release has no column for is false.
+// slotInfo is a row of pg_replication_slots. Columns that a PostgreSQL version lacks are false.
 type slotInfo struct {
 	Name      string `json:"slot_name"`
 	Type      string `json:"slot_type"`
@@ -147,7 +148,8 @@ func (c *client) mirrorSlots(ctx context.Context, here []slotInfo, wanted map[st
 		to, ok := wanted[s.Name]
 		switch {
 		case !ok || s.Active:
-		case s.Lost || s.Feedback: // re-created, or its old xmin would hold back vacuum on the primary
+		case s.Lost || s.Feedback:
+			// Re-create the slot, or its old xmin would hold back vacuum on the primary.
 			_, failed := c.dropSlot(ctx, s.Name)
 			err = errors.Join(err, failed)
 			continue
@@ -178,8 +180,8 @@ func (s *source) keeps(ctx context.Context, name string) error {
 	return s.createSlot(ctx, name)
 }
 
-// slotSettingsName is the file with the settings that follow from the slots that there are. The
-// host's configuration and the document's parameters go over it.
+// slotSettingsName is the file with the settings derived from the existing slots. The host's
+// configuration and the desired state's parameters override it.
 const slotSettingsName = "ferryman-slots.conf"
 
 func (e *Engine) setSlotSettings(ctx context.Context, c *client, settings ...[]setting) error {

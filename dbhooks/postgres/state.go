@@ -7,28 +7,30 @@ import (
 	"ferryman/dbhooks"
 )
 
-// state is what the engine remembers beside the data directory. What is inside of that is copied
-// from instance to instance.
+// state is the engine's persistent state. It is stored outside the data directory, whose contents
+// are copied between nodes.
 type state struct {
 	dbhooks.Marker
-	Initialised bool `json:"initialised"` // this engine made the first database here
-	// Blank is the system identifier of the data that only let a process come up where there are
-	// none yet. Any others are a database, whoever made them.
+	Initialised bool `json:"initialised"` // the cluster's database was first created on this node
+	// Blank is the system identifier of the placeholder database, which only lets the server start
+	// on a node without data. Any other identifier is a real database, whoever created it.
 	Blank string `json:"blank,omitempty"`
-	// Stock tells that the configuration in the data directory is initdb's, of blank data.
+	// Stock means that the configuration files in the data directory are those that initdb wrote
+	// for the placeholder.
 	Stock bool `json:"stock,omitempty"`
-	// System is the system identifier of the cluster's database, once this instance has held it.
+	// System is the system identifier of the cluster's database, once this node has had a copy.
 	System string `json:"system,omitempty"`
-	// Torn tells that a rewind or a move began and did not end: what is there is no database. The
-	// rest of it is in the spare directories whose names end in Spare.
+	// Torn means that a rewind or a move began but did not finish, so the data directory is
+	// unusable. The rest of the data is in the spare directories whose names end in Spare.
 	Torn  bool   `json:"torn,omitempty"`
 	Spare string `json:"spare,omitempty"`
-	// Spared is where the primary was when the last copy was taken from elsewhere, and the highest
-	// number until that is whole. Data that never came so far show that such a copy does not work.
+	// Spared is the primary's LSN at the last clone from a backup or a standby, or MaxUint64 until
+	// that clone is complete. If the data never reach this LSN, such a clone does not work.
 	Spared uint64 `json:"spared,omitempty"`
 	Sync   told   `json:"sync,omitzero"`
-	// Rewound is the instance to which the data were rewound or restored, until they follow one.
-	// They lack the log that it wrote meanwhile, and no server lets in anybody before it has that.
+	// Rewound is the address of the server to which the data were rewound or restored, until they
+	// follow a source. They lack the WAL that it wrote in the meantime, and PostgreSQL accepts no
+	// connections until it has replayed that WAL.
 	Rewound string `json:"rewound,omitempty"`
 	Tries   tries  `json:"tries,omitzero"`
 }
@@ -38,8 +40,8 @@ func (e *Engine) load() (state, error) {
 	return s, dbhooks.LoadMarker(e.cfg.Dir, &s)
 }
 
-// replace saves next in the place of the state that an operation has read. It refuses where that is
-// another by now: an agent that was stopped in its middle takes no fence away.
+// replace saves next and updates *old, provided that the saved state still equals *old. The check
+// keeps an agent that was suspended in the middle of an operation from undoing a fence.
 func (e *Engine) replace(old *state, next state) error {
 	if *old == next {
 		return nil
@@ -57,7 +59,8 @@ func (e *Engine) replace(old *state, next state) error {
 	return nil
 }
 
-// system is the identifier of the database that is here; empty where there is none.
+// system returns the system identifier of the local database, or "" if there is none or only the
+// placeholder.
 func (e *Engine) system(st state) string {
 	data, err := e.pgdata()
 	if err != nil {

@@ -26,7 +26,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		return ferryman.Instance{}, err
 	}
 	out := ferryman.Instance{Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.asides(data), Work: e.working(data)}
-	// A corrupt control file is no error: the planner must hear of it to repair the node.
+	// A corrupt control file is not an error: the planner needs a status to repair the node.
 	held, err := readControl(data)
 	if errors.Is(err, fs.ErrPermission) {
 		return out, err
@@ -76,7 +76,8 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 		}
 	case isNotListening(err), isStartingOrStopping(err) && p.lingers():
 		e.down(ctx, p, data, out)
-	case isStartingOrStopping(err) && p != nil && p.stops(): // no version: it may still acknowledge a write
+	case isStartingOrStopping(err) && p != nil && p.stops():
+		// Leave Version empty, because the server may still acknowledge a write.
 		out.Running, out.Reason = true, "PostgreSQL is shutting down"
 	case isStartingOrStopping(err):
 		out.Running, out.Reason = true, "PostgreSQL is not accepting connections yet: "+err.Error()
@@ -93,8 +94,9 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 	}
 }
 
-// observeWithoutSession tells an unobservable server from a hung one. A server that belongs to no
-// cluster yet is not described, because no decision about it is safe before it has been inspected.
+// observeWithoutSession distinguishes an unobservable server from a hung one. A server that belongs
+// to no cluster yet is not described, because no decision about it is safe before it has been
+// inspected.
 func (e *Engine) observeWithoutSession(ctx context.Context, st state, p *process, cause error, out *ferryman.Instance) {
 	if st.Epoch > 0 && e.isAlive(ctx, p, cause) {
 		if in, err := e.lookWithoutSession(ctx, st, p); err == nil {
@@ -108,7 +110,8 @@ func (e *Engine) observeWithoutSession(ctx context.Context, st state, p *process
 
 func (e *Engine) describeServing(st state, in info, p *process, data string, out *ferryman.Instance) {
 	out.Running = true
-	if why := e.probe.trouble(in.at, time.Now()); why != "" { // no version: it counts as hung
+	// Leave Version empty, so that the server counts as hung.
+	if why := e.probe.trouble(in.at, time.Now()); why != "" {
 		out.Reason, out.Unobservable = why, ""
 		return
 	}
@@ -151,7 +154,7 @@ func primary(st state, out *ferryman.Instance) {
 // follow detects a missing slot or missing WAL, for which PostgreSQL would retry forever.
 const refollowAfter = 5 * time.Second
 
-// stream is how far a standby had replayed, and when it last streamed or got on.
+// stream records a standby's replay LSN, and when it last streamed or made progress.
 type stream struct {
 	at      lsn
 	moved   time.Time
@@ -178,7 +181,8 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	case !out.Initialised:
 		out.Reason, out.Role = "waiting to be initialized or cloned", ""
 	case in.replays():
-		out.Reason, out.History, out.Position = "the standby is replaying WAL", "", 0 // what it holds is not known yet
+		// The final position is not known yet.
+		out.Reason, out.History, out.Position = "the standby is replaying WAL", "", 0
 		out.Work = cmp.Or(out.Work, &ferryman.Work{What: "is replaying WAL", Done: ferryman.Bytes(in.Replayed)})
 	case diverged != "":
 		out.Diverged, out.Reason = true, diverged
@@ -220,7 +224,7 @@ func (e *Engine) hasWrongSource(st state, in info) bool {
 	return !cluster.Paused
 }
 
-// down tells what the disk holds.
+// down describes a server that is not listening, with the position read from its disk.
 func (e *Engine) down(ctx context.Context, p *process, data string, out *ferryman.Instance) {
 	out.Reason = "nothing is listening on " + cmp.Or(e.cfg.Extra[Connect], e.cfg.Address)
 	if p != nil && !p.stops() {
@@ -246,11 +250,11 @@ func (e *Engine) down(ctx context.Context, p *process, data string, out *ferryma
 	out.Detail = &ferryman.Detail{System: at.system, Timeline: at.timeline, Place: at.at.String(), Disk: disk(data)}
 }
 
-// version is what the release is called that the process was started from, and else what the server
-// calls itself.
+// version returns the name of the release from which the server was started, or else its version
+// number.
 func (in info) version() string { return cmp.Or(in.Release, in.number()) }
 
-// versionOf is the version of a server that lets in nobody yet.
+// versionOf returns the version of the postgres binary, for a server that cannot be queried.
 func (e *Engine) versionOf(ctx context.Context) string {
 	e.mu.Lock()
 	known := e.version

@@ -13,7 +13,8 @@ import (
 	"ferryman"
 )
 
-// lockData keeps a start of the unit from tidying up what an agent is in the middle of.
+// lockData locks the data directory, so that a start of the unit does not clean up a move that the
+// agent has in progress.
 func (e *Engine) lockData() (unlock func(), err error) {
 	path := filepath.Join(e.cfg.Dir, ".ferryman-data.lock")
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
@@ -32,10 +33,10 @@ func (e *Engine) lockData() (unlock func(), err error) {
 	}, nil
 }
 
-// vacate ends the server, and moves its database to spare directories. The state is Torn after it.
+// vacate stops the server and moves its database to spare directories. It leaves the state Torn.
 func (e *Engine) vacate(ctx context.Context, st *state, data, suffix string) (volumes, error) {
 	next := *st
-	next.Primary, next.From = false, "" // what it was promoted for goes now
+	next.Primary, next.From = false, "" // the role belonged to the data being removed
 	if err := e.replace(st, next); err != nil {
 		return nil, err
 	}
@@ -56,8 +57,8 @@ func (e *Engine) vacate(ctx context.Context, st *state, data, suffix string) (vo
 	return here, here.moveTo(here.spare(suffix))
 }
 
-// install puts the database that was made in spare directories into volumes that hold none. The
-// state is Torn after it, until the caller notes what is there now.
+// install moves the database from the spare directories into the vacated volumes. It leaves the
+// state Torn until the caller records the new database.
 func (e *Engine) install(st *state, here volumes, suffix string) error {
 	next := *st
 	next.Torn, next.Spare = true, suffix
@@ -75,14 +76,14 @@ func (e *Engine) install(st *state, here volumes, suffix string) error {
 	return made.moveTo(here)
 }
 
-// stock is the configuration that initdb writes.
+// stock lists the configuration files that initdb writes.
 var stock = []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"}
 
 func ofInitdb(name string) bool {
 	return slices.Contains(stock, strings.TrimSuffix(name, ownerSuffix))
 }
 
-// clear takes away what a rewind or a move left that did not end, so that it is never started.
+// clear moves away the remains of an unfinished rewind or move, so that they are never started.
 func (e *Engine) clear(ctx context.Context, st *state, data string) error {
 	unlock, err := e.lockData()
 	if err != nil {
@@ -90,7 +91,8 @@ func (e *Engine) clear(ctx context.Context, st *state, data string) error {
 	}
 	defer unlock()
 	suffix := st.Spare
-	if !strings.HasPrefix(suffix, asidePrefix) { // copies are swept, and a person may have put data here
+	// Preserve the remains: copy directories get deleted, and an operator may have put data here.
+	if !strings.HasPrefix(suffix, asidePrefix) {
 		suffix = stamped(asidePrefix)
 	}
 	here, err := e.vacate(ctx, st, data, suffix)

@@ -19,12 +19,12 @@ type told struct {
 	Names string `json:"names"`
 }
 
-// longestName is what PostgreSQL keeps of the name of a replica.
+// longestName is the length in bytes to which PostgreSQL truncates a standby's name.
 const longestName = 63
 
-// tell is the setting by which a write is acknowledged once as many replicas hold it. Replicas are
-// called by their addresses. Whoever else copies the log, such as a subscriber or a backup tool,
-// would count if they were not named.
+// tell returns the synchronous_standby_names that makes commits wait for s.Replicas standbys.
+// Standbys are named by their addresses. They are listed explicitly, because a wildcard would also
+// count other WAL consumers, such as subscribers and backup tools.
 func tell(s *ferryman.Sync) (told, error) {
 	if s.Replicas == 0 {
 		return told{By: true}, nil
@@ -54,7 +54,8 @@ func parseStandbyNames(names string) (replicas int, of []string) {
 	}
 	for i := 0; i < len(names); i++ {
 		switch c := names[i]; {
-		case c == '"' && quoted && i+1 < len(names) && names[i+1] == '"': // two stand for one
+		case c == '"' && quoted && i+1 < len(names) && names[i+1] == '"':
+			// A doubled quote is a literal quote.
 			word.WriteByte(c)
 			i++
 		case c == '"':
@@ -63,7 +64,8 @@ func parseStandbyNames(names string) (replicas int, of []string) {
 			word.WriteByte(c)
 			begun = true
 		default:
-			if end(); c == '(' && len(of) > 0 { // what was before are no names
+			// The words before "(" are the method and the count, not names.
+			if end(); c == '(' && len(of) > 0 {
 				replicas, _ = strconv.Atoi(of[len(of)-1])
 				of = nil
 			}
@@ -79,7 +81,8 @@ func parseStandbyNames(names string) (replicas int, of []string) {
 // it only signals a reload, because commits may be waiting for a standby that is gone.
 func (e *Engine) sync(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	if args.Sync == nil {
-		return ferryman.Result{}, fmt.Errorf("%w: the request does not specify the number of synchronous standbys", ferryman.ErrInvalid)
+		return ferryman.Result{}, fmt.Errorf("%w: the request does not specify the number of synchronous standbys",
+			ferryman.ErrInvalid)
 	}
 	p, err := e.postmaster()
 	if err == nil && p == nil {
@@ -125,7 +128,7 @@ func (e *Engine) sync(ctx context.Context, args ferryman.Args) (ferryman.Result,
 	return ferryman.Result{}, err
 }
 
-// tell is the state with what args say of replicas that have to hold a write.
+// tell returns st with the synchronous replication setting for s, or unchanged if s is nil.
 func (st state) tell(s *ferryman.Sync) (state, error) {
 	if s == nil {
 		return st, nil
@@ -147,7 +150,8 @@ func (e *Engine) applyStandbyNames(ctx context.Context, st state, c *client) err
 	}
 	return dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		err := c.ask(ctx, `select json_build_object('names', current_setting('synchronous_standby_names'),
-			'idle', exists(select from pg_stat_activity where backend_type = 'checkpointer' and wait_event in ('CheckpointerMain', 'CheckpointWriteDelay')))`, &now)
+			'idle', exists(select from pg_stat_activity where backend_type = 'checkpointer' `+
+			`and wait_event in ('CheckpointerMain', 'CheckpointWriteDelay')))`, &now)
 		if err == nil && now.Names != st.Sync.Names {
 			err = fmt.Errorf("%s is %q instead of %q after a reload; check whether the systemd unit "+
 				"starts PostgreSQL with another configuration file", standbyNames, now.Names, st.Sync.Names)

@@ -12,23 +12,23 @@ import (
 )
 
 const (
-	// slotsEvery is how often a standby asks its primary for the slots there, by a new connection.
+	// slotsEvery is how often a standby queries its primary's slots, over a new connection.
 	slotsEvery = 10 * time.Second
 	// idleEvery replaces slotsEvery while no WAL arrives.
 	idleEvery = 30 * time.Second
-	// slotsTime bounds that: the disk is not tried meanwhile.
+	// slotsTime bounds that check, because the disk is not probed in the meantime.
 	slotsTime = 5 * time.Second
 )
 
 // upkeep is the state that one round of Tend passes to the next. Only Tend uses it.
 type upkeep struct {
-	of        dbhooks.Marker       // the role that the rest is true of
-	idle      map[string]time.Time // since when each slot of ours has had no reader
+	of        dbhooks.Marker       // the role to which the other fields apply
+	idle      map[string]time.Time // since when each member slot has been inactive
 	asked     time.Time            // when the slots were last checked
-	surveyed  time.Time            // the databases
+	surveyed  time.Time            // when the databases were last surveyed
 	ofSlots   []string             // what would differ after a switchover
 	ofCatalog []string
-	timeline  uint32 // the last for which a checkpoint was asked
+	timeline  uint32 // last timeline for which a checkpoint was requested
 	stuck     stragglers
 
 	askedAt     string // the server's activity when its slots were last checked
@@ -41,14 +41,14 @@ type upkeep struct {
 	ofAccess    []string
 	archive     archiveUpkeep
 
-	brokenConfig bool // in the last round
+	brokenConfig bool // the configuration was invalid in the last round
 }
 
 // Tend implements dbhooks.Tender. It probes the disks, creates and advances replication slots, and
 // finds destructive tasks and the differences that would matter after a switchover.
 func (e *Engine) Tend(ctx context.Context) (err error) {
 	st, err := e.load()
-	if err != nil || st.Epoch == 0 { // what no cluster has yet is left alone
+	if err != nil || st.Epoch == 0 { // leave a server alone until it joins a cluster
 		return err
 	}
 	data, err := e.data(ctx)
@@ -65,7 +65,7 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		e.upkeep = upkeep{of: st.Marker}
 		e.setDiffers(nil)
 		e.setPending(pendingUpkeep{})
-		return nil // whatever changed its role is still at it, and clients may be waiting
+		return nil // the role change may still be in progress, and clients may be waiting
 	}
 	defer func() { err = errors.Join(err, e.tendRole(ctx, st, data)) }()
 	defer e.publishWarnings()
@@ -162,7 +162,7 @@ func (e *Engine) firstCheckpoint(ctx context.Context, in info, data string) erro
 		return err
 	}
 	defer c.Close()
-	e.upkeep.timeline = in.timeline // it goes on when nobody waits for it any more
+	e.upkeep.timeline = in.timeline // the checkpoint continues even if the query times out
 	return c.ask(ctx, "checkpoint", nil)
 }
 

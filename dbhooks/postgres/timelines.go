@@ -11,12 +11,12 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// timelinesName is a file in the data directory: what it says is true of the data, and so a copy
-// has it too.
+// timelinesName is the file with the timelines' names. It describes the data, so it is in the data
+// directory, where base backups include it.
 const timelinesName = "ferryman-timelines.json"
 
-// branches are the timelines before one, as the instance itself has noted them. A copy may lack
-// that; then it compares on its own timeline alone.
+// branches returns the ancestors of a timeline from its local history file. A clone may lack that
+// file; its position is then comparable only on its own timeline.
 func branches(data string, timeline uint32) []branch {
 	text, err := os.ReadFile(filepath.Join(data, "pg_wal", fmt.Sprintf("%08X.history", timeline)))
 	if err != nil {
@@ -27,7 +27,7 @@ func branches(data string, timeline uint32) []branch {
 
 func parseNames(raw []byte) names {
 	var said map[string]string
-	if json.Unmarshal(raw, &said) != nil { // one that is not whole is written anew
+	if json.Unmarshal(raw, &said) != nil { // a corrupt file gets rewritten
 		return names{}
 	}
 	all := names{}
@@ -39,8 +39,8 @@ func parseNames(raw []byte) names {
 	return all
 }
 
-// nameTimelines returns the names of the timelines that led to this one. A new one gets its name as
-// soon as somebody looks, while the log of its beginning is there.
+// nameTimelines returns the names of a timeline and its ancestors. It names a new timeline on the
+// first call, while that timeline's first WAL records still exist.
 func nameTimelines(data string, timeline uint32) names {
 	path := filepath.Join(data, timelinesName)
 	raw, _ := os.ReadFile(path)
@@ -62,7 +62,7 @@ func nameTimelines(data string, timeline uint32) names {
 		return all
 	}
 	all[timeline] = name
-	_ = all.save(data) // where there is no room, the next look does it
+	_ = all.save(data) // if the disk is full, the next call retries
 	return all
 }
 
@@ -77,7 +77,7 @@ func (n names) save(data string) error {
 	return atomicfile.Write(filepath.Join(data, timelinesName), raw, 0o600)
 }
 
-// learn takes over the names that a source has, and this instance has not.
+// learn saves the timeline names that the source has and n lacks.
 func (n names) learn(data string, source names) error {
 	all := maps.Clone(source)
 	maps.Copy(all, n)

@@ -17,7 +17,7 @@ import (
 const (
 	// queryTime bounds the queries of a Status whose caller allows more.
 	queryTime = 5 * time.Second
-	// scanTime bounds how long one look reads WAL. The next look continues from there.
+	// scanTime bounds how long one status check reads WAL. The next check continues from there.
 	scanTime = 100 * time.Millisecond
 	// receiverAge is how long a WAL receiver without a process title must have existed to count as
 	// streaming. One that the primary refuses exits at once.
@@ -52,7 +52,8 @@ func describeFailure(err error) string {
 
 var releaseOption = regexp.MustCompile(`"ferryman\.release=([^"]*)"`)
 
-// lookWithoutSession describes a running server from its files, its processes and the last look.
+// lookWithoutSession describes a running server from its files, its processes and the last
+// successful query.
 func (e *Engine) lookWithoutSession(ctx context.Context, st state, p *process) (info, error) {
 	c, err := readControl(p.data)
 	if errors.Is(err, errUnknownControl) { // a live server must not be reported as hung
@@ -98,7 +99,7 @@ func (e *Engine) lookWithoutSession(ctx context.Context, st state, p *process) (
 	return in, nil
 }
 
-// lastKnown describes a running server from its processes and the last look alone.
+// lastKnown describes a running server from its processes and the last successful query alone.
 func (e *Engine) lastKnown(ctx context.Context, p *process) info {
 	in := e.monitor.lastLook(p)
 	in.Replica, in.Receiver, in.Replicas = !p.isPrimary(), nil, nil

@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// value is one that a server runs with, as pg_settings has it: in a unit of its own.
+// value is the current value of a setting as pg_settings shows it, in the setting's base unit.
 type value struct {
 	Setting string `json:"setting"`
 	Unit    string `json:"unit"` // "8kB", "ms"
 	Kind    string `json:"kind"` // bool, integer, real, enum, string
-	// Applied is the text in a file that the server made this of. It has its own spelling of many
-	// values, and works out others.
+	// Applied is the text in the configuration file from which the value came. The server
+	// normalizes many values and computes others.
 	Applied *string `json:"applied"`
 }
 
@@ -29,7 +29,7 @@ var units = map[string]float64{
 	"us": 1e-3, "ms": 1, "s": 1e3, "min": 6e4, "h": 36e5, "d": 864e5,
 }
 
-// is tells whether a text of a configuration means this value.
+// is reports whether text, as written in a configuration file, denotes this value.
 func (v value) is(text string) bool {
 	if text == v.Setting || v.Applied != nil && text == *v.Applied {
 		return true
@@ -45,9 +45,9 @@ func (v value) is(text string) bool {
 		meant, also := number(text, v.Unit)
 		scale, _ := number("1", v.Unit)
 		if v.Kind == "real" {
-			scale = math.Abs(own) * 1e-5 // it shows six digits
+			scale = math.Abs(own) * 1e-5 // pg_settings shows six significant digits
 		}
-		return ok && also && math.Abs(own-meant) <= scale/2 // it rounds to its unit
+		return ok && also && math.Abs(own-meant) <= scale/2 // the server rounds to the unit
 	}
 	return v.Setting == text
 }
@@ -56,7 +56,8 @@ func truth(text string) bool {
 	return slices.Contains([]string{"on", "1", "true", "t", "yes", "y"}, strings.ToLower(text))
 }
 
-// number reads one with a unit, or without: then it is in that which the setting has, such as 8kB.
+// number parses a number and converts it to bytes or milliseconds. A number without a unit of its
+// own is in the setting's unit, such as 8kB.
 func number(text, unit string) (float64, bool) {
 	digits := strings.TrimRight(text, "kMGTBminsuhd")
 	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)

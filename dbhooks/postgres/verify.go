@@ -57,7 +57,8 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		}
 		// Once its stream has ended, a standby asks the archive even for WAL that it has received.
 		fetching := in.Startup == "RestoreCommand" && time.Since(moved) > archivePatience
-		if in.Replica && !in.held() && !fetching { // a promotion ends whatever holds up the replay
+		// A promotion removes whatever blocks replay, so received WAL counts in those cases.
+		if in.Replica && !in.held() && !fetching {
 			own.at = in.Replayed
 		}
 		why = fmt.Sprintf("the server has reached %s but not yet the required position, %s",

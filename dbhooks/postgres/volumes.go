@@ -17,17 +17,18 @@ import (
 // volume is a directory that contains part of a database. It may be a mount point or have a parent
 // that only root can write, so its entries are renamed instead of the directory.
 type volume struct {
-	link string // how the data directory leads there: pg_wal, pg_tblspc/OID; empty for itself
+	link string // pg_wal or pg_tblspc/OID; empty for the data directory itself
 	dir  string
 }
 
-// volumes are all of one database, the data directory first.
+// volumes lists the volumes of one database, the data directory first.
 type volumes []volume
 
 const walDir, tablespaceLinks, lostAndFound = "pg_wal", "pg_tblspc", "lost+found"
 
-// scratch is where a volume holds other data than its database's. pg_basebackup and backup tools
-// leave out names that begin so; pg_rewind does that only below the top, and so it is there twice.
+// scratch is the directory in a volume for data that are not part of its database. pg_basebackup
+// and backup tools skip names that start with pgsql_tmp. pg_rewind does so only below the top
+// level, so inScratch repeats the prefix.
 const scratch, inScratch = "pgsql_tmp.ferryman", scratch + "/pgsql_tmp"
 
 func volumesOf(data string) (volumes, error) {
@@ -59,7 +60,7 @@ func volumesOf(data string) (volumes, error) {
 
 func (vs volumes) data() string { return vs[0].dir }
 
-// behind is the directory that a link leads to; empty where there is no such volume.
+// behind returns the directory of the volume with the given link, or "" if there is none.
 func (vs volumes) behind(link string) string {
 	if at := slices.IndexFunc(vs, func(v volume) bool { return v.link == link }); at >= 0 {
 		return vs[at].dir
@@ -67,7 +68,7 @@ func (vs volumes) behind(link string) string {
 	return ""
 }
 
-// oid is that of a tablespace; empty for other volumes.
+// oid returns the OID of a tablespace, or "" for other volumes.
 func (v volume) oid() string {
 	_, oid, _ := strings.Cut(v.link, "/")
 	return oid
@@ -77,14 +78,16 @@ func (vs volumes) withoutTablespaces() volumes {
 	return slices.DeleteFunc(slices.Clone(vs), func(v volume) bool { return v.oid() != "" })
 }
 
-// spare is a second directory for each volume, on the same file system. That of the data directory
-// is beside it where it can be.
+// spare returns a second directory for each volume, on the same file system. The one for the data
+// directory is its sibling if possible.
 func (vs volumes) spare(suffix string) volumes {
 	var all volumes
 	for _, v := range vs {
 		beside, dir := v.dir+suffix, filepath.Join(v.dir, inScratch+suffix)
 		free := v.link == "" && !isMount(v.dir) && mayWrite(filepath.Dir(v.dir))
-		if exists(beside) || free && !exists(dir) { // the agent's unit may less than the server's
+		// Prefer a directory that exists: the agent's unit may have fewer permissions than the
+		// server's.
+		if exists(beside) || free && !exists(dir) {
 			dir = beside
 		}
 		all = append(all, volume{v.link, dir})
@@ -92,9 +95,9 @@ func (vs volumes) spare(suffix string) volumes {
 	return all
 }
 
-// moveTo renames a database into other volumes, and leaves the host's own files. PG_VERSION goes
-// first and global last, so that neither half can be started. One that was cut short can be
-// finished, or undone, by another.
+// moveTo renames a database into other volumes, leaving the host's own files. PG_VERSION moves
+// first and global last, so that neither half can be started. An interrupted move can be finished
+// or undone by another one.
 func (vs volumes) moveTo(to volumes) error {
 	links, newLinks := vs.data()+"/"+tablespaceLinks, to.data()+"/"+tablespaceLinks
 	only := func(one string) func(string) bool {
@@ -148,21 +151,22 @@ func (vs volumes) inheritGroup(dir string) {
 	}
 }
 
-// holds says whether an entry of one of the volumes is a part of the database.
+// holds reports whether the named entry of volume v is part of the database.
 func (vs volumes) holds(v volume, name, major string) bool {
 	switch v.link {
 	case "":
 		return !vs.stays(name)
 	case walDir:
-		return walFiles.MatchString(name) // people keep archives and dumps on that disk, too
+		return walFiles.MatchString(name) // that disk may also hold archives and dumps
 	}
 	return ofMajor(name, major)
 }
 
-// ofMajor tells the directory of a version in a tablespace, which several versions may share.
+// ofMajor reports whether name is the major version's directory in a tablespace, which several
+// versions may share.
 func ofMajor(name, major string) bool { return strings.HasPrefix(name, "PG_"+major+"_") }
 
-// linkFrom has a data directory lead to the volume.
+// linkFrom creates the volume and the link to it in the data directory.
 func (v volume) linkFrom(data string) error {
 	link := filepath.Join(data, v.link)
 	err := errors.Join(os.MkdirAll(v.dir, 0o700), os.MkdirAll(filepath.Dir(link), 0o700))
@@ -188,7 +192,7 @@ func moveEntries(from, to string, moves func(name string) bool) error {
 	return errors.Join(atomicfile.SyncDir(to), atomicfile.SyncDir(from))
 }
 
-// stays tells the entries of the data directory that do not move with the database.
+// stays reports whether an entry of the data directory stays in place when the database moves.
 func (vs volumes) stays(name string) bool {
 	path := filepath.Join(vs.data(), name)
 	return ofHost(path) || slices.ContainsFunc(vs[1:], func(v volume) bool {
@@ -204,8 +208,9 @@ var (
 		`tablespace_map|promote|recovery\.conf|postmaster\.(pid|opts))$`)
 )
 
-// ofHost tells what belongs to the host at the top of a data directory: configuration, keys, logs,
-// and what no server makes. All else counts as data, as extensions keep theirs there too.
+// ofHost reports whether a top-level entry of a data directory belongs to the host: configuration,
+// keys, logs, and anything that the server would not create. Everything else counts as data,
+// because extensions store files there too.
 func ofHost(path string) bool {
 	name := filepath.Base(path)
 	info, err := os.Lstat(path)
@@ -215,13 +220,13 @@ func ofHost(path string) bool {
 	case name == scratch, name == probeName, name == lostAndFound,
 		name != autoName && name != "recovery.conf" && hostsFiles.MatchString(name):
 		return true
-	case serversFiles.MatchString(name) && name != "pg_stat_tmp": // which people keep in memory
+	case serversFiles.MatchString(name) && name != "pg_stat_tmp": // which is often a RAM disk
 		return false
 	}
 	return !info.IsDir() && !info.Mode().IsRegular() || !mayWrite(path) || isMount(path)
 }
 
-// entries are the names in a directory; none where it cannot be read.
+// entries returns the names in a directory, or nil if it cannot be read.
 func entries(dir string) []string {
 	all, _ := os.ReadDir(dir)
 	var names []string
@@ -241,8 +246,9 @@ func isLink(path string) bool {
 	return err == nil
 }
 
-// isMount also tells bind mounts of one device, as systemd's ReadWritePaths are: the kernel refuses
-// a rename between mounts before it looks for the file.
+// isMount reports whether dir is a mount point. It also detects bind mounts on the same device,
+// such as systemd's ReadWritePaths: the kernel refuses a rename between mounts before it looks for
+// the file.
 func isMount(dir string) bool {
 	const none = "/.ferryman-no-such-file"
 	return errors.Is(syscall.Rename(dir+none, filepath.Dir(dir)+none), syscall.EXDEV)

@@ -15,28 +15,29 @@ import (
 // log reads WAL files to find the last complete record. It decodes only record headers.
 type log struct {
 	dir     string // pg_wal
-	segment uint64 // the size of a file
+	segment uint64 // segment size in bytes
 	page    uint64
-	magic   uint16 // of the release that wrote it
+	magic   uint16 // page magic, which depends on the PostgreSQL version
 
-	file     *os.File // the one that was read last
+	file     *os.File // the segment that was read last
 	name     string
 	read     []byte // the page that was read last, which most records share
-	place    lsn    // where it begins; zero before the first
+	place    lsn    // LSN of that page; zero before the first read
 	timeline uint32
 	record   []byte
 }
 
 const (
-	pageHead, longHead = 24, 40 // of a page; of the first one of a file
+	pageHead, longHead = 24, 40 // page header sizes; a segment's first page has the long one
 	recordHead         = 24
 
-	continues, aborted = 1, 8 // flags of a page: a record goes on there, or was given up and begun anew
+	// Page flags: a record continues on this page, or its continuation was lost and overwritten.
+	continues, aborted = 1, 8
 
-	xlog = 0 // the kind of the records below
-	// After this one the rest of a file is empty.
+	xlog = 0 // resource manager ID of the record types below
+	// XLOG_SWITCH: the rest of the segment is empty.
 	switches = 0x40
-	// These are written when a timeline begins, and have the time in them.
+	// These records are written when a timeline begins, and contain a timestamp.
 	endsRecovery, lastCheckpoint, checkpoints = 0x90, 0x00, 0x10
 )
 
@@ -48,7 +49,7 @@ func segmentName(timeline uint32, at lsn, size uint64) string {
 	return fmt.Sprintf("%08X%08X%08X", timeline, n/per, n%per)
 }
 
-// openWAL takes the sizes from any file that is there.
+// openWAL opens the WAL in dir. It reads the segment and page sizes from any existing segment.
 func openWAL(dir string) (*log, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "[0-9A-F]*"))
 	if err != nil {
@@ -65,7 +66,8 @@ func openWAL(dir string) (*log, error) {
 		}
 		_, err = io.ReadFull(f, head)
 		f.Close()
-		l := &log{dir: dir, magic: binary.LittleEndian.Uint16(head), segment: uint64(binary.LittleEndian.Uint32(head[32:])), page: uint64(binary.LittleEndian.Uint32(head[36:]))}
+		l := &log{dir: dir, magic: binary.LittleEndian.Uint16(head),
+			segment: uint64(binary.LittleEndian.Uint32(head[32:])), page: uint64(binary.LittleEndian.Uint32(head[36:]))}
 		if err == nil && l.magic != 0 && l.segment >= 1<<20 && l.page >= 1<<10 {
 			return l, nil
 		}
@@ -80,7 +82,7 @@ func (l *log) Close() error {
 	return l.file.Close()
 }
 
-// at returns the page that a place is in.
+// at returns the page that contains the given LSN.
 func (l *log) at(timeline uint32, at lsn) ([]byte, error) {
 	start := at - at%lsn(l.page)
 	if timeline == l.timeline && start == l.place && start != 0 {
@@ -116,7 +118,7 @@ func (l *log) head(at lsn) uint64 {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// next returns where the record that begins at a place ends.
+// next returns the end of the record that begins at the given LSN.
 func (l *log) next(timeline uint32, at lsn) (lsn, error) {
 	if uint64(at)%l.page == 0 {
 		at += lsn(l.head(at))
@@ -126,7 +128,8 @@ func (l *log) next(timeline uint32, at lsn) (lsn, error) {
 		return 0, err
 	}
 	from := uint64(at) % l.page
-	total := uint64(binary.LittleEndian.Uint32(page[from:])) // a record begins at a multiple of 8, so that this is never torn
+	// Records are 8-byte aligned, so the length never spans two pages.
+	total := uint64(binary.LittleEndian.Uint32(page[from:]))
 	if total < recordHead || total > 1<<30+1<<20 {
 		return 0, errEnd
 	}
@@ -139,7 +142,7 @@ func (l *log) next(timeline uint32, at lsn) (lsn, error) {
 		flags, rest := binary.LittleEndian.Uint16(page[2:]), binary.LittleEndian.Uint32(page[16:])
 		switch {
 		case flags&aborted != 0:
-			return lsn(end), nil // the next one begins on this page
+			return lsn(end), nil // the next record begins on this page
 		case flags&continues == 0 || uint64(rest) != total-uint64(len(record)):
 			return 0, errEnd
 		}
@@ -161,8 +164,8 @@ func (l *log) next(timeline uint32, at lsn) (lsn, error) {
 	return lsn(end), nil
 }
 
-// end follows the log from a record on, to the last one that is whole, also where it goes over into
-// newer timelines.
+// end returns the timeline and end LSN of the last complete record, reading from the record at from
+// and following switches to newer timelines.
 func (l *log) end(timeline uint32, from lsn) (uint32, lsn, error) {
 	at := from
 	for {
@@ -182,14 +185,14 @@ func (l *log) end(timeline uint32, from lsn) (uint32, lsn, error) {
 			return timeline, at, err
 		}
 		if _, err := l.next(newer, begins); err != nil {
-			return timeline, at, nil // it has heard of that one, and has nothing of it
+			return timeline, at, nil // the newer timeline has a history file but no records
 		}
 		timeline, from, at = newer, begins, begins
 	}
 }
 
-// newer finds the newest timeline that went on from this one between two places, and whose log is
-// there.
+// newer returns the newest timeline that forked from the given one between two LSNs and whose first
+// segment exists, and the LSN of the fork. It returns zero if there is none.
 func (l *log) newer(timeline uint32, from, to lsn) (newer uint32, begins lsn, err error) {
 	names, err := filepath.Glob(filepath.Join(l.dir, "????????.history"))
 	if err != nil {
@@ -206,7 +209,7 @@ func (l *log) newer(timeline uint32, from, to lsn) (newer uint32, begins lsn, er
 		}
 		before := parseBranches(string(text))
 		if len(before) == 0 || before[len(before)-1].timeline != timeline {
-			continue // it goes on from another
+			continue // it forked from another timeline
 		}
 		at := before[len(before)-1].end
 		if _, err := os.Stat(filepath.Join(l.dir, segmentName(uint32(n), at, l.segment))); err == nil && at >= from && at <= to {
@@ -216,21 +219,22 @@ func (l *log) newer(timeline uint32, from, to lsn) (newer uint32, begins lsn, er
 	return newer, begins, nil
 }
 
-// begins names a timeline by its first record that has the time in it.
+// begins returns a timeline's name: the checksum of its first record that contains a timestamp.
 func (l *log) begins(timeline uint32, at lsn) (string, error) {
 	for {
 		next, err := l.next(timeline, at)
 		if err != nil {
 			return "", err
 		}
-		if info := l.record[16] & 0xF0; l.record[17] == xlog && (info == endsRecovery || info == checkpoints || info == lastCheckpoint) {
+		if info := l.record[16] & 0xF0; l.record[17] == xlog &&
+			(info == endsRecovery || info == checkpoints || info == lastCheckpoint) {
 			return fmt.Sprintf("%08x", binary.LittleEndian.Uint32(l.record[20:])), nil
 		}
 		at = next
 	}
 }
 
-// endsWith says that a data directory has no WAL in the file after this one.
+// endsWith reports whether the data directory has no WAL in the segment after the given one.
 func endsWith(data, segment string) bool {
 	var timeline uint32
 	var high, low uint64

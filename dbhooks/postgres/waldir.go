@@ -37,7 +37,7 @@ func historyFiles(data string) (all []uint32) {
 	return all
 }
 
-// namedTimeline returns the newest timeline that the data have been on or were told to follow.
+// namedTimeline returns the newest timeline that the data have been on or were set to follow.
 func namedTimeline(data string) (newest uint32) {
 	raw, _ := os.ReadFile(filepath.Join(data, timelinesName)) // missing on timeline 1
 	for timeline := range parseNames(raw) {
@@ -49,7 +49,7 @@ func namedTimeline(data string) (newest uint32) {
 // clusterTimeline returns the newest timeline that the cluster is known to have started.
 func (e *Engine) clusterTimeline(data string) uint32 {
 	newest := namedTimeline(data)
-	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir) // without it, the data's own knowledge counts
+	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir) // without it, only the local names count
 	if n := len(cluster.Histories); n > 0 {
 		var system uint64
 		var timeline uint32

@@ -36,14 +36,14 @@ func (w *Writer) Close() error {
 }
 
 const (
-	// try is how long one instance may take over a write before another is asked: with synchronous
-	// replication a primary without replicas holds its clients.
+	// try is how long a write may take on one server before the next is tried. With synchronous
+	// replication, a primary without standbys blocks its clients.
 	try = 500 * time.Millisecond
-	// between is the pause after every instance was asked in vain.
+	// between is the pause after a write has failed on every server.
 	between = 2 * time.Millisecond
 )
 
-// table is where the writer's keys are.
+// table is the table that stores the Writer's keys.
 const table = "public.ferryman_demo"
 
 // Put retries a write until a server acknowledges it, and returns that server's address. The write
@@ -85,9 +85,11 @@ func (w *Writer) put(ctx context.Context, addr, key, value string) error {
 		}
 		w.client, w.primary = c, addr
 	}
-	insert := fmt.Sprintf("insert into %s values (%s, %s) on conflict (k) do update set v = excluded.v", table, quote(key), quote(value))
+	insert := fmt.Sprintf("insert into %s values (%s, %s) on conflict (k) do update set v = excluded.v",
+		table, quote(key), quote(value))
 	err := say(ctx, w.client, insert)
-	if said := new(pgconn.PgError); errors.As(err, &said) && said.Code == "42P01" { // undefined_table
+	if said := new(pgconn.PgError); errors.As(err, &said) && said.Code == "42P01" {
+		// 42P01 is undefined_table.
 		err = say(ctx, w.client, "create table if not exists "+table+" (k text primary key, v text); "+insert)
 	}
 	return err
@@ -104,7 +106,7 @@ func say(ctx context.Context, c *client, text string) error {
 	return err
 }
 
-// quote is a text as SQL has it.
+// quote returns text as an SQL string literal.
 func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
 
 // Read returns the values of the keys that exist on the server at addr.
