@@ -277,17 +277,18 @@ func (t Target) Equal(o Target) bool {
 	return t.Version == o.Version && t.RestartGeneration == o.RestartGeneration && maps.Equal(t.Parameters, o.Parameters)
 }
 
-// Window is a weekly span of time in UTC in which passages may begin.
+// Window is a weekly period, in UTC, in which node updates may start.
 type Window struct {
 	Days  []time.Weekday
 	Start time.Duration // since midnight UTC
-	End   time.Duration // since midnight UTC; less than Start means over midnight
+	End   time.Duration // since midnight UTC; less than Start if the window spans midnight
 }
 
-// Contains tells whether t lies in the window.
+// Contains reports whether t lies in the window.
 func (w Window) Contains(t time.Time) bool {
 	t = t.UTC()
-	sinceMidnight := time.Duration(t.Hour())*time.Hour + time.Duration(t.Minute())*time.Minute + time.Duration(t.Second())*time.Second
+	sinceMidnight := time.Duration(t.Hour())*time.Hour + time.Duration(t.Minute())*time.Minute +
+		time.Duration(t.Second())*time.Second
 	on := func(d time.Weekday) bool { return len(w.Days) == 0 || slices.Contains(w.Days, d) }
 	if w.Start <= w.End {
 		return on(t.Weekday()) && sinceMidnight >= w.Start && sinceMidnight < w.End

@@ -36,9 +36,10 @@ type Event struct {
 type Loss struct {
 	// Node had the writes.
 	Node NodeID `json:"node"`
-	// Held is how far Node had come. Its Position is zero if the whole history is in doubt.
+	// Held is the position that Node had reached. Its Position is zero if the whole history is in
+	// doubt.
 	Held Place `json:"held"`
-	// Kept is where the primary continued, if that is known.
+	// Kept is the position from which the primary continued, if it is known.
 	Kept Place `json:"kept,omitzero"`
 }
 

@@ -15,7 +15,7 @@ type Failover struct {
 	// Why describes how the old primary failed.
 	Why   string    `json:"why"`
 	Began time.Time `json:"began"`
-	// FirstStep is the first step id that can belong to it.
+	// FirstStep is the lowest step ID that can belong to the failover.
 	FirstStep uint64 `json:"firstStep"`
 	// By is the operator who requested it; empty for an automatic failover.
 	By string `json:"by,omitempty"`
@@ -56,7 +56,8 @@ func (s State) Survey() []Held {
 		}
 		h := Held{Node: st.Node, Result: st.Outcome.Result}
 		if s.IsSuperseded(st.Node) {
-			h.Result = Result{Blockers: []string{"its data were superseded by `ferryman resume --authoritative` and will be re-cloned"}}
+			h.Result = Result{Blockers: []string{"its data were superseded by `ferryman resume --authoritative` " +
+				"and will be re-cloned"}}
 		}
 		switch {
 		case h.History == "":
@@ -223,7 +224,7 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 		}
 		switch ahead := h.Rank != best.Rank || h.Position != best.Position; {
 		case ahead && s.barred(h.Node):
-			// It counts as if it had not answered: the others must make the quorum.
+			// Treat the node as if it had not responded: the others must form the quorum.
 			if slices.Contains(holders, h.Node) {
 				passedOver++
 			}

@@ -78,8 +78,8 @@ type Instance struct {
 	Lag Bytes `json:"lag,omitempty"`
 	// Replicas are the addresses of replicas seen streaming from here.
 	Replicas []string `json:"replicas,omitempty"`
-	// SyncReplicas is how many replicas must hold a write before this instance
-	// acknowledges it as the primary; zero is asynchronous replication.
+	// SyncReplicas is how many replicas must have a write before this instance acknowledges it as
+	// the primary; zero means asynchronous replication.
 	SyncReplicas int `json:"syncReplicas,omitempty"`
 	// SyncOf lists the addresses of the replicas that may confirm a write, if they are known.
 	SyncOf []string `json:"syncOf,omitempty"`
@@ -198,8 +198,8 @@ type ServiceStatus struct {
 	Traits   Traits    `json:"traits"`
 	Instance Instance  `json:"instance"`
 	Unit     UnitState `json:"unit"`
-	// Selected is what the next start will run, Launched what the running
-	// process was started under.
+	// Selected is the target that the next start will run. Launched is the target with which the
+	// running process was started.
 	Selected Target `json:"selected,omitzero"`
 	Launched Target `json:"launched,omitzero"`
 }
@@ -216,7 +216,7 @@ type NodeStatus struct {
 	Cluster string `json:"cluster"`
 	// BootID is new with each start of the agent.
 	BootID string `json:"bootID"`
-	// Agent is what the agent runs and the restart generation it came up under.
+	// Agent is the running agent's version and the restart generation with which it started.
 	Agent Target `json:"agent"`
 	// Release is the digest of the running agent's release; empty for the one installed on the
 	// host.
@@ -230,8 +230,8 @@ type NodeStatus struct {
 	Format uint32 `json:"format"`
 	// Keyring is State.Keyring of the member list on the node's disk.
 	Keyring string `json:"keyring,omitempty"`
-	// Applied is the last log index that the node's replicated state holds,
-	// under Term, from Leader.
+	// Applied is the last Raft log index that the node has applied. Term and Leader are the Raft
+	// term and leader that it knows of.
 	Applied  uint64          `json:"applied"`
 	Term     uint64          `json:"term"`
 	Leader   NodeID          `json:"leader,omitempty"`
@@ -270,7 +270,7 @@ type Certificate struct {
 
 // PutBack is an agent release that the host rolled back automatically.
 type PutBack struct {
-	Version string `json:"version,omitempty"` // empty: what the host has installed
+	Version string `json:"version,omitempty"` // empty for the version installed on the host
 	Digest  string `json:"digest,omitempty"`
 	Reason  string `json:"reason"`
 }

@@ -87,7 +87,7 @@ func LastLines(text string, size int) string {
 	if len(text) <= size {
 		return text
 	}
-	cut := text[len(text)-size-1:] // one byte more tells whether the first line is whole
+	cut := text[len(text)-size-1:] // the extra byte shows whether the first line is complete
 	if _, rest, ok := strings.Cut(cut, "\n"); ok {
 		return rest
 	}

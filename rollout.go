@@ -127,7 +127,7 @@ type PartProgress struct {
 	Reason string `json:"reason,omitempty"`
 	// Progress is when the part started or last finished a node update.
 	Progress time.Time `json:"progress"`
-	// FirstStep is the first step id that can belong to this status.
+	// FirstStep is the lowest step ID that can belong to the current status.
 	FirstStep uint64 `json:"firstStep"`
 	// Carried are the finished node updates, in order.
 	Carried []Carried `json:"carried,omitempty"`
@@ -151,7 +151,7 @@ type Passage struct {
 	// FormatKeys, when all services of a node were updated together.
 	Service string    `json:"service,omitempty"`
 	Began   time.Time `json:"began"`
-	// FirstStep is the first step id that can belong to it.
+	// FirstStep is the lowest step ID that can belong to the update.
 	FirstStep uint64 `json:"firstStep"`
 	// BootID is the agent's boot ID when the update started.
 	BootID string `json:"bootID,omitempty"`
@@ -191,7 +191,7 @@ const (
 	MoveHistory         TransitionKind = "history"          // the primary's history changed within the epoch
 	MovePrimary         TransitionKind = "primary"          // Node is the primary of Epoch: the commit point
 	MoveLease           TransitionKind = "lease"            // the primary's lease is Lease; none ends it
-	MoveWant            TransitionKind = "want"             // Node's want becomes Want for Reason
+	MoveWant            TransitionKind = "want"             // set Node's Want to Want, for Reason
 	MoveForget          TransitionKind = "forget"           // remove Node from the members
 	MoveEndHold         TransitionKind = "end-hold"         // a rollout pause or freeze expired
 	MoveForgetRequest   TransitionKind = "forget-request"   // the host request was met, or is void

@@ -334,7 +334,7 @@ type Switchover struct {
 	// By is the requester: an operator, a rollout or a leaving node.
 	By    string    `json:"by"`
 	Began time.Time `json:"began"`
-	// FirstStep is the first step id that can belong to it.
+	// FirstStep is the lowest step ID that can belong to the switchover.
 	FirstStep uint64 `json:"firstStep"`
 	Committed bool   `json:"committed,omitempty"`
 	// Back is why the switchover is being aborted, if it is.

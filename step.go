@@ -11,7 +11,7 @@ type Op string
 
 // Operations on a service, run by its engine.
 const (
-	OpInitialise Op = "initialise" // make the first, empty database; once per cluster
+	OpInitialise Op = "initialise" // create the first, empty database; once per cluster
 	OpClone      Op = "clone"      // clone Args.From, preserving the old data
 	OpPromote    Op = "promote"    // become writable under Args.Epoch
 	OpFollow     Op = "follow"     // replicate from Args.From under Args.Epoch
@@ -19,9 +19,9 @@ const (
 	OpUnfence    Op = "unfence"    // lift a fence
 	OpConfigure  Op = "configure"  // apply Args.Parameters
 	OpSync       Op = "sync"       // apply Args.Sync
-	OpCheckpoint Op = "checkpoint" // make a following stop or promotion quick
-	OpDrain      Op = "drain"      // let clients go elsewhere
-	OpUndrain    Op = "undrain"    // let clients come back
+	OpCheckpoint Op = "checkpoint" // speed up a subsequent stop or promotion
+	OpDrain      Op = "drain"      // move clients to other instances
+	OpUndrain    Op = "undrain"    // accept clients again
 	OpVerify     Op = "verify"     // reach Args.Position; with Args.Engine, check Args.Version and health
 	OpRewind     Op = "rewind"     // drop what diverged from Args.From's history
 	OpPreflight  Op = "preflight"  // check that Args can be applied; changes nothing
@@ -44,7 +44,7 @@ const (
 const (
 	OpAdmit        Op = "admit"         // add the node to the Raft group without a vote
 	OpVote         Op = "vote"          // give the node a vote
-	OpDemote       Op = "demote"        // take the node's vote, keep replicating to it
+	OpDemote       Op = "demote"        // make the node a non-voter
 	OpRemove       Op = "remove"        // remove the node from the Raft group
 	OpTransfer     Op = "transfer"      // transfer Raft leadership to Args.To
 	OpRequestHosts Op = "request-hosts" // ask the api-server for Args.Total hosts
@@ -112,7 +112,8 @@ type Args struct {
 	Keep int `json:"keep,omitempty"`
 	// To is the node that leadership goes to.
 	To NodeID `json:"to,omitempty"`
-	// Total, Remove and Lost are a host request: a total, and names.
+	// Total, Remove and Lost form a host request: the desired number of hosts, and the names of the
+	// hosts to remove and of those that were lost.
 	Total  int      `json:"total,omitempty"`
 	Remove []string `json:"remove,omitempty"`
 	Lost   []string `json:"lost,omitempty"`

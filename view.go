@@ -22,7 +22,7 @@ type View struct {
 	Limits  Limits  `json:"limits"`
 }
 
-// Suffrage is a node's part in the Raft group.
+// Suffrage is a node's voting status in the Raft group.
 type Suffrage string
 
 // A voter counts toward the quorum; a non-voter only replicates the Raft log.
@@ -49,8 +49,8 @@ type NodeView struct {
 	DownSince time.Time `json:"downSince,omitzero"`
 	// Moved is when this leader last saw progress in an Instance.Work, or zero.
 	Moved time.Time `json:"moved,omitzero"`
-	// StalledSince is since when its replica has been behind the primary without receiving
-	// anything; zero otherwise.
+	// StalledSince is when the node's replica stopped receiving data while behind the primary, or
+	// zero if it is not stalled.
 	StalledSince time.Time `json:"stalledSince,omitzero"`
 	// Error says why the last call failed.
 	Error string `json:"error,omitempty"`

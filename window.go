@@ -8,7 +8,7 @@ import (
 
 var weekdays = []string{"Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"}
 
-// String writes the window as the document does: "Sun,Sat 02:00-05:00 UTC".
+// String formats the window as in the desired state: "Sun,Sat 02:00-05:00 UTC".
 func (w Window) String() string {
 	var days []string
 	for _, d := range w.Days {
@@ -28,8 +28,8 @@ func clock(d time.Duration) string {
 // MarshalText writes the window as String does.
 func (w Window) MarshalText() ([]byte, error) { return []byte(w.String()), nil }
 
-// UnmarshalText reads "[Day[,Day…]] HH:MM-HH:MM [UTC]". Only UTC is accepted:
-// a window that moves with daylight saving is a surprise twice a year.
+// UnmarshalText parses "[Day[,Day…]] HH:MM-HH:MM [UTC]". Only UTC is accepted, so that the window
+// does not shift with daylight saving time.
 func (w *Window) UnmarshalText(text []byte) error {
 	fail := func() error {
 		return fmt.Errorf("%q is not a window such as \"Sun 02:00-05:00 UTC\"", text)

@@ -67,7 +67,7 @@ func writesUnknown(code, format string, args ...any) Writes {
 func (r Report) observeWrites() Writes {
 	s := r.State
 	if s.Primary.Epoch == 0 || s.Unmanaged != nil {
-		// Ferryman has not chosen the writer, so any node may be it.
+		// Ferryman does not choose the primary while paused, so any node may be writable.
 		if w, ok := r.writesOnAnyNode(); ok {
 			return w
 		}

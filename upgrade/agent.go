@@ -31,7 +31,8 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 		return Next{Failed: back.Reason}
 	}
 	if runsAgent(n.View.Status, target) {
-		return Next{Op: ferryman.OpSwitch, Args: agentArgs(target)} // only what it would start is another
+		// Only the version selected for the next start differs.
+		return Next{Op: ferryman.OpSwitch, Args: agentArgs(target)}
 	}
 	if n.Leader {
 		to, ok := Heir(nodes, n.ID())
@@ -68,7 +69,8 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 func Restart(n Node, goal ferryman.Goal, f Facts) Next {
 	args := agentArgs(goal.Target)
 	if f.leased(n) && !(f.holds(n) && n.View.Status.Lease.Length >= ferryman.RestartLease) {
-		return Next{Wait: n.Name() + " is extending its primary lease to " + ferryman.RestartLease.String() + " before its agent restarts"}
+		return Next{Wait: n.Name() + " is extending its primary lease to " + ferryman.RestartLease.String() +
+			" before its agent restarts"}
 	}
 	if !starts(n.View.Status, args.Version) {
 		return Next{Op: ferryman.OpSwitch, Args: args}
@@ -94,7 +96,9 @@ func agentArgs(t ferryman.Target) ferryman.Args {
 // starts reports whether the next start of the agent runs version. An empty version means the one
 // installed on the host.
 func starts(s ferryman.NodeStatus, version string) bool {
-	installed := !slices.ContainsFunc(s.Selected, func(key string) bool { return strings.HasPrefix(key, ferryman.AgentEngine+"/") })
+	installed := !slices.ContainsFunc(s.Selected, func(key string) bool {
+		return strings.HasPrefix(key, ferryman.AgentEngine+"/")
+	})
 	switch {
 	case version == "":
 		return installed
@@ -121,7 +125,8 @@ func Demotion(nodes []Node, id ferryman.NodeID, always bool) (demote bool, spare
 		return false, ""
 	}
 	for _, n := range nodes {
-		if n.ID() != id && n.Suffrage == ferryman.Nonvoter && n.View.CaughtUp && n.View.Reachable && n.Member.Want == ferryman.WantActive {
+		if n.ID() != id && n.Suffrage == ferryman.Nonvoter && n.View.CaughtUp && n.View.Reachable &&
+			n.Member.Want == ferryman.WantActive {
 			return false, n.ID()
 		}
 	}
@@ -146,7 +151,8 @@ func seatTaken(nodes []Node) bool { v := voters(nodes); return v >= 3 && v%2 == 
 func Heir(nodes []Node, but ferryman.NodeID) (ferryman.NodeID, bool) {
 	best, rank := ferryman.NodeID(""), -1
 	for _, n := range nodes {
-		if n.ID() == but || n.Suffrage != ferryman.Voter || !n.View.Reachable || !n.View.CaughtUp || n.Member.Want != ferryman.WantActive {
+		if n.ID() == but || n.Suffrage != ferryman.Voter || !n.View.Reachable || !n.View.CaughtUp ||
+			n.Member.Want != ferryman.WantActive {
 			continue
 		}
 		r := 0

@@ -7,9 +7,9 @@ import (
 	"ferryman"
 )
 
-// What may be down at once is judged here, and nowhere else: by the plan before it proposes, with
-// all that it sees (Budget, Settled, Apart), and by the replicated state before it takes, from what
-// is committed (Taken, Room).
+// This file alone decides how much may be down at once. The planner checks its observations before
+// it proposes an action (Budget, Settled, Apart), and the state machine checks the committed state
+// before it accepts one (Taken, Room).
 
 // Taken returns the nodes that Ferryman has taken down or is about to: those with an open update or
 // an open disruptive step.
@@ -38,7 +38,8 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 		}
 		others++
 		if a, b := s.Members[id], s.Members[o]; s.Format >= ferryman.FormatKeys && twoZones(a, b) {
-			return shut("zone", "Ferryman has already taken %s down in zone %s, and disrupts only one zone at a time", b.Name, b.Zone)
+			return shut("zone", "Ferryman has already taken %s down in zone %s, "+
+				"and disrupts only one zone at a time", b.Name, b.Zone)
 		}
 	}
 	if max := s.Policy().MaxUnavailable; others >= max {
@@ -86,7 +87,8 @@ func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferry
 			continue
 		}
 		if unready++; unready >= policy.MaxUnavailable {
-			return o.ID(), shut("min-healthy", "%s will be updated after %s has been healthy for %s%s", n.Name(), o.Name(), policy.MinHealthy, colon(o.Down))
+			return o.ID(), shut("min-healthy", "%s will be updated after %s has been healthy for %s%s",
+				n.Name(), o.Name(), policy.MinHealthy, colon(o.Down))
 		}
 	}
 	return "", Gate{}

@@ -103,7 +103,8 @@ func votersBeside(nodes []Node, id ferryman.NodeID) (total, alive int) {
 			continue
 		}
 		total++
-		if n.View.Reachable && n.View.CaughtUp { // one that catches up confirms nothing new
+		if n.View.Reachable && n.View.CaughtUp {
+			// A voter that is catching up cannot confirm new entries.
 			alive++
 		}
 	}
@@ -126,7 +127,7 @@ func Versions(nodes []Node, part ferryman.Part, from, goal ferryman.Target, id f
 	}
 	seen := map[string]bool{goal.Version: true}
 	if from.Version != "" {
-		seen[from.Version] = true // also what a newcomer is about to install
+		seen[from.Version] = true // a new node would also install this version
 	}
 	for _, n := range nodes {
 		if n.ID() == id {
@@ -134,12 +135,12 @@ func Versions(nodes []Node, part ferryman.Part, from, goal ferryman.Target, id f
 		}
 		if part == ferryman.PartAgents {
 			if n.View.Known && n.View.Status.Agent.Version == goal.Version {
-				return true // newcomers bring what their hosts have installed, and each that is carried makes it fewer
+				return true // new nodes run their hosts' versions, and each update reduces the mix
 			}
 			if v := n.View.Status.Agent.Version; n.View.Known && (from.Version != "" || n.View.Status.Release != "") {
 				seen[v] = true
 			} else if n.View.Known {
-				seen[""] = true // what hosts have installed is one side, whatever that is
+				seen[""] = true // all host-installed versions count as one
 			}
 			continue
 		}

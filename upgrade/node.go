@@ -10,19 +10,19 @@ import (
 // Node is what the rules need to know of one node.
 type Node struct {
 	Member ferryman.Member
-	// Slot is the one of its services that is meant (Only); empty for all, and for its agent.
+	// Slot is the service selected by Only. It is empty for all services, and for the agent.
 	Slot     string
 	View     ferryman.NodeView
 	Suffrage ferryman.Suffrage // empty while it is not in the Raft group
-	// Leader tells that it leads Raft, Primary that it is the recorded primary.
+	// Leader reports that the node is the Raft leader, and Primary that it is the recorded primary.
 	Leader  bool
 	Primary bool
-	// Carried tells that a passage is open on it.
+	// Carried reports that an update of the node is in progress.
 	Carried bool
-	// Switched is the version that its services may have been switched to without this
-	// leader having seen it, as far as the ledger knows.
+	// Switched is the version to which, according to the step history, the node's services may have
+	// been switched without this leader having observed it.
 	Switched string
-	// Down says why it does not count as available; empty when it does.
+	// Down is why the node counts as unavailable, or empty if it is available.
 	Down string
 	// Settings are the node's settings in the desired state.
 	Settings ferryman.NodeSettings
@@ -36,8 +36,12 @@ func (n Node) Only(slot string) Node {
 		return n
 	}
 	n.Slot = slot
-	n.Member.Services = slices.DeleteFunc(slices.Clone(n.Member.Services), func(s ferryman.Service) bool { return s.Slot != slot })
-	n.View.Status.Services = slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s ferryman.ServiceStatus) bool { return s.Slot != slot })
+	n.Member.Services = slices.DeleteFunc(slices.Clone(n.Member.Services), func(s ferryman.Service) bool {
+		return s.Slot != slot
+	})
+	n.View.Status.Services = slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s ferryman.ServiceStatus) bool {
+		return s.Slot != slot
+	})
 	return n
 }
 
@@ -87,10 +91,12 @@ func launches(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same
 // Installs reports whether a switch to goal changes the version on n, as opposed to only restarting
 // it or changing parameters.
 func Installs(n Node, goal ferryman.Target) bool {
-	return slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Selected.Version != goal.Version })
+	return slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+		return s.Selected.Version != goal.Version
+	})
 }
 
-// same compares targets; a goal without a version takes any.
+// same reports whether t equals goal. A goal without a version matches any version.
 func same(t, goal ferryman.Target) bool {
 	if goal.Version == "" {
 		t.Version = ""

@@ -13,9 +13,11 @@ import (
 func Order(part ferryman.Part, tiers []string, nodes []Node) {
 	rank := func(n Node) int {
 		switch {
-		case part == ferryman.PartAgents && n.Leader: // also where its database is down, as the next
+		case part == ferryman.PartAgents && n.Leader:
+			// This case and the next apply even if the database is down.
 			return 1 << 20
-		case part == ferryman.PartAgents && n.Primary: // a release that dies later costs it its lease
+		case part == ferryman.PartAgents && n.Primary:
+			// A release that crashes later would cost it the lease.
 			return 2
 		case n.Down != "" && part == ferryman.PartDatabase && !n.serves():
 			return -2
@@ -38,7 +40,8 @@ func Order(part ferryman.Part, tiers []string, nodes []Node) {
 		return TierOf(tiers, n)
 	}
 	slices.SortFunc(nodes, func(a, b Node) int {
-		return cmp.Or(cmp.Compare(tier(a), tier(b)), cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.Slot, b.Slot))
+		return cmp.Or(cmp.Compare(tier(a), tier(b)), cmp.Compare(rank(a), rank(b)),
+			cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.Slot, b.Slot))
 	})
 }
 
@@ -100,7 +103,8 @@ func CannotSucceed(n Node, p ferryman.Primary, primary ferryman.ServiceStatus) s
 		return n.Name() + ": " + n.Down
 	case !ok:
 		return n.Name() + " has no service " + p.Slot
-	case !s.Instance.Streaming || !Follows(s, primary, p): // it may still stream from an earlier one
+	case !s.Instance.Streaming || !Follows(s, primary, p):
+		// It may still stream from a former primary.
 		return n.Name() + " is not replicating from the primary"
 	case p.Lease != nil && s.Unit.Unfit != "":
 		return n.Name() + ": " + s.Unit.Unfit

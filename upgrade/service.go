@@ -11,36 +11,35 @@ type Next struct {
 	Op         ferryman.Op
 	Service    string
 	Args       ferryman.Args
-	Node       ferryman.NodeID // whom the operation is for; empty means the node that was asked about
-	Code, Wait string          // a short, stable word for the reason, and a sentence
+	Node       ferryman.NodeID // the operation's node; empty means the node being updated
+	Code, Wait string          // why to wait: a short, stable code and a message
 	Switchover bool
 	Done       bool
-	Failed     string // why it cannot be done
+	Failed     string // why the update failed
 }
 
-// Facts is what the next operation depends on besides its node.
+// Facts holds the inputs, other than the node, on which the next operation depends.
 type Facts struct {
 	Goal   ferryman.Goal
 	Engine string
-	// Carried tells that a rollout carries the service: then the process that runs has to be one
-	// that was started under the goal, and what it came to is proven.
+	// Carried reports that a rollout is updating the service. The running process must then have
+	// been started with the goal, and the result is verified.
 	Carried bool
 	Primary ferryman.Primary
 	// PrimaryService is the primary's service as last reported.
 	PrimaryService ferryman.ServiceStatus
-	// PrimaryAnswers tells that the agent beside it answers: what it reports is so
-	// now, and not only what was reported last, or nothing.
+	// PrimaryAnswers reports that the primary's agent is reachable, so that PrimaryService is
+	// current rather than stale or empty.
 	PrimaryAnswers bool
-	// Ended tells how the newest closed step of that operation on the node's service went within
-	// this passage, or since its process was started; nil when there was none.
+	// Ended returns the latest closed step of op on the node's service, within this node update or
+	// since the service's process started. It returns nil if there is none.
 	Ended func(service string, op ferryman.Op) *ferryman.Step
-	// CanSwitchOver tells that another node could be the primary.
+	// CanSwitchOver reports that another node could become the primary.
 	CanSwitchOver bool
-	// GivesWay tells that the service is the primary of a switchover, and that its fence stopped
-	// it: it stays down until it is known who takes its place.
+	// GivesWay reports that the service is the old primary of a switchover and that its fence
+	// stopped it. It stays down until the new primary is known.
 	GivesWay bool
-	// FailingOver tells that the primary is being replaced: nobody is granted its
-	// lease meanwhile.
+	// FailingOver reports that a failover is in progress, during which no lease is granted.
 	FailingOver bool
 }
 
@@ -67,7 +66,10 @@ func wait(code, why string) Next { return Next{Code: code, Wait: why} }
 // that leave no trace there.
 func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	target := f.Goal.Target
-	args := ferryman.Args{Engine: f.Engine, Version: target.Version, RestartGeneration: target.RestartGeneration, Parameters: target.Parameters}
+	args := ferryman.Args{
+		Engine: f.Engine, Version: target.Version, RestartGeneration: target.RestartGeneration,
+		Parameters: target.Parameters,
+	}
 	do := func(op ferryman.Op) Next { return Next{Op: op, Service: s.Slot, Args: args} }
 	switch {
 	case f.GivesWay && !s.Up():
@@ -78,7 +80,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 		return stop(n, s, f, do)
 	case s.Unit.Other != "" && !s.Instance.Running:
 		return wait("other-process", n.Name()+": "+s.Unit.Unfit)
-	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until it answers
+	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until the server responds
 		return do(ferryman.OpStart)
 	case !s.Instance.Running:
 		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+colon(s.Instance.Reason))
@@ -103,7 +105,9 @@ func change(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next
 	}
 	staged := f.Goal.Release.Digest() == "" || slices.Contains(n.View.Status.Staged, f.Goal.Release.Digest())
 	if f.Carried && f.Goal.Release.Package != nil && s.Up() && s.Selected.Version != f.Goal.Target.Version {
-		staged = ended(f.Ended("", ferryman.OpStage)) // also what is kept: a package manager may have come to stand in its way since
+		// Stage even a release that is already staged: the package manager may have come to
+		// conflict with it since.
+		staged = ended(f.Ended("", ferryman.OpStage))
 	}
 	switch {
 	case !staged:
@@ -135,7 +139,8 @@ func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) 
 
 // replicate returns the next operation that makes a service a replica of the primary.
 func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
-	if f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot { // a neighbour of another kind follows nobody
+	if f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot {
+		// Services of other kinds do not replicate.
 		return Next{Done: true}
 	}
 	if n.Primary {
@@ -155,7 +160,7 @@ func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) N
 		return wait("no-primary", n.Name()+" cannot start replicating: the primary's agent is unreachable")
 	case missing && (!f.Carried || Runs(f.PrimaryService, f.Goal.Target)):
 		return wait("no-primary", n.Name()+" cannot start replicating: the primary is not accepting writes yet")
-	case missing: // the primary is down and still to be carried, and may run once it is
+	case missing: // the primary is down, and may run again once it is updated
 	case f.Carried && !n.Settings.Replicates(s.Instance):
 		return wait("catching-up", n.Name()+" is catching up with the primary")
 	}
@@ -202,7 +207,7 @@ func Replicate(s, primary ferryman.ServiceStatus, p ferryman.Primary, rewindFail
 
 func ended(st *ferryman.Step) bool { return st != nil && st.Outcome.Done() }
 
-// after tells whether a was committed after b.
+// after reports whether a was committed after b.
 func after(a, b *ferryman.Step) bool { return a != nil && a.ID > b.ID }
 
 func onlyParameters(t, goal ferryman.Target) bool {

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 )
 
-// The ways in which the reference api-server makes hosts.
+// The provisioners with which the reference api-server can create hosts.
 const (
 	ProvisionNone    = "none"
 	ProvisionProcess = "process"
@@ -17,7 +17,7 @@ type APIServer struct {
 	Listen string `yaml:"listen"`
 	// File is the desired state; it is watched.
 	File string `yaml:"file"`
-	// TokenFile holds the bearer token that clients must show; empty means none.
+	// TokenFile holds the bearer token that clients must present; empty means none.
 	TokenFile string `yaml:"token_file"`
 	// Artefacts is a directory that is served below /artefacts/.
 	Artefacts   string      `yaml:"artefacts"`

@@ -18,7 +18,7 @@ import (
 	"ferryman/agent/hooks"
 )
 
-// The units of the package (packaging/systemd).
+// The systemd units that the package installs (packaging/systemd).
 const (
 	AgentUnit = "ferryman.service"
 	GuardUnit = "ferryman-guard.service"
@@ -147,8 +147,8 @@ type Database struct {
 	Unit string `yaml:"unit"`
 	// Exec is the user's program, with engine exec.
 	Exec string `yaml:"exec"`
-	// HealthListen is where the guard answers load balancers over HTTP, host:port;
-	// empty means that it does not.
+	// HealthListen is the host:port on which the guard serves HTTP health checks for load
+	// balancers. Empty disables them.
 	HealthListen string `yaml:"health_listen"`
 	// SentinelListen is the host:port of the Sentinel-compatible endpoint. Empty disables it.
 	SentinelListen string `yaml:"sentinel_listen"`
@@ -215,7 +215,7 @@ func Default() Config {
 	}
 }
 
-// derive fills in what follows from other settings.
+// derive fills in the defaults that depend on other settings.
 func (c *Config) derive() {
 	if c.Node.Name == "" {
 		c.Node.Name, _ = os.Hostname() // an empty name is refused by validate
@@ -260,7 +260,7 @@ func (c Config) Redacted() Config {
 func redactURL(s string) string {
 	u, err := url.Parse(s)
 	if err != nil {
-		return "(not a URL)" // it may hold a password all the same
+		return "(not a URL)" // it may still contain a password
 	}
 	return u.Redacted()
 }

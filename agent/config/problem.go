@@ -23,7 +23,7 @@ func (p place) String() string {
 // Problem is one error in a configuration.
 type Problem struct {
 	place
-	Key  string // "cluster.max_voters"; empty where no key is to blame
+	Key  string // "cluster.max_voters"; empty if the problem concerns no single key
 	Text string
 }
 
@@ -45,10 +45,10 @@ func (p Problems) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Is makes every Problems an ErrInvalid.
+// Is reports whether target is ferryman.ErrInvalid.
 func (p Problems) Is(target error) bool { return target == ferryman.ErrInvalid }
 
-// err is nil when nothing is wrong.
+// err returns p as an error, or nil if p is empty.
 func (p Problems) err() error {
 	if len(p) == 0 {
 		return nil
@@ -56,8 +56,8 @@ func (p Problems) err() error {
 	return p
 }
 
-// hint names the known key that was probably meant: the same name in another
-// section, or a similar one. Entry is the place in a list that the schema is of.
+// hint suggests the key that was probably meant: the same name in another section, or a similar
+// name. If s describes a list entry, entry is that entry's key prefix.
 func (s schema) hint(entry, key string) string {
 	name := func(k string) string { return k[strings.LastIndexByte(k, '.')+1:] }
 	for _, k := range s.settings() {
@@ -71,8 +71,8 @@ func (s schema) hint(entry, key string) string {
 	return ""
 }
 
-// nearest is the known name with the fewest edits to word, if they are few; of
-// equals the first in order, so that the answer does not vary.
+// nearest returns the known name with the smallest edit distance to word, or "" if none is close.
+// Ties are broken alphabetically, so that the result is deterministic.
 func nearest[V any](word string, known map[string]V) string {
 	best, edits := "", max(2, len(word)/4)+1
 	for k := range known {
@@ -83,7 +83,7 @@ func nearest[V any](word string, known map[string]V) string {
 	return best
 }
 
-// distance is Levenshtein's.
+// distance returns the Levenshtein distance between a and b.
 func distance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

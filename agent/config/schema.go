@@ -18,8 +18,8 @@ import (
 	"ferryman/agent/text"
 )
 
-// schema is every key that there is, by its path ("node.name"), with the type
-// of its value; sections have their paths in it too, with a struct type.
+// schema maps the path of every key ("node.name") to the type of its value. It includes sections,
+// which have struct types.
 type schema map[string]reflect.Type
 
 func schemaOf(t reflect.Type) schema {
@@ -39,7 +39,7 @@ func (s schema) add(prefix string, t reflect.Type) {
 	}
 }
 
-// settings are the keys that take a value, sorted.
+// settings returns the sorted keys that take a value.
 func (s schema) settings() []string {
 	var keys []string
 	for k, t := range s {
@@ -51,8 +51,8 @@ func (s schema) settings() []string {
 	return keys
 }
 
-// check reads one file against the schema into values, each of the type that
-// its key takes, and notes where each key stands.
+// check validates one file against the schema. It stores the typed values in values, and the
+// location of each key in origin.
 func (s schema) check(file string, raw []byte, values map[string]any, origin map[string]place) Problems {
 	raw, err := text.Decode(raw)
 	if err != nil {
@@ -73,7 +73,7 @@ func (s schema) check(file string, raw []byte, values map[string]any, origin map
 	return s.walk(file, "", "", root.Content[0], values, origin)
 }
 
-// unreadable takes the line out of an error of package text.
+// unreadable converts an error of package text to Problems, with its line number if it has one.
 func unreadable(file string, err error) Problems {
 	at := place{File: file}
 	reason := err.Error()
@@ -83,9 +83,11 @@ func unreadable(file string, err error) Problems {
 	return Problems{{place: at, Text: reason}}
 }
 
-// walk reads a section whose keys begin with prefix in the schema, and in the file with entry
-// before that: the place in a list.
-func (s schema) walk(file, entry, prefix string, n *yaml.Node, values map[string]any, origin map[string]place) (problems Problems) {
+// walk reads a section whose keys begin with prefix in the schema. Inside a list, entry is the key
+// prefix of the list entry, which precedes prefix.
+func (s schema) walk(
+	file, entry, prefix string, n *yaml.Node, values map[string]any, origin map[string]place,
+) (problems Problems) {
 	at := place{File: file, Line: n.Line}
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
@@ -132,13 +134,13 @@ func (s schema) walk(file, entry, prefix string, n *yaml.Node, values map[string
 	return problems
 }
 
-// sections tells whether a key takes a list of sections.
+// sections reports whether t is a list of sections.
 func sections(t reflect.Type) bool {
 	return t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Struct
 }
 
-// entries reads a list of sections, each with the keys of t. It takes the place of an earlier
-// file's, as every list does.
+// entries reads a list of sections of type t. Like every list, it replaces the list from an earlier
+// file.
 func entries(file, key string, t reflect.Type, n *yaml.Node, origin map[string]place) (list []any, problems Problems) {
 	maps.DeleteFunc(origin, func(k string, _ place) bool { return strings.HasPrefix(k, key+"[") })
 	at := place{File: file, Line: n.Line}
@@ -158,14 +160,14 @@ func entries(file, key string, t reflect.Type, n *yaml.Node, origin map[string]p
 	return list, problems
 }
 
-// null tells whether a key was left without a value, which sets nothing.
+// null reports whether a key has no value. Such a key sets nothing.
 func null(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.Tag == "!!null" }
 
-// ambiguous is 10 to some and 8 to others.
+// ambiguous matches numbers with a leading zero, such as 010, which may be decimal or octal.
 var ambiguous = regexp.MustCompile(`^[-+]?0[0-9]`)
 
-// read returns the value of n as one of type t. What the key takes says how it
-// is read, not what it looks like: a zone 1.10 is no number.
+// read parses n as a value of type t. The key's type decides, not the value's appearance: the zone
+// 1.10 is a string.
 func read(t reflect.Type, n *yaml.Node) (any, error) {
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
@@ -179,7 +181,7 @@ func read(t reflect.Type, n *yaml.Node) (any, error) {
 		return into.Elem().Interface(), nil
 	}
 	if u, ok := into.Interface().(encoding.TextUnmarshaler); ok {
-		err := u.UnmarshalText([]byte(n.Value)) // its own words are better than yaml's
+		err := u.UnmarshalText([]byte(n.Value)) // its errors are clearer than yaml's
 		return into.Elem().Interface(), err
 	}
 	switch t.Kind() {
@@ -224,9 +226,8 @@ func expected(t reflect.Type) string {
 	return "a string"
 }
 
-// checkEnv reads the variables that override settings and hands on the good
-// ones. A variable with our prefix that means nothing is a mistake, as an
-// unknown key is.
+// checkEnv parses the environment variables that override settings, and passes the valid ones to
+// set. An unknown variable with envPrefix is an error, like an unknown key.
 func (s schema) checkEnv(environ []string, set func(key string, value any, at place)) (problems Problems) {
 	byName := map[string]string{}
 	for _, key := range s.settings() {
@@ -267,7 +268,7 @@ func (s schema) checkEnv(environ []string, set func(key string, value any, at pl
 	return problems
 }
 
-// EnvName is the variable that overrides a key.
+// EnvName returns the name of the environment variable that overrides a key.
 func EnvName(key string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(key, ".", "_"))
 }

@@ -77,8 +77,9 @@ func (c Config) Home() string {
 	return cmp.Or(home, filepath.Join(c.DataDir, "releases"))
 }
 
-// settle gives services the defaults that a database has, and their tier as their slot. That never
-// follows from the place in the list, which may change: a service is known to its cluster by it.
+// settle applies the defaults of the database section to each service, and defaults its name (slot)
+// to its tier. The name never depends on the position in the list, which may change, because the
+// cluster identifies a service by its name.
 func (c *Config) settle(origin map[string]place) {
 	base := Default().Database
 	if len(c.Services) > 0 {
@@ -94,7 +95,7 @@ func (c *Config) settle(origin map[string]place) {
 	}
 }
 
-// section is a service, and what its section of the file is called.
+// section is a service with the key of its section in the file.
 type section struct {
 	key string
 	Database
@@ -129,10 +130,10 @@ func (c *checker) services(cfg Config) {
 	c.guard(all)
 }
 
-// reservedDirs are the directories below data_dir that the agent has for itself.
+// reservedDirs are the subdirectories of data_dir that the agent itself uses.
 var reservedDirs = []string{"guard", "raft", "releases", "snapshots", "tls", "units"}
 
-// ownData refuses a slot that would have the database among the agent's own files.
+// ownData rejects a service whose data directory is one of the agent's own directories.
 func (c *checker) ownData(s section, dataDir string) {
 	dir, name := filepath.Split(filepath.Clean(s.DataDir))
 	if filepath.Clean(dir) == filepath.Clean(dataDir) && slices.Contains(reservedDirs, name) {
@@ -140,7 +141,7 @@ func (c *checker) ownData(s section, dataDir string) {
 	}
 }
 
-// alone refuses `database` beside the list, by the first of its keys.
+// alone rejects a database section alongside services, and reports it at the section's first key.
 func (c *checker) alone() {
 	var keys []string
 	for key := range c.origin {
@@ -163,7 +164,8 @@ func (c *checker) neighbours(s, other section) {
 	if s.Slot == other.Slot {
 		taken("slot", s.Slot)
 	}
-	if s.Address == other.Address && s.Address != "" && s.Listen+other.Listen != "" { // else a port is taken
+	// Otherwise it is reported as a port conflict.
+	if s.Address == other.Address && s.Address != "" && s.Listen+other.Listen != "" {
 		taken("address", s.Address)
 	}
 	if unit := strings.TrimSuffix(s.Unit, ".service"); unit != "" && unit == strings.TrimSuffix(other.Unit, ".service") {
@@ -171,14 +173,14 @@ func (c *checker) neighbours(s, other section) {
 	}
 	a, b := filepath.Clean(s.DataDir), filepath.Clean(other.DataDir)
 	switch {
-	case a == b && s.Slot != other.Slot: // else that is why
+	case a == b && s.Slot != other.Slot: // equal names are reported separately
 		taken("data_dir", s.DataDir)
 	case strings.HasPrefix(a, b+"/"), strings.HasPrefix(b, a+"/"):
 		c.errorf(s.key+".data_dir", "%q: overlaps %s.data_dir %q; each service needs a separate directory",
 			s.DataDir, other.key, other.DataDir)
 	}
 	if other.key != "services[0]" {
-		return // each is compared with the first
+		return // the remaining checks compare only with the first service
 	}
 	if s.Engine != other.Engine && s.Engine != "" && other.Engine != "" {
 		c.errorf(s.key+".engine", "%s: differs from %s in %s; all services of a cluster must use the same engine",
@@ -202,7 +204,7 @@ func (c *checker) guard(all []section) {
 		key, why := "", ""
 		switch {
 		case s.Engine != all[0].Engine:
-			continue // which is refused anyway
+			continue // mixed engines are rejected elsewhere
 		case builtin.Get(s.Engine).SinglePrimary:
 			key, why = "engine", s.Engine+" needs the guard to fence its primary"
 		case s.HealthListen != "":

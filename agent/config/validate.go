@@ -90,7 +90,8 @@ func (c *checker) address(key, v string, anyHost bool) {
 	}
 }
 
-// maxDataDir leaves room for guard/ and a unix socket's name, of the kernel's 107 bytes.
+// maxDataDir leaves room for guard/ and a socket name within the kernel's limit of 107 bytes for a
+// Unix socket path.
 const maxDataDir = 84
 
 // absolute requires a path that does not depend on the working directory.
@@ -129,7 +130,7 @@ func (c Config) validate(file string, origin map[string]place) error {
 			c.DataDir, maxDataDir)
 	}
 	v.required("control_socket", c.ControlSocket, "")
-	if len(c.ControlSocket) > 100 { // sun_path holds 108 bytes with its end
+	if len(c.ControlSocket) > 100 { // sun_path is 108 bytes, including the final NUL
 		v.errorf("control_socket", "%q: a Unix socket path must have at most 100 characters", c.ControlSocket)
 	}
 	for i, a := range c.Join {
@@ -242,7 +243,8 @@ func (c *checker) witness(in string, d Database) {
 
 const setOnWitness = "is set on a witness, which runs no database; remove this key or node.witness"
 
-// masterName is what Sentinel allows. Clients take what comes after a blank for an address.
+// masterName matches the names that Sentinel allows. Clients would parse the text after a space as
+// an address.
 var masterName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 
 // sentinel validates the Sentinel endpoint.
@@ -295,7 +297,8 @@ func (c *checker) ports(cfg Config) {
 				binds.v, cfg.Node.Listen)
 		}
 		free(binds, 1)
-		others = append(others, port{s.key + ".health_listen", s.HealthListen}, port{s.key + ".sentinel_listen", s.SentinelListen})
+		others = append(others, port{s.key + ".health_listen", s.HealthListen},
+			port{s.key + ".sentinel_listen", s.SentinelListen})
 	}
 	for _, own := range append(others, port{"telemetry.listen", cfg.Telemetry.Listen}) {
 		free(own, 0)

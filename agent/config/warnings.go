@@ -36,7 +36,7 @@ func loopback(host string) bool {
 	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// likelihood is how sure it is that two addresses are one.
+// likelihood is how certain it is that two addresses conflict.
 type likelihood int
 
 const (
@@ -45,14 +45,14 @@ const (
 	certain
 )
 
-// agentsPort tells whether the database would bind the port of the agent. A name or an address may
-// be that of a container, and what a program of the user's binds is its own matter.
+// agentsPort returns how likely the database is to bind the agent's port. It is not always certain,
+// because the address may be a container's, and a custom engine decides for itself what it binds.
 func agentsPort(n Node, d Database) likelihood {
 	v := cmp.Or(d.Listen, d.Address)
 	if d.Engine == "" || !overlap(n.Listen, v) {
 		return impossible
 	}
-	host, _, _ := net.SplitHostPort(v) // it has two parts, as it overlaps
+	host, _, _ := net.SplitHostPort(v) // cannot fail, because overlap parsed v
 	agent, _, _ := net.SplitHostPort(n.Listen)
 	public, _, _ := net.SplitHostPort(n.Address)
 	if !builtin.Get(d.Engine).External && (d.Listen != "" || host == agent || host == public || loopback(host)) {

@@ -10,8 +10,8 @@ import (
 	"ferryman/agent/state"
 )
 
-// maxRounds bounds how often the plan is heard before a log entry is written.
-// It usually has no more to say in the second or third.
+// maxRounds limits how often the planner is called for one Raft entry. It usually proposes nothing
+// new by the second or third round.
 const maxRounds = 8
 
 // Batch combines everything that can be decided now into one Raft entry: the outcomes that have
@@ -47,7 +47,7 @@ func batch(next func(ferryman.State, ferryman.View, time.Time) ferryman.Decision
 	}
 }
 
-// openOnly keeps the outcomes of attempts that the ledger holds open, one each.
+// openOnly returns the final outcomes of the steps that are still open, at most one per step.
 func openOnly(s ferryman.State, outcomes []ferryman.Outcome) []ferryman.Outcome {
 	var open []ferryman.Outcome
 	seen := map[uint64]bool{}
@@ -60,15 +60,15 @@ func openOnly(s ferryman.State, outcomes []ferryman.Outcome) []ferryman.Outcome 
 	return open
 }
 
-// builder grows a command piece by piece, always applied whole to the state
-// before: the plan is asked about exactly what the log entry will make.
+// builder builds a command incrementally. It always applies the whole command to the initial state,
+// so that the planner sees exactly the state that the Raft entry will produce.
 type builder struct {
 	before, after ferryman.State
 	cmd           state.Command
-	left          []ferryman.Wait // what Apply refused in this round
+	left          []ferryman.Wait // the actions that Apply refused in this round
 }
 
-// add takes in what it can of d and reports whether that was anything.
+// add adds the parts of d that Apply accepts, and reports whether there were any.
 func (b *builder) add(d ferryman.Decision) bool {
 	d.Cancel = slices.DeleteFunc(slices.Clone(d.Cancel), func(o ferryman.Outcome) bool {
 		return slices.ContainsFunc(b.cmd.Outcomes, func(p ferryman.Outcome) bool { return p.Step == o.Step })
@@ -82,7 +82,9 @@ func (b *builder) add(d ferryman.Decision) bool {
 	added := false
 	take := func(piece ferryman.Decision, rule ferryman.Rule, node ferryman.NodeID, what string) {
 		if err := b.try(piece); err != nil {
-			b.left = append(b.left, ferryman.Wait{Rule: rule, Code: "refused", Node: node, Reason: what + " is not allowed now: " + reason(err)})
+			b.left = append(b.left,
+				ferryman.Wait{Rule: rule, Code: "refused", Node: node,
+					Reason: what + " is not allowed now: " + reason(err)})
 			return
 		}
 		added = true
@@ -114,7 +116,7 @@ func (b *builder) try(d ferryman.Decision) error {
 	return nil
 }
 
-// reason is a refusal without the word itself, which the sentence around it says.
+// reason returns the text of a refusal without "refused: ", which the caller's message implies.
 func reason(err error) string {
 	return strings.Replace(err.Error(), ferryman.ErrRefused.Error()+": ", "", 1)
 }

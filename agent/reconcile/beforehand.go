@@ -6,12 +6,13 @@ import (
 	"ferryman"
 )
 
-// told is what a step's node is to be told beside the step: what the one before it came to, while
-// that is not committed yet. False means that the step has to wait.
+// told returns the position to send with st: the result of the step that st depends on, if that
+// result is not committed yet. It returns false if st must wait.
 func told(s ferryman.State, st ferryman.Step, heard []ferryman.Outcome) (*ferryman.Place, bool) {
 	before, ok := s.Step(st.After)
 	if !ok || !before.Open() {
-		return nil, !ok || before.Outcome.Done() // then the state says it
+		// The node reads the committed result from its state.
+		return nil, !ok || before.Outcome.Done()
 	}
 	o, ok := of(heard, before.ID)
 	if !ok || !o.Done() {
@@ -20,10 +21,10 @@ func told(s ferryman.State, st ferryman.Step, heard []ferryman.Outcome) (*ferrym
 	return &ferryman.Place{History: o.Result.History, Position: o.Result.Position}, true
 }
 
-// together leaves out what is to be committed with an outcome that has yet to come: that of a step
-// for which another waits, as long as that one may answer, and that of one which waits for another.
-// So a fence and the proof that the successor has everything take one commit. The plan closes both
-// if that lasts too long.
+// together filters out the outcomes that must be committed with one that has not arrived yet: the
+// outcome of a step that another depends on, while the dependent step's node is reachable, and the
+// outcome of a step whose dependency has none. A fence and the proof that the switchover candidate
+// has caught up thus need only one commit. The planner closes both steps if the wait is too long.
 func together(s ferryman.State, heard []ferryman.Outcome, answers func(ferryman.NodeID) bool) []ferryman.Outcome {
 	for _, st := range s.Ledger {
 		before, ok := s.Step(st.After)

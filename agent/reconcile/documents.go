@@ -10,16 +10,16 @@ import (
 	"ferryman/agent/state"
 )
 
-// document is what the source gave, read as far as it can be.
+// document is a desired state fetched from the source, parsed as far as possible.
 type document struct {
 	accepted ferryman.Accepted
-	err      error // why it cannot be read
-	// edited is when a file was that this leader found when it began to lead.
+	err      error // why it cannot be parsed
+	// edited is the modification time of a file that already existed when this node became leader.
 	edited time.Time
 }
 
-// stale tells that a node's file is not the one that was edited last: by its
-// generation, or by its time where documents name none.
+// stale reports whether a node's file is older than the accepted desired state. It compares
+// generations, or times if the documents have no generation.
 func (d *document) stale(a *ferryman.Accepted) bool {
 	switch g := d.accepted.Document.Generation; {
 	case d.err != nil || a == nil:
@@ -31,8 +31,8 @@ func (d *document) stale(a *ferryman.Accepted) bool {
 	}
 }
 
-// fetch brings documents for as long as this node leads. A source that fails
-// changes nothing but a line in the status.
+// fetch polls the source for the desired state while this node is the leader. A failure of the
+// source only shows up in the status.
 func (t *term) fetch() {
 	etag, retry := "", retryFirst
 	for t.ctx.Err() == nil {
@@ -51,7 +51,7 @@ func (t *term) fetch() {
 				return
 			}
 			retry = min(2*retry, retryLast)
-			etag = "" // an answer is news now, also when the document is the same
+			etag = "" // the next response matters even if the document is unchanged
 			continue
 		}
 		d := t.read(raw)
@@ -62,7 +62,7 @@ func (t *term) fetch() {
 		if !t.tell(func(t *term) {
 			t.sourceFailed("")
 			if t.pending != nil {
-				t.offer = "" // what a node offered may go with it, and is taken when it is seen again
+				t.offer = "" // this may replace a pending offer, so accept that offer again
 			}
 			t.view.Source.Generation, t.view.Source.Answered = d.accepted.Document.Generation, time.Now()
 			t.pending, t.changed = d, true
@@ -72,7 +72,7 @@ func (t *term) fetch() {
 	}
 }
 
-// offered takes what a node found in its own file, once.
+// offered queues the desired state that a node found in its own file. Repeats are ignored.
 func (t *term) offered(raw []byte) {
 	if !t.Files || t.pending != nil || len(raw) == 0 || string(raw) == t.offer {
 		return
@@ -90,7 +90,7 @@ func (t *term) read(raw []byte) *document {
 	return &document{accepted: a, err: err}
 }
 
-// seenSource is the source as a report has it.
+// seenSource returns the state of the source for a report.
 func (t *term) seenSource() ferryman.SourceView {
 	v := t.view.Source
 	v.Error = t.sourceErr
@@ -112,10 +112,9 @@ func (t *term) sourceFailed(text string) {
 	t.sourceErr, t.changed = text, true
 }
 
-// judge accepts or refuses what was fetched last. It reports whether a command
-// was proposed: then the state is another one. A refusal is committed only when
-// it says something new, and not more often than every refuseEvery, so that no
-// source can make the log grow.
+// judge accepts or rejects the most recently fetched desired state. It reports whether it proposed
+// a command, in which case s is out of date. A rejection is committed only if it is new, and at
+// most once per refuseEvery, so that a source cannot flood the Raft log.
 func (t *term) judge(s ferryman.State, now time.Time) bool {
 	d := t.pending
 	if d == nil {
@@ -149,7 +148,7 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 	}
 	if err := t.propose(cmd); err != nil {
 		if errors.Is(err, ferryman.ErrRefused) {
-			t.by(now) // the state moved in between: judge it again
+			t.by(now) // the state changed in the meantime, so evaluate the document again
 		} else {
 			t.log.Warn("could not commit the desired state to the Raft log; retrying", "error", err)
 			t.by(now.Add(retryFirst))

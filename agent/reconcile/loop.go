@@ -15,11 +15,11 @@ import (
 // Leader is the Raft functionality that is available for the duration of a term.
 type Leader interface {
 	Term() uint64
-	// Barrier returns an index at which everything committed before is applied
-	// here, after a majority confirmed this leader.
+	// Barrier confirms leadership with a majority and returns an index at which all previously
+	// committed entries have been applied on this node.
 	Barrier(ctx context.Context) (uint64, error)
 	state.Proposer
-	// Group is the Raft group's committed configuration.
+	// Group returns the Raft group's committed configuration.
 	Group() (map[ferryman.NodeID]ferryman.Suffrage, error)
 
 	AddNonvoter(ctx context.Context, id, address string) (index uint64, err error)
@@ -29,38 +29,37 @@ type Leader interface {
 	Transfer(ctx context.Context, id string) error
 }
 
-// Peers calls the agents of the cluster, this node's own among them.
+// Peers calls the agents of the cluster, including this node's own.
 type Peers interface {
-	// Status returns once the node's sequence differs from since, or after wait.
+	// Status returns the node's status once its sequence number differs from since, or after wait.
 	Status(ctx context.Context, m ferryman.Member, since uint64, wait time.Duration) (ferryman.NodeStatus, error)
-	// RunStep has the node carry out the step that its own state holds at
-	// index, for the leader of term. It returns the attempt's record, which may
-	// still be running.
+	// RunStep asks the node to run a step, which it reads from its own state as of index, on behalf
+	// of the leader of term. It returns the attempt's outcome, which may be StatusRunning.
 	RunStep(ctx context.Context, m ferryman.Member, step, index, term uint64, told *ferryman.Place) (ferryman.Outcome, error)
 }
 
-// Source is where documents come from; Fetch blocks until there is another.
+// Source supplies the desired state. Fetch blocks until it changes.
 type Source interface {
 	Fetch(ctx context.Context, etag string) (raw []byte, next string, err error)
 }
 
-// answering is a Source that says when it last answered, also that there is no
-// other document.
+// answering is a Source that reports when it last responded, even if nothing had changed.
 type answering interface{ Answered() time.Time }
 
 // Hosts is the api-server's interface for host requests and status reports.
 type Hosts interface {
-	// Current returns the names of the hosts that the api-server has, and
-	// whether it has the three conventional endpoints only.
+	// Current returns the names of the api-server's hosts, and whether the server has only the
+	// three conventional endpoints.
 	Current(ctx context.Context) (names []string, minimal bool, err error)
-	// Ask puts a host request. Where it is certain that no host was made for one
-	// that failed, the error is Unheard.
+	// Ask sends a host request. If a failed request certainly created no host, the error is an
+	// Unheard.
 	Ask(ctx context.Context, a Ask) error
-	// Report fails with ferryman.ErrUnsupported where nobody takes reports.
+	// Report sends a status report. It returns ferryman.ErrUnsupported if the server does not
+	// accept reports.
 	Report(ctx context.Context, r ferryman.Report) error
 }
 
-// Ask is a host request as it goes to the api-server.
+// Ask is a host request to the api-server.
 type Ask struct {
 	Total        int
 	Remove, Lost []string
@@ -82,60 +81,59 @@ type Store interface {
 	Changed() <-chan struct{}
 }
 
-// Lease is the granting end of the primary's lease.
+// Lease is the leader's side of the primary's lease.
 type Lease interface {
-	// Lead begins a leadership, after its first barrier.
+	// Lead is called when this node becomes leader, after the first barrier.
 	Lead()
-	// View is what the plan is told of the lease in s, which was read before.
+	// View returns the planner's view of the lease in s. The caller must read s first.
 	View(s ferryman.State) ferryman.LeaseView
 }
 
-// Config is what a Loop needs, on the node that may come to lead.
+// Config holds the dependencies and settings of a Loop.
 type Config struct {
 	Self   ferryman.NodeID
 	Limits ferryman.Limits
 	Store  Store
 	Peers  Peers
-	// Source and Parse bring documents; without a Source the accepted one stays.
+	// Source supplies the desired state. If it is nil, the accepted one remains in effect.
 	Source Source
-	// Files tells that each node's Source is a file of its own. The newest counts,
-	// whoever leads.
+	// Files reports that each node's Source is a local file. The newest file wins, regardless of
+	// which node is the leader.
 	Files bool
-	// Parse reads a document. With an error it may still say the digest.
+	// Parse parses a desired state. It may set the digest even if it returns an error.
 	Parse func(raw []byte) (ferryman.Accepted, error)
-	// Renews tells whether a document that says what the one in force says is to
-	// replace it, for its signatures. Nil means never.
+	// Renews reports whether a desired state with the same content as the accepted one should
+	// replace it because of its signatures. Nil means never.
 	Renews func(old, now ferryman.Accepted) bool
-	// Allows says why this node does not carry out a step that is the leader's.
-	// Nil allows all.
+	// Allows returns an error if this node must not run one of the leader's steps. Nil allows all.
 	Allows func(ferryman.State, ferryman.Step) error
 	// Hosts is nil when no api-server is configured.
 	Hosts Hosts
-	// Lease is nil where no primary has one.
+	// Lease is nil if the primary never holds a lease.
 	Lease Lease
-	// Wake carries hints that something may have changed; they are no proof.
+	// Wake delivers hints that something may have changed.
 	Wake <-chan struct{}
 	Log  *slog.Logger
 }
 
-// The loop's own times. None of them decides anything: they only say how soon
-// something is looked at again.
+// The loop's intervals and limits. They affect no decision, only how soon something is checked
+// again.
 const (
-	tick        = time.Second     // a look without any cause
-	pollWait    = time.Second     // how long a node may hold a status call
-	pollSlack   = 2 * time.Second // beyond that the call has failed
+	tick        = time.Second     // the longest time between two turns
+	pollWait    = time.Second     // how long a node may block a status call
+	pollSlack   = 2 * time.Second // extra time before that call counts as failed
 	pollPause   = time.Millisecond
 	retryFirst  = 100 * time.Millisecond
 	retryLast   = 2 * time.Second
 	stepTimeout = 10 * time.Second
-	observeFor  = 3 * time.Second // how long a new leader looks around at most before it plans
+	observeFor  = 3 * time.Second // the longest that a new leader observes before planning
 	hostsEvery  = 2 * time.Second
 	reportEvery = 2 * time.Second
 	reportIdle  = 30 * time.Second
-	reportAgain = time.Minute // to a server that took none
+	reportAgain = time.Minute // retry interval if the server does not accept reports
 	refuseEvery = 10 * time.Second
-	// mostCommands a second are far more than any rollout needs. A plan that
-	// does not come to rest must not fill the log.
+	// mostCommands limits the commands per second, at far more than any rollout needs. A planner
+	// that does not converge must not flood the Raft log.
 	mostCommands = 200
 )
 
@@ -146,7 +144,7 @@ type Loop struct {
 	report atomic.Pointer[ferryman.Report]
 }
 
-// New returns a loop that does nothing until it leads.
+// New returns a loop that is idle until Lead is called.
 func New(cfg Config) *Loop { return &Loop{cfg: cfg, order: newOrder()} }
 
 // Report returns the leader's latest report, or false if this node is not the leader or has not
@@ -199,7 +197,7 @@ func (l *Loop) Lead(ctx context.Context, leader Leader) {
 	t.run()
 }
 
-// barrier tries until leadership ends: that a barrier fails has passing causes.
+// barrier retries the Raft barrier until it succeeds or leadership ends. Failures are transient.
 func (l *Loop) barrier(ctx context.Context, leader Leader) (uint64, bool) {
 	for ctx.Err() == nil {
 		index, err := leader.Barrier(ctx)
@@ -214,8 +212,8 @@ func (l *Loop) barrier(ctx context.Context, leader Leader) (uint64, bool) {
 	return 0, false
 }
 
-// term is one leadership. Its fields belong to the goroutine of run; others
-// reach it through the inbox.
+// term is the state of one period of leadership. Only the goroutine that executes run may use its
+// fields; other goroutines go through the inbox.
 type term struct {
 	Config
 	log     *slog.Logger
@@ -228,22 +226,22 @@ type term struct {
 
 	view      ferryman.View
 	watched   map[ferryman.NodeID]*watch
-	attempts  map[uint64]*attempt           // of steps that nodes carry out
-	operating map[uint64]context.CancelFunc // steps that this leader carries out now
+	attempts  map[uint64]*attempt           // steps dispatched to nodes
+	operating map[uint64]context.CancelFunc // steps that this leader is running
 	results   map[uint64]ferryman.Outcome   // outcomes that are not committed yet
 
-	pending   *document // fetched and not judged yet
-	offer     string    // the newest that a node offered from its own file
+	pending   *document // fetched but not yet accepted or rejected
+	offer     string    // the latest desired state offered from a node's file
 	sourceErr string
 	hostsErr  string
 	refusedAt time.Time
 
-	second   time.Time // since when commands are counted
+	second   time.Time // start of the second in which commands are counted
 	commands int
 
 	outage   outageTracker
 	decision ferryman.Decision
-	changed  bool // something happened that the plan should hear of
+	changed  bool // the planner's input has changed
 	again    time.Time
 	inbox    chan func(*term)
 	reports  chan struct{}
@@ -259,7 +257,7 @@ func (t *term) start() {
 	}
 }
 
-// tell hands something to the loop's goroutine; false when leadership ended.
+// tell queues f to run on the loop's goroutine. It returns false if leadership has ended.
 func (t *term) tell(f func(*term)) bool {
 	select {
 	case t.inbox <- f:
@@ -269,7 +267,7 @@ func (t *term) tell(f func(*term)) bool {
 	}
 }
 
-// run is the loop: a turn whenever something changed, and one a second.
+// run is the main loop. It takes a turn after every change, and at least once per tick.
 func (t *term) run() {
 	timer := time.NewTimer(tick)
 	defer timer.Stop()
@@ -297,7 +295,7 @@ func (t *term) run() {
 	}
 }
 
-// drain takes what else is there, so that one turn serves it all.
+// drain runs all queued functions, so that one turn handles them together.
 func (t *term) drain() {
 	for {
 		select {
@@ -309,7 +307,7 @@ func (t *term) drain() {
 	}
 }
 
-// by has the next turn come no later than at.
+// by schedules the next turn no later than at.
 func (t *term) by(at time.Time) {
 	if at.Before(t.again) {
 		t.again = at
@@ -333,10 +331,10 @@ func (t *term) turn() {
 	t.watch(s)
 	t.forget(s)
 	if s.Cluster == "" {
-		return // this node is about to found it
+		return // this node is about to bootstrap the cluster
 	}
 	if t.judge(s, now) {
-		return // the state has changed, or will be tried again
+		return // the state has changed, or the command will be retried
 	}
 	if !t.lookedAround(s, now) {
 		t.decision = ferryman.Decision{Waits: []ferryman.Wait{{Rule: ruleLeader, Code: "observing", Reason: "the newly elected Raft leader is collecting the status of all nodes"}}}
@@ -367,15 +365,15 @@ func (t *term) turn() {
 	t.publish(s, now)
 }
 
-// lease takes the lease into the view. A view of before a failover was committed
-// says nothing of the grants that may come until then; Closed tells it apart.
+// lease updates the view of the lease. A view taken before a failover was committed does not cover
+// the grants made until the commit; LeaseView.Closed distinguishes the two cases.
 func (t *term) lease(s ferryman.State) {
 	if t.Lease != nil {
 		t.view.Lease = t.Lease.View(s)
 	}
 }
 
-// leaseEnds has the loop turn when the plan may wait for the end of a lease.
+// leaseEnds schedules a turn for each lease expiry that the planner may be waiting for.
 func (t *term) leaseEnds(s ferryman.State, now time.Time) {
 	l := s.Primary.Lease
 	if t.Lease == nil || l == nil {
@@ -389,7 +387,7 @@ func (t *term) leaseEnds(s ferryman.State, now time.Time) {
 	}
 }
 
-// restless counts a command and tells whether there were too many.
+// restless counts a command and reports whether the rate limit is exceeded.
 func (t *term) restless(now time.Time) bool {
 	if now.Sub(t.second) >= time.Second {
 		t.second, t.commands = now, 0
@@ -403,11 +401,11 @@ func (t *term) restless(now time.Time) bool {
 	return t.commands > mostCommands
 }
 
-// ruleLeader stands in waits that come from the loop and not from the plan.
+// ruleLeader marks the waits that come from the loop rather than from the planner.
 const ruleLeader ferryman.Rule = "leader"
 
-// troubles are what the leader cannot reach outside of the cluster, and steps
-// that are refused where they are to be carried out.
+// troubles returns waits for the external services that the leader cannot reach, and for the steps
+// that their nodes refuse to run.
 func (t *term) troubles(s ferryman.State) []ferryman.Wait {
 	var waits []ferryman.Wait
 	if t.sourceErr != "" {
@@ -434,11 +432,11 @@ func (t *term) troubles(s ferryman.State) []ferryman.Wait {
 	return waits
 }
 
-// toldAfter is how often in a row a node refuses a step before that is told: it
-// may only be about to learn of a new term.
+// toldAfter is the number of consecutive refusals of a step after which they are reported. Until
+// then, the node may just not have learned of a new term yet.
 const toldAfter = 3
 
-// forbids says why this node does not carry out a step of its own as the leader.
+// forbids returns why this node must not run one of the leader's steps, or "".
 func (t *term) forbids(s ferryman.State, st ferryman.Step) string {
 	if t.Allows == nil || !st.Op.ByLeader() {
 		return ""
@@ -449,7 +447,7 @@ func (t *term) forbids(s ferryman.State, st ferryman.Step) string {
 	return ""
 }
 
-// propose commits one command, in this turn.
+// propose commits one command. It must be called during a turn.
 func (t *term) propose(cmd state.Command) error {
 	s, _ := t.Store.State()
 	return t.loop.order.propose(t.ctx, s, t.leader, cmd)

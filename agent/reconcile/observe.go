@@ -8,19 +8,18 @@ import (
 	"ferryman"
 )
 
-// watch is what the leader remembers of one node between its answers.
+// watch is the leader's state for polling one node.
 type watch struct {
 	member ferryman.Member
 	cancel context.CancelFunc
-	// bootID, target and proofs serve the judgement whether it has caught up:
-	// it has when it said twice in a row, under this term, that it has applied
-	// target.
+	// bootID, target and proofs track whether the node has caught up: it must report twice in a
+	// row, in this term, that it has applied the index target.
 	bootID string
 	target uint64
 	proofs int
 }
 
-// sighting is one answer, or the lack of it.
+// sighting is the result of one status call.
 type sighting struct {
 	node   ferryman.NodeID
 	at     time.Time
@@ -28,7 +27,7 @@ type sighting struct {
 	err    error
 }
 
-// watch has one goroutine look at each member, and at none that is gone.
+// watch keeps one polling goroutine per member, and stops those of removed members.
 func (t *term) watch(s ferryman.State) {
 	for id, w := range t.watched {
 		if m, ok := s.Members[id]; !ok || m.Address != w.member.Address {
@@ -49,8 +48,7 @@ func (t *term) watch(s ferryman.State) {
 	}
 }
 
-// look asks one node for its status, again and again. The node holds its answer
-// until something changed there, or for pollWait.
+// look long-polls one node's status. The node responds when its status changes, or after pollWait.
 func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
 	var since uint64
 	retry := retryFirst
@@ -81,7 +79,7 @@ func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
 		} else {
 			since, retry = status.Seq, retryFirst
 			if time.Since(asked) > pause {
-				continue // each pause wakes an idle agent once more
+				continue // a pause would wake an idle agent one extra time
 			}
 		}
 		select {
@@ -92,14 +90,14 @@ func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
 	}
 }
 
-// saw takes one sighting into the view.
+// saw updates the view with the result of a status call.
 func (t *term) saw(w *watch, seen sighting) {
 	old := t.view.Nodes[seen.node]
 	now := old
 	if seen.err != nil {
 		now.Reachable, now.Error = false, seen.err.Error()
-		// Contact stays, and so does the last status: both are what is known.
-		// What follows from seeing it begins anew.
+		// Keep Contact and the last status, which remain the latest information. Reset what depends
+		// on continuous observation.
 		now.CaughtUp, now.HealthySince = false, time.Time{}
 		w.bootID, w.proofs = "", 0
 	} else {
@@ -126,11 +124,10 @@ func (t *term) saw(w *watch, seen sighting) {
 	}
 }
 
-// prove judges whether the node has caught up. What it believes of itself is no
-// proof: a wiped node has applied all of an empty log. So it must name this
-// leader and its term, and an index that the leader knew before it asked. With
-// each start of the agent and each lost contact, the proof begins anew from
-// what is committed by then.
+// prove reports whether the node has caught up. The node's own opinion is not enough, because a
+// wiped node has applied all of its empty Raft log. It must report this leader, this term, and an
+// index that the leader knew before asking. After an agent restart or a loss of contact, the check
+// starts over with the index committed by then.
 func (w *watch) prove(s ferryman.NodeStatus, self ferryman.NodeID, index, barrier, term uint64) bool {
 	if w.bootID != s.BootID {
 		w.bootID, w.target, w.proofs = s.BootID, max(index, barrier), 0
@@ -143,8 +140,8 @@ func (w *watch) prove(s ferryman.NodeStatus, self ferryman.NodeID, index, barrie
 	return w.proofs >= 2
 }
 
-// healthySince is when all of the node's services became healthy; a service
-// that was started anew in between begins anew.
+// healthySince returns when all of the node's services became healthy. A restart of a service
+// resets the time.
 func healthySince(old ferryman.NodeView, seen sighting) time.Time {
 	for _, svc := range seen.status.Services {
 		if !svc.Instance.Running || !svc.Instance.Healthy {
@@ -160,8 +157,8 @@ func healthySince(old ferryman.NodeView, seen sighting) time.Time {
 	return old.HealthySince
 }
 
-// lookedAround tells whether every member answered or failed to, or had its
-// time to: a new leader decides nothing about a node that it never looked at.
+// lookedAround reports whether every member's first status call has returned, or the time for that
+// has expired. A new leader must not make decisions about a node that it has not polled.
 func (t *term) lookedAround(s ferryman.State, now time.Time) bool {
 	if now.Sub(t.began) >= lookFor(s) {
 		return true
@@ -174,8 +171,8 @@ func (t *term) lookedAround(s ferryman.State, now time.Time) bool {
 	return true
 }
 
-// lookFor is less than the lease of a primary that is replaced by itself: who
-// does not answer at all must not hold that up, nor what others wait for.
+// lookFor returns how long a new leader waits for the first statuses. With automatic failover it is
+// shorter than the lease, so that an unresponsive node delays neither a failover nor other work.
 func lookFor(s ferryman.State) time.Duration {
 	if l := s.Primary.Lease; l != nil && l.Enforced {
 		return min(observeFor, l.Length.Std()/2)
@@ -183,7 +180,7 @@ func lookFor(s ferryman.State) time.Duration {
 	return observeFor
 }
 
-// moved is when what the node's services work at last moved, or was finished.
+// moved returns when a long-running task of the node's services last progressed or finished.
 func moved(old ferryman.NodeView, seen sighting) time.Time {
 	for _, svc := range seen.status.Services {
 		before, _ := old.Status.Service(svc.Slot)
@@ -195,7 +192,7 @@ func moved(old ferryman.NodeView, seen sighting) time.Time {
 	return old.Moved
 }
 
-// written is how far the primary has come, if it is the one that was seen.
+// written returns the primary's position if seen shows the writable primary, and old otherwise.
 func written(old ferryman.Written, p ferryman.Primary, seen sighting) ferryman.Written {
 	svc, _ := seen.status.Service(p.Slot)
 	if in := svc.Instance; seen.node == p.Node && in.Running && in.Writable && in.Epoch == p.Epoch && in.History != "" {

@@ -9,8 +9,7 @@ import (
 	"ferryman"
 )
 
-// Operations of the leader that fail for the moment are tried again for this
-// long before their step counts as failed.
+// A leader operation that fails transiently is retried for operationFor before its step fails.
 const (
 	operationFor   = 5 * time.Second
 	operationRetry = 200 * time.Millisecond
@@ -50,11 +49,11 @@ func (t *term) operate(s ferryman.State) {
 	}
 }
 
-// operation is a step that the leader carries out, with what it must know.
+// operation is a step that the leader runs, with the context that it needs.
 type operation struct {
 	step   ferryman.Step
 	member ferryman.Member
-	// inherited tells that the step was committed before this leadership.
+	// inherited reports that the step was committed before this node became leader.
 	inherited bool
 }
 
@@ -90,14 +89,14 @@ func (t *term) carryOut(ctx context.Context, op operation) {
 	})
 }
 
-// passing tells whether the operation may succeed a moment later. A host
-// request is never repeated by itself: an api-server that was reached and
-// whose answer was lost may make hosts twice.
+// passing reports whether err is transient, so that the operation may be retried. A host request is
+// never retried automatically: if only the response was lost, the api-server could create the hosts
+// twice.
 func passing(op ferryman.Op, err error) bool {
 	return op != ferryman.OpRequestHosts && !errors.Is(err, ferryman.ErrConflict) && !errors.Is(err, ferryman.ErrInvalid)
 }
 
-// operation is idempotent: what is so already is done.
+// operation runs one attempt of op. It is idempotent: it succeeds if the goal is already met.
 func (t *term) operation(ctx context.Context, op operation) (err error) {
 	st, id := op.step, string(op.step.Node)
 	switch st.Op {
@@ -119,7 +118,7 @@ func (t *term) operation(ctx context.Context, op operation) (err error) {
 	case ferryman.OpRemove:
 		_, err = t.leader.Remove(ctx, id)
 	case ferryman.OpTransfer:
-		// Its purpose is that the node leads no longer.
+		// The goal is only that the node is no longer the leader.
 		if st.Node != t.Self {
 			return nil
 		}
@@ -137,8 +136,8 @@ func (t *term) operation(ctx context.Context, op operation) (err error) {
 	return err
 }
 
-// heardOf waits for a node to know of its own demotion, as far as it answers: a
-// node that believes to be a voter may campaign until it does.
+// heardOf waits until a node has applied its own demotion or stops responding. A node that still
+// believes that it is a voter may start an election.
 func (t *term) heardOf(ctx context.Context, m ferryman.Member, index uint64) {
 	ctx, cancel := context.WithTimeout(ctx, operationFor)
 	defer cancel()
@@ -154,9 +153,9 @@ func (t *term) heardOf(ctx context.Context, m ferryman.Member, index uint64) {
 	}
 }
 
-// hears has a node show that it hears this leader now, by what it applies of the
-// log. A transfer to one that does not holds up everything until it times out,
-// and raft leaves goroutines behind when it is tried again.
+// hears checks that a node is receiving this leader's Raft log, by waiting for it to apply a
+// barrier. A transfer to a node that is not would block everything until it times out, and the raft
+// library leaks goroutines when a transfer is retried.
 func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 	index, err := t.leader.Barrier(ctx)
 	if err != nil {
@@ -184,8 +183,8 @@ func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 	}
 }
 
-// gone waits for leadership to end, which ctx does, after a transfer. The next
-// leader closes the step.
+// gone waits after a transfer for leadership to end, which cancels ctx. The next leader closes the
+// step.
 func (t *term) gone(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -195,7 +194,7 @@ func (t *term) gone(ctx context.Context) error {
 	}
 }
 
-// ask puts a host request to the api-server, once.
+// ask sends a host request to the api-server, without retrying.
 func (t *term) ask(ctx context.Context, op operation) error {
 	if t.Hosts == nil {
 		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", ferryman.ErrUnsupported)
@@ -204,7 +203,7 @@ func (t *term) ask(ctx context.Context, op operation) error {
 		return errors.New("the Raft leader changed during a host request, and repeating it now could " +
 			"create duplicate hosts; it will be retried once the api-server's host list is stable")
 	}
-	// A leader that was deposed without knowing must not ask.
+	// A leader that was deposed without noticing must not request hosts.
 	if _, err := t.leader.Barrier(ctx); err != nil {
 		return Unheard{fmt.Errorf("cannot confirm that this node is still the Raft leader before requesting hosts: %w", err)}
 	}
@@ -212,11 +211,11 @@ func (t *term) ask(ctx context.Context, op operation) error {
 	return t.Hosts.Ask(ctx, Ask{Total: a.Total, Remove: a.Remove, Lost: a.Lost, Term: t.leader.Term(), Generation: op.step.Generation})
 }
 
-// minimal finds out whether the api-server makes the difference anew on each
-// call, which shows when it is given a report.
+// minimal reports whether the api-server is, or may be, a minimal one, which recomputes the number
+// of missing hosts on each request. The server's response to a report reveals its kind.
 func (t *term) minimal(ctx context.Context) bool {
 	if r, ok := t.loop.Report(); ok {
-		_ = t.Hosts.Report(ctx, r) // what it says of itself is asked next
+		_ = t.Hosts.Report(ctx, r) // Current returns what this call reveals about the server
 	}
 	_, minimal, err := t.Hosts.Current(ctx)
 	return minimal || err != nil

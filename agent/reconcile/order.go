@@ -9,13 +9,12 @@ import (
 	"ferryman/agent/state"
 )
 
-// order has the leader commit one command after the other, each decided on the state
-// that the one before it left. Otherwise what was decided before a person's request
-// could be committed after it, and close a rollout that it knows nothing of.
+// order serializes the leader's commands, so that each is decided on the state that the previous
+// one produced. Otherwise a decision made before an operator's request could be committed after it,
+// and close a rollout that it did not take into account.
 type order struct {
 	turn chan struct{}
-	// unsure tells that a command failed which may be carried out yet. Whoever holds the
-	// turn reads and writes it.
+	// unsure reports that a failed command may still be committed. It is guarded by turn.
 	unsure bool
 }
 
@@ -49,7 +48,7 @@ func (l *Loop) Propose(ctx context.Context, to state.Proposer, c state.Command) 
 	return l.order.propose(ctx, s, to, c)
 }
 
-// settled tells that the state holds all that was proposed to this leader so far.
+// settled reports whether the state reflects every command proposed to this leader so far.
 func (t *term) settled() bool {
 	o := t.loop.order
 	if o.unsure {

@@ -25,7 +25,7 @@ func (o *outageTracker) observe(s ferryman.State, v ferryman.View, now time.Time
 	case w.Status == ferryman.WritesAvailable:
 		o.sawWrites = true
 	case o.last.Code == "no-primary" && s.Primary.Epoch > 0:
-		w.Since = now // the time that the bootstrap took is no outage
+		w.Since = now // the bootstrap does not count as an outage
 	case w.Status == o.last.Status:
 		w.Since, w.OrEarlier = o.last.Since, o.last.OrEarlier
 	case s.Outage != nil && s.Outage.Status == w.Status: // AssessWrites used the recorded time

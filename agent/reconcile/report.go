@@ -10,7 +10,7 @@ import (
 	"ferryman"
 )
 
-// publish makes what the leader knows readable by others.
+// publish stores the leader's current report for other goroutines to read.
 func (t *term) publish(s ferryman.State, now time.Time) {
 	v := t.view
 	v.Nodes, v.Source = maps.Clone(v.Nodes), t.seenSource()
@@ -24,7 +24,7 @@ func (t *term) publish(s ferryman.State, now time.Time) {
 	}
 }
 
-// news tells whether a report says more than that time went by.
+// news reports whether the cluster has changed since the old report, other than by time passing.
 func news(old ferryman.Report, s ferryman.State, v ferryman.View, d ferryman.Decision) bool {
 	if old.State.LastEvent != s.LastEvent || old.State.LastStep != s.LastStep || !slices.Equal(old.Decision.Waits, d.Waits) {
 		return true
@@ -34,9 +34,9 @@ func news(old ferryman.Report, s ferryman.State, v ferryman.View, d ferryman.Dec
 	})
 }
 
-// push sends reports to the api-server: on news, at most every reportEvery, and
-// now and then without. One that takes none is asked again after a while: it may
-// have been a proxy's word for a server that restarts.
+// push sends reports to the api-server: after a change, at most once per reportEvery, and otherwise
+// once per reportIdle. A server that does not accept reports is retried later, because that
+// response may have come from a proxy while the server was restarting.
 func (t *term) push() {
 	for {
 		select {
@@ -63,7 +63,7 @@ func (t *term) push() {
 	}
 }
 
-// pollHosts keeps what the api-server says of its hosts.
+// pollHosts keeps the api-server's list of hosts up to date in the view.
 func (t *term) pollHosts() {
 	for {
 		names, minimal, err := t.Hosts.Current(t.ctx)
@@ -89,7 +89,7 @@ func (t *term) hosts(names []string, minimal bool, err error, at time.Time) {
 	if err != nil {
 		h := &t.view.Hosts
 		h.Unmade = time.Time{} // it may come back with a provisioner
-		return                 // what it said last is still the best there is
+		return                 // keep the last known list
 	}
 	names = slices.Clone(names)
 	for i, n := range names {

@@ -9,17 +9,17 @@ import (
 	"ferryman"
 )
 
-// attempt is what the leader remembers of having a node carry out a step.
+// attempt is the leader's state for dispatching one step to its node.
 type attempt struct {
 	calling bool
 	next    time.Time
 	pause   time.Duration
-	// refusals counts those in a row; why is the newest.
+	// refusals counts consecutive refusals, and why is the reason for the latest.
 	refusals int
 	why      string
 }
 
-// forget drops what concerns steps that are no longer open.
+// forget drops the state of steps that are no longer open.
 func (t *term) forget(s ferryman.State) {
 	closed := func(id uint64) bool {
 		st, ok := s.Step(id)
@@ -32,7 +32,7 @@ func (t *term) forget(s ferryman.State) {
 	}
 	for id, cancel := range t.operating {
 		if closed(id) {
-			cancel() // its end removes it
+			cancel() // the entry is removed when the operation returns
 		}
 	}
 	for id := range t.results {
@@ -42,13 +42,13 @@ func (t *term) forget(s ferryman.State) {
 	}
 }
 
-// outcomes are those that can be committed now.
+// outcomes returns the outcomes that can be committed now.
 func (t *term) outcomes(s ferryman.State) []ferryman.Outcome {
 	return together(s, t.heard(s), func(id ferryman.NodeID) bool { return t.view.Nodes[id].Reachable })
 }
 
-// heard are the outcomes of open steps that came in and are not committed yet, from
-// the leader's own operations, answers to RunStep, and the nodes' statuses.
+// heard returns the uncommitted outcomes of open steps. They come from the leader's own operations,
+// from responses to RunStep, and from the nodes' statuses.
 func (t *term) heard(s ferryman.State) []ferryman.Outcome {
 	var all []ferryman.Outcome
 	for _, st := range s.Ledger {
@@ -58,7 +58,7 @@ func (t *term) heard(s ferryman.State) []ferryman.Outcome {
 		if o, ok := t.results[st.ID]; ok {
 			all = append(all, o)
 		} else if !st.Op.ByLeader() {
-			// Only the node that the step is for is heard about it.
+			// Only the step's own node may report its outcome.
 			if o, ok := recorded(t.view.Nodes[st.Node].Status, st.ID); ok {
 				all = append(all, o)
 			}
@@ -76,9 +76,9 @@ func recorded(s ferryman.NodeStatus, id uint64) (ferryman.Outcome, bool) {
 	return ferryman.Outcome{}, false
 }
 
-// dispatch has nodes carry out their open steps. A step is asked for again
-// until its outcome comes or the plan closes it; the node runs each attempt
-// once. When to give up is for the plan to say, not for the loop.
+// dispatch asks the nodes to run their open steps. A request is repeated until the outcome arrives
+// or the planner closes the step; the node runs each attempt only once. The planner, not the loop,
+// decides when to give up.
 func (t *term) dispatch(s ferryman.State, index uint64, now time.Time) {
 	heard := t.heard(s)
 	for _, st := range s.Ledger {
@@ -139,7 +139,7 @@ func (t *term) call(m ferryman.Member, id, index uint64, told *ferryman.Place) {
 			a.pause = min(2*a.pause, retryLast)
 		case o.Status == ferryman.StatusRunning || o.Step != id:
 			a.refusals = 0
-			// The node's status says so too before long.
+			// The node's status will soon report this too.
 			a.next, a.pause = time.Now().Add(retryLast), retryFirst
 		default:
 			t.results[id] = o

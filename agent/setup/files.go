@@ -14,7 +14,7 @@ import (
 	"ferryman/internal/engine"
 )
 
-// The names of what is written. The package's postrm knows them too.
+// The names of the files and accounts that setup uses. The package's postrm script also has them.
 const (
 	unitsDir   = "/etc/systemd/system"
 	dropIn     = "60-ferryman.conf"
@@ -25,7 +25,7 @@ const (
 	group   = "ferryman"
 )
 
-// file is one that is written, or would be.
+// file is a file that setup writes.
 type file struct{ path, content string }
 
 func dropInOf(unit string) string { return filepath.Join(unitsDir, unit+".d", dropIn) }
@@ -52,7 +52,8 @@ type database struct {
 // files returns the files that the host needs for cfg. dbs is empty unless systemd supervises the
 // databases.
 func files(cfg config.Config, configPath string, dbs []*database) []file {
-	own := []string{"/var/lib/ferryman", "/run/ferryman"} // the units give them
+	// The packaged units already make these writable.
+	own := []string{"/var/lib/ferryman", "/run/ferryman"}
 	var writes []string
 	add := func(paths ...string) {
 		for _, p := range paths {
@@ -87,8 +88,8 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		units = append(units, db.unit)
 		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", regexp.QuoteMeta(db.unit))
 	}
-	// The line also has systemd remember the database's unit, and its invocation, while that is
-	// down.
+	// This line also makes systemd keep the database's unit and its invocation ID while it is
+	// stopped.
 	first := fmt.Sprintf("[Unit]\n# At host shutdown, the agent switches over before the database is stopped.\n"+
 		"After=%s\n", strings.Join(units, " "))
 	who := fmt.Sprintf("[Service]\n# Run as the database user, to manage its files and signal its processes.\n"+
@@ -111,7 +112,7 @@ func writable(paths []string) string {
 	return b.String()
 }
 
-// escape keeps systemd from reading more into a path than it says.
+// escape quotes the characters of a path that systemd would interpret.
 func escape(path string) string {
 	return strings.NewReplacer("%", "%%", `\`, `\\`, " ", `\x20`, `"`, `\x22`, "'", `\x27`,
 		"\n", `\x0a`, "\r", `\x0d`).Replace(path)
@@ -126,7 +127,7 @@ func databaseDropIn(configPath string, db *database, several bool) string {
 	line("[Unit]")
 	line("# Ferryman limits the restart rate itself.")
 	line("StartLimitIntervalSec=0")
-	for _, dir := range db.layout.Volumes { // a disk that is missing is not an empty one
+	for _, dir := range db.layout.Volumes { // a missing disk must not look like an empty one
 		line("RequiresMountsFor=%s", escape(dir))
 	}
 	if db.enabled {

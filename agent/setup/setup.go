@@ -19,7 +19,7 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// DefaultConfig is where an agent's configuration is.
+// DefaultConfig is the default path of the agent's configuration.
 const DefaultConfig = "/etc/ferryman/agent.yaml"
 
 // Host is the machine or image to set up.
@@ -104,7 +104,7 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 	if !changed {
 		h.printf("already set up; no changes made")
 	}
-	err = h.reload() // also when nothing was: one that was interrupted wrote it
+	err = h.reload() // even without changes, in case an earlier run was interrupted
 	if h.Root == "" {
 		for _, db := range dbs {
 			h.hints(db)
@@ -127,7 +127,7 @@ func (h Host) grantAccess(cfg config.Config, dbs []*database) error {
 			return err
 		}
 	}
-	if home := cfg.Home(); !within(home, cfg.DataDir) { // there the agent makes it
+	if home := cfg.Home(); !within(home, cfg.DataDir) { // inside DataDir, the agent creates it
 		if err := h.ensureOwner(user, home, false); err != nil {
 			return err
 		}
@@ -185,7 +185,7 @@ func (h Host) Remove() error {
 	return h.reload()
 }
 
-// enable has a unit started at boot again, if it is still one that can be.
+// enable re-enables a unit at boot, if the unit still exists.
 func (h Host) enable(unit string) error {
 	if _, _, err := findUnit(h.Root, unit); err != nil {
 		h.printf("cannot re-enable %s: %v", unit, err)
@@ -198,7 +198,8 @@ func (h Host) enable(unit string) error {
 	return nil
 }
 
-// signalName is one as systemd takes it; what a program says goes into a unit.
+// signalName matches systemd's signal names. The name comes from an engine and is written to a unit
+// file, so it must be validated.
 var signalName = regexp.MustCompile(`^(SIG)?[A-Z][A-Z0-9]*([+-][0-9]+)?$`)
 
 // inspectUnit finds a database's unit, its user and its stop commands.
@@ -234,7 +235,8 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 	}
 	db.hasUser = db.user != ""
 	if !db.hasUser {
-		if db.user, err = h.owner(d.DataDir); err != nil && len(db.layout.Volumes) > 0 { // not made yet
+		if db.user, err = h.owner(d.DataDir); err != nil && len(db.layout.Volumes) > 0 {
+			// Not created yet.
 			db.user, err = h.owner(db.layout.Volumes[0])
 		}
 		if err != nil {
@@ -253,7 +255,8 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 	if db.groups, err = h.serverGroups(db, path); err != nil {
 		return nil, err
 	}
-	// What was written before says so of the time before; systemd is asked only then.
+	// An existing drop-in records whether the unit was enabled before the first setup. Ask systemd
+	// only if there is none.
 	before, err := os.ReadFile(filepath.Join(h.Root, dropInOf(unit)))
 	switch {
 	case err == nil:
@@ -308,7 +311,7 @@ func (h Host) write(path, content string) (bool, error) {
 	return true, nil
 }
 
-// drop removes a file, and its directory if that is a unit's and empty now.
+// drop removes a file, and also its directory if that is a drop-in directory and is now empty.
 func (h Host) drop(path string) error {
 	if err := os.Remove(path); err != nil {
 		return err
@@ -327,7 +330,8 @@ func (h Host) addToGroup(name string) error {
 		return err
 	}
 	for line := range strings.Lines(string(raw)) {
-		if f := strings.Split(strings.TrimSpace(line), ":"); len(f) == 4 && f[0] == group && slices.Contains(strings.Split(f[3], ","), name) {
+		if f := strings.Split(strings.TrimSpace(line), ":"); len(f) == 4 && f[0] == group &&
+			slices.Contains(strings.Split(f[3], ","), name) {
 			return nil
 		}
 	}
@@ -341,7 +345,7 @@ func (h Host) addToGroup(name string) error {
 // ensureOwner creates dir if necessary and makes the user its owner, recursively if all is set.
 func (h Host) ensureOwner(name, dir string, all bool) error {
 	if h.Root != "" {
-		return nil // its users are not those of this host; the units do it at their first start
+		return nil // an image has its own users; the units set the owner at their first start
 	}
 	u, err := user.Lookup(name)
 	if err != nil {
@@ -350,7 +354,8 @@ func (h Host) ensureOwner(name, dir string, all bool) error {
 	uid, _ := strconv.Atoi(u.Uid)
 	gid, _ := strconv.Atoi(u.Gid)
 	dir = filepath.Clean(dir)
-	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil { // the user has to get through
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		// The user must be able to traverse it.
 		return err
 	}
 	if err := os.Mkdir(dir, 0o750); err != nil && !errors.Is(err, fs.ErrExist) {

@@ -11,10 +11,13 @@ import (
 	"strings"
 )
 
-// unitPaths are where units are, the first that has one counts; drop-ins are read from all.
-var unitPaths = []string{"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
+// unitPaths are the unit directories in order of precedence. Drop-ins are read from all of them.
+var unitPaths = []string{
+	"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system",
+	"/lib/systemd/system",
+}
 
-// findUnit returns the unit's whole name and its file. An instance's is its template.
+// findUnit returns the unit's full name and its file, which for an instance may be the template.
 func findUnit(root, unit string) (name, path string, err error) {
 	if filepath.Ext(unit) == "" {
 		unit += ".service"
@@ -47,8 +50,8 @@ func findUnit(root, unit string) (name, path string, err error) {
 	return "", "", fmt.Errorf("unit %s: no such unit; install the database package first", unit)
 }
 
-// setting is the last value of a key of the section Service, in the unit's file and what others
-// than setup added to it.
+// setting returns the last value of a key in the [Service] section of the unit's file and its
+// drop-ins, ignoring setup's own drop-in.
 func setting(root, unit, path, key string) (string, error) {
 	all, err := settings(root, unit, path, key)
 	if err != nil || len(all) == 0 {
@@ -57,8 +60,8 @@ func setting(root, unit, path, key string) (string, error) {
 	return all[len(all)-1], nil
 }
 
-// settings are all values of such a key, in the order in which they count; an empty one takes those
-// before it away where the key is a list.
+// settings is like setting, but returns all values in the order in which they apply. If the key is
+// a list, an empty value resets it.
 func settings(root, unit, path, key string) (all []string, err error) {
 	files := []string{path}
 	names := []string{unit}
@@ -82,7 +85,8 @@ func settings(root, unit, path, key string) (all []string, err error) {
 		if err != nil {
 			return nil, err
 		}
-		for line := range strings.Lines(strings.ReplaceAll(string(raw), "\\\n", " ")) { // one may go on in the next
+		for line := range strings.Lines(strings.ReplaceAll(string(raw), "\\\n", " ")) {
+			// Join continuation lines.
 			if k, v, ok := strings.Cut(line, "="); ok && strings.TrimSpace(k) == key {
 				all = append(all, strings.TrimSpace(v))
 			}
@@ -108,7 +112,8 @@ func Command(root, unit string) string {
 func expand(unit, text string) string {
 	name := strings.TrimSuffix(unit, ".service")
 	prefix, instance, _ := strings.Cut(name, "@")
-	return strings.NewReplacer("%%", "%", "%i", instance, "%I", instance, "%p", prefix, "%P", prefix, "%n", unit, "%N", name).Replace(text)
+	return strings.NewReplacer("%%", "%", "%i", instance, "%I", instance, "%p", prefix, "%P", prefix,
+		"%n", unit, "%N", name).Replace(text)
 }
 
 var unitWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|[^\s"'])+`)

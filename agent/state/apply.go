@@ -97,7 +97,8 @@ func (a *applier) bootstrap(b Bootstrap) error {
 	if b.Cluster == "" {
 		return refuse("a cluster needs an ID")
 	}
-	a.s.Cluster, a.s.Format = b.Cluster, b.Format // a later build applies this entry as well
+	// Use the entry's format, because newer builds replay it too.
+	a.s.Cluster, a.s.Format = b.Cluster, b.Format
 	a.s.Members = map[ferryman.NodeID]ferryman.Member{}
 	a.event("cluster", ferryman.EventClusterCreated, "", 0, false,
 		"cluster %s was created by %s", b.Cluster, b.Member.Name)
@@ -173,7 +174,8 @@ func (a *applier) trim() {
 	if n := len(a.s.Ledger) - keepClosedSteps; n > 0 {
 		dropped := 0
 		a.s.Ledger = slices.DeleteFunc(a.s.Ledger, func(st ferryman.Step) bool {
-			if dropped == n || st.Open() || a.s.Rollout.Open() && st.Outcome.Result.NoReturn && len(st.Outcome.Result.Blockers) == 0 {
+			if dropped == n || st.Open() ||
+				a.s.Rollout.Open() && st.Outcome.Result.NoReturn && len(st.Outcome.Result.Blockers) == 0 {
 				return false
 			}
 			dropped++

@@ -19,10 +19,13 @@ func (a *applier) checkDependency(st ferryman.Step) error {
 	case a.s.Format < ferryman.FormatKeys:
 		return refuse("a step cannot depend on another step until all agents are upgraded (the "+
 			"cluster state has format %d)", a.s.Format)
-	case sw == nil || sw.Committed || sw.Back != "" || st.Rule != ferryman.RulePrimary || st.Op != ferryman.OpVerify || st.Node != sw.To || st.Service != sw.Slot:
+	case sw == nil || sw.Committed || sw.Back != "" || st.Rule != ferryman.RulePrimary ||
+		st.Op != ferryman.OpVerify || st.Node != sw.To || st.Service != sw.Slot:
 		return refuse("only the verification of a switchover candidate may depend on another step")
-	case !ok || !fence.Open() || fence.ID < sw.FirstStep || fence.Rule != ferryman.RulePrimary || fence.Op != ferryman.OpFence || fence.Node != sw.From:
-		return refuse("this step depends on step %d, which is not a running step that fences the primary %s", st.After, a.name(sw.From))
+	case !ok || !fence.Open() || fence.ID < sw.FirstStep || fence.Rule != ferryman.RulePrimary ||
+		fence.Op != ferryman.OpFence || fence.Node != sw.From:
+		return refuse("this step depends on step %d, which is not a running step that fences the primary %s",
+			st.After, a.name(sw.From))
 	case st.Args.History != "" || st.Args.Position > 0:
 		return refuse("the verification step must not specify a replication position; it uses " +
 			"the position at which the old primary was fenced")
@@ -55,9 +58,11 @@ func (a *applier) checkDependentOutcome(st ferryman.Step, o ferryman.Outcome) (f
 	if ok && before.Open() {
 		return o, refuse("the step depends on step %d (%s), which has not finished", before.ID, before.Op)
 	}
-	if want := (ferryman.Place{History: st.Args.History, Position: st.Args.Position}); ok && !before.Outcome.Done() || o.Told == nil || *o.Told != want {
-		o.Status, o.Reason = ferryman.StatusFailed, "the candidate did not confirm that it has reached the old primary's final position, "+
-			want.String()
+	if want := (ferryman.Place{History: st.Args.History, Position: st.Args.Position}); ok && !before.Outcome.Done() ||
+		o.Told == nil || *o.Told != want {
+		o.Status, o.Reason = ferryman.StatusFailed,
+			"the candidate did not confirm that it has reached the old primary's final position, "+
+				want.String()
 	}
 	return o, nil
 }

@@ -86,7 +86,8 @@ func (a *applier) revoke(r ferryman.Request) error {
 		"%s was revoked by %s%s; its keys are no longer accepted%s",
 		out.Name, r.By, because(r.Reason), revokedWith(signs != "", dropped))
 	if member && !m.Lost {
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true, Reason: "revoked by " + r.By + because(r.Reason)})
+		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true,
+			Reason: "revoked by " + r.By + because(r.Reason)})
 	}
 	return nil
 }

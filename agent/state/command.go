@@ -83,7 +83,8 @@ func Encode(s ferryman.State, c Command) ([]byte, error) {
 
 // ErrUnknownCommand means that a newer agent wrote a Raft log entry or snapshot. The node must
 // stop, or its state would diverge from that of the others.
-var ErrUnknownCommand = errors.New("this agent cannot read the replicated cluster state; install the version that the other agents run")
+var ErrUnknownCommand = errors.New("this agent cannot read the replicated cluster state; install the version " +
+	"that the other agents run")
 
 func tooNew(format uint32) error {
 	return fmt.Errorf("%w (the state has format %d; this agent supports up to %d)", ErrUnknownCommand, format, Format)

@@ -44,7 +44,8 @@ func (a *applier) accept(n ferryman.Accepted) error {
 	}
 	for key, r := range d.Releases {
 		for part, k := range a.s.Complete {
-			if k.Release.Digest() != "" && key == ferryman.ReleaseKey(a.engine(part), k.Target.Version) && k.Release.Digest() != r.Digest() {
+			if k.Release.Digest() != "" && key == ferryman.ReleaseKey(a.engine(part), k.Target.Version) &&
+				k.Release.Digest() != r.Digest() {
 				return refuse("the digest of release %s differs from the one that was rolled out; "+
 					"a version's digest must not change", key)
 			}
@@ -105,7 +106,7 @@ func (a *applier) generation(n *ferryman.Accepted, old *ferryman.Accepted) error
 	case g == 0:
 		return refuse("the desired state has no generation, but generation %d was accepted before; add generation: %d",
 			old.Document.Generation, old.Document.Generation+1)
-	case old == nil || old.Implicit: // the user's own numbers begin where the user wants
+	case old == nil || old.Implicit: // explicit generations may start at any number
 	case g < old.Document.Generation:
 		return refuse("generation %d is older than the current generation, %d", g, old.Document.Generation)
 	case g == old.Document.Generation:
@@ -120,7 +121,8 @@ func checkChange(d, old ferryman.Document) error {
 		return refuse("database.engine cannot change from %s to %q", old.Database.Engine, d.Database.Engine)
 	}
 	if old.Database.Version != "" && d.Database.Version == "" {
-		return refuse("database.version is missing from the new desired state; the cluster currently uses %s", old.Database.Version)
+		return refuse("database.version is missing from the new desired state; the cluster currently uses %s",
+			old.Database.Version)
 	}
 	if old.Database.Durability != "" && d.Database.Durability == "" {
 		return refuse("database.durability is missing from the new desired state, but is "+
@@ -136,7 +138,8 @@ func checkChange(d, old ferryman.Document) error {
 			old.Agent.RestartGeneration, d.Agent.RestartGeneration)
 	}
 	if d.Nodes*2 < old.Nodes && d.ConfirmShrink != d.Nodes {
-		if half := (old.Nodes + 1) / 2; d.Generation == 0 { // NumberReplicas stands alone, and can confirm nothing
+		if half := (old.Nodes + 1) / 2; d.Generation == 0 {
+			// The minimal desired state cannot set confirmShrink.
 			return refuse("nodes would drop from %d to %d, which is less than half; scale down to %d first",
 				old.Nodes, d.Nodes, half)
 		}

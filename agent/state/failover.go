@@ -134,7 +134,8 @@ func (a *applier) syncReplicas(t ferryman.Transition) error {
 		return refuse("the primary of epoch %d is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
 	}
 	for _, st := range a.s.Ledger {
-		if st.Open() && (st.Op == ferryman.OpConfigure || st.Op == ferryman.OpSync) && st.Node == t.Node && t.SyncReplicas > a.s.Primary.SyncReplicas {
+		if st.Open() && (st.Op == ferryman.OpConfigure || st.Op == ferryman.OpSync) && st.Node == t.Node &&
+			t.SyncReplicas > a.s.Primary.SyncReplicas {
 			return refuse("running step %d may change the number of synchronous replicas", st.ID)
 		}
 	}
@@ -265,5 +266,5 @@ func (a *applier) failover(r ferryman.Request) error {
 		return refuse("failover is manual, so Ferryman cannot tell whether %s still accepts writes; "+
 			"make sure that it is down, then rerun with --primary-is-dead", a.name(a.s.Primary.Node))
 	}
-	return nil // the plan replaces it if it is lost
+	return nil // the planner replaces the primary if it has failed
 }

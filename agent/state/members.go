@@ -18,7 +18,8 @@ func (a *applier) join(m ferryman.Member) error {
 			continue
 		}
 		if o.Name == m.Name {
-			return refuse("the name %s belongs to node %s at %s; choose another name, or run `ferryman leave %s` if that node is permanently gone",
+			return refuse("the name %s belongs to node %s at %s; choose another name, "+
+				"or run `ferryman leave %s` if that node is permanently gone",
 				m.Name, o.ID, o.Address, o.ID)
 		}
 		if o.Address == m.Address {
@@ -39,7 +40,9 @@ func (a *applier) join(m ferryman.Member) error {
 	}
 	m.Want, m.Maintenance, m.Lost, m.Why, m.Joined = ferryman.WantActive, nil, false, "", a.at
 	a.s.Members[m.ID] = m
-	a.s.Admitted = slices.DeleteFunc(slices.Clone(a.s.Admitted), func(n ferryman.Admission) bool { return slices.Contains(m.Keys, n.Key) })
+	a.s.Admitted = slices.DeleteFunc(slices.Clone(a.s.Admitted), func(n ferryman.Admission) bool {
+		return slices.Contains(m.Keys, n.Key)
+	})
 	a.event("member", ferryman.EventMemberJoined, m.ID, 0, false, "%s joined from %s", m.Name, m.Address)
 	return nil
 }

@@ -90,7 +90,8 @@ func (a *applier) endHolds() error {
 func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) error {
 	p := a.s.Primary
 	m, ok := a.s.Members[to]
-	stays := m.Want == ferryman.WantActive || lacking && m.Want == ferryman.WantLeaving && !m.Lost && a.s.Format >= ferryman.FormatKeys
+	stays := m.Want == ferryman.WantActive ||
+		lacking && m.Want == ferryman.WantLeaving && !m.Lost && a.s.Format >= ferryman.FormatKeys
 	switch {
 	case a.s.Switchover != nil:
 		return refuse("a switchover to %s is in progress", a.name(a.s.Switchover.To))
@@ -122,7 +123,9 @@ func (a *applier) backSwitchover(reason string) error {
 	// The switchover's remaining steps must not finish after the primary is unfenced.
 	for i, st := range a.s.Ledger {
 		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && st.Op != ferryman.OpFence {
-			st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusCancelled, Reason: "the switchover was aborted", Ended: a.at}
+			st.Outcome = &ferryman.Outcome{
+				Step: st.ID, Status: ferryman.StatusCancelled, Reason: "the switchover was aborted", Ended: a.at,
+			}
 			a.s.Ledger[i] = st
 		}
 	}
@@ -140,7 +143,8 @@ func (a *applier) endSwitchover() error {
 		return refuse("the switchover is in progress")
 	}
 	for _, st := range a.s.Ledger {
-		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && (st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence) {
+		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary &&
+			(st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence) {
 			return refuse("step %d (%s) is still running", st.ID, st.Op)
 		}
 	}
@@ -200,7 +204,10 @@ func (a *applier) primary(t ferryman.Transition) error {
 	if a.s.Accepted != nil { // the new primary is promoted with the same synchronous setting
 		holds = min(p.SyncReplicas, a.s.Accepted.Document.Database.Guarantees())
 	}
-	a.s.Primary = ferryman.Primary{Node: t.Node, Slot: t.Slot, Epoch: t.Epoch, Since: a.at, Before: a.s.Primary.Before, Lease: a.nextLease(t.Node), SyncReplicas: holds}
+	a.s.Primary = ferryman.Primary{
+		Node: t.Node, Slot: t.Slot, Epoch: t.Epoch, Since: a.at, Before: a.s.Primary.Before,
+		Lease: a.nextLease(t.Node), SyncReplicas: holds,
+	}
 	code := ferryman.EventPrimaryChosen
 	if t.Lost {
 		code = ferryman.EventPrimaryChosenWithLoss

@@ -40,9 +40,11 @@ func (a *applier) recover(node ferryman.NodeID, by string) error {
 			continue
 		}
 		if !m.Lost {
-			a.s.Recovered.Without = append(a.s.Recovered.Without, ferryman.Former{Name: m.Name, Address: m.Address, Keys: m.AllKeys()})
+			a.s.Recovered.Without = append(a.s.Recovered.Without,
+				ferryman.Former{Name: m.Name, Address: m.Address, Keys: m.AllKeys()})
 		}
-		if err := a.want(ferryman.Transition{Node: id, Want: ferryman.WantLeaving, Lost: true, Reason: "`ferryman recover` rebuilt the cluster without this node"}); err != nil {
+		if err := a.want(ferryman.Transition{Node: id, Want: ferryman.WantLeaving, Lost: true,
+			Reason: "`ferryman recover` rebuilt the cluster without this node"}); err != nil {
 			return err
 		}
 		a.allowRejoin(m)

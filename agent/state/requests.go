@@ -14,7 +14,8 @@ func (a *applier) request(r ferryman.Request) error {
 	if err := a.requested(r); err != nil {
 		return err
 	}
-	if r.Kind != ferryman.RequestMaintain && r.Kind != ferryman.RequestUseToken && r.Kind != ferryman.RequestToken && r.Kind != ferryman.RequestAdmit && r.Kind != ferryman.RequestNote {
+	if r.Kind != ferryman.RequestMaintain && r.Kind != ferryman.RequestUseToken &&
+		r.Kind != ferryman.RequestToken && r.Kind != ferryman.RequestAdmit && r.Kind != ferryman.RequestNote {
 		a.event("request", ferryman.EventRequested, "", 0, false,
 			"%s requested %s%s", r.By, describeRequest(r), because(r.Reason))
 	}
@@ -142,7 +143,8 @@ func (a *applier) requested(r ferryman.Request) error {
 		if m.Want == ferryman.WantLeaving {
 			return nil
 		}
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Reason: "requested by " + r.By + because(r.Reason)})
+		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving,
+			Reason: "requested by " + r.By + because(r.Reason)})
 	case ferryman.RequestMaintain:
 		m, err := a.member(r.Node)
 		if err != nil {

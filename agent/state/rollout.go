@@ -29,10 +29,15 @@ func (a *applier) open() {
 		}
 		a.s.Past = append(a.s.Past, kept)
 	}
-	r := &ferryman.Rollout{Generation: a.s.Accepted.Document.Generation, Opened: a.at, Parts: map[ferryman.Part]ferryman.PartProgress{}}
+	r := &ferryman.Rollout{
+		Generation: a.s.Accepted.Document.Generation, Opened: a.at, Parts: map[ferryman.Part]ferryman.PartProgress{},
+	}
 	for _, p := range ferryman.Parts {
 		from, known := a.s.Complete[p]
-		pp := ferryman.PartProgress{Status: ferryman.PartOpen, From: from, To: a.s.Desired(p), First: !known, Progress: a.at, FirstStep: a.s.LastStep + 1}
+		pp := ferryman.PartProgress{
+			Status: ferryman.PartOpen, From: from, To: a.s.Desired(p), First: !known, Progress: a.at,
+			FirstStep: a.s.LastStep + 1,
+		}
 		if q, bad := a.s.Quarantined[pp.To.Release.Digest()]; bad && !pp.To.Target.Equal(from.Target) {
 			pp.Status = ferryman.PartHalted
 			pp.Reason = fmt.Sprintf("release %s was quarantined in generation %d (%s); "+
@@ -78,14 +83,17 @@ func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 	next := old
 	next.Opened, next.Ended, next.Passages = a.at, time.Time{}, nil
 	next.Parts = maps.Clone(old.Parts)
-	part := ferryman.PartProgress{Status: ferryman.PartOpen, From: complete, To: complete, Progress: a.at, FirstStep: a.s.LastStep + 1}
+	part := ferryman.PartProgress{
+		Status: ferryman.PartOpen, From: complete, To: complete, Progress: a.at, FirstStep: a.s.LastStep + 1,
+	}
 	if was := old.Parts[ferryman.PartAgents]; !was.To.Target.Equal(complete.Target) {
 		part.Status, part.To, part.Reason = ferryman.PartReverting, was.To, was.Reason // it stays rolled back
 	}
 	next.Parts[ferryman.PartAgents] = part
 	a.s.Rollout = &next
 	a.event("rollout", ferryman.EventRolloutStarted, node, 0, false,
-		"%s runs a different agent version than the rest of the cluster; updating it to %s", a.name(node), describe(complete.Target))
+		"%s runs a different agent version than the rest of the cluster; updating it to %s", a.name(node),
+		describe(complete.Target))
 	return nil
 }
 
@@ -143,7 +151,10 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 	if slot != "" && !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == slot }) {
 		return refuse("%s has no service %q", m.Name, slot)
 	}
-	a.s.Rollout.Passages[t.Node] = ferryman.Passage{Part: t.Part, Service: slot, Began: a.at, FirstStep: a.s.LastStep + 1, BootID: t.BootID, Voter: t.Voter, Goal: t.Goal}
+	a.s.Rollout.Passages[t.Node] = ferryman.Passage{
+		Part: t.Part, Service: slot, Began: a.at, FirstStep: a.s.LastStep + 1, BootID: t.BootID,
+		Voter: t.Voter, Goal: t.Goal,
+	}
 	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false,
 		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot), describe(t.Goal.Target))
 	return nil
@@ -162,7 +173,8 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 		return nil
 	}
 	pp := a.s.Rollout.Parts[p.Part]
-	pp.Carried = append(slices.Clip(pp.Carried), ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: p.Goal.Target.Version})
+	pp.Carried = append(slices.Clip(pp.Carried),
+		ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: p.Goal.Target.Version})
 	pp.Progress = a.at
 	a.s.Rollout.Parts[p.Part] = pp
 	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false,
@@ -279,7 +291,8 @@ func (a *applier) quarantine(part ferryman.Part, bad, back ferryman.Goal, reason
 		return
 	}
 	key := ferryman.ReleaseKey(a.engine(part), bad.Target.Version)
-	a.s.Quarantined = put(a.s.Quarantined, digest, ferryman.Quarantine{Key: key, Reason: reason, Generation: a.s.Rollout.Generation, At: a.at})
+	a.s.Quarantined = put(a.s.Quarantined, digest,
+		ferryman.Quarantine{Key: key, Reason: reason, Generation: a.s.Rollout.Generation, At: a.at})
 	a.event("quarantine", ferryman.EventReleaseQuarantined, "", 0, true,
 		"release %s (%s) was quarantined: %s", key, digest, reason)
 }

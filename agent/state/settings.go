@@ -17,7 +17,7 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 			"desired state again with a new generation", key)
 	}
 	if d.Database.Engine != "" {
-		return nil // the parser has checked the settings against it
+		return nil // the parser has checked the settings against the engine
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
 		m, _ := a.s.Member(name)

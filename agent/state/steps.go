@@ -47,7 +47,9 @@ func (a *applier) step(st ferryman.Step) error {
 	}
 	a.widenSyncSet(st)
 	if st.Op == ferryman.OpRequestHosts {
-		a.s.HostRequest = &ferryman.HostRequest{Step: a.s.LastStep + 1, Total: st.Args.Total, Remove: st.Args.Remove, Lost: st.Args.Lost, At: a.at}
+		a.s.HostRequest = &ferryman.HostRequest{
+			Step: a.s.LastStep + 1, Total: st.Args.Total, Remove: st.Args.Remove, Lost: st.Args.Lost, At: a.at,
+		}
 	}
 	a.s.LastStep++
 	st.ID, st.Since, st.Outcome = a.s.LastStep, a.at, nil

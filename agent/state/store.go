@@ -58,7 +58,7 @@ func NewStore(log *slog.Logger, fail func(error)) *Store {
 	return &Store{log: log, fail: fail, changed: make(chan struct{})}
 }
 
-// State returns the state and the index of the log entry that made it.
+// State returns the state and the index of the last Raft log entry applied to it.
 func (s *Store) State() (ferryman.State, uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -72,7 +72,7 @@ func (s *Store) Changed() <-chan struct{} {
 	return s.changed
 }
 
-// Apply applies a log entry; it returns an Applied.
+// Apply applies a Raft log entry and returns an Applied.
 func (s *Store) Apply(index uint64, data []byte) any {
 	c, err := Decode(data)
 	if err != nil {
@@ -93,7 +93,8 @@ func (s *Store) Apply(index uint64, data []byte) any {
 		if e.Bad {
 			level = slog.LevelWarn
 		}
-		s.log.Log(context.Background(), level, e.Text, "kind", e.Kind, "code", string(e.Code), "node", string(e.Node), "step", e.Step, "event", e.Seq)
+		s.log.Log(context.Background(), level, e.Text, "kind", e.Kind, "code", string(e.Code),
+			"node", string(e.Node), "step", e.Step, "event", e.Seq)
 	}
 	return Applied{Events: events}
 }
@@ -116,7 +117,7 @@ func (s *Store) Snapshot() ([]byte, error) {
 	return json.Marshal(snapshot{Format: state.Format, Index: index, State: state})
 }
 
-// Restore replaces the state by a snapshot's.
+// Restore replaces the state with that of a snapshot.
 func (s *Store) Restore(data []byte) error {
 	var snap snapshot
 	if err := json.Unmarshal(data, &snap); err != nil {

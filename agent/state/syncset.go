@@ -7,7 +7,8 @@ import (
 )
 
 // A member joins the committed synchronous set before the primary may count its confirmations, and
-// leaves the set after the primary was seen not to. A failover therefore never asks too few.
+// leaves the set only after the primary was seen to stop counting them. A failover therefore never
+// queries too few replicas.
 
 // setAsynchronous commits which members are outside the synchronous set.
 func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {

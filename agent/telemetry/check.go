@@ -30,11 +30,13 @@ func Live(f Facts, now time.Time) []Check {
 	case f.At.IsZero():
 		agent.Reason = "the agent has not run its first self-check yet"
 	case ago > lively:
-		agent.Reason = fmt.Sprintf("the agent's self-check has been stalled for %s; run `ferryman debug bundle`, then restart the agent", ago.Round(time.Second))
+		agent.Reason = fmt.Sprintf("the agent's self-check has been stalled for %s; "+
+			"run `ferryman debug bundle`, then restart the agent", ago.Round(time.Second))
 	case f.Hangs != "":
 		agent.Reason = f.Hangs
 	case f.Report != nil && f.At.Sub(f.Report.Time) > turn:
-		agent.Reason = fmt.Sprintf("the leader's control loop has been stalled for %s", f.At.Sub(f.Report.Time).Round(time.Second))
+		agent.Reason = fmt.Sprintf("the leader's control loop has been stalled for %s",
+			f.At.Sub(f.Report.Time).Round(time.Second))
 	}
 	return []Check{agent}
 }

@@ -8,10 +8,10 @@ import (
 
 // Self identifies the local node.
 type Self struct {
-	Cluster string // its id
+	Cluster string // the cluster's ID
 	ID      ferryman.NodeID
 	Node    string // the node's name
-	Version string // of the agent
+	Version string // the agent's version
 }
 
 // Facts are the results of an agent's self-check, and the only input to metrics and health checks.
@@ -21,7 +21,7 @@ type Facts struct {
 	Hangs  string
 	Status ferryman.NodeStatus
 	State  ferryman.State
-	// Report is the leader's; nil on a node that does not lead.
+	// Report is the leader's report, or nil if this node is not the leader.
 	Report *ferryman.Report
 	Raft   Raft
 	// CertificateEnds is when the node's certificate expires. Metrics use it only if
@@ -37,7 +37,7 @@ type Facts struct {
 // Raft is this node's Raft state, in addition to what Status has.
 type Raft struct {
 	Leads bool
-	// LastContact is when a leader was last heard; zero if never.
+	// LastContact is the time of the last contact with a leader, or zero.
 	LastContact time.Time
 	// Held is the last entry that the Raft log had at the previous self-check. Newer entries may
 	// not have been applied yet.

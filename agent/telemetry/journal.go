@@ -40,17 +40,19 @@ func OnJournal(w io.Writer) bool {
 // `journalctl FERRYMAN_STEP=7` finds the entries of step 7. Entries that journald rejects go to
 // fallback with their priority. Entries that wait too long for its queue are dropped and counted.
 func NewJournal(socket string, fallback io.Writer, level slog.Leveler) (slog.Handler, error) {
-	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram"}) // not connected: the journal may be restarted
+	// Unconnected, because journald may restart.
+	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram"})
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a socket to log to journald: %w", err)
 	}
 	out := &journalOut{conn: conn, to: &net.UnixAddr{Name: socket, Net: "unixgram"}, fallback: fallback}
-	text := slog.NewTextHandler(&out.attrs, &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
-		if len(groups) == 0 && slices.Contains([]string{slog.TimeKey, slog.LevelKey, slog.MessageKey}, a.Key) {
-			return slog.Attr{} // the journal has them as fields of its own
-		}
-		return a
-	}})
+	text := slog.NewTextHandler(&out.attrs,
+		&slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
+			if len(groups) == 0 && slices.Contains([]string{slog.TimeKey, slog.LevelKey, slog.MessageKey}, a.Key) {
+				return slog.Attr{} // the journal has its own fields for these
+			}
+			return a
+		}})
 	return journal{out: out, text: text, prefix: "FERRYMAN"}, nil
 }
 
@@ -59,7 +61,7 @@ type journal struct {
 	out    *journalOut
 	text   slog.Handler // writes the attributes to out.attrs
 	fields []byte       // the attributes as fields
-	prefix string       // of the names of fields
+	prefix string       // prefix of the field names
 }
 
 // journalOut is shared by all handlers derived from one.
@@ -70,7 +72,7 @@ type journalOut struct {
 
 	mu    sync.Mutex
 	attrs bytes.Buffer
-	lost  int // lines that the journal did not take, and was not told of
+	lost  int // dropped lines that have not been reported yet
 }
 
 // How long logging blocks while journald's queue is full. The shorter time applies after a drop.
@@ -83,7 +85,8 @@ const (
 func (o *journalOut) tell(fields []byte) error {
 	var err error
 	if o.lost > 0 {
-		err = o.send(appendMessage(nil, priorityOf(slog.LevelWarn), fmt.Sprintf("dropped %d log lines because journald did not accept them in time", o.lost)))
+		err = o.send(appendMessage(nil, priorityOf(slog.LevelWarn),
+			fmt.Sprintf("dropped %d log lines because journald did not accept them in time", o.lost)))
 		if err == nil {
 			o.lost = 0
 		}
@@ -91,7 +94,7 @@ func (o *journalOut) tell(fields []byte) error {
 	if err == nil {
 		err = o.send(fields)
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) { // the fallback is mostly the same journal's
+	if errors.Is(err, os.ErrDeadlineExceeded) { // the fallback usually leads to the same journal
 		o.lost++
 		return nil
 	}
@@ -170,7 +173,7 @@ func priorityOf(level slog.Level) string {
 	return "7"
 }
 
-// appendAttr appends an attribute as a field; those of a group each.
+// appendAttr appends an attribute as a field, or a group as one field per attribute.
 func appendAttr(to []byte, prefix string, a slog.Attr) []byte {
 	v := a.Value.Resolve()
 	name := prefix
@@ -203,7 +206,8 @@ func fieldName(s string) string {
 	return s[:min(len(s), 64)]
 }
 
-// appendField writes a value of one line after =, and any other after its length.
+// appendField appends a field: NAME=value for a single-line value, and the length-prefixed form
+// otherwise.
 func appendField(to []byte, name, value string) []byte {
 	to = append(to, name...)
 	if strings.Contains(value, "\n") {

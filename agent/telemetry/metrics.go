@@ -25,7 +25,8 @@ func (gauges) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector.
 func (g gauges) Collect(out chan<- prometheus.Metric) {
 	p := &page{out: out, cluster: g.self.Cluster, said: map[string]bool{}}
-	p.of(g.self.Node, "build_info", "Always 1; the labels give the agent and Go versions.", 1, "version", g.self.Version, "goversion", runtime.Version())
+	p.of(g.self.Node, "build_info", "Always 1; the labels give the agent and Go versions.", 1,
+		"version", g.self.Version, "goversion", runtime.Version())
 	f, ok := g.facts()
 	if !ok {
 		return
@@ -41,7 +42,7 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 type page struct {
 	out     chan<- prometheus.Metric
 	cluster string
-	said    map[string]bool // each name and labels once: names of members may be double for a moment
+	said    map[string]bool // series already added; two members may briefly share a name
 }
 
 // all adds a cluster-wide metric. Labels are pairs of name and value.
@@ -59,7 +60,7 @@ func (p *page) all(name, help string, value float64, labels ...string) {
 	desc := prometheus.NewDesc("ferryman_"+name, help, names, nil)
 	m, err := prometheus.NewConstMetric(desc, prometheus.GaugeValue, value, values...)
 	if err != nil {
-		m = prometheus.NewInvalidMetric(desc, err) // which fails the whole answer, and says why
+		m = prometheus.NewInvalidMetric(desc, err) // fails the whole scrape with this error
 	}
 	p.out <- m
 }
@@ -83,7 +84,8 @@ func (p *page) own(f Facts, self Self) {
 	if c != nil {
 		p.of(node, "certificate_expiry_timestamp_seconds", "When the node's certificate or one of its CA certificates expires, "+
 			"whichever is first, in Unix time.", unix(c.Ends))
-		p.of(node, "certificate_overdue", "Whether certificate renewal is overdue; see `ferryman status`.", truth(!c.Overdue.IsZero()))
+		p.of(node, "certificate_overdue", "Whether certificate renewal is overdue; see `ferryman status`.",
+			truth(!c.Overdue.IsZero()))
 	}
 	if a := f.State.Accepted; a != nil {
 		p.of(node, "accepted_generation", "Generation of the active desired state on this node.", float64(a.Document.Generation))
@@ -95,7 +97,9 @@ func (p *page) own(f Facts, self Self) {
 	p.of(node, "raft_applied_index", "Index of the last Raft log entry that the node applied.", float64(f.Status.Applied))
 	p.of(node, "raft_voters", "Number of voters in the node's Raft configuration.", float64(f.Raft.Voters))
 	if !f.Raft.LastContact.IsZero() {
-		p.of(node, "raft_last_contact_seconds", "Time since the last contact with the Raft leader; 0 on the leader.", max(0, f.At.Sub(f.Raft.LastContact).Seconds()))
+		p.of(node, "raft_last_contact_seconds",
+			"Time since the last contact with the Raft leader; 0 on the leader.",
+			max(0, f.At.Sub(f.Raft.LastContact).Seconds()))
 	}
 
 	held := ferryman.LeaseStatus{}
@@ -115,7 +119,8 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 	for _, svc := range s.Services {
 		in, slot := svc.Instance, svc.Slot
 		ok, _ := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}.Healthy()
-		p.of(node, "database_healthy", "Whether the database is running and passes its local health check.", truth(ok), "slot", slot)
+		p.of(node, "database_healthy", "Whether the database is running and passes its local health check.",
+			truth(ok), "slot", slot)
 		p.of(node, "database_writable", "Whether the database accepts writes.", truth(in.Running && in.Writable), "slot", slot)
 		p.of(node, "database_streaming", "Whether the replica is streaming from the primary.", truth(in.Streaming), "slot", slot)
 		p.of(node, "database_lag_bytes", "Replication lag as reported by the replica.", float64(in.Lag), "slot", slot)
@@ -126,7 +131,9 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 		p.of(node, "database_epoch", "Epoch (a number that increases with each new primary) in which the "+
 			"database was last promoted or made a replica.", float64(in.Epoch), "slot", slot)
 		for _, role := range []ferryman.Role{ferryman.RolePrimary, ferryman.RoleReplica} {
-			p.of(node, "database_role", "Whether the database has the role in the role label (primary or replica).", truth(in.Role == role), "slot", slot, "role", string(role))
+			p.of(node, "database_role",
+				"Whether the database has the role in the role label (primary or replica).",
+				truth(in.Role == role), "slot", slot, "role", string(role))
 		}
 	}
 }
@@ -170,7 +177,7 @@ func (p *page) document(r ferryman.Report) {
 	}
 	answered := src.Answered
 	if r.View.Since.After(answered) {
-		answered = r.View.Since // of the time before only the leader before knows
+		answered = r.View.Since // only the previous leader knows about earlier responses
 	}
 	p.all("desired_fetch_timestamp_seconds", "When the source of the desired state last responded, or when the leader "+
 		"was elected if that is later, in Unix time.", unix(answered))
@@ -204,16 +211,19 @@ func (p *page) rollout(s ferryman.State) {
 	p.all("rollout_open", "Whether the latest rollout is unfinished.", truth(r.Open()))
 	for _, part := range ferryman.Parts {
 		pp := r.Parts[part]
-		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting, ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
+		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting,
+			ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
 			p.all("rollout_status", "Whether this part (agents or database) of the latest rollout has the "+
 				"status in the status label.", truth(pp.Status == status), "part", string(part), "status", string(status))
 		}
-		p.all("rollout_carried_nodes", "Number of nodes that the rollout has updated.", float64(len(pp.Carried)), "part", string(part))
+		p.all("rollout_carried_nodes", "Number of nodes that the rollout has updated.",
+			float64(len(pp.Carried)), "part", string(part))
 		p.all("rollout_progress_timestamp_seconds", "When this part (agents or database) of the rollout began or last "+
 			"updated a node, in Unix time.", unix(pp.Progress), "part", string(part))
 	}
 	for id, passage := range r.Passages {
-		p.of(name(id), "rollout_passage", "Always 1; present only while the rollout is updating the node.", 1, "part", string(passage.Part))
+		p.of(name(id), "rollout_passage", "Always 1; present only while the rollout is updating the node.", 1,
+			"part", string(passage.Part))
 	}
 }
 
@@ -225,7 +235,7 @@ func (p *page) nodes(r ferryman.Report) {
 	}
 	for id, m := range s.Members {
 		if m.Lost {
-			continue // its name may be another's by now
+			continue // another node may have taken its name
 		}
 		members++
 		v := r.View.Nodes[id]
@@ -245,9 +255,10 @@ func (p *page) nodes(r ferryman.Report) {
 
 // steps adds the open steps, by node.
 func (p *page) steps(s ferryman.State) {
-	for _, st := range s.Ledger { // the oldest first, and of several alike only that is said
+	for _, st := range s.Ledger { // oldest first; later duplicates are dropped
 		if st.Open() {
-			p.of(s.Members[st.Node].Name, "step_begin_timestamp_seconds", "When the step in progress on the node began, in Unix time.", unix(st.Since), "op", string(st.Op))
+			p.of(s.Members[st.Node].Name, "step_begin_timestamp_seconds",
+				"When the step in progress on the node began, in Unix time.", unix(st.Since), "op", string(st.Op))
 		}
 	}
 }

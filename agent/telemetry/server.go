@@ -23,7 +23,7 @@ const (
 	answerTime  = 10 * time.Second
 	idleFor     = 2 * time.Minute
 	maxHeader   = 16 << 10
-	maxScrapes  = 4 // at once
+	maxScrapes  = 4 // concurrent scrapes
 	closeWithin = time.Second
 )
 
@@ -61,16 +61,18 @@ func Listen(address string) (net.Listener, error) {
 	ln, err := net.Listen("tcp", address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("telemetry.listen %s: %w; choose another port (`ss -ltnp` shows which process uses it), or remove telemetry.listen", address, err)
+		return nil, fmt.Errorf("telemetry.listen %s: %w; choose another port (`ss -ltnp` shows which process "+
+			"uses it), or remove telemetry.listen", address, err)
 	case err != nil:
 		return nil, fmt.Errorf("telemetry.listen %s: %w; use an address of this host, or remove telemetry.listen", address, err)
 	}
 	return ln, nil
 }
 
-// Run serves until ctx ends, and closes the listener.
+// Run serves until ctx is done, and closes the listener.
 func (s *Server) Run(ctx context.Context, ln net.Listener, log *slog.Logger) error {
-	server := &http.Server{Handler: s.handler(), ReadHeaderTimeout: readWithin, ReadTimeout: readWithin, WriteTimeout: answerTime, IdleTimeout: idleFor,
+	server := &http.Server{Handler: s.handler(), ReadHeaderTimeout: readWithin, ReadTimeout: readWithin,
+		WriteTimeout: answerTime, IdleTimeout: idleFor,
 		MaxHeaderBytes: maxHeader, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug)}
 	ended := make(chan error, 1)
 	go func() { ended <- server.Serve(ln) }()
@@ -96,7 +98,8 @@ func (s *Server) handler() http.Handler {
 		f, _ := s.newest()
 		return append(append(s.live(), Ready(f, s.self.ID)...), certificate(f.Status))
 	}))
-	mux.Handle("GET /metrics", promhttp.HandlerFor(s.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: answerTime / 2}))
+	mux.Handle("GET /metrics", promhttp.HandlerFor(s.registry,
+		promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: answerTime / 2}))
 	return mux
 }
 
@@ -121,6 +124,6 @@ func (s *Server) reply(name string, look func() []Check) http.HandlerFunc {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
 		w.WriteHeader(code)
-		_, _ = io.WriteString(w, text) // to nobody, when it fails
+		_, _ = io.WriteString(w, text) // fails only if the client is gone
 	}
 }

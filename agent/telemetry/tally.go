@@ -12,8 +12,8 @@ import (
 
 // The reasons for a rollback.
 const (
-	turnedFailed = "failed" // something failed, and the cluster decided
-	turnedAsked  = "asked"  // a person aborted or undid it
+	turnedFailed = "failed" // automatic, after a failure
+	turnedAsked  = "asked"  // an operator ran abort or undo
 )
 
 // Tally derives counters from the replicated state. It ignores what happened before the agent
@@ -27,9 +27,9 @@ type Tally struct {
 	steps     *prometheus.HistogramVec
 
 	mu     sync.Mutex
-	last   uint64                      // event that was counted
+	last   uint64                      // Seq of the last event counted
 	closed map[uint64]bool             // steps that were counted
-	turned map[ferryman.Part]time.Time // when the rollout opened whose part goes back, and was counted
+	turned map[ferryman.Part]time.Time // Rollout.Opened of each part's counted rollback
 }
 
 // NewTally returns a Tally that counts from the given time.
@@ -85,7 +85,7 @@ func (t *Tally) Observe(s ferryman.State) {
 		}
 		t.events.WithLabelValues(e.Kind).Inc()
 		if e.Kind == "rollout" && e.Bad {
-			reason = turnedFailed // the cluster tells of its own decision
+			reason = turnedFailed // the event marks an automatic rollback
 		}
 	}
 	t.turns(s.Rollout, reason)
@@ -110,7 +110,7 @@ func (t *Tally) turns(r *ferryman.Rollout, reason string) {
 	}
 }
 
-// durations counts the steps of this node that have ended.
+// durations records the durations of this node's finished steps.
 func (t *Tally) durations(ledger []ferryman.Step) {
 	for _, st := range ledger {
 		if st.Open() || st.Node != t.self || t.closed[st.ID] {
@@ -119,7 +119,7 @@ func (t *Tally) durations(ledger []ferryman.Step) {
 		t.closed[st.ID] = true
 		began, ended := st.Outcome.Began, st.Outcome.Ended
 		if began.IsZero() {
-			began = st.Since // it never began
+			began = st.Since // the step never started
 		}
 		if !ended.Before(t.since) {
 			t.steps.WithLabelValues(string(st.Op), string(st.Outcome.Status)).Observe(max(0, ended.Sub(began).Seconds()))
@@ -128,5 +128,6 @@ func (t *Tally) durations(ledger []ferryman.Step) {
 	if len(ledger) == 0 {
 		return
 	}
-	maps.DeleteFunc(t.closed, func(id uint64, _ bool) bool { return id < ledger[0].ID }) // it is not seen again
+	// Steps that were trimmed from the history cannot reappear.
+	maps.DeleteFunc(t.closed, func(id uint64, _ bool) bool { return id < ledger[0].ID })
 }
