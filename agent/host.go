@@ -77,7 +77,8 @@ func openHost(
 		}
 		if err := h.releases.Alone(ctx, db.Engine, db.Slot); err != nil {
 			log.Warn("cannot record the current database release in the format that older "+
-				"agents read; if the agent is downgraded, it may start a different database version", "service", db.Slot, "error", err)
+				"agents read; if the agent is downgraded, it may start a different database version",
+				"service", db.Slot, "error", err)
 		}
 	}
 	i, err := database.Guarded(all, traits)

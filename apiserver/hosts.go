@@ -120,7 +120,9 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 			remove = append(remove, name)
 		}
 	}
-	present = slices.DeleteFunc(present, func(name string) bool { return slices.Contains(lost, name) || slices.Contains(remove, name) })
+	present = slices.DeleteFunc(present, func(name string) bool {
+		return slices.Contains(lost, name) || slices.Contains(remove, name)
+	})
 
 	missing := r.NumDesiredHosts - len(present) - len(h.making)
 	var create []string
@@ -133,10 +135,12 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		slices.SortFunc(present, func(a, b string) int { return number(b) - number(a) })
 		remove = append(remove, present[:min(-missing, len(present))]...)
 	} else if missing < 0 {
-		h.log.Info("more hosts are running than requested; waiting for the cluster to name the hosts to remove", "running", len(present), "asked", r.NumDesiredHosts)
+		h.log.Info("more hosts are running than requested; waiting for the cluster to name the hosts to remove",
+			"running", len(present), "asked", r.NumDesiredHosts)
 	}
 	if _, static := h.provisioner.(Static); static && len(create)+len(remove) > 0 {
-		return fmt.Errorf("%w: this api-server has no provisioner; manually create %d hosts and remove the hosts %v", ferryman.ErrUnsupported, len(create), remove)
+		return fmt.Errorf("%w: this api-server has no provisioner; manually create %d hosts and remove the hosts %v",
+			ferryman.ErrUnsupported, len(create), remove)
 	} else if static {
 		return h.save()
 	}
@@ -212,7 +216,8 @@ func (s *Server) postDesiredHosts(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), code(err))
 		return
 	}
-	s.config.Log.Info("accepted a host request", "asked", request.NumDesiredHosts, "remove", request.RemoveHosts, "lost", request.LostHosts, "term", request.Term)
+	s.config.Log.Info("accepted a host request", "asked", request.NumDesiredHosts,
+		"remove", request.RemoveHosts, "lost", request.LostHosts, "term", request.Term)
 	w.WriteHeader(http.StatusOK)
 }
 

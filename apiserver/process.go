@@ -281,7 +281,8 @@ func (p *Process) stop(ctx context.Context, name string, r record) error {
 		select {
 		case <-again.C:
 		case <-over.C:
-			p.Log.Warn("the agent did not stop in time; killing all processes of its simulated host", "host", name, "after", timeout)
+			p.Log.Warn("the agent did not stop in time; killing all processes of its simulated host",
+				"host", name, "after", timeout)
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()

@@ -32,10 +32,12 @@ func (s Static) List(context.Context) ([]source.Host, error) { return s, nil }
 
 // Create returns ferryman.ErrUnsupported.
 func (Static) Create(_ context.Context, name string) error {
-	return fmt.Errorf("cannot create host %s: %w: this api-server has no provisioner; start an agent manually", name, ferryman.ErrUnsupported)
+	return fmt.Errorf("cannot create host %s: %w: this api-server has no provisioner; start an agent manually",
+		name, ferryman.ErrUnsupported)
 }
 
 // Remove returns ferryman.ErrUnsupported.
 func (Static) Remove(_ context.Context, name string, _ bool) error {
-	return fmt.Errorf("cannot remove host %s: %w: this api-server has no provisioner; stop the host manually", name, ferryman.ErrUnsupported)
+	return fmt.Errorf("cannot remove host %s: %w: this api-server has no provisioner; stop the host manually",
+		name, ferryman.ErrUnsupported)
 }

@@ -26,7 +26,8 @@ func cgroupDir(group string) (string, error) {
 			return filepath.Join(mount, group), nil
 		}
 	}
-	return "", fmt.Errorf("control group %s: systemd's cgroup hierarchy is not mounted at %s", group, strings.Join(cgroupMounts, " or "))
+	return "", fmt.Errorf("control group %s: systemd's cgroup hierarchy is not mounted at %s",
+		group, strings.Join(cgroupMounts, " or "))
 }
 
 // unitCgroup returns the control group that a unit has while it runs. For a stopped unit, the group
@@ -38,7 +39,8 @@ func unitCgroup(service string, svc map[string]any) (string, error) {
 	slice, _ := svc["Slice"].(string)
 	name, ok := strings.CutSuffix(slice, ".slice")
 	if !ok || strings.HasPrefix(service, "_") { // systemd escapes such names
-		return "", fmt.Errorf("cannot derive the control group of stopped unit %s from its slice %q; start the unit first", service, slice)
+		return "", fmt.Errorf("cannot derive the control group of stopped unit %s from its slice %q; "+
+			"start the unit first", service, slice)
 	}
 	group := "/"
 	if name != "-" {

@@ -101,7 +101,8 @@ var errNoAnswer = errors.New("no response")
 // outcome of the request is then unknown.
 func away(err error) bool {
 	for _, gone := range []error{
-		errNoAnswer, bus.ErrClosed, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.EPIPE, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.ENOENT,
+		errNoAnswer, bus.ErrClosed, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.EPIPE,
+		syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.ENOENT,
 	} {
 		if errors.Is(err, gone) {
 			return true

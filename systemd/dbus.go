@@ -54,7 +54,8 @@ func (b *Bus) open(ctx context.Context) (*Bus, error) {
 
 func newBus(log *slog.Logger) *Bus {
 	b := &Bus{
-		log: log, updates: make(chan *dbus.PropertiesUpdate, 64), lost: make(chan error, 1), changed: make(chan struct{}, 1), conn: make(chan manager, 1),
+		log: log, updates: make(chan *dbus.PropertiesUpdate, 64), lost: make(chan error, 1),
+		changed: make(chan struct{}, 1), conn: make(chan manager, 1),
 	}
 	b.ctx, b.end = context.WithCancel(context.Background())
 	b.conn <- nil
@@ -103,7 +104,8 @@ func service(name string) string {
 func explain(err error) error {
 	text := err.Error()
 	switch {
-	case strings.Contains(text, "nteractive authentication required"), strings.Contains(text, "Access denied"), strings.Contains(text, "Permission denied"):
+	case strings.Contains(text, "nteractive authentication required"),
+		strings.Contains(text, "Access denied"), strings.Contains(text, "Permission denied"):
 		return fmt.Errorf("%w; a polkit rule must allow this user to manage this unit (`ferryman setup` installs one)", err)
 	case strings.Contains(text, "not loaded"), strings.Contains(text, "not found"):
 		return fmt.Errorf("%w: %w", ErrNoUnit, err)
@@ -178,12 +180,14 @@ func (b *Bus) started(ctx context.Context, v verb, name, result string, before U
 		return nil
 	}
 	hint := "see journalctl -u " + service(name)
-	if result == "failed" && now.StartID == before.StartID && before.State != StateStarting { // otherwise the job joined a start in progress
+	// If the unit was already starting, the job joined that start and the ID is unchanged.
+	if result == "failed" && now.StartID == before.StartID && before.State != StateStarting {
 		hint = fmt.Sprintf("systemd did not launch it, probably because it failed too often "+
 			"(StartLimitBurst=); fix the cause (journalctl -u %[1]s), then run systemctl reset-failed %[1]s",
 			service(name))
 	}
-	return fmt.Errorf("%s unit %s: the systemd job finished with result %q and the unit is %s (result %q, exit code %d); %s", v.name, name, result, now.State, now.Result, now.ExitCode, hint)
+	return fmt.Errorf("%s unit %s: the systemd job finished with result %q and the unit is %s (result %q, "+
+		"exit code %d); %s", v.name, name, result, now.State, now.Result, now.ExitCode, hint)
 }
 
 // Stop implements [Units].
@@ -234,7 +238,8 @@ func (b *Bus) down(ctx context.Context, what, name string, before UnitStatus, gr
 		return fmt.Errorf("%s unit %s: cannot list its processes: %w", what, name, err)
 	}
 	if now.Active || len(left) > 0 {
-		return fmt.Errorf("%s unit %s: %w: the systemd job finished with result %q, the unit is %s, remaining PIDs: %v", what, name, ErrNotEmpty, result, now.State, left)
+		return fmt.Errorf("%s unit %s: %w: the systemd job finished with result %q, the unit is %s, remaining PIDs: %v",
+			what, name, ErrNotEmpty, result, now.State, left)
 	}
 	return nil
 }

@@ -24,8 +24,10 @@ var (
 	starts = verb{"start", manager.StartUnitContext, func(before, now UnitStatus) bool {
 		return now.State == StateRunning || now.StartID != before.StartID
 	}}
-	restarts = verb{"restart", manager.RestartUnitContext, func(before, now UnitStatus) bool { return now.StartID != before.StartID }}
-	stops    = verb{"stop", manager.StopUnitContext, func(_, now UnitStatus) bool { return !now.Active }}
+	restarts = verb{"restart", manager.RestartUnitContext, func(before, now UnitStatus) bool {
+		return now.StartID != before.StartID
+	}}
+	stops = verb{"stop", manager.StopUnitContext, func(_, now UnitStatus) bool { return !now.Active }}
 )
 
 // do runs a job and returns its result: done, failed, timeout, canceled, dependency, skipped or
@@ -40,7 +42,8 @@ func (b *Bus) do(ctx context.Context, v verb, what, name string, before UnitStat
 		if !away(err) {
 			return "", fmt.Errorf("%s unit %s: %w", what, name, explain(err))
 		}
-		b.log.Warn("lost the D-Bus connection during a systemd job; the result will be checked after reconnecting", "unit", name, "job", what, "err", err)
+		b.log.Warn("lost the D-Bus connection during a systemd job; the result will be checked after reconnecting",
+			"unit", name, "job", what, "err", err)
 		now, err := b.settled(ctx, name)
 		if err != nil {
 			return "", fmt.Errorf("%s unit %s: lost the D-Bus connection, so the result is unknown: %w", what, name, err)

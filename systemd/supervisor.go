@@ -277,7 +277,8 @@ func (s *Supervisor) follow(r *run) error {
 		end.Result = "timeout"
 	}
 	r.ended = &end
-	s.log.Info("unit exited", "unit", r.rec.Name, "pid", r.rec.PID, "result", end.Result, "exit_code", end.ExitCode, "asked", end.Asked)
+	s.log.Info("unit exited", "unit", r.rec.Name, "pid", r.rec.PID, "result", end.Result,
+		"exit_code", end.ExitCode, "asked", end.Asked)
 	rec := r.rec
 	rec.Ended = r.ended
 	if err := s.save(rec, s.dir); err != nil {

@@ -174,7 +174,8 @@ func (r record) killAll(ctx context.Context) error {
 		}
 		for _, p := range left {
 			if err := p.wait(ctx); err != nil {
-				return fmt.Errorf("unit %s: process %d was killed, but its exit could not be confirmed: %w: %w", r.Name, p.PID, ErrNotEmpty, err)
+				return fmt.Errorf("unit %s: process %d was killed, but its exit could not be confirmed: %w: %w",
+					r.Name, p.PID, ErrNotEmpty, err)
 			}
 		}
 	}

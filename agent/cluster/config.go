@@ -94,10 +94,13 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("the Raft leader lease %v is below the minimum of 10ms", c.Lease))
 	}
 	if c.Lease > c.Heartbeat || c.Heartbeat > c.Election {
-		errs = append(errs, fmt.Errorf("invalid Raft timeouts: expected leader lease (%v) <= heartbeat (%v) <= election (%v)", c.Lease, c.Heartbeat, c.Election))
+		errs = append(errs,
+			fmt.Errorf("invalid Raft timeouts: expected leader lease (%v) <= heartbeat (%v) <= election (%v)",
+				c.Lease, c.Heartbeat, c.Election))
 	}
 	if c.SnapshotThreshold == 0 || c.SnapshotInterval < 5*time.Millisecond {
-		errs = append(errs, fmt.Errorf("the Raft snapshot threshold (%d entries) must be positive and snapshot interval (%v) at least 5ms", c.SnapshotThreshold, c.SnapshotInterval))
+		errs = append(errs, fmt.Errorf("the Raft snapshot threshold (%d entries) must be positive "+
+			"and snapshot interval (%v) at least 5ms", c.SnapshotThreshold, c.SnapshotInterval))
 	}
 	return errors.Join(errs...)
 }

@@ -54,7 +54,8 @@ func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
 		// Reconnect to a returning peer within a second. gRPC's default backoff grows to two
 		// minutes.
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6,
+				Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: time.Second,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second}),
@@ -99,7 +100,8 @@ func (t *GRPCTransport) Close() error {
 // unary gives each call a deadline and cancels it on Abort. Heartbeats already have a deadline and
 // use a stream where possible.
 func (t *GRPCTransport) unary(votes time.Duration) grpc.UnaryClientInterceptor {
-	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		call := func() error {
 			limit := votes
 			if method == raftService+"AppendEntries" {
@@ -122,7 +124,10 @@ func (t *GRPCTransport) unary(votes time.Duration) grpc.UnaryClientInterceptor {
 }
 
 // stream cancels a stream on Abort.
-func (t *GRPCTransport) stream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+func (t *GRPCTransport) stream(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+	open grpc.Streamer, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(t.ctx, cancel)
 	s, err := open(ctx, desc, cc, method, opts...)

@@ -169,7 +169,8 @@ func (l *leadership) Term() uint64 { return l.term }
 
 func (l *leadership) Propose(ctx context.Context, data []byte) (uint64, any, error) {
 	if len(data) == 0 || len(data) > MaxEntry {
-		return 0, nil, fmt.Errorf("cannot submit a change of %d bytes to Raft: %w (1 to %d bytes are allowed)", len(data), ErrTooLarge, MaxEntry)
+		return 0, nil, fmt.Errorf("cannot submit a change of %d bytes to Raft: %w (1 to %d bytes are allowed)",
+			len(data), ErrTooLarge, MaxEntry)
 	}
 	index, a, err := l.commit(ctx, encodeEntry(l.term, data))
 	if err != nil {

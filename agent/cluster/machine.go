@@ -191,7 +191,8 @@ func (r *replica) wait(ctx, node context.Context, index uint64) error {
 		case <-node.Done():
 			return context.Cause(node)
 		case <-ctx.Done():
-			return fmt.Errorf("gave up waiting for this node to apply Raft log entry %d (it is at entry %d): %w", index, r.at(), context.Cause(ctx))
+			return fmt.Errorf("gave up waiting for this node to apply Raft log entry %d (it is at entry %d): %w",
+				index, r.at(), context.Cause(ctx))
 		}
 	}
 }

@@ -67,8 +67,10 @@ func ConsumeMarker(dir string, hasState bool) (Marker, bool, error) {
 		case err != nil:
 			return Marker{}, false, fmt.Errorf("cannot check whether this node has bootstrapped a cluster: %w", err)
 		default:
-			return old, false, fmt.Errorf("%w: according to %s this node was to bootstrap cluster %q, but it has no Raft state; either the agent stopped during bootstrap or the state was deleted; "+
-				"if the cluster has other nodes, let this node join them; if it never had any, run `ferryman init` again", ErrMarkerUsed, used, old.Cluster)
+			return old, false, fmt.Errorf("%w: according to %s this node was to bootstrap cluster %q, "+
+				"but it has no Raft state; either the agent stopped during bootstrap or the state was deleted; "+
+				"if the cluster has other nodes, let this node join them; if it never had any, run `ferryman init` again",
+				ErrMarkerUsed, used, old.Cluster)
 		}
 	}
 	if err != nil {
@@ -87,7 +89,8 @@ func readMarker(path string) (Marker, error) {
 	}
 	var m Marker
 	if err := json.Unmarshal(b, &m); err != nil {
-		return Marker{}, fmt.Errorf("%s: %w; to bootstrap the cluster on this node, remove the file and run `ferryman init` again", path, err)
+		return Marker{}, fmt.Errorf("%s: %w; to bootstrap the cluster on this node, "+
+			"remove the file and run `ferryman init` again", path, err)
 	}
 	return m, nil
 }

@@ -47,7 +47,8 @@ func (l *leadership) AddVoter(ctx context.Context, id string) (uint64, error) {
 	return l.change(ctx, "grant a Raft vote to "+id, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		s, ok := byID(now.Servers, id)
 		if !ok {
-			return nil, fmt.Errorf("%w: the node is not a Raft member; add it as a nonvoter first and let it catch up", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is not a Raft member; add it as a nonvoter first and let it catch up",
+				ferryman.ErrConflict)
 		}
 		if s.Suffrage == Voter {
 			return nil, nil

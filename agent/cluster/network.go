@@ -169,27 +169,39 @@ func (t *MemoryTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddres
 }
 
 // AppendEntries implements raft.Transport.
-func (t *MemoryTransport) AppendEntries(_ raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *MemoryTransport) AppendEntries(
+	_ raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	return send(t, to, req, nil, resp)
 }
 
 // RequestVote implements raft.Transport.
-func (t *MemoryTransport) RequestVote(_ raft.ServerID, to raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *MemoryTransport) RequestVote(
+	_ raft.ServerID, to raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	return send(t, to, req, nil, resp)
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *MemoryTransport) RequestPreVote(_ raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *MemoryTransport) RequestPreVote(
+	_ raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest,
+	resp *raft.RequestPreVoteResponse,
+) error {
 	return send(t, to, req, nil, resp)
 }
 
 // TimeoutNow implements raft.Transport.
-func (t *MemoryTransport) TimeoutNow(_ raft.ServerID, to raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t *MemoryTransport) TimeoutNow(
+	_ raft.ServerID, to raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
 	return send(t, to, req, nil, resp)
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t *MemoryTransport) InstallSnapshot(_ raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *MemoryTransport) InstallSnapshot(
+	_ raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	return send(t, to, req, data, resp)
 }
 

@@ -195,7 +195,8 @@ func (s Stores) HasState() (bool, error) {
 func (n *Node) Bootstrap(members ...Server) error {
 	var conf raft.Configuration
 	for _, m := range members {
-		conf.Servers = append(conf.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
+		conf.Servers = append(conf.Servers,
+			raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address)})
 	}
 	if _, ok := byID(members, n.cfg.ID); !ok {
 		return fmt.Errorf("cannot bootstrap the cluster: this node (%s) is not in the initial member list", n.cfg.ID)

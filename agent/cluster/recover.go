@@ -94,14 +94,16 @@ func Recover(cfg Config, stores Stores, past Past) (term uint64, err error) {
 	if err := stores.Stable.SetUint64(keyTerm, term); err != nil {
 		return fail(err)
 	}
-	self := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(cfg.ID), Address: raft.ServerAddress(cfg.Address)}}}
+	self := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: raft.ServerID(cfg.ID),
+		Address: raft.ServerAddress(cfg.Address)}}}
 	// As if it had been committed first, as in raft.RecoverCluster.
 	past.replica.advance(past.Index, &configuration{Index: 1, Servers: serversOf(self)})
 	snapshot, err := past.replica.Snapshot()
 	if err != nil {
 		return fail(err)
 	}
-	sink, err := stores.Snapshots.Create(raft.SnapshotVersionMax, past.Index, past.Term, self, 1, NewNetwork(nil).Transport(cfg.Address))
+	sink, err := stores.Snapshots.Create(raft.SnapshotVersionMax, past.Index, past.Term, self, 1,
+		NewNetwork(nil).Transport(cfg.Address))
 	if err != nil {
 		return fail(err)
 	}

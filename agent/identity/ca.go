@@ -97,7 +97,8 @@ func newCA(der []byte, key crypto.Signer) (*CA, error) {
 func LoadCA(dir string) (*CA, error) {
 	keyPEM, err := readKey(filepath.Join(dir, caKeyFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("this node does not have the CA key and cannot sign certificates; run the command on a node that has it: %w", err)
+		return nil, fmt.Errorf("this node does not have the CA key and cannot sign certificates; "+
+			"run the command on a node that has it: %w", err)
 	}
 	if err != nil {
 		return nil, err

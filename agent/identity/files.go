@@ -84,9 +84,11 @@ func unreadable(path string, err error) error {
 	}
 	info, statErr := os.Stat(path)
 	if statErr != nil {
-		return fmt.Errorf("cannot read certificates: this process (uid %d) cannot access directory %s: %w", os.Geteuid(), filepath.Dir(path), err)
+		return fmt.Errorf("cannot read certificates: this process (uid %d) cannot access directory %s: %w",
+			os.Geteuid(), filepath.Dir(path), err)
 	}
-	return fmt.Errorf("cannot read certificates: %s has mode %04o%s, but this process runs as uid %d: %w", path, info.Mode().Perm(), owner(info), os.Geteuid(), err)
+	return fmt.Errorf("cannot read certificates: %s has mode %04o%s, but this process runs as uid %d: %w",
+		path, info.Mode().Perm(), owner(info), os.Geteuid(), err)
 }
 
 func owner(info fs.FileInfo) string {

@@ -349,7 +349,8 @@ func (id *Identity) current() material {
 		err = fmt.Errorf("the new certificate is for %s, but this node is %s", m.peer, id.self)
 	}
 	if err != nil {
-		id.log.Error("the new certificate files are invalid; continuing with the loaded certificates", "dir", id.dir, "error", err)
+		id.log.Error("the new certificate files are invalid; continuing with the loaded certificates",
+			"dir", id.dir, "error", err)
 		return id.now
 	}
 	id.now = m

@@ -47,7 +47,8 @@ func (e *Expired) Error() string {
 	}
 	clock := e.Now.UTC().Format(minute)
 	if e.Now.Before(e.Cert.NotBefore) {
-		return fmt.Sprintf("%s is not valid until %s; this host's clock reads %s", whose, e.Cert.NotBefore.UTC().Format(minute), clock)
+		return fmt.Sprintf("%s is not valid until %s; this host's clock reads %s",
+			whose, e.Cert.NotBefore.UTC().Format(minute), clock)
 	}
 	return fmt.Sprintf("%s expired at %s; this host's clock reads %s", whose, e.Cert.NotAfter.UTC().Format(minute), clock)
 }
@@ -95,7 +96,8 @@ func (p Peer) valid() error {
 }
 
 func invalidName(what, s string) error {
-	return fmt.Errorf("%w %s %q: use letters and digits, with - _ . only between them, up to %d characters", ferryman.ErrInvalid, what, s, maxName)
+	return fmt.Errorf("%w %s %q: use letters and digits, with - _ . only between them, up to %d characters",
+		ferryman.ErrInvalid, what, s, maxName)
 }
 
 // ParsePeer returns the identity in a certificate without verifying it. It returns [ErrNotANode]
@@ -136,7 +138,8 @@ func ownURI(c *x509.Certificate) (*url.URL, error) {
 		}
 	}
 	if len(found) != 1 {
-		return nil, fmt.Errorf("%w: certificate %q has %d URIs of scheme %s, expected one", ErrNotANode, c.Subject, len(found), scheme)
+		return nil, fmt.Errorf("%w: certificate %q has %d URIs of scheme %s, expected one",
+			ErrNotANode, c.Subject, len(found), scheme)
 	}
 	return found[0], nil
 }

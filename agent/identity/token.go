@@ -77,7 +77,8 @@ func ParseToken(s string) (Token, error) {
 	}
 	parts := strings.Split(strings.TrimSpace(s), ".")
 	if len(parts) != 4 {
-		return Token{}, fmt.Errorf("%w: found %d dot-separated parts, expected %s.<id>.<secret>.<pin>; check that it was copied completely", ErrBadToken, len(parts), tokenVersion)
+		return Token{}, fmt.Errorf("%w: found %d dot-separated parts, expected %s.<id>.<secret>.<pin>; "+
+			"check that it was copied completely", ErrBadToken, len(parts), tokenVersion)
 	}
 	if parts[0] != tokenVersion {
 		return Token{}, fmt.Errorf("%w: it does not begin with %s", ErrBadToken, tokenVersion)
@@ -90,7 +91,8 @@ func ParseToken(s string) (Token, error) {
 		return Token{}, fmt.Errorf("%w: its third part is not a valid secret; check that it was copied completely", ErrBadToken)
 	}
 	if !decode32(parts[3], &t.Pin) {
-		return Token{}, fmt.Errorf("%w: its last part is not a valid fingerprint; check that it was copied completely", ErrBadToken)
+		return Token{}, fmt.Errorf("%w: its last part is not a valid fingerprint; check that it was copied completely",
+			ErrBadToken)
 	}
 	return t, nil
 }

@@ -46,7 +46,8 @@ func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certifi
 	// Check this first, because another cluster's CA would be reported merely as unknown. The
 	// unverified claim is used only to reject.
 	if peer.Cluster != cluster {
-		return Shown{}, fmt.Errorf("%w: the certificate of node %s is for cluster %s, but this node belongs to cluster %s", ferryman.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
+		return Shown{}, fmt.Errorf("%w: the certificate of node %s is for cluster %s, "+
+			"but this node belongs to cluster %s", ferryman.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
 	}
 	shown := Shown{Peer: peer, Key: Fingerprint(leaf), Called: usage == x509.ExtKeyUsageServerAuth}
 	paths, err := leaf.Verify(options(authorities, chain, time.Now(), usage))
@@ -58,7 +59,8 @@ func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certifi
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		shown.Doubt = &Expired{Node: peer.Name, Cert: invalid.Cert, Now: time.Now()}
 	case errors.As(err, &unknown):
-		shown.Doubt = fmt.Errorf("%w: the certificate of %s was signed by %q, which this node does not trust", ErrUntrusted, peer, leaf.Issuer)
+		shown.Doubt = fmt.Errorf("%w: the certificate of %s was signed by %q, which this node does not trust",
+			ErrUntrusted, peer, leaf.Issuer)
 	default:
 		shown.Doubt = fmt.Errorf("%w: %s: %w", ErrUntrusted, peer, err)
 	}

@@ -245,7 +245,8 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 		}
 	}
 	return p, 0, fmt.Errorf("%w: the requested release is not in any desired state that the package "+
-		"installer has verified on this host; list it under releases, increase the generation and sign again", source.ErrUntrusted)
+		"installer has verified on this host; list it under releases, increase the generation and sign again",
+		source.ErrUntrusted)
 }
 
 // packageOf parses a binding such as "redis/7.0.15 package:redis-server=5:7.0.15-1".
@@ -272,7 +273,8 @@ func allowed(key string, p ferryman.Package) error {
 // repository's signature covers its content.
 func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err error) {
 	if source.Signed(raw) {
-		return p, 0, fmt.Errorf("%w: the desired state is signed, but %s has no source.trusted_keys to verify it with; set that key", source.ErrUntrusted, r.Config)
+		return p, 0, fmt.Errorf("%w: the desired state is signed, "+
+			"but %s has no source.trusted_keys to verify it with; set that key", source.ErrUntrusted, r.Config)
 	}
 	d, err := source.Parse(raw, "the agent's request")
 	if err != nil {

@@ -120,7 +120,8 @@ func (q updateQueue) begin(p *proposal) {
 			stray, ok := q.strayVersion()
 			if !ok {
 				p.wait("versions", n.ID(), "node %s cannot be updated to %s yet: the cluster would run three "+
-					"versions at once, and the nodes on the third version cannot be rolled back now", n.Name(), describe(goal.Target))
+					"versions at once, and the nodes on the third version cannot be rolled back now",
+					n.Name(), describe(goal.Target))
 				return
 			}
 			n, goal = stray, r.From

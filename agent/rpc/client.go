@@ -26,7 +26,8 @@ func DialOptions(id *identity.Identity, expect func(address string, p identity.P
 
 func dialOptions(creds clientCreds) []grpc.DialOption {
 	return append(commonOptions(creds, "tcp", creds.last),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout, PermitWithoutStream: true}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime,
+			Timeout: keepaliveTimeout, PermitWithoutStream: true}),
 	)
 }
 
@@ -42,7 +43,8 @@ func commonOptions(creds credentials.TransportCredentials, network string, last 
 			return conn, err
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6,
+				Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: 2 * time.Second,
 		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage), grpc.MaxCallSendMsgSize(maxMessage)),

@@ -128,7 +128,9 @@ func tokenCreds(token identity.Token) clientCreds {
 	return clientCreds{config: func(string) *tls.Config { return token.MeetConfig() }, last: new(failure), met: new(meeting)}
 }
 
-func (c clientCreds) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (c clientCreds) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := credentials.NewTLS(c.config(authority)).ClientHandshake(ctx, authority, raw)
 	if err == nil {
 		conn, err = awaitWelcome(ctx, conn)
@@ -172,7 +174,8 @@ func awaitWelcome(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	}
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" {
-		err = fmt.Errorf("%w: %s rejected this node's certificate (%w); see that node's log for the reason", ErrUnauthenticated, conn.RemoteAddr(), op.Err)
+		err = fmt.Errorf("%w: %s rejected this node's certificate (%w); see that node's log for the reason",
+			ErrUnauthenticated, conn.RemoteAddr(), op.Err)
 	}
 	if err != nil {
 		conn.Close()

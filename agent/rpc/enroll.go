@@ -85,7 +85,8 @@ const membersFile = "members.json"
 func Present(s ferryman.State) (nodes []Node) {
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
 		if m := s.Members[id]; !m.Lost {
-			nodes = append(nodes, Node{ID: id, Name: m.Name, Address: m.Address, Keys: strings.Join(m.AllKeys(), ","), Foreign: m.Foreign})
+			nodes = append(nodes, Node{ID: id, Name: m.Name, Address: m.Address,
+				Keys: strings.Join(m.AllKeys(), ","), Foreign: m.Foreign})
 		}
 	}
 	return nodes
@@ -163,7 +164,8 @@ func enrollAt(ctx context.Context, token identity.Token, address string, req Enr
 	c := caller{conn: conn, last: creds.last, service: peerService, whom: address}
 	reply, err := invoke[EnrollReply](ctx, c, callEnroll, req)
 	if err == nil && pinned != nil && !identity.Proves(reply.Proof, token.Hash(), identity.Member, met) {
-		err = fmt.Errorf("%w: %s could not prove that it knows the join token; it belongs to another cluster or is not a Ferryman agent", identity.ErrUntrusted, address)
+		err = fmt.Errorf("%w: %s could not prove that it knows the join token; "+
+			"it belongs to another cluster or is not a Ferryman agent", identity.ErrUntrusted, address)
 	}
 	return reply, err
 }

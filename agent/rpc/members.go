@@ -94,7 +94,8 @@ func (m *Members) Judge(s identity.Shown) error {
 	case m.foreign(s.Name) && s.Doubt == nil && !m.membership.Closed(s.Authority):
 		return nil
 	case s.Called && len(keys) > 0:
-		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member", identity.ErrWrongPeer, s.Name)
+		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member",
+			identity.ErrWrongPeer, s.Name)
 	case s.Called && s.Vouched != "" && !m.membership.Closed(s.Vouched):
 		return nil // a joining node calls a member with a self-signed renewal
 	case s.Doubt != nil:
@@ -141,10 +142,12 @@ func (m *Members) Authorize(c Call) error {
 	}
 	known := m.known(c.Peer.Name)
 	if len(known) == 0 {
-		return fmt.Errorf("%w: %s has a certificate of this cluster, but is not in this node's member list", ferryman.ErrNotMember, c.Peer.Name)
+		return fmt.Errorf("%w: %s has a certificate of this cluster, but is not in this node's member list",
+			ferryman.ErrNotMember, c.Peer.Name)
 	}
 	if !c.Known && len(m.keys(c.Peer.Name)) > 0 && !m.knows(c.Peer.Name, c.Key) {
-		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member", ferryman.ErrNotMember, c.Peer.Name)
+		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member",
+			ferryman.ErrNotMember, c.Peer.Name)
 	}
 	if !strings.HasPrefix(c.Method, raftPrefix) {
 		return nil
@@ -161,7 +164,8 @@ func (m *Members) Authorize(c Call) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: the %s message came from node %s (ID %s at %s) but claims to be from ID %s at %s", ErrWrongSender, c.Method, c.Peer.Name, known[0].ID, known[0].Address, id, address)
+	return fmt.Errorf("%w: the %s message came from node %s (ID %s at %s) but claims to be from ID %s at %s",
+		ErrWrongSender, c.Method, c.Peer.Name, known[0].ID, known[0].Address, id, address)
 }
 
 // known returns the nodes with this name in the local state and among those admitted.

@@ -102,10 +102,12 @@ func awaitStatus(ctx context.Context, b Peer, req StatusRequest, stopping <-chan
 func join(ctx context.Context, b Peer, req JoinRequest) (JoinReply, error) {
 	caller, _ := CallerFrom(ctx)
 	if caller.Name != req.Name {
-		return JoinReply{}, fmt.Errorf("%w: the certificate is for %s, but the join request is for %q", ErrWrongSender, caller, req.Name)
+		return JoinReply{}, fmt.Errorf("%w: the certificate is for %s, but the join request is for %q",
+			ErrWrongSender, caller, req.Name)
 	}
 	if req.ID == "" || req.Address == "" {
-		return JoinReply{}, fmt.Errorf("join request from %s: %w: a node needs an ID and an address, got %q and %q", req.Name, ferryman.ErrInvalid, req.ID, req.Address)
+		return JoinReply{}, fmt.Errorf("join request from %s: %w: a node needs an ID and an address, got %q and %q",
+			req.Name, ferryman.ErrInvalid, req.ID, req.Address)
 	}
 	return b.Join(ctx, req)
 }

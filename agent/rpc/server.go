@@ -43,7 +43,10 @@ type Server struct {
 
 // NewPeerServer returns the server for the peer port. Other services, such as the Raft transport,
 // can be registered with it and get the same authorization.
-func NewPeerServer(id *identity.Identity, backend Peer, authorizer Authorizer, log *slog.Logger, others ...func(grpc.ServiceRegistrar)) *Server {
+func NewPeerServer(
+	id *identity.Identity, backend Peer, authorizer Authorizer, log *slog.Logger,
+	others ...func(grpc.ServiceRegistrar),
+) *Server {
 	g := gate{authorizer}
 	s := newServer(g.unary, grpc.Creds(newServerCreds(id, authorizer, log)), grpc.StreamInterceptor(g.stream))
 	registerPeer(s.grpc, backend, s.stopping)

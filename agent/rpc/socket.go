@@ -83,7 +83,8 @@ type socketCreds struct{ log *slog.Logger }
 func (c socketCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	p, group, err := inspect(raw)
 	if err == nil && !p.mayControl(uint32(os.Geteuid()), group) {
-		err = fmt.Errorf("%w: uid %d is not root, the agent's user, or a member of the socket's group %d", fs.ErrPermission, p.uid, group)
+		err = fmt.Errorf("%w: uid %d is not root, the agent's user, or a member of the socket's group %d",
+			fs.ErrPermission, p.uid, group)
 	}
 	if err != nil {
 		c.log.Warn("refused a connection to the control socket", "error", err)

@@ -118,7 +118,8 @@ func ParseHosts(raw []byte) ([]Host, error) {
 		if strings.Contains(entry, ":") {
 			host, port, err := net.SplitHostPort(entry)
 			if err != nil || port == "" {
-				return nil, fmt.Errorf("%w: host list entry %q is neither a name nor name:port", ferryman.ErrInvalid, short(entry))
+				return nil, fmt.Errorf("%w: host list entry %q is neither a name nor name:port",
+					ferryman.ErrInvalid, short(entry))
 			}
 			name = host
 		}
@@ -168,7 +169,8 @@ func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Du
 		return r, 0, fmt.Errorf("cannot read the last report of the cluster's status: GET %s: %w", u.Redacted(), ErrNoReport)
 	}
 	if err := json.Unmarshal(got.body, &r); err != nil {
-		return r, 0, fmt.Errorf("cannot read the last report: GET %s: %w: the response is not a status report: %w", u.Redacted(), ferryman.ErrInvalid, err)
+		return r, 0, fmt.Errorf("cannot read the last report: GET %s: %w: the response is not a status report: %w",
+			u.Redacted(), ferryman.ErrInvalid, err)
 	}
 	if r.Time.IsZero() {
 		return r, 0, fmt.Errorf("cannot read the last report: GET %s: %w: the response is not a status "+

@@ -138,7 +138,8 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 		}
 		v.SetUint(i)
 	default:
-		panic(fmt.Sprintf("internal error: the desired state has a field of type %s at %s, which cannot be decoded", v.Type(), path))
+		panic(fmt.Sprintf("internal error: the desired state has a field of type %s at %s, which cannot be decoded",
+			v.Type(), path))
 	}
 }
 

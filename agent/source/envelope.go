@@ -70,7 +70,8 @@ func Signed(raw []byte) bool {
 // text encoding, but Payload holds exactly the signed bytes.
 func ParseEnvelope(raw []byte) (Envelope, error) {
 	fail := func(format string, args ...any) (Envelope, error) {
-		return Envelope{}, fmt.Errorf("%w: not a valid DSSE signature envelope: %s", ferryman.ErrInvalid, fmt.Sprintf(format, args...))
+		return Envelope{}, fmt.Errorf("%w: not a valid DSSE signature envelope: %s",
+			ferryman.ErrInvalid, fmt.Sprintf(format, args...))
 	}
 	if len(raw) > MaxEnvelope {
 		return fail("it is %d bytes long; the limit is %d", len(raw), MaxEnvelope)

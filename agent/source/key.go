@@ -131,7 +131,8 @@ func ReadPrivateKey(path string) (key PrivateKey, exposed string, err error) {
 	any, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	private, ok := any.(ed25519.PrivateKey)
 	if err != nil || !ok {
-		return PrivateKey{}, "", fmt.Errorf("%w: %s contains a key that is not an ed25519 key; create one with `ferryman desired keygen`", ferryman.ErrInvalid, path)
+		return PrivateKey{}, "", fmt.Errorf("%w: %s contains a key that is not an ed25519 key; "+
+			"create one with `ferryman desired keygen`", ferryman.ErrInvalid, path)
 	}
 	return PrivateKey{private}, exposed, nil
 }

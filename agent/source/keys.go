@@ -192,9 +192,11 @@ func (k Keys) Verify(raw []byte, cluster string, last Mark) (ferryman.Document, 
 	next := Mark{Generation: d.Generation, Digest: Digest(d)}
 	switch {
 	case d.Cluster != cluster && d.Cluster != ferryman.ClusterName(cluster):
-		return fail(fmt.Errorf("%w: the desired state is for cluster %s, but this cluster is %s", ErrUntrusted, d.Cluster, ferryman.ClusterName(cluster)))
+		return fail(fmt.Errorf("%w: the desired state is for cluster %s, but this cluster is %s",
+			ErrUntrusted, d.Cluster, ferryman.ClusterName(cluster)))
 	case next.Generation < last.Generation:
-		return fail(fmt.Errorf("%w: generation %d is older than %d, which this node has already verified", ErrUntrusted, next.Generation, last.Generation))
+		return fail(fmt.Errorf("%w: generation %d is older than %d, which this node has already verified",
+			ErrUntrusted, next.Generation, last.Generation))
 	case next.Generation == last.Generation && next.Digest != last.Digest:
 		return fail(fmt.Errorf("%w: this node has already verified generation %d with different content; "+
 			"increase the generation and sign again",

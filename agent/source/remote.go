@@ -110,7 +110,9 @@ type connection struct {
 func (r Remote) connect() (*connection, error) {
 	base, err := url.Parse(r.URL)
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
-		return nil, fmt.Errorf("%w: the URL of the desired state source must be https://host/… or http://host/…", ferryman.ErrInvalid) // omit the URL, which may contain a password
+		// Omit the URL, which may contain a password.
+		return nil, fmt.Errorf("%w: the URL of the desired state source must be https://host/… or http://host/…",
+			ferryman.ErrInvalid)
 	}
 	c := &connection{base: base, tokenFile: r.TokenFile, timeout: orDefault(r.Timeout, DefaultTimeout)}
 	transport := r.Transport
@@ -181,7 +183,10 @@ var errSlow = errors.New("timed out waiting for the response")
 
 // do sends one request. hold is the long-poll duration, and limit the maximum body size; with 0 the
 // body is not read. Any status other than 2xx and 304 is a *StatusError.
-func (c *connection) do(ctx context.Context, method string, u *url.URL, header http.Header, body []byte, hold time.Duration, limit int64) (answer, error) {
+func (c *connection) do(
+	ctx context.Context, method string, u *url.URL, header http.Header, body []byte,
+	hold time.Duration, limit int64,
+) (answer, error) {
 	fail := func(err error) (answer, error) {
 		return answer{}, fmt.Errorf("%s %s: %w: %w", method, u.Redacted(), ferryman.ErrUnavailable, err)
 	}
@@ -265,7 +270,8 @@ func ReadToken(path string) (string, error) {
 	decoded, err := text.Decode(raw)
 	token := strings.TrimSpace(string(decoded))
 	if err != nil || token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "", fmt.Errorf("%w: %s does not contain a bearer token; expected one line of printable ASCII", ferryman.ErrInvalid, path)
+		return "", fmt.Errorf("%w: %s does not contain a bearer token; expected one line of printable ASCII",
+			ferryman.ErrInvalid, path)
 	}
 	return token, nil
 }

@@ -44,7 +44,8 @@ func check(d ferryman.Document) []Problem {
 	var c checker
 	c.name("cluster", d.Cluster)
 	if year := d.Expires.UTC().Year(); !d.Expires.IsZero() {
-		c.refuse(year < 2000 || year > 9999, "expires", "is in the year %d; expected a year from 2000 to 9999", year) // JSON times have four-digit years
+		// JSON times have four-digit years.
+		c.refuse(year < 2000 || year > 9999, "expires", "is in the year %d; expected a year from 2000 to 9999", year)
 	}
 	c.refuse(d.Nodes < 1 || d.Nodes > MaxNodes, "nodes", "is %d; expected 1 to %d", d.Nodes, MaxNodes)
 	c.refuse(d.ConfirmShrink < 0, "confirmShrink", "must not be negative")
@@ -66,7 +67,8 @@ func check(d ferryman.Document) []Problem {
 
 func (c *checker) name(path, name string) {
 	c.refuse(name != "" && !namePattern.MatchString(name), path,
-		"%q is not a valid name: use up to %d letters, digits and ._-, starting with a letter or digit", short(name), maxNameLength)
+		"%q is not a valid name: use up to %d letters, digits and ._-, starting with a letter or digit",
+		short(name), maxNameLength)
 }
 
 func (c *checker) version(path, version string) {
@@ -95,22 +97,29 @@ func (c *checker) database(d ferryman.Document) {
 	for _, key := range slices.Sorted(maps.Keys(db.Parameters)) {
 		path := fmt.Sprintf("database.parameters[%s]", short(key))
 		// Parameters are written to line-based files, where a line break would inject a line.
-		c.refuse(key == "" || strings.ContainsFunc(key, func(r rune) bool { return unicode.IsControl(r) || unicode.IsSpace(r) }), path,
+		c.refuse(key == "" || strings.ContainsFunc(key, func(r rune) bool {
+			return unicode.IsControl(r) || unicode.IsSpace(r)
+		}), path,
 			"a parameter name must not be empty or contain spaces or control characters")
-		c.refuse(strings.ContainsFunc(db.Parameters[key], unicode.IsControl), path, "must not contain line breaks or other control characters")
+		c.refuse(strings.ContainsFunc(db.Parameters[key], unicode.IsControl), path,
+			"must not contain line breaks or other control characters")
 	}
 	_, both := db.Parameters[ferryman.ParameterAccess]
 	c.refuse(both && len(db.Access) > 0, "database.access", "is also set under database.parameters; remove one of the two")
 	for i, line := range db.Access {
-		c.refuse(strings.TrimSpace(line) == "" || strings.ContainsFunc(line, func(r rune) bool { return unicode.IsControl(r) && r != '\t' }), fmt.Sprintf("database.access[%d]", i),
+		c.refuse(strings.TrimSpace(line) == "" ||
+			strings.ContainsFunc(line, func(r rune) bool { return unicode.IsControl(r) && r != '\t' }),
+			fmt.Sprintf("database.access[%d]", i),
 			"must be a single non-empty line without control characters")
 	}
 	f := db.Failover
 	c.oneOf("database.failover.mode", string(f.Mode), string(ferryman.FailoverManual), string(ferryman.FailoverAutomatic))
-	c.refuse(f.LeaseTTL != 0 && (f.LeaseTTL < ferryman.MinLeaseTTL || f.LeaseTTL > ferryman.MaxLeaseTTL), "database.failover.leaseTTL",
+	c.refuse(f.LeaseTTL != 0 && (f.LeaseTTL < ferryman.MinLeaseTTL || f.LeaseTTL > ferryman.MaxLeaseTTL),
+		"database.failover.leaseTTL",
 		"is %s; expected %s to %s", f.LeaseTTL, ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
 	c.refuse(f.MaxLagBytes < 0, "database.failover.maxLagBytes", "must not be negative")
-	c.oneOf("database.durability", string(db.Durability), string(ferryman.DurabilityRequired), string(ferryman.DurabilityPreferred), string(ferryman.DurabilityLocal))
+	c.oneOf("database.durability", string(db.Durability), string(ferryman.DurabilityRequired),
+		string(ferryman.DurabilityPreferred), string(ferryman.DurabilityLocal))
 	c.refuse(db.SyncReplicas < 0, "database.syncReplicas", "must be at least 1")
 	c.refuse(db.SyncReplicas > 0 && db.Confirms() == 0, "database.syncReplicas",
 		"requires database.durability to be `required` (writes wait for the "+
@@ -131,9 +140,11 @@ func (c *checker) release(key string, r ferryman.Release) {
 	c.refuse(!ok || !namePattern.MatchString(engine) || !versionPattern.MatchString(version), path,
 		"%q must have the form engine/version, such as valkey/8.1.0", short(key))
 	c.refuse(r.Archive == nil && r.Package == nil, path, "needs either archive (a tarball) or package (an OS package)")
-	c.refuse(r.Archive != nil && r.Package != nil, path, "has both archive (a tarball) and package (an OS package); keep only one")
+	c.refuse(r.Archive != nil && r.Package != nil, path,
+		"has both archive (a tarball) and package (an OS package); keep only one")
 	if p := r.Package; p != nil {
-		c.refuse(engine == ferryman.AgentEngine, path+".package", "Ferryman cannot upgrade the agent from an OS package; use archive (a tarball) instead")
+		c.refuse(engine == ferryman.AgentEngine, path+".package",
+			"Ferryman cannot upgrade the agent from an OS package; use archive (a tarball) instead")
 		if err := p.Check(); err != nil {
 			c.refuse(true, path+".package", "%s", strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": "))
 		}
@@ -141,7 +152,8 @@ func (c *checker) release(key string, r ferryman.Release) {
 	if a := r.Archive; a != nil {
 		at := path + ".archive"
 		c.archiveURL(at+".url", a.URL)
-		c.refuse(!sha256Pattern.MatchString(a.SHA256), at+".sha256", "is not a SHA-256 digest; expected 64 lower-case hexadecimal digits, as printed by sha256sum")
+		c.refuse(!sha256Pattern.MatchString(a.SHA256), at+".sha256",
+			"is not a SHA-256 digest; expected 64 lower-case hexadecimal digits, as printed by sha256sum")
 		c.refuse(a.Size <= 0 || a.Size > MaxArchive, at+".size", "is %d; expected 1 to %d bytes", a.Size, int64(MaxArchive))
 	}
 }
@@ -209,11 +221,13 @@ func (d *decoder) zeros(doc ferryman.Document) []Problem {
 	refuse(doc.Generation == 0, "generation", "must be at least 1")
 	refuse(doc.Expires.IsZero(), "expires", "is in the year 1; expected a year from 2000 to 9999")
 	refuse(doc.ConfirmShrink == 0, "confirmShrink", "must be at least 1, or left out")
-	refuse(doc.Database.SyncReplicas == 0, "database.syncReplicas", "must be at least 1; for no synchronous replicas, remove this key and "+
-		"write durability: local")
+	refuse(doc.Database.SyncReplicas == 0, "database.syncReplicas",
+		"must be at least 1; for no synchronous replicas, remove this key and "+
+			"write durability: local")
 	refuse(doc.Rollout.MaxUnavailable == 0, "rollout.maxUnavailable", "must be at least 1")
 	refuse(doc.Rollout.KeepVersions == 0, "rollout.keepVersions", "must be at least 1")
-	refuse(doc.Database.Failover.LeaseTTL == 0, "database.failover.leaseTTL", "is 0s; expected %s to %s", ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
+	refuse(doc.Database.Failover.LeaseTTL == 0, "database.failover.leaseTTL", "is 0s; expected %s to %s",
+		ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
 	for _, v := range durations(doc.Rollout) {
 		if v.path != "rollout.bake" {
 			refuse(v.value == 0, v.path, "must be more than 0s; leave the key out for the default")

@@ -35,7 +35,8 @@ func agentCommand() *cobra.Command {
 			}
 			if program := agent.Launch(cfg, log); program != "" {
 				err := syscall.Exec(program, append([]string{program}, os.Args[1:]...), os.Environ())
-				log.Error("the upgraded agent binary cannot be started; running the installed agent instead", "program", program, "error", err)
+				log.Error("the upgraded agent binary cannot be started; running the installed agent instead",
+					"program", program, "error", err)
 			}
 			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, Ready: func() {
 				if err := systemd.Ready(); err != nil {
@@ -55,8 +56,8 @@ func agentCommand() *cobra.Command {
 				_ = systemd.Ready()
 				_ = systemd.Say(err.Error())
 				if agent.IsRelease(cfg) {
-					// A release alone must not keep the host down. The installed agent starts next
-					// and checks again.
+					// An upgraded binary alone must not decide that this node stays down.
+					// The installed agent starts next and checks again.
 					fmt.Fprintln(c.ErrOrStderr(), "ferryman:", err)
 					return nil
 				}
@@ -75,14 +76,16 @@ func watchCommand() *cobra.Command {
 	var pid int
 	var step uint64
 	var detach bool
-	c := &cobra.Command{Use: "watch-trial", Short: "Stop an upgraded agent that does not rejoin in time", Hidden: true, Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "watch-trial", Short: "Stop an upgraded agent that does not rejoin in time",
+		Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if detach {
 				self, err := os.Executable()
 				if err != nil {
 					return err
 				}
-				again := exec.Command(self, "watch-trial", "--store", store, "--agent", fmt.Sprint(pid), "--step", fmt.Sprint(step))
+				again := exec.Command(self, "watch-trial", "--store", store,
+					"--agent", fmt.Sprint(pid), "--step", fmt.Sprint(step))
 				again.Stderr, again.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setsid: true}
 				return again.Start()
 			}
@@ -109,7 +112,7 @@ func newLogger(w io.Writer, l config.Log) *slog.Logger {
 	if telemetry.OnJournal(w) {
 		if h, err := telemetry.NewJournal(telemetry.JournalSocket, w, level); err == nil {
 			return slog.New(h)
-		} // else its stream takes lines
+		} // otherwise, fall back to text lines on the journal's stream
 	}
 	return slog.New(slog.NewTextHandler(w, options))
 }

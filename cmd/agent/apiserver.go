@@ -15,7 +15,8 @@ import (
 
 func apiServerCommand() *cobra.Command {
 	var path string
-	c := &cobra.Command{Use: "api-server", Short: "Serve the desired state and provision hosts (reference api-server)", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "api-server",
+		Short: "Serve the desired state and provision hosts (reference api-server)", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := config.LoadAPIServer(path, environment())
 			if err != nil {
@@ -35,7 +36,8 @@ func apiServerCommand() *cobra.Command {
 			case config.ProvisionExec:
 				server.Provisioner = &apiserver.Exec{Program: cfg.Provisioner.Exec}
 			case config.ProvisionProcess:
-				return errors.New("provisioner.kind process works only in `ferryman demo`; use exec with your own script, or none")
+				return errors.New("provisioner.kind process works only in `ferryman demo`; " +
+					"use exec with your own script, or none")
 			}
 			s, err := apiserver.New(server)
 			if err != nil {

@@ -25,13 +25,13 @@ func (k *console) report(c *cobra.Command, client *rpc.ControlClient) (ferryman.
 	return client.Report(ctx)
 }
 
-// submit hands in a request, within --timeout.
+// submit sends a request to the agent, within --timeout.
 func (k *console) submit(c *cobra.Command, client *rpc.ControlClient, r ferryman.Request) error {
 	return k.within(c, func(ctx context.Context) error { return ask(ctx, client, r) })
 }
 
-// await polls until done reports true, and returns the last report with done's error. It outlasts
-// leader changes. An explicit --timeout replaces limit; zero means no limit.
+// await polls until done reports true, and returns the last report with done's error. It keeps
+// polling across leader changes. An explicit --timeout replaces limit; zero means no limit.
 func (k *console) await(c *cobra.Command, client *rpc.ControlClient, limit time.Duration,
 	done func(ferryman.Report) (bool, error),
 ) (last ferryman.Report, err error) {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// bundle is the files of a debug bundle. What is added is without secrets.
+// bundle collects the files of a debug bundle. Secrets are redacted as files are added.
 type bundle struct {
 	at      time.Time
 	secrets secrets
@@ -23,7 +23,8 @@ type file struct {
 	raw  []byte
 }
 
-// text adds what is read as it is, but for secrets.
+// text adds raw as a file, with secrets redacted. If err is not nil, it records the file as
+// missing.
 func (b *bundle) text(name string, raw []byte, err error) {
 	if err != nil {
 		b.missing = append(b.missing, fmt.Errorf("%s: %w", name, err))
@@ -32,7 +33,7 @@ func (b *bundle) text(name string, raw []byte, err error) {
 	b.files = append(b.files, file{name, []byte(b.secrets.hide(string(raw)))})
 }
 
-// data adds what JSON says of it.
+// data adds the redacted JSON encoding of data.
 func (b *bundle) data(name string, data any, err error) {
 	var raw []byte
 	if err == nil {
@@ -41,10 +42,10 @@ func (b *bundle) data(name string, data any, err error) {
 	b.text(name, raw, err)
 }
 
-// maxTail is how much of a log is taken, in bytes: its end.
+// maxTail is the number of bytes collected from the end of a log file.
 const maxTail = 1 << 20
 
-// tail adds the end of a file that grows.
+// tail adds the last maxTail bytes of a log file.
 func (b *bundle) tail(name, path string) {
 	raw, err := func() ([]byte, error) {
 		f, err := os.Open(path)
@@ -69,7 +70,8 @@ func (b *bundle) write(w io.Writer) error {
 	zip := gzip.NewWriter(w)
 	archive := tar.NewWriter(zip)
 	for _, f := range b.files {
-		h := tar.Header{Typeflag: tar.TypeReg, Name: "ferryman-debug/" + f.name, Mode: 0o600, Size: int64(len(f.raw)), ModTime: b.at}
+		h := tar.Header{Typeflag: tar.TypeReg, Name: "ferryman-debug/" + f.name, Mode: 0o600,
+			Size: int64(len(f.raw)), ModTime: b.at}
 		if err := archive.WriteHeader(&h); err != nil {
 			return err
 		}

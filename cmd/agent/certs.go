@@ -22,7 +22,8 @@ import (
 )
 
 func certsCommand() *cobra.Command {
-	return family("certs", "Manage certificates and join tokens", certsIssueCommand(), certsTokenCommand(), certsTokensCommand(), certsRotateCommand(), certsShowCommand())
+	return family("certs", "Manage certificates and join tokens", certsIssueCommand(),
+		certsTokenCommand(), certsTokensCommand(), certsRotateCommand(), certsShowCommand())
 }
 
 func certsIssueCommand() *cobra.Command {
@@ -37,7 +38,8 @@ on the host where you ran "ferryman init".`,
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			if !identity.ValidName(name) {
-				return usage("%q is not a valid node name: use letters and digits, separated by single -, _ or . characters", name)
+				return usage("%q is not a valid node name: use letters and digits, separated by single -, _ or . characters",
+					name)
 			}
 			if life <= 0 {
 				return usage("--ttl %s: must be positive", life)
@@ -46,7 +48,8 @@ on the host where you ran "ferryman init".`,
 				dir = name + "-tls"
 			}
 			if identity.Exists(dir) {
-				return fmt.Errorf("%w: %s already contains a certificate; move it away, or choose another directory with --dir", ferryman.ErrConflict, dir)
+				return fmt.Errorf("%w: %s already contains a certificate; move it away, "+
+					"or choose another directory with --dir", ferryman.ErrConflict, dir)
 			}
 			cfg, err := loadConfig(k.config)
 			if err != nil {
@@ -106,7 +109,8 @@ func admit(c *cobra.Command, k *console, own, name, dir string, life time.Durati
 		if err != nil {
 			return err
 		}
-		if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestAdmit, Node: name, Key: fingerprint, For: ferryman.Duration(life)}); err != nil {
+		if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestAdmit, Node: name,
+			Key: fingerprint, For: ferryman.Duration(life)}); err != nil {
 			return err
 		}
 		if err := rpc.Introduce(dir, rpc.Present(local.State)); err != nil {
@@ -131,14 +135,16 @@ func certsTokenCommand() *cobra.Command {
 				return usage("--ttl %s: must be positive", life)
 			}
 			if node != "" && !identity.ValidName(node) {
-				return usage("--node %q is not a valid node name: use letters and digits, separated by single -, _ or . characters", node)
+				return usage("--node %q is not a valid node name: use letters and digits, "+
+					"separated by single -, _ or . characters", node)
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				token, err := client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node})
 				if err != nil {
 					return err
 				}
-				say(c, "this token admits one node within %s; keep it secret, and run `ferryman join` on the new node", strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(life.String()))
+				say(c, "this token admits one node within %s; keep it secret, and run `ferryman join` on the new node",
+					strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(life.String()))
 				_, err = fmt.Fprintln(c.OutOrStdout(), token)
 				return err
 			})
@@ -175,7 +181,7 @@ type certificate struct {
 	NotAfter  time.Time `json:"notAfter"`
 	Authority string    `json:"authority"` // SHA-256 of the CA's certificate
 	MaySign   bool      `json:"maySign"`
-	Foreign   bool      `json:"foreign,omitempty"` // an authority of the company's own renews it
+	Foreign   bool      `json:"foreign,omitempty"` // issued and renewed by an external CA
 	Dir       string    `json:"dir"`
 }
 
@@ -212,7 +218,8 @@ func certsShowCommand() *cobra.Command {
 			if d := time.Until(cert.NotAfter); d > 0 {
 				left = fmt.Sprintf("%d days", int(d.Hours()/24))
 			}
-			_, err = fmt.Fprintf(c.OutOrStdout(), "node        %s\ncluster     %s\nvalid until %s (%s)\nauthority   sha256:%s\nmay sign    %s\nfiles       %s\n",
+			_, err = fmt.Fprintf(c.OutOrStdout(), "node        %s\ncluster     %s\nvalid until %s (%s)\n"+
+				"authority   sha256:%s\nmay sign    %s\nfiles       %s\n",
 				cert.Node, cert.Cluster, cert.NotAfter.UTC().Format(time.RFC3339), left, cert.Authority, sign, cert.Dir)
 			return err
 		}}
@@ -231,7 +238,8 @@ func readCertificate(dir string) (certificate, error) {
 	if err != nil {
 		return certificate{}, err
 	}
-	cert := certificate{Node: id.Self().Name, Cluster: id.Self().Cluster, NotAfter: id.NotAfter(), Foreign: id.Foreign(), Dir: dir}
+	cert := certificate{Node: id.Self().Name, Cluster: id.Self().Cluster, NotAfter: id.NotAfter(),
+		Foreign: id.Foreign(), Dir: dir}
 	if block, _ := pem.Decode(raw); block != nil {
 		sum := sha256.Sum256(block.Bytes)
 		cert.Authority = hex.EncodeToString(sum[:])

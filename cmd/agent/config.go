@@ -69,5 +69,5 @@ func configShowCommand() *cobra.Command {
 	return c
 }
 
-// unusable is what a configuration or document that cannot be read exits with.
+// unusable wraps err with the exit status for an unreadable or invalid input file.
 func unusable(err error) error { return exitStatus{exitUsage, err} }

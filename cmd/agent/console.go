@@ -28,7 +28,8 @@ type console struct {
 
 // flags adds the flags of every command that contacts the agent.
 func (k *console) flags(c *cobra.Command) {
-	c.Flags().StringVar(&k.socket, "socket", "", "the agent's control socket (default: $"+socketEnv+", or control_socket in agent.yaml)")
+	c.Flags().StringVar(&k.socket, "socket", "",
+		"the agent's control socket (default: $"+socketEnv+", or control_socket in agent.yaml)")
 	configFlag(c, &k.config)
 	c.Flags().DurationVar(&k.timeout, "timeout", answerTime, "how long to wait for a response")
 }
@@ -77,7 +78,7 @@ func (k *console) call(c *cobra.Command, f func(context.Context, *rpc.ControlCli
 	})
 }
 
-// explain names the next command to try.
+// explain adds advice to err, such as the next command to try.
 func (k *console) explain(c *cobra.Command, path string, err error) error {
 	var status exitStatus
 	switch {
@@ -87,17 +88,21 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 		return exitStatus{exitUnreachable, fmt.Errorf("%w on %s; check `systemctl status ferryman`, "+
 			"or pass its control_socket with --socket", errAbsent, path)}
 	case errors.Is(err, fs.ErrPermission):
-		return exitStatus{exitUnreachable, fmt.Errorf("user %d %w on %s: run as root, as the agent's user, or as a member of the socket's group", os.Geteuid(), errForbidden, path)}
+		return exitStatus{exitUnreachable,
+			fmt.Errorf("user %d %w on %s: run as root, as the agent's user, or as a member of the socket's group",
+				os.Geteuid(), errForbidden, path)}
 	case errors.Is(err, context.Canceled) && c.Context().Err() != nil:
 		return exitStatus{exitFailed, errors.New("interrupted")}
 	case errors.Is(err, context.DeadlineExceeded):
-		return exitStatus{exitUnreachable, fmt.Errorf("no response within %s; check `ferryman status`, or increase --timeout: %w", k.timeout, err)}
+		return exitStatus{exitUnreachable,
+			fmt.Errorf("no response within %s; check `ferryman status`, or increase --timeout: %w", k.timeout, err)}
 	case errors.Is(err, ferryman.ErrRefused):
 		return ferryman.TrimRefusal(err)
 	case errors.Is(err, ferryman.ErrNotLeader):
 		return exitStatus{exitUnreachable, fmt.Errorf("no Raft leader is reachable; see `ferryman status`: %w", err)}
 	case errors.Is(err, ferryman.ErrUnavailable):
-		return exitStatus{exitUnreachable, fmt.Errorf("the local agent or the Raft leader is not responding; see `ferryman status`: %w", err)}
+		return exitStatus{exitUnreachable,
+			fmt.Errorf("the local agent or the Raft leader is not responding; see `ferryman status`: %w", err)}
 	}
 	return err
 }
@@ -110,5 +115,6 @@ var errAbsent = errors.New("no agent is listening")
 
 // absent reports whether err means that no process listens on the socket.
 func absent(err error) bool {
-	return errors.Is(err, errAbsent) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTSOCK)
+	return errors.Is(err, errAbsent) || errors.Is(err, fs.ErrNotExist) ||
+		errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTSOCK)
 }

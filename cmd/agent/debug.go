@@ -56,7 +56,7 @@ it could not collect.`,
 				return errors.Join(err, os.Remove(file))
 			}
 			for _, m := range b.missing {
-				if !errors.Is(m, fs.ErrNotExist) { // what is not there need not be
+				if !errors.Is(m, fs.ErrNotExist) { // many of the files are optional
 					complain(c.ErrOrStderr(), fmt.Errorf("not in the bundle: %w", m))
 				}
 			}
@@ -82,14 +82,13 @@ func (b *bundle) collect(c *cobra.Command, k *console) string {
 	}
 	b.text("config.yaml", raw, err)
 	name := b.agent(c, k)
-	// Where the configuration cannot be read, which keeps an agent from starting, cfg has the
-	// defaults.
+	// An unreadable configuration keeps the agent from starting; cfg then has the defaults.
 	b.monitored(c.Context(), cfg.Telemetry.Listen)
 	b.host(c.Context(), cfg)
 	return cmp.Or(name, cfg.Node.Name, "node")
 }
 
-// agent asks the agent of this host, and returns its node's name.
+// agent collects the local agent's reports and returns the node's name.
 func (b *bundle) agent(c *cobra.Command, k *console) string {
 	var local rpc.LocalReport
 	err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
@@ -98,7 +97,8 @@ func (b *bundle) agent(c *cobra.Command, k *console) string {
 	})
 	b.data("local.json", local, err)
 	if err != nil {
-		b.missing = append(b.missing, errors.New("report.json, status.txt, events.txt, raft.json, goroutines.txt: the agent did not respond"))
+		b.missing = append(b.missing,
+			errors.New("report.json, status.txt, events.txt, raft.json, goroutines.txt: the agent did not respond"))
 		return ""
 	}
 	err = k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
@@ -159,11 +159,12 @@ func get(ctx context.Context, listen, path string) ([]byte, error) {
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
 		host = "localhost"
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+net.JoinHostPort(host, port)+"/"+path+"?verbose", nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet,
+		"http://"+net.JoinHostPort(host, port)+"/"+path+"?verbose", nil)
 	if err != nil {
 		return nil, err
 	}
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}} // and no proxy: it is this host
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}} // no proxy: the target is local
 	response, err := client.Do(request)
 	if err != nil {
 		return nil, err
@@ -186,18 +187,19 @@ func (b *bundle) host(ctx context.Context, cfg config.Config) {
 			}
 		}
 	})
-	b.look(ctx, "the state files of the fencing watchdog (ferryman-guard) and the package installer", func(_ context.Context, b *bundle) {
-		b.kept("installer/trust.json", filepath.Join(installer.StateDir, "trust.json"))
-		results, _ := filepath.Glob(filepath.Join(installer.StateDir, "results", "*.json"))
-		for _, path := range results {
-			b.kept("installer/"+filepath.Base(path), path)
-		}
-		guard := agent.GuardDir(cfg)
-		for _, name := range []string{"state.json", "spec.json"} {
-			b.kept("guard/"+name, filepath.Join(guard, name))
-		}
-		b.tail("guard/guard.log", filepath.Join(guard, "guard.log"))
-	})
+	b.look(ctx, "the state files of the fencing watchdog (ferryman-guard) and the package installer",
+		func(_ context.Context, b *bundle) {
+			b.kept("installer/trust.json", filepath.Join(installer.StateDir, "trust.json"))
+			results, _ := filepath.Glob(filepath.Join(installer.StateDir, "results", "*.json"))
+			for _, path := range results {
+				b.kept("installer/"+filepath.Base(path), path)
+			}
+			guard := agent.GuardDir(cfg)
+			for _, name := range []string{"state.json", "spec.json"} {
+				b.kept("guard/"+name, filepath.Join(guard, name))
+			}
+			b.tail("guard/guard.log", filepath.Join(guard, "guard.log"))
+		})
 	const installs = "ferryman-install@*.service"
 	units := []string{config.AgentUnit, config.GuardUnit}
 	b.logged(ctx, "ferryman.log", append(units, installs)...)
@@ -209,9 +211,12 @@ func (b *bundle) host(ctx context.Context, cfg config.Config) {
 			b.logged(ctx, logOf(cfg, db), db.Unit)
 		}
 	}
-	b.said(ctx, "units.txt", append(append([]string{"systemctl", "--no-pager", "show", "--property", unitProperties}, units...), installs)...)
+	b.said(ctx, "units.txt",
+		append(append([]string{"systemctl", "--no-pager", "show", "--property", unitProperties}, units...),
+			installs)...)
 	b.said(ctx, "unit-files.txt", append([]string{"systemctl", "--no-pager", "cat"}, units...)...)
-	b.said(ctx, "files.txt", append(append([]string{"ls", "-lAn", "--time-style=full-iso"}, data...), cfg.DataDir, filepath.Dir(trial))...)
+	b.said(ctx, "files.txt",
+		append(append([]string{"ls", "-lAn", "--time-style=full-iso"}, data...), cfg.DataDir, filepath.Dir(trial))...)
 	b.said(ctx, "disks.txt", "df", "-P", "-B1M")
 	b.said(ctx, "sockets.txt", "ss", "-ntap")
 	for _, name := range []string{"uptime", "loadavg", "meminfo"} {
@@ -219,7 +224,7 @@ func (b *bundle) host(ctx context.Context, cfg config.Config) {
 	}
 }
 
-// logOf is what the log of a service is called in a bundle.
+// logOf returns the name of a service's server log in the bundle.
 func logOf(cfg config.Config, db config.Database) string {
 	if len(cfg.All()) > 1 {
 		return "database/" + db.Slot + ".log"
@@ -250,7 +255,8 @@ func (b *bundle) look(ctx context.Context, what string, part func(context.Contex
 
 // unitProperties are the unit properties to collect. The environment is omitted because it may
 // contain secrets.
-const unitProperties = "Id,LoadState,ActiveState,SubState,Result,UnitFileState,FragmentPath,DropInPaths,NeedDaemonReload,InvocationID,MainPID,NRestarts,ExecMainCode,ExecMainStatus," +
+const unitProperties = "Id,LoadState,ActiveState,SubState,Result,UnitFileState,FragmentPath,DropInPaths," +
+	"NeedDaemonReload,InvocationID,MainPID,NRestarts,ExecMainCode,ExecMainStatus," +
 	"ActiveEnterTimestamp,InactiveEnterTimestamp,StatusText,User,Restart,MemoryCurrent,TasksCurrent,ControlGroup"
 
 // said adds the output of a command, even if it failed.
@@ -258,7 +264,7 @@ func (b *bundle) said(ctx context.Context, name string, command ...string) {
 	b.look(ctx, name, func(ctx context.Context, b *bundle) {
 		out, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput()
 		if len(out) > 0 {
-			err = nil // it says by itself what it lacks
+			err = nil // the output describes any failure
 		} else if err == nil {
 			err = fmt.Errorf("%s produced no output", command[0])
 		}
@@ -270,7 +276,7 @@ func (b *bundle) said(ctx context.Context, name string, command ...string) {
 func (b *bundle) kept(name, path string) {
 	raw, err := os.ReadFile(path)
 	if err == nil && !json.Valid(raw) {
-		b.text(name, raw, nil) // what is broken is what an expert looks for
+		b.text(name, raw, nil) // a corrupt file is useful for diagnosis
 		return
 	}
 	b.data(name, json.RawMessage(raw), err)

@@ -19,7 +19,8 @@ func desiredCommand() *cobra.Command {
 }
 
 func desiredValidateCommand() *cobra.Command {
-	return &cobra.Command{Use: "validate FILE", Short: "Check a signed or unsigned desired state (- for standard input)", Args: cobra.ExactArgs(1),
+	return &cobra.Command{Use: "validate FILE",
+		Short: "Check a signed or unsigned desired state (- for standard input)", Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			name := args[0]
 			raw, err := readDocument(c, name)
@@ -35,7 +36,8 @@ func desiredValidateCommand() *cobra.Command {
 			}
 			switch {
 			case source.Signed(raw):
-				say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures", name, doc.Generation, doc.Nodes)
+				say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures",
+					name, doc.Generation, doc.Nodes)
 			case doc.Generation == 0:
 				say(c, "%s is valid; it has no generation, so a cluster that already uses generations will reject it", name)
 			default:
@@ -50,11 +52,12 @@ func expired(d ferryman.Document) string {
 	if d.Expires.IsZero() || time.Now().Before(d.Expires) {
 		return ""
 	}
-	return fmt.Sprintf("the desired state expired at %s and will be rejected; clusters that already use it are not affected", d.Expires.Format("2006-01-02 15:04:05 MST"))
+	return fmt.Sprintf("the desired state expired at %s and will be rejected; "+
+		"clusters that already use it are not affected", d.Expires.Format("2006-01-02 15:04:05 MST"))
 }
 
-// readDocument reads a document or an envelope from a file, or from the
-// standard input if name is -.
+// readDocument reads a signed or unsigned desired state from a file, or from standard input if name
+// is "-".
 func readDocument(c *cobra.Command, name string) ([]byte, error) {
 	in := c.InOrStdin()
 	if name != "-" {
@@ -65,7 +68,7 @@ func readDocument(c *cobra.Command, name string) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	raw, err := io.ReadAll(io.LimitReader(in, source.MaxEnvelope+1)) // one more is too long
+	raw, err := io.ReadAll(io.LimitReader(in, source.MaxEnvelope+1)) // the extra byte detects oversized input
 	if err != nil {
 		return nil, unusable(fmt.Errorf("cannot read the desired state: %w", err))
 	}

@@ -69,7 +69,7 @@ the key does not exist.`,
 	f.IntVar(&k.syncReplicas, "sync-replicas", 0, "number of replicas that must confirm each write")
 	f.StringToStringVar(&k.parameters, "parameter", nil, "a non-default setting to test with, as name=value (repeatable)")
 	f.IntVar(&k.parallel, "parallel", 2, "number of tests to run in parallel")
-	_ = c.MarkFlagRequired("exec") // fails for a flag that there is not
+	_ = c.MarkFlagRequired("exec") // fails only for an undefined flag
 	return c
 }
 
@@ -114,7 +114,7 @@ func (k check) run(ctx context.Context, match *regexp.Regexp, out io.Writer) err
 			cfg.Program = k.program
 			return exec.Get(ctx, client, cfg, key)
 		},
-		ClientTime: 3 * time.Second, // a program is to be started for each write
+		ClientTime: 3 * time.Second, // each write starts a process
 		Home:       k.home, Volatile: k.volatile, SyncReplicas: k.syncReplicas, Parameters: k.parameters,
 	}
 	var passed, failed, skipped int

@@ -14,9 +14,11 @@ func eventsCommand() *cobra.Command {
 	var v viewer
 	c := &cobra.Command{Use: "events", Short: "Show recent events, oldest first", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			var shown uint64 // of a watch: up to here
+			var shown uint64 // sequence number of the last event that --watch has printed
 			fresh := func(r ferryman.Report) []ferryman.Event {
-				return slices.DeleteFunc(append([]ferryman.Event{}, r.State.Events...), func(e ferryman.Event) bool { return e.Seq <= shown })
+				return slices.DeleteFunc(append([]ferryman.Event{}, r.State.Events...), func(e ferryman.Event) bool {
+					return e.Seq <= shown
+				})
 			}
 			p := page{
 				table: func(w io.Writer, r ferryman.Report, o render.Options) error {

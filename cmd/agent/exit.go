@@ -25,13 +25,13 @@ const (
 	exitStay        = ferryman.ExitStay
 )
 
-// meaning is an exit status in words.
+// meaning pairs an exit status with its description.
 type meaning struct {
 	code int
 	text string
 }
 
-// exitStatuses is the one table of them; the help topic prints it.
+// exitStatuses returns the table of exit statuses that the help topic prints.
 func exitStatuses() []meaning {
 	return []meaning{
 		{exitOK, "success; for `rollout status --watch`, the rollout is complete"},

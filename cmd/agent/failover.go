@@ -17,7 +17,8 @@ import (
 func failoverCommand() *cobra.Command {
 	var k console
 	r := ferryman.Request{Kind: ferryman.RequestFailover}
-	c := &cobra.Command{Use: "failover [NODE]", Short: "Replace a failed primary with NODE or the most advanced replica", Args: cobra.MaximumNArgs(1),
+	c := &cobra.Command{Use: "failover [NODE]",
+		Short: "Replace a failed primary with NODE or the most advanced replica", Args: cobra.MaximumNArgs(1),
 		Long: `Replace a failed primary by promoting NODE, or the most advanced replica.
 
 With failover.mode automatic, this command is needed in two cases. After several
@@ -106,7 +107,9 @@ func mayFailOver(r ferryman.Report, req ferryman.Request) error {
 		return fmt.Errorf("%w: there is no primary yet; see `ferryman status`", ferryman.ErrRefused)
 	}
 	svc, _ := r.View.Nodes[primary.ID].Status.Service(s.Primary.Slot)
-	asked := slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Rule == ferryman.RulePrimary && w.Code == "flapping" })
+	asked := slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
+		return w.Rule == ferryman.RulePrimary && w.Code == "flapping"
+	})
 	if r.View.Nodes[primary.ID].Reachable && svc.Instance.Writable && (req.Dead || req.Node != "" || !asked) {
 		return fmt.Errorf("%w: the primary %s is reachable and accepts writes; "+
 			"use `ferryman switchover` to replace it without data loss", ferryman.ErrRefused, primary.Name)

@@ -12,5 +12,6 @@ func freezeCommand() *cobra.Command {
 }
 
 func unfreezeCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestUnfreeze, use: "unfreeze", short: "End a freeze", said: "the cluster is no longer frozen"}.command()
+	return wish{kind: ferryman.RequestUnfreeze, use: "unfreeze", short: "End a freeze",
+		said: "the cluster is no longer frozen"}.command()
 }

@@ -7,16 +7,17 @@ import (
 	"ferryman/agent/config"
 )
 
-// guardCommand is what the agent, or its unit, starts.
+// guardCommand runs the fencing watchdog. The agent or the watchdog's systemd unit starts it.
 func guardCommand() *cobra.Command {
 	var path string
 	var standby bool
-	c := &cobra.Command{Use: "guard", Short: "Run the fencing watchdog, which fences the primary when its lease expires", Hidden: true, Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "guard", Short: "Run the fencing watchdog, which fences the primary when its lease expires",
+		Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return agent.RunGuard(c.Context(), path, standby, version, newLogger(c.ErrOrStderr(), config.Default().Log))
 		}}
 	c.Flags().StringVar(&path, "spec", "", "watchdog configuration file written by the agent")
 	c.Flags().BoolVar(&standby, "standby", false, "wait to take over from the running watchdog")
-	_ = c.MarkFlagRequired("spec") // it is there
+	_ = c.MarkFlagRequired("spec") // fails only for an undefined flag
 	return c
 }

@@ -17,7 +17,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// importer is what `import` is told.
+// importer holds the options of `ferryman import`.
 type importer struct {
 	live, env, out string
 	members, role  string
@@ -40,7 +40,8 @@ else on the host.`,
 	f.StringVar(&i.live, "dcs", "", "a `file` with the output of patronictl show-config")
 	f.StringVar(&i.env, "env", "", "a `file` with the node's PATRONI_ environment variables")
 	f.StringVar(&i.members, "members", "", "a `file` with the output of patronictl list -f json, for every node's tags")
-	f.StringVar(&i.role, "role", "ferryman", "the database role for agents and replicas; name Patroni's superuser to keep using it")
+	f.StringVar(&i.role, "role", "ferryman",
+		"the database role for agents and replicas; name Patroni's superuser to keep using it")
 	f.IntVar(&i.nodes, "nodes", 0, "number of database nodes in the cluster")
 	f.StringVar(&i.out, "out", ".", "directory to write the files to; they refer to each other by path, so "+
 		"do not move them afterwards")
@@ -79,7 +80,7 @@ func (i importer) run(c *cobra.Command, path string) error {
 	if target.Live, err = optional(i.live); err != nil {
 		return unusable(err)
 	}
-	if data := cfg.DataDir(); i.live == "" && data != "" { // where Patroni keeps a copy of its store
+	if data := cfg.DataDir(); i.live == "" && data != "" { // Patroni keeps a copy of its DCS there
 		if kept, err := optional(filepath.Join(data, "patroni.dynamic.json")); err == nil {
 			target.Live = kept
 			say(c, "--dcs was not given; reading the cluster-wide settings from %s, this node's last "+
@@ -107,15 +108,16 @@ func (i importer) run(c *cobra.Command, path string) error {
 	if err := tell(c.OutOrStdout(), remarks); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(c.OutOrStdout(), "Written to %s: %s\n\nNext:\n  ferryman config validate --config %s\n  ferryman desired validate %s\n",
+	_, err = fmt.Fprintf(c.OutOrStdout(),
+		"Written to %s: %s\n\nNext:\n  ferryman config validate --config %s\n  ferryman desired validate %s\n",
 		out, strings.Join(names(written), ", "), filepath.Join(out, patroni.AgentFile), filepath.Join(out, patroni.DesiredFile))
 	return err
 }
 
-// mostConfiguration is more than any configuration has, in bytes.
+// mostConfiguration is the size limit of a configuration file, in bytes.
 const mostConfiguration = 1 << 20
 
-// optional reads the file of a flag that may not be given.
+// optional reads the file named by an optional flag. It returns nil if path is empty.
 func optional(path string) (*patroni.File, error) {
 	if path == "" {
 		return nil, nil
@@ -132,7 +134,8 @@ func optional(path string) (*patroni.File, error) {
 	return &patroni.File{Name: path, Raw: raw}, err
 }
 
-// configurations are a file, or those of a directory in the order in which Patroni reads them.
+// configurations reads the file at path or, if path is a directory, its configuration files in the
+// order in which Patroni reads them.
 func configurations(path string) ([]patroni.File, error) {
 	paths := []string{path}
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
@@ -168,7 +171,7 @@ func names(files []patroni.Written) (all []string) {
 	return all
 }
 
-// write writes the files, all or, where one is there already, none.
+// write writes the files to dir. If any of them exists, it writes none unless --force is set.
 func (i importer) write(dir string, files []patroni.Written, data string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -201,13 +204,14 @@ func (i importer) write(dir string, files []patroni.Written, data string) error 
 	return nil
 }
 
-// give lets the agent read a file of root's. The agent runs as the user whose the data are, and the
-// password is that one's alone. The rest stays root's, as whoever may change it could have root
-// install what he likes; it is for the group that has the directory.
+// give makes a file that root has written readable by the agent, which runs as the owner of the
+// data directory. A secret file is given to that user. Other files stay owned by root, because
+// anyone who can change them can make root install arbitrary packages. They get the group of their
+// directory or, if that is root's group, of the data directory.
 func give(path, data string, secret bool) error {
 	owner, err := owners(data)
 	if os.Geteuid() != 0 || err != nil {
-		return nil // it is the user's own, or nobody can say who needs it
+		return nil // the file already belongs to this user, or the agent's user is unknown
 	}
 	if secret {
 		return os.Lchown(path, int(owner.Uid), int(owner.Gid))
@@ -230,7 +234,7 @@ func owners(path string) (*syscall.Stat_t, error) {
 	return st, nil
 }
 
-// tell prints what becomes of the keys that have no counterpart.
+// tell prints the remarks about Patroni settings that have no Ferryman equivalent.
 func tell(w io.Writer, remarks []patroni.Remark) error {
 	titles := map[patroni.Weight]string{
 		patroni.First:    "Action required:",
@@ -260,7 +264,7 @@ func tell(w io.Writer, remarks []patroni.Remark) error {
 	return err
 }
 
-// wrap breaks a text between words.
+// wrap splits text into lines at word boundaries.
 func wrap(text string, width int) (lines []string) {
 	line := ""
 	for word := range strings.FieldsSeq(text) {

@@ -60,7 +60,8 @@ For every other node:
 // interrupted init can be repeated.
 func found(cfg config.Config, name string) (string, error) {
 	if !identity.ValidName(name) || len(name) > 100 {
-		return "", fmt.Errorf("%w cluster name %q: use at most 100 letters and digits, separated by single -, _ or . characters", ferryman.ErrInvalid, name)
+		return "", fmt.Errorf("%w cluster name %q: use at most 100 letters and digits, "+
+			"separated by single -, _ or . characters", ferryman.ErrInvalid, name)
 	}
 	id, err := given(cfg, name)
 	if err != nil {
@@ -103,13 +104,14 @@ func given(cfg config.Config, name string) (string, error) {
 	case !id.Foreign():
 		return "", nil
 	case self.Name != cfg.Node.Name || self.Cluster != name && ferryman.ClusterName(self.Cluster) != name:
-		return "", fmt.Errorf("%w: the certificate in %s is for %s, not for %s", ferryman.ErrConflict, cfg.TLS.Dir, self, identity.Peer{Cluster: name, Name: cfg.Node.Name})
+		return "", fmt.Errorf("%w: the certificate in %s is for %s, not for %s",
+			ferryman.ErrConflict, cfg.TLS.Dir, self, identity.Peer{Cluster: name, Name: cfg.Node.Name})
 	}
 	return self.Cluster, nil
 }
 
-// fresh refuses a node that is or was a cluster member. An externally issued certificate does not
-// imply that.
+// fresh returns an error if the node is or was a cluster member. An externally issued certificate
+// alone does not imply membership.
 func fresh(cfg config.Config, brought bool) error {
 	if err := owned(cfg.DataDir); err != nil {
 		return err
@@ -130,15 +132,16 @@ func fresh(cfg config.Config, brought bool) error {
 	return nil
 }
 
-// owned refuses to write into another user's directory, where the agent could not read root's
-// files.
+// owned returns an error if dir belongs to another user. An agent running as that user could not
+// read the files that root writes there.
 func owned(dir string) error {
 	info, err := os.Stat(dir)
 	if err != nil {
-		return nil // made by us, then
+		return nil // a missing directory will be created by this user
 	}
 	if st, ok := info.Sys().(*syscall.Stat_t); ok && int(st.Uid) != os.Geteuid() {
-		return fmt.Errorf("%s belongs to user %d, but you are user %d; run the command as the agent's user (sudo -u '#%d' ferryman …)", dir, st.Uid, os.Geteuid(), st.Uid)
+		return fmt.Errorf("%s belongs to user %d, but you are user %d; "+
+			"run the command as the agent's user (sudo -u '#%d' ferryman …)", dir, st.Uid, os.Geteuid(), st.Uid)
 	}
 	return nil
 }
@@ -151,7 +154,8 @@ func authority(dir, name string) (*identity.CA, error) {
 	case err == nil && ferryman.ClusterName(ca.Cluster()) == name:
 		return ca, nil
 	case err == nil:
-		return nil, fmt.Errorf("%w: %s contains the CA of cluster %s; move it away first", ferryman.ErrConflict, dir, ca.Cluster())
+		return nil, fmt.Errorf("%w: %s contains the CA of cluster %s; move it away first",
+			ferryman.ErrConflict, dir, ca.Cluster())
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	}
@@ -163,7 +167,7 @@ func authority(dir, name string) (*identity.CA, error) {
 	return ca, ca.Save(dir)
 }
 
-// issue makes a node's key and certificate in dir.
+// issue creates a node's key and certificate in dir.
 func issue(ca *identity.CA, node, dir string, life time.Duration) error {
 	request, key, err := identity.NewRequest(node)
 	if err != nil {

@@ -16,12 +16,14 @@ import (
 // installCommand is what ferryman-install@.service runs, as root.
 func installCommand() *cobra.Command {
 	var instance string
-	c := &cobra.Command{Use: "install", Short: "Download or install a package as root for the agent", Hidden: true, Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "install", Short: "Download or install a package as root for the agent",
+		Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 {
 				return errors.New("install is an internal command that only ferryman-install@.service may run")
 			}
-			r := installer.Root{Run: installer.RunDir, State: installer.StateDir, List: installer.List, Config: setup.DefaultConfig, Environ: environment(),
+			r := installer.Root{Run: installer.RunDir, State: installer.StateDir,
+				List: installer.List, Config: setup.DefaultConfig, Environ: environment(),
 				Manager: packageManager}
 			if err := r.Do(c.Context(), instance); err != nil {
 				return fmt.Errorf("install: %w", err)
@@ -29,11 +31,11 @@ func installCommand() *cobra.Command {
 			return nil
 		}}
 	c.Flags().StringVar(&instance, "instance", "", "systemd unit instance that identifies the request")
-	_ = c.MarkFlagRequired("instance") // it is there
+	_ = c.MarkFlagRequired("instance") // fails only for an undefined flag
 	return c
 }
 
-// packageManager is that of this host.
+// packageManager returns this host's package manager.
 func packageManager() (installer.Manager, error) {
 	host, keep := install.OnHost{}, install.Keep(installer.KeepDir(installer.StateDir))
 	tool, err := install.ToolOf(host, keep)

@@ -151,7 +151,8 @@ func membersToAsk(ctx context.Context, cfg config.Config) ([]string, error) {
 		}
 	}
 	if len(addresses) == 0 {
-		return nil, errors.Join(fmt.Errorf("%w: no cluster address is configured; set `join` in agent.yaml to the address of a member", ferryman.ErrInvalid), failed)
+		return nil, errors.Join(fmt.Errorf("%w: no cluster address is configured; "+
+			"set `join` in agent.yaml to the address of a member", ferryman.ErrInvalid), failed)
 	}
 	return addresses, nil
 }

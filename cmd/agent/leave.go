@@ -28,12 +28,13 @@ because the host knows them.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			var costs string
 			err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				if len(args) == 0 { // too much hangs on it for a default
+				if len(args) == 0 { // removal is too risky to default to this node
 					local, err := client.Local(ctx)
 					if err != nil {
 						return err
 					}
-					return usage("removal is permanent, so you must name the node; for this host, run `ferryman leave %s`", local.Status.Name)
+					return usage("removal is permanent, so you must name the node; for this host, "+
+						"run `ferryman leave %s`", local.Status.Name)
 				}
 				r.Node = args[0]
 				report, err := client.Report(ctx)
@@ -87,7 +88,7 @@ func leaveCosts(r ferryman.Report, node string) string {
 		}
 	}
 	if !ok || leaver.Want == ferryman.WantLeaving || stay != 2 {
-		return "" // of fewer there was one vote before, too
+		return "" // warn only when three nodes shrink to two
 	}
 	text := fmt.Sprintf("without %s the cluster has a single Raft voter and loses quorum if that host fails", leaver.Name)
 	if r.State.FailoverMode() == ferryman.FailoverAutomatic {

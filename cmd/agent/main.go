@@ -47,7 +47,8 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return status.code
 	}
 	if !began {
-		complain(stderr, fmt.Errorf("%w; usage: `%s` (see `%s --help`)", err, strings.TrimSuffix(c.UseLine(), " [flags]"), c.CommandPath()))
+		complain(stderr, fmt.Errorf("%w; usage: `%s` (see `%s --help`)",
+			err, strings.TrimSuffix(c.UseLine(), " [flags]"), c.CommandPath()))
 		return exitUsage
 	}
 	complain(stderr, err)
@@ -78,11 +79,16 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	add(groupWatch, "Monitoring:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(), eventsCommand(), debugCommand())
-	add(groupChange, "Operations:", switchoverCommand(), failoverCommand(), restartCommand(), reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(), adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
-	add(groupSetUp, "Setup:", setupCommand(), initCommand(), joinCommand(), certsCommand(), configCommand(), desiredCommand(), importCommand(), engineCommand())
+	add(groupWatch, "Monitoring:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(),
+		eventsCommand(), debugCommand())
+	add(groupChange, "Operations:", switchoverCommand(), failoverCommand(), restartCommand(),
+		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
+		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
+	add(groupSetUp, "Setup:", setupCommand(), initCommand(), joinCommand(), certsCommand(),
+		configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())
-	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(), installCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
+	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(),
+		installCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
 	root.AddCommand(patronictlCommands()...)
 	return root
 }

@@ -14,12 +14,14 @@ func manCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, _ []string) error { return writeMan(c.OutOrStdout(), c.Root()) }}
 }
 
-// writeMan writes what the help says of each verb, as man(7) has it.
+// writeMan writes the help of every command in man(7) format.
 func writeMan(w io.Writer, root *cobra.Command) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, ".TH FERRYMAN 1 \"\" \"Ferryman\"\n.SH NAME\nferryman \\- %s\n", roff(strings.ToLower(root.Short[:1])+root.Short[1:]))
+	fmt.Fprintf(&b, ".TH FERRYMAN 1 \"\" \"Ferryman\"\n.SH NAME\nferryman \\- %s\n",
+		roff(strings.ToLower(root.Short[:1])+root.Short[1:]))
 	fmt.Fprintf(&b, ".SH SYNOPSIS\n.B ferryman\n.I command\n[\\fIarguments\\fR] [\\fIflags\\fR]\n")
-	fmt.Fprintf(&b, ".SH DESCRIPTION\nThe ferryman program contains the agent, the reference api-server and the administration commands.\n")
+	fmt.Fprintf(&b, ".SH DESCRIPTION\nThe ferryman program contains the agent, "+
+		"the reference api-server and the administration commands.\n")
 	for _, g := range root.Groups() {
 		fmt.Fprintf(&b, ".SH %s\n", roff(strings.ToUpper(strings.TrimSuffix(g.Title, ":"))))
 		for _, c := range root.Commands() {
@@ -32,13 +34,14 @@ func writeMan(w io.Writer, root *cobra.Command) error {
 	for _, m := range exitStatuses() {
 		fmt.Fprintf(&b, ".TP\n%d\n%s\n", m.code, roff(m.text))
 	}
-	fmt.Fprintf(&b, ".SH ENVIRONMENT\n.TP\n.B %s\nPath of the agent's control socket.\n.TP\n.B NO_COLOR\nDisables coloured output.\n", socketEnv)
+	fmt.Fprintf(&b, ".SH ENVIRONMENT\n.TP\n.B %s\nPath of the agent's control socket.\n"+
+		".TP\n.B NO_COLOR\nDisables coloured output.\n", socketEnv)
 	fmt.Fprintf(&b, ".SH SEE ALSO\n.BR ferryman\\-agent.yaml (5),\n.BR ferryman\\-service (8)\n")
 	_, err := io.WriteString(w, b.String())
 	return err
 }
 
-// manVerb writes one verb, and those below it.
+// manVerb writes the entries for a command and its subcommands.
 func manVerb(b *strings.Builder, c *cobra.Command) {
 	if !c.IsAvailableCommand() {
 		return
@@ -58,7 +61,7 @@ func manVerb(b *strings.Builder, c *cobra.Command) {
 	}
 }
 
-// roff is a text of several lines, none of which is taken for a request.
+// roff escapes text so that none of its lines is interpreted as a roff request.
 func roff(text string) string {
 	lines := strings.Split(strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(text), "\n")
 	for i, line := range lines {

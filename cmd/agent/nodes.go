@@ -17,7 +17,7 @@ func nodesCommand() *cobra.Command {
 	return c
 }
 
-// nodeData is a node as `nodes -o json` says it.
+// nodeData is one node in the output of `nodes -o json`.
 type nodeData struct {
 	Member  ferryman.Member   `json:"member"`
 	Raft    ferryman.Suffrage `json:"raft,omitempty"`

@@ -13,7 +13,7 @@ import (
 	"ferryman/cmd/agent/internal/render"
 )
 
-// The forms in which data are written.
+// The output formats.
 const (
 	formTable = "table"
 	formJSON  = "json"
@@ -27,7 +27,7 @@ func (o *output) flags(c *cobra.Command) {
 	c.Flags().StringVarP(&o.form, "output", "o", formTable, "table, json or yaml")
 	_ = c.RegisterFlagCompletionFunc("output", func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 		return []string{formTable, formJSON, formYAML}, cobra.ShellCompDirectiveNoFileComp
-	}) // fails for a flag that there is not, or twice
+	}) // fails only if the flag is undefined or already registered
 }
 
 func (o *output) check() error {

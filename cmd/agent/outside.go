@@ -14,7 +14,7 @@ import (
 	"ferryman/cmd/agent/internal/render"
 )
 
-// outside shows the leader's last report to the api-server.
+// outside shows the last report that the leader sent to the api-server.
 type outside struct{ url, tokenFile, caFile string }
 
 func (o *outside) flags(c *cobra.Command) {
@@ -63,7 +63,9 @@ func (o *outside) show(c *cobra.Command, v *viewer) error {
 		return err
 	}
 	if age > late {
-		return exitStatus{exitUnreachable, fmt.Errorf("this report is %s old: the cluster has no leader, or the leader cannot reach %s", age, o.shown())}
+		return exitStatus{exitUnreachable,
+			fmt.Errorf("this report is %s old: the cluster has no leader, or the leader cannot reach %s",
+				age, o.shown())}
 	}
 	return nil
 }
@@ -88,21 +90,22 @@ func (o *outside) explain(err error) error {
 	case errors.Is(err, source.ErrUnauthorized):
 		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
 	case errors.Is(err, ferryman.ErrUnsupported):
-		return exitStatus{exitFailed, fmt.Errorf("this api-server does not store reports; run `ferryman status` on a node: %w", err)}
+		return exitStatus{exitFailed,
+			fmt.Errorf("this api-server does not store reports; run `ferryman status` on a node: %w", err)}
 	case errors.Is(err, source.ErrNoReport):
 		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader sends its report within seconds of being elected, provided "+
 			"that its source.url points to this api-server", err)}
 	case errors.Is(err, ferryman.ErrInvalid):
-		return exitStatus{exitFailed, err} // not the command line's fault
+		return exitStatus{exitFailed, err} // not a usage error
 	}
 	return err
 }
 
-// shown is the URL without a password.
+// shown returns the URL with any password redacted.
 func (o *outside) shown() string {
 	u, err := url.Parse(o.url)
 	if err != nil {
-		return "(not a URL)" // it may hold a password all the same
+		return "(not a URL)" // it may still contain a password
 	}
 	return u.Redacted()
 }

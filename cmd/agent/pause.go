@@ -75,13 +75,16 @@ other nodes are ahead. Their data are preserved on their hosts and then re-clone
 	k.flags(c)
 	c.Flags().StringVar(&r.Reason, "reason", "", "reason to show in events")
 	c.Flags().StringVar(&r.Node, "authoritative", "", "keep the data of this `node` and re-clone all others")
-	c.Flags().BoolVar(&r.Resume.Force, "force", false, "resume even if some nodes are unreachable or have more data than the primary")
+	c.Flags().BoolVar(&r.Resume.Force, "force", false,
+		"resume even if some nodes are unreachable or have more data than the primary")
 	c.Flags().BoolVar(&yes, "yes", false, "confirm --authoritative")
 	return c
 }
 
 // awaitSettled polls until pending returns "" or ctx is done, and returns the last results.
-func awaitSettled(ctx context.Context, client *rpc.ControlClient, pending func(ferryman.Report) string) (ferryman.Report, string) {
+func awaitSettled(
+	ctx context.Context, client *rpc.ControlClient, pending func(ferryman.Report) string,
+) (ferryman.Report, string) {
 	last := "the leader is not responding"
 	for {
 		report, err := client.Report(ctx)
@@ -98,7 +101,7 @@ func awaitSettled(ctx context.Context, client *rpc.ControlClient, pending func(f
 	}
 }
 
-// pausePending lists what may still touch a database.
+// pausePending describes the activity that may still modify a database.
 func pausePending(r ferryman.Report) string {
 	var pending []string
 	for _, st := range r.State.Ledger {
@@ -119,7 +122,7 @@ func pausePending(r ferryman.Report) string {
 	return strings.Join(pending, ", ")
 }
 
-// resumePending is empty once the primary accepts writes in the current epoch.
+// resumePending returns "" once the primary accepts writes in the current epoch.
 func resumePending(r ferryman.Report) string {
 	p := r.State.Primary
 	v := r.View.Nodes[p.Node]

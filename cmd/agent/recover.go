@@ -21,7 +21,8 @@ import (
 func recoverCommand() *cobra.Command {
 	var path, from string
 	var sure bool
-	c := &cobra.Command{Use: "recover", Short: "Rebuild the cluster from this host after permanent loss of quorum", Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "recover",
+		Short: "Rebuild the cluster from this host after permanent loss of quorum", Args: cobra.NoArgs,
 		Long: `Rebuild the cluster from this host after a majority of the voters is permanently
 lost.
 
@@ -69,7 +70,8 @@ entry.`,
 			if _, err := fmt.Fprint(c.OutOrStdout(), mayBeLost); err != nil {
 				return err
 			}
-			if !sure && !(terminal(c.InOrStdin()) && agreed(c, "Are the other hosts permanently lost, and should this host become the only member?")) {
+			if !sure && !(terminal(c.InOrStdin()) &&
+				agreed(c, "Are the other hosts permanently lost, and should this host become the only member?")) {
 				say(c, "nothing was changed; `ferryman recover --yes` makes this host the only member")
 				return nil
 			}
@@ -97,8 +99,8 @@ func person() string {
 	return fmt.Sprintf("uid %d", os.Geteuid())
 }
 
-// mayRecover refuses if the cluster can continue without a recovery, or if another host has a newer
-// Raft log.
+// mayRecover returns an error if the cluster can continue without a recovery, or if another host
+// has a newer Raft log.
 func mayRecover(r *agent.Recovery, others []agent.Other) error {
 	voters, there := 0, 0
 	for _, s := range r.Past.Servers {
@@ -113,9 +115,11 @@ func mayRecover(r *agent.Recovery, others []agent.Other) error {
 	for _, o := range others {
 		switch {
 		case o.Leads != "":
-			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the leader; start the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
+			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the leader; "+
+				"start the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
 		case o.Err == nil && o.Applied > r.Past.Index:
-			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there", ferryman.ErrRefused, o.Name, o.Applied)
+			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there",
+				ferryman.ErrRefused, o.Name, o.Applied)
 		case o.Err == nil:
 			if o.Voter {
 				there++
@@ -137,7 +141,8 @@ func writeRecovery(w io.Writer, r *agent.Recovery, others []agent.Other) error {
 		self = m.Name
 	}
 	fmt.Fprintf(w, "cluster  %s\n", r.State.Cluster)
-	fmt.Fprintf(w, "raft log term %d, entry %d; last change at %s\n", r.Past.Term, r.Past.Index, r.At.UTC().Format(time.DateTime+" MST"))
+	fmt.Fprintf(w, "raft log term %d, entry %d; last change at %s\n",
+		r.Past.Term, r.Past.Index, r.At.UTC().Format(time.DateTime+" MST"))
 	primary := "none yet"
 	if p := r.State.Primary; p.Epoch > 0 {
 		primary = fmt.Sprintf("%s (epoch %d)", cmp.Or(r.State.Members[p.Node].Name, string(p.Node)), p.Epoch)
@@ -176,7 +181,7 @@ func vote(servers []cluster.Server, id string) string {
 		}
 	}
 	if len(servers) == 0 {
-		return "?" // a backup does not tell
+		return "?" // a backup does not record the Raft configuration
 	}
 	return "no"
 }
@@ -185,7 +190,8 @@ func vote(servers []cluster.Server, id string) string {
 func afterRecovery(r *agent.Recovery) string {
 	text := "this host is now the only member. Next:\n  start the agent here, and see `ferryman status`\n"
 	if p := r.State.Primary; p.Epoch > 0 && p.Node != r.Self {
-		text += "  the primary was on another host: make sure that it accepts no writes, then `ferryman failover --primary-is-dead`\n"
+		text += "  the primary was on another host: make sure that it accepts no writes, " +
+			"then `ferryman failover --primary-is-dead`\n"
 	}
 	return text + "  on every other surviving host: stop the agent, move everything except tls " +
 		"out of its data directory, and start it again"

@@ -14,28 +14,30 @@ import (
 const hidden = "(redacted)"
 
 var (
-	// secretKeys are names of keys whose values nobody else needs: parameters of
-	// a database such as requirepass, the hashes of join tokens, and what is signed:
-	// the document once more, encoded.
+	// secretKeys are fragments of key names whose values are redacted: database parameters such as
+	// requirepass, the hashes of join tokens, and the signed payload, which is an encoded copy of
+	// the desired state.
 	secretKeys = []string{"pass", "secret", "token", "auth", "credential", "hash", "payload"}
-	// userInfo is a name and a password in a URL, query what may sign it.
+	// userInfo matches the user name and password in a URL. query matches the query string, which
+	// may contain a signature.
 	userInfo = regexp.MustCompile(`([a-z][a-z0-9+.-]*://)[^/?#\s"']*@`)
 	query    = regexp.MustCompile(`([a-z][a-z0-9+.-]*://[^\s"'?]*)\?[^\s"']*`)
-	// said is a secret in a line of text, by the word before it.
-	said = regexp.MustCompile(`(?i)((?:(?:password|passwd|secret)["']?[=:]\s*|(?:token|credential)["']?=|requirepass\s+|masterauth\s+|authorization:\s*bearer\s+)["']?)[^\s"',;]+`)
-	// unitEnvironment is what a unit's file gives to its process, with the lines that go on after a
-	// backslash, and the comments between them.
+	// said matches a secret in a line of text by the keyword that precedes it.
+	said = regexp.MustCompile(`(?i)((?:(?:password|passwd|secret)["']?[=:]\s*|(?:token|credential)["']?=|` +
+		`requirepass\s+|masterauth\s+|authorization:\s*bearer\s+)["']?)[^\s"',;]+`)
+	// unitEnvironment matches an Environment= setting in a unit file, including continuation lines
+	// and the comments between them.
 	unitEnvironment = regexp.MustCompile(`(?m)^(\s*Environment\s*=)(?:.*\\\n(?:[ \t]*[#;].*\n)*)*.+`)
-	// pemKey is a private key, joinToken a join token.
+	// pemKey matches a PEM private key, and joinToken matches a join token.
 	pemKey    = regexp.MustCompile(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----`)
 	joinToken = regexp.MustCompile(`fm1\.[0-9a-f]{16}\.[A-Za-z0-9_.-]+`)
 )
 
-// secrets are texts that must not be shown, wherever they stand.
+// secrets are strings that must be redacted wherever they occur.
 type secrets []string
 
-// secretsOf reads the files of secrets that the configuration names. What cannot
-// be read here is known by its looks only.
+// secretsOf returns the secrets in cfg and in the files that it names. A secret in an unreadable
+// file is redacted only if it matches one of the patterns.
 func secretsOf(cfg config.Config) secrets {
 	var all secrets
 	paths := []string{cfg.Database.PasswordFile, cfg.Source.TokenFile, cfg.JoinTokenFile}
@@ -62,11 +64,12 @@ func secretsOf(cfg config.Config) secrets {
 	return all
 }
 
-// hide is the text without them, also as JSON and URLs write them, and without
-// what looks like others.
+// hide redacts the secrets in text, including their JSON- and URL-escaped forms, and anything else
+// that looks like a secret.
 func (s secrets) hide(text string) string {
 	for _, secret := range s {
-		for _, form := range []string{secret, quoted(secret, true), quoted(secret, false), url.QueryEscape(secret), url.PathEscape(secret)} {
+		for _, form := range []string{secret, quoted(secret, true), quoted(secret, false),
+			url.QueryEscape(secret), url.PathEscape(secret)} {
 			text = strings.ReplaceAll(text, form, hidden)
 		}
 	}
@@ -74,30 +77,30 @@ func (s secrets) hide(text string) string {
 	return said.ReplaceAllString(unitEnvironment.ReplaceAllString(text, "${1}"+hidden), "${1}"+hidden)
 }
 
-// hideInURLs takes names and passwords, and what may sign it, out of every URL.
+// hideInURLs redacts the credentials and the query string of every URL in text.
 func hideInURLs(text string) string {
 	return query.ReplaceAllString(userInfo.ReplaceAllString(text, "${1}"+hidden+"@"), "${1}?"+hidden)
 }
 
-// quoted is a text as JSON has it, without the quotes.
+// quoted returns the JSON encoding of s without the surrounding quotes.
 func quoted(s string, html bool) string {
 	var out strings.Builder
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(html)
 	if err := e.Encode(s); err != nil {
-		return s // there is nothing to fail
+		return s // encoding a string cannot fail
 	}
 	return strings.TrimSuffix(strings.TrimPrefix(out.String(), `"`), "\"\n")
 }
 
-// redacted is data as JSON without what looks like a secret.
+// redacted returns the JSON encoding of data, with values that look like secrets redacted.
 func redacted(data any) ([]byte, error) {
 	var plain bytes.Buffer
 	if err := writeJSON(&plain, data, ""); err != nil {
 		return nil, err
 	}
 	decode := json.NewDecoder(&plain)
-	decode.UseNumber() // log indexes do not fit into a float
+	decode.UseNumber() // float64 cannot represent every Raft log index
 	var v any
 	if err := decode.Decode(&v); err != nil {
 		return nil, err

@@ -15,18 +15,22 @@ import (
 func rolloutCommand() *cobra.Command {
 	return family("rollout", "Monitor and control rollouts",
 		rolloutStatusCommand(),
-		wish{kind: ferryman.RequestPause, use: "pause", short: "Pause the rollout before the next node; repairs continue", lasts: true,
+		wish{kind: ferryman.RequestPause, use: "pause",
+			short: "Pause the rollout before the next node; repairs continue", lasts: true,
 			said: "the rollout is paused; run `ferryman rollout resume` to continue"}.command(),
 		wish{kind: ferryman.RequestResume, use: "resume", short: "Resume a paused rollout",
 			said: "the rollout is resumed"}.command(),
-		wish{kind: ferryman.RequestContinue, use: "continue", short: "Skip the canary's bake time, finalize, or retry after a halt",
-			said: "the rollout continues; see `ferryman rollout status --watch`"}.command(),
-		wish{kind: ferryman.RequestAbort, use: "abort", short: "Abort the rollout and roll back to the last fully deployed version",
-			said: "the rollout is being rolled back; see `ferryman rollout status --watch`"}.command(),
+		wish{kind: ferryman.RequestContinue, use: "continue",
+			short: "Skip the canary's bake time, finalize, or retry after a halt",
+			said:  "the rollout continues; see `ferryman rollout status --watch`"}.command(),
+		wish{kind: ferryman.RequestAbort, use: "abort",
+			short: "Abort the rollout and roll back to the last fully deployed version",
+			said:  "the rollout is being rolled back; see `ferryman rollout status --watch`"}.command(),
 		wish{kind: ferryman.RequestUndo, use: "undo", short: "Roll back the last completed rollout and quarantine its release",
 			said: "the last rollout is being undone; see `ferryman rollout status --watch`"}.command(),
 		historyCommand(),
-		wish{kind: ferryman.RequestLift, use: "lift RELEASE", short: "Take a release, such as redis/7.0.15, out of quarantine", args: cobra.ExactArgs(1),
+		wish{kind: ferryman.RequestLift, use: "lift RELEASE",
+			short: "Take a release, such as redis/7.0.15, out of quarantine", args: cobra.ExactArgs(1),
 			about: func(r *ferryman.Request, args []string) { r.Release = args[0] },
 			said:  "the release is no longer quarantined"}.command(),
 	)
@@ -67,11 +71,11 @@ func historyCommand() *cobra.Command {
 	return c
 }
 
-// rolloutData is what `rollout status -o json` says.
+// rolloutData returns the output of `rollout status -o json`.
 func rolloutData(r ferryman.Report) any {
 	return struct {
 		Rollout     *ferryman.Rollout              `json:"rollout"`
-		Stale       bool                           `json:"stale,omitempty"` // another is about to begin
+		Stale       bool                           `json:"stale,omitempty"` // a new rollout is imminent
 		Paused      *ferryman.Hold                 `json:"paused,omitempty"`
 		Frozen      *ferryman.Hold                 `json:"frozen,omitempty"`
 		Quarantined map[string]ferryman.Quarantine `json:"quarantined,omitempty"`
@@ -105,14 +109,18 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 	case w.generation == 0 || s.Rollout != nil && begun(*s.Rollout) || slices.ContainsFunc(s.Past, begun):
 		return false, nil
 	case accepted > w.generation:
-		return true, exitStatus{exitFailed, fmt.Errorf("generation %d will not be rolled out: the newer generation %d is already in effect", w.generation, accepted)}
+		return true, exitStatus{exitFailed,
+			fmt.Errorf("generation %d will not be rolled out: the newer generation %d is already in effect",
+				w.generation, accepted)}
 	case refused == nil:
 	case r.View.Source.Generation == w.generation:
 		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
 	case r.View.Source.Generation == 0 && r.View.Source.Answered.After(w.began):
 		// An unparsable document has no generation, and the source has been polled since the watch
 		// began.
-		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was not found, and the newest desired state was rejected: %s", w.generation, refused.Reason)}
+		return true, exitStatus{exitRefused,
+			fmt.Errorf("generation %d was not found, and the newest desired state was rejected: %s",
+				w.generation, refused.Reason)}
 	}
 	return true, nil
 }
@@ -168,7 +176,8 @@ func outdated(r ferryman.Report) error {
 	if refused == nil {
 		return nil
 	}
-	return exitStatus{exitRefused, fmt.Errorf("the newest desired state was rejected, and nothing was changed: %s", refused.Reason)}
+	return exitStatus{exitRefused,
+		fmt.Errorf("the newest desired state was rejected, and nothing was changed: %s", refused.Reason)}
 }
 
 // verdict returns an error unless all parts of a finished rollout are complete.
@@ -188,5 +197,6 @@ func verdict(r ferryman.Rollout) error {
 	if len(bad) == 0 {
 		return nil
 	}
-	return exitStatus{exitFailed, fmt.Errorf("the rollout of generation %d is not complete: %s", r.Generation, strings.Join(bad, "; "))}
+	return exitStatus{exitFailed, fmt.Errorf("the rollout of generation %d is not complete: %s",
+		r.Generation, strings.Join(bad, "; "))}
 }

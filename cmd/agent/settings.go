@@ -11,7 +11,7 @@ import (
 	"ferryman/agent/setup"
 )
 
-// defaultConfig is where an agent's configuration is.
+// defaultConfig is the default path of the agent's configuration.
 const defaultConfig = setup.DefaultConfig
 
 // socketEnv is the variable that names the control socket for the commands.

@@ -32,7 +32,7 @@ stops nothing.`,
 			if os.Geteuid() != 0 && root == "" {
 				return errors.New("setup: root is required to write to /etc; run `sudo ferryman setup`")
 			}
-			syscall.Umask(0o022) // polkit reads what it writes, and the agent's user gets through what it makes
+			syscall.Umask(0o022) // polkit must read the new files, and the agent must traverse the new directories
 			h := setup.Host{Root: root, Out: c.OutOrStdout()}
 			if remove {
 				if err := h.Remove(); err != nil {
@@ -74,8 +74,8 @@ stops nothing.`,
 	return c
 }
 
-// removeInterlocks only reports a failure, so that the package can be removed even if the
-// configuration is unusable.
+// removeInterlocks prints a failure instead of returning it, so that the package can be removed
+// even if the configuration is unusable.
 func removeInterlocks(ctx context.Context, path string, out io.Writer) {
 	cfg, err := loadConfig(path)
 	if err == nil {

@@ -38,7 +38,8 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 			}
 			trusted := strings.TrimSuffix(out, ".key") + ".pub"
 			if _, err := os.Lstat(trusted); err == nil {
-				return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out", ferryman.ErrConflict, trusted)
+				return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out",
+					ferryman.ErrConflict, trusted)
 			}
 			if err := writeNew(out, private, 0o600); err != nil {
 				return err
@@ -111,8 +112,9 @@ by the same key. Use - to read standard input.`,
 			if err != nil {
 				return unusable(err)
 			}
-			say(c, "signed by %s: cluster %s, generation %d; total signatures: %d", strings.Join(by, ", "), doc.Cluster, doc.Generation, len(e.Signatures))
-			if why := expired(doc); why != "" { // other signatures of what is in force are taken all the same
+			say(c, "signed by %s: cluster %s, generation %d; total signatures: %d",
+				strings.Join(by, ", "), doc.Cluster, doc.Generation, len(e.Signatures))
+			if why := expired(doc); why != "" { // only a warning: the active desired state can still be re-signed
 				say(c, "warning: %s", why)
 			}
 			_, err = fmt.Fprintf(c.OutOrStdout(), "%s\n", signed)
@@ -125,7 +127,8 @@ by the same key. Use - to read standard input.`,
 func desiredVerifyCommand() *cobra.Command {
 	var paths []string
 	var need int
-	c := &cobra.Command{Use: "verify --keys FILE ENVELOPE", Short: "Verify a signed desired state and print it", Args: cobra.ExactArgs(1),
+	c := &cobra.Command{Use: "verify --keys FILE ENVELOPE",
+		Short: "Verify a signed desired state and print it", Args: cobra.ExactArgs(1),
 		Long: `Verify that enough trusted keys signed an envelope, and print the desired state in
 it. The command does not check whether the cluster would accept that state. Use - to
 read standard input.`,
@@ -153,7 +156,8 @@ read standard input.`,
 			if err != nil {
 				return err
 			}
-			say(c, "%s is valid: cluster %s, generation %d, signed by %s", name, doc.Cluster, doc.Generation, strings.Join(signers, ", "))
+			say(c, "%s is valid: cluster %s, generation %d, signed by %s",
+				name, doc.Cluster, doc.Generation, strings.Join(signers, ", "))
 			if why := expired(doc); why != "" {
 				say(c, "warning: %s", why)
 			}

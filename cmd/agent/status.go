@@ -38,7 +38,8 @@ access to the nodes.`,
 	return c
 }
 
-// statusData is the report as `status -o json` prints it, with Writes also under an older leader.
+// statusData returns the output of `status -o json`. It computes Writes, which an older leader does
+// not report.
 func statusData(r ferryman.Report) any {
 	r.Writes = r.AssessWrites()
 	return r

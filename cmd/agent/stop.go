@@ -34,7 +34,9 @@ agent.yaml, and a node with leave_on_terminate leaves the cluster permanently.`,
 					return fmt.Errorf("%w: the agent was not stopped", ferryman.ErrRefused)
 				}
 			}
-			if err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error { return client.Stop(ctx, r) }); err != nil {
+			if err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+				return client.Stop(ctx, r)
+			}); err != nil {
 				return err
 			}
 			say(c, "the agent is stopping; `ferryman status` on another node shows when its maintenance period ends")

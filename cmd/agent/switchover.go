@@ -140,9 +140,9 @@ func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err err
 		}
 	}
 	switch {
-	case !begun: // an agent that is behind does not know of it yet
+	case !begun: // a lagging agent has not seen the switchover yet
 		return false, nil
-	case now.State.Switchover != nil, now.State.Failover != nil: // the latter ends it when the old primary is lost
+	case now.State.Switchover != nil, now.State.Failover != nil: // a failover takes over if the primary fails
 		return false, nil
 	case now.State.Primary.Epoch > before.State.Primary.Epoch && primaryOf(now) == to:
 		return true, nil
@@ -184,7 +184,8 @@ func successor(r ferryman.Report, named []string) (string, error) {
 }
 
 func nodeOf(r ferryman.Report, m ferryman.Member) upgrade.Node {
-	n := upgrade.Node{Member: m, View: r.View.Nodes[m.ID], Suffrage: r.View.Raft[m.ID], Leader: m.ID == r.View.Self, Primary: m.ID == r.State.Primary.Node}
+	n := upgrade.Node{Member: m, View: r.View.Nodes[m.ID], Suffrage: r.View.Raft[m.ID],
+		Leader: m.ID == r.View.Self, Primary: m.ID == r.State.Primary.Node}
 	n.Settings = r.State.Settings(m.ID)
 	if r.State.Rollout.Open() {
 		_, n.Carried = r.State.Rollout.Passages[m.ID]

@@ -129,7 +129,7 @@ func (v *viewer) ask(ctx context.Context, client *rpc.ControlClient) (ferryman.R
 func (v *viewer) over(c *cobra.Command, p page) error {
 	switch {
 	case p.done == nil:
-		return nil // it was watched for as long as it was wanted
+		return nil // a watch without an end condition cannot fail
 	case c.Context().Err() != nil:
 		return exitStatus{exitFailed, errors.New("interrupted")}
 	}
@@ -164,7 +164,8 @@ func (v *viewer) next(w io.Writer, r ferryman.Report, p page, live, first bool) 
 // news reports whether two reports differ in more than their times and positions.
 func news(old, now ferryman.Report) bool { return digest(old) != digest(now) }
 
-// digest is what a page shows, without ages and positions. Maps print sorted.
+// digest summarizes the report, omitting ages and replication positions. It is deterministic
+// because fmt prints maps in sorted order.
 func digest(r ferryman.Report) string {
 	var open []uint64
 	for _, s := range r.State.Ledger {

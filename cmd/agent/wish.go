@@ -21,7 +21,7 @@ type wish struct {
 	short string
 	long  string
 	args  cobra.PositionalArgs // none if nil
-	lasts bool                 // it may end by itself, after --for
+	lasts bool                 // the request can expire (--for)
 	about func(*ferryman.Request, []string)
 	said  string
 	// dry prints what the request would do; nil if the command has no --dry-run.
@@ -88,7 +88,7 @@ func agreed(c *cobra.Command, question string) bool {
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "%s [y/N] ", question)
 	var answer string
-	_, _ = fmt.Fscanln(c.InOrStdin(), &answer) // no answer is a no
+	_, _ = fmt.Fscanln(c.InOrStdin(), &answer) // no answer means no
 	return strings.EqualFold(answer, "y") || strings.EqualFold(answer, "yes")
 }
 

@@ -16,7 +16,8 @@ import (
 // Challenge implements rpc.Direct.
 func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 	if m.cfg.Group.State().Format < ferryman.FormatControls || m.Holder.Status() == nil {
-		return rpc.Challenge{}, fmt.Errorf("%w: this node does not hold a primary's lease that failsafe confirmations could extend", ferryman.ErrRefused)
+		return rpc.Challenge{}, fmt.Errorf("%w: this node does not hold a primary's lease that "+
+			"failsafe confirmations could extend", ferryman.ErrRefused)
 	}
 	return rpc.Challenge{BootID: m.cfg.BootID, At: m.cfg.Clock()}, nil
 }
@@ -28,7 +29,8 @@ func (m *Manager) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 		return fmt.Errorf("%w: a node can send a failsafe lease confirmation only for itself", ferryman.ErrRefused)
 	}
 	if req.Challenge.BootID != m.cfg.BootID || req.Challenge.At > m.cfg.Clock() {
-		return fmt.Errorf("%w: the failsafe lease confirmation answers a challenge that this agent did not issue", ferryman.ErrRefused)
+		return fmt.Errorf("%w: the failsafe lease confirmation answers a challenge that this agent did not issue",
+			ferryman.ErrRefused)
 	}
 	m.confirmations.Add(req.Node, lease.Confirmation{
 		At: req.Challenge.At, Length: min(req.Length, contacts.LeaseTTL(s)).Std(), Members: req.Members,

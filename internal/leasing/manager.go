@@ -75,7 +75,8 @@ func New(cfg Config) *Manager {
 func (m *Manager) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewReply, error) {
 	caller, ok := rpc.CallerFrom(ctx)
 	if !ok {
-		return rpc.RenewReply{}, fmt.Errorf("cannot renew the primary's lease: %w: the calling node is not identified", ferryman.ErrInvalid)
+		return rpc.RenewReply{}, fmt.Errorf("cannot renew the primary's lease: %w: the calling node is not identified",
+			ferryman.ErrInvalid)
 	}
 	id, _, _ := peers.Directory{Store: m.cfg.Group.Store}.MemberByName(caller.Name)
 	length, err := m.grant(ctx, ferryman.NodeID(id), req.Epoch)

@@ -50,7 +50,8 @@ type Cluster struct {
 // New creates the demo's directory with a copy of the program, the cluster's CA and the releases.
 func New(ctx context.Context, eng Engine, program string) (*Cluster, error) {
 	if dir := os.Getenv(insideEnv); dir != "" {
-		return nil, fmt.Errorf("a child process of the demo in %s tried to start another demo; the demo must be run from the ferryman binary", dir)
+		return nil, fmt.Errorf("a child process of the demo in %s tried to start another demo; "+
+			"the demo must be run from the ferryman binary", dir)
 	}
 	dir, err := os.MkdirTemp("", dirPattern)
 	if err != nil {
@@ -65,7 +66,8 @@ func New(ctx context.Context, eng Engine, program string) (*Cluster, error) {
 }
 
 func Open(dir string) *Cluster {
-	return &Cluster{Dir: dir, Program: filepath.Join(dir, "ferryman"), Document: filepath.Join(dir, documentFile), Network: loopback{}}
+	return &Cluster{Dir: dir, Program: filepath.Join(dir, "ferryman"),
+		Document: filepath.Join(dir, documentFile), Network: loopback{}}
 }
 
 func (s *Cluster) fill(ctx context.Context, program string) error {
@@ -159,7 +161,8 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 }
 
 func (s *Cluster) provisioner(log *slog.Logger) *apiserver.Process {
-	return &apiserver.Process{Base: filepath.Join(s.Dir, "hosts"), Prepare: s.prepareHost, StopTimeout: 10 * time.Second, Log: log}
+	return &apiserver.Process{Base: filepath.Join(s.Dir, "hosts"), Prepare: s.prepareHost,
+		StopTimeout: 10 * time.Second, Log: log}
 }
 
 // Processes returns a provisioner for inspecting and killing the demo's hosts.

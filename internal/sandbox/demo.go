@@ -51,7 +51,8 @@ func Run(ctx context.Context, o Options) (err error) {
 			st.introduce(o.Out)
 		case errors.Is(err, ErrBroken):
 			err = errors.Join(err, st.leave())
-			fmt.Fprintf(o.Out, "The agent logs have been kept: %s\nTo remove them: %s demo --stop %s\n", filepath.Join(st.Dir, "hosts", "*", "agent.log"), st.Program, st.Dir)
+			fmt.Fprintf(o.Out, "The agent logs have been kept: %s\nTo remove them: %s demo --stop %s\n",
+				filepath.Join(st.Dir, "hosts", "*", "agent.log"), st.Program, st.Dir)
 		default:
 			err = errors.Join(err, st.Destroy())
 		}

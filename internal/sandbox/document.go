@@ -35,7 +35,8 @@ func (s *Cluster) FirstDocument() (ferryman.Document, error) {
 		Database: ferryman.Database{Engine: s.Engine.Name(), Version: first,
 			Failover: ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: ferryman.Duration(2 * time.Second)}},
 		Releases: map[string]ferryman.Release{},
-		Rollout:  ferryman.Policy{Bake: ferryman.Duration(time.Second), MinHealthy: ferryman.Duration(time.Second), StepDeadline: ferryman.Duration(30 * time.Second)},
+		Rollout: ferryman.Policy{Bake: ferryman.Duration(time.Second),
+			MinHealthy: ferryman.Duration(time.Second), StepDeadline: ferryman.Duration(30 * time.Second)},
 	}
 	one := 1
 	d.Rollout.Canary = &one

@@ -66,7 +66,8 @@ func (DemoEngine) Versions() (string, string, string) { return "1.0.0", "1.1.0",
 
 func (e DemoEngine) Prepare(_ context.Context, dir, program string) error {
 	first, next, broken := e.Versions()
-	for _, r := range []demodb.Release{{Version: first}, {Version: next}, {Version: broken, Faults: demodb.Faults{NoStart: true}}} {
+	for _, r := range []demodb.Release{{Version: first}, {Version: next},
+		{Version: broken, Faults: demodb.Faults{NoStart: true}}} {
 		a, err := r.WriteArchive(filepath.Join(dir, ArchiveName(e.Name(), r.Version)), program)
 		if err != nil {
 			return err
@@ -111,7 +112,8 @@ func NewRedisEngine() (Engine, error) {
 	if dir := os.Getenv(ReleasesEnv); dir != "" {
 		archives, err := filepath.Glob(filepath.Join(dir, "redis-*.tar.gz"))
 		if err != nil || len(archives) != 2 {
-			return nil, fmt.Errorf("%s=%s contains %d release tarballs instead of two; create them with scripts/redis-releases", ReleasesEnv, dir, len(archives))
+			return nil, fmt.Errorf("%s=%s contains %d release tarballs instead of two; "+
+				"create them with scripts/redis-releases", ReleasesEnv, dir, len(archives))
 		}
 		// u10 sorts before u7 as text: the longer name is the newer build.
 		if len(archives[0]) > len(archives[1]) {
@@ -181,7 +183,8 @@ func (e RedisEngine) Prepare(_ context.Context, dir, _ string) error {
 }
 
 func (e RedisEngine) archive(dir, version, program string) error {
-	a, err := dbhooks.WriteRelease(filepath.Join(dir, ArchiveName(e.Name(), version)), "redis-server", program, map[string]string{"version": version})
+	a, err := dbhooks.WriteRelease(filepath.Join(dir, ArchiveName(e.Name(), version)), "redis-server",
+		program, map[string]string{"version": version})
 	if err != nil {
 		return err
 	}

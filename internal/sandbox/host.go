@@ -73,7 +73,8 @@ func (s *Cluster) Command(dir, peer string) (apiserver.Command, error) {
 	}
 	n, err := strconv.Atoi(port)
 	agent := []string{s.Program, "agent", "--config", filepath.Join(dir, "agent.yaml")}
-	return apiserver.Command{Exec: append(s.Network.Enter(filepath.Base(dir)), agent...), Env: Environment(), Dir: dir, Port: n}, err
+	return apiserver.Command{Exec: append(s.Network.Enter(filepath.Base(dir)), agent...),
+		Env: Environment(), Dir: dir, Port: n}, err
 }
 
 // Network provides the hosts' network.
@@ -118,7 +119,8 @@ func (s *Cluster) addresses() ([]string, error) {
 func (s *Cluster) Config(name, dir, peer, database string, join []string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "node: {name: %s, address: %q, listen: %q}\n", name, peer, peer)
-	fmt.Fprintf(&b, "data_dir: %q\ncontrol_socket: %q\ntls: {dir: %q}\n", filepath.Join(dir, "data"), filepath.Join(dir, "agent.sock"), filepath.Join(dir, "tls"))
+	fmt.Fprintf(&b, "data_dir: %q\ncontrol_socket: %q\ntls: {dir: %q}\n",
+		filepath.Join(dir, "data"), filepath.Join(dir, "agent.sock"), filepath.Join(dir, "tls"))
 	if len(join) > 0 {
 		fmt.Fprintf(&b, "join: [%s]\n", strings.Join(join, ", "))
 	}

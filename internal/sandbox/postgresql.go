@@ -30,7 +30,8 @@ const PostgresPassword = "demo"
 func NewPostgresEngine() (Engine, error) {
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres")
 	if len(found) == 0 {
-		return nil, fmt.Errorf("no PostgreSQL installation found in /usr/lib/postgresql; install one, such as Debian's postgresql-15")
+		return nil, fmt.Errorf("no PostgreSQL installation found in /usr/lib/postgresql; install one, " +
+			"such as Debian's postgresql-15")
 	}
 	if os.Getuid() == 0 {
 		return nil, fmt.Errorf("PostgreSQL cannot run as root; start the demo as another user")
@@ -58,7 +59,8 @@ func (e PostgresEngine) Prepare(ctx context.Context, dir, _ string) error {
 		err = os.MkdirAll(agents, 0o700)
 	}
 	if err == nil {
-		err = os.WriteFile(filepath.Join(agents, "login.yaml"), fmt.Appendf(nil, "database: {password_file: %q}\n", password), 0o600)
+		err = os.WriteFile(filepath.Join(agents, "login.yaml"),
+			fmt.Appendf(nil, "database: {password_file: %q}\n", password), 0o600)
 	}
 	if err != nil {
 		return err
@@ -85,7 +87,8 @@ func (e PostgresEngine) archive(ctx context.Context, dir, version string, broken
 	}
 	major := filepath.Base(filepath.Dir(filepath.Dir(e.Program)))
 	bin := "lib/postgresql/" + major + "/bin"
-	args := []string{"-C", home, "release.json", "bin", "-C", "/usr", "--exclude=bitcode", "--exclude=en_us.*", "lib/postgresql/" + major, "share/postgresql/" + major}
+	args := []string{"-C", home, "release.json", "bin", "-C", "/usr", "--exclude=bitcode",
+		"--exclude=en_us.*", "lib/postgresql/" + major, "share/postgresql/" + major}
 	if broken {
 		args, bin = args[:4], ""
 		err = os.Mkdir(filepath.Join(home, "bin"), 0o755)
@@ -99,7 +102,8 @@ func (e PostgresEngine) archive(ctx context.Context, dir, version string, broken
 		return err
 	}
 	to := filepath.Join(dir, ArchiveName(e.Name(), version))
-	if out, err := exec.CommandContext(ctx, "tar", append([]string{"-czf", to, "--owner=0", "--group=0"}, args...)...).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(ctx, "tar",
+		append([]string{"-czf", to, "--owner=0", "--group=0"}, args...)...).CombinedOutput(); err != nil {
 		return fmt.Errorf("tar: %w: %s", err, out)
 	}
 	a, err := DescribeArchive(to)

@@ -33,7 +33,8 @@ func (p *Session) summary(w io.Writer) {
 	}
 	if len(p.nodeTimes) > 0 {
 		slices.Sort(p.nodeTimes)
-		fmt.Fprintf(w, "Upgrade time per node: %s to %s\n", p.nodeTimes[0].Round(time.Millisecond), p.nodeTimes[len(p.nodeTimes)-1].Round(time.Millisecond))
+		fmt.Fprintf(w, "Upgrade time per node: %s to %s\n",
+			p.nodeTimes[0].Round(time.Millisecond), p.nodeTimes[len(p.nodeTimes)-1].Round(time.Millisecond))
 	}
 	fmt.Fprintf(w, "Total time: %.0fs\n", time.Since(p.began).Seconds())
 	switch {

@@ -85,7 +85,8 @@ func (v *view) watch(ctx context.Context, p *Session) <-chan struct{} {
 }
 
 // told lists the event kinds that the demo prints. Step events would be too many.
-var told = []string{"document", "rollout", "passage", "primary", "lease", "switchover", "failover", "member", "quarantine", "database", "data", "cluster"}
+var told = []string{"document", "rollout", "passage", "primary", "lease", "switchover", "failover",
+	"member", "quarantine", "database", "data", "cluster"}
 
 func (v *view) events(r ferryman.Report) {
 	if r.State.LastEvent == v.seen {
@@ -105,7 +106,9 @@ func (v *view) events(r ferryman.Report) {
 func (v *view) draw(r ferryman.Report, p *Session, current string) {
 	lines := picture(r)
 	acked, since, gap := p.Writer.Seen(current)
-	lines = append(lines, fmt.Sprintf("%d writes acknowledged, the latest %s ago; longest write pause in this scenario %s", acked, since.Round(time.Millisecond), gap.Round(time.Millisecond)))
+	lines = append(lines,
+		fmt.Sprintf("%d writes acknowledged, the latest %s ago; longest write pause in this scenario %s",
+			acked, since.Round(time.Millisecond), gap.Round(time.Millisecond)))
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.wipe()

@@ -125,8 +125,9 @@ func (u *Units) Start(ctx context.Context, want systemd.Unit) error {
 	}
 	n.starts++
 	start := n.starts
-	n.status = systemd.UnitStatus{State: systemd.StateRunning, Active: true, PID: 1000 + start, StartID: fmt.Sprintf("%s#%d", want.Name, start),
-		Since: time.Now(), ExitCode: -1}
+	n.status = systemd.UnitStatus{State: systemd.StateRunning, Active: true, PID: 1000 + start,
+		StartID: fmt.Sprintf("%s#%d", want.Name, start),
+		Since:   time.Now(), ExitCode: -1}
 	exit := func(code int) {
 		u.mu.Lock()
 		defer u.mu.Unlock()

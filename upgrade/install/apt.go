@@ -86,13 +86,16 @@ func (a Apt) mend(ctx context.Context, p ferryman.Package, keep Keep) error {
 		foreign := slices.ContainsFunc(halves, func(name string) bool {
 			return !slices.ContainsFunc(kept.Files, func(f KeptFile) bool { return f.Name == name })
 		})
-		own := slices.DeleteFunc(slices.Clone(kept.Files), func(f KeptFile) bool { return f.Extra && !slices.Contains(halves, f.Name) })
+		own := slices.DeleteFunc(slices.Clone(kept.Files), func(f KeptFile) bool {
+			return f.Extra && !slices.Contains(halves, f.Name)
+		})
 		if !foreign {
 			paths, err := keep.verify(p, own)
 			if err != nil {
 				return err
 			}
-			failed = change(ctx, a.Host, "dpkg", slices.Concat([]string{"--install", "--force-confdef", "--force-confold"}, paths)...)
+			failed = change(ctx, a.Host, "dpkg",
+				slices.Concat([]string{"--install", "--force-confdef", "--force-confold"}, paths)...)
 		}
 	}
 	err = unbroken(ctx, a)
@@ -245,7 +248,8 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 	out, err := run(ctx, a.Host, "", "apt-get", slices.Concat([]string{"install", "-s"}, aptAnswers, what)...)
 	if err != nil {
 		if strings.Contains(err.Error(), "--fix-broken install") {
-			return nil, fmt.Errorf("%w: an installed package has unmet dependencies; run apt-get -f install first: %w", errBroken, err)
+			return nil, fmt.Errorf("%w: an installed package has unmet dependencies; run apt-get -f install first: %w",
+				errBroken, err)
 		}
 		return nil, fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
 	}
@@ -276,10 +280,12 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 		return nil, fmt.Errorf("apt would do nothing when asked to install %s", strings.Join(what, " "))
 	}
 	if len(removes) > 0 {
-		return nil, fmt.Errorf("the installation would remove %s, which Ferryman never does; remove the conflicting packages manually first", strings.Join(removes, ", "))
+		return nil, fmt.Errorf("the installation would remove %s, which Ferryman never does; "+
+			"remove the conflicting packages manually first", strings.Join(removes, ", "))
 	}
 	if len(touches) > 0 {
-		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); upgrade these on every host first", strings.Join(touches, ", "))
+		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); "+
+			"upgrade these on every host first", strings.Join(touches, ", "))
 	}
 	return added, nil
 }
@@ -327,9 +333,11 @@ func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string,
 	if failed != nil {
 		now, err := a.Installed(ctx, p.Name)
 		if strings.Contains(failed.Error(), "Hash Sum mismatch") {
-			failed = fmt.Errorf("a package repository serves a file that does not match its own index; fix the repository: %w", failed)
+			failed = fmt.Errorf("a package repository serves a file that does not match its own index; "+
+				"fix the repository: %w", failed)
 		} else {
-			failed = NotReady{fmt.Errorf("cannot download %s %s from any package repository; check the repository and the network: %w", p.Name, p.Version, failed)}
+			failed = NotReady{fmt.Errorf("cannot download %s %s from any package repository; "+
+				"check the repository and the network: %w", p.Name, p.Version, failed)}
 			_, _ = a.versions(ctx, p.Name, true) // refresh a stale index for the next attempt
 		}
 		if err != nil || now != p.Version {
@@ -337,7 +345,8 @@ func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string,
 		}
 		if _, err := run(ctx, a.Host, dir, "dpkg-repack", p.Name); err != nil {
 			return "", fmt.Errorf("%w; the package is not in apt's cache %s either, "+
-				"and dpkg-repack could not rebuild it (%w); add a repository that has it, or install dpkg-repack", failed, aptCache, err)
+				"and dpkg-repack could not rebuild it (%w); add a repository that has it, or install dpkg-repack",
+				failed, aptCache, err)
 		}
 		pattern = p.Name + "_*.deb" // dpkg-repack leaves the epoch out
 	}

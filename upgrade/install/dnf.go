@@ -79,7 +79,8 @@ func (d Dnf) Installed(ctx context.Context, name string) (string, error) {
 }
 
 func (d Dnf) places() (changing, asking []string, database string) {
-	return []string{"/var/lib/dnf/rpmdb_lock.pid", "/var/lib/rpm/.rpm.lock"}, []string{"/var/cache/dnf/metadata_lock.pid", "/var/cache/dnf/download_lock.pid"}, "/var/lib/rpm"
+	return []string{"/var/lib/dnf/rpmdb_lock.pid", "/var/lib/rpm/.rpm.lock"},
+		[]string{"/var/cache/dnf/metadata_lock.pid", "/var/cache/dnf/download_lock.pid"}, "/var/lib/rpm"
 }
 
 func (d Dnf) broken(ctx context.Context) (string, error) {
@@ -139,7 +140,8 @@ func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, ow
 	}
 	if _, err := d.Host.Run(ctx, "", "env", append([]string{"SYSTEMD_OFFLINE=1", "rpm"}, args...)...); err != nil {
 		// rpm may have written files without updating its database.
-		return fmt.Errorf("rpm %s: %w\n%s counts as not installed until an installation succeeds (marker file %s)", args[0], err, p.Name, mark)
+		return fmt.Errorf("rpm %s: %w\n%s counts as not installed until an installation succeeds (marker file %s)",
+			args[0], err, p.Name, mark)
 	}
 	if _, err := run(ctx, d.Host, "", "sync"); err != nil {
 		return err
@@ -168,7 +170,8 @@ func (d Dnf) removes(ctx context.Context, paths []string, own []ferryman.Package
 		}
 		now, err := d.installed(ctx, f[0])
 		if err == nil && len(now) > 0 {
-			err = fmt.Errorf("the installation would remove %s, which Ferryman never does; remove the conflicting package manually first", f[0])
+			err = fmt.Errorf("the installation would remove %s, which Ferryman never does; "+
+				"remove the conflicting package manually first", f[0])
 		}
 		if err != nil {
 			return err

@@ -64,7 +64,8 @@ func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error)
 	case a.Size <= 0:
 		return nil, refuse("the tarball's size in the desired state is %d bytes; it must be positive", a.Size)
 	case u.User != nil:
-		return nil, errors.New("the URL contains a user name or password, which would appear in logs; use a URL without credentials")
+		return nil, errors.New("the URL contains a user name or password, which would appear in logs; " +
+			"use a URL without credentials")
 	case u.Scheme != "file" && u.Scheme != "http" && u.Scheme != "https", u.Scheme != "file" && u.Host == "":
 		return nil, errors.New("the URL must have the form http://host/…, https://host/… or file:///…")
 	case u.Scheme == "file" && u.Host != "" && u.Host != "localhost":
@@ -92,7 +93,8 @@ func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error)
 func other(has, size int64, who string) error {
 	err := refuse("%s %d bytes, but the desired state specifies %d", who, has, size)
 	if has < size {
-		return NotReady{fmt.Errorf("%w; in case the file is still being uploaded, the download will be retried automatically", err)}
+		return NotReady{fmt.Errorf("%w; in case the file is still being uploaded, "+
+			"the download will be retried automatically", err)}
 	}
 	return err
 }
@@ -138,7 +140,8 @@ func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f 
 			return resumed, err
 		}
 		if room < a.Size-have {
-			return resumed, fmt.Errorf("not enough disk space: the download needs %d bytes, but %s has %d bytes free: %w", a.Size-have, s.base, room, syscall.ENOSPC)
+			return resumed, fmt.Errorf("not enough disk space: the download needs %d bytes, but %s has %d bytes free: %w",
+				a.Size-have, s.base, room, syscall.ENOSPC)
 		}
 		if u.Scheme == "file" {
 			return false, copyLocal(ctx, a, u, f)
@@ -349,7 +352,8 @@ func verify(ctx context.Context, f *os.File, a ferryman.Archive) error {
 		return err
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); n != a.Size || got != a.SHA256 {
-		return refuse("the file has %d bytes and sha256 %s, but the desired state specifies %d bytes and %s", n, got, a.Size, a.SHA256)
+		return refuse("the file has %d bytes and sha256 %s, but the desired state specifies %d bytes and %s",
+			n, got, a.Size, a.SHA256)
 	}
 	_, err = f.Seek(0, io.SeekStart)
 	return err

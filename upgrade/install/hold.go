@@ -20,7 +20,8 @@ func holding(conf string, own []ferryman.Package) string {
 				main = i
 			}
 		}
-		if key, _, ok := strings.Cut(line, "="); ok && section == "[main]" && slices.Contains([]string{"exclude", "excludepkgs"}, strings.TrimSpace(key)) {
+		if key, _, ok := strings.Cut(line, "="); ok && section == "[main]" &&
+			slices.Contains([]string{"exclude", "excludepkgs"}, strings.TrimSpace(key)) {
 			at = i
 		}
 	}

@@ -25,7 +25,8 @@ type OnHost struct{}
 // aptEnv is the whole environment of the package manager and of package scripts. It disables
 // prompts, pagers and automatic service restarts.
 var aptEnv = []string{
-	"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8", "DEBIAN_FRONTEND=noninteractive", "UCF_FORCE_CONFFOLD=1",
+	"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8",
+	"DEBIAN_FRONTEND=noninteractive", "UCF_FORCE_CONFFOLD=1",
 	"NEEDRESTART_SUSPEND=1", "APT_LISTCHANGES_FRONTEND=none", "APT_LISTBUGS_FRONTEND=none",
 }
 

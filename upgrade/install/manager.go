@@ -276,7 +276,8 @@ func (m Manager) unlocked(ctx context.Context, locks []string) error {
 			return nil
 		}
 		if !time.Now().Before(end) {
-			return NotReady{fmt.Errorf("the package manager is locked: %s for more than %s; the operation will be retried once the lock is released", who, m.Patience)}
+			return NotReady{fmt.Errorf("the package manager is locked: %s for more than %s; "+
+				"the operation will be retried once the lock is released", who, m.Patience)}
 		}
 		select {
 		case <-ctx.Done():
@@ -306,7 +307,8 @@ func (m Manager) offered(ctx context.Context, p ferryman.Package) error {
 	}
 	if failed != nil {
 		return NotReady{fmt.Errorf("no package repository of this host offers %s %s (%s), "+
-			"and not all repositories could be refreshed; check the failing repository and the network: %w", p.Name, p.Version, has, failed)}
+			"and not all repositories could be refreshed; check the failing repository and the network: %w",
+			p.Name, p.Version, has, failed)}
 	}
 	return NotReady{fmt.Errorf("no package repository of this host offers %s %s (%s); correct the "+
 		"version or add a repository that has it; in case the package is still "+
@@ -355,7 +357,8 @@ func (m Manager) room(ctx context.Context, parts []ferryman.Package) error {
 			return err
 		}
 		if room < need.bytes {
-			return NotReady{fmt.Errorf("not enough disk space: the file system of %s has %d MiB free, but %d MiB is required", need.path, room>>20, need.bytes>>20)}
+			return NotReady{fmt.Errorf("not enough disk space: the file system of %s has %d MiB free, "+
+				"but %d MiB is required", need.path, room>>20, need.bytes>>20)}
 		}
 	}
 	return nil
@@ -388,7 +391,8 @@ func (m Manager) wayBack(ctx context.Context, name, now, dir string, files []Kep
 		err = m.keep(ctx, p, parts)
 	}
 	if err != nil {
-		return NotReady{fmt.Errorf("a rollback would be impossible because the installed version of %s (%s) cannot be cached: %w", name, now, err)}
+		return NotReady{fmt.Errorf("a rollback would be impossible because the installed version "+
+			"of %s (%s) cannot be cached: %w", name, now, err)}
 	}
 	if len(stay) == 0 {
 		return nil
@@ -396,7 +400,8 @@ func (m Manager) wayBack(ctx context.Context, name, now, dir string, files []Kep
 	// The old version is still installed, so anything that conflicts with it now would block the
 	// rollback.
 	if err := m.Tool.install(ctx, p, stay, nil, true); err != nil {
-		return fmt.Errorf("a rollback to %s %s would be impossible because it conflicts with dependencies of the new version: %w", name, now, err)
+		return fmt.Errorf("a rollback to %s %s would be impossible because it conflicts with "+
+			"dependencies of the new version: %w", name, now, err)
 	}
 	return nil
 }
@@ -417,7 +422,9 @@ func (m Manager) keep(ctx context.Context, p ferryman.Package, parts []ferryman.
 	return m.Keep.put(p, func(dir string) (files []KeptFile, err error) {
 		// Reuse cached files, which the repositories may no longer have.
 		for _, f := range kept.Files {
-			if slices.ContainsFunc(parts, func(part ferryman.Package) bool { return part.Name == f.Name && part.Version != f.Version }) {
+			if slices.ContainsFunc(parts, func(part ferryman.Package) bool {
+				return part.Name == f.Name && part.Version != f.Version
+			}) {
 				continue
 			}
 			paths, err := m.Keep.verify(p, []KeptFile{f})

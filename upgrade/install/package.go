@@ -99,7 +99,8 @@ func (s *Store) stagePackage(ctx context.Context, engine, version string, r ferr
 		if err != nil {
 			return err
 		}
-		return errors.Join(WriteFile(filepath.Join(dir, aboutName), about, 0o644), os.Symlink(programs, filepath.Join(dir, programsDir)))
+		return errors.Join(WriteFile(filepath.Join(dir, aboutName), about, 0o644),
+			os.Symlink(programs, filepath.Join(dir, programsDir)))
 	})
 	if err != nil {
 		return Installed{}, err

@@ -16,7 +16,8 @@ import (
 
 var (
 	// dnfAnswers make dnf non-interactive and let it see the packages that Ferryman holds.
-	dnfAnswers = []string{"-y", "-q", "--color=never", "--disableplugin=versionlock", "--disableexcludes=main", "--setopt=install_weak_deps=False",
+	dnfAnswers = []string{"-y", "-q", "--color=never", "--disableplugin=versionlock",
+		"--disableexcludes=main", "--setopt=install_weak_deps=False",
 		"--setopt=exit_on_lock=True"}
 	// unfetched are dnf 4's messages for a package that it found but could not download.
 	unfetched = []string{"Error downloading packages", "Failed to download metadata"}
@@ -24,7 +25,8 @@ var (
 )
 
 func (d Dnf) versions(ctx context.Context, name string, anew bool) (versions []string, err error) {
-	args := slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available", "--qf", "%{name} %{epoch}:%{version}-%{release} %{arch}", name})
+	args := slices.Concat([]string{"repoquery"}, dnfAnswers,
+		[]string{"--available", "--qf", "%{name} %{epoch}:%{version}-%{release} %{arch}", name})
 	if anew {
 		args = append(args, "--refresh")
 	}
@@ -55,7 +57,8 @@ func (d Dnf) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	if installed {
 		out, err = run(ctx, d.Host, "", "rpm", "-q", "--requires", p.Name)
 	} else {
-		out, err = run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available", "--requires", nevr(p)})...)
+		out, err = run(ctx, d.Host, "", dnf,
+			slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available", "--requires", nevr(p)})...)
 	}
 	if err != nil {
 		return nil, err
@@ -104,7 +107,8 @@ func nevrs(parts []ferryman.Package) (out []string) {
 }
 
 func (d Dnf) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {
-	out, err := run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available", "--qf", "%{downloadsize} %{installsize}"}, nevrs(parts))...)
+	out, err := run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers,
+		[]string{"--available", "--qf", "%{downloadsize} %{installsize}"}, nevrs(parts))...)
 	if err != nil {
 		return 0, 0 // rpm also checks the disk space
 	}
@@ -122,7 +126,8 @@ func (d Dnf) sizes(ctx context.Context, parts []ferryman.Package) (files, unpack
 func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
 	if err := d.download(ctx, dir, "install", parts); err != nil {
 		if slices.ContainsFunc(unfetched, func(words string) bool { return strings.Contains(err.Error(), words) }) {
-			return nil, NotReady{fmt.Errorf("cannot download %s from any package repository; check the repository and the network: %w", strings.Join(nevrs(parts), ", "), err)}
+			return nil, NotReady{fmt.Errorf("cannot download %s from any package repository; "+
+				"check the repository and the network: %w", strings.Join(nevrs(parts), ", "), err)}
 		}
 		return nil, fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
 	}
@@ -163,7 +168,8 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 		}
 	}
 	if len(touches) > 0 {
-		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); upgrade these on every host first", strings.Join(touches, ", "))
+		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); "+
+			"upgrade these on every host first", strings.Join(touches, ", "))
 	}
 	return files, nil
 }
@@ -206,7 +212,8 @@ func (d Dnf) regather(ctx context.Context, dir string, parts []ferryman.Package)
 	if len(missing) > 0 {
 		if err := d.download(ctx, dir, "reinstall", missing); err != nil {
 			return nil, fmt.Errorf("%w; the package is not in dnf's caches (%s) either; "+
-				"add a repository that has it, or copy its file into one of those directories", err, strings.Join(dnfCaches, ", "))
+				"add a repository that has it, or copy its file into one of those directories",
+				err, strings.Join(dnfCaches, ", "))
 		}
 	}
 	files, err := d.read(ctx, dir)
@@ -224,7 +231,9 @@ func (d Dnf) regather(ctx context.Context, dir string, parts []ferryman.Package)
 // repository names. read checks the signatures instead. --nogpgcheck would also disable the check
 // of the repository metadata.
 func (d Dnf) download(ctx context.Context, dir, verb string, parts []ferryman.Package) error {
-	_, err := run(ctx, d.Host, dir, dnf, slices.Concat([]string{verb, "--downloadonly", "--downloaddir=" + dir, "--setopt=*.gpgcheck=0"}, dnfAnswers, nevrs(parts))...)
+	_, err := run(ctx, d.Host, dir, dnf,
+		slices.Concat([]string{verb, "--downloadonly", "--downloaddir=" + dir, "--setopt=*.gpgcheck=0"},
+			dnfAnswers, nevrs(parts))...)
 	return err
 }
 
@@ -266,7 +275,8 @@ func (d Dnf) read(ctx context.Context, dir string) (files []KeptFile, err error)
 			return nil, err
 		}
 		if slices.ContainsFunc(now, func(o rpm) bool { return o.arch != r.arch && o.arch != "noarch" && r.arch != "noarch" }) {
-			return nil, fmt.Errorf("%s is installed for architecture %s, but the new package is for %s; remove the installed package first", r.Name, now[0].arch, r.arch)
+			return nil, fmt.Errorf("%s is installed for architecture %s, but the new package is for %s; "+
+				"remove the installed package first", r.Name, now[0].arch, r.arch)
 		}
 		f := KeptFile{Package: r.Package, File: r.Name + "-" + escaped(r.Version) + "." + r.arch + ".rpm"}
 		if err := os.Rename(path, filepath.Join(dir, f.File)); err != nil {

@@ -100,7 +100,8 @@ func Open(base string, o Options) (*Store, error) {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	return &Store{
-		base: base, client: newClient(o.Client, o.Tokens), tokens: o.Tokens, log: o.Log, limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages,
+		base: base, client: newClient(o.Client, o.Tokens), tokens: o.Tokens, log: o.Log,
+		limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages,
 		write: WriteFile,
 		busy:  make(chan struct{}, 1), backOff: 200 * time.Millisecond, stallAfter: 30 * time.Second,
 	}, nil
@@ -176,8 +177,10 @@ func (s *Store) installed(engine, name string) (Installed, error) {
 		return Installed{}, fmt.Errorf("%s: %w: %w", dir, ErrNotStaged, err)
 	}
 	// The marker must match the directory's name, or the directory was copied or renamed manually.
-	if sha, err := identify(in.Engine, in.Version, in.SHA256); err != nil || in.Engine != engine || releaseName(in.Version, sha) != name {
-		return Installed{}, fmt.Errorf("%s: %w: the directory's .complete file describes a different release (%s %s)", dir, ErrNotStaged, in.Engine, in.Version)
+	if sha, err := identify(in.Engine, in.Version, in.SHA256); err != nil || in.Engine != engine ||
+		releaseName(in.Version, sha) != name {
+		return Installed{}, fmt.Errorf("%s: %w: the directory's .complete file describes a different release (%s %s)",
+			dir, ErrNotStaged, in.Engine, in.Version)
 	}
 	if in.Package != nil && (in.Package.Check() != nil || Digest(in.Release()) != in.SHA256) {
 		return Installed{}, fmt.Errorf("%s: %w: the directory's .complete file describes a different package", dir, ErrNotStaged)

@@ -104,7 +104,8 @@ func (s *Store) Alone(ctx context.Context, engine, slot string) error {
 
 func (s *Store) turn(ctx context.Context, engine, version, digest, current, previous string) error {
 	if in, err := s.find(engine, version, digest); err == nil {
-		if now, err := s.linked(engine, current); err == nil && now.Path == in.Path && (in.Package == nil || s.unlike(*in.Package) == nil) {
+		if now, err := s.linked(engine, current); err == nil && now.Path == in.Path &&
+			(in.Package == nil || s.unlike(*in.Package) == nil) {
 			return nil // without the lock, so that a download cannot delay restarting a crashed database
 		}
 	}
@@ -144,7 +145,8 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 		return nil
 	}
 	if err := s.share(in); err != nil {
-		return fmt.Errorf("cannot switch this node's other services to release %s %s (package %s %s): %w", engine, version, in.Package.Name, in.Package.Version, err)
+		return fmt.Errorf("cannot switch this node's other services to release %s %s (package %s %s): %w",
+			engine, version, in.Package.Name, in.Package.Version, err)
 	}
 	return nil
 }

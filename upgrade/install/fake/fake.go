@@ -73,7 +73,8 @@ func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Re
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stages++
-	in = install.Installed{Engine: engine, Version: version, SHA256: sha, Package: r.Package, Time: time.Now(), Path: Path(engine, version, sha)}
+	in = install.Installed{Engine: engine, Version: version, SHA256: sha, Package: r.Package,
+		Time: time.Now(), Path: Path(engine, version, sha)}
 	if r.Archive != nil {
 		in.Size = r.Archive.Size
 	}

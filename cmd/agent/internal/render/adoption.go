@@ -19,7 +19,8 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 	}
 	v := rep.View.Nodes[m.ID]
 	if rep.State.Primary.Epoch > 0 {
-		return fmt.Errorf("%w: the cluster already has a database, with %s as its primary", ferryman.ErrRefused, r.name(rep.State.Primary.Node))
+		return fmt.Errorf("%w: the cluster already has a database, with %s as its primary",
+			ferryman.ErrRefused, r.name(rep.State.Primary.Node))
 	}
 	i := slices.IndexFunc(v.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Instance.Initialised })
 	if i < 0 {
@@ -52,7 +53,8 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 				aside = "; its existing data are preserved if they have diverged"
 			}
 		}
-		if theirs, _ := rep.View.Nodes[o.ID].Status.Service(s.Slot); theirs.Instance.Streaming && theirs.Instance.History == s.Instance.History {
+		if theirs, _ := rep.View.Nodes[o.ID].Status.Service(s.Slot); theirs.Instance.Streaming &&
+			theirs.Instance.History == s.Instance.History {
 			step("keep %s as its replica", o.Name)
 			continue
 		}

@@ -14,7 +14,7 @@ type LocalView struct {
 	Time   time.Time
 	Status ferryman.NodeStatus
 	State  ferryman.State
-	Leader string // its name, if the node believes to know one
+	Leader string // the leader's name, if the node knows of one
 	// LeaderContact is when the node last heard from a leader; zero if it never has.
 	LeaderContact time.Time
 }
@@ -33,7 +33,8 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	var rows [][]text
 	for _, s := range v.Status.Services {
 		in := s.Instance
-		rows = append(rows, []text{{s: s.Slot}, {s: orDash(in.Version)}, role(s), {s: position(in)}, {s: lag(in, 0)}, r.serviceState(ferryman.NodeView{}, s)})
+		rows = append(rows, []text{{s: s.Slot}, {s: orDash(in.Version)}, role(s), {s: position(in)},
+			{s: lag(in, 0)}, r.serviceState(ferryman.NodeView{}, s)})
 	}
 	if len(rows) > 0 {
 		p.table("  ", []string{"SERVICE", "VERSION", "ROLE", positionHeading(v.Status.Services), "LAG", "STATE"}, rows)

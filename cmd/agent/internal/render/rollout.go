@@ -33,7 +33,8 @@ func History(w io.Writer, rep ferryman.Report, o Options) error {
 		r.oneRollout(p, one)
 		for _, part := range ferryman.Parts {
 			for _, c := range one.Parts[part].Carried {
-				p.printf("          updated %s in %s", strings.TrimSpace(r.name(c.Node)+" "+c.Version), took(c.Ended.Sub(c.Began)))
+				p.printf("          updated %s in %s",
+					strings.TrimSpace(r.name(c.Node)+" "+c.Version), took(c.Ended.Sub(c.Began)))
 			}
 		}
 	}

@@ -261,7 +261,8 @@ func (r report) attention(p *page) {
 		if h.Answered {
 			state = "confirmed"
 		}
-		add(dim, "hosts", fmt.Sprintf("requested a total of %d hosts from the api-server %s ago, %s", h.Total, r.ago(h.At), state))
+		add(dim, "hosts", fmt.Sprintf("requested a total of %d hosts from the api-server %s ago, %s",
+			h.Total, r.ago(h.At), state))
 	}
 	for _, m := range r.members() {
 		if v := r.View.Nodes[m.ID].Status; v.Installed != "" {

@@ -9,7 +9,7 @@ import (
 	"ferryman"
 )
 
-// style is how a text looks on a terminal that has colours.
+// style is the appearance of text on a colour terminal.
 type style string
 
 const (
@@ -58,8 +58,8 @@ func (p *page) heading(format string, args ...any) {
 	p.line(text{fmt.Sprintf(format, args...), bold})
 }
 
-// table writes rows in columns; the first row is the heading. Widths are those
-// of what is seen, which text/tabwriter cannot do for coloured text.
+// table writes rows in columns, below heading if it is not nil. Column widths count only visible
+// characters, which text/tabwriter cannot do for coloured text.
 func (p *page) table(indent string, heading []string, rows [][]text) {
 	all := make([][]text, 0, len(rows)+1)
 	if heading != nil {

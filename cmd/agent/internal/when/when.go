@@ -13,8 +13,8 @@ import (
 var absolute = regexp.MustCompile(`(?i)^(?:(\d{4}-\d\d-\d\d|today|tomorrow)[T ])?` +
 	`(\d\d?)(?::(\d\d)(?::(\d\d(?:\.\d+)?))?)?(?: ?([ap]m)\b)? ?([a-z+-]\S*)?$`)
 
-// Parse returns the time that text names, which must be after now. Without a zone, that of now
-// applies; without a day, today. Parse refuses whatever could mean two different times.
+// Parse returns the time that text names, which must be after now. The zone defaults to now's zone
+// and the day to today. Parse rejects ambiguous input.
 func Parse(text string, now time.Time) (time.Time, error) {
 	text = strings.Join(strings.Fields(text), " ")
 	t, err := parse(text, now)
