@@ -9,31 +9,31 @@ import (
 )
 
 const (
-	// turnAgain is how often the loop that fences goes round while nothing happens, and hung how
-	// long it may take for that. A try to kill takes killTime.
+	// turnAgain is the idle interval of the fencing loop, and hung is how long an iteration may
+	// take before the loop counts as stalled. One kill attempt takes up to killTime.
 	turnAgain = 250 * time.Millisecond
 	hung      = 2 * killTime
 )
 
-// active is the guard that holds the lock: it answers, and it fences.
+// active is the guard that holds the lock. It serves requests and fences the database.
 type active struct {
 	*guard
 	alarm   *alarm
 	pair    *pair
 	outside *outside
 	tasks   sync.WaitGroup
-	turned  atomic.Int64       // nanoseconds of Boottime at which the loop that fences went round last
-	heard   atomic.Int64       // the same of the database's last answer to calm, or of its first question; zero: none
-	leave   context.CancelFunc // ends this guard
+	turned  atomic.Int64       // Boottime of the fencing loop's last iteration
+	heard   atomic.Int64       // Boottime of calm's last reply, or first query; zero if none
+	leave   context.CancelFunc // stops this guard
 
-	changing sync.Mutex // held by whoever changes the file, which a disk may make wait
-	quitting bool       // nobody would go on with another change; under changing
+	changing sync.Mutex // held while writing the state file, which may block
+	quitting bool       // no guard would enforce further changes; guarded by changing
 
-	mu    sync.Mutex // never held while something is waited for
+	mu    sync.Mutex // never held while blocking
 	state state
 }
 
-// lead is the active guard's life.
+// lead runs the active guard until it stops.
 func (g *guard) lead(ctx context.Context) error {
 	if err := g.sign(); err != nil {
 		g.Log.Error("guard: could not record its PID in the lock file; the standby guard cannot kill "+
@@ -86,7 +86,7 @@ func (g *guard) lead(ctx context.Context) error {
 
 // enforce fences at each deadline.
 func (a *active) enforce(ctx context.Context) error {
-	for told := false; ; { // whether the user's programs know that the role is lost
+	for told := false; ; { // whether the hooks were notified of the lost role
 		a.turns()
 		s, err := a.expect()
 		if err != nil {
@@ -109,7 +109,7 @@ func (a *active) enforce(ctx context.Context) error {
 		}
 		if s.Armed {
 			told = false
-		} else if s.Enforced && s.Fenced == s.Epoch && !told { // in place
+		} else if s.Enforced && s.Fenced == s.Epoch && !told { // fenced gracefully
 			a.loses(ctx, s)
 			told = true
 		}
@@ -122,7 +122,7 @@ func (a *active) enforce(ctx context.Context) error {
 	}
 }
 
-// why the database is killed now, for a person who finds that it was.
+// why returns the reason for killing the database, for the operator.
 func (a *active) why(s state) string {
 	text := fmt.Sprintf("the guard killed it because the lease of epoch %d expired", s.Epoch)
 	heard := time.Duration(a.heard.Load())
@@ -139,7 +139,7 @@ func (a *active) why(s state) string {
 
 func (a *active) turns() { a.turned.Store(int64(Boottime())) }
 
-// alive says that the loop that fences hangs.
+// alive returns an error if the fencing loop has stalled.
 func (a *active) alive(context.Context) error {
 	if ago := Boottime() - time.Duration(a.turned.Load()); ago > hung {
 		return fmt.Errorf("the fencing loop has been stalled for %s", ago.Round(time.Millisecond))
@@ -147,7 +147,7 @@ func (a *active) alive(context.Context) error {
 	return nil
 }
 
-// expect sets the alarm to the deadline, or to the next turn.
+// expect sets the alarm to the deadline or the next iteration, whichever comes first.
 func (a *active) expect() (state, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -158,15 +158,15 @@ func (a *active) expect() (state, error) {
 	return a.state, a.alarm.set(next)
 }
 
-// now is the state at this moment.
+// now returns the current state.
 func (a *active) now() state {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.state
 }
 
-// change makes a change by the rules and keeps it in the file before it counts. A deadline that
-// comes while the disk makes it wait is not held up: then the change is refused.
+// change applies rule and saves the new state before it takes effect. A slow disk does not delay
+// the deadline: if it passes during the write, the change is refused.
 func (a *active) change(rule func(s state, now time.Duration) (state, error)) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
@@ -187,11 +187,11 @@ func (a *active) change(rule func(s state, now time.Duration) (state, error)) er
 		return fmt.Errorf("%w: the lease of epoch %d expired before this request took effect", ErrFencing, before.Epoch)
 	}
 	a.state = next
-	return a.alarm.set(Boottime()) // the loop looks when the next is due
+	return a.alarm.set(Boottime()) // wake the loop to recompute its next alarm
 }
 
-// finish notes that the fence is complete. That the file cannot be written is no reason to go on
-// killing: whoever takes over fences once more.
+// finish records that the fence is complete. A failed write is no reason to keep killing: the next
+// guard will just fence again.
 func (a *active) finish(killed string, at time.Time) {
 	a.changing.Lock()
 	defer a.changing.Unlock()
@@ -207,7 +207,7 @@ func (a *active) finish(killed string, at time.Time) {
 	a.state = done
 }
 
-// quit ends the standby. Afterwards nothing is changed any more, and this process can end too.
+// quit stops the standby and refuses further changes, so that this process can exit.
 func (a *active) quit(ctx context.Context) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
@@ -222,7 +222,7 @@ func (a *active) quit(ctx context.Context) error {
 	return a.pair.leaveTo(ctx, nil)
 }
 
-// status is what every reply says.
+// status returns the Status included in every reply.
 func (a *active) status() Status {
 	s := a.now()
 	st := Status{PID: a.pid, Version: a.Version, Spec: a.Spec.digest(), Epoch: s.Epoch, Armed: s.Armed, Deadline: s.Deadline, Fenced: s.Fenced, InPlace: true}

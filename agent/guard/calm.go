@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// keepAgain is how often the connection that a fence will need is looked after, calmAgain the
-	// pause between two tries to fence.
+	// keepAgain is the keepalive interval of the connection reserved for fencing, and calmAgain is
+	// the pause between fence attempts.
 	keepAgain = time.Second
 	calmAgain = 20 * time.Millisecond
 )
@@ -25,7 +25,7 @@ type calm struct {
 	*active
 	alarm  *alarm
 	engine dbhooks.Engine
-	bound  dbhooks.Bound // made beforehand, where the engine can
+	bound  dbhooks.Bound // connection opened in advance, if the engine supports it
 	looked time.Duration // when bound was used last
 	failed string        // why the last try failed
 }
@@ -51,7 +51,7 @@ func (a *active) calms(ctx context.Context) {
 		case !s.closing(now):
 			c.keep(ctx, s)
 			next = min(next, s.Fence)
-		case s.Giving: // what that command may still do is not undone by a fence of now
+		case s.Giving: // a fence would prove nothing while that command runs
 			next = now + calmAgain
 		default:
 			c.fence(ctx, s)
@@ -63,12 +63,12 @@ func (a *active) calms(ctx context.Context) {
 	}
 }
 
-// keep has a connection ready, and uses it often enough that no server takes it for forgotten.
+// keep keeps a connection open, and uses it often enough to avoid the server's idle timeout.
 func (c *calm) keep(ctx context.Context, s state) {
 	if now := Boottime(); c.looked > 0 && now-c.looked < keepAgain {
 		return
 	}
-	// A database that is busy now may be so until the fence: whoever waits already is served first.
+	// Wait until the deadline: a busy server answers clients that are already waiting first.
 	ctx, cancel := context.WithTimeout(ctx, s.Deadline-Boottime())
 	defer cancel()
 	c.heard.CompareAndSwap(0, int64(Boottime()))
@@ -83,14 +83,14 @@ func (c *calm) keep(ctx context.Context, s state) {
 	switch {
 	case err != nil:
 		c.hangUp()
-	case c.bound == nil: // it is asked for the first time when it is fenced
+	case c.bound == nil: // without a connection, the first query is the fence itself
 		c.heard.Store(0)
 	default:
 		c.heard.Store(int64(c.looked))
 	}
 }
 
-// fence tries once.
+// fence makes one attempt at a graceful fence.
 func (c *calm) fence(ctx context.Context, s state) {
 	began := Boottime()
 	parent := ctx
@@ -99,8 +99,8 @@ func (c *calm) fence(ctx context.Context, s state) {
 	unmarked, err := c.closeToWrites(ctx, s.Epoch)
 	proven := false
 	if err == nil {
-		// It holds for as long as nobody gives the database writes: nobody began to, or was at it,
-		// since s was read.
+		// The fence counts only if the state is still s, which means that no command that enables
+		// writes has run since s was read.
 		err = c.change(func(now state, _ time.Duration) (state, error) {
 			if proven = now == s; proven {
 				return s.done(), nil
@@ -120,7 +120,7 @@ func (c *calm) fence(ctx context.Context, s state) {
 	case unmarked != nil: // a full disk, perhaps
 		log.Warn("guard: made the database read-only, but could not record the fence in "+
 			"the data directory; the database will stay read-only if it restarts", "error", unmarked)
-	case proven && c.engine.Traits().FenceStops: // and no client stays with it
+	case proven && c.engine.Traits().FenceStops: // the shutdown also disconnects all clients
 		log.Info("guard: fenced the database by shutting it down")
 	case proven:
 		log.Info("guard: fenced the database by making it read-only")
@@ -132,9 +132,9 @@ func (c *calm) fence(ctx context.Context, s state) {
 	c.failed = ""
 }
 
-// sendAway has clients look for the primary anew, once another may have its place: those that
-// stayed would be refused until this host is back in the cluster. Sooner they would be sent here
-// again. With a long lease that takes longer, hence twice.
+// sendAway disconnects clients so that they look up the primary again; otherwise their writes fail
+// until this host rejoins. It waits first, because clients would be sent back here until a new
+// primary exists. That takes longer with a long lease, so it disconnects them twice.
 func (c *calm) sendAway(ctx context.Context) {
 	for _, pause := range []time.Duration{3 * time.Second, 7 * time.Second} {
 		select {
@@ -143,7 +143,7 @@ func (c *calm) sendAway(ctx context.Context) {
 			return
 		}
 		if c.now().Armed {
-			return // it has its lease again
+			return // the lease was regained
 		}
 		c.sendAwayOnce(ctx)
 	}
@@ -165,8 +165,8 @@ func (c *calm) sendAwayOnce(ctx context.Context) {
 	}
 }
 
-// closeToWrites returns no error once the database said that it accepts none. Unmarked is why its
-// marker may not say so.
+// closeToWrites fences the database. err is nil once the database has confirmed that it rejects
+// writes. A non-nil unmarked means that the marker may not record the fence.
 func (c *calm) closeToWrites(ctx context.Context, epoch uint64) (unmarked, err error) {
 	if err := c.reach(ctx); err != nil {
 		return nil, err
@@ -196,7 +196,7 @@ func (c *calm) closeToWrites(ctx context.Context, epoch uint64) (unmarked, err e
 func (c *calm) stop(ctx context.Context, epoch uint64) error {
 	in, err := c.engine.Status(ctx)
 	if in.Fenced && in.Epoch >= epoch && in.Role == ferryman.RoleReplica && dbhooks.ClosedToWrites(in, err) == nil {
-		return nil // it was started since its fence; one that is shutting down may yet acknowledge
+		return nil // restarted as a fenced replica; a stopping primary could still commit
 	}
 	args := ferryman.Args{Epoch: epoch}
 	err = dbhooks.ErrGone
@@ -218,15 +218,15 @@ func (c *calm) stop(ctx context.Context, epoch uint64) error {
 	return err
 }
 
-// ended is for one that crashed: it may not tell what it holds, and so its fence fails, but nobody
-// asks that here. That nothing of it is left counts once the next start reads the marker.
+// ended handles a fence that failed because the server crashed and cannot report its position,
+// which the guard does not need. It returns nil if no process remains and the marker is written.
 func (c *calm) ended(epoch uint64, failed error) error {
 	empty, err := c.Spec.Target.Empty()
 	if empty {
 		err = c.mark(epoch)
 	}
 	if err == nil && empty {
-		empty, err = c.Spec.Target.Empty() // a start in between may not have read it
+		empty, err = c.Spec.Target.Empty() // a process started meanwhile may have missed the marker
 	}
 	if err != nil || !empty {
 		return errors.Join(failed, err)
@@ -234,7 +234,7 @@ func (c *calm) ended(epoch uint64, failed error) error {
 	return nil
 }
 
-// reach makes the engine, and the connection.
+// reach creates the engine and the connection if they do not exist.
 func (c *calm) reach(ctx context.Context) error {
 	if c.engine == nil {
 		e, err := c.Engine(ctx)
@@ -256,8 +256,8 @@ func (c *calm) reach(ctx context.Context) error {
 		return nil
 	}
 	stops := c.engine.Traits().FenceStops
-	c.engine = nil // the next one reads the password anew
-	if stops {     // it may be down by its fence, and is fenced there without a connection
+	c.engine = nil // a new engine rereads the password
+	if stops {     // the server may already be down; fencing it then needs no connection
 		c.engine, err = c.Engine(ctx)
 	}
 	return err

@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	// callTime bounds one request that the guard answers at once, startTime the start of a guard,
-	// replaceTime a replacement.
+	// callTime limits an ordinary request, startTime the start of a guard, and replaceTime a
+	// replacement.
 	callTime    = time.Second
 	startTime   = 5 * time.Second
 	replaceTime = slowStart + startTime
-	// maxLog is the size in bytes above which the guard's log is set aside when a guard is started.
-	// One older log is kept.
+	// maxLog is the size in bytes above which the guard's log is rotated when a guard starts. One
+	// old log is kept.
 	maxLog = 4 << 20
 )
 
@@ -32,7 +32,7 @@ const (
 type Client struct {
 	spec Spec
 
-	mu      sync.Mutex // held while a guard is started, too: one at a time
+	mu      sync.Mutex // also serializes starting a guard
 	program string
 	args    []string
 }
@@ -144,8 +144,8 @@ func (c *Client) Quit(ctx context.Context) error {
 	return err
 }
 
-// call has a request answered, by a guard that it starts if need be. All requests may be repeated,
-// so one that a guard took with it goes to the next.
+// call sends a request, starting a guard if necessary. All requests are idempotent, so a request is
+// retried if the guard exits before replying.
 func (c *Client) call(ctx context.Context, req request) (Status, error) {
 	var lost error
 	for range 3 {
@@ -167,11 +167,11 @@ func (c *Client) call(ctx context.Context, req request) (Status, error) {
 	return Status{}, fmt.Errorf("%w; see %s", lost, c.spec.log())
 }
 
-// errNone says that nobody listens.
+// errNone means that no guard is listening on the socket.
 var errNone = errors.New("the fencing watchdog is not running")
 
 func (c *Client) once(ctx context.Context, req request) (reply, error) {
-	if req.Op != opReplace { // which takes as long as it takes
+	if req.Op != opReplace { // replace has its own, longer timeout
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, callTime)
 		defer cancel()
@@ -184,8 +184,8 @@ func (c *Client) once(ctx context.Context, req request) (reply, error) {
 	return l.ask(ctx, req)
 }
 
-// revive returns nil when a guard answers: the standby of one that ended, or a new one. One guard
-// too many ends by itself.
+// revive returns nil once a guard responds: either a standby that took over or a newly started
+// guard. A redundant guard exits by itself.
 func (c *Client) revive(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -215,8 +215,7 @@ func (c *Client) revive(ctx context.Context) error {
 	}
 }
 
-// spawn starts a guard that is nobody's child: a shell starts it in a session of its own, and is
-// gone.
+// spawn starts a detached guard, through a shell that runs in a new session and exits at once.
 func (c *Client) spawn() error {
 	log := c.spec.log()
 	if info, err := os.Stat(log); err == nil && info.Size() > maxLog {
@@ -231,7 +230,7 @@ func (c *Client) spawn() error {
 	defer out.Close()
 	cmd := exec.Command("/bin/sh", append([]string{"-c", `"$@" &`, "ferryman-guard", c.program}, c.args...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", out, out
-	// What systemd says to the agent is not for the guard.
+	// The guard must not inherit the agent's systemd variables.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
 		return strings.HasPrefix(v, "NOTIFY_SOCKET=") || strings.HasPrefix(v, "WATCHDOG_") || strings.HasPrefix(v, "INVOCATION_ID=")
 	})

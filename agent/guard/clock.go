@@ -18,8 +18,8 @@ func Boottime() time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// alarm goes off at an instant of Boottime; after a sleep of the host, at once for what was slept
-// through. A time.Timer counts on a clock that sleeps too.
+// alarm is a timer on Boottime. It fires on resume if its time passed while the host was suspended,
+// unlike a time.Timer, whose clock stops during suspend.
 type alarm struct{ file *os.File }
 
 func newAlarm() (*alarm, error) {
@@ -30,7 +30,7 @@ func newAlarm() (*alarm, error) {
 	return &alarm{os.NewFile(uintptr(fd), "timerfd")}, nil
 }
 
-// set lets it go off at the instant and at no other. One that has passed goes off at once.
+// set replaces the alarm's time. A time in the past fires immediately.
 func (a *alarm) set(at time.Duration) error {
 	conn, err := a.file.SyscallConn()
 	if err != nil {
@@ -48,7 +48,7 @@ func (a *alarm) set(at time.Duration) error {
 	return nil
 }
 
-// wait returns nil when it went off, and otherwise ctx's error.
+// wait blocks until the alarm fires or ctx is done.
 func (a *alarm) wait(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() { _ = a.file.SetReadDeadline(time.Unix(1, 0)) })()
 	_, err := a.file.Read(make([]byte, 8))

@@ -8,15 +8,15 @@ import (
 )
 
 const (
-	// killTime bounds one try to see the database's end, so that one that cannot die does not keep
-	// the marker from being written.
+	// killTime limits one kill attempt, so that an unkillable process does not keep the marker from
+	// being written.
 	killTime = time.Second
 	// killAgain and markAgain are the pauses between tries.
 	killAgain = 100 * time.Millisecond
 	markAgain = time.Second
 )
 
-// kill says whether nothing of the database was seen to be left.
+// kill kills the database and reports whether all of its processes are confirmed gone.
 func (g *guard) kill(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, killTime)
 	defer cancel()
@@ -27,9 +27,9 @@ func (g *guard) kill(ctx context.Context) bool {
 	return err == nil
 }
 
-// spares says that what runs now was started after the lease had ended: without writes, and nobody
-// can have given it any. So it is when all of a container was started again, on a host whose boot
-// and clock went on.
+// spares reports whether the running database started after the lease expired, so that it is
+// read-only and cannot have been promoted. This happens when a container restarts without a reboot
+// of its host.
 func (g *guard) spares(s state) bool {
 	if s.Fence == 0 || s.Giving {
 		return false
@@ -38,13 +38,11 @@ func (g *guard) spares(s state) bool {
 	return err == nil && since
 }
 
-// fence returns when the database was seen dead and its marker says that it is fenced, and does not
-// give up before ctx ends.
+// fence retries until the database is confirmed dead and marked as fenced, or ctx is done.
 //
-// It kills, marks, and kills again. The first kill must be in time, so it waits for no disk. A
-// process that somebody started between it and the marker may know nothing of the marker, and dies
-// of the second. One that is started after that reads the marker. Killing goes on for as long as
-// the marker cannot be written, and is never held up by it.
+// It kills, marks, and kills again. The first kill must be on time, so it does not wait for the
+// disk. The second catches a process that started before the marker was written; any later process
+// reads the marker. Killing continues, without delay, while the marker cannot be written.
 func (a *active) fence(ctx context.Context, epoch uint64) error {
 	began := Boottime()
 	empty := a.kill(ctx)

@@ -6,13 +6,12 @@ import (
 	"time"
 )
 
-// errBusy says that whoever looks did not come back in time.
+// errBusy means that the caller timed out waiting for another caller's query.
 var errBusy = errors.New("an earlier status query is still running")
 
-// glance is what one looks at for all who ask. However many they are, one looks, and the others
-// wait for it.
+// glance caches the result of a query. One caller runs the query while the others wait.
 type glance[T any] struct {
-	turn   chan struct{} // has a token in it while somebody looks, who alone uses what follows
+	turn   chan struct{} // semaphore that guards the fields below
 	at     time.Time
 	seen   T
 	failed error
@@ -20,7 +19,7 @@ type glance[T any] struct {
 
 func newGlance[T any]() *glance[T] { return &glance[T]{turn: make(chan struct{}, 1)} }
 
-// get returns what was seen at most a moment ago, or looks.
+// get returns the cached result if it is younger than moment, and otherwise calls look.
 func (g *glance[T]) get(ctx context.Context, moment time.Duration, look func() (T, error)) (T, error) {
 	select {
 	case g.turn <- struct{}{}:

@@ -49,15 +49,15 @@ type Config struct {
 	Log      *slog.Logger
 }
 
-// guard is what the active and the standby one have in common.
+// guard is the state common to active and standby guards.
 type guard struct {
 	Config
 	boot string
 	pid  int
-	lock *os.File // its holder is the active one, and is written in it
+	lock *os.File // locked by the active guard, whose identity it contains
 }
 
-// errRetired says that this process is not needed: another one has its place.
+// errRetired means that this process is not needed because another guard is running.
 var errRetired = errors.New("another guard is already running")
 
 // Run runs a guard until ctx is done or the guard is replaced, told to quit or not needed. The
@@ -95,14 +95,14 @@ func Run(ctx context.Context, cfg Config) error {
 	return err
 }
 
-// acquire returns nil with the lock.
+// acquire returns nil once this process holds the lock.
 func (g *guard) acquire(ctx context.Context) error {
 	if g.Standby {
 		return g.stand(ctx)
 	}
 	err := unix.Flock(int(g.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return g.stand(ctx) // it may hang, and have no standby that ends it
+		return g.stand(ctx) // the holder may be hung, with no standby to kill it
 	}
 	if err != nil {
 		return fmt.Errorf("guard: lock %s: %w", g.Spec.Dir, err)
@@ -110,7 +110,7 @@ func (g *guard) acquire(ctx context.Context) error {
 	return nil
 }
 
-// sign writes into the lock who holds it.
+// sign writes this process's identity to the lock file.
 func (g *guard) sign() error {
 	self, err := systemd.FindProcess(g.pid)
 	if err != nil {
@@ -127,8 +127,8 @@ func (g *guard) sign() error {
 	return err
 }
 
-// holder reads who holds the lock, or who held it last: nobody has his name again before the next
-// boot.
+// holder returns the current or last holder of the lock. A process identity is not reused until the
+// next boot.
 func (g *guard) holder() (systemd.Process, error) {
 	var p systemd.Process
 	raw, err := os.ReadFile(g.lock.Name())

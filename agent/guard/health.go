@@ -18,17 +18,17 @@ import (
 )
 
 const (
-	// fresh is for how long one look at the database answers everybody.
+	// fresh is how long a database status is cached.
 	fresh = 250 * time.Millisecond
-	// lookTime bounds one look, and answerTime an answer: a load balancer learns within a second
-	// that the database hangs.
+	// lookTime limits a status query and answerTime a response, so that a load balancer detects a
+	// hung database within a second.
 	lookTime   = 700 * time.Millisecond
 	answerTime = 900 * time.Millisecond
 )
 
 // health answers load balancers.
 type health struct {
-	ctx    context.Context // ends with the endpoints; the looks live in it
+	ctx    context.Context // parent of status queries; done when the server stops
 	engine func(context.Context) (dbhooks.Engine, error)
 	lease  func() lease
 	// topology returns what the agent last said of the cluster.
@@ -37,13 +37,13 @@ type health struct {
 	processRuns func() bool
 
 	seen   *glance[ferryman.Instance]
-	looker dbhooks.Engine // of whoever looks
+	looker dbhooks.Engine // guarded by seen.turn
 }
 
 // lease is what the guard knows of the right to write.
 type lease struct {
 	held     bool // armed, with time left
-	enforced bool // nothing is the primary without one
+	enforced bool // a primary requires a lease
 }
 
 func (s state) lease(now time.Duration) lease { return lease{s.Armed && !s.due(now), s.Enforced} }
@@ -70,10 +70,10 @@ type answer struct {
 	Epoch    uint64         `json:"epoch"`
 	Lease    string         `json:"lease"` // held or none
 	Lag      ferryman.Bytes `json:"lag"`
-	Reason   string         `json:"reason,omitempty"` // why the answer is no
+	Reason   string         `json:"reason,omitempty"` // why the check failed
 }
 
-// question says why an instance is not what was asked for; empty: it is.
+// question is a health check. It returns why the instance fails the check, or "".
 type question func(in ferryman.Instance, l lease, args url.Values) (reason string, err error)
 
 func (h *health) handler() http.Handler {
@@ -92,7 +92,7 @@ func (h *health) reply(w http.ResponseWriter, r *http.Request, q question) {
 		return
 	}
 	in, err := h.look(r.Context())
-	l := h.lease() // after the look, which takes a while
+	l := h.lease() // read after the query, which can be slow
 	a := answer{Role: in.Role, Writable: in.Writable, Epoch: in.Epoch, Lease: "none", Lag: in.Lag}
 	if l.held {
 		a.Lease = "held"
@@ -110,7 +110,7 @@ func (h *health) reply(w http.ResponseWriter, r *http.Request, q question) {
 	say(w, r, code, a)
 }
 
-// reads refuses what would change something.
+// reads reports whether r uses a read-only method. If not, it sends an error response.
 func reads(w http.ResponseWriter, r *http.Request) bool {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions:
@@ -126,12 +126,12 @@ func say(w http.ResponseWriter, r *http.Request, code int, body any) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)
 	if r.Method == http.MethodGet {
-		_ = json.NewEncoder(w).Encode(body) // to nobody, when it fails
+		_ = json.NewEncoder(w).Encode(body) // fails only if the client is gone
 	}
 }
 
-// isPrimary asks the database and, where a lease is needed, the guard: the database may not know
-// yet that its lease is over.
+// isPrimary checks the database and, if required, the lease, because the database may still be
+// writable after the lease has expired.
 func isPrimary(in ferryman.Instance, l lease, _ url.Values) (string, error) {
 	switch {
 	case !in.Running:
@@ -144,8 +144,8 @@ func isPrimary(in ferryman.Instance, l lease, _ url.Values) (string, error) {
 	return "", nil
 }
 
-// powers makes PostgreSQL's units, which checks written for Patroni have, ours: they are powers of
-// 1024, too.
+// powers converts PostgreSQL's size units, used in checks written for Patroni, to Ferryman's. Both
+// are powers of 1024.
 var powers = strings.NewReplacer("kB", "KiB", "MB", "MiB", "GB", "GiB")
 
 func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
@@ -160,7 +160,7 @@ func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
 		return "the database is not running", nil
 	case in.Role != ferryman.RoleReplica:
 		return "the database is not a replica", nil
-	case !in.Healthy && in.Refuses == "" || !in.Streaming: // a full disk keeps nobody from reading
+	case !in.Healthy && in.Refuses == "" || !in.Streaming: // a full disk does not prevent reads
 		return "the replica is not streaming from the primary" + because(in), nil
 	case most >= 0 && in.Lag > most:
 		return fmt.Sprintf("replication lag is %v, above the requested limit of %v", in.Lag, most), nil
@@ -168,8 +168,8 @@ func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
 	return "", nil
 }
 
-// isReadable includes a primary that was fenced where it stands: it has all that it ever
-// acknowledged, and may be the only one that is left to read from.
+// isReadable also accepts a gracefully fenced primary, which has every write that it acknowledged
+// and may be the only readable node left.
 func isReadable(in ferryman.Instance, l lease, args url.Values) (string, error) {
 	switch {
 	case in.Role == ferryman.RoleReplica:
@@ -199,12 +199,12 @@ func because(in ferryman.Instance) string {
 	return ": " + in.Reason
 }
 
-// look returns what was seen of the database at most a moment ago.
+// look returns the database status, cached for up to fresh.
 func (h *health) look(ctx context.Context) (ferryman.Instance, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	in, err := h.seen.get(ctx, fresh, func() (ferryman.Instance, error) {
-		// Not in the asker's context, which ends when it hangs up: the others want the answer too.
+		// Do not use the request's context: other requests share the result.
 		ctx, cancel := context.WithTimeout(h.ctx, lookTime)
 		defer cancel()
 		in, err := h.ask(ctx)
@@ -253,10 +253,10 @@ func (h *health) ask(ctx context.Context) (ferryman.Instance, error) {
 		return ferryman.Instance{}, fmt.Errorf("cannot get the database status: %w", err)
 	}
 	switch {
-	case in.Detail != nil: // which nobody tells without a password that is right
+	case in.Detail != nil: // details are available only with the correct password
 		dbhooks.Show(ctx, h.looker, &in)
 	case in.Running && !in.Healthy:
-		h.forget() // it may be that the password was changed: the next one reads it anew
+		h.forget() // the password may have changed; a new engine rereads it
 	}
 	return in, nil
 }
@@ -268,7 +268,7 @@ func (h *health) forget() {
 	h.looker = nil
 }
 
-// close gives up the engine, after the last look.
+// close waits for any running query and releases the engine.
 func (h *health) close() {
 	h.seen.turn <- struct{}{}
 	h.forget()

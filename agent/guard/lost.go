@@ -8,9 +8,8 @@ import (
 	"ferryman/agent/hooks"
 )
 
-// loses has the user's programs told that the role is lost, beside the fence and never before it:
-// an agent that is dead or hangs cannot. One that lives tells them too. A guard that comes after
-// this one tells them once more.
+// loses runs the role change hooks, because a dead or hung agent cannot. They run concurrently with
+// the fence and never delay it. A live agent or a later guard may run them again.
 func (a *active) loses(ctx context.Context, s state) {
 	m := a.Spec.Tells
 	m.Event, m.Role, m.RoleBefore, m.Epoch = hooks.OnRoleChange, ferryman.RoleReplica, ferryman.RolePrimary, s.Epoch

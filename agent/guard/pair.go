@@ -109,8 +109,7 @@ func (p *pair) silent(s *peer) bool {
 
 var errLeaving = errors.New("the active guard is shutting down")
 
-// start starts one more standby, in a session of its own, so that it lives on when this process
-// ends.
+// start starts a standby in its own session, so that it outlives this process.
 func (p *pair) start(ctx context.Context, program string, args []string) (*peer, error) {
 	if _, err := os.Stat(program); err != nil {
 		p.Log.Warn("guard: its executable was removed; starting the standby guard from /proc/self/exe", "error", err)
@@ -129,20 +128,20 @@ func (p *pair) start(ctx context.Context, program string, args []string) (*peer,
 		return nil, fmt.Errorf("start a standby: %w", err)
 	}
 	proc, err := systemd.FindProcess(cmd.Process.Pid)
-	if err != nil { // our own child, even one that ended, is there until we ask for its exit code
+	if err != nil { // unexpected: a child exists until it is reaped
 		return nil, errors.Join(err, cmd.Process.Kill(), cmd.Wait())
 	}
 	s := &peer{Process: proc, began: time.Now(), ended: make(chan struct{}), asked: make(chan struct{})}
 	p.peers = append(p.peers, s)
 	p.run(func() {
-		for proc.Wait(ctx) != nil { // too many files, perhaps
+		for proc.Wait(ctx) != nil { // e.g. EMFILE
 			select {
 			case <-time.After(minPause):
 			case <-ctx.Done():
 				return // the standby lives on
 			}
 		}
-		_ = cmd.Wait() // why it ended is in the log that both write to
+		_ = cmd.Wait() // the exit reason is in the shared log
 		close(s.ended)
 	})
 	return s, nil
@@ -154,7 +153,7 @@ func (p *pair) forget(s *peer) {
 	p.peers = slices.DeleteFunc(p.peers, func(q *peer) bool { return q == s })
 }
 
-// heard notes a standby's question. False: it is not one of ours.
+// heard records a ping from a standby, and reports whether this guard started that standby.
 func (p *pair) heard(pid int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -170,15 +169,15 @@ func (p *pair) heard(pid int) bool {
 	return false
 }
 
-// heardLately says whether a standby is there.
+// heardLately reports whether a standby has pinged recently.
 func (p *pair) heardLately() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(p.peers, func(s *peer) bool { return !s.last.IsZero() && time.Since(s.last) < lately })
 }
 
-// replace returns nil when a standby of the new program is there, and is the only one: this process
-// can end then.
+// replace starts program as a standby and stops all other standbys. After a nil return, this
+// process can exit.
 func (p *pair) replace(ctx context.Context, program string, args []string) error {
 	if _, err := os.Stat(program); err != nil {
 		return fmt.Errorf("replace the guard: %w", err)
@@ -203,7 +202,7 @@ func (p *pair) replace(ctx context.Context, program string, args []string) error
 	return fmt.Errorf("cannot replace the running fencing watchdog with %s: %w; see the guard's log", program, errors.Join(err, next.Kill()))
 }
 
-// leaveTo ends all standbys but one, and starts no other.
+// leaveTo kills all standbys except heir, which may be nil, and prevents new ones.
 func (p *pair) leaveTo(ctx context.Context, heir *peer) error {
 	p.mu.Lock()
 	if p.leaving {

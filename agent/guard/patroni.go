@@ -15,34 +15,34 @@ import (
 )
 
 const (
-	// nearby is how long a replica that lost its primary counts as near as it was: a failover is no
-	// reason to send its readers away. Patroni notes as seldom how far a primary has come.
+	// nearby is how long a replica's last known lag stays valid after it stops streaming, so that a
+	// failover does not drive readers away. Patroni records the primary's LSN at the same interval.
 	nearby = 10 * time.Second
-	// agentTime bounds what the agent is asked: that is for monitoring, which has more time than
-	// load balancers.
+	// agentTime limits a request to the agent. These serve monitoring, which can wait longer than a
+	// load balancer.
 	agentTime = 3 * time.Second
-	// maxLag is how far behind a replica may be that is ready, unless the question says otherwise.
+	// maxLag is the default lag limit of the readiness check, in bytes.
 	maxLag = 1 << 20
 )
 
-// patroni answers for a PostgreSQL as the REST API of Patroni does, so that load balancers and
-// monitoring which were made for that go on as they are. It changes nothing.
+// patroni is a read-only emulation of Patroni's REST API for PostgreSQL, so that existing load
+// balancers and monitoring keep working.
 type patroni struct {
 	*health
 	node    string
 	version string
-	port    string // of these answers, on every node
-	// told is what the agent said last of the cluster, and whether that can still be true; heard is
-	// when, in seconds since 1970.
+	port    string // of this API, the same on every node
+	// told returns the last topology from the agent and whether it is still valid. heard returns
+	// when it arrived, in Unix seconds.
 	told  func() (sentinel.Topology, bool)
 	heard func() int64
-	// cluster asks the agent what it knows now, which it may not answer.
+	// cluster requests the current report from the agent, which may be down.
 	cluster func(context.Context) (ferryman.Report, error)
 	asked   *glance[ferryman.Report]
 	near    atomic.Pointer[near]
 }
 
-// elsewhere are the requests of Patroni's that change something, and what does so here.
+// elsewhere maps Patroni's mutating endpoints to their Ferryman equivalents.
 var elsewhere = map[string]string{
 	"/switchover":   "use `ferryman switchover` on any node",
 	"/failover":     "use `ferryman failover` on any node",
@@ -94,7 +94,7 @@ func (p *patroni) reply(w http.ResponseWriter, r *http.Request, q question) {
 		return
 	}
 	in, err := p.look(r.Context())
-	l := p.lease() // after the look, which takes a while
+	l := p.lease() // read after the query, which can be slow
 	code, args := http.StatusOK, r.URL.Query()
 	reason, bad := q(in, l, args)
 	switch {
@@ -108,7 +108,7 @@ func (p *patroni) reply(w http.ResponseWriter, r *http.Request, q question) {
 	say(w, r, code, p.about(in, l, reason))
 }
 
-// look also remembers how near a replica was.
+// look is like health.look but also records the lag of a streaming replica.
 func (p *patroni) look(ctx context.Context) (ferryman.Instance, error) {
 	in, err := p.health.look(ctx)
 	if in.Streaming {
@@ -117,13 +117,13 @@ func (p *patroni) look(ctx context.Context) (ferryman.Instance, error) {
 	return in, err
 }
 
-// near is how far behind a replica was when it streamed last.
+// near is a replica's lag when it was last seen streaming.
 type near struct {
 	lag ferryman.Bytes
 	at  time.Time
 }
 
-// lag is how far behind a replica is; false where that is not known.
+// lag returns a replica's lag and whether it is known.
 func (p *patroni) lag(in ferryman.Instance) (ferryman.Bytes, bool) {
 	if in.Streaming {
 		return in.Lag, true
@@ -146,7 +146,7 @@ func isStandbyLeader(ferryman.Instance, lease, url.Values) (string, error) {
 	return "standby clusters are not supported", nil
 }
 
-// or includes the primary.
+// or returns a check that accepts the primary as well as any replica that passes q.
 func (p *patroni) or(q question) question {
 	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
 		if in.Role != ferryman.RolePrimary {
@@ -157,8 +157,8 @@ func (p *patroni) or(q question) question {
 	}
 }
 
-// isReplica goes by what PostgreSQL says of itself: a replica that lost its primary serves its
-// readers on, unless they asked for more.
+// isReplica relies on the role that PostgreSQL reports. A replica that lost its primary still
+// passes, unless the request limits the lag or the replication state.
 func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (string, error) {
 	most, err := size(args, "lag", -1)
 	if err != nil {
@@ -182,7 +182,7 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 	return cmp.Or(whyNoReads(node), tagMismatch(node.Tags, args)), nil
 }
 
-// counts asks for replicas that count as such when a write is acknowledged.
+// counts returns a check for replicas with the given synchronous role; "" means asynchronous.
 func (p *patroni) counts(as string) question {
 	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
 		if reason, err := p.isReplica(in, l, args); reason != "" || err != nil {
@@ -203,8 +203,7 @@ func (p *patroni) counts(as string) question {
 	}
 }
 
-// standing is what Patroni calls a replica where each write waits for some of all. One that all of
-// them wait for is synchronous.
+// standing returns Patroni's term for a replica when commits wait for sync out of replicas.
 func standing(sync, replicas int) string {
 	switch {
 	case sync <= 0:
@@ -215,7 +214,7 @@ func standing(sync, replicas int) string {
 	return "quorum_standby"
 }
 
-// isReady asks for a replica that streams and is near its primary.
+// isReady checks that a replica is streaming and within the lag limit.
 func (p *patroni) isReady(in ferryman.Instance, l lease, args url.Values) (string, error) {
 	most, err := size(args, "lag", maxLag)
 	if err != nil {
@@ -237,7 +236,7 @@ func (p *patroni) isReady(in ferryman.Instance, l lease, args url.Values) (strin
 	return "", nil
 }
 
-// size reads a number of bytes from a question.
+// size parses a query parameter as a byte count. It returns unasked if the parameter is absent.
 func size(args url.Values, key string, unasked ferryman.Bytes) (ferryman.Bytes, error) {
 	if !args.Has(key) {
 		return unasked, nil
@@ -249,8 +248,8 @@ func size(args url.Values, key string, unasked ferryman.Bytes) (ferryman.Bytes, 
 	return n, nil
 }
 
-// ask has the agent say what it knows of the cluster. It may be dead, or restart, and nothing else
-// here waits for it.
+// ask requests the cluster report from the agent, which may be down or restarting. Other endpoints
+// do not depend on the agent.
 func (p *patroni) ask(ctx context.Context) (ferryman.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, agentTime)
 	defer cancel()
@@ -273,12 +272,12 @@ func (p *patroni) liveness(w http.ResponseWriter, r *http.Request) {
 	say(w, r, http.StatusOK, struct{}{})
 }
 
-// failure is the body of an answer that there is not.
+// failure is the body of an error response.
 type failure struct {
 	Reason string `json:"reason"`
 }
 
-// timelines are those that led to the data of this host.
+// timelines returns the timeline history of the local database.
 func (p *patroni) timelines(ctx context.Context) ([]ferryman.Branch, error) {
 	select {
 	case p.seen.turn <- struct{}{}:

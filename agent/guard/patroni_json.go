@@ -14,7 +14,7 @@ import (
 	"ferryman/agent/sentinel"
 )
 
-// likeness is the release of Patroni whose fields these are. Monitoring goes by it.
+// likeness is the emulated Patroni version, which monitoring tools check.
 const likeness = "4.1.4"
 
 // The states of a server, as Patroni calls them.
@@ -47,8 +47,7 @@ func replicationOf(in ferryman.Instance) string {
 	return ""
 }
 
-// about is what a node says of itself: the fields of Patroni's, and those that are in the answers
-// for other databases.
+// about is a node's status response: Patroni's fields plus the fields of answer.
 type about struct {
 	State       string            `json:"state"`
 	Started     *stamp            `json:"postmaster_start_time,omitempty"`
@@ -73,7 +72,7 @@ type about struct {
 	Epoch       uint64            `json:"epoch"`
 	Lease       string            `json:"lease"` // held or none
 	Lag         ferryman.Bytes    `json:"lag"`
-	Reason      string            `json:"reason,omitempty"` // why the answer is no
+	Reason      string            `json:"reason,omitempty"` // why the check failed
 }
 
 type self struct {
@@ -127,7 +126,7 @@ func (p *patroni) about(in ferryman.Instance, l lease, reason string) about {
 		Writable: in.Writable, Epoch: in.Epoch, Lease: "none", Lag: in.Lag, Reason: reason, Heard: p.heard(),
 	}
 	if in.Initialised && in.Role == "" {
-		a.Role = string(ferryman.RoleReplica) // it comes up as one, whatever it was
+		a.Role = string(ferryman.RoleReplica) // a database always starts as a replica
 	}
 	if l.held {
 		a.Lease = "held"
@@ -177,7 +176,7 @@ type member struct {
 	Restart  bool              `json:"pending_restart,omitempty"`
 	Pending  map[string]values `json:"pending_restart_reason,omitempty"`
 	Tags     sentinel.Tags     `json:"tags,omitzero"`
-	// Each of these is a number and a place in the log, or "unknown"; a leader has none.
+	// Each lag is a byte count and each LSN a string, or "unknown". The leader omits them.
 	ReceiveLag any `json:"receive_lag,omitempty"`
 	ReceiveLSN any `json:"receive_lsn,omitempty"`
 	ReplayLag  any `json:"replay_lag,omitempty"`
@@ -186,7 +185,7 @@ type member struct {
 	LSN        any `json:"lsn,omitempty"`
 }
 
-// members says who is in the cluster, as the agents' leader sees it.
+// members serves /cluster: the members as the Raft leader sees them.
 func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 	if !reads(w, r) {
 		return
@@ -222,7 +221,7 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 	say(w, r, http.StatusOK, all)
 }
 
-// member is one of them, which counts as that when a write is acknowledged, if it streams.
+// member describes m. counts is its synchronous role, which is used only if it is streaming.
 func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) member {
 	s, v := rep.State, rep.View.Nodes[m.ID]
 	svc := m.Services[0]
@@ -267,8 +266,8 @@ func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) 
 // lsn is a position as PostgreSQL writes it.
 func lsn(position uint64) string { return fmt.Sprintf("%X/%X", position>>32, position&0xFFFFFFFF) }
 
-// history lists the promotions that led to the data of this host. Each is a timeline, where it
-// ended, why, and when this host heard of that.
+// history serves /history. Each entry has a timeline, its end LSN, the reason for the switch, and
+// when this host learned of it.
 func (p *patroni) history(w http.ResponseWriter, r *http.Request) {
 	if !reads(w, r) {
 		return

@@ -10,13 +10,13 @@ import (
 	"ferryman"
 )
 
-// metrics are those of Patroni's that dashboards and alerts are made of, under the same names.
-// Ferryman's own come from the agent, at telemetry.listen.
+// metrics serves the Patroni metrics that dashboards and alerts use, under the same names. The
+// agent serves Ferryman's own metrics at telemetry.listen.
 func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 	if !reads(w, r) {
 		return
 	}
-	in, _ := p.look(r.Context()) // what does not answer is told as not running
+	in, _ := p.look(r.Context()) // an unresponsive server is reported as not running
 	a := p.about(in, p.lease(), "")
 	d := in.Detail
 	if d == nil {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// serve answers on the socket. That it cannot be made is no reason not to hold the deadline.
+// serve serves the control socket. The deadline is enforced even if listening fails.
 func (a *active) serve(ctx context.Context) {
 	var ln net.Listener
 	again := time.NewTicker(killAgain)
@@ -39,7 +39,7 @@ func (a *active) serve(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
-			a.Log.Error("guard: accept", "error", err) // too many files, perhaps: the deadline holds all the same
+			a.Log.Error("guard: accept", "error", err) // e.g. EMFILE; the deadline is still enforced
 			select {
 			case <-again.C:
 			case <-ctx.Done():
@@ -51,8 +51,7 @@ func (a *active) serve(ctx context.Context) {
 	}
 }
 
-// listen takes the place of whatever earlier guard left its socket there: only the holder of the
-// lock does so.
+// listen replaces any socket left by an earlier guard. Only the lock holder may call it.
 func (a *active) listen() (net.Listener, error) {
 	path := a.Spec.socket()
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -93,7 +92,7 @@ func (a *active) converse(ctx context.Context, conn net.Conn) {
 	}
 }
 
-// answer carries out one request; last tells that this guard ends with the reply.
+// answer handles one request. last reports whether the guard must exit after replying.
 func (a *active) answer(ctx context.Context, raw []byte) (rep reply, last bool) {
 	var req request
 	err := json.Unmarshal(raw, &req)

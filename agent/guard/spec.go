@@ -106,20 +106,19 @@ func (s Spec) write() error {
 	return nil
 }
 
-// public is the spec without a password.
+// public returns the spec without the password.
 func (s Spec) public() Spec {
 	s.Database.Password = ""
 	return s
 }
 
-// digest tells whether a guard that runs was started for this spec. That of a file is the file's:
-// an agent of another version may have written what this one does not know, or nothing of what it
-// knows.
+// digest identifies the spec that a guard was started with. A spec read from a file uses the file's
+// digest, because an agent of another version may write more or fewer fields.
 func (s Spec) digest() string {
 	if s.file != "" {
 		return s.file
 	}
-	raw, _ := json.Marshal(s.public()) // text, numbers and maps of text: there is nothing to fail
+	raw, _ := json.Marshal(s.public()) // cannot fail for these field types
 	sum, _ := digest(raw)
 	return sum
 }
@@ -135,5 +134,5 @@ func (s Spec) path() string   { return filepath.Join(s.Dir, "spec.json") }
 func (s Spec) socket() string { return filepath.Join(s.Dir, "guard.sock") }
 func (s Spec) log() string    { return filepath.Join(s.Dir, "guard.log") }
 
-// topology is the file with what clients are told.
+// topology returns the path of the saved topology.
 func (s Spec) topology() string { return filepath.Join(s.Dir, "topology.json") }

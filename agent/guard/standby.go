@@ -13,8 +13,8 @@ import (
 // readAgain is how often a standby reads the deadline that the active guard holds.
 const readAgain = 100 * time.Millisecond
 
-// stand returns nil when this process got the lock, because the one that held it ended; errRetired
-// when it is not needed.
+// stand runs as a standby. It returns nil once the active guard has exited and this process holds
+// the lock, or errRetired if this process is not needed.
 func (g *guard) stand(ctx context.Context) error {
 	locked := make(chan error, 1)
 	go func() { locked <- g.wait() }() // ends with the process; see Run
@@ -40,7 +40,7 @@ func (g *guard) stand(ctx context.Context) error {
 	}
 }
 
-// wait waits for the lock in the kernel, which gives it when its holder ends, whatever ended it.
+// wait blocks until it gets the lock, which the kernel releases however the holder exits.
 func (g *guard) wait() error {
 	for {
 		err := unix.Flock(int(g.lock.Fd()), unix.LOCK_EX)
@@ -53,8 +53,8 @@ func (g *guard) wait() error {
 	}
 }
 
-// shadow kills at the deadline beside the active guard, which may hang just then. Everything else
-// of the fence is the active one's, or is this one's when it has the lock.
+// shadow also kills the database at the deadline, in case the active guard hangs just then. The
+// rest of the fence is left to the lock holder.
 func (g *guard) shadow(ctx context.Context) error {
 	a, err := newAlarm()
 	if err != nil {
@@ -62,7 +62,7 @@ func (g *guard) shadow(ctx context.Context) error {
 	}
 	defer a.close()
 	for {
-		// What cannot be read is no deadline: see load.
+		// An unreadable file means no deadline; see load.
 		s, _ := load(g.Spec.Dir, g.boot)
 		now := Boottime()
 		next := now + readAgain
@@ -83,8 +83,8 @@ func (g *guard) shadow(ctx context.Context) error {
 	}
 }
 
-// watch asks the active guard several times a second whether it is there, and kills it when it is
-// silent for too long. The lock comes free with it.
+// watch pings the active guard several times a second, and kills it if it stops responding, which
+// releases the lock.
 func (g *guard) watch(ctx context.Context) error {
 	pause := time.NewTicker(g.Hang / 4)
 	defer pause.Stop()
@@ -109,7 +109,7 @@ func (g *guard) watch(ctx context.Context) error {
 			if missed == 0 {
 				since = began
 			}
-			// Twice, and for a time: one that was itself stopped for long has not asked meanwhile.
+			// Require two misses as well as the time: this process may itself have been paused.
 			if missed++; missed >= 2 && time.Since(since) >= g.Hang {
 				g.end(err)
 				missed = 0
@@ -123,7 +123,7 @@ func (g *guard) watch(ctx context.Context) error {
 	}
 }
 
-// beat asks once, over the connection that there is or a new one.
+// beat pings the active guard once, connecting if necessary.
 func (g *guard) beat(ctx context.Context, l **line) (rep reply, err error) {
 	ctx, cancel := context.WithTimeout(ctx, g.Hang/2)
 	defer cancel()

@@ -23,33 +23,32 @@ var (
 	ErrFencing = errors.New("the guard is fencing the database")
 )
 
-// state is what the next guard goes on with. Its methods are the rules; each returns the changed
-// state and leaves the receiver as it was.
+// state is the guard's saved state, from which the next guard resumes. Its transition methods
+// return a new state and do not modify the receiver.
 type state struct {
-	Boot     string        `json:"boot"`     // of which host's boot; void under another one
-	Epoch    uint64        `json:"epoch"`    // the newest that was heard of
-	Armed    bool          `json:"armed"`    // at the Deadline the database is fenced at Epoch
+	Boot     string        `json:"boot"`     // boot ID; the state is void after a reboot
+	Epoch    uint64        `json:"epoch"`    // the newest epoch seen
+	Armed    bool          `json:"armed"`    // the database will be fenced at Deadline
 	Deadline time.Duration `json:"deadline"` // nanoseconds of Boottime
-	// Fence is from when on the database is to be fenced in place. Zero: whoever armed the guard
-	// does not say when it gives the database writes, so that no fence proves anything that leaves
-	// the process alive.
+	// Fence is when the graceful fence begins. It is zero if the agent does not announce commands
+	// that enable writes; then only a kill is proof.
 	Fence    time.Duration `json:"fence,omitempty"`
-	Giving   bool          `json:"giving,omitempty"` // a command that gives writes is under way, or how far it came is not known
+	Giving   bool          `json:"giving,omitempty"` // a command that enables writes may be running
 	Fenced   uint64        `json:"fenced"`           // the epoch that was fenced last
-	Enforced bool          `json:"enforced"`         // it was armed, and not released since
-	// Killed says why the database was killed last instead of fenced in place, and KilledAt when,
-	// in seconds since 1970.
+	Enforced bool          `json:"enforced"`         // armed at some time and not released since
+	// Killed is why the database was last killed instead of fenced gracefully, and KilledAt is
+	// when, in Unix seconds.
 	Killed   string `json:"killed,omitempty"`
 	KilledAt int64  `json:"killedAt,omitempty"`
 }
 
-// due says that the database is to be killed now.
+// due reports whether the database must be killed now.
 func (s state) due(now time.Duration) bool { return s.Armed && now >= s.Deadline }
 
-// closing says that the database is to be fenced in place by now.
+// closing reports whether the time for the graceful fence has come.
 func (s state) closing(now time.Duration) bool { return s.Armed && s.Fence > 0 && now >= s.Fence }
 
-// known refuses an epoch that is too old, and anything once the deadline has come.
+// known returns an error if the epoch is stale or the deadline has passed.
 func (s state) known(what string, epoch uint64, now time.Duration) error {
 	switch {
 	case epoch == 0:
@@ -62,9 +61,9 @@ func (s state) known(what string, epoch uint64, now time.Duration) error {
 	return nil
 }
 
-// arm moves the deadline on. Within an epoch it never goes back. A renewal that comes after the
-// fence is refused, so that nobody takes it for one that came in time; who wants the same epoch
-// again says so by disarm first. Tells says that its agent announces what gives writes.
+// arm extends the deadline, which never moves back within an epoch. A renewal after the fence is
+// refused, so that it is not mistaken for a timely one; reusing the epoch requires disarm first.
+// tells reports whether the agent announces commands that enable writes.
 func (s state) arm(epoch uint64, deadline, now time.Duration, tells bool) (state, error) {
 	if err := s.known("arm the guard", epoch, now); err != nil {
 		return s, err
@@ -87,12 +86,12 @@ func (s state) arm(epoch uint64, deadline, now time.Duration, tells bool) (state
 	return s, nil
 }
 
-// fenceTime is how long before a deadline the database is fenced in place: the last eighth of what
-// was left when it was set, and no more than a second.
+// fenceTime returns how long before the deadline the graceful fence begins: an eighth of the time
+// left when it was set, and at most a second.
 func fenceTime(left time.Duration) time.Duration { return min(left/8, time.Second) }
 
-// give notes that a command begins which may give the database writes. Where the fence has begun it
-// is refused: what the fence saw must stay true.
+// give records the start of a command that may enable writes. It is refused once the fence has
+// begun, because it could undo the fence.
 func (s state) give(epoch uint64, now time.Duration) (state, error) {
 	const what = "enable writes"
 	if err := s.known(what, epoch, now); err != nil {
@@ -109,14 +108,14 @@ func (s state) give(epoch uint64, now time.Duration) (state, error) {
 	return s, nil
 }
 
-// given notes that the command came to its end, and does nothing any more.
+// given records that the command has finished and can have no further effect.
 func (s state) given() (state, error) {
 	s.Giving = false
 	return s, nil
 }
 
-// disarm ends the deadline: the database was fenced by the engine, or is to go on after the fence
-// of this epoch.
+// disarm cancels the deadline, because the engine has fenced the database or because the database
+// is to resume after a fence at this epoch.
 func (s state) disarm(epoch uint64, now time.Duration) (state, error) {
 	if err := s.known("disarm the guard", epoch, now); err != nil {
 		return s, err
@@ -128,14 +127,13 @@ func (s state) disarm(epoch uint64, now time.Duration) (state, error) {
 	return s, nil
 }
 
-// done notes that the epoch is fenced. Whatever a command was under way for has ended, or is not
-// done by it any more.
+// done records that the epoch is fenced. No pending command can enable writes any longer.
 func (s state) done() state {
 	s.Armed, s.Deadline, s.Fence, s.Giving, s.Fenced = false, 0, 0, false, s.Epoch
 	return s
 }
 
-// release forgets that there ever was a lease: failover is a person's matter from now on.
+// release stops requiring a lease, because failover is now manual.
 func (s state) release() (state, error) {
 	if s.Armed {
 		return s, fmt.Errorf("cannot turn off lease enforcement in the fencing watchdog: %w (it is "+
@@ -147,8 +145,8 @@ func (s state) release() (state, error) {
 
 func statePath(dir string) string { return filepath.Join(dir, "state.json") }
 
-// save replaces the file in one step. Nothing is synced: only the end of a process must not lose
-// it, and after a boot it is void.
+// save replaces the state file atomically. It does not sync, because the state must survive only a
+// process exit, not a reboot.
 func (s state) save(dir string) error {
 	if err := replaceFile(statePath(dir), s); err != nil {
 		return fmt.Errorf("cannot save the fencing watchdog's state file: %w", err)
@@ -179,8 +177,8 @@ func replaceFileWith(write writeFunc, path string, content any) error {
 	return err
 }
 
-// overwrite writes once, so that the end of this process leaves the old content or the new. Spaces
-// cover what is longer of the old.
+// overwrite uses a single write, so that a process crash leaves the old or the new content. It pads
+// with spaces to the old length.
 func overwrite(path string, raw []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -194,8 +192,8 @@ func overwrite(path string, raw []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// load reads the state of this boot. The error says that there was one that cannot be read, which
-// only a crash of the host leaves behind.
+// load reads the state saved during this boot. It returns a fresh state and an error if the file is
+// unreadable, which only a host crash should cause.
 func load(dir, boot string) (state, error) {
 	fresh, s := state{Boot: boot}, state{}
 	raw, err := os.ReadFile(statePath(dir))
@@ -221,7 +219,7 @@ func Killed(dir string, ended time.Time) string {
 	if err != nil {
 		return ""
 	}
-	// The service manager notes an end a moment later, to the second perhaps.
+	// The service manager records an exit slightly later, possibly rounded to a second.
 	s, err := load(dir, boot)
 	if err != nil || ended.Sub(time.Unix(s.KilledAt, 0)).Abs() > killedLately {
 		return ""

@@ -31,10 +31,10 @@ type request struct {
 	Op       string             `json:"op"`
 	Epoch    uint64             `json:"epoch,omitempty"`
 	Deadline time.Duration      `json:"deadline,omitempty"` // arm: nanoseconds of Boottime
-	Tells    bool               `json:"tells,omitempty"`    // arm: this agent announces what gives the database writes
+	Tells    bool               `json:"tells,omitempty"`    // arm: the agent sends give and given
 	Program  string             `json:"program,omitempty"`  // replace
 	Args     []string           `json:"args,omitempty"`
-	Standby  int                `json:"standby,omitempty"`  // check: the standby's own pid, when it is one that asks
+	Standby  int                `json:"standby,omitempty"`  // check: the caller's PID, if a standby
 	Topology *sentinel.Topology `json:"topology,omitempty"` // tell
 }
 
@@ -42,7 +42,7 @@ type request struct {
 type Status struct {
 	PID     int    `json:"pid"`
 	Version string `json:"version"`
-	Spec    string `json:"spec"` // tells one Spec from another
+	Spec    string `json:"spec"` // digest of the Spec
 	// Epoch is the newest epoch that the guard has seen. If Armed is set, it is fenced at Deadline,
 	// in nanoseconds of Boottime.
 	Epoch    uint64        `json:"epoch"`
@@ -63,10 +63,10 @@ type reply struct {
 	Status
 	Error  string `json:"error,omitempty"`
 	Kind   string `json:"kind,omitempty"`   // of the error: a key of kinds
-	Retire bool   `json:"retire,omitempty"` // to a standby: another one has its place
+	Retire bool   `json:"retire,omitempty"` // tells a standby that it is not needed
 }
 
-// kinds are the errors that go over the wire as themselves.
+// kinds lists the sentinel errors that keep their identity across the socket.
 var kinds = map[string]error{"epoch": dbhooks.ErrEpoch, "fenced": dbhooks.ErrFenced, "armed": ErrArmed, "fencing": ErrFencing}
 
 func (r *reply) refuse(err error) {
@@ -78,7 +78,7 @@ func (r *reply) refuse(err error) {
 	}
 }
 
-// err is the refusal, which is the kind's error and says what the guard said.
+// err returns the reply's error, which has the guard's message and wraps the error for Kind.
 func (r *reply) err() error {
 	if r.Error == "" {
 		return nil
@@ -109,8 +109,7 @@ func dial(ctx context.Context, socket string) (*line, error) {
 	return &line{conn, bufio.NewReader(conn)}, nil
 }
 
-// ask has one request answered before ctx ends. An error means that the answer did not come: the
-// connection is of no use any more.
+// ask sends a request and waits for the reply. After an error, the connection is unusable.
 func (l *line) ask(ctx context.Context, req request) (reply, error) {
 	defer context.AfterFunc(ctx, func() { _ = l.conn.SetDeadline(time.Unix(1, 0)) })()
 	var rep reply

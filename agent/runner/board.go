@@ -9,13 +9,13 @@ import (
 	"ferryman"
 )
 
-// board is what the node shows of itself. A status on it is never changed, only replaced.
+// board holds the node's published status. A status is replaced, never modified.
 type board struct {
 	mu      sync.Mutex
 	shown   ferryman.NodeStatus
 	changed chan struct{} // closed and replaced when Seq moves
 
-	// selected, staged and problem are what the store said last.
+	// selected, staged and problem are the result of the last store query.
 	selected, staged []string
 	agent            string // the digest of the agent's release that the next start runs
 	putBack          *ferryman.PutBack
@@ -23,8 +23,8 @@ type board struct {
 }
 
 func (b *board) init() {
-	// Numbers of an earlier process must not come again: a caller that waits for another number
-	// would wait on. Nothing changes once a millisecond.
+	// Seq must not repeat a value of an earlier process, or a caller waiting for a change would
+	// miss it. Seq advances less than once per millisecond, so the clock is a safe start.
 	b.shown.Seq = uint64(time.Now().UnixMilli())
 	b.changed = make(chan struct{})
 }
@@ -53,7 +53,7 @@ func (r *Runner) Changed(seq uint64) <-chan struct{} {
 	return r.board.changed
 }
 
-// publish shows what is true now, and wakes those who wait if it is worth it. r.mu is held.
+// publish updates the status, and wakes waiters if it changed significantly. r.mu is held.
 func (r *Runner) publish() {
 	var next ferryman.NodeStatus
 	next.Running = r.runs()
@@ -90,7 +90,7 @@ func (r *Runner) publish() {
 	b.shown = next
 }
 
-// lasting leaves out what a busy database changes all the time by itself.
+// lasting returns n without the fields that change constantly on a busy database.
 func lasting(n ferryman.NodeStatus) ferryman.NodeStatus {
 	n.Services = slices.Clone(n.Services)
 	for i := range n.Services {

@@ -7,18 +7,18 @@ import (
 	"ferryman"
 )
 
-// book is all that the runner must not forget. It is small, and one file holds it, so that a step's
-// end and what the step changed are one write: no crash comes between them.
+// book is the runner's durable state. It is stored in one small file, so that a step's outcome and
+// its effects are written atomically.
 type book struct {
 	Format int `json:"format"`
-	// Agent is the restart generation that the agent is to come up under.
+	// Agent is the restart generation for the agent's next start.
 	Agent uint64 `json:"agentRestartGeneration,omitempty"`
-	// Departed says why this node left for good; empty while it is a member.
+	// Departed is why this node permanently left the cluster; empty while it is a member.
 	Departed string               `json:"departed,omitempty"`
 	Services map[string]selection `json:"services,omitempty"`
-	// Doubt names the services for which an entry may have been lost. One step a service is open at
-	// a time, so only the next one that is asked for can have been begun before the loss; with it
-	// the doubt ends.
+	// Doubt lists the services for which an entry may have been lost. A service has one open step
+	// at a time, so only the next requested step can have started before the loss. That step clears
+	// the doubt.
 	Doubt []string `json:"doubt,omitempty"`
 	// Entries are in the order in which the attempts began.
 	Entries []entry `json:"entries,omitempty"`
@@ -26,17 +26,17 @@ type book struct {
 
 const bookFormat = 1
 
-// keepEntries is how many ended entries are kept, and of those that have no end as many again:
-// their steps were closed by the leader long ago.
+// keepEntries limits the finished entries and, separately, the unfinished ones. The leader closed
+// the steps of older entries long ago.
 const keepEntries = 256
 
-// selection is what a service is to run, and what it was started under.
+// selection holds a service's target for the next start and the target it was started with.
 type selection struct {
 	Selected ferryman.Target `json:"selected,omitzero"`
-	// Digest binds the version that is selected.
+	// Digest pins the selected version to one release.
 	Digest   string          `json:"digest,omitempty"`
 	Launched ferryman.Target `json:"launched,omitzero"`
-	// StartID is the start that Launched was noted for.
+	// StartID identifies the unit start that Launched describes.
 	StartID string `json:"startID,omitempty"`
 }
 
@@ -70,7 +70,7 @@ func (b *book) find(step uint64) (*entry, bool) {
 	return &b.Entries[i], true
 }
 
-// begin notes that the attempt is about to run, and forgets the oldest entries.
+// begin records that an attempt is about to run, and drops the oldest entries.
 func (b *book) begin(e entry) {
 	b.Doubt = slices.DeleteFunc(b.Doubt, func(slot string) bool { return slot == e.Service })
 	if _, ok := b.find(e.Step); !ok {
@@ -94,7 +94,7 @@ func (b *book) end(o ferryman.Outcome) {
 	}
 }
 
-// service changes what is noted of one service.
+// service applies f to the selection of a service.
 func (b *book) service(slot string, f func(*selection)) {
 	s := b.Services[slot]
 	f(&s)

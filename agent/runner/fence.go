@@ -8,7 +8,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// leads tells whether the service can be its cluster's primary: leases and fences concern no other.
+// leads reports whether the service can be the primary. Leases and fences apply only if it can.
 func (w *watcher) leads() bool { return w.svc.Engine.Traits().Primaries == 1 }
 
 // Fence kills the service that can be the primary and marks it as fenced at epoch. Other services

@@ -44,7 +44,7 @@ const maxLog = 2 << 10
 // LogTail returns the last lines of the log at path, at most 2 KiB, or "" when it cannot be read.
 func LogTail(path string) string { return logAfter(path, 0) }
 
-// logSize is where the log at path ends now; 0 when there is none.
+// logSize returns the size of the log file at path, or 0 if it cannot be determined.
 func logSize(path string) int64 {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -53,8 +53,8 @@ func logSize(path string) int64 {
 	return info.Size()
 }
 
-// logAfter is LogTail of what came after the first bytes. A log that is shorter by now was begun
-// anew, and all of it came after.
+// logAfter is like LogTail but skips the bytes before offset first. A file shorter than that was
+// truncated or rotated, so nothing is skipped.
 func logAfter(path string, first int64) string {
 	f, err := os.Open(path)
 	if err != nil {

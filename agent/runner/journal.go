@@ -11,26 +11,26 @@ import (
 	"ferryman"
 )
 
-// journal keeps the book in a file. Every change is on disk before it counts.
+// journal stores the book in a file.
 type journal struct {
 	file File
 
-	// writing is held while the book goes to disk, and taken before mu: nobody who only reads it
-	// waits for the disk.
+	// writing is held during a disk write and is acquired before mu, so that readers never wait for
+	// the disk.
 	writing sync.Mutex
 
 	mu   sync.Mutex
 	book book
-	// aside says that an unreadable book was set aside when this agent started.
+	// aside is the problem to report if a corrupt journal was found at startup.
 	aside string
-	// failed is why the newest write failed, at that time; nil once one succeeded again.
+	// failed is the error of the last write, made at failedAt, or nil if it succeeded.
 	failed   error
 	failedAt time.Time
 }
 
-// openJournal reads the book. One that cannot be understood is set aside, and the steps that may
-// have been in it are in doubt: it is never taken for an empty one. A file that cannot be read at
-// all is an error, for it may be whole.
+// openJournal reads the book. A corrupt file is backed up and never treated as empty: the steps it
+// may have contained are marked as in doubt. An unreadable file is an error, because it may be
+// intact.
 func openJournal(file File, slots []string) (*journal, error) {
 	j := &journal{file: file}
 	raw, err := file.Load()
@@ -51,8 +51,8 @@ func openJournal(file File, slots []string) (*journal, error) {
 		err = errors.New("the format number is missing")
 	}
 	if err != nil {
-		// The copy comes first, and the replacement is one rename: there is no moment at which a
-		// crash leaves nothing, which would read as a new node.
+		// Copy first, then replace with one rename, so that a crash never leaves the file missing,
+		// which would look like a new node.
 		where, copyErr := file.SetAside(raw)
 		if copyErr != nil {
 			return nil, fmt.Errorf("the step journal is corrupt (%w) and could not be backed up: %w", err, copyErr)
@@ -70,8 +70,8 @@ func openJournal(file File, slots []string) (*journal, error) {
 	return j, nil
 }
 
-// ReadDeparted is what Departed says, for whoever runs nothing here. What cannot be read says
-// nothing: the agent that is started looks into it.
+// ReadDeparted is like Runner.Departed, for callers without a Runner. It returns "" if the journal
+// cannot be read, and leaves that problem to the agent's next start.
 func ReadDeparted(file File) string {
 	var b book
 	if raw, err := file.Load(); err != nil || json.Unmarshal(raw, &b) != nil {
@@ -80,7 +80,7 @@ func ReadDeparted(file File) string {
 	return b.Departed
 }
 
-// save writes a copy of the book. Whoever calls it holds writing.
+// save writes b, a copy of the book. The caller holds j.writing.
 func (j *journal) save(b book) error {
 	raw, err := json.Marshal(b)
 	if err == nil {
@@ -95,37 +95,35 @@ func (j *journal) save(b book) error {
 	return err
 }
 
-// copied is the book as it is now.
+// copied returns a copy of the book.
 func (j *journal) copied() book {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.book.clone()
 }
 
-// write makes durable what the book holds.
+// write saves the current book to disk.
 func (j *journal) write() error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
 	return j.save(j.copied())
 }
 
-// writeAgain is how soon a journal that could not be written is tried again when no step asks for
-// it.
+// writeAgain is the retry interval for a failed journal write when no step triggers one.
 const writeAgain = 10 * time.Second
 
-// mend writes the book once more where the newest write failed: what was begun or ended meanwhile
-// becomes durable, and the problem ends with its cause.
+// mend retries a failed write, which persists the changes made since and clears the problem.
 func (j *journal) mend() {
 	j.mu.Lock()
 	due := j.failed != nil && time.Since(j.failedAt) >= writeAgain
 	j.mu.Unlock()
 	if due {
-		_ = j.write() // problems says how that went
+		_ = j.write() // reported by problems
 	}
 }
 
-// change makes f true on disk and then in memory; when the disk fails, nothing changed. So f is
-// called twice.
+// change applies f on disk and then in memory, so f is called twice. If the write fails, the book
+// in memory is unchanged.
 func (j *journal) change(f func(*book)) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -138,9 +136,8 @@ func (j *journal) change(f func(*book)) error {
 	return nil
 }
 
-// note makes f true in memory. It is for what would also be found out by looking: how an attempt
-// ended, and that one began which may begin twice. Each write holds the whole book, so the next
-// that succeeds makes it durable.
+// note applies f in memory only. It is for facts that observation can recover: the outcome of an
+// attempt, or the start of one that is safe to repeat. The next successful write persists them.
 func (j *journal) note(f func(*book)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

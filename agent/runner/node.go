@@ -10,7 +10,7 @@ import (
 	"ferryman"
 )
 
-// stage makes a release complete on this node and then removes old ones.
+// stage installs a release on this node without selecting it, and then prunes old releases.
 func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Release == nil {
 		return effect{}, fmt.Errorf("cannot stage %s %s: the step specifies no release to install: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
@@ -20,15 +20,15 @@ func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
 	}
 	if s.Args.Keep > 0 {
 		if _, err := r.deps.Store.Prune(ctx, s.Args.Engine, s.Args.Keep, r.inUse(s)...); err != nil {
-			// The release is there, which is what the step is for; a full disk will say so itself.
+			// The release is staged, so the step succeeded. A full disk is reported separately.
 			r.log.Warn("could not remove old releases", "engine", s.Args.Engine, "err", err)
 		}
 	}
 	return effect{}, nil
 }
 
-// inUse are the paths that pruning must spare: what is being staged, and what services run or are
-// to run.
+// inUse returns the paths that pruning must keep: the release being staged, and the releases that
+// services run or have selected.
 func (r *Runner) inUse(s ferryman.Step) []string {
 	versions := []string{s.Args.Version}
 	for _, w := range r.watchers {
@@ -47,7 +47,7 @@ func (r *Runner) inUse(s ferryman.Step) []string {
 	return paths
 }
 
-// switchAgent makes another version of the agent the one that starts next.
+// switchAgent selects the agent version for the next start.
 func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Engine != ferryman.AgentEngine {
 		return effect{}, fmt.Errorf("cannot switch to %s %s: the step specifies no service: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
@@ -56,7 +56,7 @@ func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, erro
 	if limit <= 0 {
 		limit = ferryman.DefaultStepDeadline
 	}
-	if s.Args.Version == "" { // the one that the host has installed
+	if s.Args.Version == "" { // the version installed on the host
 		return effect{}, r.deps.Store.Try(ctx, s.Args.Engine, "", "", s.ID, limit.Std())
 	}
 	in, err := r.find(s.Args.Engine, s.Args.Version, digestOf(s.Args))
@@ -72,7 +72,7 @@ func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, erro
 func (r *Runner) Prove(self ferryman.NodeID, s ferryman.State) error {
 	t, err := r.deps.Store.Trial(ferryman.AgentEngine)
 	if err != nil || !t.Open() || t.Digest() != r.deps.Release || s.LastStep < t.Step || s.Rollout == nil {
-		return err // or it is another that runs
+		return err // nil if there is no open trial of the running release
 	}
 	if _, carried := s.Rollout.Passages[self]; carried {
 		return nil
@@ -86,9 +86,9 @@ func (r *Runner) Prove(self ferryman.NodeID, s ferryman.State) error {
 // EndStart records a clean shutdown, which does not count against an unconfirmed upgrade.
 func (r *Runner) EndStart() error { return r.deps.Store.EndStart(ferryman.AgentEngine) }
 
-// exit ends the agent, so that it comes up again under another generation. The record comes first:
-// an agent that ended before its record would end again, and again, whenever the step is asked for.
-// One that came up as that already has nothing to do: it was asked while it was away.
+// exit stops the agent so that it restarts under a new generation. The outcome is recorded first;
+// otherwise the agent would exit again each time the step is requested. An agent that already runs
+// the requested generation and release does nothing.
 func (r *Runner) exit(s ferryman.Step) (effect, error) {
 	r.board.mu.Lock()
 	another := r.board.agent != r.deps.Release
@@ -114,7 +114,7 @@ func (r *Runner) Depart(why string) error {
 	return nil
 }
 
-// depart stops the services and ends the agent for good.
+// depart stops the services and shuts the agent down permanently.
 func (r *Runner) depart(ctx context.Context, s ferryman.Step) (effect, error) {
 	var errs []error
 	for _, w := range r.watchers {

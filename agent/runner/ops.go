@@ -8,8 +8,8 @@ import (
 	"ferryman"
 )
 
-// effect is what an operation achieved: its result, what the book must hold of it together with its
-// end, and what follows once that is durable.
+// effect is what an operation achieved: its result, the changes to journal together with its
+// outcome (note), and an action to run once those are durable (then).
 type effect struct {
 	result ferryman.Result
 	reason string               // as in Outcome
@@ -25,16 +25,15 @@ var (
 		"the service; a retry starts from the beginning")
 )
 
-// attempt carries the step out. With doubt it may have been begun before, by an agent that is gone;
-// then the world decides.
+// attempt runs the step. A non-nil doubt means that a previous agent process may have started it,
+// so the actual state of the service decides what happens.
 //
-// Nearly every operation is a way to make something true that returns at once when it is: to run it
-// again is to look. Stage, switch, start, stop and depart are so by their own making; exit is,
-// because its end is recorded before anything happens, so that one without an end has not happened;
-// and dbhooks promises it of an engine's operations, where an epoch also keeps a promotion from
-// happening twice. Not so those that put data in the place of other data: what they left may look
-// like the old or like the new, and a program that an earlier attempt started may still be at it.
-// They are not run again under the same attempt.
+// Nearly every operation is idempotent and can simply run again. Stage, switch, start, stop and
+// depart are so by design. Exit is journaled before it takes effect, so an exit without an outcome
+// has not happened. Package dbhooks requires engine operations to be idempotent, and the epoch
+// prevents a second promotion. The exceptions are operations that replace data: a partial result
+// can look like the old or the new data, and a program started earlier may still be running. They
+// are not repeated within the same attempt.
 func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (effect, error) {
 	if doubt != nil {
 		switch s.Op {
@@ -104,8 +103,8 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 	return w.do(ctx, s.Op, s.Args)
 }
 
-// blockers are read anew just before a stop: two that were decided at the same time may speak
-// against each other. One that does not answer has none.
+// blockers returns the reasons not to stop the service. They are queried just before a stop,
+// because two stops planned at the same time may conflict. An unresponsive database has none.
 func (w *watcher) blockers(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
 	defer cancel()
@@ -124,7 +123,7 @@ func (r *Runner) service(s ferryman.Step) (*watcher, error) {
 	return w, nil
 }
 
-// do is an operation that only the engine knows.
+// do runs an operation that the engine implements.
 func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
 	if !op.ByEngine() {
 		return effect{}, fmt.Errorf("%s: this agent version does not know this operation: %w", op, ferryman.ErrUnsupported)
@@ -136,8 +135,7 @@ func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (e
 	if errors.Is(err, ferryman.ErrUnsupported) {
 		switch op {
 		case ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpCheckpoint:
-			// They make what follows gentler or quicker. An engine that cannot has nothing that
-			// could be missing later.
+			// These only make later steps smoother or faster, so it is safe to skip them.
 			return effect{}, nil
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"ferryman/systemd"
 )
 
-// own is a process that was seen to be the unit's.
+// own identifies a process that is known to belong to the unit.
 type own struct {
 	start string
 	pid   int
@@ -64,7 +64,7 @@ func (w *watcher) gone(ctx context.Context, epoch uint64) error {
 	who := w.other(ctx, ferryman.UnitState{}, i)
 	if err != nil {
 		w.mu.Lock()
-		who = w.unit.Other // one that was there may be so still
+		who = w.unit.Other // a process seen earlier may still be running
 		w.mu.Unlock()
 	}
 	if who == "" {

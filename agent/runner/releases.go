@@ -10,7 +10,7 @@ import (
 	"ferryman/upgrade/install"
 )
 
-// engines are those of which this node may hold releases.
+// engines returns the engines whose releases this node may store.
 func (r *Runner) engines() []string {
 	all := []string{ferryman.AgentEngine}
 	for _, w := range r.watchers {
@@ -21,8 +21,8 @@ func (r *Runner) engines() []string {
 	return all
 }
 
-// shares tells whether another service of this node has the same engine; then what is current is
-// each one's own.
+// shares reports whether another service on this node uses the same engine. If so, each service has
+// its own current release.
 func (w *watcher) shares() bool {
 	return slices.ContainsFunc(w.r.deps.Services, func(s Service) bool { return s.Slot != w.svc.Slot && s.Service.Engine == w.svc.Service.Engine })
 }
@@ -35,8 +35,8 @@ func (w *watcher) choose(ctx context.Context, in install.Installed) error {
 	return w.r.deps.Store.Switch(ctx, in.Engine, in.Version, in.SHA256)
 }
 
-// inherit takes over what is current in the store, for services of which nothing is noted: their
-// first start, or a lost journal.
+// inherit selects the store's current release for each service that is not in the journal, as on
+// the first start or after the journal was lost.
 func (r *Runner) inherit() error {
 	for _, w := range r.watchers {
 		var known bool
@@ -49,8 +49,8 @@ func (r *Runner) inherit() error {
 			continue
 		}
 		if err != nil {
-			// An agent that does not come up could not be told to switch to another; the problem is
-			// shown.
+			// Start anyway, or the agent could not be told to switch releases. The status shows the
+			// problem.
 			r.log.Error("could not determine which installed version the service should run", "service", w.svc.Slot, "err", err)
 			continue
 		}
@@ -64,8 +64,8 @@ func (r *Runner) inherit() error {
 	return nil
 }
 
-// find returns the release that is staged under that version. Without a digest the version must be
-// there only once.
+// find returns the staged release with the given version. If digest is empty, the version must be
+// unambiguous.
 func (r *Runner) find(engine, version, digest string) (install.Installed, error) {
 	all, err := r.deps.Store.List(engine)
 	if err != nil {
@@ -84,7 +84,7 @@ func (r *Runner) find(engine, version, digest string) (install.Installed, error)
 		"the step does not specify which to use: %w", engine, version, len(all), ferryman.ErrConflict)
 }
 
-// digestOf is the digest of the release that the step means, "" when it names none.
+// digestOf returns the digest of the release in a, or "" if there is none.
 func digestOf(a ferryman.Args) string {
 	if a.Release == nil {
 		return ""
@@ -92,7 +92,7 @@ func digestOf(a ferryman.Args) string {
 	return install.Digest(*a.Release)
 }
 
-// observeStore reads anew which releases are whole, and which are selected.
+// observeStore refreshes the lists of staged and selected releases.
 func (r *Runner) observeStore() {
 	var staged, selected []string
 	var errs []error

@@ -35,7 +35,7 @@ type Runner struct {
 	board board
 }
 
-// attempt is a step that is being carried out.
+// attempt is a running step.
 type attempt struct {
 	step   ferryman.Step
 	began  time.Time
@@ -86,8 +86,7 @@ func (r *Runner) Departed() string {
 // Loop observes the services until ctx is done, and returns when all of the Runner's goroutines
 // have exited. Interrupted attempts stay recorded as started, for the next agent to resolve.
 func (r *Runner) Loop(ctx context.Context) error {
-	// A context of its own, so that an attempt sees errShutdown as the cause and not just that
-	// something ended.
+	// Use a separate context, so that attempts see errShutdown as the cause of cancellation.
 	inner, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	r.mu.Lock()
 	r.ctx = inner
@@ -155,8 +154,8 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 			other.step.ID, other.step.Op, s.Service)
 	}
 
-	// What was begun before this process is of unknown fate, and so is a first step after the
-	// journal was lost.
+	// The result is unknown for a step that an earlier process started, and for the first step
+	// after the journal was lost.
 	var doubt error
 	if known {
 		doubt = errInterrupted
@@ -201,8 +200,8 @@ func handsOver(op ferryman.Op) bool {
 // first, because data-loss detection relies on their outcomes.
 func awaited(op ferryman.Op) bool { return op == ferryman.OpFence || op == ferryman.OpVerify }
 
-// occupies returns the attempt that runs on the service of s. Steps on the node itself run beside
-// everything.
+// occupies returns the attempt running on the service of s, or nil. Node-level steps can run
+// concurrently with any other step.
 func (r *Runner) occupies(s ferryman.Step) *attempt {
 	if s.Service == "" {
 		return nil
@@ -283,9 +282,8 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 		r.drop(s.ID)
 		return
 	}
-	// The leader must not learn of an end before it can see the effect: it would plan on what was
-	// true before.
-	if s.Op != ferryman.OpVerify || !succeeds(s.Args) { // which has no effect
+	// Observe the effect before reporting the outcome, or the leader would plan on stale state.
+	if s.Op != ferryman.OpVerify || !succeeds(s.Args) { // verifying a candidate changes nothing
 		r.lookAfter(s)
 	}
 
@@ -297,7 +295,7 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 		out.Told = &ferryman.Place{History: s.Args.History, Position: s.Args.Position}
 	}
 	if err == nil && e.note != nil {
-		// What the step changed counts only when it is durable, together with its end.
+		// The step's changes count only once they are durable, together with its outcome.
 		err = r.journal.change(func(b *book) { e.note(b); b.end(out) })
 	} else if err == nil {
 		r.keep(s, out)
@@ -319,8 +317,8 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 	}
 }
 
-// keep records an end. When the disk fails, the end is told all the same: after a crash the step is
-// asked for again and settled by looking.
+// keep records an outcome. The outcome is reported even if the write fails: after a crash, the step
+// is requested again and resolved from the observed state.
 func (r *Runner) keep(s ferryman.Step, out ferryman.Outcome) {
 	r.journal.note(func(b *book) { b.end(out) })
 	if !awaited(s.Op) {
@@ -341,13 +339,13 @@ func (r *Runner) drop(step uint64) {
 	r.publish()
 }
 
-// maxReason caps what is committed in Raft of a step's failure.
+// maxReason limits the size in bytes of a failure reason, which is committed to the Raft log.
 const maxReason = 3 << 10
 
 func reason(ctx context.Context, err error) string {
 	text := err.Error()
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
-		// The engine only saw its context end; a person wants to know why it did.
+		// The engine saw only a cancelled context; add the cause for the operator.
 		text = fmt.Sprintf("%v: %s", cause, text)
 	}
 	if len(text) > maxReason {
@@ -365,21 +363,21 @@ func (r *Runner) watcher(slot string) *watcher {
 	return nil
 }
 
-// lookAfter observes what the step may have changed: its service, all of them when the node
-// departs, and which releases there are.
+// lookAfter observes what the step may have changed: its service (all services for a departure) and
+// the release store.
 func (r *Runner) lookAfter(s ferryman.Step) {
 	for _, w := range r.watchers {
 		if w.svc.Slot == s.Service || s.Op == ferryman.OpDepart {
 			_, _ = w.look(r.loopContext())
 		}
 	}
-	// A start installs what is selected, where the host has another.
+	// A start installs the selected version if the host has a different one.
 	if s.Op == ferryman.OpStage || s.Op == ferryman.OpSwitch || s.Op == ferryman.OpStart {
 		r.observeStore()
 	}
 }
 
-// loopContext is for observations that an attempt's own deadline must not cut off.
+// loopContext returns a context for observations that must outlive an attempt's deadline.
 func (r *Runner) loopContext() context.Context {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -394,7 +392,7 @@ func (r *Runner) loopContext() context.Context {
 // runs returns the ids of the attempts that run. r.mu is held.
 func (r *Runner) runs() []uint64 { return slices.Sorted(maps.Keys(r.running)) }
 
-// busy tells whether a step runs on the service.
+// busy reports whether a step is running on the service.
 func (r *Runner) busy(slot string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 // selectTarget makes args the target of the next start. The release must be staged; none is needed
 // for a version that is not managed.
 func (w *watcher) selectTarget(ctx context.Context, args ferryman.Args) (effect, error) {
-	// A start that nobody noted yet was made under the old selection.
+	// Observe first, so that a start not yet journaled is recorded with the old selection.
 	if _, err := w.look(ctx); err != nil {
 		return effect{}, err
 	}
@@ -23,7 +23,7 @@ func (w *watcher) selectTarget(ctx context.Context, args ferryman.Args) (effect,
 	target.Parameters = maps.Clone(target.Parameters)
 	var digest string
 	if args.Version == "" {
-		// Whoever names no version wants the one that there is.
+		// An empty version keeps the selected one.
 		now := w.r.journal.selection(w.svc.Slot)
 		target.Version, digest = now.Selected.Version, now.Digest
 	} else {
@@ -41,12 +41,11 @@ func (w *watcher) selectTarget(ctx context.Context, args ferryman.Args) (effect,
 	}}, nil
 }
 
-// firstLook is how soon a start looks again whether the database answers; each pause is twice the
-// last, up to Deps.Busy.
+// firstLook is the initial polling interval during a start. It doubles up to Deps.Busy.
 const firstLook = 5 * time.Millisecond
 
-// start runs what is selected, and returns when the database answers. One that runs already is left
-// alone.
+// start starts the selected target and waits until the database responds. A running database is not
+// restarted.
 func (w *watcher) start(ctx context.Context) (effect, error) {
 	if err := w.ends(ctx); err != nil {
 		return effect{}, err
@@ -68,7 +67,7 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 	parameters := ferryman.Args{Parameters: w.r.journal.selection(w.svc.Slot).Selected.Parameters, Home: home}
 	var early error
 	if !now.Unit.Active && w.svc.Engine.Traits().Can(ferryman.OpConfigure) {
-		// From here on the database runs with them whoever starts its unit, the first time too.
+		// Write the parameters now, so that they apply to every start, including the first.
 		if _, early = w.svc.Engine.Do(ctx, ferryman.OpConfigure, parameters); errors.Is(early, ferryman.ErrInvalid) {
 			return effect{}, fmt.Errorf("cannot apply the parameters of %s before starting it: %w", w.svc.Slot, early)
 		}
@@ -76,7 +75,7 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 	if err := w.bringUp(ctx, home); err != nil {
 		return effect{}, err
 	}
-	if early != nil { // a program of the user's may be able to only while its database runs
+	if early != nil { // a custom engine may be able to configure only a running database
 		result, err := w.svc.Engine.Do(ctx, ferryman.OpConfigure, parameters)
 		if err == nil && result.RestartNeeded {
 			if err = w.stop(ctx); err == nil {
@@ -109,8 +108,8 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 	if err := w.r.deps.Units.Start(ctx, u); err != nil {
 		return w.withLog(before, fmt.Errorf("start unit %s: %w", u.Name, err))
 	}
-	// Most databases answer within milliseconds, and a primary's clients wait for it; some take
-	// minutes.
+	// Back off: most databases respond within milliseconds, and a primary's clients are waiting,
+	// but some take minutes.
 	for again := firstLook; ; again = min(2*again, w.r.deps.Busy) {
 		st, err := w.look(ctx)
 		if err != nil {
@@ -138,7 +137,7 @@ func exitedAbnormally(u ferryman.UnitState) bool {
 	return !u.Active && u.Result != "" && u.Result != systemd.ResultSuccess && u.Result != systemd.ResultUnknown
 }
 
-// ended says how a service ended that did not end well; "" when it runs, or that is not known.
+// ended describes an abnormal exit of the service. It returns "" if none is known.
 func (w *watcher) ended(u ferryman.UnitState) string {
 	if !exitedAbnormally(u) {
 		return ""
@@ -153,8 +152,8 @@ func (w *watcher) ended(u ferryman.UnitState) string {
 	return how
 }
 
-// home is the directory of the selected release, which is the current one from then on; empty where
-// none is managed.
+// home makes the selected release current and returns its directory, or "" if the version is not
+// managed.
 func (w *watcher) home(ctx context.Context) (string, error) {
 	selected := w.r.journal.selection(w.svc.Slot)
 	if selected.Selected.Version == "" {
@@ -165,19 +164,18 @@ func (w *watcher) home(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if in.Package != nil && w.shares() {
-		// The step of another service may have changed the host's package, which no start takes
-		// back.
+		// Another service's step may have changed the host's package. A start never reverts that.
 		if now, err := w.r.deps.Store.CurrentOf(in.Engine, w.svc.Slot); err == nil && now.Package != nil {
 			return now.Path, nil
 		}
 	}
-	// A unit that systemd knows starts whatever is current; a crash between the switch and its
-	// record can have left the two apart.
+	// A systemd unit starts the current release, which can differ from the selected one after a
+	// crash between the switch and its journal entry.
 	return in.Path, w.choose(ctx, in)
 }
 
-// homeOf is where the release is that a step asks about; empty while its program is not here, as
-// that of a package which is not installed yet.
+// homeOf returns the directory of the release in args, or "" if its binaries are not present, as
+// with a package that is not installed yet.
 func (w *watcher) homeOf(args ferryman.Args) string {
 	in, err := w.r.find(w.svc.Service.Engine, args.Version, digestOf(args))
 	if err != nil || in.Package != nil && in.Version != w.r.journal.selection(w.svc.Slot).Selected.Version {
@@ -186,8 +184,8 @@ func (w *watcher) homeOf(args ferryman.Args) string {
 	return in.Path
 }
 
-// diagnosis stands in for a log that the agent cannot read: why a start failed, or where that is
-// written.
+// diagnosis returns an error suffix for a service whose log the agent cannot read: why the start
+// failed, or where to look.
 func (w *watcher) diagnosis(ctx context.Context) string {
 	if w.svc.LogFile != "" || w.svc.Log != nil {
 		return ""
@@ -202,8 +200,8 @@ func (w *watcher) diagnosis(ctx context.Context) string {
 	return "; see journalctl -u " + w.svc.Unit
 }
 
-// withLog adds what the process said last: mostly that is the reason. Up to before, its log file is
-// of earlier processes, whose last words would mislead.
+// withLog appends the end of the server log, which usually has the cause, to err. Output before the
+// offset before comes from earlier processes and would mislead.
 func (w *watcher) withLog(before int64, err error) error {
 	said := ""
 	switch {
@@ -218,8 +216,8 @@ func (w *watcher) withLog(before int64, err error) error {
 	return fmt.Errorf("%w; last lines of the server log:\n%s", err, said)
 }
 
-// checkpoint makes the end of what runs a clean one, where the engine can; what it leaves out costs
-// time at the next start, and no data. Its error says that a stop would lose some.
+// checkpoint prepares a clean shutdown if the engine supports it. An incomplete checkpoint only
+// slows the next start, so an error is returned only if stopping would lose data.
 func (w *watcher) checkpoint(ctx context.Context) error {
 	if !w.status().Instance.Running || !w.svc.Engine.Traits().Can(ferryman.OpCheckpoint) {
 		return nil
@@ -232,8 +230,8 @@ func (w *watcher) checkpoint(ctx context.Context) error {
 	return nil
 }
 
-// stop returns when no process of the unit is left. Whether it may be stopped is the plan's to
-// decide, before the step.
+// stop stops the unit and waits until all of its processes have exited. The planner has already
+// decided that stopping is allowed.
 func (w *watcher) stop(ctx context.Context) error {
 	if err := w.checkpoint(ctx); err != nil {
 		return fmt.Errorf("cannot stop %s safely, so it keeps running: %w", w.svc.Slot, err)
@@ -252,18 +250,17 @@ func (w *watcher) stop(ctx context.Context) error {
 	return nil
 }
 
-// succeeds tells that a verify asks who is to become the primary for what it holds, and nothing
-// else.
+// succeeds reports whether a verify step only checks the data of a promotion candidate.
 func succeeds(args ferryman.Args) bool { return args.History != "" && args.Engine == "" }
 
-// verify waits until the service is healthy, and fails at once on what waiting cannot change. Of
-// who is to become the primary it asks only what it holds: one that holds more than the primary
-// follows nobody, and no such replica is healthy.
+// verify waits until the service is healthy, and fails immediately on errors that waiting cannot
+// fix. For a promotion candidate it checks only the data, because a replica that is ahead of the
+// primary cannot replicate and so is never healthy.
 func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error) {
 	want := args.Target()
 	successor := succeeds(args)
 	if successor && w.svc.Engine.Traits().Can(ferryman.OpVerify) {
-		// Nobody writes until it has answered. What does not run yet is waited for below.
+		// Fast path, since writes are blocked. A server that is not up yet is awaited below.
 		if e, err := w.do(ctx, ferryman.OpVerify, args); err == nil || ctx.Err() != nil {
 			return e, err
 		}
@@ -298,7 +295,7 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 	}
 }
 
-// pause waits for d; its error is why ctx ended before.
+// pause waits for d. If ctx is done first, it returns the cause.
 func pause(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

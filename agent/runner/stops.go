@@ -7,9 +7,8 @@ import (
 	"ferryman"
 )
 
-// mayStop is an operation that ends the server, or may, and returns when that has nothing more to
-// say. Its process may take longer, as one of PostgreSQL that hands files to its archive: no step
-// waits for that but the next start.
+// mayStop runs an operation that may shut the server down. It does not wait for the process to
+// exit, which can take longer, as when PostgreSQL is archiving WAL. Only the next start waits.
 func (w *watcher) mayStop(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
 	before, unknown := w.r.deps.Units.Status(ctx, w.svc.Unit)
 	e, err := w.do(ctx, op, args)
@@ -28,7 +27,7 @@ func (w *watcher) mayStop(ctx context.Context, op ferryman.Op, args ferryman.Arg
 	return e, nil
 }
 
-// ends waits for the end of a process that an operation has stopped.
+// ends waits for the exit of a process that mayStop has shut down.
 func (w *watcher) ends(ctx context.Context) error {
 	w.mu.Lock()
 	ending := w.ending

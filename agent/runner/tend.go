@@ -22,7 +22,7 @@ func (w *watcher) tend(ctx context.Context) {
 			if failures++; err == nil {
 				failures = 0
 			}
-			if failures == 3 { // a restart or a change of the primary costs one or two
+			if failures == 3 { // one or two failures are normal during a restart or switchover
 				w.r.deps.Log.Warn("the agent's routine database maintenance keeps failing; retrying", "service", w.svc.Slot, "error", err)
 			}
 		})

@@ -39,11 +39,11 @@ type watcher struct {
 
 	mu       sync.Mutex
 	instance ferryman.Instance
-	place    ferryman.Place // the newest that the database told
+	place    ferryman.Place // the last position that the database reported
 	unit     ferryman.UnitState
 	problem  string
-	heard    bool      // the database itself was heard since this agent began
-	moved    time.Time // when what the database works at last moved
+	heard    bool      // the database has responded since this agent started
+	moved    time.Time // when Instance.Work last made progress
 	ending   string    // the start whose server an operation has stopped
 }
 
@@ -58,8 +58,7 @@ const NotObserved = "not observed yet"
 func newWatcher(r *Runner, s Service) *watcher {
 	w := &watcher{
 		r: r, svc: s, wake: make(chan struct{}, 1), asks: make(chan chan struct{}),
-		// What was not looked at yet counts as holding a database: nothing may be made in its
-		// place.
+		// Assume that an unobserved service has data, so that nothing overwrites it.
 		instance: ferryman.Instance{Initialised: true, Reason: NotObserved},
 	}
 	if s.Unfit != nil {
@@ -137,7 +136,7 @@ func (w *watcher) run(ctx context.Context) {
 		if w.r.busy(w.svc.Slot) {
 			every = w.r.deps.Busy
 		}
-		// Clients may wait for the end of a recovery, and most take a moment.
+		// Poll quickly at first: clients may be waiting for a recovery, and most are short.
 		if w.status().Instance.Work == nil {
 			idle = time.Now()
 		} else {
@@ -193,7 +192,7 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	}
 	w.mu.Lock()
 	if problem != "" || err != nil && !unit.Active {
-		other = w.unit.Other // nothing was heard that says otherwise
+		other = w.unit.Other // no new evidence
 	}
 	if unit.Other = other; other != "" {
 		unit.Unfit = w.beside(other)
@@ -252,7 +251,7 @@ func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
 		}
 		return last
 	case !i.Running && i.History == "" && w.heard && !w.svc.Engine.Traits().TellsDown:
-		// This engine sees nothing of a database that does not run.
+		// This engine cannot inspect a stopped database.
 		i.Initialised, i.Epoch, i.History, i.Position = last.Initialised, last.Epoch, last.History, last.Position
 		i.Fenced, i.Group = i.Fenced || last.Fenced, last.Group
 	case i.Running:
@@ -290,14 +289,14 @@ func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) 
 	}
 	unit := ferryman.UnitState{Active: st.Active, StartID: st.StartID, Since: st.Since, Result: st.Ending()}
 	if !st.Active && st.Result == systemd.ResultUnknown {
-		// It ended together with the agent that watched it, as when a container is killed. That
-		// speaks against it no more than a boot does, after which a unit has no start either.
+		// The process died together with the agent, as when a container is killed. Treat that like
+		// a reboot, which also clears the start ID, and not as a crash.
 		unit.StartID = ""
 	}
 	switch {
-	case st.Missing != "": // and so nothing can start it with writes either
+	case st.Missing != "": // a missing unit cannot start writable
 		unit.Missing = fmt.Sprintf("unit %s: %v: %s", name, systemd.ErrNoUnit, st.Missing)
-		if w.svc.Unfit != nil && !st.Active { // what runs, if anything does, is no unit of the agent's
+		if w.svc.Unfit != nil && !st.Active { // any running server is outside the agent's unit
 			unit.Unfit = unit.Missing
 		}
 	case w.svc.Unfit != nil:
@@ -306,7 +305,7 @@ func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) 
 	if !st.Active || st.StartID == "" || w.r.journal.selection(w.svc.Slot).StartID == st.StartID {
 		return unit, ""
 	}
-	// When this fails, the journal says so among the problems, and the next look tries again.
+	// A failure appears among the journal's problems, and the next observation retries.
 	_ = w.r.journal.change(func(b *book) {
 		b.service(w.svc.Slot, func(s *selection) { s.Launched, s.StartID = s.Selected, st.StartID })
 	})
@@ -324,7 +323,7 @@ func (w *watcher) ask(ctx context.Context) (ferryman.Instance, error) {
 	defer timeout.Stop()
 	if w.late != nil {
 		select {
-		case <-w.late: // of another time
+		case <-w.late: // discard the stale result
 			w.late = nil
 		case <-timeout.C:
 			return ferryman.Instance{}, silent
@@ -335,7 +334,7 @@ func (w *watcher) ask(ctx context.Context) (ferryman.Instance, error) {
 	asked, cancel := context.WithTimeoutCause(ctx, limit, silent)
 	got := make(chan answer, 1)
 	go func() {
-		// It is waited for here or, when it is late, by the next question or by run.
+		// This goroutine is awaited below or, after a timeout, by the next ask or by run.
 		defer cancel()
 		i, err := w.svc.Engine.Status(asked)
 		if err == nil {

@@ -30,15 +30,15 @@ const (
 	Kept
 )
 
-// Set makes content what is there, as if it had been saved.
+// Set replaces the content, as if it had been saved.
 func (f *File) Set(content []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.content, f.written = slices.Clone(content), true
 }
 
-// Fault asks before each further write, which are numbered from 1, what happens to it; nil means
-// that nothing does.
+// Fault installs a function that decides the result of each later write, numbered from 1. Nil means
+// that all writes succeed.
 func (f *File) Fault(fault func(save int) Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
