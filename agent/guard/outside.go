@@ -19,25 +19,25 @@ import (
 	"ferryman/dbhooks"
 )
 
-// outside answers others than the agent: load balancers over HTTP, and clients that look for the
-// primary as they would ask a Sentinel. So an agent's restart leaves nobody without an answer.
+// outside serves external clients: load balancers over HTTP, and Sentinel clients. It runs in the
+// guard so that an agent restart does not interrupt them.
 type outside struct {
 	*guard
 	health   *health
 	sentinel *sentinel.Server
-	unbound  atomic.Pointer[string] // why clients cannot ask
+	unbound  atomic.Pointer[string] // why the Sentinel port is not open
 	saving   sync.Mutex
-	told     atomic.Pointer[sentinel.Topology] // last, by the agent
-	heard    atomic.Int64                      // when that was, in seconds since 1970; zero: not by this guard
+	told     atomic.Pointer[sentinel.Topology] // the last topology from the agent
+	heard    atomic.Int64                      // when it arrived, in Unix seconds; or zero
 }
 
-// told is what the next guard of this boot goes on with.
+// told is the topology saved for the next guard during this boot.
 type told struct {
 	Boot     string            `json:"boot"`
 	Topology sentinel.Topology `json:"topology"`
 }
 
-// openOutside goes on with what the guard before this one was told.
+// openOutside returns an outside that starts from the topology saved by the previous guard.
 func (a *active) openOutside(ctx context.Context) *outside {
 	o := &outside{guard: a.guard, health: newHealth(ctx, a.Engine, func() lease { return a.now().lease(Boottime()) })}
 	o.health.topology = o.topology
@@ -50,7 +50,7 @@ func (a *active) openOutside(ctx context.Context) *outside {
 		return l.enforced && !l.held
 	}}
 	if a.Spec.Cert != "" {
-		cfg.Certificate = func() (*tls.Certificate, error) { // anew each time: it is renewed
+		cfg.Certificate = func() (*tls.Certificate, error) { // reload: it may have been renewed
 			pair, err := tls.LoadX509KeyPair(a.Spec.Cert, a.Spec.Key)
 			return &pair, err
 		}
@@ -82,14 +82,14 @@ func (o *outside) topology() sentinel.Topology {
 	return sentinel.Topology{Self: sentinel.Instance{Tags: Tags(info.Settings)}, Held: info.Paused}
 }
 
-// vouch tells that the database here is the primary and takes writes, as /primary does.
+// vouch reports whether the local database passes the /primary check.
 func (o *outside) vouch(ctx context.Context) bool {
 	in, err := o.health.look(ctx)
 	reason, _ := isPrimary(in, o.health.lease(), nil)
 	return err == nil && reason == ""
 }
 
-// informs tells that somebody asks here for more than this host.
+// informs reports whether any listener is configured, so that the topology is needed.
 func (o *outside) informs() bool { return o.Spec.Sentinel != "" || o.Spec.Listen != "" }
 
 func (o *outside) hears(t sentinel.Topology) {
@@ -99,7 +99,7 @@ func (o *outside) hears(t sentinel.Topology) {
 	o.told.Store(&t)
 }
 
-// handler is what the health endpoints answer.
+// handler returns the handler of the health endpoints.
 func (o *outside) handler() http.Handler {
 	if o.Spec.Agent == "" {
 		return o.health.handler()
@@ -113,7 +113,7 @@ func (o *outside) handler() http.Handler {
 	return p.handler()
 }
 
-// tell has clients hear who the primary is.
+// tell publishes a topology to clients and saves it.
 func (o *outside) tell(t *sentinel.Topology) error {
 	if t == nil || !o.informs() {
 		return errors.New("guard: cannot accept the cluster topology: neither health_listen nor " +
@@ -156,8 +156,8 @@ func (o *outside) serve(ctx context.Context) {
 	}
 }
 
-// bind takes an address, which the guard before this one may have for a moment longer. It returns
-// nil when ctx ends first.
+// bind listens on address, retrying because the previous guard may still hold it. It returns nil if
+// ctx is done first.
 func (g *guard) bind(ctx context.Context, address string, failed func(error)) net.Listener {
 	again := time.NewTicker(killAgain)
 	defer again.Stop()

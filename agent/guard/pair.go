@@ -15,39 +15,39 @@ import (
 )
 
 const (
-	// lately is how old the standby's last question may be for it to count as there.
+	// lately is the maximum age of the last ping for a standby to count as alive.
 	lately = time.Second
-	// silentFor is after how long without a question a standby is replaced, and slowStart the same
-	// for one that never asked.
+	// silentFor is how long a standby may go without a ping before it is replaced. slowStart is the
+	// limit for its first ping.
 	silentFor = 2 * time.Second
 	slowStart = 10 * time.Second
-	// minPause and maxPause bound the pause before a standby that ended is started again.
+	// minPause and maxPause bound the backoff before a standby is restarted.
 	minPause = 50 * time.Millisecond
 	maxPause = 5 * time.Second
 )
 
-// pair is the active guard's side of having a standby.
+// pair manages the active guard's standby.
 type pair struct {
 	*guard
-	run func(func()) // where its goroutines belong
+	run func(func()) // starts a tracked goroutine
 
 	mu      sync.Mutex
-	peers   []*peer // at most two: one and, while it is replaced, its successor
-	leaving bool    // no standby is started any more
+	peers   []*peer // the standby and, during a replacement, the new one
+	leaving bool    // no further standby may be started
 }
 
 // peer is one standby process.
 type peer struct {
 	systemd.Process
 	began time.Time
-	ended chan struct{} // closed with the process's end
-	asked chan struct{} // closed with its first question
-	last  time.Time     // of its last question; zero before the first
+	ended chan struct{} // closed when the process exits
+	asked chan struct{} // closed at its first ping
+	last  time.Time     // time of its last ping; zero before the first
 }
 
 func newPair(g *guard, run func(func())) *pair { return &pair{guard: g, run: run} }
 
-// keep has a standby until ctx ends, which leaves the standby as it is.
+// keep keeps a standby running until ctx is done. It does not stop the standby on return.
 func (p *pair) keep(ctx context.Context) {
 	pause := minPause
 	for {
@@ -74,8 +74,7 @@ func (p *pair) keep(ctx context.Context) {
 	}
 }
 
-// attend returns when the standby has ended, or ctx. One that is silent is killed: it is stopped,
-// or hangs.
+// attend waits until the standby exits or ctx is done. It kills a standby that stops pinging.
 func (p *pair) attend(ctx context.Context, s *peer) {
 	tick := time.NewTicker(silentFor / 8)
 	defer tick.Stop()

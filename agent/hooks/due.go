@@ -23,10 +23,10 @@ type Facts struct {
 	HandsOver, Carried bool
 	Why                string
 
-	unsettled bool // not every program heard of the role yet
+	unsettled bool // some hook has not been notified of the role yet
 }
 
-// memory is what a program was told last.
+// memory is the state last reported to a hook.
 type memory struct {
 	Up         bool          `json:"up,omitempty"`
 	StartID    string        `json:"startID,omitempty"`
@@ -38,13 +38,13 @@ type memory struct {
 	Carried    bool          `json:"carried,omitempty"`
 }
 
-// notice is what the user's programs are warned of now, before it happens.
+// notice lists the imminent operations that hooks must be warned of.
 type notice struct{ switchover, upgrade bool }
 
-// due is the next event that a program has not heard of, empty where there is none, and what it
-// knows then. Lost tells that the role was another one meanwhile, even if it is the same again.
+// due returns the next event for a hook, or "" if there is none, and the hook's memory after that
+// event. lost reports that the role changed in the meantime, even if it has changed back.
 func due(told *memory, now Facts, ahead notice, lost bool) (Event, memory) {
-	if told == nil { // only where it stands: what was before is nobody's news
+	if told == nil { // a new hook gets the current state, not past events
 		return OnRoleChange, memory{Up: now.Up, StartID: now.StartID, Role: now.Role, Version: now.Version, Parameters: now.Parameters, Epoch: now.Epoch}
 	}
 	next := *told
@@ -59,7 +59,7 @@ func due(told *memory, now Facts, ahead notice, lost bool) (Event, memory) {
 		next.Up = false
 		return OnStop, next
 	case now.Up && now.StartID != told.StartID:
-		// It came up without writes, whatever it has by now.
+		// A database always starts read-only, even if it has been promoted since.
 		next.Up, next.StartID, next.Role, next.Parameters = true, now.StartID, ferryman.RoleReplica, now.Parameters
 		if told.Up {
 			return OnRestart, next
@@ -78,7 +78,7 @@ func due(told *memory, now Facts, ahead notice, lost bool) (Event, memory) {
 	case now.Epoch != told.Epoch:
 		next.Epoch, next.HandsOver = now.Epoch, false
 		return now.Moved, next
-	case told.HandsOver: // it went back
+	case told.HandsOver: // the switchover was aborted
 		next.HandsOver = false
 		return AfterSwitchover, next
 	}

@@ -24,10 +24,10 @@ const (
 	OnRestart        Event = "on_restart"
 	OnReload         Event = "on_reload"
 	OnRoleChange     Event = "on_role_change"
-	BeforeSwitchover Event = "before_switchover" // on the primary, before it accepts no more writes
+	BeforeSwitchover Event = "before_switchover" // on the primary, before it stops accepting writes
 	AfterSwitchover  Event = "after_switchover"  // on every node, once a primary accepts writes
-	AfterFailover    Event = "after_failover"    // the same
-	BeforeUpgrade    Event = "before_upgrade"    // before the database is taken down to be carried
+	AfterFailover    Event = "after_failover"    // like AfterSwitchover
+	BeforeUpgrade    Event = "before_upgrade"    // before a stop for an upgrade or restart
 	AfterUpgrade     Event = "after_upgrade"
 )
 

@@ -43,16 +43,16 @@ type Config struct {
 // each other.
 type Teller struct {
 	cfg   Config
-	dirty chan struct{} // hints that the file is old
+	dirty chan struct{} // signals that the state file needs saving
 
 	mu    sync.Mutex
 	slots map[string]*slot
 }
 
-// slot is a service. Everything in it is under the Teller's mu.
+// slot is the hook state of one service. Its fields are guarded by Teller.mu.
 type slot struct {
-	facts *Facts // nil until it was shown
-	// ahead is what is about to happen, and leaves that the role is as good as lost by it.
+	facts *Facts // nil until the first See
+	// ahead is what is about to happen. leaves reports that the primary role is being given up.
 	ahead  notice
 	leaves bool
 	lines  []*line
@@ -62,10 +62,10 @@ type line struct {
 	hook    Hook
 	wake    chan struct{}
 	told    *memory
-	lost    bool                    // the role was another one since it was told
-	cancel  context.CancelCauseFunc // ends the program that runs; nil while none does
-	gained  bool                    // it runs to hear that the service became the primary
-	waiting []chan struct{}         // closed when there is nothing to tell
+	lost    bool                    // the role has changed since it was last reported
+	cancel  context.CancelCauseFunc // stops the running hook; nil if none is running
+	gained  bool                    // the running hook is reporting a promotion
+	waiting []chan struct{}         // closed when no event is pending
 }
 
 // New returns a Teller with the state saved in Config.File.
@@ -89,7 +89,7 @@ func New(cfg Config) *Teller {
 	return t
 }
 
-// key names a program and what it hears: another one has to be told where things stand.
+// key identifies a hook in the state file. A hook whose command or events change counts as new.
 func (h Hook) key() string { return strings.Join(h.On, ",") + " " + h.Run }
 
 // Run runs hooks until ctx is done, and waits for all of the Teller's goroutines. The next agent
@@ -136,9 +136,9 @@ func (t *Teller) See(name string, now Facts) {
 	s.nudge()
 }
 
-// now is how the service is, with what is about to happen. That a primary accepts writes is news
-// only once every program here knows the role: one may move an address, and another send clients to
-// it. t.mu is held.
+// now returns the service's facts, including imminent operations. A new primary is announced only
+// after every local hook has been notified of the role, because one hook may move a virtual IP and
+// another direct clients to it. t.mu is held.
 func (s *slot) now() Facts {
 	now := *s.facts
 	now.HandsOver = now.HandsOver || s.ahead.switchover || s.leaves
@@ -154,7 +154,8 @@ func (s *slot) now() Facts {
 	return now
 }
 
-// nudge has every line look, and ends the program that tells of a role which is lost. t.mu is held.
+// nudge wakes every line, and cancels any hook that is reporting a primary role since lost. t.mu is
+// held.
 func (s *slot) nudge() {
 	if s.facts == nil {
 		return
@@ -190,14 +191,14 @@ func (t *Teller) Warn(name string, e Event) (wait func(ctx context.Context, limi
 			t.settle(ctx, s, limit, true)
 			t.mu.Lock()
 			defer t.mu.Unlock()
-			s.ahead.upgrade = false // a warning that comes later is none
+			s.ahead.upgrade = false // a later warning would be useless
 		}
 	}
 	s.ahead.switchover = true
 	return func(ctx context.Context, limit time.Duration) {
-		// Most of the time is for those who wait for clients to come to an end. Then the role is
-		// given up, while the database still has it: what follows it is gone from here before it
-		// is anywhere else.
+		// Most of the time goes to hooks that drain clients. The loss of the role is then reported
+		// while the database is still the primary, so that whatever follows the role, such as a
+		// virtual IP, leaves this node before it appears on another.
 		began := time.Now()
 		t.settle(ctx, s, limit*4/5, true)
 		t.mu.Lock()
@@ -207,8 +208,8 @@ func (t *Teller) Warn(name string, e Event) (wait func(ctx context.Context, limi
 	}
 }
 
-// settle waits until no line has anything to tell, and no longer than the limit. Then the programs
-// that still run are ended, if end says so.
+// settle waits up to limit until no line has a pending event. If end is set, it then cancels the
+// hooks that are still running.
 func (t *Teller) settle(ctx context.Context, s *slot, limit time.Duration, end bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -236,7 +237,7 @@ func (t *Teller) settle(ctx context.Context, s *slot, limit time.Duration, end b
 	}
 }
 
-// follow tells one program of one service.
+// follow delivers one service's events to one hook.
 func (t *Teller) follow(ctx context.Context, name string, s *slot, l *line) {
 	for {
 		e, next, before := t.next(s, l)
@@ -254,7 +255,8 @@ func (t *Teller) follow(ctx context.Context, name string, s *slot, l *line) {
 	}
 }
 
-// next is what is to be told now. What the program does not hear counts as told.
+// next returns the next event to deliver. Events that the hook does not subscribe to count as
+// delivered.
 func (t *Teller) next(s *slot, l *line) (e Event, next, before memory) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -278,7 +280,7 @@ func (t *Teller) next(s *slot, l *line) (e Event, next, before memory) {
 	return "", next, before
 }
 
-// learn notes what the program knows. t.mu is held.
+// learn records that an event was delivered. t.mu is held.
 func (t *Teller) learn(l *line, e Event, next memory) {
 	l.told = &next
 	if e == OnRoleChange {
@@ -290,7 +292,7 @@ func (t *Teller) learn(l *line, e Event, next memory) {
 	}
 }
 
-// tell runs the program once, and returns false when the agent ended first.
+// tell runs the hook once. It returns false if the agent is shutting down.
 func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Event, next, before memory) bool {
 	run, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -310,7 +312,7 @@ func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Even
 	l.cancel, l.gained = nil, false
 	if ctx.Err() == nil || err == nil {
 		t.learn(l, e, next)
-		l.lost = l.lost || cut && e == OnRoleChange // how far it came is not known
+		l.lost = l.lost || cut && e == OnRoleChange // the interrupted hook's effect is unknown
 		s.nudge()
 	}
 	t.mu.Unlock()
@@ -326,8 +328,8 @@ func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Even
 	return ctx.Err() == nil
 }
 
-// save writes what each program was told. Nothing is synced: what a crash of the host loses is told
-// once more.
+// save writes the state last reported to each hook. It does not sync: after a host crash, lost
+// events are delivered again.
 func (t *Teller) save() {
 	all := map[string]map[string]*memory{}
 	t.mu.Lock()

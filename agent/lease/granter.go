@@ -14,10 +14,10 @@ type Granter struct {
 
 	mu     sync.Mutex
 	epoch  uint64
-	last   time.Duration // of the newest grant for epoch, or since when there can be one
-	began  bool          // this leadership, and nobody looked at it yet
+	last   time.Duration // last grant for epoch, or the earliest time one was possible
+	began  bool          // View has not been called since Lead
 	length ferryman.Duration
-	steady time.Duration // since when length is what is committed
+	steady time.Duration // when the committed length last changed
 }
 
 // NewGranter returns a granter that uses the given clock.
@@ -54,7 +54,7 @@ func (g *Granter) View(s ferryman.State) ferryman.LeaseView {
 	now := g.clock()
 	if g.epoch != s.Primary.Epoch {
 		g.epoch = s.Primary.Epoch
-		if !g.began { // the first epoch of a leadership is older than that: its grants count from Lead
+		if !g.began { // the first epoch seen predates this term, so it counts from Lead
 			g.last = now
 		}
 	}

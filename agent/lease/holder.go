@@ -86,17 +86,17 @@ type Holder struct {
 	mu      sync.Mutex
 	epoch   uint64
 	serial  uint64
-	until   time.Duration // when the lease is over for the database; zero: none
+	until   time.Duration // when the lease expires on this node; zero if none
 	length  ferryman.Duration
 	failing string        // why the last renewal failed
-	ended   string        // how the lease ended, until it is held again
+	ended   string        // why the lease expired; cleared when it is regained
 	moved   chan struct{} // closed and replaced when the above change
 
 	bypasses bypasses // guarded by mu
 
 	dismissed atomic.Bool
 
-	armed bool // as far as Run knows; Run alone touches it
+	armed bool // the guard may be armed; used only by Run
 }
 
 // NewHolder returns a holder that does nothing until Run.
@@ -104,14 +104,14 @@ func NewHolder(cfg Config) *Holder {
 	return &Holder{cfg: cfg, moved: make(chan struct{}), armed: true}
 }
 
-// The pace of a holder, as parts of the lease. What is asked of a leader that is
-// gone must not be waited for because the lease is long: another one may lead.
+// Renewal timing. The rates are relative to the lease length, but waits are capped: with a long
+// lease, the holder must not keep waiting for a dead leader when there may be a new one.
 const (
-	renewals = 5  // in each length
-	retries  = 20 // in each length, after a failure
+	renewals = 5  // per lease length
+	retries  = 20 // per lease length, after a failure
 	shortest = 50 * time.Millisecond
-	patience = 3 * time.Second // for an answer
-	longest  = time.Second     // until the next attempt
+	patience = 3 * time.Second // maximum wait for a reply
+	longest  = time.Second     // maximum pause before a retry
 )
 
 // Run renews the lease until ctx is done. It leaves the guard armed, so that the lease survives a
@@ -143,19 +143,18 @@ func (h *Holder) Run(ctx context.Context) {
 	}
 }
 
-// idle is how long nothing needs to be looked at while no lease is wanted; what
-// changes in the state is seen at once.
+// idle is the polling interval while no lease is wanted. State changes wake the holder at once.
 const idle = time.Minute
 
-// learning is how soon is looked again whether the state is known: Raft has it
-// after entries that do not change it, of which nobody tells.
+// learning is the polling interval while Wanted.Known is false. Raft entries that do not change the
+// state can make it true without a notification.
 const learning = shortest
 
-// longestStep bounds all that a step asks for: of its guard, and of its database.
+// longestStep limits the time that one step spends on calls to the guard and the database.
 const longestStep = 20 * time.Second
 
-// step does what the state wants now, and says when to look again. It ends as
-// soon as the state wants something else.
+// step renews or releases the lease according to want, and returns the delay until the next step.
+// It is cancelled as soon as the wanted lease changes.
 func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 	ctx, done := h.whileWanted(ctx, want)
 	defer done()
@@ -199,7 +198,7 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 	return max(shortest, length/renewals-(h.cfg.Clock()-sent))
 }
 
-// whileWanted ends with ctx, or when the state wants something else.
+// whileWanted returns a context that is also cancelled when the wanted lease changes.
 func (h *Holder) whileWanted(ctx context.Context, want Wanted) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
@@ -219,8 +218,8 @@ func (h *Holder) whileWanted(ctx context.Context, want Wanted) (context.Context,
 	return ctx, func() { cancel(); watching.Wait() }
 }
 
-// running is the length of the lease that runs: a longer one that is wanted sets
-// the pace once it is granted.
+// running returns the length of the current lease. A longer wanted length sets the renewal interval
+// only once it has been granted.
 func (h *Holder) running(want Wanted) ferryman.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -230,9 +229,8 @@ func (h *Holder) running(want Wanted) ferryman.Duration {
 	return h.length
 }
 
-// renew gets a grant within limit, and arms the guard with it. Without a guard
-// that answers nothing is asked for: a lease that nobody would end must not
-// begin.
+// renew obtains a grant within limit and arms the guard with it. It checks the guard first, because
+// a lease must not begin unless the guard can enforce its expiry.
 func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) error {
 	if err := h.cfg.Guard.Check(ctx); err != nil {
 		return fmt.Errorf("the fencing watchdog (ferryman-guard) is not responding: %w", err)
@@ -266,7 +264,7 @@ func (h *Holder) ask(ctx context.Context, epoch uint64, limit time.Duration) (fe
 	return h.cfg.Renew(ctx, epoch)
 }
 
-// rest has the guard ready, or gone, while this node needs no lease.
+// rest releases the lease, and then keeps the guard running if soon is set or else dismisses it.
 func (h *Holder) rest(ctx context.Context, soon bool) error {
 	if err := h.release(ctx); err != nil {
 		return fmt.Errorf("the fencing watchdog may still fence the database when the previous lease expires: %w", err)
@@ -277,7 +275,7 @@ func (h *Holder) rest(ctx context.Context, soon bool) error {
 	return h.cfg.Guard.Dismiss(ctx)
 }
 
-// release ends what was armed once this node is no primary with a lease.
+// release drops the lease, and disarms the guard once Config.Safe has succeeded.
 func (h *Holder) release(ctx context.Context) error {
 	h.mu.Lock()
 	h.ended = ""
@@ -296,7 +294,7 @@ func (h *Holder) release(ctx context.Context) error {
 	return nil
 }
 
-// watch ends the lease when it is over, whatever Run waits for.
+// watch expires the lease on time, even while Run is blocked.
 func (h *Holder) watch(ctx context.Context) {
 	timer := time.NewTimer(idle)
 	defer timer.Stop()
@@ -339,7 +337,7 @@ func (h *Holder) expire(epoch uint64, until time.Duration) bool {
 	return true
 }
 
-// change is under mu.
+// change replaces the current lease and wakes waiters. h.mu is held.
 func (h *Holder) change(of Wanted, until time.Duration, length ferryman.Duration) {
 	told := h.epoch != of.Epoch || h.serial != of.Serial || h.length != length
 	h.epoch, h.serial, h.until, h.length = of.Epoch, of.Serial, until, length
@@ -350,8 +348,8 @@ func (h *Holder) change(of Wanted, until time.Duration, length ferryman.Duration
 	}
 }
 
-// say keeps why a renewal failed. The log has the first reason of each time, and
-// the end.
+// say records the current problem, or "" for none. It logs only the first of a series of failures,
+// the start of failsafe mode, and the recovery.
 func (h *Holder) say(failing string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -401,7 +399,7 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 			if err == nil {
 				break
 			}
-			why = err.Error() // with the next renewal it may be another
+			why = err.Error() // Give is retried after the next renewal
 		}
 		select {
 		case <-moved:
@@ -426,7 +424,7 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 		}
 	}()
 	return held, func() {
-		// What ended only because its time was up may have an effect yet.
+		// An operation that timed out or was cancelled may still take effect.
 		if held.Err() == nil {
 			h.given()
 		}
@@ -434,8 +432,8 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 	}, nil
 }
 
-// given tells the guard. One that does not hear it kills the next time that the
-// lease is lost, instead of fencing in place.
+// given tells the guard that the operation has finished. If that fails, the guard kills the
+// database at the next lease expiry instead of fencing it gracefully.
 func (h *Holder) given() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

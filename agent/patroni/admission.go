@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// rules are the lines of pg_hba.conf: those that Patroni writes again and again, or else those that
-// it wrote once, when the cluster was made. They are nil where neither is known.
+// rules returns the pg_hba.conf lines that Patroni keeps rewriting or, failing that, those that it
+// wrote once at bootstrap. lines is nil if neither is known.
 func (v *conversion) rules() (lines *value, written bool) {
 	if v.pg.str("parameters", "hba_file")+v.live.str("postgresql", "parameters", "hba_file") != "" {
 		return nil, false
@@ -21,8 +21,8 @@ func (v *conversion) rules() (lines *value, written bool) {
 	return v.local.get("bootstrap", "pg_hba"), false
 }
 
-// admission says what pg_hba.conf has to let in: the agents and the replicas log in as one user,
-// and under Patroni there was one for each purpose.
+// admission reports what pg_hba.conf must allow. Agents and replicas log in as one user, whereas
+// Patroni had one user for each purpose.
 func (v *conversion) admission(user string) {
 	name := user
 	if strings.ContainsFunc(user, func(r rune) bool { return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '_' }) {
@@ -55,8 +55,8 @@ func (v *conversion) admission(user string) {
 	}
 }
 
-// access takes the lines over that Patroni writes again and again. The document has them for all
-// nodes.
+// access converts the lines that Patroni keeps rewriting. They go into the desired state, which
+// applies to all nodes.
 func (v *conversion) access(rules *value, file string) {
 	for _, r := range rules.items {
 		if line := strings.TrimSpace(r.text); strings.ContainsFunc(line, unprintable) {
@@ -78,7 +78,7 @@ func (v *conversion) access(rules *value, file string) {
 	v.say(Remark{Differs, "postgresql.pg_hba", rules.at, text})
 }
 
-// admits says whether a line of pg_hba.conf may let a user in from another host.
+// admits reports whether a pg_hba.conf line may allow user to connect from another host.
 func admits(line, database, user string) bool {
 	f := strings.Fields(line)
 	if len(f) < 5 || !strings.HasPrefix(f[0], "host") || f[len(f)-1] == "reject" || f[4] == "reject" {

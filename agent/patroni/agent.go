@@ -16,8 +16,8 @@ import (
 
 const agentPort = "7440"
 
-// hostPort splits an address as Patroni does: the port may be missing, and there may be several
-// hosts before it.
+// hostPort splits an address as Patroni does: the port is optional, and several hosts may precede
+// it.
 func hostPort(s, port string) (host, at string) {
 	i := strings.LastIndexByte(s, ':')
 	if _, err := strconv.ParseUint(s[i+1:], 10, 16); i >= 0 && err == nil {
@@ -30,16 +30,16 @@ func hostPort(s, port string) (host, at string) {
 	return strings.Join(hosts, ","), port
 }
 
-// everywhere says whether a host to listen on is every address.
+// everywhere reports whether host is a wildcard listen address.
 func everywhere(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || host == "*" || ip != nil && ip.IsUnspecified()
 }
 
-// hosts is what one or more can be that are kept apart by commas.
+// hosts matches a comma-separated list of hosts.
 var hosts = regexp.MustCompile(`^[\pL\pN.:_%,*-]*$`)
 
-// bound is where something listens; empty, with a remark, for what is no address.
+// bound returns a listen address. If it is invalid, bound adds a remark and returns "".
 func (v *conversion) bound(key, host, port string) string {
 	if !hosts.MatchString(host) || port == "0" {
 		v.say(Remark{First, key, v.local.where(strings.Split(key, ".")...), "is not a valid address and was not converted."})
@@ -53,7 +53,7 @@ func loopback(host string) bool {
 	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// host is where other nodes reach this one.
+// host returns the host at which other nodes reach this one.
 func (v *conversion) host() string {
 	for _, path := range [][]string{{"postgresql", "connect_address"}, {"restapi", "connect_address"}, {"raft", "self_addr"}, {"postgresql", "listen"}} {
 		host, _ := hostPort(v.local.str(path...), "")
@@ -75,7 +75,7 @@ func (v *conversion) host() string {
 
 var odd = regexp.MustCompile(`[^A-Za-z0-9]*[^A-Za-z0-9._-][^A-Za-z0-9]*|[._-]{2,}`)
 
-// plain is the nearest name that Ferryman takes.
+// plain returns the closest name to s that Ferryman accepts.
 func plain(s string) string {
 	s = strings.Trim(odd.ReplaceAllString(s, "-"), "._-")
 	return strings.TrimRight(s[:min(len(s), 63)], "._-")
@@ -85,7 +85,7 @@ func (v *conversion) name() string {
 	return cmp.Or(plain(cmp.Or(v.local.asPatroni("name"), v.pg.asPatroni("name"))), "node")
 }
 
-// named returns the name as Ferryman takes it, and says so where that is another one.
+// named adds a remark if a name had to be changed for Ferryman.
 func (v *conversion) named(key, now, file string) {
 	if said := v.local.asPatroni(key); now != said {
 		v.say(Remark{First, key, v.local.where(key), fmt.Sprintf("was changed to %q in %s: names may contain "+
@@ -93,7 +93,7 @@ func (v *conversion) named(key, now, file string) {
 	}
 }
 
-// agent is the configuration of this node's agent, and the password of its user.
+// agent returns this node's agent configuration and the database user's password.
 func (v *conversion) agent() (raw []byte, password string, err error) {
 	host := v.host()
 	all, node, source, db := newDoc(), newDoc(), newDoc(), newDoc()
@@ -152,7 +152,7 @@ func (v *conversion) program() string {
 	return filepath.Join(v.pg.str("bin_dir"), filepath.Base(cmp.Or(v.pg.str("bin_name", "postgres"), "postgres")))
 }
 
-// join names the agents of the other nodes, as far as they are known.
+// join adds the addresses of the other nodes' agents, if they are known.
 func (v *conversion) join(all *doc) {
 	var others []*yaml.Node
 	for _, partner := range v.partners() {
@@ -171,7 +171,7 @@ func (v *conversion) join(all *doc) {
 		"configuration. On every node except the first, list the first node: join: [\"n1.example.com:%s\"].", AgentFile, agentPort)})
 }
 
-// partners are the other nodes, where the nodes themselves are Patroni's store.
+// partners returns the other nodes if Patroni uses its built-in Raft DCS.
 func (v *conversion) partners() []string {
 	said := v.local.get("raft", "partner_addrs")
 	if said == nil {
@@ -184,8 +184,9 @@ func (v *conversion) partners() []string {
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 
-// dataDir is the directory above PostgreSQL's own, where that is its user's: a copy goes beside the
-// data then. Any other, such as /srv, `ferryman setup` must not give to that user.
+// dataDir uses the parent of PostgreSQL's data directory if that belongs to the database user, so
+// that a clone can be made next to the data. `ferryman setup` must not give that user any other
+// directory, such as /srv.
 func (v *conversion) dataDir(db *doc) {
 	if v.data == "" {
 		v.say(Remark{First, "postgresql.data_dir", "", fmt.Sprintf("is not set. Set data_directory in %s.", SettingsFile)})
@@ -196,11 +197,10 @@ func (v *conversion) dataDir(db *doc) {
 	}
 }
 
-// programs of PostgreSQL as packages have them: Debian's, and those of PostgreSQL's own repository
-// for Red Hat's kind.
+// debian and redHat match the bin directories of Debian's packages and of the PGDG RPMs.
 var debian, redHat = regexp.MustCompile(`^/usr/lib/postgresql/([0-9.]+)/bin/?$`), regexp.MustCompile(`^/usr/pgsql-([0-9.]+)/bin/?$`)
 
-// unit is the one by which systemd runs the server in the place of Patroni.
+// unit returns the systemd unit that runs the server instead of Patroni.
 func (v *conversion) unit() string {
 	bin := v.pg.str("bin_dir")
 	if m := debian.FindStringSubmatch(bin); m != nil {
@@ -221,12 +221,12 @@ func (v *conversion) unit() string {
 	return "postgresql.service"
 }
 
-// login is as whom the agent and the replicas log in.
+// login sets the user that the agent and the replicas log in as, and returns its password.
 func (v *conversion) login(db *doc) (password string) {
 	who := v.pg.get("authentication", "superuser")
 	key := "postgresql.authentication.superuser"
 	if who == nil {
-		who = v.pg.get("superuser") // as it was before Patroni 1.0
+		who = v.pg.get("superuser") // the layout before Patroni 1.0
 	}
 	user, password := cmp.Or(who.asPatroni("username"), "postgres"), who.asPatroni("password")
 	user = v.chooseRole(user, who)
@@ -255,7 +255,7 @@ func (v *conversion) login(db *doc) (password string) {
 
 func unprintable(r rune) bool { return unicode.IsControl(r) && r != '\t' }
 
-// tls is how the databases are reached where their certificates are looked at.
+// tls converts the settings for connections that verify the server's certificate.
 func (v *conversion) tls(db *doc, key string, who *value) {
 	mode, ca := who.str("sslmode"), who.str("sslrootcert")
 	checked := slices.Contains([]string{"require", "verify-ca", "verify-full"}, mode)
@@ -298,10 +298,10 @@ func (v *conversion) socket() string {
 	return filepath.Clean(first)
 }
 
-// callbacks are Patroni's, in the order in which they are written.
+// callbacks lists Patroni's callbacks in output order.
 var callbacks = []string{"on_role_change", "on_start", "on_stop", "on_restart", "on_reload"}
 
-// hooks are the programs that are told of changes, each with all that it is told of.
+// hooks converts the callbacks to hooks, one for each program with all of its events.
 func (v *conversion) hooks() *yaml.Node {
 	all := &yaml.Node{Kind: yaml.SequenceNode}
 	said := v.pg.get("callbacks")
@@ -345,7 +345,7 @@ func (v *conversion) hooks() *yaml.Node {
 	return all
 }
 
-// log is what the agent writes.
+// log converts the logging settings.
 func (v *conversion) log() *doc {
 	d := newDoc()
 	levels := map[string]string{"DEBUG": "debug", "WARNING": "warn", "WARN": "warn", "ERROR": "error", "CRITICAL": "error", "FATAL": "error"}

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// cloneCommand takes over the first method that comes before basebackup.
+// cloneCommand converts the first replica creation method listed before basebackup.
 func (v *conversion) cloneCommand(db *doc) {
 	say := func(format string, args ...any) {
 		const key = "create_replica_methods"
@@ -37,11 +37,11 @@ func (v *conversion) cloneCommand(db *doc) {
 
 var (
 	pgBackRest = regexp.MustCompile(`^(\S*/)?pgbackrest\s`)
-	// inPlace are its options for a restore over the data and links that are there.
+	// inPlace matches the options for restoring over existing data and links.
 	inPlace = regexp.MustCompile(`\s+--(delta|force|link-all|((pg1|db)-path|link-map)[= ]\S+)`)
 )
 
-// restores is a method as a command that restores into $PGDATA; empty where that cannot be said.
+// restores converts a method to a command that restores into $PGDATA, or "" if it cannot.
 func (v *conversion) restores(name string) string {
 	method := v.pg.get(name)
 	command := strings.TrimSpace(cmp.Or(method.str("command"), name))

@@ -12,8 +12,7 @@ import (
 	"ferryman"
 )
 
-// synchronous says how many replicas have to hold a write, and whether it waits for those that are
-// not there.
+// synchronous returns the durability level that matches Patroni's synchronous replication settings.
 func (v *conversion) synchronous() ferryman.Durability {
 	if !v.patroniSyncs() {
 		if v.sync == 0 {
@@ -31,7 +30,7 @@ func (v *conversion) synchronous() ferryman.Durability {
 	return ferryman.DurabilityPreferred
 }
 
-// patroniSyncs says whether Patroni chooses the synchronous replicas.
+// patroniSyncs reports whether Patroni chooses the synchronous replicas.
 func (v *conversion) patroniSyncs() bool {
 	return v.live.on("synchronous_mode") || strings.EqualFold(v.live.str("synchronous_mode"), "quorum")
 }
@@ -63,7 +62,7 @@ func (v *conversion) durability(db *doc, nodes int, settings map[string]ferryman
 	}
 }
 
-// standbyNames judges what the user says of synchronous replicas, which are called otherwise now.
+// standbyNames checks the user's synchronous_standby_names, since replica names change.
 func (v *conversion) standbyNames(key string, said *value, names string) {
 	head, _, several := strings.Cut(names, "(")
 	words := strings.Fields(head)
@@ -85,8 +84,8 @@ func (v *conversion) standbyNames(key string, said *value, names string) {
 		"each commit wait for any %d of the replicas.", DesiredFile, v.sync)})
 }
 
-// desired is the document of the cluster. It has nothing in it that differs from node to node: one
-// generation has one content.
+// desired returns the cluster's desired state. It must be the same whichever node generates it,
+// because a generation identifies exactly one content.
 func (v *conversion) desired() ([]byte, error) {
 	all, db, failover := newDoc(), newDoc(), newDoc()
 	scope := plain(v.local.asPatroni("scope"))

@@ -11,8 +11,7 @@ import (
 
 const prefix = "PATRONI_"
 
-// sections are the beginnings of the variables that set something, with the section that each is
-// for. Longer ones come first.
+// sections maps environment variable prefixes to configuration sections, longer prefixes first.
 var sections = []struct{ begins, section string }{
 	{"SUPERUSER_", "postgresql.authentication.superuser"},
 	{"REPLICATION_", "postgresql.authentication.replication"},
@@ -29,8 +28,8 @@ var sections = []struct{ begins, section string }{
 	{"NAMESPACE", "namespace"}, {"NAME", "name"}, {"SCOPE", "scope"},
 }
 
-// environment reads the variables of Patroni from a file of lines, as systemd and containers take
-// them.
+// environment reads Patroni's variables from an environment file, as used by systemd and
+// containers.
 func environment(f File) (*value, error) {
 	raw, err := text.Decode(f.Raw)
 	if err != nil {
@@ -63,7 +62,7 @@ func unquote(s string) string {
 	return s
 }
 
-// place puts what a variable says where a file would have it.
+// place stores a variable's value under the equivalent configuration key.
 func (v *value) place(name string, said *value) {
 	for _, s := range sections {
 		rest, ok := strings.CutPrefix(name, s.begins)

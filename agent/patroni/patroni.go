@@ -14,24 +14,24 @@ import (
 // Weight is the importance of a remark.
 type Weight int
 
-// The weights, the heaviest first.
+// The weights, most important first.
 const (
-	First    Weight = iota // has to be decided or done before Ferryman takes over
-	Differs                // goes on in another way
-	Needless               // has nothing to do any more
+	First    Weight = iota // needs a decision or action before Ferryman takes over
+	Differs                // works differently in Ferryman
+	Needless               // is no longer needed
 )
 
 // Remark explains how a Patroni setting was handled.
 type Remark struct {
 	Weight Weight
-	Key    string // as Patroni calls it
-	At     string // where it was set: "patroni.yml:12"; empty where it was not
+	Key    string // the Patroni key
+	At     string // where it was set, such as "patroni.yml:12"; empty if unset
 	Text   string
 }
 
 // Config is the Patroni configuration of one node.
 type Config struct {
-	local   *value // of its files and the environment
+	local   *value // merged from the files and the environment
 	remarks []Remark
 }
 
@@ -122,15 +122,15 @@ const (
 type Written struct {
 	Name   string
 	Text   []byte
-	Secret bool // nobody but its user may read it, and it is never shown
+	Secret bool // must be readable only by its owner, and is never printed
 }
 
-// conversion is one under way.
+// conversion is the state of one call to Convert.
 type conversion struct {
 	*Config
 	Target
-	pg     *value // postgresql, of this node
-	live   *value // what is in the store
+	pg     *value // this node's postgresql section
+	live   *value // the configuration in the DCS
 	data   string // the data directory
 	own    []setting
 	shared map[string]string // parameters of all nodes
@@ -179,10 +179,10 @@ func (c *Config) Convert(t Target) ([]Written, []Remark, error) {
 	return files, slices.Compact(v.remarks), nil
 }
 
-// stores are the sections that say where Patroni's store is.
+// stores lists the sections that configure Patroni's DCS.
 var stores = []string{"etcd3", "etcd", "consul", "zookeeper", "exhibitor", "raft", "kubernetes"}
 
-// readLive finds what holds for all nodes.
+// readLive determines the cluster-wide configuration.
 func (v *conversion) readLive() error {
 	if v.Live != nil {
 		live, err := read(*v.Live, v.say)
@@ -209,7 +209,7 @@ func (v *conversion) readLive() error {
 	return nil
 }
 
-// path is that of a file or directory of the host.
+// path resolves a setting that names a file or directory on the host.
 func (v *conversion) path(key string, said *value) string {
 	path := said.str()
 	if path == "" {

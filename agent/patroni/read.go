@@ -19,12 +19,12 @@ import (
 
 // File is an input file.
 type File struct {
-	Name string // as messages call it
+	Name string // the name used in messages
 	Raw  []byte
 }
 
-// value is one of a configuration, with the place where it was set. A nil one is not there, and may
-// be asked like any other.
+// value is a configuration value and the place where it was set. A nil *value is an absent value,
+// and can be queried like any other.
 type value struct {
 	at     string // "patroni.yml:12"
 	text   string // of a scalar
@@ -39,7 +39,7 @@ func section(at string) *value {
 	return &value{at: at, kind: yaml.MappingNode, fields: map[string]*value{}}
 }
 
-// get is what a path of keys leads to, or nil.
+// get returns the value at a path of keys, or nil.
 func (v *value) get(path ...string) *value {
 	for _, key := range path {
 		if v == nil {
@@ -62,7 +62,7 @@ func (v *value) remove(key string) {
 	v.keys = slices.DeleteFunc(v.keys, func(k string) bool { return k == key })
 }
 
-// str is the text of a scalar; empty where there is none.
+// str returns the text of the scalar at path, or "".
 func (v *value) str(path ...string) string {
 	if v = v.get(path...); v == nil {
 		return ""
@@ -70,7 +70,7 @@ func (v *value) str(path ...string) string {
 	return v.text
 }
 
-// where is the place of what a path leads to; empty where there is nothing.
+// where returns the place where the value at path was set, or "".
 func (v *value) where(path ...string) string {
 	if v = v.get(path...); v == nil {
 		return ""
@@ -78,20 +78,19 @@ func (v *value) where(path ...string) string {
 	return v.at
 }
 
-// on says whether a switch is set.
+// on reports whether the boolean at path is true.
 func (v *value) on(path ...string) bool {
 	on, ok := text.Bool(v.str(path...))
 	return ok && on || v.str(path...) == "1"
 }
 
-// number is a whole number; ok is false where there is none.
+// number returns the integer at path, and whether there is one.
 func (v *value) number(path ...string) (n int, ok bool) {
 	n, err := strconv.Atoi(strings.ReplaceAll(v.str(path...), "_", ""))
 	return n, err == nil
 }
 
-// empty tells a value that says nothing: a switch that is off, or a section or list without
-// entries.
+// empty reports whether v has no effect: a false boolean, or a section or list without entries.
 func (v *value) empty() bool {
 	if v == nil {
 		return true
@@ -100,7 +99,7 @@ func (v *value) empty() bool {
 	return len(v.items) == 0 && len(v.fields) == 0 && (v.text == "" || isSwitch && !on)
 }
 
-// mostNodes is more than any configuration has: few bytes of YAML can be many values.
+// mostNodes limits the number of values, because a small YAML file can expand to very many.
 const mostNodes = 50_000
 
 type reader struct {
@@ -109,7 +108,7 @@ type reader struct {
 	said func(Remark)
 }
 
-// read returns the section that a file holds. What is odd in it, and works, is handed to said.
+// read parses a file into a section. It passes non-fatal problems to said.
 func read(f File, said func(Remark)) (*value, error) {
 	raw, err := text.Decode(f.Raw)
 	if err != nil {
@@ -142,7 +141,7 @@ func read(f File, said func(Remark)) (*value, error) {
 	return v, nil
 }
 
-// plainJSON has no escapes that YAML does not know.
+// plainJSON rewrites JSON to avoid escapes that YAML does not support.
 func plainJSON(raw []byte) []byte {
 	if !json.Valid(raw) {
 		return raw
@@ -169,7 +168,7 @@ func unreadable(name string, err error) error {
 	return fmt.Errorf("%s: %s", name, err)
 }
 
-// value returns what a node stands for; nil for one that sets nothing.
+// value converts a YAML node. It returns nil for a node that sets nothing.
 func (r *reader) value(n *yaml.Node, path string) (*value, error) {
 	at := fmt.Sprintf("%s:%d", r.name, n.Line)
 	if r.left--; r.left < 0 {
@@ -268,8 +267,8 @@ var (
 	float   = regexp.MustCompile(`^[-+]?[0-9][0-9_]*\.[0-9_]*([eE][-+][0-9]+)?$`)
 )
 
-// asPatroni is the text of a scalar after Patroni has read it: without quotes, 0123 is the number
-// 83 to it, and that is the password that it logs in with.
+// asPatroni returns a scalar as Patroni interprets it. For example, an unquoted 0123 is the octal
+// number 83, so Patroni logs in with the password "83".
 func (v *value) asPatroni(path ...string) string {
 	if v = v.get(path...); v == nil {
 		return ""

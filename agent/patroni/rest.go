@@ -5,16 +5,15 @@ import (
 	"strings"
 )
 
-// rule is what becomes of a key, and of all that is below it. Without a text it has a counterpart,
-// or what there is to say of it is said where it is read.
+// rule describes what happens to a key and all keys below it. An empty text means that the key has
+// an equivalent, or is reported by the code that reads it.
 type rule struct {
 	key    string
 	weight Weight
 	text   string
 }
 
-// rules are in the order in which they matter. Each is said only where the key has a value that is
-// neither empty nor off.
+// rules are ordered by importance. A rule is reported only if its key is neither empty nor off.
 var rules = []rule{
 	{"standby_cluster", First, "makes this cluster a standby of another one, by streaming or from a WAL archive. Ferryman does not support that and would promote a primary here. Leave this cluster with Patroni."},
 	{"kubernetes", First, "indicates that Patroni uses Kubernetes as its DCS. Ferryman does not support " +
@@ -147,7 +146,7 @@ var rules = []rule{
 	{"postgresql.name", Needless, ""},
 }
 
-// rank is where a key stands among the rules; what has none comes first of its weight.
+// rank returns a key's position in rules. A key without a rule sorts first within its weight.
 func rank(key string) int {
 	for key != "" {
 		if i := slices.IndexFunc(rules, func(r rule) bool { return r.key == key }); i >= 0 {
@@ -158,11 +157,11 @@ func rank(key string) int {
 	return -1
 }
 
-// everywhereOnly are the keys that Patroni takes from its store alone.
+// everywhereOnly lists the keys that Patroni reads only from the DCS.
 var everywhereOnly = []string{"ttl", "loop_wait", "retry_timeout", "maximum_lag_on_failover", "maximum_lag_on_syncnode", "synchronous_mode", "synchronous_mode_strict",
 	"synchronous_node_count", "slots", "ignore_slots", "standby_cluster", "primary_start_timeout", "master_start_timeout", "failsafe_mode", "pause"}
 
-// rest says what becomes of the keys that have no counterpart.
+// rest reports the keys that have no equivalent.
 func (v *conversion) rest() {
 	said := map[string]bool{}
 	v.special()
@@ -198,7 +197,7 @@ func (v *conversion) walk(key string, now *value, said map[string]bool) {
 	if at < 0 {
 		above := key[:max(0, strings.LastIndexByte(key, '.'))]
 		if at = slices.IndexFunc(rules, func(r rule) bool { return r.key == above }); at >= 0 && above != "tags" {
-			key = above // said once for all that are below it
+			key = above // report the parent once for all of its keys
 		}
 	}
 	if now.empty() || said[key] {
@@ -216,7 +215,7 @@ func (v *conversion) walk(key string, now *value, said map[string]bool) {
 	}
 }
 
-// methods are the programs by which new replicas are made, which have sections of their own.
+// methods returns the replica creation methods, which have their own sections.
 func (v *conversion) methods() []string {
 	said := v.pg.get("create_replica_methods")
 	if said == nil {
@@ -232,7 +231,7 @@ func (v *conversion) methods() []string {
 	return all
 }
 
-// special says what depends on more than one key.
+// special adds the remarks that depend on more than one key.
 func (v *conversion) special() {
 	v.reportUnconverted("callbacks", callbacks...)
 	v.reportUnconverted("bin_name", "postgres")

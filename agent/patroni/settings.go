@@ -12,18 +12,18 @@ import (
 	"unicode"
 )
 
-// setting is one of PostgreSQL.
+// setting is a PostgreSQL parameter.
 type setting struct{ name, value string }
 
-// String is the line as postgresql.conf has it.
+// String formats the setting as a line of postgresql.conf.
 func (s setting) String() string {
 	quoted := strings.NewReplacer(`\`, `\\`, `'`, `''`, "\n", `\n`, "\r", `\r`, "\t", `\t`, "\x00", "").Replace(s.value)
 	return s.name + " = '" + quoted + "'"
 }
 
-// pinned are the settings that Patroni passes to the server's program: only its store says them,
-// and what the host's own file says of them does not hold. The values are those where the store
-// says nothing, or less than the least.
+// pinned lists the parameters that Patroni passes on the server's command line. They come only from
+// the DCS; the node's own file is ignored. The values here apply if the DCS has none, or one below
+// the minimum.
 var pinned = []struct {
 	name, value string
 	least       int
@@ -32,11 +32,11 @@ var pinned = []struct {
 	{"max_wal_senders", "10", 3}, {"max_worker_processes", "8", 2}, {"track_commit_timestamp", "off", 0}, {"wal_level", "replica", 0}, {"wal_log_hints", "on", 0},
 }
 
-// kept are pinned too, with Patroni's values for them being lower than Ferryman's.
+// kept lists parameters that are also pinned, but whose Patroni defaults are lower than Ferryman's.
 var kept = []string{"wal_keep_size", "wal_keep_segments"}
 
-// owned are settings that the cluster says itself, and so no document; empty where there is nothing
-// to be told, else what becomes of them.
+// owned lists the parameters that Ferryman manages itself and that the desired state must not set.
+// The value is the remark to report, if any.
 var owned = map[string]string{
 	"port": "", "listen_addresses": "", "hot_standby": "", "cluster_name": "", "primary_conninfo": "", "primary_slot_name": "",
 	"standby_mode": "", "recovery_target_timeline": "", "trigger_file": "", "promote_trigger_file": "",
@@ -48,8 +48,8 @@ var owned = map[string]string{
 	"data_directory": "Patroni's data_dir was used instead.",
 }
 
-// gone are the parameters that PostgreSQL has no more, with the first version without them. Patroni
-// leaves them out; a server does not start with them.
+// gone maps removed PostgreSQL parameters to the first version without them. Patroni omits them,
+// because the server would refuse to start.
 var gone = map[string]int{
 	"checkpoint_segments": 9, "default_with_oids": 12, "replacement_sort_tuples": 11, "sql_inheritance": 10, "ssl_renegotiation_limit": 9, "wal_keep_segments": 13,
 	"operator_precedence_warning": 14, "vacuum_cleanup_index_scale_factor": 14, "stats_temp_directory": 15, "vacuum_defer_cleanup_age": 16, "force_parallel_mode": 16,
@@ -58,7 +58,7 @@ var gone = map[string]int{
 
 var inPath = regexp.MustCompile(`(?:^|[/-])(9\.[0-9]|[1-9][0-9])(?:/|$)`)
 
-// major is the version of PostgreSQL as the paths of packages have it; 0 where they do not.
+// major returns the PostgreSQL major version from a package's path, or 0 if it has none.
 func (v *conversion) major() int {
 	for _, path := range []string{v.pg.str("bin_dir"), v.data, v.pg.str("config_dir")} {
 		if m := inPath.FindStringSubmatch(path); m != nil {
@@ -69,8 +69,8 @@ func (v *conversion) major() int {
 	return 0
 }
 
-// settings sorts the parameters: what the store says is for all nodes, what the file says for this
-// one.
+// settings divides the parameters: those in the DCS apply to all nodes, and those in the file to
+// this node.
 func (v *conversion) settings() {
 	own := map[string]string{}
 	for _, where := range []struct {
@@ -132,7 +132,7 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 		tell(Needless, "was not converted: Ferryman manages this parameter itself.")
 	case isOwned:
 		tell(Differs, why)
-	case name == "hba_file" || name == "ident_file": // of the host
+	case name == "hba_file" || name == "ident_file": // host-specific
 		v.own = append(v.own, setting{name, filepath.Join(v.configDir(), text)})
 		if filepath.IsAbs(text) {
 			v.own[len(v.own)-1].value = text
@@ -181,7 +181,7 @@ func (v *conversion) serverLacks(name string) bool {
 	return err == nil && !has
 }
 
-// enough says whether Patroni takes the value of a setting that it pins.
+// enough reports whether Patroni accepts the value of a pinned parameter.
 func (v *conversion) enough(name, text string) bool {
 	for _, p := range pinned {
 		if n, err := strconv.Atoi(text); p.name == name && err == nil && n < p.least {
@@ -198,7 +198,7 @@ func (v *conversion) configDir() string {
 	return v.data
 }
 
-// settingsFile is the configuration of this host's PostgreSQL, without what is Patroni's.
+// settingsFile returns this host's PostgreSQL configuration without Patroni's own settings.
 func (v *conversion) settingsFile() []byte {
 	var b bytes.Buffer
 	b.WriteString("# Host-specific PostgreSQL settings. " + AgentFile + " refers to this file in\n" +
@@ -211,7 +211,7 @@ func (v *conversion) settingsFile() []byte {
 			base = filepath.Join(dir, base)
 		}
 	} else if dir == v.data {
-		include = "include_if_exists" // it is a part of the data, and goes and comes with them
+		include = "include_if_exists" // the file is replaced along with the data directory
 	}
 	b.WriteString("# The configuration that was in use before Patroni.\n" + strings.Replace(setting{include, base}.String(), " = ", " ", 1) + "\n\n")
 	if v.data != "" {

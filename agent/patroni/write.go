@@ -7,7 +7,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// doc is a section that is written: keys in the order in which they are set.
+// doc is a YAML mapping for output, with keys in insertion order.
 type doc struct{ yaml.Node }
 
 func newDoc() *doc { return &doc{yaml.Node{Kind: yaml.MappingNode}} }
@@ -26,7 +26,7 @@ func list(items ...*yaml.Node) *yaml.Node {
 	return &yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle, Content: items}
 }
 
-// put sets a key; comment is what stands above it, if anything.
+// put sets a key, with an optional comment above it.
 func (d *doc) put(key string, to *yaml.Node, comment string) {
 	name := scalar(key)
 	name.HeadComment = comment

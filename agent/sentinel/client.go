@@ -13,14 +13,14 @@ import (
 const (
 	// maxNews is how many events a client may be behind before it is dropped.
 	maxNews = 8
-	// maxChannels is how many channels and patterns one client may listen to.
+	// maxChannels is how many channels and patterns one client may subscribe to.
 	maxChannels = 64
 )
 
-// event is what subscribers hear.
+// event is a Pub/Sub message.
 type event struct{ channel, text string }
 
-// switched is how a Sentinel words that another is the primary.
+// switched returns Sentinel's announcement of a new primary.
 func switched(name string, from, to Instance) event {
 	fromHost, fromPort := from.hostPort()
 	toHost, toPort := to.hostPort()
@@ -34,18 +34,18 @@ type client struct {
 	began time.Time
 
 	writing sync.Mutex     // held while an answer or an event is written
-	telling sync.WaitGroup // writes events, once it listens to any
+	telling sync.WaitGroup // tracks the goroutine that writes events
 
-	mu       sync.Mutex // never held while something is waited for
-	third    bool       // the version of the protocol that it speaks
+	mu       sync.Mutex // never held while blocking
+	third    bool       // the client uses RESP3
 	name     string
-	lib      [2]string // the name of its library, and its version
+	lib      [2]string // client library name and version
 	channels []string
 	patterns []string
-	news     chan event // nil until it listens to any; closed when it leaves
+	news     chan event // nil until the first subscription; closed by leave
 }
 
-// send writes an answer whole.
+// send writes a complete reply.
 func (c *client) send(out []byte) error {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -56,22 +56,22 @@ func (c *client) send(out []byte) error {
 	return err
 }
 
-// answer begins an answer in the protocol that the client speaks.
+// answer returns an empty reply in the client's protocol version.
 func (c *client) answer() *reply {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return &reply{third: c.third}
 }
 
-// change changes what it said of itself.
+// change calls f with c.mu held.
 func (c *client) change(f func(*client)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f(c)
 }
 
-// subscribe changes what it listens to, and confirms each change. To end it without
-// names ends all.
+// subscribe handles (P)SUBSCRIBE and (P)UNSUBSCRIBE, and confirms each name. Unsubscribing without
+// names removes all subscriptions of that kind.
 func (c *client) subscribe(r *reply, command string, names []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -108,14 +108,14 @@ func (c *client) subscribe(r *reply, command string, names []string) {
 	}
 }
 
-// listens tells whether it listens to anything.
+// listens reports whether the client has any subscription.
 func (c *client) listens() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.channels)+len(c.patterns) > 0
 }
 
-// hear hands it an event, and drops it when it does not read.
+// hear queues an event, or disconnects the client if its queue is full.
 func (c *client) hear(e event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -138,7 +138,7 @@ func (c *client) tell(news <-chan event) {
 	}
 }
 
-// message is an event as often as the client listens to it.
+// message encodes e once for each matching subscription.
 func (c *client) message(e event) []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -161,7 +161,7 @@ func (c *client) message(e event) []byte {
 	return r.out
 }
 
-// leave returns when nothing more is written to it. Its connection is closed.
+// leave closes the event queue and waits for the goroutine that writes events.
 func (c *client) leave() {
 	c.change(func(c *client) {
 		if c.news != nil {
@@ -172,7 +172,7 @@ func (c *client) leave() {
 	c.telling.Wait()
 }
 
-// line is what CLIENT LIST says of it.
+// line returns the client's line in CLIENT LIST.
 func (c *client) line() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

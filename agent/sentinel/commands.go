@@ -11,15 +11,13 @@ import (
 	"time"
 )
 
-// version is that of the Redis whose Sentinel is spoken like. Clients decide by it what
-// they ask.
+// version is the emulated Redis version. Clients use it to choose their commands.
 const version = "7.2.0"
 
-// listening are the commands that a client may send while it listens to channels. In
-// the third version of the protocol it may send any.
+// listening lists the commands that a subscribed RESP2 client may send. RESP3 allows any.
 var listening = []string{"subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ping", "quit", "reset"}
 
-// answer carries out one command; last tells that the connection ends with it.
+// answer runs one command. last reports whether to close the connection after the reply.
 func (s *Server) answer(ctx context.Context, c *client, r *reply, args []string) (last bool) {
 	command, args := strings.ToLower(args[0]), args[1:]
 	if !r.third && c.listens() && !slices.Contains(listening, command) {
@@ -42,7 +40,7 @@ func (s *Server) answer(ctx context.Context, c *client, r *reply, args []string)
 	case "hello":
 		s.hello(c, r, args)
 	case "auth":
-		// What is said here is no secret: any password is right, as of a user without one.
+		// Nothing served here is secret, so any password is accepted, as for a nopass user.
 		if len(args) < 1 || len(args) > 2 {
 			arity(r, command)
 			break
@@ -90,7 +88,7 @@ func ping(c *client, r *reply, args []string) {
 	}
 }
 
-// hello agrees on a version of the protocol: HELLO [2|3 [AUTH user password] [SETNAME name]].
+// hello negotiates the protocol version: HELLO [2|3 [AUTH user password] [SETNAME name]].
 func (s *Server) hello(c *client, r *reply, args []string) {
 	third, name := r.third, ""
 	if len(args) > 0 {
@@ -132,12 +130,12 @@ func (s *Server) hello(c *client, r *reply, args []string) {
 	r.list(0)
 }
 
-// nameable tells whether a name can stand in a list of clients.
+// nameable reports whether name can appear in CLIENT LIST.
 func nameable(name string) bool {
 	return !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
-// client is about the connection itself.
+// client handles the CLIENT command.
 func (s *Server) client(c *client, r *reply, args []string) {
 	sub := ""
 	if len(args) > 0 {
@@ -174,7 +172,7 @@ func (s *Server) client(c *client, r *reply, args []string) {
 	}
 }
 
-// list has a line for each client.
+// list returns the output of CLIENT LIST.
 func (s *Server) list() string {
 	s.mu.Lock()
 	all := slices.SortedFunc(maps.Keys(s.clients), func(a, b *client) int { return a.id - b.id })
@@ -186,7 +184,7 @@ func (s *Server) list() string {
 	return out.String()
 }
 
-// sentinel is what the server is there for.
+// sentinel handles the SENTINEL command.
 func (s *Server) sentinel(ctx context.Context, r *reply, args []string) {
 	if len(args) == 0 {
 		arity(r, "sentinel")
@@ -224,7 +222,7 @@ func (s *Server) sentinel(ctx context.Context, r *reply, args []string) {
 	}
 }
 
-// answer says one thing of the primary.
+// answer handles a SENTINEL subcommand that takes a master name.
 func (t Topology) answer(r *reply, sub string) {
 	switch sub {
 	case "get-master-addr-by-name":
@@ -244,13 +242,12 @@ func (t Topology) answer(r *reply, sub string) {
 			describe(r, i.Address, i, flags("sentinel", i.Away), nil)
 		}
 	case "ckquorum":
-		// Whoever is out of touch with most of the cluster knows no primary, and does not come
-		// here.
+		// A node that has lost quorum knows no primary, and so never gets here.
 		r.simple(fmt.Sprintf("OK %d usable Sentinels. Quorum and failover authorization can be reached", t.usable()))
 	}
 }
 
-// flags are what clients look at first.
+// flags returns an instance's flags field, which clients check first.
 func flags(role string, away bool) string {
 	if away {
 		return "s_down," + role + ",disconnected"
@@ -258,8 +255,7 @@ func flags(role string, away bool) string {
 	return role
 }
 
-// describe writes what a Sentinel says of each instance, and then what it says of this
-// kind alone.
+// describe writes the fields common to all instances, followed by more.
 func describe(r *reply, name string, i Instance, flags string, more [][2]string) {
 	host, port := i.hostPort()
 	fields := append([][2]string{
@@ -306,7 +302,7 @@ func (t Topology) describeReplica(r *reply, i Instance) {
 	})
 }
 
-// names are those of the primaries that are known: one, or none.
+// names returns the known master names: one or none.
 func (s *Server) names(ctx context.Context) []string {
 	if t, known := s.known(ctx); known {
 		return []string{t.Name}
@@ -314,7 +310,7 @@ func (s *Server) names(ctx context.Context) []string {
 	return nil
 }
 
-// info has the sections that are asked for, or all.
+// info returns the requested INFO sections, or all of them by default.
 func (s *Server) info(ctx context.Context, asked []string) string {
 	t, known := s.known(ctx)
 	s.mu.Lock()

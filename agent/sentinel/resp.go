@@ -9,25 +9,23 @@ import (
 	"strings"
 )
 
-// What a client may send in one request. The longest that clients send say who they
-// are, with a password, or subscribe to some channels.
+// Request size limits. The largest real requests authenticate or subscribe to a few channels.
 const (
-	maxLine = 1024 // of a request on a line of its own, and of what announces lengths
+	maxLine = 1024 // bytes in an inline command or a length header
 	maxArgs = 64
 	maxArg  = 4 << 10
 	maxAll  = 16 << 10 // of all arguments together
 )
 
-// errProtocol is what a client is told before its connection is closed.
+// errProtocol is sent to a client before its connection is closed.
 var errProtocol = errors.New("protocol error")
 
 func protocol(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", errProtocol, fmt.Sprintf(format, args...))
 }
 
-// readRequest reads the arguments of one command: a list of texts with their lengths,
-// as clients send it, or words on a line, as a person types them. An empty line is a
-// request without arguments.
+// readRequest reads the arguments of one command, sent as an array of bulk strings or as an inline
+// command. An empty line is a request without arguments.
 func readRequest(r *bufio.Reader) ([]string, error) {
 	line, err := readLine(r)
 	if err != nil {
@@ -64,7 +62,7 @@ func readRequest(r *bufio.Reader) ([]string, error) {
 	return args, nil
 }
 
-// readLine reads up to the end of a line, which it leaves out.
+// readLine reads a line and strips its terminator.
 func readLine(r *bufio.Reader) (string, error) {
 	line, err := r.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
@@ -76,7 +74,7 @@ func readLine(r *bufio.Reader) (string, error) {
 	return strings.TrimSuffix(strings.TrimSuffix(string(line), "\n"), "\r"), nil
 }
 
-// inside is the error of a connection that ended within a request.
+// inside converts an EOF in the middle of a request to io.ErrUnexpectedEOF.
 func inside(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
@@ -84,7 +82,7 @@ func inside(err error) error {
 	return err
 }
 
-// reply is written in the second version of the protocol, or in the third.
+// reply builds a response in RESP2 or, if third is set, RESP3.
 type reply struct {
 	third bool
 	out   []byte
@@ -98,7 +96,8 @@ func (r *reply) simple(text string) { r.line('+', text) }
 func (r *reply) number(n int)       { r.line(':', strconv.Itoa(n)) }
 func (r *reply) list(n int)         { r.line('*', strconv.Itoa(n)) }
 
-// fail writes an error, whose first word is its code. A line's end would end it.
+// fail writes an error, whose first word is its code. Line breaks are replaced, because they would
+// terminate the reply.
 func (r *reply) fail(format string, args ...any) {
 	r.line('-', strings.NewReplacer("\r", " ", "\n", " ").Replace(fmt.Sprintf(format, args...)))
 }
@@ -115,7 +114,7 @@ func (r *reply) texts(all ...string) {
 	}
 }
 
-// pairs begins n names with their values.
+// pairs begins a map of n entries.
 func (r *reply) pairs(n int) {
 	if r.third {
 		r.line('%', strconv.Itoa(n))
@@ -124,7 +123,7 @@ func (r *reply) pairs(n int) {
 	r.list(2 * n)
 }
 
-// push begins a message that nobody asked for.
+// push begins a push message of n elements.
 func (r *reply) push(n int) {
 	if r.third {
 		r.line('>', strconv.Itoa(n))
@@ -133,7 +132,7 @@ func (r *reply) push(n int) {
 	r.list(n)
 }
 
-// nothing is the answer where a text could be, and none where a list could.
+// nothing writes a null bulk string, and none a null array.
 func (r *reply) nothing() { r.null("$-1") }
 func (r *reply) none()    { r.null("*-1") }
 

@@ -14,10 +14,10 @@ import (
 const (
 	// maxClients bounds the connections. Applications keep one or two each.
 	maxClients = 2000
-	// writeTime is how long a client may take to read an answer. One that does not
-	// read is dropped, and no other waits for it.
+	// writeTime is the write timeout. A client that does not read is disconnected, and does not
+	// delay other clients.
 	writeTime = 5 * time.Second
-	// acceptAgain is the pause after a connection that could not be accepted.
+	// acceptAgain is the pause after a failed Accept.
 	acceptAgain = 100 * time.Millisecond
 )
 
@@ -58,7 +58,7 @@ func (s *Server) Tell(t Topology) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.told
-	if t.Primary.Address == "" { // what it was is still the old address of the next
+	if t.Primary.Address == "" { // keep the old primary for the next +switch-master
 		t.Primary, t.Until = old.Primary, 0
 	}
 	s.told = t
@@ -71,7 +71,7 @@ func (s *Server) Tell(t Topology) {
 	}
 }
 
-// known returns the topology, if it can still be true.
+// known returns the topology and whether it is still valid.
 func (s *Server) known(ctx context.Context) (Topology, bool) {
 	s.mu.Lock()
 	t := s.told
@@ -101,7 +101,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) {
 			}
 			return
 		case err != nil:
-			s.cfg.Log.Error("sentinel: accept", "error", err) // too many files, perhaps
+			s.cfg.Log.Error("sentinel: accept", "error", err) // e.g. EMFILE
 			select {
 			case <-time.After(acceptAgain):
 			case <-ctx.Done():
@@ -148,7 +148,7 @@ func (s *Server) converse(ctx context.Context, conn net.Conn) {
 	}
 }
 
-// welcome returns nil when there are too many.
+// welcome registers a new client. It returns nil if there are too many.
 func (s *Server) welcome(conn net.Conn) *client {
 	s.mu.Lock()
 	defer s.mu.Unlock()

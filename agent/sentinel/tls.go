@@ -9,8 +9,8 @@ import (
 // handshake is the first byte of a client that speaks TLS. No request begins with it.
 const handshake = 22
 
-// either speaks TLS to a client that begins with it, and else the protocol as it is: what
-// clients expect of a port beside a database differs, and so does what they can be told.
+// either is a connection that uses TLS if the client starts a handshake, and plain text otherwise.
+// Clients differ in which they expect on the Sentinel port, and in what can be configured.
 type either struct {
 	net.Conn
 	certificate func() (*tls.Certificate, error)
@@ -39,7 +39,7 @@ func (e *either) Write(b []byte) (int, error) {
 	return e.talk.Write(b)
 }
 
-// resumed is a connection of which the first bytes were read.
+// resumed is a connection that replays the bytes already read from it.
 type resumed struct {
 	net.Conn
 	first []byte

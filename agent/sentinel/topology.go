@@ -48,7 +48,7 @@ type Instance struct {
 	Address string `json:"address"`
 	// Away reports that the instance is expected to be unreachable.
 	Away bool `json:"away,omitempty"`
-	// Superseded reports that its data are void and will be re-cloned.
+	// Superseded reports that the instance has obsolete data and will be re-cloned.
 	Superseded bool `json:"superseded,omitempty"`
 	Tags       Tags `json:"tags,omitzero"`
 }
@@ -85,10 +85,10 @@ func (t Topology) usable() int {
 	return n
 }
 
-// quorum is how many nodes decide on another primary.
+// quorum returns the number of nodes needed to decide on a failover.
 func (t Topology) quorum() int { return (len(t.Sentinels)+1)/2 + 1 }
 
-// runID has the form that Redis gives its own.
+// runID returns an ID in the format of a Redis run ID.
 func (i Instance) runID() string {
 	sum := sha256.Sum256([]byte(i.ID))
 	return hex.EncodeToString(sum[:20])

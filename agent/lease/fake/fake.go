@@ -13,10 +13,10 @@ import (
 type Guard struct {
 	// Clock is the clock for deadlines.
 	Clock func() time.Duration
-	// Kill ends the database and marks it as fenced at that epoch.
+	// Kill kills the database and marks it as fenced at the epoch.
 	Kill func(epoch uint64)
-	// Fence, if set, is tried shortly before: it fences the database in place, and
-	// says whether that was seen.
+	// Fence, if set, is called shortly before the deadline to fence the database gracefully. It
+	// reports whether the fence was confirmed.
 	Fence func(epoch uint64) bool
 
 	mu     sync.Mutex
@@ -66,8 +66,8 @@ func (g *Guard) Arm(ctx context.Context, epoch uint64, deadline time.Duration) e
 	return nil
 }
 
-// at does something at that time, unless another time is set before. mu is held,
-// as it is then.
+// at schedules do for the given time, unless the timer is replaced first. g.mu is held by the
+// caller and while do runs.
 func (g *Guard) at(then time.Duration, do func()) {
 	var t *time.Timer
 	t = time.AfterFunc(then-g.Clock(), func() {
@@ -131,7 +131,7 @@ func (g *Guard) Dismiss(context.Context) error { return nil }
 // Quit stops the guard permanently.
 func (g *Guard) Quit(ctx context.Context) error { return g.Disarm(ctx) }
 
-// Die ends the guard: it holds no deadline any more and cannot be started until Revive.
+// Die kills the guard. It loses its deadline and cannot be started until Revive is called.
 func (g *Guard) Die() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -139,7 +139,7 @@ func (g *Guard) Die() {
 	g.dead = true
 }
 
-// Revive lets it be started again.
+// Revive allows the guard to be started again.
 func (g *Guard) Revive() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
