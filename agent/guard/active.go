@@ -94,7 +94,8 @@ func (a *active) enforce(ctx context.Context) error {
 		}
 		if s.due(Boottime()) {
 			if a.spares(s) {
-				a.Log.Info("guard: not fencing the database, which was started read-only after the lease expired", "epoch", s.Epoch)
+				a.Log.Info("guard: not fencing the database, which was started read-only after the lease expired",
+					"epoch", s.Epoch)
 				a.finish("", time.Time{})
 				continue
 			}
@@ -132,7 +133,8 @@ func (a *active) why(s state) string {
 	case s.Giving:
 		return text + " during a promotion or unfence"
 	case heard > 0 && silent > s.Deadline-s.Fence:
-		return fmt.Sprintf("%s and the server had not responded for %s (hung, or busy with a long command)", text, silent.Round(100*time.Millisecond))
+		return fmt.Sprintf("%s and the server had not responded for %s (hung, or busy with a long command)",
+			text, silent.Round(100*time.Millisecond))
 	}
 	return text + " and a graceful fence failed; see the guard's log"
 }
@@ -225,7 +227,8 @@ func (a *active) quit(ctx context.Context) error {
 // status returns the Status included in every reply.
 func (a *active) status() Status {
 	s := a.now()
-	st := Status{PID: a.pid, Version: a.Version, Spec: a.Spec.digest(), Epoch: s.Epoch, Armed: s.Armed, Deadline: s.Deadline, Fenced: s.Fenced, InPlace: true}
+	st := Status{PID: a.pid, Version: a.Version, Spec: a.Spec.digest(), Epoch: s.Epoch, Armed: s.Armed,
+		Deadline: s.Deadline, Fenced: s.Fenced, InPlace: true}
 	if a.pair != nil {
 		st.Standby = a.pair.heardLately()
 	}

@@ -132,7 +132,8 @@ func (c *Client) replace(ctx context.Context, program string, args []string) err
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return fmt.Errorf("the new fencing watchdog (%s), started to replace PID %d, is not responding: %w; see %s", program, before.PID, errors.Join(err, context.Cause(ctx)), c.spec.log())
+			return fmt.Errorf("the new fencing watchdog (%s), started to replace PID %d, is not "+
+				"responding: %w; see %s", program, before.PID, errors.Join(err, context.Cause(ctx)), c.spec.log())
 		}
 	}
 }
@@ -210,7 +211,8 @@ func (c *Client) revive(ctx context.Context) error {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			return fmt.Errorf("the fencing watchdog (%s) was started but is not responding: %w; see %s", c.program, err, c.spec.log())
+			return fmt.Errorf("the fencing watchdog (%s) was started but is not responding: %w; see %s",
+				c.program, err, c.spec.log())
 		}
 	}
 }
@@ -232,7 +234,8 @@ func (c *Client) spawn() error {
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", out, out
 	// The guard must not inherit the agent's systemd variables.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
-		return strings.HasPrefix(v, "NOTIFY_SOCKET=") || strings.HasPrefix(v, "WATCHDOG_") || strings.HasPrefix(v, "INVOCATION_ID=")
+		return strings.HasPrefix(v, "NOTIFY_SOCKET=") || strings.HasPrefix(v, "WATCHDOG_") ||
+			strings.HasPrefix(v, "INVOCATION_ID=")
 	})
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd.Run()

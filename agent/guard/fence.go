@@ -59,7 +59,8 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 		select {
 		case err := <-marked:
 			if done = err == nil; !done {
-				a.Log.Error("guard: could not record the fence in the database's data directory; retrying", "epoch", epoch, "error", err)
+				a.Log.Error("guard: could not record the fence in the database's data directory; retrying",
+					"epoch", epoch, "error", err)
 				retry = time.After(markAgain)
 			}
 		case <-retry:

@@ -56,7 +56,8 @@ func newHealth(ctx context.Context, engine func(context.Context) (dbhooks.Engine
 
 // serveHTTP answers until ctx ends.
 func serveHTTP(ctx context.Context, ln net.Listener, handler http.Handler, log *slog.Logger) {
-	srv := &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
+	srv := &http.Server{Handler: handler, ReadHeaderTimeout: 5 * time.Second,
+		ReadTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
 	defer context.AfterFunc(ctx, func() { srv.Close() })()
 	if err := srv.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 		log.Error("guard: the health check server stopped", "error", err)

@@ -105,7 +105,8 @@ func (o *outside) handler() http.Handler {
 		return o.health.handler()
 	}
 	_, port, _ := net.SplitHostPort(o.Spec.Listen)
-	p := &patroni{health: o.health, node: o.Spec.Node, version: o.Version, port: port, cluster: o.Cluster, asked: newGlance[ferryman.Report](), heard: o.heard.Load}
+	p := &patroni{health: o.health, node: o.Spec.Node, version: o.Version, port: port,
+		cluster: o.Cluster, asked: newGlance[ferryman.Report](), heard: o.heard.Load}
 	p.told = func() (sentinel.Topology, bool) {
 		t := o.topology()
 		return t, Boottime() < t.Until
@@ -168,7 +169,8 @@ func (g *guard) bind(ctx context.Context, address string, failed func(error)) ne
 		}
 		failed(err)
 		if !said {
-			g.Log.Warn("guard: cannot listen on the health_listen or sentinel_listen address; retrying", "listen", address, "error", err)
+			g.Log.Warn("guard: cannot listen on the health_listen or sentinel_listen address; retrying",
+				"listen", address, "error", err)
 			said = true
 		}
 		select {

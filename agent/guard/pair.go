@@ -198,7 +198,8 @@ func (p *pair) replace(ctx context.Context, program string, args []string) error
 		err = context.Cause(ctx)
 	}
 	p.forget(next)
-	return fmt.Errorf("cannot replace the running fencing watchdog with %s: %w; see the guard's log", program, errors.Join(err, next.Kill()))
+	return fmt.Errorf("cannot replace the running fencing watchdog with %s: %w; see the guard's log",
+		program, errors.Join(err, next.Kill()))
 }
 
 // leaveTo kills all standbys except heir, which may be nil, and prevents new ones.

@@ -71,7 +71,9 @@ func (p *patroni) handler() http.Handler {
 		"/asynchronous /async":                      p.counts(""),
 		"/health":                                   isUp,
 		"/readiness":                                p.or(p.isReady),
-		"/patroni":                                  func(ferryman.Instance, lease, url.Values) (string, error) { return "", nil },
+		"/patroni": func(ferryman.Instance, lease, url.Values) (string, error) {
+			return "", nil
+		},
 	} {
 		for path := range strings.FieldsSeq(paths) {
 			mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) { p.reply(w, r, q) })
@@ -197,7 +199,8 @@ func (p *patroni) counts(as string) question {
 		case is == "":
 			return "this replica is asynchronous", nil
 		case is == "quorum_standby" && as != "":
-			return fmt.Sprintf("commits wait for any %d of %d replicas (quorum commit); use /quorum", t.Sync, len(t.Replicas)), nil
+			return fmt.Sprintf("commits wait for any %d of %d replicas (quorum commit); use /quorum",
+				t.Sync, len(t.Replicas)), nil
 		}
 		return "this replica is synchronous, not asynchronous", nil
 	}

@@ -121,7 +121,8 @@ func stampOf(t time.Time) *stamp {
 func (p *patroni) about(in ferryman.Instance, l lease, reason string) about {
 	t, current := p.told()
 	a := about{
-		State: stateOf(in), Role: cmp.Or(string(in.Role), "uninitialized"), Replicating: replicationOf(in), Paused: t.Held, Unlocked: !current || t.Lost,
+		State: stateOf(in), Role: cmp.Or(string(in.Role), "uninitialized"),
+		Replicating: replicationOf(in), Paused: t.Held, Unlocked: !current || t.Lost,
 		Patroni: self{likeness, t.Name, p.node}, Ferryman: self{p.version, t.Name, p.node}, Tags: t.Self.Tags,
 		Writable: in.Writable, Epoch: in.Epoch, Lease: "none", Lag: in.Lag, Reason: reason, Heard: p.heard(),
 	}
@@ -207,7 +208,8 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 		Members []member `json:"members"`
 		Scope   string   `json:"scope"`
 		Paused  bool     `json:"pause,omitempty"`
-	}{[]member{}, ferryman.ClusterName(rep.State.Cluster), rep.State.Frozen != nil || rep.State.FailoverMode() != ferryman.FailoverAutomatic}
+	}{[]member{}, ferryman.ClusterName(rep.State.Cluster),
+		rep.State.Frozen != nil || rep.State.FailoverMode() != ferryman.FailoverAutomatic}
 	all.Paused = all.Paused || rep.State.Unmanaged != nil
 	t := sentinel.Topology{Sync: rep.State.Primary.SyncReplicas}
 	for _, m := range with {
@@ -232,7 +234,8 @@ func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) 
 	in := status.Instance
 	host, port, _ := net.SplitHostPort(svc.Address)
 	number, _ := strconv.Atoi(port)
-	one := member{Name: m.Name, Role: "replica", State: unknown, URL: "http://" + net.JoinHostPort(host, p.port) + "/patroni", Host: host, Port: number}
+	one := member{Name: m.Name, Role: "replica", State: unknown,
+		URL: "http://" + net.JoinHostPort(host, p.port) + "/patroni", Host: host, Port: number}
 	if v.Reachable {
 		one.State = cmp.Or(replicationOf(in), stateOf(in))
 	}
@@ -253,7 +256,8 @@ func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) 
 	if in.Streaming && v.Reachable {
 		one.Role = cmp.Or(counts, one.Role)
 	}
-	one.ReceiveLag, one.ReceiveLSN, one.ReplayLag, one.ReplayLSN, one.Lag, one.LSN = unknown, unknown, unknown, unknown, unknown, unknown
+	one.ReceiveLag, one.ReceiveLSN, one.ReplayLag, one.ReplayLSN, one.Lag, one.LSN =
+		unknown, unknown, unknown, unknown, unknown, unknown
 	if in.Streaming && v.Reachable && d != nil {
 		received := max(0, in.Lag-ferryman.Bytes(d.Received-d.Replayed))
 		one.ReceiveLag, one.ReceiveLSN = int64(received), lsn(d.Received)

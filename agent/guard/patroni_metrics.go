@@ -42,20 +42,25 @@ func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 		{"patroni_replica", "gauge", "1 on a replica.", one(in.Role == ferryman.RoleReplica)},
 		{"patroni_sync_standby", "gauge", "1 on a synchronous replica.", one(a.Sync)},
 		{"patroni_quorum_standby", "gauge", "1 on a replica that takes part in quorum commit.", one(a.Quorum)},
-		{"patroni_xlog_received_location", "counter", "Last WAL position (LSN) received by the replica, in bytes.", value(log.Received)},
-		{"patroni_xlog_replayed_location", "counter", "Last WAL position (LSN) replayed by the replica, in bytes.", value(log.Replayed)},
-		{"patroni_xlog_replayed_timestamp", "gauge", "Commit time of the last replayed transaction, in Unix time.", seconds(d.Committed)},
+		{"patroni_xlog_received_location", "counter",
+			"Last WAL position (LSN) received by the replica, in bytes.", value(log.Received)},
+		{"patroni_xlog_replayed_location", "counter",
+			"Last WAL position (LSN) replayed by the replica, in bytes.", value(log.Replayed)},
+		{"patroni_xlog_replayed_timestamp", "gauge",
+			"Commit time of the last replayed transaction, in Unix time.", seconds(d.Committed)},
 		{"patroni_xlog_paused", "gauge", "1 if WAL replay is paused.", one(d.Paused)},
 		{"patroni_postgres_streaming", "gauge", "1 on a replica that streams from its primary.", one(in.Streaming)},
 		{"patroni_postgres_in_archive_recovery", "gauge", "Always 0: replicas stream.", 0},
 		{"patroni_postgres_server_version", "gauge", "PostgreSQL version number.", float64(d.Release)},
 		{"patroni_cluster_unlocked", "gauge", "1 if this node knows of no primary in the cluster.", one(a.Unlocked)},
 		{"patroni_postgres_timeline", "gauge", "Current timeline ID.", float64(d.Timeline)},
-		{"patroni_dcs_last_seen", "gauge", "Time at which the local agent last reported the cluster state, in Unix time (seconds).", float64(a.Heard)},
+		{"patroni_dcs_last_seen", "gauge", "Time at which the local agent last reported the cluster " +
+			"state, in Unix time (seconds).", float64(a.Heard)},
 		{"patroni_pending_restart", "gauge", "1 if PostgreSQL must be restarted to apply a changed parameter.", one(a.Restart)},
 		{"patroni_is_paused", "gauge", "1 if automatic failover is not active.", one(a.Paused)},
 	} {
-		fmt.Fprintf(&text, "# HELP %s %s\n# TYPE %s %s\n%s%s %s\n", m.name, m.help, m.name, m.kind, m.name, labels, strconv.FormatFloat(m.value, 'f', -1, 64))
+		fmt.Fprintf(&text, "# HELP %s %s\n# TYPE %s %s\n%s%s %s\n",
+			m.name, m.help, m.name, m.kind, m.name, labels, strconv.FormatFloat(m.value, 'f', -1, 64))
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")

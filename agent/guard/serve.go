@@ -39,7 +39,7 @@ func (a *active) serve(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
-			a.Log.Error("guard: accept", "error", err) // e.g. EMFILE; the deadline is still enforced
+			a.Log.Error("guard: accept", "error", err) // e.g. EMFILE; fencing is unaffected
 			select {
 			case <-again.C:
 			case <-ctx.Done():
@@ -114,7 +114,9 @@ func (a *active) do(ctx context.Context, req request) (last bool, err error) {
 	case opCheck:
 		return false, nil
 	case opArm:
-		return false, a.change(func(s state, now time.Duration) (state, error) { return s.arm(req.Epoch, req.Deadline, now, req.Tells) })
+		return false, a.change(func(s state, now time.Duration) (state, error) {
+			return s.arm(req.Epoch, req.Deadline, now, req.Tells)
+		})
 	case opDisarm:
 		return false, a.change(func(s state, now time.Duration) (state, error) { return s.disarm(req.Epoch, now) })
 	case opGive:

@@ -54,7 +54,8 @@ func (s state) known(what string, epoch uint64, now time.Duration) error {
 	case epoch == 0:
 		return fmt.Errorf("%s: %w: the epoch must be at least 1", what, dbhooks.ErrEpoch)
 	case epoch < s.Epoch:
-		return fmt.Errorf("%s at epoch %d: %w: the fencing watchdog has already seen the newer epoch %d", what, epoch, dbhooks.ErrEpoch, s.Epoch)
+		return fmt.Errorf("%s at epoch %d: %w: the fencing watchdog has already seen the newer epoch %d",
+			what, epoch, dbhooks.ErrEpoch, s.Epoch)
 	case s.due(now):
 		return fmt.Errorf("%s at epoch %d: %w: the lease of epoch %d has expired", what, epoch, ErrFencing, s.Epoch)
 	}

@@ -45,7 +45,8 @@ type notice struct{ switchover, upgrade bool }
 // event. lost reports that the role changed in the meantime, even if it has changed back.
 func due(told *memory, now Facts, ahead notice, lost bool) (Event, memory) {
 	if told == nil { // a new hook gets the current state, not past events
-		return OnRoleChange, memory{Up: now.Up, StartID: now.StartID, Role: now.Role, Version: now.Version, Parameters: now.Parameters, Epoch: now.Epoch}
+		return OnRoleChange, memory{Up: now.Up, StartID: now.StartID, Role: now.Role,
+			Version: now.Version, Parameters: now.Parameters, Epoch: now.Epoch}
 	}
 	next := *told
 	switch {

@@ -69,7 +69,8 @@ func (h Hook) Check() error {
 	}
 	dir, err := os.Stat(filepath.Dir(path))
 	if err == nil && dir.Mode()&0o002 != 0 && dir.Mode()&os.ModeSticky == 0 {
-		return fmt.Errorf("%w: hook %s is in a world-writable directory; run chmod o-w %s", ferryman.ErrInvalid, path, filepath.Dir(path))
+		return fmt.Errorf("%w: hook %s is in a world-writable directory; run chmod o-w %s",
+			ferryman.ErrInvalid, path, filepath.Dir(path))
 	}
 	return err
 }

@@ -305,7 +305,8 @@ func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Even
 
 	began := time.Now()
 	said, err := l.hook.Tell(run, m, t.cfg.Env...)
-	log := t.cfg.Log.With("event", e, "service", name, "role", m.Role, "run", l.hook.Program(), "took", time.Since(began).Round(time.Millisecond))
+	log := t.cfg.Log.With("event", e, "service", name, "role", m.Role, "run", l.hook.Program(),
+		"took", time.Since(began).Round(time.Millisecond))
 
 	t.mu.Lock()
 	cut := err != nil && run.Err() != nil

@@ -404,7 +404,8 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 		select {
 		case <-moved:
 		case <-ctx.Done():
-			return nil, nil, fmt.Errorf("%w for epoch %d: %w (%s)", ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "the Raft leader has not granted the lease yet"))
+			return nil, nil, fmt.Errorf("%w for epoch %d: %w (%s)",
+				ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "the Raft leader has not granted the lease yet"))
 		}
 	}
 	held, cancel := context.WithCancelCause(ctx)

@@ -28,7 +28,8 @@ func (v *conversion) admission(user string) {
 	if strings.ContainsFunc(user, func(r rune) bool { return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '_' }) {
 		name = `"` + user + `"`
 	}
-	lines := map[string]string{"all": "host all " + name + " NETWORK scram-sha-256", "replication": "host replication " + name + " NETWORK scram-sha-256"}
+	lines := map[string]string{"all": "host all " + name + " NETWORK scram-sha-256",
+		"replication": "host replication " + name + " NETWORK scram-sha-256"}
 	rules, written := v.rules()
 	var missing []string
 	for _, database := range []string{"all", "replication"} {
@@ -48,7 +49,8 @@ func (v *conversion) admission(user string) {
 			"user from all nodes, with lines such as:\n%s", user, strings.Join(missing, "\n"))})
 	case len(missing) > 0:
 		v.say(Remark{First, "postgresql.pg_hba", rules.at, fmt.Sprintf("does not allow all the connections that the "+
-			"agents and the replicas make from other nodes as user %s. Add these lines %s\n%s", user, add, strings.Join(missing, "\n"))})
+			"agents and the replicas make from other nodes as user %s. Add these lines %s\n%s",
+			user, add, strings.Join(missing, "\n"))})
 	}
 	if written {
 		v.access(rules, file)

@@ -55,21 +55,25 @@ func loopback(host string) bool {
 
 // host returns the host at which other nodes reach this one.
 func (v *conversion) host() string {
-	for _, path := range [][]string{{"postgresql", "connect_address"}, {"restapi", "connect_address"}, {"raft", "self_addr"}, {"postgresql", "listen"}} {
+	for _, path := range [][]string{{"postgresql", "connect_address"}, {"restapi", "connect_address"},
+		{"raft", "self_addr"}, {"postgresql", "listen"}} {
 		host, _ := hostPort(v.local.str(path...), "")
 		host, _, _ = strings.Cut(host, ",")
 		if !everywhere(host) && hosts.MatchString(host) {
 			if loopback(host) {
-				v.say(Remark{First, strings.Join(path, "."), v.local.where(path...), fmt.Sprintf("is %s, which is reachable only from this "+
-					"host. Correct node.address and database.address in %s, unless all nodes run on this host.", host, AgentFile)})
+				v.say(Remark{First, strings.Join(path, "."), v.local.where(path...),
+					fmt.Sprintf("is %s, which is reachable only from this "+
+						"host. Correct node.address and database.address in %s, unless all nodes run on this host.",
+						host, AgentFile)})
 			}
 			return host
 		}
 	}
 	name := v.name()
-	v.say(Remark{First, "postgresql.connect_address", v.pg.where("connect_address"), fmt.Sprintf("does not name a host that other nodes can "+
-		"reach, so the node name, %s, was used. If that is wrong, correct node.address and "+
-		"database.address in %s.", name, AgentFile)})
+	v.say(Remark{First, "postgresql.connect_address", v.pg.where("connect_address"),
+		fmt.Sprintf("does not name a host that other nodes can "+
+			"reach, so the node name, %s, was used. If that is wrong, correct node.address and "+
+			"database.address in %s.", name, AgentFile)})
 	return name
 }
 
@@ -121,7 +125,8 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 	if program := v.program(); filepath.IsAbs(program) {
 		db.str("program", program)
 	} else if program != "postgres" {
-		v.say(Remark{First, "postgresql.bin_dir", v.pg.where("bin_dir"), "is not an absolute path. Set database.program to the path of " + program + "."})
+		v.say(Remark{First, "postgresql.bin_dir", v.pg.where("bin_dir"),
+			"is not an absolute path. Set database.program to the path of " + program + "."})
 	}
 	db.str("supervisor", "systemd")
 	db.str("unit", v.unit())
@@ -168,7 +173,8 @@ func (v *conversion) join(all *doc) {
 		return
 	}
 	v.say(Remark{First, "join", "", fmt.Sprintf("is required in %s but cannot be derived from Patroni's "+
-		"configuration. On every node except the first, list the first node: join: [\"n1.example.com:%s\"].", AgentFile, agentPort)})
+		"configuration. On every node except the first, list the first node: join: [\"n1.example.com:%s\"].",
+		AgentFile, agentPort)})
 }
 
 // partners returns the other nodes if Patroni uses its built-in Raft DCS.
@@ -198,7 +204,8 @@ func (v *conversion) dataDir(db *doc) {
 }
 
 // debian and redHat match the bin directories of Debian's packages and of the PGDG RPMs.
-var debian, redHat = regexp.MustCompile(`^/usr/lib/postgresql/([0-9.]+)/bin/?$`), regexp.MustCompile(`^/usr/pgsql-([0-9.]+)/bin/?$`)
+var debian, redHat = regexp.MustCompile(`^/usr/lib/postgresql/([0-9.]+)/bin/?$`),
+	regexp.MustCompile(`^/usr/pgsql-([0-9.]+)/bin/?$`)
 
 // unit returns the systemd unit that runs the server instead of Patroni.
 func (v *conversion) unit() string {
@@ -233,16 +240,19 @@ func (v *conversion) login(db *doc) (password string) {
 	v.admission(user)
 	switch {
 	case password == "":
-		v.say(Remark{First, key, who.where(), fmt.Sprintf("has no password, but the agents log in to each other's databases. Write a password for %s to %s on every node, readable only by the agent's user, and set database.password_file and database.username.", user, filepath.Join(v.Dir, PasswordFile))})
+		v.say(Remark{First, key, who.where(), fmt.Sprintf("has no password, but the agents log in to "+
+			"each other's databases. Write a password for %s to %s on every node, readable only by the "+
+			"agent's user, and set database.password_file and database.username.", user, filepath.Join(v.Dir, PasswordFile))})
 	case strings.ContainsFunc(user, unicode.IsControl):
 		v.say(Remark{First, key + ".username", who.where("username"), "contains characters that database.username " +
 			"does not allow. Create another superuser for the agents, and set database.username and " +
 			"database.password_file."})
 		password = ""
 	case strings.ContainsFunc(password, unprintable):
-		v.say(Remark{First, key + ".password", who.where("password"), fmt.Sprintf("contains line breaks or other control characters, which the agents do "+
-			"not support. Change the password of role %s, write it to a file that "+
-			"only the agent's user can read, and set database.password_file and database.username.", user)})
+		v.say(Remark{First, key + ".password", who.where("password"),
+			fmt.Sprintf("contains line breaks or other control characters, which the agents do "+
+				"not support. Change the password of role %s, write it to a file that "+
+				"only the agent's user can read, and set database.password_file and database.username.", user)})
 		password = ""
 	}
 	if password != "" {
@@ -338,9 +348,10 @@ func (v *conversion) hooks() *yaml.Node {
 		all.Content = append(all.Content, &hook.Node)
 	}
 	if len(programs) > 0 {
-		v.say(Remark{Differs, "postgresql.callbacks", v.pg.where("callbacks"), "were converted to hooks in " + AgentFile + ", with the same " +
-			"arguments. A hook is killed after its timeout (5s by default). The role argument is " +
-			"primary, as in Patroni 4.0 and later, not master."})
+		v.say(Remark{Differs, "postgresql.callbacks", v.pg.where("callbacks"),
+			"were converted to hooks in " + AgentFile + ", with the same " +
+				"arguments. A hook is killed after its timeout (5s by default). The role argument is " +
+				"primary, as in Patroni 4.0 and later, not master."})
 	}
 	return all
 }
@@ -348,7 +359,8 @@ func (v *conversion) hooks() *yaml.Node {
 // log converts the logging settings.
 func (v *conversion) log() *doc {
 	d := newDoc()
-	levels := map[string]string{"DEBUG": "debug", "WARNING": "warn", "WARN": "warn", "ERROR": "error", "CRITICAL": "error", "FATAL": "error"}
+	levels := map[string]string{"DEBUG": "debug", "WARNING": "warn", "WARN": "warn", "ERROR": "error",
+		"CRITICAL": "error", "FATAL": "error"}
 	d.str("level", levels[strings.ToUpper(v.local.str("log", "level"))])
 	if v.local.str("log", "type") == "json" {
 		d.str("format", "json")

@@ -116,7 +116,8 @@ func (v *conversion) desired() ([]byte, error) {
 	if lag, ok := v.live.number("maximum_lag_on_failover"); ok && lag >= 0 {
 		failover.str("maxLagBytes", ferryman.Bytes(lag).String())
 	} else if at := v.live.where("maximum_lag_on_failover"); at != "" {
-		v.say(Remark{First, "maximum_lag_on_failover", at, "is not a number of bytes and was not converted. Set database.failover.maxLagBytes."})
+		v.say(Remark{First, "maximum_lag_on_failover", at,
+			"is not a number of bytes and was not converted. Set database.failover.maxLagBytes."})
 	}
 	db.sub("failover", failover)
 	settings := v.convertAllTags(nodes)
@@ -137,7 +138,8 @@ func (v *conversion) nodes() int {
 		if others := len(v.partners()); others > 0 {
 			n = others + 1
 			text = fmt.Sprintf("in %s was set to %d, based on raft.partner_addrs. If one of those hosts "+
-				"has no database, pass the correct number with --nodes and make that host a witness (node.witness).", DesiredFile, n)
+				"has no database, pass the correct number with --nodes and make that host a witness (node.witness).",
+				DesiredFile, n)
 		}
 		v.say(Remark{First, "nodes", "", text})
 	}

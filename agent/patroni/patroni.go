@@ -165,7 +165,8 @@ func (c *Config) Convert(t Target) ([]Written, []Remark, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	files := []Written{{Name: AgentFile, Text: agent}, {Name: DesiredFile, Text: desired}, {Name: SettingsFile, Text: v.settingsFile()}}
+	files := []Written{{Name: AgentFile, Text: agent}, {Name: DesiredFile, Text: desired},
+		{Name: SettingsFile, Text: v.settingsFile()}}
 	if password != "" {
 		files = append(files, Written{PasswordFile, []byte(password + "\n"), true})
 	}

@@ -182,7 +182,8 @@ func (r *reader) value(n *yaml.Node, path string) (*value, error) {
 		if n.Tag == "!!null" {
 			return nil, nil
 		}
-		v.text, v.quoted = n.Value, n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle|yaml.LiteralStyle|yaml.FoldedStyle) != 0
+		v.text, v.quoted = n.Value,
+			n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle|yaml.LiteralStyle|yaml.FoldedStyle) != 0
 	case yaml.SequenceNode:
 		for _, item := range n.Content {
 			one, err := r.value(item, path)
@@ -225,7 +226,8 @@ func (r *reader) fields(v *value, n *yaml.Node, path string) error {
 			continue
 		}
 		if seen[name.Value] {
-			r.said(Remark{Differs, key, fmt.Sprintf("%s:%d", r.name, name.Line), "is set twice. As in Patroni, the last value was used."})
+			r.said(Remark{Differs, key, fmt.Sprintf("%s:%d", r.name, name.Line),
+				"is set twice. As in Patroni, the last value was used."})
 			v.remove(name.Value)
 		}
 		seen[name.Value] = true

@@ -15,14 +15,17 @@ type rule struct {
 
 // rules are ordered by importance. A rule is reported only if its key is neither empty nor off.
 var rules = []rule{
-	{"standby_cluster", First, "makes this cluster a standby of another one, by streaming or from a WAL archive. Ferryman does not support that and would promote a primary here. Leave this cluster with Patroni."},
+	{"standby_cluster", First, "makes this cluster a standby of another one, by streaming or from a WAL " +
+		"archive. Ferryman does not support that and would promote a primary here. Leave this cluster with Patroni."},
 	{"kubernetes", First, "indicates that Patroni uses Kubernetes as its DCS. Ferryman does not support " +
 		"pods; it needs hosts with stable names and disks."},
 	{"citus", First, "has no equivalent: Ferryman manages each Citus group as a separate cluster and " +
 		"does not notify the coordinator when a primary changes. A hook can do that " +
 		"(after_switchover, after_failover)."},
-	{"bootstrap.dcs", First, ""}, {"nodes", First, ""}, {"join", First, ""}, {"unit", First, ""}, {"scope", First, ""}, {"name", First, ""},
-	{"postgresql.data_dir", First, ""}, {"postgresql.connect_address", First, ""}, {"postgresql.authentication.superuser", First, ""}, {"postgresql.pg_hba", First, ""},
+	{"bootstrap.dcs", First, ""}, {"nodes", First, ""}, {"join", First, ""}, {"unit", First, ""},
+	{"scope", First, ""}, {"name", First, ""},
+	{"postgresql.data_dir", First, ""}, {"postgresql.connect_address", First, ""},
+	{"postgresql.authentication.superuser", First, ""}, {"postgresql.pg_hba", First, ""},
 	{"synchronous_mode", First, ""}, {"synchronous_node_count", First, ""},
 	{"slots", First, "has no equivalent. Existing slots stay on the current primary and are not copied " +
 		"to a new one. Stop each slot's consumer before a switchover, and recreate the slot on the " +
@@ -82,12 +85,14 @@ var rules = []rule{
 		"to load balancers and monitoring, but is read-only."},
 	{"postgresql.proxy_address", Differs, "has no equivalent: the agents do not publish a proxy address. " +
 		"See docs/clients.md for how applications find the primary."},
-	{"postgresql.remove_data_directory_on_diverged_timelines", Differs, "has no equivalent: Ferryman keeps a diverged data directory and never " +
-		"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
-		"lists such directories."},
-	{"postgresql.remove_data_directory_on_rewind_failure", Differs, "has no equivalent: Ferryman keeps a diverged data directory and never " +
-		"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
-		"lists such directories."},
+	{"postgresql.remove_data_directory_on_diverged_timelines", Differs,
+		"has no equivalent: Ferryman keeps a diverged data directory and never " +
+			"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
+			"lists such directories."},
+	{"postgresql.remove_data_directory_on_rewind_failure", Differs,
+		"has no equivalent: Ferryman keeps a diverged data directory and never " +
+			"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
+			"lists such directories."},
 	{"log.dir", Differs, "has no equivalent: the agent logs to the systemd journal (journalctl -u ferryman)."},
 	{"maximum_lag_on_syncnode", Differs, "has no equivalent: synchronous replication uses a quorum, so a " +
 		"slow replica does not delay commits while another one is available."},
@@ -106,7 +111,8 @@ var rules = []rule{
 	{"postgresql.replication", Differs, "is no longer needed: replicas log in as database.username. Drop " +
 		"the role after Patroni has been removed."},
 
-	{"etcd3", Needless, ""}, {"etcd", Needless, ""}, {"consul", Needless, ""}, {"zookeeper", Needless, ""}, {"exhibitor", Needless, ""},
+	{"etcd3", Needless, ""}, {"etcd", Needless, ""}, {"consul", Needless, ""},
+	{"zookeeper", Needless, ""}, {"exhibitor", Needless, ""},
 	{"raft", Needless, ""},
 	{"failsafe_mode", Needless, "needs no setting: the equivalent of Patroni's failsafe mode is always on."},
 	{"pause", Needless, "was not converted. To pause the cluster under Ferryman, run `ferryman pause`."},
@@ -141,7 +147,8 @@ var rules = []rule{
 	{"postgresql.authentication", Needless, ""}, {"postgresql.superuser", Needless, ""},
 	{"postgresql.listen", Needless, ""},
 	{"postgresql.config_dir", Needless, ""}, {"postgresql.bin_dir", Needless, ""}, {"postgresql.bin_name", Needless, ""},
-	{"postgresql.custom_conf", Needless, ""}, {"postgresql.use_unix_socket", Needless, ""}, {"postgresql.callbacks", Needless, ""},
+	{"postgresql.custom_conf", Needless, ""}, {"postgresql.use_unix_socket", Needless, ""},
+	{"postgresql.callbacks", Needless, ""},
 	{"postgresql.parameters", Needless, ""}, {"postgresql.recovery_conf", Needless, ""},
 	{"postgresql.name", Needless, ""},
 }
@@ -158,8 +165,10 @@ func rank(key string) int {
 }
 
 // everywhereOnly lists the keys that Patroni reads only from the DCS.
-var everywhereOnly = []string{"ttl", "loop_wait", "retry_timeout", "maximum_lag_on_failover", "maximum_lag_on_syncnode", "synchronous_mode", "synchronous_mode_strict",
-	"synchronous_node_count", "slots", "ignore_slots", "standby_cluster", "primary_start_timeout", "master_start_timeout", "failsafe_mode", "pause"}
+var everywhereOnly = []string{"ttl", "loop_wait", "retry_timeout", "maximum_lag_on_failover",
+	"maximum_lag_on_syncnode", "synchronous_mode", "synchronous_mode_strict",
+	"synchronous_node_count", "slots", "ignore_slots", "standby_cluster", "primary_start_timeout",
+	"master_start_timeout", "failsafe_mode", "pause"}
 
 // rest reports the keys that have no equivalent.
 func (v *conversion) rest() {
@@ -176,7 +185,8 @@ func (v *conversion) rest() {
 	if v.live != nil {
 		for _, key := range v.live.keys {
 			if slices.Contains([]string{"name", "tags", "watchdog", "log"}, key) {
-				v.say(Remark{Needless, key, v.live.where(key), "had no effect in the DCS: Patroni reads it only from the node's file."})
+				v.say(Remark{Needless, key, v.live.where(key),
+					"had no effect in the DCS: Patroni reads it only from the node's file."})
 				continue
 			}
 			v.walk(key, v.live.fields[key], said)
@@ -236,7 +246,8 @@ func (v *conversion) special() {
 	v.reportUnconverted("callbacks", callbacks...)
 	v.reportUnconverted("bin_name", "postgres")
 	v.reportUnconverted("authentication", "superuser", "replication", "rewind")
-	v.reportUnconverted("authentication.superuser", "username", "password", "sslmode", "sslrootcert", "sslcert", "sslkey", "sslpassword")
+	v.reportUnconverted("authentication.superuser", "username", "password", "sslmode", "sslrootcert",
+		"sslcert", "sslkey", "sslpassword")
 	for key, setting := range map[string]*value{
 		"postgresql.use_slots":     v.live.get("postgresql", "use_slots"),
 		"postgresql.use_pg_rewind": v.pg.get("use_pg_rewind"),
@@ -248,16 +259,19 @@ func (v *conversion) special() {
 		}
 	}
 	if use := v.live.get("postgresql", "use_slots"); use == nil || v.live.on("postgresql", "use_slots") {
-		v.say(Remark{First, "postgresql.use_slots", v.live.where("postgresql", "use_slots"), "makes Patroni keep a replication slot for " +
-			"each replica on every node. Ferryman creates its own slots and does not drop Patroni's, " +
-			"which would retain WAL until the disk is full. After the migration, list them on every node " +
-			"(select slot_name from pg_replication_slots where not active), and drop those named after " +
-			"nodes: select pg_drop_replication_slot('NAME')."})
+		v.say(Remark{First, "postgresql.use_slots", v.live.where("postgresql", "use_slots"),
+			"makes Patroni keep a replication slot for " +
+				"each replica on every node. Ferryman creates its own slots and does not drop Patroni's, " +
+				"which would retain WAL until the disk is full. After the migration, list them on every node " +
+				"(select slot_name from pg_replication_slots where not active), and drop those named after " +
+				"nodes: select pg_drop_replication_slot('NAME')."})
 	}
-	if mode := v.local.str("watchdog", "mode"); mode != "" && !strings.EqualFold(mode, "off") && !strings.EqualFold(mode, "false") {
-		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"), "has no equivalent: Ferryman's fencing watchdog (ferryman-guard) fences " +
-			"a primary whose lease has expired, but does not reset the host. If the " +
-			"whole host freezes and later resumes, only synchronous replication prevents data loss."})
+	if mode := v.local.str("watchdog", "mode"); mode != "" && !strings.EqualFold(mode, "off") &&
+		!strings.EqualFold(mode, "false") {
+		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"),
+			"has no equivalent: Ferryman's fencing watchdog (ferryman-guard) fences " +
+				"a primary whose lease has expired, but does not reset the host. If the " +
+				"whole host freezes and later resumes, only synchronous replication prevents data loss."})
 	}
 	for _, store := range stores[:6] {
 		if at := v.local.where(store); at != "" {

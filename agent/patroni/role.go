@@ -22,7 +22,8 @@ func (v *conversion) chooseRole(superuser string, login *value) string {
 	v.createsRole = true
 	remark.Text = fmt.Sprintf("is replaced by the dedicated role %s, so that changes to role %s do not "+
 		"affect the agents. Create the new role once, on the primary, with this "+
-		"command, which reads the password from %s:\nrunuser -u postgres -- psql < %s", v.Role, superuser, PasswordFile, filepath.Join(v.Dir, RoleFile))
+		"command, which reads the password from %s:\nrunuser -u postgres -- psql < %s",
+		v.Role, superuser, PasswordFile, filepath.Join(v.Dir, RoleFile))
 	v.say(remark)
 	return v.Role
 }

@@ -28,8 +28,10 @@ var pinned = []struct {
 	name, value string
 	least       int
 }{
-	{"max_connections", "100", 25}, {"max_locks_per_transaction", "64", 32}, {"max_prepared_transactions", "0", 0}, {"max_replication_slots", "10", 4},
-	{"max_wal_senders", "10", 3}, {"max_worker_processes", "8", 2}, {"track_commit_timestamp", "off", 0}, {"wal_level", "replica", 0}, {"wal_log_hints", "on", 0},
+	{"max_connections", "100", 25}, {"max_locks_per_transaction", "64", 32},
+	{"max_prepared_transactions", "0", 0}, {"max_replication_slots", "10", 4},
+	{"max_wal_senders", "10", 3}, {"max_worker_processes", "8", 2}, {"track_commit_timestamp", "off", 0},
+	{"wal_level", "replica", 0}, {"wal_log_hints", "on", 0},
 }
 
 // kept lists parameters that are also pinned, but whose Patroni defaults are lower than Ferryman's.
@@ -40,7 +42,8 @@ var kept = []string{"wal_keep_size", "wal_keep_segments"}
 var owned = map[string]string{
 	"port": "", "listen_addresses": "", "hot_standby": "", "cluster_name": "", "primary_conninfo": "", "primary_slot_name": "",
 	"standby_mode": "", "recovery_target_timeline": "", "trigger_file": "", "promote_trigger_file": "",
-	"recovery_target": "", "recovery_target_lsn": "", "recovery_target_name": "", "recovery_target_time": "", "recovery_target_xid": "",
+	"recovery_target": "", "recovery_target_lsn": "", "recovery_target_name": "",
+	"recovery_target_time": "", "recovery_target_xid": "",
 	"recovery_target_inclusive": "", "recovery_target_action": "", "pause_at_recovery_target": "",
 	"config_file": "The server starts with a configuration that Ferryman generates, which includes " +
 		SettingsFile +
@@ -51,8 +54,10 @@ var owned = map[string]string{
 // gone maps removed PostgreSQL parameters to the first version without them. Patroni omits them,
 // because the server would refuse to start.
 var gone = map[string]int{
-	"checkpoint_segments": 9, "default_with_oids": 12, "replacement_sort_tuples": 11, "sql_inheritance": 10, "ssl_renegotiation_limit": 9, "wal_keep_segments": 13,
-	"operator_precedence_warning": 14, "vacuum_cleanup_index_scale_factor": 14, "stats_temp_directory": 15, "vacuum_defer_cleanup_age": 16, "force_parallel_mode": 16,
+	"checkpoint_segments": 9, "default_with_oids": 12, "replacement_sort_tuples": 11,
+	"sql_inheritance": 10, "ssl_renegotiation_limit": 9, "wal_keep_segments": 13,
+	"operator_precedence_warning": 14, "vacuum_cleanup_index_scale_factor": 14,
+	"stats_temp_directory": 15, "vacuum_defer_cleanup_age": 16, "force_parallel_mode": 16,
 	"db_user_namespace": 17, "old_snapshot_threshold": 17, "trace_recovery_messages": 17,
 }
 
@@ -104,7 +109,8 @@ func (v *conversion) settings() {
 	if len(own) > 0 {
 		v.say(Remark{Differs, "postgresql.parameters", v.pg.where("parameters"),
 			fmt.Sprintf("from this file were written to %s on this host. Move those that all nodes share "+
-				"to database.parameters in %s, so that one edit updates all nodes in the right order.", SettingsFile, DesiredFile)})
+				"to database.parameters in %s, so that one edit updates all nodes in the right order.",
+				SettingsFile, DesiredFile)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(own)) {
 		v.own = append(v.own, setting{name, own[name]})
@@ -152,7 +158,8 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 			"start with it.")
 	case name == "recovery_min_apply_delay" && local:
 		into[name] = text
-		tell(First, fmt.Sprintf("makes this node a delayed replica. Set nodeSettings.%s.applyDelay in %s on every node, so that the node is neither promoted nor synchronous.", v.name(), DesiredFile))
+		tell(First, fmt.Sprintf("makes this node a delayed replica. Set nodeSettings.%s.applyDelay in "+
+			"%s on every node, so that the node is neither promoted nor synchronous.", v.name(), DesiredFile))
 	case name == "wal_level" && text == "hot_standby":
 		into[name] = "replica"
 	case isPinned && !v.enough(name, text):
@@ -176,7 +183,8 @@ func (v *conversion) serverLacks(name string) bool {
 	has, err := v.Server.HasParameter(v.program(), name)
 	if err != nil {
 		v.Server = nil
-		v.say(Remark{First, "postgresql.parameters", "", fmt.Sprintf("could not be checked against the server (%v). Import on a database host, or remove the parameters that your PostgreSQL version lacks.", err)})
+		v.say(Remark{First, "postgresql.parameters", "", fmt.Sprintf("could not be checked against the "+
+			"server (%v). Import on a database host, or remove the parameters that your PostgreSQL version lacks.", err)})
 	}
 	return err == nil && !has
 }
@@ -213,7 +221,8 @@ func (v *conversion) settingsFile() []byte {
 	} else if dir == v.data {
 		include = "include_if_exists" // the file is replaced along with the data directory
 	}
-	b.WriteString("# The configuration that was in use before Patroni.\n" + strings.Replace(setting{include, base}.String(), " = ", " ", 1) + "\n\n")
+	b.WriteString("# The configuration that was in use before Patroni.\n" +
+		strings.Replace(setting{include, base}.String(), " = ", " ", 1) + "\n\n")
 	if v.data != "" {
 		fmt.Fprintln(&b, setting{"data_directory", v.data})
 	}

@@ -71,7 +71,9 @@ func (r *Runner) publish() {
 		w.mu.Unlock()
 	}
 	next.Problems = append(next.Problems, r.journal.problems()...)
-	next.Outcomes = slices.DeleteFunc(r.journal.outcomes(keepOutcomes), func(o ferryman.Outcome) bool { return r.running[o.Step] != nil })
+	next.Outcomes = slices.DeleteFunc(r.journal.outcomes(keepOutcomes), func(o ferryman.Outcome) bool {
+		return r.running[o.Step] != nil
+	})
 
 	b := &r.board
 	b.mu.Lock()

@@ -24,7 +24,9 @@ func (r *Runner) engines() []string {
 // shares reports whether another service on this node uses the same engine. If so, each service has
 // its own current release.
 func (w *watcher) shares() bool {
-	return slices.ContainsFunc(w.r.deps.Services, func(s Service) bool { return s.Slot != w.svc.Slot && s.Service.Engine == w.svc.Service.Engine })
+	return slices.ContainsFunc(w.r.deps.Services, func(s Service) bool {
+		return s.Slot != w.svc.Slot && s.Service.Engine == w.svc.Service.Engine
+	})
 }
 
 // choose makes a release the one that the next start of this service runs.

@@ -55,7 +55,8 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 		return effect{}, err
 	}
 	if now.Unit.Other != "" {
-		return effect{}, fmt.Errorf("cannot start %s: %w: another server is already running: %s", w.svc.Slot, ferryman.ErrConflict, now.Unit.Unfit)
+		return effect{}, fmt.Errorf("cannot start %s: %w: another server is already running: %s",
+			w.svc.Slot, ferryman.ErrConflict, now.Unit.Unfit)
 	}
 	if !now.Unit.Active && now.Unit.Unfit != "" && w.leads() && w.r.deps.Leased() {
 		return effect{}, fmt.Errorf("start %s: %w: %s", w.svc.Slot, ferryman.ErrRefused, now.Unit.Unfit)
@@ -83,7 +84,8 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 			}
 		}
 		if err != nil {
-			return effect{}, fmt.Errorf("cannot apply the parameters of %s: %w; the attempt before startup also failed: %w", w.svc.Slot, err, early)
+			return effect{}, fmt.Errorf("cannot apply the parameters of %s: %w; the attempt before "+
+				"startup also failed: %w", w.svc.Slot, err, early)
 		}
 	}
 	if !exitedAbnormally(now.Unit) {
@@ -113,7 +115,8 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 	for again := firstLook; ; again = min(2*again, w.r.deps.Busy) {
 		st, err := w.look(ctx)
 		if err != nil {
-			return w.withLog(before, fmt.Errorf("service %s did not respond after it was started: %w; last status: %s", w.svc.Slot, err, w.status().Instance.Reason))
+			return w.withLog(before, fmt.Errorf("service %s did not respond after it was started: %w; "+
+				"last status: %s", w.svc.Slot, err, w.status().Instance.Reason))
 		}
 		launched := w.r.journal.selection(w.svc.Slot).StartID == st.Unit.StartID
 		w.mu.Lock()
@@ -127,7 +130,8 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 			return nil
 		}
 		if err := pause(ctx, again); err != nil {
-			return w.withLog(before, fmt.Errorf("service %s did not respond after it was started: %w; last status: %s", w.svc.Slot, err, st.Instance.Reason))
+			return w.withLog(before, fmt.Errorf("service %s did not respond after it was started: %w; "+
+				"last status: %s", w.svc.Slot, err, st.Instance.Reason))
 		}
 	}
 }
@@ -273,17 +277,20 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 		switch {
 		case st.Instance.Version == "": // wait until the server has responded
 		case st.Instance.Running && want.Version != "" && st.Instance.Version != want.Version:
-			return effect{}, fmt.Errorf("verify %s: the server is running version %s, expected %s", w.svc.Slot, st.Instance.Version, want.Version)
+			return effect{}, fmt.Errorf("verify %s: the server is running version %s, expected %s",
+				w.svc.Slot, st.Instance.Version, want.Version)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && st.Launched.RestartGeneration != want.RestartGeneration:
 			return effect{}, fmt.Errorf("verify %s: the server was started at restart generation %d, expected %d "+
 				"(the generation counts requested restarts)", w.svc.Slot,
 				st.Launched.RestartGeneration, want.RestartGeneration)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && !maps.Equal(st.Launched.Parameters, want.Parameters):
-			return effect{}, fmt.Errorf("verify %s: the server was started with different parameters than this step expects", w.svc.Slot)
+			return effect{}, fmt.Errorf("verify %s: the server was started with different parameters "+
+				"than this step expects", w.svc.Slot)
 		case st.Instance.Running && (st.Instance.Healthy || successor):
 			if !st.Traits.Can(ferryman.OpVerify) {
 				if args.Position > 0 || args.History != "" {
-					return effect{}, fmt.Errorf("cannot verify the replication position of %s: %w", w.svc.Slot, ferryman.ErrUnsupported)
+					return effect{}, fmt.Errorf("cannot verify the replication position of %s: %w",
+						w.svc.Slot, ferryman.ErrUnsupported)
 				}
 				return effect{result: ferryman.Result{Position: st.Instance.Position, History: st.Instance.History}}, nil
 			}

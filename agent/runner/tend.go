@@ -23,7 +23,8 @@ func (w *watcher) tend(ctx context.Context) {
 				failures = 0
 			}
 			if failures == 3 { // one or two failures are normal during a restart or switchover
-				w.r.deps.Log.Warn("the agent's routine database maintenance keeps failing; retrying", "service", w.svc.Slot, "error", err)
+				w.r.deps.Log.Warn("the agent's routine database maintenance keeps failing; retrying",
+					"service", w.svc.Slot, "error", err)
 			}
 		})
 	}

@@ -152,7 +152,9 @@ const unitEvery = 5 * time.Second
 
 // query returns the states of the unit and the database. Asking systemd costs more than asking the
 // database, so a periodic query skips it while the same process keeps answering.
-func (w *watcher) query(ctx context.Context, periodic bool) (unit ferryman.UnitState, problem string, in ferryman.Instance, err error) {
+func (w *watcher) query(
+	ctx context.Context, periodic bool,
+) (unit ferryman.UnitState, problem string, in ferryman.Instance, err error) {
 	w.mu.Lock()
 	unit, problem, last := w.unit, w.problem, w.instance
 	w.mu.Unlock()

@@ -177,5 +177,6 @@ func (c *client) line() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return fmt.Sprintf("id=%d addr=%s laddr=%s name=%s age=%d sub=%d psub=%d lib-name=%s lib-ver=%s\n",
-		c.id, c.conn.RemoteAddr(), c.conn.LocalAddr(), c.name, int(time.Since(c.began).Seconds()), len(c.channels), len(c.patterns), c.lib[0], c.lib[1])
+		c.id, c.conn.RemoteAddr(), c.conn.LocalAddr(), c.name, int(time.Since(c.began).Seconds()),
+		len(c.channels), len(c.patterns), c.lib[0], c.lib[1])
 }

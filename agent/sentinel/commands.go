@@ -21,7 +21,8 @@ var listening = []string{"subscribe", "unsubscribe", "psubscribe", "punsubscribe
 func (s *Server) answer(ctx context.Context, c *client, r *reply, args []string) (last bool) {
 	command, args := strings.ToLower(args[0]), args[1:]
 	if !r.third && c.listens() && !slices.Contains(listening, command) {
-		r.fail("ERR Can't execute '%s': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context", command)
+		r.fail("ERR Can't execute '%s': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are "+
+			"allowed in this context", command)
 		return false
 	}
 	switch command {
@@ -322,16 +323,21 @@ func (s *Server) info(ctx context.Context, asked []string) string {
 		if t.Lost {
 			status = "odown"
 		}
-		primaries, line = 1, fmt.Sprintf("master0:name=%s,status=%s,address=%s,slaves=%d,sentinels=%d\r\n", t.Name, status, t.Primary.Address, len(t.Replicas), len(t.Sentinels)+1)
+		primaries, line = 1, fmt.Sprintf("master0:name=%s,status=%s,address=%s,slaves=%d,sentinels=%d\r\n",
+			t.Name, status, t.Primary.Address, len(t.Replicas), len(t.Sentinels)+1)
 	}
 	var out []string
 	for _, section := range []struct{ name, text string }{
-		{"Server", fmt.Sprintf("redis_version:%s\r\nredis_mode:sentinel\r\nrun_id:%s\r\nuptime_in_seconds:%d\r\n", version, t.Self.runID(), int(time.Since(s.began).Seconds()))},
+		{"Server", fmt.Sprintf("redis_version:%s\r\nredis_mode:sentinel\r\nrun_id:%s\r\nuptime_in_seconds:%d\r\n",
+			version, t.Self.runID(), int(time.Since(s.began).Seconds()))},
 		{"Clients", fmt.Sprintf("connected_clients:%d\r\nmaxclients:%d\r\n", clients, maxClients)},
-		{"Sentinel", fmt.Sprintf("sentinel_masters:%d\r\nsentinel_tilt:0\r\nsentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\nsentinel_scripts_queue_length:0\r\nsentinel_simulate_failure_flags:0\r\n%s", primaries, line)},
+		{"Sentinel", fmt.Sprintf("sentinel_masters:%d\r\nsentinel_tilt:0\r\n"+
+			"sentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\n"+
+			"sentinel_scripts_queue_length:0\r\nsentinel_simulate_failure_flags:0\r\n%s", primaries, line)},
 	} {
 		if len(asked) == 0 || slices.ContainsFunc(asked, func(a string) bool {
-			return strings.EqualFold(a, section.name) || slices.Contains([]string{"default", "all", "everything"}, strings.ToLower(a))
+			return strings.EqualFold(a, section.name) ||
+				slices.Contains([]string{"default", "all", "everything"}, strings.ToLower(a))
 		}) {
 			out = append(out, "# "+section.name+"\r\n"+section.text)
 		}

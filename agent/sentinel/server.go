@@ -65,7 +65,8 @@ func (s *Server) Tell(t Topology) {
 	if old.Primary.Address == "" || old.Primary.Address == t.Primary.Address {
 		return
 	}
-	s.cfg.Log.Info("sentinel: announcing a new primary to clients", "name", t.Name, "epoch", t.Epoch, "from", old.Primary.Address, "to", t.Primary.Address)
+	s.cfg.Log.Info("sentinel: announcing a new primary to clients", "name", t.Name, "epoch", t.Epoch,
+		"from", old.Primary.Address, "to", t.Primary.Address)
 	for c := range s.clients {
 		c.hear(switched(t.Name, old.Primary, t.Primary))
 	}

@@ -26,7 +26,9 @@ func (e *either) Read(b []byte) (int, error) {
 		begun := &resumed{e.Conn, first}
 		e.talk = begun
 		if first[0] == handshake {
-			e.talk = tls.Server(begun, &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return e.certificate() }})
+			e.talk = tls.Server(begun, &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+				return e.certificate()
+			}})
 		}
 	}
 	return e.talk.Read(b)

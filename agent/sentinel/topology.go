@@ -70,7 +70,8 @@ func (t Topology) announced() []Instance {
 
 // Same reports whether two topologies are equal apart from Until.
 func (t Topology) Same(o Topology) bool {
-	return t.Name == o.Name && t.Epoch == o.Epoch && t.Self == o.Self && t.Primary == o.Primary && t.Lost == o.Lost && t.Sync == o.Sync && t.Held == o.Held &&
+	return t.Name == o.Name && t.Epoch == o.Epoch && t.Self == o.Self && t.Primary == o.Primary &&
+		t.Lost == o.Lost && t.Sync == o.Sync && t.Held == o.Held &&
 		t.Position == o.Position && slices.Equal(t.Replicas, o.Replicas) && slices.Equal(t.Sentinels, o.Sentinels)
 }
 
