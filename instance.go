@@ -57,7 +57,7 @@ type Instance struct {
 	Writable    bool   `json:"writable,omitempty"`
 	Fenced      bool   `json:"fenced,omitempty"`
 	Version     string `json:"version,omitempty"`
-	// Epoch is the latest epoch in which the instance was promoted or made a replica.
+	// Epoch is the latest epoch in which the instance was promoted, fenced or made a replica.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// History identifies the timeline or replication ID, and Position is the LSN or offset in it.
 	// See Place.

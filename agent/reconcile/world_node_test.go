@@ -110,7 +110,8 @@ func (n *wnode) status() ferryman.NodeStatus {
 	d := &n.db // what it says of one that is down was so when it was seen last
 	st := ferryman.NodeStatus{ID: n.id, Name: n.name, BootID: fmt.Sprint(n.bootID), Staged: slices.Clone(n.staged)}
 	n.shown(n.restarts, &st)
-	in := ferryman.Instance{Running: d.running, Initialised: d.initialised, Role: d.role, Writable: d.writable, Fenced: d.fenced > 0, Epoch: d.epoch,
+	in := ferryman.Instance{Running: d.running, Initialised: d.initialised, Role: d.role, Writable: d.writable, Fenced: d.fenced > 0,
+		Epoch:   max(d.epoch, d.fenced), // as in dbhooks.Marker, a fence raises the epoch
 		History: d.history, Position: uint64(len(d.log)), Before: d.before, Following: d.following, Streaming: d.streaming, Diverged: d.diverged, Healthy: d.running && !d.diverged}
 	if d.running {
 		in.Version = d.launched.Version
