@@ -136,7 +136,7 @@ func (e *Engine) configuredForTLS() bool {
 		return false
 	}
 	_ = readSettings(filepath.Join(data, autoName), all, 0) // optional
-	return slices.Contains([]string{"on", "true", "t", "yes", "y", "1"}, strings.ToLower(all["ssl"]))
+	return truth(all["ssl"])
 }
 
 // updateAdmission saves how the members must be admitted now, and returns warnings. The session may

@@ -53,7 +53,7 @@ func (v value) is(text string) bool {
 }
 
 func truth(text string) bool {
-	return slices.Contains([]string{"on", "1", "true", "t", "yes", "y"}, strings.ToLower(text))
+	return slices.Contains([]string{"on", "1", "true", "tru", "tr", "t", "yes", "ye", "y"}, strings.ToLower(text))
 }
 
 // number parses a number and converts it to bytes or milliseconds. A number without a unit of its
