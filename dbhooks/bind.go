@@ -35,7 +35,7 @@ func ClosedToWrites(in ferryman.Instance, err error) error {
 	switch {
 	case err != nil:
 		return err
-	case !in.Running || in.Version == "": // every database that answers tells its version
+	case !in.Running || in.Version == "": // a responding server always reports its version
 		return fmt.Errorf("cannot determine whether the server accepts writes: %s", in.Reason)
 	case in.Writable:
 		return errors.New("the server still accepts writes")

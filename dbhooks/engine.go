@@ -56,13 +56,15 @@ func IsTimeout(err error) bool {
 // StopSignal returns the signal that shuts down a server with the given traits.
 func StopSignal(t ferryman.Traits) (syscall.Signal, error) {
 	signals := map[string]syscall.Signal{
-		"": syscall.SIGTERM, "SIGTERM": syscall.SIGTERM, "SIGINT": syscall.SIGINT, "SIGQUIT": syscall.SIGQUIT, "SIGHUP": syscall.SIGHUP,
+		"": syscall.SIGTERM, "SIGTERM": syscall.SIGTERM, "SIGINT": syscall.SIGINT, "SIGQUIT": syscall.SIGQUIT,
+		"SIGHUP":  syscall.SIGHUP,
 		"SIGUSR1": syscall.SIGUSR1, "SIGUSR2": syscall.SIGUSR2,
 	}
 	if s, ok := signals[t.StopSignal]; ok {
 		return s, nil
 	}
-	return 0, fmt.Errorf("stop signal %q: %w: use SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2", t.StopSignal, ferryman.ErrInvalid)
+	return 0, fmt.Errorf("stop signal %q: %w: use SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2",
+		t.StopSignal, ferryman.ErrInvalid)
 }
 
 // Command describes how to run a server. The process must stay in the foreground and shut down

@@ -41,7 +41,8 @@ func killedAtOnce(order ...int) func(T, Suite) {
 			r := nodes[i].alone(t, 2)
 			if best != nil && r.History != most.History {
 				t.Errorf("after all servers were killed, node %s reports history %s and node %s "+
-					"reports history %s; want the same history, so that positions are comparable", nodes[i].cfg.Address, r.History, best.cfg.Address, most.History)
+					"reports history %s; want the same history, so that positions are "+
+					"comparable", nodes[i].cfg.Address, r.History, best.cfg.Address, most.History)
 			}
 			if best == nil || r.Position > most.Position {
 				best, most = nodes[i], r

@@ -17,10 +17,12 @@ func (n *node) fence(t T, epoch uint64) ferryman.Result {
 	}
 	n.ends(t, "the fence")
 	if !n.process.ProcessState.Success() {
-		t.Errorf("the fenced server exited with %s; want exit status 0, so that systemd does not restart it\n%s", n.process.ProcessState, n.output)
+		t.Errorf("the fenced server exited with %s; want exit status 0, so that systemd does not "+
+			"restart it\n%s", n.process.ProcessState, n.output)
 	}
 	if in := n.status(t); in.Running || !in.Fenced || in.History != r.History || in.Position != r.Position {
-		t.Errorf("status after the fence: got %+v; want stopped and fenced at position %d of history %s", in, r.Position, r.History)
+		t.Errorf("status after the fence: got %+v; want stopped and fenced at position %d of history %s", in,
+			r.Position, r.History)
 	}
 	return r
 }
@@ -76,8 +78,10 @@ func tellsWhenDown(t T, s Suite) {
 	n.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
 	n.stop(t)
 	down := n.status(t)
-	if down.Running || !down.Initialised || down.Fenced || down.Epoch != 1 || down.History != at.History || down.Position < at.Position {
-		t.Errorf("status of a stopped replica: got %+v; want initialised, epoch 1, position %d of history %s", down, at.Position, at.History)
+	if down.Running || !down.Initialised || down.Fenced || down.Epoch != 1 || down.History != at.History ||
+		down.Position < at.Position {
+		t.Errorf("status of a stopped replica: got %+v; want initialised, epoch 1, position %d of history %s",
+			down, at.Position, at.History)
 	}
 	if r := n.alone(t, 2); r.History != down.History || r.Position != down.Position {
 		t.Errorf("preflight of a stopped instance: got %+v; want position %d of history "+

@@ -17,7 +17,8 @@ func loadsSlowly(t T, s Suite) {
 	primary, slow := nodes[0], nodes[1]
 	const keys = 200
 	for i := range keys {
-		primary.put(t, strconv.Itoa(i), fmt.Sprintf("%x", sha256.Sum256([]byte{byte(i)}))) // nothing that a database could compress
+		// nothing that a database could compress
+		primary.put(t, strconv.Itoa(i), fmt.Sprintf("%x", sha256.Sum256([]byte{byte(i)})))
 	}
 	at := ferryman.Args{History: primary.status(t).History, Position: primary.status(t).Position}
 	slow.must(t, ferryman.OpVerify, at)

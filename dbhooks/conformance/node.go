@@ -284,7 +284,8 @@ func (n *node) has(t T, key, want string) {
 	defer cancel()
 	got, found, err := n.suite.Get(ctx, n.cfg, key)
 	if err != nil || !found || got != want {
-		t.Errorf("read of key %s from %s: got value %q (found: %t, error: %v); want %q", key, n.cfg.Address, got, found, err, want)
+		t.Errorf("read of key %s from %s: got value %q (found: %t, error: %v); want %q", key, n.cfg.Address,
+			got, found, err, want)
 	}
 }
 

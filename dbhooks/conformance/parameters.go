@@ -24,7 +24,8 @@ func parametersFromTheStart(t T, s Suite) {
 	n.stop(t)
 	if len(s.Refused) > 0 {
 		if _, err := n.try(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused}); !errors.Is(err, ferryman.ErrInvalid) {
-			t.Errorf("configure with invalid parameters %v on a stopped server: got error %v; want error %v", s.Refused, err, ferryman.ErrInvalid)
+			t.Errorf("configure with invalid parameters %v on a stopped server: got error %v; want error %v",
+				s.Refused, err, ferryman.ErrInvalid)
 		}
 	}
 	n.start(t)
@@ -54,7 +55,8 @@ func cannotStartWith(t T, s Suite) {
 		_, err := n.try(t, ferryman.OpConfigure, with)
 		if refused := errors.Is(err, ferryman.ErrInvalid); refused != told || err != nil && !refused {
 			t.Errorf("configure with fatal parameters %v on a stopped server: got error %v; "+
-				"want error %v if preflight reported a blocker (reported: %t), otherwise success", fatal, err, ferryman.ErrInvalid, told)
+				"want error %v if preflight reported a blocker (reported: %t), otherwise "+
+				"success", fatal, err, ferryman.ErrInvalid, told)
 		}
 		if err == nil {
 			n.launch(t)

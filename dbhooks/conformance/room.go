@@ -46,7 +46,9 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 					"disk cannot be tested")
 			}
 		}
-		in := primary.until(t, "the server reports why it rejects writes", func(in ferryman.Instance) bool { return in.Refuses != "" })
+		in := primary.until(t, "the server reports why it rejects writes", func(in ferryman.Instance) bool {
+			return in.Refuses != ""
+		})
 		if !in.Running || in.Healthy {
 			t.Errorf("status on a full disk: got %+v; want running and not healthy", in)
 		}

@@ -29,7 +29,8 @@ func traitsAreKnown(t T, s Suite) {
 			t.Errorf("traits: %q is not an engine operation", op)
 		}
 	}
-	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence, ferryman.OpVerify, ferryman.OpPreflight} {
+	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote,
+		ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence, ferryman.OpVerify, ferryman.OpPreflight} {
 		if !traits.Can(op) {
 			t.Errorf("traits: the required operation %q is missing", op)
 		}
@@ -128,8 +129,11 @@ func acknowledgedWritesArrive(t T, s Suite) {
 		n.has(t, "a", "1")
 		n.has(t, "b", "2")
 		n.refusesWrites(t)
-		in := n.until(t, "the replica is streaming without lag", func(in ferryman.Instance) bool { return in.Streaming && in.Lag == 0 })
-		if !in.Healthy || in.Following != nodes[0].cfg.Address || in.Role != ferryman.RoleReplica || in.History != at.History || in.Epoch != 1 || in.Diverged {
+		in := n.until(t, "the replica is streaming without lag", func(in ferryman.Instance) bool {
+			return in.Streaming && in.Lag == 0
+		})
+		if !in.Healthy || in.Following != nodes[0].cfg.Address || in.Role != ferryman.RoleReplica ||
+			in.History != at.History || in.Epoch != 1 || in.Diverged {
 			t.Errorf("status of a replica: got %+v; want healthy and replicating from %s at "+
 				"epoch 1 with history %s", in, nodes[0].cfg.Address, at.History)
 		}

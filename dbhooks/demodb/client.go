@@ -169,7 +169,8 @@ func (c *Client) exchange(ctx context.Context, req request, res *response) error
 // err turns an error on the wire back into what errors.Is and errors.As find.
 func (r response) err() error {
 	kinds := map[string]error{
-		codeUnknown: ErrUnknown, codeDiverged: dbhooks.ErrDiverged, codeEpoch: dbhooks.ErrEpoch, codeFenced: dbhooks.ErrFenced, codeTimeout: context.DeadlineExceeded,
+		codeUnknown: ErrUnknown, codeDiverged: dbhooks.ErrDiverged, codeEpoch: dbhooks.ErrEpoch,
+		codeFenced: dbhooks.ErrFenced, codeTimeout: context.DeadlineExceeded,
 	}
 	if r.Code == codeNotPrimary {
 		return &NotPrimaryError{Primary: r.Primary, Reason: r.Error}

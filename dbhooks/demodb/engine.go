@@ -83,7 +83,8 @@ func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error
 	if e.stops() {
 		exec = append(exec, "--fence-stops")
 	}
-	return dbhooks.Command{Exec: exec, Env: []string{"PATH=/usr/local/bin:/usr/bin:/bin"}, Dir: "/"}, os.MkdirAll(e.cfg.Dir, 0o700)
+	return dbhooks.Command{Exec: exec, Env: []string{"PATH=/usr/local/bin:/usr/bin:/bin"},
+		Dir: "/"}, os.MkdirAll(e.cfg.Dir, 0o700)
 }
 
 // defaults are what holds where no parameter says otherwise: with a replica's acknowledgement,
@@ -101,15 +102,18 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED) && e.stops():
 		st, err := e.down()
-		return ferryman.Instance{Initialised: st.Initialised, Fenced: st.Fenced, Epoch: st.Epoch, History: st.History, Position: st.Position, Reason: st.Reason}, err
+		return ferryman.Instance{Initialised: st.Initialised, Fenced: st.Fenced, Epoch: st.Epoch,
+			History: st.History, Position: st.Position, Reason: st.Reason}, err
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return ferryman.Instance{Reason: e.notRunning()}, nil
 	case err != nil:
 		return ferryman.Instance{Running: true, Reason: fmt.Sprintf("not responding: %v", err)}, nil
 	}
 	in := ferryman.Instance{
-		Running: true, Initialised: st.Initialised, Role: ferryman.RoleReplica, Writable: st.Writable, Fenced: st.Fenced, Version: st.Version, Epoch: st.Epoch,
-		History: st.History, Position: st.Position, Following: st.Following, Streaming: st.Streaming, Diverged: st.Diverged, Lag: ferryman.Bytes(st.Lag),
+		Running: true, Initialised: st.Initialised, Role: ferryman.RoleReplica, Writable: st.Writable,
+		Fenced: st.Fenced, Version: st.Version, Epoch: st.Epoch,
+		History: st.History, Position: st.Position, Following: st.Following, Streaming: st.Streaming,
+		Diverged: st.Diverged, Lag: ferryman.Bytes(st.Lag),
 		Replicas: st.Replicas, SyncReplicas: st.Settings.SyncReplicas, Healthy: st.Healthy, Reason: st.Reason,
 		Refuses: st.Refuses, Work: st.Work,
 	}

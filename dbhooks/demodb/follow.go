@@ -58,7 +58,8 @@ func (s *server) followLoop(ctx context.Context, from string) {
 		if ctx.Err() != nil {
 			return
 		}
-		s.setFollowing(following{diverged: errors.Is(err, dbhooks.ErrDiverged), reason: fmt.Sprintf("cannot replicate from %s: %v", from, err)})
+		s.setFollowing(following{diverged: errors.Is(err, dbhooks.ErrDiverged),
+			reason: fmt.Sprintf("cannot replicate from %s: %v", from, err)})
 		if time.Since(began) > time.Second {
 			wait = 20 * time.Millisecond
 		}

@@ -12,9 +12,10 @@ import (
 // CRC-32C, four bytes each, little endian, and the payload: kind, position, and what the kind
 // needs.
 const (
-	kindBeat    byte = iota // on the wire only: the sender's position and the size of its log, so that a replica knows its lag and that the sender lives
-	kindPut                 // a key and its value
-	kindHistory             // the beginning of a history: its epoch and its id
+	// on the wire only: the sender's position and the size of its log, so that a replica knows its lag and that the sender lives
+	kindBeat    byte = iota
+	kindPut          // a key and its value
+	kindHistory      // the beginning of a history: its epoch and its id
 )
 
 const (

@@ -81,8 +81,9 @@ func serveMain(ctx context.Context, args []string, stderr io.Writer) error {
 	var faults []string
 	flags.Func("fault", "", func(s string) error { faults = append(faults, s); return nil })
 	if err := flags.Parse(args); err != nil || flags.NArg() > 0 || cfg.Dir == "" || cfg.Listen == "" {
-		return fmt.Errorf("%w: serve %s: %w", errUsage, strings.Join(args, " "), cmp.Or(err, errors.New("--data and --listen are required, and no "+
-			"other arguments are allowed")))
+		return fmt.Errorf("%w: serve %s: %w", errUsage, strings.Join(args, " "),
+			cmp.Or(err, errors.New("--data and --listen are required, and no "+
+				"other arguments are allowed")))
 	}
 	if cfg.SyncReplicas < 0 || cfg.SyncReplicas > 1 {
 		return fmt.Errorf("%w: --sync-replicas %d: 0 or 1", errUsage, cfg.SyncReplicas)

@@ -110,7 +110,8 @@ func (s *server) fence(ctx context.Context, epoch uint64) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	if err := s.stopWrites(ctx, fmt.Errorf("%w at epoch %d before the write was acknowledged", dbhooks.ErrFenced, epoch)); err != nil {
+	if err := s.stopWrites(ctx,
+		fmt.Errorf("%w at epoch %d before the write was acknowledged", dbhooks.ErrFenced, epoch)); err != nil {
 		return response{}, err
 	}
 	if marker != old {
@@ -238,7 +239,8 @@ func (s *server) clone(ctx context.Context, from string, force bool) (response, 
 		return response{}, refused("clone from %s: refusing to overwrite a writable primary", from)
 	}
 	if last > 0 && !force {
-		conn, _, _, err := openStream(ctx, from, request{Op: "stream", Name: s.name + " (clone)", History: current.id, Position: last})
+		conn, _, _, err := openStream(ctx, from,
+			request{Op: "stream", Name: s.name + " (clone)", History: current.id, Position: last})
 		if err == nil {
 			conn.Close()
 			return response{History: current.id, Position: last}, nil

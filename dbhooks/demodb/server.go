@@ -94,8 +94,10 @@ func Serve(ctx context.Context, cfg Config, ready func(net.Addr)) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	s := &server{
-		dir: cfg.Dir, name: cmp.Or(cfg.Name, cfg.Listen), release: cfg.Release, log: cfg.Log, pid: os.Getpid(), life: ctx, fail: fail,
-		admin: make(chan struct{}, 1), changed: make(chan struct{}), streams: map[net.Conn]*stream{}, wake: make(chan struct{}, 1), loaded: make(chan struct{}), started: time.Now(),
+		dir: cfg.Dir, name: cmp.Or(cfg.Name, cfg.Listen), release: cfg.Release, log: cfg.Log, pid: os.Getpid(),
+		life: ctx, fail: fail,
+		admin: make(chan struct{}, 1), changed: make(chan struct{}), streams: map[net.Conn]*stream{},
+		wake: make(chan struct{}, 1), loaded: make(chan struct{}), started: time.Now(),
 		stops: cfg.FenceStops,
 	}
 	if s.settings, err = DefaultSettings(cfg.SyncReplicas).load(cfg.Dir); err != nil {

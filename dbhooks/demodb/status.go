@@ -33,14 +33,17 @@ func (s *server) status() Status {
 	if s.journal == nil {
 		load := s.load
 		return Status{
-			Version: s.release.Version, Initialised: load.Total > 0, Role: "replica", Epoch: s.marker.Epoch, Fenced: s.marker.Fenced, Promoted: s.marker.Primary,
+			Version: s.release.Version, Initialised: load.Total > 0, Role: "replica", Epoch: s.marker.Epoch,
+			Fenced: s.marker.Fenced, Promoted: s.marker.Primary,
 			Following: s.marker.From, Settings: s.settings, PID: s.pid, Reason: load.What, Work: &load,
 		}
 	}
 	h := s.journal.current()
 	st := Status{
-		Version: s.release.Version, Initialised: s.journal.last() > 0, Role: "replica", Writable: s.writable, Epoch: s.marker.Epoch, Fenced: s.marker.Fenced,
-		Promoted: s.marker.Primary, History: h.id, Position: s.journal.last(), Following: s.marker.From, Replicas: s.replicas(), Settings: s.settings, PID: s.pid,
+		Version: s.release.Version, Initialised: s.journal.last() > 0, Role: "replica", Writable: s.writable,
+		Epoch: s.marker.Epoch, Fenced: s.marker.Fenced,
+		Promoted: s.marker.Primary, History: h.id, Position: s.journal.last(), Following: s.marker.From,
+		Replicas: s.replicas(), Settings: s.settings, PID: s.pid,
 	}
 	switch {
 	case s.primary:

@@ -110,7 +110,8 @@ func (s *server) send(ctx context.Context, conn net.Conn, journal *journal, posi
 }
 
 // idle waits until there is something to send: an entry, or a beat that is due.
-func (s *server) idle(ctx context.Context, changed <-chan struct{}, beat <-chan time.Time, journal *journal, position uint64) bool {
+func (s *server) idle(ctx context.Context, changed <-chan struct{}, beat <-chan time.Time, journal *journal,
+	position uint64) bool {
 	for {
 		select {
 		case <-ctx.Done():

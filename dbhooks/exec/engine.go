@@ -103,7 +103,8 @@ func (e *Engine) call(ctx context.Context, op string, args ferryman.Args, env []
 
 func (e *Engine) environment(args ferryman.Args) []string {
 	env := []string{
-		"FERRYMAN_ADDRESS=" + e.cfg.Address, "FERRYMAN_LISTEN=" + e.cfg.Bind(), "FERRYMAN_DIR=" + e.cfg.Dir, "FERRYMAN_PROGRAM=" + e.cfg.Program,
+		"FERRYMAN_ADDRESS=" + e.cfg.Address, "FERRYMAN_LISTEN=" + e.cfg.Bind(), "FERRYMAN_DIR=" + e.cfg.Dir,
+		"FERRYMAN_PROGRAM=" + e.cfg.Program,
 		"FERRYMAN_USERNAME=" + e.cfg.Username, "FERRYMAN_PASSWORD=" + e.cfg.CurrentPassword(),
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.cfg.Extra)) {

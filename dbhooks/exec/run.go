@@ -16,17 +16,17 @@ import (
 	"ferryman/dbhooks"
 )
 
-// The limits of what a program may print.
+// Limits on a program's output.
 const (
 	maxOutput = 64 << 10
 	maxReason = 4 << 10
 )
 
-// lingering is how long the output of a program that ended may stay open: longer means that it left
-// a process behind.
+// lingering is how long a program's output may stay open after it exits. Any longer means that it
+// left a process behind.
 const lingering = 500 * time.Millisecond
 
-// The exit codes with a meaning of their own.
+// Exit codes with a special meaning.
 const (
 	exitUnsupported = 2
 	exitEpoch       = 4
@@ -68,7 +68,7 @@ func Tell(ctx context.Context, program string, arguments, env []string, input []
 	return both.String(), err
 }
 
-// run has nothing of the program left when it returns.
+// run runs the program and kills its process group before returning.
 func run(ctx context.Context, program string, arguments, env []string, input []byte, out, reason io.Writer) error {
 	cmd := exec.CommandContext(ctx, program, arguments...)
 	cmd.Dir = "/"
@@ -82,14 +82,14 @@ func run(ctx context.Context, program string, arguments, env []string, input []b
 		return err
 	}
 	err := cmd.Wait()
-	// Whatever it left behind in its group ends with it; that there is nothing is the usual case.
+	// Kill any leftover processes. Usually there are none (ESRCH).
 	if kill := killGroup(); kill != nil && !errors.Is(kill, syscall.ESRCH) {
 		err = errors.Join(err, kill)
 	}
 	return err
 }
 
-// explain turns how a program ended into an error that a person and errors.Is understand.
+// explain converts a program's exit status to a readable error that wraps the matching sentinel.
 func explain(ctx context.Context, err error, over bool, reason string) error {
 	var exit *exec.ExitError
 	code := 0
@@ -119,7 +119,7 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 	return fmt.Errorf("%w: %s", err, reason)
 }
 
-// capped keeps what fits and fails when there is more.
+// capped is a buffer that fails writes beyond maxOutput bytes.
 type capped struct {
 	b    bytes.Buffer
 	over bool
@@ -133,7 +133,7 @@ func (w *capped) Write(p []byte) (int, error) {
 	return w.b.Write(p)
 }
 
-// tail keeps the last of what is written.
+// tail keeps the last maxReason bytes written to it.
 type tail struct{ b []byte }
 
 func (w *tail) Write(p []byte) (int, error) {

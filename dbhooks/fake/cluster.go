@@ -201,7 +201,8 @@ func (e *Engine) receive() (moved bool) {
 		return false
 	}
 	switch {
-	case !source.running || len(source.log) == 0 || source.bad().Hang || e.c.cut[[2]string{e.address, source.address}], f.Hang, f.LieHealthy,
+	case !source.running || len(source.log) == 0 || source.bad().Hang ||
+		e.c.cut[[2]string{e.address, source.address}], f.Hang, f.LieHealthy,
 		time.Since(e.started) < f.SlowCatchUp:
 		e.streaming = false
 		return false

@@ -102,7 +102,8 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 			return here(), nil
 		}
 		if len(e.log) > 0 || e.marker.Epoch > 0 {
-			return ferryman.Result{}, fmt.Errorf("%w: a database already exists, or existed, on this instance", ferryman.ErrConflict)
+			return ferryman.Result{}, fmt.Errorf("%w: a database already exists, or existed, on this instance",
+				ferryman.ErrConflict)
 		}
 		e.add(entry{history: "h0"})
 		return here(), nil
@@ -232,7 +233,8 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) error {
 	}
 	return e.until(ctx, func() (bool, string, error) {
 		return args.History == "" || e.holds(args.History, args.Position),
-			fmt.Sprintf("at position %d of history %s, waiting for position %d of %s", len(e.log), e.history(), args.Position, args.History), nil
+			fmt.Sprintf("at position %d of history %s, waiting for position %d of %s", len(e.log), e.history(),
+				args.Position, args.History), nil
 	})
 }
 

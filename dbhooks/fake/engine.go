@@ -219,8 +219,10 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		return ferryman.Instance{}, errors.New(f.StatusError)
 	}
 	in := ferryman.Instance{
-		Running: true, Initialised: len(e.log) > 0, Role: ferryman.RoleReplica, Writable: e.writable, Fenced: e.marker.Fenced, Version: e.version,
-		Epoch: e.marker.Epoch, History: e.history(), Position: uint64(len(e.log)), Following: e.marker.From, Streaming: e.streaming, Diverged: e.diverged,
+		Running: true, Initialised: len(e.log) > 0, Role: ferryman.RoleReplica, Writable: e.writable,
+		Fenced: e.marker.Fenced, Version: e.version,
+		Epoch: e.marker.Epoch, History: e.history(), Position: uint64(len(e.log)), Following: e.marker.From,
+		Streaming: e.streaming, Diverged: e.diverged,
 		Replicas: e.replicas(), SyncReplicas: e.c.sync, Blockers: slices.Clone(f.Blockers), Drained: e.drained,
 	}
 	source := e.c.engines[e.marker.From]

@@ -14,11 +14,11 @@ import (
 	"ferryman"
 )
 
-// adoptions is how often a server is asked who else gives it orders: it lists all its clients for
-// that.
+// adoptions is the minimum interval between adoption checks, which run the costly CLIENT LIST.
 const adoptions = 5 * time.Second
 
-// adoption looks at a server that holds data and was never told anything by this engine.
+// adoption checks whether a server that has data and was never managed by this engine can be
+// adopted.
 func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, error) {
 	e.mu.Lock()
 	known, at := e.looks.adoption, e.looks.asked
@@ -90,8 +90,8 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 	return a, nil
 }
 
-// authorities are who connects to the server in order to direct it: Sentinels, by the name that
-// they give their connections, and agents of other hosts.
+// authorities lists other clients that manage the server: Sentinels, recognized by their connection
+// names, and agents on other hosts.
 func (e *server) authorities(ctx context.Context) ([]string, error) {
 	list, err := e.client.Do(ctx, "client", "list").Text()
 	if err != nil {
@@ -120,8 +120,8 @@ func (e *server) authorities(ctx context.Context) ([]string, error) {
 	return found, nil
 }
 
-// tooFew says that a start without the server's own configuration could not load its data, for want
-// of databases.
+// tooFew returns a reason if a start without the server's own configuration would have too few
+// databases to load its data.
 func (e *server) tooFew(ctx context.Context) (string, error) {
 	const usual = 16
 	parameters, err := e.parameters()
@@ -135,8 +135,8 @@ func (e *server) tooFew(ctx context.Context) (string, error) {
 	return "", err
 }
 
-// apart says where the server listens, if that is not where others reach it. Only one that the
-// agent reaches in a way of its own can be so.
+// apart returns the server's bind setting if the server does not listen on its cluster address.
+// That is possible only if the agent connects through the Connect setting.
 func (e *server) apart(ctx context.Context) (string, error) {
 	if e.cfg.Extra[Connect] == "" {
 		return "", nil
@@ -146,13 +146,13 @@ func (e *server) apart(ctx context.Context) (string, error) {
 		return "", c.Close()
 	}
 	if !absent(err) {
-		return "", nil // somebody is there
+		return "", nil // something is listening
 	}
 	set, err := e.client.ConfigGet(ctx, "bind").Result()
 	return set["bind"], err
 }
 
-// join has the server listen where others reach it. Its clients keep their connections.
+// join makes the server also listen on its cluster address. Clients keep their connections.
 func (e *server) join(ctx context.Context) error {
 	now, err := e.apart(ctx)
 	if err != nil || now == "" {
@@ -168,7 +168,7 @@ func (e *server) join(ctx context.Context) error {
 	return nil
 }
 
-// same says whether two paths lead to one directory.
+// same reports whether two paths name the same directory.
 func same(a, b string) bool {
 	for _, p := range []*string{&a, &b} {
 		if real, err := filepath.EvalSymlinks(*p); err == nil {

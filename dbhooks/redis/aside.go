@@ -18,10 +18,10 @@ import (
 const (
 	asidePrefix  = "set-aside-"
 	asideTime    = "20060102T150405.000000000Z"
-	oldPromotion = snapshotName + ".before-promotion" // of releases that put the snapshot aside at each promotion
+	oldPromotion = snapshotName + ".before-promotion" // left by older releases at each promotion
 )
 
-// asides lists what was set aside, the oldest first.
+// asides lists the preserved data, oldest first.
 func (e *Engine) asides() []ferryman.Aside {
 	names, err := filepath.Glob(filepath.Join(e.cfg.Dir, asidePrefix+"*"))
 	if err != nil {
@@ -42,7 +42,7 @@ func (e *Engine) asides() []ferryman.Aside {
 			return err
 		})
 		if err != nil {
-			continue // gone meanwhile
+			continue // removed in the meantime
 		}
 		name := filepath.Base(path)
 		if since, err := time.Parse(asidePrefix+asideTime, name[:min(len(name), len(asidePrefix+asideTime))]); err == nil {
@@ -54,21 +54,21 @@ func (e *Engine) asides() []ferryman.Aside {
 	return all
 }
 
-// setAside keeps what the server holds, and the source may not, under another name. It stays where
-// it is, too, until something newer takes its place.
+// setAside preserves data that the source may lack and returns their path. The original files stay
+// in place until newer ones replace them.
 func (e *server) setAside(ctx context.Context, in, source info) (string, error) {
 	path := filepath.Join(e.cfg.Dir, asidePrefix+time.Now().UTC().Format(asideTime))
 	if in[beyond] != "" && source.contains(in.history(), in.position()) {
 		return path + ".aof", e.copyEnd(path + ".aof")
 	}
 	if e.logs(in) {
-		// To turn it off writes its end. The copy that comes next would do that, too.
+		// Disabling the AOF flushes it. The full resync that follows would do the same.
 		if err := e.client.ConfigSet(ctx, "appendonly", "no").Err(); err != nil {
 			return "", err
 		}
 		if err := e.linkLog(path); err == nil {
 			return path, nil
-		} else if err := os.RemoveAll(path); err != nil { // what is in it are further names of files that stay
+		} else if err := os.RemoveAll(path); err != nil { // it contains only hard links
 			return "", err
 		}
 	}
@@ -79,13 +79,13 @@ func (e *server) setAside(ctx context.Context, in, source info) (string, error) 
 	snapshot := filepath.Join(e.cfg.Dir, snapshotName)
 	err := os.Link(snapshot, path)
 	if err != nil && !errors.Is(err, fs.ErrExist) {
-		err = os.Rename(snapshot, path) // not every file system has links
+		err = os.Rename(snapshot, path) // not every file system has hard links
 	}
 	return path, errors.Join(err, dbhooks.SyncDir(e.cfg.Dir))
 }
 
-// copyEnd writes the commands that follow the last mark in the log to a file: the writes of the
-// last moment before a crash, which redis-cli --pipe takes.
+// copyEnd copies the AOF commands after the last mark to path. They are the last writes before a
+// crash, and can be replayed with redis-cli --pipe.
 func (e *Engine) copyEnd(path string) error {
 	log, err := e.readLog()
 	if err != nil {
@@ -102,7 +102,7 @@ func (e *Engine) copyEnd(path string) error {
 		if f.name == m.File {
 			begin = m.Size
 		} else if number(f.name) <= number(m.File) && i < len(log)-1 {
-			continue // before it
+			continue // precedes the mark
 		}
 		if err := e.copyFrom(to, f, begin); err != nil {
 			return err
@@ -121,9 +121,8 @@ func (e *Engine) copyFrom(to io.Writer, f logFile, begin int64) error {
 	return err
 }
 
-// linkLog gives the files of the log of commands a second name in the directory path, where a
-// server with appendonly can be started. Redis takes the first one away when it writes the log
-// anew, and never writes to these files again.
+// linkLog hard-links the AOF files into the directory path, where a server with appendonly can be
+// started. Redis unlinks the originals when it rewrites the AOF and never writes to them again.
 func (e *Engine) linkLog(path string) error {
 	log, err := e.readLog()
 	if err == nil && len(log) == 0 {
@@ -150,10 +149,9 @@ func (e *Engine) linkLog(path string) error {
 	return errors.Join(dbhooks.SyncDir(filepath.Join(path, logName)), dbhooks.SyncDir(path), dbhooks.SyncDir(e.cfg.Dir))
 }
 
-// snap makes a snapshot of what is in memory.
+// snap saves an RDB snapshot and waits until it is complete.
 func (e *server) snap(ctx context.Context) error {
-	// Redis makes one at a time. The one that is under way may lack what was written since it
-	// began.
+	// Redis saves one snapshot at a time, and one in progress may lack the latest writes.
 	var in info
 	waited := false
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (_ bool, _ string, err error) {
@@ -169,8 +167,7 @@ func (e *server) snap(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// LASTSAVE counts whole seconds: a snapshot in the same second as the last one could not be
-	// told from it.
+	// LASTSAVE has a resolution of one second, so two snapshots in the same second look alike.
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		now, err := e.client.Time(ctx).Result()
 		return now.Unix() > before, "waiting for the next second, so that LASTSAVE can identify the new snapshot", err

@@ -10,7 +10,7 @@ import (
 func (e *Engine) Bind(ctx context.Context) (dbhooks.Bound, error) {
 	c, err := e.reach(ctx, e.here())
 	if err == nil {
-		err = c.ping(ctx) // a server that has no room for it says so now
+		err = c.ping(ctx) // detects a server at maxclients
 	}
 	if err != nil {
 		if c != nil {

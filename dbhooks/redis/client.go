@@ -24,37 +24,36 @@ import (
 	"ferryman/dbhooks"
 )
 
-// The keys of dbhooks.Config's Extra that say how the servers are reached.
+// Keys in dbhooks.Config.Extra that control how the engine connects to servers.
 const (
-	Connect       = "connect"         // of this node's own: host:port, or the path of a unix socket; else its address
-	TLSCA         = "tls_ca_file"     // the authorities of the servers' certificates; without it there is no TLS
-	TLSCert       = "tls_cert_file"   // the certificate that is shown to them
-	TLSKey        = "tls_key_file"    // and its key
-	TLSServerName = "tls_server_name" // the name in their certificates, where that is not the host of their address
+	Connect       = "connect"         // local host:port or Unix socket; defaults to Address
+	TLSCA         = "tls_ca_file"     // CA of the servers' certificates; enables TLS
+	TLSCert       = "tls_cert_file"   // client certificate
+	TLSKey        = "tls_key_file"    // key of the client certificate
+	TLSServerName = "tls_server_name" // name in the servers' certificates, if not the host
 )
 
-// quiet keeps go-redis from writing to stderr what its callers get as an error.
+// quiet keeps go-redis from logging errors to stderr that it also returns.
 type quiet struct{}
 
 func (quiet) Printf(context.Context, string, ...any) {}
 
 func init() { goredis.SetLogger(quiet{}) }
 
-// client talks to one process: over the connection that was made first, and none after it.
+// client talks to one server process over one connection. It never reconnects.
 type client struct {
 	*goredis.Client
 	conn net.Conn
 	made time.Time
-	lost atomic.Bool  // it broke, or was given up in the middle of an answer
-	said atomic.Value // the error with which the server greeted; go-redis goes on, and sees only that it is closed then
-	kept bool         // by who bound an engine to it, until that ends it
+	lost atomic.Bool  // the connection broke or was abandoned in mid-reply
+	said atomic.Value // the error reply to HELLO; go-redis ignores it and sees only the close
+	kept bool         // owned by a bound engine, which closes it
 }
 
-// ownName is what our connections are called in CLIENT LIST.
+// ownName is the name of the agent's connections in CLIENT LIST.
 const ownName = "ferryman"
 
-// dial connects to the server, or says that nothing listens. The connection belongs to one process
-// and one operation.
+// dial connects to the local server for one operation. A bound engine reuses its connection.
 func (e *Engine) dial(ctx context.Context) (*server, error) {
 	if e.held != nil {
 		return &server{Engine: e, client: e.held}, nil
@@ -63,7 +62,7 @@ func (e *Engine) dial(ctx context.Context) (*server, error) {
 	return &server{Engine: e, client: c}, err
 }
 
-// here is where the agent reaches its node's server.
+// here returns the address at which the agent connects to the local server.
 func (e *Engine) here() string { return cmp.Or(e.cfg.Extra[Connect], e.cfg.Address) }
 
 // connectWith connects to an instance. The user and the CA are the same on all nodes.
@@ -87,8 +86,8 @@ func (e *Engine) connectWith(ctx context.Context, addr, password string) (*clien
 	return newClient(conn, e.cfg.Username, password), nil
 }
 
-// secure makes a connection one by TLS. The files are read each time, so that a new certificate is
-// used at once.
+// secure performs a TLS handshake on conn. It reads the files each time, so that a renewed
+// certificate takes effect immediately.
 func (e *Engine) secure(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
 	extra := e.cfg.Extra
 	raw, err := os.ReadFile(extra[TLSCA])
@@ -117,13 +116,13 @@ func (e *Engine) secure(ctx context.Context, conn net.Conn, addr string) (net.Co
 	return secured, nil
 }
 
-// connect is for those who know no more of a server than its address.
+// connect connects to a server without an Engine.
 func connect(ctx context.Context, addr, username, password string) (*client, error) {
 	return New(dbhooks.Config{Username: username, Password: password}).reach(ctx, addr)
 }
 
-// newClient makes a client whose contexts are obeyed. Its pool gets the one connection, and an
-// error whenever it would make another: go-redis connects through the dialer alone.
+// newClient returns a client that honors context deadlines. Its dialer, the only way in which
+// go-redis connects, returns conn once and fails after that.
 func newClient(conn net.Conn, username, password string) *client {
 	var taken atomic.Bool
 	dialer := func(context.Context, string, string) (net.Conn, error) {
@@ -133,7 +132,8 @@ func newClient(conn net.Conn, username, password string) *client {
 		return conn, nil
 	}
 	pool := goredis.NewClient(&goredis.Options{
-		Addr: conn.RemoteAddr().String(), Dialer: dialer, Username: username, Password: password, ClientName: ownName, Protocol: 2, DisableIdentity: true, ContextTimeoutEnabled: true,
+		Addr: conn.RemoteAddr().String(), Dialer: dialer, Username: username, Password: password,
+		ClientName: ownName, Protocol: 2, DisableIdentity: true, ContextTimeoutEnabled: true,
 		MaxRetries: -1, DialerRetries: 1, PoolSize: 1, ReadTimeout: time.Minute,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	})
@@ -150,8 +150,7 @@ func (c *client) ProcessPipelineHook(next goredis.ProcessPipelineHook) goredis.P
 	return next
 }
 
-// ProcessHook notes when the connection is lost, and has each command's error say what to do about
-// it.
+// ProcessHook records a lost connection and adds advice to command errors.
 func (c *client) ProcessHook(next goredis.ProcessHook) goredis.ProcessHook {
 	return func(ctx context.Context, cmd goredis.Cmder) error {
 		err := next(ctx, cmd)
@@ -171,7 +170,7 @@ func (c *client) ProcessHook(next goredis.ProcessHook) goredis.ProcessHook {
 	}
 }
 
-// Close ends a connection that belongs to one operation.
+// Close closes the connection, unless a bound engine owns it.
 func (c *client) Close() error {
 	if c.kept {
 		return nil
@@ -179,25 +178,26 @@ func (c *client) Close() error {
 	return c.end()
 }
 
-// end closes the connection, also when no command ever used it.
+// end closes the connection, even if no command has used it.
 func (c *client) end() error {
 	err := c.Client.Close()
 	c.conn.Close()
 	return err
 }
 
-// lacks finds the command that an ACL user may not run: "config|set".
+// lacks extracts the denied command, such as "config|set", from an ACL error.
 var lacks = regexp.MustCompile(`^NOPERM .* run the '([^']+)' command`)
 
-// explain says what to do where the server refuses the agent. One that lets in nobody from another
-// host says so too, and closes, and mostly only the latter is seen.
+// explain adds advice to an error with which the server refuses the agent. A server in protected
+// mode replies DENIED and closes the connection, but often only the close is seen.
 func (c *client) explain(err error) error {
 	if err == nil {
 		return nil
 	}
 	text, user := err.Error(), cmp.Or(c.Options().Username, "default")
 	at, ok := c.conn.RemoteAddr().(*net.TCPAddr)
-	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || strings.Contains(text, "DENIED")
+	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
+		strings.Contains(text, "DENIED")
 	switch command := lacks.FindStringSubmatch(text); {
 	case command != nil:
 		return fmt.Errorf("%w; grant user %s this permission on every node: ACL SETUSER %[2]s +%[3]s", err, user, command[1])
@@ -214,14 +214,14 @@ func (c *client) explain(err error) error {
 	return err
 }
 
-// answered says that an error, or none, is the server's own word.
+// answered reports whether err is nil or an error reply from the server.
 func answered(err error) bool {
 	var said goredis.Error
 	return err == nil || errors.As(err, &said)
 }
 
-// ping says why the server does not let this client in, if it does not. One that cannot write to
-// its disk answers with that, and so does answer.
+// ping returns an error if the server does not accept this client. MISCONF (the server cannot write
+// to its disk) counts as accepted.
 func (c *client) ping(ctx context.Context) error {
 	err := c.Ping(ctx).Err()
 	if err != nil && strings.HasPrefix(err.Error(), "MISCONF") {
@@ -230,12 +230,12 @@ func (c *client) ping(ctx context.Context) error {
 	return err
 }
 
-// full says that a server lives, and lets in no further client.
+// full reports whether err means that the server has reached maxclients.
 func full(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "max number of clients")
 }
 
-// absent says that nobody listens there.
+// absent reports whether err means that nothing is listening.
 func absent(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, fs.ErrNotExist) && isDial(err)
 }
@@ -245,9 +245,9 @@ func isDial(err error) bool {
 	return errors.As(err, &op) && op.Op == "dial"
 }
 
-// sendAway ends the connections of all clients but ours, so that they look for the primary anew.
-// Most ask a Sentinel only when they connect, and what was their primary would refuse their writes
-// for as long as they stay. Who cannot be sent away stays.
+// sendAway disconnects all clients except the agent, so that they look up the primary again. Most
+// clients ask a Sentinel only when they connect, and would otherwise keep writing to the old
+// primary in vain. Failures are ignored.
 func (c *client) sendAway(ctx context.Context) {
 	list, _ := c.Do(ctx, "client", "list").Text()
 	for line := range strings.Lines(list) {
@@ -256,7 +256,7 @@ func (c *client) sendAway(ctx context.Context) {
 			name, value, _ := strings.Cut(f, "=")
 			fields[name] = value
 		}
-		if fields["name"] != ownName && !strings.ContainsAny(fields["flags"], "MS") { // nor a primary or a replica
+		if fields["name"] != ownName && !strings.ContainsAny(fields["flags"], "MS") { // keep replication links
 			_ = c.Do(ctx, "client", "kill", "id", fields["id"]).Err()
 		}
 	}

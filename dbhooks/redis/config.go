@@ -23,8 +23,7 @@ const ConfigFile = "config_file"
 
 var environment = []string{"PATH=/usr/local/bin:/usr/bin:/bin", "LANG=C.UTF-8"}
 
-// nobody is where nothing listens: port 1 of loopback. A replica of it takes no writes and finds no
-// primary.
+// nobody is an address where nothing listens. A replica of it is read-only and has no primary.
 const (
 	nobodyHost, nobodyPort = "127.0.0.1", "1"
 	nobody                 = nobodyHost + ":" + nobodyPort
@@ -34,7 +33,7 @@ const (
 	configName     = "ferryman.conf"
 	parametersName = "ferryman-parameters.json"
 	pingPeriod     = "10"        // seconds, Redis's default
-	pingNever      = "1000000"   // longer than any switchover; replicas notice a silent primary by repl-timeout, and come back
+	pingNever      = "1000000"   // outlasts any switchover; replicas reconnect after repl-timeout
 	unreachable    = "100000000" // more replicas than there can be
 )
 
@@ -82,8 +81,7 @@ func (e *Engine) program(home string) (string, error) {
 		"database.program in agent.yaml")
 }
 
-// writeConfig generates the configuration that every start uses. It never lets a process come up
-// with writes.
+// writeConfig generates the configuration for every start. The server always starts read-only.
 func (e *Engine) writeConfig(parameters map[string]string) error {
 	lines, changes, err := e.configuration(parameters)
 	if err != nil {
@@ -98,7 +96,7 @@ func (e *Engine) writeConfig(parameters map[string]string) error {
 	return keepFile(filepath.Join(e.cfg.Dir, configName), render(lines))
 }
 
-// keepFile writes a file, unless it holds that already: then a full disk does not matter.
+// keepFile writes a file unless it is unchanged, so that a no-op succeeds on a full disk.
 func keepFile(path string, content []byte) error {
 	if now, err := os.ReadFile(path); err == nil && bytes.Equal(now, content) {
 		return nil
@@ -106,7 +104,7 @@ func keepFile(path string, content []byte) error {
 	return dbhooks.WriteFile(path, content, 0o600)
 }
 
-// header is the first line of what is generated.
+// header is the first line of the generated configuration.
 const header = "# Generated at each start: changes are lost. It brings the server up without writes.\n"
 
 func render(lines []directive) []byte {
@@ -118,9 +116,9 @@ func render(lines []directive) []byte {
 	return b.Bytes()
 }
 
-// configuration is what the next start runs with: the host's own redis.conf, over it the parameters
-// of the desired state, and over both what Ferryman needs. The changes are what does not hold of
-// the first.
+// configuration returns the directives for the next start. In increasing precedence, they are the
+// host's redis.conf, the parameters of the desired state, and Ferryman's own settings. The changes
+// are the lines of the host's file that are overridden or rejected.
 func (e *Engine) configuration(parameters map[string]string) ([]directive, []Change, error) {
 	own, err := e.own()
 	if err != nil {
@@ -141,7 +139,7 @@ func (e *Engine) configuration(parameters map[string]string) ([]directive, []Cha
 	}
 	hold, changes := overrule(own, ours)
 	changes = append(changes, e.misfits(hold)...)
-	if _, ok := last(given, "save"); ok { // each line of it adds to those before, where a parameter means all there are
+	if _, ok := last(given, "save"); ok { // save lines add up, but the parameter replaces them all
 		hold = slices.DeleteFunc(hold, func(d directive) bool { return d.name == "save" })
 	}
 	lines := []directive{
@@ -155,14 +153,14 @@ func (e *Engine) configuration(parameters map[string]string) ([]directive, []Cha
 	if _, ok := last(lines, "save"); !ok {
 		lines = append(lines, directive{name: "save", args: []string{""}})
 	}
-	start := directive{name: "appendonly", args: []string{"no"}} // whatever is wanted: see startsFromLog
+	start := directive{name: "appendonly", args: []string{"no"}} // see startsFromLog
 	if e.startsFromLog(parameters) {
 		start.args[0] = "yes"
 	}
 	return append(append(lines, ours...), start), changes, nil
 }
 
-// last is the line that holds of those with one name.
+// last returns the last directive with the given name, which is the effective one.
 func last(lines []directive, name string) (directive, bool) {
 	for _, d := range slices.Backward(lines) {
 		if d.name == name {

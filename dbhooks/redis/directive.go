@@ -20,7 +20,7 @@ type directive struct {
 	at   string // file:line; empty for what Ferryman adds
 }
 
-// String is the line, as any server reads it.
+// String formats the directive as a redis.conf line.
 func (d directive) String() string {
 	words := []string{d.name}
 	for _, arg := range d.args {
@@ -29,7 +29,7 @@ func (d directive) String() string {
 	return strings.Join(words, " ")
 }
 
-// where names the line for a person, without its values.
+// where returns the directive's location and name for messages, without its values.
 func (d directive) where() string {
 	if d.at == "" {
 		return d.name
@@ -37,10 +37,10 @@ func (d directive) where() string {
 	return d.at + ": " + d.name
 }
 
-// plain are the bytes that a word may hold without quotes.
+// plain lists the bytes that need no quoting.
 const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.,:;/_-+*@%&<>=~!^|()[]{}$?"
 
-// quote writes an argument so that splitArgs, and Redis, read it back.
+// quote quotes arg, if necessary, for splitArgs and Redis.
 func quote(arg string) string {
 	if arg != "" && strings.Trim(arg, plain) == "" {
 		return arg
@@ -65,8 +65,8 @@ var errQuotes = errors.New("unbalanced quotes, or a closing quote that is not fo
 
 func blank(c byte) bool { return c == ' ' || c >= '\t' && c <= '\r' }
 
-// splitArgs divides a line into its words by the rules of redis.conf: in double quotes a backslash
-// escapes, \xhh is a byte; in single quotes only \' is something else; a word ends with its quote.
+// splitArgs splits a line into words by the rules of redis.conf. In double quotes, a backslash
+// escapes and \xhh is a byte. In single quotes, \' is the only escape. A closing quote ends a word.
 func splitArgs(line string) ([]string, error) {
 	words := []string{}
 	for i := 0; ; {
@@ -104,7 +104,7 @@ func splitArgs(line string) ([]string, error) {
 	}
 }
 
-// unescape reads what follows a backslash, and how long that is.
+// unescape decodes the escape sequence after a backslash and returns its value and length.
 func unescape(s string) (b byte, length int) {
 	if len(s) >= 3 && s[0] == 'x' {
 		var n byte
@@ -118,10 +118,10 @@ func unescape(s string) (b byte, length int) {
 	return s[0], 1
 }
 
-// maxIncludes bounds how deep files may name each other: deeper is a circle.
+// maxIncludes limits the depth of includes. Deeper nesting is treated as a cycle.
 const maxIncludes = 16
 
-// readDirectives reads a redis.conf and all that it includes, in their order.
+// readDirectives reads a redis.conf and expands its includes in order.
 func readDirectives(path string) ([]directive, error) { return readIncluded(path, 0) }
 
 func readIncluded(path string, depth int) ([]directive, error) {
@@ -157,7 +157,8 @@ func readIncluded(path string, depth int) ([]directive, error) {
 	return all, nil
 }
 
-// included are the files that a line names: as Redis has it, a pattern may find none.
+// included returns the files that an include directive names. As in Redis, a pattern may match
+// none.
 func included(d directive) ([]string, error) {
 	if len(d.args) != 1 || !filepath.IsAbs(d.args[0]) {
 		return nil, fmt.Errorf("%w: include requires exactly one absolute path", ferryman.ErrInvalid)
@@ -168,10 +169,11 @@ func included(d directive) ([]string, error) {
 	return filepath.Glob(d.args[0])
 }
 
-// parseDirectives reads the text of one file, also as Windows' editors save it.
+// parseDirectives parses one file. It accepts a UTF-8 byte order mark and CRLF line endings.
 func parseDirectives(path string, raw []byte) ([]directive, error) {
 	if bytes.HasPrefix(raw, []byte{0xff, 0xfe}) || bytes.HasPrefix(raw, []byte{0xfe, 0xff}) || slices.Contains(raw, 0) {
-		return nil, fmt.Errorf("%s: %w: the file is not plain text (possibly UTF-16); save it as UTF-8", path, ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%s: %w: the file is not plain text (possibly UTF-16); save it as UTF-8", path,
+			ferryman.ErrInvalid)
 	}
 	var all []directive
 	n := 0

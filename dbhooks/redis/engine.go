@@ -19,14 +19,14 @@ import (
 // Engine drives one Redis or Valkey server; it is a dbhooks.Engine.
 type Engine struct {
 	cfg  dbhooks.Config
-	held *client // of an engine that is bound; nil: each look and operation has its own
+	held *client // a bound engine's connection; if nil, calls connect as needed
 
 	mu       sync.Mutex
-	diverged string // why it could not follow, when that was divergence; until it is cloned or promoted
+	diverged string // the last divergence error, until a follow, clone or promotion succeeds
 	looks    lookout
-	closed   string // the process whose log of commands was closed so that it can stop, and when
+	closed   string // run ID of the process that was prepared for a stop at closedAt
 	closedAt time.Time
-	pid      string // of the process that answered last, as it calls itself
+	pid      string // process_id from the last INFO
 
 	marker marker
 
@@ -38,11 +38,11 @@ func New(cfg dbhooks.Config) *Engine {
 	return &Engine{cfg: cfg}
 }
 
-// server is the engine while it talks to its server, for one observation or operation.
+// server is an Engine with a connection, for one observation or operation.
 type server struct {
 	*Engine
 	client *client
-	known  state // as it was loaded or saved last
+	known  state // as last loaded or saved
 }
 
 var ops = []ferryman.Op{
@@ -61,8 +61,9 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	if err != nil {
 		return ferryman.Instance{}, err
 	}
-	out := ferryman.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised, Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.asides()}
-	log, _ := e.readLog() // as it was before the server says how long it is
+	out := ferryman.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised,
+		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.asides()}
+	log, _ := e.readLog() // read before INFO; see measure
 	db, closed, err := e.watch(ctx)
 	var in info
 	if err == nil {
@@ -73,7 +74,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	case absent(err):
 		out.Reason = "nothing is listening on " + e.here()
 		return out, nil
-	case isRefusal(err) && e.held == nil: // who is bound wants to know what is, and not what was
+	case isRefusal(err) && e.held == nil: // a bound engine must not report stale state
 		return e.unseen(st, out, err), nil
 	case err != nil:
 		out.Running, out.Reason, out.Work = true, fmt.Sprintf("not responding: %v", err), e.saving()
@@ -98,7 +99,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		out.Unsaved = e.unsaved(in)
 	}
 	if in.loading() {
-		out.History, out.Position = "", 0 // what it will hold is not known yet
+		out.History, out.Position = "", 0 // not known until loading finishes
 		out.Healthy, out.Reason = false, "loading the dataset into memory"
 	} else if err == nil && st.RunID == "" && st.Epoch == 0 && out.Initialised {
 		out.Adoption, err = db.adoption(ctx, in)
@@ -113,10 +114,10 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 	out.Role = ferryman.RolePrimary
 	fenced, err := e.refusesWrites(ctx)
 	if err != nil {
-		out.Version = "" // whether it accepts writes was not heard: that is no answer, which one without a version says
+		out.Version = "" // writability is unknown, so report the server as not responding
 		return err
 	}
-	out.Fenced = out.Fenced || fenced && st.Primary // on a full disk only the server knows
+	out.Fenced = out.Fenced || fenced && st.Primary // a full disk may prevent the marker update
 	out.Writable = !fenced && !in.loading()
 	if out.Writable {
 		if out.Refuses, err = e.refuses(ctx, in); err != nil {
@@ -131,7 +132,7 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 	diverged := e.diverged
 	e.mu.Unlock()
 	switch {
-	case fenced && diverged != "": // another became the primary while it had some more that nobody else has
+	case fenced && diverged != "": // it has writes that the new primary lacks
 		out.Diverged, out.Reason = true, diverged
 	case fenced:
 		out.Reason = "fenced (read-only)"
@@ -149,7 +150,8 @@ func (e *server) statusReplica(ctx context.Context, st state, in info, out *ferr
 	e.mu.Unlock()
 	out.Role, out.Following, out.Streaming = ferryman.RoleReplica, in.upstream(), in.streaming()
 	out.Healthy = out.Streaming && st.Initialised
-	if behind := in.number("slave_read_repl_offset") - min(in.number("slave_repl_offset"), in.number("slave_read_repl_offset")); out.Streaming {
+	if behind := in.number("slave_read_repl_offset") - min(in.number("slave_repl_offset"),
+		in.number("slave_read_repl_offset")); out.Streaming {
 		out.Lag = ferryman.Bytes(behind)
 	}
 	switch {
@@ -166,7 +168,7 @@ func (e *server) statusReplica(ctx context.Context, st state, in info, out *ferr
 	case !out.Streaming:
 		out.Reason = "the replication link to " + out.Following + " is down"
 	}
-	if out.Refuses, err = e.refuses(ctx, in); out.Refuses != "" { // it goes on, and others are better primaries
+	if out.Refuses, err = e.refuses(ctx, in); out.Refuses != "" { // still replicating, but a poor candidate
 		out.Healthy = false
 		out.Reason = cmp.Or(out.Reason, "cannot persist replicated writes: "+out.Refuses)
 	}
@@ -197,8 +199,8 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return ferryman.Result{}, err
 	}
 	defer db.client.Close()
-	// Only now: a process that came up after the marker was fenced is not the one that is
-	// connected, unless the fence is read here.
+	// Read the marker only after connecting. Otherwise the server could be fenced and restarted in
+	// between, and the operation would act on the new process with a stale marker.
 	st, err := e.load()
 	if err != nil {
 		return ferryman.Result{}, err
@@ -209,7 +211,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return ferryman.Result{}, err
 	}
 	if op == ferryman.OpFollow || op == ferryman.OpClone {
-		// What it holds, and whether another has all of that, is known once it is loaded.
+		// The data can be compared with the source's only after they are loaded.
 		err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 			if in.loading() {
 				in, err = db.look(ctx)
@@ -243,9 +245,9 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	}
 }
 
-// verify also waits until the log of commands holds all of the data, as what was carried is relied
-// upon next. A switchover asks for a position and nothing else, while nobody can write: that it
-// does not wait for more was looked at before.
+// verify also waits until the AOF contains all data, because a rollout relies on the updated node
+// next. A switchover passes only a position, and does not wait for the AOF: writes are blocked, and
+// preflight has already checked it.
 func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
 	gap := args.History != "" && args.Version == "" && args.Engine == ""
 	kept := !gap && st.Initialised && !e.cameUpEmpty(st, in)
@@ -279,23 +281,22 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 	return ferryman.Result{Position: in.position(), History: in.history()}, err
 }
 
-// preflight reads the position of data that are applied: on a replica master_repl_offset moves with
-// slave_repl_offset, by each command once it was executed. The same number is what a replica tells
-// its primary (REPLCONF ACK), and WAIT, by which writes are acknowledged here, counts nothing else.
-// So the position covers every write that was acknowledged because this instance has it, whether or
-// not the link still stands. What was received and not executed, part of a command or of a
-// transaction, was never told, and Redis drops it with the link.
+// preflight reports the offset of applied data: on a replica, master_repl_offset advances with
+// slave_repl_offset after each executed command. The replica sends the same offset in REPLCONF ACK,
+// which is all that WAIT counts. The position therefore covers every write acknowledged on this
+// replica's confirmation, even if the link is down. A partly received command or transaction was
+// never confirmed, and Redis discards it when the link closes.
 func (e *server) preflight(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
 	result := ferryman.Result{Position: in.position(), History: in.history()}
 	another := args.Version != "" && args.Version != in.version()
 	if another {
-		// A snapshot's format, which a full copy has too, only grows from release to release.
+		// Older releases may not read a newer RDB format, which a full resync also uses.
 		result.NoReturn = release(numbered(args)) != release(in.own())
 	}
 	if args.Epoch == 0 {
 		program := in["executable"]
 		if another {
-			program = "" // not here yet
+			program = "" // not installed yet
 			if args.Home != "" {
 				program, _ = e.program(args.Home)
 			}
@@ -306,7 +307,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 		}
 		result.Blockers = wrong
 	}
-	// What a replica has is the primary's, and cloned anew where that is older.
+	// Only the primary's data matter: a downgraded replica is cloned again.
 	if why := unreadable(args, in); another && in.master() && why != "" {
 		result.Blockers = append(result.Blockers, why)
 	}
@@ -332,14 +333,14 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 	return result, nil
 }
 
-// numbered is the version that is asked for, of a package as that has it, whatever the document
-// calls it.
+// numbered returns the requested version. For a package, that is the package's own version rather
+// than its name in the desired state.
 func numbered(args ferryman.Args) string {
 	if args.Release == nil || args.Release.Package == nil {
 		return args.Version
 	}
 	version := args.Release.Package.Version
-	return version[strings.Index(version, ":")+1:] // without an epoch
+	return version[strings.Index(version, ":")+1:] // strip the package epoch
 }
 
 // release is major.minor of a version.
@@ -348,8 +349,8 @@ func release(version string) string {
 	return strings.Join(parts[:min(2, len(parts))], ".")
 }
 
-// older tells whether version a is of an older release than b. An archive that a person named
-// otherwise is none.
+// older reports whether a's major.minor is older than b's. It returns false if either is not a
+// version number, as with a custom release name.
 func older(a, b string) bool {
 	var old, now [2]int
 	if n, _ := fmt.Sscanf(a, "%d.%d", &old[0], &old[1]); n < 2 {
@@ -361,7 +362,7 @@ func older(a, b string) bool {
 
 const snapshotName = "dump.rdb"
 
-// hasFiles says whether there is anything on disk that a start would load.
+// hasFiles reports whether a start would find data files to load.
 func (e *Engine) hasFiles() bool {
 	log, err := e.readLog()
 	if err != nil || len(log) > 0 {

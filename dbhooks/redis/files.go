@@ -9,13 +9,14 @@ import (
 	"strings"
 )
 
-// files are the directives whose first argument is a file that the server opens once it has read
-// all lines: then it is in its directory.
+// files lists the directives whose first argument is a path. The server opens these after reading
+// its whole configuration, so a relative path is relative to dir.
 var files = []string{
-	"aclfile", "loadmodule", "tls-ca-cert-dir", "tls-ca-cert-file", "tls-cert-file", "tls-client-cert-file", "tls-client-key-file", "tls-dh-params-file", "tls-key-file",
+	"aclfile", "loadmodule", "tls-ca-cert-dir", "tls-ca-cert-file", "tls-cert-file", "tls-client-cert-file",
+	"tls-client-key-file", "tls-dh-params-file", "tls-key-file",
 }
 
-// rooted are the lines with whole paths, where those that are not begin in dir.
+// rooted returns a copy of lines with relative file paths resolved against dir.
 func rooted(lines []directive, dir string) []directive {
 	lines = slices.Clone(lines)
 	for i, d := range lines {
@@ -26,7 +27,7 @@ func rooted(lines []directive, dir string) []directive {
 	return lines
 }
 
-// misfits are the lines that would keep the agent and the replicas out, or let in everybody.
+// misfits returns the lines that would lock out the agent and the replicas, or admit anyone.
 func (e *Engine) misfits(lines []directive) []Change {
 	var wrong []Change
 	refuse := func(d directive, why string) {
@@ -45,8 +46,8 @@ func (e *Engine) misfits(lines []directive) []Change {
 	return wrong
 }
 
-// namesDefault tells whether a file of users says who may come in without a name. Of one that
-// cannot be read the server says so itself.
+// namesDefault reports whether an ACL file defines the user default. It returns true for an
+// unreadable file, which the server reports itself.
 func namesDefault(path string) bool {
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -60,8 +61,8 @@ func namesDefault(path string) bool {
 	return false
 }
 
-// elsewhere says why the parameter tls-port cannot be: it would take the server away from where the
-// others reach it.
+// elsewhere returns a reason if the parameter tls-port would move the server off its cluster
+// address.
 func (e *Engine) elsewhere(parameters map[string]string) string {
 	_, port, _ := net.SplitHostPort(e.cfg.Bind())
 	for name, value := range parameters {

@@ -10,7 +10,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// follow replicates from a source that has all that is here. A primary steps down.
+// follow replicates from a source that has all local data. A primary is demoted.
 func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
 	marker, err := st.Follow(args.Epoch, args.From)
 	switch {
@@ -42,12 +42,12 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 	}
 	result, err := e.replicate(ctx, args.From, in)
 	if err == nil && in[claimed] != "" {
-		err = e.forget() // a copy came in the place of what the marks speak of
+		err = e.forget() // a full resync replaced the data that the marks describe
 	}
 	return result, err
 }
 
-// replicate returns once the stream stands and has all that the source had.
+// replicate starts replication and waits until the replica is streaming and has caught up.
 func (e *server) replicate(ctx context.Context, from string, was info) (ferryman.Result, error) {
 	host, port, err := net.SplitHostPort(from)
 	if err != nil {
@@ -59,11 +59,11 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 	if err := e.updateMasterauth(ctx, from); err != nil {
 		return ferryman.Result{}, err
 	}
-	e.preset(ctx) // a replica with a full disk would end by the first thing that it is sent
+	e.preset(ctx) // otherwise a replica with a full disk exits on the first write
 	if err := e.client.Do(ctx, "replicaof", host, port).Err(); err != nil {
 		return ferryman.Result{}, err
 	}
-	if err := e.allowWrites(ctx); err != nil { // clients that a fence holds are now told that this is a replica
+	if err := e.allowWrites(ctx); err != nil { // paused clients now get READONLY
 		return ferryman.Result{}, err
 	}
 	if was.master() {
@@ -74,29 +74,29 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 		if in, err = ask(ctx, e.client); err != nil {
 			return false, "", err
 		}
-		// A server begins a new history when its first replica ever connects, so the source is
-		// asked until both speak of the same.
+		// A server changes its replication ID when its first replica connects, so query the source
+		// until both IDs match.
 		if in.history() != source.history() {
 			if source, err = e.source(ctx, from); err != nil {
 				return false, "", err
 			}
 		}
-		why = fmt.Sprintf("the replication link to %s is %s; this replica is at offset %d, the primary at %d", from, in["master_link_status"], in.position(), source.position())
+		why = fmt.Sprintf("the replication link to %s is %s; this replica is at offset %d, the primary at %d",
+			from, in["master_link_status"], in.position(), source.position())
 		return in.streaming() && !in.loading() && in.contains(source.history(), source.position()), why, nil
 	})
 	if err != nil {
 		return ferryman.Result{}, err
 	}
 	if was.master() {
-		e.client.sendAway(ctx) // who came back meanwhile may have heard of the old primary
+		e.client.sendAway(ctx) // clients may have reconnected with a stale primary address
 	}
 	e.setDiverged("")
-	_ = e.turnLogOn(ctx, in) // Status says it where that fails, and the data are a copy of the source's
+	_ = e.turnLogOn(ctx, in) // Status reports a failure, and the source has the same data
 	return ferryman.Result{History: in.history(), Position: in.position()}, nil
 }
 
-// source asks the instance to replicate from what it has. The credentials are the same on all
-// nodes.
+// source returns the INFO of the replication source. The credentials are the same on all nodes.
 func (e *Engine) source(ctx context.Context, from string) (info, error) {
 	if from == "" || from == e.cfg.Address {
 		return nil, fmt.Errorf("%w: source %q", ferryman.ErrInvalid, from)
@@ -116,12 +116,13 @@ func (e *Engine) source(ctx context.Context, from string) (info, error) {
 	return in, nil
 }
 
-// clone lets Redis replace all data by the source's, after a snapshot of what is here was set
-// aside. Data that the source has too are kept.
+// clone preserves the local data and then lets a full resync replace them. Unless args.Force is
+// set, it does nothing if the source already has all local data.
 func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
 	if in.master() && st.Primary && !st.Fenced {
 		if fenced, err := e.refusesWrites(ctx); err != nil || !fenced {
-			return ferryman.Result{}, errors.Join(fmt.Errorf("%w: refusing to overwrite a writable primary", ferryman.ErrConflict), err)
+			return ferryman.Result{}, errors.Join(fmt.Errorf("%w: refusing to overwrite a writable primary",
+				ferryman.ErrConflict), err)
 		}
 	}
 	source, err := e.source(ctx, args.From)
@@ -142,7 +143,7 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 			return ferryman.Result{}, fmt.Errorf("cannot preserve the old data before cloning: %w", err)
 		}
 	}
-	// Until the copy is whole there is no database here, whatever ends in between.
+	// The instance stays uninitialised until the resync is complete, even across a crash.
 	st.Initialised, st.Primary, st.RunID = false, false, in["run_id"]
 	if err := errors.Join(e.save(st), e.forget()); err != nil {
 		return ferryman.Result{SetAside: aside}, err

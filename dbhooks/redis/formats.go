@@ -8,11 +8,10 @@ import (
 	"ferryman"
 )
 
-// unreadable says why the release that is asked for could not load what the running server has
-// written; empty where it can. A snapshot's format, which a full copy has too, only grows from
-// release to release. Redis and Valkey share it up to that of Redis 7.2: what 7.4 and newer write,
-// Valkey refuses, and a replica of before 9.1 drops its own data first (src/rdb.h of both:
-// RDB_VERSION, RDB_FOREIGN_VERSION_MIN).
+// unreadable returns why the requested release cannot load the running server's data, or "". The
+// RDB format, which a full resync also uses, is only backward compatible. Redis and Valkey share it
+// up to Redis 7.2. Valkey rejects the format of Redis 7.4 and newer, and a replica older than 9.1
+// drops its own data first (see RDB_VERSION and RDB_FOREIGN_VERSION_MIN in their src/rdb.h).
 func unreadable(args ferryman.Args, in info) string {
 	switch running := release(in.own()); {
 	case isValkey(args) && in["valkey_version"] == "" && !older(in.own(), "7.4"):
@@ -25,7 +24,7 @@ func unreadable(args ferryman.Args, in info) string {
 	return ""
 }
 
-// isValkey tells whether what is asked for is Valkey, by the name of its package or archive.
+// isValkey reports whether the requested package or tarball is Valkey, judging by its name.
 func isValkey(args ferryman.Args) bool {
 	switch r := args.Release; {
 	case r == nil:

@@ -11,7 +11,7 @@ import (
 	"ferryman/internal/proc"
 )
 
-// info is what INFO says, by field: https://redis.io/docs/latest/commands/info/
+// info holds the fields of INFO: https://redis.io/docs/latest/commands/info/
 type info map[string]string
 
 func parseInfo(text string) info {
@@ -37,28 +37,28 @@ func (in info) history() string  { return in["master_replid"] }
 func (in info) position() uint64 { return in.number("master_repl_offset") }
 func (in info) loading() bool    { return in["loading"] == "1" || in["async_loading"] == "1" }
 
-// Fields that are not Redis': that history and position are those of before the start, that there
-// may be more than that, and what the data of another instance were called before it was promoted.
+// Fields that the engine adds to info. claimed means that the replication ID and offset were
+// restored from before the start, and beyond that the data may extend past that offset. origin is
+// the ID and offset that another instance had before its promotion.
 const (
 	claimed = "ferryman_claimed"
 	beyond  = "ferryman_beyond"
 	origin  = "ferryman_origin"
 )
 
-// untouched says that the server holds what it loaded and nothing else, and that this did not say
-// its own history. Redis 8 counts on from where its log ends, but in a history that is new.
+// untouched reports whether the server has only the data that it loaded, and those carried no
+// replication ID. Redis 8 resumes the offset from the end of its AOF, but under a new ID.
 func (in info) untouched() bool {
 	fresh := in.position() == 0 || in.number("slave_repl_offset") <= 1 && in["total_net_repl_input_bytes"] == "0"
 	return !in.master() && in[claimed] == "" && fresh && strings.Trim(in["master_replid2"], "0") == ""
 }
 
-// streaming: connected to its master and not in the middle of a full copy.
+// streaming reports whether the replication link is up and no full resync is in progress.
 func (in info) streaming() bool {
 	return !in.master() && in["master_link_status"] == "up" && in["master_sync_in_progress"] == "0"
 }
 
-// upstream is whom the server was told to replicate from; empty for a master and for the address
-// where nobody is.
+// upstream returns the configured primary's address, or "" for a primary or a replica of nobody.
 func (in info) upstream() string {
 	addr := net.JoinHostPort(in["master_host"], in["master_port"])
 	if in.master() || addr == nobody {
@@ -67,8 +67,7 @@ func (in info) upstream() string {
 	return addr
 }
 
-// contains says whether the server's data include that position of that history: its own, or the
-// one that it continued.
+// contains reports whether the data include the position, in the current history or its parent.
 func (in info) contains(history string, position uint64) bool {
 	if history == in.history() {
 		return position <= in.position()
@@ -82,14 +81,14 @@ func (in info) contains(history string, position uint64) bool {
 	return history == before && err == nil && position <= end
 }
 
-// holds says whether the server has everything that is in another's data. What that may hold beyond
-// its position came from this history, and is in it for as long as it goes on.
+// holds reports whether the server has all of other's data. If those may extend beyond other's
+// known position, both must have the same replication ID.
 func (in info) holds(other info) bool {
 	return in.contains(other.history(), other.position()) && (other[beyond] == "" || in.history() == other.history())
 }
 
-// hasData: INFO lists only databases that hold keys, however many there may be. Libraries of
-// functions are data, and no keys.
+// hasData reports whether the server has keys or function libraries. INFO lists only databases that
+// contain keys.
 func (in info) hasData() bool {
 	for name, value := range in {
 		if n, ok := strings.CutPrefix(name, "db"); ok && strings.HasPrefix(value, "keys=") {
@@ -101,8 +100,7 @@ func (in info) hasData() bool {
 	return in.number("number_of_libraries") > 0
 }
 
-// replicas are the addresses of those that are connected, and a blocker for each that receives a
-// full copy just now.
+// replicas returns the addresses of connected replicas, and a blocker for each in a full resync.
 func (in info) replicas() (addrs, blockers []string) {
 	for i := range int(in.number("connected_slaves")) {
 		fields := map[string]string{}
@@ -119,11 +117,10 @@ func (in info) replicas() (addrs, blockers []string) {
 	return addrs, blockers
 }
 
-// version is that of the release that the process runs: of release.json two levels above its
-// executable, and else what the server calls itself. Builds of one version differ only in the
-// former. Where /proc may not be read (a unit with a user namespace of its own), or leads to a
-// program of the host's, which has no release.json, it is the path by which the server was started:
-// a release of the host's package is started through a directory of its own.
+// version returns the version from the release.json of the running executable, or else the one that
+// the server reports. Only release.json distinguishes builds of one version. If /proc is unreadable
+// (the unit has its own user namespace) or points to a host binary without release.json, the path
+// that started the server is used: a packaged release starts through its own directory.
 func (in info) version() string {
 	exe, _ := proc.Executable(int(in.number("process_id")))
 	for _, path := range []string{exe, in["executable"]} {
@@ -137,17 +134,17 @@ func (in info) version() string {
 	return in.own()
 }
 
-// pid is the server's process as this host calls it. In a container the server calls itself
-// otherwise, and that is another's number here.
+// pid returns the server's process ID on this host, or 0. A server in a container reports an ID
+// that belongs to another process here.
 func (in info) pid() int {
 	pid := int(in.number("process_id"))
 	stat, err := proc.ReadStat(pid)
 	program := filepath.Base(in["executable"])
-	if err != nil || stat.Name != program[:min(len(program), 15)] { // the kernel keeps no more
+	if err != nil || stat.Name != program[:min(len(program), 15)] { // the kernel truncates the name
 		return 0
 	}
 	return pid
 }
 
-// own is the version that the server calls itself.
+// own returns the version that the server reports.
 func (in info) own() string { return cmp.Or(in["valkey_version"], in["redis_version"]) }

@@ -19,32 +19,31 @@ import (
 	"ferryman"
 )
 
-// stopsWithin is how soon a server is expected to stop once its log was closed for that.
+// stopsWithin is how soon a server is expected to stop after its AOF was closed.
 const stopsWithin = time.Minute
 
-// saveOrNot has a server save a snapshot as it stops, and end also where that fails. Without it
-// Redis runs on.
+// saveOrNot makes a server save a snapshot at shutdown and exit even if that fails. Without force,
+// Redis would keep running.
 const saveOrNot = "save force"
 
 const (
 	logName      = "appendonlydir"
 	manifestName = "appendonly.aof.manifest"
-	oldLogName   = "appendonly.aof"           // before Redis 7 the log is this one file
-	firstLogName = "temp-appendonly.aof.incr" // where Redis keeps what comes until a log that was turned on has its first base
+	oldLogName   = "appendonly.aof"           // the single AOF file before Redis 7
+	firstLogName = "temp-appendonly.aof.incr" // used until a new AOF has its first base file
 )
 
-// logFile is one of the files that a log of commands consists of.
+// logFile is one file of a multi-part AOF.
 type logFile struct {
-	name    string // below the data directory
+	name    string // relative to the data directory
 	size    int64
 	changed time.Time
 }
 
-// commandLog is the log of commands as it is on disk: files in the order in which a start loads
-// them. It is empty where there is none.
+// commandLog lists the AOF files in load order. It is empty if there is no AOF.
 type commandLog []logFile
 
-// readLog reads which files those are:
+// readLog lists the AOF files on disk. See
 // https://redis.io/docs/latest/operate/oss_and_stack/management/persistence/#how-it-works.
 func (e *Engine) readLog() (commandLog, error) {
 	names, err := e.logNames()
@@ -62,7 +61,7 @@ func (e *Engine) readLog() (commandLog, error) {
 	return log, nil
 }
 
-// changed is when something was written to it last.
+// changed returns the time of the last write to the AOF.
 func (l commandLog) changed() time.Time {
 	return slices.MaxFunc(l, func(a, b logFile) int { return a.changed.Compare(b.changed) }).changed
 }
@@ -81,8 +80,7 @@ func (e *Engine) logNames() ([]string, error) {
 	return nil, nil
 }
 
-// parseManifest returns the files that make up the data: the base, and what came after it. Those of
-// type h are left over.
+// parseManifest returns the base file and the incremental files. Files of type h are obsolete.
 func parseManifest(text string) []string {
 	var base, more []string
 	for line := range strings.Lines(text) {
@@ -102,7 +100,8 @@ func parseManifest(text string) []string {
 	return append(base, more...)
 }
 
-// number is that of a file of commands, which grow: appendonly.aof.12.incr.aof.
+// number returns the sequence number of an incremental file (12 for appendonly.aof.12.incr.aof), or
+// 0 for any other file.
 func number(name string) int {
 	parts := strings.Split(filepath.Base(name), ".")
 	if len(parts) != 5 || parts[3] != "incr" {
@@ -115,7 +114,7 @@ func number(name string) int {
 	return n
 }
 
-// sumBefore is a sum of what a file of the log says just before a place in it.
+// sumBefore returns the checksum of up to 4 KiB before offset end in an AOF file.
 func (e *Engine) sumBefore(name string, end int64) (uint32, error) {
 	const length = 4 << 10
 	f, err := os.Open(filepath.Join(e.cfg.Dir, name))
@@ -132,17 +131,17 @@ func (e *Engine) sumBefore(name string, end int64) (uint32, error) {
 	return crc32.ChecksumIEEE(b.Bytes()), err
 }
 
-// logs says whether the server's log of commands holds all that it holds itself.
+// logs reports whether the AOF is enabled and contains the whole dataset.
 func (e *Engine) logs(in info) bool {
 	return in["aof_enabled"] == "1" && !in.loading() && !e.beginsLog(in)
 }
 
-// writesLog is what an instance does after its log was turned on, or a copy replaced its data.
+// writesLog describes an instance after its AOF was enabled or a full resync replaced its data.
 const writesLog = "is writing its initial AOF"
 
-// beginsLog says whether the server writes its log for the first time since it was turned on, or
-// began anew after a copy: it is of no use until then. To INFO that is the same as a log that is
-// written anew while it goes on.
+// beginsLog reports whether the server is writing its initial AOF, after the AOF was enabled or
+// after a full resync. The AOF is unusable until then. INFO alone does not distinguish this from a
+// normal rewrite.
 func (e *Engine) beginsLog(in info) bool {
 	if in["aof_enabled"] != "1" || in["aof_rewrite_in_progress"] != "1" && in["aof_rewrite_scheduled"] != "1" {
 		return false
@@ -152,21 +151,21 @@ func (e *Engine) beginsLog(in info) bool {
 	return in["aof_rewrite_in_progress"] != "1" || err != nil || len(log) < 2 || !errors.Is(first, fs.ErrNotExist)
 }
 
-// inLog says whether all that the server acknowledged is in its log of commands, or soon will be.
+// inLog reports whether all acknowledged writes are in the AOF, or soon will be.
 func (e *Engine) inLog(in info) bool {
 	return !e.beginsLog(in) && (in["aof_enabled"] != "1" || in["aof_last_write_status"] != "err")
 }
 
-// mostUnwritten is how much a replica may keep in its memory of a log that it cannot write. A
-// primary refuses writes then, and a replica gets more and more.
+// mostUnwritten limits the AOF buffer of a replica that cannot write to disk. A primary would
+// reject writes, but a replica keeps receiving them.
 const mostUnwritten = 64 << 20
 
 func overflows(in info) bool {
 	return !in.master() && in["aof_last_write_status"] == "err" && in.number("aof_buffer_length") > mostUnwritten
 }
 
-// wantsLog: a log of commands is what makes data outlive a loss of power, so that only the
-// parameters can say no.
+// wantsLog reports whether the AOF should be enabled. Data need it to survive a power failure, so
+// only a parameter can disable it.
 func wantsLog(parameters map[string]string) bool {
 	for name, value := range parameters {
 		if d := parameter(name, value); d.name == "appendonly" {
@@ -181,11 +180,11 @@ func (e *Engine) wantsLog() bool {
 	return err != nil || wantsLog(parameters)
 }
 
-// turnLogOn has the running server keep a log of commands, which begins with all that it holds. A
-// start with appendonly would come up empty where there is none yet.
+// turnLogOn enables the AOF at run time, which writes the whole dataset to it. A server started
+// with appendonly and no AOF would come up empty.
 func (e *server) turnLogOn(ctx context.Context, in info) error {
 	e.preset(ctx)
-	again := overflows(in) // one that begins anew keeps nothing in memory until it has room
+	again := overflows(in) // a restarted AOF buffers nothing until there is disk space
 	if in["aof_enabled"] == "1" && !again || in.loading() || !e.wantsLog() {
 		return nil
 	}
@@ -200,19 +199,18 @@ func (e *server) turnLogOn(ctx context.Context, in info) error {
 	return nil
 }
 
-// keepLog has the running server keep a log of commands or, where the parameters want none, go on
-// without the one that it started from.
+// keepLog enables the AOF or, if the parameters disable it, saves a snapshot and turns it off.
 func (e *server) keepLog(ctx context.Context, in info) error {
 	if in["aof_enabled"] != "1" || in.loading() || e.wantsLog() {
 		return e.turnLogOn(ctx, in)
 	}
-	if err := e.snap(ctx); err != nil { // what is on disk is only that log
+	if err := e.snap(ctx); err != nil { // so far the data are only in the AOF
 		return err
 	}
 	return e.client.ConfigSet(ctx, "appendonly", "no").Err()
 }
 
-// reconfigure is configure that leaves the data on disk, whatever the parameters say of the log.
+// reconfigure wraps configure so that the data stay on disk when appendonly changes.
 func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	if !wantsLog(args.Parameters) {
 		err := e.whileRunning(ctx, func(db *server, in info) error {
@@ -232,7 +230,7 @@ func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.
 	return result, err
 }
 
-// whileRunning calls f if there is a server that holds a database.
+// whileRunning calls f if the server is running and initialised, and has not lost its data.
 func (e *Engine) whileRunning(ctx context.Context, f func(*server, info) error) error {
 	db, err := e.dial(ctx)
 	if absent(err) {
@@ -256,7 +254,7 @@ func (e *Engine) whileRunning(ctx context.Context, f func(*server, info) error) 
 	return f(db, in)
 }
 
-// unsaved says why what is acknowledged may not be on disk a second later.
+// unsaved returns why acknowledged writes may not be on disk a second later, or "".
 func (e *Engine) unsaved(in info) string {
 	if !in.loading() && e.beginsLog(in) {
 		if in["aof_last_bgrewrite_status"] == "err" {
@@ -274,15 +272,14 @@ func (e *Engine) unsaved(in info) string {
 	return "the AOF is disabled, so a crash would lose all writes since the last RDB snapshot"
 }
 
-// startsFromLog says whether the next start loads the log of commands, and not the snapshot. The
-// log is what to trust: it is on disk a second after each write. But a server that loads it forgets
-// history and position, so that it needs a full copy from its primary; one that loads the snapshot
-// of a clean stop goes on where it was. So it is the snapshot when that is proven to hold all that
-// the log does.
+// startsFromLog reports whether the next start loads the AOF rather than the RDB snapshot. The AOF
+// is safer, because it is synced every second. But loading it loses the replication ID and offset
+// and forces a full resync, which the snapshot of a clean shutdown avoids. The snapshot is
+// therefore used if it is proven to be as complete as the AOF.
 func (e *Engine) startsFromLog(parameters map[string]string) bool {
 	log, err := e.readLog()
 	if err != nil {
-		return true // and Redis says what is wrong with it
+		return true // let Redis report the problem
 	}
 	if len(log) == 0 {
 		return false
@@ -294,8 +291,8 @@ func (e *Engine) startsFromLog(parameters map[string]string) bool {
 	if err == nil && e.covers(at, log) {
 		return false
 	}
-	// A log that was given up stays on disk: by the parameters, by a person, or by who ran the
-	// server before. Only for those does the clock decide, which may be wrong.
+	// An AOF disabled by a parameter, an operator or a previous manager stays on disk. Only in
+	// those cases do timestamps decide, since the clock may be wrong.
 	began, changed := e.began(), log.changed()
 	marked, closed := e.marked(log)
 	if closed || !wantsLog(parameters) {
@@ -304,11 +301,10 @@ func (e *Engine) startsFromLog(parameters map[string]string) bool {
 	return marked || !began.After(changed)
 }
 
-// closeLog makes the end of the data on disk one that the next start can go on from, see
-// startsFromLog: the log ends here, and the snapshot that the server saves as it stops holds all
-// that is in it. Without that the server would also not stop while its log is written for the first
-// time. Safe says that what the server holds is in its log, or with its primary: then a full disk
-// does not keep it from its end.
+// closeLog disables the AOF before a stop, so that the shutdown snapshot covers it and the next
+// start can use that snapshot (see startsFromLog). Redis would also refuse to stop while writing
+// its initial AOF. safe means that all data are in the AOF or on the primary, in which case a full
+// disk does not prevent the shutdown.
 func (e *server) closeLog(ctx context.Context, in info, safe bool) error {
 	if in["aof_enabled"] != "1" {
 		return nil
@@ -340,22 +336,22 @@ func (e *server) closeLog(ctx context.Context, in info, safe bool) error {
 	return e.write(mark{place: place{in.history(), in.position()}, File: last.name, Seen: last.size, Size: last.size, Most: true})
 }
 
-// stopsSoon notes that the server is made ready for its stop.
+// stopsSoon records that the server is being prepared for a stop.
 func (e *Engine) stopsSoon(in info) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.closed, e.closedAt = in["run_id"], time.Now()
 }
 
-// stops says whether it was, a moment ago.
+// stops reports whether stopsSoon was recently called for this process.
 func (e *Engine) stops(in info) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.closed == in["run_id"] && time.Since(e.closedAt) < stopsWithin
 }
 
-// hasRoom says whether a snapshot of the data has room on the disk, as far as that can be known: it
-// is no longer than the log is.
+// hasRoom reports whether a snapshot is likely to fit on the disk, assuming that it is no larger
+// than the AOF.
 func (e *Engine) hasRoom() bool {
 	log, err := e.readLog()
 	free, err1 := e.free()
@@ -369,7 +365,7 @@ func (e *Engine) hasRoom() bool {
 	return free > uint64(size)
 }
 
-// free is how much room the disk with the data has.
+// free returns the available bytes on the data directory's file system.
 func (e *Engine) free() (uint64, error) {
 	var disk syscall.Statfs_t
 	err := syscall.Statfs(e.cfg.Dir, &disk)

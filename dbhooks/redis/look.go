@@ -10,23 +10,23 @@ import (
 	"ferryman/internal/proc"
 )
 
-// renewed is how old the connection of the looks becomes. A new one shows that the server still
-// lets clients in.
+// renewed is the age at which Status replaces its connection, to check that the server still
+// accepts new clients.
 const renewed = 30 * time.Second
 
-// lookout is what one look leaves to the next.
+// lookout is the state kept between calls to Status.
 type lookout struct {
-	client *client           // nil while none is kept, or a look has it
-	last   ferryman.Instance // as it was seen last
+	client *client           // nil if there is none or it is in use
+	last   ferryman.Instance // the last observation
 	closed bool
 
-	adoption *ferryman.Adoption // as it was found last, at asked
+	adoption *ferryman.Adoption // cached result from the time in asked
 	asked    time.Time
 }
 
-// watch connects for a look: by the connection of the last one, if the process that it belongs to
-// still answers there. So a look costs the server no new connection, and is let in where clients
-// use up all that there are; closed says why nobody else is.
+// watch returns a connection for Status, reusing the previous one if it still works. That saves a
+// connection and works even at maxclients. closed is why the server rejected a new connection, if
+// it did.
 func (e *Engine) watch(ctx context.Context) (db *server, closed, err error) {
 	if e.held != nil {
 		db, err = e.dial(ctx)
@@ -66,7 +66,7 @@ func (e *Engine) take() *client {
 	return c
 }
 
-// keep leaves the connection to the next look.
+// keep saves the connection for the next call to Status.
 func (e *Engine) keep(c *client) {
 	if e.held != nil {
 		return

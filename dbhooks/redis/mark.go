@@ -17,38 +17,38 @@ import (
 	"ferryman/dbhooks"
 )
 
-// mark notes which position a place in the log of commands belongs to, as the log itself does not
-// say it. After a crash the marks tell how far the data reach, in the history in which they were
-// written: Redis begins a new one with each start from a log.
+// mark maps a byte offset in the AOF to a replication offset, which the AOF does not record. After
+// a crash, marks show how far the data reach under their original replication ID; Redis generates a
+// new ID whenever it loads an AOF.
 type mark struct {
 	place
-	Number uint64 `json:"number"` // of marks, each has one more
+	Number uint64 `json:"number"` // sequence number
 	File   string `json:"file"`
-	Size   int64  `json:"size"` // of the file when it holds all up to this position, and nothing after it
-	Seen   int64  `json:"seen"` // how much of that was there already
-	Sum    uint32 `json:"sum"`  // of the end of what was there: by it a mark knows its own log again
-	// Most tells that the log was closed there, at this position or before it.
+	Size   int64  `json:"size"` // file size that corresponds exactly to the position
+	Seen   int64  `json:"seen"` // bytes of Size already written to the file
+	Sum    uint32 `json:"sum"`  // checksum of the bytes before Seen; identifies the AOF
+	// Most means that the AOF was closed here, at or before this position.
 	Most bool `json:"most,omitempty"`
 }
 
-// The marks are lines of one length, so that one is written in the place of the oldest: that takes
-// one sync, no room on a full disk, and hurts no other.
+// Marks are fixed-length lines, and a new one overwrites the oldest. That takes one sync, works on
+// a full disk and cannot damage other marks.
 const (
 	marksName  = "ferryman-positions"
 	markLength = 512
 	markCount  = 8
 	markEvery  = 900 * time.Millisecond
-	markTime   = 100 * time.Millisecond // a disk that takes longer to sync is not waited for
+	markTime   = 100 * time.Millisecond // longest wait for a sync
 )
 
 // marker writes marks, one at a time.
 type marker struct {
-	mu   sync.Mutex // held while one is written
+	mu   sync.Mutex // held while writing a mark
 	last mark
 	at   time.Time
 }
 
-// marks are those that were made, the newest first.
+// marks returns the recorded marks, newest first.
 func (e *Engine) marks() []mark {
 	raw, err := os.ReadFile(filepath.Join(e.cfg.Dir, marksName))
 	if err != nil {
@@ -65,16 +65,16 @@ func (e *Engine) marks() []mark {
 	return all
 }
 
-// reached returns the mark of the newest position that the log certainly reaches.
+// reached returns the newest mark that the AOF certainly covers.
 func (e *Engine) reached(log commandLog) (mark, bool) {
 	if len(log) == 0 {
 		return mark{}, false
 	}
 	for _, m := range e.marks() {
 		i := slices.IndexFunc(log, func(f logFile) bool { return f.name == m.File })
-		// What was written anew since holds all that came before it.
+		// An AOF that was rewritten after the mark contains everything before it.
 		anew := i < 0 && len(log) > 1 && number(m.File) > 0 && number(m.File) < number(log[1].name)
-		// Size is more than there is where the end was not on disk yet when the power went.
+		// Size exceeds the file's size if a power failure lost the end of the file.
 		if !m.Most && (anew || i >= 0 && m.Size <= log[i].size && e.knows(m)) {
 			return m, true
 		}
@@ -82,7 +82,7 @@ func (e *Engine) reached(log commandLog) (mark, bool) {
 	return mark{}, false
 }
 
-// covers says whether data that reach this place are proven to hold all that the log does.
+// covers reports whether data that reach at are proven to contain the whole AOF.
 func (e *Engine) covers(at place, log commandLog) bool {
 	last := log[len(log)-1]
 	return slices.ContainsFunc(e.marks(), func(m mark) bool {
@@ -90,8 +90,8 @@ func (e *Engine) covers(at place, log commandLog) bool {
 	})
 }
 
-// marked says whether the log was written under this engine's eyes, and whether it was seen that
-// the server had closed it and went on.
+// marked reports whether this AOF has any marks, and whether one shows that the server closed it
+// and kept running.
 func (e *Engine) marked(log commandLog) (marked, closed bool) {
 	end := log[len(log)-1]
 	for _, m := range e.marks() {
@@ -103,17 +103,16 @@ func (e *Engine) marked(log commandLog) (marked, closed bool) {
 	return marked, closed
 }
 
-// knows says whether the mark was made in the log that is here.
+// knows reports whether the mark belongs to the AOF on disk.
 func (e *Engine) knows(m mark) bool {
 	sum, err := e.sumBefore(m.File, m.Seen)
 	return err == nil && sum == m.Sum
 }
 
-// measure finds the place in the log that belongs to the position in INFO, given the log's files as
-// they were before and after that was asked. What Redis counts as the log's size are these files
-// and nothing else; where that is not so there is no mark.
+// measure returns the mark for the offset in INFO, given the AOF files before and after INFO was
+// read. It fails if aof_current_size does not match the sizes of those files.
 func (e *Engine) measure(before, after commandLog, in info) (m mark, ok bool) {
-	if in["aof_enabled"] == "0" && !in.loading() && len(after) > 0 { // a person turned it off
+	if in["aof_enabled"] == "0" && !in.loading() && len(after) > 0 { // disabled by an operator
 		end := after[len(after)-1]
 		return mark{place: place{in.history(), in.position()}, File: end.name, Seen: end.size, Size: end.size, Most: true}, true
 	}
@@ -128,11 +127,12 @@ func (e *Engine) measure(before, after commandLog, in info) (m mark, ok bool) {
 	if size < before[last].size || size > after[last].size {
 		return mark{}, false
 	}
-	return mark{place: place{in.history(), in.position()}, File: after[last].name, Seen: size, Size: size + int64(in.number("aof_buffer_length"))}, true
+	return mark{place: place{in.history(), in.position()}, File: after[last].name, Seen: size,
+		Size: size + int64(in.number("aof_buffer_length"))}, true
 }
 
-// note writes a mark, if one is due. It returns when that is on disk, or soon: a disk that is busy
-// must not make the database look as if it hung.
+// note writes a mark if one is due. It waits at most markTime for the sync, so that a busy disk
+// does not make the database appear hung.
 func (e *Engine) note(before commandLog, in info) {
 	if in.untouched() || in[claimed] != "" || !e.marker.mu.TryLock() {
 		return
@@ -142,17 +142,17 @@ func (e *Engine) note(before commandLog, in info) {
 	last := e.marker.last
 	last.Number, last.Sum = 0, 0
 	if m.Most && last.Most {
-		last.place = m.place // where a log was closed is noted once
+		last.place = m.place // record a closed AOF only once
 	}
 	if err != nil || !ok || m == last || time.Since(e.marker.at) < markEvery {
 		e.marker.mu.Unlock()
 		return
 	}
 	done := make(chan struct{})
-	go func() { // ends with the disk's answer
+	go func() { // exits when the sync returns
 		defer close(done)
 		defer e.marker.mu.Unlock()
-		_ = e.write(m) // the mark before it stays, which says less
+		_ = e.write(m) // on failure, the previous mark is still valid
 	}()
 	late := time.NewTimer(markTime)
 	defer late.Stop()
@@ -162,10 +162,10 @@ func (e *Engine) note(before commandLog, in info) {
 	}
 }
 
-// write puts the mark in the place of the oldest; the caller holds the marker.
+// write overwrites the oldest mark with m. The caller must hold e.marker.mu.
 func (e *Engine) write(m mark) error {
 	newest := uint64(0)
-	if all := e.marks(); len(all) > 0 { // the guard, and who stops the database, write marks too
+	if all := e.marks(); len(all) > 0 { // the guard and the stop command also write marks
 		newest = all[0].Number
 	}
 	sum, err := e.sumBefore(m.File, m.Seen)
@@ -202,7 +202,7 @@ func (e *Engine) write(m mark) error {
 	return nil
 }
 
-// markEnd makes a mark where the log ends, while nobody writes.
+// markEnd marks the end of the AOF. Writes must be blocked.
 func (e *server) markEnd(ctx context.Context) error {
 	before, err := e.readLog()
 	if err != nil {
@@ -237,9 +237,9 @@ func (e *server) look(ctx context.Context) (info, error) {
 	return in, nil
 }
 
-// claim gives the data the history and the position that they had before the server loaded them, as
-// far as that is certain, until it gets writes or follows another: a server that loads its log of
-// commands begins a history of its own, which compares with nobody's.
+// claim restores in INFO the replication ID and offset that the data had before they were loaded,
+// as far as those are certain. A server that loads its AOF gets a new ID, which is comparable with
+// no other. The claim lasts until the server takes writes or replicates.
 func (e *Engine) claim(in info) {
 	if !in.untouched() {
 		return
@@ -261,13 +261,13 @@ func (e *Engine) claim(in info) {
 	}
 }
 
-// originSetting is a text that Redis keeps for as long as its process lives, and has no use for
-// outside of its own cluster mode.
+// originSetting is a string setting that Redis keeps for the life of the process and uses only in
+// cluster mode.
 const originSetting = "cluster-announce-ip"
 
-// setOrigin tells other instances what the history of these data was before a promotion, and how
-// far they certainly reach there. Redis itself says it for as long as no replica asks for a copy of
-// a process that never was one.
+// setOrigin publishes the replication ID and offset from before a promotion to other instances. If
+// the process never was a connected replica, Redis itself reports them only until a replica
+// requests a full resync.
 func (e *server) setOrigin(ctx context.Context, at place) error {
 	text := ""
 	if at.History != "" {
@@ -281,7 +281,7 @@ func getOrigin(ctx context.Context, c *client) (string, error) {
 	return v[originSetting], err
 }
 
-// forget drops the marks, of data in whose place others come.
+// forget deletes the marks when the data are replaced.
 func (e *Engine) forget() error {
 	e.marker.mu.Lock()
 	defer e.marker.mu.Unlock()

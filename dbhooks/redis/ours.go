@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// own are the lines of the redis.conf that the host names, if it does.
+// own returns the directives of the host's redis.conf, if one is configured.
 func (e *Engine) own() ([]directive, error) {
 	path := e.cfg.Extra[ConfigFile]
 	if path == "" {
@@ -27,7 +27,8 @@ func (e *Engine) Changes() ([]Change, error) {
 	return changes, err
 }
 
-// ours are the lines that come last, so that nothing overrules them; said are those before.
+// ours returns Ferryman's directives, which come last so that nothing overrides them. said holds
+// the preceding directives.
 func (e *Engine) ours(said []directive) ([]directive, error) {
 	host, port, err := net.SplitHostPort(e.cfg.Bind())
 	if err != nil {
@@ -49,7 +50,7 @@ func (e *Engine) ours(said []directive) ([]directive, error) {
 		}
 		set("port", plain)
 		set("tls-port", port)
-		set("tls-replication", "yes") // replicas come by the same address
+		set("tls-replication", "yes") // replicas use the same address
 	}
 	set("dir", e.cfg.Dir)
 	set("dbfilename", snapshotName)
@@ -57,39 +58,41 @@ func (e *Engine) ours(said []directive) ([]directive, error) {
 	set("replicaof", nobodyHost, nobodyPort)
 	set("replica-announce-ip", announceHost)
 	set("replica-announce-port", announcePort)
-	set("repl-backlog-ttl", "0")       // the history must not change because replicas were away
-	set("shutdown-on-sigterm", "save") // with the replication position, for a partial resynchronisation
+	set("repl-backlog-ttl", "0")       // keep the replication ID while replicas are disconnected
+	set("shutdown-on-sigterm", "save") // saves the offset, for a partial resync
 	return append(ours, e.login(said)...), nil
 }
 
-// login lets the agent and the replicas in. Who else may come in is for the host's own users to
-// say, where it has some.
+// login returns the directives that let the agent and the replicas log in. The host's own users, if
+// any, control all other access.
 func (e *Engine) login(said []directive) []directive {
 	if e.cfg.CurrentPassword() == "" {
 		return nil
 	}
 	user := cmp.Or(e.cfg.Username, "default")
-	defined := slices.ContainsFunc(said, func(d directive) bool { return d.name == "user" && len(d.args) > 0 && d.args[0] == user })
+	defined := slices.ContainsFunc(said, func(d directive) bool {
+		return d.name == "user" && len(d.args) > 0 && d.args[0] == user
+	})
 	file, _ := last(said, "aclfile")
 	lines := []directive{{name: "masterauth", args: []string{e.cfg.CurrentPassword()}}}
 	if e.cfg.Username != "" {
 		lines = append(lines, directive{name: "masteruser", args: []string{user}})
 	}
 	if defined || file.value() != "" {
-		return lines // Redis takes users from one place only
+		return lines // Redis accepts users from only one source
 	}
 	password := e.cfg.CurrentPassword()
 	if e.cfg.Username != "" {
-		lines = append(lines, directive{name: "user", args: []string{user, "on", ">" + e.cfg.CurrentPassword(), "~*", "&*", "+@all"}})
+		lines = append(lines,
+			directive{name: "user", args: []string{user, "on", ">" + e.cfg.CurrentPassword(), "~*", "&*", "+@all"}})
 		if d, ok := last(said, "requirepass"); ok {
-			password = d.value() // of those who name no user
+			password = d.value() // the default user's password
 		}
 	}
 	return append(lines, directive{name: "requirepass", args: []string{password}})
 }
 
-// addresses are those that a server binds: the one where others reach it, and what is said beside
-// that.
+// addresses returns the addresses to bind: host, and any others from the bind directive in said.
 func addresses(host string, said []directive) []string {
 	d, ok := last(said, "bind")
 	if !ok || d.value() == "" {
@@ -103,7 +106,7 @@ func addresses(host string, said []directive) []string {
 	}
 	all := []string{host}
 	for _, address := range strings.Fields(d.value()) {
-		plain := strings.TrimPrefix(address, "-") // it may be missing on this host
+		plain := strings.TrimPrefix(address, "-") // "-" marks an optional address
 		switch same := strings.Contains(plain, ":") == strings.Contains(ip, ":"); {
 		case same && (plain == ip || plain == host || everywhere(ip)): // bound already
 		case same && everywhere(plain):
@@ -115,7 +118,7 @@ func addresses(host string, said []directive) []string {
 	return all
 }
 
-// everywhere tells that an address means all of its family.
+// everywhere reports whether address is a wildcard.
 func everywhere(address string) bool {
 	return slices.Contains([]string{"*", "0.0.0.0", "::*", "::"}, address)
 }

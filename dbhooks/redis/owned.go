@@ -10,9 +10,9 @@ import (
 type Change struct {
 	At      string // file:line
 	Line    string // without passwords
-	Now     string // the line that holds instead; empty where the server's default does
+	Now     string // the replacement line; empty if the server's default applies
 	Why     string
-	Refused bool // the server is not started with it: Why says what to do
+	Refused bool // the line prevents a start; Why gives the remedy
 }
 
 func (c Change) String() string {
@@ -25,20 +25,20 @@ func (c Change) String() string {
 	return fmt.Sprintf("%s: %s: will be replaced by `%s`: %s", c.At, c.Line, c.Now, c.Why)
 }
 
-// rule is what becomes of a directive that is not the user's alone. As a parameter of the desired
-// state it is refused.
+// rule describes a directive that Ferryman manages. By default, it is rejected as a parameter of
+// the desired state.
 type rule struct {
-	harmless string // the value that is as good as none
-	allowed  bool   // a parameter may say what is harmless
-	refused  bool   // the server is not started with another value; otherwise Ferryman's own holds
-	quiet    bool   // nobody notices the difference
-	replaced bool   // it holds unless Ferryman has one
-	wish     bool   // a parameter may say anything: only the host's own file does not count
+	harmless string // the value that is equivalent to omitting the directive
+	allowed  bool   // a parameter may set the harmless value
+	refused  bool   // any other value prevents a start instead of being overridden
+	quiet    bool   // override without reporting it
+	replaced bool   // keep the host's value unless Ferryman sets one
+	wish     bool   // a parameter may set any value; only the host's file is overridden
 	why      string
 }
 
-// rules are by the newest name of each directive. What a server is told while it runs must not be
-// undone by a line here, above all a fence.
+// rules is keyed by canonical directive name (see newest). The configuration must not undo settings
+// made at run time, above all a fence.
 var rules = map[string]rule{
 	"bind": {why: "other nodes must be able to connect to database.address"},
 	"port": {why: "the port is taken from database.address and database.listen"},
@@ -55,11 +55,12 @@ var rules = map[string]rule{
 		why: "Redis must run in the foreground so that its supervisor notices when it exits"},
 	"supervised": {quiet: true, allowed: true, harmless: "no",
 		why: "Redis must run in the foreground so that its supervisor notices when it exits"},
-	"replicaof":                {why: "Ferryman chooses the primary"},
-	"replica-read-only":        {harmless: "yes", why: "only the primary may accept writes"},
-	"replica-serve-stale-data": {harmless: "yes", allowed: true, why: "a replica must respond to its agent while the primary is down"},
-	"min-replicas-to-write":    {harmless: "0", why: "Ferryman uses this setting to fence a primary (block its writes)"},
-	"min-replicas-max-lag":     {harmless: "10", why: "Ferryman uses this setting to fence a primary (block its writes)"},
+	"replicaof":         {why: "Ferryman chooses the primary"},
+	"replica-read-only": {harmless: "yes", why: "only the primary may accept writes"},
+	"replica-serve-stale-data": {harmless: "yes", allowed: true,
+		why: "a replica must respond to its agent while the primary is down"},
+	"min-replicas-to-write": {harmless: "0", why: "Ferryman uses this setting to fence a primary (block its writes)"},
+	"min-replicas-max-lag":  {harmless: "10", why: "Ferryman uses this setting to fence a primary (block its writes)"},
 	"repl-ping-replica-period": {harmless: pingPeriod,
 		why: "Ferryman controls replication pings, because a ping after the old " +
 			"primary is fenced would force a full resync"},
@@ -73,7 +74,8 @@ var rules = map[string]rule{
 	"replica-announce-ip":   {why: "replicas announce database.address"},
 	"replica-announce-port": {why: "replicas announce database.address"},
 	"tls-replication": {harmless: "no", allowed: true, refused: true,
-		why: "replicas connect to database.address; for TLS replication, put the tls-port in that address and set database.tls_ca_file"},
+		why: "replicas connect to database.address; for TLS replication, put the tls-port in that " +
+			"address and set database.tls_ca_file"},
 	"tls-port": {replaced: true, wish: true,
 		why: "when database.tls_ca_file is set, the TLS port is taken from database.address and database.listen"},
 	originSetting: {quiet: true, why: "Ferryman uses this setting to store the replication ID that the server " +
@@ -83,16 +85,16 @@ var rules = map[string]rule{
 		why: "this is a Sentinel configuration, not a Redis server configuration"},
 }
 
-// needed are the commands that the engine, or a replica, gives a server.
+// needed lists the commands that the engine and the replicas use.
 var needed = []string{
-	"auth", "bgsave", "client", "config", "hello", "info", "lastsave", "ping", "psync", "replconf", "replicaof", "select", "slaveof", "sync", "time", "wait",
+	"auth", "bgsave", "client", "config", "hello", "info", "lastsave", "ping", "psync", "replconf", "replicaof",
+	"select", "slaveof", "sync", "time", "wait",
 }
 
-// secret are directives whose values nobody is shown.
+// secret lists the directives whose values are never shown.
 var secret = []string{"requirepass", "masterauth", "user", "tls-key-file-pass", "tls-client-key-file-pass"}
 
-// newest is the name of a directive that every supported release understands, or would: older ones
-// are other names of it.
+// newest returns the canonical name of a directive, resolving aliases such as slaveof.
 func newest(name string) string {
 	name = strings.ToLower(name)
 	switch name {
@@ -104,7 +106,7 @@ func newest(name string) string {
 	return strings.ReplaceAll(name, "slave", "replica")
 }
 
-// unfit says why a line cannot be used, wherever it comes from; empty when it can.
+// unfit returns why a directive is unsupported, whatever its source, or "".
 func unfit(d directive) string {
 	name, value := newest(d.name), strings.ToLower(strings.Join(d.args, " "))
 	if r, ok := rules[name]; ok && r.refused && value != r.harmless {
@@ -117,8 +119,8 @@ func unfit(d directive) string {
 	return ""
 }
 
-// overrule divides the host's own lines into those that hold and those that do not; ours are the
-// lines that Ferryman adds.
+// overrule splits the host's directives into those that are kept and those that are overridden or
+// rejected. ours holds Ferryman's directives.
 func overrule(own, ours []directive) (hold []directive, changes []Change) {
 	for _, d := range own {
 		shown := d

@@ -15,14 +15,15 @@ import (
 	"ferryman"
 )
 
-// several are the directives of more than one argument. A value of the desired state is what CONFIG
-// SET takes: one text, also where a file has words.
+// several lists the directives that take several arguments. A parameter gives them as one string,
+// as CONFIG SET does.
 var several = []string{
-	"bind", "client-output-buffer-limit", "latency-tracking-info-percentiles", "oom-score-adj-values", "save", "shutdown-on-sigint", "shutdown-on-sigterm",
+	"bind", "client-output-buffer-limit", "latency-tracking-info-percentiles", "oom-score-adj-values", "save",
+	"shutdown-on-sigint", "shutdown-on-sigterm",
 }
 
-// parameter is the line that a parameter of the desired state stands for. A value that is quoted as
-// in a redis.conf means what it would mean there.
+// parameter converts a parameter of the desired state to a directive. Quotes mean the same as in
+// redis.conf.
 func parameter(name, value string) directive {
 	d := directive{name: strings.ToLower(name), args: []string{value}}
 	words, err := splitArgs(value)
@@ -38,14 +39,14 @@ func parameter(name, value string) directive {
 	return d
 }
 
-// value is what CONFIG SET takes.
+// value returns the arguments in the form that CONFIG SET takes.
 func (d directive) value() string { return strings.Join(d.args, " ") }
 
-// ownFile are directives that a server reads from its file only, and that concern a host: no
-// parameter names them.
+// ownFile lists host-specific directives that Redis reads only from a file. They cannot be
+// parameters.
 var ownFile = []string{"include", "loadmodule", "rename-command", "user"}
 
-// refusedParameters says which cannot be parameters, whatever the server is.
+// refusedParameters returns a message for each parameter that is invalid on any server.
 func refusedParameters(parameters map[string]string) []string {
 	var wrong []string
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
@@ -64,7 +65,7 @@ func refusedParameters(parameters map[string]string) []string {
 	return wrong
 }
 
-// refused are the lines of the host's own file with which no server is started.
+// refused returns a message for each line of the host's file that prevents a start.
 func refused(changes []Change) []string {
 	var wrong []string
 	for _, c := range changes {
@@ -75,8 +76,8 @@ func refused(changes []Change) []string {
 	return wrong
 }
 
-// check says what is wrong with the configuration that the parameters lead to, if anything: by the
-// rules, and then by the program that is to run with it, where that is known.
+// check returns the problems of the configuration that parameters would produce. It applies the
+// rules and then, if program is known, tests the configuration with it.
 func (e *Engine) check(ctx context.Context, program string, parameters map[string]string) ([]string, error) {
 	if wrong := refusedParameters(parameters); len(wrong) > 0 {
 		return wrong, nil
@@ -102,7 +103,7 @@ func (e *Engine) check(ctx context.Context, program string, parameters map[strin
 	}
 	wrong, err := e.trial(ctx, program, lines, e.admits)
 	switch {
-	case errors.Is(err, errTrial): // it will be seen when it starts
+	case errors.Is(err, errTrial): // the real start will show any problem
 		return nil, nil
 	case err != nil || wrong == "":
 		return nil, err
@@ -110,7 +111,7 @@ func (e *Engine) check(ctx context.Context, program string, parameters map[strin
 	return []string{wrong}, nil
 }
 
-// admits says why the agent, or more than those who know the password, would be let in or not.
+// admits returns why the agent cannot log in, or "".
 func (e *Engine) admits(ctx context.Context, c *client) (string, error) {
 	if err := c.Info(ctx).Err(); err != nil {
 		return "the agent cannot log in: " + err.Error(), nil
@@ -118,15 +119,15 @@ func (e *Engine) admits(ctx context.Context, c *client) (string, error) {
 	return "", nil
 }
 
-// configure applies all parameters; those that are not named go back to their defaults with the
-// next restart. A server that does not run has them from its next start on.
+// configure applies the parameters. Omitted ones revert to their defaults at the next restart. A
+// stopped server gets them at its next start.
 func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	var result ferryman.Result
 	old, err := e.parameters()
 	if err != nil {
 		return result, err
 	}
-	program, _ := e.program(args.Home) // where there is none, its start says so
+	program, _ := e.program(args.Home) // a missing program is reported at the start
 	db, err := e.dial(ctx)
 	running := err == nil
 	if running {
@@ -139,7 +140,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	} else if !absent(err) {
 		return result, err
 	} else if maps.Equal(old, args.Parameters) && e.written(args.Parameters) {
-		return result, nil // tried before: the clients of a primary that crashed wait
+		return result, nil // already checked; do not delay the restart of a crashed primary
 	}
 	wrong, err := e.check(ctx, program, args.Parameters)
 	if err != nil {
@@ -166,7 +167,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	return result, e.writeConfig(args.Parameters)
 }
 
-// written tells whether the configuration that the parameters lead to is there already.
+// written reports whether the configuration file already matches the parameters.
 func (e *Engine) written(parameters map[string]string) bool {
 	lines, _, err := e.configuration(parameters)
 	if err != nil {
@@ -176,8 +177,7 @@ func (e *Engine) written(parameters map[string]string) bool {
 	return err == nil && bytes.Equal(now, render(lines))
 }
 
-// apply changes what can be changed while the server runs, and says whether something is left for a
-// restart.
+// apply sets the parameters that can change at run time and reports whether a restart is needed.
 func (e *server) apply(ctx context.Context, old, parameters map[string]string) (restart bool, err error) {
 	for name := range old {
 		if _, ok := parameters[name]; !ok {
@@ -201,7 +201,7 @@ func (e *server) apply(ctx context.Context, old, parameters map[string]string) (
 	}
 	if _, ok := parameters["repl-timeout"]; ok {
 		if fenced, err := e.refusesWrites(ctx); err != nil || fenced {
-			return restart, err // it pings again once writes are allowed
+			return restart, err // allowWrites restores the pings
 		}
 		period, err := e.pings(ctx)
 		if err != nil {
@@ -212,7 +212,7 @@ func (e *server) apply(ctx context.Context, old, parameters map[string]string) (
 	return restart, nil
 }
 
-// runsWith says what the server runs without, of the parameters.
+// runsWith describes the first parameter that is not in effect, or returns "".
 func (e *server) runsWith(ctx context.Context, program string, parameters map[string]string) (missing string, err error) {
 	differs := func(now map[string]string, wanted map[string]directive) string {
 		for _, name := range slices.Sorted(maps.Keys(wanted)) {
@@ -226,8 +226,8 @@ func (e *server) runsWith(ctx context.Context, program string, parameters map[st
 	}
 	wanted := map[string]directive{}
 	for name, value := range parameters {
-		// The first follows from the limits of the process, too; the second is turned on once there
-		// are data, see unsaved.
+		// maxclients also depends on the process's limits, and appendonly is enabled only once
+		// there are data (see unsaved).
 		if d := parameter(name, value); d.name != "maxclients" && d.name != "appendonly" {
 			wanted[d.name] = d
 		}
@@ -240,7 +240,8 @@ func (e *server) runsWith(ctx context.Context, program string, parameters map[st
 	if err != nil || differs(now, wanted) == "" {
 		return "", err
 	}
-	// It may only call them otherwise, as 2gb is 2147483648: how, it says itself.
+	// The values may differ only in notation (2gb is 2147483648). Let a temporary server normalize
+	// them.
 	lines, _, err := e.configuration(parameters)
 	if err != nil {
 		return "", err
@@ -248,7 +249,7 @@ func (e *server) runsWith(ctx context.Context, program string, parameters map[st
 	wrong, err := e.trial(ctx, program, lines, func(ctx context.Context, c *client) (string, error) {
 		meant, err := values(ctx, c, names)
 		for name, value := range meant {
-			if !slices.Contains(files, name) { // the trial has whole paths
+			if !slices.Contains(files, name) { // the trial uses absolute paths
 				wanted[name] = directive{args: []string{value}}
 			}
 		}

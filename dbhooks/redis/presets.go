@@ -10,20 +10,20 @@ import (
 	"syscall"
 )
 
-// preset is a directive that a server runs with unless somebody says otherwise: its host's own
-// redis.conf, a parameter, or a person while it runs.
+// preset is a default that applies unless the host's redis.conf, a parameter or an operator's
+// CONFIG SET overrides it.
 type preset struct {
 	name  string
-	usual []string // what servers have to which nobody said anything
+	usual []string // the servers' built-in defaults
 	value string
 }
 
-// presets are known to every release of Redis from 7.0 on, and of Valkey. Said is what else there
-// is in the configuration.
+// presets returns the presets for the configuration in said. Redis 7.0 and newer and Valkey support
+// all of them.
 func presets(said []directive) []preset {
 	all := []preset{
-		// A replica would end at the first command that it cannot log, and after each start again.
-		// It serves its readers, and Refuses says that its disk is full.
+		// By default, a replica exits whenever it cannot write a command to its AOF. With this, it
+		// keeps serving reads, and Refuses reports the full disk.
 		{"replica-ignore-disk-write-errors", []string{"no"}, "yes"},
 	}
 	if size := backlog(said); size > 0 {
@@ -32,16 +32,16 @@ func presets(said []directive) []preset {
 	return all
 }
 
-// The backlog is what the primary keeps of the commands that it sent: a replica that was away for
-// longer needs a full copy. How long a restart takes grows with the data, so that a share of the
-// memory is enough for the same rate of writes on every host. Redis counts it towards maxmemory.
+// A replica that misses more than the replication backlog needs a full resync. Restart time grows
+// with the dataset, so a fixed share of memory covers the same write rate on every host. Redis
+// counts the backlog towards maxmemory.
 const (
 	backlogShare = 32
 	mostBacklog  = 512 << 20
-	leastBacklog = 10 << 20 // below that a full copy costs little, and the server's own default stays
+	leastBacklog = 10 << 20 // below this, a full resync is cheap and the default stays
 )
 
-// backlog is the size for a server of this host; zero leaves it to the server.
+// backlog returns the backlog size for this host, or 0 for the server's default.
 func backlog(said []directive) uint64 {
 	limit, _ := last(said, "maxmemory")
 	most := memorySize(limit.value())
@@ -55,11 +55,12 @@ func backlog(said []directive) uint64 {
 	return size
 }
 
-// memorySize reads a size as Redis does; what it would refuse is zero.
+// memorySize parses a size as Redis does. It returns 0 for an invalid one.
 func memorySize(text string) uint64 {
 	text = strings.ToLower(text)
 	digits := strings.TrimRight(text, "bkmg")
-	unit := map[string]uint64{"": 1, "b": 1, "k": 1e3, "kb": 1 << 10, "m": 1e6, "mb": 1 << 20, "g": 1e9, "gb": 1 << 30}[text[len(digits):]]
+	unit := map[string]uint64{"": 1, "b": 1, "k": 1e3, "kb": 1 << 10, "m": 1e6, "mb": 1 << 20, "g": 1e9,
+		"gb": 1 << 30}[text[len(digits):]]
 	n, err := strconv.ParseUint(digits, 10, 64)
 	if err != nil || unit == 0 || n > math.MaxUint64/unit {
 		return 0
@@ -67,7 +68,7 @@ func memorySize(text string) uint64 {
 	return n * unit
 }
 
-// hostMemory is that of the host, or of the container.
+// hostMemory returns the host's memory or the cgroup's limit, whichever is smaller.
 func hostMemory() uint64 {
 	var host syscall.Sysinfo_t
 	if syscall.Sysinfo(&host) != nil {
@@ -84,8 +85,8 @@ func hostMemory() uint64 {
 	return most
 }
 
-// preset gives a running server what its next start has by itself. Where that fails the next start
-// is soon enough.
+// preset applies the presets to a running server. Errors are ignored, because the next start
+// applies them anyway.
 func (e *server) preset(ctx context.Context) {
 	now, err := e.client.ConfigGet(ctx, "repl*").Result()
 	if err != nil {

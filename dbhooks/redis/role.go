@@ -15,10 +15,10 @@ import (
 var errLost = errors.New("the server started without data because no RDB or AOF file was found; " +
 	"it must be cloned from another node")
 
-// pauseWrites is how long clients are held before they are refused, when nothing follows a fence.
+// pauseWrites is how long a fence blocks writing clients before they get errors.
 const pauseWrites = 30 * time.Second
 
-// initialise only notes that there is a database: an empty server is one.
+// initialise records that a database exists. An empty server needs no other setup.
 func (e *server) initialise(ctx context.Context, st state, in info) (ferryman.Result, error) {
 	switch {
 	case st.Initialised && st.Epoch == 0 && !in.hasData():
@@ -32,7 +32,7 @@ func (e *server) initialise(ctx context.Context, st state, in info) (ferryman.Re
 	return ferryman.Result{History: in.history(), Position: in.position()}, errors.Join(e.save(st), e.turnLogOn(ctx, in))
 }
 
-// promotable says why the data that are here cannot be those of a primary.
+// promotable returns an error if the local data do not allow a promotion.
 func (e *server) promotable(st state, in info) error {
 	switch {
 	case !st.Initialised:
@@ -75,7 +75,7 @@ func (e *server) promote(ctx context.Context, st state, in info, args ferryman.A
 	if err := e.acceptWrites(ctx); err != nil {
 		return result, err
 	}
-	_ = e.turnLogOn(ctx, in) // Status says it where that fails: a primary that has no room on its disk is better than none
+	_ = e.turnLogOn(ctx, in) // Status reports a failure; a primary with a full disk beats none
 	e.setDiverged("")
 	if in, err = ask(ctx, e.client); err != nil {
 		return result, err
@@ -87,25 +87,25 @@ func (e *server) promote(ctx context.Context, st state, in info, args ferryman.A
 	return ferryman.Result{History: in.history(), Position: in.position()}, nil
 }
 
-// fence: see the package comment for why in this order.
+// fence blocks writes and returns the final offset. The package comment explains the order.
 func (e *server) fence(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
 	marker, err := st.Fence(args.Epoch)
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if in.master() { // before the marker, which a slow disk may hold up for longer than there is time
+	if in.master() { // first, because saving the marker on a slow disk could miss the deadline
 		if err := e.forbidWrites(ctx); err != nil {
 			return ferryman.Result{}, err
 		}
 	}
 	if marker != st.Marker {
 		st.Marker = marker
-		// A full disk takes no note, and is a reason to fence. The server accepts no writes all the
-		// same, nor does any that is started after it.
+		// A full disk must not prevent a fence. Even without the marker, this process rejects
+		// writes and the next one starts read-only.
 		if err := e.save(st); err != nil && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 			return ferryman.Result{}, err
 		}
-		// A promotion may have looked at the marker just before, and allowed them again.
+		// A concurrent promotion may have read the old marker and enabled writes again.
 		if refuses, err := e.refusesWrites(ctx); err != nil || in.master() && !refuses {
 			if err = errors.Join(err, e.forbidWrites(ctx)); err != nil {
 				return ferryman.Result{}, err
@@ -133,12 +133,11 @@ func (e *server) unfence(ctx context.Context, st state, in info, args ferryman.A
 		return ferryman.Result{}, nil
 	}
 	err = e.acceptWrites(ctx)
-	_ = e.turnLogOn(ctx, in) // a stop that was called off may have closed it
+	_ = e.turnLogOn(ctx, in) // a canceled stop may have disabled the AOF
 	return ferryman.Result{}, err
 }
 
-// acceptWrites allows them and looks at the marker once more: a fence that was set meanwhile
-// stands.
+// acceptWrites enables writes, then rechecks the marker so that a concurrent fence is not undone.
 func (e *server) acceptWrites(ctx context.Context) error {
 	if err := e.allowWrites(ctx); err != nil {
 		return err
@@ -149,7 +148,7 @@ func (e *server) acceptWrites(ctx context.Context) error {
 	return nil
 }
 
-// forbidWrites is the fence as the server knows it.
+// forbidWrites applies the fence to the running server.
 func (e *server) forbidWrites(ctx context.Context) error {
 	if err := e.client.Do(ctx, "client", "pause", pauseWrites.Milliseconds(), "write").Err(); err != nil {
 		return err
@@ -158,24 +157,25 @@ func (e *server) forbidWrites(ctx context.Context) error {
 }
 
 func (e *server) closeToWrites(ctx context.Context) error {
-	return e.client.Do(ctx, "config", "set", "min-replicas-to-write", unreachable, "min-replicas-max-lag", "10", "repl-ping-replica-period", pingNever).Err()
+	return e.client.Do(ctx, "config", "set", "min-replicas-to-write", unreachable, "min-replicas-max-lag", "10",
+		"repl-ping-replica-period", pingNever).Err()
 }
 
-// allowWrites undoes what fence, or a stop that was called off, did to the server. A replica
-// refuses writes with it as without it.
+// allowWrites undoes the settings of a fence or a canceled stop. A replica stays read-only.
 func (e *server) allowWrites(ctx context.Context) error {
 	period, err := e.pings(ctx)
 	if err != nil {
 		return err
 	}
-	if err := e.client.Do(ctx, "config", "set", "min-replicas-to-write", "0", "repl-ping-replica-period", period, "shutdown-on-sigterm", "save").Err(); err != nil {
+	if err := e.client.Do(ctx, "config", "set", "min-replicas-to-write", "0", "repl-ping-replica-period",
+		period, "shutdown-on-sigterm", "save").Err(); err != nil {
 		return err
 	}
 	return e.client.Do(ctx, "client", "unpause").Err()
 }
 
-// pings is how often a primary has to ping, in seconds, so that replicas do not take an idle one
-// for dead: usually, or thrice within repl-timeout.
+// pings returns the ping period in seconds that keeps replicas from timing out on an idle primary:
+// the default, or a third of repl-timeout if that is shorter.
 func (e *server) pings(ctx context.Context) (string, error) {
 	set, err := e.client.ConfigGet(ctx, "repl-timeout").Result()
 	if err != nil {
@@ -188,7 +188,7 @@ func (e *server) pings(ctx context.Context) (string, error) {
 	return pingPeriod, nil
 }
 
-// refusesWrites says whether the fence stands.
+// refusesWrites reports whether the running server is fenced.
 func (e *server) refusesWrites(ctx context.Context) (bool, error) {
 	v, err := e.client.ConfigGet(ctx, "min-replicas-to-write").Result()
 	if err != nil {
@@ -197,12 +197,11 @@ func (e *server) refusesWrites(ctx context.Context) (bool, error) {
 	return v["min-replicas-to-write"] == unreachable, nil
 }
 
-// pauseStop is how long a primary holds writes until it is stopped: for that long it knows where
-// its log ends.
+// pauseStop is how long a primary pauses writes before a stop, so that the end of its AOF is known.
 const pauseStop = 5 * time.Second
 
-// checkpoint comes before a stop. A replica, or a primary that is fenced, closes its log. One that
-// takes writes keeps it to its end.
+// checkpoint prepares for a stop. A replica or fenced primary closes its AOF; a writable primary
+// keeps it open until it exits.
 func (e *server) checkpoint(ctx context.Context, in info) (ferryman.Result, error) {
 	result := ferryman.Result{History: in.history(), Position: in.position()}
 	if in.loading() {
@@ -222,7 +221,8 @@ func (e *server) checkpoint(ctx context.Context, in info) (ferryman.Result, erro
 	}
 	switch {
 	case !safe:
-		return result, e.saveFirst(ctx, in, writable || in.master() && e.known.Primary && !e.known.Fenced) // it may be at it since before
+		// an earlier attempt may have blocked writes
+		return result, e.saveFirst(ctx, in, writable || in.master() && e.known.Primary && !e.known.Fenced)
 	case writable:
 		err := e.client.Do(ctx, "client", "pause", pauseStop.Milliseconds(), "write").Err()
 		return result, errors.Join(err, e.client.ConfigSet(ctx, "shutdown-on-sigterm", saveOrNot).Err(), e.markEnd(ctx))
@@ -230,9 +230,9 @@ func (e *server) checkpoint(ctx context.Context, in info) (ferryman.Result, erro
 	return result, e.closeLog(ctx, in, true)
 }
 
-// outlivesStop says whether what the server acknowledged is still there after a stop: with its
-// primary, in its log of commands, or in the snapshot that it saves as it stops, if that has room.
-// A cache that is to save nothing has nothing to lose.
+// outlivesStop reports whether acknowledged writes would survive a stop: on the primary, in the
+// AOF, or in a shutdown snapshot that fits on the disk. A cache without persistence has nothing to
+// lose.
 func (e *server) outlivesStop(ctx context.Context, in info) (bool, error) {
 	if in.streaming() || in["aof_enabled"] == "1" || in["rdb_changes_since_last_save"] == "0" {
 		return in.streaming() || e.inLog(in), nil
@@ -244,10 +244,9 @@ func (e *server) outlivesStop(ctx context.Context, in info) (bool, error) {
 	return set["save"] == "", err
 }
 
-// saveFirst is for a server whose log does not hold all that it acknowledged, which may be nowhere
-// else. Redis does not stop while it writes its first log, so a snapshot takes its place, and
-// nobody writes until the server is stopped, or unfenced. Where there is no room for that it goes
-// on as it was.
+// saveFirst saves a snapshot of a server whose acknowledged writes may exist only in memory. Redis
+// does not stop while writing its initial AOF, so the snapshot replaces that. Writes stay blocked
+// until the server is stopped or unfenced. If the snapshot fails, the server resumes as before.
 func (e *server) saveFirst(ctx context.Context, in info, writable bool) error {
 	if writable {
 		if err := e.forbidWrites(ctx); err != nil {
@@ -262,7 +261,7 @@ func (e *server) saveFirst(ctx context.Context, in info, writable bool) error {
 	if err == nil {
 		return e.client.ConfigSet(ctx, "shutdown-on-sigterm", saveOrNot).Err()
 	}
-	if ctx.Err() != nil { // as it stops it saves them all the same
+	if ctx.Err() != nil { // the server still saves at shutdown
 		return err
 	}
 	err = fmt.Errorf("%w: some acknowledged writes are not on disk, and saving an RDB snapshot failed "+

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// place is a position of a history.
+// place is a replication ID and an offset.
 type place struct {
 	History  string `json:"history"`
 	Position uint64 `json:"position"`
@@ -20,8 +20,8 @@ type place struct {
 
 var errNoPlace = errors.New("the RDB file contains no replication ID")
 
-// snapshot reads where the data of the snapshot end that the next start would load. One of a server
-// that never had a replica does not say it.
+// snapshot returns the replication ID and offset in the RDB file. They are missing if the server
+// never had a replica.
 func (e *Engine) snapshot() (place, error) {
 	f, err := os.Open(filepath.Join(e.cfg.Dir, snapshotName))
 	if err != nil {
@@ -31,8 +31,8 @@ func (e *Engine) snapshot() (place, error) {
 	return readSnapshot(bufio.NewReader(f))
 }
 
-// began says, to the second, when the snapshot was begun: by its own word, as a copy of the file
-// has another time. Zero where it does not say so.
+// began returns the RDB file's ctime field, in whole seconds, or the zero time. Unlike the
+// modification time, it survives copying the file.
 func (e *Engine) began() time.Time {
 	f, err := os.Open(filepath.Join(e.cfg.Dir, snapshotName))
 	if err != nil {
@@ -47,8 +47,8 @@ func (e *Engine) began() time.Time {
 	return time.Unix(at, 0)
 }
 
-// savedNothing says that all there is on disk is a snapshot without any data, which a server leaves
-// that was stopped before anybody wrote to it.
+// savedNothing reports whether the only data file is an empty snapshot, as left by a server that
+// was stopped before any write.
 func (e *Engine) savedNothing() bool {
 	if log, err := e.readLog(); err != nil || len(log) > 0 {
 		return false
@@ -66,8 +66,8 @@ func (e *Engine) savedNothing() bool {
 	return err == nil && next == opcodeEnd
 }
 
-// What a snapshot begins with: https://rdb.fnordig.de/file_format.html, and rdbSaveInfoAuxFields in
-// Redis' rdb.c.
+// The RDB header format. See https://rdb.fnordig.de/file_format.html and rdbSaveInfoAuxFields in
+// Redis's rdb.c.
 const (
 	snapshotMagic = "REDIS"
 	opcodeAux     = 250
@@ -117,8 +117,8 @@ func readHeader(r *bufio.Reader) (map[string]string, error) {
 	}
 }
 
-// readString reads a string, or an integer that is encoded as one. One that is compressed, which
-// those that are looked for are not, comes back empty.
+// readString reads a string, which may be encoded as an integer. It returns "" for a compressed
+// string; the fields of interest are never compressed.
 func readString(r *bufio.Reader) (string, error) {
 	length, kind, err := readLength(r)
 	if err != nil || kind == literal {
@@ -161,10 +161,10 @@ func readText(r *bufio.Reader, length uint32, err error) (string, error) {
 	return string(b), err
 }
 
-// literal is the kind of a string that is written as it is.
+// literal is the kind of a string without special encoding.
 const literal = -1
 
-// readLength reads a string's length, or how else it is encoded.
+// readLength reads a string's length or its special encoding.
 func readLength(r *bufio.Reader) (length uint32, kind int, err error) {
 	first, err := r.ReadByte()
 	if err != nil {

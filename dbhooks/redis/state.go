@@ -4,11 +4,11 @@ import (
 	"ferryman/dbhooks"
 )
 
-// state is what the engine remembers beside the data, as Redis cannot.
+// state is what the engine stores next to the data, because Redis cannot.
 type state struct {
 	dbhooks.Marker
-	Initialised bool   `json:"initialised"` // there was made, copied or adopted a database here
-	RunID       string `json:"runID"`       // of the process that this was last true of
+	Initialised bool   `json:"initialised"` // a database was created, cloned or adopted here
+	RunID       string `json:"runID"`       // the process for which the state was last saved
 }
 
 func (e *Engine) load() (state, error) {
@@ -16,9 +16,8 @@ func (e *Engine) load() (state, error) {
 	return s, dbhooks.LoadMarker(e.cfg.Dir, &s)
 }
 
-// with is the state of an instance that holds data. Those that were here before this engine ever
-// was are a database too: nothing may be made in its place, and it may be promoted. Not so the
-// beginning of a copy, which the engine has taken note of.
+// with returns s marked as initialised if there are data that predate this engine. Such data must
+// not be overwritten and may be promoted. A partial clone does not count, because it has a RunID.
 func (s state) with(data bool) state {
 	if s.RunID == "" && data {
 		s.Initialised = true
@@ -26,8 +25,8 @@ func (s state) with(data bool) state {
 	return s
 }
 
-// save refuses when the state is no longer the one that this operation knows: an agent that was
-// stopped in its middle takes no fence away.
+// save stores s, unless the marker has changed since this operation read it. A suspended agent
+// therefore cannot undo a fence.
 func (e *server) save(s state) error {
 	if err := dbhooks.ReplaceMarker(e.cfg.Dir, e.known, s); err != nil {
 		return err
@@ -36,8 +35,8 @@ func (e *server) save(s state) error {
 	return nil
 }
 
-// cameUpEmpty says that the process started without the data that were here: it crashed, and there
-// was no snapshot.
+// cameUpEmpty reports whether the server restarted without its data, as after a crash with no data
+// files.
 func (e *Engine) cameUpEmpty(s state, in info) bool {
 	return s.Initialised && s.RunID != in["run_id"] && !in.hasData() && in.upstream() == "" && !in.master() && !e.hasFiles()
 }

@@ -18,22 +18,25 @@ import (
 	"ferryman/dbhooks"
 )
 
-// trialTime bounds a trial: without data a server is up within milliseconds.
+// trialTime is the timeout of a trial. An empty server starts within milliseconds.
 const trialTime = 20 * time.Second
 
-// oldest is the first release that understands what it is told.
+// oldest is the oldest supported Redis release.
 const oldest = "7.0"
 
-// errTrial says that it could not be tried: that speaks against no configuration.
+// errTrial means that the trial could not run, which says nothing about the configuration.
 var errTrial = errors.New("could not test the configuration with a temporary server")
 
-// unreached are directives by which a trial would touch what belongs to the server itself, or be
-// reached by others.
-var unreached = []string{"bind", "dir", "replicaof", "unixsocket", "unixsocketperm", "unixsocketgroup", "pidfile", "logfile", "syslog-enabled"}
+// unreached lists the directives that a trial omits, because they would touch the real server's
+// resources or expose the temporary one.
+var unreached = []string{"bind", "dir", "replicaof", "unixsocket", "unixsocketperm", "unixsocketgroup",
+	"pidfile", "logfile", "syslog-enabled"}
 
-// trial starts the program with a configuration, and ends it again: without data, and reached by
-// nobody but this process. Why it does not come up is wrong; otherwise ask may ask it.
-func (e *Engine) trial(ctx context.Context, program string, lines []directive, ask func(context.Context, *client) (wrong string, err error)) (wrong string, err error) {
+// trial tests a configuration on a temporary, empty server that only this process can reach. If the
+// server rejects the configuration, wrong gives the reason. Otherwise trial returns the result of
+// ask.
+func (e *Engine) trial(ctx context.Context, program string, lines []directive,
+	ask func(context.Context, *client) (wrong string, err error)) (wrong string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, trialTime)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "ferryman-trial-")
@@ -42,10 +45,12 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 	}
 	defer os.RemoveAll(dir)
 	socket := filepath.Join(dir, "s")
-	lines = slices.DeleteFunc(rooted(lines, e.cfg.Dir), func(d directive) bool { return slices.Contains(unreached, newest(d.name)) })
+	lines = slices.DeleteFunc(rooted(lines, e.cfg.Dir), func(d directive) bool {
+		return slices.Contains(unreached, newest(d.name))
+	})
 	add := func(name, value string) { lines = append(lines, directive{name: name, args: []string{value}}) }
 	if port, ok := last(lines, "tls-port"); ok && port.value() != "0" {
-		add("tls-cluster", "yes") // without a port, only this has it read its certificates
+		add("tls-cluster", "yes") // makes it load its certificates without a port
 	}
 	add("port", "0")
 	add("tls-port", "0")
@@ -64,7 +69,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 	}
 	ended := make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // what it said tells more
+		_ = cmd.Wait() // the output is more informative
 		close(ended)
 	}()
 	defer func() {
@@ -88,7 +93,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 		if wrong := complaint(lines, said.String()); wrong != "" {
 			return wrong, nil
 		}
-		return "", fmt.Errorf("%w: %s exited immediately", errTrial, program) // its release is at fault, and goes into quarantine when a node has tried it
+		return "", fmt.Errorf("%w: %s exited immediately", errTrial, program) // a bad release; quarantined once a node tries it
 	}
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	if err != nil {
@@ -99,7 +104,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive, a
 	return ask(ctx, c)
 }
 
-// answers tells whether a server is up: it listens before it has read its users and loaded its
+// answers reports whether the server replies. It listens before it has loaded its users and
 // modules.
 func answers(ctx context.Context, socket string) bool {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
@@ -110,16 +115,16 @@ func answers(ctx context.Context, socket string) bool {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	_, err = conn.Write([]byte("PING\r\n"))
 	if err == nil {
-		_, err = conn.Read(make([]byte, 1)) // also that it wants a password is an answer
+		_, err = conn.Read(make([]byte, 1)) // NOAUTH also counts as a reply
 	}
 	return err == nil
 }
 
-// complaint is why a server ended, in one line: what is wrong with which line of its configuration,
-// or else the last warning. It is empty for a program that did not get as far as to read one.
+// complaint extracts from a server's output why it exited: the rejected directive, or else the last
+// warning. It returns "" if the program never read its configuration.
 func complaint(lines []directive, said string) string {
 	if _, after, ok := strings.Cut(said, "FATAL CONFIG FILE ERROR"); ok {
-		// Which line an old one does not know says nothing to who wrote none.
+		// An old server rejects a generated line, which would mean nothing to the user.
 		_, version, _ := strings.Cut(after, "(Redis ")
 		if version, _, ok := strings.Cut(version, ")"); ok && older(version, oldest) {
 			return fmt.Sprintf("Redis %s is too old; %s or newer is required", version, oldest)
@@ -133,7 +138,7 @@ func complaint(lines []directive, said string) string {
 		}
 		return why
 	}
-	if _, after, ok := strings.Cut(said, "Unresolved Configuration(s) Detected"); ok { // Redis 8 takes what it does not know for a module's
+	if _, after, ok := strings.Cut(said, "Unresolved Configuration(s) Detected"); ok { // Redis 8 defers unknown names to modules
 		_, after, _ = strings.Cut(after, ">>> '")
 		for _, d := range lines {
 			if strings.HasPrefix(strings.ToLower(after), d.name+" ") {
@@ -143,7 +148,8 @@ func complaint(lines []directive, said string) string {
 	}
 	why := ""
 	for line := range strings.Lines(said) {
-		if _, warning, ok := strings.Cut(line, " # "); ok && !strings.Contains(warning, "WARNING") && !strings.Contains(warning, "Check logs") {
+		if _, warning, ok := strings.Cut(line, " # "); ok && !strings.Contains(warning, "WARNING") &&
+			!strings.Contains(warning, "Check logs") {
 			why = strings.TrimSpace(warning)
 		}
 	}

@@ -8,13 +8,15 @@ import (
 	"ferryman"
 )
 
-// work is what the server does for longer the more data it has, and which somebody may wait for.
+// work returns the progress of a long-running task that others may be waiting for, or nil.
 func (e *Engine) work(in info) *ferryman.Work {
 	switch {
 	case in["master_sync_in_progress"] == "1" && !in.loading():
-		return &ferryman.Work{What: "is receiving a full resync", Done: size(in, "master_sync_read_bytes"), Total: size(in, "master_sync_total_bytes")}
+		return &ferryman.Work{What: "is receiving a full resync", Done: size(in, "master_sync_read_bytes"),
+			Total: size(in, "master_sync_total_bytes")}
 	case in.loading():
-		return &ferryman.Work{What: "is loading its data", Done: size(in, "loading_loaded_bytes"), Total: size(in, "loading_total_bytes")}
+		return &ferryman.Work{What: "is loading its data", Done: size(in, "loading_loaded_bytes"),
+			Total: size(in, "loading_total_bytes")}
 	case in["rdb_bgsave_in_progress"] == "1" && e.stops(in):
 		return &ferryman.Work{What: "is saving an RDB snapshot before shutdown", Done: e.sizeOf("temp-*.rdb")}
 	case e.beginsLog(in):
@@ -25,8 +27,8 @@ func (e *Engine) work(in info) *ferryman.Work {
 
 func size(in info, name string) ferryman.Bytes { return ferryman.Bytes(in.number(name)) }
 
-// saving is what keeps a server from answering while it stops: it saves a snapshot by itself, and
-// not by a child, into a file that has its number.
+// saving returns the progress of a shutdown snapshot, or nil. The server saves it in the
+// foreground, to a file named after its PID, and does not respond meanwhile.
 func (e *Engine) saving() *ferryman.Work {
 	e.mu.Lock()
 	pid := e.pid
@@ -37,8 +39,7 @@ func (e *Engine) saving() *ferryman.Work {
 	return nil
 }
 
-// sizeOf is how much there is of the file that the server writes just now; of several, which a
-// crash can leave behind, the newest counts.
+// sizeOf returns the size of the newest file that matches pattern. A crash can leave older ones.
 func (e *Engine) sizeOf(pattern string) ferryman.Bytes {
 	names, err := filepath.Glob(filepath.Join(e.cfg.Dir, pattern))
 	if err != nil {
@@ -56,7 +57,7 @@ func (e *Engine) sizeOf(pattern string) ferryman.Bytes {
 	return ferryman.Bytes(newest.Size())
 }
 
-// refuses says why the primary answers writes with an error, if it does:
+// refuses returns why the server rejects writes, or "". See
 // https://redis.io/docs/latest/operate/oss_and_stack/management/persistence.
 func (e *server) refuses(ctx context.Context, in info) (string, error) {
 	if in["aof_enabled"] == "1" && in["aof_last_write_status"] == "err" {

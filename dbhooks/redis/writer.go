@@ -17,7 +17,7 @@ type Writer struct {
 
 	primary string // where the last write was acknowledged
 	client  *client
-	conn    *goredis.Conn // to primary: WAIT speaks of the writes of its own connection
+	conn    *goredis.Conn // to primary; WAIT covers only its own connection's writes
 }
 
 // NewWriter returns a writer that calls addrs for the current addresses of the instances.
@@ -36,13 +36,12 @@ func (w *Writer) Close() error {
 }
 
 const (
-	// try is how long one instance may take over a write before another is asked: a fenced primary
-	// holds its clients.
+	// try is the timeout of a write to one instance. A fenced primary blocks its clients.
 	try = 250 * time.Millisecond
-	// waitReplica is how long one WAIT lasts. Each asks the replicas anew; a replica that only just
-	// came back answers nothing older for a second.
+	// waitReplica is the timeout of one WAIT. Each WAIT requests new acknowledgements; a replica
+	// that just reconnected would otherwise not answer for a second.
 	waitReplica = 20 * time.Millisecond
-	// between is the pause after every instance was asked in vain.
+	// between is the pause after all instances have failed.
 	between = 2 * time.Millisecond
 )
 
