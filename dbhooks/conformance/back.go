@@ -7,9 +7,8 @@ import (
 	"ferryman"
 )
 
-// comesBackOlder: a host was put back to what its disk held before, and the primary is lost. The
-// instance says that it holds less than the other one, which takes the place, and gets what it
-// lacks.
+// comesBackOlder restores a replica's disk from an older backup and kills the primary. The replica
+// must report a lower position than the other one, and catch up after that one is promoted.
 func comesBackOlder(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	primary, older, best := nodes[0], nodes[1], nodes[2]
@@ -29,7 +28,7 @@ func comesBackOlder(t T, s Suite) {
 		n.must(t, ferryman.OpVerify, ferryman.Args{History: now.History, Position: now.Position})
 	}
 	older.stop(t)
-	primary.kill(t) // else it might tell the other by itself what that lacks
+	primary.kill(t) // otherwise the replica could catch up by itself
 	older.loses(t)
 	if err := os.CopyFS(older.cfg.Dir, os.DirFS(backup)); err != nil {
 		t.Fatal(err)
@@ -46,8 +45,8 @@ func comesBackOlder(t T, s Suite) {
 	older.has(t, "b", "2")
 }
 
-// comesBackEmpty: the primary's disk was replaced. The instance says that it has no database, is
-// not promoted, and gets the data from the one that has them.
+// comesBackEmpty restarts the primary with an empty disk. It must report that it is uninitialised,
+// refuse promotion, and get the data from the new primary.
 func comesBackEmpty(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	empty, other := nodes[0], nodes[1]
@@ -67,7 +66,7 @@ func comesBackEmpty(t T, s Suite) {
 	empty.has(t, "a", "1")
 }
 
-// loses takes all that an instance which does not run has on its disk.
+// loses deletes the data directory of a stopped instance.
 func (n *node) loses(t T) {
 	t.Helper()
 	if err := os.RemoveAll(n.cfg.Dir); err != nil {

@@ -64,7 +64,7 @@ func Check(ctx context.Context, s Suite, match *regexp.Regexp, parallel int, tel
 	running.Wait()
 }
 
-// try runs one case to its end, and cleans up after it.
+// try runs one test and its cleanups.
 func try(ctx context.Context, c oneCase, s Suite) Verdict {
 	ctx, cancel := context.WithCancel(ctx)
 	t := &trial{ctx: ctx}
@@ -79,17 +79,17 @@ func try(ctx context.Context, c oneCase, s Suite) Verdict {
 	return Verdict{Name: c.name, Failed: t.failed, Skipped: t.skipped && !t.failed, Took: time.Since(began), Said: t.said}
 }
 
-// trial is the T of a Check.
+// trial implements T for Check.
 type trial struct {
 	ctx      context.Context
-	cleanups []func() // as a case's own goroutine adds them
+	cleanups []func() // appended only by the test's own goroutine
 
 	mu              sync.Mutex
 	failed, skipped bool
 	said            []string
 }
 
-// run waits for f, which may end early by Fatal or Skip.
+// run calls f in a new goroutine, which Fatal or Skip may exit, and waits for it.
 func (t *trial) run(f func()) {
 	ended := make(chan struct{})
 	go func() {

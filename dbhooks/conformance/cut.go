@@ -9,9 +9,9 @@ import (
 	"ferryman/demo/port"
 )
 
-// operationKeepsToItsProcess has the process replaced by another at each point of a promotion at
-// which something goes to or comes from it, as happens to an agent that is stopped there. The other
-// process must not accept writes, and the promotion fails unless it had its last answer.
+// operationKeepsToItsProcess restarts the server at each protocol message of a promotion, as can
+// happen while an agent is suspended. The new process must stay read-only, and the promotion must
+// fail unless it had received its last response.
 func operationKeepsToItsProcess(t T, s Suite) {
 	way := newCut(t)
 	n := newNode(t, s, dbhooks.Config{Address: way.address(), Listen: way.to})
@@ -22,11 +22,11 @@ func operationKeepsToItsProcess(t T, s Suite) {
 	replica.must(t, ferryman.OpClone, from)
 	replica.must(t, ferryman.OpFollow, from)
 	n.put(t, "a", "1")
-	replica.stop(t) // it would speak over the way, too
+	replica.stop(t) // it would also use the proxy
 	n.stop(t)
 	n.start(t)
 	for at, over := 0, false; ; at++ {
-		n.must(t, ferryman.OpVerify, ferryman.Args{}) // an engine that keeps connections has one now
+		n.must(t, ferryman.OpVerify, ferryman.Args{}) // lets the engine open any persistent connection
 		way.arm(at)
 		ended := make(chan error, 1)
 		go func() {
@@ -61,15 +61,15 @@ func operationKeepsToItsProcess(t T, s Suite) {
 	}
 }
 
-// cut is a way to a process that can be interrupted.
+// cut is a TCP proxy that can hold back one chunk of data and then close the connection.
 type cut struct {
 	listener net.Listener
 	to       string
-	reached  chan struct{} // gets a value when the piece is held that it was armed for
-	proceed  chan struct{} // takes a value when its connection may go on to its end
+	reached  chan struct{} // signals that the armed chunk is being held
+	proceed  chan struct{} // releases the held chunk
 
 	mu   sync.Mutex
-	left int // pieces that pass until one is held
+	left int // chunks to forward before holding one
 }
 
 const never = -1
@@ -96,14 +96,14 @@ func newCut(t T) *cut {
 
 func (c *cut) address() string { return c.listener.Addr().String() }
 
-// arm has the piece held that comes after so many others.
+// arm makes the proxy forward the given number of chunks and hold the next.
 func (c *cut) arm(pieces int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.left = pieces
 }
 
-// holds tells whether this piece is to be held.
+// holds counts a chunk and reports whether to hold it.
 func (c *cut) holds() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -131,8 +131,8 @@ func (c *cut) serve(t T, client net.Conn) {
 	<-ended
 }
 
-// pass carries one direction, piece by piece. A held piece is still delivered, and nothing after
-// it. Meanwhile the other direction stands still: that the process ended is not seen before.
+// pass forwards one direction of a connection. A held chunk is delivered on release, and nothing
+// after it. The other direction is blocked meanwhile, so the client does not see the server exit.
 func (c *cut) pass(t T, turn *sync.Mutex, from, to net.Conn) {
 	b := make([]byte, 64<<10)
 	for {

@@ -7,8 +7,8 @@ import (
 	"ferryman/dbhooks"
 )
 
-// manyDatabases: data count in whichever database of an instance they are. One that holds some, of
-// which nobody told it, is not empty: it is neither initialised nor replaced.
+// manyDatabases checks that data in a non-default database count, even without a marker: the
+// instance refuses initialise and follow, and clone preserves the data.
 func manyDatabases(t T, s Suite) {
 	need(t, s.PutElsewhere != nil, "PutElsewhere")
 	nodes := newCluster(t, s, 2)

@@ -6,11 +6,11 @@ import (
 	"ferryman"
 )
 
-// settled is how old a write is that has to be on disk: a second, and what it takes to look.
+// settled is the age at which a write must be on disk: one second, plus time to observe it.
 const settled = 1500 * time.Millisecond
 
-// killedAtOnce has every process end without a word, and come back in that order. Whoever holds the
-// most by its own account is promoted; then all that was acknowledged is there.
+// killedAtOnce returns a test that kills all servers and restarts them in the given order. After
+// the one with the highest reported position is promoted, no acknowledged write may be missing.
 func killedAtOnce(order ...int) func(T, Suite) {
 	return func(t T, s Suite) {
 		if s.Volatile {
@@ -25,7 +25,7 @@ func killedAtOnce(order ...int) func(T, Suite) {
 			}
 		}
 		written := w.stop(t)
-		for range 2 { // the looks go on
+		for range 2 { // keep polling after the last write
 			time.Sleep(settled / 2)
 			for _, n := range nodes {
 				n.status(t)

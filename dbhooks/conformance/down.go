@@ -7,8 +7,8 @@ import (
 	"ferryman"
 )
 
-// fence fences the instance. Where that stops its process, it has ended afterwards, and not before
-// the fence returned.
+// fence fences the instance. With Traits.FenceStops, it also checks that the process exited cleanly
+// and that Status reports the same position.
 func (n *node) fence(t T, epoch uint64) ferryman.Result {
 	t.Helper()
 	r := n.must(t, ferryman.OpFence, ferryman.Args{Epoch: epoch})
@@ -27,7 +27,7 @@ func (n *node) fence(t T, epoch uint64) ferryman.Result {
 	return r
 }
 
-// revive starts what a fence stopped, as a plan does once there is another primary.
+// revive restarts a server that a fence stopped, as the planner does after a promotion.
 func (n *node) revive(t T) {
 	t.Helper()
 	if n.Traits().FenceStops {
@@ -36,8 +36,8 @@ func (n *node) revive(t T) {
 	}
 }
 
-// fenceStopsAfterReplicas: a replica that streams, and is behind when the primary is fenced, gets
-// the rest before the primary ends: afterwards nobody could send it.
+// fenceStopsAfterReplicas checks that a fenced primary exits only after a lagging, streaming
+// replica has caught up. No other server could send it the rest.
 func fenceStopsAfterReplicas(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	primary, slow := nodes[0], nodes[2]
@@ -56,7 +56,7 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 		slow.signal(t, syscall.SIGCONT)
 		t.Fatalf("fence returned (result %+v, error %v) before a streaming replica had "+
 			"caught up; want it to wait for the replica", final, err)
-	case <-time.After(300 * time.Millisecond): // an engine that waits is never taken for one that does not
+	case <-time.After(300 * time.Millisecond): // a correct engine passes with any timeout
 	}
 	slow.signal(t, syscall.SIGCONT)
 	if err := <-fenced; err != nil {
@@ -69,7 +69,8 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 	}
 }
 
-// tellsWhenDown: an instance that is down tells from its disk what it comes up with.
+// tellsWhenDown checks that a stopped instance reports, from disk, the state that it will start
+// with.
 func tellsWhenDown(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	primary, n := nodes[0], nodes[1]
@@ -88,14 +89,14 @@ func tellsWhenDown(t T, s Suite) {
 			"%s, as its status reports", r, down.Position, down.History)
 	}
 	n.blocked(t, ferryman.Args{Epoch: 1, Alone: true}) // that epoch has another primary
-	n.blocked(t, ferryman.Args{Epoch: 2})              // nothing streams
+	n.blocked(t, ferryman.Args{Epoch: 2})              // not streaming
 	n.start(t)
 	if r := n.alone(t, 2); r.History != down.History || r.Position < down.Position {
 		t.Errorf("preflight after a restart: got %+v; want at least position %d of "+
 			"history %s, as the status reported while the server was stopped", r, down.Position, down.History)
 	}
 
-	// What a crash leaves may not tell how far it goes. What is told is there.
+	// After a crash the position may be unknown, but a reported position must be backed by data.
 	n.joins(t, 1, primary)
 	primary.put(t, "b", "2")
 	now := primary.status(t)
@@ -118,6 +119,6 @@ func tellsWhenDown(t T, s Suite) {
 		t.Errorf("preflight after a restart: got %+v; want at least position %d of "+
 			"history %s, as the status reported while the server was stopped", r, crashed.Position, crashed.History)
 	}
-	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // it need not serve reads before
+	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // reads need not work before promotion
 	primary.has(t, "b", "2")
 }

@@ -31,8 +31,8 @@ func killedPrimaryComesBack(t T, s Suite) {
 	nodes[0].put(t, "b", "2")
 }
 
-// fencedWhileDown: a guard writes the fence into the marker beside the data, and the process that
-// comes up next finds it there.
+// fencedWhileDown checks that a server honors a fence that the guard wrote to its marker while it
+// was down.
 func fencedWhileDown(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	down := func(epoch uint64) {
@@ -49,7 +49,7 @@ func fencedWhileDown(t T, s Suite) {
 				"and read-only", epoch, in)
 		}
 		_, err := nodes[0].try(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
-		if !errors.Is(err, dbhooks.ErrFenced) && !errors.Is(err, dbhooks.ErrEpoch) { // a program has one exit code for both
+		if !errors.Is(err, dbhooks.ErrFenced) && !errors.Is(err, dbhooks.ErrEpoch) { // exec engines use one exit code for both
 			t.Errorf("promote of a fenced server at the epoch at which it was fenced: got "+
 				"error %v; want error %v", err, dbhooks.ErrFenced)
 		}
@@ -80,7 +80,7 @@ func fencedWhileDown(t T, s Suite) {
 	}
 }
 
-// fence does what a guard does: whatever else the marker holds stays.
+// fence writes a fence to the marker as the guard does, keeping all other fields.
 func fence(t T, dir string, epoch uint64) {
 	t.Helper()
 	marker := map[string]any{}
@@ -97,8 +97,8 @@ func fence(t T, dir string, epoch uint64) {
 	}
 }
 
-// lostPrimary is killed with a replica that has all writes and one that was down for the last: the
-// plan must be able to tell them apart.
+// lostPrimary kills a primary with one up-to-date replica and one that missed the last write. Their
+// positions must show which is ahead.
 func lostPrimary(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	old, best, behind := nodes[0], nodes[1], nodes[2]
@@ -124,7 +124,7 @@ func lostPrimary(t T, s Suite) {
 	}
 }
 
-// unreplicatedWrites: the lost primary has a write, never acknowledged, that its replicas have not.
+// unreplicatedWrites fails over from a primary with an unacknowledged write that its replicas lack.
 func unreplicatedWrites(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	nodes[0].put(t, "a", "1")
@@ -157,8 +157,8 @@ func unreplicatedWrites(t T, s Suite) {
 	nodes[0].has(t, "a", "1")
 }
 
-// failover promotes one replica, has the other follow it, and lets the old primary come back as a
-// replica. It returns where that set its data aside.
+// failover promotes to, points other at it, and restarts the old primary as a replica. It returns
+// the path of the old primary's preserved data, if any.
 func failover(t T, old, to, other *node, epoch uint64) (aside string) {
 	t.Helper()
 	to.must(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
@@ -176,7 +176,7 @@ func failover(t T, old, to, other *node, epoch uint64) (aside string) {
 	return aside
 }
 
-// alone is the preflight of a promotion without the old primary, which must be possible.
+// alone runs the preflight of a promotion without a primary and expects no blockers.
 func (n *node) alone(t T, epoch uint64) ferryman.Result {
 	t.Helper()
 	r := n.must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch, Alone: true})
@@ -186,7 +186,7 @@ func (n *node) alone(t T, epoch uint64) ferryman.Result {
 	return r
 }
 
-// blocked expects a preflight to say why not.
+// blocked expects preflight to return a blocker.
 func (n *node) blocked(t T, args ferryman.Args) {
 	t.Helper()
 	if r := n.must(t, ferryman.OpPreflight, args); len(r.Blockers) == 0 {

@@ -36,8 +36,7 @@ func hungProcessIsBounded(t T, s Suite) {
 	n.until(t, "the server responds again", func(in ferryman.Instance) bool { return in.Version != "" })
 }
 
-// freeze stops the process and waits until the kernel has: the signal returns before its threads
-// do.
+// freeze sends SIGSTOP and waits until all threads have stopped, which happens asynchronously.
 func (n *node) freeze(t T) {
 	t.Helper()
 	n.signal(t, syscall.SIGSTOP)
@@ -53,7 +52,7 @@ func (n *node) freeze(t T) {
 	}
 }
 
-// within calls f with a short time, and fails the test if f goes on long after it.
+// within calls f with a short timeout and fails the test if f runs far beyond it.
 func within[V any](t T, what string, f func(context.Context) V) V {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -70,7 +69,7 @@ func within[V any](t T, what string, f func(context.Context) V) V {
 	}
 }
 
-// groups are the process groups of the instance: some databases give each process one of its own.
+// groups returns the instance's process groups. Some databases put each process in its own.
 func (n *node) groups(t T) []int {
 	t.Helper()
 	pids, err := proc.All()

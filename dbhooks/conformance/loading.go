@@ -17,8 +17,7 @@ func loadsSlowly(t T, s Suite) {
 	primary, slow := nodes[0], nodes[1]
 	const keys = 200
 	for i := range keys {
-		// nothing that a database could compress
-		primary.put(t, strconv.Itoa(i), fmt.Sprintf("%x", sha256.Sum256([]byte{byte(i)})))
+		primary.put(t, strconv.Itoa(i), fmt.Sprintf("%x", sha256.Sum256([]byte{byte(i)}))) // incompressible
 	}
 	at := ferryman.Args{History: primary.status(t).History, Position: primary.status(t).Position}
 	slow.must(t, ferryman.OpVerify, at)

@@ -15,23 +15,23 @@ import (
 	"ferryman/demo/port"
 )
 
-// patience bounds what should be done much sooner: when it runs out the test has failed.
+// patience is a generous timeout, after which the test fails.
 const patience = 30 * time.Second
 
-// node is one instance: its engine, and its process, which the suite runs as a unit would.
+// node is one instance: an engine and its server process, which the suite runs as a unit would.
 type node struct {
 	dbhooks.Engine
 	suite Suite
 	cfg   dbhooks.Config
 	home  string                                // the release that the next start runs
-	with  func(dbhooks.Command) dbhooks.Command // changes how the next start runs it, if set
+	with  func(dbhooks.Command) dbhooks.Command // if set, modifies the next start's command
 
 	process *exec.Cmd
 	ended   chan struct{}
 	output  *tail
 }
 
-// newNodes returns n instances that run, without data.
+// newNodes returns n running instances without data.
 func newNodes(t T, s Suite, n int) []*node {
 	t.Helper()
 	nodes := make([]*node, n)
@@ -41,7 +41,7 @@ func newNodes(t T, s Suite, n int) []*node {
 	return nodes
 }
 
-// newNode returns an instance that runs, without data.
+// newNode returns a running instance without data.
 func newNode(t T, s Suite, cfg dbhooks.Config) *node {
 	t.Helper()
 	cfg.Dir = filepath.Join(t.TempDir(), "data")
@@ -67,8 +67,8 @@ func newCluster(t T, s Suite, n int) []*node {
 	return nodes
 }
 
-// joins makes the instance a replica, by a copy where that is needed, and returns what was set
-// aside for it.
+// joins makes the instance a replica, cloning it if necessary, and returns the path of any
+// preserved data.
 func (n *node) joins(t T, epoch uint64, primary *node) (aside string) {
 	t.Helper()
 	from := ferryman.Args{Epoch: epoch, From: primary.cfg.Address}
@@ -91,7 +91,7 @@ func configs(nodes []*node) []dbhooks.Config {
 	return all
 }
 
-// start runs the process and waits until the engine sees it, with its data.
+// start starts the server and waits until it has loaded its data.
 func (n *node) start(t T) {
 	t.Helper()
 	n.launch(t)
@@ -100,10 +100,10 @@ func (n *node) start(t T) {
 	})
 }
 
-// launch runs the process.
+// launch starts the server without waiting.
 func (n *node) launch(t T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 4*patience) // some make a whole database before their first start
+	ctx, cancel := context.WithTimeout(t.Context(), 4*patience) // some engines create a database here
 	defer cancel()
 	command, err := n.Command(ctx, n.home)
 	if err != nil {
@@ -129,7 +129,7 @@ func (n *node) launch(t T) {
 	t.Cleanup(func() { n.kill(t) })
 }
 
-// up is until, of a process that was launched and must not end.
+// up is like until, but fails the test if the process exits.
 func (n *node) up(t T, what string, done func(ferryman.Instance) bool) ferryman.Instance {
 	t.Helper()
 	return n.until(t, what, func(in ferryman.Instance) bool {
@@ -142,7 +142,7 @@ func (n *node) up(t T, what string, done func(ferryman.Instance) bool) ferryman.
 	})
 }
 
-// signal sends it to the whole process group.
+// signal sends sig to the server's process group. SIGSTOP and SIGCONT go to all of its groups.
 func (n *node) signal(t T, sig syscall.Signal) {
 	t.Helper()
 	select {
@@ -161,14 +161,14 @@ func (n *node) signal(t T, sig syscall.Signal) {
 	}
 }
 
-// end sends a signal that ends the process, and waits for that.
+// end sends sig and waits for the process to exit.
 func (n *node) end(t T, sig syscall.Signal) {
 	t.Helper()
 	n.signal(t, sig)
 	n.ends(t, sig.String())
 }
 
-// ends waits for the end of the process, after what should bring it about.
+// ends waits for the process to exit. after names the expected cause.
 func (n *node) ends(t T, after string) {
 	t.Helper()
 	select {
@@ -178,7 +178,7 @@ func (n *node) ends(t T, after string) {
 	}
 }
 
-// stop ends it as a planned step does: after a checkpoint, where the engine has one.
+// stop performs a planned stop, after a checkpoint if the engine supports one.
 func (n *node) stop(t T) {
 	t.Helper()
 	if n.Traits().Can(ferryman.OpCheckpoint) && n.status(t).Running {
@@ -193,7 +193,7 @@ func (n *node) stop(t T) {
 
 func (n *node) kill(t T) { t.Helper(); n.end(t, syscall.SIGKILL) }
 
-// must carries an operation out, twice if it changes anything: every one is idempotent.
+// must runs an operation and expects success. It repeats mutating operations to test idempotence.
 func (n *node) must(t T, op ferryman.Op, args ferryman.Args) ferryman.Result {
 	t.Helper()
 	result, err := n.try(t, op, args)
@@ -213,14 +213,14 @@ func (n *node) try(t T, op ferryman.Op, args ferryman.Args) (ferryman.Result, er
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	result, err := n.Do(ctx, op, args)
-	if err == nil && op == ferryman.OpClone && n.Traits().FenceStops && !n.status(t).Running { // other data need another process
+	if err == nil && op == ferryman.OpClone && n.Traits().FenceStops && !n.status(t).Running { // the clone stopped the server
 		n.ends(t, "its data were replaced by a clone")
 		n.start(t)
 	}
 	return result, err
 }
 
-// refuses expects the operation to fail, and before the time is up.
+// refuses expects the operation to fail, other than by a timeout.
 func (n *node) refuses(t T, op ferryman.Op, args ferryman.Args) {
 	t.Helper()
 	_, err := n.try(t, op, args)
@@ -267,8 +267,7 @@ func (n *node) put(t T, key, value string) {
 	}
 }
 
-// refusesWrites expects that a write is not acknowledged. A database may hold it until the client
-// gives up.
+// refusesWrites expects that a write is not acknowledged. It may block until the client times out.
 func (n *node) refusesWrites(t T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), n.suite.clientTime())
@@ -289,7 +288,7 @@ func (n *node) has(t T, key, want string) {
 	}
 }
 
-// tail keeps the end of what a process prints.
+// tail keeps the end of a process's output.
 type tail struct {
 	mu sync.Mutex
 	b  bytes.Buffer

@@ -10,9 +10,8 @@ import (
 	"ferryman/demo/port"
 )
 
-// parametersFromTheStart: what an instance is told before its process ever ran holds in that
-// process, and what no process would start with is refused while it is down, so that it comes up
-// with what it had.
+// parametersFromTheStart checks that parameters set before the first start apply to it, and that a
+// stopped instance rejects invalid ones and keeps its previous ones.
 func parametersFromTheStart(t T, s Suite) {
 	cfg := dbhooks.Config{Address: port.Free(), Dir: filepath.Join(t.TempDir(), "data")}
 	n := &node{Engine: s.New(cfg), suite: s, cfg: cfg, home: s.Home}
@@ -34,11 +33,11 @@ func parametersFromTheStart(t T, s Suite) {
 	n.stop(t)
 	n.must(t, ferryman.OpConfigure, ferryman.Args{})
 	n.start(t)
-	n.refuses(t, ferryman.OpVerify, wanted) // it runs with its defaults
+	n.refuses(t, ferryman.OpVerify, wanted) // back to the defaults
 }
 
-// cannotStartWith: parameters with which no process comes up are refused before one tries, or end
-// it with a word. Either way the ones before bring it up again, with its data.
+// cannotStartWith checks that fatal parameters are either rejected in advance or make the server
+// exit with a message. In both cases, it must start with the previous parameters and its data.
 func cannotStartWith(t T, s Suite) {
 	need(t, len(s.Parameters) > 0 && len(s.Fatal) > 0, "Parameters and Suite.Fatal")
 	nodes := newCluster(t, s, 2)

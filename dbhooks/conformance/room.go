@@ -12,12 +12,12 @@ import (
 	"ferryman/dbhooks"
 )
 
-// refusesWritesOnAFullDisk: a primary whose disk is full answers, and takes no writes. It says so,
-// takes them again once there is room, and hands over without any.
+// refusesWritesOnAFullDisk checks that a primary with a full disk responds and reports why it
+// rejects writes, recovers when space is freed, and can switch over while the disk is full.
 func refusesWritesOnAFullDisk(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	primary, next, other := nodes[0], nodes[1], nodes[2]
-	// Whoever writes beyond its limit gets a signal first, which ends most programs.
+	// Exceeding the file size limit raises SIGXFSZ, which would kill most programs.
 	primary.with = func(c dbhooks.Command) dbhooks.Command {
 		c.Exec = append([]string{"/bin/sh", "-c", `trap "" XFSZ; exec "$@"`, "sh"}, c.Exec...)
 		return c
@@ -69,7 +69,7 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 		next.has(t, fmt.Sprint("full", i), strings.Repeat("x", 4000))
 	}
 	if primary.Traits().FenceStops {
-		primary.start(t) // with room, as a new process has no limit
+		primary.start(t) // the new process has no limit
 	} else {
 		primary.limitFiles(t, "unlimited")
 	}
@@ -77,7 +77,7 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 	primary.has(t, "after", "1")
 }
 
-// limitFiles bounds how long the process may make a file: to it, a disk of that size is full.
+// limitFiles sets the process's file size limit, to simulate a full disk.
 func (n *node) limitFiles(t T, bytes string) {
 	t.Helper()
 	out, err := exec.Command("prlimit", "--pid", strconv.Itoa(n.process.Process.Pid), "--fsize="+bytes+":").CombinedOutput()

@@ -179,7 +179,7 @@ func unfenceGivesBack(t T, s Suite) {
 	nodes[0].fence(t, 1)
 	nodes[0].refusesWrites(t)
 	nodes[0].must(t, ferryman.OpUnfence, ferryman.Args{Epoch: 1})
-	if nodes[0].Traits().FenceStops { // it has no writes to go on with: a plan starts and promotes it
+	if nodes[0].Traits().FenceStops { // the server is down and must be started and promoted
 		if in := nodes[0].status(t); in.Running || in.Fenced {
 			t.Errorf("status after unfence of a stopped server: got %+v; want stopped and not fenced", in)
 		}
@@ -240,7 +240,7 @@ func switchoverThereAndBack(t T, s Suite) {
 	}
 }
 
-// settle expects every acknowledged write on every instance, and writes at the primary only.
+// settle expects every acknowledged write on every instance, and only the primary to be writable.
 func settle(t T, nodes []*node, primary int, writes acknowledged) {
 	t.Helper()
 	at := nodes[primary].status(t)
@@ -253,7 +253,8 @@ func settle(t T, nodes []*node, primary int, writes acknowledged) {
 	}
 }
 
-// rollingUpgrade carries replicas first, then the primary after one switchover, as a rollout does.
+// rollingUpgrade upgrades the replicas, switches over and upgrades the old primary, as a rollout
+// does.
 func rollingUpgrade(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	w := startWriter(t, s, nodes)
@@ -279,7 +280,7 @@ func rollingUpgrade(t T, s Suite) {
 	settle(t, nodes, 1, w.stop(t))
 }
 
-// switchover as the plan does it; the epoch is that of the old primary.
+// switchover runs the steps of a planned switchover. epoch is the old primary's epoch.
 func switchover(t T, nodes []*node, from, to int, epoch uint64) {
 	t.Helper()
 	if r := nodes[to].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch + 1}); len(r.Blockers) > 0 {
@@ -337,8 +338,8 @@ func divergedDataAreSetAside(t T, s Suite) {
 	if again, err := nodes[0].try(t, ferryman.OpClone, from); err != nil || again.SetAside != "" {
 		t.Errorf("repeated clone: got result %+v and error %v; want success and an empty Result.SetAside", again, err)
 	}
-	// It was told to follow, in vain. If it still says whom it follows it does so by now: nobody
-	// would tell it again.
+	// The first follow failed. If the instance still names that primary, it must now be streaming,
+	// because the planner would not repeat the operation.
 	nodes[0].until(t, "the replica is streaming or reports why it is not", func(in ferryman.Instance) bool {
 		return in.Following != from.From || in.Streaming
 	})

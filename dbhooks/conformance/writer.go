@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// writer writes keys one after the other, each until some instance acknowledges it.
+// writer writes consecutive keys, retrying each until some instance acknowledges it.
 type writer struct {
 	cancel context.CancelFunc
 	ended  chan struct{}
@@ -16,10 +16,10 @@ type writer struct {
 	done int // keys 0 to done-1 are acknowledged
 	more chan struct{}
 	last time.Time
-	gap  time.Duration // the longest between two acknowledgements; to be told, never to be judged
+	gap  time.Duration // longest time between acknowledgements; only logged
 }
 
-// acknowledged says that the keys 0 to n-1 were.
+// acknowledged is a count n, meaning that keys 0 to n-1 were acknowledged.
 type acknowledged int
 
 func startWriter(t T, s Suite, nodes []*node) *writer {

@@ -16,8 +16,8 @@ import (
 // requests are serialized.
 type Client struct {
 	addr  string
-	bound bool          // to the process at the other end of conn: no other connection is opened
-	turn  chan struct{} // holds one token
+	bound bool          // tied to conn's process; never reconnects
+	turn  chan struct{} // mutex that serializes requests
 
 	conn net.Conn
 	r    *bufio.Reader
@@ -28,8 +28,8 @@ func Dial(addr string) *Client {
 	return &Client{addr: addr, turn: make(chan struct{}, 1)}
 }
 
-// bind connects, and returns a client of the process that it found: when that is gone all requests
-// fail.
+// bind returns a client that is tied to the current server process. All requests fail once that
+// process exits.
 func bind(ctx context.Context, addr string) (*Client, error) {
 	c := Dial(addr)
 	if err := c.connect(ctx); err != nil {
@@ -99,8 +99,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return *res.Status, nil
 }
 
-// do sends one request and reads its response. The connection is given up after any failure of
-// either, so that no answer is taken for another's.
+// do sends one request and reads its response. It closes the connection after any I/O error, so
+// that a late response is not matched to another request.
 func (c *Client) do(ctx context.Context, req request) (response, error) {
 	select {
 	case c.turn <- struct{}{}:
@@ -115,9 +115,8 @@ func (c *Client) do(ctx context.Context, req request) (response, error) {
 	again := c.conn != nil && !c.bound && req.Op != "put"
 	err := c.exchange(ctx, req, &res)
 	if err != nil && again && ctx.Err() == nil {
-		// The server may have restarted since the last request, which a kept connection only shows
-		// now. A write may have taken place all the same; whether it is to be written twice is for
-		// who wants it.
+		// The server may have restarted since the last request, so retry on a new connection. A put
+		// may already have been applied, so retrying it is left to the caller.
 		c.hangUp()
 		res = response{}
 		err = c.exchange(ctx, req, &res)
@@ -142,8 +141,7 @@ func (c *Client) exchange(ctx context.Context, req request, res *response) error
 		}
 	}
 	conn := c.conn
-	// The server is told the same deadline and may answer just in time, so the connection outlives
-	// it a little.
+	// The server has the same deadline and may respond just in time, so allow a short grace period.
 	var grace sync.WaitGroup
 	grace.Add(1)
 	stop := context.AfterFunc(ctx, func() {
@@ -166,7 +164,7 @@ func (c *Client) exchange(ctx context.Context, req request, res *response) error
 	return readLine(c.r, res)
 }
 
-// err turns an error on the wire back into what errors.Is and errors.As find.
+// err converts the response's error to one that works with errors.Is and errors.As.
 func (r response) err() error {
 	kinds := map[string]error{
 		codeUnknown: ErrUnknown, codeDiverged: dbhooks.ErrDiverged, codeEpoch: dbhooks.ErrEpoch,
@@ -181,7 +179,7 @@ func (r response) err() error {
 	return errors.New(r.Error)
 }
 
-// remoteError says what the server said, and is of the kind that it was there.
+// remoteError has the server's message and wraps the matching sentinel error.
 type remoteError struct {
 	text string
 	kind error

@@ -9,11 +9,11 @@ import (
 	"ferryman/dbhooks"
 )
 
-// What an engine whose fence ends the process does, and what it tells of one that is down.
+// notRunning returns the Reason of a stopped instance.
 
 func (e *Engine) notRunning() string { return "nothing is listening on " + e.cfg.Address }
 
-// stop has the server fence itself, and returns when its process has ended.
+// stop fences the server and waits for its process to exit.
 func (e *Engine) stop(ctx context.Context, client *Client, args ferryman.Args) (ferryman.Result, error) {
 	st, err := client.Status(ctx)
 	if err != nil {
@@ -26,7 +26,7 @@ func (e *Engine) stop(ctx context.Context, client *Client, args ferryman.Args) (
 	return result, err
 }
 
-// down is what the disk tells of an instance that does not run.
+// down returns the status of a stopped instance, read from disk.
 func (e *Engine) down() (Status, error) {
 	var m dbhooks.Marker
 	settings, err := e.defaults().load(e.cfg.Dir)
@@ -43,7 +43,7 @@ func (e *Engine) down() (Status, error) {
 	}, err
 }
 
-// doDown is Do for one that refused the connection.
+// doDown implements Do for a stopped server. Unsupported operations return refused.
 func (e *Engine) doDown(op ferryman.Op, args ferryman.Args, refused error) (ferryman.Result, error) {
 	mark := map[ferryman.Op]func(dbhooks.Marker, uint64) (dbhooks.Marker, error){
 		ferryman.OpFence: dbhooks.Marker.Fence, ferryman.OpUnfence: dbhooks.Marker.Unfence,

@@ -18,7 +18,7 @@ import (
 // Engine drives one demodb process; it is a dbhooks.Engine.
 type Engine struct {
 	cfg   dbhooks.Config
-	watch *Client // for Status; each operation has a client of its own, unless the engine is bound
+	watch *Client // for Status, and for operations if bound
 }
 
 // New returns the engine of the demodb that cfg describes. Program defaults to this executable,
@@ -36,7 +36,7 @@ func (e *Engine) Bind(ctx context.Context) (dbhooks.Bound, error) {
 	return &Engine{cfg: e.cfg, watch: client}, nil
 }
 
-// client is what an operation talks over, and done gives it up.
+// client returns the connection for one operation and a function that releases it.
 func (e *Engine) client(ctx context.Context) (c *Client, done func(), err error) {
 	if e.watch.bound {
 		return e.watch, func() {}, nil
@@ -58,7 +58,7 @@ func (e *Engine) Traits() ferryman.Traits {
 	return ferryman.Traits{Primaries: 1, FenceStops: e.stops(), TellsDown: e.stops(), Ops: slices.Clone(ops)}
 }
 
-// stops tells that a fence ends the process.
+// stops reports whether a fence shuts the server down.
 func (e *Engine) stops() bool { return e.cfg.Extra["fence"] == "stop" }
 
 // Command runs bin/demodb of the release, or the configured program.
@@ -87,8 +87,8 @@ func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error
 		Dir: "/"}, os.MkdirAll(e.cfg.Dir, 0o700)
 }
 
-// defaults are what holds where no parameter says otherwise: with a replica's acknowledgement,
-// unless Extra's sync_replicas is 0.
+// defaults returns the default settings. Replication is synchronous unless Extra["sync_replicas"]
+// is 0.
 func (e *Engine) defaults() Settings {
 	if e.cfg.Extra["sync_replicas"] == "0" {
 		return DefaultSettings(0)
@@ -180,8 +180,8 @@ func (e *Engine) verify(ctx context.Context, client *Client, args ferryman.Args)
 	return ferryman.Result{Position: st.Position, History: st.History}, err
 }
 
-// configure stores all parameters; those that are not named go back to their defaults. It works on
-// a stopped instance too.
+// configure stores the parameters; omitted ones revert to their defaults. It also works on a
+// stopped instance.
 func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
 	old, err := e.defaults().load(e.cfg.Dir)
 	if err != nil {
@@ -198,7 +198,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	}
 	client, err := bind(ctx, e.cfg.Address)
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		return ferryman.Result{}, nil // it reads them when it starts
+		return ferryman.Result{}, nil // applied at the next start
 	}
 	if err != nil {
 		return ferryman.Result{}, err
@@ -211,9 +211,9 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	return ferryman.Result{RestartNeeded: st.Settings != settings}, err
 }
 
-// preflight: versions of one major number read each other's log and follow each other. The position
-// is that of the log on disk: a replica acknowledges an entry once it is in there, and whether the
-// primary can still be reached changes nothing about it.
+// preflight treats versions with the same major number as compatible on disk and in replication.
+// The position is the end of the log on disk, which covers every entry that a replica has
+// confirmed, whether or not the primary is reachable.
 func (e *Engine) preflight(st Status, args ferryman.Args) ferryman.Result {
 	var res ferryman.Result
 	if args.Version != "" {

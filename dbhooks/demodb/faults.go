@@ -10,14 +10,14 @@ import (
 // Faults are defects that can be built into a demodb release, to test that an upgrade detects them.
 type Faults struct {
 	NoStart     bool              `json:"noStart,omitempty"`     // prints a reason and exits 1
-	CrashAfter  ferryman.Duration `json:"crashAfter,omitempty"`  // exits 3 this long after it came up
+	CrashAfter  ferryman.Duration `json:"crashAfter,omitempty"`  // exits 3 this long after starting
 	Hang        bool              `json:"hang,omitempty"`        // accepts connections and never answers
 	SlowCatchUp ferryman.Duration `json:"slowCatchUp,omitempty"` // a replica receives nothing for this long after its start
-	SlowLoad    ferryman.Duration `json:"slowLoad,omitempty"`    // it takes this long over each entry of its log when it starts
-	LieHealthy  bool              `json:"lieHealthy,omitempty"`  // a replica that receives nothing, and reports that it is healthy and without lag
+	SlowLoad    ferryman.Duration `json:"slowLoad,omitempty"`    // delay per log entry at startup
+	LieHealthy  bool              `json:"lieHealthy,omitempty"`  // a replica receives nothing but reports no problem
 }
 
-// set takes one fault as text, as in the flag --fault crashAfter=2s; a bare name means true.
+// set parses one fault, as in --fault crashAfter=2s. A bare name means true.
 func (f *Faults) set(name, value string) error {
 	var err error
 	switch name {

@@ -12,15 +12,16 @@ import (
 	"ferryman/dbhooks"
 )
 
-// following is how replication to this instance goes.
+// following is the state of replication to this instance.
 type following struct {
-	streaming   bool // connected, and has caught up with what the primary had when it connected
+	streaming   bool // connected and past the initial catch-up
 	diverged    bool
-	reason      string // why it does not stream
+	reason      string // why it is not streaming
 	primarySize uint64 // bytes of the primary's log, as far as known
 }
 
-// startFollow starts the follower of marker.From; admin is held, or nothing serves yet.
+// startFollow starts replicating from marker.From. The caller must hold admin, unless the server is
+// still loading.
 func (s *server) startFollow() {
 	ctx, cancel := context.WithCancel(s.life)
 	ended := make(chan struct{})
@@ -77,7 +78,7 @@ func (s *server) setFollowing(f following) {
 	s.notify()
 }
 
-// followOnce receives the log until something breaks.
+// followOnce receives the log until an error occurs.
 func (s *server) followOnce(ctx context.Context, from string) error {
 	s.mu.Lock()
 	req := request{Op: "stream", Name: s.name, History: s.journal.current().id, Position: s.journal.last()}
@@ -117,7 +118,7 @@ func (s *server) followOnce(ctx context.Context, from string) error {
 	})
 }
 
-// openStream asks for the log and returns the connection once that was accepted.
+// openStream requests the log and returns the connection if the source accepts.
 func openStream(ctx context.Context, from string, req request) (net.Conn, *bufio.Reader, response, error) {
 	dialer := net.Dialer{Timeout: silence}
 	conn, err := dialer.DialContext(ctx, "tcp", from)
@@ -146,8 +147,8 @@ func openStream(ctx context.Context, from string, req request) (net.Conn, *bufio
 	return conn, r, res, nil
 }
 
-// receive hands over the entries of a stream in batches, as many as have arrived, and the size of
-// the sender's log when it was told.
+// receive passes the entries of a stream to take in batches of those that have arrived, with the
+// size of the sender's log if a heartbeat reported it.
 func receive(conn net.Conn, r *bufio.Reader, take func(batch []entry, primarySize uint64) error) error {
 	for {
 		if err := conn.SetReadDeadline(time.Now().Add(silence)); err != nil {
@@ -189,7 +190,7 @@ func sendAck(conn net.Conn, position uint64) error {
 	return err
 }
 
-// pause waits, and says whether ctx still goes on.
+// pause sleeps for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

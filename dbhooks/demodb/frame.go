@@ -8,24 +8,23 @@ import (
 	"io"
 )
 
-// An entry of the log, on disk and on the wire alike, is a frame: the payload's length and its
-// CRC-32C, four bytes each, little endian, and the payload: kind, position, and what the kind
-// needs.
+// Entry kinds. On disk and on the wire, a log entry is a frame: the payload's length and CRC-32C
+// (four bytes each, little endian), then the payload, which is the kind, the position and the
+// fields of that kind.
 const (
-	// on the wire only: the sender's position and the size of its log, so that a replica knows its lag and that the sender lives
-	kindBeat    byte = iota
-	kindPut          // a key and its value
-	kindHistory      // the beginning of a history: its epoch and its id
+	kindBeat    byte = iota // heartbeat (wire only): the sender's position and log size
+	kindPut                 // a key and its value
+	kindHistory             // start of a history: its epoch and ID
 )
 
 const (
 	frameHeader = 8
-	maxPayload  = 1 << 20 // a length above this is not a length but damage
+	maxPayload  = 1 << 20 // a larger length indicates corruption
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// errFrame says that bytes are not a whole, undamaged frame.
+// errFrame means that a frame is incomplete or corrupt.
 var errFrame = errors.New("damaged or incomplete log entry")
 
 type entry struct {
@@ -60,7 +59,7 @@ func (e entry) appendTo(b []byte) []byte {
 	return b
 }
 
-// size is the length of its frame in bytes.
+// size returns the length of the entry's frame in bytes.
 func (e entry) size() int {
 	var b [binary.MaxVarintLen64]byte
 	n := frameHeader + 1 + binary.PutUvarint(b[:], e.position)
@@ -75,8 +74,8 @@ func (e entry) size() int {
 	return n
 }
 
-// readEntry reads one frame and says how many bytes it took. io.EOF means that there was none;
-// errFrame, that there was something else.
+// readEntry reads one frame and returns the number of bytes consumed. It returns io.EOF at the end
+// of the input and errFrame for an invalid frame.
 func readEntry(r io.Reader) (entry, int, error) {
 	var header [frameHeader]byte
 	if n, err := io.ReadFull(r, header[:]); err != nil {

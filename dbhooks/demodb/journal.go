@@ -13,15 +13,15 @@ import (
 	"ferryman/dbhooks"
 )
 
-// history is one primary's reign: the entries from start to the next history's start.
+// history is one primary's term: the entries from start up to the next history.
 type history struct {
 	id    string
 	epoch uint64
 	start uint64
 }
 
-// journal is the log on disk: dir/log. It is not safe for concurrent use, but for read, which
-// touches only what was durable when it was called.
+// journal is the log on disk, dir/log. It is not safe for concurrent use, except that entries that
+// are already durable may be read from file.
 type journal struct {
 	file      *os.File
 	size      int64
@@ -31,9 +31,9 @@ type journal struct {
 
 func logPath(dir string) string { return filepath.Join(dir, "log") }
 
-// openJournal opens or creates the log in dir and hands every entry to apply. What a crash left
-// unfinished at its end was never acknowledged and is cut off; damage before the end is an error,
-// as acknowledged writes are behind it.
+// openJournal opens or creates the log in dir and calls apply for each entry. A torn last entry was
+// never acknowledged and is truncated. Earlier corruption is an error, because acknowledged writes
+// follow it.
 func openJournal(dir string, apply func(entry)) (*journal, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func openJournal(dir string, apply func(entry)) (*journal, error) {
 	return j, nil
 }
 
-// lookIntoJournal tells what openJournal would find in dir, and changes nothing.
+// lookIntoJournal returns the last position and history of the log in dir, without modifying it.
 func lookIntoJournal(dir string) (last uint64, current history, err error) {
 	file, err := os.Open(logPath(dir))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -71,7 +71,7 @@ func lookIntoJournal(dir string) (last uint64, current history, err error) {
 	return j.last(), j.current(), nil
 }
 
-// errTorn says that something unfinished follows the last entry.
+// errTorn means that the log ends in an incomplete entry.
 var errTorn = errors.New("the last log entry is incomplete")
 
 func (j *journal) load(apply func(entry)) error {
@@ -82,7 +82,7 @@ func (j *journal) load(apply func(entry)) error {
 		case errors.Is(err, io.EOF):
 			return nil
 		case errors.Is(err, errFrame):
-			// A frame of full length that is damaged while a good one follows cannot be a torn end.
+			// A corrupt frame followed by a valid one is not a torn write.
 			if next, _, err := readEntry(r); err == nil && next.position > 0 {
 				return fmt.Errorf("log entry %d at byte %d is damaged and is not the last one; move this "+
 					"directory away and clone from another node", j.last()+1, j.size)
@@ -99,9 +99,9 @@ func (j *journal) load(apply func(entry)) error {
 	}
 }
 
-// write puts the entries, whose positions must continue the log, on disk and syncs; noteAll makes
-// them part of it. Apart, so that readers are kept out only during the second. After an error
-// other than errNoRoom the log's end is unknown: the process must end.
+// write appends and syncs entries, whose positions must continue the log. noteAll then makes them
+// visible; only that step has to lock out readers. After an error other than errNoRoom, the end of
+// the log is unknown and the process must exit.
 func (j *journal) write(entries []entry) error {
 	var b []byte
 	for i, e := range entries {
@@ -123,14 +123,15 @@ func (j *journal) write(entries []entry) error {
 	return nil
 }
 
-// errNoRoom says that nothing was written, as the disk is full.
+// errNoRoom means that nothing was written because the disk is full.
 var errNoRoom = errors.New("no free disk space")
 
 func full(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-// hasRoom tries whether there is room for more; a crash leaves an unfinished end, which is cut off.
+// hasRoom probes for free space with a temporary append. A crash leaves a torn end, which
+// openJournal truncates.
 func (j *journal) hasRoom() bool {
 	_, err := j.file.WriteAt(make([]byte, 4<<10), j.size)
 	return errors.Join(err, j.file.Truncate(j.size), j.file.Sync()) == nil
@@ -161,7 +162,7 @@ func (j *journal) current() history {
 	return j.histories[len(j.histories)-1]
 }
 
-// contains says whether the log holds that entry of that history.
+// contains reports whether the log has the entry at position in history id.
 func (j *journal) contains(id string, position uint64) bool {
 	for i, h := range j.histories {
 		if h.id != id {
@@ -176,8 +177,8 @@ func (j *journal) contains(id string, position uint64) bool {
 	return false
 }
 
-// span says where the bytes of the entries after a position are, whole entries up to about limit
-// bytes, and the last position among them.
+// span returns the byte range of the whole entries that follow position after, up to about limit
+// bytes, and the last position in that range.
 func (j *journal) span(after uint64, limit int64) (offset, size int64, last uint64) {
 	if after >= j.last() {
 		return j.size, 0, after

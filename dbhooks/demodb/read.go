@@ -5,9 +5,8 @@ import (
 	"fmt"
 )
 
-// get reads a key. As the primary it answers while it accepts writes, once all that it has read
-// from is acknowledged: a value that only this log holds may be lost with it, and must not have
-// been seen.
+// get reads a key. With asPrimary, the server must be writable, and get waits until the log that it
+// read from is acknowledged. An unreplicated value could still be lost, so no client may see it.
 func (s *server) get(ctx context.Context, key string, asPrimary bool) (response, error) {
 	s.mu.Lock()
 	value, found := s.data[key]

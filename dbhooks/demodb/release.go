@@ -21,8 +21,8 @@ type Release struct {
 	Faults  Faults `json:"faults,omitzero"`
 }
 
-// ReadRelease reads release.json in home. Where there is none, it is the default version without
-// faults.
+// ReadRelease reads release.json in home. If the file is missing, it returns the default version
+// without faults.
 func ReadRelease(home string) (Release, error) {
 	r := Release{Version: DefaultVersion}
 	path := filepath.Join(home, "release.json")

@@ -11,8 +11,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-// The changes of role. Each runs alone (admin is held); each is durable before it takes effect and
-// before it is answered.
+// Role changes. Each runs with admin held, and is durable before it takes effect or is answered.
 
 // honorMarkerFence applies a fence that the agent or the guard wrote to the marker file. They
 // normally kill the process as well, but cannot if another unit runs it. Its copy of the marker
@@ -38,8 +37,8 @@ func (s *server) honorMarkerFence(ctx context.Context) error {
 	return nil
 }
 
-// initialise begins the first history. It is refused where data exist, but for those of an
-// initialisation that nothing followed.
+// initialise starts the first history. It fails if data exist, other than those of a previous
+// initialise.
 func (s *server) initialise() (response, error) {
 	s.mu.Lock()
 	last, first := s.journal.last(), s.journal.current()
@@ -58,8 +57,8 @@ func (s *server) initialise() (response, error) {
 	return response{History: e.history, Position: 1}, nil
 }
 
-// promote makes this instance the writable primary of the epoch and begins a history. Repeated, it
-// changes nothing.
+// promote makes this instance the writable primary of the epoch and starts a history. It is
+// idempotent.
 func (s *server) promote(epoch uint64) (response, error) {
 	s.mu.Lock()
 	last, current, old := s.journal.last(), s.journal.current(), s.marker
@@ -126,11 +125,11 @@ func (s *server) fence(ctx context.Context, epoch uint64) (response, error) {
 	return response{History: s.journal.current().id, Position: s.journal.last()}, nil
 }
 
-// lastWait is how long replicas that stream may take over the end of the log.
+// lastWait is how long a fenced server waits for streaming replicas to catch up.
 const lastWait = 30 * time.Second
 
-// sendRest waits until the replicas that stream have all of the log. One that hangs is not waited
-// for without end: whoever chooses the next primary asks what it holds.
+// sendRest waits until the streaming replicas have the whole log, or for lastWait. Giving up is
+// safe, because a candidate's position is checked before its promotion.
 func (s *server) sendRest(ctx context.Context) error {
 	patient, cancel := context.WithTimeout(ctx, lastWait)
 	defer cancel()
@@ -149,8 +148,8 @@ func (s *server) sendRest(ctx context.Context) error {
 	return nil
 }
 
-// unfence takes the fence back. An instance that was writable when it was fenced, and has not
-// restarted since, is writable again.
+// unfence lifts the fence. The instance becomes writable if it was writable when it was fenced and
+// has not restarted since.
 func (s *server) unfence(epoch uint64) (response, error) {
 	s.mu.Lock()
 	old, primary := s.marker, s.primary
@@ -173,8 +172,8 @@ func (s *server) unfence(epoch uint64) (response, error) {
 	return response{}, nil
 }
 
-// followPrimary makes this instance a replica; untilStreaming says what came of it. A primary steps
-// down first.
+// followPrimary makes this instance a replica, demoting it if necessary. untilStreaming reports the
+// outcome.
 func (s *server) followPrimary(ctx context.Context, epoch uint64, from string) error {
 	if from == "" {
 		return refused("follow: no primary was specified")
@@ -209,7 +208,8 @@ func (s *server) followPrimary(ctx context.Context, epoch uint64, from string) e
 	return nil
 }
 
-// untilStreaming waits for the follower of from; it may be called by anybody.
+// untilStreaming waits until the instance is streaming from the given primary. It does not require
+// admin.
 func (s *server) untilStreaming(ctx context.Context, from string) error {
 	var state following
 	var now string
@@ -228,9 +228,8 @@ func (s *server) untilStreaming(ctx context.Context, from string) error {
 	return nil
 }
 
-// clone replaces the data by a full copy of another instance's. Data that are a part of the
-// source's history are left as they are: there is nothing to replace. Others are set aside, by
-// renaming, and never deleted.
+// clone replaces the data with a full copy of another instance's. Unless force is set, it does
+// nothing if the data are part of the source's history. Replaced data are renamed, never deleted.
 func (s *server) clone(ctx context.Context, from string, force bool) (response, error) {
 	s.mu.Lock()
 	writable, last, current := s.writable, s.journal.last(), s.journal.current()
@@ -258,12 +257,12 @@ func (s *server) clone(ctx context.Context, from string, force bool) (response, 
 	}
 	res, err := s.replaceData(incoming)
 	if err == nil && s.marker.From != "" {
-		s.startFollow() // as it does when it comes up: whom the marker names is followed
+		s.startFollow() // as at startup, follow the primary in the marker
 	}
 	return res, err
 }
 
-// copyLog writes the source's log, as far as it reaches now, into a fresh directory.
+// copyLog copies the source's log, up to its current end, into a new directory.
 func (s *server) copyLog(ctx context.Context, from, dir string) error {
 	conn, r, res, err := openStream(ctx, from, request{Op: "copy", Name: s.name})
 	if err != nil {
@@ -297,7 +296,7 @@ func (s *server) copyLog(ctx context.Context, from, dir string) error {
 	return errors.Join(err, j.close())
 }
 
-// replaceData puts the copy in place of the old data.
+// replaceData replaces the data with the copy in incoming and preserves the old data.
 func (s *server) replaceData(incoming string) (response, error) {
 	var res response
 	s.mu.Lock()
@@ -338,7 +337,7 @@ func (s *server) replaceData(incoming string) (response, error) {
 	return response{History: s.journal.current().id, Position: s.journal.last(), SetAside: aside}, old.close()
 }
 
-// reload takes the settings that may change while it runs.
+// reload applies the settings that can change at run time.
 func (s *server) reload() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

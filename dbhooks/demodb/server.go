@@ -22,10 +22,10 @@ import (
 
 // server is one demodb process.
 //
-// Who appends to the journal is settled by the role: the committer while writes are accepted, the
-// follower while it runs, or the one administrative request that holds admin and has stopped both.
-// Everything else is under mu; changed is closed, and replaced, whenever something under mu changed
-// that somebody may be waiting for.
+// Only one goroutine appends to the journal at a time: the committer while the server is writable,
+// the follower while it runs, or the request that holds admin and has stopped both. All other
+// mutable state is guarded by mu. changed is closed and replaced to wake goroutines that wait for
+// that state.
 type server struct {
 	dir      string
 	name     string
@@ -33,10 +33,10 @@ type server struct {
 	settings Settings
 	log      *slog.Logger
 	pid      int
-	life     context.Context         // the process's: what a request starts and leaves running lives in it
-	fail     context.CancelCauseFunc // ends the process: the log can no longer be trusted
+	life     context.Context         // for work that outlives a request
+	fail     context.CancelCauseFunc // stops the server, e.g. after a log write error
 
-	admin chan struct{} // holds one token: role changes are done one at a time
+	admin chan struct{} // mutex that serializes role changes
 
 	mu       sync.Mutex
 	changed  chan struct{}
@@ -44,33 +44,33 @@ type server struct {
 	journal  *journal // nil while it loads
 	load     ferryman.Work
 	data     map[string]string
-	primary  bool // was promoted, and has not stepped down since; the primary of the marker's epoch
+	primary  bool // promoted at the marker's epoch and not demoted since
 	writable bool
-	refuses  string   // why writes are answered with an error all the same
+	refuses  string   // why writes fail although writable is set
 	pending  []*write // accepted, not yet in the log
 	busy     bool     // the committer is writing
 	waiting  []*write // in the log, not yet acknowledged; by position
 	streams  map[net.Conn]*stream
 	follow   following
 
-	wake    chan struct{} // tells the committer that there is something pending
+	wake    chan struct{} // signals the committer that writes are pending
 	loaded  chan struct{} // closed once the log is read
 	started time.Time
-	stops   bool // a fence ends the process
+	stops   bool // a fence shuts the server down
 
 	background sync.WaitGroup
 	stopFollow func() // stops the follower and waits for it; nil when there is none
 }
 
-// longestRequest bounds every request: nobody waits longer for its answer, and a client that went
-// away is not served for ever.
+// longestRequest limits every request, so that the server does not wait forever on behalf of a
+// client that has gone.
 const longestRequest = 10 * time.Minute
 
 // Config is what a demodb process needs to run.
 type Config struct {
-	Dir     string // the data directory; nobody else may use it
+	Dir     string // the data directory, for exclusive use
 	Listen  string // host:port
-	Name    string // host:port under which others know it; Listen if empty
+	Name    string // advertised host:port; defaults to Listen
 	Release Release
 	// SyncReplicas is how many replicas must have a write before it is acknowledged, 0 or 1, unless
 	// a parameter says otherwise.
@@ -123,7 +123,7 @@ func Serve(ctx context.Context, cfg Config, ready func(net.Addr)) error {
 	return s.run(ctx, listener)
 }
 
-// begin loads the data, which may take long: until it is done only the status is answered.
+// begin loads the data. Until it returns, puts are rejected and other requests except status wait.
 func (s *server) begin(ctx context.Context) error {
 	s.mu.Lock()
 	s.load.What = "is loading its data"
@@ -155,7 +155,7 @@ func (s *server) begin(ctx context.Context) error {
 	return nil
 }
 
-// run serves until ctx ends, then ends everything that it started.
+// run serves until ctx is done and then waits for all background work to stop.
 func (s *server) run(ctx context.Context, listener net.Listener) error {
 	stopAccepting := context.AfterFunc(ctx, func() { listener.Close() })
 	defer stopAccepting()
@@ -183,8 +183,8 @@ func (s *server) run(ctx context.Context, listener net.Listener) error {
 	return nil
 }
 
-// open reads the log of the data directory; what an interrupted clone left behind is a copy of
-// another node's data and goes.
+// open opens the log in the data directory. It first deletes the leftovers of an interrupted clone,
+// which are only a copy of another node's data.
 func (s *server) open(see func(entry)) (*journal, map[string]string, error) {
 	leftover, err := filepath.Glob(filepath.Join(s.dir, "incoming-*"))
 	if err != nil {
@@ -242,7 +242,7 @@ func (s *server) serve(ctx context.Context, conn net.Conn) {
 		err = writeLine(conn, res)
 		if s.stops && req.Op == "fence" && res.Error == "" {
 			s.log.Info("shutting down after the fence", "epoch", req.Epoch)
-			s.fail(context.Canceled) // which is no failure
+			s.fail(context.Canceled) // a clean exit
 		}
 		if err != nil {
 			return
@@ -286,7 +286,7 @@ func (s *server) untilLoaded(ctx context.Context) error {
 	}
 }
 
-// change carries out a change of role, one at a time.
+// change runs a role change. Role changes are serialized.
 func (s *server) change(ctx context.Context, req request) (response, error) {
 	select {
 	case s.admin <- struct{}{}:
@@ -343,13 +343,13 @@ func codeOf(err error) string {
 	return ""
 }
 
-// notify wakes everybody who waits for a change; mu is held.
+// notify wakes all goroutines that wait for a change. s.mu must be held.
 func (s *server) notify() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
 
-// until waits until done, called with mu held, says so.
+// until waits until done returns true. It calls done with s.mu held.
 func (s *server) until(ctx context.Context, done func() bool) error {
 	for {
 		s.mu.Lock()
@@ -376,7 +376,7 @@ func (s *server) waitFor(ctx context.Context, history string, position uint64) e
 		"%d of history %s: %w", st.Position, st.History, position, history, err)}
 }
 
-// lockDir keeps a second process off the data directory.
+// lockDir locks the data directory against other processes.
 func lockDir(dir string) (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -389,8 +389,7 @@ func lockDir(dir string) (unlock func(), err error) {
 	return func() { f.Close() }, nil
 }
 
-// newHistory names a history: the epoch for people, and something random so that two of them are
-// never taken for one.
+// newHistory returns a history ID: the epoch, for readability, and a random suffix, for uniqueness.
 func newHistory(epoch uint64) string {
 	var b [6]byte
 	rand.Read(b[:])

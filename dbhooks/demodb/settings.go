@@ -17,7 +17,7 @@ type Settings struct {
 	// SyncReplicas is how many replicas must have a write on disk before it is acknowledged: 0 or
 	// 1. It takes effect at once.
 	SyncReplicas int `json:"syncReplicas"`
-	// MaxValueBytes bounds a value. It takes effect with a restart.
+	// MaxValueBytes is the maximum size of a value. A change requires a restart.
 	MaxValueBytes int `json:"maxValueBytes"`
 }
 
@@ -49,7 +49,7 @@ func (s Settings) With(parameters map[string]string) (Settings, error) {
 	return s, nil
 }
 
-// load reads the settings in a data directory; where there are none, s holds.
+// load reads the settings in a data directory, with s as the defaults.
 func (s Settings) load(dir string) (Settings, error) {
 	raw, err := os.ReadFile(filepath.Join(dir, "settings.json"))
 	if errors.Is(err, fs.ErrNotExist) {

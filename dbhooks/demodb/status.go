@@ -9,22 +9,22 @@ type Status struct {
 	Role        string   `json:"role"`     // primary, or replica
 	Writable    bool     `json:"writable"` // accepts writes now
 	Epoch       uint64   `json:"epoch"`
-	Promoted    bool     `json:"promoted"` // the epoch is its own: it may be promoted at it again after a restart
+	Promoted    bool     `json:"promoted"` // owns Epoch; can be promoted at it again
 	Fenced      bool     `json:"fenced"`
 	History     string   `json:"history"`  // of the last entry in the log
 	Position    uint64   `json:"position"` // entries in the log, all of them synced
 	Following   string   `json:"following,omitempty"`
-	Streaming   bool     `json:"streaming"`          // a replica: the stream from its primary stands, and it has caught up with it once
-	Lag         uint64   `json:"lag"`                // a replica: bytes of log that its primary has and it has not, as far as it knows
-	Replicas    []string `json:"replicas,omitempty"` // who streams from here, by the address that each gave
-	Settings    Settings `json:"settings"`           // in force; those in the data directory may be newer
+	Streaming   bool     `json:"streaming"`          // connected and past the initial catch-up
+	Lag         uint64   `json:"lag"`                // estimated bytes behind the primary
+	Replicas    []string `json:"replicas,omitempty"` // advertised addresses of connected replicas
+	Settings    Settings `json:"settings"`           // in effect; the stored ones may be newer
 	Healthy     bool     `json:"healthy"`
 	Reason      string   `json:"reason,omitempty"` // why it is not healthy
 	Diverged    bool     `json:"diverged"`
 	PID         int      `json:"pid"`
 
-	Refuses string         `json:"refuses,omitempty"` // a writable one: why it answers writes with an error all the same
-	Work    *ferryman.Work `json:"work,omitempty"`    // while it loads its data: how far it is
+	Refuses string         `json:"refuses,omitempty"` // why writes fail although Writable is set
+	Work    *ferryman.Work `json:"work,omitempty"`    // progress while loading
 }
 
 func (s *server) status() Status {

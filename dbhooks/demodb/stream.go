@@ -12,22 +12,22 @@ import (
 )
 
 const (
-	// beatInterval is how often a stream carries something even when nothing is written.
+	// beatInterval is the heartbeat interval of an idle stream.
 	beatInterval = 300 * time.Millisecond
-	// silence is how long a stream may be quiet before its replica takes it for dead.
+	// silence is how long a replica waits for data before it considers the stream dead.
 	silence = 3 * time.Second
-	// maxSpan is about how many bytes of the log are sent in one piece.
+	// maxSpan is the approximate number of log bytes sent at a time.
 	maxSpan = 1 << 18
 )
 
-// stream is one replica that receives the log from here.
+// stream is the state of one connected replica.
 type stream struct {
 	name  string
 	acked uint64 // the last position that it has on disk
-	copy  bool   // a clone in the making: it acknowledges nothing
+	copy  bool   // a clone in progress, which sends no acknowledgements
 }
 
-// replicas are the names of those that stream; mu is held.
+// replicas returns the names of the connected replicas. s.mu must be held.
 func (s *server) replicas() []string {
 	var names []string
 	for _, st := range s.streams {
@@ -39,9 +39,9 @@ func (s *server) replicas() []string {
 	return names
 }
 
-// serveStream sends the log from a position on, for as long as the connection lives. It is refused
-// when the replica's last entry is not in this log. Any instance serves its log, not just the
-// primary: a fenced one must, so that its successor gets the end of it.
+// serveStream sends the log from the requested position until the connection closes. It refuses a
+// replica whose last entry is not in this log. Any instance serves its log, so that a fenced
+// primary can send its last entries to the switchover candidate.
 func (s *server) serveStream(ctx context.Context, conn net.Conn, r *bufio.Reader, req request) {
 	s.mu.Lock()
 	var res response
@@ -75,7 +75,7 @@ func (s *server) endStream(conn net.Conn) {
 	s.notify()
 }
 
-// send ends when the connection does; the reader of the acknowledgements closes it.
+// send streams the log until the connection is closed, which readAcks does.
 func (s *server) send(ctx context.Context, conn net.Conn, journal *journal, position uint64) {
 	beat := time.NewTicker(beatInterval)
 	defer beat.Stop()
@@ -92,7 +92,7 @@ func (s *server) send(ctx context.Context, conn net.Conn, journal *journal, posi
 		if err := conn.SetWriteDeadline(time.Now().Add(silence)); err != nil {
 			return
 		}
-		// The beat goes first: a replica that is behind learns by how much.
+		// Send the heartbeat first, so that a lagging replica learns its lag.
 		if _, err := conn.Write(now.appendTo(nil)); err != nil {
 			return
 		}

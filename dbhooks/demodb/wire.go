@@ -8,10 +8,9 @@ import (
 	"io"
 )
 
-// The protocol: a request is a line of JSON, and so is its response; a connection carries any
-// number of them, one after the other. After a request `stream` or `copy` that was accepted, the
-// connection carries frames to the replica and the replica's positions back, eight bytes each,
-// little endian.
+// Each request and response is one line of JSON, and a connection can carry any number of them in
+// sequence. After an accepted stream or copy request, the source sends frames and the replica sends
+// back its positions, as eight bytes each, little endian.
 
 // maxLine is the longest line, in bytes; values are bounded so that a put fits.
 const maxLine = 64 << 10
@@ -23,11 +22,11 @@ type request struct {
 	Epoch    uint64 `json:"epoch,omitempty"`
 	From     string `json:"from,omitempty"`    // follow, clone: host:port of the source
 	Force    bool   `json:"force,omitempty"`   // clone: replace usable data too
-	Name     string `json:"name,omitempty"`    // stream: who asks
+	Name     string `json:"name,omitempty"`    // stream: the replica's name
 	History  string `json:"history,omitempty"` // stream, wait
 	Position uint64 `json:"position,omitempty"`
-	Primary  bool   `json:"primary,omitempty"` // get: only as the primary that accepts writes
-	Timeout  int64  `json:"timeout,omitempty"` // milliseconds that the server may take over it
+	Primary  bool   `json:"primary,omitempty"` // get: require a writable primary
+	Timeout  int64  `json:"timeout,omitempty"` // in milliseconds
 }
 
 type response struct {
@@ -35,21 +34,21 @@ type response struct {
 	Code     string  `json:"code,omitempty"` // the kind of error, below
 	Value    string  `json:"value,omitempty"`
 	Found    bool    `json:"found,omitempty"`
-	Primary  string  `json:"primary,omitempty"` // with code notPrimary: who is, if known
+	Primary  string  `json:"primary,omitempty"` // codeNotPrimary: the primary, if known
 	History  string  `json:"history,omitempty"`
 	Position uint64  `json:"position,omitempty"`
-	SetAside string  `json:"setAside,omitempty"` // clone: where the old data are
+	SetAside string  `json:"setAside,omitempty"` // clone: path of the preserved data
 	Status   *Status `json:"status,omitempty"`
 }
 
 const (
 	codeNotPrimary = "notPrimary" // nothing was written: ask the primary
-	codeUnknown    = "unknown"    // it may have been written, or not: write it again
-	codeDiverged   = "diverged"   // this log has entries that the other does not have
+	codeUnknown    = "unknown"    // the write may have been applied; retry it
+	codeDiverged   = "diverged"   // the replica has entries that the source lacks
 	codeEpoch      = "epoch"
 	codeFenced     = "fenced"
 	codeTimeout    = "timeout"
-	codeRefused    = "refused" // it makes no sense here, and will not later
+	codeRefused    = "refused" // the request is invalid here; do not retry
 )
 
 // ErrUnknown means that a write may or may not have been applied. Repeat it to be sure.
@@ -81,8 +80,8 @@ func refused(format string, args ...any) error {
 	return codedError{codeRefused, fmt.Errorf(format, args...)}
 }
 
-// readLine reads one line of JSON into v. A line that is too long ends the connection: what follows
-// could not be told apart from it.
+// readLine reads one line of JSON into v. After an overlong line the connection must be closed,
+// because the start of the next line is unknown.
 func readLine(r *bufio.Reader, v any) error {
 	line, err := r.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {

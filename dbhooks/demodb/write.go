@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// write is a put on its way: pending, then in the log, then acknowledged or given up.
+// write is a put in progress: pending, then in the log, then acknowledged or failed.
 type write struct {
 	key, value string
 	position   uint64
-	done       chan error // holds one: the outcome
+	done       chan error // receives the outcome; buffered
 }
 
 // put returns nil once the write is acknowledged, a NotPrimaryError if it was not accepted, and
-// ErrUnknown when it was and cannot be acknowledged.
+// ErrUnknown if it was accepted but cannot be acknowledged.
 func (s *server) put(ctx context.Context, key, value string) error {
 	w := &write{key: key, value: value, done: make(chan error, 1)}
 	s.mu.Lock()
@@ -23,7 +23,7 @@ func (s *server) put(ctx context.Context, key, value string) error {
 		s.mu.Unlock()
 		return refused("value of %d bytes exceeds maxValueBytes (%d)", len(value), s.settings.MaxValueBytes)
 	}
-	if !s.writable { // so it is, too, while it loads
+	if !s.writable { // also while loading
 		err := s.notPrimary()
 		s.mu.Unlock()
 		return err
@@ -52,11 +52,11 @@ func (s *server) notPrimary() error {
 	return e
 }
 
-// lookForRoom is how often a full disk is tried again.
+// lookForRoom is how often a full disk is checked for free space.
 const lookForRoom = time.Second
 
-// commit is the committer: it writes what is pending in one append with one sync, for as long as
-// the process lives.
+// commit runs the committer until ctx is done. It writes all pending puts with one append and one
+// sync.
 func (s *server) commit(ctx context.Context) {
 	again := time.NewTicker(lookForRoom)
 	defer again.Stop()
@@ -111,8 +111,8 @@ func (s *server) commitBatch() bool {
 	return true
 }
 
-// findRoom takes writes again once the disk has room for them. Who accepts writes is the only one
-// to append, and that is the committer.
+// findRoom clears s.refuses once the disk has free space. The probe is safe because only the
+// committer appends while the server is writable.
 func (s *server) findRoom() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,8 +122,8 @@ func (s *server) findRoom() {
 	}
 }
 
-// append writes the entries to the log and applies them. A log that cannot be written, but for want
-// of room, ends the process: what is on disk is no longer known.
+// append writes the entries to the log and applies them. Any write error other than a full disk
+// stops the server, because the state on disk is then unknown.
 func (s *server) append(entries []entry) error {
 	if err := s.journal.write(entries); err != nil {
 		if !errors.Is(err, errNoRoom) {
@@ -141,7 +141,7 @@ func (s *server) append(entries []entry) error {
 	return nil
 }
 
-// safe is the position up to which all is safe by the rule of SyncReplicas; mu is held.
+// safe returns the highest position that satisfies SyncReplicas. s.mu must be held.
 func (s *server) safe() uint64 {
 	if s.settings.SyncReplicas == 0 {
 		return s.journal.last()
@@ -153,18 +153,17 @@ func (s *server) safe() uint64 {
 	return safe
 }
 
-// acknowledge finishes the writes that are safe; mu is held.
+// acknowledge completes the writes up to the safe position. s.mu must be held.
 func (s *server) acknowledge() {
 	safe, n := s.safe(), 0
 	for ; n < len(s.waiting) && s.waiting[n].position <= safe; n++ {
 		s.waiting[n].done <- nil
 	}
 	s.waiting = s.waiting[n:]
-	s.notify() // who reads from the primary may wait for it, too
+	s.notify() // reads from the primary also wait for this
 }
 
-// giveUp ends, with ErrUnknown, the writes that are not acknowledged yet: afterwards nothing more
-// can be.
+// giveUp disables writes and fails all unacknowledged ones with ErrUnknown.
 func (s *server) giveUp(why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,9 +175,8 @@ func (s *server) giveUp(why error) {
 	s.notify()
 }
 
-// stopWrites accepts no more of them, lets those that were accepted reach the log, and gives up on
-// those that are not acknowledged by then: the log's last position covers all that was ever
-// acknowledged, and nothing can be added to either.
+// stopWrites rejects new writes, waits for accepted ones to reach the log, and fails those still
+// unacknowledged. Afterwards the log's last position is final and covers every acknowledged write.
 func (s *server) stopWrites(ctx context.Context, why error) error {
 	s.mu.Lock()
 	s.writable = false

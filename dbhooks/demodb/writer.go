@@ -11,7 +11,7 @@ import (
 type Writer struct {
 	addrs   func() []string
 	clients map[string]*Client
-	primary string // where the last write was acknowledged, or where it is said to be
+	primary string // last known or reported primary
 }
 
 // NewWriter returns a writer that calls addrs for the current addresses of the instances.
@@ -28,8 +28,8 @@ func (w *Writer) Close() error {
 	return errors.Join(errs...)
 }
 
-// try is how long one instance may take over a write before another is asked: a hung or fenced-off
-// primary must not hold the writer for ever.
+// try is the timeout of a write to one instance, so that a hung or fenced primary cannot block the
+// writer.
 const try = time.Second
 
 // Put retries a write until an instance acknowledges it, and returns that instance's address. The
@@ -61,7 +61,7 @@ func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err e
 	}
 }
 
-// order is who is asked: the supposed primary first, then everybody.
+// order returns the addresses to try: the presumed primary, then all instances.
 func (w *Writer) order() []string {
 	all := w.addrs()
 	if w.primary == "" {

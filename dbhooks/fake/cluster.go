@@ -16,12 +16,12 @@ import (
 
 // Faults are the defects injected into an instance or a version.
 type Faults struct {
-	NoStart     string        // the process ends at once, having said this
-	CrashAfter  time.Duration // it ends this long after it came up
-	Hang        bool          // nothing is answered until the caller gives up
+	NoStart     string        // the process exits at once with this message
+	CrashAfter  time.Duration // the process exits this long after starting
+	Hang        bool          // calls block until canceled
 	SlowCatchUp time.Duration // a replica receives nothing for this long after its start
-	LieHealthy  bool          // a replica receives nothing, and says that all is well
-	Unhealthy   string        // it says so itself
+	LieHealthy  bool          // a replica receives nothing but reports no problem
+	Unhealthy   string        // the reason that Status reports
 	Blockers    []string      // why it must not be stopped
 	StatusError string        // Status fails with this message, although the server works
 }
@@ -102,7 +102,7 @@ func (c *Cluster) Cut(a, b string, cut bool) {
 	c.cut[[2]string{a, b}], c.cut[[2]string{b, a}] = cut, cut
 }
 
-// Version gives every process of that version a fault.
+// Version sets the faults of every process of a version.
 func (c *Cluster) Version(version string, f Faults) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -171,19 +171,19 @@ func (c *Cluster) Missing(address string) []string {
 	return out
 }
 
-// entry is one of a log: a write, or the beginning of a history.
+// entry is a log entry: a write or the start of a history.
 type entry struct {
 	value   string
 	history string
 	at      time.Time
-	sum     uint64 // of this entry and all before it: equal sums are equal logs
+	sum     uint64 // hash of the log up to and including this entry
 }
 
-// replicate brings every replica to where it is now. It is called before anything is looked at or
-// changed. c.mu is held.
+// replicate brings all replicas up to the current time. It is called before any state is read or
+// changed. c.mu must be held.
 func (c *Cluster) replicate() {
 	addresses := slices.Sorted(maps.Keys(c.engines))
-	// A chain of replicas needs a round a link.
+	// Cascading replicas need one round per link.
 	for moved := true; moved; {
 		moved = false
 		for _, address := range addresses {
@@ -192,7 +192,7 @@ func (c *Cluster) replicate() {
 	}
 }
 
-// receive takes what has arrived from whom it follows.
+// receive appends the entries that have arrived from the source and reports whether there were any.
 func (e *Engine) receive() (moved bool) {
 	f := e.bad()
 	source := e.c.engines[e.marker.From]
@@ -218,13 +218,12 @@ func (e *Engine) receive() (moved bool) {
 		e.log = append(e.log, x)
 		moved = true
 	}
-	// Caught up once with what was there when it connected: what came within the lag does not count
-	// against it.
+	// Entries still within the replication delay do not keep a replica from counting as streaming.
 	e.streaming = true
 	return moved
 }
 
-// partOf tells whether the log of e is the beginning of that of o.
+// partOf reports whether e's log is a prefix of o's.
 func (e *Engine) partOf(o *Engine) bool {
 	n := len(e.log)
 	return n <= len(o.log) && (n == 0 || e.log[n-1].sum == o.log[n-1].sum)
@@ -241,7 +240,7 @@ func (e *Engine) add(x entry) {
 	e.log = append(e.log, x)
 }
 
-// replicas are the addresses of those that stream from e and hold all that it holds.
+// replicas returns the addresses of the replicas that stream from e and have caught up.
 func (e *Engine) replicas() []string {
 	var out []string
 	for _, address := range slices.Sorted(maps.Keys(e.c.engines)) {

@@ -10,10 +10,10 @@ import (
 	"ferryman/dbhooks"
 )
 
-// look is how often an operation that waits looks again.
+// look is the polling interval of operations that wait.
 const look = 10 * time.Millisecond
 
-// Do is described at dbhooks.Engine.
+// Do implements dbhooks.Engine.
 func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
@@ -38,7 +38,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	return result, nil
 }
 
-// prepare is all that can go wrong before an operation has an effect.
+// prepare applies the delays and failures that precede an operation's effect.
 func (e *Engine) prepare(ctx context.Context, op ferryman.Op) error {
 	if err := e.hang(ctx); err != nil {
 		return err
@@ -59,7 +59,7 @@ func (e *Engine) prepare(ctx context.Context, op ferryman.Op) error {
 	return nil
 }
 
-// wait lets others on for a while. c.mu is held, and not while it waits.
+// wait sleeps for d. c.mu must be held, and is released while sleeping.
 func (e *Engine) wait(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
@@ -76,7 +76,8 @@ func (e *Engine) wait(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// until waits for done; what is still missing is why.
+// until polls done until it returns true or an error, or the process exits. done's string describes
+// the unmet condition.
 func (e *Engine) until(ctx context.Context, done func() (bool, string, error)) error {
 	found := e.ended
 	for {
@@ -143,7 +144,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	return ferryman.Result{}, ferryman.ErrUnsupported
 }
 
-// apply takes what can be changed while it runs, and says whether something is left.
+// apply sets the parameters that can change at run time and reports whether a restart is needed.
 func (e *Engine) apply(p map[string]string) (restart bool) {
 	if !e.running {
 		return false
@@ -238,8 +239,7 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) error {
 	})
 }
 
-// holds tells whether the log reaches that position within that history: before the next one
-// begins.
+// holds reports whether the log reaches position within history, before the next history starts.
 func (e *Engine) holds(history string, position uint64) bool {
 	found := false
 	for i, x := range e.log {

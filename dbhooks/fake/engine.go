@@ -26,15 +26,15 @@ type Engine struct {
 	c       *Cluster
 	address string
 
-	// What is on disk.
+	// State on disk.
 	log        []entry
 	marker     dbhooks.Marker
 	parameters map[string]string
 	aside      int
 
-	// What is in the process.
+	// State of the process.
 	running   bool
-	ended     chan struct{} // closed when the process ends; each has its own
+	ended     chan struct{} // closed on exit; one per process
 	version   string
 	started   time.Time
 	crash     *time.Timer
@@ -94,20 +94,20 @@ func (e *Engine) Log() string {
 	return e.said
 }
 
-// Wipe empties the disk of an instance that does not run: a new host at the same address.
+// Wipe erases the disk of a stopped instance, simulating a new host at the same address.
 func (e *Engine) Wipe() {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	e.log, e.marker, e.parameters = nil, dbhooks.Marker{}, nil
 }
 
-// bad is what is wrong with it now. c.mu is held.
+// bad returns the current faults. c.mu must be held.
 func (e *Engine) bad() Faults { return e.faults.or(e.c.versions[e.version]) }
 
 var digestSuffix = regexp.MustCompile(`-[0-9a-fA-F]{12}$`)
 
-// Command names a program that Start understands; the last element of home is a version, with or
-// without a digest.
+// Command returns a command for Start. The last element of home is a version, with an optional
+// digest suffix.
 func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error) {
 	version := DefaultVersion
 	if home != "" {
@@ -167,15 +167,15 @@ func (e *Engine) Stop() {
 	e.end()
 }
 
-// Kill ends the process as SIGKILL and a power cut do: where the cluster is volatile, its data are
-// gone too. The unit is not told; its Exit may follow.
+// Kill simulates SIGKILL or a power failure. In a volatile cluster, the data are lost. The unit is
+// not notified; the caller may call its Exit.
 func (e *Engine) Kill() {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	e.kill()
 }
 
-// kill does nothing to an instance that does not run. c.mu is held.
+// kill implements Kill. It does nothing to a stopped instance. c.mu must be held.
 func (e *Engine) kill() {
 	running := e.running
 	e.end()
@@ -184,7 +184,7 @@ func (e *Engine) kill() {
 	}
 }
 
-// end is the process's. c.mu is held.
+// end terminates the process. c.mu must be held.
 func (e *Engine) end() {
 	e.c.replicate()
 	if e.crash != nil {
@@ -252,8 +252,8 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	return in, nil
 }
 
-// hang waits for the end of ctx, or of the process, if that runs and does not answer. c.mu is held,
-// and not while it waits.
+// hang blocks, if the process is running and hung, until ctx is done or the process exits. c.mu
+// must be held, and is released while waiting.
 func (e *Engine) hang(ctx context.Context) error {
 	if !e.running || !e.bad().Hang {
 		return ctx.Err()
@@ -271,7 +271,7 @@ func (e *Engine) hang(ctx context.Context) error {
 
 var errEnded = fmt.Errorf("%w: the server process exited during the operation", ferryman.ErrUnavailable)
 
-// history is the id of the newest one in the log.
+// history returns the ID of the newest history in the log.
 func (e *Engine) history() string {
 	for _, x := range slices.Backward(e.log) {
 		if x.history != "" {
