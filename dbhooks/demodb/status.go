@@ -58,7 +58,8 @@ func (s *server) status() Status {
 	case s.marker.From == "":
 		st.Reason = "read-only, with no primary to replicate from"
 	default:
-		st.Streaming, st.Healthy, st.Reason, st.Diverged = s.follow.streaming, s.follow.streaming, s.follow.reason, s.follow.diverged
+		st.Streaming, st.Healthy, st.Reason, st.Diverged =
+			s.follow.streaming, s.follow.streaming, s.follow.reason, s.follow.diverged
 		st.Lag = s.follow.primarySize - min(s.follow.primarySize, uint64(s.journal.size))
 		if s.release.Faults.LieHealthy {
 			st.Streaming, st.Healthy, st.Reason, st.Lag = true, true, "", 0

@@ -194,7 +194,8 @@ func (e *Engine) end() {
 	if e.running {
 		close(e.ended)
 	}
-	e.running, e.primary, e.writable, e.promoted, e.streaming, e.diverged, e.drained = false, false, false, false, false, false, false
+	e.running, e.primary, e.writable, e.promoted, e.streaming, e.diverged, e.drained =
+		false, false, false, false, false, false, false
 }
 
 // Traits implements dbhooks.Engine.
