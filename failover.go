@@ -56,8 +56,8 @@ func (s State) Survey() []Held {
 		}
 		h := Held{Node: st.Node, Result: st.Outcome.Result}
 		if s.IsSuperseded(st.Node) {
-			h.Result = Result{Blockers: []string{"its data were superseded by `ferryman resume --authoritative` " +
-				"and will be re-cloned"}}
+			h.Result = Result{Blockers: []string{"this node's data was superseded by `ferryman resume --authoritative`, " +
+				"and the node will be re-cloned"}}
 		}
 		switch {
 		case h.History == "":
@@ -262,8 +262,8 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 			"%d are required to rule out data loss", answers, len(holders), need)
 	}
 	if answers-passedOver < s.Required() {
-		return "a synchronous replica that cannot be promoted (nodeSettings) is ahead of " +
-			name(best)
+		return "a synchronous replica that cannot be promoted (neverPromote or " +
+			"applyDelay in nodeSettings) is ahead of " + name(best)
 	}
 	return ""
 }

@@ -61,7 +61,7 @@ func openHost(
 		return h, err
 	}
 	if err := h.releases.Clean(ctx); err != nil {
-		log.Warn("cannot remove the leftovers of earlier downloads", "error", err)
+		log.Warn("could not remove the files left over from earlier release downloads", "error", err)
 	}
 	all := cfg.All()
 	var traits []ferryman.Traits

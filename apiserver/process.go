@@ -170,7 +170,7 @@ func (p *Process) create(ctx context.Context, name string) error {
 		return fmt.Errorf("prepare: %w", err)
 	}
 	if len(command.Exec) == 0 {
-		return fmt.Errorf("%w: the host has no command to run", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: cannot start the host: no command is configured for it", ferryman.ErrInvalid)
 	}
 	if command.Dir == "" {
 		command.Dir = p.dir(name)

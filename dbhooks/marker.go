@@ -212,7 +212,8 @@ func CheckMarker[M comparable](dir string, want M) error {
 		return err
 	}
 	if now != want {
-		return fmt.Errorf("%w: %s changed from %+v to %+v during the operation", ferryman.ErrConflict, markerPath(dir), want, now)
+		return fmt.Errorf("%w: the server's role and fencing state in %s changed from %+v to %+v "+
+			"during the operation", ferryman.ErrConflict, markerPath(dir), want, now)
 	}
 	return nil
 }

@@ -90,7 +90,7 @@ func (b *Bus) connection(ctx context.Context) (manager, error) {
 	case !wanted:
 		return nil, fmt.Errorf("system bus: connect: %w", context.Cause(ctx))
 	case !inTime:
-		return nil, fmt.Errorf("system bus: %w within %s; check that dbus is running", errNoAnswer, dialLimit)
+		return nil, fmt.Errorf("cannot connect to the D-Bus system bus: %w within %s; check that dbus is running", errNoAnswer, dialLimit)
 	}
 	return nil, err
 }

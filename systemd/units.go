@@ -15,7 +15,7 @@ var (
 	ErrNoUnit = errors.New("no such unit")
 	// ErrInUse means that another process already supervises the directory. A second supervisor
 	// could start a second database on the same data.
-	ErrInUse = errors.New("directory is supervised by another process")
+	ErrInUse = errors.New("another agent process already supervises the database from this directory")
 	// ErrNotEmpty means that a unit still had live processes at the deadline. The unit must not be
 	// considered fenced.
 	ErrNotEmpty = errors.New("unit still has processes")

@@ -38,8 +38,8 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 		}
 		others++
 		if a, b := s.Members[id], s.Members[o]; s.Format >= ferryman.FormatKeys && twoZones(a, b) {
-			return shut("zone", "Ferryman has already taken %s down in zone %s, "+
-				"and disrupts only one zone at a time", b.Name, b.Zone)
+			return shut("zone", "Ferryman has already taken node %s down in zone %s, and takes nodes "+
+				"down in only one zone at a time", b.Name, b.Zone)
 		}
 	}
 	if max := s.Policy().MaxUnavailable; others >= max {
@@ -105,7 +105,8 @@ func Apart(nodes []Node, n Node) Gate {
 	}
 	for _, o := range nodes {
 		if o.ID() != n.ID() && twoZones(o.Member, n.Member) && (o.Carried || o.Down != "") {
-			return shut("zone", "only one zone is disrupted at a time, and %s in zone %s is unavailable%s",
+			return shut("zone", "Ferryman takes nodes down in only one zone at a time, and node %s in "+
+				"zone %s is unavailable%s",
 				o.Name(), o.Member.Zone, colon(o.Down))
 		}
 	}
@@ -147,7 +148,8 @@ func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
 			n.Name(), s.Instance.Group)
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
-		return shut("group", "%s is down and may have the only other copy of the data on %s (group %s)",
+		return shut("group", "node %s is down and may have the only other copy of the data that is on "+
+			"node %s (group %s)",
 			first, n.Name(), s.Instance.Group)
 	}
 	return Gate{}

@@ -84,7 +84,7 @@ func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus,
 			best, found = n, true
 		}
 	}
-	return best, cmp.Or(why, "there is no other node with services"), found
+	return best, cmp.Or(why, "there is no other node that runs a database"), found
 }
 
 // CannotSucceed returns why n cannot be the candidate of a planned switchover now, or "".

@@ -34,7 +34,7 @@ var (
 	// ErrInUse means that another agent runs on the same data directory.
 	ErrInUse = errors.New("an agent is already running on this data directory")
 	// ErrMarkerUsed means that the bootstrap marker was consumed, but the node has no Raft state.
-	ErrMarkerUsed = errors.New("the bootstrap marker was already used")
+	ErrMarkerUsed = errors.New("this node has already begun to bootstrap a cluster")
 )
 
 // outcome translates raft's errors, chiefly to distinguish whether a failed entry may still be

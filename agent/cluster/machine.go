@@ -77,8 +77,8 @@ func (r *replica) Apply(l *raft.Log) any {
 			out.err = ferryman.ErrNotLeader
 		}
 	case term != l.Term:
-		out.err = fmt.Errorf("%w: leadership changed while the entry was being written (proposed in "+
-			"Raft term %d, appended in term %d)", ferryman.ErrNotLeader, term, l.Term)
+		out.err = fmt.Errorf("%w: the Raft leader changed while the Raft log entry was being written "+
+			"(proposed in Raft term %d, appended in term %d)", ferryman.ErrNotLeader, term, l.Term)
 	default:
 		out.result = r.machine.Apply(l.Index, data)
 		if fatal := fatalOf(out.result); fatal != nil {

@@ -206,11 +206,11 @@ func (c *checker) guard(all []section) {
 		case s.Engine != all[0].Engine:
 			continue // mixed engines are rejected elsewhere
 		case builtin.Get(s.Engine).SinglePrimary:
-			key, why = "engine", s.Engine+" needs the guard to fence its primary"
+			key, why = "engine", s.Engine+" needs the guard to fence its primary when the lease expires"
 		case s.HealthListen != "":
-			key, why = "health_listen", "this endpoint is served by the guard"
+			key, why = "health_listen", "this endpoint is served by the guard (fencing watchdog)"
 		case s.SentinelListen != "":
-			key, why = "sentinel_listen", "this endpoint is served by the guard"
+			key, why = "sentinel_listen", "this endpoint is served by the guard (fencing watchdog)"
 		default:
 			continue
 		}

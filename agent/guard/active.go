@@ -68,7 +68,7 @@ func (g *guard) lead(ctx context.Context) error {
 	if a.Watchdog != nil {
 		a.tasks.Go(func() {
 			if err := a.Watchdog(ctx, a.alive); err != nil {
-				a.Log.Error("guard: systemd watchdog notifications have stopped", "error", err)
+				a.Log.Error("guard: stopped sending keep-alive notifications to systemd", "error", err)
 			}
 		})
 	}
@@ -125,7 +125,7 @@ func (a *active) enforce(ctx context.Context) error {
 
 // why returns the reason for killing the database, for the operator.
 func (a *active) why(s state) string {
-	text := fmt.Sprintf("the guard killed it because the lease of epoch %d expired", s.Epoch)
+	text := fmt.Sprintf("the fencing watchdog killed the database because the lease of epoch %d expired", s.Epoch)
 	heard := time.Duration(a.heard.Load())
 	switch silent := Boottime() - heard; {
 	case s.Fence == 0 || a.Spec.Engine == "":
@@ -144,7 +144,7 @@ func (a *active) turns() { a.turned.Store(int64(Boottime())) }
 // alive returns an error if the fencing loop has stalled.
 func (a *active) alive(context.Context) error {
 	if ago := Boottime() - time.Duration(a.turned.Load()); ago > hung {
-		return fmt.Errorf("the fencing loop has been stalled for %s", ago.Round(time.Millisecond))
+		return fmt.Errorf("the fencing watchdog's lease-checking loop has been stalled for %s", ago.Round(time.Millisecond))
 	}
 	return nil
 }

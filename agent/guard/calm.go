@@ -118,8 +118,8 @@ func (c *calm) fence(ctx context.Context, s state) {
 		}
 		return
 	case unmarked != nil: // a full disk, perhaps
-		log.Warn("guard: made the database read-only, but could not record the fence in "+
-			"the data directory; the database will stay read-only if it restarts", "error", unmarked)
+		log.Warn("guard: made the database read-only, but could not record the fence "+
+			"operation in the data directory; the database will stay read-only if it restarts", "error", unmarked)
 	case proven && c.engine.Traits().FenceStops: // the shutdown also disconnects all clients
 		log.Info("guard: fenced the database by shutting it down")
 	case proven:
@@ -213,7 +213,7 @@ func (c *calm) stop(ctx context.Context, epoch uint64) error {
 		return c.ended(epoch, err)
 	}
 	if in, err = c.engine.Status(ctx); err == nil && in.Running {
-		err = errors.New("the server is still running after the fence")
+		err = errors.New("the database server is still running after the fence operation")
 	}
 	return err
 }

@@ -59,7 +59,7 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 		select {
 		case err := <-marked:
 			if done = err == nil; !done {
-				a.Log.Error("guard: could not record the fence in the database's data directory; retrying",
+				a.Log.Error("guard: could not record the fence operation in the database's data directory; retrying",
 					"epoch", epoch, "error", err)
 				retry = time.After(markAgain)
 			}

@@ -89,7 +89,7 @@ func Run(ctx context.Context, cfg Config) error {
 	case ctx.Err() != nil:
 		return nil
 	case errors.Is(err, errRetired) && !cfg.Alone:
-		g.Log.Info("guard: exiting because it is not needed", "because", err)
+		g.Log.Info("guard: this guard process is not needed and is exiting", "because", err)
 		return nil
 	}
 	return err

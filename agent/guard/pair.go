@@ -111,7 +111,8 @@ var errLeaving = errors.New("the active guard is shutting down")
 // start starts a standby in its own session, so that it outlives this process.
 func (p *pair) start(ctx context.Context, program string, args []string) (*peer, error) {
 	if _, err := os.Stat(program); err != nil {
-		p.Log.Warn("guard: its executable was removed; starting the standby guard from /proc/self/exe", "error", err)
+		p.Log.Warn("guard: the guard's executable was removed; starting the standby guard "+
+			"from /proc/self/exe", "error", err)
 		program = "/proc/self/exe"
 	}
 	cmd := exec.Command(program, append(slices.Clone(args), "--standby")...)

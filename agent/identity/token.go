@@ -111,7 +111,7 @@ func decode32(s string, to *[32]byte) bool {
 func Proof(hash, side string, on tls.ConnectionState) ([]byte, error) {
 	bound, err := on.ExportKeyingMaterial("EXPORTER-ferryman-join", nil, sha256.Size)
 	if err != nil {
-		return nil, fmt.Errorf("cannot compute the join token proof: %w", err)
+		return nil, fmt.Errorf("cannot compute the proof that this node knows the join token: %w", err)
 	}
 	mac := hmac.New(sha256.New, []byte(hash))
 	mac.Write([]byte(side))

@@ -439,7 +439,7 @@ func (h *Holder) given() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	if err := h.cfg.Guard.Given(ctx); err != nil {
-		h.cfg.Log.Warn("could not notify the fencing watchdog (ferryman-guard) that the "+
-			"promotion or unfence finished", "error", err)
+		h.cfg.Log.Warn("could not notify the fencing watchdog (ferryman-guard) that promoting "+
+			"the database or making it writable again has finished", "error", err)
 	}
 }

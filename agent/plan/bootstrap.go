@@ -45,7 +45,8 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 	switch {
 	case proposed || c.Steps.IsRunning(ferryman.OpInitialise):
 	case !n.Settings.Promotable():
-		p.wait("no-primary", n.ID(), "%s is never promoted, and is waiting for another node to create the database",
+		p.wait("no-primary", n.ID(), "%s is never promoted, and is waiting for another node to create the "+
+			"database (see nodeSettings)",
 			n.Name())
 	case !isOutranked(c, n):
 		p.attempt(c, create, 0)

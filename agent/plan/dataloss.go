@@ -84,8 +84,9 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 // reportReplicaAhead reports that a primary continued from before a replica's position.
 func reportReplicaAhead(c *facts.Cluster, p *proposal, loss ferryman.Loss, primary ferryman.NodeID, at time.Time) {
 	reportLoss(c, p, loss, fmt.Sprintf(
-		"possible data loss: %s had reached %s, but the primary %s continued from %s at %s; the writes in between "+
-			"may be MISSING; if Ferryman re-clones %[1]s, an event will show where its old data were preserved",
+		"possible data loss: %s had reached %s, but the primary %s continued "+
+			"from %s (time: %s); the writes in between may be MISSING; if Ferryman "+
+			"re-clones %[1]s, an event will show where its old data were preserved",
 		c.Name(loss.Node), loss.Held, c.Name(primary), loss.Kept, facts.Clock(at)))
 }
 

@@ -83,7 +83,8 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	case to.Member.Want == ferryman.WantMaintenance:
 		blocked("that node is in maintenance: end the maintenance")
 	case leaving && c.State.Format < ferryman.FormatKeys:
-		blocked("that node is leaving the cluster: upgrade all agents so that it can take over first")
+		blocked("that node is leaving the cluster: upgrade all agents so that the node " +
+			"can become the primary before it leaves")
 	case reported < required:
 		blocked("other replicas may have more acknowledged writes (positions reported: "+
 			"%d, required: %d): bring those replicas back", reported, required)

@@ -140,7 +140,8 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		p.wait("put-back", n.ID(), "%s", agentRolledBack(n, next.Failed))
 	case next.Switchover && r.Status == ferryman.PartOpen && c.State.Stale() && u.lacksSuccessor():
 		// The primary is untouched so far, and the newer desired state may fix the replicas.
-		u.abandon(p, "no replica can take over as the primary, and a newer generation is waiting")
+		u.abandon(p, "no replica can take over as the primary, and a newer generation of the "+
+			"desired state is waiting")
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)
 	case next.Wait != "":

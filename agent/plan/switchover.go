@@ -194,7 +194,9 @@ func (sw switchover) verify(p *proposal) {
 		if last.Open() {
 			p.wait("step", sw.To, "the switchover is waiting for %s to catch up", sw.to.Name())
 		} else {
-			abortSwitchover(p, sw.to.Name()+" could not confirm that it has all writes: "+last.Outcome.Reason)
+			abortSwitchover(p, "the candidate "+sw.to.Name()+
+				" could not confirm that it has all writes of the primary: "+
+				last.Outcome.Reason)
 		}
 		return
 	}

@@ -10,7 +10,7 @@ import (
 
 // drainFence waits for the fence's outcome, so that an unfence cannot overtake it.
 func (sw switchover) drainFence(p *proposal) {
-	p.wait("step", sw.From, "the switchover was aborted and is waiting for the fence on %s to finish",
+	p.wait("step", sw.From, "the switchover was aborted and is waiting for the fence operation on %s to finish",
 		sw.c.Name(sw.From))
 }
 

@@ -394,8 +394,8 @@ func (t *term) restless(now time.Time) bool {
 	}
 	t.commands++
 	if t.commands == mostCommands+1 {
-		t.log.Error("the leader is writing to the Raft log too fast and is being throttled; "+
-			"please report this bug",
+		t.log.Error("the leader of the Raft cluster is writing to the Raft log too fast and "+
+			"is being throttled; please report this bug",
 			"commands", mostCommands, "within", time.Second)
 	}
 	return t.commands > mostCommands

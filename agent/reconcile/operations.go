@@ -200,8 +200,9 @@ func (t *term) ask(ctx context.Context, op operation) error {
 		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", ferryman.ErrUnsupported)
 	}
 	if op.inherited && t.minimal(ctx) {
-		return errors.New("the Raft leader changed during a host request, and repeating it now could " +
-			"create duplicate hosts; it will be retried once the api-server's host list is stable")
+		return errors.New("the Raft leader changed during a request for hosts, and repeating the " +
+			"request now could create duplicate hosts; the request will be retried " +
+			"once the api-server's host list is stable")
 	}
 	// A leader that was deposed without noticing must not request hosts.
 	if _, err := t.leader.Barrier(ctx); err != nil {

@@ -150,7 +150,7 @@ func (c clientCreds) ClientHandshake(
 }
 
 func (clientCreds) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("client credentials cannot be used by a server")
+	return nil, nil, errors.New("internal error: the agent's client credentials were used for an incoming connection")
 }
 
 func (clientCreds) Info() credentials.ProtocolInfo {

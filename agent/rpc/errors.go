@@ -31,7 +31,8 @@ type NotLeader struct {
 
 func (e NotLeader) Error() string {
 	if e.Leader.ID == "" {
-		return ferryman.ErrNotLeader.Error() + ", and no leader is currently known"
+		return ferryman.ErrNotLeader.Error() +
+			", and no leader of the Raft cluster is currently known"
 	}
 	return fmt.Sprintf("%v; the leader is %s (%s) at %s", ferryman.ErrNotLeader, e.Leader.Name, e.Leader.ID, e.Leader.Address)
 }

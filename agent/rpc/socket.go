@@ -95,7 +95,8 @@ func (c socketCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (socketCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("server credentials cannot be used by a client")
+	return nil, nil, errors.New("internal error: the control socket's server credentials were used for " +
+		"an outgoing connection")
 }
 
 func (socketCreds) Info() credentials.ProtocolInfo {

@@ -99,7 +99,7 @@ func (r *Runner) exit(s ferryman.Step) (effect, error) {
 	return effect{
 		note: func(b *book) { b.Agent = s.Args.RestartGeneration },
 		then: func() {
-			r.deps.Exit(fmt.Sprintf("step %d restarts the agent (restart generation %d)", s.ID, s.Args.RestartGeneration))
+			r.deps.Exit(fmt.Sprintf("step %d requested a restart of the agent (restart generation %d)", s.ID, s.Args.RestartGeneration))
 		},
 	}, nil
 }

@@ -74,6 +74,6 @@ func (w *watcher) gone(ctx context.Context, epoch uint64) error {
 	if _, err := w.svc.Engine.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: epoch}); err != nil {
 		told = fmt.Sprintf("and could not be told to reject writes (%v)", err)
 	}
-	return fmt.Errorf("fence %s: %w: unit %s has stopped, but %s is still serving on %s %s; stop that "+
-		"process manually", w.svc.Slot, systemd.ErrNotEmpty, w.svc.Unit, who, w.svc.Address, told)
+	return fmt.Errorf("cannot fence service %s: %w: unit %s has stopped, but %s is still "+
+		"serving on %s %s; stop that process manually", w.svc.Slot, systemd.ErrNotEmpty, w.svc.Unit, who, w.svc.Address, told)
 }

@@ -141,16 +141,16 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 		return before.Outcome, nil
 	}
 	if s.Op.ByLeader() {
-		return ferryman.Outcome{}, fmt.Errorf("step %d: %s must be run by the Raft leader: %w", s.ID, s.Op, ferryman.ErrInvalid)
+		return ferryman.Outcome{}, fmt.Errorf("step %d (%s) must be run by the Raft leader: %w", s.ID, s.Op, ferryman.ErrInvalid)
 	}
 	if r.ctx == nil {
-		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: this agent is starting or stopping", s.ID, s.Op, ferryman.ErrUnavailable)
+		return ferryman.Outcome{}, fmt.Errorf("cannot start step %d (%s): %w: this agent is starting or stopping", s.ID, s.Op, ferryman.ErrUnavailable)
 	}
 	if why := r.Departed(); why != "" {
-		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: this node has left the cluster (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
+		return ferryman.Outcome{}, fmt.Errorf("cannot start step %d (%s): %w: this node has left the cluster (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
 	}
 	if other := r.occupies(s); other != nil {
-		return ferryman.Outcome{}, fmt.Errorf("step %d (%s): %w: step %d (%s) is still running on %s", s.ID, s.Op, ferryman.ErrConflict,
+		return ferryman.Outcome{}, fmt.Errorf("cannot start step %d (%s): %w: step %d (%s) is still running on %s", s.ID, s.Op, ferryman.ErrConflict,
 			other.step.ID, other.step.Op, s.Service)
 	}
 
@@ -278,7 +278,8 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 	log.Info("step started", "again", doubt != nil)
 	e, err := r.attempt(ctx, s, doubt)
 	if err != nil && errors.Is(context.Cause(ctx), errShutdown) {
-		log.Info("step interrupted by agent shutdown; it will be checked after the restart", "err", err)
+		log.Info("a step was interrupted by the agent's shutdown; its result will be "+
+			"checked after the restart", "err", err)
 		r.drop(s.ID)
 		return
 	}
@@ -328,7 +329,7 @@ func (r *Runner) keep(s ferryman.Step, out ferryman.Outcome) {
 
 func (r *Runner) write(step uint64) {
 	if err := r.journal.write(); err != nil {
-		r.log.Error("could not write the step's result to the journal", "step", step, "err", err)
+		r.log.Error("could not write a step's result to the agent's journal file", "step", step, "err", err)
 	}
 }
 

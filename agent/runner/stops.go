@@ -17,7 +17,8 @@ func (w *watcher) mayStop(ctx context.Context, op ferryman.Op, args ferryman.Arg
 	}
 	in, err := w.svc.Engine.Status(ctx)
 	if err == nil && op == ferryman.OpFence && in.Writable {
-		return e, fmt.Errorf("fence %s: the engine reported success, but the database still accepts writes", w.svc.Slot)
+		return e, fmt.Errorf("cannot fence service %s: the engine reported success, but the database "+
+			"still accepts writes", w.svc.Slot)
 	}
 	if err == nil && !in.Running {
 		w.mu.Lock()

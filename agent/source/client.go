@@ -169,12 +169,13 @@ func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Du
 		return r, 0, fmt.Errorf("cannot read the last report of the cluster's status: GET %s: %w", u.Redacted(), ErrNoReport)
 	}
 	if err := json.Unmarshal(got.body, &r); err != nil {
-		return r, 0, fmt.Errorf("cannot read the last report: GET %s: %w: the response is not a status report: %w",
+		return r, 0, fmt.Errorf("cannot read the cluster's last status report: GET %s: %w: the response "+
+			"is not a status report: %w",
 			u.Redacted(), ferryman.ErrInvalid, err)
 	}
 	if r.Time.IsZero() {
-		return r, 0, fmt.Errorf("cannot read the last report: GET %s: %w: the response is not a status "+
-			"report: it has no timestamp", u.Redacted(), ferryman.ErrInvalid)
+		return r, 0, fmt.Errorf("cannot read the cluster's last status report: GET %s: %w: the response "+
+			"is not a status report: it has no timestamp", u.Redacted(), ferryman.ErrInvalid)
 	}
 	age = max(0, time.Since(r.Time)) // fallback that depends on two clocks
 	if seconds, err := strconv.ParseUint(got.header.Get("Age"), 10, 31); err == nil {

@@ -129,7 +129,8 @@ func (a *applier) commitFailover(to ferryman.Member) error {
 func (a *applier) syncReplicas(t ferryman.Transition) error {
 	switch {
 	case a.s.Primary.Epoch == 0 || a.s.Failover != nil || t.SyncReplicas < 0:
-		return refuse("the primary is not established, or the reported value is invalid")
+		return refuse("cannot record the number of synchronous replicas: the primary is not " +
+			"established, or the number is negative")
 	case t.Node != a.s.Primary.Node || t.Epoch != a.s.Primary.Epoch:
 		return refuse("the primary of epoch %d is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
 	}
@@ -163,7 +164,8 @@ func (a *applier) history(t ferryman.Transition) error {
 	p := &a.s.Primary
 	switch {
 	case p.Epoch == 0 || a.s.Failover != nil || a.s.Switchover != nil || t.History == "" || t.History == p.History:
-		return refuse("the primary is not established, or the reported value is invalid")
+		return refuse("cannot record the number of synchronous replicas: the primary is not " +
+			"established, or the number is negative")
 	case t.Node != p.Node || t.Epoch != p.Epoch:
 		return refuse("the primary of epoch %d is %s", p.Epoch, a.name(p.Node))
 	}
@@ -201,21 +203,22 @@ func (a *applier) lease(next *ferryman.Lease) error {
 	old := p.Lease
 	if old == nil {
 		if next.Enforced || next.Longest > max(next.Length, p.Granted) {
-			return refuse("a new primary lease cannot be enforced from the start, or record a " +
-				"longer duration than was ever granted")
+			return refuse("a new primary lease cannot be enforced from the start (before the " +
+				"fencing watchdog has it), or record a longer duration than was ever granted")
 		}
 		if next.Longest < p.Granted {
-			return refuse("an earlier lease of %s may not have expired", p.Granted)
+			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", p.Granted)
 		}
 		a.event("lease", ferryman.EventLeaseStarted, p.Node, 0, false,
 			"enabling automatic failover: primary %s is acquiring a lease (duration %s)", a.name(p.Node), next.Length)
 	} else {
 		settled := next.Length == old.Length && next.Longest == next.Length
 		if next.Longest < old.Longest && !settled {
-			return refuse("an earlier lease of %s may not have expired", old.Longest)
+			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", old.Longest)
 		}
 		if old.Enforced && !next.Enforced {
-			return refuse("an enforced lease stays enforced until it is removed")
+			return refuse("cannot stop the fencing watchdog from enforcing the primary's lease: an " +
+				"enforced lease stays enforced until it is removed")
 		}
 		switch {
 		case next.Enforced && !old.Enforced:

@@ -61,7 +61,7 @@ func (a *applier) want(t ferryman.Transition) error {
 		m.Maintenance = nil
 	case ferryman.WantMaintenance:
 		if t.Maintenance == nil {
-			return refuse("maintenance needs an owner and an end time")
+			return refuse("a request to put a node in maintenance needs an owner and an end time")
 		}
 		announced := *t.Maintenance
 		if announced.Began = a.at; a.s.Format < ferryman.FormatKeys {

@@ -76,7 +76,8 @@ func (a *applier) keepIrreversible(part ferryman.Part, pp ferryman.PartProgress)
 func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 	complete, known := a.s.Complete[ferryman.PartAgents]
 	if !known || a.s.Rollout == nil || a.s.Rollout.Open() || a.s.Stale() {
-		return refuse("there is no finished rollout to reopen")
+		return refuse("cannot update the node's agent to the cluster's version: there is no " +
+			"finished rollout to reopen")
 	}
 	old := *a.s.Rollout
 	a.s.Past = append(a.s.Past, old)
@@ -104,7 +105,7 @@ func (a *applier) supersede() error {
 		return refuse("the rollout already matches the desired state")
 	}
 	if !a.s.Rollout.Supersedable() {
-		return refuse("a node update or a rollback must finish first")
+		return refuse("the new rollout cannot start yet: a node update or a rollback must finish first")
 	}
 	a.open()
 	return nil

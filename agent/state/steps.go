@@ -101,7 +101,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		}
 	case ferryman.OpFollow:
 		if st.Args.Epoch != primary.Epoch {
-			return refuse("the current epoch is %d, but the step is for epoch %d", primary.Epoch, st.Args.Epoch)
+			return refuse("the current epoch is %d, but the request to replicate from the primary is for epoch %d", primary.Epoch, st.Args.Epoch)
 		}
 		if st.Node == primary.Node {
 			return refuse("the node is the primary")

@@ -35,7 +35,7 @@ func Propose(ctx context.Context, s ferryman.State, to Proposer, c Command) erro
 	}
 	applied, ok := result.(Applied)
 	if !ok {
-		return errors.New("the state machine returned no result")
+		return errors.New("internal error: applying the change to the cluster state returned no result")
 	}
 	return applied.Err
 }

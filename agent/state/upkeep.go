@@ -12,7 +12,8 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 	task := st.Args.Upkeep
 	switch {
 	case a.s.Format < ferryman.FormatControls:
-		return refuse("upkeep tasks cannot run until all agents are upgraded (requires state format %d)", ferryman.FormatControls)
+		return refuse("database cleanup tasks, such as dropping a replication slot, cannot run "+
+			"until all agents are upgraded (requires state format %d)", ferryman.FormatControls)
 	case task == nil || task.Op() != st.Op || st.Service != "":
 		return refuse("an upkeep step needs a matching task and must not name a service itself")
 	case !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == task.Service }):

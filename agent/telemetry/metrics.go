@@ -239,7 +239,7 @@ func (p *page) nodes(r ferryman.Report) {
 		}
 		members++
 		v := r.View.Nodes[id]
-		p.of(m.Name, "node_up", "Whether the leader can reach the node's agent.", truth(v.Reachable))
+		p.of(m.Name, "node_up", "Whether the leader of the Raft cluster can reach the node's agent.", truth(v.Reachable))
 		p.of(m.Name, "node_caught_up", "Whether the node has caught up with the Raft log.", truth(v.CaughtUp))
 		svc, _ := v.Status.Service(s.Primary.Slot)
 		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node {

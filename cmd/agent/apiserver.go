@@ -16,7 +16,7 @@ import (
 func apiServerCommand() *cobra.Command {
 	var path string
 	c := &cobra.Command{Use: "api-server",
-		Short: "Serve the desired state and provision hosts (reference api-server)", Args: cobra.NoArgs,
+		Short: "Run the bundled api-server, which serves the desired state and provisions hosts", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := config.LoadAPIServer(path, environment())
 			if err != nil {

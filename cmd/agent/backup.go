@@ -34,7 +34,8 @@ separately.`,
 					return err
 				}
 				if local.Leader.ID == "" {
-					say(c, "warning: no leader is reachable; this node's copy of the state may be out of date")
+					say(c, "warning: no leader of the Raft cluster is reachable; this node's copy "+
+						"of the cluster state may be out of date")
 				}
 				say(c, "%s contains the state of cluster %s up to Raft log entry %d; "+
 					"it does not include the database or the certificates", args[0], local.State.Cluster, local.Status.Applied)

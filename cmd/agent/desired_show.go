@@ -31,7 +31,8 @@ func desiredShowCommand() *cobra.Command {
 				if r, err := client.Report(ctx); err == nil {
 					s = r.State
 				} else {
-					say(c, "warning: no leader is reachable; this node's copy may be out of date")
+					say(c, "warning: no leader of the Raft cluster is reachable; this node's copy "+
+						"of the desired state may be out of date")
 				}
 				if s.Accepted == nil {
 					return errors.New("no desired state has been accepted; `ferryman status` says why")

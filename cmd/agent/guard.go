@@ -16,8 +16,8 @@ func guardCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, _ []string) error {
 			return agent.RunGuard(c.Context(), path, standby, version, newLogger(c.ErrOrStderr(), config.Default().Log))
 		}}
-	c.Flags().StringVar(&path, "spec", "", "watchdog configuration file written by the agent")
-	c.Flags().BoolVar(&standby, "standby", false, "wait to take over from the running watchdog")
+	c.Flags().StringVar(&path, "spec", "", "configuration file of the fencing watchdog, written by the agent")
+	c.Flags().BoolVar(&standby, "standby", false, "wait to take over from the running fencing watchdog")
 	_ = c.MarkFlagRequired("spec") // fails only for an undefined flag
 	return c
 }

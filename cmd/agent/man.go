@@ -20,8 +20,8 @@ func writeMan(w io.Writer, root *cobra.Command) error {
 	fmt.Fprintf(&b, ".TH FERRYMAN 1 \"\" \"Ferryman\"\n.SH NAME\nferryman \\- %s\n",
 		roff(strings.ToLower(root.Short[:1])+root.Short[1:]))
 	fmt.Fprintf(&b, ".SH SYNOPSIS\n.B ferryman\n.I command\n[\\fIarguments\\fR] [\\fIflags\\fR]\n")
-	fmt.Fprintf(&b, ".SH DESCRIPTION\nThe ferryman program contains the agent, "+
-		"the reference api-server and the administration commands.\n")
+	fmt.Fprintf(&b, ".SH DESCRIPTION\nThe ferryman program contains the agent, an api-server "+
+		"that serves the desired state, and the administration commands.\n")
 	for _, g := range root.Groups() {
 		fmt.Fprintf(&b, ".SH %s\n", roff(strings.ToUpper(strings.TrimSuffix(g.Title, ":"))))
 		for _, c := range root.Commands() {

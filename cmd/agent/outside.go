@@ -91,7 +91,8 @@ func (o *outside) explain(err error) error {
 		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
 	case errors.Is(err, ferryman.ErrUnsupported):
 		return exitStatus{exitFailed,
-			fmt.Errorf("this api-server does not store reports; run `ferryman status` on a node: %w", err)}
+			fmt.Errorf("this api-server does not store reports of the cluster's status; run "+
+				"`ferryman status` on a node: %w", err)}
 	case errors.Is(err, source.ErrNoReport):
 		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader sends its report within seconds of being elected, provided "+
 			"that its source.url points to this api-server", err)}

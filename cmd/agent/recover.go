@@ -115,8 +115,8 @@ func mayRecover(r *agent.Recovery, others []agent.Other) error {
 	for _, o := range others {
 		switch {
 		case o.Leads != "":
-			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the leader; "+
-				"start the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
+			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the leader of the Raft "+
+				"cluster; start the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
 		case o.Err == nil && o.Applied > r.Past.Index:
 			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there",
 				ferryman.ErrRefused, o.Name, o.Applied)

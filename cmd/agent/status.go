@@ -79,5 +79,5 @@ func (v *viewer) alone(c *cobra.Command, why error) error {
 	if err != nil {
 		return err
 	}
-	return exitStatus{exitUnreachable, fmt.Errorf("no leader is reachable; this is the local view of %s", local.Status.Name)}
+	return exitStatus{exitUnreachable, fmt.Errorf("no leader of the Raft cluster is reachable; this is the local view of %s", local.Status.Name)}
 }

@@ -36,7 +36,8 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		select {
 		case err := <-ended:
 			if err != nil || !over && at > 0 { // an engine may promote without a connection
-				t.Errorf("promote: got %v after %d protocol messages; want success after the last response", err, at)
+				t.Errorf("promote: got error %v after %d protocol messages; want the promotion to "+
+					"succeed, and only after the server's last response", err, at)
 			}
 			way.arm(never)
 			n.has(t, "a", "1")

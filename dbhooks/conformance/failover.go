@@ -72,7 +72,8 @@ func fencedWhileDown(t T, s Suite) {
 	nodes[1].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 3})
 	nodes[0].joins(t, 3, nodes[1])
 	if in := nodes[0].status(t); in.Fenced || in.Writable || in.Epoch != 3 {
-		t.Errorf("status of a fenced primary after follow: got %+v; want an unfenced replica of epoch 3", in)
+		t.Errorf("status of a fenced primary after it was told to replicate from the new "+
+			"primary: got %+v; want an unfenced replica of epoch 3", in)
 	}
 	nodes[1].put(t, "followed", "1")
 	for _, key := range []string{"unfenced", "promoted", "followed"} {

@@ -30,7 +30,7 @@ func hungProcessIsBounded(t T, s Suite) {
 		return err
 	})
 	if err == nil {
-		t.Error("promote of a hung process: got nil, want an error")
+		t.Error("promote of a hung database process succeeded; want an error")
 	}
 	n.signal(t, syscall.SIGCONT)
 	n.until(t, "the server responds again", func(in ferryman.Instance) bool { return in.Version != "" })

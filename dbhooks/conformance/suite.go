@@ -153,7 +153,8 @@ func Run(t *testing.T, s Suite) {
 func need(t T, given bool, what string) {
 	t.Helper()
 	if !given {
-		t.Skip("requires Suite." + what + "; if the test does not apply to this engine, list it in Suite.Without")
+		t.Skip("this test requires Suite." + what +
+			", which is not set; if the test does not apply to this engine, list it in Suite.Without")
 	}
 }
 

@@ -15,24 +15,25 @@ func traitsAreKnown(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	traits := n.Traits()
 	if traits.Primaries != 1 {
-		t.Errorf("traits: got primaries=%d, want 1; this suite is for engines with one primary", traits.Primaries)
+		t.Errorf("the engine's traits declare %d primaries, want 1; this suite is for "+
+			"engines with one primary", traits.Primaries)
 	}
 	if traits.FenceStops && !traits.TellsDown {
-		t.Error("traits: fenceStops is set but tellsDown is not; an engine that fences " +
-			"by stopping the server must report the stopped server's position")
+		t.Error("the engine's traits set fenceStops but not tellsDown; an engine that " +
+			"fences by stopping the server must report the stopped server's replication position")
 	}
 	if _, err := dbhooks.StopSignal(traits); err != nil {
 		t.Error(err)
 	}
 	for _, op := range traits.Ops {
 		if !op.ByEngine() {
-			t.Errorf("traits: %q is not an engine operation", op)
+			t.Errorf("the engine's traits list %q, which is not an engine operation", op)
 		}
 	}
 	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote,
 		ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence, ferryman.OpVerify, ferryman.OpPreflight} {
 		if !traits.Can(op) {
-			t.Errorf("traits: the required operation %q is missing", op)
+			t.Errorf("the required operation %q is missing from the engine's traits", op)
 		}
 	}
 }
@@ -40,7 +41,7 @@ func traitsAreKnown(t T, s Suite) {
 func unknownOpIsUnsupported(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	if _, err := n.try(t, "no-such-op", ferryman.Args{}); !errors.Is(err, ferryman.ErrUnsupported) {
-		t.Errorf("an unknown operation: got error %v; want error %v", err, ferryman.ErrUnsupported)
+		t.Errorf("request for an unknown operation: got error %v; want it rejected as unsupported (%v)", err, ferryman.ErrUnsupported)
 	}
 }
 
@@ -156,8 +157,8 @@ func fenceIsFinal(t T, s Suite) {
 	}
 	second := nodes[0].fence(t, 1)
 	if first.History != second.History || first.Position == 0 {
-		t.Errorf("repeated fence: got %+v, then %+v; want a non-zero position and the "+
-			"same history both times", first, second)
+		t.Errorf("fencing twice: got results %+v, then %+v; want a non-zero replication "+
+			"position, and the same History (timeline) both times", first, second)
 	}
 	nodes[1].must(t, ferryman.OpVerify, ferryman.Args{History: first.History, Position: first.Position})
 	acknowledged.check(t, nodes[1])
@@ -204,8 +205,8 @@ func verifyWaits(t T, s Suite) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if _, err := nodes[1].Do(ctx, ferryman.OpVerify, later); err == nil {
-		t.Error("verify of a replication position that the primary has not reached " +
-			"succeeded; want an error")
+		t.Error("the verify operation of a replica succeeded for a replication position " +
+			"that the primary has not reached; want an error")
 	}
 	answer := make(chan error, 1)
 	next := ferryman.Args{History: at.History, Position: at.Position + 1}
@@ -215,8 +216,8 @@ func verifyWaits(t T, s Suite) {
 	}()
 	nodes[0].put(t, "b", "2")
 	if err := <-answer; err != nil {
-		t.Errorf("verify of the next write's position: got error %v; want it to wait for "+
-			"the write and then succeed", err)
+		t.Errorf("the verify operation on a replica, given the position of the next "+
+			"write: got error %v; want the operation to wait for that write and then succeed", err)
 	}
 	nodes[1].has(t, "b", "2")
 	version := nodes[1].status(t).Version

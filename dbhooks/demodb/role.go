@@ -219,7 +219,7 @@ func (s *server) untilStreaming(ctx context.Context, from string) error {
 	})
 	switch {
 	case now != from:
-		return refused("follow %s: superseded by another role change", from)
+		return refused("cannot replicate from %s: the request was superseded by another role change", from)
 	case state.diverged:
 		return fmt.Errorf("%w: %s; the instance must be re-cloned", dbhooks.ErrDiverged, state.reason)
 	case err != nil:

@@ -292,7 +292,7 @@ func (s *server) change(ctx context.Context, req request) (response, error) {
 	case s.admin <- struct{}{}:
 		defer func() { <-s.admin }()
 	case <-ctx.Done():
-		return response{}, codedError{codeTimeout, fmt.Errorf("%s: another role change is in progress: %w", req.Op, ctx.Err())}
+		return response{}, codedError{codeTimeout, fmt.Errorf("cannot run operation %s: another role change is in progress: %w", req.Op, ctx.Err())}
 	}
 	if err := s.honorMarkerFence(ctx); err != nil {
 		return response{}, err

@@ -23,7 +23,7 @@
 //	    FERRYMAN_PASSWORD, and FERRYMAN_EXTRA_<NAME>, the name in capitals
 //	from the arguments, if given:
 //	    FERRYMAN_EPOCH, FERRYMAN_FROM, FERRYMAN_HISTORY, FERRYMAN_POSITION, FERRYMAN_VERSION,
-//	    FERRYMAN_ALONE, FERRYMAN_UPKEEP (the ID of an upkeep task)
+//	    FERRYMAN_ALONE, FERRYMAN_FORCE, FERRYMAN_UPKEEP (the ID of an upkeep task)
 //	for command, and for operations that concern a release:
 //	    FERRYMAN_HOME, the release directory, or empty
 //

@@ -31,7 +31,8 @@ func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) 
 	}
 	for _, op := range e.traits.Ops {
 		if !op.ByEngine() {
-			return nil, fmt.Errorf("engine exec: %s traits: %w: %q is not an engine operation", hook, ferryman.ErrInvalid, op)
+			return nil, fmt.Errorf("engine exec: the traits printed by program %s are rejected: %w: %q is "+
+				"not an engine operation", hook, ferryman.ErrInvalid, op)
 		}
 	}
 	if _, err := dbhooks.StopSignal(e.traits); err != nil {

@@ -139,7 +139,7 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 	case out.Refuses != "":
 		out.Reason = "rejecting writes: " + out.Refuses
 	case !st.Primary:
-		out.Reason = "accepts writes, but was promoted manually and not by Ferryman"
+		out.Reason = "the server accepts writes, but was promoted manually and not by Ferryman"
 	}
 	return nil
 }

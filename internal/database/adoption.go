@@ -72,7 +72,7 @@ func CheckAdoptable(r ferryman.Report, node string) error {
 	refuse := func(reason string) error {
 		return fmt.Errorf("cannot adopt the database of %s: %w: %s", m.Name, ferryman.ErrRefused, reason)
 	}
-	reason := "the agent has not reported to the leader yet"
+	reason := "the agent has not reported its status to the leader of the Raft group yet"
 	for _, s := range r.View.Nodes[m.ID].Status.Services {
 		if a := s.Instance.Adoption; a != nil && len(a.Wrong) > 0 {
 			return refuse(strings.Join(a.Wrong, "; "))

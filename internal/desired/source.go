@@ -69,7 +69,7 @@ func (a apiServer) Report(ctx context.Context, r ferryman.Report) error {
 		return err
 	}
 	if a.Minimal() {
-		return fmt.Errorf("the api-server does not accept status reports: %w", ferryman.ErrUnsupported)
+		return fmt.Errorf("the api-server does not accept cluster status updates: %w", ferryman.ErrUnsupported)
 	}
 	return nil
 }

@@ -52,7 +52,7 @@ func (e *Executor) Run(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 	bounded, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	if err := e.Group.Raft.WaitApplied(bounded, ref.Index); err != nil {
-		return ferryman.Outcome{}, fmt.Errorf("step %d has not been replicated to this node yet: %w", ref.Step, err)
+		return ferryman.Outcome{}, fmt.Errorf("step %d has not reached this node's copy of the cluster state yet: %w", ref.Step, err)
 	}
 	if term := e.Group.Raft.Status().Term; term != ref.Term {
 		return refuse(ref, "the step was requested by the leader of Raft term %d, but this node is in term %d", ref.Term, term)

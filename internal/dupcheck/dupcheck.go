@@ -99,7 +99,7 @@ func (c *Checker) check(ctx context.Context, suspects []ferryman.Former) string 
 			c.Log.Warn("the cluster was recovered without this node; stopping the database and exiting",
 				"by", node.Name, "recovered", reply.Recovered)
 			if err := c.Depart(reply.Left); err != nil {
-				c.Log.Warn("cannot take this node out of service", "error", err)
+				c.Log.Warn("cannot record that this node is no longer a cluster member and take it out of service", "error", err)
 			}
 			return ""
 		}

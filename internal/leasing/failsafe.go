@@ -26,10 +26,12 @@ func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 func (m *Manager) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	s := m.cfg.Group.State()
 	if caller, ok := rpc.CallerFrom(ctx); !ok || s.Members[req.Node].Name != caller.Name {
-		return fmt.Errorf("%w: a node can send a failsafe lease confirmation only for itself", ferryman.ErrRefused)
+		return fmt.Errorf("%w: a node can confirm a lease extension without a quorum (failsafe) "+
+			"only in its own name", ferryman.ErrRefused)
 	}
 	if req.Challenge.BootID != m.cfg.BootID || req.Challenge.At > m.cfg.Clock() {
-		return fmt.Errorf("%w: the failsafe lease confirmation answers a challenge that this agent did not issue",
+		return fmt.Errorf("%w: the confirmation to extend the lease without a quorum (failsafe) "+
+			"answers a request that this agent did not send",
 			ferryman.ErrRefused)
 	}
 	m.confirmations.Add(req.Node, lease.Confirmation{
@@ -84,8 +86,8 @@ func (m *Manager) AwaitPromise(ctx context.Context, s ferryman.State, st ferryma
 		}
 		wait.Sleep(ctx, min(remaining, confirmPoll))
 	}
-	return fmt.Errorf("step %d: %w: waiting until the old primary's lease, which it may have "+
-		"extended without a quorum (failsafe), has expired",
+	return fmt.Errorf("step %d: %w: the failover waits until the old primary's lease, which it "+
+		"may have extended without a quorum (failsafe), has expired",
 		st.ID, ferryman.ErrUnavailable)
 }
 

@@ -144,7 +144,8 @@ func (m *Manager) renew(ctx context.Context, epoch uint64) (ferryman.Duration, e
 		return length, err
 	}
 	if notLeader.Leader.Address == "" {
-		return 0, errors.New("there is no leader, because this node cannot reach a majority of the agents")
+		return 0, errors.New("there is no leader in the Raft group, because this node cannot reach a " +
+			"majority of the agents")
 	}
 	peer, err := m.cfg.Group.Network.Peer(notLeader.Leader.Name, notLeader.Leader.Address)
 	if err != nil {

@@ -25,7 +25,8 @@ func Bootstrap(g *peers.Group, dataDir, address, clusterID string, log *slog.Log
 	}
 	marker, allowed, err := cluster.ConsumeMarker(dataDir, hasState)
 	if errors.Is(err, cluster.ErrMarkerUsed) {
-		log.Warn("this node has already bootstrapped a cluster once; looking for a cluster to join", "reason", err)
+		log.Warn("this node has already bootstrapped a cluster once, so it will not "+
+			"create another; looking for a cluster to join", "reason", err)
 		return nil
 	}
 	if err != nil || !allowed {

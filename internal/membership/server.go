@@ -32,7 +32,7 @@ type Server struct {
 }
 
 // removedWhileAway is the reason given to a node that is no longer a member.
-const removedWhileAway = "it was removed from the cluster or replaced while it was unreachable"
+const removedWhileAway = "this node was removed from the cluster or replaced while it was unreachable"
 
 // aliveWindow is how recently a node must have responded to count as alive.
 const aliveWindow = 5 * time.Second

@@ -93,8 +93,8 @@ func (q *Sequence) StopGuard(quit func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
 	if err := quit(ctx); err != nil {
-		q.Log.Warn("cannot stop the guard; run `systemctl stop ferryman-guard` or, without that unit, "+
-			"kill this node's `ferryman guard` processes", "error", err)
+		q.Log.Warn("cannot stop the fencing watchdog; run `systemctl stop ferryman-guard` "+
+			"or, without that unit, kill this node's `ferryman guard` processes", "error", err)
 	}
 }
 

@@ -169,8 +169,9 @@ func (v *Verifier) check(a *ferryman.Accepted) error {
 
 func (v *Verifier) verify(a *ferryman.Accepted) (source.Memory, error) {
 	if len(a.Envelope) == 0 {
-		return source.Memory{}, fmt.Errorf("%w: it is not signed, but this node sets source.trusted_keys; sign it "+
-			"with `ferryman desired sign` and publish it (the generation can stay the same)", source.ErrUntrusted)
+		return source.Memory{}, fmt.Errorf("%w: the desired state is rejected because it is not signed and this "+
+			"node sets source.trusted_keys; sign it with `ferryman desired sign` and "+
+			"publish it (the generation can stay the same)", source.ErrUntrusted)
 	}
 	d, mark, err := v.keys.Verify(a.Envelope, v.cluster, v.memory.Mark)
 	if err != nil {
@@ -178,7 +179,7 @@ func (v *Verifier) verify(a *ferryman.Accepted) (source.Memory, error) {
 	}
 	// The planner uses the decoded document, so that must be what was signed.
 	if a.Digest != mark.Digest || source.Digest(a.Document) != mark.Digest {
-		return source.Memory{}, fmt.Errorf("%w: the committed desired state differs from the signed one",
+		return source.Memory{}, fmt.Errorf("%w: the desired state stored in the cluster differs from the signed one",
 			source.ErrUntrusted)
 	}
 	return v.memory.With(d, mark), nil

@@ -65,7 +65,7 @@ func (a Apt) broken(ctx context.Context) (string, error) {
 func (a Apt) quiet(ctx context.Context) error {
 	if _, err := a.Host.Run(ctx, "", policy); err == nil || !strings.Contains(err.Error(), "exit status 101") {
 		return fmt.Errorf("refusing to install because package scripts could start or stop "+
-			"services: %s does not forbid them to; this command must run in "+
+			"services: %s does not block that; this command must run in "+
 			"ferryman-install@.service (%v)", policy, err)
 	}
 	return nil

@@ -110,8 +110,9 @@ func (d Dnf) mend(ctx context.Context, _ ferryman.Package, _ Keep) error {
 func (d Dnf) quiet(context.Context) error {
 	for _, path := range managers {
 		if d.Host.Answers(path) {
-			return fmt.Errorf("refusing to install because package scripts could start or stop services: "+
-				"%s is reachable; this command must run in ferryman-install@.service as shipped in Ferryman's rpm", path)
+			return fmt.Errorf("refusing to install because package scripts could start or stop "+
+				"services: systemd is reachable through %s; this command must run in "+
+				"ferryman-install@.service as shipped in Ferryman's rpm", path)
 		}
 	}
 	return nil

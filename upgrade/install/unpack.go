@@ -247,7 +247,7 @@ func (u *unpacker) file(name string, h *tar.Header, body io.Reader) error {
 	}
 	u.bytes += h.Size
 	if u.bytes > u.room {
-		return fmt.Errorf("unpack: the contents exceed the %d bytes of free disk space: %w", u.room, syscall.ENOSPC)
+		return fmt.Errorf("cannot unpack the tarball: its contents exceed the %d bytes of free disk space: %w", u.room, syscall.ENOSPC)
 	}
 	mode := fs.FileMode(0o644)
 	if h.Mode&0o111 != 0 {
@@ -294,7 +294,7 @@ func (u *unpacker) hardlink(name, target string) error {
 		return fmt.Errorf("hard link: %w", err)
 	}
 	if target == name || u.made[target] != kindFile {
-		return refuse("hard link to %q: no earlier file has that name", target)
+		return refuse("hard link to %q: no earlier file has that name in the tarball", target)
 	}
 	return u.root.Link(target, name)
 }

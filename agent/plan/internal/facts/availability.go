@@ -17,7 +17,7 @@ func (c *Cluster) whyUnavailable(n upgrade.Node) string {
 	case m.Want == ferryman.WantMaintenance:
 		return "in maintenance until " + Clock(m.Maintenance.Until) + ": " + m.Maintenance.Reason
 	case !n.View.Known:
-		return "its agent has not reported to the current leader yet"
+		return "its agent has not reported to the current Raft leader yet"
 	case !n.View.Reachable:
 		return "unreachable since " + Clock(n.View.Contact) + c.failedRestartHint(n)
 	}

@@ -106,10 +106,11 @@ func (c *Cluster) Importance(n upgrade.Node) (importance Importance, why string)
 		}
 		switch {
 		case peers == 0:
-			return Essential, n.Name() + " is the only node with a service of tier " + svc.Tier
+			return Essential, n.Name() + " is the only node that runs a service in the tier named " +
+				svc.Tier
 		case svc.Traits.MaxDownPerGroup == 0 || group == "":
 		case sizes[group] == 0:
-			return Essential, n.Name() + " has the only copy of the data of group " + group
+			return Essential, n.Name() + " has the only copy of the data of node group " + group
 		case c.UncoveredService(n, c.Serving) != "",
 			sizes[group] < slices.Max(slices.Collect(maps.Values(sizes))):
 			importance = Useful

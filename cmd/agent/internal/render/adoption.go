@@ -41,7 +41,7 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 	if s.Instance.Running {
 		step("make it the primary without a restart; connections and writes are not interrupted")
 	} else {
-		step("start it from its data directory and make it the primary")
+		step("start the database from its data directory and make it the primary")
 	}
 	for _, o := range r.members() {
 		if o.ID == m.ID || o.Witness {
@@ -58,12 +58,12 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 			step("keep %s as its replica", o.Name)
 			continue
 		}
-		step("clone it to %s and start replication%s", o.Name, aside)
+		step("clone the database to %s and start replication%s", o.Name, aside)
 	}
 	switch {
 	case !s.Instance.Running:
 	case s.Unit.Other != "":
-		step("leave its process under external control: %s", s.Unit.Unfit)
+		step("leave the database process under external control: %s", s.Unit.Unfit)
 	default:
 		step("apply the cluster's configuration at the database's next restart " +
 			"(`ferryman restart`); writes are then interrupted during a switchover " +

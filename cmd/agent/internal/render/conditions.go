@@ -8,7 +8,7 @@ func conditions(in ferryman.Instance) (lines []text) {
 		lines = append(lines, text{"last error in the server log: " + ferryman.Brief(in.LastError), red})
 	}
 	if in.Unobservable != "" {
-		lines = append(lines, text{because("the agent cannot query the server", in.Unobservable), amber})
+		lines = append(lines, text{because("the agent cannot query the database server", in.Unobservable), amber})
 	}
 	for _, warning := range in.Warnings {
 		lines = append(lines, text{warning, amber})

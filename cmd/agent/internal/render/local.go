@@ -103,7 +103,8 @@ func (v LocalView) Missing() string {
 		return "this node has not joined a cluster yet; it is contacting the hosts in `join` " +
 			"and those known to the api-server (see the agent's log)"
 	case len(others) == 0:
-		return "no leader yet: this node is the only member and will elect itself within seconds"
+		return "no leader yet: this node is the only member and will elect itself Raft " +
+			"leader within seconds"
 	}
 	missing := "no leader: a majority of the Raft voters must be able to reach each other; " +
 		"check the agents on " + strings.Join(others, ", ")

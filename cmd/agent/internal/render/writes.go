@@ -33,7 +33,7 @@ func Timestamp(t time.Time) string { return t.UTC().Format(time.DateTime + " MST
 
 // Writes returns what this node alone knows of writes. Only the primary's host can be certain.
 func (v LocalView) Writes() ferryman.Writes {
-	const leaderless = "this node cannot reach a leader (no quorum, or a network partition)"
+	const leaderless = "this node cannot reach a Raft leader (no quorum, or a network partition)"
 	r := report{ferryman.Report{Time: v.Time, State: v.State}}
 	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{v.Status.ID: {Reachable: true, Status: v.Status}}
 	w, primary := r.AssessWrites(), v.State.Primary
