@@ -236,9 +236,9 @@ func TestAnEnvelopePassesThrough(t *testing.T) {
 	})
 	e.Payload = []byte("generation: 7\nnodes: 3\n")
 	replace(t, r.document, string(e.Marshal()))
-	eventually(t, "one that no agent would take is told", func() bool {
+	eventually(t, "an invalid document is reported", func() bool {
 		_, body, header := call(t, r, request{method: "GET", path: "/desired_state"})
-		return body == signed && strings.HasPrefix(header.Get(apiserver.HeaderProblem), "cluster: is missing")
+		return body == signed && strings.HasPrefix(header.Get(apiserver.HeaderProblem), "cluster: is required")
 	})
 }
 

@@ -23,7 +23,7 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 		m, _ := a.s.Member(name)
 		for _, svc := range m.Services {
 			if d.NodeSettings[name].ApplyDelay > 0 && !builtin.Get(svc.Engine).ApplyDelay {
-				return refuse("nodeSettings[%s].applyDelay is supported only for engine %s, not for %s",
+				return refuse("nodeSettings[%s].applyDelay is supported only for %s, not for %s",
 					name, strings.Join(builtin.WithApplyDelay(), " and "), svc.Engine)
 			}
 		}
