@@ -38,8 +38,16 @@ func (c *checker) nodeSettings(d ferryman.Document) {
 	}
 	need := d.Database.Confirms()
 	c.refuse(need > 0 && need < d.Nodes && synchronous < need, "nodeSettings",
-		"database.durability needs %d synchronous replicas, but only %d would be eligible; "+
-			"remove neverSynchronous or applyDelay from a node, or add nodes", need, max(0, synchronous))
+		"database.durability needs %s, but only %d would be eligible; "+
+			"remove neverSynchronous or applyDelay from a node, or add nodes",
+		synchronousReplicas(need), max(0, synchronous))
+}
+
+func synchronousReplicas(n int) string {
+	if n == 1 {
+		return "1 synchronous replica"
+	}
+	return fmt.Sprintf("%d synchronous replicas", n)
 }
 
 func (c *checker) settingsOfNode(name string, n ferryman.NodeSettings, engine string) {

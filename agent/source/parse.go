@@ -96,7 +96,11 @@ func load(raw []byte) (*yaml.Node, *Problem) {
 }
 
 func syntax(raw []byte, err error) *Problem {
-	return unreadable(text.Syntax(raw, err), "is neither YAML nor JSON: ")
+	e := text.Syntax(raw, err)
+	if !strings.Contains(err.Error(), e.Reason) {
+		return unreadable(e, "") // a diagnosis of the line, which needs no introduction
+	}
+	return unreadable(e, "is neither YAML nor JSON: ")
 }
 
 // unreadable converts an error of package text, keeping its line number.

@@ -23,7 +23,7 @@ func TestNodeSettings(t *testing.T) {
 		{"", "a b: {}", "not a node name"},
 		{"", "a: {neverPromote: true, failoverPriority: 1}", "no effect"},
 		{"", "a: {neverPromote: true}, b: {neverPromote: true}, c: {applyDelay: 1s}", "no node could be"},
-		{"durability: required", "a: {neverSynchronous: true}, b: {applyDelay: 1s}", "only 0 would be"},
+		{"durability: required", "a: {neverSynchronous: true}, b: {applyDelay: 1s}", "1 synchronous replica, but only 0"},
 		{"durability: required, syncReplicas: 2", "a: {neverSynchronous: true}", "only 1 would be"},
 	} {
 		text := fmt.Sprintf("nodes: 3\ndatabase: {%s}\nnodeSettings: {%s}", tt.database, tt.settings)

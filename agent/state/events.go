@@ -19,19 +19,45 @@ type phrase struct {
 // repeatWindow is the longest gap between two events that count as repeats of each other.
 const repeatWindow = 30 * time.Minute
 
+// Outages and role changes are incidents in their own right. They count as a loop only once
+// loopLength similar ones have followed each other within loopWindow.
+const (
+	loopLength = 10
+	loopWindow = 10 * time.Minute
+)
+
 // record appends e to the history. Of a series of repeats it keeps the first, which stands next to
 // the cause, and the latest, which carries a count. Other events may lie between the repeats, so a
 // cycle of several events collapses too. The latest has a new Seq, so that watchers see it.
 func (a *applier) record(e ferryman.Event) {
 	if a.s.Format >= ferryman.FormatControls && a.collapsible(e) {
 		events := a.s.Events
-		i := a.lastRepeat(events, e)
-		if i >= 0 && (events[i].Count > 0 || a.lastRepeat(events[:i], events[i]) >= 0) {
+		if i := a.replaced(e); i >= 0 {
 			e.Count, e.First = max(1, events[i].Count)+1, cmp.Or(events[i].First, events[i].Time)
 			a.s.Events = slices.Delete(events, i, i+1)
 		}
 	}
 	a.s.Events = append(a.s.Events, e)
+}
+
+// replaced returns the index of the event that e replaces in a series of repeats, or -1.
+func (a *applier) replaced(e ferryman.Event) int {
+	length, window := 2, repeatWindow
+	switch e.Kind {
+	case "writes", "primary", "failover", "switchover", "lease":
+		length, window = loopLength, loopWindow
+	}
+	events := a.s.Events
+	latest := a.lastRepeat(events, e, window)
+	if latest < 0 || events[latest].Count > 0 {
+		return latest
+	}
+	for i, n := latest, 1; n < length; n++ {
+		if i = a.lastRepeat(events[:i], events[i], window); i < 0 {
+			return -1
+		}
+	}
+	return latest
 }
 
 // collapsible reports whether e may replace an earlier repeat. Requests, membership changes and
@@ -54,11 +80,11 @@ func (a *applier) collapsible(e ferryman.Event) bool {
 	return false
 }
 
-// lastRepeat returns the index of the latest of events that e repeats, or -1.
-func (a *applier) lastRepeat(events []ferryman.Event, e ferryman.Event) int {
+// lastRepeat returns the index of the latest of events that e repeats within window, or -1.
+func (a *applier) lastRepeat(events []ferryman.Event, e ferryman.Event, window time.Duration) int {
 	want := a.pattern(e.Text)
 	for i, old := range slices.Backward(events) {
-		if e.Time.Sub(old.Time) > repeatWindow {
+		if e.Time.Sub(old.Time) > window {
 			break
 		}
 		alike := old.Kind == e.Kind && old.Node == e.Node && old.Bad == e.Bad

@@ -104,7 +104,7 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 	case !ok || !stays || m.Witness:
 		return refuse("%s cannot become the primary: it is not an active database node", a.name(to))
 	case a.s.Format >= ferryman.FormatControls && !a.s.Settings(to).Promotable():
-		return refuse("%s has neverPromote or applyDelay set; change its nodeSettings first", m.Name)
+		return refuse("%s has %s set; change its nodeSettings first", m.Name, promotionBar(a.s.Settings(to)))
 	case a.s.Frozen != nil:
 		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
@@ -262,4 +262,12 @@ func (a *applier) commitSwitchover(to ferryman.Member) error {
 	}
 	sw.Committed = true
 	return nil
+}
+
+// promotionBar names the setting that keeps a node from being promoted.
+func promotionBar(n ferryman.NodeSettings) string {
+	if n.NeverPromote {
+		return "neverPromote"
+	}
+	return "applyDelay"
 }

@@ -16,14 +16,21 @@ func (a *applier) recordWrites(w ferryman.Writes) error {
 	a.s.Outage = &w
 	switch w.Status {
 	case ferryman.WritesUnavailable:
+		since := formatTime(w.Since)
+		if w.OrEarlier {
+			since += " or earlier"
+		}
 		a.event("writes", ferryman.EventWritesUnavailable, "", 0, false, "writes are unavailable since %s: %s",
-			formatTime(w.Since), w.Reason)
+			since, w.Reason)
 	case ferryman.WritesAvailable:
 		a.s.Outage = nil
 		if old != nil && old.Status == ferryman.WritesUnavailable {
+			lasted := max(0, a.at.Sub(old.Since)).Round(100 * time.Millisecond).String()
+			if old.OrEarlier {
+				lasted = "at least " + lasted
+			}
 			a.event("writes", ferryman.EventWritesAvailable, "", 0, false,
-				"writes are available again on %s after %s",
-				w.On, max(0, a.at.Sub(old.Since)).Round(100*time.Millisecond))
+				"writes are available again on %s after %s", w.On, lasted)
 		}
 	}
 	return nil

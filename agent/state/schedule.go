@@ -25,7 +25,8 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		case m.Witness || m.Want == ferryman.WantLeaving:
 			return refuse("%s cannot become the primary: it is a witness or is leaving", m.Name)
 		case !a.s.Settings(m.ID).Promotable():
-			return refuse("%s cannot become the primary: it has neverPromote or applyDelay", m.Name)
+			return refuse("%s cannot become the primary: it has %s set in nodeSettings",
+				m.Name, promotionBar(a.s.Settings(m.ID)))
 		}
 		next.To = m.ID
 	}

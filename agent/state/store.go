@@ -93,8 +93,12 @@ func (s *Store) Apply(index uint64, data []byte) any {
 		if e.Bad {
 			level = slog.LevelWarn
 		}
-		s.log.Log(context.Background(), level, e.Text, "kind", e.Kind, "code", string(e.Code),
-			"node", string(e.Node), "step", e.Step, "event", e.Seq)
+		attrs := []any{"kind", e.Kind, "code", string(e.Code)}
+		if e.Node != "" {
+			// The key "node" already names the agent that logs.
+			attrs = append(attrs, "event_node", next.NodeName(e.Node))
+		}
+		s.log.Log(context.Background(), level, e.Text, append(attrs, "step", e.Step, "event", e.Seq)...)
 	}
 	return Applied{Events: events}
 }

@@ -22,7 +22,7 @@ func eventsCommand() *cobra.Command {
 			}
 			p := page{
 				table: func(w io.Writer, r ferryman.Report, o render.Options) error {
-					r.State.Events = ferryman.TellOnce(r.State.Events)
+					r.State.Events = abbreviate(r.State.Events)
 					r.State.Events, shown = fresh(r), r.State.LastEvent
 					return render.Events(w, r, o)
 				},
@@ -37,4 +37,15 @@ func eventsCommand() *cobra.Command {
 		}}
 	v.flags(c, true)
 	return c
+}
+
+// abbreviate replaces a long reason with "see above" only if the preceding event has the same one.
+// A reference to an event further back could be mistaken for one to a nearer event.
+func abbreviate(events []ferryman.Event) []ferryman.Event {
+	out := make([]ferryman.Event, len(events))
+	for i := range events {
+		pair := ferryman.TellOnce(events[max(0, i-1) : i+1])
+		out[i] = pair[len(pair)-1]
+	}
+	return out
 }

@@ -135,7 +135,7 @@ func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err err
 		if e.Seq > before.State.LastEvent && e.Kind == string(ferryman.RequestSwitchover) {
 			begun = true
 			if e.Bad {
-				why = ": " + e.Text
+				why = e.Text
 			}
 		}
 	}
@@ -146,6 +146,10 @@ func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err err
 		return false, nil
 	case now.State.Primary.Epoch > before.State.Primary.Epoch && primaryOf(now) == to:
 		return true, nil
+	case why != "" && now.State.Primary.Node == before.State.Primary.Node:
+		return true, exitStatus{exitFailed, errors.New(why)}
+	case why != "":
+		why = ": " + why
 	}
 	return true, exitStatus{exitFailed, fmt.Errorf("%s is the primary, not %s%s", primaryOf(now), to, why)}
 }

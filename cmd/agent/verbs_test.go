@@ -323,7 +323,7 @@ func TestEndOfSwitchover(t *testing.T) {
 	}
 	old := ferryman.Event{Seq: 1, Kind: "switchover", Bad: true, Text: "another time"}
 	began := ferryman.Event{Seq: 2, Kind: "switchover", Text: "began"}
-	back := ferryman.Event{Seq: 3, Kind: "switchover", Bad: true, Text: "goes back: it could not be fenced"}
+	back := ferryman.Event{Seq: 3, Kind: "switchover", Bad: true, Text: "switchover was aborted"}
 	stays := ferryman.Event{Seq: 4, Kind: "switchover", Text: "stays"}
 	going, failing := report(1, "a", old, began, back), report(1, "a", old, began, back)
 	going.State.Switchover, failing.State.Failover = &ferryman.Switchover{}, &ferryman.Failover{}
@@ -337,11 +337,11 @@ func TestEndOfSwitchover(t *testing.T) {
 		{"under way", going, false, ""},
 		{"its primary is lost", failing, false, ""},
 		{"done", report(2, "b", old, began), true, ""},
-		{"gone back", report(1, "a", old, began, back, stays), true, "n1 is the primary, not n2: goes back: it could not be fenced"},
-		{"another took over", report(2, "c", old, began, back), true, "n3 is the primary, not n2"},
+		{"gone back", report(1, "a", old, began, back, stays), true, "switchover was aborted"},
+		{"another took over", report(2, "c", old, began, back), true, "n3 is the primary, not n2: switchover was aborted"},
 	} {
 		over, err := endOfSwitchover(report(1, "a", old), tt.now, "n2")
-		if over != tt.over || (err != nil) != (tt.why != "") || err != nil && (exitCode(err) == exitOK || !strings.Contains(err.Error(), tt.why)) {
+		if over != tt.over || (err != nil) != (tt.why != "") || err != nil && (exitCode(err) == exitOK || err.Error() != tt.why) {
 			t.Errorf("%s: got %t, %v; want %t, %q", tt.name, over, err, tt.over, tt.why)
 		}
 	}

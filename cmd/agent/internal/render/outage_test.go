@@ -32,3 +32,14 @@ func TestStatusOfAnOutage(t *testing.T) {
 	}
 	compare(t, "status-outage", got.Bytes())
 }
+
+func TestPlanThatOnlyWaits(t *testing.T) {
+	t.Parallel()
+	r := healthy()
+	r.Decision = ferryman.Decision{Waits: []ferryman.Wait{{Code: "flapping", Reason: "n1 keeps crashing"}}}
+	var got bytes.Buffer
+	err := render.Plan(&got, r, render.Options{})
+	if err != nil || !bytes.HasPrefix(got.Bytes(), []byte("no step can run now")) {
+		t.Errorf("got %q, %v", &got, err)
+	}
+}

@@ -51,6 +51,9 @@ func Ended(s ferryman.State) []ferryman.Rollout {
 	return all
 }
 
+// kindLabels has the table's names for those event kinds whose stored names are not self-explanatory.
+var kindLabels = map[string]string{"passage": "update", "document": "desired-state"}
+
 // Events prints the events, oldest first.
 func Events(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
@@ -67,7 +70,8 @@ func Events(w io.Writer, rep ferryman.Report, o Options) error {
 		if e.Count > 1 {
 			e.Text += fmt.Sprintf(" (%d times since %s)", e.Count, Timestamp(e.First))
 		}
-		rows = append(rows, []text{{e.Time.UTC().Format("2006-01-02 15:04:05"), dim}, {s: who}, {e.Kind, look}, {e.Text, look}})
+		at, kind := e.Time.UTC().Format("2006-01-02 15:04:05"), cmp.Or(kindLabels[e.Kind], e.Kind)
+		rows = append(rows, []text{{at, dim}, {s: who}, {kind, look}, {e.Text, look}})
 	}
 	p.table("", nil, rows)
 	return p.err
@@ -87,11 +91,14 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 	for _, c := range r.Decision.Cancel {
 		rows = append(rows, []text{{"cancel", dim}, {s: fmt.Sprintf("step %d", c.Step)}, {c.Reason, dim}})
 	}
-	if len(rows) == 0 {
-		p.printf("nothing to do")
-	} else {
+	switch {
+	case len(rows) > 0:
 		p.heading("Next")
 		p.table("  ", nil, rows)
+	case len(r.waitRows()) > 0:
+		p.printf("no step can run now")
+	default:
+		p.printf("nothing to do")
 	}
 	r.now(p)
 	r.waits(p)

@@ -48,8 +48,8 @@ func (v LocalView) Writes() ferryman.Writes {
 	}
 	if w.Status == ferryman.WritesUnavailable && primary.Lease != nil {
 		// A majority beyond the partition may have promoted another node.
-		w.Status, w.Since, w.OrEarlier = ferryman.WritesUnknown, v.LeaderContact, false
-		w.Reason = "this node accepts no writes: " + w.Reason
+		return ferryman.Writes{Status: ferryman.WritesUnknown, Code: "no-leader", Since: v.LeaderContact,
+			Reason: leaderless + " and cannot tell whether another node was promoted; locally, " + w.Reason}
 	}
 	w.Code, w.Reason = "no-leader", w.Reason+"; "+leaderless
 	return w

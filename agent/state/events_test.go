@@ -1,0 +1,62 @@
+package state_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/state"
+)
+
+// outage records an outage of five seconds that begins at since.
+func outage(t *testing.T, s ferryman.State, since time.Time, orEarlier bool) ferryman.State {
+	t.Helper()
+	for _, w := range []ferryman.Writes{
+		{Status: ferryman.WritesUnavailable, Reason: "n1 is down", Since: since, OrEarlier: orEarlier},
+		{Status: ferryman.WritesAvailable, On: "n1"},
+	} {
+		var err error
+		if s, _, err = state.Apply(s, command{At: since.Add(5 * time.Second), Writes: &w}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return s
+}
+
+func TestOutagesCollapseOnlyInALoop(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name        string
+		outages     int
+		gap         time.Duration
+		kept, count int
+	}{
+		{"few", 10, time.Minute, 10, 0},
+		{"far apart", 20, 15 * time.Minute, 20, 0},
+		{"loop", 200, time.Minute, 10, 191},
+	} {
+		s := running(t)
+		s.Format = ferryman.FormatControls
+		before, began := len(s.Events), s.Events[len(s.Events)-1].Time
+		for i := range tt.outages {
+			s = outage(t, s, began.Add(time.Duration(i)*tt.gap), false)
+		}
+		kept, last := (len(s.Events)-before)/2, s.Events[len(s.Events)-1]
+		if kept != tt.kept || last.Count != tt.count {
+			t.Errorf("%s: kept %d outages, the last with count %d; want %d and %d",
+				tt.name, kept, last.Count, tt.kept, tt.count)
+		}
+	}
+}
+
+func TestOutageWhoseBeginningWasNotSeen(t *testing.T) {
+	t.Parallel()
+	s := running(t)
+	s.Format = ferryman.FormatControls
+	s = outage(t, s, s.Events[len(s.Events)-1].Time, true)
+	began, ended := s.Events[len(s.Events)-2].Text, s.Events[len(s.Events)-1].Text
+	if !strings.Contains(began, "UTC or earlier: ") || !strings.HasSuffix(ended, "after at least 5s") {
+		t.Errorf("got %q and %q", began, ended)
+	}
+}
