@@ -91,8 +91,10 @@ func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus,
 func CannotSucceed(n Node, p ferryman.Primary, primary ferryman.ServiceStatus) string {
 	s, ok := n.View.Status.Service(p.Slot)
 	switch {
+	case n.Settings.NeverPromote:
+		return n.Name() + " has neverPromote set in nodeSettings"
 	case !n.Settings.Promotable():
-		return n.Name() + " has neverPromote or applyDelay set in nodeSettings"
+		return n.Name() + " has applyDelay set in nodeSettings"
 	case n.Member.Want == ferryman.WantMaintenance:
 		return n.Name() + " is in maintenance"
 	case n.Member.Want != ferryman.WantActive:

@@ -51,7 +51,7 @@ func Ended(s ferryman.State) []ferryman.Rollout {
 	return all
 }
 
-// kindLabels has the table's names for those event kinds whose stored names are not self-explanatory.
+// kindLabels replaces obscure event kinds in the table.
 var kindLabels = map[string]string{"passage": "update", "document": "desired-state"}
 
 // Events prints the events, oldest first.
