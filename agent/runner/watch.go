@@ -204,6 +204,11 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	} else {
 		instance = w.judge(instance, err)
 	}
+	// A stopped unit accepts no writes, even if the engine cannot confirm it. A timeout, however,
+	// may come from a server outside the unit.
+	if isEngineFailure(err) && problem == "" && !unit.Active && other == "" {
+		instance.Writable, instance.Role = false, ""
+	}
 	instance.Before = w.before(instance)
 	if now, old := instance.Work, w.instance.Work; now != nil && (old == nil || *now != *old) {
 		w.moved = time.Now()
@@ -220,8 +225,13 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 // server that was in service still runs. Unlike a timeout, that is no evidence against the server.
 // w.mu is held.
 func (w *watcher) isUnobservable(unit ferryman.UnitState, err error) bool {
-	return err != nil && !dbhooks.IsTimeout(err) && !errors.Is(err, errNoResponse) &&
+	return isEngineFailure(err) &&
 		unit.Active && w.alive != nil && *w.alive == unit.StartID && w.instance.Initialised
+}
+
+// isEngineFailure reports whether err is an error of Engine.Status other than a timeout.
+func isEngineFailure(err error) bool {
+	return err != nil && !dbhooks.IsTimeout(err) && !errors.Is(err, errNoResponse)
 }
 
 // describeUnobservable returns the last observation without the conditions that may have changed

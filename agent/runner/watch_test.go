@@ -158,6 +158,16 @@ func TestEngineErrorIsNotAHang(t *testing.T) {
 				t.Errorf("restarted: got %+v, want no claim that it is alive", s)
 			}
 		},
+		"a dead primary is not writable, and not fenced either": func(t *testing.T, r rig) {
+			r.must(t, promote)
+			r.fail(r.agent, corrupt)
+			if err := r.units.Kill(t.Context(), "db"); err != nil {
+				t.Fatal(err)
+			}
+			if in := r.fail(r.agent, corrupt); in.Writable || in.Role != "" || in.Fenced || !in.Initialised {
+				t.Errorf("got %+v, want a stopped database without a role", in)
+			}
+		},
 		"an error never proves a fence": func(t *testing.T, r rig) {
 			r.fail(r.agent, corrupt)
 			if writable, err := r.Writable(t.Context()); !writable || !errors.Is(err, corrupt) {
