@@ -32,7 +32,7 @@ const adoptionQuery = `select json_build_object(
 	'level', current_setting('wal_level'),
 	'senders', current_setting('max_wal_senders')::int,
 	'hints', current_setting('wal_log_hints')::bool or current_setting('data_checksums')::bool,
-	'slots', (select json_agg(slot_name) from pg_replication_slots where not starts_with(slot_name, '` + slots + `')),
+	'slots', (select json_agg(slot_name) from pg_replication_slots where slot_name !~ '` + ownSlotPattern + `'),
 	'others', (select json_agg(distinct application_name) from pg_stat_activity ` +
 	`where application_name ~* '^(patroni|repmgrd|pg_autoctl|stolon|pacemaker)'),
 	'stays', (select json_agg(what) from (

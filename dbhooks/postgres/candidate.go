@@ -29,7 +29,7 @@ type capacity struct {
 const capacityQuery = `select json_build_object(
 	'maxSenders', current_setting('max_wal_senders')::int,
 	'freeSlots', current_setting('max_replication_slots')::int - (select count(*)
-		from pg_replication_slots where not starts_with(slot_name, '` + slots + `')),
+		from pg_replication_slots where slot_name !~ '` + ownSlotPattern + `'),
 	'tls', current_setting('ssl')::bool, 'listen', current_setting('listen_addresses'),
 	'readOnly', ` + readOnlyByDefault + `,
 	'syncNames', current_setting('synchronous_standby_names'),

@@ -13,6 +13,20 @@ func (e *Engine) ExpireArchiveTimers() {
 	e.upkeep.archive = archiveUpkeep{failingSince: time.Now().Add(-rejectedFor)}
 }
 
+func TestOnlyGeneratedSlotNamesAreOurs(t *testing.T) {
+	t.Parallel()
+	long := slot("orders-1.databases.eu-central-1.internal.example.com:5432")
+	for name, want := range map[string]bool{
+		slot("n1:5432"): true, slot("[::1]:5432"): true, long: true, long + cloneSlotSuffix: true,
+		"ferryman_backup": false, "ferryman_backup_202401": false, "ferryman_backup_clone": false,
+		slot("n1:5432") + "_old": false,
+	} {
+		if got := (slotInfo{Name: name, Type: "physical"}).ours(); got != want {
+			t.Errorf("%s: got %t, want %t", name, got, want)
+		}
+	}
+}
+
 func TestCloneRetention(t *testing.T) {
 	t.Parallel()
 	const gib = 1 << 30

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,12 @@ import (
 // slots is the prefix of the engine's physical slots. Each member has one for every other member,
 // so that any primary retains the WAL of a disconnected standby.
 const slots = "ferryman_"
+
+// ownSlotPattern matches the names that slot and cloneSlot can return, in Go and in SQL: the host
+// and port, or their first 40 characters, and a hash. Any other slot is the user's.
+const ownSlotPattern = `^` + slots + `([a-z0-9_]*_[0-9]+|[a-z0-9_]{40})_[0-9a-f]{6}(` + cloneSlotSuffix + `)?$`
+
+var ownSlot = regexp.MustCompile(ownSlotPattern)
 
 // How much WAL is retained for a disconnected member, and for how long. A member that has left
 // permanently looks the same. With hot_standby_feedback, a slot also keeps vacuum from removing
@@ -53,7 +60,7 @@ type slotInfo struct {
 	Unbounded bool   `json:"unbounded"` // the limit is off or raised, and not by the user
 }
 
-func (s slotInfo) ours() bool { return s.Type == "physical" && strings.HasPrefix(s.Name, slots) }
+func (s slotInfo) ours() bool { return s.Type == "physical" && ownSlot.MatchString(s.Name) }
 
 func (c *client) slots(ctx context.Context) (all []slotInfo, err error) {
 	err = c.ask(ctx, `select coalesce(json_agg(s order by slot_name), '[]') from (

@@ -26,21 +26,21 @@ func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
-	primary.ask("select pg_create_physical_replication_slot(n, true) from unnest('{ferryman_away,ferryman_left,barman}'::text[]) n")
+	primary.ask("select pg_create_physical_replication_slot(n, true) from unnest('{ferryman_away_1_abcdef,ferryman_left_1_abcdef,barman}'::text[]) n")
 	replica.ask("select pg_create_physical_replication_slot('theirs')")
-	ours := postgres.Slot(primary.cfg.Address) + " ferryman_away "
-	replica.comesTo(ours+"ferryman_left theirs", slotNames)
+	ours := postgres.Slot(primary.cfg.Address) + " ferryman_away_1_abcdef "
+	replica.comesTo(ours+"ferryman_left_1_abcdef theirs", slotNames)
 	primary.comesTo("-1", "show max_slot_wal_keep_size") // our limit is not for slots of others
-	primary.ask("select pg_drop_replication_slot('ferryman_left')")
+	primary.ask("select pg_drop_replication_slot('ferryman_left_1_abcdef')")
 	replica.comesTo(ours+"theirs", slotNames)
 	primary.recycles()
-	at := primary.ask("select end_lsn from pg_replication_slot_advance('ferryman_away', pg_current_wal_flush_lsn())")
-	replica.comesTo(at, "select restart_lsn from pg_replication_slots where slot_name = 'ferryman_away'")
+	at := primary.ask("select end_lsn from pg_replication_slot_advance('ferryman_away_1_abcdef', pg_current_wal_flush_lsn())")
+	replica.comesTo(at, "select restart_lsn from pg_replication_slots where slot_name = 'ferryman_away_1_abcdef'")
 
 	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
 	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
 	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
-	replica.ask("select pg_drop_replication_slot('ferryman_away')")
+	replica.ask("select pg_drop_replication_slot('ferryman_away_1_abcdef')")
 	replica.recycles()
 	<-primary.ended
 	primary.start()
@@ -113,8 +113,8 @@ func TestLogicalSlots(t *testing.T) {
 func TestOnlyAnUpkeepStepDropsASlot(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	const create = "select pg_create_physical_replication_slot('ferryman_left', true)"
-	const count = "select count(*) from pg_replication_slots where slot_name = 'ferryman_left'"
+	const create = "select pg_create_physical_replication_slot('ferryman_left_1_abcdef', true)"
+	const count = "select count(*) from pg_replication_slots where slot_name = 'ferryman_left_1_abcdef'"
 	reported := func() ferryman.Args {
 		in := replica.until("it reports the slot", func(in ferryman.Instance) bool {
 			replica.Due()
@@ -130,8 +130,8 @@ func TestOnlyAnUpkeepStepDropsASlot(t *testing.T) {
 	if r := replica.must(ferryman.OpUpkeep, args); len(r.Notes) > 0 {
 		t.Errorf("got notes %q, want nothing done", r.Notes)
 	}
-	primary.ask("select pg_drop_replication_slot('ferryman_left')")
-	hasNote(t, replica.must(ferryman.OpUpkeep, reported()), "dropped replication slot ferryman_left")
+	primary.ask("select pg_drop_replication_slot('ferryman_left_1_abcdef')")
+	hasNote(t, replica.must(ferryman.OpUpkeep, reported()), "dropped replication slot ferryman_left_1_abcdef")
 	replica.answers(count, "0")
 	if in, err := replica.Status(t.Context()); err != nil || len(in.Upkeep) > 0 {
 		t.Errorf("got %+v, %v; want no task left", in.Upkeep, err)
