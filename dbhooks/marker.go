@@ -105,8 +105,8 @@ func LoadMarker(dir string, v any) error {
 		err = json.Unmarshal(raw, v)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot read %s: %w; repair the file manually: it records whether this "+
-			"server may accept writes", markerPath(dir), err)
+		return fmt.Errorf("cannot read %s, which records whether this server may accept writes: %w",
+			markerPath(dir), err)
 	}
 	return nil
 }

@@ -1,6 +1,8 @@
 package postgres
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
 
 	"ferryman"
@@ -37,7 +39,12 @@ type state struct {
 
 func (e *Engine) load() (state, error) {
 	var s state
-	return s, dbhooks.LoadMarker(e.cfg.Dir, &s)
+	err := dbhooks.LoadMarker(e.cfg.Dir, &s)
+	if corrupt := new(json.SyntaxError); errors.As(err, &corrupt) {
+		err = fmt.Errorf("%w; delete the file, and the leader will assign this node's role again; "+
+			"on a replica, then run `ferryman reinit NODE` (see docs/trouble.md)", err)
+	}
+	return s, err
 }
 
 // replace saves next and updates *old, provided that the saved state still equals *old. The check

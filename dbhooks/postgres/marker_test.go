@@ -1,0 +1,47 @@
+package postgres_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"ferryman"
+)
+
+func TestDeletingACorruptMarker(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	corruptAndDelete := func(n *instance) {
+		t.Helper()
+		path := filepath.Join(n.cfg.Dir, "ferryman-marker.json")
+		succeed(t, os.WriteFile(path, nil, 0o600))
+		if _, err := n.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "delete the file") {
+			t.Fatalf("got %v, want the remedy", err)
+		}
+		succeed(t, os.Remove(path))
+	}
+	serves := func(in ferryman.Instance) bool { return in.Healthy && in.Writable && in.Epoch == 1 }
+
+	corruptAndDelete(primary)
+	primary.ask("create table t ()")
+	// The planner promotes a writable primary again only if it looks unadopted.
+	primary.until("it asks for its epoch", func(in ferryman.Instance) bool { return in.Writable && in.Adoption != nil })
+	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.until("the running primary has its role again", serves)
+
+	primary.stopWith(syscall.SIGINT)
+	corruptAndDelete(primary)
+	primary.start()
+	primary.comesTo("t", "select pg_is_in_recovery()")
+	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.until("the restarted primary has its role again", serves)
+
+	corruptAndDelete(replica)
+	replica.must(ferryman.OpClone, ferryman.Args{Epoch: 1, From: primary.cfg.Address, Force: true})
+	<-replica.ended
+	replica.start()
+	replica.followAt(1, primary)
+	replica.comesTo("t", "select to_regclass('t')")
+}
