@@ -86,5 +86,7 @@ func (e *Engine) keepsDelay(in info) bool {
 	}
 	recently := time.Since(e.stream.delayed) < delayMemory
 	e.mu.Unlock()
-	return recently && in.Receiver == nil && !in.idle() && !in.Paused && e.applyDelay() != nil
+	// At the end of an old timeline, the WAL receiver waits until replay has got there too.
+	suspended := in.Receiver == nil || in.Receiver.Status == "waiting"
+	return recently && suspended && !in.idle() && !in.Paused && e.applyDelay() != nil
 }
