@@ -37,6 +37,12 @@ type archive struct {
 	cause   string
 }
 
+// isFailing reports whether the archiver's last attempt since the server started has failed. The
+// statistics survive the restart that ends a primary's term.
+func (a *archive) isFailing(started time.Time) bool {
+	return a != nil && a.Failed.After(a.Last.Time) && a.Failed.After(started)
+}
+
 const detailQuery = `with now as (select case when pg_is_in_recovery() ` +
 	`then greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) else pg_current_wal_lsn() end as at)
 select json_build_object(
@@ -88,7 +94,7 @@ func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 	d.HeldBy, d.Encoding, d.Locale, d.Checksums = s.HeldBy, s.Encoding, s.Locale, s.Checksums
 	if a := s.Archive; a != nil {
 		d.Archive = &ferryman.Archiving{Waiting: a.Waiting, Last: a.Last.Time}
-		if a.Failed.After(a.Last.Time) {
+		if a.isFailing(d.Started) {
 			d.Archive.Failed, d.Archive.File, d.Archive.Error = a.Failed.Time, a.File, a.cause
 		}
 	}
@@ -111,7 +117,7 @@ func (e *Engine) refreshSlow(ctx context.Context, s slow, started time.Time) slo
 	}
 	s = c.slowly(ctx, s, started)
 	e.keep(c)
-	if data, err := e.pgdata(); err == nil && s.Archive != nil && s.Archive.Failed.After(s.Archive.Last.Time) {
+	if data, err := e.pgdata(); err == nil && s.Archive.isFailing(started) {
 		failing := *s.Archive
 		failing.cause = archiverError(e.recentLog(data))
 		s.Archive = &failing
