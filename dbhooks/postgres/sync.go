@@ -122,8 +122,8 @@ func (e *Engine) sync(ctx context.Context, args ferryman.Args) (ferryman.Result,
 		" then 'on' else current_setting('synchronous_commit') end)", &commit)
 	if err == nil && st.Sync.Names != "" && (commit == "off" || commit == "local") {
 		err = fmt.Errorf("%w: synchronous_commit is %s, so commits do not wait for a "+
-			"standby; remove it from database.parameters and postgresql.conf, or set "+
-			"database.durability to local", ferryman.ErrInvalid, commit)
+			"standby; remove it from database.parameters and postgresql.conf and run ALTER SYSTEM "+
+			"RESET synchronous_commit, or set database.durability to local", ferryman.ErrInvalid, commit)
 	}
 	return ferryman.Result{}, err
 }

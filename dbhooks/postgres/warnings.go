@@ -137,7 +137,9 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			return nil, err
 		}
 		if !waits {
-			scopes = append(scopes, "SYSTEM (or postgresql.conf)")
+			all = append(all, "synchronous_commit is off or local for the whole server, which overrides "+
+				"database.durability, so a failover can lose committed transactions; run ALTER SYSTEM "+
+				"RESET synchronous_commit or remove the setting from postgresql.conf, then reload")
 		}
 	}
 	return append(all, finding("synchronous_commit overrides database.durability for %s, so a failover "+

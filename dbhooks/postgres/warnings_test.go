@@ -33,6 +33,20 @@ func TestOverridesAreReported(t *testing.T) {
 	n.tended("nothing is overridden", noWarnings)
 }
 
+func TestServerWideSynchronousCommitIsReported(t *testing.T) {
+	t.Parallel()
+	o := newObserved(t, nil)
+	sync := ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: []string{o.replica.cfg.Address}}}
+	o.primary.must(ferryman.OpSync, sync)
+	o.admin("alter system set synchronous_commit = local")
+	o.admin("select pg_reload_conf()")
+	const remedy = "ALTER SYSTEM RESET synchronous_commit"
+	o.primary.tended("the setting is reported", warnsOf(remedy))
+	if _, err := o.primary.try(ferryman.OpSync, sync); err == nil || !strings.Contains(err.Error(), remedy) {
+		t.Errorf("sync: got %v, want %q", err, remedy)
+	}
+}
+
 func TestStalledStreamIsReportedAndRestarted(t *testing.T) {
 	t.Parallel()
 	o := newObserved(t, map[string]string{
