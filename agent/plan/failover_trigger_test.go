@@ -92,3 +92,32 @@ func TestRestartedPrimaryWaitsForAStoppedNodeThatIsAhead(t *testing.T) {
 		{"not indefinitely", ahead(time.Minute), "want n2 active lost; promote n1 epoch 3; start n2", ""},
 	})
 }
+
+func TestPrimaryFailsToStartDuringItsUpdate(t *testing.T) {
+	t.Parallel()
+	down := func(status ferryman.PartStatus, selected string) *sit {
+		return watched(3).upgrade().preflighted(ferryman.Result{}).
+			database(func(pp *ferryman.PartProgress) { pp.Status = status }).
+			carrying(ferryman.PartDatabase, "n1").runs("n1", selected).stopped("n1").down("n1", time.Minute)
+	}
+	fails := func(x *sit, op ferryman.Op, version string, times int) *sit {
+		for i := range times {
+			x.failed(op, "n1", func(st *step) { st.Args.Version, st.Attempt = version, i+1 })
+		}
+		return x
+	}
+	const start, open, reverting = ferryman.OpStart, ferryman.PartOpen, ferryman.PartReverting
+	rolledBack := func(selected string) *sit { // after three failed starts of the new version
+		return fails(down(reverting, selected), start, "2", 3).carrying(ferryman.PartDatabase, "n1")
+	}
+	try(t, []row{
+		{"the update is retried", fails(down(open, "2"), start, "2", 2), "", "backoff"},
+		{"then rolled back", fails(down(open, "2"), start, "2", 3), "part database reverting", ""},
+		{"the rollback is tried first", rolledBack("2"), "switch n1 1", ""},
+		{"and retried", fails(rolledBack("1"), start, "1", 2), "", "backoff"},
+		{"the rollback cannot start it", fails(down(reverting, "1"), start, "1", 3), "begin-failover n1", ""},
+		{"the rollback cannot be installed", fails(down(reverting, "2"), ferryman.OpSwitch, "1", 3), "begin-failover n1", ""},
+		{"the rollout is halted", fails(down(ferryman.PartHalted, "2"), start, "2", 3), "begin-failover n1", ""},
+		{"no replica qualifies", empty(empty(fails(down(reverting, "1"), start, "1", 3), "n2"), "n3"), "", "no-candidate"},
+	})
+}

@@ -49,8 +49,8 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 		return regression
 	}
 	switch {
-	case c.Updates()[n.ID()].Part == ferryman.PartDatabase:
-		return "" // the rollout may be what fixes it
+	case c.updateMayRestorePrimary(n):
+		return ""
 	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart):
 		return "the primary's database exited (" + svc.Unit.Result + ") and could not be restarted"
 	case HasExited(svc) && c.primaryKeepsCrashing(n, svc):
@@ -60,6 +60,34 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	}
 	return fmt.Sprintf("the primary has not accepted writes for %s%s",
 		downtime.Round(time.Millisecond), Detail(in.Reason))
+}
+
+// updateMayRestorePrimary reports whether an open database update of the primary n, which may have
+// stopped it on purpose, can still bring it back. An update that keeps failing is rolled back or
+// halted, so the primary is given up only once the rollback cannot start it either.
+func (c *Cluster) updateMayRestorePrimary(n upgrade.Node) bool {
+	update, svc := c.Updates()[n.ID()], c.PrimaryService()
+	if update.Part != ferryman.PartDatabase {
+		return false
+	}
+	switch status := c.Rollout(update.Part).Status; {
+	case svc.Instance.Running || status == ferryman.PartOpen:
+		return true
+	case status == ferryman.PartHalted:
+		return false
+	}
+	// A rollback resets FirstStep, so only its own attempts count.
+	exhausted := func(service string, op ferryman.Op) bool {
+		attempts := c.Steps.Attempts(n.ID(), service, op, update.FirstStep)
+		last := attempts.Last()
+		if last == nil || last.Open() {
+			return len(attempts) > MaxAttempts
+		}
+		// A start that succeeded and is needed again was followed by a crash.
+		return len(attempts) >= MaxAttempts && (op == ferryman.OpStart || !last.Outcome.Done())
+	}
+	return !exhausted("", ferryman.OpStage) && !exhausted(svc.Slot, ferryman.OpSwitch) &&
+		!exhausted(svc.Slot, ferryman.OpStart)
 }
 
 // primaryRegression returns a description if a replica is ahead of the restarted primary, which has
