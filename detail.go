@@ -2,8 +2,8 @@ package ferryman
 
 import "time"
 
-// Detail is information about a database for operators and monitoring. The planner does not use it.
-// An engine omits what it does not know.
+// Detail is information about a database for operators and monitoring. The planner uses only
+// Streams and Archive. An engine omits what it does not know.
 type Detail struct {
 	// System identifies the cluster's data regardless of the primary: PostgreSQL's system
 	// identifier.

@@ -83,6 +83,9 @@ func (check candidateCheck) passed() bool { return check == candidateCheck{} }
 
 func (sw switchover) checkCandidate() candidateCheck {
 	c := sw.c
+	if why := c.WhySwitchoverBlocksCommits(sw.To); why != "" {
+		return candidateCheck{failure: why}
+	}
 	svc, _ := sw.to.View.Status.Service(sw.Slot)
 	if !c.PrimaryService().Instance.Writable || !svc.Traits.Can(ferryman.OpPreflight) {
 		return candidateCheck{}

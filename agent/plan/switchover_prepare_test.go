@@ -35,3 +35,31 @@ func TestSwitchoverPreflight(t *testing.T) {
 		{"another candidate is chosen next", calm(3).checked("no").member("n1", leaving).document(nodes(2)), "begin-switchover n3", ""},
 	})
 }
+
+func TestSwitchoverWithArchiveBacklog(t *testing.T) {
+	t.Parallel()
+	type archiving = ferryman.Archiving
+	with := func(x *sit, durability ferryman.Durability, a archiving, synchronous ...string) *sit {
+		return sync(x, 1).document(func(d *ferryman.Document) { d.Database.Durability = durability }).
+			service("n1", func(s *ferryman.ServiceStatus) {
+				s.Traits.FenceStops = true
+				s.Instance.Replicas, s.Instance.Detail = synchronous, &ferryman.Detail{Archive: &a}
+			})
+	}
+	const required, fence, abort = ferryman.DurabilityRequired, "fence n1 epoch 3", "back-switchover"
+	begun := func() *sit { return calm(3).switching(nil).checked() }
+	alone := func(a archiving) *sit { return with(begun(), required, a, "n2:5000") }
+	failing := archiving{Waiting: 1, Failed: t0, Last: t0.Add(-time.Second)}
+	updating := ready(2).runs("n2", "2").carried("n2").carrying(ferryman.PartDatabase, "n1")
+	try(t, []row{
+		{"failing", alone(failing), abort, ""},
+		{"hung", alone(archiving{Waiting: 2, Last: t0.Add(-time.Minute)}), abort, ""},
+		{"far behind", alone(archiving{Waiting: 10, Last: t0}), abort, ""},
+		{"busy", alone(archiving{Waiting: 9, Last: t0}), fence, ""},
+		{"idle until now", alone(archiving{Waiting: 1}), fence, ""},
+		{"another replica can confirm", with(begun(), required, failing, "n2:5000", "n3:5000"), fence, ""},
+		{"durability is preferred", with(begun(), ferryman.DurabilityPreferred, failing, "n2:5000"), fence, ""},
+		{"the primary rejects writes", alone(failing).instance("n1", func(in *instance) { in.Refuses = "disk full" }), fence, ""},
+		{"a rollout waits", with(updating, required, failing, "n2:5000"), "", "switchover-candidate"},
+	})
+}

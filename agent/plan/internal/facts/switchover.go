@@ -13,6 +13,12 @@ import (
 // rejectFor is how long a node that failed a switchover's preflight is not chosen automatically.
 const rejectFor = 20 * time.Second
 
+// The limits from which an archive backlog is expected to delay the restart of an old primary.
+const (
+	archiveStallAfter  = time.Minute
+	longArchiveBacklog = 10 // files
+)
+
 // Successor returns the best switchover candidate for a primary that is to run target, or why there
 // is none.
 func (c *Cluster) Successor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
@@ -80,6 +86,46 @@ func (c *Cluster) StandingBlocker(id ferryman.NodeID) string {
 	return ""
 }
 
+// WhySwitchoverBlocksCommits returns why commits would block after a switchover to the given node,
+// or "": the new primary would need the old one as a synchronous replica, and the old one cannot
+// restart before its archive backlog is cleared. It never prevents leaving a primary that fails writes.
+func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
+	primary := c.PrimaryService()
+	in := primary.Instance
+	if !primary.Traits.FenceStops || !in.Writable || in.Refuses != "" || c.State.Accepted == nil {
+		return ""
+	}
+	problem := c.archiveProblem(in)
+	if problem == "" {
+		return ""
+	}
+	need := c.State.Accepted.Document.Database.Guarantees()
+	left, _ := ferryman.Report{State: c.State, View: c.View}.SyncReplicas(primary, to)
+	if left >= need {
+		return ""
+	}
+	return fmt.Sprintf("commits would block after a switchover: WAL archiving on %s %s (files pending: %d), and "+
+		"%[1]s cannot rejoin as a replica until they are archived (other synchronous replicas: %[4]d, "+
+		"required: %d); fix archiving, add a replica, or lower database.durability",
+		c.PrimaryName(), problem, in.Detail.Archive.Waiting, left, need)
+}
+
+// archiveProblem returns why the primary's archive backlog will not be cleared promptly, or "".
+func (c *Cluster) archiveProblem(in ferryman.Instance) string {
+	if in.Detail == nil || in.Detail.Archive == nil {
+		return ""
+	}
+	switch a := in.Detail.Archive; {
+	case a.Waiting > 0 && !a.Failed.IsZero():
+		return "is failing"
+	case a.Waiting > 1 && c.Now.Sub(Later(a.Last, c.State.Primary.Since)) >= archiveStallAfter:
+		return "is stalled" // a single file may just have been completed on an idle database
+	case a.Waiting >= longArchiveBacklog:
+		return "is behind"
+	}
+	return ""
+}
+
 // CandidateRejection returns why a switchover's closed preflight rules its node out, or "".
 func (c *Cluster) CandidateRejection(check *ferryman.Step) string {
 	switch o := check.Outcome; {
@@ -94,6 +140,9 @@ func (c *Cluster) CandidateRejection(check *ferryman.Step) string {
 // whyRejected returns why a node would fail or recently failed a switchover's preflight, or "".
 func (c *Cluster) whyRejected(id ferryman.NodeID) string {
 	if why := c.StandingBlocker(c.State.Primary.Node); why != "" {
+		return why
+	}
+	if why := c.WhySwitchoverBlocksCommits(id); why != "" {
 		return why
 	}
 	last := c.Steps.LastCandidateCheck(id)
