@@ -43,7 +43,7 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 		x          *sit
 		node, want string
 	}{
-		"who returns held more":                          {has("h", 75), "n3", more + " at 12:00:00 UTC; the writes in between may be MISSING"},
+		"who returns held more":                          {has("h", 75), "n3", more + " (time: 12:00:00 UTC); the writes in between may be MISSING"},
 		"its database fetched a copy before it was seen": {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 75} }), "n3", more},
 		"before it becomes the primary itself, which ends what its agent knows": {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 75} }).
 			instance("n1", func(in *instance) { in.Writable = false }).switching(func(sw *switchover) { sw.To = "n3" }), "n3", more},

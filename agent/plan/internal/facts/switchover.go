@@ -88,7 +88,7 @@ func (c *Cluster) StandingBlocker(id ferryman.NodeID) string {
 
 // WhySwitchoverBlocksCommits returns why commits would block after a switchover to the given node,
 // or "": the new primary would need the old one as a synchronous replica, and the old one cannot
-// restart before its archive backlog is cleared. It never prevents leaving a primary that fails writes.
+// restart before its archive backlog is cleared. A primary that rejects writes is exempt.
 func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
 	primary := c.PrimaryService()
 	in := primary.Instance
