@@ -157,7 +157,7 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 		Voter: t.Voter, Goal: t.Goal,
 	}
 	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false,
-		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot), describe(t.Goal.Target))
+		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot), describeUpdate(pp, t.Goal.Target))
 	return nil
 }
 
@@ -180,7 +180,8 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 	a.s.Rollout.Parts[p.Part] = pp
 	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false,
 		"updated the %s on %s to %s in %s",
-		subject(p.Part), a.serviceName(t.Node, p.Service), describe(p.Goal.Target), a.at.Sub(p.Began).Round(1e6))
+		subject(p.Part), a.serviceName(t.Node, p.Service),
+		describeUpdate(a.s.Rollout.Parts[p.Part], p.Goal.Target), a.at.Sub(p.Began).Round(1e6))
 	return nil
 }
 
@@ -335,6 +336,19 @@ func subject(p ferryman.Part) string {
 }
 
 func partName(p ferryman.Part) string { return subject(p) + " rollout" }
+
+// describeUpdate names the goal of a node update. If a rollout changes only parameters, the version
+// and restart generation would suggest a restart that may not happen.
+func describeUpdate(pp ferryman.PartProgress, goal ferryman.Target) string {
+	from, to := pp.From.Target, pp.To.Target
+	switch {
+	case from.Version != to.Version || from.RestartGeneration != to.RestartGeneration || from.Equal(to):
+		return describe(goal)
+	case goal.Equal(to):
+		return "the new parameters"
+	}
+	return "the previous parameters"
+}
 
 func describe(t ferryman.Target) string {
 	version := t.Version

@@ -197,3 +197,18 @@ func TestAServiceBesideThePrimaryIsNotThePrimary(t *testing.T) {
 	s.Format = ferryman.FormatKeys
 	try(t, []row{{"a neighbour", s, steps(beside(ferryman.OpStop)), ""}, {"itself", s, steps(step(ferryman.OpStop, "n1")), "the node is the primary"}})
 }
+
+func TestNodeUpdateEventsNameTheChange(t *testing.T) {
+	t.Parallel()
+	for version, want := range map[string]string{"1": "on n2 to the new parameters", "2": "on n2 to 2"} {
+		d := document(2, version)
+		d.Database.Parameters = map[string]string{"work_mem": "8MB"}
+		s := apply(t, running(t), accept(d))
+		for _, move := range []change{begin(s, "n2", ferryman.PartDatabase), end("n2")} {
+			s = apply(t, s, moves(move))
+			if got := s.Events[len(s.Events)-1].Text; !strings.Contains(got, want) {
+				t.Errorf("version %s: event %q does not contain %q", version, got, want)
+			}
+		}
+	}
+}
