@@ -106,7 +106,11 @@ func lostForGood(t *testing.T, mode ferryman.FailoverMode) {
 	})
 	for _, name := range []string{gone, primary} {
 		log := harness.ReadFile(t, filepath.Join(c.host(name), "agent.log"))
-		if log = log[strings.LastIndex(log, `msg="the agent is running"`):]; !strings.Contains(log, "removed from the cluster or replaced") || strings.Contains(log, "op=promote") || strings.Contains(log, "op=unfence") {
+		log = log[strings.LastIndex(log, `msg="the agent is running"`):]
+		// The second message appears if the two returning nodes form a quorum of their own first.
+		informed := strings.Contains(log, "removed from the cluster or replaced") ||
+			strings.Contains(log, "recovered without this node")
+		if !informed || strings.Contains(log, "op=promote") || strings.Contains(log, "op=unfence") {
 			t.Errorf("%s came back and said:\n%s", name, log)
 		}
 	}
