@@ -206,11 +206,11 @@ func (c *checker) guard(all []section) {
 		case s.Engine != all[0].Engine:
 			continue // mixed engines are rejected elsewhere
 		case builtin.Get(s.Engine).SinglePrimary:
-			key, why = "engine", s.Engine+" needs the guard to fence its primary when the lease expires"
+			key, why = "engine", s.Engine+" needs the guard to fence its primary"
 		case s.HealthListen != "":
-			key, why = "health_listen", "this endpoint is served by the guard (fencing watchdog)"
+			key, why = "health_listen", "this endpoint is served by the guard"
 		case s.SentinelListen != "":
-			key, why = "sentinel_listen", "this endpoint is served by the guard (fencing watchdog)"
+			key, why = "sentinel_listen", "this endpoint is served by the guard"
 		default:
 			continue
 		}

@@ -21,7 +21,8 @@ func (v *conversion) cloneCommand(db *doc) {
 		case name == "basebackup":
 			taken = true
 		case taken:
-			say("lists %s, which was not converted: Ferryman tries one clone command and then pg_basebackup.", name)
+			say("lists %s, which was not converted because Ferryman supports only one clone_command, "+
+				"with pg_basebackup as the fallback.", name)
 		case command == "":
 			say("lists %s, which was not converted because Ferryman cannot tell that "+
 				"method which directory to restore into. Set database.clone_command to a "+

@@ -21,7 +21,7 @@ func backupToolAccess(dbs []*database) string {
 	if len(dirs) == 0 {
 		return ""
 	}
-	return "# Backup tools restore the group of each file, and keep a log and a spool directory.\n" +
+	return "# Allow backup tools to change group ownership and to write their log and spool files.\n" +
 		groups + "SystemCallFilter=@chown\n" + writable(slices.Compact(dirs))
 }
 

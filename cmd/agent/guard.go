@@ -17,7 +17,8 @@ func guardCommand() *cobra.Command {
 			return agent.RunGuard(c.Context(), path, standby, version, newLogger(c.ErrOrStderr(), config.Default().Log))
 		}}
 	c.Flags().StringVar(&path, "spec", "", "configuration file of the fencing watchdog, written by the agent")
-	c.Flags().BoolVar(&standby, "standby", false, "wait to take over from the running fencing watchdog")
+	c.Flags().BoolVar(&standby, "standby", false,
+		"run as a spare process that replaces the fencing watchdog if it exits or hangs")
 	_ = c.MarkFlagRequired("spec") // fails only for an undefined flag
 	return c
 }

@@ -65,8 +65,8 @@ func unitProblem(unit, slot string, hasPrimary bool, st systemd.UnitStatus) stri
 		return ""
 	}
 	if hasPrimary {
-		problem += "; while failover is automatic, this node cannot hold the lease of the " +
-			"primary or be promoted until the unit is fixed"
+		problem += "; this node cannot hold the lease or be promoted until the unit is " +
+			"fixed, as long as failover is automatic"
 	}
 	return fmt.Sprintf("unit %s %s; run `sudo ferryman setup` on this host", unit, problem)
 }

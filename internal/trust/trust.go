@@ -169,7 +169,7 @@ func (v *Verifier) check(a *ferryman.Accepted) error {
 
 func (v *Verifier) verify(a *ferryman.Accepted) (source.Memory, error) {
 	if len(a.Envelope) == 0 {
-		return source.Memory{}, fmt.Errorf("%w: the desired state is rejected because it is not signed and this "+
+		return source.Memory{}, fmt.Errorf("%w: it is not signed, but this "+
 			"node sets source.trusted_keys; sign it with `ferryman desired sign` and "+
 			"publish it (the generation can stay the same)", source.ErrUntrusted)
 	}

@@ -49,12 +49,13 @@ func (j job) environment(ctx context.Context) ([]string, error) {
 	return append(env, strings.Fields(j.env)...), nil
 }
 
-// timeout is generous outside CI, where options and the environment can make a stage much longer.
+// timeout allows for a slow machine. It is longer outside CI, where options and the environment can
+// make a stage take much more time.
 func (j job) timeout() time.Duration {
 	if !*ciFlag {
 		return 2 * time.Hour
 	}
-	return 5*time.Minute + 3*time.Duration(j.seconds)*time.Second
+	return 5*time.Minute + 4*time.Duration(j.seconds)*time.Second
 }
 
 func (j job) runScript(ctx context.Context, env []string, out io.Writer, res *result) error {

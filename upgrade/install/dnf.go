@@ -111,7 +111,7 @@ func (d Dnf) quiet(context.Context) error {
 	for _, path := range managers {
 		if d.Host.Answers(path) {
 			return fmt.Errorf("refusing to install because package scripts could start or stop "+
-				"services: systemd is reachable through %s; this command must run in "+
+				"services: the socket %s is reachable; this command must run in "+
 				"ferryman-install@.service as shipped in Ferryman's rpm", path)
 		}
 	}
