@@ -31,7 +31,7 @@ func TestBeforehand(t *testing.T) {
 	)
 	try(t, []row{
 		{"asked with the fence", switching(t), steps(step(ferryman.OpFence, "n1"), asks), ""},
-		{"which agents of before do not know", older(fencing), steps(asks), "a step cannot depend on another step until all agents are upgraded"},
+		{"unsupported by older agents", older(fencing), steps(asks), "a step cannot depend on another step until all agents are upgraded"},
 		{"another is asked", fencing, steps(after(step(ferryman.OpVerify, "n3"), fence)), "only the verification of a switchover candidate may depend on another step"},
 		{"something is done beforehand", fencing, steps(after(with(step(ferryman.OpFollow, "n2"), ferryman.Args{Epoch: 1}), fence)), "only the verification of a switchover candidate may depend on another step"},
 		{"asked without a switchover", running(t), steps(asks), "only the verification of a switchover candidate may depend on another step"},

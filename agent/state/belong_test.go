@@ -60,7 +60,7 @@ func TestBelonging(t *testing.T) {
 		{"admit a key", run, admit("n4", "key-n4"), ""},
 		{"admit among older agents", old, admit("n4", "key-n4"), "requires key-based membership, which an older agent in this cluster does not support"},
 		{"admit no key", run, admit("n4", ""), "a joining node needs a name and a public key"},
-		{"admit the key of one thrown out", thrown, admit("n4", "key-n3"), "this key belongs to revoked node n3"},
+		{"admit the key of a revoked node", thrown, admit("n4", "key-n3"), "this key belongs to revoked node n3"},
 		{"take a token back", apply(t, run, token(ferryman.RequestToken)), token(ferryman.RequestDropToken), ""},
 		{"take one back among older agents", old, token(ferryman.RequestDropToken), "requires key-based membership, which an older agent in this cluster does not support"},
 		{"take one back that is not there", run, token(ferryman.RequestDropToken), "certs tokens"},

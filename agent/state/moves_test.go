@@ -37,7 +37,7 @@ func TestSwitchover(t *testing.T) {
 		{"to a witness", apply(t, run, command{Join: &witness}), moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-w"}), "cannot become the primary: it is not an active database node"},
 		{"to one that leaves", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(begin), "cannot become the primary: it is not an active database node"},
 		{"to one that leaves with what the others lack", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(handsOver), ""},
-		{"which agents of before do not know", func() ferryman.State {
+		{"unsupported by older agents", func() ferryman.State {
 			s := apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" }))
 			s.Format = ferryman.FormatKeys - 1
 			return s
@@ -115,7 +115,7 @@ func TestRollout(t *testing.T) {
 		{"carry it elsewhere", up, moves(change{Kind: ferryman.MoveBeginPassage, Node: "id-n2", Part: db, Goal: ferryman.Goal{Target: ferryman.Target{Version: "9"}}}), "the database rollout can only update a node to 2 or roll it back to 1, not move it to 9"},
 		{"carry without a rollout", run, moves(begin(up, "n2", db)), "no rollout is in progress"},
 		{"carry for a part that is done", up, moves(begin(up, "n2", agents)), "the agent rollout has status complete"},
-		{"carry for a part that stands still", halted, moves(begin(up, "n3", db)), "the database rollout has status halted"},
+		{"update a node for a halted part", halted, moves(begin(up, "n3", db)), "the database rollout has status halted"},
 		{"carry for a part that goes back", back, moves(begin(back, "n2", db)), ""},
 		{"carry while a person pauses", apply(t, up, ask(ferryman.RequestPause, nil)), moves(begin(up, "n2", db)), "paused by anna"},
 		{"carry while the document pauses", apply(t, up, accept(func() ferryman.Document { d := document(3, "2"); d.Paused = true; return d }())), moves(begin(up, "n2", db)), "the rollout is paused by the desired state"},
@@ -127,7 +127,7 @@ func TestRollout(t *testing.T) {
 		{"complete", carried, moves(part(db, ferryman.PartComplete)), ""},
 		{"complete while a node is carried", one, moves(part(db, ferryman.PartComplete)), "n2 is still being updated"},
 		{"complete what goes back", back, moves(part(db, ferryman.PartComplete)), "the database rollout has status reverting"},
-		{"complete what stands still", halted, moves(part(db, ferryman.PartComplete)), "the database rollout has status halted"},
+		{"complete a halted part", halted, moves(part(db, ferryman.PartComplete)), "the database rollout has status halted"},
 		{"complete twice", carried, moves(part(agents, ferryman.PartComplete)), "the agent rollout has status complete"},
 		{"without a rollout", run, moves(part(db, ferryman.PartComplete)), "no rollout is in progress"},
 		{"an unknown part", carried, moves(part("moon", ferryman.PartComplete)), "moon"},
