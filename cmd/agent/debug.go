@@ -26,7 +26,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/agent/rpc"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 	"ferryman/upgrade/install"
 )
 

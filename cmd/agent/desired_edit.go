@@ -16,7 +16,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/text"
 	"ferryman/cmd/agent/internal/edit"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 // desiredEditor is one run of `ferryman desired edit`.

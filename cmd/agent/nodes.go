@@ -4,7 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 func nodesCommand() *cobra.Command {

@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/term"
 
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 // The output formats.

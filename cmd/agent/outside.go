@@ -11,7 +11,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/source"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 // outside shows the last report that the leader sent to the api-server.

@@ -8,7 +8,7 @@ import (
 	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 func planCommand() *cobra.Command {

@@ -11,7 +11,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/edit"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 // preview is what publishing a desired state would do.

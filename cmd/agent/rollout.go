@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 func rolloutCommand() *cobra.Command {

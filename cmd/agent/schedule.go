@@ -7,8 +7,8 @@ import (
 
 	"ferryman"
 	"ferryman/agent/rpc"
-	"ferryman/cmd/agent/internal/render"
 	"ferryman/cmd/agent/internal/when"
+	"ferryman/internal/render"
 )
 
 // scheduleSwitchover implements `switchover [NODE] --at TIME`.

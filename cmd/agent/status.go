@@ -10,7 +10,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/rpc"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 func statusCommand() *cobra.Command {

@@ -12,7 +12,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/rpc"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 // watchEvery is the refresh interval of --watch.

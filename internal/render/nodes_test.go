@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 func TestNodesUseTheEnginesTermForPositions(t *testing.T) {

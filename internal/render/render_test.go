@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"ferryman"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew; then read the difference")

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"ferryman"
-	"ferryman/cmd/agent/internal/render"
+	"ferryman/internal/render"
 )
 
 func TestStatusOfAnOutage(t *testing.T) {
