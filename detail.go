@@ -39,6 +39,8 @@ type Detail struct {
 	Restart []Pending `json:"restart,omitempty"`
 	// Disk is the file system of the data directory or of the WAL, whichever has less free space.
 	Disk *Disk `json:"disk,omitempty"`
+	// Node describes a service in a Topology.
+	Node *NodeDetail `json:"node,omitempty"`
 }
 
 // Stream is an outgoing replication connection, as in pg_stat_replication.

@@ -47,13 +47,22 @@ type Database struct {
 	Durability Durability `json:"durability,omitempty"`
 	// SyncReplicas is the number of replicas that must confirm a write.
 	SyncReplicas int `json:"syncReplicas,omitempty"`
-	// Roles counts the services of each kind, for engines that have several.
+	// Roles describes the services of each kind, for engines that have several.
 	Roles map[string]RoleSpec `json:"roles,omitempty"`
 }
 
-// RoleSpec is the desired number of services of one kind.
+// RoleSpec is the desired state of the services of one kind. All fields but Count require
+// FormatControls.
 type RoleSpec struct {
 	Count int `json:"count"`
+	// Replicas is the number of copies in each group, for the role that holds the data.
+	Replicas int `json:"replicas,omitempty"`
+	// Version overrides Database.Version. It may be HostVersion.
+	Version string `json:"version,omitempty"`
+	// Parameters is a pointer so that RoleSpec stays comparable.
+	Parameters *map[string]string `json:"parameters,omitempty"`
+	// AllowColocation lets an arbitrating role run on a host whose loss would stop the database.
+	AllowColocation bool `json:"allowColocation,omitempty"`
 }
 
 // FailoverPolicy controls what happens when the primary fails.
@@ -250,6 +259,8 @@ type Target struct {
 	Version           string            `json:"version,omitempty"`
 	RestartGeneration uint64            `json:"restartGeneration,omitempty"`
 	Parameters        map[string]string `json:"parameters,omitempty"`
+	// Versions are those of the roles that do not run Version; see For.
+	Versions map[string]string `json:"versions,omitempty"`
 }
 
 // Target returns the part of the database's desired state that applies to each node.
@@ -261,7 +272,7 @@ func (d Database) Target() Target {
 		}
 		t.Parameters[ParameterAccess] = strings.Join(d.Access, "\n")
 	}
-	return t
+	return t.withRoles(d.Roles)
 }
 
 // ParameterAccess is the parameter that holds Database.Access, one rule per line.
@@ -274,7 +285,8 @@ func (a AgentSpec) Target() Target {
 
 // Equal reports whether t and o are the same target.
 func (t Target) Equal(o Target) bool {
-	return t.Version == o.Version && t.RestartGeneration == o.RestartGeneration && maps.Equal(t.Parameters, o.Parameters)
+	return t.Version == o.Version && t.RestartGeneration == o.RestartGeneration &&
+		maps.Equal(t.Parameters, o.Parameters) && maps.Equal(t.Versions, o.Versions)
 }
 
 // Window is a weekly period, in UTC, in which node updates may start.

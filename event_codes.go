@@ -37,6 +37,8 @@ const (
 	EventDatabaseInitialised EventCode = "database-initialised"
 	// An existing database was adopted.
 	EventDatabaseAdopted EventCode = "database-adopted"
+	// Services were placed, added, removed or moved to another host.
+	EventTopologyChanged EventCode = "topology-changed"
 	// A database that was down was started.
 	EventDatabaseStarted EventCode = "database-started"
 	// An engine changed a database as part of a step, for example by dropping a replication slot.

@@ -31,7 +31,7 @@ var folders = []struct {
 	{"internal/proc", nil},
 
 	{"dbhooks", []string{"."}},
-	{"internal/engine", []string{"dbhooks"}},
+	{"internal/engine", []string{".", "dbhooks"}},
 	{"dbhooks/conformance", []string{".", "dbhooks", "demo/port"}},
 	{"dbhooks/demodb", []string{".", "dbhooks", "internal/engine"}},
 	{"dbhooks/exec", []string{".", "dbhooks", "internal/engine"}},

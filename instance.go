@@ -12,6 +12,9 @@ type Traits struct {
 	Primaries int `json:"primaries"`
 	// Tiers are the kinds of service, in the order in which a rollout updates them.
 	Tiers []string `json:"tiers,omitempty"`
+	// Roles describe the tiers of an engine whose services Ferryman places in a Topology. They are
+	// empty for an engine that runs every service that a host declares.
+	Roles []RoleTraits `json:"roles,omitempty"`
 	// MaxDownPerGroup is how many services of one Instance.Group may be down at
 	// once; zero means that only the rollout's budget counts.
 	MaxDownPerGroup int `json:"maxDownPerGroup,omitempty"`
@@ -86,8 +89,10 @@ type Instance struct {
 	// Group names the set of instances that have the same data, for engines with several such sets
 	// (NDB's node groups). The last running instance of a group is never stopped, so an instance
 	// without peers has no group.
-	Group   string `json:"group,omitempty"`
-	Healthy bool   `json:"healthy"`
+	Group string `json:"group,omitempty"`
+	// Membership is nil for an engine without Traits.Roles.
+	Membership *Membership `json:"membership,omitempty"`
+	Healthy    bool        `json:"healthy"`
 	// Reason says why it is not healthy.
 	Reason string `json:"reason,omitempty"`
 	// Unobservable is why the agent cannot query a server that is provably alive, for example
@@ -202,6 +207,9 @@ type ServiceStatus struct {
 	// running process was started.
 	Selected Target `json:"selected,omitzero"`
 	Launched Target `json:"launched,omitzero"`
+	// Spare reports that the Topology does not want the service to run, so that it does not count
+	// toward the node's health.
+	Spare bool `json:"spare,omitempty"`
 }
 
 // Up reports whether the service's process may be running, inside or outside its unit.
@@ -290,6 +298,7 @@ func (n NodeStatus) Service(slot string) (ServiceStatus, bool) {
 func (n NodeStatus) Healthy() (bool, string) {
 	for _, s := range n.Services {
 		switch {
+		case s.Spare:
 		case !s.Up():
 			return false, s.Slot + " is not running"
 		case !s.Instance.Running:

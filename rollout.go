@@ -64,17 +64,20 @@ func (s State) Of(pp PartProgress, st Step) bool {
 	return st.ID >= pp.FirstStep || s.Rollout != nil && !st.Since.Before(s.Rollout.Opened)
 }
 
-// NoReturn reports whether a preflight for the part found that the previous version cannot read the
-// new version's data.
+// NoReturn reports whether the previous version cannot read the new version's data, according to a
+// preflight for the part or to the traits of a role.
 func (s State) NoReturn(pp PartProgress) bool {
-	return slices.ContainsFunc(s.Ledger, func(st Step) bool {
+	return len(s.irreversible(pp)) > 0 || slices.ContainsFunc(s.Ledger, func(st Step) bool {
 		return s.Of(pp, st) && st.Op == OpPreflight && st.Outcome.Done() && st.Outcome.Result.NoReturn
 	})
 }
 
-// Beyond reports whether a part can no longer be rolled back: the primary runs the new version,
-// whose data the previous one cannot read.
+// Beyond reports whether a part can no longer be rolled back: the primary, or a service that cannot
+// be downgraded, runs the new version, whose data the previous one cannot read.
 func (s State) Beyond(pp PartProgress) bool {
+	if s.Topology != nil {
+		return s.startedIrreversibly(pp)
+	}
 	version := ""
 	for _, c := range pp.Carried {
 		if c.Node == s.Primary.Node {
@@ -230,6 +233,8 @@ type Transition struct {
 	Asynchronous []NodeID `json:"asynchronous,omitempty"`
 	// History accompanies MoveHistory.
 	History string `json:"history,omitempty"`
+	// Topology accompanies MoveTopology.
+	Topology *Topology `json:"topology,omitempty"`
 	// Maintenance accompanies MoveWant to maintenance.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 }

@@ -46,6 +46,10 @@ type State struct {
 	// Histories are the most recent histories before Primary.Before, oldest first.
 	Histories []string `json:"histories,omitempty"`
 
+	// Topology is nil until the services of an engine with roles have been placed. It requires
+	// FormatControls.
+	Topology *Topology `json:"topology,omitempty"`
+
 	Rollout *Rollout `json:"rollout,omitempty"`
 	// Past are the most recent finished rollouts, oldest first.
 	Past []Rollout `json:"history,omitempty"`
@@ -129,6 +133,7 @@ func (s State) Desired(p Part) Goal {
 		k.Target = d.Database.Target()
 		k.Target.RestartGeneration += s.Restarts
 		k.Release = d.Releases[ReleaseKey(d.Database.Engine, k.Target.Version)]
+		k.Releases = d.roleReleases()
 	}
 	return k
 }
@@ -245,6 +250,8 @@ type Goal struct {
 	Generation uint64  `json:"generation"`
 	Target     Target  `json:"target"`
 	Release    Release `json:"release,omitzero"`
+	// Releases are those of the roles that do not install Release; see For.
+	Releases map[string]Release `json:"releases,omitempty"`
 }
 
 // Known is the former name of Goal.

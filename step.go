@@ -63,6 +63,7 @@ func (o Op) ByLeader() bool {
 func (o Op) ByEngine() bool {
 	switch o {
 	case OpInitialise, OpClone, OpPromote, OpFollow, OpFence, OpUnfence, OpConfigure, OpSync,
+		OpAddGroup, OpRedistribute,
 		OpCheckpoint, OpDrain, OpUndrain, OpVerify, OpRewind, OpPreflight, OpUpkeep:
 		return true
 	}
@@ -117,6 +118,13 @@ type Args struct {
 	Total  int      `json:"total,omitempty"`
 	Remove []string `json:"remove,omitempty"`
 	Lost   []string `json:"lost,omitempty"`
+	// Roles are the roles that the hosts of a request must be able to run, with the number of
+	// services that are missing.
+	Roles map[string]int `json:"roles,omitempty"`
+	// Group is the group of OpAddGroup.
+	Group string `json:"group,omitempty"`
+	// Topology is the generation of the topology that a step puts into effect, or zero.
+	Topology uint64 `json:"topology,omitempty"`
 }
 
 // Target returns the target that the arguments describe.

@@ -66,6 +66,9 @@ func writesUnknown(code, format string, args ...any) Writes {
 
 func (r Report) observeWrites() Writes {
 	s := r.State
+	if s.Topology != nil {
+		return r.writesOnTopology()
+	}
 	if s.Primary.Epoch == 0 || s.Unmanaged != nil {
 		// Ferryman does not choose the primary while paused, so any node may be writable.
 		if w, ok := r.writesOnAnyNode(); ok {

@@ -30,6 +30,10 @@ type ClusterInfo struct {
 	Settings ferryman.NodeSettings `json:"settings,omitzero"`
 	// ApplyDelays holds the applyDelay of each delayed member, by its address in Members.
 	ApplyDelays map[string]ferryman.Duration `json:"applyDelays,omitempty"`
+	// Topology is nil until the services of an engine with roles have been placed. ID is this
+	// service's node ID in it, or zero for a spare.
+	Topology *ferryman.Topology `json:"topology,omitempty"`
+	ID       int                `json:"id,omitempty"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
 }

@@ -85,6 +85,7 @@ func (p *Publisher) Publish(ctx context.Context) {
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays
+			info.Topology, info.ID = previous.Topology, previous.ID
 		}
 		err = errors.Join(err, p.write(ctx, db, info))
 	}
@@ -124,6 +125,8 @@ func (p *Publisher) write(ctx context.Context, db config.Database, info dbhooks.
 // fromState returns what the engine of a service on node self needs to know of s.
 func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.ClusterInfo {
 	info := dbhooks.ClusterInfo{Settings: s.Settings(self), Paused: s.Unmanaged != nil}
+	placement, _ := s.Topology.Find(self, service)
+	info.Topology, info.ID = s.Topology, placement.ID
 	for _, m := range s.Members {
 		for _, svc := range m.Services {
 			if svc.Slot != service {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 
+	"ferryman"
 	"ferryman/dbhooks"
 )
 
@@ -36,6 +37,12 @@ type Descriptor struct {
 	ApplyDelay bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
+
+	// Roles equals Traits.Roles. The desired state of an engine with roles must count each of them.
+	Roles []ferryman.RoleTraits
+	// CheckParameter rejects a parameter of a role that no release accepts, such as one that
+	// Ferryman sets itself. It must not access the host.
+	CheckParameter func(role, name, value string) error
 
 	// Keys lists the engine-specific configuration keys that the engine accepts. A key listed by
 	// any engine is rejected for all engines that do not list it.
