@@ -46,11 +46,20 @@ database:
   # Number of replicas that must confirm each commit. Defaults to 1 with durability
   # required or preferred.
   #syncReplicas: 1
-  # Services by tier, for engines that have several kinds of service.
+  # Services by role, for engines that have several kinds of service.
   #roles:
     #data:
-      # Number of services in this tier.
+      # Number of services in this role.
       #count: 4
+      # Number of copies in each node group, for the role that holds the data. Defaults to 2.
+      #replicas: 2
+      # Version of this role, if it differs from database.version. With host, each host
+      # runs its installed program.
+      #version: "9.7.2"
+      # Settings of this role by name. All values are treated as text.
+      #parameters: {DataMemory: 4G}
+      # For the arbitrating role: allows it on a host whose loss would stop the database.
+      #allowColocation: false
 
 # The Ferryman agents.
 agent:
