@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -115,6 +116,12 @@ func TestKillCgroup(t *testing.T) {
 			empty(dir, false)
 			if err := (Target{Cgroup: filepath.Join(dir, "below")}).Kill(ctx); err != nil || ProcessAlive(other.Process.Pid) || !ProcessAlive(forks.Process.Pid) {
 				t.Errorf("kill the group below: got %v; want that it ends, and the one above does not", err)
+			}
+			older := inGroup(t, filepath.Join(dir, "below"), "exec sleep 1000")
+			for ProcessAlive(older.Process.Pid) {
+				if err := (Target{Cgroup: filepath.Join(dir, "below")}).KillOlder(math.MaxInt64); err != nil || ctx.Err() != nil {
+					t.Fatal(err, ctx.Err())
+				}
 			}
 			below := inGroup(t, filepath.Join(dir, "below"), "exec sleep 1000")
 			if err := below.Process.Signal(syscall.SIGSTOP); err != nil {

@@ -2,6 +2,7 @@ package systemd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -44,6 +45,49 @@ func (t Target) Kill(ctx context.Context) error {
 		return killRecorded(ctx, filepath.Dir(t.Record), strings.TrimSuffix(filepath.Base(t.Record), recordSuffix))
 	}
 	return killCgroup(ctx, t.Cgroup)
+}
+
+// KillOlder sends SIGKILL once to the processes of the unit that started before at, a
+// CLOCK_BOOTTIME value, and does not wait for them. It is for callers that cannot prevent a start
+// meanwhile: however slowly it runs, it spares a later invocation.
+func (t Target) KillOlder(at time.Duration) error {
+	if err := t.Check(); err != nil {
+		return err
+	}
+	kill := func(p process) error {
+		if !p.before(at - proc.Tick) { // start times are rounded down to a tick
+			return nil
+		}
+		return p.signal(syscall.SIGKILL)
+	}
+	if t.Cgroup != "" {
+		pids, err := cgroupPids(t.Cgroup)
+		for _, pid := range pids {
+			if s, statErr := proc.ReadStat(pid); statErr == nil {
+				err = errors.Join(err, kill(process(s.ID)))
+			} else if !gone(statErr) {
+				err = errors.Join(err, statErr)
+			}
+		}
+		return err
+	}
+	boot, err := BootID()
+	if err != nil {
+		return err
+	}
+	rec, found, err := readRecord(filepath.Dir(t.Record), strings.TrimSuffix(filepath.Base(t.Record), recordSuffix))
+	if err != nil || !found || rec.Ended != nil || rec.BootID != boot {
+		return err
+	}
+	// Kill the main process first, because finding the others is slow on a busy host.
+	if err := kill(rec.process); err != nil {
+		return err
+	}
+	others, err := members(rec.process, rec.mark())
+	for _, p := range others {
+		err = errors.Join(err, kill(p))
+	}
+	return err
 }
 
 // Empty reports whether the unit has no processes.

@@ -103,11 +103,7 @@ func TestTargetKill(t *testing.T) {
 func TestTargetStartedSince(t *testing.T) {
 	t.Parallel()
 	s, _ := supervise(t)
-	now := func() time.Duration {
-		var at unix.Timespec
-		must(t, unix.ClockGettime(unix.CLOCK_BOOTTIME, &at))
-		return time.Duration(at.Nano())
-	}
+	now := func() time.Duration { return boottime(t) }
 	db := target(t, s, "db")
 	since := func(what string, at time.Duration, want bool) {
 		t.Helper()
@@ -122,6 +118,38 @@ func TestTargetStartedSince(t *testing.T) {
 	since("what was started before it", now(), false)
 	must(t, db.Kill(t.Context()))
 	since("what has ended", before, false)
+}
+
+func TestTargetKillOlderSparesLaterStart(t *testing.T) {
+	t.Parallel()
+	s, _ := supervise(t)
+	db := target(t, s, "db")
+	before := boottime(t) - time.Millisecond
+	must(t, db.KillOlder(before))
+	path, next := lines(t)
+	u := shell("db", `trap 'echo alive >$LINES' USR1; echo $$ >$LINES; while :; do sleep 1000 & wait; done`)
+	u.Env = append(u.Env, "LINES="+path)
+	must(t, s.Start(t.Context(), u))
+	pid, err := strconv.Atoi(next())
+	must(t, err)
+
+	must(t, db.KillOlder(before))
+	must(t, syscall.Kill(pid, syscall.SIGUSR1))
+	if got := next(); got != "alive" {
+		t.Fatalf("the later invocation answered %q, want alive", got)
+	}
+	for empty := false; !empty; {
+		must(t, db.KillOlder(boottime(t)))
+		empty, err = db.Empty()
+		must(t, err)
+	}
+}
+
+func boottime(t *testing.T) time.Duration {
+	t.Helper()
+	var at unix.Timespec
+	must(t, unix.ClockGettime(unix.CLOCK_BOOTTIME, &at))
+	return time.Duration(at.Nano())
 }
 
 func stopped(t *testing.T, ctx context.Context, pid int) {

@@ -10,8 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readAgain is how often a standby reads the deadline that the active guard holds.
-const readAgain = 100 * time.Millisecond
+const (
+	// readAgain is how often a standby reads the deadline that the active guard holds.
+	readAgain = 100 * time.Millisecond
+	// sweepAgain replaces it after the deadline, to catch processes forked during the last kill.
+	sweepAgain = 20 * time.Millisecond
+)
 
 // stand runs as a standby. It returns nil once the active guard has exited and this process holds
 // the lock, or errRetired if this process is not needed.
@@ -62,15 +66,22 @@ func (g *guard) shadow(ctx context.Context) error {
 	}
 	defer a.close()
 	for {
+		// The lock holder may finish the fence, and the agent start the database again, while this
+		// process is slow. So only processes that existed before the state was read are killed.
+		read := Boottime()
 		// An unreadable file means no deadline; see load.
 		s, _ := load(g.Spec.Dir, g.boot)
 		now := Boottime()
 		next := now + readAgain
 		switch {
 		case s.due(now):
-			if !g.spares(s) {
-				g.kill(ctx)
+			if g.spares(s) {
+				break
 			}
+			if err := g.Spec.Target.KillOlder(read); err != nil {
+				g.Log.Error("guard: the standby could not kill the database; retrying", "error", err)
+			}
+			next = now + sweepAgain
 		case s.Armed:
 			next = min(next, s.Deadline)
 		}
