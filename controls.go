@@ -61,5 +61,5 @@ func (r Request) isControl() bool {
 		RequestScheduleSwitchover, RequestCancelSwitchover, RequestUnmanage, RequestManage:
 		return true
 	}
-	return !r.At.IsZero() || r.Resume != Resumption{}
+	return !r.At.IsZero() || r.Resume != Resumption{} || r.isBackup()
 }

@@ -29,6 +29,8 @@ type Document struct {
 	Rollout       Policy             `json:"rollout,omitzero"`
 	// NodeSettings holds the settings of individual nodes, by node name.
 	NodeSettings map[string]NodeSettings `json:"nodeSettings,omitempty"`
+	// Backups is nil if Ferryman takes no backups.
+	Backups *BackupPolicy `json:"backups,omitempty"`
 	// Paused stops the rollout after the current node. Repairs continue.
 	Paused bool `json:"paused,omitempty"`
 }

@@ -119,6 +119,22 @@ const (
 	EventRestartFinished EventCode = "restart-finished"
 	// `ferryman reinit` completed or, if marked bad, failed.
 	EventReinitFinished EventCode = "reinit-finished"
+	// A backup was stored in the repository.
+	EventBackupCompleted EventCode = "backup-completed"
+	// A test restore of a backup succeeded.
+	EventBackupVerified EventCode = "backup-verified"
+	// Old backups were removed.
+	EventBackupsExpired EventCode = "backups-expired"
+	// The archive has a gap, so recent changes cannot be restored until the next backup.
+	EventArchiveGap EventCode = "archive-gap"
+	// A restore of the cluster started.
+	EventRestoreStarted EventCode = "restore-started"
+	// The restored copy reached its target.
+	EventRestoreCopied EventCode = "restore-copied"
+	// The restored copy replaces the cluster's data; the restore can no longer be cancelled.
+	EventRestoreCommitted EventCode = "restore-committed"
+	// A restore completed or, if marked bad, failed or was cancelled.
+	EventRestoreFinished EventCode = "restore-finished"
 	// A step failed, timed out or was cancelled.
 	EventStepFailed EventCode = "step-failed"
 	// A hook failed.

@@ -123,6 +123,8 @@ type Instance struct {
 	Unsaved string `json:"unsaved,omitempty"`
 	// Differs lists what would behave differently after a switchover to or from this instance.
 	Differs []string `json:"differs,omitempty"`
+	// Archive is reported by a primary that archives its log to the backup repository.
+	Archive *ArchiveStatus `json:"archive,omitempty"`
 	// SetAside lists the preserved data directories.
 	SetAside []Aside `json:"setAside,omitempty"`
 	// Adoption describes an existing database that the cluster has not adopted; nil for all others.
@@ -210,6 +212,8 @@ type ServiceStatus struct {
 	// Spare reports that the Topology does not want the service to run, so that it does not count
 	// toward the node's health.
 	Spare bool `json:"spare,omitempty"`
+	// Backups is nil if the service cannot be backed up.
+	Backups *BackupTraits `json:"backups,omitempty"`
 }
 
 // Up reports whether the service's process may be running, inside or outside its unit.
@@ -251,6 +255,8 @@ type NodeStatus struct {
 	// Running are the IDs of the steps in progress, and Outcomes the latest results.
 	Running  []uint64  `json:"running,omitempty"`
 	Outcomes []Outcome `json:"outcomes,omitempty"`
+	// Backup is the progress of the running backup or restore step, if it has reported any.
+	Backup *BackupProgress `json:"backup,omitempty"`
 	// Lease is the primary's lease as this node holds it; nil while it holds none.
 	Lease *LeaseStatus `json:"lease,omitempty"`
 	// Paused reports that `ferryman pause` is in effect on this node.

@@ -19,6 +19,8 @@ type Report struct {
 	View   View   `json:"view"`
 	// Decision is the planner's current output. Its waits explain why nothing more is done.
 	Decision Decision `json:"decision"`
+	// Backups is the result of BackupStatus, for readers of the JSON form.
+	Backups *BackupStatus `json:"backups,omitempty"`
 }
 
 // Brief reduces a reason to one line: its first line and the last line of any log that it quotes.

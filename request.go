@@ -53,4 +53,6 @@ type Request struct {
 	Resume Resumption `json:"resume,omitzero"`
 	// At is the time of a scheduled switchover.
 	At time.Time `json:"at,omitzero"`
+	// Restore accompanies RequestRestore.
+	Restore RestoreTarget `json:"restore,omitzero"`
 }

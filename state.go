@@ -78,6 +78,9 @@ type State struct {
 	NodeRequests map[NodeID]NodeRequest `json:"nodeRequests,omitempty"`
 	// Scheduled is set by `ferryman switchover --at`.
 	Scheduled *ScheduledSwitchover `json:"scheduled,omitempty"`
+	// Backups is nil without a backups block. Restore is the current or latest restore.
+	Backups *BackupState `json:"backups,omitempty"`
+	Restore *Restore     `json:"restore,omitempty"`
 	// Outage is the beginning of the current period in which writes are unavailable or unknown.
 	Outage *Writes `json:"outage,omitempty"`
 	// Tokens are the unused join tokens, by ID.
@@ -132,6 +135,7 @@ func (s State) Desired(p Part) Goal {
 	case PartDatabase:
 		k.Target = d.Database.Target()
 		k.Target.RestartGeneration += s.Restarts
+		k.Target = s.withArchiving(k.Target)
 		k.Release = d.Releases[ReleaseKey(d.Database.Engine, k.Target.Version)]
 		k.Releases = d.roleReleases()
 	}

@@ -106,6 +106,8 @@ type Args struct {
 	Force bool `json:"force,omitempty"`
 	// Upkeep is the task of an upkeep step.
 	Upkeep *Upkeep `json:"upkeep,omitempty"`
+	// Backup holds the arguments of a backup or restore step.
+	Backup *BackupArgs `json:"backup,omitempty"`
 	// Home is the release's directory on the node that runs the operation. That node's agent fills
 	// it in.
 	Home string `json:"-"`
@@ -153,6 +155,8 @@ type Result struct {
 	// replication slot x because ...". From FormatControls on, each becomes an event, even if the
 	// operation failed.
 	Notes []string `json:"notes,omitempty"`
+	// Backup is the result of a backup or restore step, even a failed one.
+	Backup *BackupResult `json:"backup,omitempty"`
 }
 
 // Rule names the planner rule that produced a step.

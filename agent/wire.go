@@ -33,7 +33,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		Clock: n.deps.Clock, Paused: n.paused, Changed: n.statusChanged, Loops: &n.loops, Log: log,
 	})
 	n.clusterInfo = &clusterinfo.Publisher{
-		Self: g.Self, Store: g.Store, Databases: cfg.All(), Services: n.services,
+		Self: g.Self, Store: g.Store, Databases: cfg.All(), Services: n.services, SecretsDir: cfg.Backups.SecretsDir,
 		CaughtUp: n.caughtUp.Load, Trusts: n.trust.Trusts, Changed: n.statusChanged, Log: log,
 	}
 	n.executor = &dispatch.Executor{

@@ -161,6 +161,16 @@ database:
 # events, `run` is a path with optional arguments, and `timeout` defaults to 5s.
 #hooks: [{on: [on_role_change], run: /etc/ferryman/hooks/address 192.0.2.10/24 eth0, timeout: 5s}]
 
+# What the backups block of the desired state needs from this host.
+backups:
+  # Directory with the files encryption-key and, for S3, s3-access-key-id,
+  # s3-secret-access-key and optionally s3-ca.pem. The database's user must be able to read
+  # them.
+  secrets_dir: /etc/ferryman/backup
+  # Directory repositories that the agent and the database may write to under systemd. Run
+  # `sudo ferryman setup` after a change.
+  directories: []
+
 # Monitoring endpoints.
 telemetry:
   # Address for /metrics (Prometheus), /livez and /readyz. There is no authentication, so

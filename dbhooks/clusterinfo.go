@@ -34,6 +34,8 @@ type ClusterInfo struct {
 	// service's node ID in it, or zero for a spare.
 	Topology *ferryman.Topology `json:"topology,omitempty"`
 	ID       int                `json:"id,omitempty"`
+	// Backups is the repository to which the cluster writes, or nil.
+	Backups *Repository `json:"backups,omitempty"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
 }

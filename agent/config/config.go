@@ -48,6 +48,7 @@ type Config struct {
 	Services []Database `yaml:"services,omitempty"`
 	// Hooks are programs that run when a service starts, stops or changes its role.
 	Hooks     []hooks.Hook `yaml:"hooks,omitempty"`
+	Backups   Backups      `yaml:"backups"`
 	Telemetry Telemetry    `yaml:"telemetry"`
 	Log       Log          `yaml:"log"`
 }
@@ -86,6 +87,14 @@ type Source struct {
 	Signatures int `yaml:"signatures"`
 	// PollInterval applies to an api-server that does not support long polling.
 	PollInterval ferryman.Duration `yaml:"poll_interval"`
+}
+
+// Backups holds what the backups block of the desired state needs from this host.
+type Backups struct {
+	// SecretsDir holds the repository's encryption key and S3 keys.
+	SecretsDir string `yaml:"secrets_dir"`
+	// Directories are the directory repositories that the systemd units may write to.
+	Directories []string `yaml:"directories"`
 }
 
 // Cluster holds the limits that this node applies while it is the leader.
@@ -211,6 +220,7 @@ func Default() Config {
 		},
 		Maintenance: ferryman.Duration(15 * time.Minute),
 		Database:    Database{Slot: "db", Supervisor: SupervisorProcess, SyncReplicas: 1},
+		Backups:     Backups{SecretsDir: "/etc/ferryman/backup"},
 		Log:         Log{Level: "info", Format: "text"},
 	}
 }

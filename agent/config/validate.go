@@ -150,6 +150,12 @@ func (c Config) validate(file string, origin map[string]place) error {
 		v.database("database", c.Database, c.Node.Witness)
 	}
 	v.hooks(c.Hooks, c.Node.Witness)
+	v.required("backups.secrets_dir", c.Backups.SecretsDir, "")
+	v.absolute("backups.secrets_dir", c.Backups.SecretsDir)
+	for i, dir := range c.Backups.Directories {
+		v.required(fmt.Sprintf("backups.directories[%d]", i), dir, "")
+		v.absolute(fmt.Sprintf("backups.directories[%d]", i), dir)
+	}
 	if c.Telemetry.Listen != "" {
 		v.address("telemetry.listen", c.Telemetry.Listen, true)
 	}

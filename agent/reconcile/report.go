@@ -15,7 +15,9 @@ func (t *term) publish(s ferryman.State, now time.Time) {
 	v := t.view
 	v.Nodes, v.Source = maps.Clone(v.Nodes), t.seenSource()
 	writes := t.outage.observe(s, v, now)
-	old := t.loop.report.Swap(&ferryman.Report{Time: now, Writes: writes, State: s, View: v, Decision: t.decision})
+	report := ferryman.Report{Time: now, Writes: writes, State: s, View: v, Decision: t.decision}
+	report.Backups = report.BackupStatus()
+	old := t.loop.report.Swap(&report)
 	if old == nil || news(*old, s, v, t.decision) {
 		select {
 		case t.reports <- struct{}{}:

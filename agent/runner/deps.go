@@ -41,6 +41,8 @@ type Store interface {
 type Service struct {
 	ferryman.Service
 	Engine dbhooks.Engine
+	// Backups is nil if the service cannot be backed up.
+	Backups dbhooks.BackupEngine
 	// Unit is the name of the service's unit; the command comes from the engine.
 	Unit string
 	// LogFile receives the process's output; see systemd.Unit.

@@ -73,6 +73,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		data = append(data, db.DataDir)
 	}
 	add(cfg.TLS.Dir, filepath.Dir(cfg.ControlSocket))
+	add(cfg.Backups.Directories...)
 	if len(dbs) == 0 {
 		if len(writes) == 0 {
 			return nil
@@ -84,7 +85,8 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	for _, db := range dbs {
 		add(db.layout.Volumes...)
 		add(db.layout.ConfigDirs...)
-		all = append(all, file{dropInOf(db.unit), databaseDropIn(configPath, db, len(dbs) > 1)})
+		all = append(all, file{dropInOf(db.unit), databaseDropIn(configPath, db, len(dbs) > 1) +
+			writable(cfg.Backups.Directories)})
 		units = append(units, db.unit)
 		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", regexp.QuoteMeta(db.unit))
 	}

@@ -62,6 +62,7 @@ func check(d ferryman.Document) []Problem {
 	}
 	c.policy(d.Rollout)
 	c.nodeSettings(d)
+	c.backups(d)
 	return c.problems
 }
 

@@ -145,6 +145,7 @@ func clone(s ferryman.State) ferryman.State {
 	s.Ledger = slices.Clone(s.Ledger)
 	s.Events = slices.Clone(s.Events)
 	s.Past = slices.Clone(s.Past)
+	s.Backups, s.Restore = cloned(s.Backups), cloned(s.Restore)
 	if s.Rollout != nil {
 		r := *s.Rollout
 		r.Parts = maps.Clone(r.Parts)
@@ -165,6 +166,7 @@ func clone(s ferryman.State) ferryman.State {
 // trim bounds the size of the state. It keeps all open steps and the newest closed ones. During a
 // rollout it also keeps the preflights that found a rollback impossible.
 func (a *applier) trim() {
+	a.trimBackupSteps()
 	if n := len(a.s.Events) - keepEvents; n > 0 {
 		a.s.Events = slices.Clone(a.s.Events[n:])
 	}

@@ -53,6 +53,9 @@ func (a *applier) accept(n ferryman.Accepted) error {
 	}
 	n.At = a.at
 	a.s.Accepted, a.s.Refused = &n, nil
+	if err := a.acceptBackups(old); err != nil {
+		return err
+	}
 	a.event("document", ferryman.EventDesiredAccepted, "", 0, false,
 		"generation %d of the desired state was accepted", n.Document.Generation)
 	if a.s.Stale() && a.opensAtOnce() {

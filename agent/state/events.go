@@ -46,6 +46,8 @@ func (a *applier) replaced(e ferryman.Event) int {
 	switch e.Kind {
 	case "writes", "primary", "failover", "switchover", "lease":
 		length, window = loopLength, loopWindow
+	case "backup": // an hourly schedule must not push everything else out of the history
+		window = 2 * time.Hour
 	}
 	events := a.s.Events
 	latest := a.lastRepeat(events, e, window)
@@ -68,7 +70,7 @@ func (a *applier) collapsible(e ferryman.Event) bool {
 	}
 	crowded := len(a.s.Events) >= keepEvents/2
 	switch e.Kind {
-	case "step", "database", "hook", "writes":
+	case "step", "database", "hook", "writes", "backup":
 		return true
 	case "document":
 		return e.Bad

@@ -20,6 +20,9 @@ func (a *applier) beginFailover(f ferryman.Failover) error {
 		return refuse("there is no primary yet")
 	case a.s.Failover != nil:
 		return refuse("a failover from %s is in progress", a.name(p.Node))
+	case a.s.Restore.In(ferryman.RestoreActivating):
+		return refuse("a restore is replacing the data of %s, and no other node has them; "+
+			"if that node is lost, run `ferryman restore` again", a.name(p.Node))
 	case f.By == "" && (p.Lease == nil || !p.Lease.Enforced):
 		return refuse("automatic failover is not active; only `ferryman failover` can replace %s",
 			a.name(p.Node))

@@ -55,6 +55,9 @@ func (a *applier) move(t ferryman.Transition) error {
 		return a.runSchedule(t.Node)
 	case ferryman.MoveDropSchedule:
 		return a.dropSchedule(t.Reason)
+	case ferryman.MoveBeginBootstrap, ferryman.MovePlaceRestore, ferryman.MoveFenceRestore,
+		ferryman.MoveCommitRestore, ferryman.MoveBackRestore, ferryman.MoveEndRestore:
+		return a.restoreMove(t)
 	case ferryman.MoveKeys:
 		return a.keys()
 	case ferryman.MoveRaiseFormat:
@@ -97,6 +100,8 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 		return refuse("a switchover to %s is in progress", a.name(a.s.Switchover.To))
 	case a.s.Failover != nil:
 		return refuse("a failover from %s is in progress", a.name(a.s.Failover.From))
+	case a.s.Restore.BlocksWrites():
+		return refuse("a restore is replacing the primary")
 	case p.Epoch == 0:
 		return refuse("there is no primary yet")
 	case to == p.Node:
@@ -199,6 +204,7 @@ func (a *applier) primary(t ferryman.Transition) error {
 		}
 	}
 	a.nextHistory("") // the promotion will report the new one
+	a.primaryChangedDuringRestore()
 	a.makeSynchronous(func(id ferryman.NodeID) bool { return id == t.Node })
 	holds := 0
 	if a.s.Accepted != nil { // the new primary is promoted with the same synchronous setting

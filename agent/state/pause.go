@@ -20,6 +20,9 @@ func (a *applier) pause(r ferryman.Request) error {
 		return refuse("a switchover or failover is in progress; retry when it has finished, "+
 			"or has been running for %s", timeout)
 	}
+	if err := a.abandonRestoreForPause(); err != nil {
+		return err
+	}
 	if sw != nil || f != nil {
 		a.s.Switchover, a.s.Failover = nil, nil
 		a.event("hold", ferryman.EventRoleChangeAbandoned, "", 0, true,
@@ -105,7 +108,7 @@ func (a *applier) checkPause(c Command) error {
 				return err
 			}
 			touches = true
-		case ferryman.MoveBeginFailover, ferryman.MoveLease, ferryman.MoveBeginPassage:
+		case ferryman.MoveBeginFailover, ferryman.MoveLease, ferryman.MoveBeginPassage, ferryman.MoveBeginBootstrap:
 			touches = true
 		}
 	}

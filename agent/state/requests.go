@@ -39,6 +39,11 @@ var commandNames = map[ferryman.RequestKind]string{
 	ferryman.RequestCancelSwitchover:   "switchover --cancel",
 	ferryman.RequestKeys:               "certs rotate",
 	ferryman.RequestDropToken:          "certs tokens revoke",
+	ferryman.RequestBackup:             "backups create",
+	ferryman.RequestFullBackup:         "backups create --full",
+	ferryman.RequestVerifyBackup:       "backups verify",
+	ferryman.RequestListBackups:        "backups list --refresh",
+	ferryman.RequestCancelRestore:      "restore --cancel",
 }
 
 // describeRequest returns a request as an operator would have typed it.
@@ -103,6 +108,12 @@ func (a *applier) requested(r ferryman.Request) error {
 		return a.cancelNodeRequest(r, ferryman.RequestReinit)
 	case ferryman.RequestCancelRestart:
 		return a.cancelNodeRequest(r, ferryman.RequestRestartNode)
+	case ferryman.RequestBackup, ferryman.RequestFullBackup, ferryman.RequestVerifyBackup, ferryman.RequestListBackups:
+		return a.backupRequest(r)
+	case ferryman.RequestRestore:
+		return a.requestRestore(r)
+	case ferryman.RequestCancelRestore:
+		return a.cancelRestore(r)
 	case ferryman.RequestFailover:
 		return a.failover(r)
 	case ferryman.RequestRestart:
@@ -126,6 +137,8 @@ func (a *applier) requested(r ferryman.Request) error {
 		case a.s.Primary.Epoch > 0:
 			return refuse("the cluster already has a database, with %s as its primary",
 				a.name(a.s.Primary.Node))
+		case a.s.Restore.Open():
+			return refuse("the database is being restored; first remove backups.bootstrap from the desired state")
 		case m.Witness || m.Want != ferryman.WantActive:
 			return refuse("%s is not an active database node", m.Name)
 		}

@@ -36,6 +36,8 @@ func newerKey(d ferryman.Document) string {
 	switch {
 	case len(d.NodeSettings) > 0:
 		return "nodeSettings"
+	case d.Backups != nil:
+		return "backups"
 	case d.Database.Failover.ZeroLag:
 		return "maxLagBytes: 0"
 	case d.Rollout.ZeroBake && d.Rollout.Canary == nil:

@@ -20,7 +20,7 @@ func (a *applier) step(st ferryman.Step) error {
 		return refuse("the node has no service %q", st.Service)
 	}
 	for _, o := range a.s.Ledger {
-		if o.Open() && o.Node == st.Node && o.Service == st.Service {
+		if o.Open() && o.Node == st.Node && o.Service == st.Service && o.Op.InBackupLane() == st.Op.InBackupLane() {
 			return refuse("step %d (%s) is still running on the node", o.ID, o.Op)
 		}
 	}
@@ -33,10 +33,13 @@ func (a *applier) step(st ferryman.Step) error {
 		}
 	}
 	unit := (a.s.Switchover != nil || a.s.Failover != nil) && (st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair)
-	if a.s.Frozen != nil && !unit && !a.restoresPrimary(st) {
+	if a.s.Frozen != nil && !unit && !a.restoresPrimary(st) && !a.isRestoreStep(st) && !st.Op.InBackupLane() {
 		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
 	if err := a.allowed(m, st); err != nil {
+		return err
+	}
+	if err := a.checkBackupStep(m, st); err != nil {
 		return err
 	}
 	if err := a.checkDependency(st); err != nil {
@@ -110,7 +113,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		if f := a.s.Failover; f != nil && st.Node == f.From && st.Args.Kill {
 			return nil
 		}
-		if st.Node == primary.Node && (sw == nil || sw.Committed || sw.Back != "") {
+		if st.Node == primary.Node && !a.s.Restore.In(ferryman.RestoreFencing) && (sw == nil || sw.Committed || sw.Back != "") {
 			return refuse("the primary may be fenced only during a switchover or a failover")
 		}
 	case ferryman.OpUnfence:
@@ -157,6 +160,9 @@ func (a *applier) mayDisrupt(m ferryman.Member, st ferryman.Step) error {
 	}
 	if a.targetsPrimary(st) {
 		return refuse("the node is the primary")
+	}
+	if a.s.Restore.In(ferryman.RestoreActivating) && a.s.IsSuperseded(st.Node) {
+		return nil // its data are void, so it provides no service
 	}
 	return a.checkBudget(st.Node)
 }
@@ -243,6 +249,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 			"the old data on %s were preserved in %s; remove them with `ferryman set-aside` when no longer needed",
 			a.name(st.Node), o.Result.SetAside)
 	}
+	a.backupOutcome(i)
 	if st.Op == ferryman.OpRequestHosts && a.s.HostRequest != nil && a.s.HostRequest.Step == st.ID {
 		h := *a.s.HostRequest
 		h.Answered = o.Done()
@@ -271,6 +278,9 @@ func (a *applier) promoted(st ferryman.Step) {
 	}
 	a.event("primary", ferryman.EventPrimaryPromoted, st.Node, st.ID, false,
 		"%s accepts writes in epoch %d, starting at %s", a.name(st.Node), p.Epoch, st.Outcome.Result.Place())
+	if a.s.Restore.In(ferryman.RestoreStarting) {
+		a.finishRestore("")
+	}
 	if st.Outcome.Result.History == p.History {
 		return
 	}

@@ -48,7 +48,8 @@ func apiServerKeys(t *testing.T) *keyReference {
 }
 
 func desiredKeys(t *testing.T) *keyReference {
-	r := describeKeys(t, "configs/desired/full.yaml", ferryman.Document{}.WithDefaults())
+	backups := ferryman.BackupPolicy{}.WithDefaults()
+	r := describeKeys(t, "configs/desired/full.yaml", ferryman.Document{Backups: &backups}.WithDefaults())
 	r.schema["type"] = "object"
 	r.schema["properties"].(schemaNode)["NumberReplicas"] = schemaNode{
 		"type": "integer", "description": "Short form of nodes. It must be the only key.",
@@ -83,7 +84,8 @@ func (r *keyReference) describe(key string, v reflect.Value) schemaNode {
 	v = reflect.Indirect(v)
 	name := typeName(v.Type())
 	s := schemaNode{"type": name}
-	if key != "" && !strings.HasSuffix(key, "*") && !strings.Contains(key, "[]") {
+	repeated := strings.HasPrefix(key, "backups.bootstrap.repository.")
+	if key != "" && !strings.HasSuffix(key, "*") && !strings.Contains(key, "[]") && !repeated {
 		shown, description := "", r.comment(key)
 		if name == "boolean" || name != "object" && !v.IsZero() {
 			s["default"], shown = v.Interface(), fmt.Sprintf("`%v`", v)
@@ -113,6 +115,8 @@ func (r *keyReference) describe(key string, v reflect.Value) schemaNode {
 		s["items"] = r.describe(key+"[]", reflect.Zero(v.Type().Elem()))
 	case name == "duration":
 		s["type"], s["pattern"] = "string", `^(0|([0-9]*\.?[0-9]+(ns|us|µs|ms|s|m|h))+)$`
+	case name == "period":
+		s["type"], s["pattern"] = "string", `^(never|[0-9]+d|([0-9]*\.?[0-9]+(s|m|h))+)$`
 	case name == "size":
 		s["type"], s["pattern"] = []string{"string", "integer"}, `^[0-9]+ *([KMG]iB|B)?$`
 	case name == "timestamp":
@@ -154,7 +158,9 @@ func typeName(t reflect.Type) string {
 		return "size"
 	case reflect.TypeFor[time.Time]():
 		return "timestamp"
-	case reflect.TypeFor[ferryman.Window]():
+	case reflect.TypeFor[ferryman.Period]():
+		return "period"
+	case reflect.TypeFor[ferryman.Window](), reflect.TypeFor[ferryman.TimeOfDay]():
 		return "string"
 	}
 	switch t.Kind() {

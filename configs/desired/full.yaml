@@ -148,3 +148,56 @@ nodeSettings:
     noLoadBalance: true
     # PostgreSQL only: replays each commit this much later.
     applyDelay: 0s
+
+# Scheduled backups and point-in-time recovery. Requires database.engine.
+backups:
+  # Where backups are stored. Set either path or s3.
+  repository:
+    # A directory that all database hosts share, such as an NFS mount.
+    #path: /mnt/backups
+    # An S3-compatible object store.
+    s3:
+      # URL of the store, without the bucket.
+      endpoint: https://s3.eu-west-1.amazonaws.com
+      # Region of the bucket; us-east-1 if the store has no regions.
+      region: eu-west-1
+      # Name of an existing bucket.
+      bucket: example-backups
+      # Path within the bucket, without a leading or trailing slash.
+      prefix: databases
+      # Puts the bucket in the URL's path instead of its host name, as most self-hosted
+      # stores require.
+      pathStyle: false
+    # Name of this cluster's backups in the repository (pgBackRest's stanza). Defaults to
+    # the cluster's name.
+    name: orders
+    # Stores backups without encryption, so that no encryption-key file is needed.
+    unencrypted: false
+    # Subdirectory of backups.secrets_dir (agent.yaml) that holds this repository's secrets.
+    #secrets: offsite
+  # Interval between backups, which are incremental if the engine supports that.
+  every: 1d
+  # Interval between full backups. At least as long as every.
+  fullEvery: 7d
+  # Time of day, in UTC, from which the intervals are counted. Weeks begin on Sunday.
+  # Defaults to midnight.
+  at: "02:00"
+  # How far back a restore must be possible. Older backups are removed, except for the last
+  # verified one and those after it.
+  retention: 14d
+  # Interval between test restores of the newest backup, or never.
+  verifyEvery: 7d
+  # If set, a rollout of another database version first takes a backup unless the newest
+  # one is at most this old.
+  maxAgeBeforeUpgrade: 1h
+  # Makes a new cluster restore its first database instead of creating an empty one. Write
+  # {} to restore everything from backups.repository and take that repository over. No
+  # effect once the cluster has a database.
+  #bootstrap:
+    # Another repository to restore from, with the same keys as backups.repository. It is
+    # only read.
+    #repository: {path: /mnt/production-backups, name: orders, secrets: production}
+    # Restores to this time instead of the latest possible one.
+    #time: 2027-01-15T09:30:00Z
+    # Restores the backup with this ID, without replaying later changes.
+    #backup: 20270110-020000F

@@ -37,6 +37,8 @@ type Publisher struct {
 	Databases []config.Database
 	Services  []runner.Service
 	CaughtUp  func() bool
+	// SecretsDir is the host's directory of backup secrets.
+	SecretsDir string
 	// Trusts reports whether the settings of the active desired state may be passed on.
 	Trusts func(ferryman.State) bool
 	// Changed is called when Paused may have become true.
@@ -82,10 +84,15 @@ func (p *Publisher) Publish(ctx context.Context) {
 			continue
 		}
 		info := fromState(s, p.Self, db.Slot)
+		if policy := s.BackupPolicy(); s.WritesBackups() {
+			repository := dbhooks.NewRepository(policy.Repository, s.Cluster, p.SecretsDir)
+			info.Backups = &repository
+		}
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays
 			info.Topology, info.ID = previous.Topology, previous.ID
+			info.Backups = previous.Backups
 		}
 		err = errors.Join(err, p.write(ctx, db, info))
 	}

@@ -29,6 +29,7 @@ func NewService(ctx context.Context, cfg config.Config, db config.Database) (run
 		Unit:    cmp.Or(db.Unit, "ferryman-"+db.Slot),
 		Mark:    func(epoch uint64) error { return dbhooks.FenceMarker(db.DataDir, epoch) },
 	}
+	s.Backups, _ = e.(dbhooks.BackupEngine)
 	if db.Unit == "" {
 		s.LogFile = filepath.Join(cfg.DataDir, db.Slot+".log")
 	}

@@ -103,6 +103,9 @@ writes:
   unreachable: The primary's agent is unreachable. Availability is unknown.
 
 events:
+  archive: The archive of the backup repository has a gap.
+  backup: A backup was taken or verified, or old backups were removed.
+  restore: A restore started, reached its target, was committed or finished.
   cluster: The cluster was bootstrapped or recovered, or its state format was upgraded.
   data: Data were lost (marked MISSING), preserved before a re-clone, or declared authoritative.
   database: A database was initialized, adopted or restarted.
@@ -152,6 +155,7 @@ traits:
   tiers: Kinds of service, in rollout order.
 
 status:
+  archive: On a primary that archives its log to the backup repository, how far it has come.
   adoption: For a database not yet adopted, lists of problems to fix first (`wrong`) and of what adoption will change (`changes`).
   before: Last `history` and `position` before the current history. Set by the agent.
   blockers: Reasons why the instance must not be stopped now.
@@ -195,6 +199,7 @@ command:
   exec: Path and arguments of the database server. Required.
 
 arguments:
+  backup: Used only by the agent, for backup and restore steps.
   alone: For `preflight`, the primary has failed, so the instance need not be streaming.
   engine: Engine name of the target release.
   epoch: Epoch of the primary. Refuse an epoch older than the latest one seen.
@@ -216,6 +221,7 @@ arguments:
   version: Target version.
 
 result:
+  backup: Used only by the agent, for backup and restore steps.
   blockers: For `preflight`, reasons why the change is not possible.
   history: History to which `position` refers.
   noReturn: The old version cannot replicate from the new one or read its data, so there is no rollback after the switchover.

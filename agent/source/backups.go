@@ -1,0 +1,105 @@
+package source
+
+import (
+	"net/url"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/engine/builtin"
+)
+
+// Limits on the periods of the backups block. The upper one keeps sums of periods from overflowing.
+const (
+	minBackupPeriod = ferryman.Period(time.Second)
+	maxBackupPeriod = ferryman.Period(36500 * 24 * time.Hour)
+)
+
+// These values are written to the configuration files of backup tools, so they are kept plain.
+var (
+	bucketPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]$`)
+	pathPattern   = regexp.MustCompile(`^(/[A-Za-z0-9_+=@,.-]+)+$`)
+	backupPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._:+-]{0,127}$`)
+)
+
+const maxRepositoryPath = 512
+
+// backups checks the backups block.
+func (c *checker) backups(d ferryman.Document) {
+	_, reserved := d.Database.Parameters[ferryman.ParameterArchive]
+	c.refuse(reserved, "database.parameters["+ferryman.ParameterArchive+"]",
+		"is set by Ferryman; use the backups block instead")
+	b := d.Backups
+	if b == nil {
+		return
+	}
+	c.refuse(d.Database.Engine == "", "backups", "requires database.engine")
+	c.repository("backups.repository", b.Repository)
+	c.period("backups.every", b.Every)
+	c.period("backups.fullEvery", b.FullEvery)
+	c.period("backups.retention", b.Retention)
+	c.period("backups.maxAgeBeforeUpgrade", b.MaxAgeBeforeUpgrade)
+	if b.VerifyEvery != ferryman.Never {
+		c.period("backups.verifyEvery", b.VerifyEvery)
+	}
+	c.refuse(b.FullEvery > 0 && b.FullEvery < b.Every, "backups.fullEvery",
+		"is %s, which is shorter than backups.every (%s)", b.FullEvery, b.Every)
+	c.refuse(b.At < 0 || time.Duration(b.At) >= 24*time.Hour, "backups.at", "must be a time of day")
+
+	from := b.Bootstrap
+	if from == nil {
+		return
+	}
+	engine := builtin.Resolve(d.Database.Engine)
+	c.refuse(engine.Name != "" && !engine.SinglePrimary && !engine.External, "backups.bootstrap",
+		"is not supported for %s; create an empty cluster and run `ferryman restore`", engine.Title)
+	if from.Repository != nil {
+		c.repository("backups.bootstrap.repository", *from.Repository)
+	}
+	c.refuse(!from.Time.IsZero() && from.Backup != "", "backups.bootstrap", "has both time and backup; keep only one")
+	year := from.Time.UTC().Year()
+	c.refuse(!from.Time.IsZero() && (year < 2000 || year > 9999), "backups.bootstrap.time",
+		"is in the year %d; expected a year from 2000 to 9999", year)
+	c.refuse(from.Backup != "" && !backupPattern.MatchString(from.Backup), "backups.bootstrap.backup",
+		"%q is not the ID of a backup, as shown by `ferryman backups list`", short(from.Backup))
+}
+
+func (c *checker) period(at string, p ferryman.Period) {
+	c.refuse(p != 0 && (p < minBackupPeriod || p > maxBackupPeriod), at,
+		"is %s; expected %s to %s", p, minBackupPeriod, maxBackupPeriod)
+}
+
+func (c *checker) repository(at string, r ferryman.Repository) {
+	c.refuse(r.Path == "" && r.S3 == nil, at, "needs either path (a shared directory) or s3")
+	c.refuse(r.Path != "" && r.S3 != nil, at, "has both path and s3; keep only one")
+	c.refuse(r.Path != "" && !isPlainPath(r.Path), at+".path",
+		"must be an absolute path of letters, digits and _+=@,.- without a trailing slash, such as /mnt/backups")
+	c.name(at+".name", r.Name)
+	c.name(at+".secrets", r.Secrets)
+	s := r.S3
+	if s == nil {
+		return
+	}
+	switch u, err := url.Parse(s.Endpoint); {
+	case err != nil: // err may contain a password
+		c.refuse(true, at+".s3.endpoint", "is not a URL")
+	case u.User != nil:
+		c.refuse(true, at+".s3.endpoint", "contains a user name or password; put the keys in files on the hosts")
+	default:
+		plain := strings.TrimSuffix(s.Endpoint, "/") == u.Scheme+"://"+u.Host
+		c.refuse(!slices.Contains([]string{"https", "http"}, u.Scheme) || u.Hostname() == "" || !plain,
+			at+".s3.endpoint", "must have the form https://HOST or https://HOST:PORT, without the bucket")
+	}
+	c.refuse(!namePattern.MatchString(s.Region), at+".s3.region",
+		"%q is not a region; use us-east-1 if the store has none", short(s.Region))
+	c.refuse(!bucketPattern.MatchString(s.Bucket), at+".s3.bucket", "%q is not a bucket name", short(s.Bucket))
+	c.refuse(s.Prefix != "" && !isPlainPath("/"+s.Prefix), at+".s3.prefix",
+		"must be a path of letters, digits and _+=@,.- without a leading or trailing slash, such as prod/orders")
+}
+
+func isPlainPath(p string) bool {
+	return len(p) <= maxRepositoryPath && pathPattern.MatchString(p) && path.Clean(p) == p
+}

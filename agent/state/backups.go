@@ -1,0 +1,241 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/engine/builtin"
+)
+
+// keepBackupSteps limits the closed steps of the backup lane. A frequent schedule would otherwise
+// push the promotions out of the step history.
+const keepBackupSteps = 32
+
+// acceptBackups adapts the state to the backups block of the desired state that has replaced old.
+func (a *applier) acceptBackups(old *ferryman.Accepted) error {
+	policy, b := a.s.BackupPolicy(), a.s.Backups
+	moved := b != nil && (policy == nil || policy.Repository.String() != b.Repository)
+	switch r := a.s.Restore; {
+	case !r.Open() || r.In(ferryman.RestoreStarting):
+	case r.Bootstrap && !r.In(ferryman.RestoreActivating):
+		if !sameBootstrap(old.Document.Backups, a.s.Accepted.Document.Backups) {
+			a.finishRestore("the backups block of the desired state has changed")
+		}
+	case moved:
+		return refuse("backups.repository cannot change during a restore; " +
+			"wait for the restore, or run `ferryman restore --cancel`")
+	}
+	if moved {
+		a.cancelBackupSteps("the backup repository has changed")
+	}
+	if policy == nil {
+		a.s.Backups = nil
+		return nil
+	}
+	if b == nil || moved {
+		a.s.Backups = &ferryman.BackupState{Repository: policy.Repository.String(), Since: a.at}
+		if b != nil {
+			a.s.Backups.Leftovers = b.Leftovers
+		}
+		b = a.s.Backups
+	}
+	b.Archiving = builtin.Resolve(a.s.Accepted.Document.Database.Engine).ArchivesLog
+	// The new settings may have removed the cause of a failure.
+	b.Prepare.Failures, b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0, 0
+	return nil
+}
+
+// backupRequest makes an operation due.
+func (a *applier) backupRequest(r ferryman.Request) error {
+	b := a.s.Backups
+	switch {
+	case b == nil:
+		return refuse("backups are not configured; add a backups block to the desired state")
+	case !a.s.WritesBackups():
+		return refuse("this cluster only reads its backup repository")
+	case a.s.Unmanaged != nil:
+		return refuse("Ferryman is paused; run `ferryman resume` first")
+	case a.s.Restore.Open():
+		return refuse("a restore is in progress; wait for it, or run `ferryman restore --cancel`")
+	}
+	attempts := &b.Create
+	switch r.Kind {
+	case ferryman.RequestFullBackup:
+		b.FullFrom = a.s.LastStep + 1
+	case ferryman.RequestListBackups:
+		attempts = &b.Prepare
+	case ferryman.RequestVerifyBackup:
+		if b.Catalog.Newest() == nil {
+			return refuse("there is no backup yet; run `ferryman backups create` first")
+		}
+		attempts = &b.Verify
+	}
+	attempts.Requested, attempts.Failures, b.Prepare.Failures = a.s.LastStep+1, 0, 0
+	return nil
+}
+
+// checkBackupStep enforces the rules for backup and restore steps, and those that a restore imposes
+// on other steps.
+func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
+	args, b := st.Args.Backup, a.s.Backups
+	if !st.Op.InBackupLane() && st.Op != ferryman.OpRestoreActivate {
+		if args != nil {
+			return refuse("the operation takes no backup arguments")
+		}
+		return a.checkStepDuringRestore(st)
+	}
+	switch {
+	case b == nil || args == nil || args.Repository != b.Repository:
+		return refuse("the step is not for the cluster's backup repository")
+	case st.Op.InBackupLane() != (st.Service == ""),
+		!slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == args.Service }):
+		return refuse("the step does not name a service of %s in the right way", m.Name)
+	case b.Attempts(st.Op) == nil:
+		return a.checkRestoreStep(st)
+	case !a.s.WritesBackups():
+		return refuse("this cluster only reads its backup repository")
+	case a.s.Restore.Open() && (st.Op != ferryman.OpBackupPrepare || !a.s.Restore.In(ferryman.RestorePreparing)):
+		return refuse("a restore is in progress")
+	case a.s.IsSuperseded(st.Node):
+		return refuse("the node's data were superseded")
+	case st.Op != ferryman.OpBackupExpire:
+		return nil
+	}
+	if keep, ok := a.s.BackupToKeep(); !ok || args.Keep != keep {
+		return refuse("the expiry would not keep the last verified backup")
+	}
+	return nil
+}
+
+// backupOutcome records the outcome of step i of the history, if it is a backup or restore step.
+func (a *applier) backupOutcome(i int) {
+	st := a.s.Ledger[i]
+	b := a.s.Backups
+	if st.Args.Backup == nil || b == nil {
+		return
+	}
+	var result ferryman.BackupResult
+	if r := st.Outcome.Result.Backup; r != nil {
+		result = *r
+		kept := result
+		kept.Catalog = nil
+		st.Outcome.Result.Backup = &kept // the outcome is this command's own copy
+	}
+	switch attempts := b.Attempts(st.Op); {
+	case attempts == nil:
+		a.restoreOutcome(st, result)
+	case st.Outcome.Done():
+		a.backupSucceeded(st, result)
+		*attempts = ferryman.BackupAttempts{Step: st.ID, Began: st.Since, Requested: attempts.Requested}
+	case st.Outcome.Status != ferryman.StatusCancelled:
+		attempts.Failures++
+		attempts.Failed, attempts.Node, attempts.Error = a.at, st.Node, st.Outcome.Reason
+		a.backupFailed(st, result)
+	}
+}
+
+func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult) {
+	b, node := a.s.Backups, a.name(st.Node)
+	took := a.at.Sub(st.Since).Round(100 * time.Millisecond)
+	before := len(b.Catalog.Backups) + b.Catalog.Omitted
+	if st.Op == ferryman.OpBackupPrepare && b.Listed.After(st.Since) {
+		b.Prepare.Requested = a.s.LastStep + 1 // its catalog may be older than the recorded one
+	} else if result.Catalog != nil {
+		a.recordCatalog(st, *result.Catalog)
+	}
+	switch st.Op {
+	case ferryman.OpBackupPrepare:
+		b.PreparedEpoch = st.Args.Epoch
+		if b.Prepare.Error != "" { // the repository is back
+			b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0
+		}
+	case ferryman.OpBackupCreate:
+		kind, size := "full", ""
+		if i := b.Catalog.Index(result.Backup); i >= 0 {
+			size = fmt.Sprintf(" (%s stored)", b.Catalog.Backups[i].Stored.Human())
+			if b.Catalog.Backups[i].Incremental {
+				kind = "incremental"
+			}
+		}
+		if kind == "full" {
+			b.Full = st.Since
+			if st.ID >= b.FullFrom {
+				b.FullFrom = 0
+			}
+		}
+		a.event("backup", ferryman.EventBackupCompleted, st.Node, st.ID, false,
+			"%s backup %s was taken on %s in %s%s", kind, result.Backup, node, took, size)
+	case ferryman.OpBackupVerify:
+		if result.Restored != nil {
+			b.Verified = &ferryman.Verification{
+				RestorePoint: *result.Restored, Node: node, At: a.at, Took: ferryman.Duration(took),
+			}
+		}
+		a.event("backup", ferryman.EventBackupVerified, st.Node, st.ID, false,
+			"backup %s was verified by a test restore on %s in %s", result.Backup, node, took)
+	case ferryman.OpBackupExpire:
+		if removed := before - len(b.Catalog.Backups) - b.Catalog.Omitted; removed > 0 {
+			a.event("backup", ferryman.EventBackupsExpired, st.Node, st.ID, false,
+				"retention removed %d of %d backups", removed, before)
+		}
+	}
+}
+
+func (a *applier) recordCatalog(st ferryman.Step, c ferryman.Catalog) {
+	b := a.s.Backups
+	if c.Gap != "" && b.Catalog.Gap == "" && b.Create.Step > 0 && b.FullFrom == 0 {
+		a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
+			"recent changes cannot be restored until the next backup, which is now due: %s", c.Gap)
+	}
+	b.Catalog, b.Listed = c.Trimmed(), a.at
+}
+
+func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
+	b := a.s.Backups
+	if st.Op == ferryman.OpBackupPrepare {
+		return
+	}
+	// Find out cheaply whether the repository is the cause, and when it is back.
+	b.Prepare.Requested = a.s.LastStep + 1
+	if st.Op == ferryman.OpBackupVerify && result.Damaged {
+		b.FullFrom = a.s.LastStep + 1
+		if b.Verified != nil && b.Verified.Backup == result.Backup {
+			b.Verified = nil
+		}
+	}
+}
+
+// cancelBackupSteps cancels the open steps of the backup lane.
+func (a *applier) cancelBackupSteps(reason string) {
+	for i, st := range a.s.Ledger {
+		if st.Open() && st.Op.InBackupLane() {
+			a.cancel(i, reason)
+		}
+	}
+}
+
+func (a *applier) trimBackupSteps() {
+	if a.s.Backups == nil {
+		return
+	}
+	kept := 0
+	for i := len(a.s.Ledger) - 1; i >= 0; i-- {
+		if st := &a.s.Ledger[i]; !st.Op.InBackupLane() || st.Open() {
+			continue
+		}
+		if kept++; kept > keepBackupSteps {
+			a.s.Ledger = slices.Delete(a.s.Ledger, i, i+1)
+		}
+	}
+}
+
+// cloned returns a pointer to a shallow copy of *p, or nil.
+func cloned[T any](p *T) *T {
+	if p == nil {
+		return nil
+	}
+	c := *p
+	return &c
+}

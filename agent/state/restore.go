@@ -1,0 +1,371 @@
+package state
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// This file has the state machine of a restore. docs/decisions/0020-backups.md has the diagram.
+
+// maxRestoreFailures is the number of failed attempts to make the copy after which a restore fails.
+// A bootstrap never gives up, because the cluster has nothing else to do.
+const maxRestoreFailures = 5
+
+// requestRestore handles `ferryman restore`.
+func (a *applier) requestRestore(req ferryman.Request) error {
+	old := a.s.Restore
+	// A restore whose node was lost after the commit can only be replaced by another.
+	stalled := old.Committed() && a.at.Sub(old.Since) >= a.s.Policy().SwitchoverTimeout.Std()
+	switch {
+	case a.s.Backups == nil:
+		return refuse("backups are not configured; add a backups block to the desired state")
+	case a.s.Unmanaged != nil:
+		return refuse("Ferryman is paused; run `ferryman resume` first")
+	case a.s.Frozen != nil:
+		return refuse("the cluster is frozen; run `ferryman unfreeze` first")
+	case old.Open() && (!stalled || a.s.Primary.Epoch == 0 && old.Bootstrap):
+		return refuse("a restore is in progress; see `ferryman status`")
+	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
+		return refuse("the cluster has no database yet; to create it from a backup, " +
+			"set backups.bootstrap in the desired state")
+	}
+	r := ferryman.Restore{Target: req.Restore, By: req.By}
+	if req.Node != "" {
+		m, err := a.member(req.Node)
+		if err != nil {
+			return err
+		}
+		if err := a.checkRestoreNode(m); err != nil {
+			return err
+		}
+		r.Pinned = m.ID
+	}
+	if old.Open() {
+		a.finishRestore("it had stalled, and " + req.By + " requested another")
+	}
+	a.beginRestore(r)
+	return nil
+}
+
+func (a *applier) beginBootstrap() error {
+	policy := a.s.BackupPolicy()
+	if policy == nil || policy.Bootstrap == nil || a.s.Initialised || a.s.Restore.Open() {
+		return refuse("the cluster is not waiting for its first database to be restored")
+	}
+	a.beginRestore(ferryman.Restore{
+		Target: ferryman.RestoreTarget{Time: policy.Bootstrap.Time, Backup: policy.Bootstrap.Backup},
+		By:     "backups.bootstrap", Bootstrap: true,
+	})
+	return nil
+}
+
+func sameBootstrap(a, b *ferryman.BackupPolicy) bool {
+	return a != nil && b != nil && reflect.DeepEqual(a.Repository, b.Repository) &&
+		reflect.DeepEqual(a.Bootstrap, b.Bootstrap)
+}
+
+func (a *applier) beginRestore(r ferryman.Restore) {
+	a.cancelBackupSteps("a restore started") // above all, an expiry must not remove its backup
+	a.event("restore", ferryman.EventRestoreStarted, "", 0, false, "restore to %s started (%s)", r.Target, r.By)
+	r.ID, r.Began = a.s.LastEvent, a.at
+	a.s.Restore = &r
+	a.enterPhase(ferryman.RestorePreparing)
+}
+
+func (a *applier) enterPhase(phase ferryman.RestorePhase) {
+	r := a.s.Restore
+	r.Phase, r.Since, r.FirstStep = phase, a.at, a.s.LastStep+1
+}
+
+func (a *applier) checkRestoreNode(m ferryman.Member) error {
+	switch {
+	case m.Witness || m.Lost || len(m.Services) == 0 || m.Want == ferryman.WantLeaving:
+		return refuse("%s is not an active database node", m.Name)
+	case !a.s.Settings(m.ID).Promotable():
+		return refuse("%s has %s set, and the node that restores becomes the primary", m.Name, promotionBar(a.s.Settings(m.ID)))
+	}
+	return nil
+}
+
+// restoreMove applies a transition of the restore.
+func (a *applier) restoreMove(t ferryman.Transition) error {
+	if t.Kind == ferryman.MoveBeginBootstrap {
+		return a.beginBootstrap()
+	}
+	r := a.s.Restore
+	switch {
+	case !r.Open():
+		return refuse("no restore is in progress")
+	case t.Kind == ferryman.MovePlaceRestore && r.In(ferryman.RestorePreparing):
+		return a.placeRestore(t)
+	case t.Kind == ferryman.MoveFenceRestore && r.In(ferryman.RestoreReady):
+		return a.fenceRestore()
+	case t.Kind == ferryman.MoveCommitRestore && (r.In(ferryman.RestoreReady) || r.In(ferryman.RestoreFencing)):
+		return a.commitRestore()
+	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreFencing):
+		a.enterPhase(ferryman.RestoreReady)
+	case t.Kind == ferryman.MoveBackRestore && r.Node != "" && (!r.Committed() || r.Bootstrap && !a.s.Initialised):
+		a.retryRestore(t.Reason)
+	case t.Kind == ferryman.MoveEndRestore && !r.Committed() && t.Reason != "":
+		a.finishRestore(t.Reason)
+	default:
+		return refuse("the restore is in phase %s", r.Phase)
+	}
+	return nil
+}
+
+func (a *applier) placeRestore(t ferryman.Transition) error {
+	m, err := a.member(string(t.Node))
+	if err != nil {
+		return err
+	}
+	if err := a.checkRestoreNode(m); err != nil {
+		return err
+	}
+	a.s.Restore.Node, a.s.Restore.Slot = m.ID, t.Slot
+	a.forgetLeftover(m.ID) // the new copy replaces it
+	a.enterPhase(ferryman.RestoreCopying)
+	return nil
+}
+
+// fenceRestore begins the downtime. From now on no step may make the old primary writable.
+func (a *applier) fenceRestore() error {
+	switch {
+	case a.s.Primary.Epoch == 0:
+		return refuse("there is no primary to fence")
+	case a.s.Switchover != nil || a.s.Failover != nil:
+		return refuse("a switchover or failover is in progress")
+	case a.s.Frozen != nil:
+		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
+	}
+	for i, st := range a.s.Ledger {
+		if st.Open() && a.targetsPrimary(st) {
+			a.cancel(i, "a restore is fencing the primary")
+		}
+	}
+	a.enterPhase(ferryman.RestoreFencing)
+	return nil
+}
+
+// commitRestore makes the copy the cluster's data. Its node counts as superseded like all others
+// until the copy has replaced its old data, so that those cannot be promoted.
+func (a *applier) commitRestore() error {
+	r, p := a.s.Restore, a.s.Primary
+	m, err := a.member(string(r.Node))
+	switch {
+	case err != nil:
+		return err
+	case r.Bootstrap && a.s.Initialised:
+		return refuse("the cluster already has a database")
+	case p.Epoch > 0 && !a.s.FencedForRestore():
+		return refuse("the primary %s may still accept writes", a.name(p.Node))
+	}
+	if err := a.checkRestoreNode(m); err != nil {
+		return err
+	}
+	a.cancelBackupSteps("a restore was committed")
+	if p.Epoch > 0 {
+		a.replacePrimary(m)
+	}
+	a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, !r.Bootstrap,
+		"the restored copy on %s is becoming the cluster's database; any older data will be preserved on each node", m.Name)
+	a.enterPhase(ferryman.RestoreActivating)
+	return nil
+}
+
+// replacePrimary begins an epoch for m that shares no history with the previous ones. The lease is
+// dropped, as in a pause, because there is no replica to fail over to.
+func (a *applier) replacePrimary(m ferryman.Member) {
+	for i, st := range a.s.Ledger {
+		if st.Open() && st.Service != "" {
+			a.cancel(i, "a restore was committed")
+		}
+	}
+	a.s.Superseded = slices.DeleteFunc(slices.Sorted(maps.Keys(a.s.Members)), func(id ferryman.NodeID) bool {
+		return a.s.Members[id].Witness
+	})
+	if a.s.Rollout.Open() { // only the updates of a halted rollout can be left; repair takes over
+		maps.DeleteFunc(a.s.Rollout.Passages, func(_ ferryman.NodeID, p ferryman.Passage) bool {
+			return p.Part == ferryman.PartDatabase
+		})
+	}
+	p := a.s.Primary
+	if p.Lease != nil {
+		p.Granted = p.Lease.Longest
+	}
+	a.s.Primary = ferryman.Primary{Node: m.ID, Slot: p.Slot, Epoch: p.Epoch + 1, Since: a.at, Granted: p.Granted}
+	a.s.Failover, a.s.Histories, a.s.Asynchronous, a.s.NodeRequests = nil, nil, nil, nil
+	a.event("primary", ferryman.EventPrimaryChosen, m.ID, 0, false,
+		"%s is the primary of epoch %d after `ferryman restore`", m.Name, p.Epoch+1)
+}
+
+// checkRestoreStep allows a step to make, activate or remove a copy only in the right phase.
+func (a *applier) checkRestoreStep(st ferryman.Step) error {
+	r := a.s.Restore
+	own := r.Open() && r.Node == st.Node
+	switch {
+	case st.Op == ferryman.OpRestoreDiscard && own:
+		return refuse("the restore in progress needs the copy")
+	case st.Op == ferryman.OpRestoreDiscard:
+	case !own || st.Args.Backup.Restore != r.ID,
+		st.Op == ferryman.OpRestoreCopy && !r.In(ferryman.RestoreCopying),
+		st.Op == ferryman.OpRestoreActivate && !r.In(ferryman.RestoreActivating):
+		return refuse("no restore is waiting for this step")
+	}
+	return nil
+}
+
+// checkStepDuringRestore refuses an ordinary step that would revive or spread the old data.
+func (a *applier) checkStepDuringRestore(st ferryman.Step) error {
+	r := a.s.Restore
+	policy := a.s.BackupPolicy()
+	switch st.Op {
+	case ferryman.OpInitialise:
+		if policy != nil && policy.Bootstrap != nil {
+			return refuse("backups.bootstrap is set, so the database must be restored")
+		}
+	case ferryman.OpPromote, ferryman.OpUnfence:
+		if r.In(ferryman.RestoreFencing) || r != nil && a.s.IsSuperseded(st.Node) {
+			return refuse("a restore is replacing the node's data")
+		}
+	case ferryman.OpClone, ferryman.OpFollow, ferryman.OpRewind:
+		if r.Committed() {
+			return refuse("the restored primary is not accepting writes yet")
+		}
+	}
+	return nil
+}
+
+// isRestoreStep reports whether st helps a restore to end its downtime, which a freeze allows.
+func (a *applier) isRestoreStep(st ferryman.Step) bool {
+	return a.s.Restore.BlocksWrites() &&
+		(st.Rule == ferryman.RuleRestore || st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair)
+}
+
+// restoreOutcome advances the restore after one of its steps.
+func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult) {
+	r, o := a.s.Restore, st.Outcome
+	switch {
+	case st.Op == ferryman.OpRestoreDiscard && o.Done():
+		a.forgetLeftover(st.Node)
+	case !r.Open() || st.Args.Backup.Restore != r.ID || st.ID < r.FirstStep:
+	case st.Op == ferryman.OpRestoreActivate && o.Done():
+		a.activated(st)
+	case st.Op != ferryman.OpRestoreCopy:
+	case o.Done() && result.Restored != nil:
+		r.Restored, r.Reason = result.Restored, ""
+		a.event("restore", ferryman.EventRestoreCopied, st.Node, st.ID, false,
+			"the copy on %s has been restored from %s", a.name(st.Node), r.Restored)
+		a.enterPhase(ferryman.RestoreReady)
+	case (result.Invalid || result.Damaged) && !r.Bootstrap:
+		a.finishRestore(o.Reason)
+	default:
+		a.retryRestore(cmp.Or(o.Reason, "the node did not report what it had restored"))
+	}
+}
+
+func (a *applier) activated(st ferryman.Step) {
+	a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id ferryman.NodeID) bool { return id == st.Node })
+	a.s.Backups.FullFrom = a.s.LastStep + 1
+	a.s.Backups.Create.Failures = 0
+	if a.s.Restore.Bootstrap {
+		a.s.Initialised, a.s.Founder = true, st.Node
+	}
+	a.enterPhase(ferryman.RestoreStarting)
+	if !a.s.Restore.Bootstrap && a.s.Primary.Epoch == 0 { // the engine has no primary to promote
+		a.finishRestore("")
+	}
+}
+
+// primaryChangedDuringRestore makes a restore fence the new primary: its proof concerned the old.
+func (a *applier) primaryChangedDuringRestore() {
+	if a.s.Restore.In(ferryman.RestoreFencing) {
+		a.enterPhase(ferryman.RestoreReady)
+	}
+}
+
+// retryRestore gives up the current copy, and the restore too if it has failed too often.
+func (a *applier) retryRestore(reason string) {
+	r := a.s.Restore
+	if r.Failures++; r.Failures >= maxRestoreFailures && !r.Bootstrap {
+		a.finishRestore(reason)
+		return
+	}
+	a.abandonCopy(reason)
+	r.Failed, r.Node, r.Restored, r.Reason = r.Node, "", nil, reason
+	a.enterPhase(ferryman.RestorePreparing)
+}
+
+// abandonCopy cancels the work on the restore's copy, and has the copy removed.
+func (a *applier) abandonCopy(reason string) {
+	r := a.s.Restore
+	for i, st := range a.s.Ledger {
+		if st.Open() && st.Args.Backup != nil && st.Args.Backup.Restore == r.ID {
+			a.cancel(i, reason)
+		}
+	}
+	if b := a.s.Backups; r.Node != "" && b != nil {
+		a.forgetLeftover(r.Node)
+		b.Leftovers = append(b.Leftovers, r.Node)
+	}
+}
+
+func (a *applier) forgetLeftover(node ferryman.NodeID) {
+	b := a.s.Backups
+	b.Leftovers = slices.DeleteFunc(slices.Clone(b.Leftovers), func(id ferryman.NodeID) bool {
+		_, member := a.s.Members[id]
+		return id == node || !member
+	})
+}
+
+// cancelRestore handles `ferryman restore --cancel`.
+func (a *applier) cancelRestore(req ferryman.Request) error {
+	switch r := a.s.Restore; {
+	case !r.Open():
+		return refuse("no restore is in progress")
+	case r.Bootstrap:
+		return refuse("the restore was started by backups.bootstrap; change the desired state instead")
+	case r.Committed():
+		return refuse("the restore has been committed and cannot be cancelled; " +
+			"to return to the earlier data, restore to a later time afterwards")
+	}
+	a.finishRestore("cancelled by " + req.By)
+	return nil
+}
+
+// abandonRestoreForPause ends a restore, because an operator is about to take over.
+func (a *applier) abandonRestoreForPause() error {
+	r, timeout := a.s.Restore, a.s.Policy().SwitchoverTimeout
+	switch {
+	case !r.Open():
+	case r.BlocksWrites() && a.at.Sub(r.Since) < timeout.Std():
+		return refuse("a restore is replacing the primary; retry when it has finished, or has stalled for %s", timeout)
+	case r.Committed():
+		a.finishRestore("Ferryman was paused; choose the data to keep with `ferryman resume --authoritative NODE`")
+	default:
+		a.finishRestore("Ferryman was paused")
+	}
+	return nil
+}
+
+// finishRestore ends the restore, which succeeded if failure is empty.
+func (a *applier) finishRestore(failure string) {
+	r := a.s.Restore
+	a.resetProgress() // rollouts have been waiting
+	r.Reason = failure
+	if failure != "" {
+		a.abandonCopy(failure)
+		a.enterPhase(ferryman.RestoreFailed)
+		a.event("restore", ferryman.EventRestoreFinished, r.Node, 0, true,
+			"restore to %s did not complete: %s", r.Target, failure)
+		return
+	}
+	a.enterPhase(ferryman.RestoreComplete)
+	a.event("restore", ferryman.EventRestoreFinished, r.Node, 0, false, "restore to %s completed on %s in %s",
+		r.Target, a.name(r.Node), a.at.Sub(r.Began).Round(100*time.Millisecond))
+}

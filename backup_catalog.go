@@ -1,0 +1,217 @@
+package ferryman
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// BackupTraits describe what an engine's backups can do.
+type BackupTraits struct {
+	// Incremental reports that a backup can build on the previous one.
+	Incremental bool `json:"incremental,omitempty"`
+	// PointInTime reports that the log is archived, so that a restore can end between backups.
+	PointInTime bool `json:"pointInTime,omitempty"`
+	// PrimaryOnly reports that a replica cannot create a backup.
+	PrimaryOnly bool `json:"primaryOnly,omitempty"`
+	// NotDuringUpgrade reports that no backup may run while the nodes have different versions.
+	NotDuringUpgrade bool `json:"notDuringUpgrade,omitempty"`
+	// CopyOnly reports that a backup can be restored into a directory, but not activated.
+	CopyOnly bool `json:"copyOnly,omitempty"`
+}
+
+// Backup is a complete backup in a repository.
+type Backup struct {
+	// ID is the name by which the engine's own tools know the backup.
+	ID string `json:"id"`
+	// Incremental reports that it needs the backups before it, back to the last full one.
+	Incremental bool      `json:"incremental,omitempty"`
+	Began       time.Time `json:"began"`
+	Ended       time.Time `json:"ended"`
+	// End is the position that a restore of this backup alone reaches.
+	End Place `json:"end,omitzero"`
+	// Version is that of the database.
+	Version string `json:"version,omitempty"`
+	// Size is that of the restored data, and Stored what the backup adds to the repository.
+	Size   Bytes `json:"size,omitempty"`
+	Stored Bytes `json:"stored,omitempty"`
+}
+
+// RestoreRange is a period in which every moment can be restored.
+type RestoreRange struct {
+	From time.Time `json:"from"`
+	To   time.Time `json:"to"`
+	// Start and End are the positions at From and To.
+	Start Place `json:"start,omitzero"`
+	End   Place `json:"end,omitzero"`
+}
+
+// Catalog is the content of a repository.
+type Catalog struct {
+	// Backups are ordered by Ended, oldest first.
+	Backups []Backup `json:"backups,omitempty"`
+	// Ranges are ordered by time and do not overlap. Only engines with PointInTime have any.
+	Ranges []RestoreRange `json:"ranges,omitempty"`
+	// Gap is why the newest backup cannot be rolled forward to the running database, such as
+	// missing WAL. It causes a backup. If it is empty, the newest range grows as the log is archived.
+	Gap string `json:"gap,omitempty"`
+	// Omitted counts the older backups that Trimmed has left out.
+	Omitted int `json:"omitted,omitempty"`
+}
+
+// Limits on the Catalog in the replicated state.
+const (
+	MaxCatalogBackups = 100
+	MaxCatalogRanges  = 32
+)
+
+// Trimmed returns the newest part of c, which is small enough for the replicated state.
+func (c Catalog) Trimmed() Catalog {
+	omit := max(0, len(c.Backups)-MaxCatalogBackups)
+	c.Backups, c.Omitted = c.Backups[omit:], c.Omitted+omit
+	c.Ranges = c.Ranges[max(0, len(c.Ranges)-MaxCatalogRanges):]
+	return c
+}
+
+// Newest returns the newest backup, or nil.
+func (c Catalog) Newest() *Backup {
+	if len(c.Backups) == 0 {
+		return nil
+	}
+	return &c.Backups[len(c.Backups)-1]
+}
+
+// Index returns the position in Backups of the backup with that ID, or -1.
+func (c Catalog) Index(id string) int {
+	return slices.IndexFunc(c.Backups, func(b Backup) bool { return b.ID == id })
+}
+
+// Expired returns the number of oldest backups that are not needed to restore any moment since
+// cutoff. It keeps the backup named keep and all later ones; if keep is not listed, it keeps all.
+func (c Catalog) Expired(cutoff time.Time, keep string) int {
+	for i := c.Index(keep); i > 0; i-- {
+		if b := c.Backups[i]; !b.Incremental && !b.Ended.After(cutoff) {
+			return i
+		}
+	}
+	return 0
+}
+
+// RestoreTarget is the point to restore. At most one field is set; none means the latest point.
+type RestoreTarget struct {
+	Time     time.Time `json:"time,omitzero"`
+	Position uint64    `json:"position,omitempty"`
+	// Backup means the end of the backup with this ID.
+	Backup string `json:"backup,omitempty"`
+}
+
+// String describes the target, to follow "restore to".
+func (t RestoreTarget) String() string {
+	switch {
+	case !t.Time.IsZero():
+		return timestamp(t.Time)
+	case t.Position != 0:
+		return fmt.Sprintf("position %X/%X", t.Position>>32, uint32(t.Position))
+	case t.Backup != "":
+		return "the end of backup " + t.Backup
+	}
+	return "the latest restorable point"
+}
+
+func timestamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.999999 UTC") }
+
+// Base returns the backup from which a restore to t starts. Without pointInTime, a time selects the
+// last backup that ended by then. The error wraps ErrInvalid and says what can be restored instead.
+func (c Catalog) Base(t RestoreTarget, pointInTime bool) (Backup, error) {
+	usable := func(b Backup) bool { return t.Time.IsZero() || !b.Ended.After(t.Time) }
+	switch {
+	case len(c.Backups) == 0:
+		return Backup{}, fmt.Errorf("%w: the repository has no backup", ErrInvalid)
+	case t.Backup != "":
+		usable = func(b Backup) bool { return b.ID == t.Backup }
+	case t.Position != 0 && !pointInTime:
+		return Backup{}, fmt.Errorf("%w: this engine cannot restore to a position; name a time or a backup", ErrInvalid)
+	case pointInTime && (t.Position != 0 || !t.Time.IsZero()):
+		r, err := c.rangeOf(t)
+		if err != nil {
+			return Backup{}, err
+		}
+		if t.Position != 0 {
+			usable = func(b Backup) bool { return !b.Ended.After(r.To) && b.End.Position <= t.Position }
+		}
+	}
+	for _, b := range slices.Backward(c.Backups) {
+		if usable(b) {
+			return b, nil
+		}
+	}
+	if t.Backup != "" {
+		return Backup{}, fmt.Errorf("%w: the repository has no backup %q; see `ferryman backups list`", ErrInvalid, t.Backup)
+	}
+	return Backup{}, fmt.Errorf("%w: cannot restore to %s: the oldest backup ended at %s",
+		ErrInvalid, t, timestamp(c.Backups[0].Ended))
+}
+
+// rangeOf returns the one range that contains the time or position of t.
+func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
+	found := slices.DeleteFunc(slices.Clone(c.Ranges), func(r RestoreRange) bool {
+		if t.Position != 0 {
+			return t.Position < r.Start.Position || t.Position > r.End.Position
+		}
+		return t.Time.Before(r.From) || t.Time.After(r.To)
+	})
+	next := slices.IndexFunc(c.Ranges, func(r RestoreRange) bool { return r.From.After(t.Time) })
+	var why string
+	switch {
+	case len(found) == 1 || len(found) > 1 && t.Position == 0:
+		return found[len(found)-1], nil
+	case len(found) > 1:
+		why = "the database has passed this position more than once; name a time instead"
+	case t.Position != 0 || len(c.Ranges) == 0:
+		why = "it is in no restorable range; see `ferryman backups list`"
+	case next == 0:
+		why = "the earliest restorable time is " + timestamp(c.Ranges[0].From)
+	case next < 0:
+		why = "the latest restorable time is " + timestamp(c.Ranges[len(c.Ranges)-1].To)
+	default:
+		why = fmt.Sprintf("the archive has a gap from %s to %s", timestamp(c.Ranges[next-1].To), timestamp(c.Ranges[next].From))
+	}
+	return RestoreRange{}, fmt.Errorf("%w: cannot restore to %s: %s", ErrInvalid, t, why)
+}
+
+// ArchiveStatus is how far a primary has archived its log.
+type ArchiveStatus struct {
+	// Through is a time such that every earlier commit is in the repository, and End is the
+	// position up to which the log is there. They are zero if they are unknown.
+	Through time.Time `json:"through,omitzero"`
+	End     Place     `json:"end,omitzero"`
+	// Pending is the size of the log that waits to be archived.
+	Pending Bytes `json:"pending,omitempty"`
+	// Error is why archiving is failing, and FullIn the estimated time until the log fills the disk
+	// or is dropped; zero if that is unknown.
+	Error  string   `json:"error,omitempty"`
+	FullIn Duration `json:"fullIn,omitempty"`
+	// Dropped is when log was last discarded without being archived. A backup follows.
+	Dropped time.Time `json:"dropped,omitzero"`
+}
+
+// RestorePoint is what a restored copy contains.
+type RestorePoint struct {
+	// Backup is the ID of the backup from which the restore started.
+	Backup string `json:"backup"`
+	// End is the position that it reached, and Time that of its last commit, if known.
+	End  Place     `json:"end,omitzero"`
+	Time time.Time `json:"time,omitzero"`
+}
+
+// String describes the restore point, to follow "restored from".
+func (p RestorePoint) String() string {
+	text := "backup " + p.Backup
+	if p.End != (Place{}) {
+		text += " to " + p.End.String()
+	}
+	if !p.Time.IsZero() {
+		text += " (" + timestamp(p.Time) + ")"
+	}
+	return text
+}

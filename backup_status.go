@@ -1,0 +1,109 @@
+package ferryman
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// BackupStatus summarizes a cluster's backups for operators and monitoring.
+type BackupStatus struct {
+	// Repository is the repository's location and name.
+	Repository string `json:"repository"`
+	// Last is the newest backup, or nil.
+	Last *Backup `json:"last,omitempty"`
+	// Next is when the next backup is due. Overdue reports that it should have finished by now.
+	Next    time.Time `json:"next"`
+	Overdue bool      `json:"overdue,omitempty"`
+	// Failing reports that the last attempt to take a backup failed.
+	Failing bool `json:"failing,omitempty"`
+	// PointInTime reports that every moment in Ranges can be restored. Otherwise only the backups
+	// can, and Ranges has one element, from the oldest listed backup to the newest.
+	PointInTime bool           `json:"pointInTime,omitempty"`
+	Ranges      []RestoreRange `json:"ranges,omitempty"`
+	// Verified is the last successful test restore, or nil.
+	Verified *Verification `json:"verified,omitempty"`
+	// Archive is the primary's archiving status, or nil.
+	Archive *ArchiveStatus `json:"archive,omitempty"`
+	// Problems are messages for the operator.
+	Problems []string `json:"problems,omitempty"`
+}
+
+// minBackupGrace is the least time by which a backup must be late to be overdue.
+const minBackupGrace = 10 * time.Minute
+
+// BackupStatus returns the summary of the cluster's backups, or nil if none are configured.
+func (r Report) BackupStatus() *BackupStatus {
+	policy, b := r.State.BackupPolicy(), r.State.Backups
+	if policy == nil || b == nil {
+		return nil
+	}
+	out := &BackupStatus{
+		Repository: b.Repository, Last: b.Catalog.Newest(), Next: b.Since, Failing: b.Create.Error != "",
+		PointInTime: len(b.Catalog.Ranges) > 0, Ranges: slices.Clone(b.Catalog.Ranges), Verified: b.Verified,
+		Archive: r.View.Archive(r.State),
+	}
+	if !b.Create.Began.IsZero() {
+		out.Next = policy.NextAfter(b.Create.Began, policy.Every)
+	}
+	grace := max(minBackupGrace, policy.Every.Std()/4)
+	if out.Last != nil {
+		grace = max(grace, 2*out.Last.Ended.Sub(out.Last.Began))
+	}
+	out.Overdue = r.State.WritesBackups() && r.Time.Sub(out.Next) > grace
+	switch a := out.Archive; {
+	case !out.PointInTime && out.Last != nil:
+		out.Ranges = []RestoreRange{{From: b.Catalog.Backups[0].Ended, To: out.Last.Ended}}
+	case out.PointInTime && a != nil && r.State.ArchiveContinues(a):
+		if newest := &out.Ranges[len(out.Ranges)-1]; a.Through.After(newest.To) {
+			newest.To, newest.End = a.Through, a.End
+		}
+	}
+	out.Problems = out.describeProblems(b)
+	return out
+}
+
+// Archive returns the archiving status of the primary, or nil if it is unknown.
+func (v View) Archive(s State) *ArchiveStatus {
+	n := v.Nodes[s.Primary.Node]
+	if svc, ok := n.Status.Service(s.Primary.Slot); ok && n.Reachable {
+		return svc.Instance.Archive
+	}
+	return nil
+}
+
+// ArchiveContinues reports whether the log that the primary archives extends the catalog's newest
+// range. After a change of the primary, that is unknown until the catalog has been read again.
+func (s State) ArchiveContinues(a *ArchiveStatus) bool {
+	b := s.Backups
+	return b != nil && b.Catalog.Gap == "" && b.PreparedEpoch == s.Primary.Epoch && !a.Dropped.After(b.Create.Began)
+}
+
+func (s *BackupStatus) describeProblems(b *BackupState) (problems []string) {
+	add := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
+	if s.Overdue {
+		add("a backup has been due since %s", timestamp(s.Next.Truncate(time.Second)))
+	}
+	for _, op := range []struct{ what, err string }{
+		{"the repository cannot be used", b.Prepare.Error},
+		{"the last backup failed", b.Create.Error},
+		{"the last verification failed", b.Verify.Error},
+		{"old backups could not be removed", b.Expire.Error},
+	} {
+		if op.err != "" {
+			add("%s: %s", op.what, Brief(op.err))
+		}
+	}
+	if gap := b.Catalog.Gap; gap != "" && s.Last != nil {
+		add("recent changes cannot be restored until the next backup: %s", gap)
+	}
+	switch a := s.Archive; {
+	case a == nil || a.Error == "":
+	case a.FullIn > 0:
+		add("archiving is failing (%s waiting, disk space for about %s more): %s",
+			a.Pending.Human(), Period(max(time.Minute, a.FullIn.Std().Round(time.Minute))), Brief(a.Error))
+	default:
+		add("archiving is failing (%s waiting): %s", a.Pending.Human(), Brief(a.Error))
+	}
+	return problems
+}
