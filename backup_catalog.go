@@ -53,7 +53,8 @@ type Catalog struct {
 	// Ranges are ordered by time and do not overlap. Only engines with PointInTime have any.
 	Ranges []RestoreRange `json:"ranges,omitempty"`
 	// Gap is why the newest backup cannot be rolled forward to the running database, such as
-	// missing WAL. It causes a backup. If it is empty, the newest range grows as the log is archived.
+	// missing WAL. It causes a backup. If it is empty, the newest range grows as the log is
+	// archived.
 	Gap string `json:"gap,omitempty"`
 	// Omitted counts the older backups that Trimmed has left out.
 	Omitted int `json:"omitted,omitempty"`

@@ -73,8 +73,8 @@ type BackupArgs struct {
 
 // BackupResult is the result of a backup or restore step.
 type BackupResult struct {
-	// Catalog is the repository's content afterwards. It is moved to BackupState when the outcome is
-	// committed.
+	// Catalog is the repository's content afterwards. It is moved to BackupState when the outcome
+	// is committed.
 	Catalog *Catalog `json:"catalog,omitempty"`
 	// Backup is the ID of the backup that was created, or that was to be verified or restored.
 	Backup string `json:"backup,omitempty"`
@@ -230,8 +230,8 @@ func (s State) FencedForRestore() bool {
 	return s.Restore.In(RestoreFencing) && fencedSince(s.Restore.FirstStep)
 }
 
-// BackupToKeep returns the BackupArgs.Keep of an expiry. It returns false if nothing may be removed,
-// because no backup has been verified yet.
+// BackupToKeep returns the BackupArgs.Keep of an expiry. It returns false if nothing may be
+// removed, because no backup has been verified yet.
 func (s State) BackupToKeep() (id string, ok bool) {
 	switch policy := s.BackupPolicy(); {
 	case policy == nil || s.Backups == nil:

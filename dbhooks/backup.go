@@ -23,7 +23,8 @@ import (
 // policy's stepDeadline.
 //
 // An error that wraps ferryman.ErrInvalid means that a retry cannot help: the key is wrong, the
-// repository belongs to another cluster, or the target cannot be reached. Errors contain no secrets.
+// repository belongs to another cluster, or the target cannot be reached. Errors contain no
+// secrets.
 type BackupEngine interface {
 	// BackupTraits does not change while the agent runs.
 	BackupTraits() ferryman.BackupTraits
@@ -54,8 +55,8 @@ type BackupEngine interface {
 	// writes to the repository, and needs neither a server nor data on this node.
 	//
 	// If job.Dir is empty, the copy is placed beside the node's data, where it replaces any earlier
-	// copy. Otherwise it goes to that empty directory and must never archive, however it is started;
-	// the caller is then `ferryman restore --into` and not the agent.
+	// copy. Otherwise it goes to that empty directory and must never archive, however it is
+	// started; the caller is then `ferryman restore --into` and not the agent.
 	RestoreBackup(ctx context.Context, job BackupJob) (ferryman.RestorePoint, error)
 
 	// ActivateRestore preserves the node's data, if it has any, and replaces them with the copy of
@@ -63,9 +64,10 @@ type BackupEngine interface {
 	// interrupted one, or does nothing. If job.TakeOver is set, it makes this cluster the owner of
 	// the repository.
 	//
-	// For an engine with one primary, the server has been stopped. Its next start must be read-only,
-	// follow no primary and stay at the target, and promote with job.Epoch or later must begin a new
-	// history. For other engines the servers are running, and the engine loads the copy into them.
+	// For an engine with one primary, the server has been stopped. Its next start must be
+	// read-only, follow no primary and stay at the target, and promote with job.Epoch or later must
+	// begin a new history. For other engines the servers are running, and the engine loads the copy
+	// into them.
 	ActivateRestore(ctx context.Context, job BackupJob) (setAside string, err error)
 
 	// DiscardRestore removes any copy that was not activated.
@@ -74,8 +76,8 @@ type BackupEngine interface {
 
 // BackupServer is implemented by a BackupEngine whose backups need help from another node.
 type BackupServer interface {
-	// ServeBackup serves a stream that another member opened with BackupJob.Dial. The agent calls it
-	// only while that member has a committed backup step, and job describes that step.
+	// ServeBackup serves a stream that another member opened with BackupJob.Dial. The agent calls
+	// it only while that member has a committed backup step, and job describes that step.
 	ServeBackup(ctx context.Context, job BackupJob, stream io.ReadWriter) error
 }
 

@@ -35,8 +35,8 @@ type Descriptor struct {
 	// ApplyDelay is set if replicas support nodeSettings.applyDelay. The replicated state machine
 	// reads it, so changing it for a released engine requires a new state format.
 	ApplyDelay bool
-	// ArchivesLog is set if the engine needs ferryman.ParameterArchive while backups are configured.
-	// The replicated state machine reads it, as it does ApplyDelay.
+	// ArchivesLog is set if the engine needs ferryman.ParameterArchive while backups are
+	// configured. The replicated state machine reads it, as it does ApplyDelay.
 	ArchivesLog bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
