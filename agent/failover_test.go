@@ -12,6 +12,7 @@ import (
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	fakedb "ferryman/dbhooks/fake"
+	"ferryman/internal/testflag"
 	"ferryman/systemd"
 )
 
@@ -540,6 +541,7 @@ func TestAllHostsLosePower(t *testing.T) {
 
 // Twenty in a row, with a person's word where the cluster asks for it.
 func TestTwentyFailovers(t *testing.T) {
+	testflag.Slow(t)
 	inLab(t, 39, three, func(t *testing.T, l *lab) {
 		r, _ := l.watched("2s")
 		for i := range 20 {

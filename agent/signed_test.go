@@ -12,6 +12,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/internal/testflag"
 )
 
 func signingKey(n byte) source.PrivateKey { return source.KeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
@@ -190,6 +191,7 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 // The leader was started without keys, and takes what nobody signed. Nodes that
 // have keys carry none of it out, and say so.
 func TestALeaderWithoutKeysMovesNoNodeThatHasThem(t *testing.T) {
+	testflag.Slow(t)
 	inLab(t, 32, three, func(t *testing.T, l *lab) {
 		l.trust(1)
 		before, leader := l.formSigned(1)

@@ -19,6 +19,7 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
+	"ferryman/internal/testflag"
 )
 
 var (
@@ -513,6 +514,7 @@ func number(t *testing.T, variable string, fallback uint64) uint64 {
 // acknowledged is there. FERRYMAN_SEEDS=n tries n seeds, FERRYMAN_SEED=s only
 // that one.
 func TestAfterFaultsTheClusterConverges(t *testing.T) {
+	testflag.Slow(t)
 	seeds := number(t, "FERRYMAN_SEEDS", 4)
 	first := number(t, "FERRYMAN_SEED", 0)
 	if first > 0 {

@@ -20,6 +20,7 @@ import (
 	"ferryman/agent/runner"
 	fakedb "ferryman/dbhooks/fake"
 	"ferryman/demo/port"
+	"ferryman/internal/testflag"
 	fakeunits "ferryman/systemd/fake"
 	fakestore "ferryman/upgrade/install/fake"
 )
@@ -191,6 +192,7 @@ func TestAgentsOnTheWire(t *testing.T) {
 // The cluster hears of a new key while connections are open that were made with the one
 // before.
 func TestNewKeysAreToldOnTheWire(t *testing.T) {
+	testflag.Slow(t)
 	t.Parallel()
 	_, socket, before := startThree(t)
 	if err := socket.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestKeys, By: "a person"}); err != nil {

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"ferryman/agent/cluster"
+	"ferryman/internal/testflag"
 )
 
 // mutualTLS returns credentials that trust one certificate, their own.
@@ -192,6 +193,7 @@ func eventually(t *testing.T, what string, done func() bool) {
 
 // The whole of it with real parts: TLS on loopback, and stores on disk.
 func TestOverGRPC(t *testing.T) {
+	testflag.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	creds := mutualTLS(t)

@@ -19,6 +19,7 @@ import (
 	"ferryman/agent/guard"
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
+	"ferryman/internal/testflag"
 	"ferryman/systemd"
 )
 
@@ -557,6 +558,7 @@ func TestAlone(t *testing.T) {
 // TestWatchdog: the service manager hears that the guard lives for as long as the loop that fences
 // goes round, armed or not, and not when that hangs.
 func TestWatchdog(t *testing.T) {
+	testflag.Slow(t)
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "guard") // a socket's path must be short
 	must(t, err)

@@ -14,6 +14,7 @@ import (
 	"ferryman"
 	"ferryman/agent/guard"
 	"ferryman/dbhooks/demodb"
+	"ferryman/internal/testflag"
 	"ferryman/systemd"
 )
 
@@ -22,6 +23,7 @@ func unhurried() time.Duration { return guard.Boottime() + 8*time.Second }
 
 // TestFenceThatStopsTheServer: it is a fence like any other, and no crash.
 func TestFenceThatStopsTheServer(t *testing.T) {
+	testflag.Slow(t)
 	for _, tt := range []struct {
 		name   string
 		before func(p *primary)
@@ -82,6 +84,7 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 // TestShutdownHasUntilTheDeadline: a replica that lacks something holds the shutdown up. The server
 // is not killed for that before its time, and is then.
 func TestShutdownHasUntilTheDeadline(t *testing.T) {
+	testflag.Slow(t)
 	for _, late := range []bool{false, true} {
 		t.Run(fmt.Sprintf("too late %t", late), func(t *testing.T) {
 			p := newPrimaryThat(t, "stop")
@@ -124,6 +127,7 @@ func TestShutdownHasUntilTheDeadline(t *testing.T) {
 
 // TestFenceOfACrashedServerThatTellsNothing: it accepts no writes all the same.
 func TestFenceOfACrashedServerThatTellsNothing(t *testing.T) {
+	testflag.Slow(t)
 	p := newPrimaryThat(t, "stop")
 	must(t, p.client.Put(p.ctx, "more", "1"))
 	must(t, p.sup.Kill(p.ctx, "db"))

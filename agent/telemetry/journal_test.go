@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"ferryman/agent/telemetry"
+	"ferryman/internal/testflag"
 )
 
 // journald plays the journal's end of its socket.
@@ -126,6 +127,7 @@ func TestJournalThatIsAway(t *testing.T) {
 // A journal that reads nothing, and whose queue is full, holds nobody up for long; afterwards it
 // hears how much it missed.
 func TestJournalThatHangs(t *testing.T) {
+	testflag.Slow(t)
 	t.Parallel()
 	path, next := journald(t)
 	var stderr bytes.Buffer

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/demo/port"
+	"ferryman/internal/testflag"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -48,10 +49,13 @@ func TestScript(t *testing.T) {
 			return err
 		},
 		Condition: func(name string) (bool, error) {
-			if name != "root" {
-				return false, fmt.Errorf("unknown condition %q", name)
+			switch name {
+			case "root":
+				return os.Geteuid() == 0, nil
+			case "slow":
+				return testflag.SlowEnabled(), nil
 			}
-			return os.Geteuid() == 0, nil
+			return false, fmt.Errorf("unknown condition %q", name)
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "until": until,

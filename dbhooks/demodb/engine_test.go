@@ -25,6 +25,7 @@ func TestConformance(t *testing.T) { conformance.Run(t, suite(t, newEngine)) }
 
 // TestConformanceWhereAFenceStops is about the other kind of database that a demodb can play.
 func TestConformanceWhereAFenceStops(t *testing.T) {
+	testflag.Slow(t)
 	conformance.Run(t, suite(t, func(cfg dbhooks.Config) dbhooks.Engine {
 		cfg.Extra = map[string]string{"fence": "stop"}
 		return newEngine(cfg)

@@ -121,7 +121,7 @@ func TestSuiteFindsPlantedBugs(t *testing.T) {
 				suite, name = "TestConformance", finder
 			}
 			cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+suite+"$/^"+name+"$")
-			cmd.Env = append(os.Environ(), plantedVariable+"="+bug)
+			cmd.Env = append(os.Environ(), plantedVariable+"="+bug, "SLOW_TESTS=1")
 			out, err := cmd.CombinedOutput()
 			var exit *exec.ExitError
 			if !errors.As(err, &exit) || !strings.Contains(string(out), "--- FAIL: "+suite+"/"+name) {

@@ -15,6 +15,7 @@ import (
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/demodb"
 	"ferryman/dbhooks/exec"
+	"ferryman/internal/testflag"
 )
 
 // TestMain makes the test binary a demodb, as the ferryman binary is one.
@@ -27,6 +28,7 @@ func TestMain(m *testing.M) {
 
 // TestExample tries the worked example as its user would try his own.
 func TestExample(t *testing.T) {
+	testflag.Slow(t)
 	hook, err := filepath.Abs("../../configs/exec/demodb")
 	if err != nil {
 		t.Fatal(err)

@@ -1,11 +1,25 @@
-// Package testflag changes the defaults of go test's flags.
+// Package testflag controls which tests run by default, and how many at once.
 package testflag
 
 import (
 	"flag"
+	"os"
 	"runtime"
 	"strconv"
+	"testing"
 )
+
+// SlowEnabled reports whether the slow tests should run. CI runs them with the race detector.
+// The variable lacks the prefix FERRYMAN_, which agents started by a test would reject.
+func SlowEnabled() bool { return os.Getenv("SLOW_TESTS") != "" }
+
+// Slow skips a test that needs only Go, but takes too long for a plain `go test ./...`.
+func Slow(t testing.TB) {
+	t.Helper()
+	if !SlowEnabled() {
+		t.Skip("slow; set SLOW_TESTS=1")
+	}
+}
 
 // MinParallel lets at least n tests run at once, unless -parallel was given. It is for packages
 // whose tests mostly wait. Call it from TestMain, before the flags are parsed.

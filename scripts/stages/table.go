@@ -65,7 +65,7 @@ var table = []stage{
 	{name: "unit", tier: core, seconds: 180, suite: everything, maySkip: true},
 	// Each simulation runs in one goroutine, so it has no races to find.
 	{name: "race", tier: core, seconds: 420, suite: everything, maySkip: true,
-		skip: "World.* ClusterLifecycle", flags: "-race", env: "CGO_ENABLED=1"},
+		skip: "World.* ClusterLifecycle", flags: "-race", env: "CGO_ENABLED=1 SLOW_TESTS=1"},
 	{name: "simulation", tier: core, seconds: 50, suite: simulation,
 		tests: "World", flags: "-world.seeds=3000"},
 	{name: "as another user", tier: core, seconds: 20, needs: "root",
