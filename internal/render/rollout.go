@@ -67,11 +67,8 @@ func Events(w io.Writer, rep ferryman.Report, o Options) error {
 		if e.Node != "" {
 			who = r.name(e.Node)
 		}
-		if e.Count > 1 {
-			e.Text += fmt.Sprintf(" (%d times since %s)", e.Count, Timestamp(e.First))
-		}
 		at, kind := e.Time.UTC().Format("2006-01-02 15:04:05"), cmp.Or(kindLabels[e.Kind], e.Kind)
-		rows = append(rows, []text{{at, dim}, {s: who}, {kind, look}, {e.Text, look}})
+		rows = append(rows, []text{{at, dim}, {s: who}, {kind, look}, {eventText(e), look}})
 	}
 	p.table("", nil, rows)
 	return p.err

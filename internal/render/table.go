@@ -32,6 +32,9 @@ type page struct {
 	w     io.Writer
 	color bool
 	err   error
+	// tables, if it is not nil, collects the tables instead of w. title is the pending heading.
+	tables *[]Table
+	title  string
 }
 
 func (p *page) paint(t text) string {
@@ -55,12 +58,17 @@ func (p *page) line(parts ...text) {
 func (p *page) printf(format string, args ...any) { p.line(text{s: fmt.Sprintf(format, args...)}) }
 
 func (p *page) heading(format string, args ...any) {
-	p.line(text{fmt.Sprintf(format, args...), bold})
+	p.title = fmt.Sprintf(format, args...)
+	p.line(text{p.title, bold})
 }
 
 // table writes rows in columns, below heading if it is not nil. Column widths count only visible
 // characters, which text/tabwriter cannot do for coloured text.
 func (p *page) table(indent string, heading []string, rows [][]text) {
+	if p.tables != nil {
+		*p.tables, p.title = append(*p.tables, newTable(p.title, heading, rows)), ""
+		return
+	}
 	all := make([][]text, 0, len(rows)+1)
 	if heading != nil {
 		first := make([]text, len(heading))
