@@ -178,7 +178,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 			return n.lease.Hold(ctx, epoch)
 		},
 		Before: func(ctx context.Context, s ferryman.Step) { n.hooks.BeforeStep(ctx, s) },
-		Paused: n.paused,
+		Paused: n.paused, Repository: n.repository,
 		PlansUpkeep: func() bool {
 			format := n.group.State().Format // 0 until the state is loaded
 			return format == 0 || format >= ferryman.FormatControls

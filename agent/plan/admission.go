@@ -8,11 +8,14 @@ import (
 	"ferryman/upgrade"
 )
 
-// lane is where at most one step can be open: a service, or the node itself.
+// lane is where at most one step can be open: a service, the node itself, or its backups.
 type lane struct {
 	node    ferryman.NodeID
 	service string
+	backups bool
 }
+
+func laneOf(st ferryman.Step) lane { return lane{st.Node, st.Service, st.Op.InBackupLane()} }
 
 // admission is the one place where rules compete: for lanes, for the single change that the Raft
 // configuration allows at a time, and for the disruption budget.
@@ -33,7 +36,7 @@ func newAdmission(c *facts.Cluster) *admission {
 }
 
 func (a *admission) occupy(st ferryman.Step) {
-	a.busy[lane{st.Node, st.Service}] = st.Op
+	a.busy[laneOf(st)] = st.Op
 	if st.Op.Reconfigures() {
 		a.raftChange = st.Op
 	}
@@ -56,7 +59,7 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 		}
 		a.decision.Moves = append(a.decision.Moves, move)
 	}
-	if name == ferryman.RuleUpkeep && len(a.decision.Moves) > 0 {
+	if (name == ferryman.RuleUpkeep || name == ferryman.RuleBackup) && len(a.decision.Moves) > 0 {
 		// A transition can make Apply refuse the step, and with it the whole decision.
 		p.steps = nil
 	}
@@ -71,7 +74,7 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 
 func (a *admission) admitStep(st ferryman.Step) {
 	node := a.c.Name(st.Node)
-	if op, busy := a.busy[lane{st.Node, st.Service}]; busy {
+	if op, busy := a.busy[laneOf(st)]; busy {
 		if op != st.Op {
 			a.addWait(st.Rule, wait("busy", st.Node, "step %s on %s is waiting for step %s to finish", st.Op, node, op))
 		}

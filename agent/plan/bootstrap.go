@@ -13,7 +13,7 @@ import (
 // createDatabase initializes the cluster's database on n, unless a node has one already or another
 // node is preferred.
 func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
-	if c.State.Initialised {
+	if c.State.Initialised || c.State.Restore.Open() {
 		return
 	}
 	create := ferryman.Step{
@@ -42,8 +42,12 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 		return
 	}
 	proposed := slices.ContainsFunc(p.steps, func(st ferryman.Step) bool { return st.Op == ferryman.OpInitialise })
-	switch {
+	switch policy := c.State.BackupPolicy(); {
 	case proposed || c.Steps.IsRunning(ferryman.OpInitialise):
+	case policy != nil && policy.Bootstrap != nil:
+		if !slices.ContainsFunc(p.moves, func(m ferryman.Transition) bool { return m.Kind == ferryman.MoveBeginBootstrap }) {
+			p.move(ferryman.Transition{Kind: ferryman.MoveBeginBootstrap})
+		}
 	case !n.Settings.Promotable():
 		p.wait("no-primary", n.ID(), "%s is never promoted, and is waiting for another node to create the "+
 			"database (see nodeSettings)",

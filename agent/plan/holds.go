@@ -68,7 +68,7 @@ func windDownForPause(c *facts.Cluster, p *proposal) {
 		onlyWaits := st.Op == ferryman.OpFollow || st.Op == ferryman.OpVerify || st.Op == ferryman.OpPreflight
 		// An unreachable node would run its step on its return, in the middle of manual work.
 		n, _ := c.Node(st.Node)
-		if onlyWaits || c.UnreachableFor(n) >= facts.ReportGrace {
+		if onlyWaits || st.Op.InBackupLane() || c.UnreachableFor(n) >= facts.ReportGrace {
 			p.close(c, st, ferryman.StatusCancelled, "Ferryman was paused")
 		}
 	}

@@ -57,6 +57,7 @@ type rule struct {
 var (
 	normalRules = []rule{
 		{ferryman.RuleResume, expireHolds},
+		{ferryman.RuleRestore, runRestore},
 		{ferryman.RulePrimary, claimPrimary},
 		{ferryman.RulePrimary, managePrimary},
 		{ferryman.RuleResume, superviseSteps},
@@ -66,9 +67,11 @@ var (
 		{ferryman.RuleMembers, manageMembers},
 		{ferryman.RuleUpgrade, runRollout},
 		{ferryman.RuleUpkeep, runUpkeep},
+		{ferryman.RuleBackup, runBackups},
 	}
 	frozenRules = []rule{
 		{ferryman.RuleResume, expireHolds},
+		{ferryman.RuleRestore, runRestore},
 		{ferryman.RulePrimary, claimPrimary},
 		{ferryman.RulePrimary, keepFrozenPrimary},
 		// A switchover or failover runs to its end, and may need databases started.
@@ -76,6 +79,7 @@ var (
 		{ferryman.RuleRepair, duringRoleChange(repairServices)},
 		{ferryman.RuleResume, superviseSteps},
 		{ferryman.RuleUpgrade, advanceUpdates},
+		{ferryman.RuleBackup, runBackups},
 		{ferryman.RuleResume, reportFreeze},
 	}
 	pausedRules = []rule{

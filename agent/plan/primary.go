@@ -17,6 +17,9 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		return
 	}
 	fenceStrayPrimaries(c, p)
+	if c.State.Restore.In(ferryman.RestoreActivating) || restoreCommits(c) {
+		return
+	}
 	reportDiscardedWrites(c, p)
 	if c.State.Failover != nil {
 		runFailover(c, p)
@@ -29,6 +32,7 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginFailover, Node: c.State.Primary.Node, Reason: failure})
 	case c.State.Switchover != nil:
 		runSwitchover(c, p)
+	case restoreHoldsServices(c):
 	default:
 		restorePrimary(c, p)
 		recordHistory(c, p)

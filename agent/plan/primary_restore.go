@@ -144,7 +144,8 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 func resumeWrites(c *facts.Cluster, p *proposal, n upgrade.Node, op ferryman.Op) {
 	reportWritesLostByResuming(c, p, n)
 	args := ferryman.Args{Epoch: c.State.Primary.Epoch}
-	if op == ferryman.OpPromote {
+	// What a restore leaves behind was given up on purpose, and is not reported as lost.
+	if op == ferryman.OpPromote && !c.State.Restore.In(ferryman.RestoreStarting) {
 		in := c.PrimaryInstance()
 		args.History, args.Position = in.History, in.Position
 	}

@@ -15,6 +15,9 @@ const persistenceRetry = time.Minute
 // repairServices brings up every service that should be running, unless a rollout is updating it.
 // A new node is treated like a crashed one on which more is missing.
 func repairServices(c *facts.Cluster, p *proposal) {
+	if restoreHoldsServices(c) {
+		return
+	}
 	for _, n := range c.Nodes {
 		// A node outside the Raft group cannot read a step.
 		if n.Suffrage == "" || !n.View.Reachable || !n.View.Known || !shouldRun(c, n) {

@@ -63,6 +63,9 @@ func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []ferryman.St
 	if change := c.RoleChange(); change != "" {
 		return wait(change, "", "the rollout is waiting for the %s to finish", change)
 	}
+	if w := whyBackupsHoldRollout(c, r); w != nil {
+		return w
+	}
 	return awaitNodeRequests(c)
 }
 

@@ -29,6 +29,9 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
 				in.History, in.Position, in.Before = "", 0, nil
 				in.Reason = "its data were superseded by `ferryman resume --authoritative` and will be re-cloned"
+				if s.Restore != nil {
+					in.Reason = "its data were superseded and will be preserved and replaced"
+				}
 			}
 		}
 		v.Nodes[id] = n

@@ -13,6 +13,10 @@ import (
 // copying take longer with more data.
 func superviseSteps(c *facts.Cluster, p *proposal) {
 	for st := range c.Steps.Open() {
+		if st.Args.Backup != nil {
+			superviseBackupStep(c, p, st)
+			continue
+		}
 		n, member := c.Node(st.Node)
 		began := st.Since
 		if st.Service != "" {

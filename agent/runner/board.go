@@ -57,6 +57,7 @@ func (r *Runner) Changed(seq uint64) <-chan struct{} {
 func (r *Runner) publish() {
 	var next ferryman.NodeStatus
 	next.Running = r.runs()
+	next.Backup = r.lane.shown(r.running)
 	for _, w := range r.watchers {
 		next.Services = append(next.Services, w.status())
 		w.mu.Lock()
@@ -97,6 +98,8 @@ func lasting(n ferryman.NodeStatus) ferryman.NodeStatus {
 	n.Services = slices.Clone(n.Services)
 	for i := range n.Services {
 		n.Services[i].Instance.Position, n.Services[i].Instance.Lag, n.Services[i].Instance.Detail = 0, 0, nil
+		n.Services[i].Instance.Archive = lastingArchive(n.Services[i].Instance.Archive)
 	}
+	n.Backup = nil
 	return n
 }

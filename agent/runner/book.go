@@ -89,6 +89,9 @@ func (b *book) begin(e entry) {
 }
 
 func (b *book) end(o ferryman.Outcome) {
+	if o.Result.Backup != nil {
+		b.dropCatalogs()
+	}
 	if e, ok := b.find(o.Step); ok {
 		e.Outcome = o
 	}

@@ -2,6 +2,7 @@ package runner
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"time"
 
@@ -86,6 +87,12 @@ type Deps struct {
 	Paused func() bool
 	// PlansUpkeep reports whether the state format has upkeep steps. Nil means always.
 	PlansUpkeep func() bool
+	// Repository returns the repository of a backup step, and whether a restore takes it over. Nil
+	// means that there are no backups.
+	Repository func(ferryman.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
+	// DialBackup, if set, opens a stream for a backup step to the member whose service has the
+	// address. That member calls ServeBackup.
+	DialBackup func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error)
 	// Before, if set, is called at the start of each attempt and may use part of the attempt's
 	// time.
 	Before func(ctx context.Context, s ferryman.Step)

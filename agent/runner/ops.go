@@ -53,6 +53,12 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 		case ferryman.OpClone, ferryman.OpRewind:
 			return effect{}, doubt
 		}
+		if s.Op.InBackupLane() { // the step may be what killed the agent, so the retry must back off
+			return effect{}, errors.New("the agent exited during this step")
+		}
+	}
+	if s.Args.Backup != nil {
+		return r.backup(ctx, s)
 	}
 	r.deps.Before(ctx, s)
 	switch s.Op {

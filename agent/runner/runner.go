@@ -33,6 +33,7 @@ type Runner struct {
 	work    sync.WaitGroup // attempts and watchers; only added to under mu while ctx is set
 
 	board board
+	lane  backupLane
 }
 
 // attempt is a running step.
@@ -50,6 +51,7 @@ var (
 // New reads the journal and returns a Runner, which does nothing until Loop is called.
 func New(deps Deps) (*Runner, error) {
 	r := &Runner{deps: deps.withDefaults(), log: deps.Log, running: map[uint64]*attempt{}}
+	r.lane.turn = make(chan struct{}, 1)
 	var slots []string
 	for _, s := range deps.Services {
 		if slices.Contains(slots, s.Slot) {
@@ -228,6 +230,10 @@ func (r *Runner) start(s ferryman.Step, began time.Time, doubt error) {
 	}
 	r.work.Go(func() {
 		defer cancel(nil)
+		if s.Args.Backup != nil { // it has its own measure of progress
+			r.carry(ctx, s, began, doubt)
+			return
+		}
 		ctx, stop := r.within(ctx, s.Service, limit.Std())
 		defer stop()
 		r.carry(ctx, s, began, doubt)

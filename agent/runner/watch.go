@@ -97,7 +97,7 @@ func (w *watcher) status() ferryman.ServiceStatus {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return ferryman.ServiceStatus{Service: w.svc.Service, Traits: w.svc.Engine.Traits(), Instance: w.instance, Unit: w.unit,
-		Selected: sel.Selected, Launched: sel.Launched}
+		Selected: sel.Selected, Launched: sel.Launched, Backups: backupTraits(w.svc)}
 }
 
 func (w *watcher) lastMoved() time.Time {

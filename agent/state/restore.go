@@ -111,7 +111,7 @@ func (a *applier) restoreMove(t ferryman.Transition) error {
 		a.enterPhase(ferryman.RestoreReady)
 	case t.Kind == ferryman.MoveBackRestore && r.Node != "" && (!r.Committed() || r.Bootstrap && !a.s.Initialised):
 		a.retryRestore(t.Reason)
-	case t.Kind == ferryman.MoveEndRestore && !r.Committed() && t.Reason != "":
+	case t.Kind == ferryman.MoveEndRestore && (!r.Committed() && t.Reason != "" || r.In(ferryman.RestoreStarting) && t.Reason == ""):
 		a.finishRestore(t.Reason)
 	default:
 		return refuse("the restore is in phase %s", r.Phase)
@@ -256,6 +256,8 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 	case !r.Open() || st.Args.Backup.Restore != r.ID || st.ID < r.FirstStep:
 	case st.Op == ferryman.OpRestoreActivate && o.Done():
 		a.activated(st)
+	case st.Op == ferryman.OpRestoreActivate && result.Invalid && a.s.Primary.Epoch == 0 && !r.Bootstrap:
+		a.finishRestore(o.Reason) // an engine without a primary has refused, and is still serving
 	case st.Op != ferryman.OpRestoreCopy:
 	case o.Done() && result.Restored != nil:
 		r.Restored, r.Reason = result.Restored, ""

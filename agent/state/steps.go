@@ -161,9 +161,6 @@ func (a *applier) mayDisrupt(m ferryman.Member, st ferryman.Step) error {
 	if a.targetsPrimary(st) {
 		return refuse("the node is the primary")
 	}
-	if a.s.Restore.In(ferryman.RestoreActivating) && a.s.IsSuperseded(st.Node) {
-		return nil // its data are void, so it provides no service
-	}
 	return a.checkBudget(st.Node)
 }
 

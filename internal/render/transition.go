@@ -32,6 +32,12 @@ var transitions = map[ferryman.TransitionKind]string{
 	ferryman.MoveKeys:            "advance the key rotation",
 	ferryman.MoveEndNodeRequest:  "finish the restart or reinit of NODE",
 	ferryman.MoveRunSchedule:     "start the scheduled switchover to NODE",
+	ferryman.MoveBeginBootstrap:  "start restoring the first database",
+	ferryman.MovePlaceRestore:    "restore a copy on NODE",
+	ferryman.MoveFenceRestore:    "stop the writes on NODE for the restore",
+	ferryman.MoveCommitRestore:   "make the restored copy on NODE the cluster's database",
+	ferryman.MoveBackRestore:     "stop waiting for the restored copy on NODE",
+	ferryman.MoveEndRestore:      "finish the restore",
 	ferryman.MoveDropSchedule:    "skip the scheduled switchover",
 }
 

@@ -50,7 +50,7 @@ func (b *Board) Refresh() (ferryman.NodeStatus, <-chan struct{}) {
 // withoutRunner clears the fields whose significant changes the runner's sequence number covers.
 func withoutRunner(s ferryman.NodeStatus) ferryman.NodeStatus {
 	s.Services, s.Staged, s.Running, s.Outcomes = nil, nil, nil, nil
-	s.Seq = 0
+	s.Seq, s.Backup = 0, nil
 	return s
 }
 

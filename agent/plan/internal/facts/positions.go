@@ -127,7 +127,8 @@ func (c *Cluster) maxLag() ferryman.Bytes {
 func (c *Cluster) ExpectedReplica() string {
 	for _, n := range c.Nodes {
 		_, live := c.LiveInstance(n)
-		if live || n.Primary || n.Member.Witness || n.Member.Lost || len(n.Member.Services) == 0 {
+		if live || n.Primary || n.Member.Witness || n.Member.Lost || len(n.Member.Services) == 0 ||
+			c.State.IsSuperseded(n.ID()) {
 			continue
 		}
 		away := c.UnreachableFor(n)

@@ -35,14 +35,16 @@ func (c *Cluster) PrimaryUnhealthyFor() time.Duration {
 	return min(c.Now.Sub(downSince), c.Elapsed(c.State.Primary.Since))
 }
 
-// RoleChange returns "switchover" or "failover" if one is in progress, and otherwise "". The
-// result is also a wait code.
+// RoleChange returns "switchover", "failover" or "restore" if one is replacing the primary, and
+// otherwise "". The result is also a wait code.
 func (c *Cluster) RoleChange() string {
 	switch {
 	case c.State.Switchover != nil:
 		return "switchover"
 	case c.State.Failover != nil:
 		return "failover"
+	case c.State.Restore.BlocksWrites():
+		return "restore"
 	}
 	return ""
 }

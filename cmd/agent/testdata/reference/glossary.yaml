@@ -1,6 +1,9 @@
 # Descriptions for docs/reference/codes.md and exec.md. TestReference checks the names against the
 # code.
 waits:
+  backup: A backup, verification or expiry is due but cannot run yet, or a rollout is waiting for a backup.
+  backup-unsupported: The desired state has a backups block, but the engine cannot take backups.
+  restore: A restore is in progress, or is waiting for something.
   admit: A new node is waiting for the member that it replaces to leave.
   agent-lost: An agent is unreachable, but its database is still replicating. Restart the agent.
   backoff: A step failed and will be retried after a delay.

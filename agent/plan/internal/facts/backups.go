@@ -1,0 +1,70 @@
+package facts
+
+import (
+	"slices"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// BackupWorker is a service that can run backup and restore steps.
+type BackupWorker struct {
+	upgrade.Node // as if it ran only Service
+	Service      ferryman.ServiceStatus
+}
+
+// BackupTraits returns the engine's backup traits, or nil if no service has reported any.
+func (c *Cluster) BackupTraits() *ferryman.BackupTraits {
+	for i := range c.Serving {
+		for _, svc := range c.Serving[i].View.Status.Services {
+			if svc.Backups != nil {
+				return svc.Backups
+			}
+		}
+	}
+	return nil
+}
+
+// BackupWorkers returns the workers on active, reachable nodes, best first. Copying a database
+// loads the disk, so the primary comes last and the Raft leader, which renews its lease, next to
+// last.
+func (c *Cluster) BackupWorkers() (workers []BackupWorker) {
+	for _, n := range c.Serving {
+		if !n.View.Reachable || n.Suffrage == "" || n.Member.Want != ferryman.WantActive || c.IsUpdating(n.ID()) {
+			continue
+		}
+		for _, svc := range n.View.Status.Services {
+			if svc.Backups != nil && !svc.Spare {
+				workers = append(workers, BackupWorker{c.Unit(n, svc.Slot), svc})
+			}
+		}
+	}
+	slices.SortStableFunc(workers, func(a, b BackupWorker) int {
+		return slices.Compare([]int{rank(a.Primary), rank(a.Leader)}, []int{rank(b.Primary), rank(b.Leader)})
+	})
+	return workers
+}
+
+// BackupStepOn returns the open step in a node's backup lane, or nil.
+func (c *Cluster) BackupStepOn(node ferryman.NodeID) *ferryman.Step {
+	for st := range c.Steps.Open() {
+		if st.Node == node && st.Op.InBackupLane() {
+			return st
+		}
+	}
+	return nil
+}
+
+// RunsMixedVersions reports whether a database is being updated, or the databases differ in their
+// versions.
+func (c *Cluster) RunsMixedVersions() bool {
+	versions := map[string]bool{}
+	for _, n := range c.Serving {
+		for _, svc := range n.View.Status.Services {
+			if svc.Up() {
+				versions[svc.Launched.Version] = true
+			}
+		}
+	}
+	return len(versions) > 1 || c.AnyUpdating(ferryman.PartDatabase)
+}

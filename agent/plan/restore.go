@@ -1,0 +1,284 @@
+package plan
+
+import (
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// A restore makes a copy on one node while the cluster serves, fences the primary, commits an epoch
+// for the copy's node and activates the copy. Repair then starts it, restorePrimary promotes it,
+// and the other nodes are re-cloned as superseded. Its phase is stored in State.Restore.
+
+// restore is the restore in progress.
+type restore struct {
+	*ferryman.Restore
+	c    *facts.Cluster
+	node upgrade.Node // zero before the restore is placed, and if the node has left
+}
+
+func newRestore(c *facts.Cluster) restore {
+	r := restore{Restore: c.State.Restore, c: c}
+	r.node, _ = c.Node(r.Node)
+	return r
+}
+
+// runRestore advances the restore in progress.
+func runRestore(c *facts.Cluster, p *proposal) {
+	if !c.State.Restore.Open() {
+		return
+	}
+	r := newRestore(c)
+	if why := r.whyNodeIsGivenUp(); why != "" {
+		p.move(ferryman.Transition{Kind: ferryman.MoveBackRestore, Node: r.Node, Reason: why})
+		return
+	}
+	if restoreCommits(c) {
+		p.move(ferryman.Transition{Kind: ferryman.MoveCommitRestore, Node: r.Node})
+		return
+	}
+	switch r.Phase {
+	case ferryman.RestorePreparing:
+		r.prepare(p)
+	case ferryman.RestoreCopying:
+		r.copy(p)
+	case ferryman.RestoreReady:
+		r.beginFence(p)
+	case ferryman.RestoreFencing:
+		r.fence(p)
+	case ferryman.RestoreActivating:
+		r.activate(p)
+	case ferryman.RestoreStarting:
+		r.awaitPromotion(p)
+	}
+}
+
+// whyNodeIsGivenUp returns why the restore must stop relying on its node, or "". After the commit
+// only a bootstrap can do that, because the cluster then has no other data.
+func (r restore) whyNodeIsGivenUp() string {
+	c := r.c
+	switch {
+	case r.Node == "" || r.Committed() && (!r.Bootstrap || c.State.Initialised):
+		return ""
+	case r.node.ID() == "" || r.node.Member.Want == ferryman.WantLeaving:
+		return c.Name(r.Node) + " is leaving the cluster"
+	case !r.node.Settings.Promotable():
+		return r.node.Name() + " is never promoted (neverPromote or applyDelay in nodeSettings)"
+	case c.IsOverdue(r.node), r.In(ferryman.RestoreFencing) && c.UnreachableFor(r.node) >= facts.ReportGrace:
+		return r.node.Name() + " is unreachable"
+	case r.In(ferryman.RestoreFencing) && r.node.Member.Want != ferryman.WantActive:
+		return r.node.Name() + " is in maintenance"
+	}
+	return ""
+}
+
+// restoreCommits reports whether a restore is about to be committed, which ends any failover.
+func restoreCommits(c *facts.Cluster) bool {
+	if r := c.State.Restore; !r.In(ferryman.RestoreReady) && !r.In(ferryman.RestoreFencing) {
+		return false
+	}
+	r := newRestore(c)
+	if r.whyNodeIsGivenUp() != "" || r.whyNotReady() != nil {
+		return false
+	}
+	return c.State.Primary.Epoch == 0 || c.State.FencedForRestore()
+}
+
+// whyNotReady returns why the copy cannot take over now, or nil.
+func (r restore) whyNotReady() *ferryman.Wait {
+	c := r.c
+	halted := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartHalted
+	switch {
+	case !r.node.View.Reachable || r.node.Member.Want != ferryman.WantActive:
+		return wait("restore", r.Node, "the restore is waiting for %s, which has the copy: %s", r.node.Name(), r.node.Down)
+	case r.In(ferryman.RestoreFencing):
+		return nil
+	case c.State.Frozen != nil:
+		return wait("restore", "", "the restored copy is ready and will take over after `ferryman unfreeze`")
+	case c.AnyUpdating(ferryman.PartDatabase) && !halted, c.Updates()[r.Node].Part == ferryman.PartAgents:
+		return wait("restore", "", "the restored copy is ready and is waiting for a node update to finish")
+	}
+	return nil
+}
+
+// prepare has the primary archive its log, and then chooses the node that makes the copy.
+func (r restore) prepare(p *proposal) {
+	c := r.c
+	if delay := facts.Backoff(r.Failures) - c.Now.Sub(r.Since); r.Failures > 0 && delay > 0 {
+		p.wait("restore", r.Failed, "the restore has failed %s and will be retried in %s: %s",
+			facts.Count(r.Failures, "time"), delay.Round(time.Second), ferryman.Brief(r.Reason))
+		return
+	}
+	traits := c.BackupTraits()
+	if traits != nil && traits.CopyOnly && !r.Bootstrap {
+		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore,
+			Reason: "engine " + c.Engine + " can restore only into a directory; use `ferryman restore --into`"})
+		return
+	}
+	if pending := r.pendingArchive(); pending != nil && traits != nil && traits.PointInTime {
+		if p.add(pending.wait); pending.wait == nil {
+			p.step(pending.step)
+		}
+		return
+	}
+	workers := slices.DeleteFunc(c.BackupWorkers(), func(w facts.BackupWorker) bool {
+		goal, _ := goalFor(c, w.Service)
+		installed := upgrade.Selects(w.Service, goal.Target) && (!r.Bootstrap || w.Service.Up())
+		return !installed || traits.CopyOnly || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
+	})
+	if len(workers) == 0 {
+		p.wait("restore", r.Pinned, "the restore is waiting for a reachable node that can restore backups and "+
+			"may become the primary")
+		return
+	}
+	// The node becomes the primary, so the operator's preferences count before the load.
+	slices.SortStableFunc(workers, func(a, b facts.BackupWorker) int {
+		if a.Primary || b.Primary {
+			return 0
+		}
+		return b.Settings.FailoverPriority - a.Settings.FailoverPriority
+	})
+	w := chooseWorker(workers, r.Failures, r.Failed)
+	p.move(ferryman.Transition{Kind: ferryman.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
+}
+
+// pendingArchive returns what must happen for the primary's most recent log to be archived, or nil.
+// One attempt is made: the copy fails if the archive does not reach the target.
+func (r restore) pendingArchive() *preparation {
+	c, primary := r.c, r.c.State.Primary
+	if primary.Epoch == 0 || r.Target.Backup != "" || !c.State.WritesBackups() {
+		return nil
+	}
+	last := c.Steps.Attempts(primary.Node, "", ferryman.OpBackupPrepare, r.FirstStep).Last()
+	workers := c.BackupWorkers()
+	i := slices.IndexFunc(workers, func(w facts.BackupWorker) bool { return w.Primary })
+	switch {
+	case last != nil && !last.Open():
+		return nil
+	case last == nil && i >= 0 && c.PrimaryHealthy() && !c.State.IsSuperseded(primary.Node):
+		st := backupStep(c, ferryman.OpBackupPrepare, workers[i], ferryman.BackupArgs{Restore: r.ID})
+		st.Deadline = minuteDeadline
+		return &preparation{step: st}
+	case last == nil && c.Elapsed(r.Since) >= facts.ReportGrace+facts.Backoff(r.Failures):
+		return nil // the primary has failed, which may be the reason for the restore
+	}
+	return &preparation{wait: wait("restore", primary.Node,
+		"the restore is waiting for %s to archive its latest changes", c.PrimaryName())}
+}
+
+// step returns a step of the restore on its node.
+func (r restore) step(op ferryman.Op) ferryman.Step {
+	w := facts.BackupWorker{Node: r.node}
+	w.Service.Slot = r.Slot
+	st := backupStep(r.c, op, w, ferryman.BackupArgs{Restore: r.ID, Target: r.Target, Bootstrap: r.Bootstrap})
+	st.Args.From = ""
+	return st
+}
+
+// copy proposes the one step of its phase, whose outcome ends the phase.
+func (r restore) copy(p *proposal) {
+	p.wait("restore", r.Node, "%s is restoring a copy to %s", r.node.Name(), r.Target)
+	if !r.c.Steps.IsRunning(ferryman.OpRestoreCopy) {
+		st := r.step(ferryman.OpRestoreCopy)
+		st.Attempt = r.Failures + 1
+		p.step(st)
+	}
+}
+
+// beginFence stops the primary's writes only when nothing is known to stand in the copy's way.
+func (r restore) beginFence(p *proposal) {
+	c := r.c
+	switch w := r.whyNotReady(); {
+	case w != nil:
+		p.add(w)
+	case c.RoleChange() != "":
+		p.wait("restore", "", "the restored copy is ready and is waiting for the %s", c.RoleChange())
+	case !c.PrimaryReachable():
+		p.wait("restore", c.State.Primary.Node, "the restored copy is ready, but the primary %s is unreachable and may "+
+			"still accept writes; bring it back, or make sure that it is down and run `ferryman failover --primary-is-dead`",
+			c.PrimaryName())
+	case !r.node.View.CaughtUp:
+		p.wait("restore", r.Node, "the restored copy is ready and is waiting for the agent on %s to catch up", r.node.Name())
+	default:
+		p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
+	}
+}
+
+// fence asks the primary to stop its writes, and kills it if that fails. A clean stop lets it
+// archive its last changes, so that the restore can be undone by another.
+func (r restore) fence(p *proposal) {
+	c, primary, svc := r.c, r.c.State.Primary, r.c.PrimaryService()
+	attempts := c.Steps.Attempts(primary.Node, primary.Slot, ferryman.OpFence, r.FirstStep)
+	p.wait("restore", primary.Node, "the restore is fencing the primary %s", c.PrimaryName())
+	switch last := attempts.Last(); {
+	case c.State.Failover != nil, !c.PrimaryReachable(), attempts.AnyDone(), last != nil && last.Open():
+	case len(attempts) >= facts.MaxAttempts:
+		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore,
+			Reason: "the primary " + c.PrimaryName() + " could not be fenced: " + attempts.LastReason()})
+	default:
+		st := ferryman.Step{
+			Op: ferryman.OpFence, Node: primary.Node, Service: primary.Slot, Attempt: len(attempts) + 1,
+			Args:     ferryman.Args{Epoch: primary.Epoch, Kill: last != nil || !svc.Instance.Running},
+			Deadline: c.Policy.WriteBudget,
+		}
+		if svc.Traits.FenceStops {
+			st.Deadline = max(st.Deadline, c.Policy.SwitchoverTimeout)
+		}
+		p.step(st)
+	}
+}
+
+// activate retries until the copy has replaced the node's data.
+func (r restore) activate(p *proposal) {
+	if !r.node.View.Reachable {
+		r.reportLostNode(p)
+		return
+	}
+	st := r.step(ferryman.OpRestoreActivate)
+	st.Service = r.Slot
+	p.attempt(r.c, st, r.FirstStep)
+}
+
+func (r restore) reportLostNode(p *proposal) {
+	advice := "; if it is lost, run `ferryman restore` again"
+	if r.Bootstrap {
+		advice = ""
+	}
+	p.wait("restore", r.Node, "the restore has been committed and is waiting for %s, which is unreachable%s",
+		r.c.Name(r.Node), advice)
+}
+
+// awaitPromotion ends a restore whose promotion succeeded without reporting its outcome.
+func (r restore) awaitPromotion(p *proposal) {
+	c, in := r.c, r.c.PrimaryService().Instance
+	switch {
+	case !r.node.View.Reachable:
+		r.reportLostNode(p)
+	case in.Running && in.Writable && in.Epoch == c.State.Primary.Epoch && !c.Steps.IsBecomingWritable(r.Node):
+		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore, Node: r.Node})
+	default:
+		p.wait("restore", r.Node, "the restored database on %s is starting", r.node.Name())
+	}
+}
+
+// restoreHoldsServices reports whether repair and the primary's rule must leave the databases
+// alone, because a restore is about to replace their data.
+func restoreHoldsServices(c *facts.Cluster) bool {
+	r := c.State.Restore
+	return c.SinglePrimary && (r.In(ferryman.RestoreActivating) || r.In(ferryman.RestoreFencing) && c.State.Failover == nil)
+}
+
+// discardLeftovers removes the copies of abandoned restores.
+func discardLeftovers(c *facts.Cluster, p *proposal) {
+	if len(c.State.Backups.Leftovers) == 0 {
+		return
+	}
+	for _, w := range c.BackupWorkers() {
+		if slices.Contains(c.State.Backups.Leftovers, w.ID()) && c.BackupStepOn(w.ID()) == nil {
+			p.attempt(c, backupStep(c, ferryman.OpRestoreDiscard, w, ferryman.BackupArgs{}), 0)
+		}
+	}
+}

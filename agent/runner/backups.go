@@ -1,0 +1,315 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// maxBackupNotes limits the notes of one step, because each becomes an event.
+const maxBackupNotes = 8
+
+// backupLane lets one backup or restore step at a time use the engines, and holds its progress.
+type backupLane struct {
+	// turn is held for as long as the engine works, which can be longer than the step.
+	turn chan struct{}
+
+	mu       sync.Mutex
+	progress *ferryman.BackupProgress
+}
+
+// show publishes the progress of a step with the next status, and reports whether it has changed.
+func (l *backupLane) show(p ferryman.BackupProgress) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	changed := l.progress == nil || *l.progress != p
+	l.progress = &p
+	return changed
+}
+
+// shown returns the latest progress if its step is among the running ones.
+func (l *backupLane) shown(running map[uint64]*attempt) *ferryman.BackupProgress {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.progress == nil || running[l.progress.Step] == nil {
+		return nil
+	}
+	return l.progress
+}
+
+// backup runs a backup or restore step. The step fails if it makes no progress for its deadline,
+// even if the engine does not return, as on a hung network file system.
+func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
+	w, job, err := r.backupJob(s)
+	if err != nil {
+		return effect{}, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	limit := cmp.Or(s.Deadline, ferryman.DefaultStepDeadline).Std()
+	stall := time.AfterFunc(limit, func() { cancel(fmt.Errorf("the step made no progress for %s", limit)) })
+	defer stall.Stop()
+	job.Progress = func(work ferryman.Work) {
+		if ctx.Err() == nil && r.lane.show(ferryman.BackupProgress{Step: s.ID, Work: work}) {
+			stall.Reset(limit)
+		}
+	}
+	select {
+	case r.lane.turn <- struct{}{}:
+	case <-ctx.Done():
+		return effect{}, fmt.Errorf("%w, because an earlier backup step has not returned; "+
+			"check whether the repository's storage hangs", context.Cause(ctx))
+	}
+
+	var result ferryman.Result
+	done := make(chan error, 1)
+	r.work.Go(func() {
+		defer func() { <-r.lane.turn }()
+		var err error
+		result, err = w.runBackupOp(ctx, s, job)
+		done <- err
+	})
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		return effect{}, context.Cause(ctx)
+	}
+	if err != nil && ctx.Err() != nil {
+		return effect{}, context.Cause(ctx)
+	}
+	return effect{result: result}, err
+}
+
+// backupJob returns the service of a backup step and the arguments that all engine calls share.
+func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error) {
+	job := dbhooks.BackupJob{Primary: s.Args.From, Epoch: s.Args.Epoch}
+	args := s.Args.Backup
+	if args == nil {
+		return nil, job, fmt.Errorf("%w: the %s step has no backup arguments", ferryman.ErrInvalid, s.Op)
+	}
+	w := r.watcher(args.Service)
+	if w == nil || w.svc.Backups == nil || r.deps.Repository == nil {
+		return nil, job, fmt.Errorf("backups of service %q: %w on this node", args.Service, ferryman.ErrUnsupported)
+	}
+	var err error
+	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {
+		return nil, job, err
+	}
+	selected := r.journal.selection(w.svc.Slot)
+	job.Parameters, job.Full, job.Restore = selected.Selected.Parameters, args.Full, args.Restore
+	if version := selected.Selected.Version; version != "" {
+		release, err := r.find(w.svc.Service.Engine, version, selected.Digest)
+		if err != nil {
+			return nil, job, err
+		}
+		job.Home = release.Path
+	}
+	if dial := r.deps.DialBackup; dial != nil {
+		job.Dial = func(ctx context.Context, address string) (io.ReadWriteCloser, error) { return dial(ctx, s, address) }
+	}
+	return w, job, nil
+}
+
+// ServeBackup has the engine serve a stream for another node's step. The caller must have checked
+// that the step is committed and open, and that the stream comes from its node.
+func (r *Runner) ServeBackup(ctx context.Context, s ferryman.Step, stream io.ReadWriter) error {
+	w, job, err := r.backupJob(s)
+	if err != nil {
+		return err
+	}
+	server, ok := w.svc.Backups.(dbhooks.BackupServer)
+	if !ok {
+		return fmt.Errorf("serving another node's backup: %w by this engine", ferryman.ErrUnsupported)
+	}
+	job.Dial = nil
+	return server.ServeBackup(ctx, job, stream)
+}
+
+// runBackupOp makes the engine calls of one step. The result is meaningful even after an error.
+func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.BackupJob) (ferryman.Result, error) {
+	var mu sync.Mutex
+	var notes []string
+	job.Note = func(note string) {
+		mu.Lock()
+		defer mu.Unlock()
+		if len(notes) < maxBackupNotes {
+			notes = append(notes, ferryman.LastLines(note, maxReason/4))
+		}
+	}
+	e, out := w.svc.Backups, &ferryman.BackupResult{}
+	var setAside string
+	var err error
+	switch s.Op {
+	case ferryman.OpBackupPrepare:
+		err = e.PrepareBackups(ctx, job)
+	case ferryman.OpBackupCreate:
+		out.Backup, err = e.CreateBackup(ctx, job)
+	case ferryman.OpBackupExpire:
+		err = expireBackups(ctx, e, job, *s.Args.Backup)
+	case ferryman.OpBackupVerify:
+		err = verifyBackup(ctx, e, job, out)
+	case ferryman.OpRestoreCopy:
+		err = restoreCopy(ctx, e, job, s.Args.Backup.Target, out)
+	case ferryman.OpRestoreActivate:
+		setAside, err = w.activateRestore(ctx, job)
+	case ferryman.OpRestoreDiscard:
+		err = e.DiscardRestore(ctx, job)
+	default:
+		err = fmt.Errorf("%s: this agent version does not know this operation: %w", s.Op, ferryman.ErrUnsupported)
+	}
+	changes := s.Op == ferryman.OpBackupPrepare || s.Op == ferryman.OpBackupCreate || s.Op == ferryman.OpBackupExpire
+	if err == nil && changes {
+		err = readCatalog(ctx, e, job, out)
+	}
+	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid)
+	mu.Lock()
+	defer mu.Unlock()
+	return ferryman.Result{Backup: out, SetAside: setAside, Notes: notes}, err
+}
+
+// readCatalog adds the repository's content to out, and checks that it has out's backup.
+func readCatalog(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *ferryman.BackupResult) error {
+	catalog, err := e.ListBackups(ctx, job)
+	if err != nil {
+		return err
+	}
+	if out.Backup != "" && catalog.Index(out.Backup) < 0 {
+		return fmt.Errorf("backup %s was reported as complete, but the repository does not list it", out.Backup)
+	}
+	catalog = catalog.Trimmed()
+	catalog.Gap = ferryman.LastLines(catalog.Gap, maxReason/4)
+	out.Catalog = &catalog
+	return nil
+}
+
+// expireBackups decides by the whole catalog, of which the leader knows only the newest part.
+func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, args ferryman.BackupArgs) error {
+	catalog, err := e.ListBackups(ctx, job)
+	if err != nil || catalog.Newest() == nil {
+		return err
+	}
+	n := catalog.Expired(args.Cutoff, cmp.Or(args.Keep, catalog.Newest().ID))
+	if n == 0 {
+		return nil
+	}
+	job.Expired, job.Backup = catalog.Backups[:n], catalog.Backups[n]
+	return e.ExpireBackups(ctx, job)
+}
+
+func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *ferryman.BackupResult) error {
+	job, err := PlanRestore(ctx, e, job, ferryman.RestoreTarget{})
+	if err != nil {
+		return err
+	}
+	out.Backup = job.Backup.ID
+	point, err := e.VerifyBackup(ctx, job)
+	if err != nil {
+		return fmt.Errorf("backup %s: %w", out.Backup, err)
+	}
+	point.Backup = cmp.Or(point.Backup, out.Backup)
+	out.Restored = &point
+	return nil
+}
+
+func restoreCopy(
+	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
+	out *ferryman.BackupResult,
+) error {
+	job, err := PlanRestore(ctx, e, job, target)
+	if err != nil {
+		return err
+	}
+	out.Backup = job.Backup.ID
+	point, err := e.RestoreBackup(ctx, job)
+	if err != nil {
+		return fmt.Errorf("backup %s: %w", out.Backup, err)
+	}
+	point.Backup = cmp.Or(point.Backup, out.Backup)
+	out.Restored = &point
+	return nil
+}
+
+// PlanRestore reads the repository's catalog and completes job for a restore to target. It fails if
+// the repository cannot reach the target.
+func PlanRestore(
+	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
+) (dbhooks.BackupJob, error) {
+	catalog, err := e.ListBackups(ctx, job)
+	if err != nil {
+		return job, err
+	}
+	if job.Backup, err = catalog.Base(target, e.BackupTraits().PointInTime); err != nil {
+		return job, err
+	}
+	job.Target = target
+	if n := len(catalog.Ranges); n > 0 && target == (ferryman.RestoreTarget{}) {
+		job.Reach = catalog.Ranges[n-1].End
+	}
+	return job, nil
+}
+
+// activateRestore stops the server of an engine with one primary and swaps its data. There is no
+// checkpoint that could refuse the stop: the operator has chosen to replace these data.
+func (w *watcher) activateRestore(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
+	if w.svc.Engine.Traits().Primaries != 1 {
+		return w.svc.Backups.ActivateRestore(ctx, job)
+	}
+	if err := w.r.deps.Units.Stop(ctx, w.svc.Unit); err != nil {
+		return "", fmt.Errorf("stop unit %s: %w", w.svc.Unit, err)
+	}
+	now, err := w.look(ctx)
+	if err != nil {
+		return "", err
+	}
+	if now.Up() {
+		return "", fmt.Errorf("cannot replace the data of %s, because its server is still running after unit %s was "+
+			"stopped; stop it, and check whether something else restarts it", w.svc.Slot, w.svc.Unit)
+	}
+	if setAside, err = w.svc.Backups.ActivateRestore(ctx, job); err == nil {
+		w.forgetData()
+	}
+	return setAside, err
+}
+
+// forgetData drops what the watcher remembers of data that have been replaced.
+func (w *watcher) forgetData() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.place = ferryman.Place{}
+	w.instance.Initialised, w.instance.History, w.instance.Position, w.instance.Before = true, "", 0, nil
+}
+
+// backupTraits returns nil if the service cannot be backed up.
+func backupTraits(s Service) *ferryman.BackupTraits {
+	if s.Backups == nil {
+		return nil
+	}
+	traits := s.Backups.BackupTraits()
+	return &traits
+}
+
+// lastingArchive returns a without the fields that change constantly.
+func lastingArchive(a *ferryman.ArchiveStatus) *ferryman.ArchiveStatus {
+	if a == nil {
+		return nil
+	}
+	return &ferryman.ArchiveStatus{Error: a.Error, Dropped: a.Dropped}
+}
+
+// dropCatalogs removes the catalogs from recorded outcomes. They are large, and the leader has read
+// each before it plans the node's next backup step.
+func (b *book) dropCatalogs() {
+	for i := range b.Entries {
+		if result := &b.Entries[i].Outcome.Result; result.Backup != nil && result.Backup.Catalog != nil {
+			small := *result.Backup
+			small.Catalog, result.Backup = nil, &small
+		}
+	}
+}
