@@ -42,6 +42,10 @@ var folders = []struct {
 		"dbhooks/demodb", "dbhooks/exec", "dbhooks/postgres", "dbhooks/redis", "internal/engine",
 	}},
 
+	{"internal/s3test", []string{"demo/port"}},
+	{"internal/backupstore", []string{"."}},
+	{"internal/backupstore/s3", []string{"internal/backupstore"}},
+
 	{"systemd", nil},
 	{"systemd/fake", []string{"systemd"}},
 
@@ -157,6 +161,7 @@ var folders = []struct {
 // modules says which folders may import each module of others. Tests may import any that is listed.
 // docs/decisions/0001-dependencies.md has the same modules, and why each is there.
 var modules = map[string][]string{
+	"filippo.io/age":                            {"internal/backupstore"},
 	"github.com/Jille/raft-grpc-transport":      {"agent/cluster"},
 	"github.com/anishathalye/porcupine":         nil, // end-to-end tests
 	"github.com/coreos/go-systemd/v22":          {"systemd"},
@@ -168,7 +173,8 @@ var modules = map[string][]string{
 	"github.com/hashicorp/raft-boltdb/v2":       {"agent/cluster"},
 	"github.com/jackc/pgx/v5":                   {"dbhooks/postgres", "test/internal/harness"},
 	"golang.org/x/text":                         {"dbhooks/postgres"},
-	"github.com/klauspost/compress":             {"upgrade/install"},
+	"github.com/klauspost/compress":             {"internal/backupstore", "upgrade/install"},
+	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry"},
 	"github.com/prometheus/procfs":              {"internal/proc"},
 	"github.com/redis/go-redis/v9":              {"dbhooks/redis", "test/internal/harness"},

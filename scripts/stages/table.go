@@ -121,6 +121,8 @@ var table = []stage{
 	{name: "clients find the primary", seconds: 40, suite: e2eIsolated,
 		tests: "ClientsFindThePrimary", needs: "redis redis-clients",
 		covers: "agent/sentinel/ agent/guard/ internal/endpoints/ configs/haproxy test/e2e/clients"},
+	{name: "backup stores", seconds: 40, suite: suite{packages: "./internal/backupstore"}, needs: "s3",
+		covers: "internal/backupstore/ internal/s3test/"},
 	{name: "alert rules", seconds: 10, suite: suite{packages: "./agent/telemetry"},
 		tests: "Promtool", needs: "apt=prometheus", covers: "agent/telemetry/ configs/"},
 	{name: "packages", seconds: 60, suite: suite{packages: "./packaging"},

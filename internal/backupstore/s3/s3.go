@@ -1,0 +1,266 @@
+// Package s3 implements backupstore.Store for S3 and compatible services. It is a package of its
+// own so that only programs that need the client library link it.
+//
+// The client contacts only the configured endpoint, with the configured keys. It uses no proxy, no
+// credentials from the environment and no instance metadata.
+package s3
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"ferryman/internal/backupstore"
+)
+
+const (
+	// An upload has at most 10,000 parts, and buffers `parallel` of them. Files of up to 62 GiB use
+	// the smallest size.
+	minPartSize = 8 << 20
+	maxParts    = 8000
+	parallel    = 2
+
+	// stallTimeout is how long a connection may make no progress.
+	stallTimeout = time.Minute
+	attempts     = 5
+)
+
+// Config locates a repository. Endpoint, Region, Bucket and both keys are required.
+type Config struct {
+	Endpoint string // http:// or https:// and a host, optionally with a port
+	Region   string
+	Bucket   string
+	Prefix   string
+	// VirtualHost puts the bucket into the host name instead of the path.
+	VirtualHost bool
+	// CAFile replaces the system's certificate authorities.
+	CAFile string
+
+	AccessKeyID     string
+	SecretAccessKey string
+}
+
+// Store is a folder in a bucket.
+type Store struct {
+	client    *minio.Client
+	transport *http.Transport
+	bucket    string
+	prefix    string // empty, or ends in a slash
+}
+
+// New returns a store without contacting the service. The caller must close it.
+func New(cfg Config) (*Store, error) {
+	endpoint, err := url.Parse(cfg.Endpoint)
+	switch {
+	case err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" ||
+		endpoint.User != nil || strings.Trim(endpoint.Path, "/") != "":
+		return nil, errors.New("the S3 endpoint must have the form https://HOST or https://HOST:PORT")
+	case cfg.Region == "" || cfg.Bucket == "":
+		return nil, errors.New("the S3 region and bucket must be set")
+	case cfg.AccessKeyID == "" || cfg.SecretAccessKey == "":
+		return nil, errors.New("the S3 access key ID and secret access key must be set")
+	}
+	s := &Store{bucket: cfg.Bucket, prefix: strings.TrimLeft(path.Clean("/"+cfg.Prefix)+"/", "/")}
+	if s.transport, err = newTransport(cfg.CAFile); err != nil {
+		return nil, err
+	}
+	lookup := minio.BucketLookupPath
+	if cfg.VirtualHost {
+		lookup = minio.BucketLookupDNS
+	}
+	s.client, err = minio.New(endpoint.Host, &minio.Options{
+		Creds:  credentials.NewStaticV4(cfg.AccessKeyID, cfg.SecretAccessKey, ""),
+		Secure: endpoint.Scheme == "https", Region: cfg.Region, BucketLookup: lookup,
+		Transport: s.transport, MaxRetries: attempts,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("invalid S3 endpoint: %w", err)
+	}
+	s.client.SetS3EnableDualstack(false) // would replace Amazon's host names
+	return s, nil
+}
+
+func newTransport(caFile string) (*http.Transport, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if caFile != "" {
+		pem, err := os.ReadFile(caFile)
+		if err != nil {
+			return nil, fmt.Errorf("cannot read the CA of the S3 endpoint: %w", err)
+		}
+		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("%s contains no PEM certificate", caFile)
+		}
+	}
+	dialer := net.Dialer{Timeout: 10 * time.Second}
+	return &http.Transport{
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := dialer.DialContext(ctx, network, address)
+			if err != nil {
+				return nil, err
+			}
+			return stallConn{conn}, nil
+		},
+		TLSClientConfig: config, DisableCompression: true, IdleConnTimeout: stallTimeout / 2,
+	}, nil
+}
+
+// stallConn fails when neither direction has made progress for stallTimeout. A deadline for a whole
+// request would depend on the size of the object.
+type stallConn struct{ net.Conn }
+
+func (c stallConn) Read(p []byte) (int, error) {
+	_ = c.SetDeadline(time.Now().Add(stallTimeout)) // fails only if Read does too
+	return c.Conn.Read(p)
+}
+
+func (c stallConn) Write(p []byte) (int, error) {
+	_ = c.SetDeadline(time.Now().Add(stallTimeout))
+	return c.Conn.Write(p)
+}
+
+// Close closes idle connections.
+func (s *Store) Close() error {
+	s.transport.CloseIdleConnections()
+	return nil
+}
+
+// String returns the location as an s3:// URL.
+func (s *Store) String() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
+
+// Put implements backupstore.Store.
+func (s *Store) Put(ctx context.Context, name string, content io.Reader, size int64) error {
+	partSize := max(minPartSize, size/maxParts)
+	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, strictReader{content}, -1, minio.PutObjectOptions{
+		PartSize: uint64(partSize), ConcurrentStreamParts: true, NumThreads: parallel,
+		SendContentMd5: true, // buckets with object lock require a checksum
+	})
+	return s.explain(err)
+}
+
+// strictReader hides the identity of errors. The library takes io.ErrUnexpectedEOF for the end of
+// the content, and would store a truncated object.
+type strictReader struct{ r io.Reader }
+
+func (r strictReader) Read(p []byte) (int, error) {
+	n, err := r.r.Read(p)
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		err = errors.New(err.Error())
+	}
+	return n, err
+}
+
+// Create implements backupstore.Store.
+func (s *Store) Create(ctx context.Context, name string, content []byte) error {
+	// Some services ignore or reject the condition below, so look first.
+	body, err := s.Get(ctx, name)
+	if err == nil {
+		body.Close()
+		return fmt.Errorf("%s: %w", name, fs.ErrExist)
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	put := func(options minio.PutObjectOptions) error {
+		options.SendContentMd5 = true
+		_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(content),
+			int64(len(content)), options)
+		return err
+	}
+	var ifAbsent minio.PutObjectOptions
+	ifAbsent.SetMatchETagExcept("*")
+	switch err = put(ifAbsent); minio.ToErrorResponse(err).StatusCode {
+	case http.StatusPreconditionFailed:
+		return fmt.Errorf("%s: %w", name, fs.ErrExist)
+	case http.StatusNotImplemented:
+		err = put(minio.PutObjectOptions{})
+	}
+	return s.explain(err)
+}
+
+// Get implements backupstore.Store.
+func (s *Store) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	body, _, _, err := minio.Core{Client: s.client}.GetObject(ctx, s.bucket, s.prefix+name, minio.GetObjectOptions{})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+		return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
+	}
+	return body, s.explain(err)
+}
+
+// List implements backupstore.Store.
+func (s *Store) List(ctx context.Context, folder string) ([]backupstore.Object, error) {
+	var objects []backupstore.Object
+	options := minio.ListObjectsOptions{Prefix: s.prefix + folder + "/", Recursive: true}
+	for o := range s.client.ListObjectsIter(ctx, s.bucket, options) {
+		if o.Err != nil {
+			return nil, s.explain(o.Err)
+		}
+		if !strings.HasSuffix(o.Key, "/") { // some services list folders too
+			name := strings.TrimPrefix(o.Key, s.prefix)
+			objects = append(objects, backupstore.Object{Name: name, Size: o.Size})
+		}
+	}
+	return objects, ctx.Err() // a canceled listing ends without an error
+}
+
+// Remove implements backupstore.Store.
+func (s *Store) Remove(ctx context.Context, name string) error {
+	err := s.client.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+		return nil
+	}
+	return s.explain(err)
+}
+
+// AbortUploads implements backupstore.Store. It handles up to 1,000 uploads per call.
+func (s *Store) AbortUploads(ctx context.Context, folder string, abandoned func(string) bool) error {
+	core, prefix := minio.Core{Client: s.client}, s.prefix+folder+"/"
+	list, err := core.ListMultipartUploads(ctx, s.bucket, prefix, "", "", "", 1000)
+	if err != nil {
+		return s.explain(err)
+	}
+	for _, upload := range list.Uploads {
+		if !strings.HasPrefix(upload.Key, prefix) || !abandoned(path.Dir(upload.Key[len(s.prefix):])) {
+			continue
+		}
+		err := core.AbortMultipartUpload(ctx, s.bucket, upload.Key, upload.UploadID)
+		if err != nil && minio.ToErrorResponse(err).Code != minio.NoSuchUpload {
+			return s.explain(err)
+		}
+	}
+	return nil
+}
+
+// explain adds the remedy to the errors that a wrong setting causes.
+func (s *Store) explain(err error) error {
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return fmt.Errorf("%w; check the endpoint's host name and the CA file", err)
+	}
+	switch code := minio.ToErrorResponse(err).Code; code {
+	case "InvalidAccessKeyId", "SignatureDoesNotMatch":
+		return fmt.Errorf("the S3 service rejected the keys (%s); check the access key ID and the secret "+
+			"access key", code)
+	case "AccessDenied":
+		return fmt.Errorf("the S3 service denied access (%s); allow the key to list the bucket and to "+
+			"read, write and delete objects in %s", code, s)
+	case "NoSuchBucket":
+		return fmt.Errorf("bucket %s does not exist; create it first", s.bucket)
+	}
+	return err
+}
+
+var _ backupstore.Store = (*Store)(nil)
