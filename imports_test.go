@@ -45,6 +45,7 @@ var folders = []struct {
 	{"internal/s3test", []string{"demo/port"}},
 	{"internal/backupstore", []string{"."}},
 	{"internal/backupstore/s3", []string{"internal/backupstore"}},
+	{"internal/nativebackup", []string{".", "dbhooks", "internal/backupstore", "internal/backupstore/s3"}},
 
 	{"systemd", nil},
 	{"systemd/fake", []string{"systemd"}},
@@ -131,7 +132,7 @@ var folders = []struct {
 		"internal/hooknotify", "internal/launcher", "internal/leasing", "internal/liveness",
 		"internal/membership", "internal/observe", "internal/peers", "internal/recovery", "internal/resume",
 		"internal/shutdown", "internal/statusboard", "internal/trust", "internal/wait", "systemd",
-		"upgrade/install",
+		"internal/nativebackup", "upgrade/install",
 	}},
 
 	{"apiserver", []string{".", "agent/source"}},

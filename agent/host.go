@@ -14,6 +14,7 @@ import (
 	"ferryman/internal/database"
 	"ferryman/internal/guardctl"
 	"ferryman/internal/launcher"
+	"ferryman/internal/nativebackup"
 	"ferryman/systemd"
 	"ferryman/upgrade/install"
 )
@@ -70,6 +71,7 @@ func openHost(
 		if err != nil {
 			return h, err
 		}
+		s.Backups = nativebackup.For(s.Engine, db.Engine, database.BackupWorkDir(cfg, db))
 		h.services, traits = append(h.services, s), append(traits, s.Engine.Traits())
 		sharesEngine := func(o config.Database) bool { return o.Slot != db.Slot && o.Engine == db.Engine }
 		if slices.ContainsFunc(all, sharesEngine) {

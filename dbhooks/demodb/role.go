@@ -252,7 +252,7 @@ func (s *server) clone(ctx context.Context, from string, force bool) (response, 
 		s.stopFollow()
 	}
 	incoming := filepath.Join(s.dir, fmt.Sprintf("incoming-%d", time.Now().UnixNano()))
-	if err := s.copyLog(ctx, from, incoming); err != nil {
+	if err := copyLog(ctx, from, s.name, incoming); err != nil {
 		return response{}, errors.Join(fmt.Errorf("clone from %s: %w", from, err), os.RemoveAll(incoming))
 	}
 	res, err := s.replaceData(incoming)
@@ -263,8 +263,8 @@ func (s *server) clone(ctx context.Context, from string, force bool) (response, 
 }
 
 // copyLog copies the source's log, up to its current end, into a new directory.
-func (s *server) copyLog(ctx context.Context, from, dir string) error {
-	conn, r, res, err := openStream(ctx, from, request{Op: "copy", Name: s.name})
+func copyLog(ctx context.Context, from, name, dir string) error {
+	conn, r, res, err := openStream(ctx, from, request{Op: "copy", Name: name})
 	if err != nil {
 		return err
 	}
@@ -304,7 +304,7 @@ func (s *server) replaceData(incoming string) (response, error) {
 	db := filepath.Join(s.dir, "db")
 	aside := ""
 	if s.journal.last() > 0 {
-		aside = filepath.Join(s.dir, "set-aside-"+time.Now().UTC().Format("20060102T150405.000000000Z"))
+		aside = asidePath(s.dir)
 		if err := os.Rename(db, aside); err != nil {
 			return res, err
 		}

@@ -34,6 +34,10 @@
 // several times could promote a server that restarted between two of those calls. The call that
 // enables writes must therefore check the epoch and the fence inside the database.
 //
+// A program whose traits include "snapshots": true supports backups. It is also called with
+// create-snapshot, check-snapshot and install-snapshot, which are the methods of
+// dbhooks.Snapshotter for the directory FERRYMAN_SNAPSHOT_DIR. See docs/exec.md.
+//
 // See configs/exec for an example. `ferryman engine check` runs the conformance tests against a
 // program.
 package exec

@@ -21,14 +21,21 @@ type Engine struct {
 	cfg    dbhooks.Config
 	hook   string
 	traits ferryman.Traits
+	// backups reports that the program implements the operations in snapshot.go.
+	backups bool
 }
 
 // New returns an engine for the program at the path hook, after querying its traits.
 func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) {
 	e := &Engine{cfg: cfg, hook: hook}
-	if err := e.call(ctx, "traits", ferryman.Args{}, nil, &e.traits); err != nil {
+	var traits struct {
+		ferryman.Traits
+		Snapshots bool `json:"snapshots"`
+	}
+	if err := e.call(ctx, "traits", ferryman.Args{}, nil, &traits); err != nil {
 		return nil, fmt.Errorf("engine exec: %w", err)
 	}
+	e.traits, e.backups = traits.Traits, traits.Snapshots
 	for _, op := range e.traits.Ops {
 		if !op.ByEngine() {
 			return nil, fmt.Errorf("engine exec: the traits printed by program %s are rejected: %w: %q is "+

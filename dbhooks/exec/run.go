@@ -31,6 +31,7 @@ const (
 	exitUnsupported = 2
 	exitEpoch       = 4
 	exitDiverged    = 5
+	exitDamaged     = 65 // EX_DATAERR; only from check-snapshot
 	exitTryAgain    = 75
 	exitTimedOut    = 124 // of timeout(1)
 )

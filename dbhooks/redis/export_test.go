@@ -37,3 +37,6 @@ func Renew(e *Engine) {
 	defer e.mu.Unlock()
 	e.looks.client.made = time.Time{}
 }
+
+// ScanSnapshot checks an RDB file as a host without spare memory does.
+var ScanSnapshot = scanSnapshot

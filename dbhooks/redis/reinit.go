@@ -31,31 +31,40 @@ func (e *server) detach(ctx context.Context) error {
 // preserveFiles is a forced clone of a server that cannot start, for example with a corrupt AOF.
 // It moves the data files away. The server then starts empty and is cloned like a new one.
 func (e *Engine) preserveFiles(ctx context.Context, from string) (ferryman.Result, error) {
-	var result ferryman.Result
-	st, err := e.load()
-	if err != nil {
-		return result, err
-	}
 	if _, err := e.source(ctx, from); err != nil {
-		return result, err
-	}
-	empty := st
-	empty.Initialised, empty.Primary, empty.RunID = false, false, "stopped"
-	if err := errors.Join(dbhooks.ReplaceMarker(e.cfg.Dir, st, empty), e.forget()); err != nil {
-		return result, err
-	}
-	if !e.hasFiles() {
-		return result, nil
-	}
-	result.SetAside = filepath.Join(e.cfg.Dir, asidePrefix+time.Now().UTC().Format(asideTime))
-	if err := os.Mkdir(result.SetAside, 0o700); err != nil {
 		return ferryman.Result{}, err
 	}
+	setAside, err := e.vacate()
+	return ferryman.Result{SetAside: setAside}, err
+}
+
+// stoppedRunID is the RunID of a state that was saved while no server ran.
+const stoppedRunID = "stopped"
+
+// vacate marks a stopped server as empty, and moves its data files into a new directory. It returns
+// that directory, or "" if there were no files.
+func (e *Engine) vacate() (setAside string, err error) {
+	st, err := e.load()
+	if err != nil {
+		return "", err
+	}
+	empty := st
+	empty.Initialised, empty.Primary, empty.RunID = false, false, stoppedRunID
+	if err := errors.Join(dbhooks.ReplaceMarker(e.cfg.Dir, st, empty), e.forget()); err != nil {
+		return "", err
+	}
+	if !e.hasFiles() {
+		return "", nil
+	}
+	setAside = filepath.Join(e.cfg.Dir, asidePrefix+time.Now().UTC().Format(asideTime))
+	if err := os.Mkdir(setAside, 0o700); err != nil {
+		return "", err
+	}
 	for _, name := range []string{snapshotName, oldLogName, logName} {
-		err := os.Rename(filepath.Join(e.cfg.Dir, name), filepath.Join(result.SetAside, name))
+		err := os.Rename(filepath.Join(e.cfg.Dir, name), filepath.Join(setAside, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return result, fmt.Errorf("cannot preserve the old data: %w", err)
+			return setAside, fmt.Errorf("cannot preserve the old data: %w", err)
 		}
 	}
-	return result, errors.Join(dbhooks.SyncDir(result.SetAside), dbhooks.SyncDir(e.cfg.Dir))
+	return setAside, errors.Join(dbhooks.SyncDir(setAside), dbhooks.SyncDir(e.cfg.Dir))
 }

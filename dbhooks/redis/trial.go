@@ -1,21 +1,12 @@
 package redis
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
-
-	"ferryman/dbhooks"
 )
 
 // trialTime is the timeout of a trial. An empty server starts within milliseconds.
@@ -27,11 +18,6 @@ const oldest = "7.0"
 // errTrial means that the trial could not run, which says nothing about the configuration.
 var errTrial = errors.New("could not test the configuration with a temporary server")
 
-// unreached lists the directives that a trial omits, because they would touch the real server's
-// resources or expose the temporary one.
-var unreached = []string{"bind", "dir", "replicaof", "unixsocket", "unixsocketperm", "unixsocketgroup",
-	"pidfile", "logfile", "syslog-enabled"}
-
 // trial tests a configuration on a temporary, empty server that only this process can reach. If the
 // server rejects the configuration, wrong gives the reason. Otherwise trial returns the result of
 // ask.
@@ -39,85 +25,23 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive,
 	ask func(context.Context, *client) (wrong string, err error)) (wrong string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, trialTime)
 	defer cancel()
-	dir, err := os.MkdirTemp("", "ferryman-trial-")
+	s, err := e.startScratch(ctx, program, lines, "")
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errTrial, err)
 	}
-	defer os.RemoveAll(dir)
-	socket := filepath.Join(dir, "s")
-	lines = slices.DeleteFunc(rooted(lines, e.cfg.Dir), func(d directive) bool {
-		return slices.Contains(unreached, newest(d.name))
-	})
-	add := func(name, value string) { lines = append(lines, directive{name: name, args: []string{value}}) }
-	if port, ok := last(lines, "tls-port"); ok && port.value() != "0" {
-		add("tls-cluster", "yes") // makes it load its certificates without a port
-	}
-	add("port", "0")
-	add("tls-port", "0")
-	add("dir", dir)
-	add("unixsocket", socket)
-	config := filepath.Join(dir, configName)
-	if err := dbhooks.WriteFile(config, render(lines), 0o600); err != nil {
-		return "", fmt.Errorf("%w: %w", errTrial, err)
-	}
-	var said bytes.Buffer
-	cmd := exec.CommandContext(ctx, program, config)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, environment, &said, &said
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		return "", fmt.Errorf("%w: %w", errTrial, err)
-	}
-	ended := make(chan struct{})
-	go func() {
-		_ = cmd.Wait() // the output is more informative
-		close(ended)
-	}()
-	defer func() {
-		cancel()
-		<-ended
-	}()
-	up := false
-	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
-		select {
-		case <-ended:
-			return true, "", nil
-		default:
-		}
-		up = answers(ctx, socket)
-		return up, "the temporary server started to test the configuration is not responding", nil
-	})
-	if err != nil {
-		return "", fmt.Errorf("%w: %w", errTrial, err)
-	}
-	if !up {
-		if wrong := complaint(lines, said.String()); wrong != "" {
+	defer s.stop()
+	c, err := s.connect(ctx, e.cfg)
+	if errors.Is(err, errScratchExited) {
+		if wrong := complaint(s.lines, s.output.String()); wrong != "" {
 			return wrong, nil
 		}
 		return "", fmt.Errorf("%w: %s exited immediately", errTrial, program) // a bad release; quarantined once a node tries it
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errTrial, err)
 	}
-	c := newClient(conn, e.cfg.Username, e.cfg.CurrentPassword())
 	defer c.Close()
 	return ask(ctx, c)
-}
-
-// answers reports whether the server replies. It listens before it has loaded its users and
-// modules.
-func answers(ctx context.Context, socket string) bool {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
-	if err != nil {
-		return false
-	}
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	_, err = conn.Write([]byte("PING\r\n"))
-	if err == nil {
-		_, err = conn.Read(make([]byte, 1)) // NOAUTH also counts as a reply
-	}
-	return err == nil
 }
 
 // complaint extracts from a server's output why it exited: the rejected directive, or else the last

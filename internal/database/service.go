@@ -14,6 +14,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
+	"ferryman/internal/engine/builtin"
 	"ferryman/systemd"
 )
 
@@ -29,7 +30,6 @@ func NewService(ctx context.Context, cfg config.Config, db config.Database) (run
 		Unit:    cmp.Or(db.Unit, "ferryman-"+db.Slot),
 		Mark:    func(epoch uint64) error { return dbhooks.FenceMarker(db.DataDir, epoch) },
 	}
-	s.Backups, _ = e.(dbhooks.BackupEngine)
 	if db.Unit == "" {
 		s.LogFile = filepath.Join(cfg.DataDir, db.Slot+".log")
 	}
@@ -143,4 +143,13 @@ func CheckFiles(section string, db config.Database) error {
 		add("exec", err)
 	}
 	return errors.Join(errs...)
+}
+
+// BackupWorkDir returns the directory for a service's snapshots and restored copies. That is its
+// data directory, so that a copy can be installed by renaming it, unless a user's program owns it.
+func BackupWorkDir(cfg config.Config, db config.Database) string {
+	if builtin.Get(db.Engine).External {
+		return filepath.Join(cfg.DataDir, "backups", db.Slot)
+	}
+	return db.DataDir
 }

@@ -1,0 +1,173 @@
+package redis
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+const (
+	checksBackup = "is loading the backup"
+	// progressEvery is how often a check reports its progress.
+	progressEvery = 50 * time.Millisecond
+)
+
+// CheckSnapshot loads the RDB file in a scratch server with the real one's configuration. If the
+// host has no memory for a second copy of the data, it runs redis-check-rdb instead, which decodes
+// every value but keeps none.
+func (e *Engine) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error {
+	program, err := e.program(job.Home)
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(job.Dir, snapshotName)
+	need, err := memoryToLoad(path)
+	if err != nil {
+		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
+	}
+	if spare := spareMemory(); need > spare {
+		job.Notef("checked backup %s with redis-check-rdb, because loading it needs %s of memory and only %s "+
+			"can be spared", job.Backup.ID, ferryman.Bytes(need).Human(), ferryman.Bytes(spare).Human())
+		return scanSnapshot(ctx, job, program, path)
+	}
+	return e.loadSnapshot(ctx, job, program)
+}
+
+// memoryToLoad estimates the memory of a server that has loaded the RDB file.
+func memoryToLoad(path string) (uint64, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	stat, err := f.Stat()
+	if err != nil {
+		return 0, err
+	}
+	header, _ := readHeader(bufio.NewReader(f)) // the server judges the format
+	used, _ := strconv.ParseUint(header["used-mem"], 10, 64)
+	return cmp.Or(used+used/4, 8*uint64(stat.Size())), nil
+}
+
+// spareMemory returns how much memory a scratch server may use. /proc/meminfo does not show a
+// container's limit, of which the real server needs the other half.
+func spareMemory() uint64 {
+	return min(procNumber("/proc/meminfo", "MemAvailable:")<<10, hostMemory()/2)
+}
+
+// procNumber returns the number that follows label in a file of /proc, or 0.
+func procNumber(path, label string) (n uint64) {
+	text, _ := os.ReadFile(path)
+	_, after, _ := strings.Cut(string(text), label)
+	_, _ = fmt.Sscan(after, &n)
+	return n
+}
+
+func (e *Engine) loadSnapshot(ctx context.Context, job dbhooks.BackupJob, program string) error {
+	lines, _, err := e.configuration(job.Parameters)
+	if err != nil {
+		return err
+	}
+	for _, d := range [][2]string{{"appendonly", "no"}, {"save", ""}, {"maxmemory", "0"}, {"oom-score-adj", "no"}} {
+		lines = append(lines, directive{name: d[0], args: d[1:]})
+	}
+	s, err := e.startScratch(ctx, program, lines, job.Dir)
+	if err != nil {
+		return fmt.Errorf("cannot start a temporary server: %w", err)
+	}
+	defer s.stop()
+	c, err := s.connect(ctx, e.cfg)
+	if err == nil {
+		defer c.Close()
+		err = awaitLoad(ctx, job, c)
+	}
+	if err == nil || ctx.Err() != nil || answered(err) {
+		return err
+	}
+	// The server is exiting. After a failed load it first scans the file to describe the damage.
+	select {
+	case <-s.exited:
+		return explainLoad(s.lines, s.output.String())
+	case <-ctx.Done():
+		return errors.Join(err, ctx.Err())
+	}
+}
+
+func awaitLoad(ctx context.Context, job dbhooks.BackupJob, c *client) error {
+	ticker := time.NewTicker(progressEvery)
+	defer ticker.Stop()
+	for {
+		in, err := ask(ctx, c)
+		if err != nil || !in.loading() {
+			return err
+		}
+		job.Report(ferryman.Work{
+			What: checksBackup, Done: size(in, "loading_loaded_bytes"), Total: size(in, "loading_total_bytes"),
+		})
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// scanSnapshot runs the server program under the name that makes it check a file.
+func scanSnapshot(ctx context.Context, job dbhooks.BackupJob, program, path string) error {
+	var output bytes.Buffer
+	cmd := exec.CommandContext(ctx, program, path)
+	cmd.Args[0], cmd.Dir, cmd.Stdout, cmd.Stderr = "redis-check-rdb", job.Dir, &output, &output
+	if err := startExpendable(cmd); err != nil {
+		return err
+	}
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
+	ticker := time.NewTicker(progressEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			read := procNumber(fmt.Sprintf("/proc/%d/io", cmd.Process.Pid), "rchar:")
+			job.Report(ferryman.Work{What: checksBackup, Done: ferryman.Bytes(read), Total: job.Backup.Size})
+		case err := <-exited:
+			if err == nil || ctx.Err() != nil {
+				return ctx.Err()
+			}
+			return explainLoad(nil, output.String())
+		}
+	}
+}
+
+// What servers and redis-check-rdb print about an RDB file that they cannot load.
+var (
+	unsuitedSnapshot = regexp.MustCompile(`Can't handle RDB format version \d+|` +
+		`(Data file was created with|The RDB file contains (AUX )?module data)[^\n]*`)
+	damagedSnapshot = regexp.MustCompile(`(Wrong signature|Wrong RDB checksum|RDB CRC error|Short read|` +
+		`Unexpected EOF|Internal error in RDB|RDB ERROR DETECTED)[^\n]*`)
+)
+
+// explainLoad returns why a program that printed output could not load an RDB file.
+func explainLoad(lines []directive, output string) error {
+	if why := unsuitedSnapshot.FindString(output); why != "" {
+		return fmt.Errorf("%w: this server cannot load the backup (%s); use the version, modules and number "+
+			"of databases that the backup was taken with", ferryman.ErrInvalid, why)
+	}
+	if why := damagedSnapshot.FindString(output); why != "" {
+		return fmt.Errorf("%w: Redis cannot load it: %s", dbhooks.ErrDamagedBackup, why)
+	}
+	return fmt.Errorf("the temporary server exited while loading the backup: %s",
+		cmp.Or(complaint(lines, output), "it printed no error, and may have run out of memory"))
+}
