@@ -92,7 +92,7 @@ func TestS3(t *testing.T) {
 		change(&cfg)
 		store, err := s3.New(cfg)
 		must(t, err)
-		t.Cleanup(func() { store.Close() })
+		t.Cleanup(store.Close)
 		return store
 	}
 	testStore(t, func(t *testing.T) backupstore.Store { return open(t, func(*s3.Config) {}) })

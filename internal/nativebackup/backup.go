@@ -32,6 +32,9 @@ const (
 // repository records. workDir receives temporary files, and must be on the file system of the data
 // if the engine installs a restored copy by renaming it.
 func For(e dbhooks.Engine, name, workDir string) dbhooks.BackupEngine {
+	if user, ok := e.(storeUser); ok {
+		user.UseStores(OpenStore)
+	}
 	switch e := e.(type) {
 	case dbhooks.BackupEngine:
 		return e

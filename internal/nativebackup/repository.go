@@ -25,19 +25,11 @@ func (b *backups) withRepository(
 	if err != nil {
 		return err
 	}
-	var store backupstore.Store = backupstore.Dir{Root: r.Path, Folder: r.Name}
-	if r.S3 != nil {
-		bucket, err := s3.New(s3.Config{
-			Endpoint: r.S3.Endpoint, Region: r.S3.Region, Bucket: r.S3.Bucket, VirtualHost: !r.S3.PathStyle,
-			Prefix: path.Join(r.S3.Prefix, r.Name), CAFile: secrets.CAFile,
-			AccessKeyID: secrets.AccessKeyID, SecretAccessKey: secrets.SecretKey,
-		})
-		if err != nil {
-			return classified{err, ferryman.ErrInvalid}
-		}
-		defer bucket.Close()
-		store = bucket
+	store, closeStore, err := openFolder(r, r.Name)
+	if err != nil {
+		return err
 	}
+	defer closeStore()
 	repo, err := backupstore.Open(ctx, store, backupstore.Options{
 		Cluster: r.Cluster, Engine: b.name, Passphrase: secrets.EncryptionKey, Access: access,
 	})
@@ -54,6 +46,34 @@ func (b *backups) withRepository(
 		return classified{err, dbhooks.ErrDamagedBackup}
 	}
 	return err
+}
+
+// OpenStore returns the storage at a repository's location, which clusters may share, and a
+// function that closes it.
+func OpenStore(r dbhooks.Repository) (backupstore.Store, func(), error) { return openFolder(r, "") }
+
+// storeUser is implemented by an engine whose backup tool leaves some records to the engine.
+type storeUser interface {
+	UseStores(open func(dbhooks.Repository) (backupstore.Store, func(), error))
+}
+
+func openFolder(r dbhooks.Repository, folder string) (backupstore.Store, func(), error) {
+	if r.S3 == nil {
+		return backupstore.Dir{Root: r.Path, Folder: folder}, func() {}, nil
+	}
+	secrets, err := r.ReadSecrets()
+	if err != nil {
+		return nil, nil, err
+	}
+	store, err := s3.New(s3.Config{
+		Endpoint: r.S3.Endpoint, Region: r.S3.Region, Bucket: r.S3.Bucket, VirtualHost: !r.S3.PathStyle,
+		Prefix: path.Join(r.S3.Prefix, folder), CAFile: secrets.CAFile,
+		AccessKeyID: secrets.AccessKeyID, SecretAccessKey: secrets.SecretKey,
+	})
+	if err != nil {
+		return nil, nil, classified{err, ferryman.ErrInvalid}
+	}
+	return store, store.Close, nil
 }
 
 // classified makes an error match a sentinel of package dbhooks without changing its text.

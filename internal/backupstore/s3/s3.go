@@ -134,10 +134,7 @@ func (c stallConn) Write(p []byte) (int, error) {
 }
 
 // Close closes idle connections.
-func (s *Store) Close() error {
-	s.transport.CloseIdleConnections()
-	return nil
-}
+func (s *Store) Close() { s.transport.CloseIdleConnections() }
 
 // String returns the location as an s3:// URL.
 func (s *Store) String() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
