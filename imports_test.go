@@ -36,6 +36,10 @@ var folders = []struct {
 	{"dbhooks/demodb", []string{".", "dbhooks", "internal/engine"}},
 	{"dbhooks/exec", []string{".", "dbhooks", "internal/engine"}},
 	{"dbhooks/fake", []string{".", "dbhooks"}},
+	{"dbhooks/ndb/internal/mgm", nil},
+	{"dbhooks/ndb/internal/mgm/fake", []string{"dbhooks/ndb/internal/mgm"}},
+	{"dbhooks/ndb/internal/configini", nil},
+	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm"}},
 	{"dbhooks/postgres", []string{".", "dbhooks", "internal/engine"}},
 	{"dbhooks/redis", []string{".", "dbhooks", "internal/engine"}},
 	{"internal/engine/builtin", []string{

@@ -1,0 +1,107 @@
+package mgm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"unicode"
+)
+
+// nodeCommand sends a command whose first argument is a node ID.
+func (c *Client) nodeCommand(ctx context.Context, command, reply string, node int, args ...arg) error {
+	if node < 1 { // some commands take 0 for all nodes
+		return fmt.Errorf("cannot send %q: %d is not a node ID", command, node)
+	}
+	args = append([]arg{{"node", node}}, args...)
+	_, err := c.command(ctx, request{command: command, args: args, reply: reply}, commandTimeout)
+	return err
+}
+
+// Stop shuts a data or management node down gracefully. Check Status.CanStop first. Success means
+// that the request was accepted; the process may still be running.
+func (c *Client) Stop(ctx context.Context, node int) error {
+	return c.nodeCommand(ctx, "stop v2", "stop reply", node, arg{"abort", 0})
+}
+
+// Restart restarts a node gracefully. Check Status.CanStop first. The node fetches the current
+// configuration but keeps running the same executable, so Restart cannot upgrade it.
+func (c *Client) Restart(ctx context.Context, node int) error {
+	return c.nodeCommand(ctx, "restart node v2", "restart reply", node)
+}
+
+// Start lets a data node proceed from the state NotStarted.
+func (c *Client) Start(ctx context.Context, node int) error {
+	return c.nodeCommand(ctx, "start", "start reply", node)
+}
+
+// ReloadConfig makes a management node read config.ini from path, on its own host, and distribute
+// it to the other management nodes, all of which must be running. Data nodes keep their
+// configuration until they restart.
+func (c *Client) ReloadConfig(ctx context.Context, path string) error {
+	_, err := c.command(ctx, request{
+		command: "reload config", args: []arg{{"config_filename", path}}, reply: "reload config reply",
+	}, commandTimeout)
+	return err
+}
+
+// CreateNodeGroup forms a node group of started data nodes that have none, and returns its number.
+func (c *Client) CreateNodeGroup(ctx context.Context, nodes ...int) (int, error) {
+	if len(nodes) == 0 {
+		return NoGroup, errors.New("cannot create a node group without nodes")
+	}
+	reply, err := c.command(ctx, request{
+		command: "create nodegroup", args: []arg{{"nodes", nodeList(nodes, " ")}},
+		reply: "create nodegroup reply",
+	}, commandTimeout)
+	if err != nil {
+		return NoGroup, err
+	}
+	group, err := reply.number("ng")
+	if err != nil {
+		return NoGroup, err
+	}
+	return int(group), nil
+}
+
+// StartBackup takes a native backup and returns its ID once it is complete. If id is 0, the cluster
+// chooses the ID. Only ctx limits the wait, and canceling it does not abort the backup.
+func (c *Client) StartBackup(ctx context.Context, id uint32) (uint32, error) {
+	req := request{command: "start backup", args: []arg{{"completed", 2}}, reply: "start backup reply"}
+	if id != 0 {
+		req.args = append(req.args, arg{"backupid", id})
+	}
+	reply, err := c.command(ctx, req, 0)
+	if err != nil {
+		return 0, err
+	}
+	n, err := reply.number("id")
+	return uint32(n), err
+}
+
+// The remaining commands exist only in RonDB; NDB answers ErrUnsupported. They change the running
+// nodes but not config.ini, and succeed without effect when no data node is connected.
+
+// Activate allows a deactivated node to connect.
+func (c *Client) Activate(ctx context.Context, node int) error {
+	return c.nodeCommand(ctx, "activate", "activate reply", node)
+}
+
+// Deactivate excludes a node from the cluster.
+func (c *Client) Deactivate(ctx context.Context, node int) error {
+	return c.nodeCommand(ctx, "deactivate", "deactivate reply", node)
+}
+
+// SetHostname moves a deactivated node to another host.
+func (c *Client) SetHostname(ctx context.Context, node int, host string) error {
+	if host == "" || strings.ContainsFunc(host, unicode.IsSpace) {
+		return fmt.Errorf("cannot move node %d: %q is not a host name", node, host)
+	}
+	return c.nodeCommand(ctx, "set_hostname", "set_hostname reply", node, arg{"new_hostname", host})
+}
+
+// SetLocationDomain assigns a node to an availability zone.
+func (c *Client) SetLocationDomain(ctx context.Context, node, domain int) error {
+	return c.nodeCommand(ctx, "set_location_domain_id", "set_location_domain_id reply", node,
+		arg{"new_location_domain_id", domain})
+}

@@ -1,0 +1,247 @@
+package fake
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+const (
+	ok        = "Ok"
+	noContact = "No contact with the process (dead ?)."
+	pageSize  = 32768
+)
+
+func result(header, text string) string { return header + "\nresult: " + text + "\n\n" }
+
+func (s *State) node(id string) *mgm.Node {
+	for i := range s.Nodes {
+		if strconv.Itoa(s.Nodes[i].ID) == id {
+			return &s.Nodes[i]
+		}
+	}
+	return nil
+}
+
+func (s *State) answer(req Request) string {
+	node := s.node(req.Args["node"])
+	switch req.Command {
+	case "check connection":
+		return result("check connection reply", ok)
+	case "start tls":
+		if s.TLS == nil {
+			return result("start tls reply", "Failed")
+		}
+		return result("start tls reply", ok)
+	case "get version":
+		text := "Version " + s.Version.String()
+		if s.RonDB {
+			text = "RonDB-" + s.Version.String()
+		}
+		return fmt.Sprintf("version\nid: %d\nstring: %s\n\n", s.Version, text)
+	case "get mgmd nodeid":
+		return fmt.Sprintf("get mgmd nodeid reply\nnodeid:%d\n\n", s.NodeID)
+	case "get status":
+		return s.status()
+	case "show config":
+		return s.config()
+	case "get config_v2":
+		return s.packedConfig(req.Args["from_node"])
+	case "dump events":
+		return s.events(req.Args["type"], req.Args["nodes"])
+	case "stop v2":
+		return result("stop reply", s.stop(node))
+	case "restart node v2":
+		return result("restart reply", s.restart(node))
+	case "start":
+		if node == nil || node.State == mgm.NoContact {
+			return result("start reply", noContact)
+		}
+		node.State = mgm.Started
+		return result("start reply", ok)
+	case "reload config":
+		s.Generation++
+		return result("reload config reply", ok)
+	case "create nodegroup":
+		return s.createGroup(strings.Fields(req.Args["nodes"]))
+	case "start backup":
+		return "start backup reply\nresult: Ok\nid: " + cmp.Or(req.Args["backupid"], "1") + "\n\n"
+	case "activate", "deactivate", "set_hostname", "set_location_domain_id":
+		if s.RonDB {
+			return result(req.Command+" reply", s.rondb(req, node))
+		}
+	}
+	return fmt.Sprintf("result: Unknown command, '%s'\n\n", req.Command)
+}
+
+func (s *State) status() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "node status\nnodes: %d\n", len(s.Nodes))
+	for _, n := range s.Nodes {
+		if n.State == mgm.NoContact || n.State == mgm.Unknown {
+			n.Group, n.Version, n.MySQLVersion = 0, 0, 0
+		}
+		for _, field := range [][2]any{
+			{"type", n.Type}, {"status", n.State}, {"version", uint32(n.Version)},
+			{"mysql_version", uint32(n.MySQLVersion)}, {"startphase", n.StartPhase},
+			{"dynamic_id", n.DynamicID}, {"node_group", n.Group}, {"connect_count", n.ConnectCount},
+			{"address", n.Address},
+		} {
+			fmt.Fprintf(&b, "node.%d.%s: %v\n", n.ID, field[0], field[1])
+		}
+	}
+	return b.String() + "\n"
+}
+
+func (s *State) config() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "show config reply\n[SYSTEM]\nConfigGenerationNumber=%d\n", s.Generation)
+	for _, n := range s.Nodes {
+		fmt.Fprintf(&b, "[%s]\nNodeId=%d\nHostName=%s\n", n.Type, n.ID, cmp.Or(s.Hostnames[n.ID], n.Address))
+		if s.Inactive[n.ID] {
+			b.WriteString("NodeActive=0\n")
+		}
+	}
+	return b.String() + "\n"
+}
+
+// packedConfig returns the server's configuration, or the one that a node runs. A generation in
+// State.Values takes precedence over Generation and NodeGeneration.
+func (s *State) packedConfig(from string) string {
+	values, generation := s.Values[0], s.Generation
+	if from != "" {
+		node := s.node(from)
+		if node == nil || node.State == mgm.NoContact {
+			return result("get config reply", "Data node "+from+" is not connected.")
+		}
+		values, generation = s.Values[node.ID], s.NodeGeneration[node.ID]
+	}
+	const intEntry, stringEntry = 1 << 28, 2 << 28
+	words := func(b []byte, words ...uint32) []byte {
+		for _, word := range words {
+			b = binary.BigEndian.AppendUint32(b, word)
+		}
+		return b
+	}
+	packed := words([]byte("NDBCONF2"), 0, 2, 0, uint32(len(values.Nodes)), 0, 0, 0)
+	packed = words(packed, 5, 1, 6, intEntry|2, cmp.Or(values.Generation, generation))
+	for id, node := range values.Nodes {
+		entries, count := words(nil, intEntry|mgm.KeyNodeID, uint32(id)), uint32(1)
+		for key, value := range node {
+			if key != mgm.KeyNodeID {
+				entries = append(words(entries, stringEntry|key, uint32(len(value)+1)), value...)
+				entries = append(entries, make([]byte, 4-len(value)%4)...)
+				count++
+			}
+		}
+		packed = append(words(packed, uint32(3+len(entries)/4), count, 1), entries...)
+	}
+	text := base64.StdEncoding.EncodeToString(words(packed, 0))
+	return fmt.Sprintf("get config reply\nresult: Ok\nContent-Length: %d\n\n%s\n\n", len(text), text)
+}
+
+func (s *State) events(eventType, nodes string) string {
+	var events []string
+	add := func(node int, format string, args ...any) {
+		if nodes == "" || slices.Contains(strings.Split(nodes, ","), strconv.Itoa(node)) {
+			events = append(events, fmt.Sprintf("log event reply\ntype=%s\ntime=0\nsource_nodeid=%d\n%s\n",
+				eventType, node, fmt.Sprintf(format, args...)))
+		}
+	}
+	switch eventType {
+	case "50":
+		const usage = "gth=0\npage_size_bytes=%d\npages_used=%d\npages_total=%d\nblock=%d\n"
+		for _, m := range s.Memory {
+			add(m.Node, usage, pageSize, m.DataUsed/pageSize, m.DataTotal/pageSize, 249)
+			add(m.Node, usage, pageSize, m.IndexUsed/pageSize, m.IndexUsed/pageSize, 248)
+		}
+	case "62":
+		for _, n := range s.Nodes {
+			if n.State == mgm.Started {
+				add(n.ID, "starting_node=%d\nbackup_id=%d\n", int(min(s.Backup, 1))*s.NodeID, s.Backup)
+			}
+		}
+	}
+	return fmt.Sprintf("dump events reply\nresult: Ok\nevents: %d\n\n%s", len(events), strings.Join(events, ""))
+}
+
+func (s *State) stop(node *mgm.Node) string {
+	if node == nil || node.Type == mgm.API {
+		return "The process has wrong type. Expected a DB process."
+	}
+	if node.State == mgm.NoContact {
+		return noContact
+	}
+	hasPeer := node.Type != mgm.Data || node.Group == mgm.NoGroup
+	for _, n := range s.Nodes {
+		if n.State == mgm.Starting && node.Type == mgm.Data {
+			return "Operation not allowed while nodes are starting or stopping."
+		}
+		hasPeer = hasPeer || n.ID != node.ID && n.Group == node.Group && n.State == mgm.Started
+	}
+	if !hasPeer {
+		return "Node shutdown would cause system crash"
+	}
+	node.State = mgm.NoContact
+	node.ConnectCount++
+	return ok
+}
+
+func (s *State) restart(node *mgm.Node) string {
+	text := s.stop(node)
+	if text != ok {
+		return text
+	}
+	node.State = mgm.Connected
+	if node.Type == mgm.Data {
+		node.State = mgm.Started
+	}
+	s.NodeGeneration[node.ID], s.Values[node.ID] = s.Generation, s.Values[0]
+	return ok
+}
+
+func (s *State) createGroup(ids []string) string {
+	group := 0
+	for _, n := range s.Nodes {
+		group = max(group, n.Group+1)
+	}
+	for _, id := range ids {
+		if n := s.node(id); n == nil || n.State != mgm.Started || n.Group != mgm.NoGroup {
+			return "create nodegroup reply\nng: -1\nerror_code: 322\n" +
+				"result: 322-Invalid node(s) specified for new nodegroup, node already in nodegroup\n\n"
+		}
+	}
+	for _, id := range ids {
+		s.node(id).Group = group
+	}
+	return fmt.Sprintf("create nodegroup reply\nng: %d\nresult: Ok\n\n", group)
+}
+
+func (s *State) rondb(req Request, node *mgm.Node) string {
+	if node == nil {
+		return "Failed to find node"
+	}
+	switch req.Command {
+	case "activate":
+		delete(s.Inactive, node.ID)
+	case "deactivate":
+		if node.State != mgm.NoContact {
+			if text := s.stop(node); text != ok {
+				return text
+			}
+		}
+		s.Inactive[node.ID] = true
+	case "set_hostname":
+		if !s.Inactive[node.ID] {
+			return "Failed to set hostname"
+		}
+		s.Hostnames[node.ID] = req.Args["new_hostname"]
+	}
+	return ok
+}

@@ -1,0 +1,60 @@
+package mgm
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// A Version is an NDB version in its wire format. Versions compare as numbers; zero is unknown.
+type Version uint32
+
+// ParseVersion parses a version such as 9.7.2 or RonDB's 21.04.15.
+func ParseVersion(text string) (Version, error) {
+	parts := strings.Split(text, ".")
+	var v Version
+	for _, part := range parts {
+		n, err := strconv.ParseUint(part, 10, 8)
+		if err != nil || len(parts) != 3 {
+			return 0, fmt.Errorf("%q is not an NDB version; write three numbers, such as 9.7.2", text)
+		}
+		v = v<<8 | Version(n)
+	}
+	return v, nil
+}
+
+// Major returns the first number of the version.
+func (v Version) Major() int { return int(v >> 16 & 0xff) }
+
+// Minor returns the second number of the version.
+func (v Version) Minor() int { return int(v >> 8 & 0xff) }
+
+// Build returns the third number of the version.
+func (v Version) Build() int { return int(v & 0xff) }
+
+func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v.Major(), v.Minor(), v.Build()) }
+
+// A ServerVersion identifies the program of a management node.
+type ServerVersion struct {
+	Version Version
+	Text    string
+	RonDB   bool // taken from Text, because the version numbers of NDB and RonDB overlap
+}
+
+// Version returns the version of the management node that answers.
+func (c *Client) Version(ctx context.Context) (v ServerVersion, err error) {
+	err = c.query(ctx, func(s *session) error {
+		reply, err := s.call(request{command: "get version", reply: "version", noResult: true})
+		if err != nil {
+			return err
+		}
+		id, err := reply.number("id")
+		if err != nil {
+			return err
+		}
+		v = ServerVersion{Version(id), reply["string"], strings.Contains(reply["string"], "RonDB")}
+		return nil
+	})
+	return v, err
+}
