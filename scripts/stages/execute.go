@@ -12,11 +12,17 @@ import (
 	"time"
 )
 
+// exitUnavailable is the exit status of scripts/lab/provide for a need that the user must supply.
+const exitUnavailable = 69
+
 // execute provides what the job needs and runs it.
 func (j job) execute(ctx context.Context, out io.Writer) *result {
 	res, began := &result{stage: j.stage}, time.Now()
 	env, err := j.environment(ctx)
 	res.setupTime = time.Since(began)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		res.unavailable = exit.ExitCode() == exitUnavailable
+	}
 	switch {
 	case err != nil:
 	case j.command != "":

@@ -69,6 +69,10 @@ func run() error {
 		}
 		fmt.Printf("== %s\n", j.name)
 		res := j.execute(ctx, os.Stdout)
+		if res.unavailable && flag.NArg() == 0 { // a stage that was asked for by name fails instead
+			rep.unavailable = append(rep.unavailable, j.stage)
+			continue
+		}
 		fmt.Printf("== %s\n", res)
 		rep.results = append(rep.results, res)
 		if ctx.Err() != nil {

@@ -10,9 +10,10 @@ import (
 
 // A report sums up a run.
 type report struct {
-	results  []*result
-	deferred []stage
-	expected []test // each must have run, or belong to a deferred stage
+	results     []*result
+	deferred    []stage
+	unavailable []stage
+	expected    []test // each must have run, or belong to a deferred or unavailable stage
 }
 
 // print writes the summary, and returns an error if a test failed or is run by no stage.
@@ -35,18 +36,21 @@ func (r report) print(out io.Writer) error {
 	for _, s := range r.deferred {
 		fmt.Fprintf(out, "deferred stage: %s\n", s.name)
 	}
-	postponed := 0
+	for _, s := range r.unavailable {
+		fmt.Fprintf(out, "unavailable stage: %s\n", s.name)
+	}
+	notRun, postponed := slices.Concat(r.deferred, r.unavailable), 0
 	for _, t := range r.expected {
 		id := t.pkg + " " + t.name
 		skip := slices.IndexFunc(neverRun, func(o outcome) bool { return strings.HasPrefix(o.id+"/", id+"/") })
 		if ran[id] && skip < 0 {
 			continue
 		}
-		later := slices.IndexFunc(r.deferred, func(s stage) bool { return !s.maySkip && s.includes(t) })
+		later := slices.IndexFunc(notRun, func(s stage) bool { return !s.maySkip && s.includes(t) })
 		switch {
 		case later >= 0:
 			postponed++
-			fmt.Fprintf(out, "deferred test: %s (%s)\n", id, r.deferred[later].name)
+			fmt.Fprintf(out, "deferred test: %s (%s)\n", id, notRun[later].name)
 		case skip >= 0:
 			failures = append(failures, neverRun[skip].id+" was skipped everywhere: "+neverRun[skip].detail)
 		case all.count(failed) == 0: // a stage that broke explains why its tests are missing

@@ -51,6 +51,7 @@ type result struct {
 	stage              stage
 	outcomes           outcomes
 	setupTime, runTime time.Duration
+	unavailable        bool // this machine lacks something that the stage needs
 }
 
 func (r *result) String() string {

@@ -118,6 +118,7 @@ func TestReport(t *testing.T) {
 		return []*result{res}
 	}
 	skipsA, exit := ran(lenient, nil, "skip TestA", "pass TestB"), errors.New("exit status 1")
+	expected := []test{{pkg: "./p", name: "TestA"}}
 	for _, c := range []struct {
 		results  []*result
 		deferred []stage
@@ -136,9 +137,15 @@ func TestReport(t *testing.T) {
 		{ran(strict, nil), nil, false, "no matching test ran"},
 	} {
 		var out strings.Builder
-		err := report{c.results, c.deferred, []test{{pkg: "./p", name: "TestA"}}}.print(&out)
+		err := report{results: c.results, deferred: c.deferred, expected: expected}.print(&out)
 		if (err == nil) != c.ok || !strings.Contains(out.String(), c.want) {
 			t.Errorf("want ok = %v and %q; got %v and\n%s", c.ok, c.want, err, &out)
 		}
+	}
+
+	var out strings.Builder
+	err := report{results: skipsA, unavailable: []stage{strict}, expected: expected}.print(&out)
+	if err != nil || !strings.Contains(out.String(), "unavailable stage: s") {
+		t.Errorf("an unavailable stage: got %v and\n%s", err, &out)
 	}
 }

@@ -123,6 +123,8 @@ var table = []stage{
 		covers: "agent/sentinel/ agent/guard/ internal/endpoints/ configs/haproxy test/e2e/clients"},
 	{name: "backup stores", seconds: 40, suite: suite{packages: "./internal/backupstore"}, needs: "s3",
 		covers: "internal/backupstore/ internal/s3test/"},
+	{name: "NDB protocol", seconds: 35, suite: suite{packages: "./dbhooks/ndb/internal/mgm"},
+		needs: "ndb", covers: "dbhooks/ndb/internal/ scripts/ndb-releases"},
 	{name: "alert rules", seconds: 10, suite: suite{packages: "./agent/telemetry"},
 		tests: "Promtool", needs: "apt=prometheus", covers: "agent/telemetry/ configs/"},
 	{name: "packages", seconds: 60, suite: suite{packages: "./packaging"},
