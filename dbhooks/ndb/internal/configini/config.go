@@ -75,6 +75,8 @@ type Node struct {
 	ID     int
 	Host   string // empty for an API slot that any host may use
 	Params Params // without NodeId and HostName
+	// Generic reports that the section was named [api], which suggests a client other than mysqld.
+	Generic bool
 }
 
 // A Section is any section that does not describe nodes, such as [tcp] or [tcp default].

@@ -45,11 +45,11 @@ func expectError(t *testing.T, err error, want string) {
 func TestParse(t *testing.T) {
 	c := parse(t, untidy)
 	equal(t, "nodes", c.Nodes, []Node{
-		{Management, 10, "fd00::1", Params{}},
-		{Data, 11, "db1", Params{}},
-		{Data, 12, "db2", Params{"DataMemory": "2G"}},
-		{API, 9, "", Params{}},
-		{API, 13, "sql1", Params{"BatchSize": "512"}},
+		{Management, 10, "fd00::1", Params{}, false},
+		{Data, 11, "db1", Params{}, false},
+		{Data, 12, "db2", Params{"DataMemory": "2G"}, false},
+		{API, 9, "", Params{}, true},
+		{API, 13, "sql1", Params{"BatchSize": "512"}, false},
 	})
 	equal(t, "other sections", c.Other, []Section{{"tcp default", Params{"SendBufferMemory": "4M"}}})
 	equal(t, "inherited value", c.Number(c.Nodes[1], "datamemory", 0), 1<<30)

@@ -157,7 +157,7 @@ func (p *parser) addDefaults(kind Kind, s rawSection) error {
 }
 
 func (p *parser) addNode(kind Kind, s rawSection) error {
-	n := Node{Kind: kind, Params: s.params}
+	n := Node{Kind: kind, Params: s.params, Generic: s.name == "api"}
 	n.Params.fill(p.late[kind])
 
 	id, _ := n.Params.take("NodeId")
