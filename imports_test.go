@@ -66,7 +66,10 @@ var folders = []struct {
 	{"agent/state", []string{".", "upgrade", "internal/engine/builtin"}},
 	{"agent/plan/internal/steplog", []string{"."}},
 	{"agent/plan/internal/facts", []string{".", "upgrade", "agent/plan/internal/steplog"}},
-	{"agent/plan", []string{".", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/steplog"}},
+	{"agent/plan/internal/layout", []string{"."}},
+	{"agent/plan", []string{
+		".", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/layout", "agent/plan/internal/steplog",
+	}},
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry"}},
 	{"agent/identity", []string{".", "agent/text"}},
 	{"agent/rpc", []string{".", "agent/identity"}},
@@ -129,6 +132,7 @@ var folders = []struct {
 	{"internal/resume", []string{".", "agent/rpc", "internal/observe"}},
 	{"agent", []string{
 		".", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
+		"agent/plan",
 		"agent/lease", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source",
 		"agent/state", "agent/telemetry", "dbhooks", "internal/certrenew", "internal/clusterinfo",
 		"internal/contacts", "internal/database", "internal/datadir", "internal/desired",
@@ -201,7 +205,7 @@ var (
 	osHelpers   = []string{"internal/atomicfile", "internal/proc"}
 	pureFolders = []string{
 		".", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
-		"agent/state", "agent/reconcile",
+		"agent/plan/internal/layout", "agent/state", "agent/reconcile",
 	}
 )
 

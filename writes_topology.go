@@ -6,11 +6,14 @@ import (
 	"strings"
 )
 
-// Observed returns the status of a placed service, and whether its agent is reachable.
+// NotObserved is the Instance.Reason of a service before its agent has first observed it.
+const NotObserved = "not observed yet"
+
+// Observed returns the status of a placed service, and whether that status is current.
 func (v View) Observed(p Placement) (ServiceStatus, bool) {
 	node := v.Nodes[p.Node]
 	svc, reported := node.Status.Service(p.Slot)
-	return svc, reported && node.Reachable
+	return svc, reported && node.Reachable && svc.Instance.Reason != NotObserved
 }
 
 // Connected reports whether the database has contact with a placed service, according to the other

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/database"
@@ -60,7 +61,9 @@ func (p peerAPI) Request(ctx context.Context, r ferryman.Request) error {
 		r, err = resume.Prepare(ctx, p.n.observer, p.n.group.State(), r)
 	case ferryman.RequestAdopt:
 		report, _ := p.n.loop.Report()
-		err = database.CheckAdoptable(report, r.Node)
+		if err = database.CheckAdoptable(report, r.Node); err == nil {
+			_, err = plan.PreviewAdoption(report)
+		}
 	}
 	if err != nil {
 		return err

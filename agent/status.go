@@ -32,6 +32,7 @@ func (n *node) collectStatus() ferryman.NodeStatus {
 	addProblem(n.lease.Holder.Problem())
 	s := n.group.State()
 	st.Paused = n.pauseInEffect(s)
+	st.Services = markSpares(st.Services, s.Topology, n.self.ID)
 	// During replay the state passes through documents that are older than the verified one.
 	if problem := n.trust.Problem(s); n.caughtUp.Load() {
 		addProblem(problem)
@@ -48,6 +49,16 @@ func (n *node) collectStatus() ferryman.NodeStatus {
 		addProblem(st.Certificate.Problem)
 	}
 	return st
+}
+
+// markSpares returns the services of a node with Spare set on those that should not be running.
+func markSpares(all []ferryman.ServiceStatus, t *ferryman.Topology, node ferryman.NodeID) []ferryman.ServiceStatus {
+	all = slices.Clone(all)
+	for i, svc := range all {
+		p, placed := t.Find(node, svc.Slot)
+		all[i].Spare = len(svc.Traits.Roles) > 0 && !(placed && p.Runs())
+	}
+	return all
 }
 
 // statusChanged requests a refresh of the status without blocking.

@@ -79,12 +79,15 @@ func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
 
 // Runs reports whether the service has goal selected and launched, and reports that version.
 func Runs(s ferryman.ServiceStatus, goal ferryman.Target) bool {
+	goal = goal.For(s.Tier)
 	return Selects(s, goal) && launches(s, goal) && s.Up() && s.Instance.Running &&
 		(goal.Version == "" || s.Instance.Version == goal.Version)
 }
 
 // Selects reports whether the next start of the service runs goal.
-func Selects(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same(s.Selected, goal) }
+func Selects(s ferryman.ServiceStatus, goal ferryman.Target) bool {
+	return same(s.Selected, goal.For(s.Tier))
+}
 
 func launches(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same(s.Launched, goal) }
 
@@ -92,7 +95,7 @@ func launches(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same
 // it or changing parameters.
 func Installs(n Node, goal ferryman.Target) bool {
 	return slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
-		return s.Selected.Version != goal.Version
+		return s.Selected.Version != goal.For(s.Tier).Version
 	})
 }
 

@@ -65,6 +65,7 @@ func wait(code, why string) Next { return Next{Code: code, Wait: why} }
 // repair use it. It goes by the observed status, and consults the step history only for operations
 // that leave no trace there.
 func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
+	f.Goal = f.Goal.For(s.Tier)
 	target := f.Goal.Target
 	args := ferryman.Args{
 		Engine: f.Engine, Version: target.Version, RestartGeneration: target.RestartGeneration,
@@ -80,6 +81,8 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 		return stop(n, s, f, do)
 	case s.Unit.Other != "" && !s.Instance.Running:
 		return wait("other-process", n.Name()+": "+s.Unit.Unfit)
+	case !s.Up() && s.Instance.Diverged && len(s.Traits.Roles) > 0 && s.Traits.Can(ferryman.OpClone):
+		return do(ferryman.OpClone) // the next start copies the data from its group
 	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until the server responds
 		return do(ferryman.OpStart)
 	case !s.Instance.Running:

@@ -281,6 +281,7 @@ func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err
 		return p, 0, err
 	}
 	for key, release := range d.Releases {
+		key = d.EngineKey(key)
 		if release.Package == nil || idOf(ferryman.Binding(key, release)) != req.id {
 			continue
 		}

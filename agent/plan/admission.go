@@ -99,6 +99,12 @@ func (a *admission) admitStep(st ferryman.Step) {
 // checkBudget returns whether st may take its node down now. The cluster may be in a worse state
 // than when the node's update began.
 func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
+	if a.c.State.Topology != nil && (st.Service != "" || st.Op == ferryman.OpUpkeepStop) {
+		if gate = a.checkPlaced(st); gate.Open() && st.Op.Disrupts() && !a.disrupted[st.Node] {
+			gate = upgrade.Room(a.c.State, a.disrupted, st.Node)
+		}
+		return gate
+	}
 	if n, ok := a.c.Node(st.Node); ok && st.Op == ferryman.OpUpkeepStop {
 		if gate = upgrade.InGroup(a.c.Nodes, a.c.Unit(n, st.Args.Upkeep.Service)); !gate.Open() {
 			return gate

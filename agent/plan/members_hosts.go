@@ -49,7 +49,7 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 			"because the API server would then create extra ones", describeRequest(c, r))
 		return
 	}
-	requestHosts(c, p, total, nil, lost)
+	requestHosts(c, p, ferryman.Args{Total: total, Lost: lost, Roles: nodes.roles})
 }
 
 // whyNoProvisioning returns why operators must create hosts themselves, or "".
@@ -74,7 +74,7 @@ func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
 			}
 		}
 		if len(surplus) > 0 && whyNoProvisioning(c) == "" {
-			requestHosts(c, p, want, surplus, nil)
+			requestHosts(c, p, ferryman.Args{Total: want, Remove: surplus})
 			return
 		}
 	}
@@ -101,11 +101,10 @@ func describeRequest(c *facts.Cluster, r *ferryman.HostRequest) string {
 }
 
 // requestHosts asks the API server for a total number of hosts.
-func requestHosts(c *facts.Cluster, p *proposal, total int, remove, lost []string) {
+func requestHosts(c *facts.Cluster, p *proposal, args ferryman.Args) {
 	if c.Steps.IsRunning(ferryman.OpRequestHosts) {
 		return
 	}
-	args := ferryman.Args{Total: total, Remove: remove, Lost: lost}
 	if w := whyNotRequested(c, args); w != nil {
 		p.add(w)
 		return

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 
 	"ferryman"
@@ -30,7 +31,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), why)
 		return
 	}
-	services := n.View.Status.Services
+	services := inStopOrder(c, n.View.Status.Services)
 	active := slices.IndexFunc(services, func(svc ferryman.ServiceStatus) bool { return svc.Unit.Active })
 	switch needed := c.Replication().WhyCopyNeeded(n); {
 	case !gone && active >= 0:
@@ -60,7 +61,7 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 	if gone {
 		return ""
 	}
-	if why := c.Replication().WhyLastReplica(n); why != "" {
+	if why := cmp.Or(c.Replication().WhyLastReplica(n), whyPlacedNodeStays(c, n)); why != "" {
 		return why
 	}
 	if !n.View.Known && !departing {

@@ -16,6 +16,7 @@ type census struct {
 	live        []upgrade.Node
 	replaceable []upgrade.Node // dead, and may be replaced
 	kept        int            // the number of live nodes and of dead ones that may not be replaced
+	roles       map[string]int // the services for which there is no host, by role
 }
 
 // resize adds, replaces and removes nodes until there are as many as the desired state asks for.
@@ -25,6 +26,10 @@ func resize(c *facts.Cluster, p *proposal) {
 			p.wait("dead", n.ID(), "the witness %s has been unreachable for %s; start a new witness, "+
 				"then run `ferryman leave %[1]s`", n.Name(), c.UnreachableFor(n).Round(time.Second))
 		}
+	}
+	if c.HasRoles() {
+		resizeHosts(c, p)
+		return
 	}
 	var nodes census
 	for _, n := range c.Serving {
@@ -155,7 +160,7 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 				return
 			}
 		}
-		requestHosts(c, p, len(live)-1, nil, nil)
+		requestHosts(c, p, ferryman.Args{Total: len(live) - 1})
 		return
 	}
 	surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })

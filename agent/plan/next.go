@@ -63,6 +63,8 @@ var (
 		{ferryman.RuleResume, superviseSteps},
 		{ferryman.RulePrimary, runScheduledSwitchover},
 		{ferryman.RuleRepair, runNodeRequests},
+		{ferryman.RuleMembers, manageTopology},
+		{ferryman.RuleRepair, applyTopology},
 		{ferryman.RuleRepair, repairServices},
 		{ferryman.RuleMembers, manageMembers},
 		{ferryman.RuleUpgrade, runRollout},

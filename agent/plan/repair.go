@@ -44,6 +44,9 @@ func repairServices(c *facts.Cluster, p *proposal) {
 func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 	switch n.Member.Want {
 	case ferryman.WantLeaving: // as long as its data may be needed
+		if c.HasRoles() {
+			return whyPlacedNodeStays(c, n) != ""
+		}
 		return n.Primary || c.SinglePrimary && c.HasOnlyDatabase(n) ||
 			c.Replication().WhyAllCopiesNeeded() != "" || c.Replication().WhyLastReplica(n) != ""
 	case ferryman.WantMaintenance: // a former primary becomes a replica before its agent stops
@@ -147,7 +150,7 @@ func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceSt
 func attemptRepair(
 	c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus, goal ferryman.Goal, next upgrade.Next,
 ) {
-	st := ferryman.Step{Op: next.Op, Node: n.ID(), Service: next.Service, Args: next.Args}
+	st := withRelease(c, ferryman.Step{Op: next.Op, Node: n.ID(), Service: next.Service, Args: next.Args}, goal, svc.Tier)
 	var since uint64 // failures before this step were caused by the old data, and cause no backoff
 	switch next.Op {
 	case ferryman.OpStart:
@@ -158,8 +161,6 @@ func attemptRepair(
 		if c.Steps.DataJustReplaced(n.ID(), svc.Slot) {
 			since = c.State.LastStep + 1
 		}
-	case ferryman.OpStage:
-		st.Args.Release, st.Args.Keep = &goal.Release, c.Policy.KeepVersions
 	case ferryman.OpFollow:
 		if clone := c.Steps.LastSuccess(n.ID(), svc.Slot, ferryman.OpClone); clone != nil {
 			since = clone.ID
@@ -186,7 +187,7 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 		return wait("versions", n.ID(), "service %s on %s keeps crashing with version %s and will stay down "+
 			"until the rollout updates it", svc.Slot, n.Name(), svc.Selected.Version)
 	}
-	return nil
+	return whyNotConfigured(c, n, svc)
 }
 
 // missingTier returns a tier that precedes svc's and has services, none of them running, or "".

@@ -9,12 +9,15 @@ import (
 // a desired state has been accepted. Repair never upgrades: that is left to rollouts.
 func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, known bool) {
 	complete, anyComplete := c.State.Complete[ferryman.PartDatabase]
-	switch {
+	installed := svc.Selected.Version != "" || c.HasRoles() && !svc.Selected.Equal(ferryman.Target{})
+	switch current, follows := goalOfStopped(c, svc); {
 	case c.State.Accepted == nil:
 		return ferryman.Goal{}, false
+	case follows:
+		return current, true
 	case c.HasDrifted(svc):
 		return complete, true
-	case svc.Up() || anyComplete && svc.Selected.Version != "":
+	case svc.Up() || anyComplete && installed:
 		return ferryman.Goal{Target: svc.Selected}, true
 	case anyComplete:
 		return goalForNewNode(c, complete), true

@@ -141,6 +141,9 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		p.wait(change, "", "agent updates are waiting for the %s to finish", change)
 		return
 	}
+	if r.Part == ferryman.PartDatabase && c.HasRoles() && c.State.Topology == nil {
+		return // manageTopology says what it is waiting for
+	}
 	if why := failureAfterUpdate(c, r); why != "" {
 		failPart(c, p, r, why)
 		return
@@ -153,7 +156,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		}
 	case c.State.Stale() && r.Status != ferryman.PartReverting:
 		// No update begins toward a goal that is no longer wanted.
-	case r.First && r.Part == ferryman.PartDatabase && (c.SinglePrimary || isInstalling(c)):
+	case r.First && r.Part == ferryman.PartDatabase && (c.SinglePrimary || !c.HasRoles() && isInstalling(c)):
 		// Repair does the first installation. With a primary, choosing the first one completes it.
 		p.wait("installing", remaining[0].ID(), "waiting for the initial installation of %s on %s",
 			describe(r.To.Target), facts.Count(len(c.Serving), "node"))
@@ -219,6 +222,12 @@ func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 }
 
 func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
+	if r.Part == ferryman.PartDatabase && c.HasRoles() && (r.First || len(r.Carried) > 0) {
+		if why := c.WhyNotSettled(); why != "" {
+			return wait("topology", "", "the rollout of %s will be complete when all services are ready: %s",
+				describe(r.To.Target), why)
+		}
+	}
 	if len(r.Carried) == 0 {
 		return nil
 	}

@@ -30,6 +30,10 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 		p.add(w)
 		return
 	}
+	if r.Part == ferryman.PartDatabase && c.HasRoles() {
+		beginPlacedUpdate(c, p, r, remaining)
+		return
+	}
 	upgrade.Order(r.Part, c.Tiers, remaining)
 	due := remaining
 	if r.Part == ferryman.PartDatabase {

@@ -37,6 +37,8 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 		case c.AwaitsFirstReport(n):
 			w := wait("unreachable", n.ID(), "the rollout is waiting for %s: %s", n.Name(), n.Down)
 			pending = append(pending, preparation{wait: w})
+		case r.Part == ferryman.PartDatabase && c.HasRoles():
+			pending = append(pending, preparationsByRole(c, r, n)...)
 		default:
 			pending = append(pending, preparationsOn(c, r, n)...)
 		}

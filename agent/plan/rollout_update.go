@@ -84,6 +84,10 @@ func (u nodeUpdate) whyPostponed(next upgrade.Next) string {
 		return next.Wait
 	}
 	stops, late := next.Op == ferryman.OpStop, c.Elapsed(u.Began) >= c.Policy.StepDeadline.Std()
+	if c.HasRoles() && late && next.Code == "blocked" {
+		return next.Wait
+	}
+	stops = stops || c.HasRoles() && next.Op == ferryman.OpDrain
 	if !stops && !next.Switchover && next.Code != "blocked" {
 		return ""
 	}
@@ -179,10 +183,8 @@ func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {
 			}
 		}
 	}
-	if st.Op == ferryman.OpStage {
-		st.Args.Release, st.Args.Keep = &release, u.c.Policy.KeepVersions
-	}
-	return st
+	svc, _ := u.n.View.Status.Service(u.Service)
+	return withRelease(u.c, st, u.Goal, svc.Tier)
 }
 
 // attempt tries st, or fails the part if st has been tried too often. An attempt that succeeded and

@@ -65,6 +65,8 @@ type Ask struct {
 	Remove, Lost []string
 	Term         uint64
 	Generation   uint64
+	// Roles counts, by role, the services that the new hosts must be able to run.
+	Roles map[string]int
 }
 
 // Unheard is the error of a host request that certainly had no effect, because it did not reach the

@@ -144,6 +144,9 @@ func (w *watch) prove(s ferryman.NodeStatus, self ferryman.NodeID, index, barrie
 // resets the time.
 func healthySince(old ferryman.NodeView, seen sighting) time.Time {
 	for _, svc := range seen.status.Services {
+		if svc.Spare {
+			continue
+		}
 		if !svc.Instance.Running || !svc.Instance.Healthy {
 			return time.Time{}
 		}

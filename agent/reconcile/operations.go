@@ -209,7 +209,10 @@ func (t *term) ask(ctx context.Context, op operation) error {
 		return Unheard{fmt.Errorf("cannot confirm that this node is still the Raft leader before requesting hosts: %w", err)}
 	}
 	a := op.step.Args
-	return t.Hosts.Ask(ctx, Ask{Total: a.Total, Remove: a.Remove, Lost: a.Lost, Term: t.leader.Term(), Generation: op.step.Generation})
+	return t.Hosts.Ask(ctx, Ask{
+		Total: a.Total, Remove: a.Remove, Lost: a.Lost, Roles: a.Roles,
+		Term: t.leader.Term(), Generation: op.step.Generation,
+	})
 }
 
 // minimal reports whether the api-server is, or may be, a minimal one, which recomputes the number

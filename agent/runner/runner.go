@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/dbhooks"
 	"ferryman/upgrade/install"
 )
 
@@ -311,6 +312,8 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 		out.Status, out.Reason = ferryman.StatusFailed, reason(ctx, err)
 		if host := (install.NotReady{}); errors.As(err, &host) {
 			out.Result.Blockers = []string{ferryman.Brief(host.Error())}
+		} else if blocked, ok := errors.AsType[*dbhooks.BlockedError](err); ok {
+			out.Result.Blockers = blocked.Reasons
 		}
 		r.keep(s, out)
 	}

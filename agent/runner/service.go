@@ -240,6 +240,11 @@ func (w *watcher) stop(ctx context.Context) error {
 	if err := w.checkpoint(ctx); err != nil {
 		return fmt.Errorf("cannot stop %s safely, so it keeps running: %w", w.svc.Slot, err)
 	}
+	if engine, ok := w.svc.Engine.(dbhooks.Stopper); ok {
+		if err := engine.Stop(ctx); err != nil {
+			return fmt.Errorf("cannot stop %s: %w", w.svc.Slot, err)
+		}
+	}
 	if err := w.r.deps.Units.Stop(ctx, w.svc.Unit); err != nil {
 		return fmt.Errorf("stop unit %s: %w", w.svc.Unit, err)
 	}

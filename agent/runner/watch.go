@@ -53,7 +53,7 @@ type answer struct {
 }
 
 // NotObserved is the Instance.Reason of a service before its first observation.
-const NotObserved = "not observed yet"
+const NotObserved = ferryman.NotObserved
 
 func newWatcher(r *Runner, s Service) *watcher {
 	w := &watcher{
@@ -241,6 +241,7 @@ func (w *watcher) describeUnobservable(err error) ferryman.Instance {
 	in.Running, in.Unobservable, in.Reason = true, err.Error(), "the agent cannot read the server's status: "+err.Error()
 	in.Healthy, in.Streaming, in.Diverged, in.Replicas = false, false, false, nil
 	in.Work, in.Detail, in.Refuses, in.Unsaved, in.LastError = nil, nil, "", "", ""
+	in.Membership = nil
 	if w.promotions.Load() != w.promotionsSeen && !in.Writable {
 		in.Role, in.Fenced, in.Following = "", false, "" // it may be the primary by now
 	}
@@ -262,6 +263,7 @@ func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
 			last.Reason = err.Error()
 		}
 		return last
+	case len(w.svc.Engine.Traits().Roles) > 0: // such an engine reads the data directory
 	case !i.Running && i.History == "" && w.heard && !w.svc.Engine.Traits().TellsDown:
 		// This engine cannot inspect a stopped database.
 		i.Initialised, i.Epoch, i.History, i.Position = last.Initialised, last.Epoch, last.History, last.Position

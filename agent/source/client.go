@@ -32,6 +32,9 @@ type HostRequest struct {
 	RemoveHosts []string `json:"removeHosts,omitempty"`
 	// LostHosts are considered dead by the cluster, even if they are still running.
 	LostHosts []string `json:"lostHosts,omitempty"`
+	// Roles counts, by role, the services that no existing host can run. It is empty for an engine
+	// without roles.
+	Roles map[string]int `json:"roles,omitempty"`
 	// Term is the leader's Raft term. Requests from earlier terms are rejected.
 	Term uint64 `json:"term,omitempty"`
 	// Generation is the generation of the accepted desired state.

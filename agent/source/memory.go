@@ -22,7 +22,7 @@ const keepReleases = 256
 func (m Memory) With(d ferryman.Document, mark Mark) Memory {
 	named := make([]string, 0, len(d.Releases))
 	for key, r := range d.Releases {
-		named = append(named, ferryman.Binding(key, r))
+		named = append(named, ferryman.Binding(d.EngineKey(key), r))
 	}
 	slices.Sort(named)
 	before := slices.DeleteFunc(slices.Clone(m.Releases), func(b string) bool { return slices.Contains(named, b) })

@@ -96,14 +96,7 @@ func (c *checker) database(d ferryman.Document) {
 		c.listed(d, "database.version", db.Engine, db.Version)
 	}
 	for _, key := range slices.Sorted(maps.Keys(db.Parameters)) {
-		path := fmt.Sprintf("database.parameters[%s]", short(key))
-		// Parameters are written to line-based files, where a line break would inject a line.
-		c.refuse(key == "" || strings.ContainsFunc(key, func(r rune) bool {
-			return unicode.IsControl(r) || unicode.IsSpace(r)
-		}), path,
-			"a parameter name must not be empty or contain spaces or control characters")
-		c.refuse(strings.ContainsFunc(db.Parameters[key], unicode.IsControl), path,
-			"must not contain line breaks or other control characters")
+		c.parameter(fmt.Sprintf("database.parameters[%s]", short(key)), key, db.Parameters[key])
 	}
 	_, both := db.Parameters[ferryman.ParameterAccess]
 	c.refuse(both && len(db.Access) > 0, "database.access", "is also set under database.parameters; remove one of the two")
@@ -128,11 +121,7 @@ func (c *checker) database(d ferryman.Document) {
 	c.refuse(db.Guarantees() >= d.Nodes && d.Nodes > 0 && db.Guarantees() > 0, "database.durability",
 		"is set to `required`, but a cluster of %d nodes cannot have %d "+
 			"synchronous replicas, so no write would ever be acknowledged", d.Nodes, db.Guarantees())
-	for _, role := range slices.Sorted(maps.Keys(db.Roles)) {
-		path := fmt.Sprintf("database.roles[%s]", short(role))
-		c.refuse(!namePattern.MatchString(role), path, "%q is not a valid role name", short(role))
-		c.refuse(db.Roles[role].Count < 0, path+".count", "must not be negative")
-	}
+	c.roles(d)
 }
 
 func (c *checker) release(key string, r ferryman.Release) {

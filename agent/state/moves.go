@@ -58,6 +58,8 @@ func (a *applier) move(t ferryman.Transition) error {
 	case ferryman.MoveBeginBootstrap, ferryman.MovePlaceRestore, ferryman.MoveFenceRestore,
 		ferryman.MoveCommitRestore, ferryman.MoveBackRestore, ferryman.MoveEndRestore:
 		return a.restoreMove(t)
+	case ferryman.MoveTopology:
+		return a.topology(t)
 	case ferryman.MoveKeys:
 		return a.keys()
 	case ferryman.MoveRaiseFormat:

@@ -139,6 +139,8 @@ func (a *applier) requested(r ferryman.Request) error {
 				a.name(a.s.Primary.Node))
 		case a.s.Restore.Open():
 			return refuse("the database is being restored; first remove backups.bootstrap from the desired state")
+		case a.s.Topology != nil:
+			return refuse("the cluster already has a database")
 		case m.Witness || m.Want != ferryman.WantActive:
 			return refuse("%s is not an active database node", m.Name)
 		}
@@ -295,10 +297,14 @@ func (a *applier) abort(r ferryman.Request) error {
 			continue
 		}
 		if p == ferryman.PartDatabase && a.s.Beyond(pp) {
-			why = refuse("cannot roll back: the primary already runs version %s, whose data the "+
+			updated := "the primary"
+			if a.s.Topology != nil {
+				updated = "a service that cannot be downgraded"
+			}
+			why = refuse("cannot roll back: %s already runs version %s, whose data the "+
 				"previous version (%s) cannot read; publish another version, or run "+
 				"`ferryman rollout continue`",
-				describe(pp.To.Target), describe(pp.From.Target))
+				updated, describe(pp.To.Target), describe(pp.From.Target))
 			continue
 		}
 		if err := a.rollBack(p, &pp, "aborted by "+r.By+because(r.Reason), false); err != nil {

@@ -157,7 +157,8 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 		Voter: t.Voter, Goal: t.Goal,
 	}
 	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false,
-		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot), describeUpdate(pp, t.Goal.Target))
+		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot),
+		describeUpdate(a.forService(pp, t.Node, slot, t.Goal)))
 	return nil
 }
 
@@ -173,15 +174,17 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 			subject(p.Part), a.serviceName(t.Node, p.Service), t.Reason)
 		return nil
 	}
-	pp := a.s.Rollout.Parts[p.Part]
+	pp, goal := a.forService(a.s.Rollout.Parts[p.Part], t.Node, p.Service, p.Goal)
+	updated := describeUpdate(pp, goal)
+	pp = a.s.Rollout.Parts[p.Part]
 	pp.Carried = append(slices.Clip(pp.Carried),
-		ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: p.Goal.Target.Version})
+		ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: goal.Version})
 	pp.Progress = a.at
 	a.s.Rollout.Parts[p.Part] = pp
 	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false,
 		"updated the %s on %s to %s in %s",
 		subject(p.Part), a.serviceName(t.Node, p.Service),
-		describeUpdate(a.s.Rollout.Parts[p.Part], p.Goal.Target), a.at.Sub(p.Began).Round(1e6))
+		updated, a.at.Sub(p.Began).Round(1e6))
 	return nil
 }
 

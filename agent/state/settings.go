@@ -16,6 +16,9 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 			"agents (`ferryman nodes` lists their versions), then publish the "+
 			"desired state again with a new generation", key)
 	}
+	if err := a.checkRoles(d); err != nil {
+		return err
+	}
 	if d.Database.Engine != "" {
 		return nil // the parser has checked the settings against the engine
 	}
@@ -43,7 +46,7 @@ func newerKey(d ferryman.Document) string {
 	case d.Rollout.ZeroBake && d.Rollout.Canary == nil:
 		return "bake: 0s without canary"
 	}
-	return ""
+	return newerRoleKey(d)
 }
 
 // ChangesBakeOnly reports whether next is the accepted desired state with `bake: 0s` added or

@@ -42,6 +42,9 @@ func (a *applier) step(st ferryman.Step) error {
 	if err := a.checkBackupStep(m, st); err != nil {
 		return err
 	}
+	if err := a.checkTopologyStep(st); err != nil {
+		return err
+	}
 	if err := a.checkDependency(st); err != nil {
 		return err
 	}
@@ -235,8 +238,11 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 			"the database was initialised on %s", a.name(st.Node))
 	case st.Op == ferryman.OpPromote:
 		a.promoted(st)
-	case st.Op == ferryman.OpStart && st.Rule == ferryman.RuleRepair && a.s.Primary.Epoch > 0:
+	case st.Op == ferryman.OpStart && st.Rule == ferryman.RuleRepair && (a.s.Primary.Epoch > 0 || a.s.Topology != nil):
 		text := "the database on " + a.name(st.Node) + " was started"
+		if a.s.Topology != nil {
+			text = "service " + st.Service + " on " + a.name(st.Node) + " was started"
+		}
 		if o.Reason != "" {
 			text += ": " + o.Reason
 		}

@@ -42,6 +42,10 @@ func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) 
 				"not an engine operation", hook, ferryman.ErrInvalid, op)
 		}
 	}
+	if len(e.traits.Roles) > 0 {
+		return nil, fmt.Errorf("engine exec: the traits printed by program %s are rejected: %w: only built-in "+
+			"engines can have roles; use tiers", hook, ferryman.ErrInvalid)
+	}
 	if _, err := dbhooks.StopSignal(e.traits); err != nil {
 		return nil, fmt.Errorf("engine exec: %s traits: %w", hook, err)
 	}

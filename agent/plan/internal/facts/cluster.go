@@ -33,6 +33,10 @@ type Cluster struct {
 	SinglePrimary bool
 	// Tiers lists the engine's kinds of service in the order in which they start and are updated.
 	Tiers []string
+	// Roles is empty unless the engine's services are placed in a topology. Placed then lists
+	// them, by role and ID.
+	Roles  []ferryman.RoleTraits
+	Placed []Placed
 }
 
 // New derives the facts for one planning pass.
@@ -42,6 +46,7 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 	if s.Accepted != nil {
 		c.Engine = s.Accepted.Document.Database.Engine
 	}
+	c.findRoles()
 	c.Nodes = make([]upgrade.Node, 0, len(s.Members))
 	for id, m := range s.Members {
 		n := upgrade.Node{
@@ -60,7 +65,8 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 			}
 			c.SinglePrimary = c.SinglePrimary || svc.Traits.Primaries == 1
 		}
-		for _, svc := range m.Services {
+		n = c.withoutSpares(n)
+		for _, svc := range n.Member.Services {
 			n.Switched = cmp.Or(c.unobservedSwitch(n, svc.Slot), n.Switched)
 		}
 		n.Down = c.whyUnavailable(n)
@@ -117,7 +123,7 @@ func (c *Cluster) Name(id ferryman.NodeID) string {
 // Unit returns n as if it ran only the named service. An empty name selects the whole node.
 func (c *Cluster) Unit(n upgrade.Node, service string) upgrade.Node {
 	n.Slot = service
-	if service == "" || len(n.Member.Services) < 2 {
+	if service == "" || len(n.Member.Services) < 2 && !c.HasRoles() {
 		return n
 	}
 	n = n.Only(service)

@@ -146,7 +146,7 @@ func (r Rollout) OldVersionCrashes() bool {
 // keeps crashing, while two other versions are in play. It is not started again before its update,
 // so its version does not count as running. Without a writable primary, every node may be needed.
 func (c *Cluster) StaysDownUntilUpdated(n upgrade.Node) bool {
-	if !c.State.Rollout.Open() || !c.Rollout(ferryman.PartAgents).Status.Done() {
+	if c.HasRoles() || !c.State.Rollout.Open() || !c.Rollout(ferryman.PartAgents).Status.Done() {
 		return false
 	}
 	r := c.Rollout(ferryman.PartDatabase)
@@ -170,6 +170,9 @@ func (c *Cluster) StaysDownUntilUpdated(n upgrade.Node) bool {
 func (r Rollout) CheckPlacement(n upgrade.Node, updates map[ferryman.NodeID]ferryman.Passage) upgrade.Gate {
 	if r.Part == ferryman.PartAgents {
 		return upgrade.Gate{}
+	}
+	if r.c.HasRoles() {
+		return r.c.CheckStop(n.ID(), n.Slot)
 	}
 	nodes := slices.Clone(r.Nodes())
 	for i := range nodes {

@@ -176,10 +176,10 @@ func (a Attempts) BlockedSince() (since time.Time) {
 // Failed reports whether st is closed and did not succeed. It returns false for nil.
 func Failed(st *ferryman.Step) bool { return st != nil && !st.Open() && !st.Outcome.Done() }
 
-// WasBlocked reports whether st is a stage that failed because the host was not ready, or a stop
-// that the engine refused. Such a failure says nothing about the release being rolled out.
+// WasBlocked reports whether st is a stage that failed because the host was not ready, or a stop or
+// configure that the engine postponed. Such a failure says nothing about the release.
 func WasBlocked(st ferryman.Step) bool {
-	return (st.Op == ferryman.OpStage || st.Op == ferryman.OpStop) &&
+	return (st.Op == ferryman.OpStage || st.Op == ferryman.OpStop || st.Op == ferryman.OpConfigure) &&
 		Failed(&st) && len(st.Outcome.Result.Blockers) > 0
 }
 

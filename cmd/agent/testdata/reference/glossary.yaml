@@ -13,6 +13,7 @@ waits:
   busy: Another step on the node, or another Raft membership change, must finish first.
   cannot-start: A replica keeps exiting. Check its server log.
   catching-up: A replica is catching up.
+  colocation: The only arbitrator would share a host with data, so that the loss of that host would stop the database.
   comparing: A restarted primary stays read-only until its position is compared with the replicas.
   complete: The latest rollout has finished or was rolled back.
   dead: A dead node cannot be replaced automatically. Add a node or run `ferryman leave`.
@@ -61,6 +62,7 @@ waits:
   refuses-writes: The primary rejects writes, for example because its disk is full.
   reinit: A `ferryman reinit` is pending or in progress.
   repair-exhausted: A replica will not be re-cloned again. Fix the cause and run `ferryman reinit`.
+  replace: The service of a lost or leaving host cannot be given to another host yet.
   restart: A `ferryman restart NODE` is pending or in progress.
   schedule: A scheduled switchover is due but cannot begin yet.
   shrink: The cluster has too many nodes, but none can be removed now.
@@ -75,6 +77,7 @@ waits:
   switchover: A switchover must finish first.
   switchover-candidate: No replica is ready to become the primary in a switchover.
   tier: A service is waiting for an earlier tier.
+  topology: Services cannot be placed, added or removed yet, or do not all run the current configuration.
   transfer: The Raft leader cannot leave until it has transferred leadership.
   two-voters: Automatic failover needs three voters. Add a node or a witness.
   unheard: The database will not be created until every node has reported whether it has one.
@@ -91,6 +94,8 @@ waits:
   zone: A node in another zone is already unavailable.
 
 writes:
+  group-down: No member of a node group is up.
+  no-server: No service that clients connect to accepts writes.
   read-only-default: The primary is healthy, but `default_transaction_read_only` is on.
   failover: A failover is in progress.
   lease-expired: The primary is unreachable and its lease has expired.
@@ -130,6 +135,7 @@ events:
   step: A step failed or was cancelled.
   switchover: A switchover began, finished or was aborted.
   writes: A write outage began or ended.
+  topology: Services were placed, added, removed or replaced.
 
 operations:
   checkpoint: Flush data so that the next shutdown or promotion is fast.
@@ -147,6 +153,8 @@ operations:
   unfence: Undo `fence`.
   upkeep: Run the task in `upkeep` if it is still needed, and describe what was done in `notes`.
   verify: Check that the instance has reached `position` in `history`. If `engine` is set, check that it is healthy and runs `version`.
+  add-group: Built-in engines with roles only. Make the services of `group` a node group.
+  redistribute: Built-in engines with roles only. Spread the data over all node groups.
 
 traits:
   fenceStops: Fencing stops the server, which next starts read-only. Otherwise a fenced server keeps running and serving its replicas.
@@ -156,6 +164,7 @@ traits:
   stopSignal: Signal for a fast, clean shutdown, such as SIGINT. Defaults to SIGTERM.
   tellsDown: A stopped instance still reports `history` and `position`, and supports `preflight` with `alone`.
   tiers: Kinds of service, in rollout order.
+  roles: Built-in engines only. The roles whose services Ferryman places on hosts.
 
 status:
   archive: On a primary that archives its log to the backup repository, how far it has come.
@@ -195,6 +204,7 @@ status:
   warnings: Conditions for an operator to fix. They do not make the instance unhealthy.
   work: Progress of a long task, with the description `what` and the sizes `done` and `total`. The agent waits while `done` grows.
   writable: The instance is allowed to accept writes.
+  membership: Built-in engines with roles only. The node ID, and whether the current configuration is in effect.
 
 command:
   dir: Working directory.
@@ -222,6 +232,9 @@ arguments:
   total: Used only by the agent.
   upkeep: For `upkeep`, one of the tasks that `status` reported.
   version: Target version.
+  group: For `add-group`, the node group.
+  roles: Used only in host requests.
+  topology: Built-in engines with roles only. The generation of the topology that the step applies.
 
 result:
   backup: Used only by the agent, for backup and restore steps.

@@ -1,0 +1,259 @@
+package facts
+
+import (
+	"fmt"
+	"slices"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// An engine with roles runs only the services that State.Topology places. Cluster.Nodes shows just
+// those that should be running, so that repair and rollouts need not know about the others.
+
+// Placed is a placement with what is known of its service.
+type Placed struct {
+	ferryman.Placement
+	Traits ferryman.RoleTraits
+	// Tier is the position of its role in the start order.
+	Tier int
+	// Status is the last report, and Observed says whether it is current.
+	Status   ferryman.ServiceStatus
+	Observed bool
+	// Pinned reports that it is the last service of the first tier. It cannot move to another
+	// address, because the others could learn of that only from this tier.
+	Pinned bool
+}
+
+// Name identifies the service in messages.
+func (p Placed) Name() string { return fmt.Sprintf("%s node %d on %s", p.Role, p.ID, p.Host) }
+
+// Healthy reports whether the service is known to do its work.
+func (p Placed) Healthy() bool {
+	return p.Observed && p.Status.Up() && p.Status.Instance.Running && p.Status.Instance.Healthy
+}
+
+// IsStopped reports whether the service is known to have no process.
+func (p Placed) IsStopped() bool { return p.Observed && !p.Status.Up() && !p.Status.Instance.Running }
+
+// MayServe reports whether stopping the service could take anything away from the database. A member
+// of a group counts unless it is known to be stopped or starting.
+func (p Placed) MayServe() bool {
+	in := p.Status.Instance
+	switch {
+	case !p.Observed || p.Healthy() || in.Unobservable != "":
+		return true
+	case p.Traits.Grouped:
+		return !p.IsStopped() && in.Work == nil
+	}
+	return in.Running && in.Writable
+}
+
+// KeepsAddress reports whether only a service at the same address can replace p.
+func (p Placed) KeepsAddress() bool { return p.Traits.KeepsAddress || p.Pinned }
+
+// Problem returns why a service is not healthy.
+func (p Placed) Problem() string {
+	in := p.Status.Instance
+	switch {
+	case !p.Observed:
+		return "the agent of " + p.Name() + " is unreachable"
+	case p.IsStopped():
+		return p.Name() + " is not running"
+	case in.Work != nil:
+		return p.Name() + " " + in.Work.String()
+	}
+	return p.Name() + " is not healthy" + Detail(in.Reason)
+}
+
+// Needs returns what the service needs in order to run the topology, or "" if that is unknown.
+func (p Placed) Needs(t *ferryman.Topology) ferryman.ConfigAction {
+	m := p.Status.Instance.Membership
+	if !p.Observed || !p.Status.Instance.Running || m == nil || m.Generation != t.Generation {
+		return ""
+	}
+	return m.Needs
+}
+
+// HasRoles reports whether the engine's services are placed in a topology.
+func (c *Cluster) HasRoles() bool { return len(c.Roles) > 0 }
+
+// findRoles sets c.Roles and c.Placed.
+func (c *Cluster) findRoles() {
+	t := c.State.Topology
+	if t == nil {
+		var first ferryman.NodeID // any report will do, but the choice must be repeatable
+		for id, n := range c.View.Nodes {
+			for _, svc := range n.Status.Services {
+				if len(svc.Traits.Roles) > 0 && (first == "" || id < first) {
+					first, c.Roles = id, svc.Traits.Roles
+				}
+			}
+		}
+		return
+	}
+	c.Roles = t.Roles
+	for tier, role := range t.Roles {
+		for _, p := range t.OfRole(role.Name) {
+			status, observed := c.View.Observed(p)
+			_, member := c.State.Members[p.Node]
+			c.Placed = append(c.Placed, Placed{
+				Placement: p, Traits: role, Tier: tier, Status: status, Observed: observed && member,
+			})
+		}
+	}
+	for i, p := range c.Placed {
+		c.Placed[i].Pinned = p.Tier == 0 && t.Created && !c.AnyPlaced(func(o Placed) bool {
+			return o.Tier == 0 && o.ID != p.ID && o.Runs() && o.Observed && o.Status.Instance.Running
+		})
+	}
+}
+
+// withoutSpares returns n with only the services that should be running.
+func (c *Cluster) withoutSpares(n upgrade.Node) upgrade.Node {
+	if !c.HasRoles() {
+		return n
+	}
+	isSpare := func(slot string) bool {
+		p, placed := c.State.Topology.Find(n.ID(), slot)
+		return !placed || !p.Runs()
+	}
+	n.Member.Services = slices.DeleteFunc(slices.Clone(n.Member.Services), func(s ferryman.Service) bool {
+		return isSpare(s.Slot)
+	})
+	services := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s ferryman.ServiceStatus) bool {
+		return isSpare(s.Slot)
+	})
+	for i := range services {
+		services[i].Spare = false // the report may be older than the topology
+	}
+	n.View.Status.Services = services
+	return n
+}
+
+// PlacedAt returns the placement of a service.
+func (c *Cluster) PlacedAt(node ferryman.NodeID, slot string) (Placed, bool) {
+	return c.FirstPlaced(func(p Placed) bool { return p.Node == node && p.Slot == slot })
+}
+
+// FirstPlaced returns the first placement that matches, in the order of roles and IDs.
+func (c *Cluster) FirstPlaced(match func(Placed) bool) (Placed, bool) {
+	if i := slices.IndexFunc(c.Placed, match); i >= 0 {
+		return c.Placed[i], true
+	}
+	return Placed{}, false
+}
+
+// AnyPlaced reports whether a placement matches.
+func (c *Cluster) AnyPlaced(match func(Placed) bool) bool {
+	return slices.ContainsFunc(c.Placed, match)
+}
+
+// HasHealthyPeer reports whether another member of p's group is known to have the data.
+func (c *Cluster) HasHealthyPeer(p Placed) bool {
+	return c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() && o.Healthy() })
+}
+
+// HoldsData reports whether p belongs to a group that may have data.
+func (c *Cluster) HoldsData(p Placed) bool {
+	return p.Traits.Grouped && p.Stage != ferryman.StageAnnounced && c.State.Topology.GroupExists(p.Group)
+}
+
+// DatabaseUp reports whether every group has a healthy member.
+func (c *Cluster) DatabaseUp() bool {
+	return !c.AnyPlaced(func(p Placed) bool { return c.HoldsData(p) && !p.Healthy() && !c.HasHealthyPeer(p) })
+}
+
+// DatabaseDown reports whether some group is known to have no member that serves.
+func (c *Cluster) DatabaseDown() bool {
+	return c.AnyPlaced(func(p Placed) bool {
+		return c.HoldsData(p) && !c.AnyPlaced(func(o Placed) bool { return o.Group == p.Group && o.MayServe() })
+	})
+}
+
+// WhyNotSettled returns why not all services are healthy and run the current topology, or "".
+func (c *Cluster) WhyNotSettled() string {
+	if p, ok := c.FirstPlaced(func(p Placed) bool { return p.Runs() && !p.Healthy() }); ok {
+		return p.Problem()
+	}
+	for _, p := range c.Placed {
+		switch m := p.Status.Instance.Membership; {
+		case !p.Runs() || m.Current(c.State.Topology.Generation):
+		case p.Needs(c.State.Topology) == "":
+			return p.Name() + " has not confirmed the current configuration"
+		default:
+			return p.Name() + " does not run the current configuration" + Detail(m.Why)
+		}
+	}
+	return ""
+}
+
+// Hosts returns the staying members that declare services, placed or not.
+func (c *Cluster) Hosts() []upgrade.Node {
+	return filter(c.Staying, func(n *upgrade.Node) bool { return len(c.State.Members[n.ID()].Services) > 0 })
+}
+
+// Unplaced returns the services without a placement on the hosts that are ready to run them.
+func (c *Cluster) Unplaced() (all []Placed) {
+	for _, n := range c.Hosts() {
+		if n.Suffrage == "" || n.Member.Want != ferryman.WantActive {
+			continue
+		}
+		for _, svc := range c.State.Members[n.ID()].Services {
+			p := ferryman.Placement{
+				Role: svc.Tier, Node: n.ID(), Slot: svc.Slot, Host: n.Name(), Zone: n.Member.Zone, Address: svc.Address,
+			}
+			role, known := ferryman.FindRole(c.Roles, svc.Tier)
+			status, observed := c.View.Observed(p)
+			if _, placed := c.State.Topology.Find(p.Node, p.Slot); known && observed && !placed {
+				all = append(all, Placed{Placement: p, Traits: role, Status: status, Observed: true})
+			}
+		}
+	}
+	return all
+}
+
+// Spares returns the services that can be placed. Data of unknown origin must not join a group.
+func (c *Cluster) Spares() (all []ferryman.Placement) {
+	for _, p := range c.Unplaced() {
+		if p.IsStopped() && !(p.Traits.Grouped && p.Status.Instance.Initialised) {
+			all = append(all, p.Placement)
+		}
+	}
+	return all
+}
+
+// IsVacant reports whether p's service is gone for good: its host is dead or has left, or is
+// leaving and has stopped it.
+func (c *Cluster) IsVacant(p Placed) bool {
+	n, member := c.Node(p.Node)
+	declared := slices.ContainsFunc(c.State.Members[p.Node].Services, func(s ferryman.Service) bool {
+		return s.Slot == p.Slot && s.Tier == p.Role
+	})
+	switch {
+	case !member || !declared || n.Member.Lost || c.IsDead(n):
+		return true
+	case n.Member.Want == ferryman.WantLeaving:
+		return c.IsOverdue(n) || p.IsStopped()
+	}
+	return false
+}
+
+// WhyIrreplaceable returns why a vacant placement must not move to another service, or "".
+func (c *Cluster) WhyIrreplaceable(p Placed) string {
+	t := c.State.Topology
+	connected, known := c.View.Connected(t, p.ID)
+	lastCopy := t.Created && c.HoldsData(p)
+	switch {
+	case !p.Observed && connected:
+		return "its agent is unreachable, but it is still connected to the database; restart the agent on " + p.Host
+	case lastCopy && !c.HasHealthyPeer(p):
+		return "no other member of node group " + p.Group + " is up, so it may have the only copy of the data; " +
+			"bring one of the group's hosts back"
+	case lastCopy && !p.Observed && !known:
+		return "no other service can tell whether it is still running"
+	case t.Created && !c.DatabaseUp() && !p.Pinned:
+		return "the database is down, and its host may only be slow to return"
+	}
+	return ""
+}

@@ -1,0 +1,91 @@
+package facts
+
+import (
+	"fmt"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+func closed(code, format string, args ...any) upgrade.Gate {
+	return upgrade.Gate{Code: code, Reason: fmt.Sprintf(format, args...)}
+}
+
+// CheckStop returns whether a service of an engine with roles may be drained or stopped. It is the
+// disruption budget of such an engine: one service at a time, and only while all others are healthy.
+// A service that cannot be observed is neither healthy nor down.
+func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
+	p, placed := c.PlacedAt(node, slot)
+	if !placed { // it may still hold the node ID that it had
+		if !c.DatabaseUp() {
+			return closed("group", "a node group has no healthy member")
+		}
+		return upgrade.Gate{}
+	}
+	starting, anyStarting := c.FirstPlaced(func(o Placed) bool { return o.Traits.Grouped && c.isRecovering(o) })
+	switch {
+	case p.IsStopped():
+		return upgrade.Gate{}
+	case anyStarting && (p.Traits.Grouped || p.Traits.Arbitrates):
+		return closed("budget", "%s", starting.Problem())
+	case !p.MayServe() || c.DatabaseDown():
+		return upgrade.Gate{}
+	case c.HoldsData(p) && !c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() }):
+		return closed("group", "%s has the only copy of the data of node group %s", p.Name(), p.Group)
+	case c.Steps.IsRunning(ferryman.OpAddGroup) || c.Steps.IsRunning(ferryman.OpRedistribute):
+		return closed("budget", "a new node group is being added")
+	}
+	for _, o := range c.Placed {
+		update := c.Updates()[o.Node]
+		switch {
+		case o.ID == p.ID || !o.Runs() || c.restartAdmits(p, o):
+		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
+			return closed("group", "%s, and has the other copy of the data of node group %s", o.Problem(), p.Group)
+		case !o.Healthy() && c.outranks(p, o):
+		case !o.Healthy():
+			return closed("budget", "%s", o.Problem())
+		case update.Part == ferryman.PartDatabase && update.Service == o.Slot:
+			return closed("budget", "%s is being updated", o.Name())
+		}
+	}
+	if !p.Healthy() {
+		return upgrade.Gate{}
+	}
+	for _, n := range c.Serving {
+		if n.Down == "" && !n.View.HealthySince.IsZero() && !n.HealthyFor(ferryman.PartDatabase, c.Policy.MinHealthy, c.Now) {
+			return closed("min-healthy", "%s has not been healthy for %s yet", n.Name(), c.Policy.MinHealthy)
+		}
+	}
+	return upgrade.Gate{}
+}
+
+// isRecovering reports whether p is starting and makes progress, however long that takes.
+func (c *Cluster) isRecovering(p Placed) bool {
+	in := p.Status.Instance
+	return p.Observed && p.Status.Up() && !in.Healthy && in.Work != nil &&
+		c.Now.Sub(c.View.Nodes[p.Node].Moved) < StallAfter
+}
+
+// restartAdmits reports whether o is a replacement that cannot come up before p, which distributes
+// the configuration, has been restarted.
+func (c *Cluster) restartAdmits(p, o Placed) bool {
+	return p.Tier == 0 && p.Needs(c.State.Topology) == ferryman.NeedsRestart && o.Observed && !o.Healthy() &&
+		o.Since > 1 && (o.Role == p.Role || !o.Status.Instance.Initialised)
+}
+
+// outranks reports whether p may be stopped although o is not healthy. That is so if p is not
+// healthy either and o only serves clients, which may depend on p.
+func (c *Cluster) outranks(p, o Placed) bool {
+	return !p.Healthy() && o.Observed && o.Tier > p.Tier && !o.Traits.Grouped && !o.MayServe()
+}
+
+// CheckClone returns whether the unusable files of a stopped service may be moved aside, so that it
+// copies its data from its group.
+func (c *Cluster) CheckClone(node ferryman.NodeID, slot string) upgrade.Gate {
+	p, _ := c.PlacedAt(node, slot)
+	if c.State.Topology.Created && c.HoldsData(p) && !c.HasHealthyPeer(p) {
+		return closed("group", "the files of %s are unusable, but no other member of node group %s is up to "+
+			"copy the data from; start one, or restore a backup", p.Name(), p.Group)
+	}
+	return upgrade.Gate{}
+}

@@ -1,0 +1,208 @@
+// Package layout chooses the hosts on which the services of a topology run. The members of a group
+// never share a host, and share a zone only if they must. An arbitrator is kept away from the data.
+package layout
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+
+	"ferryman"
+)
+
+// Draft is a topology that is being changed, with the services that are still unused. Its methods
+// never modify the slices that it was created with.
+type Draft struct {
+	ferryman.Topology
+	// Spares have all fields but ID, Group, Since and Stage.
+	Spares []ferryman.Placement
+	// reserved is a host that data should avoid, because an arbitrator will be placed on it.
+	reserved ferryman.NodeID
+}
+
+// Next returns a draft of the generation that follows t.
+func Next(t ferryman.Topology, spares []ferryman.Placement) Draft {
+	t.Generation++
+	return Draft{Topology: t, Spares: spares}
+}
+
+// Initial places all services of a new database. missing counts, by role, those that have no host.
+func Initial(
+	roles []ferryman.RoleTraits, specs map[string]ferryman.RoleSpec, spares []ferryman.Placement,
+) (best Draft, missing map[string]int) {
+	reservations := []ferryman.NodeID{""}
+	for _, s := range spares {
+		if role, _ := ferryman.FindRole(roles, s.Role); role.Arbitrates {
+			reservations = append(reservations, s.Node)
+		}
+	}
+	var lowest []int
+	for _, reserved := range reservations {
+		d := Next(ferryman.Topology{Roles: roles}, spares)
+		d.reserved = reserved
+		lacking, total := map[string]int{}, 0
+		for _, grouped := range []bool{true, false} { // the other roles make way for the data
+			for _, role := range roles {
+				if role.Grouped != grouped {
+					continue
+				}
+				if grouped {
+					d.Replicas = specs[role.Name].GroupSize()
+				}
+				if n := d.Grow(role, specs[role.Name].Count, ferryman.StageActive); n > 0 {
+					lacking[role.Name], total = n, total+n
+				}
+			}
+		}
+		if cost := append([]int{total}, d.flaws()...); lowest == nil || slices.Compare(cost, lowest) < 0 {
+			best, missing, lowest = d, lacking, cost
+		}
+	}
+	return best, missing
+}
+
+// flaws measures the weaknesses of the draft, most serious first.
+func (d *Draft) flaws() []int {
+	sharedZones, onData, nearData := 0, 0, 0
+	for _, p := range d.Services {
+		if p.Group != "" {
+			sharedZones += d.count(func(o ferryman.Placement) bool {
+				return o.ID != p.ID && o.Group == p.Group && o.Zone == p.Zone
+			})
+		}
+		if role, _ := ferryman.FindRole(d.Roles, p.Role); role.Arbitrates {
+			onData += d.count(func(o ferryman.Placement) bool { return o.Group != "" && o.Node == p.Node })
+			nearData += d.count(func(o ferryman.Placement) bool { return o.Group != "" && o.Zone == p.Zone })
+		}
+	}
+	return []int{number(d.CriticalHost() != ""), sharedZones, onData, nearData}
+}
+
+// Grow fills up the groups of a role and adds services, or whole groups, until there are count. It
+// returns how many it could not place.
+func (d *Draft) Grow(role ferryman.RoleTraits, count int, stage ferryman.PlacementStage) (missing int) {
+	var vacancies []string // the group of each service to add
+	have := len(d.OfRole(role.Name))
+	if !role.Grouped {
+		vacancies = make([]string, max(0, count-have))
+	}
+	var groups []string
+	for _, p := range d.OfRole(role.Name) {
+		if role.Grouped && !slices.Contains(groups, p.Group) {
+			groups = append(groups, p.Group)
+		}
+	}
+	for i := 0; role.Grouped && len(groups)*d.Replicas < count; i++ {
+		if name := strconv.Itoa(i); !slices.Contains(groups, name) {
+			groups = append(groups, name)
+		}
+	}
+	for _, group := range groups {
+		for range d.Replicas - d.count(func(p ferryman.Placement) bool { return p.Group == group }) {
+			vacancies = append(vacancies, group)
+		}
+	}
+	for _, group := range vacancies {
+		id := role.FirstID
+		for _, taken := d.ByID(id); taken; _, taken = d.ByID(id) {
+			id++
+		}
+		if id > role.LastID || !d.Place(ferryman.Placement{ID: id, Role: role.Name, Group: group, Stage: stage}) {
+			missing++
+		}
+	}
+	return missing
+}
+
+// Place gives the ID, group and stage of p to the most suitable spare, in place of the service that
+// has the ID now. It reports whether there was a spare.
+func (d *Draft) Place(p ferryman.Placement) bool {
+	role, _ := ferryman.FindRole(d.Roles, p.Role)
+	rest := *d
+	rest.Remove(p.ID)
+	var best ferryman.Placement
+	var lowest []int
+	for _, s := range d.Spares {
+		moves := p.Address != "" && s.Address != p.Address
+		if s.Role != p.Role {
+			continue
+		}
+		s.ID, s.Group, s.Stage, s.Since = p.ID, p.Group, p.Stage, d.Generation
+		if role.Grouped && rest.count(func(o ferryman.Placement) bool { return o.Group == s.Group && o.Node == s.Node }) > 0 {
+			continue
+		}
+		if cost := append([]int{number(moves)}, rest.cost(role, s)...); lowest == nil || slices.Compare(cost, lowest) < 0 {
+			best, lowest = s, cost
+		}
+	}
+	if lowest == nil {
+		return false
+	}
+	d.Set(best)
+	return true
+}
+
+// cost ranks s among the spares of its role. Lower is better, and earlier elements weigh more.
+func (d *Draft) cost(role ferryman.RoleTraits, s ferryman.Placement) []int {
+	var onHost, inZone struct{ all, role, group, data, arbitrators, spares int }
+	for _, o := range d.Services {
+		traits, _ := ferryman.FindRole(d.Roles, o.Role)
+		if o.Node == s.Node {
+			onHost.all++
+			onHost.role += number(o.Role == s.Role)
+			onHost.data += number(traits.Grouped)
+			onHost.arbitrators += number(traits.Arbitrates)
+		}
+		if o.Zone == s.Zone {
+			inZone.role += number(o.Role == s.Role)
+			inZone.group += number(o.Group == s.Group)
+			inZone.data += number(traits.Grouped)
+		}
+	}
+	for _, o := range d.Spares {
+		onHost.spares += number(o.Role == s.Role && o.Node == s.Node)
+		inZone.spares += number(o.Role == s.Role && o.Zone == s.Zone)
+	}
+	switch {
+	case role.Grouped:
+		with := *d
+		with.Set(s)
+		// Drawing on the largest supply first leaves the most choice for the next group.
+		return []int{
+			number(s.Node == d.reserved), number(with.CriticalHost() != ""), inZone.group, onHost.role,
+			onHost.arbitrators, -inZone.spares, -onHost.spares, onHost.all,
+		}
+	case role.Arbitrates:
+		return []int{onHost.role, onHost.data, inZone.role, inZone.data, onHost.all}
+	}
+	return []int{onHost.role, inZone.role, onHost.all, onHost.data}
+}
+
+// Set adds p, or replaces the placement with its ID.
+func (d *Draft) Set(p ferryman.Placement) {
+	d.Remove(p.ID)
+	d.Services = append(d.Services, p)
+	slices.SortFunc(d.Services, func(a, b ferryman.Placement) int { return cmp.Compare(a.ID, b.ID) })
+	d.Spares = slices.DeleteFunc(slices.Clone(d.Spares), func(s ferryman.Placement) bool {
+		return s.Node == p.Node && s.Slot == p.Slot
+	})
+}
+
+// Remove deletes the placement with the given ID, if there is one.
+func (d *Draft) Remove(id int) {
+	d.Services = slices.DeleteFunc(slices.Clone(d.Services), func(p ferryman.Placement) bool { return p.ID == id })
+}
+
+func (d *Draft) count(match func(ferryman.Placement) bool) (n int) {
+	for _, p := range d.Services {
+		n += number(match(p))
+	}
+	return n
+}
+
+func number(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}

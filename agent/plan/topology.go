@@ -1,0 +1,310 @@
+package plan
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/layout"
+)
+
+// This file decides which services form the database of an engine with roles. It only changes
+// State.Topology: repair starts the services, and applyTopology informs those that are running.
+
+// topologyChange is the next topology, if there is one, and what stands in the way of others.
+type topologyChange struct {
+	next   *ferryman.Topology
+	reason string
+	waits  []*ferryman.Wait
+	// missing counts, by role, the services for which no host is available.
+	missing map[string]int
+}
+
+func (ch *topologyChange) commit(d layout.Draft, format string, args ...any) {
+	ch.next, ch.reason = &d.Topology, fmt.Sprintf(format, args...)
+}
+
+func (ch *topologyChange) wait(code string, node ferryman.NodeID, format string, args ...any) {
+	ch.waits = append(ch.waits, wait(code, node, format, args...))
+}
+
+// manageTopology commits the next change of the topology.
+func manageTopology(c *facts.Cluster, p *proposal) {
+	ch := nextTopology(c)
+	if ch.next != nil {
+		p.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: ch.next, Reason: ch.reason})
+		return
+	}
+	for _, w := range ch.waits {
+		p.add(w)
+	}
+}
+
+// nextTopology returns the most urgent change that can be made now.
+func nextTopology(c *facts.Cluster) topologyChange {
+	ch := topologyChange{missing: map[string]int{}}
+	if !c.HasRoles() || c.State.Accepted == nil {
+		return ch
+	}
+	specs := c.State.Accepted.Document.Database.Roles
+	for _, role := range c.Roles {
+		if !role.Optional && specs[role.Name].Count == 0 {
+			ch.wait("topology", "", "the desired state must set database.engine and database.roles.%s.count", role.Name)
+			return ch
+		}
+	}
+	changes := []func(*facts.Cluster, *topologyChange){
+		markCreated, followAddresses, replaceVacant, removeLeaving, advanceStages, scaleRoles,
+	}
+	switch {
+	case c.State.Format < ferryman.FormatControls:
+		ch.wait("topology", "", "database.roles is not supported by an older agent in this cluster; upgrade all agents")
+		return ch
+	case c.State.Topology == nil && c.State.Initialised:
+		changes = append(changes[:0], adoptTopology)
+	case c.State.Topology == nil:
+		changes = append(changes[:0], createTopology)
+	}
+	for _, change := range changes {
+		if change(c, &ch); ch.next != nil {
+			break
+		}
+	}
+	return ch
+}
+
+func draft(c *facts.Cluster) layout.Draft { return layout.Next(*c.State.Topology, c.Spares()) }
+
+// createTopology places the services of a new database. It waits for all hosts, because a placement
+// is permanent and the last host may be the one that allows the best.
+func createTopology(c *facts.Cluster, ch *topologyChange) {
+	doc := c.State.Accepted.Document
+	d, missing := layout.Initial(c.Roles, doc.Database.Roles, c.Spares())
+	ready := 0
+	for _, n := range c.Hosts() {
+		if c.AwaitsFirstReport(n) {
+			ch.wait("unheard", n.ID(), "the database will not be created until node %s has reported whether it "+
+				"already has one: %s", n.Name(), n.Down)
+			return
+		}
+		for _, svc := range c.View.Nodes[n.ID()].Status.Services {
+			if svc.Instance.Initialised || svc.Up() {
+				ch.wait("foreign-data", n.ID(), "%s has a database that this cluster did not create (service %s); "+
+					"run `ferryman adopt %[1]s` to use it, or stop it and move its data directory away", n.Name(), svc.Slot)
+				return
+			}
+		}
+		if n.View.Reachable && n.Suffrage != "" && n.Member.Want == ferryman.WantActive {
+			ready++
+		}
+	}
+	ch.missing = missing
+	switch critical := whyCritical(c, &d.Topology); {
+	case ready < doc.Nodes:
+		ch.wait("topology", "", "the database will be created when all %d nodes are ready; %d are", doc.Nodes, ready)
+	case len(missing) > 0:
+		ch.wait("topology", "", "the database cannot be created: %s", describeMissing(missing))
+	case critical != "":
+		ch.wait("colocation", "", "the database will not be created: %s", critical)
+	default:
+		ch.commit(d, "the services were placed: %s", describePlacements(d.Services))
+	}
+}
+
+// whyCritical returns how t depends on a single host, or "" if it does not or if that is allowed.
+func whyCritical(c *facts.Cluster, t *ferryman.Topology) string {
+	host := t.CriticalHost()
+	for _, role := range t.Roles {
+		if host != "" && role.Arbitrates && !c.State.Accepted.Document.Database.Roles[role.Name].AllowColocation {
+			return fmt.Sprintf("%s would run the only arbitrator and a member of every node group, so its loss "+
+				"would stop the database; add a host without data for the %s role, or set "+
+				"database.roles.%[2]s.allowColocation", host, role.Name)
+		}
+	}
+	return ""
+}
+
+// adoptTopology takes the node IDs and groups of an existing database from its services.
+func adoptTopology(c *facts.Cluster, ch *topologyChange) {
+	t, why := adoptedTopology(c)
+	if why != "" {
+		ch.wait("topology", "", "the database cannot be adopted yet: %s", why)
+		return
+	}
+	ch.commit(layout.Draft{Topology: t}, "the existing services were adopted: %s", describePlacements(t.Services))
+}
+
+// PreviewAdoption returns the topology with which the cluster would adopt the existing database of
+// an engine with roles, or nil for other engines. An error wraps ferryman.ErrRefused.
+func PreviewAdoption(r ferryman.Report) (*ferryman.Topology, error) {
+	c := facts.New(r.State, r.View, r.Time)
+	why := ""
+	var t ferryman.Topology
+	switch {
+	case !c.HasRoles():
+		return nil, nil
+	case c.State.Topology != nil:
+		why = "the cluster already has a database"
+	case c.State.Accepted == nil:
+		why = "no desired state has been accepted yet"
+	default:
+		t, why = adoptedTopology(c)
+	}
+	if why != "" {
+		return nil, fmt.Errorf("cannot adopt the database: %w: %s", ferryman.ErrRefused, why)
+	}
+	return &t, nil
+}
+
+// adoptedTopology returns the topology of an existing database, or why it is not known or does not
+// match the desired state.
+func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
+	d := layout.Next(ferryman.Topology{Roles: c.Roles, Created: true, Adopted: true}, nil)
+	var configured []int
+	for _, s := range c.Unplaced() {
+		in, name := s.Status.Instance, "service "+s.Slot+" on "+s.Host
+		switch {
+		case !in.Running && !in.Initialised:
+			continue
+		case in.Adoption != nil && len(in.Adoption.Wrong) > 0:
+			return d.Topology, name + ": " + strings.Join(in.Adoption.Wrong, "; ")
+		case in.Membership == nil || in.Membership.ID == 0 || s.Traits.Grouped && in.Group == "":
+			return d.Topology, name + " has not reported its node ID and group" + facts.Detail(in.Reason)
+		}
+		if other, taken := d.ByID(in.Membership.ID); taken {
+			return d.Topology, fmt.Sprintf("%s and service %s on %s both have node ID %d", name, other.Slot, other.Host, other.ID)
+		}
+		s.ID, s.Since = in.Membership.ID, d.Generation
+		if s.Traits.Grouped {
+			s.Group = in.Group
+		}
+		d.Set(s.Placement)
+		configured = append(configured, in.Membership.Configured...)
+	}
+	for _, id := range configured {
+		if _, found := d.ByID(id); !found {
+			return d.Topology, fmt.Sprintf("no agent reports node %d of the database; start one on its host", id)
+		}
+	}
+	for _, role := range c.Roles {
+		spec := c.State.Accepted.Document.Database.Roles[role.Name]
+		if found := len(d.OfRole(role.Name)); found != spec.Count {
+			return d.Topology, fmt.Sprintf("database.roles.%s.count is %d, but the agents report %s",
+				role.Name, spec.Count, facts.Count(found, "such service"))
+		}
+		if role.Grouped {
+			d.Replicas = spec.GroupSize()
+		}
+	}
+	for _, group := range d.Groups() {
+		if len(group) != d.Replicas {
+			return d.Topology, fmt.Sprintf("database.roles.%s.replicas is %d, but node group %s has %s",
+				group[0].Role, d.Replicas, group[0].Group, facts.Count(len(group), "member"))
+		}
+	}
+	return d.Topology, ""
+}
+
+// markCreated records that the database has been up, and may have data from now on.
+func markCreated(c *facts.Cluster, ch *topologyChange) {
+	anyUp := c.AnyPlaced(func(p facts.Placed) bool {
+		return p.Healthy() && (p.Traits.Grouped || p.Status.Instance.Writable)
+	})
+	if d := draft(c); !d.Created && anyUp {
+		d.Created = true
+		ch.commit(d, "the database was created")
+	}
+}
+
+// followAddresses keeps placements with their services: when a host's configuration changes, and
+// when a host has rejoined as a new node with its database intact.
+func followAddresses(c *facts.Cluster, ch *topologyChange) {
+	for _, p := range c.Placed {
+		now := p.Placement
+		if m := c.State.Members[p.Node]; p.Observed && p.Status.Tier == p.Role {
+			now.Host, now.Zone, now.Address = m.Name, m.Zone, p.Status.Address
+		}
+		if m, member := c.State.Members[p.Node]; !member || m.Lost {
+			for _, s := range c.Unplaced() {
+				if s.Role == p.Role && s.Address == p.Address && s.Status.Instance.Initialised {
+					now.Node, now.Slot, now.Host, now.Zone = s.Node, s.Slot, s.Host, s.Zone
+				}
+			}
+		}
+		switch d := draft(c); {
+		case now.Address != p.Address && p.KeepsAddress():
+			ch.wait("topology", p.Node, "the address of %s cannot change; set it back to %s in agent.yaml", p.Name(), p.Address)
+		case now != p.Placement:
+			d.Set(now)
+			ch.commit(d, "%s node %d is now at %s on %s", p.Role, p.ID, now.Address, now.Host)
+			return
+		}
+	}
+}
+
+// replaceVacant gives the node ID of each lost service to a spare.
+func replaceVacant(c *facts.Cluster, ch *topologyChange) {
+	for _, p := range c.Placed {
+		vacant := c.IsVacant(p)
+		if p.Stage == ferryman.StageLeaving || !vacant && c.State.Members[p.Node].Want != ferryman.WantLeaving {
+			continue
+		}
+		if why := c.WhyIrreplaceable(p); vacant && why != "" {
+			ch.wait("replace", p.Node, "%s will not be replaced: %s", p.Name(), why)
+			continue
+		}
+		d, why := withReplacement(c, p)
+		if why == "" && vacant {
+			now, _ := d.ByID(p.ID)
+			ch.commit(d, "%s was replaced by a service on %s", p.Name(), now.Host)
+			return
+		}
+		if why != "" {
+			ch.wait("replace", p.Node, "%s cannot be replaced yet: %s", p.Name(), why)
+			if !p.KeepsAddress() {
+				ch.missing[p.Role]++
+			}
+		}
+	}
+}
+
+// withReplacement returns the topology in which a spare has taken over from p, or why none can.
+func withReplacement(c *facts.Cluster, p facts.Placed) (layout.Draft, string) {
+	d := draft(c)
+	d.Spares = slices.DeleteFunc(d.Spares, func(s ferryman.Placement) bool {
+		return p.KeepsAddress() && s.Address != p.Address
+	})
+	switch placed := d.Place(p.Placement); {
+	case !placed && p.Pinned && !c.IsVacant(p):
+		return d, fmt.Sprintf("it is the only running %s service; raise database.roles.%[1]s.count first", p.Role)
+	case !placed && p.KeepsAddress():
+		return d, fmt.Sprintf("its replacement must have the address %s; bring %s back, or remove it with "+
+			"`ferryman leave` and start an agent at that address", p.Address, p.Host)
+	case !placed:
+		return d, describeMissing(map[string]int{p.Role: 1})
+	case p.Traits.Grouped && c.State.Topology.CriticalHost() == "":
+		// An arbitrator is replaced in any case, because a badly placed one is better than none.
+		return d, whyCritical(c, &d.Topology)
+	}
+	return d, ""
+}
+
+func describeMissing(missing map[string]int) string {
+	var parts []string
+	for _, role := range slices.Sorted(maps.Keys(missing)) {
+		parts = append(parts, facts.Count(missing[role], "more "+role+" service"))
+	}
+	return "the hosts must offer " + strings.Join(parts, " and ") + "; add a host whose agent.yaml lists the " +
+		"role under services (members of a node group need separate hosts and empty data directories)"
+}
+
+func describePlacements(all []ferryman.Placement) string {
+	var parts []string
+	for _, p := range all {
+		parts = append(parts, facts.Placed{Placement: p}.Name())
+	}
+	return strings.Join(parts, ", ")
+}

@@ -1,0 +1,233 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
+	"ferryman/upgrade"
+)
+
+// maxTopologyRestarts is how often a service is restarted for one topology within repairWindow.
+const maxTopologyRestarts = 2
+
+// applyTopology brings running services in line with the topology. It plans only the stop of a
+// restart, and repair starts the service again. It must come before repair, which would undo a
+// drain.
+func applyTopology(c *facts.Cluster, p *proposal) {
+	if c.State.Topology == nil {
+		return
+	}
+	stopUnwanted(c, p)
+	restoreParameters(c, p)
+	if len(p.steps) == 0 {
+		updateOutdated(c, p)
+	}
+	if len(p.steps) == 0 {
+		runGroupStep(c, p)
+	}
+}
+
+// stopUnwanted stops the services that are being removed, and those whose node ID was given to
+// another host while theirs was away.
+func stopUnwanted(c *facts.Cluster, p *proposal) {
+	for _, s := range c.Placed {
+		if s.Stage == ferryman.StageLeaving && s.Observed && s.Status.Unit.Active {
+			stopPlaced(c, p, s)
+		}
+	}
+	for _, s := range c.Unplaced() {
+		claimed := c.AnyPlaced(func(o facts.Placed) bool { return o.Address == s.Address })
+		switch {
+		case !s.Status.Up() || claimed:
+		case s.Status.Instance.Adoption == nil:
+			stopPlaced(c, p, s)
+		default:
+			p.wait("foreign-data", s.Node, "service %s on %s is running but is not part of the database; stop it",
+				s.Slot, s.Host)
+		}
+	}
+}
+
+// stopPlaced proposes the next step toward stopping a service. Admission decides whether it is safe.
+func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
+	st := ferryman.Step{Op: ferryman.OpStop, Node: s.Node, Service: s.Slot, Args: targetArgs(c, s.Status.Selected)}
+	st.Args.Topology = c.State.Topology.Generation
+	switch in := s.Status.Instance; {
+	case s.Status.Unit.Other != "":
+		p.wait("other-process", s.Node, "service %s on %s must be stopped by hand: %s", s.Slot, s.Host, s.Status.Unit.Unfit)
+		return
+	case len(in.Blockers) > 0:
+		p.wait("blocked", s.Node, "service %s on %s cannot be stopped safely now: %s", s.Slot, s.Host, in.Blockers[0])
+		return
+	case s.Healthy() && !in.Drained && s.Status.Traits.Can(ferryman.OpDrain):
+		st.Op = ferryman.OpDrain
+	}
+	p.attempt(c, st, 0)
+}
+
+// restoreParameters begins a rollback at the first tier, whatever else is being updated. That tier
+// distributes the configuration, without which the service that failed cannot start again.
+func restoreParameters(c *facts.Cluster, p *proposal) {
+	r := c.Rollout(ferryman.PartDatabase)
+	if !c.State.Rollout.Open() || r.Status != ferryman.PartReverting {
+		return
+	}
+	for _, s := range c.Placed {
+		restored := s.Status.Selected
+		restored.Parameters = r.From.Target.Parameters
+		if s.Tier == 0 && s.Observed && s.Status.Instance.Running && !isBeingUpdated(c, s) &&
+			s.Status.Traits.Can(ferryman.OpConfigure) && !restored.Equal(s.Status.Selected) {
+			p.attempt(c, ferryman.Step{
+				Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: targetArgs(c, restored),
+			}, r.FirstStep)
+			return
+		}
+	}
+}
+
+func isBeingUpdated(c *facts.Cluster, s facts.Placed) bool {
+	update := c.Updates()[s.Node]
+	return update.Part == ferryman.PartDatabase && update.Service == s.Slot
+}
+
+// isMidRollout reports whether a rollout has updated some services and has others left.
+func isMidRollout(c *facts.Cluster) bool {
+	r := c.Rollout(ferryman.PartDatabase)
+	return c.AnyUpdating(r.Part) ||
+		c.State.Rollout.Open() && !r.Status.Done() && len(r.Carried) > 0 && len(r.Remaining()) > 0
+}
+
+// updateOutdated reconfigures or restarts the next service that does not run the topology. Groups
+// come last: a member may be stopped only when all others can reach the rest of its group.
+func updateOutdated(c *facts.Cluster, p *proposal) {
+	t := c.State.Topology
+	rank := func(s facts.Placed) int {
+		if s.Traits.Grouped {
+			return len(c.Roles)
+		}
+		return s.Tier
+	}
+	outdated := slices.DeleteFunc(slices.Clone(c.Placed), func(s facts.Placed) bool {
+		running := s.Observed && s.Status.Instance.Running
+		return !s.Runs() || !running || s.Status.Instance.Membership.Current(t.Generation)
+	})
+	slices.SortStableFunc(outdated, func(a, b facts.Placed) int { return cmp.Compare(rank(a), rank(b)) })
+	for _, s := range outdated {
+		// Reloading is harmless, and need not wait for anything but the source of the configuration.
+		if s.Needs(t) == ferryman.NeedsConfigure && (s.Tier == 0 || outdated[0].Tier > 0) {
+			reconfigure(c, p, s)
+			return
+		}
+	}
+	for _, s := range outdated {
+		switch {
+		case rank(s) > rank(outdated[0]) && outdated[0].Healthy():
+			return
+		case s.Needs(t) == ferryman.NeedsRestart && !isBeingUpdated(c, s):
+			if w := whyNotRestarted(c, s); w != nil {
+				p.add(w)
+			} else {
+				stopPlaced(c, p, s)
+			}
+			return
+		}
+	}
+}
+
+// earlierSteps returns the recent steps for op that applied the current topology to s.
+func earlierSteps(c *facts.Cluster, s facts.Placed, op ferryman.Op) steplog.Attempts {
+	all := c.Steps.ForTopology(op, c.State.Topology.Generation, c.Now.Add(-repairWindow))
+	return slices.DeleteFunc(all, func(st ferryman.Step) bool { return st.Node != s.Node || st.Service != s.Slot })
+}
+
+func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
+	// A step that succeeded without effect backs off like one that failed.
+	earlier := earlierSteps(c, s, ferryman.OpConfigure)
+	if last := earlier.Last(); last != nil && last.Outcome.Done() {
+		if delay := facts.Backoff(len(earlier)) - c.Now.Sub(last.Outcome.Ended); delay > 0 {
+			p.wait("backoff", s.Node, "%s will be configured again in %s%s", s.Name(), delay.Round(time.Second),
+				facts.Detail(s.Status.Instance.Membership.Why))
+			return
+		}
+	}
+	args := targetArgs(c, s.Status.Selected)
+	args.Topology = c.State.Topology.Generation
+	p.attempt(c, ferryman.Step{Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: args}, 0)
+}
+
+// whyNotRestarted returns why s may not be restarted for the topology now, or nil. Only a restart
+// that a replacement depends on ignores rollouts and maintenance windows.
+func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
+	needs := s.Name() + " needs a restart (" + s.Status.Instance.Membership.Why + ")"
+	restarts := slices.DeleteFunc(earlierSteps(c, s, ferryman.OpStop), func(st ferryman.Step) bool { return !st.Outcome.Done() })
+	if len(restarts) >= maxTopologyRestarts {
+		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; see its log", needs, len(restarts))
+	}
+	if s.Tier == 0 && c.AnyPlaced(func(o facts.Placed) bool { return o.Runs() && !o.Healthy() }) {
+		return nil
+	}
+	r := c.Rollout(ferryman.PartDatabase)
+	unit, _ := c.Node(s.Node)
+	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen && !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {
+		return wait("topology", s.Node, "%s, and will be updated by the rollout first", needs)
+	}
+	if gate := upgrade.Gates(c.State, r.Part, ferryman.PartProgress{Continue: true}, nil, c.Now); !gate.Open() {
+		return wait(gate.Code, s.Node, "%s, but %s", needs, gate.Reason)
+	}
+	return nil
+}
+
+func takesServiceDown(st *ferryman.Step) bool {
+	return st.Op == ferryman.OpStop || st.Op == ferryman.OpDrain || st.Op == ferryman.OpUpkeepStop
+}
+
+// checkPlaced returns whether st is safe for the database of an engine with roles.
+func (a *admission) checkPlaced(st ferryman.Step) upgrade.Gate {
+	c, slot := a.c, st.Service
+	switch st.Op {
+	case ferryman.OpClone:
+		if c.Steps.Remedies(st.Node, slot, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones {
+			return upgrade.Gate{Code: "repair-exhausted",
+				Reason: "its files have been replaced " + facts.Count(maxClones, "time") + " within an hour; see its log"}
+		}
+		return c.CheckClone(st.Node, slot)
+	case ferryman.OpUpkeepStop:
+		slot = st.Args.Upkeep.Service
+	case ferryman.OpStop, ferryman.OpDrain, ferryman.OpAddGroup, ferryman.OpRedistribute:
+	default:
+		return upgrade.Gate{}
+	}
+	// The status does not show yet what such a step does.
+	conflicts := func(o *ferryman.Step) bool {
+		return takesServiceDown(o) || o.Op == ferryman.OpAddGroup || o.Op == ferryman.OpRedistribute
+	}
+	s, _ := c.PlacedAt(st.Node, slot)
+	admitted := slices.ContainsFunc(a.decision.Steps, func(o ferryman.Step) bool { return conflicts(&o) })
+	if s.MayServe() && (admitted || c.Steps.AnyOpen(conflicts)) {
+		return upgrade.Gate{Code: "budget", Reason: "another service is being stopped, or a node group is being added"}
+	}
+	if !takesServiceDown(&st) {
+		return upgrade.Gate{}
+	}
+	return c.CheckStop(st.Node, slot)
+}
+
+// whyNotConfigured returns why a service without data must not start yet, or nil. It gets its
+// configuration from the first tier, which must know of it.
+func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
+	s, placed := c.PlacedAt(n.ID(), svc.Slot)
+	if !placed || svc.Instance.Initialised {
+		return nil
+	}
+	for _, o := range c.Placed {
+		known := o.Status.Instance.Membership.Current(s.Since)
+		if o.Tier == 0 && o.Since < s.Since && o.Observed && o.Status.Instance.Running && !known {
+			return wait("tier", s.Node, "%s will be started once %s knows of it", s.Name(), o.Name())
+		}
+	}
+	return nil
+}

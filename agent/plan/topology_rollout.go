@@ -1,0 +1,111 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// beginPlacedUpdate begins the next node update for an engine with roles: one service at a time,
+// role by role, and within a role first those that are down.
+func beginPlacedUpdate(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []upgrade.Node) {
+	if len(c.Updates()) > 0 {
+		return
+	}
+	var due []facts.Placed
+	for _, n := range remaining {
+		s, _ := c.PlacedAt(n.ID(), n.Slot)
+		due = append(due, s)
+	}
+	rank := func(s facts.Placed) int {
+		switch {
+		case s.MayServe():
+			return 2*s.Tier + 1
+		case r.Status == ferryman.PartReverting && s.Traits.Grouped:
+			return -1 // the others cannot be stopped until it is back
+		}
+		return 2 * s.Tier
+	}
+	s := slices.MinFunc(due, func(a, b facts.Placed) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID))
+	})
+	n, _ := c.Node(s.Node)
+	if w := whyNotUpdated(c, r, c.Unit(n, s.Slot), s); w != nil {
+		p.add(w)
+		return
+	}
+	p.move(ferryman.Transition{
+		Kind: ferryman.MoveBeginPassage, Node: s.Node, Slot: s.Slot, Part: r.Part, Goal: r.Goal(),
+		BootID: n.View.Status.BootID, Voter: n.Suffrage == ferryman.Voter,
+	})
+}
+
+func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Placed) *ferryman.Wait {
+	configured, goal := s.Status.Selected, r.Goal().Target
+	configured.Parameters = goal.Parameters
+	reconfigured := s.Status
+	reconfigured.Selected = configured
+	switch gate := c.CheckStop(s.Node, s.Slot); {
+	case !s.Observed || n.Member.Want != ferryman.WantActive:
+		return wait("unreachable", s.Node, "%s cannot be updated now: %s", s.Name(), n.Down)
+	case !s.Status.Up() && (r.First || facts.NothingInstalled(n)):
+		return wait("installing", s.Node, "waiting for the initial installation of %s", s.Name())
+	case c.Steps.IsRunning(ferryman.OpRedistribute) || c.Steps.IsRunning(ferryman.OpAddGroup):
+		return wait("topology", "", "the rollout is waiting for the new node group")
+	case upgrade.Selects(reconfigured, goal) && !upgrade.Selects(s.Status, goal):
+		// New parameters may need no restart, and may be what repairs another service. If they do
+		// need one, admission judges the stop.
+	case !gate.Open():
+		return wait(gate.Code, s.Node, "the update of %s is waiting: %s", s.Name(), gate.Reason)
+	case len(s.Status.Instance.Blockers) > 0:
+		return wait("blocked", s.Node, "%s cannot be stopped safely now: %s", s.Name(), s.Status.Instance.Blockers[0])
+	}
+	return nil
+}
+
+// goalOfStopped returns the goal of an open rollout if repair must start a stopped service with it
+// rather than with what it ran. That is so during a rollback, and while the database is down and
+// another member of the role is being updated, because that one cannot come up alone.
+func goalOfStopped(c *facts.Cluster, svc ferryman.ServiceStatus) (ferryman.Goal, bool) {
+	r := c.Rollout(ferryman.PartDatabase)
+	if c.State.Topology == nil || !c.State.Rollout.Open() || svc.Up() {
+		return ferryman.Goal{}, false
+	}
+	together := c.DatabaseDown() && c.AnyPlaced(func(s facts.Placed) bool { return s.Role == svc.Tier && isBeingUpdated(c, s) })
+	return r.Goal(), r.Status == ferryman.PartReverting || r.Status == ferryman.PartOpen && together
+}
+
+// withRelease completes a stage or switch of a service with the release of its role.
+func withRelease(c *facts.Cluster, st ferryman.Step, goal ferryman.Goal, role string) ferryman.Step {
+	release := goal.For(role).Release
+	switch {
+	case st.Op == ferryman.OpStage:
+		// The releases of all roles are pruned together.
+		st.Args.Release, st.Args.Keep = &release, c.Policy.KeepVersions*(1+len(goal.Releases))
+	case st.Op == ferryman.OpSwitch && len(goal.Releases) > 0 && release.Digest() != "":
+		st.Args.Release = &release // one version can have several releases
+	}
+	return st
+}
+
+// preparationsByRole returns the preparations on a node whose services may need different releases.
+func preparationsByRole(c *facts.Cluster, r facts.Rollout, n upgrade.Node) (pending []preparation) {
+	staging := false
+	for _, svc := range n.Member.Services {
+		own := r
+		own.To = r.To.For(svc.Tier)
+		for _, next := range preparationsOn(c, own, c.Unit(n, svc.Slot)) {
+			if next.step.Op == ferryman.OpStage {
+				if staging {
+					continue // a node stages one release at a time
+				}
+				next.step, staging = withRelease(c, next.step, r.To, svc.Tier), true
+			}
+			pending = append(pending, next)
+		}
+	}
+	return pending
+}

@@ -1,0 +1,248 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/layout"
+)
+
+// This file adds services to a running database and removes them. Each placement records its own
+// stage, so that any leader can resume.
+
+func inStage(c *facts.Cluster, stage ferryman.PlacementStage) (all []ferryman.Placement) {
+	for _, p := range c.Placed {
+		if p.Stage == stage {
+			all = append(all, p.Placement)
+		}
+	}
+	return all
+}
+
+// scaleRoles begins to add or remove services where a role's count differs from the desired one.
+func scaleRoles(c *facts.Cluster, ch *topologyChange) {
+	if !c.State.Topology.Created {
+		return
+	}
+	for _, role := range c.Roles {
+		d, spec := draft(c), c.State.Accepted.Document.Database.Roles[role.Name]
+		all := d.OfRole(role.Name)
+		unstarted := slices.DeleteFunc(slices.Clone(all), func(p ferryman.Placement) bool {
+			return p.Stage != ferryman.StageAnnounced
+		})
+		resized := role.Grouped && spec.GroupSize() != d.Replicas
+		switch {
+		case len(unstarted) > 0 && len(all) > spec.Count:
+			withdraw(d, ch, role, unstarted)
+		case slices.ContainsFunc(all, func(p ferryman.Placement) bool { return p.Stage != ferryman.StageActive }):
+		case resized && spec.GroupSize() < d.Replicas:
+			shrinkGroups(c, ch)
+		case len(all) < spec.Count || resized:
+			if role.Grouped {
+				d.Replicas = spec.GroupSize()
+			}
+			growRole(c, ch, d, role, spec.Count)
+		case len(all) > spec.Count && !role.Grouped:
+			surplus := leastNeeded(c, all)
+			surplus.Stage = ferryman.StageLeaving
+			d.Set(surplus.Placement)
+			ch.commit(d, "%s will be removed", surplus.Name())
+		}
+		if ch.next != nil {
+			return
+		}
+	}
+}
+
+// withdraw removes announced services that the desired state no longer asks for.
+func withdraw(d layout.Draft, ch *topologyChange, role ferryman.RoleTraits, unstarted []ferryman.Placement) {
+	for _, p := range unstarted {
+		d.Remove(p.ID)
+	}
+	if role.Grouped {
+		d.Replicas = len(d.Groups()[0])
+	}
+	ch.commit(d, "the addition of %s was cancelled", describePlacements(unstarted))
+}
+
+// growRole announces new services. Members of groups are added together or not at all, because the
+// others are restarted for them.
+func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role ferryman.RoleTraits, count int) {
+	missing := d.Grow(role, count, ferryman.StageAnnounced)
+	added := slices.DeleteFunc(d.OfRole(role.Name), func(p ferryman.Placement) bool { return p.Since != d.Generation })
+	if len(added) > 0 && (missing == 0 || !role.Grouped) {
+		ch.commit(d, "adding %s", describePlacements(added))
+		return
+	}
+	ch.missing[role.Name] += missing
+	ch.wait("topology", "", "the %s role cannot grow from %d to %d: %s", role.Name,
+		len(c.State.Topology.OfRole(role.Name)), count, describeMissing(map[string]int{role.Name: missing}))
+}
+
+// shrinkGroups begins to remove one member from each group.
+func shrinkGroups(c *facts.Cluster, ch *topologyChange) {
+	d := draft(c)
+	var leaving []ferryman.Placement
+	for _, group := range d.Groups() {
+		surplus := leastNeeded(c, group)
+		if !c.HasHealthyPeer(surplus) {
+			ch.wait("topology", "", "node group %s cannot shrink until another member is healthy", surplus.Group)
+			return
+		}
+		surplus.Stage = ferryman.StageLeaving
+		d.Set(surplus.Placement)
+		leaving = append(leaving, surplus.Placement)
+	}
+	d.Replicas--
+	ch.commit(d, "removing %s", describePlacements(leaving))
+}
+
+// leastNeeded chooses the service to remove: one that is down, an arbitrator beside data, one whose
+// host then becomes free, or the newest.
+func leastNeeded(c *facts.Cluster, among []ferryman.Placement) facts.Placed {
+	weight := func(p facts.Placed) (w int) {
+		beside := func(o facts.Placed) bool { return o.Node == p.Node && o.ID != p.ID }
+		if p.Healthy() {
+			w += 4
+		}
+		if !p.Traits.Arbitrates || !c.AnyPlaced(func(o facts.Placed) bool { return beside(o) && o.Traits.Grouped }) {
+			w += 2
+		}
+		if c.AnyPlaced(beside) {
+			w++
+		}
+		return w
+	}
+	candidates := slices.DeleteFunc(slices.Clone(c.Placed), func(p facts.Placed) bool {
+		return !slices.Contains(among, p.Placement)
+	})
+	return slices.MinFunc(candidates, func(a, b facts.Placed) int {
+		return cmp.Or(cmp.Compare(weight(a), weight(b)), cmp.Compare(b.ID, a.ID))
+	})
+}
+
+// removeLeaving drops a leaving service from the topology once it has stopped.
+func removeLeaving(c *facts.Cluster, ch *topologyChange) {
+	for _, p := range c.Placed {
+		switch {
+		case p.Stage != ferryman.StageLeaving:
+		case c.HoldsData(p) && !c.HasHealthyPeer(p):
+			ch.wait("topology", p.Node, "%s will not be removed while no other member of its node group is healthy", p.Name())
+		case p.IsStopped() || c.IsVacant(p) && c.WhyIrreplaceable(p) == "":
+			d := draft(c)
+			d.Remove(p.ID)
+			ch.commit(d, "%s was removed", p.Name())
+			return
+		default:
+			ch.wait("topology", p.Node, "%s will be removed when it has stopped", p.Name())
+		}
+	}
+}
+
+// advanceStages moves new services to their next stage.
+func advanceStages(c *facts.Cluster, ch *topologyChange) {
+	d := draft(c)
+	advance := func(all []ferryman.Placement, stage ferryman.PlacementStage) {
+		for _, p := range all {
+			p.Stage = stage
+			if p.Group != "" && stage == ferryman.StageActive && !c.State.Topology.GroupExists(p.Group) {
+				p.Stage = ferryman.StageJoining
+			}
+			d.Set(p)
+		}
+	}
+	switch step, members := nextGroupStep(c); {
+	case step.Op == ferryman.OpAddGroup && hasSucceeded(c, step):
+		advance(members, ferryman.StageRedistributing)
+		ch.commit(d, "node group %s was created", step.Args.Group)
+		return
+	case step.Op == ferryman.OpRedistribute && hasSucceeded(c, step):
+		advance(members, ferryman.StageActive)
+		ch.commit(d, "the data were redistributed over all node groups")
+		return
+	}
+	if announced := inStage(c, ferryman.StageAnnounced); len(announced) > 0 {
+		if why := whyNotInformed(c); why != "" {
+			ch.wait("topology", "", "%s will be started when the other services are ready: %s",
+				describePlacements(announced), why)
+			return
+		}
+		advance(announced, ferryman.StageActive)
+		ch.commit(d, "starting %s", describePlacements(announced))
+	}
+}
+
+// whyNotInformed returns why announced services may not start yet, or "". A service without data
+// need not wait for the others to be healthy: it may be added because one has failed.
+func whyNotInformed(c *facts.Cluster) string {
+	if c.AnyPlaced(func(p facts.Placed) bool { return p.Stage == ferryman.StageAnnounced && p.Traits.Grouped }) {
+		return c.WhyNotSettled()
+	}
+	for _, p := range c.Placed {
+		needed := p.Healthy() || p.Tier == 0 || p.Traits.Grouped
+		if p.Runs() && needed && !(p.Observed && p.Status.Instance.Membership.Current(c.State.Topology.Generation)) {
+			return p.Name() + " does not run the current configuration"
+		}
+	}
+	return ""
+}
+
+// nextGroupStep returns the operation that new groups need next, without a node, and the services
+// that it advances. Data are redistributed once, after all groups have been created.
+func nextGroupStep(c *facts.Cluster) (st ferryman.Step, members []ferryman.Placement) {
+	st.Args.Topology = c.State.Topology.Generation
+	if members = inStage(c, ferryman.StageJoining); len(members) > 0 {
+		st.Op, st.Args.Group = ferryman.OpAddGroup, members[0].Group
+		return st, slices.DeleteFunc(members, func(p ferryman.Placement) bool { return p.Group != st.Args.Group })
+	}
+	if members = inStage(c, ferryman.StageRedistributing); len(members) > 0 {
+		st.Op = ferryman.OpRedistribute
+	}
+	return st, members
+}
+
+func hasSucceeded(c *facts.Cluster, st ferryman.Step) bool {
+	return c.Steps.ForTopology(st.Op, st.Args.Topology, time.Time{}).AnyDone()
+}
+
+// runGroupStep creates a new group or redistributes the data, on a service that is able to.
+func runGroupStep(c *facts.Cluster, p *proposal) {
+	st, _ := nextGroupStep(c)
+	if st.Op == "" || hasSucceeded(c, st) {
+		return
+	}
+	task := "the data will be redistributed"
+	if st.Op == ferryman.OpAddGroup {
+		task = "node group " + st.Args.Group + " will be created"
+	}
+	for open := range c.Steps.Open() {
+		if open.Op != ferryman.OpAddGroup && open.Op != ferryman.OpRedistribute {
+			continue
+		}
+		s, _ := c.PlacedAt(open.Node, open.Service)
+		switch work := s.Status.Instance.Work; {
+		case s.IsStopped():
+			p.close(c, open, ferryman.StatusCancelled, "the database process exited")
+		case work != nil:
+			p.wait("step", s.Node, "%s %s", s.Name(), work)
+		default:
+			p.wait("step", s.Node, "step %s is running on %s", open.Op, s.Host)
+		}
+		return
+	}
+	s, able := c.FirstPlaced(func(s facts.Placed) bool { return s.Runs() && s.Status.Traits.Can(st.Op) })
+	switch why := c.WhyNotSettled(); {
+	case why != "":
+		p.wait("topology", "", "%s when all services are ready: %s", task, why)
+	case isMidRollout(c) || c.Steps.AnyOpen(takesServiceDown):
+		p.wait("topology", "", "%s after the current rollout or restart", task)
+	case !able:
+		p.wait("topology", "", "%s once a service that supports %s is running; raise the count of such a role", task, st.Op)
+	default:
+		st.Node, st.Service = s.Node, s.Slot
+		p.attempt(c, st, 0)
+	}
+}

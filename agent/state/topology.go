@@ -1,0 +1,167 @@
+package state
+
+import (
+	"maps"
+	"slices"
+
+	"ferryman"
+)
+
+// topology replaces the topology. A node ID keeps its role and group, and a group never loses all
+// of its members at once.
+func (a *applier) topology(t ferryman.Transition) error {
+	old, next := a.s.Topology, t.Topology
+	var generation uint64
+	if old != nil {
+		generation = old.Generation
+	}
+	switch {
+	case a.s.Format < ferryman.FormatControls:
+		return refuse("a topology is not supported by an older agent in this cluster")
+	case next == nil || next.Generation != generation+1:
+		return refuse("the next topology must have generation %d", generation+1)
+	case a.s.Primary.Epoch > 0:
+		return refuse("a database with a primary has no topology")
+	case a.s.Unmanaged != nil || a.s.Frozen != nil:
+		return refuse("the topology cannot change while the cluster is paused or frozen")
+	case old != nil && old.Created && !next.Created:
+		return refuse("the database has already been created")
+	}
+	if err := a.checkPlacements(old, next); err != nil {
+		return err
+	}
+	for _, group := range old.Groups() {
+		keeps := func(p ferryman.Placement) bool {
+			now, _ := next.ByID(p.ID)
+			return now.Since == p.Since && now.Runs()
+		}
+		if old.Created && !slices.ContainsFunc(group, keeps) {
+			return refuse("node group %s would lose all of its members", group[0].Group)
+		}
+	}
+	a.s.Topology, a.s.Initialised = next, true
+	if old == nil && next.Adopted {
+		a.recordFirstVersion(ferryman.Goal{Generation: a.s.Desired(ferryman.PartDatabase).Generation})
+	}
+	a.event("topology", ferryman.EventTopologyChanged, "", 0, false, "%s", t.Reason)
+	if old != nil {
+		a.releaseServices(old)
+	}
+	return nil
+}
+
+func (a *applier) checkPlacements(old, next *ferryman.Topology) error {
+	for i, p := range next.Services {
+		before, existed := old.ByID(p.ID)
+		declared := slices.ContainsFunc(a.s.Members[p.Node].Services, func(s ferryman.Service) bool {
+			return s.Slot == p.Slot && s.Tier == p.Role
+		})
+		switch {
+		case existed && (before.Role != p.Role || before.Group != p.Group):
+			return refuse("node ID %d cannot change its role or group", p.ID)
+		case !declared && (before.Node != p.Node || before.Slot != p.Slot):
+			return refuse("%s has no service %q of role %s", a.name(p.Node), p.Slot, p.Role)
+		}
+		for _, o := range next.Services[:i] {
+			switch {
+			case o.ID >= p.ID:
+				return refuse("node ID %d is used twice or is out of order", p.ID)
+			case o.Node == p.Node && o.Slot == p.Slot:
+				return refuse("service %s on %s has two node IDs", p.Slot, p.Host)
+			case o.Node == p.Node && p.Group != "" && o.Group == p.Group && !next.Adopted:
+				return refuse("%s would have two members of node group %s", p.Host, p.Group)
+			}
+		}
+	}
+	return nil
+}
+
+// releaseServices ends the updates and steps of the services that ran in old and no longer do.
+func (a *applier) releaseServices(old *ferryman.Topology) {
+	for _, p := range old.Services {
+		now, placed := a.s.Topology.Find(p.Node, p.Slot)
+		if placed && now.Runs() {
+			continue
+		}
+		if update, ok := a.passage(p.Node); ok && update.Part == ferryman.PartDatabase && update.Service == p.Slot {
+			delete(a.s.Rollout.Passages, p.Node)
+			a.event("passage", ferryman.EventNodeUpdateAbandoned, p.Node, 0, false,
+				"the update of %s was abandoned, because the service is leaving the database", a.serviceName(p.Node, p.Slot))
+		}
+		for i, st := range a.s.Ledger {
+			if !placed && st.Open() && st.Node == p.Node && st.Service == p.Slot {
+				a.cancel(i, "the service is no longer part of the database")
+			}
+		}
+	}
+}
+
+// checkTopologyStep refuses a step that only a topology gives a meaning to if there is none, and a
+// second stop within the role that holds the data.
+func (a *applier) checkTopologyStep(st ferryman.Step) error {
+	t := a.s.Topology
+	p, placed := t.Find(st.Node, st.Service)
+	switch {
+	case (st.Op == ferryman.OpAddGroup || st.Op == ferryman.OpRedistribute) && !placed,
+		t != nil && st.Op == ferryman.OpStart && !placed:
+		return refuse("the service is not part of the database")
+	case len(st.Args.Roles) > 0 && a.s.Format < ferryman.FormatControls:
+		return refuse("roles are not supported by an older agent in this cluster")
+	case st.Op != ferryman.OpStop || p.Group == "":
+		return nil
+	}
+	for _, o := range a.s.Ledger {
+		if other, _ := t.Find(o.Node, o.Service); o.Open() && o.Op == ferryman.OpStop && other.Group != "" {
+			return refuse("step %d is still stopping %s node %d", o.ID, other.Role, other.ID)
+		}
+	}
+	return nil
+}
+
+// newerRoleKey returns a setting of a role that requires FormatControls, or "".
+func newerRoleKey(d ferryman.Document) string {
+	for _, role := range slices.Sorted(maps.Keys(d.Database.Roles)) {
+		if spec := d.Database.Roles[role]; spec != (ferryman.RoleSpec{Count: spec.Count}) {
+			return "a key of database.roles[" + role + "] other than count"
+		}
+	}
+	return ""
+}
+
+// checkRoles refuses a desired state that would need an outage or a restore to reach.
+func (a *applier) checkRoles(d ferryman.Document) error {
+	t := a.s.Topology
+	if t == nil {
+		return nil
+	}
+	for _, role := range t.Roles {
+		spec := d.Database.Roles[role.Name]
+		groups := map[string]bool{}
+		for _, p := range t.OfRole(role.Name) {
+			if p.Stage != ferryman.StageAnnounced {
+				groups[p.Group] = true
+			}
+		}
+		switch {
+		case spec.Count == 0 && !role.Optional:
+			return refuse("database.roles[%s] is missing from the new desired state", role.Name)
+		case !role.Grouped:
+		case spec.GroupSize() != t.Replicas && !role.Resizable:
+			return refuse("database.roles[%s].replicas cannot change from %d to %d in an existing database; "+
+				"create a new cluster and restore a backup into it", role.Name, t.Replicas, spec.GroupSize())
+		case spec.Count < len(groups)*spec.GroupSize():
+			return refuse("database.roles[%s].count must be at least %d, because the database has %d node "+
+				"groups and a group that holds data cannot be removed", role.Name, len(groups)*spec.GroupSize(), len(groups))
+		}
+	}
+	return nil
+}
+
+// forService returns a part and the target of an update as they apply to the role of one service.
+func (a *applier) forService(
+	pp ferryman.PartProgress, node ferryman.NodeID, slot string, goal ferryman.Goal,
+) (ferryman.PartProgress, ferryman.Target) {
+	p, _ := a.s.Topology.Find(node, slot)
+	pp.From, pp.To = pp.From.For(p.Role), pp.To.For(p.Role)
+	return pp, goal.Target.For(p.Role)
+}
