@@ -35,7 +35,7 @@ type Exec struct {
 	listed time.Time     // time of that output; zero if invalidated
 }
 
-var _ Provisioner = (*Exec)(nil)
+var _ RoleProvisioner = (*Exec)(nil)
 
 const (
 	createTimeout = 10 * time.Minute
@@ -48,9 +48,10 @@ const (
 )
 
 type order struct {
-	Operation string `json:"operation"`
-	Name      string `json:"name,omitempty"`
-	Lost      bool   `json:"lost,omitempty"`
+	Operation string   `json:"operation"`
+	Name      string   `json:"name,omitempty"`
+	Lost      bool     `json:"lost,omitempty"`
+	Roles     []string `json:"roles,omitempty"`
 }
 
 // List runs PROGRAM list.
@@ -77,9 +78,12 @@ func (e *Exec) List(ctx context.Context) ([]source.Host, error) {
 }
 
 // Create runs PROGRAM create NAME.
-func (e *Exec) Create(ctx context.Context, name string) error {
+func (e *Exec) Create(ctx context.Context, name string) error { return e.CreateFor(ctx, name, nil) }
+
+// CreateFor runs PROGRAM create NAME, with the roles in its standard input.
+func (e *Exec) CreateFor(ctx context.Context, name string, roles []string) error {
 	defer e.forget()
-	_, err := e.run(ctx, createTimeout, order{Operation: "create", Name: name})
+	_, err := e.run(ctx, createTimeout, order{Operation: "create", Name: name, Roles: roles})
 	return err
 }
 

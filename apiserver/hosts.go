@@ -34,6 +34,7 @@ type hosts struct {
 	memory memory
 	making map[string]bool
 	going  map[string]bool
+	roles  map[string][]string // of the hosts being created
 	closed bool
 }
 
@@ -82,6 +83,9 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	}
 	if len(r.LostHosts)+len(r.RemoveHosts) > source.MaxNodes {
 		return fmt.Errorf("%w: the request names more than %d hosts", ferryman.ErrInvalid, source.MaxNodes)
+	}
+	if err := checkRoles(r.Roles); err != nil {
+		return err
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -147,8 +151,10 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	if err := h.save(); err != nil {
 		return fmt.Errorf("%w: %w", ferryman.ErrUnavailable, err)
 	}
+	h.dealRoles(r.Roles, create)
 	for _, name := range create {
-		h.begin(h.making, name, "create", func(ctx context.Context) error { return h.provisioner.Create(ctx, name) })
+		roles := h.roles[name]
+		h.begin(h.making, name, "create", func(ctx context.Context) error { return h.create(ctx, name, roles) })
 	}
 	for _, name := range remove {
 		h.begin(h.going, name, "remove", func(ctx context.Context) error { return h.provisioner.Remove(ctx, name, false) })

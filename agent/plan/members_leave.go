@@ -67,7 +67,7 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 	if !n.View.Known && !departing {
 		return n.Down
 	}
-	if isBeingTornDown(c, n, proposed) {
+	if isBeingTornDown(c, n, proposed) || c.HasRoles() && len(n.Member.Services) == 0 {
 		return ""
 	}
 	// Nodes leave one at a time, and a healthy one does not leave while another is down.

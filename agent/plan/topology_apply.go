@@ -52,7 +52,7 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// stopPlaced proposes the next step toward stopping a service. Admission decides whether it is safe.
+// stopPlaced proposes the next step toward stopping a service. Admission checks its safety.
 func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 	st := ferryman.Step{Op: ferryman.OpStop, Node: s.Node, Service: s.Slot, Args: targetArgs(c, s.Status.Selected)}
 	st.Args.Topology = c.State.Topology.Generation
@@ -101,8 +101,8 @@ func isMidRollout(c *facts.Cluster) bool {
 		c.State.Rollout.Open() && !r.Status.Done() && len(r.Carried) > 0 && len(r.Remaining()) > 0
 }
 
-// updateOutdated reconfigures or restarts the next service that does not run the topology. Groups
-// come last: a member may be stopped only when all others can reach the rest of its group.
+// updateOutdated reconfigures or restarts the next service that does not run the topology.
+// Groups come last: a member may be stopped only when all others can reach the rest of its group.
 func updateOutdated(c *facts.Cluster, p *proposal) {
 	t := c.State.Topology
 	rank := func(s facts.Placed) int {
@@ -117,7 +117,8 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 	})
 	slices.SortStableFunc(outdated, func(a, b facts.Placed) int { return cmp.Compare(rank(a), rank(b)) })
 	for _, s := range outdated {
-		// Reloading is harmless, and need not wait for anything but the source of the configuration.
+		// Reloading is harmless, and need not wait for anything but the source of the
+		// configuration.
 		if s.Needs(t) == ferryman.NeedsConfigure && (s.Tier == 0 || outdated[0].Tier > 0) {
 			reconfigure(c, p, s)
 			return
@@ -159,15 +160,15 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 	p.attempt(c, ferryman.Step{Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: args}, 0)
 }
 
-// whyNotRestarted returns why s may not be restarted for the topology now, or nil. Only a restart
-// that a replacement depends on ignores rollouts and maintenance windows.
+// whyNotRestarted returns why s may not be restarted for the topology now, or nil. A restart that
+// costs nothing, or that a replacement depends on, ignores rollouts and maintenance windows.
 func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 	needs := s.Name() + " needs a restart (" + s.Status.Instance.Membership.Why + ")"
 	restarts := slices.DeleteFunc(earlierSteps(c, s, ferryman.OpStop), func(st ferryman.Step) bool { return !st.Outcome.Done() })
 	if len(restarts) >= maxTopologyRestarts {
 		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; see its log", needs, len(restarts))
 	}
-	if s.Tier == 0 && c.AnyPlaced(func(o facts.Placed) bool { return o.Runs() && !o.Healthy() }) {
+	if c.IsAwaited(s) || !s.MayServe() {
 		return nil
 	}
 	r := c.Rollout(ferryman.PartDatabase)
@@ -217,7 +218,8 @@ func (a *admission) checkPlaced(st ferryman.Step) upgrade.Gate {
 }
 
 // whyNotConfigured returns why a service without data must not start yet, or nil. It gets its
-// configuration from the first tier, which must know of it.
+// configuration from the first tier, which must know of it. So must the services for clients before
+// it joins a group, or the database would disconnect them.
 func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
 	s, placed := c.PlacedAt(n.ID(), svc.Slot)
 	if !placed || svc.Instance.Initialised {
@@ -225,7 +227,8 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStat
 	}
 	for _, o := range c.Placed {
 		known := o.Status.Instance.Membership.Current(s.Since)
-		if o.Tier == 0 && o.Since < s.Since && o.Observed && o.Status.Instance.Running && !known {
+		informs := o.Tier == 0 && o.Observed && o.Status.Instance.Running
+		if (informs || s.Traits.Grouped && o.Traits.Clients && o.Healthy()) && o.Runs() && o.Since < s.Since && !known {
 			return wait("tier", s.Node, "%s will be started once %s knows of it", s.Name(), o.Name())
 		}
 	}

@@ -17,6 +17,7 @@ func resizeHosts(c *facts.Cluster, p *proposal) {
 		needed := c.AnyPlaced(func(s facts.Placed) bool {
 			return s.Node == n.ID() && (s.KeepsAddress() || c.WhyIrreplaceable(s) != "")
 		})
+		needed = needed || c.State.Topology != nil && c.State.Topology.Created && !c.DatabaseUp()
 		if !c.IsDead(n) {
 			nodes.live = append(nodes.live, n)
 		} else if !needed {

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"ferryman"
@@ -26,6 +27,8 @@ func beginPlacedUpdate(c *facts.Cluster, p *proposal, r facts.Rollout, remaining
 			return 2*s.Tier + 1
 		case r.Status == ferryman.PartReverting && s.Traits.Grouped:
 			return -1 // the others cannot be stopped until it is back
+		case isBrokenByParameters(c, r, s):
+			return -1
 		}
 		return 2 * s.Tier
 	}
@@ -41,6 +44,15 @@ func beginPlacedUpdate(c *facts.Cluster, p *proposal, r facts.Rollout, remaining
 		Kind: ferryman.MoveBeginPassage, Node: s.Node, Slot: s.Slot, Part: r.Part, Goal: r.Goal(),
 		BootID: n.View.Status.BootID, Voter: n.Suffrage == ferryman.Voter,
 	})
+}
+
+// isBrokenByParameters reports whether s keeps failing in a working database, and the rollout has
+// other parameters for it. Nothing else can be stopped meanwhile, so it is updated out of turn.
+func isBrokenByParameters(c *facts.Cluster, r facts.Rollout, s facts.Placed) bool {
+	down := c.View.Nodes[s.Node].DownSince
+	return !s.Traits.Grouped && c.DatabaseUp() && !down.IsZero() && c.Now.Sub(down) >= facts.StallAfter &&
+		!maps.Equal(ferryman.ParametersOf(s.Status.Launched.Parameters, s.Role),
+			ferryman.ParametersOf(r.Goal().Target.Parameters, s.Role))
 }
 
 func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Placed) *ferryman.Wait {

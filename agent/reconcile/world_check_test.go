@@ -61,6 +61,10 @@ func (w *world) check() {
 		}
 		w.highest = a.Document.Generation
 	}
+	if w.kind == kindRoles { // a role may skip a version rather than be downgraded
+		w.checkRoles()
+		return
+	}
 	w.checkGroups()
 	versions := map[string]bool{}
 	for id := range w.state.Members {
@@ -99,6 +103,7 @@ func (w *world) settleDown() {
 	w.faults = false
 	w.heal()
 	w.healDisks()
+	w.healRoles()
 	if w.doc.NodeSettings != nil {
 		w.setSettings(nil) // the only node with the data may be one that is never promoted
 	}
@@ -175,11 +180,19 @@ func (w *world) unsettled() string {
 		return fmt.Sprintf("%d members, %d wanted", len(s.Members), w.doc.Nodes)
 	}
 	reverted := s.Rollout.Parts[ferryman.PartDatabase].Status == ferryman.PartReverted
+	if w.kind == kindRoles {
+		if why := w.unsettledRoles(reverted); why != "" {
+			return why
+		}
+	}
 	voters := 0
 	for id := range s.Members {
 		n := w.byID(id)
 		if w.raft[id] == ferryman.Voter {
 			voters++
+		}
+		if w.kind == kindRoles {
+			continue
 		}
 		if w.kind == kindGroups {
 			if why := w.unsettledOn(n, reverted); why != "" {

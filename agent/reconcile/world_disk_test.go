@@ -45,7 +45,7 @@ type wsaved struct {
 
 func (w *world) makeDisks(seed uint64) {
 	w.fate = rand.New(rand.NewPCG(seed, 2))
-	w.disks = w.fate.IntN(3) == 0 && w.kind != kindGroups
+	w.disks = w.fate.IntN(3) == 0 && !w.hasTiers()
 	w.luck = rand.New(rand.NewPCG(seed, 3))
 	w.resyncs, w.missed = seed%8 < 4, map[string]int{}
 }

@@ -32,7 +32,7 @@ type wfailover struct {
 
 // automatic makes every second world one with automatic failover.
 func (w *world) automatic(seed uint64) {
-	if w.auto = seed%2 == 1 && w.kind != kindGroups; !w.auto {
+	if w.auto = seed%2 == 1 && !w.hasTiers(); !w.auto {
 		return
 	}
 	w.sync = w.rng.IntN(2)
@@ -234,6 +234,9 @@ func (w *world) unguarded() string {
 func (w *world) person() {
 	if w.kind == kindGroups {
 		w.fixLayout()
+	}
+	if w.kind == kindRoles {
+		w.fixHosts()
 	}
 	for _, x := range w.decision.Waits {
 		r := ferryman.Request{Kind: ferryman.RequestFailover, By: "a person"}

@@ -45,7 +45,7 @@ func (w *world) trouble() {
 			n.wakes = w.now.Add(time.Duration(w.rng.IntN(4000)) * time.Millisecond)
 		}
 	case 2:
-		if w.kind == kindGroups {
+		if w.hasTiers() {
 			w.killsOne(n)
 		} else if n.alive && n.db.running {
 			w.log("database of %s crashes", n.name)
@@ -105,6 +105,10 @@ func (w *world) change() {
 	}
 	switch what {
 	case 0:
+		if w.kind == kindRoles {
+			w.changeRoles()
+			break
+		}
 		if w.kind == kindGroups {
 			w.doc.Rollout.MaxUnavailable = 1 + w.rng.IntN(3)
 			break

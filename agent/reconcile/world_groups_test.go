@@ -36,6 +36,8 @@ type wplaced struct {
 	zone  string
 	group string
 	procs []*wproc
+	// topology is what the engines of a world with roles know.
+	topology *ferryman.Topology
 }
 
 // wproc is one service of a host.
@@ -52,7 +54,10 @@ type wproc struct {
 	begun              bool // since its host was started
 	fell               time.Time
 	dies               time.Time
+	wmember
 }
+
+func (w *world) hasTiers() bool { return w.kind == kindGroups || w.kind == kindRoles }
 
 func (p *wproc) ends() { p.running, p.started, p.drained, p.dies = false, false, false, time.Time{} }
 
@@ -94,6 +99,9 @@ func (w *world) layOut() {
 
 // place gives a new host what is missing most.
 func (w *world) place(n *wnode) {
+	if w.kind == kindRoles {
+		w.offerRoles(n)
+	}
 	if w.kind != kindGroups {
 		return
 	}
@@ -222,7 +230,7 @@ func (w *world) heartbeat() {
 func (w *world) falls(n *wnode, p *wproc, why string) {
 	w.log("%s of %s %s", p.tier, n.name, why)
 	p.ends()
-	p.fell = w.now
+	p.fell, w.lastFall = w.now, w.now
 }
 
 func (w *world) killsOne(n *wnode) {
@@ -234,6 +242,9 @@ func (w *world) killsOne(n *wnode) {
 
 // groupSurvives tells that the data are all there without a host.
 func (w *world) groupSurvives(n *wnode) bool {
+	if w.kind == kindRoles {
+		return w.canSpare(n)
+	}
 	if w.kind != kindGroups || n.proc(tierData) == nil {
 		return true
 	}

@@ -86,6 +86,10 @@ func (w *world) quorum() bool {
 // provision is the api-server: the reference one, or one that only counts.
 func (w *world) provision(a ferryman.Args) {
 	w.struck["host requests"]++
+	if w.kind == kindRoles {
+		w.destroy(a.Lost)
+		defer func(before int) { w.promiseRoles(a, len(w.hosts)-before) }(len(w.hosts))
+	}
 	running := len(w.hosts)
 	if w.minimal {
 		running = 0 // it counts what runs, not what it has promised
@@ -133,6 +137,8 @@ func (w *world) arrive() {
 			later = append(later, h)
 		case !h.lost:
 			w.start(w.host())
+		case len(w.promised) > 0:
+			w.promised = w.promised[1:]
 		}
 	}
 	w.hosts = later

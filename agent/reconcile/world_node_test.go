@@ -173,7 +173,7 @@ func (w *world) finish(n *wnode) {
 			w.struck["failed steps"]++
 		}
 		if wait {
-			if r.step.Deadline.Std() > 0 && w.now.Sub(r.step.Since) > r.step.Deadline.Std() {
+			if r.step.Deadline.Std() > 0 && w.now.Sub(w.lastProgress(n, r.step)) > r.step.Deadline.Std() {
 				fail = "deadline"
 			} else {
 				continue
@@ -214,6 +214,9 @@ func (w *world) finish(n *wnode) {
 // effect is what an operation does to the world; wait means not yet.
 func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
 	d := &n.db
+	if w.kind == kindRoles && st.Service != "" {
+		return w.effectOnRole(n, st)
+	}
 	if w.kind == kindGroups && st.Service != "" {
 		return w.effectOn(n, st)
 	}

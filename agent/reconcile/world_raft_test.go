@@ -253,6 +253,10 @@ func (w *world) ttl() time.Duration {
 func (w *world) status(n *wnode) ferryman.NodeStatus {
 	st := n.status()
 	st.Outcomes, st.Format = w.outcomes(n), w.formatOf(n)
+	if w.kind == kindRoles {
+		st.Services = w.shownRoles(n)
+		return st
+	}
 	if w.kind == kindGroups {
 		st.Services = w.shownGroups(n)
 		return st

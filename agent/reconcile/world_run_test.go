@@ -17,7 +17,7 @@ var (
 	worldSeeds = flag.Int("world.seeds", 100, "how many seeds of the world are tried")
 	worldFrom  = flag.Int("world.from", 0, "how many seeds are left out before them")
 
-	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, or all for a share of each")
+	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, roles, or all for a share of each")
 	worldIgnore = flag.String("world.ignore", "", "invariants that are not looked at, such as I3,zones, to see what lies behind them")
 )
 
@@ -28,6 +28,7 @@ const (
 	kindReplicas kind = iota // one primary, which is fenced in place
 	kindStops                // one primary, the fence of which ends the process
 	kindGroups               // several services a node, in groups and tiers
+	kindRoles                // the same, but Ferryman places the services
 )
 
 // kinds is how many seeds each kind has, so that a seed says by itself which one it is of.
@@ -36,7 +37,7 @@ const kinds = 1_000_000_000_000
 func kindOf(seed uint64) kind { return kind(seed / kinds) }
 
 // seedOf is a seed of the kind that is asked for. Of a share of each, every tenth world has
-// a fence that stops, and every tenth has groups.
+// a fence that stops, every tenth has groups, and every twentieth has roles.
 func seedOf(i int) uint64 {
 	k := kindReplicas
 	switch {
@@ -44,6 +45,8 @@ func seedOf(i int) uint64 {
 		k = kindStops
 	case *worldKind == "groups" || *worldKind == "all" && i%10 == 8:
 		k = kindGroups
+	case *worldKind == "roles" || *worldKind == "all" && i%20 == 15:
+		k = kindRoles
 	}
 	return uint64(k)*kinds + uint64(i)
 }
@@ -64,6 +67,10 @@ var (
 	triedWithMemory = []string{"databases that came back empty"}
 	triedWithStops  = []string{"histories kept", "fences that stopped", "fences of what was down"}
 	triedWithGroups = []string{"databases without a group", "stops refused"}
+	triedWithRoles  = []string{
+		"power losses", "damaged files replaced", "groups added", "slow starts", "hosts asked to leave",
+		tierManagement + " services replaced", tierData + " services replaced", tierSQL + " services replaced",
+	}
 )
 
 func toTry() []string {
@@ -72,8 +79,10 @@ func toTry() []string {
 		return slices.Concat(triedByAll, triedWithPrimary, triedWithStops)
 	case "groups":
 		return slices.Concat(triedByAll, triedWithGroups)
+	case "roles":
+		return slices.Concat(triedByAll, triedWithGroups, triedWithRoles)
 	case "all":
-		return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory, triedWithStops, triedWithGroups)
+		return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory, triedWithStops, triedWithGroups, triedWithRoles)
 	}
 	return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory)
 }
@@ -100,6 +109,9 @@ func runWorld(seed uint64, tell bool, plant bug) (w *world, err error) {
 	turns, longest := 150, 1500
 	if w.auto {
 		turns, longest = 250, 600
+	}
+	if w.kind == kindRoles {
+		turns = 250 // there is more to do before anything can be lost
 	}
 	for range turns {
 		w.turn(time.Duration(100+w.rng.IntN(longest)) * time.Millisecond)

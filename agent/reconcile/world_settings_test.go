@@ -27,6 +27,10 @@ func (w *world) chooseSettings(seed uint64) {
 		w.format = 1 + w.dice.Uint32N(state.Format-1)
 		w.upgradeAt = begin.Add(w.roll(4 * time.Minute))
 	}
+	if w.kind == kindRoles {
+		w.format, w.upgradeAt = state.Format, time.Time{}
+		return
+	}
 	if w.kind == kindGroups {
 		w.format = max(w.format, ferryman.FormatKeys) // format 1 has one service per node
 		return

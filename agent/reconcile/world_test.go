@@ -53,6 +53,7 @@ type world struct {
 	wfailover
 	wdisk
 	wgroups
+	wroles
 	wsettings
 	wrequests
 	endsAt []wending
@@ -70,6 +71,7 @@ func newWorld(seed uint64) *world {
 	w.automatic(seed)
 	w.makeDisks(seed)
 	w.layOut()
+	w.chooseRoles()
 	w.chooseSettings(seed)
 	w.chooseOperator(seed)
 	first := w.host()
@@ -85,6 +87,9 @@ func newWorld(seed uint64) *world {
 	}
 	if w.kind == kindGroups {
 		w.doc.Nodes, w.doc.Rollout.MaxUnavailable = len(w.places), 1+w.rng.IntN(3)
+	}
+	if w.kind == kindRoles {
+		w.describeRoles()
 	}
 	w.publish()
 	return w
@@ -104,7 +109,7 @@ func (w *world) host() *wnode {
 
 func (w *world) member(n *wnode) ferryman.Member {
 	m := ferryman.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []ferryman.Service{wservice(n)}, LeaveOnTerminate: true}
-	if w.kind == kindGroups {
+	if w.hasTiers() {
 		m.Zone, m.Services = n.zone, n.services()
 	}
 	return m
@@ -148,6 +153,7 @@ func (w *world) commit(c state.Command) bool {
 	w.recordRuledOut(before)
 	w.beforehand(before)
 	w.noteRequests(before)
+	w.noteTopology(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
 		w.hears(e)
@@ -385,6 +391,12 @@ func (w *world) turn(step time.Duration) {
 		w.goesDown(n)
 	}
 	w.heartbeat()
+	if w.kind == kindRoles {
+		if w.faults {
+			w.rolesTrouble()
+		}
+		w.runRoles(step)
+	}
 	w.endings()
 	w.diskTrouble()
 	w.write()
@@ -392,11 +404,17 @@ func (w *world) turn(step time.Duration) {
 		w.trouble()
 		w.healthTrouble()
 		w.operate()
+		if w.kind == kindRoles {
+			w.runRoles(0)
+		}
 	}
 	w.elect()
 	w.arrive()
 	if w.leader != nil && (!w.auto || w.ready) {
 		w.observe()
+		if w.kind == kindRoles {
+			w.checkWrites()
+		}
 		w.decide()
 		if w.auto {
 			w.turned()

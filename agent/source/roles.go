@@ -69,6 +69,8 @@ func (c *checker) roleSize(path string, role ferryman.RoleTraits, spec ferryman.
 	case spec.Count%size != 0:
 		c.refuse(true, path+".count", "is %d, which does not divide into node groups of %d replicas; use %d",
 			spec.Count, size, spec.Count+size-spec.Count%size)
+	case role.Resizable && spec.Count/size*role.MaxReplicas > most:
+		c.refuse(true, path+".count", "makes %d node groups; the limit is %d", spec.Count/size, most/role.MaxReplicas)
 	default:
 		c.refuse(nodes > 0 && size > nodes, path+".replicas",
 			"is %d, but nodes is %d, and the members of a node group need separate hosts", size, nodes)

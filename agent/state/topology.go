@@ -149,6 +149,9 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 		case spec.GroupSize() != t.Replicas && !role.Resizable:
 			return refuse("database.roles[%s].replicas cannot change from %d to %d in an existing database; "+
 				"create a new cluster and restore a backup into it", role.Name, t.Replicas, spec.GroupSize())
+		case role.Resizable && spec.Count != len(groups)*spec.GroupSize():
+			return refuse("database.roles[%s].count must be %d, because the number of node groups (%d) of this "+
+				"engine cannot change; only replicas can", role.Name, len(groups)*spec.GroupSize(), len(groups))
 		case spec.Count < len(groups)*spec.GroupSize():
 			return refuse("database.roles[%s].count must be at least %d, because the database has %d node "+
 				"groups and a group that holds data cannot be removed", role.Name, len(groups)*spec.GroupSize(), len(groups))

@@ -36,8 +36,8 @@ func (p Placed) Healthy() bool {
 // IsStopped reports whether the service is known to have no process.
 func (p Placed) IsStopped() bool { return p.Observed && !p.Status.Up() && !p.Status.Instance.Running }
 
-// MayServe reports whether stopping the service could take anything away from the database. A member
-// of a group counts unless it is known to be stopped or starting.
+// MayServe reports whether stopping the service could take anything away from the database. A
+// member of a group counts unless it is known to be stopped or starting.
 func (p Placed) MayServe() bool {
 	in := p.Status.Instance
 	switch {

@@ -12,8 +12,8 @@ func closed(code, format string, args ...any) upgrade.Gate {
 }
 
 // CheckStop returns whether a service of an engine with roles may be drained or stopped. It is the
-// disruption budget of such an engine: one service at a time, and only while all others are healthy.
-// A service that cannot be observed is neither healthy nor down.
+// disruption budget of such an engine: one service at a time, and only while all others are
+// healthy. A service that cannot be observed is neither healthy nor down.
 func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 	p, placed := c.PlacedAt(node, slot)
 	if !placed { // it may still hold the node ID that it had
@@ -66,11 +66,19 @@ func (c *Cluster) isRecovering(p Placed) bool {
 		c.Now.Sub(c.View.Nodes[p.Node].Moved) < StallAfter
 }
 
-// restartAdmits reports whether o is a replacement that cannot come up before p, which distributes
-// the configuration, has been restarted.
+// restartAdmits reports whether o is a replacement that cannot come up before p has been restarted:
+// p distributes the configuration, or serves clients and must learn the address of o's data.
 func (c *Cluster) restartAdmits(p, o Placed) bool {
-	return p.Tier == 0 && p.Needs(c.State.Topology) == ferryman.NeedsRestart && o.Observed && !o.Healthy() &&
-		o.Since > 1 && (o.Role == p.Role || !o.Status.Instance.Initialised)
+	if p.Needs(c.State.Topology) != ferryman.NeedsRestart || !o.Observed || o.Healthy() || o.Since == 1 {
+		return false
+	}
+	empty := !o.Status.Instance.Initialised
+	return p.Tier == 0 && (empty || o.Role == p.Role) || p.Traits.Clients && o.Traits.Grouped && empty && o.IsStopped()
+}
+
+// IsAwaited reports whether a replacement is waiting for the restart of p.
+func (c *Cluster) IsAwaited(p Placed) bool {
+	return c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Runs() && c.restartAdmits(p, o) })
 }
 
 // outranks reports whether p may be stopped although o is not healthy. That is so if p is not

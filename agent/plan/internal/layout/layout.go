@@ -104,6 +104,10 @@ func (d *Draft) Grow(role ferryman.RoleTraits, count int, stage ferryman.Placeme
 	}
 	for _, group := range vacancies {
 		id := role.FirstID
+		if role.Resizable { // each group owns the IDs of all the members that it may get
+			index, _ := strconv.Atoi(group)
+			id += index * role.MaxReplicas
+		}
 		for _, taken := d.ByID(id); taken; _, taken = d.ByID(id) {
 			id++
 		}

@@ -1,0 +1,197 @@
+package reconcile_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// This file has the faults and the invariants of a world with roles.
+
+// rolesTrouble occasionally causes a fault that only such a world has.
+func (w *world) rolesTrouble() {
+	n := w.nodes[w.rng.IntN(len(w.nodes))]
+	switch data := n.proc(tierData); w.rng.IntN(400) {
+	case 0:
+		w.log("all hosts lose power")
+		w.struck["power losses"]++
+		w.lastTrouble = w.now
+		for _, o := range w.nodes {
+			if o.alive && !o.gone {
+				w.crashes(o)
+				o.wakes = w.now.Add(w.some(40 * time.Second))
+			}
+		}
+	case 1, 2:
+		if data != nil && data.started && w.canSpare(n) {
+			w.falls(n, data, "crashes and damages its files")
+			data.damaged = true
+		}
+	case 3:
+		if m, member := w.state.Members[n.id]; member && w.leader != nil && n.up() && w.raftSurvives(n) {
+			w.struck["hosts asked to leave"]++
+			w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: m.Name, By: "an operator"})
+		}
+	case 4, 5, 6, 7, 8:
+		w.changeRoles()
+		w.publish()
+	}
+}
+
+// canSpare reports whether the database can do without n for ever. It cannot without the last copy
+// of a group or the last management service, whose address the others know.
+func (w *world) canSpare(n *wnode) bool {
+	t := w.state.Topology
+	for _, p := range n.procs {
+		own, placed := t.Find(n.id, p.tier)
+		if !placed || p.tier == tierSQL {
+			continue
+		}
+		if !slices.ContainsFunc(t.OfRole(p.tier), func(o ferryman.Placement) bool {
+			peer := w.byID(o.Node)
+			return peer != n && o.Group == own.Group && o.Runs() && peer.proc(p.tier).started && !peer.cut
+		}) {
+			return false
+		}
+	}
+	return !w.proposing
+}
+
+// checkPlacedStop checks a stop that is about to take effect. What failed after the stop was
+// planned is not held against the planner.
+func (w *world) checkPlacedStop(n *wnode, p *wproc, st ferryman.Step) {
+	if w.lastFall.After(st.Since) || w.lastTrouble.After(st.Since) {
+		return
+	}
+	group := p.placement.Group
+	switch {
+	case p.tier == tierData && !p.started && w.now.Sub(p.advanced) < time.Second && p.advanced.Before(st.Since):
+		w.violated("progress", "data service %d was stopped while its start made progress", p.placement.ID)
+	case !p.started || !w.databaseUp():
+	case p.tier == tierData && w.members()[group] == 1:
+		w.violated("groups", "data service %d was stopped, the last member of group %s", p.placement.ID, group)
+	case p.tier == tierData && !w.managed():
+		w.violated("arbitrator", "data service %d was stopped while there was no arbitrator", p.placement.ID)
+	}
+	for _, o := range w.state.Topology.OfRole(tierData) {
+		own, placed := w.state.Topology.Find(n.id, p.tier)
+		q := w.byID(o.Node).proc(tierData)
+		if p.tier == tierData && p.started && placed && o.ID != own.ID && o.Runs() && !q.started && w.databaseUp() {
+			w.violated("serial", "data service %d was stopped while %d was not started", own.ID, o.ID)
+		}
+	}
+}
+
+// checkRoles checks what must hold of the topology at any time.
+func (w *world) checkRoles() {
+	t := w.state.Topology
+	for _, group := range w.created {
+		if !slices.ContainsFunc(t.OfRole(tierData), func(p ferryman.Placement) bool {
+			n := w.byID(p.Node)
+			return p.Group == group && !n.gone && n.proc(tierData).hasData && !n.proc(tierData).damaged
+		}) {
+			w.violated("I2", "no service of the topology has the data of group %s", group)
+		}
+	}
+	started := map[int]string{}
+	w.each(tierData, func(n *wnode, p *wproc) {
+		if other, twice := started[p.placement.ID]; twice && p.started {
+			w.violated("topology", "%s and %s both serve as data service %d", other, n.name, p.placement.ID)
+		} else if p.started {
+			started[p.placement.ID] = n.name
+		}
+	})
+}
+
+// noteTopology counts replacements.
+func (w *world) noteTopology(before ferryman.State) {
+	if w.state.Topology == before.Topology {
+		return
+	}
+	for _, p := range w.state.Topology.Services {
+		if old, existed := before.Topology.ByID(p.ID); existed && old.Node != p.Node {
+			w.struck[p.Role+" services replaced"]++
+		}
+	}
+}
+
+// checkWrites checks the first line of `ferryman status`.
+func (w *world) checkWrites() {
+	writable := false
+	w.each(tierSQL, func(_ *wnode, p *wproc) { writable = writable || p.started })
+	writes := ferryman.Report{State: w.state, View: w.view}.AssessWrites()
+	if writes.Status == ferryman.WritesAvailable && !writable {
+		w.violated("writes", "status says that %s accepts writes, but no service does", writes.On)
+	}
+	if writes.Code == "group-down" && w.databaseUp() {
+		w.violated("writes", "status says %q, but the database is up", writes.Reason)
+	}
+}
+
+// healRoles withdraws the parameters that cannot work.
+func (w *world) healRoles() {
+	for _, role := range []string{tierData, tierSQL} {
+		if p := w.doc.Database.Roles[role].Parameters; p != nil && (*p)["p"] == badParameter {
+			w.editRole(role, func(r *ferryman.RoleSpec) { r.Parameters = nil })
+			w.publish()
+		}
+	}
+}
+
+// fixHosts is the operator who does what the waits ask for when the hosts offer the wrong roles: it
+// removes an unused host, so that another is created, or adds one.
+func (w *world) fixHosts() {
+	stuck := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
+		return x.Code == "colocation" || x.Code == "shrink" || strings.Contains(x.Reason, "the hosts must offer") ||
+			strings.Contains(x.Reason, "allowColocation")
+	})
+	if !stuck || len(w.hosts) > 0 || w.rng.IntN(60) > 0 {
+		return
+	}
+	w.dedicated, w.promised = false, nil
+	w.doc.Nodes = len(w.state.Members)
+	for _, x := range w.decision.Waits {
+		if x.Code != "shrink" {
+			w.doc.Nodes = len(w.state.Members) + 1
+		}
+	}
+	w.struck["host counts corrected"]++
+	w.log("an operator sets nodes to %d", w.doc.Nodes)
+	w.publish()
+}
+
+// unsettledRoles says how the database differs from the desired state.
+func (w *world) unsettledRoles(reverted bool) string {
+	t, want := w.state.Topology, w.doc.Database.Target()
+	if w.state.Accepted.Document.Generation != w.doc.Generation {
+		return "the desired state has not been accepted"
+	}
+	for _, role := range wtiers {
+		if have, want := len(t.OfRole(role)), w.doc.Database.Roles[role].Count; have != want {
+			return fmt.Sprintf("%d %s services, %d wanted", have, role, want)
+		}
+	}
+	for _, n := range w.nodes {
+		for _, p := range n.procs {
+			own, placed := t.Find(n.id, p.tier)
+			switch name := p.tier + " of " + n.name; {
+			case placed != p.started || own.Stage != ferryman.StageActive:
+				return fmt.Sprintf("%s: placed %v, started %v, stage %q", name, placed, p.started, own.Stage)
+			case !placed:
+			case w.needs(n, p) != "":
+				return name + " does not run the current configuration"
+			case !reverted && p.launched.Version != want.For(p.tier).Version:
+				return name + " runs " + p.launched.Version
+			case !reverted && p.config.parameters[p.tier+"/p"] != want.Parameters[p.tier+"/p"]:
+				return name + " runs other parameters"
+			}
+		}
+	}
+	if len(w.created) != len(t.Groups()) || w.unmoved > 0 {
+		return "a group has not been created or has not received its data"
+	}
+	return ""
+}
