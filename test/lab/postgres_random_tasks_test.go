@@ -48,8 +48,10 @@ func (c postgresCluster) tasks() []random.Action {
 			Conflicts: []string{"failing-archive"}},
 		{Name: "start-base-backup", Do: c.startBaseBackup},
 		{Name: "pause-replay", Do: c.pauseReplay},
-		{Name: "lock-catalog", Do: c.sqlOnPrimary("begin", "reindex table pg_class",
-			fmt.Sprintf("select pg_sleep(%f)", detectionTime.Seconds()), "commit")},
+		// REINDEX would wait for the prepared transaction's uncommitted row in pg_class.
+		{Name: "lock-catalog", Conflicts: []string{"prepared-transaction"},
+			Do: c.sqlOnPrimary("begin", "reindex table pg_class",
+				fmt.Sprintf("select pg_sleep(%f)", detectionTime.Seconds()), "commit")},
 		{Name: "rotate-password", Do: c.rotatePassword},
 		{Name: "lock-out-agents", Do: c.lockOutAgents},
 		{Name: "exhaust-connections", Do: c.exhaustConnections},
