@@ -143,7 +143,9 @@ var folders = []struct {
 		"internal/nativebackup", "upgrade/install",
 	}},
 
-	{"apiserver", []string{".", "agent/source"}},
+	{"internal/fleet", []string{"."}},
+	{"internal/fleetstore", []string{".", "internal/fleet"}},
+	{"apiserver", []string{".", "agent/source", "internal/fleet", "internal/fleetstore", "internal/wait"}},
 	{"apiserver/minimal", nil},
 
 	{"internal/sandbox", []string{ // also acts as the operator: creates a CA, bootstraps, queries agents
@@ -182,16 +184,16 @@ var modules = map[string][]string{
 	"github.com/hashicorp/raft-boltdb/v2":       {"agent/cluster"},
 	"github.com/jackc/pgx/v5":                   {"dbhooks/postgres", "test/internal/harness"},
 	"golang.org/x/text":                         {"dbhooks/postgres"},
-	"github.com/klauspost/compress":             {"internal/backupstore", "upgrade/install"},
+	"github.com/klauspost/compress":             {"apiserver", "internal/backupstore", "upgrade/install"},
 	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
-	"github.com/prometheus/client_golang":       {"agent/telemetry"},
+	"github.com/prometheus/client_golang":       {"agent/telemetry", "apiserver"},
 	"github.com/prometheus/procfs":              {"internal/proc"},
 	"github.com/redis/go-redis/v9":              {"dbhooks/redis", "test/internal/harness"},
 	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
 	"github.com/santhosh-tekuri/jsonschema/v6":  nil, // tests of the published schemas
 	"github.com/spf13/cobra":                    {"cmd/agent"},
 	"github.com/spf13/viper":                    {"agent/config"},
-	"go.etcd.io/bbolt":                          {"agent/cluster"},
+	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleetstore"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
 	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "dbhooks/postgres", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},

@@ -10,26 +10,63 @@ import (
 	"ferryman/agent/source"
 )
 
-// authorized wraps handle with the bearer token check and a request deadline.
-func (s *Server) authorized(handle http.HandlerFunc) http.HandlerFunc {
+// clusterHandler handles a request that is authorized for a cluster.
+type clusterHandler func(http.ResponseWriter, *http.Request, *cluster)
+
+// forAgents wraps handle with the check of the cluster's bearer token and a request deadline.
+func (s *Server) forAgents(handle clusterHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		allow(w, bodyTimeout)
-		if s.config.TokenFile != "" {
-			token, err := source.ReadToken(s.config.TokenFile)
-			if err != nil {
+		c := s.single
+		if c == nil {
+			c = s.registry.get(r.PathValue("name"))
+		}
+		// An unknown cluster gets 401 too. A 404 would reveal which names exist, and would tell an
+		// agent that this is a minimal server.
+		ok := c != nil && c.tokenFile == ""
+		if c != nil && !ok {
+			token, err := source.ReadToken(c.tokenFile)
+			if err != nil && c == s.single {
 				s.config.Log.Error("cannot read the token file; rejecting all requests", "error", err)
 				http.Error(w, "the api-server cannot read its token file", http.StatusServiceUnavailable)
 				return
 			}
-			shown, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-			if !ok || !equal(shown, token) {
-				w.Header().Set("WWW-Authenticate", "Bearer")
-				http.Error(w, "the bearer token is missing or invalid", http.StatusUnauthorized)
-				return
-			}
+			ok = err == nil && equal(bearer(r), token) // the directory reports the error
 		}
-		handle(w, r)
+		if !ok {
+			s.unauthorized(w)
+			return
+		}
+		setProblem(w, c.document.describe().Error)
+		handle(w, r, c)
 	}
+}
+
+// withHosts adapts a handler of host requests.
+func withHosts(handle func(http.ResponseWriter, *http.Request, *hosts)) clusterHandler {
+	return func(w http.ResponseWriter, r *http.Request, c *cluster) {
+		h := c.hosts.Load()
+		if h == nil {
+			http.Error(w, "this cluster's provisioner is not ready; see the api-server's log",
+				http.StatusServiceUnavailable)
+			return
+		}
+		handle(w, r, h)
+	}
+}
+
+// bearer returns the request's bearer token, or "".
+func bearer(r *http.Request) string {
+	if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
+		return token
+	}
+	return ""
+}
+
+func (s *Server) unauthorized(w http.ResponseWriter) {
+	s.metrics.unauthorized.Inc()
+	w.Header().Set("WWW-Authenticate", "Bearer")
+	http.Error(w, "the bearer token is missing or invalid", http.StatusUnauthorized)
 }
 
 // equal compares in constant time.

@@ -1,5 +1,5 @@
-// Package apiserver is the reference api-server. It serves the desired state from a watched file,
-// creates and removes hosts at the request of the Raft leader, stores the leader's status reports,
-// and serves release files. It never connects to an agent, and agents need it only when the cluster
-// is to change.
+// Package apiserver is the reference api-server, for one cluster or a fleet of them. It serves
+// desired states from watched files, creates and removes hosts at the request of each Raft leader,
+// stores the leaders' status reports for the dashboard and other readers, and serves release files.
+// It never connects to an agent, and agents need it only when their cluster is to change.
 package apiserver

@@ -6,11 +6,14 @@ import (
 	"encoding/hex"
 	"log/slog"
 	"net/http"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
 
+	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/internal/fleet"
 )
 
 const (
@@ -18,9 +21,9 @@ const (
 	look = 30 * time.Millisecond
 	// maxHold is the maximum duration of a long poll.
 	maxHold = time.Minute
-	// HeaderProblem is the header of GET /desired_state responses that explains why the current
-	// file is not being served.
-	HeaderProblem = "Ferryman-Problem"
+	// HeaderProblem is the header of responses to agents that explains why the current file is not
+	// being served.
+	HeaderProblem = source.HeaderProblem
 )
 
 // document is the latest valid content of the file.
@@ -28,43 +31,50 @@ type document struct {
 	mu      sync.Mutex
 	raw     []byte
 	etag    string
-	problem string        // why the current file is not served, or ""
+	about   fleet.Desired
 	changed chan struct{} // closed and replaced when raw changes
+	notify  func()        // called after any change
 }
 
 // watch follows the file until ctx is done.
-func (d *document) watch(ctx context.Context, file source.Source, log *slog.Logger) {
-	etag := ""
+func (d *document) watch(ctx context.Context, path string, log *slog.Logger) {
+	file, name, etag := source.NewFile(path, look), filepath.Base(path), ""
 	for {
 		raw, next, err := file.Fetch(ctx, etag)
 		if ctx.Err() != nil {
 			return
 		}
 		etag = next
-		if err == nil {
-			_, err = source.Read(raw, "") // the agents check who signed it
+		var parsed ferryman.Document
+		if err != nil {
+			etag = "" // the file may come back unchanged
+		} else {
+			parsed, err = source.Read(raw, "") // the agents check who signed it
 		}
 		if err != nil {
 			log.Error("cannot load the desired state file; still serving the last valid version, if any", "error", err)
-			d.refuse(err)
+			d.refuse(name, err)
 			continue
 		}
 		log.Info("serving the desired state", "bytes", len(raw))
-		d.publish(raw)
+		d.publish(name, raw, parsed.Generation)
 	}
 }
 
-func (d *document) refuse(err error) {
+func (d *document) refuse(file string, err error) {
+	defer d.notify()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.problem = err.Error()
+	d.about.File, d.about.Error = file, cut(err.Error(), maxProblem)
 }
 
-func (d *document) publish(raw []byte) {
+func (d *document) publish(file string, raw []byte, generation uint64) {
+	defer d.notify()
 	digest := sha256.Sum256(raw)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.raw, d.etag, d.problem = raw, `"`+hex.EncodeToString(digest[:16])+`"`, ""
+	d.raw, d.etag = raw, `"`+hex.EncodeToString(digest[:16])+`"`
+	d.about = fleet.Desired{File: file, Generation: generation, Signed: source.Signed(raw)}
 	close(d.changed)
 	d.changed = make(chan struct{})
 }
@@ -72,12 +82,18 @@ func (d *document) publish(raw []byte) {
 func (d *document) now() (raw []byte, etag, problem string, changed <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.raw, d.etag, d.problem, d.changed
+	return d.raw, d.etag, d.about.Error, d.changed
+}
+
+func (d *document) describe() fleet.Desired {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.about
 }
 
 // getDesiredState returns the desired state. With ?wait=30s and a current ETag, it responds only
 // when the state changes or the wait expires.
-func (s *Server) getDesiredState(w http.ResponseWriter, r *http.Request) {
+func (s *Server) getDesiredState(w http.ResponseWriter, r *http.Request, c *cluster) {
 	var hold time.Duration
 	if text := r.URL.Query().Get("wait"); text != "" {
 		var err error
@@ -91,23 +107,21 @@ func (s *Server) getDesiredState(w http.ResponseWriter, r *http.Request) {
 	over := time.NewTimer(hold)
 	defer over.Stop()
 	known := r.Header.Get("If-None-Match")
-	raw, etag, problem, changed := s.document.now()
+	raw, etag, problem, changed := c.document.now()
 waiting:
 	for raw != nil && matches(known, etag) && hold > 0 {
 		select {
 		case <-changed:
-			raw, etag, problem, changed = s.document.now()
+			raw, etag, problem, changed = c.document.now()
 			continue
 		case <-over.C:
 		case <-s.closing:
 		case <-r.Context().Done():
 		}
-		_, _, problem, _ = s.document.now()
+		_, _, problem, _ = c.document.now()
 		break waiting
 	}
-	if problem != "" {
-		w.Header().Set(HeaderProblem, line(problem))
-	}
+	setProblem(w, problem)
 	if raw == nil {
 		http.Error(w, "no valid desired state is available: "+problem, http.StatusServiceUnavailable)
 		return
@@ -132,6 +146,18 @@ func matches(known, etag string) bool {
 	return false
 }
 
+func setProblem(w http.ResponseWriter, problem string) {
+	w.Header().Del(HeaderProblem)
+	if problem != "" {
+		w.Header().Set(HeaderProblem, line(problem))
+	}
+}
+
+// maxProblem is the length in bytes to which the description of a problem is cut.
+const maxProblem = 1000
+
+func cut(text string, size int) string { return strings.ToValidUTF8(text[:min(len(text), size)], "") }
+
 // line converts an error message to a valid header value.
 func line(text string) string {
 	return strings.Map(func(r rune) rune {
@@ -139,5 +165,5 @@ func line(text string) string {
 			return ' '
 		}
 		return r
-	}, strings.ReplaceAll(text[:min(len(text), 1000)], "\n", "; "))
+	}, strings.ReplaceAll(cut(text, maxProblem), "\n", "; "))
 }

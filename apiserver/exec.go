@@ -29,6 +29,8 @@ import (
 // LANG.
 type Exec struct {
 	Program string
+	// Cluster, if set, is passed as "cluster" on standard input and as FERRYMAN_CLUSTER.
+	Cluster string
 
 	mu     sync.Mutex
 	hosts  []source.Host // cached output of list
@@ -49,6 +51,7 @@ const (
 
 type order struct {
 	Operation string   `json:"operation"`
+	Cluster   string   `json:"cluster,omitempty"`
 	Name      string   `json:"name,omitempty"`
 	Lost      bool     `json:"lost,omitempty"`
 	Roles     []string `json:"roles,omitempty"`
@@ -101,6 +104,7 @@ func (e *Exec) forget() {
 }
 
 func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string, error) {
+	o.Cluster = e.Cluster
 	input, err := json.Marshal(o)
 	if err != nil {
 		return "", err
@@ -119,6 +123,9 @@ func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string,
 		if value, ok := os.LookupEnv(key); ok {
 			command.Env = append(command.Env, key+"="+value)
 		}
+	}
+	if e.Cluster != "" {
+		command.Env = append(command.Env, "FERRYMAN_CLUSTER="+e.Cluster)
 	}
 	// On a timeout, kill the program together with its children.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

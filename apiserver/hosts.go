@@ -24,6 +24,7 @@ import (
 type hosts struct {
 	provisioner Provisioner
 	path        string
+	prefix      string // of the names of new hosts; in a fleet, the cluster's name and a dash
 	log         *slog.Logger
 
 	ctx     context.Context // context of the background operations
@@ -72,9 +73,13 @@ func (h *hosts) close() {
 }
 
 // RequestHosts is the equivalent of POST /desired_hosts. Use it to create the first host of a
-// cluster, when there is no agent to make the request.
+// cluster, when there is no agent to make the request. It requires Config.Document.
 func (s *Server) RequestHosts(ctx context.Context, r source.HostRequest) error {
-	return s.hosts.request(ctx, r)
+	if s.single == nil {
+		return fmt.Errorf("%w: this api-server serves several clusters; use POST /clusters/NAME%s",
+			ferryman.ErrUnsupported, source.PathDesiredHosts)
+	}
+	return s.single.hosts.Load().request(ctx, r)
 }
 
 func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
@@ -107,7 +112,7 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	}
 	var present []string
 	for _, host := range running {
-		h.memory.Last = max(h.memory.Last, number(host.Name))
+		h.memory.Last = max(h.memory.Last, h.number(host.Name))
 		present = append(present, host.Name)
 	}
 	h.memory.Term = max(h.memory.Term, r.Term)
@@ -115,7 +120,10 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 
 	var remove, lost []string
 	for _, name := range r.LostHosts {
-		if source.ValidName(name) && !h.going[name] && !h.making[name] && !slices.Contains(lost, name) {
+		// Clusters may share a provisioning program, and must not remove each other's hosts.
+		own := h.prefix == "" || slices.Contains(present, name) ||
+			name == fmt.Sprintf("%sn%d", h.prefix, h.number(name))
+		if own && source.ValidName(name) && !h.going[name] && !h.making[name] && !slices.Contains(lost, name) {
 			lost = append(lost, name) // even if it is not running, to confirm that it is gone
 		}
 	}
@@ -132,11 +140,11 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	var create []string
 	for range missing {
 		h.memory.Last++
-		create = append(create, fmt.Sprintf("n%d", h.memory.Last))
+		create = append(create, fmt.Sprintf("%sn%d", h.prefix, h.memory.Last))
 	}
 	if missing < 0 && r.Term == 0 {
 		// A client that sends only numDesiredHosts leaves the choice to us: remove the newest.
-		slices.SortFunc(present, func(a, b string) int { return number(b) - number(a) })
+		slices.SortFunc(present, func(a, b string) int { return h.number(b) - h.number(a) })
 		remove = append(remove, present[:min(-missing, len(present))]...)
 	} else if missing < 0 {
 		h.log.Info("more hosts are running than requested; waiting for the cluster to name the hosts to remove",
@@ -182,6 +190,8 @@ func (h *hosts) begin(under map[string]bool, name, what string, do func(context.
 	})
 }
 
+func (h *hosts) number(name string) int { return number(strings.TrimPrefix(name, h.prefix)) }
+
 // number returns the number in a host name such as "n3", or 0.
 func number(name string) int {
 	n, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
@@ -206,7 +216,7 @@ func (h *hosts) save() error {
 // maxRequest is the maximum size of a host request in bytes.
 const maxRequest = 256 << 10
 
-func (s *Server) postDesiredHosts(w http.ResponseWriter, r *http.Request) {
+func postDesiredHosts(w http.ResponseWriter, r *http.Request, h *hosts) {
 	raw, ok := body(w, r, maxRequest)
 	if !ok {
 		return
@@ -216,13 +226,13 @@ func (s *Server) postDesiredHosts(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "the request body must be a JSON object such as {\"numDesiredHosts\": 3}", http.StatusBadRequest)
 		return
 	}
-	err := s.hosts.request(r.Context(), request)
+	err := h.request(r.Context(), request)
 	if err != nil {
-		s.config.Log.Warn("rejected a host request", "error", err, "asked", request.NumDesiredHosts, "term", request.Term)
+		h.log.Warn("rejected a host request", "error", err, "asked", request.NumDesiredHosts, "term", request.Term)
 		http.Error(w, err.Error(), code(err))
 		return
 	}
-	s.config.Log.Info("accepted a host request", "asked", request.NumDesiredHosts,
+	h.log.Info("accepted a host request", "asked", request.NumDesiredHosts,
 		"remove", request.RemoveHosts, "lost", request.LostHosts, "term", request.Term)
 	w.WriteHeader(http.StatusOK)
 }
@@ -239,10 +249,10 @@ func code(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-func (s *Server) getCurrentHosts(w http.ResponseWriter, r *http.Request) {
-	running, err := s.config.Provisioner.List(r.Context())
+func getCurrentHosts(w http.ResponseWriter, r *http.Request, h *hosts) {
+	running, err := h.provisioner.List(r.Context())
 	if err != nil {
-		s.config.Log.Error("could not list the hosts", "error", err)
+		h.log.Error("could not list the hosts", "error", err)
 		http.Error(w, "the provisioner could not list the hosts; see the api-server's log", http.StatusServiceUnavailable)
 		return
 	}

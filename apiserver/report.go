@@ -1,46 +1,87 @@
 package apiserver
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"strconv"
-	"sync"
 	"time"
 
 	"ferryman/agent/source"
 )
 
-// reports holds the leader's latest status report and its arrival time.
-type reports struct {
-	mu  sync.Mutex
-	raw []byte
-	at  time.Time
+// The limits on reports, besides source.MaxReport. An agent sends at most four a second.
+const (
+	reportsPerSecond = 10
+	reportBurst      = 50
+	// maxUploads is how many of a cluster's reports may be in transit at once.
+	maxUploads = 4
+	// maxObjects bounds the memory for decoding, which is far more than the JSON of an empty object.
+	maxObjects = 50_000
+	// maxDecoding is how many reports of all clusters are decoded at once.
+	maxDecoding = 2
+)
+
+// bucket is a token bucket for a cluster's reports. The zero value is full.
+type bucket struct {
+	used float64
+	at   time.Time
+}
+
+func (b *bucket) take(now time.Time) bool {
+	b.used, b.at = max(0, b.used-now.Sub(b.at).Seconds()*reportsPerSecond), now
+	if b.used+1 > reportBurst {
+		return false
+	}
+	b.used++
+	return true
 }
 
 // postStatus stores a report verbatim, because readers may know fields that this server does not.
-func (s *Server) postStatus(w http.ResponseWriter, r *http.Request) {
+func (s *Server) postStatus(w http.ResponseWriter, r *http.Request, c *cluster) {
+	result := s.receive(w, r, c)
+	s.metrics.reports.WithLabelValues(result).Inc()
+}
+
+// receive responds to a report and returns the result for the metrics.
+func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) string {
+	defer c.uploads.Add(-1)
+	if c.uploads.Add(1) > maxUploads || !c.mayReport(time.Now()) {
+		w.Header().Set("Retry-After", "1")
+		http.Error(w, fmt.Sprintf("a cluster may send %d reports a second, %d at a time", reportsPerSecond, maxUploads),
+			http.StatusTooManyRequests)
+		return "rate-limited"
+	}
 	raw, ok := body(w, r, source.MaxReport)
-	if !ok {
-		return
-	}
-	if !json.Valid(raw) {
+	switch {
+	case !ok:
+		return "invalid"
+	case bytes.Count(raw, []byte("{")) > maxObjects:
+		http.Error(w, fmt.Sprintf("the status report has more than %d objects", maxObjects),
+			http.StatusRequestEntityTooLarge)
+		return "invalid"
+	case !json.Valid(raw):
 		http.Error(w, "the status report is not valid JSON", http.StatusBadRequest)
-		return
+		return "invalid"
 	}
-	s.reports.mu.Lock()
-	s.reports.raw, s.reports.at = raw, time.Now()
-	s.reports.mu.Unlock()
+	s.decoding <- struct{}{}
+	defer func() { <-s.decoding }()
+	accepted := c.record(raw, time.Now())
 	w.WriteHeader(http.StatusNoContent)
+	if !accepted {
+		return "outdated"
+	}
+	return "accepted"
 }
 
 // getStatus returns the latest report verbatim. The Age header gives its age in seconds by this
 // server's clock.
-func (s *Server) getStatus(w http.ResponseWriter, _ *http.Request) {
-	s.reports.mu.Lock()
-	raw, at := s.reports.raw, s.reports.at
-	s.reports.mu.Unlock()
+func getStatus(w http.ResponseWriter, _ *http.Request, c *cluster) {
+	last := c.last.Load()
+	raw, at := last.report(), last.summary.Reported
 	if raw == nil {
 		// A 404 would mean that the server does not support reports.
 		w.WriteHeader(http.StatusNoContent)

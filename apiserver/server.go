@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"ferryman/agent/source"
+	"ferryman/internal/wait"
 )
 
 // Config configures a Server.
@@ -34,16 +36,36 @@ type Config struct {
 	State string
 	// Log receives the server's log messages.
 	Log *slog.Logger
+
+	// Name is the name of Document's cluster in the read API. The default is the cluster that the
+	// document names when the server is created, or "default".
+	Name string
+	// Fleet serves many clusters. It excludes Document, TokenFile, Provisioner, State and Name.
+	Fleet Fleet
+	// Viewer says who may use the dashboard, the read API and the metrics.
+	Viewer Viewer
+	// Store is an optional file that preserves reports, events and history across restarts. If it
+	// cannot be opened, the server reports that and keeps them in memory.
+	Store string
+	// StaleAfter is the age at which a report is stale. Zero means DefaultStaleAfter.
+	StaleAfter time.Duration
 }
+
+// DefaultStaleAfter allows for two lost reports of an idle cluster, which reports every 30 seconds.
+const DefaultStaleAfter = 100 * time.Second
 
 // Server is the reference api-server.
 type Server struct {
 	config    Config
-	document  document
-	hosts     *hosts
-	reports   reports
+	registry  *registry
+	single    *cluster   // nil in a fleet
+	directory *directory // nil for a single cluster
+	viewers   viewers
+	metrics   *metrics
+	decoding  chan struct{} // limits the reports that are decoded at once, and so the memory for that
+	streams   chan struct{} // limits the open streams
 	artefacts *os.Root      // nil when there are none
-	closing   chan struct{} // closed on shutdown, to end long polls
+	closing   chan struct{} // closed on shutdown, to end long polls and streams
 }
 
 // Request timeouts.
@@ -57,14 +79,21 @@ const (
 // New creates a server; call Run to start it. A missing or invalid Document is not an error, and is
 // served once it becomes valid.
 func New(config Config) (*Server, error) {
+	if err := config.checkFleet(); err != nil {
+		return nil, err
+	}
 	if config.Provisioner == nil {
 		config.Provisioner = Static{}
 	}
-	s := &Server{config: config, closing: make(chan struct{})}
-	s.document.changed = make(chan struct{})
-	s.document.problem = "the desired state file has not been read yet"
-	var err error
-	if s.hosts, err = newHosts(config.Provisioner, config.State, config.Log); err != nil {
+	config.Log = cmp.Or(config.Log, slog.New(slog.DiscardHandler))
+	config.StaleAfter = cmp.Or(config.StaleAfter, DefaultStaleAfter)
+	s := &Server{config: config, closing: make(chan struct{}),
+		decoding: make(chan struct{}, maxDecoding), streams: make(chan struct{}, maxStreams)}
+	hosts, err := newHosts(config.Provisioner, config.State, config.Log)
+	if err != nil {
+		return nil, err
+	}
+	if s.viewers, err = newViewers(config); err != nil {
 		return nil, err
 	}
 	if config.Artefacts != "" {
@@ -72,7 +101,28 @@ func New(config Config) (*Server, error) {
 			return nil, fmt.Errorf("cannot open the artefacts directory: %w", err)
 		}
 	}
+	s.registry = newRegistry(config)
+	s.viewers.secret, s.metrics = s.registry.store.Secret(), newMetrics(s.registry)
+	if config.Fleet.Dir != "" {
+		s.directory = newDirectory(config, s.registry)
+		return s, nil
+	}
+	s.single = s.registry.newCluster(config.singleName(), singleKey, config.TokenFile, config.Log)
+	s.single.hosts.Store(hosts)
+	s.registry.add(s.single)
 	return s, nil
+}
+
+// singleKey is the single cluster's key in the store. Its name may differ from start to start.
+const singleKey = ".single"
+
+func (c Config) singleName() string {
+	if c.Name != "" {
+		return c.Name
+	}
+	raw, _ := readDocument(os.OpenFile, c.Document) // Run reports any error
+	document, _ := source.Read(raw, "")
+	return cmp.Or(document.Cluster, "default")
 }
 
 // Run serves on listener until ctx is done. It then finishes the requests in progress, waits for
@@ -90,7 +140,14 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	}
 	watching, stop := context.WithCancel(ctx)
 	var workers sync.WaitGroup
-	workers.Go(func() { s.document.watch(watching, source.NewFile(s.config.Document, look), s.config.Log) })
+	if s.single != nil {
+		workers.Go(func() { s.single.document.watch(watching, s.config.Document, s.config.Log) })
+	} else {
+		s.directory.settle(watching) // otherwise the first requests would find no cluster
+		workers.Go(func() { s.directory.watch(watching) })
+	}
+	workers.Go(func() { s.registry.watchStaleness(watching) })
+	workers.Go(func() { s.registry.persist(watching) })
 	ended := make(chan error, 1)
 	workers.Go(func() { ended <- server.Serve(listener) })
 
@@ -108,23 +165,16 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 		err = fmt.Errorf("api-server: serve on %s: %w", listener.Addr(), err)
 	}
 	stop()
-	s.hosts.close()
 	workers.Wait()
+	s.registry.close()
 	if s.artefacts != nil {
 		err = errors.Join(err, s.artefacts.Close())
 	}
 	return err
 }
 
-func (s *Server) handler() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+source.PathDesiredState, s.authorized(s.getDesiredState))
-	mux.HandleFunc("POST "+source.PathDesiredHosts, s.authorized(s.postDesiredHosts))
-	mux.HandleFunc("GET "+source.PathCurrentHosts, s.authorized(s.getCurrentHosts))
-	mux.HandleFunc("POST "+source.PathStatus, s.authorized(s.postStatus))
-	mux.HandleFunc("GET "+source.PathStatus, s.authorized(s.getStatus))
-	if s.artefacts != nil {
-		mux.HandleFunc("GET /artefacts/{path...}", s.getArtefact)
-	}
-	return mux
+// sleep waits for d and reports whether ctx is still active.
+func sleep(ctx context.Context, d time.Duration) bool {
+	wait.Sleep(ctx, d)
+	return ctx.Err() == nil
 }

@@ -2,7 +2,13 @@ package config
 
 import (
 	"cmp"
+	"net/netip"
 	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"ferryman"
 )
 
 // The provisioners with which the reference api-server can create hosts.
@@ -19,11 +25,33 @@ type APIServer struct {
 	File string `yaml:"file"`
 	// TokenFile holds the bearer token that clients must present; empty means none.
 	TokenFile string `yaml:"token_file"`
+	// Clusters replaces File, TokenFile and Provisioner on a server for many clusters.
+	Clusters Clusters `yaml:"clusters"`
+	// DataDir holds the stored reports and history.
+	DataDir string `yaml:"data_dir"`
+	// StaleAfter is the age at which a cluster's report is stale.
+	StaleAfter ferryman.Duration `yaml:"stale_after"`
+	Viewer     Viewer            `yaml:"viewer"`
 	// Artefacts is a directory that is served below /artefacts/.
 	Artefacts   string      `yaml:"artefacts"`
 	TLS         ServerTLS   `yaml:"tls"`
 	Provisioner Provisioner `yaml:"provisioner"`
 	Log         Log         `yaml:"log"`
+}
+
+// Clusters names the directories that describe a fleet. Each has one file per cluster.
+type Clusters struct {
+	Dir             string `yaml:"dir"`
+	TokensDir       string `yaml:"tokens_dir"`
+	ProvisionersDir string `yaml:"provisioners_dir"`
+}
+
+// Viewer says who may use the dashboard and the read API.
+type Viewer struct {
+	TokenFile   string `yaml:"token_file"`
+	ProxyHeader string `yaml:"proxy_header"`
+	// ProxyAddresses are IP addresses or networks, separated by commas.
+	ProxyAddresses string `yaml:"proxy_addresses"`
 }
 
 // ServerTLS is the api-server's certificate; without it, it serves plain HTTP.
@@ -45,6 +73,7 @@ type Provisioner struct {
 func DefaultAPIServer() APIServer {
 	return APIServer{
 		Listen:      "127.0.0.1:7480",
+		StaleAfter:  ferryman.Duration(100 * time.Second),
 		Provisioner: Provisioner{Kind: ProvisionNone},
 		Log:         Log{Level: "info", Format: "text"},
 	}
@@ -53,5 +82,50 @@ func DefaultAPIServer() APIServer {
 func (c *APIServer) derive() {
 	if c.File != "" {
 		c.Provisioner.BaseDir = cmp.Or(c.Provisioner.BaseDir, filepath.Join(filepath.Dir(c.File), "hosts"))
+		c.DataDir = cmp.Or(c.DataDir, filepath.Dir(c.File))
+	}
+	c.DataDir = cmp.Or(c.DataDir, "/var/lib/ferryman-api-server")
+}
+
+// minStaleAfter exceeds the 32 seconds between two reports of an idle cluster.
+const minStaleAfter = ferryman.Duration(35 * time.Second)
+
+var headerName = regexp.MustCompile(`^[A-Za-z0-9-]*$`)
+
+// fleet checks the choice between one cluster and many, and the settings of the read API.
+func (c *checker) fleet(cfg APIServer) {
+	if cfg.Clusters == (Clusters{}) {
+		c.required("file", cfg.File, " to the desired-state file to serve")
+	} else {
+		c.required("clusters.dir", cfg.Clusters.Dir, " to the directory of desired states")
+		c.required("clusters.tokens_dir", cfg.Clusters.TokensDir, " to the directory of the clusters' tokens")
+		if cfg.File != "" {
+			c.errorf("file", "cannot be used with clusters.dir; move the file into that directory")
+		}
+		if cfg.TokenFile != "" {
+			c.errorf("token_file", "cannot be used with clusters.dir; give each cluster a file in clusters.tokens_dir")
+		}
+		if cfg.Provisioner != (Provisioner{Kind: ProvisionNone}) {
+			c.errorf("provisioner.kind", "provisioner cannot be used with clusters.dir; "+
+				"give each cluster a program in clusters.provisioners_dir")
+		}
+	}
+	if cfg.StaleAfter < minStaleAfter {
+		c.errorf("stale_after", "must be at least %s, because an idle cluster reports every 30s", minStaleAfter)
+	}
+	if cfg.Viewer.ProxyAddresses != "" {
+		c.required("viewer.proxy_header", cfg.Viewer.ProxyHeader, " together with viewer.proxy_addresses")
+	}
+	if cfg.Viewer.ProxyHeader != "" {
+		c.required("viewer.proxy_addresses", cfg.Viewer.ProxyAddresses, " together with viewer.proxy_header")
+	}
+	if !headerName.MatchString(cfg.Viewer.ProxyHeader) {
+		c.errorf("viewer.proxy_header", "%q is not a header name such as X-Forwarded-User", cfg.Viewer.ProxyHeader)
+	}
+	for _, entry := range strings.Fields(strings.ReplaceAll(cfg.Viewer.ProxyAddresses, ",", " ")) {
+		_, notNetwork := netip.ParsePrefix(entry)
+		if _, notAddress := netip.ParseAddr(entry); notAddress != nil && notNetwork != nil {
+			c.errorf("viewer.proxy_addresses", "%q is neither an IP address nor a network such as 10.0.0.0/24", entry)
+		}
 	}
 }

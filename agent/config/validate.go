@@ -351,7 +351,7 @@ func (c *checker) connection(in string, d Database, desc engine.Descriptor) {
 func (c APIServer) validate(file string, origin map[string]place) error {
 	v := &checker{file: file, origin: origin}
 	v.address("listen", c.Listen, true)
-	v.required("file", c.File, " to the desired-state file to serve")
+	v.fleet(c)
 	if c.TLS.Key != "" {
 		v.required("tls.cert", c.TLS.Cert, " together with tls.key")
 	}

@@ -79,6 +79,13 @@ func (h *HTTP) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 	}
 }
 
+// Problem returns why the server is not serving its current desired state file, as of its latest
+// response to any request of the same Client, or "". It is safe for concurrent use.
+func (h *HTTP) Problem() string {
+	problem, _ := h.connection.problem.Load().(string)
+	return problem
+}
+
 func (h *HTTP) get(ctx context.Context, tag string) (answer, error) {
 	u, header := *h.url, http.Header{}
 	if tag != "" {

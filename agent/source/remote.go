@@ -105,7 +105,12 @@ type connection struct {
 	tokenFile string
 	timeout   time.Duration
 	http      *http.Client
+	problem   atomic.Value // string: HeaderProblem of the latest response
 }
+
+// HeaderProblem is the response header in which an api-server explains why it is not serving the
+// current desired state file.
+const HeaderProblem = "Ferryman-Problem"
 
 func (r Remote) connect() (*connection, error) {
 	base, err := url.Parse(r.URL)
@@ -233,6 +238,8 @@ func (c *connection) do(
 	}
 	defer response.Body.Close()
 	timer.Reset(c.timeout)
+	problem := response.Header.Get(HeaderProblem)
+	c.problem.Store(strings.ToValidUTF8(problem[:min(len(problem), 1000)], "?"))
 	if response.StatusCode != http.StatusNotModified && response.StatusCode/100 != 2 {
 		text, _ := io.ReadAll(io.LimitReader(response.Body, 200))
 		return answer{}, &StatusError{

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -16,21 +15,20 @@ import (
 func apiServerCommand() *cobra.Command {
 	var path string
 	c := &cobra.Command{Use: "api-server",
-		Short: "Run the bundled api-server, which serves the desired state and provisions hosts", Args: cobra.NoArgs,
+		Short: "Run the bundled api-server, which serves desired states and provisions hosts",
+		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := config.LoadAPIServer(path, environment())
 			if err != nil {
 				return err
 			}
 			log := newLogger(c.ErrOrStderr(), cfg.Log)
-			server := apiserver.Config{Document: cfg.File, TokenFile: cfg.TokenFile, Artefacts: cfg.Artefacts, Log: log,
-				State: filepath.Join(filepath.Dir(cfg.File), "api-server.state.json")}
+			server := serverConfig(cfg)
+			server.Log = log
 			if cfg.TLS.Cert != "" {
-				cert, err := tls.LoadX509KeyPair(cfg.TLS.Cert, cfg.TLS.Key)
-				if err != nil {
+				if server.TLS, err = apiserver.LoadTLS(cfg.TLS.Cert, cfg.TLS.Key, log); err != nil {
 					return fmt.Errorf("tls: %w", err)
 				}
-				server.TLS = &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}}
 			}
 			switch cfg.Provisioner.Kind {
 			case config.ProvisionExec:
@@ -51,4 +49,21 @@ func apiServerCommand() *cobra.Command {
 		}}
 	c.Flags().StringVar(&path, "config", "/etc/ferryman/api-server.yaml", "path of the api-server configuration")
 	return c
+}
+
+// serverConfig returns the settings that need no loading or checking.
+func serverConfig(cfg config.APIServer) apiserver.Config {
+	server := apiserver.Config{Artefacts: cfg.Artefacts, Viewer: apiserver.Viewer(cfg.Viewer),
+		StaleAfter: cfg.StaleAfter.Std()}
+	if c := cfg.Clusters; c.Dir != "" {
+		server.Fleet = apiserver.Fleet{Dir: c.Dir, TokensDir: c.TokensDir, ProvisionersDir: c.ProvisionersDir,
+			StateDir: filepath.Join(cfg.DataDir, "hosts")}
+		server.Store = filepath.Join(cfg.DataDir, "fleet.db")
+		return server
+	}
+	server.Document, server.TokenFile = cfg.File, cfg.TokenFile
+	server.State = filepath.Join(filepath.Dir(cfg.File), "api-server.state.json")
+	// The files of several servers may share a directory.
+	server.Store = filepath.Join(cfg.DataDir, "api-server."+filepath.Base(cfg.File)+".db")
+	return server
 }

@@ -1,0 +1,197 @@
+package apiserver
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/klauspost/compress/gzip"
+
+	"ferryman"
+	"ferryman/internal/fleet"
+)
+
+// cluster is what the server knows of one cluster.
+type cluster struct {
+	name      string
+	key       string // in the store
+	tokenFile string // empty if there is no authentication
+	registry  *registry
+	log       *slog.Logger
+
+	document document
+	hosts    atomic.Pointer[hosts] // nil while the provisioner is not ready
+	last     atomic.Pointer[received]
+	notes    atomic.Pointer[[]fleet.Problem] // problems with the cluster's files on this server
+	revision atomic.Uint64
+	uploads  atomic.Int32
+
+	mu     sync.Mutex // serializes reports
+	bucket bucket
+	sample fleet.Sample // the newest
+}
+
+// received is a report and what was derived from it. It is immutable.
+type received struct {
+	packed   []byte // compressed, because reports are most of the server's memory; nil if none
+	readable bool   // the JSON is a ferryman.Report
+	summary  fleet.Summary
+	lags     map[string]int64
+	outages  []fleet.Outage
+
+	id                    string // of the cluster
+	term                  uint64
+	firstEvent, lastEvent uint64
+}
+
+// newCluster returns a cluster with whatever the store remembers of it.
+func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cluster {
+	c := &cluster{name: name, key: key, tokenFile: tokenFile, registry: g, log: log}
+	c.document = document{changed: make(chan struct{}), notify: c.touch,
+		about: fleet.Desired{Error: "the desired state file has not been read yet"}}
+	c.notes.Store(new([]fleet.Problem))
+	last := &received{}
+	packed, at, err := g.store.Report(key)
+	g.readFailed(err)
+	if raw := unpack(packed); raw != nil {
+		last, _ = derive(raw, packed, at)
+	}
+	last.outages, err = g.store.Outages(key)
+	g.readFailed(err)
+	c.last.Store(last)
+	return c
+}
+
+// touch announces a change to the readers.
+func (c *cluster) touch() { c.registry.announce(&c.revision) }
+
+func (c *cluster) mayReport(now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.bucket.take(now)
+}
+
+func derive(raw, packed []byte, at time.Time) (*received, ferryman.Report) {
+	var r ferryman.Report
+	next := &received{packed: packed}
+	if err := json.Unmarshal(raw, &r); err != nil || r.Time.IsZero() {
+		const text = "the api-server cannot read the cluster's report; upgrade the api-server"
+		next.summary = fleet.Summary{Reported: at,
+			Writes:   ferryman.Writes{Status: ferryman.WritesUnknown, Code: "unreadable-report", Reason: text},
+			Problems: []fleet.Problem{{Health: fleet.HealthStale, Code: "unreadable-report", Text: text}}}
+		return next, ferryman.Report{}
+	}
+	next.readable, next.summary, next.lags = true, fleet.Summarize(r), fleet.Lags(r)
+	next.summary.Reported = at
+	next.id, next.term, next.lastEvent = r.State.Cluster, r.View.Term, r.State.LastEvent
+	if len(r.State.Events) > 0 {
+		next.firstEvent = r.State.Events[0].Seq
+	}
+	return next, r
+}
+
+// overtakeWindow is how long after a leader's report one from an earlier term is ignored. It is
+// limited because the term starts again after disaster recovery.
+const overtakeWindow = 10 * time.Second
+
+// record makes raw the last report. It returns false for a delayed report of a former leader.
+func (c *cluster) record(raw []byte, now time.Time) bool {
+	next, r := derive(raw, pack(raw), now)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old, store := c.last.Load(), c.registry.store
+	previous := old.summary.Reported
+	if next.readable && next.id == old.id && next.term < old.term && now.Sub(previous) < overtakeWindow {
+		return false
+	}
+	next.outages = old.outages
+	if next.readable {
+		if !previous.IsZero() && now.Sub(previous) > c.registry.staleAfter {
+			next.outages = fleet.RecordGap(next.outages, previous, now)
+		}
+		next.outages = fleet.RecordReport(next.outages, r)
+		if at := now.Truncate(fleet.SampleEvery).UTC(); !c.sample.Time.Equal(at) {
+			c.sample = fleet.Sample{Time: at}
+		}
+		c.sample.Merge(next.lags)
+		store.PutSample(c.key, c.sample)
+	}
+	if next.id != old.id || next.firstEvent != old.firstEvent || next.lastEvent < old.lastEvent {
+		c.archive(old.events(), r.State.Events)
+	}
+	if !slices.Equal(next.outages, old.outages) {
+		store.PutOutages(c.key, next.outages)
+	}
+	store.PutReport(c.key, next.packed, now)
+	c.last.Store(next)
+	c.touch()
+	return true
+}
+
+// archive stores the events that the cluster no longer reports. A cluster keeps only its newest
+// events, and starts again if it is created anew.
+func (c *cluster) archive(old, current []ferryman.Event) {
+	for _, e := range old {
+		// An event with a count has been replaced if the series continues.
+		continued := func(n ferryman.Event) bool { return e.Count > 0 && n.Code == e.Code && n.First.Equal(e.First) }
+		if !slices.ContainsFunc(current, func(n ferryman.Event) bool { return sameEvent(n, e) || continued(n) }) {
+			c.registry.store.PutEvent(c.key, e)
+		}
+	}
+}
+
+func sameEvent(a, b ferryman.Event) bool { return a.Seq == b.Seq && a.Time.Equal(b.Time) }
+
+// summary returns the cluster's row of the fleet.
+func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
+	s := last.summary
+	s.Name, s.Revision, s.Desired = c.name, c.revision.Load(), c.document.describe()
+	return s.Judge(now, c.registry.staleAfter, *c.notes.Load()...)
+}
+
+// report returns the report as it was sent, or nil.
+func (r *received) report() []byte { return unpack(r.packed) }
+
+func (r *received) events() []ferryman.Event {
+	var report struct {
+		State struct {
+			Events []ferryman.Event `json:"events"`
+		} `json:"state"`
+	}
+	if !r.readable || json.Unmarshal(r.report(), &report) != nil {
+		return nil
+	}
+	return report.State.Events
+}
+
+// compressor returns a gzip writer that holds no memory between writes and needs no flushing.
+func compressor(w io.Writer) *gzip.Writer {
+	z, _ := gzip.NewWriterLevel(w, gzip.StatelessCompression) // fails only for an unknown level
+	return z
+}
+
+func pack(raw []byte) []byte {
+	var packed bytes.Buffer
+	z := compressor(&packed)
+	_, _ = z.Write(raw) // a bytes.Buffer does not fail
+	_ = z.Close()
+	return bytes.Clone(packed.Bytes())
+}
+
+// unpack reverses pack. It returns nil if packed is empty or damaged.
+func unpack(packed []byte) []byte {
+	z, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		return nil
+	}
+	raw, err := io.ReadAll(z)
+	if err != nil {
+		return nil
+	}
+	return raw
+}

@@ -1,0 +1,241 @@
+package apiserver
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/fleet"
+	"ferryman/internal/fleetstore"
+)
+
+const (
+	// flushEvery is how much history a crash of the server can lose.
+	flushEvery = 5 * time.Second
+	pruneEvery = time.Hour
+)
+
+// The codes of the server's own problems.
+const (
+	problemStore     = "store"
+	problemDirectory = "directory"
+)
+
+// registry holds the clusters that are served, and answers the read API.
+type registry struct {
+	single     bool
+	staleAfter time.Duration
+	store      *fleetstore.Store
+	durable    bool // the store has a file
+	log        *slog.Logger
+	layout     atomic.Uint64 // revision of the set of clusters and of problems
+
+	mu       sync.Mutex
+	clusters map[string]*cluster
+	problems map[string]string // by code
+	revision uint64
+	changed  chan struct{}
+}
+
+var _ fleet.Source = (*registry)(nil)
+
+func newRegistry(config Config) *registry {
+	g := &registry{single: config.Fleet.Dir == "", staleAfter: config.StaleAfter, store: &fleetstore.Store{},
+		log: config.Log, clusters: map[string]*cluster{}, problems: map[string]string{},
+		revision: uint64(time.Now().UnixMicro()), // so that a restart repeats no revision
+		changed:  make(chan struct{})}
+	if config.Store == "" {
+		return g
+	}
+	// Clusters need their desired states and hosts more than anyone needs history, so go on.
+	_ = os.MkdirAll(filepath.Dir(config.Store), 0o700) // Open reports the consequence
+	if store, err := fleetstore.Open(config.Store); err != nil {
+		g.setProblem(problemStore, "reports and history will not survive a restart; check data_dir: "+err.Error())
+	} else {
+		g.store, g.durable = store, true
+	}
+	return g
+}
+
+func (g *registry) close() {
+	for _, c := range g.all() {
+		c.closeHosts()
+	}
+	if err := g.store.Close(); err != nil {
+		g.log.Error("cannot save the latest reports", "error", err)
+	}
+}
+
+func (c *cluster) closeHosts() {
+	if h := c.hosts.Load(); h != nil {
+		h.close()
+	}
+}
+
+func (g *registry) get(name string) *cluster {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.clusters[name]
+}
+
+func (g *registry) all() []*cluster {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.Collect(maps.Values(g.clusters))
+}
+
+func (g *registry) add(c *cluster) {
+	g.mu.Lock()
+	g.clusters[c.name] = c
+	g.mu.Unlock()
+	g.announce(&g.layout)
+}
+
+func (g *registry) remove(c *cluster) {
+	g.mu.Lock()
+	delete(g.clusters, c.name)
+	g.mu.Unlock()
+	g.announce(&g.layout)
+}
+
+// announce gives something that has changed a new revision, and wakes the streams.
+func (g *registry) announce(revision *atomic.Uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.revision++
+	revision.Store(g.revision)
+	close(g.changed)
+	g.changed = make(chan struct{})
+}
+
+// setProblem records a problem of the server, or with an empty text its end.
+func (g *registry) setProblem(code, text string) {
+	g.mu.Lock()
+	old := g.problems[code]
+	g.problems[code] = text
+	g.mu.Unlock()
+	if text == old {
+		return
+	}
+	if text != "" {
+		g.log.Error(text)
+	}
+	g.announce(&g.layout)
+}
+
+func (g *registry) readFailed(err error) {
+	if err != nil {
+		g.log.Error("cannot read stored reports or history", "error", err)
+	}
+}
+
+// watchStaleness announces the clusters whose reports have become stale, until ctx is done.
+func (g *registry) watchStaleness(ctx context.Context) {
+	for checked := time.Now(); sleep(ctx, min(time.Second, g.staleAfter/4)); {
+		now := time.Now()
+		for _, c := range g.all() {
+			if at := c.last.Load().summary.Reported.Add(g.staleAfter); !at.Before(checked) && at.Before(now) {
+				c.touch()
+			}
+		}
+		checked = now
+	}
+}
+
+// persist writes and prunes the store until ctx is done.
+func (g *registry) persist(ctx context.Context) {
+	var pruned time.Time
+	for g.durable && sleep(ctx, flushEvery) {
+		err := g.store.Flush()
+		if err == nil && time.Since(pruned) > pruneEvery {
+			pruned = time.Now()
+			err = g.store.Prune(pruned, func(key string) bool { return key == singleKey || g.get(key) != nil })
+		}
+		text := ""
+		if err != nil {
+			text = "the latest reports and history are only in memory: " + err.Error()
+		}
+		g.setProblem(problemStore, text)
+	}
+}
+
+// Changed implements fleet.Source.
+func (g *registry) Changed() <-chan struct{} {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.changed
+}
+
+// Fleet implements fleet.Source.
+func (g *registry) Fleet() fleet.Fleet {
+	f := fleet.Fleet{Time: time.Now(), Single: g.single, StaleAfterSeconds: g.staleAfter.Seconds(),
+		Clusters: []fleet.Summary{}}
+	for _, c := range g.all() {
+		f.Clusters = append(f.Clusters, c.summary(c.last.Load(), f.Time))
+	}
+	fleet.Sort(f.Clusters)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, code := range slices.Sorted(maps.Keys(g.problems)) {
+		if text := g.problems[code]; text != "" {
+			f.Problems = append(f.Problems, fleet.Problem{Health: fleet.HealthWarning, Code: code, Text: text})
+		}
+	}
+	return f
+}
+
+// Cluster implements fleet.Source.
+func (g *registry) Cluster(name string) (fleet.Cluster, bool) {
+	c := g.get(name)
+	if c == nil {
+		return fleet.Cluster{}, false
+	}
+	last, now := c.last.Load(), time.Now()
+	out := fleet.Cluster{Time: now, Summary: c.summary(last, now), LagBytes: last.lags}
+	if last.readable {
+		out.Report = last.report()
+	}
+	return out, true
+}
+
+// Events implements fleet.Source.
+func (g *registry) Events(name string, limit int) (fleet.Events, bool) {
+	c := g.get(name)
+	if c == nil {
+		return fleet.Events{}, false
+	}
+	// The report comes first: an event that leaves it in the meantime is then in both.
+	events := c.last.Load().events()
+	if len(events) < limit {
+		older, err := g.store.Events(c.key)
+		g.readFailed(err)
+		older = slices.DeleteFunc(older, func(old ferryman.Event) bool {
+			return slices.ContainsFunc(events, func(e ferryman.Event) bool { return sameEvent(e, old) })
+		})
+		events = append(older, events...)
+	}
+	return fleet.Events{Events: events[max(0, len(events)-limit):]}, true
+}
+
+// History implements fleet.Source.
+func (g *registry) History(name string, span time.Duration) (fleet.History, bool) {
+	c := g.get(name)
+	if c == nil {
+		return fleet.History{}, false
+	}
+	last, now := c.last.Load(), time.Now()
+	samples, err := g.store.Samples(c.key, now.Add(-min(span, fleet.SampleRetention)-fleet.SampleEvery))
+	g.readFailed(err)
+	outages := last.outages
+	if at := last.summary.Reported; !at.IsZero() && now.Sub(at) > g.staleAfter {
+		outages = fleet.RecordGap(outages, at, time.Time{})
+	}
+	return fleet.NewHistory(now, span, samples, outages), true
+}

@@ -1,0 +1,55 @@
+package apiserver
+
+import (
+	"net/http"
+
+	"ferryman/agent/source"
+	"ferryman/internal/fleet"
+)
+
+// clusterPrefix precedes the agents' routes in a fleet.
+const clusterPrefix = "/clusters/{name}"
+
+// routes returns the handlers by pattern. A test compares them with the OpenAPI description.
+func (s *Server) routes() map[string]http.HandlerFunc {
+	prefix := ""
+	if s.single == nil {
+		prefix = clusterPrefix
+	}
+	const one = fleet.PathClusters + "/{name}"
+	routes := map[string]http.HandlerFunc{
+		"GET " + prefix + source.PathDesiredState:  s.forAgents(s.getDesiredState),
+		"POST " + prefix + source.PathDesiredHosts: s.forAgents(withHosts(postDesiredHosts)),
+		"GET " + prefix + source.PathCurrentHosts:  s.forAgents(withHosts(getCurrentHosts)),
+		"POST " + prefix + source.PathStatus:       s.forAgents(s.postStatus),
+		"GET " + prefix + source.PathStatus:        s.forAgents(getStatus),
+
+		"GET " + fleet.PathClusters:   s.forViewers(s.getClusters),
+		"GET " + one:                  s.forViewers(s.getCluster),
+		"GET " + one + "/events":      s.forViewers(s.getEvents),
+		"GET " + one + "/history":     s.forViewers(s.getHistory),
+		"GET " + fleet.PathStream:     s.forViewers(s.getStream),
+		"GET /metrics":                s.forViewers(s.metrics.handler.ServeHTTP),
+		"GET " + fleet.PathSession:    s.getSession,
+		"POST " + fleet.PathSession:   s.postSession,
+		"DELETE " + fleet.PathSession: s.deleteSession,
+	}
+	if s.artefacts != nil {
+		routes["GET /artefacts/{path...}"] = s.getArtefact
+	}
+	return routes
+}
+
+func (s *Server) handler() http.Handler {
+	mux := http.NewServeMux()
+	for pattern, handle := range s.routes() {
+		mux.HandleFunc(pattern, handle)
+	}
+	if s.single == nil {
+		mux.HandleFunc(source.PathDesiredState, func(w http.ResponseWriter, _ *http.Request) {
+			http.Error(w, "this api-server serves several clusters; append /clusters/NAME to source.url",
+				http.StatusNotFound)
+		})
+	}
+	return mux
+}

@@ -1,0 +1,193 @@
+package apiserver
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"mime"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/source"
+	"ferryman/internal/fleet"
+)
+
+// Viewer says who may read all clusters. A cluster's own token also reads that cluster. A server
+// for a single cluster without any token or proxy admits everyone, as its other routes do.
+type Viewer struct {
+	// TokenFile holds the viewer token and is read for each request. It must differ from every
+	// cluster's token.
+	TokenFile string
+	// ProxyHeader is the header in which an authenticating proxy names the user.
+	ProxyHeader string
+	// ProxyAddresses lists, separated by commas, the addresses or networks from which ProxyHeader is
+	// believed.
+	ProxyAddresses string
+}
+
+// sessionLength is how long a browser stays signed in.
+const sessionLength = 12 * time.Hour
+
+// viewers authenticates the readers of all clusters.
+type viewers struct {
+	open       bool
+	tokenFiles []string
+	header     string
+	proxies    []netip.Prefix
+	secret     []byte // signs session cookies
+}
+
+func newViewers(config Config) (viewers, error) {
+	v := viewers{header: config.Viewer.ProxyHeader}
+	v.open = config.Fleet.Dir == "" && config.TokenFile == "" && config.Viewer == (Viewer{})
+	v.tokenFiles = slices.DeleteFunc([]string{config.Viewer.TokenFile, config.TokenFile},
+		func(path string) bool { return path == "" })
+	if (v.header == "") != (config.Viewer.ProxyAddresses == "") {
+		return v, fmt.Errorf("%w: a proxy header and proxy addresses require each other", ferryman.ErrInvalid)
+	}
+	for _, entry := range strings.Fields(strings.ReplaceAll(config.Viewer.ProxyAddresses, ",", " ")) {
+		network, err := netip.ParsePrefix(entry)
+		if address, plain := netip.ParseAddr(entry); plain == nil {
+			network, err = address.Prefix(address.BitLen())
+		}
+		if err != nil {
+			return v, fmt.Errorf("%w: proxy address %q is neither an IP address nor a network", ferryman.ErrInvalid, entry)
+		}
+		v.proxies = append(v.proxies, network)
+	}
+	return v, nil
+}
+
+// tokens returns the tokens that admit a viewer now. A file that cannot be read admits nobody.
+func (v *viewers) tokens() (all []string) {
+	for _, path := range v.tokenFiles {
+		if token, err := source.ReadToken(path); err == nil {
+			all = append(all, token)
+		}
+	}
+	return all
+}
+
+func (v *viewers) session(r *http.Request) fleet.Session {
+	if v.open {
+		return fleet.Session{SignedIn: true, Method: fleet.MethodOpen}
+	}
+	if user := r.Header.Get(v.header); user != "" && v.fromProxy(r) {
+		return fleet.Session{SignedIn: true, Method: fleet.MethodProxy, User: cut(user, 200)}
+	}
+	for _, token := range v.tokens() {
+		if equal(bearer(r), token) || v.hasCookie(r, token) {
+			return fleet.Session{SignedIn: true, Method: fleet.MethodToken}
+		}
+	}
+	switch {
+	case len(v.tokenFiles) > 0:
+		return fleet.Session{Method: fleet.MethodToken}
+	case v.header != "":
+		return fleet.Session{Method: fleet.MethodProxy}
+	}
+	return fleet.Session{Method: fleet.MethodNone}
+}
+
+func (v *viewers) admit(r *http.Request) bool { return v.session(r).SignedIn }
+
+func (v *viewers) fromProxy(r *http.Request) bool {
+	peer, err := netip.ParseAddrPort(r.RemoteAddr)
+	return err == nil && slices.ContainsFunc(v.proxies, func(p netip.Prefix) bool {
+		return p.Contains(peer.Addr().Unmap().WithZone(""))
+	})
+}
+
+func (v *viewers) sign(message string) string {
+	mac := hmac.New(sha256.New, v.secret)
+	mac.Write([]byte(message))
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+// cookieName differs between servers, because browsers share cookies among the ports of a host.
+func (v *viewers) cookieName() string { return "ferryman-" + v.sign("name")[:8] }
+
+// cookieValue covers the token, so that replacing the token ends its sessions.
+func (v *viewers) cookieValue(token string, expires int64) string {
+	return fmt.Sprintf("%d.%s", expires, v.sign(fmt.Sprintf("session %d %s", expires, token)))
+}
+
+func (v *viewers) hasCookie(r *http.Request, token string) bool {
+	cookie, err := r.Cookie(v.cookieName())
+	if err != nil {
+		return false
+	}
+	digits, _, _ := strings.Cut(cookie.Value, ".")
+	expires, err := strconv.ParseInt(digits, 10, 64)
+	return err == nil && time.Now().Unix() < expires && equal(cookie.Value, v.cookieValue(token, expires))
+}
+
+func (v *viewers) setCookie(w http.ResponseWriter, r *http.Request, value string, maxAge int) {
+	http.SetCookie(w, &http.Cookie{Name: v.cookieName(), Value: value, Path: "/", MaxAge: maxAge,
+		HttpOnly: true, SameSite: http.SameSiteStrictMode,
+		Secure: r.TLS != nil || r.Header.Get("X-Forwarded-Proto") == "https"})
+	w.WriteHeader(http.StatusNoContent)
+}
+
+func (s *Server) getSession(w http.ResponseWriter, r *http.Request) {
+	allow(w, bodyTimeout)
+	respond(w, r, s.viewers.session(r))
+}
+
+// postSession exchanges the viewer token for a cookie, so that the token stays out of URLs, access
+// logs and the browser's storage.
+func (s *Server) postSession(w http.ResponseWriter, r *http.Request) {
+	allow(w, bodyTimeout)
+	// A page of another site cannot send this content type.
+	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
+		http.Error(w, "the content type must be application/json", http.StatusUnsupportedMediaType)
+		return
+	}
+	raw, ok := body(w, r, 8<<10)
+	if !ok {
+		return
+	}
+	var in fleet.SignIn
+	if json.Unmarshal(raw, &in) != nil {
+		http.Error(w, `the request body must be a JSON object such as {"token": "..."}`, http.StatusBadRequest)
+		return
+	}
+	for _, token := range s.viewers.tokens() {
+		if equal(strings.TrimSpace(in.Token), token) {
+			value := s.viewers.cookieValue(token, time.Now().Add(sessionLength).Unix())
+			s.viewers.setCookie(w, r, value, int(sessionLength/time.Second))
+			return
+		}
+	}
+	s.unauthorized(w)
+}
+
+func (s *Server) deleteSession(w http.ResponseWriter, r *http.Request) {
+	allow(w, bodyTimeout)
+	s.viewers.setCookie(w, r, "", -1)
+}
+
+// forViewers wraps handle with the viewer check and a request deadline. On a route that names a
+// cluster, that cluster's token is accepted too.
+func (s *Server) forViewers(handle http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		allow(w, bodyTimeout)
+		ok := s.viewers.admit(r)
+		if c := s.registry.get(r.PathValue("name")); !ok && c != nil {
+			token, err := source.ReadToken(c.tokenFile)
+			ok = err == nil && equal(bearer(r), token)
+		}
+		if !ok {
+			s.unauthorized(w)
+			return
+		}
+		handle(w, r)
+	}
+}

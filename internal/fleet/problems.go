@@ -1,0 +1,181 @@
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// codeSource is the wait code of a leader that cannot get the desired state.
+const codeSource = "source"
+
+// lossMatters is how long an event that reports data loss keeps a cluster out of HealthOK.
+const lossMatters = 24 * time.Hour
+
+// operatorWaits are the wait codes that are unlikely to clear by themselves, each with the command
+// that helps, if there is one.
+var operatorWaits = map[string]string{
+	"agent-lost": "", "cannot-start": "", "dead": "ferryman leave", "durability": "",
+	"failover-candidate": "ferryman failover", "finalize": "ferryman rollout continue", "flapping": "",
+	"foreign-data": "", "foreign-history": "", "no-candidate": "", "not-streaming": "",
+	"other-process": "", "preflight": "ferryman rollout status", "put-back": "",
+	"repair-exhausted": "ferryman reinit", codeSource: "", "step-refused": "", "stray-primary": "",
+	"two-voters": "", "unprotected-writes": "", "unsaved": "",
+}
+
+// findings collects a report's problems.
+type findings []Problem
+
+func (f *findings) add(health Health, code, node, text, command string) {
+	*f = append(*f, Problem{Health: health, Code: clip(code, maxWord), Node: clip(node, maxWord),
+		Text: clip(ferryman.Brief(text), maxText), Command: command})
+}
+
+// problems returns what needs attention in r, whose summary so far is s.
+func problems(r ferryman.Report, s Summary) []Problem {
+	var f findings
+	f.writes(s.Writes)
+	f.rollout(s.Rollout)
+	f.state(r)
+	for _, m := range members(r) {
+		f.node(r, m)
+	}
+	for _, w := range r.Decision.Waits {
+		if command, ok := operatorWaits[w.Code]; ok {
+			f.add(HealthWarning, w.Code, r.State.NodeName(w.Node), w.Reason, command)
+		}
+	}
+	return f
+}
+
+func (f *findings) writes(w ferryman.Writes) {
+	health := HealthCritical
+	switch {
+	case w.Status == ferryman.WritesAvailable:
+		return
+	case w.Code == "switchover":
+		health = HealthBusy
+	case w.Code == ferryman.CodeReadOnlyDefault:
+		health = HealthWarning
+	}
+	f.add(health, "writes-"+string(w.Status), "", w.Reason, "ferryman status")
+}
+
+func (f *findings) rollout(r *Rollout) {
+	if r == nil || r.Status == RolloutComplete {
+		return
+	}
+	health, what, command := HealthWarning, "", "ferryman rollout status"
+	switch r.Status {
+	case RolloutRunning:
+		health, what = HealthBusy, "is in progress"
+	case RolloutSuperseded:
+		health, what = HealthBusy, "was superseded"
+	case RolloutPaused:
+		what, command = "is on hold", "ferryman rollout resume"
+	case RolloutHalted:
+		what, command = "is halted", "ferryman rollout continue"
+	case RolloutRollingBack:
+		what = "is being rolled back"
+	case RolloutRolledBack:
+		what = "was rolled back"
+	}
+	text := because(fmt.Sprintf("the rollout of generation %d %s", r.Generation, what), r.Reason)
+	f.add(health, "rollout-"+string(r.Status), "", text, command)
+}
+
+func (f *findings) state(r ferryman.Report) {
+	s := r.State
+	if refused := s.Refused; refused != nil && (s.Accepted == nil || refused.At.After(s.Accepted.At)) {
+		f.add(HealthWarning, "desired-rejected", "", "the newest desired state was rejected: "+
+			strings.ReplaceAll(refused.Reason, "\n", "; "), "")
+	}
+	if h := s.Unmanaged; h != nil {
+		f.add(HealthWarning, "unmanaged", "", because("Ferryman was paused by "+h.By, h.Reason), "ferryman resume")
+	}
+	if h := s.Frozen; h != nil {
+		f.add(HealthWarning, "frozen", "", because("the cluster was frozen by "+h.By, h.Reason), "ferryman unfreeze")
+	}
+	if s.Failover != nil {
+		f.add(HealthCritical, "failover", s.NodeName(s.Failover.From),
+			because("a failover is in progress", s.Failover.Why), "ferryman status")
+	}
+	for _, e := range s.Events {
+		if e.ReportsDataLoss() && r.Time.Sub(e.Time) < lossMatters {
+			f.add(HealthWarning, "data-loss", s.NodeName(e.Node), e.Text, "ferryman events")
+		}
+	}
+	nodes := 0
+	for _, m := range s.Members {
+		if !m.Witness && m.Want != ferryman.WantLeaving {
+			nodes++
+		}
+	}
+	if a := s.Accepted; a != nil && nodes < a.Document.Nodes {
+		f.add(HealthWarning, "too-few-nodes", "",
+			fmt.Sprintf("the cluster has %d of %d desired nodes", nodes, a.Document.Nodes), "ferryman status")
+	}
+}
+
+func (f *findings) node(r ferryman.Report, m ferryman.Member) {
+	if fault, planned := nodeFault(r, m); planned {
+		f.add(HealthBusy, "node-busy", m.Name, m.Name+" "+fault, "")
+	} else if fault != "" {
+		f.add(HealthWarning, "node-unhealthy", m.Name, m.Name+" "+fault, "ferryman status")
+	}
+	status := r.View.Nodes[m.ID].Status
+	for _, text := range status.Problems {
+		f.add(HealthWarning, "node-problem", m.Name, m.Name+": "+text, "")
+	}
+	for _, svc := range status.Services {
+		for _, text := range svc.Instance.Warnings {
+			f.add(HealthWarning, "database-warning", m.Name, m.Name+": "+text, "")
+		}
+	}
+}
+
+// nodeFault returns a phrase that says why a node is not healthy, or "". planned reports that the
+// condition is part of a change in progress.
+func nodeFault(r ferryman.Report, m ferryman.Member) (fault string, planned bool) {
+	v := r.View.Nodes[m.ID]
+	if r.State.Rollout != nil {
+		_, planned = r.State.Rollout.Passages[m.ID]
+	}
+	switch {
+	case m.Want == ferryman.WantLeaving:
+		return because("is leaving", m.Why), !m.Lost
+	case m.Want == ferryman.WantMaintenance:
+		return "is in maintenance", true
+	case !v.Known && v.Error == "":
+		return "has not reported to the Raft leader yet", true
+	case !v.Reachable:
+		return because("is unreachable", v.Error), planned
+	case len(v.Status.Services) < len(m.Services):
+		return "is not reporting all of its services", planned
+	}
+	for _, svc := range v.Status.Services {
+		switch in := svc.Instance; {
+		case in.Work != nil && !in.Healthy:
+			return in.Work.String(), true
+		case !in.Running:
+			return because("is not running its database", cmp.Or(in.Reason, svc.Unit.Result)), planned
+		case in.Unobservable != "":
+			return because("cannot query its database", in.Unobservable), planned
+		case !in.Healthy || in.Diverged:
+			return because("is unhealthy", in.Reason), planned || r.State.Switchover != nil
+		case v.Stalled() && svc.Slot == r.State.Primary.Slot:
+			return "has stopped receiving data from the primary", planned
+		}
+	}
+	return "", false
+}
+
+func because(what, why string) string {
+	if why == "" {
+		return what
+	}
+	return what + ": " + why
+}

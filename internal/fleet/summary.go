@@ -1,0 +1,222 @@
+package fleet
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// The problem codes that the api-server itself determines.
+const (
+	// CodeStale means that the last report is too old.
+	CodeStale = "stale"
+	// CodeNoReport means that no report has arrived yet.
+	CodeNoReport = "no-report"
+	// CodeInvalidFile means that the desired state file is missing or invalid.
+	CodeInvalidFile = "invalid-file"
+)
+
+// Limits that keep a summary small, whatever a report contains.
+const (
+	maxProblems = 20
+	maxVersions = 8
+	maxText     = 600
+	maxWord     = 100
+)
+
+// Summarize returns the part of a summary that depends only on the report. Call Judge to finish it.
+func Summarize(r ferryman.Report) Summary {
+	s := Summary{Writes: r.AssessWrites(), Nodes: len(r.State.Members), Rollout: rolloutOf(r)}
+	s.Writes.On, s.Writes.Reason = clip(s.Writes.On, maxText), clip(s.Writes.Reason, maxText)
+	s.Leader = clip(r.State.NodeName(r.View.Self), maxWord)
+	if p := r.State.Primary; p.Epoch > 0 {
+		s.Primary = clip(r.State.NodeName(p.Node), maxWord)
+	}
+	if a := r.State.Accepted; a != nil {
+		s.Generation, s.Engine = a.Document.Generation, clip(a.Document.Database.Engine, maxWord)
+	}
+	for _, m := range members(r) {
+		status := r.View.Nodes[m.ID].Status
+		s.AgentVersions = append(s.AgentVersions, clip(status.Agent.Version, maxWord))
+		for _, svc := range status.Services {
+			s.Engine = cmp.Or(s.Engine, clip(svc.Engine, maxWord))
+			s.Versions = append(s.Versions, clip(svc.Instance.Version, maxWord))
+		}
+		if fault, _ := nodeFault(r, m); fault == "" {
+			s.HealthyNodes++
+		}
+	}
+	s.Versions, s.AgentVersions = distinct(s.Versions), distinct(s.AgentVersions)
+	if lags := Lags(r); len(lags) > 0 {
+		s.LagBytes = new(slices.Max(slices.Collect(maps.Values(lags))))
+	}
+	if n := len(r.State.Events); n > 0 {
+		e := r.State.Events[n-1]
+		e.Text = clip(ferryman.Brief(e.Text), maxText)
+		s.LastEvent = &e
+	}
+	s.Problems = mostUrgent(problems(r, s))
+	return s
+}
+
+// Judge returns s with its health at time now. Name, Reported and Desired must be set; extra are
+// the api-server's own problems with the cluster.
+func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem) Summary {
+	all := slices.Clone(s.Problems)
+	var stale Problem
+	switch {
+	case s.Reported.IsZero():
+		stale = Problem{Health: HealthStale, Code: CodeNoReport,
+			Text: "the cluster has not reported yet; check source.url and source.token_file on its nodes"}
+	case now.Sub(s.Reported) > staleAfter:
+		stale = Problem{Health: HealthStale, Code: CodeStale, Command: "ferryman status",
+			Text: "the cluster has stopped reporting: it has no Raft leader, or the leader cannot " +
+				"reach the api-server"}
+	}
+	if stale.Code != "" {
+		// What the last report said may no longer be true, except that an outage was not seen to end.
+		all = slices.DeleteFunc(all, func(p Problem) bool { return p.Health != HealthCritical })
+		for i := range all {
+			all[i].Health, all[i].Text = HealthStale, "last reported: "+all[i].Text
+		}
+		all = slices.Insert(all, 0, stale)
+		s.Writes = ferryman.Writes{Status: ferryman.WritesUnknown, Code: stale.Code,
+			Reason: "there is no current report", Since: s.Reported}
+	}
+	if s.Desired.Error != "" {
+		all = slices.DeleteFunc(all, func(p Problem) bool { return p.Code == codeSource })
+		all = append(all, Problem{Health: HealthWarning, Code: CodeInvalidFile,
+			Text:    clip("the desired state file is not being served: "+s.Desired.Error, maxText),
+			Command: strings.TrimSpace("ferryman desired validate " + s.Desired.File)})
+	}
+	s.Problems, s.Health = mostUrgent(append(all, extra...)), HealthOK
+	if len(s.Problems) > 0 {
+		s.Health = s.Problems[0].Health
+	}
+	s.Rank = s.Health.rank()
+	return s
+}
+
+// Sort orders summaries by rank and then by name.
+func Sort(all []Summary) {
+	slices.SortFunc(all, func(a, b Summary) int { return cmp.Or(a.Rank-b.Rank, cmp.Compare(a.Name, b.Name)) })
+}
+
+// Lags returns the replication lag in bytes of each reachable replica, by node name.
+func Lags(r ferryman.Report) map[string]int64 {
+	lags := map[string]int64{}
+	for id, m := range r.State.Members {
+		node, name := r.View.Nodes[id], clip(m.Name, maxWord)
+		for _, svc := range node.Status.Services {
+			in := svc.Instance
+			if !node.Reachable || !in.Running || in.Role != ferryman.RoleReplica {
+				continue
+			}
+			if lag, known := r.Lag(svc); known {
+				lags[name] = max(lags[name], int64(lag))
+			}
+		}
+	}
+	return lags
+}
+
+func (h Health) rank() int { return slices.Index(Healths[:], h) }
+
+func mostUrgent(all []Problem) []Problem {
+	slices.SortStableFunc(all, func(a, b Problem) int { return a.Health.rank() - b.Health.rank() })
+	return slices.Clone(all[:min(len(all), maxProblems)])
+}
+
+func members(r ferryman.Report) []ferryman.Member {
+	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b ferryman.Member) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+	})
+}
+
+func distinct(words []string) []string {
+	slices.Sort(words)
+	words = slices.DeleteFunc(slices.Compact(words), func(w string) bool { return w == "" })
+	return slices.Clone(words[:min(len(words), maxVersions)])
+}
+
+// clip limits text to about size bytes.
+func clip(text string, size int) string {
+	if len(text) <= size {
+		return text
+	}
+	return strings.ToValidUTF8(text[:size], "") + "…"
+}
+
+// rolloutOf summarizes the current or latest rollout, or returns nil if there has been none.
+func rolloutOf(r ferryman.Report) *Rollout {
+	one := r.State.Rollout
+	if one == nil {
+		return nil
+	}
+	out := &Rollout{Generation: one.Generation, Started: one.Opened, Ended: one.Ended}
+	out.Status, out.Part = rolloutStatus(one)
+	part := one.Parts[out.Part]
+	out.From, out.To = clip(part.From.Target.Version, maxWord), clip(part.To.Target.Version, maxWord)
+	out.Reason = part.Reason
+	updated := map[ferryman.NodeID]bool{}
+	for _, c := range part.Carried {
+		updated[c.Node] = c.Version == "" || c.Version == part.To.Target.Version
+	}
+	for id, m := range r.State.Members {
+		if m.Witness && out.Part == ferryman.PartDatabase {
+			continue
+		}
+		out.Total++
+		if updated[id] || part.Status == ferryman.PartComplete {
+			out.Updated++
+		}
+	}
+	if out.Status == RolloutRunning {
+		waitsForRollout := func(w ferryman.Wait) bool { return w.Rule == ferryman.RuleUpgrade }
+		if why, paused := r.State.RolloutHold(); paused {
+			out.Status, out.Reason = RolloutPaused, why
+		} else if i := slices.IndexFunc(r.Decision.Waits, waitsForRollout); i >= 0 {
+			out.Reason = r.Decision.Waits[i].Reason
+		}
+	}
+	out.Reason = clip(ferryman.Brief(out.Reason), maxText)
+	return out
+}
+
+// rolloutStatus returns the most significant status among the parts, and the part that has it.
+func rolloutStatus(one *ferryman.Rollout) (RolloutStatus, ferryman.Part) {
+	for _, pair := range []struct {
+		part    ferryman.PartStatus
+		rollout RolloutStatus
+	}{
+		{ferryman.PartHalted, RolloutHalted}, {ferryman.PartReverting, RolloutRollingBack},
+		{ferryman.PartOpen, RolloutRunning}, {ferryman.PartReverted, RolloutRolledBack},
+		{ferryman.PartSuperseded, RolloutSuperseded},
+	} {
+		for _, p := range ferryman.Parts {
+			if one.Parts[p].Status == pair.part {
+				return pair.rollout, p
+			}
+		}
+	}
+	if len(one.Parts[ferryman.PartDatabase].Carried) == 0 && len(one.Parts[ferryman.PartAgents].Carried) > 0 {
+		return RolloutComplete, ferryman.PartAgents
+	}
+	return RolloutComplete, ferryman.PartDatabase
+}
+
+// String returns the rollout's status in a few words, such as "running 1/3".
+func (r *Rollout) String() string {
+	switch {
+	case r == nil:
+		return "none"
+	case r.Status == RolloutRunning || r.Status == RolloutPaused || r.Status == RolloutHalted:
+		return fmt.Sprintf("%s %d/%d", r.Status, r.Updated, r.Total)
+	}
+	return strings.ReplaceAll(string(r.Status), "-", " ")
+}
