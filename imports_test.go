@@ -143,7 +143,8 @@ var folders = []struct {
 		"internal/nativebackup", "upgrade/install",
 	}},
 
-	{"internal/fleet", []string{"."}},
+	{"internal/render", []string{"."}},
+	{"internal/fleet", []string{".", "internal/render"}},
 	{"internal/fleetstore", []string{".", "internal/fleet"}},
 	{"apiserver", []string{".", "agent/source", "internal/fleet", "internal/fleetstore", "internal/wait"}},
 	{"apiserver/minimal", nil},
@@ -153,10 +154,10 @@ var folders = []struct {
 		"demo/port",
 	}},
 	{"demo", []string{"internal/sandbox"}},
-	{"internal/render", []string{"."}},
 	{"cmd/agent/internal/edit", []string{".", "agent/source"}},
 	{"cmd/agent/internal/when", nil},
 	{"cmd/agent", []string{
+		"internal/fleet",
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
 		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",

@@ -64,7 +64,7 @@ type directory struct {
 	Fleet
 	registry *registry
 	log      *slog.Logger
-	// seen and applied are the digests of each cluster's files at the last scan, and of those in effect.
+	// seen and applied are the digests of each cluster's files: as last scanned, and as in effect.
 	seen, applied map[string][sha256.Size]byte
 	stale         map[string]string // why a cluster's signed file may be out of date
 }

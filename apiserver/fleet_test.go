@@ -20,7 +20,7 @@ import (
 
 const viewerToken = "viewer-secret"
 
-// site is a fleet's server and its files. Tests call the handler and scan the directories themselves.
+// site is a fleet's server and its files. Tests call the handler and the scan directly.
 type site struct {
 	*Server
 	t    *testing.T

@@ -198,7 +198,7 @@ func (g *registry) Cluster(name string) (fleet.Cluster, bool) {
 		return fleet.Cluster{}, false
 	}
 	last, now := c.last.Load(), time.Now()
-	out := fleet.Cluster{Time: now, Summary: c.summary(last, now), LagBytes: last.lags}
+	out := fleet.Cluster{Time: now, Summary: c.summary(last, now), LagBytes: last.lags, Outages: last.outages}
 	if last.readable {
 		out.Report = last.report()
 	}

@@ -19,7 +19,7 @@ const (
 	reportBurst      = 50
 	// maxUploads is how many of a cluster's reports may be in transit at once.
 	maxUploads = 4
-	// maxObjects bounds the memory for decoding, which is far more than the JSON of an empty object.
+	// maxObjects bounds the memory for decoding, which even an empty object needs.
 	maxObjects = 50_000
 	// maxDecoding is how many reports of all clusters are decoded at once.
 	maxDecoding = 2

@@ -9,8 +9,8 @@ import (
 )
 
 // LoadTLS returns a configuration that serves the certificate in the given PEM files and picks up
-// replacements within a second. While the files do not form a valid pair, as between the replacement
-// of one and of the other, the previous certificate stays in use.
+// replacements within a second. While the files do not form a valid pair, as when only one has been
+// replaced, the previous certificate stays in use.
 func LoadTLS(certFile, keyFile string, log *slog.Logger) (*tls.Config, error) {
 	first, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {

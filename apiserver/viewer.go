@@ -27,8 +27,8 @@ type Viewer struct {
 	TokenFile string
 	// ProxyHeader is the header in which an authenticating proxy names the user.
 	ProxyHeader string
-	// ProxyAddresses lists, separated by commas, the addresses or networks from which ProxyHeader is
-	// believed.
+	// ProxyAddresses lists, separated by commas, the addresses or networks from which ProxyHeader
+	// is believed.
 	ProxyAddresses string
 }
 

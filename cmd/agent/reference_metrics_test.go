@@ -50,9 +50,12 @@ func metricRow(node ast.Node) string {
 			return gaugeRow(node.Args)
 		case name == "of" && len(node.Args) >= 4:
 			return gaugeRow(node.Args[1:], "node")
-		case strings.HasPrefix(name, "New") && strings.HasSuffix(name, "Vec"):
+		case strings.HasPrefix(name, "New") && strings.HasSuffix(name, "Vec"), name == "NewCounter":
 			s := stringLiterals(node) // name, help, labels
-			kind := strings.ToLower(name[len("New") : len(name)-len("Vec")])
+			kind := strings.ToLower(strings.TrimSuffix(name[len("New"):], "Vec"))
+			if strings.HasPrefix(s[0], "ferryman_fleet_") { // the api-server's, which is on no node
+				return tableRow(s[0], kind, strings.Join(s[2:], ", "), s[1])
+			}
 			return tableRow(s[0], kind, "node, "+strings.Join(s[2:], ", "), s[1])
 		}
 	}

@@ -34,6 +34,7 @@ func TestReference(t *testing.T) {
 	sections["agent"], sections["server"] = agent.rows, server.rows
 	sections["desired"] = desired.rows
 	sections["metrics"] = metricRows(t, "agent/telemetry")
+	sections["fleet"] = metricRows(t, "apiserver")
 	sections["patroni"] = metricRows(t, "agent/guard")
 	for _, status := range exitStatuses() {
 		sections["exits"] += tableRow(fmt.Sprint(status.code), status.text)

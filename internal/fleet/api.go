@@ -1,5 +1,5 @@
-// Package fleet defines the api-server's read API, which the dashboard and the command line use, and
-// derives a cluster's summary from its report. It does no I/O.
+// Package fleet defines the api-server's read API, which the dashboard and the command line use,
+// and derives a cluster's summary from its report. It does no I/O.
 package fleet
 
 import (
@@ -11,8 +11,8 @@ import (
 
 // The paths of the read API, below the api-server's base URL.
 const (
-	// PathClusters returns a Fleet. Below it, NAME returns a Cluster, NAME/events returns Events and
-	// NAME/history returns a History.
+	// PathClusters returns a Fleet. Below it, NAME returns a Cluster, NAME/events returns Events
+	// and NAME/history returns a History.
 	PathClusters = "/api/v1/clusters"
 	// PathStream sends server-sent events: StreamFleet, StreamCluster and StreamTime.
 	PathStream = "/api/v1/stream"
@@ -24,8 +24,8 @@ const (
 
 // The names of the stream's events.
 const (
-	// StreamFleet has a Fleet that replaces all earlier data. It is the first event, and is repeated
-	// when a cluster is added or removed or Fleet.Problems changes.
+	// StreamFleet has a Fleet that replaces all earlier data. It is the first event, and is
+	// repeated when a cluster is added or removed or Fleet.Problems changes.
 	StreamFleet = "fleet"
 	// StreamCluster has the new Summary of one cluster.
 	StreamCluster = "cluster"
@@ -48,7 +48,7 @@ type Fleet struct {
 	// Single reports that the server is configured for one cluster.
 	Single bool `json:"single,omitempty"`
 	// StaleAfterSeconds is the age at which a report is stale.
-	StaleAfterSeconds float64 `json:"staleAfterSeconds"`
+	StaleAfterSeconds float64 `json:"staleAfterSeconds,omitempty"`
 	// Problems are faults of the api-server itself, such as an unreadable directory.
 	Problems []Problem `json:"problems,omitempty"`
 	Clusters []Summary `json:"clusters"`
@@ -171,7 +171,7 @@ type Rollout struct {
 type Backup struct {
 	// Last is when the newest successful backup finished; zero if there is none.
 	Last time.Time `json:"last,omitzero"`
-	// RestorableFrom and RestorableTo bound the times to which the cluster can be restored.
+	// RestorableFrom and RestorableTo bound the newest range of restorable times.
 	RestorableFrom time.Time `json:"restorableFrom,omitzero"`
 	RestorableTo   time.Time `json:"restorableTo,omitzero"`
 }
@@ -184,6 +184,8 @@ type Cluster struct {
 	LagBytes map[string]int64 `json:"lagBytes,omitempty"`
 	// Report is the ferryman.Report as the leader sent it; absent if there is no readable one.
 	Report json.RawMessage `json:"report,omitempty"`
+	// Outages are the recorded ones, for callers of Source. They must not be modified.
+	Outages []Outage `json:"-"`
 }
 
 // Events are a cluster's newest events, oldest first. Seq restarts if the cluster is created again.

@@ -9,7 +9,7 @@ import (
 
 // The bounds of a cluster's history.
 const (
-	// SampleEvery is the finest resolution of lag samples, and SampleRetention how long they are kept.
+	// SampleEvery is the resolution of lag samples, and SampleRetention how long they are kept.
 	SampleEvery     = 10 * time.Second
 	SampleRetention = 24 * time.Hour
 	// Retention is how long outages, and the data of a removed cluster, are kept.

@@ -3,10 +3,12 @@ package fleet
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
 	"ferryman"
+	"ferryman/internal/render"
 )
 
 // codeSource is the wait code of a leader that cannot get the desired state.
@@ -48,6 +50,15 @@ func problems(r ferryman.Report, s Summary) []Problem {
 			f.add(HealthWarning, w.Code, r.State.NodeName(w.Node), w.Reason, command)
 		}
 	}
+	if r.Backups != nil {
+		for _, text := range r.Backups.Problems {
+			f.add(HealthWarning, "backup", "", text, "")
+		}
+	}
+	f.attention(r)
+	if failoverInactive(r) {
+		f.add(HealthWarning, "failover-inactive", "", "automatic failover is configured but not active", "ferryman status")
+	}
 	return f
 }
 
@@ -68,23 +79,23 @@ func (f *findings) rollout(r *Rollout) {
 	if r == nil || r.Status == RolloutComplete {
 		return
 	}
-	health, what, command := HealthWarning, "", "ferryman rollout status"
+	health, what := HealthWarning, ""
 	switch r.Status {
 	case RolloutRunning:
 		health, what = HealthBusy, "is in progress"
 	case RolloutSuperseded:
 		health, what = HealthBusy, "was superseded"
 	case RolloutPaused:
-		what, command = "is on hold", "ferryman rollout resume"
+		what = "is on hold"
 	case RolloutHalted:
-		what, command = "is halted", "ferryman rollout continue"
+		what = "is halted"
 	case RolloutRollingBack:
 		what = "is being rolled back"
 	case RolloutRolledBack:
 		what = "was rolled back"
 	}
 	text := because(fmt.Sprintf("the rollout of generation %d %s", r.Generation, what), r.Reason)
-	f.add(health, "rollout-"+string(r.Status), "", text, command)
+	f.add(health, "rollout-"+string(r.Status), "", text, "ferryman rollout status")
 }
 
 func (f *findings) state(r ferryman.Report) {
@@ -92,12 +103,6 @@ func (f *findings) state(r ferryman.Report) {
 	if refused := s.Refused; refused != nil && (s.Accepted == nil || refused.At.After(s.Accepted.At)) {
 		f.add(HealthWarning, "desired-rejected", "", "the newest desired state was rejected: "+
 			strings.ReplaceAll(refused.Reason, "\n", "; "), "")
-	}
-	if h := s.Unmanaged; h != nil {
-		f.add(HealthWarning, "unmanaged", "", because("Ferryman was paused by "+h.By, h.Reason), "ferryman resume")
-	}
-	if h := s.Frozen; h != nil {
-		f.add(HealthWarning, "frozen", "", because("the cluster was frozen by "+h.By, h.Reason), "ferryman unfreeze")
 	}
 	if s.Failover != nil {
 		f.add(HealthCritical, "failover", s.NodeName(s.Failover.From),
@@ -126,15 +131,48 @@ func (f *findings) node(r ferryman.Report, m ferryman.Member) {
 	} else if fault != "" {
 		f.add(HealthWarning, "node-unhealthy", m.Name, m.Name+" "+fault, "ferryman status")
 	}
-	status := r.View.Nodes[m.ID].Status
-	for _, text := range status.Problems {
-		f.add(HealthWarning, "node-problem", m.Name, m.Name+": "+text, "")
+}
+
+// ferrymanCommand finds a command that a message recommends.
+var ferrymanCommand = regexp.MustCompile("`(ferryman [^`]{1,200})`")
+
+// attention adds the warnings that `ferryman status` prints under that heading.
+func (f *findings) attention(r ferryman.Report) {
+	for _, row := range render.Attention(r) {
+		subject, text, node, command := row[0].Text, row[1].Text, "", ""
+		code := strings.ToLower(strings.ReplaceAll(subject, " ", "-"))
+		if _, ok := r.State.Member(subject); ok {
+			code, node = "node-warning", subject
+		}
+		switch {
+		case row[0].Tone != render.ToneWarn && row[0].Tone != render.ToneBad:
+			continue
+		case code == "quarantined": // it outlasts the failed rollout, and needs no action
+			continue
+		case code == "quorum" && r.State.Rollout.Open() && len(r.State.Rollout.Passages) > 0:
+			continue // an unplanned absence is reported for its node
+		case code == "rollout-paused" && r.State.Rollout.Open(), strings.HasPrefix(code, "backup"):
+			continue // reported with the rollout or the backups
+		}
+		if m := ferrymanCommand.FindStringSubmatch(text); m != nil {
+			command = m[1]
+		}
+		f.add(HealthWarning, code, node, subject+": "+text, command)
 	}
-	for _, svc := range status.Services {
-		for _, text := range svc.Instance.Warnings {
-			f.add(HealthWarning, "database-warning", m.Name, m.Name+": "+text, "")
+}
+
+// failoverInactive reports whether automatic failover is configured but would not happen, outside
+// the changes that suspend it briefly.
+func failoverInactive(r ferryman.Report) bool {
+	s, voters := r.State, 0
+	for _, suffrage := range r.View.Raft {
+		if suffrage == ferryman.Voter {
+			voters++
 		}
 	}
+	steady := s.Primary.Epoch > 0 && s.Switchover == nil && s.Failover == nil && !s.Rollout.Open()
+	active := s.Primary.Lease != nil && s.Primary.Lease.Enforced && voters >= 3
+	return steady && !active && s.FailoverMode() == ferryman.FailoverAutomatic
 }
 
 // nodeFault returns a phrase that says why a node is not healthy, or "". planned reports that the

@@ -33,6 +33,10 @@ const (
 func Summarize(r ferryman.Report) Summary {
 	s := Summary{Writes: r.AssessWrites(), Nodes: len(r.State.Members), Rollout: rolloutOf(r)}
 	s.Writes.On, s.Writes.Reason = clip(s.Writes.On, maxText), clip(s.Writes.Reason, maxText)
+	s.Writes.Code = clip(s.Writes.Code, maxWord)
+	if s.Writes.Status != ferryman.WritesAvailable && s.Writes.Status != ferryman.WritesUnavailable {
+		s.Writes.Status = ferryman.WritesUnknown
+	}
 	s.Leader = clip(r.State.NodeName(r.View.Self), maxWord)
 	if p := r.State.Primary; p.Epoch > 0 {
 		s.Primary = clip(r.State.NodeName(p.Node), maxWord)
@@ -55,10 +59,19 @@ func Summarize(r ferryman.Report) Summary {
 	if lags := Lags(r); len(lags) > 0 {
 		s.LagBytes = new(slices.Max(slices.Collect(maps.Values(lags))))
 	}
+	if b := r.Backups; b != nil {
+		s.Backup = &Backup{}
+		if b.Last != nil {
+			s.Backup.Last = b.Last.Ended
+		}
+		if n := len(b.Ranges); n > 0 {
+			s.Backup.RestorableFrom, s.Backup.RestorableTo = b.Ranges[n-1].From, b.Ranges[n-1].To
+		}
+	}
 	if n := len(r.State.Events); n > 0 {
 		e := r.State.Events[n-1]
-		e.Text = clip(ferryman.Brief(e.Text), maxText)
-		s.LastEvent = &e
+		s.LastEvent = &ferryman.Event{Seq: e.Seq, Time: e.Time, Kind: clip(e.Kind, maxWord), Bad: e.Bad,
+			Code: ferryman.EventCode(clip(string(e.Code), maxWord)), Text: clip(ferryman.Brief(e.Text), maxText)}
 	}
 	s.Problems = mostUrgent(problems(r, s))
 	return s
@@ -79,7 +92,7 @@ func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem
 				"reach the api-server"}
 	}
 	if stale.Code != "" {
-		// What the last report said may no longer be true, except that an outage was not seen to end.
+		// Of the last report's problems, only an outage that was not seen to end still matters.
 		all = slices.DeleteFunc(all, func(p Problem) bool { return p.Health != HealthCritical })
 		for i := range all {
 			all[i].Health, all[i].Text = HealthStale, "last reported: "+all[i].Text

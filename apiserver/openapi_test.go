@@ -1,0 +1,257 @@
+package apiserver
+
+import (
+	"bytes"
+	"encoding"
+	"encoding/json"
+	"flag"
+	"maps"
+	"net/http"
+	"os"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/santhosh-tekuri/jsonschema/v6"
+
+	"ferryman"
+	"ferryman/agent/source"
+	"ferryman/internal/fleet"
+)
+
+var update = flag.Bool("update", false, "regenerate the OpenAPI description")
+
+const openAPIFile = "../configs/schemas/api-server.openapi.json"
+
+type object = map[string]any
+
+// operation describes a route. A body is a Go value for JSON, or a media type for anything else.
+type operation struct {
+	summary  string
+	security []string          // any one of these schemes; none for a public route
+	query    map[string]string // descriptions by parameter
+	request  any
+	response any
+	statuses map[int]string // besides 401; the response body belongs to 200
+}
+
+const statusTooLarge = http.StatusRequestEntityTooLarge
+
+func operations() map[string]operation {
+	agent, viewer := []string{"clusterToken"}, []string{"viewerToken", "session"}
+	either, report := slices.Concat(viewer, agent), json.RawMessage{}
+	const one, noCluster = fleet.PathClusters + "/{name}", "There is no such cluster."
+	all := map[string]operation{
+		"GET " + fleet.PathClusters: {summary: "List all clusters, the most urgent first", security: viewer,
+			response: fleet.Fleet{}, statuses: map[int]string{200: "The fleet."}},
+		"GET " + one: {summary: "Get a cluster's summary and last report", security: either,
+			response: fleet.Cluster{}, statuses: map[int]string{200: "The cluster.", 404: noCluster}},
+		"GET " + one + "/events": {summary: "List a cluster's newest events, oldest first", security: either,
+			query:    map[string]string{"limit": "Number of events, from 1 to 1000. The default is 200."},
+			response: fleet.Events{}, statuses: map[int]string{200: "The events.", 400: "Invalid limit.", 404: noCluster}},
+		"GET " + one + "/history": {summary: "Get a cluster's replication lag and write downtime", security: either,
+			query:    map[string]string{"range": "Duration that ends now, up to 720h. The default is 1h."},
+			response: fleet.History{}, statuses: map[int]string{200: "The history.", 400: "Invalid range.", 404: noCluster}},
+		"GET " + fleet.PathStream: {summary: "Follow the fleet", security: viewer, response: "text/event-stream",
+			statuses: map[int]string{503: "Too many streams are open.",
+				200: "Server-sent events: fleet (a Fleet that replaces all earlier data), cluster (one " +
+					"Summary), and every 5 seconds time (the server's time)."}},
+		"GET " + fleet.PathSession: {summary: "Find out whether and how the request is authenticated",
+			response: fleet.Session{}, statuses: map[int]string{200: "The session."}},
+		"POST " + fleet.PathSession: {summary: "Exchange the viewer token for a session cookie", request: fleet.SignIn{},
+			statuses: map[int]string{204: "The cookie is set for 12 hours.", 400: "Invalid body.",
+				401: "Wrong token.", statusTooLarge: "The body exceeds 8 KiB.", 415: "The body is not JSON."}},
+		"DELETE " + fleet.PathSession: {summary: "Sign out", statuses: map[int]string{204: "The cookie is removed."}},
+		"GET /metrics": {summary: "Get Prometheus metrics", security: viewer, response: "text/plain",
+			statuses: map[int]string{200: "The metrics."}},
+		"GET /artefacts/{path...}": {summary: "Download a release file, if artefacts is set",
+			response: "application/octet-stream",
+			statuses: map[int]string{200: "The file.", 206: "The requested range.", 404: "There is no such file."}},
+	}
+	for pattern, op := range map[string]operation{
+		"GET " + source.PathDesiredState: {summary: "Get the desired state", response: "application/yaml",
+			query: map[string]string{"wait": "With If-None-Match, how long to wait for a change, up to 1m."},
+			statuses: map[int]string{304: "It has not changed.", 400: "Invalid wait.", 503: "There is no valid file.",
+				200: "The last valid version. The header " + HeaderProblem + " says why a newer one is not served."}},
+		"POST " + source.PathDesiredHosts: {summary: "Request a total number of hosts", request: source.HostRequest{},
+			statuses: map[int]string{200: "Accepted.", 400: "Invalid request.", 409: "A newer leader has made a request.",
+				statusTooLarge: "The body exceeds 256 KiB.", 501: "There is no provisioner.", 503: "The provisioner failed."}},
+		"GET " + source.PathCurrentHosts: {summary: "List the running hosts", response: []string{},
+			statuses: map[int]string{200: "Each is name or name:port.", 503: "The provisioner failed."}},
+		"POST " + source.PathStatus: {summary: "Send the leader's report", request: report,
+			statuses: map[int]string{204: "Received.", 400: "The body is not JSON.",
+				statusTooLarge: "The report exceeds 4 MiB or 50,000 objects.", 429: "More than 10 reports a second."}},
+		"GET " + source.PathStatus: {summary: "Get the last report", response: report,
+			statuses: map[int]string{200: "The report, with its age in the header Age.", 204: "There is none yet."}},
+	} {
+		op.security = agent
+		method, path, _ := strings.Cut(pattern, " ")
+		all[method+" "+clusterPrefix+path] = op
+		op.summary += " (server for a single cluster)"
+		all[pattern] = op
+	}
+	return all
+}
+
+// components collects the schemas of named types.
+type components object
+
+func (c components) schema(t reflect.Type) object {
+	switch {
+	case t == reflect.TypeFor[time.Time]():
+		return object{"type": "string", "format": "date-time"}
+	case t == reflect.TypeFor[json.RawMessage]():
+		return object{"type": "object", "description": "The output of `ferryman status -o json`."}
+	case t == reflect.TypeFor[fleet.Health]():
+		return object{"type": "string", "enum": fleet.Healths}
+	case t.Kind() == reflect.Pointer:
+		return c.schema(t.Elem())
+	case t.Kind() == reflect.String, t.Implements(reflect.TypeFor[encoding.TextMarshaler]()):
+		return object{"type": "string"}
+	case t.Kind() == reflect.Bool:
+		return object{"type": "boolean"}
+	case t.Kind() == reflect.Float64:
+		return object{"type": "number"}
+	case t.Kind() == reflect.Slice:
+		return object{"type": "array", "items": c.schema(t.Elem())}
+	case t.Kind() == reflect.Map:
+		return object{"type": "object", "additionalProperties": c.schema(t.Elem())}
+	case t.Kind() != reflect.Struct:
+		return object{"type": "integer"}
+	}
+	properties, required := object{}, []string{}
+	for field := range t.Fields() {
+		name, options, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if name == "-" {
+			continue
+		}
+		if properties[name] = c.schema(field.Type); options == "" {
+			required = append(required, name)
+		}
+	}
+	c[t.Name()] = object{"type": "object", "properties": properties, "required": required}
+	return object{"$ref": "#/components/schemas/" + t.Name()}
+}
+
+func (c components) content(body any) object {
+	if mediaType, ok := body.(string); ok {
+		return object{mediaType: object{}}
+	}
+	return object{"application/json": object{"schema": c.schema(reflect.TypeOf(body))}}
+}
+
+func (c components) describe(path string, op operation) object {
+	parameters, security, responses := []object{}, []object{}, object{}
+	for _, m := range regexp.MustCompile(`\{(\w+)\}`).FindAllStringSubmatch(path, -1) {
+		parameters = append(parameters, object{"name": m[1], "in": "path", "required": true, "schema": object{"type": "string"}})
+	}
+	for _, name := range slices.Sorted(maps.Keys(op.query)) {
+		parameters = append(parameters,
+			object{"name": name, "in": "query", "description": op.query[name], "schema": object{"type": "string"}})
+	}
+	for _, scheme := range op.security {
+		security = append(security, object{scheme: []string{}})
+		responses["401"] = object{"description": "The token is missing or invalid."}
+	}
+	for status, text := range op.statuses {
+		response := object{"description": text}
+		if status == http.StatusOK && op.response != nil {
+			response["content"] = c.content(op.response)
+		}
+		responses[strconv.Itoa(status)] = response
+	}
+	out := object{"summary": op.summary, "parameters": parameters, "security": security, "responses": responses}
+	if op.request != nil {
+		out["requestBody"] = object{"required": true, "content": c.content(op.request)}
+	}
+	return out
+}
+
+func openAPI() object {
+	schemas, paths := components{}, map[string]object{}
+	for pattern, op := range operations() {
+		method, path, _ := strings.Cut(strings.ReplaceAll(pattern, "...", ""), " ")
+		if paths[path] == nil {
+			paths[path] = object{}
+		}
+		paths[path][strings.ToLower(method)] = schemas.describe(path, op)
+	}
+	return object{"openapi": "3.1.0", "paths": paths,
+		"info": object{"title": "Ferryman api-server", "version": "1",
+			"description": "Errors are plain text. An authenticating proxy can stand in for the viewer token."},
+		"components": object{"schemas": schemas, "securitySchemes": object{
+			"clusterToken": object{"type": "http", "scheme": "bearer"},
+			"viewerToken":  object{"type": "http", "scheme": "bearer"},
+			"session": object{"type": "apiKey", "in": "cookie", "name": "ferryman-ID",
+				"description": "Set by POST " + fleet.PathSession + ". ID differs between servers."}}}}
+}
+
+func TestOpenAPIIsCurrent(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders")
+	routes := s.routes()
+	s.start(Config{Document: s.path("clusters/orders.yaml"), Artefacts: s.dir})
+	defer s.artefacts.Close()
+	maps.Copy(routes, s.routes())
+	got, want := slices.Sorted(maps.Keys(routes)), slices.Sorted(maps.Keys(operations()))
+	if !slices.Equal(got, want) {
+		t.Errorf("the routes are\n%q\nbut operations describes\n%q", got, want)
+	}
+	generated, err := json.MarshalIndent(openAPI(), "", "  ")
+	s.check(err)
+	if generated = append(generated, '\n'); *update {
+		s.check(os.WriteFile(openAPIFile, generated, 0o644))
+	}
+	if stored, err := os.ReadFile(openAPIFile); err != nil || !bytes.Equal(stored, generated) {
+		t.Errorf("%s is out of date; run `go test ./apiserver -run OpenAPI -update`", openAPIFile)
+	}
+}
+
+func TestResponsesMatchOpenAPI(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders", "silent")
+	r := unavailable(1, 2)
+	r.State.Rollout, r.Backups = &ferryman.Rollout{}, &ferryman.BackupStatus{}
+	s.report("orders", r)
+	generated, err := json.Marshal(openAPI())
+	s.check(err)
+	description, err := jsonschema.UnmarshalJSON(bytes.NewReader(generated))
+	s.check(err)
+	compiler := jsonschema.NewCompiler()
+	s.check(compiler.AddResource("openapi.json", description))
+	ops := operations()
+	for pattern := range s.routes() {
+		for _, name := range []string{"orders", "silent"} {
+			op, request, token := ops[pattern], strings.Replace(pattern, "{name}", name, 1), viewerToken
+			if len(op.security) > 0 {
+				s.expect(401, request, "", "")
+			}
+			if slices.Contains(op.security, "clusterToken") {
+				token = name + "-secret"
+			}
+			if pattern == "GET "+fleet.PathStream {
+				continue // it does not end; see TestStream
+			}
+			w := s.do(request, token, "")
+			if op.statuses[w.Code] == "" {
+				t.Errorf("%s: status %d is not described", request, w.Code)
+			}
+			if _, opaque := op.response.(string); opaque || w.Code != http.StatusOK {
+				continue
+			}
+			_, path, _ := strings.Cut(pattern, " ")
+			schema, err := compiler.Compile("openapi.json#/paths/" + strings.NewReplacer("/", "~1", "{", "%7B", "}", "%7D").Replace(path) +
+				"/get/responses/200/content/application~1json/schema")
+			s.check(err)
+			response, err := jsonschema.UnmarshalJSON(w.Body)
+			s.check(err)
+			if err := schema.Validate(response); err != nil {
+				t.Errorf("%s: %v", request, err)
+			}
+		}
+	}
+}

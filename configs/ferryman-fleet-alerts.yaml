@@ -1,0 +1,55 @@
+# Prometheus alerting rules for the api-server's /metrics. They need no access to the
+# nodes. Scrape the api-server with the viewer token and list this file in rule_files.
+#
+# Its tests are in ferryman-fleet-alerts.test.yaml.
+groups:
+  - name: ferryman-fleet
+    rules:
+      - alert: FerrymanAPIServerNotSeen
+        expr: absent(ferryman_fleet_clusters)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus cannot scrape the Ferryman api-server, so no other fleet alert can fire.
+          runbook: docs/fleet.md#monitoring
+
+      # A cluster that has never reported has no report age, and does not page.
+      - alert: FerrymanClusterGone
+        expr: ferryman_fleet_cluster_stale == 1 and ferryman_fleet_report_age_seconds
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }} has stopped reporting. It is down, has no Raft leader, or cannot reach the api-server."
+          runbook: docs/fleet.md#health
+
+      - alert: FerrymanClusterNeverSeen
+        expr: ferryman_fleet_cluster_stale == 1 unless ferryman_fleet_report_age_seconds
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} is configured on the api-server but has never reported."
+          runbook: docs/fleet.md#add-a-cluster
+
+      - alert: FerrymanClusterCritical
+        expr: ferryman_fleet_cluster_health{health="critical"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients of {{ $labels.cluster }} cannot write, or may be unable to."
+          runbook: docs/fleet.md#health
+
+      - alert: FerrymanDesiredStateFileInvalid
+        expr: ferryman_fleet_desired_state_valid == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The desired state file of {{ $labels.cluster }} is missing or invalid; see `ferryman clusters`."
+          runbook: docs/fleet.md#desired-state-files
+
+      - alert: FerrymanAPIServerProblem
+        expr: ferryman_fleet_server_problem == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The api-server has a problem with its {{ $labels.code }}; see `ferryman clusters`."
+          runbook: docs/fleet.md#monitoring
