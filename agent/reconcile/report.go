@@ -17,8 +17,13 @@ func (t *term) publish(s ferryman.State, now time.Time) {
 	writes := t.outage.observe(s, v, now)
 	report := ferryman.Report{Time: now, Writes: writes, State: s, View: v, Decision: t.decision}
 	report.Backups = report.BackupStatus()
+	if source, ok := t.Source.(interface{ Problem() string }); ok && t.sourceErr == "" && source.Problem() != "" {
+		report.Decision.Waits = append(slices.Clip(t.decision.Waits), ferryman.Wait{Rule: ruleLeader, Code: "source",
+			Reason: "the api-server cannot use its desired state file, so the last accepted desired state " +
+				"remains in effect: " + source.Problem()})
+	}
 	old := t.loop.report.Swap(&report)
-	if old == nil || news(*old, s, v, t.decision) {
+	if old == nil || urgent(*old, report) || news(*old, s, v, report.Decision) {
 		select {
 		case t.reports <- struct{}{}:
 		default:
@@ -36,31 +41,48 @@ func news(old ferryman.Report, s ferryman.State, v ferryman.View, d ferryman.Dec
 	})
 }
 
-// push sends reports to the api-server: after a change, at most once per reportEvery, and otherwise
-// once per reportIdle. A server that does not accept reports is retried later, because that
-// response may have come from a proxy while the server was restarting.
+// urgent reports whether r has news that someone may be watching for: an event, or a change in the
+// availability of writes.
+func urgent(old, r ferryman.Report) bool {
+	return old.State.LastEvent != r.State.LastEvent || old.Writes.Status != r.Writes.Status
+}
+
+// reportSoon is the least time between two reports.
+const reportSoon = 250 * time.Millisecond
+
+// push sends reports to the api-server: urgent news within reportSoon, other changes and retries
+// within reportEvery, and otherwise one per reportIdle. A server that does not accept reports is
+// retried later, because that response may have come from a proxy while the server was restarting.
 func (t *term) push() {
-	for {
+	var sent ferryman.Report
+	var err error
+	at := time.Now().Add(-reportEvery) // when the last attempt finished; the first report need not wait
+	for pause := reportIdle; ; {
 		select {
 		case <-t.reports:
-		case <-time.After(reportIdle):
+			r, _ := t.loop.Report()
+			if err == nil && urgent(sent, r) {
+				pause = reportSoon
+			} else if err == nil {
+				pause = min(pause, reportEvery)
+			}
+			continue
 		case <-t.ctx.Done():
 			return
+		case <-time.After(time.Until(at.Add(pause))):
 		}
-		pause := reportEvery
-		if r, ok := t.loop.Report(); ok {
-			err := t.Hosts.Report(t.ctx, r)
-			if errors.Is(err, ferryman.ErrUnsupported) {
-				pause = reportAgain
-			}
-			if err != nil && t.ctx.Err() == nil {
-				t.log.Debug("could not send the status report to the api-server", "error", err)
-			}
+		var ok bool
+		if sent, ok = t.loop.Report(); ok {
+			err = t.Hosts.Report(t.ctx, sent)
 		}
-		select {
-		case <-time.After(pause):
-		case <-t.ctx.Done():
-			return
+		at, pause = time.Now(), reportIdle
+		if errors.Is(err, ferryman.ErrUnsupported) {
+			pause = reportAgain
+		} else if err != nil {
+			pause = reportEvery
+		}
+		if err != nil && t.ctx.Err() == nil {
+			t.log.Debug("could not send the status report to the api-server", "error", err)
 		}
 	}
 }
