@@ -28,6 +28,9 @@ type Host struct {
 	Out  io.Writer
 	// Engines describes the engine of each service, by service name.
 	Engines map[string]Engine
+
+	checking bool  // list the changes instead of making them
+	changed  *bool // set by the first change, during Apply and Check
 }
 
 // Engine holds what setup can learn only from a service's engine.
@@ -48,6 +51,29 @@ type Engine struct {
 
 // Apply writes the files that cfg needs and removes those left from a previous configuration.
 func (h Host) Apply(cfg config.Config, configPath string) error {
+	h.changed = new(bool)
+	return h.apply(cfg, configPath)
+}
+
+// Check lists what Apply would change, and reports whether there is anything.
+func (h Host) Check(cfg config.Config, configPath string) (pending bool, err error) {
+	h.checking, h.changed = true, &pending
+	err = h.apply(cfg, configPath)
+	return pending, err
+}
+
+// skip notes that a change is needed. In a check, it lists the change and returns true.
+func (h Host) skip(format string, args ...any) bool {
+	if h.changed != nil {
+		*h.changed = true
+	}
+	if h.checking {
+		h.printf("would "+format, args...)
+	}
+	return h.checking
+}
+
+func (h Host) apply(cfg config.Config, configPath string) error {
 	var dbs []*database
 	for _, d := range cfg.All() {
 		if d.Supervisor != config.SupervisorSystemd {
@@ -72,21 +98,17 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 	if err != nil {
 		return err
 	}
-	changed := false
 	for _, f := range want {
 		path := filepath.Join(h.Root, f.path)
 		stale = slices.DeleteFunc(stale, func(p string) bool { return p == path })
-		wrote, err := h.write(path, f.content)
-		if err != nil {
+		if err := h.write(path, f.content); err != nil {
 			return err
 		}
-		changed = changed || wrote
 	}
 	for _, path := range stale {
 		if err := h.drop(path); err != nil {
 			return err
 		}
-		changed = true
 	}
 	if len(dbs) > 0 {
 		if err := h.grantAccess(cfg, dbs); err != nil {
@@ -94,15 +116,18 @@ func (h Host) Apply(cfg config.Config, configPath string) error {
 		}
 	}
 	for _, db := range dbs {
-		if db.enabled {
+		if db.enabled && h.enabled(db.unit) && !h.skip("disable %s", db.unit) {
 			if err := h.systemctl("disable", db.unit); err != nil {
 				return err
 			}
 			h.printf("disabled %s; the agent will start it instead", db.unit)
 		}
 	}
-	if !changed {
+	if !*h.changed {
 		h.printf("already set up; no changes made")
+	}
+	if h.checking {
+		return nil
 	}
 	err = h.reload() // even without changes, in case an earlier run was interrupted
 	if h.Root == "" {
@@ -133,7 +158,9 @@ func (h Host) grantAccess(cfg config.Config, dbs []*database) error {
 		}
 	}
 	if h.active(config.AgentUnit) {
-		h.printf("%s is running; after its next restart it will run as user %s", config.AgentUnit, user)
+		if *h.changed && !h.checking {
+			h.printf("%s is running; after its next restart it will run as user %s", config.AgentUnit, user)
+		}
 		return nil
 	}
 	return h.ensureOwner(user, cfg.DataDir, true)
@@ -295,24 +322,27 @@ func (h Host) hints(db *database) {
 
 func (h Host) printf(format string, args ...any) { fmt.Fprintf(h.Out, format+"\n", args...) }
 
-// write replaces the file if its content differs, and reports whether it did.
-func (h Host) write(path, content string) (bool, error) {
+// write replaces the file if its content differs.
+func (h Host) write(path, content string) error {
 	old, err := os.ReadFile(path)
-	if err == nil && string(old) == content {
-		return false, nil
+	if err == nil && string(old) == content || h.skip("write %s", path) {
+		return nil
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return false, err
+		return err
 	}
 	if err := atomicfile.Write(path, []byte(content), 0o644, atomicfile.RemoveLeftovers()); err != nil {
-		return false, err
+		return err
 	}
 	h.printf("wrote %s", path)
-	return true, nil
+	return nil
 }
 
 // drop removes a file, and also its directory if that is a drop-in directory and is now empty.
 func (h Host) drop(path string) error {
+	if h.skip("remove %s", path) {
+		return nil
+	}
 	if err := os.Remove(path); err != nil {
 		return err
 	}
@@ -335,6 +365,9 @@ func (h Host) addToGroup(name string) error {
 			return nil
 		}
 	}
+	if h.skip("add user %s to group %s", name, group) {
+		return nil
+	}
 	if _, err := h.run("usermod", append(h.chroot("-R"), "-a", "-G", group, name)...); err != nil {
 		return err
 	}
@@ -354,19 +387,16 @@ func (h Host) ensureOwner(name, dir string, all bool) error {
 	uid, _ := strconv.Atoi(u.Uid)
 	gid, _ := strconv.Atoi(u.Gid)
 	dir = filepath.Clean(dir)
+	if info, err := os.Stat(dir); err == nil && int(info.Sys().(*syscall.Stat_t).Uid) == uid ||
+		h.skip("make %s the owner of %s", name, dir) {
+		return nil
+	}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		// The user must be able to traverse it.
 		return err
 	}
 	if err := os.Mkdir(dir, 0o750); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
-	}
-	info, err := os.Stat(dir)
-	if err != nil {
-		return err
-	}
-	if int(info.Sys().(*syscall.Stat_t).Uid) == uid {
-		return nil
 	}
 	if err := chownDir(uid, gid, dir, all); err != nil {
 		return fmt.Errorf("cannot change the owner of %s to %s: %w; to do it manually: chown -RH %s: %s",

@@ -45,10 +45,9 @@ func (h Host) recordDiscoveredDir(cfg config.Config, configPath string, db *data
 		return fmt.Errorf("unit %s keeps its data in %s; set %s of service %s to that directory",
 			db.unit, found.Path, found.Key, db.Slot)
 	}
-	_, err := h.write(filepath.Join(h.Root, config.DropIns(configPath), "00-"+found.Key+".yaml"),
+	return h.write(filepath.Join(h.Root, config.DropIns(configPath), "00-"+found.Key+".yaml"),
 		fmt.Sprintf("# %s of %s, detected by `ferryman setup`.\ndatabase:\n  %s: %q\n",
 			found.Variable, db.unit, found.Key, found.Path))
-	return err
 }
 
 // ownVolumes creates the configured data directories and makes the database user the owner of empty

@@ -31,6 +31,7 @@ func certsIssueCommand() *cobra.Command {
 	var dir string
 	var life time.Duration
 	var sign bool
+	var again rerun
 	c := &cobra.Command{Use: "issue NODE", Short: "Issue a certificate for another node", Args: cobra.ExactArgs(1),
 		Long: `Issue a certificate for another node. Copy the resulting directory to tls.dir on
 that node. Run this command on a cluster member or, before the first agent starts,
@@ -46,6 +47,15 @@ on the host where you ran "ferryman init".`,
 			}
 			if dir == "" {
 				dir = name + "-tls"
+			}
+			if again.asked() {
+				if done, err := issued(k.config, dir, name); err != nil {
+					return err
+				} else if done {
+					return again.done(c, "%s already contains a certificate for %s", dir, name)
+				} else if again.check {
+					return again.pending(c, "issue a certificate for %s in %s", name, dir)
+				}
 			}
 			if identity.Exists(dir) {
 				return fmt.Errorf("%w: %s already contains a certificate; move it away, "+
@@ -78,7 +88,26 @@ on the host where you ran "ferryman init".`,
 	c.Flags().StringVar(&dir, "dir", "", "output directory (default: ./NODE-tls)")
 	c.Flags().DurationVar(&life, "ttl", certificateLife, "validity period of the certificate")
 	c.Flags().BoolVar(&sign, "with-ca-key", false, "include the CA key, if this host has it (only older agents need it)")
+	again.flags(c, "the directory already has a certificate for the node")
 	return c
+}
+
+// issued reports whether dir has a usable certificate for a node of this host's cluster.
+func issued(configPath, dir, node string) (bool, error) {
+	cert, exists, err := ownCertificate(dir, node)
+	if !exists || err != nil {
+		return false, err
+	}
+	cfg, err := loadConfig(configPath)
+	if err != nil {
+		return false, err
+	}
+	own, err := readCertificate(cfg.TLS.Dir)
+	if err == nil && (own.Cluster != cert.Cluster || time.Now().After(cert.NotAfter)) {
+		err = fmt.Errorf("%w: the certificate in %s has expired or is not for cluster %s; move it away",
+			ferryman.ErrConflict, dir, own.Cluster)
+	}
+	return err == nil, err
 }
 
 // admit creates a certificate for a node of a cluster with key-based membership, and registers its
@@ -130,6 +159,8 @@ func certsTokenCommand() *cobra.Command {
 	var life time.Duration
 	var node string
 	c := &cobra.Command{Use: "token", Short: "Create a single-use join token", Args: cobra.NoArgs,
+		Long: `Create a token that admits one node. The command waits, for up to --timeout, until the
+local agent has started and the cluster has a leader.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if life <= 0 {
 				return usage("--ttl %s: must be positive", life)
@@ -139,7 +170,11 @@ func certsTokenCommand() *cobra.Command {
 					"separated by single -, _ or . characters", node)
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				token, err := client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node})
+				var token string
+				err := onceLed(ctx, c, client, func() (err error) {
+					token, err = client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node})
+					return err
+				})
 				if err != nil {
 					return err
 				}
@@ -150,6 +185,7 @@ func certsTokenCommand() *cobra.Command {
 			})
 		}}
 	k.flags(c)
+	k.timeout, c.Flags().Lookup("timeout").DefValue = leaderTime, leaderTime.String()
 	c.Flags().DurationVar(&life, "ttl", time.Hour, "validity period of the token")
 	c.Flags().StringVar(&node, "node", "", "restrict the token to this node name (default: any unused name)")
 	return c

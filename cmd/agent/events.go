@@ -31,11 +31,13 @@ func eventsCommand() *cobra.Command {
 					shown = r.State.LastEvent
 					return events
 				},
-				log: func(r ferryman.Report) bool { return r.State.LastEvent > shown },
+				log:    func(r ferryman.Report) bool { return r.State.LastEvent > shown },
+				events: true,
 			}
 			return v.show(c, p)
 		}}
 	v.flags(c, true)
+	v.outside.flags(c)
 	return c
 }
 

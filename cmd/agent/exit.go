@@ -21,6 +21,7 @@ const (
 	exitUsage       = 2
 	exitUnreachable = 3
 	exitRefused     = 4
+	exitPending     = 5
 	exitRestart     = ferryman.ExitRestart
 	exitStay        = ferryman.ExitStay
 )
@@ -36,10 +37,12 @@ func exitStatuses() []meaning {
 	return []meaning{
 		{exitOK, "success; for `rollout status --watch`, the rollout is complete"},
 		{exitFailed, "the operation failed; for `rollout status`, the rollout was rolled back, " +
-			"halted or superseded, a preflight check failed, or --watch timed out"},
+			"halted or superseded, a preflight check failed, or --watch timed out; " +
+			"for `clusters --fail-on`, a cluster needs attention"},
 		{exitUsage, "the command line, configuration or desired state is invalid; nothing was done"},
 		{exitUnreachable, "the agent or the Raft leader is unreachable"},
 		{exitRefused, "the cluster refused the request; nothing was changed"},
+		{exitPending, "--check only: the command would change something; nothing was changed"},
 		{exitRestart, "`ferryman agent` only: the supervisor should restart the agent"},
 		{exitStay, "`ferryman agent` only: do not restart the agent; " +
 			"its node left the cluster or an operator ran `ferryman stop`"},

@@ -25,6 +25,7 @@ const certificateLife = 365 * 24 * time.Hour
 
 func initCommand() *cobra.Command {
 	var path string
+	var again rerun
 	c := &cobra.Command{Use: "init CLUSTER", Short: "Make this host the first node of a new cluster", Args: cobra.ExactArgs(1),
 		Long: `Make this host the first node of a new cluster. The command creates the certificate
 authority and this node's certificate. The agent bootstraps the cluster when it
@@ -36,6 +37,18 @@ digits.`,
 			cfg, err := loadConfig(path)
 			if err != nil {
 				return err
+			}
+			if again.asked() {
+				done, err := initialised(cfg, args[0])
+				if err != nil {
+					return fmt.Errorf("init %s: %w", args[0], err)
+				}
+				if done {
+					return again.done(c, "%s already belongs to cluster %s", cfg.Node.Name, args[0])
+				}
+				if again.check {
+					return again.pending(c, "make %s the first node of a new cluster %s", cfg.Node.Name, args[0])
+				}
 			}
 			id, err := found(cfg, args[0])
 			if err != nil {
@@ -53,15 +66,52 @@ For every other node:
 			return err
 		}}
 	configFlag(c, &path)
+	again.flags(c, "this node already belongs to the cluster")
 	return c
+}
+
+// initialised reports whether the node already belongs to the named cluster. Otherwise it returns
+// any error that would stop found.
+func initialised(cfg config.Config, name string) (bool, error) {
+	if err := checkClusterName(name); err != nil {
+		return false, err
+	}
+	cert, exists, err := ownCertificate(cfg.TLS.Dir, cfg.Node.Name)
+	if err != nil {
+		return false, err
+	}
+	if exists && cert.Cluster != name && ferryman.ClusterName(cert.Cluster) != name {
+		return false, fmt.Errorf("%w: the certificate in %s is for cluster %s", ferryman.ErrConflict,
+			cfg.TLS.Dir, cert.Cluster)
+	}
+	err = fresh(cfg, cert.Foreign)
+	if exists && errors.Is(err, ferryman.ErrConflict) {
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	if exists { // from an external CA, so only the marker shows whether init has run
+		_, err := os.Stat(filepath.Join(cfg.DataDir, "bootstrap.json"))
+		return err == nil, nil
+	}
+	_, err = leftoverCA(cfg.TLS.Dir, name)
+	return false, err
+}
+
+func checkClusterName(name string) error {
+	if !identity.ValidName(name) || len(name) > 100 {
+		return fmt.Errorf("%w cluster name %q: use at most 100 letters and digits, "+
+			"separated by single -, _ or . characters", ferryman.ErrInvalid, name)
+	}
+	return nil
 }
 
 // found prepares the bootstrap of a cluster. The node's certificate is written last, so that an
 // interrupted init can be repeated.
 func found(cfg config.Config, name string) (string, error) {
-	if !identity.ValidName(name) || len(name) > 100 {
-		return "", fmt.Errorf("%w cluster name %q: use at most 100 letters and digits, "+
-			"separated by single -, _ or . characters", ferryman.ErrInvalid, name)
+	if err := checkClusterName(name); err != nil {
+		return "", err
 	}
 	id, err := given(cfg, name)
 	if err != nil {
@@ -146,9 +196,8 @@ func owned(dir string) error {
 	return nil
 }
 
-// authority creates the cluster's CA, or reuses the one that an interrupted init left for the same
-// name.
-func authority(dir, name string) (*identity.CA, error) {
+// leftoverCA returns the CA that an interrupted init left for the same name, or nil.
+func leftoverCA(dir, name string) (*identity.CA, error) {
 	ca, err := identity.LoadCA(dir)
 	switch {
 	case err == nil && ferryman.ClusterName(ca.Cluster()) == name:
@@ -158,6 +207,15 @@ func authority(dir, name string) (*identity.CA, error) {
 			ferryman.ErrConflict, dir, ca.Cluster())
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
+	}
+	return nil, nil
+}
+
+// authority creates the cluster's CA, or reuses a leftover one.
+func authority(dir, name string) (*identity.CA, error) {
+	ca, err := leftoverCA(dir, name)
+	if ca != nil || err != nil {
+		return ca, err
 	}
 	random := make([]byte, 4)
 	rand.Read(random) // never fails since Go 1.24

@@ -26,6 +26,7 @@ import (
 func joinCommand() *cobra.Command {
 	var path, tokenFile string
 	var timeout time.Duration
+	var again rerun
 	c := &cobra.Command{Use: "join", Short: "Join this node to a cluster with a token",
 		Long: `Obtain a certificate for this node, so that its agent can join the cluster. Create a
 token with "ferryman certs token" on a member, and pass it on standard input or with
@@ -45,6 +46,17 @@ known to the api-server.`,
 			cfg, err := loadConfig(path)
 			if err != nil {
 				return err
+			}
+			if again.asked() {
+				cert, exists, err := ownCertificate(cfg.TLS.Dir, cfg.Node.Name)
+				switch {
+				case err != nil:
+					return err
+				case exists:
+					return again.done(c, "%s already has a certificate of cluster %s", cert.Node, cert.Cluster)
+				case again.check:
+					return again.pending(c, "use a join token to obtain a certificate for %s", cfg.Node.Name)
+				}
 			}
 			if identity.Exists(cfg.TLS.Dir) {
 				return fmt.Errorf("%w: %s already contains a certificate (see `ferryman certs show`); "+
@@ -83,6 +95,7 @@ known to the api-server.`,
 			return nil
 		}}
 	configFlag(c, &path)
+	again.flags(c, "this node already has a certificate")
 	c.Flags().StringVar(&tokenFile, "token-file", "", "file that contains the join token (default: standard input)")
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to keep trying to reach the cluster")
 	return c

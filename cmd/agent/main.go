@@ -80,7 +80,7 @@ func newRoot() *cobra.Command {
 		}
 	}
 	add(groupWatch, "Monitoring:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(),
-		eventsCommand(), debugCommand())
+		eventsCommand(), clustersCommand(), debugCommand())
 	add(groupChange, "Operations:", switchoverCommand(), failoverCommand(), restartCommand(),
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
 		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())

@@ -2,84 +2,205 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"ferryman"
 	"ferryman/agent/source"
-	"ferryman/internal/render"
+	"ferryman/internal/fleet"
 )
 
-// outside shows the last report that the leader sent to the api-server.
-type outside struct{ url, tokenFile, caFile string }
+// outside reads the last report that a leader sent to the api-server.
+type outside struct {
+	url, tokenFile, caFile, cluster string
 
-func (o *outside) flags(c *cobra.Command) {
-	c.Flags().StringVar(&o.url, "api-server", "", "show the leader's last report to the api-server at this URL")
+	client       *source.Client
+	desired      fleet.Desired // the server's file, as of the last request
+	invalidSince time.Time     // when desired.Error was first seen
+}
+
+// serverFlags adds the flags that say how to reach the api-server.
+func (o *outside) serverFlags(c *cobra.Command, purpose string) {
+	c.Flags().StringVar(&o.url, "api-server", "", purpose)
 	c.Flags().StringVar(&o.tokenFile, "token-file", "", "file that contains the bearer token for --api-server")
 	c.Flags().StringVar(&o.caFile, "ca-file", "", "CA certificates for --api-server (default: the system trust store)")
 }
 
-// asked reports whether any of the flags was given.
-func (o *outside) asked(c *cobra.Command) bool {
-	f := c.Flags()
-	return f.Changed("api-server") || f.Changed("token-file") || f.Changed("ca-file")
+func (o *outside) flags(c *cobra.Command) {
+	o.serverFlags(c, "show the leader's last report to the api-server at this URL")
+	c.Flags().StringVar(&o.cluster, "cluster", "", "name of the cluster, if --api-server has several")
 }
 
-// late is the age at which a report is stale. A leader reports at least twice a minute.
+// asked reports whether the command has these flags and any of them was given.
+func (o *outside) asked(c *cobra.Command) bool {
+	f := c.Flags()
+	return f.Lookup("api-server") != nil &&
+		(f.Changed("api-server") || f.Changed("token-file") || f.Changed("ca-file") || f.Changed("cluster"))
+}
+
+// late is the age at which a report is stale, if the server does not say. A leader reports at least
+// twice a minute.
 const late = 2 * time.Minute
 
-func (o *outside) show(c *cobra.Command, v *viewer) error {
-	if err := o.check(c, v); err != nil {
-		return err
+// stored is a report from the api-server.
+type stored struct {
+	ferryman.Report
+	age   time.Duration
+	stale bool
+}
+
+// noCurrentReport is an error that a watch waits out, because the cluster may report at any moment.
+type noCurrentReport struct{ error }
+
+func (e noCurrentReport) Unwrap() error { return e.error }
+
+func (o *outside) connect(timeout time.Duration) (err error) {
+	if timeout <= 0 {
+		return usage("--timeout %s: must be positive", timeout)
 	}
-	client, err := source.NewClient(source.Remote{URL: o.url, TokenFile: o.tokenFile, CAFile: o.caFile, Timeout: v.timeout})
+	o.client, err = source.NewClient(source.Remote{URL: o.url, TokenFile: o.tokenFile, CAFile: o.caFile, Timeout: timeout})
 	if err != nil {
 		return fmt.Errorf("--api-server %s: %w", o.shown(), err)
 	}
+	return nil
+}
+
+func (o *outside) show(c *cobra.Command, v *viewer, p page) error {
+	if err := o.check(c, v); err != nil {
+		return err
+	}
+	if err := o.connect(v.timeout); err != nil {
+		return err
+	}
+	if v.watch {
+		return v.follow(c, p, o.current)
+	}
 	ctx, cancel := context.WithTimeout(c.Context(), v.timeout)
 	defer cancel()
-	r, age, err := client.LastReport(ctx)
+	r, err := o.fetch(ctx)
+	if o.desired.Error != "" {
+		say(c, "the api-server cannot use this cluster's desired state file: %s", o.desired.Error)
+	}
+	if err == nil && p.events && o.cluster != "" {
+		var all fleet.Events
+		err = o.client.Get(ctx, fleet.PathClusters+"/"+o.cluster+"/events",
+			url.Values{"limit": {strconv.Itoa(fleet.MaxEvents)}}, &all)
+		r.State.Events = all.Events
+	}
 	if err != nil {
 		return o.explain(err)
 	}
-	age = age.Round(time.Second)
-	leader := string(r.View.Self)
-	if m, ok := r.State.Members[r.View.Self]; ok {
-		leader = m.Name
-	}
-	told := fmt.Sprintf("Reported by %s %s ago to %s", leader, age, o.shown())
-	if v.form == formTable {
+	told := fmt.Sprintf("Reported by %s %s ago to %s", r.State.NodeName(r.View.Self), r.age, o.shown())
+	if v.form == formTable && p.overview {
 		if _, err := fmt.Fprintf(c.OutOrStdout(), "%s\n\n", told); err != nil {
 			return err
 		}
 	} else {
 		say(c, "%s", told)
 	}
-	if err := v.draw(c.OutOrStdout(), r, page{table: render.Status, data: statusData}); err != nil {
+	if err := v.draw(c.OutOrStdout(), r.Report, p); err != nil {
 		return err
 	}
-	if age > late {
+	if r.stale {
 		return exitStatus{exitUnreachable,
 			fmt.Errorf("this report is %s old: the cluster has no leader, or the leader cannot reach %s",
-				age, o.shown())}
+				r.age, o.shown())}
 	}
 	return nil
 }
 
-func (o *outside) check(c *cobra.Command, v *viewer) error {
+// current is the reporter of a watch, which must not draw conclusions from a stale report.
+func (o *outside) current(ctx context.Context) (ferryman.Report, error) {
+	r, err := o.fetch(ctx)
 	switch {
+	case errors.Is(err, source.ErrNoReport):
+		if o.desired.Error != "" {
+			err = fmt.Errorf("%w, and the desired state file is not being served (%s)", err, o.desired.Error)
+		}
+		return r.Report, noCurrentReport{err}
+	case err != nil:
+		return r.Report, o.explain(err)
+	case r.stale:
+		return r.Report, noCurrentReport{fmt.Errorf("the last report is stale: the cluster has no leader, "+
+			"or the leader cannot reach %s", o.shown())}
+	}
+	return r.Report, nil
+}
+
+// fetch returns the last report. Without --cluster it uses the route that every server has.
+func (o *outside) fetch(ctx context.Context) (r stored, err error) {
+	if o.cluster == "" {
+		r.Report, r.age, err = o.client.LastReport(ctx)
+		o.note(fleet.Desired{Error: o.client.Desired().Problem()})
+		r.age = r.age.Round(time.Second)
+		r.stale = r.age > late
+		return r, err
+	}
+	c, err := o.named(ctx, o.cluster)
+	if err != nil {
+		return r, err
+	}
+	o.note(c.Summary.Desired)
+	if c.Summary.Reported.IsZero() {
+		return r, source.ErrNoReport
+	}
+	if err := json.Unmarshal(c.Report, &r.Report); err != nil {
+		return r, fmt.Errorf("the last report of %s cannot be read; upgrade this command and the api-server: %w",
+			o.cluster, err)
+	}
+	r.age, r.stale = c.Time.Sub(c.Summary.Reported).Round(time.Second), c.Summary.Health == fleet.HealthStale
+	return r, nil
+}
+
+// named returns one cluster from the read API.
+func (o *outside) named(ctx context.Context, name string) (c fleet.Cluster, err error) {
+	if !source.ValidName(name) {
+		return c, usage("%q is not a valid cluster name", name)
+	}
+	err = o.client.Get(ctx, fleet.PathClusters+"/"+name, nil, &c)
+	if errors.Is(err, ferryman.ErrUnsupported) {
+		err = usage("the api-server has no cluster %q, or is too old to have names; "+
+			"`ferryman clusters` lists its clusters", name)
+	}
+	return c, err
+}
+
+func (o *outside) note(d fleet.Desired) {
+	if d.Error != o.desired.Error {
+		o.invalidSince = time.Now()
+	}
+	o.desired = d
+}
+
+// invalidFor is how long a file must stay invalid before a watch gives up. The server may not have
+// seen a correction that was published just before the watch began.
+const invalidFor = 3 * time.Second
+
+// invalidFile returns an error if the generation cannot be served because the file is invalid.
+func (o *outside) invalidFile(generation uint64) error {
+	if o.desired.Error == "" || o.desired.Generation >= generation || time.Since(o.invalidSince) < invalidFor {
+		return nil
+	}
+	return exitStatus{exitRefused, fmt.Errorf("generation %d was not found, and the api-server cannot use the "+
+		"desired state file: %s", generation, o.desired.Error)}
+}
+
+func (o *outside) check(c *cobra.Command, v *viewer) error {
+	switch named := c.Flags().Changed("cluster"); {
+	case o.url == "" && named:
+		return usage("--cluster requires --api-server")
 	case o.url == "":
 		return usage("--token-file and --ca-file require --api-server")
-	case v.watch:
-		return usage("--watch cannot be used with --api-server")
+	case named && !source.ValidName(o.cluster):
+		return usage("--cluster %q is not a valid cluster name", o.cluster)
 	case c.Flags().Changed("socket"):
 		return usage("--socket cannot be used with --api-server")
-	case v.timeout <= 0:
-		return usage("--timeout %s: must be positive", v.timeout)
 	}
 	return v.check()
 }
@@ -91,8 +212,8 @@ func (o *outside) explain(err error) error {
 		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
 	case errors.Is(err, ferryman.ErrUnsupported):
 		return exitStatus{exitFailed,
-			fmt.Errorf("this api-server does not store reports of the cluster's status; run "+
-				"`ferryman status` on a node: %w", err)}
+			fmt.Errorf("this api-server does not store reports of the cluster's status at that URL; add "+
+				"--cluster NAME if it serves several clusters, or run `ferryman status` on a node: %w", err)}
 	case errors.Is(err, source.ErrNoReport):
 		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader sends its report within seconds of being elected, provided "+
 			"that its source.url points to this api-server", err)}

@@ -46,15 +46,21 @@ With --watch, the command exits with 0 when the rollout completes, and with 1 if
 is rolled back, superseded or halted.
 
 Just after you publish a desired state, the latest rollout is still the previous
-one. Use --generation to wait for the new rollout and its result.`,
+one. Use --generation to wait for the new rollout and its result. With
+--api-server, this needs no access to the nodes; the command then exits with 4 if
+the desired state is rejected, and with 3 if the cluster stops reporting.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("generation") && w.generation == 0 {
 				return usage("--generation: must be at least 1")
 			}
 			v.watch = v.watch || w.generation > 0
+			if v.outside.asked(c) {
+				w.began, w.invalid = time.Now(), v.outside.invalidFile // the first report may be older
+			}
 			return v.show(c, page{table: render.Rollout, data: rolloutData, done: w.done})
 		}}
 	v.flags(c, true)
+	v.outside.flags(c)
 	c.Flags().Uint64Var(&w.generation, "generation", 0, "watch the rollout of this generation, waiting for it to begin")
 	return c
 }
@@ -92,6 +98,8 @@ type watched struct {
 	generation uint64
 	opened     time.Time
 	began      time.Time // the time of the first report
+	// invalid, if set, returns why the api-server cannot serve the generation, or nil.
+	invalid func(generation uint64) error
 }
 
 // early reports whether the generation's rollout has not started, with an error if it never will.
@@ -112,6 +120,8 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 		return true, exitStatus{exitFailed,
 			fmt.Errorf("generation %d will not be rolled out: the newer generation %d is already in effect",
 				w.generation, accepted)}
+	case accepted < w.generation && w.invalid != nil && w.invalid(w.generation) != nil:
+		return true, w.invalid(w.generation)
 	case refused == nil:
 	case r.View.Source.Generation == w.generation:
 		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}

@@ -19,7 +19,7 @@ import (
 
 func setupCommand() *cobra.Command {
 	var path, root string
-	var remove bool
+	var remove, check bool
 	c := &cobra.Command{Use: "setup", Short: "Configure units, users and permissions for the agent (as root)", Args: cobra.NoArgs,
 		Long: `Prepare this host for the agent. With database.supervisor systemd, the command
 installs a drop-in that starts the database read-only, makes the agent and the guard
@@ -27,13 +27,16 @@ installs a drop-in that starts the database read-only, makes the agent and the g
 the agent manage the database unit.
 
 The command lists the files that it writes and is safe to repeat. It starts and
-stops nothing.`,
+stops nothing. With --check, it only lists what it would change.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 && root == "" {
 				return errors.New("setup: root is required to write to /etc; run `sudo ferryman setup`")
 			}
 			syscall.Umask(0o022) // polkit must read the new files, and the agent must traverse the new directories
 			h := setup.Host{Root: root, Out: c.OutOrStdout()}
+			if remove && check {
+				return usage("--check cannot be used with --remove")
+			}
 			if remove {
 				if err := h.Remove(); err != nil {
 					return fmt.Errorf("setup --remove: %w", err)
@@ -63,6 +66,16 @@ stops nothing.`,
 					fmt.Fprintln(h.Out, line)
 				}
 			}
+			if check {
+				pending, err := h.Check(cfg, path)
+				if err != nil {
+					return fmt.Errorf("setup: %w", err)
+				}
+				if pending {
+					return exitStatus{code: exitPending}
+				}
+				return nil
+			}
 			if err := h.Apply(cfg, path); err != nil {
 				return fmt.Errorf("setup: %w", err)
 			}
@@ -70,6 +83,7 @@ stops nothing.`,
 		}}
 	configFlag(c, &path)
 	c.Flags().BoolVar(&remove, "remove", false, "undo the setup and restore the original database unit")
+	c.Flags().BoolVar(&check, "check", false, checkUsage)
 	c.Flags().StringVar(&root, "root", "", "write under this root directory, for example to build an image")
 	return c
 }

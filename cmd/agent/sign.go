@@ -16,6 +16,7 @@ import (
 
 func desiredKeygenCommand() *cobra.Command {
 	out := "desired.key"
+	var again rerun
 	c := &cobra.Command{Use: "keygen", Short: "Generate a signing key pair", Args: cobra.NoArgs,
 		Long: `Generate a key pair for signing the desired state, and print the key ID. Keep the
 private key where you publish the desired state, never on a node. Copy the public
@@ -23,6 +24,17 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 		RunE: func(c *cobra.Command, _ []string) error {
 			if out == "" {
 				return usage("--out: must name a file")
+			}
+			trusted := strings.TrimSuffix(out, ".key") + ".pub"
+			if again.asked() {
+				if id, err := existingKeyPair(out, trusted); err != nil {
+					return err
+				} else if id != "" {
+					fmt.Fprintln(c.OutOrStdout(), id)
+					return again.done(c, "%s and %s already exist", out, trusted)
+				} else if again.check {
+					return again.pending(c, "generate the key pair %s and %s", out, trusted)
+				}
 			}
 			key, err := source.NewKey()
 			if err != nil {
@@ -36,7 +48,6 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 			if err != nil {
 				return err
 			}
-			trusted := strings.TrimSuffix(out, ".key") + ".pub"
 			if _, err := os.Lstat(trusted); err == nil {
 				return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out",
 					ferryman.ErrConflict, trusted)
@@ -53,7 +64,26 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 			return err
 		}}
 	c.Flags().StringVar(&out, "out", out, "output file for the private key")
+	again.flags(c, "the key pair already exists")
 	return c
+}
+
+// existingKeyPair returns the ID of the key pair in the two files, or "" if neither exists.
+func existingKeyPair(privateFile, publicFile string) (string, error) {
+	private, _, privateErr := source.ReadPrivateKey(privateFile)
+	public, publicErr := source.ReadPublicKey(publicFile)
+	if errors.Is(privateErr, fs.ErrNotExist) && errors.Is(publicErr, fs.ErrNotExist) {
+		return "", nil
+	}
+	err := errors.Join(privateErr, publicErr)
+	if err == nil && private.Public().ID != public.ID {
+		err = errors.New("the keys do not match")
+	}
+	if err != nil {
+		return "", fmt.Errorf("%w: %s and %s are not a key pair; move them away, or choose another file "+
+			"with --out: %v", ferryman.ErrConflict, privateFile, publicFile, err)
+	}
+	return public.ID, nil
 }
 
 // writeNew durably creates a file that must not exist yet.

@@ -15,26 +15,23 @@ import (
 
 func statusCommand() *cobra.Command {
 	var v viewer
-	var o outside
 	c := &cobra.Command{Use: "status", Short: "Show cluster health and operations in progress", Args: cobra.NoArgs,
 		Long: `Show the role and health of each node, the operations in progress, and what they are
 waiting for. The report comes from the Raft leader through the local agent.
 
 With --api-server, show the leader's last report to that server. This needs no
-access to the nodes.`,
+access to the nodes. If the server has several clusters, name one with --cluster.
+The command exits with 3 if the report is stale.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if o.asked(c) {
-				return o.show(c, &v)
-			}
-			err := v.show(c, page{table: render.Status, data: statusData})
+			err := v.show(c, page{table: render.Status, data: statusData, overview: true})
 			var status exitStatus
-			if errors.As(err, &status) && status.code == exitUnreachable && !v.watch {
+			if errors.As(err, &status) && status.code == exitUnreachable && !v.watch && !v.outside.asked(c) {
 				return v.alone(c, err)
 			}
 			return err
 		}}
 	v.flags(c, true)
-	o.flags(c)
+	v.outside.flags(c)
 	return c
 }
 

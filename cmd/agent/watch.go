@@ -27,6 +27,10 @@ type page struct {
 	// log is set if a watch appends to its output instead of redrawing it. It reports whether there
 	// is anything to append.
 	log func(ferryman.Report) bool
+	// overview puts the age of an api-server's report above the table, not on standard error.
+	overview bool
+	// events adds the events that an api-server has kept beyond those of the report.
+	events bool
 }
 
 // viewer is a command that shows a page, once or continuously.
@@ -34,7 +38,12 @@ type viewer struct {
 	console
 	output
 	watch bool
+	// outside replaces the local agent, for commands that have its flags.
+	outside outside
 }
+
+// reporter returns the leader's report.
+type reporter func(context.Context) (ferryman.Report, error)
 
 func (v *viewer) flags(c *cobra.Command, watchable bool) {
 	v.console.flags(c)
@@ -46,11 +55,14 @@ func (v *viewer) flags(c *cobra.Command, watchable bool) {
 
 // show shows the page.
 func (v *viewer) show(c *cobra.Command, p page) error {
+	if v.outside.asked(c) {
+		return v.outside.show(c, v, p)
+	}
 	if err := v.check(); err != nil {
 		return err
 	}
 	if v.watch {
-		return v.follow(c, p)
+		return v.with(c, func(client *rpc.ControlClient) error { return v.follow(c, p, client.Report) })
 	}
 	return v.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 		r, err := client.Report(ctx)
@@ -70,7 +82,7 @@ func (v *viewer) draw(w io.Writer, r ferryman.Report, p page) error {
 
 // follow shows the page until the watch ends. On a terminal it redraws in place; otherwise it
 // prints only after a change. A briefly unreachable agent does not end it.
-func (v *viewer) follow(c *cobra.Command, p page) error {
+func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 	out := c.OutOrStdout()
 	live := terminal(out) && v.form == formTable
 	if p.log != nil {
@@ -82,47 +94,48 @@ func (v *viewer) follow(c *cobra.Command, p page) error {
 		ctx, cancel = context.WithTimeout(c.Context(), v.timeout)
 	}
 	defer cancel()
-	return v.with(c, func(client *rpc.ControlClient) error {
-		var last ferryman.Report
-		first, told := true, ""
-		for {
-			r, err := v.ask(ctx, client)
-			switch {
-			case ctx.Err() != nil:
-			case err != nil && first:
+	var last ferryman.Report
+	var failure error // of the latest request
+	for first := true; ; {
+		r, err := v.ask(ctx, report)
+		switch {
+		case ctx.Err() != nil:
+		case err != nil && first && !errors.As(err, new(noCurrentReport)):
+			return err
+		case err != nil:
+			if failure == nil || err.Error() != failure.Error() {
+				complain(c.ErrOrStderr(), fmt.Errorf("%w; still watching", err))
+			}
+			failure = err
+		case live || p.log != nil && p.log(r) || p.log == nil && (first || news(last, r)):
+			if err := v.next(out, r, p, live, first); err != nil {
 				return err
-			case err != nil:
-				if text := err.Error(); text != told {
-					complain(c.ErrOrStderr(), fmt.Errorf("%w; still watching", err))
-					told = text
-				}
-			case live || p.log != nil && p.log(r) || p.log == nil && (first || news(last, r)):
-				if err := v.next(out, r, p, live, first); err != nil {
-					return err
-				}
-				last = r
 			}
-			if err == nil {
-				first, told = false, ""
-			}
-			if err == nil && p.done != nil {
-				if over, err := p.done(r); over {
-					return err
-				}
-			}
-			select {
-			case <-ctx.Done():
-				return v.over(c, p)
-			case <-time.After(watchEvery):
+			last = r
+		}
+		if err == nil {
+			first, failure = false, nil
+		}
+		if err == nil && p.done != nil {
+			if over, err := p.done(r); over {
+				return err
 			}
 		}
-	})
+		select {
+		case <-ctx.Done():
+			if failure != nil && v.outside.url != "" && c.Context().Err() == nil {
+				return exitStatus{exitUnreachable, fmt.Errorf("gave up after %s: %w", v.timeout, failure)}
+			}
+			return v.over(c, p)
+		case <-time.After(watchEvery):
+		}
+	}
 }
 
-func (v *viewer) ask(ctx context.Context, client *rpc.ControlClient) (ferryman.Report, error) {
+func (v *viewer) ask(ctx context.Context, report reporter) (ferryman.Report, error) {
 	call, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
-	return client.Report(call)
+	return report(call)
 }
 
 // over returns the result of a watch that timed out or was interrupted.

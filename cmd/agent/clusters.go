@@ -1,0 +1,144 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/internal/fleet"
+)
+
+func clustersCommand() *cobra.Command {
+	var server outside
+	var out output
+	var timeout time.Duration
+	var failOn string
+	c := &cobra.Command{Use: "clusters [CLUSTER...]", Short: "List the clusters of an api-server, the most urgent first",
+		Long: `List all clusters of an api-server, or the named ones. The health is critical, stale
+(no current report), warning, busy or ok, and the list is in that order. Listing all
+clusters requires the viewer token.
+
+With --fail-on, the command exits with 1 if a listed cluster has that health or a more
+urgent one.`,
+		Example: "ferryman clusters --api-server https://api.example.com:7480 --token-file viewer-token",
+		RunE: func(c *cobra.Command, names []string) error {
+			limit := slices.Index(fleet.Healths[:], fleet.Health(failOn))
+			switch {
+			case server.url == "":
+				return usage("--api-server is required")
+			case c.Flags().Changed("fail-on") && (limit < 0 || fleet.Health(failOn) == fleet.HealthOK):
+				return usage("--fail-on %s: must be critical, stale, warning or busy", failOn)
+			}
+			if err := cmp.Or(out.check(), server.connect(timeout)); err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(c.Context(), timeout)
+			defer cancel()
+			f, err := server.list(ctx, names)
+			if err != nil {
+				return err
+			}
+			for _, p := range f.Problems {
+				say(c, "api-server: %s", printable(p.Text))
+			}
+			if out.form == formTable {
+				err = printFleet(c.OutOrStdout(), f)
+			} else {
+				err = out.write(c.OutOrStdout(), f)
+			}
+			var failing []string
+			for _, s := range f.Clusters {
+				if s.Rank <= limit {
+					failing = append(failing, fmt.Sprintf("%s (%s)", s.Name, s.Health))
+				}
+			}
+			if err == nil && len(failing) > 0 {
+				err = exitStatus{exitFailed, fmt.Errorf("--fail-on %s: %s", failOn, strings.Join(failing, ", "))}
+			}
+			return err
+		}}
+	server.serverFlags(c, "URL of the api-server")
+	out.flags(c)
+	c.Flags().DurationVar(&timeout, "timeout", answerTime, "how long to wait for a response")
+	c.Flags().StringVar(&failOn, "fail-on", "", "exit with 1 at this health or a worse one: critical, stale, warning or busy")
+	return c
+}
+
+// list returns the whole fleet, or the named clusters.
+func (o *outside) list(ctx context.Context, names []string) (f fleet.Fleet, err error) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		one, err := o.named(ctx, name)
+		if err != nil {
+			return f, o.explain(err)
+		}
+		f.Time, f.Clusters = one.Time, append(f.Clusters, one.Summary)
+	}
+	if len(names) > 0 {
+		fleet.Sort(f.Clusters)
+		return f, nil
+	}
+	err = o.client.Get(ctx, fleet.PathClusters, nil, &f)
+	if errors.Is(err, ferryman.ErrUnsupported) {
+		return f, fmt.Errorf("this server cannot list clusters; check the URL, or upgrade the api-server: %w", err)
+	}
+	return f, o.explain(err)
+}
+
+func printFleet(w io.Writer, f fleet.Fleet) error {
+	ago := func(t time.Time) string {
+		switch d := f.Time.Sub(t); {
+		case t.IsZero():
+			return "never"
+		case d < 2*time.Minute:
+			return fmt.Sprintf("%.0fs ago", max(0, d.Seconds()))
+		case d < 2*time.Hour:
+			return fmt.Sprintf("%.0fm ago", d.Minutes())
+		default:
+			return fmt.Sprintf("%.0fh ago", d.Hours())
+		}
+	}
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(t, "CLUSTER\tHEALTH\tWRITES\tDATABASE\tNODES\tROLLOUT\tBACKUP\tREPORTED\tATTENTION")
+	for _, s := range f.Clusters {
+		var nodes, rollout, backup, attention string
+		if s.Nodes > 0 {
+			nodes, rollout = fmt.Sprintf("%d/%d", s.HealthyNodes, s.Nodes), s.Rollout.String()
+		}
+		if s.Backup != nil {
+			backup = ago(s.Backup.Last)
+		}
+		if n := len(s.Problems); n > 0 {
+			if attention = s.Problems[0].Text; n > 1 {
+				attention += fmt.Sprintf(" (and %d more)", n-1)
+			}
+		}
+		row := []string{s.Name, string(s.Health), string(s.Writes.Status),
+			strings.TrimSpace(s.Engine + " " + strings.Join(s.Versions, ",")), nodes, rollout, backup,
+			ago(s.Reported), attention}
+		for i, cell := range row {
+			row[i] = cmp.Or(printable(cell), "-")
+		}
+		fmt.Fprintln(t, strings.Join(row, "\t"))
+	}
+	return t.Flush()
+}
+
+// printable replaces control characters, so that one cluster's text cannot alter the other rows.
+func printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}
