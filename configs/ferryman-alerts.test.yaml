@@ -266,6 +266,45 @@ tests:
               summary: "n2 is unreachable from the Raft leader of orders and is not in maintenance."
               runbook: docs/trouble.md#a-host-is-lost
 
+  # The backup repository of one cluster is unreachable; another cluster fails once.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_backup_overdue{cluster="orders"}', values: '1x40'}
+      - {series: 'ferryman_backup_overdue{cluster="carts"}', values: '0x40'}
+      - {series: 'ferryman_backup_failures{cluster="orders", operation="backup-prepare"}', values: '1+1x40'}
+      - {series: 'ferryman_backup_failures{cluster="carts", operation="backup-create"}', values: '0x28 1x5 0x5'}
+      - {series: 'ferryman_backup_archive_gap{cluster="orders"}', values: '1x40'}
+      - {series: 'ferryman_backup_archive_failing{cluster="orders"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: FerrymanBackupOverdue
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: warning}
+            exp_annotations:
+              summary: A backup of orders is overdue; see `ferryman status`.
+              runbook: docs/backups.md#messages
+      - eval_time: 31m
+        alertname: FerrymanBackupFailing
+        exp_alerts:
+          - exp_labels: {cluster: orders, operation: backup-prepare, severity: warning}
+            exp_annotations:
+              summary: Step backup-prepare keeps failing in orders; see `ferryman status`.
+              runbook: docs/backups.md#messages
+      - eval_time: 6m
+        alertname: FerrymanArchiveGap
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: warning}
+            exp_annotations:
+              summary: Recent changes in orders cannot be restored until its next backup is complete.
+              runbook: docs/backups.md#messages
+      - eval_time: 11m
+        alertname: FerrymanArchiveFailing
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: critical}
+            exp_annotations:
+              summary: The primary of orders cannot archive its WAL, which is filling its disk.
+              runbook: docs/backups.md#messages
+
   # All is well, for two hours.
   - interval: 1m
     input_series:

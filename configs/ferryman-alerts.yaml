@@ -136,3 +136,35 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is unreachable from the Raft leader of {{ $labels.cluster }} and is not in maintenance."
           runbook: docs/trouble.md#a-host-is-lost
+
+      - alert: FerrymanBackupOverdue
+        expr: max by (cluster) (ferryman_backup_overdue) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A backup of {{ $labels.cluster }} is overdue; see `ferryman status`.
+          runbook: docs/backups.md#messages
+
+      - alert: FerrymanBackupFailing
+        expr: max by (cluster, operation) (ferryman_backup_failures) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Step {{ $labels.operation }} keeps failing in {{ $labels.cluster }}; see `ferryman status`.
+          runbook: docs/backups.md#messages
+
+      - alert: FerrymanArchiveGap
+        expr: max by (cluster) (ferryman_backup_archive_gap) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Recent changes in {{ $labels.cluster }} cannot be restored until its next backup is complete.
+          runbook: docs/backups.md#messages
+
+      - alert: FerrymanArchiveFailing
+        expr: max by (cluster) (ferryman_backup_archive_failing) == 1
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: The primary of {{ $labels.cluster }} cannot archive its WAL, which is filling its disk.
+          runbook: docs/backups.md#messages

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -114,8 +115,7 @@ func (r restore) prepare(p *proposal) {
 	}
 	traits := c.BackupTraits()
 	if traits != nil && traits.CopyOnly && !r.Bootstrap {
-		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore,
-			Reason: "engine " + c.Engine + " can restore only into a directory; use `ferryman restore --into`"})
+		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore, Reason: copyOnly(c)})
 		return
 	}
 	if pending := r.pendingArchive(); pending != nil && traits != nil && traits.PointInTime {
@@ -124,25 +124,35 @@ func (r restore) prepare(p *proposal) {
 		}
 		return
 	}
-	workers := slices.DeleteFunc(c.BackupWorkers(), func(w facts.BackupWorker) bool {
-		goal, _ := goalFor(c, w.Service)
-		installed := upgrade.Selects(w.Service, goal.Target) && (!r.Bootstrap || w.Service.Up())
-		return !installed || traits.CopyOnly || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
-	})
+	workers := r.workers()
 	if len(workers) == 0 {
 		p.wait("restore", r.Pinned, "the restore is waiting for a reachable node that can restore backups and "+
 			"may become the primary")
 		return
 	}
-	// The node becomes the primary, so the operator's preferences count before the load.
+	w := chooseWorker(workers, r.Failures, r.Failed)
+	p.move(ferryman.Transition{Kind: ferryman.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
+}
+
+func copyOnly(c *facts.Cluster) string {
+	return "engine " + c.Engine + " can restore only into a directory; use `ferryman restore --into`"
+}
+
+// workers returns the services that could make the copy, best first. Their databases need not run.
+func (r restore) workers() []facts.BackupWorker {
+	workers := slices.DeleteFunc(r.c.BackupWorkers(), func(w facts.BackupWorker) bool {
+		goal, _ := goalFor(r.c, w.Service)
+		installed := upgrade.Selects(w.Service, goal.Target) && (!r.Bootstrap || w.Service.Up())
+		return !installed || w.Service.Backups.CopyOnly || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
+	})
+	// The node becomes the primary, so the operator's preferences count among the replicas.
 	slices.SortStableFunc(workers, func(a, b facts.BackupWorker) int {
 		if a.Primary || b.Primary {
 			return 0
 		}
-		return b.Settings.FailoverPriority - a.Settings.FailoverPriority
+		return cmp.Compare(b.Settings.FailoverPriority, a.Settings.FailoverPriority)
 	})
-	w := chooseWorker(workers, r.Failures, r.Failed)
-	p.move(ferryman.Transition{Kind: ferryman.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
+	return workers
 }
 
 // pendingArchive returns what must happen for the primary's most recent log to be archived, or nil.
@@ -240,6 +250,10 @@ func (r restore) activate(p *proposal) {
 	st := r.step(ferryman.OpRestoreActivate)
 	st.Service = r.Slot
 	p.attempt(r.c, st, r.FirstStep)
+	if len(r.c.Steps.Attempts(r.Node, r.Slot, st.Op, r.FirstStep)) > facts.MaxAttempts && r.c.State.Primary.Epoch > 0 {
+		p.wait("restore", r.Node, "%s cannot activate the restored copy; fix the cause, or run "+
+			"`ferryman restore` again with another --node", r.node.Name())
+	}
 }
 
 func (r restore) reportLostNode(p *proposal) {

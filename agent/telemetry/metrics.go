@@ -144,6 +144,7 @@ func (p *page) led(r ferryman.Report) {
 	p.document(r)
 	p.failover(r.State)
 	p.rollout(r.State)
+	p.backups(r)
 	p.nodes(r)
 	counts := map[ferryman.Wait]int{}
 	for _, w := range r.Decision.Waits {

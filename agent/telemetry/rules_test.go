@@ -53,7 +53,7 @@ func TestAlertsAreAboutMetricsThatThereAre(t *testing.T) {
 	t.Parallel()
 	guarded := facts()
 	guarded.Report.Writes = ferryman.Writes{Status: ferryman.WritesUnavailable, Since: now}
-	exported := scrape(t, guarded)
+	exported := scrape(t, guarded) + scrape(t, backupFacts())
 	name := regexp.MustCompile(`ferryman_[a-z_]+`)
 	for _, r := range rules(t) {
 		found := name.FindAllString(r.Expr, -1)

@@ -18,9 +18,12 @@ func backupCommand() *cobra.Command {
 and events. "ferryman recover --from FILE" restores it if every host has lost its
 state.
 
-The file contains neither the database nor the certificates in tls.dir. Back them up
-separately.`,
+The file contains neither the database nor the certificates in tls.dir. For backups of
+the database, see "ferryman backups" and "ferryman restore".`,
 		RunE: func(c *cobra.Command, args []string) error {
+			if args[0] == "list" || args[0] == "create" || args[0] == "verify" {
+				say(c, "warning: this saves the cluster state to a file named %s; did you mean `ferryman backups %[1]s`?", args[0])
+			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				local, err := client.Local(ctx)
 				if err != nil {
@@ -39,6 +42,7 @@ separately.`,
 				}
 				say(c, "%s contains the state of cluster %s up to Raft log entry %d; "+
 					"it does not include the database or the certificates", args[0], local.State.Cluster, local.Status.Applied)
+				say(c, "for backups of the database, see `ferryman backups --help`")
 				return nil
 			})
 		}}

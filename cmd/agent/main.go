@@ -83,7 +83,8 @@ func newRoot() *cobra.Command {
 		eventsCommand(), clustersCommand(), debugCommand())
 	add(groupChange, "Operations:", switchoverCommand(), failoverCommand(), restartCommand(),
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
-		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupCommand(), recoverCommand())
+		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupsCommand(), restoreCommand(),
+		backupCommand(), recoverCommand())
 	add(groupSetUp, "Setup:", setupCommand(), initCommand(), joinCommand(), certsCommand(),
 		configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())

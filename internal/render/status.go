@@ -18,6 +18,7 @@ func Status(w io.Writer, rep ferryman.Report, o Options) error {
 	r.header(p)
 	r.primary(p)
 	r.schedule(p)
+	r.backups(p)
 	r.rolloutSummary(p)
 	p.line()
 	r.nodes(p)
@@ -131,7 +132,7 @@ func summarize(d ferryman.Document) string {
 }
 
 func (r report) now(p *page) {
-	var rows [][]text
+	rows := r.restoreRows()
 	if s := r.State.Switchover; s != nil {
 		stage := "not committed yet"
 		if s.Committed {
@@ -179,7 +180,7 @@ func (r report) step(s ferryman.Step) []text {
 	if s.Attempt > 1 {
 		note += fmt.Sprintf(", attempt %d", s.Attempt)
 	}
-	return []text{{s: what}, {s: r.ago(s.Since)}, {s: note, style: dim}}
+	return []text{{s: what}, {s: r.ago(s.Since)}, {s: because(note, r.stepProgress(s)), style: dim}}
 }
 
 func (r report) waits(p *page) {
@@ -235,6 +236,7 @@ func (r report) attention(p *page) {
 	if a := r.State.Accepted; a != nil && a.Document.Paused {
 		add(amber, "rollout paused", "by the desired state (paused: true)")
 	}
+	rows = append(rows, r.backupProblems()...)
 	for _, warning := range SettingsWarnings(r.Report) {
 		add(amber, "settings", warning)
 	}

@@ -1,4 +1,4 @@
-// Package when parses the future times that operators type on a command line.
+// Package when parses the times that operators type on a command line.
 package when
 
 import (
@@ -10,14 +10,14 @@ import (
 )
 
 // absolute matches an optional day, a time of day, an optional am or pm, and an optional zone.
-var absolute = regexp.MustCompile(`(?i)^(?:(\d{4}-\d\d-\d\d|today|tomorrow)[T ])?` +
+var absolute = regexp.MustCompile(`(?i)^(?:(\d{4}-\d\d-\d\d|today|tomorrow|yesterday)[T ])?` +
 	`(\d\d?)(?::(\d\d)(?::(\d\d(?:\.\d+)?))?)?(?: ?([ap]m)\b)? ?([a-z+-]\S*)?$`)
 
 // Parse returns the time that text names, which must be after now. The zone defaults to now's zone
 // and the day to today. Parse rejects ambiguous input.
 func Parse(text string, now time.Time) (time.Time, error) {
 	text = strings.Join(strings.Fields(text), " ")
-	t, err := parse(text, now)
+	t, err := parseFuture(text, now)
 	if err == nil && !t.After(now) {
 		err = fmt.Errorf(`%s is in the past; name a later time, such as "tomorrow 02:00"`,
 			t.Format(time.DateTime+" -07:00"))
@@ -25,15 +25,40 @@ func Parse(text string, now time.Time) (time.Time, error) {
 	return t, err
 }
 
-func parse(text string, now time.Time) (time.Time, error) {
+func parseFuture(text string, now time.Time) (time.Time, error) {
 	delay := strings.ReplaceAll(strings.TrimPrefix(strings.ToLower(text), "in "), " ", "")
 	if d, err := time.ParseDuration(delay); err == nil {
 		return now.Add(d), nil
 	}
+	return parseAbsolute(text, now, `"2030-01-31 02:00", "tomorrow 02:00 UTC", "22:30" or "+45m"`)
+}
+
+// ago matches an age such as "10m ago", "-1h 30m" or "2 hours ago", without its spaces.
+var ago = regexp.MustCompile(`^(?:-(\d.*)|(\d.*)ago)$`)
+
+// unitNames shortens the units of an age to those of time.ParseDuration.
+var unitNames = strings.NewReplacer("hours", "h", "hour", "h", "minutes", "m", "minute", "m", "mins", "m", "min", "m",
+	"seconds", "s", "second", "s", "secs", "s", "sec", "s")
+
+// ParsePast is like Parse for a time that must not be after now.
+func ParsePast(text string, now time.Time) (time.Time, error) {
+	text = strings.Join(strings.Fields(text), " ")
+	if m := ago.FindStringSubmatch(strings.ReplaceAll(strings.ToLower(text), " ", "")); m != nil {
+		if d, err := time.ParseDuration(unitNames.Replace(m[1] + m[2])); err == nil {
+			return now.Add(-d), nil
+		}
+	}
+	t, err := parseAbsolute(text, now, `"2027-01-31 09:30:00 UTC", "yesterday 14:00", "09:30" or "10m ago"`)
+	if err == nil && t.After(now) {
+		err = fmt.Errorf("%s is in the future; check the day and the time zone", t.Format(time.DateTime+" -07:00"))
+	}
+	return t, err
+}
+
+func parseAbsolute(text string, now time.Time, examples string) (time.Time, error) {
 	m := absolute.FindStringSubmatch(text)
 	if m == nil || m[3] == "" && m[5] == "" {
-		return time.Time{}, fmt.Errorf(`%q is not a time such as "2030-01-31 02:00", `+
-			`"tomorrow 02:00 UTC", "22:30" or "+45m"`, text)
+		return time.Time{}, fmt.Errorf("%q is not a time such as %s", text, examples)
 	}
 	day, meridiem := strings.ToLower(m[1]), strings.ToUpper(m[5])
 	zone, err := parseZone(m[6], now.Location())
@@ -41,12 +66,8 @@ func parse(text string, now time.Time) (time.Time, error) {
 		return time.Time{}, err
 	}
 	year, month, today := now.In(zone).Date()
-	switch day {
-	case "tomorrow":
-		today++
-		fallthrough
-	case "", "today":
-		day = time.Date(year, month, today, 0, 0, 0, 0, time.UTC).Format(time.DateOnly)
+	if offset, relative := map[string]int{"yesterday": -1, "": 0, "today": 0, "tomorrow": 1}[day]; relative {
+		day = time.Date(year, month, today+offset, 0, 0, 0, 0, time.UTC).Format(time.DateOnly)
 	}
 	layout := time.DateTime
 	if meridiem != "" {

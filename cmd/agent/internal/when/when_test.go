@@ -48,3 +48,35 @@ func TestParse(t *testing.T) {
 		}
 	}
 }
+
+func TestParsePast(t *testing.T) {
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := time.Date(2026, 11, 1, 12, 0, 0, 0, berlin)
+	for text, want := range map[string]string{
+		"10m ago":                       "11-01T10:50:00Z",
+		"2 hours 5 minutes ago":         "11-01T08:55:00Z",
+		"-1h 30m":                       "11-01T09:30:00Z",
+		"09:30":                         "11-01T08:30:00Z",
+		"Yesterday 2pm":                 "10-31T13:00:00Z",
+		"2026-10-30 08:15:01.123456+00": "10-30T08:15:01.123456Z",
+		"2026-10-25 02:30":              "occurs twice",
+		"09:30 CST":                     "ambiguous",
+		"23:50":                         "in the future",
+		"10m":                           "not a time",
+		"yesterday":                     "not a time",
+		"2026-10-30":                    "not a time",
+		"10/11/2026 09:30":              "not a time",
+	} {
+		at, err := ParsePast(text, now)
+		got := at.UTC().Format(time.RFC3339Nano)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
+}

@@ -1,0 +1,70 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+)
+
+// RestorePreview describes what a restore would do.
+type RestorePreview struct {
+	// Target is the requested one or, for an engine without point-in-time recovery, its backup.
+	Target ferryman.RestoreTarget
+	// Backup is where the restore would start. It is zero if the catalog omits that backup.
+	Backup ferryman.Backup
+	// Node would restore the copy.
+	Node ferryman.NodeID
+	// Ranges are the times that can be restored once the primary has archived its log.
+	Ranges []ferryman.RestoreRange
+}
+
+// PreviewRestore describes the restore that r.State has just begun. It returns an error if the
+// catalog or the nodes show that the restore cannot succeed.
+func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
+	c := facts.New(r.State, r.View, r.Time)
+	restore, traits := newRestore(c), c.BackupTraits()
+	preview := RestorePreview{Target: restore.Target}
+	workers := restore.workers()
+	switch {
+	case traits != nil && traits.CopyOnly:
+		return preview, fmt.Errorf("%w: %s", ferryman.ErrRefused, copyOnly(c))
+	case len(workers) == 0:
+		return preview, fmt.Errorf("%w: no suitable node can restore backups now; see `ferryman status`", ferryman.ErrRefused)
+	case r.State.Backups.Listed.IsZero():
+		return preview, fmt.Errorf("%w: the cluster has not been able to read its repository yet; see `ferryman status`",
+			ferryman.ErrRefused)
+	}
+	preview.Node = workers[0].ID()
+	catalog := r.State.Backups.Catalog
+	if traits.PointInTime {
+		catalog.Ranges = reachableRanges(c, r)
+		preview.Ranges = catalog.Ranges
+	}
+	var err error
+	preview.Backup, err = catalog.Base(preview.Target, traits.PointInTime)
+	t := preview.Target
+	switch {
+	case err != nil && catalog.Omitted > 0 && (t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):
+		return preview, nil // the node decides, by the whole catalog
+	case err == nil && !traits.PointInTime:
+		preview.Target = ferryman.RestoreTarget{Backup: preview.Backup.ID}
+	}
+	return preview, err
+}
+
+// reachableRanges returns the catalog's ranges as they will be when a healthy primary has archived
+// everything.
+func reachableRanges(c *facts.Cluster, r ferryman.Report) []ferryman.RestoreRange {
+	status := r.BackupStatus()
+	if !status.PointInTime {
+		return nil
+	}
+	ranges, a := slices.Clone(status.Ranges), status.Archive
+	if a != nil && a.Error == "" && c.PrimaryHealthy() && c.State.ArchiveContinues(a) {
+		newest := &ranges[len(ranges)-1]
+		newest.To, newest.End = r.Time, c.PrimaryService().Instance.Place()
+	}
+	return ranges
+}

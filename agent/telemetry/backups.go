@@ -1,0 +1,52 @@
+package telemetry
+
+import "ferryman"
+
+// backups adds the metrics of backups, which are absent without a backups block.
+func (p *page) backups(r ferryman.Report) {
+	s, b := r.BackupStatus(), r.State.Backups
+	if s == nil {
+		return
+	}
+	var last ferryman.Backup
+	if s.Last != nil {
+		last = *s.Last
+	}
+	p.all("backup_last_success_timestamp_seconds", "When the newest backup ended, in Unix time; 0 if there is none.",
+		unix(last.Ended))
+	p.all("backup_last_size_bytes", "Size of the data in the newest backup.", float64(last.Size))
+	p.all("backup_overdue", "Whether a scheduled backup should have finished by now.", truth(s.Overdue))
+	var proof ferryman.Verification
+	if s.Verified != nil {
+		proof = *s.Verified
+	}
+	p.all("backup_verified_timestamp_seconds", "When a test restore last succeeded, in Unix time; 0 if none has.",
+		unix(proof.At))
+	p.all("backup_verify_duration_seconds", "How long that test restore took.", proof.Took.Std().Seconds())
+	for _, op := range []ferryman.Op{
+		ferryman.OpBackupPrepare, ferryman.OpBackupCreate, ferryman.OpBackupVerify, ferryman.OpBackupExpire,
+	} {
+		failures := b.Attempts(op).Failures
+		if b.Attempts(op).Error != "" {
+			failures = max(failures, 1) // a request resets the count, but proves nothing
+		}
+		p.all("backup_failures", "Number of consecutive failures of the operation; 0 after a success.",
+			float64(failures), "operation", string(op))
+	}
+	if n := len(s.Ranges); n > 0 {
+		p.all("backup_restorable_from_timestamp_seconds", "Beginning of the newest range of restorable times, in Unix time.",
+			unix(s.Ranges[n-1].From))
+		p.all("backup_restorable_to_timestamp_seconds", "Latest restorable time, in Unix time.", unix(s.Ranges[n-1].To))
+	}
+	p.all("backup_archive_gap", "Whether recent changes cannot be restored until the next backup.",
+		truth(b.Catalog.Gap != "" && s.Last != nil))
+	if a := s.Archive; a != nil {
+		p.all("backup_archive_failing", "Whether the primary fails to archive its log.", truth(a.Error != ""))
+		p.all("backup_archive_pending_bytes", "Size of the log that is waiting to be archived.", float64(a.Pending))
+		if a.FullIn > 0 {
+			p.all("backup_archive_full_in_seconds", "Estimated time until the unarchived log fills the disk or is dropped.",
+				a.FullIn.Std().Seconds())
+		}
+	}
+	p.all("restore_in_progress", "Whether a restore of the cluster is in progress.", truth(r.State.Restore.Open()))
+}

@@ -1,0 +1,188 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+	"ferryman/internal/render"
+)
+
+// errNoBackups is the result of a backup command in a cluster without a backups block.
+var errNoBackups = fmt.Errorf("%w: backups are not configured; add a backups block to the desired state",
+	ferryman.ErrRefused)
+
+func backupsCommand() *cobra.Command {
+	return family("backups", "List, take and verify database backups",
+		backupsListCommand(), backupsCreateCommand(), backupsVerifyCommand())
+}
+
+// backupList is the output of `backups list -o json`.
+type backupList struct {
+	*ferryman.BackupStatus
+	Backups []ferryman.Backup `json:"backups"`
+	// Omitted counts older backups, and Listed is when the repository was read.
+	Omitted int       `json:"omitted,omitempty"`
+	Listed  time.Time `json:"listed,omitzero"`
+}
+
+func backupsListCommand() *cobra.Command {
+	var v viewer
+	var refresh bool
+	c := &cobra.Command{Use: "list", Short: "Show the backups and the times that can be restored", Args: cobra.NoArgs,
+		Long: fmt.Sprintf(`Show the newest %d backups, the times that can be restored, and the last test restore.
+The cluster reads the repository after each backup and once an hour.`, ferryman.MaxCatalogBackups),
+		RunE: func(c *cobra.Command, _ []string) error {
+			if err := v.check(); err != nil {
+				return err
+			}
+			return v.with(c, func(client *rpc.ControlClient) error {
+				if refresh {
+					if _, err := v.runBackupRequest(c, client, ferryman.RequestListBackups, 0); err != nil {
+						return err
+					}
+				}
+				r, err := v.report(c, client)
+				if err != nil {
+					return err
+				}
+				b := r.State.Backups
+				if b == nil {
+					return errNoBackups
+				}
+				return v.draw(c.OutOrStdout(), r, page{table: render.Backups, data: func(r ferryman.Report) any {
+					return backupList{r.BackupStatus(), append([]ferryman.Backup{}, b.Catalog.Backups...), b.Catalog.Omitted, b.Listed}
+				}})
+			})
+		}}
+	v.flags(c, false)
+	c.Flags().BoolVar(&refresh, "refresh", false, "first archive the latest changes and read the repository again")
+	return c
+}
+
+func backupsCreateCommand() *cobra.Command {
+	var full bool
+	c := backupRequestCommand("create", "Take a backup now",
+		`Take a backup now, and print its ID when it is complete. It is incremental if the engine
+supports that and no full backup is due.`,
+		func() ferryman.RequestKind {
+			if full {
+				return ferryman.RequestFullBackup
+			}
+			return ferryman.RequestBackup
+		})
+	c.Flags().BoolVar(&full, "full", false, "take a full backup")
+	return c
+}
+
+func backupsVerifyCommand() *cobra.Command {
+	return backupRequestCommand("verify", "Prove that the newest backup can be restored",
+		`Restore the newest backup into a scratch directory on one node, check the data, and print
+the backup's ID. The running databases are not touched.`,
+		func() ferryman.RequestKind { return ferryman.RequestVerifyBackup })
+}
+
+func backupRequestCommand(use, short, long string, kind func() ferryman.RequestKind) *cobra.Command {
+	var k console
+	var noWait bool
+	c := &cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			return k.with(c, func(client *rpc.ControlClient) error {
+				if noWait {
+					err := k.submit(c, client, ferryman.Request{Kind: kind()})
+					if err == nil {
+						say(c, "requested; see `ferryman status`")
+					}
+					return err
+				}
+				st, err := k.runBackupRequest(c, client, kind(), 0)
+				if err == nil && st.Outcome.Result.Backup != nil {
+					_, err = fmt.Fprintln(c.OutOrStdout(), st.Outcome.Result.Backup.Backup)
+				}
+				return err
+			})
+		}}
+	k.flags(c)
+	c.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for the result")
+	return c
+}
+
+// backupOps are the operations that the requests make due.
+var backupOps = map[ferryman.RequestKind]ferryman.Op{
+	ferryman.RequestBackup:       ferryman.OpBackupCreate,
+	ferryman.RequestFullBackup:   ferryman.OpBackupCreate,
+	ferryman.RequestVerifyBackup: ferryman.OpBackupVerify,
+	ferryman.RequestListBackups:  ferryman.OpBackupPrepare,
+}
+
+// runBackupRequest submits a request and returns the step that fulfilled it. limit is as for await.
+func (k *console) runBackupRequest(
+	c *cobra.Command, client *rpc.ControlClient, kind ferryman.RequestKind, limit time.Duration,
+) (done ferryman.Step, err error) {
+	if err := k.submit(c, client, ferryman.Request{Kind: kind}); err != nil {
+		return done, err
+	}
+	op, first := backupOps[kind], uint64(0)
+	progress := newProgressPrinter(c)
+	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
+		if r.State.Backups == nil {
+			return true, errNoBackups
+		}
+		if first == 0 {
+			first = r.State.Backups.Attempts(op).Requested
+		}
+		var failed *ferryman.Step
+		for _, st := range r.State.Ledger {
+			switch {
+			case st.ID < first || st.Open() || st.Outcome.Status == ferryman.StatusCancelled:
+			case st.Op == op && st.Outcome.Done():
+				done = st
+				return true, nil
+			case st.Op == op, st.Op == ferryman.OpBackupPrepare && !st.Outcome.Done():
+				failed = &st
+			}
+		}
+		if failed != nil {
+			return true, fmt.Errorf("step %s failed on %s: %s\nthe cluster keeps retrying; see `ferryman status`",
+				failed.Op, r.State.NodeName(failed.Node), failed.Outcome.Reason)
+		}
+		progress.report(r)
+		return false, nil
+	})
+	if errors.Is(err, errStillWaiting) {
+		err = fmt.Errorf("%w; the request remains in effect, see `ferryman status`", err)
+	}
+	for _, e := range last.State.Events {
+		if err == nil && e.Step == done.ID {
+			say(c, "%s", e.Text)
+		}
+	}
+	return done, err
+}
+
+// progressEvery is the least time between two lines of progress.
+const progressEvery = 2 * time.Second
+
+// progressPrinter prints what a long backup or restore is doing, or waiting for.
+type progressPrinter struct {
+	c    *cobra.Command
+	last string
+	at   time.Time
+}
+
+func newProgressPrinter(c *cobra.Command) *progressPrinter {
+	return &progressPrinter{c: c, at: time.Now()}
+}
+
+func (p *progressPrinter) print(line string) {
+	if line != "" && line != p.last && time.Since(p.at) >= progressEvery {
+		p.last, p.at = line, time.Now()
+		say(p.c, "%s", line)
+	}
+}
+
+func (p *progressPrinter) report(r ferryman.Report) { p.print(render.BackupActivity(r)) }

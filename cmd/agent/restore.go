@@ -1,0 +1,198 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/plan"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/cmd/agent/internal/when"
+	"ferryman/internal/render"
+)
+
+// restorer holds the flags of `ferryman restore`.
+type restorer struct {
+	console
+	to, node, into, slot, reason string
+	dry, yes, noWait, cancel     bool
+}
+
+func restoreCommand() *cobra.Command {
+	var r restorer
+	c := &cobra.Command{Use: "restore --to TARGET", Short: "Restore the database from its backups", Args: cobra.NoArgs,
+		Long: `Replace the data of the whole cluster with those at TARGET: a time, an LSN, the ID of a
+backup, or "latest". A time without a zone is in this host's zone.
+
+One node restores a copy while the cluster keeps serving. Only when the copy has reached
+the target is the primary fenced and the copy promoted. The other nodes are then re-cloned.
+Changes after the target are no longer in the database; every node preserves its old data.
+
+With --into, restore a copy into a directory on this host instead, and leave the cluster
+alone. Run that as the database's user.`,
+		Example: `ferryman restore --to "2027-01-15 09:30 UTC" --dry-run
+ferryman restore --to "10m ago"
+sudo -u postgres ferryman restore --to "yesterday 14:00" --into /var/tmp/copy`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if r.to == "" && !r.cancel {
+				return usage("--to is missing; name a time, an LSN, a backup from `ferryman backups list`, or latest")
+			}
+			if c.Flags().Changed("into") && r.into == "" {
+				return usage("--into is empty; name a directory")
+			}
+			if r.slot != "" && r.into == "" {
+				return usage("--slot applies only to --into")
+			}
+			return r.with(c, func(client *rpc.ControlClient) error {
+				switch {
+				case r.cancel:
+					err := r.submit(c, client, ferryman.Request{Kind: ferryman.RequestCancelRestore, Reason: r.reason})
+					if err == nil {
+						say(c, "the restore is cancelled; the cluster keeps its data")
+					}
+					return err
+				case r.into != "":
+					return r.restoreInto(c, client)
+				}
+				return r.restoreCluster(c, client)
+			})
+		}}
+	r.flags(c)
+	f := c.Flags()
+	f.StringVar(&r.to, "to", "", "the `target`: a time, an LSN, a backup or latest")
+	f.StringVar(&r.node, "node", "", "the node that restores and becomes the primary (default: a replica)")
+	f.StringVar(&r.into, "into", "", "restore a copy into this new or empty `directory` instead")
+	f.StringVar(&r.slot, "slot", "", "for --into, the service name, if this node runs several services")
+	f.StringVar(&r.reason, "reason", "", "a reason to record in the events")
+	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")
+	f.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
+	f.BoolVar(&r.noWait, "no-wait", false, "return without waiting for the restore")
+	f.BoolVar(&r.cancel, "cancel", false, "cancel the restore in progress, if it has not been committed")
+	for _, other := range []string{"to", "node", "into", "dry-run"} {
+		c.MarkFlagsMutuallyExclusive("cancel", other)
+	}
+	c.MarkFlagsMutuallyExclusive("into", "node")
+	c.MarkFlagsMutuallyExclusive("into", "no-wait")
+	return c
+}
+
+// lsnForm requires five digits after the slash, so that a date such as 12/25 is not an LSN.
+var lsnForm = regexp.MustCompile(`^([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{5,8})$`)
+
+// parseTarget parses the value of --to. A backup that the catalog omits needs the prefix "backup:".
+func parseTarget(text string, catalog ferryman.Catalog, now time.Time) (t ferryman.RestoreTarget, err error) {
+	text = strings.TrimSpace(text)
+	id, prefixed := strings.CutPrefix(text, "backup:")
+	switch lsn := lsnForm.FindStringSubmatch(text); {
+	case strings.EqualFold(text, "latest"):
+	case prefixed && id != "" || catalog.Index(id) >= 0:
+		t.Backup = id
+	case lsn != nil:
+		if t.Position, _ = strconv.ParseUint(fmt.Sprintf("%s%08s", lsn[1], lsn[2]), 16, 64); t.Position == 0 {
+			return t, usage("--to: %s is not a valid LSN", text)
+		}
+	default:
+		if t.Time, err = when.ParsePast(text, now); err != nil {
+			return t, usage("--to: %w; an LSN, a backup from `ferryman backups list` or latest can be given instead", err)
+		}
+		t.Time = t.Time.UTC().Truncate(time.Microsecond)
+	}
+	return t, nil
+}
+
+func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient) error {
+	before, err := r.report(c, client)
+	if err != nil {
+		return err
+	}
+	if before.State.Backups == nil {
+		return errNoBackups
+	}
+	request := ferryman.Request{Kind: ferryman.RequestRestore, Node: r.node, Reason: r.reason}
+	if request.Restore, err = parseTarget(r.to, before.State.Backups.Catalog, time.Now()); err != nil {
+		return err
+	}
+	if before.State, _, err = state.Apply(before.State, state.Command{At: before.Time, Request: &request}); err != nil {
+		return err
+	}
+	preview, err := plan.PreviewRestore(before)
+	if err != nil {
+		return err
+	}
+	request.Restore = preview.Target
+	out := c.ErrOrStderr()
+	if r.dry {
+		out = c.OutOrStdout()
+	}
+	err = render.RestorePlan(out, before, render.RestorePreview(preview), look(out))
+	switch {
+	case err != nil || r.dry:
+		return err
+	case r.yes:
+	case !terminal(c.InOrStdin()):
+		return usage("restore replaces the data of the whole cluster; pass --yes to confirm")
+	case !agreed(c, "Replace the data of cluster "+ferryman.ClusterName(before.State.Cluster)+"?"):
+		return errDeclined
+	}
+	if before, err = r.report(c, client); err != nil {
+		return err
+	}
+	if err := r.submit(c, client, request); err != nil {
+		return err
+	}
+	say(c, "the restore continues if this command is interrupted; `ferryman restore --cancel` cancels it")
+	if r.noWait {
+		return nil
+	}
+	return r.wait(c, client, before.State.LastEvent)
+}
+
+// wait follows the restore that began after event seen, until clients can write again.
+func (r *restorer) wait(c *cobra.Command, client *rpc.ControlClient, seen uint64) error {
+	progress := newProgressPrinter(c)
+	var id uint64
+	began := seen
+	_, err := r.await(c, client, 0, func(now ferryman.Report) (bool, error) {
+		restore := now.State.Restore
+		if restore == nil || restore.ID <= began {
+			return false, nil
+		}
+		if id == 0 {
+			id = restore.ID
+		}
+		for _, e := range now.State.Events {
+			shown := slices.Contains([]string{"restore", "data", "step"}, e.Kind)
+			if e.Seq > max(seen, id) && shown && (e.Code != ferryman.EventRestoreFinished || !e.Bad) {
+				say(c, "%s", ferryman.Brief(e.Text))
+			}
+		}
+		seen = now.State.LastEvent
+		switch {
+		case restore.ID != id:
+			return true, errors.New("another restore has begun; see `ferryman events` for the result of this one")
+		case restore.In(ferryman.RestoreFailed):
+			return true, fmt.Errorf("the restore did not complete: %s", restore.Reason)
+		case restore.Open():
+			progress.report(now)
+			return false, nil
+		}
+		// With required durability, commits wait until a replica has been re-cloned.
+		if err := canCommit(now); err != nil && now.State.Primary.Epoch > 0 {
+			progress.print(err.Error())
+			return false, nil
+		}
+		return true, nil
+	})
+	if errors.Is(err, errStillWaiting) {
+		return fmt.Errorf("%w; the restore continues, see `ferryman status`", err)
+	}
+	return err
+}

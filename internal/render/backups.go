@@ -1,0 +1,209 @@
+package render
+
+import (
+	"fmt"
+	"io"
+	"time"
+
+	"ferryman"
+)
+
+// backups prints the newest backup, the restorable times and the last test restore.
+func (r report) backups(p *page) {
+	s := r.BackupStatus()
+	if s == nil {
+		return
+	}
+	last := text{"none yet", amber}
+	if s.Last != nil {
+		last = text{s: "last " + r.ago(s.Last.Ended) + " ago"}
+	}
+	next := text{}
+	switch {
+	case s.Overdue:
+		next = text{", overdue", red}
+	case s.Next.After(r.Time):
+		next.s = ", next in " + r.until(s.Next)
+	}
+	proof := text{"; not verified yet", amber}
+	if v := s.Verified; v != nil {
+		proof = text{s: fmt.Sprintf("; verified %s ago by a restore that took %s", r.ago(v.At), took(v.Took.Std()))}
+	} else if s.Last == nil || r.State.BackupPolicy().VerifyEvery == ferryman.Never {
+		proof = text{}
+	}
+	p.line(text{"Backups ", dim}, last, next, proof)
+	if n := len(s.Ranges); n > 0 && s.PointInTime {
+		gaps := ""
+		if n > 1 {
+			gaps = " (and earlier ranges; see `ferryman backups list`)"
+		}
+		p.printf("        restorable to any time from %s%s", describeRange(s.Ranges[n-1]), gaps)
+	} else if catalog := r.State.Backups.Catalog; len(catalog.Backups) == 1 {
+		p.printf("        restorable to 1 backup, of %s", Timestamp(s.Last.Ended))
+	} else if n > 0 {
+		p.printf("        restorable to %d backups, from %s to %s",
+			len(catalog.Backups), Timestamp(s.Ranges[0].From), Timestamp(s.Ranges[0].To))
+	}
+}
+
+// describeRange rounds inward, so that both printed times can be restored.
+func describeRange(r ferryman.RestoreRange) string {
+	from, to := r.From.Add(time.Second-1).Truncate(time.Second), r.To.Truncate(time.Second)
+	if from.After(to) {
+		const exact = time.DateTime + ".000000 MST"
+		return r.From.UTC().Format(exact) + " to " + r.To.UTC().Format(exact)
+	}
+	return Timestamp(from) + " to " + Timestamp(to)
+}
+
+// restoreShownFor is how long status keeps showing a restore that failed.
+const restoreShownFor = time.Hour
+
+// backupProblems returns the rows that backups add to the section on attention.
+func (r report) backupProblems() (rows [][]text) {
+	if s := r.BackupStatus(); s != nil {
+		for _, problem := range s.Problems {
+			rows = append(rows, []text{{"backups", red}, {s: problem}})
+		}
+	}
+	if last := r.State.Restore; last.In(ferryman.RestoreFailed) && r.Time.Sub(last.Since) < restoreShownFor {
+		rows = append(rows, []text{{"restore", amber},
+			{s: fmt.Sprintf("did not complete (%s ago): %s", r.ago(last.Since), ferryman.Brief(last.Reason))}})
+	}
+	return rows
+}
+
+// restoreRows returns the row of the restore in progress, if there is one.
+func (r report) restoreRows() [][]text {
+	s := r.State.Restore
+	if !s.Open() {
+		return nil
+	}
+	stage := string(s.Phase) + ", not committed yet"
+	if s.Committed() {
+		stage = string(s.Phase) + ", committed"
+	}
+	return [][]text{{{"restore to " + s.Target.String(), amber}, {s: r.ago(s.Began)},
+		{"requested by " + s.By + "; " + stage, dim}}}
+}
+
+// stepProgress returns the progress that a backup or restore step has reported, or "".
+func (r report) stepProgress(s ferryman.Step) string {
+	if p := r.View.Nodes[s.Node].Status.Backup; p != nil && p.Step == s.ID {
+		return r.name(s.Node) + " " + p.Work.String()
+	}
+	return ""
+}
+
+// BackupActivity returns one line on what backups or a restore are doing or waiting for, or "".
+func BackupActivity(rep ferryman.Report) string {
+	r, running := report{rep}, ""
+	for _, s := range r.State.Ledger {
+		if !s.Open() || s.Args.Backup == nil {
+			continue
+		}
+		if progress := r.stepProgress(s); progress != "" {
+			return progress
+		}
+		running = fmt.Sprintf("step %s is running on %s", s.Op, r.name(s.Node))
+	}
+	for _, w := range r.Decision.Waits {
+		if w.Rule == ferryman.RuleRestore || w.Rule == ferryman.RuleBackup {
+			return ferryman.Brief(w.Reason)
+		}
+	}
+	if w := r.AssessWrites(); running == "" && w.Status != ferryman.WritesAvailable {
+		return "waiting for the database: " + w.Reason
+	}
+	return running
+}
+
+// Backups prints the catalog of a cluster that has a backups block.
+func Backups(w io.Writer, rep ferryman.Report, o Options) error {
+	p, r := newPage(w, o), report{rep}
+	s, b := r.BackupStatus(), r.State.Backups
+	read := "not read yet"
+	if !b.Listed.IsZero() {
+		read = "read " + r.ago(b.Listed) + " ago"
+	}
+	p.line(text{"Repository ", dim}, text{s: s.Repository + ", " + read})
+	for i, span := range s.Ranges {
+		if label := "           "; s.PointInTime {
+			if i == 0 {
+				label = "Restorable "
+			}
+			p.line(text{label, dim}, text{s: describeRange(span)})
+		}
+	}
+	if v := s.Verified; v != nil {
+		p.line(text{"Verified   ", dim}, text{s: fmt.Sprintf("%s ago on %s in %s: %s",
+			r.ago(v.At), v.Node, took(v.Took.Std()), v.RestorePoint)})
+	}
+	p.line()
+	var rows [][]text
+	for _, backup := range b.Catalog.Backups {
+		kind := "full"
+		if backup.Incremental {
+			kind = "incremental"
+		}
+		rows = append(rows, []text{{s: backup.ID}, {s: kind}, {s: Timestamp(backup.Ended)},
+			{s: took(backup.Ended.Sub(backup.Began))}, {s: backup.Size.Human()}, {s: backup.Stored.Human()},
+			{s: orDash(backup.Version)}})
+	}
+	if len(rows) == 0 {
+		p.printf("There are no backups yet.")
+	} else {
+		p.table("", []string{"BACKUP", "TYPE", "ENDED", "TOOK", "SIZE", "STORED", "VERSION"}, rows)
+	}
+	if b.Catalog.Omitted > 0 {
+		p.printf("%d older backups are not shown; `ferryman restore --to backup:ID` can restore them.", b.Catalog.Omitted)
+	}
+	if problems := r.backupProblems(); len(problems) > 0 {
+		p.line()
+		p.heading("Attention")
+		p.table("  ", nil, problems)
+	}
+	return p.err
+}
+
+// RestorePreview has the fields of plan.RestorePreview.
+type RestorePreview struct {
+	Target ferryman.RestoreTarget
+	Backup ferryman.Backup
+	Node   ferryman.NodeID
+	Ranges []ferryman.RestoreRange
+}
+
+// RestorePlan prints what a restore would do, and what it would remove from the database.
+func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Options) error {
+	p, r := newPage(w, o), report{rep}
+	row := func(label, format string, args ...any) {
+		p.line(text{fmt.Sprintf("%-8s", label), dim}, text{s: fmt.Sprintf(format, args...)})
+	}
+	target, until := plan.Target.String(), plan.Target.Time
+	if n := len(plan.Ranges); plan.Target.Backup != "" {
+		until = plan.Backup.Ended
+	} else if n > 0 && plan.Target == (ferryman.RestoreTarget{}) {
+		until = plan.Ranges[n-1].To
+	}
+	if !until.IsZero() {
+		target += " (" + r.ago(until) + " ago)"
+	}
+	row("Target", "%s", target)
+	if b := plan.Backup; b.ID != "" {
+		row("Backup", "%s of %s, %s", b.ID, Timestamp(b.Ended), b.Size.Human())
+	}
+	if r.State.Primary.Epoch == 0 {
+		row("Node", "%s fetches the backup and then loads it into the cluster", r.name(plan.Node))
+		return p.err
+	}
+	row("Node", "%s restores a copy while the cluster keeps serving, and then becomes the primary", r.name(plan.Node))
+	writes := "stop from the fence of " + r.name(r.State.Primary.Node) + " until the copy is promoted"
+	if r.State.Accepted.Document.Database.Guarantees() > 0 {
+		writes += " and its synchronous replicas are re-cloned"
+	}
+	row("Writes", "%s", writes)
+	row("Data", "changes after the target are removed, including those made while the copy is restored;")
+	row("", "every node preserves its old data (see `ferryman set-aside`)")
+	return p.err
+}
