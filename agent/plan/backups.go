@@ -273,7 +273,7 @@ func upgradeNeedsBackup(c *facts.Cluster) bool {
 // whyBackupsHoldRollout returns why backups or a restore keep a node update from beginning, or nil.
 func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 	switch traits := c.BackupTraits(); {
-	case c.State.Restore.Open():
+	case c.State.Restore.Open() && !c.RestoredDatabaseIsStuck():
 		return wait("restore", "", "the rollout is waiting for the restore to finish")
 	case c.State.Backups == nil || r.Part != ferryman.PartDatabase:
 	case upgradeNeedsBackup(c):

@@ -26,6 +26,7 @@ func (w *world) violated(invariant, format string, args ...any) {
 
 // check holds the world against what must always be true.
 func (w *world) check() {
+	w.checkBackups()
 	var writable []string
 	for _, n := range w.nodes {
 		if n.alive && n.db.running && n.db.writable {
@@ -103,6 +104,7 @@ func (w *world) settleDown() {
 	w.faults = false
 	w.heal()
 	w.healDisks()
+	w.healBackups()
 	w.healRoles()
 	if w.doc.NodeSettings != nil {
 		w.setSettings(nil) // the only node with the data may be one that is never promoted
@@ -153,6 +155,7 @@ func (w *world) settle() {
 			w.ask(ferryman.Request{Kind: ferryman.RequestContinue, By: "a person"})
 		}
 		w.person()
+		w.rescueRestore()
 		if why = w.unsettled(); why == "" {
 			return
 		}
@@ -173,7 +176,7 @@ func (w *world) unsettled() string {
 	if s.Switchover != nil {
 		return "a switchover is open"
 	}
-	if why := cmp.Or(w.unguarded(), w.agentsUnsettled(), w.pendingRequest()); why != "" {
+	if why := cmp.Or(w.unguarded(), w.agentsUnsettled(), w.pendingRequest(), w.backupsUnsettled()); why != "" {
 		return why
 	}
 	if len(s.Members) != w.doc.Nodes {

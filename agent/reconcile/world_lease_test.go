@@ -350,6 +350,9 @@ func (w *world) copied(n *wnode) bool {
 		if o == n || !member || m.Want == ferryman.WantLeaving || !o.up() || o.gone || !o.db.initialised || o.db.lost || o.db.diverged || o.db.torn && !o.db.saved.initialised {
 			continue
 		}
+		if w.state.IsSuperseded(o.id) {
+			continue
+		}
 		if w.sync == 0 || len(missing(w.acked, o.db.log)) == 0 {
 			return true
 		}

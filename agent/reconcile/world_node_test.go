@@ -137,7 +137,7 @@ func (w *world) run(n *wnode, st ferryman.Step) {
 	if _, done := n.journal[st.ID]; done && w.plant != noJournal || w.raft[n.id] == "" {
 		return // what is not in the group cannot read the step in its own state
 	}
-	if r := n.running[st.Service]; r != nil {
+	if r := n.running[laneOf(st)]; r != nil {
 		return
 	}
 	r := &wstep{step: st, ends: w.now.Add(time.Duration(w.rng.IntN(int(w.opTime))) + time.Millisecond)}
@@ -145,7 +145,7 @@ func (w *world) run(n *wnode, st ferryman.Step) {
 		r.fail = "an injected failure"
 	}
 	w.slowDown(r)
-	n.running[st.Service] = r
+	n.running[laneOf(st)] = r
 	w.log("%s begins step %d: %s %s", n.name, st.ID, st.Op, st.Args.Version)
 	if w.auto {
 		w.hear(n) // it waits for the intent
@@ -214,6 +214,10 @@ func (w *world) finish(n *wnode) {
 // effect is what an operation does to the world; wait means not yet.
 func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
 	d := &n.db
+	if st.Args.Backup != nil {
+		res, fail = w.backupEffect(n, st)
+		return res, fail, false
+	}
 	if w.kind == kindRoles && st.Service != "" {
 		return w.effectOnRole(n, st)
 	}

@@ -278,5 +278,6 @@ func (w *world) status(n *wnode) ferryman.NodeStatus {
 		st.Problems = append(st.Problems, fmt.Sprintf("guard out %v", n.guard.out))
 	}
 	w.showHealth(n, &st.Services[0])
+	w.showBackups(n, &st)
 	return st
 }

@@ -56,6 +56,7 @@ type world struct {
 	wroles
 	wsettings
 	wrequests
+	wbackups
 	endsAt []wending
 }
 
@@ -91,6 +92,7 @@ func newWorld(seed uint64) *world {
 	if w.kind == kindRoles {
 		w.describeRoles()
 	}
+	w.chooseBackups(seed)
 	w.publish()
 	return w
 }
@@ -153,6 +155,7 @@ func (w *world) commit(c state.Command) bool {
 	w.recordRuledOut(before)
 	w.beforehand(before)
 	w.noteRequests(before)
+	w.noteBackups(before)
 	w.noteTopology(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
@@ -404,6 +407,7 @@ func (w *world) turn(step time.Duration) {
 		w.trouble()
 		w.healthTrouble()
 		w.operate()
+		w.backupTrouble()
 		if w.kind == kindRoles {
 			w.runRoles(0)
 		}

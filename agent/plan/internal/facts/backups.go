@@ -68,3 +68,11 @@ func (c *Cluster) RunsMixedVersions() bool {
 	}
 	return len(versions) > 1 || c.AnyUpdating(ferryman.PartDatabase)
 }
+
+// RestoredDatabaseIsStuck reports whether a restored database has failed to start for so long that
+// the restore must stop holding up other work. A rollout of other parameters may be the remedy.
+func (c *Cluster) RestoredDatabaseIsStuck() bool {
+	r := c.State.Restore
+	return r.In(ferryman.RestoreStarting) &&
+		c.Elapsed(Later(r.Since, c.View.Nodes[r.Node].Moved)) >= c.Policy.SwitchoverTimeout.Std()
+}

@@ -43,7 +43,7 @@ func (c *Cluster) RoleChange() string {
 		return "switchover"
 	case c.State.Failover != nil:
 		return "failover"
-	case c.State.Restore.BlocksWrites():
+	case c.State.Restore.BlocksWrites() && !c.RestoredDatabaseIsStuck():
 		return "restore"
 	}
 	return ""

@@ -1,0 +1,403 @@
+package reconcile_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan"
+)
+
+// firstWithBackups is the seed, within each kind that has a primary, from which the cluster takes
+// backups and the operator restores them. Try them with -world.from 750000000000.
+const firstWithBackups = kinds / 4 * 3
+
+// wbackups is a world's backup repository, and the copies that nodes have restored from it.
+type wbackups struct {
+	archivist    *rand.Rand // nil if the world has no backups
+	backupTraits ferryman.BackupTraits
+	stored       []wbackup
+	storeDown    time.Time // until then
+	copies       map[*wnode]wcopy
+}
+
+type wbackup struct {
+	ferryman.Backup
+	data    wsaved
+	damaged bool
+}
+
+type wcopy struct {
+	restore   uint64
+	data      wsaved
+	activated bool
+}
+
+// chooseBackups must be called before the first desired state is published.
+func (w *world) chooseBackups(seed uint64) {
+	if seed%kinds < firstWithBackups || w.hasTiers() {
+		return
+	}
+	dice := rand.New(rand.NewPCG(seed, 20))
+	w.archivist, w.copies = dice, map[*wnode]wcopy{}
+	w.backupTraits = ferryman.BackupTraits{
+		Incremental: dice.IntN(2) == 0, PointInTime: dice.IntN(2) == 0, NotDuringUpgrade: dice.IntN(3) == 0,
+	}
+	if w.format < ferryman.FormatControls || dice.IntN(4) > 0 {
+		return
+	}
+	w.writes = 3
+	w.stored = []wbackup{{
+		Backup: ferryman.Backup{ID: "inherited", Ended: begin.Add(-time.Hour)},
+		data:   wsaved{initialised: true, log: []int{1, 2, 3}, history: "inherited"},
+	}}
+	w.configureBackups()
+	w.doc.Backups.Bootstrap = &ferryman.BackupBootstrap{}
+}
+
+func (w *world) configureBackups() {
+	seconds := func(n time.Duration) ferryman.Period { return ferryman.Period(n * time.Second) }
+	w.doc.Backups = &ferryman.BackupPolicy{
+		Repository: ferryman.Repository{Path: "/backups"},
+		Every:      seconds(20), FullEvery: seconds(40), VerifyEvery: seconds(60), Retention: seconds(30),
+	}
+	if w.archivist.IntN(3) == 0 {
+		w.doc.Backups.MaxAgeBeforeUpgrade = seconds(10)
+	}
+}
+
+// backupTrouble breaks the repository, makes requests, and strikes nodes in the middle of a
+// restore.
+func (w *world) backupTrouble() {
+	dice := w.archivist
+	if dice == nil || w.state.Format < ferryman.FormatControls {
+		return
+	}
+	if w.doc.Backups == nil {
+		w.configureBackups()
+		w.publish()
+	}
+	if r := w.state.Restore; r.Open() && r.Node != "" && dice.IntN(12) == 0 {
+		w.strikeRestore(r)
+	}
+	request := ferryman.Request{By: "an operator"}
+	switch dice.IntN(150) {
+	case 0:
+		w.struck["repository outages"]++
+		w.storeDown = w.now.Add(time.Duration(dice.IntN(30)) * time.Second)
+	case 1:
+		if n := len(w.stored); n > 1 && w.state.Backups != nil && w.state.Backups.Verified != nil {
+			w.stored[n-1].damaged = true
+		}
+	case 2:
+		request.Kind = []ferryman.RequestKind{ferryman.RequestFullBackup, ferryman.RequestVerifyBackup}[dice.IntN(2)]
+	case 3, 4, 5:
+		if len(w.stored) > 0 {
+			request.Kind, request.Restore.Backup = ferryman.RequestRestore, w.stored[dice.IntN(len(w.stored))].ID
+		}
+		if dice.IntN(2) == 0 {
+			request.Restore.Backup = ""
+		}
+		if dice.IntN(4) == 0 {
+			request.Node = w.nodes[dice.IntN(len(w.nodes))].name
+		}
+	}
+	if w.state.Restore.Open() && dice.IntN(40) == 0 {
+		request = ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "an operator"}
+	}
+	if request.Kind != "" && w.leader != nil {
+		w.ask(request)
+	}
+}
+
+// strikeRestore kills the agent or host of the restoring node, the primary or the leader.
+func (w *world) strikeRestore(r *ferryman.Restore) {
+	n := []*wnode{w.byID(r.Node), w.byID(w.state.Primary.Node), w.leader}[w.archivist.IntN(3)]
+	if n == nil || n.gone || !n.alive || !n.agent {
+		return
+	}
+	w.lastTrouble = w.now
+	w.struck["kills while "+string(r.Phase)]++
+	wakes := w.now.Add(time.Duration(1+w.archivist.IntN(15)) * time.Second)
+	if w.archivist.IntN(2) == 0 {
+		w.log("agent %s crashes during the restore", n.name)
+		w.ends(n)
+		n.wakes = wakes
+		return
+	}
+	allUp := !slices.ContainsFunc(w.nodes, func(o *wnode) bool { return !o.gone && !o.up() })
+	forever := n.id == r.Node && r.In(ferryman.RestoreActivating) && !r.Bootstrap && allUp && w.raftSurvives(n)
+	w.log("host %s dies during the restore (for ever %v)", n.name, forever)
+	w.crashes(n)
+	if n.wakes = wakes; forever {
+		w.struck["restoring hosts lost after the commit"]++
+		n.wakes, n.gone = time.Time{}, true
+	}
+}
+
+// laneOf returns the key of a step in wnode.running.
+func laneOf(st ferryman.Step) string {
+	if st.Op.InBackupLane() {
+		return "backups"
+	}
+	return st.Service
+}
+
+func (w *world) showBackups(n *wnode, st *ferryman.NodeStatus) {
+	if w.archivist == nil {
+		return
+	}
+	st.Services[0].Backups = &w.backupTraits
+	for _, r := range n.running {
+		st.Running = append(st.Running, r.step.ID)
+	}
+	slices.Sort(st.Running)
+}
+
+func (w *world) catalog() (c ferryman.Catalog) {
+	for _, b := range w.stored {
+		c.Backups = append(c.Backups, b.Backup)
+	}
+	return c
+}
+
+// backupEffect runs a backup or restore step.
+func (w *world) backupEffect(n *wnode, st ferryman.Step) (res ferryman.Result, fail string) {
+	args, out := st.Args.Backup, &ferryman.BackupResult{}
+	res.Backup = out
+	switch {
+	case st.Op == ferryman.OpRestoreActivate:
+		return res, w.activate(n, st)
+	case st.Op == ferryman.OpRestoreDiscard:
+		delete(w.copies, n)
+		return res, ""
+	case w.now.Before(w.storeDown):
+		return res, "the repository is unreachable"
+	}
+	switch catalog := w.catalog(); st.Op {
+	case ferryman.OpBackupCreate:
+		d := &n.db
+		if !d.running || d.hung || !d.initialised || !d.streaming && !d.writable {
+			return res, "the database is not available"
+		}
+		out.Backup = fmt.Sprint("b", st.ID)
+		w.stored = append(w.stored, wbackup{
+			Backup: ferryman.Backup{ID: out.Backup, Incremental: !args.Full && len(w.stored) > 0, Began: st.Since, Ended: w.now},
+			data:   wsaved{true, slices.Clone(d.log), d.history, d.past},
+		})
+		w.struck["backups"]++
+	case ferryman.OpBackupExpire:
+		expired := catalog.Expired(args.Cutoff, args.Keep)
+		if v := w.state.Backups.Verified; v != nil && catalog.Index(v.Backup) >= 0 && catalog.Index(v.Backup) < expired {
+			w.violated("backups", "the last verified backup %s has expired", v.Backup)
+		}
+		w.stored = w.stored[expired:]
+		w.struck["expired backups"] += expired
+	case ferryman.OpBackupVerify, ferryman.OpRestoreCopy:
+		base, err := catalog.Base(args.Target, false)
+		if out.Backup, out.Invalid = base.ID, err != nil; err != nil {
+			return res, err.Error()
+		}
+		b := w.stored[catalog.Index(base.ID)]
+		if out.Damaged = b.damaged; b.damaged {
+			w.struck["damaged backups found"]++
+			return res, "the backup is damaged"
+		}
+		out.Restored = &ferryman.RestorePoint{Backup: b.ID}
+		if st.Op == ferryman.OpRestoreCopy {
+			w.copies[n] = wcopy{restore: args.Restore, data: b.data}
+		}
+		return res, ""
+	}
+	catalog := w.catalog()
+	out.Catalog = &catalog
+	return res, ""
+}
+
+func (w *world) activate(n *wnode, st ferryman.Step) (fail string) {
+	c, d := w.copies[n], &n.db
+	if c.restore != st.Args.Backup.Restore {
+		w.violated("backups", "%s is to activate a copy that it does not have", n.name)
+	}
+	if d.writable {
+		w.violated("I1", "%s accepts writes while its data are replaced", n.name)
+	}
+	n.stopDB()
+	if c.activated {
+		return ""
+	}
+	d.initialised, d.log, d.history, d.past = true, slices.Clone(c.data.log), c.data.history, c.data.past
+	d.diverged, d.lost, d.torn, d.untold, d.crashed, d.began, d.named = false, false, false, false, false, "", false
+	d.epoch = max(d.epoch, st.Args.Epoch)
+	if d.fenced < st.Args.Epoch {
+		d.fenced = 0
+	}
+	d.place, d.before = ferryman.Place{}, nil
+	n.save()
+	w.copies[n] = wcopy{c.restore, c.data, true}
+	if r := w.state.Restore; r.In(ferryman.RestoreActivating) && r.ID == c.restore && r.Node == n.id {
+		w.acked = slices.Clone(d.log) // the restored writes must all be on the next primary
+	}
+	return ""
+}
+
+// noteBackups follows what a commit did to backups and restores.
+func (w *world) noteBackups(before ferryman.State) {
+	if w.archivist == nil {
+		return
+	}
+	r := w.state.Restore
+	if r.In(ferryman.RestoreActivating) && !before.Restore.In(ferryman.RestoreActivating) {
+		w.acked, w.once, w.gone = nil, nil, nil // the operator has given these writes up
+		if before.Failover != nil {
+			w.struck["restores that ended a failover"]++
+		}
+	}
+	if before.Restore.Open() && !r.Open() {
+		w.struck[fmt.Sprintf("restores %s", r.Phase)]++
+		if r.Bootstrap {
+			w.struck["bootstraps"]++
+		}
+	}
+	for _, st := range w.state.Ledger {
+		created := st.ID > before.LastStep && st.Op == ferryman.OpBackupCreate
+		if created && w.backupTraits.NotDuringUpgrade && w.state.Rollout.Open() {
+			for _, p := range w.state.Rollout.Passages {
+				if p.Part == ferryman.PartDatabase {
+					w.violated("backups", "step %d takes a backup during an upgrade", st.ID)
+				}
+			}
+		}
+	}
+}
+
+// checkBackups checks that superseded data take no writes, and that a running backup changes
+// nothing in what the planner does for the primary or for repair.
+func (w *world) checkBackups() {
+	if w.archivist == nil {
+		return
+	}
+	for _, n := range w.nodes {
+		if !w.state.IsSuperseded(n.id) {
+			continue
+		}
+		n.db.stopped = false // its data are void, so it is not missed
+		if n.alive && n.db.running && n.db.writable {
+			w.violated("I1", "%s accepts writes although a restore has superseded its data", n.name)
+		}
+	}
+	running := func(st ferryman.Step) bool { return st.Open() && st.Op.InBackupLane() }
+	if w.leader == nil || w.view.Raft == nil || w.state.Restore.Open() || !slices.ContainsFunc(w.state.Ledger, running) {
+		return
+	}
+	without := w.state
+	without.Backups, without.Ledger = nil, slices.DeleteFunc(slices.Clone(without.Ledger), running)
+	got, want := urgent(plan.Next(w.state, w.view, w.now)), urgent(plan.Next(without, w.view, w.now))
+	if !reflect.DeepEqual(got, want) {
+		w.violated("backups", "a backup changes the plan from %+v to %+v", want, got)
+	}
+	if w.state.Failover != nil || w.state.Switchover != nil {
+		w.struck["role changes during a backup"]++
+	}
+}
+
+// urgent returns the part of a decision that must never wait for a backup.
+func urgent(d ferryman.Decision) (actions []any) {
+	for _, st := range d.Steps {
+		if st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair {
+			actions = append(actions, st)
+		}
+	}
+	for _, m := range d.Moves {
+		if m.Kind != ferryman.MoveBeginPassage && m.Kind != ferryman.MoveEndPassage {
+			actions = append(actions, m)
+		}
+	}
+	return actions
+}
+
+// healBackups ends the repository's faults. The gate before upgrades goes too, because the version
+// that is running may be too broken to be backed up.
+func (w *world) healBackups() {
+	w.storeDown = time.Time{}
+	if w.doc.Backups != nil {
+		policy := *w.doc.Backups
+		policy.MaxAgeBeforeUpgrade = 0
+		w.doc.Backups = &policy
+		w.publish()
+	}
+}
+
+// rescueRestore does what the manual tells the operator to do if a restore has lost its node.
+func (w *world) rescueRestore() {
+	r, primary := w.state.Restore, w.byID(w.state.Primary.Node)
+	if r == nil || primary == nil {
+		return
+	}
+	asked := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
+		return x.Rule == ferryman.RuleRestore && strings.Contains(x.Reason, "--primary-is-dead")
+	})
+	pinned := w.byID(r.Pinned)
+	switch {
+	case asked && primary.gone:
+		w.ask(ferryman.Request{Kind: ferryman.RequestFailover, By: "a person", Dead: true})
+	case r.In(ferryman.RestorePreparing) && pinned != nil && w.now.Sub(r.Since) > time.Minute:
+		w.ask(ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "a person"})
+	case w.state.IsSuperseded(primary.id) && !r.Open(), primary.gone && !w.copied(primary) && (r.Committed() || !r.Open()):
+		sound := slices.IndexFunc(w.stored, func(b wbackup) bool { return !b.damaged })
+		if sound < 0 {
+			sound, w.stored[0].damaged = 0, false
+		}
+		w.ask(ferryman.Request{
+			Kind: ferryman.RequestRestore, By: "a person", Restore: ferryman.RestoreTarget{Backup: w.stored[sound].ID},
+		})
+	}
+}
+
+// backupsUnsettled says what the backups lack in a cluster that has no faults.
+func (w *world) backupsUnsettled() string {
+	b := w.state.Backups
+	switch {
+	case w.doc.Backups == nil:
+		return ""
+	case w.state.Restore.Open():
+		return "a restore is open"
+	case b == nil || b.Verified == nil || w.catalog().Index(b.Verified.Backup) < 0:
+		return "there is no verified backup"
+	case w.now.Sub(b.Create.Began) > time.Minute || b.FullFrom > 0:
+		return "a backup is overdue"
+	}
+	for n, c := range w.copies {
+		if _, member := w.state.Members[n.id]; member && !c.activated && slices.Contains(b.Leftovers, n.id) {
+			return n.name + " has an abandoned copy"
+		}
+	}
+	return ""
+}
+
+func TestWorldWithBackups(t *testing.T) {
+	t.Parallel()
+	struck := map[string]int{}
+	for i := range 20 {
+		seed := seedOf(firstWithBackups + i)
+		w, err := runWorld(seed, false, "")
+		if err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+		for what, count := range w.struck {
+			struck[what] += count
+		}
+	}
+	for _, what := range []string{
+		"backups", "expired backups", "repository outages", "restores complete", "restores failed", "bootstraps",
+	} {
+		if struck[what] == 0 {
+			t.Errorf("no seed had any %s", what)
+		}
+	}
+}
