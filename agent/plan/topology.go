@@ -76,13 +76,13 @@ func nextTopology(c *facts.Cluster) topologyChange {
 	return ch
 }
 
-func draft(c *facts.Cluster) layout.Draft { return layout.Next(*c.State.Topology, c.Spares()) }
+func draft(c *facts.Cluster) layout.Draft { return layout.Next(*c.State.Topology, c.Spares) }
 
 // createTopology places the services of a new database. It waits for all hosts, because a placement
 // is permanent and the last host may be the one that allows the best.
 func createTopology(c *facts.Cluster, ch *topologyChange) {
 	doc := c.State.Accepted.Document
-	d, missing := layout.Initial(c.Roles, doc.Database.Roles, c.Spares())
+	d, missing := layout.Initial(c.Roles, doc.Database.Roles, c.Spares)
 	ready := 0
 	for _, n := range c.Hosts() {
 		if c.AwaitsFirstReport(n) {
@@ -164,7 +164,7 @@ func PreviewAdoption(r ferryman.Report) (*ferryman.Topology, error) {
 func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 	d := layout.Next(ferryman.Topology{Roles: c.Roles, Created: true, Adopted: true}, nil)
 	var configured []int
-	for _, s := range c.Unplaced() {
+	for _, s := range c.Unplaced {
 		in, name := s.Status.Instance, "service "+s.Slot+" on "+s.Host
 		switch {
 		case !in.Running && !in.Initialised:
@@ -228,7 +228,7 @@ func followAddresses(c *facts.Cluster, ch *topologyChange) {
 			now.Host, now.Zone, now.Address = m.Name, m.Zone, p.Status.Address
 		}
 		if m, member := c.State.Members[p.Node]; !member || m.Lost {
-			for _, s := range c.Unplaced() {
+			for _, s := range c.Unplaced {
 				if s.Role == p.Role && s.Address == p.Address && s.Status.Instance.Initialised {
 					now.Node, now.Slot, now.Host, now.Zone = s.Node, s.Slot, s.Host, s.Zone
 				}
@@ -274,7 +274,7 @@ func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 // withReplacement returns the topology in which a spare has taken over from p, or why none can.
 func withReplacement(c *facts.Cluster, p facts.Placed) (layout.Draft, string) {
 	d := draft(c)
-	d.Spares = slices.DeleteFunc(d.Spares, func(s ferryman.Placement) bool {
+	d.Spares = slices.DeleteFunc(slices.Clone(d.Spares), func(s ferryman.Placement) bool {
 		return p.KeepsAddress() && s.Address != p.Address
 	})
 	switch placed := d.Place(p.Placement); {

@@ -21,14 +21,11 @@ func applyTopology(c *facts.Cluster, p *proposal) {
 	if c.State.Topology == nil {
 		return
 	}
-	stopUnwanted(c, p)
-	restoreParameters(c, p)
-	if len(p.steps) == 0 {
+	if restoreParameters(c, p); len(p.steps) == 0 { // the configuration changes in one place at a time
 		updateOutdated(c, p)
 	}
-	if len(p.steps) == 0 {
-		runGroupStep(c, p)
-	}
+	stopUnwanted(c, p)
+	runGroupStep(c, p)
 }
 
 // stopUnwanted stops the services that are being removed, and those whose node ID was given to
@@ -39,7 +36,7 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 			stopPlaced(c, p, s)
 		}
 	}
-	for _, s := range c.Unplaced() {
+	for _, s := range c.Unplaced {
 		claimed := c.AnyPlaced(func(o facts.Placed) bool { return o.Address == s.Address })
 		switch {
 		case !s.Status.Up() || claimed:

@@ -144,6 +144,12 @@ func (w *world) healRoles() {
 // fixHosts is the operator who does what the waits ask for when the hosts offer the wrong roles: it
 // removes an unused host, so that another is created, or adds one.
 func (w *world) fixHosts() {
+	for _, x := range w.decision.Waits {
+		if strings.Contains(x.Reason, "mgmd.count first") && w.doc.Database.Roles[tierManagement].Count == 1 {
+			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.Count++ })
+			w.publish()
+		}
+	}
 	stuck := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
 		return x.Code == "colocation" || x.Code == "shrink" || strings.Contains(x.Reason, "the hosts must offer") ||
 			strings.Contains(x.Reason, "allowColocation")

@@ -62,7 +62,7 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 		if err := p.print(out); err != nil {
 			return err
 		}
-		r.Decision = p.Decision
+		r.Decision, r.State.Complete = p.Decision, nil // the preview has printed the warnings
 		return render.Plan(out, r, look(out))
 	})
 }

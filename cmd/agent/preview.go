@@ -39,6 +39,7 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 		}
 	}
 	p := preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r)}
+	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
 	if len(old.Envelope) > 0 && len(envelope) == 0 {
 		p.Warnings = append(p.Warnings, "this cluster requires signatures; see `ferryman desired sign`")
 	}
@@ -73,10 +74,14 @@ func effects(before, after ferryman.State) (lines []string) {
 		"the agents will be restarted in turn; the databases keep running")
 	from, to := before.Desired(ferryman.PartDatabase).Target, after.Desired(ferryman.PartDatabase).Target
 	restart := from.Version != to.Version || from.RestartGeneration != to.RestartGeneration
-	add(from.Version != to.Version, "version %s will be installed on every node", to.Version)
-	add(restart, "every database will be restarted in turn, the primary last")
-	add(!restart && !maps.Equal(from.Parameters, to.Parameters),
-		"parameters will be applied node by node, with a restart if the database requires one")
+	if after.Topology != nil {
+		lines = append(lines, roleEffects(before, after)...)
+	} else {
+		add(from.Version != to.Version, "version %s will be installed on every node", to.Version)
+		add(restart, "every database will be restarted in turn, the primary last")
+		add(!restart && !maps.Equal(from.Parameters, to.Parameters),
+			"parameters will be applied node by node, with a restart if the database requires one")
+	}
 	if before.Accepted != nil {
 		was, will := before.Accepted.Document.Nodes, after.Accepted.Document.Nodes
 		add(will > was, "the cluster will grow from %d to %d nodes", was, will)

@@ -16,8 +16,12 @@ const (
 
 var detailHeading = []string{"NODE", "REPLICATION SLOTS", "WAL ARCHIVE", "DISK FREE", "INITDB OPTIONS"}
 
-// details prints a row for each database that reports a Detail.
+// details prints a row for each database that reports a Detail. The services of a topology have a
+// table of their own.
 func (r report) details(p *page) {
+	if r.hasRoles() {
+		return
+	}
 	var rows [][]text
 	for _, m := range r.members() {
 		for _, s := range r.View.Nodes[m.ID].Status.Services {

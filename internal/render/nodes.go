@@ -24,6 +24,10 @@ func (r report) nodes(p *page) {
 		p.printf("no nodes yet")
 		return
 	}
+	if r.hasRoles() {
+		r.roleTables(p)
+		return
+	}
 	var services []ferryman.ServiceStatus
 	var rows [][]text
 	for _, m := range r.members() {
@@ -161,6 +165,8 @@ func (r report) nodeState(m ferryman.Member, v ferryman.NodeView) text {
 func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text {
 	in := s.Instance
 	switch {
+	case s.Spare && !s.Up() && !in.Running:
+		return text{"spare", dim}
 	case in.Work != nil && !in.Healthy:
 		still := ""
 		if !v.Moved.IsZero() && r.Time.Sub(v.Moved) >= 10*time.Second {

@@ -34,7 +34,7 @@ func History(w io.Writer, rep ferryman.Report, o Options) error {
 		for _, part := range ferryman.Parts {
 			for _, c := range one.Parts[part].Carried {
 				p.printf("          updated %s in %s",
-					strings.TrimSpace(r.name(c.Node)+" "+c.Version), took(c.Ended.Sub(c.Began)))
+					strings.TrimSpace(r.placedName(c.Node, c.Service)+" "+c.Version), took(c.Ended.Sub(c.Began)))
 			}
 		}
 	}
@@ -97,6 +97,9 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 	default:
 		p.printf("nothing to do")
 	}
+	for _, warning := range DowngradeWarnings(r.State) {
+		p.line(text{"warning: ", amber}, text{s: warning})
+	}
 	r.now(p)
 	r.waits(p)
 	return p.err
@@ -124,9 +127,11 @@ func (r report) rollout(p *page) {
 	r.oneRollout(p, *r.State.Rollout)
 	for _, id := range slices.Sorted(maps.Keys(r.State.Rollout.Passages)) {
 		one := r.State.Rollout.Passages[id]
-		what := fmt.Sprintf("updating %s (%s) to %s", r.name(id), one.Part, goal(one.Goal))
-		if part := r.State.Rollout.Parts[one.Part]; !part.First && part.From.Target.Version == part.To.Target.Version {
-			what = fmt.Sprintf("restarting %s (%s)", r.name(id), one.Part)
+		placed, _ := r.State.Topology.Find(id, one.Service)
+		part, name := r.State.Rollout.Parts[one.Part], r.placedName(id, one.Service)
+		what := fmt.Sprintf("updating %s (%s) to %s", name, one.Part, goal(one.Goal.For(placed.Role)))
+		if !part.First && goal(part.From.For(placed.Role)) == goal(part.To.For(placed.Role)) {
+			what = fmt.Sprintf("restarting %s (%s)", name, one.Part)
 		}
 		p.line(text{"        ", dim}, text{s: what + ", started " + r.ago(one.Began) + " ago"})
 	}
@@ -175,7 +180,7 @@ func (r report) oneRollout(p *page, one ferryman.Rollout) {
 func (r report) updated(all []ferryman.Carried) string {
 	var names []string
 	for _, c := range all {
-		names = append(names, r.name(c.Node))
+		names = append(names, r.placedName(c.Node, c.Service))
 	}
 	return strings.Join(names, ", ")
 }
@@ -195,6 +200,9 @@ func change(part ferryman.PartProgress) string {
 	}
 	if !maps.Equal(from.Parameters, to.Parameters) {
 		with = append(with, "changed parameters")
+	}
+	if !maps.Equal(from.Versions, to.Versions) {
+		with = append(with, "another version for a role")
 	}
 	if len(with) == 0 {
 		return goal(part.To) + " (unchanged)"

@@ -40,9 +40,13 @@ func describeSettings(n ferryman.NodeSettings) string {
 }
 
 // SettingsWarnings returns the ways in which the accepted node settings do not fit the cluster.
-// They are no reason for a refusal, because a node may join later.
+// They are no reason for a refusal, because a node may join later. For an engine with roles, which
+// has no node settings, it returns the weaknesses of the placement.
 func SettingsWarnings(r ferryman.Report) (warnings []string) {
 	s := r.State
+	if s.Topology != nil {
+		return topologyWarnings(s.Topology)
+	}
 	if s.Accepted == nil || len(s.Accepted.Document.NodeSettings) == 0 {
 		return nil
 	}

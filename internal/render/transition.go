@@ -38,6 +38,7 @@ var transitions = map[ferryman.TransitionKind]string{
 	ferryman.MoveCommitRestore:   "make the restored copy on NODE the cluster's database",
 	ferryman.MoveBackRestore:     "stop waiting for the restored copy on NODE",
 	ferryman.MoveEndRestore:      "finish the restore",
+	ferryman.MoveTopology:        "change the topology",
 	ferryman.MoveDropSchedule:    "skip the scheduled switchover",
 }
 

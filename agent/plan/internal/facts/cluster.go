@@ -37,6 +37,9 @@ type Cluster struct {
 	// them, by role and ID.
 	Roles  []ferryman.RoleTraits
 	Placed []Placed
+	// Unplaced are the other services on hosts that are ready, and Spares those that can be placed.
+	Unplaced []Placed
+	Spares   []ferryman.Placement
 }
 
 // New derives the facts for one planning pass.
@@ -81,6 +84,7 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 	c.Serving = filter(c.Staying, func(n *upgrade.Node) bool {
 		return !n.Member.Witness && len(n.Member.Services) > 0
 	})
+	c.findSpares()
 	return c
 }
 

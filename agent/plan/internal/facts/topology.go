@@ -193,8 +193,11 @@ func (c *Cluster) Hosts() []upgrade.Node {
 	return filter(c.Staying, func(n *upgrade.Node) bool { return len(c.State.Members[n.ID()].Services) > 0 })
 }
 
-// Unplaced returns the services without a placement on the hosts that are ready to run them.
-func (c *Cluster) Unplaced() (all []Placed) {
+// findSpares sets c.Unplaced and c.Spares.
+func (c *Cluster) findSpares() {
+	if !c.HasRoles() {
+		return
+	}
 	for _, n := range c.Hosts() {
 		if n.Suffrage == "" || n.Member.Want != ferryman.WantActive {
 			continue
@@ -204,23 +207,19 @@ func (c *Cluster) Unplaced() (all []Placed) {
 				Role: svc.Tier, Node: n.ID(), Slot: svc.Slot, Host: n.Name(), Zone: n.Member.Zone, Address: svc.Address,
 			}
 			role, known := ferryman.FindRole(c.Roles, svc.Tier)
-			status, observed := c.View.Observed(p)
-			if _, placed := c.State.Topology.Find(p.Node, p.Slot); known && observed && !placed {
-				all = append(all, Placed{Placement: p, Traits: role, Status: status, Observed: true})
+			if _, placed := c.State.Topology.Find(p.Node, p.Slot); placed || !known {
+				continue
+			}
+			s := Placed{Placement: p, Traits: role}
+			if s.Status, s.Observed = c.View.Observed(p); s.Observed {
+				c.Unplaced = append(c.Unplaced, s)
+			}
+			// Data of unknown origin must not join a group.
+			if s.IsStopped() && !(role.Grouped && s.Status.Instance.Initialised) {
+				c.Spares = append(c.Spares, p)
 			}
 		}
 	}
-	return all
-}
-
-// Spares returns the services that can be placed. Data of unknown origin must not join a group.
-func (c *Cluster) Spares() (all []ferryman.Placement) {
-	for _, p := range c.Unplaced() {
-		if p.IsStopped() && !(p.Traits.Grouped && p.Status.Instance.Initialised) {
-			all = append(all, p.Placement)
-		}
-	}
-	return all
 }
 
 // IsVacant reports whether p's service is gone for good: its host is dead or has left, or is

@@ -1,0 +1,317 @@
+package plan_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan"
+	"ferryman/agent/state"
+)
+
+var roleTraits = []ferryman.RoleTraits{
+	{Name: "mgm", FirstID: 49, LastID: 52, Arbitrates: true},
+	{Name: "data", FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 4},
+	{Name: "sql", FirstID: 53, LastID: 99, Clients: true, NoDowngrade: true},
+}
+
+// offering returns a cluster without a database. Each host is described as "ZONE ROLE...".
+func offering(mgm, data, sql int, hosts ...string) *sit {
+	x := calm(len(hosts))
+	x.s.Format, x.s.Initialised, x.s.Primary = state.Format, false, ferryman.Primary{}
+	x.count("mgm", mgm).count("data", data).count("sql", sql)
+	for i, host := range hosts {
+		name, fields := string(id(i+1)), strings.Fields(host)
+		var declared []ferryman.Service
+		var reported []ferryman.ServiceStatus
+		for _, role := range fields[1:] {
+			svc := ferryman.Service{Slot: role, Tier: role, Engine: "demodb", Address: name + ":" + role}
+			declared = append(declared, svc)
+			reported = append(reported, ferryman.ServiceStatus{Service: svc, Traits: ferryman.Traits{
+				Tiers: []string{"mgm", "data", "sql"}, Roles: roleTraits,
+				Ops: []ferryman.Op{ferryman.OpConfigure, ferryman.OpClone, ferryman.OpAddGroup},
+			}})
+		}
+		x.member(name, func(m *ferryman.Member) { m.Zone, m.Services = fields[0], declared })
+		x.view(name, func(v *ferryman.NodeView) { v.Status.Services = reported })
+	}
+	return x
+}
+
+func (x *sit) count(role string, n int) *sit {
+	return x.document(func(d *ferryman.Document) {
+		if d.Database.Roles == nil {
+			d.Database.Roles = map[string]ferryman.RoleSpec{}
+		}
+		d.Database.Roles[role] = ferryman.RoleSpec{Count: n}
+	})
+}
+
+// running returns a healthy database: data nodes 1 to 4 on n1 to n4, management node 49 on n5, SQL
+// node 53 on n6, and spares on n7 and n8.
+func running(t *testing.T) *sit {
+	x := offering(1, 4, 1, "a data", "b data", "a data", "b data", "c mgm", "c sql", "b data", "a data")
+	x.s.Initialised = true
+	x.s.Topology = &ferryman.Topology{Generation: 1, Roles: roleTraits, Replicas: 2, Created: true}
+	for i, nodeID := range []int{1, 2, 3, 4, 49, 53} {
+		m := x.s.Members[id(i+1)]
+		svc := m.Services[0]
+		p := ferryman.Placement{
+			ID: nodeID, Role: svc.Tier, Node: m.ID, Slot: svc.Slot, Host: m.Name, Zone: m.Zone, Address: svc.Address, Since: 1,
+		}
+		if nodeID <= 4 {
+			p.Group = fmt.Sprint(i / 2)
+		}
+		x.s.Topology.Services = append(x.s.Topology.Services, p)
+		x.service(m.Name, func(s *ferryman.ServiceStatus) {
+			s.Selected.Version, s.Launched.Version, s.Unit = "1", "1", ferryman.UnitState{Active: true, StartID: "i1"}
+			s.Instance = ferryman.Instance{Running: true, Initialised: true, Healthy: true, Version: "1", Group: p.Group,
+				Membership: &ferryman.Membership{ID: nodeID, Generation: 1}}
+		})
+	}
+	if got := actions(t, x); got != "" {
+		t.Fatalf("a healthy database gets %s", got)
+	}
+	return x
+}
+
+func (x *sit) membership(name string, change func(*ferryman.Membership)) *sit {
+	return x.instance(name, func(in *ferryman.Instance) { change(in.Membership) })
+}
+
+func (x *sit) connected(ids ...int) *sit {
+	return x.membership("n5", func(m *ferryman.Membership) { m.Connected = ids })
+}
+
+func (x *sit) needsRestart(name string) *sit {
+	return x.membership(name, func(m *ferryman.Membership) { m.Needs = ferryman.NeedsRestart })
+}
+
+// actions returns the steps on services and the changes of the topology or rollout that the planner
+// decides on. The state machine must accept them.
+func actions(t *testing.T, x *sit) string {
+	t.Helper()
+	d := plan.Next(x.s, x.v, t0)
+	if _, _, err := state.Apply(x.s, state.Command{At: t0, Moves: d.Moves, Steps: d.Steps}); err != nil {
+		t.Errorf("the decision is refused: %v", err)
+	}
+	var all []string
+	for _, m := range d.Moves {
+		switch m.Kind {
+		case ferryman.MoveTopology:
+			all = append(all, m.Reason)
+		case ferryman.MoveBeginPassage, ferryman.MovePart:
+			all = append(all, strings.Join(strings.Fields(fmt.Sprintln(m.Kind, m.Node, m.Status)), " "))
+		}
+	}
+	for _, st := range d.Steps {
+		if st.Service != "" {
+			all = append(all, fmt.Sprint(st.Op, " ", st.Node))
+		} else if len(st.Args.Roles) > 0 {
+			all = append(all, fmt.Sprint(st.Op, " ", st.Args.Roles))
+		}
+	}
+	return strings.Join(all, "; ")
+}
+
+func TestPlacement(t *testing.T) {
+	t.Parallel()
+	const any3 = " mgm data sql"
+	for name, tt := range map[string]struct {
+		x          *sit
+		want, wait string
+	}{
+		"the arbitrator gets the host without data": {
+			x: offering(1, 2, 2, "a"+any3, "a data sql", "a data sql"), want: "1@n2/0 2@n3/0 49@n1 53@n1 54@n2",
+		},
+		"groups span zones": {
+			x:    offering(1, 4, 1, "a data", "a data", "b data", "b data", "c mgm sql"),
+			want: "1@n1/0 2@n3/0 3@n2/1 4@n4/1 49@n5 53@n5",
+		},
+		"data avoid the only host that can arbitrate": {
+			x: offering(1, 2, 1, "a mgm data", "b data sql", "b data"), want: "1@n2/0 2@n3/0 49@n1 53@n2",
+		},
+		"two hosts need consent": {x: offering(1, 2, 1, "a"+any3, "b"+any3), wait: "allowColocation"},
+		"two hosts with consent": {
+			x: offering(1, 2, 1, "a"+any3, "b"+any3).document(func(d *ferryman.Document) {
+				d.Database.Roles["mgm"] = ferryman.RoleSpec{Count: 1, AllowColocation: true}
+			}),
+			want: "1@n1/0 2@n2/0 49@n1 53@n2",
+		},
+		"a group needs separate hosts": {x: offering(1, 2, 1, "a data", "b mgm sql"), wait: "1 more data service"},
+		"a host has not joined": {
+			x:    offering(1, 2, 1, "a data", "b data", "c mgm sql").document(func(d *ferryman.Document) { d.Nodes = 4 }),
+			wait: "when all 4 nodes are ready",
+		},
+		"a host has data": {
+			x: offering(1, 2, 1, "a data", "b data", "c mgm sql").
+				instance("n2", func(in *ferryman.Instance) { in.Initialised = true }),
+			wait: "ferryman adopt n2",
+		},
+	} {
+		d := plan.Next(tt.x.s, tt.x.v, t0)
+		var placed []string
+		for _, m := range d.Moves {
+			if m.Kind == ferryman.MoveTopology {
+				for _, p := range m.Topology.Services {
+					placed = append(placed, strings.TrimSuffix(fmt.Sprintf("%d@%s/%s", p.ID, p.Host, p.Group), "/"))
+				}
+			}
+		}
+		if got := strings.Join(placed, " "); got != tt.want || !waitsFor(d, tt.wait) {
+			t.Errorf("%s: placed %q with waits %v, want %q and %q", name, got, d.Waits, tt.want, tt.wait)
+		}
+	}
+}
+
+func waitsFor(d ferryman.Decision, text string) bool {
+	return text == "" || slices.ContainsFunc(d.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, text) })
+}
+
+func TestTopologyDecisions(t *testing.T) {
+	t.Parallel()
+	starting := func(in *ferryman.Instance) { in.Healthy, in.Work = false, &ferryman.Work{What: "is starting"} }
+	damaged := func(in *ferryman.Instance) { in.Initialised, in.Diverged = true, true }
+	unadopted := func(x *sit) { x.s.Topology = nil }
+	sqlUpdated := func(x *sit) {
+		x.upgrade().carrying(ferryman.PartDatabase, "n6").stopped("n6").runs("n6", "2")
+		for range 3 {
+			x.failed(ferryman.OpStart, "n6", func(st *ferryman.Step) { st.Service = "sql" })
+		}
+	}
+	for name, tt := range map[string]struct {
+		change     func(*sit)
+		want, wait string
+	}{
+		"a dead data host is replaced in its zone": {
+			change: func(x *sit) { x.silent("n1", time.Hour).connected(2, 3, 4, 49) },
+			want:   "data node 1 on n1 was replaced by a service on n8",
+		},
+		"a lost agent is not a lost host": {
+			change: func(x *sit) { x.silent("n1", time.Hour).connected(1, 2, 3, 4, 49) }, wait: "still connected",
+		},
+		"unknown is not dead": {change: func(x *sit) { x.silent("n1", time.Hour) }, wait: "no other service can tell"},
+		"the last copy is not replaced": {
+			change: func(x *sit) { x.silent("n1", time.Hour).connected(2, 3, 4, 49).instance("n2", starting) },
+			wait:   "only copy",
+		},
+		"the only management node keeps its address": {
+			change: func(x *sit) { x.silent("n5", time.Hour) }, wait: "must have the address n5:mgm",
+		},
+		"a request names the missing role": {
+			change: func(x *sit) { x.silent("n6", time.Hour) }, want: "request-hosts map[sql:1]",
+		},
+		"damaged files are replaced from the group": {
+			change: func(x *sit) { x.stopped("n1").instance("n1", damaged) }, want: "clone n1",
+		},
+		"the last copy is never replaced by a clone": {
+			change: func(x *sit) { x.stopped("n1").instance("n1", damaged).instance("n2", starting) }, wait: "restore a backup",
+		},
+		"outdated services restart one at a time, data last": {
+			change: func(x *sit) { x.needsRestart("n1").needsRestart("n3").needsRestart("n6") }, want: "stop n6",
+		},
+		"no restart while a node of another group is starting": {
+			change: func(x *sit) { x.needsRestart("n1").instance("n4", starting) }, wait: "data node 4 on n4 is starting",
+		},
+		"no restart while the arbitrator cannot be observed": {
+			change: func(x *sit) { x.needsRestart("n1").silent("n5", time.Second) }, wait: "mgm node 49 on n5 is unreachable",
+		},
+		"a rollout begins with the first role": {change: func(x *sit) { x.upgrade() }, want: "begin-passage n5"},
+		"a role with its own version is left alone": {
+			change: func(x *sit) {
+				x.rollout(func(d *ferryman.Document) {
+					d.Database.Version, d.Database.Roles["mgm"] = "2", ferryman.RoleSpec{Count: 1, Version: ferryman.HostVersion}
+				})
+			},
+			want: "begin-passage n1",
+		},
+		"a rollout is not complete until the configuration is confirmed": {
+			change: func(x *sit) {
+				x.upgrade().carried("n5").membership("n3", func(m *ferryman.Membership) { m.Generation = 0 })
+				for i := 1; i <= 6; i++ {
+					x.runs(string(id(i)), "2")
+				}
+			},
+			wait: "data node 3 on n3 has not confirmed",
+		},
+		"a version that never started is rolled back": {change: sqlUpdated, want: "part reverting"},
+		"a role that cannot be downgraded halts the rollout": {
+			change: func(x *sit) {
+				x.did(ferryman.OpStart, "n6", func(st *ferryman.Step) { st.Service, st.Args.Version, st.Since = "sql", "2", t0 })
+				sqlUpdated(x)
+			},
+			want: "part halted",
+		},
+		"a new group is announced as a whole": {
+			change: func(x *sit) { x.count("data", 6) }, want: "adding data node 5 on n7, data node 6 on n8",
+		},
+		"half a group is not added": {change: func(x *sit) { x.count("data", 8) }, wait: "2 more data services"},
+		"adoption keeps IDs and groups": {
+			change: func(x *sit) { unadopted(x); x.membership("n6", func(m *ferryman.Membership) { m.ID = 200 }) },
+			want: "the existing services were adopted: data node 1 on n1, data node 2 on n2, data node 3 on n3, " +
+				"data node 4 on n4, mgm node 49 on n5, sql node 200 on n6",
+		},
+		"adoption refuses clashing IDs": {
+			change: func(x *sit) { unadopted(x); x.membership("n2", func(m *ferryman.Membership) { m.ID = 1 }) },
+			wait:   "both have node ID 1",
+		},
+		"adoption needs an agent for every node": {
+			change: func(x *sit) { unadopted(x); x.membership("n5", func(m *ferryman.Membership) { m.Configured = []int{1, 50} }) },
+			wait:   "no agent reports node 50",
+		},
+		"adoption never scales": {
+			change: func(x *sit) { unadopted(x); x.count("data", 6) }, wait: "count is 6, but the agents report 4",
+		},
+	} {
+		x := running(t)
+		tt.change(x)
+		if got, d := actions(t, x), plan.Next(x.s, x.v, t0); got != tt.want || !waitsFor(d, tt.wait) {
+			t.Errorf("%s: got %q with waits %v, want %q and %q", name, got, d.Waits, tt.want, tt.wait)
+		}
+	}
+}
+
+// The state machine must protect the data even from a faulty leader.
+func TestTopologyRefusals(t *testing.T) {
+	t.Parallel()
+	move := func(change func([]ferryman.Placement)) func(*sit) state.Command {
+		return func(x *sit) state.Command {
+			next := *x.s.Topology
+			next.Generation, next.Services = 2, slices.Clone(next.Services)
+			change(next.Services)
+			return state.Command{Moves: []ferryman.Transition{{Kind: ferryman.MoveTopology, Topology: &next}}}
+		}
+	}
+	accept := func(format uint32, data ferryman.RoleSpec) func(*sit) state.Command {
+		return func(x *sit) state.Command {
+			d := x.s.Accepted.Document
+			d.Generation, d.Database.Roles["data"], x.s.Format = 2, data, format
+			return state.Command{Accept: &ferryman.Accepted{Document: d, Digest: "d2"}}
+		}
+	}
+	stop := func(node ferryman.NodeID) ferryman.Step {
+		return ferryman.Step{Op: ferryman.OpStop, Node: node, Service: "data", Deadline: 1}
+	}
+	for want, command := range map[string]func(*sit) state.Command{
+		"would lose all of its members": move(func(p []ferryman.Placement) {
+			p[0].Node, p[0].Since, p[1].Node, p[1].Since = "n7", 2, "n8", 2
+		}),
+		"cannot change its role or group": move(func(p []ferryman.Placement) { p[0].Group = "1" }),
+		"has two node IDs":                move(func(p []ferryman.Placement) { p[1].Node = "n1" }),
+		"cannot be removed":               accept(state.Format, ferryman.RoleSpec{Count: 2}),
+		"cannot change from 2 to 4":       accept(state.Format, ferryman.RoleSpec{Count: 8, Replicas: 4}),
+		"not supported by an older agent": accept(ferryman.FormatKeys, ferryman.RoleSpec{Count: 4, Replicas: 2}),
+		"is still stopping data node 1": func(*sit) state.Command {
+			return state.Command{Steps: []ferryman.Step{stop("n1"), stop("n3")}}
+		},
+	} {
+		x := running(t).document(func(d *ferryman.Document) { d.Rollout.MaxUnavailable = 2 })
+		c := command(x)
+		if _, _, err := state.Apply(x.s, c); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want a refusal with %q", err, want)
+		}
+	}
+}
