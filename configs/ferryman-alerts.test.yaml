@@ -345,3 +345,63 @@ tests:
       - {eval_time: 119m, alertname: FerrymanCertificateExpired}
       - {eval_time: 119m, alertname: FerrymanNodeNotReady}
       - {eval_time: 119m, alertname: FerrymanNodeDown}
+
+  # A database with roles.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_group_members_up{cluster="orders", group="0"}', values: '2x5 1x30'}
+      - {series: 'ferryman_group_members{cluster="orders", group="0"}', values: '2x35'}
+    alert_rule_test:
+      - eval_time: 19m
+        alertname: FerrymanNodeGroupDegraded
+      - eval_time: 23m
+        alertname: FerrymanNodeGroupDegraded
+        exp_alerts:
+          - exp_labels: {cluster: orders, group: "0", severity: critical}
+            exp_annotations:
+              summary: "Node group 0 of orders has one member left, whose failure would stop the database."
+              runbook: docs/roles.md#failures
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_database_arbitrator{cluster="orders", node="n1", slot="data"}', values: '49x5 0x10'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: FerrymanNoArbitrator
+      - eval_time: 8m
+        alertname: FerrymanNoArbitrator
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: critical}
+            exp_annotations:
+              summary: "orders has no arbitrator, so the failure of a data node can stop the database."
+              runbook: docs/roles.md#failures
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_role_services_up{cluster="orders", role="sql"}', values: '2x5 1x40'}
+      - {series: 'ferryman_role_services_wanted{cluster="orders", role="sql"}', values: '2x45'}
+    alert_rule_test:
+      - eval_time: 34m
+        alertname: FerrymanRoleShort
+      - eval_time: 38m
+        alertname: FerrymanRoleShort
+        exp_alerts:
+          - exp_labels: {cluster: orders, role: sql, severity: warning}
+            exp_annotations:
+              summary: "orders has fewer sql services up than desired; see `ferryman status`."
+              runbook: docs/roles.md#failures
+
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_database_memory_used_bytes{cluster="orders", node="n1", slot="data"}', values: '80x5 90x20'}
+      - {series: 'ferryman_database_memory_size_bytes{cluster="orders", node="n1", slot="data"}', values: '100x25'}
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: FerrymanDataMemoryLow
+      - eval_time: 18m
+        alertname: FerrymanDataMemoryLow
+        exp_alerts:
+          - exp_labels: {cluster: orders, node: n1, severity: warning}
+            exp_annotations:
+              summary: "A data node on n1 in orders has used over 85% of its data memory; writes fail when it is full."
+              runbook: docs/roles.md#scaling

@@ -168,3 +168,35 @@ groups:
         annotations:
           summary: The primary of {{ $labels.cluster }} cannot archive its WAL, which is filling its disk.
           runbook: docs/backups.md#messages
+
+      - alert: FerrymanNodeGroupDegraded
+        expr: max by (cluster, group) (ferryman_group_members_up) == 1 and max by (cluster, group) (ferryman_group_members) > 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node group {{ $labels.group }} of {{ $labels.cluster }} has one member left, whose failure would stop the database."
+          runbook: docs/roles.md#failures
+
+      - alert: FerrymanNoArbitrator
+        expr: min by (cluster) (ferryman_database_arbitrator) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.cluster }} has no arbitrator, so the failure of a data node can stop the database."
+          runbook: docs/roles.md#failures
+
+      - alert: FerrymanRoleShort
+        expr: max by (cluster, role) (ferryman_role_services_up) < max by (cluster, role) (ferryman_role_services_wanted)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} has fewer {{ $labels.role }} services up than desired; see `ferryman status`."
+          runbook: docs/roles.md#failures
+
+      - alert: FerrymanDataMemoryLow
+        expr: max by (cluster, node) (ferryman_database_memory_used_bytes / ferryman_database_memory_size_bytes) > 0.85
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A data node on {{ $labels.node }} in {{ $labels.cluster }} has used over 85% of its data memory; writes fail when it is full."
+          runbook: docs/roles.md#scaling

@@ -110,18 +110,24 @@
 //     History, preflight returns a blocker, and fence fails after making the marker durable. The
 //     position is known again after the next start.
 //
-// # Engines with node groups
+// # Engines with roles
 //
-// MySQL NDB Cluster maps onto the same contract. Each process on a node (management, data, SQL) is
-// a Service with its own name and Engine, and Tiers is [mgmd ndbd sql], the order of a rollout.
-// Primaries is 0 and the Ops are checkpoint, drain, verify{version} and preflight, so the rules for
-// a primary do not apply.
+// An engine such as MySQL NDB Cluster has no primary, and several kinds of service. It lists them
+// in Traits.Roles and, in the same order, in Traits.Tiers. The planner assigns node IDs and groups,
+// and passes them in ClusterInfo.Topology before each step. These rules apply:
 //
-// Status queries the management server. Instance.Group is the node group, and MaxDownPerGroup is 1.
-// Instance.Blockers reports cluster-wide conditions such as "data node 3 is not STARTED", "no
-// arbitrator is connected" or "a backup is running". The agent reads them again just before each
-// stop, because the management server does not serialize stops. Only one data node may be down at a
-// time, so a data node also reports a blocker while any other, in any group, is not STARTED. A data
-// node is stopped with the protocol's `stop v2`, from the unit's ExecStop or from drain, never with
-// a signal.
+//   - Command fails for a service without a node ID. Once Topology.Created is set, an empty member
+//     of an existing group must not start unless another member has the data.
+//   - A process that is starting is Running, has a Version, and reports its progress as Work, so
+//     that services can start together. A member of a group counts as serving in any other state.
+//   - Instance.Membership compares the process with the topology and with the parameters of the
+//     last configure. The planner reloads or restarts it until nothing differs.
+//   - configure receives the parameters of all roles, and needs a restart only if this process
+//     does. The first role distributes the configuration.
+//   - Instance.Blockers reports cluster-wide conditions such as a missing arbitrator. The agent
+//     reads them again just before each stop. See also [Stopper].
+//   - A stopped member whose files are unusable is Diverged. clone, without a source, preserves the
+//     files, so that the next start copies the data from the group.
+//   - add-group and redistribute run on any service that lists them, and resume earlier attempts.
+//   - Before adoption, an existing service reports its Membership.ID, Group and Adoption.
 package dbhooks

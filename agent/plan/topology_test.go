@@ -259,8 +259,11 @@ func TestTopologyDecisions(t *testing.T) {
 			wait:   "both have node ID 1",
 		},
 		"adoption needs an agent for every node": {
-			change: func(x *sit) { unadopted(x); x.membership("n5", func(m *ferryman.Membership) { m.Configured = []int{1, 50} }) },
-			wait:   "no agent reports node 50",
+			change: func(x *sit) {
+				unadopted(x)
+				x.membership("n5", func(m *ferryman.Membership) { m.Configured = []int{1, 50} })
+			},
+			wait: "no agent reports node 50",
 		},
 		"adoption never scales": {
 			change: func(x *sit) { unadopted(x); x.count("data", 6) }, wait: "count is 6, but the agents report 4",

@@ -117,6 +117,10 @@ func (p *page) own(f Facts, self Self) {
 // services adds the metrics of the local databases.
 func (p *page) services(s ferryman.NodeStatus, node string) {
 	for _, svc := range s.Services {
+		if svc.Spare && !svc.Up() {
+			continue
+		}
+		p.placed(svc, node)
 		in, slot := svc.Instance, svc.Slot
 		ok, _ := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}.Healthy()
 		p.of(node, "database_healthy", "Whether the database is running and passes its local health check.",
@@ -146,6 +150,7 @@ func (p *page) led(r ferryman.Report) {
 	p.rollout(r.State)
 	p.backups(r)
 	p.nodes(r)
+	p.topology(r)
 	counts := map[ferryman.Wait]int{}
 	for _, w := range r.Decision.Waits {
 		counts[ferryman.Wait{Rule: w.Rule, Code: w.Code}]++
