@@ -128,7 +128,7 @@ func (s State) BackupPolicy() *BackupPolicy {
 
 // WritesBackups reports whether the cluster may write to its repository.
 func (s State) WritesBackups() bool {
-	return s.Accepted != nil && s.Accepted.Document.Backups != nil
+	return s.Accepted != nil && s.Accepted.Document.Backups != nil && s.Standby == nil
 }
 
 // NextAfter returns the first scheduled time after t for an interval. The times are fixed, so that

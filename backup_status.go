@@ -35,7 +35,7 @@ const minBackupGrace = 10 * time.Minute
 // BackupStatus returns the summary of the cluster's backups, or nil if none are configured.
 func (r Report) BackupStatus() *BackupStatus {
 	policy, b := r.State.BackupPolicy(), r.State.Backups
-	if policy == nil || b == nil {
+	if policy == nil || b == nil || r.State.Standby != nil {
 		return nil
 	}
 	out := &BackupStatus{

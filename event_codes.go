@@ -135,6 +135,12 @@ const (
 	EventRestoreCommitted EventCode = "restore-committed"
 	// A restore completed or, if marked bad, failed or was cancelled.
 	EventRestoreFinished EventCode = "restore-finished"
+	// The first node of a new standby cluster follows its source.
+	EventStandbyStarted EventCode = "standby-started"
+	// The cluster stopped its primary and became a standby. The text has its final position.
+	EventClusterDemoted EventCode = "cluster-demoted"
+	// A standby cluster was promoted; if marked bad, with possible data loss.
+	EventClusterPromoted EventCode = "cluster-promoted"
 	// A step failed, timed out or was cancelled.
 	EventStepFailed EventCode = "step-failed"
 	// A hook failed.

@@ -50,6 +50,9 @@ type State struct {
 	// FormatControls.
 	Topology *Topology `json:"topology,omitempty"`
 
+	// Standby is set while the cluster is a standby of another one. It requires FormatControls.
+	Standby *StandbyState `json:"standby,omitempty"`
+
 	Rollout *Rollout `json:"rollout,omitempty"`
 	// Past are the most recent finished rollouts, oldest first.
 	Past []Rollout `json:"history,omitempty"`

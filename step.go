@@ -104,6 +104,9 @@ type Args struct {
 	// Force makes a clone preserve and replace the local data even if they look usable. It
 	// requires FormatControls.
 	Force bool `json:"force,omitempty"`
+	// Standby makes a clone, follow or preflight concern the source of a standby cluster; see
+	// dbhooks.StandbySource. It requires FormatControls.
+	Standby bool `json:"standby,omitempty"`
 	// Upkeep is the task of an upkeep step.
 	Upkeep *Upkeep `json:"upkeep,omitempty"`
 	// Backup holds the arguments of a backup or restore step.

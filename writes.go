@@ -75,6 +75,9 @@ func (r Report) observeWrites() Writes {
 			return w
 		}
 	}
+	if s.Standby != nil {
+		return writesUnavailable(CodeStandby, "this is a standby cluster")
+	}
 	if s.Primary.Epoch == 0 {
 		return writesUnavailable("no-primary", "no node accepts writes yet")
 	}

@@ -36,6 +36,8 @@ type ClusterInfo struct {
 	ID       int                `json:"id,omitempty"`
 	// Backups is the repository to which the cluster writes, or nil.
 	Backups *Repository `json:"backups,omitempty"`
+	// Standby is set while the cluster is a standby of another one.
+	Standby *StandbySource `json:"standby,omitempty"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
 }

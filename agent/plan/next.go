@@ -58,6 +58,7 @@ var (
 	normalRules = []rule{
 		{ferryman.RuleResume, expireHolds},
 		{ferryman.RuleRestore, runRestore},
+		{ferryman.RuleStandby, runStandby},
 		{ferryman.RulePrimary, claimPrimary},
 		{ferryman.RulePrimary, managePrimary},
 		{ferryman.RuleResume, superviseSteps},
@@ -97,6 +98,8 @@ func rulesFor(c *facts.Cluster) []rule {
 		return pausedRules
 	case c.State.Frozen != nil:
 		return frozenRules
+	case isDemoting(c):
+		return demotionRules
 	}
 	return normalRules
 }

@@ -9,7 +9,7 @@ import (
 // primary.
 func managePrimary(c *facts.Cluster, p *proposal) {
 	switch {
-	case !c.SinglePrimary:
+	case !c.SinglePrimary || c.State.Standby != nil:
 		return
 	case c.State.Primary.Epoch == 0:
 		reportDiscardedWrites(c, p)

@@ -79,6 +79,8 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 		p.add(w)
 	}
 	switch {
+	case next.Done && c.State.Standby != nil:
+		followSource(c, p, n, svc)
 	case next.Done && svc.Traits.Primaries == 1 && c.State.Primary.Epoch == 0:
 		createDatabase(c, p, n, svc)
 	case next.Done:
@@ -105,7 +107,7 @@ func whyNotRepairable(
 	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.Instance.Initialised &&
 		len(c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpInitialise, 0)) == 0
 	switch {
-	case foreign && !svc.Up():
+	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):
 		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create, and the "+
 			"agent does not start a database before it is adopted; start it the way it was started before "+
 			"(or set database.config_file and restart the agent), then run `ferryman adopt %[1]s`", n.Name())

@@ -24,7 +24,7 @@ func (o *outageTracker) observe(s ferryman.State, v ferryman.View, now time.Time
 	switch {
 	case w.Status == ferryman.WritesAvailable:
 		o.sawWrites = true
-	case o.last.Code == "no-primary" && s.Primary.Epoch > 0:
+	case (o.last.Code == "no-primary" || o.last.Code == ferryman.CodeStandby) && s.Primary.Epoch > 0:
 		w.Since = now // the bootstrap does not count as an outage
 	case w.Status == o.last.Status:
 		w.Since, w.OrEarlier = o.last.Since, o.last.OrEarlier
@@ -46,7 +46,7 @@ func (o *outageTracker) change(s ferryman.State, v ferryman.View, now time.Time)
 	}
 	_, deployed := s.Complete[ferryman.PartDatabase]
 	switch {
-	case s.Format < ferryman.FormatControls || !deployed || w.Status == recorded:
+	case s.Format < ferryman.FormatControls || !deployed || s.Standby != nil || w.Status == recorded:
 		return nil
 	case w.Status == ferryman.WritesUnknown && recorded == ferryman.WritesUnavailable:
 		return nil // losing sight of an outage does not end it

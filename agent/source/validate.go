@@ -63,6 +63,7 @@ func check(d ferryman.Document) []Problem {
 	c.policy(d.Rollout)
 	c.nodeSettings(d)
 	c.backups(d)
+	c.standby(d)
 	return c.problems
 }
 

@@ -146,6 +146,7 @@ func clone(s ferryman.State) ferryman.State {
 	s.Events = slices.Clone(s.Events)
 	s.Past = slices.Clone(s.Past)
 	s.Backups, s.Restore = cloned(s.Backups), cloned(s.Restore)
+	s.Standby = cloned(s.Standby)
 	if s.Rollout != nil {
 		r := *s.Rollout
 		r.Parts = maps.Clone(r.Parts)

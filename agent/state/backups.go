@@ -147,7 +147,7 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	}
 	switch st.Op {
 	case ferryman.OpBackupPrepare:
-		b.PreparedEpoch = st.Args.Epoch
+		b.PreparedEpoch, b.TakeOver = st.Args.Epoch, false
 		if b.Prepare.Error != "" { // the repository is back
 			b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0
 		}

@@ -53,6 +53,9 @@ func (a *applier) accept(n ferryman.Accepted) error {
 	}
 	n.At = a.at
 	a.s.Accepted, a.s.Refused = &n, nil
+	if err := a.acceptStandby(); err != nil {
+		return err
+	}
 	if err := a.acceptBackups(old); err != nil {
 		return err
 	}

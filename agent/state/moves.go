@@ -60,6 +60,8 @@ func (a *applier) move(t ferryman.Transition) error {
 		return a.restoreMove(t)
 	case ferryman.MoveTopology:
 		return a.topology(t)
+	case ferryman.MoveDemoteCluster, ferryman.MoveStandbySeeded, ferryman.MovePromoteCluster:
+		return a.standbyMove(t)
 	case ferryman.MoveKeys:
 		return a.keys()
 	case ferryman.MoveRaiseFormat:
@@ -192,6 +194,8 @@ func (a *applier) primary(t ferryman.Transition) error {
 		return refuse("the current epoch is %d, so the new primary must have epoch %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
 	}
 	switch {
+	case a.s.Standby != nil:
+		return refuse("a standby cluster has no primary")
 	case p.Epoch == 0 && !a.s.Initialised:
 		return refuse("the database is not initialised")
 	case p.Epoch == 0:

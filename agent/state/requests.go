@@ -59,6 +59,9 @@ func (a *applier) requested(r ferryman.Request) error {
 	if err := a.s.Takes(r); err != nil {
 		return err
 	}
+	if err := a.checkStandbyRequest(r); err != nil {
+		return err
+	}
 	switch r.Kind {
 	case ferryman.RequestPause:
 		a.s.Paused = a.hold(r)

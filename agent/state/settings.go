@@ -39,6 +39,8 @@ func newerKey(d ferryman.Document) string {
 	switch {
 	case len(d.NodeSettings) > 0:
 		return "nodeSettings"
+	case d.Standby != nil:
+		return "standby"
 	case d.Backups != nil:
 		return "backups"
 	case d.Database.Failover.ZeroLag:

@@ -83,6 +83,9 @@ func (a *applier) syncReplicasDuring(st ferryman.Step) int {
 
 // allowed enforces the safety rules of each operation.
 func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
+	if handled, err := a.checkStandbyStep(st); handled {
+		return err
+	}
 	sw, primary := a.s.Switchover, a.s.Primary
 	switch st.Op {
 	case ferryman.OpInitialise:

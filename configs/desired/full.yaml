@@ -201,3 +201,19 @@ backups:
     #time: 2027-01-15T09:30:00Z
     # Restores the backup with this ID, without replaying later changes.
     #backup: 20270110-020000F
+
+# Makes the cluster a read-only copy of another one, the source, until it is promoted. With a
+# backups block, the nodes also read the source's backups and WAL from backups.repository.
+# PostgreSQL only.
+#standby:
+  # Addresses of the source's databases, to stream from whichever is its primary.
+  #sources: ["db1.east.example.com:5432", "db2.east.example.com:5432"]
+  # Confirms that a cluster that has a primary is to stop accepting writes.
+  #demote: true
+  # Makes the cluster writable and the owner of the backup repository. Set one of the two
+  # keys. No effect once the cluster has a primary.
+  #promote:
+    # The position that `ferryman status` shows on the demoted source. Nothing is lost.
+    #at: 7454162313478290211/2/5f0c1a9e@0/5000148
+    # Promotes without the source, giving up its writes that have not arrived.
+    #acceptDataLoss: true

@@ -88,11 +88,12 @@ func (p *Publisher) Publish(ctx context.Context) {
 			repository := dbhooks.NewRepository(policy.Repository, s.Cluster, p.SecretsDir)
 			info.Backups = &repository
 		}
+		info.Standby = standbySource(s, p.SecretsDir)
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays
 			info.Topology, info.ID = previous.Topology, previous.ID
-			info.Backups = previous.Backups
+			info.Backups, info.Standby = previous.Backups, previous.Standby
 		}
 		err = errors.Join(err, p.write(ctx, db, info))
 	}
@@ -156,4 +157,17 @@ func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.C
 		info.Histories = slices.Compact(slices.DeleteFunc(all, func(h string) bool { return h == "" }))
 	}
 	return info
+}
+
+// standbySource returns what a standby cluster follows, or nil if this is none.
+func standbySource(s ferryman.State, secretsDir string) *dbhooks.StandbySource {
+	if s.Standby == nil {
+		return nil
+	}
+	source := &dbhooks.StandbySource{Addresses: s.StandbyPolicy().Sources}
+	if policy := s.BackupPolicy(); policy != nil {
+		repository := dbhooks.NewRepository(policy.Repository, s.Cluster, secretsDir)
+		source.Repository = &repository
+	}
+	return source
 }

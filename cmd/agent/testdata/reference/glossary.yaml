@@ -67,6 +67,10 @@ waits:
   schedule: A scheduled switchover is due but cannot begin yet.
   shrink: The cluster has too many nodes, but none can be removed now.
   source: The desired state cannot be fetched. The accepted one stays active.
+  standby-demoted: The cluster was demoted. The message has the position at which to promote the other cluster.
+  standby-demotion: The cluster is being demoted to a standby.
+  standby-promotion: The promotion of a standby cluster is waiting; the message says for what.
+  standby-seeding: A node of a standby cluster is waiting for its copy of the source's database.
   step: A step is running.
   step-refused: An agent refused a step.
   stray-primary: A node other than the primary accepts writes and is being fenced.
@@ -104,6 +108,7 @@ writes:
   primary-down: The primary's database is down.
   read-only: The primary is read-only.
   rejected: The primary rejects writes with an error.
+  standby: The cluster is a standby of another one.
   starting: The primary is loading or recovering its data.
   switchover: A switchover is in progress.
   sync-replicas: Too few synchronous replicas are streaming, or the agent of a required one is unreachable.
@@ -132,6 +137,7 @@ events:
   restart: A `ferryman restart NODE` finished or failed.
   rollout: A rollout began, changed status or finished.
   schedule: A switchover was scheduled, or a scheduled one was skipped.
+  standby: A standby cluster began to follow its source, or the cluster was demoted or promoted.
   step: A step failed or was cancelled.
   switchover: A switchover began, finished or was aborted.
   writes: A write outage began or ended.
@@ -216,6 +222,7 @@ arguments:
   alone: For `preflight`, the primary has failed, so the instance need not be streaming.
   engine: Engine name of the target release.
   epoch: Epoch of the primary. Refuse an epoch older than the latest one seen.
+  standby: Reserved for standby clusters, which exec engines do not support.
   force: For `clone`, preserve and replace the local data even if they look usable.
   from: Address of the instance to replicate or clone from.
   history: History to which `position` refers.

@@ -1,0 +1,245 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// A standby cluster has no primary, and each of its nodes follows the source cluster by itself. It
+// therefore needs no failover. See docs/decisions/0022-standby-cluster.md.
+
+// promotionCheckValid is how long a passed check allows a promotion.
+const promotionCheckValid = 30 * time.Second
+
+// demotionRules replace all others while the primary is being fenced, because those would make it
+// writable again. They resume if it becomes unreachable first, or if the desired state changes.
+var demotionRules = []rule{
+	{ferryman.RuleStandby, demoteCluster},
+	{ferryman.RuleResume, superviseSteps},
+}
+
+// isDemoting reports whether the demotion of the cluster can proceed.
+func isDemoting(c *facts.Cluster) bool {
+	if !c.State.WantsDemotion() || c.RoleChange() != "" || c.State.Restore.Open() {
+		return false
+	}
+	if _, fenced := c.State.DemotionProof(c.Now); fenced {
+		return true
+	}
+	// A primary that has restarted may be behind a replica, so it is compared and reopened first.
+	in := c.PrimaryService().Instance
+	fencing := c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, ferryman.OpFence, 0)
+	begun := c.Steps.IsRunning(ferryman.OpFence) || in.Fenced && fencing != nil && fencing.Rule == ferryman.RuleStandby
+	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) && (in.Writable || begun)
+}
+
+func demoteCluster(c *facts.Cluster, p *proposal) {
+	primary := c.State.Primary
+	if _, fenced := c.State.DemotionProof(c.Now); fenced {
+		p.move(ferryman.Transition{Kind: ferryman.MoveDemoteCluster, Node: primary.Node})
+		return
+	}
+	p.wait("standby-demotion", primary.Node, "the cluster is being demoted to a standby; stopping the primary %s",
+		c.PrimaryName())
+	p.attempt(c, ferryman.Step{
+		Op: ferryman.OpFence, Node: primary.Node, Service: primary.Slot, Args: ferryman.Args{Epoch: primary.Epoch},
+	}, 0)
+}
+
+// standbyNode is a node of a standby cluster and its database.
+type standbyNode struct {
+	upgrade.Node
+	svc ferryman.ServiceStatus
+}
+
+// standbyNodes returns the reachable nodes that follow the source and whose data are usable.
+func standbyNodes(c *facts.Cluster) (nodes []standbyNode) {
+	for _, n := range c.Serving {
+		for _, svc := range n.View.Status.Services {
+			in := svc.Instance
+			follows := in.Running && in.Initialised && in.Epoch == c.State.Standby.Epoch
+			if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, n, in) {
+				nodes = append(nodes, standbyNode{n, svc})
+			}
+		}
+	}
+	return nodes
+}
+
+// needsNewCopy reports whether a standby's data cannot follow the source. Only a server that was
+// promoted by hand is fenced in the standby's own epoch.
+func needsNewCopy(c *facts.Cluster, n upgrade.Node, in ferryman.Instance) bool {
+	return c.State.IsSuperseded(n.ID()) || in.Epoch == c.State.Standby.Epoch && (in.Diverged || in.Fenced)
+}
+
+// runStandby keeps a standby cluster read-only, and promotes it when the desired state says so.
+func runStandby(c *facts.Cluster, p *proposal) {
+	if c.State.Standby == nil {
+		if c.State.WantsDemotion() {
+			p.wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary is "+
+				"running and no switchover, failover, restore or node update involves it")
+		}
+		return
+	}
+	fencePromotedStandbys(c, p)
+	nodes := standbyNodes(c)
+	switch final := c.State.Standby.Final; {
+	case !c.State.Initialised && len(nodes) > 0:
+		doc, svc := c.State.Accepted.Document, nodes[0].svc
+		release := doc.Releases[ferryman.ReleaseKey(c.Engine, svc.Selected.Version)]
+		p.move(ferryman.Transition{Kind: ferryman.MoveStandbySeeded, Node: nodes[0].ID(),
+			Goal: ferryman.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release}})
+	case !c.State.Initialised:
+		p.wait("standby-seeding", "", "this standby cluster is waiting for its first copy of the source's database")
+	case c.State.StandbyPolicy().Promote != nil:
+		promoteCluster(c, p, nodes)
+	case final != nil && !slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.Instance.Position > final.Position }):
+		p.wait("standby-demoted", "", "this cluster was demoted; to promote the other one without data loss, "+
+			"set standby.promote.at to %s in its desired state", final.Token())
+	}
+}
+
+// fencePromotedStandbys stops members that were promoted by hand. A database that has never been a
+// member is left alone.
+func fencePromotedStandbys(c *facts.Cluster, p *proposal) {
+	for _, n := range c.Nodes {
+		for _, svc := range n.View.Status.Services {
+			// A report from the former primary can be older than its fence.
+			if in := svc.Instance; n.View.Reachable && in.Writable && in.Epoch == c.State.Standby.Epoch {
+				p.wait("stray-primary", n.ID(), "%s is accepting writes in a standby cluster; fencing it", n.Name())
+				p.attempt(c, ferryman.Step{
+					Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot, Args: ferryman.Args{Epoch: in.Epoch},
+				}, 0)
+			}
+		}
+	}
+}
+
+// promoteCluster checks the most advanced node, and then makes it the primary.
+func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
+	final, planned := ferryman.ParsePlaceToken(c.State.StandbyPolicy().Promote.At)
+	best, w := promotionCandidate(c, nodes, planned)
+	if w != nil {
+		p.add(w)
+		return
+	}
+	waiting := func(format string, args ...any) {
+		p.wait("standby-promotion", best.ID(), "the promotion of %s is waiting: "+format,
+			append([]any{best.Name()}, args...)...)
+	}
+	in, check := best.svc.Instance, c.State.PromotionCheck(best.ID())
+	switch checked := check != nil && check.Outcome.Done(); {
+	case planned && in.Position < final.Position:
+		waiting("it is at %s and must reach %s", ferryman.Place{History: in.History, Position: in.Position}, final)
+	case planned && in.Position > final.Position:
+		waiting("it is at %s, beyond standby.promote.at, so the source has accepted writes since that position "+
+			"was shown; demote the source and use its new position", ferryman.Place{History: in.History, Position: in.Position})
+	case checked && len(check.Outcome.Result.Blockers) == 0 && c.Now.Sub(check.Outcome.Ended) < promotionCheckValid:
+		p.move(ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot})
+	default:
+		since := c.State.Standby.FirstStep
+		if checked && len(check.Outcome.Result.Blockers) > 0 {
+			waiting("%s", check.Outcome.Result.Blockers[0])
+			checks := len(c.Steps.Attempts(best.ID(), best.svc.Slot, ferryman.OpPreflight, since))
+			if c.Now.Sub(check.Outcome.Ended) < facts.Backoff(1+checks/4) {
+				return
+			}
+		}
+		p.attempt(c, ferryman.Step{Op: ferryman.OpPreflight, Node: best.ID(), Service: best.svc.Slot, Args: ferryman.Args{
+			Standby: true, Epoch: c.State.Standby.Epoch + 1, History: final.History, Position: final.Position,
+		}}, since)
+	}
+}
+
+// promotionCandidate returns the most advanced node that may be promoted. Without a final position,
+// any node that has not reported yet could be that one.
+func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (standbyNode, *ferryman.Wait) {
+	for _, n := range c.Serving {
+		if !planned && !n.View.Known && c.Elapsed(c.View.Since) < facts.ReportGrace {
+			return standbyNode{}, wait("standby-promotion", n.ID(), "the promotion is waiting for %s to report", n.Name())
+		}
+	}
+	nodes = slices.DeleteFunc(nodes, func(n standbyNode) bool {
+		return !n.Settings.Promotable() || n.Member.Want != ferryman.WantActive || c.IsUpdating(n.ID()) ||
+			n.svc.Instance.History == "" || n.svc.Instance.Refuses != ""
+	})
+	if len(nodes) == 0 {
+		return standbyNode{}, wait("standby-promotion", "", "the promotion is waiting for a node that may be "+
+			"promoted and has replayed what it has received")
+	}
+	return slices.MaxFunc(nodes, func(a, b standbyNode) int {
+		return cmp.Or(cmp.Compare(a.svc.Instance.Position, b.svc.Instance.Position),
+			cmp.Compare(a.Settings.FailoverPriority, b.Settings.FailoverPriority))
+	}), nil
+}
+
+// followSource is the repair of a running database in a standby cluster.
+func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+	in, epoch := svc.Instance, c.State.Standby.Epoch
+	st := ferryman.Step{Op: ferryman.OpFollow, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, svc.Selected)}
+	st.Args.Standby, st.Args.Epoch = true, epoch
+	switch {
+	case in.Initialised && in.Epoch == 0:
+		if w := whyNotAdoptedAsStandby(c, n, in, p.steps); w != nil {
+			p.add(w)
+			return
+		}
+	case in.Writable && in.Epoch == epoch: // runStandby fences it
+		return
+	case !in.Initialised || needsNewCopy(c, n, in):
+		st.Op, st.Args.Force = ferryman.OpClone, in.Initialised
+		if st.Args.Force && len(in.SetAside) >= maxClones {
+			p.wait("repair-exhausted", n.ID(), "%s needs a new copy of the source's database (%s), but already has "+
+				"%d preserved data directories; remove them with `ferryman set-aside`", n.Name(), in.Reason, len(in.SetAside))
+			return
+		}
+		// Several base backups at once would burden the source and the link between the sites.
+		if other := busyWith(c, ferryman.OpClone, p.steps); other != "" && other != n.ID() {
+			p.wait("standby-seeding", n.ID(), "%s will copy the source's database after %s", n.Name(), c.Name(other))
+			return
+		}
+	case in.Epoch == epoch:
+		return
+	}
+	p.attempt(c, st, c.State.Standby.FirstStep)
+}
+
+// whyNotAdoptedAsStandby returns why an existing database cannot join the standby cluster now, or
+// nil. Joining restarts it, so one node goes at a time.
+func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in ferryman.Instance, proposed []ferryman.Step) *ferryman.Wait {
+	restarting := slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
+		return other.View.Reachable && slices.ContainsFunc(other.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+			return s.Instance.Epoch == c.State.Standby.Epoch && !s.Instance.Running
+		})
+	})
+	switch other := busyWith(c, ferryman.OpFollow, proposed); {
+	case in.Writable:
+		return wait("foreign-data", n.ID(), "%s has a database that accepts writes, so it cannot join a standby "+
+			"cluster; stop it and move its data directory away", n.Name())
+	case in.Adoption == nil:
+		return wait("foreign-data", n.ID(), "%s has a database that has not been inspected yet", n.Name())
+	case len(in.Adoption.Wrong) > 0:
+		return wait("foreign-data", n.ID(), "the database on %s cannot join the standby cluster: %s", n.Name(), in.Adoption.Wrong[0])
+	case restarting || other != "" && other != n.ID():
+		return wait("standby-seeding", n.ID(), "the database on %s will join the standby cluster after another node", n.Name())
+	}
+	return nil
+}
+
+// busyWith returns a reachable node on which op is running or has been proposed, or "".
+func busyWith(c *facts.Cluster, op ferryman.Op, proposed []ferryman.Step) ferryman.NodeID {
+	for st := range c.Steps.Open() {
+		if st.Op == op && c.View.Nodes[st.Node].Reachable {
+			return st.Node
+		}
+	}
+	if i := slices.IndexFunc(proposed, func(st ferryman.Step) bool { return st.Op == op }); i >= 0 {
+		return proposed[i].Node
+	}
+	return ""
+}

@@ -1,0 +1,97 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func (x *sit) standbyBlock(policy ferryman.StandbyPolicy) *sit {
+	x.s.Format = ferryman.FormatControls
+	x.s.Accepted.Document.Standby = &policy
+	return x
+}
+
+// standbyCluster returns three nodes that follow a source in epoch 3, at position 70 (0/46).
+func standbyCluster(promotion *ferryman.StandbyPromotion) *sit {
+	x := calm(3).standbyBlock(ferryman.StandbyPolicy{Promote: promotion})
+	x.s.Primary, x.s.Standby = ferryman.Primary{}, &ferryman.StandbyState{Epoch: 3, FirstStep: 101}
+	return x.instance("n1", func(in *ferryman.Instance) { in.Role, in.Writable = ferryman.RoleReplica, false })
+}
+
+func TestStandbyCluster(t *testing.T) {
+	t.Parallel()
+	empty := func(in *ferryman.Instance) { *in = ferryman.Instance{Running: true} }
+	foreign := func(writable bool, wrong ...string) func(*ferryman.Instance) {
+		return func(in *ferryman.Instance) {
+			in.Epoch, in.Writable, in.Adoption = 0, writable, &ferryman.Adoption{Wrong: wrong}
+		}
+	}
+	diverged := func(preserved int) func(*ferryman.Instance) {
+		return func(in *ferryman.Instance) { in.Diverged, in.SetAside = true, make([]ferryman.Aside, preserved) }
+	}
+	unseeded := standbyCluster(nil)
+	unseeded.s.Initialised = false
+	try(t, []row{
+		{"nothing to do", standbyCluster(nil), "", ""},
+		{"the first copy is recorded", unseeded, "standby-seeded n1 1", ""},
+		{"one copy at a time", standbyCluster(nil).instance("n2", empty).instance("n3", empty),
+			"clone n2 epoch 3", "standby-seeding"},
+		{"a former primary follows", standbyCluster(nil).instance("n1", func(in *ferryman.Instance) { in.Epoch, in.Fenced = 2, true }),
+			"follow n1 epoch 3", ""},
+		{"diverged data are replaced", standbyCluster(nil).instance("n2", diverged(0)), "clone n2 epoch 3 force", ""},
+		{"but not forever", standbyCluster(nil).instance("n2", diverged(3)), "", "repair-exhausted"},
+		{"a manual promotion is fenced", standbyCluster(nil).instance("n2", func(in *ferryman.Instance) { in.Writable = true }),
+			"fence n2 epoch 3", "stray-primary"},
+		{"and then replaced", standbyCluster(nil).instance("n2", func(in *ferryman.Instance) { in.Fenced = true }),
+			"clone n2 epoch 3 force", ""},
+		{"an existing primary is left alone", standbyCluster(nil).instance("n2", foreign(true)), "", "foreign-data"},
+		{"so is another manager's standby", standbyCluster(nil).instance("n2", foreign(false, "Patroni")), "", "foreign-data"},
+		{"existing standbys join one by one", standbyCluster(nil).instance("n2", foreign(false)).instance("n3", foreign(false)),
+			"follow n2 epoch 3", "standby-seeding"},
+	})
+}
+
+func TestStandbyClusterPromotion(t *testing.T) {
+	t.Parallel()
+	at := func(token string) *sit { return standbyCluster(&ferryman.StandbyPromotion{At: token}) }
+	lossy := func() *sit { return standbyCluster(&ferryman.StandbyPromotion{AcceptDataLoss: true}) }
+	ahead := func(in *ferryman.Instance) { in.Position++ }
+	checked := func(x *sit, age time.Duration, blockers ...string) *sit {
+		x.did(ferryman.OpPreflight, "n1", func(st *ferryman.Step) { st.Args = ferryman.Args{Standby: true, Epoch: 4} })
+		outcome := x.s.Ledger[len(x.s.Ledger)-1].Outcome
+		outcome.Ended, outcome.Result.Blockers = t0.Add(-age), blockers
+		return x
+	}
+	try(t, []row{
+		{"at the final position", at("h@0/46"), "preflight n1 ", ""},
+		{"before it", at("h@0/47"), "", "standby-promotion"},
+		{"one node beyond it", at("h@0/46").instance("n3", ahead), "", "standby-promotion"},
+		{"the most advanced node", lossy().instance("n3", ahead), "preflight n3 ", ""},
+		{"not a diverged one", lossy().instance("n3", func(in *ferryman.Instance) { in.Position, in.Diverged = 99, true }),
+			"preflight n1 ; clone n3 epoch 3 force", ""},
+		{"after the check", checked(lossy(), 0), "promote-cluster n1", ""},
+		{"an old check is repeated", checked(lossy(), time.Minute), "preflight n1 ", ""},
+		{"a blocker is shown", checked(lossy(), 0, "the source accepts writes"), "", "standby-promotion"},
+		{"and checked again", checked(lossy(), 2*time.Second, "the source accepts writes"), "preflight n1 ", "standby-promotion"},
+	})
+}
+
+func TestClusterDemotion(t *testing.T) {
+	t.Parallel()
+	demoting := func() *sit { return calm(3).standbyBlock(ferryman.StandbyPolicy{Demote: true}) }
+	fenced := func(x *sit, age time.Duration) *sit {
+		x.did(ferryman.OpFence, "n1", func(st *ferryman.Step) { st.Rule, st.Args.Epoch = ferryman.RuleStandby, 3 })
+		outcome := x.s.Ledger[len(x.s.Ledger)-1].Outcome
+		outcome.Ended, outcome.Result = t0.Add(-age), ferryman.Result{History: "h", Position: 70}
+		return x.instance("n1", func(in *ferryman.Instance) { in.Writable, in.Fenced = false, true })
+	}
+	try(t, []row{
+		{"the primary is fenced", demoting(), "fence n1 epoch 3", "standby-demotion"},
+		{"and then there is none", fenced(demoting(), 0), "demote-cluster n1", ""},
+		{"an old fence is repeated", fenced(demoting(), time.Minute), "fence n1 epoch 3", ""},
+		{"a withdrawn demotion is undone", fenced(calm(3), time.Minute), "unfence n1 epoch 3", ""},
+		{"an unreachable primary", demoting().silent("n1", time.Second), "", "standby-demotion primary-lost"},
+	})
+}

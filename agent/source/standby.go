@@ -1,0 +1,45 @@
+package source
+
+import (
+	"fmt"
+	"net"
+	"regexp"
+	"strconv"
+
+	"ferryman"
+)
+
+const maxStandbySources = 32
+
+var hostPattern = regexp.MustCompile(`^[A-Za-z0-9:][A-Za-z0-9._:-]{0,252}$`)
+
+// standby checks the standby block.
+func (c *checker) standby(d ferryman.Document) {
+	s := d.Standby
+	if s == nil {
+		return
+	}
+	c.refuse(true, "standby", "requires a database.engine that supports standby clusters")
+	c.refuse(len(s.Sources) == 0 && d.Backups == nil && s.Promote == nil, "standby",
+		"needs sources to stream from, or a backups block with the source's repository")
+	c.refuse(d.Backups != nil && d.Backups.Bootstrap != nil, "backups.bootstrap",
+		"cannot be combined with standby, which restores the source's latest backup by itself")
+	c.refuse(len(s.Sources) > maxStandbySources, "standby.sources", "has more than %d addresses", maxStandbySources)
+	for i, address := range s.Sources {
+		host, port, err := net.SplitHostPort(address)
+		number, _ := strconv.ParseUint(port, 10, 16)
+		c.refuse(err != nil || !hostPattern.MatchString(host) || number == 0 || strconv.FormatUint(number, 10) != port,
+			fmt.Sprintf("standby.sources[%d]", i), "is not an address of the form HOST:PORT")
+	}
+	p := s.Promote
+	if p == nil {
+		return
+	}
+	c.refuse(s.Demote, "standby", "has both demote and promote; keep only one")
+	c.refuse((p.At != "") == p.AcceptDataLoss, "standby.promote",
+		"needs either at, with the position that the demoted cluster's `ferryman status` shows, "+
+			"or acceptDataLoss: true")
+	_, ok := ferryman.ParsePlaceToken(p.At)
+	c.refuse(p.At != "" && (!ok || len(p.At) > 200), "standby.promote.at",
+		"%q is not a position as shown by `ferryman status` on the demoted cluster", short(p.At))
+}

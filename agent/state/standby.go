@@ -1,0 +1,144 @@
+package state
+
+import (
+	"slices"
+
+	"ferryman"
+)
+
+// acceptStandby adapts the state to the standby block of a new desired state.
+func (a *applier) acceptStandby() error {
+	policy := a.s.StandbyPolicy()
+	hasDatabase := a.s.Initialised || a.s.Restore.Open() || slices.ContainsFunc(a.s.Ledger, func(st ferryman.Step) bool {
+		return st.Open() && st.Op == ferryman.OpInitialise
+	})
+	switch {
+	case a.s.Standby != nil && policy == nil && a.s.Initialised:
+		return refuse("the standby block is missing, but this is a standby cluster; " +
+			"set standby.promote, and remove the block once the cluster has a primary")
+	case policy == nil:
+		a.s.Standby = nil
+	case a.s.Standby != nil:
+		a.s.Standby.FirstStep = a.s.LastStep + 1
+	case !hasDatabase:
+		a.s.Standby = &ferryman.StandbyState{Since: a.at, Epoch: 1, FirstStep: a.s.LastStep + 1}
+	case policy.Promote == nil && !policy.Demote:
+		return refuse("the standby block would stop all writes, because this cluster has a database of its " +
+			"own; add standby.demote: true to confirm")
+	}
+	return nil
+}
+
+// standbyMove applies a transition of a standby cluster.
+func (a *applier) standbyMove(t ferryman.Transition) error {
+	switch {
+	case a.s.Frozen != nil || a.s.Unmanaged != nil:
+		return refuse("the cluster is frozen or paused")
+	case t.Kind == ferryman.MoveDemoteCluster:
+		return a.demoteCluster()
+	case a.s.Standby == nil:
+		return refuse("this is not a standby cluster")
+	case t.Kind == ferryman.MovePromoteCluster:
+		return a.promoteCluster(t)
+	case a.s.Initialised:
+		return refuse("the standby cluster already has a database")
+	}
+	a.s.Initialised, a.s.Founder = true, t.Node
+	a.recordFirstVersion(t.Goal)
+	a.event("standby", ferryman.EventStandbyStarted, t.Node, 0, false,
+		"%s has a copy of the source cluster's database and is following it", a.name(t.Node))
+	return nil
+}
+
+// demoteCluster ends the last epoch that has a primary.
+func (a *applier) demoteCluster() error {
+	final, fenced := a.s.DemotionProof(a.at)
+	switch {
+	case !a.s.WantsDemotion():
+		return refuse("the desired state does not demote the cluster")
+	case a.s.Switchover != nil || a.s.Failover != nil || a.s.Restore.Open():
+		return refuse("a switchover, failover or restore is in progress")
+	case !fenced:
+		return refuse("the primary %s may still accept writes", a.name(a.s.Primary.Node))
+	}
+	const reason = "the cluster was demoted to a standby"
+	for i, st := range a.s.Ledger {
+		if st.Open() && (st.Service != "" || st.Op.InBackupLane()) {
+			a.cancel(i, reason)
+		}
+	}
+	a.event("standby", ferryman.EventClusterDemoted, a.s.Primary.Node, 0, true,
+		"the cluster was demoted to a standby; to promote another cluster without data loss, set "+
+			"standby.promote.at to %s in its desired state", final.Token())
+	a.s.Standby = &ferryman.StandbyState{
+		Since: a.at, Epoch: a.s.Primary.Epoch + 1, Final: &final, FirstStep: a.s.LastStep + 1,
+	}
+	a.s.Primary, a.s.Histories, a.s.Asynchronous = ferryman.Primary{}, nil, nil
+	a.s.NodeRequests, a.s.Scheduled, a.s.Outage = nil, nil, nil
+	return nil
+}
+
+// promoteCluster chooses the first primary. Its check proves that it has all that it must have.
+func (a *applier) promoteCluster(t ferryman.Transition) error {
+	promotion, check := a.s.StandbyPolicy().Promote, a.s.PromotionCheck(t.Node)
+	switch {
+	case promotion == nil:
+		return refuse("the desired state does not promote the cluster")
+	case check == nil || check.Service != t.Slot || !check.Outcome.Done() || len(check.Outcome.Result.Blockers) > 0:
+		return refuse("%s has not passed the check for the promotion", a.name(t.Node))
+	}
+	reached := ferryman.Place{History: check.Outcome.Result.History, Position: check.Outcome.Result.Position}
+	if final, planned := ferryman.ParsePlaceToken(promotion.At); planned &&
+		(check.Args.Place() != final || reached.Position != final.Position) {
+		return refuse("%s has not confirmed that it is at %s", a.name(t.Node), final)
+	}
+	loss := "; nothing was lost"
+	if promotion.AcceptDataLoss {
+		loss = "; any later writes of the source cluster are MISSING here"
+	}
+	a.event("standby", ferryman.EventClusterPromoted, t.Node, 0, promotion.AcceptDataLoss,
+		"the standby cluster was promoted at %s%s", reached, loss)
+	first := ferryman.Transition{
+		Node: t.Node, Slot: t.Slot, Epoch: a.s.Standby.Epoch + 1, Goal: a.s.Complete[ferryman.PartDatabase],
+	}
+	a.s.Standby = nil
+	if b := a.s.Backups; b != nil {
+		b.TakeOver, b.Since, b.Create = true, a.at, ferryman.BackupAttempts{}
+	}
+	return a.primary(first)
+}
+
+// checkStandbyStep enforces the rules of a standby cluster. handled reports that they replace the
+// ordinary rules of the operation.
+func (a *applier) checkStandbyStep(st ferryman.Step) (handled bool, err error) {
+	standby := a.s.Standby
+	switch {
+	case st.Op == ferryman.OpFence && st.Rule == ferryman.RuleStandby && st.Node == a.s.Primary.Node:
+		if !a.s.WantsDemotion() || a.s.Switchover != nil || a.s.Failover != nil {
+			return true, refuse("the cluster is not being demoted")
+		}
+		return true, nil
+	case standby == nil && st.Args.Standby:
+		return true, refuse("this is not a standby cluster")
+	case standby == nil:
+		return false, nil
+	}
+	switch st.Op {
+	case ferryman.OpInitialise, ferryman.OpPromote, ferryman.OpUnfence, ferryman.OpRewind:
+		return true, refuse("this is a standby cluster")
+	case ferryman.OpClone, ferryman.OpFollow:
+		if !st.Args.Standby || st.Args.Epoch != standby.Epoch {
+			return true, refuse("the nodes of a standby cluster follow its source, in epoch %d", standby.Epoch)
+		}
+		return true, nil
+	}
+	return false, nil
+}
+
+// checkStandbyRequest refuses the requests that would give a standby cluster data of its own.
+func (a *applier) checkStandbyRequest(r ferryman.Request) error {
+	if a.s.Standby != nil && (r.Kind == ferryman.RequestAdopt || r.Kind == ferryman.RequestRestore) {
+		return refuse("this is a standby cluster; to make it writable, set standby.promote in the desired state")
+	}
+	return nil
+}
