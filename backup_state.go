@@ -116,7 +116,7 @@ type BackupState struct {
 	FullFrom uint64 `json:"fullFrom,omitempty"`
 	// Verified is the last successful verification.
 	Verified *Verification `json:"verified,omitempty"`
-	// TakeOver is set from the promotion of a standby cluster until the cluster owns the repository.
+	// TakeOver is set from a standby cluster's promotion until it owns the repository.
 	TakeOver bool `json:"takeOver,omitempty"`
 	// Leftovers are the nodes that may still have the copy of an abandoned restore.
 	Leftovers []NodeID `json:"leftovers,omitempty"`

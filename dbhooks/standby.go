@@ -3,13 +3,13 @@ package dbhooks
 // StandbySource is the cluster that a standby cluster follows. An engine that supports standby
 // clusters reads it from the ClusterInfo, and implements these operations with Args.Standby:
 //
-//   - clone{epoch} copies the source's data, from a backup if possible. Unless Args.Force is set, it
-//     keeps data that have not diverged.
+//   - clone{epoch} copies the source's data, from a backup if possible. Unless Args.Force is set,
+//     it keeps data that have not diverged.
 //   - follow{epoch} makes the instance follow the source. A former primary first archives its last
 //     writes. From then on the engine tracks the source's primary by itself, and reports Diverged
 //     if only a clone can help. Neither operation may change the source or its repository.
 //   - preflight{epoch, history, position} returns a blocker unless the instance has replayed all
-//     that it can get, no source accepts writes, and it is exactly at the position, if one is given.
+//     that it can get, no source accepts writes, and it is exactly at any given position.
 //
 // An ordinary promote or follow with a later epoch ends the standby.
 type StandbySource struct {
