@@ -83,6 +83,7 @@ func (e *Engine) trackArchive(
 type archiveUpkeep struct {
 	failingSince time.Time // when archiving of inherited segments began to fail
 	gapChecked   time.Time
+	clock        archiveClock
 }
 
 // tendArchive makes a promoted server archive the segments that it inherited.

@@ -52,7 +52,7 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		value := strings.ToLower(strings.TrimSpace(parameters[name]))
 		switch why := owned[strings.ToLower(name)]; {
-		case name == ferryman.ParameterAccess: // checked below
+		case isPseudoParameter(name): // checked below
 		case why != "":
 			wrong = append(wrong, fmt.Sprintf("parameter %s cannot be set in the desired state: %s", name, why))
 		case strings.ContainsAny(name, "\n\r\x00'\" =#") || name == "":
@@ -76,7 +76,7 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 			wrong = append(wrong, "parameter wal_level = minimal does not allow replication; use replica or logical")
 		}
 	}
-	if len(wrong) > 0 {
+	if wrong = append(wrong, e.checkBackupTool(ctx, parameters)...); len(wrong) > 0 {
 		return wrong, nil
 	}
 	t, err := e.newTrial(ctx, args.Home, parameters)

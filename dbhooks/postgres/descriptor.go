@@ -24,6 +24,7 @@ func Descriptor() engine.Descriptor {
 		SinglePrimary:    true,
 		ApplyDelay:       true,
 		ClusterEndpoints: true,
+		ArchivesLog:      true,
 
 		Keys: []string{
 			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName,

@@ -9,6 +9,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
 )
 
 // Engine manages one PostgreSQL server. It implements dbhooks.Engine.
@@ -41,10 +42,18 @@ type Engine struct {
 	archivedTimelines archivedTimelines
 
 	configCheck configCheck
+
+	archiveStatus   *ferryman.ArchiveStatus // a primary's, from Tend
+	archiveFilesErr error                   // why pgBackRest's files are out of date
+	openStore       storeOpener
+	// reserve returns the space that a restore leaves free on a file system of the given size.
+	reserve func(size ferryman.Bytes) ferryman.Bytes
 }
 
 // New returns the engine of the server that cfg describes.
-func New(cfg dbhooks.Config) *Engine { return &Engine{cfg: withLayout(cfg)} }
+func New(cfg dbhooks.Config) *Engine {
+	return &Engine{cfg: withLayout(cfg), reserve: pgbackrest.Reserve}
+}
 
 var errNotRunning = errors.New("PostgreSQL is not running")
 

@@ -1,6 +1,10 @@
 package postgres
 
-import "time"
+import (
+	"time"
+
+	"ferryman"
+)
 
 const ProbeName = probeName
 
@@ -10,4 +14,9 @@ var Slot = slot
 func (e *Engine) Due() {
 	u, never := &e.upkeep, time.Time{}
 	u.asked, u.surveyed, u.loggedIn, u.audited = never, never, never, never
+}
+
+// SetReserve sets the space that a restore must leave free.
+func (e *Engine) SetReserve(reserve ferryman.Bytes) {
+	e.reserve = func(ferryman.Bytes) ferryman.Bytes { return reserve }
 }

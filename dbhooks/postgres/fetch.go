@@ -82,7 +82,8 @@ func (e *Engine) fetchSetting() setting {
 	return setting{restoreSetting, "test -f " + path + " && exec " + shell + " " + path + " %f %p %r"}
 }
 
-// userSetting returns the value that the parameters, ALTER SYSTEM or the host give to a setting.
+// userSetting returns the value that the parameters, ALTER SYSTEM or the host give to a setting, or
+// else the default for managed backups.
 func (e *Engine) userSetting(data, name string) (string, error) {
 	parameters, err := e.parameters()
 	if err != nil {
@@ -94,7 +95,13 @@ func (e *Engine) userSetting(data, name string) (string, error) {
 		}
 	}
 	all, err := e.hostSettings(data)
-	return all[name], err
+	if value, set := all[name]; set || err != nil {
+		return value, err
+	}
+	for _, s := range e.archivePresets(data, parameters) {
+		all[s.name] = s.value
+	}
+	return all[name], nil
 }
 
 // writeFetchScript generates the script, or removes it if the server is not to use an archive.

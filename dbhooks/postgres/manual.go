@@ -82,6 +82,7 @@ func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhoo
 	if err != nil {
 		return nil, err
 	}
+	e.writeArchiveFiles(data, parameters)
 	options, err := e.fixed(ctx)
 	if err != nil {
 		return nil, err

@@ -154,8 +154,7 @@ func literals(all []string) string {
 
 // runsWith returns an error if the server's current settings differ from parameters.
 func (e *Engine) runsWith(ctx context.Context, c *client, parameters map[string]string) error {
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(parameters)),
-		func(name string) bool { return name == ferryman.ParameterAccess })
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(parameters)), isPseudoParameter)
 	if len(names) == 0 {
 		return nil
 	}

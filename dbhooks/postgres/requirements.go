@@ -99,18 +99,14 @@ func (e *Engine) tablespaceDir(location, major string, old volumes) string {
 
 // checkFreeSpace returns an error if the sizes, summed per file system, exceed the free space.
 func checkFreeSpace(sizes map[string]ferryman.Bytes) error {
-	const zfs, btrfs = 0x2fc12fc1, 0x9123683e // compression makes the free space an underestimate
 	sums := map[uint64]ferryman.Bytes{}
 	for dir, size := range sizes {
-		var file syscall.Stat_t
-		var disk syscall.Statfs_t
-		if syscall.Stat(dir, &file) != nil || syscall.Statfs(dir, &disk) != nil ||
-			uint32(disk.Type) == zfs || uint32(disk.Type) == btrfs {
+		device, free, known := freeSpace(dir)
+		if !known {
 			continue
 		}
-		sums[uint64(file.Dev)] += size
-		free := ferryman.Bytes(disk.Bavail) * ferryman.Bytes(disk.Bsize)
-		if need := sums[uint64(file.Dev)]; need > free {
+		sums[device] += size
+		if need := sums[device]; need > free {
 			return fmt.Errorf("a base backup needs %s on the file system of %s, but only %s "+
 				"is free; free disk space (`ferryman set-aside` lists preserved data directories, which "+
 				"are never deleted automatically)",
@@ -118,6 +114,19 @@ func checkFreeSpace(sizes map[string]ferryman.Bytes) error {
 		}
 	}
 	return nil
+}
+
+// freeSpace returns the device of dir and its free space. known is false if that cannot be read, or
+// if compression may make it an underestimate.
+func freeSpace(dir string) (device uint64, free ferryman.Bytes, known bool) {
+	const zfs, btrfs = 0x2fc12fc1, 0x9123683e
+	var file syscall.Stat_t
+	var disk syscall.Statfs_t
+	if syscall.Stat(dir, &file) != nil || syscall.Statfs(dir, &disk) != nil {
+		return 0, 0, false
+	}
+	return uint64(file.Dev), ferryman.Bytes(disk.Bavail) * ferryman.Bytes(disk.Bsize),
+		uint32(disk.Type) != zfs && uint32(disk.Type) != btrfs
 }
 
 // hasLocales returns an error if a locale is not installed. It asks the postgres binary, so that

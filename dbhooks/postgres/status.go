@@ -66,6 +66,7 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 		e.describeServing(st, in, p, data, out)
 		out.Warnings = append(out.Warnings, e.warnings(c)...)
 		out.Upkeep = e.pendingTasks()
+		e.describeArchive(in, out)
 		if out.Writable && slices.Contains(out.Warnings, readOnlyWarning) {
 			out.ReadOnly = readOnlyCause
 		}

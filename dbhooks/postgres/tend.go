@@ -98,7 +98,8 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 		return info{}, err
 	}
 	defer e.keep(c)
-	err = errors.Join(e.tendAccess(ctx, c, in, p), e.repeatRejectedReload(ctx, in, p))
+	err = errors.Join(e.tendAccess(ctx, c, in, p), e.repeatRejectedReload(ctx, in, p),
+		e.tendArchiveStatus(ctx, c, in, p.data))
 	if time.Since(e.upkeep.audited) >= overridesEvery {
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {

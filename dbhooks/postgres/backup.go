@@ -1,0 +1,340 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/internal/wait"
+)
+
+var (
+	_ dbhooks.BackupEngine = (*Engine)(nil)
+	_ dbhooks.BackupServer = (*Engine)(nil)
+)
+
+// BackupTraits implements dbhooks.BackupEngine.
+func (e *Engine) BackupTraits() ferryman.BackupTraits {
+	return ferryman.BackupTraits{Incremental: true, PointInTime: true}
+}
+
+// PrepareBackups implements dbhooks.BackupEngine.
+func (e *Engine) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
+	return e.runJob(ctx, job, func(ctx context.Context, j *backupJob) error { return j.prepare(ctx) })
+}
+
+func (j *backupJob) prepare(ctx context.Context) error {
+	e := j.engine
+	c, err := e.dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	in, err := e.look(ctx, c)
+	if err != nil {
+		return err
+	}
+	if st, err := e.load(); err != nil || in.Replica || !st.Primary || st.Fenced {
+		return cmp.Or(err, errors.New("this node is no longer the primary"))
+	}
+	var archiver archiveProgress
+	if err := c.ask(ctx, archiveProgressQuery, &archiver); err != nil {
+		return err
+	}
+	if err := errors.Join(archiver.check(), pgbackrest.CheckVersion(ctx, j.Repository.Repository, in.major())); err != nil {
+		return err
+	}
+	j.begin("is preparing the backup repository", 0)
+	if err := j.useDataDirectory(archiver.Data); err != nil {
+		return err
+	}
+	database, err := j.claimStanza(ctx, in)
+	if err != nil {
+		return err
+	}
+	parameters, err := e.parameters()
+	if err == nil {
+		err = e.writeArchiveScripts(j.Repository, j.data, parameters)
+	}
+	if err == nil {
+		err = j.pushHistories(ctx, database, in.timeline)
+	}
+	if err != nil {
+		return err
+	}
+	return j.flushArchive(ctx, c, in)
+}
+
+// check fails if the user's own settings keep WAL out of pgBackRest's repositories.
+func (p archiveProgress) check() error {
+	switch {
+	case p.Mode == "off":
+		return errors.New("archive_mode is off; remove that setting from the parameters, postgresql.conf " +
+			"and postgresql.auto.conf, then run `ferryman restart`")
+	case !strings.Contains(p.Command, "pgbackrest"):
+		return fmt.Errorf("%w: the server has its own archive_command or archive_library, which Ferryman leaves "+
+			"alone, so no WAL reaches the backup repository; remove that setting, or the backups block",
+			ferryman.ErrInvalid)
+	}
+	return nil
+}
+
+// useDataDirectory makes pgBackRest use the server's spelling of the path, which it insists on.
+func (j *backupJob) useDataDirectory(path string) error {
+	j.tool.Server.Data = path
+	return j.tool.WriteConfig()
+}
+
+// claimStanza creates, takes over or upgrades the stanza, and records the primary's timeline.
+func (j *backupJob) claimStanza(ctx context.Context, in info) (pgbackrest.Database, error) {
+	var none pgbackrest.Database
+	o, err := j.engine.readOwner(ctx, j.Repository)
+	if err = cmp.Or(err, o.check(j.Repository)); err != nil {
+		return none, err
+	}
+	stanza, err := j.tool.Info(ctx)
+	if err != nil {
+		return none, err
+	}
+	current := currentDatabase(stanza)
+	switch {
+	case current.System() == in.system:
+	case current == none:
+		err = j.tool.CreateStanza(ctx)
+	case o.Cluster != "" && current.Major() < in.major():
+		err = j.tool.UpgradeStanza(ctx)
+	default:
+		return none, fmt.Errorf("%w: repository %s holds another database (PostgreSQL %s, system identifier %s); "+
+			"give this cluster another location or name", ferryman.ErrInvalid, j.Repository.Repository,
+			current.Version, current.System())
+	}
+	if err == nil && current.System() != in.system {
+		stanza, err = j.tool.Info(ctx)
+	}
+	if err != nil {
+		return none, err
+	}
+	promoted, _ := changed(historyPath(j.data, in.timeline)) // zero on the first timeline
+	timeline := ownedTimeline{in.system, in.timeline, promoted.UTC()}
+	return currentDatabase(stanza), j.engine.claim(ctx, j.Repository, o, timeline)
+}
+
+// currentDatabase returns the database that archives to the stanza, or the zero value.
+func currentDatabase(s pgbackrest.Stanza) (current pgbackrest.Database) {
+	for _, d := range s.Databases {
+		if d.ID > current.ID {
+			current = d
+		}
+	}
+	return current
+}
+
+// pushHistories archives the history files from before archiving began, and those that were
+// discarded. It includes the placeholders, because a restore without Ferryman looks for the latest
+// timeline only as far as the numbers are consecutive.
+func (j *backupJob) pushHistories(ctx context.Context, d pgbackrest.Database, current uint32) error {
+	archived, err := j.tool.Archive(d).Histories(ctx)
+	for _, n := range historyFiles(j.data) {
+		if err == nil && n <= current && !slices.Contains(archived, n) {
+			err = j.tool.Push(ctx, historyPath(j.data, n))
+		}
+	}
+	return err
+}
+
+// markPresent commits an empty transaction and ends the WAL segment. Recovery to a time needs a
+// later commit to stop at, which an idle database would lack.
+const markPresent = `set synchronous_commit = local; select pg_current_xact_id()`
+
+// flushArchive waits until everything that was committed so far is in the repository.
+func (j *backupJob) flushArchive(ctx context.Context, c *client, in info) error {
+	j.awaitInheritedSegments(ctx, in)
+	var first archiveProgress
+	var end lsn
+	err := cmp.Or(pgbackrest.ForgetFailure(j.engine.archiveDir()), c.ask(ctx, markPresent, nil),
+		c.ask(ctx, archiveProgressQuery, &first), c.ask(ctx, "select to_json(pg_switch_wal())", &end))
+	if err != nil {
+		return err
+	}
+	dropped, last := pgbackrest.LastDrop(j.engine.archiveDir()), first
+	for pause := 10 * time.Millisecond; ; pause = min(pause+pause/4, time.Second) {
+		if p, _ := server(j.data); p != nil { // after a failure, the archiver sleeps for a minute
+			p.signalChildren("archiver", syscall.SIGUSR1)
+		}
+		var now archiveProgress
+		if err := c.ask(ctx, archiveProgressQuery, &now); err != nil {
+			return err
+		}
+		if now.Archived != last.Archived {
+			last = now
+		}
+		// The first failure may be that of an attempt from before the repository was prepared.
+		switch lost := pgbackrest.LastDrop(j.engine.archiveDir()).After(dropped); {
+		case now.boundary() >= end && (!lost || pgbackrest.LastFailure(j.engine.archiveDir()) == ""):
+			return nil
+		case now.Failures > last.Failures+1, now.boundary() >= end:
+			return errors.New("WAL cannot be archived: " + cmp.Or(j.engine.archiveFailure(now, j.data), "see the server log"))
+		}
+		j.Report(ferryman.Work{What: "is archiving WAL", Done: ferryman.Bytes(uint64(now.Archived-first.Archived) * now.Segment)})
+		if wait.Sleep(ctx, pause); ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// awaitInheritedSegments gives Tend time to queue the former primary's WAL. Segments that it queues
+// later are archived too, but look like a gap until then.
+func (j *backupJob) awaitInheritedSegments(ctx context.Context, in info) {
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	for ; ctx.Err() == nil; wait.Sleep(ctx, 100*time.Millisecond) {
+		mark := loadRecord[archiveMark](j.engine.cfg.Dir, archiveMarkName)
+		if mark.System != in.system || mark.Timeline >= in.timeline {
+			return
+		}
+	}
+}
+
+// CreateBackup implements dbhooks.BackupEngine.
+func (e *Engine) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id string, err error) {
+	err = e.runJob(ctx, job, func(ctx context.Context, j *backupJob) (err error) {
+		id, err = j.create(ctx)
+		return err
+	})
+	return id, err
+}
+
+func (j *backupJob) create(ctx context.Context) (string, error) {
+	if err := j.engine.requireOwnership(ctx, j.Repository); err != nil {
+		return "", err
+	}
+	local, err := j.engine.describeSource(ctx, "")
+	if err == nil {
+		err = pgbackrest.CheckVersion(ctx, j.Repository.Repository, local.Major)
+	}
+	if err == nil {
+		err = j.useDataDirectory(local.Data)
+	}
+	if err != nil {
+		return "", err
+	}
+	var primary *pgbackrest.Primary
+	if local.Standby {
+		if j.Primary == "" || j.Dial == nil {
+			return "", errors.New("this node is a standby and has no connection to the primary's agent")
+		}
+		remote, err := j.engine.describeSource(ctx, j.Primary)
+		if err != nil {
+			return "", fmt.Errorf("cannot query the primary: %w", err)
+		}
+		primary = &pgbackrest.Primary{Data: remote.Data, Dial: func(ctx context.Context) (io.ReadWriteCloser, error) {
+			return j.Dial(ctx, j.Primary)
+		}}
+	}
+	if j.Full {
+		j.begin("is taking a full backup", local.Size)
+	} else {
+		j.begin("is taking an incremental backup", 0)
+	}
+	return j.tool.Backup(ctx, j.Full, primary)
+}
+
+// backupSource describes a server that takes part in a backup.
+type backupSource struct {
+	Standby bool
+	Major   int
+	Data    string
+	Size    ferryman.Bytes
+}
+
+// describeSource queries the server at addr, or the local one if addr is empty.
+func (e *Engine) describeSource(ctx context.Context, addr string) (s backupSource, err error) {
+	var c *client
+	size := "0"
+	if addr == "" {
+		c, err = e.dial(ctx)
+		size = "(select sum(pg_tablespace_size(oid)) from pg_tablespace)"
+	} else {
+		c, err = e.reach(ctx, addr)
+	}
+	if err != nil {
+		return s, err
+	}
+	defer c.Close()
+	err = c.ask(ctx, `select json_build_object('standby', pg_is_in_recovery(),
+		'major', current_setting('server_version_num')::int / 10000,
+		'data', current_setting('data_directory'), 'size', `+size+`)`, &s)
+	return s, err
+}
+
+// ServeBackup implements dbhooks.BackupServer. It runs the primary's part of a standby's backup.
+func (e *Engine) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream io.ReadWriter) error {
+	return e.runJob(ctx, job, func(ctx context.Context, j *backupJob) error {
+		return j.tool.Serve(ctx, stream)
+	})
+}
+
+// ExpireBackups implements dbhooks.BackupEngine.
+func (e *Engine) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) error {
+	return e.runJob(ctx, job, func(ctx context.Context, j *backupJob) error { return j.expire(ctx) })
+}
+
+func (j *backupJob) expire(ctx context.Context) error {
+	if err := j.engine.requireOwnership(ctx, j.Repository); err != nil {
+		return err
+	}
+	stanza, err := j.tool.Info(ctx)
+	if err != nil {
+		return err
+	}
+	fulls := slices.DeleteFunc(stanza.Backups, func(b pgbackrest.Backup) bool { return b.Type != "full" })
+	kept := slices.IndexFunc(fulls, func(b pgbackrest.Backup) bool { return b.Label == j.Backup.ID })
+	if kept < 0 {
+		return fmt.Errorf("full backup %s, which must be kept, is not in the repository", j.Backup.ID)
+	}
+	for i, b := range fulls[:kept] {
+		if !slices.ContainsFunc(j.Expired, func(expired ferryman.Backup) bool { return expired.ID == b.Label }) {
+			break // WAL expires by the number of backups, so only the oldest one can go
+		}
+		j.begin("is removing backup "+b.Label, 0)
+		if err := j.tool.Expire(ctx, b.Label, len(fulls)-i-1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// programFor returns the postgres binary for a backup of the given major version.
+func (j *backupJob) programFor(ctx context.Context, major int) (string, error) {
+	own, _ := j.engine.tool("postgres") // there may be none for another version
+	if j.Home != "" {
+		own, _ = j.engine.program(j.Home)
+	}
+	for _, program := range []string{own, installed("/usr", strconv.Itoa(major))} {
+		banner, _ := run(ctx, program, nil, "--version")
+		if m := programMajor.FindStringSubmatch(banner); m != nil && m[1] == strconv.Itoa(major) {
+			return program, nil
+		}
+	}
+	return "", cmp.Or(ctx.Err(), fmt.Errorf("the backup is of PostgreSQL %d, which is not installed on this host", major))
+}
+
+var errRoot = fmt.Errorf("%w: PostgreSQL cannot run as root; run this command as the database's user", ferryman.ErrInvalid)
+
+func refuseRoot() error {
+	if os.Geteuid() == 0 {
+		return errRoot
+	}
+	return nil
+}

@@ -1,0 +1,434 @@
+package postgres_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/nativebackup"
+)
+
+func TestManagedBackupOnReplica(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.primary.ask("create extension amcheck")
+	c.insert(1)
+
+	broken := c.backupJob(replica, true)
+	broken.Dial = func(context.Context, string) (io.ReadWriteCloser, error) { return nil, errors.New("no route") }
+	_, err := replica.CreateBackup(c.context(), broken)
+	failsWith(t, err, "no route")
+
+	full := c.backUp(replica, true)
+	c.insert(2)
+	incremental := c.backUp(replica, false)
+	c.insert(3)
+	c.prepare()
+	catalog := c.catalog()
+	if b := catalog.Backups; len(b) != 2 || b[0].ID != full || b[0].Incremental || b[1].ID != incremental ||
+		!b[1].Incremental || b[1].Stored >= b[0].Stored || len(catalog.Ranges) != 1 || catalog.Gap != "" {
+		t.Fatalf("got catalog %+v, want %s, %s and one range", catalog, full, incremental)
+	}
+	point, err := c.verify(replica, incremental)
+	if err != nil || point.End.Position <= catalog.Ranges[0].End.Position || point.Time.IsZero() {
+		t.Errorf("verification: got %+v, %v; want it to pass %+v", point, err, catalog.Ranges[0].End)
+	}
+	if left, _ := filepath.Glob(replica.cfg.Dir + "/*.verify"); len(left) > 0 {
+		t.Errorf("left behind: %v", left)
+	}
+	c.restores(ferryman.RestoreTarget{Backup: full}, "1")
+	if raw, err := os.ReadFile(c.files("backup/shop/backup.info")[0]); err != nil || !strings.HasPrefix(string(raw), "Salted__") {
+		t.Errorf("backup.info is not encrypted (%v)", err)
+	}
+}
+
+// A restore replaces the data, and a second one undoes it.
+func TestManagedBackupRestoresCluster(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	old, replica := c.primary, c.addReplica()
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	first := c.insert(1)
+	c.insert(2)
+	position := c.primary.until("it has a position", func(in ferryman.Instance) bool { return in.Position > 0 }).Position
+	third := c.insert(3)
+	c.backUp(c.primary, false) // which the restore will leave on an abandoned timeline
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{Position: position}, "1 2")
+
+	aside := c.restoreCluster(replica, ferryman.RestoreTarget{Time: first})
+	c.primary.answers(allRows, "1")
+	fileHas(t, aside+"/PG_VERSION", "")
+	old.must(ferryman.OpClone, ferryman.Args{Epoch: c.epoch, From: replica.cfg.Address, Force: true})
+	old.start()
+	old.followAt(c.epoch, replica)
+	fourth := c.insert(4)
+	c.insert(5)
+	c.prepare()
+	if catalog := c.catalog(); len(catalog.Ranges) != 2 || catalog.Gap == "" {
+		t.Errorf("got catalog %+v, want two ranges and a request for a backup", catalog)
+	}
+	c.restores(ferryman.RestoreTarget{Time: fourth}, "1 4")
+
+	c.restoreCluster(c.primary, ferryman.RestoreTarget{Time: third})
+	c.primary.answers(allRows, "1 2 3")
+	c.backUp(c.primary, false)
+	c.insert(6)
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{}, "1 2 3 6")
+}
+
+// Situation: the primary is destroyed while WAL waits for the archive.
+func TestManagedBackupFailoverLeavesNoGap(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.backUp(c.primary, true)
+	reconnect := c.cutOff()
+	for k := range 3 {
+		c.insert(k)
+		c.switchSegment()
+	}
+	c.insert(3)
+	c.failOver(replica)
+	reconnect()
+	c.insert(4)
+	c.prepare()
+	if catalog := c.catalog(); len(catalog.Ranges) != 1 || catalog.Gap != "" {
+		t.Errorf("got catalog %+v, want one range and no gap", catalog)
+	}
+	c.restores(ferryman.RestoreTarget{}, "0 1 2 3 4")
+
+	// The cluster can be lost before it has recorded its timeline, or may not be Ferryman's.
+	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
+	c.restores(ferryman.RestoreTarget{}, "0 1 2 3 4")
+}
+
+// Situation: the repository is down until WAL reaches its limit.
+func TestManagedBackupOutageOfRepository(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, map[string]string{"ferryman.max_unarchived_wal": "40MiB"})
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	before := c.insert(1)
+	c.prepare()
+	c.primary.tended("archiving is up to date", func(in ferryman.Instance) bool {
+		return in.Archive != nil && in.Archive.Through.After(before) && in.Archive.Error == ""
+	})
+	reconnect := c.cutOff()
+	during := c.insert(2)
+	c.switchSegment()
+	a := c.primary.tended("the failure is reported", func(in ferryman.Instance) bool {
+		return in.Archive != nil && in.Archive.Error != ""
+	}).Archive
+	if a.Pending != 16<<20 || a.FullIn <= 0 || a.Through.After(during) || !a.Dropped.IsZero() {
+		t.Errorf("got %+v, want one pending segment and the time left", a)
+	}
+	for k := range 3 {
+		c.insert(3 + k)
+		c.switchSegment()
+	}
+	c.primary.tended("WAL is discarded", func(in ferryman.Instance) bool {
+		return !in.Archive.Dropped.IsZero() && in.Archive.Pending <= 40<<20
+	})
+	reconnect()
+	c.prepare()
+	if gap := c.catalog().Gap; !strings.Contains(gap, "is missing") {
+		t.Errorf("got gap %q, want a missing segment", gap)
+	}
+	_, err := c.restoreInto(ferryman.RestoreTarget{})
+	failsAs(t, err, ferryman.ErrInvalid, "is missing")
+
+	c.backUp(c.primary, false)
+	if catalog := c.catalog(); len(catalog.Ranges) != 2 || catalog.Gap != "" {
+		t.Errorf("got catalog %+v, want two ranges and no open gap", catalog)
+	}
+	_, err = c.restoreInto(ferryman.RestoreTarget{Time: during})
+	failsAs(t, err, ferryman.ErrInvalid, "has a gap")
+	c.restores(ferryman.RestoreTarget{Time: before}, "1")
+}
+
+// Situation: somebody promotes a copy and lets it archive into the production repository.
+func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.backUp(c.primary, true)
+	c.insert(1)
+	c.prepare()
+	dir, err := c.restoreInto(ferryman.RestoreTarget{})
+	succeed(t, err)
+	got := c.askCopy(dir, "insert into kv values (99); select current_setting('archive_mode'), pg_switch_wal() is null")
+	if !strings.HasSuffix(got, "off|f") || len(c.files("archive/shop/*/00000003*")) > 0 {
+		t.Fatalf("the side copy archives: %s", got)
+	}
+	stray, _ := filepath.Glob(dir + "/pg_wal/00000003*")
+	for _, path := range stray[:2] { // the history file and the first segment
+		out, err := exec.Command("pgbackrest", "--config="+c.primary.cfg.Dir+"/pgbackrest/pgbackrest.conf",
+			"--stanza=shop", "archive-push", path).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	c.insert(2)
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{}, "1 2")
+
+	replica.restartWith(c.parameters)
+	replica.followAt(c.epoch, c.primary)
+	c.insert(3)
+	c.failOver(replica)
+	c.insert(4)
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
+}
+
+// Situations: the target lies in an idle period, and all hosts are lost right after a backup.
+func TestManagedBackupOfIdleDatabase(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.insert(1)
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	idle := ferryman.RestoreTarget{Time: time.Now()}
+	_, err := c.restoreInto(idle)
+	failsAs(t, err, ferryman.ErrInvalid, "the latest restorable time is")
+	c.prepare()
+	c.restores(idle, "1")
+	c.restores(ferryman.RestoreTarget{Time: c.catalog().Ranges[0].To}, "1")
+
+	c.insert(2)
+	c.backUp(c.primary, false)
+	lost := *c
+	c.primary.stopImmediately()
+
+	// A new cluster, with another password, restores into its placeholder and takes the repository over.
+	c.repository.Cluster, c.epoch = "shop-2", 0
+	n := newInstance(t, server(t), nil)
+	n.cfg.Username = "agent"
+	n.replaceEngine()
+	c.configure(n).start()
+	job := c.job()
+	job.Restore, job.TakeOver = 1, true
+	_, err = n.RestoreBackup(c.context(), job)
+	succeed(t, err)
+	n.stopWith(syscall.SIGINT)
+	if aside, err := n.ActivateRestore(c.context(), job); err != nil || aside != "" {
+		t.Fatalf("activation: got %q, %v; want nothing preserved", aside, err)
+	}
+	n.start()
+	if in := n.until("it has data", func(in ferryman.Instance) bool { return in.Initialised }); in.Adoption != nil || in.Writable {
+		t.Errorf("got %+v, want a read-only server that needs no adoption", in)
+	}
+	n.promoteAt(1)
+	c.primary, c.epoch = n, 1
+	c.insert(3)
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{}, "1 2 3")
+
+	lost.primary.start()
+	lost.primary.promoteAt(1)
+	failsAs(t, lost.primary.PrepareBackups(c.context(), lost.job()), ferryman.ErrInvalid, "belongs to cluster shop-2")
+	lost.insert(9)
+	lost.switchSegment()
+	lost.primary.tended("the former owner cannot archive", func(in ferryman.Instance) bool {
+		return in.Archive != nil && strings.Contains(in.Archive.Error, "belongs to another cluster")
+	})
+}
+
+// Situation: the storage fails during recovery. Also damaged objects and other bad input.
+func TestManagedBackupRejectsBadInput(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	id := c.backUp(c.primary, true)
+	c.insert(1)
+	middle := c.switchSegment()
+	c.insert(2)
+	c.prepare()
+	restore := func(change func(*dbhooks.BackupJob)) error {
+		job := c.job()
+		change(&job)
+		_, err := c.primary.RestoreBackup(c.context(), job)
+		if left, _ := filepath.Glob(c.primary.cfg.Dir + "/*.restore"); err != nil && len(left) > 0 {
+			t.Errorf("left behind: %v", left)
+		}
+		return err
+	}
+	unchanged := func(*dbhooks.BackupJob) {}
+
+	err := restore(func(j *dbhooks.BackupJob) { j.Repository.SecretsDir = writeKey(t, "battery staple") })
+	failsAs(t, err, ferryman.ErrInvalid, "cannot decrypt")
+	failsWith(t, restore(func(j *dbhooks.BackupJob) { j.Repository.Path += "/unmounted" }), "does not exist")
+	err = restore(func(j *dbhooks.BackupJob) { j.Target.Time = time.Now().Add(-time.Hour) })
+	failsAs(t, err, ferryman.ErrInvalid, "the earliest restorable time is")
+	failsAs(t, restore(func(j *dbhooks.BackupJob) { j.Dir = c.primary.inData("") }), ferryman.ErrInvalid, "is not empty")
+	c.primary.SetReserve(1 << 60)
+	failsWith(t, restore(unchanged), "free some space")
+	c.primary.SetReserve(0)
+
+	segment := c.segmentFile(middle)
+	succeed(t, os.Chmod(segment, 0))
+	err = restore(unchanged)
+	if failsWith(t, err, "Permission denied"); errors.Is(err, dbhooks.ErrDamagedBackup) {
+		t.Errorf("a storage error counts as damage: %v", err)
+	}
+	succeed(t, os.Chmod(segment, 0o600), os.Truncate(segment, 100))
+	_, err = c.verify(c.primary, id)
+	failsAs(t, err, dbhooks.ErrDamagedBackup, middle)
+	succeed(t, os.Truncate(c.files("backup/shop/" + id + "/bundle/1")[0], 1000))
+	failsAs(t, restore(unchanged), dbhooks.ErrDamagedBackup, "pgbackrest restore")
+
+	other := *c
+	other.repository.Cluster = "shop-2"
+	other.bootstrap(newInstance(t, server(t), nil))
+	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), ferryman.ErrInvalid, "belongs to cluster shop-1")
+	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
+	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), ferryman.ErrInvalid, "holds another database")
+	c.prepare() // takes over a stanza without an owner
+	c.primary.answers(allRows, "1 2")
+}
+
+func TestManagedBackupVerificationFindsCorruption(t *testing.T) {
+	t.Parallel()
+	for _, checksums := range []string{"on", "off"} {
+		t.Run("checksums "+checksums, func(t *testing.T) {
+			t.Parallel()
+			c := newBackupCluster(t, nil)
+			c.bootstrap(newInstance(t, server(t), map[string]string{"data_checksums": checksums}))
+			c.prepare()
+			c.primary.ask("insert into kv select generate_series(1, 1000)")
+			file := c.primary.inData(c.primary.ask("select pg_relation_filepath('kv')"))
+			intact := c.backUp(c.primary, true)
+
+			c.parameters["max_connections"] = "200" // which replay must cope with
+			c.primary.restartWith(c.parameters)
+			c.primary.promoteAt(1)
+			c.prepare()
+			_, err := c.verify(c.primary, intact)
+			succeed(t, err)
+
+			f, err := os.OpenFile(file, os.O_WRONLY, 0)
+			succeed(t, err)
+			_, err = f.WriteAt([]byte(strings.Repeat("\x00\xff", 8)), 8192+8)
+			succeed(t, err, f.Close())
+			_, err = c.verify(c.primary, c.backUp(c.primary, true))
+			failsAs(t, err, dbhooks.ErrDamagedBackup, "block 1")
+		})
+	}
+}
+
+func TestManagedBackupExpiry(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.backUp(c.primary, true)
+	c.insert(1)
+	old := c.switchSegment()
+	c.backUp(c.primary, false)
+	kept := []string{c.backUp(c.primary, true)}
+	awaitNextSecond()
+	between := c.insert(2)
+	c.insert(3)
+	kept = append(kept, c.backUp(c.primary, true))
+	job, all := c.job(), c.catalog().Backups
+	job.Expired, job.Backup = all[:2], all[2]
+	for range 2 {
+		succeed(t, c.primary.ExpireBackups(c.context(), job))
+	}
+	var ids []string
+	for _, b := range c.catalog().Backups {
+		ids = append(ids, b.ID)
+	}
+	if left := c.files("archive/shop/*/*/" + old + "-*"); !slices.Equal(ids, kept) || len(left) > 0 {
+		t.Errorf("got backups %q and old WAL %q, want %q and none", ids, left, kept)
+	}
+	c.restores(ferryman.RestoreTarget{Time: between}, "1 2")
+}
+
+func TestManagedBackupWithTablespaces(t *testing.T) {
+	t.Parallel()
+	c := newBackupCluster(t, nil)
+	c.bootstrap(onDisks(t, map[string]string{}))
+	c.prepare()
+	first := c.backUp(c.primary, true)
+	c.primary.addTablespace()
+	c.prepare()
+	_, err := c.verify(c.primary, first)
+	failsWith(t, err, "would overwrite its live files")
+	if gap := c.catalog().Gap; !strings.Contains(gap, "tablespace") {
+		t.Errorf("got gap %q, want a request for a backup of the tablespace", gap)
+	}
+	second := c.backUp(c.primary, false)
+	awaitNextSecond()
+	before := time.Now()
+	c.primary.ask("delete from spaced")
+	c.prepare()
+	_, err = c.verify(c.primary, second)
+	succeed(t, err)
+	dir, err := c.restoreInto(ferryman.RestoreTarget{Time: before})
+	succeed(t, err)
+	const count = "select count(*) from spaced"
+	if got := c.askCopy(dir+"/data", count); got != "1000" {
+		t.Errorf("side copy: got %s rows, want 1000", got)
+	}
+	c.primary.answers(count, "0")
+	c.restoreCluster(c.primary, ferryman.RestoreTarget{Time: before})
+	c.primary.answers(count, "1000")
+	c.backUp(c.primary, true) // beside the preserved data
+}
+
+func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
+	t.Parallel()
+	c := newBackupCluster(t, nil)
+	c.primary = newInstance(t, server(t), nil).founds()
+	n := c.primary
+	n.UseStores(nativebackup.OpenStore)
+	n.answers("select current_setting('archive_mode') || current_setting('archive_timeout')", "off0")
+
+	unusable := c.repository
+	unusable.SecretsDir = t.TempDir()
+	n.setCluster(dbhooks.ClusterInfo{Backups: &unusable})
+	if r := n.must(ferryman.OpPreflight, ferryman.Args{Parameters: c.parameters}); len(r.Blockers) != 1 ||
+		!strings.Contains(r.Blockers[0], dbhooks.EncryptionKeyFile) {
+		t.Errorf("got blockers %q, want the missing key", r.Blockers)
+	}
+	n.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
+	if r := n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters}); !r.RestartNeeded {
+		t.Error("archive_mode was turned on without a restart")
+	}
+	n.restartWith(c.parameters)
+	n.promoteAt(1)
+	c.prepare()
+
+	n.ask("alter system set archive_command = 'true'")
+	n.ask("select pg_reload_conf()")
+	n.comesTo("true", "show archive_command")
+	failsWith(t, n.PrepareBackups(c.context(), c.job()), "its own archive_command")
+	n.ask("alter system reset archive_command")
+
+	n.setCluster(dbhooks.ClusterInfo{})
+	n.must(ferryman.OpConfigure, ferryman.Args{})
+	n.ask("create table kv (k int)")
+	segment := c.switchSegment()
+	n.comesTo(segment, "select last_archived_wal from pg_stat_archiver")
+	if files := c.files("archive/shop/*/*/" + segment + "-*"); len(files) > 0 {
+		t.Errorf("archived after backups were turned off: %v", files)
+	}
+	n.restartWith(nil)
+	n.promoteAt(1)
+	n.answers("show archive_mode", "off")
+	if _, err := os.Stat(n.cfg.Dir + "/pgbackrest"); err == nil {
+		t.Error("pgBackRest's files remain")
+	}
+}

@@ -1,0 +1,134 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/internal/proc"
+)
+
+// jobsDirName is the directory in Config.Dir with pgBackRest's locks and one directory for each
+// running backupJob.
+const jobsDirName = "pgbackrest-jobs"
+
+// backupJob is one call of a dbhooks.BackupEngine method. It has a configuration of its own, because
+// it can concern another repository or another data directory than the server's.
+type backupJob struct {
+	dbhooks.BackupJob
+	engine *Engine
+	tool   *pgbackrest.Tool
+	data   string // the node's own data directory
+
+	mu      sync.Mutex
+	task    ferryman.Work
+	pid     int     // the process that is doing the task, or 0
+	scratch volumes // the directories that the job is filling
+}
+
+// runJob calls f and meanwhile reports its progress. It cancels f if its scratch directories are
+// about to fill a disk, which the running database may share.
+func (e *Engine) runJob(ctx context.Context, args dbhooks.BackupJob, f func(context.Context, *backupJob) error) error {
+	data, err := e.pgdata()
+	if err != nil {
+		return err
+	}
+	dir, err := e.newJobDir()
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	j := &backupJob{BackupJob: args, engine: e, data: data, tool: e.newTool(args.Repository, dir, data)}
+	j.tool.Started = j.watch
+	if err := j.tool.WriteConfig(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var monitor sync.WaitGroup
+	defer monitor.Wait()
+	defer cancel(nil)
+	monitor.Go(func() {
+		ticker := time.NewTicker(500 * time.Millisecond)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-ticker.C:
+				if err := j.measure(); err != nil {
+					cancel(err)
+				}
+			}
+		}
+	})
+	return f(ctx, j)
+}
+
+// newJobDir also removes the directories of processes that were killed, which contain secrets.
+func (e *Engine) newJobDir() (string, error) {
+	jobs := filepath.Join(e.cfg.Dir, jobsDirName)
+	if err := os.MkdirAll(jobs, 0o700); err != nil {
+		return "", err
+	}
+	for _, name := range entries(jobs) {
+		number, _, _ := strings.Cut(name, "-")
+		if pid, err := strconv.Atoi(number); err == nil && exited(pid) {
+			_ = os.RemoveAll(filepath.Join(jobs, name)) // the next job tries again
+		}
+	}
+	return os.MkdirTemp(jobs, strconv.Itoa(os.Getpid())+"-")
+}
+
+// begin announces a task. total is zero if it is unknown.
+func (j *backupJob) begin(what string, total ferryman.Bytes) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.task, j.pid = ferryman.Work{What: what, Total: total}, 0
+	j.Report(j.task)
+}
+
+// watch makes the I/O of a process and its descendants the measure of the current task.
+func (j *backupJob) watch(pid int) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.pid = pid
+}
+
+func (j *backupJob) fills(scratch volumes) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.scratch = scratch
+}
+
+// measure reports the progress, and fails if a scratch directory is short of space.
+func (j *backupJob) measure() error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.pid != 0 {
+		var done ferryman.Bytes
+		for _, pid := range append(descendantsOf(j.pid), j.pid) {
+			counters, _ := proc.IO(pid) // it may have exited
+			done += ferryman.Bytes(max(counters.RChar, counters.WChar))
+		}
+		j.task.Done = max(j.task.Done, done)
+		if j.task.Total > 0 {
+			j.task.Total = max(j.task.Total, j.task.Done)
+		}
+		j.Report(j.task)
+	}
+	for _, v := range j.scratch {
+		if d := disk(v.dir); d != nil && d.Free < j.engine.reserve(d.Size) {
+			return fmt.Errorf("only %s is free on the file system of %s, so the restore was stopped before "+
+				"it filled the disk; free some space or use another node", d.Free.Human(), v.dir)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,123 @@
+package postgres
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/internal/backupstore"
+)
+
+// owner is the record in a repository that names the only cluster that may write to a stanza.
+// pgBackRest cannot tell a cluster from its copies, because they share the system identifier.
+type owner struct {
+	Cluster string `json:"cluster"`
+	// Timelines are those on which the cluster and its predecessors had a primary, oldest first.
+	Timelines []ownedTimeline `json:"timelines,omitempty"`
+}
+
+type ownedTimeline struct {
+	System   string    `json:"system"`
+	Timeline uint32    `json:"timeline"`
+	Since    time.Time `json:"since,omitzero"` // the promotion
+}
+
+// storeOpener returns a repository's storage and a function that closes it.
+type storeOpener = func(dbhooks.Repository) (backupstore.Store, func(), error)
+
+// UseStores gives the engine access to the owner record, for which pgBackRest has no supported
+// command. It must be called before any method of dbhooks.BackupEngine. The caller supplies the
+// access so that this package does not link an S3 client.
+func (e *Engine) UseStores(open storeOpener) { e.openStore = open }
+
+func (e *Engine) withStore(r dbhooks.Repository, f func(backupstore.Store) error) error {
+	if e.openStore == nil {
+		return fmt.Errorf("backups: %w outside the ferryman program", ferryman.ErrUnsupported)
+	}
+	store, closeStore, err := e.openStore(r)
+	if err != nil {
+		return err
+	}
+	defer closeStore()
+	return f(store)
+}
+
+// readOwner returns the owner record, or the zero value if there is none.
+func (e *Engine) readOwner(ctx context.Context, r dbhooks.Repository) (o owner, err error) {
+	const maxSize = 16 << 20
+	name := pgbackrest.OwnerPath(r.Name)
+	err = e.withStore(r, func(store backupstore.Store) error {
+		body, err := store.Get(ctx, name)
+		if err != nil {
+			return ignore(err, fs.ErrNotExist)
+		}
+		defer body.Close()
+		text, err := io.ReadAll(io.LimitReader(body, maxSize))
+		if err == nil && (json.Unmarshal(text, &o) != nil || o.Cluster == "") {
+			err = fmt.Errorf("%s is damaged; delete it, and the cluster will write a new one", name)
+		}
+		return err
+	})
+	if err != nil {
+		return owner{}, fmt.Errorf("cannot read repository %s: %w", r.Repository, err)
+	}
+	return o, nil
+}
+
+// check fails if another cluster owns the stanza.
+func (o owner) check(r dbhooks.Repository) error {
+	if o.Cluster == "" || o.Cluster == r.Cluster {
+		return nil
+	}
+	return fmt.Errorf("%w: repository %s belongs to cluster %s; give this cluster another location or name, "+
+		"or delete %s there if that cluster is gone", ferryman.ErrInvalid, r.Repository, o.Cluster,
+		pgbackrest.OwnerPath(r.Name))
+}
+
+// requireOwnership fails unless this cluster owns the stanza.
+func (e *Engine) requireOwnership(ctx context.Context, r dbhooks.Repository) error {
+	o, err := e.readOwner(ctx, r)
+	if err == nil && o.Cluster == "" {
+		err = fmt.Errorf("repository %s has no owner record; check that every node sees the same storage", r.Repository)
+	}
+	return errors.Join(err, o.check(r))
+}
+
+// claim makes this cluster the owner in place of o, and adds the given timelines.
+func (e *Engine) claim(ctx context.Context, r dbhooks.Repository, o owner, add ...ownedTimeline) error {
+	next := owner{r.Cluster, slices.Clone(o.Timelines)}
+	for _, t := range add {
+		if !slices.ContainsFunc(o.Timelines, func(known ownedTimeline) bool {
+			return known.System == t.System && known.Timeline == t.Timeline
+		}) {
+			next.Timelines = append(next.Timelines, t)
+		}
+	}
+	if next.Cluster == o.Cluster && len(next.Timelines) == len(o.Timelines) {
+		return nil
+	}
+	text, err := json.MarshalIndent(next, "", "  ")
+	if err != nil {
+		return err
+	}
+	text = append(text, '\n')
+	err = e.withStore(r, func(store backupstore.Store) error {
+		if o.Cluster == "" { // of two clusters that start at once, only one succeeds
+			return store.Create(ctx, pgbackrest.OwnerPath(r.Name), text)
+		}
+		return store.Put(ctx, pgbackrest.OwnerPath(r.Name), bytes.NewReader(text), int64(len(text)))
+	})
+	if err != nil {
+		return fmt.Errorf("cannot write the owner record of repository %s: %w", r.Repository, err)
+	}
+	return nil
+}

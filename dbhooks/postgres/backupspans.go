@@ -1,0 +1,218 @@
+package postgres
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+)
+
+// walArchive is what a repository holds of one database system. Its methods do no I/O.
+type walArchive struct {
+	database    pgbackrest.Database
+	segmentSize uint64
+	segments    map[uint32][]uint64 // the ascending segment numbers of each timeline
+	histories   map[uint32]string   // the history files that have been read
+	backups     []baseBackup        // oldest first
+	// chosen holds the timelines on which the cluster had a primary, with the time of the promotion
+	// if it is known. Any promoted copy can add others to the archive.
+	chosen map[uint32]time.Time
+}
+
+// baseBackup is a backup with its positions decoded.
+type baseBackup struct {
+	pgbackrest.Backup
+	timeline    uint32
+	start, stop lsn
+	ended       time.Time // truncated to a second
+}
+
+func decodeBackup(b pgbackrest.Backup) baseBackup {
+	decoded := baseBackup{Backup: b, ended: time.Unix(b.Timestamp.Stop, 0).UTC()}
+	if len(b.Archive.Start) == 24 { // an offline backup has no positions, and belongs to no span
+		timeline, _ := strconv.ParseUint(b.Archive.Start[:8], 16, 32)
+		decoded.timeline = uint32(timeline)
+		decoded.start, _ = parseLSN(b.LSN.Start)
+		decoded.stop, _ = parseLSN(b.LSN.Stop)
+	}
+	return decoded
+}
+
+// segmentSizeOf derives wal_segment_size from the backups' LSNs and segment names.
+func segmentSizeOf(backups []baseBackup) uint64 {
+	const usual = 16 << 20
+	fits := func(size uint64) bool {
+		return !slices.ContainsFunc(backups, func(b baseBackup) bool {
+			return b.start != 0 && segmentName(b.timeline, b.start, size) != b.Archive.Start
+		})
+	}
+	for size := uint64(1 << 20); size <= 1<<30 && !fits(usual); size *= 2 {
+		if fits(size) {
+			return size
+		}
+	}
+	return usual
+}
+
+func (a *walArchive) addSegment(name string) {
+	timeline, _ := strconv.ParseUint(name[:8], 16, 32) // the caller has checked the form
+	high, _ := strconv.ParseUint(name[8:16], 16, 32)
+	low, _ := strconv.ParseUint(name[16:], 16, 32)
+	a.segments[uint32(timeline)] = append(a.segments[uint32(timeline)], high<<32/a.segmentSize+low)
+}
+
+func (a *walArchive) number(at lsn) uint64 { return uint64(at) / a.segmentSize }
+
+// newest returns the number of a timeline's last segment, or 0 if it has none.
+func (a *walArchive) newest(timeline uint32) uint64 {
+	if all := a.segments[timeline]; len(all) > 0 {
+		return all[len(all)-1]
+	}
+	return 0
+}
+
+// lineage is a timeline and its ancestors, oldest first. The last one has no end.
+type lineage []branch
+
+func (a *walArchive) lineage(timeline uint32) lineage {
+	return append(parseBranches(a.histories[timeline]), branch{timeline, ^lsn(0)})
+}
+
+// timelineAt returns the timeline that contains an LSN.
+func (l lineage) timelineAt(at lsn) uint32 {
+	return l[slices.IndexFunc(l, func(b branch) bool { return at < b.end })].timeline
+}
+
+// timelineOf returns the timeline from which recovery reads a segment: that of its last byte.
+func (a *walArchive) timelineOf(l lineage, segment uint64) uint32 {
+	return l.timelineAt(lsn((segment+1)*a.segmentSize - 1))
+}
+
+// continues reports whether the timeline next contains all the archived WAL of previous. After a
+// restore it does not, and nor does the timeline of a copy that was promoted beside the primary.
+func (a *walArchive) continues(next, previous uint32) bool {
+	return slices.ContainsFunc(parseBranches(a.histories[next]), func(b branch) bool {
+		return b.timeline == previous && a.number(b.end) > a.newest(previous)
+	})
+}
+
+// span is an unbroken sequence of archived WAL that begins with a backup.
+type span struct {
+	*walArchive
+	line    lineage
+	backups []baseBackup // those that can be recovered along it, oldest first
+	last    uint64       // the number of its last segment
+	// gap is why it ends although later WAL was written, or "".
+	gap string
+	// since and until limit the period in which the cluster was on this lineage, if they are set.
+	since, until time.Time
+	// fork is the LSN at which the lineage left the previous one.
+	fork lsn
+	segmentSummary
+}
+
+// spans returns the spans of each lineage that the cluster has been on, oldest first. current
+// reports whether the last one belongs to the newest lineage.
+func (a *walArchive) spans() (all []span, current bool) {
+	timelines := slices.Sorted(maps.Keys(a.chosen))
+	var since time.Time
+	var previous lineage
+	for i, tip := range timelines {
+		later := timelines[i+1:]
+		if slices.ContainsFunc(later, func(next uint32) bool { return a.continues(next, tip) }) {
+			continue
+		}
+		var until time.Time
+		if len(later) > 0 {
+			until = a.chosen[later[0]]
+		}
+		line := a.lineage(tip)
+		found := a.spansAlong(line)
+		for _, s := range found {
+			s.since, s.until, s.fork = since, until, line.leaves(previous)
+			all = append(all, s)
+		}
+		since, previous, current = until, line, len(found) > 0
+	}
+	return all, current
+}
+
+// leaves returns the LSN up to which l equals other.
+func (l lineage) leaves(other lineage) (at lsn) {
+	for i := 0; i < min(len(l), len(other)) && l[i].timeline == other[i].timeline; i++ {
+		if at = min(l[i].end, other[i].end); l[i].end != other[i].end {
+			break
+		}
+	}
+	return at
+}
+
+func (a *walArchive) spansAlong(line lineage) (all []span) {
+	has := func(segment uint64) bool {
+		_, found := slices.BinarySearch(a.segments[a.timelineOf(line, segment)], segment)
+		return found
+	}
+	backups := slices.Clone(a.backups)
+	slices.SortStableFunc(backups, func(x, y baseBackup) int { return cmp.Compare(x.start, y.start) })
+	for _, b := range backups {
+		if b.start == 0 || line.timelineAt(b.stop-1) != b.timeline || !has(a.number(b.start)) {
+			continue
+		}
+		if len(all) == 0 || all[len(all)-1].last < a.number(b.start) {
+			s := span{walArchive: a, line: line, last: a.number(b.start)}
+			for has(s.last + 1) {
+				s.last++
+			}
+			if a.hasLater(line, s.last) {
+				s.gap = "WAL segment " + s.name(s.last+1) + " is missing from the archive"
+			}
+			all = append(all, s)
+		}
+		if s := &all[len(all)-1]; a.number(b.stop-1) <= s.last {
+			s.backups = append(s.backups, b)
+		}
+	}
+	return slices.DeleteFunc(all, func(s span) bool { return len(s.backups) == 0 })
+}
+
+// hasLater reports whether the archive has a segment of the lineage after the given one.
+func (a *walArchive) hasLater(line lineage, segment uint64) bool {
+	return slices.ContainsFunc(line, func(b branch) bool {
+		next, _ := slices.BinarySearch(a.segments[b.timeline], segment+1)
+		return next < len(a.segments[b.timeline]) && a.timelineOf(line, a.segments[b.timeline][next]) == b.timeline
+	})
+}
+
+func (s span) name(segment uint64) string {
+	return segmentName(s.timelineOf(s.line, segment), lsn(segment*s.segmentSize), s.segmentSize)
+}
+
+// end returns the LSN at which the span's last segment ends.
+func (s span) end() lsn { return lsn((s.last + 1) * s.segmentSize) }
+
+// period returns the times between which the span can restore every moment. ok is false if there
+// are none, because the cluster was on another lineage then.
+func (s span) period() (from, to time.Time, ok bool) {
+	from, to = s.backups[0].ended, s.backups[len(s.backups)-1].ended
+	if s.lastCommit.After(to) {
+		to = s.lastCommit
+	}
+	// The first backup ended within the second after from.
+	if from = from.Add(time.Second); from.After(to) {
+		from = to
+	}
+	if s.since.After(from) {
+		from = s.since
+	}
+	if !s.until.IsZero() && !to.Before(s.until) {
+		to = s.until.Add(-time.Microsecond)
+	}
+	return from, to, !from.After(to)
+}
+
+func (s span) has(label string) bool {
+	return slices.ContainsFunc(s.backups, func(b baseBackup) bool { return b.Label == label })
+}

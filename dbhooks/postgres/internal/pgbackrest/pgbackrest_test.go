@@ -1,0 +1,69 @@
+package pgbackrest
+
+import (
+	"bytes"
+	"errors"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+func TestVersionRequirements(t *testing.T) {
+	plain := ferryman.Repository{S3: &ferryman.S3Repository{Endpoint: "http://s3.example"}}
+	for _, c := range []struct {
+		minor, postgres int
+		repository      ferryman.Repository
+		want            string
+	}{
+		{45, 15, ferryman.Repository{}, ""},
+		{45, 17, ferryman.Repository{}, "PostgreSQL 17 needs 2.53"},
+		{33, 13, ferryman.Repository{}, "Ferryman needs 2.41"},
+		{55, 17, plain, "without TLS needs 2.58"},
+		{60, 18, plain, ""},
+	} {
+		err := checkMinor(c.minor, c.repository, c.postgres)
+		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("2.%d with PostgreSQL %d: got %v, want %q", c.minor, c.postgres, err, c.want)
+		}
+	}
+}
+
+func TestConfigRejectsInjectedOptions(t *testing.T) {
+	for _, r := range []ferryman.Repository{
+		{Name: "shop", Path: "/backups\ncmd=/bin/evil"},
+		{Name: "shop]\n[global", Path: "/backups"},
+		{Name: "--help", Path: "/backups"},
+	} {
+		tool := Tool{Repository: dbhooks.Repository{Repository: r}}
+		if text, err := tool.config(dbhooks.BackupSecrets{}); !errors.Is(err, ferryman.ErrInvalid) {
+			t.Errorf("%+v: got %v and\n%s", r, err, text)
+		}
+	}
+}
+
+func TestSummaryOmitsRequestDetails(t *testing.T) {
+	got := Summarize("ERROR: [039]: HTTP request failed with 403 (Forbidden):\n       *** Path/Query ***:\n" +
+		"GET /b/x\n*** Response Content ***:\n<Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>AKIA</AWSAccessKeyId>")
+	if want := "HTTP request failed with 403 (Forbidden): InvalidAccessKeyId"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestUnreadableRepositoryIsNotEmpty(t *testing.T) {
+	const output = `[{"db": [], "backup": [], "status": {"code": 99, "message": "other"},
+		"repo": [{"status": {"code": 99, "message": "[HostConnectError] unable to connect"}}]}]`
+	if _, err := parseInfo([]byte(output), ferryman.Repository{}); err == nil || errors.Is(err, ferryman.ErrInvalid) {
+		t.Errorf("got %v, want an error that can be retried", err)
+	}
+}
+
+func TestServeAcceptsOnlyIdentifiers(t *testing.T) {
+	for _, header := range []string{"", "0 1-a --repo1-path=/etc\n", "x 1-a\n", strings.Repeat("1", 100)} {
+		if err := new(Tool).Serve(t.Context(), bytes.NewBufferString(header)); err == nil ||
+			!strings.Contains(err.Error(), "valid header") {
+			t.Errorf("header %q: got %v, want a refusal", header, err)
+		}
+	}
+}

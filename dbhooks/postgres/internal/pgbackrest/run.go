@@ -1,0 +1,222 @@
+package pgbackrest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// Error is a failure that pgBackRest reported.
+type Error struct {
+	Command string
+	Code    int // the exit status
+	Message string
+}
+
+func (e *Error) Error() string {
+	return fmt.Sprintf("pgbackrest %s failed with error %d: %s", e.Command, e.Code, e.Message)
+}
+
+// damageCodes are the errors for a wrong checksum, a truncated stream, a missing file and a failed
+// decryption. They mean damage only after the repository's key has been accepted.
+var damageCodes = []int{26, 29, 55, 95}
+
+// asDamage makes err match dbhooks.ErrDamagedBackup if it describes a bad object.
+func asDamage(err error) error {
+	if e, ok := errors.AsType[*Error](err); ok && slices.Contains(damageCodes, e.Code) {
+		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
+	}
+	return err
+}
+
+// command returns the process for a pgBackRest command, which is the last argument that is not a
+// path. The process and its children are killed when ctx is done.
+func (t *Tool) command(ctx context.Context, args ...string) *exec.Cmd {
+	args = append([]string{"--config=" + filepath.Join(t.Dir, ConfigName), "--stanza=" + t.Repository.Name}, args...)
+	cmd := exec.CommandContext(ctx, program(), args...)
+	cmd.Env, cmd.Dir, cmd.WaitDelay = t.Env, "/", 5*time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	return cmd
+}
+
+// run runs a command and copies its standard output to out, which may be nil.
+func (t *Tool) run(ctx context.Context, out io.Writer, name string, args ...string) error {
+	var messages tail
+	cmd := t.command(ctx, append([]string{name}, args...)...)
+	cmd.Stdout, cmd.Stderr = out, &messages
+	if err := cmd.Start(); err != nil {
+		return errors.Join(context.Cause(ctx), notInstalled(err))
+	}
+	if t.Started != nil && (name == "backup" || name == "restore" || name == "expire") {
+		t.Started(cmd.Process.Pid)
+	}
+	return describeExit(ctx, name, cmd.Wait(), messages.text)
+}
+
+func describeExit(ctx context.Context, name string, err error, messages []byte) error {
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	switch {
+	case err == nil, errors.Is(err, exec.ErrWaitDelay):
+		return nil
+	case ctx.Err() != nil:
+		return fmt.Errorf("pgbackrest %s was interrupted: %w", name, context.Cause(ctx))
+	case exited && exit.ExitCode() > 0:
+		return &Error{name, exit.ExitCode(), Summarize(string(messages))}
+	}
+	return fmt.Errorf("pgbackrest %s: %w", name, err)
+}
+
+func notInstalled(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: pgBackRest is not installed; install the pgbackrest package on every "+
+			"database host", ferryman.ErrInvalid)
+	}
+	return err
+}
+
+// tail keeps the end of a process's messages.
+type tail struct{ text []byte }
+
+func (t *tail) Write(p []byte) (int, error) {
+	const limit = 32 << 10
+	t.text = append(t.text, p...)
+	t.text = t.text[max(0, len(t.text)-limit):]
+	return len(p), nil
+}
+
+var (
+	messagePrefix = regexp.MustCompile(`(?m)^(P\d+ )? *(ERROR|WARN): (\[\d+\]: )?`)
+	// A failed HTTP request is followed by its headers and the response's body.
+	requestDump = regexp.MustCompile(`(?s)\*\*\* (Path/Query|URI/Query) \*\*\*.*`)
+	s3Code      = regexp.MustCompile(`<Code>(\w+)</Code>`)
+)
+
+// Summarize returns pgBackRest's messages as one line of limited length. It leaves out the details
+// of HTTP requests, whose responses can quote the access key.
+func Summarize(messages string) string {
+	const limit = 600
+	text := requestDump.ReplaceAllStringFunc(messages, func(dump string) string {
+		if m := s3Code.FindStringSubmatch(dump); m != nil {
+			return m[1]
+		}
+		return ""
+	})
+	text = strings.Join(strings.Fields(messagePrefix.ReplaceAllString(text, "")), " ")
+	if len(text) > limit { // warnings come first, and the error last
+		text = strings.ToValidUTF8(text[:limit/2]+" … "+text[len(text)-limit/2:], "")
+	}
+	return text
+}
+
+// minorVersion returns x of the installed version 2.x.
+func minorVersion(ctx context.Context) (int, error) {
+	out, err := exec.CommandContext(ctx, program(), "version").Output()
+	if err != nil {
+		return 0, notInstalled(err)
+	}
+	m := regexp.MustCompile(`^pgBackRest (\d+)\.(\d+)`).FindSubmatch(out)
+	if m == nil {
+		return 0, fmt.Errorf("pgbackrest version printed %q", bytes.TrimSpace(out))
+	}
+	major, _ := strconv.Atoi(string(m[1]))
+	minor, _ := strconv.Atoi(string(m[2]))
+	return (major-2)*1000 + minor, nil
+}
+
+// CheckVersion fails unless the installed pgBackRest can serve the repository and the given major
+// version of PostgreSQL, which may be zero.
+func CheckVersion(ctx context.Context, r ferryman.Repository, postgres int) error {
+	minor, err := minorVersion(ctx)
+	if err != nil {
+		return err
+	}
+	return checkMinor(minor, r, postgres)
+}
+
+func checkMinor(minor int, r ferryman.Repository, postgres int) error {
+	need, purpose := 41, "Ferryman"
+	if n := map[int]int{16: 47, 17: 53, 18: 55, 19: 59}[min(postgres, 19)]; n > need {
+		need, purpose = n, "PostgreSQL "+strconv.Itoa(postgres)
+	}
+	if r.S3 != nil && strings.HasPrefix(r.S3.Endpoint, "http:") && need < 58 {
+		need, purpose = 58, "an S3 endpoint without TLS"
+	}
+	if minor < need {
+		return fmt.Errorf("%w: pgBackRest 2.%d is installed, but %s needs 2.%d or later; upgrade it on "+
+			"every database host", ferryman.ErrInvalid, minor, purpose, need)
+	}
+	return nil
+}
+
+// CreateStanza creates the stanza for the local database.
+func (t *Tool) CreateStanza(ctx context.Context) error { return t.run(ctx, nil, "stanza-create") }
+
+// UpgradeStanza adds the local database, which pg_upgrade has made, to the stanza.
+func (t *Tool) UpgradeStanza(ctx context.Context) error { return t.run(ctx, nil, "stanza-upgrade") }
+
+// Push archives a WAL file.
+func (t *Tool) Push(ctx context.Context, path string) error {
+	return t.run(ctx, nil, "archive-push", path)
+}
+
+// Backup takes a backup and waits until its WAL is archived. primary is nil on the primary itself.
+func (t *Tool) Backup(ctx context.Context, full bool, primary *Primary) (label string, err error) {
+	// The archiver may have a backlog, and a standby has to replay a checkpoint.
+	args := []string{"--type=incr", "--archive-timeout=600", "--log-level-console=info"}
+	if full {
+		args[0] = "--type=full"
+	}
+	if primary != nil {
+		var cancel context.CancelCauseFunc
+		ctx, cancel = context.WithCancelCause(ctx)
+		defer cancel(nil)
+		stop, err := t.startTunnel(ctx, primary, cancel)
+		if err != nil {
+			return "", err
+		}
+		defer stop()
+		args = append(args, "--backup-standby", "--pg2-host=primary", "--pg2-path="+primary.Data,
+			"--cmd-ssh="+filepath.Join(t.Dir, tunnelName))
+	}
+	var log tail
+	if err := t.run(ctx, &log, "backup", args...); err != nil {
+		return "", err
+	}
+	m := regexp.MustCompile(`new backup label = (\S+)`).FindSubmatch(log.text)
+	if m == nil {
+		return "", errors.New("pgbackrest backup succeeded, but did not print the backup's label")
+	}
+	return string(m[1]), nil
+}
+
+// Restore copies a backup into the empty directory Server.Data, and each tablespace into the
+// directory given for its OID. The caller must replace the recovery settings that it writes.
+func (t *Tool) Restore(ctx context.Context, label string, tablespaces map[string]string) error {
+	args := []string{"--set=" + label, "--type=standby", "--target-timeline=current"}
+	for oid, dir := range tablespaces {
+		args = append(args, "--tablespace-map="+oid+"="+dir)
+	}
+	return asDamage(t.run(ctx, nil, "restore", args...))
+}
+
+// Expire removes a full backup with its dependents, and the WAL from before the newest keep full
+// backups.
+func (t *Tool) Expire(ctx context.Context, label string, keep int) error {
+	return t.run(ctx, nil, "expire", "--set="+label, "--repo1-retention-archive-type=full",
+		"--repo1-retention-archive="+strconv.Itoa(keep))
+}
