@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -179,6 +180,9 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		},
 		Before: func(ctx context.Context, s ferryman.Step) { n.hooks.BeforeStep(ctx, s) },
 		Paused: n.paused, Repository: n.repository,
+		DialBackup: func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error) {
+			return n.executor.DialBackup(ctx, s, address)
+		},
 		PlansUpkeep: func() bool {
 			format := n.group.State().Format // 0 until the state is loaded
 			return format == 0 || format >= ferryman.FormatControls

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"io"
 	"time"
 
 	"ferryman"
@@ -21,8 +22,9 @@ type peerAPI struct {
 }
 
 var (
-	_ rpc.Peer   = peerAPI{}
-	_ rpc.Direct = peerAPI{}
+	_ rpc.Peer          = peerAPI{}
+	_ rpc.Direct        = peerAPI{}
+	_ rpc.BackupStreams = peerAPI{}
 )
 
 func (n *node) peerAPI() peerAPI { return peerAPI{n, n.membership} }
@@ -77,6 +79,10 @@ func (p peerAPI) LeaderWithID(context.Context) (rpc.Node, error) { return p.n.gr
 
 func (p peerAPI) RunStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
 	return p.n.executor.RunForPeer(ctx, ref)
+}
+
+func (p peerAPI) ServeBackupStream(ctx context.Context, ref rpc.StepRef, stream io.ReadWriter) error {
+	return p.n.executor.ServeBackup(ctx, ref, stream)
 }
 
 func (p peerAPI) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewReply, error) {

@@ -58,6 +58,7 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: s,
 		HandlerType: (*Peer)(nil),
+		Streams:     backupStreams(b),
 		Methods: append(directMethods(b),
 			handle(s, callStatus, func(ctx context.Context, req StatusRequest) (ferryman.NodeStatus, error) {
 				return awaitStatus(ctx, b, req, stopping)

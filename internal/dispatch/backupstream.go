@@ -1,0 +1,100 @@
+package dispatch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+)
+
+// backupStreamer is a client that can open backup streams, such as *rpc.PeerClient.
+type backupStreamer interface {
+	OpenBackupStream(context.Context, rpc.StepRef) (io.ReadWriteCloser, error)
+}
+
+// DialBackup opens a stream for one of this node's steps to the member with the given service.
+func (e *Executor) DialBackup(ctx context.Context, step ferryman.Step, service string) (io.ReadWriteCloser, error) {
+	for _, m := range e.Group.State().Members {
+		if m.Lost || !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Address == service }) {
+			continue
+		}
+		peer, err := e.Group.Network.Peer(m.Name, m.Address)
+		if err != nil {
+			return nil, err
+		}
+		streamer, ok := peer.(backupStreamer)
+		if !ok {
+			return nil, fmt.Errorf("backup streams: %w by this network", ferryman.ErrUnsupported)
+		}
+		return streamer.OpenBackupStream(ctx, rpc.StepRef{Step: step.ID})
+	}
+	return nil, fmt.Errorf("no member has a service at %s", service)
+}
+
+// ServeBackup serves another member's backup stream. The step is read from this node's own state,
+// and the stream ends when the step does.
+func (e *Executor) ServeBackup(ctx context.Context, ref rpc.StepRef, stream io.ReadWriter) error {
+	caller, _ := rpc.CallerFrom(ctx)
+	bounded, cancelWait := context.WithTimeout(ctx, commitTimeout)
+	defer cancelWait()
+	s := e.awaitState(bounded, func(s ferryman.State) bool { // the caller's state may be ahead
+		_, known := s.Step(ref.Step)
+		return known
+	})
+	step, err := backupStepOf(s, ref.Step, caller.Name)
+	if err == nil {
+		err = e.CheckTrust(s, step)
+	}
+	if err != nil {
+		_, err = refuse(ref, "%v", err)
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel()
+	watcher.Go(func() {
+		defer cancel()
+		e.awaitState(ctx, func(s ferryman.State) bool {
+			now, known := s.Step(step.ID)
+			return !known || !now.Open()
+		})
+	})
+	return e.Runner.ServeBackup(ctx, step, stream)
+}
+
+// backupStepOf returns a step if it entitles the named node to a backup stream.
+func backupStepOf(s ferryman.State, id uint64, caller string) (ferryman.Step, error) {
+	step, known := s.Step(id)
+	switch {
+	case !known:
+		return step, errors.New("the step is not in this node's copy of the cluster state")
+	case !step.Op.InBackupLane():
+		return step, fmt.Errorf("a %s step cannot open a backup stream", step.Op)
+	case caller == "" || s.Members[step.Node].Name != caller:
+		return step, fmt.Errorf("the step does not run on node %s", caller)
+	case !step.Open():
+		return step, fmt.Errorf("the step has already finished (%s)", step.Outcome.Status)
+	}
+	return step, nil
+}
+
+// awaitState returns the state once it satisfies done, or when ctx is done.
+func (e *Executor) awaitState(ctx context.Context, done func(ferryman.State) bool) ferryman.State {
+	for {
+		changed, s := e.Group.Store.Changed(), e.Group.State()
+		if done(s) {
+			return s
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return s
+		}
+	}
+}
