@@ -29,6 +29,8 @@ var folders = []struct {
 	{"internal/testflag", nil},
 	{"internal/atomicfile", nil},
 	{"internal/proc", nil},
+	{"internal/wait", nil},
+	{"internal/backupstore", []string{"."}},
 
 	{"dbhooks", []string{"."}},
 	{"internal/engine", []string{".", "dbhooks"}},
@@ -40,14 +42,17 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/mgm/fake", []string{"dbhooks/ndb/internal/mgm"}},
 	{"dbhooks/ndb/internal/configini", nil},
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm"}},
-	{"dbhooks/postgres", []string{".", "dbhooks", "internal/engine"}},
+	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks"}},
+	{"dbhooks/postgres", []string{
+		".", "dbhooks", "dbhooks/postgres/internal/pgbackrest", "internal/backupstore", "internal/engine",
+		"internal/wait",
+	}},
 	{"dbhooks/redis", []string{".", "dbhooks", "internal/engine"}},
 	{"internal/engine/builtin", []string{
 		"dbhooks/demodb", "dbhooks/exec", "dbhooks/postgres", "dbhooks/redis", "internal/engine",
 	}},
 
 	{"internal/s3test", []string{"demo/port"}},
-	{"internal/backupstore", []string{"."}},
 	{"internal/backupstore/s3", []string{"internal/backupstore"}},
 	{"internal/nativebackup", []string{".", "dbhooks", "internal/backupstore", "internal/backupstore/s3"}},
 
@@ -83,7 +88,6 @@ var folders = []struct {
 	{"agent/runner", []string{".", "dbhooks", "systemd", "upgrade/install"}},
 	{"agent/runner/fake", nil},
 	{"agent/reconcile", []string{".", "agent/state", "agent/plan"}},
-	{"internal/wait", nil},
 	{"internal/database", []string{
 		".", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engine",
 		"internal/engine/builtin", "systemd", "upgrade/install",
@@ -185,7 +189,7 @@ var modules = map[string][]string{
 	"github.com/hashicorp/raft-boltdb/v2":       {"agent/cluster"},
 	"github.com/jackc/pgx/v5":                   {"dbhooks/postgres", "test/internal/harness"},
 	"golang.org/x/text":                         {"dbhooks/postgres"},
-	"github.com/klauspost/compress":             {"apiserver", "internal/backupstore", "upgrade/install"},
+	"github.com/klauspost/compress":             {"apiserver", "dbhooks/postgres/internal/pgbackrest", "internal/backupstore", "upgrade/install"},
 	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry", "apiserver"},
 	"github.com/prometheus/procfs":              {"internal/proc"},

@@ -16,7 +16,8 @@ import (
 func (b *backend) ServeBackupStream(ctx context.Context, ref rpc.StepRef, stream io.ReadWriter) error {
 	b.called()
 	if ref.Step == 0 {
-		return nil
+		_, err := io.WriteString(stream, "hello")
+		return err
 	}
 	data := make([]byte, ref.Step)
 	if _, err := io.ReadFull(stream, data); err != nil {

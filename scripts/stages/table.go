@@ -39,8 +39,10 @@ const (
 
 	failoverCode = "agent/plan/ agent/lease/ internal/leasing/ agent/guard/ internal/guardctl/ "
 	postgresCode = "dbhooks/postgres/ "
-	redisCode    = "dbhooks/redis/ "
-	hostCode     = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
+	pgBackupCode = "dbhooks/postgres/backup dbhooks/postgres/archiv dbhooks/postgres/internal/ " +
+		"dbhooks/postgres/scratch dbhooks/postgres/walsummary "
+	redisCode = "dbhooks/redis/ "
+	hostCode  = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
 		"internal/shutdown/ "
 	installCode = "upgrade/install/ agent/installer/ "
 	memberCode  = "agent/identity/ agent/cluster/ internal/membership/ internal/certrenew/ " +
@@ -79,11 +81,13 @@ var table = []stage{
 	{name: "beside release cb26b98", tier: core, seconds: 35, suite: e2eIsolated,
 		tests: "AgentsOfTheReleaseBesideOurs", needs: "release=cb26b98"},
 	{name: "Redis", tier: core, seconds: 100, suite: redisEngine, needs: "redis-releases redis-newer"},
-	{name: "PostgreSQL", tier: core, seconds: 400, suite: postgresEngine},
+	{name: "PostgreSQL", tier: core, seconds: 400, suite: postgresEngine, skip: "ManagedBackup.*"},
 	{name: "PostgreSQL on hosts", tier: core, seconds: 240, suite: postgresHosts, tests: "PostgreSQLOnHosts"},
 
 	{name: "PostgreSQL random on hosts", seconds: 240, suite: postgresHosts, tests: "PostgreSQLRandom",
 		covers: postgresCode + failoverCode + "test/lab/postgres_random"},
+	{name: "PostgreSQL backups", seconds: 170, suite: postgresEngine, tests: "ManagedBackup.*",
+		covers: pgBackupCode},
 	{name: "PostgreSQL from the release on hosts", seconds: 80, suite: postgresHosts,
 		tests: "PostgreSQLFromReleaseOnHosts", needs: "release=cb26b98",
 		covers: postgresCode + hostCode + "agent/state/ packaging/ test/lab/postgres_release"},
@@ -148,9 +152,9 @@ var table = []stage{
 		needs: "image", env: "FERRYMAN_LAB_ITSELF=1", covers: "scripts/lab/"},
 
 	// Debian 12's pgBackRest does not support these versions.
-	{name: "PostgreSQL 18", seconds: 400, suite: postgresEngine, skip: ".*PgBackRest.*",
+	{name: "PostgreSQL 18", seconds: 400, suite: postgresEngine, skip: ".*PgBackRest.* ManagedBackup.*",
 		needs: "postgresql=18", covers: postgresCode},
-	{name: "PostgreSQL 17", seconds: 400, suite: postgresEngine, skip: ".*PgBackRest.*",
+	{name: "PostgreSQL 17", seconds: 400, suite: postgresEngine, skip: ".*PgBackRest.* ManagedBackup.*",
 		needs: "postgresql=17", covers: postgresCode},
 	{name: "Redis 8.0", seconds: 70, suite: redisEngine, skip: ".*BetweenBuilds .*AcrossReleases",
 		needs: "redis-releases redis-newer=redis-8.0", covers: redisCode},
