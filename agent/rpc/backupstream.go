@@ -48,8 +48,8 @@ func backupStreams(b Peer) []grpc.StreamDesc {
 	return []grpc.StreamDesc{desc}
 }
 
-// chunkStream turns a stream of backupChunks into one of bytes. One goroutine may read while another
-// one writes.
+// chunkStream turns a stream of backupChunks into one of bytes. One goroutine may read while
+// another one writes.
 type chunkStream struct {
 	messages interface {
 		SendMsg(any) error
@@ -94,8 +94,8 @@ func (s *clientChunkStream) Close() error {
 	return nil
 }
 
-// OpenBackupStream opens a stream to the node's BackupStreams, which lasts until it is closed or ctx
-// is done. A refusal, or the node's error, is returned by Read.
+// OpenBackupStream opens a stream to the node's BackupStreams, which lasts until it is closed or
+// ctx is done. A refusal, or the node's error, is returned by Read.
 func (p *PeerClient) OpenBackupStream(ctx context.Context, step StepRef) (io.ReadWriteCloser, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := p.conn.NewStream(ctx, &backupStream, fullMethod(p.service, callBackupStream),

@@ -214,7 +214,8 @@ func TestManagedBackupOfIdleDatabase(t *testing.T) {
 	lost := *c
 	c.primary.stopImmediately()
 
-	// A new cluster, with another password, restores into its placeholder and takes the repository over.
+	// A new cluster, with another password, restores into its placeholder and takes the repository
+	// over.
 	c.repository.Cluster, c.epoch = "shop-2", 0
 	n := newInstance(t, server(t), nil)
 	n.cfg.Username = "agent"

@@ -20,8 +20,8 @@ import (
 // running backupJob.
 const jobsDirName = "pgbackrest-jobs"
 
-// backupJob is one call of a dbhooks.BackupEngine method. It has a configuration of its own, because
-// it can concern another repository or another data directory than the server's.
+// backupJob is one call of a dbhooks.BackupEngine method. It has a configuration of its own,
+// because it can concern another repository or another data directory than the server's.
 type backupJob struct {
 	dbhooks.BackupJob
 	engine *Engine

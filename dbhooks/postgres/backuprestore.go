@@ -25,7 +25,8 @@ const restoreRecordName = "ferryman-restore.json"
 type restoreRecord struct {
 	ID     uint64                 `json:"id"`
 	Target ferryman.RestoreTarget `json:"target,omitzero"`
-	// Epoch is the cluster's epoch when the copy was made, and Timeline the one that the copy began.
+	// Epoch is the cluster's epoch when the copy was made, and Timeline the one that the copy
+	// began.
 	Epoch    uint64 `json:"epoch"`
 	Timeline uint32 `json:"timeline"`
 	System   string `json:"system"`
@@ -311,7 +312,8 @@ func (e *Engine) preserveOldData(ctx context.Context, st *state, r *restoreRecor
 		if r.Aside, r.Vacated = stamped(asidePrefix), false; blank {
 			r.Aside = stamped(copyPrefix)
 		}
-		// The WAL does not contain ALTER SYSTEM, so the node's current file is better than the backup's.
+		// The WAL does not contain ALTER SYSTEM, so the node's current file is better than the
+		// backup's.
 		copied := r.volumes().spare(restoreSuffix).data()
 		text, err := os.ReadFile(filepath.Join(data, autoName))
 		if err != nil || blank {

@@ -52,7 +52,8 @@ func writeKey(t *testing.T, key string) string {
 	return dir
 }
 
-// startBackupCluster returns a cluster with a primary, the empty table kv and a prepared repository.
+// startBackupCluster returns a cluster with a primary, the empty table kv and a prepared
+// repository.
 func startBackupCluster(t *testing.T, parameters map[string]string) *backupCluster {
 	t.Helper()
 	c := newBackupCluster(t, parameters)

@@ -139,7 +139,8 @@ func (s *scratchServer) session(ctx context.Context) (c *client, err error) {
 	return c, err
 }
 
-// connect logs in as the agent's role. A backup of another cluster may have only the usual superuser.
+// connect logs in as the agent's role. A backup of another cluster may have only the usual
+// superuser.
 func (s *scratchServer) connect(ctx context.Context, database string) (c *client, err error) {
 	socket := filepath.Join(s.private, ".s.PGSQL."+scratchPort)
 	for _, role := range []string{s.engine.user(), bootstrapRole} {

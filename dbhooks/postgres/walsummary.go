@@ -11,8 +11,8 @@ import (
 type segmentSummary struct {
 	// lastRecord is the LSN at which the last one begins, or 0 if there is none.
 	lastRecord lsn
-	// lastCommit is the latest time in a commit or abort record, or zero. Only such a record can end
-	// a recovery to a time.
+	// lastCommit is the latest time in a commit or abort record, or zero. Only such a record can
+	// end a recovery to a time.
 	lastCommit time.Time
 }
 

@@ -126,7 +126,8 @@ func (a Archive) Fetch(ctx context.Context, segment, to string) error {
 	}, "repo-get", folder+"/"+m[0]))
 }
 
-// decompress supports every format of pgBackRest, because a repository can be older than the cluster.
+// decompress supports every format of pgBackRest, because a repository can be older than the
+// cluster.
 func decompress(ctx context.Context, w io.Writer, r io.Reader, format string) (err error) {
 	switch format {
 	case "zst":

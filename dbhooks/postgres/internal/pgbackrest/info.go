@@ -20,8 +20,8 @@ type Stanza struct {
 		Code    int    `json:"code"`
 		Message string `json:"message"`
 	} `json:"status"`
-	// Databases has one element for each major upgrade, oldest first. It is empty if the stanza does
-	// not exist.
+	// Databases has one element for each major upgrade, oldest first. It is empty if the stanza
+	// does not exist.
 	Databases []Database `json:"db"`
 	// Backups are ordered from the oldest to the newest.
 	Backups []Backup `json:"backup"`

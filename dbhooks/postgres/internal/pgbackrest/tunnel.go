@@ -31,8 +31,8 @@ const (
 	requestsName = "tunnel.requests"
 )
 
-// tunnelScript announces its two FIFOs together with the remote command, which is its last argument.
-// It exits when either direction ends, as ssh would.
+// tunnelScript announces its two FIFOs together with the remote command, which is its last
+// argument. It exits when either direction ends, as ssh would.
 const tunnelScript = `#!/bin/sh
 for command; do :; done
 mkfifo -m 600 "$0.$$.up" "$0.$$.down" && printf '%s %s\n' $$ "$command" >"$0.requests" || exit
