@@ -77,9 +77,11 @@ maintenance: 15m0s
 
 # The database that this agent manages.
 database:
-  # Database engine: redis, postgresql, exec or demodb. Leave unset on a witness.
+  # Database engine: redis, postgresql, ndb, rondb, exec or demodb. Leave unset on a
+  # witness.
   #engine: redis
-  # Kind of service, for engines that have several.
+  # Kind of service, for engines that have several. NDB: management, data, sql or, with
+  # RonDB, rest.
   #tier: data
   # Name of the service on this node. Unrelated to replication slots.
   slot: db
@@ -93,11 +95,13 @@ database:
   # Directory of installed releases. Defaults to releases in the agent's data_dir.
   #home: /var/lib/ferryman/releases
   # Executable to run if the desired state has no version: a path, or a name in PATH. The
-  # default depends on the engine; for Redis it is redis-server or valkey-server.
+  # default depends on the engine; for Redis it is redis-server or valkey-server. For an
+  # NDB data node it is ndbmtd, and ndbd selects that program also in a release.
   #program: /usr/bin/redis-server
   # The database's own configuration file, such as redis.conf or postgresql.conf, read at
   # each database start. Ferryman overrides the settings that it manages; for Redis,
-  # `ferryman setup` lists them.
+  # `ferryman setup` lists them. NDB: my.cnf or, for the management tier, the config.ini of
+  # a cluster that is being adopted.
   #config_file: /etc/redis/redis.conf
   # Database user for the agent and replicas. Defaults to the database's default user.
   #username: ferryman
@@ -105,10 +109,11 @@ database:
   # password is used. The file is re-read, so a rotation needs no restart.
   #password_file: /etc/ferryman/database-password
   # Redis and PostgreSQL: host:port or Unix socket path for the agent's connection to the
-  # local database, if it should not use address.
+  # local database, if it should not use address. NDB adoption: the socket of an SQL node
+  # or, for a data node, the host:port of a management node.
   #connect: /run/redis/redis-server.sock
   # Redis and PostgreSQL: CA certificates of the database servers. Enables TLS for the
-  # agent's connections to them.
+  # agent's connections to them. NDB: the same for the management nodes.
   #tls_ca_file: /etc/redis/tls/ca.crt
   # Client certificate for database connections.
   #tls_cert_file: /etc/redis/tls/redis.crt

@@ -116,11 +116,11 @@ func TestLoadRefuses(t *testing.T) {
 		"bind without host":   {text: strings.Replace(valid, "demodb,", "demodb, listen: ':1',", 1), want: []string{`agent.yaml:4: database.listen: ":1": must include a local address`}},
 		"user alone":          {text: strings.Replace(valid, "demodb,", "redis, username: a,", 1), want: []string{"agent.yaml:4: database.username: is set without database.password_file"}},
 		"space in user":       {text: strings.Replace(valid, "demodb,", "redis, username: a b, password_file: /p,", 1), want: []string{`database.username: "a b": only printable`}},
-		"a socket of another": {text: strings.Replace(valid, "demodb,", "demodb, connect: /run/db.sock,", 1), want: []string{"database.connect: is for engines redis and postgresql only"}},
+		"a socket of another": {text: strings.Replace(valid, "demodb,", "demodb, connect: /run/db.sock,", 1), want: []string{"database.connect: is for engines redis, postgresql, ndb and rondb only"}},
 		"connect to nowhere":  {text: strings.Replace(valid, "demodb,", "redis, connect: db.sock,", 1), want: []string{`database.connect: "db.sock": must be host:port`}},
 		"a name without TLS":  {text: strings.Replace(valid, "demodb,", "redis, tls_server_name: a,", 1), want: []string{"is set without database.tls_ca_file"}},
 		"a certificate alone": {text: strings.Replace(valid, "demodb,", "redis, tls_ca_file: /a, tls_cert_file: /b,", 1), want: []string{"must be set together with database.tls_key_file"}},
-		"demodb's password":   {text: strings.Replace(valid, "demodb,", "demodb, password_file: /p,", 1), want: []string{"database.password_file: is for engines redis, postgresql and exec only"}},
+		"demodb's password":   {text: strings.Replace(valid, "demodb,", "demodb, password_file: /p,", 1), want: []string{"database.password_file: is for engines redis, postgresql, ndb, rondb and exec only"}},
 		"relative path":       {text: valid + "data_dir: data\n", want: []string{`agent.yaml:5: data_dir: "data": must be an absolute path`}},
 		"long path":           {text: valid + "data_dir: /" + strings.Repeat("x", 84) + "\n", want: []string{"agent.yaml:5: data_dir:", "at most 84 characters"}},
 		"relative data":       {text: strings.Replace(valid, "demodb,", "demodb, data_dir: db,", 1), want: []string{`agent.yaml:4: database.data_dir: "db": must be an absolute path`}},
@@ -159,7 +159,7 @@ func TestOneMistakeIsOneMessage(t *testing.T) {
 		text := strings.Replace(valid, "demodb,", engine+", sentinel_listen: ':26379', password_file: /p, connect: /run/x,", 1)
 		_, err := config.Load(write(t, t.TempDir(), "agent.yaml", text), nil)
 		var problems config.Problems
-		if want := `"` + engine + `": must be one of demodb, redis, postgresql, exec` + hint; !errors.As(err, &problems) || len(problems) != 1 || problems[0].Text != want {
+		if want := `"` + engine + `": must be one of demodb, redis, postgresql, ndb, rondb, exec` + hint; !errors.As(err, &problems) || len(problems) != 1 || problems[0].Text != want {
 			t.Errorf("got %v, want only %s", err, want)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/internal/engine"
+	"ferryman/internal/engine/builtin"
 )
 
 // The names of the files and accounts that setup uses. The package's postrm script also has them.
@@ -48,6 +49,9 @@ type database struct {
 	stops       []string // the unit's own ExecStop commands that are kept
 	mainProcess bool     // see Engine.First
 }
+
+// hasRoles reports whether the database has several kinds of service and no primary to fence.
+func (db *database) hasRoles() bool { return len(builtin.Get(db.Engine).Roles) > 0 }
 
 // files returns the files that the host needs for cfg. dbs is empty unless systemd supervises the
 // databases.
@@ -89,6 +93,11 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 			writable(cfg.Backups.Directories)})
 		units = append(units, db.unit)
 		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", regexp.QuoteMeta(db.unit))
+	}
+	if dbs[0].hasRoles() {
+		all = append(all, file{dropInOf("multi-user.target"), header + "[Unit]\n" +
+			"# The database decides by itself whether it can serve, so it starts even without a Raft quorum.\n" +
+			"Wants=" + strings.Join(units, " ") + "\n"})
 	}
 	// This line also makes systemd keep the database's unit and its invocation ID while it is
 	// stopped.
@@ -136,7 +145,12 @@ func databaseDropIn(configPath string, db *database, several bool) string {
 		line("%s=yes", enabledBefore)
 	}
 	line("[Service]")
-	line("# The database always starts read-only. Only the agent enables writes or restarts it.")
+	if db.hasRoles() {
+		line("# With its own group the agent can see in /proc whether a start makes progress.")
+		line("Group=%s", group)
+	} else {
+		line("# The database always starts read-only. Only the agent enables writes or restarts it.")
+	}
 	line("Type=exec")
 	line("Restart=no")
 	line("RestartForceExitStatus=")

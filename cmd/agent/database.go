@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -9,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman/agent"
+	"ferryman/internal/engine"
 )
 
 // databaseCommand is the command that the database's unit runs after `ferryman setup`.
@@ -33,6 +35,10 @@ func databaseCommand() *cobra.Command {
 				return nil
 			}
 			run, err := agent.DatabaseCommand(c.Context(), cfg, newLogger(c.ErrOrStderr(), cfg.Log))
+			if errors.Is(err, engine.ErrSpare) { // its unit is started at boot like the others
+				say(c, "not starting %s: %v", db.Slot, err)
+				return nil
+			}
 			if err != nil {
 				return fmt.Errorf("start %s read-only: %w", db.Slot, err)
 			}

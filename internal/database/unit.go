@@ -63,6 +63,9 @@ const (
 // PrepareStop runs a checkpoint so that the next start is quick. A stop that systemd has begun
 // cannot be canceled, so PrepareStop blocks for as long as the stop would lose data.
 func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) error {
+	if len(builtin.Get(db.Engine).Roles) > 0 {
+		return shutDown(ctx, db)
+	}
 	if PausedOnDisk(db) {
 		return nil
 	}
@@ -88,6 +91,20 @@ func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) erro
 		case <-time.After(unsafeStopRetry):
 		}
 	}
+}
+
+// shutdownTimeout exceeds the two minutes that NDB allows a graceful stop.
+const shutdownTimeout = 3 * time.Minute
+
+// shutDown stops a server that a signal would not stop cleanly, also during a pause.
+func shutDown(ctx context.Context, db config.Database) error {
+	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
+	defer cancel()
+	e, err := newEngine(ctx, db)
+	if server, ok := e.(engine.Shutdowner); ok {
+		return server.Shutdown(ctx)
+	}
+	return err
 }
 
 func checkpoint(ctx context.Context, e dbhooks.Engine) error {

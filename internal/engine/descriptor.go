@@ -5,6 +5,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 
@@ -82,6 +83,15 @@ type Descriptor struct {
 	IgnoredConfig func(s Service, root, command string) string
 	// ConnectHint tells the operator what to do if the unit is active but nothing is listening.
 	ConnectHint string
+}
+
+// ErrSpare is returned by an engine's Command for a service that the cluster does not want to run.
+var ErrSpare = errors.New("the cluster does not use this service")
+
+// Shutdowner is implemented by engines whose server needs more than a signal when its unit is
+// stopped. Unlike dbhooks.Stopper it cannot refuse, because systemd goes on regardless.
+type Shutdowner interface {
+	Shutdown(context.Context) error
 }
 
 // Accepts reports whether key is one of the engine's specific configuration keys.

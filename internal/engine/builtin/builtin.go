@@ -6,6 +6,7 @@ import (
 
 	"ferryman/dbhooks/demodb"
 	"ferryman/dbhooks/exec"
+	"ferryman/dbhooks/ndb"
 	"ferryman/dbhooks/postgres"
 	"ferryman/dbhooks/redis"
 	"ferryman/internal/engine"
@@ -16,6 +17,8 @@ var descriptors = []engine.Descriptor{
 	demodb.Descriptor(),
 	redis.Descriptor(),
 	postgres.Descriptor(),
+	ndb.Descriptor(),
+	ndb.RonDBDescriptor(),
 	exec.Descriptor(),
 }
 

@@ -1,0 +1,107 @@
+package ndb
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+// describeAdoption describes a management node that was running before the cluster had a topology.
+func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Config, status mgm.Status) {
+	a := &ferryman.Adoption{Changes: []string{"the first change of the desired state or of a host replaces " +
+		"config.ini with a generated file that keeps the settings of individual nodes; later edits of " +
+		"the original have no effect"}}
+	in.Adoption = a
+	for _, n := range status.Nodes {
+		if n.Type != mgm.API && served.Nodes[n.ID]["nodeactive"] != "0" {
+			in.Membership.Configured = append(in.Membership.Configured, n.ID)
+		}
+	}
+	if in.Membership.ID == 0 {
+		a.Wrong = append(a.Wrong, fmt.Sprintf("config.ini has no management node at %s; "+
+			"set the service's address to its HostName and PortNumber", m.cfg.Address))
+	}
+	if !slices.ContainsFunc(status.OfType(mgm.API), func(n mgm.Node) bool {
+		slot := served.Nodes[n.ID]
+		return n.State != mgm.Connected && slot["hostname"] == "" && slot["dedicated"] != "1"
+	}) {
+		a.Wrong = append(a.Wrong, "config.ini has no free [api] slot without a HostName, which the checks "+
+			"before a data node's restart need; add one first")
+	}
+	original, _, err := m.originalConfig()
+	if err != nil {
+		a.Wrong = append(a.Wrong, err.Error())
+		return
+	}
+	if why := differsFromFile(served, original); why != "" {
+		a.Wrong = append(a.Wrong, fmt.Sprintf("the cluster is not running %s: %s; reload or correct the file",
+			m.cfg.Extra[keyConfigFile], why))
+	}
+	for _, risk := range original.Risks() {
+		in.Warnings = append(in.Warnings, risk.Text)
+	}
+}
+
+// differsFromFile describes a difference between a served configuration and a file, or returns "".
+func differsFromFile(served mgm.Config, file *configini.Config) string {
+	for _, id := range slices.Sorted(maps.Keys(served.Nodes)) {
+		if _, ok := file.Node(id); !ok {
+			return fmt.Sprintf("the file has no node %d", id)
+		}
+	}
+	for _, n := range file.Nodes {
+		if _, ok := served.Nodes[n.ID]; !ok {
+			return fmt.Sprintf("the cluster has no node %d", n.ID)
+		}
+	}
+	return missingParameter(served, file, configini.Data)
+}
+
+func (m *managementNode) originalConfig() (*configini.Config, []byte, error) {
+	path := m.cfg.Extra[keyConfigFile]
+	if path == "" {
+		return nil, nil, fmt.Errorf("a management node of an adopted cluster needs the cluster's " +
+			"original config.ini; set config_file in its section of agent.yaml")
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, nil, err
+	}
+	config, err := configini.Parse(text)
+	if err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return config, text, nil
+}
+
+// copyAdoptedConfig keeps the original config.ini of an adopted cluster, which the operator may
+// then edit or remove.
+func (m *managementNode) copyAdoptedConfig(v snapshot) error {
+	if !v.topology.Adopted || exists(m.path(adoptedFile)) {
+		return nil
+	}
+	_, text, err := m.originalConfig()
+	if err != nil {
+		return err
+	}
+	return m.writeFile(adoptedFile, text)
+}
+
+// adoption describes a data node that was running before the cluster had a topology. unreachable
+// is the error of asking a management node.
+func (d *dataNode) adoption(id int, unreachable error) *ferryman.Adoption {
+	a := &ferryman.Adoption{}
+	if id == 0 {
+		a.Wrong = append(a.Wrong, fmt.Sprintf("the files in %s do not show the data node's ID; "+
+			"give each data node a DataDir of its own, and set data_dir to it", d.cfg.Dir))
+	}
+	if unreachable != nil {
+		a.Wrong = append(a.Wrong, "no management node is reachable; set connect to the host:port of one")
+	}
+	return a
+}

@@ -1,0 +1,208 @@
+package ndb
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/mgm/fake"
+)
+
+func TestCheckParameter(t *testing.T) {
+	t.Parallel()
+	for _, tc := range [][4]string{
+		{RoleData, "DataMemory", "1G", ""},
+		{RoleData, "noofreplicas", "1", "layout"},
+		{RoleData, "[tcp]", "1", "not a parameter name"},
+		{RoleData, "DataMemory", "1G\n[ndbd]", "single line"},
+		{RoleSQL, "max_connections", "9", ""},
+		{RoleSQL, "BatchSize", "9", ""},
+		{RoleSQL, "HostName", "x", "layout"},
+		{RoleSQL, "skip_grant_tables", "1", "manages"},
+		{RoleSQL, "loose-ndb_nodeid", "1", "manages"},
+		{RoleREST, "REST.NumThreads", "9", ""},
+		{RoleREST, "RonDB", "{}", "manages"},
+	} {
+		expectError(t, checkParameter(tc[0], tc[1], tc[2]), tc[3])
+	}
+}
+
+func TestGeneratedConfig(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 49)
+	c.edit(1, func(p *ferryman.Placement) { p.Since = 5 })
+	config, err := c.generate(&c.topology, map[string]string{"sql/BatchSize": "9", "sql/max_connections": "9"})
+	must(t, err)
+	if api := config.Defaults[configini.API]; len(api) != 1 || api["BatchSize"] != "9" {
+		t.Errorf("[mysqld default]: %v", api)
+	}
+	for id, want := range map[int]int{57: 1, 72: 1, 255: 0} {
+		if n, ok := config.Node(id); !ok || config.Number(n, "Dedicated", 0) != want {
+			t.Errorf("slot %d: %+v", id, n)
+		}
+	}
+	if len(config.Other) != 3 {
+		t.Fatalf("connections: %v", config.Other)
+	}
+	for _, section := range config.Other {
+		if section.Params["NodeId1"] != "1" || section.Params["NodeIdServer"] != section.Params["NodeId2"] {
+			t.Errorf("the replacement must be the client of its peers: %v", section)
+		}
+	}
+}
+
+func TestAdoptedSettingsAreKept(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 49)
+	text := "[ndbd default]\nDataDir=/srv/ndb\n[tcp default]\nSendBufferMemory=4M\n" +
+		"[ndb_mgmd]\nNodeId=49\nHostName=127.0.0.1\n[api]\nNodeId=100\nHostName=127.0.0.1\n"
+	for id := 1; id <= 4; id++ {
+		text += fmt.Sprintf("[ndbd]\nNodeId=%d\nHostName=127.0.0.%[1]d\nHeartbeatOrder=%[1]d\nLockPagesInMainMemory=1\n", id)
+	}
+	c.create(adoptedFile, text)
+	c.edit(2, func(p *ferryman.Placement) { p.Address = "192.0.2.7:11860" })
+	config, err := c.generate(&c.topology, nil)
+	must(t, err)
+	for id, want := range map[int]string{
+		1:   "map[DataDir:/srv/ndb HeartbeatOrder:1 LockPagesInMainMemory:1 NodeGroup:0]",
+		2:   "map[HeartbeatOrder:2 NodeGroup:0 ServerPort:11860]",
+		100: "map[]",
+	} {
+		if n, ok := config.Node(id); !ok || fmt.Sprint(n.Params) != want {
+			t.Errorf("node %d: %v, want %s", id, n.Params, want)
+		}
+	}
+	if len(config.Other) != 1 || config.Other[0].Name != "tcp default" {
+		t.Errorf("other sections: %v", config.Other)
+	}
+}
+
+func TestRefusalProvesThatManagementIsAlive(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 49)
+	c.server.Reply("get status", "Authorization failed\nError: Requires TLS\n\n")
+	if in := c.status(); !in.Running || in.Version == "" || !strings.Contains(in.Unobservable, "TLS") {
+		t.Errorf("refused: %+v", in)
+	}
+	c.server.Close()
+	if in := c.status(); in.Running {
+		t.Errorf("closed: %+v", in)
+	}
+}
+
+func TestLastSQLNodeKeepsRunning(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 57)
+	check := func(want string) {
+		t.Helper()
+		v, err := c.snapshot()
+		must(t, err)
+		expectError(t, blocked(c.clientBlockers(t.Context(), v)...), want)
+	}
+	check("")
+	c.setState(58, mgm.NoContact)
+	check("no other sql node")
+	c.edit(58, func(p *ferryman.Placement) { p.Stage = ferryman.StageLeaving })
+	check("") // the only one must be able to restart
+	c.setState(3, mgm.Starting)
+	check("data node 3 is STARTING")
+}
+
+func TestRonDBActivation(t *testing.T) {
+	t.Parallel()
+	nodes := fake.Cluster(3, 3)
+	nodes[2].State = mgm.NoContact
+	server := fake.New(t, nodes...)
+	server.Update(func(s *fake.State) { s.RonDB, s.Inactive[3] = true, true })
+	s := &service{product: productRonDB}
+	s.cfg.Dir = t.TempDir()
+	apply := func(third string) ([]string, error) {
+		topology := ferryman.Topology{Replicas: 2, Services: []ferryman.Placement{
+			placement(49, server.Addr()), placement(1, "127.0.0.1:1"), placement(2, "127.0.0.1:2"),
+		}}
+		if third != "" {
+			topology.Services = append(topology.Services,
+				ferryman.Placement{ID: 3, Role: RoleData, Group: "0", Address: third + ":3"})
+		}
+		want, err := s.generate(&topology, nil)
+		must(t, err)
+		if want.Replicas() != 3 {
+			t.Fatalf("NoOfReplicas is %d", want.Replicas())
+		}
+		return syncActivation(t.Context(), &mgm.Client{Addrs: []string{server.Addr()}}, want)
+	}
+	for _, tc := range []struct{ third, want string }{
+		{"", ""},
+		{"192.0.2.7", "moved data node 3 to 192.0.2.7; activated data node 3"},
+		{"192.0.2.7", ""},
+		{"192.0.2.8", "deactivated data node 3; moved data node 3 to 192.0.2.8; activated data node 3"},
+		{"", "deactivated data node 3"},
+	} {
+		if notes, err := apply(tc.third); err != nil || strings.Join(notes, "; ") != tc.want {
+			t.Fatalf("with the third replica on %q: %q, %v; want %q", tc.third, notes, err, tc.want)
+		}
+	}
+
+	server.Reply("activate", "activate reply\nresult: Ok\n\n")
+	_, err := apply("192.0.2.8")
+	expectError(t, err, "does not show that")
+
+	server.Update(func(s *fake.State) { s.Inactive[3], s.Nodes[2].State = false, mgm.Started })
+	_, err = apply("")
+	expectError(t, err, "data node 3 is still running")
+}
+
+func TestRESTServer(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productRonDB, 185)
+	replies := make(chan string, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if reply := <-replies; reply == "" || r.URL.Path != "/0.1.0/health" {
+			w.WriteHeader(http.StatusUnauthorized)
+		} else {
+			_, _ = io.WriteString(w, reply)
+		}
+	}))
+	defer server.Close()
+	c.cfg.Address = server.Listener.Addr().String()
+	for _, body := range []string{"1", "0", ""} {
+		replies <- body
+		if in := c.status(); !in.Running || in.Healthy != (body == "1") || (in.Unobservable != "") != (body == "") {
+			t.Errorf("health %q: %+v", body, in)
+		}
+	}
+
+	result, err := c.engine.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{
+		Parameters: map[string]string{"rest/REST.NumThreads": "4", "rest/Log.Level": "warn"},
+	})
+	if err != nil || !result.RestartNeeded {
+		t.Fatalf("configure: %+v, %v", result, err)
+	}
+	c.running = false
+	command, err := c.engine.Command(t.Context(), c.release("24.10.1", "rdrs2", "ndb_mgmd"))
+	must(t, err)
+	raw, err := os.ReadFile(command.Exec[2])
+	must(t, err)
+	var config struct {
+		REST  struct{ NumThreads int }
+		Log   struct{ Level string }
+		RonDB struct {
+			NodeIDs []int
+			Mgmds   []struct{ Port int }
+		}
+	}
+	must(t, json.Unmarshal(raw, &config))
+	if config.REST.NumThreads != 4 || config.Log.Level != "warn" ||
+		!slices.Equal(config.RonDB.NodeIDs, []int{185}) || len(config.RonDB.Mgmds) != 1 {
+		t.Errorf("configuration: %s", raw)
+	}
+}

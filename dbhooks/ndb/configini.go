@@ -1,0 +1,248 @@
+package ndb
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+const (
+	// toolSlots is the number of API slots for ndb_restore, ndbinfo_select_all and other clients.
+	toolSlots = 8
+	// slotBlock is the number of slots that are declared at a time for SQL nodes or REST servers.
+	// Data nodes must restart to learn of new slots.
+	slotBlock = 16
+)
+
+func kindOf(role string) configini.Kind {
+	switch role {
+	case RoleManagement:
+		return configini.Management
+	case RoleData:
+		return configini.Data
+	}
+	return configini.API
+}
+
+// configParams returns the parameters that belong in config.ini.
+func configParams(parameters map[string]string) map[configini.Kind]configini.Params {
+	api := ferryman.ParametersOf(parameters, RoleSQL)
+	maps.DeleteFunc(api, func(name, _ string) bool { return isServerOption(name) })
+	return map[configini.Kind]configini.Params{
+		configini.Management: ferryman.ParametersOf(parameters, RoleManagement),
+		configini.Data:       ferryman.ParametersOf(parameters, RoleData),
+		configini.API:        api,
+	}
+}
+
+// generate returns the config.ini of a topology. It sets no DataDir, so that each node uses its
+// working directory, which only its own host knows.
+func (s *service) generate(t *ferryman.Topology, parameters map[string]string) (*configini.Config, error) {
+	// The planner keeps the members of a group on separate hosts, which may share an address.
+	layout := configini.Layout{Replicas: t.Replicas, Params: configParams(parameters), SharedHosts: true}
+	for _, p := range t.Services {
+		m := configini.Member{Kind: kindOf(p.Role), ID: p.ID, Group: configini.NoGroup}
+		m.Host, m.Port = splitAddress(p.Address)
+		if p.Role == RoleData && t.GroupExists(p.Group) {
+			m.Group, _ = strconv.Atoi(p.Group)
+		}
+		if m.Kind == configini.API {
+			m.Params = configini.Params{"Dedicated": "1"} // no other client may take the slot
+		}
+		layout.Members = append(layout.Members, m)
+	}
+	adopted, err := s.adoptedConfig()
+	if err != nil {
+		return nil, err
+	}
+	if s.product.rondb {
+		addInactiveReplicas(&layout, adopted)
+	}
+	config, err := configini.Generate(layout)
+	if err != nil {
+		return nil, err
+	}
+	if adopted != nil {
+		inherit(config, adopted)
+	}
+	addSpareSlots(config, t)
+	config.Other = append(config.Other, connectionSections(t, config.Other)...)
+	return config, nil
+}
+
+func addSpareSlots(config *configini.Config, t *ferryman.Topology) {
+	add := func(id int, params configini.Params) {
+		if _, taken := config.Node(id); !taken {
+			config.Nodes = append(config.Nodes, configini.Node{Kind: configini.API, ID: id, Params: params})
+		}
+	}
+	for _, role := range t.Roles {
+		if !role.Clients {
+			continue
+		}
+		last := role.FirstID + slotBlock - 1
+		for _, p := range t.OfRole(role.Name) {
+			for p.ID > last && p.ID <= role.LastID {
+				last += slotBlock
+			}
+		}
+		for id := role.FirstID; id <= min(last, role.LastID); id++ {
+			add(id, configini.Params{"Dedicated": "1"})
+		}
+	}
+	for _, id := range slices.Backward(configini.SpareIDs(toolSlots)) {
+		add(id, configini.Params{})
+	}
+}
+
+// connectionSections makes the newer of two data nodes connect to the older one. The survivor of a
+// group still has the address of the lost host, and cannot restart to learn the new one, but it
+// accepts a connection from any address. NDB takes the port of a connection from the node that it
+// would have chosen as the server, so this works only if both nodes have the same port.
+func connectionSections(t *ferryman.Topology, existing []configini.Section) (sections []configini.Section) {
+	data := t.OfRole(RoleData)
+	for i, a := range data {
+		for _, b := range data[i+1:] {
+			if a.Since == b.Since || portOf(a.Address) != portOf(b.Address) || hasConnection(existing, a.ID, b.ID) {
+				continue
+			}
+			server := a.ID
+			if b.Since < a.Since {
+				server = b.ID
+			}
+			sections = append(sections, configini.Section{Name: "tcp", Params: configini.Params{
+				"NodeId1": strconv.Itoa(a.ID), "NodeId2": strconv.Itoa(b.ID), "NodeIdServer": strconv.Itoa(server),
+			}})
+		}
+	}
+	return sections
+}
+
+// hasCommonDataPort reports whether all data nodes listen on the same fixed port.
+func hasCommonDataPort(config *configini.Config) bool {
+	ports := map[int]bool{}
+	for _, n := range config.OfKind(configini.Data) {
+		if config.Active(n) {
+			ports[config.Number(n, "ServerPort", 0)] = true
+		}
+	}
+	return len(ports) == 1 && !ports[0]
+}
+
+func hasConnection(sections []configini.Section, a, b int) bool {
+	return slices.ContainsFunc(sections, func(s configini.Section) bool {
+		one, _ := s.Params.Get("NodeId1")
+		two, _ := s.Params.Get("NodeId2")
+		ends := []string{one, two}
+		return slices.Contains(ends, strconv.Itoa(a)) && slices.Contains(ends, strconv.Itoa(b))
+	})
+}
+
+// adoptedFile is a copy of the config.ini that the cluster had when it was adopted.
+const adoptedFile = "ferryman-adopted.ini"
+
+// adoptedConfig returns nil unless this is a management node of an adopted cluster.
+func (s *service) adoptedConfig() (*configini.Config, error) {
+	raw, err := os.ReadFile(s.path(adoptedFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	config, err := configini.Parse(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", s.path(adoptedFile), err)
+	}
+	return config, nil
+}
+
+// inherit keeps what the desired state cannot express, or what cannot change in a running cluster:
+// the settings of individual nodes that are still on their hosts, the slots of other NDB API
+// clients, and the connection sections.
+func inherit(config, adopted *configini.Config) {
+	for i := range config.Nodes {
+		n := &config.Nodes[i]
+		if n.Kind == configini.Data { // either all data nodes have an order, or none
+			delete(n.Params, "HeartbeatOrder")
+		}
+		old, ok := adopted.Node(n.ID)
+		if !ok || old.Kind != n.Kind || old.Host != "" && old.Host != n.Host {
+			continue
+		}
+		n.Host = old.Host
+		delete(n.Params, "ServerPort") // its running peers expect the old port, even a dynamic one
+		delete(n.Params, "Dedicated")  // its own option file may not name the ID
+		own := maps.Clone(old.Params)
+		for _, name := range []string{"DataDir", "ServerPort"} {
+			if value, ok := adopted.Defaults[n.Kind].Get(name); ok {
+				if _, set := own.Get(name); !set {
+					own[name] = value
+				}
+			}
+		}
+		for name, value := range own {
+			if !strings.EqualFold(name, "NodeGroup") && !strings.EqualFold(name, "NodeActive") {
+				maps.DeleteFunc(n.Params, func(key, _ string) bool { return strings.EqualFold(key, name) })
+				n.Params[name] = value
+			}
+		}
+	}
+	continueHeartbeatOrder(config, adopted)
+	for _, n := range adopted.OfKind(configini.API) {
+		if _, placed := config.Node(n.ID); !placed {
+			config.Nodes = append(config.Nodes, n)
+		}
+	}
+	config.Other = adopted.Other
+}
+
+// continueHeartbeatOrder gives a HeartbeatOrder to the data nodes that were replaced or added, if
+// the adopted ones have one.
+func continueHeartbeatOrder(config, adopted *configini.Config) {
+	last := 0
+	for _, n := range adopted.OfKind(configini.Data) {
+		last = max(last, adopted.Number(n, "HeartbeatOrder", 0))
+	}
+	for _, n := range config.OfKind(configini.Data) {
+		if _, set := n.Params.Get("HeartbeatOrder"); !set && last > 0 {
+			old, _ := adopted.Node(n.ID)
+			n.Params["HeartbeatOrder"] = strconv.Itoa(adopted.Number(old, "HeartbeatOrder", last+n.ID))
+		}
+	}
+}
+
+// hasNodeAt reports whether a served configuration has a node at an address. Of a data node it
+// shows only the host.
+func hasNodeAt(config mgm.Config, id int, address string) bool {
+	host, port := splitAddress(address)
+	node, ok := config.Nodes[id]
+	served, hasPort := node["portnumber"]
+	return ok && node["hostname"] == host && (!hasPort || served == strconv.Itoa(port))
+}
+
+// missingParameter describes a parameter of a kind of node that has another value in a served
+// configuration, or returns "". Nodes with a value of their own in want are not compared.
+func missingParameter(served mgm.Config, want *configini.Config, kind configini.Kind) string {
+	for _, n := range want.OfKind(kind) {
+		for _, name := range slices.Sorted(maps.Keys(want.Defaults[kind])) {
+			value, _ := want.Value(n, name)
+			// Enumerations are served as numbers, and some parameters not at all.
+			actual, shown := served.Nodes[n.ID][strings.ToLower(name)]
+			_, notNumber := configini.ParseSize(value)
+			if shown && notNumber == nil && !configini.SameValue(actual, value) {
+				return fmt.Sprintf("node %d has %s=%s instead of %s", n.ID, name, actual, value)
+			}
+		}
+	}
+	return ""
+}

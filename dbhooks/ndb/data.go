@@ -1,0 +1,291 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/proc"
+)
+
+// memoryRefresh is how often the use of DataMemory is queried. NDB logs each report.
+const memoryRefresh = time.Minute
+
+// dataNode is the engine of ndbd and ndbmtd.
+type dataNode struct {
+	*service
+	// readTable returns the rows of an ndbinfo table.
+	readTable func(ctx context.Context, v snapshot, table string) ([]row, error)
+
+	seenMu sync.Mutex
+	memory mgm.Memory
+	asked  time.Time                 // for memory
+	sizes  map[string]ferryman.Bytes // of the preserved directories, which never change
+}
+
+func (d *dataNode) Traits() ferryman.Traits { return d.traits(ferryman.OpClone, ferryman.OpVerify) }
+
+// id returns the node ID of the running process or, if none is running, of the next one.
+func (d *dataNode) id(v snapshot) int {
+	if v.running() {
+		return cmp.Or(v.launch.ID, d.idOnDisk(), v.self.ID)
+	}
+	return cmp.Or(v.self.ID, d.idOnDisk())
+}
+
+// managementAddrs also works before adoption, when only database.connect names them.
+func (d *dataNode) managementAddrs(v snapshot) []string {
+	if v.topology != nil || d.cfg.Extra[keyConnect] == "" {
+		return v.managementAddrs()
+	}
+	return []string{d.cfg.Extra[keyConnect]}
+}
+
+func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
+	v, err := d.snapshot()
+	if err != nil {
+		return ferryman.Instance{}, err
+	}
+	id := d.id(v)
+	in := ferryman.Instance{
+		PID: v.process.PID, Group: v.self.Group, Initialised: d.hasData(v, id), SetAside: d.preserved(v, id),
+		Detail: &ferryman.Detail{Node: &ferryman.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
+	}
+	if !v.running() {
+		in.Reason, in.LastError = "the data node is not running", d.lastFailure(v, id).String()
+		if why := d.whyUnusable(v, id); why != "" {
+			in.Diverged, in.Reason = true, why
+		}
+		return in, nil
+	}
+	in.Running, in.Version, in.Membership = true, v.launch.Version, d.membership(v)
+	in.Membership.ID = id
+	status, err := d.clusterStatus(ctx, d.managementAddrs(v), id)
+	if v.topology == nil {
+		in.Initialised, in.Adoption = true, d.adoption(id, err)
+	}
+	if err != nil {
+		setUnobservable(&in, fmt.Errorf("the data node's process is running, but its state is unknown: %w", err))
+		return in, nil
+	}
+	d.describe(&in, v, status)
+	return in, nil
+}
+
+// describe adds what a management node says of the running data node.
+func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status) {
+	id := in.Membership.ID
+	node, _ := status.Node(id)
+	in.Membership.Connected, in.Detail.Node.State = connectedIDs(status), string(node.State)
+	if !hasContact(status, id) {
+		setUnobservable(in, errors.New("the data node's process is running, but no management node has "+
+			"contact with it; it may be connecting, hung or partitioned"))
+		return
+	}
+	in.Version = cmp.Or(in.Version, node.Version.String())
+	if v.topology == nil && node.Group != mgm.NoGroup {
+		in.Group = strconv.Itoa(node.Group)
+	}
+	switch node.State {
+	case mgm.Started:
+		in.Healthy, in.Streaming, in.Initialised = true, node.Group != mgm.NoGroup, true
+		in.Blockers = dataBlockers(v, status, id)
+		if disk := in.Detail.Disk; disk != nil && disk.Free < minFreeSpace {
+			in.Blockers = append(in.Blockers, fmt.Sprintf("%s has less than %s free, which a restart needs",
+				disk.Path, minFreeSpace.Human()))
+		}
+		d.seenMu.Lock()
+		in.Detail.Node.MemoryUsed = ferryman.Bytes(d.memory.DataUsed)
+		in.Detail.Node.MemoryTotal = ferryman.Bytes(d.memory.DataTotal)
+		d.seenMu.Unlock()
+	case mgm.Starting:
+		in.Detail.Node.StartPhase = &node.StartPhase
+		in.Work = startProgress(v.process.PID, node.StartPhase)
+		in.Reason = "the data node " + in.Work.What + "; schema changes fail until it has started"
+	case mgm.SingleUser:
+		in.Streaming, in.Reason = true, "the cluster is in single user mode"
+		in.Blockers = []string{in.Reason + "; run EXIT SINGLE USER MODE in ndb_mgm"}
+	case mgm.NotStarted:
+		in.Reason = fmt.Sprintf("the data node is waiting for the order to start; if that lasts, "+
+			"run %d START in ndb_mgm", id)
+	default:
+		in.Reason = "the data node is " + string(node.State)
+	}
+}
+
+// startProgress reports the start phase and how much the process has read and written. A node that
+// only waits for others writes too little to its log to count as making progress.
+func startProgress(pid, phase int) *ferryman.Work {
+	work := &ferryman.Work{What: fmt.Sprintf("is in start phase %d", phase)}
+	if phase == rondbBarrierPhase {
+		work.What = "has recovered and is waiting for other starting nodes"
+	}
+	if io, err := proc.IO(pid); err == nil {
+		work.Done = ferryman.Bytes((io.RChar + io.WriteBytes) &^ (1<<20 - 1))
+	}
+	return work
+}
+
+// Tend records that the node has a complete copy, and refreshes its memory use.
+func (d *dataNode) Tend(ctx context.Context) error {
+	v, err := d.snapshot()
+	if err != nil || !v.running() || v.self.ID == 0 {
+		return err
+	}
+	d.seenMu.Lock()
+	due := time.Since(d.asked) >= memoryRefresh
+	d.seenMu.Unlock()
+	if !due && !exists(d.path(copyingFile)) {
+		return nil
+	}
+	id := d.id(v)
+	status, err := d.clusterStatus(ctx, v.managementAddrs(), id)
+	if node, _ := status.Node(id); err != nil || node.State != mgm.Started {
+		return nil // Status reports it
+	}
+	if err := removeIfExists(d.path(copyingFile)); err != nil {
+		return err
+	}
+	client, err := d.patientClient(status.Server)
+	if err != nil {
+		return err
+	}
+	usage, err := client.Memory(ctx, id)
+	d.seenMu.Lock()
+	defer d.seenMu.Unlock()
+	d.asked = time.Now()
+	if len(usage) == 1 {
+		d.memory = usage[0]
+	}
+	return err
+}
+
+// Command never passes --initial. A data node without files copies the data from its group anyway,
+// and one with files keeps them.
+func (d *dataNode) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	v, err := d.startSnapshot()
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	if !v.running() {
+		if err := cmp.Or(d.prepareFiles(ctx, v), d.writeOptions(nil)); err != nil {
+			return dbhooks.Command{}, err
+		}
+	}
+	return d.command(ctx, v, home, d.defaultsFlag(), "--nodaemon", "--bind-address="+hostOf(d.cfg.Address),
+		"--ndb-nodeid="+strconv.Itoa(v.self.ID), "--ndb-connectstring="+v.connectString(),
+		"--connect-retries=-1", "--connect-retry-delay=1") // after a power loss, hosts return in any order
+}
+
+func (d *dataNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	switch op {
+	case ferryman.OpConfigure:
+		return d.configure(ctx, args)
+	case ferryman.OpPreflight:
+		return d.preflight(ctx, d, args, d.checkHost)
+	case ferryman.OpVerify:
+		return ferryman.Result{}, d.verify(ctx)
+	case ferryman.OpClone:
+		return d.preserveFiles(ctx)
+	}
+	return ferryman.Result{}, d.unsupported(op)
+}
+
+func (d *dataNode) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+	v, err := d.placedSnapshot()
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	own := ferryman.ParametersOf(args.Parameters, RoleData)
+	next := settings{Parameters: args.Parameters, Initial: v.stored.Initial}
+	// Parameters that have worked are not checked again, so that no check can keep a node down.
+	if v.launch.ID == 0 || !maps.Equal(own, ferryman.ParametersOf(v.stored.Parameters, RoleData)) {
+		if err := checkMemory(own); err != nil && !v.running() {
+			return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+		}
+		if next.Initial, err = d.initialParameters(ctx, cmp.Or(args.Home, v.launch.Home), own); err != nil {
+			return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+		}
+	}
+	adopting := v.launch.ID == 0
+	if err := d.store(ctx, &v, next); err != nil || !v.running() || adopting {
+		return ferryman.Result{}, err
+	}
+	restart, err := d.differsFromServed(ctx, v)
+	return ferryman.Result{RestartNeeded: restart}, err
+}
+
+// initialParameters returns those of a data node's parameters whose change requires an initial
+// restart, except for those at their defaults.
+func (d *dataNode) initialParameters(ctx context.Context, home string, own map[string]string) (map[string]string, error) {
+	known, err := d.catalog(ctx, home)
+	if err != nil {
+		return nil, err
+	}
+	initial := map[string]string{}
+	for name, value := range own {
+		if p, ok := known.Lookup(configini.Data, name); ok && p.Initial && !configini.SameValue(value, p.Default) {
+			initial[strings.ToLower(name)] = value
+		}
+	}
+	return initial, nil
+}
+
+// differsFromServed reports whether the running node has other parameters than it would get from a
+// management node now. It asks the node itself, which may have been restarted by hand.
+func (d *dataNode) differsFromServed(ctx context.Context, v snapshot) (bool, error) {
+	id := d.id(v)
+	status, err := d.clusterStatus(ctx, v.managementAddrs(), id)
+	if node, _ := status.Node(id); err != nil || node.State != mgm.Started {
+		return ownParametersChanged(v, RoleData), nil
+	}
+	client, err := d.patientClient(status.Server)
+	if err != nil {
+		return false, err
+	}
+	served, err := client.Values(ctx, 0)
+	if err != nil {
+		return false, blocked(err.Error())
+	}
+	running, err := client.Values(ctx, id)
+	if err != nil {
+		return false, blocked(err.Error())
+	}
+	for _, values := range []mgm.Values{served, running} { // these follow from the topology
+		delete(values.Nodes[id], mgm.KeyNodeGroup)
+		delete(values.Nodes[id], keyHeartbeatOrder)
+	}
+	return !maps.Equal(served.Nodes[id], running.Nodes[id]), nil
+}
+
+// verify checks that the node runs the configuration that the management nodes serve.
+func (d *dataNode) verify(ctx context.Context) error {
+	v, err := d.placedSnapshot()
+	if err != nil {
+		return err
+	}
+	differs, err := d.differsFromServed(ctx, v)
+	if differs {
+		return errors.New("the data node runs other parameters than the management nodes serve")
+	}
+	return err
+}
+
+// keyHeartbeatOrder is the number of the parameter HeartbeatOrder in mgm.Values.
+const keyHeartbeatOrder = 167
+
+// ownParametersChanged reports whether a role's stored parameters differ from those with which its
+// process was started.
+func ownParametersChanged(v snapshot, role string) bool {
+	return !maps.Equal(ferryman.ParametersOf(v.stored.Parameters, role), ferryman.ParametersOf(v.launch.Parameters, role))
+}

@@ -1,0 +1,246 @@
+package ndb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/internal/engine"
+)
+
+func TestStopChecksTheCluster(t *testing.T) {
+	replace := func(table, old, new string) func(*fakeCluster) {
+		return func(c *fakeCluster) { c.tables[table] = strings.Replace(c.tables[table], old, new, 1) }
+	}
+	state := func(id int, s mgm.State) func(*fakeCluster) { return func(c *fakeCluster) { c.setState(id, s) } }
+	for name, tc := range map[string]struct {
+		prepare func(*fakeCluster)
+		want    string
+	}{
+		"all is well":             {func(*fakeCluster) {}, ""},
+		"peer down":               {state(2, mgm.NoContact), "data node 2 is NO_CONTACT"},
+		"peer unknown":            {state(2, mgm.Unknown), "data node 2 is UNKNOWN"},
+		"other group starting":    {state(3, mgm.Starting), "data node 3 is STARTING"},
+		"other group stopping":    {state(4, mgm.ShuttingDown), "data node 4 is SHUTTING_DOWN"},
+		"single user mode":        {state(1, mgm.SingleUser), "single user mode"},
+		"management node down":    {state(49, mgm.NoContact), "management node 49"},
+		"no management node":      {func(c *fakeCluster) { c.server.Close() }, "unknown"},
+		"unseen but serving":      {state(1, mgm.NoContact), "is serving"},
+		"no arbitrator":           {replace("membership", "49\t1", "0\t0"), "arbitrator"},
+		"arbitrator disconnected": {replace("membership", "49\t1", "49\t0"), "arbitrator"},
+		"unreadable ndbinfo":      {func(c *fakeCluster) { delete(c.tables, "membership") }, "cannot read"},
+		"schema change":           {replace("resources", "8\t0", "8\t1"), "schema change"},
+		"client without the peer": {replace("transporters", "2\t57\t0", "2\t57\t1"), "API node 57"},
+		"backup": {
+			func(c *fakeCluster) { c.server.Update(func(s *fake.State) { s.Backup = 7 }) }, "backup 7",
+		},
+		"peer stops during the checks": {func(c *fakeCluster) {
+			d := c.engine.(*dataNode)
+			read := d.readTable
+			d.readTable = func(ctx context.Context, v snapshot, table string) ([]row, error) {
+				c.setState(2, mgm.ShuttingDown)
+				return read(ctx, v, table)
+			}
+		}, "data node 2 is SHUTTING_DOWN"},
+		"announced group": {func(c *fakeCluster) {
+			for _, id := range []int{3, 4} {
+				c.setState(id, mgm.NoContact)
+				c.edit(id, func(p *ferryman.Placement) { p.Stage = ferryman.StageAnnounced })
+			}
+		}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newFakeCluster(t, productNDB, 1)
+			tc.prepare(c)
+			err := c.engine.(dbhooks.Stopper).Stop(t.Context())
+			expectError(t, err, tc.want)
+			if stops := c.sent("stop v2"); (stops == 1) != (tc.want == "") || err != nil && !isBlocked(err) {
+				t.Errorf("%d stops were sent, and Stop returned %#v", stops, err)
+			}
+		})
+	}
+}
+
+func TestStopLeavesAReplacementAlone(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	c.server.Update(func(s *fake.State) { s.Hostnames[1] = "192.0.2.7" })
+	d := c.engine.(*dataNode)
+	v, err := d.snapshot()
+	must(t, err)
+	if _, _, err := d.contact(t.Context(), v, 1); !errors.Is(err, errMoved) {
+		t.Errorf("got %v, want errMoved", err)
+	}
+}
+
+func TestDataStatus(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	if in := c.status(); !in.Healthy || in.Group != "0" || len(in.Blockers) > 0 || !in.Membership.Current(1) {
+		t.Errorf("started: %+v", in)
+	}
+	c.setState(1, mgm.Starting)
+	if in := c.status(); in.Healthy || in.Work == nil || in.Version == "" || len(in.Blockers) > 0 {
+		t.Errorf("starting: %+v", in)
+	}
+	for _, unknown := range []func(){
+		func() { c.setState(1, mgm.NoContact) }, func() { c.setState(1, mgm.Unknown) }, c.server.Close,
+	} {
+		unknown()
+		if in := c.status(); in.Healthy || !in.Running || in.Unobservable == "" || in.Version == "" {
+			t.Errorf("an unknown state must be neither ready nor dead: %+v", in)
+		}
+	}
+	c.running = false
+	if in := c.status(); in.Running || in.Initialised || in.Group != "0" {
+		t.Errorf("stopped: %+v", in)
+	}
+}
+
+func TestRestartIsNeededOnlyForUnknownNodes(t *testing.T) {
+	t.Parallel()
+	move := func(id int) func(*fakeCluster) {
+		return func(c *fakeCluster) { c.edit(id, func(p *ferryman.Placement) { p.Address = "192.0.2.7:1" }) }
+	}
+	add := func(c *fakeCluster) {
+		c.topology.Services = append(c.topology.Services, placement(99, "192.0.2.7:1"))
+		c.publish()
+	}
+	for i, tc := range []struct {
+		product product
+		id      int
+		change  func(*fakeCluster)
+		want    ferryman.ConfigAction
+	}{
+		{productNDB, 1, move(2), ferryman.NeedsRestart},
+		{productNDB, 57, move(2), ferryman.NeedsRestart},
+		{productNDB, 1, move(57), ""},
+		{productNDB, 1, add, ferryman.NeedsRestart},
+		{productNDB, 57, add, ""},
+		{productRonDB, 1, move(2), ""},
+		{productRonDB, 1, move(49), ferryman.NeedsRestart},
+	} {
+		c := newFakeCluster(t, tc.product, tc.id)
+		tc.change(c)
+		v, err := c.snapshot()
+		must(t, err)
+		if m := c.membership(v); m.Needs != tc.want {
+			t.Errorf("case %d: %+v, want %q", i, m, tc.want)
+		}
+	}
+}
+
+const sysfile = "ndb_1_fs/D1/DBDIH/P0.sysfile"
+
+func TestEmptyNodeStartsOnlyBesideItsPeer(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	c.running = false
+	home := c.release("9.7.2", "ndbmtd")
+	start := func(want string) {
+		t.Helper()
+		command, err := c.engine.Command(t.Context(), home)
+		expectError(t, err, want)
+		if slices.Contains(command.Exec, "--initial") {
+			t.Errorf("command: %q", command.Exec)
+		}
+	}
+	c.setState(2, mgm.NoContact)
+	start("no other data node of node group 0")
+	c.create(sysfile, "")
+	start("")
+
+	must(t, os.RemoveAll(c.path("ndb_1_fs")))
+	c.setState(2, mgm.Started)
+	start("")
+	c.create(sysfile, "") // the copy begins, and then the whole group fails
+	c.setState(2, mgm.NoContact)
+	start("no complete copy")
+
+	c.topology.Created = false
+	c.publish()
+	start("")
+	c.edit(1, func(p *ferryman.Placement) { p.Stage = ferryman.StageAnnounced })
+	if _, err := c.engine.Command(t.Context(), home); !errors.Is(err, engine.ErrSpare) {
+		t.Errorf("an announced node: %v", err)
+	}
+}
+
+func errorLog(entries ...string) string {
+	const header = "Current byte-offset of file-pointer is: %-8d\n\n"
+	return fmt.Sprintf(header, len(fmt.Sprintf(header, 0))+len(entries[0])) + strings.Join(entries, "")
+}
+
+func errorEntry(code int, status string) string {
+	return fmt.Sprintf("Time: Friday\nStatus: %s\nMessage: Text (%[1]s)\nError: %d\nError data: detail\n\n", status, code)
+}
+
+func TestOnlyDamagedFilesAreReplaced(t *testing.T) {
+	t.Parallel()
+	damaged := errorEntry(2815, "Ndbd file system error, restart node initial")
+	temporary := errorEntry(2308, "Temporary error, restart node")
+	c := newFakeCluster(t, productNDB, 1)
+	c.running = false
+	c.create(sysfile, "data")
+	for _, tc := range []struct {
+		log  string
+		age  time.Duration
+		want bool
+	}{
+		{errorLog(temporary, damaged), -time.Hour, false}, // the ring has wrapped
+		{errorLog(errorEntry(2810, "Ndbd file system error, restart node initial")), -time.Hour, false},
+		{errorLog(damaged), time.Hour, false}, // older than the last start
+		{errorLog(damaged, temporary), -time.Hour, true},
+	} {
+		c.create("ndb_1_error.log", tc.log)
+		must(t, os.Chtimes(c.path("ndb_1_error.log"), time.Time{}, time.Now().Add(-tc.age)))
+		if in := c.status(); in.Diverged != tc.want {
+			t.Errorf("%+v after\n%s", in, tc.log)
+		}
+	}
+
+	c.setState(2, mgm.Starting)
+	_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{})
+	expectError(t, err, "may be the last copy")
+	c.setState(2, mgm.Started)
+	result, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{})
+	must(t, err)
+	kept, _ := os.ReadFile(result.SetAside + "/D1/DBDIH/P0.sysfile")
+	if in := c.status(); string(kept) != "data" || in.Diverged || in.Initialised || len(in.SetAside) != 1 {
+		t.Errorf("preserved %q; status %+v", kept, in)
+	}
+}
+
+func TestPreflight(t *testing.T) {
+	t.Parallel()
+	// An ELF header for s390x.
+	foreign := "\x7fELF\x02\x01\x01" + strings.Repeat("\x00", 9) + "\x02\x00\x16\x00\x01" + strings.Repeat("\x00", 43)
+	for _, tc := range []struct{ listed, contained, memory, program, want string }{
+		{"9.7.3", "9.7.3", "1M", "", ""},
+		{"9.7.3", "9.7.4", "1M", "", "contains version 9.7.4"},
+		{"8.4.0", "8.4.0", "1M", "", "cannot downgrade"},
+		{"9.7.3", "9.7.3", "900000G", "", "this host has"},
+		{"9.7.3", "9.7.3", "1M", foreign, "built for S390"},
+	} {
+		c := newFakeCluster(t, productNDB, 1)
+		home := c.release(tc.contained, "ndbmtd", "ndbinfo_select_all")
+		if tc.program != "" {
+			c.create("release/bin/ndbmtd", tc.program)
+		}
+		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{
+			Version: tc.listed, Home: home, Parameters: map[string]string{"data/DataMemory": tc.memory},
+		})
+		must(t, err)
+		expectError(t, blocked(result.Blockers...), tc.want)
+	}
+}

@@ -1,0 +1,199 @@
+package ndb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/atomicfile"
+)
+
+const (
+	// copyingFile exists from the start of an empty data node of an existing group until that node
+	// has been seen STARTED. Its files are worthless until then.
+	copyingFile = "ferryman-copying"
+
+	preservedInfix = ".set-aside."
+	preservedTime  = "20060102T150405Z"
+)
+
+// fileSystemParent returns the directory that contains ndb_ID_fs.
+func (d *dataNode) fileSystemParent(v snapshot) string {
+	if filepath.IsAbs(v.launch.FileSystem) {
+		return v.launch.FileSystem
+	}
+	return d.path(v.launch.FileSystem)
+}
+
+func (d *dataNode) fileSystem(v snapshot, id int) string {
+	return filepath.Join(d.fileSystemParent(v), fmt.Sprintf("ndb_%d_fs", id))
+}
+
+var nodeFile = regexp.MustCompile(`^ndb_(\d+)(_fs|\.pid)$`)
+
+// idOnDisk returns the node ID in the names of the data directory's files, or 0 unless there is
+// exactly one.
+func (d *dataNode) idOnDisk() int {
+	entries, _ := os.ReadDir(d.cfg.Dir)
+	ids := map[string]bool{}
+	for _, entry := range entries {
+		if m := nodeFile.FindStringSubmatch(entry.Name()); m != nil {
+			ids[m[1]] = true
+		}
+	}
+	if len(ids) != 1 {
+		return 0
+	}
+	id, _ := strconv.Atoi(slices.Collect(maps.Keys(ids))[0])
+	return id
+}
+
+// hasData reports whether the node's file system has the file from which NDB begins a recovery.
+func (d *dataNode) hasData(v snapshot, id int) bool {
+	dir := d.fileSystem(v, id)
+	return exists(dir+"/D1/DBDIH/P0.sysfile") || exists(dir+"/D2/DBDIH/P0.sysfile")
+}
+
+// prepareFiles refuses a start that could create an empty database in place of a lost one.
+func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
+	id := v.self.ID
+	if d.hasData(v, id) && d.initialChanged(v) {
+		return blocked(d.whyUnusable(v, id))
+	}
+	empty := !d.hasData(v, id) || exists(d.path(copyingFile))
+	if !empty || !v.topology.Created || !v.topology.GroupExists(v.self.Group) {
+		return nil
+	}
+	// After a power loss the peer waits for this node. It would not have started without data.
+	if err := d.requirePeer(ctx, v, mgm.Started, mgm.Starting); err != nil {
+		return blocked(fmt.Sprintf("data node %d has no complete copy of its data, and %v; start one, or "+
+			"restore a backup into a new cluster if all copies are lost", id, err))
+	}
+	return d.writeFile(copyingFile, nil)
+}
+
+// requirePeer returns nil if another data node of the group is in one of the given states.
+func (d *dataNode) requirePeer(ctx context.Context, v snapshot, states ...mgm.State) error {
+	for _, p := range v.topology.OfRole(RoleData) {
+		if p.Group != v.self.Group || p.ID == v.self.ID {
+			continue
+		}
+		status, err := d.clusterStatus(ctx, v.managementAddrs(), p.ID)
+		if err != nil {
+			return fmt.Errorf("the state of node group %s is unknown (%w)", p.Group, err)
+		}
+		if n, _ := status.Node(p.ID); slices.Contains(states, n.State) {
+			return nil
+		}
+	}
+	return fmt.Errorf("no other data node of node group %s is running", v.self.Group)
+}
+
+func (d *dataNode) initialChanged(v snapshot) bool {
+	return v.launch.ID != 0 && !maps.EqualFunc(v.launch.Initial, v.stored.Initial, configini.SameValue)
+}
+
+// whyUnusable returns why a stopped data node cannot start from its files, or "".
+func (d *dataNode) whyUnusable(v snapshot, id int) string {
+	switch failure := d.lastFailure(v, id); {
+	case !exists(d.fileSystem(v, id)):
+	case d.hasData(v, id) && d.initialChanged(v):
+		return "the new parameters require an initial restart, which copies the data from the node group"
+	case failure.blamesFiles():
+		return "the data node's files are damaged: " + failure.String()
+	}
+	return ""
+}
+
+// preserveFiles moves a stopped node's file system aside, so that the next start copies the data
+// from its group. It is the only initial restart that Ferryman performs.
+func (d *dataNode) preserveFiles(ctx context.Context) (ferryman.Result, error) {
+	v, err := d.placedSnapshot()
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	dir := d.fileSystem(v, v.self.ID)
+	switch {
+	case v.running():
+		return ferryman.Result{}, blocked("the data node is running")
+	case !exists(dir):
+		return ferryman.Result{}, nil
+	}
+	if err := d.requirePeer(ctx, v, mgm.Started); err != nil {
+		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s are kept, because they may be the last "+
+			"copy: %v; start one, or restore a backup into a new cluster", dir, err))
+	}
+	to := dir + preservedInfix + time.Now().UTC().Format(preservedTime)
+	if err := atomicfile.Rename(dir, to); err != nil {
+		return ferryman.Result{}, fmt.Errorf("cannot preserve the data node's files: %w", err)
+	}
+	return ferryman.Result{SetAside: to}, nil
+}
+
+// preserved lists the file systems that preserveFiles has moved, oldest first.
+func (d *dataNode) preserved(v snapshot, id int) (all []ferryman.Aside) {
+	parent, prefix := filepath.Split(d.fileSystem(v, id) + preservedInfix)
+	entries, _ := os.ReadDir(parent)
+	d.seenMu.Lock()
+	defer d.seenMu.Unlock()
+	for _, entry := range entries {
+		stamp, ok := strings.CutPrefix(entry.Name(), prefix)
+		since, err := time.Parse(preservedTime, stamp)
+		if !ok || err != nil {
+			continue
+		}
+		path := filepath.Join(parent, entry.Name())
+		if _, known := d.sizes[path]; !known {
+			if d.sizes == nil {
+				d.sizes = map[string]ferryman.Bytes{}
+			}
+			d.sizes[path] = sizeOf(path)
+		}
+		all = append(all, ferryman.Aside{Path: path, Bytes: d.sizes[path], Since: since})
+	}
+	return all
+}
+
+func sizeOf(dir string) (size ferryman.Bytes) {
+	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			if info, err := entry.Info(); err == nil {
+				size += ferryman.Bytes(info.Size())
+			}
+		}
+		return nil
+	})
+	return size
+}
+
+// diskOf returns nil if the directory's file system cannot be examined.
+func diskOf(dir string) *ferryman.Disk {
+	var stat syscall.Statfs_t
+	if syscall.Statfs(dir, &stat) != nil {
+		return nil
+	}
+	blocks := func(n uint64) ferryman.Bytes { // rounded, so that the status does not keep changing
+		return ferryman.Bytes(n*uint64(stat.Bsize)) &^ (16<<20 - 1)
+	}
+	return &ferryman.Disk{Path: dir, Free: blocks(stat.Bavail), Size: blocks(stat.Blocks)}
+}
+
+func removeIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,205 @@
+package ndb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/wait"
+)
+
+const (
+	// minFreeSpace is the least free space with which a data node is stopped. A start writes a
+	// checkpoint, and a data node exits when a write fails.
+	minFreeSpace ferryman.Bytes = 64 << 20
+	// exitPoll is the interval between checks whether a stopped node has exited.
+	exitPoll = 50 * time.Millisecond
+)
+
+// dataBlockers returns why the states of the nodes forbid stopping the started data node id.
+func dataBlockers(v snapshot, status mgm.Status, id int) (reasons []string) {
+	var absent []int
+	for _, n := range status.OfType(mgm.Data) {
+		if p, placed := v.topology.ByID(n.ID); v.topology != nil && (!placed || !p.Runs()) && n.ID != id {
+			absent = append(absent, n.ID)
+		}
+	}
+	if err := status.CanStop(id, absent...); err != nil {
+		reasons = append(reasons, err.Error())
+	}
+	for _, n := range status.OfType(mgm.Management) {
+		if p, placed := v.topology.ByID(n.ID); n.State != mgm.Connected && (!placed || p.Runs()) {
+			reasons = append(reasons, fmt.Sprintf("management node %d is not connected", n.ID))
+		}
+	}
+	return reasons
+}
+
+// Stop shuts the data node down through a management node, unless that could interrupt service.
+// The management node does not check that itself.
+func (d *dataNode) Stop(ctx context.Context) error {
+	v, err := d.snapshot()
+	if err != nil || !v.running() {
+		return err
+	}
+	id := d.id(v)
+	client, node, err := d.contact(ctx, v, id)
+	switch {
+	case errors.Is(err, errMoved):
+		return d.terminate(ctx)
+	case err != nil:
+		return blocked("the state of the data nodes is unknown: " + err.Error())
+	case node.State == mgm.Starting && node.StartPhase != rondbBarrierPhase, node.State == mgm.NotStarted:
+		return d.terminate(ctx) // it serves nothing, and refuses a graceful stop
+	case node.State == mgm.ShuttingDown:
+		return d.awaitExit(ctx)
+	case node.State == mgm.NoContact || node.State == mgm.Unknown:
+		if err := d.checkExcluded(ctx, v, id); err != nil {
+			return err
+		}
+		return d.terminate(ctx)
+	}
+	if err := d.checkCluster(ctx, v, client, id); err != nil {
+		return err
+	}
+	// The checks above take a moment, so the states are read last.
+	status, err := client.Status(ctx)
+	if err != nil {
+		return blocked("the state of the data nodes is unknown: " + err.Error())
+	}
+	if err := blocked(dataBlockers(v, status, id)...); err != nil {
+		return err
+	}
+	switch err := client.Stop(ctx, id); {
+	case errors.Is(err, mgm.ErrBusy), errors.Is(err, mgm.ErrWouldCrash), errors.Is(err, mgm.ErrNoContact),
+		errors.Is(err, mgm.ErrUnreachable), errors.Is(err, mgm.ErrOutcomeUnknown):
+		return blocked(err.Error())
+	case err != nil:
+		return err
+	}
+	return d.awaitExit(ctx)
+}
+
+// Shutdown is for a stop that cannot be refused, as when the host shuts down. A graceful stop is
+// never worse than the signal that follows.
+func (d *dataNode) Shutdown(ctx context.Context) error {
+	v, err := d.snapshot()
+	if err != nil || !v.running() {
+		return err
+	}
+	id := d.id(v)
+	client, node, err := d.contact(ctx, v, id)
+	if err == nil && node.State == mgm.Started {
+		if err = client.Stop(ctx, id); err == nil {
+			return d.awaitExit(ctx)
+		}
+	}
+	return errors.Join(err, d.terminate(ctx))
+}
+
+var errMoved = errors.New("the node ID now belongs to another host")
+
+// contact returns a client of the management node that knows most about data node id, and its view
+// of that node. It fails with errMoved unless a stop of that ID would reach this host.
+func (d *dataNode) contact(ctx context.Context, v snapshot, id int) (*mgm.Client, mgm.Node, error) {
+	status, err := d.clusterStatus(ctx, d.managementAddrs(v), id)
+	if err != nil {
+		return nil, mgm.Node{}, err
+	}
+	client, err := d.patientClient(status.Server)
+	if err != nil {
+		return nil, mgm.Node{}, err
+	}
+	served, err := client.Config(ctx)
+	if err != nil {
+		return nil, mgm.Node{}, err
+	}
+	node, _ := status.Node(id)
+	if p, placed := v.topology.ByID(id); placed && p.Address != d.cfg.Address || !hasNodeAt(served, id, d.cfg.Address) {
+		return nil, node, errMoved
+	}
+	return client, node, nil
+}
+
+// checkCluster runs the checks that are too costly for Status.
+func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Client, id int) error {
+	backup, err := client.RunningBackup(ctx)
+	if err != nil {
+		return blocked("cannot determine whether a backup is running: " + err.Error())
+	}
+	if backup != 0 {
+		return blocked(fmt.Sprintf("backup %d is running, and stopping a data node would abort it", backup))
+	}
+	before, err := client.Status(ctx)
+	if err != nil {
+		return blocked("the state of the data nodes is unknown: " + err.Error())
+	}
+	for _, check := range []struct {
+		table string
+		find  func([]row) string
+	}{
+		{"resources", schemaChange},
+		{"transporters", func(rows []row) string { return dependentClient(rows, before, id) }},
+		{"membership", missingArbitrator},
+	} {
+		rows, err := d.readTable(ctx, v, check.table)
+		if err != nil {
+			return blocked(err.Error())
+		}
+		if why := check.find(rows); why != "" {
+			return blocked(why)
+		}
+	}
+	return nil
+}
+
+// checkExcluded returns nil only if the other data nodes confirm that they run without node id.
+func (d *dataNode) checkExcluded(ctx context.Context, v snapshot, id int) error {
+	rows, err := d.readTable(ctx, v, "membership")
+	if err != nil {
+		return blocked("no management node has contact with the data node, which may still be serving: " + err.Error())
+	}
+	if slices.ContainsFunc(rows, func(r row) bool {
+		return r.number("node_id") == id || r.number("left_node") == id || r.number("right_node") == id
+	}) {
+		return blocked("the data node is serving, but no management node has contact with it")
+	}
+	return nil
+}
+
+// terminate signals the worker process. Its angel ignores SIGTERM, and exits when the worker does.
+func (d *dataNode) terminate(ctx context.Context) error {
+	for {
+		p, err := d.process()
+		if err != nil || p.PID == 0 {
+			return err
+		}
+		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGCONT} {
+			if err := syscall.Kill(p.PID, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
+				return fmt.Errorf("cannot signal process %d: %w", p.PID, err)
+			}
+		}
+		patience, cancel := context.WithTimeout(ctx, 5*time.Second)
+		_ = d.awaitExit(patience) // a process that is still there is signaled again
+		cancel()
+		if ctx.Err() != nil {
+			return fmt.Errorf("the data node's process has not exited: %w", ctx.Err())
+		}
+	}
+}
+
+func (d *dataNode) awaitExit(ctx context.Context) error {
+	for {
+		if p, err := d.process(); err != nil || p.PID == 0 {
+			return err
+		}
+		if wait.Sleep(ctx, exitPoll); ctx.Err() != nil {
+			return fmt.Errorf("the data node's process has not exited: %w", ctx.Err())
+		}
+	}
+}

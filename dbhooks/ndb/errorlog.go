@@ -1,0 +1,88 @@
+package ndb
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// failure is an entry of a data node's error log, or the zero value.
+type failure struct {
+	code                    int
+	status, message, detail string
+}
+
+// causes explains the errors whose own text does not lead to the cause.
+var causes = map[int]string{
+	2305: "it could not reach a majority or the arbitrator",
+	2307: "another partition of the cluster was running; writes that this partition accepted are lost",
+	2308: "another data node stopped while this one was starting; a plain restart is enough",
+	2315: "the other nodes declared it dead after missed heartbeats; a plain restart is enough",
+}
+
+func (f failure) String() string {
+	if f.code == 0 {
+		return ""
+	}
+	message, _, _ := strings.Cut(f.message, " (")
+	text := fmt.Sprintf("NDB error %d: %s: %.300s", f.code, message, f.detail)
+	if cause := causes[f.code]; cause != "" {
+		text += " (" + cause + ")"
+	}
+	return text
+}
+
+// blamesFiles reports whether NDB says that only an initial restart can help.
+func (f failure) blamesFiles() bool {
+	const fullDisk, noPermission = 2810, 2805
+	return f.code != fullDisk && f.code != noPermission && strings.Contains(f.status, "restart node initial")
+}
+
+// lastFailure returns the error with which the node's most recent process exited.
+func (d *dataNode) lastFailure(v snapshot, id int) failure {
+	path := d.path(fmt.Sprintf("ndb_%d_error.log", id))
+	if info, err := os.Stat(path); err != nil || info.ModTime().Before(v.launch.At) {
+		return failure{}
+	}
+	text, _ := os.ReadFile(path)
+	return parseErrorLog(string(text))
+}
+
+var errorLogOffset = regexp.MustCompile(`^Current byte-offset of file-pointer is: (\d+)`)
+
+// parseErrorLog returns the newest entry. The log is a ring, and its first line says where that
+// entry ends.
+func parseErrorLog(text string) (f failure) {
+	if m := errorLogOffset.FindStringSubmatch(text); m != nil {
+		if end, err := strconv.Atoi(m[1]); err == nil && end < len(text) && strings.Contains(text[:end], "Time: ") {
+			text = text[:end]
+		}
+	}
+	for line := range strings.Lines(text) {
+		switch name, value, _ := strings.Cut(strings.TrimSpace(line), ": "); name {
+		case "Time":
+			f = failure{}
+		case "Status":
+			f.status = value
+		case "Message":
+			f.message = value
+		case "Error":
+			f.code, _ = strconv.Atoi(value)
+		case "Error data":
+			f.detail = value
+		}
+	}
+	return f
+}
+
+// Diagnose returns the error with which the last start failed.
+func (d *dataNode) Diagnose(context.Context) string {
+	v, err := d.snapshot()
+	if err != nil {
+		return ""
+	}
+	return d.lastFailure(v, d.id(v)).String()
+}

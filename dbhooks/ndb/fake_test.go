@@ -1,0 +1,146 @@
+package ndb
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/internal/proc"
+)
+
+// fakeCluster is one service of a cluster with two node groups and two SQL nodes, whose management
+// node is a fake.
+type fakeCluster struct {
+	*service
+	t        *testing.T
+	engine   dbhooks.Engine
+	server   *fake.Server
+	topology ferryman.Topology
+	id       int
+	running  bool
+	tables   map[string]string // ndbinfo, as ndbinfo_select_all prints it
+}
+
+func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
+	nodes := fake.Cluster(4, 2)
+	for _, id := range []int{57, 58} {
+		nodes = append(nodes, mgm.Node{ID: id, Type: mgm.API, State: mgm.Connected, Address: "127.0.0.1"})
+	}
+	c := &fakeCluster{
+		t: t, id: id, running: true, server: fake.New(t, nodes...),
+		topology: ferryman.Topology{Generation: 1, Roles: p.roles(), Replicas: 2, Created: true},
+		tables: map[string]string{
+			"membership":   "node_id\tleft_node\tright_node\tarbitrator\tarb_connected\n1\t2\t2\t49\t1\n2\t1\t1\t49\t1\n",
+			"resources":    "node_id\tresource_id\tused\n1\t8\t0\n1\t3\t9\n",
+			"transporters": "node_id\tremote_node_id\tconnection_status\n1\t57\t0\n2\t57\t0\n3\t57\t0\n4\t57\t0\n",
+		},
+	}
+	for _, n := range nodes {
+		address := fmt.Sprintf("127.0.0.%d:11860", n.ID)
+		if n.Type == mgm.Management {
+			address = c.server.Addr()
+		}
+		c.server.Update(func(s *fake.State) { s.Hostnames[n.ID] = hostOf(address) })
+		c.topology.Services = append(c.topology.Services, placement(n.ID, address))
+	}
+	self, placed := c.topology.ByID(id)
+	if !placed {
+		self = placement(id, "127.0.0.1:1")
+		c.topology.Services = append(c.topology.Services, self)
+	}
+	var err error
+	c.engine, err = p.newEngine(dbhooks.Config{
+		Address: self.Address, Dir: t.TempDir(), Extra: map[string]string{keyTier: self.Role},
+	})
+	must(t, err)
+	switch e := c.engine.(type) {
+	case *dataNode:
+		c.service = e.service
+		e.readTable = func(_ context.Context, _ snapshot, table string) ([]row, error) {
+			if text, ok := c.tables[table]; ok {
+				return parseTable(text), nil
+			}
+			return nil, fmt.Errorf("cannot read %s", table)
+		}
+	case *managementNode:
+		c.service = e.service
+	case *sqlNode:
+		c.service = e.service
+	case *restServer:
+		c.service = e.service
+	}
+	c.findProcess = func() (process, error) {
+		if !c.running || c.sent("stop v2") > 0 {
+			return process{}, nil
+		}
+		return process{ID: proc.ID{PID: 1 << 30}}, nil // beyond the kernel's limit
+	}
+	c.publish()
+	must(t, c.writeRecord(settingsFile, settings{}))
+	v, err := c.snapshot()
+	must(t, err)
+	l := c.newLaunch(t.Context(), v)
+	l.Version = "9.7.2"
+	must(t, c.writeRecord(launchFile, l))
+	return c
+}
+
+func (c *fakeCluster) publish() {
+	must(c.t, dbhooks.WriteClusterInfo(c.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: c.id}))
+}
+
+func (c *fakeCluster) edit(id int, f func(*ferryman.Placement)) {
+	f(&c.topology.Services[slices.IndexFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == id })])
+	c.publish()
+}
+
+func (c *fakeCluster) setState(id int, state mgm.State) {
+	c.server.Update(func(s *fake.State) {
+		s.Nodes[slices.IndexFunc(s.Nodes, func(n mgm.Node) bool { return n.ID == id })].State = state
+	})
+}
+
+func (c *fakeCluster) sent(command string) (n int) {
+	for _, r := range c.server.Requests() {
+		if r.Command == command {
+			n++
+		}
+	}
+	return n
+}
+
+func (c *fakeCluster) status() ferryman.Instance {
+	c.t.Helper()
+	in, err := c.engine.Status(c.t.Context())
+	must(c.t, err)
+	return in
+}
+
+// create writes a file below the service's directory.
+func (c *fakeCluster) create(name, content string) {
+	must(c.t, os.MkdirAll(filepath.Dir(c.path(name)), 0o700))
+	must(c.t, os.WriteFile(c.path(name), []byte(content), 0o700))
+}
+
+// release returns a release whose programs only print their version.
+func (c *fakeCluster) release(version string, programs ...string) string {
+	for _, name := range programs {
+		c.create("release/bin/"+name, "#!/bin/sh\necho MySQL distrib mysql-"+version+" ndb-"+version+"\n")
+	}
+	return c.path("release")
+}
+
+func expectError(t *testing.T, err error, want string) {
+	t.Helper()
+	if err == nil && want != "" || err != nil && (want == "" || !strings.Contains(err.Error(), want)) {
+		t.Errorf("got error %v, want %q", err, want)
+	}
+}

@@ -1,0 +1,444 @@
+package ndb
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+const (
+	// configFile is the configuration that was last loaded. nextConfigFile replaces it once the
+	// management nodes have accepted it.
+	configFile     = "ferryman-config.ini"
+	nextConfigFile = "ferryman-config.next.ini"
+	cacheDir       = "config-cache"
+
+	// configRefresh is how long Status reuses the served configuration, which is large.
+	configRefresh = 5 * time.Second
+)
+
+// managementNode is the engine of ndb_mgmd.
+type managementNode struct {
+	*service
+
+	servedMu sync.Mutex
+	served   servedConfig
+}
+
+type servedConfig struct {
+	mgm.Config
+	pid       int
+	at        time.Time
+	confirmed bool // all management nodes have agreed on it, so that other nodes can fetch it
+}
+
+func (m *managementNode) Traits() ferryman.Traits {
+	return m.traits(ferryman.OpAddGroup, ferryman.OpVerify)
+}
+
+// address is where this host reaches its own management node.
+func (m *managementNode) address() string {
+	if host := hostOf(m.cfg.Bind()); host == "" || host == "0.0.0.0" || host == "::" {
+		return m.cfg.Address
+	}
+	return m.cfg.Bind()
+}
+
+func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) {
+	v, err := m.snapshot()
+	if err != nil {
+		return ferryman.Instance{}, err
+	}
+	client, err := m.client(m.address())
+	if err != nil {
+		return ferryman.Instance{}, err
+	}
+	in := ferryman.Instance{PID: v.process.PID, Initialised: exists(m.path(configFile))}
+	status, err := client.Status(ctx)
+	var served servedConfig
+	if err == nil {
+		served, err = m.servedConfig(ctx, client, v.process.PID)
+	}
+	switch {
+	case errors.Is(err, syscall.ECONNREFUSED):
+		in.Reason = "ndb_mgmd is not listening on " + m.address()
+		return in, nil
+	case isRefusal(err):
+		in.Initialised, in.Version = true, v.launch.Version
+		setUnobservable(&in, err)
+		return in, nil
+	case err != nil:
+		in.Running, in.Reason = true, err.Error()
+		return in, nil
+	}
+	id := m.ownID(served.Config)
+	self, _ := status.Node(id)
+	in.Running, in.Initialised, in.Healthy = true, true, served.confirmed
+	in.Version = cmp.Or(v.launch.Version, self.Version.String())
+	in.Membership = &ferryman.Membership{ID: id, Connected: connectedIDs(status)}
+	in.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{State: string(self.State)}}
+	if !served.confirmed {
+		in.Reason = "the configuration is not in effect until all management nodes have started"
+	}
+	if v.topology == nil {
+		m.describeAdoption(&in, served.Config, status)
+	} else if v.self.ID != 0 {
+		m.compare(&in, v, served.Config)
+	}
+	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed {
+		in.Blockers = managementBlockers(status, id)
+	}
+	return in, nil
+}
+
+func (m *managementNode) servedConfig(ctx context.Context, client *mgm.Client, pid int) (servedConfig, error) {
+	m.servedMu.Lock()
+	defer m.servedMu.Unlock()
+	if s := m.served; s.confirmed && s.pid == pid && time.Since(s.at) < configRefresh {
+		return s, nil
+	}
+	config, err := client.Config(ctx)
+	if err != nil {
+		return servedConfig{}, err
+	}
+	m.served = servedConfig{Config: config, pid: pid, at: time.Now(), confirmed: config.Generation > 0}
+	return m.served, nil
+}
+
+func (m *managementNode) forgetServedConfig() {
+	m.servedMu.Lock()
+	defer m.servedMu.Unlock()
+	m.served = servedConfig{}
+}
+
+// ownID returns the ID of the management node at this service's address, or 0.
+func (m *managementNode) ownID(config mgm.Config) int {
+	for id, node := range config.Nodes {
+		if _, isManagement := node["portnumber"]; isManagement && hasNodeAt(config, id, m.cfg.Address) {
+			return id
+		}
+	}
+	return 0
+}
+
+// managementBlockers returns why management node id must keep running. It may be the arbitrator,
+// and it sends a starting data node its last order.
+func managementBlockers(status mgm.Status, id int) (reasons []string) {
+	data := status.OfType(mgm.Data)
+	if !slices.ContainsFunc(data, func(n mgm.Node) bool { return n.State == mgm.Started }) {
+		return nil // nothing is being served
+	}
+	for _, n := range data {
+		if n.State == mgm.Starting || n.State == mgm.ShuttingDown || n.State == mgm.Restarting {
+			reasons = append(reasons, fmt.Sprintf("data node %d is %s", n.ID, n.State))
+		}
+	}
+	for _, n := range status.OfType(mgm.Management) {
+		if n.ID != id && n.State != mgm.Connected {
+			reasons = append(reasons, fmt.Sprintf("management node %d is not connected", n.ID))
+		}
+	}
+	return reasons
+}
+
+// compare reports what the management node needs to serve the topology and the stored parameters.
+func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.Config) {
+	in.Membership.Generation = v.topology.Generation
+	needs := func(action ferryman.ConfigAction, why string) {
+		in.Membership.Needs, in.Membership.Why = action, why
+	}
+	if !v.topology.Adopted && m.cfg.Extra[keyConfigFile] != "" {
+		in.Warnings = append(in.Warnings, "config_file is read only when a cluster is adopted; "+
+			"move its parameters to the desired state and remove the key")
+	}
+	if moved := movedManagementNode(v, served); moved != "" {
+		// A reload needs every management node of the old configuration.
+		needs(ferryman.NeedsRestart, moved)
+		return
+	}
+	want, text, err := m.desiredConfig(v)
+	if err != nil {
+		needs(ferryman.NeedsConfigure, err.Error())
+		return
+	}
+	if why := m.whyReload(v, served, text); why != "" {
+		needs(ferryman.NeedsConfigure, why)
+	}
+	if !m.product.rondb && !hasCommonDataPort(want) {
+		in.Warnings = append(in.Warnings, "the data nodes do not all have the same fixed port, so the "+
+			"replacement of a lost data host must have its address")
+	}
+}
+
+// movedManagementNode describes a management node that is not at the address at which the served
+// configuration has it, or returns "".
+func movedManagementNode(v snapshot, served mgm.Config) string {
+	for id, node := range served.Nodes {
+		if _, isManagement := node["portnumber"]; !isManagement {
+			continue
+		}
+		if p, placed := v.topology.ByID(id); placed && !hasNodeAt(served, id, p.Address) {
+			return fmt.Sprintf("management node %d has moved to %s", id, p.Address)
+		}
+	}
+	return ""
+}
+
+// whyReload returns how the served configuration differs from the desired one, or "".
+func (m *managementNode) whyReload(v snapshot, served mgm.Config, want []byte) string {
+	for id, address := range v.peers() {
+		if !hasNodeAt(served, id, address) {
+			return fmt.Sprintf("the configuration does not have node %d at %s", id, address)
+		}
+	}
+	if loaded, _ := os.ReadFile(m.path(configFile)); !bytes.Equal(loaded, want) {
+		return "the generated config.ini has not been loaded"
+	}
+	return ""
+}
+
+func (m *managementNode) desiredConfig(v snapshot) (*configini.Config, []byte, error) {
+	config, err := m.generate(v.topology, v.stored.Parameters)
+	if err != nil {
+		return nil, nil, fmt.Errorf("cannot generate config.ini: %w", err)
+	}
+	text, err := config.Format()
+	return config, text, err
+}
+
+func (m *managementNode) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	v, err := m.startSnapshot()
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	args := []string{
+		m.defaultsFlag(), "--nodaemon", "--ndb-nodeid=" + strconv.Itoa(v.self.ID), "--configdir=" + m.path(cacheDir),
+		"--bind-address=" + cmp.Or(hostOf(m.cfg.Bind()), "0.0.0.0"), // the protocol has no passwords
+	}
+	if v.running() {
+		return m.command(ctx, v, home, args...)
+	}
+	if err := errors.Join(m.writeOptions(nil), os.MkdirAll(m.path(cacheDir), 0o700)); err != nil {
+		return dbhooks.Command{}, err
+	}
+	source, err := m.prepareSource(ctx, v)
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	return m.command(ctx, v, home, append(args, source...)...)
+}
+
+// prepareSource returns the arguments that say where ndb_mgmd gets its configuration. It prefers
+// the cache, then another management node, because ndb_mgmd exits if the two disagree, and a file
+// takes effect only once all management nodes are running.
+func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]string, error) {
+	cached, _ := filepath.Glob(m.path(cacheDir + "/ndb_*_config.bin.*"))
+	if len(cached) > 0 && v.launch.ID == v.self.ID && m.loadedCurrentManagementNodes(v) {
+		return nil, nil
+	}
+	// The cache holds only what can be generated or fetched again.
+	for _, file := range cached {
+		if err := os.Remove(file); err != nil {
+			return nil, err
+		}
+	}
+	if err := m.copyAdoptedConfig(v); err != nil {
+		return nil, err
+	}
+	_, text, err := m.desiredConfig(v)
+	if err == nil {
+		err = m.writeFile(configFile, text)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, addr := range v.managementAddrs() {
+		client, err := m.client(addr)
+		if addr == v.self.Address || !v.topology.Created || err != nil {
+			continue
+		}
+		switch served, err := client.Config(ctx); {
+		case err != nil:
+		case !hasNodeAt(served, v.self.ID, v.self.Address):
+			return nil, blocked("the management node at " + addr + " must restart to learn of this one")
+		case served.Generation > 0:
+			return []string{"--ndb-connectstring=" + addr}, nil
+		}
+	}
+	return []string{"--initial", "--config-file=" + m.path(configFile)}, nil
+}
+
+// loadedCurrentManagementNodes reports whether the configuration that was last loaded has the
+// management nodes of the topology at their addresses, as far as it has them.
+func (m *managementNode) loadedCurrentManagementNodes(v snapshot) bool {
+	text, _ := os.ReadFile(m.path(configFile))
+	loaded, err := configini.Parse(text)
+	if err != nil {
+		return false
+	}
+	return !slices.ContainsFunc(loaded.OfKind(configini.Management), func(n configini.Node) bool {
+		p, placed := v.topology.ByID(n.ID)
+		host, port := splitAddress(p.Address)
+		return placed && (n.Host != host || loaded.Number(n, "PortNumber", configini.ManagementPort) != port)
+	})
+}
+
+func (m *managementNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	defer m.forgetServedConfig()
+	switch op {
+	case ferryman.OpConfigure:
+		return m.configure(ctx, args)
+	case ferryman.OpVerify:
+		// A server that was down during configure has started from its cache. It must serve the
+		// parameters before the data nodes restart.
+		_, err := m.configure(ctx, args)
+		return ferryman.Result{}, err
+	case ferryman.OpPreflight:
+		return m.preflight(ctx, m, args, m.checkConfig)
+	case ferryman.OpAddGroup:
+		return m.addGroup(ctx, args.Group)
+	}
+	return ferryman.Result{}, m.unsupported(op)
+}
+
+// configure stores the parameters and has a running server distribute the resulting configuration.
+func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+	v, err := m.placedSnapshot()
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	if err := m.copyAdoptedConfig(v); err != nil {
+		return ferryman.Result{}, err
+	}
+	adopting := v.running() && v.topology.Adopted && !exists(m.path(configFile))
+	home := cmp.Or(args.Home, v.launch.Home)
+	if err := m.checkParameters(ctx, v, home, args.Parameters); err != nil {
+		return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+	}
+	if err := m.store(ctx, &v, settings{Parameters: args.Parameters}); err != nil || !v.running() {
+		return ferryman.Result{}, err
+	}
+	want, text, err := m.desiredConfig(v)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	client, err := m.patientClient(m.address())
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	served, err := client.Config(ctx)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	if adopting { // the running configuration stays until something changes
+		if err := m.writeFile(configFile, text); err != nil {
+			return ferryman.Result{}, err
+		}
+	}
+	result := ferryman.Result{RestartNeeded: ownParametersChanged(v, RoleManagement)}
+	if movedManagementNode(v, served) != "" {
+		result.RestartNeeded = true
+		return result, nil
+	}
+	if m.product.rondb {
+		if result.Notes, err = syncActivation(ctx, client, want); err != nil {
+			return result, err
+		}
+	}
+	if m.whyReload(v, served, text) == "" && missingParameter(served, want, configini.Data) == "" {
+		return result, nil
+	}
+	return result, m.reload(ctx, client, want, text)
+}
+
+// reload distributes a configuration and checks that it is served.
+func (m *managementNode) reload(ctx context.Context, client *mgm.Client, want *configini.Config, text []byte) error {
+	status, err := client.Status(ctx)
+	if err != nil {
+		return err
+	}
+	for _, n := range status.OfType(mgm.Management) {
+		if n.State != mgm.Connected {
+			return blocked(fmt.Sprintf("the configuration cannot change while management node %d is down", n.ID))
+		}
+	}
+	if err := m.writeFile(nextConfigFile, text); err != nil {
+		return err
+	}
+	if err := client.ReloadConfig(ctx, m.path(nextConfigFile)); errors.Is(err, mgm.ErrBusy) {
+		return blocked(err.Error())
+	} else if err != nil {
+		return fmt.Errorf("cannot load %s: %w", m.path(nextConfigFile), err)
+	}
+	served, err := client.Config(ctx)
+	if err != nil {
+		return err
+	}
+	for _, kind := range []configini.Kind{configini.Management, configini.Data, configini.API} {
+		if why := missingParameter(served, want, kind); why != "" {
+			return fmt.Errorf("the management node accepted the configuration but has not applied it: %s", why)
+		}
+	}
+	return os.Rename(m.path(nextConfigFile), m.path(configFile))
+}
+
+// addGroup makes the data nodes of a new group in the topology a node group.
+func (m *managementNode) addGroup(ctx context.Context, group string) (ferryman.Result, error) {
+	v, err := m.placedSnapshot()
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	client, err := m.patientClient(m.address())
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	status, err := client.Status(ctx)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	var members, waiting []int
+	for _, p := range v.topology.OfRole(RoleData) {
+		n, _ := status.Node(p.ID)
+		if p.Runs() && n.State != mgm.Started {
+			return ferryman.Result{}, blocked(fmt.Sprintf("data node %d is not STARTED", p.ID))
+		}
+		if p.Group != group {
+			continue
+		}
+		members = append(members, p.ID)
+		if n.Group == mgm.NoGroup {
+			waiting = append(waiting, p.ID)
+		} else if strconv.Itoa(n.Group) != group {
+			return ferryman.Result{}, fmt.Errorf("%w: data node %d is in node group %d instead of %s; "+
+				"run DROP NODEGROUP %[3]d in ndb_mgm", ferryman.ErrConflict, p.ID, n.Group, group)
+		}
+	}
+	switch {
+	case len(members) == 0:
+		return ferryman.Result{}, fmt.Errorf("%w: the topology has no node group %q", ferryman.ErrInvalid, group)
+	case len(waiting) == 0:
+		return ferryman.Result{}, nil
+	}
+	created, err := client.CreateNodeGroup(ctx, members...)
+	if errors.Is(err, mgm.ErrBusy) {
+		return ferryman.Result{}, blocked(err.Error())
+	}
+	if err == nil && strconv.Itoa(created) != group {
+		err = fmt.Errorf("%w: NDB created node group %d instead of %s", ferryman.ErrConflict, created, group)
+	}
+	return ferryman.Result{}, err
+}

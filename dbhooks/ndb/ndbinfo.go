@@ -1,0 +1,115 @@
+package ndb
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+// The management protocol does not show the arbitrator, the connections between other nodes, or
+// schema changes. The data nodes' ndbinfo tables do, and can be read without an SQL node.
+
+const selectTimeout = 20 * time.Second
+
+// row is a row of an ndbinfo table, by column name.
+type row map[string]string
+
+// number returns -1 for a column that is missing.
+func (r row) number(column string) int {
+	n, err := strconv.Atoi(r[column])
+	if err != nil {
+		return -1
+	}
+	return n
+}
+
+func (s *service) selectAll(ctx context.Context, v snapshot, table string) ([]row, error) {
+	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
+	defer cancel()
+	program, err := s.tool(v.launch.Home, "ndbinfo_select_all")
+	if err == nil {
+		err = s.writeOptions(nil)
+	}
+	var out string
+	if err == nil {
+		out, err = run(ctx, program, s.defaultsFlag(), "--ndb-connectstring="+v.connectString(),
+			"--connect-retries=1", "--connect-retry-delay=1", table)
+	}
+	rows := parseTable(out)
+	if err == nil && len(rows) == 0 {
+		err = fmt.Errorf("ndbinfo_select_all printed no rows: %.200q", out)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot read ndbinfo.%s, which needs a free [api] slot: %w", table, err)
+	}
+	return rows, nil
+}
+
+// parseTable reads tab-separated values that follow a line of column names.
+func parseTable(text string) (rows []row) {
+	var columns []string
+	for line := range strings.Lines(text) {
+		switch fields := strings.Split(strings.TrimRight(line, "\r\n"), "\t"); {
+		case len(fields) < 2:
+		case columns == nil:
+			columns = fields
+		default:
+			r := row{}
+			for i, value := range fields[:min(len(fields), len(columns))] {
+				r[columns[i]] = value
+			}
+			rows = append(rows, r)
+		}
+	}
+	return rows
+}
+
+// missingArbitrator examines ndbinfo.membership. Without an arbitrator, the loss of one data node
+// can stop all the others.
+func missingArbitrator(membership []row) string {
+	for _, r := range membership {
+		if r.number("arbitrator") <= 0 || r.number("arb_connected") != 1 {
+			return fmt.Sprintf("data node %d is not connected to an arbitrator", r.number("node_id"))
+		}
+	}
+	return ""
+}
+
+// schemaChange examines ndbinfo.resources. A data node cannot start during a schema change.
+func schemaChange(resources []row) string {
+	const schemaTransactionMemory = 8
+	for _, r := range resources {
+		if r.number("resource_id") == schemaTransactionMemory && r.number("used") > 0 {
+			return "a schema change is running, and a data node cannot start until it has finished"
+		}
+	}
+	return ""
+}
+
+// dependentClient examines ndbinfo.transporters for an API node that is connected to data node id
+// but not to all others. Such a client has not reconnected yet, or has an outdated address.
+func dependentClient(transporters []row, status mgm.Status, id int) string {
+	const connected = 0
+	links := map[[2]int]bool{}
+	for _, r := range transporters {
+		if r.number("connection_status") == connected {
+			links[[2]int{r.number("node_id"), r.number("remote_node_id")}] = true
+		}
+	}
+	for _, api := range status.OfType(mgm.API) {
+		if api.State != mgm.Connected || !links[[2]int{id, api.ID}] {
+			continue // this also skips ndbinfo_select_all itself, which connected after the status
+		}
+		for _, n := range status.OfType(mgm.Data) {
+			if n.State == mgm.Started && n.Group != mgm.NoGroup && !links[[2]int{n.ID, api.ID}] {
+				return fmt.Sprintf("API node %d is not connected to data node %d; if that lasts, restart the API node",
+					api.ID, n.ID)
+			}
+		}
+	}
+	return ""
+}

@@ -1,0 +1,192 @@
+package ndb
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/catalog"
+	"ferryman/dbhooks/ndb/internal/configini"
+)
+
+// roleCheck returns why a role cannot run the release in home with the given parameters.
+type roleCheck func(ctx context.Context, v snapshot, home string, parameters map[string]string) error
+
+// preflight checks a release and parameters without changing the service.
+func (s *service) preflight(
+	ctx context.Context, e dbhooks.Engine, args ferryman.Args, check roleCheck,
+) (result ferryman.Result, err error) {
+	v, err := s.snapshot()
+	if err != nil {
+		return result, err
+	}
+	in, err := e.Status(ctx)
+	if err != nil {
+		return result, err
+	}
+	add := func(err error) {
+		if err != nil {
+			result.Blockers = append(result.Blockers, err.Error())
+		}
+	}
+	from, to := serverVersion.FindString(in.Version), serverVersion.FindString(args.Version)
+	if from != "" && to != "" && from != to {
+		add(catalog.CheckStep(from, to, s.product.rondb))
+		if s.role == RoleSQL && CompareVersions(to, from) < 0 {
+			add(fmt.Errorf("mysqld cannot be downgraded from %s to %s; set roles.sql.version to keep it", from, to))
+		}
+	}
+	home := args.Home
+	if home == "" { // the same release, or a package that is not installed yet
+		home = v.launch.Home
+	} else if version, err := s.checkRelease(ctx, home); err != nil {
+		add(err)
+		return result, ctx.Err()
+	} else if version != args.Version {
+		add(fmt.Errorf("the release listed as %s contains version %s", args.Version, version))
+	}
+	add(check(ctx, v, home, args.Parameters))
+	return result, ctx.Err()
+}
+
+// checkRelease returns the version of a release whose server runs on this host.
+func (s *service) checkRelease(ctx context.Context, home string) (string, error) {
+	program, err := s.server(home)
+	if err != nil {
+		return "", err
+	}
+	if s.role == RoleREST {
+		err = checkArchitecture(program)
+	} else {
+		_, err = programVersion(ctx, program)
+	}
+	if err == nil && s.role == RoleData {
+		_, err = s.tool(home, "ndbinfo_select_all") // without it, the node could not be stopped again
+	}
+	if err != nil {
+		return "", err
+	}
+	return s.releaseVersion(ctx, home)
+}
+
+func (s *service) catalog(ctx context.Context, home string) (*catalog.Catalog, error) {
+	program, err := s.tool(home, "ndb_config")
+	if err != nil {
+		return nil, err
+	}
+	return catalog.Load(ctx, program)
+}
+
+// checkParameters is checkConfig for parameters other than the stored ones. Those have worked, and
+// no check may keep a management node from starting with them.
+func (m *managementNode) checkParameters(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
+	if exists(m.path(configFile)) && maps.Equal(parameters, v.stored.Parameters) {
+		return nil
+	}
+	return m.checkConfig(ctx, v, home, parameters)
+}
+
+// checkConfig asks the release whether it knows the parameters, and whether a rolling restart can
+// apply them.
+func (m *managementNode) checkConfig(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
+	known, err := m.catalog(ctx, home)
+	if err != nil {
+		return err
+	}
+	var problems []string
+	for kind, params := range configParams(parameters) {
+		for name, value := range params {
+			if err := known.Check(kind, name, value); err != nil {
+				problems = append(problems, err.Error())
+			}
+		}
+	}
+	if slices.Sort(problems); len(problems) > 0 {
+		return errors.New(strings.Join(problems, "; "))
+	}
+	if v.topology == nil {
+		return nil
+	}
+	next, err := m.generate(v.topology, parameters)
+	if err != nil {
+		return err
+	}
+	if v.topology.Created && exists(m.path(configFile)) {
+		current, err := m.generate(v.topology, v.stored.Parameters)
+		if err != nil {
+			return err
+		}
+		if _, err := known.Restart(configini.Diff(current, next)); err != nil {
+			return err
+		}
+	}
+	return m.parseWithRelease(ctx, home, next)
+}
+
+// parseWithRelease finds what only NDB's own parser rejects, such as contradicting parameters.
+func (m *managementNode) parseWithRelease(ctx context.Context, home string, config *configini.Config) error {
+	const name = "ferryman-config.check.ini"
+	program, err := m.tool(home, "ndb_config")
+	if err != nil {
+		return err
+	}
+	text, err := config.Format()
+	if err == nil {
+		err = m.writeFile(name, text)
+	}
+	if err != nil {
+		return err
+	}
+	defer os.Remove(m.path(name))
+	_, err = run(ctx, program, "--no-defaults", "--config-file="+m.path(name), "--query=nodeid")
+	return err
+}
+
+// checkHost checks that the host can run a data node with the given parameters.
+func (d *dataNode) checkHost(_ context.Context, _ snapshot, _ string, parameters map[string]string) error {
+	return checkMemory(ferryman.ParametersOf(parameters, RoleData))
+}
+
+// memoryParameters are the large allocations of a data node, all of which it makes at its start.
+var memoryParameters = []string{
+	"DataMemory", "IndexMemory", "SharedGlobalMemory", "DiskPageBufferMemory", "RedoBuffer",
+	"TransactionMemory", "LongMessageBuffer", "TotalSendBufferMemory",
+}
+
+func checkMemory(params configini.Params) error {
+	size := func(name string) ferryman.Bytes {
+		value, _ := params.Get(name)
+		n, _ := configini.ParseSize(value) // the management node reports an invalid value
+		return ferryman.Bytes(min(n, 1<<56))
+	}
+	var need ferryman.Bytes
+	for _, name := range memoryParameters {
+		need += size(name)
+	}
+	need = max(need, size("TotalMemoryConfig"))
+	if have := hostMemory(); have > 0 && need > have {
+		return fmt.Errorf("the data node's parameters need at least %s of memory, but this host has %s; "+
+			"lower DataMemory or use larger hosts", need.Human(), have.Human())
+	}
+	return nil
+}
+
+// hostMemory returns the physical memory, or 0 if it is unknown.
+func hostMemory() ferryman.Bytes {
+	f, err := os.Open("/proc/meminfo")
+	if err != nil {
+		return 0
+	}
+	defer f.Close()
+	var kib ferryman.Bytes
+	line, _ := bufio.NewReader(f).ReadString('\n')
+	_, _ = fmt.Sscanf(line, "MemTotal: %d kB", &kib)
+	return kib << 10
+}

@@ -1,0 +1,85 @@
+package ndb
+
+import (
+	"path/filepath"
+	"slices"
+
+	"ferryman/internal/proc"
+)
+
+// programs lists the servers of each role. The first is the default.
+var programs = map[string][]string{
+	RoleManagement: {"ndb_mgmd"},
+	RoleData:       {"ndbmtd", "ndbd"},
+	RoleSQL:        {"mysqld"},
+	RoleREST:       {"rdrs2"},
+}
+
+// process returns the service's server, or the zero process if none is running. Of a data node's
+// two processes it returns the worker, not the "angel" that supervises it.
+func (s *service) process() (process, error) {
+	if s.findProcess != nil {
+		return s.findProcess()
+	}
+	s.mu.Lock()
+	known := s.found
+	s.mu.Unlock()
+	if known.PID != 0 {
+		if alive, err := known.Alive(); alive || err != nil {
+			return known, err
+		}
+	}
+	pids, err := proc.All()
+	if err != nil {
+		return process{}, err
+	}
+	servers, parents := map[int]process{}, map[int]int{}
+	for _, pid := range pids {
+		if args, _ := proc.Cmdline(pid); s.isServer(pid, args) {
+			if stat, err := proc.ReadStat(pid); err == nil && !stat.Exited() {
+				servers[pid], parents[pid] = process{stat.ID, args}, stat.Parent
+			}
+		}
+	}
+	var angel process
+	for pid, p := range servers {
+		if _, isWorker := servers[parents[pid]]; isWorker || s.role != RoleData {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.found = p
+			return p, nil
+		}
+		angel = p
+	}
+	return angel, nil // it is about to start a worker or to exit, so the next call searches again
+}
+
+// isServer reports whether a process is this service's server: Ferryman started it with the
+// service's files, or it is an adopted one that works in the data directory.
+func (s *service) isServer(pid int, args []string) bool {
+	if slices.ContainsFunc(args, func(arg string) bool {
+		return slices.Contains([]string{"--version", "--validate-config", "--print-config", "--initialize"}, arg)
+	}) {
+		return false
+	}
+	// A dynamic loader or an interpreter may precede the program.
+	named := slices.ContainsFunc(args[:min(len(args), 4)], func(arg string) bool {
+		name := filepath.Base(arg)
+		return slices.Contains(programs[s.role], name) || name == filepath.Base(s.cfg.Program)
+	})
+	return named && (s.isOwn(args) || proc.InDir(pid, s.cfg.Dir) || s.hasPIDFile(pid))
+}
+
+// isOwn reports whether args are those of a command from this engine.
+func (s *service) isOwn(args []string) bool {
+	return slices.Contains(args, s.defaultsFlag()) || slices.Contains(args, s.path(restConfigFile))
+}
+
+func (s *service) defaultsFlag() string { return "--defaults-file=" + s.path(optionFile) }
+
+// hasPIDFile reports whether a PID file in the data directory names a process. The working
+// directory of a process that runs with another group cannot be read.
+func (s *service) hasPIDFile(pid int) bool {
+	files, _ := filepath.Glob(s.path("*.pid"))
+	return slices.ContainsFunc(files, func(file string) bool { return readNumber(file) == pid })
+}

@@ -1,0 +1,287 @@
+package ndb
+
+import (
+	"context"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+func (c *realCluster) management() *mgm.Client {
+	return &mgm.Client{Addrs: []string{c.nodes[49].cfg.Address}}
+}
+
+// step names a part of a test. The parts are not subtests, because each builds on the one before.
+func (c *realCluster) step(name string) { c.t.Helper(); c.t.Log("---", name) }
+
+func TestRealRestarts(t *testing.T) {
+	c := newRealCluster(t, 49, 1, 2, sqlID)
+	c.write(10)
+	c.expectNeeds("", 49, 1, 2, sqlID)
+
+	c.step("every account has a password and is local")
+	var open int
+	must(t, c.db().QueryRow("SELECT COUNT(*) FROM mysql.user "+
+		"WHERE host <> 'localhost' OR authentication_string = ''").Scan(&open))
+	if open != 0 {
+		t.Errorf("%d accounts are remote or have no password", open)
+	}
+
+	c.step("a refused login proves that mysqld is alive, and a new password is used at once")
+	cfg, password := c.nodes[sqlID].cfg, "wrong"
+	cfg.ReadPassword = func() (string, error) { return password, nil }
+	locked, _ := productNDB.newEngine(cfg)
+	defer locked.(*sqlNode).Close()
+	if in, err := locked.Status(t.Context()); err != nil || !in.Running || in.Unobservable == "" || in.Healthy {
+		t.Errorf("with a wrong password: %+v, %v", in, err)
+	}
+	password = testPassword
+	if in, err := locked.Status(t.Context()); err != nil || !in.Healthy {
+		t.Errorf("with the right password: %+v, %v", in, err)
+	}
+
+	c.step("preflight asks the target release")
+	for _, tc := range []struct {
+		id                int
+		name, value, want string
+	}{
+		{49, "data/DataMemory", "48M", ""},
+		{1, "data/DataMemory", "48M", ""},
+		{sqlID, "sql/max_connections", "77", ""},
+		{49, "data/DataMemry", "48M", "did you mean DataMemory"},
+		{49, "data/Diskless", "1", "restore"},
+		{1, "data/DataMemory", "16000G", "this host has"},
+		{sqlID, "sql/max_conections", "77", "max_conections"},
+	} {
+		parameters := maps.Clone(c.parameters)
+		parameters[tc.name] = tc.value
+		version, err := ReleaseVersion(t.Context(), c.releases[1])
+		must(t, err)
+		args := ferryman.Args{Home: c.releases[1], Version: version, Parameters: parameters}
+		got := strings.Join(c.succeed(tc.id, ferryman.OpPreflight, args).Blockers, "; ")
+		if !strings.Contains(got, tc.want) || tc.want == "" && got != "" {
+			t.Errorf("%s=%s on node %d: blockers %q, want %q", tc.name, tc.value, tc.id, got, tc.want)
+		}
+	}
+
+	c.step("a management node that restarts from its cache does not count as applying a change")
+	c.parameters["data/DataMemory"] = "48M"
+	c.restart(49)
+	c.expectNeeds(ferryman.NeedsConfigure, 49)
+	c.succeed(49, ferryman.OpVerify, ferryman.Args{})
+	c.expectNeeds("", 49)
+	c.awaitHealthy(1)
+	if !c.succeed(1, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded {
+		t.Error("data node 1 needs no restart for a new DataMemory")
+	}
+	if _, err := c.do(1, ferryman.OpVerify, ferryman.Args{}); err == nil {
+		t.Error("data node 1 was verified with the old DataMemory")
+	}
+
+	c.step("no data node stops without an arbitrator")
+	c.kill(49)
+	if in := c.status(1); !in.Running || in.Healthy || in.Unobservable == "" {
+		t.Errorf("without a management node: %+v", in)
+	}
+	c.expectStopBlocked(1, "unknown")
+	c.write(1)
+	c.start(49)
+
+	c.step("the second data node waits for the first, whose start reports its phases")
+	c.awaitHealthy(1)
+	c.stop(1)
+	c.expectStopBlocked(2, "")
+	c.launch(1)
+	phases := map[string]bool{}
+	c.awaitStatus(1, func(in ferryman.Instance) bool {
+		if in.Work != nil && !phases[in.Work.What] {
+			phases[in.Work.What] = true
+			if len(phases) == 1 && (len(c.status(2).Blockers) == 0 || len(c.status(49).Blockers) == 0) {
+				t.Error("data node 2 or the management node may stop while data node 1 is starting")
+			}
+		}
+		return in.Healthy
+	})
+	if len(phases) < 2 {
+		t.Errorf("the start reported only %v", phases)
+	}
+	c.succeed(1, ferryman.OpVerify, ferryman.Args{})
+	c.write(10)
+
+	c.step("a schema change blocks a stop")
+	var ddl sync.WaitGroup
+	ctx, cancel := context.WithCancel(t.Context())
+	ddl.Go(func() {
+		for ctx.Err() == nil {
+			_, _ = c.db().Exec("CREATE TABLE ferryman_demo.t (a INT PRIMARY KEY, b INT UNIQUE) ENGINE=NDB")
+			_, _ = c.db().Exec("DROP TABLE ferryman_demo.t")
+		}
+	})
+	defer ddl.Wait()
+	defer cancel()
+	data := c.nodes[2].Engine.(*dataNode)
+	v, err := data.snapshot()
+	must(t, err)
+	c.await(func() error {
+		if err := data.checkCluster(ctx, v, c.management(), 2); err == nil || !strings.Contains(err.Error(), "schema") {
+			return blocked("no schema change was detected")
+		}
+		return nil
+	})
+	c.await(func() error {
+		if !isBlocked(c.nodes[sqlID].Engine.(dbhooks.Stopper).Stop(ctx)) {
+			return blocked("the SQL node may stop during a schema change")
+		}
+		return nil
+	})
+}
+
+func TestRealRepairs(t *testing.T) {
+	c := newRealCluster(t, 49, 1, 2, sqlID)
+	c.write(10)
+
+	c.step("a node that missed its heartbeats restarts with its files")
+	worker := c.status(2).PID
+	must(t, syscall.Kill(worker, syscall.SIGSTOP))
+	c.awaitStatus(1, func(in ferryman.Instance) bool { return !slices.Contains(in.Membership.Connected, 2) })
+	if in := c.status(2); !in.Running || in.Healthy {
+		t.Errorf("a suspended node: %+v", in)
+	}
+	c.write(10)
+	must(t, syscall.Kill(worker, syscall.SIGCONT))
+	<-c.nodes[2].exited
+	if in := c.status(2); in.Diverged || in.LastError == "" {
+		t.Errorf("after missed heartbeats: %+v", in)
+	}
+
+	c.step("damaged files are preserved, but only while the group has a started node")
+	files, _ := filepath.Glob(filepath.Join(c.nodes[2].cfg.Dir, "ndb_2_fs/D*/DBLQH/S*.FragLog"))
+	if len(files) == 0 {
+		t.Fatal("data node 2 has no redo log")
+	}
+	for _, file := range files {
+		must(t, os.Remove(file))
+	}
+	c.launch(2)
+	t.Log(c.awaitStatus(2, func(in ferryman.Instance) bool { return in.Diverged }).Reason)
+	<-c.nodes[2].exited
+	_, err := c.management().StartBackup(t.Context(), 0) // waits until the rows are on disk
+	must(t, err)
+	c.kill(1)
+	c.awaitStatus(49, func(in ferryman.Instance) bool { return in.Membership.Connected == nil })
+	if _, err := c.do(2, ferryman.OpClone, ferryman.Args{}); !isBlocked(err) {
+		t.Fatalf("moving the files of a group that is down: %v", err)
+	}
+
+	c.step("an SQL node without data nodes is running but not ready")
+	if in := c.awaitStatus(sqlID, func(in ferryman.Instance) bool { return !in.Healthy }); !in.Running || in.Writable {
+		t.Errorf("without data nodes: %+v", in)
+	}
+
+	c.step("a group recovers from one copy, and the other node's host is replaced at a new address")
+	c.place(ferryman.StageActive, 2)
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.succeed(2, ferryman.OpConfigure, ferryman.Args{Home: c.releases[0]})
+	if _, err := c.nodes[2].Command(t.Context(), c.releases[0]); !isBlocked(err) {
+		t.Fatalf("starting an empty node of a group that is down: %v", err)
+	}
+	c.stop(sqlID)
+	c.start(1, 2)
+	c.start(sqlID)
+	c.write(10)
+}
+
+func TestRealReplacements(t *testing.T) {
+	c := newRealCluster(t, 49, 50, 1, 2, sqlID)
+	c.write(10)
+
+	c.step("a data node moves to a new address while its peer keeps serving")
+	c.kill(1)
+	c.place(ferryman.StageActive, 1)
+	c.expectNeeds(ferryman.NeedsConfigure, 49, 50)
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.succeed(50, ferryman.OpConfigure, ferryman.Args{})
+	c.expectNeeds(ferryman.NeedsRestart, 2, sqlID)
+	c.restart(sqlID) // first, because the new node waits for every SQL node to connect to it
+	c.write(10)
+	c.start(1)
+	c.expectNeeds("", 49, 50, 1, sqlID)
+	c.stop(2)
+	c.write(10)
+	c.start(2)
+	c.expectNeeds("", 2, sqlID)
+
+	c.step("a management node moves to a new address")
+	c.kill(49)
+	c.place(ferryman.StageActive, 49)
+	c.expectNeeds(ferryman.NeedsRestart, 50)
+	c.stop(50)
+	c.launch(50)
+	c.expectNeeds("", 50)
+	c.start(49)
+	c.awaitHealthy(50)
+	c.expectNeeds("", 49, 50)
+	c.expectNeeds(ferryman.NeedsRestart, 1, 2, sqlID)
+	c.restart(2)
+	c.expectNeeds("", 2)
+	c.write(10)
+}
+
+func TestRealNewGroup(t *testing.T) {
+	c := newRealCluster(t, 49, 1, 2, sqlID)
+	c.write(200)
+	_, err := c.db().Exec("CREATE TABLE ferryman_demo.`odd``name.ü` (a INT PRIMARY KEY, b BLOB) ENGINE=NDB")
+	must(t, err)
+
+	c.step("the running nodes learn of the new ones")
+	c.place(ferryman.StageAnnounced, 3, 4)
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	for _, id := range []int{1, 2, sqlID} {
+		c.expectNeeds(ferryman.NeedsRestart, id)
+		c.restart(id)
+		c.expectNeeds("", id)
+	}
+
+	c.step("the new nodes become a group, and get their share of every table")
+	c.setStage(ferryman.StageJoining, 3, 4)
+	c.start(3, 4)
+	for range 2 {
+		c.succeed(49, ferryman.OpAddGroup, ferryman.Args{Group: "1"})
+	}
+	c.setStage(ferryman.StageRedistributing, 3, 4)
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.expectNeeds("", 49, 1, 2, 3, 4, sqlID)
+	_, err = c.db().Exec("ALTER TABLE " + writerTable + " ALGORITHM=INPLACE, REORGANIZE PARTITION")
+	must(t, err) // as if an earlier attempt had been interrupted after this table
+	notes := c.succeed(sqlID, ferryman.OpRedistribute, ferryman.Args{}).Notes
+	if len(notes) != 1 || !strings.Contains(notes[0], "1 table(s)") || !strings.Contains(notes[0], "odd") {
+		t.Errorf("notes: %q", notes)
+	}
+	if notes := c.succeed(sqlID, ferryman.OpRedistribute, ferryman.Args{}).Notes; len(notes) != 0 {
+		t.Errorf("a repeated redistribution: %q", notes)
+	}
+	c.write(10)
+
+	c.step("a starting node exits when a node of another group fails, and keeps its files")
+	c.kill(1)
+	c.launch(1)
+	c.awaitStatus(1, func(in ferryman.Instance) bool {
+		phase := in.Detail.Node.StartPhase
+		return phase != nil && *phase >= 2
+	})
+	c.kill(3)
+	<-c.nodes[1].exited
+	if in := c.status(1); in.Diverged || !strings.Contains(in.LastError, "another data node stopped") {
+		t.Errorf("after the collision: %+v", in)
+	}
+	c.write(10)
+}

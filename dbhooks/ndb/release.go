@@ -1,0 +1,190 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"debug/elf"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"ferryman/dbhooks"
+)
+
+// hostDirs hold the programs of OS packages. They are not in the PATH of every user.
+var hostDirs = []string{"/usr/sbin", "/usr/bin", "/usr/local/mysql/bin"}
+
+// server returns the path of the service's server in the release in home, or on the host if home is
+// empty. database.program selects another name, such as ndbd.
+func (s *service) server(home string) (string, error) {
+	if home == "" && filepath.IsAbs(s.cfg.Program) {
+		return s.cfg.Program, nil
+	}
+	return findProgram(home, filepath.Base(cmp.Or(s.cfg.Program, programs[s.role][0])))
+}
+
+// tool returns the path of a utility that belongs to the same installation as the server.
+func (s *service) tool(home, name string) (string, error) {
+	if beside := filepath.Join(filepath.Dir(s.cfg.Program), name); home == "" && filepath.IsAbs(beside) {
+		if _, err := exec.LookPath(beside); err == nil {
+			return beside, nil
+		}
+	}
+	return findProgram(home, name)
+}
+
+func findProgram(home, name string) (string, error) {
+	var paths []string
+	if home != "" {
+		for _, dir := range []string{"bin", "sbin", "."} {
+			paths = append(paths, filepath.Join(home, dir, name))
+		}
+	}
+	if isPackage := home != "" && !exists(filepath.Join(home, "bin")); home == "" || isPackage {
+		paths = append(paths, name)
+		for _, dir := range hostDirs {
+			paths = append(paths, filepath.Join(dir, name))
+		}
+	}
+	for _, path := range paths {
+		if found, err := exec.LookPath(path); err == nil {
+			return found, nil
+		}
+	}
+	if home != "" {
+		return "", fmt.Errorf("release %s has no program bin/%s", home, name)
+	}
+	return "", fmt.Errorf("%s is not installed on this host; install it, or list a release in the desired state", name)
+}
+
+var (
+	// ndbVersion matches "mysql-8.0.34 ndb-8.0.34" and "RonDB-24.10.15", and serverVersion what
+	// mysqld reports.
+	ndbVersion    = regexp.MustCompile(`(?i)\b(?:ndb|rondb)-(\d+\.\d+\.\d+)`)
+	serverVersion = regexp.MustCompile(`\d+\.\d+\.\d+`)
+)
+
+// programVersion runs a program to learn its version.
+func programVersion(ctx context.Context, program string) (string, error) {
+	if err := checkArchitecture(program); err != nil {
+		return "", err
+	}
+	out, err := run(ctx, program, "--no-defaults", "--version")
+	if err != nil {
+		return "", err
+	}
+	if m := ndbVersion.FindStringSubmatch(out); m != nil {
+		return m[1], nil
+	}
+	_, text, _ := strings.Cut(out, " Ver ") // the program's path precedes it
+	if version := serverVersion.FindString(text); version != "" {
+		return version, nil
+	}
+	return "", fmt.Errorf("%s --version printed no version: %.200q", program, out)
+}
+
+// releaseVersion returns the version under which the desired state knows a release: that in its
+// release.json, or else that of its programs. RonDB's mysqld has a version of its own, and rdrs2
+// prints none, so ndb_mgmd speaks for them.
+func (s *service) releaseVersion(ctx context.Context, home string) (string, error) {
+	program, err := s.server(home)
+	if err != nil {
+		return "", err
+	}
+	var about struct{ Version string }
+	if raw, err := os.ReadFile(filepath.Join(home, "release.json")); home != "" && err == nil {
+		if json.Unmarshal(raw, &about) == nil && about.Version != "" {
+			return about.Version, nil
+		}
+	}
+	if s.role == RoleREST || s.role == RoleSQL && home != "" {
+		if other, err := s.tool(home, "ndb_mgmd"); err == nil {
+			program = other
+		}
+	}
+	return programVersion(ctx, program)
+}
+
+// ReleaseVersion returns the version of the unpacked release in home.
+func ReleaseVersion(ctx context.Context, home string) (string, error) {
+	return (&service{role: RoleManagement}).releaseVersion(ctx, home)
+}
+
+// CompareVersions orders versions such as 9.7.2 by their numbers.
+func CompareVersions(a, b string) int {
+	var x, y [3]int
+	_, _ = fmt.Sscanf(a, "%d.%d.%d", &x[0], &x[1], &x[2])
+	_, _ = fmt.Sscanf(b, "%d.%d.%d", &y[0], &y[1], &y[2])
+	return slices.Compare(x[:], y[:])
+}
+
+// checkArchitecture fails for an executable that was built for another kind of processor.
+func checkArchitecture(program string) error {
+	f, err := elf.Open(program)
+	if err != nil {
+		return nil // a script, or a fault that running it will show
+	}
+	defer f.Close()
+	host, known := map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}[runtime.GOARCH]
+	if known && f.Machine != host {
+		return fmt.Errorf("%s was built for %s, but this host is %s; use the release for this architecture",
+			program, strings.TrimPrefix(f.Machine.String(), "EM_"), strings.TrimPrefix(host.String(), "EM_"))
+	}
+	return nil
+}
+
+// run runs a utility and returns its standard output.
+func run(ctx context.Context, program string, args ...string) (string, error) {
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Env, cmd.Stderr, cmd.WaitDelay = environment(), &stderr, time.Second
+	out, err := cmd.Output()
+	if err != nil {
+		said := lastLines(cmp.Or(strings.TrimSpace(stderr.String()), string(out)), 3)
+		return "", fmt.Errorf("%s failed: %w: %.600s", filepath.Base(program), cmp.Or(ctx.Err(), err), said)
+	}
+	return string(out), nil
+}
+
+func environment() []string {
+	return dbhooks.InheritEnvironment(os.Environ(), []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"})
+}
+
+func lastLines(text string, n int) string {
+	lines := strings.Split(strings.TrimSpace(text), "\n")
+	return strings.Join(lines[max(0, len(lines)-n):], "; ")
+}
+
+// readNumber returns the number in a file, or 0.
+func readNumber(path string) int {
+	raw, _ := os.ReadFile(path)
+	n, _ := strconv.Atoi(strings.TrimSpace(string(raw)))
+	return n
+}
+
+// command returns the command that runs the server with args, and records the launch. The caller
+// has written the server's files.
+func (s *service) command(ctx context.Context, v snapshot, home string, args ...string) (dbhooks.Command, error) {
+	program, err := s.server(home)
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	c := dbhooks.Command{Exec: append([]string{program}, args...), Env: environment(), Dir: s.cfg.Dir}
+	if v.running() { // the record must go on describing that process
+		return c, nil
+	}
+	l := s.newLaunch(ctx, v)
+	if l.Version, err = s.releaseVersion(ctx, home); err != nil {
+		return dbhooks.Command{}, err
+	}
+	l.Home = home
+	return c, s.writeRecord(launchFile, l)
+}

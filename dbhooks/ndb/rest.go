@@ -1,0 +1,144 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+const restConfigFile = "ferryman-rest.json"
+
+// restServer is the engine of RonDB's REST server. Its parameters are paths in the server's JSON
+// configuration, such as REST.NumThreads, with JSON values or plain text.
+type restServer struct{ *service }
+
+func (r *restServer) Traits() ferryman.Traits { return r.traits() }
+
+var restClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}} // without a proxy
+
+func checkRESTParameter(name string) error {
+	for _, reserved := range []string{
+		"REST.ServerIP", "REST.ServerPort", "RonDB.Mgmds", "RonDB.NodeIDs", "RonDB.ConnectionPoolSize",
+		"Security.TLS.EnableTLS",
+	} {
+		if strings.HasPrefix(strings.ToLower(reserved)+".", strings.ToLower(name)+".") {
+			return fmt.Errorf("%s cannot be set, because Ferryman manages %s", name, reserved)
+		}
+	}
+	return nil
+}
+
+func (r *restServer) Status(ctx context.Context) (ferryman.Instance, error) {
+	v, err := r.snapshot()
+	if err != nil {
+		return ferryman.Instance{}, err
+	}
+	in := ferryman.Instance{PID: v.process.PID}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.cfg.Address+"/0.1.0/health", nil)
+	if err != nil {
+		return in, err
+	}
+	resp, err := restClient.Do(req)
+	if err != nil {
+		in.Running, in.Reason = !errors.Is(err, syscall.ECONNREFUSED), err.Error()
+		return in, nil
+	}
+	defer resp.Body.Close()
+	in.Running, in.Version, in.Membership = true, cmp.Or(v.launch.Version, "unknown"), r.membership(v)
+	// The status code is 200 whether or not the server is connected.
+	switch body, _ := io.ReadAll(io.LimitReader(resp.Body, 16)); {
+	case resp.StatusCode != http.StatusOK:
+		setUnobservable(&in, errors.New("the REST server's health check answered "+resp.Status))
+	case strings.TrimSpace(string(body)) == "1":
+		in.Healthy, in.Writable = true, true
+		in.Blockers = r.clientBlockers(ctx, v)
+	default:
+		in.Reason = "the REST server is not connected to the data nodes"
+	}
+	return in, nil
+}
+
+func (r *restServer) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	v, err := r.startSnapshot()
+	if err == nil && !v.running() {
+		err = r.writeConfig(ctx, restConfigFile, v, v.stored.Parameters)
+	}
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	return r.command(ctx, v, home, "--config", r.path(restConfigFile))
+}
+
+func (r *restServer) writeConfig(ctx context.Context, name string, v snapshot, parameters map[string]string) error {
+	addrs := v.managementAddrs()
+	if len(addrs) == 0 {
+		return errors.New("the cluster has no management node")
+	}
+	// The server takes only one management node, so it gets one that answers.
+	status, _ := r.clusterStatus(ctx, addrs, 0)
+	mgmHost, mgmPort := splitAddress(cmp.Or(status.Server, addrs[0]))
+	host, port := splitAddress(r.cfg.Bind())
+	values := map[string]any{
+		"REST.ServerIP": cmp.Or(host, net.IPv4zero.String()), "REST.ServerPort": port,
+		"RonDB.Mgmds":   []any{map[string]any{"IP": mgmHost, "Port": mgmPort}},
+		"RonDB.NodeIDs": []int{v.self.ID}, "RonDB.ConnectionPoolSize": 1,
+	}
+	for key, text := range ferryman.ParametersOf(parameters, RoleREST) {
+		if values[key] = text; json.Valid([]byte(text)) {
+			values[key] = json.RawMessage(text)
+		}
+	}
+	root := map[string]any{}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		path, section := strings.Split(key, "."), root
+		for _, part := range path[:len(path)-1] {
+			if section[part] == nil {
+				section[part] = map[string]any{}
+			}
+			var ok bool
+			if section, ok = section[part].(map[string]any); !ok {
+				return fmt.Errorf("%w: parameter %s is inside %s, which is also set", ferryman.ErrInvalid, key, part)
+			}
+		}
+		section[path[len(path)-1]] = values[key]
+	}
+	return r.writeRecord(name, root)
+}
+
+func (r *restServer) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	switch op {
+	case ferryman.OpConfigure:
+		return r.configureClient(ctx, args)
+	case ferryman.OpPreflight:
+		return r.preflight(ctx, r, args, r.checkConfig)
+	}
+	return ferryman.Result{}, r.unsupported(op)
+}
+
+// checkConfig has the release's server check the configuration.
+func (r *restServer) checkConfig(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
+	const name = "ferryman-rest.check.json"
+	program, err := r.server(home)
+	if err == nil {
+		err = r.writeConfig(ctx, name, v, parameters)
+	}
+	if err != nil {
+		return err
+	}
+	defer os.Remove(r.path(name))
+	_, err = run(ctx, program, "--config", r.path(name), "--print-config")
+	return err
+}

@@ -1,0 +1,156 @@
+package ndb
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/engine"
+	"ferryman/internal/proc"
+)
+
+// service holds what the engines of all roles have in common.
+type service struct {
+	product product
+	role    string
+	cfg     dbhooks.Config
+
+	mu      sync.Mutex
+	found   process                // the result of the last search
+	clients map[string]*mgm.Client // by their addresses, because a client remembers which one answers
+	// findProcess replaces the search of /proc in tests.
+	findProcess func() (process, error)
+}
+
+// process is a running server.
+type process struct {
+	proc.ID
+	args []string
+}
+
+func (s *service) traits(ops ...ferryman.Op) ferryman.Traits {
+	return ferryman.Traits{
+		Tiers: s.product.tiers(), Roles: s.product.roles(), MaxDownPerGroup: 1,
+		Ops: append(ops, ferryman.OpConfigure, ferryman.OpPreflight),
+	}
+}
+
+func (s *service) path(name string) string { return filepath.Join(s.cfg.Dir, name) }
+
+func (s *service) unsupported(op ferryman.Op) error {
+	return fmt.Errorf("%s on a %s node: %w", op, s.role, ferryman.ErrUnsupported)
+}
+
+// snapshot is what the host knows of the service without asking a server.
+type snapshot struct {
+	topology *ferryman.Topology // nil until the services have been placed
+	self     ferryman.Placement // zero for a spare
+	stored   settings
+	launch   launch
+	process  process // zero if none is running
+}
+
+func (v snapshot) running() bool { return v.process.PID != 0 }
+
+func (s *service) snapshot() (v snapshot, err error) {
+	info, err := dbhooks.ReadClusterInfo(s.cfg.Dir)
+	if err != nil {
+		return v, err
+	}
+	v.topology = info.Topology
+	v.self, _ = v.topology.ByID(info.ID)
+	err = errors.Join(s.readRecord(settingsFile, &v.stored), s.readRecord(launchFile, &v.launch))
+	if err != nil {
+		return v, err
+	}
+	v.process, err = s.process()
+	return v, err
+}
+
+// placedSnapshot is like snapshot, but fails unless the topology includes the service.
+func (s *service) placedSnapshot() (snapshot, error) {
+	v, err := s.snapshot()
+	if err == nil && v.self.ID == 0 {
+		err = fmt.Errorf("%w: it has no node ID", engine.ErrSpare)
+	}
+	return v, err
+}
+
+// startSnapshot is like placedSnapshot, but also fails for a service that must not start yet. The
+// host starts every unit at boot.
+func (s *service) startSnapshot() (snapshot, error) {
+	v, err := s.placedSnapshot()
+	if err == nil && !v.running() && (!v.self.Runs() || !exists(s.path(settingsFile))) {
+		err = fmt.Errorf("%w: it is being added or removed", engine.ErrSpare)
+	}
+	return v, err
+}
+
+// managementAddrs returns the addresses of the management nodes, oldest first. Clients use the first
+// that answers, and a new one cannot admit them until the data nodes have restarted.
+func (v snapshot) managementAddrs() (addrs []string) {
+	all := v.topology.OfRole(RoleManagement)
+	slices.SortStableFunc(all, func(a, b ferryman.Placement) int { return cmp.Compare(a.Since, b.Since) })
+	for _, p := range all {
+		addrs = append(addrs, p.Address)
+	}
+	return addrs
+}
+
+func (v snapshot) connectString() string { return strings.Join(v.managementAddrs(), ",") }
+
+// peers returns the addresses of the management and data nodes, by node ID. A process learns them
+// when it starts and never again.
+func (v snapshot) peers() map[int]string {
+	peers := map[int]string{}
+	for _, p := range slices.Concat(v.topology.OfRole(RoleManagement), v.topology.OfRole(RoleData)) {
+		peers[p.ID] = p.Address
+	}
+	return peers
+}
+
+// splitAddress returns the host and port of an address that the configuration has validated.
+func splitAddress(address string) (host string, port int) {
+	host, text, _ := net.SplitHostPort(address)
+	port, _ = strconv.Atoi(text)
+	return host, port
+}
+
+func hostOf(address string) string {
+	host, _ := splitAddress(address)
+	return host
+}
+
+func portOf(address string) int {
+	_, port := splitAddress(address)
+	return port
+}
+
+// blocked returns an error for reasons, or nil if there are none.
+func blocked(reasons ...string) error {
+	if len(reasons) == 0 {
+		return nil
+	}
+	return &dbhooks.BlockedError{Reasons: reasons}
+}
+
+// setUnobservable marks a server that is alive but cannot be queried.
+func setUnobservable(in *ferryman.Instance, err error) {
+	in.Running, in.Healthy, in.Version = true, false, cmp.Or(in.Version, "unknown")
+	in.Unobservable, in.Reason = err.Error(), err.Error()
+}
+
+// isRefusal reports whether err is a management node's own answer, which proves that it is alive.
+func isRefusal(err error) bool {
+	_, refused := errors.AsType[*mgm.Error](err)
+	return refused || errors.Is(err, mgm.ErrTLSRequired) || errors.Is(err, mgm.ErrProtocol) || isTLSFailure(err)
+}

@@ -1,0 +1,281 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io/fs"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/go-sql-driver/mysql"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/wait"
+)
+
+const (
+	// drainedFile makes the health checks fail. The guard, which serves them, is another process.
+	drainedFile = "ferryman-drained"
+	// drainTimeout is how long clients get to finish, and load balancers to notice.
+	drainTimeout = 5 * time.Second
+	// probeTimeout limits a read of an NDB table, which stalls while a data node's failure is handled.
+	probeTimeout = time.Second
+)
+
+// MySQL error numbers.
+const (
+	erOptionPreventsStatement = 1290 // such as super_read_only
+	erServerShutdown          = 1053
+)
+
+// sqlNode is the engine of mysqld.
+type sqlNode struct {
+	*service
+
+	stateMu    sync.Mutex
+	pool       *sql.DB
+	arbitrator *int
+	work       *ferryman.Work // of a redistribution
+}
+
+func (s *sqlNode) Traits() ferryman.Traits {
+	return s.traits(ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRedistribute)
+}
+
+// db returns the agent's connections. Each new one reads the password again.
+func (s *sqlNode) db() (*sql.DB, error) {
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
+	if s.pool != nil {
+		return s.pool, nil
+	}
+	config := driverConfig(cmp.Or(s.cfg.Extra[keyConnect], s.socket()), s.username(), "")
+	err := config.Apply(mysql.BeforeConnect(func(_ context.Context, c *mysql.Config) error {
+		c.Passwd = s.cfg.CurrentPassword()
+		return nil
+	}))
+	if err != nil {
+		return nil, err
+	}
+	connector, err := mysql.NewConnector(config)
+	if err != nil {
+		return nil, err
+	}
+	s.pool = sql.OpenDB(connector)
+	return s.pool, nil
+}
+
+// driverConfig returns the settings for a host:port or a Unix socket.
+func driverConfig(address, user, password string) *mysql.Config {
+	config := mysql.NewConfig()
+	config.Net, config.Addr, config.User, config.Passwd = "tcp", address, user, password
+	if address != "" && address[0] == '/' {
+		config.Net = "unix"
+	}
+	config.Logger = &mysql.NopLogger{} // the errors are returned as well
+	config.Params = map[string]string{"autocommit": "1"}
+	return config
+}
+
+// Close releases the connections. The server keeps running.
+func (s *sqlNode) Close() error {
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
+	if s.pool == nil {
+		return nil
+	}
+	pool := s.pool
+	s.pool = nil
+	return pool.Close()
+}
+
+func errorNumber(err error) int {
+	if refusal, ok := errors.AsType[*mysql.MySQLError](err); ok {
+		return int(refusal.Number)
+	}
+	return 0
+}
+
+func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
+	v, err := s.snapshot()
+	if err != nil {
+		return ferryman.Instance{}, err
+	}
+	db, err := s.db()
+	if err != nil {
+		return ferryman.Instance{}, err
+	}
+	// An SQL node holds none of the cluster's data, so only a running one can be adopted.
+	in := ferryman.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir())}
+	status, err := globalStatus(ctx, db)
+	switch number := errorNumber(err); {
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist), number == erServerShutdown:
+		in.Reason = "mysqld is not accepting connections"
+		return in, nil
+	case number != 0, errors.Is(err, fs.ErrPermission):
+		in.Initialised, in.Version = true, v.launch.Version
+		setUnobservable(&in, fmt.Errorf("mysqld refuses the agent's connection as user %s: %w", s.username(), err))
+		return in, nil
+	case err != nil:
+		in.Running, in.Reason = true, "mysqld is not responding: "+err.Error()
+		return in, nil
+	}
+	in.Running, in.Initialised, in.Version = true, true, v.launch.Version
+	if in.Version == "" {
+		if err := db.QueryRowContext(ctx, "SELECT @@version").Scan(&in.Version); err != nil {
+			return ferryman.Instance{}, err
+		}
+		in.Version = serverVersion.FindString(in.Version)
+	}
+	in.Membership, in.Drained = s.membership(v), exists(s.path(drainedFile))
+	in.Membership.ID = cmp.Or(status["Ndb_cluster_node_id"], in.Membership.ID)
+	if v.topology == nil {
+		in.Adoption = s.adoption(ctx, db, in.Membership.ID)
+	}
+	s.stateMu.Lock()
+	in.Work, in.Detail = s.work, &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: s.arbitrator}}
+	s.stateMu.Unlock()
+	if in.Reason = whyNotReady(ctx, db, status); in.Reason != "" {
+		in.Detail.Node.State = "NOT_READY"
+		return in, nil
+	}
+	in.Healthy, in.Writable, in.Detail.Node.State = true, !in.Drained, "CONNECTED"
+	in.Blockers = s.clientBlockers(ctx, v)
+	if in.Work != nil {
+		in.Blockers = append(in.Blockers, "it "+in.Work.What)
+	}
+	return in, nil
+}
+
+// globalStatus returns the counters that describe the server's connection to the cluster.
+func globalStatus(ctx context.Context, db *sql.DB) (map[string]int, error) {
+	rows, err := db.QueryContext(ctx, "SHOW GLOBAL STATUS WHERE Variable_name IN "+
+		"('Ndb_cluster_node_id', 'Ndb_number_of_ready_data_nodes')")
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	status := map[string]int{}
+	for rows.Next() {
+		var name, value string
+		if err := rows.Scan(&name, &value); err != nil {
+			return nil, err
+		}
+		status[name], _ = strconv.Atoi(value)
+	}
+	return status, rows.Err()
+}
+
+// whyNotReady returns why the server cannot write NDB tables, or "". It accepts connections before
+// it can, and again after a cluster failure, when the tables are read-only for a while.
+func whyNotReady(ctx context.Context, db *sql.DB, status map[string]int) string {
+	if status["Ndb_number_of_ready_data_nodes"] == 0 {
+		return "mysqld is not connected to a started data node"
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	// No row has this key, so nothing is locked.
+	_, err := db.ExecContext(ctx, "SELECT 1 FROM mysql.ndb_apply_status WHERE server_id = 4294967295 FOR UPDATE")
+	if err != nil && errorNumber(err) != erOptionPreventsStatement {
+		return "mysqld cannot write NDB tables: " + err.Error()
+	}
+	return ""
+}
+
+// Tend looks up the arbitrator, which only the data nodes know.
+func (s *sqlNode) Tend(ctx context.Context) error {
+	db, err := s.db()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
+	defer cancel()
+	var arbitrator *int // stays nil without an answer
+	_ = db.QueryRowContext(ctx, "SELECT MIN(IF(arb_connected = 'Yes', arbitrator, 0)) FROM ndbinfo.membership").
+		Scan(&arbitrator)
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
+	s.arbitrator = arbitrator
+	return nil
+}
+
+func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	switch op {
+	case ferryman.OpConfigure:
+		return s.configureClient(ctx, args)
+	case ferryman.OpPreflight:
+		return s.preflight(ctx, s, args, s.checkOptions)
+	case ferryman.OpDrain:
+		return ferryman.Result{}, s.drain(ctx)
+	case ferryman.OpUndrain:
+		return ferryman.Result{}, removeIfExists(s.path(drainedFile))
+	case ferryman.OpRedistribute:
+		return s.redistribute(ctx)
+	}
+	return ferryman.Result{}, s.unsupported(op)
+}
+
+// drain takes the server out of load balancing, and waits briefly for its clients to leave.
+func (s *sqlNode) drain(ctx context.Context) error {
+	if err := s.writeFile(drainedFile, nil); err != nil {
+		return err
+	}
+	db, err := s.db()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	for {
+		var clients int
+		err := db.QueryRowContext(ctx, "SELECT COUNT(*) FROM information_schema.processlist "+
+			"WHERE host LIKE '%:%' AND id <> CONNECTION_ID() AND command NOT LIKE 'Binlog%'").Scan(&clients)
+		if err != nil || clients == 0 {
+			return nil // the shutdown disconnects whoever remains
+		}
+		wait.Sleep(ctx, 100*time.Millisecond)
+	}
+}
+
+// Stop refuses to interrupt a schema change. The unit's signal then stops the server cleanly.
+func (s *sqlNode) Stop(ctx context.Context) error {
+	db, err := s.db()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	var session int
+	err = db.QueryRowContext(ctx, "SELECT id FROM information_schema.processlist WHERE command = 'Query' AND "+
+		`info REGEXP '^\\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE|OPTIMIZE)\\s' LIMIT 1`).Scan(&session)
+	if err != nil { // there is none, or the server is down or hung
+		return nil
+	}
+	return blocked(fmt.Sprintf("session %d is changing the schema", session))
+}
+
+// adoption describes an SQL node that was running before the cluster had a topology.
+func (s *sqlNode) adoption(ctx context.Context, db *sql.DB, id int) *ferryman.Adoption {
+	a := &ferryman.Adoption{}
+	if id == 0 {
+		a.Wrong = append(a.Wrong, "mysqld is not connected to an NDB cluster")
+	}
+	var dir string
+	err := db.QueryRowContext(ctx, "SELECT @@datadir").Scan(&dir)
+	if err == nil && !sameDir(dir, s.dataDir()) {
+		a.Wrong = append(a.Wrong, fmt.Sprintf("mysqld keeps its data in %s; set data_dir to that directory", dir))
+	}
+	if s.cfg.Extra[keyConfigFile] == "" {
+		a.Changes = append(a.Changes, "after its next restart mysqld will not read my.cnf; "+
+			"set config_file to keep its options")
+	}
+	return a
+}
+
+var _ dbhooks.Stopper = (*sqlNode)(nil)

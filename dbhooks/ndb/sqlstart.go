@@ -1,0 +1,157 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/atomicfile"
+)
+
+func (s *sqlNode) username() string { return cmp.Or(s.cfg.Username, "root") }
+
+// socket returns the path of the server's Unix socket. An adopted server keeps its own.
+func (s *sqlNode) socket() string {
+	if connect := s.cfg.Extra[keyConnect]; filepath.IsAbs(connect) {
+		return connect
+	}
+	return s.path("mysql.sock")
+}
+
+// dataDir returns mysqld's datadir, which for an adopted server is the service's directory itself.
+func (s *sqlNode) dataDir() string {
+	if exists(s.path("mysql.ibd")) {
+		return s.cfg.Dir
+	}
+	return s.path("data")
+}
+
+func sameDir(a, b string) bool {
+	x, errA := os.Stat(a)
+	y, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(x, y)
+}
+
+func serverOptions(parameters map[string]string) map[string]string {
+	options := ferryman.ParametersOf(parameters, RoleSQL)
+	maps.DeleteFunc(options, func(name, _ string) bool { return !isServerOption(name) })
+	return options
+}
+
+// baseArgs returns the arguments of every run of mysqld. The first must come first.
+func baseArgs(options string) []string {
+	args := []string{"--defaults-file=" + options}
+	if os.Geteuid() == 0 {
+		args = append(args, "--user=root")
+	}
+	return args
+}
+
+// options returns the content of the option file. The defaults yield to the operator's own file.
+func (s *sqlNode) options(parameters map[string]string) []byte {
+	defaults := "[mysqld]\n" +
+		"loose-mysqlx=OFF\n" + // it would listen on all addresses
+		"secure-file-priv=NULL\n" + // the default directory may not exist
+		"loose-ndb-wait-connected=10\n" // it would wait two minutes for a data node that is down
+	return append([]byte(defaults), s.formatOptions(serverOptions(parameters))...)
+}
+
+func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	v, err := s.startSnapshot()
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	if !v.running() {
+		err := errors.Join(s.writeFile(optionFile, s.options(v.stored.Parameters)), removeIfExists(s.path(drainedFile)))
+		if err == nil && !exists(s.dataDir()) {
+			err = s.initialize(ctx, home)
+		}
+		if err != nil {
+			return dbhooks.Command{}, err
+		}
+	}
+	host, port := splitAddress(s.cfg.Bind())
+	// The management node gives a slot only to a client that connects from the slot's host.
+	connect := "bind-address=" + hostOf(s.cfg.Address) + "," + v.connectString()
+	return s.command(ctx, v, home, append(baseArgs(s.path(optionFile)),
+		"--datadir="+s.dataDir(), "--socket="+s.socket(), "--pid-file="+s.path("mysqld.pid"),
+		"--bind-address="+cmp.Or(host, "*"), "--port="+strconv.Itoa(port),
+		"--ndbcluster", "--ndb-connectstring="+connect, "--ndb-nodeid="+strconv.Itoa(v.self.ID))...)
+}
+
+// initialize creates mysqld's own data directory. Its only accounts are local and have the password
+// of password_file. The directory appears only when it is complete.
+func (s *sqlNode) initialize(ctx context.Context, home string) error {
+	const script = "ferryman-init.sql"
+	program, err := s.server(home)
+	if err != nil {
+		return err
+	}
+	password := s.cfg.CurrentPassword()
+	if password == "" {
+		return fmt.Errorf("%w: an SQL node needs password_file", ferryman.ErrInvalid)
+	}
+	// Each attempt has a directory of its own, because the mysqld of an interrupted one may still run.
+	leftovers, _ := filepath.Glob(s.path("initializing-*"))
+	for _, dir := range leftovers {
+		_ = os.RemoveAll(dir)
+	}
+	dir, err := os.MkdirTemp(s.cfg.Dir, "initializing-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	if err := s.writeFile(script, []byte(accountStatements(s.username(), password))); err != nil {
+		return err
+	}
+	defer os.Remove(s.path(script))
+	_, err = run(ctx, program, append(baseArgs(s.path(optionFile)),
+		"--initialize", "--datadir="+dir, "--init-file="+s.path(script), "--skip-ndbcluster")...)
+	if err != nil {
+		// The output can quote the script, and has the temporary password that the script replaces.
+		return errors.New("cannot initialize mysqld's data directory: " + redact(err.Error(), password))
+	}
+	return atomicfile.Rename(dir, s.dataDir())
+}
+
+func accountStatements(user, password string) string {
+	identified := " IDENTIFIED BY " + quoteString(password) + ";\n"
+	text := "SET SESSION sql_mode = '';\nALTER USER 'root'@'localhost'" + identified
+	if user != "root" {
+		account := quoteString(user) + "@'localhost'"
+		text += "CREATE USER " + account + identified + "GRANT ALL ON *.* TO " + account + " WITH GRANT OPTION;\n"
+	}
+	return text
+}
+
+func quoteString(text string) string {
+	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(text) + "'"
+}
+
+func redact(text, password string) string {
+	quoted := quoteString(password)
+	return strings.NewReplacer(quoted[1:len(quoted)-1], "***", password, "***").Replace(text)
+}
+
+// checkOptions has the release's mysqld check the options.
+func (s *sqlNode) checkOptions(ctx context.Context, _ snapshot, home string, parameters map[string]string) error {
+	const name = "ferryman.check.cnf"
+	program, err := s.server(home)
+	if err == nil {
+		err = s.writeFile(name, s.options(parameters))
+	}
+	if err != nil {
+		return err
+	}
+	defer os.Remove(s.path(name))
+	_, err = run(ctx, program, append(baseArgs(s.path(name)), "--validate-config", "--datadir="+s.dataDir())...)
+	return err
+}
