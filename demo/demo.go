@@ -14,11 +14,13 @@ import (
 
 // Options configure Run.
 type Options struct {
-	Engine string // demodb, redis or postgresql
+	Engine string // demodb, redis, postgresql or ndb
 	Keep   bool   // leave the cluster running at the end
 	Plain  bool   // print lines instead of a live view
 	Out    io.Writer
 	Width  int // of the terminal; zero if Out is not a terminal
+	// Bin is a directory with unpacked releases of two versions, for engine ndb.
+	Bin string
 }
 
 // ErrBroken is returned by Run when a check has failed. The summary names the check.

@@ -25,7 +25,8 @@ func demoCommand() *cobra.Command {
 			}
 			return demo.Run(c.Context(), o)
 		}}
-	c.Flags().StringVar(&o.Engine, "engine", "demodb", "database engine: demodb, redis or postgresql")
+	c.Flags().StringVar(&o.Engine, "engine", "demodb", "database engine: demodb, redis, postgresql or ndb")
+	c.Flags().StringVar(&o.Bin, "bin", "", "directory with unpacked releases of two versions, for --engine ndb")
 	c.Flags().BoolVar(&o.Keep, "keep", false, "leave the cluster running and print how to connect to it")
 	c.Flags().BoolVar(&o.Plain, "plain", false, "print plain lines instead of a live view")
 	c.Flags().StringVar(&stop, "stop", "", "stop and remove the demo that is running in this directory")

@@ -19,7 +19,10 @@ type act struct {
 	do    func(p *Session, ctx context.Context) error
 }
 
-func acts() []act {
+func (p *Session) acts() []act {
+	if roles, ok := p.Cluster.Engine.(RoleEngine); ok {
+		return roles.acts()
+	}
 	return []act{
 		{"form", "Bootstrap a three-node cluster", (*Session).form},
 		{"upgrade", "Perform a rolling upgrade of the database", (*Session).upgrade},
@@ -66,13 +69,14 @@ type result struct {
 // run runs the scenarios in order. It stops at the first failure, which later ones would only
 // repeat.
 func (p *Session) run(ctx context.Context) {
-	for _, a := range acts() {
+	limit, _ := timingOf(p.Cluster.Engine)
+	for _, a := range p.acts() {
 		if ctx.Err() != nil {
 			break
 		}
 		p.enter(a)
 		began := time.Now()
-		scene, cancel := context.WithTimeout(ctx, Timeout)
+		scene, cancel := context.WithTimeout(ctx, limit)
 		err := a.do(p, scene)
 		cancel()
 		if ctx.Err() != nil {
@@ -104,7 +108,8 @@ func (p *Session) enter(a act) {
 // Until polls the cluster until f returns nil. If ctx is done first, the error includes the last
 // error of f and what the cluster is waiting for.
 func (p *Session) Until(ctx context.Context, f func(ferryman.Report) error) error {
-	ticker := time.NewTicker(50 * time.Millisecond)
+	_, pace := timingOf(p.Cluster.Engine)
+	ticker := time.NewTicker(max(50*time.Millisecond, 4*pace))
 	defer ticker.Stop()
 	var missed, silent error
 	var waits []string
@@ -137,6 +142,12 @@ func (p *Session) see(r ferryman.Report, err error) {
 		return
 	}
 	p.Report = r
+	if r.State.Topology != nil {
+		if addrs := clientAddresses(r); len(addrs) > 0 {
+			p.Writer.know(addrs)
+		}
+		return
+	}
 	var addrs []string
 	for _, m := range r.State.Members {
 		for _, svc := range m.Services {
@@ -165,6 +176,9 @@ func Settled(d ferryman.Document, version string) func(ferryman.Report) error {
 		}
 		if len(s.Members) != d.Nodes {
 			return fmt.Errorf("the cluster has %d nodes instead of %d", len(s.Members), d.Nodes)
+		}
+		if len(d.Database.Roles) > 0 {
+			return topologySettled(r, d, version)
 		}
 		voters := 0
 		for id, m := range s.Members {
@@ -260,7 +274,7 @@ func (p *Session) kill(ctx context.Context, pick func(ferryman.Report) ferryman.
 	var victim ferryman.Member
 	if err := p.Until(ctx, func(r ferryman.Report) error {
 		victim = r.State.Members[pick(r)]
-		if l := r.State.Primary.Lease; l == nil || !l.Enforced {
+		if l := r.State.Primary.Lease; r.State.Topology == nil && (l == nil || !l.Enforced) {
 			return errors.New("automatic failover is not active yet")
 		}
 		return Settled(p.Doc, p.Doc.Database.Version)(r)
@@ -317,7 +331,7 @@ func (p *Session) RestartAgents(ctx context.Context) error {
 	for _, v := range r.View.Nodes {
 		boots[v.Status.Name] = v.Status.BootID
 		for _, s := range v.Status.Services {
-			starts[v.Status.Name] = s.Unit.StartID
+			starts[v.Status.Name+"/"+s.Slot] = s.Unit.StartID
 		}
 	}
 	p.Doc.Agent.RestartGeneration++
@@ -333,7 +347,7 @@ func (p *Session) RestartAgents(ctx context.Context) error {
 				return fmt.Errorf("the agent on %s was not restarted", v.Status.Name)
 			}
 			for _, s := range v.Status.Services {
-				if starts[v.Status.Name] != s.Unit.StartID {
+				if starts[v.Status.Name+"/"+s.Slot] != s.Unit.StartID {
 					return fmt.Errorf("the database on %s was unexpectedly restarted along with its agent", v.Status.Name)
 				}
 			}
@@ -405,5 +419,5 @@ func (p *Session) ReadBack(ctx context.Context) {
 func (p *Session) broken() bool {
 	failed := slices.ContainsFunc(p.results, func(r result) bool { return r.err != nil })
 	acked, _, _ := p.Writer.Seen("")
-	return failed || len(p.results) != len(acts()) || len(p.Lost) > 0 || p.Checked != acked || acked == 0
+	return failed || len(p.results) != len(p.acts()) || len(p.Lost) > 0 || p.Checked != acked || acked == 0
 }

@@ -28,6 +28,7 @@ const (
 	documentFile  = "desired.json"
 	ServerLog     = "api-server.log"
 	ServerPIDFile = "api-server.pid"
+	binFile       = "bin" // holds Options.Bin
 	dirPattern    = "ferryman-demo-*"
 	// insideEnv marks the demo's child processes, so that a wrong executable cannot start demos
 	// recursively.
@@ -140,7 +141,8 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return fmt.Errorf("%s is not a demo directory: %w", s.Dir, err)
 	}
-	if s.Engine, err = newEngine(string(name)); err != nil {
+	bin, _ := os.ReadFile(filepath.Join(s.Dir, "artefacts", binFile)) // most engines have none
+	if s.Engine, err = newEngine(string(name), string(bin)); err != nil {
 		return err
 	}
 	server, err := apiserver.New(apiserver.Config{Document: s.Document, Artefacts: filepath.Join(s.Dir, "artefacts"),

@@ -12,12 +12,14 @@ import (
 
 // Options configure Run.
 type Options struct {
-	Engine string // demodb, redis or postgresql
+	Engine string // demodb, redis, postgresql or ndb
 	Keep   bool   // leave the cluster running at the end
 	Plain  bool   // lines rather than a live view
 	Out    io.Writer
 	// Width is the width of the terminal, or zero if Out is not a terminal.
 	Width int
+	// Bin is a directory with unpacked releases of two versions, for engine ndb.
+	Bin string
 }
 
 // ErrBroken means that a check failed. The summary names the check.
@@ -26,7 +28,7 @@ var ErrBroken = errors.New("the demo failed a check")
 // Run runs the scenarios. It stops every process that it started, unless Keep is set, and removes
 // its files, unless a check failed.
 func Run(ctx context.Context, o Options) (err error) {
-	eng, err := newEngine(o.Engine)
+	eng, err := newEngine(o.Engine, o.Bin)
 	if err != nil {
 		return err
 	}

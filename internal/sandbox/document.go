@@ -38,6 +38,9 @@ func (s *Cluster) FirstDocument() (ferryman.Document, error) {
 		Rollout: ferryman.Policy{Bake: ferryman.Duration(time.Second),
 			MinHealthy: ferryman.Duration(time.Second), StepDeadline: ferryman.Duration(30 * time.Second)},
 	}
+	if roles, ok := s.Engine.(RoleEngine); ok {
+		roles.Describe(&d)
+	}
 	one := 1
 	d.Rollout.Canary = &one
 	for _, v := range []string{first, next, broken} {

@@ -1,8 +1,10 @@
 package sandbox
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -34,16 +36,29 @@ type KeyWriter interface {
 	Close() error
 }
 
-func newEngine(name string) (Engine, error) {
-	switch name {
-	case config.EngineDemodb, "":
-		return DemoEngine{}, nil
-	case config.EngineRedis:
-		return NewRedisEngine()
-	case config.EnginePostgreSQL:
-		return NewPostgresEngine()
+// engines holds the constructor of each demo engine. bin is Options.Bin.
+var engines = map[string]func(bin string) (Engine, error){
+	config.EngineDemodb:     withoutBin(func() (Engine, error) { return DemoEngine{}, nil }),
+	config.EngineRedis:      withoutBin(NewRedisEngine),
+	config.EnginePostgreSQL: withoutBin(NewPostgresEngine),
+	NDBEngine{}.Name():      NewNDBEngine,
+}
+
+func withoutBin(create func() (Engine, error)) func(string) (Engine, error) {
+	return func(bin string) (Engine, error) {
+		if bin != "" {
+			return nil, errors.New("--bin applies only to --engine ndb")
+		}
+		return create()
 	}
-	return nil, fmt.Errorf("unknown demo engine %q; choose demodb, redis or postgresql", name)
+}
+
+func newEngine(name, bin string) (Engine, error) {
+	create, ok := engines[cmp.Or(name, config.EngineDemodb)]
+	if !ok {
+		return nil, fmt.Errorf("unknown demo engine %q; choose demodb, redis, postgresql or ndb", name)
+	}
+	return create(bin)
 }
 
 // ArchiveName returns the file name of a release tarball.

@@ -22,7 +22,7 @@ func (p *Session) summary(w io.Writer) {
 		}
 		fmt.Fprintf(t, "%s\t%s\t%.1fs\t%s\n", r.act.title, verdict, r.took.Seconds(), r.gap.Round(time.Millisecond))
 	}
-	for _, a := range acts()[len(p.results):] {
+	for _, a := range p.acts()[len(p.results):] {
 		fmt.Fprintf(t, "%s\tnot completed\t\t\n", a.title)
 	}
 	t.Flush()

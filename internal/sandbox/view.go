@@ -86,7 +86,7 @@ func (v *view) watch(ctx context.Context, p *Session) <-chan struct{} {
 
 // told lists the event kinds that the demo prints. Step events would be too many.
 var told = []string{"document", "rollout", "passage", "primary", "lease", "switchover", "failover",
-	"member", "quarantine", "database", "data", "cluster"}
+	"member", "quarantine", "database", "data", "cluster", "topology"}
 
 func (v *view) events(r ferryman.Report) {
 	if r.State.LastEvent == v.seen {
@@ -124,6 +124,17 @@ func (v *view) draw(r ferryman.Report, p *Session, current string) {
 
 // picture returns the lines of the table: the nodes, and what the cluster is waiting for.
 func picture(r ferryman.Report) []string {
+	lines := nodePicture(r)
+	if r.State.Topology != nil {
+		lines = rolePicture(r)
+	}
+	for _, w := range r.Decision.Waits[:min(3, len(r.Decision.Waits))] {
+		lines = append(lines, "waiting: "+w.Reason)
+	}
+	return lines
+}
+
+func nodePicture(r ferryman.Report) []string {
 	lines := []string{fmt.Sprintf("%-6s %-10s %-9s %-14s %-28s %s", "NODE", "RAFT", "DATABASE", "VERSION", "POSITION", "")}
 	var members []ferryman.Member
 	for _, m := range r.State.Members {
@@ -157,9 +168,6 @@ func picture(r ferryman.Report) []string {
 			}
 		}
 		lines = append(lines, fmt.Sprintf("%-6s %-10s %-9s %-14s %-28s %s", m.Name, raft, role, version, position, state))
-	}
-	for _, w := range r.Decision.Waits[:min(3, len(r.Decision.Waits))] {
-		lines = append(lines, "waiting: "+w.Reason)
 	}
 	return lines
 }

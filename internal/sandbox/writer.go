@@ -11,6 +11,7 @@ import (
 // longest pause between them.
 type Writer struct {
 	client KeyWriter
+	pace   time.Duration
 	cancel context.CancelFunc
 	ended  chan struct{}
 
@@ -22,12 +23,13 @@ type Writer struct {
 	gaps  map[string]time.Duration
 }
 
-// pace is the interval between writes. It measures a switchover's pause to a few milliseconds while
-// keeping the data small.
-const pace = 4 * time.Millisecond
+// defaultPace is the interval between writes. It measures a switchover's pause to a few
+// milliseconds while keeping the data small.
+const defaultPace = 4 * time.Millisecond
 
 func NewWriter(s *Cluster, e Engine) *Writer {
 	w := &Writer{gaps: map[string]time.Duration{}}
+	_, w.pace = timingOf(e)
 	w.client = e.Writer(w.Instances)
 	return w
 }
@@ -55,7 +57,7 @@ func (w *Writer) Start(ctx context.Context, act string) {
 
 func (w *Writer) run(ctx context.Context) {
 	defer close(w.ended)
-	ticker := time.NewTicker(pace)
+	ticker := time.NewTicker(w.pace)
 	defer ticker.Stop()
 	for i := 0; ctx.Err() == nil; i++ {
 		if _, err := w.client.Put(ctx, Key(i), Value(i)); err != nil {
