@@ -24,8 +24,8 @@ const memoryRefresh = time.Minute
 // dataNode is the engine of ndbd and ndbmtd.
 type dataNode struct {
 	*service
-	// readTable returns the rows of an ndbinfo table.
-	readTable func(ctx context.Context, v snapshot, table string) ([]row, error)
+	// readTables is selectAll, except in tests.
+	readTables func(ctx context.Context, v snapshot, names ...string) ([][]row, error)
 
 	seenMu sync.Mutex
 	memory mgm.Memory
@@ -52,7 +52,7 @@ func (d *dataNode) managementAddrs(v snapshot) []string {
 }
 
 func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
-	v, err := d.snapshot()
+	v, err := d.statusSnapshot()
 	if err != nil {
 		return ferryman.Instance{}, err
 	}

@@ -45,10 +45,10 @@ func TestStopChecksTheCluster(t *testing.T) {
 		},
 		"peer stops during the checks": {func(c *fakeCluster) {
 			d := c.engine.(*dataNode)
-			read := d.readTable
-			d.readTable = func(ctx context.Context, v snapshot, table string) ([]row, error) {
+			read := d.readTables
+			d.readTables = func(ctx context.Context, v snapshot, names ...string) ([][]row, error) {
 				c.setState(2, mgm.ShuttingDown)
-				return read(ctx, v, table)
+				return read(ctx, v, names...)
 			}
 		}, "data node 2 is SHUTTING_DOWN"},
 		"announced group": {func(c *fakeCluster) {

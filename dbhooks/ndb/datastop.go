@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -139,32 +140,24 @@ func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Cli
 	if err != nil {
 		return blocked("the state of the data nodes is unknown: " + err.Error())
 	}
-	for _, check := range []struct {
-		table string
-		find  func([]row) string
-	}{
-		{"resources", schemaChange},
-		{"transporters", func(rows []row) string { return dependentClient(rows, before, id) }},
-		{"membership", missingArbitrator},
-	} {
-		rows, err := d.readTable(ctx, v, check.table)
-		if err != nil {
-			return blocked(err.Error())
-		}
-		if why := check.find(rows); why != "" {
-			return blocked(why)
-		}
+	tables, err := d.readTables(ctx, v, "resources", "transporters", "membership")
+	if err != nil {
+		return blocked(err.Error())
+	}
+	why := cmp.Or(schemaChange(tables[0]), dependentClient(tables[1], before, id), missingArbitrator(tables[2]))
+	if why != "" {
+		return blocked(why)
 	}
 	return nil
 }
 
 // checkExcluded returns nil only if the other data nodes confirm that they run without node id.
 func (d *dataNode) checkExcluded(ctx context.Context, v snapshot, id int) error {
-	rows, err := d.readTable(ctx, v, "membership")
+	tables, err := d.readTables(ctx, v, "membership")
 	if err != nil {
 		return blocked("no management node has contact with the data node, which may still be serving: " + err.Error())
 	}
-	if slices.ContainsFunc(rows, func(r row) bool {
+	if slices.ContainsFunc(tables[0], func(r row) bool {
 		return r.number("node_id") == id || r.number("left_node") == id || r.number("right_node") == id
 	}) {
 		return blocked("the data node is serving, but no management node has contact with it")

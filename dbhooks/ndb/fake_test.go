@@ -64,11 +64,14 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 	switch e := c.engine.(type) {
 	case *dataNode:
 		c.service = e.service
-		e.readTable = func(_ context.Context, _ snapshot, table string) ([]row, error) {
-			if text, ok := c.tables[table]; ok {
-				return parseTable(text), nil
+		e.readTables = func(_ context.Context, _ snapshot, names ...string) ([][]row, error) {
+			text := ""
+			for _, name := range names {
+				if text += c.tables[name]; c.tables[name] == "" {
+					return nil, fmt.Errorf("cannot read %s", name)
+				}
 			}
-			return nil, fmt.Errorf("cannot read %s", table)
+			return parseTables(text), nil
 		}
 	case *managementNode:
 		c.service = e.service

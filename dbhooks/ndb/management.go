@@ -59,7 +59,7 @@ func (m *managementNode) address() string {
 }
 
 func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) {
-	v, err := m.snapshot()
+	v, err := m.statusSnapshot()
 	if err != nil {
 		return ferryman.Instance{}, err
 	}

@@ -3,6 +3,7 @@ package ndb
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,7 +14,7 @@ import (
 // The management protocol does not show the arbitrator, the connections between other nodes, or
 // schema changes. The data nodes' ndbinfo tables do, and can be read without an SQL node.
 
-const selectTimeout = 20 * time.Second
+const selectTimeout = 30 * time.Second
 
 // row is a row of an ndbinfo table, by column name.
 type row map[string]string
@@ -27,7 +28,8 @@ func (r row) number(column string) int {
 	return n
 }
 
-func (s *service) selectAll(ctx context.Context, v snapshot, table string) ([]row, error) {
+// selectAll returns the rows of each table. It reads all in one run, because connecting is slow.
+func (s *service) selectAll(ctx context.Context, v snapshot, names ...string) ([][]row, error) {
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
 	program, err := s.tool(v.launch.Home, "ndbinfo_select_all")
@@ -36,36 +38,36 @@ func (s *service) selectAll(ctx context.Context, v snapshot, table string) ([]ro
 	}
 	var out string
 	if err == nil {
-		out, err = run(ctx, program, s.defaultsFlag(), "--ndb-connectstring="+v.connectString(),
-			"--connect-retries=1", "--connect-retry-delay=1", table)
+		out, err = run(ctx, program, append([]string{s.defaultsFlag(), "--ndb-connectstring=" + v.connectString(),
+			"--connect-retries=1", "--connect-retry-delay=1"}, names...)...)
 	}
-	rows := parseTable(out)
-	if err == nil && len(rows) == 0 {
-		err = fmt.Errorf("ndbinfo_select_all printed no rows: %.200q", out)
+	tables := parseTables(out)
+	if err == nil && (len(tables) != len(names) || slices.ContainsFunc(tables, func(t []row) bool { return t == nil })) {
+		err = fmt.Errorf("ndbinfo_select_all left out a table: %.200q", out)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read ndbinfo.%s, which needs a free [api] slot: %w", table, err)
+		return nil, fmt.Errorf("cannot read the ndbinfo tables, which needs a free [api] slot: %w", err)
 	}
-	return rows, nil
+	return tables, nil
 }
 
-// parseTable reads tab-separated values that follow a line of column names.
-func parseTable(text string) (rows []row) {
+// parseTables reads tab-separated values. Each table begins with a line of column names, the first
+// of which is node_id.
+func parseTables(text string) (tables [][]row) {
 	var columns []string
 	for line := range strings.Lines(text) {
 		switch fields := strings.Split(strings.TrimRight(line, "\r\n"), "\t"); {
-		case len(fields) < 2:
-		case columns == nil:
-			columns = fields
-		default:
+		case fields[0] == "node_id":
+			columns, tables = fields, append(tables, nil)
+		case columns != nil && len(fields) > 1:
 			r := row{}
 			for i, value := range fields[:min(len(fields), len(columns))] {
 				r[columns[i]] = value
 			}
-			rows = append(rows, r)
+			tables[len(tables)-1] = append(tables[len(tables)-1], r)
 		}
 	}
-	return rows
+	return tables
 }
 
 // missingArbitrator examines ndbinfo.membership. Without an arbitrator, the loss of one data node

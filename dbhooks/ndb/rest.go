@@ -42,7 +42,7 @@ func checkRESTParameter(name string) error {
 }
 
 func (r *restServer) Status(ctx context.Context) (ferryman.Instance, error) {
-	v, err := r.snapshot()
+	v, err := r.statusSnapshot()
 	if err != nil {
 		return ferryman.Instance{}, err
 	}

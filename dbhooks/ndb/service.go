@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -24,9 +25,10 @@ type service struct {
 	role    string
 	cfg     dbhooks.Config
 
-	mu      sync.Mutex
-	found   process                // the result of the last search
-	clients map[string]*mgm.Client // by their addresses, because a client remembers which one answers
+	mu        sync.Mutex
+	found     process                // the result of the last search
+	foundNone time.Time              // when the last snapshot found no process
+	clients   map[string]*mgm.Client // by their addresses, because a client remembers which one answers
 	// findProcess replaces the search of /proc in tests.
 	findProcess func() (process, error)
 }
@@ -61,7 +63,15 @@ type snapshot struct {
 
 func (v snapshot) running() bool { return v.process.PID != 0 }
 
-func (s *service) snapshot() (v snapshot, err error) {
+// spareSearch is how often Status searches all processes for the server of a spare service.
+const spareSearch = 10 * time.Second
+
+func (s *service) snapshot() (snapshot, error) { return s.takeSnapshot(0) }
+
+// statusSnapshot is like snapshot, but may miss a spare service's new process for a while.
+func (s *service) statusSnapshot() (snapshot, error) { return s.takeSnapshot(spareSearch) }
+
+func (s *service) takeSnapshot(searchEvery time.Duration) (v snapshot, err error) {
 	info, err := dbhooks.ReadClusterInfo(s.cfg.Dir)
 	if err != nil {
 		return v, err
@@ -72,7 +82,17 @@ func (s *service) snapshot() (v snapshot, err error) {
 	if err != nil {
 		return v, err
 	}
-	v.process, err = s.process()
+	s.mu.Lock()
+	idle := v.self.ID == 0 && time.Since(s.foundNone) < searchEvery
+	s.mu.Unlock()
+	if idle {
+		return v, nil
+	}
+	if v.process, err = s.process(); err == nil && !v.running() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.foundNone = time.Now()
+	}
 	return v, err
 }
 

@@ -103,7 +103,7 @@ func errorNumber(err error) int {
 }
 
 func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
-	v, err := s.snapshot()
+	v, err := s.statusSnapshot()
 	if err != nil {
 		return ferryman.Instance{}, err
 	}

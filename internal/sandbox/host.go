@@ -125,10 +125,10 @@ func (s *Cluster) Config(name, dir, peer, database string, join []string) string
 		fmt.Fprintf(&b, "join: [%s]\n", strings.Join(join, ", "))
 	}
 	fmt.Fprintf(&b, "source: {url: \"http://%s\"}\n", s.Address)
-	fmt.Fprintf(&b, "cluster: {dead_after: 3s, provision_timeout: 20s}\n")
-	if roles, ok := s.Engine.(RoleEngine); ok {
-		return b.String() + roles.Services(s, dir)
+	if roles, ok := s.Engine.(RoleEngine); ok { // its servers can keep a small machine busy for seconds
+		return b.String() + "cluster: {dead_after: 20s, provision_timeout: 60s}\n" + roles.Services(s, dir)
 	}
+	fmt.Fprintf(&b, "cluster: {dead_after: 3s, provision_timeout: 20s}\n")
 	fmt.Fprintf(&b, "database: {engine: %s, address: %q, data_dir: %q}\n", s.Engine.Name(), database, filepath.Join(dir, "db"))
 	return b.String()
 }
