@@ -43,13 +43,17 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/configini", nil},
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm"}},
 	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks"}},
+	{"dbhooks/ndb", []string{
+		".", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
+		"dbhooks/ndb/internal/mgm", "internal/engine", "internal/wait",
+	}},
 	{"dbhooks/postgres", []string{
 		".", "dbhooks", "dbhooks/postgres/internal/pgbackrest", "internal/backupstore", "internal/engine",
 		"internal/wait",
 	}},
 	{"dbhooks/redis", []string{".", "dbhooks", "internal/engine"}},
 	{"internal/engine/builtin", []string{
-		"dbhooks/demodb", "dbhooks/exec", "dbhooks/postgres", "dbhooks/redis", "internal/engine",
+		"dbhooks/demodb", "dbhooks/exec", "dbhooks/ndb", "dbhooks/postgres", "dbhooks/redis", "internal/engine",
 	}},
 
 	{"internal/s3test", []string{"demo/port"}},
@@ -155,12 +159,13 @@ var folders = []struct {
 
 	{"internal/sandbox", []string{ // also acts as the operator: creates a CA, bootstraps, queries agents
 		".", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/source", "apiserver", "dbhooks", "dbhooks/demodb", "dbhooks/postgres", "dbhooks/redis",
-		"demo/port",
+		"dbhooks/ndb", "demo/port",
 	}},
 	{"demo", []string{"internal/sandbox"}},
 	{"cmd/agent/internal/edit", []string{".", "agent/source"}},
 	{"cmd/agent/internal/when", nil},
 	{"cmd/agent", []string{
+		"internal/engine",
 		"internal/fleet",
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
@@ -181,6 +186,7 @@ var modules = map[string][]string{
 	"github.com/Jille/raft-grpc-transport":      {"agent/cluster"},
 	"github.com/anishathalye/porcupine":         nil, // end-to-end tests
 	"github.com/coreos/go-systemd/v22":          {"systemd"},
+	"github.com/go-sql-driver/mysql":            {"dbhooks/ndb"},
 	"github.com/go-viper/mapstructure/v2":       {"agent/config"},
 	"github.com/godbus/dbus/v5":                 {"systemd"},
 	"github.com/google/renameio/v2":             {"internal/atomicfile"},
