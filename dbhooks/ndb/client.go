@@ -73,7 +73,8 @@ func hasContact(status mgm.Status, id int) bool {
 }
 
 // connectedIDs returns the nodes with which a management node has contact. It returns nil if that
-// includes no data node, because the view of a management node that has just started proves nothing.
+// includes no data node, because the view of a management node that has just started proves
+// nothing.
 func connectedIDs(status mgm.Status) (ids []int) {
 	informed := false
 	for _, n := range status.Nodes {

@@ -107,8 +107,8 @@ func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, table string, rema
 		return err
 	}
 	defer conn.Close()
-	// Queries queue behind a statement that waits for a metadata lock. Other clusters that replicate
-	// from this one have node groups of their own.
+	// Queries queue behind a statement that waits for a metadata lock. Other clusters that
+	// replicate from this one have node groups of their own.
 	if _, err := conn.ExecContext(ctx, "SET SESSION lock_wait_timeout = 2, sql_log_bin = 0"); err != nil {
 		return err
 	}

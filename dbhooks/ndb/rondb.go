@@ -15,8 +15,8 @@ const (
 	// rondbReplicas is NoOfReplicas of a new RonDB cluster. It can never change, so the replicas
 	// beyond the desired number exist as deactivated nodes.
 	rondbReplicas = 3
-	// rondbBarrierPhase is the start phase in which a recovered node serves, and waits for the other
-	// starting nodes.
+	// rondbBarrierPhase is the start phase in which a recovered node serves, and waits for the
+	// other starting nodes.
 	rondbBarrierPhase = 110
 )
 

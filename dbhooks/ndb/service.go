@@ -115,8 +115,8 @@ func (s *service) startSnapshot() (snapshot, error) {
 	return v, err
 }
 
-// managementAddrs returns the addresses of the management nodes, oldest first. Clients use the first
-// that answers, and a new one cannot admit them until the data nodes have restarted.
+// managementAddrs returns the addresses of the management nodes, oldest first. Clients use the
+// first that answers, and a new one cannot admit them until the data nodes have restarted.
 func (v snapshot) managementAddrs() (addrs []string) {
 	all := v.topology.OfRole(RoleManagement)
 	slices.SortStableFunc(all, func(a, b ferryman.Placement) int { return cmp.Compare(a.Since, b.Since) })

@@ -24,7 +24,8 @@ const (
 	drainedFile = "ferryman-drained"
 	// drainTimeout is how long clients get to finish, and load balancers to notice.
 	drainTimeout = 5 * time.Second
-	// probeTimeout limits a read of an NDB table, which stalls while a data node's failure is handled.
+	// probeTimeout limits a read of an NDB table, which stalls while a data node's failure is
+	// handled.
 	probeTimeout = time.Second
 )
 

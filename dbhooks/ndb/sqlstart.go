@@ -99,7 +99,8 @@ func (s *sqlNode) initialize(ctx context.Context, home string) error {
 	if password == "" {
 		return fmt.Errorf("%w: an SQL node needs password_file", ferryman.ErrInvalid)
 	}
-	// Each attempt has a directory of its own, because the mysqld of an interrupted one may still run.
+	// Each attempt has a directory of its own, because the mysqld of an interrupted one may still
+	// run.
 	leftovers, _ := filepath.Glob(s.path("initializing-*"))
 	for _, dir := range leftovers {
 		_ = os.RemoveAll(dir)
