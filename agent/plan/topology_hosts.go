@@ -34,7 +34,8 @@ func resizeHosts(c *facts.Cluster, p *proposal) {
 	case replaced >= 0:
 		removeDeadNode(c, p, nodes.replaceable[replaced], nodes.live)
 	case len(nodes.replaceable) > 0: // the new hosts run other roles; the surplus leaves later
-		if more := want + len(nodes.replaceable); len(nodes.roles) > 0 && nodes.kept < more {
+		more := want + len(nodes.replaceable)
+		if len(nodes.roles) > 0 && nodes.kept < more && !slices.ContainsFunc(nodes.live, c.MayOfferSpares) {
 			grow(c, p, more, nodes)
 		}
 	case len(hosts) <= want:

@@ -2,6 +2,7 @@ package plan_test
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -204,6 +205,31 @@ func TestTopologyDecisions(t *testing.T) {
 		"a request names the missing role": {
 			change: func(x *sit) { x.silent("n6", time.Hour) }, want: "request-hosts map[sql:1]",
 		},
+		"no second host is requested while the first is joining": {
+			change: func(x *sit) {
+				x.silent("n6", time.Hour).add("n9").unheard("n9").v.Since = t0.Add(-time.Hour)
+				x.member("n9", func(m *ferryman.Member) { m.Joined, m.Services[0].Tier = t0, "sql" })
+			},
+			wait: "1 more sql service",
+		},
+		"no restart while another host is in maintenance": {
+			change: func(x *sit) {
+				x.needsRestart("n1").member("n2", func(m *ferryman.Member) {
+					m.Want, m.Maintenance = ferryman.WantMaintenance, &ferryman.Maintenance{Until: t0.Add(time.Minute)}
+				})
+			},
+			wait: "may be about to restart",
+		},
+		"a replacement waits for the SQL nodes to learn its address": {
+			change: func(x *sit) {
+				x.s.Topology.Generation, x.s.Topology.Services[0].Since = 2, 2
+				for i := 1; i <= 6; i++ {
+					x.membership(string(id(i)), func(m *ferryman.Membership) { m.Generation = 2 })
+				}
+				x.stopped("n1").needsRestart("n2").needsRestart("n6")
+			},
+			want: "stop n6", wait: "once sql node 53 on n6 knows of it",
+		},
 		"damaged files are replaced from the group": {
 			change: func(x *sit) { x.stopped("n1").instance("n1", damaged) }, want: "clone n1",
 		},
@@ -291,6 +317,7 @@ func TestTopologyRefusals(t *testing.T) {
 	accept := func(format uint32, data ferryman.RoleSpec) func(*sit) state.Command {
 		return func(x *sit) state.Command {
 			d := x.s.Accepted.Document
+			d.Database.Roles = maps.Clone(d.Database.Roles)
 			d.Generation, d.Database.Roles["data"], x.s.Format = 2, data, format
 			return state.Command{Accept: &ferryman.Accepted{Document: d, Digest: "d2"}}
 		}
@@ -307,6 +334,7 @@ func TestTopologyRefusals(t *testing.T) {
 		"cannot be removed":               accept(state.Format, ferryman.RoleSpec{Count: 2}),
 		"cannot change from 2 to 4":       accept(state.Format, ferryman.RoleSpec{Count: 8, Replicas: 4}),
 		"not supported by an older agent": accept(ferryman.FormatKeys, ferryman.RoleSpec{Count: 4, Replicas: 2}),
+		"back to the host's program":      accept(state.Format, ferryman.RoleSpec{Count: 4, Version: ferryman.HostVersion}),
 		"is still stopping data node 1": func(*sit) state.Command {
 			return state.Command{Steps: []ferryman.Step{stop("n1"), stop("n3")}}
 		},
@@ -316,5 +344,28 @@ func TestTopologyRefusals(t *testing.T) {
 		if _, _, err := state.Apply(x.s, c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want a refusal with %q", err, want)
 		}
+	}
+}
+
+func TestEachRoleStagesItsOwnRelease(t *testing.T) {
+	t.Parallel()
+	pkg := func(name string) ferryman.Release {
+		return ferryman.Release{Package: &ferryman.Package{Name: name, Version: "1"}}
+	}
+	x := running(t).rollout(func(d *ferryman.Document) {
+		d.Database.Version, d.Database.Roles["sql"] = "2", ferryman.RoleSpec{Count: 1, Version: "3"}
+		d.Releases = map[string]ferryman.Release{"demodb/2": pkg("all"), "demodb.mgm/2": pkg("mgm"), "demodb/3": pkg("sql")}
+	})
+	var got []string
+	for _, st := range plan.Next(x.s, x.v, t0).Steps {
+		if st.Op == ferryman.OpStage {
+			got = append(got, fmt.Sprint(st.Node, ":", st.Args.Release.Package.Name, st.Args.Version))
+		}
+	}
+	if want := "n1:all2 n2:all2 n3:all2 n4:all2 n5:mgm2 n6:sql3"; strings.Join(got, " ") != want {
+		t.Errorf("staged %v, want %s", got, want)
+	}
+	if key := x.s.Accepted.Document.EngineKey("demodb.mgm/2"); key != "demodb/2" {
+		t.Errorf("the release of a role is verified under key %s, want demodb/2", key)
 	}
 }

@@ -66,6 +66,8 @@ const (
 	anyOrder   bug = "tiers are carried in any order"
 	wholeGroup bug = "a group loses all of its members"
 	eachZone   bug = "a zone is taken down beside one that is short"
+
+	startingIsHealthy bug = "a data service that is starting counts as healthy"
 )
 
 // batch is what the leader commits, with the bugs that are in the plan.
@@ -141,6 +143,12 @@ func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferry
 	case w.plant == wholeGroup:
 		v = changedService(v, func(s *ferryman.ServiceStatus) {
 			s.Traits.MaxDownPerGroup, s.Instance.Group, s.Instance.Blockers = 0, "", nil
+		})
+	case w.plant == startingIsHealthy:
+		v = changedService(v, func(s *ferryman.ServiceStatus) {
+			if in := &s.Instance; in.Work != nil {
+				in.Healthy, in.Work = true, nil
+			}
 		})
 	case w.plant == eachZone:
 		s.Members = maps.Clone(s.Members)
@@ -352,6 +360,7 @@ func TestWorldFindsPlantedBugs(t *testing.T) {
 		{plant: anyOrder, want: "tiers", kind: kindGroups},
 		{plant: wholeGroup, want: "groups", kind: kindGroups},
 		{plant: eachZone, want: "zones", kind: kindGroups},
+		{plant: startingIsHealthy, want: "groups", kind: kindRoles},
 	} {
 		t.Run(string(tt.plant), func(t *testing.T) {
 			t.Parallel()

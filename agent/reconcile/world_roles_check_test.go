@@ -80,7 +80,7 @@ func (w *world) checkPlacedStop(n *wnode, p *wproc, st ferryman.Step) {
 		own, placed := w.state.Topology.Find(n.id, p.tier)
 		q := w.byID(o.Node).proc(tierData)
 		if p.tier == tierData && p.started && placed && o.ID != own.ID && o.Runs() && !q.started && w.databaseUp() {
-			w.violated("serial", "data service %d was stopped while %d was not started", own.ID, o.ID)
+			w.violated("groups", "data service %d was stopped while %d was not started", own.ID, o.ID)
 		}
 	}
 }

@@ -188,6 +188,8 @@ func TestWorldOnceMore(t *testing.T) {
 		2001798207668: "an open update is blocked by a node that only another update can fix",
 		2001798221348: "a dead node is to be replaced while no service reports its group",
 		2001798218038: "the other member of a group is partitioned during a stop",
+
+		3000000000041: "a blocked removal keeps the other management service from being restarted",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)

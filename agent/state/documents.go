@@ -84,6 +84,9 @@ func (a *applier) updateSignatures(old, n ferryman.Accepted) error {
 // rollout would roll back. A node that joins during the rollout installs only releases that it can
 // verify.
 func (a *applier) checkRollbackRelease(n ferryman.Accepted) error {
+	if err := a.checkRoleReleases(n); err != nil {
+		return err
+	}
 	for _, part := range ferryman.Parts {
 		k := a.s.Complete[part]
 		if len(n.Envelope) == 0 || k.Release.Digest() == "" {

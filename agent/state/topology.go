@@ -136,6 +136,7 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 	}
 	for _, role := range t.Roles {
 		spec := d.Database.Roles[role.Name]
+		running := a.s.Desired(ferryman.PartDatabase).Target.For(role.Name).Version
 		groups := map[string]bool{}
 		for _, p := range t.OfRole(role.Name) {
 			if p.Stage != ferryman.StageAnnounced {
@@ -145,6 +146,9 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 		switch {
 		case spec.Count == 0 && !role.Optional:
 			return refuse("database.roles[%s] is missing from the new desired state", role.Name)
+		case d.Database.Target().For(role.Name).Version == "" && running != "":
+			return refuse("database.roles[%s] cannot go from version %s back to the host's program; name a version",
+				role.Name, running)
 		case !role.Grouped:
 		case spec.GroupSize() != t.Replicas && !role.Resizable:
 			return refuse("database.roles[%s].replicas cannot change from %d to %d in an existing database; "+
@@ -167,4 +171,19 @@ func (a *applier) forService(
 	p, _ := a.s.Topology.Find(node, slot)
 	pp.From, pp.To = pp.From.For(p.Role), pp.To.For(p.Role)
 	return pp, goal.Target.For(p.Role)
+}
+
+// checkRoleReleases is checkRollbackRelease for the roles that have a release of their own.
+func (a *applier) checkRoleReleases(n ferryman.Accepted) error {
+	running, listed := a.s.Complete[ferryman.PartDatabase], slices.Collect(maps.Values(n.Document.Releases))
+	for _, role := range slices.Sorted(maps.Keys(running.Releases)) {
+		digest := running.Releases[role].Digest()
+		same := func(r ferryman.Release) bool { return r.Digest() == digest }
+		if len(n.Envelope) > 0 && digest != "" && !slices.ContainsFunc(listed, same) {
+			return refuse("the release of version %s for the %s role is missing; a signed desired state must also "+
+				"list the releases that are running now, so that a failed rollout can be rolled back",
+				running.Target.For(role).Version, role)
+		}
+	}
+	return nil
 }

@@ -256,3 +256,12 @@ func (c *Cluster) WhyIrreplaceable(p Placed) string {
 	}
 	return ""
 }
+
+// MayOfferSpares reports whether n declares an unplaced service that has not been observed, as when
+// n has just joined.
+func (c *Cluster) MayOfferSpares(n upgrade.Node) bool {
+	return slices.ContainsFunc(c.State.Members[n.ID()].Services, func(svc ferryman.Service) bool {
+		_, placed := c.State.Topology.Find(n.ID(), svc.Slot)
+		return !placed && !slices.ContainsFunc(c.Unplaced, func(s Placed) bool { return s.Node == n.ID() && s.Slot == svc.Slot })
+	})
+}

@@ -44,6 +44,8 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 		case !o.Healthy() && c.outranks(p, o):
 		case !o.Healthy():
 			return closed("budget", "%s", o.Problem())
+		case c.State.Members[o.Node].Want == ferryman.WantMaintenance:
+			return closed("maintenance", "%s is in maintenance, and its host may be about to restart", o.Host)
 		case update.Part == ferryman.PartDatabase && update.Service == o.Slot:
 			return closed("budget", "%s is being updated", o.Name())
 		}
