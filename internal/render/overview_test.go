@@ -41,10 +41,10 @@ func grouped() ferryman.Report {
 	r.State.Topology = &ferryman.Topology{
 		Roles: []ferryman.RoleTraits{{Name: "mgmd", Arbitrates: true}, {Name: "data", Grouped: true}},
 		Services: []ferryman.Placement{
-			{ID: 1, Role: "data", Group: "0", Node: "a1", Slot: "db"},
-			{ID: 2, Role: "data", Group: "0", Node: "c3", Slot: "db"},
+			{ID: 1, Role: "data", Group: "0", Node: "a1", Slot: "db", Host: "n1"},
+			{ID: 2, Role: "data", Group: "0", Node: "c3", Slot: "db", Host: "n10"},
 			{ID: 3, Role: "data", Group: "1", Node: "gone", Slot: "db", Host: "n7"},
-			{ID: 49, Role: "mgmd", Node: "b2", Slot: "db"},
+			{ID: 49, Role: "mgmd", Node: "b2", Slot: "db", Host: "n2"},
 		},
 	}
 	r.View.Nodes["a1"].Status.Services[0].Instance.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: new(49)}}
@@ -59,11 +59,11 @@ func TestOverviewTopology(t *testing.T) {
 		want   string
 	}{
 		"healthy":  {healthy(), "Primary: n1 good; Replicas: n2 good async leader, n10 good async"},
-		"replaced": {replaced(), "Primary: n2 good leader; Replicas: n1 bad broken, n10 good async"},
+		"replaced": {replaced(), "Primary: n2 good leader; Replicas: n1 bad unknown, n10 good async"},
 		"rollout":  {midRollout(), "Primary: n1 good; Replicas: n2 good async leader, n10 bad broken updating"},
 		"forming":  {forming(), "Nodes: n1 bad leader, n2 warn, n3 bad"},
 		"groups": {grouped(), "Management: n2 good leader arbitrator; " +
-			"Node group 0 1 of 2 healthy: n1 good, n10 bad; Node group 1 0 of 1 healthy: n7 bad"},
+			"Node group 0 1 of 2 healthy: n1 good, n10 warn; Node group 1 0 of 1 healthy: n7 bad"},
 	} {
 		var layers []string
 		for _, l := range render.NewOverview(test.report).Topology.Layers {

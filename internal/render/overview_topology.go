@@ -47,11 +47,13 @@ type Box struct {
 // Link is the state of a replication connection.
 type Link string
 
-// A replica streams synchronously or asynchronously, or is not known to stream.
+// A replica streams synchronously, asynchronously or not at all. The state is unknown while the
+// agent at either end is unreachable.
 const (
-	LinkSync   Link = "sync"
-	LinkAsync  Link = "async"
-	LinkBroken Link = "broken"
+	LinkSync    Link = "sync"
+	LinkAsync   Link = "async"
+	LinkBroken  Link = "broken"
+	LinkUnknown Link = "unknown"
 )
 
 func (r report) drawTopology() Topology {
@@ -104,7 +106,10 @@ func (r report) replicationLayers() []Layer {
 // replicaLink returns the state of a replica's connection to the primary, and its lag.
 func (r report) replicaLink(m ferryman.Member, s ferryman.ServiceStatus) (Link, string) {
 	v, in, stream := r.View.Nodes[m.ID], s.Instance, r.stream(m, s)
-	if !v.Reachable || !in.Running || in.Role != ferryman.RoleReplica {
+	if !v.Reachable {
+		return LinkUnknown, ""
+	}
+	if !in.Running || in.Role != ferryman.RoleReplica {
 		return LinkBroken, ""
 	}
 	in.Lag, _ = r.Lag(s)
@@ -113,8 +118,10 @@ func (r report) replicaLink(m ferryman.Member, s ferryman.ServiceStatus) (Link, 
 		behind = "lag " + behind
 	}
 	switch {
-	case !in.Streaming || v.Stalled() || !r.View.Nodes[r.State.Primary.Node].Reachable:
+	case !in.Streaming || v.Stalled():
 		return LinkBroken, behind
+	case !r.View.Nodes[r.State.Primary.Node].Reachable:
+		return LinkUnknown, behind
 	case stream.Sync == "sync" || stream.Sync == "quorum",
 		stream.Sync == "" && r.State.Primary.SyncReplicas > 0 && !slices.Contains(r.State.Asynchronous, m.ID):
 		return LinkSync, behind
@@ -180,24 +187,20 @@ func healthyCopies(boxes []Box) Cell {
 }
 
 func (r report) placementBox(p ferryman.Placement) Box {
-	b := Box{Node: p.Host, Zone: p.Zone, State: Cell{"its node has left the cluster", ToneBad}}
-	if m, ok := r.State.Members[p.Node]; ok {
-		b = r.box(m, p.Slot)
+	s, observed := r.View.Observed(p)
+	b := Box{
+		Key: fmt.Sprint("id/", p.ID), Node: p.Host, Zone: p.Zone, Role: fmt.Sprintf("%s, ID %d", p.Role, p.ID),
+		Version: s.Instance.Version, State: r.placementState(p).cell(), Leader: p.Node == r.View.Self,
+		Activity: cmp.Or(r.activity(p.Node, p.Slot), string(p.Stage)),
 	}
-	b.Key, b.Role = fmt.Sprint("id/", p.ID), fmt.Sprintf("%s, ID %d", p.Role, p.ID)
-	b.Activity = cmp.Or(b.Activity, string(p.Stage))
-	for id, v := range r.View.Nodes {
-		for _, s := range v.Status.Services {
-			if !v.Reachable || s.Instance.Detail == nil || s.Instance.Detail.Node == nil {
-				continue
-			}
-			d := s.Instance.Detail.Node
-			b.Arbitrator = b.Arbitrator || d.Arbitrator != nil && *d.Arbitrator == p.ID
-			if id == p.Node && s.Slot == p.Slot && d.MemoryTotal > 0 {
-				b.Detail = fmt.Sprintf("%s of %s used", d.MemoryUsed.Human(), d.MemoryTotal.Human())
-			}
-		}
+	if d := nodeDetail(s); observed && d.MemoryTotal > 0 {
+		b.Detail = fmt.Sprintf("memory %d%% of %s", 100*d.MemoryUsed/d.MemoryTotal, d.MemoryTotal.Human())
 	}
+	b.Arbitrator = slices.ContainsFunc(r.State.Topology.Services, func(other ferryman.Placement) bool {
+		s, observed := r.View.Observed(other)
+		id := nodeDetail(s).Arbitrator
+		return observed && s.Instance.Running && id != nil && *id == p.ID
+	})
 	return b
 }
 
