@@ -154,12 +154,15 @@ var folders = []struct {
 	{"internal/render", []string{"."}},
 	{"internal/fleet", []string{".", "internal/render"}},
 	{"internal/fleetstore", []string{".", "internal/fleet"}},
-	{"apiserver", []string{".", "agent/source", "internal/fleet", "internal/fleetstore", "internal/wait"}},
+	{"internal/dashboard", []string{".", "internal/fleet", "internal/render"}},
+	{"apiserver", []string{
+		".", "agent/source", "internal/dashboard", "internal/fleet", "internal/fleetstore", "internal/wait",
+	}},
 	{"apiserver/minimal", nil},
 
 	{"internal/sandbox", []string{ // also acts as the operator: creates a CA, bootstraps, queries agents
 		".", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/source", "apiserver", "dbhooks", "dbhooks/demodb", "dbhooks/postgres", "dbhooks/redis",
-		"dbhooks/ndb", "demo/port",
+		"dbhooks/ndb", "demo/port", "internal/fleet", "internal/wait",
 	}},
 	{"demo", []string{"internal/sandbox"}},
 	{"cmd/agent/internal/edit", []string{".", "agent/source"}},

@@ -2,8 +2,10 @@ package apiserver
 
 import (
 	"net/http"
+	"strings"
 
 	"ferryman/agent/source"
+	"ferryman/internal/dashboard"
 	"ferryman/internal/fleet"
 )
 
@@ -45,6 +47,18 @@ func (s *Server) handler() http.Handler {
 	for pattern, handle := range s.routes() {
 		mux.HandleFunc(pattern, handle)
 	}
+	pages := dashboard.New(dashboard.Config{Source: s.registry, Authorize: s.viewers.admit})
+	mux.HandleFunc(fleet.PathDashboard, func(w http.ResponseWriter, r *http.Request) {
+		allow(w, bodyTimeout)
+		pages.ServeHTTP(w, r)
+	})
+	toDashboard := func(w http.ResponseWriter, _ *http.Request) {
+		// http.Redirect would make the location absolute, and so drop a proxy's path prefix.
+		w.Header().Set("Location", "."+fleet.PathDashboard)
+		w.WriteHeader(http.StatusFound)
+	}
+	mux.HandleFunc("GET /{$}", toDashboard)
+	mux.HandleFunc("GET "+strings.TrimSuffix(fleet.PathDashboard, "/"), toDashboard)
 	if s.single == nil {
 		mux.HandleFunc(source.PathDesiredState, func(w http.ResponseWriter, _ *http.Request) {
 			http.Error(w, "this api-server serves several clusters; append /clusters/NAME to source.url",
