@@ -70,8 +70,8 @@ type result struct {
 // repeat.
 func (p *Session) run(ctx context.Context) {
 	limit, _ := timingOf(p.Cluster.Engine)
-	for _, a := range p.acts() {
-		if ctx.Err() != nil {
+	for i, a := range p.acts() {
+		if p.pause(ctx, i); ctx.Err() != nil {
 			break
 		}
 		p.enter(a)

@@ -146,7 +146,8 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 		return err
 	}
 	server, err := apiserver.New(apiserver.Config{Document: s.Document, Artefacts: filepath.Join(s.Dir, "artefacts"),
-		State: filepath.Join(s.Dir, "api-server.json"), Provisioner: s.provisioner(log), Log: log})
+		State: filepath.Join(s.Dir, "api-server.json"), Provisioner: s.provisioner(log), Log: log,
+		Name: ferryman.ClusterName(clusterID)})
 	if err != nil {
 		return err
 	}

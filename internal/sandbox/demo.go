@@ -43,8 +43,6 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(o.Out, "Running a %s cluster as local processes in %s.\n", eng.Name(), st.Dir)
-	fmt.Fprint(o.Out, "A client writes continuously; every acknowledged write is verified at the end.\n\n")
 	v := newView(o)
 	defer func() {
 		switch {
@@ -62,6 +60,9 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err := st.Serve(ctx); err != nil {
 		return err
 	}
+	fmt.Fprintf(o.Out, "Dashboard: %s\n", st.DashboardURL())
+	fmt.Fprintf(o.Out, "Running a %s cluster as local processes in %s.\n", eng.Name(), st.Dir)
+	fmt.Fprint(o.Out, "A client writes continuously; every acknowledged write is verified at the end.\n\n")
 
 	p := &Session{Cluster: st, view: v, Writer: NewWriter(st, eng), began: time.Now()}
 	ctx, cancel := context.WithCancel(ctx)
@@ -87,6 +88,7 @@ func Run(ctx context.Context, o Options) (err error) {
 func (s *Cluster) introduce(w io.Writer) {
 	hosts, _ := s.Hosts()
 	fmt.Fprintf(w, "\nThe cluster is still running in %s.\n", s.Dir)
+	fmt.Fprintf(w, "  Open its dashboard:      %s\n", s.DashboardURL())
 	if len(hosts) > 0 {
 		fmt.Fprintf(w, "  Show its status:         %s status --socket %s\n", s.Program, s.Socket(hosts[0]))
 	}

@@ -108,7 +108,8 @@ func (v *view) draw(r ferryman.Report, p *Session, current string) {
 	acked, since, gap := p.Writer.Seen(current)
 	lines = append(lines,
 		fmt.Sprintf("%d writes acknowledged, the latest %s ago; longest write pause in this scenario %s",
-			acked, since.Round(time.Millisecond), gap.Round(time.Millisecond)))
+			acked, since.Round(time.Millisecond), gap.Round(time.Millisecond)),
+		"Dashboard: "+p.Cluster.DashboardURL())
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.wipe()
