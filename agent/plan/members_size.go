@@ -122,8 +122,8 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 		}
 	}
 	if name := c.UnknownGroup(dead, live); name != "" {
-		return name +
-			" has not reported which node group (set of nodes with the same data) it belongs to"
+		return name + " has not reported which node group (set of nodes with the same data) it " +
+			"belongs to; if " + dead.Name() + " is permanently lost, run `ferryman leave " + dead.Name() + "`"
 	}
 	return ""
 }

@@ -341,6 +341,13 @@ func (w *world) effectOn(n *wnode, st ferryman.Step) (res ferryman.Result, fail 
 // host was released before it could join. Ferryman knows only its members. The operator removes a
 // node that duplicates another, so that a host is made for the empty place.
 func (w *world) fixLayout() {
+	// Groups stay unknown while a broken release keeps the first tier down.
+	for _, x := range w.decision.Waits {
+		if n := w.byID(x.Node); x.Code == "swap" && n != nil && n.gone && w.crashesRepeatedly() {
+			w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: n.name, By: "an operator"})
+			return
+		}
+	}
 	hosts, known := make([][]*wnode, len(w.places)), make([]bool, len(w.places))
 	for _, n := range w.nodes {
 		if w.state.Members[n.id].Want == ferryman.WantLeaving {
@@ -356,4 +363,9 @@ func (w *world) fixLayout() {
 	if duplicated >= 0 && slices.Contains(known, false) && len(w.hosts) == 0 {
 		w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: hosts[duplicated][1].name, By: "an operator"})
 	}
+}
+
+// crashesRepeatedly reports whether the planner is delaying the restart of a crashing service.
+func (w *world) crashesRepeatedly() bool {
+	return slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool { return x.Code == "flapping" })
 }

@@ -177,6 +177,9 @@ func TestWorldOnceMore(t *testing.T) {
 		1001798223133: "an agent update retries a demotion while two of five voters are down",
 		1001798223213: "the most advanced replica crashes just before a failover is decided",
 
+		1001910000873: "the chosen replica's host fails after the survey, and loses unsynced writes",
+
+		2001910000538: "a broken release hides the groups while a dead node blocks the fix",
 		2000000000012: "the host that came for a dead one is of another group",
 		2000000000592: "newer documents overtake the first rollout",
 		2000000000887: "a host too many is in the other zone of a dead one's group",
