@@ -42,6 +42,7 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/mgm/fake", []string{"dbhooks/ndb/internal/mgm"}},
 	{"dbhooks/ndb/internal/configini", nil},
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm"}},
+	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
 	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks"}},
 	{"dbhooks/ndb", []string{
 		".", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
@@ -168,7 +169,7 @@ var folders = []struct {
 	{"cmd/agent/internal/edit", []string{".", "agent/source"}},
 	{"cmd/agent/internal/when", nil},
 	{"cmd/agent", []string{
-		"internal/engine",
+		"internal/engine", "dbhooks/ndb/importer",
 		"internal/fleet",
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",

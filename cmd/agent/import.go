@@ -47,6 +47,7 @@ else on the host.`,
 		"do not move them afterwards")
 	f.BoolVar(&i.print, "print", false, "print the files, except the password, instead of writing them")
 	f.BoolVar(&i.force, "force", false, "overwrite existing files")
+	c.AddCommand(ndbImportCommand())
 	return c
 }
 
