@@ -271,6 +271,19 @@ func TestTopologyDecisions(t *testing.T) {
 			},
 			want: "part halted",
 		},
+		"a management node that hides the data nodes is rolled back": {
+			change: func(x *sit) {
+				x.upgrade().database(func(pp *ferryman.PartProgress) { pp.Status = ferryman.PartReverting })
+				x.runs("n5", "2").carrying(ferryman.PartDatabase, "n5")
+				update := x.s.Rollout.Passages["n5"]
+				update.Service = "mgm"
+				x.s.Rollout.Passages["n5"] = update
+				for i := 1; i <= 5; i++ {
+					x.instance(string(id(i)), func(in *ferryman.Instance) { in.Healthy, in.Unobservable = false, "no reply" })
+				}
+			},
+			want: "stop n5",
+		},
 		"a new group is announced as a whole": {
 			change: func(x *sit) { x.count("data", 6) }, want: "adding data node 5 on n7, data node 6 on n8",
 		},

@@ -21,6 +21,9 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		}
 		if have > 0 && (installs || from.RestartGeneration != to.RestartGeneration) {
 			restarted = append(restarted, role.Name)
+			if role.Clients && have == 1 {
+				lines = append(lines, "clients cannot connect while the only "+role.Name+" service restarts")
+			}
 		}
 		switch change := fmt.Sprintf("the %s role will go from %d to %d services", role.Name, have, spec.Count); {
 		case spec.Count == have:

@@ -83,10 +83,15 @@ func (c *Cluster) IsAwaited(p Placed) bool {
 	return c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Runs() && c.restartAdmits(p, o) })
 }
 
-// outranks reports whether p may be stopped although o is not healthy. That is so if p is not
-// healthy either and o only serves clients, which may depend on p.
+// outranks reports whether p may be stopped although o is not healthy, because p is not healthy
+// either and may be the cause: o only serves clients, or cannot be observed since the update of p
+// that is being rolled back.
 func (c *Cluster) outranks(p, o Placed) bool {
-	return !p.Healthy() && o.Observed && o.Tier > p.Tier && !o.Traits.Grouped && !o.MayServe()
+	if p.Healthy() || !o.Observed || o.Tier <= p.Tier {
+		return false
+	}
+	rollsBack := c.Updates()[p.Node].Service == p.Slot && c.Rollout(ferryman.PartDatabase).Status == ferryman.PartReverting
+	return !o.Traits.Grouped && !o.MayServe() || rollsBack && p.Tier == 0 && o.Status.Instance.Unobservable != ""
 }
 
 // CheckClone returns whether the unusable files of a stopped service may be moved aside, so that it

@@ -1,0 +1,33 @@
+package main
+
+import (
+	"slices"
+	"testing"
+
+	"ferryman"
+)
+
+func TestRoleEffects(t *testing.T) {
+	t.Parallel()
+	topology := &ferryman.Topology{
+		Replicas: 2,
+		Roles:    []ferryman.RoleTraits{{Name: "data", Grouped: true}, {Name: "sql", Clients: true}},
+		Services: []ferryman.Placement{{Role: "data"}, {Role: "data"}, {Role: "sql"}},
+	}
+	desiring := func(data int, sqlVersion string) ferryman.State {
+		roles := map[string]ferryman.RoleSpec{"data": {Count: data}, "sql": {Count: 1, Version: sqlVersion}}
+		return ferryman.State{Topology: topology, Accepted: &ferryman.Accepted{
+			Document: ferryman.Document{Database: ferryman.Database{Version: "1", Roles: roles}},
+		}}
+	}
+	want := []string{
+		"the data role will go from 2 to 4 services: the existing services will be restarted in turn, and the " +
+			"data redistributed; a node group cannot be removed again",
+		"the sql role will run version 2",
+		"clients cannot connect while the only sql service restarts",
+		"services will be restarted one at a time: sql",
+	}
+	if got := effects(desiring(2, ""), desiring(4, "2")); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
