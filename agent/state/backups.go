@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -42,6 +43,10 @@ func (a *applier) acceptBackups(old *ferryman.Accepted) error {
 		b = a.s.Backups
 	}
 	b.Archiving = builtin.Resolve(a.s.Accepted.Document.Database.Engine).ArchivesLog
+	if old != nil && old.Document.Backups != nil &&
+		!reflect.DeepEqual(old.Document.Backups.Repository, a.s.Accepted.Document.Backups.Repository) {
+		b.Prepare.Requested = a.s.LastStep + 1 // other secrets, for example, are checked at once
+	}
 	// The new settings may have removed the cause of a failure.
 	b.Prepare.Failures, b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0, 0
 	return nil

@@ -103,7 +103,9 @@ func parseTarget(text string, catalog ferryman.Catalog, now time.Time) (t ferrym
 		if t.Time, err = when.ParsePast(text, now); err != nil {
 			return t, usage("--to: %w; an LSN, a backup from `ferryman backups list` or latest can be given instead", err)
 		}
-		t.Time = t.Time.UTC().Truncate(time.Microsecond)
+		if t.Time = t.Time.UTC().Truncate(time.Microsecond); t.Time.Year() < 2000 {
+			return t, usage("--to: %s is before any backup", text)
+		}
 	}
 	return t, nil
 }

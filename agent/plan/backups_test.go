@@ -1,0 +1,130 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+type backupState = ferryman.BackupState
+
+// backedUp returns three nodes whose last backup, a full one, was taken and verified at 01:00.
+func backedUp(change func(*backupState)) *sit {
+	x := calm(3).format3().policy(func(*ferryman.BackupPolicy) {}).backupTraits(ferryman.BackupTraits{Incremental: true})
+	last := t0.Add(-11 * time.Hour)
+	x.s.Backups = &backupState{
+		Catalog: ferryman.Catalog{Backups: []ferryman.Backup{{ID: "b1", Ended: last}}},
+		Create:  ferryman.BackupAttempts{Step: 90, Began: last}, Full: last,
+		Verify: ferryman.BackupAttempts{Step: 91, Began: last}, Verified: &ferryman.Verification{},
+		Prepare: ferryman.BackupAttempts{Step: 92, Began: t0}, PreparedEpoch: 3,
+	}
+	x.s.Backups.Verified.Backup = "b1"
+	if change != nil {
+		change(x.s.Backups)
+	}
+	return x
+}
+
+func (x *sit) policy(change func(*ferryman.BackupPolicy)) *sit {
+	return x.document(func(d *ferryman.Document) { d.Backups = &ferryman.BackupPolicy{}; change(d.Backups) })
+}
+
+func (x *sit) backupTraits(traits ferryman.BackupTraits) *sit {
+	for id := range x.s.Members {
+		x.service(string(id), func(s *ferryman.ServiceStatus) { s.Backups = &traits })
+	}
+	return x
+}
+
+func backupArgs(st *ferryman.Step) {
+	st.Rule, st.Args.Backup, st.Args.Epoch = ferryman.RuleBackup, &ferryman.BackupArgs{Service: "db"}, 3
+}
+
+func TestBackupSchedule(t *testing.T) {
+	t.Parallel()
+	due := func(b *backupState) { b.Create.Began = t0.Add(-13 * time.Hour) }
+	failed := func(times int, node ferryman.NodeID, ago time.Duration) func(*backupState) {
+		return func(b *backupState) {
+			due(b)
+			b.Create.Failures, b.Create.Node, b.Create.Failed, b.Create.Error = times, node, t0.Add(-ago), "it broke"
+		}
+	}
+	old := func(b *backupState) {
+		b.Catalog.Backups = []ferryman.Backup{{ID: "b0", Ended: t0.AddDate(0, 0, -30)}, {ID: "b1", Ended: t0.AddDate(0, 0, -20)}}
+	}
+	gated := func(maxAge time.Duration) *sit {
+		return backedUp(nil).policy(func(p *ferryman.BackupPolicy) { p.MaxAgeBeforeUpgrade = ferryman.Period(maxAge) }).
+			upgrade().preflighted(ferryman.Result{})
+	}
+	exclusive := ferryman.BackupTraits{NotDuringUpgrade: true}
+	frozen := func(x *sit) *sit { x.s.Frozen = &ferryman.Hold{}; return x }
+	running := func(x *sit, op ferryman.Op, name string) *sit {
+		x.open(op, name, backupArgs)
+		return x.view(name, func(v *ferryman.NodeView) { v.Status.Running = []uint64{x.s.LastStep} })
+	}
+	dropped := func(in *instance) { in.Archive = &ferryman.ArchiveStatus{Dropped: t0.Add(-time.Minute)} }
+	long := running(backedUp(due), ferryman.OpBackupCreate, "n2")
+	long.s.Ledger[0].Since = t0.Add(-9 * time.Hour)
+
+	try(t, []row{
+		{"nothing is due", backedUp(nil), "", ""},
+		{"on a replica", backedUp(due), "backup-create n2", ""},
+		{"not on a delayed replica", backedUp(due).set(ferryman.NodeSettings{ApplyDelay: seconds(60)}, "n2"), "backup-create n3", ""},
+		{"on the primary alone", backedUp(due).silent("n2", time.Second).silent("n3", time.Second), "backup-create n1", ""},
+		{"engine needs the primary", backedUp(due).backupTraits(ferryman.BackupTraits{PrimaryOnly: true}), "backup-create n1", ""},
+		{"backoff", backedUp(failed(2, "n3", 7*time.Second)), "", "backup"},
+		{"retry on another replica", backedUp(failed(1, "n2", time.Minute)), "backup-create n3", ""},
+		{"then on the primary", backedUp(failed(2, "n3", time.Minute)), "backup-create n1", ""},
+		{"no deadline while it runs", long, "", ""},
+		{"its node is briefly unreachable", running(backedUp(due), ferryman.OpBackupCreate, "n2").silent("n2", time.Second), "", "unreachable"},
+		{"a new epoch prepares first", backedUp(func(b *backupState) { due(b); b.PreparedEpoch = 2 }), "backup-prepare n1", ""},
+		{"a gap", backedUp(func(b *backupState) { b.Catalog.Gap = "WAL is missing" }), "backup-create n2", ""},
+		{"dropped WAL", backedUp(nil).instance("n1", dropped), "backup-create n2", ""},
+		{"archiving is not on yet", backedUp(func(b *backupState) { due(b); b.Archiving = true }).withArchiveTarget(), "", "backup"},
+		{"never verified", backedUp(func(b *backupState) { old(b); b.Verified = nil }), "backup-verify n2", ""},
+		{"expiry", backedUp(old), "backup-expire n2", ""},
+		{"no expiry beside a backup", running(backedUp(old), ferryman.OpBackupCreate, "n3"), "", ""},
+		{"a freeze stops only expiry", frozen(backedUp(func(b *backupState) { old(b); due(b) })), "backup-create n2", ""},
+		{"an upgrade needs a backup", gated(time.Hour), "backup-create n2", "backup"},
+		{"the backup is fresh enough", gated(12 * time.Hour), "begin-passage n2 database 2", ""},
+		{"an upgrade waits for the running backup",
+			running(gated(0).backupTraits(exclusive), ferryman.OpBackupCreate, "n3"), "", "backup"},
+	})
+}
+
+// withArchiveTarget keeps the rollout rule quiet about a target that has gained the archive
+// parameter.
+func (x *sit) withArchiveTarget() *sit {
+	return x.database(func(pp *ferryman.PartProgress) { pp.To = x.s.Desired(ferryman.PartDatabase) })
+}
+
+func TestRestorePhases(t *testing.T) {
+	t.Parallel()
+	in := func(phase ferryman.RestorePhase) *sit {
+		x := backedUp(nil)
+		x.s.Restore = &ferryman.Restore{ID: 7, Phase: phase, Since: t0, FirstStep: x.s.LastStep + 1}
+		if phase != ferryman.RestorePreparing {
+			x.s.Restore.Node, x.s.Restore.Slot = "n2", "db"
+		}
+		return x
+	}
+	archives := ferryman.BackupTraits{PointInTime: true}
+	epoch := func(st *ferryman.Step) { st.Args.Epoch = 3 }
+	try(t, []row{
+		{"on a replica", in(ferryman.RestorePreparing), "place-restore n2", ""},
+		{"that may be promoted", in(ferryman.RestorePreparing).set(ferryman.NodeSettings{NeverPromote: true}, "n2"), "place-restore n3", ""},
+		{"archive first", in(ferryman.RestorePreparing).backupTraits(archives), "backup-prepare n1", ""},
+		{"but only once", in(ferryman.RestorePreparing).backupTraits(archives).failed(ferryman.OpBackupPrepare, "n1", backupArgs),
+			"place-restore n2", ""},
+		{"copy", in(ferryman.RestoreCopying), "restore-copy n2", "restore"},
+		{"ready", in(ferryman.RestoreReady), "fence-restore n1", ""},
+		{"no fence without the copy's node", in(ferryman.RestoreReady).silent("n2", time.Second), "", "restore"},
+		{"nor without the primary", in(ferryman.RestoreReady).silent("n1", time.Second), "", "restore"},
+		{"fence", in(ferryman.RestoreFencing), "fence n1 epoch 3", ""},
+		{"then kill", in(ferryman.RestoreFencing).failed(ferryman.OpFence, "n1", epoch), "fence n1 epoch 3 kill", ""},
+		{"commit", in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch), "commit-restore n2", ""},
+		{"writes resume if the copy's node is lost",
+			in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch).silent("n2", 10*time.Second), "back-restore n2", ""},
+	})
+}

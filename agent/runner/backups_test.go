@@ -1,0 +1,97 @@
+package runner_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// scriptedBackups lists one backup, and takes backups with create.
+type scriptedBackups struct {
+	dbhooks.BackupEngine
+	create func(context.Context, dbhooks.BackupJob) (string, error)
+}
+
+func (scriptedBackups) BackupTraits() ferryman.BackupTraits { return ferryman.BackupTraits{} }
+
+func (scriptedBackups) ListBackups(context.Context, dbhooks.BackupJob) (ferryman.Catalog, error) {
+	return ferryman.Catalog{Backups: []ferryman.Backup{{ID: "b1"}}}, nil
+}
+
+func (e scriptedBackups) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (string, error) {
+	return e.create(ctx, job)
+}
+
+func (scriptedBackups) VerifyBackup(context.Context, dbhooks.BackupJob) (ferryman.RestorePoint, error) {
+	return ferryman.RestorePoint{}, fmt.Errorf("%w: bad checksum", dbhooks.ErrDamagedBackup)
+}
+
+func runWithBackups(t *testing.T, create func(context.Context, dbhooks.BackupJob) (string, error)) agent {
+	d := newHost(t).deps()
+	d.Services[0].Backups = scriptedBackups{create: create}
+	d.Repository = func(ferryman.BackupArgs) (dbhooks.Repository, bool, error) { return dbhooks.Repository{}, false, nil }
+	return run(t, d)
+}
+
+func backupStep(id uint64, op ferryman.Op) ferryman.Step {
+	return node(id, op, ferryman.Args{Backup: &ferryman.BackupArgs{Service: "db"}})
+}
+
+func TestBackupOutlastsItsDeadlineWhileItMakesProgress(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		a := runWithBackups(t, func(_ context.Context, job dbhooks.BackupJob) (string, error) {
+			for i := range 4 {
+				job.Report(ferryman.Work{What: "is uploading", Done: ferryman.Bytes(i)})
+				time.Sleep(6 * time.Second)
+			}
+			return "b1", nil
+		})
+		backup := backupStep(1, ferryman.OpBackupCreate)
+		backup.Deadline = ferryman.Duration(10 * time.Second)
+		if _, err := a.Run(backup); err != nil {
+			t.Fatal(err)
+		}
+		a.must(t, step(2, ferryman.OpStart, ferryman.Args{}))
+		time.Sleep(time.Second)
+		if p := a.Status().Backup; p == nil || p.Step != 1 || p.Work.What != "is uploading" {
+			t.Errorf("got progress %+v", p)
+		}
+		if result := a.must(t, backup).Result.Backup; result.Backup != "b1" || result.Catalog.Newest() == nil {
+			t.Errorf("got %+v", result)
+		}
+		if out := a.carry(t, backupStep(3, ferryman.OpBackupVerify)); out.Done() || !out.Result.Backup.Damaged {
+			t.Errorf("a damaged backup gives %+v", out)
+		}
+	})
+}
+
+func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		storage := make(chan struct{})
+		a := runWithBackups(t, func(context.Context, dbhooks.BackupJob) (string, error) {
+			<-storage // it ignores the cancellation, as a read from a hung file system does
+			return "b2", nil
+		})
+		expect := func(id uint64, want string) {
+			t.Helper()
+			backup := backupStep(id, ferryman.OpBackupCreate)
+			backup.Deadline = ferryman.Duration(5 * time.Second)
+			if out := a.carry(t, backup); out.Done() || !strings.Contains(out.Reason, want) {
+				t.Errorf("step %d: got %s (%s), want a failure with %q", id, out.Status, out.Reason, want)
+			}
+		}
+		expect(1, "no progress for 5s")
+		expect(2, "an earlier backup step has not returned")
+		a.must(t, step(3, ferryman.OpStart, ferryman.Args{}))
+		close(storage)
+		expect(4, "the repository does not list it")
+	})
+}

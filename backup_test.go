@@ -1,0 +1,130 @@
+package ferryman_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// hour returns a time on Monday, 4 January 2027.
+func hour(h int) time.Time { return time.Date(2027, 1, 4, h, 0, 0, 0, time.UTC) }
+
+func lsn(position uint64) ferryman.Place { return ferryman.Place{Position: position} }
+
+// catalogWithGap has two chains of backups. The second one follows a restore, so positions repeat.
+func catalogWithGap() ferryman.Catalog {
+	return ferryman.Catalog{
+		Backups: []ferryman.Backup{
+			{ID: "f1", Ended: hour(1), End: lsn(100)},
+			{ID: "i3", Ended: hour(3), End: lsn(300), Incremental: true},
+			{ID: "f7", Ended: hour(7), End: lsn(450)},
+			{ID: "i9", Ended: hour(9), End: lsn(900), Incremental: true},
+		},
+		Ranges: []ferryman.RestoreRange{
+			{From: hour(1), To: hour(5), Start: lsn(100), End: lsn(500)},
+			{From: hour(7), To: hour(10), Start: lsn(450), End: lsn(1000)},
+		},
+	}
+}
+
+func TestCatalogBase(t *testing.T) {
+	t.Parallel()
+	type target = ferryman.RestoreTarget
+	for _, tt := range []struct {
+		target      target
+		pointInTime bool
+		want        string
+	}{
+		{target{}, true, "i9"},
+		{target{Time: hour(2)}, true, "f1"},
+		{target{Time: hour(5)}, true, "i3"},
+		{target{Time: hour(0)}, true, "the earliest restorable time is 2027-01-04 01:00:00 UTC"},
+		{target{Time: hour(6)}, true, "a gap from 2027-01-04 05:00:00 UTC to 2027-01-04 07:00:00 UTC"},
+		{target{Time: hour(11)}, true, "the latest restorable time is 2027-01-04 10:00:00 UTC"},
+		{target{Position: 400}, true, "i3"},
+		{target{Position: 800}, true, "f7"},
+		{target{Position: 470}, true, "more than once"},
+		{target{Position: 2000}, true, "in no restorable range"},
+		{target{Backup: "i3"}, true, "i3"},
+		{target{Backup: "f2"}, true, `no backup "f2"`},
+		{target{Time: hour(6)}, false, "i3"},
+		{target{Time: hour(0)}, false, "the oldest backup ended at"},
+		{target{Position: 400}, false, "cannot restore to a position"},
+	} {
+		b, err := catalogWithGap().Base(tt.target, tt.pointInTime)
+		if b.ID != tt.want && !(errors.Is(err, ferryman.ErrInvalid) && strings.Contains(err.Error(), tt.want)) {
+			t.Errorf("%s: got %q, %v; want %s", tt.target, b.ID, err, tt.want)
+		}
+	}
+}
+
+func TestCatalogExpired(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name   string
+		cutoff time.Time
+		keep   string
+		want   int
+	}{
+		{"the cutoff needs the first chain", hour(6), "i9", 0},
+		{"the cutoff is in the second chain", hour(8), "i9", 2},
+		{"an incremental backup keeps its full one", hour(23), "i9", 2},
+		{"the verified backup is old", hour(23), "i3", 0},
+		{"the verified backup is gone", hour(23), "f0", 0},
+	} {
+		if got := catalogWithGap().Expired(tt.cutoff, tt.keep); got != tt.want {
+			t.Errorf("%s: %d backups expire, want %d", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestBackupTimesDoNotDrift(t *testing.T) {
+	t.Parallel()
+	policy := ferryman.BackupPolicy{At: ferryman.TimeOfDay(2 * time.Hour)}
+	late := hour(2).Add(47 * time.Minute)
+	for text, want := range map[string]time.Time{"6h": hour(8), "1d": hour(26), "7d": hour(6*24 + 2), "1h30m": hour(3).Add(30 * time.Minute)} {
+		var every ferryman.Period
+		if err := every.UnmarshalText([]byte(text)); err != nil || every.String() != text {
+			t.Fatalf("%s is parsed as %s, %v", text, every, err)
+		}
+		if got := policy.NextAfter(late, every); !got.Equal(want) {
+			t.Errorf("every %s: got %s, want %s", text, got, want)
+		}
+	}
+}
+
+func TestRestorableRangeGrowsOnlyWithAnUnbrokenArchive(t *testing.T) {
+	t.Parallel()
+	type state = ferryman.BackupState
+	for name, tt := range map[string]struct {
+		change func(*state, *ferryman.ArchiveStatus)
+		want   time.Time
+	}{
+		"unbroken":    {func(*state, *ferryman.ArchiveStatus) {}, hour(12)},
+		"gap":         {func(b *state, _ *ferryman.ArchiveStatus) { b.Catalog.Gap = "WAL is missing" }, hour(10)},
+		"new primary": {func(b *state, _ *ferryman.ArchiveStatus) { b.PreparedEpoch = 1 }, hour(10)},
+		"dropped WAL": {func(_ *state, a *ferryman.ArchiveStatus) { a.Dropped = hour(11) }, hour(10)},
+	} {
+		b := &state{Catalog: catalogWithGap(), PreparedEpoch: 2, Create: ferryman.BackupAttempts{Began: hour(9)}}
+		archive := &ferryman.ArchiveStatus{Through: hour(12)}
+		tt.change(b, archive)
+		r := ferryman.Report{Time: hour(12), State: ferryman.State{
+			Accepted: &ferryman.Accepted{Document: ferryman.Document{Backups: &ferryman.BackupPolicy{}}},
+			Primary:  ferryman.Primary{Node: "n1", Epoch: 2}, Backups: b,
+		}}
+		r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"n1": {Reachable: true, Status: ferryman.NodeStatus{
+			Services: []ferryman.ServiceStatus{{Instance: ferryman.Instance{Archive: archive}}},
+		}}}
+		if s := r.BackupStatus(); !s.Ranges[1].To.Equal(tt.want) || s.Overdue || !b.Catalog.Ranges[1].To.Equal(hour(10)) {
+			t.Errorf("%s: got %+v, want a range that ends at %s", name, s, tt.want)
+		}
+		r.Time = hour(31)
+		if s := r.BackupStatus(); !strings.Contains(fmt.Sprint(s.Problems), "due since 2027-01-05 00:00:00 UTC") {
+			t.Errorf("%s: got problems %q, want an overdue backup", name, s.Problems)
+		}
+	}
+}

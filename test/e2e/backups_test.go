@@ -1,0 +1,324 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/demodb"
+	"ferryman/test/internal/harness"
+)
+
+// backedUp is a demodb cluster with automatic failover and a backups block.
+type backedUp struct{ *company }
+
+// newBackedUp forms a cluster whose hosts find the repository's secrets in secretsDir.
+func newBackedUp(t *testing.T, policy ferryman.BackupPolicy, secretsDir string) backedUp {
+	t.Helper()
+	c := backedUp{newCompany(t, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
+	err := c.Cluster.Serve(t.Context())
+	if err == nil {
+		c.Doc, err = c.Cluster.FirstDocument()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Doc.Database.Failover, c.Doc.Backups = harness.Automatic(ferryman.DefaultLeaseTTL.Std()), &policy
+	c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = ferryman.Duration(100*time.Millisecond), 0
+	c.change(t)
+	c.await(t, "the first verified backup", func(r ferryman.Report) bool {
+		return r.Backups != nil && r.Backups.Verified != nil
+	})
+	c.guard(t)
+	return c
+}
+
+// await waits until done reports true. It allows further failovers if the cluster asks.
+func (c backedUp) await(t *testing.T, what string, done func(ferryman.Report) bool) ferryman.Report {
+	t.Helper()
+	return c.wait(t, what, func(r ferryman.Report) error {
+		if done(r) {
+			return nil
+		}
+		return errors.Join(errors.New("not yet"), c.answer(t, r))
+	})
+}
+
+// onPrimary calls f with a client of the current primary until f succeeds.
+func (c backedUp) onPrimary(t *testing.T, f func(context.Context, *demodb.Client) error) {
+	t.Helper()
+	c.wait(t, "a request to the primary", func(r ferryman.Report) error {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		client := demodb.Dial(r.State.Members[r.State.Primary.Node].Services[0].Address)
+		defer client.Close()
+		return errors.Join(c.answer(t, r), f(ctx, client))
+	})
+}
+
+func (c backedUp) put(t *testing.T, value string) {
+	t.Helper()
+	c.onPrimary(t, func(ctx context.Context, client *demodb.Client) error { return client.Put(ctx, "row", value) })
+}
+
+func (c backedUp) get(t *testing.T) (value string) {
+	t.Helper()
+	c.onPrimary(t, func(ctx context.Context, client *demodb.Client) (err error) {
+		value, _, err = client.GetFromPrimary(ctx, "row")
+		return err
+	})
+	return value
+}
+
+// request submits a request and waits until op has succeeded because of it.
+func (c backedUp) request(t *testing.T, kind ferryman.RequestKind, op ferryman.Op) ferryman.Report {
+	t.Helper()
+	last := c.guard(t).State.LastStep
+	c.ask(t, ferryman.Request{Kind: kind, By: "a test"})
+	return c.awaitSuccess(t, op, last)
+}
+
+func (c backedUp) awaitSuccess(t *testing.T, op ferryman.Op, after uint64) ferryman.Report {
+	t.Helper()
+	return c.await(t, "a successful "+string(op), func(r ferryman.Report) bool {
+		return r.State.Backups.Attempts(op).Step > after
+	})
+}
+
+// backUp stores value in a new backup, which it returns as a target.
+func (c backedUp) backUp(t *testing.T, value string) ferryman.RestoreTarget {
+	t.Helper()
+	c.put(t, value)
+	c.wait(t, "all nodes have the write", func(r ferryman.Report) error {
+		for _, name := range harness.Names(r) {
+			client := demodb.Dial(harness.StatusOf(t, r, name).Services[0].Address)
+			got, _, err := client.Get(t.Context(), "row")
+			if err := errors.Join(err, client.Close()); err != nil || got != value {
+				return fmt.Errorf("%s has %q: %v", name, got, err)
+			}
+		}
+		return nil
+	})
+	return ferryman.RestoreTarget{Backup: c.request(t, ferryman.RequestBackup, ferryman.OpBackupCreate).State.Backups.Catalog.Newest().ID}
+}
+
+// holdAt calls begin and returns when a step of op has started and is held up, until release.
+func (c backedUp) holdAt(t *testing.T, op ferryman.Op, begin func()) (r ferryman.Report, held ferryman.Step, release func()) {
+	t.Helper()
+	file := breakpointFile(c.Cluster.Dir, op)
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	release = func() { _ = os.Remove(file) }
+	t.Cleanup(release)
+	begin()
+	r = c.await(t, "a running "+string(op), func(r ferryman.Report) bool {
+		i := slices.IndexFunc(r.State.Ledger, func(st ferryman.Step) bool {
+			return st.Op == op && st.Open() && slices.Contains(r.View.Nodes[st.Node].Status.Running, st.ID)
+		})
+		if i >= 0 {
+			held = r.State.Ledger[i]
+		}
+		return i >= 0
+	})
+	return r, held, release
+}
+
+var victims = []string{"agent", "leader", "host"}
+
+// killDuring calls begin, kills the victim while a step of op runs, and starts the victim again.
+func (c backedUp) killDuring(t *testing.T, op ferryman.Op, victim string, begin func()) ferryman.Step {
+	t.Helper()
+	r, held, release := c.holdAt(t, op, begin)
+	name := harness.NameOf(r, held.Node)
+	switch victim {
+	case "agent":
+		c.kill(t, name)
+	case "leader":
+		name = harness.NameOf(r, r.View.Self)
+		c.kill(t, name)
+	case "host":
+		c.destroy(t, name)
+	}
+	release()
+	c.revive(t, name)
+	return held
+}
+
+func unencrypted(t *testing.T) ferryman.BackupPolicy {
+	return ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir(), Unencrypted: true}}
+}
+
+func TestBackupsSurviveKills(t *testing.T) {
+	t.Parallel()
+	policy := unencrypted(t)
+	policy.Retention = ferryman.Period(time.Second)
+	c := newBackedUp(t, policy, t.TempDir())
+	for _, step := range []struct {
+		op      ferryman.Op
+		request ferryman.RequestKind
+	}{
+		{ferryman.OpBackupPrepare, ferryman.RequestListBackups},
+		{ferryman.OpBackupCreate, ferryman.RequestBackup},
+		{ferryman.OpBackupVerify, ferryman.RequestVerifyBackup},
+		{ferryman.OpBackupExpire, ferryman.RequestVerifyBackup},
+	} {
+		for _, victim := range victims {
+			ok := t.Run(fmt.Sprintf("%s/%s", step.op, victim), func(t *testing.T) {
+				if step.op == ferryman.OpBackupExpire {
+					c.await(t, "retention has caught up", func(r ferryman.Report) bool {
+						return r.State.Backups.Catalog.Index(r.State.Backups.Verified.Backup) == 0
+					})
+					c.request(t, ferryman.RequestBackup, ferryman.OpBackupCreate)
+				}
+				c.guard(t)
+				held := c.killDuring(t, step.op, victim, func() { c.ask(t, ferryman.Request{Kind: step.request, By: "a test"}) })
+				b := c.awaitSuccess(t, step.op, held.ID-1).State.Backups
+				if b.Catalog.Index(b.Verified.Backup) < 0 {
+					t.Errorf("the verified backup %s is not among %+v", b.Verified.Backup, b.Catalog.Backups)
+				}
+			})
+			if !ok {
+				return
+			}
+		}
+	}
+
+	t.Run("a failover does not wait for a backup", func(t *testing.T) {
+		c.guard(t)
+		before, held, release := c.holdAt(t, ferryman.OpBackupCreate, func() {
+			c.ask(t, ferryman.Request{Kind: ferryman.RequestBackup, By: "a test"})
+		})
+		if held.Node == before.State.Primary.Node {
+			t.Errorf("the backup runs on the primary although replicas are healthy\n%s", harness.EventLog(before))
+		}
+		c.destroy(t, harness.PrimaryHost(before))
+		c.await(t, "a new primary", func(r ferryman.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+		c.put(t, "written during a backup")
+		release()
+		c.awaitSuccess(t, ferryman.OpBackupCreate, held.ID-1)
+		c.revive(t, harness.PrimaryHost(before))
+	})
+
+	t.Run("the schedule survives a switchover", func(t *testing.T) {
+		before := c.guard(t)
+		c.Doc.Backups.Every = ferryman.Period(2 * time.Second)
+		c.change(t)
+		c.awaitSuccess(t, ferryman.OpBackupCreate, before.State.LastStep)
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+		after := c.await(t, "a new primary", func(r ferryman.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+		c.awaitSuccess(t, ferryman.OpBackupCreate, after.State.LastStep)
+	})
+}
+
+// restoreTo returns a function that requests a restore.
+func (c backedUp) restoreTo(t *testing.T, target ferryman.RestoreTarget) func() {
+	return func() { c.ask(t, ferryman.Request{Kind: ferryman.RequestRestore, Restore: target, By: "a test"}) }
+}
+
+func (c backedUp) awaitRestore(t *testing.T, after uint64) *ferryman.Restore {
+	t.Helper()
+	return c.await(t, "the end of the restore", func(r ferryman.Report) bool {
+		return r.State.Restore != nil && r.State.Restore.ID > after && !r.State.Restore.Open()
+	}).State.Restore
+}
+
+// preserved counts each host's preserved data directories.
+func (c backedUp) preserved(r ferryman.Report) map[string]int {
+	counts := map[string]int{}
+	for _, name := range harness.Names(r) {
+		dirs, _ := filepath.Glob(filepath.Join(c.host(name), "db", "set-aside-*"))
+		counts[name] = len(dirs)
+	}
+	return counts
+}
+
+func TestRestoreSurvivesKills(t *testing.T) {
+	t.Parallel()
+	c := newBackedUp(t, unencrypted(t), t.TempDir())
+	target := c.backUp(t, "good")
+
+	for _, op := range []ferryman.Op{ferryman.OpRestoreCopy, ferryman.OpFence} {
+		t.Run("cancel during "+string(op), func(t *testing.T) {
+			c.put(t, "kept")
+			before := c.guard(t)
+			_, _, release := c.holdAt(t, op, c.restoreTo(t, target))
+			c.put(t, "kept during "+string(op)) // the fence is held up too
+			c.ask(t, ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "a test"})
+			release()
+			c.await(t, "the copy is removed", func(r ferryman.Report) bool { return len(r.State.Backups.Leftovers) == 0 })
+			after := c.guard(t)
+			if got := c.get(t); got != "kept during "+string(op) || !after.State.Restore.In(ferryman.RestoreFailed) {
+				t.Errorf("the row is %q and the restore is %+v", got, after.State.Restore)
+			}
+			for _, name := range harness.Names(before) {
+				if harness.Exists(filepath.Join(c.host(name), "db", "ferryman-restore")) {
+					t.Errorf("%s still has the copy", name)
+				}
+			}
+		})
+	}
+
+	for _, op := range []ferryman.Op{
+		ferryman.OpRestoreCopy, ferryman.OpFence, ferryman.OpRestoreActivate, ferryman.OpStart, ferryman.OpPromote,
+		ferryman.OpClone,
+	} {
+		for _, victim := range victims {
+			ok := t.Run(fmt.Sprintf("%s/%s", op, victim), func(t *testing.T) {
+				c.put(t, "bad")
+				before := c.guard(t)
+				preserved := c.preserved(before)
+				held := c.killDuring(t, op, victim, c.restoreTo(t, target))
+				if r := c.awaitRestore(t, before.State.LastEvent); !r.In(ferryman.RestoreComplete) {
+					t.Fatalf("the restore has failed: %s", r.Reason)
+				}
+				c.await(t, "all nodes are re-cloned and a full backup is taken", func(r ferryman.Report) bool {
+					return len(r.State.Superseded) == 0 && r.State.Backups.FullFrom == 0 && r.State.Backups.Create.Step > held.ID
+				})
+				after := c.guard(t)
+				if got := c.get(t); got != "good" {
+					t.Errorf("the row is %q after the restore\n%s", got, harness.EventLog(after))
+				}
+				for name, count := range c.preserved(after) {
+					if count <= preserved[name] {
+						t.Errorf("%s did not preserve its old data\n%s", name, harness.EventLog(after))
+					}
+				}
+			})
+			if !ok {
+				return
+			}
+		}
+	}
+}
+
+func TestBootstrapFromBackups(t *testing.T) {
+	t.Parallel()
+	secrets := t.TempDir()
+	if err := os.WriteFile(filepath.Join(secrets, dbhooks.EncryptionKeyFile), []byte("a passphrase\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	policy := ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()}}
+	// The end of the subtest destroys the first cluster with all its disks.
+	if !t.Run("the lost cluster", func(t *testing.T) { newBackedUp(t, policy, secrets).backUp(t, "survives") }) {
+		return
+	}
+	policy.Bootstrap = &ferryman.BackupBootstrap{}
+	c := newBackedUp(t, policy, secrets)
+	if got := c.get(t); got != "survives" {
+		t.Errorf("the row is %q in the new cluster", got)
+	}
+	c.put(t, "new")
+	if backups := c.guard(t).State.Backups.Catalog.Backups; len(backups) < 3 {
+		t.Errorf("got %+v, want the two backups of the lost cluster and a new one", backups)
+	}
+}
