@@ -90,6 +90,9 @@ func (r Report) observeWrites() Writes {
 		w = writesUnavailable("failover", "no primary: failover from %s is in progress (%s)",
 			name, cmp.Or(svc.Instance.LastError, s.Failover.Why))
 		w.Since = s.Failover.Began
+	case s.Restore.In(RestoreActivating), observed && s.Restore.BlocksWrites() && !svc.Instance.Writable:
+		w = writesUnavailable("restore", "a restore is replacing the data on %s (phase %s)",
+			s.NodeName(s.Restore.Node), s.Restore.Phase)
 	case observed && s.Switchover != nil && !svc.Instance.Writable:
 		w = writesUnavailable("switchover", "switchover from %s to %s is in progress",
 			s.Members[s.Switchover.From].Name, s.Members[s.Switchover.To].Name)

@@ -111,6 +111,12 @@ func TestRestorePhases(t *testing.T) {
 	}
 	archives := ferryman.BackupTraits{PointInTime: true}
 	epoch := func(st *ferryman.Step) { st.Args.Epoch = 3 }
+	crashed := in(ferryman.RestoreStarting).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "i1" })
+	crashed.s.Restore.Node = "n1"
+	for range 6 {
+		crashed.failed(ferryman.OpStart, "n1", nil)
+	}
+	crashed.did(ferryman.OpRestoreActivate, "n1", func(st *ferryman.Step) { st.Service = "db" })
 	try(t, []row{
 		{"on a replica", in(ferryman.RestorePreparing), "place-restore n2", ""},
 		{"that may be promoted", in(ferryman.RestorePreparing).set(ferryman.NodeSettings{NeverPromote: true}, "n2"), "place-restore n3", ""},
@@ -124,6 +130,7 @@ func TestRestorePhases(t *testing.T) {
 		{"fence", in(ferryman.RestoreFencing), "fence n1 epoch 3", ""},
 		{"then kill", in(ferryman.RestoreFencing).failed(ferryman.OpFence, "n1", epoch), "fence n1 epoch 3 kill", ""},
 		{"commit", in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch), "commit-restore n2", ""},
+		{"crashes of the old data do not delay the start", crashed, "start n1", ""},
 		{"writes resume if the copy's node is lost",
 			in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch).silent("n2", 10*time.Second), "back-restore n2", ""},
 	})

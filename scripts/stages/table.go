@@ -125,6 +125,10 @@ var table = []stage{
 	{name: "clients find the primary", seconds: 40, suite: e2eIsolated,
 		tests: "ClientsFindThePrimary", needs: "redis redis-clients",
 		covers: "agent/sentinel/ agent/guard/ internal/endpoints/ configs/haproxy test/e2e/clients"},
+	{name: "backups and restores", seconds: 300, suite: e2e,
+		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups",
+		covers: "agent/plan/backups agent/plan/restore agent/state/backups agent/state/restore " +
+			"agent/runner/backups internal/nativebackup/ test/e2e/backups"},
 	{name: "backup stores", seconds: 40, suite: suite{packages: "./internal/backupstore"}, needs: "s3",
 		covers: "internal/backupstore/ internal/s3test/"},
 	{name: "NDB protocol", seconds: 35, suite: suite{packages: "./dbhooks/ndb/internal/mgm"},

@@ -63,10 +63,12 @@ func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus) 
 	return !last.Args.Kill
 }
 
-// DataJustReplaced reports whether the newest step on a service is a successful rewind or clone.
+// DataJustReplaced reports whether the newest step on a service is a successful rewind, clone or
+// activation of a restored copy.
 func (l Log) DataJustReplaced(node ferryman.NodeID, service string) bool {
 	st := l.lastOn(node, service)
-	return st != nil && (st.Op == ferryman.OpClone || st.Op == ferryman.OpRewind) && st.Outcome.Done()
+	return st != nil && st.Outcome.Done() &&
+		(st.Op == ferryman.OpClone || st.Op == ferryman.OpRewind || st.Op == ferryman.OpRestoreActivate)
 }
 
 // CloneFailedSinceStart reports whether a clone has failed since the last start of a service.

@@ -98,6 +98,7 @@ waits:
   zone: A node in another zone is already unavailable.
 
 writes:
+  restore: A restore has fenced the primary, and the restored database is not accepting writes yet.
   group-down: No member of a node group is up.
   no-server: No service that clients connect to accepts writes.
   read-only-default: The primary is healthy, but `default_transaction_read_only` is on.
