@@ -1,0 +1,308 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/s3test"
+	"ferryman/test/internal/harness"
+)
+
+const (
+	backupKey = "the key of the test's backups"
+	// clientsAddress is where the hosts reach the test's own process.
+	clientsAddress = "10.77.0.1"
+)
+
+// backupSite is a PostgreSQL cluster with an S3 server on the lab's network.
+type backupSite struct {
+	postgresSite
+	s3 *s3test.Server
+}
+
+// newBackupSite follows the quick start. Each host runs the script before its agent starts.
+func newBackupSite(t *testing.T, script func(backupSite) string) backupSite {
+	t.Helper()
+	s := backupSite{postgresSite: postgresSite{newSite(t)}}
+	s.s3 = s3test.Start(t, clientsAddress)
+	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
+	for name, content := range s.s3.Secrets() {
+		secrets["/etc/ferryman/backup/"+name] = content
+	}
+	for _, host := range labHosts {
+		s.put(t, host, secrets)
+	}
+	page := commands(t, "New cluster")
+	install := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1)
+	s.found(t, install+"chown -R postgres /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup\n"+script(s),
+		page[1], page[2])
+	return s
+}
+
+func (s backupSite) repository() ferryman.Repository {
+	return ferryman.Repository{S3: &ferryman.S3Repository{Endpoint: s.s3.Endpoint, Region: s3test.Region,
+		Bucket: s3test.Bucket, Prefix: "pg", PathStyle: true}}
+}
+
+// backupsBlock returns a script that adds the block, with more keys, to the first desired state.
+func (s backupSite) backupsBlock(more string) string {
+	return fmt.Sprintf("echo 'backups: {repository: {s3: {endpoint: %q, region: %s, bucket: %s, prefix: pg, "+
+		"pathStyle: true}}%s}' >>/etc/ferryman/desired.yaml\n", s.s3.Endpoint, s3test.Region, s3test.Bucket, more)
+}
+
+// backups waits until the cluster's backups satisfy a condition and no backup step is running.
+func (s postgresSite) backups(t *testing.T, what string, done func(*ferryman.BackupState) bool) (r ferryman.Report) {
+	t.Helper()
+	harness.Soon(t, what, func() (err error) {
+		if r, err = s.report(t.Context()); err != nil {
+			return err
+		}
+		if b := r.State.Backups; b == nil || !done(b) {
+			return fmt.Errorf("the backups are %+v; the cluster waits for %v", b, r.Decision.Waits)
+		}
+		for _, step := range r.State.Ledger {
+			if step.Open() && step.Op.InBackupLane() {
+				return fmt.Errorf("step %s is running", step.Op)
+			}
+		}
+		return nil
+	})
+	return r
+}
+
+func hasBackup(b *ferryman.BackupState) bool { return b.Catalog.Newest() != nil && b.Catalog.Gap == "" }
+
+// clock returns the server's time in the form that `ferryman restore` takes.
+func (s postgresSite) clock(t *testing.T, host string) string {
+	t.Helper()
+	return s.executes(t, host, `select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')`)
+}
+
+func (s postgresSite) hasRows(t *testing.T, want string) {
+	t.Helper()
+	for _, host := range labHosts {
+		s.comesTrue(t, host, "select string_agg(n::text, ' ' order by n) = '"+want+"' from kept")
+	}
+}
+
+func TestPostgreSQLBackupsOnHosts(t *testing.T) {
+	s := newBackupSite(t, func(backupSite) string { return "" })
+	s.executes(t, harness.PrimaryHost(s.whole(t)), "create table kept as select 1 n", "create extension amcheck")
+	for _, scene := range []struct {
+		name string
+		run  func(*testing.T)
+	}{
+		{"turn backups on", s.turnOn},
+		{"restore a dropped table", s.undoDropTable},
+		{"restore without Ferryman", s.restoreByHand},
+		{"secrets stay in files", s.keepsSecrets},
+	} {
+		if !t.Run(scene.name, scene.run) {
+			t.Fatal(harness.EventLog(s.now(t)))
+		}
+	}
+}
+
+func (s backupSite) turnOn(t *testing.T) {
+	s.editDesired(t, func(d *ferryman.Document) { d.Backups = &ferryman.BackupPolicy{Repository: s.repository()} })
+	s.backups(t, "the first backup is taken", hasBackup)
+	r := s.backups(t, "the first backup is verified", func(b *ferryman.BackupState) bool { return b.Verified != nil })
+	for _, step := range r.State.Ledger {
+		if step.Op == ferryman.OpBackupCreate && (step.Node == r.State.Primary.Node || !step.Outcome.Done()) {
+			t.Errorf("got step %+v with outcome %+v, want a successful one on a replica", step, step.Outcome)
+		}
+	}
+	t.Log(s.says(t, labHosts[0], "status"), "\n", s.says(t, labHosts[0], "backups list"))
+}
+
+func (s backupSite) undoDropTable(t *testing.T) {
+	before := s.whole(t)
+	primary, replica := harness.PrimaryHost(before), harness.Others(before)[0]
+	s.executes(t, primary, "insert into kept values (2)")
+	target := s.clock(t, primary)
+	s.executes(t, primary, "drop table kept")
+
+	side := commandsOf(t, "postgresql-backups.md", "Fetching one table")[0]
+	t.Log(s.run(t, replica, strings.ReplaceAll(side, "10m ago", target)))
+	if got := s.run(t, replica, "cat /var/tmp/kept.sql"); !strings.Contains(got, "\n1\n2\n") {
+		t.Errorf("the side copy's table is:\n%s", got)
+	}
+
+	t.Log(s.run(t, primary, "ferryman restore --yes --to "+target+" 2>&1"))
+	s.hasRows(t, "1 2")
+	after := s.whole(t)
+	for _, host := range labHosts {
+		if len(instanceOn(after, host).SetAside) == 0 {
+			t.Errorf("the previous data of %s were not preserved", host)
+		}
+	}
+	s.backups(t, "a backup follows the restore", func(b *ferryman.BackupState) bool {
+		return hasBackup(b) && len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
+	})
+}
+
+func (s backupSite) restoreByHand(t *testing.T) {
+	primary := harness.PrimaryHost(s.whole(t))
+	s.executes(t, primary, "insert into kept values (3)")
+	s.says(t, primary, "backups list --refresh")
+	host := harness.Others(s.now(t))[0]
+	script := strings.NewReplacer("s3.eu-west-1.amazonaws.com", strings.TrimPrefix(s.s3.Endpoint, "https://")+
+		"\nrepo1-s3-uri-style=path\nrepo1-storage-ca-file=/etc/ferryman/backup/s3-ca.pem",
+		"eu-west-1", s3test.Region, "example-backups", s3test.Bucket, "/postgresql\n", "/pg\n",
+	).Replace(commandsOf(t, "postgresql-backups.md", "Restoring without Ferryman")[0])
+	s.put(t, host, map[string]string{"/srv/restore.sh": script})
+	s.run(t, host, "cd /; "+asPostgres+"sh -eu /srv/restore.sh")
+	defer s.run(t, host, "cd /; "+asPostgres+pgBin+"pg_ctl -D /var/tmp/restored stop -m immediate")
+	harness.Soon(t, "the restored server has all rows", func() error {
+		got, _ := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-p", "5433", "-c",
+			"select count(*) from kept where not pg_is_in_recovery()")
+		if strings.TrimSpace(got) != "3" {
+			return errors.New(got)
+		}
+		return nil
+	})
+}
+
+func (s backupSite) keepsSecrets(t *testing.T) {
+	for _, host := range labHosts {
+		found := s.run(t, host, "{ journalctl; ferryman status -o json; ferryman events; cat /var/log/postgresql/*.log; "+
+			"find /var/lib/ferryman -type f -size -32M -exec cat {} +; } | "+
+			"grep -acF -e \""+backupKey+"\" -e "+s3test.SecretAccessKey+" || true")
+		if found != "0" {
+			t.Errorf("%s: %s lines of the logs, reports and Raft state contain a secret", host, found)
+		}
+	}
+}
+
+// TestPostgreSQLBackupFaultsOnHosts interrupts backups and restores, and takes the repository away.
+func TestPostgreSQLBackupFaultsOnHosts(t *testing.T) {
+	s := newBackupSite(t, func(s backupSite) string { return s.backupsBlock(", verifyEvery: never") })
+	s.executes(t, harness.PrimaryHost(s.whole(t)), "create table kept as select 1 n")
+	s.backups(t, "the first backup is taken", hasBackup)
+	for _, scene := range []struct {
+		name string
+		run  func(*testing.T)
+	}{
+		{"agent killed during a backup", s.killDuringBackup},
+		{"failover while the repository is down", s.failOverDuringOutage},
+		{"agent killed during a restore", s.killDuringRestore},
+	} {
+		if !t.Run(scene.name, scene.run) {
+			t.Fatal(harness.EventLog(s.now(t)))
+		}
+	}
+}
+
+// killAgentAt kills the agent of each replica as soon as a process on its host matches the pattern.
+// The result fails the test unless that has happened.
+func (s backupSite) killAgentAt(t *testing.T, pattern string) (check func()) {
+	replicas := harness.Others(s.whole(t))
+	s.run(t, replicas[0], "rm -f /shared/killed")
+	for _, host := range replicas {
+		s.put(t, host, map[string]string{"/srv/kill.sh": "until pgrep -f '" + pattern + "'; do sleep 0.1; done\n" +
+			"[ -e /shared/killed ] || { touch /shared/killed; systemctl kill -s KILL --kill-whom=main ferryman; }\n"})
+		s.meanwhile(t, host, "systemd-run -q --collect --unit=killer sh /srv/kill.sh", "systemctl stop killer || true")
+	}
+	return func() { s.run(t, replicas[0], "test -e /shared/killed") }
+}
+
+func (s backupSite) killDuringBackup(t *testing.T) {
+	before := s.now(t)
+	killed := s.killAgentAt(t, "backup:local")
+	s.says(t, harness.PrimaryHost(before), "backups create --full --no-wait")
+	s.backups(t, "the backup is repeated", func(b *ferryman.BackupState) bool {
+		return len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
+	})
+	killed()
+}
+
+func (s backupSite) failOverDuringOutage(t *testing.T) {
+	before := s.whole(t)
+	primary, other := harness.PrimaryHost(before), harness.Others(before)[0]
+	s.s3.Stop()
+	s.executes(t, primary, "insert into kept values (2)", "select pg_switch_wal()", "insert into kept values (3)")
+	s.prints(t, other, "status", "archiving is failing .* disk space for about")
+	s.hasRows(t, "1 2 3")
+	s.lab(t, "kill", primary)
+	after := s.reports(t, "another primary", func(r ferryman.Report) bool {
+		return r.State.Primary.Epoch > before.State.Primary.Epoch && r.Writes.Status == ferryman.WritesAvailable
+	})
+	s.executes(t, harness.PrimaryHost(after), "insert into kept values (4)")
+	s.s3.Restart()
+	s.lab(t, "start", primary)
+	s.whole(t)
+	s.says(t, other, "backups list --refresh")
+	if c := s.now(t).State.Backups.Catalog; c.Gap != "" || len(c.Ranges) != 1 {
+		t.Errorf("got catalog %+v, want one range without a gap", c)
+	}
+}
+
+func (s backupSite) killDuringRestore(t *testing.T) {
+	primary := harness.PrimaryHost(s.whole(t))
+	target := s.clock(t, primary)
+	s.executes(t, primary, "delete from kept")
+	killed := s.killAgentAt(t, "config_file=/tmp/ferryman-restore")
+	s.says(t, primary, "restore --yes --no-wait --to "+target)
+	s.awaitRestore(t)
+	killed()
+	s.hasRows(t, "1 2 3 4")
+	s.whole(t)
+}
+
+// awaitRestore waits for each phase of the restore in turn, and fails if the restore does.
+func (s postgresSite) awaitRestore(t *testing.T) {
+	t.Helper()
+	var restore *ferryman.Restore
+	for seen := (ferryman.Restore{}); restore == nil || restore.Open(); seen = *restore {
+		restore = s.reports(t, "the restore advances from phase "+string(seen.Phase), func(r ferryman.Report) bool {
+			now := r.State.Restore
+			return now != nil && (now.Phase != seen.Phase || now.Failures != seen.Failures)
+		}).State.Restore
+	}
+	if !restore.In(ferryman.RestoreComplete) {
+		t.Fatalf("the restore failed: %s", restore.Reason)
+	}
+}
+
+// TestPostgreSQLDisasterRecoveryOnHosts destroys a cluster right after a backup, and bootstraps a
+// new one from the repository and its secrets.
+func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
+	s := newBackupSite(t, func(s backupSite) string { return s.backupsBlock(", verifyEvery: never") })
+	lost := s.whole(t)
+	s.executes(t, harness.PrimaryHost(lost), "create table kept as select 1 n")
+	s.backups(t, "the first backup is taken", hasBackup)
+	s.executes(t, harness.PrimaryHost(lost), "insert into kept values (2)")
+	s.says(t, labHosts[0], "backups create")
+	s.onEach(t, "systemctl disable ferryman; systemctl mask --runtime "+instance+
+		"; systemctl kill -s KILL "+instance+" ferryman-guard")
+	for _, command := range []string{"kill", "start"} {
+		for _, host := range labHosts {
+			s.lab(t, command, host)
+		}
+	}
+	s.onEach(t, "systemctl stop ferryman ferryman-guard "+instance+"; find /var/lib/ferryman "+pgHome+" -mindepth 1 -delete\n"+
+		"echo 'another password' >/etc/ferryman/database-password; sed -i /^backups/d /etc/ferryman/desired.yaml\n"+
+		s.backupsBlock(", verifyEvery: never, bootstrap: {}"))
+
+	began, page := time.Now(), commands(t, "New cluster")
+	s.types(t, labHosts[0], page[1])
+	for _, host := range labHosts[1:] {
+		s.types(t, host, strings.ReplaceAll(page[2], "TOKEN", s.token(t)))
+	}
+	s.awaitRestore(t)
+	s.hasRows(t, "1 2")
+	t.Logf("all nodes had the data after %s", time.Since(began).Round(time.Second))
+	after := s.whole(t)
+	if after.State.Cluster == lost.State.Cluster {
+		t.Fatal("the old cluster has survived")
+	}
+	s.backups(t, "the new cluster takes a backup", func(b *ferryman.BackupState) bool {
+		return hasBackup(b) && len(b.Catalog.Backups) > 2
+	})
+}
