@@ -1,10 +1,13 @@
 package plan_test
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan"
 )
 
 type backupState = ferryman.BackupState
@@ -134,4 +137,27 @@ func TestRestorePhases(t *testing.T) {
 		{"writes resume if the copy's node is lost",
 			in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch).silent("n2", 10*time.Second), "back-restore n2", ""},
 	})
+}
+
+func TestPreviewRestore(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		archive ferryman.ArchiveStatus
+		target  time.Time
+		want    string
+	}{
+		"archived":          {ferryman.ArchiveStatus{Through: t0.Add(-time.Minute)}, t0.Add(-time.Hour), "b1"},
+		"not archived yet":  {ferryman.ArchiveStatus{Through: t0.Add(-time.Minute)}, t0, "b1"},
+		"archiving fails":   {ferryman.ArchiveStatus{Through: t0.Add(-time.Minute), Error: "down"}, t0, "time is 2026-01-01 11:59:00"},
+		"before the backup": {ferryman.ArchiveStatus{}, t0.AddDate(0, 0, -1), "time is 2026-01-01 01:00:00"},
+	} {
+		x := backedUp(func(b *backupState) {
+			b.Listed, b.Catalog.Ranges = t0, []ferryman.RestoreRange{{From: b.Full, To: b.Full}}
+		}).backupTraits(ferryman.BackupTraits{PointInTime: true}).instance("n1", func(in *instance) { in.Archive = &tt.archive })
+		x.s.Restore = &ferryman.Restore{Phase: ferryman.RestorePreparing, Target: ferryman.RestoreTarget{Time: tt.target}}
+		got, err := plan.PreviewRestore(ferryman.Report{Time: t0, State: x.s, View: x.v})
+		if got.Backup.ID != tt.want && !strings.Contains(fmt.Sprint(err), tt.want) || got.Node != "n2" {
+			t.Errorf("%s: got %+v, %v; want %s", name, got, err, tt.want)
+		}
+	}
 }

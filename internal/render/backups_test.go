@@ -1,0 +1,56 @@
+package render_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/render"
+)
+
+func TestBackupsWithAnArchive(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2027, 1, 15, 12, 0, 0, 0, time.UTC)
+	ago := func(hours time.Duration) time.Time { return now.Add(-hours*time.Hour + time.Second/2) }
+	backup := ferryman.Backup{ID: "b2", Incremental: true, Began: ago(4), Ended: ago(3)}
+	ranges := []ferryman.RestoreRange{{From: ago(9), To: ago(7)}, {From: ago(3), To: ago(1)}}
+	r := ferryman.Report{Time: now, State: ferryman.State{
+		Accepted: &ferryman.Accepted{Document: ferryman.Document{Backups: &ferryman.BackupPolicy{}}},
+		Members:  map[ferryman.NodeID]ferryman.Member{"a": {ID: "a", Name: "n1"}},
+		Primary:  ferryman.Primary{Node: "a", Epoch: 1},
+		Backups: &ferryman.BackupState{
+			Catalog: ferryman.Catalog{Backups: []ferryman.Backup{backup}, Ranges: ranges, Omitted: 5},
+			Create:  ferryman.BackupAttempts{Began: backup.Began},
+		},
+		Restore: &ferryman.Restore{Phase: ferryman.RestoreCopying, By: "anna", Began: ago(1)},
+		Ledger:  []ferryman.Step{{ID: 4, Op: ferryman.OpRestoreCopy, Node: "a", Args: ferryman.Args{Backup: &ferryman.BackupArgs{}}}},
+	}}
+	archive := &ferryman.ArchiveStatus{Error: "no route to host", Pending: 1 << 30, FullIn: ferryman.Duration(90 * time.Minute)}
+	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"a": {Reachable: true, Status: ferryman.NodeStatus{
+		Services: []ferryman.ServiceStatus{{Instance: ferryman.Instance{Archive: archive}}},
+		Backup:   &ferryman.BackupProgress{Step: 4, Work: ferryman.Work{What: "is downloading", Done: 1024}},
+	}}}
+	var out strings.Builder
+	err := errors.Join(render.Status(&out, r, render.Options{}), render.Backups(&out, r, render.Options{}),
+		render.RestorePlan(&out, r, render.RestorePreview{Backup: backup, Node: "a", Ranges: ranges}, render.Options{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{
+		"Backups last 2h59m ago, next in 12h00m; not verified yet",
+		// Both ends are rounded inward.
+		"restorable to any time from 2027-01-15 09:00:01 UTC to 2027-01-15 11:00:00 UTC (and earlier ranges",
+		"requested by anna; copying, not committed yet",
+		"n1 is downloading, 1 KiB so far",
+		"archiving is failing (1 GiB waiting, disk space for about 1h30m more): no route to host",
+		"Restorable 2027-01-15 03:00:01 UTC to 2027-01-15 05:00:00 UTC",
+		"5 older backups are not shown",
+		"Target  the latest restorable point (59m ago)",
+	} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the output lacks %q:\n%s", want, &out)
+		}
+	}
+}
