@@ -29,6 +29,13 @@ func hosts(n int) suite {
 		wrappers: []string{fmt.Sprint("lab run ", n)}}
 }
 
+// ndbHosts is like hosts, with NDB's releases and enough memory for its processes and files.
+func ndbHosts(n int) suite {
+	s := hosts(n)
+	s.setup, s.memory = s.setup+" ndb", "3G"
+	return s
+}
+
 // insideHost returns the suite that runs a package's tests inside a host with systemd.
 func insideHost(pkg string) suite {
 	return suite{packages: pkg, setup: "image", wrappers: []string{"host"}}
@@ -44,6 +51,7 @@ const (
 	redisCode = "dbhooks/redis/ "
 	hostCode  = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
 		"internal/shutdown/ "
+	ndbCode     = "dbhooks/ndb/ agent/plan/topology test/lab/ndb_ "
 	installCode = "upgrade/install/ agent/installer/ "
 	memberCode  = "agent/identity/ agent/cluster/ internal/membership/ internal/certrenew/ " +
 		"internal/contacts/ internal/peers/ "
@@ -176,6 +184,11 @@ var table = []stage{
 	{name: "PostgreSQL backups with the newest pgBackRest", seconds: 70, suite: postgresEngine,
 		tests: "ManagedBackupOnReplica ManagedBackupAcrossMajorUpgrade", needs: "postgresql=17 pgbackrest=18",
 		covers: pgBackupCode + "scripts/postgres-newer"},
+	{name: "NDB guide on hosts", seconds: 400, suite: ndbHosts(4), tests: "NDBGuide",
+		covers: ndbCode + "docs/ndb.md packaging/systemd/ferryman-ndb"},
+	{name: "NDB failures on hosts", seconds: 300, suite: ndbHosts(4), tests: "NDBFailures", covers: ndbCode},
+	{name: "NDB upgrade with failures on hosts", seconds: 400, suite: ndbHosts(4),
+		tests: "NDBUpgradeWithNodesKilled", covers: ndbCode},
 	{name: "PostgreSQL layouts on hosts", seconds: 120, suite: postgresHosts, tests: "PostgreSQLLayoutsOnHosts",
 		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes dbhooks/postgres/hostsetup " +
 			"agent/setup/ test/lab/postgres_layout"},

@@ -1,0 +1,117 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// maxPowerLoss bounds the age of the commits that a power loss of all hosts may lose. NDB writes a
+// global checkpoint every 2 seconds; the rest allows for a loaded machine.
+const maxPowerLoss = 20 * time.Second
+
+// A scenario is one of several subtests that share a cluster.
+type scenario struct {
+	name string
+	run  func(*testing.T)
+}
+
+// runScenarios stops at the first failure, because the later scenarios need a healthy cluster.
+func runScenarios(t *testing.T, scenarios ...scenario) {
+	for _, one := range scenarios {
+		if !t.Run(one.name, one.run) {
+			return
+		}
+	}
+}
+
+func TestNDBFailures(t *testing.T) {
+	s := newNDBSite(t)
+	s.bootstrap(t)
+	runScenarios(t,
+		scenario{"no agents", s.withoutAgents},
+		scenario{"crashes", s.crashes},
+		scenario{"power loss", s.powerLoss},
+	)
+}
+
+// withoutAgents stops every agent for longer than any lease.
+func (s *ndbSite) withoutAgents(t *testing.T) {
+	before := pids(s.settle(t, s.version))
+	s.onEach(t, "systemctl stop ferryman", labHosts[:4]...)
+	stopped := time.Now()
+	harness.Soon(t, "writes go on without agents", func() error {
+		committed, _ := s.load.snapshot()
+		if committed[len(committed)-1].at.Sub(stopped) < 2*ferryman.DefaultLeaseTTL.Std() {
+			return errors.New("no late commit yet")
+		}
+		return checkSQLHealth("n1")
+	})
+	s.onEach(t, "systemctl start ferryman", labHosts[:4]...)
+	if after := pids(s.settle(t, s.version)); fmt.Sprint(after) != fmt.Sprint(before) {
+		t.Errorf("the processes changed from %v to %v", before, after)
+	}
+	s.load.verify(t)
+}
+
+// crash kills a node, and waits until it has been started again.
+func (s *ndbSite) crash(t *testing.T, role, host string) {
+	t.Helper()
+	r := s.now(t)
+	p := placedOn(t, r, role, host)
+	s.killUnit(t, host, ndbUnit(role))
+	s.awaitRestart(t, p, placedInstance(r, p).PID)
+}
+
+func (s *ndbSite) awaitRestart(t *testing.T, p ferryman.Placement, oldPID int) {
+	t.Helper()
+	s.await(t, fmt.Sprint("node ", p.ID, " has restarted"), func(r ferryman.Report) error {
+		if placedInstance(r, p).PID == oldPID {
+			return errors.New("the old process is still reported")
+		}
+		return ndbSettled(r)
+	})
+}
+
+func (s *ndbSite) crashes(t *testing.T) {
+	for _, node := range [][2]string{{"data", "n2"}, {"management", "n1"}, {"sql", "n4"}} {
+		began := time.Now()
+		s.crash(t, node[0], node[1])
+		t.Logf("the %s node was back after %s", node[0], time.Since(began).Round(time.Second))
+	}
+	s.load.verify(t)
+}
+
+// powerLoss kills all hosts, and starts them in the worst order: the management nodes last.
+func (s *ndbSite) powerLoss(t *testing.T) {
+	lostAt := time.Now()
+	for _, h := range labHosts[:4] {
+		s.lab(t, "cut", h) // so that no host sees another fail first
+	}
+	for _, h := range labHosts[:4] {
+		s.lab(t, "kill", h)
+	}
+	s.lab(t, "heal")
+	for _, h := range []string{"n3", "n2", "n4", "n1"} {
+		s.lab(t, "start", h)
+	}
+	began := time.Now()
+	s.settle(t, s.version)
+	s.load.awaitCommit(t)
+	lost, stopped := s.load.missing(t, "n1")
+	t.Logf("recovered %s after the last host booted; %d rows lost", time.Since(began).Round(time.Second), len(lost))
+	if !stopped {
+		t.Error("the canary row survived a power loss, so it cannot detect an outage")
+	}
+	for _, c := range lost {
+		if c.at.Before(lostAt.Add(-maxPowerLoss)) || c.at.After(began) {
+			t.Fatalf("a row that was committed at %s is missing; the power failed at %s", c.at, lostAt)
+		}
+	}
+}

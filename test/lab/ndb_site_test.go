@@ -1,0 +1,325 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// The versions that docs/ndb.md names. The tests substitute those that they were given.
+const (
+	guideVersion     = "9.7.2"
+	guideNextVersion = "9.7.3"
+)
+
+// smallDataNode replaces the parameters of the guide. It saves memory, and keeps the watchdog from
+// ending a data node on a loaded machine.
+const smallDataNode = "DataMemory: 40M, SharedGlobalMemory: 20M, DiskPageBufferMemory: 4M, RedoBuffer: 4M, " +
+	"NoOfFragmentLogFiles: 4, FragmentLogFileSize: 4M, LongMessageBuffer: 4M, TransactionMemory: 8M, " +
+	"BackupLogBufferSize: 2M, MaxNoOfConcurrentOperations: 8192, MaxNoOfAttributes: 2000, " +
+	"TimeBetweenWatchDogCheck: 30000, TimeBetweenWatchDogCheckInitial: 60000, HeartbeatIntervalDbApi: 5000"
+
+// fastRollouts replaces the line "database:" of a desired state, to skip the bake time.
+const fastRollouts = "\nrollout: {canary: 0, minHealthy: 1s}\ndatabase:"
+
+// ndbPatience limits every wait. A rolling upgrade takes about three minutes on an idle machine.
+const ndbPatience = 12 * time.Minute
+
+const ndbDesired = "/etc/ferryman/desired.yaml"
+
+// ndbSite is a lab whose hosts run NDB Cluster as docs/ndb.md sets it up.
+type ndbSite struct {
+	site
+	releases      string // as built by scripts/ndb-releases
+	version, next string
+	load          *sqlLoad
+}
+
+func newNDBSite(t *testing.T) *ndbSite {
+	t.Helper()
+	s := &ndbSite{site: newSite(t), releases: os.Getenv("FERRYMAN_NDB_RELEASES")}
+	tarballs, _ := filepath.Glob(filepath.Join(s.releases, "ndb-*.tar.gz"))
+	if s.releases == "" || len(tarballs) < 2 {
+		t.Fatal("FERRYMAN_NDB_RELEASES must name a directory built by scripts/ndb-releases")
+	}
+	var versions []string
+	for _, path := range tarballs {
+		versions = append(versions, strings.TrimSuffix(strings.TrimPrefix(filepath.Base(path), "ndb-"), ".tar.gz"))
+	}
+	slices.SortFunc(versions, func(a, b string) int { return slices.Compare(numbersIn(a), numbersIn(b)) })
+	s.version, s.next = versions[0], versions[1]
+
+	s.local(t, `cd "$0"; cp ndb-*.tar.gz /run/lab/.shared/; [ ! -d runtime ] || cp -r runtime /run/lab/.shared/`)
+	for _, h := range labHosts {
+		s.copy(t, h, "/srv/ferryman_0.1.1_amd64.deb", deb(t))
+		s.run(t, h, fmt.Sprintf("ln -sf /shared/ndb-*.tar.gz /srv/; mkdir -p %[1]s; ln -sf /shared/runtime %[1]s/",
+			s.releases))
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			s.diagnose(t)
+		}
+	})
+	return s
+}
+
+func numbersIn(text string) (numbers []int) {
+	for _, digits := range regexp.MustCompile(`\d+`).FindAllString(text, -1) {
+		n, _ := strconv.Atoi(digits)
+		numbers = append(numbers, n)
+	}
+	return numbers
+}
+
+// local runs a shell script outside the hosts, with the directory of the releases as $0.
+func (s *ndbSite) local(t *testing.T, script string) {
+	t.Helper()
+	if out, err := exec.Command("sh", "-euc", script, s.releases).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", script, err, out)
+	}
+}
+
+func (s *ndbSite) diagnose(t *testing.T) {
+	if r, err := s.report(t.Context()); err == nil {
+		t.Logf("events:\n%s", harness.EventLog(r))
+	}
+	for _, h := range labHosts {
+		out, _ := s.try(h, "sh", "-c", `ferryman status; ferryman events | tail -60;
+			journalctl -q -n 25 -o cat -u '*ndb*' -u mysql; tail -n 12 /var/lib/ndb/*/*error.log`)
+		t.Logf("%s:\n%s", h, out)
+	}
+}
+
+// guide returns the code blocks of a section of docs/ndb.md, with smaller sizes and waiting times.
+func (s *ndbSite) guide(t *testing.T, section string, count int) []string {
+	t.Helper()
+	blocks := commandsOf(t, "ndb.md", section)
+	if len(blocks) != count {
+		t.Fatalf("section %q of docs/ndb.md has %d code blocks; the test expects %d", section, len(blocks), count)
+	}
+	substitute := strings.NewReplacer(guideVersion, s.version, guideNextVersion, s.next,
+		"DataMemory: 1G", smallDataNode, "\ndatabase:", fastRollouts)
+	for i, block := range blocks {
+		blocks[i] = inSrv + substitute.Replace(block)
+	}
+	return blocks
+}
+
+// onEach runs a script on several hosts at once.
+func (s *ndbSite) onEach(t *testing.T, script string, hosts ...string) {
+	t.Helper()
+	failures := make([]error, len(hosts))
+	var running sync.WaitGroup
+	for i, h := range hosts {
+		running.Go(func() {
+			if out, err := s.try(h, "sh", "-euc", script); err != nil {
+				failures[i] = fmt.Errorf("%s: %w: %s", h, err, out)
+			}
+		})
+	}
+	running.Wait()
+	if err := errors.Join(failures...); err != nil {
+		t.Fatalf("%s\n%v", script, err)
+	}
+}
+
+// labSettings makes the agents notice a new desired state at once.
+const labSettings = "echo 'source: {poll_interval: 1s}' >/etc/ferryman/agent.d/lab.yaml"
+
+// prepare installs the agent on hosts, with the services of the guide's SQL hosts or data hosts.
+func (s *ndbSite) prepare(t *testing.T, sqlHosts, dataHosts []string) {
+	t.Helper()
+	blocks := s.guide(t, "New cluster", 5)
+	s.onEach(t, blocks[0]+labSettings, slices.Concat(sqlHosts, dataHosts)...)
+	s.onEach(t, blocks[1], sqlHosts...)
+	s.onEach(t, blocks[2], dataHosts...)
+}
+
+// found starts the first agent on n1, and joins the others.
+func (s *ndbSite) found(t *testing.T, others ...string) {
+	t.Helper()
+	s.run(t, "n1", s.guide(t, "New cluster", 5)[3])
+	s.join(t, "n1", others...)
+}
+
+func (s *ndbSite) join(t *testing.T, member string, hosts ...string) {
+	t.Helper()
+	for _, h := range hosts {
+		token := s.says(t, member, "certs token 2>/dev/null")
+		s.run(t, h, strings.ReplaceAll(s.guide(t, "New cluster", 5)[4], "TOKEN", token))
+	}
+}
+
+// bootstrap follows the guide to a running cluster, and starts the load.
+func (s *ndbSite) bootstrap(t *testing.T) {
+	t.Helper()
+	began := time.Now()
+	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
+	s.found(t, "n2", "n3", "n4")
+	s.settle(t, s.version)
+	t.Logf("bootstrapped in %s", time.Since(began).Round(time.Second))
+	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.load = startSQLLoad(t, "n1", "n4")
+}
+
+// desire edits the desired state on all hosts, also on those that are down, and returns its new
+// generation. The edits are pairs of a regular expression and its replacement.
+func (s *ndbSite) desire(t *testing.T, edits ...string) uint64 {
+	t.Helper()
+	text := harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired)
+	line := regexp.MustCompile(`(?m)^generation: \d+$`).FindString(text)
+	generation := uint64(numbersIn(line)[0] + 1)
+	for pair := range slices.Chunk(append(edits, line, fmt.Sprint("generation: ", generation)), 2) {
+		pattern := regexp.MustCompile(pair[0])
+		if !pattern.MatchString(text) {
+			t.Fatalf("the desired state does not match %s:\n%s", pattern, text)
+		}
+		text = pattern.ReplaceAllString(text, pair[1])
+	}
+	for _, h := range labHosts {
+		if path := "/run/lab/" + h + "/root" + ndbDesired; harness.Exists(path) {
+			if err := errors.Join(os.WriteFile(path+".new", []byte(text), 0o644), os.Rename(path+".new", path)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	return generation
+}
+
+// await polls the leader's report until check returns nil. It logs new events meanwhile.
+func (s *ndbSite) await(t *testing.T, what string, check func(ferryman.Report) error) ferryman.Report {
+	t.Helper()
+	logged := time.Now()
+	for began, ticks := logged, time.Tick(500*time.Millisecond); ; <-ticks {
+		r, err := s.report(t.Context())
+		if err == nil {
+			if err = check(r); err == nil {
+				return r
+			}
+		}
+		if time.Since(began) > ndbPatience {
+			t.Fatalf("%s: %v; the cluster waits for %v", what, err, r.Decision.Waits)
+		}
+		if time.Since(logged) > 30*time.Second {
+			logged = time.Now()
+			t.Logf("%s waiting until %s: %v; %v", logged.Format(time.TimeOnly), what, err, r.Decision.Waits)
+		}
+	}
+}
+
+// settle waits until the cluster has reached the desired state in the hosts' files, and all of its
+// services run the given version.
+func (s *ndbSite) settle(t *testing.T, version string) ferryman.Report {
+	t.Helper()
+	text := harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired)
+	generation := uint64(numbersIn(regexp.MustCompile(`(?m)^generation: \d+$`).FindString(text))[0])
+	return s.await(t, "the cluster has settled", func(r ferryman.Report) error {
+		if r.State.Accepted == nil || r.State.Accepted.Document.Generation != generation {
+			return fmt.Errorf("generation %d has not been accepted", generation)
+		}
+		if err := ndbSettled(r); err != nil {
+			return err
+		}
+		for _, p := range r.State.Topology.Services {
+			if got := placedInstance(r, p).Version; version != "" && got != version {
+				return fmt.Errorf("node %d runs %s", p.ID, got)
+			}
+		}
+		return nil
+	})
+}
+
+// ndbSettled returns an error unless every desired service is healthy and nothing is in progress.
+func ndbSettled(r ferryman.Report) error {
+	topology := r.State.Topology
+	if topology == nil || r.State.Accepted == nil || r.State.Rollout.Open() {
+		return errors.New("there is no topology yet, or a rollout is in progress")
+	}
+	for role, spec := range r.State.Accepted.Document.Database.Roles {
+		if got := len(topology.OfRole(role)); got != spec.Count {
+			return fmt.Errorf("%d of %d %s nodes are placed", got, spec.Count, role)
+		}
+	}
+	for _, p := range topology.Services {
+		switch in := placedInstance(r, p); {
+		case !r.View.Nodes[p.Node].Reachable:
+			return fmt.Errorf("%s is unreachable", p.Host)
+		case p.Stage != ferryman.StageActive:
+			return fmt.Errorf("node %d is %s", p.ID, p.Stage)
+		case !in.Healthy || in.Drained:
+			return fmt.Errorf("node %d is not healthy: %s", p.ID, in.Reason)
+		case !in.Membership.Current(topology.Generation):
+			return fmt.Errorf("node %d does not run the current configuration: %+v", p.ID, in.Membership)
+		}
+	}
+	if i := slices.IndexFunc(r.State.Ledger, ferryman.Step.Open); i >= 0 {
+		return fmt.Errorf("step %s is open", r.State.Ledger[i].Op)
+	}
+	return nil
+}
+
+func placedInstance(r ferryman.Report, p ferryman.Placement) ferryman.Instance {
+	service, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
+	return service.Instance
+}
+
+// placedOn returns the placement of a role on a host.
+func placedOn(t *testing.T, r ferryman.Report, role, host string) ferryman.Placement {
+	t.Helper()
+	for _, p := range r.State.Topology.OfRole(role) {
+		if p.Host == host {
+			return p
+		}
+	}
+	t.Fatalf("%s has no %s node: %+v", host, role, r.State.Topology.Services)
+	return ferryman.Placement{}
+}
+
+// pids returns the process of each node, by node ID.
+func pids(r ferryman.Report) map[int]int {
+	all := map[int]int{}
+	for _, p := range r.State.Topology.Services {
+		all[p.ID] = placedInstance(r, p).PID
+	}
+	return all
+}
+
+// tool returns a shell pattern for a program of the first release on a host.
+func (s *ndbSite) tool(name string) string {
+	return "/var/lib/ferryman/releases/releases/ndb/" + s.version + "-*/bin/" + name
+}
+
+// ndbMgm runs a command of the management client, as an operator would.
+func (s *ndbSite) ndbMgm(t *testing.T, command string) string {
+	t.Helper()
+	return s.run(t, "n2", s.tool("ndb_mgm")+" -c n1,n4 -e '"+command+"'")
+}
+
+// asRoot runs SQL statements on an SQL host and returns their output.
+func (s *ndbSite) asRoot(t *testing.T, host, statements string) string {
+	t.Helper()
+	return s.run(t, host, `MYSQL_PWD=$(cat /etc/ferryman/database-password) `+s.tool("mysql")+
+		" -uroot -S /var/lib/ndb/sql/mysql.sock -NB <<'END'\n"+statements+"\nEND")
+}
+
+// killUnit kills all processes of a unit.
+func (s *ndbSite) killUnit(t *testing.T, host, unit string) {
+	t.Helper()
+	s.run(t, host, "systemctl kill --signal=KILL "+unit)
+}
+
+func ndbUnit(role string) string { return "ferryman-ndb@" + role + ".service" }

@@ -1,0 +1,151 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// TestNDBGuide runs docs/ndb.md from the first command to the end of the upgrade, during which it
+// kills agents.
+func TestNDBGuide(t *testing.T) {
+	s := newNDBSite(t)
+	s.bootstrap(t)
+	t.Log(s.says(t, "n1", "status"))
+	for _, h := range []string{"n1", "n4"} {
+		const passwordless = "SELECT user, host FROM mysql.user WHERE authentication_string = ''"
+		if accounts := s.asRoot(t, h, passwordless); accounts != "" {
+			t.Errorf("%s has accounts without a password: %s", h, accounts)
+		}
+		harness.Soon(t, "the load balancer's check of "+h, func() error { return checkSQLHealth(h) })
+	}
+
+	began, upgrade := time.Now(), s.guide(t, "Upgrading", 1)[0]
+	// Only the leader's file counts, so it changes last.
+	leader := harness.NameOf(s.now(t), s.now(t).View.Self)
+	for _, h := range labHosts[:4] {
+		if h != leader {
+			s.run(t, h, upgrade)
+		}
+	}
+	if plan := s.run(t, leader, upgrade); !strings.Contains(plan, "downgrade") {
+		t.Errorf("the plan does not warn that mysqld cannot be downgraded:\n%s", plan)
+	}
+	s.upgradeWithFaults(t, s.killOwnAgent, s.killLeader)
+	t.Logf("upgraded in %s", time.Since(began).Round(time.Second))
+}
+
+func checkSQLHealth(host string) error {
+	client := http.Client{Timeout: 5 * time.Second}
+	response, err := client.Get("http://" + addressOf(host) + ":8008/read-write")
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return errors.New(response.Status)
+	}
+	return nil
+}
+
+// checkUpgraded asks NDB itself for the versions, and verifies the load.
+func (s *ndbSite) checkUpgraded(t *testing.T) {
+	t.Helper()
+	if show := s.ndbMgm(t, "SHOW"); strings.Count(show, "ndb-"+s.next) < 4 || strings.Contains(show, "ndb-"+s.version) {
+		t.Errorf("not all management and data nodes run %s:\n%s", s.next, show)
+	}
+	s.load.verify(t)
+}
+
+// beginUpgrade lists the next release, as it is in /srv, and makes it the desired version.
+func (s *ndbSite) beginUpgrade(t *testing.T) {
+	t.Helper()
+	facts := strings.Fields(s.run(t, "n2", "f=/srv/ndb-"+s.next+".tar.gz; sha256sum <$f; stat -Lc %s $f"))
+	release := fmt.Sprintf("releases:\n  ndb/%[1]s: {archive: {url: 'file:///srv/ndb-%[1]s.tar.gz', sha256: '%s', size: %s}}",
+		s.next, facts[0], facts[2])
+	s.desire(t, "releases:", release, "version: "+s.version, "version: "+s.next)
+}
+
+// An ndbFault happens while a node is down for its update.
+type ndbFault func(t *testing.T, r ferryman.Report, updating ferryman.Placement)
+
+// upgradeWithFaults follows an upgrade to its end. In each role, the nth fault hits the update of
+// the nth node.
+func (s *ndbSite) upgradeWithFaults(t *testing.T, faults ...ndbFault) {
+	hit := map[int]bool{}
+	for _, role := range []string{"management", "data", "sql"} {
+		for i, fault := range faults {
+			var updating ferryman.Placement
+			r := s.await(t, "a "+role+" node is down for its update", func(r ferryman.Report) error {
+				part := r.State.Rollout.Part(ferryman.PartDatabase)
+				if part.To.Target.Version == s.next && part.Status != ferryman.PartOpen {
+					t.Fatalf("the rollout is %s: %s", part.Status, part.Reason)
+				}
+				for _, updating = range r.State.Topology.OfRole(role) {
+					if !hit[updating.ID] && isDownForUpdate(r, updating) {
+						return nil
+					}
+				}
+				return errors.New("none is")
+			})
+			t.Logf("%s fault %d during the update of %s node %d on %s",
+				time.Now().Format(time.TimeOnly), i+1, role, updating.ID, updating.Host)
+			hit[updating.ID] = true
+			fault(t, r, updating)
+		}
+	}
+	s.settle(t, s.next)
+	s.checkUpgraded(t)
+}
+
+// isDownForUpdate reports whether the update of a node has stopped it, and has not ended yet.
+func isDownForUpdate(r ferryman.Report, p ferryman.Placement) bool {
+	passage, ok := r.State.Rollout.Passages[p.Node]
+	for _, step := range r.State.Ledger {
+		if ok && passage.Service == p.Slot && step.ID >= passage.FirstStep && step.Node == p.Node &&
+			step.Op == ferryman.OpStop && step.Outcome.Done() {
+			return true
+		}
+	}
+	return false
+}
+
+func TestNDBUpgradeWithNodesKilled(t *testing.T) {
+	s := newNDBSite(t)
+	s.bootstrap(t)
+	s.beginUpgrade(t)
+	s.upgradeWithFaults(t, s.killManagementNode, s.killDataHost)
+}
+
+func (s *ndbSite) killOwnAgent(t *testing.T, _ ferryman.Report, updating ferryman.Placement) {
+	s.killUnit(t, updating.Host, "ferryman")
+}
+
+func (s *ndbSite) killLeader(t *testing.T, r ferryman.Report, _ ferryman.Placement) {
+	s.killUnit(t, harness.NameOf(r, r.View.Self), "ferryman")
+}
+
+func (s *ndbSite) killManagementNode(t *testing.T, _ ferryman.Report, updating ferryman.Placement) {
+	victim := "n1"
+	if updating.Role == "management" && updating.Host == victim {
+		victim = "n4"
+	}
+	s.killUnit(t, victim, ndbUnit("management"))
+}
+
+func (s *ndbSite) killDataHost(t *testing.T, _ ferryman.Report, updating ferryman.Placement) {
+	victim := "n3"
+	if updating.Role == "data" { // nothing could survive the loss of its peer
+		victim = updating.Host
+	}
+	s.lab(t, "kill", victim)
+	s.lab(t, "start", victim)
+}
