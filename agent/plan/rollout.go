@@ -96,9 +96,12 @@ func commonFormat(c *facts.Cluster) (format uint32) {
 //
 // An engine without a primary has no complete version until its first rollout ends, and services
 // that start meanwhile get the newest. To keep versions from piling up, one that has run for
-// minHealthy counts as complete before the next takes over.
+// minHealthy counts as complete before the next takes over. With roles it must have reached all
+// services, or a rollback could return to parameters that have never worked.
 func supersedeRollout(c *facts.Cluster, p *proposal) {
-	if r := c.Rollout(ferryman.PartDatabase); !c.SinglePrimary && c.State.Overtaken() {
+	r := c.Rollout(ferryman.PartDatabase)
+	unproven := c.HasRoles() && c.State.Overtaken() && (len(r.Remaining()) > 0 || c.WhyNotSettled() != "")
+	if !c.SinglePrimary && c.State.Overtaken() && !unproven {
 		switch uptime, running := longestUptime(c, r.To.Target.Version); {
 		case running && uptime >= c.Policy.MinHealthy.Std():
 			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})

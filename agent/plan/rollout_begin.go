@@ -60,7 +60,7 @@ func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []ferryman.St
 		return wait(gate.Code, "", "%s", gate.Reason)
 	}
 	for _, n := range c.Nodes {
-		if r.Part == ferryman.PartDatabase && isBeingTornDown(c, n, proposed) {
+		if r.Part == ferryman.PartDatabase && !c.HasRoles() && isBeingTornDown(c, n, proposed) {
 			return wait("leave", n.ID(), "the rollout is waiting for %s to leave the cluster", n.Name())
 		}
 	}

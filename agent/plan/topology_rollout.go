@@ -60,7 +60,14 @@ func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Pl
 	configured.Parameters = goal.Parameters
 	reconfigured := s.Status
 	reconfigured.Selected = configured
+	// A rollout skips leaving nodes, but no service may run ahead of the first tier.
+	behind, leaving := c.FirstPlaced(func(o facts.Placed) bool {
+		return o.Tier == 0 && o.Runs() && c.State.Members[o.Node].Want == ferryman.WantLeaving &&
+			o.Observed && o.Status.Up() && !upgrade.Runs(o.Status, goal)
+	})
 	switch gate := c.CheckStop(s.Node, s.Slot); {
+	case leaving && s.Tier > 0 && s.MayServe():
+		return wait("leave", behind.Node, "the rollout is waiting for %s to be replaced", behind.Name())
 	case !s.Observed || n.Member.Want != ferryman.WantActive:
 		return wait("unreachable", s.Node, "%s cannot be updated now: %s", s.Name(), n.Down)
 	case !s.Status.Up() && (r.First || facts.NothingInstalled(n)):

@@ -246,6 +246,10 @@ func TestTopologyDecisions(t *testing.T) {
 			change: func(x *sit) { x.needsRestart("n1").silent("n5", time.Second) }, wait: "mgm node 49 on n5 is unreachable",
 		},
 		"a rollout begins with the first role": {change: func(x *sit) { x.upgrade() }, want: "begin-passage n5"},
+		"a rollout does not overtake a leaving management node": {
+			change: func(x *sit) { x.upgrade().member("n5", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving }) },
+			wait:   "waiting for mgm node 49 on n5 to be replaced",
+		},
 		"a role with its own version is left alone": {
 			change: func(x *sit) {
 				x.rollout(func(d *ferryman.Document) {

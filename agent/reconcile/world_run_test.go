@@ -193,6 +193,8 @@ func TestWorldOnceMore(t *testing.T) {
 		2001798218038: "the other member of a group is partitioned during a stop",
 
 		3000000000041: "a blocked removal keeps the other management service from being restarted",
+		3000000000146: "the fix for a stopped database waits for a node that cannot leave",
+		3500000000035: "a superseded first rollout counts as complete with parameters that never ran",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
