@@ -23,6 +23,8 @@ func TestManagedBackupOnReplica(t *testing.T) {
 	c := startBackupCluster(t, nil)
 	replica := c.addReplica()
 	c.primary.ask("create extension amcheck")
+	c.primary.ask("alter role postgres set default_transaction_isolation = serializable")
+	c.primary.ask("alter role postgres set idle_session_timeout = '2s'")
 	c.insert(1)
 
 	broken := c.backupJob(replica, true)
@@ -151,7 +153,13 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 	_, err := c.restoreInto(ferryman.RestoreTarget{})
 	failsAs(t, err, ferryman.ErrInvalid, "is missing")
 
+	warning := c.primary.cfg.Dir + "/ferryman-archive-gap"
+	succeed(t, os.WriteFile(warning, []byte(c.switchSegment()+"\n"), 0o600))
 	c.backUp(c.primary, false)
+	c.catalog()
+	if _, err := os.Stat(warning); err == nil {
+		t.Error("the warning about a gap outlasts the next backup")
+	}
 	if catalog := c.catalog(); len(catalog.Ranges) != 2 || catalog.Gap != "" {
 		t.Errorf("got catalog %+v, want two ranges and no open gap", catalog)
 	}

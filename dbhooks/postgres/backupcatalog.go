@@ -32,6 +32,7 @@ func (e *Engine) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out fe
 		if err != nil {
 			return err
 		}
+		e.forgetCoveredGap(c)
 		out = ferryman.Catalog{Backups: c.backups, Ranges: c.ranges(), Gap: c.gap()}
 		if newest := out.Newest(); newest != nil && out.Gap == "" {
 			out.Gap, err = j.describeNewTablespace(ctx, newest.ID, c.spans[len(c.spans)-1].database.System())
@@ -39,6 +40,19 @@ func (e *Engine) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out fe
 		return err
 	})
 	return out, err
+}
+
+// forgetCoveredGap clears this node's warning about a gap once a later backup exists, which is all
+// that the warning asks for. The catalog's ranges still show the gap.
+func (e *Engine) forgetCoveredGap(c backupCatalog) {
+	gap := e.archiveGap()
+	if len(gap) == 0 || !c.current {
+		return
+	}
+	s := c.spans[len(c.spans)-1]
+	if s.database.System() == e.system(state{}) && s.backups[len(s.backups)-1].Archive.Start > gap[len(gap)-1] {
+		_ = e.saveGap(nil) // the next listing tries again
+	}
 }
 
 func (c backupCatalog) ranges() (all []ferryman.RestoreRange) {

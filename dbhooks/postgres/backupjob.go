@@ -47,7 +47,8 @@ func (e *Engine) runJob(ctx context.Context, args dbhooks.BackupJob, f func(cont
 	}
 	defer os.RemoveAll(dir)
 	j := &backupJob{BackupJob: args, engine: e, data: data, tool: e.newTool(args.Repository, dir, data)}
-	j.tool.Started = j.watch
+	major, _ := strconv.Atoi(e.major()) // without data, pgBackRest opens no session
+	j.tool.Started, j.tool.Env = j.watch, append(j.tool.Env, sessionOptions(major))
 	if err := j.tool.WriteConfig(); err != nil {
 		return err
 	}
@@ -70,6 +71,20 @@ func (e *Engine) runJob(ctx context.Context, args dbhooks.BackupJob, f func(cont
 		}
 	})
 	return f(ctx, j)
+}
+
+// sessionOptions returns the variable that keeps the defaults of a role or a database from breaking
+// a program's session, which can be idle for hours or run on a standby.
+func sessionOptions(major int) string {
+	options := `PGOPTIONS=-c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off ` +
+		`-c default_transaction_isolation=read\ committed`
+	if major >= 14 {
+		options += " -c idle_session_timeout=0"
+	}
+	if major >= 17 {
+		options += " -c transaction_timeout=0"
+	}
+	return options
 }
 
 // newJobDir also removes the directories of processes that were killed, which contain secrets.

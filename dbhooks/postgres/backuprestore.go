@@ -306,7 +306,10 @@ func (e *Engine) activate(ctx context.Context, r *restoreRecord, data string) er
 
 // preserveOldData moves the node's database aside, unless it is the placeholder.
 func (e *Engine) preserveOldData(ctx context.Context, st *state, r *restoreRecord, data string) error {
-	if r.Aside == "" || r.Vacated {
+	if interrupted := st.Torn && r.Aside != "" && st.Spare == r.Aside; !interrupted {
+		if dir := r.volumes().spare(r.Aside).data(); strings.HasPrefix(r.Aside, asidePrefix) && exists(dir) {
+			r.Preserved = dir // a start of the server has finished an interrupted move
+		}
 		c, unreadable := readControl(data)
 		blank := unreadable == nil && c.system == st.Blank
 		if r.Aside, r.Vacated = stamped(asidePrefix), false; blank {

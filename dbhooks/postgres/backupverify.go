@@ -166,7 +166,7 @@ func (c *restoredCopy) runCheck(ctx context.Context, s *scratchServer, program s
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	if s != nil {
 		cmd.Env = slices.Concat(environment, []string{"PGHOST=" + s.private, "PGPORT=" + scratchPort,
-			"PGUSER=" + s.role, "PGOPTIONS=-c statement_timeout=0"})
+			"PGUSER=" + s.role, sessionOptions(c.plan.database.Major())})
 	}
 	if err := cmd.Start(); err != nil {
 		return err

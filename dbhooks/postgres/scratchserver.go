@@ -145,8 +145,10 @@ func (s *scratchServer) connect(ctx context.Context, database string) (c *client
 	socket := filepath.Join(s.private, ".s.PGSQL."+scratchPort)
 	for _, role := range []string{s.engine.user(), bootstrapRole} {
 		if c, err = s.engine.connect(ctx, endpoint{socket, database}, role, ""); err == nil {
-			s.role = role
-			return c, nil
+			if s.role, err = role, c.ask(ctx, disableTimeouts, nil); err == nil {
+				return c, nil
+			}
+			c.Close()
 		}
 		if !hasCode(err, notAuthorized, "42501") {
 			break

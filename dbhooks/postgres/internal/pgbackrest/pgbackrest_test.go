@@ -18,8 +18,8 @@ func TestVersionRequirements(t *testing.T) {
 		want            string
 	}{
 		{45, 15, ferryman.Repository{}, ""},
-		{45, 17, ferryman.Repository{}, "PostgreSQL 17 needs 2.53"},
-		{33, 13, ferryman.Repository{}, "Ferryman needs 2.41"},
+		{45, 17, ferryman.Repository{}, "PostgreSQL 17 needs 2.54"},
+		{33, 13, ferryman.Repository{}, "Ferryman needs 2.45"},
 		{55, 17, plain, "without TLS needs 2.58"},
 		{60, 18, plain, ""},
 	} {

@@ -149,8 +149,8 @@ func CheckVersion(ctx context.Context, r ferryman.Repository, postgres int) erro
 }
 
 func checkMinor(minor int, r ferryman.Repository, postgres int) error {
-	need, purpose := 41, "Ferryman"
-	if n := map[int]int{16: 47, 17: 53, 18: 55, 19: 59}[min(postgres, 19)]; n > need {
+	need, purpose := 45, "Ferryman"
+	if n := map[int]int{16: 47, 17: 54, 18: 55, 19: 59}[min(postgres, 19)]; n > need {
 		need, purpose = n, "PostgreSQL "+strconv.Itoa(postgres)
 	}
 	if r.S3 != nil && strings.HasPrefix(r.S3.Endpoint, "http:") && need < 58 {
