@@ -53,6 +53,25 @@ type database struct {
 // hasRoles reports whether the database has several kinds of service and no primary to fence.
 func (db *database) hasRoles() bool { return len(builtin.Get(db.Engine).Roles) > 0 }
 
+// roleOrder returns the lines that order db after the host's services of earlier roles. At shutdown
+// a data node must stop while the arbitrator is still running.
+func roleOrder(db *database, all []*database) string {
+	rank := map[string]int{}
+	for i, role := range builtin.Get(db.Engine).Roles {
+		rank[role.Name] = i
+	}
+	var earlier []string
+	for _, other := range all {
+		if rank[other.Tier] < rank[db.Tier] {
+			earlier = append(earlier, other.unit)
+		}
+	}
+	if len(earlier) == 0 {
+		return ""
+	}
+	return "[Unit]\nAfter=" + strings.Join(earlier, " ") + "\n"
+}
+
 // files returns the files that the host needs for cfg. dbs is empty unless systemd supervises the
 // databases.
 func files(cfg config.Config, configPath string, dbs []*database) []file {
@@ -90,7 +109,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		add(db.layout.Volumes...)
 		add(db.layout.ConfigDirs...)
 		all = append(all, file{dropInOf(db.unit), databaseDropIn(configPath, db, len(dbs) > 1) +
-			writable(cfg.Backups.Directories)})
+			writable(cfg.Backups.Directories) + roleOrder(db, dbs)})
 		units = append(units, db.unit)
 		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", regexp.QuoteMeta(db.unit))
 	}

@@ -314,7 +314,7 @@ func (h Host) hints(db *database) {
 		}
 	}
 	by, _ := h.run("systemctl", "show", "--property=WantedBy,RequiredBy", "--value", db.unit)
-	if strings.TrimSpace(by) != "" {
+	if strings.TrimSpace(by) != "" && !db.hasRoles() {
 		h.printf("%s is still started at boot by %s; this is safe because the database starts read-only",
 			db.unit, strings.Join(strings.Fields(by), ", "))
 	}

@@ -14,8 +14,8 @@ import (
 	"ferryman/dbhooks/ndb/internal/mgm"
 )
 
-// queryTimeout leaves time to ask a second management node within the two seconds of a Status.
-const queryTimeout = 800 * time.Millisecond
+// statusTimeout is the time within which Status must have asked all management nodes.
+const statusTimeout = 1600 * time.Millisecond
 
 // client returns a client of the given management nodes.
 func (s *service) client(addrs ...string) (*mgm.Client, error) {
@@ -32,7 +32,8 @@ func (s *service) client(addrs ...string) (*mgm.Client, error) {
 	if s.clients == nil {
 		s.clients = map[string]*mgm.Client{}
 	}
-	s.clients[key] = &mgm.Client{Addrs: addrs, Timeout: queryTimeout, TLS: config}
+	timeout := statusTimeout / time.Duration(max(1, len(addrs)))
+	s.clients[key] = &mgm.Client{Addrs: addrs, Timeout: timeout, TLS: config}
 	return s.clients[key], nil
 }
 

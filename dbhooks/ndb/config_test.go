@@ -1,7 +1,9 @@
 package ndb
 
 import (
+	"crypto/tls"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"io"
 	"net/http"
@@ -96,6 +98,24 @@ func TestRefusalProvesThatManagementIsAlive(t *testing.T) {
 	c.server.Close()
 	if in := c.status(); in.Running {
 		t.Errorf("closed: %+v", in)
+	}
+}
+
+func TestManagementOverTLS(t *testing.T) {
+	t.Parallel()
+	issuer := httptest.NewTLSServer(nil) // for its certificate
+	defer issuer.Close()
+	for name, want := range map[string]string{"": "", "example.com": "", "other.test": "not trusted"} {
+		c := newFakeCluster(t, productNDB, 1)
+		c.server.Update(func(s *fake.State) { s.TLS = &tls.Config{Certificates: issuer.TLS.Certificates} })
+		c.create("ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: issuer.Certificate().Raw})))
+		c.cfg.Extra[keyTLSCA], c.cfg.Extra[keyTLSServerName] = c.path("ca.pem"), name
+		client, err := c.patientClient(c.server.Addr())
+		must(t, err)
+		_, err = client.Status(t.Context())
+		if expectError(t, err, want); err != nil && !isRefusal(err) {
+			t.Errorf("%v does not count as a sign of life", err)
+		}
 	}
 }
 

@@ -23,6 +23,7 @@ const (
 // Keys of dbhooks.Config.Extra.
 const (
 	keyTier          = "tier"
+	keyUnit          = "unit"
 	keyConfigFile    = "config_file"
 	keyConnect       = "connect"
 	keyTLSCA         = "tls_ca_file"
@@ -66,7 +67,8 @@ func (p product) descriptor() engine.Descriptor {
 
 func (p product) roles() []ferryman.RoleTraits {
 	roles := []ferryman.RoleTraits{
-		{Name: RoleManagement, FirstID: 49, LastID: 56, Arbitrates: true},
+		// With three management nodes, the survivors of a lost one would have to stop together.
+		{Name: RoleManagement, FirstID: 49, LastID: 50, Arbitrates: true},
 		{Name: RoleData, FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 4},
 		{Name: RoleSQL, FirstID: 57, LastID: 184, Optional: true, Clients: true, NoDowngrade: true},
 	}
@@ -134,7 +136,7 @@ func checkParameter(role, name, value string) error {
 	}
 	switch {
 	case name == "" || strings.ContainsFunc(name, func(r rune) bool { return !valid(r) }):
-		return fmt.Errorf("%q is not a parameter name; use letters, digits and _-.", name)
+		return fmt.Errorf("%q is not a parameter name; only letters, digits and _.- are allowed", name)
 	case strings.ContainsAny(value, "\r\n\x00"):
 		return fmt.Errorf("the value of %s must be a single line", name)
 	case role == RoleREST:

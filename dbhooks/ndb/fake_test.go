@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -86,6 +87,8 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 		}
 		return process{ID: proc.ID{PID: 1 << 30}}, nil // beyond the kernel's limit
 	}
+	// No test may depend on a quick reply.
+	c.clients = map[string]*mgm.Client{c.server.Addr(): {Addrs: []string{c.server.Addr()}, Timeout: time.Minute}}
 	c.publish()
 	must(t, c.writeRecord(settingsFile, settings{}))
 	v, err := c.snapshot()

@@ -184,14 +184,16 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 	}
 }
 
-// movedManagementNode describes a management node that is not at the address at which the served
-// configuration has it, or returns "".
+// movedManagementNode describes a management node of the served configuration that the topology
+// has removed or has at another address, or returns "".
 func movedManagementNode(v snapshot, served mgm.Config) string {
 	for id, node := range served.Nodes {
-		if _, isManagement := node["portnumber"]; !isManagement {
+		if _, isManagement := node["portnumber"]; !isManagement || node["nodeactive"] == "0" {
 			continue
 		}
-		if p, placed := v.topology.ByID(id); placed && !hasNodeAt(served, id, p.Address) {
+		if p, placed := v.topology.ByID(id); !placed {
+			return fmt.Sprintf("management node %d was removed", id)
+		} else if !hasNodeAt(served, id, p.Address) {
 			return fmt.Sprintf("management node %d has moved to %s", id, p.Address)
 		}
 	}
@@ -282,8 +284,8 @@ func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]strin
 	return []string{"--initial", "--config-file=" + m.path(configFile)}, nil
 }
 
-// loadedCurrentManagementNodes reports whether the configuration that was last loaded has the
-// management nodes of the topology at their addresses, as far as it has them.
+// loadedCurrentManagementNodes reports whether the configuration that was last loaded has only
+// management nodes that the topology has at the same addresses.
 func (m *managementNode) loadedCurrentManagementNodes(v snapshot) bool {
 	text, _ := os.ReadFile(m.path(configFile))
 	loaded, err := configini.Parse(text)
@@ -293,7 +295,7 @@ func (m *managementNode) loadedCurrentManagementNodes(v snapshot) bool {
 	return !slices.ContainsFunc(loaded.OfKind(configini.Management), func(n configini.Node) bool {
 		p, placed := v.topology.ByID(n.ID)
 		host, port := splitAddress(p.Address)
-		return placed && (n.Host != host || loaded.Number(n, "PortNumber", configini.ManagementPort) != port)
+		return !placed || n.Host != host || loaded.Number(n, "PortNumber", configini.ManagementPort) != port
 	})
 }
 

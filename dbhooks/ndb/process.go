@@ -3,6 +3,7 @@ package ndb
 import (
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"ferryman/internal/proc"
 )
@@ -58,7 +59,7 @@ func (s *service) process() (process, error) {
 // service's files, or it is an adopted one that works in the data directory.
 func (s *service) isServer(pid int, args []string) bool {
 	if slices.ContainsFunc(args, func(arg string) bool {
-		return slices.Contains([]string{"--version", "--validate-config", "--print-config", "--initialize"}, arg)
+		return slices.Contains([]string{"--version", "--validate-config", "--print-config", "--initialize-insecure"}, arg)
 	}) {
 		return false
 	}
@@ -67,7 +68,7 @@ func (s *service) isServer(pid int, args []string) bool {
 		name := filepath.Base(arg)
 		return slices.Contains(programs[s.role], name) || name == filepath.Base(s.cfg.Program)
 	})
-	return named && (s.isOwn(args) || proc.InDir(pid, s.cfg.Dir) || s.hasPIDFile(pid))
+	return named && (s.isOwn(args) || proc.InDir(pid, s.cfg.Dir) || s.hasPIDFile(pid) || s.inUnit(pid))
 }
 
 // isOwn reports whether args are those of a command from this engine.
@@ -82,4 +83,14 @@ func (s *service) defaultsFlag() string { return "--defaults-file=" + s.path(opt
 func (s *service) hasPIDFile(pid int) bool {
 	files, _ := filepath.Glob(s.path("*.pid"))
 	return slices.ContainsFunc(files, func(file string) bool { return readNumber(file) == pid })
+}
+
+// inUnit reports whether a process belongs to the service's systemd unit. A data node that runs
+// with --nodaemon writes no PID file.
+func (s *service) inUnit(pid int) bool {
+	unit := s.cfg.Extra[keyUnit]
+	groups, _ := proc.Cgroups(pid)
+	return unit != "" && slices.ContainsFunc(groups, func(path string) bool {
+		return filepath.Base(path) == strings.TrimSuffix(unit, ".service")+".service"
+	})
 }

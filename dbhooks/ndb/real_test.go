@@ -2,6 +2,7 @@ package ndb
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -174,8 +175,17 @@ func TestRealRepairs(t *testing.T) {
 	c.launch(2)
 	t.Log(c.awaitStatus(2, func(in ferryman.Instance) bool { return in.Diverged }).Reason)
 	<-c.nodes[2].exited
-	_, err := c.management().StartBackup(t.Context(), 0) // waits until the rows are on disk
-	must(t, err)
+	aside := c.succeed(2, ferryman.OpClone, ferryman.Args{}).SetAside
+	c.start(2)
+	if in := c.status(2); len(in.SetAside) != 1 || in.SetAside[0].Path != aside || in.SetAside[0].Bytes == 0 {
+		t.Errorf("preserved: %+v", in.SetAside)
+	}
+	c.kill(2)
+	c.write(1)
+	c.await(func() error { // a backup completes only when the rows are on disk
+		_, err := c.management().StartBackup(t.Context(), 0)
+		return err
+	})
 	c.kill(1)
 	c.awaitStatus(49, func(in ferryman.Instance) bool { return in.Membership.Connected == nil })
 	if _, err := c.do(2, ferryman.OpClone, ferryman.Args{}); !isBlocked(err) {
@@ -194,7 +204,7 @@ func TestRealRepairs(t *testing.T) {
 	if _, err := c.nodes[2].Command(t.Context(), c.releases[0]); !isBlocked(err) {
 		t.Fatalf("starting an empty node of a group that is down: %v", err)
 	}
-	c.stop(sqlID)
+	c.kill(sqlID)
 	c.start(1, 2)
 	c.start(sqlID)
 	c.write(10)
@@ -234,6 +244,15 @@ func TestRealReplacements(t *testing.T) {
 	c.restart(2)
 	c.expectNeeds("", 2)
 	c.write(10)
+
+	c.step("a management node is removed")
+	c.kill(49)
+	c.change(func() {
+		c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == 49 })
+	})
+	c.expectNeeds(ferryman.NeedsRestart, 50)
+	c.restart(50)
+	c.expectNeeds("", 50, 2)
 }
 
 func TestRealNewGroup(t *testing.T) {
@@ -284,4 +303,70 @@ func TestRealNewGroup(t *testing.T) {
 		t.Errorf("after the collision: %+v", in)
 	}
 	c.write(10)
+}
+
+func TestRealAdoption(t *testing.T) {
+	c := newEmptyCluster(t)
+	c.place(ferryman.StageActive, 49, 1, 2)
+	file, address := filepath.Join(c.dir, "config.ini"), c.nodes[49].cfg.Address
+	text := "[ndbd default]\nNoOfReplicas=2\n"
+	for name, value := range ferryman.ParametersOf(c.parameters, RoleData) {
+		text += name + "=" + value + "\n"
+	}
+	text += fmt.Sprintf("[tcp default]\nSendBufferMemory=1M\n[api]\nNodeId=60\n[api]\nNodeId=61\n"+
+		"[ndb_mgmd]\nNodeId=49\nHostName=%s\nPortNumber=%d\nDataDir=%s\n",
+		hostOf(address), portOf(address), c.nodes[49].cfg.Dir)
+	for _, id := range []int{1, 2} { // with dynamic ports
+		cfg := c.nodes[id].cfg
+		text += fmt.Sprintf("[ndbd]\nNodeId=%d\nHostName=%s\nDataDir=%s\n", id, hostOf(cfg.Address), cfg.Dir)
+		cfg.Extra[keyConnect] = address
+	}
+	must(t, os.WriteFile(file, []byte(text), 0o600))
+	c.nodes[49].cfg.Extra[keyConfigFile] = file
+	t.Setenv("PATH", c.releases[0]+"/bin:"+os.Getenv("PATH"))
+	for id, n := range c.nodes {
+		must(t, os.Remove(filepath.Join(n.cfg.Dir, dbhooks.ClusterInfoFile)))
+		args := []string{"ndbd", "--no-defaults", "-c", address}
+		if id == 49 {
+			args = []string{"ndb_mgmd", "--no-defaults", "-f", file, "--configdir=" + c.dir}
+		}
+		c.run(id, dbhooks.Command{Dir: n.cfg.Dir, Exec: append(args, "--nodaemon",
+			fmt.Sprint("--ndb-nodeid=", id), "--bind-address="+hostOf(n.cfg.Address))})
+	}
+
+	c.step("the running nodes report their IDs and groups")
+	pids := map[int]int{}
+	for id := range c.nodes {
+		in := c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy })
+		if pids[id] = in.PID; in.Membership.ID != id || len(in.Adoption.Wrong) > 0 || (in.Group == "0") != (id != 49) {
+			t.Fatalf("node %d: %+v, %+v", id, in, in.Adoption)
+		}
+	}
+
+	c.step("adoption neither restarts a node nor changes the configuration")
+	c.change(func() { c.topology.Created, c.topology.Adopted = true, true })
+	for _, id := range []int{49, 1, 2} {
+		if c.succeed(id, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded || c.status(id).PID != pids[id] {
+			t.Errorf("node %d needs a restart", id)
+		}
+		c.expectNeeds("", id)
+	}
+	if generation, err := c.management().Generation(t.Context(), 0); generation != 1 {
+		t.Errorf("the configuration has generation %d, %v", generation, err)
+	}
+
+	c.step("the first change restarts the nodes under Ferryman, with their data")
+	c.parameters["data/DataMemory"] = "48M"
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.restart(49)
+	c.expectNeeds("", 49)
+	c.awaitHealthy(1)
+	if !c.succeed(1, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded {
+		t.Error("data node 1 needs no restart for a new DataMemory")
+	}
+	c.restart(1)
+	c.succeed(1, ferryman.OpVerify, ferryman.Args{})
+	if log, _ := os.ReadFile(filepath.Join(c.nodes[1].cfg.Dir, "output")); strings.Contains(string(log), "initial node restart") {
+		t.Error("data node 1 did not find its files")
+	}
 }

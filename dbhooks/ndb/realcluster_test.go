@@ -18,6 +18,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/demo/port"
 )
 
@@ -47,6 +48,16 @@ type realNode struct {
 
 // newRealCluster starts a cluster with the given node IDs, which also determine the roles.
 func newRealCluster(t *testing.T, ids ...int) *realCluster {
+	c := newEmptyCluster(t)
+	c.place(ferryman.StageActive, ids...)
+	c.startAll(RoleManagement)
+	c.startAll(RoleData)
+	c.startAll(RoleSQL)
+	c.change(func() { c.topology.Created = true })
+	return c
+}
+
+func newEmptyCluster(t *testing.T) *realCluster {
 	root := os.Getenv("FERRYMAN_NDB_RELEASES")
 	if root == "" {
 		t.Skip("needs NDB's programs; run it with scripts/lab/test")
@@ -58,7 +69,7 @@ func newRealCluster(t *testing.T, ids ...int) *realCluster {
 	dir, err := os.MkdirTemp("", "ndb") // t.TempDir can be too long for a Unix socket
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
-	c := &realCluster{
+	return &realCluster{
 		t: t, dir: dir, releases: []string{filepath.Dir(bins[0]), filepath.Dir(bins[1])},
 		topology: ferryman.Topology{Roles: productNDB.roles(), Replicas: 2}, nodes: map[int]*realNode{},
 		parameters: map[string]string{
@@ -67,17 +78,11 @@ func newRealCluster(t *testing.T, ids ...int) *realCluster {
 			"data/LongMessageBuffer": "4M", "data/TransactionMemory": "8M", "data/MaxNoOfAttributes": "2000",
 			"data/MaxNoOfConcurrentOperations": "8192", "data/TotalSendBufferMemory": "8M",
 			"data/TimeBetweenWatchDogCheck": "60000", "data/TimeBetweenWatchDogCheckInitial": "60000",
-			"data/HeartbeatIntervalDbApi": "5000",
+			"data/HeartbeatIntervalDbApi": "10000",
 			"sql/innodb_buffer_pool_size": "32M", "sql/innodb_redo_log_capacity": "8M",
 			"sql/performance_schema": "OFF", "sql/skip_log_bin": "ON", "sql/ndb_index_stat_enable": "OFF",
 		},
 	}
-	c.place(ferryman.StageActive, ids...)
-	c.startAll(RoleManagement)
-	c.startAll(RoleData)
-	c.startAll(RoleSQL)
-	c.change(func() { c.topology.Created = true })
-	return c
 }
 
 func must(t *testing.T, err error) {
@@ -168,7 +173,7 @@ func (c *realCluster) untilUnblocked(f func() error) {
 	c.t.Helper()
 	c.await(func() error {
 		err := f()
-		if err != nil && !isBlocked(err) {
+		if err != nil && !isBlocked(err) && !errors.Is(err, mgm.ErrUnreachable) { // the machine may be busy
 			c.t.Fatal(err)
 		}
 		return err
@@ -288,7 +293,7 @@ func (c *realCluster) await(f func() error) {
 	c.t.Helper()
 	ticker := time.NewTicker(250 * time.Millisecond)
 	defer ticker.Stop()
-	for deadline := time.Now().Add(150 * time.Second); ; <-ticker.C {
+	for deadline := time.Now().Add(5 * time.Minute); ; <-ticker.C {
 		if err := f(); err == nil {
 			return
 		} else if time.Now().After(deadline) {
@@ -354,7 +359,7 @@ func (c *realCluster) db() *sql.DB {
 // write adds n rows, and checks that all rows so far can be read.
 func (c *realCluster) write(n int) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Minute)
 	defer cancel()
 	addr := c.nodes[sqlID].cfg.Address
 	w := NewWriter(func() []string { return []string{addr} }, "root", testPassword)

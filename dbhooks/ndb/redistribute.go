@@ -14,18 +14,18 @@ import (
 )
 
 // unevenTables lists the tables that have no partition in some node group. A table with an explicit
-// number of partitions stays as its owner defined it.
+// number of partitions stays as its owner defined it. ndbinfo mislabels its names as latin1.
 const unevenTables = `
-SELECT t.database_name, t.table_name
+SELECT i.table_schema, i.table_name
 FROM ndbinfo.dictionary_tables t
 JOIN information_schema.tables i ON i.engine = 'ndbcluster'
 	AND BINARY i.table_schema = BINARY t.database_name AND BINARY i.table_name = BINARY t.table_name
 JOIN ndbinfo.table_fragments f ON f.table_id = t.table_id
 JOIN ndbinfo.membership m ON m.node_id = f.current_primary
 WHERE t.database_name <> 'mysql' AND t.partition_balance <> 'SPECIFIC'
-GROUP BY t.database_name, t.table_name
+GROUP BY i.table_schema, i.table_name
 HAVING COUNT(DISTINCT m.group_id) < ?
-ORDER BY t.database_name, t.table_name`
+ORDER BY i.table_schema, i.table_name`
 
 // redistribute runs REORGANIZE PARTITION on each table that a node group has no part of. It keeps
 // no state, so another SQL node can continue after an interruption.

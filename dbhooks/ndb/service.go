@@ -93,6 +93,9 @@ func (s *service) takeSnapshot(searchEvery time.Duration) (v snapshot, err error
 		defer s.mu.Unlock()
 		s.foundNone = time.Now()
 	}
+	if v.launch.Version == "" && len(v.process.args) > 0 && filepath.IsAbs(v.process.args[0]) {
+		v.launch.Home = filepath.Dir(filepath.Dir(v.process.args[0])) // an adopted server's installation
+	}
 	return v, err
 }
 

@@ -114,10 +114,11 @@ func (s *sqlNode) initialize(ctx context.Context, home string) error {
 		return err
 	}
 	defer os.Remove(s.path(script))
+	// The script sets the password. Plain --initialize would print a temporary one.
 	_, err = run(ctx, program, append(baseArgs(s.path(optionFile)),
-		"--initialize", "--datadir="+dir, "--init-file="+s.path(script), "--skip-ndbcluster")...)
+		"--initialize-insecure", "--datadir="+dir, "--init-file="+s.path(script), "--skip-ndbcluster")...)
 	if err != nil {
-		// The output can quote the script, and has the temporary password that the script replaces.
+		// The output can quote the script.
 		return errors.New("cannot initialize mysqld's data directory: " + redact(err.Error(), password))
 	}
 	return atomicfile.Rename(dir, s.dataDir())

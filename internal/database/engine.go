@@ -35,7 +35,11 @@ func NewEngine(
 }
 
 func newEngine(ctx context.Context, db config.Database) (dbhooks.Engine, error) {
-	return NewEngine(ctx, db.Engine, engine.ServiceOf(db).Config, db.PasswordFile, db.Exec)
+	cfg := engine.ServiceOf(db).Config
+	if len(builtin.Get(db.Engine).Roles) > 0 { // it identifies a process that is being adopted
+		cfg.Extra["unit"] = db.Unit
+	}
+	return NewEngine(ctx, db.Engine, cfg, db.PasswordFile, db.Exec)
 }
 
 // CloseEngine releases an engine's connections, if it has any. The database keeps running.
