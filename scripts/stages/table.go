@@ -18,6 +18,8 @@ var (
 	e2eIsolated = suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network"}}
 	e2eAsNobody = suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"as-nobody"}}
 
+	browser = suite{packages: "./test/dashboard", tag: "e2e", setup: "chromium"}
+
 	// The hosts' disks are in memory, and PostgreSQL's data does not fit in the default limit.
 	postgresHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 3"}, memory: "2G"}
@@ -58,6 +60,8 @@ const (
 	launchCode   = "internal/launcher/ agent/plan/rollout "
 	adoptionCode = "internal/database/adoption agent/setup/ "
 
+	dashboardCode = "internal/dashboard/ internal/render/ internal/fleet/ apiserver/ test/dashboard/ "
+
 	// The end-to-end tests that need nothing but Go.
 	rolloutTests = "AgentsComeAndGo HostsComeAndGo ALeaderThatDiesAtAnyStepIsSucceeded " +
 		"AMinimalAPIServerIsEnough QuorumIsLostForGood DataOfTheRelease " +
@@ -71,6 +75,7 @@ const (
 // are preferred.
 var table = []stage{
 	{name: "lint", tier: core, seconds: 200, command: "scripts/lint"},
+	{name: "dashboard types", tier: core, seconds: 5, command: "scripts/dashboard check", needs: "npm"},
 	{name: "apidiff", tier: core, seconds: 20, command: "scripts/apidiff"},
 	{name: "unit", tier: core, seconds: 180, suite: everything, maySkip: true},
 	// Each simulation runs in one goroutine, so it has no races to find.
@@ -144,6 +149,13 @@ var table = []stage{
 		covers: "internal/backupstore/ internal/s3test/"},
 	{name: "NDB protocol", seconds: 35, suite: suite{packages: "./dbhooks/ndb/internal/mgm"},
 		needs: "ndb", covers: "dbhooks/ndb/internal/ scripts/ndb-releases"},
+	{name: "dashboard", seconds: 120, suite: browser, skip: "RealCluster AgentsOfTheRelease GrafanaQueries",
+		covers: dashboardCode},
+	{name: "dashboard of real clusters", seconds: 120, suite: browser, tests: "RealCluster AgentsOfTheRelease",
+		needs: "release=cb26b98", covers: dashboardCode + "internal/sandbox/ agent/reconcile/report"},
+	{name: "Grafana queries", seconds: 20, suite: suite{packages: "./test/dashboard", tag: "e2e"},
+		tests: "GrafanaQueries", needs: "apt=prometheus",
+		covers: "configs/ferryman-grafana agent/telemetry/ apiserver/metrics test/dashboard/"},
 	{name: "alert rules", seconds: 10, suite: suite{packages: "./agent/telemetry"},
 		tests: "Promtool", needs: "apt=prometheus", covers: "agent/telemetry/ configs/"},
 	{name: "packages", seconds: 60, suite: suite{packages: "./packaging"},

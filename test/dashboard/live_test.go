@@ -1,0 +1,134 @@
+//go:build e2e
+
+package dashboard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/demo/port"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// cluster is a real three-node cluster of demodb, whose api-server is of this build.
+type cluster struct {
+	*sandbox.Cluster
+	t   testing.TB
+	doc ferryman.Document
+}
+
+// startCluster runs program as the agents, and opens the dashboard at the address that the demo
+// prints.
+func startCluster(t testing.TB, b *browser, program string) *cluster {
+	t.Helper()
+	hosts, err := sandbox.New(t.Context(), sandbox.DemoEngine{}, program)
+	must(t, err)
+	t.Cleanup(func() { must(t, hosts.Destroy()) })
+	c := &cluster{Cluster: hosts, t: t}
+	c.Address = port.Free()
+	c.doc, err = c.FirstDocument()
+	must(t, err)
+	c.doc.Database.Failover.LeaseTTL = ferryman.DefaultLeaseTTL // the demo's is too short for a busy machine
+	must(t, c.Publish(&c.doc))
+	background(t, func(ctx context.Context) error {
+		return sandbox.ServeAPI(ctx, c.Dir, c.Address, slog.New(slog.DiscardHandler))
+	})
+	c.settle(c.doc.Database.Version)
+	b.open(c.DashboardURL())
+	b.await(`.cluster[data-health="ok"] #healthy`, "3 of 3")
+	return c
+}
+
+// settle waits until the cluster runs version, with automatic failover.
+func (c *cluster) settle(version string) (r ferryman.Report) {
+	c.t.Helper()
+	armed := harness.FailoverArmed(harness.Idle(c.doc, version), c.doc.Database.Failover.LeaseTTL, 1)
+	eventually(c.t, "the cluster settles", func() (err error) {
+		if r, err = c.Report(c.t.Context()); err != nil {
+			return err
+		}
+		return armed(r)
+	})
+	return r
+}
+
+// failOver kills the primary's host, and checks what the page shows of the failover.
+func (c *cluster) failOver(b *browser) {
+	c.t.Helper()
+	old := harness.PrimaryHost(c.settle(c.doc.Database.Version))
+	b.await(fmt.Sprintf(`.box.primary[data-node=%q]`, old), "healthy")
+	// The outage may be over before a poll sees it, so the page keeps a record.
+	eval[any](b, `void new MutationObserver(() => { window.alarmed ||= !!$('.cluster[data-health="critical"]') })
+		.observe(document.body, { subtree: true, attributes: true })`)
+	must(c.t, c.Processes().Kill(c.t.Context(), old))
+	var next string
+	eventually(c.t, "another node accepts writes", func() error {
+		r, err := c.Report(c.t.Context())
+		if next = r.AssessWrites().On; err == nil && (next == "" || next == old) {
+			err = errors.New("none does")
+		}
+		return err
+	})
+	b.await("#timeline", fmt.Sprintf("Failover from %s to %s Completed", old, next),
+		"Writes un", "Failure detected", "New primary chosen", "Promoted")
+	b.await(fmt.Sprintf(`.box.primary.good[data-node=%q]`, next))
+	b.await("#writes", "Available on "+next)
+	b.awaitTrue(`/outage|unknown/.test($("#downtime figcaption").innerText)`)
+	if !eval[bool](b, "!!window.alarmed") {
+		c.t.Error("the page never showed the cluster as critical")
+	}
+}
+
+func TestRealCluster(t *testing.T) {
+	b := newBrowser(t)
+	c := startCluster(t, b, harness.BuildAgent(t, agentVersion))
+	first, next, broken := c.Engine.Versions()
+
+	t.Log("a rollout waits after its canary, and names the command that continues it")
+	c.doc.Database.Version, c.doc.Rollout.Bake = next, ferryman.Duration(time.Hour)
+	must(t, c.Publish(&c.doc))
+	b.await(".activity code", "ferryman rollout continue")
+	b.await(`.part[data-part="database"]`, first+" → "+next, "In progress", "updated in", "pending")
+	b.screenshot("live-rollout", 0)
+	must(t, c.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestContinue, By: "a test"}))
+	c.settle(next)
+	b.awaitTrue(`$$('.track [data-state="updated"]').length === 3`)
+	b.await("#timeline", "Switchover", "Completed")
+
+	t.Log("a broken release is rolled back")
+	c.doc.Database.Version = broken
+	must(t, c.Publish(&c.doc))
+	b.await(`.part[data-part="database"]`, next+" → "+broken, "Rolled back", "start on")
+	b.await(`.track [data-state="rolled back"]`)
+	b.await(`.cluster[data-health="warning"] #problems code`, "ferryman rollout lift demodb/"+broken)
+	b.screenshot("live-rolled-back", 0)
+
+	t.Log("the primary's host fails")
+	c.doc.Database.Version = next
+	must(t, c.Publish(&c.doc))
+	c.failOver(b)
+	b.screenshot("live-failover", 0)
+}
+
+// TestAgentsOfTheRelease shows the reports of the last release, which have no event codes and do
+// not say whether writes are available.
+func TestAgentsOfTheRelease(t *testing.T) {
+	program := os.Getenv("FERRYMAN_RELEASED")
+	if program == "" {
+		t.Skip("needs FERRYMAN_RELEASED, which scripts/lab/test sets")
+	}
+	b := newBrowser(t)
+	c := startCluster(t, b, program)
+	if r := c.settle(c.doc.Database.Version); r.Writes.Status != "" || r.State.Events[0].Code != "" {
+		t.Fatalf("%s is newer than the release that this test is about", program)
+	}
+	c.failOver(b)
+	b.screenshot("live-release", 0)
+}
