@@ -37,6 +37,8 @@ func (c *checker) backups(d ferryman.Document) {
 		return
 	}
 	c.refuse(d.Database.Engine == "", "backups", "requires database.engine")
+	engine := builtin.Resolve(d.Database.Engine)
+	c.refuse(engine.NoBackups, "backups", "are not supported for %s; use the database's own backup tools", engine.Title)
 	c.repository("backups.repository", b.Repository)
 	c.period("backups.every", b.Every)
 	c.period("backups.fullEvery", b.FullEvery)
@@ -53,7 +55,6 @@ func (c *checker) backups(d ferryman.Document) {
 	if from == nil {
 		return
 	}
-	engine := builtin.Resolve(d.Database.Engine)
 	c.refuse(engine.Name != "" && !engine.SinglePrimary && !engine.External, "backups.bootstrap",
 		"is not supported for %s; create an empty cluster and run `ferryman restore`", engine.Title)
 	if from.Repository != nil {

@@ -58,6 +58,7 @@ func (p product) descriptor() engine.Descriptor {
 		},
 		Roles:          p.roles(),
 		CheckParameter: checkParameter,
+		NoBackups:      true,
 		Keys: []string{
 			keyConfigFile, "password_file", keyConnect, keyTLSCA, keyTLSCert, keyTLSKey, keyTLSServerName,
 		},

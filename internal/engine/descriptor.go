@@ -39,6 +39,8 @@ type Descriptor struct {
 	// ArchivesLog is set if the engine needs ferryman.ParameterArchive while backups are
 	// configured. The replicated state machine reads it, as it does ApplyDelay.
 	ArchivesLog bool
+	// NoBackups is set if the engine cannot take backups, so that the backups block is refused.
+	NoBackups bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
 
