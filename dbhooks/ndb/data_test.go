@@ -38,7 +38,7 @@ func TestStopChecksTheCluster(t *testing.T) {
 		"no arbitrator":           {replace("membership", "49\t1", "0\t0"), "arbitrator"},
 		"arbitrator disconnected": {replace("membership", "49\t1", "49\t0"), "arbitrator"},
 		"unreadable ndbinfo":      {func(c *fakeCluster) { delete(c.tables, "membership") }, "cannot read"},
-		"schema change":           {replace("resources", "8\t0", "8\t1"), "schema change"},
+		"schema change":           {replace("operations", "2\t5", "2\t3"), "schema change"},
 		"client without the peer": {replace("transporters", "2\t57\t0", "2\t57\t1"), "API node 57"},
 		"backup": {
 			func(c *fakeCluster) { c.server.Update(func(s *fake.State) { s.Backup = 7 }) }, "backup 7",

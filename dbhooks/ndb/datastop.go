@@ -140,7 +140,7 @@ func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Cli
 	if err != nil {
 		return blocked("the state of the data nodes is unknown: " + err.Error())
 	}
-	tables, err := d.readTables(ctx, v, "resources", "transporters", "membership")
+	tables, err := d.readTables(ctx, v, "operations", "transporters", "membership")
 	if err != nil {
 		return blocked(err.Error())
 	}

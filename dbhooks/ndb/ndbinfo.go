@@ -3,7 +3,6 @@ package ndb
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -29,6 +28,7 @@ func (r row) number(column string) int {
 }
 
 // selectAll returns the rows of each table. It reads all in one run, because connecting is slow.
+// The last table must not be empty.
 func (s *service) selectAll(ctx context.Context, v snapshot, names ...string) ([][]row, error) {
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
@@ -42,7 +42,7 @@ func (s *service) selectAll(ctx context.Context, v snapshot, names ...string) ([
 			"--connect-retries=1", "--connect-retry-delay=1"}, names...)...)
 	}
 	tables := parseTables(out)
-	if err == nil && (len(tables) != len(names) || slices.ContainsFunc(tables, func(t []row) bool { return t == nil })) {
+	if err == nil && (len(tables) != len(names) || len(tables[len(tables)-1]) == 0) {
 		err = fmt.Errorf("ndbinfo_select_all left out a table: %.200q", out)
 	}
 	if err != nil {
@@ -81,11 +81,12 @@ func missingArbitrator(membership []row) string {
 	return ""
 }
 
-// schemaChange examines ndbinfo.resources. A data node cannot start during a schema change.
-func schemaChange(resources []row) string {
-	const schemaTransactionMemory = 8
-	for _, r := range resources {
-		if r.number("resource_id") == schemaTransactionMemory && r.number("used") > 0 {
+// schemaChange examines ndbinfo.operations for the global schema lock, a row of SYSTAB_0 that an
+// SQL node locks during DDL. A data node cannot start during a schema change.
+func schemaChange(operations []row) string {
+	const systab0, readExclusive = 2, 3
+	for _, r := range operations {
+		if r.number("tableid") == systab0 && r.number("op") == readExclusive {
 			return "a schema change is running, and a data node cannot start until it has finished"
 		}
 	}

@@ -133,8 +133,9 @@ func TestRealRestarts(t *testing.T) {
 	v, err := data.snapshot()
 	must(t, err)
 	c.await(func() error {
-		if err := data.checkCluster(ctx, v, c.management(), 2); err == nil || !strings.Contains(err.Error(), "schema") {
-			return blocked("no schema change was detected")
+		err := data.checkCluster(ctx, v, c.management(), 2)
+		if err == nil || !strings.Contains(err.Error(), "a schema change is running") {
+			return fmt.Errorf("no schema change was detected: %v", err)
 		}
 		return nil
 	})
