@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -67,15 +68,16 @@ func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 }
 
 // restoreParameters begins a rollback at the first tier, whatever else is being updated. That tier
-// distributes the configuration, without which the service that failed cannot start again.
+// distributes the configuration, without which the service that failed cannot start again. So does
+// a rollout whose parameters may repair a member of a group, because nothing can be stopped before.
 func restoreParameters(c *facts.Cluster, p *proposal) {
 	r := c.Rollout(ferryman.PartDatabase)
-	if !c.State.Rollout.Open() || r.Status != ferryman.PartReverting {
+	if !c.State.Rollout.Open() || r.Status != ferryman.PartReverting && !mayRepairGroup(c, r) {
 		return
 	}
 	for _, s := range c.Placed {
 		restored := s.Status.Selected
-		restored.Parameters = r.From.Target.Parameters
+		restored.Parameters = r.Goal().Target.Parameters
 		if s.Tier == 0 && s.Observed && s.Status.Instance.Running && !isBeingUpdated(c, s) &&
 			s.Status.Traits.Can(ferryman.OpConfigure) && !restored.Equal(s.Status.Selected) {
 			p.attempt(c, ferryman.Step{
@@ -84,6 +86,22 @@ func restoreParameters(c *facts.Cluster, p *proposal) {
 			return
 		}
 	}
+}
+
+// mayRepairGroup reports whether a member of a group keeps failing, and an open rollout that has
+// passed its preflights has other parameters for it than the first tier distributes.
+func mayRepairGroup(c *facts.Cluster, r facts.Rollout) bool {
+	failing, found := c.FirstPlaced(func(s facts.Placed) bool {
+		down := c.View.Nodes[s.Node].DownSince
+		return s.Traits.Grouped && s.Runs() && s.IsStopped() && !down.IsZero() && c.Now.Sub(down) >= facts.StallAfter
+	})
+	if !found || r.Status != ferryman.PartOpen || c.State.Stale() || len(pendingPreparations(c, r)) > 0 {
+		return false
+	}
+	wanted := ferryman.ParametersOf(r.To.Target.Parameters, failing.Role)
+	return c.AnyPlaced(func(s facts.Placed) bool {
+		return s.Tier == 0 && s.Observed && !maps.Equal(ferryman.ParametersOf(s.Status.Selected.Parameters, failing.Role), wanted)
+	})
 }
 
 func isBeingUpdated(c *facts.Cluster, s facts.Placed) bool {

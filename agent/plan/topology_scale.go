@@ -100,12 +100,12 @@ func shrinkGroups(c *facts.Cluster, ch *topologyChange) {
 	ch.commit(d, "removing %s", describePlacements(leaving))
 }
 
-// leastNeeded chooses the service to remove: one that is down, an arbitrator beside data, one whose
-// host then becomes free, or the newest.
+// leastNeeded chooses the service to remove: one that is down or leaving, an arbitrator beside
+// data, one whose host then becomes free, or the newest.
 func leastNeeded(c *facts.Cluster, among []ferryman.Placement) facts.Placed {
 	weight := func(p facts.Placed) (w int) {
 		beside := func(o facts.Placed) bool { return o.Node == p.Node && o.ID != p.ID }
-		if p.Healthy() {
+		if p.Healthy() && c.State.Members[p.Node].Want != ferryman.WantLeaving {
 			w += 4
 		}
 		if !p.Traits.Arbitrates || !c.AnyPlaced(func(o facts.Placed) bool { return beside(o) && o.Traits.Grouped }) {

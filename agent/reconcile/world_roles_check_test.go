@@ -31,7 +31,7 @@ func (w *world) rolesTrouble() {
 			data.damaged = true
 		}
 	case 3:
-		if m, member := w.state.Members[n.id]; member && w.leader != nil && n.up() && w.raftSurvives(n) {
+		if m, member := w.state.Members[n.id]; member && w.leader != nil && n.up() && w.raftSurvives(n) && w.canSpare(n) {
 			w.struck["hosts asked to leave"]++
 			w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: m.Name, By: "an operator"})
 		}
