@@ -90,6 +90,15 @@ func TestHealth(t *testing.T) {
 	}
 }
 
+func TestStandbyHasNoOutage(t *testing.T) {
+	t.Parallel()
+	r := steady()
+	r.Writes = ferryman.Writes{Status: ferryman.WritesUnavailable, Code: ferryman.CodeStandby}
+	if problems, outages := Summarize(r).Problems, RecordReport(nil, r); len(problems)+len(outages) > 0 {
+		t.Errorf("got the problems %v and the outages %v", problems, outages)
+	}
+}
+
 func TestSummaryIsSmallWhateverTheReport(t *testing.T) {
 	t.Parallel()
 	r, long := steady(), strings.Repeat("ü", 5000)

@@ -44,9 +44,9 @@ func RecordReport(outages []Outage, r ferryman.Report) []Outage {
 			last.To = latest(last.From, r.Time)
 		}
 	}
-	// A cluster that has never had a database has no downtime.
+	// A cluster that has never had a database has no downtime, and neither has a standby.
 	if _, deployed := r.State.Complete[ferryman.PartDatabase]; deployed && !ongoing &&
-		w.Status != ferryman.WritesAvailable {
+		w.Status != ferryman.WritesAvailable && w.Code != ferryman.CodeStandby {
 		outages = beginOutage(outages, w, r.Time)
 	}
 	for _, measured := range switchovers(r.State) {

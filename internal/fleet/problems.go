@@ -65,7 +65,7 @@ func problems(r ferryman.Report, s Summary) []Problem {
 func (f *findings) writes(w ferryman.Writes) {
 	health := HealthCritical
 	switch {
-	case w.Status == ferryman.WritesAvailable:
+	case w.Status == ferryman.WritesAvailable, w.Code == ferryman.CodeStandby:
 		return
 	case w.Code == "switchover":
 		health = HealthBusy
