@@ -21,6 +21,7 @@ var mayNameEngines = []string{
 	"internal/engine/builtin/",     // the registration
 	"agent/config/engine_names.go", // released constants
 	"agent/patroni/",               // imports a Patroni configuration
+	"cmd/agent/import_ndb.go",      // imports an NDB configuration
 	"agent/sentinel/",              // speaks the Redis Sentinel protocol
 	"agent/hooks/hook.go",          // runs hooks like the programs of custom engines
 	"cmd/agent/engine.go",          // tests custom engines
