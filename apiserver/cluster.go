@@ -134,7 +134,7 @@ func (c *cluster) record(raw []byte, now time.Time) bool {
 }
 
 // archive stores the events that the cluster no longer reports. A cluster keeps only its newest
-// events, and starts again if it is created anew.
+// events, and starts again if it is re-created.
 func (c *cluster) archive(old, current []ferryman.Event) {
 	for _, e := range old {
 		// An event with a count has been replaced if the series continues.

@@ -222,7 +222,7 @@ func (c *Cluster) findSpares() {
 	}
 }
 
-// IsVacant reports whether p's service is gone for good: its host is dead or has left, or is
+// IsVacant reports whether p's service is lost forever: its host is dead or has left, or is
 // leaving and has stopped it.
 func (c *Cluster) IsVacant(p Placed) bool {
 	n, member := c.Node(p.Node)
