@@ -46,6 +46,9 @@ func (j job) environment(ctx context.Context) ([]string, error) {
 		}
 		env = append(env, strings.Fields(string(vars))...)
 	}
+	if !j.maySkip {
+		env = append(env, "SLOW_TESTS=1")
+	}
 	if j.memory != "" {
 		env = append(env, "FERRYMAN_LAB_MEMORY="+j.memory)
 	}
