@@ -25,7 +25,7 @@ cat >/etc/pgbackrest.conf <<END
 [global]
 repo1-path=/shared/pgbackrest
 repo1-bundle=y
-compress-type=lz4
+compress-type=zst
 start-fast=y
 expire-auto=n
 log-level-file=off

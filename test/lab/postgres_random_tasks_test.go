@@ -44,7 +44,7 @@ func (c postgresCluster) tasks() []random.Action {
 		{Name: "renew-certificate", Do: c.shellOnAll(
 			"make-ssl-cert generate-default-snakeoil --force-overwrite; systemctl reload " + instance)},
 		{Name: "dump", Do: c.shellOnPrimary(asPostgres + "pg_dumpall >/dev/null")},
-		{Name: "backup", Do: c.shellOnPrimary(asPostgres + pgBackRest + "backup"),
+		{Name: "backup", Do: c.shellOnPrimary("ferryman backups create"),
 			Conflicts: []string{"failing-archive"}},
 		{Name: "start-base-backup", Do: c.startBaseBackup},
 		{Name: "pause-replay", Do: c.pauseReplay},

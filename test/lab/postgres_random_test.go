@@ -28,6 +28,7 @@ func TestPostgreSQLRandom(t *testing.T) {
 		Actions:  c.actions(),
 		Defaults: random.Options{Seed: 1, Duration: 3 * time.Minute},
 		Command:  `scripts/lab/test "PostgreSQL random on hosts"`,
+		Restore:  c.restore,
 		Diagnose: c.diagnoseOnFailure,
 	}.Run(t)
 }
@@ -40,14 +41,26 @@ type postgresCluster struct {
 func newPostgresCluster(t *testing.T) postgresCluster {
 	t.Helper()
 	s := postgresSite{newSite(t)}
-	s.bootstrapProduction(t, "")
+	s.bootstrapProduction(t, "mkdir -p /etc/ferryman/agent.d; install -d -o postgres /shared/pgbackrest\n"+
+		"echo 'backups: {directories: [/shared/pgbackrest]}' >/etc/ferryman/agent.d/backups.yaml\n")
 	s.executes(t, harness.PrimaryHost(s.now(t)),
 		"create role app login password 'app'", "create database app owner app",
 		`\connect app`, "set role app", "create table writes (id bigint primary key)",
 		`create function try_write(bigint) returns bool language plpgsql as $$ begin
 			insert into writes values ($1); return true;
 		exception when read_only_sql_transaction then return false; end $$`)
+	// Ferryman takes over the hosts' stanza, and leaves their archive_command alone.
+	s.editDesired(t, func(d *ferryman.Document) {
+		d.Backups = &ferryman.BackupPolicy{VerifyEvery: ferryman.Never,
+			Repository: ferryman.Repository{Path: "/shared/pgbackrest", Name: "main", Unencrypted: true}}
+	})
+	s.backups(t, "the repository is taken over", func(b *ferryman.BackupState) bool { return b.Create.Step != 0 })
 	return postgresCluster{s}
+}
+
+func (c postgresCluster) restore(t *testing.T, target time.Time) {
+	c.says(t, harness.PrimaryHost(c.whole(t)), "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
+	c.awaitRestore(t)
 }
 
 func (c postgresCluster) actions() []random.Action {

@@ -7,6 +7,8 @@
 //   - no write failed unless the step was a fault, and
 //   - the reported status agreed with what the clients saw.
 //
+// At the end it can restore the cluster to a random moment of the run, and compare the rows.
+//
 // An engine's test implements [Cluster], lists its [Action] values and calls [Test.Run].
 // The environment selects what runs:
 //
@@ -20,6 +22,7 @@ package random
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,6 +68,8 @@ type Test struct {
 	Defaults Options
 	// Command is the shell command that runs the test.
 	Command string
+	// Restore, if set, restores the whole cluster to a time and waits for that.
+	Restore func(t *testing.T, target time.Time)
 	// Diagnose logs what the cluster has done since a failed step began.
 	Diagnose func(t *testing.T, since time.Time)
 }
@@ -87,6 +92,7 @@ func (test Test) Run(t *testing.T) {
 	defer monitor.Stop()
 
 	var done []string
+	var applied []Action // the settings in effect
 	appliedTo := map[string]string{}
 	for step := range steps {
 		done = append(done, step.String())
@@ -95,6 +101,12 @@ func (test Test) Run(t *testing.T) {
 			do, target.Replica = step.Revert, appliedTo[step.Name]
 		}
 		appliedTo[step.Name] = target.Replica
+		if step.Kind == Setting {
+			applied = slices.DeleteFunc(applied, func(a Action) bool { return a.Name == step.Name })
+			if !step.revert {
+				applied = append(applied, step.Action)
+			}
+		}
 		passed := t.Run(step.String(), func(t *testing.T) {
 			defer func(began time.Time) {
 				if t.Failed() {
@@ -113,4 +125,29 @@ func (test Test) Run(t *testing.T) {
 		}
 	}
 	t.Logf("%d steps, %d committed rows", len(done), len(monitor.committed))
+	if test.Restore == nil {
+		return
+	}
+	t.Run("restore", func(t *testing.T) {
+		defer func(began time.Time) {
+			if t.Failed() {
+				test.Diagnose(t, began)
+			}
+		}(time.Now())
+		for _, setting := range applied { // some block the archive or delay a replica
+			target := monitor.target(0)
+			target.Replica = appliedTo[setting.Name]
+			setting.Revert(t, target)
+			if err := monitor.Check(t.Context(), Fault); err != nil {
+				t.Fatalf("reverting %s: %v", setting.Name, err)
+			}
+		}
+		monitor.Stop()
+		target := monitor.restoreTarget(options.Seed)
+		t.Logf("restoring to %s", target.Format(clock))
+		test.Restore(t, target)
+		if err := monitor.checkRestored(t.Context(), target); err != nil {
+			t.Error(err)
+		}
+	})
 }
