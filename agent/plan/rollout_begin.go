@@ -185,6 +185,9 @@ func (q updateQueue) check(n upgrade.Node, peers []upgrade.Node) (verdict, *ferr
 		return skipUnit, wait("unreachable", n.ID(), "%s cannot be updated now: %s", n.Name(), n.Down)
 	case n.Primary && len(q.open) > 0:
 		return stopQueue, nil
+	case database && isReconnecting(c, r, n):
+		return skipUnit, wait("primary-first", n.ID(), "%s will be updated once it has reconnected to "+
+			"the restarted primary", n.Name())
 	}
 	if gate := upgrade.Budget(c.Policy.MaxUnavailable, r.Part, r.Nodes(), q.open, n.ID()); !gate.Open() {
 		return stopQueue, waiting(gate)

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"maps"
+	"time"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
@@ -13,6 +14,17 @@ import (
 
 func isRunningReplica(c *facts.Cluster, n upgrade.Node) bool {
 	return !n.Primary && (n.Slot == "" || n.Slot == c.State.Primary.Slot) && facts.AllRunning(n)
+}
+
+// reconnectTime is how long replicas have to reconnect to a primary that was restarted in place.
+const reconnectTime = 30 * time.Second
+
+// isReconnecting reports whether the replica n is about to reconnect to the restarted primary.
+// Stopping it would keep synchronous commits waiting, and it has yet to replay the new parameters.
+func isReconnecting(c *facts.Cluster, r facts.Rollout, n upgrade.Node) bool {
+	healthySince := c.View.Nodes[c.State.Primary.Node].HealthySince
+	return n.Down != "" && isRunningReplica(c, n) && r.PrimaryFirst() &&
+		!healthySince.IsZero() && c.Now.Sub(healthySince) < reconnectTime
 }
 
 // primaryNeedsRollback reports whether the databases are being rolled back and the primary still

@@ -2,6 +2,7 @@ package plan_test
 
 import (
 	"testing"
+	"time"
 
 	"ferryman"
 )
@@ -24,7 +25,17 @@ func TestPrimaryFirst(t *testing.T) {
 	}
 	first := func(st *step) { st.Outcome.Result.PrimaryFirst = true }
 	two := policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })
+	disconnected := func(sinceRestart time.Duration) *sit {
+		x := changed(true).service("n1", has).
+			view("n1", func(v *ferryman.NodeView) { v.HealthySince = t0.Add(-sinceRestart) })
+		for _, name := range []string{"n2", "n3"} {
+			x.instance(name, func(in *ferryman.Instance) { in.Streaming, in.Healthy = false, false })
+		}
+		return x
+	}
 	try(t, []row{
+		{"replicas get time to reconnect", disconnected(time.Second), "", "primary-first"},
+		{"a replica that does not reconnect is updated", disconnected(time.Minute), "begin-passage n2 database 1", ""},
 		{"it is restarted in place", configured(changed(true)), "stop n1", ""},
 		{"where it otherwise hands over", configured(changed(false)), "begin-switchover n2", ""},
 		{"no replica goes beside it", changed(true).document(two), "begin-passage n1 database 1", "primary-first"},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -52,9 +53,8 @@ func (e *Engine) fit(ctx context.Context, st state, data string) ([]setting, err
 
 // short returns the limits in pg_control that are higher than those of the next start.
 func (e *Engine) short(ctx context.Context, data string) (all []setting, err error) {
-	said, err := e.run(ctx, "pg_controldata", "-D", data)
-	needed := limitOfControl.FindAllStringSubmatch(said, -1)
-	if err != nil || len(needed) != len(limits) {
+	needed := e.recordedLimits(ctx, data)
+	if needed == nil {
 		return nil, nil // the server's own error will describe the problem better
 	}
 	parameters, err := e.parameters()
@@ -63,11 +63,62 @@ func (e *Engine) short(ctx context.Context, data string) (all []setting, err err
 	}
 	next, err := e.nextLimits(ctx, "", parameters)
 	for i := range next {
-		if n, _ := strconv.Atoi(needed[i][1]); next[i] < n {
-			all = append(all, setting{limits[i], needed[i][1]})
+		if n, _ := strconv.Atoi(needed[limits[i]]); next[i] < n {
+			all = append(all, setting{limits[i], needed[limits[i]]})
 		}
 	}
 	return all, err
+}
+
+// recordedLimits returns the limits in pg_control, or nil if they cannot be read. On a standby they
+// are those of the primary as of the last replayed WAL.
+func (e *Engine) recordedLimits(ctx context.Context, data string) map[string]string {
+	text, err := e.run(ctx, "pg_controldata", "-D", data)
+	found := limitOfControl.FindAllStringSubmatch(text, -1)
+	if err != nil || len(found) != len(limits) {
+		return nil
+	}
+	recorded := map[string]string{}
+	for i, name := range limits {
+		recorded[name] = found[i][1]
+	}
+	return recorded
+}
+
+// raisedLimits returns the limits that were raised when the server started, and their values.
+func (c *client) raisedLimits(ctx context.Context) (raised map[string]int, err error) {
+	err = c.ask(ctx, `select coalesce(json_object_agg(name, setting::int), '{}') from pg_settings
+		where source = 'command line' and name in (`+literals(limits)+`)`, &raised)
+	return raised, err
+}
+
+// excessLimits returns the raised limits of a standby that a restart would lower, because the
+// primary has lowered them and the standby has replayed that change.
+func (e *Engine) excessLimits(
+	ctx context.Context, c *client, data string, primary map[string]string,
+) ([]string, error) {
+	raised, err := c.raisedLimits(ctx)
+	maps.DeleteFunc(raised, func(name string, value int) bool { return !below(primary[name], value) })
+	if len(raised) == 0 {
+		return nil, err
+	}
+	recorded := e.recordedLimits(ctx, data)
+	maps.DeleteFunc(raised, func(name string, value int) bool { return !below(recorded[name], value) })
+	return slices.Sorted(maps.Keys(raised)), nil
+}
+
+// withoutRaisedLimits returns the parameters other than the limits that the standby had to exceed
+// in order to start. Upkeep restarts it once it no longer needs to.
+func (c *client) withoutRaisedLimits(
+	ctx context.Context, parameters map[string]string,
+) (map[string]string, error) {
+	raised, err := c.raisedLimits(ctx)
+	rest := maps.Clone(parameters)
+	maps.DeleteFunc(rest, func(name, value string) bool {
+		running, ok := raised[strings.ToLower(name)]
+		return ok && below(value, running)
+	})
+	return rest, err
 }
 
 // hasLowerLimit reports whether a standby runs with a lower limit than its primary.

@@ -70,9 +70,8 @@ func TestLimitsGoDown(t *testing.T) {
 	primary, replica := pair(t, server(t), nil)
 	fewer := ferryman.Args{Parameters: map[string]string{"max_connections": "50", "max_locks_per_transaction": "32"}}
 	replica.restartWith(fewer.Parameters)
-	if _, err := replica.try(ferryman.OpVerify, fewer); err == nil {
-		t.Error("a standby with less than its primary: got nil, want verify to fail")
-	}
+	replica.must(ferryman.OpVerify, fewer)
+	replica.answers("show max_connections", "100")
 	primary.restartWith(fewer.Parameters)
 	if in, err := primary.Status(t.Context()); err != nil || in.Writable {
 		t.Error("the primary came up with writes")
@@ -81,9 +80,13 @@ func TestLimitsGoDown(t *testing.T) {
 	primary.must(ferryman.OpVerify, fewer)
 	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
 	replica.must(ferryman.OpFollow, from)
-	replica.restartWith(fewer.Parameters)
+	replica.tended("upkeep stops it", func(in ferryman.Instance) bool { return in.Version == "" })
+	<-replica.ended
+	replica.start()
 	replica.must(ferryman.OpVerify, fewer)
 	replica.must(ferryman.OpFollow, from)
+	replica.answers("show max_connections", "50")
+	replica.answers("show max_locks_per_transaction", "32")
 
 	// Up in the wrong order: the standby pauses for good, and so it is ended.
 	primary.restartWith(nil)
@@ -93,4 +96,22 @@ func TestLimitsGoDown(t *testing.T) {
 	replica.start()
 	replica.must(ferryman.OpFollow, from)
 	replica.answers("show max_connections", "100")
+}
+
+func TestPromotedStandbyReportsRaisedLimits(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	fewer := ferryman.Args{Parameters: map[string]string{"max_worker_processes": "4"}}
+	replica.restartWith(fewer.Parameters)
+	replica.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+	primary.handsOver(replica, 1)
+	replica.tended("it warns", func(in ferryman.Instance) bool {
+		return strings.Contains(strings.Join(in.Warnings, "\n"), "a higher max_worker_processes")
+	})
+	if _, err := replica.try(ferryman.OpVerify, fewer); err == nil {
+		t.Error("verify of a primary with a raised limit succeeded")
+	}
+	if r := replica.must(ferryman.OpPreflight, fewer); !r.PrimaryFirst {
+		t.Errorf("preflight = %+v, want the next rollout to restart the primary in place", r)
+	}
 }

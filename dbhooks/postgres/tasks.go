@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -71,16 +72,18 @@ type standbyState struct {
 	self, primary             string // addresses
 	slots, primarySlots       []slotInfo
 	settings, primarySettings map[string]string
+	excessLimits              []string
 	space                     *ferryman.Disk
 }
 
 func (e *Engine) readStandby(ctx context.Context, c, primary *client, in info, data string) (standbyState, error) {
 	s := standbyState{info: in, self: e.cfg.Address, primary: primary.addr, space: disk(data)}
-	var failed [4]error
+	var failed [5]error
 	s.primarySlots, failed[0] = primary.slots(ctx)
 	s.slots, failed[1] = c.slots(ctx)
 	s.settings, failed[2] = c.settings(ctx, shared)
 	s.primarySettings, failed[3] = primary.settings(ctx, shared)
+	s.excessLimits, failed[4] = e.excessLimits(ctx, c, data, s.primarySettings)
 	return s, cmp.Or(failed[:]...)
 }
 
@@ -102,6 +105,11 @@ func (s standbyState) tasks() (tasks []task) {
 		tasks = append(tasks, task{Upkeep: ferryman.Upkeep{
 			ID: "raise-limits", Action: "restart the standby", Stops: true,
 			Reason: "WAL replay is paused and a limit such as max_connections is lower than on the primary",
+		}})
+	} else if len(s.excessLimits) > 0 && !s.Paused { // a restart would resume replay
+		tasks = append(tasks, task{Upkeep: ferryman.Upkeep{
+			ID: "lower-limits", Action: "restart the standby", Stops: true,
+			Reason: "it no longer needs a higher " + strings.Join(s.excessLimits, " or ") + " than is configured",
 		}})
 	}
 	wanted, moved := s.wantedSlots(), superseded(s.slots, s.primarySlots)

@@ -75,7 +75,13 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 	if version := in.version(); args.Version != "" && version != args.Version {
 		return result, fmt.Errorf("the server is running version %s instead of %s", version, args.Version)
 	}
-	return result, e.runsWith(ctx, c, args.Parameters)
+	parameters := args.Parameters
+	if in.Replica && in.Upstream {
+		if parameters, err = c.withoutRaisedLimits(ctx, parameters); err != nil {
+			return result, err
+		}
+	}
+	return result, e.runsWith(ctx, c, parameters)
 }
 
 // verifyAtGate checks the version and the parameters with which a waiting server will start.

@@ -123,6 +123,14 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 		if readOnly {
 			all = append(all, readOnlyWarning)
 		}
+		raised, err := c.raisedLimits(ctx)
+		if err != nil {
+			return nil, err
+		}
+		maps.DeleteFunc(raised, func(name string, value int) bool { return !below(wanted[name], value) })
+		all = append(all, finding("the primary runs with a higher %s than the desired state sets, because "+
+			"it needed that as a standby; raise database.restartGeneration to restart it in place",
+			slices.Sorted(maps.Keys(raised)))...)
 	}
 	if in.Replica || st.Sync.Names == "" {
 		return all, nil

@@ -97,7 +97,7 @@ var table = []stage{
 	{name: "PostgreSQL", tier: core, seconds: 400, suite: postgresEngine, skip: "ManagedBackup.*"},
 	{name: "PostgreSQL on hosts", tier: core, seconds: 240, suite: postgresHosts, tests: "PostgreSQLOnHosts"},
 
-	{name: "PostgreSQL random on hosts", seconds: 240, suite: postgresHosts, tests: "PostgreSQLRandom",
+	{name: "PostgreSQL random on hosts", seconds: 300, suite: postgresHosts, tests: "PostgreSQLRandom",
 		covers: postgresCode + failoverCode + "test/lab/postgres_random"},
 	{name: "PostgreSQL backups", seconds: 170, suite: postgresEngine, tests: "ManagedBackup.*",
 		skip: ".*MajorUpgrade", covers: pgBackupCode},
