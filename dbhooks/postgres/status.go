@@ -84,7 +84,7 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 		out.Running, out.Reason = true, "PostgreSQL is not accepting connections yet: "+err.Error()
 		// A version would certify that it accepts no writes, but a primary soon will.
 		if exists(filepath.Join(data, signalName)) {
-			out.Version = e.versionOf(ctx)
+			out.Version = cmp.Or(e.startedRelease(), e.versionOf(ctx))
 		}
 		out.Work = cmp.Or(out.Work, p.replays())
 	default:

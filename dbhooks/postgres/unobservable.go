@@ -52,6 +52,14 @@ func describeFailure(err error) string {
 
 var releaseOption = regexp.MustCompile(`"ferryman\.release=([^"]*)"`)
 
+// startedRelease returns the name of the release from which the server was started, or "".
+func (e *Engine) startedRelease() string {
+	if m := releaseOption.FindStringSubmatch(e.dataFile("postmaster.opts")); m != nil {
+		return m[1]
+	}
+	return ""
+}
+
 // lookWithoutSession describes a running server from its files, its processes and the last
 // successful query.
 func (e *Engine) lookWithoutSession(ctx context.Context, st state, p *process) (info, error) {
@@ -73,9 +81,7 @@ func (e *Engine) lookWithoutSession(ctx context.Context, st state, p *process) (
 	if in.Version == "" {
 		in.Version = cmp.Or(e.versionOf(ctx), e.major())
 	}
-	if m := releaseOption.FindStringSubmatch(e.dataFile("postmaster.opts")); m != nil {
-		in.Release = m[1]
-	}
+	in.Release = e.startedRelease()
 	if st.Sync.By {
 		in.Sync = st.Sync.Names
 	}
