@@ -42,7 +42,11 @@ func isSurveyed(n upgrade.Node) bool { return !n.Member.Witness && !n.Member.Los
 // canAnswer reports whether n is reachable and can get its position from a session or from disk.
 func (f failover) canAnswer(n upgrade.Node) bool {
 	svc, _ := n.View.Status.Service(f.Slot)
-	return n.View.Reachable && (svc.Instance.Running || svc.Traits.TellsDown && svc.Instance.History != "")
+	return n.View.Reachable && knowsPosition(svc)
+}
+
+func knowsPosition(svc ferryman.ServiceStatus) bool {
+	return svc.Instance.Running || svc.Traits.TellsDown && svc.Instance.History != ""
 }
 
 // needsAsking reports whether n has not been asked, failed to answer, or may answer differently.
@@ -91,7 +95,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	case !reported: // this leader may be new
 		return mayBeLate && !n.View.Known && len(n.Member.Services) > 0
 	case !f.canAnswer(n):
-		return mayBeLate && svc.Instance.Running
+		return mayBeLate && knowsPosition(svc)
 	case n.ID() == f.From && !f.fences.AnyDone(): // the old primary counts only if it has just responded
 		return false
 	}
@@ -105,15 +109,15 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	if last := asked.Last(); last != nil && last.Open() {
 		return c.Elapsed(last.Since) < patience
 	}
-	return len(asked) < attempts && !asked.AnyDone() && !f.isOccupied(n.ID())
+	return len(asked) < attempts && !asked.AnyDone() && !f.isOccupied(n.ID(), patience)
 }
 
 // isOccupied reports whether a node has been running a step that the failover does not cancel for
-// longer than surveyPatience. A clone can take hours.
-func (f failover) isOccupied(node ferryman.NodeID) bool {
+// longer than patience. A clone can take hours.
+func (f failover) isOccupied(node ferryman.NodeID, patience time.Duration) bool {
 	return f.c.Steps.AnyOpen(func(st *ferryman.Step) bool {
 		return st.Node == node && st.Service == f.Slot && !isObsolete(st, f.Survey) &&
-			f.c.Elapsed(st.Since) >= surveyPatience
+			f.c.Elapsed(st.Since) >= patience
 	})
 }
 

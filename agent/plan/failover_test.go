@@ -280,6 +280,13 @@ func TestFailoverSurvey(t *testing.T) {
 			open(ferryman.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "", "survey"},
 		{"nor one that is busy with what is not withdrawn", safe(3).says("n2", "h", 70).open(ferryman.OpClone, "n3", old), "primary n2 epoch 4", ""},
 		{"which is waited for as well for a while", safe(3).says("n2", "h", 70).open(ferryman.OpStart, "n3", nil), "", "survey"},
+		{"a busy node that is ahead is awaited longer", safe(3).says("n2", "h", 69).open(ferryman.OpStart, "n3", old), "", "survey"},
+		{"a busy node that is ahead is awaited only for writeBudget",
+			safe(3).says("n2", "h", 69).open(ferryman.OpClone, "n3", ago(50*time.Second)), "primary n2 epoch 4", ""},
+		{"a stopped node that knows its position may miss a poll",
+			safe(3).says("n2", "h", 69).silent("n3", time.Second).service("n3", func(s *ferryman.ServiceStatus) {
+				s.Traits.TellsDown, s.Unit.Active, s.Instance.Running = true, false, false
+			}), "", "survey"},
 		{"an answer of before the fence is none", fencedNow(gone(3).says("n2", "h", 70).says("n3", "h", 70)), asks, "survey"},
 		{"nor is what a rollout asked", safe(3).did(ferryman.OpPreflight, "n2", nil).did(ferryman.OpPreflight, "n3", nil), asks, "survey"},
 		{"one that could not is asked again after a while", before(safe(3).says("n2", "h", 70, "it is broken").says("n3", "h", 70, "it is broken"), 10*time.Second), asks, "failover-candidate"},

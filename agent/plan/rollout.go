@@ -37,10 +37,19 @@ func runRollout(c *facts.Cluster, p *proposal) {
 			continue
 		}
 		advancePart(c, p, r)
-		if suspended = r.IsSuspended(); !suspended {
+		if suspended = r.IsSuspended(); !suspended && !yieldsToDatabase(c, r) {
 			return
 		}
 	}
+}
+
+// yieldsToDatabase reports whether the databases are updated before the agents have all been. The
+// agents' part waits for a dead node, an engine with roles replaces none while its database is down,
+// and the databases' part may be what brings it up.
+func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
+	t := c.State.Topology
+	return r.Part == ferryman.PartAgents && t != nil && t.Created && !c.DatabaseUp() &&
+		!c.AnyUpdating(r.Part) && slices.ContainsFunc(r.Nodes(), c.IsDead)
 }
 
 // betweenRollouts updates an agent that missed the last rollout, and raises the state format. The
@@ -231,10 +240,13 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 				describe(r.To.Target), why)
 		}
 	}
-	if len(r.Carried) == 0 {
+	// A first version becomes the target of rollbacks, so it must be seen to work. With a primary or
+	// with roles, that has been established.
+	unproven := r.First && r.Part == ferryman.PartDatabase && !c.SinglePrimary && !c.HasRoles()
+	if len(r.Carried) == 0 && !unproven {
 		return nil
 	}
-	if c.Policy.Finalize == ferryman.FinalizeManual && !r.Continue {
+	if len(r.Carried) > 0 && c.Policy.Finalize == ferryman.FinalizeManual && !r.Continue {
 		alternative := ", or `ferryman rollout abort` to roll back"
 		if r.Part == ferryman.PartDatabase && c.State.Beyond(r.PartProgress) {
 			alternative = "; a rollback is impossible, because the previous version cannot read the data written since"

@@ -78,6 +78,13 @@ func TestTiers(t *testing.T) {
 			did(ferryman.OpStart, "n1", func(st *step) { st.Service, st.Args.Version = "manager", "2"; ago(started)(st) }).
 			document(func(d *ferryman.Document) { d.Generation, d.Database.Version = 3, "3" })
 	}
+	installed := func(healthyFor time.Duration) *sit {
+		x := first(upgrade())
+		for _, slot := range tiers {
+			done(x, slot, "n1", "n2", "n3")
+		}
+		return x.view("n2", func(v *ferryman.NodeView) { v.HealthySince = t0.Add(-healthyFor) })
+	}
 	came := func(group string) *sit { // n2 is dead, and n3 one too many
 		x := grouped(calm(3)).silent("n2", time.Hour).document(func(d *ferryman.Document) { d.Nodes = 2 })
 		return of(x, "n3", "data", func(s *ferryman.ServiceStatus) { s.Instance.Group = group })
@@ -112,6 +119,8 @@ func TestTiers(t *testing.T) {
 		{"a first version that has lasted is complete when another is wanted", overtaken(time.Minute), "part database complete", ""},
 		{"one that was just started is watched", overtaken(time.Second), "", "supersede"},
 		{"one that ended is given up", of(overtaken(time.Second), "n1", "manager", down), "supersede", ""},
+		{"a first version is not complete as soon as it runs", installed(0), "", "min-healthy"},
+		{"a first version is complete after minHealthy", installed(time.Hour), "part database complete", ""},
 		{"the dead are replaced by one of their group", came("0"), "want n2 leaving lost", ""},
 		{"nor by one whose group is unknown", came(""), "", "swap"},
 		{"not by one of another", came("1"), "request-hosts 3 remove [] lost [n2]", "swap"},

@@ -177,6 +177,12 @@ func TestTopologyDecisions(t *testing.T) {
 	starting := func(in *ferryman.Instance) { in.Healthy, in.Work = false, &ferryman.Work{What: "is starting"} }
 	damaged := func(in *ferryman.Instance) { in.Initialised, in.Diverged = true, true }
 	unadopted := func(x *sit) { x.s.Topology = nil }
+	unhealthy := func(in *ferryman.Instance) { in.Healthy = false }
+	withAgents := func(x *sit) *sit { // an upgrade that also restarts the agents, beside a dead node
+		return x.silent("n4", time.Hour).rollout(func(d *ferryman.Document) {
+			d.Database.Version, d.Agent.RestartGeneration = "2", 1
+		})
+	}
 	sqlUpdated := func(x *sit) {
 		x.upgrade().carrying(ferryman.PartDatabase, "n6").stopped("n6").runs("n6", "2")
 		for range 3 {
@@ -249,6 +255,13 @@ func TestTopologyDecisions(t *testing.T) {
 		"a rollout does not overtake a leaving management node": {
 			change: func(x *sit) { x.upgrade().member("n5", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving }) },
 			wait:   "waiting for mgm node 49 on n5 to be replaced",
+		},
+		"agents come first while the database is up": {
+			change: func(x *sit) { withAgents(x) }, wait: "maxUnavailable is 1",
+		},
+		"a dead node keeps the agents waiting, but not the fix for a database that is down": {
+			change: func(x *sit) { withAgents(x).instance("n1", unhealthy).instance("n2", unhealthy).stopped("n5") },
+			want:   "begin-passage n5; start n5",
 		},
 		"a role with its own version is left alone": {
 			change: func(x *sit) {

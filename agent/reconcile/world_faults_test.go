@@ -301,6 +301,11 @@ func (w *world) hang(n *wnode) {
 
 // crashes ends everything on a host.
 func (w *world) crashes(n *wnode) {
+	for _, p := range n.procs {
+		if p.started {
+			p.fell = w.now
+		}
+	}
 	w.dies(n)
 	w.forgets(n)
 	n.crashHost()

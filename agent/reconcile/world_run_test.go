@@ -178,6 +178,7 @@ func TestWorldOnceMore(t *testing.T) {
 		1001798223213: "the most advanced replica crashes just before a failover is decided",
 
 		1001910000873: "the chosen replica's host fails after the survey, and loses unsynced writes",
+		1501910004393: "the most advanced replica is being started during a failover's survey",
 
 		2001910000538: "a broken release hides the groups while a dead node blocks the fix",
 		2000000000012: "the host that came for a dead one is of another group",
@@ -191,10 +192,13 @@ func TestWorldOnceMore(t *testing.T) {
 		2001798207668: "an open update is blocked by a node that only another update can fix",
 		2001798221348: "a dead node is to be replaced while no service reports its group",
 		2001798218038: "the other member of a group is partitioned during a stop",
+		2501910000208: "the host of the other member of a group dies during a stop",
+		2501910004678: "a first version that crashes counts as complete as soon as one node runs it",
 
 		3000000000041: "a blocked removal keeps the other management service from being restarted",
 		3000000000146: "the fix for a stopped database waits for a node that cannot leave",
 		3500000000035: "a superseded first rollout counts as complete with parameters that never ran",
+		3000000001835: "the fix for a database that is down waits for agent updates, which wait for a dead node",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
