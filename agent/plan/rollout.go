@@ -44,8 +44,8 @@ func runRollout(c *facts.Cluster, p *proposal) {
 }
 
 // yieldsToDatabase reports whether the databases are updated before the agents have all been. The
-// agents' part waits for a dead node, an engine with roles replaces none while its database is down,
-// and the databases' part may be what brings it up.
+// agents' part waits for a dead node, an engine with roles replaces none while its database is
+// down, and the databases' part may be what brings it up.
 func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 	t := c.State.Topology
 	return r.Part == ferryman.PartAgents && t != nil && t.Created && !c.DatabaseUp() &&
@@ -240,8 +240,8 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 				describe(r.To.Target), why)
 		}
 	}
-	// A first version becomes the target of rollbacks, so it must be seen to work. With a primary or
-	// with roles, that has been established.
+	// A first version becomes the target of rollbacks, so it must be seen to work. With a primary
+	// or with roles, that has been established.
 	unproven := r.First && r.Part == ferryman.PartDatabase && !c.SinglePrimary && !c.HasRoles()
 	if len(r.Carried) == 0 && !unproven {
 		return nil
