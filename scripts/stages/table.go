@@ -20,6 +20,9 @@ var (
 
 	browser = suite{packages: "./test/dashboard", tag: "e2e", setup: "chromium"}
 
+	ansibleHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=python deb apt=ansible-core",
+		wrappers: []string{"lab run 4"}}
+
 	// The hosts' disks are in memory, and PostgreSQL's data does not fit in the default limit.
 	postgresHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 3"}, memory: "2G"}
@@ -133,6 +136,10 @@ var table = []stage{
 		covers: redisCode + "agent/plan/ test/e2e/together test/e2e/released test/e2e/full"},
 	{name: "demo", seconds: 110, command: "scripts/lab/demo demodb redis", needs: "redis-releases",
 		covers: "demo/ internal/sandbox/ apiserver/"},
+	{name: "fleet with Ansible", seconds: 350, suite: ansibleHosts, tests: "FleetWithAnsible",
+		needs: "release=cb26b98", covers: "configs/ansible/ apiserver/ internal/fleet test/lab/fleet"},
+	{name: "Ansible refusals", seconds: 260, suite: ansibleHosts, tests: "AnsibleCreatesNoClusterByMistake",
+		covers: "configs/ansible/"},
 	{name: "adoption on hosts", seconds: 50, suite: hosts(3), tests: "Adoption",
 		covers: adoptionCode + redisCode + "test/lab/adopt"},
 	{name: "PostgreSQL made by hand on hosts", seconds: 60, suite: postgresHosts,
