@@ -120,13 +120,53 @@ func scanJSON[T any](s *Store, cluster, prefix, from string) ([]T, error) {
 	return all, err
 }
 
-// Prune deletes samples and events beyond their limits, and everything about a cluster that is no
-// longer served and has not reported for fleet.Retention.
+// write puts values in a cluster's bucket, and deletes the oldest events beyond fleet.MaxEvents. The
+// bucket's sequence counts the events, so that those that are kept need not be read.
+func write(b *bolt.Bucket, values map[string][]byte) error {
+	b.FillPercent = 0.9 // keys are appended in time order
+	events := b.Sequence()
+	for key, value := range values {
+		if strings.HasPrefix(key, prefixEvent) && b.Get([]byte(key)) == nil {
+			events++
+		}
+		if err := b.Put([]byte(key), value); err != nil {
+			return err
+		}
+	}
+	err := deleteWhile(b, prefixEvent, func(string) bool {
+		if events <= fleet.MaxEvents {
+			return false
+		}
+		events--
+		return true
+	})
+	return errors.Join(err, b.SetSequence(events))
+}
+
+// deleteWhile deletes the keys with the prefix, in order, up to the first that is not old.
+func deleteWhile(b *bolt.Bucket, prefix string, old func(key string) bool) error {
+	var keys []string // a cursor may skip a key after a deletion
+	cursor := b.Cursor()
+	k, _ := cursor.Seek([]byte(prefix))
+	for ; strings.HasPrefix(string(k), prefix) && old(string(k)); k, _ = cursor.Next() {
+		keys = append(keys, string(k))
+	}
+	for _, key := range keys {
+		if err := b.Delete([]byte(key)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Prune deletes expired samples, and everything about a cluster that is no longer served and has
+// not reported for fleet.Retention.
 func (s *Store) Prune(now time.Time, served func(cluster string) bool) error {
 	if s.db == nil {
 		return nil
 	}
 	return s.update(func(tx *bolt.Tx) error {
+		oldestSample := prefixSample + timeKey(now.Add(-fleet.SampleRetention))
 		var clusters []string
 		cursor := tx.Cursor()
 		for k, _ := cursor.First(); k != nil; k, _ = cursor.Next() {
@@ -139,7 +179,7 @@ func (s *Store) Prune(now time.Time, served func(cluster string) bool) error {
 			if len(report) > 8 && now.Sub(decodeTime(report)) > fleet.Retention && !served(name) {
 				err = tx.DeleteBucket([]byte(name))
 			} else {
-				err = prune(b, now)
+				err = deleteWhile(b, prefixSample, func(key string) bool { return key < oldestSample })
 			}
 			if err != nil {
 				return err
@@ -147,21 +187,6 @@ func (s *Store) Prune(now time.Time, served func(cluster string) bool) error {
 		}
 		return nil
 	})
-}
-
-func prune(b *bolt.Bucket, now time.Time) error {
-	// Stop at the first sample that is kept, so that the newer pages are not read into memory.
-	var keys []string
-	cursor, kept := b.Cursor(), prefixSample+timeKey(now.Add(-fleet.SampleRetention))
-	for k, _ := cursor.First(); k != nil && string(k) < kept; k, _ = cursor.Next() {
-		keys = append(keys, string(k))
-	}
-	for _, key := range expired(keys, now, fleet.MaxEvents) {
-		if err := b.Delete([]byte(key)); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // expired returns those of the sorted keys that are samples past their retention, or are not among

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
@@ -21,6 +22,8 @@ import (
 // Store is safe for concurrent use. The zero value keeps everything in memory.
 type Store struct {
 	db *bolt.DB
+	// damage is set once bbolt has panicked. It may still hold its locks, so db is not used again.
+	damage atomic.Pointer[error]
 
 	mu      sync.Mutex
 	pending map[string]map[string][]byte // unwritten values, by cluster and key
@@ -29,12 +32,14 @@ type Store struct {
 // Open opens or creates the file at path.
 func Open(path string) (*Store, error) {
 	s := &Store{}
-	err := guarded(func() (err error) {
+	err := s.guarded(func() (err error) {
 		s.db, err = bolt.Open(path, 0o600, &bolt.Options{Timeout: time.Second, FreelistType: bolt.FreelistMapType})
 		return err
 	})
 	if errors.Is(err, bolterrors.ErrTimeout) {
 		err = errors.New("another process is using it")
+	} else if errors.Is(err, bolterrors.ErrInvalid) || errors.Is(err, bolterrors.ErrChecksum) {
+		err = damaged(err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot open %s: %w", path, err)
@@ -47,15 +52,27 @@ func (s *Store) Close() error {
 	if s.db == nil {
 		return nil
 	}
-	return errors.Join(s.Flush(), s.db.Close())
+	err := s.Flush()
+	if s.damage.Load() != nil {
+		return err
+	}
+	return errors.Join(err, s.db.Close())
+}
+
+func damaged(cause any) error {
+	return fmt.Errorf("the file is damaged (%v); stop the api-server and delete it", cause)
 }
 
 // guarded returns a panic as an error, because that is how bbolt reacts to a damaged file.
-func guarded(f func() error) (err error) {
+func (s *Store) guarded(f func() error) (err error) {
+	if earlier := s.damage.Load(); earlier != nil {
+		return *earlier
+	}
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = fmt.Errorf("the file is damaged (%v); stop the api-server and delete it", cause)
+			err = damaged(cause)
+			s.damage.Store(new(err))
 		}
 	}()
 	return f()
@@ -95,8 +112,8 @@ func (s *Store) scan(cluster, prefix, from string) ([][]byte, error) {
 	}
 	s.mu.Unlock()
 	var err error
-	if s.db != nil {
-		err = guarded(func() error {
+	if s.db != nil && s.damage.Load() == nil { // Flush reports the damage
+		err = s.guarded(func() error {
 			return s.db.View(func(tx *bolt.Tx) error {
 				b := tx.Bucket([]byte(cluster))
 				if b == nil {
@@ -130,7 +147,7 @@ func (s *Store) Flush() error {
 		batch[cluster] = maps.Clone(values)
 	}
 	s.mu.Unlock()
-	if len(batch) == 0 {
+	if len(batch) == 0 && s.damage.Load() == nil {
 		return nil
 	}
 	err := s.update(func(tx *bolt.Tx) error {
@@ -139,11 +156,8 @@ func (s *Store) Flush() error {
 			if err != nil {
 				return err
 			}
-			b.FillPercent = 0.9 // keys are appended in time order
-			for key, value := range values {
-				if err := b.Put([]byte(key), value); err != nil {
-					return err
-				}
+			if err := write(b, values); err != nil {
+				return err
 			}
 		}
 		return nil
@@ -164,7 +178,7 @@ func (s *Store) Flush() error {
 }
 
 func (s *Store) update(f func(*bolt.Tx) error) error {
-	if err := guarded(func() error { return s.db.Update(f) }); err != nil {
+	if err := s.guarded(func() error { return s.db.Update(f) }); err != nil {
 		return fmt.Errorf("cannot write %s: %w", s.db.Path(), err)
 	}
 	return nil

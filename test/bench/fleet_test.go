@@ -154,7 +154,8 @@ func (s *fleetServer) fillStore(n int) {
 				return err
 			}
 			copied.FillPercent = 0.9
-			return tx.Bucket([]byte(first)).ForEach(copied.Put)
+			original := tx.Bucket([]byte(first))
+			return errors.Join(original.ForEach(copied.Put), copied.SetSequence(original.Sequence()))
 		}))
 	}
 	s.check(errors.Join(db.Sync(), db.Close()))
