@@ -157,7 +157,7 @@ var folders = []struct {
 	{"internal/fleetstore", []string{".", "internal/fleet"}},
 	{"internal/dashboard", []string{".", "internal/fleet", "internal/render"}},
 	{"apiserver", []string{
-		".", "agent/source", "internal/dashboard", "internal/fleet", "internal/fleetstore", "internal/wait",
+		".", "agent/source", "agent/text", "internal/dashboard", "internal/fleet", "internal/fleetstore", "internal/wait",
 	}},
 	{"apiserver/minimal", nil},
 

@@ -3,6 +3,7 @@ package apiserver
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"io"
 	"log/slog"
 	"slices"
@@ -34,12 +35,17 @@ type cluster struct {
 	mu     sync.Mutex // serializes reports
 	bucket bucket
 	sample fleet.Sample // the newest
+	// formerID is the cluster ID that reported before the current one, and alternated is when a
+	// former one last came back.
+	formerID   string
+	alternated time.Time
 }
 
 // received is a report and what was derived from it. It is immutable.
 type received struct {
 	packed   []byte // compressed, because reports are most of the server's memory; nil if none
 	readable bool   // the JSON is a ferryman.Report
+	served   bool   // the cluster is known to have accepted writes, so its bootstrap is over
 	summary  fleet.Summary
 	lags     map[string]int64
 	outages  []fleet.Outage
@@ -63,6 +69,8 @@ func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cl
 	}
 	last.outages, err = g.store.Outages(key)
 	g.readFailed(err)
+	last.served = last.served ||
+		slices.ContainsFunc(last.outages, func(o fleet.Outage) bool { return o.Code != fleet.CodeStale })
 	c.last.Store(last)
 	return c
 }
@@ -79,15 +87,21 @@ func (c *cluster) mayReport(now time.Time) bool {
 func derive(raw, packed []byte, at time.Time) (*received, ferryman.Report) {
 	var r ferryman.Report
 	next := &received{packed: packed}
-	if err := json.Unmarshal(raw, &r); err != nil || r.Time.IsZero() {
+	err := json.Unmarshal(raw, &r)
+	if err == nil {
+		// Some times can be decoded but not encoded, which would fail the list of all clusters.
+		next.summary = fleet.Summarize(r)
+		_, err = json.Marshal(next.summary)
+	}
+	if err != nil || r.Time.IsZero() {
 		const text = "the api-server cannot read the cluster's report; upgrade the api-server"
 		next.summary = fleet.Summary{Reported: at,
 			Writes:   ferryman.Writes{Status: ferryman.WritesUnknown, Code: "unreadable-report", Reason: text},
 			Problems: []fleet.Problem{{Health: fleet.HealthStale, Code: "unreadable-report", Text: text}}}
 		return next, ferryman.Report{}
 	}
-	next.readable, next.summary, next.lags = true, fleet.Summarize(r), fleet.Lags(r)
-	next.summary.Reported = at
+	next.readable, next.summary.Reported, next.lags = true, at, fleet.Lags(r)
+	next.served = next.summary.Writes.Status == ferryman.WritesAvailable || r.State.Primary.Epoch > 1
 	next.id, next.term, next.lastEvent = r.State.Cluster, r.View.Term, r.State.LastEvent
 	if len(r.State.Events) > 0 {
 		next.firstEvent = r.State.Events[0].Seq
@@ -111,10 +125,13 @@ func (c *cluster) record(raw []byte, now time.Time) bool {
 	}
 	next.outages = old.outages
 	if next.readable {
+		c.checkIdentity(old, next, now)
 		if !previous.IsZero() && now.Sub(previous) > c.registry.staleAfter {
 			next.outages = fleet.RecordGap(next.outages, previous, now)
 		}
-		next.outages = fleet.RecordReport(next.outages, r)
+		if next.served = next.served || old.served && next.id == old.id; next.served {
+			next.outages = fleet.RecordReport(next.outages, r)
+		}
 		if at := now.Truncate(fleet.SampleEvery).UTC(); !c.sample.Time.Equal(at) {
 			c.sample = fleet.Sample{Time: at}
 		}
@@ -131,6 +148,23 @@ func (c *cluster) record(raw []byte, now time.Time) bool {
 	c.last.Store(next)
 	c.touch()
 	return true
+}
+
+// checkIdentity adds a problem to next while two clusters report under one name, because the reports
+// of one would hide a failure of the other. A single change of ID is a cluster that was re-created.
+func (c *cluster) checkIdentity(old, next *received, now time.Time) {
+	if old.readable && next.id != old.id {
+		if next.id == c.formerID {
+			c.alternated = now
+		}
+		c.formerID = old.id
+	}
+	if now.Sub(c.alternated) <= c.registry.staleAfter {
+		next.summary.Problems = slices.Insert(next.summary.Problems, 0, fleet.Problem{
+			Health: fleet.HealthWarning, Code: "two-clusters",
+			Text: fmt.Sprintf("two clusters report under this name (%.100s and %.100s); give each its own "+
+				"source.url and token", min(next.id, c.formerID), max(next.id, c.formerID))})
+	}
 }
 
 // archive stores the events that the cluster no longer reports. A cluster keeps only its newest

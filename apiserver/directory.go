@@ -18,6 +18,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/agent/text"
 	"ferryman/internal/fleet"
 )
 
@@ -62,8 +63,9 @@ var documentSuffixes = []string{".json", ".yaml", ".yml"}
 // directory keeps the registry in step with a fleet's files. One goroutine uses it at a time.
 type directory struct {
 	Fleet
-	registry *registry
-	log      *slog.Logger
+	registry        *registry
+	log             *slog.Logger
+	viewerTokenFile string
 	// seen and applied are the digests of each cluster's files: as last scanned, and as in effect.
 	seen, applied map[string][sha256.Size]byte
 	stale         map[string]string // why a cluster's signed file may be out of date
@@ -77,7 +79,7 @@ type file struct {
 }
 
 func newDirectory(config Config, g *registry) *directory {
-	return &directory{Fleet: config.Fleet, registry: g, log: config.Log,
+	return &directory{Fleet: config.Fleet, registry: g, log: config.Log, viewerTokenFile: config.Viewer.TokenFile,
 		seen: map[string][sha256.Size]byte{}, applied: map[string][sha256.Size]byte{}, stale: map[string]string{}}
 }
 
@@ -114,6 +116,7 @@ func (d *directory) scan() (unconfirmed bool) {
 		d.ensure(name)
 		owners[token.value]++
 	}
+	viewerToken, _ := source.ReadToken(d.viewerTokenFile) // without one, no cluster shares it
 	for _, c := range d.registry.all() {
 		token, hasToken := tokens[c.name]
 		if documents[c.name] == nil && !hasToken && documentsErr == nil && tokensErr == nil {
@@ -128,19 +131,22 @@ func (d *directory) scan() (unconfirmed bool) {
 		d.seen[c.name], unconfirmed = sum, unconfirmed || sum != d.applied[c.name]
 
 		var notes []fleet.Problem
-		note := func(code, text string) {
-			notes = append(notes, fleet.Problem{Health: fleet.HealthWarning, Code: code, Text: cut(text, maxProblem)})
+		note := func(code, what string) {
+			notes = append(notes, fleet.Problem{Health: fleet.HealthWarning, Code: code, Text: cut(what, maxProblem)})
 		}
 		switch {
 		case !hasToken:
 			note("token", "the api-server rejects the cluster's agents: there is no token file "+c.tokenFile)
 		case token.err != nil:
 			note("token", "the api-server rejects the cluster's agents: "+token.err.Error())
+		case token.value == viewerToken:
+			note("shared-token", "the cluster's token is also the viewer token, so its nodes can read all "+
+				"clusters and viewers can act as this one; replace "+c.tokenFile)
 		case owners[token.value] > 1:
 			note("shared-token", "another cluster has the same token and can act as this one; replace "+c.tokenFile)
 		}
-		if text := d.stale[c.name]; text != "" {
-			note("unsigned-change", text)
+		if why := d.stale[c.name]; why != "" {
+			note("unsigned-change", why)
 		}
 		if programsErr == nil {
 			if err := d.provision(c, programs[c.name]); err != nil {
@@ -213,7 +219,8 @@ func (d *directory) apply(c *cluster, files []file, err error) {
 	}
 	if envelope, err := source.ParseEnvelope(chosen.raw); err == nil {
 		for _, f := range files {
-			if f.name != chosen.name && !bytes.Equal(f.raw, envelope.Payload) {
+			decoded, _ := text.Decode(f.raw) // as `ferryman desired sign` does
+			if f.name != chosen.name && !bytes.Equal(decoded, envelope.Payload) {
 				d.stale[c.name] = fmt.Sprintf("%s differs from the signed %s, which is being served; "+
 					"sign it again with `ferryman desired sign`", f.name, chosen.name)
 			}

@@ -202,6 +202,11 @@ func TestClusterTokenGivesAccessOnlyToItsCluster(t *testing.T) {
 	if got := s.codes("orders"); got != "shared-token" {
 		t.Errorf("with another cluster's token, the problems are %q", got)
 	}
+	s.write("tokens/orders.token", viewerToken)
+	s.rescan()
+	if got := s.codes("orders"); got != "shared-token" {
+		t.Errorf("with the viewer token, the problems are %q", got)
+	}
 }
 
 func TestInvalidFileAffectsOnlyItsCluster(t *testing.T) {
@@ -312,6 +317,7 @@ func TestSignedFileTakesPrecedence(t *testing.T) {
 	s := newSite(t, "orders")
 	s.report("orders", healthy())
 	signed := string(source.Envelope{Type: source.PayloadType, Payload: []byte(s.served("orders"))}.Marshal())
+	s.write("clusters/orders.yaml", "\ufeff"+s.served("orders")) // signing drops a byte order mark
 	s.write("clusters/orders.json", signed)
 	s.rescan()
 	if s.served("orders") != signed || s.codes("orders") != "" {

@@ -84,7 +84,7 @@ func operations() map[string]operation {
 			statuses: map[int]string{200: "Each is name or name:port.", 503: "The provisioner failed."}},
 		"POST " + source.PathStatus: {summary: "Send the leader's report", request: report,
 			statuses: map[int]string{204: "Received.", 400: "The body is not JSON.",
-				statusTooLarge: "The report exceeds 4 MiB or 50,000 objects.", 429: "More than 10 reports a second."}},
+				statusTooLarge: "The report exceeds a size limit.", 429: "More than 10 reports a second."}},
 		"GET " + source.PathStatus: {summary: "Get the last report", response: report,
 			statuses: map[int]string{200: "The report, with its age in the header Age.", 204: "There is none yet."}},
 	} {

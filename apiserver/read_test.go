@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -121,11 +122,12 @@ func TestStoredEventsAreBounded(t *testing.T) {
 	config.Store = s.path("fleet.db")
 	s.start(config)
 	store := s.registry.store
-	for seq := range uint64(fleet.MaxEvents + 5) {
-		store.PutEvent("orders", ferryman.Event{Seq: seq + 1, Time: time.Unix(1, 0)})
+	for _, last := range []uint64{10, fleet.MaxEvents + 5} { // the first ten are stored twice
+		for seq := range last {
+			store.PutEvent("orders", ferryman.Event{Seq: seq + 1, Time: time.Unix(1, 0)})
+		}
+		s.check(store.Flush())
 	}
-	s.check(store.Flush())
-	s.check(store.Prune(time.Now(), func(string) bool { return true }))
 	if events, err := store.Events("orders"); err != nil || len(events) != fleet.MaxEvents || events[0].Seq != 6 {
 		t.Errorf("got %d events, %v", len(events), err)
 	}
@@ -146,13 +148,79 @@ func TestDamagedStoreDoesNotStopTheServer(t *testing.T) {
 	}
 }
 
+func TestStoreIsDamagedWhileInUse(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders")
+	config := s.fleetConfig()
+	config.Store = s.path("fleet.db")
+	s.start(config)
+	s.check(os.Truncate(config.Store, 0))
+	s.report("orders", healthy(1, 2))
+	s.report("orders", healthy(2, 3))
+	for range 2 { // the first read leaves bbolt's locks held
+		if got := s.events("orders"); len(got) != 3 {
+			t.Errorf("the events are %v", got)
+		}
+	}
+	if err := s.registry.store.Flush(); err == nil || !strings.Contains(err.Error(), "damaged") {
+		t.Errorf("got %v, want an error about the damage", err)
+	}
+}
+
+func TestBootstrapIsNotDowntime(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders")
+	noPrimary := unavailable()
+	noPrimary.State.Primary = ferryman.Primary{}
+	for i, step := range []struct {
+		report  ferryman.Report
+		outages int
+	}{{noPrimary, 0}, {unavailable(), 0}, {healthy(), 0}, {unavailable(), 1}} {
+		s.report("orders", step.report)
+		if got := view[fleet.History](s, "/orders/history").Outages; len(got) != step.outages {
+			t.Errorf("after report %d, the outages are %+v", i, got)
+		}
+	}
+}
+
+func TestTwoClustersUnderOneName(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, other := newSite(t, "orders"), healthy()
+		other.State.Cluster = "c-2"
+		expect := func(r ferryman.Report, want string) {
+			t.Helper()
+			if s.report("orders", r); s.codes("orders") != want {
+				t.Errorf("the problems are %q, want %q", s.codes("orders"), want)
+			}
+		}
+		expect(healthy(), "")
+		expect(other, "")
+		expect(healthy(), "two-clusters")
+		expect(healthy(), "two-clusters")
+		time.Sleep(DefaultStaleAfter + time.Second)
+		expect(healthy(), "")
+	})
+}
+
+func TestReportWithAnInvalidTimeAffectsOnlyItsCluster(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders")
+	s.expect(204, "POST /clusters/orders/status", "orders-secret",
+		`{"time": "2026-01-01T00:00:00Z", "state": {"events": [{"time": "2026-01-01T00:00:00+24:00"}]}}`)
+	if all := view[fleet.Fleet](s, "").Clusters; len(all) != 1 || all[0].Health != fleet.HealthStale {
+		t.Errorf("the fleet is %+v", all)
+	}
+}
+
 func TestReportLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, "orders", "carts")
 		const post = "POST /clusters/orders/status"
 		s.expect(413, post, "orders-secret", "["+strings.Repeat("{},", maxObjects)+"{}]")
-		for range reportBurst - 1 {
+		s.expect(413, post, "orders-secret", "["+strings.Repeat("0,", maxValues+1)+"0]")
+		for range reportBurst - 2 {
 			s.expect(204, post, "orders-secret", "{}")
 		}
 		s.expect(429, post, "orders-secret", "{}")

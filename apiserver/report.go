@@ -19,8 +19,10 @@ const (
 	reportBurst      = 50
 	// maxUploads is how many of a cluster's reports may be in transit at once.
 	maxUploads = 4
-	// maxObjects bounds the memory for decoding, which even an empty object needs.
+	// maxObjects and maxValues bound the memory for decoding: even an empty object, or a null in a
+	// list, becomes a whole struct.
 	maxObjects = 50_000
+	maxValues  = 200_000
 	// maxDecoding is how many reports of all clusters are decoded at once.
 	maxDecoding = 2
 )
@@ -59,8 +61,8 @@ func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) str
 	switch {
 	case !ok:
 		return "invalid"
-	case bytes.Count(raw, []byte("{")) > maxObjects:
-		http.Error(w, fmt.Sprintf("the status report has more than %d objects", maxObjects),
+	case bytes.Count(raw, []byte("{")) > maxObjects, bytes.Count(raw, []byte(",")) > maxValues:
+		http.Error(w, fmt.Sprintf("the status report has more than %d objects or %d values", maxObjects, maxValues),
 			http.StatusRequestEntityTooLarge)
 		return "invalid"
 	case !json.Valid(raw):
