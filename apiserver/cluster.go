@@ -150,8 +150,8 @@ func (c *cluster) record(raw []byte, now time.Time) bool {
 	return true
 }
 
-// checkIdentity adds a problem to next while two clusters report under one name, because the reports
-// of one would hide a failure of the other. A single change of ID is a cluster that was re-created.
+// checkIdentity adds a problem to next while two clusters report under one name, because one's
+// reports would hide the other's failure. A single change of ID is a cluster that was re-created.
 func (c *cluster) checkIdentity(old, next *received, now time.Time) {
 	if old.readable && next.id != old.id {
 		if next.id == c.formerID {

@@ -120,8 +120,8 @@ func scanJSON[T any](s *Store, cluster, prefix, from string) ([]T, error) {
 	return all, err
 }
 
-// write puts values in a cluster's bucket, and deletes the oldest events beyond fleet.MaxEvents. The
-// bucket's sequence counts the events, so that those that are kept need not be read.
+// write puts values in a cluster's bucket, and deletes the oldest events beyond fleet.MaxEvents.
+// The bucket's sequence counts the events, so that those that are kept need not be read.
 func write(b *bolt.Bucket, values map[string][]byte) error {
 	b.FillPercent = 0.9 // keys are appended in time order
 	events := b.Sequence()
