@@ -42,9 +42,10 @@ func (c Config) checkFleet() error {
 	switch {
 	case c.Fleet == (Fleet{}):
 	case c.Fleet.Dir == "" || c.Fleet.TokensDir == "":
-		return fmt.Errorf("%w: Fleet requires Dir and TokensDir", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: the Fleet option requires Dir and TokensDir", ferryman.ErrInvalid)
 	case c.Document != "" || c.TokenFile != "" || c.Provisioner != nil || c.State != "" || c.Name != "":
-		return fmt.Errorf("%w: Fleet excludes Document, TokenFile, Provisioner, State and Name", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: the Fleet option cannot be combined with Document, TokenFile, "+
+			"Provisioner, State or Name", ferryman.ErrInvalid)
 	}
 	return nil
 }
@@ -143,7 +144,8 @@ func (d *directory) scan() (unconfirmed bool) {
 			note("shared-token", "the cluster's token is also the viewer token, so its nodes can read all "+
 				"clusters and viewers can act as this one; replace "+c.tokenFile)
 		case owners[token.value] > 1:
-			note("shared-token", "another cluster has the same token and can act as this one; replace "+c.tokenFile)
+			note("shared-token", "another cluster has the same token and can impersonate this one; replace "+
+				c.tokenFile)
 		}
 		if why := d.stale[c.name]; why != "" {
 			note("unsigned-change", why)
@@ -251,7 +253,7 @@ func choose(name string, files []file) (file, error) {
 	case len(files) == 2 && len(signed) == 1:
 		return signed[0], nil
 	}
-	return files[0], fmt.Errorf("%s describe the same cluster; keep one file, or one and its signed form",
+	return files[0], fmt.Errorf("the files %s describe the same cluster; keep only one, or one and its signed form",
 		strings.Join(names, " and "))
 }
 
@@ -287,7 +289,7 @@ func (d *directory) readDocuments() (files map[string][]file, ignored, err error
 			f.raw, f.err = readDocument(root.OpenFile, f.name)
 			files[name] = append(files[name], f)
 		case slices.Contains(documentSuffixes, filepath.Ext(f.name)) && !strings.ContainsAny(f.name[:1], "._#~"):
-			ignored = fmt.Errorf("%q is ignored: a cluster's name has up to %d letters, digits and ._-",
+			ignored = fmt.Errorf("%q is ignored: a cluster name may have up to %d letters, digits and ._-",
 				f.name, maxClusterName)
 		}
 	}

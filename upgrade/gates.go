@@ -66,7 +66,8 @@ func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, 
 	}
 	for _, c := range pp.Carried[:canaries] {
 		if rest := policy.Bake.Std() - now.Sub(c.Ended); rest > 0 {
-			return shut("bake", "the canary's bake time ends in %s; run `ferryman rollout continue` to skip it",
+			return shut("bake", "the rollout is observing the canary node for another %s (rollout.bake); "+
+				"run `ferryman rollout continue` to skip the wait",
 				rest.Round(time.Second))
 		}
 		for _, n := range nodes {

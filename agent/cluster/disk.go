@@ -143,7 +143,7 @@ func walk(bucket *bbolt.Bucket) error {
 	var last []byte
 	return bucket.ForEach(func(k, v []byte) error {
 		if v == nil {
-			return fmt.Errorf("key %x in the Raft store holds a nested group of keys instead of a value", k)
+			return fmt.Errorf("the Raft store is malformed: key %x holds a nested group of keys instead of a value", k)
 		}
 		if last != nil && bytes.Compare(last, k) >= 0 {
 			return fmt.Errorf("key %x in the Raft store is out of order after key %x", k, last)

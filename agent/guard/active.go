@@ -94,7 +94,8 @@ func (a *active) enforce(ctx context.Context) error {
 		}
 		if s.due(Boottime()) {
 			if a.spares(s) {
-				a.Log.Info("guard: not fencing the database, which was started read-only after the lease expired",
+				a.Log.Info("guard: not fencing the database: it was started after the primary lease "+
+					"expired and is already read-only",
 					"epoch", s.Epoch)
 				a.finish("", time.Time{})
 				continue

@@ -127,7 +127,7 @@ func (c *calm) fence(ctx context.Context, s state) {
 		c.tasks.Go(func() { c.sendAway(parent) })
 	default:
 		log.Info("guard: fenced the database because the primary lease was about to " +
-			"expire, but the lease was renewed in the meantime")
+			"expire, although the lease was renewed while fencing was in progress")
 	}
 	c.failed = ""
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // errBusy means that the caller timed out waiting for another caller's query.
-var errBusy = errors.New("an earlier query for the database's status is still running")
+var errBusy = errors.New("cannot get the database's status, because the previous status query is still running")
 
 // glance caches the result of a query. One caller runs the query while the others wait.
 type glance[T any] struct {

@@ -346,7 +346,7 @@ func (id *Identity) current() material {
 	id.files = files
 	m, err := readMaterial(id.dir)
 	if err == nil && m.peer != id.self {
-		err = fmt.Errorf("the new certificate is for %s, but this node is %s", m.peer, id.self)
+		err = fmt.Errorf("the new certificate is for node %s, but this node is %s", m.peer, id.self)
 	}
 	if err != nil {
 		id.log.Error("the new certificate files are invalid; continuing with the loaded certificates",

@@ -232,7 +232,7 @@ func TestTheListSaysWhatIsInstalledWithoutKeys(t *testing.T) {
 		"everybody's list":   {func(h *host) { h.write(h.root.List, "redis-server\n", 0o666) }, text, "is writable by users other than root"},
 		"the group's list":   {func(h *host) { h.write(h.root.List, "redis-server\n", 0o664) }, text, "is writable by users other than root"},
 		"a signed document":  {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, signed(text, 1), "the desired state is signed"},
-		"another release":    {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, document(1, release(redisKey, "redis-server", "2")), "does not contain the requested release"},
+		"another release":    {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, document(1, release(redisKey, "redis-server", "2")), "does not contain the release to install"},
 		"garbage":            {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644) }, "{", "the agent's request"},
 		"everybody's config": {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644); _ = os.Chmod(h.root.Config, 0o666) }, text, "is writable by users other than root"},
 		"a list in the open": {func(h *host) { h.write(h.root.List, "redis-server\n", 0o644); _ = os.Chmod(h.dir, 0o777) }, text, "is writable by users other than root"},

@@ -273,8 +273,8 @@ func allowed(key string, p ferryman.Package) error {
 // repository's signature covers its content.
 func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err error) {
 	if source.Signed(raw) {
-		return p, 0, fmt.Errorf("%w: the desired state is signed, "+
-			"but %s has no source.trusted_keys to verify it with; set that key", source.ErrUntrusted, r.Config)
+		return p, 0, fmt.Errorf("%w: the desired state is signed, but %s has no source.trusted_keys to "+
+			"verify it with; add the public key there", source.ErrUntrusted, r.Config)
 	}
 	d, err := source.Parse(raw, "the agent's request")
 	if err != nil {
@@ -291,7 +291,7 @@ func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err
 		}
 		return p, ferryman.DefaultKeepVersions, r.onList(p.Name)
 	}
-	return p, 0, fmt.Errorf("%w: the agent's request file does not contain the requested release", ferryman.ErrInvalid)
+	return p, 0, fmt.Errorf("%w: the agent's request to the package installer does not contain the release to install", ferryman.ErrInvalid)
 }
 
 func (r Root) onList(name string) error {

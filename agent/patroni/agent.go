@@ -222,9 +222,9 @@ func (v *conversion) unit() string {
 	if m := redHat.FindStringSubmatch(bin); m != nil {
 		return "postgresql-" + m[1] + ".service"
 	}
-	v.say(Remark{First, "unit", "", fmt.Sprintf("could not be detected, so the systemd unit "+
-		"postgresql.service was assumed. Set database.unit in %s to the unit that ran PostgreSQL "+
-		"before Patroni, or to the one from its package.", AgentFile)})
+	v.say(Remark{First, "unit", "", fmt.Sprintf("could not be detected, so the systemd unit postgresql.service was "+
+		"assumed. Set database.unit in %s to the unit that ran PostgreSQL before "+
+		"Patroni, or to the unit of the PostgreSQL package.", AgentFile)})
 	return "postgresql.service"
 }
 

@@ -48,12 +48,13 @@ func runBackups(c *facts.Cluster, p *proposal) {
 		return
 	}
 	if s.traits == nil {
-		p.wait("backup-unsupported", "", "no backups are taken, because engine %s does not support them here; "+
-			"remove the backups block, or see the manual's page on backups", c.Engine)
+		p.wait("backup-unsupported", "", "no backups are taken, because engine %s does not support them in this "+
+			"configuration; remove the backups block from the desired state, or see "+
+			"the manual's page on backups", c.Engine)
 		return
 	}
 	if s.Archiving && c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "" {
-		p.wait("backup", "", "backups will begin when a rollout has turned archiving on")
+		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached the primary")
 		return
 	}
 	if s.prepareIsDue() {
@@ -195,7 +196,7 @@ func (s backupSchedule) attempt(p *proposal, op ferryman.Op, args ferryman.Backu
 		}
 	}
 	if len(workers) == 0 {
-		p.wait("backup", "", "step %s is due and is waiting for a healthy node", op)
+		p.wait("backup", "", "backup step %s is due and is waiting for a healthy node to run on", op)
 		return
 	}
 	idle := slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return c.BackupStepOn(w.ID()) != nil })
@@ -277,8 +278,8 @@ func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 		return wait("restore", "", "the rollout is waiting for the restore to finish")
 	case c.State.Backups == nil || r.Part != ferryman.PartDatabase:
 	case upgradeNeedsBackup(c):
-		return wait("backup", "", "the upgrade is waiting for a backup that is at most %s old; "+
-			"to go on without one, remove backups.maxAgeBeforeUpgrade", c.State.BackupPolicy().MaxAgeBeforeUpgrade)
+		return wait("backup", "", "the upgrade is waiting for a backup that is at most %s old; to upgrade "+
+			"without one, remove backups.maxAgeBeforeUpgrade", c.State.BackupPolicy().MaxAgeBeforeUpgrade)
 	case traits != nil && traits.NotDuringUpgrade && c.Steps.IsRunning(ferryman.OpBackupCreate):
 		return wait("backup", "", "the rollout is waiting for the running backup to finish")
 	}

@@ -45,8 +45,8 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 	}
 	r := pendingHostRequest(c)
 	if r != nil && c.View.Hosts.Minimal && r.Total > total && c.Now.Sub(r.At) < c.View.Limits.ProvisionTimeout.Std() {
-		p.wait("hosts", "", "%s; fewer hosts will not be requested while some may still be booting, "+
-			"because the API server would then create extra ones", describeRequest(c, r))
+		p.wait("hosts", "", "%s; the number of hosts will not be reduced while some may still be "+
+			"booting, because the API server would then create extra ones", describeRequest(c, r))
 		return
 	}
 	requestHosts(c, p, ferryman.Args{Total: total, Lost: lost, Roles: nodes.roles})
@@ -118,11 +118,11 @@ func requestHosts(c *facts.Cluster, p *proposal, args ferryman.Args) {
 // if its response was lost.
 func whyNotRequested(c *facts.Cluster, args ferryman.Args) *ferryman.Wait {
 	if c.AnyUpdating(ferryman.PartAgents) {
-		return wait("hosts", "", "hosts will not be requested while an agent is restarting")
+		return wait("hosts", "", "new hosts will not be requested from the API server while an agent is restarting")
 	}
 	for _, n := range c.Nodes {
 		if n.Member.Want == ferryman.WantMaintenance {
-			return wait("hosts", n.ID(), "hosts will not be requested while %s is in maintenance", n.Name())
+			return wait("hosts", n.ID(), "new hosts will not be requested from the API server while %s is in maintenance", n.Name())
 		}
 	}
 	r, hosts, timeout := pendingHostRequest(c), c.View.Hosts, c.View.Limits.ProvisionTimeout

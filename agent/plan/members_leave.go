@@ -17,7 +17,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		switchOverForLeave(c, p, n)
 		return
 	case c.SinglePrimary && c.HasOnlyDatabase(n):
-		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only database, and there is no primary yet",
+		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is no primary yet",
 			n.Name())
 		return
 	case n.Leader:

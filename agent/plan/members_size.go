@@ -74,7 +74,8 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *ferryman.Wait {
 		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
 			"replaced until another node is the primary: bring the host back, or fail over", n.Name(), away)
 	case c.HasOnlyDatabase(n):
-		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only database; bring it back",
+		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database; "+
+			"bring that host back",
 			n.Name(), away)
 	case c.Replication().IsConnected(n) && c.PrimaryReachable():
 		return wait("agent-lost", n.ID(), "the agent on %s has been unreachable for %s, but its database is still "+
@@ -154,9 +155,9 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	if c.View.Hosts.Minimal && whyNoProvisioning(c) == "" {
 		for _, n := range live {
 			if !n.Member.LeaveOnTerminate {
-				postpone(n.ID(), "cannot scale down: the API server chooses which host to stop, and %s "+
-					"would remain a member if stopped; set leave_on_terminate in its "+
-					"agent.yaml, or run `ferryman leave` for a node of your choice", n.Name())
+				postpone(n.ID(), "cannot scale down: the API server chooses which host to stop, and node "+
+					"%s would remain a member if its host were stopped; set "+
+					"leave_on_terminate in its agent.yaml, or run `ferryman leave` for a node of your choice", n.Name())
 				return
 			}
 		}

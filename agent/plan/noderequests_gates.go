@@ -49,7 +49,8 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 	case reinit && !svc.Traits.Can(ferryman.OpClone):
 		return "the engine of " + n.Name() + " does not support cloning"
 	case reinit && !primaryServes:
-		return "the primary is not accepting writes, so the data on " + n.Name() + " may be needed"
+		return "the primary is not accepting writes, so the data on " + n.Name() +
+			" may be needed for a failover"
 	case svc.Unit.Other != "":
 		return "Ferryman does not control the database process on " + n.Name() + facts.Detail(svc.Unit.Unfit)
 	case !reinit && len(in.Blockers) > 0:

@@ -94,13 +94,14 @@ func (r restore) whyNotReady() *ferryman.Wait {
 	halted := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartHalted
 	switch {
 	case !r.node.View.Reachable || r.node.Member.Want != ferryman.WantActive:
-		return wait("restore", r.Node, "the restore is waiting for %s, which has the copy: %s", r.node.Name(), r.node.Down)
+		return wait("restore", r.Node, "the restore is waiting for %s, which has the restored copy: %s", r.node.Name(), r.node.Down)
 	case r.In(ferryman.RestoreFencing):
 		return nil
 	case c.State.Frozen != nil:
-		return wait("restore", "", "the restored copy is ready and will take over after `ferryman unfreeze`")
+		return wait("restore", "", "the restored copy is ready and will replace the cluster's data after `ferryman unfreeze`")
 	case c.AnyUpdating(ferryman.PartDatabase) && !halted, c.Updates()[r.Node].Part == ferryman.PartAgents:
-		return wait("restore", "", "the restored copy is ready and is waiting for a node update to finish")
+		return wait("restore", "", "the restored copy is ready, and will replace the cluster's data once "+
+			"the rollout has finished updating the current node")
 	}
 	return nil
 }
@@ -135,7 +136,9 @@ func (r restore) prepare(p *proposal) {
 }
 
 func copyOnly(c *facts.Cluster) string {
-	return "engine " + c.Engine + " can restore only into a directory; use `ferryman restore --into`"
+	return "engine " + c.Engine +
+		" cannot restore a running cluster; restore a copy into a directory with " +
+		"`ferryman restore --into`"
 }
 
 // workers returns the services that could make the copy, best first. Their databases need not run.
@@ -211,7 +214,8 @@ func (r restore) beginFence(p *proposal) {
 			"still accept writes; bring it back, or make sure that it is down and run `ferryman failover --primary-is-dead`",
 			c.PrimaryName())
 	case !r.node.View.CaughtUp:
-		p.wait("restore", r.Node, "the restored copy is ready and is waiting for the agent on %s to catch up", r.node.Name())
+		p.wait("restore", r.Node, "the restored copy is ready and is waiting for the agent on %s to catch "+
+			"up with the Raft log", r.node.Name())
 	default:
 		p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
 	}
@@ -251,8 +255,8 @@ func (r restore) activate(p *proposal) {
 	st.Service = r.Slot
 	p.attempt(r.c, st, r.FirstStep)
 	if len(r.c.Steps.Attempts(r.Node, r.Slot, st.Op, r.FirstStep)) > facts.MaxAttempts && r.c.State.Primary.Epoch > 0 {
-		p.wait("restore", r.Node, "%s cannot activate the restored copy; fix the cause, or run "+
-			"`ferryman restore` again with another --node", r.node.Name())
+		p.wait("restore", r.Node, "%s cannot replace its data with the restored copy; fix the cause, or "+
+			"run `ferryman restore` again with another --node", r.node.Name())
 	}
 }
 
@@ -261,7 +265,7 @@ func (r restore) reportLostNode(p *proposal) {
 	if r.Bootstrap {
 		advice = ""
 	}
-	p.wait("restore", r.Node, "the restore has been committed and is waiting for %s, which is unreachable%s",
+	p.wait("restore", r.Node, "the restore can no longer be cancelled and is waiting for %s, which is unreachable%s",
 		r.c.Name(r.Node), advice)
 }
 

@@ -33,7 +33,8 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	case len(workers) == 0:
 		return preview, fmt.Errorf("%w: no suitable node can restore backups now; see `ferryman status`", ferryman.ErrRefused)
 	case r.State.Backups.Listed.IsZero():
-		return preview, fmt.Errorf("%w: the cluster has not been able to read its repository yet; see `ferryman status`",
+		return preview, fmt.Errorf("%w: the cluster has not been able to read its backup repository yet; "+
+			"see `ferryman status`",
 			ferryman.ErrRefused)
 	}
 	preview.Node = workers[0].ID()

@@ -60,7 +60,8 @@ func (u nodeUpdate) advance(p *proposal) {
 			n.Name(), c.UnreachableFor(n).Round(time.Second))
 	case database && c.IsBeingRestored(n):
 		p.wait("switchover", n.ID(),
-			"the update of %s will continue once the aborted switchover has been undone", n.Name())
+			"the update of %s will continue once the old primary has resumed its "+
+				"role after the aborted switchover", n.Name())
 	default:
 		next := u.next()
 		if why := u.whyPostponed(next); why != "" {
@@ -145,7 +146,7 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 	case next.Switchover && r.Status == ferryman.PartOpen && c.State.Stale() && u.lacksSuccessor():
 		// The primary is untouched so far, and the newer desired state may fix the replicas.
 		u.abandon(p, "no replica can take over as the primary, and a newer generation of the "+
-			"desired state is waiting")
+			"desired state is waiting to be rolled out")
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)
 	case next.Wait != "":

@@ -30,7 +30,8 @@ func superviseSteps(c *facts.Cluster, p *proposal) {
 			p.close(c, st, ferryman.StatusCancelled, "the database process exited")
 		case risk != "":
 			p.close(c, st, ferryman.StatusFailed,
-				"an earlier Raft leader planned this step, and it is no longer safe: "+risk)
+				"this step was planned by a previous Raft leader and is no longer safe: "+
+					risk)
 		case member && !st.Op.ByLeader() && !n.View.Reachable:
 			p.wait("unreachable", st.Node, "step %s is waiting for %s, which has been unreachable for %s",
 				st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second))

@@ -104,13 +104,13 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	ch.missing = missing
 	switch critical := whyCritical(c, &d.Topology); {
 	case ready < doc.Nodes:
-		ch.wait("topology", "", "the database will be created when all %d nodes are ready; %d are", doc.Nodes, ready)
+		ch.wait("topology", "", "the database will be created when all %d nodes are ready (%d so far)", doc.Nodes, ready)
 	case len(missing) > 0:
 		ch.wait("topology", "", "the database cannot be created: %s", describeMissing(missing))
 	case critical != "":
 		ch.wait("colocation", "", "the database will not be created: %s", critical)
 	default:
-		ch.commit(d, "the services were placed: %s", describePlacements(d.Services))
+		ch.commit(d, "the database services were assigned to hosts: %s", describePlacements(d.Services))
 	}
 }
 
@@ -119,9 +119,9 @@ func whyCritical(c *facts.Cluster, t *ferryman.Topology) string {
 	host := t.CriticalHost()
 	for _, role := range t.Roles {
 		if host != "" && role.Arbitrates && !c.State.Accepted.Document.Database.Roles[role.Name].AllowColocation {
-			return fmt.Sprintf("%s would run the only arbitrator and a member of every node group, so its loss "+
-				"would stop the database; add a host without data for the %s role, or set "+
-				"database.roles.%[2]s.allowColocation", host, role.Name)
+			return fmt.Sprintf("%s would run the only arbitrator and a member of every node group, so "+
+				"its loss would stop the database; add a host without data nodes for the "+
+				"%s role, or set database.roles.%[2]s.allowColocation", host, role.Name)
 		}
 	}
 	return ""
@@ -186,7 +186,7 @@ func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 	}
 	for _, id := range configured {
 		if _, found := d.ByID(id); !found {
-			return d.Topology, fmt.Sprintf("no agent reports node %d of the database; start one on its host", id)
+			return d.Topology, fmt.Sprintf("database node ID %d is not managed by any agent; start an agent on its host", id)
 		}
 	}
 	for _, role := range c.Roles {
@@ -297,8 +297,9 @@ func describeMissing(missing map[string]int) string {
 	for _, role := range slices.Sorted(maps.Keys(missing)) {
 		parts = append(parts, facts.Count(missing[role], "more "+role+" service"))
 	}
-	return "the hosts must offer " + strings.Join(parts, " and ") + "; add a host whose agent.yaml lists the " +
-		"role under services (members of a node group need separate hosts and empty data directories)"
+	return "the cluster needs " + strings.Join(parts, " and ") +
+		"; add a host whose agent.yaml lists the role under services (members of " +
+		"a node group need separate hosts and empty data directories)"
 }
 
 func describePlacements(all []ferryman.Placement) string {

@@ -44,7 +44,7 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 		case s.Status.Instance.Adoption == nil:
 			stopPlaced(c, p, s)
 		default:
-			p.wait("foreign-data", s.Node, "service %s on %s is running but is not part of the database; stop it",
+			p.wait("foreign-data", s.Node, "service %s on %s is running but is not a member of the database cluster; stop it",
 				s.Slot, s.Host)
 		}
 	}
@@ -165,7 +165,7 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 	earlier := earlierSteps(c, s, ferryman.OpConfigure)
 	if last := earlier.Last(); last != nil && last.Outcome.Done() {
 		if delay := facts.Backoff(len(earlier)) - c.Now.Sub(last.Outcome.Ended); delay > 0 {
-			p.wait("backoff", s.Node, "%s will be configured again in %s%s", s.Name(), delay.Round(time.Second),
+			p.wait("backoff", s.Node, "the configuration of %s will be retried in %s%s", s.Name(), delay.Round(time.Second),
 				facts.Detail(s.Status.Instance.Membership.Why))
 			return
 		}
@@ -181,7 +181,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 	needs := s.Name() + " needs a restart (" + s.Status.Instance.Membership.Why + ")"
 	restarts := slices.DeleteFunc(earlierSteps(c, s, ferryman.OpStop), func(st ferryman.Step) bool { return !st.Outcome.Done() })
 	if len(restarts) >= maxTopologyRestarts {
-		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; see its log", needs, len(restarts))
+		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not fixed that; see the service's log", needs, len(restarts))
 	}
 	if c.IsAwaited(s) || !s.MayServe() {
 		return nil
@@ -208,7 +208,8 @@ func (a *admission) checkPlaced(st ferryman.Step) upgrade.Gate {
 	case ferryman.OpClone:
 		if c.Steps.Remedies(st.Node, slot, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones {
 			return upgrade.Gate{Code: "repair-exhausted",
-				Reason: "its files have been replaced " + facts.Count(maxClones, "time") + " within an hour; see its log"}
+				Reason: "its data files have already been rebuilt " + facts.Count(maxClones, "time") +
+					" within an hour; see the service's log"}
 		}
 		return c.CheckClone(st.Node, slot)
 	case ferryman.OpUpkeepStop:
@@ -244,7 +245,7 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStat
 		known := o.Status.Instance.Membership.Current(s.Since)
 		informs := o.Tier == 0 && o.Observed && o.Status.Instance.Running
 		if (informs || s.Traits.Grouped && o.Traits.Clients && o.Healthy()) && o.Runs() && o.Since < s.Since && !known {
-			return wait("tier", s.Node, "%s will be started once %s knows of it", s.Name(), o.Name())
+			return wait("tier", s.Node, "%s will be started once %s has loaded the configuration that includes it", s.Name(), o.Name())
 		}
 	}
 	return nil

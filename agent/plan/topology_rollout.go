@@ -73,7 +73,7 @@ func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Pl
 	case !s.Status.Up() && (r.First || facts.NothingInstalled(n)):
 		return wait("installing", s.Node, "waiting for the initial installation of %s", s.Name())
 	case c.Steps.IsRunning(ferryman.OpRedistribute) || c.Steps.IsRunning(ferryman.OpAddGroup):
-		return wait("topology", "", "the rollout is waiting for the new node group")
+		return wait("topology", "", "the rollout is waiting for the new node group to be added")
 	case upgrade.Selects(reconfigured, goal) && !upgrade.Selects(s.Status, goal):
 		// New parameters may need no restart, and may be what repairs another service. If they do
 		// need one, admission judges the stop.

@@ -137,7 +137,7 @@ func removeLeaving(c *facts.Cluster, ch *topologyChange) {
 			ch.commit(d, "%s was removed", p.Name())
 			return
 		default:
-			ch.wait("topology", p.Node, "%s will be removed when it has stopped", p.Name())
+			ch.wait("topology", p.Node, "%s will be removed from the database cluster once it has stopped", p.Name())
 		}
 	}
 }
@@ -240,7 +240,8 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 	case isMidRollout(c) || c.Steps.AnyOpen(takesServiceDown):
 		p.wait("topology", "", "%s after the current rollout or restart", task)
 	case !able:
-		p.wait("topology", "", "%s once a service that supports %s is running; raise the count of such a role", task, st.Op)
+		p.wait("topology", "", "%s once a service that can run the %s operation is up; raise the count "+
+			"of a role that provides it in database.roles", task, st.Op)
 	default:
 		st.Node, st.Service = s.Node, s.Slot
 		p.attempt(c, st, 0)

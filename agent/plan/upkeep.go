@@ -74,7 +74,7 @@ func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) string {
 	switch {
 	case n.Primary && svc.Slot == c.State.Primary.Slot:
-		return "upkeep never stops the primary"
+		return "the primary is never stopped for a maintenance task"
 	case svc.Traits.Primaries == 1 && !c.PrimaryHealthy():
 		return "the primary is not healthy"
 	case len(svc.Instance.Blockers) > 0:

@@ -151,7 +151,7 @@ func (w *world) fixHosts() {
 		}
 	}
 	stuck := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
-		return x.Code == "colocation" || x.Code == "shrink" || strings.Contains(x.Reason, "the hosts must offer") ||
+		return x.Code == "colocation" || x.Code == "shrink" || strings.Contains(x.Reason, "add a host whose agent.yaml lists") ||
 			strings.Contains(x.Reason, "allowColocation")
 	})
 	if !stuck || len(w.hosts) > 0 || w.rng.IntN(60) > 0 {

@@ -64,8 +64,8 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 	select {
 	case r.lane.turn <- struct{}{}:
 	case <-ctx.Done():
-		return effect{}, fmt.Errorf("%w, because an earlier backup step has not returned; "+
-			"check whether the repository's storage hangs", context.Cause(ctx))
+		return effect{}, fmt.Errorf("%w, because an earlier backup step is still running; check whether the "+
+			"repository's storage is hung", context.Cause(ctx))
 	}
 
 	var result ferryman.Result
@@ -92,7 +92,7 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	job := dbhooks.BackupJob{Primary: s.Args.From, Epoch: s.Args.Epoch}
 	args := s.Args.Backup
 	if args == nil {
-		return nil, job, fmt.Errorf("%w: the %s step has no backup arguments", ferryman.ErrInvalid, s.Op)
+		return nil, job, fmt.Errorf("%w: internal error: step %s was planned without its backup arguments", ferryman.ErrInvalid, s.Op)
 	}
 	w := r.watcher(args.Service)
 	if w == nil || w.svc.Backups == nil || r.deps.Repository == nil {
@@ -126,7 +126,7 @@ func (r *Runner) ServeBackup(ctx context.Context, s ferryman.Step, stream io.Rea
 	}
 	server, ok := w.svc.Backups.(dbhooks.BackupServer)
 	if !ok {
-		return fmt.Errorf("serving another node's backup: %w by this engine", ferryman.ErrUnsupported)
+		return fmt.Errorf("helping another node with its backup is %w by this engine", ferryman.ErrUnsupported)
 	}
 	job.Dial = nil
 	return server.ServeBackup(ctx, job, stream)

@@ -21,8 +21,8 @@ type effect struct {
 var (
 	errInterrupted = errors.New("the agent exited during this step, so its result is unknown; check the " +
 		"service; a retry starts from the beginning")
-	errLost = errors.New("the step journal was lost, so this step may have been partly run; check " +
-		"the service; a retry starts from the beginning")
+	errLost = errors.New("the agent's step journal was lost, so this step may have been partly " +
+		"run; check the service; a retry starts from the beginning")
 )
 
 // attempt runs the step. A non-nil doubt means that a previous agent process may have started it,

@@ -285,8 +285,8 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 			return effect{}, fmt.Errorf("cannot verify service %s: the server is running version %s, expected %s",
 				w.svc.Slot, st.Instance.Version, want.Version)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && st.Launched.RestartGeneration != want.RestartGeneration:
-			return effect{}, fmt.Errorf("cannot verify service %s: the server was started at restart generation "+
-				"%d, expected %d (the generation counts requested restarts)", w.svc.Slot,
+			return effect{}, fmt.Errorf("cannot verify service %s: the server has not had the requested restart "+
+				"(it was started at restart generation %d, expected %d)", w.svc.Slot,
 				st.Launched.RestartGeneration, want.RestartGeneration)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && !maps.Equal(st.Launched.Parameters, want.Parameters):
 			return effect{}, fmt.Errorf("cannot verify service %s: the server was started with parameters that "+

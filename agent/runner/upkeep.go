@@ -69,8 +69,8 @@ func (w *watcher) runUnplanned(ctx context.Context, before pendingTasks) pending
 		cancel()
 		log := w.r.deps.Log.With("service", w.svc.Slot)
 		for _, note := range e.result.Notes {
-			log.Warn("the agent ran a maintenance task on its own; the task will not appear "+
-				"in `ferryman events`", "action", note)
+			log.Warn("the agent ran an urgent maintenance task without waiting for the Raft "+
+				"leader; the task will not appear in `ferryman events`", "action", note)
 		}
 		if err != nil {
 			log.Warn("upkeep failed; retrying", "action", task.Action, "error", err)

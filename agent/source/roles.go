@@ -60,17 +60,17 @@ func (c *checker) roleSize(path string, role ferryman.RoleTraits, spec ferryman.
 		least = 0
 	}
 	c.refuse(spec.Count < least || spec.Count > most, path+".count", "is %d; expected %d to %d", spec.Count, least, most)
-	c.refuse(spec.AllowColocation && !role.Arbitrates, path+".allowColocation", "applies only to the role that arbitrates")
+	c.refuse(spec.AllowColocation && !role.Arbitrates, path+".allowColocation", "applies only to the role that provides the arbitrator (for NDB, the management nodes)")
 	switch size := spec.GroupSize(); {
 	case !role.Grouped:
-		c.refuse(spec.Replicas != 0, path+".replicas", "applies only to the role that holds the data")
+		c.refuse(spec.Replicas != 0, path+".replicas", "applies only to the role that stores the data (for NDB, the data nodes)")
 	case size < 1 || size > role.MaxReplicas:
 		c.refuse(true, path+".replicas", "is %d; expected 1 to %d", size, role.MaxReplicas)
 	case spec.Count%size != 0:
 		c.refuse(true, path+".count", "is %d, which does not divide into node groups of %d replicas; use %d",
 			spec.Count, size, spec.Count+size-spec.Count%size)
 	case role.Resizable && spec.Count/size*role.MaxReplicas > most:
-		c.refuse(true, path+".count", "makes %d node groups; the limit is %d", spec.Count/size, most/role.MaxReplicas)
+		c.refuse(true, path+".count", "would result in %d node groups; the limit is %d", spec.Count/size, most/role.MaxReplicas)
 	default:
 		c.refuse(nodes > 0 && size > nodes, path+".replicas",
 			"is %d, but nodes is %d, and the members of a node group need separate hosts", size, nodes)

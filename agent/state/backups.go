@@ -59,7 +59,7 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 	case b == nil:
 		return refuse("backups are not configured; add a backups block to the desired state")
 	case !a.s.WritesBackups():
-		return refuse("this cluster only reads its backup repository")
+		return refuse("this cluster has read-only access to its backup repository")
 	case a.s.Unmanaged != nil:
 		return refuse("Ferryman is paused; run `ferryman resume` first")
 	case a.s.Restore.Open():
@@ -87,29 +87,31 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 	args, b := st.Args.Backup, a.s.Backups
 	if !st.Op.InBackupLane() && st.Op != ferryman.OpRestoreActivate {
 		if args != nil {
-			return refuse("the operation takes no backup arguments")
+			return refuse("internal error: backup arguments were passed to an operation that is " +
+				"not a backup or restore")
 		}
 		return a.checkStepDuringRestore(st)
 	}
 	switch {
 	case b == nil || args == nil || args.Repository != b.Repository:
-		return refuse("the step is not for the cluster's backup repository")
+		return refuse("the step was planned for a backup repository that the cluster no longer uses")
 	case st.Op.InBackupLane() != (st.Service == ""),
 		!slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == args.Service }):
-		return refuse("the step does not name a service of %s in the right way", m.Name)
+		return refuse("internal error: the backup step does not name a database service of "+
+			"node %s in its arguments", m.Name)
 	case b.Attempts(st.Op) == nil:
 		return a.checkRestoreStep(st)
 	case !a.s.WritesBackups():
-		return refuse("this cluster only reads its backup repository")
+		return refuse("this cluster has read-only access to its backup repository")
 	case a.s.Restore.Open() && (st.Op != ferryman.OpBackupPrepare || !a.s.Restore.In(ferryman.RestorePreparing)):
 		return refuse("a restore is in progress")
 	case a.s.IsSuperseded(st.Node):
-		return refuse("the node's data were superseded")
+		return refuse("the node's data are obsolete and will be re-cloned")
 	case st.Op != ferryman.OpBackupExpire:
 		return nil
 	}
 	if keep, ok := a.s.BackupToKeep(); !ok || args.Keep != keep {
-		return refuse("the expiry would not keep the last verified backup")
+		return refuse("old backups cannot be removed, because the last verified backup would not be kept")
 	}
 	return nil
 }
@@ -192,7 +194,8 @@ func (a *applier) recordCatalog(st ferryman.Step, c ferryman.Catalog) {
 	b := a.s.Backups
 	if c.Gap != "" && b.Catalog.Gap == "" && b.Create.Step > 0 && b.FullFrom == 0 {
 		a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
-			"recent changes cannot be restored until the next backup, which is now due: %s", c.Gap)
+			"point-in-time recovery cannot reach recent changes until the next "+
+				"backup, which is now due: %s", c.Gap)
 	}
 	b.Catalog, b.Listed = c.Trimmed(), a.at
 }

@@ -21,14 +21,16 @@ func (a *applier) checkDependency(st ferryman.Step) error {
 			"cluster state has format %d)", a.s.Format)
 	case sw == nil || sw.Committed || sw.Back != "" || st.Rule != ferryman.RulePrimary ||
 		st.Op != ferryman.OpVerify || st.Node != sw.To || st.Service != sw.Slot:
-		return refuse("only the verification of a switchover candidate may depend on another step")
+		return refuse("internal error: only the step that verifies a switchover candidate may " +
+			"wait for another step")
 	case !ok || !fence.Open() || fence.ID < sw.FirstStep || fence.Rule != ferryman.RulePrimary ||
 		fence.Op != ferryman.OpFence || fence.Node != sw.From:
-		return refuse("this step depends on step %d, which is not a running step that fences the primary %s",
+		return refuse("internal error: the step is set to wait for step %d, but that is not a "+
+			"running step that fences the primary %s",
 			st.After, a.name(sw.From))
 	case st.Args.History != "" || st.Args.Position > 0:
-		return refuse("the verification step must not specify a replication position; it uses " +
-			"the position at which the old primary was fenced")
+		return refuse("internal error: the step that verifies a switchover candidate must not " +
+			"specify a replication position, because it uses the old primary's final position")
 	}
 	return nil
 }

@@ -21,8 +21,8 @@ func (a *applier) beginFailover(f ferryman.Failover) error {
 	case a.s.Failover != nil:
 		return refuse("a failover from %s is in progress", a.name(p.Node))
 	case a.s.Restore.In(ferryman.RestoreActivating):
-		return refuse("a restore is replacing the data of %s, and no other node has them; "+
-			"if that node is lost, run `ferryman restore` again", a.name(p.Node))
+		return refuse("a restore is replacing the data on %s, and no other node has the "+
+			"restored data yet; if that node is lost, run `ferryman restore` again", a.name(p.Node))
 	case f.By == "" && (p.Lease == nil || !p.Lease.Enforced):
 		return refuse("automatic failover is not active; only `ferryman failover` can replace %s",
 			a.name(p.Node))
@@ -64,7 +64,8 @@ func (a *applier) cancel(i int, reason string) {
 func (a *applier) backFailover(reason string) error {
 	f := a.s.Failover
 	if f == nil || f.Proof != "" {
-		return refuse("there is no failover that can still be cancelled")
+		return refuse("the failover cannot be cancelled: none is in progress, or the old " +
+			"primary has already been fenced")
 	}
 	for _, st := range a.s.Ledger {
 		if st.ID >= f.FirstStep && st.Op == ferryman.OpFence && st.Node == f.From {
@@ -132,8 +133,8 @@ func (a *applier) commitFailover(to ferryman.Member) error {
 func (a *applier) syncReplicas(t ferryman.Transition) error {
 	switch {
 	case a.s.Primary.Epoch == 0 || a.s.Failover != nil || t.SyncReplicas < 0:
-		return refuse("cannot record the number of synchronous replicas: the primary is not " +
-			"established, or the number is negative")
+		return refuse("internal error: cannot record the number of synchronous replicas: there " +
+			"is no primary, a failover is in progress, or the number is negative")
 	case t.Node != a.s.Primary.Node || t.Epoch != a.s.Primary.Epoch:
 		return refuse("the primary of epoch %d is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
 	}
@@ -167,8 +168,8 @@ func (a *applier) history(t ferryman.Transition) error {
 	p := &a.s.Primary
 	switch {
 	case p.Epoch == 0 || a.s.Failover != nil || a.s.Switchover != nil || t.History == "" || t.History == p.History:
-		return refuse("cannot record the number of synchronous replicas: the primary is not " +
-			"established, or the number is negative")
+		return refuse("internal error: cannot record a new timeline or replication ID: there is no " +
+			"primary, the primary is being replaced, or the value is empty or unchanged")
 	case t.Node != p.Node || t.Epoch != p.Epoch:
 		return refuse("the primary of epoch %d is %s", p.Epoch, a.name(p.Node))
 	}
@@ -206,8 +207,9 @@ func (a *applier) lease(next *ferryman.Lease) error {
 	old := p.Lease
 	if old == nil {
 		if next.Enforced || next.Longest > max(next.Length, p.Granted) {
-			return refuse("a new primary lease cannot be enforced from the start (before the " +
-				"fencing watchdog has it), or record a longer duration than was ever granted")
+			return refuse("internal error: invalid new lease for the primary: it is marked as " +
+				"enforced before the fencing watchdog has received it, or its recorded " +
+				"maximum duration is too long")
 		}
 		if next.Longest < p.Granted {
 			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", p.Granted)
@@ -220,8 +222,8 @@ func (a *applier) lease(next *ferryman.Lease) error {
 			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", old.Longest)
 		}
 		if old.Enforced && !next.Enforced {
-			return refuse("cannot stop the fencing watchdog from enforcing the primary's lease: an " +
-				"enforced lease stays enforced until it is removed")
+			return refuse("internal error: cannot turn off enforcement of the primary's lease " +
+				"without removing the lease")
 		}
 		switch {
 		case next.Enforced && !old.Enforced:

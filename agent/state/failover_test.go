@@ -149,8 +149,8 @@ func TestBackFailover(t *testing.T) {
 	fencing := apply(t, open, steps(kill))
 	try(t, []row{
 		{"before anything was done", open, moves(backFailover), ""},
-		{"without a failover", enforced(t), moves(backFailover), "there is no failover that can still be cancelled"},
-		{"once the old primary is fenced", over(t, enforced(t)), moves(backFailover), "there is no failover that can still be cancelled"},
+		{"without a failover", enforced(t), moves(backFailover), "the failover cannot be cancelled: none is in progress"},
+		{"once the old primary is fenced", over(t, enforced(t)), moves(backFailover), "the failover cannot be cancelled: none is in progress"},
 		{"while its fence runs", fencing, moves(backFailover), "the failover cannot be cancelled: step 3 may have fenced the primary"},
 		{"after a fence that failed, which may have worked", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(backFailover), "the failover cannot be cancelled: step 3 may have fenced the primary"},
 		{"beside the fence of a stray", apply(t, open, steps(step(ferryman.OpFence, "n3"))), moves(backFailover), ""},
@@ -336,13 +336,13 @@ func TestLease(t *testing.T) {
 	end := change{Kind: ferryman.MoveLease}
 	try(t, []row{
 		{"begins", manual, moves(leased(5*second, 5*second, false)), ""},
-		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "a new primary lease cannot be enforced from the start"},
-		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "a new primary lease cannot be enforced from the start"},
+		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "invalid new lease for the primary"},
+		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "invalid new lease for the primary"},
 		{"before there is a primary", born(t), moves(leased(5*second, 5*second, false)), "no primary"},
 		{"too short", manual, moves(leased(second/2, second/2, false)), "invalid lease"},
 		{"longer than the longest", manual, moves(leased(5*second, second, false)), "invalid lease"},
 		{"is enforced", offered, moves(leased(5*second, 5*second, true)), ""},
-		{"is not enforced any more", on, moves(leased(5*second, 5*second, false)), "an enforced lease stays enforced until it is removed"},
+		{"is not enforced any more", on, moves(leased(5*second, 5*second, false)), "cannot turn off enforcement"},
 		{"gets longer", on, moves(leased(30*second, 30*second, true)), ""},
 		{"gets shorter, and what was granted is not forgotten", longer, moves(leased(5*second, 30*second, true)), ""},
 		{"gets shorter, and forgets it", longer, moves(leased(5*second, 5*second, true)), "an earlier lease of 30s may not have expired"},
@@ -370,12 +370,12 @@ func TestHistory(t *testing.T) {
 	one := enforced(t)
 	try(t, []row{
 		{"is another", one, goesOn("id-n1", 1, "g"), ""},
-		{"is the same", one, goesOn("id-n1", 1, one.Primary.History), "not established"},
-		{"is none", one, goesOn("id-n1", 1, ""), "not established"},
-		{"before there is a primary", born(t), goesOn("id-n1", 1, "g"), "not established"},
+		{"is the same", one, goesOn("id-n1", 1, one.Primary.History), "cannot record a new timeline"},
+		{"is none", one, goesOn("id-n1", 1, ""), "cannot record a new timeline"},
+		{"before there is a primary", born(t), goesOn("id-n1", 1, "g"), "cannot record a new timeline"},
 		{"of another epoch", one, goesOn("id-n1", 2, "g"), "the primary of epoch 1 is n1"},
 		{"of another node", one, goesOn("id-n2", 1, "g"), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "not established"},
+		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "cannot record a new timeline"},
 		{"while a promotion begins one", apply(t, one, steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "the promotion in step 3 has not finished"},
 	})
 	after := apply(t, one, goesOn("id-n1", 1, "g"))
@@ -393,11 +393,11 @@ func TestSyncReplicas(t *testing.T) {
 		{"are noted", enforced(t), moves(replicas(1)), ""},
 		{"become more", one, moves(replicas(2)), ""},
 		{"become fewer", one, moves(replicas(0)), ""},
-		{"less than none", one, moves(replicas(-1)), "not established"},
-		{"before there is a primary", born(t), moves(replicas(1)), "not established"},
+		{"less than none", one, moves(replicas(-1)), "cannot record the number"},
+		{"before there is a primary", born(t), moves(replicas(1)), "cannot record the number"},
 		{"of another epoch", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n1", Epoch: 2, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
 		{"of another node", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n2", Epoch: 1, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), moves(replicas(0)), "not established"},
+		{"in a failover", lost(t, one), moves(replicas(0)), "cannot record the number"},
 		{"while they may be changed", configuring, moves(replicas(1)), "running step 3 may change the number of synchronous replicas"},
 		{"while another's are", elsewhere, moves(replicas(2)), ""},
 	})

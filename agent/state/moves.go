@@ -126,7 +126,8 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 func (a *applier) backSwitchover(reason string) error {
 	sw := a.s.Switchover
 	if sw == nil || sw.Committed || sw.Back != "" {
-		return refuse("there is no switchover that can still be aborted")
+		return refuse("the switchover cannot be aborted: none is in progress, it is already " +
+			"being aborted, or the new primary has been chosen")
 	}
 	sw.Back = reason
 	// The switchover's remaining steps must not finish after the primary is unfenced.

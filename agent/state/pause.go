@@ -43,7 +43,7 @@ func (a *applier) resume(r ferryman.Request) error {
 	a.s.Unmanaged = nil
 	a.resetProgress()
 	if s := a.s.Scheduled; s != nil && (r.Node != "" || !a.at.Before(s.At)) {
-		if err := a.dropSchedule("while Ferryman was paused, the scheduled time passed or the primary changed"); err != nil {
+		if err := a.dropSchedule("the scheduled time passed, or the primary changed, while Ferryman was paused"); err != nil {
 			return err
 		}
 	}

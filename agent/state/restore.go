@@ -55,7 +55,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 func (a *applier) beginBootstrap() error {
 	policy := a.s.BackupPolicy()
 	if policy == nil || policy.Bootstrap == nil || a.s.Initialised || a.s.Restore.Open() {
-		return refuse("the cluster is not waiting for its first database to be restored")
+		return refuse("backups.bootstrap does not apply: the cluster is not waiting for its first database")
 	}
 	a.beginRestore(ferryman.Restore{
 		Target: ferryman.RestoreTarget{Time: policy.Bootstrap.Time, Backup: policy.Bootstrap.Backup},
@@ -87,7 +87,8 @@ func (a *applier) checkRestoreNode(m ferryman.Member) error {
 	case m.Witness || m.Lost || len(m.Services) == 0 || m.Want == ferryman.WantLeaving:
 		return refuse("%s is not an active database node", m.Name)
 	case !a.s.Settings(m.ID).Promotable():
-		return refuse("%s has %s set, and the node that restores becomes the primary", m.Name, promotionBar(a.s.Settings(m.ID)))
+		return refuse("%s has %s set and so cannot run the restore, because the node that "+
+			"restores becomes the primary", m.Name, promotionBar(a.s.Settings(m.ID)))
 	}
 	return nil
 }
@@ -210,12 +211,12 @@ func (a *applier) checkRestoreStep(st ferryman.Step) error {
 	own := r.Open() && r.Node == st.Node
 	switch {
 	case st.Op == ferryman.OpRestoreDiscard && own:
-		return refuse("the restore in progress needs the copy")
+		return refuse("the restored copy cannot be discarded, because the restore in progress needs it")
 	case st.Op == ferryman.OpRestoreDiscard:
 	case !own || st.Args.Backup.Restore != r.ID,
 		st.Op == ferryman.OpRestoreCopy && !r.In(ferryman.RestoreCopying),
 		st.Op == ferryman.OpRestoreActivate && !r.In(ferryman.RestoreActivating):
-		return refuse("no restore is waiting for this step")
+		return refuse("the step belongs to a restore that has ended or is in another phase")
 	}
 	return nil
 }
@@ -227,7 +228,8 @@ func (a *applier) checkStepDuringRestore(st ferryman.Step) error {
 	switch st.Op {
 	case ferryman.OpInitialise:
 		if policy != nil && policy.Bootstrap != nil {
-			return refuse("backups.bootstrap is set, so the database must be restored")
+			return refuse("an empty database cannot be created, because backups.bootstrap asks for " +
+				"a restore from a backup")
 		}
 	case ferryman.OpPromote, ferryman.OpUnfence:
 		if r.In(ferryman.RestoreFencing) || r != nil && a.s.IsSuperseded(st.Node) {
@@ -267,7 +269,7 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 	case (result.Invalid || result.Damaged) && !r.Bootstrap:
 		a.finishRestore(o.Reason)
 	default:
-		a.retryRestore(cmp.Or(o.Reason, "the node did not report what it had restored"))
+		a.retryRestore(cmp.Or(o.Reason, "the node finished the restore without reporting the backup and position that it reached"))
 	}
 }
 
@@ -333,8 +335,8 @@ func (a *applier) cancelRestore(req ferryman.Request) error {
 	case r.Bootstrap:
 		return refuse("the restore was started by backups.bootstrap; change the desired state instead")
 	case r.Committed():
-		return refuse("the restore has been committed and cannot be cancelled; " +
-			"to return to the earlier data, restore to a later time afterwards")
+		return refuse("the restore is already replacing the cluster's data and cannot be " +
+			"cancelled; to return to the earlier data, restore to a later time afterwards")
 	}
 	a.finishRestore("cancelled by " + req.By)
 	return nil

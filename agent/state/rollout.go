@@ -76,8 +76,8 @@ func (a *applier) keepIrreversible(part ferryman.Part, pp ferryman.PartProgress)
 func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 	complete, known := a.s.Complete[ferryman.PartAgents]
 	if !known || a.s.Rollout == nil || a.s.Rollout.Open() || a.s.Stale() {
-		return refuse("cannot update the node's agent to the cluster's version: there is no " +
-			"finished rollout to reopen")
+		return refuse("cannot update the node's agent to the cluster's version: a rollout is " +
+			"pending or in progress, or none has completed yet")
 	}
 	old := *a.s.Rollout
 	a.s.Past = append(a.s.Past, old)
@@ -102,7 +102,7 @@ func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 // during a rollback.
 func (a *applier) supersede() error {
 	if !a.s.Stale() {
-		return refuse("the rollout already matches the desired state")
+		return refuse("no new rollout is needed: the latest one already matches the desired state")
 	}
 	if !a.s.Rollout.Supersedable() {
 		return refuse("the new rollout cannot start yet: a node update or a rollback must finish first")
@@ -124,7 +124,8 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 		return refuse("the %s has status %s", partName(t.Part), pp.Status)
 	}
 	if !t.Goal.Target.Equal(pp.To.Target) && !t.Goal.Target.Equal(pp.From.Target) {
-		return refuse("the %s can only update a node to %s or roll it back to %s, not move it to %s",
+		return refuse("internal error: the %s can only update a node to %s or roll it back to "+
+			"%s, not move it to %s",
 			partName(t.Part), describe(pp.To.Target), describe(pp.From.Target), describe(t.Goal.Target))
 	}
 	if _, twice := a.s.Rollout.Passages[t.Node]; twice {
@@ -251,7 +252,7 @@ func (a *applier) part(t ferryman.Transition) error {
 		}
 		pp.Reason = t.Reason
 	default:
-		return refuse("a rollout cannot be set to status %q", t.Status)
+		return refuse("internal error: %q is not a valid status for a rollout", t.Status)
 	}
 	pp.Status = t.Status
 	if t.Reason != "" {

@@ -65,7 +65,7 @@ func TestStandbyClusterRules(t *testing.T) {
 		{"no database of its own", fresh, steps(step(ferryman.OpInitialise, "n1")), "standby cluster"},
 		{"no adoption", fresh, ask(ferryman.RequestAdopt, func(r *request) { r.Node = "n1" }), "standby cluster"},
 		{"no restore", standby, ask(ferryman.RequestRestore, nil), "standby cluster"},
-		{"no backup", standby, ask(ferryman.RequestBackup, nil), "only reads"},
+		{"no backup", standby, ask(ferryman.RequestBackup, nil), "read-only access"},
 		{"no ordinary primary", standby, moves(commit), "no primary"},
 		{"no ordinary follow", standby, steps(step(ferryman.OpFollow, "n1")), "follow its source"},
 		{"follow the source", standby, standbyStep(ferryman.OpFollow, "n1", follow), ""},

@@ -14,7 +14,7 @@ func (a *applier) step(st ferryman.Step) error {
 		return refuse("the node is not a member of the cluster")
 	}
 	if st.Op == "" || st.Deadline <= 0 {
-		return refuse("a step needs an operation and a deadline")
+		return refuse("internal error: a step needs an operation and a deadline")
 	}
 	if st.Service != "" && !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == st.Service }) {
 		return refuse("the node has no service %q", st.Service)
@@ -110,7 +110,8 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		}
 	case ferryman.OpFollow:
 		if st.Args.Epoch != primary.Epoch {
-			return refuse("the current epoch is %d, but the request to replicate from the primary is for epoch %d", primary.Epoch, st.Args.Epoch)
+			return refuse("the request to replicate from the primary is out of date: the current "+
+				"epoch is %d, but the request is for epoch %d", primary.Epoch, st.Args.Epoch)
 		}
 		if st.Node == primary.Node {
 			return refuse("the node is the primary")
@@ -206,7 +207,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	switch o.Status {
 	case ferryman.StatusDone, ferryman.StatusFailed, ferryman.StatusTimedOut, ferryman.StatusCancelled:
 	default:
-		return refuse("step %d has invalid outcome %q", o.Step, o.Status)
+		return refuse("internal error: step %d has invalid outcome %q", o.Step, o.Status)
 	}
 	o, err := a.checkDependentOutcome(st, o)
 	if err != nil {

@@ -24,7 +24,8 @@ func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && a.changesSyncSet(st) {
-			return refuse("running step %d might change which replicas are synchronous", st.ID)
+			return refuse("the synchronous replicas cannot be recorded yet, because step %d is "+
+				"still running and might change them", st.ID)
 		}
 	}
 	a.s.Asynchronous = ids

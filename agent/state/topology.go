@@ -17,13 +17,14 @@ func (a *applier) topology(t ferryman.Transition) error {
 	}
 	switch {
 	case a.s.Format < ferryman.FormatControls:
-		return refuse("a topology is not supported by an older agent in this cluster")
+		return refuse("database.roles is not supported by an older agent in this cluster; upgrade all agents")
 	case next == nil || next.Generation != generation+1:
-		return refuse("the next topology must have generation %d", generation+1)
+		return refuse("the change to the assignment of services to hosts is out of date; the "+
+			"next change must have number %d", generation+1)
 	case a.s.Primary.Epoch > 0:
-		return refuse("a database with a primary has no topology")
+		return refuse("services cannot be assigned by role in a database that has a single primary")
 	case a.s.Unmanaged != nil || a.s.Frozen != nil:
-		return refuse("the topology cannot change while the cluster is paused or frozen")
+		return refuse("services cannot be added, removed or moved while the cluster is paused or frozen")
 	case old != nil && old.Created && !next.Created:
 		return refuse("the database has already been created")
 	}
@@ -65,11 +66,11 @@ func (a *applier) checkPlacements(old, next *ferryman.Topology) error {
 		for _, o := range next.Services[:i] {
 			switch {
 			case o.ID >= p.ID:
-				return refuse("node ID %d is used twice or is out of order", p.ID)
+				return refuse("internal error: database node ID %d is assigned twice or is out of order", p.ID)
 			case o.Node == p.Node && o.Slot == p.Slot:
-				return refuse("service %s on %s has two node IDs", p.Slot, p.Host)
+				return refuse("internal error: service %s on %s was assigned two database node IDs", p.Slot, p.Host)
 			case o.Node == p.Node && p.Group != "" && o.Group == p.Group && !next.Adopted:
-				return refuse("%s would have two members of node group %s", p.Host, p.Group)
+				return refuse("host %s would run two members of node group %s, which need separate hosts", p.Host, p.Group)
 			}
 		}
 	}
@@ -90,7 +91,7 @@ func (a *applier) releaseServices(old *ferryman.Topology) {
 		}
 		for i, st := range a.s.Ledger {
 			if !placed && st.Open() && st.Node == p.Node && st.Service == p.Slot {
-				a.cancel(i, "the service is no longer part of the database")
+				a.cancel(i, "the service is no longer a member of the database cluster")
 			}
 		}
 	}
@@ -104,7 +105,7 @@ func (a *applier) checkTopologyStep(st ferryman.Step) error {
 	switch {
 	case (st.Op == ferryman.OpAddGroup || st.Op == ferryman.OpRedistribute) && !placed,
 		t != nil && st.Op == ferryman.OpStart && !placed:
-		return refuse("the service is not part of the database")
+		return refuse("the service is not a member of the database cluster")
 	case len(st.Args.Roles) > 0 && a.s.Format < ferryman.FormatControls:
 		return refuse("roles are not supported by an older agent in this cluster")
 	case st.Op != ferryman.OpStop || p.Group == "":
@@ -154,8 +155,8 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 			return refuse("database.roles[%s].replicas cannot change from %d to %d in an existing database; "+
 				"create a new cluster and restore a backup into it", role.Name, t.Replicas, spec.GroupSize())
 		case role.Resizable && spec.Count != len(groups)*spec.GroupSize():
-			return refuse("database.roles[%s].count must be %d, because the number of node groups (%d) of this "+
-				"engine cannot change; only replicas can", role.Name, len(groups)*spec.GroupSize(), len(groups))
+			return refuse("database.roles[%s].count must be %d, because this engine cannot change "+
+				"the number of node groups (%d), only the number of replicas in each", role.Name, len(groups)*spec.GroupSize(), len(groups))
 		case spec.Count < len(groups)*spec.GroupSize():
 			return refuse("database.roles[%s].count must be at least %d, because the database has %d node "+
 				"groups and a group that holds data cannot be removed", role.Name, len(groups)*spec.GroupSize(), len(groups))

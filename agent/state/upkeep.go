@@ -15,7 +15,8 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 		return refuse("database cleanup tasks, such as dropping a replication slot, cannot run "+
 			"until all agents are upgraded (requires state format %d)", ferryman.FormatControls)
 	case task == nil || task.Op() != st.Op || st.Service != "":
-		return refuse("an upkeep step needs a matching task and must not name a service itself")
+		return refuse("internal error: the maintenance step has no task, or its task does not " +
+			"match its operation or service")
 	case !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == task.Service }):
 		return refuse("%s has no service %q", m.Name, task.Service)
 	case a.s.Switchover != nil || a.s.Failover != nil:

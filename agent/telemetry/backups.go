@@ -22,7 +22,7 @@ func (p *page) backups(r ferryman.Report) {
 	}
 	p.all("backup_verified_timestamp_seconds", "When a test restore last succeeded, in Unix time; 0 if none has.",
 		unix(proof.At))
-	p.all("backup_verify_duration_seconds", "How long that test restore took.", proof.Took.Std().Seconds())
+	p.all("backup_verify_duration_seconds", "Duration of the last successful test restore.", proof.Took.Std().Seconds())
 	for _, op := range []ferryman.Op{
 		ferryman.OpBackupPrepare, ferryman.OpBackupCreate, ferryman.OpBackupVerify, ferryman.OpBackupExpire,
 	} {
@@ -30,21 +30,22 @@ func (p *page) backups(r ferryman.Report) {
 		if b.Attempts(op).Error != "" {
 			failures = max(failures, 1) // a request resets the count, but proves nothing
 		}
-		p.all("backup_failures", "Number of consecutive failures of the operation; 0 after a success.",
+		p.all("backup_failures", "Number of consecutive failures of the backup operation; 0 after a success.",
 			float64(failures), "operation", string(op))
 	}
 	if n := len(s.Ranges); n > 0 {
-		p.all("backup_restorable_from_timestamp_seconds", "Beginning of the newest range of restorable times, in Unix time.",
+		p.all("backup_restorable_from_timestamp_seconds", "Earliest time in the newest continuous range that can be restored, in Unix time.",
 			unix(s.Ranges[n-1].From))
 		p.all("backup_restorable_to_timestamp_seconds", "Latest restorable time, in Unix time.", unix(s.Ranges[n-1].To))
 	}
-	p.all("backup_archive_gap", "Whether recent changes cannot be restored until the next backup.",
+	p.all("backup_archive_gap", "Whether the WAL archive has a gap, so that recent changes cannot be "+
+		"restored until the next backup.",
 		truth(b.Catalog.Gap != "" && s.Last != nil))
 	if a := s.Archive; a != nil {
-		p.all("backup_archive_failing", "Whether the primary fails to archive its log.", truth(a.Error != ""))
-		p.all("backup_archive_pending_bytes", "Size of the log that is waiting to be archived.", float64(a.Pending))
+		p.all("backup_archive_failing", "Whether WAL archiving is failing on the primary.", truth(a.Error != ""))
+		p.all("backup_archive_pending_bytes", "Size of the WAL that is waiting to be archived.", float64(a.Pending))
 		if a.FullIn > 0 {
-			p.all("backup_archive_full_in_seconds", "Estimated time until the unarchived log fills the disk or is dropped.",
+			p.all("backup_archive_full_in_seconds", "Estimated time until unarchived WAL fills the disk or is discarded.",
 				a.FullIn.Std().Seconds())
 		}
 	}

@@ -165,8 +165,8 @@ func (p *page) writes(w ferryman.Writes) {
 	for _, status := range []ferryman.WriteStatus{
 		ferryman.WritesAvailable, ferryman.WritesUnavailable, ferryman.WritesUnknown,
 	} {
-		p.all("writes_status", "Whether write availability for clients is as in the status label "+
-			"(available, unavailable or unknown).",
+		p.all("writes_status", "1 for the current write availability (label status: available, "+
+			"unavailable or unknown), otherwise 0.",
 			truth(w.Status == status), "status", string(status))
 	}
 	if w.Status == ferryman.WritesUnavailable && !w.Since.IsZero() {
@@ -219,8 +219,8 @@ func (p *page) rollout(s ferryman.State) {
 		pp := r.Parts[part]
 		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting,
 			ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
-			p.all("rollout_status", "Whether this part (agents or database) of the latest rollout has the "+
-				"status in the status label.", truth(pp.Status == status), "part", string(part), "status", string(status))
+			p.all("rollout_status", "1 for the current status (label status) of each part of the latest "+
+				"rollout (agents or database), otherwise 0.", truth(pp.Status == status), "part", string(part), "status", string(status))
 		}
 		p.all("rollout_carried_nodes", "Number of nodes that the rollout has updated.",
 			float64(len(pp.Carried)), "part", string(part))

@@ -51,7 +51,8 @@ func (p *page) topology(r ferryman.Report) {
 	}
 	for _, group := range t.Groups() {
 		p.all("group_members", "Number of members of the node group.", float64(len(group)), "group", group[0].Group)
-		p.all("group_members_up", "Number of members of the node group that are up, counted as for roles.",
+		p.all("group_members_up", "Number of members of the node group that are healthy, or are connected "+
+			"to the database while their agent is unreachable.",
 			countUp(group), "group", group[0].Group)
 	}
 	for _, placement := range t.Services {

@@ -22,7 +22,8 @@ The file contains neither the database nor the certificates in tls.dir. For back
 the database, see "ferryman backups" and "ferryman restore".`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if args[0] == "list" || args[0] == "create" || args[0] == "verify" {
-				say(c, "warning: this saves the cluster state to a file named %s; did you mean `ferryman backups %[1]s`?", args[0])
+				say(c, "warning: this command saves the cluster state to a file named %s; did "+
+					"you mean `ferryman backups %[1]s`?", args[0])
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				local, err := client.Local(ctx)

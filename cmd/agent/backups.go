@@ -60,7 +60,7 @@ The cluster reads the repository after each backup and once an hour.`, ferryman.
 			})
 		}}
 	v.flags(c, false)
-	c.Flags().BoolVar(&refresh, "refresh", false, "first archive the latest changes and read the repository again")
+	c.Flags().BoolVar(&refresh, "refresh", false, "archive the latest changes and reread the repository before listing")
 	return c
 }
 

@@ -68,14 +68,14 @@ sudo -u postgres ferryman restore --to "yesterday 14:00" --into /var/tmp/copy`,
 	r.flags(c)
 	f := c.Flags()
 	f.StringVar(&r.to, "to", "", "the `target`: a time, an LSN, a backup or latest")
-	f.StringVar(&r.node, "node", "", "the node that restores and becomes the primary (default: a replica)")
+	f.StringVar(&r.node, "node", "", "the node that runs the restore and becomes the primary (default: a replica)")
 	f.StringVar(&r.into, "into", "", "restore a copy into this new or empty `directory` instead")
-	f.StringVar(&r.slot, "slot", "", "for --into, the service name, if this node runs several services")
+	f.StringVar(&r.slot, "slot", "", "service to restore with --into, if this node runs several services")
 	f.StringVar(&r.reason, "reason", "", "a reason to record in the events")
 	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")
 	f.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	f.BoolVar(&r.noWait, "no-wait", false, "return without waiting for the restore")
-	f.BoolVar(&r.cancel, "cancel", false, "cancel the restore in progress, if it has not been committed")
+	f.BoolVar(&r.cancel, "cancel", false, "cancel the restore in progress, unless it is already replacing the cluster's data")
 	for _, other := range []string{"to", "node", "into", "dry-run"} {
 		c.MarkFlagsMutuallyExclusive("cancel", other)
 	}
@@ -104,7 +104,7 @@ func parseTarget(text string, catalog ferryman.Catalog, now time.Time) (t ferrym
 			return t, usage("--to: %w; an LSN, a backup from `ferryman backups list` or latest can be given instead", err)
 		}
 		if t.Time = t.Time.UTC().Truncate(time.Microsecond); t.Time.Year() < 2000 {
-			return t, usage("--to: %s is before any backup", text)
+			return t, usage("--to: %s is earlier than any backup", text)
 		}
 	}
 	return t, nil

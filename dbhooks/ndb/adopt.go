@@ -13,9 +13,9 @@ import (
 
 // describeAdoption describes a management node that was running before the cluster had a topology.
 func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Config, status mgm.Status) {
-	a := &ferryman.Adoption{Changes: []string{"the first change of the desired state or of a host replaces " +
-		"config.ini with a generated file that keeps the settings of individual nodes; later edits of " +
-		"the original have no effect"}}
+	a := &ferryman.Adoption{Changes: []string{"the first change to the desired state or to a host replaces config.ini " +
+		"with a generated file, which keeps the settings of individual nodes; " +
+		"later edits of the original file have no effect"}}
 	in.Adoption = a
 	for _, n := range status.Nodes {
 		if n.Type != mgm.API && served.Nodes[n.ID]["nodeactive"] != "0" {
@@ -30,8 +30,8 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 		slot := served.Nodes[n.ID]
 		return n.State != mgm.Connected && slot["hostname"] == "" && slot["dedicated"] != "1"
 	}) {
-		a.Wrong = append(a.Wrong, "config.ini has no free [api] slot without a HostName, which the checks "+
-			"before a data node's restart need; add one first")
+		a.Wrong = append(a.Wrong, "config.ini has no free [api] slot without a HostName; add one first, "+
+			"because Ferryman needs it to check the cluster before restarting a data node")
 	}
 	original, _, err := m.originalConfig()
 	if err != nil {
@@ -39,7 +39,7 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 		return
 	}
 	if why := differsFromFile(served, original); why != "" {
-		a.Wrong = append(a.Wrong, fmt.Sprintf("the cluster is not running %s: %s; reload or correct the file",
+		a.Wrong = append(a.Wrong, fmt.Sprintf("the running cluster's configuration differs from %s: %s; reload or correct the file",
 			m.cfg.Extra[keyConfigFile], why))
 	}
 	for _, risk := range original.Risks() {
@@ -97,8 +97,8 @@ func (m *managementNode) copyAdoptedConfig(v snapshot) error {
 func (d *dataNode) adoption(id int, unreachable error) *ferryman.Adoption {
 	a := &ferryman.Adoption{}
 	if id == 0 {
-		a.Wrong = append(a.Wrong, fmt.Sprintf("the files in %s do not show the data node's ID; "+
-			"give each data node a DataDir of its own, and set data_dir to it", d.cfg.Dir))
+		a.Wrong = append(a.Wrong, fmt.Sprintf("cannot determine the data node's ID from the files in %s; give each "+
+			"data node a DataDir of its own, and set data_dir to it", d.cfg.Dir))
 	}
 	if unreachable != nil {
 		a.Wrong = append(a.Wrong, "no management node is reachable; set connect to the host:port of one")

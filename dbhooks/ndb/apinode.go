@@ -27,7 +27,8 @@ func (s *service) clientBlockers(ctx context.Context, v snapshot) []string {
 	}
 	status, err := s.clusterStatus(ctx, v.managementAddrs(), v.self.ID)
 	if err != nil {
-		return []string{"it could not start again without a management node: " + err.Error()}
+		return []string{"the node could not be started again, because no management node is available: " +
+			err.Error()}
 	}
 	for _, n := range status.OfType(mgm.Data) {
 		if n.State == mgm.Starting || n.State == mgm.ShuttingDown {

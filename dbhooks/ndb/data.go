@@ -101,7 +101,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 		in.Healthy, in.Streaming, in.Initialised = true, node.Group != mgm.NoGroup, true
 		in.Blockers = dataBlockers(v, status, id)
 		if disk := in.Detail.Disk; disk != nil && disk.Free < minFreeSpace {
-			in.Blockers = append(in.Blockers, fmt.Sprintf("%s has less than %s free, which a restart needs",
+			in.Blockers = append(in.Blockers, fmt.Sprintf("%s has less than the %s of free disk space that a data node restart needs",
 				disk.Path, minFreeSpace.Human()))
 		}
 		d.seenMu.Lock()
@@ -116,8 +116,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 		in.Streaming, in.Reason = true, "the cluster is in single user mode"
 		in.Blockers = []string{in.Reason + "; run EXIT SINGLE USER MODE in ndb_mgm"}
 	case mgm.NotStarted:
-		in.Reason = fmt.Sprintf("the data node is waiting for the order to start; if that lasts, "+
-			"run %d START in ndb_mgm", id)
+		in.Reason = fmt.Sprintf("the data node is waiting for a START command; if this persists, run %d START in ndb_mgm", id)
 	default:
 		in.Reason = "the data node is " + string(node.State)
 	}
@@ -276,7 +275,8 @@ func (d *dataNode) verify(ctx context.Context) error {
 	}
 	differs, err := d.differsFromServed(ctx, v)
 	if differs {
-		return errors.New("the data node runs other parameters than the management nodes serve")
+		return errors.New("the data node is running with parameters that differ from the " +
+			"management nodes' configuration")
 	}
 	return err
 }

@@ -133,8 +133,8 @@ func (d *dataNode) preserveFiles(ctx context.Context) (ferryman.Result, error) {
 		return ferryman.Result{}, nil
 	}
 	if err := d.requirePeer(ctx, v, mgm.Started); err != nil {
-		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s are kept, because they may be the last "+
-			"copy: %v; start one, or restore a backup into a new cluster", dir, err))
+		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because they may be the last copy of "+
+			"the data: %v; start one, or restore a backup into a new cluster", dir, err))
 	}
 	to := dir + preservedInfix + time.Now().UTC().Format(preservedTime)
 	if err := atomicfile.Rename(dir, to); err != nil {

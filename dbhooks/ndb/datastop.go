@@ -103,7 +103,7 @@ func (d *dataNode) Shutdown(ctx context.Context) error {
 	return errors.Join(err, d.terminate(ctx))
 }
 
-var errMoved = errors.New("the node ID now belongs to another host")
+var errMoved = errors.New("this data node's node ID has been reassigned to another host")
 
 // contact returns a client of the management node that knows most about data node id, and its view
 // of that node. It fails with errMoved unless a stop of that ID would reach this host.

@@ -17,7 +17,7 @@ type failure struct {
 
 // causes explains the errors whose own text does not lead to the cause.
 var causes = map[int]string{
-	2305: "it could not reach a majority or the arbitrator",
+	2305: "it could not reach a majority of the data nodes or the arbitrator",
 	2307: "another partition of the cluster was running; writes that this partition accepted are lost",
 	2308: "another data node stopped while this one was starting; a plain restart is enough",
 	2315: "the other nodes declared it dead after missed heartbeats; a plain restart is enough",

@@ -162,8 +162,8 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 		in.Membership.Needs, in.Membership.Why = action, why
 	}
 	if !v.topology.Adopted && m.cfg.Extra[keyConfigFile] != "" {
-		in.Warnings = append(in.Warnings, "config_file is read only when a cluster is adopted; "+
-			"move its parameters to the desired state and remove the key")
+		in.Warnings = append(in.Warnings, "config_file is used only to adopt an existing cluster; move its "+
+			"parameters to the desired state and remove the key")
 	}
 	if moved := movedManagementNode(v, served); moved != "" {
 		// A reload needs every management node of the old configuration.
@@ -179,8 +179,8 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 		needs(ferryman.NeedsConfigure, why)
 	}
 	if !m.product.rondb && !hasCommonDataPort(want) {
-		in.Warnings = append(in.Warnings, "the data nodes do not all have the same fixed port, so the "+
-			"replacement of a lost data host must have its address")
+		in.Warnings = append(in.Warnings, "the data nodes do not all use the same fixed port, so a host that "+
+			"replaces a lost data host must reuse the lost host's address")
 	}
 }
 
@@ -204,7 +204,7 @@ func movedManagementNode(v snapshot, served mgm.Config) string {
 func (m *managementNode) whyReload(v snapshot, served mgm.Config, want []byte) string {
 	for id, address := range v.peers() {
 		if !hasNodeAt(served, id, address) {
-			return fmt.Sprintf("the configuration does not have node %d at %s", id, address)
+			return fmt.Sprintf("the loaded cluster configuration does not list node %d at %s", id, address)
 		}
 	}
 	if loaded, _ := os.ReadFile(m.path(configFile)); !bytes.Equal(loaded, want) {
@@ -276,7 +276,8 @@ func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]strin
 		switch served, err := client.Config(ctx); {
 		case err != nil:
 		case !hasNodeAt(served, v.self.ID, v.self.Address):
-			return nil, blocked("the management node at " + addr + " must restart to learn of this one")
+			return nil, blocked("the management node at " + addr +
+				" must be restarted to load the configuration that includes this management node")
 		case served.Generation > 0:
 			return []string{"--ndb-connectstring=" + addr}, nil
 		}
@@ -431,7 +432,7 @@ func (m *managementNode) addGroup(ctx context.Context, group string) (ferryman.R
 	}
 	switch {
 	case len(members) == 0:
-		return ferryman.Result{}, fmt.Errorf("%w: the topology has no node group %q", ferryman.ErrInvalid, group)
+		return ferryman.Result{}, fmt.Errorf("%w: the cluster's layout has no node group %q", ferryman.ErrInvalid, group)
 	case len(waiting) == 0:
 		return ferryman.Result{}, nil
 	}

@@ -43,7 +43,7 @@ func (s *service) selectAll(ctx context.Context, v snapshot, names ...string) ([
 	}
 	tables := parseTables(out)
 	if err == nil && (len(tables) != len(names) || len(tables[len(tables)-1]) == 0) {
-		err = fmt.Errorf("ndbinfo_select_all left out a table: %.200q", out)
+		err = fmt.Errorf("the output of ndbinfo_select_all is missing a table: %.200q", out)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the ndbinfo tables, which needs a free [api] slot: %w", err)
@@ -109,7 +109,7 @@ func dependentClient(transporters []row, status mgm.Status, id int) string {
 		}
 		for _, n := range status.OfType(mgm.Data) {
 			if n.State == mgm.Started && n.Group != mgm.NoGroup && !links[[2]int{n.ID, api.ID}] {
-				return fmt.Sprintf("API node %d is not connected to data node %d; if that lasts, restart the API node",
+				return fmt.Sprintf("API node %d is not connected to data node %d; if this persists, restart the API node",
 					api.ID, n.ID)
 			}
 		}

@@ -40,7 +40,8 @@ func (s *service) preflight(
 	if from != "" && to != "" && from != to {
 		add(catalog.CheckStep(from, to, s.product.rondb))
 		if s.role == RoleSQL && CompareVersions(to, from) < 0 {
-			add(fmt.Errorf("mysqld cannot be downgraded from %s to %s; set roles.sql.version to keep it", from, to))
+			add(fmt.Errorf("mysqld cannot be downgraded from %s to %s; set roles.sql.version to "+
+				"keep the SQL nodes on their current version", from, to))
 		}
 	}
 	home := args.Home

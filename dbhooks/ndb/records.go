@@ -126,7 +126,7 @@ func (s *service) membership(v snapshot) *ferryman.Membership {
 // whyStale returns what a running data or API node will learn only by a restart, or "".
 func (s *service) whyStale(v snapshot) string {
 	if v.launch.ID != v.self.ID {
-		return fmt.Sprintf("the process runs as node %d instead of node %d", v.launch.ID, v.self.ID)
+		return fmt.Sprintf("the process is running with node ID %d instead of %d", v.launch.ID, v.self.ID)
 	}
 	peers := v.peers()
 	for _, p := range v.topology.Services {
@@ -134,9 +134,9 @@ func (s *service) whyStale(v snapshot) string {
 		switch known := slices.Contains(v.launch.Nodes, p.ID); {
 		case known && s.product.rondb && p.Role == RoleData: // RonDB tells running nodes of a move
 		case isPeer && v.launch.Peers[p.ID] != address:
-			return fmt.Sprintf("the process does not know that %s node %d is at %s", p.Role, p.ID, address)
+			return fmt.Sprintf("the process has not loaded the configuration in which %s node %d is at %s", p.Role, p.ID, address)
 		case !known && s.role == RoleData:
-			return fmt.Sprintf("the process does not know of %s node %d", p.Role, p.ID)
+			return fmt.Sprintf("the process has not loaded the configuration that includes %s node %d", p.Role, p.ID)
 		}
 	}
 	return ""

@@ -66,8 +66,8 @@ func syncActivation(ctx context.Context, client *mgm.Client, want *configini.Con
 				break
 			}
 			if slices.Contains(notes, did) {
-				return notes, fmt.Errorf("the management node reported that it %s, but its configuration "+
-					"does not show that; check that a data node is running", did)
+				return notes, fmt.Errorf("the management node reported that it %s, but its configuration does not "+
+					"show that change; check that a data node is running", did)
 			}
 			notes = append(notes, did)
 		}

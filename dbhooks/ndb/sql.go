@@ -273,8 +273,8 @@ func (s *sqlNode) adoption(ctx context.Context, db *sql.DB, id int) *ferryman.Ad
 		a.Wrong = append(a.Wrong, fmt.Sprintf("mysqld keeps its data in %s; set data_dir to that directory", dir))
 	}
 	if s.cfg.Extra[keyConfigFile] == "" {
-		a.Changes = append(a.Changes, "after its next restart mysqld will not read my.cnf; "+
-			"set config_file to keep its options")
+		a.Changes = append(a.Changes, "after its next restart mysqld will no longer read my.cnf; set "+
+			"config_file to that file to keep its options")
 	}
 	return a
 }

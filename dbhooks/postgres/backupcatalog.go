@@ -78,7 +78,8 @@ func (c backupCatalog) gap() string {
 	}
 	newest := c.backups[len(c.backups)-1].ID
 	if !c.current || !c.spans[len(c.spans)-1].has(newest) {
-		return fmt.Sprintf("the archived WAL does not lead from backup %s to the current timeline", newest)
+		return fmt.Sprintf("the WAL archive does not contain a continuous history from backup %s to "+
+			"the current timeline", newest)
 	}
 	return c.spans[len(c.spans)-1].gap
 }

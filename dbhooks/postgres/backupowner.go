@@ -41,7 +41,7 @@ func (e *Engine) UseStores(open storeOpener) { e.openStore = open }
 
 func (e *Engine) withStore(r dbhooks.Repository, f func(backupstore.Store) error) error {
 	if e.openStore == nil {
-		return fmt.Errorf("backups: %w outside the ferryman program", ferryman.ErrUnsupported)
+		return fmt.Errorf("backups are %w when this engine is embedded in a program other than ferryman", ferryman.ErrUnsupported)
 	}
 	store, closeStore, err := e.openStore(r)
 	if err != nil {
@@ -87,7 +87,8 @@ func (o owner) check(r dbhooks.Repository) error {
 func (e *Engine) requireOwnership(ctx context.Context, r dbhooks.Repository) error {
 	o, err := e.readOwner(ctx, r)
 	if err == nil && o.Cluster == "" {
-		err = fmt.Errorf("repository %s has no owner record; check that every node sees the same storage", r.Repository)
+		err = fmt.Errorf("backup repository %s has no record of the cluster that owns it; check "+
+			"that every node sees the same storage", r.Repository)
 	}
 	return errors.Join(err, o.check(r))
 }
@@ -117,7 +118,7 @@ func (e *Engine) claim(ctx context.Context, r dbhooks.Repository, o owner, add .
 		return store.Put(ctx, pgbackrest.OwnerPath(r.Name), bytes.NewReader(text), int64(len(text)))
 	})
 	if err != nil {
-		return fmt.Errorf("cannot write the owner record of repository %s: %w", r.Repository, err)
+		return fmt.Errorf("cannot record this cluster as the owner of backup repository %s: %w", r.Repository, err)
 	}
 	return nil
 }

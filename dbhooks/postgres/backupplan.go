@@ -50,7 +50,7 @@ func (c backupCatalog) plan(t ferryman.RestoreTarget, reach ferryman.Place) (rec
 			return s.planTime(t.Time), nil
 		}
 	}
-	return recoveryPlan{}, fmt.Errorf("%w: %s is in no restorable range", ferryman.ErrInvalid, t)
+	return recoveryPlan{}, fmt.Errorf("%w: %s is outside the ranges that can be restored; see `ferryman backups list`", ferryman.ErrInvalid, t)
 }
 
 // planLatest refuses to stop at a gap, which would lose later changes unnoticed.

@@ -207,7 +207,7 @@ func (e *Engine) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (se
 	}
 	r := loadRecord[restoreRecord](e.cfg.Dir, restoreRecordName)
 	if r.ID != job.Restore || len(r.Volumes) == 0 {
-		return "", fmt.Errorf("%w: this node has no restored copy for this restore", ferryman.ErrInvalid)
+		return "", fmt.Errorf("%w: the copy that was prepared for this restore is not on this node", ferryman.ErrInvalid)
 	}
 	if !r.Active {
 		if r, err = e.refreshCopy(ctx, job, r, data); err == nil {

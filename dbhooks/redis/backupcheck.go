@@ -39,8 +39,8 @@ func (e *Engine) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error
 		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
 	}
 	if spare := spareMemory(); need > spare {
-		job.Notef("checked backup %s with redis-check-rdb, because loading it needs %s of memory and only %s "+
-			"can be spared", job.Backup.ID, ferryman.Bytes(need).Human(), ferryman.Bytes(spare).Human())
+		job.Notef("checked backup %s with redis-check-rdb instead of loading it, because "+
+			"loading needs %s of memory and only %s is available", job.Backup.ID, ferryman.Bytes(need).Human(), ferryman.Bytes(spare).Human())
 		return scanSnapshot(ctx, job, program, path)
 	}
 	return e.loadSnapshot(ctx, job, program)

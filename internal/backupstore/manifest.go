@@ -114,7 +114,7 @@ func (r *Repository) Manifest(ctx context.Context, id string) (Manifest, error) 
 
 func (m Manifest) check(id string) error {
 	if m.Format != manifestFormat || m.ID != id || len(m.Files) == 0 {
-		return errors.New("it does not describe this backup")
+		return errors.New("the manifest describes a different backup")
 	}
 	for _, f := range m.Files {
 		if err := checkName(f.Name); err != nil {

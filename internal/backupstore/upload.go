@@ -52,7 +52,7 @@ func (u *Upload) add(ctx context.Context, name string, size int64, content io.Re
 	case len(u.manifest.Files) == maxFiles:
 		return fmt.Errorf("a backup can have at most %d files", maxFiles)
 	case slices.ContainsFunc(u.manifest.Files, func(f File) bool { return f.Name == name }):
-		return errors.New("the backup already has a file of that name")
+		return errors.New("the backup already has a file with that name")
 	}
 	if err := checkName(name); err != nil {
 		return err

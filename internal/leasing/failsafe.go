@@ -26,12 +26,12 @@ func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 func (m *Manager) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	s := m.cfg.Group.State()
 	if caller, ok := rpc.CallerFrom(ctx); !ok || s.Members[req.Node].Name != caller.Name {
-		return fmt.Errorf("%w: a node can confirm a lease extension without a quorum (failsafe) "+
-			"only in its own name", ferryman.ErrRefused)
+		return fmt.Errorf("%w: the sender of this failsafe confirmation (which extends the "+
+			"primary's lease without a quorum) is not the node that it names", ferryman.ErrRefused)
 	}
 	if req.Challenge.BootID != m.cfg.BootID || req.Challenge.At > m.cfg.Clock() {
-		return fmt.Errorf("%w: the confirmation to extend the lease without a quorum (failsafe) "+
-			"answers a request that this agent did not send",
+		return fmt.Errorf("%w: this failsafe confirmation (which extends the primary's lease "+
+			"without a quorum) does not match any request that this agent sent",
 			ferryman.ErrRefused)
 	}
 	m.confirmations.Add(req.Node, lease.Confirmation{

@@ -87,7 +87,7 @@ func (r report) placementState(p ferryman.Placement) text {
 	_, member := r.State.Members[p.Node]
 	switch connected, known := r.View.Connected(r.State.Topology, p.ID); {
 	case p.Stage == ferryman.StageAnnounced:
-		return text{"will be started when the other services know of it", amber}
+		return text{"will be started once the other services have loaded the configuration that includes it", amber}
 	case !observed && connected:
 		return text{"connected to the database, but its agent is unreachable", amber}
 	case !member:
@@ -138,8 +138,9 @@ func (r report) arbitrator() text {
 // topologyWarnings returns the weaknesses of a topology.
 func topologyWarnings(t *ferryman.Topology) (warnings []string) {
 	if host := t.CriticalHost(); host != "" {
-		warnings = append(warnings, host+" runs the only arbitrator and a member of every node group, so its loss "+
-			"would stop the database; run the arbitrating role on a host without data")
+		warnings = append(warnings, host+
+			" runs the only arbitrator and a member of every node group, so its loss "+
+			"would stop the database; run the arbitrator on a host without data nodes")
 	}
 	for _, group := range t.Groups() {
 		if !slices.ContainsFunc(group, func(p ferryman.Placement) bool { return p.Node != group[0].Node }) {

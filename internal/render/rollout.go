@@ -202,7 +202,7 @@ func change(part ferryman.PartProgress) string {
 		with = append(with, "changed parameters")
 	}
 	if !maps.Equal(from.Versions, to.Versions) {
-		with = append(with, "another version for a role")
+		with = append(with, "a different version for one of the roles")
 	}
 	if len(with) == 0 {
 		return goal(part.To) + " (unchanged)"

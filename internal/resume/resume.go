@@ -98,8 +98,9 @@ func choosePrimary(s ferryman.State, found []observe.Result, r ferryman.Request)
 // checkResumable refuses if o may be a second primary, or if ordinary repair might discard data or
 // undo a restore.
 func checkResumable(s ferryman.State, o, primary observe.Result, authoritative bool) error {
-	const choose = "run `ferryman resume --authoritative NODE` to choose whose data to keep, " +
-		"or `ferryman resume --force` to leave it to ordinary repair"
+	const choose = "run `ferryman resume --authoritative NODE` to choose whose data to " +
+		"keep, or `ferryman resume --force` to resume and let automatic repair " +
+		"handle the other nodes"
 	replicates := slices.ContainsFunc(o.Member.Services, func(svc ferryman.Service) bool {
 		return slices.Contains(primary.Replicas, svc.Address)
 	})

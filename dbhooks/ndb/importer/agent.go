@@ -124,8 +124,8 @@ func (c *conversion) checkService(s service, guessedUnit string, dirs map[string
 		}
 	}
 	if len(assumed) > 0 {
-		c.remark(true, key, "config.ini does not say how the service runs; check these values and "+
-			"correct them with --set: %s", strings.Join(assumed, " "))
+		c.remark(true, key, "config.ini does not say how the service is run on this host; check "+
+			"these assumed values and correct them with --set: %s", strings.Join(assumed, " "))
 	}
 
 	dir := path.Clean(s.keys["data_dir"])

@@ -119,7 +119,7 @@ func (c *conversion) replicas(group []int) (count int) {
 func (c *conversion) checkGroups() error {
 	for _, n := range c.config.Nodes {
 		if _, ok := c.config.Value(n, "NodeActive"); ok && !c.RonDB {
-			return errors.New("NodeActive is a parameter of RonDB; add --rondb")
+			return errors.New("the file uses NodeActive, which exists only in RonDB; add --rondb")
 		}
 		if n.Kind == configini.Data && c.config.Number(n, "NodeGroup", 0) == configini.NoGroup {
 			return fmt.Errorf("data node %d has NodeGroup=%d; write the node group that ndb_mgm shows for it, "+
@@ -158,8 +158,8 @@ func (c *conversion) findHosts() error {
 	c.SQLHosts = unique(c.SQLHosts)
 	c.hosts = unique(append(c.hosts, c.SQLHosts...))
 	if !given && slices.ContainsFunc(c.active(configini.API), func(n configini.Node) bool { return n.Host == "" }) {
-		c.remark(len(c.SQLHosts) == 0, "[mysqld]", "some API slots have no HostName, so the SQL nodes were taken "+
-			"to be: %s; if there are others, list all of them with --sql-hosts",
+		c.remark(len(c.SQLHosts) == 0, "[mysqld]", "some API slots have no HostName, so the SQL nodes were assumed to be "+
+			"on: %s; if there are others, list all of them with --sql-hosts",
 			cmp.Or(strings.Join(c.SQLHosts, ", "), "none"))
 	}
 
@@ -168,7 +168,7 @@ func (c *conversion) findHosts() error {
 	})
 	switch {
 	case len(candidates) > 1:
-		return fmt.Errorf("%s all name this host; use one name for it in the cluster's configuration",
+		return fmt.Errorf("the names %s all refer to this host; use only one of them in the cluster's configuration",
 			strings.Join(candidates, " and "))
 	case len(candidates) == 0:
 		return fmt.Errorf("cannot tell which host this is; give --host one of %s", strings.Join(c.hosts, ", "))
@@ -201,7 +201,7 @@ func (c *conversion) reportKept() {
 		}
 	}
 	if len(clients) > 0 {
-		c.remark(false, "API slots "+strings.Join(clients, ", "), "not converted; they stay available to clients")
+		c.remark(false, "API slots "+strings.Join(clients, ", "), "not converted; these API slots stay available to clients")
 	}
 	for _, s := range c.config.Other {
 		c.remark(false, fmt.Sprintf("[%s] %s", s.Name, strings.Join(slices.Sorted(maps.Keys(s.Params)), ", ")),

@@ -180,7 +180,8 @@ func (c *Cluster) WhyNotSettled() string {
 		switch m := p.Status.Instance.Membership; {
 		case !p.Runs() || m.Current(c.State.Topology.Generation):
 		case p.Needs(c.State.Topology) == "":
-			return p.Name() + " has not confirmed the current configuration"
+			return p.Name() +
+				" has not confirmed that it runs the current cluster configuration"
 		default:
 			return p.Name() + " does not run the current configuration" + Detail(m.Why)
 		}
@@ -250,9 +251,11 @@ func (c *Cluster) WhyIrreplaceable(p Placed) string {
 		return "no other member of node group " + p.Group + " is up, so it may have the only copy of the data; " +
 			"bring one of the group's hosts back"
 	case lastCopy && !p.Observed && !known:
-		return "no other service can tell whether it is still running"
+		return "its agent is unreachable, and no other database service can report " +
+			"whether it is still running"
 	case t.Created && !c.DatabaseUp() && !p.Pinned:
-		return "the database is down, and its host may only be slow to return"
+		return "the whole database is down, so the host may only be slow to restart and " +
+			"is not considered lost"
 	}
 	return ""
 }

@@ -33,7 +33,7 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 	case c.HoldsData(p) && !c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() }):
 		return closed("group", "%s has the only copy of the data of node group %s", p.Name(), p.Group)
 	case c.Steps.IsRunning(ferryman.OpAddGroup) || c.Steps.IsRunning(ferryman.OpRedistribute):
-		return closed("budget", "a new node group is being added")
+		return closed("budget", "a new node group is being added, and no service may be stopped until that has finished")
 	}
 	for _, o := range c.Placed {
 		update := c.Updates()[o.Node]

@@ -171,17 +171,17 @@ func TestGrowthLeavesExistingNodesUnchanged(t *testing.T) {
 func TestGenerateErrors(t *testing.T) {
 	params := func(p Params) func(*Layout) { return func(l *Layout) { l.Params = map[Kind]Params{Data: p} } }
 	for want, change := range map[string]func(*Layout){
-		"node ID 57 is given to two":     func(l *Layout) { l.SpareAPI = []int{57} },
-		"needs a management node":        func(l *Layout) { l.Members[1].Inactive = true },
-		"has 2 data nodes, but":          func(l *Layout) { l.Replicas = 3 },
-		"do not divide":                  func(l *Layout) { l.Members[3].Group = NoGroup },
-		"replicas need separate hosts":   func(l *Layout) { l.Members[3].Host = "a" },
-		"both listen on port 1186 of m":  func(l *Layout) { l.Members[2].Host, l.Members[2].Port = "m", 1186 },
-		"value of HostName must not":     func(l *Layout) { l.Members[2].Host = "a\nDiskless=1" },
-		"parameter datadir cannot be":    params(Params{"datadir": "/"}),
-		"are the same":                   params(Params{"DataMemory": "1G", "datamemory": "2G"}),
-		"turn arbitration off":           params(Params{"Arbitration": "Disabled"}),
-		"value of BackupDataDir must no": params(Params{"BackupDataDir": "/a#b"}),
+		"node ID 57 is given to two":       func(l *Layout) { l.SpareAPI = []int{57} },
+		"needs a management node":          func(l *Layout) { l.Members[1].Inactive = true },
+		"has 2 data nodes, but":            func(l *Layout) { l.Replicas = 3 },
+		"do not divide":                    func(l *Layout) { l.Members[3].Group = NoGroup },
+		"replicas need separate hosts":     func(l *Layout) { l.Members[3].Host = "a" },
+		"both listen on port 1186 of m":    func(l *Layout) { l.Members[2].Host, l.Members[2].Port = "m", 1186 },
+		"value of HostName must not":       func(l *Layout) { l.Members[2].Host = "a\nDiskless=1" },
+		"parameter datadir cannot be":      params(Params{"datadir": "/"}),
+		"two names for the same parameter": params(Params{"DataMemory": "1G", "datamemory": "2G"}),
+		"turn arbitration off":             params(Params{"Arbitration": "Disabled"}),
+		"value of BackupDataDir must no":   params(Params{"BackupDataDir": "/a#b"}),
 	} {
 		l := layout("m", "s", "a", "b")
 		change(&l)

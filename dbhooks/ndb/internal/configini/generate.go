@@ -164,7 +164,7 @@ func (l Layout) checkMembers() error {
 
 func (l Layout) checkGroups() error {
 	if l.Replicas < 1 || l.Replicas > maxReplicas {
-		return fmt.Errorf("a node group has 1 to %d replicas, not %d", maxReplicas, l.Replicas)
+		return fmt.Errorf("a node group must have 1 to %d replicas, not %d", maxReplicas, l.Replicas)
 	}
 	groups := map[int][]Member{}
 	for _, m := range l.Members {
@@ -214,7 +214,7 @@ func (l Layout) checkParams() error {
 				return fmt.Errorf("parameter %s cannot be set, because it follows from the cluster's layout", name)
 			}
 			if other, ok := seen.Get(name); ok {
-				return fmt.Errorf("parameters %s and %s are the same; remove one", other, name)
+				return fmt.Errorf("%s and %s are two names for the same parameter; remove one", other, name)
 			}
 			seen[name] = name
 		}

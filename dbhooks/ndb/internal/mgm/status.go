@@ -135,7 +135,7 @@ func parseNodes(reply fields) ([]Node, error) {
 		}
 		id, err := strconv.Atoi(strings.TrimPrefix(prefix, "node."))
 		if err != nil || id < 1 || prefix != "node."+strconv.Itoa(id) {
-			return nil, protocolErrorf("%.40q does not name a node", name)
+			return nil, protocolErrorf("%.40q in the management node's status is not a valid node", name)
 		}
 		prefix += "."
 		v, err := reply.numbers(prefix+"version", prefix+"mysql_version", prefix+"startphase",
@@ -159,7 +159,7 @@ func parseNodes(reply fields) ([]Node, error) {
 		nodes = append(nodes, n)
 	}
 	if int64(len(nodes)) != count {
-		return nil, protocolErrorf("the status announces %d nodes but lists %d", count, len(nodes))
+		return nil, protocolErrorf("the management node's status claims to have %d nodes but lists %d", count, len(nodes))
 	}
 	slices.SortFunc(nodes, func(a, b Node) int { return a.ID - b.ID })
 	return nodes, nil

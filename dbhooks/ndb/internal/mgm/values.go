@@ -68,7 +68,7 @@ func (r *reader) base64Body(reply fields) ([]byte, error) {
 	}
 	body, err := base64.StdEncoding.AppendDecode(nil, text)
 	if err != nil {
-		return nil, protocolErrorf("the configuration is not base64: %v", err)
+		return nil, protocolErrorf("the configuration sent by the management node is not valid base64: %v", err)
 	}
 	return body, nil
 }
@@ -97,18 +97,18 @@ const (
 
 func unpack(packed []byte) (Values, error) {
 	if len(packed) < packedHeader || string(packed[:len(packedMagic)]) != packedMagic {
-		return Values{}, protocolErrorf("the configuration has an unknown format")
+		return Values{}, protocolErrorf("the configuration sent by the management node has an unknown format")
 	}
 	var values Values // Nodes is nil until the system section, which follows the defaults
 	defaults := map[uint32]map[uint32]string{}
 	for rest := packed[packedHeader:]; len(rest) >= sectionHeader; {
 		length, kind := 4*int64(binary.BigEndian.Uint32(rest)), binary.BigEndian.Uint32(rest[8:])
 		if length < sectionHeader || length > int64(len(rest)) {
-			return Values{}, protocolErrorf("a section of the configuration has an invalid length")
+			return Values{}, protocolErrorf("the configuration sent by the management node has a section with an invalid length")
 		}
 		entries, ok := unpackEntries(rest[sectionHeader:length])
 		if !ok {
-			return Values{}, protocolErrorf("a section of the configuration has an invalid entry")
+			return Values{}, protocolErrorf("the configuration sent by the management node has a section with an invalid entry")
 		}
 		rest = rest[length:]
 		switch {
@@ -123,13 +123,13 @@ func unpack(packed []byte) (Values, error) {
 			maps.Copy(node, entries)
 			id, err := strconv.Atoi(node[KeyNodeID])
 			if err != nil || id < 1 || id > maxNodes || values.Nodes[id] != nil {
-				return Values{}, protocolErrorf("a node of the configuration has no valid ID")
+				return Values{}, protocolErrorf("the configuration sent by the management node has a node without a valid ID")
 			}
 			values.Nodes[id] = node
 		}
 	}
 	if values.Nodes == nil {
-		return Values{}, protocolErrorf("the configuration has no system section")
+		return Values{}, protocolErrorf("the configuration sent by the management node has no system section")
 	}
 	return values, nil
 }

@@ -129,7 +129,7 @@ func (r *reader) fields(separator string) (fields, error) {
 			continue
 		}
 		if !ok {
-			return nil, protocolErrorf("%.60q is not a name and a value", line)
+			return nil, protocolErrorf("the management node sent %.60q instead of a name and a value", line)
 		}
 		f[name], last = strings.TrimSpace(value), name
 	}

@@ -81,7 +81,7 @@ func (t *Tool) startTunnel(ctx context.Context, primary *Primary, fail func(erro
 func relay(ctx context.Context, fifos, command string, primary *Primary) error {
 	process, execID := processOption.FindStringSubmatch(command), execIDOption.FindStringSubmatch(command)
 	if process == nil || execID == nil {
-		return errors.New("pgBackRest's remote command has an unknown form")
+		return errors.New("cannot parse the command that pgBackRest wants to run on the primary")
 	}
 	// Opening a FIFO for both directions does not block, even if the script has been killed.
 	up, err := os.OpenFile(fifos+".up", os.O_RDWR, 0)
@@ -125,7 +125,7 @@ func (t *Tool) Serve(ctx context.Context, stream io.ReadWriter) error {
 	header, err := in.ReadSlice('\n')
 	m := headerLine.FindStringSubmatch(string(header))
 	if m == nil {
-		return errors.Join(errors.New("the backup stream does not begin with a valid header"), err)
+		return errors.Join(errors.New("the backup connection from another node does not begin with a valid header"), err)
 	}
 	var messages tail
 	cmd := t.command(ctx, "--process="+m[1], "--exec-id="+m[2], "--remote-type=pg", "backup:remote")
