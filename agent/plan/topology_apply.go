@@ -179,7 +179,10 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 // costs nothing, or that a replacement depends on, ignores rollouts and maintenance windows.
 func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 	needs := s.Name() + " needs a restart (" + s.Status.Instance.Membership.Why + ")"
-	restarts := slices.DeleteFunc(earlierSteps(c, s, ferryman.OpStop), func(st ferryman.Step) bool { return !st.Outcome.Done() })
+	since := lastParameterChange(c, s)
+	restarts := slices.DeleteFunc(earlierSteps(c, s, ferryman.OpStop), func(st ferryman.Step) bool {
+		return !st.Outcome.Done() || st.ID < since
+	})
 	if len(restarts) >= maxTopologyRestarts {
 		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not fixed that; see the service's log", needs, len(restarts))
 	}
@@ -187,14 +190,42 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return nil
 	}
 	r := c.Rollout(ferryman.PartDatabase)
-	unit, _ := c.Node(s.Node)
-	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen && !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {
-		return wait("topology", s.Node, "%s, and will be updated by the rollout first", needs)
+	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen {
+		if unit, _ := c.Node(s.Node); !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {
+			return wait("topology", s.Node, "%s, and will be updated by the rollout first", needs)
+		}
+		if source, found := c.FirstPlaced(func(o facts.Placed) bool { return distributesOthers(o, s) }); found {
+			return wait("topology", s.Node, "%s, but the rollout must update %s first", needs, source.Name())
+		}
 	}
 	if gate := upgrade.Gates(c.State, r.Part, ferryman.PartProgress{Continue: true}, nil, c.Now); !gate.Open() {
 		return wait(gate.Code, s.Node, "%s, but %s", needs, gate.Reason)
 	}
 	return nil
+}
+
+// distributesOthers reports whether source is a running service of the first tier whose parameters
+// for the role of s differ from those that s is to run.
+func distributesOthers(source, s facts.Placed) bool {
+	return source.Tier == 0 && s.Tier > 0 && source.Runs() && source.Healthy() && !maps.Equal(
+		ferryman.ParametersOf(source.Status.Selected.Parameters, s.Role),
+		ferryman.ParametersOf(s.Status.Selected.Parameters, s.Role))
+}
+
+// lastParameterChange returns the ID of the newest step that may have changed the parameters that
+// the first tier distributes to s, or 0. Earlier restarts do not show that another would fail.
+func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
+	for _, o := range c.Placed {
+		if o.Tier > 0 || s.Tier == 0 {
+			continue
+		}
+		for _, op := range []ferryman.Op{ferryman.OpSwitch, ferryman.OpConfigure} {
+			if st := c.Steps.LastSuccess(o.Node, o.Slot, op); st != nil && st.Args.Topology == 0 {
+				id = max(id, st.ID)
+			}
+		}
+	}
+	return id
 }
 
 func takesServiceDown(st *ferryman.Step) bool {

@@ -183,6 +183,12 @@ func TestTopologyDecisions(t *testing.T) {
 			d.Database.Version, d.Agent.RestartGeneration = "2", 1
 		})
 	}
+	stopFor := func(slot string, topology uint64) func(*ferryman.Step) {
+		return func(st *ferryman.Step) { st.Service, st.Rule, st.Args.Topology = slot, ferryman.RuleRepair, topology }
+	}
+	restartedTwice := func(x *sit) {
+		x.needsRestart("n1").did(ferryman.OpStop, "n1", stopFor("data", 1)).did(ferryman.OpStop, "n1", stopFor("data", 1))
+	}
 	sqlUpdated := func(x *sit) {
 		x.upgrade().carrying(ferryman.PartDatabase, "n6").stopped("n6").runs("n6", "2")
 		for range 3 {
@@ -235,6 +241,36 @@ func TestTopologyDecisions(t *testing.T) {
 				x.stopped("n1").needsRestart("n2").needsRestart("n6")
 			},
 			want: "stop n6", wait: "once sql node 53 on n6 has loaded the configuration that includes it",
+		},
+		"a service that was stopped for its removal uses no budget when it is placed again": {
+			change: func(x *sit) {
+				x.s.Topology.Generation, x.s.Topology.Services[5].Since = 3, 3
+				for i := 1; i <= 5; i++ {
+					x.membership(string(id(i)), func(m *ferryman.Membership) { m.Generation = 3 })
+				}
+				x.stopped("n6").needsRestart("n5").did(ferryman.OpStop, "n6", stopFor("sql", 2))
+			},
+			want: "stop n5", wait: "once mgm node 49 on n5 knows of it",
+		},
+		"restarts that do not help are limited": {change: restartedTwice, wait: "2 restarts have not helped"},
+		"new parameters allow another restart": {
+			change: func(x *sit) {
+				restartedTwice(x)
+				x.did(ferryman.OpConfigure, "n5", func(st *ferryman.Step) { st.Service = "mgm" })
+			},
+			want: "stop n1",
+		},
+		"no restart for parameters that are not distributed yet": {
+			change: func(x *sit) {
+				x.rollout(func(d *ferryman.Document) {
+					d.Database.Roles["data"] = ferryman.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
+				})
+				x.needsRestart("n1").service("n1", func(s *ferryman.ServiceStatus) {
+					s.Selected = x.s.Desired(ferryman.PartDatabase).Target.For("data")
+					s.Launched = s.Selected
+				})
+			},
+			want: "begin-passage n5", wait: "must update mgm node 49 on n5 first",
 		},
 		"damaged files are replaced from the group": {
 			change: func(x *sit) { x.stopped("n1").instance("n1", damaged) }, want: "clone n1",

@@ -87,12 +87,21 @@ func (c *Cluster) Disrupted() map[ferryman.NodeID]bool {
 	disrupted := upgrade.Taken(c.State)
 	for _, n := range c.Nodes {
 		for _, svc := range n.View.Status.Services {
-			if c.IsStoppedForSwitchover(n, svc) || !svc.Up() && c.Steps.StoppedOnPurpose(n.ID(), svc) {
+			stopped := !svc.Up() && c.Steps.StoppedOnPurpose(n.ID(), svc) && !c.placedSinceStop(n.ID(), svc.Slot)
+			if stopped || c.IsStoppedForSwitchover(n, svc) {
 				disrupted[n.ID()] = true
 			}
 		}
 	}
 	return disrupted
+}
+
+// placedSinceStop reports whether a service was last stopped before it got its placement. That stop
+// removed it from the database, and took nothing from the present topology.
+func (c *Cluster) placedSinceStop(node ferryman.NodeID, slot string) bool {
+	p, placed := c.PlacedAt(node, slot)
+	stop := c.Steps.LastClosed(node, slot, ferryman.OpStop, 0)
+	return placed && stop != nil && stop.Args.Topology > 0 && stop.Args.Topology < p.Since
 }
 
 // CheckAbandonedUpdates returns whether the budget allows the open update of n to stop it, given
