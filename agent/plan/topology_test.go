@@ -250,9 +250,9 @@ func TestTopologyDecisions(t *testing.T) {
 				}
 				x.stopped("n6").needsRestart("n5").did(ferryman.OpStop, "n6", stopFor("sql", 2))
 			},
-			want: "stop n5", wait: "once mgm node 49 on n5 knows of it",
+			want: "stop n5", wait: "once mgm node 49 on n5",
 		},
-		"restarts that do not help are limited": {change: restartedTwice, wait: "2 restarts have not helped"},
+		"restarts that do not help are limited": {change: restartedTwice, wait: "but 2 restarts"},
 		"new parameters allow another restart": {
 			change: func(x *sit) {
 				restartedTwice(x)
