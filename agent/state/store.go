@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"time"
 
 	"ferryman"
 )
@@ -43,8 +44,9 @@ func Propose(ctx context.Context, s ferryman.State, to Proposer, c Command) erro
 // Store holds the replicated state on one node. Only Raft modifies it, and a returned State is
 // never modified.
 type Store struct {
-	log  *slog.Logger
-	fail func(error)
+	log     *slog.Logger
+	fail    func(error)
+	created time.Time
 
 	mu      sync.Mutex
 	state   ferryman.State
@@ -55,7 +57,7 @@ type Store struct {
 // NewStore returns an empty store. It calls fail if a Raft log entry cannot be decoded; the node
 // must then stop.
 func NewStore(log *slog.Logger, fail func(error)) *Store {
-	return &Store{log: log, fail: fail, changed: make(chan struct{})}
+	return &Store{log: log, fail: fail, created: time.Now(), changed: make(chan struct{})}
 }
 
 // State returns the state and the index of the last Raft log entry applied to it.
@@ -89,18 +91,29 @@ func (s *Store) Apply(index uint64, data []byte) any {
 	}
 	s.set(next)
 	for _, e := range events {
-		level := slog.LevelInfo
-		if e.Bad {
-			level = slog.LevelWarn
-		}
-		attrs := []any{"kind", e.Kind, "code", string(e.Code)}
-		if e.Node != "" {
-			// The key "node" already names the agent that logs.
-			attrs = append(attrs, "event_node", next.NodeName(e.Node))
-		}
-		s.log.Log(context.Background(), level, e.Text, append(attrs, "step", e.Step, "event", e.Seq)...)
+		s.logEvent(e)
 	}
 	return Applied{Events: events}
+}
+
+// logEvent logs an event of the current state. Raft replays its log whenever an agent starts, so
+// events from before that are marked as past, and are not warnings.
+func (s *Store) logEvent(e ferryman.Event) {
+	level, text := slog.LevelInfo, e.Text
+	attrs := []any{"kind", e.Kind, "code", string(e.Code)}
+	if e.Node != "" {
+		// The key "node" already names the agent that logs.
+		attrs = append(attrs, "event_node", s.state.NodeName(e.Node))
+	}
+	attrs = append(attrs, "step", e.Step, "event", e.Seq)
+	switch {
+	case e.Time.Before(s.created):
+		text = fmt.Sprintf("past event (%s UTC): %s", e.Time.UTC().Format(time.DateTime), text)
+		attrs = append(attrs, "replayed", true)
+	case e.Bad:
+		level = slog.LevelWarn
+	}
+	s.log.Log(context.Background(), level, text, attrs...)
 }
 
 func (s *Store) set(next ferryman.State) {

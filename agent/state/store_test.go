@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman"
 	"ferryman/agent/state"
@@ -45,6 +46,22 @@ func TestDecode(t *testing.T) {
 	} {
 		if _, err := state.Decode(data); !errors.Is(err, state.ErrUnknownCommand) {
 			t.Errorf("%s: got %v, want it refused as unknown", name, err)
+		}
+	}
+}
+
+func TestStoreMarksReplayedEvents(t *testing.T) {
+	t.Parallel()
+	for age, replayed := range map[time.Duration]bool{time.Hour: true, -time.Hour: false} {
+		var log strings.Builder
+		s := state.NewStore(slog.New(slog.NewTextHandler(&log, nil)), func(err error) { t.Error(err) })
+		s.Apply(1, encode(t, command{
+			At:        time.Now().Add(-age),
+			Bootstrap: &state.Bootstrap{Cluster: "orders-1", Format: state.Format, Member: node("n1")},
+		}))
+		got := log.String()
+		if got == "" || strings.Contains(got, "past event") != replayed || strings.Contains(got, "replayed=true") != replayed {
+			t.Errorf("an event of age %s was logged as %q", age, got)
 		}
 	}
 }
