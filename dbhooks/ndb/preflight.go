@@ -1,7 +1,6 @@
 package ndb
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +13,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/catalog"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/internal/proc"
 )
 
 // roleCheck returns why a role cannot run the release in home with the given parameters.
@@ -181,13 +181,6 @@ func checkMemory(params configini.Params) error {
 
 // hostMemory returns the physical memory, or 0 if it is unknown.
 func hostMemory() ferryman.Bytes {
-	f, err := os.Open("/proc/meminfo")
-	if err != nil {
-		return 0
-	}
-	defer f.Close()
-	var kib ferryman.Bytes
-	line, _ := bufio.NewReader(f).ReadString('\n')
-	_, _ = fmt.Sscanf(line, "MemTotal: %d kB", &kib)
-	return kib << 10
+	total, _ := proc.Memory()
+	return ferryman.Bytes(total)
 }

@@ -12,11 +12,11 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/proc"
 )
 
 const (
@@ -65,15 +65,8 @@ func memoryToLoad(path string) (uint64, error) {
 // spareMemory returns how much memory a scratch server may use. /proc/meminfo does not show a
 // container's limit, of which the real server needs the other half.
 func spareMemory() uint64 {
-	return min(procNumber("/proc/meminfo", "MemAvailable:")<<10, hostMemory()/2)
-}
-
-// procNumber returns the number that follows label in a file of /proc, or 0.
-func procNumber(path, label string) (n uint64) {
-	text, _ := os.ReadFile(path)
-	_, after, _ := strings.Cut(string(text), label)
-	_, _ = fmt.Sscan(after, &n)
-	return n
+	_, available := proc.Memory()
+	return min(available, hostMemory()/2)
 }
 
 func (e *Engine) loadSnapshot(ctx context.Context, job dbhooks.BackupJob, program string) error {
@@ -140,8 +133,8 @@ func scanSnapshot(ctx context.Context, job dbhooks.BackupJob, program, path stri
 	for {
 		select {
 		case <-ticker.C:
-			read := procNumber(fmt.Sprintf("/proc/%d/io", cmd.Process.Pid), "rchar:")
-			job.Report(ferryman.Work{What: checksBackup, Done: ferryman.Bytes(read), Total: job.Backup.Size})
+			counters, _ := proc.IO(cmd.Process.Pid) // zero if the process has just exited
+			job.Report(ferryman.Work{What: checksBackup, Done: ferryman.Bytes(counters.RChar), Total: job.Backup.Size})
 		case err := <-exited:
 			if err == nil || ctx.Err() != nil {
 				return ctx.Err()

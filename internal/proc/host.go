@@ -4,12 +4,28 @@ import (
 	"os"
 	"strconv"
 	"strings"
+
+	"github.com/prometheus/procfs"
 )
 
 // BootID returns an identifier that changes with each boot of the host.
 func BootID() (string, error) {
 	raw, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return strings.TrimSpace(string(raw)), err
+}
+
+// Memory returns the host's total and available memory in bytes, or zeros if they are unknown. It
+// does not reflect a container's limit.
+func Memory() (total, available uint64) {
+	fs, err := procfs.NewDefaultFS()
+	if err != nil {
+		return 0, 0
+	}
+	info, err := fs.Meminfo()
+	if err != nil || info.MemTotalBytes == nil || info.MemAvailableBytes == nil {
+		return 0, 0
+	}
+	return *info.MemTotalBytes, *info.MemAvailableBytes
 }
 
 // SharedMemoryUsers returns the number of attachments to a System V shared memory segment,
