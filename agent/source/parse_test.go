@@ -171,7 +171,7 @@ func TestParseRefuses(t *testing.T) {
 		"short lease":          {rest + "database: {failover: {leaseTTL: 900ms}}\n", []string{"leaseTTL: is 900ms; expected 1s to 1m0s"}},
 		"long lease":           {rest + "database: {failover: {leaseTTL: 61s}}\n", []string{"leaseTTL: is 1m1s"}},
 		"no lease":             {rest + "database: {failover: {leaseTTL: 0s}}\n", []string{"leaseTTL: is 0s"}},
-		"unknown durability":   {rest + "database: {durability: sure}\n", []string{`database.durability: is "sure"; expected required or preferred or local`}},
+		"unknown durability":   {rest + "database: {durability: sure}\n", []string{`database.durability: is "sure"; expected required, preferred or local`}},
 		"replicas alone":       {rest + "database: {syncReplicas: 2}\n", []string{"database.syncReplicas: requires database.durability"}},
 		"no replicas":          {rest + "database: {durability: required, syncReplicas: 0}\n", []string{"database.syncReplicas: must be at least 1; for no synchronous replicas, remove this key and write durability: local"}},
 		"too many replicas":    {rest + "database: {durability: required, syncReplicas: 99}\n", []string{"no write would ever be acknowledged"}},

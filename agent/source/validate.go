@@ -182,7 +182,9 @@ func (c *checker) policy(p ferryman.Policy) {
 }
 
 func (c *checker) oneOf(path, value string, known ...string) {
-	c.refuse(value != "" && !slices.Contains(known, value), path, "is %q; expected %s", short(value), strings.Join(known, " or "))
+	last := len(known) - 1
+	c.refuse(value != "" && !slices.Contains(known, value), path, "is %q; expected %s or %s",
+		short(value), strings.Join(known[:last], ", "), known[last])
 }
 
 type namedDuration struct {

@@ -57,11 +57,11 @@ digits.`,
 			_, err = fmt.Fprintf(c.OutOrStdout(), `cluster %s, first node %s
 
 Next:
-  systemctl start ferryman        start the agent here (or: ferryman agent --config %s)
-  ferryman status                 see the cluster
+  systemctl enable --now ferryman   start the agent here (or: ferryman agent --config %s)
+  ferryman status                   see the cluster
 For every other node:
-  ferryman certs token            here: prints a token, which admits one node
-  ferryman join                   there: asks for the token; then start its agent
+  ferryman certs token              here: prints a token, which admits one node
+  ferryman join                     there: asks for the token; then start its agent
 `, id, cfg.Node.Name, path)
 			return err
 		}}

@@ -91,7 +91,7 @@ known to the api-server.`,
 			if err := rpc.Enroll(ctx, cfg.TLS.Dir, cfg.Node.Name, token, addresses); err != nil {
 				return err
 			}
-			say(c, "%s received its certificate; start the agent: systemctl start ferryman", cfg.Node.Name)
+			say(c, "%s received its certificate; start the agent with `systemctl enable --now ferryman`", cfg.Node.Name)
 			return nil
 		}}
 	configFlag(c, &path)
