@@ -1,6 +1,6 @@
-# Agent configuration for a node that runs three services of one database, here MySQL NDB
-# Cluster. agent.yaml describes every key. Remove the services that this host does not
-# run.
+# Agent configuration for a node that runs three services of one database, here with a
+# custom engine. For the built-in NDB engine, see docs/ndb.md. agent.yaml describes every
+# key. Remove the services that this host does not run.
 node:
   name: n1
   address: n1.example.com:7440
