@@ -86,7 +86,7 @@ func killOnce(dir string) (left bool, err error) {
 	killed := kernelKill(dir) == nil
 	for _, pid := range pids {
 		s, err := proc.ReadStat(pid)
-		if gone(err) || err == nil && s.Exited() {
+		if isProcessGone(err) || err == nil && s.Exited() {
 			continue
 		}
 		if err != nil {
@@ -113,7 +113,7 @@ func emptyCgroup(dir string) (bool, error) {
 		return false, err
 	}
 	for _, pid := range pids {
-		if s, err := proc.ReadStat(pid); !gone(err) && (err != nil || !s.Exited()) {
+		if s, err := proc.ReadStat(pid); !isProcessGone(err) && (err != nil || !s.Exited()) {
 			return false, err
 		}
 	}

@@ -97,9 +97,9 @@ func (b *Bus) connection(ctx context.Context) (manager, error) {
 
 var errNoAnswer = errors.New("no response")
 
-// away reports whether err means that the bus or systemd was unavailable, as during a restart. The
-// outcome of the request is then unknown.
-func away(err error) bool {
+// isBusUnavailable reports whether err means that the bus or systemd was unavailable, as during a
+// restart. The outcome of the request is then unknown.
+func isBusUnavailable(err error) bool {
 	for _, gone := range []error{
 		errNoAnswer, bus.ErrClosed, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.EPIPE,
 		syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.ENOENT,
@@ -123,11 +123,12 @@ func away(err error) bool {
 	return false
 }
 
-// patient retries f while the bus or systemd is unavailable, for as long as a restart may take.
-func patient(ctx context.Context, f func() error) error {
+// retryWhileUnavailable retries f while the bus or systemd is unavailable, for as long as a restart
+// may take.
+func retryWhileUnavailable(ctx context.Context, f func() error) error {
 	for end := time.Now().Add(patience); ; {
 		err := f()
-		if err == nil || !away(err) || time.Now().After(end) {
+		if err == nil || !isBusUnavailable(err) || time.Now().After(end) {
 			return err
 		}
 		select {

@@ -40,7 +40,7 @@ func NewBus(ctx context.Context, log *slog.Logger) (*Bus, error) {
 }
 
 func (b *Bus) open(ctx context.Context) (*Bus, error) {
-	err := patient(ctx, func() error {
+	err := retryWhileUnavailable(ctx, func() error {
 		_, err := b.connection(ctx)
 		return err
 	})
@@ -115,7 +115,7 @@ func explain(err error) error {
 
 // Start implements [Units].
 func (b *Bus) Start(ctx context.Context, u Unit) error {
-	before, _, err := b.see(ctx, u.Name)
+	before, _, err := b.readStatusRetrying(ctx, u.Name)
 	if err != nil || before.State == StateRunning {
 		return err
 	}
@@ -124,7 +124,7 @@ func (b *Bus) Start(ctx context.Context, u Unit) error {
 
 // Restart implements [Units].
 func (b *Bus) Restart(ctx context.Context, u Unit) error {
-	before, _, err := b.see(ctx, u.Name)
+	before, _, err := b.readStatusRetrying(ctx, u.Name)
 	if err != nil {
 		return err
 	}
@@ -144,10 +144,10 @@ func (b *Bus) run(ctx context.Context, v verb, name string, before UnitStatus) e
 	return b.started(ctx, v, name, result, before)
 }
 
-// see is like look, but waits for a bus that is restarting.
-func (b *Bus) see(ctx context.Context, name string) (st UnitStatus, group string, err error) {
-	err = patient(ctx, func() error {
-		st, group, err = b.look(ctx, name)
+// readStatusRetrying is like readStatus, but waits for a bus that is restarting.
+func (b *Bus) readStatusRetrying(ctx context.Context, name string) (st UnitStatus, group string, err error) {
+	err = retryWhileUnavailable(ctx, func() error {
+		st, group, err = b.readStatus(ctx, name)
 		return err
 	})
 	return st, group, err
@@ -156,7 +156,7 @@ func (b *Bus) see(ctx context.Context, name string) (st UnitStatus, group string
 // Once starts a Type=oneshot unit, or joins a run in progress, and waits for it to finish. An error
 // means that the unit failed or that the outcome is unknown; the unit must report the cause itself.
 func (b *Bus) Once(ctx context.Context, name string) error {
-	before, _, err := b.see(ctx, name)
+	before, _, err := b.readStatusRetrying(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (b *Bus) Once(ctx context.Context, name string) error {
 
 // started verifies that the unit is running and, after a restart, that this is a new invocation.
 func (b *Bus) started(ctx context.Context, v verb, name, result string, before UnitStatus) error {
-	now, _, err := b.see(ctx, name)
+	now, _, err := b.readStatusRetrying(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (b *Bus) started(ctx context.Context, v verb, name, result string, before U
 
 // Stop implements [Units].
 func (b *Bus) Stop(ctx context.Context, name string) error {
-	before, group, err := b.see(ctx, name)
+	before, group, err := b.readStatusRetrying(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -202,7 +202,7 @@ func (b *Bus) Stop(ctx context.Context, name string) error {
 
 // Kill implements [Units].
 func (b *Bus) Kill(ctx context.Context, name string) error {
-	before, group, err := b.see(ctx, name)
+	before, group, err := b.readStatusRetrying(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -229,7 +229,7 @@ func (b *Bus) down(ctx context.Context, what, name string, before UnitStatus, gr
 	if err != nil {
 		return err
 	}
-	now, _, err := b.see(ctx, name)
+	now, _, err := b.readStatusRetrying(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -246,7 +246,7 @@ func (b *Bus) down(ctx context.Context, what, name string, before UnitStatus, gr
 
 // Status implements [Units].
 func (b *Bus) Status(ctx context.Context, name string) (UnitStatus, error) {
-	st, _, err := b.look(ctx, name)
+	st, _, err := b.readStatus(ctx, name)
 	return st, err
 }
 
@@ -267,8 +267,8 @@ func (b *Bus) Target(ctx context.Context, name string) (Target, error) {
 	return Target{Cgroup: dir}, err
 }
 
-// look reads the unit's status and its control group.
-func (b *Bus) look(ctx context.Context, name string) (UnitStatus, string, error) {
+// readStatus reads the unit's status and its control group.
+func (b *Bus) readStatus(ctx context.Context, name string) (UnitStatus, string, error) {
 	unit, svc, err := b.properties(ctx, name)
 	if err != nil {
 		return UnitStatus{}, "", err

@@ -15,7 +15,7 @@ func ProcessAlive(pid int) bool {
 // WaitGone returns when the process that has this pid now has ended.
 func WaitGone(ctx context.Context, pid int) error {
 	s, err := proc.ReadStat(pid)
-	if gone(err) {
+	if isProcessGone(err) {
 		return nil
 	}
 	if err != nil {

@@ -39,12 +39,12 @@ func (b *Bus) do(ctx context.Context, v verb, what, name string, before UnitStat
 		if err == nil {
 			return result, nil
 		}
-		if !away(err) {
+		if !isBusUnavailable(err) {
 			return "", fmt.Errorf("%s unit %s: %w", what, name, explain(err))
 		}
 		b.log.Warn("lost the D-Bus connection during a systemd job; the result will be checked after reconnecting",
 			"unit", name, "job", what, "err", err)
-		now, err := b.settled(ctx, name)
+		now, err := b.awaitNoJob(ctx, name)
 		if err != nil {
 			return "", fmt.Errorf("%s unit %s: lost the D-Bus connection, so the result is unknown: %w", what, name, err)
 		}
@@ -57,7 +57,7 @@ func (b *Bus) do(ctx context.Context, v verb, what, name string, before UnitStat
 // ask submits the job and waits for it to finish.
 func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 	var conn manager
-	err := patient(ctx, func() (err error) {
+	err := retryWhileUnavailable(ctx, func() (err error) {
 		conn, err = b.connection(ctx)
 		return err
 	})
@@ -89,11 +89,11 @@ func (b *Bus) ask(ctx context.Context, v verb, name string) (string, error) {
 	}
 }
 
-// settled waits until systemd responds and the unit has no job, and returns the unit's status.
-func (b *Bus) settled(ctx context.Context, name string) (UnitStatus, error) {
+// awaitNoJob waits until systemd responds and the unit has no job, and returns the unit's status.
+func (b *Bus) awaitNoJob(ctx context.Context, name string) (UnitStatus, error) {
 	for {
 		var unit, svc map[string]any
-		err := patient(ctx, func() (err error) {
+		err := retryWhileUnavailable(ctx, func() (err error) {
 			unit, svc, err = b.properties(ctx, name)
 			return err
 		})

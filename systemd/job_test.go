@@ -308,7 +308,7 @@ func TestABusThatHangs(t *testing.T) {
 		if err := b.Close(); err != nil {
 			t.Error(err)
 		}
-		if _, err := b.Status(t.Context(), "db"); err == nil || away(err) {
+		if _, err := b.Status(t.Context(), "db"); err == nil || isBusUnavailable(err) {
 			t.Errorf("after its end: got %v, want that it is closed", err)
 		}
 	})

@@ -18,7 +18,7 @@ type Process struct {
 // FindProcess returns the process that currently has this PID.
 func FindProcess(pid int) (Process, error) {
 	s, err := proc.ReadStat(pid)
-	if gone(err) {
+	if isProcessGone(err) {
 		return Process{}, fmt.Errorf("find process %d: %w", pid, os.ErrNotExist)
 	}
 	if err != nil {

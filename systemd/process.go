@@ -21,21 +21,21 @@ type process proc.ID
 // alive reports whether exactly this process is still running. An error means that this is unknown.
 func (p process) alive() (bool, error) {
 	alive, err := proc.ID(p).Alive()
-	if gone(err) {
+	if isProcessGone(err) {
 		return false, nil
 	}
 	return alive, err
 }
 
-// before reports whether the process started before or in the same tick as at, a CLOCK_BOOTTIME
-// value.
-func (p process) before(at time.Duration) bool {
+// startedBefore reports whether the process started before or in the same tick as at, a
+// CLOCK_BOOTTIME value.
+func (p process) startedBefore(at time.Duration) bool {
 	return time.Duration(p.Start)*proc.Tick <= at
 }
 
-// gone reports whether err means that a process has exited. A process that hidepid makes invisible
-// also counts: it belongs to another user, so the PID has been reused.
-func gone(err error) bool {
+// isProcessGone reports whether err means that a process has exited. A process that hidepid makes
+// invisible also counts: it belongs to another user, so the PID has been reused.
+func isProcessGone(err error) bool {
 	return errors.Is(err, proc.ErrGone) || errors.Is(err, syscall.ESRCH) ||
 		errors.Is(err, proc.ErrHidden) && !errors.Is(err, fs.ErrPermission)
 }
@@ -50,7 +50,7 @@ func (p process) signal(sig syscall.Signal) error {
 		err = unix.PidfdSendSignal(fd, sig, nil, 0)
 		unix.Close(fd)
 	}
-	if err != nil && !gone(err) {
+	if err != nil && !isProcessGone(err) {
 		// No pidfd is available: the kernel is older than 5.3, descriptors are exhausted, or a
 		// seccomp filter returns ENOSYS or EPERM (as in RHEL 8 containers). The PID can be reused
 		// only if the process exits between the check and the signal.
@@ -59,7 +59,7 @@ func (p process) signal(sig syscall.Signal) error {
 		}
 		err = unix.Kill(p.PID, sig)
 	}
-	if err != nil && !gone(err) {
+	if err != nil && !isProcessGone(err) {
 		return fmt.Errorf("cannot send signal %d to process %d: %w", int(sig), p.PID, err)
 	}
 	return nil
@@ -68,7 +68,7 @@ func (p process) signal(sig syscall.Signal) error {
 // open returns a pidfd for exactly this process, or -1 if it has exited.
 func (p process) open() (int, error) {
 	fd, err := unix.PidfdOpen(p.PID, 0)
-	if gone(err) {
+	if isProcessGone(err) {
 		return -1, nil
 	}
 	if err != nil {
@@ -151,7 +151,7 @@ func members(leader process, mark string) ([]process, error) {
 	ours := true
 	if s, err := proc.ReadStat(leader.PID); err == nil {
 		ours = s.Start == leader.Start
-	} else if !gone(err) {
+	} else if !isProcessGone(err) {
 		return nil, err
 	}
 	pids, err := proc.All()
@@ -161,7 +161,7 @@ func members(leader process, mark string) ([]process, error) {
 	var found []process
 	for _, pid := range pids {
 		s, err := proc.ReadStat(pid)
-		if gone(err) {
+		if isProcessGone(err) {
 			continue
 		}
 		if err != nil {

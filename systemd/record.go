@@ -23,11 +23,11 @@ type record struct {
 	StartedAt   time.Time      `json:"startedAt"`
 	StopSignal  syscall.Signal `json:"stopSignal"`
 	StopTimeout time.Duration  `json:"stopTimeout"`
-	Ended       *ending        `json:"ended,omitempty"`
+	Ended       *exitResult    `json:"ended,omitempty"`
 }
 
-// ending is the result of an invocation whose processes have all exited.
-type ending struct {
+// exitResult is the result of an invocation whose processes have all exited.
+type exitResult struct {
 	At       time.Time `json:"at"`
 	Result   string    `json:"result"`
 	ExitCode int       `json:"exitCode"`

@@ -41,7 +41,7 @@ type Supervisor struct {
 // run is the current or most recent invocation of a unit.
 type run struct {
 	rec      record        // as of the start; immutable
-	ended    *ending       // nil while any process may remain; guarded by Supervisor.mu
+	ended    *exitResult   // nil while any process may remain; guarded by Supervisor.mu
 	asked    bool          // Stop or Kill was called; guarded by mu
 	stopping bool          // asked, or the main process exited and the rest are being killed; guarded by mu
 	timedOut bool          // the main process did not exit in time; guarded by mu
@@ -121,7 +121,7 @@ func (s *Supervisor) adopt() error {
 		if rec.BootID != s.boot {
 			// The host has rebooted, so the PID may belong to another process. Like systemd, report
 			// the unit as not started in this boot.
-			rec.StartID, rec.Ended = "", &ending{At: time.Now(), Result: ResultUnknown, ExitCode: -1}
+			rec.StartID, rec.Ended = "", &exitResult{At: time.Now(), Result: ResultUnknown, ExitCode: -1}
 			if err := s.save(rec, s.dir); err != nil {
 				return fmt.Errorf("supervisor: %w", err)
 			}
@@ -259,7 +259,7 @@ func (s *Supervisor) watch(rec record) {
 // follow waits for the main process to exit, kills the remaining processes and records the result.
 // It returns an error if the supervisor is closed first.
 func (s *Supervisor) follow(r *run) error {
-	if err := s.insist(r, r.rec.wait); err != nil {
+	if err := s.retryUntilClosed(r, r.rec.wait); err != nil {
 		return err
 	}
 	end := reap(r.rec.PID)
@@ -267,7 +267,7 @@ func (s *Supervisor) follow(r *run) error {
 	r.stopping = true
 	s.mu.Unlock()
 	s.wake()
-	if err := s.insist(r, r.rec.killAll); err != nil {
+	if err := s.retryUntilClosed(r, r.rec.killAll); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -288,9 +288,9 @@ func (s *Supervisor) follow(r *run) error {
 	return nil
 }
 
-// insist retries try until it succeeds or the supervisor is closed, so that a transient error does
-// not leave a unit unmonitored.
-func (s *Supervisor) insist(r *run, try func(context.Context) error) error {
+// retryUntilClosed retries try until it succeeds or the supervisor is closed, so that a transient
+// error does not leave a unit unmonitored.
+func (s *Supervisor) retryUntilClosed(r *run, try func(context.Context) error) error {
 	for {
 		err := try(s.ctx)
 		if err == nil || s.ctx.Err() != nil {
@@ -306,7 +306,7 @@ func (s *Supervisor) insist(r *run, try func(context.Context) error) error {
 }
 
 // reap returns the exit status. It is unknown for a program that an earlier agent process started.
-func reap(pid int) ending {
+func reap(pid int) exitResult {
 	var ws syscall.WaitStatus
 	for {
 		got, err := syscall.Wait4(pid, &ws, syscall.WNOHANG, nil)
@@ -314,13 +314,13 @@ func reap(pid int) ending {
 		case err == syscall.EINTR:
 			continue
 		case err != nil || got != pid:
-			return ending{Result: ResultUnknown, ExitCode: -1}
+			return exitResult{Result: ResultUnknown, ExitCode: -1}
 		case ws.Signaled():
-			return ending{Result: "signal", ExitCode: 128 + int(ws.Signal())}
+			return exitResult{Result: "signal", ExitCode: 128 + int(ws.Signal())}
 		case ws.ExitStatus() == 0:
-			return ending{Result: ResultSuccess}
+			return exitResult{Result: ResultSuccess}
 		default:
-			return ending{Result: "exit-code", ExitCode: ws.ExitStatus()}
+			return exitResult{Result: "exit-code", ExitCode: ws.ExitStatus()}
 		}
 	}
 }
@@ -335,9 +335,9 @@ func (r *run) wait(ctx context.Context) error {
 	}
 }
 
-// asked marks the unit's current invocation as being stopped and returns it, or nil if there is
-// none.
-func (s *Supervisor) asked(name string) (*run, error) {
+// markStopping marks the unit's current invocation as being stopped and returns it, or nil if there
+// is none.
+func (s *Supervisor) markStopping(name string) (*run, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
@@ -353,7 +353,7 @@ func (s *Supervisor) asked(name string) (*run, error) {
 
 // Stop implements [Units].
 func (s *Supervisor) Stop(ctx context.Context, name string) error {
-	r, err := s.asked(name)
+	r, err := s.markStopping(name)
 	if err != nil || r == nil {
 		return err
 	}
@@ -422,7 +422,7 @@ func (e effort) idle(before effort, since time.Duration) bool {
 
 // Kill implements [Units].
 func (s *Supervisor) Kill(ctx context.Context, name string) error {
-	r, err := s.asked(name)
+	r, err := s.markStopping(name)
 	if err != nil || r == nil {
 		return err
 	}

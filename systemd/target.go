@@ -55,7 +55,7 @@ func (t Target) KillOlder(at time.Duration) error {
 		return err
 	}
 	kill := func(p process) error {
-		if !p.before(at - proc.Tick) { // start times are rounded down to a tick
+		if !p.startedBefore(at - proc.Tick) { // start times are rounded down to a tick
 			return nil
 		}
 		return p.signal(syscall.SIGKILL)
@@ -65,7 +65,7 @@ func (t Target) KillOlder(at time.Duration) error {
 		for _, pid := range pids {
 			if s, statErr := proc.ReadStat(pid); statErr == nil {
 				err = errors.Join(err, kill(process(s.ID)))
-			} else if !gone(statErr) {
+			} else if !isProcessGone(statErr) {
 				err = errors.Join(err, statErr)
 			}
 		}
@@ -155,8 +155,8 @@ func (t Target) StartedSince(at time.Duration) (bool, error) {
 		for _, pid := range pids {
 			s, err := proc.ReadStat(pid)
 			switch {
-			case gone(err) || err == nil && s.Exited():
-			case err != nil || process(s.ID).before(at):
+			case isProcessGone(err) || err == nil && s.Exited():
+			case err != nil || process(s.ID).startedBefore(at):
 				return false, err
 			default:
 				runs = true
@@ -169,7 +169,7 @@ func (t Target) StartedSince(at time.Duration) (bool, error) {
 		return false, err
 	}
 	rec, found, err := readRecord(filepath.Dir(t.Record), strings.TrimSuffix(filepath.Base(t.Record), recordSuffix))
-	if err != nil || !found || rec.Ended != nil || rec.BootID != boot || rec.before(at) { // the main process is the oldest
+	if err != nil || !found || rec.Ended != nil || rec.BootID != boot || rec.startedBefore(at) { // the main process is the oldest
 		return false, err
 	}
 	return rec.alive()

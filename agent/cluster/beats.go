@@ -14,12 +14,12 @@ import (
 // not support the stream, this repeats indefinitely.
 const beatsAgain = 10 * time.Second
 
-// beats sends one peer's heartbeats over a long-lived stream, because one call per heartbeat would
-// dominate an idle leader's CPU use. The peer's transport passes stream messages to raft exactly
-// like calls. Log entries use another stream, so they never delay a heartbeat.
+// heartbeatStream sends one peer's heartbeats over a long-lived stream, because one call per
+// heartbeat would dominate an idle leader's CPU use. The peer's transport passes stream messages to
+// raft exactly like calls. Log entries use another stream, so they never delay a heartbeat.
 //
 // The stream is opened after a successful call and closes itself when idle. It needs no goroutine.
-type beats struct {
+type heartbeatStream struct {
 	busy   sync.Mutex // held during a heartbeat; a concurrent one uses a call
 	stream pb.RaftTransport_AppendEntriesPipelineClient
 	ctx    context.Context // the stream's context; nil without a stream
@@ -37,7 +37,7 @@ func isHeartbeat(req any) bool {
 
 // send delivers a heartbeat and reads the response. It uses the stream if there is one, and
 // otherwise falls back to call. The stream is closed when no heartbeat follows within idle.
-func (b *beats) send(ctx context.Context, cc *grpc.ClientConn, req, reply any, idle time.Duration, call func() error) error {
+func (b *heartbeatStream) send(ctx context.Context, cc *grpc.ClientConn, req, reply any, idle time.Duration, call func() error) error {
 	if !b.busy.TryLock() {
 		return call()
 	}
@@ -64,7 +64,7 @@ func (b *beats) send(ctx context.Context, cc *grpc.ClientConn, req, reply any, i
 	return nil
 }
 
-func (b *beats) exchange(ctx context.Context, req, reply any) error {
+func (b *heartbeatStream) exchange(ctx context.Context, req, reply any) error {
 	defer context.AfterFunc(ctx, b.end)()
 	if err := b.stream.SendMsg(req); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (b *beats) exchange(ctx context.Context, req, reply any) error {
 }
 
 // open opens the stream for later heartbeats. If that fails, they use calls.
-func (b *beats) open(ctx context.Context, cc *grpc.ClientConn, idle time.Duration) {
+func (b *heartbeatStream) open(ctx context.Context, cc *grpc.ClientConn, idle time.Duration) {
 	lasting, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, end)()
 	stream, err := pb.NewRaftTransportClient(cc).AppendEntriesPipeline(lasting)

@@ -2,13 +2,14 @@ package cluster
 
 import "sync"
 
-// bell wakes all waiters. To miss no ring, get the channel, then check the condition, then wait.
-type bell struct {
+// broadcaster wakes all waiters. To miss no ring, get the channel, then check the condition, then
+// wait.
+type broadcaster struct {
 	mu sync.Mutex
 	ch chan struct{}
 }
 
-func (b *bell) heard() <-chan struct{} {
+func (b *broadcaster) changed() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.ch == nil {
@@ -17,7 +18,7 @@ func (b *bell) heard() <-chan struct{} {
 	return b.ch
 }
 
-func (b *bell) ring() {
+func (b *broadcaster) notifyAll() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.ch != nil {

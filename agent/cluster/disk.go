@@ -55,8 +55,8 @@ func OnDisk(dir string, logger *slog.Logger) (Stores, error) {
 	if err != nil {
 		return Stores{}, errors.Join(fmt.Errorf("cannot open the Raft snapshots in %s: %w", base, err), store.Close())
 	}
-	kept := &roomy{BoltStore: store, log: logger}
-	kept.keep()
+	kept := &reservingStore{BoltStore: store, log: logger}
+	kept.refillReserve()
 	return Stores{Logs: kept, Stable: kept, Snapshots: snapshots, close: store.Close}, nil
 }
 
@@ -108,7 +108,7 @@ func create(path string) error {
 // verify reads the whole store. Otherwise bbolt would panic, or read past the end of a truncated
 // file, when it reached the damage later.
 func verify(path string) (err error) {
-	defer guard(path, &err)()
+	defer recoverCorruption(path, &err)()
 	o := boltOptions()
 	o.ReadOnly = true
 	o.PreLoadFreelist = true
@@ -156,9 +156,9 @@ func walk(bucket *bbolt.Bucket) error {
 	})
 }
 
-// guard turns panics and faults from reading a damaged file into an error. The reading goroutine
-// must defer its result.
-func guard(path string, err *error) func() {
+// recoverCorruption turns panics and faults from reading a damaged file into an error. The reading
+// goroutine must defer its result.
+func recoverCorruption(path string, err *error) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {
 		debug.SetPanicOnFault(before)
@@ -169,7 +169,7 @@ func guard(path string, err *error) func() {
 }
 
 func open(path string) (store *raftboltdb.BoltStore, err error) {
-	defer guard(path, &err)()
+	defer recoverCorruption(path, &err)()
 	store, err = raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions()})
 	if err != nil {
 		return nil, storeError(path, err)

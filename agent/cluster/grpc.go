@@ -117,9 +117,9 @@ func (t *GRPCTransport) unary(votes time.Duration) grpc.UnaryClientInterceptor {
 		}
 		b, ok := t.beats.Load(cc)
 		if !ok {
-			b, _ = t.beats.LoadOrStore(cc, &beats{})
+			b, _ = t.beats.LoadOrStore(cc, &heartbeatStream{})
 		}
-		return b.(*beats).send(ctx, cc, req, reply, t.idle, call)
+		return b.(*heartbeatStream).send(ctx, cc, req, reply, t.idle, call)
 	}
 }
 

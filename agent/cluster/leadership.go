@@ -108,7 +108,7 @@ func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) 
 // awaitLeadership returns nil if ctx is done first.
 func (n *Node) awaitLeadership(ctx context.Context) (*leadership, error) {
 	for {
-		heard := n.turned.heard()
+		heard := n.turned.changed()
 		if l := n.current.Load(); l != nil && l.ctx.Err() == nil && ctx.Err() == nil {
 			return l, nil
 		}
@@ -176,14 +176,14 @@ func (l *leadership) Propose(ctx context.Context, data []byte) (uint64, any, err
 	if err != nil {
 		return 0, nil, fmt.Errorf("propose: %w", err)
 	}
-	l.spread()
+	l.announceCommit()
 	return index, a.result, nil
 }
 
-// spread announces a commit to the followers immediately, by appending an empty entry without
-// waiting for it. Raft would otherwise announce it only after commitTimeout. Nodes wait for the
-// intent of each step, so that delay would dominate the write downtime of a switchover.
-func (l *leadership) spread() {
+// announceCommit announces a commit to the followers immediately, by appending an empty entry
+// without waiting for it. Raft would otherwise announce it only after commitTimeout. Nodes wait for
+// the intent of each step, so that delay would dominate the write downtime of a switchover.
+func (l *leadership) announceCommit() {
 	l.node.calls.start(func() {
 		_ = l.node.raft.Apply(encodeEntry(l.term, nil), enqueueTimeout).Error()
 	})
@@ -194,7 +194,7 @@ func (l *leadership) Barrier(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("barrier: %w", err)
 	}
-	l.spread()
+	l.announceCommit()
 	return index, nil
 }
 

@@ -36,13 +36,14 @@ func Lock(dir string) (io.Closer, error) {
 		f.Close()
 		return nil, fmt.Errorf("cannot lock the data directory %s: %w", dir, err)
 	}
-	return held{f}, nil
+	return lockedFile{f}, nil
 }
 
-// held unlocks explicitly on Close, because a newly forked child may still have the file open.
-type held struct{ *os.File }
+// lockedFile unlocks explicitly on Close, because a newly forked child may still have the file
+// open.
+type lockedFile struct{ *os.File }
 
-func (h held) Close() error {
+func (h lockedFile) Close() error {
 	return errors.Join(syscall.Flock(int(h.Fd()), syscall.LOCK_UN), h.File.Close())
 }
 

@@ -41,7 +41,7 @@ type configuration struct {
 type replica struct {
 	machine Machine
 	halt    func(error) // called once, on a fatal error
-	moved   bell        // rings when applied moves
+	moved   broadcaster // rings when applied moves
 
 	mu      sync.Mutex
 	applied uint64
@@ -149,7 +149,7 @@ func (r *replica) advance(index uint64, conf *configuration) {
 		r.conf = *conf
 	}
 	r.mu.Unlock()
-	r.moved.ring()
+	r.moved.notifyAll()
 }
 
 // at returns the index that the machine has applied.
@@ -182,7 +182,7 @@ func (r *replica) stop(err error) {
 // wait waits until the machine has applied index, ctx is done or the node stops.
 func (r *replica) wait(ctx, node context.Context, index uint64) error {
 	for {
-		heard := r.moved.heard()
+		heard := r.moved.changed()
 		if r.at() >= index {
 			return nil
 		}

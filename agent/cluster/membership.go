@@ -127,7 +127,7 @@ func (l *leadership) change(ctx context.Context, what string, decide change) (ui
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", what, err)
 	}
-	l.spread()
+	l.announceCommit()
 	n.log.Info("changed the Raft membership", "change", what, "index", index)
 	return index, nil
 }

@@ -61,7 +61,7 @@ type Node struct {
 	leading   sync.Mutex                 // held by Lead
 	changing  chan struct{}              // held during a membership change
 	current   atomic.Pointer[leadership] // nil unless this node is the leader
-	turned    bell                       // rings when leadership or the known leader changes
+	turned    broadcaster                // rings when leadership or the known leader changes
 	changes   chan struct{}
 	notify    chan bool
 	observed  chan raft.Observation
@@ -151,7 +151,7 @@ func (n *Node) watch() {
 		case <-n.stop:
 			return
 		}
-		n.turned.ring()
+		n.turned.notifyAll()
 		select {
 		case n.changes <- struct{}{}:
 		default: // a wake-up is waiting already

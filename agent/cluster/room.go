@@ -23,9 +23,9 @@ const (
 // it.
 var roomKey = []byte("ferryman-room")
 
-// roomy is a store that stays writable for a while on a full disk. Its free pages remain in the
-// file, where other processes cannot take them, and bbolt uses them first.
-type roomy struct {
+// reservingStore is a store that stays writable for a while on a full disk. Its free pages remain
+// in the file, where other processes cannot take them, and bbolt uses them first.
+type reservingStore struct {
 	*raftboltdb.BoltStore
 	log *slog.Logger
 
@@ -33,19 +33,19 @@ type roomy struct {
 	again time.Time // earliest time for the next attempt
 }
 
-func (s *roomy) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
+func (s *reservingStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-func (s *roomy) StoreLogs(entries []*raft.Log) error {
+func (s *reservingStore) StoreLogs(entries []*raft.Log) error {
 	if err := s.BoltStore.StoreLogs(entries); err != nil {
 		return err
 	}
-	s.keep()
+	s.refillReserve()
 	return nil
 }
 
-// keep replenishes the reserve by writing a value too large for the free pages, which grows the
-// file.
-func (s *roomy) keep() {
+// refillReserve replenishes the reserve by writing a value too large for the free pages, which
+// grows the file.
+func (s *reservingStore) refillReserve() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Stats().FreeAlloc >= room/2 || time.Now().Before(s.again) {

@@ -66,7 +66,7 @@ func (n *Node) awaitLeader(ctx context.Context, id string, after uint64) error {
 	tick := time.NewTicker(n.cfg.Heartbeat / 4)
 	defer tick.Stop()
 	for {
-		heard := n.turned.heard()
+		heard := n.turned.changed()
 		// Raft clears the old leader before it enters a new term, so reading in this order never
 		// returns the old leader.
 		if n.raft.CurrentTerm() > after {

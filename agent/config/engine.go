@@ -23,7 +23,7 @@ func (c *checker) engine(section, name string) engine.Descriptor {
 			known[alias] = d
 		}
 	}
-	likely, hint := known[nearest(strings.ToLower(name), known)], ""
+	likely, hint := known[closestName(strings.ToLower(name), known)], ""
 	if likely.Name != "" {
 		hint = "; did you mean " + likely.Name + "?"
 	}

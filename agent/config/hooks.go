@@ -29,7 +29,7 @@ func (c *checker) hooks(all []hooks.Hook, witness bool) {
 				continue
 			}
 			hint := "must be one of " + strings.Join(hooks.Events, ", ")
-			near := nearest(strings.ToLower(e), known)
+			near := closestName(strings.ToLower(e), known)
 			if known["on_"+e] {
 				near = "on_" + e
 			}

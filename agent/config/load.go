@@ -29,7 +29,7 @@ func Load(path string, environ []string) (Config, error) {
 	if err != nil {
 		return c, err
 	}
-	c.settle(origin)
+	c.applyServiceDefaults(origin)
 	c.derive()
 	return c, c.validate(path, origin)
 }

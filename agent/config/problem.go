@@ -65,15 +65,15 @@ func (s schema) hint(entry, key string) string {
 			return "; did you mean " + entry + k + "?"
 		}
 	}
-	if near := nearest(key, s); near != "" {
+	if near := closestName(key, s); near != "" {
 		return "; did you mean " + entry + near + "?"
 	}
 	return ""
 }
 
-// nearest returns the known name with the smallest edit distance to word, or "" if none is close.
-// Ties are broken alphabetically, so that the result is deterministic.
-func nearest[V any](word string, known map[string]V) string {
+// closestName returns the known name with the smallest edit distance to word, or "" if none is
+// close. Ties are broken alphabetically, so that the result is deterministic.
+func closestName[V any](word string, known map[string]V) string {
 	best, edits := "", max(2, len(word)/4)+1
 	for k := range known {
 		if d := distance(word, k); d < edits || d == edits && best != "" && k < best {

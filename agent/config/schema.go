@@ -148,7 +148,7 @@ func entries(file, key string, t reflect.Type, n *yaml.Node, origin map[string]p
 		n = n.Alias
 	}
 	if n.Kind != yaml.SequenceNode {
-		return nil, Problems{{place: at, Key: key, Text: got(n) + ", expected a list; start each entry with a dash"}}
+		return nil, Problems{{place: at, Key: key, Text: describeNode(n) + ", expected a list; start each entry with a dash"}}
 	}
 	s := schemaOf(t)
 	for i, item := range n.Content {
@@ -173,7 +173,7 @@ func read(t reflect.Type, n *yaml.Node) (any, error) {
 		n = n.Alias
 	}
 	into := reflect.New(t)
-	wrong := fmt.Errorf("%s, expected %s", got(n), expected(t))
+	wrong := fmt.Errorf("%s, expected %s", describeNode(n), expected(t))
 	if n.Kind != yaml.ScalarNode {
 		if n.Decode(into.Interface()) != nil {
 			return nil, wrong
@@ -201,7 +201,7 @@ func read(t reflect.Type, n *yaml.Node) (any, error) {
 	return nil, wrong
 }
 
-func got(n *yaml.Node) string {
+func describeNode(n *yaml.Node) string {
 	switch n.Kind {
 	case yaml.MappingNode:
 		return "is a mapping"
@@ -248,7 +248,7 @@ func (s schema) checkEnv(environ []string, set func(key string, value any, at pl
 				problems = append(problems, Problem{place: at, Text: key + " can be set only in a configuration file"})
 				continue
 			}
-			if near := nearest(name, byName); near != "" {
+			if near := closestName(name, byName); near != "" {
 				text += "; did you mean " + near + "?"
 			}
 			problems = append(problems, Problem{place: at, Text: text})

@@ -77,10 +77,10 @@ func (c Config) Home() string {
 	return cmp.Or(home, filepath.Join(c.DataDir, "releases"))
 }
 
-// settle applies the defaults of the database section to each service, and defaults its name (slot)
-// to its tier. The name never depends on the position in the list, which may change, because the
-// cluster identifies a service by its name.
-func (c *Config) settle(origin map[string]place) {
+// applyServiceDefaults applies the defaults of the database section to each service, and defaults
+// its name (slot) to its tier. The name never depends on the position in the list, which may
+// change, because the cluster identifies a service by its name.
+func (c *Config) applyServiceDefaults(origin map[string]place) {
 	base := Default().Database
 	if len(c.Services) > 0 {
 		c.Database = Database{}
@@ -118,13 +118,13 @@ func (c *checker) services(cfg Config) {
 		c.errorf("services", setOnWitness)
 		return
 	}
-	c.alone()
+	c.checkDatabaseOrServices()
 	all := cfg.sections()
 	for i, s := range all {
 		c.database(s.key, s.Database, false)
 		c.ownData(s, cfg.DataDir)
 		for _, other := range all[:i] {
-			c.neighbours(s, other)
+			c.checkServicePair(s, other)
 		}
 	}
 	c.guard(all)
@@ -141,8 +141,9 @@ func (c *checker) ownData(s section, dataDir string) {
 	}
 }
 
-// alone rejects a database section alongside services, and reports it at the section's first key.
-func (c *checker) alone() {
+// checkDatabaseOrServices rejects a database section alongside services, and reports it at the
+// section's first key.
+func (c *checker) checkDatabaseOrServices() {
 	var keys []string
 	for key := range c.origin {
 		if strings.HasPrefix(key, "database.") {
@@ -157,7 +158,7 @@ func (c *checker) alone() {
 		c.place("services"))
 }
 
-func (c *checker) neighbours(s, other section) {
+func (c *checker) checkServicePair(s, other section) {
 	taken := func(key, v string) {
 		c.errorf(s.key+"."+key, "%q: is also used by %s; each service needs its own", v, other.key)
 	}

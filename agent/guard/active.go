@@ -20,7 +20,7 @@ type active struct {
 	*guard
 	alarm   *alarm
 	pair    *pair
-	outside *outside
+	outside *clientEndpoints
 	tasks   sync.WaitGroup
 	turned  atomic.Int64       // Boottime of the fencing loop's last iteration
 	heard   atomic.Int64       // Boottime of calm's last reply, or first query; zero if none
@@ -35,7 +35,7 @@ type active struct {
 
 // lead runs the active guard until it stops.
 func (g *guard) lead(ctx context.Context) error {
-	if err := g.sign(); err != nil {
+	if err := g.writeLockOwner(); err != nil {
 		g.Log.Error("guard: could not record its PID in the lock file; the standby guard cannot kill "+
 			"this process if it hangs", "error", err)
 	}
@@ -52,7 +52,7 @@ func (g *guard) lead(ctx context.Context) error {
 	defer leave()
 	a := &active{guard: g, alarm: alarm, leave: leave, state: s}
 	a.Log.Info("guard: active", "version", a.Version, "epoch", s.Epoch, "armed", s.Armed)
-	a.turns()
+	a.recordIteration()
 	var failed error
 	a.tasks.Go(func() {
 		if failed = a.enforce(ctx); failed != nil {
@@ -61,13 +61,13 @@ func (g *guard) lead(ctx context.Context) error {
 	})
 	if !a.Alone {
 		a.pair = newPair(g, a.tasks.Go)
-		a.tasks.Go(func() { a.pair.keep(ctx) })
+		a.tasks.Go(func() { a.pair.keepStandbyRunning(ctx) })
 	}
 	a.outside = a.openOutside(ctx)
 	a.tasks.Go(func() { a.outside.serve(ctx) })
 	if a.Watchdog != nil {
 		a.tasks.Go(func() {
-			if err := a.Watchdog(ctx, a.alive); err != nil {
+			if err := a.Watchdog(ctx, a.checkLoop); err != nil {
 				a.Log.Error("guard: stopped sending keep-alive notifications to systemd", "error", err)
 			}
 		})
@@ -76,7 +76,7 @@ func (g *guard) lead(ctx context.Context) error {
 		a.tasks.Go(func() { a.Failsafe(ctx) })
 	}
 	if a.Spec.Engine != "" {
-		a.tasks.Go(func() { a.calms(ctx) })
+		a.tasks.Go(func() { a.runGracefulFencer(ctx) })
 	}
 	a.tasks.Go(func() { a.serve(ctx) })
 	<-ctx.Done()
@@ -87,22 +87,22 @@ func (g *guard) lead(ctx context.Context) error {
 // enforce fences at each deadline.
 func (a *active) enforce(ctx context.Context) error {
 	for told := false; ; { // whether the hooks were notified of the lost role
-		a.turns()
-		s, err := a.expect()
+		a.recordIteration()
+		s, err := a.setNextAlarm()
 		if err != nil {
 			return err
 		}
 		if s.due(Boottime()) {
-			if a.spares(s) {
+			if a.startedAfterExpiry(s) {
 				a.Log.Info("guard: not fencing the database: it was started after the primary lease "+
 					"expired and is already read-only",
 					"epoch", s.Epoch)
 				a.finish("", time.Time{})
 				continue
 			}
-			a.loses(ctx, s)
+			a.runLostRoleHooks(ctx, s)
 			told = true
-			why, at := a.why(s), time.Now()
+			why, at := a.killReason(s), time.Now()
 			if err := a.fence(ctx, s.Epoch); err != nil {
 				return nil
 			}
@@ -112,7 +112,7 @@ func (a *active) enforce(ctx context.Context) error {
 		if s.Armed {
 			told = false
 		} else if s.Enforced && s.Fenced == s.Epoch && !told { // fenced gracefully
-			a.loses(ctx, s)
+			a.runLostRoleHooks(ctx, s)
 			told = true
 		}
 		if err := a.alarm.wait(ctx); err != nil && ctx.Err() == nil {
@@ -124,8 +124,8 @@ func (a *active) enforce(ctx context.Context) error {
 	}
 }
 
-// why returns the reason for killing the database, for the operator.
-func (a *active) why(s state) string {
+// killReason returns the reason for killing the database, for the operator.
+func (a *active) killReason(s state) string {
 	text := fmt.Sprintf("the fencing watchdog killed the database because the lease of epoch %d expired", s.Epoch)
 	heard := time.Duration(a.heard.Load())
 	switch silent := Boottime() - heard; {
@@ -140,18 +140,18 @@ func (a *active) why(s state) string {
 	return text + " and a graceful fence failed; see the guard's log"
 }
 
-func (a *active) turns() { a.turned.Store(int64(Boottime())) }
+func (a *active) recordIteration() { a.turned.Store(int64(Boottime())) }
 
-// alive returns an error if the fencing loop has stalled.
-func (a *active) alive(context.Context) error {
+// checkLoop returns an error if the fencing loop has stalled.
+func (a *active) checkLoop(context.Context) error {
 	if ago := Boottime() - time.Duration(a.turned.Load()); ago > hung {
 		return fmt.Errorf("the fencing watchdog's lease-checking loop has been stalled for %s", ago.Round(time.Millisecond))
 	}
 	return nil
 }
 
-// expect sets the alarm to the deadline or the next iteration, whichever comes first.
-func (a *active) expect() (state, error) {
+// setNextAlarm sets the alarm to the deadline or the next iteration, whichever comes first.
+func (a *active) setNextAlarm() (state, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	next := Boottime() + turnAgain

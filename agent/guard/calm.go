@@ -18,10 +18,10 @@ const (
 	calmAgain = 20 * time.Millisecond
 )
 
-// calm fences the database gracefully, through its engine, shortly before the deadline. The fence
-// counts only if the server confirms in time that it is read-only or, for an engine whose fence is
-// a shutdown, has stopped. Otherwise enforce kills it at the deadline.
-type calm struct {
+// gracefulFencer fences the database gracefully, through its engine, shortly before the deadline.
+// The fence counts only if the server confirms in time that it is read-only or, for an engine whose
+// fence is a shutdown, has stopped. Otherwise enforce kills it at the deadline.
+type gracefulFencer struct {
 	*active
 	alarm  *alarm
 	engine dbhooks.Engine
@@ -30,14 +30,14 @@ type calm struct {
 	failed string        // why the last try failed
 }
 
-func (a *active) calms(ctx context.Context) {
+func (a *active) runGracefulFencer(ctx context.Context) {
 	alarm, err := newAlarm()
 	if err != nil {
 		a.Log.Error("guard: graceful fencing is unavailable; the database will be killed if its lease expires", "error", err)
 		return
 	}
 	defer alarm.close()
-	c := &calm{active: a, alarm: alarm}
+	c := &gracefulFencer{active: a, alarm: alarm}
 	defer c.hangUp()
 	for ctx.Err() == nil {
 		s, now := a.now(), Boottime()
@@ -49,7 +49,7 @@ func (a *active) calms(ctx context.Context) {
 		case s.due(now):
 			c.hangUp()
 		case !s.closing(now):
-			c.keep(ctx, s)
+			c.keepConnected(ctx, s)
 			next = min(next, s.Fence)
 		case s.Giving: // a fence would prove nothing while that command runs
 			next = now + calmAgain
@@ -63,8 +63,9 @@ func (a *active) calms(ctx context.Context) {
 	}
 }
 
-// keep keeps a connection open, and uses it often enough to avoid the server's idle timeout.
-func (c *calm) keep(ctx context.Context, s state) {
+// keepConnected keeps a connection open, and uses it often enough to avoid the server's idle
+// timeout.
+func (c *gracefulFencer) keepConnected(ctx context.Context, s state) {
 	if now := Boottime(); c.looked > 0 && now-c.looked < keepAgain {
 		return
 	}
@@ -72,7 +73,7 @@ func (c *calm) keep(ctx context.Context, s state) {
 	ctx, cancel := context.WithTimeout(ctx, s.Deadline-Boottime())
 	defer cancel()
 	c.heard.CompareAndSwap(0, int64(Boottime()))
-	err := c.reach(ctx)
+	err := c.ensureConnected(ctx)
 	if err == nil && c.bound != nil {
 		var in ferryman.Instance
 		if in, err = c.bound.Status(ctx); err == nil && in.Version == "" {
@@ -91,7 +92,7 @@ func (c *calm) keep(ctx context.Context, s state) {
 }
 
 // fence makes one attempt at a graceful fence.
-func (c *calm) fence(ctx context.Context, s state) {
+func (c *gracefulFencer) fence(ctx context.Context, s state) {
 	began := Boottime()
 	parent := ctx
 	ctx, cancel := context.WithTimeout(ctx, s.Deadline-began)
@@ -135,7 +136,7 @@ func (c *calm) fence(ctx context.Context, s state) {
 // sendAway disconnects clients so that they look up the primary again; otherwise their writes fail
 // until this host rejoins. It waits first, because clients would be sent back here until a new
 // primary exists. That takes longer with a long lease, so it disconnects them twice.
-func (c *calm) sendAway(ctx context.Context) {
+func (c *gracefulFencer) sendAway(ctx context.Context) {
 	for _, pause := range []time.Duration{3 * time.Second, 7 * time.Second} {
 		select {
 		case <-time.After(pause):
@@ -149,7 +150,7 @@ func (c *calm) sendAway(ctx context.Context) {
 	}
 }
 
-func (c *calm) sendAwayOnce(ctx context.Context) {
+func (c *gracefulFencer) sendAwayOnce(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, killTime)
 	defer cancel()
 	db, err := c.Engine(ctx)
@@ -167,8 +168,8 @@ func (c *calm) sendAwayOnce(ctx context.Context) {
 
 // closeToWrites fences the database. err is nil once the database has confirmed that it rejects
 // writes. A non-nil unmarked means that the marker may not record the fence.
-func (c *calm) closeToWrites(ctx context.Context, epoch uint64) (unmarked, err error) {
-	if err := c.reach(ctx); err != nil {
+func (c *gracefulFencer) closeToWrites(ctx context.Context, epoch uint64) (unmarked, err error) {
+	if err := c.ensureConnected(ctx); err != nil {
 		return nil, err
 	}
 	if c.engine.Traits().FenceStops {
@@ -193,7 +194,7 @@ func (c *calm) closeToWrites(ctx context.Context, epoch uint64) (unmarked, err e
 
 // stop is closeToWrites for an engine whose fence stops its server, or finds it stopped. Nothing is
 // killed: a shutdown that is under way has until the deadline.
-func (c *calm) stop(ctx context.Context, epoch uint64) error {
+func (c *gracefulFencer) stop(ctx context.Context, epoch uint64) error {
 	in, err := c.engine.Status(ctx)
 	if in.Fenced && in.Epoch >= epoch && in.Role == ferryman.RoleReplica && dbhooks.ClosedToWrites(in, err) == nil {
 		return nil // restarted as a fenced replica; a stopping primary could still commit
@@ -210,7 +211,7 @@ func (c *calm) stop(ctx context.Context, epoch uint64) error {
 	case ctx.Err() != nil:
 		return errors.Join(err, context.Cause(ctx))
 	case err != nil:
-		return c.ended(epoch, err)
+		return c.confirmExited(epoch, err)
 	}
 	if in, err = c.engine.Status(ctx); err == nil && in.Running {
 		err = errors.New("the database server is still running after the fence operation")
@@ -218,12 +219,13 @@ func (c *calm) stop(ctx context.Context, epoch uint64) error {
 	return err
 }
 
-// ended handles a fence that failed because the server crashed and cannot report its position,
-// which the guard does not need. It returns nil if no process remains and the marker is written.
-func (c *calm) ended(epoch uint64, failed error) error {
+// confirmExited handles a fence that failed because the server crashed and cannot report its
+// position, which the guard does not need. It returns nil if no process remains and the marker is
+// written.
+func (c *gracefulFencer) confirmExited(epoch uint64, failed error) error {
 	empty, err := c.Spec.Target.Empty()
 	if empty {
-		err = c.mark(epoch)
+		err = c.writeFenceMarker(epoch)
 	}
 	if err == nil && empty {
 		empty, err = c.Spec.Target.Empty() // a process started meanwhile may have missed the marker
@@ -234,8 +236,8 @@ func (c *calm) ended(epoch uint64, failed error) error {
 	return nil
 }
 
-// reach creates the engine and the connection if they do not exist.
-func (c *calm) reach(ctx context.Context) error {
+// ensureConnected creates the engine and the connection if they do not exist.
+func (c *gracefulFencer) ensureConnected(ctx context.Context) error {
 	if c.engine == nil {
 		e, err := c.Engine(ctx)
 		if err != nil {
@@ -263,7 +265,7 @@ func (c *calm) reach(ctx context.Context) error {
 	return err
 }
 
-func (c *calm) hangUp() {
+func (c *gracefulFencer) hangUp() {
 	if c.bound != nil {
 		_ = c.bound.Close()
 		c.bound = nil

@@ -161,7 +161,7 @@ func (c *Client) call(ctx context.Context, req request) (Status, error) {
 		if req.Op == opQuit && errors.Is(err, errNone) {
 			return Status{}, nil
 		}
-		if err := c.revive(ctx); err != nil {
+		if err := c.ensureRunning(ctx); err != nil {
 			return Status{}, err
 		}
 	}
@@ -182,12 +182,12 @@ func (c *Client) once(ctx context.Context, req request) (reply, error) {
 		return reply{}, fmt.Errorf("%w in %s: %w", errNone, c.spec.Dir, err)
 	}
 	defer l.close()
-	return l.ask(ctx, req)
+	return l.roundTrip(ctx, req)
 }
 
-// revive returns nil once a guard responds: either a standby that took over or a newly started
-// guard. A redundant guard exits by itself.
-func (c *Client) revive(ctx context.Context) error {
+// ensureRunning returns nil once a guard responds: either a standby that took over or a newly
+// started guard. A redundant guard exits by itself.
+func (c *Client) ensureRunning(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, startTime)

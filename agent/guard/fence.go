@@ -27,10 +27,10 @@ func (g *guard) kill(ctx context.Context) bool {
 	return err == nil
 }
 
-// spares reports whether the running database started after the lease expired, so that it is
-// read-only and cannot have been promoted. This happens when a container restarts without a reboot
-// of its host.
-func (g *guard) spares(s state) bool {
+// startedAfterExpiry reports whether the running database started after the lease expired, so that
+// it is read-only and cannot have been promoted. This happens when a container restarts without a
+// reboot of its host.
+func (g *guard) startedAfterExpiry(s state) bool {
 	if s.Fence == 0 || s.Giving {
 		return false
 	}
@@ -49,13 +49,13 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 	a.Log.Info("guard: killed the database", "epoch", epoch, "seen_dead", empty, "took", Boottime()-began)
 
 	marked := make(chan error, 1)
-	mark := func() { a.tasks.Go(func() { marked <- a.mark(epoch) }) }
+	mark := func() { a.tasks.Go(func() { marked <- a.writeFenceMarker(epoch) }) }
 	mark()
 	again := time.NewTicker(killAgain)
 	defer again.Stop()
 	var retry <-chan time.Time
 	for done := false; ; {
-		a.turns()
+		a.recordIteration()
 		select {
 		case err := <-marked:
 			if done = err == nil; !done {
@@ -77,7 +77,7 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 	}
 }
 
-func (a *active) mark(epoch uint64) error {
+func (a *active) writeFenceMarker(epoch uint64) error {
 	if a.Spec.Marker == "" {
 		return nil
 	}

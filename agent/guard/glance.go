@@ -9,18 +9,18 @@ import (
 // errBusy means that the caller timed out waiting for another caller's query.
 var errBusy = errors.New("cannot get the database's status, because the previous status query is still running")
 
-// glance caches the result of a query. One caller runs the query while the others wait.
-type glance[T any] struct {
+// cachedQuery caches the result of a query. One caller runs the query while the others wait.
+type cachedQuery[T any] struct {
 	turn   chan struct{} // semaphore that guards the fields below
 	at     time.Time
 	seen   T
 	failed error
 }
 
-func newGlance[T any]() *glance[T] { return &glance[T]{turn: make(chan struct{}, 1)} }
+func newGlance[T any]() *cachedQuery[T] { return &cachedQuery[T]{turn: make(chan struct{}, 1)} }
 
 // get returns the cached result if it is younger than moment, and otherwise calls look.
-func (g *glance[T]) get(ctx context.Context, moment time.Duration, look func() (T, error)) (T, error) {
+func (g *cachedQuery[T]) get(ctx context.Context, moment time.Duration, look func() (T, error)) (T, error) {
 	select {
 	case g.turn <- struct{}{}:
 		defer func() { <-g.turn }()

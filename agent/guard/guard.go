@@ -98,11 +98,11 @@ func Run(ctx context.Context, cfg Config) error {
 // acquire returns nil once this process holds the lock.
 func (g *guard) acquire(ctx context.Context) error {
 	if g.Standby {
-		return g.stand(ctx)
+		return g.runStandby(ctx)
 	}
 	err := unix.Flock(int(g.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return g.stand(ctx) // the holder may be hung, with no standby to kill it
+		return g.runStandby(ctx) // the holder may be hung, with no standby to kill it
 	}
 	if err != nil {
 		return fmt.Errorf("guard: lock %s: %w", g.Spec.Dir, err)
@@ -110,8 +110,8 @@ func (g *guard) acquire(ctx context.Context) error {
 	return nil
 }
 
-// sign writes this process's identity to the lock file.
-func (g *guard) sign() error {
+// writeLockOwner writes this process's identity to the lock file.
+func (g *guard) writeLockOwner() error {
 	self, err := systemd.FindProcess(g.pid)
 	if err != nil {
 		return err

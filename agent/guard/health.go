@@ -36,7 +36,7 @@ type health struct {
 	// processRuns reports whether the database's unit has a process.
 	processRuns func() bool
 
-	seen   *glance[ferryman.Instance]
+	seen   *cachedQuery[ferryman.Instance]
 	looker dbhooks.Engine // guarded by seen.turn
 }
 
@@ -81,7 +81,7 @@ func (h *health) handler() http.Handler {
 	mux := http.NewServeMux()
 	for path, q := range map[string]question{
 		"/primary": isPrimary, "/read-write": isPrimary, "/health": isHealthy,
-		"/replica": h.balanced(isReplica), "/read-only": h.balanced(isReadable),
+		"/replica": h.excludeUnbalanced(isReplica), "/read-only": h.excludeUnbalanced(isReadable),
 	} {
 		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) { h.reply(w, r, q) })
 	}
@@ -89,10 +89,10 @@ func (h *health) handler() http.Handler {
 }
 
 func (h *health) reply(w http.ResponseWriter, r *http.Request, q question) {
-	if !reads(w, r) {
+	if !allowReadOnly(w, r) {
 		return
 	}
-	in, err := h.look(r.Context())
+	in, err := h.cachedStatus(r.Context())
 	l := h.lease() // read after the query, which can be slow
 	a := answer{Role: in.Role, Writable: in.Writable, Epoch: in.Epoch, Lease: "none", Lag: in.Lag}
 	if l.held {
@@ -108,11 +108,11 @@ func (h *health) reply(w http.ResponseWriter, r *http.Request, q question) {
 	case reason != "":
 		code, a.Reason = http.StatusServiceUnavailable, reason
 	}
-	say(w, r, code, a)
+	writeJSON(w, r, code, a)
 }
 
-// reads reports whether r uses a read-only method. If not, it sends an error response.
-func reads(w http.ResponseWriter, r *http.Request) bool {
+// allowReadOnly reports whether r uses a read-only method. If not, it sends an error response.
+func allowReadOnly(w http.ResponseWriter, r *http.Request) bool {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions:
 		return true
@@ -122,7 +122,7 @@ func reads(w http.ResponseWriter, r *http.Request) bool {
 	return false
 }
 
-func say(w http.ResponseWriter, r *http.Request, code int, body any) {
+func writeJSON(w http.ResponseWriter, r *http.Request, code int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)
@@ -138,7 +138,7 @@ func isPrimary(in ferryman.Instance, l lease, _ url.Values) (string, error) {
 	case !in.Running:
 		return "the database is not running", nil
 	case !in.Writable:
-		return "the database does not accept writes" + because(in), nil
+		return "the database does not accept writes" + reasonSuffix(in), nil
 	case l.enforced && !l.held:
 		return "the primary lease is not held by this node", nil
 	}
@@ -162,7 +162,7 @@ func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
 	case in.Role != ferryman.RoleReplica:
 		return "the database is not a replica", nil
 	case !in.Healthy && in.Refuses == "" || !in.Streaming: // a full disk does not prevent reads
-		return "the replica is not streaming from the primary" + because(in), nil
+		return "the replica is not streaming from the primary" + reasonSuffix(in), nil
 	case most >= 0 && in.Lag > most:
 		return fmt.Sprintf("replication lag is %v, above the requested limit of %v", in.Lag, most), nil
 	}
@@ -188,27 +188,27 @@ func isHealthy(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
 	case !in.Running:
 		return "the database is not running", nil
 	case !in.Healthy:
-		return "the database is not healthy" + because(in), nil
+		return "the database is not healthy" + reasonSuffix(in), nil
 	}
 	return "", nil
 }
 
-func because(in ferryman.Instance) string {
+func reasonSuffix(in ferryman.Instance) string {
 	if in.Reason == "" {
 		return ""
 	}
 	return ": " + in.Reason
 }
 
-// look returns the database status, cached for up to fresh.
-func (h *health) look(ctx context.Context) (ferryman.Instance, error) {
+// cachedStatus returns the database status, cached for up to fresh.
+func (h *health) cachedStatus(ctx context.Context) (ferryman.Instance, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	in, err := h.seen.get(ctx, fresh, func() (ferryman.Instance, error) {
 		// Do not use the request's context: other requests share the result.
 		ctx, cancel := context.WithTimeout(h.ctx, lookTime)
 		defer cancel()
-		in, err := h.ask(ctx)
+		in, err := h.queryStatus(ctx)
 		if err != nil && ctx.Err() == nil && !dbhooks.IsTimeout(err) && h.isRecordedPrimary() && h.processRuns() {
 			// The engine failed, not the server. Failing the check would take it out of service.
 			return ferryman.Instance{Running: true, Initialised: true, Role: ferryman.RolePrimary,
@@ -245,7 +245,7 @@ func (h *health) open(ctx context.Context) error {
 	return nil
 }
 
-func (h *health) ask(ctx context.Context) (ferryman.Instance, error) {
+func (h *health) queryStatus(ctx context.Context) (ferryman.Instance, error) {
 	if err := h.open(ctx); err != nil {
 		return ferryman.Instance{}, err
 	}

@@ -125,7 +125,7 @@ func TestHealthLooksOnce(t *testing.T) {
 			var asks sync.WaitGroup
 			for range 50 {
 				asks.Go(func() {
-					if _, err := h.look(t.Context()); err != nil {
+					if _, err := h.cachedStatus(t.Context()); err != nil {
 						t.Error(err)
 					}
 				})
@@ -175,14 +175,14 @@ func TestHealthWithoutAnEngine(t *testing.T) {
 	t.Parallel()
 	failed := errors.New("no such program")
 	h := newHealth(t.Context(), func(context.Context) (dbhooks.Engine, error) { return nil, failed }, func() lease { return lease{} })
-	if _, err := h.look(t.Context()); !errors.Is(err, failed) {
+	if _, err := h.cachedStatus(t.Context()); !errors.Is(err, failed) {
 		t.Errorf("look: got %v, want %v", err, failed)
 	}
 	h.engine = func(context.Context) (dbhooks.Engine, error) {
 		return looked{status: func(context.Context) (ferryman.Instance, error) { return ferryman.Instance{Running: true}, nil }}, nil
 	}
 	h.seen.at = time.Time{}
-	if in, err := h.look(t.Context()); !in.Running || err != nil {
+	if in, err := h.cachedStatus(t.Context()); !in.Running || err != nil {
 		t.Errorf("look: got %+v, %v; want it running", in, err)
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"ferryman/agent/hooks"
 )
 
-// loses runs the role change hooks, because a dead or hung agent cannot. They run concurrently with
-// the fence and never delay it. A live agent or a later guard may run them again.
-func (a *active) loses(ctx context.Context, s state) {
+// runLostRoleHooks runs the role change hooks, because a dead or hung agent cannot. They run
+// concurrently with the fence and never delay it. A live agent or a later guard may run them again.
+func (a *active) runLostRoleHooks(ctx context.Context, s state) {
 	m := a.Spec.Tells
 	m.Event, m.Role, m.RoleBefore, m.Epoch = hooks.OnRoleChange, ferryman.RoleReplica, ferryman.RolePrimary, s.Epoch
 	m.Why = fmt.Sprintf("the lease of epoch %d expired", s.Epoch)

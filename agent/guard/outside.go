@@ -19,9 +19,9 @@ import (
 	"ferryman/dbhooks"
 )
 
-// outside serves external clients: load balancers over HTTP, and Sentinel clients. It runs in the
-// guard so that an agent restart does not interrupt them.
-type outside struct {
+// clientEndpoints serves external clients: load balancers over HTTP, and Sentinel clients. It runs
+// in the guard so that an agent restart does not interrupt them.
+type clientEndpoints struct {
 	*guard
 	health   *health
 	sentinel *sentinel.Server
@@ -31,21 +31,21 @@ type outside struct {
 	heard    atomic.Int64                      // when it arrived, in Unix seconds; or zero
 }
 
-// told is the topology saved for the next guard during this boot.
-type told struct {
+// savedTopology is the topology saved for the next guard during this boot.
+type savedTopology struct {
 	Boot     string            `json:"boot"`
 	Topology sentinel.Topology `json:"topology"`
 }
 
 // openOutside returns an outside that starts from the topology saved by the previous guard.
-func (a *active) openOutside(ctx context.Context) *outside {
-	o := &outside{guard: a.guard, health: newHealth(ctx, a.Engine, func() lease { return a.now().lease(Boottime()) })}
+func (a *active) openOutside(ctx context.Context) *clientEndpoints {
+	o := &clientEndpoints{guard: a.guard, health: newHealth(ctx, a.Engine, func() lease { return a.now().lease(Boottime()) })}
 	o.health.topology = o.topology
 	o.health.processRuns = func() bool {
 		empty, err := a.Spec.Target.Empty()
 		return err == nil && !empty
 	}
-	cfg := sentinel.Config{Clock: Boottime, Vouch: o.vouch, Log: a.Log, Lost: func() bool {
+	cfg := sentinel.Config{Clock: Boottime, Vouch: o.isServingPrimary, Log: a.Log, Lost: func() bool {
 		l := o.health.lease()
 		return l.enforced && !l.held
 	}}
@@ -56,17 +56,17 @@ func (a *active) openOutside(ctx context.Context) *outside {
 		}
 	}
 	o.sentinel = sentinel.New(cfg)
-	if !o.informs() {
+	if !o.needsTopology() {
 		return o
 	}
-	var t told
+	var t savedTopology
 	raw, err := os.ReadFile(a.Spec.topology())
 	if err == nil {
 		err = json.Unmarshal(raw, &t)
 	}
 	switch {
 	case err == nil && t.Boot == a.boot:
-		o.hears(t.Topology)
+		o.applyTopology(t.Topology)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		a.Log.Warn("guard: could not read the saved cluster topology; waiting for the agent to send it", "error", err)
 	}
@@ -74,7 +74,7 @@ func (a *active) openOutside(ctx context.Context) *outside {
 }
 
 // topology returns what the agent last said. Before it has, only the node's settings are known.
-func (o *outside) topology() sentinel.Topology {
+func (o *clientEndpoints) topology() sentinel.Topology {
 	if t := o.told.Load(); t != nil {
 		return *t
 	}
@@ -82,17 +82,17 @@ func (o *outside) topology() sentinel.Topology {
 	return sentinel.Topology{Self: sentinel.Instance{Tags: Tags(info.Settings)}, Held: info.Paused}
 }
 
-// vouch reports whether the local database passes the /primary check.
-func (o *outside) vouch(ctx context.Context) bool {
-	in, err := o.health.look(ctx)
+// isServingPrimary reports whether the local database passes the /primary check.
+func (o *clientEndpoints) isServingPrimary(ctx context.Context) bool {
+	in, err := o.health.cachedStatus(ctx)
 	reason, _ := isPrimary(in, o.health.lease(), nil)
 	return err == nil && reason == ""
 }
 
-// informs reports whether any listener is configured, so that the topology is needed.
-func (o *outside) informs() bool { return o.Spec.Sentinel != "" || o.Spec.Listen != "" }
+// needsTopology reports whether any listener is configured, so that the topology is needed.
+func (o *clientEndpoints) needsTopology() bool { return o.Spec.Sentinel != "" || o.Spec.Listen != "" }
 
-func (o *outside) hears(t sentinel.Topology) {
+func (o *clientEndpoints) applyTopology(t sentinel.Topology) {
 	if o.Spec.Sentinel != "" {
 		o.sentinel.Tell(t)
 	}
@@ -100,7 +100,7 @@ func (o *outside) hears(t sentinel.Topology) {
 }
 
 // handler returns the handler of the health endpoints.
-func (o *outside) handler() http.Handler {
+func (o *clientEndpoints) handler() http.Handler {
 	if o.Spec.Agent == "" {
 		return o.health.handler()
 	}
@@ -114,21 +114,21 @@ func (o *outside) handler() http.Handler {
 	return p.handler()
 }
 
-// tell publishes a topology to clients and saves it.
-func (o *outside) tell(t *sentinel.Topology) error {
-	if t == nil || !o.informs() {
+// publishTopology publishes a topology to clients and saves it.
+func (o *clientEndpoints) publishTopology(t *sentinel.Topology) error {
+	if t == nil || !o.needsTopology() {
 		return errors.New("guard: cannot accept the cluster topology: neither health_listen nor " +
 			"sentinel_listen is configured")
 	}
 	o.saving.Lock()
 	defer o.saving.Unlock()
-	o.hears(*t)
+	o.applyTopology(*t)
 	o.heard.Store(time.Now().Unix())
-	return replaceFile(o.Spec.topology(), told{o.boot, *t})
+	return replaceFile(o.Spec.topology(), savedTopology{o.boot, *t})
 }
 
 // serve answers until ctx ends.
-func (o *outside) serve(ctx context.Context) {
+func (o *clientEndpoints) serve(ctx context.Context) {
 	defer o.health.close()
 	var serving sync.WaitGroup
 	defer serving.Wait()

@@ -47,15 +47,16 @@ type peer struct {
 
 func newPair(g *guard, run func(func())) *pair { return &pair{guard: g, run: run} }
 
-// keep keeps a standby running until ctx is done. It does not stop the standby on return.
-func (p *pair) keep(ctx context.Context) {
+// keepStandbyRunning keeps a standby running until ctx is done. It does not stop the standby on
+// return.
+func (p *pair) keepStandbyRunning(ctx context.Context) {
 	pause := minPause
 	for {
 		began := time.Now()
 		s, err := p.start(ctx, p.Program, p.Args)
 		switch {
 		case err == nil:
-			p.attend(ctx, s)
+			p.superviseStandby(ctx, s)
 			p.forget(s)
 		case errors.Is(err, errLeaving):
 			return
@@ -74,8 +75,9 @@ func (p *pair) keep(ctx context.Context) {
 	}
 }
 
-// attend waits until the standby exits or ctx is done. It kills a standby that stops pinging.
-func (p *pair) attend(ctx context.Context, s *peer) {
+// superviseStandby waits until the standby exits or ctx is done. It kills a standby that stops
+// pinging.
+func (p *pair) superviseStandby(ctx context.Context, s *peer) {
 	tick := time.NewTicker(silentFor / 8)
 	defer tick.Stop()
 	for {
@@ -86,7 +88,7 @@ func (p *pair) attend(ctx context.Context, s *peer) {
 			p.Log.Warn("guard: the standby guard exited", "standby", s.PID)
 			return
 		case <-tick.C:
-			if !p.silent(s) {
+			if !p.isUnresponsive(s) {
 				continue
 			}
 			p.Log.Warn("guard: the standby guard is not responding; killing it", "standby", s.PID)
@@ -97,7 +99,7 @@ func (p *pair) attend(ctx context.Context, s *peer) {
 	}
 }
 
-func (p *pair) silent(s *peer) bool {
+func (p *pair) isUnresponsive(s *peer) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if s.last.IsZero() {
@@ -153,8 +155,8 @@ func (p *pair) forget(s *peer) {
 	p.peers = slices.DeleteFunc(p.peers, func(q *peer) bool { return q == s })
 }
 
-// heard records a ping from a standby, and reports whether this guard started that standby.
-func (p *pair) heard(pid int) bool {
+// recordPing records a ping from a standby, and reports whether this guard started that standby.
+func (p *pair) recordPing(pid int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range p.peers {

@@ -38,8 +38,8 @@ type patroni struct {
 	heard func() int64
 	// cluster requests the current report from the agent, which may be down.
 	cluster func(context.Context) (ferryman.Report, error)
-	asked   *glance[ferryman.Report]
-	near    atomic.Pointer[near]
+	asked   *cachedQuery[ferryman.Report]
+	near    atomic.Pointer[lastLag]
 }
 
 // elsewhere maps Patroni's mutating endpoints to their Ferryman equivalents.
@@ -64,11 +64,11 @@ func (p *patroni) handler() http.Handler {
 		"/standby-leader /standby_leader":           isStandbyLeader,
 		"/replica":                                  p.isReplica,
 		"/read-only":                                p.or(p.isReplica),
-		"/synchronous /sync":                        p.counts("sync_standby"),
-		"/read-only-sync /read-only-synchronous":    p.or(p.counts("sync_standby")),
-		"/quorum":                                   p.counts("quorum_standby"),
-		"/read-only-quorum":                         p.or(p.counts("quorum_standby")),
-		"/asynchronous /async":                      p.counts(""),
+		"/synchronous /sync":                        p.syncRoleCheck("sync_standby"),
+		"/read-only-sync /read-only-synchronous":    p.or(p.syncRoleCheck("sync_standby")),
+		"/quorum":                                   p.syncRoleCheck("quorum_standby"),
+		"/read-only-quorum":                         p.or(p.syncRoleCheck("quorum_standby")),
+		"/asynchronous /async":                      p.syncRoleCheck(""),
 		"/health":                                   isUp,
 		"/readiness":                                p.or(p.isReady),
 		"/patroni": func(ferryman.Instance, lease, url.Values) (string, error) {
@@ -92,10 +92,10 @@ func (p *patroni) handler() http.Handler {
 }
 
 func (p *patroni) reply(w http.ResponseWriter, r *http.Request, q question) {
-	if !reads(w, r) {
+	if !allowReadOnly(w, r) {
 		return
 	}
-	in, err := p.look(r.Context())
+	in, err := p.statusWithLag(r.Context())
 	l := p.lease() // read after the query, which can be slow
 	code, args := http.StatusOK, r.URL.Query()
 	reason, bad := q(in, l, args)
@@ -107,20 +107,20 @@ func (p *patroni) reply(w http.ResponseWriter, r *http.Request, q question) {
 	case reason != "":
 		code = http.StatusServiceUnavailable
 	}
-	say(w, r, code, p.about(in, l, reason))
+	writeJSON(w, r, code, p.describeNode(in, l, reason))
 }
 
-// look is like health.look but also records the lag of a streaming replica.
-func (p *patroni) look(ctx context.Context) (ferryman.Instance, error) {
-	in, err := p.health.look(ctx)
+// statusWithLag is like health.cachedStatus but also records the lag of a streaming replica.
+func (p *patroni) statusWithLag(ctx context.Context) (ferryman.Instance, error) {
+	in, err := p.health.cachedStatus(ctx)
 	if in.Streaming {
-		p.near.Store(&near{in.Lag, time.Now()})
+		p.near.Store(&lastLag{in.Lag, time.Now()})
 	}
 	return in, err
 }
 
-// near is a replica's lag when it was last seen streaming.
-type near struct {
+// lastLag is a replica's lag when it was last seen streaming.
+type lastLag struct {
 	lag ferryman.Bytes
 	at  time.Time
 }
@@ -139,7 +139,7 @@ func (p *patroni) lag(in ferryman.Instance) (ferryman.Bytes, bool) {
 
 func isUp(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
 	if stateOf(in) != running {
-		return "the database is down or not responding" + because(in), nil
+		return "the database is down or not responding" + reasonSuffix(in), nil
 	}
 	return "", nil
 }
@@ -174,9 +174,9 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 	case in.Role != ferryman.RoleReplica:
 		return "the database is not a replica", nil
 	case state != "" && state != replicationOf(in):
-		return fmt.Sprintf("the replica is not in the requested replication state %q%s", state, because(in)), nil
+		return fmt.Sprintf("the replica is not in the requested replication state %q%s", state, reasonSuffix(in)), nil
 	case most >= 0 && !known:
-		return "the replica is not streaming from the primary, and its lag is unknown" + because(in), nil
+		return "the replica is not streaming from the primary, and its lag is unknown" + reasonSuffix(in), nil
 	case most >= 0 && lag > most:
 		return fmt.Sprintf("replication lag is %v, above the requested limit of %v", lag, most), nil
 	}
@@ -184,8 +184,9 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 	return cmp.Or(whyNoReads(node), tagMismatch(node.Tags, args)), nil
 }
 
-// counts returns a check for replicas with the given synchronous role; "" means asynchronous.
-func (p *patroni) counts(as string) question {
+// syncRoleCheck returns a check for replicas with the given synchronous role; "" means
+// asynchronous.
+func (p *patroni) syncRoleCheck(as string) question {
 	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
 		if reason, err := p.isReplica(in, l, args); reason != "" || err != nil {
 			return reason, err
@@ -206,8 +207,8 @@ func (p *patroni) counts(as string) question {
 	}
 }
 
-// standing returns Patroni's term for a replica when commits wait for sync out of replicas.
-func standing(sync, replicas int) string {
+// syncStateName returns Patroni's term for a replica when commits wait for sync out of replicas.
+func syncStateName(sync, replicas int) string {
 	switch {
 	case sync <= 0:
 		return ""
@@ -232,7 +233,7 @@ func (p *patroni) isReady(in ferryman.Instance, l lease, args url.Values) (strin
 	}
 	switch {
 	case !in.Streaming:
-		return "the replica is not streaming from the primary" + because(in), nil
+		return "the replica is not streaming from the primary" + reasonSuffix(in), nil
 	case lag > most:
 		return fmt.Sprintf("replication lag is %v, above the readiness limit of %v", lag, most), nil
 	}
@@ -251,9 +252,9 @@ func size(args url.Values, key string, unasked ferryman.Bytes) (ferryman.Bytes, 
 	return n, nil
 }
 
-// ask requests the cluster report from the agent, which may be down or restarting. Other endpoints
-// do not depend on the agent.
-func (p *patroni) ask(ctx context.Context) (ferryman.Report, error) {
+// fetchReport requests the cluster report from the agent, which may be down or restarting. Other
+// endpoints do not depend on the agent.
+func (p *patroni) fetchReport(ctx context.Context) (ferryman.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, agentTime)
 	defer cancel()
 	return p.asked.get(ctx, time.Second, func() (ferryman.Report, error) {
@@ -265,14 +266,14 @@ func (p *patroni) ask(ctx context.Context) (ferryman.Report, error) {
 
 // liveness says whether the agent of this host answers.
 func (p *patroni) liveness(w http.ResponseWriter, r *http.Request) {
-	if !reads(w, r) {
+	if !allowReadOnly(w, r) {
 		return
 	}
-	if _, err := p.ask(r.Context()); err != nil {
-		say(w, r, http.StatusServiceUnavailable, failure{"the local agent is not responding: " + err.Error()})
+	if _, err := p.fetchReport(r.Context()); err != nil {
+		writeJSON(w, r, http.StatusServiceUnavailable, failure{"the local agent is not responding: " + err.Error()})
 		return
 	}
-	say(w, r, http.StatusOK, struct{}{})
+	writeJSON(w, r, http.StatusOK, struct{}{})
 }
 
 // failure is the body of an error response.

@@ -47,8 +47,8 @@ func replicationOf(in ferryman.Instance) string {
 	return ""
 }
 
-// about is a node's status response: Patroni's fields plus the fields of answer.
-type about struct {
+// nodeResponse is a node's status response: Patroni's fields plus the fields of answer.
+type nodeResponse struct {
 	State       string            `json:"state"`
 	Started     *stamp            `json:"postmaster_start_time,omitempty"`
 	Role        string            `json:"role"`
@@ -118,9 +118,9 @@ func stampOf(t time.Time) *stamp {
 	return &s
 }
 
-func (p *patroni) about(in ferryman.Instance, l lease, reason string) about {
+func (p *patroni) describeNode(in ferryman.Instance, l lease, reason string) nodeResponse {
 	t, current := p.told()
-	a := about{
+	a := nodeResponse{
 		State: stateOf(in), Role: cmp.Or(string(in.Role), "uninitialized"),
 		Replicating: replicationOf(in), Paused: t.Held, Unlocked: !current || t.Lost,
 		Patroni: self{likeness, t.Name, p.node}, Ferryman: self{p.version, t.Name, p.node}, Tags: t.Self.Tags,
@@ -188,12 +188,12 @@ type member struct {
 
 // members serves /cluster: the members as the Raft leader sees them.
 func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
-	if !reads(w, r) {
+	if !allowReadOnly(w, r) {
 		return
 	}
-	rep, err := p.ask(r.Context())
+	rep, err := p.fetchReport(r.Context())
 	if err != nil {
-		say(w, r, http.StatusServiceUnavailable, failure{"cannot list the cluster members: the local " +
+		writeJSON(w, r, http.StatusServiceUnavailable, failure{"cannot list the cluster members: the local " +
 			"agent is not responding: " + err.Error()})
 		return
 	}
@@ -220,7 +220,7 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 	for _, m := range with {
 		all.Members = append(all.Members, p.member(rep, m, standingOf(t, Tags(rep.State.Settings(m.ID)))))
 	}
-	say(w, r, http.StatusOK, all)
+	writeJSON(w, r, http.StatusOK, all)
 }
 
 // member describes m. counts is its synchronous role, which is used only if it is streaming.
@@ -273,14 +273,14 @@ func lsn(position uint64) string { return fmt.Sprintf("%X/%X", position>>32, pos
 // history serves /history. Each entry has a timeline, its end LSN, the reason for the switch, and
 // when this host learned of it.
 func (p *patroni) history(w http.ResponseWriter, r *http.Request) {
-	if !reads(w, r) {
+	if !allowReadOnly(w, r) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), answerTime)
 	defer cancel()
 	all, err := p.timelines(ctx)
 	if err != nil {
-		say(w, r, http.StatusServiceUnavailable, failure{err.Error()})
+		writeJSON(w, r, http.StatusServiceUnavailable, failure{err.Error()})
 		return
 	}
 	lines := [][]any{}
@@ -291,5 +291,5 @@ func (p *patroni) history(w http.ResponseWriter, r *http.Request) {
 		}
 		lines = append(lines, line)
 	}
-	say(w, r, http.StatusOK, lines)
+	writeJSON(w, r, http.StatusOK, lines)
 }

@@ -13,11 +13,11 @@ import (
 // metrics serves the Patroni metrics that dashboards and alerts use, under the same names. The
 // agent serves Ferryman's own metrics at telemetry.listen.
 func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
-	if !reads(w, r) {
+	if !allowReadOnly(w, r) {
 		return
 	}
-	in, _ := p.look(r.Context()) // an unresponsive server is reported as not running
-	a := p.about(in, p.lease(), "")
+	in, _ := p.statusWithLag(r.Context()) // an unresponsive server is reported as not running
+	a := p.describeNode(in, p.lease(), "")
 	d := in.Detail
 	if d == nil {
 		d = &ferryman.Detail{}

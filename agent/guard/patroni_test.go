@@ -101,7 +101,7 @@ func TestPatroniCodes(t *testing.T) {
 		"behind": answering(t.Context(), &behind, none, told(0)), "alone": answering(t.Context(), &alone, none, told(0)),
 		"starting": answering(t.Context(), &ferryman.Instance{Running: true, Version: "15.18"}, none, told(0)), "stopped": answering(t.Context(), &ferryman.Instance{}, none, told(0)),
 	}
-	situations["alone"].near.Store(&near{0, time.Now().Add(time.Hour)}) // it streamed a moment ago
+	situations["alone"].near.Store(&lastLag{0, time.Now().Add(time.Hour)}) // it streamed a moment ago
 	lines := strings.Split(strings.TrimSpace(codes), "\n")
 	names := strings.Fields(lines[0])
 	for _, line := range lines[1:] {

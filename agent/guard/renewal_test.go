@@ -44,7 +44,7 @@ func TestRenewedDuringTheFence(t *testing.T) {
 		cfg := Config{Spec: Spec{Dir: t.TempDir()}, Log: slog.New(slog.DiscardHandler)}
 		a := &active{guard: &guard{Config: cfg}, alarm: alarm, state: closing}
 		renew := func(s state, now time.Duration) (state, error) { return s.arm(1, now+2*time.Hour, now, true) }
-		c := &calm{active: a, engine: fenceable{during: func() {
+		c := &gracefulFencer{active: a, engine: fenceable{during: func() {
 			if !renewed {
 				return
 			}

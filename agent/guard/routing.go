@@ -33,8 +33,8 @@ func whyNoReads(self sentinel.Instance) string {
 	return ""
 }
 
-// balanced extends q to fail on a replica that must not get reads.
-func (h *health) balanced(q question) question {
+// excludeUnbalanced extends q to fail on a replica that must not get reads.
+func (h *health) excludeUnbalanced(q question) question {
 	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
 		reason, err := q(in, l, args)
 		if reason == "" && !in.Writable {
@@ -79,5 +79,5 @@ func standingOf(t sentinel.Topology, self sentinel.Tags) string {
 			eligible++
 		}
 	}
-	return standing(t.Sync, eligible)
+	return syncStateName(t.Sync, eligible)
 }

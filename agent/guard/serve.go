@@ -47,7 +47,7 @@ func (a *active) serve(ctx context.Context) {
 			}
 			continue
 		}
-		a.tasks.Go(func() { a.converse(ctx, conn) })
+		a.tasks.Go(func() { a.serveConn(ctx, conn) })
 	}
 }
 
@@ -69,7 +69,7 @@ func (a *active) listen() (net.Listener, error) {
 	return ln, nil
 }
 
-func (a *active) converse(ctx context.Context, conn net.Conn) {
+func (a *active) serveConn(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	lines := bufio.NewReader(conn)
@@ -104,7 +104,7 @@ func (a *active) answer(ctx context.Context, raw []byte) (rep reply, last bool) 
 	}
 	rep.Status = a.status()
 	if req.Op == opCheck && req.Standby != 0 {
-		rep.Retire = a.pair == nil || !a.pair.heard(req.Standby)
+		rep.Retire = a.pair == nil || !a.pair.recordPing(req.Standby)
 	}
 	return rep, last
 }
@@ -120,13 +120,13 @@ func (a *active) do(ctx context.Context, req request) (last bool, err error) {
 	case opDisarm:
 		return false, a.change(func(s state, now time.Duration) (state, error) { return s.disarm(req.Epoch, now) })
 	case opGive:
-		return false, a.change(func(s state, now time.Duration) (state, error) { return s.give(req.Epoch, now) })
+		return false, a.change(func(s state, now time.Duration) (state, error) { return s.beginEnablingWrites(req.Epoch, now) })
 	case opGiven:
-		return false, a.change(func(s state, _ time.Duration) (state, error) { return s.given() })
+		return false, a.change(func(s state, _ time.Duration) (state, error) { return s.endEnablingWrites() })
 	case opRelease:
 		return false, a.change(func(s state, _ time.Duration) (state, error) { return s.release() })
 	case opTell:
-		return false, a.outside.tell(req.Topology)
+		return false, a.outside.publishTopology(req.Topology)
 	case opReplace:
 		if a.pair == nil {
 			return false, errors.New("cannot replace a fencing watchdog that is managed by systemd; run " +

@@ -17,9 +17,9 @@ const (
 	sweepAgain = 20 * time.Millisecond
 )
 
-// stand runs as a standby. It returns nil once the active guard has exited and this process holds
-// the lock, or errRetired if this process is not needed.
-func (g *guard) stand(ctx context.Context) error {
+// runStandby runs as a standby. It returns nil once the active guard has exited and this process
+// holds the lock, or errRetired if this process is not needed.
+func (g *guard) runStandby(ctx context.Context) error {
 	locked := make(chan error, 1)
 	go func() { locked <- g.wait() }() // ends with the process; see Run
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -27,7 +27,7 @@ func (g *guard) stand(ctx context.Context) error {
 	defer tasks.Wait()
 	defer cancel(nil)
 	tasks.Go(func() {
-		if err := g.shadow(ctx); err != nil {
+		if err := g.killAtDeadline(ctx); err != nil {
 			cancel(err)
 		}
 	})
@@ -57,9 +57,9 @@ func (g *guard) wait() error {
 	}
 }
 
-// shadow also kills the database at the deadline, in case the active guard hangs just then. The
-// rest of the fence is left to the lock holder.
-func (g *guard) shadow(ctx context.Context) error {
+// killAtDeadline also kills the database at the deadline, in case the active guard hangs just then.
+// The rest of the fence is left to the lock holder.
+func (g *guard) killAtDeadline(ctx context.Context) error {
 	a, err := newAlarm()
 	if err != nil {
 		return err
@@ -75,7 +75,7 @@ func (g *guard) shadow(ctx context.Context) error {
 		next := now + readAgain
 		switch {
 		case s.due(now):
-			if g.spares(s) {
+			if g.startedAfterExpiry(s) {
 				break
 			}
 			if err := g.Spec.Target.KillOlder(read); err != nil {
@@ -108,7 +108,7 @@ func (g *guard) watch(ctx context.Context) error {
 	missed, since := 0, time.Time{}
 	for {
 		began := time.Now()
-		rep, err := g.beat(ctx, &l)
+		rep, err := g.pingActive(ctx, &l)
 		switch {
 		case err == nil && rep.Retire, err == nil && !g.Standby:
 			return fmt.Errorf("%w: the active guard is process %d", errRetired, rep.PID)
@@ -134,8 +134,8 @@ func (g *guard) watch(ctx context.Context) error {
 	}
 }
 
-// beat pings the active guard once, connecting if necessary.
-func (g *guard) beat(ctx context.Context, l **line) (rep reply, err error) {
+// pingActive pings the active guard once, connecting if necessary.
+func (g *guard) pingActive(ctx context.Context, l **line) (rep reply, err error) {
 	ctx, cancel := context.WithTimeout(ctx, g.Hang/2)
 	defer cancel()
 	if *l == nil {
@@ -148,7 +148,7 @@ func (g *guard) beat(ctx context.Context, l **line) (rep reply, err error) {
 	if g.Standby {
 		req.Standby = g.pid
 	}
-	if rep, err = (*l).ask(ctx, req); err != nil {
+	if rep, err = (*l).roundTrip(ctx, req); err != nil {
 		(*l).close()
 		*l = nil
 	}

@@ -91,9 +91,9 @@ func (s state) arm(epoch uint64, deadline, now time.Duration, tells bool) (state
 // left when it was set, and at most a second.
 func fenceTime(left time.Duration) time.Duration { return min(left/8, time.Second) }
 
-// give records the start of a command that may enable writes. It is refused once the fence has
-// begun, because it could undo the fence.
-func (s state) give(epoch uint64, now time.Duration) (state, error) {
+// beginEnablingWrites records the start of a command that may enable writes. It is refused once the
+// fence has begun, because it could undo the fence.
+func (s state) beginEnablingWrites(epoch uint64, now time.Duration) (state, error) {
 	const what = "enable writes"
 	if err := s.known(what, epoch, now); err != nil {
 		return s, err
@@ -109,8 +109,8 @@ func (s state) give(epoch uint64, now time.Duration) (state, error) {
 	return s, nil
 }
 
-// given records that the command has finished and can have no further effect.
-func (s state) given() (state, error) {
+// endEnablingWrites records that the command has finished and can have no further effect.
+func (s state) endEnablingWrites() (state, error) {
 	s.Giving = false
 	return s, nil
 }

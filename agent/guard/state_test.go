@@ -33,7 +33,7 @@ func TestStateRules(t *testing.T) {
 		return func(s state) (state, error) { return s.disarm(epoch, now) }
 	}
 	give := func(epoch uint64) func(state) (state, error) {
-		return func(s state) (state, error) { return s.give(epoch, now) }
+		return func(s state) (state, error) { return s.beginEnablingWrites(epoch, now) }
 	}
 	tests := []struct {
 		name string
@@ -62,8 +62,8 @@ func TestStateRules(t *testing.T) {
 		{"give while it is being fenced", closing, give(3), closing, ErrFencing},
 		{"give too late", due, give(3), due, ErrFencing},
 		{"give after the fence", fenced, give(3), fenced, dbhooks.ErrFenced},
-		{"given", giving(armed), state.given, armed, nil},
-		{"given while it is to be fenced", giving(closing), state.given, closing, nil},
+		{"given", giving(armed), state.endEnablingWrites, armed, nil},
+		{"given while it is to be fenced", giving(closing), state.endEnablingWrites, closing, nil},
 		{"arm while it is given", giving(armed), arm(3, late), giving(state{Epoch: 3, Armed: true, Deadline: late, Fence: lately, Enforced: true}), nil},
 
 		{"disarm", armed, disarm(3), state{Epoch: 3, Enforced: true}, nil},

@@ -109,8 +109,8 @@ func dial(ctx context.Context, socket string) (*line, error) {
 	return &line{conn, bufio.NewReader(conn)}, nil
 }
 
-// ask sends a request and waits for the reply. After an error, the connection is unusable.
-func (l *line) ask(ctx context.Context, req request) (reply, error) {
+// roundTrip sends a request and waits for the reply. After an error, the connection is unusable.
+func (l *line) roundTrip(ctx context.Context, req request) (reply, error) {
 	defer context.AfterFunc(ctx, func() { _ = l.conn.SetDeadline(time.Unix(1, 0)) })()
 	var rep reply
 	raw, err := json.Marshal(req)

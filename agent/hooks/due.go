@@ -26,8 +26,8 @@ type Facts struct {
 	unsettled bool // some hook has not been notified of the role yet
 }
 
-// memory is the state last reported to a hook.
-type memory struct {
+// reportedState is the state last reported to a hook.
+type reportedState struct {
 	Up         bool          `json:"up,omitempty"`
 	StartID    string        `json:"startID,omitempty"`
 	Role       ferryman.Role `json:"role"`
@@ -43,9 +43,9 @@ type notice struct{ switchover, upgrade bool }
 
 // due returns the next event for a hook, or "" if there is none, and the hook's memory after that
 // event. lost reports that the role changed in the meantime, even if it has changed back.
-func due(told *memory, now Facts, ahead notice, lost bool) (Event, memory) {
+func due(told *reportedState, now Facts, ahead notice, lost bool) (Event, reportedState) {
 	if told == nil { // a new hook gets the current state, not past events
-		return OnRoleChange, memory{Up: now.Up, StartID: now.StartID, Role: now.Role,
+		return OnRoleChange, reportedState{Up: now.Up, StartID: now.StartID, Role: now.Role,
 			Version: now.Version, Parameters: now.Parameters, Epoch: now.Epoch}
 	}
 	next := *told

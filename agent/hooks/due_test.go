@@ -51,7 +51,7 @@ func TestDue(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			var told *memory
+			var told *reportedState
 			if test.told != nil {
 				_, m := due(nil, *test.told, notice{}, false)
 				m.HandsOver, m.Carried = test.told.HandsOver, test.told.Carried

@@ -61,7 +61,7 @@ type slot struct {
 type line struct {
 	hook    Hook
 	wake    chan struct{}
-	told    *memory
+	told    *reportedState
 	lost    bool                    // the role has changed since it was last reported
 	cancel  context.CancelCauseFunc // stops the running hook; nil if none is running
 	gained  bool                    // the running hook is reporting a promotion
@@ -71,7 +71,7 @@ type line struct {
 // New returns a Teller with the state saved in Config.File.
 func New(cfg Config) *Teller {
 	t := &Teller{cfg: cfg, dirty: make(chan struct{}, 1), slots: map[string]*slot{}}
-	told := map[string]map[string]*memory{}
+	told := map[string]map[string]*reportedState{}
 	raw, err := os.ReadFile(cfg.File)
 	if err == nil {
 		err = json.Unmarshal(raw, &told)
@@ -133,7 +133,7 @@ func (t *Teller) See(name string, now Facts) {
 	if !now.Carried {
 		s.ahead.upgrade = false
 	}
-	s.nudge()
+	s.wakeHooks()
 }
 
 // now returns the service's facts, including imminent operations. A new primary is announced only
@@ -154,9 +154,9 @@ func (s *slot) now() Facts {
 	return now
 }
 
-// nudge wakes every line, and cancels any hook that is reporting a primary role since lost. t.mu is
-// held.
-func (s *slot) nudge() {
+// wakeHooks wakes every line, and cancels any hook that is reporting a primary role since lost.
+// t.mu is held.
+func (s *slot) wakeHooks() {
 	if s.facts == nil {
 		return
 	}
@@ -188,7 +188,7 @@ func (t *Teller) Warn(name string, e Event) (wait func(ctx context.Context, limi
 	if e == BeforeUpgrade {
 		s.ahead.upgrade = true
 		return func(ctx context.Context, limit time.Duration) {
-			t.settle(ctx, s, limit, true)
+			t.awaitHooks(ctx, s, limit, true)
 			t.mu.Lock()
 			defer t.mu.Unlock()
 			s.ahead.upgrade = false // a later warning would be useless
@@ -200,17 +200,17 @@ func (t *Teller) Warn(name string, e Event) (wait func(ctx context.Context, limi
 		// while the database is still the primary, so that whatever follows the role, such as a
 		// virtual IP, leaves this node before it appears on another.
 		began := time.Now()
-		t.settle(ctx, s, limit*4/5, true)
+		t.awaitHooks(ctx, s, limit*4/5, true)
 		t.mu.Lock()
 		s.leaves, s.ahead.switchover = s.ahead.switchover, false
 		t.mu.Unlock()
-		t.settle(ctx, s, limit-time.Since(began), false)
+		t.awaitHooks(ctx, s, limit-time.Since(began), false)
 	}
 }
 
-// settle waits up to limit until no line has a pending event. If end is set, it then cancels the
-// hooks that are still running.
-func (t *Teller) settle(ctx context.Context, s *slot, limit time.Duration, end bool) {
+// awaitHooks waits up to limit until no line has a pending event. If end is set, it then cancels
+// the hooks that are still running.
+func (t *Teller) awaitHooks(ctx context.Context, s *slot, limit time.Duration, end bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	t.mu.Lock()
@@ -220,7 +220,7 @@ func (t *Teller) settle(ctx context.Context, s *slot, limit time.Duration, end b
 		l.waiting = append(l.waiting, done)
 		all = append(all, done)
 	}
-	s.nudge()
+	s.wakeHooks()
 	t.mu.Unlock()
 	for _, done := range all {
 		select {
@@ -249,7 +249,7 @@ func (t *Teller) follow(ctx context.Context, name string, s *slot, l *line) {
 				return
 			}
 		}
-		if !t.tell(ctx, name, s, l, e, next, before) {
+		if !t.runHook(ctx, name, s, l, e, next, before) {
 			return
 		}
 	}
@@ -257,7 +257,7 @@ func (t *Teller) follow(ctx context.Context, name string, s *slot, l *line) {
 
 // next returns the next event to deliver. Events that the hook does not subscribe to count as
 // delivered.
-func (t *Teller) next(s *slot, l *line) (e Event, next, before memory) {
+func (t *Teller) next(s *slot, l *line) (e Event, next, before reportedState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for s.facts != nil {
@@ -271,7 +271,7 @@ func (t *Teller) next(s *slot, l *line) (e Event, next, before memory) {
 		if e == "" && l.told != nil && next == *l.told {
 			break
 		}
-		t.learn(l, e, next)
+		t.recordDelivery(l, e, next)
 	}
 	for _, done := range l.waiting {
 		close(done)
@@ -280,8 +280,8 @@ func (t *Teller) next(s *slot, l *line) (e Event, next, before memory) {
 	return "", next, before
 }
 
-// learn records that an event was delivered. t.mu is held.
-func (t *Teller) learn(l *line, e Event, next memory) {
+// recordDelivery records that an event was delivered. t.mu is held.
+func (t *Teller) recordDelivery(l *line, e Event, next reportedState) {
 	l.told = &next
 	if e == OnRoleChange {
 		l.lost = false
@@ -292,8 +292,8 @@ func (t *Teller) learn(l *line, e Event, next memory) {
 	}
 }
 
-// tell runs the hook once. It returns false if the agent is shutting down.
-func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Event, next, before memory) bool {
+// runHook runs the hook once. It returns false if the agent is shutting down.
+func (t *Teller) runHook(ctx context.Context, name string, s *slot, l *line, e Event, next, before reportedState) bool {
 	run, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	t.mu.Lock()
@@ -312,9 +312,9 @@ func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Even
 	cut := err != nil && run.Err() != nil
 	l.cancel, l.gained = nil, false
 	if ctx.Err() == nil || err == nil {
-		t.learn(l, e, next)
+		t.recordDelivery(l, e, next)
 		l.lost = l.lost || cut && e == OnRoleChange // the interrupted hook's effect is unknown
-		s.nudge()
+		s.wakeHooks()
 	}
 	t.mu.Unlock()
 	switch {
@@ -332,10 +332,10 @@ func (t *Teller) tell(ctx context.Context, name string, s *slot, l *line, e Even
 // save writes the state last reported to each hook. It does not sync: after a host crash, lost
 // events are delivered again.
 func (t *Teller) save() {
-	all := map[string]map[string]*memory{}
+	all := map[string]map[string]*reportedState{}
 	t.mu.Lock()
 	for name, s := range t.slots {
-		all[name] = map[string]*memory{}
+		all[name] = map[string]*reportedState{}
 		for _, l := range s.lines {
 			all[name][l.hook.key()] = l.told // replaced, never changed
 		}

@@ -63,7 +63,7 @@ func open(t *testing.T, dir string, env []string, hooks ...Hook) *host {
 // is shows the facts, and waits until they were told.
 func (h *host) is(now Facts) {
 	h.See("db", now)
-	h.settle(h.t.Context(), h.slots["db"], long, false)
+	h.awaitHooks(h.t.Context(), h.slots["db"], long, false)
 }
 
 // heard is what was told since the last call, a line each.

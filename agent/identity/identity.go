@@ -43,7 +43,7 @@ type material struct {
 // so that the agent can start and report it.
 func Open(dir string, log *slog.Logger) (*Identity, error) {
 	id := &Identity{dir: dir, log: log, judge: byAuthority}
-	if turned(dir) {
+	if rotationInterrupted(dir) {
 		if err := endTurn(dir); err != nil {
 			return nil, fmt.Errorf("cannot finish the key rotation in %s: %w", dir, err)
 		}
@@ -223,9 +223,9 @@ func endTurn(dir string) error {
 	return atomicfile.Rename(filepath.Join(dir, nextKeyFile), filepath.Join(dir, keyFile))
 }
 
-// turned reports whether a key rotation was interrupted, so that the certificate belongs to the
-// next key.
-func turned(dir string) bool {
+// rotationInterrupted reports whether a key rotation was interrupted, so that the certificate
+// belongs to the next key.
+func rotationInterrupted(dir string) bool {
 	cert, certErr := os.ReadFile(filepath.Join(dir, certFile))
 	key, keyErr := os.ReadFile(filepath.Join(dir, nextKeyFile))
 	if certErr != nil || keyErr != nil {
@@ -255,7 +255,7 @@ func (id *Identity) DropCA() (dropped bool, err error) {
 // usage.
 func (id *Identity) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage) (Peer, error) {
 	m := id.current()
-	shown, err := look(m.authorities, id.self.Cluster, chain, usage)
+	shown, err := inspectChain(m.authorities, id.self.Cluster, chain, usage)
 	if err != nil {
 		return Peer{}, err
 	}
@@ -340,7 +340,7 @@ func (id *Identity) current() material {
 		id.log.Warn("cannot access the certificate files; continuing with the loaded certificates", "dir", id.dir, "error", err)
 		return id.now
 	}
-	if same(files, id.files) {
+	if sameFiles(files, id.files) {
 		return id.now
 	}
 	id.files = files
@@ -367,7 +367,7 @@ func (id *Identity) stat() (files [3]os.FileInfo, err error) {
 	return files, nil
 }
 
-func same(a, b [3]os.FileInfo) bool {
+func sameFiles(a, b [3]os.FileInfo) bool {
 	for i := range a {
 		if !os.SameFile(a[i], b[i]) || a[i].Size() != b[i].Size() || !a[i].ModTime().Equal(b[i].ModTime()) {
 			return false
@@ -423,7 +423,7 @@ func parseMaterial(caPEM, certPEM, keyPEM []byte) (material, error) {
 	if err != nil {
 		return material{}, fmt.Errorf("%s: %w", certFile, err)
 	}
-	shown, err := look(authorities, cluster, chain, x509.ExtKeyUsageServerAuth)
+	shown, err := inspectChain(authorities, cluster, chain, x509.ExtKeyUsageServerAuth)
 	if err == nil && shown.Doubt != nil && !errors.Is(shown.Doubt, ErrExpired) && !signsItself(pair.Leaf) {
 		err = shown.Doubt
 	}
@@ -431,7 +431,7 @@ func parseMaterial(caPEM, certPEM, keyPEM []byte) (material, error) {
 		return material{}, fmt.Errorf("%s: %w", certFile, err)
 	}
 	if m.foreign {
-		m.above = above(authorities, chain)
+		m.above = earliestExpiringCA(authorities, chain)
 	}
 	pair.Certificate = append(pair.Certificate, authorities[0].Raw)
 	m.tls = pair

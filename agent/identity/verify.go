@@ -33,8 +33,9 @@ type Judge func(Shown) error
 
 func byAuthority(s Shown) error { return s.Doubt }
 
-// look evaluates a chain from a handshake. Its errors name the certificate's node where possible.
-func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certificate, usage x509.ExtKeyUsage) (Shown, error) {
+// inspectChain evaluates a chain from a handshake. Its errors name the certificate's node where
+// possible.
+func inspectChain(authorities []*x509.Certificate, cluster string, chain []*x509.Certificate, usage x509.ExtKeyUsage) (Shown, error) {
 	if len(chain) == 0 {
 		return Shown{}, ErrNoCertificate
 	}
@@ -65,13 +66,14 @@ func look(authorities []*x509.Certificate, cluster string, chain []*x509.Certifi
 		shown.Doubt = fmt.Errorf("%w: %s: %w", ErrUntrusted, peer, err)
 	}
 	if shown.Doubt != nil {
-		shown.Vouched = vouched(authorities, chain, usage)
+		shown.Vouched = findSignedAncestor(authorities, chain, usage)
 	}
 	return shown, nil
 }
 
-// vouched looks in the chain for an earlier CA-signed certificate of the same node; see Extend.
-func vouched(authorities, chain []*x509.Certificate, usage x509.ExtKeyUsage) string {
+// findSignedAncestor looks in the chain for an earlier CA-signed certificate of the same node; see
+// Extend.
+func findSignedAncestor(authorities, chain []*x509.Certificate, usage x509.ExtKeyUsage) string {
 	for _, c := range chain[1:] {
 		if !sameNode(c, chain[0]) {
 			continue
@@ -103,9 +105,9 @@ func options(authorities, chain []*x509.Certificate, at time.Time, usage x509.Ex
 	return x509.VerifyOptions{Roots: roots, Intermediates: between, CurrentTime: at, KeyUsages: []x509.ExtKeyUsage{usage}}
 }
 
-// above returns the first CA certificate to expire in a node's chain, or nil if there is no path to
-// a root. Of several paths it uses the one that lasts longest.
-func above(authorities, chain []*x509.Certificate) (first *x509.Certificate) {
+// earliestExpiringCA returns the first CA certificate to expire in a node's chain, or nil if there
+// is no path to a root. Of several paths it uses the one that lasts longest.
+func earliestExpiringCA(authorities, chain []*x509.Certificate) (first *x509.Certificate) {
 	leaf := chain[0]
 	// An expired certificate verifies only at an earlier time, when a since-renewed CA certificate
 	// was not yet valid. Try both.
@@ -129,7 +131,7 @@ func above(authorities, chain []*x509.Certificate) (first *x509.Certificate) {
 
 // verify accepts only a currently valid certificate signed by a trusted CA.
 func verify(authorities []*x509.Certificate, cluster string, chain []*x509.Certificate, usage x509.ExtKeyUsage) (Peer, error) {
-	shown, err := look(authorities, cluster, chain, usage)
+	shown, err := inspectChain(authorities, cluster, chain, usage)
 	if err == nil {
 		err = shown.Doubt
 	}

@@ -30,12 +30,12 @@ const patience = 10 * time.Second
 
 // Stage implements [install.Packages].
 func (c Client) Stage(ctx context.Context, key string, p ferryman.Package) error {
-	return c.ask(ctx, Stage, key, p)
+	return c.runRequest(ctx, Stage, key, p)
 }
 
 // Switch implements [install.Packages].
 func (c Client) Switch(ctx context.Context, key string, p ferryman.Package) error {
-	return c.ask(ctx, Switch, key, p)
+	return c.runRequest(ctx, Switch, key, p)
 }
 
 // Kept implements [install.Packages].
@@ -51,8 +51,8 @@ func (c Client) Installed(name string) (string, error) {
 	return c.Look(ctx, name)
 }
 
-// ask runs a request through the installer's unit and returns its result.
-func (c Client) ask(ctx context.Context, verb Verb, key string, p ferryman.Package) error {
+// runRequest runs a request through the installer's unit and returns its result.
+func (c Client) runRequest(ctx context.Context, verb Verb, key string, p ferryman.Package) error {
 	r := NewRequest(verb, key, p)
 	document := c.Envelope()
 	if len(document) == 0 {

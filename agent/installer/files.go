@@ -34,19 +34,20 @@ func read(path string) ([]byte, error) {
 	return raw, err
 }
 
-// ownOrAbsent is like own, but for a missing path it checks that only root could create it.
+// ownOrAbsent is like checkRootOwned, but for a missing path it checks that only root could create
+// it.
 func ownOrAbsent(path string) error {
-	err := own(path)
+	err := checkRootOwned(path)
 	for errors.Is(err, fs.ErrNotExist) {
 		path = filepath.Dir(path)
-		err = own(path)
+		err = checkRootOwned(path)
 	}
 	return err
 }
 
-// own rejects a path that anyone but root could modify or replace. It also rejects symbolic links,
-// each of which would add another path to check.
-func own(path string) error {
+// checkRootOwned rejects a path that anyone but root could modify or replace. It also rejects
+// symbolic links, each of which would add another path to check.
+func checkRootOwned(path string) error {
 	path, err := filepath.Abs(path)
 	if err != nil {
 		return err

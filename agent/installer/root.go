@@ -107,7 +107,7 @@ func (r Root) makeRoom(req Request) error {
 }
 
 func (r Root) do(ctx context.Context, req Request) error {
-	p, keep, err := r.judge(req)
+	p, keep, err := r.authorizeRequest(req)
 	var manager Manager
 	if err == nil {
 		manager, err = r.Manager()
@@ -153,8 +153,8 @@ func (r Root) flock(name string, how int) (*os.File, error) {
 	return f, nil
 }
 
-// judge authorizes a request and returns its package.
-func (r Root) judge(req Request) (p ferryman.Package, keep int, err error) {
+// authorizeRequest authorizes a request and returns its package.
+func (r Root) authorizeRequest(req Request) (p ferryman.Package, keep int, err error) {
 	raw, err := read(req.document(r.Run))
 	if err != nil {
 		return p, 0, fmt.Errorf("cannot read the agent's request: %w", err)
@@ -175,7 +175,7 @@ func (r Root) judge(req Request) (p ferryman.Package, keep int, err error) {
 	for _, path := range cfg.Source.TrustedKeys {
 		files, err := source.KeyFiles(path)
 		for _, file := range files {
-			err = errors.Join(err, own(file))
+			err = errors.Join(err, checkRootOwned(file))
 		}
 		if err != nil {
 			return p, 0, fmt.Errorf("source.trusted_keys: %w", err)
@@ -191,8 +191,8 @@ func (r Root) judge(req Request) (p ferryman.Package, keep int, err error) {
 	return r.signed(req, raw, keys)
 }
 
-// memory is root's own trust record, independent of the agent's.
-type memory struct {
+// trustRecord is root's own trust record, independent of the agent's.
+type trustRecord struct {
 	source.Memory
 	// Cluster is the cluster of the first desired state verified here.
 	Cluster string `json:"cluster"`
@@ -202,7 +202,7 @@ type memory struct {
 // or in an earlier one.
 func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Package, keep int, err error) {
 	path := filepath.Join(r.State, "trust.json")
-	var known memory
+	var known trustRecord
 	before, err := os.ReadFile(path)
 	if err == nil {
 		err = json.Unmarshal(before, &known)
@@ -228,7 +228,7 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 			"knows this cluster as %s; set `cluster` to the latter in the desired "+
 			"state and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
 	}
-	next := memory{known.With(d, mark), known.Cluster}
+	next := trustRecord{known.With(d, mark), known.Cluster}
 	if !next.Equal(known.Memory) {
 		content, err := json.Marshal(next)
 		if err == nil {
@@ -298,7 +298,7 @@ func (r Root) onList(name string) error {
 	advice := fmt.Sprintf("package %s is not on the allowlist for unsigned desired states; "+
 		"add it to %s on every node (as root, one name per line), or set source.trusted_keys",
 		name, r.List)
-	if err := own(r.List); errors.Is(err, fs.ErrNotExist) {
+	if err := checkRootOwned(r.List); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %s (the file does not exist)", ferryman.ErrRefused, advice)
 	} else if err != nil {
 		return err

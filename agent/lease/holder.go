@@ -167,16 +167,16 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 	case want.Epoch == 0:
 		attempt, cancel := context.WithTimeout(ctx, longestStep)
 		defer cancel()
-		if err := h.rest(attempt, want.Soon); err != nil {
+		if err := h.releaseAndIdle(attempt, want.Soon); err != nil {
 			if ctx.Err() == nil {
-				h.say(fmt.Sprintf("could not update the guard (fencing watchdog): %v", err))
+				h.setProblem(fmt.Sprintf("could not update the guard (fencing watchdog): %v", err))
 			}
 			return longest
 		}
 		if h.dismissed.Swap(!want.Soon) == want.Soon {
 			h.cfg.Changed()
 		}
-		h.say("")
+		h.setProblem("")
 		return idle
 	}
 	length := min(want.Length, h.running(want)).Std()
@@ -188,13 +188,13 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 		switch {
 		case ctx.Err() != nil:
 		case !errors.Is(err, ferryman.ErrRefused) && h.extend(ctx, want, limit):
-			h.say(failsafeProblem(want.Epoch))
+			h.setProblem(failsafeProblem(want.Epoch))
 		default:
-			h.say(fmt.Sprintf("could not renew the primary lease of epoch %d: %v", want.Epoch, err))
+			h.setProblem(fmt.Sprintf("could not renew the primary lease of epoch %d: %v", want.Epoch, err))
 		}
 		return min(max(shortest, length/retries), longest)
 	}
-	h.say("")
+	h.setProblem("")
 	return max(shortest, length/renewals-(h.cfg.Clock()-sent))
 }
 
@@ -236,7 +236,7 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 		return fmt.Errorf("the fencing watchdog (ferryman-guard) is not responding: %w", err)
 	}
 	sent := h.cfg.Clock()
-	length, err := h.ask(ctx, want.Epoch, limit)
+	length, err := h.requestGrant(ctx, want.Epoch, limit)
 	if err != nil {
 		return err
 	}
@@ -258,14 +258,15 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 	return nil
 }
 
-func (h *Holder) ask(ctx context.Context, epoch uint64, limit time.Duration) (ferryman.Duration, error) {
+func (h *Holder) requestGrant(ctx context.Context, epoch uint64, limit time.Duration) (ferryman.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return h.cfg.Renew(ctx, epoch)
 }
 
-// rest releases the lease, and then keeps the guard running if soon is set or else dismisses it.
-func (h *Holder) rest(ctx context.Context, soon bool) error {
+// releaseAndIdle releases the lease, and then keeps the guard running if soon is set or else
+// dismisses it.
+func (h *Holder) releaseAndIdle(ctx context.Context, soon bool) error {
 	if err := h.release(ctx); err != nil {
 		return fmt.Errorf("the fencing watchdog may still fence the database when the previous lease expires: %w", err)
 	}
@@ -348,9 +349,9 @@ func (h *Holder) change(of Wanted, until time.Duration, length ferryman.Duration
 	}
 }
 
-// say records the current problem, or "" for none. It logs only the first of a series of failures,
-// the start of failsafe mode, and the recovery.
-func (h *Holder) say(failing string) {
+// setProblem records the current problem, or "" for none. It logs only the first of a series of
+// failures, the start of failsafe mode, and the recovery.
+func (h *Holder) setProblem(failing string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if failing == h.failing {
@@ -427,15 +428,15 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 	return held, func() {
 		// An operation that timed out or was cancelled may still take effect.
 		if held.Err() == nil {
-			h.given()
+			h.notifyOperationDone()
 		}
 		cancel(nil)
 	}, nil
 }
 
-// given tells the guard that the operation has finished. If that fails, the guard kills the
-// database at the next lease expiry instead of fencing it gracefully.
-func (h *Holder) given() {
+// notifyOperationDone tells the guard that the operation has finished. If that fails, the guard
+// kills the database at the next lease expiry instead of fencing it gracefully.
+func (h *Holder) notifyOperationDone() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	if err := h.cfg.Guard.Given(ctx); err != nil {

@@ -42,7 +42,7 @@ func (t *term) fetch() {
 		}
 		if err != nil {
 			text := err.Error()
-			if !t.tell(func(t *term) { t.sourceFailed(text) }) {
+			if !t.enqueue(func(t *term) { t.sourceFailed(text) }) {
 				return
 			}
 			select {
@@ -59,7 +59,7 @@ func (t *term) fetch() {
 			d.edited = f.Edited()
 		}
 		etag, retry = next, retryFirst
-		if !t.tell(func(t *term) {
+		if !t.enqueue(func(t *term) {
 			t.sourceFailed("")
 			if t.pending != nil {
 				t.offer = "" // this may replace a pending offer, so accept that offer again
@@ -94,7 +94,7 @@ func (t *term) read(raw []byte) *document {
 func (t *term) seenSource() ferryman.SourceView {
 	v := t.view.Source
 	v.Error = t.sourceErr
-	if s, ok := t.Source.(answering); ok {
+	if s, ok := t.Source.(responseTimer); ok {
 		v.Answered = s.Answered()
 	}
 	return v
@@ -121,7 +121,7 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 		return false
 	}
 	if d.err == nil && s.Accepted != nil && s.Accepted.Digest == d.accepted.Digest &&
-		!t.renews(*s.Accepted, d.accepted) && !state.ChangesBakeOnly(s, d.accepted) {
+		!t.renewsSignatures(*s.Accepted, d.accepted) && !state.ChangesBakeOnly(s, d.accepted) {
 		t.pending = nil
 		return false
 	}
@@ -141,17 +141,17 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 			return false
 		}
 		if next := t.refusedAt.Add(refuseEvery); now.Before(next) {
-			t.by(next)
+			t.scheduleTurn(next)
 			return false
 		}
 		cmd = state.Command{At: now, Refuse: &r}
 	}
 	if err := t.propose(cmd); err != nil {
 		if errors.Is(err, ferryman.ErrRefused) {
-			t.by(now) // the state changed in the meantime, so evaluate the document again
+			t.scheduleTurn(now) // the state changed in the meantime, so evaluate the document again
 		} else {
 			t.log.Warn("could not commit the desired state to the Raft log; retrying", "error", err)
-			t.by(now.Add(retryFirst))
+			t.scheduleTurn(now.Add(retryFirst))
 		}
 		return true
 	}
@@ -162,4 +162,6 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 	return true
 }
 
-func (t *term) renews(old, now ferryman.Accepted) bool { return t.Renews != nil && t.Renews(old, now) }
+func (t *term) renewsSignatures(old, now ferryman.Accepted) bool {
+	return t.Renews != nil && t.Renews(old, now)
+}

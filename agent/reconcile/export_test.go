@@ -16,8 +16,8 @@ func BatchWith(next func(ferryman.State, ferryman.View, time.Time) ferryman.Deci
 
 // Together and Told are how the leader deals with a step that was committed beforehand.
 var (
-	Together = together
-	Told     = told
+	Together = deferDependentOutcomes
+	Told     = dependentPosition
 )
 
 // CaughtUp runs the judgement over a node's answers, each with the index that
@@ -26,7 +26,7 @@ type CaughtUp struct{ w watch }
 
 // Hear returns whether the node counts as caught up after this answer.
 func (c *CaughtUp) Hear(s ferryman.NodeStatus, self ferryman.NodeID, index, barrier, term uint64) bool {
-	return c.w.prove(s, self, index, barrier, term)
+	return c.w.confirmCaughtUp(s, self, index, barrier, term)
 }
 
 // Miss is an answer that did not come.
@@ -34,12 +34,12 @@ func (c *CaughtUp) Miss() { c.w.bootID, c.w.proofs = "", 0 }
 
 // HealthySince exposes the judgement.
 func HealthySince(old ferryman.NodeView, s ferryman.NodeStatus, at time.Time) time.Time {
-	return healthySince(old, sighting{status: s, at: at})
+	return healthySince(old, statusResult{status: s, at: at})
 }
 
 // See takes what one member said into the view, as the leader does.
 func See(v *ferryman.View, p ferryman.Primary, id ferryman.NodeID, old ferryman.NodeView, s ferryman.NodeStatus, at time.Time) (worked time.Time) {
-	seen := sighting{node: id, status: s, at: at}
+	seen := statusResult{node: id, status: s, at: at}
 	v.Written = written(v.Written, p, seen)
-	return moved(old, seen)
+	return lastProgress(old, seen)
 }

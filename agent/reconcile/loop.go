@@ -43,8 +43,8 @@ type Source interface {
 	Fetch(ctx context.Context, etag string) (raw []byte, next string, err error)
 }
 
-// answering is a Source that reports when it last responded, even if nothing had changed.
-type answering interface{ Answered() time.Time }
+// responseTimer is a Source that reports when it last responded, even if nothing had changed.
+type responseTimer interface{ Answered() time.Time }
 
 // Hosts is the api-server's interface for host requests and status reports.
 type Hosts interface {
@@ -259,8 +259,8 @@ func (t *term) start() {
 	}
 }
 
-// tell queues f to run on the loop's goroutine. It returns false if leadership has ended.
-func (t *term) tell(f func(*term)) bool {
+// enqueue queues f to run on the loop's goroutine. It returns false if leadership has ended.
+func (t *term) enqueue(f func(*term)) bool {
 	select {
 	case t.inbox <- f:
 		return true
@@ -309,8 +309,8 @@ func (t *term) drain() {
 	}
 }
 
-// by schedules the next turn no later than at.
-func (t *term) by(at time.Time) {
+// scheduleTurn schedules the next turn no later than at.
+func (t *term) scheduleTurn(at time.Time) {
 	if at.Before(t.again) {
 		t.again = at
 	}
@@ -323,7 +323,7 @@ func (t *term) turn() {
 	defer t.loop.order.give()
 	now := time.Now()
 	if !t.settled() {
-		t.by(now.Add(retryFirst))
+		t.scheduleTurn(now.Add(retryFirst))
 		return
 	}
 	s, index := t.Store.State()
@@ -340,22 +340,22 @@ func (t *term) turn() {
 	}
 	if !t.lookedAround(s, now) {
 		t.decision = ferryman.Decision{Waits: []ferryman.Wait{{Rule: ruleLeader, Code: "observing", Reason: "the newly elected Raft leader is collecting the status of all nodes"}}}
-		t.by(t.began.Add(lookFor(s)))
+		t.scheduleTurn(t.began.Add(lookFor(s)))
 		t.publish(s, now)
 		return
 	}
 	t.lease(s)
 	cmd, d := Batch(s, t.view, t.outcomes(s), now)
 	cmd.Writes = t.outage.change(s, t.view, now)
-	d.Waits = append(d.Waits, t.troubles(s)...)
+	d.Waits = append(d.Waits, t.externalWaits(s)...)
 	switch {
 	case cmd.Empty():
-	case t.restless(now):
-		t.by(t.second.Add(time.Second))
+	case t.exceedsRateLimit(now):
+		t.scheduleTurn(t.second.Add(time.Second))
 	default:
 		if err := t.propose(cmd); err != nil {
 			t.log.Warn("could not commit the planned steps to the Raft log; replanning", "error", err)
-			t.by(now.Add(retryFirst))
+			t.scheduleTurn(now.Add(retryFirst))
 		}
 		s, index = t.Store.State()
 		t.forget(s)
@@ -384,13 +384,13 @@ func (t *term) leaseEnds(s ferryman.State, now time.Time) {
 	v := t.Lease.View(s)
 	for _, rest := range []time.Duration{l.Length.Std() - v.Quiet.Std(), l.Over() - v.Quiet.Std(), l.Over() - v.Steady.Std()} {
 		if rest > 0 {
-			t.by(now.Add(rest))
+			t.scheduleTurn(now.Add(rest))
 		}
 	}
 }
 
-// restless counts a command and reports whether the rate limit is exceeded.
-func (t *term) restless(now time.Time) bool {
+// exceedsRateLimit counts a command and reports whether the rate limit is exceeded.
+func (t *term) exceedsRateLimit(now time.Time) bool {
 	if now.Sub(t.second) >= time.Second {
 		t.second, t.commands = now, 0
 	}
@@ -406,9 +406,9 @@ func (t *term) restless(now time.Time) bool {
 // ruleLeader marks the waits that come from the loop rather than from the planner.
 const ruleLeader ferryman.Rule = "leader"
 
-// troubles returns waits for the external services that the leader cannot reach, and for the steps
-// that their nodes refuse to run.
-func (t *term) troubles(s ferryman.State) []ferryman.Wait {
+// externalWaits returns waits for the external services that the leader cannot reach, and for the
+// steps that their nodes refuse to run.
+func (t *term) externalWaits(s ferryman.State) []ferryman.Wait {
 	var waits []ferryman.Wait
 	if t.sourceErr != "" {
 		waits = append(waits, ferryman.Wait{Rule: ruleLeader, Code: "source",
@@ -422,7 +422,7 @@ func (t *term) troubles(s ferryman.State) []ferryman.Wait {
 		if !st.Open() {
 			continue
 		}
-		why := t.forbids(s, st)
+		why := t.whyForbidden(s, st)
 		if a := t.attempts[st.ID]; a != nil && a.refusals >= toldAfter {
 			why = a.why
 		}
@@ -438,8 +438,8 @@ func (t *term) troubles(s ferryman.State) []ferryman.Wait {
 // then, the node may just not have learned of a new term yet.
 const toldAfter = 3
 
-// forbids returns why this node must not run one of the leader's steps, or "".
-func (t *term) forbids(s ferryman.State, st ferryman.Step) string {
+// whyForbidden returns why this node must not run one of the leader's steps, or "".
+func (t *term) whyForbidden(s ferryman.State, st ferryman.Step) string {
 	if t.Allows == nil || !st.Op.ByLeader() {
 		return ""
 	}

@@ -19,8 +19,8 @@ type watch struct {
 	proofs int
 }
 
-// sighting is the result of one status call.
-type sighting struct {
+// statusResult is the result of one status call.
+type statusResult struct {
 	node   ferryman.NodeID
 	at     time.Time
 	status ferryman.NodeStatus
@@ -44,12 +44,13 @@ func (t *term) watch(s ferryman.State) {
 		w := &watch{member: m, cancel: cancel}
 		t.watched[id] = w
 		t.view.Nodes[id] = ferryman.NodeView{}
-		t.owned.Go(func() { t.look(ctx, m, w) })
+		t.owned.Go(func() { t.pollStatus(ctx, m, w) })
 	}
 }
 
-// look long-polls one node's status. The node responds when its status changes, or after pollWait.
-func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
+// pollStatus long-polls one node's status. The node responds when its status changes, or after
+// pollWait.
+func (t *term) pollStatus(ctx context.Context, m ferryman.Member, w *watch) {
 	var since uint64
 	retry := retryFirst
 	for ctx.Err() == nil {
@@ -64,10 +65,10 @@ func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
 			err = fmt.Errorf("%w: a different node, with ID %q and name %s, responded at %s; expected node ID %s",
 				ferryman.ErrConflict, status.ID, status.Name, m.Address, m.ID)
 		}
-		seen := sighting{node: m.ID, at: time.Now(), status: status, err: err}
-		if !t.tell(func(t *term) {
+		seen := statusResult{node: m.ID, at: time.Now(), status: status, err: err}
+		if !t.enqueue(func(t *term) {
 			if t.watched[m.ID] == w {
-				t.saw(w, seen)
+				t.recordStatus(w, seen)
 			}
 		}) {
 			return
@@ -90,8 +91,8 @@ func (t *term) look(ctx context.Context, m ferryman.Member, w *watch) {
 	}
 }
 
-// saw updates the view with the result of a status call.
-func (t *term) saw(w *watch, seen sighting) {
+// recordStatus updates the view with the result of a status call.
+func (t *term) recordStatus(w *watch, seen statusResult) {
 	old := t.view.Nodes[seen.node]
 	now := old
 	if seen.err != nil {
@@ -106,7 +107,7 @@ func (t *term) saw(w *watch, seen sighting) {
 		now.Status, now.Known, now.Reachable, now.Error, now.Contact = seen.status, true, true, "", seen.at
 		now.HealthySince = healthySince(old, seen)
 		s, index := t.Store.State()
-		now.Moved = moved(old, seen)
+		now.Moved = lastProgress(old, seen)
 		t.view.Written = written(t.view.Written, s.Primary, seen)
 		now.StalledSince = stalledSince(old, seen, s.Primary, t.view.Written)
 		switch {
@@ -115,7 +116,7 @@ func (t *term) saw(w *watch, seen sighting) {
 		case old.DownSince.IsZero(), wasUnobservable(old):
 			now.DownSince = seen.at
 		}
-		now.CaughtUp = w.prove(seen.status, t.Self, max(index, t.barrier), t.barrier, t.leader.Term())
+		now.CaughtUp = w.confirmCaughtUp(seen.status, t.Self, max(index, t.barrier), t.barrier, t.leader.Term())
 	}
 	t.view.Nodes[seen.node] = now
 	if old.Reachable != now.Reachable || old.Known != now.Known || old.Error != now.Error || old.CaughtUp != now.CaughtUp ||
@@ -124,11 +125,11 @@ func (t *term) saw(w *watch, seen sighting) {
 	}
 }
 
-// prove reports whether the node has caught up. The node's own opinion is not enough, because a
-// wiped node has applied all of its empty Raft log. It must report this leader, this term, and an
-// index that the leader knew before asking. After an agent restart or a loss of contact, the check
-// starts over with the index committed by then.
-func (w *watch) prove(s ferryman.NodeStatus, self ferryman.NodeID, index, barrier, term uint64) bool {
+// confirmCaughtUp reports whether the node has caught up. The node's own opinion is not enough,
+// because a wiped node has applied all of its empty Raft log. It must report this leader, this
+// term, and an index that the leader knew before asking. After an agent restart or a loss of
+// contact, the check starts over with the index committed by then.
+func (w *watch) confirmCaughtUp(s ferryman.NodeStatus, self ferryman.NodeID, index, barrier, term uint64) bool {
 	if w.bootID != s.BootID {
 		w.bootID, w.target, w.proofs = s.BootID, max(index, barrier), 0
 	}
@@ -142,7 +143,7 @@ func (w *watch) prove(s ferryman.NodeStatus, self ferryman.NodeID, index, barrie
 
 // healthySince returns when all of the node's services became healthy. A restart of a service
 // resets the time.
-func healthySince(old ferryman.NodeView, seen sighting) time.Time {
+func healthySince(old ferryman.NodeView, seen statusResult) time.Time {
 	for _, svc := range seen.status.Services {
 		if svc.Spare {
 			continue
@@ -183,8 +184,8 @@ func lookFor(s ferryman.State) time.Duration {
 	return observeFor
 }
 
-// moved returns when a long-running task of the node's services last progressed or finished.
-func moved(old ferryman.NodeView, seen sighting) time.Time {
+// lastProgress returns when a long-running task of the node's services last progressed or finished.
+func lastProgress(old ferryman.NodeView, seen statusResult) time.Time {
 	for _, svc := range seen.status.Services {
 		before, _ := old.Status.Service(svc.Slot)
 		w, b := svc.Instance.Work, before.Instance.Work
@@ -196,7 +197,7 @@ func moved(old ferryman.NodeView, seen sighting) time.Time {
 }
 
 // written returns the primary's position if seen shows the writable primary, and old otherwise.
-func written(old ferryman.Written, p ferryman.Primary, seen sighting) ferryman.Written {
+func written(old ferryman.Written, p ferryman.Primary, seen statusResult) ferryman.Written {
 	svc, _ := seen.status.Service(p.Slot)
 	if in := svc.Instance; seen.node == p.Node && in.Running && in.Writable && in.Epoch == p.Epoch && in.History != "" {
 		return ferryman.Written{Epoch: p.Epoch, History: in.History, Position: in.Position, At: seen.at}

@@ -38,7 +38,7 @@ func (t *term) operate(s ferryman.State) {
 		if st.Op == ferryman.OpRequestHosts {
 			busy = &hosts
 		}
-		if *busy || t.forbids(s, st) != "" {
+		if *busy || t.whyForbidden(s, st) != "" {
 			continue
 		}
 		*busy = true
@@ -61,7 +61,7 @@ func (t *term) carryOut(ctx context.Context, op operation) {
 	began := time.Now()
 	o := ferryman.Outcome{Step: op.step.ID, Status: ferryman.StatusDone, Began: began}
 	err := t.operation(ctx, op)
-	for err != nil && ctx.Err() == nil && passing(op.step.Op, err) && time.Since(began) < operationFor {
+	for err != nil && ctx.Err() == nil && isTransient(op.step.Op, err) && time.Since(began) < operationFor {
 		select {
 		case <-time.After(operationRetry):
 			err = t.operation(ctx, op)
@@ -76,7 +76,7 @@ func (t *term) carryOut(ctx context.Context, op operation) {
 	}
 	o.Ended = time.Now()
 	withdrawn := ctx.Err() != nil
-	t.tell(func(t *term) {
+	t.enqueue(func(t *term) {
 		t.operating[o.Step]()
 		delete(t.operating, o.Step)
 		if op.step.Op == ferryman.OpRequestHosts && errors.Is(err, ferryman.ErrUnsupported) {
@@ -89,10 +89,10 @@ func (t *term) carryOut(ctx context.Context, op operation) {
 	})
 }
 
-// passing reports whether err is transient, so that the operation may be retried. A host request is
-// never retried automatically: if only the response was lost, the api-server could create the hosts
-// twice.
-func passing(op ferryman.Op, err error) bool {
+// isTransient reports whether err is transient, so that the operation may be retried. A host
+// request is never retried automatically: if only the response was lost, the api-server could
+// create the hosts twice.
+func isTransient(op ferryman.Op, err error) bool {
 	return op != ferryman.OpRequestHosts && !errors.Is(err, ferryman.ErrConflict) && !errors.Is(err, ferryman.ErrInvalid)
 }
 
@@ -122,14 +122,14 @@ func (t *term) operation(ctx context.Context, op operation) (err error) {
 		if st.Node != t.Self {
 			return nil
 		}
-		if err = t.hears(ctx, st.Args.To); err != nil {
+		if err = t.checkReplicating(ctx, st.Args.To); err != nil {
 			return err
 		}
 		if err = t.leader.Transfer(ctx, string(st.Args.To)); err == nil {
-			return t.gone(ctx)
+			return t.awaitStepDown(ctx)
 		}
 	case ferryman.OpRequestHosts:
-		return t.ask(ctx, op)
+		return t.sendHostRequest(ctx, op)
 	default:
 		return fmt.Errorf("%w: this Raft leader does not implement operation %q", ferryman.ErrUnsupported, st.Op)
 	}
@@ -153,10 +153,10 @@ func (t *term) heardOf(ctx context.Context, m ferryman.Member, index uint64) {
 	}
 }
 
-// hears checks that a node is receiving this leader's Raft log, by waiting for it to apply a
-// barrier. A transfer to a node that is not would block everything until it times out, and the raft
-// library leaks goroutines when a transfer is retried.
-func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
+// checkReplicating checks that a node is receiving this leader's Raft log, by waiting for it to
+// apply a barrier. A transfer to a node that is not would block everything until it times out, and
+// the raft library leaks goroutines when a transfer is retried.
+func (t *term) checkReplicating(ctx context.Context, id ferryman.NodeID) error {
 	index, err := t.leader.Barrier(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot confirm that this node is still the Raft leader before "+
@@ -183,9 +183,9 @@ func (t *term) hears(ctx context.Context, id ferryman.NodeID) error {
 	}
 }
 
-// gone waits after a transfer for leadership to end, which cancels ctx. The next leader closes the
-// step.
-func (t *term) gone(ctx context.Context) error {
+// awaitStepDown waits after a transfer for leadership to end, which cancels ctx. The next leader
+// closes the step.
+func (t *term) awaitStepDown(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return nil
@@ -194,8 +194,8 @@ func (t *term) gone(ctx context.Context) error {
 	}
 }
 
-// ask sends a host request to the api-server, without retrying.
-func (t *term) ask(ctx context.Context, op operation) error {
+// sendHostRequest sends a host request to the api-server, without retrying.
+func (t *term) sendHostRequest(ctx context.Context, op operation) error {
 	if t.Hosts == nil {
 		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", ferryman.ErrUnsupported)
 	}

@@ -58,7 +58,7 @@ func (o *outageTracker) change(s ferryman.State, v ferryman.View, now time.Time)
 
 // stalledSince returns a node's NodeView.StalledSince after a new status.
 func stalledSince(
-	old ferryman.NodeView, seen sighting, p ferryman.Primary, head ferryman.Written,
+	old ferryman.NodeView, seen statusResult, p ferryman.Primary, head ferryman.Written,
 ) time.Time {
 	before, _ := old.Status.Service(p.Slot)
 	svc, _ := seen.status.Service(p.Slot)

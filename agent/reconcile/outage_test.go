@@ -57,7 +57,7 @@ func TestStalledReplica(t *testing.T) {
 		{11, 30, false}, {12, 40, false}, // slow, but receiving
 	} {
 		in := ferryman.Instance{Role: ferryman.RoleReplica, Position: tt.replica}
-		seen := sighting{at: node.Contact.Add(time.Minute)}
+		seen := statusResult{at: node.Contact.Add(time.Minute)}
 		seen.status.Services = []ferryman.ServiceStatus{{Instance: in}}
 		since := stalledSince(node, seen, ferryman.Primary{}, ferryman.Written{Position: tt.primary})
 		node = ferryman.NodeView{Status: seen.status, Contact: seen.at, StalledSince: since}

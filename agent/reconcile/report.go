@@ -23,7 +23,7 @@ func (t *term) publish(s ferryman.State, now time.Time) {
 				"remains in effect: " + source.Problem()})
 	}
 	old := t.loop.report.Swap(&report)
-	if old == nil || urgent(*old, report) || news(*old, s, v, report.Decision) {
+	if old == nil || urgent(*old, report) || reportChanged(*old, s, v, report.Decision) {
 		select {
 		case t.reports <- struct{}{}:
 		default:
@@ -31,8 +31,9 @@ func (t *term) publish(s ferryman.State, now time.Time) {
 	}
 }
 
-// news reports whether the cluster has changed since the old report, other than by time passing.
-func news(old ferryman.Report, s ferryman.State, v ferryman.View, d ferryman.Decision) bool {
+// reportChanged reports whether the cluster has changed since the old report, other than by time
+// passing.
+func reportChanged(old ferryman.Report, s ferryman.State, v ferryman.View, d ferryman.Decision) bool {
 	if old.State.LastEvent != s.LastEvent || old.State.LastStep != s.LastStep || !slices.Equal(old.Decision.Waits, d.Waits) {
 		return true
 	}
@@ -91,7 +92,7 @@ func (t *term) push() {
 func (t *term) pollHosts() {
 	for {
 		names, minimal, err := t.Hosts.Current(t.ctx)
-		if t.ctx.Err() != nil || !t.tell(func(t *term) { t.hosts(names, minimal, err, time.Now()) }) {
+		if t.ctx.Err() != nil || !t.enqueue(func(t *term) { t.hosts(names, minimal, err, time.Now()) }) {
 			return
 		}
 		select {

@@ -44,12 +44,12 @@ func (t *term) forget(s ferryman.State) {
 
 // outcomes returns the outcomes that can be committed now.
 func (t *term) outcomes(s ferryman.State) []ferryman.Outcome {
-	return together(s, t.heard(s), func(id ferryman.NodeID) bool { return t.view.Nodes[id].Reachable })
+	return deferDependentOutcomes(s, t.pendingOutcomes(s), func(id ferryman.NodeID) bool { return t.view.Nodes[id].Reachable })
 }
 
-// heard returns the uncommitted outcomes of open steps. They come from the leader's own operations,
-// from responses to RunStep, and from the nodes' statuses.
-func (t *term) heard(s ferryman.State) []ferryman.Outcome {
+// pendingOutcomes returns the uncommitted outcomes of open steps. They come from the leader's own
+// operations, from responses to RunStep, and from the nodes' statuses.
+func (t *term) pendingOutcomes(s ferryman.State) []ferryman.Outcome {
 	var all []ferryman.Outcome
 	for _, st := range s.Ledger {
 		if !st.Open() {
@@ -80,12 +80,12 @@ func recorded(s ferryman.NodeStatus, id uint64) (ferryman.Outcome, bool) {
 // or the planner closes the step; the node runs each attempt only once. The planner, not the loop,
 // decides when to give up.
 func (t *term) dispatch(s ferryman.State, index uint64, now time.Time) {
-	heard := t.heard(s)
+	heard := t.pendingOutcomes(s)
 	for _, st := range s.Ledger {
 		if !st.Open() || st.Op.ByLeader() {
 			continue
 		}
-		told, due := told(s, st, heard)
+		told, due := dependentPosition(s, st, heard)
 		if !due {
 			continue
 		}
@@ -108,7 +108,7 @@ func (t *term) dispatch(s ferryman.State, index uint64, now time.Time) {
 			continue
 		}
 		if now.Before(a.next) {
-			t.by(a.next)
+			t.scheduleTurn(a.next)
 			continue
 		}
 		a.calling = true
@@ -121,7 +121,7 @@ func (t *term) call(m ferryman.Member, id, index uint64, told *ferryman.Place) {
 	ctx, cancel := context.WithTimeout(t.ctx, stepTimeout)
 	o, err := t.Peers.RunStep(ctx, m, id, index, t.leader.Term(), told)
 	cancel()
-	t.tell(func(t *term) {
+	t.enqueue(func(t *term) {
 		a := t.attempts[id]
 		if a == nil {
 			return // closed in the meantime

@@ -118,7 +118,7 @@ func (c *Clients) Peer(name, address string) (*PeerClient, error) {
 	if err != nil {
 		return nil, fmt.Errorf("call %s at %q: %w", name, address, err)
 	}
-	p := &PeerClient{caller{conn: conn, last: creds.last, service: peerService, whom: whom(place)}}
+	p := &PeerClient{caller{conn: conn, last: creds.last, service: peerService, whom: describePeer(place)}}
 	c.peers[place] = p
 	return p, nil
 }
@@ -143,7 +143,7 @@ func (c *Clients) Close() {
 	c.closed = true
 }
 
-func whom(p Place) string {
+func describePeer(p Place) string {
 	if p.Name == "" {
 		return p.Address
 	}

@@ -40,13 +40,13 @@ func NewControlServer(backend Control, log *slog.Logger) *Server {
 		ServiceName: s,
 		HandlerType: (*Control)(nil),
 		Methods: []grpc.MethodDesc{
-			question(s, callReport, backend.Report),
+			handleQuery(s, callReport, backend.Report),
 			command(s, callRequest, func(ctx context.Context, r ferryman.Request) error {
 				r.By = userOf(ctx) // from the socket's peer credentials
 				return backend.Request(ctx, r)
 			}),
-			question(s, callLocal, backend.Local),
-			question(s, callDebug, backend.Debug),
+			handleQuery(s, callLocal, backend.Local),
+			handleQuery(s, callDebug, backend.Debug),
 			handle(s, callToken, backend.Token),
 			command(s, callStop, backend.Stop),
 			command(s, callDiscard, backend.Discard),

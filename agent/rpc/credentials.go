@@ -34,7 +34,7 @@ type serverCreds struct {
 func newServerCreds(id *identity.Identity, authorizer Authorizer, log *slog.Logger) serverCreds {
 	knows := func(string, string) bool { return false }
 	if m, ok := authorizer.(*Members); ok {
-		knows = m.knows
+		knows = m.ownsKey
 	}
 	return serverCreds{credentials.NewTLS(id.ServerConfig()), knows, log}
 }
@@ -89,16 +89,16 @@ type clientCreds struct {
 	config func(address string) *tls.Config
 	late   func() error // reports whether our own certificate has expired
 	last   *failure
-	met    *meeting // nil if not needed
+	met    *tlsCapture // nil if not needed
 }
 
-// meeting holds the TLS state of the latest connection, for token proofs.
-type meeting struct {
+// tlsCapture holds the TLS state of the latest connection, for token proofs.
+type tlsCapture struct {
 	mu    sync.Mutex
 	state tls.ConnectionState
 }
 
-func (m *meeting) set(info credentials.AuthInfo) {
+func (m *tlsCapture) set(info credentials.AuthInfo) {
 	if tls, ok := info.(credentials.TLSInfo); ok && m != nil {
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -106,7 +106,7 @@ func (m *meeting) set(info credentials.AuthInfo) {
 	}
 }
 
-func (m *meeting) get() tls.ConnectionState {
+func (m *tlsCapture) get() tls.ConnectionState {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.state
@@ -125,7 +125,7 @@ func nodeCreds(id *identity.Identity, expect func(address string, p identity.Pee
 
 // tokenCreds returns the credentials of a new node that has only a join token.
 func tokenCreds(token identity.Token) clientCreds {
-	return clientCreds{config: func(string) *tls.Config { return token.MeetConfig() }, last: new(failure), met: new(meeting)}
+	return clientCreds{config: func(string) *tls.Config { return token.MeetConfig() }, last: new(failure), met: new(tlsCapture)}
 }
 
 func (c clientCreds) ClientHandshake(

@@ -47,7 +47,7 @@ func directMethods(b Peer) []grpc.MethodDesc {
 		return nil
 	}
 	return []grpc.MethodDesc{
-		question(peerService, callChallenge, d.Challenge),
+		handleQuery(peerService, callChallenge, d.Challenge),
 		command(peerService, callConfirm, d.Confirm),
 		handle(peerService, callObserve, d.Observe),
 	}

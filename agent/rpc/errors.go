@@ -40,17 +40,17 @@ func (e NotLeader) Error() string {
 // Unwrap returns ferryman.ErrNotLeader.
 func (e NotLeader) Unwrap() error { return ferryman.ErrNotLeader }
 
-// meaning maps an error to its wire representation.
-type meaning struct {
+// errorMapping maps an error to its wire representation.
+type errorMapping struct {
 	err    error
 	reason string // on the wire; never changes
 	code   codes.Code
 }
 
-// meanings lists the errors that cross the wire. If an error matches several, the first determines
-// the gRPC code.
-func meanings() []meaning {
-	return []meaning{
+// errorMappings lists the errors that cross the wire. If an error matches several, the first
+// determines the gRPC code.
+func errorMappings() []errorMapping {
+	return []errorMapping{
 		{ErrUnauthenticated, "UNAUTHENTICATED", codes.Unauthenticated},
 		{ErrWrongSender, "WRONG_SENDER", codes.PermissionDenied},
 		{ferryman.ErrNotMember, "NOT_MEMBER", codes.PermissionDenied},
@@ -82,7 +82,7 @@ func toStatus(err error) error {
 		code = codes.DeadlineExceeded
 	}
 	var reasons []string
-	for _, m := range meanings() {
+	for _, m := range errorMappings() {
 		if errors.Is(err, m.err) {
 			if len(reasons) == 0 {
 				code = m.code
@@ -128,7 +128,7 @@ func fromStatus(err error) error {
 			continue
 		}
 		for reason := range strings.SplitSeq(info.Reason, ",") {
-			for _, m := range meanings() {
+			for _, m := range errorMappings() {
 				if m.reason == reason {
 					e.is = append(e.is, m.err)
 				}

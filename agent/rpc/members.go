@@ -117,8 +117,8 @@ func (m *Members) keys(name string) []string {
 	return append(slices.Clip(keys), strings.FieldsFunc(m.told[name].Keys, func(r rune) bool { return r == ',' })...)
 }
 
-// knows reports whether a key that the judge accepted belongs to the named member.
-func (m *Members) knows(name, key string) bool {
+// ownsKey reports whether a key that the judge accepted belongs to the named member.
+func (m *Members) ownsKey(name, key string) bool {
 	return slices.Contains(m.keys(name), key) || m.foreign(name) && !m.membership.Admits(name, key)
 }
 
@@ -145,7 +145,7 @@ func (m *Members) Authorize(c Call) error {
 		return fmt.Errorf("%w: %s has a certificate of this cluster, but is not in this node's member list",
 			ferryman.ErrNotMember, c.Peer.Name)
 	}
-	if !c.Known && len(m.keys(c.Peer.Name)) > 0 && !m.knows(c.Peer.Name, c.Key) {
+	if !c.Known && len(m.keys(c.Peer.Name)) > 0 && !m.ownsKey(c.Peer.Name, c.Key) {
 		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member",
 			ferryman.ErrNotMember, c.Peer.Name)
 	}

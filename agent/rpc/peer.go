@@ -69,9 +69,9 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 				return join(ctx, b, req)
 			}),
 			handle(s, callEnroll, b.Enroll),
-			question(s, callReport, b.Report),
+			handleQuery(s, callReport, b.Report),
 			command(s, callRequest, b.Request),
-			question(s, callLeaderWithID, b.LeaderWithID),
+			handleQuery(s, callLeaderWithID, b.LeaderWithID),
 			command(s, callAddVoter, b.AddVoter),
 			command(s, callDemoteVoter, b.DemoteVoter),
 			command(s, callRemoveServer, b.RemoveServer),

@@ -58,7 +58,7 @@ func command[Req any](service, call string, f func(context.Context, Req) error) 
 	return handle(service, call, func(ctx context.Context, req Req) (none, error) { return none{}, f(ctx, req) })
 }
 
-// question is handle for a function without a request.
-func question[Resp any](service, call string, f func(context.Context) (Resp, error)) grpc.MethodDesc {
+// handleQuery is handle for a function without a request.
+func handleQuery[Resp any](service, call string, f func(context.Context) (Resp, error)) grpc.MethodDesc {
 	return handle(service, call, func(ctx context.Context, _ none) (Resp, error) { return f(ctx) })
 }

@@ -104,19 +104,19 @@ func (c *client) subscribe(r *reply, command string, names []string) {
 	if !ends && c.news == nil {
 		news := make(chan event, maxNews)
 		c.news = news
-		c.telling.Go(func() { c.tell(news) })
+		c.telling.Go(func() { c.writeEvents(news) })
 	}
 }
 
-// listens reports whether the client has any subscription.
-func (c *client) listens() bool {
+// isSubscribed reports whether the client has any subscription.
+func (c *client) isSubscribed() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.channels)+len(c.patterns) > 0
 }
 
-// hear queues an event, or disconnects the client if its queue is full.
-func (c *client) hear(e event) {
+// queueEvent queues an event, or disconnects the client if its queue is full.
+func (c *client) queueEvent(e event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.news == nil {
@@ -129,8 +129,8 @@ func (c *client) hear(e event) {
 	}
 }
 
-// tell writes events until the client leaves.
-func (c *client) tell(news <-chan event) {
+// writeEvents writes events until the client leaves.
+func (c *client) writeEvents(news <-chan event) {
 	for e := range news {
 		if c.send(c.message(e)) != nil {
 			c.conn.Close()

@@ -20,7 +20,7 @@ var listening = []string{"subscribe", "unsubscribe", "psubscribe", "punsubscribe
 // answer runs one command. last reports whether to close the connection after the reply.
 func (s *Server) answer(ctx context.Context, c *client, r *reply, args []string) (last bool) {
 	command, args := strings.ToLower(args[0]), args[1:]
-	if !r.third && c.listens() && !slices.Contains(listening, command) {
+	if !r.third && c.isSubscribed() && !slices.Contains(listening, command) {
 		r.fail("ERR Can't execute '%s': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are "+
 			"allowed in this context", command)
 		return false
@@ -80,7 +80,7 @@ func ping(c *client, r *reply, args []string) {
 	switch {
 	case len(args) > 1:
 		arity(r, "ping")
-	case !r.third && c.listens():
+	case !r.third && c.isSubscribed():
 		r.texts("pong", strings.Join(args, ""))
 	case len(args) == 1:
 		r.text(args[0])
@@ -110,7 +110,7 @@ func (s *Server) hello(c *client, r *reply, args []string) {
 			return
 		}
 	}
-	if !nameable(name) {
+	if !isValidClientName(name) {
 		r.fail("ERR Client names cannot contain spaces, newlines or special characters.")
 		return
 	}
@@ -131,8 +131,8 @@ func (s *Server) hello(c *client, r *reply, args []string) {
 	r.list(0)
 }
 
-// nameable reports whether name can appear in CLIENT LIST.
-func nameable(name string) bool {
+// isValidClientName reports whether name can appear in CLIENT LIST.
+func isValidClientName(name string) bool {
 	return !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
@@ -153,10 +153,10 @@ func (s *Server) client(c *client, r *reply, args []string) {
 			return
 		}
 		r.text(name)
-	case sub == "setname" && len(args) == 1 && nameable(args[0]):
+	case sub == "setname" && len(args) == 1 && isValidClientName(args[0]):
 		c.change(func(c *client) { c.name = args[0] })
 		r.simple("OK")
-	case sub == "setinfo" && len(args) == 2 && nameable(args[1]):
+	case sub == "setinfo" && len(args) == 2 && isValidClientName(args[1]):
 		i := slices.Index([]string{"lib-name", "lib-ver"}, strings.ToLower(args[0]))
 		if i < 0 {
 			r.fail("ERR Unrecognized option '%.128s'", args[0])

@@ -41,7 +41,7 @@ func readRequest(r *bufio.Reader) ([]string, error) {
 	var args []string
 	for all := 0; len(args) < n; {
 		if line, err = readLine(r); err != nil {
-			return nil, inside(err)
+			return nil, unexpectedEOF(err)
 		}
 		if !strings.HasPrefix(line, "$") {
 			return nil, protocol("expected '$', got '%.1q'", line)
@@ -52,7 +52,7 @@ func readRequest(r *bufio.Reader) ([]string, error) {
 		}
 		arg := make([]byte, size+2)
 		if _, err := io.ReadFull(r, arg); err != nil {
-			return nil, inside(err)
+			return nil, unexpectedEOF(err)
 		}
 		if string(arg[size:]) != "\r\n" {
 			return nil, protocol("bulk string of %d bytes is not terminated by CRLF", size)
@@ -74,8 +74,8 @@ func readLine(r *bufio.Reader) (string, error) {
 	return strings.TrimSuffix(strings.TrimSuffix(string(line), "\n"), "\r"), nil
 }
 
-// inside converts an EOF in the middle of a request to io.ErrUnexpectedEOF.
-func inside(err error) error {
+// unexpectedEOF converts an EOF in the middle of a request to io.ErrUnexpectedEOF.
+func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

@@ -68,7 +68,7 @@ func (s *Server) Tell(t Topology) {
 	s.cfg.Log.Info("sentinel: announcing a new primary to clients", "name", t.Name, "epoch", t.Epoch,
 		"from", old.Primary.Address, "to", t.Primary.Address)
 	for c := range s.clients {
-		c.hear(switched(t.Name, old.Primary, t.Primary))
+		c.queueEvent(switched(t.Name, old.Primary, t.Primary))
 	}
 }
 
@@ -110,23 +110,23 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) {
 			continue
 		}
 		if s.cfg.Certificate != nil {
-			conn = &either{Conn: conn, certificate: s.cfg.Certificate}
+			conn = &optionalTLSConn{Conn: conn, certificate: s.cfg.Certificate}
 		}
-		serving.Go(func() { s.converse(ctx, conn) })
+		serving.Go(func() { s.serveClient(ctx, conn) })
 	}
 }
 
-// converse answers one client until it leaves.
-func (s *Server) converse(ctx context.Context, conn net.Conn) {
+// serveClient answers one client until it leaves.
+func (s *Server) serveClient(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	c := s.welcome(conn)
+	c := s.addClient(conn)
 	if c == nil {
 		_ = conn.SetWriteDeadline(time.Now().Add(writeTime))
 		_, _ = conn.Write([]byte("-ERR max number of clients reached\r\n"))
 		return
 	}
-	defer s.dismiss(c)
+	defer s.removeClient(c)
 	requests := bufio.NewReaderSize(conn, maxLine)
 	for {
 		args, err := readRequest(requests)
@@ -149,8 +149,8 @@ func (s *Server) converse(ctx context.Context, conn net.Conn) {
 	}
 }
 
-// welcome registers a new client. It returns nil if there are too many.
-func (s *Server) welcome(conn net.Conn) *client {
+// addClient registers a new client. It returns nil if there are too many.
+func (s *Server) addClient(conn net.Conn) *client {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.clients) >= maxClients {
@@ -162,7 +162,7 @@ func (s *Server) welcome(conn net.Conn) *client {
 	return c
 }
 
-func (s *Server) dismiss(c *client) {
+func (s *Server) removeClient(c *client) {
 	s.mu.Lock()
 	delete(s.clients, c)
 	s.mu.Unlock()

@@ -9,15 +9,16 @@ import (
 // handshake is the first byte of a client that speaks TLS. No request begins with it.
 const handshake = 22
 
-// either is a connection that uses TLS if the client starts a handshake, and plain text otherwise.
-// Clients differ in which they expect on the Sentinel port, and in what can be configured.
-type either struct {
+// optionalTLSConn is a connection that uses TLS if the client starts a handshake, and plain text
+// otherwise. Clients differ in which they expect on the Sentinel port, and in what can be
+// configured.
+type optionalTLSConn struct {
 	net.Conn
 	certificate func() (*tls.Certificate, error)
 	talk        io.ReadWriter // nil before the first byte
 }
 
-func (e *either) Read(b []byte) (int, error) {
+func (e *optionalTLSConn) Read(b []byte) (int, error) {
 	if e.talk == nil {
 		first := make([]byte, 1)
 		if _, err := io.ReadFull(e.Conn, first); err != nil {
@@ -34,7 +35,7 @@ func (e *either) Read(b []byte) (int, error) {
 	return e.talk.Read(b)
 }
 
-func (e *either) Write(b []byte) (int, error) {
+func (e *optionalTLSConn) Write(b []byte) (int, error) {
 	if e.talk == nil {
 		return e.Conn.Write(b)
 	}
