@@ -62,6 +62,16 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 			x.s.Ledger[0].Args.History, x.s.Histories = "g", []string{"g"}
 			return x
 		}(), "n3", "n3 had reached position 5 of history h, but the primary n1 continued from position 70 of history g"},
+		"a failed promotion was followed by one that kept the history": {func() *sit {
+			x := has("h", 75).did(ferryman.OpPromote, "n1", func(st *step) { st.Outcome.Result.History = "h" })
+			x.s.Ledger[0].Outcome = &ferryman.Outcome{Status: ferryman.StatusFailed}
+			return x
+		}(), "", ""},
+		"a failed promotion may have started the history": {func() *sit {
+			x := has("h", 75)
+			x.s.Ledger[0].Outcome = &ferryman.Outcome{Status: ferryman.StatusFailed}
+			return x
+		}(), "n3", more},
 		"it held as much":                        {has("h", 70), "", ""},
 		"it has what the primary writes":         {has("i", 99), "", ""},
 		"nobody knows where its history went on": {has("g", 99), "", ""},

@@ -59,7 +59,7 @@ func (l Log) PromotionThatDiscarded(held ferryman.Place) *ferryman.Step {
 	for i := len(s.Ledger) - 1; i >= 0; i-- {
 		st := &s.Ledger[i]
 		if st.Op != ferryman.OpPromote || st.Args.History == "" || st.Open() ||
-			st.Outcome.Result.History == st.Args.History {
+			st.Outcome.Result.History == st.Args.History || l.failedWithoutBranching(i) {
 			continue
 		}
 		if held.History == st.Args.History {
@@ -73,6 +73,26 @@ func (l Log) PromotionThatDiscarded(held ferryman.Place) *ferryman.Step {
 		}
 	}
 	return nil
+}
+
+// failedWithoutBranching reports whether the promotion at index i reported no history, and a later
+// one shows that it started none: the history that it began from was still the newest.
+func (l Log) failedWithoutBranching(i int) bool {
+	s := l.state
+	from := s.Ledger[i].Args.History
+	if s.Ledger[i].Outcome.Result.History != "" {
+		return false
+	}
+	return slices.ContainsFunc(s.Ledger[i+1:], func(later ferryman.Step) bool {
+		switch {
+		case later.Op != ferryman.OpPromote:
+			return false
+		case later.Open():
+			return cmp.Or(s.Primary.History, s.Primary.Before) == from
+		}
+		next := later.Outcome.Result.History
+		return next == from || s.Preceding(next) == from
+	})
 }
 
 // FencedAt returns the position that node reported when it was last fenced.
