@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"ferryman/internal/atomicfile"
 )
@@ -23,6 +24,47 @@ const (
 	interlockValue   = "Ferryman manages this server; start its unit, run ferryman pause, " +
 		"or remove " + interlockName + " from the data directory"
 )
+
+// pg_ctl restart repeats the command line in postmaster.opts, and so would use the generated
+// configuration. The server rewrites that file at each start; the interlock then appends an invalid
+// option.
+const (
+	optionsName     = "postmaster.opts"
+	interlockOption = ` "-c" "` + interlockSetting +
+		`=Ferryman manages this server; restart its unit, or run ferryman pause"`
+)
+
+// refuseRestart adds or removes the invalid option. It edits the file in place, which works on a
+// full disk, and keeps its modification time, which tells when the server started.
+func refuseRestart(data string, refuse bool) error {
+	dir, err := os.OpenRoot(data) // the caller may be root
+	if err != nil {
+		return ignore(err, fs.ErrNotExist)
+	}
+	defer dir.Close()
+	info, err := dir.Stat(optionsName)
+	if err != nil {
+		return ignore(err, fs.ErrNotExist)
+	}
+	text, err := dir.ReadFile(optionsName)
+	line, complete := bytes.CutSuffix(text, []byte("\n")) // a starting server may be writing it
+	line, refused := bytes.CutSuffix(line, []byte(interlockOption))
+	if err != nil || !complete || refused == refuse {
+		return err
+	}
+	end := "\n"
+	if refuse {
+		end = interlockOption + end
+	}
+	f, err := dir.OpenFile(optionsName, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	if _, err = f.WriteAt([]byte(end), int64(len(line))); err == nil {
+		err = f.Truncate(int64(len(line) + len(end)))
+	}
+	return errors.Join(err, f.Close(), dir.Chtimes(optionsName, time.Time{}, info.ModTime()))
+}
 
 // hostConfig returns the path of the host's own postgresql.conf.
 func (e *Engine) hostConfig(data string) string {
@@ -67,6 +109,9 @@ func settingsWith(config, data string) (map[string]string, error) {
 // setInterlock reports whether the interlock is in place. If not, as on a full disk or with a
 // read-only configuration, the caller falls back to standby.signal.
 func (e *Engine) setInterlock(data string) bool {
+	if refuseRestart(data, true) != nil {
+		return false
+	}
 	if e.interlocked(data) {
 		return true
 	}
@@ -98,6 +143,7 @@ func includeInterlock(config, data string) {
 
 // clearInterlock empties the file. PostgreSQL would log a missing one at each reload.
 func clearInterlock(data string) error {
+	_ = refuseRestart(data, false) // best effort: the next start rewrites the file
 	path := filepath.Join(data, interlockName)
 	if info, err := os.Stat(path); err != nil || info.Size() == 0 {
 		_ = writeInterlock(data, nil) // best effort: a missing file also permits a start

@@ -370,3 +370,39 @@ func TestStandbyWithDamagedFiles(t *testing.T) {
 	replica.start()
 	replica.rejoins(ferryman.OpClone, primary, 1)
 }
+
+// pg_ctl restart reuses the previous command line, which names the generated configuration.
+func TestManualRestartOfAPrimaryIsRefused(t *testing.T) {
+	t.Parallel()
+	a, b := pair(t, server(t), nil)
+	restarts := func(n *instance) bool {
+		t.Helper()
+		log := filepath.Join(t.TempDir(), "log")
+		if n.program("pg_ctl", "restart", "-D", n.inData(""), "-l", log).Run() != nil {
+			fileHas(t, log, "Ferryman manages this server")
+			return false
+		}
+		succeed(t, n.program("pg_ctl", "stop", "-D", n.inData("")).Run())
+		return true
+	}
+	if restarts(a) {
+		t.Fatal("pg_ctl restarts a running primary")
+	}
+	<-a.ended
+	a.start()
+	a.promoteAt(1)
+	a.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	<-a.ended
+	if restarts(a) {
+		t.Fatal("pg_ctl restarts a fenced primary")
+	}
+	b.promoteAt(2)
+	if restarts(b) {
+		t.Fatal("pg_ctl restarts a promoted standby")
+	}
+	<-b.ended
+	b.setCluster(dbhooks.ClusterInfo{Paused: true})
+	if !restarts(b) {
+		t.Error("pg_ctl does not restart the primary during a pause")
+	}
+}

@@ -124,7 +124,9 @@ func (e *Engine) promoteAtGate(ctx context.Context, before, st state, g *gate) (
 		if err != nil {
 			return place{}, err
 		}
-		return own.place, e.awaitPrimary(ctx, p, func(time.Duration) {})
+		return own.place, e.awaitPrimary(ctx, p, func(time.Duration) {
+			_ = refuseRestart(p.data, true) // recovery may outlast this agent; promote checks again
+		})
 	}
 	p, err := e.releaseAsStandby(ctx, g)
 	if err != nil {
@@ -164,6 +166,7 @@ func (e *Engine) promoteStandby(ctx context.Context, before, st state, p *proces
 	if err := e.awaitRecovery(ctx, p); err != nil {
 		return place{}, err
 	}
+	_ = refuseRestart(p.data, true) // the server may have started only now; promote checks again
 	known := historyFiles(p.data)
 	if err := e.preparePromotion(ctx, before, st, p); err != nil {
 		return place{}, err

@@ -41,5 +41,5 @@ func (e *Engine) RemoveInterlock(ctx context.Context) error {
 			return err
 		}
 	}
-	return dir.Remove(interlockName)
+	return errors.Join(refuseRestart(data, false), dir.Remove(interlockName))
 }
