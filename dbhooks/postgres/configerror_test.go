@@ -3,9 +3,11 @@ package postgres_test
 import (
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"ferryman"
+	"ferryman/dbhooks/postgres"
 )
 
 // includeFile makes the host's configuration include an empty file, and returns its name.
@@ -94,4 +96,17 @@ func TestReadOnlyDefaultIsOnlyAWarning(t *testing.T) {
 		admin("select pg_reload_conf()")
 		n.tended("the default is reset", noWarnings)
 	}
+}
+
+func TestStoppedServerReportsInvalidConfiguration(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	file := n.includeFile()
+	n.plantFiles("work_mem = 4 megs x\n", file)
+	n.stopWith(syscall.SIGINT)
+	n.until("it names the line", func(in ferryman.Instance) bool {
+		return strings.Contains(in.LastError, file+`" line 1`)
+	})
+	_, err := postgres.New(n.cfg).Command(t.Context(), "") // as the unit does, without cached results
+	failsWith(t, err, file+`" line 1`)
 }

@@ -9,7 +9,8 @@ import (
 )
 
 // Diagnose implements dbhooks.Diagnoser. To compute shared_memory_size, PostgreSQL runs the first
-// part of a start: it reads its configuration and control file, and loads its libraries.
+// part of a start: it reads its configuration and control file, and loads its libraries. Later
+// failures are taken from the server log.
 func (e *Engine) Diagnose(ctx context.Context) string {
 	data, err := e.data(ctx)
 	if err != nil {
@@ -22,7 +23,7 @@ func (e *Engine) Diagnose(ctx context.Context) string {
 	config := "config_file=" + filepath.Join(e.cfg.Dir, configName)
 	_, err = e.run(ctx, "postgres", "-C", asked, "-D", data, "-c", config)
 	if err == nil || ctx.Err() != nil || strings.Contains(err.Error(), asked) {
-		return ""
+		return e.lastLoggedError(data)
 	}
 	return serverComplaint(err.Error())
 }

@@ -144,7 +144,9 @@ func serverComplaint(said string) string {
 	for line := range strings.Lines(said) {
 		for _, mark := range []string{"LOG:  ", "FATAL:  ", "HINT:  ", ": postgres: "} {
 			_, text, ok := strings.Cut(line, mark)
-			text, _, _ = strings.Cut(strings.TrimSpace(text), " in file \"")
+			if text = strings.TrimSpace(text); strings.Contains(text, trialPrefix) {
+				text, _, _ = strings.Cut(text, " in file \"")
+			}
 			if ok && !strings.HasPrefix(text, "skipping missing") && !strings.HasSuffix(text, "contains errors") {
 				all = append(all, text)
 				break

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -51,6 +52,12 @@ func (e *Engine) describeStuck(ctx context.Context, st state, p *process, data s
 	standby := out.Version != "" && out.Initialised
 	if down := p == nil && !out.Running; !down && !standby || e.working(data) != nil {
 		return
+	}
+	if !out.Running && p == nil && out.Initialised && st.Epoch > 0 {
+		// With an invalid configuration, the unit fails before PostgreSQL can log anything.
+		checkCtx, cancel := queryContext(ctx)
+		defer cancel()
+		out.LastError = cmp.Or(e.configProblem(checkCtx, data), out.LastError)
 	}
 	if p != nil && out.History == "" && stalled >= waitingAfter && diskIsCurrent(st, p) {
 		e.describeWaitingStandby(st, p, out)
