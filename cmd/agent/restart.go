@@ -1,6 +1,8 @@
 package main
 
 import (
+	"fmt"
+
 	"github.com/spf13/cobra"
 
 	"ferryman"
@@ -40,6 +42,10 @@ func (n *nodeRequest) restartAll(c *cobra.Command) error {
 		return usage("--cancel needs a node; `ferryman rollout abort` stops a rolling restart")
 	}
 	return n.with(c, func(client *rpc.ControlClient) error {
+		// It would begin, with a switchover, when the pause ends. The request reports any error.
+		if r, err := n.report(c, client); err == nil && r.State.Unmanaged != nil {
+			return fmt.Errorf("%w: Ferryman is paused; run `ferryman resume` first", ferryman.ErrRefused)
+		}
 		err := n.submit(c, client, ferryman.Request{Kind: ferryman.RequestRestart, Reason: n.reason})
 		if err == nil {
 			say(c, "rolling restart requested; run `ferryman rollout status --watch` to see the progress")
