@@ -1,9 +1,11 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"slices"
 	"strings"
 
 	"ferryman"
@@ -11,6 +13,8 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/edit"
+	"ferryman/internal/engine"
+	"ferryman/internal/engine/builtin"
 	"ferryman/internal/render"
 )
 
@@ -32,7 +36,12 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 	if before.Accepted != nil {
 		old = *before.Accepted
 	}
-	var err error
+	descriptor := builtin.Get(doc.Database.Engine)
+	from, to := old.Document.Database.Parameters, doc.Database.Parameters
+	err := checkParameters(descriptor, from, to)
+	if err != nil {
+		return preview{}, err
+	}
 	if old.Digest != next.Digest || state.ChangesBakeOnly(before, next) {
 		if r.State, _, err = state.Apply(before, state.Command{At: r.Time, Accept: &next}); err != nil {
 			return preview{}, err
@@ -40,12 +49,64 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 	}
 	p := preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r)}
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
+	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
+	if descriptor.ParameterWarnings != nil && before.Accepted != nil {
+		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)
+	}
 	if len(old.Envelope) > 0 && len(envelope) == 0 {
 		p.Warnings = append(p.Warnings, "this cluster requires signatures; see `ferryman desired sign`")
 	}
 	p.Decision = firstDecision(r)
+	if doc.Database.Confirms() > old.Document.Database.Confirms() { // it would describe the old setting
+		p.Decision.Waits = slices.DeleteFunc(p.Decision.Waits, func(w ferryman.Wait) bool {
+			return w.Code == "unprotected-writes"
+		})
+	}
 	p.Changes, err = edit.Diff(old.Document, r.State.Accepted.Document)
 	return p, err
+}
+
+// checkParameters returns the errors in new or changed parameters that would block the rollout on
+// every host.
+func checkParameters(descriptor engine.Descriptor, from, to map[string]string) error {
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(to)) {
+		if old, set := from[name]; descriptor.CheckParameter != nil && (!set || old != to[name]) {
+			errs = append(errs, descriptor.CheckParameter("", name, to[name]))
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+	}
+	return nil
+}
+
+// redundancyWarnings describes the failures that the cluster survives before a change of its size
+// or durability, but not after.
+func redundancyWarnings(before, after ferryman.State) (warnings []string) {
+	if before.Accepted == nil || after.Topology != nil {
+		return nil
+	}
+	witnesses := 0
+	for _, m := range after.Members {
+		if m.Witness {
+			witnesses++
+		}
+	}
+	was, will := before.Accepted.Document, after.Accepted.Document
+	const quorumSurvivesOne = 3
+	if was.Nodes+witnesses >= quorumSurvivesOne && will.Nodes+witnesses < quorumSurvivesOne {
+		warnings = append(warnings, "with fewer than three nodes the agents have no quorum after the loss "+
+			"of a host, so there can be no automatic failover; keep a third node, or add a witness")
+	}
+	needsAll := func(doc ferryman.Document) bool {
+		return doc.Database.Guarantees() > 0 && doc.Database.Guarantees() >= doc.Nodes-1
+	}
+	if needsAll(will) && !needsAll(was) {
+		warnings = append(warnings, "commits will need every replica, so they will block while any database "+
+			"is down or restarting; add a node, lower database.syncReplicas, or use durability: preferred")
+	}
+	return warnings
 }
 
 // firstDecision runs the planner past bookkeeping transitions, until it has steps or only waits.

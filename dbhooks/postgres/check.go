@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -37,6 +38,28 @@ var owned = map[string]string{
 // fewestSenders is the number of WAL senders that one standby, the agents and a guard need.
 const fewestSenders = 5
 
+// checkParameter rejects a parameter that no host would accept.
+func checkParameter(_, name, value string) error {
+	setting, trimmed := strings.ToLower(name), strings.TrimSpace(value)
+	switch {
+	case isPseudoParameter(name):
+	case owned[setting] != "":
+		return fmt.Errorf("parameter %s cannot be set in the desired state: %s", name, owned[setting])
+	case strings.ContainsAny(name, "\n\r\x00'\" =#") || name == "":
+		return fmt.Errorf("%q is not a valid parameter name", name)
+	case strings.ContainsRune(value, 0):
+		return fmt.Errorf("the value of parameter %s must not contain a null byte", name)
+	case setting == "max_wal_senders" && below(trimmed, fewestSenders):
+		return fmt.Errorf("parameter max_wal_senders must be at least %d, because the "+
+			"agents also use replication connections; 10 is enough for three nodes", fewestSenders)
+	case setting == "max_replication_slots" && below(trimmed, 1):
+		return errors.New("parameter max_replication_slots is too low: each standby needs a replication slot")
+	case setting == "wal_level" && strings.EqualFold(trimmed, "minimal"):
+		return errors.New("parameter wal_level = minimal does not allow replication; use replica or logical")
+	}
+	return nil
+}
+
 // check returns the problems with the parameters. It applies Ferryman's rules first, and then asks
 // the server program that will run with them.
 func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error) {
@@ -51,14 +74,9 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	parameters := args.Parameters
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		value := strings.ToLower(strings.TrimSpace(parameters[name]))
-		switch why := owned[strings.ToLower(name)]; {
-		case isPseudoParameter(name): // checked below
-		case why != "":
-			wrong = append(wrong, fmt.Sprintf("parameter %s cannot be set in the desired state: %s", name, why))
-		case strings.ContainsAny(name, "\n\r\x00'\" =#") || name == "":
-			wrong = append(wrong, fmt.Sprintf("%q is not a valid parameter name", name))
-		case strings.ContainsRune(parameters[name], 0):
-			wrong = append(wrong, fmt.Sprintf("the value of parameter %s must not contain a null byte", name))
+		switch err := checkParameter("", name, parameters[name]); {
+		case err != nil:
+			wrong = append(wrong, err.Error())
 		case strings.EqualFold(name, standbyNames) && st.Sync.By:
 			wrong = append(wrong, "parameter synchronous_standby_names conflicts with "+
 				"database.durability, which manages it; remove the parameter")
@@ -66,14 +84,6 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 			slices.Contains([]string{"local", "off", "false", "no", "0"}, value):
 			wrong = append(wrong, fmt.Sprintf("parameter synchronous_commit = %s conflicts with "+
 				"database.durability, which requires commits to wait for a standby; remove the parameter", value))
-		case strings.EqualFold(name, "max_wal_senders") && below(value, fewestSenders):
-			wrong = append(wrong, fmt.Sprintf("parameter max_wal_senders must be at least %d, because the "+
-				"agents also use replication connections; 10 is enough for three nodes", fewestSenders))
-		case strings.EqualFold(name, "max_replication_slots") && below(value, 1):
-			wrong = append(wrong, "parameter max_replication_slots is too low: each standby "+
-				"needs a replication slot")
-		case strings.EqualFold(name, "wal_level") && strings.EqualFold(parameters[name], "minimal"):
-			wrong = append(wrong, "parameter wal_level = minimal does not allow replication; use replica or logical")
 		}
 	}
 	if wrong = append(wrong, e.checkBackupTool(ctx, parameters)...); len(wrong) > 0 {

@@ -33,6 +33,9 @@ func Descriptor() engine.Descriptor {
 		UnicodeUsernames: true,
 		Validate:         validateService,
 
+		CheckParameter:    checkParameter,
+		ParameterWarnings: parameterWarnings,
+
 		SignalMainProcess: true,
 		Directories:       configuredDirs,
 		Layout:            unitLayout,

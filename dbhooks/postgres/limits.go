@@ -184,3 +184,57 @@ func (e *Engine) order(
 	}
 	return len(down) > 0, wrong, errors.Join(err, unknown)
 }
+
+// otherRestartParameters returns the settings, other than the limits, that the parameters change or
+// remove and that take effect only at a start.
+func (e *Engine) otherRestartParameters(
+	ctx context.Context, c *client, parameters map[string]string,
+) (changed []string, err error) {
+	before, err := e.parameters()
+	if err != nil {
+		return nil, err
+	}
+	var atStart []string
+	err = c.ask(ctx, `select json_agg(lower(name)) from pg_settings
+		where context = 'postmaster' and name not in (`+literals(limits)+`)`, &atStart)
+	if err != nil {
+		return nil, err
+	}
+	for name, value := range parameters {
+		if slices.Contains(atStart, strings.ToLower(name)) &&
+			e.runsWith(ctx, c, map[string]string{name: value}) != nil {
+			changed = append(changed, name)
+		}
+	}
+	for name := range before {
+		if lower := strings.ToLower(name); slices.Contains(atStart, lower) && !sets(parameters, lower) {
+			changed = append(changed, name)
+		}
+	}
+	slices.Sort(changed)
+	return changed, ctx.Err()
+}
+
+// parameterWarnings returns a warning for each change that may restart the primary in place.
+func parameterWarnings(from, to map[string]string) (warnings []string) {
+	lookup := func(parameters map[string]string, limit string) (n int, set bool) {
+		for name, value := range parameters {
+			if strings.EqualFold(name, limit) {
+				n, err := strconv.Atoi(strings.TrimSpace(value))
+				return n, err == nil
+			}
+		}
+		return 0, false
+	}
+	const effect = "the primary will be restarted first, without a switchover, which interrupts writes"
+	for _, limit := range limits {
+		before, wasSet := lookup(from, limit)
+		switch after, isSet := lookup(to, limit); {
+		case wasSet != isSet:
+			warnings = append(warnings, "if this lowers "+limit+", "+effect)
+		case after < before:
+			warnings = append(warnings, "to lower "+limit+", "+effect)
+		}
+	}
+	return warnings
+}

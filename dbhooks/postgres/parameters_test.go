@@ -69,6 +69,16 @@ func TestLimitsGoDown(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	fewer := ferryman.Args{Parameters: map[string]string{"max_connections": "50", "max_locks_per_transaction": "32"}}
+	for name, tt := range map[string]struct {
+		value   string
+		blocked bool
+	}{"huge_pages": {"off", true}, "wal_level": {"replica", false}, "work_mem": {"9MB", false}} {
+		both := map[string]string{"max_connections": "50", name: tt.value}
+		r := primary.must(ferryman.OpPreflight, ferryman.Args{Parameters: both})
+		if blocked := len(r.Blockers) > 0; blocked != tt.blocked {
+			t.Errorf("preflight of %v: blockers = %q, want any: %t", both, r.Blockers, tt.blocked)
+		}
+	}
 	replica.restartWith(fewer.Parameters)
 	replica.must(ferryman.OpVerify, fewer)
 	replica.answers("show max_connections", "100")

@@ -35,6 +35,15 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 					"max_connections in one rollout: an upgrade starts with the standbys, " +
 					"but a limit must be lowered on the primary first; change them separately")
 			}
+			if first && wrong == "" && len(in.Replicas) > 0 {
+				untried, err := e.otherRestartParameters(ctx, c, args.Parameters)
+				if err != nil {
+					return result, err
+				}
+				result.Blockers = append(result.Blockers, finding("cannot both change %s and lower a limit "+
+					"such as max_connections in one rollout: the primary would be the first to restart, "+
+					"and would stay down if it cannot start with the change; change them separately", untried)...)
+			}
 		}
 	}
 	if args.Epoch > 0 {

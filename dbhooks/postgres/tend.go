@@ -32,6 +32,7 @@ type upkeep struct {
 	stuck     stragglers
 
 	askedAt     string // the server's activity when its slots were last checked
+	started     string // the start time of the server that was checked
 	suspect     stallSuspect
 	loggedIn    time.Time // when the login was last tested
 	admitted    time.Time // when the members' rules were last checked
@@ -106,6 +107,10 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 			e.upkeep.ofOverrides, e.upkeep.audited = found, time.Now()
 		}
 		err = errors.Join(err, failed)
+	}
+	if e.upkeep.started != in.Started { // a restart may have changed the settings that differed
+		e.upkeep.started, e.upkeep.asked, e.upkeep.ofSlots = in.Started, time.Time{}, nil
+		e.setDiffers(e.upkeep.ofCatalog)
 	}
 	if !e.upkeep.slotsDue(in) {
 		return info{}, err

@@ -46,9 +46,12 @@ type Descriptor struct {
 
 	// Roles equals Traits.Roles. The desired state of an engine with roles must count each of them.
 	Roles []ferryman.RoleTraits
-	// CheckParameter rejects a parameter of a role that no release accepts, such as one that
-	// Ferryman sets itself. It must not access the host.
+	// CheckParameter rejects a parameter that no release accepts, such as one that Ferryman sets
+	// itself. role is empty for database.parameters. It must not access the host.
 	CheckParameter func(role, name, value string) error
+	// ParameterWarnings describes the disruption that a change of database.parameters may cause
+	// beyond a rolling restart. It must not access the host.
+	ParameterWarnings func(from, to map[string]string) []string
 
 	// Keys lists the engine-specific configuration keys that the engine accepts. A key listed by
 	// any engine is rejected for all engines that do not list it.

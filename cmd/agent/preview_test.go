@@ -1,0 +1,50 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/agent/source"
+)
+
+func TestPreviewOfRiskyChanges(t *testing.T) {
+	t.Parallel()
+	type document = ferryman.Document
+	active := func() document {
+		return document{Generation: 1, Nodes: 3, Database: ferryman.Database{
+			Engine: "postgresql", Durability: ferryman.DurabilityRequired,
+			Parameters: map[string]string{"max_connections": "100"},
+		}}.WithDefaults()
+	}
+	set := func(name, value string) func(*document) {
+		return func(d *document) { d.Database.Parameters[name] = value }
+	}
+	for name, tt := range map[string]struct {
+		change func(*document)
+		want   string // in the error or the warnings; empty means neither
+	}{
+		"ordinary parameter": {set("work_mem", "8MB"), ""},
+		"higher limit":       {set("max_connections", "200"), ""},
+		"lower limit":        {set("max_connections", "50"), "to lower max_connections, the primary"},
+		"new limit":          {set("max_wal_senders", "8"), "if this lowers max_wal_senders"},
+		"managed parameter":  {set("port", "5433"), "parameter port cannot be set"},
+		"two nodes":          {func(d *document) { d.Nodes = 2 }, "no automatic failover"},
+		"no spare replica":   {func(d *document) { d.Database.SyncReplicas = 2 }, "need every replica"},
+	} {
+		old, doc := active(), active()
+		doc.Generation++
+		tt.change(&doc)
+		p, err := newPreview(ferryman.Report{State: ferryman.State{
+			Cluster: "orders-1", Format: ferryman.FormatControls,
+			Accepted: &ferryman.Accepted{Document: old, Digest: source.Digest(old)},
+		}}, doc, nil)
+		got := strings.Join(p.Warnings, "\n")
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
+		}
+	}
+}
