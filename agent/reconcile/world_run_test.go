@@ -37,7 +37,8 @@ const kinds = 1_000_000_000_000
 func kindOf(seed uint64) kind { return kind(seed / kinds) }
 
 // seedOf is a seed of the kind that is asked for. Of a share of each, every tenth world has
-// a fence that stops, every tenth has groups, and every twentieth has roles.
+// a fence that stops, every tenth has groups, and every twentieth has roles. Every eleventh world
+// with a primary has backups and operator requests.
 func seedOf(i int) uint64 {
 	k := kindReplicas
 	switch {
@@ -47,6 +48,9 @@ func seedOf(i int) uint64 {
 		k = kindGroups
 	case *worldKind == "roles" || *worldKind == "all" && i%20 == 15:
 		k = kindRoles
+	}
+	if *worldKind == "all" && i%11 == 0 && k <= kindStops {
+		i = firstWithBackups + i%(kinds-firstWithBackups)
 	}
 	return uint64(k)*kinds + uint64(i)
 }
@@ -64,10 +68,11 @@ var (
 		"formats raised", "logins refused", "slow promotions", "members out of the synchronous set", "restricted replicas ahead",
 		string(stuckReceiver), string(corruptLog), string(corruptData), string(badDisk), string(badConfig), string(firewalled),
 		string(badRecovery), string(handPromoted)}
-	triedWithMemory = []string{"databases that came back empty"}
-	triedWithStops  = []string{"histories kept", "fences that stopped", "fences of what was down"}
-	triedWithGroups = []string{"databases without a group", "stops refused"}
-	triedWithRoles  = []string{
+	triedWithMemory  = []string{"databases that came back empty"}
+	triedWithStops   = []string{"histories kept", "fences that stopped", "fences of what was down"}
+	triedWithBackups = []string{"backups", "restores complete", "restores failed", "bootstraps"}
+	triedWithGroups  = []string{"databases without a group", "stops refused"}
+	triedWithRoles   = []string{
 		"power losses", "damaged files replaced", "groups added", "slow starts", "hosts asked to leave",
 		tierManagement + " services replaced", tierData + " services replaced", tierSQL + " services replaced",
 	}
@@ -82,7 +87,8 @@ func toTry() []string {
 	case "roles":
 		return slices.Concat(triedByAll, triedWithGroups, triedWithRoles)
 	case "all":
-		return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory, triedWithStops, triedWithGroups, triedWithRoles)
+		return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory, triedWithStops, triedWithBackups,
+			triedWithGroups, triedWithRoles)
 	}
 	return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory)
 }
@@ -199,6 +205,8 @@ func TestWorldOnceMore(t *testing.T) {
 		3000000000146: "the fix for a stopped database waits for a node that cannot leave",
 		3500000000035: "a superseded first rollout counts as complete with parameters that never ran",
 		3000000001835: "the fix for a database that is down waits for agent updates, which wait for a dead node",
+		3000000000352: "a service that was stopped for its removal is placed again",
+		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
