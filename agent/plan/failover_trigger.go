@@ -21,7 +21,9 @@ func failoverTrigger(c *facts.Cluster) (failure string, blocked *ferryman.Wait) 
 		return "", nil
 	}
 	if failure = c.LeaseExpiry(); failure == "" {
-		if sw := c.State.Switchover; !n.View.Reachable || sw != nil && !sw.Committed {
+		// A switchover or restore stops the primary's writes on purpose.
+		sw := c.State.Switchover
+		if !n.View.Reachable || sw != nil && !sw.Committed || c.State.Restore.In(ferryman.RestoreFencing) {
 			return "", nil
 		}
 		if failure = c.PrimaryFailure(n); failure == "" {

@@ -91,7 +91,9 @@ func restoreCommits(c *facts.Cluster) bool {
 // whyNotReady returns why the copy cannot take over now, or nil.
 func (r restore) whyNotReady() *ferryman.Wait {
 	c := r.c
-	halted := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartHalted
+	// An update needs a primary in order to finish, and the restore may be the only way to get one.
+	stuck := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartHalted ||
+		c.State.IsSuperseded(c.State.Primary.Node) || c.State.FencedForRestore()
 	switch {
 	case !r.node.View.Reachable || r.node.Member.Want != ferryman.WantActive:
 		return wait("restore", r.Node, "the restore is waiting for %s, which has the restored copy: %s", r.node.Name(), r.node.Down)
@@ -99,7 +101,7 @@ func (r restore) whyNotReady() *ferryman.Wait {
 		return nil
 	case c.State.Frozen != nil:
 		return wait("restore", "", "the restored copy is ready and will replace the cluster's data after `ferryman unfreeze`")
-	case c.AnyUpdating(ferryman.PartDatabase) && !halted, c.Updates()[r.Node].Part == ferryman.PartAgents:
+	case c.AnyUpdating(ferryman.PartDatabase) && !stuck, c.Updates()[r.Node].Part == ferryman.PartAgents:
 		return wait("restore", "", "the restored copy is ready, and will replace the cluster's data once "+
 			"the rollout has finished updating the current node")
 	}

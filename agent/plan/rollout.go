@@ -43,13 +43,21 @@ func runRollout(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// yieldsToDatabase reports whether the databases are updated before the agents have all been. The
-// agents' part waits for a dead node, an engine with roles replaces none while its database is
-// down, and the databases' part may be what brings it up.
+// yieldsToDatabase reports whether the databases are updated before all agents have been. Agent
+// updates wait for the removal of a dead node or a leaving voter. For an engine with roles that
+// needs a working database, and the databases' part may be what repairs it.
 func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
-	t := c.State.Topology
-	return r.Part == ferryman.PartAgents && t != nil && t.Created && !c.DatabaseUp() &&
-		!c.AnyUpdating(r.Part) && slices.ContainsFunc(r.Nodes(), c.IsDead)
+	if t := c.State.Topology; r.Part != ferryman.PartAgents || t == nil || c.AnyUpdating(r.Part) {
+		return false
+	}
+	if _, leaving := leavingVoter(c); !leaving && !slices.ContainsFunc(r.Nodes(), c.IsDead) {
+		return false
+	}
+	return c.State.Topology.Created && !c.DatabaseUp() || c.AnyPlaced(func(s facts.Placed) bool {
+		down := c.View.Nodes[s.Node].DownSince
+		return s.Runs() && s.Observed && !s.Healthy() && s.Status.Instance.Work == nil &&
+			!down.IsZero() && c.Now.Sub(down) >= facts.StallAfter
+	})
 }
 
 // betweenRollouts updates an agent that missed the last rollout, and raises the state format. The

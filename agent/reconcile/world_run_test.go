@@ -185,6 +185,8 @@ func TestWorldOnceMore(t *testing.T) {
 
 		1001910000873: "the chosen replica's host fails after the survey, and loses unsynced writes",
 		1501910004393: "the most advanced replica is being started during a failover's survey",
+		1750000000203: "a restore cancels a promotion in order to fence the primary",
+		1750000000523: "a restore waits for a node update that needs the lost primary",
 
 		2001910000538: "a broken release hides the groups while a dead node blocks the fix",
 		2000000000012: "the host that came for a dead one is of another group",
@@ -207,6 +209,7 @@ func TestWorldOnceMore(t *testing.T) {
 		3000000001835: "the fix for a database that is down waits for agent updates, which wait for a dead node",
 		3000000000352: "a service that was stopped for its removal is placed again",
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
+		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
