@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -51,5 +52,22 @@ func TestDatabaseFixOvertakesAgentsThatWaitForALeavingVoter(t *testing.T) {
 		if got := actions(t, x); got != want {
 			t.Errorf("down for %s: got %q, want %q", down, got, want)
 		}
+	}
+}
+
+func TestLeavingNodeStopsItsBrokenServiceFirst(t *testing.T) {
+	t.Parallel()
+	x := running(t).member("n1", leaving)
+	// n1 takes over the SQL node, and n6 keeps a spare.
+	sql := x.v.Nodes["n6"].Status.Services[0]
+	sql.Address, sql.Instance.Healthy = "n1:sql", false
+	x.stopped("n6").member("n1", func(m *ferryman.Member) { m.Services = append(m.Services, sql.Service) })
+	x.view("n1", func(v *ferryman.NodeView) { v.Status.Services = append(v.Status.Services, sql) })
+	p := &x.s.Topology.Services[5]
+	p.Node, p.Host, p.Zone, p.Address = "n1", "n1", "a", sql.Address
+	x.v.Self = "n2"
+	d := plan.Next(x.s, x.v, t0)
+	if !slices.ContainsFunc(d.Steps, func(st ferryman.Step) bool { return st.Op == ferryman.OpStop && st.Service == "sql" }) {
+		t.Errorf("got %q with waits %s, want the SQL node to be stopped", acts(d), waits(d))
 	}
 }

@@ -84,5 +84,12 @@ func inStopOrder(c *facts.Cluster, services []ferryman.ServiceStatus) []ferryman
 			first = append(first, svc)
 		}
 	}
+	// An unhealthy service for clients would block every other stop, and no rollout repairs it.
+	if i := slices.IndexFunc(first, func(svc ferryman.ServiceStatus) bool {
+		role, _ := ferryman.FindRole(c.Roles, svc.Tier)
+		return role.Clients && svc.Unit.Active && !svc.Instance.Healthy
+	}); i > 0 {
+		first[0], first[i] = first[i], first[0]
+	}
 	return append(first, last...)
 }
