@@ -122,9 +122,10 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 	}
 	if d.err == nil && s.Accepted != nil && s.Accepted.Digest == d.accepted.Digest &&
 		!t.renewsSignatures(*s.Accepted, d.accepted) && !state.ChangesBakeOnly(s, d.accepted) {
-		t.pending = nil
+		t.pending, t.restored = nil, !t.Files // another node's file may be the rejected one
 		return false
 	}
+	t.restored = false
 	if t.Files && d.stale(s.Accepted) {
 		t.pending = nil
 		return false

@@ -237,6 +237,7 @@ type term struct {
 	sourceErr string
 	hostsErr  string
 	refusedAt time.Time
+	restored  bool // the source has the accepted desired state, so any rejection is out of date
 
 	second   time.Time // start of the second in which commands are counted
 	commands int

@@ -14,6 +14,9 @@ import (
 func (t *term) publish(s ferryman.State, now time.Time) {
 	v := t.view
 	v.Nodes, v.Source = maps.Clone(v.Nodes), t.seenSource()
+	if t.restored {
+		s.Refused = nil
+	}
 	writes := t.outage.observe(s, v, now)
 	report := ferryman.Report{Time: now, Writes: writes, State: s, View: v, Decision: t.decision}
 	report.Backups = report.BackupStatus()
@@ -42,10 +45,11 @@ func reportChanged(old ferryman.Report, s ferryman.State, v ferryman.View, d fer
 	})
 }
 
-// urgent reports whether r has news that someone may be watching for: an event, or a change in the
-// availability of writes.
+// urgent reports whether r has news that someone may be watching for: an event, a change in the
+// availability of writes, or a rejection that begins or ends.
 func urgent(old, r ferryman.Report) bool {
-	return old.State.LastEvent != r.State.LastEvent || old.Writes.Status != r.Writes.Status
+	return old.State.LastEvent != r.State.LastEvent || old.Writes.Status != r.Writes.Status ||
+		(old.State.Refused == nil) != (r.State.Refused == nil)
 }
 
 // reportSoon is the least time between two reports.

@@ -52,7 +52,7 @@ urgent one.`,
 				say(c, "api-server: %s", printable(p.Text))
 			}
 			if out.form == formTable {
-				err = printFleet(c.OutOrStdout(), f)
+				err = printFleet(c.OutOrStdout(), f, len(names) > 0)
 			} else {
 				err = out.write(c.OutOrStdout(), f)
 			}
@@ -94,7 +94,8 @@ func (o *outside) list(ctx context.Context, names []string) (f fleet.Fleet, err 
 	return f, o.explain(err)
 }
 
-func printFleet(w io.Writer, f fleet.Fleet) error {
+// printFleet prints each cluster with its most urgent problem, or with all of them.
+func printFleet(w io.Writer, f fleet.Fleet, allProblems bool) error {
 	ago := func(t time.Time) string {
 		switch d := f.Time.Sub(t); {
 		case t.IsZero():
@@ -118,7 +119,7 @@ func printFleet(w io.Writer, f fleet.Fleet) error {
 			backup = ago(s.Backup.Last)
 		}
 		if n := len(s.Problems); n > 0 {
-			if attention = s.Problems[0].Text; n > 1 {
+			if attention = s.Problems[0].Text; n > 1 && !allProblems {
 				attention += fmt.Sprintf(" (and %d more)", n-1)
 			}
 		}
@@ -129,6 +130,9 @@ func printFleet(w io.Writer, f fleet.Fleet) error {
 			row[i] = cmp.Or(printable(cell), "-")
 		}
 		fmt.Fprintln(t, strings.Join(row, "\t"))
+		for i := 1; allProblems && i < len(s.Problems); i++ {
+			fmt.Fprintln(t, strings.Repeat("\t", len(row)-1)+printable(s.Problems[i].Text))
+		}
 	}
 	return t.Flush()
 }

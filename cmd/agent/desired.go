@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -19,32 +20,42 @@ func desiredCommand() *cobra.Command {
 }
 
 func desiredValidateCommand() *cobra.Command {
-	return &cobra.Command{Use: "validate FILE",
-		Short: "Check a signed or unsigned desired state (- for standard input)", Args: cobra.ExactArgs(1),
-		RunE: func(c *cobra.Command, args []string) error {
-			name := args[0]
-			raw, err := readDocument(c, name)
-			if err != nil {
-				return err
+	return &cobra.Command{Use: "validate FILE...",
+		Short: "Check signed or unsigned desired states (- for standard input)", Args: cobra.MinimumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) (last error) {
+			for _, name := range args {
+				err := validateDocument(c, name)
+				if err != nil && last != nil {
+					complain(c.ErrOrStderr(), last)
+				}
+				last = cmp.Or(err, last)
 			}
-			doc, err := source.Read(raw, name)
-			if err != nil {
-				return unusable(err)
-			}
-			if why := expired(doc); why != "" {
-				return unusable(fmt.Errorf("%s: %s", name, why))
-			}
-			switch {
-			case source.Signed(raw):
-				say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures",
-					name, doc.Generation, doc.Nodes)
-			case doc.Generation == 0:
-				say(c, "%s is valid; it has no generation, so a cluster that already uses generations will reject it", name)
-			default:
-				say(c, "%s is valid: generation %d, nodes: %d", name, doc.Generation, doc.Nodes)
-			}
-			return nil
+			return last
 		}}
+}
+
+func validateDocument(c *cobra.Command, name string) error {
+	raw, err := readDocument(c, name)
+	if err != nil {
+		return err
+	}
+	doc, err := source.Read(raw, name)
+	if err != nil {
+		return unusable(err)
+	}
+	if why := expired(doc); why != "" {
+		return unusable(fmt.Errorf("%s: %s", name, why))
+	}
+	switch {
+	case source.Signed(raw):
+		say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures",
+			name, doc.Generation, doc.Nodes)
+	case doc.Generation == 0:
+		say(c, "%s is valid; it has no generation, so a cluster that already uses generations will reject it", name)
+	default:
+		say(c, "%s is valid: generation %d, nodes: %d", name, doc.Generation, doc.Nodes)
+	}
+	return nil
 }
 
 // expired returns a warning if the desired state has expired, or "".

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -137,6 +138,10 @@ func (o *outside) current(ctx context.Context) (ferryman.Report, error) {
 func (o *outside) fetch(ctx context.Context) (r stored, err error) {
 	if o.cluster == "" {
 		r.Report, r.age, err = o.client.LastReport(ctx)
+		if errors.Is(err, ferryman.ErrUnsupported) && o.client.Get(ctx, fleet.PathSession, nil, new(fleet.Session)) == nil {
+			return r, usage("this api-server serves several clusters; add --cluster NAME " +
+				"(`ferryman clusters` lists them)")
+		}
 		o.note(fleet.Desired{Error: o.client.Desired().Problem()})
 		r.age = r.age.Round(time.Second)
 		r.stale = r.age > late
@@ -212,8 +217,10 @@ func (o *outside) explain(err error) error {
 		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
 	case errors.Is(err, ferryman.ErrUnsupported):
 		return exitStatus{exitFailed,
-			fmt.Errorf("this api-server does not store reports of the cluster's status at that URL; add "+
-				"--cluster NAME if it serves several clusters, or run `ferryman status` on a node: %w", err)}
+			fmt.Errorf("this api-server does not store reports of the cluster's status at that URL; "+
+				"run `ferryman status` on a node: %w", err)}
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return fmt.Errorf("%w; name the CA of the api-server's certificate with --ca-file", err)
 	case errors.Is(err, source.ErrNoReport):
 		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader sends its report within seconds of being elected, provided "+
 			"that its source.url points to this api-server", err)}

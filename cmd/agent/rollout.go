@@ -54,10 +54,15 @@ the desired state is rejected, and with 3 if the cluster stops reporting.`,
 				return usage("--generation: must be at least 1")
 			}
 			v.watch = v.watch || w.generation > 0
+			p := page{table: render.Rollout, data: rolloutData, done: w.done, unfinished: w.unfinished}
 			if v.outside.asked(c) {
 				w.began, w.invalid = time.Now(), v.outside.invalidFile // the first report may be older
+				p.hopeless = func() error { return w.invalid(w.generation) }
+				if !c.Flags().Changed("timeout") || v.timeout > 2*settleTime {
+					w.settled = w.began.Add(settleTime)
+				}
 			}
-			return v.show(c, page{table: render.Rollout, data: rolloutData, done: w.done})
+			return v.show(c, p)
 		}}
 	v.flags(c, true)
 	v.outside.flags(c)
@@ -100,7 +105,14 @@ type watched struct {
 	began      time.Time // the time of the first report
 	// invalid, if set, returns why the api-server cannot serve the generation, or nil.
 	invalid func(generation uint64) error
+	// settled is when a file that was published just before the watch has reached the report. Until
+	// then, an earlier rollout with the same generation is not taken as the result.
+	settled time.Time
+	started bool // the generation's rollout has been seen
 }
+
+// settleTime allows for the api-server's scan of its files, the leader's fetch and its report.
+const settleTime = 3 * time.Second
 
 // early reports whether the generation's rollout has not started, with an error if it never will.
 func (w *watched) early(r ferryman.Report) (bool, error) {
@@ -114,7 +126,15 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 		w.began = r.Time
 	}
 	switch refused := render.Refused(s); {
-	case w.generation == 0 || s.Rollout != nil && begun(*s.Rollout) || slices.ContainsFunc(s.Past, begun):
+	case w.generation == 0:
+		return false, nil
+	case accepted >= w.generation && time.Now().Before(w.settled):
+		return true, nil
+	case refused != nil && r.View.Source.Generation == w.generation:
+		// This precedes the search for the rollout, because a file may reuse an earlier generation.
+		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
+	case s.Rollout != nil && begun(*s.Rollout) || slices.ContainsFunc(s.Past, begun):
+		w.started = true
 		return false, nil
 	case accepted > w.generation:
 		return true, exitStatus{exitFailed,
@@ -123,8 +143,6 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 	case accepted < w.generation && w.invalid != nil && w.invalid(w.generation) != nil:
 		return true, w.invalid(w.generation)
 	case refused == nil:
-	case r.View.Source.Generation == w.generation:
-		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
 	case r.View.Source.Generation == 0 && r.View.Source.Answered.After(w.began):
 		// An unparsable document has no generation, and the source has been polled since the watch
 		// began.
@@ -133,6 +151,14 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 				w.generation, refused.Reason)}
 	}
 	return true, nil
+}
+
+// unfinished says what had not happened when the watch timed out.
+func (w *watched) unfinished() string {
+	if w.generation > 0 && !w.started {
+		return fmt.Sprintf("the rollout of generation %d did not start", w.generation)
+	}
+	return "the rollout did not finish"
 }
 
 // done reports whether the watched rollout has finished, with an error unless it completed.

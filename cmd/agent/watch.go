@@ -24,6 +24,10 @@ type page struct {
 	data  func(ferryman.Report) any
 	// done ends a watch, perhaps with an error; nil watches until interrupted.
 	done func(ferryman.Report) (bool, error)
+	// unfinished, if set, says what had not happened when a watch with done timed out.
+	unfinished func() string
+	// hopeless, if set, returns why a watch without a current report should end, or nil.
+	hopeless func() error
 	// log is set if a watch appends to its output instead of redrawing it. It reports whether there
 	// is anything to append.
 	log func(ferryman.Report) bool
@@ -102,6 +106,8 @@ func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 		case ctx.Err() != nil:
 		case err != nil && first && !errors.As(err, new(noCurrentReport)):
 			return err
+		case err != nil && p.hopeless != nil && p.hopeless() != nil:
+			return p.hopeless()
 		case err != nil:
 			if failure == nil || err.Error() != failure.Error() {
 				complain(c.ErrOrStderr(), fmt.Errorf("%w; still watching", err))
@@ -146,7 +152,11 @@ func (v *viewer) over(c *cobra.Command, p page) error {
 	case c.Context().Err() != nil:
 		return exitStatus{exitFailed, errors.New("interrupted")}
 	}
-	return exitStatus{exitFailed, fmt.Errorf("the rollout did not finish within %s; see `ferryman rollout status`", v.timeout)}
+	what := "the rollout did not finish"
+	if p.unfinished != nil {
+		what = p.unfinished()
+	}
+	return exitStatus{exitFailed, fmt.Errorf("%s within %s; see `ferryman rollout status`", what, v.timeout)}
 }
 
 // next draws the page again, over the previous one if live is set.
