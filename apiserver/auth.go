@@ -34,6 +34,9 @@ func (s *Server) forAgents(handle clusterHandler) http.HandlerFunc {
 			ok = err == nil && equal(bearer(r), token) // the directory reports the error
 		}
 		if !ok {
+			if c != nil {
+				c.reject(r, time.Now())
+			}
 			s.unauthorized(w)
 			return
 		}

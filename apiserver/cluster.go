@@ -31,6 +31,7 @@ type cluster struct {
 	notes    atomic.Pointer[[]fleet.Problem] // problems with the cluster's files on this server
 	revision atomic.Uint64
 	uploads  atomic.Int32
+	contact  contact
 
 	mu     sync.Mutex // serializes reports
 	bucket bucket
@@ -101,7 +102,8 @@ func derive(raw, packed []byte, at time.Time) (*received, ferryman.Report) {
 		return next, ferryman.Report{}
 	}
 	next.readable, next.summary.Reported, next.lags = true, at, fleet.Lags(r)
-	next.served = next.summary.Writes.Status == ferryman.WritesAvailable || r.State.Primary.Epoch > 1
+	next.served = next.summary.Writes.Status == ferryman.WritesAvailable || r.State.Primary.Epoch > 1 ||
+		r.State.Failover != nil
 	next.id, next.term, next.lastEvent = r.State.Cluster, r.View.Term, r.State.LastEvent
 	if len(r.State.Events) > 0 {
 		next.firstEvent = r.State.Events[0].Seq
@@ -146,6 +148,7 @@ func (c *cluster) record(raw []byte, now time.Time) bool {
 	}
 	store.PutReport(c.key, next.packed, now)
 	c.last.Store(next)
+	c.hear(now, 0)
 	c.touch()
 	return true
 }
@@ -185,7 +188,18 @@ func sameEvent(a, b ferryman.Event) bool { return a.Seq == b.Seq && a.Time.Equal
 func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
 	s := last.summary
 	s.Name, s.Revision, s.Desired = c.name, c.revision.Load(), c.document.describe()
-	return s.Judge(now, c.registry.staleAfter, *c.notes.Load()...)
+	staleAfter := c.registry.staleAfter
+	if c.silent(now) {
+		staleAfter = 0
+	}
+	s = s.Judge(now, staleAfter, *c.notes.Load()...)
+	// Anyone can cause a rejection, so it only explains a lack of reports.
+	if s.Health == fleet.HealthStale && c.beingRejected(now) {
+		s.Problems = slices.Insert(s.Problems, 0, fleet.Problem{Health: fleet.HealthStale, Code: "wrong-token",
+			Text: "the api-server is rejecting requests for this cluster; source.token_file on its nodes " +
+				"must have the same token as " + c.tokenFile})
+	}
+	return s
 }
 
 // report returns the report as it was sent, or nil.

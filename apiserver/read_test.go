@@ -62,6 +62,30 @@ func TestFleetOrderAndStaleness(t *testing.T) {
 	})
 }
 
+func TestSilentLeaderMakesAClusterStale(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, "orders")
+		poll := func(status int, token string, times int, want string) {
+			t.Helper()
+			for range times {
+				time.Sleep(2 * time.Second)
+				s.expect(status, "GET /clusters/orders/current_hosts", token, "")
+			}
+			if got := s.codes("orders"); got != want {
+				t.Errorf("after %d requests with token %s, the problems are %q, want %q", times, token, got, want)
+			}
+		}
+		s.report("orders", healthy())
+		poll(200, "orders-secret", 15, "")
+		poll(401, "old-secret", 9, "")
+		poll(401, "old-secret", 2, "wrong-token stale")
+		poll(200, "orders-secret", 11, "stale")
+		s.report("orders", healthy())
+		poll(200, "orders-secret", 1, "")
+	})
+}
+
 func (s *site) events(name string) (seqs []uint64) {
 	for _, e := range view[fleet.Events](s, "/"+name+"/events").Events {
 		seqs = append(seqs, e.Seq)

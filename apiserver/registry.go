@@ -141,8 +141,10 @@ func (g *registry) watchStaleness(ctx context.Context) {
 	for checked := time.Now(); sleep(ctx, min(time.Second, g.staleAfter/4)); {
 		now := time.Now()
 		for _, c := range g.all() {
-			if at := c.last.Load().summary.Reported.Add(g.staleAfter); !at.Before(checked) && at.Before(now) {
-				c.touch()
+			for _, at := range []time.Time{c.last.Load().summary.Reported.Add(g.staleAfter), c.silentAt()} {
+				if !at.Before(checked) && at.Before(now) {
+					c.touch()
+				}
 			}
 		}
 		checked = now

@@ -22,7 +22,7 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 	routes := map[string]http.HandlerFunc{
 		"GET " + prefix + source.PathDesiredState:  s.forAgents(s.getDesiredState),
 		"POST " + prefix + source.PathDesiredHosts: s.forAgents(withHosts(postDesiredHosts)),
-		"GET " + prefix + source.PathCurrentHosts:  s.forAgents(withHosts(getCurrentHosts)),
+		"GET " + prefix + source.PathCurrentHosts:  s.forAgents(asHeartbeat(withHosts(getCurrentHosts))),
 		"POST " + prefix + source.PathStatus:       s.forAgents(s.postStatus),
 		"GET " + prefix + source.PathStatus:        s.forAgents(getStatus),
 

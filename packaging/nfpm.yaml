@@ -62,6 +62,7 @@ contents:
   - {src: configs/api-server.yaml, dst: /usr/share/doc/ferryman/examples/api-server.yaml, file_info: {mode: 0644}}
   - {src: configs/ferryman-alerts.yaml, dst: /usr/share/doc/ferryman/examples/ferryman-alerts.yaml, file_info: {mode: 0644}}
   - {src: configs/ferryman-fleet-alerts.yaml, dst: /usr/share/doc/ferryman/examples/ferryman-fleet-alerts.yaml, file_info: {mode: 0644}}
+  - {src: configs/ferryman-grafana.json, dst: /usr/share/doc/ferryman/examples/ferryman-grafana.json, file_info: {mode: 0644}}
   - {src: configs/services.yaml, dst: /usr/share/doc/ferryman/examples/services.yaml, file_info: {mode: 0644}}
   - {src: configs/redis.service, dst: /usr/share/doc/ferryman/examples/redis.service, file_info: {mode: 0644}}
   - {src: configs/hooks/address, dst: /usr/share/doc/ferryman/examples/hooks/address, file_info: {mode: 0755}}

@@ -99,6 +99,15 @@ func TestStandbyHasNoOutage(t *testing.T) {
 	}
 }
 
+func TestNewLeaderIsNotAnOutage(t *testing.T) {
+	t.Parallel()
+	r := steady()
+	r.View.Nodes["a"], r.Decision.Waits = ferryman.NodeView{}, []ferryman.Wait{{Code: "observing"}}
+	if problems, outages := Summarize(r).Problems, RecordReport(nil, r); problems[0].Health != HealthBusy || len(outages) > 0 {
+		t.Errorf("got the problems %v and the outages %v", problems, outages)
+	}
+}
+
 func TestSummaryIsSmallWhateverTheReport(t *testing.T) {
 	t.Parallel()
 	r, long := steady(), strings.Repeat("ü", 5000)

@@ -36,6 +36,9 @@ func RecordGap(outages []Outage, from, to time.Time) []Outage {
 
 // RecordReport returns outages updated with what r says about writes.
 func RecordReport(outages []Outage, r ferryman.Report) []Outage {
+	if observing(r) {
+		return outages
+	}
 	outages = slices.Clone(outages)
 	w, ongoing := r.AssessWrites(), false
 	if n := len(outages); n > 0 && outages[n-1].To.IsZero() {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -39,7 +40,11 @@ func (f *findings) add(health Health, code, node, text, command string) {
 // problems returns what needs attention in r, whose summary so far is s.
 func problems(r ferryman.Report, s Summary) []Problem {
 	var f findings
-	f.writes(s.Writes)
+	if observing(r) {
+		f.add(HealthBusy, "writes-unknown", "", "a new Raft leader is collecting the status of all nodes", "")
+	} else {
+		f.writes(s.Writes)
+	}
 	f.rollout(s.Rollout)
 	f.state(r)
 	for _, m := range members(r) {
@@ -60,6 +65,13 @@ func problems(r ferryman.Report, s Summary) []Problem {
 		f.add(HealthWarning, "failover-inactive", "", "automatic failover is configured but not active", "ferryman status")
 	}
 	return f
+}
+
+// observing reports whether writes are unknown only because a new leader has not asked the nodes
+// yet. That takes a few seconds at most, and follows every planned transfer of leadership too.
+func observing(r ferryman.Report) bool {
+	return r.AssessWrites().Status == ferryman.WritesUnknown &&
+		slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "observing" })
 }
 
 func (f *findings) writes(w ferryman.Writes) {
@@ -104,7 +116,7 @@ func (f *findings) state(r ferryman.Report) {
 		f.add(HealthWarning, "desired-rejected", "", "the newest desired state was rejected: "+
 			strings.ReplaceAll(refused.Reason, "\n", "; "), "")
 	}
-	if s.Failover != nil {
+	if s.Failover != nil && r.AssessWrites().Code != "failover" { // or it has been reported with writes
 		f.add(HealthCritical, "failover", s.NodeName(s.Failover.From),
 			because("a failover is in progress", s.Failover.Why), "ferryman status")
 	}

@@ -107,7 +107,14 @@ func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem
 			Text:    clip("the desired state file is not being served: "+s.Desired.Error, maxText),
 			Command: strings.TrimSpace("ferryman desired validate " + s.Desired.File)})
 	}
-	s.Problems, s.Health = mostUrgent(append(all, extra...)), HealthOK
+	all = append(all, extra...)
+	if stale.Code == CodeNoReport { // a fault on the server is the likely cause, and comes first
+		all = append(all[1:], stale)
+		for i := range all {
+			all[i].Health = HealthStale
+		}
+	}
+	s.Problems, s.Health = mostUrgent(all), HealthOK
 	if len(s.Problems) > 0 {
 		s.Health = s.Problems[0].Health
 	}
