@@ -169,7 +169,8 @@ func (t *Timeline) add(e ferryman.Event) {
 	}
 }
 
-// addOutage begins a failover's timeline with the outage that precedes the failure's detection.
+// addOutage begins a failover's timeline with the outage that precedes the failure's detection, and
+// ends it with the return of writes if that was much later than the promotion.
 func (t *Timeline) addOutage(outages []fleet.Outage) {
 	if t.Kind != kindFailover {
 		return
@@ -184,5 +185,16 @@ func (t *Timeline) addOutage(outages []fleet.Outage) {
 	if first != nil {
 		label := render.Cell{Text: "Writes " + string(first.Status), Tone: render.ToneBad}
 		t.Steps = slices.Insert(t.Steps, 0, TimelineStep{start, label, ferryman.Shorten(first.Reason)})
+	}
+	end := t.Ended
+	for _, o := range outages {
+		if o.Code != fleet.CodeStale && !o.From.After(end) && o.To.After(end) {
+			end = o.To
+		}
+	}
+	if t.Outcome == completed && end.Sub(t.Ended) > time.Second {
+		t.Ended = end
+		t.Steps = append(t.Steps, TimelineStep{end, render.Cell{Text: "Writes available", Tone: render.ToneGood},
+			"clients can commit again"})
 	}
 }

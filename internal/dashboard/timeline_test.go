@@ -93,3 +93,13 @@ func TestTimelineBeginsWithItsOutage(t *testing.T) {
 		t.Errorf("got %+v, want a first step 5s before the detection", failover.Steps)
 	}
 }
+
+func TestTimelineEndsWhenWritesReturn(t *testing.T) {
+	t.Parallel()
+	failover := Timeline{Kind: kindFailover, Outcome: completed, Ended: began, Steps: []TimelineStep{{Time: began}}}
+	back := began.Add(3 * time.Second)
+	failover.addOutage([]fleet.Outage{{From: began, To: back, Status: ferryman.WritesUnavailable}})
+	if last := failover.Steps[len(failover.Steps)-1]; !failover.Ended.Equal(back) || last.Label.Text != "Writes available" {
+		t.Errorf("got %+v, want it to end 3s after the promotion", failover)
+	}
+}

@@ -139,6 +139,13 @@ func TestFortyClusters(t *testing.T) {
 	b.await(`.tile[data-health="critical"][aria-pressed="true"]`, "2")
 	b.await(".fleet", "No cluster matches")
 
+	t.Log("a standby cluster is healthy without writes")
+	standby := replicated("mail-eu", "postgresql", "17.6")
+	standby.Writes = ferryman.Writes{Status: ferryman.WritesUnavailable, Code: ferryman.CodeStandby}
+	s.report("mail-eu", standby.Report)
+	b.show("mail-eu")
+	b.await(`.cluster[data-health="ok"] #writes`, "Standby")
+
 	t.Log("an invalid file shows on its own cluster")
 	s.write(filepath.Join(s.config.Fleet.Dir, "geo-eu.yaml"), "nodse: 3\n")
 	b.show("geo-eu")

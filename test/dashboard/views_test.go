@@ -58,6 +58,7 @@ func TestViews(t *testing.T) {
 	b.show("sessions-us")
 	b.await("#writes", "Unavailable")
 	b.await("#timeline", "In progress", "Old primary fenced")
+	b.await("#downtime", "in 1 outage")
 	check("failing-over")
 	b.show("subscribers")
 	b.await(".layer", "Management", "Node group 0 2 of 2 healthy", "Node group 1 1 of 2 healthy")

@@ -55,15 +55,16 @@ function problems(s, overview) {
   const items = known.map((p) => item(HEALTH[p.health].tone, p.text, redundant(p) ? "" : p.command));
   for (const [subject, detail] of overview?.attention ?? []) {
     if (subject && detail && !known.some((p) => p.text.includes(detail.text.slice(0, 100)))) {
-      items.push(item(subject.tone ?? "muted", `${subject.text}: ${detail.text}`, ""));
+      items.push(item("muted", `${subject.text}: ${detail.text}`, ""));
     }
   }
-  return items.length > 0 && h("ul", { id: "problems", class: `card ${HEALTH[s.health].tone}`, "aria-label": "Problems" }, items);
+  const tone = known.length > 0 ? HEALTH[s.health].tone : "muted"; // the other lines need no action
+  return items.length > 0 && h("ul", { id: "problems", class: `card ${tone}`, "aria-label": "Problems" }, items);
 }
 
 /** @param {string} tone @param {string} text @param {string | undefined} command */
 const item = (tone, text, command) =>
-  h("li", { class: tone }, icon(tone), h("span", null, prose(text)), command && h("code", null, command));
+  h("li", { class: tone }, icon(tone === "muted" ? "info" : tone), h("span", null, prose(text)), command && h("code", null, command));
 
 /** @param {Summary} s @param {Overview | undefined} overview @param {number} now */
 function facts(s, overview, now) {
@@ -82,7 +83,7 @@ function facts(s, overview, now) {
     fact("healthy", stale ? "Nodes" : "Healthy nodes", stale ? `? of ${s.nodes}` : `${s.healthyNodes} of ${s.nodes}`,
       stale ? "state unknown" : s.lagBytes !== undefined && `lag up to ${bytes(s.lagBytes)}`),
     fact("backup", "Last backup", backup?.last ? ago(backup.last, now) : h("span", { class: "text muted" }, "None"),
-      backup ? backup.restorableFrom && `restorable back to ${ago(backup.restorableFrom, now)}` : "not configured"));
+      backup ? backup.restorableFrom && `restorable from ${ago(backup.restorableFrom, now)}` : "not configured"));
 }
 
 /**

@@ -118,7 +118,10 @@ function grid(layers, zones, widths, titled, stale) {
       h("div", { class: "zone", style: { gridArea: `1 / ${first + i} / ${layers.length + 2}` } },
         h("span", { title: zone }, zone || "no zone"))),
     layers.map((layer, row) => [
-      titled && h("div", { class: `band ${layer.copies ? "group" : ""}`, style: { gridArea: `${row + 2} / 1 / auto / -1` } }),
+      titled && h("div", {
+        class: layer.copies ? `band group ${layer.copies.tone === "good" ? "busy" : layer.copies.tone}` : "band",
+        style: { gridArea: `${row + 2} / 1 / auto / -1` },
+      }),
       titled && h("div", { class: "layer", style: { gridArea: `${row + 2} / 1` } }, layerTitle(layer, stale)),
       zones.map((zone, i) =>
         h("div", { class: `slot row-${row}`, style: { gridArea: `${row + 2} / ${first + i}` } },

@@ -15,6 +15,7 @@ const ICONS = {
   bad: "M5.4 1.75h5.2l3.65 3.65v5.2l-3.65 3.65H5.4L1.75 10.6V5.4zM6 6l4 4M10 6l-4 4",
   stale: `${CIRCLE}M6.25 6.4a1.75 1.75 0 1 1 2.6 1.5c-.55.3-.85.6-.85 1.2M8 11.2v.01`,
   muted: CIRCLE,
+  info: `${CIRCLE}M8 7.5v3.5M8 5v.01`,
   clock: `${CIRCLE}M8 4.75V8l2.25 1.5`,
   undo: "M5.5 3L2.5 6l3 3M2.5 6h7.25a3.5 3.5 0 0 1 0 7H7",
   search: "M7 2.25a4.75 4.75 0 1 0 0 9.5a4.75 4.75 0 0 0 0-9.5M10.5 10.5l3.25 3.25",
@@ -89,8 +90,10 @@ const WRITES = {
 };
 
 /** @param {Summary} s @returns {Cell} */
-export const writesCell = (s) =>
-  WRITES[s.writes.status] ?? { text: "Unknown", tone: s.health === "stale" ? "muted" : "warn" };
+export function writesCell(s) {
+  if (s.writes.code === "standby") return { text: "Standby", tone: "muted" }; // read-only by design
+  return WRITES[s.writes.status] ?? { text: "Unknown", tone: s.health === "stale" ? "muted" : "warn" };
+}
 
 /** @type {Record<string, string>} */
 const ENGINES = { postgresql: "PostgreSQL", redis: "Redis", valkey: "Valkey", ndb: "NDB Cluster" };
