@@ -4,9 +4,11 @@ package resume
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman"
 	"ferryman/agent/rpc"
@@ -22,7 +24,7 @@ func Prepare(
 		return r, nil // Apply refuses it
 	}
 	req := rpc.ObserveRequest{Service: s.Primary.Slot, Fresh: true}
-	found := observer.All(ctx, s, req)
+	found := awaitAgents(ctx, func() []observe.Result { return observer.All(ctx, s, req) })
 	// Read the writer again, so that a replica cannot appear to be ahead of it.
 	for i, o := range found {
 		if o.Writable {
@@ -30,6 +32,28 @@ func Prepare(
 		}
 	}
 	return resolve(s, found, r)
+}
+
+const (
+	// reconnectTime covers the backoff of a connection to an agent that has just been started.
+	reconnectTime  = 3 * time.Second
+	reconnectPause = 250 * time.Millisecond
+)
+
+// awaitAgents repeats inspect for up to reconnectTime while an agent is unavailable.
+func awaitAgents(ctx context.Context, inspect func() []observe.Result) []observe.Result {
+	unavailable := func(o observe.Result) bool { return errors.Is(o.Err, ferryman.ErrUnavailable) }
+	for began := time.Now(); ; {
+		found := inspect()
+		if !slices.ContainsFunc(found, unavailable) || time.Since(began) >= reconnectTime {
+			return found
+		}
+		select {
+		case <-time.After(reconnectPause):
+		case <-ctx.Done():
+			return found
+		}
+	}
 }
 
 // resolve sets r.Node if a new epoch has to begin.

@@ -3,6 +3,8 @@ package resume
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"ferryman"
 	"ferryman/internal/observe"
@@ -16,5 +18,22 @@ func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
 		if err := checkResumable(s, stopped, promoted, false); !errors.Is(err, want) {
 			t.Errorf("promoted at %d: got %v, want %v", fork, err, want)
 		}
+	}
+}
+
+func TestResumeWaitsBrieflyForAnAgent(t *testing.T) {
+	for away, want := range map[time.Duration]error{time.Second: nil, time.Minute: ferryman.ErrUnavailable} {
+		synctest.Test(t, func(t *testing.T) {
+			back := time.Now().Add(away)
+			found := awaitAgents(t.Context(), func() []observe.Result {
+				if time.Now().Before(back) {
+					return []observe.Result{{Err: ferryman.ErrUnavailable}}
+				}
+				return []observe.Result{{}}
+			})
+			if err := found[0].Err; !errors.Is(err, want) {
+				t.Errorf("agent unavailable for %s: got %v, want %v", away, err, want)
+			}
+		})
 	}
 }
