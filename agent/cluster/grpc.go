@@ -52,9 +52,10 @@ func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
 	votes := max(cfg.Election, 100*time.Millisecond)
 	options := []grpc.DialOption{
 		// Reconnect to a returning peer within a second. gRPC's default backoff grows to two
-		// minutes.
+		// minutes. It grows slowly here, because a restarted primary needs the leader's connection
+		// to renew its lease.
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6,
+			Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.2,
 				Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: time.Second,
 		}),

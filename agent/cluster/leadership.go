@@ -70,15 +70,23 @@ func (n *Node) turn(leads bool) {
 // Leader returns the current leadership, for use outside the function that Lead runs. It returns
 // false if this node is not the leader or Lead has not completed its first barrier.
 func (n *Node) Leader() (Leader, bool) {
+	if l := n.established(); l != nil {
+		return l, true
+	}
+	return nil, false
+}
+
+// established returns the current leadership if it has passed its first barrier, or nil.
+func (n *Node) established() *leadership {
 	l := n.current.Load()
 	if l == nil || l.ctx.Err() != nil {
-		return nil, false
+		return nil
 	}
 	select {
 	case <-l.established:
-		return l, true
+		return l
 	default:
-		return nil, false
+		return nil
 	}
 }
 

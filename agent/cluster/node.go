@@ -147,7 +147,14 @@ func (n *Node) watch() {
 		select {
 		case leads := <-n.notify:
 			n.turn(leads)
-		case <-n.observed:
+		case o := <-n.observed:
+			// A restarted peer has no state until it learns what is committed, and if it is the
+			// primary, its lease is running out. Heartbeats carry no commit index.
+			if _, resumed := o.Data.(raft.ResumedHeartbeatObservation); resumed {
+				if l := n.established(); l != nil {
+					l.announceCommit()
+				}
+			}
 		case <-n.stop:
 			return
 		}

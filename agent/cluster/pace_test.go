@@ -106,3 +106,27 @@ func TestFollowHastensElections(t *testing.T) {
 		}
 	})
 }
+
+// The primary's agent can renew its lease after a restart only once it has applied its log.
+func TestRestartedFollowerAppliesItsLogPromptly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newPacedGroup(t, cluster.NewConfig().ForLease(5*time.Second), 3, 3)
+		m, l := g.leader()
+		follower := g.others(m)[0]
+		for range 20 {
+			index := g.propose(l, "x")
+			time.Sleep(time.Second)
+			g.halt(follower)
+			time.Sleep(600 * time.Millisecond)
+			g.start(follower)
+			began := time.Now()
+			if err := follower.node.WaitApplied(t.Context(), index); err != nil {
+				t.Fatal(err)
+			}
+			if took := time.Since(began); took > 500*time.Millisecond {
+				t.Fatalf("the follower applied its log after %s of virtual time", took)
+			}
+		}
+	})
+}
