@@ -86,10 +86,10 @@ func Runs(s ferryman.ServiceStatus, goal ferryman.Target) bool {
 
 // Selects reports whether the next start of the service runs goal.
 func Selects(s ferryman.ServiceStatus, goal ferryman.Target) bool {
-	return same(s.Selected, goal.For(s.Tier))
+	return same(s, s.Selected, goal.For(s.Tier))
 }
 
-func launches(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same(s.Launched, goal) }
+func launches(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same(s, s.Launched, goal) }
 
 // Installs reports whether a switch to goal changes the version on n, as opposed to only restarting
 // it or changing parameters.
@@ -99,9 +99,10 @@ func Installs(n Node, goal ferryman.Target) bool {
 	})
 }
 
-// same reports whether t equals goal. A goal without a version matches any version.
-func same(t, goal ferryman.Target) bool {
-	if goal.Version == "" {
+// same reports whether the target t of s equals goal. A goal without a version matches any version,
+// except that for an engine with roles it means the host's program.
+func same(s ferryman.ServiceStatus, t, goal ferryman.Target) bool {
+	if goal.Version == "" && len(s.Traits.Roles) == 0 {
 		t.Version = ""
 	}
 	return t.Equal(goal)

@@ -101,7 +101,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 // change returns the next operation toward another version or other parameters. The release is
 // staged before anything is stopped.
 func change(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
-	if onlyParameters(s.Selected, f.Goal.Target) && s.Up() && s.Instance.Running {
+	if onlyParameters(s, f.Goal.Target) && s.Up() && s.Instance.Running {
 		if configured := f.Ended(s.Slot, ferryman.OpConfigure); !ended(configured) || !configured.Outcome.Result.RestartNeeded {
 			return do(ferryman.OpConfigure)
 		}
@@ -213,7 +213,8 @@ func ended(st *ferryman.Step) bool { return st != nil && st.Outcome.Done() }
 // after reports whether a was committed after b.
 func after(a, b *ferryman.Step) bool { return a != nil && a.ID > b.ID }
 
-func onlyParameters(t, goal ferryman.Target) bool {
+func onlyParameters(s ferryman.ServiceStatus, goal ferryman.Target) bool {
+	t := s.Selected
 	t.Parameters = goal.Parameters
-	return same(t, goal)
+	return same(s, t, goal)
 }

@@ -10,6 +10,7 @@ import (
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/systemd"
+	"ferryman/upgrade/install"
 )
 
 // selectTarget makes args the target of the next start. The release must be staged; none is needed
@@ -22,11 +23,15 @@ func (w *watcher) selectTarget(ctx context.Context, args ferryman.Args) (effect,
 	target := args.Target()
 	target.Parameters = maps.Clone(target.Parameters)
 	var digest string
-	if args.Version == "" {
-		// An empty version keeps the selected one.
-		now := w.r.journal.selection(w.svc.Slot)
+	switch now := w.r.journal.selection(w.svc.Slot); {
+	case args.Version == "" && now.Selected.Version != "" && len(w.svc.Engine.Traits().Roles) > 0:
+		// The first release of an adopted service is rolled back to the host's program.
+		if err := w.choose(ctx, install.Installed{Engine: w.svc.Service.Engine}); err != nil {
+			return effect{}, err
+		}
+	case args.Version == "": // keeps the selected one
 		target.Version, digest = now.Selected.Version, now.Digest
-	} else {
+	default:
 		in, err := w.r.find(w.svc.Service.Engine, args.Version, digestOf(args))
 		if err != nil {
 			return effect{}, err

@@ -35,7 +35,7 @@ func (a *applier) accept(n ferryman.Accepted) error {
 		return err
 	}
 	if old != nil {
-		if err := checkChange(d, old.Document); err != nil {
+		if err := a.checkChange(d, old.Document); err != nil {
 			return err
 		}
 	}
@@ -125,11 +125,11 @@ func (a *applier) generation(n *ferryman.Accepted, old *ferryman.Accepted) error
 }
 
 // checkChange returns an error if d may not replace old.
-func checkChange(d, old ferryman.Document) error {
+func (a *applier) checkChange(d, old ferryman.Document) error {
 	if old.Database.Engine != "" && d.Database.Engine != old.Database.Engine {
 		return refuse("database.engine cannot change from %s to %q", old.Database.Engine, d.Database.Engine)
 	}
-	if old.Database.Version != "" && d.Database.Version == "" {
+	if old.Database.Version != "" && d.Database.Version == "" && a.s.Topology == nil { // see checkRoles
 		return refuse("database.version is missing from the new desired state; the cluster currently uses %s",
 			old.Database.Version)
 	}

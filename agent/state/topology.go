@@ -129,6 +129,20 @@ func newerRoleKey(d ferryman.Document) string {
 	return ""
 }
 
+// establishedTarget returns the target of the database behind which no rollout can go. It has no
+// version while an adopted database can still return to the host's programs.
+func (a *applier) establishedTarget() ferryman.Target {
+	pp := a.s.Rollout.Part(ferryman.PartDatabase)
+	complete, known := a.s.Complete[ferryman.PartDatabase]
+	switch {
+	case !known:
+		return a.s.Desired(ferryman.PartDatabase).Target
+	case !pp.Status.Done() && a.s.Beyond(pp):
+		return pp.To.Target
+	}
+	return complete.Target
+}
+
 // checkRoles refuses a desired state that would need an outage or a restore to reach.
 func (a *applier) checkRoles(d ferryman.Document) error {
 	t := a.s.Topology
@@ -137,7 +151,7 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 	}
 	for _, role := range t.Roles {
 		spec := d.Database.Roles[role.Name]
-		running := a.s.Desired(ferryman.PartDatabase).Target.For(role.Name).Version
+		running := a.establishedTarget().For(role.Name).Version
 		groups := map[string]bool{}
 		for _, p := range t.OfRole(role.Name) {
 			if p.Stage != ferryman.StageAnnounced {

@@ -35,6 +35,11 @@ func TestEachServiceHasItsOwnRelease(t *testing.T) {
 	must(t, s.Clean(t.Context()))
 	current(t, s, "a", "3")
 
+	must(t, s.SwitchOf(t.Context(), "valkey", "b", "", ""))
+	current(t, s, "b", "") // the host's program, not the engine's release
+	must(t, s.Clean(t.Context()))
+	current(t, s, "b", "")
+
 	// Once it is alone, an agent that knows of one service only finds it.
 	for range 2 {
 		must(t, s.Alone(t.Context(), "valkey", "a"))

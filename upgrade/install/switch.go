@@ -17,6 +17,9 @@ const (
 	previousLink = "previous"
 )
 
+// errHostProgram is ErrNone for a link that selects the host's program.
+var errHostProgram = fmt.Errorf("%w", ErrNone)
+
 // Current returns the selected release, or [ErrNone] before the first switch. For a package, it
 // also checks that the version is installed.
 func (s *Store) Current(engine string) (Installed, error) {
@@ -35,7 +38,7 @@ func own(link, slot string) string { return link + "@" + slot }
 // release.
 func (s *Store) CurrentOf(engine, slot string) (Installed, error) {
 	in, err := s.linked(engine, own(currentLink, slot))
-	if errors.Is(err, ErrNone) {
+	if errors.Is(err, ErrNone) && !errors.Is(err, errHostProgram) {
 		return s.Current(engine)
 	}
 	if err == nil && in.Package != nil {
@@ -56,7 +59,7 @@ func (s *Store) linked(engine, link string) (Installed, error) {
 		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, err)
 	}
 	if name == asInstalled {
-		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, ErrNone)
+		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, errHostProgram)
 	}
 	in, err := s.installed(engine, name)
 	if err != nil {
@@ -67,7 +70,8 @@ func (s *Store) linked(engine, link string) (Installed, error) {
 
 // Switch makes a staged release current, atomically and durably. Running programs are not affected.
 // A package is installed first if the host has another version. To roll back, switch to Previous.
-// Switch returns [ErrNotStaged] if the release is missing or incomplete.
+// An empty version selects the program installed on the host. Switch returns [ErrNotStaged] if the
+// release is missing or incomplete.
 func (s *Store) Switch(ctx context.Context, engine, version, digest string) error {
 	return s.turn(ctx, engine, version, digest, currentLink, previousLink)
 }
@@ -114,6 +118,9 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
 	}
 	defer leave()
+	if version == "" {
+		return s.link(engine, current, asInstalled)
+	}
 	in, err := s.find(engine, version, digest)
 	if err != nil {
 		return fmt.Errorf("switch to %s %s: %w", engine, version, err)

@@ -118,6 +118,10 @@ func (s *Store) turn(ctx context.Context, engine, of, version, digest string) er
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if version == "" {
+		delete(s.current, of)
+		return nil
+	}
 	in, err := s.find(engine, version, strings.ToLower(strings.TrimPrefix(digest, "sha256:")))
 	if err != nil {
 		return fmt.Errorf("switch to %s %s: %w", engine, version, err)

@@ -86,13 +86,18 @@ func (r Rollout) StalledSince(t time.Time) bool {
 }
 
 // CannotRollBack reports whether a primary on the new version has accepted writes that the old
-// version cannot read. That remains true while the primary is down or unreachable.
+// version cannot read. That remains true while the primary is down or unreachable. Nor can a role
+// return to a host's program that a package has replaced.
 func (r Rollout) CannotRollBack() bool {
 	s := &r.c.State
 	if r.Part != ferryman.PartDatabase || r.Status != ferryman.PartOpen {
 		return false
 	}
-	return s.Beyond(r.PartProgress) ||
+	replacesHostProgram := r.c.AnyPlaced(func(p Placed) bool {
+		return r.From.Target.For(p.Role).Version == "" && r.To.For(p.Role).Release.Package != nil &&
+			p.Status.Selected.Version != ""
+	})
+	return s.Beyond(r.PartProgress) || replacesHostProgram ||
 		s.NoReturn(r.PartProgress) && upgrade.Runs(r.c.PrimaryService(), r.To.Target)
 }
 
