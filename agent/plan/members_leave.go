@@ -59,7 +59,7 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 		return "the primary " + c.PrimaryName() + " restarted with less data than this node has"
 	}
 	if gone {
-		return ""
+		return whyAbsentNodeStays(c, n)
 	}
 	if why := cmp.Or(c.Replication().WhyLastReplica(n), whyPlacedNodeStays(c, n)); why != "" {
 		return why

@@ -281,8 +281,8 @@ func withReplacement(c *facts.Cluster, p facts.Placed) (layout.Draft, string) {
 	case !placed && p.Pinned && !c.IsVacant(p):
 		return d, fmt.Sprintf("it is the only running %s service; raise database.roles.%[1]s.count first", p.Role)
 	case !placed && p.KeepsAddress():
-		return d, fmt.Sprintf("its replacement must have the address %s; bring %s back, or remove it with "+
-			"`ferryman leave` and start an agent at that address", p.Address, p.Host)
+		return d, fmt.Sprintf("its replacement must have the address %s; bring %s back, or start a new "+
+			"agent at that address", p.Address, p.Host)
 	case !placed:
 		return d, describeMissing(map[string]int{p.Role: 1})
 	case p.Traits.Grouped && c.State.Topology.CriticalHost() == "":

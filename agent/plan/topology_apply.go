@@ -275,8 +275,11 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStat
 	for _, o := range c.Placed {
 		known := o.Status.Instance.Membership.Current(s.Since)
 		informs := o.Tier == 0 && o.Observed && o.Status.Instance.Running
-		if (informs || s.Traits.Grouped && o.Traits.Clients && o.Healthy()) && o.Runs() && o.Since < s.Since && !known {
-			return wait("tier", s.Node, "%s will be started once %s has loaded the configuration that includes it", s.Name(), o.Name())
+		serves := o.Traits.Clients &&
+			(o.Healthy() || c.IsStalledClient(o) || o.Needs(c.State.Topology) == ferryman.NeedsRestart)
+		if (informs || s.Traits.Grouped && serves) && o.Runs() && o.Since < s.Since && !known {
+			return wait("tier", s.Node, "%s will be started once %s has loaded the configuration that includes it",
+				s.Name(), o.Name())
 		}
 	}
 	return nil

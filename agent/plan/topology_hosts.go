@@ -28,6 +28,7 @@ func resizeHosts(c *facts.Cluster, p *proposal) {
 	want := c.State.Accepted.Document.Nodes
 	unused := slices.DeleteFunc(slices.Clone(nodes.live), isUsed)
 	replaced := slices.IndexFunc(nodes.replaceable, func(n upgrade.Node) bool { return !isUsed(n) })
+	down := slices.IndexFunc(hosts, func(n upgrade.Node) bool { return isUsed(n) && !n.View.Reachable })
 	switch {
 	case nodes.kept < want:
 		grow(c, p, want, nodes)
@@ -45,6 +46,10 @@ func resizeHosts(c *facts.Cluster, p *proposal) {
 	case len(unused) == 0:
 		p.wait("shrink", "", "the cluster has more nodes than desired, but each runs a service of the database; "+
 			"lower a count under database.roles, or move a node's services with `ferryman leave`")
+	case down >= 0: // the extra host may be meant to replace it
+		n := hosts[down]
+		p.wait("shrink", n.ID(), "the cluster has more nodes than desired, but none is removed while %s is "+
+			"unreachable", n.Name())
 	case c.View.Hosts.Minimal && whyNoProvisioning(c) == "":
 		p.wait("shrink", unused[0].ID(), "the cluster has more nodes than desired, but the API server chooses which "+
 			"host to stop and does not know their roles; run `ferryman leave %s`", unused[0].Name())
@@ -71,6 +76,20 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 		}
 	}
 	return ""
+}
+
+// whyAbsentNodeStays returns why a leaving node that is unreachable must remain a member, or "". If
+// its host returns, its agent has to start a service that the database cannot do without.
+func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
+	s, needed := c.FirstPlaced(func(s facts.Placed) bool {
+		lastCopy := c.State.Topology.Created && c.HoldsData(s) && !c.HasHealthyPeer(s)
+		return s.Node == n.ID() && s.Runs() && (s.Pinned || lastCopy)
+	})
+	if !needed || n.Member.Lost || n.Suffrage == "" {
+		return ""
+	}
+	return "the database cannot do without " + s.Name() + "; bring the host back, start a new agent at its " +
+		"address, or give it up with `ferryman leave --revoke`"
 }
 
 // inStopOrder moves the services that cannot be replaced before their node has left to the end,

@@ -301,7 +301,7 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"a role with its own version is left alone": {
 			change: func(x *sit) {
-				x.rollout(func(d *ferryman.Document) {
+				x.runs("n5", "").rollout(func(d *ferryman.Document) {
 					d.Database.Version, d.Database.Roles["mgm"] = "2", ferryman.RoleSpec{Count: 1, Version: ferryman.HostVersion}
 				})
 			},

@@ -28,6 +28,10 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 		return upgrade.Gate{}
 	case anyStarting && (p.Traits.Grouped || p.Traits.Arbitrates):
 		return closed("budget", "%s", starting.Problem())
+	case c.IsStalledClient(p) && c.DatabaseUp() && c.AnyPlaced(func(o Placed) bool {
+		return o.ID != p.ID && o.Role == p.Role && o.Runs() && !o.Healthy()
+	}):
+		return closed("budget", "%s may recover, and no other service could take its clients", p.Name())
 	case !p.MayServe() || c.DatabaseDown():
 		return upgrade.Gate{}
 	case c.HoldsData(p) && !c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() }):
@@ -59,6 +63,14 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 		}
 	}
 	return upgrade.Gate{}
+}
+
+// IsStalledClient reports whether p serves clients and has only just failed a health check, as it
+// does while the database handles the failure of another service.
+func (c *Cluster) IsStalledClient(p Placed) bool {
+	down := c.View.Nodes[p.Node].DownSince
+	return p.Traits.Clients && p.Observed && p.Status.Up() && !p.MayServe() &&
+		!down.IsZero() && c.Now.Sub(down) < StallAfter
 }
 
 // isRecovering reports whether p is starting and makes progress, however long that takes.

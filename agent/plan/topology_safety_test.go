@@ -1,0 +1,132 @@
+package plan_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan"
+	"ferryman/agent/state"
+)
+
+// stalled makes a node's service fail its health check since d ago, while its process runs.
+func (x *sit) stalled(name string, d time.Duration) *sit {
+	return x.instance(name, func(in *ferryman.Instance) { in.Healthy, in.Writable = false, false }).
+		view(name, func(v *ferryman.NodeView) { v.DownSince = t0.Add(-d) })
+}
+
+// replacing makes data node 1 an empty replacement, of which SQL node 53 does not know.
+func (x *sit) replacing() *sit {
+	x.s.Topology.Generation, x.s.Topology.Services[0].Since = 2, 2
+	for i := 1; i <= 6; i++ {
+		x.membership(string(id(i)), func(m *ferryman.Membership) { m.Generation = 2 })
+	}
+	return x.stopped("n1").needsRestart("n6")
+}
+
+func TestReplacementWaitsForAStalledSQLNode(t *testing.T) {
+	t.Parallel()
+	x := running(t).replacing().stalled("n6", time.Second)
+	if got := actions(t, x); strings.Contains(got, "n1") {
+		t.Errorf("the replacement is started before the SQL node has restarted: %s", got)
+	}
+}
+
+func TestStalledSQLNodeOutlastsTheRestartOfTheOther(t *testing.T) {
+	t.Parallel()
+	for stall, wantStop := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
+		x := running(t).count("sql", 2)
+		other := x.s.Topology.Services[5]
+		other.ID, other.Node, other.Host = 54, "n7", "n7"
+		x.s.Topology.Services = append(x.s.Topology.Services, other)
+		x.member("n7", func(m *ferryman.Member) { m.Services = x.s.Members["n6"].Services })
+		x.view("n7", func(v *ferryman.NodeView) {
+			v.Status.Services = []ferryman.ServiceStatus{x.v.Nodes["n6"].Status.Services[0]}
+		})
+		x.stopped("n7").needsRestart("n6").stalled("n6", stall)
+		if got := actions(t, x); strings.Contains(got, "stop n6") != wantStop {
+			t.Errorf("stalled for %s: got %q, want a stop: %t", stall, got, wantStop)
+		}
+	}
+}
+
+func TestAbsentNodeWithAnIndispensableServiceStays(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		node, peer  string
+		lost, stays bool
+	}{
+		"the last management node": {node: "n5", stays: true},
+		"the last copy of a group": {node: "n2", peer: "n1", stays: true},
+		"a revoked node":           {node: "n5", lost: true},
+		"an SQL node":              {node: "n6"},
+	} {
+		x := running(t).silent(tt.node, time.Hour)
+		x.member(tt.node, func(m *ferryman.Member) { m.Want, m.Lost = ferryman.WantLeaving, tt.lost })
+		if tt.peer != "" {
+			x.stopped(tt.peer)
+		}
+		if d := plan.Next(x.s, x.v, t0); waitsFor(d, "cannot do without") != tt.stays {
+			t.Errorf("%s: got waits %v, want it to stay: %t", name, d.Waits, tt.stays)
+		}
+	}
+}
+
+func TestSpareHostStaysWhileAnotherIsUnreachable(t *testing.T) {
+	t.Parallel()
+	for _, unreachable := range []bool{false, true} {
+		x := running(t).document(func(d *ferryman.Document) { d.Nodes-- })
+		if unreachable {
+			x.silent("n1", time.Second)
+		}
+		leaves := slices.ContainsFunc(plan.Next(x.s, x.v, t0).Moves, func(m ferryman.Transition) bool {
+			return m.Want == ferryman.WantLeaving
+		})
+		if leaves == unreachable {
+			t.Errorf("n1 is unreachable: %t; a spare host leaves: %t", unreachable, leaves)
+		}
+	}
+}
+
+// firstRelease returns an adopted database whose management node has been updated to a release.
+func firstRelease(t *testing.T, release ferryman.Release) *sit {
+	x := running(t)
+	x.s.Complete[ferryman.PartDatabase] = ferryman.Goal{}
+	for i := 1; i <= 6; i++ {
+		x.runs(string(id(i)), "")
+	}
+	return x.rollout(func(d *ferryman.Document) {
+		d.Database.Version, d.Releases = "2", map[string]ferryman.Release{"demodb/2": release}
+	}).runs("n5", "2")
+}
+
+func TestFirstReleaseIsRolledBackToTheHostProgram(t *testing.T) {
+	t.Parallel()
+	x := firstRelease(t, ferryman.Release{})
+	x.database(func(pp *ferryman.PartProgress) { pp.Status = ferryman.PartReverting })
+	if got := actions(t, x); got != "begin-passage n5" {
+		t.Errorf("got %q, want the rollback of n5", got)
+	}
+	d := x.s.Accepted.Document
+	d.Generation, d.Database.Version = 3, ""
+	if _, _, err := state.Apply(x.s, state.Command{Accept: &ferryman.Accepted{Document: d, Digest: "d3"}}); err != nil {
+		t.Errorf("withdrawing the version: %v", err)
+	}
+}
+
+func TestFirstPackageCannotBeRolledBack(t *testing.T) {
+	t.Parallel()
+	x := firstRelease(t, ferryman.Release{Package: &ferryman.Package{Name: "server", Version: "2"}})
+	x.carrying(ferryman.PartDatabase, "n5").stopped("n5")
+	x.view("n5", func(v *ferryman.NodeView) {
+		v.Status.Staged = []string{x.s.Rollout.Part(ferryman.PartDatabase).To.Release.Digest()}
+	})
+	for range 3 {
+		x.failed(ferryman.OpStart, "n5", func(st *ferryman.Step) { st.Service = "mgm" })
+	}
+	if got := actions(t, x); !strings.Contains(got, "part halted") {
+		t.Errorf("got %q, want the rollout to halt", got)
+	}
+}
