@@ -52,10 +52,10 @@ func TestGeneratedConfig(t *testing.T) {
 			t.Errorf("slot %d: %+v", id, n)
 		}
 	}
-	if len(config.Other) != 3 {
+	if len(config.Other) != 4 || config.Other[0].Params["AllowUnresolvedHostnames"] != "true" {
 		t.Fatalf("connections: %v", config.Other)
 	}
-	for _, section := range config.Other {
+	for _, section := range config.Other[1:] {
 		if section.Params["NodeId1"] != "1" || section.Params["NodeIdServer"] != section.Params["NodeId2"] {
 			t.Errorf("the replacement must be the client of its peers: %v", section)
 		}

@@ -71,6 +71,8 @@ func (s *service) generate(t *ferryman.Topology, parameters map[string]string) (
 	if err != nil {
 		return nil, err
 	}
+	// The name of a lost host may vanish from DNS. By default no other node could start then.
+	config.Other = []configini.Section{{Name: "tcp default", Params: configini.Params{"AllowUnresolvedHostnames": "true"}}}
 	if adopted != nil {
 		inherit(config, adopted)
 	}

@@ -27,6 +27,8 @@ type dataNode struct {
 	// readTables is selectAll, except in tests.
 	readTables func(ctx context.Context, v snapshot, names ...string) ([][]row, error)
 
+	paths pathCheck
+
 	seenMu sync.Mutex
 	memory mgm.Memory
 	asked  time.Time                 // for memory
@@ -66,6 +68,9 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		if why := d.whyUnusable(v, id); why != "" {
 			in.Diverged, in.Reason = true, why
 		}
+		if why := whyFull(in.Detail.Disk); why != "" { // NDB could not write its error log either
+			in.Diverged, in.Reason = false, why
+		}
 		return in, nil
 	}
 	in.Running, in.Version, in.Membership = true, v.launch.Version, d.membership(v)
@@ -93,6 +98,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 		return
 	}
 	in.Version = cmp.Or(in.Version, node.Version.String())
+	in.Warnings = append(in.Warnings, d.paths.observe(status, id, time.Now())...)
 	if v.topology == nil && node.Group != mgm.NoGroup {
 		in.Group = strconv.Itoa(node.Group)
 	}
@@ -135,12 +141,14 @@ func startProgress(pid, phase int) *ferryman.Work {
 	return work
 }
 
-// Tend records that the node has a complete copy, and refreshes its memory use.
+// Tend diagnoses a stuck start, records that the node has a complete copy, and refreshes its memory
+// use.
 func (d *dataNode) Tend(ctx context.Context) error {
 	v, err := d.snapshot()
 	if err != nil || !v.running() || v.self.ID == 0 {
 		return err
 	}
+	d.paths.probe(ctx, v, time.Now())
 	d.seenMu.Lock()
 	due := time.Since(d.asked) >= memoryRefresh
 	d.seenMu.Unlock()

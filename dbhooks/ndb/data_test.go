@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -107,6 +108,36 @@ func TestDataStatus(t *testing.T) {
 	}
 }
 
+func TestClosedPathIsReported(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	defer listener.Close()
+	v := snapshot{self: placement(1, "n2:11860"), topology: &ferryman.Topology{
+		Services: []ferryman.Placement{placement(2, listener.Addr().String())},
+	}}
+	status := mgm.Status{Nodes: []mgm.Node{
+		{ID: 1, Type: mgm.Data, State: mgm.Starting, StartPhase: 1}, {ID: 2, Type: mgm.Data, State: mgm.Started},
+	}}
+	var check pathCheck
+	began := time.Now()
+	after := func(d time.Duration) string {
+		check.probe(t.Context(), v, began.Add(d))
+		return strings.Join(check.observe(status, 1, began.Add(d)), "")
+	}
+	if got := after(0) + after(time.Minute); got != "" {
+		t.Errorf("an open path: %s", got)
+	}
+	v.topology.Services[0].Address = "127.0.0.1:0" // nothing can listen there
+	if got := after(time.Minute); !strings.Contains(got, "n2 cannot connect to data node 2 at 127.0.0.1:0") {
+		t.Errorf("a closed path: %q", got)
+	}
+	status.Nodes[0].StartPhase = 4
+	if got := after(time.Minute); got != "" {
+		t.Errorf("after the node has connected: %s", got)
+	}
+}
+
 func TestRestartIsNeededOnlyForUnknownNodes(t *testing.T) {
 	t.Parallel()
 	move := func(id int) func(*fakeCluster) {
@@ -183,6 +214,16 @@ func errorLog(entries ...string) string {
 
 func errorEntry(code int, status string) string {
 	return fmt.Sprintf("Time: Friday\nStatus: %s\nMessage: Text (%[1]s)\nError: %d\nError data: detail\n\n", status, code)
+}
+
+func TestArbitrationFailuresAreExplained(t *testing.T) {
+	t.Parallel()
+	for code, want := range map[int]string{2305: "arbitrator", 2307: "writes that this partition accepted are lost"} {
+		f := parseErrorLog(errorLog(errorEntry(code, "Temporary error, restart node")))
+		if !strings.Contains(f.String(), want) || f.blamesFiles() {
+			t.Errorf("error %d: got %q, want %q and a plain restart", code, f, want)
+		}
+	}
 }
 
 func TestOnlyDamagedFilesAreReplaced(t *testing.T) {

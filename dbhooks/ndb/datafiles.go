@@ -67,9 +67,13 @@ func (d *dataNode) hasData(v snapshot, id int) bool {
 	return exists(dir+"/D1/DBDIH/P0.sysfile") || exists(dir+"/D2/DBDIH/P0.sysfile")
 }
 
-// prepareFiles refuses a start that could create an empty database in place of a lost one.
+// prepareFiles refuses a start that could create an empty database in place of a lost one, or that
+// would fail on a full disk. While its group is down, a node tries even there.
 func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 	id := v.self.ID
+	if why := whyFull(diskOf(d.fileSystemParent(v))); why != "" && d.requirePeer(ctx, v, mgm.Started) == nil {
+		return blocked(why)
+	}
 	if d.hasData(v, id) && d.initialChanged(v) {
 		return blocked(d.whyUnusable(v, id))
 	}
@@ -189,6 +193,14 @@ func diskOf(dir string) *ferryman.Disk {
 		return ferryman.Bytes(n*uint64(stat.Bsize)) &^ (16<<20 - 1)
 	}
 	return &ferryman.Disk{Path: dir, Free: blocks(stat.Bavail), Size: blocks(stat.Blocks)}
+}
+
+// whyFull returns "" unless a disk from diskOf has practically no free space.
+func whyFull(disk *ferryman.Disk) string {
+	if disk == nil || disk.Size == 0 || disk.Free > 0 {
+		return ""
+	}
+	return "the disk of " + disk.Path + " is full; free some space"
 }
 
 func removeIfExists(path string) error {

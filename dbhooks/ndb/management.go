@@ -47,7 +47,11 @@ type servedConfig struct {
 }
 
 func (m *managementNode) Traits() ferryman.Traits {
-	return m.traits(ferryman.OpAddGroup, ferryman.OpVerify)
+	t := m.traits(ferryman.OpAddGroup, ferryman.OpVerify)
+	// On SIGTERM, ndb_mgmd stops listening and then waits up to 30 seconds for idle sessions to
+	// time out. It has nothing to save: its configuration cache is replaced atomically.
+	t.StopSignal = "SIGINT"
+	return t
 }
 
 // address is where this host reaches its own management node.

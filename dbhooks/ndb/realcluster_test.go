@@ -258,7 +258,9 @@ func (c *realCluster) stop(id int) {
 		}
 		return nil
 	})
-	_ = n.cmd.Process.Signal(syscall.SIGTERM)
+	signal, err := dbhooks.StopSignal(n.Traits())
+	must(c.t, err)
+	_ = n.cmd.Process.Signal(signal)
 	<-n.exited
 }
 

@@ -197,9 +197,10 @@ func (s *sqlNode) Tend(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
+	// Without the cast, the view's collation conflicts with that of the connection.
+	const query = "SELECT MIN(IF(CAST(arb_connected AS BINARY) = 'Yes', arbitrator, 0)) FROM ndbinfo.membership"
 	var arbitrator *int // stays nil without an answer
-	_ = db.QueryRowContext(ctx, "SELECT MIN(IF(arb_connected = 'Yes', arbitrator, 0)) FROM ndbinfo.membership").
-		Scan(&arbitrator)
+	_ = db.QueryRowContext(ctx, query).Scan(&arbitrator)
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
 	s.arbitrator = arbitrator
