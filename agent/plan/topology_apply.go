@@ -170,7 +170,12 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 			return
 		}
 	}
-	args := targetArgs(c, s.Status.Selected)
+	target := s.Status.Selected
+	if c.State.Topology.Adopted && c.Rollout(ferryman.PartDatabase).First && target.Equal(ferryman.Target{}) {
+		// The engine records the first parameters as those with which the process was started.
+		target.Parameters = c.State.Desired(ferryman.PartDatabase).Target.Parameters
+	}
+	args := targetArgs(c, target)
 	args.Topology = c.State.Topology.Generation
 	p.attempt(c, ferryman.Step{Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: args}, 0)
 }

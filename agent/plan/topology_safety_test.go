@@ -90,6 +90,22 @@ func TestSpareHostStaysWhileAnotherIsUnreachable(t *testing.T) {
 	}
 }
 
+func TestAdoptedServiceIsConfiguredWithTheDesiredParameters(t *testing.T) {
+	t.Parallel()
+	x := running(t).rollout(func(d *ferryman.Document) {
+		d.Database.Roles["data"] = ferryman.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
+	})
+	x.s.Topology.Adopted = true
+	x.database(func(pp *ferryman.PartProgress) { pp.First = true }).runs("n1", "")
+	x.membership("n1", func(m *ferryman.Membership) { m.Needs = ferryman.NeedsConfigure })
+	steps := plan.Next(x.s, x.v, t0).Steps
+	if !slices.ContainsFunc(steps, func(st ferryman.Step) bool {
+		return st.Op == ferryman.OpConfigure && st.Node == "n1" && st.Args.Parameters["data/p"] == "1"
+	}) {
+		t.Errorf("got steps %+v, want n1 to be configured with the parameter", steps)
+	}
+}
+
 // firstRelease returns an adopted database whose management node has been updated to a release.
 func firstRelease(t *testing.T, release ferryman.Release) *sit {
 	x := running(t)

@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"os"
@@ -45,6 +46,28 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 	for _, risk := range original.Risks() {
 		in.Warnings = append(in.Warnings, risk.Text)
 	}
+}
+
+// checkAdoptedParameters refuses to adopt a cluster with data node parameters that it does not run,
+// because its processes are recorded as having been started with them.
+func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot, parameters map[string]string) error {
+	want, err := m.generate(v.topology, parameters)
+	if err != nil {
+		return err
+	}
+	client, err := m.patientClient(m.address())
+	if err != nil {
+		return err
+	}
+	served, err := client.Config(ctx)
+	if err != nil {
+		return err
+	}
+	if why := missingParameter(served, want, configini.Data); why != "" {
+		return fmt.Errorf("%w: %s; put the running value in the desired state, and change it after the adoption",
+			ferryman.ErrInvalid, why)
+	}
+	return nil
 }
 
 // differsFromFile describes a difference between a served configuration and a file, or returns "".

@@ -332,6 +332,11 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 		return ferryman.Result{}, err
 	}
 	adopting := v.running() && v.topology.Adopted && !exists(m.path(configFile))
+	if adopting {
+		if err := m.checkAdoptedParameters(ctx, v, args.Parameters); err != nil {
+			return ferryman.Result{}, err
+		}
+	}
 	home := cmp.Or(args.Home, v.launch.Home)
 	if err := m.checkParameters(ctx, v, home, args.Parameters); err != nil {
 		return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
