@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -50,6 +51,8 @@ func isTemporary(err error) bool {
 type sqlLoad struct {
 	hosts []string
 	dbs   []*sql.DB
+	// balanced makes the load skip an SQL node whose health check fails, as a load balancer does.
+	balanced atomic.Bool
 
 	mu        sync.Mutex
 	committed []commit
@@ -74,7 +77,7 @@ func startSQLLoad(t *testing.T, hosts ...string) *sqlLoad {
 	ctx, stop := context.WithCancel(context.Background())
 	var writers sync.WaitGroup
 	for i, db := range l.dbs {
-		writers.Go(func() { l.write(ctx, db, int64(i+1)<<32) })
+		writers.Go(func() { l.write(ctx, hosts[i], db, int64(i+1)<<32) })
 	}
 	t.Cleanup(func() { stop(); writers.Wait() })
 	l.awaitCommit(t)
@@ -96,8 +99,11 @@ func (l *sqlLoad) armCanary(t *testing.T) {
 	}
 }
 
-func (l *sqlLoad) write(ctx context.Context, db *sql.DB, row int64) {
+func (l *sqlLoad) write(ctx context.Context, host string, db *sql.DB, row int64) {
 	for ticks := time.Tick(250 * time.Millisecond); ctx.Err() == nil; <-ticks {
+		if l.balanced.Load() && checkSQLHealth(host) != nil {
+			continue
+		}
 		row++
 		request, cancel := context.WithTimeout(ctx, time.Minute)
 		_, err := db.ExecContext(request, "INSERT INTO orders VALUES (?)", row)
@@ -120,6 +126,14 @@ func (l *sqlLoad) snapshot() (committed []commit, failures map[string]int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.committed), maps.Clone(l.failures)
+}
+
+// expectNoFailures fails the test if a client has seen an error that is not temporary.
+func (l *sqlLoad) expectNoFailures(t *testing.T) {
+	t.Helper()
+	if _, failures := l.snapshot(); len(failures) > 0 {
+		t.Errorf("clients saw errors that are not temporary: %v", failures)
+	}
 }
 
 func (l *sqlLoad) awaitCommit(t *testing.T) {

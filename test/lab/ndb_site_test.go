@@ -174,6 +174,12 @@ func (s *ndbSite) bootstrap(t *testing.T) {
 	t.Logf("bootstrapped in %s", time.Since(began).Round(time.Second))
 	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
 	s.load = startSQLLoad(t, "n1", "n4")
+	harness.Soon(t, "the status names the arbitrator", func() error {
+		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "Arbitrator management node") {
+			return errors.New(out)
+		}
+		return nil
+	})
 }
 
 // desire edits the desired state on all hosts, also on those that are down, and returns its new
@@ -306,7 +312,7 @@ func (s *ndbSite) tool(name string) string {
 // ndbMgm runs a command of the management client, as an operator would.
 func (s *ndbSite) ndbMgm(t *testing.T, command string) string {
 	t.Helper()
-	return s.run(t, "n2", s.tool("ndb_mgm")+" -c n1,n4 -e '"+command+"'")
+	return s.run(t, "n2", "$(command -v ndb_mgm || echo "+s.tool("ndb_mgm")+") -c n1,n4 -e '"+command+"'")
 }
 
 // asRoot runs SQL statements on an SQL host and returns their output.

@@ -71,6 +71,11 @@ func (s *ndbSite) beginUpgrade(t *testing.T) {
 	facts := strings.Fields(s.run(t, "n2", "f=/srv/ndb-"+s.next+".tar.gz; sha256sum <$f; stat -Lc %s $f"))
 	release := fmt.Sprintf("releases:\n  ndb/%[1]s: {archive: {url: 'file:///srv/ndb-%[1]s.tar.gz', sha256: '%s', size: %s}}",
 		s.next, facts[0], facts[2])
+	if s.now(t).State.Topology.Adopted { // it has no release yet, and its mysqld may be newer
+		s.desire(t, `\z`, release+"\n", "engine: ndb", "engine: ndb\n  version: "+s.next,
+			"    sql:\n", "    sql:\n      version: host\n")
+		return
+	}
 	s.desire(t, "releases:", release, "version: "+s.version, "version: "+s.next)
 }
 

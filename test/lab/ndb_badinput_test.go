@@ -1,0 +1,128 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// TestNDBBadInput checks what is refused before a process is touched, a rollback, and the obstacles
+// to a data node's start.
+func TestNDBBadInput(t *testing.T) {
+	s := newNDBSite(t)
+	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
+	s.run(t, "n3", "mount -t tmpfs -o size=400M,uid=$(id -u mysql) data /var/lib/ndb/data")
+	s.found(t, "n2", "n3", "n4")
+	s.settle(t, s.version)
+	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.load = startSQLLoad(t, "n1", "n4")
+	before := pids(s.settle(t, s.version))
+
+	refused := func(parameter, reason string) func(*testing.T) {
+		return func(t *testing.T) {
+			s.desire(t, "DataMemory: 40M", parameter)
+			s.await(t, "the cause is reported", func(r ferryman.Report) error {
+				if text := fmt.Sprint(r.Decision.Waits, harness.EventLog(r)); !strings.Contains(text, reason) {
+					return errors.New("it is not")
+				}
+				return nil
+			})
+			s.desire(t, parameter, "DataMemory: 40M")
+			if after := pids(s.settle(t, s.version)); fmt.Sprint(after) != fmt.Sprint(before) {
+				t.Errorf("the processes changed from %v to %v", before, after)
+			}
+		}
+	}
+	runScenarios(t,
+		scenario{"misspelled parameter", refused("DataMemroy: 50M", "did you mean DataMemory")},
+		scenario{"more memory than the host has", refused("DataMemory: 8000G", "of memory, but this host has")},
+		scenario{"change that needs a restore", refused("DataMemory: 40M, Diskless: 1", "without an outage")},
+		scenario{"arbitration off", refused("DataMemory: 40M, Arbitration: Disabled", "turn arbitration off")},
+		scenario{"broken release", func(t *testing.T) { s.brokenRelease(t, s.version) }},
+		scenario{"closed port and unknown name", s.closedPort},
+		scenario{"full disk", s.fullDisk},
+	)
+}
+
+// closedPort restarts n3's data node behind a firewall, and while it cannot resolve the name of n4.
+func (s *ndbSite) closedPort(t *testing.T) {
+	firewall := func(verb string) {
+		for from, to := range map[string]string{"n2": "n3", "n3": "n2"} {
+			s.local(t, fmt.Sprintf("ip -n %s rule %s to %s ipproto tcp dport 11860 prohibit", from, verb, addressOf(to)))
+		}
+	}
+	r := s.now(t)
+	victim := placedOn(t, r, "data", "n3")
+	s.run(t, "n3", "cp /etc/hosts /run/hosts; grep -v ' n4$' /run/hosts >/etc/hosts")
+	firewall("add")
+	s.killUnit(t, "n3", ndbUnit("data"))
+	began := time.Now()
+	s.await(t, "the closed path is reported", func(ferryman.Report) error {
+		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "n3 cannot connect to data node") {
+			return errors.New("it is not")
+		}
+		return nil
+	})
+	t.Logf("reported after %s", time.Since(began).Round(time.Second))
+	firewall("del")
+	s.awaitRestart(t, victim, placedInstance(r, victim).PID)
+	s.run(t, "n3", "cat /run/hosts >/etc/hosts")
+	s.load.verify(t)
+}
+
+// fullDisk fills the disk of n3's data node until that node exits, and then frees it.
+func (s *ndbSite) fullDisk(t *testing.T) {
+	r := s.now(t)
+	victim, peer := placedOn(t, r, "data", "n3"), placedOn(t, r, "data", "n2")
+	s.run(t, "n3", "cat /dev/zero >/var/lib/ndb/data/ballast 2>/dev/null || true")
+	s.ndbMgm(t, "ALL DUMP 7099") // starts a local checkpoint
+	s.await(t, "the full disk is reported", func(r ferryman.Report) error {
+		in := placedInstance(r, victim)
+		if in.Running || !strings.Contains(in.Reason, "is full") {
+			return errors.New(in.Reason)
+		}
+		return nil
+	})
+	s.load.verify(t)
+	s.run(t, "n3", "rm /var/lib/ndb/data/ballast")
+	if after := s.settle(t, s.version); placedInstance(after, peer).PID != placedInstance(r, peer).PID {
+		t.Error("the healthy data node was restarted")
+	}
+	s.load.verify(t)
+}
+
+// brokenRelease upgrades to a release whose data node passes the preflight check but cannot start.
+// The services must return to the given version, which is empty for the host's programs.
+func (s *ndbSite) brokenRelease(t *testing.T, version string) {
+	s.local(t, `cd /run/lab/.shared; mkdir -p broken/bin
+		printf '#!/bin/sh\ncase "$*" in *--version*) echo ndb-`+s.next+`;; *) exit 1;; esac\n' >broken/bin/ndbmtd
+		chmod 755 broken/bin/ndbmtd
+		tar -c --exclude=./bin/ndbmtd -C "$0/ndb-`+s.next+`" . -f broken.tar; tar -rf broken.tar -C broken bin/ndbmtd
+		gzip -1 <broken.tar >ndb-`+s.next+`.tar.gz; rm broken.tar`)
+	before := pids(s.now(t))
+	s.beginUpgrade(t)
+	r := s.settle(t, version)
+	if show := s.ndbMgm(t, "SHOW"); strings.Contains(show, "ndb-"+s.next) {
+		t.Errorf("a node still runs %s:\n%s", s.next, show)
+	}
+	if pp := r.State.Rollout.Part(ferryman.PartDatabase); pp.Status != ferryman.PartReverted {
+		t.Errorf("the rollout is %s, not reverted: %s", pp.Status, pp.Reason)
+	}
+	restarted := map[string]int{}
+	for _, p := range r.State.Topology.Services {
+		if placedInstance(r, p).PID != before[p.ID] {
+			restarted[p.Role]++
+		}
+	}
+	if restarted["data"] != 1 || restarted["sql"] != 0 {
+		t.Errorf("restarted nodes by role: %v; want one data node and no SQL node", restarted)
+	}
+	s.load.verify(t)
+}

@@ -1,0 +1,56 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// TestNDBReplacement loses a host of each kind permanently. Clients that follow the health checks
+// must see only temporary errors while the SQL nodes restart for that. It needs six hosts.
+func TestNDBReplacement(t *testing.T) {
+	s := newNDBSite(t)
+	s.onEach(t, "mkdir -p /etc/ferryman/agent.d; echo 'cluster: {dead_after: 20s}' >/etc/ferryman/agent.d/dead.yaml",
+		labHosts...)
+	s.bootstrap(t)
+	s.load.balanced.Store(true)
+	s.prepare(t, []string{"n6"}, []string{"n5"})
+	replace := func(dead, successor string, roles ...string) func(*testing.T) {
+		return func(t *testing.T) {
+			before, began := s.settle(t, s.version), time.Now()
+			s.lab(t, "kill", dead)
+			s.await(t, dead+" is unreachable", func(r ferryman.Report) error {
+				if m, _ := r.State.Member(dead); r.View.Nodes[m.ID].Reachable {
+					return errors.New("a host that joined now would be surplus")
+				}
+				return nil
+			})
+			s.join(t, "n2", successor)
+			after := s.await(t, successor+" has replaced "+dead, func(r ferryman.Report) error {
+				if _, member := r.State.Member(dead); member {
+					return errors.New(dead + " is still a member")
+				}
+				return ndbSettled(r)
+			})
+			t.Logf("replaced in %s", time.Since(began).Round(time.Second))
+			for _, role := range roles {
+				if got, want := placedOn(t, after, role, successor).ID, placedOn(t, before, role, dead).ID; got != want {
+					t.Errorf("the new %s node has ID %d, not %d", role, got, want)
+				}
+			}
+		}
+	}
+	runScenarios(t,
+		scenario{"data host", replace("n3", "n5", "data")},
+		scenario{"clients were not disconnected", s.load.expectNoFailures},
+		scenario{"management and SQL host", replace("n4", "n6", "management", "sql")},
+		scenario{"the new data node has all rows", func(t *testing.T) {
+			s.killUnit(t, "n2", ndbUnit("data"))
+			s.load.verify(t, "n1", "n6")
+		}},
+	)
+}
