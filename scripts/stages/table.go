@@ -218,6 +218,10 @@ var table = []stage{
 	{name: "NDB failures on hosts", seconds: 300, suite: ndbHosts(4), tests: "NDBFailures", covers: ndbCode},
 	{name: "NDB upgrade with failures on hosts", seconds: 400, suite: ndbHosts(4),
 		tests: "NDBUpgradeWithNodesKilled", covers: ndbCode},
+	{name: "NDB bad input and rollback on hosts", seconds: 330, suite: ndbHosts(4), tests: "NDBBadInput",
+		covers: ndbCode},
+	{name: "NDB replacement on hosts", seconds: 400, suite: ndbHosts(6), tests: "NDBReplacement", covers: ndbCode},
+	{name: "NDB growth on hosts", seconds: 330, suite: ndbHosts(6), tests: "NDBGrowth", covers: ndbCode},
 	{name: "PostgreSQL layouts on hosts", seconds: 120, suite: postgresHosts, tests: "PostgreSQLLayoutsOnHosts",
 		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes dbhooks/postgres/hostsetup " +
 			"agent/setup/ test/lab/postgres_layout"},
