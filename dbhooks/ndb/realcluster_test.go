@@ -258,9 +258,7 @@ func (c *realCluster) stop(id int) {
 		}
 		return nil
 	})
-	signal, err := dbhooks.StopSignal(n.Traits())
-	must(c.t, err)
-	_ = n.cmd.Process.Signal(signal)
+	_ = n.cmd.Process.Signal(syscall.SIGTERM)
 	<-n.exited
 }
 
