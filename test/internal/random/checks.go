@@ -42,6 +42,9 @@ type sample struct {
 // checkOneWriter verifies that the node accepting writes changed at most once per epoch.
 // The writes are in the order of their answers.
 func checkOneWriter(writes []write, before, after Roles) error {
+	if before.Primary == "" {
+		return nil
+	}
 	var changes []write
 	current := write{node: before.Primary}
 	for _, w := range writes {
@@ -61,7 +64,8 @@ func checkOneWriter(writes []write, before, after Roles) error {
 // checkNoOutage verifies that the primary kept its role and committed all writes sent after since.
 func checkNoOutage(writes []write, since time.Time, before, after Roles) error {
 	for _, w := range writes {
-		if w.err != nil && w.durable && w.node == before.Primary && w.sent.After(since) {
+		writable := w.node == before.Primary || before.Primary == ""
+		if w.err != nil && w.durable && writable && w.sent.After(since) {
 			return fmt.Errorf("%w: %s: %w", errOutage, w, w.err)
 		}
 	}

@@ -43,7 +43,7 @@ type Client interface {
 // Roles describes a converged cluster.
 type Roles struct {
 	Epoch   uint64
-	Primary string
+	Primary string   // empty if every node accepts writes
 	Delayed []string // replicas that are configured to lag
 }
 

@@ -2,7 +2,7 @@
 // while clients write to every node. After each step it checks that
 //
 //   - the cluster converged,
-//   - only one node accepted writes at a time,
+//   - only one node accepted writes at a time, if the engine has a primary,
 //   - no committed row is missing on any node,
 //   - no write failed unless the step was a fault, and
 //   - the reported status agreed with what the clients saw.
