@@ -2,6 +2,7 @@ package plan_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -69,5 +70,22 @@ func TestLeavingNodeStopsItsBrokenServiceFirst(t *testing.T) {
 	d := plan.Next(x.s, x.v, t0)
 	if !slices.ContainsFunc(d.Steps, func(st ferryman.Step) bool { return st.Op == ferryman.OpStop && st.Service == "sql" }) {
 		t.Errorf("got %q with waits %s, want the SQL node to be stopped", acts(d), waits(d))
+	}
+}
+
+func TestSupersededNodeDoesNotHoldUpThePrimarysUpdate(t *testing.T) {
+	t.Parallel()
+	down := func() *sit {
+		x := calm(3).format3().upgrade().preflighted(ferryman.Result{})
+		x.s.Superseded = []ferryman.NodeID{"n2", "n3"}
+		return x.runs("n2", "2").runs("n3", "2").stopped("n1").stopped("n2").stopped("n3")
+	}
+	for want, x := range map[string]*sit{
+		"end-passage n2 lost":         down().carrying(ferryman.PartDatabase, "n2"),
+		"begin-passage n1 database 2": down(),
+	} {
+		if got := acts(plan.Next(x.s, x.v, t0)); !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

@@ -183,6 +183,8 @@ func (q updateQueue) check(n upgrade.Node, peers []upgrade.Node) (verdict, *ferr
 		return skipUnit, wait("installing", n.ID(), "%s is new and is not running its database yet", n.Name())
 	case n.Member.Want != ferryman.WantActive || !n.View.Reachable:
 		return skipUnit, wait("unreachable", n.ID(), "%s cannot be updated now: %s", n.Name(), n.Down)
+	case database && awaitsReclone(c, n, r.Goal()):
+		return skipUnit, wait("superseded", n.ID(), "%s will be updated once the primary accepts writes", n.Name())
 	case n.Primary && len(q.open) > 0:
 		return stopQueue, nil
 	case database && isReconnecting(c, r, n):

@@ -81,6 +81,9 @@ func (u nodeUpdate) whyPostponed(next upgrade.Next) string {
 	if busy || c.RoleChange() != "" {
 		return ""
 	}
+	if u.Part == ferryman.PartDatabase && awaitsReclone(c, n, u.Goal) {
+		return "its data must be re-cloned, and the primary is not accepting writes"
+	}
 	if next.Code == "quorum" && c.Elapsed(u.Began) >= c.View.Limits.DeadAfter.Std() {
 		return next.Wait
 	}

@@ -6,6 +6,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
 )
 
 // `ferryman resume --authoritative` supersedes the data of all other nodes. Rather than every rule
@@ -37,6 +38,14 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 		v.Nodes[id] = n
 	}
 	return v
+}
+
+// awaitsReclone reports whether the update of n to goal can go no further until the primary accepts
+// writes. It must not hold up the other updates, which may be what repairs the primary.
+func awaitsReclone(c *facts.Cluster, n upgrade.Node, goal ferryman.Goal) bool {
+	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
+	return ok && !n.Primary && c.State.IsSuperseded(n.ID()) && !svc.Up() &&
+		upgrade.Selects(svc, goal.Target) && !c.PrimaryService().Instance.Writable
 }
 
 // recloneSuperseded adapts the steps for superseded databases. Their clones are forced, and they

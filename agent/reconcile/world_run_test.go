@@ -173,6 +173,7 @@ func TestWorldOnceMore(t *testing.T) {
 		500000000064: "a replica gets stuck soon after an operator has restarted it",
 		500000000346: "a switchover's candidate restarts with less data while the old primary is unreachable",
 		500000000400: "an operator restarts a node on which nothing is installed yet",
+		750000000647: "the update of a superseded node needs a primary that only its own update can repair",
 
 		1000000000017: "who has answered a failover crashes, and comes up with less",
 		1000000000412: "the primary is first, and a replica has a third version",
