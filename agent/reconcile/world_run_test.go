@@ -212,6 +212,7 @@ func TestWorldOnceMore(t *testing.T) {
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",
 		3000000000690: "a leaving node's unhealthy SQL node blocks the stop of its other services",
+		3000000000540: "a leaving node is partitioned while it has the only copy of its group",
 	} {
 		if _, err := runWorld(seed, false, ""); err != nil {
 			t.Errorf("seed %d (%s): %v", seed, why, err)
