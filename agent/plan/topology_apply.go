@@ -171,7 +171,8 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 		}
 	}
 	target := s.Status.Selected
-	if c.State.Topology.Adopted && c.Rollout(ferryman.PartDatabase).First && target.Equal(ferryman.Target{}) {
+	justAdopted := c.State.Topology.Adopted && c.State.Complete[ferryman.PartDatabase].Target.Equal(ferryman.Target{})
+	if justAdopted && target.Equal(ferryman.Target{}) {
 		// The engine records the first parameters as those with which the process was started.
 		target.Parameters = c.State.Desired(ferryman.PartDatabase).Target.Parameters
 	}

@@ -95,8 +95,14 @@ func TestAdoptedServiceIsConfiguredWithTheDesiredParameters(t *testing.T) {
 	x := running(t).rollout(func(d *ferryman.Document) {
 		d.Database.Roles["data"] = ferryman.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
 	})
-	x.s.Topology.Adopted = true
 	x.database(func(pp *ferryman.PartProgress) { pp.First = true }).runs("n1", "")
+	x.s.Topology = nil
+	delete(x.s.Complete, ferryman.PartDatabase)
+	adopted, _, err := state.Apply(x.s, state.Command{At: t0, Moves: plan.Next(x.s, x.v, t0).Moves})
+	if err != nil || adopted.Topology == nil {
+		t.Fatalf("the database was not adopted: %v", err)
+	}
+	x.s = adopted
 	x.membership("n1", func(m *ferryman.Membership) { m.Needs = ferryman.NeedsConfigure })
 	steps := plan.Next(x.s, x.v, t0).Steps
 	if !slices.ContainsFunc(steps, func(st ferryman.Step) bool {

@@ -229,6 +229,12 @@ func (d *dataNode) configure(ctx context.Context, args ferryman.Args) (ferryman.
 		return ferryman.Result{}, err
 	}
 	restart, err := d.differsFromServed(ctx, v)
+	if err == nil && !restart && v.launch.Version == "" {
+		// An adopted process has proved to run these parameters. Without this record they would
+		// count as changed, and its next start could demand an initial restart.
+		v.launch.settings = next
+		err = d.writeRecord(launchFile, v.launch)
+	}
 	return ferryman.Result{RestartNeeded: restart}, err
 }
 

@@ -173,6 +173,24 @@ func TestRestartIsNeededOnlyForUnknownNodes(t *testing.T) {
 
 const sysfile = "ndb_1_fs/D1/DBDIH/P0.sysfile"
 
+func TestAdoptedNodeKeepsItsFiles(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	c.create(sysfile, "data")
+	stored := settings{
+		Parameters: map[string]string{"data/FragmentLogFileSize": "4M"},
+		Initial:    map[string]string{"fragmentlogfilesize": "4M"},
+	}
+	must(t, c.writeRecord(settingsFile, stored))
+	must(t, c.writeRecord(launchFile, launch{ID: 1})) // adopted without parameters
+	result, err := c.engine.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: stored.Parameters})
+	must(t, err)
+	c.running = false
+	if in := c.status(); result.RestartNeeded || in.Diverged {
+		t.Errorf("got %+v and %+v, want neither a restart nor an initial restart", result, in)
+	}
+}
+
 func TestEmptyNodeStartsOnlyBesideItsPeer(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 1)
