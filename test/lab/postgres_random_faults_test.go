@@ -114,7 +114,9 @@ func (c postgresCluster) stallReplicas(t *testing.T, on random.Target) {
 
 // promoteScratchCopy puts a foreign timeline into the archive before all nodes restart.
 func (c postgresCluster) promoteScratchCopy(t *testing.T, on random.Target) {
+	// The archive may already have a stray timeline, which the copy could not follow.
 	remove := c.startScratchCopy(t, on.Primary, `touch standby.signal
+		echo recovery_target_timeline=current >>postgresql.conf
 		sed '/^ssl/d; s|pgbackrest|& --pg1-path=/tmp/scratch|' \
 			`+pgConfig+`/conf.d/production.conf >>postgresql.conf`)
 	c.run(t, on.Primary, "timeout 60 "+scratchSQL+
