@@ -26,7 +26,8 @@ func (n *node) repository(args ferryman.BackupArgs) (r dbhooks.Repository, takeO
 	if from := policy.Bootstrap; args.Bootstrap && from != nil && from.Repository != nil {
 		source = *from.Repository
 	}
-	takeOver = args.Bootstrap && s.WritesBackups() && source.String() == args.Repository
+	takeOver = args.Bootstrap && s.WritesBackups() && source.String() == args.Repository ||
+		s.Backups != nil && s.Backups.TakeOver
 	return dbhooks.NewRepository(source, s.Cluster, n.cfg.Backups.SecretsDir), takeOver, nil
 }
 

@@ -37,6 +37,17 @@ tests:
               summary: "orders has no Raft leader, so failover and repairs are not possible."
               runbook: docs/trouble.md#messages
 
+  # A standby cluster accepts no writes on purpose.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_database_writable{cluster="orders", node="n1"}', values: '0x5'}
+      - {series: 'ferryman_writes_unavailable_timestamp_seconds{cluster="orders", code="standby"}', values: '1x60'}
+      - {series: 'ferryman_failover_automatic{cluster="orders"}', values: '1x60'}
+      - {series: 'ferryman_failover_in_force{cluster="orders"}', values: '0x60'}
+    alert_rule_test:
+      - {eval_time: 45m, alertname: FerrymanFailoverNotInForce, exp_alerts: []}
+      - {eval_time: 3m, alertname: FerrymanNoWritablePrimary, exp_alerts: []}
+
   # The primary has no synchronous replica.
   - interval: 1m
     input_series:

@@ -24,7 +24,9 @@ groups:
           runbook: docs/trouble.md#messages
 
       - alert: FerrymanNoWritablePrimary
-        expr: max by (cluster) (ferryman_database_writable) == 0
+        expr: >-
+          max by (cluster) (ferryman_database_writable) == 0
+          unless on (cluster) ferryman_writes_unavailable_timestamp_seconds{code="standby"}
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -48,7 +50,9 @@ groups:
           runbook: docs/trouble.md#a-host-is-lost
 
       - alert: FerrymanFailoverNotInForce
-        expr: max by (cluster) (ferryman_failover_automatic) > max by (cluster) (ferryman_failover_in_force)
+        expr: >-
+          max by (cluster) (ferryman_failover_automatic) > max by (cluster) (ferryman_failover_in_force)
+          unless on (cluster) ferryman_writes_unavailable_timestamp_seconds{code="standby"}
         for: 10m
         labels: {severity: critical}
         annotations:

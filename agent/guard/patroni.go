@@ -145,7 +145,7 @@ func isUp(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
 }
 
 func isStandbyLeader(ferryman.Instance, lease, url.Values) (string, error) {
-	return "standby clusters are not supported", nil
+	return "Ferryman's standby clusters have no leader", nil
 }
 
 // or returns a check that accepts the primary as well as any replica that passes q.

@@ -38,7 +38,7 @@ func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 		{"patroni_postmaster_start_time", "gauge", "Start time of PostgreSQL, in Unix time (seconds).", seconds(d.Started)},
 		{"patroni_primary", "gauge", "1 on the primary.", one(in.Role == ferryman.RolePrimary)},
 		{"patroni_xlog_location", "counter", "Current WAL position (LSN) of the primary, in bytes.", value(log.Location)},
-		{"patroni_standby_leader", "gauge", "Always 0: standby clusters are not supported.", 0},
+		{"patroni_standby_leader", "gauge", "Always 0: standby clusters have no leader.", 0},
 		{"patroni_replica", "gauge", "1 on a replica.", one(in.Role == ferryman.RoleReplica)},
 		{"patroni_sync_standby", "gauge", "1 on a synchronous replica.", one(a.Sync)},
 		{"patroni_quorum_standby", "gauge", "1 on a replica that takes part in quorum commit.", one(a.Quorum)},

@@ -24,6 +24,8 @@ func TestKeysAreConvertedOrReported(t *testing.T) {
 		"bin_dir in the DCS":     {dcs: "postgresql: {bin_dir: /opt/pg}", want: "program: /opt/pg/postgres"},
 		"data_dir in the DCS":    {dcs: "postgresql: {data_dir: /other}", want: "remark postgresql.data_dir", absent: "/other"},
 		"archive-only standby":   {dcs: "standby_cluster: {restore_command: get}", want: "remark standby_cluster"},
+		"standby with two hosts": {dcs: "standby_cluster: {host: 'a, b', port: 5433}", want: "b:5433"},
+		"standby with a slot":    {dcs: "standby_cluster: {host: a, primary_slot_name: west}", want: "drop slot west"},
 		"no lag allowed":         {dcs: "maximum_lag_on_failover: 0", want: "maxLagBytes: "},
 		"unreadable lag":         {dcs: "maximum_lag_on_failover: lots", want: "remark maximum_lag_on_failover"},
 		"rewind off":             {dcs: "postgresql: {use_pg_rewind: false}", want: "remark postgresql.use_pg_rewind"},

@@ -124,6 +124,7 @@ func (v *conversion) desired() ([]byte, error) {
 	v.durability(db, nodes, settings)
 	all.sub("database", db)
 	all.sub("nodeSettings", nodeSettingsDoc(settings))
+	all.sub("standby", v.standby())
 	return all.bytes("# The desired state of the cluster, converted from Patroni's DCS.\n# All keys: " +
 		"/usr/share/doc/ferryman/examples/desired/full.yaml\n\n")
 }

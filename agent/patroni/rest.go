@@ -15,8 +15,7 @@ type rule struct {
 
 // rules are ordered by importance. A rule is reported only if its key is neither empty nor off.
 var rules = []rule{
-	{"standby_cluster", First, "makes this cluster a standby of another one, by streaming or from a WAL " +
-		"archive. Ferryman does not support that and would promote a primary here. Leave this cluster with Patroni."},
+	{"standby_cluster", First, ""},
 	{"kubernetes", First, "indicates that Patroni uses Kubernetes as its DCS. Ferryman does not support " +
 		"pods; it needs hosts with stable names and disks."},
 	{"citus", First, "has no equivalent: Ferryman manages each Citus group as a separate cluster and " +

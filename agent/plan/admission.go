@@ -63,7 +63,13 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 		// A transition can make Apply refuse the step, and with it the whole decision.
 		p.steps = nil
 	}
+	promoted := slices.ContainsFunc(a.decision.Moves, func(move ferryman.Transition) bool {
+		return move.Kind == ferryman.MovePromoteCluster
+	})
 	for _, st := range p.steps {
+		if promoted && st.Args.Standby { // Apply would refuse it
+			continue
+		}
 		st.Rule = name
 		a.admitStep(st)
 	}

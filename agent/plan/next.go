@@ -68,7 +68,7 @@ var (
 		{ferryman.RuleRepair, applyTopology},
 		{ferryman.RuleRepair, repairServices},
 		{ferryman.RuleMembers, manageMembers},
-		{ferryman.RuleUpgrade, runRollout},
+		{ferryman.RuleUpgrade, runRolloutUnlessSwitchingSites},
 		{ferryman.RuleUpkeep, runUpkeep},
 		{ferryman.RuleBackup, runBackups},
 	}

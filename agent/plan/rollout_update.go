@@ -135,6 +135,10 @@ func (u nodeUpdate) next() upgrade.Next {
 
 func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 	c, r, n := u.c, u.r, u.n
+	if svc, stray := strayStandby(c, n); stray && next.Op == ferryman.OpVerify {
+		followSource(c, p, n, svc) // repair leaves a node alone during its update
+		return
+	}
 	switch query, queryPending := rollbackOrderQuery(c, r); {
 	case next.Done:
 		u.complete(p)

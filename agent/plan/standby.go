@@ -2,7 +2,9 @@ package plan
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -13,8 +15,14 @@ import (
 // A standby cluster has no primary, and each of its nodes follows the source cluster by itself. It
 // therefore needs no failover. See docs/decisions/0022-standby-cluster.md.
 
-// promotionCheckValid is how long a passed check allows a promotion.
-const promotionCheckValid = 30 * time.Second
+const (
+	// promotionCheckValid is how long a passed check allows a promotion.
+	promotionCheckValid = 30 * time.Second
+	// replayPatience is how long an unplanned promotion waits for a replay that makes no progress.
+	replayPatience = 10 * time.Second
+	// demotionRestart is how long rollouts wait for a demoted primary to restart.
+	demotionRestart = time.Minute
+)
 
 // demotionRules replace all others while the primary is being fenced, because those would make it
 // writable again. They resume if it becomes unreachable first, or if the desired state changes.
@@ -86,7 +94,9 @@ func runStandby(c *facts.Cluster, p *proposal) {
 		}
 		return
 	}
-	fencePromotedStandbys(c, p)
+	if fencePromotedStandbys(c, p); len(p.waits) > 0 {
+		return // a promotion would add a second writable server
+	}
 	nodes := standbyNodes(c)
 	switch final := c.State.Standby.Final; {
 	case !c.State.Initialised && len(nodes) > 0:
@@ -140,7 +150,11 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 		waiting("it is at %s, beyond standby.promote.at, so the source has accepted writes since that position "+
 			"was shown; demote the source and use its new position", ferryman.Place{History: in.History, Position: in.Position})
 	case checked && len(check.Outcome.Result.Blockers) == 0 && c.Now.Sub(check.Outcome.Ended) < promotionCheckValid:
-		p.move(ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot})
+		move := ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot}
+		if !planned {
+			move.Reason = describeStandbyLoss(c, best)
+		}
+		p.move(move)
 	default:
 		since := c.State.Standby.FirstStep
 		if checked && len(check.Outcome.Result.Blockers) > 0 {
@@ -156,12 +170,74 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 	}
 }
 
+// describeStandbyLoss returns what is known of the writes that an unplanned promotion gives up.
+func describeStandbyLoss(c *facts.Cluster, best standbyNode) string {
+	var known []string
+	if d := best.svc.Instance.Detail; d != nil && !d.Committed.IsZero() {
+		known = append(known, "the last commit that arrived was made at "+d.Committed.UTC().Format(time.RFC3339Nano))
+	}
+	for _, n := range c.Serving {
+		svc, _ := n.View.Status.Service(best.svc.Slot)
+		if in := svc.Instance; !n.View.Reachable {
+			known = append(known, n.Name()+" is unreachable and may have more")
+		} else if in.Position > best.svc.Instance.Position {
+			known = append(known, fmt.Sprintf("%s is at %s but cannot be promoted", n.Name(), in.Place()))
+		}
+	}
+	return strings.Join(known, "; ")
+}
+
+// runRolloutUnlessSwitchingSites starts no node updates during a switch of sites. They could take
+// the only candidate for a promotion away, and cannot finish without a source.
+func runRolloutUnlessSwitchingSites(c *facts.Cluster, p *proposal) {
+	if !isSwitchingSites(c) {
+		runRollout(c, p)
+	} else if c.State.Rollout.Open() {
+		advanceUpdates(c, p)
+	}
+}
+
+// isSwitchingSites reports whether a promotion is pending, or the former primary is restarting after
+// a demotion.
+func isSwitchingSites(c *facts.Cluster) bool {
+	standby := c.State.Standby
+	if standby == nil || !c.State.Initialised {
+		return false
+	}
+	restarting := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+		return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool {
+			return svc.Instance.Epoch != standby.Epoch || svc.Instance.Role != ferryman.RoleReplica
+		})
+	})
+	return c.State.StandbyPolicy().Promote != nil ||
+		standby.Final != nil && restarting && c.Now.Sub(standby.Since) < demotionRestart
+}
+
+// strayStandby returns a running service of n that does not follow the source of a standby cluster.
+func strayStandby(c *facts.Cluster, n upgrade.Node) (ferryman.ServiceStatus, bool) {
+	for _, svc := range n.View.Status.Services {
+		if in := svc.Instance; c.State.Standby != nil && in.Running &&
+			(!in.Initialised || in.Epoch != c.State.Standby.Epoch || needsNewCopy(c, n, in)) {
+			return svc, true
+		}
+	}
+	return ferryman.ServiceStatus{}, false
+}
+
 // promotionCandidate returns the most advanced node that may be promoted. Without a final position,
-// any node that has not reported yet could be that one.
+// any node that has not reported yet, or is still replaying WAL, could be that one.
 func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (standbyNode, *ferryman.Wait) {
 	for _, n := range c.Serving {
 		if !planned && !n.View.Known && c.Elapsed(c.View.Since) < facts.ReportGrace {
 			return standbyNode{}, wait("standby-promotion", n.ID(), "the promotion is waiting for %s to report", n.Name())
+		}
+	}
+	for _, n := range nodes {
+		in := n.svc.Instance
+		moving := in.Work != nil && !n.View.Moved.IsZero() && c.Elapsed(n.View.Moved) < replayPatience
+		if !planned && in.History == "" && moving && n.Settings.Promotable() {
+			return standbyNode{}, wait("standby-promotion", n.ID(),
+				"the promotion is waiting for %s to replay its WAL", n.Name())
 		}
 	}
 	nodes = slices.DeleteFunc(nodes, func(n standbyNode) bool {

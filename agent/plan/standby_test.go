@@ -64,6 +64,13 @@ func TestStandbyClusterPromotion(t *testing.T) {
 		outcome.Ended, outcome.Result.Blockers = t0.Add(-age), blockers
 		return x
 	}
+	replaying := lossy().instance("n3", func(in *ferryman.Instance) {
+		in.History, in.Position, in.Work = "", 0, &ferryman.Work{What: "is replaying WAL"}
+	})
+	for id, view := range replaying.v.Nodes {
+		view.Moved = t0
+		replaying.v.Nodes[id] = view
+	}
 	try(t, []row{
 		{"at the final position", at("h@0/46"), "preflight n1 ", ""},
 		{"before it", at("h@0/47"), "", "standby-promotion"},
@@ -71,7 +78,12 @@ func TestStandbyClusterPromotion(t *testing.T) {
 		{"the most advanced node", lossy().instance("n3", ahead), "preflight n3 ", ""},
 		{"not a diverged one", lossy().instance("n3", func(in *ferryman.Instance) { in.Position, in.Diverged = 99, true }),
 			"preflight n1 ; clone n3 epoch 3 force", ""},
+		{"one that is replaying may be ahead", replaying, "", "standby-promotion"},
 		{"after the check", checked(lossy(), 0), "promote-cluster n1", ""},
+		{"no step of a standby after it", checked(lossy(), 0).instance("n3", func(in *ferryman.Instance) { in.Diverged = true }),
+			"promote-cluster n1", ""},
+		{"not beside a stray primary", checked(lossy(), 0).instance("n3", func(in *ferryman.Instance) { in.Writable = true }),
+			"fence n3 epoch 3", "stray-primary"},
 		{"an old check is repeated", checked(lossy(), time.Minute), "preflight n1 ", ""},
 		{"a blocker is shown", checked(lossy(), 0, "the source accepts writes"), "", "standby-promotion"},
 		{"and checked again", checked(lossy(), 2*time.Second, "the source accepts writes"), "preflight n1 ", "standby-promotion"},
@@ -93,5 +105,22 @@ func TestClusterDemotion(t *testing.T) {
 		{"an old fence is repeated", fenced(demoting(), time.Minute), "fence n1 epoch 3", ""},
 		{"a withdrawn demotion is undone", fenced(calm(3), time.Minute), "unfence n1 epoch 3", ""},
 		{"an unreachable primary", demoting().silent("n1", time.Second), "", "standby-demotion primary-lost"},
+	})
+}
+
+func TestRolloutsInAStandbyCluster(t *testing.T) {
+	t.Parallel()
+	atGate := func(in *ferryman.Instance) { in.Epoch, in.Fenced, in.Healthy = 2, true, false }
+	upgrading := func(promotion *ferryman.StandbyPromotion) *sit {
+		return standbyCluster(promotion).upgrade().preflighted(ferryman.Result{})
+	}
+	demoted := upgrading(nil).instance("n1", atGate)
+	demoted.s.Standby.Since, demoted.s.Standby.Final = t0, &ferryman.Place{History: "h", Position: 70}
+	try(t, []row{
+		{"an updated node follows the source first",
+			upgrading(nil).carrying(ferryman.PartDatabase, "n1").runs("n1", "2").instance("n1", atGate),
+			"follow n1 epoch 3", ""},
+		{"no update begins right after a demotion", demoted, "follow n1 epoch 3", "standby-demoted"},
+		{"nor before a promotion", upgrading(&ferryman.StandbyPromotion{At: "h@0/47"}), "", "standby-promotion"},
 	})
 }

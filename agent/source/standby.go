@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"ferryman"
+	"ferryman/internal/engine/builtin"
 )
 
 const maxStandbySources = 32
@@ -19,7 +20,8 @@ func (c *checker) standby(d ferryman.Document) {
 	if s == nil {
 		return
 	}
-	c.refuse(true, "standby", "requires a database.engine that supports standby clusters")
+	c.refuse(!builtin.Resolve(d.Database.Engine).StandbyCluster, "standby",
+		"requires a database.engine that supports standby clusters")
 	c.refuse(len(s.Sources) == 0 && d.Backups == nil && s.Promote == nil, "standby",
 		"needs sources to stream from, or a backups block with the source's repository")
 	c.refuse(d.Backups != nil && d.Backups.Bootstrap != nil, "backups.bootstrap",

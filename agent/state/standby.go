@@ -94,12 +94,17 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	}
 	loss := "; nothing was lost"
 	if promotion.AcceptDataLoss {
-		loss = "; any later writes of the source cluster are MISSING here"
+		loss = "; any later writes of the source cluster are MISSING here" + because(t.Reason)
 	}
 	a.event("standby", ferryman.EventClusterPromoted, t.Node, 0, promotion.AcceptDataLoss,
 		"the standby cluster was promoted at %s%s", reached, loss)
 	first := ferryman.Transition{
 		Node: t.Node, Slot: t.Slot, Epoch: a.s.Standby.Epoch + 1, Goal: a.s.Complete[ferryman.PartDatabase],
+	}
+	for i, st := range a.s.Ledger {
+		if st.Open() && st.Args.Standby {
+			a.cancel(i, "the standby cluster was promoted")
+		}
 	}
 	a.s.Standby = nil
 	if b := a.s.Backups; b != nil {

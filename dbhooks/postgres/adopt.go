@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ferryman"
+	"ferryman/dbhooks"
 )
 
 // found describes a server that Ferryman did not set up.
@@ -66,7 +67,7 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	a := &ferryman.Adoption{}
 	wrong := func(format string, args ...any) { a.Wrong = append(a.Wrong, fmt.Sprintf(format, args...)) }
 	changes := func(format string, args ...any) { a.Changes = append(a.Changes, fmt.Sprintf(format, args...)) }
-	if in.Replica {
+	if cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir); in.Replica && cluster.Standby == nil {
 		wrong("the server is a standby; adopt its primary instead")
 	}
 	if in.major() < oldest {

@@ -75,6 +75,11 @@ func (e *Engine) writeArchiveFiles(data string, parameters map[string]string) {
 	case err != nil:
 	case cluster.Backups != nil:
 		err = e.writeArchiveScripts(*cluster.Backups, data, parameters)
+	case cluster.Standby != nil && cluster.Standby.Repository != nil:
+		tool := e.newTool(*cluster.Standby.Repository, e.archiveDir(), data)
+		tool.ReadsAnyOwner = true
+		backlog, _ := parseBacklog(parameters) // check has accepted it
+		err = errors.Join(tool.WriteConfig(), tool.WriteScripts(backlog))
 	case archives(parameters) || !exists(e.archiveDir()): // a missing ClusterInfo must not discard WAL
 	default:
 		if p, unknown := server(data); p == nil && unknown == nil {

@@ -100,7 +100,10 @@ func (j *backupJob) useDataDirectory(path string) error {
 func (j *backupJob) claimStanza(ctx context.Context, in info) (pgbackrest.Database, error) {
 	var none pgbackrest.Database
 	o, err := j.engine.readOwner(ctx, j.Repository)
-	if err = cmp.Or(err, o.check(j.Repository)); err != nil {
+	if err == nil && !j.TakeOver {
+		err = o.check(j.Repository)
+	}
+	if err != nil {
 		return none, err
 	}
 	stanza, err := j.tool.Info(ctx)
@@ -110,6 +113,8 @@ func (j *backupJob) claimStanza(ctx context.Context, in info) (pgbackrest.Databa
 	current := currentDatabase(stanza)
 	switch {
 	case current.System() == in.system:
+	case o.check(j.Repository) != nil: // only the archive of this very database is taken over
+		err = o.check(j.Repository)
 	case current == none:
 		err = j.tool.CreateStanza(ctx)
 	case o.Cluster != "" && current.Major() < in.major():

@@ -106,6 +106,8 @@ func (e *Engine) presets(st state) []setting {
 	// Retry quickly: after a primary restarts, synchronous commits wait until a standby reconnects.
 	if st.upstream() != "" {
 		all = append(all, setting{"wal_retrieve_retry_interval", "200ms"})
+	} else if st.followsRemote() { // each retry asks the archive
+		all = append(all, setting{"wal_retrieve_retry_interval", "2s"})
 	}
 	if !writable("/var/run/postgresql") {
 		all = append(all, setting{"unix_socket_directories", ""})
@@ -139,6 +141,8 @@ func (e *Engine) ours(st state) []setting {
 	if from := st.upstream(); from != "" {
 		all[len(all)-2].value = e.conninfo(from)
 		all[len(all)-1].value = slot(e.cfg.Address)
+	} else if st.followsRemote() {
+		all[len(all)-2].value = e.conninfo(st.RemoteAddress)
 	}
 	return append(all, e.applyDelay()...)
 }

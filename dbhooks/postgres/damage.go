@@ -39,7 +39,8 @@ func (e *Engine) dataDamage(ctx context.Context, st state, data string) string {
 		return ""
 	}
 	err := checkRequiredFiles(data)
-	if err == nil && st.Rewound == "" { // rewound and restored data have yet to fetch their WAL
+	restored := st.Rewound != "" || st.followsRemote() && hasAny(data, backupLabelName)
+	if err == nil && !restored { // rewound and restored data have yet to fetch their WAL
 		_, err = e.inspect(ctx, data)
 	}
 	if err == nil || errors.Is(err, ferryman.ErrConflict) || errors.Is(err, fs.ErrPermission) ||

@@ -24,6 +24,7 @@ func Descriptor() engine.Descriptor {
 		SinglePrimary:    true,
 		ApplyDelay:       true,
 		ClusterEndpoints: true,
+		StandbyCluster:   true,
 		ArchivesLog:      true,
 
 		Keys: []string{

@@ -17,6 +17,7 @@ type Engine struct {
 	cfg    dbhooks.Config
 	probe  probe
 	upkeep upkeep
+	remote remoteState
 	observer
 
 	// operating is shared by operations. Upkeep takes it exclusively to change their files.
@@ -88,6 +89,9 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	}
 	e.operating.RLock()
 	defer e.operating.RUnlock()
+	if args.Standby {
+		return e.doRemote(ctx, op, args)
+	}
 	if args.Sync != nil && op != ferryman.OpPreflight {
 		if value, altered := e.alteredStandbyNames(); altered {
 			defer e.noteRevert(ctx, value)

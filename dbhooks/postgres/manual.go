@@ -134,7 +134,8 @@ func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
 
 // tendRole is the part of Tend that needs no session.
 func (e *Engine) tendRole(ctx context.Context, st state, data string) error {
-	if err := e.refreshFiles(ctx); err != nil || st.From == "" {
+	err := errors.Join(e.tendRemote(ctx, st, data), e.refreshFiles(ctx))
+	if err != nil || st.From == "" && !st.followsRemote() {
 		return err
 	}
 	return e.checkArchivedTimelines(ctx, data)
@@ -152,7 +153,7 @@ func (e *Engine) refreshFiles(ctx context.Context) error {
 		return err
 	}
 	st, err := e.load()
-	if err != nil || !st.Primary && st.From == "" || st.Torn || e.system(st) == "" {
+	if err != nil || !st.Primary && st.From == "" && !st.followsRemote() || st.Torn || e.system(st) == "" {
 		return err
 	}
 	data, err := e.data(ctx)

@@ -116,6 +116,9 @@ func (e *Engine) prepareData(ctx context.Context, st *state, data string) error 
 		err = e.refuseRecoveryTarget(data)
 	}
 	if err == nil {
+		err = e.fenceIfPromotedByHand(st, data)
+	}
+	if err == nil {
 		err = e.stopUnmanaged(ctx, *st, data)
 	}
 	if err == nil {

@@ -35,6 +35,10 @@ type state struct {
 	// connections until it has replayed that WAL.
 	Rewound string `json:"rewound,omitempty"`
 	Tries   tries  `json:"tries,omitzero"`
+	// RemoteEpoch is the epoch in which the node joined a standby cluster, and RemoteAddress the
+	// server of the remote cluster that it streams from, if any.
+	RemoteEpoch   uint64 `json:"remoteEpoch,omitempty"`
+	RemoteAddress string `json:"remoteAddress,omitempty"`
 }
 
 func (e *Engine) load() (state, error) {

@@ -127,9 +127,12 @@ func (e *Engine) describeServing(st state, in info, p *process, data string, out
 	if in.Copies > 0 {
 		out.Blockers = append(out.Blockers, "a base backup is being taken from this server")
 	}
-	if in.Replica {
+	switch {
+	case in.Replica && out.Initialised && st.followsRemote():
+		e.describeRemoteStandby(st, in, out)
+	case in.Replica:
 		e.replica(st, in, out)
-	} else {
+	default:
 		primary(st, out)
 	}
 	if out.Initialised && out.Healthy {

@@ -41,6 +41,8 @@ type Descriptor struct {
 	ArchivesLog bool
 	// NoBackups is set if the engine cannot take backups, so that the backups block is refused.
 	NoBackups bool
+	// StandbyCluster is set if the engine can follow a dbhooks.StandbySource.
+	StandbyCluster bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
 

@@ -17,6 +17,7 @@ func Status(w io.Writer, rep ferryman.Report, o Options) error {
 	r.writes(p, r.AssessWrites())
 	r.header(p)
 	r.primary(p)
+	r.standby(p)
 	r.schedule(p)
 	r.backups(p)
 	r.rolloutSummary(p)

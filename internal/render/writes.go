@@ -14,6 +14,10 @@ func (r report) writes(p *page, w ferryman.Writes) {
 		p.line(label, text{"available", green}, text{s: " on " + w.On})
 		return
 	}
+	if w.Code == ferryman.CodeStandby {
+		p.line(label, text{"unavailable", amber}, text{s: ": " + w.Reason})
+		return
+	}
 	status := text{"UNAVAILABLE", red}
 	if w.Status == ferryman.WritesUnknown {
 		status = text{"unknown", amber}

@@ -34,6 +34,8 @@ type Tool struct {
 	Server  Server
 	// Env is the complete environment of pgBackRest, including libpq's variables.
 	Env []string
+	// ReadsAnyOwner lets the server fetch another cluster's WAL. It still cannot archive there.
+	ReadsAnyOwner bool
 	// Started, if set, receives the ID of each process that copies a database.
 	Started func(pid int)
 }

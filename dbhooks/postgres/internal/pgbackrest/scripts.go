@@ -88,7 +88,7 @@ const getScript = `if [ -e recovery.signal ]; then
 fi
 recent "$dir/archive-unreachable" && exit 1
 limit='timeout -s KILL 15'
-case $1 in *.history) ;; *) owned --io-timeout=2;; esac && backrest --io-timeout=2 archive-get "$1" "$2"
+case $1 in *.history) ;; *) %s;; esac && backrest --io-timeout=2 archive-get "$1" "$2"
 status=$?
 [ $status -gt 1 ] || exit $status
 : >"$dir/archive-unreachable"
@@ -121,9 +121,13 @@ func (t *Tool) WriteScripts(backlog Backlog) error {
 	command := quote(program()) + ` --config="$dir/` + ConfigName + `" --stanza=` + quote(t.Repository.Name)
 	cluster, _ := json.Marshal(t.Repository.Cluster) // a string always encodes
 	head := fmt.Sprintf(scriptHead, command, quote(OwnerPath(t.Repository.Name)), quote(`"cluster": `+string(cluster)))
+	mayRead := "owned --io-timeout=2"
+	if t.ReadsAnyOwner {
+		mayRead = "true"
+	}
 	return errors.Join(
 		t.write(pushName, fmt.Appendf([]byte(head), pushScript, backlog, int64(minReserve), int64(maxReserve)), 0o600),
-		t.write(getName, fmt.Appendf([]byte(head), getScript, RetryDelays), 0o600))
+		t.write(getName, fmt.Appendf([]byte(head), getScript, RetryDelays, mayRead), 0o600))
 }
 
 // Disable makes the ArchiveCommand of dir discard all WAL, and removes the secrets. A server keeps
@@ -156,6 +160,13 @@ func RestoreCommand(dir string) string {
 func LastFailure(dir string) string {
 	text, _ := os.ReadFile(filepath.Join(dir, failedName)) // usually absent
 	return Summarize(string(text))
+}
+
+// FetchIsFailing reports whether the scripts in dir have lately failed to fetch a file for a
+// standby, for another reason than its absence.
+func FetchIsFailing(dir string) bool {
+	info, err := os.Stat(filepath.Join(dir, "archive-unreachable"))
+	return err == nil && time.Since(info.ModTime()) < 90*time.Second
 }
 
 // ForgetFailure makes the next push try the repository, even if the backlog is over the limit.

@@ -1,0 +1,138 @@
+package postgres_test
+
+import (
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/nativebackup"
+)
+
+var asStandby = ferryman.Args{Standby: true, Epoch: 1}
+
+// copyRemote copies the source into a running node of a standby cluster, and restarts that.
+func (n *instance) copyRemote(force bool) ferryman.Result {
+	n.t.Helper()
+	args := asStandby
+	args.Force = force
+	result := n.must(ferryman.OpClone, args)
+	<-n.ended
+	n.launch()
+	return result
+}
+
+func (n *instance) promotionBlockers() string {
+	n.t.Helper()
+	return strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Standby: true, Epoch: 2}).Blockers, "; ")
+}
+
+func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.insert(1)
+	c.backUp(c.primary, true)
+	repository := c.repository
+	repository.Cluster = "shop-2"
+	n := newInstance(t, server(t), nil)
+	n.UseStores(nativebackup.OpenStore)
+	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Repository: &repository}})
+	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters})
+	n.start()
+	n.copyRemote(false)
+	n.tended("it is healthy", func(in ferryman.Instance) bool { return in.Healthy })
+	n.comesTo("1", allRows)
+
+	// A promoted copy archives its history file.
+	stray := filepath.Join(c.files("archive/shop/*-1")[0], "00000002.history")
+	succeed(t, os.WriteFile(stray, []byte("1\t0/1000000\ta test restore\n"), 0o600))
+	c.insert(2)
+	c.prepare()
+	n.comesTo("1 2", allRows)
+	succeed(t, os.Remove(stray))
+
+	n.ask("select pg_wal_replay_pause()")
+	for k := 3; k <= 4; k++ { // pausing takes effect only at the next record
+		c.insert(k)
+		c.prepare()
+	}
+	if got := n.promotionBlockers(); !strings.Contains(got, "the archive has WAL up to") {
+		t.Errorf("with WAL left to replay: got blockers %q", got)
+	}
+	reconnect := c.cutOff()
+	if got := n.promotionBlockers(); !strings.Contains(got, "remove the backups block") {
+		t.Errorf("with an unreadable repository: got blockers %q", got)
+	}
+	reconnect()
+
+	// The archive loses a segment, and a backup follows the gap.
+	c.insert(5)
+	lost := c.switchSegment()
+	c.prepare()
+	succeed(t, os.Remove(c.segmentFile(lost)))
+	c.insert(6)
+	c.prepare()
+	n.ask("select pg_wal_replay_resume()")
+	n.tended("the gap is reported", func(in ferryman.Instance) bool {
+		n.StallRemote()
+		return !in.Healthy && strings.Contains(in.Reason, lost+" is missing")
+	})
+	c.backUp(c.primary, true)
+	n.tended("the gap is found", func(in ferryman.Instance) bool {
+		n.StallRemote()
+		return in.Diverged && strings.Contains(in.Reason, "the archive lacks the WAL")
+	})
+	if n.copyRemote(true).SetAside == "" {
+		t.Error("the old data were not preserved")
+	}
+	succeed(t, os.RemoveAll(filepath.Join(n.cfg.Dir, "pgbackrest", "archive-unreachable")))
+	n.tended("it is healthy", func(in ferryman.Instance) bool { return in.Healthy })
+	n.comesTo("1 2 3 4 5 6", allRows)
+	n.tended("it may be promoted", func(ferryman.Instance) bool { return n.promotionBlockers() == "" })
+}
+
+func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
+	t.Parallel()
+	program := server(t)
+	source, other, n := newInstance(t, program, nil).founds(), newInstance(t, program, nil).founds(), newInstance(t, program, nil)
+	source.ask("create table kv as select 1 k")
+	host, port, _ := net.SplitHostPort(source.cfg.Address)
+	n.setUpByHand("pg_basebackup", "--no-sync", "-R", "-c", "fast", "-h", host, "-p", port, "-U", "postgres")
+	follow := func(from *instance) {
+		n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Addresses: []string{from.cfg.Address}}})
+	}
+
+	follow(other)
+	_, err := n.try(ferryman.OpFollow, asStandby)
+	failsWith(t, err, "has another database")
+	follow(source)
+	if in := n.until("it is inspected", func(in ferryman.Instance) bool { return in.Adoption != nil }); len(in.Adoption.Wrong) > 0 {
+		t.Fatalf("it cannot be adopted: %q", in.Adoption.Wrong)
+	}
+	n.must(ferryman.OpFollow, asStandby)
+	<-n.ended
+	n.start()
+	source.ask("insert into kv values (2)")
+	n.comesTo("1 2", allRows)
+	if got := n.promotionBlockers(); !strings.Contains(got, "still accepting writes") {
+		t.Errorf("with a live source: got blockers %q", got)
+	}
+
+	follow(other)
+	_, err = n.try(ferryman.OpClone, ferryman.Args{Standby: true, Epoch: 1, Force: true})
+	failsAs(t, err, ferryman.ErrConflict, "another database")
+	if got := n.ask(allRows); got != "1 2" {
+		t.Errorf("got rows %q after a refused copy", got)
+	}
+
+	n.ask("select pg_promote()")
+	n.stopWith(syscall.SIGINT)
+	n.start()
+	n.until("a restart does not hide a manual promotion", func(in ferryman.Instance) bool {
+		return in.Fenced && in.Role == ferryman.RoleReplica
+	})
+}
