@@ -27,6 +27,7 @@ groups:
         expr: >-
           max by (cluster) (ferryman_database_writable) == 0
           unless on (cluster) ferryman_writes_unavailable_timestamp_seconds{code="standby"}
+          unless on (cluster) ferryman_writes_status{status="available"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
