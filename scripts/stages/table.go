@@ -26,6 +26,8 @@ var (
 	// The hosts' disks are in memory, and PostgreSQL's data does not fit in the default limit.
 	postgresHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 3"}, memory: "2G"}
+	postgresSites = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
+		wrappers: []string{"lab run 4"}, memory: "2G"}
 )
 
 // hosts returns the suite that drives a lab of n hosts.
@@ -53,8 +55,9 @@ const (
 	postgresCode = "dbhooks/postgres/ "
 	pgBackupCode = "dbhooks/postgres/backup dbhooks/postgres/archiv dbhooks/postgres/internal/ " +
 		"dbhooks/postgres/scratch dbhooks/postgres/walsummary "
-	redisCode = "dbhooks/redis/ "
-	hostCode  = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
+	standbyCode = "standby.go dbhooks/postgres/remote agent/plan/standby agent/state/standby "
+	redisCode   = "dbhooks/redis/ "
+	hostCode    = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
 		"internal/shutdown/ "
 	ndbCode     = "dbhooks/ndb/ agent/plan/topology test/lab/ndb_ "
 	installCode = "upgrade/install/ agent/installer/ "
@@ -210,6 +213,8 @@ var table = []stage{
 		tests: "PostgreSQLBackupFaultsOnHosts", needs: "s3", covers: pgBackupCode + "test/lab/postgres_backups"},
 	{name: "PostgreSQL disaster recovery on hosts", seconds: 110, suite: postgresHosts,
 		tests: "PostgreSQLDisasterRecoveryOnHosts", needs: "s3", covers: pgBackupCode + "test/lab/postgres_backups"},
+	{name: "PostgreSQL standby cluster on hosts", seconds: 190, suite: postgresSites,
+		tests: "PostgreSQLStandbyClusterOnHosts", covers: standbyCode + "docs/standby test/lab/postgres_standby"},
 	{name: "PostgreSQL backups with the newest pgBackRest", seconds: 70, suite: postgresEngine,
 		tests: "ManagedBackupOnReplica ManagedBackupAcrossMajorUpgrade", needs: "postgresql=17 pgbackrest=18",
 		covers: pgBackupCode + "scripts/postgres-newer"},
