@@ -47,7 +47,11 @@ func (s *Cluster) prepareHost(_ context.Context, name, dir string) (apiserver.Co
 		return apiserver.Command{}, err
 	}
 	if len(join) == 0 {
-		if err := cluster.WriteMarker(data, cluster.Marker{Cluster: clusterID}); err != nil {
+		ca, err := identity.LoadCA(filepath.Join(s.Dir, "ca"))
+		if err == nil {
+			err = cluster.WriteMarker(data, cluster.Marker{Cluster: ca.Cluster()})
+		}
+		if err != nil {
 			return apiserver.Command{}, err
 		}
 	}

@@ -213,6 +213,8 @@ var table = []stage{
 		tests: "PostgreSQLBackupFaultsOnHosts", needs: "s3", covers: pgBackupCode + "test/lab/postgres_backups"},
 	{name: "PostgreSQL disaster recovery on hosts", seconds: 110, suite: postgresHosts,
 		tests: "PostgreSQLDisasterRecoveryOnHosts", needs: "s3", covers: pgBackupCode + "test/lab/postgres_backups"},
+	{name: "PostgreSQL standby clusters", seconds: 300, suite: e2eAsNobody, needs: "postgresql",
+		tests: "StandbyClusterWith.*", covers: standbyCode + "test/e2e/standby"},
 	{name: "PostgreSQL standby cluster on hosts", seconds: 190, suite: postgresSites,
 		tests: "PostgreSQLStandbyClusterOnHosts", covers: standbyCode + "docs/standby test/lab/postgres_standby"},
 	{name: "PostgreSQL backups with the newest pgBackRest", seconds: 70, suite: postgresEngine,

@@ -1,0 +1,338 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman"
+	"ferryman/agent/identity"
+	"ferryman/dbhooks"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// site is one of two PostgreSQL clusters that follow each other.
+type site struct{ *company }
+
+// hostPostgreSQL runs the host's installation, which saves packing and unpacking releases.
+type hostPostgreSQL struct{ sandbox.Engine }
+
+func (hostPostgreSQL) Prepare(context.Context, string, string) error { return nil }
+
+// newSite prepares a cluster with its own ID. Its desired state has not been published yet.
+func newSite(t *testing.T, id string, nodes int, backups *ferryman.BackupPolicy) site {
+	t.Helper()
+	secrets := t.TempDir()
+	password := filepath.Join(secrets, "password")
+	s := site{newCompanyOf(t, hostPostgreSQL{realPostgreSQL(t)},
+		backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q}\n", secrets, password))}
+	dir := filepath.Join(s.Cluster.Dir, "ca")
+	ca, err := identity.CreateCA(id)
+	if err == nil {
+		err = errors.Join(os.RemoveAll(dir), ca.Save(dir), s.Cluster.Serve(t.Context()),
+			os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600),
+			os.WriteFile(filepath.Join(secrets, dbhooks.EncryptionKeyFile), []byte("shared by both sites\n"), 0o600))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	canary := 0
+	s.Doc = ferryman.Document{Cluster: "demo", Nodes: nodes, Backups: backups}
+	s.Doc.Database.Engine = s.Cluster.Engine.Name()
+	s.Doc.Database.Access = []string{"host all,replication all 127.0.0.0/8 md5"}
+	s.Doc.Rollout = ferryman.Policy{Canary: &canary, ZeroBake: true, MinHealthy: ferryman.Duration(100 * time.Millisecond)}
+	return s
+}
+
+// until is like wait, but allows for copying a database on a busy machine.
+func (s site) until(t *testing.T, what string, f func(ferryman.Report) error) (last ferryman.Report) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*sandbox.Timeout)
+	defer cancel()
+	ticker := time.NewTicker(250 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		r, err := s.Cluster.Report(ctx)
+		if err == nil {
+			if last, err = r, f(r); err == nil {
+				return r
+			}
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			t.Fatalf("%s: %v\nwaits: %+v\n%s", what, err, last.Decision.Waits, harness.EventLog(last))
+		}
+	}
+}
+
+func databaseOf(r ferryman.Report, id ferryman.NodeID) string {
+	return r.State.Members[id].Services[0].Address
+}
+
+func databasesOf(r ferryman.Report) (addresses []string) {
+	for id := range r.State.Members {
+		addresses = append(addresses, databaseOf(r, id))
+	}
+	return addresses
+}
+
+// query returns the first value of the last statement.
+func query(ctx context.Context, address, sql string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	conn, err := pgconn.Connect(ctx, "postgres://postgres:"+sandbox.PostgresPassword+"@"+address+"/postgres")
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close(ctx)
+	results, err := conn.Exec(ctx, sql).ReadAll()
+	if err != nil || len(results[len(results)-1].Rows) == 0 {
+		return "", err
+	}
+	return string(results[len(results)-1].Rows[0][0]), nil
+}
+
+// onPrimary runs idempotent statements, each in its own transaction, and returns the last result.
+func (s site) onPrimary(t *testing.T, statements ...string) (result string) {
+	t.Helper()
+	for _, sql := range statements {
+		s.until(t, sql, func(r ferryman.Report) (err error) {
+			if r.AssessWrites().Status != ferryman.WritesAvailable || r.State.Primary.Epoch == 0 {
+				return errors.New("there is no primary")
+			}
+			result, err = query(t.Context(), databaseOf(r, r.State.Primary.Node), sql)
+			return err
+		})
+	}
+	return result
+}
+
+const (
+	createRows = "create table if not exists rows (k int primary key)"
+	switchWAL  = "select pg_switch_wal()"
+)
+
+func insertRow(k int) string {
+	return fmt.Sprintf("insert into rows values (%d) on conflict do nothing", k)
+}
+
+// hasRows waits until the cluster has converged and every node is healthy and has exactly these rows.
+func (s site) hasRows(t *testing.T, want string) ferryman.Report {
+	t.Helper()
+	return s.until(t, "rows "+want, func(r ferryman.Report) error {
+		accepted := r.State.Accepted != nil && r.State.Accepted.Document.Generation == s.Doc.Generation
+		if !accepted || len(r.State.Members) != s.Doc.Nodes || r.State.Rollout.Open() {
+			return errors.New("the cluster has not converged")
+		}
+		for id, m := range r.State.Members {
+			if healthy, why := r.View.Nodes[id].Status.Healthy(); !healthy {
+				return fmt.Errorf("%s: %s", m.Name, why)
+			}
+			got, err := query(t.Context(), databaseOf(r, id), "select string_agg(k::text, ' ' order by k) from rows")
+			if err != nil || got != want {
+				return fmt.Errorf("%s has rows %q: %v", m.Name, got, err)
+			}
+		}
+		return nil
+	})
+}
+
+func (s site) setStandby(t *testing.T, policy ferryman.StandbyPolicy) {
+	t.Helper()
+	s.Doc.Standby = &policy
+	s.change(t)
+}
+
+// demote returns the final position.
+func (s site) demote(t *testing.T, sources ...string) string {
+	t.Helper()
+	s.setStandby(t, ferryman.StandbyPolicy{Demote: true, Sources: sources})
+	return s.until(t, "the demotion", func(r ferryman.Report) error {
+		if r.State.Standby == nil {
+			return errors.New("the cluster has a primary")
+		}
+		return nil
+	}).State.Standby.Final.Token()
+}
+
+// refusesPromotion waits until the cluster gives the reason why it stays a standby.
+func (s site) refusesPromotion(t *testing.T, reason string) {
+	t.Helper()
+	s.until(t, "the wait "+reason, func(r ferryman.Report) error {
+		if r.State.Standby == nil {
+			t.Fatalf("the cluster was promoted\n%s", harness.EventLog(r))
+		}
+		if !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, reason) }) {
+			return errors.New("it is not shown")
+		}
+		return nil
+	})
+}
+
+// backsUp waits for a backup that the cluster has taken in its present role.
+func (s site) backsUp(t *testing.T) ferryman.Report {
+	t.Helper()
+	return s.until(t, "a backup", func(r ferryman.Report) error {
+		if b := r.State.Backups; b == nil || r.State.Standby != nil || b.Create.Step == 0 {
+			return fmt.Errorf("%+v", b)
+		}
+		return nil
+	})
+}
+
+func preservedCopies(r ferryman.Report) (count int) {
+	for _, n := range r.View.Nodes {
+		for _, svc := range n.Status.Services {
+			count += len(svc.Instance.SetAside)
+		}
+	}
+	return count
+}
+
+func TestStandbyClusterWithARepository(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("pgbackrest"); err != nil {
+		t.Skipf("%v; scripts/lab/test installs it and runs this", err)
+	}
+	backups := &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()}, VerifyEvery: ferryman.Never}
+	east, west := newSite(t, "demo-east", 2, backups), newSite(t, "demo-west", 2, backups)
+	wantOwner := func(t *testing.T, id string) {
+		t.Helper()
+		record := harness.ReadFile(t, filepath.Join(backups.Repository.Path, "ferryman", "demo", "owner.json"))
+		if !strings.Contains(record, id) {
+			t.Fatalf("the repository's owner is not %s: %s", id, record)
+		}
+	}
+	for _, step := range []struct {
+		name string
+		run  func(*testing.T)
+	}{
+		{"follows the archive", func(t *testing.T) {
+			east.change(t)
+			east.onPrimary(t, createRows, insertRow(1))
+			east.backsUp(t)
+			west.setStandby(t, ferryman.StandbyPolicy{})
+			east.onPrimary(t, insertRow(2), switchWAL)
+			if w := west.hasRows(t, "1 2").AssessWrites(); w.Code != ferryman.CodeStandby {
+				t.Errorf("writes: got %+v, want those of a standby", w)
+			}
+			wantOwner(t, "demo-east")
+		}},
+		{"follows the source's new timeline", func(t *testing.T) {
+			before := east.hasRows(t, "1 2")
+			east.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+			east.until(t, "the switchover", func(r ferryman.Report) error {
+				if r.State.Primary.Epoch == before.State.Primary.Epoch {
+					return errors.New("it has not happened")
+				}
+				return nil
+			})
+			east.onPrimary(t, insertRow(3), switchWAL)
+			west.hasRows(t, "1 2 3")
+		}},
+		{"a planned switch loses nothing", func(t *testing.T) {
+			west.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: "1/1/@0/1"}})
+			west.refusesPromotion(t, "beyond standby.promote.at")
+			east.onPrimary(t, insertRow(4)) // in a segment that PostgreSQL has not archived
+			west.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: east.demote(t)}})
+			west.backsUp(t)
+			wantOwner(t, "demo-west")
+			west.onPrimary(t, insertRow(5), switchWAL)
+			west.hasRows(t, "1 2 3 4 5")
+			if n := preservedCopies(east.hasRows(t, "1 2 3 4 5")); n > 0 {
+				t.Errorf("%d nodes of the demoted cluster needed a new copy", n)
+			}
+		}},
+		{"a live source blocks a promotion", func(t *testing.T) {
+			east.setStandby(t, ferryman.StandbyPolicy{
+				Sources: databasesOf(west.hasRows(t, "1 2 3 4 5")),
+				Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true},
+			})
+			east.refusesPromotion(t, "still accepting writes")
+		}},
+		{"a forced promotion leaves the old site behind", func(t *testing.T) {
+			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true}})
+			east.onPrimary(t, insertRow(6))
+			west.onPrimary(t, insertRow(99))
+			west.hasRows(t, "1 2 3 4 5 99")
+			r := east.backsUp(t)
+			wantOwner(t, "demo-east")
+			west.demote(t, databasesOf(r)...)
+			west.hasRows(t, "1 2 3 4 5 6")
+			west.until(t, "the preserved data", func(r ferryman.Report) error {
+				if n := preservedCopies(r); n != 2 {
+					return fmt.Errorf("%d nodes have preserved their data", n)
+				}
+				return nil
+			})
+		}},
+	} {
+		if !t.Run(step.name, step.run) {
+			return
+		}
+	}
+}
+
+func TestStandbyClusterWithStreamingOnly(t *testing.T) {
+	t.Parallel()
+	east, west := newSite(t, "demo-east", 3, nil), newSite(t, "demo-west", 1, nil)
+	east.Doc.Database.Failover = harness.Automatic(20 * time.Second)
+	east.Doc.Database.Durability = ferryman.DurabilityRequired
+	east.change(t)
+	east.onPrimary(t, createRows, insertRow(1))
+	sources := databasesOf(east.hasRows(t, "1"))
+	west.setStandby(t, ferryman.StandbyPolicy{Sources: sources})
+	west.hasRows(t, "1")
+
+	west.Doc.Database.Parameters = map[string]string{"max_connections": "120"}
+	west.change(t)
+	east.onPrimary(t, insertRow(2))
+	standby := databasesOf(west.hasRows(t, "1 2"))[0]
+	if got, err := query(t.Context(), standby, "show max_connections"); got != "120" {
+		t.Errorf("max_connections after the rollout: got %q, %v", got, err)
+	}
+	if got := east.onPrimary(t, "select count(*) from pg_replication_slots"); got != "2" {
+		t.Errorf("the source has %s slots, want only those of its own replicas", got)
+	}
+
+	// A promotion by hand is undone, and its data are preserved.
+	_, _ = query(t.Context(), standby, "select pg_promote()") // the fence may end the session
+	east.onPrimary(t, insertRow(3))
+	west.hasRows(t, "1 2 3")
+
+	west.Doc.Database.Parameters = nil // the other site could not follow with a lower limit
+	west.change(t)
+	west.hasRows(t, "1 2 3")
+	east.until(t, "the lease", func(r ferryman.Report) error {
+		if lease := r.State.Primary.Lease; lease == nil || !lease.Enforced {
+			return errors.New("it is not enforced")
+		}
+		return nil
+	})
+	east.onPrimary(t, insertRow(4))
+	final := east.demote(t, standby)
+	west.setStandby(t, ferryman.StandbyPolicy{Sources: sources, Promote: &ferryman.StandbyPromotion{At: final}})
+	west.onPrimary(t, insertRow(5))
+	east.hasRows(t, "1 2 3 4 5")
+
+	final = west.demote(t, sources...)
+	east.setStandby(t, ferryman.StandbyPolicy{Sources: []string{standby}, Promote: &ferryman.StandbyPromotion{At: final}})
+	east.onPrimary(t, insertRow(6))
+	if n := preservedCopies(east.hasRows(t, "1 2 3 4 5 6")); n > 0 {
+		t.Errorf("%d nodes needed a new copy after two planned switches", n)
+	}
+	west.hasRows(t, "1 2 3 4 5 6")
+}
