@@ -197,8 +197,8 @@ func runRolloutUnlessSwitchingSites(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// isSwitchingSites reports whether a promotion is pending, or the former primary is restarting after
-// a demotion.
+// isSwitchingSites reports whether a promotion is pending, or the former primary is restarting
+// after a demotion.
 func isSwitchingSites(c *facts.Cluster) bool {
 	standby := c.State.Standby
 	if standby == nil || !c.State.Initialised {

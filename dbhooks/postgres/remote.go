@@ -241,8 +241,8 @@ func (e *Engine) lookAtOwn(ctx context.Context, data string) (past, info, error)
 	return past{in.place(), branches(data, in.timeline)}, in, nil
 }
 
-// describeRemoteStandby is replica for a node of a standby cluster, which is also healthy if it only
-// reads the archive.
+// describeRemoteStandby completes the status of a node of a standby cluster, which is healthy even
+// if it only reads the archive.
 func (e *Engine) describeRemoteStandby(st state, in info, out *ferryman.Instance) {
 	e.mu.Lock()
 	diverged := e.diverged

@@ -250,8 +250,8 @@ func newRemoteLine(system string, timeline uint32, text string) remoteLine {
 	return remoteLine{past: past{place{system: system, timeline: timeline}, parseBranches(text)}, text: text}
 }
 
-// readRemoteCatalog returns the newest unbroken WAL in the archive, or nil if own cannot lead there.
-// It also finds a last timeline that no owner has recorded.
+// readRemoteCatalog returns the newest unbroken WAL in the archive, or nil if own cannot lead
+// there. It also finds a last timeline that no owner has recorded.
 func (e *Engine) readRemoteCatalog(ctx context.Context, r dbhooks.Repository, own past) (last *span, err error) {
 	err = e.runJob(ctx, dbhooks.BackupJob{Repository: r}, func(ctx context.Context, j *backupJob) error {
 		catalog, err := j.readCatalog(ctx)

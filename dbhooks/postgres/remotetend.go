@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// remoteEvery is how often a standby cluster's node surveys its source while it is not streaming
-	// from the primary, and settledEvery while it is.
+	// remoteEvery is how often a standby cluster's node surveys its source while it is not
+	// streaming from the primary, and settledEvery while it is.
 	remoteEvery  = 3 * time.Second
 	settledEvery = 10 * time.Second
-	// catalogEvery is how often a node whose replay has been stalled for stuckAfter lists the archive.
-	// It does so every stuckAfter if the archive has a history file that it cannot explain.
+	// catalogEvery is how often a node whose replay has been stalled for stuckAfter lists the
+	// archive. It does so every stuckAfter if there is a history file that it cannot explain.
 	catalogEvery   = 5 * time.Minute
 	catalogTimeout = time.Minute
 )

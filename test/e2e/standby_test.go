@@ -129,7 +129,7 @@ func insertRow(k int) string {
 	return fmt.Sprintf("insert into rows values (%d) on conflict do nothing", k)
 }
 
-// hasRows waits until the cluster has converged and every node is healthy and has exactly these rows.
+// hasRows waits until the cluster has converged and every node is healthy and has these rows.
 func (s site) hasRows(t *testing.T, want string) ferryman.Report {
 	t.Helper()
 	return s.until(t, "rows "+want, func(r ferryman.Report) error {
