@@ -210,6 +210,10 @@ func (p *Session) form(ctx context.Context) (err error) {
 	if p.Doc, err = p.Cluster.FirstDocument(); err != nil {
 		return err
 	}
+	// A short lease saves time, but the dashboard would warn about every agent until its restart.
+	if failover := &p.Doc.Database.Failover; p.view.live && failover.Mode == ferryman.FailoverAutomatic {
+		failover.LeaseTTL = ferryman.DefaultLeaseTTL
+	}
 	if err := p.Publish(); err != nil {
 		return err
 	}
