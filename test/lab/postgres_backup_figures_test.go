@@ -1,0 +1,76 @@
+//go:build lab
+
+package lab
+
+import (
+	"cmp"
+	"os"
+	"strconv"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// TestFiguresOfBackups times a full backup to S3 and a restore, beside pgBackRest with the same
+// configuration in a script. FERRYMAN_BENCH_SCALE is pgbench's scale; 68 gives 1 GB.
+func TestFiguresOfBackups(t *testing.T) {
+	scale := cmp.Or(os.Getenv("FERRYMAN_BENCH_SCALE"), "1")
+	s := newBackupSite(t, func(s backupSite) string { return s.backupsBlock(", verifyEvery: never") })
+	s.backups(t, "the first backup is taken", hasBackup)
+	primary := harness.PrimaryHost(s.whole(t))
+	memoryBefore := s.peakAgentMemory(t)
+	s.run(t, primary, "cd /; "+asPostgres+"pgbench -q -i -s "+scale+" postgres")
+	s.executes(t, primary, "checkpoint")
+	s.says(t, primary, "backups create --full") // which also waits for the archive and the replicas
+	t.Logf("figure: %s: database of %s", t.Name(), s.now(t).State.Backups.Catalog.Newest().Size.Human())
+
+	const backrest = "cd /; " + asPostgres + "env PGHOST=localhost PGPASSWORD='" + ownerPassword +
+		"' pgbackrest --config=" + pgHome + "/pgbackrest/pgbackrest.conf --stanza=orders "
+	const restore = backrest + "--pg1-path=/var/tmp/floor --archive-mode=off restore\n" +
+		asPostgres + "sh -c 'cd /var/tmp/floor; touch postgresql.conf; echo local all all peer >pg_hba.conf'\n" +
+		asPostgres + pgBin + "pg_ctl -D /var/tmp/floor -l /var/tmp/floor/log -o '-p 5433' -W start\n" +
+		"until " + asPostgres + "psql -p 5433 -c 'create table written ()' 2>/dev/null; do sleep 0.05; done"
+	timed := func(series *harness.Series, host, script string) {
+		began := time.Now()
+		s.run(t, host, script)
+		*series = append(*series, time.Since(began))
+	}
+	var backupFloor, backups, restoreFloor, restores harness.Series
+	for range figureRounds() {
+		r := s.backups(t, "no backup is due", hasBackup)
+		primary, replica := harness.PrimaryHost(r), harness.Others(r)[0]
+		timed(&backupFloor, primary, backrest+"--type=full backup")
+		timed(&backups, primary, "ferryman backups create --full")
+		timed(&restoreFloor, replica, restore)
+		s.run(t, replica, "cd /; "+asPostgres+pgBin+"pg_ctl -D /var/tmp/floor -m immediate stop; rm -r /var/tmp/floor")
+		s.whole(t)
+		timed(&restores, replica, "cd /; ferryman restore --yes --to latest --node "+replica+"\n"+
+			asPostgres+"psql -c 'create table written (); drop table written'")
+		s.whole(t)
+		postgresCluster{s.postgresSite}.removePreservedData(t)
+		s.backups(t, "a backup follows the restore", func(b *ferryman.BackupState) bool {
+			return hasBackup(b) && len(b.Catalog.Backups) > len(r.State.Backups.Catalog.Backups)+2
+		})
+	}
+	figure(t, "full backup by a script", backupFloor)
+	figure(t, "full backup", backups)
+	figure(t, "restore until the first write, by a script", restoreFloor)
+	figure(t, "restore until the first write", restores)
+	t.Logf("figure: %s: peak memory of an agent %s with an empty database, %s at the end", t.Name(),
+		memoryBefore.Human(), s.peakAgentMemory(t).Human())
+}
+
+func (s postgresSite) peakAgentMemory(t *testing.T) (peak ferryman.Bytes) {
+	t.Helper()
+	for _, host := range labHosts {
+		text := s.run(t, host, `grep VmHWM /proc/$(systemctl show -P MainPID ferryman)/status | tr -dc 0-9`)
+		kilobytes, err := strconv.Atoi(text)
+		if err != nil {
+			t.Fatalf("%s: %v", host, err)
+		}
+		peak = max(peak, ferryman.Bytes(kilobytes)<<10)
+	}
+	return peak
+}
