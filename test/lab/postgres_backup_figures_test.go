@@ -4,6 +4,7 @@ package lab
 
 import (
 	"cmp"
+	"fmt"
 	"os"
 	"strconv"
 	"testing"
@@ -36,6 +37,7 @@ func TestFiguresOfBackups(t *testing.T) {
 		began := time.Now()
 		s.run(t, host, script)
 		*series = append(*series, time.Since(began))
+		s.logSteps(t, began, time.Now())
 	}
 	var backupFloor, backups, restoreFloor, restores harness.Series
 	for range figureRounds() {
@@ -49,7 +51,7 @@ func TestFiguresOfBackups(t *testing.T) {
 		timed(&restores, replica, "cd /; ferryman restore --yes --to latest --node "+replica+"\n"+
 			asPostgres+"psql -c 'create table written (); drop table written'")
 		s.whole(t)
-		postgresCluster{s.postgresSite}.removePreservedData(t)
+		s.removePreservedData(t)
 		s.backups(t, "a backup follows the restore", func(b *ferryman.BackupState) bool {
 			return hasBackup(b) && len(b.Catalog.Backups) > len(r.State.Backups.Catalog.Backups)+2
 		})
@@ -60,6 +62,19 @@ func TestFiguresOfBackups(t *testing.T) {
 	figure(t, "restore until the first write", restores)
 	t.Logf("figure: %s: peak memory of an agent %s with an empty database, %s at the end", t.Name(),
 		memoryBefore.Human(), s.peakAgentMemory(t).Human())
+}
+
+// logSteps logs the steps that began in a period, to show where its time went.
+func (s postgresSite) logSteps(t *testing.T, from, to time.Time) {
+	t.Helper()
+	text := fmt.Sprintf("%.2f s in all", to.Sub(from).Seconds())
+	for _, st := range s.now(t).State.Ledger {
+		if !st.Open() && st.Since.After(from) && st.Since.Before(to) {
+			text += fmt.Sprintf("; %s %.2f–%.2f", st.Op, st.Outcome.Began.Sub(from).Seconds(),
+				st.Outcome.Ended.Sub(from).Seconds())
+		}
+	}
+	t.Log(text)
 }
 
 func (s postgresSite) peakAgentMemory(t *testing.T) (peak ferryman.Bytes) {
