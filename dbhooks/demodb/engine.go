@@ -98,6 +98,12 @@ func (e *Engine) defaults() Settings {
 
 // Status queries the server. A refused connection means that it is down.
 func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
+	in, err := e.serverStatus(ctx)
+	in.SetAside = preserved(e.cfg.Dir)
+	return in, err
+}
+
+func (e *Engine) serverStatus(ctx context.Context) (ferryman.Instance, error) {
 	st, err := e.watch.Status(ctx)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED) && e.stops():

@@ -106,9 +106,27 @@ func (e *Engine) InstallSnapshot(_ context.Context, job dbhooks.BackupJob) (setA
 	return setAside, atomicfile.Rename(logPath(job.Dir), logPath(db))
 }
 
+// asideLayout is the name of a directory with preserved data, as a time layout.
+const asideLayout = "set-aside-20060102T150405.000000000Z"
+
 // asidePath returns a new path in dir for data that are replaced.
-func asidePath(dir string) string {
-	return filepath.Join(dir, "set-aside-"+time.Now().UTC().Format("20060102T150405.000000000Z"))
+func asidePath(dir string) string { return filepath.Join(dir, time.Now().UTC().Format(asideLayout)) }
+
+// preserved lists the preserved data in dir, oldest first.
+func preserved(dir string) (all []ferryman.Aside) {
+	entries, _ := os.ReadDir(dir) // it does not exist before the first start
+	for _, entry := range entries {
+		since, err := time.Parse(asideLayout, entry.Name())
+		if err != nil {
+			continue
+		}
+		aside := ferryman.Aside{Path: filepath.Join(dir, entry.Name()), Since: since}
+		if log, err := os.Stat(logPath(aside.Path)); err == nil {
+			aside.Bytes = ferryman.Bytes(log.Size())
+		}
+		all = append(all, aside)
+	}
+	return all
 }
 
 var _ dbhooks.Snapshotter = (*Engine)(nil)
