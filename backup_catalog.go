@@ -112,7 +112,7 @@ func (t RestoreTarget) String() string {
 	case !t.Time.IsZero():
 		return timestamp(t.Time)
 	case t.Position != 0:
-		return fmt.Sprintf("position %X/%X", t.Position>>32, uint32(t.Position))
+		return fmt.Sprintf("LSN %X/%X", t.Position>>32, uint32(t.Position))
 	case t.Backup != "":
 		return "the end of backup " + t.Backup
 	}
@@ -175,7 +175,8 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 	case next < 0:
 		why = "the latest restorable time is " + timestamp(c.Ranges[len(c.Ranges)-1].To)
 	default:
-		why = fmt.Sprintf("the archive has a gap from %s to %s", timestamp(c.Ranges[next-1].To), timestamp(c.Ranges[next].From))
+		why = fmt.Sprintf("the archive has a gap from %s to %s, when WAL was lost or the cluster was being restored",
+			timestamp(c.Ranges[next-1].To), timestamp(c.Ranges[next].From))
 	}
 	return RestoreRange{}, fmt.Errorf("%w: cannot restore to %s: %s", ErrInvalid, t, why)
 }
@@ -183,7 +184,8 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 // ArchiveStatus is how far a primary has archived its log.
 type ArchiveStatus struct {
 	// Through is a time such that every earlier commit is in the repository, and End is the
-	// position up to which the log is there. They are zero if they are unknown.
+	// position up to which the log is there. They are zero if they are unknown, and count dropped
+	// log as archived.
 	Through time.Time `json:"through,omitzero"`
 	End     Place     `json:"end,omitzero"`
 	// Pending is the size of the log that waits to be archived.

@@ -116,10 +116,27 @@ type BackupState struct {
 	FullFrom uint64 `json:"fullFrom,omitempty"`
 	// Verified is the last successful verification.
 	Verified *Verification `json:"verified,omitempty"`
+	// Damaged are the IDs of the listed backups whose verification found them or their log damaged.
+	Damaged []string `json:"damaged,omitempty"`
 	// TakeOver is set from a standby cluster's promotion until it owns the repository.
 	TakeOver bool `json:"takeOver,omitempty"`
-	// Leftovers are the nodes that may still have the copy of an abandoned restore.
+	// Leftovers are the nodes that may still have the copy of an abandoned restore or verification.
 	Leftovers []NodeID `json:"leftovers,omitempty"`
+}
+
+// Suspect reports whether a restore from the backup at index i of the catalog may fail, because it
+// shares a full backup with a damaged one.
+func (b *BackupState) Suspect(i int) bool {
+	all := b.Catalog.Backups
+	for i > 0 && all[i].Incremental {
+		i--
+	}
+	for first := i; i >= 0 && i < len(all) && (i == first || all[i].Incremental); i++ {
+		if slices.Contains(b.Damaged, all[i].ID) {
+			return true
+		}
+	}
+	return false
 }
 
 // Attempts returns the record of a recurring operation, or nil for any other.
@@ -215,6 +232,12 @@ func (r *Restore) Committed() bool { return r.In(RestoreActivating) || r.In(Rest
 
 // BlocksWrites reports whether r is replacing the primary. r may be nil.
 func (r *Restore) BlocksWrites() bool { return r.In(RestoreFencing) || r.Committed() }
+
+// AwaitsReclone reports whether a committed restore has made a node's data obsolete. Stopping its
+// database then costs no availability.
+func (s State) AwaitsReclone(id NodeID) bool {
+	return s.Restore.Committed() && id != s.Restore.Node && s.IsSuperseded(id)
+}
 
 // FencedForRestore reports whether the primary is proven to accept no writes, by the restore's own
 // fence or by a failover. An expired lease is proof only once a node has answered the failover's

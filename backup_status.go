@@ -21,6 +21,8 @@ type BackupStatus struct {
 	// can, and Ranges has one element, from the oldest listed backup to the newest.
 	PointInTime bool           `json:"pointInTime,omitempty"`
 	Ranges      []RestoreRange `json:"ranges,omitempty"`
+	// Gap is why recent changes cannot be restored until the next backup, or empty.
+	Gap string `json:"gap,omitempty"`
 	// Verified is the last successful test restore, or nil.
 	Verified *Verification `json:"verified,omitempty"`
 	// Archive is the primary's archiving status, or nil.
@@ -59,8 +61,45 @@ func (r Report) BackupStatus() *BackupStatus {
 			newest.To, newest.End = a.Through, a.End
 		}
 	}
+	if out.PointInTime && len(b.Damaged) > 0 {
+		out.Ranges = b.withoutSuspectTimes(out.Ranges)
+	}
+	if out.Last != nil {
+		out.Gap = b.Catalog.Gap
+	}
+	// The catalog cannot show this gap while the repository is unreachable.
+	if a := out.Archive; a != nil && out.Last != nil && a.Dropped.After(b.Create.Began) {
+		out.Gap = "unarchived WAL was discarded to protect the primary's disk, most recently at " +
+			timestamp(a.Dropped.Truncate(time.Second))
+	}
 	out.Problems = out.describeProblems(b)
 	return out
+}
+
+// withoutSuspectTimes removes the times that would be restored from a suspect backup.
+func (b *BackupState) withoutSuspectTimes(ranges []RestoreRange) (kept []RestoreRange) {
+	for _, r := range ranges {
+		sound := true
+		for i, backup := range b.Catalog.Backups {
+			if backup.Ended.After(r.To) || b.Suspect(i) != sound {
+				continue
+			}
+			// The backup begins or ends a suspect period.
+			if sound = !sound; !backup.Ended.After(r.From) {
+				continue
+			}
+			if sound {
+				// It may have ended later within that second.
+				r.From, r.Start = backup.Ended.Add(min(time.Second, r.To.Sub(backup.Ended))), backup.End
+			} else {
+				kept = append(kept, RestoreRange{From: r.From, To: backup.Ended, Start: r.Start, End: backup.End})
+			}
+		}
+		if sound {
+			kept = append(kept, r)
+		}
+	}
+	return kept
 }
 
 // Archive returns the archiving status of the primary, or nil if it is unknown.
@@ -94,11 +133,13 @@ func (s *BackupStatus) describeProblems(b *BackupState) (problems []string) {
 			add("%s: %s", op.what, Brief(op.err))
 		}
 	}
-	if gap := b.Catalog.Gap; gap != "" && s.Last != nil {
-		add("recent changes cannot be restored until the next backup: %s", gap)
+	if s.Gap != "" {
+		add("recent changes cannot be restored until the next backup: %s", s.Gap)
 	}
 	switch a := s.Archive; {
 	case a == nil || a.Error == "":
+	case a.Pending == 0:
+		add("archiving is failing: %s", Brief(a.Error))
 	case a.FullIn > 0:
 		add("archiving is failing (%s waiting, disk space for about %s more): %s",
 			a.Pending.Human(), Period(max(time.Minute, a.FullIn.Std().Round(time.Minute))), Brief(a.Error))

@@ -97,6 +97,24 @@ func TestBackupTimesDoNotDrift(t *testing.T) {
 	}
 }
 
+func TestDamagedBackupsAreNotShownAsRestorable(t *testing.T) {
+	t.Parallel()
+	for damaged, want := range map[string]string{"": "1-10 ", "i3": "7-10 ", "i9": "1-7 ", "f1 f7": ""} {
+		b := &ferryman.BackupState{Catalog: catalogWithGap(), Damaged: strings.Fields(damaged)}
+		b.Catalog.Ranges = []ferryman.RestoreRange{{From: hour(1), To: hour(10)}}
+		r := ferryman.Report{State: ferryman.State{
+			Accepted: &ferryman.Accepted{Document: ferryman.Document{Backups: &ferryman.BackupPolicy{}}}, Backups: b,
+		}}
+		got := ""
+		for _, span := range r.BackupStatus().Ranges {
+			got += fmt.Sprintf("%d-%d ", span.From.Hour(), span.To.Hour())
+		}
+		if got != want {
+			t.Errorf("with %q damaged: got the hours %q, want %q", damaged, got, want)
+		}
+	}
+}
+
 func TestRestorableRangeGrowsOnlyWithAnUnbrokenArchive(t *testing.T) {
 	t.Parallel()
 	type state = ferryman.BackupState
@@ -121,6 +139,9 @@ func TestRestorableRangeGrowsOnlyWithAnUnbrokenArchive(t *testing.T) {
 		}}}
 		if s := r.BackupStatus(); !s.Ranges[1].To.Equal(tt.want) || s.Overdue || !b.Catalog.Ranges[1].To.Equal(hour(10)) {
 			t.Errorf("%s: got %+v, want a range that ends at %s", name, s, tt.want)
+		}
+		if s := r.BackupStatus(); strings.Contains(fmt.Sprint(s.Problems), "discarded") != (name == "dropped WAL") {
+			t.Errorf("%s: got problems %q, want discarded WAL reported if there is any", name, s.Problems)
 		}
 		r.Time = hour(31)
 		if s := r.BackupStatus(); !strings.Contains(fmt.Sprint(s.Problems), "due since 2027-01-05 00:00:00 UTC") {

@@ -19,7 +19,7 @@ import (
 func (n *node) repository(args ferryman.BackupArgs) (r dbhooks.Repository, takeOver bool, err error) {
 	s := n.group.State()
 	policy := s.BackupPolicy()
-	if policy == nil || policy.Repository.String() != args.Repository {
+	if policy == nil || args.Repository != "" && policy.Repository.String() != args.Repository {
 		return r, false, fmt.Errorf("%w: the backup repository has changed since the step was planned", ferryman.ErrConflict)
 	}
 	source := policy.Repository

@@ -52,7 +52,8 @@ type BackupEngine interface {
 
 	// RestoreBackup restores job.Backup and replays the archive up to job.Target. It succeeds only
 	// if the copy has reached the target and is durable, and leaves no server running. It never
-	// writes to the repository, and needs neither a server nor data on this node.
+	// writes to the repository, and needs neither a server nor data on this node. An engine with
+	// PointInTime chooses the backup itself, and job.Backup may be unset.
 	//
 	// If job.Dir is empty, the copy is placed beside the node's data, where it replaces any earlier
 	// copy. Otherwise it goes to that empty directory and must never archive, however it is
@@ -70,7 +71,8 @@ type BackupEngine interface {
 	// into them.
 	ActivateRestore(ctx context.Context, job BackupJob) (setAside string, err error)
 
-	// DiscardRestore removes any copy that was not activated.
+	// DiscardRestore removes any copy that was not activated, including that of an interrupted
+	// verification.
 	DiscardRestore(ctx context.Context, job BackupJob) error
 }
 

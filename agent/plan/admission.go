@@ -105,6 +105,9 @@ func (a *admission) admitStep(st ferryman.Step) {
 // checkBudget returns whether st may take its node down now. The cluster may be in a worse state
 // than when the node's update began.
 func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
+	if a.c.State.AwaitsReclone(st.Node) {
+		return gate
+	}
 	if a.c.State.Topology != nil && (st.Service != "" || st.Op == ferryman.OpUpkeepStop) {
 		if gate = a.checkPlaced(st); gate.Open() && st.Op.Disrupts() && !a.disrupted[st.Node] {
 			gate = upgrade.Room(a.c.State, a.disrupted, st.Node)

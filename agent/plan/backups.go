@@ -28,6 +28,14 @@ var maxBackupRetry = map[ferryman.Op]time.Duration{
 	ferryman.OpBackupVerify:  6 * time.Hour,
 }
 
+// backupTasks names the operations for operators.
+var backupTasks = map[ferryman.Op]string{
+	ferryman.OpBackupPrepare: "the check of the backup repository",
+	ferryman.OpBackupCreate:  "the backup",
+	ferryman.OpBackupExpire:  "the removal of old backups",
+	ferryman.OpBackupVerify:  "the verification of the newest backup",
+}
+
 // backupSchedule has the facts that all recurring operations need.
 type backupSchedule struct {
 	*ferryman.BackupState
@@ -190,13 +198,13 @@ func (s backupSchedule) attempt(p *proposal, op ferryman.Op, args ferryman.Backu
 	if earlier.Failures > 0 {
 		backoff := min(maxBackupRetry[op], firstBackupRetry<<min(2*(earlier.Failures-1), 20))
 		if delay := backoff - c.Now.Sub(earlier.Failed); delay > 0 {
-			p.wait("backup", earlier.Node, "step %s has failed %s and will be retried in %s",
-				op, facts.Count(earlier.Failures, "time"), delay.Round(time.Second))
+			p.wait("backup", earlier.Node, "%s has failed %s and will be retried in %s",
+				backupTasks[op], facts.Count(earlier.Failures, "time"), delay.Round(time.Second))
 			return
 		}
 	}
 	if len(workers) == 0 {
-		p.wait("backup", "", "backup step %s is due and is waiting for a healthy node to run on", op)
+		p.wait("backup", "", "%s is due and is waiting for a healthy node", backupTasks[op])
 		return
 	}
 	idle := slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return c.BackupStepOn(w.ID()) != nil })

@@ -120,7 +120,19 @@ func TestRestorePhases(t *testing.T) {
 		crashed.failed(ferryman.OpStart, "n1", nil)
 	}
 	crashed.did(ferryman.OpRestoreActivate, "n1", func(st *ferryman.Step) { st.Service = "db" })
+	// The primary has restored the copy, and its replicas are still connected to it.
+	onPrimary := func(phase ferryman.RestorePhase) *sit {
+		x := in(phase).stopped("n1")
+		x.s.Restore.Node, x.s.Superseded = "n1", []ferryman.NodeID{"n2", "n3"}
+		return x
+	}
+	stop := func(st *ferryman.Step) { st.Rule, st.Args.Epoch = ferryman.RuleRestore, 3 }
+	stopping := func() *sit { return onPrimary(ferryman.RestoreStarting).failed(ferryman.OpStop, "n2", stop) }
 	try(t, []row{
+		{"the primary's replicas stop", onPrimary(ferryman.RestoreActivating),
+			"stop n2; stop n3; restore-activate n1", ""},
+		{"the start waits for them", stopping().open(ferryman.OpStop, "n3", stop), "", "restore"},
+		{"unless they are unreachable", stopping().silent("n3", time.Second), "start n1", ""},
 		{"on a replica", in(ferryman.RestorePreparing), "place-restore n2", ""},
 		{"that may be promoted", in(ferryman.RestorePreparing).set(ferryman.NodeSettings{NeverPromote: true}, "n2"), "place-restore n3", ""},
 		{"archive first", in(ferryman.RestorePreparing).backupTraits(archives), "backup-prepare n1", ""},

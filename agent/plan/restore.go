@@ -41,6 +41,7 @@ func runRestore(c *facts.Cluster, p *proposal) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveCommitRestore, Node: r.Node})
 		return
 	}
+	r.stopFollowers(p)
 	switch r.Phase {
 	case ferryman.RestorePreparing:
 		r.prepare(p)
@@ -223,8 +224,7 @@ func (r restore) beginFence(p *proposal) {
 	}
 }
 
-// fence asks the primary to stop its writes, and kills it if that fails. A clean stop lets it
-// archive its last changes, so that the restore can be undone by another.
+// fence asks the primary to stop its writes, and kills it if that fails.
 func (r restore) fence(p *proposal) {
 	c, primary, svc := r.c, r.c.State.Primary, r.c.PrimaryService()
 	attempts := c.Steps.Attempts(primary.Node, primary.Slot, ferryman.OpFence, r.FirstStep)
@@ -244,6 +244,39 @@ func (r restore) fence(p *proposal) {
 			st.Deadline = max(st.Deadline, c.Policy.SwitchoverTimeout)
 		}
 		p.step(st)
+	}
+}
+
+// followersToStop returns the nodes that replicate from the restoring node, which was the primary,
+// and whose stop has not ended. Redis replicas would resynchronize as soon as the restored server
+// accepts writes, before their old data are preserved. Each gets one attempt, because writes wait.
+func (r restore) followersToStop() (followers []upgrade.Node) {
+	c, primary := r.c, r.c.State.Primary
+	for _, n := range c.Serving {
+		if !c.State.AwaitsReclone(n.ID()) || !n.View.Reachable {
+			continue
+		}
+		svc, _ := n.View.Status.Service(primary.Slot)
+		pending := svc.Instance.Running && svc.Instance.Following != "" &&
+			svc.Instance.Following == c.PrimaryService().Address
+		if last := c.Steps.Attempts(n.ID(), primary.Slot, ferryman.OpStop, 0).Last(); last != nil &&
+			last.Rule == ferryman.RuleRestore && last.Args.Epoch == primary.Epoch {
+			pending = last.Open()
+		}
+		if pending {
+			followers = append(followers, n)
+		}
+	}
+	return followers
+}
+
+func (r restore) stopFollowers(p *proposal) {
+	primary := r.c.State.Primary
+	for _, n := range r.followersToStop() {
+		p.wait("restore", n.ID(), "the restore is stopping the replica on %s, so that its old data can be preserved",
+			n.Name())
+		p.step(ferryman.Step{Op: ferryman.OpStop, Node: n.ID(), Service: primary.Slot, Attempt: 1,
+			Args: ferryman.Args{Epoch: primary.Epoch}, Deadline: r.c.Policy.SwitchoverTimeout})
 	}
 }
 
@@ -288,10 +321,13 @@ func (r restore) awaitPromotion(p *proposal) {
 // alone, because a restore is about to replace their data.
 func restoreHoldsServices(c *facts.Cluster) bool {
 	r := c.State.Restore
+	if r.In(ferryman.RestoreStarting) {
+		return len(newRestore(c).followersToStop()) > 0
+	}
 	return c.SinglePrimary && (r.In(ferryman.RestoreActivating) || r.In(ferryman.RestoreFencing) && c.State.Failover == nil)
 }
 
-// discardLeftovers removes the copies of abandoned restores.
+// discardLeftovers removes the copies of abandoned restores and verifications.
 func discardLeftovers(c *facts.Cluster, p *proposal) {
 	if len(c.State.Backups.Leftovers) == 0 {
 		return

@@ -58,6 +58,9 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 // reachableRanges returns the catalog's ranges as they will be when a healthy primary has archived
 // everything.
 func reachableRanges(c *facts.Cluster, r ferryman.Report) []ferryman.RestoreRange {
+	// The damage may lie after the target, so an operator is allowed to try.
+	undamaged := *r.State.Backups
+	undamaged.Damaged, r.State.Backups = nil, &undamaged
 	status := r.BackupStatus()
 	if !status.PointInTime {
 		return nil

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -57,6 +59,9 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 	stall := time.AfterFunc(limit, func() { cancel(fmt.Errorf("the step made no progress for %s", limit)) })
 	defer stall.Stop()
 	job.Progress = func(work ferryman.Work) {
+		if s.Op == ferryman.OpBackupVerify { // which must not look like a restore of the database
+			work.What += " for a verification"
+		}
 		if ctx.Err() == nil && r.lane.show(ferryman.BackupProgress{Step: s.ID, Work: work}) {
 			stall.Reset(limit)
 		}
@@ -117,9 +122,33 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	return w, job, nil
 }
 
+// checkRepositoryIsUnused keeps a cluster that replaces a lost one from serving an empty database.
+// An unreadable repository does not prevent the creation of a database.
+func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s ferryman.Step) error {
+	s.Args.Backup = &ferryman.BackupArgs{Service: s.Service}
+	w, job, err := r.backupJob(s)
+	var catalog ferryman.Catalog
+	if err == nil {
+		ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+		defer cancel()
+		catalog, _ = w.svc.Backups.ListBackups(ctx, job)
+	}
+	if catalog.Newest() == nil {
+		return nil
+	}
+	return fmt.Errorf("repository %s has backups of an earlier cluster, so no empty database was created; set "+
+		"backups.bootstrap to restore them, or choose another backups.repository.name", job.Repository.Repository)
+}
+
 // ServeBackup has the engine serve a stream for another node's step. The caller must have checked
 // that the step is committed and open, and that the stream comes from its node.
 func (r *Runner) ServeBackup(ctx context.Context, s ferryman.Step, stream io.ReadWriter) error {
+	// The step has the name of the caller's service, and each host chooses its own names.
+	backedUp := slices.IndexFunc(r.watchers, func(w *watcher) bool { return w.svc.Backups != nil })
+	if args := s.Args.Backup; args != nil && backedUp >= 0 && r.watcher(args.Service) == nil {
+		local := *args
+		local.Service, s.Args.Backup = r.watchers[backedUp].svc.Slot, &local
+	}
 	w, job, err := r.backupJob(s)
 	if err != nil {
 		return err
@@ -165,8 +194,13 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 		err = fmt.Errorf("%s: this agent version does not know this operation: %w", s.Op, ferryman.ErrUnsupported)
 	}
 	changes := s.Op == ferryman.OpBackupPrepare || s.Op == ferryman.OpBackupCreate || s.Op == ferryman.OpBackupExpire
-	if err == nil && changes {
+	if err == nil && changes && job.Restore == 0 { // the restoring node reads the catalog next
 		err = readCatalog(ctx, e, job, out)
+	}
+	// Backup tools report the error only as text.
+	if dir := job.Repository.Path; err != nil && dir != "" && strings.Contains(err.Error(), "ead-only file system") {
+		err = fmt.Errorf("list %s under backups.directories in agent.yaml, run `sudo ferryman setup` and "+
+			"restart the agent: %w", dir, err)
 	}
 	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid)
 	mu.Lock()
@@ -222,17 +256,19 @@ func restoreCopy(
 	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
 	out *ferryman.BackupResult,
 ) error {
-	job, err := PlanRestore(ctx, e, job, target)
-	if err != nil {
-		return err
+	var err error
+	if job.Target = target; !e.BackupTraits().PointInTime { // otherwise the engine reads the catalog
+		if job, err = PlanRestore(ctx, e, job, target); err != nil {
+			return err
+		}
 	}
 	out.Backup = job.Backup.ID
 	point, err := e.RestoreBackup(ctx, job)
 	if err != nil {
-		return fmt.Errorf("backup %s: %w", out.Backup, err)
+		return err
 	}
 	point.Backup = cmp.Or(point.Backup, out.Backup)
-	out.Restored = &point
+	out.Backup, out.Restored = point.Backup, &point
 	return nil
 }
 

@@ -88,7 +88,7 @@ type Deps struct {
 	// PlansUpkeep reports whether the state format has upkeep steps. Nil means always.
 	PlansUpkeep func() bool
 	// Repository returns the repository of a backup step, and whether a restore takes it over. Nil
-	// means that there are no backups.
+	// means that there are no backups. Arguments without a repository select the cluster's own.
 	Repository func(ferryman.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
 	// DialBackup, if set, opens a stream for a backup step to the member whose service has the
 	// address. That member calls ServeBackup.

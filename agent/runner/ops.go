@@ -62,6 +62,10 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 	}
 	r.deps.Before(ctx, s)
 	switch s.Op {
+	case ferryman.OpInitialise:
+		if err := r.checkRepositoryIsUnused(ctx, s); err != nil {
+			return effect{}, err
+		}
 	case ferryman.OpStage:
 		return r.stage(ctx, s)
 	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:

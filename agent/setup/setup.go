@@ -159,7 +159,7 @@ func (h Host) grantAccess(cfg config.Config, dbs []*database) error {
 	}
 	if h.active(config.AgentUnit) {
 		if *h.changed && !h.checking {
-			h.printf("%s is running; after its next restart it will run as user %s", config.AgentUnit, user)
+			h.printf("%s is running; restart it to apply these changes (it will run as user %s)", config.AgentUnit, user)
 		}
 		return nil
 	}
@@ -315,8 +315,8 @@ func (h Host) hints(db *database) {
 	}
 	by, _ := h.run("systemctl", "show", "--property=WantedBy,RequiredBy", "--value", db.unit)
 	if strings.TrimSpace(by) != "" && !db.hasRoles() {
-		h.printf("%s is still started at boot by %s; this is safe because the database starts read-only",
-			db.unit, strings.Join(strings.Fields(by), ", "))
+		h.printf("%s is still started at boot by %s; this is safe, because the database accepts no writes "+
+			"until the cluster has made it the primary", db.unit, strings.Join(strings.Fields(by), ", "))
 	}
 }
 

@@ -39,6 +39,8 @@ func (c *checker) backups(d ferryman.Document) {
 	c.refuse(d.Database.Engine == "", "backups", "requires database.engine")
 	engine := builtin.Resolve(d.Database.Engine)
 	c.refuse(engine.NoBackups, "backups", "are not supported for %s; use the database's own backup tools", engine.Title)
+	c.refuse(engine.ManualRestore && !engine.NoBackups && b.VerifyEvery != ferryman.Never, "backups.verifyEvery",
+		"must be never, because Ferryman cannot restore backups of %s; test them with its own tools", engine.Title)
 	c.repository("backups.repository", b.Repository)
 	c.period("backups.every", b.Every)
 	c.period("backups.fullEvery", b.FullEvery)
@@ -56,7 +58,7 @@ func (c *checker) backups(d ferryman.Document) {
 		return
 	}
 	c.refuse(engine.Name != "" && !engine.SinglePrimary && !engine.External, "backups.bootstrap",
-		"is not supported for %s; create an empty cluster and run `ferryman restore`", engine.Title)
+		"is not supported for %s; create an empty cluster and use `ferryman restore --into`", engine.Title)
 	if from.Repository != nil {
 		c.repository("backups.bootstrap.repository", *from.Repository)
 	}

@@ -72,6 +72,10 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 	case ferryman.RequestListBackups:
 		attempts = &b.Prepare
 	case ferryman.RequestVerifyBackup:
+		if engine := builtin.Resolve(a.s.Accepted.Document.Database.Engine); engine.ManualRestore {
+			return refuse("backups of %s cannot be verified; fetch one with `ferryman restore --into` and load it "+
+				"into a test cluster", engine.Title)
+		}
 		if b.Catalog.Newest() == nil {
 			return refuse("there is no backup yet; run `ferryman backups create` first")
 		}
@@ -130,6 +134,9 @@ func (a *applier) backupOutcome(i int) {
 		kept.Catalog = nil
 		st.Outcome.Result.Backup = &kept // the outcome is this command's own copy
 	}
+	if st.Op == ferryman.OpBackupVerify && !st.Outcome.Done() {
+		a.addLeftover(st.Node) // a killed agent leaves its copy, and the retry runs elsewhere
+	}
 	switch attempts := b.Attempts(st.Op); {
 	case attempts == nil:
 		a.restoreOutcome(st, result)
@@ -154,7 +161,9 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	}
 	switch st.Op {
 	case ferryman.OpBackupPrepare:
-		b.PreparedEpoch, b.TakeOver = st.Args.Epoch, false
+		if b.TakeOver = false; result.Catalog != nil { // a restore's step does not read the catalog
+			b.PreparedEpoch = st.Args.Epoch
+		}
 		if b.Prepare.Error != "" { // the repository is back
 			b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0
 		}
@@ -175,6 +184,7 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 		a.event("backup", ferryman.EventBackupCompleted, st.Node, st.ID, false,
 			"%s backup %s was taken on %s in %s%s", kind, result.Backup, node, took, size)
 	case ferryman.OpBackupVerify:
+		a.forgetDamage(result.Backup)
 		if result.Restored != nil {
 			b.Verified = &ferryman.Verification{
 				RestorePoint: *result.Restored, Node: node, At: a.at, Took: ferryman.Duration(took),
@@ -209,10 +219,21 @@ func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
 	b.Prepare.Requested = a.s.LastStep + 1
 	if st.Op == ferryman.OpBackupVerify && result.Damaged {
 		b.FullFrom = a.s.LastStep + 1
+		if a.forgetDamage(result.Backup); result.Backup != "" {
+			b.Damaged = append(b.Damaged, result.Backup)
+		}
 		if b.Verified != nil && b.Verified.Backup == result.Backup {
 			b.Verified = nil
 		}
 	}
+}
+
+// forgetDamage removes a backup, and those that have expired, from BackupState.Damaged.
+func (a *applier) forgetDamage(backup string) {
+	b := a.s.Backups
+	b.Damaged = slices.DeleteFunc(slices.Clone(b.Damaged), func(id string) bool {
+		return id == backup || b.Catalog.Index(id) < 0
+	})
 }
 
 // cancelBackupSteps cancels the open steps of the backup lane.

@@ -313,10 +313,14 @@ func (a *applier) abandonCopy(reason string) {
 			a.cancel(i, reason)
 		}
 	}
-	if b := a.s.Backups; r.Node != "" && b != nil {
-		a.forgetLeftover(r.Node)
-		b.Leftovers = append(b.Leftovers, r.Node)
+	if r.Node != "" && a.s.Backups != nil {
+		a.addLeftover(r.Node)
 	}
+}
+
+func (a *applier) addLeftover(node ferryman.NodeID) {
+	a.forgetLeftover(node)
+	a.s.Backups.Leftovers = append(a.s.Backups.Leftovers, node)
 }
 
 func (a *applier) forgetLeftover(node ferryman.NodeID) {

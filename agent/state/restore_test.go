@@ -108,6 +108,21 @@ func TestBackupAndRestoreSafetyRules(t *testing.T) {
 	}
 }
 
+func TestInterruptedVerificationIsCleanedUp(t *testing.T) {
+	t.Parallel()
+	s := promoted(t)
+	s.Format = ferryman.FormatControls
+	s = apply(t, s, withBackups(s, "/a"))
+	s = apply(t, s, backupStep(s, ferryman.OpBackupVerify, "n2", ""))
+	s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusFailed}}})
+	if got := s.Backups.Leftovers; len(got) != 1 || got[0] != "id-n2" {
+		t.Errorf("got leftovers on %v, want them on n2", got)
+	}
+	if got := succeeded(t, s, ferryman.OpRestoreDiscard).Backups.Leftovers; len(got) > 0 {
+		t.Errorf("got leftovers on %v after the discard", got)
+	}
+}
+
 func TestBackupStepsDoNotCrowdOutOtherSteps(t *testing.T) {
 	t.Parallel()
 	s := promoted(t)

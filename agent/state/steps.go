@@ -168,6 +168,9 @@ func (a *applier) mayDisrupt(m ferryman.Member, st ferryman.Step) error {
 	if a.targetsPrimary(st) {
 		return refuse("the node is the primary")
 	}
+	if a.s.AwaitsReclone(st.Node) {
+		return nil
+	}
 	return a.checkBudget(st.Node)
 }
 

@@ -40,7 +40,7 @@ func (p *page) backups(r ferryman.Report) {
 	}
 	p.all("backup_archive_gap", "Whether the WAL archive has a gap, so that recent changes cannot be "+
 		"restored until the next backup.",
-		truth(b.Catalog.Gap != "" && s.Last != nil))
+		truth(s.Gap != ""))
 	if a := s.Archive; a != nil {
 		p.all("backup_archive_failing", "Whether WAL archiving is failing on the primary.", truth(a.Error != ""))
 		p.all("backup_archive_pending_bytes", "Size of the WAL that is waiting to be archived.", float64(a.Pending))

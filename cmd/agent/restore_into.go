@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/user"
 	"path/filepath"
 	"sync"
 	"syscall"
@@ -43,6 +44,11 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	}
 	if local.State.Backups == nil {
 		return errNoBackups
+	}
+	if policy := local.State.BackupPolicy(); policy != nil && policy.Repository.Path != "" {
+		if inside, err := filepath.Rel(policy.Repository.Path, dir); err == nil && filepath.IsLocal(inside) {
+			return usage("--into %s: must be outside the backup repository %s", dir, policy.Repository.Path)
+		}
 	}
 	target, err := parseTarget(r.to, local.State.Backups.Catalog, time.Now())
 	if err != nil {
@@ -103,7 +109,11 @@ func checkCopyDir(dir, dataDir string) (string, error) {
 	}
 	if info, err := os.Stat(dataDir); err == nil {
 		if owner, ok := info.Sys().(*syscall.Stat_t); ok && int(owner.Uid) != os.Geteuid() {
-			return "", usage("--into must run as the database's user; use `sudo -u '#%d' ferryman restore ...`", owner.Uid)
+			name := fmt.Sprintf("'#%d'", owner.Uid)
+			if u, err := user.LookupId(fmt.Sprint(owner.Uid)); err == nil {
+				name = u.Username
+			}
+			return "", usage("--into must run as the database's user; use `sudo -u %s ferryman restore ...`", name)
 		}
 	}
 	if inside, err := filepath.Rel(dataDir, dir); err == nil && filepath.IsLocal(inside) {

@@ -83,11 +83,16 @@ func (e *Engine) trackArchive(
 type archiveUpkeep struct {
 	failingSince time.Time // when archiving of inherited segments began to fail
 	gapChecked   time.Time
+	checkpointed time.Time // when removeDiscardedWAL last requested a checkpoint
 	clock        archiveClock
+	key          keyCheck
 }
 
 // tendArchive makes a promoted server archive the segments that it inherited.
 func (e *Engine) tendArchive(ctx context.Context, in info, p *process) error {
+	if in.Replica {
+		e.tendBackupKey(ctx)
+	}
 	mark := loadRecord[archiveMark](e.cfg.Dir, archiveMarkName)
 	promoted := mark.Timeline < in.timeline
 	inherits := !in.Replica && mark.System == in.system && (promoted || mark.InheritedBefore > 0)

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -107,31 +106,9 @@ func (e *Engine) newTool(r dbhooks.Repository, dir, data string) *pgbackrest.Too
 	}
 	return &pgbackrest.Tool{
 		Repository: r, Dir: dir, LockDir: filepath.Join(e.cfg.Dir, jobsDirName, "locks"),
-		Server: pgbackrest.Server{Data: data, Port: port, User: e.user()},
-		Env: slices.Concat(environment, e.login(), []string{"PGHOST=" + host,
-			"PGOPTIONS=-c statement_timeout=0 -c default_transaction_read_only=off"}),
+		Server: pgbackrest.Server{Data: data, Port: port, User: e.user()}, Reserve: e.reserve,
+		Env: slices.Concat(environment, e.login(), []string{"PGHOST=" + host}),
 	}
-}
-
-// checkBackupTool returns why this host could not archive with the given parameters, if they turn
-// archiving on. A later problem with backups must not block other rollouts.
-func (e *Engine) checkBackupTool(ctx context.Context, parameters map[string]string) (wrong []string) {
-	if _, err := parseBacklog(parameters); err != nil {
-		return []string{err.Error()}
-	}
-	before, _ := e.parameters() // configure reports an error
-	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir)
-	if !archives(parameters) || archives(before) || cluster.Backups == nil {
-		return nil
-	}
-	major, _ := strconv.Atoi(e.major())
-	_, unreadable := cluster.Backups.ReadSecrets()
-	for _, err := range []error{pgbackrest.CheckVersion(ctx, cluster.Backups.Repository, major), unreadable} {
-		if err != nil {
-			wrong = append(wrong, "backups: "+strings.ReplaceAll(err.Error(), "\n", "; "))
-		}
-	}
-	return wrong
 }
 
 // archiveProgress is one observation of a primary's archiver.
@@ -222,7 +199,28 @@ func (e *Engine) tendArchiveStatus(ctx context.Context, c *client, in info, data
 		status.FullIn = timeLeft(status.Pending, p.Now.Sub(p.Since.Time), disk(filepath.Join(data, walDir)), backlog)
 	}
 	e.setArchiveStatus(status)
+	e.removeDiscardedWAL(ctx, status.Dropped, data)
 	return nil
+}
+
+// removeDiscardedWAL requests a checkpoint while WAL is being discarded for lack of space. Only a
+// checkpoint removes the files, and with a large max_wal_size the disk would fill up first.
+func (e *Engine) removeDiscardedWAL(ctx context.Context, dropped time.Time, data string) {
+	const interval = 10 * time.Second
+	last := &e.upkeep.archive.checkpointed
+	if !dropped.After(*last) || time.Since(dropped) > time.Minute || time.Since(*last) < interval {
+		return
+	}
+	if d := disk(filepath.Join(data, walDir)); d == nil || d.Free > e.reserve(d.Size) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if c, err := e.dial(ctx); err == nil { // otherwise the next round tries again
+		defer c.Close()
+		*last = time.Now()
+		_ = c.ask(ctx, "checkpoint", nil) // the checkpoint continues if the query times out
+	}
 }
 
 func (e *Engine) runsArchiveScript(p archiveProgress) bool {
@@ -276,6 +274,10 @@ func (e *Engine) describeArchive(in info, out *ferryman.Instance) {
 	defer e.mu.Unlock()
 	if s := e.archiveStatus; s != nil && !in.Replica && s.End.History == in.place().history() {
 		out.Archive = s
+	}
+	if e.backupKeyErr != nil && in.Replica {
+		out.Warnings = append(out.Warnings, "this node could not archive WAL as the primary: "+
+			strings.ReplaceAll(e.backupKeyErr.Error(), "\n", "; "))
 	}
 	if e.archiveFilesErr != nil {
 		out.Warnings = append(out.Warnings, "cannot update pgBackRest's configuration: "+

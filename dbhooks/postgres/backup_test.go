@@ -49,10 +49,24 @@ func TestManagedBackupOnReplica(t *testing.T) {
 	if left, _ := filepath.Glob(replica.cfg.Dir + "/*.verify"); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
 	}
+	interrupted := replica.inData("") + ".verify"
+	succeed(t, os.Mkdir(interrupted, 0o700), replica.DiscardRestore(c.context(), c.job()))
+	if _, err := os.Stat(interrupted); err == nil {
+		t.Error("the copy of an interrupted verification was not discarded")
+	}
 	c.restores(ferryman.RestoreTarget{Backup: full}, "1")
 	if raw, err := os.ReadFile(c.files("backup/shop/backup.info")[0]); err != nil || !strings.HasPrefix(string(raw), "Salted__") {
 		t.Errorf("backup.info is not encrypted (%v)", err)
 	}
+}
+
+func TestManagedBackupReportsWrongKeyOnReplica(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.repository.SecretsDir = writeKey(t, "battery staple")
+	c.addReplica().tended("the wrong key is reported", func(in ferryman.Instance) bool {
+		return strings.Contains(strings.Join(in.Warnings, "; "), "cannot decrypt")
+	})
 }
 
 // A restore replaces the data, and a second one undoes it.
@@ -166,6 +180,32 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 	_, err = c.restoreInto(ferryman.RestoreTarget{Time: during})
 	failsAs(t, err, ferryman.ErrInvalid, "has a gap")
 	c.restores(ferryman.RestoreTarget{Time: before}, "1")
+}
+
+// Situation: the repository is down until the disk is nearly full.
+func TestManagedBackupDiscardedWALLeavesTheDisk(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, map[string]string{
+		"checkpoint_timeout": "1d", "max_wal_size": "100GB", "wal_keep_size": "0",
+	})
+	c.backUp(c.primary, true)
+	c.primary.SetReserve(1 << 50)
+	c.prepare()
+	reconnect := c.cutOff()
+	var segments []string
+	for k := range 3 {
+		c.insert(k)
+		segments = append(segments, c.switchSegment())
+	}
+	c.primary.tended("the discarded WAL is removed", func(in ferryman.Instance) bool {
+		_, err := os.Stat(c.primary.inData("pg_wal/" + segments[0]))
+		return err != nil && in.Archive != nil && !in.Archive.Dropped.IsZero()
+	})
+	reconnect()
+	c.prepare()
+	if gap := c.catalog().Gap; !strings.Contains(gap, segments[0]+" is missing") {
+		t.Errorf("got gap %q, want segment %s", gap, segments[0])
+	}
 }
 
 // Situation: somebody promotes a copy and lets it archive into the production repository.
@@ -293,7 +333,10 @@ func TestManagedBackupRejectsBadInput(t *testing.T) {
 	if failsWith(t, err, "Permission denied"); errors.Is(err, dbhooks.ErrDamagedBackup) {
 		t.Errorf("a storage error counts as damage: %v", err)
 	}
-	succeed(t, os.Chmod(segment, 0o600), os.Truncate(segment, 100))
+	succeed(t, os.Chmod(segment, 0o600), os.Rename(segment, segment+".moved"))
+	_, err = c.verify(c.primary, id)
+	failsWith(t, err, middle+" is missing")
+	succeed(t, os.Rename(segment+".moved", segment), os.Truncate(segment, 100))
 	_, err = c.verify(c.primary, id)
 	failsAs(t, err, dbhooks.ErrDamagedBackup, middle)
 	succeed(t, os.Truncate(c.files("backup/shop/" + id + "/bundle/1")[0], 1000))
@@ -407,10 +450,16 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 
 	unusable := c.repository
 	unusable.SecretsDir = t.TempDir()
-	n.setCluster(dbhooks.ClusterInfo{Backups: &unusable})
-	if r := n.must(ferryman.OpPreflight, ferryman.Args{Parameters: c.parameters}); len(r.Blockers) != 1 ||
-		!strings.Contains(r.Blockers[0], dbhooks.EncryptionKeyFile) {
-		t.Errorf("got blockers %q, want the missing key", r.Blockers)
+	missing, readOnly := c.repository, c.repository
+	missing.Path, readOnly.Path = c.repository.Path+"/typo", "/usr"
+	for want, repository := range map[string]dbhooks.Repository{
+		dbhooks.EncryptionKeyFile: unusable, "does not exist": missing, "cannot write to": readOnly, "": c.repository,
+	} {
+		n.setCluster(dbhooks.ClusterInfo{Backups: &repository, Epoch: 1})
+		got := strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Parameters: c.parameters}).Blockers, "; ")
+		if !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("got blockers %q, want %q", got, want)
+		}
 	}
 	n.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
 	if r := n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters}); !r.RestartNeeded {

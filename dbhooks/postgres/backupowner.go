@@ -79,8 +79,8 @@ func (o owner) check(r dbhooks.Repository) error {
 		return nil
 	}
 	return fmt.Errorf("%w: repository %s belongs to cluster %s; give this cluster another location or name, "+
-		"or delete %s there if that cluster is gone", ferryman.ErrInvalid, r.Repository, o.Cluster,
-		pgbackrest.OwnerPath(r.Name))
+		"or create it again with backups.bootstrap to restore that cluster's data; if it already has them, delete %s",
+		ferryman.ErrInvalid, r.Repository, o.Cluster, pgbackrest.OwnerPath(r.Name))
 }
 
 // requireOwnership fails unless this cluster owns the stanza.

@@ -88,7 +88,8 @@ func (j *backupJob) restoreBeside(ctx context.Context) (point ferryman.RestorePo
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, e.removeCopies(context.WithoutCancel(ctx), j.data, restoreSuffix))
+			err = errors.Join(fmt.Errorf("backup %s: %w", c.base.Label, err),
+				e.removeCopies(context.WithoutCancel(ctx), j.data, restoreSuffix))
 		}
 	}()
 	if err := c.download(ctx, here.spare(restoreSuffix)); err != nil {
@@ -179,6 +180,10 @@ func (c *restoredCopy) admitAgent(ctx context.Context, s *scratchServer, session
 			return fmt.Errorf("cannot create role %s in the restored database: %w", role, err)
 		}
 	}
+	// The restored role or database may log statements, and errors quote the server's log.
+	if err := session.ask(ctx, "set log_min_messages = fatal", nil); err != nil {
+		return err
+	}
 	alter := "alter role " + quoted(role) + " superuser login replication"
 	if password := c.engine.cfg.CurrentPassword(); password != "" {
 		alter += " valid until 'infinity' password " + quote(password)
@@ -196,7 +201,10 @@ func (e *Engine) DiscardRestore(ctx context.Context, _ dbhooks.BackupJob) error 
 		return err
 	}
 	// The record goes first, so that a partly removed copy is never activated.
-	return cmp.Or(removeFiles(e.cfg.Dir, restoreRecordName), e.removeCopies(ctx, data, restoreSuffix))
+	if err := removeFiles(e.cfg.Dir, restoreRecordName); err != nil {
+		return err
+	}
+	return errors.Join(e.removeCopies(ctx, data, restoreSuffix), e.removeCopies(ctx, data, verifySuffix))
 }
 
 // ActivateRestore implements dbhooks.BackupEngine.

@@ -182,6 +182,9 @@ var (
 func (l *scratchLog) failure() error {
 	text := l.String()
 	at := fatalLine.FindStringSubmatchIndex(text)
+	if at == nil && (strings.Contains(text, "terminated by signal 9") || text == "") {
+		return errors.New("the restored server was killed, probably because the host is short of memory")
+	}
 	if at == nil {
 		return errors.New("the restored server exited: " + pgbackrest.Summarize(text))
 	}

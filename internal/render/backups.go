@@ -28,8 +28,10 @@ func (r report) backups(p *page) {
 	proof := text{"; not verified yet", amber}
 	if v := s.Verified; v != nil {
 		proof = text{s: fmt.Sprintf("; verified %s ago by a restore that took %s", r.ago(v.At), took(v.Took.Std()))}
-	} else if s.Last == nil || r.State.BackupPolicy().VerifyEvery == ferryman.Never {
+	} else if s.Last == nil {
 		proof = text{}
+	} else if r.State.BackupPolicy().VerifyEvery == ferryman.Never {
+		proof = text{s: "; not verified (verifyEvery: never)"}
 	}
 	p.line(text{"Backups ", dim}, last, next, proof)
 	if n := len(s.Ranges); n > 0 && s.PointInTime {
@@ -38,7 +40,7 @@ func (r report) backups(p *page) {
 			gaps = " (and earlier ranges; see `ferryman backups list`)"
 		}
 		p.printf("        restorable to any time from %s%s", describeRange(s.Ranges[n-1]), gaps)
-	} else if catalog := r.State.Backups.Catalog; len(catalog.Backups) == 1 {
+	} else if catalog := r.State.Backups.Catalog; len(catalog.Backups) == 1 && n > 0 {
 		p.printf("        restorable to 1 backup, of %s", Timestamp(s.Last.Ended))
 	} else if n > 0 {
 		p.printf("        restorable to %d backups, from %s to %s",
@@ -141,18 +143,24 @@ func Backups(w io.Writer, rep ferryman.Report, o Options) error {
 	}
 	p.line()
 	var rows [][]text
-	for _, backup := range b.Catalog.Backups {
+	for i, backup := range b.Catalog.Backups {
 		kind := "full"
 		if backup.Incremental {
 			kind = "incremental"
+		}
+		if b.Suspect(i) {
+			kind += ", suspect"
 		}
 		rows = append(rows, []text{{s: backup.ID}, {s: kind}, {s: Timestamp(backup.Ended)},
 			{s: took(backup.Ended.Sub(backup.Began))}, {s: backup.Size.Human()}, {s: backup.Stored.Human()},
 			{s: orDash(backup.Version)}})
 	}
-	if len(rows) == 0 {
+	switch {
+	case len(rows) == 0 && b.Listed.IsZero():
+		p.printf("The backups are unknown until the cluster can use the repository.")
+	case len(rows) == 0:
 		p.printf("There are no backups yet.")
-	} else {
+	default:
 		p.table("", []string{"BACKUP", "TYPE", "ENDED", "TOOK", "SIZE", "STORED", "VERSION"}, rows)
 	}
 	if b.Catalog.Omitted > 0 {
@@ -192,6 +200,9 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 	row("Target", "%s", target)
 	if b := plan.Backup; b.ID != "" {
 		row("Backup", "%s of %s, %s", b.ID, Timestamp(b.Ended), b.Size.Human())
+		if all := r.State.Backups; all.Suspect(all.Catalog.Index(b.ID)) {
+			row("Warning", "a verification found damage in this backup or its log, so the restore may fail")
+		}
 	}
 	if r.State.Primary.Epoch == 0 {
 		row("Node", "%s fetches the backup and then loads it into the cluster", r.name(plan.Node))

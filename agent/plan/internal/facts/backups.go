@@ -55,13 +55,13 @@ func (c *Cluster) BackupStepOn(node ferryman.NodeID) *ferryman.Step {
 	return nil
 }
 
-// RunsMixedVersions reports whether a database is being updated, or the databases differ in their
-// versions.
+// RunsMixedVersions reports whether a database is being updated, or the services that are backed up
+// differ in their versions.
 func (c *Cluster) RunsMixedVersions() bool {
 	versions := map[string]bool{}
 	for _, n := range c.Serving {
 		for _, svc := range n.View.Status.Services {
-			if svc.Up() {
+			if svc.Up() && svc.Backups != nil {
 				versions[svc.Launched.Version] = true
 			}
 		}

@@ -36,6 +36,8 @@ type Tool struct {
 	Env []string
 	// ReadsAnyOwner lets the server fetch another cluster's WAL. It still cannot archive there.
 	ReadsAnyOwner bool
+	// Reserve, if set, replaces the function of that name in the scripts.
+	Reserve func(size ferryman.Bytes) ferryman.Bytes
 	// Started, if set, receives the ID of each process that copies a database.
 	Started func(pid int)
 }

@@ -4,8 +4,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -42,30 +44,46 @@ recent() { [ -e "$1" ] && [ $(($(date +%%s) - $(stat -c %%Y "$1"))) -lt 60 ]; }
 limit=
 `
 
-// pushScript takes Limits.Backlog and the bounds of the reserve. Its arguments are %p and %f. Once
-// a push has failed, it discards files at once, because each attempt can take as long as a timeout.
-const pushScript = `over_limit() {
-	backlog=%d
+// pushScript takes the Backlog and the bounds of the reserve. Its arguments are %p and %f. Once a
+// push has failed, it discards files at once, because each attempt can take as long as a timeout.
+// A repository that works but cannot keep up is given up only for a disk that its backlog is
+// filling. The time limits are for a hung mount, to which pgBackRest's timeout does not apply.
+const pushScript = `backlog=%d
+disk_is_low() {
 	[ $backlog -ge 0 ] || return 1
-	waiting=$(ls pg_wal/archive_status | grep -c '^[0-9A-F]\{24\}\.ready$')
-	segment=$(ls pg_wal | grep -m 1 '^[0-9A-F]\{24\}$')
-	[ $backlog -gt 0 ] && [ $((waiting * $(stat -c %%s "pg_wal/$segment"))) -gt $backlog ] && return 0
 	set -- $(stat -f -c '%%a %%b %%S' pg_wal/)
 	reserve=$(($2 * $3 / 20))
 	[ $reserve -ge %[2]d ] || reserve=%[2]d
 	[ $reserve -le %[3]d ] || reserve=%[3]d
-	[ "$waiting" -gt 1 ] && [ $(($1 * $3)) -lt $reserve ]
+	[ $(($1 * $3)) -lt $reserve ]
+}
+measure() {
+	waiting=$(ls pg_wal/archive_status | grep -c '^[0-9A-F]\{24\}\.ready$')
+	bytes=$((waiting * $(stat -c %%s "pg_wal/$(ls pg_wal | grep -m 1 '^[0-9A-F]\{24\}$')")))
+}
+over_limit() {
+	measure
+	[ $backlog -gt 0 ] && [ $bytes -gt $backlog ] && return 0
+	[ "$waiting" -gt 1 ] && disk_is_low
 }
 drop() {
 	echo "ferryman: discarded $1 without archiving it, to keep the disk from filling up" >&2
 	echo "$1" >"$dir/` + droppedName + `"
 	exit 0
 }
+push() {
+	limit='timeout -s KILL 60'
+	owned --io-timeout=20 || return
+	limit='timeout -s KILL 600'
+	backrest --io-timeout=20 archive-push "$1"
+}
 recent "$dir/` + failedName + `" && over_limit && drop "$2"
-if messages=$({ owned --io-timeout=20 && backrest --io-timeout=20 archive-push "$1"; } 2>&1); then
+disk_is_low && measure && [ "$waiting" -gt 1 ] && [ $bytes -gt %[2]d ] && drop "$2"
+if messages=$(push "$1" 2>&1); then
 	rm -f "$dir/` + failedName + `"
 	exit 0
 fi
+case $messages in '' | Killed) messages='the repository did not respond in time';; esac
 printf '%%s\n' "$messages" >"$dir/` + failedName + `"
 printf '%%s\n' "$messages" | grep -m 1 . >&2
 over_limit && drop "$2"
@@ -125,8 +143,12 @@ func (t *Tool) WriteScripts(backlog Backlog) error {
 	if t.ReadsAnyOwner {
 		mayRead = "true"
 	}
+	least, most := minReserve, maxReserve
+	if t.Reserve != nil {
+		least, most = t.Reserve(0), t.Reserve(math.MaxInt64)
+	}
 	return errors.Join(
-		t.write(pushName, fmt.Appendf([]byte(head), pushScript, backlog, int64(minReserve), int64(maxReserve)), 0o600),
+		t.write(pushName, fmt.Appendf([]byte(head), pushScript, backlog, int64(least), int64(most)), 0o600),
 		t.write(getName, fmt.Appendf([]byte(head), getScript, RetryDelays, mayRead), 0o600))
 }
 
@@ -156,9 +178,20 @@ func RestoreCommand(dir string) string {
 	return scriptCommand(dir, getName, "%f %p")
 }
 
+var (
+	missingOwner = regexp.MustCompile(`missing file '[^']*/owner\.json'`)
+	wrongKey     = regexp.MustCompile(`CryptoError|FormatError`)
+)
+
 // LastFailure returns why the last push of the scripts in dir failed, or "" if it succeeded.
 func LastFailure(dir string) string {
 	text, _ := os.ReadFile(filepath.Join(dir, failedName)) // usually absent
+	switch {
+	case missingOwner.Match(text):
+		return "the backup repository is not mounted or has not been created yet"
+	case wrongKey.Match(text): // pgBackRest's message can quote what it decrypted
+		return "the primary cannot decrypt the backup repository; check its file encryption-key"
+	}
 	return Summarize(string(text))
 }
 

@@ -23,6 +23,7 @@ export interface BackupStatus {
   failing?: boolean;
   pointInTime?: boolean;
   ranges?: RestoreRange[];
+  gap?: string;
   verified?: Verification;
   archive?: ArchiveStatus;
   problems?: string[];
