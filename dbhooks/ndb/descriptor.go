@@ -58,7 +58,8 @@ func (p product) descriptor() engine.Descriptor {
 		},
 		Roles:          p.roles(),
 		CheckParameter: checkParameter,
-		NoBackups:      true,
+		NoBackups:      p.rondb,
+		ManualRestore:  true,
 		Keys: []string{
 			keyConfigFile, "password_file", keyConnect, keyTLSCA, keyTLSCert, keyTLSKey, keyTLSServerName,
 		},

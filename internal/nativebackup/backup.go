@@ -122,6 +122,15 @@ func (b *backups) upload(ctx context.Context, job dbhooks.BackupJob, upload *bac
 	return m.ID, err
 }
 
+// ServeBackup implements dbhooks.BackupServer for an engine whose snapshots span several nodes.
+func (b *backups) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream io.ReadWriter) error {
+	server, ok := b.engine.(dbhooks.BackupServer)
+	if !ok {
+		return fmt.Errorf("serving another node's backup: %w by this engine", ferryman.ErrUnsupported)
+	}
+	return server.ServeBackup(ctx, job, stream)
+}
+
 func (b *backups) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (_ ferryman.RestorePoint, err error) {
 	if job.Dir, err = b.emptyDir(scratchName); err != nil {
 		return ferryman.RestorePoint{}, err

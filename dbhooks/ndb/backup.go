@@ -1,0 +1,276 @@
+package ndb
+
+import (
+	"archive/tar"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+// A native backup leaves one part on every data node. The node that runs the step opens a stream to
+// each of them and sends a partRequest. Each answers with one byte once it is ready, and after the
+// backup answers another byte with its part as a tar archive.
+
+// partFile names the directory of the last part that Ferryman asked for, which it may delete.
+const partFile = "ferryman-backup.json"
+
+type partRequest struct{ Backup, Node uint32 }
+
+var (
+	_ dbhooks.Snapshotter  = (*dataNode)(nil)
+	_ dbhooks.BackupServer = (*dataNode)(nil)
+)
+
+// SnapshotTraits implements dbhooks.Snapshotter. Loading a backup is left to ndb_restore.
+func (d *dataNode) SnapshotTraits() (ferryman.BackupTraits, bool) {
+	return ferryman.BackupTraits{NotDuringUpgrade: true, CopyOnly: true}, !d.product.rondb
+}
+
+var errManualRestore = fmt.Errorf("loading an NDB backup is %w; use `ferryman restore --into` and ndb_restore",
+	ferryman.ErrUnsupported)
+
+// CheckSnapshot implements dbhooks.Snapshotter. It always fails.
+func (d *dataNode) CheckSnapshot(context.Context, dbhooks.BackupJob) error { return errManualRestore }
+
+// InstallSnapshot implements dbhooks.Snapshotter. It always fails.
+func (d *dataNode) InstallSnapshot(context.Context, dbhooks.BackupJob) (string, error) {
+	return "", errManualRestore
+}
+
+// CreateSnapshot takes a native backup, and passes on the part of every running data node.
+func (d *dataNode) CreateSnapshot(
+	ctx context.Context, job dbhooks.BackupJob, add dbhooks.AddFile,
+) (none dbhooks.Snapshot, _ error) {
+	v, err := d.placedSnapshot()
+	if err != nil {
+		return none, err
+	}
+	client, _, err := d.contact(ctx, v, v.self.ID)
+	if err != nil {
+		return none, err
+	}
+	if running, err := client.RunningBackup(ctx); err != nil || running != 0 {
+		return none, cmp.Or(err, fmt.Errorf("native backup %d is still running", running))
+	}
+	nodes, err := backupNodes(ctx, client)
+	if err != nil {
+		return none, err
+	}
+	id := uint32(time.Now().Unix()) // chosen here, so that the nodes can record it beforehand
+	streams := map[int]io.ReadWriteCloser{}
+	for _, node := range nodes {
+		if streams[node], err = d.requestPart(ctx, job, v, partRequest{id, uint32(node)}); err != nil {
+			return none, fmt.Errorf("data node %d cannot take part in a backup: %w", node, err)
+		}
+		defer streams[node].Close()
+	}
+	if err := d.runBackup(ctx, job, client, id); err != nil {
+		return none, fmt.Errorf("native backup %d failed: %w", id, err)
+	}
+	// A node that has started in the meantime may have a part, without which the others are useless.
+	if now, err := backupNodes(ctx, client); err != nil || !slices.Equal(now, nodes) {
+		return none, cmp.Or(err, fmt.Errorf("the running data nodes changed from %v to %v during the backup", nodes, now))
+	}
+	for _, node := range nodes {
+		if err := receivePart(streams[node], fmt.Sprintf("node-%d/BACKUP-%d", node, id), add); err != nil {
+			return none, fmt.Errorf("cannot copy the part of data node %d: %w", node, err)
+		}
+	}
+	return dbhooks.Snapshot{Version: v.launch.Version}, nil
+}
+
+// backupNodes returns the data nodes that take part in a backup.
+func backupNodes(ctx context.Context, client *mgm.Client) (ids []int, err error) {
+	status, err := client.Status(ctx)
+	for _, n := range status.Nodes {
+		if n.Type == mgm.Data && n.State == mgm.Started && n.Group != mgm.NoGroup {
+			ids = append(ids, n.ID)
+		}
+	}
+	if err == nil && len(ids) == 0 {
+		err = errors.New("no data node is running")
+	}
+	return ids, err
+}
+
+// requestPart returns a stream to a data node that is ready for the backup.
+func (d *dataNode) requestPart(
+	ctx context.Context, job dbhooks.BackupJob, v snapshot, r partRequest,
+) (io.ReadWriteCloser, error) {
+	p, placed := v.topology.ByID(int(r.Node))
+	if !placed || job.Dial == nil {
+		return nil, errors.New("no agent of this cluster manages it")
+	}
+	stream, err := job.Dial(ctx, p.Address)
+	if err != nil {
+		return nil, err
+	}
+	_ = binary.Write(stream, binary.BigEndian, r) // the read reports the cause
+	if _, err := io.ReadFull(stream, make([]byte, 1)); err != nil {
+		return nil, errors.Join(err, stream.Close())
+	}
+	return stream, nil
+}
+
+// runBackup waits for a native backup, and reports the size of the local part as its progress.
+func (d *dataNode) runBackup(ctx context.Context, job dbhooks.BackupJob, client *mgm.Client, id uint32) error {
+	var dir string
+	if err := d.readRecord(partFile, &dir); err != nil {
+		return err
+	}
+	var reporter sync.WaitGroup
+	defer reporter.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	reporter.Go(func() {
+		for tick := time.Tick(time.Second); ; {
+			job.Report(ferryman.Work{What: "is waiting for the native backup", Done: sizeOf(dir)})
+			select {
+			case <-tick:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	_, err := client.StartBackup(ctx, id)
+	return err
+}
+
+func receivePart(stream io.ReadWriter, folder string, add dbhooks.AddFile) error {
+	_, _ = stream.Write([]byte{0}) // the read reports the cause
+	found := map[string]int{}
+	for files := tar.NewReader(stream); ; {
+		file, err := files.Next()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err == nil {
+			err = add(folder+"/"+file.Name, file.Size, files)
+		}
+		if err != nil {
+			return err
+		}
+		found[path.Ext(file.Name)]++
+	}
+	// Each thread of the node writes one file of each kind.
+	if n := found[".ctl"]; n == 0 || found[".Data"] != n || found[".log"] != n {
+		return fmt.Errorf("it has %d control, %d data and %d log files", n, found[".Data"], found[".log"])
+	}
+	_, err := io.Copy(io.Discard, stream) // which ends with the node's result
+	return err
+}
+
+// ServeBackup implements dbhooks.BackupServer. It sends this node's part, and then deletes it.
+func (d *dataNode) ServeBackup(ctx context.Context, _ dbhooks.BackupJob, stream io.ReadWriter) error {
+	var r partRequest
+	if err := binary.Read(stream, binary.BigEndian, &r); err != nil {
+		return err
+	}
+	dir, err := d.preparePart(ctx, r)
+	if err != nil {
+		return err
+	}
+	signal := make([]byte, 1)
+	if _, err := stream.Write(signal); err != nil {
+		return err
+	}
+	if _, err := io.ReadFull(stream, signal); err != nil {
+		return err // the backup may still be running, so the next one deletes the part
+	}
+	files := tar.NewWriter(stream)
+	err = fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		return sendFile(files, dir, name)
+	})
+	if err == nil {
+		err = files.Close()
+	}
+	if err != nil {
+		err = fmt.Errorf("cannot send %s: %w", dir, err)
+	}
+	return errors.Join(err, d.removePart())
+}
+
+func sendFile(to *tar.Writer, dir, name string) error {
+	file, err := os.Open(filepath.Join(dir, name))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err == nil {
+		err = to.WriteHeader(&tar.Header{Name: name, Size: info.Size()})
+	}
+	if err == nil {
+		_, err = io.Copy(to, file)
+	}
+	return err
+}
+
+// preparePart returns the directory that will receive this node's part. It fails if the part could
+// fill the disk, which would stop the data node.
+func (d *dataNode) preparePart(ctx context.Context, r partRequest) (string, error) {
+	v, err := d.placedSnapshot()
+	if err != nil {
+		return "", err
+	}
+	if v.self.ID != int(r.Node) {
+		return "", fmt.Errorf("its host runs data node %d instead", v.self.ID)
+	}
+	client, _, err := d.contact(ctx, v, v.self.ID)
+	if err != nil {
+		return "", err
+	}
+	config, err := client.Config(ctx)
+	if err != nil {
+		return "", err
+	}
+	usage, err := client.Memory(ctx, v.self.ID)
+	if err = cmp.Or(err, d.removePart()); err != nil {
+		return "", err
+	}
+	parent := cmp.Or(config.Nodes[v.self.ID]["backupdatadir"], d.fileSystemParent(v))
+	if !filepath.IsAbs(parent) {
+		parent = d.path(parent)
+	}
+	need := minFreeSpace
+	for _, m := range usage {
+		need += ferryman.Bytes(m.DataUsed)
+	}
+	if disk := diskOf(parent); disk != nil && disk.Free < need {
+		return "", fmt.Errorf("a backup needs %s in %s, but only %s are free", need.Human(), parent, disk.Free.Human())
+	}
+	dir := filepath.Join(parent, "BACKUP", fmt.Sprint("BACKUP-", r.Backup))
+	if exists(dir) {
+		return "", fmt.Errorf("%s belongs to another backup", dir)
+	}
+	return dir, d.writeRecord(partFile, dir)
+}
+
+// removePart deletes the last part that Ferryman asked for. An operator's own backups stay.
+func (d *dataNode) removePart() error {
+	var dir string
+	if err := d.readRecord(partFile, &dir); err != nil || dir == "" {
+		return err
+	}
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	return removeIfExists(d.path(partFile))
+}

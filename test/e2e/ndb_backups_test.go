@@ -1,0 +1,117 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb"
+	"ferryman/internal/backupstore"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// The test's releases have no ndb_restore, so it looks for the rows in the backup's files.
+func TestNDBBackups(t *testing.T) {
+	bin := os.Getenv("FERRYMAN_NDB_RELEASES")
+	if bin == "" {
+		t.Skip("needs NDB's programs; scripts/lab/test runs this")
+	}
+	engine, err := sandbox.NewNDBEngine(bin)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := backedUp{newCompanyOf(t, engine, backOnDisk)}
+	if err = c.Cluster.Serve(t.Context()); err == nil {
+		c.Doc, err = c.Cluster.FirstDocument()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	sql := c.Doc.Database.Roles[ndb.RoleSQL]
+	sql.Count = 1
+	c.Doc.Database.Roles[ndb.RoleSQL] = sql
+	policy := unencrypted(t)
+	policy.VerifyEvery, policy.Retention = ferryman.Never, ferryman.Period(time.Second)
+	c.Doc.Backups = &policy
+	c.change(t)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	defer cancel()
+	var r ferryman.Report
+	err = c.Until(ctx, func(now ferryman.Report) error {
+		if r = now; r.Backups == nil || r.Backups.Last == nil {
+			return errors.New("there is no backup yet")
+		}
+		return c.quiet()(r)
+	})
+	if err != nil {
+		t.Fatalf("%v\n%s", err, harness.EventLog(r))
+	}
+	w := engine.Writer(func() []string { return []string{r.State.Topology.OfRole(ndb.RoleSQL)[0].Address} })
+	defer w.Close()
+	const rows = 20 // enough for both data nodes
+	value := func(i int) string { return fmt.Sprintf("value %02d of the test", i) }
+	for i := range rows {
+		if _, err := w.Put(ctx, fmt.Sprint("key", i), value(i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestBackup, By: "a test"})
+	first := r.Backups.Last.ID
+	r = c.await(t, "a new backup has replaced the first", func(r ferryman.Report) bool {
+		return r.State.Backups.Catalog.Index(first) < 0
+	})
+	dir := download(t, policy.Repository.Path, r)
+	var data []byte
+	for _, p := range r.State.Topology.OfRole(ndb.RoleData) {
+		files, _ := filepath.Glob(fmt.Sprintf("%s/node-%d/BACKUP-*/BACKUP-*.%[2]d.*", dir, p.ID))
+		if len(files) != 3 {
+			t.Errorf("got files %q of data node %d, want its control, data and log file", files, p.ID)
+		}
+		for _, file := range files {
+			content, _ := os.ReadFile(file)
+			data = append(data, content...)
+		}
+		if left, _ := filepath.Glob(c.host(p.Host) + "/*/BACKUP/*"); len(left) > 0 {
+			t.Errorf("%s has kept %q", p.Host, left)
+		}
+	}
+	for i := range rows {
+		if !bytes.Contains(data, []byte(value(i))) {
+			t.Errorf("the backup lacks %q", value(i))
+		}
+	}
+	verify := ferryman.Request{Kind: ferryman.RequestVerifyBackup, By: "a test"}
+	if err := c.Cluster.Request(ctx, verify); !errors.Is(err, ferryman.ErrRefused) {
+		t.Errorf("a verification: got %v, want a refusal", err)
+	}
+}
+
+// download returns a directory with the files of the cluster's newest backup.
+func download(t *testing.T, repository string, r ferryman.Report) string {
+	t.Helper()
+	store := backupstore.Dir{Root: repository, Folder: r.State.BackupPolicy().Repository.Name}
+	repo, err := backupstore.Open(t.Context(), store, backupstore.Options{Engine: "ndb"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	m, err := repo.Manifest(t.Context(), r.Backups.Last.ID)
+	if err == nil {
+		err = repo.Download(t.Context(), m, dir, func(int64) {})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
