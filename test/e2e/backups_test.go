@@ -9,22 +9,31 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
-	"ferryman/dbhooks/demodb"
+	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
 
-// backedUp is a demodb cluster with automatic failover and a backups block.
+// backedUp is a cluster with automatic failover and a backups block.
 type backedUp struct{ *company }
 
 // newBackedUp forms a cluster whose hosts find the repository's secrets in secretsDir.
-func newBackedUp(t *testing.T, policy ferryman.BackupPolicy, secretsDir string) backedUp {
+func newBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPolicy, secretsDir string) backedUp {
 	t.Helper()
-	c := backedUp{newCompany(t, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
+	c := beginBackedUp(t, engine, policy, secretsDir)
+	c.awaitVerified(t)
+	return c
+}
+
+// beginBackedUp publishes the first desired state.
+func beginBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPolicy, secretsDir string) backedUp {
+	t.Helper()
+	c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
 	err := c.Cluster.Serve(t.Context())
 	if err == nil {
 		c.Doc, err = c.Cluster.FirstDocument()
@@ -35,11 +44,15 @@ func newBackedUp(t *testing.T, policy ferryman.BackupPolicy, secretsDir string) 
 	c.Doc.Database.Failover, c.Doc.Backups = harness.Automatic(ferryman.DefaultLeaseTTL.Std()), &policy
 	c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = ferryman.Duration(100*time.Millisecond), 0
 	c.change(t)
+	return c
+}
+
+func (c backedUp) awaitVerified(t *testing.T) {
+	t.Helper()
 	c.await(t, "the first verified backup", func(r ferryman.Report) bool {
 		return r.Backups != nil && r.Backups.Verified != nil
 	})
 	c.guard(t)
-	return c
 }
 
 // await waits until done reports true. It allows further failovers if the cluster asks.
@@ -53,30 +66,35 @@ func (c backedUp) await(t *testing.T, what string, done func(ferryman.Report) bo
 	})
 }
 
-// onPrimary calls f with a client of the current primary until f succeeds.
-func (c backedUp) onPrimary(t *testing.T, f func(context.Context, *demodb.Client) error) {
-	t.Helper()
-	c.wait(t, "a request to the primary", func(r ferryman.Report) error {
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		defer cancel()
-		client := demodb.Dial(r.State.Members[r.State.Primary.Node].Services[0].Address)
-		defer client.Close()
-		return errors.Join(c.answer(t, r), f(ctx, client))
-	})
+func serviceAddress(r ferryman.Report, id ferryman.NodeID) string {
+	return r.State.Members[id].Services[0].Address
 }
 
+// put writes the test's one row on the primary.
 func (c backedUp) put(t *testing.T, value string) {
 	t.Helper()
-	c.onPrimary(t, func(ctx context.Context, client *demodb.Client) error { return client.Put(ctx, "row", value) })
+	c.wait(t, "a write on the primary", func(r ferryman.Report) error {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		w := c.Cluster.Engine.Writer(func() []string { return []string{serviceAddress(r, r.State.Primary.Node)} })
+		defer w.Close()
+		_, err := w.Put(ctx, "row", value)
+		return errors.Join(c.answer(t, r), err)
+	})
 }
 
-func (c backedUp) get(t *testing.T) (value string) {
+// awaitRow waits until every node has the value.
+func (c backedUp) awaitRow(t *testing.T, want string) {
 	t.Helper()
-	c.onPrimary(t, func(ctx context.Context, client *demodb.Client) (err error) {
-		value, _, err = client.GetFromPrimary(ctx, "row")
-		return err
+	c.wait(t, "all nodes have the row "+want, func(r ferryman.Report) error {
+		for id, m := range r.State.Members {
+			got, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, id), []string{"row"})
+			if err != nil || got["row"] != want {
+				return errors.Join(fmt.Errorf("%s has %q", m.Name, got), err, c.answer(t, r))
+			}
+		}
+		return nil
 	})
-	return value
 }
 
 // request submits a request and waits until op has succeeded because of it.
@@ -98,16 +116,7 @@ func (c backedUp) awaitSuccess(t *testing.T, op ferryman.Op, after uint64) ferry
 func (c backedUp) backUp(t *testing.T, value string) ferryman.RestoreTarget {
 	t.Helper()
 	c.put(t, value)
-	c.wait(t, "all nodes have the write", func(r ferryman.Report) error {
-		for _, name := range harness.Names(r) {
-			client := demodb.Dial(harness.StatusOf(t, r, name).Services[0].Address)
-			got, _, err := client.Get(t.Context(), "row")
-			if err := errors.Join(err, client.Close()); err != nil || got != value {
-				return fmt.Errorf("%s has %q: %v", name, got, err)
-			}
-		}
-		return nil
-	})
+	c.awaitRow(t, value)
 	return ferryman.RestoreTarget{Backup: c.request(t, ferryman.RequestBackup, ferryman.OpBackupCreate).State.Backups.Catalog.Newest().ID}
 }
 
@@ -158,11 +167,15 @@ func unencrypted(t *testing.T) ferryman.BackupPolicy {
 	return ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir(), Unencrypted: true}}
 }
 
-func TestBackupsSurviveKills(t *testing.T) {
+func TestBackupsSurviveKills(t *testing.T)           { testBackupKills(t, light{}) }
+func TestRedisBackupsSurviveKills(t *testing.T)      { testBackupKills(t, realRedis(t)) }
+func TestPostgreSQLBackupsSurviveKills(t *testing.T) { testBackupKills(t, realPostgreSQL(t)) }
+
+func testBackupKills(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
 	policy := unencrypted(t)
 	policy.Retention = ferryman.Period(time.Second)
-	c := newBackedUp(t, policy, t.TempDir())
+	c := newBackedUp(t, engine, policy, t.TempDir())
 	for _, step := range []struct {
 		op      ferryman.Op
 		request ferryman.RequestKind
@@ -176,9 +189,10 @@ func TestBackupsSurviveKills(t *testing.T) {
 			ok := t.Run(fmt.Sprintf("%s/%s", step.op, victim), func(t *testing.T) {
 				if step.op == ferryman.OpBackupExpire {
 					c.await(t, "retention has caught up", func(r ferryman.Report) bool {
-						return r.State.Backups.Catalog.Index(r.State.Backups.Verified.Backup) == 0
+						b := r.State.Backups
+						return b.Catalog.Expired(r.Time.Add(time.Hour), b.Verified.Backup) == 0
 					})
-					c.request(t, ferryman.RequestBackup, ferryman.OpBackupCreate)
+					c.request(t, ferryman.RequestFullBackup, ferryman.OpBackupCreate)
 				}
 				c.guard(t)
 				held := c.killDuring(t, step.op, victim, func() { c.ask(t, ferryman.Request{Kind: step.request, By: "a test"}) })
@@ -232,19 +246,35 @@ func (c backedUp) awaitRestore(t *testing.T, after uint64) *ferryman.Restore {
 	}).State.Restore
 }
 
-// preserved counts each host's preserved data directories.
-func (c backedUp) preserved(r ferryman.Report) map[string]int {
-	counts := map[string]int{}
+// checkPreserved fails unless every node has preserved data since the given time. It then removes
+// them.
+func (c backedUp) checkPreserved(t *testing.T, since time.Time) {
+	t.Helper()
+	r := c.wait(t, "every node reports its preserved data", func(r ferryman.Report) error {
+		for _, name := range harness.Names(r) {
+			all := harness.StatusOf(t, r, name).Services[0].Instance.SetAside
+			if len(all) == 0 || all[len(all)-1].Since.Before(since.Truncate(time.Second)) {
+				return fmt.Errorf("%s has preserved %v", name, all)
+			}
+		}
+		return nil
+	})
 	for _, name := range harness.Names(r) {
-		dirs, _ := filepath.Glob(filepath.Join(c.host(name), "db", "set-aside-*"))
-		counts[name] = len(dirs)
+		for _, aside := range harness.StatusOf(t, r, name).Services[0].Instance.SetAside {
+			if err := os.RemoveAll(aside.Path); err != nil {
+				t.Error(err)
+			}
+		}
 	}
-	return counts
 }
 
-func TestRestoreSurvivesKills(t *testing.T) {
+func TestRestoreSurvivesKills(t *testing.T)           { testRestoreKills(t, light{}) }
+func TestRedisRestoreSurvivesKills(t *testing.T)      { testRestoreKills(t, realRedis(t)) }
+func TestPostgreSQLRestoreSurvivesKills(t *testing.T) { testRestoreKills(t, realPostgreSQL(t)) }
+
+func testRestoreKills(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
-	c := newBackedUp(t, unencrypted(t), t.TempDir())
+	c := newBackedUp(t, engine, unencrypted(t), t.TempDir())
 	target := c.backUp(t, "good")
 
 	for _, op := range []ferryman.Op{ferryman.OpRestoreCopy, ferryman.OpFence} {
@@ -256,13 +286,13 @@ func TestRestoreSurvivesKills(t *testing.T) {
 			c.ask(t, ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "a test"})
 			release()
 			c.await(t, "the copy is removed", func(r ferryman.Report) bool { return len(r.State.Backups.Leftovers) == 0 })
-			after := c.guard(t)
-			if got := c.get(t); got != "kept during "+string(op) || !after.State.Restore.In(ferryman.RestoreFailed) {
-				t.Errorf("the row is %q and the restore is %+v", got, after.State.Restore)
+			if restore := c.guard(t).State.Restore; !restore.In(ferryman.RestoreFailed) {
+				t.Errorf("the cancelled restore is %+v", restore)
 			}
+			c.awaitRow(t, "kept during "+string(op))
 			for _, name := range harness.Names(before) {
-				if harness.Exists(filepath.Join(c.host(name), "db", "ferryman-restore")) {
-					t.Errorf("%s still has the copy", name)
+				if left, _ := filepath.Glob(filepath.Join(c.host(name), "db", "*restore")); len(left) > 0 {
+					t.Errorf("%s still has the copy %s", name, left)
 				}
 			}
 		})
@@ -276,7 +306,6 @@ func TestRestoreSurvivesKills(t *testing.T) {
 			ok := t.Run(fmt.Sprintf("%s/%s", op, victim), func(t *testing.T) {
 				c.put(t, "bad")
 				before := c.guard(t)
-				preserved := c.preserved(before)
 				held := c.killDuring(t, op, victim, c.restoreTo(t, target))
 				if r := c.awaitRestore(t, before.State.LastEvent); !r.In(ferryman.RestoreComplete) {
 					t.Fatalf("the restore has failed: %s", r.Reason)
@@ -284,15 +313,9 @@ func TestRestoreSurvivesKills(t *testing.T) {
 				c.await(t, "all nodes are re-cloned and a full backup is taken", func(r ferryman.Report) bool {
 					return len(r.State.Superseded) == 0 && r.State.Backups.FullFrom == 0 && r.State.Backups.Create.Step > held.ID
 				})
-				after := c.guard(t)
-				if got := c.get(t); got != "good" {
-					t.Errorf("the row is %q after the restore\n%s", got, harness.EventLog(after))
-				}
-				for name, count := range c.preserved(after) {
-					if count <= preserved[name] {
-						t.Errorf("%s did not preserve its old data\n%s", name, harness.EventLog(after))
-					}
-				}
+				c.guard(t)
+				c.awaitRow(t, "good")
+				c.checkPreserved(t, before.Time)
 			})
 			if !ok {
 				return
@@ -309,14 +332,17 @@ func TestBootstrapFromBackups(t *testing.T) {
 	}
 	policy := ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()}}
 	// The end of the subtest destroys the first cluster with all its disks.
-	if !t.Run("the lost cluster", func(t *testing.T) { newBackedUp(t, policy, secrets).backUp(t, "survives") }) {
+	if !t.Run("the lost cluster", func(t *testing.T) { newBackedUp(t, light{}, policy, secrets).backUp(t, "survives") }) {
 		return
 	}
-	policy.Bootstrap = &ferryman.BackupBootstrap{}
-	c := newBackedUp(t, policy, secrets)
-	if got := c.get(t); got != "survives" {
-		t.Errorf("the row is %q in the new cluster", got)
-	}
+	c := beginBackedUp(t, light{}, policy, secrets)
+	c.await(t, "the refusal to create an empty database", func(r ferryman.Report) bool {
+		return strings.Contains(harness.EventLog(r), "set backups.bootstrap")
+	})
+	c.Doc.Backups.Bootstrap = &ferryman.BackupBootstrap{}
+	c.change(t)
+	c.awaitVerified(t)
+	c.awaitRow(t, "survives")
 	c.put(t, "new")
 	if backups := c.guard(t).State.Backups.Catalog.Backups; len(backups) < 3 {
 		t.Errorf("got %+v, want the two backups of the lost cluster and a new one", backups)

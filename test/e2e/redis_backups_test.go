@@ -3,20 +3,25 @@
 package e2e
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/s3test"
-	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
+
+const passphrase = "correct horse\n"
 
 func TestRedisBackupsInADirectory(t *testing.T) {
 	testRedisBackups(t, ferryman.Repository{Path: t.TempDir()}, map[string]string{})
@@ -32,20 +37,18 @@ func TestRedisBackupsInS3(t *testing.T) {
 // testRedisBackups restores a cluster after a mistake, restarts all of it, and then replaces it with
 // a new cluster that has only the repository and its secrets.
 func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[string]string) {
-	engine, err := sandbox.NewRedisEngine()
-	if err != nil {
-		t.Skipf("%v; scripts/lab/test runs this", err)
-	}
+	engine := realRedis(t)
 	secretsDir := t.TempDir()
-	secrets[dbhooks.EncryptionKeyFile] = "correct horse\n"
+	secrets[dbhooks.EncryptionKeyFile] = passphrase
 	for name, content := range secrets {
 		if err := os.WriteFile(filepath.Join(secretsDir, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	form := func(nodes int, bootstrap *ferryman.BackupBootstrap) *company {
-		c := newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))
-		if err = c.Cluster.Serve(t.Context()); err == nil {
+	form := func(nodes int, bootstrap *ferryman.BackupBootstrap) backedUp {
+		c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
+		err := c.Cluster.Serve(t.Context())
+		if err == nil {
 			c.Doc, err = c.Cluster.FirstDocument()
 		}
 		if err != nil {
@@ -60,7 +63,8 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 	}
 
 	c := form(3, nil)
-	c.setRedisKey(t, "kept")
+	c.put(t, "kept")
+	c.awaitRow(t, "kept")
 	var backup string
 	for _, kind := range []ferryman.RequestKind{ferryman.RequestBackup, ferryman.RequestVerifyBackup} {
 		last := c.settle(t).State.LastStep
@@ -79,9 +83,19 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 		}
 	}
 
-	c.setRedisKey(t, "mistake")
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestRestore, Restore: ferryman.RestoreTarget{Backup: backup}, By: "a test"})
-	c.hasRedisKey(t, "kept")
+	if repository.Path != "" {
+		if rdb := restoreByHand(t, repository.Path, backup); !bytes.HasPrefix(rdb, []byte("REDIS")) ||
+			!bytes.Contains(rdb, []byte("kept")) {
+			t.Errorf("the manual's commands have restored %q", rdb)
+		}
+	}
+
+	// The replicas stay connected to the primary's address, and would resynchronize by themselves.
+	c.put(t, "mistake")
+	c.awaitRow(t, "mistake")
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestRestore, Restore: ferryman.RestoreTarget{Backup: backup},
+		Node: harness.PrimaryHost(c.settle(t)), By: "a test"})
+	c.awaitRow(t, "kept")
 	r := c.wait(t, "the restore, with the AOF on again", func(r ferryman.Report) error {
 		for id, n := range r.View.Nodes {
 			if in := n.Status.Services[0].Instance; len(in.SetAside) == 0 || in.Unsaved != "" {
@@ -95,41 +109,55 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 	})
 
 	for _, name := range harness.Names(r) {
+		checkPreservedText(t, harness.StatusOf(t, r, name).Services[0].Instance.SetAside, "mistake")
 		c.destroy(t, name)
 	}
 	for _, name := range harness.Names(r) {
 		c.revive(t, name)
 	}
 	c.settle(t)
-	c.hasRedisKey(t, "kept")
+	c.awaitRow(t, "kept")
 
 	for _, name := range slices.Backward(harness.Names(r)) {
 		c.destroy(t, name)
 	}
-	form(1, &ferryman.BackupBootstrap{}).hasRedisKey(t, "kept")
+	form(1, &ferryman.BackupBootstrap{}).awaitRow(t, "kept")
 }
 
-func (c *company) setRedisKey(t *testing.T, value string) {
+// checkPreservedText fails unless the preserved files of a node contain the text.
+func checkPreservedText(t *testing.T, asides []ferryman.Aside, text string) {
 	t.Helper()
-	c.wait(t, "SET "+value, func(r ferryman.Report) error {
-		client := harness.RedisClient(r.State.Members[r.State.Primary.Node].Services[0].Address)
-		defer client.Close()
-		return client.Set(t.Context(), "key", value, 0).Err()
-	})
-	c.hasRedisKey(t, value)
+	if len(asides) != 1 {
+		t.Fatalf("got preserved data %v, want one copy", asides)
+	}
+	if err := exec.Command("grep", "-rqF", text, asides[0].Path).Run(); err != nil {
+		t.Errorf("%s does not contain %q: %v", asides[0].Path, text, err)
+	}
 }
 
-// hasRedisKey waits until every node has the value.
-func (c *company) hasRedisKey(t *testing.T, want string) {
+// restoreByHand runs the manual's commands on a copy of the repository, and returns the RDB file.
+func restoreByHand(t *testing.T, repository, backup string) []byte {
 	t.Helper()
-	c.wait(t, "GET "+want, func(r ferryman.Report) error {
-		for _, m := range r.State.Members {
-			client := harness.RedisClient(m.Services[0].Address)
-			got, err := client.Get(t.Context(), "key").Result()
-			if client.Close(); err != nil || got != want {
-				return fmt.Errorf("%s has %q: %v", m.Name, got, err)
-			}
-		}
-		return nil
-	})
+	page, err := os.ReadFile("../../docs/redis-backups.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, commands, _ := strings.Cut(string(page), "```sh\n")
+	commands, _, _ = strings.Cut(commands, "```")
+	dir := t.TempDir()
+	// age reads the passphrase only from a terminal.
+	run := exec.Command("sh", "-ec", `cp "$1"/*/key.age "$1"/*/backups/"$2"/* .; script -qec "$3" /dev/null`,
+		"sh", repository, backup, commands)
+	run.Dir, run.Stdin = dir, strings.NewReader(passphrase)
+	output, err := run.CombinedOutput()
+	manifest, _ := os.ReadFile(filepath.Join(dir, "manifest.json"))
+	if digest := regexp.MustCompile(`[0-9a-f]{64}`).Find(output); err != nil || digest == nil ||
+		!bytes.Contains(manifest, digest) {
+		t.Fatalf("%v: the commands printed %s\nfor the manifest %s", err, output, manifest)
+	}
+	rdb, err := os.ReadFile(filepath.Join(dir, "dump.rdb"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return rdb
 }
