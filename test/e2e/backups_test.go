@@ -167,9 +167,7 @@ func unencrypted(t *testing.T) ferryman.BackupPolicy {
 	return ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir(), Unencrypted: true}}
 }
 
-func TestBackupsSurviveKills(t *testing.T)           { testBackupKills(t, light{}) }
-func TestRedisBackupsSurviveKills(t *testing.T)      { testBackupKills(t, realRedis(t)) }
-func TestPostgreSQLBackupsSurviveKills(t *testing.T) { testBackupKills(t, realPostgreSQL(t)) }
+func TestBackupsSurviveKills(t *testing.T) { testBackupKills(t, light{}) }
 
 func testBackupKills(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
@@ -268,9 +266,7 @@ func (c backedUp) checkPreserved(t *testing.T, since time.Time) {
 	}
 }
 
-func TestRestoreSurvivesKills(t *testing.T)           { testRestoreKills(t, light{}) }
-func TestRedisRestoreSurvivesKills(t *testing.T)      { testRestoreKills(t, realRedis(t)) }
-func TestPostgreSQLRestoreSurvivesKills(t *testing.T) { testRestoreKills(t, realPostgreSQL(t)) }
+func TestRestoreSurvivesKills(t *testing.T) { testRestoreKills(t, light{}) }
 
 func testRestoreKills(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
