@@ -155,6 +155,13 @@ var table = []stage{
 		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups",
 		covers: "agent/plan/backups agent/plan/restore agent/state/backups agent/state/restore " +
 			"agent/runner/backups internal/nativebackup/ test/e2e/backups"},
+	{name: "Redis backups", seconds: 60, suite: e2e, tests: "RedisBackupsIn.*", needs: "redis s3 apt=age apt=zstd",
+		covers: "dbhooks/redis/backup dbhooks/redis/restore internal/nativebackup/ docs/redis-backups " +
+			"test/e2e/redis_backups"},
+	{name: "NDB backups", seconds: 120, suite: e2eAsNobody, tests: "NDBBackups", needs: "ndb",
+		covers: "dbhooks/ndb/backup test/e2e/ndb_backups"},
+	{name: "PostgreSQL figures of backups on hosts", seconds: 90, suite: postgresHosts, tests: "FiguresOfBackups",
+		needs: "s3", covers: "test/lab/postgres_backup_figures"},
 	{name: "backup stores", seconds: 40, suite: suite{packages: "./internal/backupstore"}, needs: "s3",
 		covers: "internal/backupstore/ internal/s3test/"},
 	{name: "NDB protocol", seconds: 35, suite: suite{packages: "./dbhooks/ndb/internal/mgm"},
