@@ -34,7 +34,7 @@ func TestRedisBackupsInS3(t *testing.T) {
 	}}, server.Secrets())
 }
 
-// testRedisBackups restores a cluster after a mistake, restarts all of it, and then replaces it with
+// testRedisBackups restores a cluster after a mistake, restarts it, and then replaces it with
 // a new cluster that has only the repository and its secrets.
 func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[string]string) {
 	engine := realRedis(t)
