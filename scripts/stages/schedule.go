@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	budgetSeconds   = 45 * 60 // for the estimates of all stages that CI selects
+	budgetSeconds   = 50 * 60 // for the estimates of all stages that CI selects
 	rotationSeconds = 6 * 60  // of the budget, reserved for the rotation
 	secondsPerDay   = 24 * 60 * 60
 
@@ -27,9 +27,9 @@ type job struct {
 	subtest string // pattern; empty selects all
 }
 
-// mayStart reports whether CI has time left for j, even if j exceeds its estimate by half.
+// mayStart reports whether CI has time left for j, even if j exceeds its estimate by a quarter.
 func (j job) mayStart(elapsed time.Duration) bool {
-	return j.tier == core || elapsed+time.Duration(j.seconds)*time.Second*3/2 <= cutoff
+	return j.tier == core || elapsed+time.Duration(j.seconds)*time.Second*5/4 <= cutoff
 }
 
 // schedule returns CI's jobs: the core stages, the stages that the changed files touch, and the
