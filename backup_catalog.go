@@ -131,7 +131,8 @@ func (c Catalog) Base(t RestoreTarget, pointInTime bool) (Backup, error) {
 	case t.Backup != "":
 		usable = func(b Backup) bool { return b.ID == t.Backup }
 	case t.Position != 0 && !pointInTime:
-		return Backup{}, fmt.Errorf("%w: this engine cannot restore to a position; name a time or a backup", ErrInvalid)
+		return Backup{}, fmt.Errorf("%w: this engine cannot restore to a position (such as an LSN); specify "+
+			"a time or a backup", ErrInvalid)
 	case pointInTime && (t.Position != 0 || !t.Time.IsZero()):
 		r, err := c.rangeOf(t)
 		if err != nil {
@@ -167,9 +168,10 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 	case len(found) == 1 || len(found) > 1 && t.Position == 0:
 		return found[len(found)-1], nil
 	case len(found) > 1:
-		why = "the database has passed this position more than once; name a time instead"
+		why = "the database has reached this position more than once, on different " +
+			"timelines; specify a time instead"
 	case t.Position != 0 || len(c.Ranges) == 0:
-		why = "it is in no restorable range; see `ferryman backups list`"
+		why = "the restore target is in no restorable range; see `ferryman backups list`"
 	case next == 0:
 		why = "the earliest restorable time is " + timestamp(c.Ranges[0].From)
 	case next < 0:

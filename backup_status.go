@@ -141,7 +141,7 @@ func (s *BackupStatus) describeProblems(b *BackupState) (problems []string) {
 	case a.Pending == 0:
 		add("archiving is failing: %s", Brief(a.Error))
 	case a.FullIn > 0:
-		add("archiving is failing (%s waiting, disk space for about %s more): %s",
+		add("WAL archiving is failing (%s of WAL waiting, disk space for about %s more): %s",
 			a.Pending.Human(), Period(max(time.Minute, a.FullIn.Std().Round(time.Minute))), Brief(a.Error))
 	default:
 		add("archiving is failing (%s waiting): %s", a.Pending.Human(), Brief(a.Error))

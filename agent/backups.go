@@ -20,7 +20,7 @@ func (n *node) repository(args ferryman.BackupArgs) (r dbhooks.Repository, takeO
 	s := n.group.State()
 	policy := s.BackupPolicy()
 	if policy == nil || args.Repository != "" && policy.Repository.String() != args.Repository {
-		return r, false, fmt.Errorf("%w: the backup repository has changed since the step was planned", ferryman.ErrConflict)
+		return r, false, fmt.Errorf("%w: the backup repository has changed since this backup or restore step was planned", ferryman.ErrConflict)
 	}
 	source := policy.Repository
 	if from := policy.Bootstrap; args.Bootstrap && from != nil && from.Repository != nil {

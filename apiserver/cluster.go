@@ -165,8 +165,8 @@ func (c *cluster) checkIdentity(old, next *received, now time.Time) {
 	if now.Sub(c.alternated) <= c.registry.staleAfter {
 		next.summary.Problems = slices.Insert(next.summary.Problems, 0, fleet.Problem{
 			Health: fleet.HealthWarning, Code: "two-clusters",
-			Text: fmt.Sprintf("two clusters report under this name (%.100s and %.100s); give each its own "+
-				"source.url and token", min(next.id, c.formerID), max(next.id, c.formerID))})
+			Text: fmt.Sprintf("two clusters (IDs %.100s and %.100s) send status reports under this "+
+				"name; give each its own source.url and token", min(next.id, c.formerID), max(next.id, c.formerID))})
 	}
 }
 

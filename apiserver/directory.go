@@ -142,7 +142,7 @@ func (d *directory) scan() (unconfirmed bool) {
 			note("token", "the api-server rejects the cluster's agents: "+token.err.Error())
 		case token.value == viewerToken:
 			note("shared-token", "the cluster's token is also the viewer token, so its nodes can read all "+
-				"clusters and viewers can act as this one; replace "+c.tokenFile)
+				"clusters and viewers can impersonate this cluster; replace "+c.tokenFile)
 		case owners[token.value] > 1:
 			note("shared-token", "another cluster has the same token and can impersonate this one; replace "+
 				c.tokenFile)
@@ -253,7 +253,8 @@ func choose(name string, files []file) (file, error) {
 	case len(files) == 2 && len(signed) == 1:
 		return signed[0], nil
 	}
-	return files[0], fmt.Errorf("the files %s describe the same cluster; keep only one, or one and its signed form",
+	return files[0], fmt.Errorf("the files %s describe the same cluster; keep only one file, or one "+
+		"unsigned file and its signed version",
 		strings.Join(names, " and "))
 }
 

@@ -22,7 +22,8 @@ type metrics struct {
 func newMetrics(source fleet.Source) *metrics {
 	m := &metrics{
 		reports: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "ferryman_fleet_reports_total",
-			Help: "Number of reports received: accepted, outdated, invalid or rate-limited."}, []string{"result"}),
+			Help: "Number of cluster status reports received, by result: accepted, " +
+				"outdated, invalid or rate-limited."}, []string{"result"}),
 		unauthorized: prometheus.NewCounter(prometheus.CounterOpts{Name: "ferryman_fleet_unauthorized_total",
 			Help: "Number of requests rejected for a missing or invalid token."}),
 	}
@@ -49,11 +50,12 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, s := range f.Clusters {
 		for _, health := range fleet.Healths {
-			p.all("fleet_cluster_health", "Whether the cluster has this health: critical, stale, warning, busy or ok.",
+			p.all("fleet_cluster_health", "1 for the current health of the cluster (label health: critical, stale, "+
+				"warning, busy or ok), otherwise 0.",
 				truth(s.Health == health), "cluster", s.Name, "health", string(health))
 		}
 		stale := s.Health == fleet.HealthStale
-		p.all("fleet_cluster_stale", "Whether the cluster has no current report.", truth(stale), "cluster", s.Name)
+		p.all("fleet_cluster_stale", "Whether the cluster has not sent a status report recently.", truth(stale), "cluster", s.Name)
 		p.all("fleet_desired_state_valid", "Whether the cluster's desired state file is valid and being served.",
 			truth(s.Desired.Error == ""), "cluster", s.Name)
 		if !s.Reported.IsZero() {

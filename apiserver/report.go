@@ -53,7 +53,8 @@ func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) str
 	defer c.uploads.Add(-1)
 	if c.uploads.Add(1) > maxUploads || !c.mayReport(time.Now()) {
 		w.Header().Set("Retry-After", "1")
-		http.Error(w, fmt.Sprintf("a cluster may send %d reports a second, %d at a time", reportsPerSecond, maxUploads),
+		http.Error(w, fmt.Sprintf("rate limit exceeded: a cluster may send its status in at most %d "+
+			"reports a second, and %d concurrently", reportsPerSecond, maxUploads),
 			http.StatusTooManyRequests)
 		return "rate-limited"
 	}

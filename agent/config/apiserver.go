@@ -111,7 +111,7 @@ func (c *checker) fleet(cfg APIServer) {
 		}
 	}
 	if cfg.StaleAfter < minStaleAfter {
-		c.errorf("stale_after", "must be at least %s, because an idle cluster reports every 30s", minStaleAfter)
+		c.errorf("stale_after", "must be at least %s, because an idle cluster sends its status only every 30s", minStaleAfter)
 	}
 	if cfg.Viewer.ProxyAddresses != "" {
 		c.required("viewer.proxy_header", cfg.Viewer.ProxyHeader, " together with viewer.proxy_addresses")

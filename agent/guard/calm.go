@@ -119,8 +119,8 @@ func (c *gracefulFencer) fence(ctx context.Context, s state) {
 		}
 		return
 	case unmarked != nil: // a full disk, perhaps
-		log.Warn("guard: made the database read-only, but could not record the fence "+
-			"operation in the data directory; the database will stay read-only if it restarts", "error", unmarked)
+		log.Warn("guard: made the database read-only, but could not record the fence in "+
+			"the data directory; even so, the database will be read-only after a restart", "error", unmarked)
 	case proven && c.engine.Traits().FenceStops: // the shutdown also disconnects all clients
 		log.Info("guard: fenced the database by shutting it down")
 	case proven:

@@ -200,7 +200,8 @@ func (p *patroni) syncRoleCheck(as string) question {
 		case is == "":
 			return "this replica is asynchronous", nil
 		case is == "quorum_standby" && as != "":
-			return fmt.Sprintf("commits wait for any %d of %d replicas (quorum commit); use /quorum",
+			return fmt.Sprintf("this replica takes part in quorum commit (commits wait for any %d of %d "+
+				"replicas); check /quorum instead",
 				t.Sync, len(t.Replicas)), nil
 		}
 		return "this replica is synchronous, not asynchronous", nil

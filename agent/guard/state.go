@@ -20,7 +20,7 @@ var (
 	// ErrArmed means that the guard has a deadline and must be disarmed first.
 	ErrArmed = errors.New("guard is armed")
 	// ErrFencing means that the deadline has passed and the database is being fenced.
-	ErrFencing = errors.New("the guard is fencing the database")
+	ErrFencing = errors.New("the fencing watchdog is fencing the database")
 )
 
 // state is the guard's saved state, from which the next guard resumes. Its transition methods

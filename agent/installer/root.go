@@ -225,8 +225,8 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 	}
 	if d.Cluster != known.Cluster { // exact: root cannot tell a name from an ID, so "orders" would match "orders-eu"
 		return p, 0, fmt.Errorf("%w: the desired state is for cluster %s, but the package installer "+
-			"knows this cluster as %s; set `cluster` to the latter in the desired "+
-			"state and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
+			"knows this cluster as %s; set `cluster` in the desired state to the "+
+			"installer's name for it, and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
 	}
 	next := trustRecord{known.With(d, mark), known.Cluster}
 	if !next.Equal(known.Memory) {

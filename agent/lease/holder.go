@@ -247,8 +247,8 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 		return fmt.Errorf("arm the guard: %w", err)
 	}
 	if h.cfg.Clock() >= until {
-		return fmt.Errorf("%w: the Raft leader renewed the lease for a period of %s, but that "+
-			"period had already expired when the renewal arrived", ErrLost, length)
+		return fmt.Errorf("%w: the Raft leader renewed the lease for %s, but the renewed lease had "+
+			"already expired when the response arrived", ErrLost, length)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -440,7 +440,7 @@ func (h *Holder) notifyOperationDone() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	if err := h.cfg.Guard.Given(ctx); err != nil {
-		h.cfg.Log.Warn("could not notify the fencing watchdog (ferryman-guard) that promoting "+
-			"the database or making it writable again has finished", "error", err)
+		h.cfg.Log.Warn("the operation that promotes the database or makes it writable again has "+
+			"finished, but the fencing watchdog (ferryman-guard) could not be notified", "error", err)
 	}
 }

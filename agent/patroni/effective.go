@@ -25,7 +25,7 @@ func (v *conversion) effectivePostgreSQL() *value {
 		case slices.Contains(localOnly, key):
 			ignored("had no effect in the DCS: Patroni reads it only from the node's file.")
 		case local.get(key) != nil:
-			ignored("had no effect on this node: its own file overrides the DCS.")
+			ignored("had no effect on this node: the node's Patroni configuration file overrides the DCS.")
 		default:
 			merged.set(key, shared.fields[key])
 		}

@@ -61,8 +61,8 @@ func (v *conversion) convertAllTags(nodes int) map[string]ferryman.NodeSettings 
 	}
 	switch {
 	case promotable < 1:
-		v.say(Remark{First, "tags", v.local.where("tags"), "exclude every node from being the primary, " +
-			"and were not converted. Write nodeSettings in " + DesiredFile + " by hand."})
+		v.say(Remark{First, "tags", v.local.where("tags"), "would prevent every node from becoming the primary, so they were not " +
+			"converted. Write nodeSettings in " + DesiredFile + " by hand."})
 		return nil
 	case v.members == nil && len(all) > 0:
 		v.say(Remark{First, "tags", v.local.where("tags"), "were converted for this node only, but " +

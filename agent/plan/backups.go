@@ -255,7 +255,7 @@ func superviseBackupStep(c *facts.Cluster, p *proposal, st *ferryman.Step) {
 		p.wait("unreachable", st.Node, "step %s is waiting for %s, which has been unreachable for %s",
 			st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second))
 	case !finished && !slices.Contains(status.Running, st.ID) && c.Elapsed(st.Since) >= st.Deadline.Std():
-		p.close(c, st, ferryman.StatusTimedOut, "the node is not running the step")
+		p.close(c, st, ferryman.StatusTimedOut, "the step is not running on the node, and its deadline has passed")
 	}
 }
 

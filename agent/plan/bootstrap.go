@@ -49,8 +49,8 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 			p.move(ferryman.Transition{Kind: ferryman.MoveBeginBootstrap})
 		}
 	case !n.Settings.Promotable():
-		p.wait("no-primary", n.ID(), "%s is never promoted, and is waiting for another node to create the "+
-			"database (see nodeSettings)",
+		p.wait("no-primary", n.ID(), "nodeSettings specify that %s is never promoted, and so it is waiting "+
+			"for another node to create the database",
 			n.Name())
 	case !isOutranked(c, n):
 		p.attempt(c, create, 0)

@@ -43,8 +43,8 @@ func applyDurability(c *facts.Cluster, p *proposal) {
 		if last := c.Steps.LastSuccess(n.ID(), svc.Slot, ferryman.OpSync); last != nil {
 			since = " since " + facts.Clock(last.Outcome.Ended)
 		}
-		p.wait("unprotected-writes", n.ID(), "the primary %s has been committing with %s instead of %d%s; "+
-			"if it fails now, recent writes may be lost",
+		p.wait("unprotected-writes", n.ID(), "the primary %s has been committing with only %s (%d configured)%s; if "+
+			"the primary fails now, recent writes may be lost",
 			n.Name(), facts.Count(current, "synchronous replica"), wanted, since)
 	case available < wanted && db.Durability == ferryman.DurabilityRequired:
 		p.wait("writes-wait", n.ID(), "commits on %s are blocked: database.durability is required, and too few "+

@@ -122,7 +122,7 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case !gate.Open():
 		p.wait(gate.Code, n.ID(), "%s is leaving, but cannot give up its Raft vote yet: %s", n.Name(), gate.Reason)
 	case len(seats.voters) < min(3, seats.target):
-		p.wait("vote", n.ID(), "%s is leaving, but stays a Raft voter until another node has become one", n.Name())
+		p.wait("vote", n.ID(), "%s is leaving, but stays a Raft voter until another node replaces it as a voter", n.Name())
 	default:
 		changeRaft(c, p, ferryman.OpDemote, n.ID())
 	}

@@ -77,14 +77,14 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	leaving := to.Member.Want == ferryman.WantLeaving
 	switch reported, required := reportedPositions(c), c.State.Required(); {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
-		p.wait("step", primary.ID(), "%s; %s is already being made writable", behind, primary.Name())
+		p.wait("step", primary.ID(), "%s; it is too late to switch over, because %s is already being made writable", behind, primary.Name())
 	case !to.Settings.Promotable():
-		blocked("that node is never promoted: change its nodeSettings")
+		blocked("that replica is never promoted because of its nodeSettings: change them")
 	case to.Member.Want == ferryman.WantMaintenance:
 		blocked("that node is in maintenance: end the maintenance")
 	case leaving && c.State.Format < ferryman.FormatKeys:
-		blocked("that node is leaving the cluster: upgrade all agents so that the node " +
-			"can become the primary before it leaves")
+		blocked("that node is leaving the cluster, and older agents cannot make it the " +
+			"primary before it leaves: upgrade all agents")
 	case reported < required:
 		blocked("other replicas may have more acknowledged writes (positions reported: "+
 			"%d, required: %d): bring those replicas back", reported, required)

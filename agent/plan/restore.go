@@ -97,13 +97,14 @@ func (r restore) whyNotReady() *ferryman.Wait {
 		c.State.IsSuperseded(c.State.Primary.Node) || c.State.FencedForRestore()
 	switch {
 	case !r.node.View.Reachable || r.node.Member.Want != ferryman.WantActive:
-		return wait("restore", r.Node, "the restore is waiting for %s, which has the restored copy: %s", r.node.Name(), r.node.Down)
+		return wait("restore", r.Node, "the restore is waiting for %s, which holds the restored data: %s", r.node.Name(), r.node.Down)
 	case r.In(ferryman.RestoreFencing):
 		return nil
 	case c.State.Frozen != nil:
-		return wait("restore", "", "the restored copy is ready and will replace the cluster's data after `ferryman unfreeze`")
+		return wait("restore", "", "the backup has been restored and will replace the cluster's data after "+
+			"`ferryman unfreeze`")
 	case c.AnyUpdating(ferryman.PartDatabase) && !stuck, c.Updates()[r.Node].Part == ferryman.PartAgents:
-		return wait("restore", "", "the restored copy is ready, and will replace the cluster's data once "+
+		return wait("restore", "", "the backup has been restored and will replace the cluster's data once "+
 			"the rollout has finished updating the current node")
 	}
 	return nil
@@ -211,14 +212,16 @@ func (r restore) beginFence(p *proposal) {
 	case w != nil:
 		p.add(w)
 	case c.RoleChange() != "":
-		p.wait("restore", "", "the restored copy is ready and is waiting for the %s", c.RoleChange())
+		p.wait("restore", "", "the backup has been restored; replacing the cluster's data is waiting "+
+			"for the %s to finish", c.RoleChange())
 	case !c.PrimaryReachable():
-		p.wait("restore", c.State.Primary.Node, "the restored copy is ready, but the primary %s is unreachable and may "+
-			"still accept writes; bring it back, or make sure that it is down and run `ferryman failover --primary-is-dead`",
+		p.wait("restore", c.State.Primary.Node, "the restored backup cannot replace the cluster's data yet: the primary "+
+			"%s is unreachable and may still accept writes; bring it back, or make "+
+			"sure that it is down and run `ferryman failover --primary-is-dead`",
 			c.PrimaryName())
 	case !r.node.View.CaughtUp:
-		p.wait("restore", r.Node, "the restored copy is ready and is waiting for the agent on %s to catch "+
-			"up with the Raft log", r.node.Name())
+		p.wait("restore", r.Node, "the backup has been restored; replacing the cluster's data is waiting "+
+			"for the agent on %s to catch up with the Raft log", r.node.Name())
 	default:
 		p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
 	}
@@ -290,7 +293,7 @@ func (r restore) activate(p *proposal) {
 	st.Service = r.Slot
 	p.attempt(r.c, st, r.FirstStep)
 	if len(r.c.Steps.Attempts(r.Node, r.Slot, st.Op, r.FirstStep)) > facts.MaxAttempts && r.c.State.Primary.Epoch > 0 {
-		p.wait("restore", r.Node, "%s cannot replace its data with the restored copy; fix the cause, or "+
+		p.wait("restore", r.Node, "%s cannot replace its data with the restored backup; fix the cause, or "+
 			"run `ferryman restore` again with another --node", r.node.Name())
 	}
 }

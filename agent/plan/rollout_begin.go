@@ -127,7 +127,7 @@ func (q updateQueue) begin(p *proposal) {
 			stray, ok := q.strayVersion()
 			if !ok {
 				p.wait("versions", n.ID(), "node %s cannot be updated to %s yet: the cluster would run three "+
-					"versions at once, and the nodes on the third version cannot be rolled back now",
+					"versions at once, and no node can be rolled back now to avoid that",
 					n.Name(), describe(goal.Target))
 				return
 			}

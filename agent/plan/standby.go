@@ -105,12 +105,13 @@ func runStandby(c *facts.Cluster, p *proposal) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveStandbySeeded, Node: nodes[0].ID(),
 			Goal: ferryman.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release}})
 	case !c.State.Initialised:
-		p.wait("standby-seeding", "", "this standby cluster is waiting for its first copy of the source's database")
+		p.wait("standby-seeding", "", "this standby cluster is waiting for its first node to clone the source "+
+			"cluster's database")
 	case c.State.StandbyPolicy().Promote != nil:
 		promoteCluster(c, p, nodes)
 	case final != nil && !slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.Instance.Position > final.Position }):
-		p.wait("standby-demoted", "", "this cluster was demoted; to promote the other one without data loss, "+
-			"set standby.promote.at to %s in its desired state", final.Token())
+		p.wait("standby-demoted", "", "this cluster was demoted to a standby; to promote the other cluster "+
+			"without data loss, set standby.promote.at to %s in that cluster's desired state", final.Token())
 	}
 }
 
@@ -145,10 +146,11 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 	in, check := best.svc.Instance, c.State.PromotionCheck(best.ID())
 	switch checked := check != nil && check.Outcome.Done(); {
 	case planned && in.Position < final.Position:
-		waiting("it is at %s and must reach %s", ferryman.Place{History: in.History, Position: in.Position}, final)
+		waiting("the node is still catching up; it is at %s and must reach %s", ferryman.Place{History: in.History, Position: in.Position}, final)
 	case planned && in.Position > final.Position:
-		waiting("it is at %s, beyond standby.promote.at, so the source has accepted writes since that position "+
-			"was shown; demote the source and use its new position", ferryman.Place{History: in.History, Position: in.Position})
+		waiting("it is at %s, beyond standby.promote.at, so the source cluster accepted "+
+			"writes after that position; demote the source cluster and set "+
+			"standby.promote.at to its new position", ferryman.Place{History: in.History, Position: in.Position})
 	case checked && len(check.Outcome.Result.Blockers) == 0 && c.Now.Sub(check.Outcome.Ended) < promotionCheckValid:
 		move := ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot}
 		if !planned {
@@ -229,7 +231,7 @@ func strayStandby(c *facts.Cluster, n upgrade.Node) (ferryman.ServiceStatus, boo
 func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (standbyNode, *ferryman.Wait) {
 	for _, n := range c.Serving {
 		if !planned && !n.View.Known && c.Elapsed(c.View.Since) < facts.ReportGrace {
-			return standbyNode{}, wait("standby-promotion", n.ID(), "the promotion is waiting for %s to report", n.Name())
+			return standbyNode{}, wait("standby-promotion", n.ID(), "the promotion of the standby cluster is waiting for %s to report its status", n.Name())
 		}
 	}
 	for _, n := range nodes {
@@ -245,8 +247,8 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 			n.svc.Instance.History == "" || n.svc.Instance.Refuses != ""
 	})
 	if len(nodes) == 0 {
-		return standbyNode{}, wait("standby-promotion", "", "the promotion is waiting for a node that may be "+
-			"promoted and has replayed what it has received")
+		return standbyNode{}, wait("standby-promotion", "", "the promotion of the standby cluster is waiting for a node that may be "+
+			"promoted and has replayed all the changes it received")
 	}
 	return slices.MaxFunc(nodes, func(a, b standbyNode) int {
 		return cmp.Or(cmp.Compare(a.svc.Instance.Position, b.svc.Instance.Position),
@@ -270,13 +272,13 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.Se
 	case !in.Initialised || needsNewCopy(c, n, in):
 		st.Op, st.Args.Force = ferryman.OpClone, in.Initialised
 		if st.Args.Force && len(in.SetAside) >= maxClones {
-			p.wait("repair-exhausted", n.ID(), "%s needs a new copy of the source's database (%s), but already has "+
-				"%d preserved data directories; remove them with `ferryman set-aside`", n.Name(), in.Reason, len(in.SetAside))
+			p.wait("repair-exhausted", n.ID(), "%s must be re-cloned from the source cluster (%s), but already has %d "+
+				"preserved data directories; remove them with `ferryman set-aside`", n.Name(), in.Reason, len(in.SetAside))
 			return
 		}
 		// Several base backups at once would burden the source and the link between the sites.
 		if other := busyWith(c, ferryman.OpClone, p.steps); other != "" && other != n.ID() {
-			p.wait("standby-seeding", n.ID(), "%s will copy the source's database after %s", n.Name(), c.Name(other))
+			p.wait("standby-seeding", n.ID(), "%s will clone the source cluster's database once %s has finished cloning it", n.Name(), c.Name(other))
 			return
 		}
 	case in.Epoch == epoch:
@@ -298,11 +300,13 @@ func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in ferryman.Instan
 		return wait("foreign-data", n.ID(), "%s has a database that accepts writes, so it cannot join a standby "+
 			"cluster; stop it and move its data directory away", n.Name())
 	case in.Adoption == nil:
-		return wait("foreign-data", n.ID(), "%s has a database that has not been inspected yet", n.Name())
+		return wait("foreign-data", n.ID(), "%s has a database that has not yet been checked for whether it can join "+
+			"the standby cluster", n.Name())
 	case len(in.Adoption.Wrong) > 0:
 		return wait("foreign-data", n.ID(), "the database on %s cannot join the standby cluster: %s", n.Name(), in.Adoption.Wrong[0])
 	case restarting || other != "" && other != n.ID():
-		return wait("standby-seeding", n.ID(), "the database on %s will join the standby cluster after another node", n.Name())
+		return wait("standby-seeding", n.ID(), "the database on %s is waiting to join the standby cluster, because "+
+			"nodes join one at a time", n.Name())
 	}
 	return nil
 }

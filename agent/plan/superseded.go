@@ -31,7 +31,8 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 				in.History, in.Position, in.Before = "", 0, nil
 				in.Reason = "its data were superseded by `ferryman resume --authoritative` and will be re-cloned"
 				if s.Restore != nil {
-					in.Reason = "its data were superseded and will be preserved and replaced"
+					in.Reason = "its data were superseded by a restore, and will be moved to a preserved " +
+						"directory and replaced"
 				}
 			}
 		}

@@ -226,8 +226,8 @@ func (sw switchover) commit(p *proposal) {
 	}
 	loss, regressed := c.ObservedLoss(reached), c.OldPrimaryMayHaveRegressed(sw.Switchover)
 	if loss != "" && written.History == reached.History && !regressed {
-		abortSwitchover(p, fmt.Sprintf("the old primary %s reported %s as its final position when it was "+
-			"fenced, but had already been seen at %s, so that report cannot be trusted", sw.from.Name(), fenced.Result.Place(), written.Place()))
+		abortSwitchover(p, fmt.Sprintf("the old primary %s reported final position %s when it was fenced; that "+
+			"position cannot be trusted, because the node had already been seen at %s", sw.from.Name(), fenced.Result.Place(), written.Place()))
 		return
 	}
 	if written.Epoch != c.State.Primary.Epoch && regressed {

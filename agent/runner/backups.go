@@ -56,7 +56,7 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	limit := cmp.Or(s.Deadline, ferryman.DefaultStepDeadline).Std()
-	stall := time.AfterFunc(limit, func() { cancel(fmt.Errorf("the step made no progress for %s", limit)) })
+	stall := time.AfterFunc(limit, func() { cancel(fmt.Errorf("the backup or restore step made no progress for %s", limit)) })
 	defer stall.Stop()
 	job.Progress = func(work ferryman.Work) {
 		if s.Op == ferryman.OpBackupVerify { // which must not look like a restore of the database

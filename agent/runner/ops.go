@@ -19,10 +19,10 @@ type effect struct {
 }
 
 var (
-	errInterrupted = errors.New("the agent exited during this step, so its result is unknown; check the " +
-		"service; a retry starts from the beginning")
-	errLost = errors.New("the agent's step journal was lost, so this step may have been partly " +
-		"run; check the service; a retry starts from the beginning")
+	errInterrupted = errors.New("the agent exited during this step, so the result is unknown; check the " +
+		"state of the service; a retry starts the step from the beginning")
+	errLost = errors.New("the agent's step journal was lost, so this step may have run partly; " +
+		"check the state of the service; a retry starts the step from the beginning")
 )
 
 // attempt runs the step. A non-nil doubt means that a previous agent process may have started it,

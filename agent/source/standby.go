@@ -25,7 +25,8 @@ func (c *checker) standby(d ferryman.Document) {
 	c.refuse(len(s.Sources) == 0 && d.Backups == nil && s.Promote == nil, "standby",
 		"needs sources to stream from, or a backups block with the source's repository")
 	c.refuse(d.Backups != nil && d.Backups.Bootstrap != nil, "backups.bootstrap",
-		"cannot be combined with standby, which restores the source's latest backup by itself")
+		"cannot be combined with standby; a standby cluster restores the source "+
+			"cluster's latest backup by itself")
 	c.refuse(len(s.Sources) > maxStandbySources, "standby.sources", "has more than %d addresses", maxStandbySources)
 	for i, address := range s.Sources {
 		host, port, err := net.SplitHostPort(address)

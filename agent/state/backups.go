@@ -115,7 +115,8 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 		return nil
 	}
 	if keep, ok := a.s.BackupToKeep(); !ok || args.Keep != keep {
-		return refuse("old backups cannot be removed, because the last verified backup would not be kept")
+		return refuse("old backups cannot be removed, because the removal is not guaranteed to " +
+			"keep the last verified backup")
 	}
 	return nil
 }
@@ -204,8 +205,8 @@ func (a *applier) recordCatalog(st ferryman.Step, c ferryman.Catalog) {
 	b := a.s.Backups
 	if c.Gap != "" && b.Catalog.Gap == "" && b.Create.Step > 0 && b.FullFrom == 0 {
 		a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
-			"point-in-time recovery cannot reach recent changes until the next "+
-				"backup, which is now due: %s", c.Gap)
+			"a new backup is due, because point-in-time recovery cannot restore "+
+				"recent changes without one: %s", c.Gap)
 	}
 	b.Catalog, b.Listed = c.Trimmed(), a.at
 }

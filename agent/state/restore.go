@@ -46,7 +46,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 		r.Pinned = m.ID
 	}
 	if old.Open() {
-		a.finishRestore("it had stalled, and " + req.By + " requested another")
+		a.finishRestore("the restore had stalled, and " + req.By + " requested a new one")
 	}
 	a.beginRestore(r)
 	return nil
@@ -174,7 +174,8 @@ func (a *applier) commitRestore() error {
 		a.replacePrimary(m)
 	}
 	a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, !r.Bootstrap,
-		"the restored copy on %s is becoming the cluster's database; any older data will be preserved on each node", m.Name)
+		"the backup restored on %s is becoming the cluster's database; any older "+
+			"data will be preserved on each node", m.Name)
 	a.enterPhase(ferryman.RestoreActivating)
 	return nil
 }
@@ -211,7 +212,7 @@ func (a *applier) checkRestoreStep(st ferryman.Step) error {
 	own := r.Open() && r.Node == st.Node
 	switch {
 	case st.Op == ferryman.OpRestoreDiscard && own:
-		return refuse("the restored copy cannot be discarded, because the restore in progress needs it")
+		return refuse("the restored data cannot be discarded, because the restore in progress needs them")
 	case st.Op == ferryman.OpRestoreDiscard:
 	case !own || st.Args.Backup.Restore != r.ID,
 		st.Op == ferryman.OpRestoreCopy && !r.In(ferryman.RestoreCopying),
@@ -264,7 +265,7 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 	case o.Done() && result.Restored != nil:
 		r.Restored, r.Reason = result.Restored, ""
 		a.event("restore", ferryman.EventRestoreCopied, st.Node, st.ID, false,
-			"the copy on %s has been restored from %s", a.name(st.Node), r.Restored)
+			"a separate copy of the database on %s has been restored from %s", a.name(st.Node), r.Restored)
 		a.enterPhase(ferryman.RestoreReady)
 	case (result.Invalid || result.Damaged) && !r.Bootstrap:
 		a.finishRestore(o.Reason)
@@ -340,7 +341,8 @@ func (a *applier) cancelRestore(req ferryman.Request) error {
 		return refuse("the restore was started by backups.bootstrap; change the desired state instead")
 	case r.Committed():
 		return refuse("the restore is already replacing the cluster's data and cannot be " +
-			"cancelled; to return to the earlier data, restore to a later time afterwards")
+			"cancelled; wait until it finishes, then, to return to the earlier data, " +
+			"restore again to a later point in time")
 	}
 	a.finishRestore("cancelled by " + req.By)
 	return nil

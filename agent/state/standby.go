@@ -46,7 +46,7 @@ func (a *applier) standbyMove(t ferryman.Transition) error {
 	a.s.Initialised, a.s.Founder = true, t.Node
 	a.recordFirstVersion(t.Goal)
 	a.event("standby", ferryman.EventStandbyStarted, t.Node, 0, false,
-		"%s has a copy of the source cluster's database and is following it", a.name(t.Node))
+		"%s has cloned the source cluster's database and is replicating from that cluster", a.name(t.Node))
 	return nil
 }
 
@@ -55,7 +55,8 @@ func (a *applier) demoteCluster() error {
 	final, fenced := a.s.DemotionProof(a.at)
 	switch {
 	case !a.s.WantsDemotion():
-		return refuse("the desired state does not demote the cluster")
+		return refuse("cannot demote the cluster: the desired state does not request a " +
+			"demotion (standby.demote)")
 	case a.s.Switchover != nil || a.s.Failover != nil || a.s.Restore.Open():
 		return refuse("a switchover, failover or restore is in progress")
 	case !fenced:
@@ -68,8 +69,8 @@ func (a *applier) demoteCluster() error {
 		}
 	}
 	a.event("standby", ferryman.EventClusterDemoted, a.s.Primary.Node, 0, true,
-		"the cluster was demoted to a standby; to promote another cluster without data loss, set "+
-			"standby.promote.at to %s in its desired state", final.Token())
+		"the cluster was demoted to a standby; to promote another cluster "+
+			"without data loss, set standby.promote.at to %s in that cluster's desired state", final.Token())
 	a.s.Standby = &ferryman.StandbyState{
 		Since: a.at, Epoch: a.s.Primary.Epoch + 1, Final: &final, FirstStep: a.s.LastStep + 1,
 	}
@@ -83,14 +84,14 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	promotion, check := a.s.StandbyPolicy().Promote, a.s.PromotionCheck(t.Node)
 	switch {
 	case promotion == nil:
-		return refuse("the desired state does not promote the cluster")
+		return refuse("the desired state does not promote the cluster (standby.promote is not set)")
 	case check == nil || check.Service != t.Slot || !check.Outcome.Done() || len(check.Outcome.Result.Blockers) > 0:
-		return refuse("%s has not passed the check for the promotion", a.name(t.Node))
+		return refuse("cannot promote the standby cluster: %s has not passed the preflight check", a.name(t.Node))
 	}
 	reached := ferryman.Place{History: check.Outcome.Result.History, Position: check.Outcome.Result.Position}
 	if final, planned := ferryman.ParsePlaceToken(promotion.At); planned &&
 		(check.Args.Place() != final || reached.Position != final.Position) {
-		return refuse("%s has not confirmed that it is at %s", a.name(t.Node), final)
+		return refuse("%s has not confirmed that it is at the position in standby.promote.at (%s)", a.name(t.Node), final)
 	}
 	loss := "; nothing was lost"
 	if promotion.AcceptDataLoss {

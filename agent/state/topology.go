@@ -19,8 +19,8 @@ func (a *applier) topology(t ferryman.Transition) error {
 	case a.s.Format < ferryman.FormatControls:
 		return refuse("database.roles is not supported by an older agent in this cluster; upgrade all agents")
 	case next == nil || next.Generation != generation+1:
-		return refuse("the change to the assignment of services to hosts is out of date; the "+
-			"next change must have number %d", generation+1)
+		return refuse("the new assignment of services to hosts is out of date; expected "+
+			"assignment generation %d", generation+1)
 	case a.s.Primary.Epoch > 0:
 		return refuse("services cannot be assigned by role in a database that has a single primary")
 	case a.s.Unmanaged != nil || a.s.Frozen != nil:
@@ -162,7 +162,8 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 		case spec.Count == 0 && !role.Optional:
 			return refuse("database.roles[%s] is missing from the new desired state", role.Name)
 		case d.Database.Target().For(role.Name).Version == "" && running != "":
-			return refuse("database.roles[%s] cannot go from version %s back to the host's program; name a version",
+			return refuse("database.roles[%s] cannot go from version %s back to the host's program "+
+				"(the executable already installed there); specify a version",
 				role.Name, running)
 		case !role.Grouped:
 		case spec.GroupSize() != t.Replicas && !role.Resizable:

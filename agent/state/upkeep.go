@@ -24,7 +24,7 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 	case !task.Stops:
 		return nil
 	case st.Node == a.s.Primary.Node && task.Service == a.s.Primary.Slot:
-		return refuse("upkeep never stops the primary")
+		return refuse("a maintenance task never stops the primary")
 	}
 	st.Service = task.Service
 	return a.mayDisrupt(m, st)

@@ -76,7 +76,7 @@ func watchCommand() *cobra.Command {
 	var pid int
 	var step uint64
 	var detach bool
-	c := &cobra.Command{Use: "watch-trial", Short: "Stop an upgraded agent that does not rejoin in time",
+	c := &cobra.Command{Use: "watch-trial", Short: "Stop an upgraded agent that does not rejoin the cluster in time",
 		Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if detach {

@@ -30,9 +30,10 @@ contact the cluster.`,
 		RunE: func(c *cobra.Command, args []string) error { return i.runNDB(c, args[0], o) }}
 	f := c.Flags()
 	f.StringVar(&o.Cluster, "cluster", "", "the cluster's `name` (required)")
-	f.StringVar(&o.Host, "host", "", "this host's `HostName` in the file (default: found by name or address)")
+	f.StringVar(&o.Host, "host", "", "this host's `HostName` in the file config.ini (default: detected from "+
+		"the host's name or address)")
 	f.StringSliceVar(&o.SQLHosts, "sql-hosts", nil, "the `hosts` of all SQL nodes (default: those of [mysqld] sections)")
-	f.StringToStringVar(&o.Settings, "set", nil, "a key of this host's services, as `TIER.KEY=VALUE`")
+	f.StringToStringVar(&o.Settings, "set", nil, "set an agent.yaml key for one of this host's services, as `TIER.KEY=VALUE`")
 	f.BoolVar(&o.RonDB, "rondb", false, "the cluster runs RonDB")
 	f.StringVar(&i.out, "out", ".", "directory to write the files to")
 	f.BoolVar(&i.print, "print", false, "print the files instead of writing them")

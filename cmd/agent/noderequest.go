@@ -41,7 +41,7 @@ func (n *nodeRequest) run(
 			request.Kind = n.cancelKind
 			err := n.submit(c, client, request)
 			if err == nil {
-				say(c, "the %s of %s is cancelled; a step that has already begun will finish", c.Name(), node)
+				say(c, "the %s of %s is cancelled; a step that is already running on the node will finish", c.Name(), node)
 			}
 			return err
 		}

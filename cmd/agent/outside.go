@@ -34,7 +34,7 @@ func (o *outside) serverFlags(c *cobra.Command, purpose string) {
 }
 
 func (o *outside) flags(c *cobra.Command) {
-	o.serverFlags(c, "show the leader's last report to the api-server at this URL")
+	o.serverFlags(c, "URL of an api-server; show the leader's last cluster status stored there")
 	c.Flags().StringVar(&o.cluster, "cluster", "", "name of the cluster, if --api-server has several")
 }
 
@@ -110,7 +110,8 @@ func (o *outside) show(c *cobra.Command, v *viewer, p page) error {
 	}
 	if r.stale {
 		return exitStatus{exitUnreachable,
-			fmt.Errorf("this report is %s old: the cluster has no leader, or the leader cannot reach %s",
+			fmt.Errorf("this status is %s old: the cluster has no leader in its Raft group, or "+
+				"the leader cannot reach %s",
 				r.age, o.shown())}
 	}
 	return nil
@@ -128,8 +129,8 @@ func (o *outside) current(ctx context.Context) (ferryman.Report, error) {
 	case err != nil:
 		return r.Report, o.explain(err)
 	case r.stale:
-		return r.Report, noCurrentReport{fmt.Errorf("the last report is stale: the cluster has no leader, "+
-			"or the leader cannot reach %s", o.shown())}
+		return r.Report, noCurrentReport{fmt.Errorf("the last reported status is stale: the cluster has no leader in its "+
+			"Raft group, or the leader cannot reach %s", o.shown())}
 	}
 	return r.Report, nil
 }
@@ -156,7 +157,8 @@ func (o *outside) fetch(ctx context.Context) (r stored, err error) {
 		return r, source.ErrNoReport
 	}
 	if err := json.Unmarshal(c.Report, &r.Report); err != nil {
-		return r, fmt.Errorf("the last report of %s cannot be read; upgrade this command and the api-server: %w",
+		return r, fmt.Errorf("cannot parse the last reported status of cluster %s; upgrade this "+
+			"ferryman binary and the api-server: %w",
 			o.cluster, err)
 	}
 	r.age, r.stale = c.Time.Sub(c.Summary.Reported).Round(time.Second), c.Summary.Health == fleet.HealthStale
@@ -170,8 +172,8 @@ func (o *outside) named(ctx context.Context, name string) (c fleet.Cluster, err 
 	}
 	err = o.client.Get(ctx, fleet.PathClusters+"/"+name, nil, &c)
 	if errors.Is(err, ferryman.ErrUnsupported) {
-		err = usage("the api-server has no cluster %q, or is too old to have names; "+
-			"`ferryman clusters` lists its clusters", name)
+		err = usage("the api-server has no cluster %q, or is too old to support named "+
+			"clusters; `ferryman clusters` lists its clusters", name)
 	}
 	return c, err
 }

@@ -69,7 +69,7 @@ sudo -u postgres ferryman restore --to "yesterday 14:00" --into /var/tmp/copy`,
 	f := c.Flags()
 	f.StringVar(&r.to, "to", "", "the `target`: a time, an LSN, a backup or latest")
 	f.StringVar(&r.node, "node", "", "the node that runs the restore and becomes the primary (default: a replica)")
-	f.StringVar(&r.into, "into", "", "restore a copy into this new or empty `directory` instead")
+	f.StringVar(&r.into, "into", "", "restore into this new or empty `directory` instead of replacing the cluster's data")
 	f.StringVar(&r.slot, "slot", "", "service to restore with --into, if this node runs several services")
 	f.StringVar(&r.reason, "reason", "", "a reason to record in the events")
 	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")

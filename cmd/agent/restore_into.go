@@ -69,7 +69,7 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	defer copier.Close()
 	base := copier.Backup()
 	if r.dry {
-		_, err := fmt.Fprintf(c.OutOrStdout(), "would restore backup %s of %s (%s) into %s, to %s\n",
+		_, err := fmt.Fprintf(c.OutOrStdout(), "would restore backup %s (finished %s, size %s) into %s, up to target %s\n",
 			base.ID, render.Timestamp(base.Ended), base.Size.Human(), dir, target)
 		return err
 	}

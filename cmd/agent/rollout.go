@@ -21,7 +21,7 @@ func rolloutCommand() *cobra.Command {
 		wish{kind: ferryman.RequestResume, use: "resume", short: "Resume a paused rollout",
 			said: "the rollout is resumed"}.command(),
 		wish{kind: ferryman.RequestContinue, use: "continue",
-			short: "Continue a rollout that is observing its canary, awaiting confirmation, or halted",
+			short: "Continue a rollout: skip the canary's bake time, confirm it, or retry after a halt",
 			said:  "the rollout continues; see `ferryman rollout status --watch`"}.command(),
 		wish{kind: ferryman.RequestAbort, use: "abort",
 			short: "Abort the rollout and roll back to the last fully deployed version",

@@ -49,14 +49,14 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		way.proceed <- struct{}{}
 		err := <-ended
 		if over {
-			t.Errorf("promote, interrupted at protocol message %d: got more messages after "+
-				"the point at which an earlier attempt had succeeded; want none", at)
+			t.Errorf("promote sent protocol message %d although an attempt interrupted at the "+
+				"previous message had reported success; want success only after the last message", at)
 		}
 		over = err == nil
 		if in := n.status(t); in.Writable {
-			t.Fatalf("promote, interrupted at protocol message %d by a server restart, "+
-				"returned %v and made the new process writable: %+v; want the restarted "+
-				"server to stay read-only", at, err, in)
+			t.Fatalf("the server was restarted during promote (at protocol message %d); "+
+				"promote returned %v and the restarted server is writable (status %+v); "+
+				"want the restarted server to stay read-only", at, err, in)
 		}
 		n.refusesWrites(t)
 	}

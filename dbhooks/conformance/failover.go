@@ -115,8 +115,8 @@ func lostPrimary(t T, s Suite) {
 	best.blocked(t, ferryman.Args{Epoch: 1, Alone: true})
 	is, other := best.alone(t, 2), behind.alone(t, 2)
 	if is.History != other.History || is.Position <= other.Position {
-		t.Errorf("preflight of the more advanced replica and of the other: got %+v and %+v; want the "+
-			"same history and a higher position for the first", is, other)
+		t.Errorf("preflight results: got %+v for the first replica (more advanced) and "+
+			"%+v for the other; want the same history, and a higher position on the first", is, other)
 	}
 	failover(t, old, best, behind, 2)
 	for _, n := range nodes {

@@ -53,9 +53,9 @@ func cannotStartWith(t T, s Suite) {
 		n.stop(t)
 		_, err := n.try(t, ferryman.OpConfigure, with)
 		if refused := errors.Is(err, ferryman.ErrInvalid); refused != told || err != nil && !refused {
-			t.Errorf("configure with fatal parameters %v on a stopped server: got error %v; "+
-				"want error %v if preflight reported a blocker (reported: %t), otherwise "+
-				"success", fatal, err, ferryman.ErrInvalid, told)
+			t.Errorf("configure on a stopped server, with parameters that prevent startup "+
+				"(%v): got error %v; want error %v if preflight reported a blocker "+
+				"(reported: %t), otherwise success", fatal, err, ferryman.ErrInvalid, told)
 		}
 		if err == nil {
 			n.launch(t)

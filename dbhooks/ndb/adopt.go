@@ -14,9 +14,9 @@ import (
 
 // describeAdoption describes a management node that was running before the cluster had a topology.
 func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Config, status mgm.Status) {
-	a := &ferryman.Adoption{Changes: []string{"the first change to the desired state or to a host replaces config.ini " +
-		"with a generated file, which keeps the settings of individual nodes; " +
-		"later edits of the original file have no effect"}}
+	a := &ferryman.Adoption{Changes: []string{"the first time the desired state or a host changes, Ferryman replaces " +
+		"config.ini with a generated file that keeps the settings of individual " +
+		"nodes; later edits of the original file have no effect"}}
 	in.Adoption = a
 	for _, n := range status.Nodes {
 		if n.Type != mgm.API && served.Nodes[n.ID]["nodeactive"] != "0" {

@@ -83,8 +83,8 @@ func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 	}
 	// After a power loss the peer waits for this node. It would not have started without data.
 	if err := d.requirePeer(ctx, v, mgm.Started, mgm.Starting); err != nil {
-		return blocked(fmt.Sprintf("data node %d has no complete copy of its data, and %v; start one, or "+
-			"restore a backup into a new cluster if all copies are lost", id, err))
+		return blocked(fmt.Sprintf("data node %d has no complete copy of its data, and %v; start another "+
+			"data node of that group, or restore a backup into a new cluster if all copies are lost", id, err))
 	}
 	return d.writeFile(copyingFile, nil)
 }
@@ -138,7 +138,8 @@ func (d *dataNode) preserveFiles(ctx context.Context) (ferryman.Result, error) {
 	}
 	if err := d.requirePeer(ctx, v, mgm.Started); err != nil {
 		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because they may be the last copy of "+
-			"the data: %v; start one, or restore a backup into a new cluster", dir, err))
+			"the data: %v; start another data node of that group, or restore a "+
+			"backup into a new cluster", dir, err))
 	}
 	to := dir + preservedInfix + time.Now().UTC().Format(preservedTime)
 	if err := atomicfile.Rename(dir, to); err != nil {

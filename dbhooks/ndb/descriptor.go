@@ -146,7 +146,7 @@ func checkParameter(role, name, value string) error {
 	case role == RoleSQL && isServerOption(name):
 		return checkServerOption(name)
 	case configini.Reserved(name) || strings.EqualFold(name, "Dedicated"):
-		return fmt.Errorf("%s follows from the cluster's layout and cannot be set", name)
+		return fmt.Errorf("%s cannot be set, because Ferryman derives it from the cluster's layout", name)
 	}
 	return nil
 }

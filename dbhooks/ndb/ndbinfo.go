@@ -46,7 +46,7 @@ func (s *service) selectAll(ctx context.Context, v snapshot, names ...string) ([
 		err = fmt.Errorf("the output of ndbinfo_select_all is missing a table: %.200q", out)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the ndbinfo tables, which needs a free [api] slot: %w", err)
+		return nil, fmt.Errorf("cannot read the ndbinfo tables (reading them needs a free [api] slot): %w", err)
 	}
 	return tables, nil
 }

@@ -51,7 +51,7 @@ func (s *service) preflight(
 		add(err)
 		return result, ctx.Err()
 	} else if version != args.Version {
-		add(fmt.Errorf("the release listed as %s contains version %s", args.Version, version))
+		add(fmt.Errorf("the release listed as version %s actually contains version %s", args.Version, version))
 	}
 	add(check(ctx, v, home, args.Parameters))
 	return result, ctx.Err()

@@ -177,7 +177,7 @@ func (e *Engine) disableInvalidSettings(ctx context.Context, data string) error 
 	if len(numbers) == 0 {
 		return nil
 	}
-	note(ctx, "disabled invalid lines (%s) in this node's copy of %s; correct that "+
-		"file on the node it was copied from too, or that node's next start will fail", strings.Join(numbers, ", "), autoName)
+	note(ctx, "disabled invalid lines (%s) in this node's copy of %s; also correct the "+
+		"file on the source node, or that node's next start will fail", strings.Join(numbers, ", "), autoName)
 	return replaceConfig(path, fixed)
 }

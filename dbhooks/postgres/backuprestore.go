@@ -215,7 +215,7 @@ func (e *Engine) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (se
 	}
 	r := loadRecord[restoreRecord](e.cfg.Dir, restoreRecordName)
 	if r.ID != job.Restore || len(r.Volumes) == 0 {
-		return "", fmt.Errorf("%w: the copy that was prepared for this restore is not on this node", ferryman.ErrInvalid)
+		return "", fmt.Errorf("%w: the data directory that was restored from the backup is not on this node", ferryman.ErrInvalid)
 	}
 	if !r.Active {
 		if r, err = e.refreshCopy(ctx, job, r, data); err == nil {
@@ -258,7 +258,8 @@ func (e *Engine) refreshCopy(ctx context.Context, job dbhooks.BackupJob, r resto
 	if !collides && (moving || hasVersionFile(copied)) {
 		return r, nil
 	}
-	job.Notef("restored the backup again, because the prepared copy could no longer be used")
+	job.Notef("restored the backup again, because the previously restored data " +
+		"directory could no longer be used")
 	job.Target, job.Reach = r.Target, ferryman.Place{}
 	if _, err := e.RestoreBackup(ctx, job); err != nil {
 		return r, errors.Join(err, saveRecord(e.cfg.Dir, restoreRecordName, restoreRecord{

@@ -45,8 +45,9 @@ func (e *Engine) load() (state, error) {
 	var s state
 	err := dbhooks.LoadMarker(e.cfg.Dir, &s)
 	if corrupt := new(json.SyntaxError); errors.As(err, &corrupt) {
-		err = fmt.Errorf("%w; delete the file, and the leader will assign this node's role again; "+
-			"on a replica, then run `ferryman reinit NODE` (see docs/trouble.md)", err)
+		err = fmt.Errorf("%w; delete the file, and the leader of the Raft group will assign this "+
+			"node's role again; on a replica, also run `ferryman reinit NODE` "+
+			"afterwards (see docs/trouble.md)", err)
 	}
 	return s, err
 }

@@ -109,7 +109,9 @@ func (s standbyState) tasks() (tasks []task) {
 	} else if len(s.excessLimits) > 0 && !s.Paused { // a restart would resume replay
 		tasks = append(tasks, task{Upkeep: ferryman.Upkeep{
 			ID: "lower-limits", Action: "restart the standby", Stops: true,
-			Reason: "it no longer needs a higher " + strings.Join(s.excessLimits, " or ") + " than is configured",
+			Reason: "the standby is running with a higher " +
+				strings.Join(s.excessLimits, " or ") +
+				" than configured and no longer needs the higher value",
 		}})
 	}
 	wanted, moved := s.wantedSlots(), superseded(s.slots, s.primarySlots)

@@ -111,9 +111,9 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			return nil, err
 		}
 		if command != "" && command != e.fetchSetting().value {
-			all = append(all, "this standby runs restore_command directly, without Ferryman's wrapper, "+
-				"so another server's timeline in the WAL archive, or a hung archive, can "+
-				"stall replication; run `ferryman restart NODE` for this node")
+			all = append(all, "this standby runs restore_command without Ferryman's wrapper, so "+
+				"replication can stall if the archive hangs or another server's timeline "+
+				"is in the WAL archive; run `ferryman restart NODE` for this node")
 		}
 	} else {
 		var readOnly bool
@@ -128,8 +128,9 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			return nil, err
 		}
 		maps.DeleteFunc(raised, func(name string, value int) bool { return !below(wanted[name], value) })
-		all = append(all, finding("the primary runs with a higher %s than the desired state sets, because "+
-			"it needed that as a standby; raise database.restartGeneration to restart it in place",
+		all = append(all, finding("the primary runs with a higher %s than the desired state sets, left "+
+			"over from when it was a standby; increase database.restartGeneration to "+
+			"restart the primary in place",
 			slices.Sorted(maps.Keys(raised)))...)
 	}
 	if in.Replica || st.Sync.Names == "" {

@@ -35,8 +35,8 @@ func (e *Engine) misfits(lines []directive) []Change {
 	}
 	_, port, _ := net.SplitHostPort(e.cfg.Bind())
 	if d, ok := last(lines, "tls-port"); ok && e.cfg.Extra[TLSCA] == "" && d.value() == port {
-		refuse(d, "tls-port is the port of database.address; set database.tls_ca_file so "+
-			"that the agent and the replicas connect with TLS")
+		refuse(d, "database.address uses this tls-port, so the agent and the replicas must "+
+			"connect with TLS; set database.tls_ca_file")
 	}
 	if d, ok := last(lines, "aclfile"); ok && e.cfg.CurrentPassword() != "" && d.value() != "" && !namesDefault(d.value()) {
 		refuse(d, "Redis ignores requirepass when an ACL file is used, and this file does not define the "+

@@ -121,7 +121,7 @@ func (m Manifest) check(id string) error {
 			return err
 		}
 		if f.Size < 0 || f.Size > 1<<50 {
-			return fmt.Errorf("file %s has a size of %d bytes", f.Name, f.Size)
+			return fmt.Errorf("the manifest gives file %s an invalid size of %d bytes", f.Name, f.Size)
 		}
 	}
 	return nil

@@ -198,7 +198,7 @@ func (r *Repository) unlock(ctx context.Context, passphrase string) error {
 	identity.SetMaxWorkFactor(maxKeyWork)
 	plain, err := age.Decrypt(bytes.NewReader(key), identity)
 	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
-		return fmt.Errorf("%w: use the one with which the repository was created, on every node", ErrWrongKey)
+		return fmt.Errorf("%w: on every node, use the passphrase with which the repository was created", ErrWrongKey)
 	}
 	var text []byte
 	if err == nil {

@@ -73,7 +73,7 @@ func (c Config) serveCluster(w http.ResponseWriter, r *http.Request) {
 	}
 	body, err := json.Marshal(page)
 	if err != nil {
-		http.Error(w, "cannot encode the cluster's report: "+err.Error(), http.StatusInternalServerError)
+		http.Error(w, "cannot encode the cluster's status as JSON: "+err.Error(), http.StatusInternalServerError)
 		return
 	}
 	send(w, r, "application/json", body, func() []byte { return compress(body) })

@@ -86,9 +86,9 @@ func Guarded(all []config.Database, traits []ferryman.Traits) (int, error) {
 			continue
 		}
 		if found >= 0 {
-			return -1, fmt.Errorf("services %s and %s: %w: both need the node's only guard (the fencing "+
-				"watchdog), to fence a primary or to serve health_listen or "+
-				"sentinel_listen; run one of them in a separate cluster",
+			return -1, fmt.Errorf("services %s and %s: %w: both need the fencing watchdog (to fence a "+
+				"primary, or to serve health_listen or sentinel_listen), but a node has "+
+				"only one; run one of the services in a separate cluster",
 				all[found].Slot, db.Slot, ferryman.ErrInvalid)
 		}
 		found = i

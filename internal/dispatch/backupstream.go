@@ -29,7 +29,7 @@ func (e *Executor) DialBackup(ctx context.Context, step ferryman.Step, service s
 		}
 		streamer, ok := peer.(backupStreamer)
 		if !ok {
-			return nil, fmt.Errorf("connections between agents for backups are %w by this network", ferryman.ErrUnsupported)
+			return nil, fmt.Errorf("backup connections between agents are %w by this agent's network transport", ferryman.ErrUnsupported)
 		}
 		return streamer.OpenBackupStream(ctx, rpc.StepRef{Step: step.ID})
 	}
@@ -73,13 +73,13 @@ func backupStepOf(s ferryman.State, id uint64, caller string) (ferryman.Step, er
 	step, known := s.Step(id)
 	switch {
 	case !known:
-		return step, errors.New("the step is not in this node's copy of the cluster state")
+		return step, errors.New("the requested backup step is not in this node's copy of the cluster state")
 	case !step.Op.InBackupLane():
 		return step, fmt.Errorf("step %s is not a backup step, so it may not open a backup connection to another node", step.Op)
 	case caller == "" || s.Members[step.Node].Name != caller:
-		return step, fmt.Errorf("the step does not run on node %s", caller)
+		return step, fmt.Errorf("the backup step does not run on the calling node %s", caller)
 	case !step.Open():
-		return step, fmt.Errorf("the step has already finished (%s)", step.Outcome.Status)
+		return step, fmt.Errorf("the backup step has already finished (%s)", step.Outcome.Status)
 	}
 	return step, nil
 }

@@ -31,7 +31,7 @@ func RecordGap(outages []Outage, from, to time.Time) []Outage {
 		}
 	}
 	return append(outages, Outage{From: from, To: to, Status: ferryman.WritesUnknown, Code: CodeStale,
-		Reason: "the api-server received no reports"})
+		Reason: "the api-server received no status updates from the cluster"})
 }
 
 // RecordReport returns outages updated with what r says about writes.

@@ -99,7 +99,7 @@ func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem
 		}
 		all = slices.Insert(all, 0, stale)
 		s.Writes = ferryman.Writes{Status: ferryman.WritesUnknown, Code: stale.Code,
-			Reason: "there is no current report", Since: s.Reported}
+			Reason: "the cluster has not reported its status recently", Since: s.Reported}
 	}
 	if s.Desired.Error != "" {
 		all = slices.DeleteFunc(all, func(p Problem) bool { return p.Code == codeSource })

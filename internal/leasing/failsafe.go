@@ -26,8 +26,8 @@ func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 func (m *Manager) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	s := m.cfg.Group.State()
 	if caller, ok := rpc.CallerFrom(ctx); !ok || s.Members[req.Node].Name != caller.Name {
-		return fmt.Errorf("%w: the sender of this failsafe confirmation (which extends the "+
-			"primary's lease without a quorum) is not the node that it names", ferryman.ErrRefused)
+		return fmt.Errorf("%w: a failsafe confirmation (which extends the primary's lease without "+
+			"a quorum) names a node other than its sender", ferryman.ErrRefused)
 	}
 	if req.Challenge.BootID != m.cfg.BootID || req.Challenge.At > m.cfg.Clock() {
 		return fmt.Errorf("%w: this failsafe confirmation (which extends the primary's lease "+
@@ -86,8 +86,8 @@ func (m *Manager) AwaitPromise(ctx context.Context, s ferryman.State, st ferryma
 		}
 		wait.Sleep(ctx, min(remaining, confirmPoll))
 	}
-	return fmt.Errorf("step %d: %w: the failover waits until the old primary's lease, which it "+
-		"may have extended without a quorum (failsafe), has expired",
+	return fmt.Errorf("step %d: %w: the failover must wait until the old primary's lease "+
+		"(which it may have extended in failsafe mode) has expired",
 		st.ID, ferryman.ErrUnavailable)
 }
 

@@ -84,10 +84,10 @@ func (b *backups) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 		err = json.Unmarshal(text, &r)
 	}
 	if errors.Is(err, fs.ErrNotExist) || err == nil && r.Restore != job.Restore {
-		return "", fmt.Errorf("%w: the restored copy is no longer in %s", ferryman.ErrInvalid, b.workDir)
+		return "", fmt.Errorf("%w: the data restored from the backup are no longer in %s", ferryman.ErrInvalid, b.workDir)
 	}
 	if err != nil {
-		return "", fmt.Errorf("cannot read the record of the restored copy: %w", err)
+		return "", fmt.Errorf("cannot read the file that records which backup was restored: %w", err)
 	}
 	job.Dir, job.Backup = filepath.Join(b.workDir, copyName), r.Backup
 	if !r.Activated {
@@ -105,7 +105,7 @@ func (b *backups) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 func (b *backups) activate(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
 	// An engine takes missing files for ones that it has already installed.
 	if _, err := os.Stat(job.Dir); err != nil {
-		return "", fmt.Errorf("%w: the restored copy is gone: %w", ferryman.ErrInvalid, err)
+		return "", fmt.Errorf("%w: the directory with the restored data is missing or inaccessible: %w", ferryman.ErrInvalid, err)
 	}
 	if job.TakeOver {
 		err := b.withRepository(ctx, job, backupstore.TakeOver, func(*backupstore.Repository) error { return nil })

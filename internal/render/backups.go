@@ -209,7 +209,8 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 		return p.err
 	}
 	row("Node", "%s restores a copy while the cluster keeps serving, and then becomes the primary", r.name(plan.Node))
-	writes := "stop from the fence of " + r.name(r.State.Primary.Node) + " until the copy is promoted"
+	writes := "unavailable from the fence of " + r.name(r.State.Primary.Node) +
+		" until the restored node is promoted"
 	if r.State.Accepted.Document.Database.Guarantees() > 0 {
 		writes += " and its synchronous replicas are re-cloned"
 	}

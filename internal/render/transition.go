@@ -32,7 +32,7 @@ var transitions = map[ferryman.TransitionKind]string{
 	ferryman.MoveKeys:            "advance the key rotation",
 	ferryman.MoveEndNodeRequest:  "finish the restart or reinit of NODE",
 	ferryman.MoveRunSchedule:     "start the scheduled switchover to NODE",
-	ferryman.MoveBeginBootstrap:  "start restoring the first database",
+	ferryman.MoveBeginBootstrap:  "start restoring a backup as the first database of the cluster",
 	ferryman.MovePlaceRestore:    "restore a copy on NODE",
 	ferryman.MoveFenceRestore:    "stop writes on NODE for the restore",
 	ferryman.MoveCommitRestore:   "replace the cluster's data with the restored copy on NODE",

@@ -205,9 +205,9 @@ func (v *Verifier) Problem(s ferryman.State) string {
 	case s.Accepted == nil:
 		return ""
 	case v.keys.None() && len(s.Accepted.Envelope) > 0:
-		return "the desired state is signed, but this node has no source.trusted_keys, " +
-			"so the node verifies nothing and, while it is the leader, rejects " +
-			"signed updates; configure the same keys as on the other nodes"
+		return "the desired state is signed, but this node has no source.trusted_keys: " +
+			"it cannot verify signatures, and rejects signed updates whenever it is " +
+			"the leader of the Raft group; configure the same keys as on the other nodes"
 	case v.keys.None():
 		return ""
 	}

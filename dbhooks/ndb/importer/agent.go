@@ -36,7 +36,7 @@ func (c *conversion) agent() ([]byte, error) {
 	for key := range c.Settings {
 		tier, name, _ := strings.Cut(key, ".")
 		if !slices.Contains([]string{"management", "data", "sql"}, tier) || !slices.Contains(serviceKeys, name) {
-			return nil, fmt.Errorf("cannot set %s; write management, data or sql, a dot, and one of %s",
+			return nil, fmt.Errorf("cannot set %s; use TIER.KEY, where TIER is management, data or sql, and KEY is one of %s",
 				key, strings.Join(serviceKeys, ", "))
 		}
 	}
@@ -134,8 +134,8 @@ func (c *conversion) checkService(s service, guessedUnit string, dirs map[string
 		c.remark(true, key, "the node has no absolute DataDir; give its working directory with --set %s.data_dir=DIR",
 			s.tier)
 	case other != "":
-		c.remark(true, key, "it shares %s with service %s, but each service needs a data_dir of its own; "+
-			"give one of them another directory", dir, other)
+		c.remark(true, key, "this service shares directory %s with service %s, but each service "+
+			"needs a data_dir of its own; give one of them another directory", dir, other)
 	}
 	dirs[dir] = s.slot
 }

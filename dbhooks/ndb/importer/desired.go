@@ -24,8 +24,8 @@ func (c *conversion) desired() []byte {
 		}
 		if kind == configini.Management && c.hasRisk(configini.RiskSharedArbitrator) {
 			text = append(text, "      # allowColocation: true\n"...)
-			c.remark(true, "roles.management.allowColocation", "to adopt this layout although the loss of one "+
-				"host can stop the cluster, uncomment the key in %s", DesiredFile)
+			c.remark(true, "roles.management.allowColocation", "with this layout, the loss of one host can stop the cluster; to adopt "+
+				"it anyway, uncomment this key in %s", DesiredFile)
 		}
 		params := c.parameters(kind)
 		if len(params) > 0 {

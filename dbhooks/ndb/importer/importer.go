@@ -75,7 +75,8 @@ func Convert(text []byte, o Options) (Result, error) {
 		c.remark(risk.Code != configini.RiskDynamicPorts, "layout: "+risk.Code, "%s", risk.Text)
 	}
 	for _, warning := range config.Warnings {
-		c.remark(true, "config.ini", "%s; its values are treated as settings of the nodes below it", warning)
+		c.remark(true, "config.ini", "%s; the values of that default section are treated as individual "+
+			"settings of the nodes listed after it", warning)
 	}
 	if r.Agent, err = c.agent(); err != nil {
 		return Result{}, err

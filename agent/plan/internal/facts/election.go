@@ -102,7 +102,7 @@ func (e Election) promotedByHand(h ferryman.Held) string {
 	if at, ok := e.c.Steps.FencedAt(h.Node, e.f.Slot); !ok || at.History != h.History {
 		return ""
 	}
-	return fmt.Sprintf("%s is on %s, which no primary of this cluster created",
+	return fmt.Sprintf("%s has diverged: it is on %s, which no primary of this cluster created",
 		e.c.Name(h.Node), ferryman.HistoryText(h.History))
 }
 
@@ -138,7 +138,8 @@ func (e Election) inconclusiveAnswers(h ferryman.Held) (why string) {
 				other.Blockers[0]
 		case hasData && other.History != "" && other.Rank == 0 && c.State.Order(other.History) == 0:
 			// Its position does not show how much it had confirmed before it branched off.
-			why = fmt.Sprintf("%s may have acknowledged writes and is on %s, which no primary of this cluster created",
+			why = fmt.Sprintf("%s may have acknowledged writes, but has diverged: it is on %s, which "+
+				"no primary of this cluster created",
 				c.Name(other.Node), ferryman.HistoryText(other.History))
 		case !c.State.Settings(other.Node).Promotable() && c.IsAhead(answered(other), answered(h)):
 		default:

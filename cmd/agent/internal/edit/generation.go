@@ -42,5 +42,6 @@ func SetGeneration(text []byte, generation uint64) ([]byte, error) {
 			return edited, nil
 		}
 	}
-	return nil, errors.New("cannot raise the generation automatically; set it in the editor")
+	return nil, errors.New("cannot increase the desired state's generation number automatically; " +
+		"set it in the editor")
 }

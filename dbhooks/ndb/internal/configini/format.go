@@ -22,7 +22,7 @@ func checkParam(name, value string) error {
 	case strings.Contains(value, "#") || strings.ContainsFunc(value, control) || value != strings.TrimSpace(value):
 		return fmt.Errorf("the value of %s must not contain #, control characters or surrounding spaces", name)
 	case len(name)+1+len(value) > maxLine:
-		return fmt.Errorf("the line of %.60s is longer than NDB's limit of %d bytes", name, maxLine)
+		return fmt.Errorf("parameter %.60s with its value is longer than NDB's limit of %d bytes per line", name, maxLine)
 	}
 	return nil
 }

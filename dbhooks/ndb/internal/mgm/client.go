@@ -176,7 +176,7 @@ func (s *session) call(req request) (fields, error) {
 	result, ok := reply["result"]
 	switch {
 	case !ok && !req.noResult:
-		return nil, protocolErrorf("the management node's reply to %q has no result", req.command)
+		return nil, protocolErrorf("the management node's reply to %q has no result field", req.command)
 	case ok && !strings.EqualFold(result, "Ok"):
 		return nil, newError(req.command, result, reply["error_code"])
 	}

@@ -108,7 +108,7 @@ func (r *reader) header(req request) error {
 	if text, ok := strings.CutPrefix(line, "result: "); ok { // the server could not parse the request
 		return newError(req.command, text, "")
 	}
-	return protocolErrorf("the reply to %q begins with %.60q", req.command, line)
+	return protocolErrorf("the management node's reply to %q begins with the unexpected line %.60q", req.command, line)
 }
 
 // fields reads name-value lines up to an empty line.
