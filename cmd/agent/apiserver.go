@@ -4,7 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
+	"runtime/debug"
 
 	"github.com/spf13/cobra"
 
@@ -23,6 +25,9 @@ func apiServerCommand() *cobra.Command {
 				return err
 			}
 			log := newLogger(c.ErrOrStderr(), cfg.Log)
+			if os.Getenv("GOGC") == "" {
+				debug.SetGCPercent(50) // decoding reports leaves much garbage
+			}
 			server := serverConfig(cfg)
 			server.Log = log
 			if cfg.TLS.Cert != "" {

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
@@ -181,5 +182,13 @@ func (s *Store) update(f func(*bolt.Tx) error) error {
 	if err := s.guarded(func() error { return s.db.Update(f) }); err != nil {
 		return fmt.Errorf("cannot write %s: %w", s.db.Path(), err)
 	}
+	return s.guarded(func() error { return s.db.View(s.unmapPages) })
+}
+
+// unmapPages leaves the pages that bbolt has read to the page cache. Otherwise the resident size of
+// the process would grow towards the size of the file. The transaction keeps the mapping in place.
+func (s *Store) unmapPages(tx *bolt.Tx) error {
+	// This is only advice, so a failure does not matter.
+	_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, s.db.Info().Data, uintptr(tx.Size()), syscall.MADV_DONTNEED)
 	return nil
 }
