@@ -20,8 +20,10 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// The variable is for the engines' tests. The agent would reject it as an unknown setting.
-	os.Unsetenv("FERRYMAN_REAL_SERVERS")
+	// These variables are for other tests. The agent would reject them as unknown settings.
+	for _, name := range []string{"FERRYMAN_REAL_SERVERS", "FERRYMAN_NDB", "FERRYMAN_LAB"} {
+		os.Unsetenv(name)
+	}
 	testscript.Main(m, map[string]func(){"ferryman": main})
 }
 
