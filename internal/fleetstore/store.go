@@ -116,6 +116,7 @@ func (s *Store) scan(cluster, prefix, from string) ([][]byte, error) {
 	if s.db != nil && s.damage.Load() == nil { // Flush reports the damage
 		err = s.guarded(func() error {
 			return s.db.View(func(tx *bolt.Tx) error {
+				defer unmapPages(tx)
 				b := tx.Bucket([]byte(cluster))
 				if b == nil {
 					return nil
@@ -160,6 +161,7 @@ func (s *Store) Flush() error {
 			if err := write(b, values); err != nil {
 				return err
 			}
+			unmapPages(tx)
 		}
 		return nil
 	})
@@ -182,13 +184,18 @@ func (s *Store) update(f func(*bolt.Tx) error) error {
 	if err := s.guarded(func() error { return s.db.Update(f) }); err != nil {
 		return fmt.Errorf("cannot write %s: %w", s.db.Path(), err)
 	}
-	return s.guarded(func() error { return s.db.View(s.unmapPages) })
+	return s.guarded(func() error { // the commit read pages too
+		return s.db.View(func(tx *bolt.Tx) error {
+			unmapPages(tx)
+			return nil
+		})
+	})
 }
 
 // unmapPages leaves the pages that bbolt has read to the page cache. Otherwise the resident size of
 // the process would grow towards the size of the file. The transaction keeps the mapping in place.
-func (s *Store) unmapPages(tx *bolt.Tx) error {
+func unmapPages(tx *bolt.Tx) {
 	// This is only advice, so a failure does not matter.
-	_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, s.db.Info().Data, uintptr(tx.Size()), syscall.MADV_DONTNEED)
-	return nil
+	_, _, _ = syscall.Syscall(syscall.SYS_MADVISE, tx.DB().Info().Data, uintptr(tx.Size()),
+		syscall.MADV_DONTNEED)
 }
