@@ -136,7 +136,7 @@ func (a *applier) syncReplicas(t ferryman.Transition) error {
 		return refuse("internal error: cannot record the number of synchronous replicas: there " +
 			"is no primary, a failover is in progress, or the number is negative")
 	case t.Node != a.s.Primary.Node || t.Epoch != a.s.Primary.Epoch:
-		return refuse("the request is out of date: the primary of epoch %d (the current epoch) is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
+		return refuse("the primary of epoch %d is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && (st.Op == ferryman.OpConfigure || st.Op == ferryman.OpSync) && st.Node == t.Node &&
@@ -171,7 +171,7 @@ func (a *applier) history(t ferryman.Transition) error {
 		return refuse("internal error: cannot record a new timeline or replication ID: there is no " +
 			"primary, the primary is being replaced, or the value is empty or unchanged")
 	case t.Node != p.Node || t.Epoch != p.Epoch:
-		return refuse("the request is out of date: the primary of epoch %d (the current epoch) is %s", p.Epoch, a.name(p.Node))
+		return refuse("the primary of epoch %d is %s", p.Epoch, a.name(p.Node))
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && st.Op == ferryman.OpPromote && st.Node == t.Node {
@@ -212,16 +212,14 @@ func (a *applier) lease(next *ferryman.Lease) error {
 				"maximum duration is too long")
 		}
 		if next.Longest < p.Granted {
-			return refuse("cannot change the primary's lease yet: an earlier lease of duration %s "+
-				"may not have expired", p.Granted)
+			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", p.Granted)
 		}
 		a.event("lease", ferryman.EventLeaseStarted, p.Node, 0, false,
 			"enabling automatic failover: primary %s is acquiring a lease (duration %s)", a.name(p.Node), next.Length)
 	} else {
 		settled := next.Length == old.Length && next.Longest == next.Length
 		if next.Longest < old.Longest && !settled {
-			return refuse("cannot change the primary's lease yet: an earlier lease of duration %s "+
-				"may not have expired", old.Longest)
+			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", old.Longest)
 		}
 		if old.Enforced && !next.Enforced {
 			return refuse("internal error: cannot turn off enforcement of the primary's lease " +
