@@ -29,7 +29,7 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		case spec.Count == have:
 		case role.Grouped && spec.GroupSize() == after.Topology.Replicas:
 			lines = append(lines, change+": the existing services will be restarted in turn, and the data "+
-				"redistributed; a node group cannot be removed again once it has been added")
+				"redistributed; an added node group cannot be removed")
 		default:
 			lines = append(lines, change)
 		}
