@@ -44,7 +44,7 @@ func TestBackupsWithAnArchive(t *testing.T) {
 		"restorable to any time from 2027-01-15 09:00:01 UTC to 2027-01-15 11:00:00 UTC (and earlier ranges",
 		"requested by anna; copying, not committed yet",
 		"n1 is downloading, 1 KiB so far",
-		"archiving is failing (1 GiB waiting, disk space for about 1h30m more): no route to host",
+		"archiving is failing (1 GiB of WAL waiting, disk space for about 1h30m more): no route to host",
 		"Restorable 2027-01-15 03:00:01 UTC to 2027-01-15 05:00:00 UTC",
 		"5 older backups are not shown",
 		"Target  the latest restorable point (59m ago)",
