@@ -1,0 +1,152 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// handwrittenConfig is a config.ini as operators write it: mixed case, comments, CRLF, implicit
+// node IDs and dynamic ports. NDB rejects an empty line that ends in CRLF.
+var handwrittenConfig = strings.ReplaceAll(`# The shop
+[NDBD DEFAULT]
+noofreplicas = 2   # never change this
+DataDir=/var/lib/ndb/data
+`+strings.ReplaceAll(smallDataNode, ", ", "\n")+`
+[tcp default]
+SendBufferMemory=1M
+[mgm]
+hostname=n1
+datadir=/var/lib/ndb/management
+[ndbd]
+hostname=n2
+[ndbd]
+hostname=n3
+[mysqld]
+hostname=n1
+[api]
+[api]
+`, "\n", "\r\n")
+
+func handwrittenUnit(command string) string {
+	return "[Service]\nUser=mysql\nRuntimeDirectory=mysqld\nRuntimeDirectoryPreserve=yes\nExecStart=" + command +
+		"\n[Install]\nWantedBy=multi-user.target\n"
+}
+
+// startByHand runs a cluster without Ferryman: management and SQL on n1, data on n2 and n3.
+func (s *ndbSite) startByHand(t *testing.T) {
+	hosts := labHosts[:3]
+	for _, h := range hosts {
+		s.put(t, h, map[string]string{
+			"/etc/mysql-cluster/config.ini": handwrittenConfig,
+			"/etc/mysql/my.cnf": "[mysqld]\nndbcluster\nndb-connectstring=n1\ndatadir=/var/lib/mysql\n" +
+				"socket=/run/mysqld/mysqld.sock\nmysqlx=OFF\nsecure-file-priv=NULL\ninnodb-buffer-pool-size=32M\n",
+			"/etc/systemd/system/ndb_mgmd.service": handwrittenUnit("/usr/bin/ndb_mgmd --nodaemon " +
+				"-f /etc/mysql-cluster/config.ini --configdir=/var/lib/ndb/management"),
+			"/etc/systemd/system/ndbmtd.service": handwrittenUnit("/usr/bin/ndbmtd --nodaemon -c n1"),
+			"/etc/systemd/system/mysql.service":  handwrittenUnit("/usr/bin/mysqld"),
+		})
+	}
+	s.onEach(t, `tar -C /usr -xzf /srv/ndb-`+s.version+`.tar.gz ./bin
+		useradd --system --user-group mysql
+		install -d -o mysql -g mysql /var/lib/ndb/data /var/lib/ndb/management /var/lib/mysql
+		systemctl daemon-reload`, hosts...)
+	s.run(t, "n1", "systemctl enable --now ndb_mgmd")
+	s.onEach(t, "systemctl enable --now ndbmtd", "n2", "n3")
+	s.run(t, "n1", "mysqld --initialize-insecure --skip-ndbcluster --user=mysql; systemctl enable --now mysql")
+	harness.Soon(t, "mysqld accepts NDB tables", func() error {
+		if out, err := s.try("n1", "mysql", "-e", "SELECT 1 FROM mysql.ndb_apply_status FOR UPDATE"); err != nil {
+			return errors.New(out)
+		}
+		return nil
+	})
+	_, statements, _ := strings.Cut(s.guide(t, "Connecting", 1)[0], "<<END")
+	s.run(t, "n1", "mysql <<END"+statements)
+	s.load = startSQLLoad(t, "n1")
+}
+
+// TestNDBAdoption adopts a running cluster as docs/ndb.md says, rolls its first release back, and
+// changes a parameter.
+func TestNDBAdoption(t *testing.T) {
+	s := newNDBSite(t)
+	s.startByHand(t)
+	processes := func() (all []string) {
+		for _, h := range labHosts[:3] {
+			all = append(all, s.run(t, h, "pgrep -d ' ' -x 'ndb_mgmd|ndbmtd|mysqld'"))
+		}
+		return all
+	}
+	before, blocks := processes(), s.guide(t, "From a running cluster", 4)
+	s.onEach(t, blocks[0]+blocks[1]+labSettings, labHosts[:3]...)
+	s.run(t, "n1", blocks[2])
+	s.desire(t, "\ndatabase:", fastRollouts)
+	s.onEach(t, "ferryman setup", labHosts[:3]...)
+	s.found(t, "n2", "n3")
+	s.await(t, "the dry run succeeds", func(ferryman.Report) error {
+		if out, err := s.try("n1", "ferryman", "adopt", "n1", "--dry-run"); err != nil {
+			return errors.New(out)
+		}
+		return nil
+	})
+	t.Log(s.run(t, "n1", blocks[3]))
+	s.settle(t, "") // mysqld has a version of its own
+	if after := processes(); fmt.Sprint(after) != fmt.Sprint(before) {
+		t.Errorf("the adoption changed the processes from %q to %q", before, after)
+	}
+	s.load.verify(t)
+
+	s.brokenRelease(t, "")
+
+	s.desire(t, `\n  version: .*`, "", `DataMemory: "40M"`, "DataMemory: 48M", "canary: 0", "canary: 0, stepDeadline: 20s")
+	s.slowDownStart(t)
+	if pp := s.settle(t, "").State.Rollout.Part(ferryman.PartDatabase); pp.Status != ferryman.PartComplete {
+		t.Errorf("the rollout is %s: %s", pp.Status, pp.Reason)
+	}
+	for _, p := range s.now(t).State.Topology.OfRole("data") {
+		if preserved := placedInstance(s.now(t), p).SetAside; len(preserved) > 0 {
+			t.Errorf("data node %d has had an initial restart: %v", p.ID, preserved)
+		}
+	}
+	const query = "SELECT config_value FROM ndbinfo.config_values JOIN ndbinfo.config_params " +
+		"ON config_param = param_number WHERE param_name = 'DataMemory'"
+	if got, want := s.lab(t, "exec", "n1", "mysql", "-NBe", query), fmt.Sprintf("%d\n%[1]d", 48<<20); got != want {
+		t.Errorf("the data nodes have DataMemory %q; want %q", got, want)
+	}
+	s.load.verify(t)
+}
+
+// slowDownStart pauses the next starting data node in bursts, for longer than three step deadlines.
+// The node must be left to finish.
+func (s *ndbSite) slowDownStart(t *testing.T) {
+	var slow ferryman.Placement
+	r := s.await(t, "a data node is starting", func(r ferryman.Report) error {
+		for _, slow = range r.State.Topology.OfRole("data") {
+			if placedInstance(r, slow).Work != nil {
+				return nil
+			}
+		}
+		return errors.New("none is")
+	})
+	pid, began := placedInstance(r, slow).PID, time.Now()
+	s.await(t, "the slow data node has started", func(r ferryman.Report) error {
+		in := placedInstance(r, slow)
+		if in.PID != pid {
+			t.Fatalf("the starting data node was interrupted: %s", in.Reason)
+		}
+		if in.Healthy {
+			return nil
+		}
+		if time.Since(began) < 65*time.Second {
+			s.run(t, slow.Host, fmt.Sprintf("kill -STOP %d; sleep 3; kill -CONT %[1]d", pid))
+		}
+		return errors.New(in.Reason)
+	})
+	t.Logf("the slow start took %s", time.Since(began).Round(time.Second))
+}
