@@ -66,7 +66,9 @@ func readSettings(file string, into map[string]string, depth int) error {
 		case "include":
 			err = readSettings(path, into, depth+1)
 		case "include_if_exists":
-			err = ignore(readSettings(path, into, depth+1), fs.ErrNotExist)
+			if !strings.HasPrefix(path, procDir) { // the interlock's exemption of a running server
+				err = ignore(readSettings(path, into, depth+1), fs.ErrNotExist)
+			}
 		case "include_dir":
 			var files []fs.DirEntry
 			files, err = os.ReadDir(path)

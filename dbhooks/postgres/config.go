@@ -230,8 +230,7 @@ func (e *Engine) writeConfig(ctx context.Context, st state, data string) error {
 	if f, err := os.OpenFile(filepath.Join(e.cfg.Dir, slotSettingsName), os.O_CREATE, 0o600); err == nil {
 		f.Close()
 	}
-	text := e.configuration(st, data, parameters, fixed)
-	return generate(filepath.Join(e.cfg.Dir, configName), text)
+	return e.generateConfig(data, e.configuration(st, data, parameters, fixed))
 }
 
 func (e *Engine) configuration(st state, data string, parameters map[string]string, fixed []setting) []byte {

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"path/filepath"
 	"strings"
 
 	"ferryman/dbhooks"
@@ -20,7 +19,10 @@ func (e *Engine) Diagnose(ctx context.Context) string {
 		return full
 	}
 	const asked = "shared_memory_size" // unknown before PostgreSQL 15
-	config := "config_file=" + filepath.Join(e.cfg.Dir, configName)
+	config, err := e.offlineConfig()
+	if err != nil {
+		return e.lastLoggedError(data)
+	}
 	_, err = e.run(ctx, "postgres", "-C", asked, "-D", data, "-c", config)
 	if err == nil || ctx.Err() != nil || strings.Contains(err.Error(), asked) {
 		return e.lastLoggedError(data)

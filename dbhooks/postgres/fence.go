@@ -40,7 +40,7 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	}
 	// A server that was promoted by hand has neither an interlock nor standby.signal. If this
 	// fails, the unit's next start repeats it.
-	if e.system(st) != "" && !(st.Primary && e.interlocked(data) && refuseRestart(data, true) == nil) {
+	if e.system(st) != "" && !(st.Primary && e.interlocked(data)) {
 		_ = e.forbidWrites(data)
 	}
 	at, err := e.held(ctx)

@@ -22,12 +22,13 @@ const gatePrefix = ".ferryman-gate."
 
 // gateScript waits for one line on a FIFO of its own and then becomes the server, with the words of
 // that line as further arguments. The permission to start exists only in the pipe's buffer, so no
-// other process can use it. The FIFO gets its final name once it has a reader.
+// other process can use it. The FIFO gets its final name once it has a reader. The server starts in
+// the data directory, its third word, where the interlock looks for the exemption.
 const gateScript = `trap 'exit 0' INT TERM; trap '' HUP
 rm -f ` + gatePrefix + `*; fifo=` + gatePrefix + `
 mkfifo -m 600 ${fifo}new && exec 3<>${fifo}new && mv ${fifo}new $fifo$$ || exit
 echo 'ferryman: PostgreSQL last ran as the primary; waiting for the cluster to assign its role' >&2
-read -r options <&3 && exec "$@" $options 3<&-`
+read -r options <&3 && cd "$3" && exec "$@" $options 3<&-`
 
 // gated returns a command line that runs args once an operation releases it.
 func gated(args []string) []string {

@@ -9,61 +9,78 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
+	"strconv"
+	"strings"
 
 	"ferryman/internal/atomicfile"
 )
 
-// The interlock keeps pg_ctl and pg_ctlcluster from starting a primary's data, which have no
-// standby.signal. It is an invalid setting in a file that the host's configuration includes. The
-// generated configuration overrides the setting, and backup tools skip the file's directory.
+// The interlock refuses manual starts of a primary's data, which have no standby.signal. It is an
+// invalid setting in a file that both the host's and the generated configuration include. Backup
+// tools skip the file's directory.
+//
+// The file then includes an exemption, which resets the setting, through the working directory of
+// one postmaster in /proc. That path disappears with the process, however it ends, so repeating the
+// server's command line does not start it again.
 const (
 	interlockDir     = "pgsql_tmp"
 	interlockName    = interlockDir + "/ferryman.conf"
+	exemptionName    = interlockDir + "/ferryman-running.conf"
 	interlockSetting = "recovery_target"
 	interlockValue   = "Ferryman manages this server; start its unit, run ferryman pause, " +
 		"or remove " + interlockName + " from the data directory"
+	procDir = "/proc/"
 )
 
-// pg_ctl restart repeats the command line in postmaster.opts, and so would use the generated
-// configuration. The server rewrites that file at each start; the interlock then appends an invalid
-// option.
-const (
-	optionsName     = "postmaster.opts"
-	interlockOption = ` "-c" "` + interlockSetting +
-		`=Ferryman manages this server; restart its unit, or run ferryman pause"`
-)
+// offlineConfigName is the generated configuration without the interlock, for programs that accept
+// no connections.
+const offlineConfigName = "ferryman-offline.conf"
 
-// refuseRestart adds or removes the invalid option. It edits the file in place, which works on a
-// full disk, and keeps its modification time, which tells when the server started.
-func refuseRestart(data string, refuse bool) error {
-	dir, err := os.OpenRoot(data) // the caller may be root
-	if err != nil {
+// interlockText returns an interlock that exempts the given process, or none if pid is 0. Its
+// length is constant.
+func interlockText(pid int) []byte {
+	const maxPIDDigits = 10
+	number := strconv.Itoa(pid)
+	return fmt.Appendf(nil, "%s\n%s%s\n", setting{interlockSetting, interlockValue},
+		setting{"include_if_exists", procDir + number + "/cwd/" + exemptionName},
+		strings.Repeat(" ", maxPIDDigits-len(number)))
+}
+
+// exempt lets the given process pass an interlock that is set. It overwrites the file in place,
+// which works on a full disk, and does not sync it, because a power loss also ends the process.
+func exempt(data string, pid int) error {
+	path, text := filepath.Join(data, interlockName), interlockText(pid)
+	now, err := os.ReadFile(path)
+	if err != nil || len(now) == 0 {
 		return ignore(err, fs.ErrNotExist)
 	}
-	defer dir.Close()
-	info, err := dir.Stat(optionsName)
-	if err != nil {
-		return ignore(err, fs.ErrNotExist)
-	}
-	text, err := dir.ReadFile(optionsName)
-	line, complete := bytes.CutSuffix(text, []byte("\n")) // a starting server may be writing it
-	line, refused := bytes.CutSuffix(line, []byte(interlockOption))
-	if err != nil || !complete || refused == refuse {
+	err = generate(filepath.Join(data, exemptionName), fmt.Appendln(nil, setting{interlockSetting, ""}))
+	if err != nil || bytes.Equal(now, text) {
 		return err
 	}
-	end := "\n"
-	if refuse {
-		end = interlockOption + end
+	if len(now) != len(text) {
+		return keepFile(path, text)
 	}
-	f, err := dir.OpenFile(optionsName, os.O_WRONLY, 0)
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt([]byte(end), int64(len(line))); err == nil {
-		err = f.Truncate(int64(len(line) + len(end)))
-	}
-	return errors.Join(err, f.Close(), dir.Chtimes(optionsName, time.Time{}, info.ModTime()))
+	_, err = f.Write(text)
+	return errors.Join(err, f.Close())
+}
+
+// generateConfig writes the server's configuration. The interlock comes last, because text resets
+// every recovery target.
+func (e *Engine) generateConfig(data string, text []byte) error {
+	text = fmt.Appendln(text, setting{"include_if_exists", filepath.Join(data, interlockName)})
+	return generate(filepath.Join(e.cfg.Dir, configName), text)
+}
+
+// offlineConfig returns the config_file option for single-user mode and postgres -C.
+func (e *Engine) offlineConfig() (string, error) {
+	path := filepath.Join(e.cfg.Dir, offlineConfigName)
+	text := fmt.Appendf(nil, "%s\n%s\n", setting{"include", configName}, setting{interlockSetting, ""})
+	return "config_file=" + path, generate(path, text)
 }
 
 // hostConfig returns the path of the host's own postgresql.conf.
@@ -109,14 +126,16 @@ func settingsWith(config, data string) (map[string]string, error) {
 // setInterlock reports whether the interlock is in place. If not, as on a full disk or with a
 // read-only configuration, the caller falls back to standby.signal.
 func (e *Engine) setInterlock(data string) bool {
-	if refuseRestart(data, true) != nil {
-		return false
+	pid := 0
+	if p, _ := server(data); p != nil {
+		pid = p.Pid
+		// Without the exemption, a reload logs the invalid setting but still takes effect.
+		defer func() { _ = exempt(data, pid) }()
 	}
 	if e.interlocked(data) {
 		return true
 	}
-	if writeInterlock(data, fmt.Appendln(nil, setting{interlockSetting, interlockValue})) != nil ||
-		editAuto(data, recoveryTargets) != nil {
+	if writeInterlock(data, interlockText(pid)) != nil || editAuto(data, recoveryTargets) != nil {
 		return false
 	}
 	for _, config := range e.unprotectedConfigs(data) {
@@ -143,7 +162,6 @@ func includeInterlock(config, data string) {
 
 // clearInterlock empties the file. PostgreSQL would log a missing one at each reload.
 func clearInterlock(data string) error {
-	_ = refuseRestart(data, false) // best effort: the next start rewrites the file
 	path := filepath.Join(data, interlockName)
 	if info, err := os.Stat(path); err != nil || info.Size() == 0 {
 		_ = writeInterlock(data, nil) // best effort: a missing file also permits a start

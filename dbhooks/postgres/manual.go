@@ -91,8 +91,7 @@ func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhoo
 		options = slices.DeleteFunc(options, func(s setting) bool { return s.name == restoreSetting })
 	}
 	text := without(e.configuration(st, data, parameters, options), recoveryTargets)
-	err = errors.Join(e.savePassword(), e.writeFetchScript(st, data),
-		generate(filepath.Join(e.cfg.Dir, configName), text))
+	err = errors.Join(e.savePassword(), e.writeFetchScript(st, data), e.generateConfig(data, text))
 	if p, _ := server(data); err == nil && p == nil && ranAsPrimary(data) {
 		switch {
 		case e.anotherPrimary(ctx, cluster): // the pause may have ended while this host was down

@@ -1,6 +1,7 @@
 package postgres_test
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -404,5 +406,32 @@ func TestManualRestartOfAPrimaryIsRefused(t *testing.T) {
 	b.setCluster(dbhooks.ClusterInfo{Paused: true})
 	if !restarts(b) {
 		t.Error("pg_ctl does not restart the primary during a pause")
+	}
+}
+
+// Neither a fence nor an agent is needed: the permission to run ends with the postmaster.
+func TestCommandLineOfAKilledPrimaryIsRefused(t *testing.T) {
+	t.Parallel()
+	a, b := pair(t, server(t), nil)
+	a.stopWith(syscall.SIGINT)
+	a.start()
+	a.promoteAt(1)
+	b.promoteAt(2)
+	for name, n := range map[string]*instance{"restarted primary": a, "promoted standby": b} {
+		n.answers("select count(*) from pg_file_settings where error is not null", "0")
+		in := n.until("its process is known", func(in ferryman.Instance) bool { return in.PID > 0 })
+		line, err := os.ReadFile("/proc/" + strconv.Itoa(in.PID) + "/cmdline")
+		succeed(t, err)
+		n.stopWith(syscall.SIGQUIT)
+
+		args := strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+		cmd.Dir, cmd.WaitDelay = n.inData(""), time.Second
+		out, err := cmd.CombinedOutput()
+		cancel()
+		if err == nil || !strings.Contains(string(out), "Ferryman manages this server") {
+			t.Errorf("%s: %q was not refused: %v\n%s", name, args, err, out)
+		}
 	}
 }

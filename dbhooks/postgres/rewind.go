@@ -156,15 +156,15 @@ func (e *Engine) finishCrashRecovery(ctx context.Context, bin, data string) erro
 	if err == nil {
 		err = errors.Join(removeFiles(data, strayFiles...), removeFiles(data, signalName))
 	}
-	if err != nil {
+	config, unwritten := e.offlineConfig()
+	if err = errors.Join(err, unwritten); err != nil {
 		return err
 	}
 	defer e.report("is finishing crash recovery before pg_rewind", func() (_, _ ferryman.Bytes) {
 		return bytesReadIn(data), 0
 	})()
 	err = runLong(ctx, &transcript{}, filepath.Join(bin, "postgres"), e.toolEnvironment(),
-		"--single", "-D", data,
-		"-c", "config_file="+filepath.Join(e.cfg.Dir, configName), "-c", "data_directory="+data,
+		"--single", "-D", data, "-c", config, "-c", "data_directory="+data,
 		"-c", "wal_keep_size=1TB", "-c", "log_destination=stderr",
 		// pg_rewind must see the value with which the diverged WAL was written.
 		"-c", fmt.Sprint("wal_log_hints=", loggedHints.MatchString(controlData)), "template1")

@@ -119,14 +119,12 @@ func (e *Engine) promoteAtGate(ctx context.Context, before, st state, g *gate) (
 		return place{}, err
 	}
 	uninterrupted := resumable(before, g.data) && st.Epoch <= before.Epoch+1
-	if uninterrupted && e.keepsTimeline(ctx, g.data, own.place) {
+	if uninterrupted && e.keepsTimeline(ctx, g.data, own.place) && exempt(g.data, g.Pid) == nil {
 		p, err := g.release(ctx, nil)
 		if err != nil {
 			return place{}, err
 		}
-		return own.place, e.awaitPrimary(ctx, p, func(time.Duration) {
-			_ = refuseRestart(p.data, true) // recovery may outlast this agent; promote checks again
-		})
+		return own.place, e.awaitPrimary(ctx, p, func(time.Duration) {})
 	}
 	p, err := e.releaseAsStandby(ctx, g)
 	if err != nil {
@@ -166,7 +164,6 @@ func (e *Engine) promoteStandby(ctx context.Context, before, st state, p *proces
 	if err := e.awaitRecovery(ctx, p); err != nil {
 		return place{}, err
 	}
-	_ = refuseRestart(p.data, true) // the server may have started only now; promote checks again
 	known := historyFiles(p.data)
 	if err := e.preparePromotion(ctx, before, st, p); err != nil {
 		return place{}, err

@@ -41,5 +41,5 @@ func (e *Engine) RemoveInterlock(ctx context.Context) error {
 			return err
 		}
 	}
-	return errors.Join(refuseRestart(data, false), dir.Remove(interlockName))
+	return errors.Join(dir.Remove(interlockName), ignore(dir.Remove(exemptionName), fs.ErrNotExist))
 }
