@@ -107,6 +107,9 @@ func whyNotRepairable(
 	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.Instance.Initialised &&
 		len(c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpInitialise, 0)) == 0
 	switch {
+	case c.HasRoles() && svc.Instance.Reason == ferryman.NotObserved:
+		// It is probably running, and a needless start would count toward a crash loop.
+		return wait("unheard", n.ID(), "the agent on %s has not inspected service %s yet", n.Name(), svc.Slot)
 	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):
 		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create, and the "+
 			"agent does not start a database before it is adopted; start it the way it was started before "+
@@ -177,8 +180,8 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 	switch tier := missingTier(c, svc); {
 	case delay > 0 && !c.Steps.DataJustReplaced(n.ID(), svc.Slot):
 		return wait("flapping", n.ID(),
-			"service %s on %s has exited %d times within %s (%s) and will be restarted in %s",
-			svc.Slot, n.Name(), restarts, facts.CrashWindow, svc.Unit.Result, delay.Round(time.Second))
+			"service %s on %s is down after %d start attempts within %s; the next is in %s%s",
+			svc.Slot, n.Name(), restarts, facts.CrashWindow, delay.Round(time.Second), facts.Detail(c.WhyDown(n.ID(), svc)))
 	case tier != "":
 		return wait("tier", n.ID(), "service %s on %s will be started once a service of tier %s is running",
 			svc.Slot, n.Name(), tier)

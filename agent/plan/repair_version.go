@@ -21,6 +21,8 @@ func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, 
 		return ferryman.Goal{Target: svc.Selected}, true
 	case anyComplete:
 		return goalForNewNode(c, complete), true
+	case c.State.Topology != nil && c.State.Topology.Adopted:
+		return adoptedGoal(c), true
 	}
 	if r := c.Rollout(ferryman.PartDatabase); c.State.Rollout.Open() && !r.Status.Done() {
 		return r.To, true // even if a newer desired state is waiting for this rollout

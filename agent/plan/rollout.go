@@ -218,8 +218,8 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) &&
 				!c.Steps.StoppedOnPurpose(n.ID(), svc)
 			if crashed && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
-				return fmt.Sprintf("service %s on %s keeps crashing since its update: %s",
-					svc.Slot, n.Name(), svc.Unit.Result)
+				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
+					svc.Slot, n.Name(), facts.Detail(c.WhyDown(n.ID(), svc)))
 			}
 		}
 	}

@@ -171,14 +171,23 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 		}
 	}
 	target := s.Status.Selected
-	justAdopted := c.State.Topology.Adopted && c.State.Complete[ferryman.PartDatabase].Target.Equal(ferryman.Target{})
-	if justAdopted && target.Equal(ferryman.Target{}) {
+	if c.State.Topology.Adopted && target.Equal(ferryman.Target{}) {
 		// The engine records the first parameters as those with which the process was started.
-		target.Parameters = c.State.Desired(ferryman.PartDatabase).Target.Parameters
+		target = adoptedGoal(c).Target
 	}
 	args := targetArgs(c, target)
 	args.Topology = c.State.Topology.Generation
 	p.attempt(c, ferryman.Step{Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: args}, 0)
+}
+
+// adoptedGoal returns what the services of an adopted database run before their first update: the
+// hosts' programs, with the confirmed parameters or, until there are any, the desired ones.
+func adoptedGoal(c *facts.Cluster) ferryman.Goal {
+	goal, confirmed := c.State.Complete[ferryman.PartDatabase]
+	if !confirmed {
+		goal = c.State.Desired(ferryman.PartDatabase)
+	}
+	return ferryman.Goal{Target: ferryman.Target{Parameters: goal.Target.Parameters}}
 }
 
 // whyNotRestarted returns why s may not be restarted for the topology now, or nil. A restart that

@@ -16,6 +16,16 @@ func beginPlacedUpdate(c *facts.Cluster, p *proposal, r facts.Rollout, remaining
 	if len(c.Updates()) > 0 {
 		return
 	}
+	// An update would replace a configuration that has not been compared with the desired state.
+	if t := c.State.Topology; t.Adopted && r.First {
+		if s, found := c.FirstPlaced(func(s facts.Placed) bool {
+			return s.Tier == 0 && !s.Status.Instance.Membership.Current(t.Generation)
+		}); found {
+			p.wait("topology", s.Node, "the rollout will begin once %s has confirmed that the database runs "+
+				"the desired parameters", s.Name())
+			return
+		}
+	}
 	var due []facts.Placed
 	for _, n := range remaining {
 		s, _ := c.PlacedAt(n.ID(), n.Slot)

@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -90,28 +91,6 @@ func TestSpareHostStaysWhileAnotherIsUnreachable(t *testing.T) {
 	}
 }
 
-func TestAdoptedServiceIsConfiguredWithTheDesiredParameters(t *testing.T) {
-	t.Parallel()
-	x := running(t).rollout(func(d *ferryman.Document) {
-		d.Database.Roles["data"] = ferryman.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
-	})
-	x.database(func(pp *ferryman.PartProgress) { pp.First = true }).runs("n1", "")
-	x.s.Topology = nil
-	delete(x.s.Complete, ferryman.PartDatabase)
-	adopted, _, err := state.Apply(x.s, state.Command{At: t0, Moves: plan.Next(x.s, x.v, t0).Moves})
-	if err != nil || adopted.Topology == nil {
-		t.Fatalf("the database was not adopted: %v", err)
-	}
-	x.s = adopted
-	x.membership("n1", func(m *ferryman.Membership) { m.Needs = ferryman.NeedsConfigure })
-	steps := plan.Next(x.s, x.v, t0).Steps
-	if !slices.ContainsFunc(steps, func(st ferryman.Step) bool {
-		return st.Op == ferryman.OpConfigure && st.Node == "n1" && st.Args.Parameters["data/p"] == "1"
-	}) {
-		t.Errorf("got steps %+v, want n1 to be configured with the parameter", steps)
-	}
-}
-
 // firstRelease returns an adopted database whose management node has been updated to a release.
 func firstRelease(t *testing.T, release ferryman.Release) *sit {
 	x := running(t)
@@ -150,5 +129,37 @@ func TestFirstPackageCannotBeRolledBack(t *testing.T) {
 	}
 	if got := actions(t, x); !strings.Contains(got, "part halted") {
 		t.Errorf("got %q, want the rollout to halt", got)
+	}
+}
+
+func TestUninspectedServiceIsNotStarted(t *testing.T) {
+	t.Parallel()
+	x := running(t).stopped("n6").instance("n6", func(in *ferryman.Instance) { in.Reason = ferryman.NotObserved })
+	if got := actions(t, x); got != "" {
+		t.Errorf("got %q, want no step", got)
+	}
+}
+
+func TestCrashLoopNamesItsCause(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		status          ferryman.OutcomeStatus
+		lastError, want string
+	}{
+		{ferryman.StatusDone, "", "its process exited with status 0"},
+		{ferryman.StatusDone, "error 2810", "error 2810"},
+		{ferryman.StatusFailed, "error 2810", "the disk is full"},
+	} {
+		x := running(t).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) {
+			s.Unit.Result, s.Instance.Initialised, s.Instance.LastError = "success", true, tt.lastError
+		})
+		for range 3 {
+			x.ended(ferryman.OpStart, "n1", ferryman.Outcome{Status: tt.status, Reason: "the disk is full"},
+				func(st *ferryman.Step) { st.Service = "data" })
+		}
+		waits := fmt.Sprint(plan.Next(x.s, x.v, t0).Waits)
+		if !strings.Contains(waits, "is down after 3 start attempts") || !strings.Contains(waits, ": "+tt.want) {
+			t.Errorf("got waits %s, want the cause %q", waits, tt.want)
+		}
 	}
 }

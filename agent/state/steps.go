@@ -259,6 +259,9 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 			"the old data on %s were preserved in %s; remove them with `ferryman set-aside` when no longer needed",
 			a.name(st.Node), o.Result.SetAside)
 	}
+	if st.Op == ferryman.OpConfigure && o.Done() {
+		a.recordAdoptedParameters(st)
+	}
 	a.backupOutcome(i)
 	if st.Op == ferryman.OpRequestHosts && a.s.HostRequest != nil && a.s.HostRequest.Step == st.ID {
 		h := *a.s.HostRequest

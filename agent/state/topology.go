@@ -41,14 +41,25 @@ func (a *applier) topology(t ferryman.Transition) error {
 		}
 	}
 	a.s.Topology, a.s.Initialised = next, true
-	if old == nil && next.Adopted {
-		a.recordFirstVersion(ferryman.Goal{Generation: a.s.Desired(ferryman.PartDatabase).Generation})
-	}
 	a.event("topology", ferryman.EventTopologyChanged, "", 0, false, "%s", t.Reason)
 	if old != nil {
 		a.releaseServices(old)
 	}
 	return nil
+}
+
+// recordAdoptedParameters gives an adopted database its first complete version: the hosts' programs
+// with the parameters of the first successful configure step, which the engine has compared with
+// the running ones. Until then there is nothing to roll back to.
+func (a *applier) recordAdoptedParameters(st ferryman.Step) {
+	_, known := a.s.Complete[ferryman.PartDatabase]
+	if t := a.s.Topology; t == nil || !t.Adopted || known || st.Args.Topology == 0 || st.Args.Version != "" {
+		return
+	}
+	a.recordFirstVersion(ferryman.Goal{
+		Generation: a.s.Desired(ferryman.PartDatabase).Generation,
+		Target:     ferryman.Target{Parameters: st.Args.Parameters},
+	})
 }
 
 func (a *applier) checkPlacements(old, next *ferryman.Topology) error {
@@ -135,7 +146,7 @@ func (a *applier) establishedTarget() ferryman.Target {
 	pp := a.s.Rollout.Part(ferryman.PartDatabase)
 	complete, known := a.s.Complete[ferryman.PartDatabase]
 	switch {
-	case !known:
+	case !known && !a.s.Topology.Adopted:
 		return a.s.Desired(ferryman.PartDatabase).Target
 	case !pp.Status.Done() && a.s.Beyond(pp):
 		return pp.To.Target

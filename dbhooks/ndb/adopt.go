@@ -1,11 +1,13 @@
 package ndb
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"os"
 	"slices"
+	"strings"
 
 	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
@@ -48,8 +50,8 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 	}
 }
 
-// checkAdoptedParameters refuses to adopt a cluster with data node parameters that it does not run,
-// because its processes are recorded as having been started with them.
+// checkAdoptedParameters refuses to adopt a cluster with other data node parameters than it runs.
+// Its processes are recorded as having been started with them, and rollbacks return to them.
 func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot, parameters map[string]string) error {
 	want, err := m.generate(v.topology, parameters)
 	if err != nil {
@@ -63,11 +65,35 @@ func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot,
 	if err != nil {
 		return err
 	}
-	if why := missingParameter(served, want, configini.Data); why != "" {
+	original, err := m.adoptedConfig()
+	if err != nil {
+		return err
+	}
+	if why := cmp.Or(missingParameter(served, want, configini.Data), droppedParameter(original, want)); why != "" {
 		return fmt.Errorf("%w: %s; put the running value in the desired state, and change it after the adoption",
 			ferryman.ErrInvalid, why)
 	}
 	return nil
+}
+
+// droppedParameter describes a default of the data nodes that the original config.ini has and want
+// lacks, or returns "". It also compares the values that are not numbers, which a management node
+// does not serve as they were written.
+func droppedParameter(original, want *configini.Config) string {
+	defaults := original.Defaults[configini.Data]
+	for _, name := range slices.Sorted(maps.Keys(defaults)) {
+		lower := strings.ToLower(name)
+		if configini.Reserved(name) || lower == "heartbeatorder" || lower == "dedicated" ||
+			strings.HasPrefix(lower, "arbitration") {
+			continue // Ferryman sets these itself
+		}
+		value, kept := want.Defaults[configini.Data].Get(name)
+		_, notNumber := configini.ParseSize(defaults[name])
+		if !kept || notNumber != nil && !configini.SameValue(strings.ToLower(value), strings.ToLower(defaults[name])) {
+			return fmt.Sprintf("the data nodes run with %s=%s, which the desired state does not have", name, defaults[name])
+		}
+	}
+	return ""
 }
 
 // differsFromFile describes a difference between a served configuration and a file, or returns "".

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/steplog"
 	"ferryman/upgrade"
 )
 
@@ -64,6 +65,23 @@ func (c *Cluster) CrashLoop(node ferryman.NodeID, svc ferryman.ServiceStatus) (r
 		}
 	}
 	return restarts, max(0, Backoff(restarts-1)-c.Now.Sub(last))
+}
+
+// WhyDown returns the most specific known cause of a service being down, or "". The exit status
+// comes last, because some servers exit with 0 after a fatal error.
+func (c *Cluster) WhyDown(node ferryman.NodeID, svc ferryman.ServiceStatus) string {
+	start := c.Steps.Starts(node, svc.Slot).LastClosed()
+	switch result := svc.Unit.Result; {
+	case steplog.Failed(start):
+		return ferryman.Brief(start.Outcome.Reason)
+	case svc.Instance.LastError != "":
+		return ferryman.Brief(svc.Instance.LastError)
+	case result == "success":
+		return "its process exited with status 0; see the server's log"
+	case result != "":
+		return "its process exited (" + result + "); see the server's log"
+	}
+	return ""
 }
 
 // isMakingProgress reports whether a service on n is loading, recovering or copying data and has
