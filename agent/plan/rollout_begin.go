@@ -198,7 +198,7 @@ func (q updateQueue) check(n upgrade.Node, peers []upgrade.Node) (verdict, *ferr
 		return skipUnit, waiting(gate)
 	}
 	if database {
-		if other, gate := upgrade.Settled(c.Policy, c.Serving, n, c.Now); !gate.Open() {
+		if other, gate := upgrade.Settled(c.Policy, c.Serving, n, c.Now); !gate.Open() && !c.AllNodesFailing() {
 			return stopQueue, wait(gate.Code, other, "%s", gate.Reason)
 		}
 		return updateNow, nil

@@ -205,8 +205,11 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return nil
 	}
 	r := c.Rollout(ferryman.PartDatabase)
-	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen {
-		if unit, _ := c.Node(s.Node); !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {
+	// Agent updates come first, and may be waiting for a node that cannot leave before this restart.
+	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen && c.Rollout(ferryman.PartAgents).Status.Done() {
+		unit, _ := c.Node(s.Node)
+		skipped := unit.Member.Want == ferryman.WantLeaving
+		if !skipped && !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {
 			return wait("topology", s.Node, "%s, and will be updated by the rollout first", needs)
 		}
 		if source, found := c.FirstPlaced(func(o facts.Placed) bool { return distributesOthers(o, s) }); found {
@@ -290,7 +293,7 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStat
 	for _, o := range c.Placed {
 		known := o.Status.Instance.Membership.Current(s.Since)
 		informs := o.Tier == 0 && o.Observed && o.Status.Instance.Running
-		serves := o.Traits.Clients &&
+		serves := o.Traits.Clients && !c.DatabaseDown() &&
 			(o.Healthy() || c.IsStalledClient(o) || o.Needs(c.State.Topology) == ferryman.NeedsRestart)
 		if (informs || s.Traits.Grouped && serves) && o.Runs() && o.Since < s.Since && !known {
 			return wait("tier", s.Node, "%s will be started once %s has loaded the configuration that includes it",

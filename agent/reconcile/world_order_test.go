@@ -95,6 +95,9 @@ func (w *world) intends(before ferryman.State) {
 		if len(svc.Instance.Blockers) > 0 {
 			w.violated("groups", "%s of %s is to be stopped, which says: %s", st.Service, n.name, svc.Instance.Blockers[0])
 		}
+		if !w.anyNodeInService() {
+			continue
+		}
 		for id, m := range w.state.Members {
 			o := w.view.Nodes[id]
 			if w.byID(id).never() {
@@ -147,4 +150,19 @@ func (w *world) unsettledOn(n *wnode, reverted bool) string {
 		}
 	}
 	return ""
+}
+
+// anyNodeInService reports whether any node is healthy, accepts writes or cannot be observed.
+func (w *world) anyNodeInService() bool {
+	for id, m := range w.state.Members {
+		seen := w.view.Nodes[id]
+		healthy, _ := seen.Status.Healthy()
+		writable := slices.ContainsFunc(seen.Status.Services, func(s ferryman.ServiceStatus) bool {
+			return s.Instance.Writable
+		})
+		if m.Want != ferryman.WantLeaving && !m.Witness && !w.byID(id).never() && (healthy || writable || !seen.Reachable) {
+			return true
+		}
+	}
+	return false
 }

@@ -1,6 +1,7 @@
 package facts
 
 import (
+	"slices"
 	"time"
 
 	"ferryman"
@@ -50,6 +51,19 @@ func (c *Cluster) failedRestartHint(n upgrade.Node) string {
 	}
 	return ", when its agent was restarted; check `journalctl -u ferryman` on that host, " +
 		"and reinstall the previous version if the new one does not start"
+}
+
+// AllNodesFailing reports whether every node has had a failing service for StallAfter, and none
+// accepts writes. Zones then protect nothing, and the tier order may put the update of a service
+// that works ahead of those that need the fix.
+func (c *Cluster) AllNodesFailing() bool {
+	return len(c.Tiers) > 1 && !slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+		writable := slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+			return s.Instance.Writable
+		})
+		down := n.View.DownSince
+		return writable || !n.View.Reachable || n.Down == "" || down.IsZero() || c.Now.Sub(down) < StallAfter
+	})
 }
 
 // UnreachableFor returns how long this leader has had no response from n, counting at most from

@@ -194,5 +194,8 @@ func (r Rollout) CheckPlacement(n upgrade.Node, updates map[ferryman.NodeID]ferr
 		}
 		nodes[i].View.Status.Services = services
 	}
+	if r.c.AllNodesFailing() {
+		return upgrade.InGroup(nodes, n)
+	}
 	return upgrade.Apart(nodes, n)
 }
