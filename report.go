@@ -54,7 +54,8 @@ func TellOnce(events []Event) []Event {
 		var reasons []string
 		first, _, log := strings.Cut(e.Text, "\n")
 		for at := range first {
-			if !strings.HasPrefix(first[at:], ": ") {
+			if !strings.HasPrefix(first[at:], ": ") ||
+				strings.Count(first[:at], "(") > strings.Count(first[:at], ")") {
 				continue
 			}
 			reason := e.Text[at+2:]

@@ -27,6 +27,8 @@ func TestAReasonIsToldOnce(t *testing.T) {
 		"n5 left: fewer nodes are wanted",
 		"n4 is not ready: no room in /var/lib/ferryman/releases, which has 100 bytes free",
 		"n4 is not ready: no room in /var/lib/ferryman/releases, which has 200 bytes free",
+		"n1 is ahead (time: 02:11:31 UTC); the writes in between may be missing from the new primary",
+		"n2 is ahead (time: 02:11:31 UTC); the writes in between may be missing from the new primary",
 	}
 	want := slices.Clone(texts)
 	want[1] = "start on n4 (attempt 2) failed: see above"

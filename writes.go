@@ -153,8 +153,10 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 	case in.Unobservable != "":
 		return writesUnknown("unobservable",
 			"primary %s is running, but its agent cannot query it: %s", name, in.Unobservable)
+	case !in.Writable && in.Reason == "": // LastError is from its time as a replica
+		return writesUnavailable("read-only", "primary %s is read-only", name)
 	case !in.Writable:
-		return writesUnavailable("read-only", "primary %s is read-only%s", name, cause)
+		return writesUnavailable("read-only", "primary %s is read-only: %s", name, in.Reason)
 	}
 	switch certain, doubtful := r.SyncReplicas(svc, ""); {
 	case certain+doubtful < in.SyncReplicas:

@@ -48,6 +48,9 @@ func TestAssessWrites(t *testing.T) {
 		{"healthy", func(*pair) {}, yes, "n1"},
 		{"crashed", func(p *pair) { *p.primary = ferryman.Instance{LastError: "FATAL: x"} }, no, "FATAL: x"},
 		{"fenced", func(p *pair) { p.primary.Writable = false }, no, "read-only"},
+		{"not promoted yet", func(p *pair) {
+			p.primary.Writable, p.primary.Reason, p.primary.LastError = false, "in recovery", "FATAL: x"
+		}, no, "read-only: in recovery"},
 		{"read-only default", func(p *pair) { p.primary.ReadOnly = "a setting" }, no, "by default: a setting"},
 		{"full disk", func(p *pair) { p.primary.Refuses = "disk full" }, no, "disk full"},
 		{"unobservable", func(p *pair) { p.primary.Unobservable = "login" }, unknown, "login"},

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -208,8 +209,9 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != ferryman.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():
-		failPart(c, p, u.r, fmt.Sprintf("step %s on %s succeeded %d times, but the node is still not in the expected state%s",
-			st.Op, n.Name(), counted, facts.Detail(n.Down)))
+		svc, _ := n.View.Status.Service(u.Service)
+		failPart(c, p, u.r, fmt.Sprintf("%s is still not ready after %d %s operations%s",
+			n.Name(), counted, st.Op, facts.Detail(cmp.Or(svc.Instance.LastError, n.Down))))
 	default:
 		failPart(c, p, u.r, fmt.Sprintf("step %s on %s failed: %s", st.Op, n.Name(), attempts.LastReason()))
 	}

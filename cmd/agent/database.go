@@ -17,7 +17,7 @@ import (
 func databaseCommand() *cobra.Command {
 	var path, slot string
 	var stop bool
-	c := &cobra.Command{Use: "database", Short: "Start this node's database read-only", Hidden: true, Args: cobra.NoArgs,
+	c := &cobra.Command{Use: "database", Short: "Start this node's database without accepting writes", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {
@@ -25,7 +25,7 @@ func databaseCommand() *cobra.Command {
 			}
 			db, err := cfg.Service(slot)
 			if err != nil {
-				return fmt.Errorf("cannot start the database read-only: %w", err)
+				return fmt.Errorf("cannot start the database: %w", err)
 			}
 			cfg = cfg.Narrow(db)
 			if stop {
@@ -40,7 +40,7 @@ func databaseCommand() *cobra.Command {
 				return nil
 			}
 			if err != nil {
-				return fmt.Errorf("start %s read-only: %w", db.Slot, err)
+				return fmt.Errorf("cannot start service %s: %w", db.Slot, err)
 			}
 			program, err := exec.LookPath(run.Exec[0])
 			if err == nil && run.Dir != "" {
@@ -50,7 +50,7 @@ func databaseCommand() *cobra.Command {
 				agent.PrepareDatabaseProcess(db, newLogger(c.ErrOrStderr(), cfg.Log))
 				err = syscall.Exec(program, run.Exec, run.Env)
 			}
-			return fmt.Errorf("start %s read-only: %w", db.Slot, err)
+			return fmt.Errorf("cannot start service %s: %w", db.Slot, err)
 		}}
 	configFlag(c, &path)
 	c.Flags().StringVar(&slot, "slot", "", "service name, if this node runs several services")

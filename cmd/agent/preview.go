@@ -38,7 +38,7 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 	}
 	descriptor := builtin.Get(doc.Database.Engine)
 	from, to := old.Document.Database.Parameters, doc.Database.Parameters
-	err := checkParameters(descriptor, from, to)
+	err := checkParameters(descriptor, old.Document.Database, doc.Database)
 	if err != nil {
 		return preview{}, err
 	}
@@ -68,11 +68,17 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 
 // checkParameters returns the errors in new or changed parameters that would block the rollout on
 // every host.
-func checkParameters(descriptor engine.Descriptor, from, to map[string]string) error {
+func checkParameters(descriptor engine.Descriptor, from, to ferryman.Database) error {
 	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(to)) {
-		if old, set := from[name]; descriptor.CheckParameter != nil && (!set || old != to[name]) {
-			errs = append(errs, descriptor.CheckParameter("", name, to[name]))
+	for _, name := range slices.Sorted(maps.Keys(to.Parameters)) {
+		value := to.Parameters[name]
+		old, set := from.Parameters[name]
+		changed := !set || old != value
+		if changed && descriptor.CheckParameter != nil {
+			errs = append(errs, descriptor.CheckParameter("", name, value))
+		}
+		if (changed || from.Confirms() == 0) && to.Confirms() > 0 && descriptor.CheckSynchronous != nil {
+			errs = append(errs, descriptor.CheckSynchronous(name, value))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {

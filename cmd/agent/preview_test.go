@@ -29,6 +29,7 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 		"lower limit":        {set("max_connections", "50"), "to lower max_connections, the primary"},
 		"new limit":          {set("max_wal_senders", "8"), "if this lowers max_wal_senders"},
 		"managed parameter":  {set("port", "5433"), "parameter port cannot be set"},
+		"local commits":      {set("synchronous_commit", "off"), "conflicts with database.durability"},
 		"two nodes":          {func(d *document) { d.Nodes = 2 }, "no automatic failover"},
 		"no spare replica":   {func(d *document) { d.Database.SyncReplicas = 2 }, "need every replica"},
 	} {

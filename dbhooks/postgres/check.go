@@ -60,6 +60,20 @@ func checkParameter(_, name, value string) error {
 	return nil
 }
 
+// checkSynchronous rejects a parameter that would defeat synchronous replication.
+func checkSynchronous(name, value string) error {
+	switch value = strings.ToLower(strings.TrimSpace(value)); {
+	case strings.EqualFold(name, standbyNames):
+		return errors.New("parameter synchronous_standby_names conflicts with " +
+			"database.durability, which manages it; remove the parameter")
+	case strings.EqualFold(name, "synchronous_commit") &&
+		slices.Contains([]string{"local", "off", "false", "no", "0"}, value):
+		return fmt.Errorf("parameter synchronous_commit = %s conflicts with database.durability, "+
+			"which requires commits to wait for a standby; remove the parameter", value)
+	}
+	return nil
+}
+
 // check returns the problems with the parameters. It applies Ferryman's rules first, and then asks
 // the server program that will run with them.
 func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error) {
@@ -73,17 +87,12 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	var wrong []string
 	parameters := args.Parameters
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
-		value := strings.ToLower(strings.TrimSpace(parameters[name]))
-		switch err := checkParameter("", name, parameters[name]); {
-		case err != nil:
+		err := checkParameter("", name, parameters[name])
+		if err == nil && (st.Sync.Names != "" || st.Sync.By && strings.EqualFold(name, standbyNames)) {
+			err = checkSynchronous(name, parameters[name])
+		}
+		if err != nil {
 			wrong = append(wrong, err.Error())
-		case strings.EqualFold(name, standbyNames) && st.Sync.By:
-			wrong = append(wrong, "parameter synchronous_standby_names conflicts with "+
-				"database.durability, which manages it; remove the parameter")
-		case strings.EqualFold(name, "synchronous_commit") && st.Sync.Names != "" &&
-			slices.Contains([]string{"local", "off", "false", "no", "0"}, value):
-			wrong = append(wrong, fmt.Sprintf("parameter synchronous_commit = %s conflicts with "+
-				"database.durability, which requires commits to wait for a standby; remove the parameter", value))
 		}
 	}
 	if wrong = append(wrong, e.checkBackupTool(ctx, parameters)...); len(wrong) > 0 {

@@ -35,6 +35,7 @@ func Descriptor() engine.Descriptor {
 		Validate:         validateService,
 
 		CheckParameter:    checkParameter,
+		CheckSynchronous:  checkSynchronous,
 		ParameterWarnings: parameterWarnings,
 
 		SignalMainProcess: true,
