@@ -205,7 +205,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return nil
 	}
 	r := c.Rollout(ferryman.PartDatabase)
-	// Agent updates come first, and may be waiting for a node that cannot leave before this restart.
+	// Agent updates come first, and may wait for a node that cannot leave before this restart.
 	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen && c.Rollout(ferryman.PartAgents).Status.Done() {
 		unit, _ := c.Node(s.Node)
 		skipped := unit.Member.Want == ferryman.WantLeaving
