@@ -6,6 +6,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
 	"ferryman/upgrade"
 )
 
@@ -101,7 +102,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	}
 	attempts, patience := 2, surveyPatience
 	// Without a quorum of answers only the old primary can be chosen, and it would fail again.
-	needed := c.State.Required() > 0 && c.Steps.LastPromotionFailed(f.From)
+	needed := c.State.Required() > 0 && c.Steps.LastPromotionFailed(f.From) || f.favorsBrokenPrimary()
 	if needed || f.election.MayBeAheadOfAnswers(svc.Instance) {
 		attempts, patience = facts.MaxAttempts, c.Policy.WriteBudget.Std()
 	}
@@ -110,6 +111,16 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 		return c.Elapsed(last.Since) < patience
 	}
 	return len(asked) < attempts && !asked.AnyDone() && !f.isOccupied(n.ID(), patience)
+}
+
+// favorsBrokenPrimary reports whether the answers so far would elect the old primary again,
+// although its last start failed.
+func (f failover) favorsBrokenPrimary() bool {
+	if !steplog.Failed(f.c.Steps.LastClosed(f.From, f.Slot, ferryman.OpStart, 0)) {
+		return false
+	}
+	best, _ := f.election.BestCandidate()
+	return best == f.From
 }
 
 // isOccupied reports whether a node has been running a step that the failover does not cancel for
