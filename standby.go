@@ -19,12 +19,28 @@ type StandbyPolicy struct {
 	Promote *StandbyPromotion `json:"promote,omitempty"`
 }
 
-// StandbyPromotion is the condition for promoting a standby cluster. Exactly one field is set.
+// StandbyPromotion is the condition for promoting a standby cluster. Either At or AcceptDataLoss
+// is set.
 type StandbyPromotion struct {
 	// At is the Place.Token at which the source's primary was demoted.
 	At string `json:"at,omitempty"`
 	// AcceptDataLoss gives up the source's writes that have not arrived.
 	AcceptDataLoss bool `json:"acceptDataLoss,omitempty"`
+	// Attempt requests a cancelled promotion with AcceptDataLoss again when it is increased.
+	Attempt uint64 `json:"attempt,omitempty"`
+}
+
+// ForcedPromotionTimeout is how long a promotion with AcceptDataLoss may wait. The operator has
+// vouched that the source is down now, which says nothing about a later time.
+const ForcedPromotionTimeout = 30 * time.Minute
+
+// ForcedPromotion is the state of a promotion with AcceptDataLoss.
+type ForcedPromotion struct {
+	// Attempt is the StandbyPromotion.Attempt that was accepted at Requested.
+	Attempt   uint64    `json:"attempt,omitempty"`
+	Requested time.Time `json:"requested"`
+	// Cancelled is why the promotion will not happen, or empty.
+	Cancelled string `json:"cancelled,omitempty"`
 }
 
 // StandbyState exists while the cluster is a standby. State.Primary is then zero, and every node
@@ -37,6 +53,8 @@ type StandbyState struct {
 	Final *Place `json:"final,omitempty"`
 	// FirstStep is the lowest step ID that was planned for the current desired state.
 	FirstStep uint64 `json:"firstStep"`
+	// Forced is zero unless the desired state has a promotion with AcceptDataLoss.
+	Forced ForcedPromotion `json:"forced,omitzero"`
 }
 
 // RuleStandby is the planner's rule for a standby cluster.
@@ -47,9 +65,10 @@ const CodeStandby = "standby"
 
 // The transitions of a standby cluster.
 const (
-	MoveDemoteCluster  TransitionKind = "demote-cluster"  // the primary is fenced; there is none now
-	MoveStandbySeeded  TransitionKind = "standby-seeded"  // the first node follows, and runs Goal
-	MovePromoteCluster TransitionKind = "promote-cluster" // service Slot of Node becomes the primary
+	MoveDemoteCluster   TransitionKind = "demote-cluster"   // the primary is fenced; there is none now
+	MoveStandbySeeded   TransitionKind = "standby-seeded"   // the first node follows, and runs Goal
+	MovePromoteCluster  TransitionKind = "promote-cluster"  // service Slot of Node becomes the primary
+	MoveExpirePromotion TransitionKind = "expire-promotion" // ForcedPromotionTimeout has passed
 )
 
 // StandbyPolicy returns the standby block in effect, or nil if there is none.
@@ -58,6 +77,31 @@ func (s State) StandbyPolicy() *StandbyPolicy {
 		return nil
 	}
 	return s.Accepted.Document.Standby
+}
+
+// PendingPromotion returns the promotion that a standby cluster is to carry out, or nil.
+func (s State) PendingPromotion() *StandbyPromotion {
+	if s.Standby == nil || s.Standby.Forced.Cancelled != "" {
+		return nil
+	}
+	return s.StandbyPolicy().Promote
+}
+
+// PromotionExpired reports whether a pending promotion with AcceptDataLoss has waited too long.
+func (s State) PromotionExpired(now time.Time) bool {
+	p := s.PendingPromotion()
+	return p != nil && p.AcceptDataLoss && now.Sub(s.Standby.Forced.Requested) >= ForcedPromotionTimeout
+}
+
+// CancelledPromotion returns why the promotion in the desired state will not happen and how to
+// request it again, or "".
+func (s State) CancelledPromotion() string {
+	if s.Standby == nil || s.Standby.Forced.Cancelled == "" {
+		return ""
+	}
+	return fmt.Sprintf("the promotion with acceptDataLoss was cancelled: %s; remove standby.promote, or make "+
+		"sure that the source cannot accept writes and set standby.promote.attempt to %d",
+		s.Standby.Forced.Cancelled, s.Standby.Forced.Attempt+1)
 }
 
 // WantsDemotion reports whether the cluster has a primary that the desired state demotes.

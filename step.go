@@ -152,6 +152,8 @@ type Result struct {
 	// NoReturn reports that the old version cannot replicate from the new one or open its data, so
 	// the rollout cannot be rolled back after the switchover.
 	NoReturn bool `json:"noReturn,omitempty"`
+	// LiveSource is a server of the source cluster that answered a preflight with Args.Standby.
+	LiveSource string `json:"liveSource,omitempty"`
 	// SetAside is the directory to which replaced data was moved.
 	SetAside string `json:"setAside,omitempty"`
 	// Notes describe side effects that an operator should know of, in the past tense: "dropped

@@ -9,7 +9,8 @@ package dbhooks
 //     writes. From then on the engine tracks the source's primary by itself, and reports Diverged
 //     if only a clone can help. Neither operation may change the source or its repository.
 //   - preflight{epoch, history, position} returns a blocker unless the instance has replayed all
-//     that it can get, no source accepts writes, and it is exactly at any given position.
+//     that it can get, no source accepts writes, and it is exactly at any given position. It
+//     sets Result.LiveSource if any of the source's servers answered.
 //
 // An ordinary promote or follow with a later epoch ends the standby.
 type StandbySource struct {

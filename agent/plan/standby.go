@@ -97,8 +97,13 @@ func runStandby(c *facts.Cluster, p *proposal) {
 	if fencePromotedStandbys(c, p); len(p.waits) > 0 {
 		return // a promotion would add a second writable server
 	}
+	if why := c.State.CancelledPromotion(); why != "" {
+		p.wait("promotion-cancelled", "", "%s", why)
+	}
 	nodes := standbyNodes(c)
 	switch final := c.State.Standby.Final; {
+	case c.State.PromotionExpired(c.Now):
+		p.move(ferryman.Transition{Kind: ferryman.MoveExpirePromotion})
 	case !c.State.Initialised && len(nodes) > 0:
 		doc, svc := c.State.Accepted.Document, nodes[0].svc
 		release := doc.Releases[ferryman.ReleaseKey(c.Engine, svc.Selected.Version)]
@@ -107,7 +112,7 @@ func runStandby(c *facts.Cluster, p *proposal) {
 	case !c.State.Initialised:
 		p.wait("standby-seeding", "", "this standby cluster is waiting for its first node to clone the source "+
 			"cluster's database")
-	case c.State.StandbyPolicy().Promote != nil:
+	case c.State.PendingPromotion() != nil:
 		promoteCluster(c, p, nodes)
 	case final != nil && !slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.Instance.Position > final.Position }):
 		p.wait("standby-demoted", "", "this cluster was demoted to a standby; to promote the other cluster "+
@@ -211,7 +216,7 @@ func isSwitchingSites(c *facts.Cluster) bool {
 			return svc.Instance.Epoch != standby.Epoch || svc.Instance.Role != ferryman.RoleReplica
 		})
 	})
-	return c.State.StandbyPolicy().Promote != nil ||
+	return c.State.PendingPromotion() != nil ||
 		standby.Final != nil && restarting && c.Now.Sub(standby.Since) < demotionRestart
 }
 

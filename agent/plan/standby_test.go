@@ -56,7 +56,12 @@ func TestStandbyCluster(t *testing.T) {
 func TestStandbyClusterPromotion(t *testing.T) {
 	t.Parallel()
 	at := func(token string) *sit { return standbyCluster(&ferryman.StandbyPromotion{At: token}) }
-	lossy := func() *sit { return standbyCluster(&ferryman.StandbyPromotion{AcceptDataLoss: true}) }
+	forced := func(state ferryman.ForcedPromotion) *sit {
+		x := standbyCluster(&ferryman.StandbyPromotion{AcceptDataLoss: true})
+		x.s.Standby.Forced = state
+		return x
+	}
+	lossy := func() *sit { return forced(ferryman.ForcedPromotion{Requested: t0}) }
 	ahead := func(in *ferryman.Instance) { in.Position++ }
 	checked := func(x *sit, age time.Duration, blockers ...string) *sit {
 		x.did(ferryman.OpPreflight, "n1", func(st *ferryman.Step) { st.Args = ferryman.Args{Standby: true, Epoch: 4} })
@@ -85,8 +90,12 @@ func TestStandbyClusterPromotion(t *testing.T) {
 		{"not beside a stray primary", checked(lossy(), 0).instance("n3", func(in *ferryman.Instance) { in.Writable = true }),
 			"fence n3 epoch 3", "stray-primary"},
 		{"an old check is repeated", checked(lossy(), time.Minute), "preflight n1 ", ""},
-		{"a blocker is shown", checked(lossy(), 0, "the source accepts writes"), "", "standby-promotion"},
-		{"and checked again", checked(lossy(), 2*time.Second, "the source accepts writes"), "preflight n1 ", "standby-promotion"},
+		{"an old request expires", checked(forced(ferryman.ForcedPromotion{Requested: t0.Add(-time.Hour)}), 0),
+			"expire-promotion", ""},
+		{"a cancelled request stays so", checked(forced(ferryman.ForcedPromotion{Requested: t0, Cancelled: "alive"}), 0),
+			"", "promotion-cancelled"},
+		{"a blocker is shown", checked(lossy(), 0, "the repository cannot be read"), "", "standby-promotion"},
+		{"and checked again", checked(lossy(), 2*time.Second, "the repository cannot be read"), "preflight n1 ", "standby-promotion"},
 	})
 }
 

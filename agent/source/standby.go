@@ -42,6 +42,7 @@ func (c *checker) standby(d ferryman.Document) {
 	c.refuse((p.At != "") == p.AcceptDataLoss, "standby.promote",
 		"needs either at, with the position that the demoted cluster's `ferryman status` shows, "+
 			"or acceptDataLoss: true")
+	c.refuse(p.Attempt > 0 && !p.AcceptDataLoss, "standby.promote.attempt", "applies only to acceptDataLoss")
 	_, ok := ferryman.ParsePlaceToken(p.At)
 	c.refuse(p.At != "" && (!ok || len(p.At) > 200), "standby.promote.at",
 		"%q is not a position as shown by `ferryman status` on the demoted cluster", short(p.At))

@@ -60,7 +60,8 @@ func (a *applier) move(t ferryman.Transition) error {
 		return a.restoreMove(t)
 	case ferryman.MoveTopology:
 		return a.topology(t)
-	case ferryman.MoveDemoteCluster, ferryman.MoveStandbySeeded, ferryman.MovePromoteCluster:
+	case ferryman.MoveDemoteCluster, ferryman.MoveStandbySeeded, ferryman.MovePromoteCluster,
+		ferryman.MoveExpirePromotion:
 		return a.standbyMove(t)
 	case ferryman.MoveKeys:
 		return a.keys()

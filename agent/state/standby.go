@@ -26,6 +26,43 @@ func (a *applier) acceptStandby() error {
 		return refuse("the standby block would stop all writes, because this cluster has a database of its " +
 			"own; add standby.demote: true to confirm")
 	}
+	a.acceptForcedPromotion()
+	return nil
+}
+
+// acceptForcedPromotion records a new request for a promotion with acceptDataLoss. A desired state
+// that merely still has the key is not one: it may be an unrelated change, made days later.
+func (a *applier) acceptForcedPromotion() {
+	if a.s.Standby == nil {
+		return
+	}
+	switch p, forced := a.s.StandbyPolicy().Promote, &a.s.Standby.Forced; {
+	case p == nil || !p.AcceptDataLoss:
+		*forced = ferryman.ForcedPromotion{}
+	case forced.Requested.IsZero() || p.Attempt > forced.Attempt:
+		*forced = ferryman.ForcedPromotion{Attempt: p.Attempt, Requested: a.at}
+	}
+}
+
+// cancelPromotionIfSourceLives cancels a promotion with acceptDataLoss whose check has reached the
+// source. If it waited instead, the next partition between the sites would make both writable.
+func (a *applier) cancelPromotionIfSourceLives(check ferryman.Step) {
+	p, source := a.s.PendingPromotion(), check.Outcome.Result.LiveSource
+	if p != nil && p.AcceptDataLoss && source != "" && check.ID >= a.s.Standby.FirstStep {
+		a.cancelPromotion("the source " + source + " was still running")
+	}
+}
+
+func (a *applier) cancelPromotion(reason string) {
+	a.s.Standby.Forced.Cancelled = reason
+	a.event("standby", ferryman.EventPromotionCancelled, "", 0, true, "%s", a.s.CancelledPromotion())
+}
+
+func (a *applier) expirePromotion() error {
+	if !a.s.PromotionExpired(a.at) {
+		return refuse("no promotion has expired")
+	}
+	a.cancelPromotion("it did not happen within " + ferryman.Period(ferryman.ForcedPromotionTimeout).String())
 	return nil
 }
 
@@ -40,6 +77,8 @@ func (a *applier) standbyMove(t ferryman.Transition) error {
 		return refuse("this is not a standby cluster")
 	case t.Kind == ferryman.MovePromoteCluster:
 		return a.promoteCluster(t)
+	case t.Kind == ferryman.MoveExpirePromotion:
+		return a.expirePromotion()
 	case a.s.Initialised:
 		return refuse("the standby cluster already has a database")
 	}
@@ -85,6 +124,8 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	switch {
 	case promotion == nil:
 		return refuse("the desired state does not promote the cluster (standby.promote is not set)")
+	case a.s.PendingPromotion() == nil || a.s.PromotionExpired(a.at):
+		return refuse("the promotion was cancelled or has expired")
 	case check == nil || check.Service != t.Slot || !check.Outcome.Done() || len(check.Outcome.Result.Blockers) > 0:
 		return refuse("cannot promote the standby cluster: %s has not passed the preflight check", a.name(t.Node))
 	}

@@ -1,6 +1,7 @@
 package state_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -93,4 +94,53 @@ func TestDemotionAndPromotionAdvanceTheEpoch(t *testing.T) {
 		t.Fatalf("after the promotion: %v, primary %+v, standby %+v", err, s.Primary, s.Standby)
 	}
 	apply(t, s, accept(document(4, "1"))) // the block may go now
+}
+
+func TestForcedPromotionNeverFiresUnattended(t *testing.T) {
+	t.Parallel()
+	forced := func(generation, attempt uint64) command {
+		return standbyDocument(generation, ferryman.StandbyPolicy{
+			Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: attempt},
+		})
+	}
+	check := standbyStep(ferryman.OpPreflight, "n2", ferryman.Args{Standby: true, Epoch: 3})
+	requested := apply(t, demoted(t), forced(3, 0))
+	cancelled := apply(t, requested, check)
+	cancelled = apply(t, cancelled, finishing(cancelled, ferryman.Result{Blockers: []string{"alive"}, LiveSource: "east1:5432"}))
+	if e := cancelled.Events[len(cancelled.Events)-1]; e.Code != ferryman.EventPromotionCancelled ||
+		!strings.Contains(e.Text, "east1:5432") || !strings.Contains(e.Text, "attempt to 1") {
+		t.Errorf("got the event %+v, want the cancellation with its cause and remedy", e)
+	}
+	expiry := moves(change{Kind: ferryman.MoveExpirePromotion})
+	if _, _, err := state.Apply(requested, command{At: requested.Accepted.At, Moves: expiry.Moves}); err == nil {
+		t.Error("a new promotion has expired")
+	}
+	expiry.At = t0.Add(time.Hour)
+	expired, _, err := state.Apply(requested, expiry)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for name, tt := range map[string]struct {
+		in       ferryman.State
+		after    time.Duration
+		promoted bool
+	}{
+		"at once":                   {requested, time.Minute, true},
+		"too late":                  {requested, ferryman.ForcedPromotionTimeout, false},
+		"after its expiry":          {expired, time.Minute, false},
+		"after the source answered": {cancelled, time.Minute, false},
+		"after an unrelated change": {apply(t, cancelled, forced(4, 0)), time.Minute, false},
+		"with a higher attempt":     {apply(t, cancelled, forced(4, 1)), time.Minute, true},
+		"removed and added again": {
+			apply(t, cancelled, standbyDocument(4, ferryman.StandbyPolicy{}), forced(5, 0)), time.Minute, true,
+		},
+	} {
+		s := apply(t, tt.in, check)
+		passed := finishing(s, finalPlace, clusterPromote) // the source no longer answers
+		passed.At = s.Accepted.At.Add(tt.after)
+		if _, _, err := state.Apply(s, passed); (err == nil) != tt.promoted {
+			t.Errorf("%s: got %v, want promoted = %t", name, err, tt.promoted)
+		}
+	}
 }

@@ -232,6 +232,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 			"%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)
 	case st.Op == ferryman.OpPreflight && st.Args.Epoch > 0 && a.s.Format >= ferryman.FormatControls:
 		// The switchover or failover that asked reports the blockers.
+		a.cancelPromotionIfSourceLives(st)
 	case st.Op == ferryman.OpPreflight && len(o.Result.Blockers) > 0:
 		// Older agents do not emit this event, and a lease's serial depends on the event count.
 		if a.s.Format >= ferryman.FormatKeys && !a.blockedBefore(a.s.Ledger[:i], st) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -165,6 +166,9 @@ func (w *watched) unfinished() string {
 func (w *watched) done(r ferryman.Report) (bool, error) {
 	if early, err := w.early(r); early {
 		return err != nil, err
+	}
+	if why := r.State.CancelledPromotion(); why != "" {
+		return true, exitStatus{exitFailed, errors.New(why)}
 	}
 	now := r.State.Rollout
 	if w.generation > 0 && w.opened.IsZero() && now.Generation != w.generation {

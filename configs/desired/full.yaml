@@ -210,10 +210,13 @@ backups:
   #sources: ["db1.east.example.com:5432", "db2.east.example.com:5432"]
   # Confirms that a cluster that has a primary is to stop accepting writes.
   #demote: true
-  # Makes the cluster writable and the owner of the backup repository. Set one of the two
-  # keys. No effect once the cluster has a primary.
+  # Makes the cluster writable and the owner of the backup repository. Set either at or
+  # acceptDataLoss. No effect once the cluster has a primary.
   #promote:
     # The position that `ferryman status` shows on the demoted source. Nothing is lost.
     #at: 7454162313478290211/2/5f0c1a9e@0/5000148
-    # Promotes without the source, giving up its writes that have not arrived.
+    # Promotes without the source, giving up its writes that have not arrived. The
+    # promotion is cancelled if a source answers, or after 30 minutes.
     #acceptDataLoss: true
+    # Increase this to request a cancelled promotion again.
+    #attempt: 1

@@ -188,7 +188,9 @@ func (e *Engine) preflightRemote(
 			block("the archive has WAL up to LSN %s, but the server has only reached %s", archived.lastRecord, own.at)
 		}
 	}
-	if why := e.surveyRemote(ctx, remote, own).whyNotPromoted(own, in.Received, args.History != ""); why != "" {
+	source := e.surveyRemote(ctx, remote, own)
+	result.LiveSource = cmp.Or(source.primary, source.running)
+	if why := source.whyNotPromoted(own, in.Received, args.History != ""); why != "" {
 		block("%s", why)
 	}
 	if archived == nil || len(result.Blockers) > 0 {

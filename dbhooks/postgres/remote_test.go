@@ -121,6 +121,9 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	if got := n.promotionBlockers(); !strings.Contains(got, "still accepting writes") {
 		t.Errorf("with a live source: got blockers %q", got)
 	}
+	if got := n.must(ferryman.OpPreflight, ferryman.Args{Standby: true, Epoch: 2}).LiveSource; got != source.cfg.Address {
+		t.Errorf("got the live source %q, want %s", got, source.cfg.Address)
+	}
 
 	follow(other)
 	_, err = n.try(ferryman.OpClone, ferryman.Args{Standby: true, Epoch: 1, Force: true})

@@ -24,7 +24,8 @@ var operatorWaits = map[string]string{
 	"agent-lost": "", "cannot-start": "", "dead": "ferryman leave", "durability": "",
 	"failover-candidate": "ferryman failover", "finalize": "ferryman rollout continue", "flapping": "",
 	"foreign-data": "", "foreign-history": "", "no-candidate": "", "not-streaming": "",
-	"other-process": "", "preflight": "ferryman rollout status", "put-back": "",
+	"other-process": "", "preflight": "ferryman rollout status", "promotion-cancelled": "",
+	"put-back":         "",
 	"repair-exhausted": "ferryman reinit", codeSource: "", "step-refused": "", "stray-primary": "",
 	"two-voters": "", "unprotected-writes": "", "unsaved": "",
 }

@@ -40,6 +40,10 @@ var transitions = map[ferryman.TransitionKind]string{
 	ferryman.MoveEndRestore:      "finish the restore",
 	ferryman.MoveTopology:        "change the topology",
 	ferryman.MoveDropSchedule:    "skip the scheduled switchover",
+	ferryman.MoveDemoteCluster:   "demote the cluster to a standby",
+	ferryman.MoveStandbySeeded:   "record that NODE has copied the source cluster's database",
+	ferryman.MovePromoteCluster:  "promote the standby cluster, with NODE as its primary",
+	ferryman.MoveExpirePromotion: "cancel the expired promotion",
 }
 
 func (r report) transition(t ferryman.Transition) string {

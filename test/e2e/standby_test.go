@@ -256,15 +256,19 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				t.Errorf("%d nodes of the demoted cluster needed a new copy", n)
 			}
 		}},
-		{"a live source blocks a promotion", func(t *testing.T) {
+		{"a live source cancels a forced promotion", func(t *testing.T) {
 			east.setStandby(t, ferryman.StandbyPolicy{
 				Sources: databasesOf(west.hasRows(t, "1 2 3 4 5")),
 				Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true},
 			})
-			east.refusesPromotion(t, "still accepting writes")
+			east.refusesPromotion(t, "was still running")
+			// No source answers any more, but the request is still the old one.
+			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true}})
+			east.hasRows(t, "1 2 3 4 5")
+			east.refusesPromotion(t, "set standby.promote.attempt to 1")
 		}},
 		{"a forced promotion leaves the old site behind", func(t *testing.T) {
-			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true}})
+			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
 			east.onPrimary(t, insertRow(6))
 			west.onPrimary(t, insertRow(99))
 			west.hasRows(t, "1 2 3 4 5 99")

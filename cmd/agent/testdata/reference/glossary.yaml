@@ -56,6 +56,7 @@ waits:
   primary-empty: The primary has no data. Restore its data directory.
   primary-first: A parameter must change on the primary first, so the primary is restarted in place.
   primary-lost: The primary's node is unreachable.
+  promotion-cancelled: A promotion with `acceptDataLoss` was cancelled, because the source answered or it took too long.
   put-back: An agent upgrade failed and was rolled back on a node.
   quorum: The action would endanger the Raft quorum.
   refused: The cluster state does not allow a planned change now.
