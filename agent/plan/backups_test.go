@@ -151,6 +151,34 @@ func TestRestorePhases(t *testing.T) {
 	})
 }
 
+func TestRecoveryRolloutWaitsForCommits(t *testing.T) {
+	t.Parallel()
+	// The primary needs more synchronous replicas than there are.
+	blocked := func(x *sit) *sit { return x.instance("n1", func(in *instance) { in.SyncReplicas = 3 }) }
+	rollout := func() *sit {
+		x := calm(3).format3().rollout(func(*ferryman.Document) {})
+		x.database(func(pp *ferryman.PartProgress) { pp.Status = ferryman.PartOpen })
+		x.s.Accepted.At, x.s.Primary.Since = t0.Add(-time.Minute), t0
+		return x
+	}
+	bootstrapped := func(ended time.Time) *sit {
+		x := rollout()
+		x.s.Restore = &ferryman.Restore{Bootstrap: true, Phase: ferryman.RestoreComplete, Since: ended}
+		return x
+	}
+	promoted := func() *sit {
+		return rollout().standbyBlock(ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: "h@0/46"}})
+	}
+	const complete = "part database complete"
+	try(t, []row{
+		{"after a bootstrap", blocked(bootstrapped(t0)), "", "first-commit"},
+		{"until commits work", bootstrapped(t0), complete, ""},
+		{"not in a later generation", blocked(bootstrapped(t0.Add(-time.Hour))), complete, ""},
+		{"after a promotion", blocked(promoted()), "", "first-commit"},
+		{"until commits work there", promoted(), complete, ""},
+	})
+}
+
 func TestPreviewRestore(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {

@@ -248,6 +248,12 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 				describe(r.To.Target), why)
 		}
 	}
+	if r.Part == ferryman.PartDatabase && recoversDatabase(c) {
+		w := ferryman.Report{Time: c.Now, State: c.State, View: c.View}.AssessWrites()
+		if w.Status != ferryman.WritesAvailable && w.Code != ferryman.CodeReadOnlyDefault {
+			return wait("first-commit", "", "the rollout will be complete when clients can commit: %s", w.Reason)
+		}
+	}
 	// A first version becomes the target of rollbacks, so it must be seen to work. With a primary
 	// or with roles, that has been established.
 	unproven := r.First && r.Part == ferryman.PartDatabase && !c.SinglePrimary && !c.HasRoles()
@@ -270,6 +276,18 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 		}
 	}
 	return nil
+}
+
+// recoversDatabase reports whether the desired state in effect has given the cluster its primary, by
+// a bootstrap from backups or a promotion. A recovery script starts the applications after that.
+func recoversDatabase(c *facts.Cluster) bool {
+	s := &c.State
+	if policy := s.StandbyPolicy(); policy != nil {
+		return policy.Promote != nil && s.Standby == nil && !s.Primary.Since.Before(s.Accepted.At)
+	}
+	r := s.Restore
+	return c.SinglePrimary && r != nil && r.Bootstrap &&
+		(r.Open() || r.In(ferryman.RestoreComplete) && !r.Since.Before(s.Accepted.At))
 }
 
 // failPart rolls a part back. It halts the part instead if the policy says so or if there is

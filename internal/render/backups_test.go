@@ -54,3 +54,26 @@ func TestBackupsWithAnArchive(t *testing.T) {
 		}
 	}
 }
+
+func TestRequiredDurabilityIsNeverShownAsAsynchronous(t *testing.T) {
+	t.Parallel()
+	r := ferryman.Report{State: ferryman.State{
+		Accepted: &ferryman.Accepted{Document: ferryman.Document{Database: ferryman.Database{Durability: ferryman.DurabilityRequired}}},
+		Primary:  ferryman.Primary{Node: "a", Epoch: 1, Lease: &ferryman.Lease{Enforced: true}},
+	}}
+	var out strings.Builder
+	err := render.Status(&out, r, render.Options{})
+	if err != nil || !strings.Contains(out.String(), "synchronous replicas are required") {
+		t.Errorf("got %v and\n%s", err, &out)
+	}
+}
+
+func TestEachEventIsOneLine(t *testing.T) {
+	t.Parallel()
+	r := ferryman.Report{State: ferryman.State{Events: []ferryman.Event{{Text: "clone failed:\nno entry\r\n\n\tno SSL\n"}}}}
+	var out strings.Builder
+	err := render.Events(&out, r, render.Options{})
+	if err != nil || !strings.HasSuffix(out.String(), " clone failed: no entry | no SSL\n") {
+		t.Errorf("got %v and %q", err, &out)
+	}
+}

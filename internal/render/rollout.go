@@ -68,10 +68,21 @@ func Events(w io.Writer, rep ferryman.Report, o Options) error {
 			who = r.name(e.Node)
 		}
 		at, kind := e.Time.UTC().Format("2006-01-02 15:04:05"), cmp.Or(kindLabels[e.Kind], e.Kind)
-		rows = append(rows, []text{{at, dim}, {s: who}, {kind, look}, {eventText(e), look}})
+		rows = append(rows, []text{{at, dim}, {s: who}, {kind, look}, {oneLine(eventText(e)), look}})
 	}
 	p.table("", nil, rows)
 	return p.err
+}
+
+// oneLine joins the lines of a quoted error or log, so that each event is one row of its table.
+func oneLine(s string) string {
+	lines := strings.FieldsFunc(s, func(r rune) bool { return r == '\n' || r == '\r' })
+	for i, line := range lines {
+		if lines[i] = strings.TrimSpace(line); i < len(lines)-1 && !strings.HasSuffix(lines[i], ":") {
+			lines[i] += " |"
+		}
+	}
+	return strings.Join(lines, " ")
 }
 
 // Plan prints the planner's next actions and its waits.

@@ -101,6 +101,8 @@ func (r report) replicationMode() string {
 		return ", 1 synchronous replica"
 	case n > 1:
 		return fmt.Sprintf(", %d synchronous replicas", n)
+	case s.Primary.Lease != nil && s.Primary.Lease.Enforced && s.Accepted.Document.Database.Guarantees() > 0:
+		return ", synchronous replicas are required but have not caught up yet"
 	case s.Primary.Lease != nil && s.Primary.Lease.Enforced:
 		limit := s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
 		return ", asynchronous replication (maxLagBytes " + limit.Human() + ")"

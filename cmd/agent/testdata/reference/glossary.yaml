@@ -21,6 +21,7 @@ waits:
   failover: A failover must finish first.
   failover-candidate: No replica can be promoted safely. Restore more nodes or accept data loss with `ferryman failover`.
   finalize: All nodes are updated. Run `ferryman rollout continue` to finalize the rollout.
+  first-commit: After a bootstrap from backups or the promotion of a standby cluster, clients cannot commit yet.
   flapping: Repeated crashes are delaying a restart, or repeated failovers have suspended automatic failover.
   foreign-data: A node has a database that the cluster did not create. Adopt it or move it away.
   foreign-history: The primary has a timeline or replication ID that the cluster did not start.
