@@ -46,6 +46,15 @@ type RestoreRange struct {
 	End   Place `json:"end,omitzero"`
 }
 
+// Extend makes the range end at a later time. A range of a single moment is the end of a backup,
+// rounded down to a second; once there are later commits, only the next second is sure to follow it.
+func (r *RestoreRange) Extend(to time.Time, end Place) {
+	if next := r.From.Truncate(time.Second).Add(time.Second); r.From.Equal(r.To) {
+		r.From = slices.MinFunc([]time.Time{next, to}, time.Time.Compare)
+	}
+	r.To, r.End = to, end
+}
+
 // Catalog is the content of a repository.
 type Catalog struct {
 	// Backups are ordered by Ended, oldest first.
@@ -152,6 +161,12 @@ func (c Catalog) Base(t RestoreTarget, pointInTime bool) (Backup, error) {
 	}
 	return Backup{}, fmt.Errorf("%w: cannot restore to %s: the oldest backup ended at %s",
 		ErrInvalid, t, timestamp(c.Backups[0].Ended))
+}
+
+// EndsBefore reports whether the time or position of t lies after the end of the newest range.
+func (c Catalog) EndsBefore(t RestoreTarget) bool {
+	n := len(c.Ranges)
+	return n > 0 && (t.Time.After(c.Ranges[n-1].To) || t.Position > c.Ranges[n-1].End.Position)
 }
 
 // rangeOf returns the one range that contains the time or position of t.

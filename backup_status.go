@@ -21,6 +21,9 @@ type BackupStatus struct {
 	// can, and Ranges has one element, from the oldest listed backup to the newest.
 	PointInTime bool           `json:"pointInTime,omitempty"`
 	Ranges      []RestoreRange `json:"ranges,omitempty"`
+	// EndUnknown reports that the newest range may end later than it says, because the primary is down
+	// or has changed since the repository was read.
+	EndUnknown bool `json:"endUnknown,omitempty"`
 	// Gap is why recent changes cannot be restored until the next backup, or empty.
 	Gap string `json:"gap,omitempty"`
 	// Verified is the last successful test restore, or nil.
@@ -58,8 +61,10 @@ func (r Report) BackupStatus() *BackupStatus {
 		out.Ranges = []RestoreRange{{From: b.Catalog.Backups[0].Ended, To: out.Last.Ended}}
 	case out.PointInTime && a != nil && r.State.ArchiveContinues(a):
 		if newest := &out.Ranges[len(out.Ranges)-1]; a.Through.After(newest.To) {
-			newest.To, newest.End = a.Through, a.End
+			newest.Extend(a.Through, a.End)
 		}
+	case out.PointInTime && b.Catalog.Gap == "":
+		out.EndUnknown = a == nil || b.PreparedEpoch != r.State.Primary.Epoch
 	}
 	if out.PointInTime && len(b.Damaged) > 0 {
 		out.Ranges = b.withoutSuspectTimes(out.Ranges)

@@ -143,9 +143,22 @@ func TestRestorableRangeGrowsOnlyWithAnUnbrokenArchive(t *testing.T) {
 		if s := r.BackupStatus(); strings.Contains(fmt.Sprint(s.Problems), "discarded") != (name == "dropped WAL") {
 			t.Errorf("%s: got problems %q, want discarded WAL reported if there is any", name, s.Problems)
 		}
+		if got := r.BackupStatus().EndUnknown; got != (name == "new primary") {
+			t.Errorf("%s: got EndUnknown = %t", name, got)
+		}
 		r.Time = hour(31)
 		if s := r.BackupStatus(); !strings.Contains(fmt.Sprint(s.Problems), "due since 2027-01-05 00:00:00 UTC") {
 			t.Errorf("%s: got problems %q, want an overdue backup", name, s.Problems)
+		}
+	}
+}
+
+func TestExtendedRangeStartsAfterItsBackup(t *testing.T) {
+	t.Parallel()
+	r := ferryman.RestoreRange{From: hour(1), To: hour(1)}
+	for _, to := range []time.Time{hour(2), hour(3)} {
+		if r.Extend(to, lsn(200)); !r.From.Equal(hour(1).Add(time.Second)) || !r.To.Equal(to) {
+			t.Errorf("got %+v, want a range from a second after the backup to %s", r, to)
 		}
 	}
 }

@@ -201,3 +201,17 @@ func TestPreviewRestore(t *testing.T) {
 		}
 	}
 }
+
+func TestPreviewRestoreWithoutThePrimary(t *testing.T) {
+	t.Parallel()
+	x := backedUp(func(b *backupState) {
+		b.Listed, b.Catalog.Ranges = t0, []ferryman.RestoreRange{{From: b.Full, To: t0.Add(-time.Hour)}}
+	}).backupTraits(ferryman.BackupTraits{PointInTime: true}).silent("n1", time.Minute)
+	// The primary has archived more since the catalog was read.
+	for age, allowed := range map[time.Duration]bool{5 * time.Minute: true, 24 * time.Hour: false} {
+		x.s.Restore = &ferryman.Restore{Phase: ferryman.RestorePreparing, Target: ferryman.RestoreTarget{Time: t0.Add(-age)}}
+		if _, err := plan.PreviewRestore(ferryman.Report{Time: t0, State: x.s, View: x.v}); (err == nil) != allowed {
+			t.Errorf("a target %s ago: got %v, want allowed = %t", age, err, allowed)
+		}
+	}
+}

@@ -49,6 +49,9 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	switch {
 	case err != nil && catalog.Omitted > 0 && (t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):
 		return preview, nil // the node decides, by the whole catalog
+	case err != nil && r.BackupStatus().EndUnknown && catalog.EndsBefore(t):
+		preview.Backup = *catalog.Newest()
+		return preview, nil // the node finds out where the archive ends
 	case err == nil && !traits.PointInTime:
 		preview.Target = ferryman.RestoreTarget{Backup: preview.Backup.ID}
 	}
@@ -67,8 +70,7 @@ func reachableRanges(c *facts.Cluster, r ferryman.Report) []ferryman.RestoreRang
 	}
 	ranges, a := slices.Clone(status.Ranges), status.Archive
 	if a != nil && a.Error == "" && c.PrimaryHealthy() && c.State.ArchiveContinues(a) {
-		newest := &ranges[len(ranges)-1]
-		newest.To, newest.End = r.Time, c.PrimaryService().Instance.Place()
+		ranges[len(ranges)-1].Extend(r.Time, c.PrimaryService().Instance.Place())
 	}
 	return ranges
 }

@@ -36,8 +36,11 @@ func (r report) backups(p *page) {
 	p.line(text{"Backups ", dim}, last, next, proof)
 	if n := len(s.Ranges); n > 0 && s.PointInTime {
 		gaps := ""
+		if s.EndUnknown {
+			gaps = ", and perhaps later"
+		}
 		if n > 1 {
-			gaps = " (and earlier ranges; see `ferryman backups list`)"
+			gaps += " (and earlier ranges; see `ferryman backups list`)"
 		}
 		p.printf("        restorable to any time from %s%s", describeRange(s.Ranges[n-1]), gaps)
 	} else if catalog := r.State.Backups.Catalog; len(catalog.Backups) == 1 && n > 0 {
@@ -203,6 +206,10 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 		if all := r.State.Backups; all.Suspect(all.Catalog.Index(b.ID)) {
 			row("Warning", "a verification found damage in this backup or its log, so the restore may fail")
 		}
+	}
+	if known := (ferryman.Catalog{Ranges: plan.Ranges}); known.EndsBefore(plan.Target) {
+		row("Warning", "the archive is only known to reach %s; if it ends before the target, the restore "+
+			"fails and changes nothing", Timestamp(plan.Ranges[len(plan.Ranges)-1].To))
 	}
 	if r.State.Primary.Epoch == 0 {
 		row("Node", "%s fetches the backup and then loads it into the cluster", r.name(plan.Node))

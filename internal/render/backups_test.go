@@ -41,7 +41,7 @@ func TestBackupsWithAnArchive(t *testing.T) {
 	for _, want := range []string{
 		"Backups last 2h59m ago, next in 12h00m; not verified yet",
 		// Both ends are rounded inward.
-		"restorable to any time from 2027-01-15 09:00:01 UTC to 2027-01-15 11:00:00 UTC (and earlier ranges",
+		"restorable to any time from 2027-01-15 09:00:01 UTC to 2027-01-15 11:00:00 UTC, and perhaps later (and earlier ranges",
 		"requested by anna; copying, not committed yet",
 		"n1 is downloading, 1 KiB so far",
 		"archiving is failing (1 GiB of WAL waiting, disk space for about 1h30m more): no route to host",
