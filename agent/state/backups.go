@@ -73,8 +73,8 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 		attempts = &b.Prepare
 	case ferryman.RequestVerifyBackup:
 		if engine := builtin.Resolve(a.s.Accepted.Document.Database.Engine); engine.ManualRestore {
-			return refuse("backups of %s cannot be verified; fetch one with `ferryman restore --into` and load it "+
-				"into a test cluster", engine.Title)
+			return refuse("Ferryman cannot verify backups of %s, because it cannot restore them; %s",
+				engine.Title, manualRestoreAdvice)
 		}
 		if b.Catalog.Newest() == nil {
 			return refuse("there is no backup yet; run `ferryman backups create` first")

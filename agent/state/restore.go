@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/engine/builtin"
 )
 
 // This file has the state machine of a restore. docs/decisions/0020-backups.md has the diagram.
@@ -15,6 +16,9 @@ import (
 // maxRestoreFailures is the number of failed attempts to make the copy after which a restore fails.
 // A bootstrap never gives up, because the cluster has nothing else to do.
 const maxRestoreFailures = 5
+
+const manualRestoreAdvice = "fetch a backup with `ferryman restore --to TARGET --into DIR`, and load it into " +
+	"an empty cluster with the database's own restore program, as the manual's page on its backups describes"
 
 // requestRestore handles `ferryman restore`.
 func (a *applier) requestRestore(req ferryman.Request) error {
@@ -33,6 +37,9 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
 		return refuse("the cluster has no database yet; to create it from a backup, " +
 			"set backups.bootstrap in the desired state")
+	}
+	if engine := builtin.Resolve(a.s.Accepted.Document.Database.Engine); engine.ManualRestore {
+		return refuse("Ferryman cannot restore backups of %s into a cluster; %s", engine.Title, manualRestoreAdvice)
 	}
 	r := ferryman.Restore{Target: req.Restore, By: req.By}
 	if req.Node != "" {
