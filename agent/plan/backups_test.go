@@ -189,7 +189,7 @@ func TestPreviewRestore(t *testing.T) {
 		"archived":          {ferryman.ArchiveStatus{Through: t0.Add(-time.Minute)}, t0.Add(-time.Hour), "b1"},
 		"not archived yet":  {ferryman.ArchiveStatus{Through: t0.Add(-time.Minute)}, t0, "b1"},
 		"archiving fails":   {ferryman.ArchiveStatus{Through: t0.Add(-time.Minute), Error: "down"}, t0, "time is 2026-01-01 11:59:00"},
-		"before the backup": {ferryman.ArchiveStatus{}, t0.AddDate(0, 0, -1), "time is 2026-01-01 01:00:00"},
+		"before the backup": {ferryman.ArchiveStatus{}, t0.AddDate(0, 0, -1), "time is 2026-01-01 01:00:01"},
 	} {
 		x := backedUp(func(b *backupState) {
 			b.Listed, b.Catalog.Ranges = t0, []ferryman.RestoreRange{{From: b.Full, To: b.Full}}

@@ -65,6 +65,7 @@ func Encode(s ferryman.State, c Command) ([]byte, error) {
 		c.Outcomes = slices.Clone(c.Outcomes)
 		for i := range c.Outcomes {
 			c.Outcomes[i].PriorExit, c.Outcomes[i].Result.Notes = "", nil
+			c.Outcomes[i].Result.LiveSource = ""
 		}
 	}
 	data, err := json.Marshal(c)

@@ -255,4 +255,5 @@ result:
   notes: Side effects that an operator should know of, in the past tense. Each becomes an event.
   primaryFirst: The parameters must be applied to the primary before the replicas.
   restartNeeded: The parameters take effect only after a restart.
+  liveSource: Only for standby clusters, which `exec` engines do not support.
   setAside: Directory to which the replaced data were moved.

@@ -23,6 +23,7 @@ export interface BackupStatus {
   failing?: boolean;
   pointInTime?: boolean;
   ranges?: RestoreRange[];
+  endUnknown?: boolean;
   gap?: string;
   verified?: Verification;
   archive?: ArchiveStatus;
