@@ -47,7 +47,7 @@ type RestoreRange struct {
 }
 
 // Extend makes the range end at a later time. A range of a single moment is the end of a backup,
-// rounded down to a second; once there are later commits, only the next second is sure to follow it.
+// rounded down to a second. Once there are later commits, a restore can begin only a second later.
 func (r *RestoreRange) Extend(to time.Time, end Place) {
 	if next := r.From.Truncate(time.Second).Add(time.Second); r.From.Equal(r.To) {
 		r.From = slices.MinFunc([]time.Time{next, to}, time.Time.Compare)

@@ -21,8 +21,8 @@ type BackupStatus struct {
 	// can, and Ranges has one element, from the oldest listed backup to the newest.
 	PointInTime bool           `json:"pointInTime,omitempty"`
 	Ranges      []RestoreRange `json:"ranges,omitempty"`
-	// EndUnknown reports that the newest range may end later than it says, because the primary is down
-	// or has changed since the repository was read.
+	// EndUnknown reports that the newest range may end later than it says, because the primary is
+	// down or has changed since the repository was read.
 	EndUnknown bool `json:"endUnknown,omitempty"`
 	// Gap is why recent changes cannot be restored until the next backup, or empty.
 	Gap string `json:"gap,omitempty"`

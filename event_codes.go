@@ -141,7 +141,7 @@ const (
 	EventClusterDemoted EventCode = "cluster-demoted"
 	// A standby cluster was promoted; if marked bad, with possible data loss.
 	EventClusterPromoted EventCode = "cluster-promoted"
-	// A standby cluster's promotion with `acceptDataLoss` was cancelled, and must be requested again.
+	// A promotion with `acceptDataLoss` was cancelled, and must be requested again.
 	EventPromotionCancelled EventCode = "promotion-cancelled"
 	// A step failed, timed out or was cancelled.
 	EventStepFailed EventCode = "step-failed"

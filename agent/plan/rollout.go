@@ -278,8 +278,8 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 	return nil
 }
 
-// recoversDatabase reports whether the desired state in effect has given the cluster its primary, by
-// a bootstrap from backups or a promotion. A recovery script starts the applications after that.
+// recoversDatabase reports whether the desired state in effect has given the cluster its primary,
+// by a bootstrap from backups or a promotion. A recovery script starts the applications after that.
 func recoversDatabase(c *facts.Cluster) bool {
 	s := &c.State
 	if policy := s.StandbyPolicy(); policy != nil {
