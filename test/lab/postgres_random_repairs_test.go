@@ -3,8 +3,11 @@
 package lab
 
 import (
+	"errors"
 	"testing"
+	"time"
 
+	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
 
@@ -36,7 +39,13 @@ func (c postgresCluster) disturbReplica(t *testing.T, on random.Target, script s
 	t.Helper()
 	started := c.executes(t, on.Replica, "select "+startTime)
 	c.run(t, on.Replica, script)
-	c.comesTrue(t, on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started)
+	// Three starts precede a clone, and after many recent restarts each waits for up to a minute.
+	harness.PollFor(t, 5*time.Minute, 250*time.Millisecond, on.Replica+" runs a new standby", func() error {
+		if said := c.sql(on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started); said != "t" {
+			return errors.New(said)
+		}
+		return nil
+	})
 }
 
 const startTime = "extract(epoch from pg_postmaster_start_time())"

@@ -17,7 +17,13 @@ func Eventually(t *testing.T, what string, f func() error) {
 // Poll is like Eventually, with the given interval between calls.
 func Poll(t *testing.T, every time.Duration, what string, f func() error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
+	PollFor(t, sandbox.Timeout, every, what, f)
+}
+
+// PollFor is like Poll, with the given time limit.
+func PollFor(t *testing.T, limit, every time.Duration, what string, f func() error) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
 	ticker := time.NewTicker(every)
 	defer ticker.Stop()

@@ -15,7 +15,7 @@ const (
 	pollInterval    = 250 * time.Millisecond
 	statusInterval  = time.Second
 	requestTimeout  = 10 * time.Second
-	convergeTimeout = 2 * time.Minute
+	convergeTimeout = 5 * time.Minute // a repair may wait out three restart delays
 )
 
 // Cluster is the system under test. Its methods are called concurrently.
