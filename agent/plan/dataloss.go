@@ -81,6 +81,14 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	}
 }
 
+// reportLossWhileFrozen does not wait for the end of a freeze, because a replica's agent forgets
+// its previous position when it restarts. During a role change managePrimary reports instead.
+func reportLossWhileFrozen(c *facts.Cluster, p *proposal) {
+	if c.SinglePrimary && c.State.Standby == nil && c.RoleChange() == "" && !c.State.Restore.BlocksWrites() {
+		reportDiscardedWrites(c, p)
+	}
+}
+
 // reportReplicaAhead reports that a primary continued from before a replica's position.
 func reportReplicaAhead(c *facts.Cluster, p *proposal, loss ferryman.Loss, primary ferryman.NodeID, at time.Time) {
 	reportLoss(c, p, loss, fmt.Sprintf(

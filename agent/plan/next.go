@@ -77,6 +77,7 @@ var (
 		{ferryman.RuleRestore, runRestore},
 		{ferryman.RulePrimary, claimPrimary},
 		{ferryman.RulePrimary, keepFrozenPrimary},
+		{ferryman.RulePrimary, reportLossWhileFrozen},
 		// A switchover or failover runs to its end, and may need databases started.
 		{ferryman.RulePrimary, duringRoleChange(managePrimary)},
 		{ferryman.RuleRepair, duringRoleChange(repairServices)},

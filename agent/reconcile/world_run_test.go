@@ -212,6 +212,7 @@ func TestWorldOnceMore(t *testing.T) {
 		3003120002755: "a stopped database waits for a replacement, which waits for an SQL node's restart",
 		2003120004678: "all services crash but one of the first tier, which the zone rule protects",
 		1003120004523: "a primary that cannot start is chosen again because a replica answers slowly",
+		3120008217:    "a replica discards writes during a freeze, and its agent restarts",
 		3000000000352: "a service that was stopped for its removal is placed again",
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",
