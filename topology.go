@@ -29,6 +29,8 @@ type Topology struct {
 	Created bool `json:"created,omitempty"`
 	// Adopted reports that the database existed before the cluster did.
 	Adopted bool `json:"adopted,omitempty"`
+	// Reserved are the IDs of an adopted database's clients. No new service gets one of them.
+	Reserved []int `json:"reserved,omitempty"`
 	// Services are ordered by ID.
 	Services []Placement `json:"services"`
 }
@@ -168,6 +170,8 @@ type Membership struct {
 	// Configured are the IDs of the nodes that the database cannot do without. Adoption waits until
 	// an agent reports each of them.
 	Configured []int `json:"configured,omitempty"`
+	// Reserved are the IDs that an existing database has set apart for its clients.
+	Reserved []int `json:"reserved,omitempty"`
 }
 
 // ConfigAction is what brings a running service up to date with the cluster's configuration.

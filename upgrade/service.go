@@ -41,6 +41,9 @@ type Facts struct {
 	GivesWay bool
 	// FailingOver reports that a failover is in progress, during which no lease is granted.
 	FailingOver bool
+	// LastCopy reports that no other member of the service's group could supply its data. The
+	// service is then started with the files that it has, even if they seemed unusable.
+	LastCopy bool
 }
 
 // Database returns the next operation that brings n's services to the goal's version, restart
@@ -81,7 +84,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 		return stop(n, s, f, do)
 	case s.Unit.Other != "" && !s.Instance.Running:
 		return wait("other-process", n.Name()+": "+s.Unit.Unfit)
-	case !s.Up() && s.Instance.Diverged && len(s.Traits.Roles) > 0 && s.Traits.Can(ferryman.OpClone):
+	case !s.Up() && s.Instance.Diverged && !f.LastCopy && len(s.Traits.Roles) > 0 && s.Traits.Can(ferryman.OpClone):
 		return do(ferryman.OpClone) // the next start copies the data from its group
 	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until the server responds
 		return do(ferryman.OpStart)

@@ -74,6 +74,10 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 	}
 	input := c.ServiceFacts(n, goal, c.Steps.StartID(n.ID(), svc.Slot))
 	input.GivesWay = c.IsStoppedForSwitchover(n, svc)
+	if input.LastCopy && svc.Instance.Diverged && !svc.Up() {
+		gate := c.CheckClone(n.ID(), svc.Slot)
+		p.wait(gate.Code, n.ID(), "%s", gate.Reason)
+	}
 	next, problems := escalate(c, n, svc, upgrade.Service(n, svc, input))
 	for _, w := range problems {
 		p.add(w)

@@ -105,6 +105,9 @@ func whyCannotRestart(c *facts.Cluster, svc ferryman.ServiceStatus, release ferr
 }
 
 func notReady(c *facts.Cluster, node ferryman.NodeID, target ferryman.Target, why string) *ferryman.Wait {
+	if c.HasRoles() && target.Version == c.State.Complete[ferryman.PartDatabase].Target.Version {
+		target.Version = "" // only the configuration changes
+	}
 	return wait("preflight", node, "%s is not ready for %s: %s", c.Name(node), describe(target), why)
 }
 

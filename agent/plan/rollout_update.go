@@ -89,6 +89,9 @@ func (u nodeUpdate) whyPostponed(next upgrade.Next) string {
 		return next.Wait
 	}
 	stops, late := next.Op == ferryman.OpStop, c.Elapsed(u.Began) >= c.Policy.StepDeadline.Std()
+	if (stops || next.Code == "blocked") && c.IsNeededByClients(n.ID(), u.Service) {
+		return "the service cannot be stopped now, and no other is available to its clients"
+	}
 	if c.HasRoles() && late && next.Code == "blocked" {
 		return next.Wait
 	}

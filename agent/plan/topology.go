@@ -183,6 +183,9 @@ func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 		}
 		d.Set(s.Placement)
 		configured = append(configured, in.Membership.Configured...)
+		if len(in.Membership.Reserved) > 0 {
+			d.Reserved = in.Membership.Reserved
+		}
 	}
 	for _, id := range configured {
 		if _, found := d.ByID(id); !found {
@@ -205,7 +208,7 @@ func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 				group[0].Role, d.Replicas, group[0].Group, facts.Count(len(group), "member"))
 		}
 	}
-	return d.Topology, ""
+	return d.Topology, whyCritical(c, &d.Topology)
 }
 
 // markCreated records that the database has been up, and may have data from now on.
@@ -235,7 +238,7 @@ func followAddresses(c *facts.Cluster, ch *topologyChange) {
 			}
 		}
 		switch d := draft(c); {
-		case now.Address != p.Address && p.KeepsAddress():
+		case now.Address != p.Address && (p.KeepsAddress() || p.Traits.Grouped && p.MayServe()):
 			ch.wait("topology", p.Node, "the address of %s cannot change; set it back to %s in agent.yaml", p.Name(), p.Address)
 		case now != p.Placement:
 			d.Set(now)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"ferryman"
@@ -109,5 +110,35 @@ func TestCrashDuringAdoptionInstallsNoRelease(t *testing.T) {
 	i := slices.IndexFunc(steps, func(st ferryman.Step) bool { return st.Node == "n1" })
 	if i < 0 || steps[i].Args.Version != "" || steps[i].Args.Parameters["data/p"] != "1" {
 		t.Errorf("got steps %+v, want n1 to get the host's program and the parameter", steps)
+	}
+}
+
+func TestAdoptedDatabaseKeepsTheIDsOfItsClients(t *testing.T) {
+	t.Parallel()
+	x := running(t)
+	x.s.Topology = nil
+	x.membership("n5", func(m *ferryman.Membership) { m.Reserved = []int{5, 7} })
+	x.apply(t, state.Command{Moves: plan.Next(x.s, x.v, t0).Moves})
+	if got := actions(t, x.count("data", 6)); !strings.Contains(got, "node 6 on") || !strings.Contains(got, "node 8 on") {
+		t.Errorf("got %q, want data nodes 6 and 8 to be added", got)
+	}
+}
+
+func TestAdoptionOfACriticalHostNeedsConsent(t *testing.T) {
+	t.Parallel()
+	x := offering(1, 2, 0, "a mgm data", "b data")
+	x.s.Initialised = true
+	for name, ids := range map[string][]int{"n1": {49, 1}, "n2": {2}} {
+		x.view(name, func(v *ferryman.NodeView) {
+			for i, id := range ids {
+				v.Status.Services[i].Instance = ferryman.Instance{
+					Running: true, Group: "0", Membership: &ferryman.Membership{ID: id},
+				}
+			}
+		})
+	}
+	_, err := plan.PreviewAdoption(ferryman.Report{State: x.s, View: x.v, Time: t0})
+	if err == nil || !strings.Contains(err.Error(), "allowColocation") {
+		t.Errorf("got %v, want a refusal", err)
 	}
 }

@@ -163,3 +163,40 @@ func TestCrashLoopNamesItsCause(t *testing.T) {
 		}
 	}
 }
+
+func TestLastSQLNodeIsNotLeftDrained(t *testing.T) {
+	t.Parallel()
+	x := running(t).upgrade().carrying(ferryman.PartDatabase, "n6")
+	update := x.s.Rollout.Passages["n6"]
+	update.Service = "sql"
+	x.s.Rollout.Passages["n6"] = update
+	x.instance("n6", func(in *ferryman.Instance) { in.Drained, in.Blockers = true, []string{"it is the last"} })
+	moves := plan.Next(x.s, x.v, t0).Moves
+	if len(moves) == 0 || moves[0].Kind != ferryman.MoveEndPassage || !moves[0].Lost {
+		t.Errorf("got %+v, want the update to be abandoned, so that repair ends the drain", moves)
+	}
+}
+
+func TestManagementNodeRestartsOnlyForAReplacementThatCanStart(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		version  string
+		blockers []string
+		want     bool
+	}{{"1", nil, true}, {"", nil, false}, {"1", []string{"no config.ini"}, false}} {
+		x := running(t).count("mgm", 2)
+		svc := ferryman.Service{Slot: "mgm", Tier: "mgm", Engine: "demodb", Address: "n7:mgm"}
+		x.member("n7", func(m *ferryman.Member) { m.Services = []ferryman.Service{svc} })
+		x.service("n7", func(s *ferryman.ServiceStatus) {
+			s.Service, s.Selected.Version, s.Instance.Blockers = svc, tt.version, tt.blockers
+		})
+		x.s.Topology.Generation = 2
+		x.s.Topology.Services = slices.Insert(x.s.Topology.Services, 5, ferryman.Placement{
+			ID: 50, Role: "mgm", Node: "n7", Slot: "mgm", Host: "n7", Zone: "b", Address: svc.Address, Since: 2,
+		})
+		x.membership("n5", func(m *ferryman.Membership) { m.Generation = 2 }).needsRestart("n5")
+		if got := actions(t, x); strings.Contains(got, "stop n5") != tt.want {
+			t.Errorf("%+v: got %q", tt, got)
+		}
+	}
+}

@@ -276,7 +276,8 @@ func TestTopologyDecisions(t *testing.T) {
 			change: func(x *sit) { x.stopped("n1").instance("n1", damaged) }, want: "clone n1",
 		},
 		"the last copy is never replaced by a clone": {
-			change: func(x *sit) { x.stopped("n1").instance("n1", damaged).instance("n2", starting) }, wait: "restore a backup",
+			change: func(x *sit) { x.stopped("n1").instance("n1", damaged).instance("n2", starting) },
+			want:   "start n1", wait: "restore a backup",
 		},
 		"outdated services restart one at a time, data last": {
 			change: func(x *sit) { x.needsRestart("n1").needsRestart("n3").needsRestart("n6") }, want: "stop n6",
@@ -356,6 +357,10 @@ func TestTopologyDecisions(t *testing.T) {
 				x.membership("n5", func(m *ferryman.Membership) { m.Configured = []int{1, 50} })
 			},
 			wait: "node ID 50 is not managed by any agent",
+		},
+		"a running data node keeps its address": {
+			change: func(x *sit) { x.service("n1", func(s *ferryman.ServiceStatus) { s.Address = "n1:other" }) },
+			wait:   "set it back to n1:data",
 		},
 		"adoption never scales": {
 			change: func(x *sit) { unadopted(x); x.count("data", 6) }, wait: "count is 6, but the agents report 4",

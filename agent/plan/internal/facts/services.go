@@ -106,6 +106,7 @@ func (c *Cluster) ServiceFacts(n upgrade.Node, goal ferryman.Goal, since uint64)
 		PrimaryAnswers: c.PrimaryReachable(),
 		CanSwitchOver:  c.canSwitchOver(n, goal.Target),
 		FailingOver:    c.State.Failover != nil,
+		LastCopy:       c.State.Topology != nil && !c.CheckClone(n.ID(), n.Slot).Open(),
 		Ended: func(service string, op ferryman.Op) *ferryman.Step {
 			// A failed rewind may stop the process, so it still counts after the next start.
 			if op == ferryman.OpRewind {

@@ -87,7 +87,20 @@ func (c *Cluster) restartAdmits(p, o Placed) bool {
 		return false
 	}
 	empty := !o.Status.Instance.Initialised
+	uninstalled := o.Status.Selected.Version == "" && p.Status.Selected.Version != ""
+	if o.Role == p.Role && o.IsStopped() && (uninstalled || len(o.Status.Instance.Blockers) > 0) {
+		return false // p would not work again until o has started
+	}
 	return p.Tier == 0 && (empty || o.Role == p.Role) || p.Traits.Clients && o.Traits.Grouped && empty && o.IsStopped()
+}
+
+// IsNeededByClients reports whether a drained service must not be stopped now, and no other service
+// takes its clients meanwhile.
+func (c *Cluster) IsNeededByClients(node ferryman.NodeID, slot string) bool {
+	p, _ := c.PlacedAt(node, slot)
+	in := p.Status.Instance
+	return p.Healthy() && in.Drained && (len(in.Blockers) > 0 || !c.CheckStop(node, slot).Open()) &&
+		!c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Role == p.Role && o.Healthy() })
 }
 
 // IsAwaited reports whether a replacement is waiting for the restart of p.

@@ -108,7 +108,7 @@ func (d *Draft) Grow(role ferryman.RoleTraits, count int, stage ferryman.Placeme
 			index, _ := strconv.Atoi(group)
 			id += index * role.MaxReplicas
 		}
-		for _, taken := d.ByID(id); taken; _, taken = d.ByID(id) {
+		for _, taken := d.ByID(id); taken || slices.Contains(d.Reserved, id); _, taken = d.ByID(id) {
 			id++
 		}
 		if id > role.LastID || !d.Place(ferryman.Placement{ID: id, Role: role.Name, Group: group, Stage: stage}) {
