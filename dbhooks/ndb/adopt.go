@@ -19,9 +19,15 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 	a := &ferryman.Adoption{Changes: []string{"the first time the desired state or a host changes, Ferryman replaces " +
 		"config.ini with a generated file that keeps the settings of individual " +
 		"nodes; later edits of the original file have no effect"}}
+	if m.cfg.Listen == "" {
+		a.Changes = append(a.Changes, "after its next restart ndb_mgmd will listen only on "+m.cfg.Address+
+			"; set listen if clients use another address")
+	}
 	in.Adoption = a
 	for _, n := range status.Nodes {
-		if n.Type != mgm.API && served.Nodes[n.ID]["nodeactive"] != "0" {
+		if n.Type == mgm.API {
+			in.Membership.Reserved = append(in.Membership.Reserved, n.ID)
+		} else if served.Nodes[n.ID]["nodeactive"] != "0" {
 			in.Membership.Configured = append(in.Membership.Configured, n.ID)
 		}
 	}
@@ -50,7 +56,7 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 	}
 }
 
-// checkAdoptedParameters refuses to adopt a cluster with other data node parameters than it runs.
+// checkAdoptedParameters refuses to adopt a cluster with other parameters than it runs.
 // Its processes are recorded as having been started with them, and rollbacks return to them.
 func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot, parameters map[string]string) error {
 	want, err := m.generate(v.topology, parameters)
@@ -69,7 +75,15 @@ func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot,
 	if err != nil {
 		return err
 	}
-	if why := cmp.Or(missingParameter(served, want, configini.Data), droppedParameter(original, want)); why != "" {
+	if names := slices.Sorted(maps.Keys(serverOptions(parameters))); len(names) > 0 {
+		return fmt.Errorf("%w: the SQL nodes were not started with the parameter %s; remove it from the desired "+
+			"state until the adoption is complete", ferryman.ErrInvalid, names[0])
+	}
+	why := droppedParameter(original, want)
+	for _, kind := range []configini.Kind{configini.Management, configini.Data, configini.API} {
+		why = cmp.Or(missingParameter(served, want, kind), why)
+	}
+	if why != "" {
 		return fmt.Errorf("%w: %s; put the running value in the desired state, and change it after the adoption",
 			ferryman.ErrInvalid, why)
 	}
@@ -141,16 +155,33 @@ func (m *managementNode) copyAdoptedConfig(v snapshot) error {
 	return m.writeFile(adoptedFile, text)
 }
 
-// adoption describes a data node that was running before the cluster had a topology. unreachable
-// is the error of asking a management node.
-func (d *dataNode) adoption(id int, unreachable error) *ferryman.Adoption {
+// checkCanJoin returns why a new management node of an adopted cluster could not start, or nil. The
+// running one is restarted for it, and serves no configuration until both are up.
+func (m *managementNode) checkCanJoin(v snapshot) error {
+	if v.self.ID == 0 || !v.topology.Adopted || exists(m.path(adoptedFile)) {
+		return nil
+	}
+	_, _, err := m.originalConfig()
+	return err
+}
+
+// adoption describes a data node that was running before the cluster had a topology.
+func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) *ferryman.Adoption {
 	a := &ferryman.Adoption{}
 	if id == 0 {
 		a.Wrong = append(a.Wrong, fmt.Sprintf("cannot determine the data node's ID from the files in %s; give each "+
 			"data node a DataDir of its own, and set data_dir to it", d.cfg.Dir))
 	}
-	if unreachable != nil {
+	var served mgm.Config
+	client, err := d.client(d.managementAddrs(v)...)
+	if err == nil {
+		served, err = client.Config(ctx)
+	}
+	if err != nil {
 		a.Wrong = append(a.Wrong, "no management node is reachable; set connect to the host:port of one")
+	} else if id != 0 && !hasNodeAt(served, id, d.cfg.Address) {
+		a.Wrong = append(a.Wrong, fmt.Sprintf("data node %d has HostName=%s; use exactly that host in the "+
+			"service's address", id, served.Nodes[id]["hostname"]))
 	}
 	return a
 }

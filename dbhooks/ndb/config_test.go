@@ -119,6 +119,26 @@ func TestManagementOverTLS(t *testing.T) {
 	}
 }
 
+func TestAdoptionKeepsEveryParameter(t *testing.T) {
+	t.Parallel()
+	original, err := configini.Parse([]byte("[ndbd default]\nNoOfReplicas=1\nDataMemory=8G\nFileSystemPath=/a\n" +
+		"Arbitration=Disabled\n[ndb_mgmd]\nHostName=n1\n[ndbd]\nHostName=n2\n[api]\n"))
+	must(t, err)
+	for _, tt := range []struct {
+		desired configini.Params
+		want    string
+	}{
+		{configini.Params{"datamemory": "8192M", "FileSystemPath": "/a"}, ""},
+		{configini.Params{"FileSystemPath": "/a"}, "DataMemory=8G"},
+		{configini.Params{"DataMemory": "8G", "FileSystemPath": "/b"}, "FileSystemPath=/a"},
+	} {
+		want := &configini.Config{Defaults: map[configini.Kind]configini.Params{configini.Data: tt.desired}}
+		if got := droppedParameter(original, want); !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
+			t.Errorf("%v: got %q, want %q", tt.desired, got, tt.want)
+		}
+	}
+}
+
 func TestLastSQLNodeKeepsRunning(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 57)
@@ -135,6 +155,40 @@ func TestLastSQLNodeKeepsRunning(t *testing.T) {
 	check("") // the only one must be able to restart
 	c.setState(3, mgm.Starting)
 	check("data node 3 is STARTING")
+}
+
+func TestAdoptedSQLNodeKeepsItsAddresses(t *testing.T) {
+	t.Parallel()
+	for _, adopted := range []bool{false, true} {
+		c := newFakeCluster(t, productNDB, 57)
+		c.running, c.cfg.Extra[keyConfigFile] = false, "/etc/my.cnf"
+		c.create(map[bool]string{false: "data/mysql.ibd", true: "mysql.ibd"}[adopted], "")
+		command, err := c.engine.Command(t.Context(), c.release("9.7.2", "mysqld"))
+		must(t, err)
+		options, _ := os.ReadFile(c.path(optionFile))
+		binds := slices.Contains(command.Exec, "--bind-address="+hostOf(c.cfg.Address))
+		if binds == adopted || strings.Contains(string(options), "mysqlx=OFF") == adopted {
+			t.Errorf("adopted is %t: %q with the options\n%s", adopted, command.Exec, options)
+		}
+	}
+}
+
+func TestNewManagementNodeNeedsTheAdoptedConfig(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 50)
+	c.running, c.topology.Adopted = false, true
+	c.publish()
+	v, err := c.snapshot()
+	must(t, err)
+	expectError(t, c.engine.(*managementNode).checkCanJoin(v), "set config_file")
+}
+
+func TestRedistributionWaitsForSQLNodes(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 57)
+	c.setState(58, mgm.NoContact)
+	_, err := c.engine.Do(t.Context(), ferryman.OpRedistribute, ferryman.Args{})
+	expectError(t, err, "SQL node 58 is not connected")
 }
 
 func TestRonDBActivation(t *testing.T) {

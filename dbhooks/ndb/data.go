@@ -15,7 +15,6 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/proc"
 )
 
 // memoryRefresh is how often the use of DataMemory is queried. NDB logs each report.
@@ -28,6 +27,7 @@ type dataNode struct {
 	readTables func(ctx context.Context, v snapshot, names ...string) ([][]row, error)
 
 	paths pathCheck
+	start startMeter
 
 	seenMu sync.Mutex
 	memory mgm.Memory
@@ -77,7 +77,7 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	in.Membership.ID = id
 	status, err := d.clusterStatus(ctx, d.managementAddrs(v), id)
 	if v.topology == nil {
-		in.Initialised, in.Adoption = true, d.adoption(id, err)
+		in.Initialised, in.Adoption = true, d.adoption(ctx, v, id)
 	}
 	if err != nil {
 		setUnobservable(&in, fmt.Errorf("the data node's process is running, but its state is unknown: %w", err))
@@ -116,7 +116,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 		d.seenMu.Unlock()
 	case mgm.Starting:
 		in.Detail.Node.StartPhase = &node.StartPhase
-		in.Work = startProgress(v.process.PID, node.StartPhase)
+		in.Work = d.start.progress(v.process.PID, node.StartPhase)
 		in.Reason = "the data node " + in.Work.What + "; schema changes fail until it has started"
 	case mgm.SingleUser:
 		in.Streaming, in.Reason = true, "the cluster is in single user mode"
@@ -126,19 +126,6 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 	default:
 		in.Reason = "the data node is " + string(node.State)
 	}
-}
-
-// startProgress reports the start phase and how much the process has read and written. A node that
-// only waits for others writes too little to its log to count as making progress.
-func startProgress(pid, phase int) *ferryman.Work {
-	work := &ferryman.Work{What: fmt.Sprintf("is in start phase %d", phase)}
-	if phase == rondbBarrierPhase {
-		work.What = "has recovered and is waiting for other starting nodes"
-	}
-	if io, err := proc.IO(pid); err == nil {
-		work.Done = ferryman.Bytes((io.RChar + io.WriteBytes) &^ (1<<20 - 1))
-	}
-	return work
 }
 
 // Tend diagnoses a stuck start, records that the node has a complete copy, and refreshes its memory

@@ -225,6 +225,21 @@ func TestEmptyNodeStartsOnlyBesideItsPeer(t *testing.T) {
 	}
 }
 
+func TestComputingCountsAsProgress(t *testing.T) {
+	t.Parallel()
+	var m startMeter
+	var now time.Time
+	for i, tt := range []struct {
+		pid       int
+		cpu, want time.Duration
+	}{{1, 0, 0}, {1, 9, 10}, {1, 10, 10}, {1, 20, 20}, {2, 30, 0}} {
+		now = now.Add(10 * time.Second)
+		if got := m.observe(tt.pid, tt.cpu*time.Second, now); got != tt.want*time.Second {
+			t.Errorf("sample %d: busy for %s, want %ds", i, got, tt.want)
+		}
+	}
+}
+
 func errorLog(entries ...string) string {
 	const header = "Current byte-offset of file-pointer is: %-8d\n\n"
 	return fmt.Sprintf(header, len(fmt.Sprintf(header, 0))+len(entries[0])) + strings.Join(entries, "")
@@ -280,6 +295,25 @@ func TestOnlyDamagedFilesAreReplaced(t *testing.T) {
 	}
 }
 
+const fakeNDBConfig = `#!/bin/sh
+echo '<configvariables><section name="NDBD"><param name="FragmentLogFileSize" initial="true"/></section></configvariables>'`
+
+func TestInitialRestartNeedsRoomForACopy(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
+	c.create("release/bin/ndb_config", fakeNDBConfig)
+	c.create(sysfile, "")
+	must(t, os.Truncate(c.path(sysfile), int64(diskOf(c.cfg.Dir).Size))) // sparse
+	for name, want := range map[string]string{"data/DataMemory": "", "data/FragmentLogFileSize": "keeps the old files"} {
+		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{
+			Version: "9.7.2", Home: home, Parameters: map[string]string{name: "8M"},
+		})
+		must(t, err)
+		expectError(t, blocked(result.Blockers...), want)
+	}
+}
+
 func TestPreflight(t *testing.T) {
 	t.Parallel()
 	// An ELF header for s390x.
@@ -287,12 +321,15 @@ func TestPreflight(t *testing.T) {
 	for _, tc := range []struct{ listed, contained, memory, program, want string }{
 		{"9.7.3", "9.7.3", "1M", "", ""},
 		{"9.7.3", "9.7.4", "1M", "", "contains version 9.7.4"},
+		{"9.7.3", "9.7.3", "500K", "", "too small for the 512 KiB"},
 		{"8.4.0", "8.4.0", "1M", "", "cannot downgrade"},
 		{"9.7.3", "9.7.3", "900000G", "", "this host has"},
 		{"9.7.3", "9.7.3", "1M", foreign, "built for S390"},
 	} {
 		c := newFakeCluster(t, productNDB, 1)
 		home := c.release(tc.contained, "ndbmtd", "ndbinfo_select_all")
+		c.create("release/bin/ndb_config", fakeNDBConfig)
+		c.engine.(*dataNode).memory.DataUsed = 512 << 10
 		if tc.program != "" {
 			c.create("release/bin/ndbmtd", tc.program)
 		}

@@ -75,7 +75,7 @@ func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 		return blocked(why)
 	}
 	if d.hasData(v, id) && d.initialChanged(v) {
-		return blocked(d.whyUnusable(v, id))
+		return blocked(d.whyUnusable(v, id) + "; " + d.initialRestartAdvice(v))
 	}
 	empty := !d.hasData(v, id) || exists(d.path(copyingFile))
 	if !empty || !v.topology.Created || !v.topology.GroupExists(v.self.Group) {
@@ -87,6 +87,33 @@ func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 			"data node of that group, or restore a backup into a new cluster if all copies are lost", id, err))
 	}
 	return d.writeFile(copyingFile, nil)
+}
+
+// initialRestartAdvice says how to bring up a node whose files do not fit its parameters, and whose
+// group has no running node to copy from.
+func (d *dataNode) initialRestartAdvice(v snapshot) string {
+	if exists(d.path(copyingFile)) {
+		return "its last copy was interrupted, so move " + d.fileSystem(v, v.self.ID) + " away if the group is down"
+	}
+	return "if the group is down, roll back to the previous parameters"
+}
+
+// checkRoomForCopy fails if parameters need an initial restart for which the disk is too small. The
+// old files are preserved, so the data must fit twice.
+func (d *dataNode) checkRoomForCopy(ctx context.Context, v snapshot, home string, own map[string]string) error {
+	if v.launch.ID == 0 || maps.Equal(own, ferryman.ParametersOf(v.launch.Parameters, RoleData)) {
+		return nil
+	}
+	initial, err := d.initialParameters(ctx, home, own)
+	if err != nil || maps.EqualFunc(initial, v.launch.Initial, configini.SameValue) {
+		return err
+	}
+	need := sizeOf(d.fileSystem(v, v.launch.ID)) + minFreeSpace
+	if disk := diskOf(d.fileSystemParent(v)); disk != nil && disk.Free < need {
+		return fmt.Errorf("the parameters need an initial restart, which keeps the old files, so %s needs %s of "+
+			"free space but has %s", disk.Path, need.Human(), disk.Free.Human())
+	}
+	return nil
 }
 
 // requirePeer returns nil if another data node of the group is in one of the given states.

@@ -80,6 +80,9 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		in.Reason = "ndb_mgmd is not listening on " + m.address()
+		if err := m.checkCanJoin(v); err != nil {
+			in.Reason, in.Blockers = err.Error(), []string{err.Error()}
+		}
 		return in, nil
 	case isRefusal(err):
 		in.Initialised, in.Version = true, v.launch.Version

@@ -3,6 +3,7 @@ package ndb
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -36,19 +37,45 @@ func (s *service) selectAll(ctx context.Context, v snapshot, names ...string) ([
 	if err == nil {
 		err = s.writeOptions(nil)
 	}
-	var out string
+	// The program takes up to a second to disconnect, during which the rows would become stale. It
+	// is killed instead, once the heading of one more table shows that the others are complete.
+	out := &tableOutput{want: len(names) + 1, complete: cancel}
 	if err == nil {
-		out, err = run(ctx, program, append([]string{s.defaultsFlag(), "--ndb-connectstring=" + v.connectString(),
-			"--connect-retries=1", "--connect-retry-delay=1"}, names...)...)
+		args := []string{s.defaultsFlag(), "--ndb-connectstring=" + v.connectString(),
+			"--connect-retries=1", "--connect-retry-delay=1"}
+		err = runTo(ctx, out, program, slices.Concat(args, names, []string{"nodes"})...)
 	}
-	tables := parseTables(out)
-	if err == nil && (len(tables) != len(names) || len(tables[len(tables)-1]) == 0) {
+	tables := parseTables(out.String())
+	if len(tables) > len(names) && len(tables[len(names)-1]) > 0 {
+		return tables[:len(names)], nil
+	}
+	if err == nil || len(tables) > len(names) {
 		err = fmt.Errorf("the output of ndbinfo_select_all is missing a table: %.200q", out)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("cannot read the ndbinfo tables (reading them needs a free [api] slot): %w", err)
+	return nil, fmt.Errorf("cannot read the ndbinfo tables (reading them needs a free [api] slot): %w", err)
+}
+
+// tableOutput collects the output of ndbinfo_select_all, and calls complete after want headings.
+type tableOutput struct {
+	strings.Builder
+	want     int
+	complete func()
+	scanned  int // the length of the lines that have been examined
+}
+
+func (o *tableOutput) Write(p []byte) (int, error) {
+	o.Builder.Write(p)
+	for line := range strings.Lines(o.String()[o.scanned:]) {
+		if !strings.HasSuffix(line, "\n") {
+			break
+		}
+		if o.scanned += len(line); strings.HasPrefix(line, "node_id\t") {
+			if o.want--; o.want == 0 {
+				o.complete()
+			}
+		}
 	}
-	return tables, nil
+	return len(p), nil
 }
 
 // parseTables reads tab-separated values. Each table begins with a line of column names, the first

@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,8 +125,13 @@ func (m *managementNode) checkConfig(ctx context.Context, v snapshot, home strin
 		if err != nil {
 			return err
 		}
-		if _, err := known.Restart(configini.Diff(current, next)); err != nil {
+		changes := configini.Diff(current, next)
+		if _, err := known.Restart(changes); err != nil {
 			return err
+		}
+		if slices.ContainsFunc(changes, func(c configini.Change) bool { return strings.EqualFold(c.Name, "FileSystemPath") }) {
+			return errors.New("the parameter FileSystemPath cannot be changed, because a power loss during the " +
+				"rollout would start an empty database in the new directories; keep the previous value")
 		}
 	}
 	return m.parseWithRelease(ctx, home, next)
@@ -151,8 +157,32 @@ func (m *managementNode) parseWithRelease(ctx context.Context, home string, conf
 }
 
 // checkHost checks that the host can run a data node with the given parameters.
-func (d *dataNode) checkHost(_ context.Context, _ snapshot, _ string, parameters map[string]string) error {
-	return checkMemory(ferryman.ParametersOf(parameters, RoleData))
+func (d *dataNode) checkHost(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
+	own := ferryman.ParametersOf(parameters, RoleData)
+	if err := cmp.Or(checkMemory(own), d.checkDataMemory(v, own)); err != nil {
+		return err
+	}
+	return d.checkRoomForCopy(ctx, v, home, own)
+}
+
+// checkDataMemory fails if DataMemory is lowered so far that the node could not load its data. NDB
+// would report that as an internal error.
+func (d *dataNode) checkDataMemory(v snapshot, own configini.Params) error {
+	const name, fallback = "DataMemory", "98M"
+	value, set := own.Get(name)
+	old, _ := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData)).Get(name)
+	if value == old || !set && d.product.rondb { // RonDB sizes it automatically
+		return nil
+	}
+	value = cmp.Or(value, fallback)
+	d.seenMu.Lock()
+	used := ferryman.Bytes(d.memory.DataUsed)
+	d.seenMu.Unlock()
+	// NDB keeps 5% free for restarts.
+	if size, err := configini.ParseSize(value); err == nil && size-size/20 < uint64(used) {
+		return fmt.Errorf("%s=%s is too small for the %s that this data node has in use", name, value, used.Human())
+	}
+	return nil
 }
 
 // memoryParameters are the large allocations of a data node, all of which it makes at its start.
@@ -179,8 +209,15 @@ func checkMemory(params configini.Params) error {
 	return nil
 }
 
-// hostMemory returns the physical memory, or 0 if it is unknown.
+// hostMemory returns the physical memory or, if that is lower, the limit of the container that
+// serves as the host. It returns 0 if the memory is unknown.
 func hostMemory() ferryman.Bytes {
-	total, _ := proc.Memory()
-	return ferryman.Bytes(total)
+	physical, _ := proc.Memory()
+	total := ferryman.Bytes(physical)
+	for _, file := range []string{"/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"} {
+		if limit := readNumber(file); limit > 0 {
+			total = min(total, ferryman.Bytes(limit))
+		}
+	}
+	return total
 }

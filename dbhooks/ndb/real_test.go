@@ -42,7 +42,7 @@ func TestRealRestarts(t *testing.T) {
 	cfg.ReadPassword = func() (string, error) { return password, nil }
 	locked, _ := productNDB.newEngine(cfg)
 	defer locked.(*sqlNode).Close()
-	if in, err := locked.Status(t.Context()); err != nil || !in.Running || in.Unobservable == "" || in.Healthy {
+	if in, err := locked.Status(t.Context()); err != nil || !in.Running || in.Unobservable == "" || in.Healthy || !in.Writable {
 		t.Errorf("with a wrong password: %+v, %v", in, err)
 	}
 	password = testPassword
@@ -60,6 +60,7 @@ func TestRealRestarts(t *testing.T) {
 		{sqlID, "sql/max_connections", "77", ""},
 		{49, "data/DataMemry", "48M", "did you mean DataMemory"},
 		{49, "data/Diskless", "1", "restore"},
+		{49, "data/FileSystemPath", "/srv", "FileSystemPath cannot be changed"},
 		{1, "data/DataMemory", "16000G", "this host has"},
 		{sqlID, "sql/max_conections", "77", "max_conections"},
 	} {
@@ -118,7 +119,17 @@ func TestRealRestarts(t *testing.T) {
 	c.succeed(1, ferryman.OpVerify, ferryman.Args{})
 	c.write(10)
 
-	c.step("a schema change blocks a stop")
+	c.step("a long schema change succeeds while a second SQL node starts")
+	const otherSQL = sqlID + 1
+	c.place(ferryman.StageActive, otherSQL)
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.launch(otherSQL)
+	c.awaitStatus(49, func(in ferryman.Instance) bool { return slices.Contains(in.Membership.Connected, otherSQL) })
+	_, err := c.db().Exec("CREATE LOGFILE GROUP lg ADD UNDOFILE 'undo' INITIAL_SIZE 64M UNDO_BUFFER_SIZE 1M ENGINE=NDB")
+	must(t, err)
+	c.awaitHealthy(otherSQL)
+
+	c.step("a schema change blocks the stop of a data node and of every SQL node")
 	var ddl sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
 	ddl.Go(func() {
@@ -139,12 +150,15 @@ func TestRealRestarts(t *testing.T) {
 		}
 		return nil
 	})
-	c.await(func() error {
-		if !isBlocked(c.nodes[sqlID].Engine.(dbhooks.Stopper).Stop(ctx)) {
-			return blocked("the SQL node may stop during a schema change")
-		}
-		return nil
-	})
+	for _, id := range []int{sqlID, otherSQL} {
+		c.await(func() error {
+			_, drainErr := c.do(id, ferryman.OpDrain, ferryman.Args{})
+			if !isBlocked(drainErr) || !isBlocked(c.nodes[id].Engine.(dbhooks.Stopper).Stop(ctx)) {
+				return fmt.Errorf("SQL node %d may be drained or stopped during a schema change", id)
+			}
+			return nil
+		})
+	}
 }
 
 func TestRealRepairs(t *testing.T) {
@@ -306,11 +320,14 @@ func TestRealNewGroup(t *testing.T) {
 	c.write(10)
 }
 
-func TestRealAdoption(t *testing.T) {
+// newHandmadeCluster starts a management node and two data nodes without the engine. defaults are
+// further lines of [ndbd default].
+func newHandmadeCluster(t *testing.T, defaults string) *realCluster {
 	c := newEmptyCluster(t)
+	maps.DeleteFunc(c.parameters, func(name, _ string) bool { return strings.HasPrefix(name, "sql/") })
 	c.place(ferryman.StageActive, 49, 1, 2)
 	file, address := filepath.Join(c.dir, "config.ini"), c.nodes[49].cfg.Address
-	text := "[ndbd default]\nNoOfReplicas=2\n"
+	text := "[ndbd default]\nNoOfReplicas=2\n" + defaults
 	for name, value := range ferryman.ParametersOf(c.parameters, RoleData) {
 		text += name + "=" + value + "\n"
 	}
@@ -334,6 +351,11 @@ func TestRealAdoption(t *testing.T) {
 		c.run(id, dbhooks.Command{Dir: n.cfg.Dir, Exec: append(args, "--nodaemon",
 			fmt.Sprint("--ndb-nodeid=", id), "--bind-address="+hostOf(n.cfg.Address))})
 	}
+	return c
+}
+
+func TestRealAdoption(t *testing.T) {
+	c := newHandmadeCluster(t, "")
 
 	c.step("the running nodes report their IDs and groups")
 	pids := map[int]int{}
@@ -344,8 +366,25 @@ func TestRealAdoption(t *testing.T) {
 		}
 	}
 
+	c.step("a data node's address must have its HostName")
+	cfg := c.nodes[1].cfg
+	cfg.Address = "localhost:11860"
+	misnamed, _ := productNDB.newEngine(cfg)
+	if in, err := misnamed.Status(t.Context()); err != nil || !strings.Contains(fmt.Sprint(in.Adoption), "HostName=") {
+		t.Errorf("got %+v, %v", in.Adoption, err)
+	}
+	if got := fmt.Sprint(c.status(49).Membership.Reserved); got != "[60 61]" {
+		t.Errorf("the API slots are %s", got)
+	}
+
 	c.step("adoption neither restarts a node nor changes the configuration")
 	c.change(func() { c.topology.Created, c.topology.Adopted = true, true })
+	_, err := c.do(49, ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"sql/max_connections": "9"}})
+	expectError(t, err, "the SQL nodes were not started with")
+	incomplete := maps.Clone(c.parameters)
+	delete(incomplete, "data/DataMemory")
+	_, err = c.do(49, ferryman.OpConfigure, ferryman.Args{Parameters: incomplete})
+	expectError(t, err, "DataMemory=40M, which the desired state does not have")
 	for _, id := range []int{49, 1, 2} {
 		if c.succeed(id, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded || c.status(id).PID != pids[id] {
 			t.Errorf("node %d needs a restart", id)

@@ -62,8 +62,8 @@ func (s *sqlNode) redistribute(ctx context.Context) (result ferryman.Result, err
 	}
 }
 
-// steadyGroups returns the number of node groups, provided that all data nodes have started. A
-// starting one makes a schema change fail.
+// steadyGroups returns the number of node groups, provided that all data nodes have started and
+// all SQL nodes are connected. A node that starts during a schema change can make it fail.
 func (s *sqlNode) steadyGroups(ctx context.Context) (int, error) {
 	v, err := s.placedSnapshot()
 	if err != nil {
@@ -76,6 +76,11 @@ func (s *sqlNode) steadyGroups(ctx context.Context) (int, error) {
 	for _, p := range v.topology.OfRole(RoleData) {
 		if n, _ := status.Node(p.ID); p.Runs() && (n.State != mgm.Started || n.Group == mgm.NoGroup) {
 			return 0, blocked(fmt.Sprintf("data node %d is not STARTED in a node group", p.ID))
+		}
+	}
+	for _, p := range v.topology.OfRole(RoleSQL) {
+		if n, _ := status.Node(p.ID); p.Runs() && n.State != mgm.Connected {
+			return 0, blocked(fmt.Sprintf("SQL node %d is not connected", p.ID))
 		}
 	}
 	return len(v.topology.Groups()), nil

@@ -6,6 +6,7 @@ import (
 	"debug/elf"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -143,15 +144,28 @@ func checkArchitecture(program string) error {
 
 // run runs a utility and returns its standard output.
 func run(ctx context.Context, program string, args ...string) (string, error) {
+	var out strings.Builder
+	if err := runTo(ctx, &out, program, args...); err != nil {
+		return "", err
+	}
+	return out.String(), nil
+}
+
+// output collects what a utility prints.
+type output interface {
+	io.Writer
+	fmt.Stringer
+}
+
+func runTo(ctx context.Context, out output, program string, args ...string) error {
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Env, cmd.Stderr, cmd.WaitDelay = environment(), &stderr, time.Second
-	out, err := cmd.Output()
-	if err != nil {
-		said := lastLines(cmp.Or(strings.TrimSpace(stderr.String()), string(out)), 3)
-		return "", fmt.Errorf("%s failed: %w: %.600s", filepath.Base(program), cmp.Or(ctx.Err(), err), said)
+	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = environment(), out, &stderr, time.Second
+	if err := cmd.Run(); err != nil {
+		said := lastLines(cmp.Or(strings.TrimSpace(stderr.String()), out.String()), 3)
+		return fmt.Errorf("%s failed: %w: %.600s", filepath.Base(program), cmp.Or(ctx.Err(), err), said)
 	}
-	return string(out), nil
+	return nil
 }
 
 func environment() []string {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -16,6 +17,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/wait"
 )
 
@@ -122,6 +124,8 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	case number != 0, errors.Is(err, fs.ErrPermission):
 		in.Initialised, in.Version = true, v.launch.Version
 		setUnobservable(&in, fmt.Errorf("mysqld refuses the agent's connection as user %s: %w", s.username(), err))
+		// Applications have accounts of their own, so load balancers must keep using the server.
+		in.Writable = !exists(s.path(drainedFile)) && s.isConnected(ctx, v)
 		return in, nil
 	case err != nil:
 		in.Running, in.Reason = true, "mysqld is not responding: "+err.Error()
@@ -152,6 +156,16 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Blockers = append(in.Blockers, "it "+in.Work.What)
 	}
 	return in, nil
+}
+
+// isConnected reports whether a management node sees the server, and a data node that serves.
+func (s *sqlNode) isConnected(ctx context.Context, v snapshot) bool {
+	if v.self.ID == 0 {
+		return false
+	}
+	status, err := s.clusterStatus(ctx, v.managementAddrs(), v.self.ID)
+	return err == nil && hasContact(status, v.self.ID) &&
+		slices.ContainsFunc(status.OfType(mgm.Data), func(n mgm.Node) bool { return n.State == mgm.Started })
 }
 
 // globalStatus returns the counters that describe the server's connection to the cluster.
@@ -225,6 +239,10 @@ func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (f
 
 // drain takes the server out of load balancing, and waits briefly for its clients to leave.
 func (s *sqlNode) drain(ctx context.Context) error {
+	// Otherwise the server would stay drained for as long as the schema change takes.
+	if err := s.checkSchemaChanges(ctx); err != nil {
+		return err
+	}
 	if err := s.writeFile(drainedFile, nil); err != nil {
 		return err
 	}
@@ -245,21 +263,30 @@ func (s *sqlNode) drain(ctx context.Context) error {
 	}
 }
 
-// Stop refuses to interrupt a schema change. The unit's signal then stops the server cleanly.
-func (s *sqlNode) Stop(ctx context.Context) error {
+// Stop only checks that the server may stop. The unit's signal then stops it cleanly.
+func (s *sqlNode) Stop(ctx context.Context) error { return s.checkSchemaChanges(ctx) }
+
+// checkSchemaChanges refuses to interrupt a schema change. One on another SQL node counts too,
+// because it can wait for two minutes and fail if this server starts in the meantime.
+func (s *sqlNode) checkSchemaChanges(ctx context.Context) error {
 	db, err := s.db()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	var session int
-	err = db.QueryRowContext(ctx, "SELECT id FROM information_schema.processlist WHERE command = 'Query' AND "+
-		`info REGEXP '^\\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE|OPTIMIZE)\\s' LIMIT 1`).Scan(&session)
-	if err != nil { // there is none, or the server is down or hung
-		return nil
+	// A query fails if it finds no row, or if the server is down or hung.
+	var id int
+	if db.QueryRowContext(ctx, "SELECT id FROM information_schema.processlist WHERE command = 'Query' AND "+
+		`info REGEXP '^\\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE|OPTIMIZE)\\s' LIMIT 1`).Scan(&id) == nil {
+		return blocked(fmt.Sprintf("session %d is changing the schema", id))
 	}
-	return blocked(fmt.Sprintf("session %d is changing the schema", session))
+	// This is the global schema lock, as in schemaChange.
+	if db.QueryRowContext(ctx, "SELECT node_id FROM ndbinfo.cluster_operations "+
+		"WHERE tableid = 2 AND CAST(operation_type AS BINARY) = 'READ-EX' LIMIT 1").Scan(&id) == nil {
+		return blocked("another SQL node is changing the schema")
+	}
+	return nil
 }
 
 // adoption describes an SQL node that was running before the cluster had a topology.
@@ -269,13 +296,17 @@ func (s *sqlNode) adoption(ctx context.Context, db *sql.DB, id int) *ferryman.Ad
 		a.Wrong = append(a.Wrong, "mysqld is not connected to an NDB cluster")
 	}
 	var dir string
-	err := db.QueryRowContext(ctx, "SELECT @@datadir").Scan(&dir)
+	var port int
+	err := db.QueryRowContext(ctx, "SELECT @@datadir, @@port").Scan(&dir, &port)
+	if err == nil && port != portOf(s.cfg.Bind()) {
+		a.Wrong = append(a.Wrong, fmt.Sprintf("mysqld listens on port %d; put that port in the service's address", port))
+	}
 	if err == nil && !sameDir(dir, s.dataDir()) {
 		a.Wrong = append(a.Wrong, fmt.Sprintf("mysqld keeps its data in %s; set data_dir to that directory", dir))
 	}
 	if s.cfg.Extra[keyConfigFile] == "" {
-		a.Changes = append(a.Changes, "after its next restart mysqld will no longer read my.cnf; set "+
-			"config_file to that file to keep its options")
+		a.Changes = append(a.Changes, "after its next restart mysqld will no longer read my.cnf, and will "+
+			"listen only on "+s.cfg.Bind()+"; set config_file to that file to keep its options and addresses")
 	}
 	return a
 }

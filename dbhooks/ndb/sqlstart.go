@@ -34,6 +34,12 @@ func (s *sqlNode) dataDir() string {
 	return s.path("data")
 }
 
+// keepsOwnOptions reports whether this is an adopted server that still reads its my.cnf. Clients
+// rely on the addresses and ports that follow from that file and from mysqld's defaults.
+func (s *sqlNode) keepsOwnOptions() bool {
+	return s.dataDir() == s.cfg.Dir && s.cfg.Extra[keyConfigFile] != ""
+}
+
 func sameDir(a, b string) bool {
 	x, errA := os.Stat(a)
 	y, errB := os.Stat(b)
@@ -57,10 +63,11 @@ func baseArgs(options string) []string {
 
 // options returns the content of the option file. The defaults yield to the operator's own file.
 func (s *sqlNode) options(parameters map[string]string) []byte {
-	defaults := "[mysqld]\n" +
-		"loose-mysqlx=OFF\n" + // it would listen on all addresses
-		"secure-file-priv=NULL\n" + // the default directory may not exist
-		"loose-ndb-wait-connected=10\n" // it would wait two minutes for a data node that is down
+	defaults := "[mysqld]\nloose-ndb-wait-connected=10\n" // it would wait two minutes for a data node
+	if !s.keepsOwnOptions() {
+		defaults += "loose-mysqlx=OFF\n" + // it would listen on all addresses
+			"secure-file-priv=NULL\n" // the default directory may not exist
+	}
 	return append([]byte(defaults), s.formatOptions(serverOptions(parameters))...)
 }
 
@@ -81,10 +88,13 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 	host, port := splitAddress(s.cfg.Bind())
 	// The management node gives a slot only to a client that connects from the slot's host.
 	connect := "bind-address=" + hostOf(s.cfg.Address) + "," + v.connectString()
-	return s.command(ctx, v, home, append(baseArgs(s.path(optionFile)),
-		"--datadir="+s.dataDir(), "--socket="+s.socket(), "--pid-file="+s.path("mysqld.pid"),
-		"--bind-address="+cmp.Or(host, "*"), "--port="+strconv.Itoa(port),
-		"--ndbcluster", "--ndb-connectstring="+connect, "--ndb-nodeid="+strconv.Itoa(v.self.ID))...)
+	args := append(baseArgs(s.path(optionFile)),
+		"--datadir="+s.dataDir(), "--socket="+s.socket(), "--pid-file="+s.path("mysqld.pid"), "--port="+strconv.Itoa(port),
+		"--ndbcluster", "--ndb-connectstring="+connect, "--ndb-nodeid="+strconv.Itoa(v.self.ID))
+	if s.cfg.Listen != "" || !s.keepsOwnOptions() {
+		args = append(args, "--bind-address="+cmp.Or(host, "*"))
+	}
+	return s.command(ctx, v, home, args...)
 }
 
 // initialize creates mysqld's own data directory. Its only accounts are local and have the password

@@ -22,7 +22,8 @@ const (
 
 // serviceKeys are the keys that Options.Settings may set, in the order of the generated file.
 var serviceKeys = []string{
-	"address", "data_dir", "program", "config_file", "connect", "username", "password_file", "health_listen", "unit",
+	"address", "listen", "data_dir", "program", "config_file", "connect", "username", "password_file",
+	"health_listen", "unit",
 }
 
 // A service is an entry of services in agent.yaml.

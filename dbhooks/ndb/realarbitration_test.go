@@ -1,0 +1,149 @@
+package ndb
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+// shareHost moves nodes that have not started to the host of another.
+func (c *realCluster) shareHost(with int, ids ...int) {
+	c.change(func() {
+		for i, p := range c.topology.Services {
+			if slices.Contains(ids, p.ID) {
+				n := c.nodes[p.ID]
+				n.cfg.Address = fmt.Sprint(hostOf(c.nodes[with].cfg.Address), ":", portOf(p.Address)+p.ID)
+				c.topology.Services[i].Address = n.cfg.Address
+				c.reopen(p.ID)
+			}
+		}
+	})
+}
+
+// reopen gives a node a new engine, after a change of its cfg.
+func (c *realCluster) reopen(id int) {
+	e, err := productNDB.newEngine(c.nodes[id].cfg)
+	must(c.t, err)
+	c.nodes[id].Engine = e
+}
+
+// table returns an ndbinfo table, which it reads as data node id would.
+func (c *realCluster) table(id int, name string) []row {
+	data := c.nodes[id].Engine.(*dataNode)
+	v, err := data.snapshot()
+	must(c.t, err)
+	var tables [][]row
+	c.await(func() (err error) {
+		tables, err = data.selectAll(c.t.Context(), v, name)
+		return err
+	})
+	return tables[0]
+}
+
+func TestRealTwoHosts(t *testing.T) {
+	c := newEmptyCluster(t)
+	c.place(ferryman.StageActive, 49, 1, 2, 3, 4)
+	c.shareHost(49, 1, 3)
+	c.shareHost(2, 4)
+	c.startAll(RoleManagement)
+	c.startAll(RoleData)
+	c.change(func() { c.topology.Created = true })
+
+	c.step("the heartbeat ring leaves the two hosts from nodes of different groups")
+	next := map[int]int{}
+	for _, r := range c.table(1, "membership") {
+		next[r.number("node_id")] = r.number("right_node")
+	}
+	if got, want := fmt.Sprint(next), fmt.Sprint(map[int]int{3: 1, 1: 2, 2: 4, 4: 3}); got != want {
+		t.Errorf("the nodes send their heartbeats to %s, want %s", got, want)
+	}
+
+	c.step("the other host stops without the arbitrator's host, and its nodes say why")
+	c.kill(49, 1, 3)
+	for _, id := range []int{2, 4} {
+		<-c.nodes[id].exited
+		if in := c.status(id); in.Diverged || !strings.Contains(in.LastError, "2305") {
+			t.Errorf("node %d: %+v", id, in)
+		}
+	}
+
+	c.step("the cluster recovers from its files")
+	c.startAll(RoleManagement)
+	c.startAll(RoleData)
+}
+
+// ip runs iproute2 in the test's own network.
+func ip(t *testing.T, command string) {
+	t.Helper()
+	if out, err := exec.Command("ip", strings.Fields(command)...).CombinedOutput(); err != nil {
+		t.Fatalf("ip %s: %v: %s", command, err, out)
+	}
+}
+
+func TestRealSplitBrain(t *testing.T) {
+	if os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
+		t.Skip("needs a network of its own; run it with scripts/lab/test")
+	}
+	ip(t, "rule add pref 100 lookup local") // so that other rules can precede it
+	ip(t, "rule del pref 0")
+	c := newHandmadeCluster(t, "Arbitration=Disabled\n")
+	partition := func(verb string) {
+		a, b := hostOf(c.nodes[1].cfg.Address), hostOf(c.nodes[2].cfg.Address)
+		ip(t, fmt.Sprintf("rule %s pref 10 from %s to %s blackhole", verb, a, b))
+		ip(t, fmt.Sprintf("rule %s pref 10 from %s to %s blackhole", verb, b, a))
+	}
+
+	c.step("a cluster without arbitration is reported before its adoption")
+	for _, id := range []int{1, 2, 49} {
+		c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy })
+	}
+	if warnings := c.status(49).Warnings; !strings.Contains(fmt.Sprint(warnings), "arbitration is off") {
+		t.Errorf("warnings: %q", warnings)
+	}
+
+	c.step("none of its data nodes is stopped")
+	c.change(func() { c.topology.Created, c.topology.Adopted = true, true })
+	for _, id := range []int{49, 1, 2} {
+		c.succeed(id, ferryman.OpConfigure, ferryman.Args{})
+	}
+	c.expectStopBlocked(1, "not connected to an arbitrator")
+
+	c.step("both sides of a partition keep running")
+	clusterLog := func() string {
+		text, _ := os.ReadFile(c.nodes[49].cfg.Dir + "/output")
+		return string(text)
+	}
+	before := len(clusterLog())
+	partition("add")
+	c.await(func() error {
+		for _, id := range []int{1, 2} {
+			if !strings.Contains(clusterLog()[before:], fmt.Sprintf("Communication to Node %d opened", id)) {
+				return fmt.Errorf("node %d has not been excluded by the other", id)
+			}
+		}
+		return nil
+	})
+	status, err := c.management().Status(t.Context())
+	must(t, err)
+	for _, n := range status.OfType(mgm.Data) {
+		if n.State != mgm.Started {
+			t.Fatalf("node %d is %s", n.ID, n.State)
+		}
+	}
+
+	c.step("when the partition heals, the node that exits reports the data loss")
+	partition("del")
+	c.await(func() error {
+		last := c.status(1).LastError + c.status(2).LastError
+		if !strings.Contains(last, "writes that this partition accepted are lost") {
+			return fmt.Errorf("the last errors are %q", last)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,98 @@
+package ndb
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// writeCertificates fills dir as ndb_sign_keys would, which the test's releases lack. NDB derives a
+// node's type from the common name.
+func writeCertificates(t *testing.T, dir string) {
+	must(t, os.MkdirAll(dir, 0o700))
+	var (
+		ca    *x509.Certificate
+		caKey *ecdsa.PrivateKey
+		chain []byte
+	)
+	for _, c := range []struct{ file, name string }{
+		{"NDB-Cluster", "MySQL NDB Cluster Certificate"},
+		{"ndb-mgm-server", "NDB Management Node Jan 2026"},
+		{"ndb-data-node", "NDB Data Node Jan 2026"},
+		{"ndb-api", "NDB Node Jan 2026"},
+	} {
+		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+		must(t, err)
+		template := &x509.Certificate{
+			Subject:   pkix.Name{CommonName: c.name},
+			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
+		}
+		if ca == nil {
+			template.IsCA, template.BasicConstraintsValid = true, true
+			ca, caKey = template, key
+		}
+		der, err := x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey)
+		must(t, err)
+		cert := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), chain...)
+		if chain == nil {
+			chain = cert
+		}
+		der, err = x509.MarshalPKCS8PrivateKey(key)
+		must(t, err)
+		must(t, os.WriteFile(filepath.Join(dir, c.file+"-cert"), cert, 0o600))
+		must(t, os.WriteFile(filepath.Join(dir, c.file+"-private-key"),
+			pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600))
+	}
+}
+
+func TestRealTLS(t *testing.T) {
+	c := newEmptyCluster(t)
+	t.Setenv("HOME", c.dir)
+	dir := filepath.Join(c.dir, "ndb-tls")
+	writeCertificates(t, dir)
+	c.parameters["management/RequireTls"], c.parameters["data/RequireTls"] = "true", "true"
+	c.place(ferryman.StageActive, 49, 1, 2, sqlID)
+	for _, n := range c.nodes {
+		n.cfg.Extra[keyTLSCA] = filepath.Join(dir, "NDB-Cluster-cert")
+		n.cfg.Extra[keyTLSCert] = filepath.Join(dir, "ndb-api-cert")
+		n.cfg.Extra[keyTLSKey] = filepath.Join(dir, "ndb-api-private-key")
+	}
+	for _, role := range []string{RoleManagement, RoleData, RoleSQL} {
+		c.startAll(role)
+	}
+	c.change(func() { c.topology.Created = true })
+	c.write(10)
+
+	c.step("the data nodes' connections are encrypted")
+	for _, r := range c.table(1, "transporters") {
+		if r.number("connection_status") == 0 && r.number("encrypted") != 1 {
+			t.Errorf("not encrypted: %v", r)
+		}
+	}
+
+	c.step("a parameter is distributed, and a data node restarts with it")
+	c.parameters["data/DataMemory"] = "48M"
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.restart(1)
+	c.succeed(1, ferryman.OpVerify, ferryman.Args{})
+	c.write(10)
+
+	c.step("an agent without a certificate finds its nodes running but unobservable")
+	for _, id := range []int{49, 2} {
+		c.nodes[id].cfg.Extra[keyTLSCA] = ""
+		c.reopen(id)
+		if in := c.status(id); !in.Running || in.Healthy || in.Unobservable == "" {
+			t.Errorf("node %d: %+v", id, in)
+		}
+	}
+	c.expectStopBlocked(2, "requires TLS")
+}
