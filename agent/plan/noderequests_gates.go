@@ -56,6 +56,9 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 	case !reinit && len(in.Blockers) > 0:
 		return n.Name() + " must not be stopped now: " + in.Blockers[0]
 	}
+	if why := c.WhyNoRoomForRestart(n.ID(), n.Slot); why != "" {
+		return why
+	}
 	if _, why := c.SwitchoverCandidate(""); n.Primary && why != "" {
 		return n.Name() + " is the primary, and no replica can replace it: " + why
 	}

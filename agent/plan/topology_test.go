@@ -285,6 +285,14 @@ func TestTopologyDecisions(t *testing.T) {
 		"no restart while a node of another group is starting": {
 			change: func(x *sit) { x.needsRestart("n1").instance("n4", starting) }, wait: "data node 4 on n4 is starting",
 		},
+		"no restart while the disk of another data node is full": {
+			change: func(x *sit) {
+				x.needsRestart("n1").instance("n2", func(in *ferryman.Instance) {
+					in.Detail = &ferryman.Detail{Disk: &ferryman.Disk{Path: "/data", Size: 1 << 30}}
+				})
+			},
+			wait: "data node 2 on n2 needs 64 MiB of free space in /data",
+		},
 		"no restart while the arbitrator cannot be observed": {
 			change: func(x *sit) { x.needsRestart("n1").silent("n5", time.Second) }, wait: "mgm node 49 on n5 is unreachable",
 		},

@@ -57,12 +57,43 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 	if !p.Healthy() {
 		return upgrade.Gate{}
 	}
+	if why := c.WhyNoRoomForRestart(node, slot); why != "" {
+		return closed("group", "%s", why)
+	}
 	for _, n := range c.Serving {
 		if n.Down == "" && !n.View.HealthySince.IsZero() && !n.HealthyFor(ferryman.PartDatabase, c.Policy.MinHealthy, c.Now) {
 			return closed("min-healthy", "%s has not been healthy for %s yet", n.Name(), c.Policy.MinHealthy)
 		}
 	}
 	return upgrade.Gate{}
+}
+
+// WhyNoRoomForRestart returns "" unless the service is a member of a group, and another has too
+// little disk space to survive its restart, which makes all of them write a checkpoint.
+func (c *Cluster) WhyNoRoomForRestart(node ferryman.NodeID, slot string) string {
+	p, _ := c.PlacedAt(node, slot)
+	for _, o := range c.Placed {
+		if why := o.whyNoRoom(); why != "" && p.Traits.Grouped && o.Traits.Grouped && o.ID != p.ID && o.Runs() {
+			return why
+		}
+	}
+	return ""
+}
+
+func (p Placed) whyNoRoom() string {
+	d := p.Status.Instance.Detail
+	if d == nil || d.Disk == nil || d.Disk.Size == 0 {
+		return ""
+	}
+	need := ferryman.Bytes(64 << 20)
+	if d.Node != nil {
+		need = max(need, d.Node.MemoryUsed/2) // a checkpoint replaces its files one fragment at a time
+	}
+	if d.Disk.Free >= need {
+		return ""
+	}
+	return fmt.Sprintf("%s needs %s of free space in %s for the checkpoint that another node's restart causes",
+		p.Name(), need.Human(), d.Disk.Path)
 }
 
 // IsStalledClient reports whether p serves clients and has only just failed a health check, as it
