@@ -2,7 +2,6 @@ package ferryman
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 )
 
@@ -26,15 +25,34 @@ var (
 	ErrInvalid = errors.New("invalid")
 )
 
-// TrimRefusal returns a refusal without the context that callers put before ErrRefused. Other
-// errors are returned unchanged. An error that has crossed the network keeps only its sentinel and
-// its text, so the cut is made at the sentinel's own text.
+// TrimRefusal returns a refusal without the context that callers put before it. The refusal is the
+// innermost error that wraps ErrRefused. Other errors are returned unchanged.
 func TrimRefusal(err error) error {
 	if !errors.Is(err, ErrRefused) {
 		return err
 	}
-	if _, reason, ok := strings.Cut(": "+err.Error(), ": "+ErrRefused.Error()+": "); ok {
-		return fmt.Errorf("%w: %s", ErrRefused, reason)
+	text := err.Error()
+	if at := strings.Index(text, innermostRefusal(err).Error()); at > 0 {
+		return trimmedRefusal(text[at:])
 	}
 	return err
 }
+
+// innermostRefusal returns the error in err's tree that wraps ErrRefused directly.
+func innermostRefusal(err error) error {
+	causes := []error{errors.Unwrap(err)}
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		causes = joined.Unwrap()
+	}
+	for _, cause := range causes {
+		if errors.Is(cause, ErrRefused) && !errors.Is(ErrRefused, cause) {
+			return innermostRefusal(cause)
+		}
+	}
+	return err
+}
+
+type trimmedRefusal string
+
+func (r trimmedRefusal) Error() string { return string(r) }
+func (trimmedRefusal) Unwrap() error   { return ErrRefused }

@@ -65,8 +65,9 @@ func TestShorten(t *testing.T) {
 
 func TestTrimRefusal(t *testing.T) {
 	t.Parallel()
-	err := fmt.Errorf("request: switchover: %w: dial: connection refused: n2", ferryman.ErrRefused)
-	const want = "refused: dial: connection refused: n2"
+	err := fmt.Errorf("%w: dial: connection refused: n2", ferryman.ErrRefused)
+	err = fmt.Errorf("request: refused: switchover: %w; retry", err)
+	const want = "refused: dial: connection refused: n2; retry"
 	once := ferryman.TrimRefusal(err)
 	if twice := ferryman.TrimRefusal(once); twice.Error() != want || !errors.Is(twice, ferryman.ErrRefused) {
 		t.Errorf("got %q, want %q", twice, want)

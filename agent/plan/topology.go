@@ -106,7 +106,7 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	case ready < doc.Nodes:
 		ch.wait("topology", "", "the database will be created when all %d nodes are ready (%d so far)", doc.Nodes, ready)
 	case len(missing) > 0:
-		ch.wait("topology", "", "the database cannot be created: %s", describeMissing(missing))
+		ch.wait("missing-service", "", "the database cannot be created: %s", describeMissing(missing))
 	case critical != "":
 		ch.wait("colocation", "", "the database will not be created: %s", critical)
 	default:
@@ -154,7 +154,7 @@ func PreviewAdoption(r ferryman.Report) (*ferryman.Topology, error) {
 		t, why = adoptedTopology(c)
 	}
 	if why != "" {
-		return nil, fmt.Errorf("cannot adopt the database: %w: %s", ferryman.ErrRefused, why)
+		return nil, fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
 	}
 	return &t, nil
 }
@@ -259,14 +259,14 @@ func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 			ch.wait("replace", p.Node, "%s will not be replaced: %s", p.Name(), why)
 			continue
 		}
-		d, why := withReplacement(c, p)
+		d, code, why := withReplacement(c, p)
 		if why == "" && vacant {
 			now, _ := d.ByID(p.ID)
 			ch.commit(d, "%s was replaced by a service on %s", p.Name(), now.Host)
 			return
 		}
 		if why != "" {
-			ch.wait("replace", p.Node, "%s cannot be replaced yet: %s", p.Name(), why)
+			ch.wait(code, p.Node, "%s cannot be replaced yet: %s", p.Name(), why)
 			if !p.KeepsAddress() {
 				ch.missing[p.Role]++
 			}
@@ -274,25 +274,27 @@ func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 	}
 }
 
-// withReplacement returns the topology in which a spare has taken over from p, or why none can.
-func withReplacement(c *facts.Cluster, p facts.Placed) (layout.Draft, string) {
-	d := draft(c)
+// withReplacement returns the topology in which a spare has taken over from p. If none can, it
+// returns a wait code and the reason.
+func withReplacement(c *facts.Cluster, p facts.Placed) (d layout.Draft, code, why string) {
+	d = draft(c)
 	d.Spares = slices.DeleteFunc(slices.Clone(d.Spares), func(s ferryman.Placement) bool {
 		return p.KeepsAddress() && s.Address != p.Address
 	})
 	switch placed := d.Place(p.Placement); {
 	case !placed && p.Pinned && !c.IsVacant(p):
-		return d, fmt.Sprintf("it is the only running %s service; raise database.roles.%[1]s.count first", p.Role)
+		return d, "only-service", fmt.Sprintf("it is the only running %s service; "+
+			"raise database.roles.%[1]s.count first", p.Role)
 	case !placed && p.KeepsAddress():
-		return d, fmt.Sprintf("its replacement must have the address %s; bring %s back, or start a new "+
+		return d, "replace", fmt.Sprintf("its replacement must have the address %s; bring %s back, or start a new "+
 			"agent at that address", p.Address, p.Host)
 	case !placed:
-		return d, describeMissing(map[string]int{p.Role: 1})
+		return d, "missing-service", describeMissing(map[string]int{p.Role: 1})
 	case p.Traits.Grouped && c.State.Topology.CriticalHost() == "":
 		// An arbitrator is replaced in any case, because a badly placed one is better than none.
-		return d, whyCritical(c, &d.Topology)
+		return d, "colocation", whyCritical(c, &d.Topology)
 	}
-	return d, ""
+	return d, "", ""
 }
 
 func describeMissing(missing map[string]int) string {

@@ -67,7 +67,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 			return s.Name() + " is being removed first"
 		case s.Traits.KeepsAddress: // its replacement cannot join before this node has left
 		default:
-			if _, why := withReplacement(c, s); why != "" {
+			if _, _, why := withReplacement(c, s); why != "" {
 				return s.Name() + " needs a replacement: " + why
 			}
 		}

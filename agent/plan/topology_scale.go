@@ -78,7 +78,7 @@ func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role ferryma
 		return
 	}
 	ch.missing[role.Name] += missing
-	ch.wait("topology", "", "the %s role cannot grow from %d to %d: %s", role.Name,
+	ch.wait("missing-service", "", "the %s role cannot grow from %d to %d: %s", role.Name,
 		len(c.State.Topology.OfRole(role.Name)), count, describeMissing(map[string]int{role.Name: missing}))
 }
 

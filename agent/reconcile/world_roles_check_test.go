@@ -3,7 +3,6 @@ package reconcile_test
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"ferryman"
@@ -145,14 +144,13 @@ func (w *world) healRoles() {
 // removes an unused host, so that another is created, or adds one.
 func (w *world) fixHosts() {
 	for _, x := range w.decision.Waits {
-		if strings.Contains(x.Reason, "mgmd.count first") && w.doc.Database.Roles[tierManagement].Count == 1 {
+		if x.Code == "only-service" && w.doc.Database.Roles[tierManagement].Count == 1 {
 			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.Count++ })
 			w.publish()
 		}
 	}
 	stuck := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
-		return x.Code == "colocation" || x.Code == "shrink" || strings.Contains(x.Reason, "add a host whose agent.yaml lists") ||
-			strings.Contains(x.Reason, "allowColocation")
+		return x.Code == "colocation" || x.Code == "shrink" || x.Code == "missing-service"
 	})
 	if !stuck || len(w.hosts) > 0 || w.rng.IntN(60) > 0 {
 		return

@@ -95,10 +95,14 @@ func toStatus(err error) error {
 		return st.Err()
 	}
 	info := &errdetails.ErrorInfo{Domain: errorDomain, Reason: strings.Join(reasons, ",")}
+	info.Metadata = map[string]string{}
 	var notLeader NotLeader
 	if errors.As(err, &notLeader) {
 		l := notLeader.Leader
 		info.Metadata = map[string]string{"id": string(l.ID), "name": l.Name, "address": l.Address, "keys": l.Keys}
+	}
+	if errors.Is(err, ferryman.ErrRefused) {
+		info.Metadata["refusal"] = strings.ToValidUTF8(ferryman.TrimRefusal(err).Error(), "?")
 	}
 	if detailed, err := st.WithDetails(info); err == nil {
 		st = detailed
@@ -126,6 +130,9 @@ func fromStatus(err error) error {
 		info, ok := d.(*errdetails.ErrorInfo)
 		if !ok || info.Domain != errorDomain {
 			continue
+		}
+		if text := info.Metadata["refusal"]; text != "" { // older agents do not send it
+			e.is = append(e.is, &callError{text, []error{ferryman.ErrRefused}})
 		}
 		for reason := range strings.SplitSeq(info.Reason, ",") {
 			for _, m := range errorMappings() {

@@ -70,7 +70,8 @@ func CheckAdoptable(r ferryman.Report, node string) error {
 		return nil // the state machine rejects the request
 	}
 	refuse := func(reason string) error {
-		return fmt.Errorf("cannot adopt the database of %s: %w: %s", m.Name, ferryman.ErrRefused, reason)
+		return fmt.Errorf("cannot adopt the database of %s: %w", m.Name,
+			fmt.Errorf("%w: %s", ferryman.ErrRefused, reason))
 	}
 	reason := "the agent has not reported its status to the leader of the Raft group yet"
 	for _, s := range r.View.Nodes[m.ID].Status.Services {

@@ -37,6 +37,7 @@ waits:
   leave: A node cannot leave safely yet, or a rollout is waiting for it to leave.
   maintenance: A node is in maintenance.
   min-healthy: A node has not yet been healthy for `rollout.minHealthy`.
+  missing-service: No host offers a service that a role needs. Add a host that lists the role.
   no-answer: A database was started but is not responding.
   no-candidate: The primary has failed and no replica can be promoted safely.
   no-cluster: The cluster has not been bootstrapped.
@@ -48,6 +49,7 @@ waits:
   node-request: The rollout is waiting for a `ferryman restart` or `ferryman reinit`.
   not-streaming: A replica has stopped streaming from the primary.
   observing: A new leader is collecting the status of every node.
+  only-service: The only running service of a role cannot be replaced. Raise the count of the role first.
   other-process: A database process that the agent did not start is running.
   passage: A node update is in progress.
   paused: The rollout is paused by `ferryman rollout pause` or the desired state.
