@@ -183,16 +183,16 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 	case len(found) == 1 || len(found) > 1 && t.Position == 0:
 		return found[len(found)-1], nil
 	case len(found) > 1:
-		why = "the database has reached this position more than once, on different " +
-			"timelines; specify a time instead"
+		why = "the database has reached this LSN more than once, on different timelines; specify a time instead"
 	case t.Position != 0 || len(c.Ranges) == 0:
-		why = "the restore target is in no restorable range; see `ferryman backups list`"
+		why = "the restore target is outside the ranges that can be restored; see `ferryman backups list`"
 	case next == 0:
 		why = "the earliest restorable time is " + timestamp(c.Ranges[0].From)
 	case next < 0:
 		why = "the latest restorable time is " + timestamp(c.Ranges[len(c.Ranges)-1].To)
 	default:
-		why = fmt.Sprintf("the archive has a gap from %s to %s, when WAL was lost or the cluster was being restored",
+		why = fmt.Sprintf("the WAL archive has a gap from %s to %s, when WAL was lost or the cluster "+
+			"was being restored",
 			timestamp(c.Ranges[next-1].To), timestamp(c.Ranges[next].From))
 	}
 	return RestoreRange{}, fmt.Errorf("%w: cannot restore to %s: %s", ErrInvalid, t, why)

@@ -129,9 +129,9 @@ func (s *BackupStatus) describeProblems(b *BackupState) (problems []string) {
 		add("a backup has been due since %s", timestamp(s.Next.Truncate(time.Second)))
 	}
 	for _, op := range []struct{ what, err string }{
-		{"the repository cannot be used", b.Prepare.Error},
+		{"the backup repository cannot be used", b.Prepare.Error},
 		{"the last backup failed", b.Create.Error},
-		{"the last verification failed", b.Verify.Error},
+		{"the last backup verification failed", b.Verify.Error},
 		{"old backups could not be removed", b.Expire.Error},
 	} {
 		if op.err != "" {

@@ -48,7 +48,7 @@ func TestCatalogBase(t *testing.T) {
 		{target{Position: 400}, true, "i3"},
 		{target{Position: 800}, true, "f7"},
 		{target{Position: 470}, true, "more than once"},
-		{target{Position: 2000}, true, "in no restorable range"},
+		{target{Position: 2000}, true, "outside the ranges that can be restored"},
 		{target{Backup: "i3"}, true, "i3"},
 		{target{Backup: "f2"}, true, `no backup "f2"`},
 		{target{Time: hour(6)}, false, "i3"},

@@ -55,13 +55,13 @@ func (s State) Takes(r Request) error {
 	case r.Token != nil && r.Token.Node != "":
 		what = "a join token for a named node"
 	case r.Key != "":
-		what = "admitting a node by its key"
+		what = "admitting a node by its public key"
 	}
 	if what == "" || s.Format >= FormatKeys {
 		return nil
 	}
-	return fmt.Errorf("%w: %s requires key-based membership, which an older agent in this cluster does not "+
-		"support; upgrade all agents first (`ferryman nodes` lists their versions)",
+	return fmt.Errorf("%w: %s is not supported by an older agent in this cluster; upgrade all agents "+
+		"first (`ferryman nodes` lists their versions)",
 		ErrRefused, what)
 }
 

@@ -8,7 +8,7 @@ import (
 // Sentinel errors, to be tested with errors.Is.
 var (
 	// ErrNotLeader means that only the Raft leader can serve the request.
-	ErrNotLeader = errors.New("this node is not the leader")
+	ErrNotLeader = errors.New("this node is not the Raft leader")
 	// ErrRefused means that the replicated state did not allow a command.
 	ErrRefused = errors.New("refused")
 	// ErrNotMember means that the caller is not a member of this cluster.

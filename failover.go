@@ -56,8 +56,8 @@ func (s State) Survey() []Held {
 		}
 		h := Held{Node: st.Node, Result: st.Outcome.Result}
 		if s.IsSuperseded(st.Node) {
-			h.Result = Result{Blockers: []string{"this node's data was superseded by `ferryman resume --authoritative`, " +
-				"and the node will be re-cloned"}}
+			h.Result = Result{Blockers: []string{"this node will be re-cloned, because `ferryman resume " +
+				"--authoritative` chose another node's data"}}
 		}
 		switch {
 		case h.History == "":
@@ -151,7 +151,7 @@ func (s State) CannotReplace(id NodeID) string {
 	case len(survey[i].Blockers) > 0:
 		return name + ": " + survey[i].Blockers[0]
 	case s.barred(id):
-		return name + " is never promoted (neverPromote or applyDelay in nodeSettings)"
+		return name + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
 	case f.By != "":
 		return ""
 	}
@@ -234,7 +234,7 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 	}
 	switch {
 	case best.Rank == 0:
-		return fmt.Sprintf("%s is on %s, but the primary was on %s",
+		return fmt.Sprintf("%s has data from %s, but the primary was writing on %s",
 			name(best), HistoryText(best.History), HistoryText(s.Primary.History))
 	case best.Rank == 1 && s.Primary.History != "":
 		return fmt.Sprintf("%s has not replicated anything from the primary's %s",
@@ -243,7 +243,7 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 	if best.Rank == 1 || best.Rank == 2 && s.promoting() { // the primary may have started an unknown history
 		for _, h := range survey {
 			if h.Rank == 0 && h.History != "" && !slices.Contains(s.Histories, h.History) {
-				return fmt.Sprintf("%s is on %s, which may contain the primary's latest writes",
+				return fmt.Sprintf("%s has data from %s, which may contain the primary's latest writes",
 					name(h), HistoryText(h.History))
 			}
 		}
@@ -262,8 +262,8 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 			"%d are required to rule out data loss", answers, len(holders), need)
 	}
 	if answers-passedOver < s.Required() {
-		return "a synchronous replica that cannot be promoted (neverPromote or " +
-			"applyDelay in nodeSettings) is ahead of " + name(best)
+		return "a synchronous replica that may not be promoted (its nodeSettings have neverPromote or " +
+			"applyDelay) is ahead of " + name(best)
 	}
 	return ""
 }

@@ -20,7 +20,8 @@ func (n *node) repository(args ferryman.BackupArgs) (r dbhooks.Repository, takeO
 	s := n.group.State()
 	policy := s.BackupPolicy()
 	if policy == nil || args.Repository != "" && policy.Repository.String() != args.Repository {
-		return r, false, fmt.Errorf("%w: the backup repository has changed since this backup or restore step was planned", ferryman.ErrConflict)
+		return r, false, fmt.Errorf("%w: the backup repository has changed since this backup or restore "+
+			"was scheduled", ferryman.ErrConflict)
 	}
 	source := policy.Repository
 	if from := policy.Bootstrap; args.Bootstrap && from != nil && from.Repository != nil {
@@ -58,7 +59,7 @@ func OpenCopier(
 		}
 	}()
 	if c.backups == nil {
-		return nil, fmt.Errorf("backups are %w by service %s", ferryman.ErrUnsupported, db.Slot)
+		return nil, fmt.Errorf("backups are %w by the engine of service %s", ferryman.ErrUnsupported, db.Slot)
 	}
 	status, _ := local.Status.Service(db.Slot)
 	c.job.Repository = dbhooks.NewRepository(policy.Repository, local.State.Cluster, cfg.Backups.SecretsDir)

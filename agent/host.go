@@ -78,8 +78,8 @@ func openHost(
 			continue
 		}
 		if err := h.releases.Alone(ctx, db.Engine, db.Slot); err != nil {
-			log.Warn("cannot record the current database release in the format that older "+
-				"agents read; if the agent is downgraded, it may start a different database version",
+			log.Warn("cannot record the current database release in the file that older agents read; "+
+				"after a downgrade, the agent might start a different database version",
 				"service", db.Slot, "error", err)
 		}
 	}

@@ -201,8 +201,8 @@ func (n *node) confirmRelease(ctx context.Context) {
 		status, changed := n.board.Refresh()
 		if status.Leader != "" { // otherwise the state may be stale
 			if err := n.runner.Prove(n.self.ID, n.group.State()); err != nil {
-				n.log.Warn("cannot record that the new agent release works; the release will be "+
-					"rolled back if this error persists", "error", err)
+				n.log.Warn("cannot mark the agent upgrade as successful; the upgrade will be rolled "+
+					"back if this error persists", "error", err)
 			}
 		}
 		select {

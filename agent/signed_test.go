@@ -215,13 +215,13 @@ func TestALeaderWithoutKeysMovesNoNodeThatHasThem(t *testing.T) {
 			told := 0
 			for _, v := range r.View.Nodes {
 				for _, p := range v.Status.Problems {
-					if strings.Contains(p, "this node refuses to run steps: desired state generation 2: not trusted: it is not signed") {
+					if strings.Contains(p, "this node refuses to run any operation: desired state generation 2: not trusted: the desired state is not signed") {
 						told++
 					}
 				}
 			}
 			for _, w := range r.Decision.Waits {
-				if w.Code == "step-refused" && strings.Contains(w.Reason, "it is not signed") {
+				if w.Code == "step-refused" && strings.Contains(w.Reason, "the desired state is not signed") {
 					return told == 2
 				}
 			}

@@ -489,7 +489,7 @@ func TestWhatIsNotThereIsNotAdopted(t *testing.T) {
 		_, h := l.until("its database is looked at", time.Minute, func(r ferryman.Report) bool { return r.View.Nodes[r.View.Self].Known })
 		b, _ := h.backend()
 		err := b.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestAdopt, Node: "n1", By: "a test"})
-		if !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), "its agent finds no database") {
+		if !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), "the node's agent finds no database") {
 			t.Errorf("adopt without a database: %v, want it refused", err)
 		}
 	})

@@ -95,7 +95,7 @@ func derive(raw, packed []byte, at time.Time) (*received, ferryman.Report) {
 		_, err = json.Marshal(next.summary)
 	}
 	if err != nil || r.Time.IsZero() {
-		const text = "the api-server cannot read the cluster's report; upgrade the api-server"
+		const text = "the api-server cannot read the status that the cluster sends; upgrade the api-server"
 		next.summary = fleet.Summary{Reported: at,
 			Writes:   ferryman.Writes{Status: ferryman.WritesUnknown, Code: "unreadable-report", Reason: text},
 			Problems: []fleet.Problem{{Health: fleet.HealthStale, Code: "unreadable-report", Text: text}}}

@@ -42,10 +42,11 @@ func (c Config) checkFleet() error {
 	switch {
 	case c.Fleet == (Fleet{}):
 	case c.Fleet.Dir == "" || c.Fleet.TokensDir == "":
-		return fmt.Errorf("%w: the Fleet option requires Dir and TokensDir", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: the api-server's Fleet option (for several clusters) requires the "+
+			"options Dir and TokensDir", ferryman.ErrInvalid)
 	case c.Document != "" || c.TokenFile != "" || c.Provisioner != nil || c.State != "" || c.Name != "":
-		return fmt.Errorf("%w: the Fleet option cannot be combined with Document, TokenFile, "+
-			"Provisioner, State or Name", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: the api-server's Fleet option (for several clusters) cannot be combined "+
+			"with the single-cluster options Document, TokenFile, Provisioner, State or Name", ferryman.ErrInvalid)
 	}
 	return nil
 }
@@ -141,8 +142,8 @@ func (d *directory) scan() (unconfirmed bool) {
 		case token.err != nil:
 			note("token", "the api-server rejects the cluster's agents: "+token.err.Error())
 		case token.value == viewerToken:
-			note("shared-token", "the cluster's token is also the viewer token, so its nodes can read all "+
-				"clusters and viewers can impersonate this cluster; replace "+c.tokenFile)
+			note("shared-token", "the cluster's token is the same as the read-only viewer token, so its "+
+				"nodes can read all clusters and viewers can impersonate this cluster; replace "+c.tokenFile)
 		case owners[token.value] > 1:
 			note("shared-token", "another cluster has the same token and can impersonate this one; replace "+
 				c.tokenFile)
@@ -181,7 +182,8 @@ func (d *directory) ensure(name string) {
 
 // forget stops serving a cluster. Its hosts keep running, and its stored data remain for a while.
 func (d *directory) forget(c *cluster) {
-	c.log.Warn("the cluster has neither a desired state file nor a token file, and is no longer served")
+	c.log.Warn("the api-server no longer serves the cluster, because its desired state file and token " +
+		"file were removed")
 	d.registry.remove(c)
 	c.closeHosts()
 	delete(d.seen, c.name)
@@ -210,7 +212,8 @@ func (d *directory) apply(c *cluster, files []file, err error) {
 		parsed, err = source.Read(chosen.raw, chosen.name) // the agents check who signed it
 	}
 	if err == nil && parsed.Cluster != "" && parsed.Cluster != c.name {
-		err = fmt.Errorf("%s is for cluster %q; correct its cluster key or rename the file",
+		err = fmt.Errorf("file %s is for cluster %q, which does not match the file name; correct its "+
+			"cluster key or rename the file",
 			chosen.name, parsed.Cluster)
 	}
 	delete(d.stale, c.name)
@@ -223,8 +226,8 @@ func (d *directory) apply(c *cluster, files []file, err error) {
 		for _, f := range files {
 			decoded, _ := text.Decode(f.raw) // as `ferryman desired sign` does
 			if f.name != chosen.name && !bytes.Equal(decoded, envelope.Payload) {
-				d.stale[c.name] = fmt.Sprintf("%s differs from the signed %s, which is being served; "+
-					"sign it again with `ferryman desired sign`", f.name, chosen.name)
+				d.stale[c.name] = fmt.Sprintf("file %s differs from its signed version %s, which is the "+
+					"one being served; sign it again with `ferryman desired sign`", f.name, chosen.name)
 			}
 		}
 	}
@@ -246,8 +249,8 @@ func choose(name string, files []file) (file, error) {
 	}
 	switch {
 	case len(files) == 0:
-		return file{}, fmt.Errorf("there is no file %s.yaml; restore it or, to retire the cluster, "+
-			"remove its token file", name)
+		return file{}, fmt.Errorf("the cluster's desired state file %s.yaml is missing; restore it or, "+
+			"to retire the cluster, remove its token file", name)
 	case len(files) == 1:
 		return files[0], nil
 	case len(files) == 2 && len(signed) == 1:
@@ -290,7 +293,7 @@ func (d *directory) readDocuments() (files map[string][]file, ignored, err error
 			f.raw, f.err = readDocument(root.OpenFile, f.name)
 			files[name] = append(files[name], f)
 		case slices.Contains(documentSuffixes, filepath.Ext(f.name)) && !strings.ContainsAny(f.name[:1], "._#~"):
-			ignored = fmt.Errorf("%q is ignored: a cluster name may have up to %d letters, digits and ._-",
+			ignored = fmt.Errorf("file %q is ignored: a cluster name may have up to %d letters, digits and ._-",
 				f.name, maxClusterName)
 		}
 	}
@@ -381,7 +384,7 @@ func (d *directory) provision(c *cluster, hasProgram bool) error {
 	state := ""
 	if d.StateDir != "" {
 		if err := os.MkdirAll(d.StateDir, 0o700); err != nil {
-			return fmt.Errorf("cannot create the directory for host requests: %w", err)
+			return fmt.Errorf("cannot create the directory that stores the clusters' requests for hosts: %w", err)
 		}
 		state = filepath.Join(d.StateDir, c.name+".json")
 	}

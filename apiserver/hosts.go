@@ -102,8 +102,8 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		if h.path != "" {
 			forget = "stop the api-server, delete " + h.path + ", and start it again"
 		}
-		return fmt.Errorf("%w: the request is from a leader of Raft term %d, but a newer leader "+
-			"(term %d) has already requested hosts; if this is a new cluster, %s",
+		return fmt.Errorf("%w: the request for hosts is from the Raft leader of term %d, but a newer "+
+			"leader (term %d) has already requested hosts; if this is a new cluster, %s",
 			ferryman.ErrConflict, r.Term, h.memory.Term, forget)
 	}
 	running, err := h.provisioner.List(ctx)

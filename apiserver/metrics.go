@@ -50,8 +50,8 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, s := range f.Clusters {
 		for _, health := range fleet.Healths {
-			p.all("fleet_cluster_health", "1 for the current health of the cluster (label health: critical, stale, "+
-				"warning, busy or ok), otherwise 0.",
+			p.all("fleet_cluster_health", "Health of the cluster: 1 for the current value of the health "+
+				"label (critical, stale, warning, busy or ok), otherwise 0.",
 				truth(s.Health == health), "cluster", s.Name, "health", string(health))
 		}
 		stale := s.Health == fleet.HealthStale
@@ -59,7 +59,7 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 		p.all("fleet_desired_state_valid", "Whether the cluster's desired state file is valid and being served.",
 			truth(s.Desired.Error == ""), "cluster", s.Name)
 		if !s.Reported.IsZero() {
-			p.all("fleet_report_age_seconds", "Time since the cluster's last report; absent if it has never reported.",
+			p.all("fleet_report_age_seconds", "Time since the cluster last sent its status; absent if it never has.",
 				f.Time.Sub(s.Reported).Seconds(), "cluster", s.Name)
 		}
 		if !stale {
@@ -71,7 +71,7 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 // reported adds the metrics that need a current report.
 func (p *scrape) reported(s fleet.Summary) {
 	if s.Writes.Status != ferryman.WritesUnknown {
-		p.all("fleet_writes_available", "Whether clients can write; absent while that is unknown.",
+		p.all("fleet_writes_available", "Whether clients can write to the database; absent while that is unknown.",
 			truth(s.Writes.Status == ferryman.WritesAvailable), "cluster", s.Name)
 	}
 	p.all("fleet_nodes", "Number of members, including witnesses.", float64(s.Nodes), "cluster", s.Name)

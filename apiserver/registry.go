@@ -57,7 +57,8 @@ func newRegistry(config Config) *registry {
 	// Clusters need their desired states and hosts more than anyone needs history, so go on.
 	_ = os.MkdirAll(filepath.Dir(config.Store), 0o700) // Open reports the consequence
 	if store, err := fleetstore.Open(config.Store); err != nil {
-		g.setProblem(problemStore, "reports and history will not survive a restart; check data_dir: "+err.Error())
+		g.setProblem(problemStore, "the clusters' status and history will not survive a restart of the "+
+			"api-server; check data_dir: "+err.Error())
 	} else {
 		g.store, g.durable = store, true
 	}
@@ -69,7 +70,7 @@ func (g *registry) close() {
 		c.closeHosts()
 	}
 	if err := g.store.Close(); err != nil {
-		g.log.Error("cannot save the latest reports", "error", err)
+		g.log.Error("cannot save the clusters' latest status", "error", err)
 	}
 }
 
@@ -132,7 +133,7 @@ func (g *registry) setProblem(code, text string) {
 
 func (g *registry) readFailed(err error) {
 	if err != nil {
-		g.log.Error("cannot read stored reports or history", "error", err)
+		g.log.Error("cannot read the clusters' stored status or history", "error", err)
 	}
 }
 
@@ -162,7 +163,7 @@ func (g *registry) persist(ctx context.Context) {
 		}
 		text := ""
 		if err != nil {
-			text = "the latest reports and history are only in memory: " + err.Error()
+			text = "the clusters' latest status and history are only in memory: " + err.Error()
 		}
 		g.setProblem(problemStore, text)
 	}

@@ -53,8 +53,8 @@ func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) str
 	defer c.uploads.Add(-1)
 	if c.uploads.Add(1) > maxUploads || !c.mayReport(time.Now()) {
 		w.Header().Set("Retry-After", "1")
-		http.Error(w, fmt.Sprintf("rate limit exceeded: a cluster may send its status in at most %d "+
-			"reports a second, and %d concurrently", reportsPerSecond, maxUploads),
+		http.Error(w, fmt.Sprintf("rate limit exceeded: a cluster may send at most %d status reports a "+
+			"second, and %d concurrently", reportsPerSecond, maxUploads),
 			http.StatusTooManyRequests)
 		return "rate-limited"
 	}
@@ -63,7 +63,8 @@ func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) str
 	case !ok:
 		return "invalid"
 	case bytes.Count(raw, []byte("{")) > maxObjects, bytes.Count(raw, []byte(",")) > maxValues:
-		http.Error(w, fmt.Sprintf("the status report has more than %d objects or %d values", maxObjects, maxValues),
+		http.Error(w, fmt.Sprintf("the cluster's status report is too large: it has more than %d JSON "+
+			"objects or %d values", maxObjects, maxValues),
 			http.StatusRequestEntityTooLarge)
 		return "invalid"
 	case !json.Valid(raw):

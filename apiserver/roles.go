@@ -27,7 +27,7 @@ func checkRoles(roles map[string]int) error {
 	}
 	for role, count := range roles {
 		if !source.ValidName(role) || count < 0 {
-			return fmt.Errorf("%w: %.63q with count %d is not a valid role", ferryman.ErrInvalid, role, count)
+			return fmt.Errorf("%w: role %.63q with count %d is not valid in a request for hosts", ferryman.ErrInvalid, role, count)
 		}
 	}
 	return nil

@@ -50,7 +50,7 @@ func newViewers(config Config) (viewers, error) {
 	v.tokenFiles = slices.DeleteFunc([]string{config.Viewer.TokenFile, config.TokenFile},
 		func(path string) bool { return path == "" })
 	if (v.header == "") != (config.Viewer.ProxyAddresses == "") {
-		return v, fmt.Errorf("%w: the proxy header and the proxy addresses must be set together", ferryman.ErrInvalid)
+		return v, fmt.Errorf("%w: viewer.proxy_header and viewer.proxy_addresses must be set together", ferryman.ErrInvalid)
 	}
 	for _, entry := range strings.Fields(strings.ReplaceAll(config.Viewer.ProxyAddresses, ",", " ")) {
 		network, err := netip.ParsePrefix(entry)

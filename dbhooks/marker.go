@@ -47,8 +47,8 @@ func (m Marker) Promote(epoch uint64) (Marker, error) {
 	case epoch == 0:
 		return m, fmt.Errorf("promote: %w: the epoch must be at least 1", ErrEpoch)
 	case epoch < m.Epoch:
-		return m, fmt.Errorf("cannot promote at epoch %d: %w: this node has already seen epoch %d, "+
-			"which is newer", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot promote at epoch %d: %w: the request is outdated, because this "+
+			"node has already seen the newer epoch %d", epoch, ErrEpoch, m.Epoch)
 	case epoch == m.Epoch && m.Fenced:
 		return m, fmt.Errorf("cannot promote at epoch %d: the server was %w at this epoch; unfence "+
 			"the server or promote it at a newer epoch", epoch, ErrFenced)
@@ -62,8 +62,8 @@ func (m Marker) Promote(epoch uint64) (Marker, error) {
 // new to the instance and still be its own, because a lease can expire before the promotion.
 func (m Marker) Fence(epoch uint64) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("cannot fence at epoch %d: %w: this node has already seen epoch %d, "+
-			"which is newer", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot fence at epoch %d: %w: the request is outdated, because this node "+
+			"has already seen the newer epoch %d", epoch, ErrEpoch, m.Epoch)
 	}
 	if epoch > m.Epoch {
 		m.From = ""
@@ -76,8 +76,8 @@ func (m Marker) Fence(epoch uint64) (Marker, error) {
 // may accept writes afterwards only if Primary is set.
 func (m Marker) Unfence(epoch uint64) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("cannot unfence at epoch %d: %w: this node has already seen epoch %d, "+
-			"which is newer", epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot unfence at epoch %d: %w: the request is outdated, because this "+
+			"node has already seen the newer epoch %d", epoch, ErrEpoch, m.Epoch)
 	}
 	m.Epoch, m.Fenced = epoch, false
 	return m, nil
@@ -87,8 +87,8 @@ func (m Marker) Unfence(epoch uint64) (Marker, error) {
 // epoch is known.
 func (m Marker) Follow(epoch uint64, from string) (Marker, error) {
 	if epoch < m.Epoch {
-		return m, fmt.Errorf("cannot replicate from %s at epoch %d: %w: this node has already seen "+
-			"epoch %d, which is newer", from, epoch, ErrEpoch, m.Epoch)
+		return m, fmt.Errorf("cannot replicate from %s at epoch %d: %w: the request is outdated, "+
+			"because this node has already seen the newer epoch %d", from, epoch, ErrEpoch, m.Epoch)
 	}
 	return Marker{Epoch: epoch, From: from}, nil
 }

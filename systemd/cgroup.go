@@ -39,8 +39,8 @@ func unitCgroup(service string, svc map[string]any) (string, error) {
 	slice, _ := svc["Slice"].(string)
 	name, ok := strings.CutSuffix(slice, ".slice")
 	if !ok || strings.HasPrefix(service, "_") { // systemd escapes such names
-		return "", fmt.Errorf("cannot derive the control group of stopped unit %s from its slice %q; "+
-			"start the unit first", service, slice)
+		return "", fmt.Errorf("cannot determine the control group of stopped unit %s from its systemd "+
+			"slice %q; start the unit first", service, slice)
 	}
 	group := "/"
 	if name != "-" {

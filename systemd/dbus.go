@@ -182,7 +182,7 @@ func (b *Bus) started(ctx context.Context, v verb, name, result string, before U
 	hint := "see journalctl -u " + service(name)
 	// If the unit was already starting, the job joined that start and the ID is unchanged.
 	if result == "failed" && now.StartID == before.StartID && before.State != StateStarting {
-		hint = fmt.Sprintf("systemd did not launch it, probably because it failed too often "+
+		hint = fmt.Sprintf("systemd did not launch it, probably because the unit failed too often "+
 			"(StartLimitBurst=); fix the cause (journalctl -u %[1]s), then run systemctl reset-failed %[1]s",
 			service(name))
 	}

@@ -76,7 +76,7 @@ func readRecord(dir, name string) (r record, found bool, err error) {
 		err = json.Unmarshal(raw, &r)
 	}
 	if err == nil && (r.Name != name || r.PID <= 1) {
-		err = errors.New("the file does not describe this unit: it names another unit or has no valid PID")
+		err = errors.New("the unit's state file names another unit or has no valid PID")
 	}
 	if err != nil {
 		// Starting the unit anyway could run the database twice.

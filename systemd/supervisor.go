@@ -129,7 +129,7 @@ func (s *Supervisor) adopt() error {
 		}
 		// If the main process has exited, the watch kills the remaining processes and records the
 		// result.
-		s.log.Info("adopting a unit started by a previous agent process", "unit", name, "pid", rec.PID, "start_id", rec.StartID)
+		s.log.Info("taking over a database process that a previous agent process started", "unit", name, "pid", rec.PID, "start_id", rec.StartID)
 		s.watch(rec)
 	}
 	return nil

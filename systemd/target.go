@@ -24,8 +24,8 @@ type Target struct {
 func (t Target) Check() error {
 	path := t.Record + t.Cgroup
 	if (t.Record == "") == (t.Cgroup == "") || !filepath.IsAbs(path) || filepath.Clean(path) != path {
-		return fmt.Errorf("cannot identify the processes to kill when fencing: exactly one of the "+
-			"unit state file (%q) and the control group (%q) must be set, as a clean absolute path", t.Record, t.Cgroup)
+		return fmt.Errorf("cannot identify the database processes to kill when fencing: either a unit "+
+			"state file (%q) or a control group (%q) is required, as an absolute path, but not both", t.Record, t.Cgroup)
 	}
 	if t.Record != "" && filepath.Ext(path) != recordSuffix {
 		return fmt.Errorf("cannot identify the processes to kill when fencing: the name of unit "+

@@ -25,7 +25,7 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 		return Next{Done: true}
 	}
 	if p.BootID != "" && n.View.Status.BootID == p.BootID && ended(f.Ended("", ferryman.OpExit)) {
-		return Next{Wait: n.Name() + " is restarting its agent, which has not reported back yet"}
+		return Next{Wait: n.Name() + " is restarting its agent, which is not reachable yet"}
 	}
 	if back := n.View.Status.PutBack; back != nil && PutBack(n, f.Goal) && ended(f.Ended("", ferryman.OpExit)) {
 		return Next{Failed: back.Reason}

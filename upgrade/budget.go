@@ -43,7 +43,8 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 		}
 	}
 	if max := s.Policy().MaxUnavailable; others >= max {
-		return shut("budget", "Ferryman has already taken down %d node(s), as many as maxUnavailable allows", others)
+		return shut("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
+			"rollout.maxUnavailable", others)
 	}
 	return Gate{}
 }
@@ -148,8 +149,7 @@ func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
 			n.Name(), s.Instance.Group)
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
-		return shut("group", "node %s is down and may have the only other copy of the data that is on "+
-			"node %s (group %s)",
+		return shut("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s)",
 			first, n.Name(), s.Instance.Group)
 	}
 	return Gate{}

@@ -225,7 +225,7 @@ func TestAnAgentThatEndsIsNotAskedToEndAgain(t *testing.T) {
 		want string
 	}{
 		{"it was not asked yet", nil, "b1", "exit"},
-		{"its exit was done", done, "b1", "wait: n1 is restarting its agent, which has not reported back yet"},
+		{"its exit was done", done, "b1", "wait: n1 is restarting its agent, which is not reachable yet"},
 		{"it came back as what it was", done, "b2", "exit"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -77,7 +77,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	do := func(op ferryman.Op) Next { return Next{Op: op, Service: s.Slot, Args: args} }
 	switch {
 	case f.GivesWay && !s.Up():
-		return wait("switchover", n.Name()+" stays stopped until the switchover has promoted the new primary")
+		return wait("switchover", n.Name()+" will stay stopped until the switchover has promoted the new primary")
 	case !Selects(s, target):
 		return change(n, s, f, do)
 	case f.Carried && s.Up() && !launches(s, target):

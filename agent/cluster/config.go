@@ -91,7 +91,7 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("advertised node address is not set"))
 	}
 	if c.Lease < 10*time.Millisecond {
-		errs = append(errs, fmt.Errorf("the Raft leader lease %v is below the minimum of 10ms", c.Lease))
+		errs = append(errs, fmt.Errorf("the Raft leader lease timeout (%v) is below the minimum of 10ms", c.Lease))
 	}
 	if c.Lease > c.Heartbeat || c.Heartbeat > c.Election {
 		errs = append(errs,

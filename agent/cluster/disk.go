@@ -143,14 +143,14 @@ func walk(bucket *bbolt.Bucket) error {
 	var last []byte
 	return bucket.ForEach(func(k, v []byte) error {
 		if v == nil {
-			return fmt.Errorf("the Raft store is malformed: key %x holds a nested group of keys instead of a value", k)
+			return fmt.Errorf("the Raft store is corrupt: the entry with key %x has the wrong type", k)
 		}
 		if last != nil && bytes.Compare(last, k) >= 0 {
-			return fmt.Errorf("key %x in the Raft store is out of order after key %x", k, last)
+			return fmt.Errorf("the Raft store is corrupt: key %x is out of order after key %x", k, last)
 		}
 		last = k
 		if found := bucket.Get(k); !bytes.Equal(found, v) {
-			return fmt.Errorf("looking up key %x in the Raft store returns the wrong value", k)
+			return fmt.Errorf("the Raft store is corrupt: looking up key %x returns the wrong value", k)
 		}
 		return nil
 	})

@@ -14,7 +14,7 @@ import (
 var (
 	// ErrUnknownOutcome means that leadership was lost, or the node was closed, while an entry was
 	// in flight. The entry may or may not be applied; the next leader's state shows which.
-	ErrUnknownOutcome = errors.New("it is unknown whether the change was committed")
+	ErrUnknownOutcome = errors.New("it is unknown whether the change to the cluster state was committed")
 	// ErrTransferring means that a leadership transfer is in progress. Nothing was done; retry
 	// after the transfer.
 	ErrTransferring = errors.New("a Raft leadership transfer is in progress")

@@ -99,7 +99,7 @@ func (n *Node) established() *leadership {
 // fails while this node is the leader.
 func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) error {
 	if !n.leading.TryLock() {
-		return errors.New("internal error: only one call of Node.Lead may run at a time")
+		return errors.New("internal error: the Raft leader loop (Node.Lead) was started twice")
 	}
 	defer n.leading.Unlock()
 	for {
@@ -108,7 +108,7 @@ func (n *Node) Lead(ctx context.Context, f func(context.Context, Leader) error) 
 			return err
 		}
 		if err := n.lead(ctx, l, f); err != nil {
-			return fmt.Errorf("failed while acting as Raft leader in term %d: %w", l.term, err)
+			return fmt.Errorf("this node failed while it was the Raft leader (term %d): %w", l.term, err)
 		}
 	}
 }

@@ -35,14 +35,14 @@ func WriteMarker(dir string, m Marker) error {
 		return fmt.Errorf("cannot bootstrap cluster %q: file %s shows that `ferryman init` was "+
 			"already run here for cluster %q; remove the file if that was a mistake", m.Cluster, path, old.Cluster)
 	case !errors.Is(err, os.ErrNotExist):
-		return fmt.Errorf("cannot record that this node is to bootstrap cluster %q: %w", m.Cluster, err)
+		return fmt.Errorf("cannot write the file that makes this node bootstrap cluster %q: %w", m.Cluster, err)
 	}
 	b, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
 	if err := atomicfile.Write(path, append(b, '\n'), 0o600); err != nil {
-		return fmt.Errorf("cannot record that this node is to bootstrap cluster %q: %w", m.Cluster, err)
+		return fmt.Errorf("cannot write the file that makes this node bootstrap cluster %q: %w", m.Cluster, err)
 	}
 	return nil
 }
@@ -67,14 +67,15 @@ func ConsumeMarker(dir string, hasState bool) (Marker, bool, error) {
 		case err != nil:
 			return Marker{}, false, fmt.Errorf("cannot check whether this node has bootstrapped a cluster: %w", err)
 		default:
-			return old, false, fmt.Errorf("%w: according to %s this node was to bootstrap cluster %q, "+
-				"but it has no Raft state; either the agent stopped during bootstrap or the state was deleted; "+
-				"if the cluster has other nodes, let this node join them; if it never had any, run `ferryman init` again",
+			return old, false, fmt.Errorf("%w: file %s shows that this node began to bootstrap cluster "+
+				"%q, but it has no Raft state (the bootstrap was interrupted, or the state was deleted); "+
+				"let this node join the cluster's other nodes, or run `ferryman init` again if there never were any",
 				ErrMarkerUsed, used, old.Cluster)
 		}
 	}
 	if err != nil {
-		return Marker{}, false, fmt.Errorf("cannot check whether this node is to bootstrap a cluster: %w", err)
+		return Marker{}, false, fmt.Errorf("cannot read the file that `ferryman init` writes to "+
+			"bootstrap a cluster: %w", err)
 	}
 	if err := atomicfile.Rename(path, used); err != nil {
 		return Marker{}, false, fmt.Errorf("cannot record that this node has begun to bootstrap a cluster: %w", err)

@@ -30,7 +30,7 @@ func (l *leadership) AddNonvoter(ctx context.Context, id, address string) (uint6
 		}
 		if s, ok := byID(now.Servers, id); ok {
 			if s.Suffrage == Voter {
-				return nil, fmt.Errorf("%w: the node is already a Raft voter at address %s and must be demoted "+
+				return nil, fmt.Errorf("%w: the node is already a Raft voter at address %s; demote it "+
 					"to a nonvoter first", ferryman.ErrConflict, s.Address)
 			}
 			if s.Address == address {
@@ -108,7 +108,7 @@ func (l *leadership) change(ctx context.Context, what string, decide change) (ui
 	now := n.replica.committed()
 	if now.Index == 0 {
 		// Index zero would silently disable raft's comparison.
-		return 0, fmt.Errorf("%s: %w: this node has not applied the committed Raft membership yet", what, ferryman.ErrConflict)
+		return 0, fmt.Errorf("%s: %w: a Raft membership change has not been applied on this node yet", what, ferryman.ErrConflict)
 	}
 	call, err := decide(now)
 	if err != nil {

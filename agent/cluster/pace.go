@@ -15,9 +15,9 @@ func (n *Node) Follow(ttl time.Duration) error {
 	heartbeat := max(want.Heartbeat, n.cfg.Lease)
 	slow := ""
 	if heartbeat > want.Heartbeat {
-		slow = fmt.Sprintf("Raft elections are too slow for the primary's lease of %s (the "+
-			"heartbeat timeout is %s but should be %s) until this agent is "+
-			"restarted; to restart the agents, increase agent.restartGeneration in the desired state",
+		slow = fmt.Sprintf("Raft elections are too slow for the primary's lease of %s: the heartbeat "+
+			"timeout is %s but should be %s, and can be lowered only by a restart; increase "+
+			"agent.restartGeneration in the desired state to restart the agents",
 			ttl, heartbeat, want.Heartbeat)
 	}
 	n.slow.Store(&slow)

@@ -95,15 +95,17 @@ var headerName = regexp.MustCompile(`^[A-Za-z0-9-]*$`)
 // fleet checks the choice between one cluster and many, and the settings of the read API.
 func (c *checker) fleet(cfg APIServer) {
 	if cfg.Clusters == (Clusters{}) {
-		c.required("file", cfg.File, " to the desired-state file to serve")
+		c.required("file", cfg.File, " to the path of the desired state file that the api-server serves")
 	} else {
-		c.required("clusters.dir", cfg.Clusters.Dir, " to the directory of desired states")
-		c.required("clusters.tokens_dir", cfg.Clusters.TokensDir, " to the directory of the clusters' tokens")
+		c.required("clusters.dir", cfg.Clusters.Dir, " to the directory that has one desired state file per cluster")
+		c.required("clusters.tokens_dir", cfg.Clusters.TokensDir, " to the directory that has one token "+
+			"file per cluster")
 		if cfg.File != "" {
-			c.errorf("file", "cannot be used with clusters.dir; move the file into that directory")
+			c.errorf("file", "this key cannot be used with clusters.dir; move the file into that directory")
 		}
 		if cfg.TokenFile != "" {
-			c.errorf("token_file", "cannot be used with clusters.dir; give each cluster a file in clusters.tokens_dir")
+			c.errorf("token_file", "this key cannot be used with clusters.dir; give each cluster a file "+
+				"in clusters.tokens_dir")
 		}
 		if cfg.Provisioner != (Provisioner{Kind: ProvisionNone}) {
 			c.errorf("provisioner.kind", "provisioner cannot be used with clusters.dir; "+
@@ -111,7 +113,8 @@ func (c *checker) fleet(cfg APIServer) {
 		}
 	}
 	if cfg.StaleAfter < minStaleAfter {
-		c.errorf("stale_after", "must be at least %s, because an idle cluster sends its status only every 30s", minStaleAfter)
+		c.errorf("stale_after", "the value must be at least %s, because an idle cluster sends its "+
+			"status only every 30s", minStaleAfter)
 	}
 	if cfg.Viewer.ProxyAddresses != "" {
 		c.required("viewer.proxy_header", cfg.Viewer.ProxyHeader, " together with viewer.proxy_addresses")

@@ -95,9 +95,9 @@ func TestLoadRefuses(t *testing.T) {
 		"fraction":          {text: valid + "cluster: {max_voters: 5.7}\n", want: []string{"agent.yaml:5: cluster.max_voters: is \"5.7\", expected a whole number"}},
 		"octal":             {text: valid + "cluster: {max_voters: 011}\n", want: []string{"agent.yaml:5: cluster.max_voters: is \"011\", expected a whole number"}},
 		"two documents":     {text: valid + "---\nlog: {}\n", want: []string{"more than one YAML document"}},
-		"even voters":       {text: valid + "cluster: {max_voters: 4}\n", want: []string{"agent.yaml:5: cluster.max_voters: 4: must be odd"}},
+		"even voters":       {text: valid + "cluster: {max_voters: 4}\n", want: []string{"agent.yaml:5: cluster.max_voters: 4: the number of Raft voters must be odd"}},
 		"negative time-out": {text: valid + "cluster: {dead_after: -1s}\n", want: []string{"cluster.dead_after: -1s: must be greater than 0"}},
-		"slash in name":     {text: strings.Replace(valid, "n1", "n/1", 1), want: []string{`agent.yaml:2: node.name: "n/1": only letters`}},
+		"slash in name":     {text: strings.Replace(valid, "n1", "n/1", 1), want: []string{`agent.yaml:2: node.name: "n/1": a name may have only letters`}},
 		"no engine":         {text: "node: {name: n1}\nsource: {file: /x}\n", want: []string{"database.engine: must be set"}},
 		"witness and engine": {text: valid + "log: {level: loud}\n", env: []string{"FERRYMAN_NODE_WITNESS=true"},
 			want: []string{"agent.yaml:4: database.engine: is set on a witness", `log.level: "loud": must be one of debug`}},
@@ -113,7 +113,7 @@ func TestLoadRefuses(t *testing.T) {
 		"no key":              {text: strings.Replace(valid, "url:", "trusted_keys: [/a, ''], url:", 1), want: []string{"agent.yaml:3: source.trusted_keys[1]: must be set to a file or a directory"}},
 		"no signature":        {text: strings.Replace(valid, "url:", "trusted_keys: [/a], signatures: 0, url:", 1), want: []string{"agent.yaml:3: source.signatures: 0: must be 1 or more"}},
 		"no keys to count":    {text: strings.Replace(valid, "url:", "signatures: 2, url:", 1), want: []string{"agent.yaml:3: source.signatures: is set without source.trusted_keys"}},
-		"bind without host":   {text: strings.Replace(valid, "demodb,", "demodb, listen: ':1',", 1), want: []string{`agent.yaml:4: database.listen: ":1": must include a local address`}},
+		"bind without host":   {text: strings.Replace(valid, "demodb,", "demodb, listen: ':1',", 1), want: []string{`agent.yaml:4: database.listen: ":1": the listen address must include a local address`}},
 		"user alone":          {text: strings.Replace(valid, "demodb,", "redis, username: a,", 1), want: []string{"agent.yaml:4: database.username: is set without database.password_file"}},
 		"space in user":       {text: strings.Replace(valid, "demodb,", "redis, username: a b, password_file: /p,", 1), want: []string{`database.username: "a b": only printable`}},
 		"a socket of another": {text: strings.Replace(valid, "demodb,", "demodb, connect: /run/db.sock,", 1), want: []string{"database.connect: is for engines redis, postgresql, ndb and rondb only"}},
@@ -124,14 +124,14 @@ func TestLoadRefuses(t *testing.T) {
 		"relative path":       {text: valid + "data_dir: data\n", want: []string{`agent.yaml:5: data_dir: "data": must be an absolute path`}},
 		"long path":           {text: valid + "data_dir: /" + strings.Repeat("x", 84) + "\n", want: []string{"agent.yaml:5: data_dir:", "at most 84 characters"}},
 		"relative data":       {text: strings.Replace(valid, "demodb,", "demodb, data_dir: db,", 1), want: []string{`agent.yaml:4: database.data_dir: "db": must be an absolute path`}},
-		"one port twice":      {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':2',", 1), want: []string{`agent.yaml:4: database.health_listen: ":2": conflicts with database.address "127.0.0.1:2"`}},
+		"one port twice":      {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':2',", 1), want: []string{`agent.yaml:4: database.health_listen: ":2": this address conflicts with database.address "127.0.0.1:2"`}},
 		"a port of agents":    {text: strings.Replace(valid, "demodb,", "demodb, health_listen: '127.0.0.1:7440',", 1), want: []string{"database.health_listen:", `conflicts with node.listen ":7440"`}},
 		"witness's health":    {text: "node: {name: n1, witness: true}\nsource: {file: /x}\ndatabase: {health_listen: ':8'}\n", want: []string{"agent.yaml:3: database.health_listen: is set on a witness"}},
 		"a port alone":        {text: strings.Replace(valid, "demodb,", "demodb, health_listen: 8008,", 1), want: []string{`agent.yaml:4: database.health_listen: "8008": must be host:port; to listen on all interfaces, use 0.0.0.0:8008`}},
 		"metrics nowhere":     {text: valid + "telemetry: {listen: metrics}\n", want: []string{`agent.yaml:5: telemetry.listen: "metrics": must be host:port`}},
-		"metrics on a port":   {text: valid + "telemetry: {listen: ':7440'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":7440": conflicts with node.listen ":7440"`}},
-		"one for both":        {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':8',", 1) + "telemetry: {listen: ':8'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":8": conflicts with database.health_listen ":8"`}},
-		"the agent's port":    {text: strings.Replace(valid, "127.0.0.1:2", "127.0.0.1:7440", 1), want: []string{`agent.yaml:4: database.address: "127.0.0.1:7440": conflicts with node.listen ":7440"`}},
+		"metrics on a port":   {text: valid + "telemetry: {listen: ':7440'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":7440": this address conflicts with node.listen ":7440"`}},
+		"one for both":        {text: strings.Replace(valid, "demodb,", "demodb, health_listen: ':8',", 1) + "telemetry: {listen: ':8'}\n", want: []string{`agent.yaml:5: telemetry.listen: ":8": this address conflicts with database.health_listen ":8"`}},
+		"the agent's port":    {text: strings.Replace(valid, "127.0.0.1:2", "127.0.0.1:7440", 1), want: []string{`agent.yaml:4: database.address: "127.0.0.1:7440": this address conflicts with node.listen ":7440"`}},
 		"exec without path":   {text: strings.Replace(valid, "demodb", "exec", 1), want: []string{"database.exec: must be set with engine exec"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -275,7 +275,7 @@ func TestHooks(t *testing.T) {
 		t.Errorf("shown as %q, and then it is %q", got, c.Hooks[0].Run)
 	}
 	for hooks, want := range map[string]string{
-		"{on: [role_change], run: /x}":                     `agent.yaml:4: hooks[0].on: "role_change": is not an event; did you mean on_role_change?`,
+		"{on: [role_change], run: /x}":                     `agent.yaml:4: hooks[0].on: "role_change": this is not an event for hooks; did you mean on_role_change?`,
 		"{on: [promotion], run: /x}":                       `hooks[0].on: "promotion": must be one of on_role_change, on_start`,
 		"{run: /x}":                                        "hooks[0].on: must name one or more of on_role_change",
 		"{on: [on_stop]}":                                  "hooks[0].run: must be set",
@@ -283,7 +283,7 @@ func TestHooks(t *testing.T) {
 		"{on: [on_stop], run: \"/x 'a b'\"}":               "no shell is used",
 		"{on: [on_stop], run: /x, timeout: -1s}":           "hooks[0].timeout: -1s: must be greater than 0",
 		"{on: [on_stop], run: /x, timeuot: 1s}":            "hooks[0].timeuot: unknown key; did you mean hooks[0].timeout?",
-		"{on: [on_stop], run: /x},{on: [on_stop],run: /x}": "hooks[1].run: \"/x\": is already listed",
+		"{on: [on_stop], run: /x},{on: [on_stop],run: /x}": "hooks[1].run: \"/x\": an earlier hook runs this command",
 	} {
 		if _, err := config.Load(write(t, t.TempDir(), "agent.yaml", head+"hooks: ["+hooks+"]\n"), nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %s", hooks, err, want)

@@ -27,7 +27,7 @@ func (c *checker) engine(section, name string) engine.Descriptor {
 	if likely.Name != "" {
 		hint = "; did you mean " + likely.Name + "?"
 	}
-	c.errorf(section+".engine", "%q: must be one of %s%s", name, engineNames(), hint)
+	c.errorf(section+".engine", "%q: the value must be one of %s%s", name, engineNames(), hint)
 	return likely
 }
 
@@ -52,9 +52,9 @@ func (c *checker) engineKeys(section string, db Database, desc engine.Descriptor
 		switch last := len(accepting) - 1; {
 		case last < 0 || desc.Accepts(key):
 		case last == 0:
-			c.errorf(section+"."+key, "is for engine %s only", accepting[0])
+			c.errorf(section+"."+key, "this key is for engine %s only", accepting[0])
 		default:
-			c.errorf(section+"."+key, "is for engines %s and %s only",
+			c.errorf(section+"."+key, "this key is for engines %s and %s only",
 				strings.Join(accepting[:last], ", "), accepting[last])
 		}
 	}

@@ -22,25 +22,25 @@ func (c *checker) hooks(all []hooks.Hook, witness bool) {
 	for i, h := range all {
 		key := fmt.Sprintf("hooks[%d]", i)
 		if len(h.On) == 0 {
-			c.errorf(key+".on", "must name one or more of %s", strings.Join(hooks.Events, ", "))
+			c.errorf(key+".on", "the hook must name one or more of these events: %s", strings.Join(hooks.Events, ", "))
 		}
 		for _, e := range h.On {
 			if known[e] {
 				continue
 			}
-			hint := "must be one of " + strings.Join(hooks.Events, ", ")
+			hint := "the hook event must be one of " + strings.Join(hooks.Events, ", ")
 			near := closestName(strings.ToLower(e), known)
 			if known["on_"+e] {
 				near = "on_" + e
 			}
 			if near != "" {
-				hint = "is not an event; did you mean " + near + "?"
+				hint = "this is not an event for hooks; did you mean " + near + "?"
 			}
 			c.errorf(key+".on", "%q: %s", e, hint)
 		}
 		switch {
 		case strings.TrimSpace(h.Run) == "":
-			c.errorf(key+".run", "must be set to the path of a program, optionally followed by arguments")
+			c.errorf(key+".run", "this key must be set to the path of a program, optionally followed by arguments")
 		case strings.ContainsAny(h.Run, "\"'\\"):
 			c.errorf(key+".run", "%q: quotes and backslashes are not supported because no shell is used; "+
 				"put the command in a script", h.Run)
@@ -51,7 +51,8 @@ func (c *checker) hooks(all []hooks.Hook, witness bool) {
 			c.positive(key+".timeout", h.Timeout)
 		}
 		if slices.ContainsFunc(all[:i], func(o hooks.Hook) bool { return o.Run == h.Run && slices.Equal(o.On, h.On) }) {
-			c.errorf(key+".run", "%q: is already listed for the same events in an earlier hook; remove one of the two", h.Run)
+			c.errorf(key+".run", "%q: an earlier hook runs this command for the same events; remove one "+
+				"of the two", h.Run)
 		}
 	}
 }

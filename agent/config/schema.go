@@ -66,7 +66,8 @@ func (s schema) check(file string, raw []byte, values map[string]any, origin map
 	case err != nil:
 		return unreadable(file, text.Syntax(raw, err))
 	case d.Decode(new(yaml.Node)) != io.EOF:
-		return Problems{{place: place{File: file}, Text: "contains more than one YAML document; remove the extra ones"}}
+		return Problems{{place: place{File: file}, Text: "the file contains more than one YAML " +
+			"document; remove the extra ones"}}
 	case null(root.Content[0]):
 		return nil
 	}
@@ -93,7 +94,8 @@ func (s schema) walk(
 		n = n.Alias
 	}
 	if n.Kind != yaml.MappingNode {
-		return Problems{{place: at, Key: strings.TrimSuffix(entry+prefix, "."), Text: "must be a mapping of keys to values"}}
+		return Problems{{place: at, Key: strings.TrimSuffix(entry+prefix, "."), Text: "the value must " +
+			"be a mapping of keys to values"}}
 	}
 	seen := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
@@ -101,7 +103,8 @@ func (s schema) walk(
 		key := entry + prefix + name.Value
 		at := place{File: file, Line: name.Line}
 		if first, twice := seen[key]; twice {
-			problems = append(problems, Problem{place: at, Key: key, Text: fmt.Sprintf("is set twice, first on line %d", first)})
+			problems = append(problems, Problem{place: at, Key: key, Text: fmt.Sprintf("this key is set "+
+				"twice, first on line %d", first)})
 			continue
 		}
 		seen[key] = name.Line

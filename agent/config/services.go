@@ -137,7 +137,8 @@ var reservedDirs = []string{"guard", "raft", "releases", "snapshots", "tls", "un
 func (c *checker) ownData(s section, dataDir string) {
 	dir, name := filepath.Split(filepath.Clean(s.DataDir))
 	if filepath.Clean(dir) == filepath.Clean(dataDir) && slices.Contains(reservedDirs, name) {
-		c.errorf(s.key+".data_dir", "%q: is reserved for the agent; choose another data_dir or service name (slot)", s.DataDir)
+		c.errorf(s.key+".data_dir", "%q: this directory is reserved for the agent; choose another "+
+			"data_dir or service name (slot)", s.DataDir)
 	}
 }
 
@@ -154,13 +155,14 @@ func (c *checker) checkDatabaseOrServices() {
 		return
 	}
 	slices.Sort(keys)
-	c.errorf(keys[0], "cannot be combined with services (%s); move the database section into the services list",
+	c.errorf(keys[0], "this key cannot be combined with services (%s); move the database section into "+
+		"the services list",
 		c.place("services"))
 }
 
 func (c *checker) checkServicePair(s, other section) {
 	taken := func(key, v string) {
-		c.errorf(s.key+"."+key, "%q: is also used by %s; each service needs its own", v, other.key)
+		c.errorf(s.key+"."+key, "%q: this value is also used by %s; each service needs its own", v, other.key)
 	}
 	if s.Slot == other.Slot {
 		taken("slot", s.Slot)
@@ -177,23 +179,25 @@ func (c *checker) checkServicePair(s, other section) {
 	case a == b && s.Slot != other.Slot: // equal names are reported separately
 		taken("data_dir", s.DataDir)
 	case strings.HasPrefix(a, b+"/"), strings.HasPrefix(b, a+"/"):
-		c.errorf(s.key+".data_dir", "%q: overlaps %s.data_dir %q; each service needs a separate directory",
+		c.errorf(s.key+".data_dir", "%q: this directory overlaps %s.data_dir %q; each service needs a "+
+			"separate directory",
 			s.DataDir, other.key, other.DataDir)
 	}
 	if other.key != "services[0]" {
 		return // the remaining checks compare only with the first service
 	}
 	if s.Engine != other.Engine && s.Engine != "" && other.Engine != "" {
-		c.errorf(s.key+".engine", "%s: differs from %s in %s; all services of a cluster must use the same engine",
+		c.errorf(s.key+".engine", "%s: this engine differs from %s in %s; all services of a cluster "+
+			"must use the same engine",
 			s.Engine, other.Engine, other.key)
 	}
 	if s.Supervisor != other.Supervisor {
-		c.errorf(s.key+".supervisor", "%s: differs from %s in %s; all services of a node must use the same "+
-			"supervisor", s.Supervisor, other.Supervisor, other.key)
+		c.errorf(s.key+".supervisor", "%s: this supervisor differs from %s in %s; all services of a "+
+			"node must use the same supervisor", s.Supervisor, other.Supervisor, other.key)
 	}
 	if filepath.Clean(s.Home) != filepath.Clean(other.Home) {
-		c.errorf(s.key+".home", "%q: differs from %q in %s; all services of a node must use the same "+
-			"release directory", s.Home, other.Home, other.key)
+		c.errorf(s.key+".home", "%q: this directory differs from %q in %s; all services of a node must "+
+			"use the same release directory", s.Home, other.Home, other.key)
 	}
 }
 
@@ -207,17 +211,17 @@ func (c *checker) guard(all []section) {
 		case s.Engine != all[0].Engine:
 			continue // mixed engines are rejected elsewhere
 		case builtin.Get(s.Engine).SinglePrimary:
-			key, why = "engine", s.Engine+" needs the guard to fence its primary"
+			key, why = "engine", s.Engine+" needs the fencing watchdog to fence its primary"
 		case s.HealthListen != "":
-			key, why = "health_listen", "this endpoint is served by the guard"
+			key, why = "health_listen", "this endpoint is served by the fencing watchdog"
 		case s.SentinelListen != "":
-			key, why = "sentinel_listen", "this endpoint is served by the guard"
+			key, why = "sentinel_listen", "this endpoint is served by the fencing watchdog"
 		default:
 			continue
 		}
 		if first != "" {
-			c.errorf(s.key+"."+key, "%s, but %s already uses the node's only guard (the fencing watchdog); "+
-				"run this service in a separate cluster", why, first)
+			c.errorf(s.key+"."+key, "%s, but %s already uses the node's only fencing watchdog "+
+				"(ferryman-guard); run this service in a separate cluster", why, first)
 			continue
 		}
 		first = s.key

@@ -45,8 +45,8 @@ var name = regexp.MustCompile(`^[A-Za-z0-9]+([-_.][A-Za-z0-9]+)*$`)
 
 func (c *checker) name(key, v string) {
 	if len(v) > 63 || !name.MatchString(v) {
-		c.errorf(key, "%q: only letters and digits are allowed, separated by single - _ or . characters, "+
-			"up to 63 characters", v)
+		c.errorf(key, "%q: a name may have only letters and digits, separated by single - _ or . "+
+			"characters, and at most 63 characters", v)
 	}
 }
 
@@ -58,7 +58,7 @@ func (c *checker) required(key, v, why string) {
 
 func (c *checker) oneOf(key, v string, known ...string) {
 	if !slices.Contains(known, v) {
-		c.errorf(key, "%q: must be one of %s", v, strings.Join(known, ", "))
+		c.errorf(key, "%q: the value must be one of %s", v, strings.Join(known, ", "))
 	}
 }
 
@@ -80,7 +80,7 @@ func (c *checker) address(key, v string, anyHost bool) {
 		return
 	}
 	if host == "" && !anyHost {
-		c.errorf(key, "%q: must include a host name or IP address that other nodes can reach", v)
+		c.errorf(key, "%q: the address must include a host name or IP address that other nodes can reach", v)
 	}
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() && !anyHost {
 		c.errorf(key, "%q: %s is a wildcard address; use an address that other nodes can reach", v, host)
@@ -125,8 +125,8 @@ func (c Config) validate(file string, origin map[string]place) error {
 	v.required("data_dir", c.DataDir, "")
 	v.absolute("data_dir", c.DataDir)
 	if len(c.DataDir) > maxDataDir {
-		v.errorf("data_dir", "%q: must have at most %d characters, because a Unix socket is created "+
-			"in this directory and socket paths are limited in length",
+		v.errorf("data_dir", "%q: the path must have at most %d characters, because a Unix socket is "+
+			"created in this directory and socket paths are limited in length",
 			c.DataDir, maxDataDir)
 	}
 	v.required("control_socket", c.ControlSocket, "")
@@ -138,8 +138,8 @@ func (c Config) validate(file string, origin map[string]place) error {
 	}
 	v.source(c.Source)
 	if n := c.Cluster.MaxVoters; n < 1 || n%2 == 0 {
-		v.errorf("cluster.max_voters", "%d: must be odd (1, 3, 5, 7); an even number needs a larger quorum "+
-			"without tolerating more failures", n)
+		v.errorf("cluster.max_voters", "%d: the number of Raft voters must be odd (1, 3, 5, 7); an even "+
+			"number needs a larger quorum without tolerating more failures", n)
 	}
 	v.positive("cluster.dead_after", c.Cluster.DeadAfter)
 	v.positive("cluster.provision_timeout", c.Cluster.ProvisionTimeout)
@@ -167,20 +167,21 @@ func (c Config) validate(file string, origin map[string]place) error {
 func (c *checker) source(s Source) {
 	switch {
 	case s.URL == "" && s.File == "":
-		c.errorf("source.url", "must be set, or else source.file, to tell the agent where to read the desired state")
+		c.errorf("source.url", "either this key or source.file must be set, to tell the agent where to "+
+			"read the desired state")
 	case s.URL != "" && s.File != "":
-		c.errorf("source.file", "cannot be combined with source.url; remove one of them")
+		c.errorf("source.file", "this key cannot be combined with source.url; remove one of them")
 	case s.URL != "":
 		u, err := url.Parse(s.URL)
 		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			c.errorf("source.url", "%q: must be an http or https URL", redactURL(s.URL))
+			c.errorf("source.url", "%q: the value must be an http or https URL", redactURL(s.URL))
 		}
 	}
 	if s.URL == "" && s.TokenFile != "" {
-		c.errorf("source.token_file", "is for source.url only; source.file needs no token")
+		c.errorf("source.token_file", "this key is for source.url only; source.file needs no token")
 	}
 	if s.CAFile != "" && !strings.HasPrefix(s.URL, "https://") {
-		c.errorf("source.ca_file", "requires a source.url that starts with https://")
+		c.errorf("source.ca_file", "this key requires a source.url that starts with https://")
 	}
 	for i, path := range s.TrustedKeys {
 		c.required(fmt.Sprintf("source.trusted_keys[%d]", i), path, " to a file or a directory")
@@ -189,7 +190,7 @@ func (c *checker) source(s Source) {
 	case s.Signatures < 1:
 		c.errorf("source.signatures", "%d: must be 1 or more", s.Signatures)
 	case s.Signatures > 1 && len(s.TrustedKeys) == 0:
-		c.errorf("source.signatures", "is set without source.trusted_keys, so no signature would be verified")
+		c.errorf("source.signatures", "this key is set without source.trusted_keys, so no signature would be verified")
 	}
 	if s.PollInterval < ferryman.Duration(100*time.Millisecond) {
 		c.errorf("source.poll_interval", "%s: must be 100ms or more", s.PollInterval)
@@ -221,7 +222,7 @@ func (c *checker) database(in string, d Database, witness bool) {
 	if d.Supervisor == SupervisorSystemd {
 		c.required(in+".unit", d.Unit, " with supervisor systemd")
 	} else if d.Unit != "" {
-		c.errorf(in+".unit", "is for supervisor systemd only")
+		c.errorf(in+".unit", "this key is for supervisor systemd only")
 	}
 	if d.HealthListen != "" {
 		c.address(in+".health_listen", d.HealthListen, true)
@@ -247,7 +248,7 @@ func (c *checker) witness(in string, d Database) {
 	c.sentinel(in, d)
 }
 
-const setOnWitness = "is set on a witness, which runs no database; remove this key or node.witness"
+const setOnWitness = "this key is set on a witness, which runs no database; remove this key or node.witness"
 
 // masterName matches the names that Sentinel allows. Clients would parse the text after a space as
 // an address.
@@ -261,9 +262,10 @@ func (c *checker) sentinel(in string, d Database) {
 	switch {
 	case d.SentinelMaster == "":
 	case d.SentinelListen == "":
-		c.errorf(in+".sentinel_master", "has no effect without %s.sentinel_listen", in)
+		c.errorf(in+".sentinel_master", "this key has no effect without %s.sentinel_listen", in)
 	case !masterName.MatchString(d.SentinelMaster):
-		c.errorf(in+".sentinel_master", "%q: only letters, digits and the characters - _ . are allowed", d.SentinelMaster)
+		c.errorf(in+".sentinel_master", "%q: in a Sentinel master name, only letters, digits and the "+
+			"characters - _ . are allowed", d.SentinelMaster)
 	}
 }
 
@@ -276,7 +278,8 @@ func (c *checker) databaseListen(in, v string) {
 	c.address(in+".listen", v, true)
 	host, port, err := net.SplitHostPort(v)
 	if err == nil && (host == "" || port == "0") {
-		c.errorf(in+".listen", "%q: must include a local address and a port, such as 0.0.0.0:6379", v)
+		c.errorf(in+".listen", "%q: the listen address must include a local address and a port, such as "+
+			"0.0.0.0:6379", v)
 	}
 }
 
@@ -299,7 +302,8 @@ func (c *checker) ports(cfg Config) {
 			binds = port{s.key + ".address", s.Address}
 		}
 		if agentsPort(cfg.Node, s.Database) == certain {
-			c.errorf(binds.key, "%q: conflicts with node.listen %q; the database and the agent need different ports",
+			c.errorf(binds.key, "%q: this address conflicts with node.listen %q; the database and the "+
+				"agent need different ports",
 				binds.v, cfg.Node.Listen)
 		}
 		free(binds, 1)
@@ -314,15 +318,16 @@ func (c *checker) ports(cfg Config) {
 // login validates how the agent logs in to the database.
 func (c *checker) login(in string, d Database, desc engine.Descriptor) {
 	if d.PasswordFile == "" && d.Username != "" {
-		c.errorf(in+".username", "is set without %s.password_file", in)
+		c.errorf(in+".username", "this key is set without %s.password_file", in)
 	}
 	c.connection(in, d, desc)
 	if desc.UnicodeUsernames {
 		if strings.ContainsFunc(d.Username, unicode.IsControl) {
-			c.errorf(in+".username", "%q: must not contain control characters", d.Username)
+			c.errorf(in+".username", "%q: the user name must not contain control characters", d.Username)
 		}
 	} else if strings.ContainsFunc(d.Username, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		c.errorf(in+".username", "%q: only printable ASCII characters other than space are allowed", d.Username)
+		c.errorf(in+".username", "%q: in the user name, only printable ASCII characters other than "+
+			"space are allowed", d.Username)
 	}
 }
 
@@ -335,13 +340,13 @@ func (c *checker) connection(in string, d Database, desc engine.Descriptor) {
 		switch {
 		case s.v == "" || !desc.Accepts(s.key): // engineKeys reports unsupported keys
 		case i > 1 && d.TLSCAFile == "":
-			c.errorf(in+"."+s.key, "is set without %s.tls_ca_file, which is required for TLS", in)
+			c.errorf(in+"."+s.key, "this key is set without %s.tls_ca_file, which is required for TLS", in)
 		case i > 0 && i < 4:
 			c.absolute(in+"."+s.key, s.v)
 		}
 	}
 	if (d.TLSCertFile == "") != (d.TLSKeyFile == "") {
-		c.errorf(in+".tls_cert_file", "must be set together with %s.tls_key_file", in)
+		c.errorf(in+".tls_cert_file", "this key must be set together with %s.tls_key_file", in)
 	}
 	if d.Connect != "" && !filepath.IsAbs(d.Connect) {
 		c.address(in+".connect", d.Connect, false)
@@ -362,7 +367,7 @@ func (c APIServer) validate(file string, origin map[string]place) error {
 	if c.Provisioner.Kind == ProvisionExec {
 		v.required("provisioner.exec", c.Provisioner.Exec, " with kind exec")
 	} else if c.Provisioner.Exec != "" {
-		v.errorf("provisioner.exec", "applies only when provisioner.kind is exec")
+		v.errorf("provisioner.exec", "this key applies only when provisioner.kind is exec")
 	}
 	v.log(c.Log)
 	return v.problems.err()

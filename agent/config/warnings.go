@@ -24,8 +24,8 @@ func (c Config) warnings(d section) (all []string) {
 		}
 	}
 	if agentsPort(c.Node, d.Database) == possible {
-		all = append(all, fmt.Sprintf("%s.address %q: uses the same port as node.listen %q; if this address is "+
-			"local, the database will fail to start or its clients will reach the agent instead",
+		all = append(all, fmt.Sprintf("%s.address %q uses the same port as node.listen %q; if both are "+
+			"on this host, the database will fail to start or its clients will reach the agent instead",
 			d.key, d.Address, c.Node.Listen))
 	}
 	return all

@@ -36,12 +36,13 @@ type active struct {
 // lead runs the active guard until it stops.
 func (g *guard) lead(ctx context.Context) error {
 	if err := g.writeLockOwner(); err != nil {
-		g.Log.Error("guard: could not record its PID in the lock file; the standby guard cannot kill "+
-			"this process if it hangs", "error", err)
+		g.Log.Error("fencing watchdog: could not record its PID in the lock file; the standby watchdog "+
+			"process cannot kill this process if it hangs", "error", err)
 	}
 	s, err := load(g.Spec.Dir, g.boot)
 	if err != nil {
-		g.Log.Error("guard: ignoring the unreadable state file of the previous guard", "error", err)
+		g.Log.Error("fencing watchdog: ignoring the unreadable state file of the previous watchdog "+
+			"process", "error", err)
 	}
 	alarm, err := newAlarm()
 	if err != nil {
@@ -68,7 +69,7 @@ func (g *guard) lead(ctx context.Context) error {
 	if a.Watchdog != nil {
 		a.tasks.Go(func() {
 			if err := a.Watchdog(ctx, a.checkLoop); err != nil {
-				a.Log.Error("guard: stopped sending keep-alive notifications to systemd", "error", err)
+				a.Log.Error("fencing watchdog: stopped sending keep-alive notifications to systemd", "error", err)
 			}
 		})
 	}
@@ -94,8 +95,8 @@ func (a *active) enforce(ctx context.Context) error {
 		}
 		if s.due(Boottime()) {
 			if a.startedAfterExpiry(s) {
-				a.Log.Info("guard: not fencing the database: it was started after the primary lease "+
-					"expired and is already read-only",
+				a.Log.Info("fencing watchdog: the primary lease expired, but no fencing is needed: the "+
+					"database was started afterwards and is read-only",
 					"epoch", s.Epoch)
 				a.finish("", time.Time{})
 				continue
@@ -116,7 +117,7 @@ func (a *active) enforce(ctx context.Context) error {
 			told = true
 		}
 		if err := a.alarm.wait(ctx); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("guard: cannot wait on the lease expiry timer: %w", err)
+			return fmt.Errorf("fencing watchdog: cannot wait on the lease expiry timer: %w", err)
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -126,7 +127,8 @@ func (a *active) enforce(ctx context.Context) error {
 
 // killReason returns the reason for killing the database, for the operator.
 func (a *active) killReason(s state) string {
-	text := fmt.Sprintf("the fencing watchdog killed the database because the lease of epoch %d expired", s.Epoch)
+	text := fmt.Sprintf("the fencing watchdog killed the database because the primary lease (epoch %d) "+
+		"expired", s.Epoch)
 	heard := time.Duration(a.heard.Load())
 	switch silent := Boottime() - heard; {
 	case s.Fence == 0 || a.Spec.Engine == "":
@@ -137,7 +139,7 @@ func (a *active) killReason(s state) string {
 		return fmt.Sprintf("%s and the server had not responded for %s (hung, or busy with a long command)",
 			text, silent.Round(100*time.Millisecond))
 	}
-	return text + " and a graceful fence failed; see the guard's log"
+	return text + " and a graceful fence failed; see the fencing watchdog's log"
 }
 
 func (a *active) recordIteration() { a.turned.Store(int64(Boottime())) }
@@ -187,7 +189,7 @@ func (a *active) change(rule func(s state, now time.Duration) (state, error)) er
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.state != before || before.due(Boottime()) {
-		return fmt.Errorf("%w: the lease of epoch %d expired before this request took effect", ErrFencing, before.Epoch)
+		return fmt.Errorf("%w: the primary lease (epoch %d) expired before this request took effect", ErrFencing, before.Epoch)
 	}
 	a.state = next
 	return a.alarm.set(Boottime()) // wake the loop to recompute its next alarm
@@ -203,7 +205,7 @@ func (a *active) finish(killed string, at time.Time) {
 		done.Killed, done.KilledAt = killed, at.Unix()
 	}
 	if err := done.save(a.Spec.Dir); err != nil {
-		a.Log.Error("guard: could not record in its state file that the database is fenced", "epoch", done.Epoch, "error", err)
+		a.Log.Error("fencing watchdog: could not record in its state file that the database is fenced", "epoch", done.Epoch, "error", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

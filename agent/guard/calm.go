@@ -33,7 +33,8 @@ type gracefulFencer struct {
 func (a *active) runGracefulFencer(ctx context.Context) {
 	alarm, err := newAlarm()
 	if err != nil {
-		a.Log.Error("guard: graceful fencing is unavailable; the database will be killed if its lease expires", "error", err)
+		a.Log.Error("fencing watchdog: cannot make the database read-only or shut it down cleanly; the "+
+			"database will be killed if the primary lease expires", "error", err)
 		return
 	}
 	defer alarm.close()
@@ -114,21 +115,22 @@ func (c *gracefulFencer) fence(ctx context.Context, s state) {
 	case err != nil:
 		c.hangUp()
 		if why := err.Error(); why != c.failed {
-			log.Warn("guard: graceful fence failed; retrying, and killing the database when its lease expires", "error", err)
+			log.Warn("fencing watchdog: could not fence the database gracefully; retrying, and the "+
+				"database will be killed if the primary lease expires first", "error", err)
 			c.failed = why
 		}
 		return
 	case unmarked != nil: // a full disk, perhaps
-		log.Warn("guard: made the database read-only, but could not record the fence in "+
-			"the data directory; even so, the database will be read-only after a restart", "error", unmarked)
+		log.Warn("fencing watchdog: made the database read-only, but could not record that in the data "+
+			"directory; the database will still be read-only after a restart", "error", unmarked)
 	case proven && c.engine.Traits().FenceStops: // the shutdown also disconnects all clients
-		log.Info("guard: fenced the database by shutting it down")
+		log.Info("fencing watchdog: fenced the database by shutting it down")
 	case proven:
-		log.Info("guard: fenced the database by making it read-only")
+		log.Info("fencing watchdog: fenced the database by making it read-only")
 		c.tasks.Go(func() { c.sendAway(parent) })
 	default:
-		log.Info("guard: fenced the database because the primary lease was about to " +
-			"expire, although the lease was renewed while fencing was in progress")
+		log.Info("fencing watchdog: fenced the database because the primary lease was about to expire; " +
+			"the lease renewal arrived too late to prevent that")
 	}
 	c.failed = ""
 }
@@ -161,8 +163,8 @@ func (c *gracefulFencer) sendAwayOnce(ctx context.Context) {
 		_ = made.Close()
 	}
 	if err != nil {
-		c.Log.Warn("guard: could not disconnect clients from the fenced database; their writes will fail "+
-			"until they reconnect", "error", err)
+		c.Log.Warn("fencing watchdog: could not disconnect clients from the fenced database; their "+
+			"writes will fail until they reconnect", "error", err)
 	}
 }
 

@@ -141,7 +141,7 @@ func TestKillsWhatIsNotProven(t *testing.T) {
 	}{
 		{"a database that hangs", func(p *primary) { p.signal(p.pid(), syscall.SIGSTOP) }, "had not responded for"},
 		{"a command that gives writes is under way", func(p *primary) { must(p.T, p.Give(p.ctx, 1)) }, "during a promotion"},
-		{"an older agent that omits those fields", func(p *primary) { p.armAsBefore(1, p.check().Deadline+100*time.Millisecond) }, "the lease of epoch 1 expired"},
+		{"an older agent that omits those fields", func(p *primary) { p.armAsBefore(1, p.check().Deadline+100*time.Millisecond) }, "the primary lease (epoch 1) expired"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			p := newPrimary(t)

@@ -13,7 +13,7 @@ import (
 func Boottime() time.Duration {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
-		panic(fmt.Sprintf("guard: this kernel has no CLOCK_BOOTTIME: %v", err)) // Linux 2.6.39+
+		panic(fmt.Sprintf("fencing watchdog: this kernel has no CLOCK_BOOTTIME: %v", err)) // Linux 2.6.39+
 	}
 	return time.Duration(now.Nano())
 }

@@ -22,7 +22,7 @@ func (g *guard) kill(ctx context.Context) bool {
 	defer cancel()
 	err := g.Spec.Target.Kill(ctx)
 	if err != nil {
-		g.Log.Error("guard: could not confirm that the database was killed; retrying", "error", err)
+		g.Log.Error("fencing watchdog: could not confirm that the database was killed; retrying", "error", err)
 	}
 	return err == nil
 }
@@ -46,7 +46,7 @@ func (g *guard) startedAfterExpiry(s state) bool {
 func (a *active) fence(ctx context.Context, epoch uint64) error {
 	began := Boottime()
 	empty := a.kill(ctx)
-	a.Log.Info("guard: killed the database", "epoch", epoch, "seen_dead", empty, "took", Boottime()-began)
+	a.Log.Info("fencing watchdog: killed the database", "epoch", epoch, "seen_dead", empty, "took", Boottime()-began)
 
 	marked := make(chan error, 1)
 	mark := func() { a.tasks.Go(func() { marked <- a.writeFenceMarker(epoch) }) }
@@ -59,7 +59,8 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 		select {
 		case err := <-marked:
 			if done = err == nil; !done {
-				a.Log.Error("guard: could not record the fence operation in the database's data directory; retrying",
+				a.Log.Error("fencing watchdog: could not record the fence operation in the database's "+
+					"data directory; retrying",
 					"epoch", epoch, "error", err)
 				retry = time.After(markAgain)
 			}
@@ -71,7 +72,7 @@ func (a *active) fence(ctx context.Context, epoch uint64) error {
 			return context.Cause(ctx)
 		}
 		if a.kill(ctx) && done {
-			a.Log.Info("guard: fenced the database", "epoch", epoch, "took", Boottime()-began)
+			a.Log.Info("fencing watchdog: fenced the database", "epoch", epoch, "took", Boottime()-began)
 			return nil
 		}
 	}

@@ -58,7 +58,7 @@ type guard struct {
 }
 
 // errRetired means that this process is not needed because another guard is running.
-var errRetired = errors.New("another guard is already running")
+var errRetired = errors.New("another fencing watchdog is already running")
 
 // Run runs a guard until ctx is done or the guard is replaced, told to quit or not needed. The
 // process must exit afterwards, because a standby leaves behind a thread that waits for the lock.
@@ -89,7 +89,7 @@ func Run(ctx context.Context, cfg Config) error {
 	case ctx.Err() != nil:
 		return nil
 	case errors.Is(err, errRetired) && !cfg.Alone:
-		g.Log.Info("guard: this guard process is not needed and is exiting", "because", err)
+		g.Log.Info("fencing watchdog: this process is not needed and is exiting", "because", err)
 		return nil
 	}
 	return err

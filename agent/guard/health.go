@@ -60,7 +60,7 @@ func serveHTTP(ctx context.Context, ln net.Listener, handler http.Handler, log *
 		ReadTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
 	defer context.AfterFunc(ctx, func() { srv.Close() })()
 	if err := srv.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
-		log.Error("guard: the health check server stopped", "error", err)
+		log.Error("fencing watchdog: the health check server stopped", "error", err)
 	}
 }
 
@@ -178,7 +178,7 @@ func isReadable(in ferryman.Instance, l lease, args url.Values) (string, error) 
 	case in.Role != ferryman.RolePrimary || in.Writable || !in.Running:
 		return isPrimary(in, l, args)
 	case args.Has("lag"):
-		return "the database is a fenced former primary, so its replication lag is unknown", nil
+		return "replication lag is unknown, because this database is a former primary that has been fenced", nil
 	}
 	return "", nil
 }

@@ -13,7 +13,7 @@ import (
 func (a *active) runLostRoleHooks(ctx context.Context, s state) {
 	m := a.Spec.Tells
 	m.Event, m.Role, m.RoleBefore, m.Epoch = hooks.OnRoleChange, ferryman.RoleReplica, ferryman.RolePrimary, s.Epoch
-	m.Why = fmt.Sprintf("the lease of epoch %d expired", s.Epoch)
+	m.Why = fmt.Sprintf("the primary lease of epoch %d expired", s.Epoch)
 	for _, h := range a.Spec.Hooks {
 		if !h.Hears(m.Event) {
 			continue
@@ -21,9 +21,9 @@ func (a *active) runLostRoleHooks(ctx context.Context, s state) {
 		a.tasks.Go(func() {
 			log := a.Log.With("run", h.Program(), "epoch", s.Epoch)
 			if said, err := h.Tell(ctx, m); err != nil {
-				log.Error("guard: the role change hook failed after the lease expired", "error", err)
+				log.Error("fencing watchdog: the role change hook failed after the primary lease expired", "error", err)
 			} else {
-				log.Info("guard: ran the role change hook after the lease expired", "said", said)
+				log.Info("fencing watchdog: ran the role change hook after the primary lease expired", "said", said)
 			}
 		})
 	}

@@ -68,7 +68,8 @@ func (a *active) openOutside(ctx context.Context) *clientEndpoints {
 	case err == nil && t.Boot == a.boot:
 		o.applyTopology(t.Topology)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		a.Log.Warn("guard: could not read the saved cluster topology; waiting for the agent to send it", "error", err)
+		a.Log.Warn("fencing watchdog: could not read the saved cluster topology; waiting for the agent "+
+			"to send it", "error", err)
 	}
 	return o
 }
@@ -117,8 +118,8 @@ func (o *clientEndpoints) handler() http.Handler {
 // publishTopology publishes a topology to clients and saves it.
 func (o *clientEndpoints) publishTopology(t *sentinel.Topology) error {
 	if t == nil || !o.needsTopology() {
-		return errors.New("guard: cannot accept the cluster topology: neither health_listen nor " +
-			"sentinel_listen is configured")
+		return errors.New("fencing watchdog: ignoring the cluster topology sent by the agent, because " +
+			"neither health_listen nor sentinel_listen is configured")
 	}
 	o.saving.Lock()
 	defer o.saving.Unlock()
@@ -169,7 +170,7 @@ func (g *guard) bind(ctx context.Context, address string, failed func(error)) ne
 		}
 		failed(err)
 		if !said {
-			g.Log.Warn("guard: cannot listen on the health_listen or sentinel_listen address; retrying",
+			g.Log.Warn("fencing watchdog: cannot listen on the health_listen or sentinel_listen address; retrying",
 				"listen", address, "error", err)
 			said = true
 		}

@@ -61,7 +61,7 @@ func (p *pair) keepStandbyRunning(ctx context.Context) {
 		case errors.Is(err, errLeaving):
 			return
 		default:
-			p.Log.Error("guard: could not start the standby guard; retrying", "error", err)
+			p.Log.Error("fencing watchdog: could not start the standby watchdog process; retrying", "error", err)
 		}
 		if time.Since(began) > slowStart {
 			pause = minPause
@@ -85,15 +85,15 @@ func (p *pair) superviseStandby(ctx context.Context, s *peer) {
 		case <-ctx.Done():
 			return
 		case <-s.ended:
-			p.Log.Warn("guard: the standby guard exited", "standby", s.PID)
+			p.Log.Warn("fencing watchdog: the standby watchdog process exited", "standby", s.PID)
 			return
 		case <-tick.C:
 			if !p.isUnresponsive(s) {
 				continue
 			}
-			p.Log.Warn("guard: the standby guard is not responding; killing it", "standby", s.PID)
+			p.Log.Warn("fencing watchdog: the standby watchdog process is not responding; killing it", "standby", s.PID)
 			if err := s.Kill(); err != nil {
-				p.Log.Error("guard: could not kill the standby guard", "standby", s.PID, "error", err)
+				p.Log.Error("fencing watchdog: could not kill the standby watchdog process", "standby", s.PID, "error", err)
 			}
 		}
 	}
@@ -108,12 +108,12 @@ func (p *pair) isUnresponsive(s *peer) bool {
 	return time.Since(s.last) > silentFor
 }
 
-var errLeaving = errors.New("the active guard is shutting down")
+var errLeaving = errors.New("the active fencing watchdog is shutting down")
 
 // start starts a standby in its own session, so that it outlives this process.
 func (p *pair) start(ctx context.Context, program string, args []string) (*peer, error) {
 	if _, err := os.Stat(program); err != nil {
-		p.Log.Warn("guard: the guard's executable was removed; starting the standby guard "+
+		p.Log.Warn("fencing watchdog: its executable file was removed; starting the standby process "+
 			"from /proc/self/exe", "error", err)
 		program = "/proc/self/exe"
 	}
@@ -194,14 +194,14 @@ func (p *pair) replace(ctx context.Context, program string, args []string) error
 	case <-next.asked:
 		return p.leaveTo(ctx, next)
 	case <-next.ended:
-		err = errors.New("the new guard process exited")
+		err = errors.New("the new fencing watchdog process exited")
 	case <-late.C:
-		err = fmt.Errorf("the new guard process did not connect within %v", slowStart)
+		err = fmt.Errorf("the new fencing watchdog process did not connect within %v", slowStart)
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
 	p.forget(next)
-	return fmt.Errorf("cannot replace the running fencing watchdog with %s: %w; see the guard's log",
+	return fmt.Errorf("cannot replace the running fencing watchdog with %s: %w; see the fencing watchdog's log",
 		program, errors.Join(err, next.Kill()))
 }
 
@@ -217,7 +217,7 @@ func (p *pair) leaveTo(ctx context.Context, heir *peer) error {
 	p.mu.Unlock()
 	for _, s := range others {
 		if err := s.Kill(); err != nil {
-			p.Log.Error("guard: could not kill the standby guard", "standby", s.PID, "error", err)
+			p.Log.Error("fencing watchdog: could not kill the standby watchdog process", "standby", s.PID, "error", err)
 			continue
 		}
 		select {

@@ -51,7 +51,7 @@ var elsewhere = map[string]string{
 	"/reload":       "parameters in the desired state are applied automatically",
 	"/config": "parameters are part of the desired state; use `ferryman desired show` and " +
 		"`ferryman desired edit`",
-	"/failsafe": "failsafe mode is built into Ferryman and does not use this endpoint",
+	"/failsafe": "Ferryman has its own failsafe mode and does not use Patroni's /failsafe endpoint",
 	"/sigterm":  "use `ferryman stop` on the host to stop its agent",
 	"/citus":    "Citus is not supported",
 	"/mpp":      "Citus is not supported",
@@ -145,7 +145,7 @@ func isUp(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
 }
 
 func isStandbyLeader(ferryman.Instance, lease, url.Values) (string, error) {
-	return "Ferryman's standby clusters have no leader", nil
+	return "Ferryman's standby clusters have no standby leader: every node replicates from the source cluster", nil
 }
 
 // or returns a check that accepts the primary as well as any replica that passes q.
@@ -201,7 +201,7 @@ func (p *patroni) syncRoleCheck(as string) question {
 			return "this replica is asynchronous", nil
 		case is == "quorum_standby" && as != "":
 			return fmt.Sprintf("this replica takes part in quorum commit (commits wait for any %d of %d "+
-				"replicas); check /quorum instead",
+				"replicas); use the /quorum endpoint to check it",
 				t.Sync, len(t.Replicas)), nil
 		}
 		return "this replica is synchronous, not asynchronous", nil

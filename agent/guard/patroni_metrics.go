@@ -38,10 +38,12 @@ func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 		{"patroni_postmaster_start_time", "gauge", "Start time of PostgreSQL, in Unix time (seconds).", seconds(d.Started)},
 		{"patroni_primary", "gauge", "1 on the primary.", one(in.Role == ferryman.RolePrimary)},
 		{"patroni_xlog_location", "counter", "Current WAL position (LSN) of the primary, in bytes.", value(log.Location)},
-		{"patroni_standby_leader", "gauge", "Always 0: standby clusters have no leader.", 0},
+		{"patroni_standby_leader", "gauge", "Always 0, because Ferryman's standby clusters have no " +
+			"standby leader in Patroni's sense.", 0},
 		{"patroni_replica", "gauge", "1 on a replica.", one(in.Role == ferryman.RoleReplica)},
 		{"patroni_sync_standby", "gauge", "1 on a synchronous replica.", one(a.Sync)},
-		{"patroni_quorum_standby", "gauge", "1 on a replica that takes part in quorum commit.", one(a.Quorum)},
+		{"patroni_quorum_standby", "gauge", "1 if this node is a replica that takes part in quorum " +
+			"commit.", one(a.Quorum)},
 		{"patroni_xlog_received_location", "counter",
 			"Last WAL position (LSN) received by the replica, in bytes.", value(log.Received)},
 		{"patroni_xlog_replayed_location", "counter",
@@ -49,7 +51,8 @@ func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 		{"patroni_xlog_replayed_timestamp", "gauge",
 			"Commit time of the last replayed transaction, in Unix time.", seconds(d.Committed)},
 		{"patroni_xlog_paused", "gauge", "1 if WAL replay is paused.", one(d.Paused)},
-		{"patroni_postgres_streaming", "gauge", "1 on a replica that streams from its primary.", one(in.Streaming)},
+		{"patroni_postgres_streaming", "gauge", "1 if this node is a replica that is streaming from its " +
+			"primary.", one(in.Streaming)},
 		{"patroni_postgres_in_archive_recovery", "gauge", "Always 0: replicas stream.", 0},
 		{"patroni_postgres_server_version", "gauge", "PostgreSQL version number.", float64(d.Release)},
 		{"patroni_cluster_unlocked", "gauge", "1 if this node knows of no primary in the cluster.", one(a.Unlocked)},

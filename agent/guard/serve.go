@@ -22,7 +22,7 @@ func (a *active) serve(ctx context.Context) {
 		if ln, err = a.listen(); err == nil {
 			break
 		}
-		a.Log.Error("guard: cannot listen on its control socket; retrying", "error", err)
+		a.Log.Error("fencing watchdog: cannot listen on its control socket; retrying", "error", err)
 		select {
 		case <-again.C:
 		case <-ctx.Done():
@@ -138,5 +138,6 @@ func (a *active) do(ctx context.Context, req request) (last bool, err error) {
 		err := a.quit(ctx)
 		return err == nil, err
 	}
-	return false, fmt.Errorf("guard: unknown request %q; the agent and the guard may have different versions", req.Op)
+	return false, fmt.Errorf("fencing watchdog: unknown request %q; the agent and the watchdog may have "+
+		"different versions", req.Op)
 }

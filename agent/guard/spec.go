@@ -64,7 +64,7 @@ func (s Spec) Check() error {
 		return fmt.Errorf("the fencing watchdog's directory %q must be an absolute path of at most %d bytes", s.Dir, maxDir)
 	}
 	if s.Marker != "" && !filepath.IsAbs(s.Marker) {
-		return fmt.Errorf("guard: data directory %q must be an absolute path", s.Marker)
+		return fmt.Errorf("fencing watchdog: data directory %q must be an absolute path", s.Marker)
 	}
 	if err := s.Target.Check(); err != nil {
 		return fmt.Errorf("guard: %w", err)
@@ -83,7 +83,8 @@ func ReadSpec(path string) (Spec, error) {
 		s.file, err = digest(raw)
 	}
 	if err != nil {
-		return s, fmt.Errorf("guard: cannot read configuration file %s: %w; the agent writes this file when it starts", path, err)
+		return s, fmt.Errorf("fencing watchdog: cannot read configuration file %s: %w; the agent writes "+
+			"this file when it starts", path, err)
 	}
 	return s, s.Check()
 }

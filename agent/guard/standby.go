@@ -52,7 +52,7 @@ func (g *guard) wait() error {
 			return nil
 		}
 		if !errors.Is(err, unix.EINTR) {
-			return fmt.Errorf("guard: cannot acquire the lock file in %s: %w", g.Spec.Dir, err)
+			return fmt.Errorf("fencing watchdog: cannot acquire the lock file in %s: %w", g.Spec.Dir, err)
 		}
 	}
 }
@@ -79,7 +79,8 @@ func (g *guard) killAtDeadline(ctx context.Context) error {
 				break
 			}
 			if err := g.Spec.Target.KillOlder(read); err != nil {
-				g.Log.Error("guard: the standby could not kill the database; retrying", "error", err)
+				g.Log.Error("fencing watchdog: the standby watchdog process could not kill the "+
+					"database; retrying", "error", err)
 			}
 			next = now + sweepAgain
 		case s.Armed:
@@ -111,7 +112,7 @@ func (g *guard) watch(ctx context.Context) error {
 		rep, err := g.pingActive(ctx, &l)
 		switch {
 		case err == nil && rep.Retire, err == nil && !g.Standby:
-			return fmt.Errorf("%w: the active guard is process %d", errRetired, rep.PID)
+			return fmt.Errorf("%w: the active fencing watchdog is process %d", errRetired, rep.PID)
 		case err == nil:
 			missed = 0
 		case ctx.Err() != nil:
@@ -162,8 +163,9 @@ func (g *guard) end(why error) {
 		err = p.Kill()
 	}
 	if err != nil {
-		g.Log.Error("guard: the active guard is not responding and could not be killed; retrying", "silence", why, "error", err)
+		g.Log.Error("fencing watchdog: the active watchdog process is not responding and could not be "+
+			"killed; retrying", "silence", why, "error", err)
 		return
 	}
-	g.Log.Warn("guard: killed the active guard, which was not responding", "holder", p.PID, "silence", why)
+	g.Log.Warn("fencing watchdog: killed the active watchdog process, which was not responding", "holder", p.PID, "silence", why)
 }

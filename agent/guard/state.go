@@ -54,10 +54,11 @@ func (s state) known(what string, epoch uint64, now time.Duration) error {
 	case epoch == 0:
 		return fmt.Errorf("%s: %w: the epoch must be at least 1", what, dbhooks.ErrEpoch)
 	case epoch < s.Epoch:
-		return fmt.Errorf("%s at epoch %d: %w: the fencing watchdog has already seen the newer epoch %d",
+		return fmt.Errorf("%s at epoch %d: %w: the request is outdated, because the fencing watchdog "+
+			"has already seen the newer epoch %d",
 			what, epoch, dbhooks.ErrEpoch, s.Epoch)
 	case s.due(now):
-		return fmt.Errorf("%s at epoch %d: %w: the lease of epoch %d has expired", what, epoch, ErrFencing, s.Epoch)
+		return fmt.Errorf("%s at epoch %d: %w: the primary lease of epoch %d has expired", what, epoch, ErrFencing, s.Epoch)
 	}
 	return nil
 }
@@ -70,8 +71,8 @@ func (s state) arm(epoch uint64, deadline, now time.Duration, tells bool) (state
 		return s, err
 	}
 	if epoch == s.Fenced {
-		return s, fmt.Errorf("cannot enforce the primary lease of epoch %d: the database was %w at "+
-			"this epoch; the agent must disarm the fencing watchdog before writes resume", epoch, dbhooks.ErrFenced)
+		return s, fmt.Errorf("cannot enforce the primary lease of epoch %d: the database was already %w "+
+			"in this epoch; the agent must disarm the fencing watchdog before writes resume", epoch, dbhooks.ErrFenced)
 	}
 	if deadline <= now {
 		return s, fmt.Errorf("the fencing watchdog cannot accept the primary lease of epoch %d: the "+

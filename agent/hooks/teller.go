@@ -19,7 +19,7 @@ import (
 
 var (
 	errLost = errors.New("the node's role changed again while the hook was running")
-	errLate = errors.New("the hook was cancelled because the operation waiting for it ran out of time")
+	errLate = errors.New("the hook was cancelled because the operation that was waiting for the hook timed out")
 )
 
 // Config configures a Teller.

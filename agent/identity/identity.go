@@ -57,8 +57,8 @@ func Open(dir string, log *slog.Logger) (*Identity, error) {
 	}
 	id.self = id.now.peer
 	if end := id.now.tls.Leaf.NotAfter; time.Now().After(end) {
-		log.Warn("this node's certificate has expired; only nodes that already know this "+
-			"node's public key will still accept it", "node", id.self.Name, "expired", end, "dir", dir)
+		log.Warn("this node's TLS certificate has expired; only nodes that already know this node's "+
+			"public key will still accept its connections", "node", id.self.Name, "expired", end, "dir", dir)
 	}
 	return id, nil
 }
@@ -187,15 +187,15 @@ func (id *Identity) Next() (string, error) {
 		}
 	}
 	if err != nil {
-		return "", fmt.Errorf("cannot prepare a new key for node %s (key rotation): %w", id.self, err)
+		return "", fmt.Errorf("key rotation: cannot generate a new key for node %s: %w", id.self, err)
 	}
 	key, err := parseKey(raw)
 	if err != nil {
-		return "", fmt.Errorf("cannot prepare a new key for node %s (key rotation): %w", id.self, err)
+		return "", fmt.Errorf("key rotation: cannot generate a new key for node %s: %w", id.self, err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
 	if err != nil {
-		return "", fmt.Errorf("cannot prepare a new key for node %s (key rotation): %w", id.self, err)
+		return "", fmt.Errorf("key rotation: cannot generate a new key for node %s: %w", id.self, err)
 	}
 	return fingerprint(public), nil
 }

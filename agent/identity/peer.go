@@ -111,7 +111,8 @@ func ParsePeer(c *x509.Certificate) (Peer, error) {
 	p := Peer{Cluster: u.Host, Name: name}
 	// Comparing the spelling rejects user info, ports, queries, fragments and escapes.
 	if !ok || p.valid() != nil || p.String() != u.String() {
-		return Peer{}, fmt.Errorf("%w: its URI is %q, expected ferryman://<cluster id>/node/<node name>", ErrNotANode, u)
+		return Peer{}, fmt.Errorf("%w: the certificate's URI is %q, expected ferryman://<cluster "+
+			"id>/node/<node name>", ErrNotANode, u)
 	}
 	return p, nil
 }

@@ -77,21 +77,23 @@ func ParseToken(s string) (Token, error) {
 	}
 	parts := strings.Split(strings.TrimSpace(s), ".")
 	if len(parts) != 4 {
-		return Token{}, fmt.Errorf("%w: found %d dot-separated parts, expected %s.<id>.<secret>.<pin>; "+
-			"check that it was copied completely", ErrBadToken, len(parts), tokenVersion)
+		return Token{}, fmt.Errorf("%w: the join token has %d dot-separated parts, but must have the "+
+			"form %s.<id>.<secret>.<pin>; check that it was copied completely", ErrBadToken, len(parts), tokenVersion)
 	}
 	if parts[0] != tokenVersion {
-		return Token{}, fmt.Errorf("%w: it does not begin with %s", ErrBadToken, tokenVersion)
+		return Token{}, fmt.Errorf("%w: the join token does not begin with %s", ErrBadToken, tokenVersion)
 	}
 	t := Token{ID: parts[1]}
 	if b, err := hex.DecodeString(t.ID); err != nil || len(b) != 8 || t.ID != hex.EncodeToString(b) {
-		return Token{}, fmt.Errorf("%w: its second part is not a valid ID", ErrBadToken)
+		return Token{}, fmt.Errorf("%w: the join token's second part is not a valid ID", ErrBadToken)
 	}
 	if !decode32(parts[2], &t.secret) {
-		return Token{}, fmt.Errorf("%w: its third part is not a valid secret; check that it was copied completely", ErrBadToken)
+		return Token{}, fmt.Errorf("%w: the join token's third part is not a valid secret; check that "+
+			"it was copied completely", ErrBadToken)
 	}
 	if !decode32(parts[3], &t.Pin) {
-		return Token{}, fmt.Errorf("%w: its last part is not a valid fingerprint; check that it was copied completely",
+		return Token{}, fmt.Errorf("%w: the join token's last part is not a valid fingerprint; check "+
+			"that it was copied completely",
 			ErrBadToken)
 	}
 	return t, nil
@@ -111,7 +113,7 @@ func decode32(s string, to *[32]byte) bool {
 func Proof(hash, side string, on tls.ConnectionState) ([]byte, error) {
 	bound, err := on.ExportKeyingMaterial("EXPORTER-ferryman-join", nil, sha256.Size)
 	if err != nil {
-		return nil, fmt.Errorf("cannot compute the proof that this node knows the join token: %w", err)
+		return nil, fmt.Errorf("cannot authenticate with the join token: %w", err)
 	}
 	mac := hmac.New(sha256.New, []byte(hash))
 	mac.Write([]byte(side))

@@ -208,9 +208,9 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 		err = json.Unmarshal(before, &known)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return p, 0, fmt.Errorf("cannot read the installer's record of the last verified desired state: "+
-			"%s: %w; restore the file, or move it away to accept any generation "+
-			"signed by the trusted keys", path, err)
+		return p, 0, fmt.Errorf("cannot read the package installer's record of the last verified "+
+			"desired state: %s: %w; restore the file, or move it away, after which the installer accepts "+
+			"any correctly signed desired state, even an old one", path, err)
 	}
 	if known.Cluster == "" {
 		d, _, err := keys.Open(raw, "desired state")
@@ -224,9 +224,9 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 		return p, 0, err
 	}
 	if d.Cluster != known.Cluster { // exact: root cannot tell a name from an ID, so "orders" would match "orders-eu"
-		return p, 0, fmt.Errorf("%w: the desired state is for cluster %s, but the package installer "+
-			"knows this cluster as %s; set `cluster` in the desired state to the "+
-			"installer's name for it, and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
+		return p, 0, fmt.Errorf("%w: the desired state is for cluster %s, but the package installer on "+
+			"this host has recorded the cluster name %s; set `cluster` in the desired state to the "+
+			"recorded name, and increase the generation", source.ErrUntrusted, d.Cluster, known.Cluster)
 	}
 	next := trustRecord{known.With(d, mark), known.Cluster}
 	if !next.Equal(known.Memory) {
@@ -244,8 +244,8 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 			return p, d.WithDefaults().Rollout.KeepVersions, err
 		}
 	}
-	return p, 0, fmt.Errorf("%w: the requested release is not in any desired state that the package "+
-		"installer has verified on this host; list it under releases, increase the generation and sign again",
+	return p, 0, fmt.Errorf("%w: the package installer refuses the release, because no signed desired "+
+		"state that it has verified lists it; add it under releases, increase the generation and sign again",
 		source.ErrUntrusted)
 }
 

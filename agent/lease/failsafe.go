@@ -127,7 +127,7 @@ func (h *Holder) extend(ctx context.Context, want Wanted, limit time.Duration) b
 }
 
 func failsafeProblem(epoch uint64) string {
-	return fmt.Sprintf("failsafe: there is no Raft leader to renew the lease of epoch %d; the primary keeps "+
-		"serving while all replicas confirm that they will not be promoted; there is no failover "+
-		"or repair until a majority of the agents is back", epoch)
+	return fmt.Sprintf("failsafe: there is no Raft leader to renew the primary lease (epoch %d); the "+
+		"primary keeps serving while all replicas confirm that they will not be promoted; there is no "+
+		"failover or repair until a majority of the agents is back", epoch)
 }

@@ -169,7 +169,8 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 		defer cancel()
 		if err := h.releaseAndIdle(attempt, want.Soon); err != nil {
 			if ctx.Err() == nil {
-				h.setProblem(fmt.Sprintf("could not update the guard (fencing watchdog): %v", err))
+				h.setProblem(fmt.Sprintf("could not pass the primary lease to the fencing watchdog "+
+					"(ferryman-guard): %v", err))
 			}
 			return longest
 		}
@@ -247,8 +248,8 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 		return fmt.Errorf("arm the guard: %w", err)
 	}
 	if h.cfg.Clock() >= until {
-		return fmt.Errorf("%w: the Raft leader renewed the lease for %s, but the renewed lease had "+
-			"already expired when the response arrived", ErrLost, length)
+		return fmt.Errorf("%w: the Raft leader renewed the primary lease for %s, but its response took "+
+			"longer than that to arrive", ErrLost, length)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -268,7 +269,8 @@ func (h *Holder) requestGrant(ctx context.Context, epoch uint64, limit time.Dura
 // dismisses it.
 func (h *Holder) releaseAndIdle(ctx context.Context, soon bool) error {
 	if err := h.release(ctx); err != nil {
-		return fmt.Errorf("the fencing watchdog may still fence the database when the previous lease expires: %w", err)
+		return fmt.Errorf("the fencing watchdog may still fence the database when the previous primary "+
+			"lease expires: %w", err)
 	}
 	if soon {
 		return h.cfg.Guard.Check(ctx)
@@ -359,7 +361,7 @@ func (h *Holder) setProblem(failing string) {
 	}
 	switch {
 	case failing == "":
-		h.cfg.Log.Info("the problem with the primary lease or the fencing watchdog has cleared")
+		h.cfg.Log.Info("the primary lease and the fencing watchdog are working normally again")
 	case h.failing == "", failing == failsafeProblem(h.epoch):
 		h.cfg.Log.Warn(failing)
 	}
@@ -406,7 +408,8 @@ func (h *Holder) Hold(ctx context.Context, epoch uint64) (context.Context, conte
 		case <-moved:
 		case <-ctx.Done():
 			return nil, nil, fmt.Errorf("%w for epoch %d: %w (%s)",
-				ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "the Raft leader has not granted the lease yet"))
+				ErrLost, epoch, context.Cause(ctx), cmp.Or(why, "the Raft leader has not granted the "+
+					"primary lease yet"))
 		}
 	}
 	held, cancel := context.WithCancelCause(ctx)
@@ -440,7 +443,7 @@ func (h *Holder) notifyOperationDone() {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	if err := h.cfg.Guard.Given(ctx); err != nil {
-		h.cfg.Log.Warn("the operation that promotes the database or makes it writable again has "+
-			"finished, but the fencing watchdog (ferryman-guard) could not be notified", "error", err)
+		h.cfg.Log.Warn("could not notify the fencing watchdog (ferryman-guard) that the attempt to make "+
+			"the database writable has finished", "error", err)
 	}
 }

@@ -255,7 +255,7 @@ func TestAGrantThatComesTooLateIsNone(t *testing.T) {
 		if h.Status() != nil || len(b.ends()) != 0 {
 			t.Errorf("held %v, ran out for %v; want neither", h.Status(), b.ends())
 		}
-		if p := h.Problem(); !strings.Contains(p, "had already expired") {
+		if p := h.Problem(); !strings.Contains(p, "took longer than that to arrive") {
 			t.Errorf("it says %q", p)
 		}
 		if b.guard.Kills() != 1 { // it is armed before anybody looks at the time

@@ -44,12 +44,12 @@ func (v *conversion) admission(user string) {
 	}
 	switch {
 	case rules == nil:
-		v.say(Remark{First, "postgresql.pg_hba", "", fmt.Sprintf("is not managed by Patroni here. The agents "+
-			"and the replicas log in as %s, so make sure that pg_hba.conf on every node accepts that "+
-			"user from all nodes, with lines such as:\n%s", user, strings.Join(missing, "\n"))})
+		v.say(Remark{First, "postgresql.pg_hba", "", fmt.Sprintf("pg_hba.conf is not managed by Patroni "+
+			"here. The agents and the replicas log in as %s, so make sure that pg_hba.conf on every node "+
+			"accepts that user from all nodes, with lines such as:\n%s", user, strings.Join(missing, "\n"))})
 	case len(missing) > 0:
-		v.say(Remark{First, "postgresql.pg_hba", rules.at, fmt.Sprintf("does not allow all the connections that the "+
-			"agents and the replicas make from other nodes as user %s. Add these lines %s\n%s",
+		v.say(Remark{First, "postgresql.pg_hba", rules.at, fmt.Sprintf("pg_hba.conf does not allow all "+
+			"the connections that the agents and the replicas make from other nodes as user %s. Add these lines %s\n%s",
 			user, add, strings.Join(missing, "\n"))})
 	}
 	if written {
@@ -62,17 +62,18 @@ func (v *conversion) admission(user string) {
 func (v *conversion) access(rules *value, file string) {
 	for _, r := range rules.items {
 		if line := strings.TrimSpace(r.text); strings.ContainsFunc(line, unprintable) {
-			v.say(Remark{First, "postgresql.pg_hba", r.at, fmt.Sprintf("has a line with control characters, which "+
-				"the desired state does not allow, and was not converted. The rules remain in %s as Patroni "+
-				"last wrote them. Copy them to database.access in %s, or maintain that file on every node.", file, DesiredFile)})
+			v.say(Remark{First, "postgresql.pg_hba", r.at, fmt.Sprintf("pg_hba.conf has a line with "+
+				"control characters, which the desired state does not allow, and was not converted. The "+
+				"rules remain in %s as Patroni last wrote them. Copy them to database.access in %s, or "+
+				"maintain that file on every node.", file, DesiredFile)})
 			v.rulesOfAll = nil
 			return
 		} else if line != "" {
 			v.rulesOfAll = append(v.rulesOfAll, line)
 		}
 	}
-	text := fmt.Sprintf("was converted to database.access in %s, which applies to all nodes. Ferryman "+
-		"puts the rules for its own connections before these lines.", DesiredFile)
+	text := fmt.Sprintf("The list of pg_hba rules was converted to database.access in %s, which applies "+
+		"to all nodes. Ferryman puts the rules for its own connections before these lines.", DesiredFile)
 	if rules == v.pg.get("pg_hba") {
 		text += fmt.Sprintf(" The rules came from this node's file. If other nodes have different rules, "+
 			"remove database.access, and each node keeps its own %s.", file)

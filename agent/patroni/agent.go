@@ -42,7 +42,8 @@ var hosts = regexp.MustCompile(`^[\pL\pN.:_%,*-]*$`)
 // bound returns a listen address. If it is invalid, bound adds a remark and returns "".
 func (v *conversion) bound(key, host, port string) string {
 	if !hosts.MatchString(host) || port == "0" {
-		v.say(Remark{First, key, v.local.where(strings.Split(key, ".")...), "is not a valid address and was not converted."})
+		v.say(Remark{First, key, v.local.where(strings.Split(key, ".")...), "This value is not a valid " +
+			"address and was not converted."})
 		return ""
 	}
 	return net.JoinHostPort(host, port)
@@ -62,8 +63,8 @@ func (v *conversion) host() string {
 		if !everywhere(host) && hosts.MatchString(host) {
 			if loopback(host) {
 				v.say(Remark{First, strings.Join(path, "."), v.local.where(path...),
-					fmt.Sprintf("is %s, which is reachable only from this "+
-						"host. Correct node.address and database.address in %s, unless all nodes run on this host.",
+					fmt.Sprintf("This node's address is %s, which is reachable only from this host. "+
+						"Correct node.address and database.address in %s, unless all nodes run on this host.",
 						host, AgentFile)})
 			}
 			return host
@@ -71,9 +72,8 @@ func (v *conversion) host() string {
 	}
 	name := v.name()
 	v.say(Remark{First, "postgresql.connect_address", v.pg.where("connect_address"),
-		fmt.Sprintf("does not name a host that other nodes can "+
-			"reach, so the node name, %s, was used. If that is wrong, correct node.address and "+
-			"database.address in %s.", name, AgentFile)})
+		fmt.Sprintf("This setting does not name a host that other nodes can reach, so the node name, "+
+			"%s, was used. If that is wrong, correct node.address and database.address in %s.", name, AgentFile)})
 	return name
 }
 
@@ -92,8 +92,8 @@ func (v *conversion) name() string {
 // named adds a remark if a name had to be changed for Ferryman.
 func (v *conversion) named(key, now, file string) {
 	if said := v.local.asPatroni(key); now != said {
-		v.say(Remark{First, key, v.local.where(key), fmt.Sprintf("was changed to %q in %s: names may contain "+
-			"only letters and digits, separated by a single -, _ or dot.", now, file)})
+		v.say(Remark{First, key, v.local.where(key), fmt.Sprintf("This name was changed to %q in %s: "+
+			"names may contain only letters and digits, separated by a single -, _ or dot.", now, file)})
 	}
 }
 
@@ -107,8 +107,8 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 	all.sub("node", node)
 	v.join(all)
 	source.str("file", filepath.Join(v.Dir, DesiredFile))
-	all.put("source", &source.Node, "This file must be identical on every node. Alternatively, set the "+
-		"url of an api-server.")
+	all.put("source", &source.Node, "The desired state file must be identical on every node. "+
+		"Alternatively, set the url of an api-server.")
 
 	db.str("engine", "postgresql")
 	_, port := hostPort(cmp.Or(v.pg.str("connect_address"), v.pg.str("listen")), "5432")
@@ -126,7 +126,7 @@ func (v *conversion) agent() (raw []byte, password string, err error) {
 		db.str("program", program)
 	} else if program != "postgres" {
 		v.say(Remark{First, "postgresql.bin_dir", v.pg.where("bin_dir"),
-			"is not an absolute path. Set database.program to the path of " + program + "."})
+			"This setting is not an absolute path. Set database.program to the path of " + program + "."})
 	}
 	db.str("supervisor", "systemd")
 	db.str("unit", v.unit())
@@ -172,8 +172,9 @@ func (v *conversion) join(all *doc) {
 	if v.Nodes == 1 {
 		return
 	}
-	v.say(Remark{First, "join", "", fmt.Sprintf("is required in %s but cannot be derived from Patroni's "+
-		"configuration. On every node except the first, list the first node: join: [\"n1.example.com:%s\"].",
+	v.say(Remark{First, "join", "", fmt.Sprintf("This setting is required in %s but cannot be derived "+
+		"from Patroni's configuration. On every node except the first, list the first node: join: "+
+		"[\"n1.example.com:%s\"].",
 		AgentFile, agentPort)})
 }
 
@@ -195,7 +196,8 @@ func (v *conversion) partners() []string {
 // directory, such as /srv.
 func (v *conversion) dataDir(db *doc) {
 	if v.data == "" {
-		v.say(Remark{First, "postgresql.data_dir", "", fmt.Sprintf("is not set. Set data_directory in %s.", SettingsFile)})
+		v.say(Remark{First, "postgresql.data_dir", "", fmt.Sprintf("This setting is not set. Set "+
+			"data_directory in %s.", SettingsFile)})
 		return
 	}
 	if strings.HasPrefix(v.data, "/var/lib/postgresql/") || strings.HasPrefix(v.data, "/var/lib/pgsql/") {
@@ -222,8 +224,8 @@ func (v *conversion) unit() string {
 	if m := redHat.FindStringSubmatch(bin); m != nil {
 		return "postgresql-" + m[1] + ".service"
 	}
-	v.say(Remark{First, "unit", "", fmt.Sprintf("could not be detected, so the systemd unit postgresql.service was "+
-		"assumed. Set database.unit in %s to the unit that ran PostgreSQL before "+
+	v.say(Remark{First, "unit", "", fmt.Sprintf("PostgreSQL's systemd unit could not be detected, so "+
+		"postgresql.service was assumed. Set database.unit in %s to the unit that ran PostgreSQL before "+
 		"Patroni, or to the unit of the PostgreSQL package.", AgentFile)})
 	return "postgresql.service"
 }
@@ -240,19 +242,19 @@ func (v *conversion) login(db *doc) (password string) {
 	v.admission(user)
 	switch {
 	case password == "":
-		v.say(Remark{First, key, who.where(), fmt.Sprintf("has no password, but the agents log in to "+
-			"each other's databases. Write a password for %s to %s on every node, readable only by the "+
-			"agent's user, and set database.password_file and database.username.", user, filepath.Join(v.Dir, PasswordFile))})
+		v.say(Remark{First, key, who.where(), fmt.Sprintf("The superuser has no password, but the "+
+			"agents log in to each other's databases. Write a password for %s to %s on every node, "+
+			"readable only by the agent's user, and set database.password_file and database.username.", user, filepath.Join(v.Dir, PasswordFile))})
 	case strings.ContainsFunc(user, unicode.IsControl):
-		v.say(Remark{First, key + ".username", who.where("username"), "contains characters that database.username " +
-			"does not allow. Create another superuser for the agents, and set database.username and " +
-			"database.password_file."})
+		v.say(Remark{First, key + ".username", who.where("username"), "The superuser's name contains " +
+			"characters that database.username does not allow. Create another superuser for the agents, " +
+			"and set database.username and database.password_file."})
 		password = ""
 	case strings.ContainsFunc(password, unprintable):
 		v.say(Remark{First, key + ".password", who.where("password"),
-			fmt.Sprintf("contains line breaks or other control characters, which the agents do "+
-				"not support. Change the password of role %s, write it to a file that "+
-				"only the agent's user can read, and set database.password_file and database.username.", user)})
+			fmt.Sprintf("The superuser's password contains line breaks or other control characters, "+
+				"which the agents do not support. Change the password of role %s, write it to a file "+
+				"that only the agent's user can read, and set database.password_file and database.username.", user)})
 		password = ""
 	}
 	if password != "" {
@@ -277,21 +279,23 @@ func (v *conversion) tls(db *doc, key string, who *value) {
 			db.str("tls_key_file", private)
 		}
 		if mode != "verify-full" {
-			v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "verifies only the CA of the server " +
-				"certificate. Ferryman also verifies the host name. If the name in the certificate is not " +
-				"the host of database.address, set database.tls_server_name."})
+			v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "This sslmode verifies only the " +
+				"CA of the server certificate. Ferryman also verifies the host name. If the name in the " +
+				"certificate is not the host of database.address, set database.tls_server_name."})
 		}
 	case checked:
-		v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "requires TLS, but sslrootcert is not an " +
-			"absolute path to a CA certificate. Set database.tls_ca_file; until then, TLS is used only " +
-			"if the server requires it."})
+		v.say(Remark{First, key + ".sslmode", who.where("sslmode"), "This sslmode requires TLS, but " +
+			"sslrootcert is not an absolute path to a CA certificate. Set database.tls_ca_file; until " +
+			"then, TLS is used only if the server requires it."})
 	case who.str("sslcert") != "":
-		v.say(Remark{First, key + ".sslcert", who.where("sslcert"), "is used only if database.tls_ca_file names " +
-			"the CA of the server certificates. Set database.tls_ca_file, tls_cert_file and tls_key_file."})
+		v.say(Remark{First, key + ".sslcert", who.where("sslcert"), "The client certificate is used " +
+			"only if database.tls_ca_file names the CA of the server certificates. Set " +
+			"database.tls_ca_file, tls_cert_file and tls_key_file."})
 	}
 	if who.str("sslpassword") != "" {
-		v.say(Remark{First, key + ".sslpassword", who.where("sslpassword"), "is not supported: the agent reads only " +
-			"unencrypted keys. Make an unencrypted copy of the key that only the agent's user can read."})
+		v.say(Remark{First, key + ".sslpassword", who.where("sslpassword"), "An encrypted client key is " +
+			"not supported: the agent reads only unencrypted keys. Make an unencrypted copy of the key " +
+			"that only the agent's user can read."})
 	}
 }
 
@@ -324,14 +328,15 @@ func (v *conversion) hooks() *yaml.Node {
 		}
 		key := "postgresql.callbacks." + event
 		if strings.ContainsAny(run, "\"'\\$`|&;<>\r\n\t") {
-			v.say(Remark{First, key, said.where(event), "was not converted: a hook is a path followed by " +
-				"space-separated arguments, without quoting. Put the command in a script and add the script to hooks."})
+			v.say(Remark{First, key, said.where(event), "This callback was not converted: a hook is a " +
+				"path followed by space-separated arguments, without quoting. Put the command in a " +
+				"script and add the script to hooks."})
 			continue
 		}
 		program, arguments, _ := strings.Cut(run, " ")
 		if !strings.Contains(program, "/") {
-			v.say(Remark{First, key, said.where(event), "was not converted: a hook needs an absolute " +
-				"path. Add it to hooks in " + AgentFile + "."})
+			v.say(Remark{First, key, said.where(event), "This callback was not converted: a hook needs " +
+				"an absolute path. Add it to hooks in " + AgentFile + "."})
 			continue
 		}
 		run = strings.TrimSpace(v.path(key, &value{at: said.where(event), text: program}) + " " + arguments)
@@ -349,9 +354,9 @@ func (v *conversion) hooks() *yaml.Node {
 	}
 	if len(programs) > 0 {
 		v.say(Remark{Differs, "postgresql.callbacks", v.pg.where("callbacks"),
-			"were converted to hooks in " + AgentFile + ", with the same " +
-				"arguments. A hook is killed after its timeout (5s by default). The role argument is " +
-				"primary, as in Patroni 4.0 and later, not master."})
+			"Patroni's callbacks were converted to hooks in " + AgentFile + ", with the same arguments. " +
+				"A hook is killed after its timeout (5s by default). The role argument is primary, as in " +
+				"Patroni 4.0 and later, not master."})
 	}
 	return all
 }

@@ -21,17 +21,18 @@ func (v *conversion) cloneCommand(db *doc) {
 		case name == "basebackup":
 			taken = true
 		case taken:
-			say("lists %s, which was not converted because Ferryman supports only one clone_command, "+
-				"with pg_basebackup as the fallback.", name)
+			say("This setting lists the replica creation method %s, which was not converted because "+
+				"Ferryman supports only one clone_command, with pg_basebackup as the fallback.", name)
 		case command == "":
-			say("lists %s, which was not converted because Ferryman cannot tell that "+
-				"method which directory to restore into. Set database.clone_command to a "+
-				"command that restores into \"$PGDATA\".", name)
+			say("This setting lists the replica creation method %s, which was not converted because "+
+				"Ferryman cannot tell that method which directory to restore into. Set "+
+				"database.clone_command to a command that restores into \"$PGDATA\".", name)
 		default:
 			taken = true
 			db.str("clone_command", command)
-			say("lists %s, which was converted to database.clone_command. The command restores into an "+
-				"empty directory, so leave disk space for a second copy of the data. It is not passed --connstring.", name)
+			say("This setting lists the replica creation method %s, which was converted to "+
+				"database.clone_command. The command restores into an empty directory, so leave disk "+
+				"space for a second copy of the data. It is not passed --connstring.", name)
 		}
 	}
 }

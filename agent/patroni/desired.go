@@ -47,8 +47,8 @@ func (v *conversion) durability(db *doc, nodes int, settings map[string]ferryman
 	excluded := eligible < nodes-1
 	if v.sync > eligible && (durability == ferryman.DurabilityRequired || excluded) {
 		v.say(Remark{First, "synchronous_node_count", v.live.where("synchronous_node_count"),
-			fmt.Sprintf("is %d, but was lowered to %d, the number of eligible replicas. Check "+
-				"database.durability in %s.", v.sync, eligible, DesiredFile)})
+			fmt.Sprintf("The number of synchronous replicas is %d in Patroni, but was lowered to %d, "+
+				"the number of eligible replicas. Check database.durability in %s.", v.sync, eligible, DesiredFile)})
 		switch v.sync = eligible; {
 		case eligible == 0 && excluded:
 			durability = ferryman.DurabilityLocal
@@ -70,7 +70,8 @@ func (v *conversion) standbyNames(key string, said *value, names string) {
 		return
 	}
 	if v.patroniSyncs() {
-		v.say(Remark{Needless, key, said.at, "had no effect: in synchronous mode, Patroni overwrites this parameter."})
+		v.say(Remark{Needless, key, said.at, "This parameter had no effect: in synchronous mode, " +
+			"Patroni overwrites this parameter."})
 		return
 	}
 	v.sync = 1
@@ -79,9 +80,9 @@ func (v *conversion) standbyNames(key string, said *value, names string) {
 			v.sync = max(n, 1)
 		}
 	}
-	v.say(Remark{First, key, said.at, fmt.Sprintf("was not converted: replicas have different names "+
-		"under Ferryman, so commits would wait forever. Instead, database.durability in %s makes "+
-		"each commit wait for any %d of the replicas.", DesiredFile, v.sync)})
+	v.say(Remark{First, key, said.at, fmt.Sprintf("This parameter was not converted: replicas have "+
+		"different names under Ferryman, so commits would wait forever. Instead, database.durability in "+
+		"%s makes each commit wait for any %d of the replicas.", DesiredFile, v.sync)})
 }
 
 // desired returns the cluster's desired state. It must be the same whichever node generates it,
@@ -90,13 +91,13 @@ func (v *conversion) desired() ([]byte, error) {
 	all, db, failover := newDoc(), newDoc(), newDoc()
 	scope := plain(v.local.asPatroni("scope"))
 	if scope == "" {
-		v.say(Remark{First, "scope", v.local.where("scope"), "is not set. Choose a cluster name for " +
-			"`ferryman init`, and set it as cluster in " + DesiredFile + "."})
+		v.say(Remark{First, "scope", v.local.where("scope"), "This setting is not set. Choose a cluster " +
+			"name for `ferryman init`, and set it as cluster in " + DesiredFile + "."})
 	} else {
 		v.named("scope", scope, DesiredFile)
 	}
 	all.str("cluster", scope)
-	all.put("generation", number(1), "Increase this number with every change.")
+	all.put("generation", number(1), "Increase this number with every change to this file.")
 	nodes := v.nodes()
 	all.put("nodes", number(nodes), "The number of database nodes.")
 	db.str("engine", "postgresql")
@@ -117,7 +118,7 @@ func (v *conversion) desired() ([]byte, error) {
 		failover.str("maxLagBytes", ferryman.Bytes(lag).String())
 	} else if at := v.live.where("maximum_lag_on_failover"); at != "" {
 		v.say(Remark{First, "maximum_lag_on_failover", at,
-			"is not a number of bytes and was not converted. Set database.failover.maxLagBytes."})
+			"This value is not a number of bytes and was not converted. Set database.failover.maxLagBytes."})
 	}
 	db.sub("failover", failover)
 	settings := v.convertAllTags(nodes)
@@ -133,20 +134,21 @@ func (v *conversion) nodes() int {
 	n := v.Nodes
 	if n == 0 {
 		n = 3
-		text := "is required in " + DesiredFile + " but cannot be derived from Patroni's configuration, so 3 was assumed. " +
-			"Count the rows of `patronictl list` and pass --nodes; if the number is too low, Ferryman " +
-			"removes nodes from the cluster."
+		text := "This setting is required in " + DesiredFile + " but cannot be derived from Patroni's " +
+			"configuration, so 3 was assumed. Count the rows of `patronictl list` and pass --nodes; if " +
+			"the number is too low, Ferryman removes nodes from the cluster."
 		if others := len(v.partners()); others > 0 {
 			n = others + 1
-			text = fmt.Sprintf("in %s was set to %d, based on raft.partner_addrs. If one of those hosts "+
-				"has no database, pass the correct number with --nodes and make that host a witness (node.witness).",
+			text = fmt.Sprintf("The number of nodes in %s was set to %d, based on raft.partner_addrs. "+
+				"If one of those hosts has no database, pass the correct number with --nodes and make "+
+				"that host a witness (node.witness).",
 				DesiredFile, n)
 		}
 		v.say(Remark{First, "nodes", "", text})
 	}
 	if n == 2 {
-		v.say(Remark{First, "nodes", "", "is 2, but automatic failover needs three voters. Run an agent " +
-			"with node.witness: true on a third host, such as one of the DCS hosts."})
+		v.say(Remark{First, "nodes", "", "The number of nodes is 2, but automatic failover needs three " +
+			"voters. Run an agent with node.witness: true on a third host, such as one of the DCS hosts."})
 	}
 	return n
 }

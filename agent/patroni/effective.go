@@ -23,9 +23,10 @@ func (v *conversion) effectivePostgreSQL() *value {
 		switch {
 		case key == "parameters", key == "recovery_conf", key == "pg_hba", key == "use_slots":
 		case slices.Contains(localOnly, key):
-			ignored("had no effect in the DCS: Patroni reads it only from the node's file.")
+			ignored("This setting had no effect in the DCS: Patroni reads it only from the node's file.")
 		case local.get(key) != nil:
-			ignored("had no effect on this node: the node's Patroni configuration file overrides the DCS.")
+			ignored("This setting had no effect on this node: the node's Patroni configuration file " +
+				"overrides the DCS.")
 		default:
 			merged.set(key, shared.fields[key])
 		}
@@ -41,7 +42,8 @@ func (v *conversion) reportUnconverted(path string, converted ...string) {
 	}
 	for _, key := range s.keys {
 		if !slices.Contains(converted, key) {
-			v.say(Remark{Differs, "postgresql." + path + "." + key, s.where(key), "has no equivalent and was not converted."})
+			v.say(Remark{Differs, "postgresql." + path + "." + key, s.where(key), "This Patroni setting " +
+				"has no equivalent in Ferryman and was not converted."})
 		}
 	}
 }

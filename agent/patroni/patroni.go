@@ -200,11 +200,12 @@ func (v *conversion) readLive() error {
 		return nil
 	}
 	v.live = v.local.get("bootstrap", "dcs")
-	text := "is missing. The cluster-wide settings (parameters, failover, slots) are in Patroni's DCS. " +
-		"Run `patronictl show-config > dcs.yml`, and repeat the import with --dcs dcs.yml."
+	text := "A copy of the configuration in Patroni's DCS is missing. The cluster-wide settings " +
+		"(parameters, failover, slots) are stored there. Run `patronictl show-config > dcs.yml`, and " +
+		"repeat the import with --dcs dcs.yml."
 	if v.live != nil {
-		text = "was used, but it applies only at bootstrap, and later changes are in Patroni's DCS. Run " +
-			"`patronictl show-config > dcs.yml`, and repeat the import with --dcs dcs.yml."
+		text = "The bootstrap.dcs section was used, but it applies only at bootstrap, and later changes " +
+			"are in Patroni's DCS. Run `patronictl show-config > dcs.yml`, and repeat the import with --dcs dcs.yml."
 	}
 	v.say(Remark{First, "bootstrap.dcs", v.local.where("bootstrap", "dcs"), text})
 	return nil
@@ -218,8 +219,9 @@ func (v *conversion) path(key string, said *value) string {
 	}
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(v.Home, path)
-		v.say(Remark{First, key, said.at, fmt.Sprintf("is relative to Patroni's working directory, which "+
-			"is unknown, so %s was assumed. If that is wrong, correct it in the generated files.", path)})
+		v.say(Remark{First, key, said.at, fmt.Sprintf("This path is relative to Patroni's working "+
+			"directory, which is unknown, so %s was assumed. If that is wrong, correct it in the "+
+			"generated files.", path)})
 	}
 	return filepath.Clean(path)
 }

@@ -227,7 +227,7 @@ func (r *reader) fields(v *value, n *yaml.Node, path string) error {
 		}
 		if seen[name.Value] {
 			r.said(Remark{Differs, key, fmt.Sprintf("%s:%d", r.name, name.Line),
-				"is set twice. As in Patroni, the last value was used."})
+				"This key is set twice. As in Patroni, the last value was used."})
 			v.remove(name.Value)
 		}
 		seen[name.Value] = true

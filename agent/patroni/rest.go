@@ -16,128 +16,139 @@ type rule struct {
 // rules are ordered by importance. A rule is reported only if its key is neither empty nor off.
 var rules = []rule{
 	{"standby_cluster", First, ""},
-	{"kubernetes", First, "indicates that Patroni uses Kubernetes as its DCS. Ferryman does not support " +
-		"pods; it needs hosts with stable names and disks."},
-	{"citus", First, "has no equivalent: Ferryman manages each Citus group as a separate cluster and " +
-		"does not notify the coordinator when a primary changes. A hook can do that " +
+	{"kubernetes", First, "This setting indicates that Patroni uses Kubernetes as its DCS. Ferryman " +
+		"does not support pods; it needs hosts with stable names and disks."},
+	{"citus", First, "This Patroni setting has no equivalent: Ferryman manages each Citus group as a " +
+		"separate cluster and does not notify the coordinator when a primary changes. A hook can do that " +
 		"(after_switchover, after_failover)."},
 	{"bootstrap.dcs", First, ""}, {"nodes", First, ""}, {"join", First, ""}, {"unit", First, ""},
 	{"scope", First, ""}, {"name", First, ""},
 	{"postgresql.data_dir", First, ""}, {"postgresql.connect_address", First, ""},
 	{"postgresql.authentication.superuser", First, ""}, {"postgresql.pg_hba", First, ""},
 	{"synchronous_mode", First, ""}, {"synchronous_node_count", First, ""},
-	{"slots", First, "has no equivalent. Existing slots stay on the current primary and are not copied " +
-		"to a new one. Stop each slot's consumer before a switchover, and recreate the slot on the " +
-		"new primary afterwards. The consumer of a logical slot misses the changes made in between."},
-	{"postgresql.pre_promote", First, "has no equivalent: no script can veto a promotion. The primary's " +
-		"lease and the guard (fencing watchdog) prevent split brain."},
+	{"slots", First, "This Patroni setting has no equivalent. Existing slots stay on the current " +
+		"primary and are not copied to a new one. Stop each slot's consumer before a switchover, and " +
+		"recreate the slot on the new primary afterwards. The consumer of a logical slot misses the " +
+		"changes made in between."},
+	{"postgresql.pre_promote", First, "This Patroni setting has no equivalent: no script can veto a " +
+		"promotion. The primary's lease and the fencing watchdog prevent split brain."},
 	{"tags.nofailover", First, ""},
 	{"tags.failover_priority", First, ""},
 	{"postgresql.use_slots", First, ""},
-	{"restapi.certfile", First, "has no equivalent: health_listen serves plain HTTP. Update your load " +
-		"balancer's health checks, and restrict the port to its hosts."},
-	{"consul.register_service", First, "has no equivalent: Ferryman does not register services in " +
-		"Consul. Use Consul HTTP checks against health_listen (/primary, /replica), or update Consul " +
-		"from a hook."},
+	{"restapi.certfile", First, "This Patroni setting has no equivalent: Ferryman's health endpoint " +
+		"(health_listen) serves plain HTTP. Update your load balancer's health checks, and restrict the " +
+		"port to its hosts."},
+	{"consul.register_service", First, "This Patroni setting has no equivalent: Ferryman does not " +
+		"register services in Consul. Use Consul HTTP checks against health_listen (/primary, /replica), " +
+		"or update Consul from a hook."},
 
-	{"postgresql.before_stop", Differs, "has no exact equivalent. The closest is a before_switchover or " +
-		"before_upgrade hook, but Ferryman does not wait for those hooks when a host is failing."},
+	{"postgresql.before_stop", Differs, "This Patroni setting has no exact equivalent. The closest is a " +
+		"before_switchover or before_upgrade hook, but Ferryman does not wait for those hooks when a host is failing."},
 	{"postgresql.create_replica_methods", Differs, ""},
 	{"postgresql.create_replica_method", Differs, ""},
-	{"postgresql.parameters_primary", Differs, "has no equivalent: parameters do not depend on the role. " +
-		"Add them to database.parameters if they also suit replicas."},
-	{"postgresql.parameters_replica", Differs, "has no equivalent: parameters do not depend on the role. " +
-		"Add them to database.parameters if they also suit the primary."},
-	{"postgresql.parameters_standby_leader", Needless, "applies only to standby clusters."},
-	{"postgresql.pg_hba_primary", Differs, "has no equivalent: pg_hba.conf does not change with a node's " +
-		"role. Make the file identical on all nodes."},
-	{"postgresql.pg_hba_replica", Differs, "has no equivalent: pg_hba.conf does not change with a node's " +
-		"role. Make the file identical on all nodes."},
-	{"postgresql.pg_hba_standby_leader", Needless, "applies only to standby clusters."},
-	{"postgresql.pg_ident", Differs, "remains in pg_ident.conf as Patroni last wrote it. From now on, " +
-		"edit that file on every node."},
-	{"postgresql.pg_ident_primary", Differs, "has no equivalent: pg_ident.conf does not change with a " +
-		"node's role."},
-	{"postgresql.pg_ident_replica", Differs, "has no equivalent: pg_ident.conf does not change with a " +
-		"node's role."},
-	{"postgresql.pg_ident_standby_leader", Needless, "applies only to standby clusters."},
+	{"postgresql.parameters_primary", Differs, "This Patroni setting has no equivalent: parameters do " +
+		"not depend on the role. Add them to database.parameters if they also suit replicas."},
+	{"postgresql.parameters_replica", Differs, "This Patroni setting has no equivalent: parameters do " +
+		"not depend on the role. Add them to database.parameters if they also suit the primary."},
+	{"postgresql.parameters_standby_leader", Needless, "This Patroni setting applies only to standby clusters."},
+	{"postgresql.pg_hba_primary", Differs, "This Patroni setting has no equivalent: pg_hba.conf does " +
+		"not change with a node's role. Make the file identical on all nodes."},
+	{"postgresql.pg_hba_replica", Differs, "This Patroni setting has no equivalent: pg_hba.conf does " +
+		"not change with a node's role. Make the file identical on all nodes."},
+	{"postgresql.pg_hba_standby_leader", Needless, "This Patroni setting applies only to standby clusters."},
+	{"postgresql.pg_ident", Differs, "The user name map remains in pg_ident.conf as Patroni last wrote " +
+		"it. From now on, edit that file on every node."},
+	{"postgresql.pg_ident_primary", Differs, "This Patroni setting has no equivalent: pg_ident.conf " +
+		"does not change with a node's role."},
+	{"postgresql.pg_ident_replica", Differs, "This Patroni setting has no equivalent: pg_ident.conf " +
+		"does not change with a node's role."},
+	{"postgresql.pg_ident_standby_leader", Needless, "This Patroni setting applies only to standby clusters."},
 	{"tags.noloadbalance", Differs, ""},
 	{"tags.nosync", Differs, ""},
-	{"tags.sync_priority", Differs, "is converted only if it is 0 (to neverSynchronous in nodeSettings): " +
-		"Ferryman's synchronous replication uses a quorum, without priorities."},
-	{"tags.replicatefrom", Differs, "has no equivalent: cascading replication is not supported."},
-	{"tags.nostream", Differs, "has no equivalent: every replica streams from the primary."},
-	{"tags.clonefrom", Needless, "is not needed: Ferryman chooses the source of a base backup."},
-	{"tags", Differs, "is a custom tag, which Ferryman does not use. If it gives the node's location " +
-		"(rack, room, region), set node.zone, so that Raft voters are spread across zones."},
-	{"primary_start_timeout", Differs, "has no equivalent: Ferryman waits for crash recovery as long as " +
-		"it makes progress, and replaces an unresponsive primary based on database.failover.leaseTTL."},
-	{"master_start_timeout", Differs, "has no equivalent: Ferryman waits for crash recovery as long as " +
-		"it makes progress, and replaces an unresponsive primary based on database.failover.leaseTTL."},
-	{"ttl", Differs, "corresponds to database.failover.leaseTTL, but was not converted: the default of " +
-		"5s suits most networks and gives faster failover. If you raised ttl because of network or " +
-		"disk stalls, set leaseTTL (at most 60s)."},
+	{"tags.sync_priority", Differs, "This Patroni setting is converted only if it is 0 (to " +
+		"neverSynchronous in nodeSettings): Ferryman's synchronous replication uses a quorum, without priorities."},
+	{"tags.replicatefrom", Differs, "This Patroni setting has no equivalent: cascading replication is not supported."},
+	{"tags.nostream", Differs, "This Patroni setting has no equivalent: every replica streams from the primary."},
+	{"tags.clonefrom", Needless, "This Patroni setting is not needed: Ferryman chooses the source of a base backup."},
+	{"tags", Differs, "This is a custom tag, which Ferryman does not use. If it gives the node's " +
+		"location (rack, room, region), set node.zone, so that Raft voters are spread across zones."},
+	{"primary_start_timeout", Differs, "This Patroni setting has no equivalent: Ferryman waits for " +
+		"crash recovery as long as it makes progress, and replaces an unresponsive primary based on " +
+		"database.failover.leaseTTL."},
+	{"master_start_timeout", Differs, "This Patroni setting has no equivalent: Ferryman waits for crash " +
+		"recovery as long as it makes progress, and replaces an unresponsive primary based on " +
+		"database.failover.leaseTTL."},
+	{"ttl", Differs, "This Patroni setting corresponds to database.failover.leaseTTL, but was not " +
+		"converted: the default of 5s suits most networks and gives faster failover. If you raised ttl " +
+		"because of network or disk stalls, set leaseTTL (at most 60s)."},
 	{"watchdog", Differs, ""},
-	{"restapi.authentication", Differs, "is not needed: health_listen is read-only. Use the `ferryman` " +
-		"command on a node instead of POST /switchover, /restart and similar requests."},
-	{"restapi.listen", Differs, "was converted to database.health_listen, which gives the same responses " +
-		"to load balancers and monitoring, but is read-only."},
-	{"postgresql.proxy_address", Differs, "has no equivalent: the agents do not publish a proxy address. " +
-		"See docs/clients.md for how applications find the primary."},
+	{"restapi.authentication", Differs, "This Patroni setting is not needed: Ferryman's HTTP endpoint " +
+		"(health_listen) is read-only. Use the `ferryman` command on a node instead of POST /switchover, " +
+		"/restart and similar requests."},
+	{"restapi.listen", Differs, "This Patroni setting was converted to database.health_listen, which " +
+		"gives the same responses to load balancers and monitoring, but is read-only."},
+	{"postgresql.proxy_address", Differs, "This Patroni setting has no equivalent: the agents do not " +
+		"publish a proxy address. See docs/clients.md for how applications find the primary."},
 	{"postgresql.remove_data_directory_on_diverged_timelines", Differs,
-		"has no equivalent: Ferryman keeps a diverged data directory and never " +
-			"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
-			"lists such directories."},
+		"This Patroni setting has no equivalent: Ferryman keeps a diverged data directory and never " +
+			"deletes it automatically. Leave disk space for it; `ferryman set-aside` lists such directories."},
 	{"postgresql.remove_data_directory_on_rewind_failure", Differs,
-		"has no equivalent: Ferryman keeps a diverged data directory and never " +
-			"deletes it automatically. Leave disk space for it; `ferryman set-aside` " +
-			"lists such directories."},
-	{"log.dir", Differs, "has no equivalent: the agent logs to the systemd journal (journalctl -u ferryman)."},
-	{"maximum_lag_on_syncnode", Differs, "has no equivalent: synchronous replication uses a quorum, so a " +
-		"slow replica does not delay commits while another one is available."},
-	{"primary_stop_timeout", Differs, "has no equivalent: a switchover that exceeds rollout.writeBudget is " +
-		"aborted, and in a failover the fencing watchdog (ferryman-guard) kills " +
-		"a primary that does not stop in time."},
-	{"master_stop_timeout", Differs, "has no equivalent: a switchover that exceeds rollout.writeBudget is " +
-		"aborted, and in a failover the fencing watchdog (ferryman-guard) kills " +
-		"a primary that does not stop in time."},
-	{"postgresql.krbsrvname", Differs, "has no equivalent: the agents and the replicas authenticate with " +
-		"a password or a certificate."},
-	{"postgresql.authentication.replication", Differs, "is no longer needed: replicas log in as " +
+		"This Patroni setting has no equivalent: Ferryman keeps a diverged data directory and never " +
+			"deletes it automatically. Leave disk space for it; `ferryman set-aside` lists such directories."},
+	{"log.dir", Differs, "This Patroni setting has no equivalent: the agent logs to the systemd journal " +
+		"(journalctl -u ferryman)."},
+	{"maximum_lag_on_syncnode", Differs, "This Patroni setting has no equivalent: synchronous " +
+		"replication uses a quorum, so a slow replica does not delay commits while another one is available."},
+	{"primary_stop_timeout", Differs, "This Patroni setting has no equivalent: a switchover that " +
+		"exceeds rollout.writeBudget is aborted, and in a failover the fencing watchdog (ferryman-guard) " +
+		"kills a primary that does not stop in time."},
+	{"master_stop_timeout", Differs, "This Patroni setting has no equivalent: a switchover that exceeds " +
+		"rollout.writeBudget is aborted, and in a failover the fencing watchdog (ferryman-guard) kills a " +
+		"primary that does not stop in time."},
+	{"postgresql.krbsrvname", Differs, "This Patroni setting has no equivalent: the agents and the " +
+		"replicas authenticate with a password or a certificate."},
+	{"postgresql.authentication.replication", Differs, "This database role is no longer needed: " +
+		"replicas log in as database.username. Drop the role after Patroni has been removed."},
+	{"postgresql.authentication.rewind", Differs, "This database role is no longer needed: the agents " +
+		"log in as database.username. Drop the role after Patroni has been removed."},
+	{"postgresql.replication", Differs, "This database role is no longer needed: replicas log in as " +
 		"database.username. Drop the role after Patroni has been removed."},
-	{"postgresql.authentication.rewind", Differs, "is no longer needed: the agents log in as " +
-		"database.username. Drop the role after Patroni has been removed."},
-	{"postgresql.replication", Differs, "is no longer needed: replicas log in as database.username. Drop " +
-		"the role after Patroni has been removed."},
 
 	{"etcd3", Needless, ""}, {"etcd", Needless, ""}, {"consul", Needless, ""},
 	{"zookeeper", Needless, ""}, {"exhibitor", Needless, ""},
 	{"raft", Needless, ""},
-	{"failsafe_mode", Needless, "needs no setting: the equivalent of Patroni's failsafe mode is always on."},
-	{"pause", Needless, "was not converted. To pause the cluster under Ferryman, run `ferryman pause`."},
+	{"failsafe_mode", Needless, "Nothing needs to be set: Ferryman's equivalent of Patroni's failsafe " +
+		"mode is always on."},
+	{"pause", Needless, "This Patroni setting was not converted. To pause the cluster under Ferryman, " +
+		"run `ferryman pause`."},
 	{"loop_wait", Needless, ""}, {"retry_timeout", Needless, ""},
-	{"primary_race_backoff", Needless, "is not needed: there is no leader race; the Raft leader chooses " +
-		"the replica to promote."},
-	{"check_timeline", Needless, "is not needed: timelines are always checked."},
-	{"max_timelines_history", Needless, "is not needed: `ferryman events` keeps the most recent events."},
-	{"member_slots_ttl", Needless, "is not needed: max_slot_wal_keep_size limits the WAL that is " +
-		"retained for a disconnected replica."},
-	{"ignore_slots", Needless, "is not needed: Ferryman manages only its own replication slots."},
-	{"postgresql.use_pg_rewind", Needless, "needs no setting: pg_rewind is tried before a new base backup."},
-	{"postgresql.rewind", Needless, "is not needed: Ferryman chooses the options of pg_rewind."},
-	{"postgresql.pgpass", Needless, "is not needed: the password is in " + PasswordFile + "."},
-	{"postgresql.pg_ctl_timeout", Needless, "is not needed: Ferryman waits for the server as long as it " +
-		"makes progress."},
-	{"postgresql.use_unix_socket_repl", Needless, "is not needed: the agent uses database.connect for " +
-		"all local connections."},
-	{"postgresql.basebackup", Needless, "is not needed: Ferryman chooses the options of pg_basebackup."},
-	{"ctl", Needless, "is not needed: `ferryman` connects to the local agent through a Unix socket."},
-	{"namespace", Needless, "is not needed: there is no external DCS."},
-	{"bootstrap", Needless, "is not needed: the cluster has already been bootstrapped."},
-	{"thread_pool_size", Needless, "applies only to Patroni's process."},
-	{"thread_stack_size", Needless, "applies only to Patroni's process."},
-	{"restapi", Needless, "is not needed: health_listen has no settings other than its address."},
-	{"log", Needless, "is not needed: the only logging settings are log.level and log.format."},
+	{"primary_race_backoff", Needless, "This Patroni setting is not needed: there is no leader race; " +
+		"the Raft leader chooses the replica to promote."},
+	{"check_timeline", Needless, "This Patroni setting is not needed: timelines are always checked."},
+	{"max_timelines_history", Needless, "This Patroni setting is not needed: `ferryman events` keeps " +
+		"the most recent events."},
+	{"member_slots_ttl", Needless, "This Patroni setting is not needed: max_slot_wal_keep_size limits " +
+		"the WAL that is retained for a disconnected replica."},
+	{"ignore_slots", Needless, "This Patroni setting is not needed: Ferryman manages only its own replication slots."},
+	{"postgresql.use_pg_rewind", Needless, "Nothing needs to be set: Ferryman always tries pg_rewind " +
+		"before a new base backup."},
+	{"postgresql.rewind", Needless, "This Patroni setting is not needed: Ferryman chooses the options of pg_rewind."},
+	{"postgresql.pgpass", Needless, "This Patroni setting is not needed: the password is in " + PasswordFile + "."},
+	{"postgresql.pg_ctl_timeout", Needless, "This Patroni setting is not needed: Ferryman waits for the " +
+		"server as long as it makes progress."},
+	{"postgresql.use_unix_socket_repl", Needless, "This Patroni setting is not needed: the agent uses " +
+		"database.connect for all local connections."},
+	{"postgresql.basebackup", Needless, "This Patroni setting is not needed: Ferryman chooses the " +
+		"options of pg_basebackup."},
+	{"ctl", Needless, "This Patroni setting is not needed: `ferryman` connects to the local agent " +
+		"through a Unix socket."},
+	{"namespace", Needless, "This Patroni setting is not needed: there is no external DCS."},
+	{"bootstrap", Needless, "This Patroni setting is not needed: the cluster has already been bootstrapped."},
+	{"thread_pool_size", Needless, "This setting applies only to the Patroni process and is not needed."},
+	{"thread_stack_size", Needless, "This setting applies only to the Patroni process and is not needed."},
+	{"restapi", Needless, "This Patroni setting is not needed: Ferryman's health endpoint " +
+		"(health_listen) has no settings other than its address."},
+	{"log", Needless, "This Patroni setting is not needed: the only logging settings are log.level and log.format."},
 
 	// These have a counterpart.
 	{"synchronous_mode_strict", Needless, ""},
@@ -175,8 +186,8 @@ func (v *conversion) rest() {
 	v.special()
 	for _, key := range v.local.keys {
 		if slices.Contains(everywhereOnly, key) {
-			v.say(Remark{Needless, key, v.local.where(key), "had no effect in this file: Patroni reads it " +
-				"only from the DCS."})
+			v.say(Remark{Needless, key, v.local.where(key), "This setting had no effect in this file: " +
+				"Patroni reads it only from the DCS."})
 			continue
 		}
 		v.walk(key, v.local.fields[key], said)
@@ -185,7 +196,7 @@ func (v *conversion) rest() {
 		for _, key := range v.live.keys {
 			if slices.Contains([]string{"name", "tags", "watchdog", "log"}, key) {
 				v.say(Remark{Needless, key, v.live.where(key),
-					"had no effect in the DCS: Patroni reads it only from the node's file."})
+					"This setting had no effect in the DCS: Patroni reads it only from the node's file."})
 				continue
 			}
 			v.walk(key, v.live.fields[key], said)
@@ -215,7 +226,7 @@ func (v *conversion) walk(key string, now *value, said map[string]bool) {
 	said[key] = true
 	if at < 0 {
 		if !slices.Contains(v.methods(), strings.TrimPrefix(key, "postgresql.")) {
-			v.say(Remark{Differs, key, now.at, "is not a known Patroni setting and was not converted."})
+			v.say(Remark{Differs, key, now.at, "This key is not a known Patroni setting and was not converted."})
 		}
 		return
 	}
@@ -254,33 +265,35 @@ func (v *conversion) special() {
 		"check_timeline":           v.live.get("check_timeline"),
 	} {
 		if setting != nil && !setting.on() {
-			v.say(Remark{Differs, key, setting.at, "is off, but Ferryman behaves as if it were on."})
+			v.say(Remark{Differs, key, setting.at, "This Patroni setting is off, but Ferryman behaves " +
+				"as if it were on."})
 		}
 	}
 	if use := v.live.get("postgresql", "use_slots"); use == nil || v.live.on("postgresql", "use_slots") {
 		v.say(Remark{First, "postgresql.use_slots", v.live.where("postgresql", "use_slots"),
-			"makes Patroni keep a replication slot for " +
-				"each replica on every node. Ferryman creates its own slots and does not drop Patroni's, " +
-				"which would retain WAL until the disk is full. After the migration, list them on every node " +
-				"(select slot_name from pg_replication_slots where not active), and drop those named after " +
-				"nodes: select pg_drop_replication_slot('NAME')."})
+			"This Patroni setting makes Patroni keep a replication slot for each replica on every node. " +
+				"Ferryman creates its own slots and does not drop Patroni's, which would retain WAL " +
+				"until the disk is full. After the migration, list them on every node (select slot_name " +
+				"from pg_replication_slots where not active), and drop those named after nodes: select " +
+				"pg_drop_replication_slot('NAME')."})
 	}
 	if mode := v.local.str("watchdog", "mode"); mode != "" && !strings.EqualFold(mode, "off") &&
 		!strings.EqualFold(mode, "false") {
 		v.say(Remark{Differs, "watchdog", v.local.where("watchdog"),
-			"has no equivalent: Ferryman's fencing watchdog (ferryman-guard) fences " +
-				"a primary whose lease has expired, but does not reset the host. If the " +
-				"whole host freezes and later resumes, only synchronous replication prevents data loss."})
+			"This Patroni setting has no equivalent: Ferryman's fencing watchdog (ferryman-guard) " +
+				"fences a primary whose lease has expired, but does not reset the host. If the whole " +
+				"host freezes and later resumes, only synchronous replication prevents data loss."})
 	}
 	for _, store := range stores[:6] {
 		if at := v.local.where(store); at != "" {
-			v.say(Remark{Needless, store, at, "is not needed: the agents use built-in Raft instead of an " +
-				"external DCS. Shut the DCS down once nothing else uses it."})
+			v.say(Remark{Needless, store, at, "This Patroni setting is not needed: the agents use " +
+				"built-in Raft instead of an external DCS. Shut the DCS down once nothing else uses it."})
 		}
 	}
 	for _, key := range []string{"loop_wait", "retry_timeout"} {
 		if at := v.live.where(key); at != "" {
-			v.say(Remark{Needless, key, at, "is not needed: the agents derive their timing from database.failover.leaseTTL."})
+			v.say(Remark{Needless, key, at, "This Patroni setting is not needed: the agents derive " +
+				"their timing from database.failover.leaseTTL."})
 		}
 	}
 }

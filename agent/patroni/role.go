@@ -14,15 +14,15 @@ func (v *conversion) chooseRole(superuser string, login *value) string {
 	remark := Remark{First, "postgresql.authentication.superuser", login.where(), ""}
 	if login.str("sslcert") != "" {
 		remark.Weight = Differs
-		remark.Text = fmt.Sprintf("has a client certificate, so the agents keep logging in as %s. To use "+
-			"a dedicated role, issue a certificate for it and change database.username.", superuser)
+		remark.Text = fmt.Sprintf("The superuser has a client certificate, so the agents keep logging "+
+			"in as %s. To use a dedicated role, issue a certificate for it and change database.username.", superuser)
 		v.say(remark)
 		return superuser
 	}
 	v.createsRole = true
-	remark.Text = fmt.Sprintf("is replaced by the dedicated role %s, so that changes to role %s do not "+
-		"affect the agents. Create the new role once, on the primary, with this "+
-		"command, which reads the password from %s:\nrunuser -u postgres -- psql < %s",
+	remark.Text = fmt.Sprintf("The superuser is replaced by the dedicated role %s, so that changes to "+
+		"role %s do not affect the agents. Create the new role once, on the primary, with this command, "+
+		"which reads the password from %s:\nrunuser -u postgres -- psql < %s",
 		v.Role, superuser, PasswordFile, filepath.Join(v.Dir, RoleFile))
 	v.say(remark)
 	return v.Role

@@ -101,15 +101,15 @@ func (v *conversion) settings() {
 	for _, name := range slices.Sorted(maps.Keys(own)) {
 		if all, ok := v.shared[name]; ok && all != own[name] {
 			v.say(Remark{First, "postgresql.parameters." + name, v.pg.where("parameters", name),
-				fmt.Sprintf("differs between this node and the cluster-wide configuration, and the "+
-					"cluster-wide value now takes precedence. To keep this node's value, remove %s from "+
-					"database.parameters in %s, and set it in %s on each node.", name, DesiredFile, SettingsFile)})
+				fmt.Sprintf("This parameter differs between this node and the cluster-wide "+
+					"configuration, and the cluster-wide value now takes precedence. To keep this node's "+
+					"value, remove %s from database.parameters in %s, and set it in %s on each node.", name, DesiredFile, SettingsFile)})
 		}
 	}
 	if len(own) > 0 {
 		v.say(Remark{Differs, "postgresql.parameters", v.pg.where("parameters"),
-			fmt.Sprintf("from this file were written to %s on this host. Move those that all nodes share "+
-				"to database.parameters in %s, so that one edit updates all nodes in the right order.",
+			fmt.Sprintf("The parameters from this file were written to %s on this host. Move those that "+
+				"all nodes share to database.parameters in %s, so that one edit updates all nodes in the right order.",
 				SettingsFile, DesiredFile)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(own)) {
@@ -129,13 +129,13 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	tell := func(w Weight, text string) { v.say(Remark{w, key, said.at, text}) }
 	switch {
 	case len(said.fields)+len(said.items) > 0:
-		tell(First, "is not a scalar value and was not converted.")
+		tell(First, "This parameter's value is not a scalar value and was not converted.")
 	case name == "" || strings.ContainsFunc(name, func(r rune) bool {
 		return unicode.IsControl(r) || unicode.IsSpace(r) || strings.ContainsRune(`'"=#`, r)
 	}):
-		tell(First, "is not a valid parameter name and was not converted.")
+		tell(First, "This is not a valid parameter name and was not converted.")
 	case isOwned && why == "":
-		tell(Needless, "was not converted: Ferryman manages this parameter itself.")
+		tell(Needless, "This parameter was not converted: Ferryman manages this parameter itself.")
 	case isOwned:
 		tell(Differs, why)
 	case name == "hba_file" || name == "ident_file": // host-specific
@@ -146,29 +146,31 @@ func (v *conversion) parameter(key string, said *value, name, text string, into 
 	case name == "synchronous_standby_names":
 		v.standbyNames(key, said, text)
 	case local && (isPinned || slices.Contains(kept, name)):
-		tell(Needless, "had no effect in this file: Patroni reads it only from the DCS.")
+		tell(Needless, "This setting had no effect in this file: Patroni reads it only from the DCS.")
 	case name == "wal_keep_segments":
 		if n, err := strconv.Atoi(text); err == nil && into["wal_keep_size"] == "" && n > 0 && n < 1<<20 {
 			into["wal_keep_size"] = fmt.Sprintf("%dMB", 16*n)
 		}
 	case isGone && v.major() >= since:
-		tell(Needless, fmt.Sprintf("was not converted: PostgreSQL %d has no such parameter.", v.major()))
+		tell(Needless, fmt.Sprintf("This parameter was not converted: PostgreSQL %d has no such "+
+			"parameter.", v.major()))
 	case v.serverLacks(name):
-		tell(Differs, "was not converted: the installed PostgreSQL has no such parameter and would not "+
-			"start with it.")
+		tell(Differs, "This parameter was not converted: the installed PostgreSQL has no such parameter "+
+			"and would not start with it.")
 	case name == "recovery_min_apply_delay" && local:
 		into[name] = text
-		tell(First, fmt.Sprintf("makes this node a delayed replica. Set nodeSettings.%s.applyDelay in "+
-			"%s on every node, so that the node is neither promoted nor synchronous.", v.name(), DesiredFile))
+		tell(First, fmt.Sprintf("This parameter makes this node a delayed replica. Set "+
+			"nodeSettings.%s.applyDelay in %s on every node, so that the node is neither promoted nor "+
+			"synchronous.", v.name(), DesiredFile))
 	case name == "wal_level" && text == "hot_standby":
 		into[name] = "replica"
 	case isPinned && !v.enough(name, text):
-		tell(Needless, "is below Patroni's minimum, so Patroni ran the servers with its default "+
-			"instead. The converted configuration uses that default too.")
+		tell(Needless, "This parameter is below Patroni's minimum, so Patroni ran the servers with its "+
+			"default instead. The converted configuration uses that default too.")
 	case !local && strings.ContainsFunc(text, unicode.IsControl):
 		v.own = append(v.own, setting{name, text})
-		tell(First, fmt.Sprintf("contains line breaks or tabs, which the desired state does not allow. "+
-			"It was written to %s instead, on each host where you run the import.", SettingsFile))
+		tell(First, fmt.Sprintf("This parameter contains line breaks or tabs, which the desired state "+
+			"does not allow. It was written to %s instead, on each host where you run the import.", SettingsFile))
 	default:
 		into[name] = text
 	}
@@ -183,8 +185,9 @@ func (v *conversion) serverLacks(name string) bool {
 	has, err := v.Server.HasParameter(v.program(), name)
 	if err != nil {
 		v.Server = nil
-		v.say(Remark{First, "postgresql.parameters", "", fmt.Sprintf("could not be checked against the "+
-			"server (%v). Import on a database host, or remove the parameters that your PostgreSQL version lacks.", err)})
+		v.say(Remark{First, "postgresql.parameters", "", fmt.Sprintf("The parameters could not be "+
+			"checked against the server (%v). Import on a database host, or remove the parameters that "+
+			"your PostgreSQL version lacks.", err)})
 	}
 	return err == nil && !has
 }

@@ -19,25 +19,29 @@ func (v *conversion) standby() *doc {
 		DesiredFile + "."
 	hosts, ports := splitList(said.str("host")), splitList(cmp.Or(said.str("port"), "5432"))
 	if len(hosts) == 0 || len(ports) != 1 && len(ports) != len(hosts) {
-		v.say(Remark{First, key, said.at, "names no host and port to stream from, so it was not converted. Add " +
-			"`standby: {}` to " + DesiredFile + ", or the agents will not take over these servers. " + archive})
+		v.say(Remark{First, key, said.at, "The standby_cluster section names no host and port to stream " +
+			"from, so it was not converted. Add `standby: {}` to " + DesiredFile + ", or the agents will " +
+			"not take over these servers. " + archive})
 		return block
 	}
 	var sources []*yaml.Node
 	for i, host := range hosts {
 		sources = append(sources, scalar(net.JoinHostPort(host, ports[i%len(ports)])))
 	}
-	block.put("sources", list(sources...), "Every node streams from whichever of these is the primary.")
-	v.say(Remark{First, key, said.at, "became the standby block. Every node will stream from the source itself, as " +
-		"database.username, so create that role on the source and admit all nodes in its pg_hba.conf. The nodes " +
-		"join without `ferryman adopt`, and each is restarted once."})
+	block.put("sources", list(sources...), "Every node streams from whichever of these servers is the "+
+		"source cluster's primary.")
+	v.say(Remark{First, key, said.at, "Patroni's standby_cluster section became the standby block of " +
+		"the desired state. Every node will stream directly from the source cluster, as " +
+		"database.username, so create that role on the source and admit all nodes in its pg_hba.conf. " +
+		"The nodes join without `ferryman adopt`, and each is restarted once."})
 	if slot := said.str("primary_slot_name"); slot != "" {
 		v.say(Remark{First, key + ".primary_slot_name", said.where("primary_slot_name"),
-			"is not used. After the migration, drop slot " + slot + " on the source, or it will fill the disk there."})
+			"This replication slot is not used. After the migration, drop slot " + slot + " on the " +
+				"source, or it will fill the disk there."})
 	}
 	if said.str("restore_command") != "" {
 		v.say(Remark{Differs, key + ".restore_command", said.where("restore_command"),
-			"was not converted. Set it as a parameter of the database. " + archive})
+			"This setting was not converted. Set it as a parameter of the database. " + archive})
 	}
 	for _, name := range []string{"archive_cleanup_command", "create_replica_methods", "recovery_min_apply_delay"} {
 		if !said.get(name).empty() {

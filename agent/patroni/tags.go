@@ -61,13 +61,13 @@ func (v *conversion) convertAllTags(nodes int) map[string]ferryman.NodeSettings 
 	}
 	switch {
 	case promotable < 1:
-		v.say(Remark{First, "tags", v.local.where("tags"), "would prevent every node from becoming the primary, so they were not " +
-			"converted. Write nodeSettings in " + DesiredFile + " by hand."})
+		v.say(Remark{First, "tags", v.local.where("tags"), "The node tags would prevent every node from " +
+			"becoming the primary, so they were not converted. Write nodeSettings in " + DesiredFile + " by hand."})
 		return nil
 	case v.members == nil && len(all) > 0:
-		v.say(Remark{First, "tags", v.local.where("tags"), "were converted for this node only, but " +
-			DesiredFile + " must be identical on all nodes. Run `patronictl list -f json > members.json`, " +
-			"and import again on every node with --members members.json."})
+		v.say(Remark{First, "tags", v.local.where("tags"), "The node tags were converted for this node " +
+			"only, but " + DesiredFile + " must be identical on all nodes. Run `patronictl list -f json " +
+			"> members.json`, and import again on every node with --members members.json."})
 	}
 	return all
 }

@@ -47,9 +47,9 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 	a.decision.Cancel = append(a.decision.Cancel, p.cancels...)
 	for _, move := range p.moves {
 		if move.Kind == ferryman.MoveBeginPassage && move.Part == ferryman.PartAgents && a.requestsHosts() {
-			a.addWait(name, wait("hosts", move.Node, "the agent on %s will not be restarted until the api-server has answered "+
-				"the pending request for hosts, because the api-server may count a "+
-				"restarting agent as a missing host", a.c.Name(move.Node)))
+			a.addWait(name, wait("hosts", move.Node, "the restart of the agent on %s is waiting for the "+
+				"api-server to answer a request for hosts; otherwise the api-server might mistake the "+
+				"restarting node for a lost host", a.c.Name(move.Node)))
 			continue
 		}
 		if move.Kind == ferryman.MoveBeginSwitchover && a.primaryIsBehind() {
@@ -82,12 +82,13 @@ func (a *admission) admitStep(st ferryman.Step) {
 	node := a.c.Name(st.Node)
 	if op, busy := a.busy[laneOf(st)]; busy {
 		if op != st.Op {
-			a.addWait(st.Rule, wait("busy", st.Node, "step %s on %s is waiting for step %s to finish", st.Op, node, op))
+			a.addWait(st.Rule, wait("busy", st.Node, "operation %s on %s is waiting for operation %s to "+
+				"finish", st.Op, node, op))
 		}
 		return
 	}
 	if gate := a.checkBudget(st); !gate.Open() {
-		a.addWait(st.Rule, wait(gate.Code, st.Node, "step %s on %s is waiting: %s", st.Op, node, gate.Reason))
+		a.addWait(st.Rule, wait(gate.Code, st.Node, "operation %s on %s is waiting: %s", st.Op, node, gate.Reason))
 		return
 	}
 	if st.Op.Disrupts() {
@@ -95,7 +96,7 @@ func (a *admission) admitStep(st ferryman.Step) {
 	}
 	if st.Op.Reconfigures() && a.raftChange != "" {
 		a.addWait(st.Rule, wait("busy", st.Node,
-			"step %s for %s is waiting for another Raft membership change (%s) to finish", st.Op, node, a.raftChange))
+			"operation %s for %s is waiting for another Raft membership change (%s) to finish", st.Op, node, a.raftChange))
 		return
 	}
 	a.occupy(st)

@@ -137,7 +137,7 @@ func (s backupSchedule) fullIsDue() bool {
 
 func (s backupSchedule) create(p *proposal) {
 	if s.traits.NotDuringUpgrade && s.c.RunsMixedVersions() {
-		p.wait("backup", "", "a backup is due, and will be taken when all nodes run the same version again")
+		p.wait("backup", "", "a backup is due, and will be taken once all database nodes run the same version again")
 		return
 	}
 	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool {
@@ -252,10 +252,11 @@ func superviseBackupStep(c *facts.Cluster, p *proposal, st *ferryman.Step) {
 	case c.IsOverdue(n):
 		p.close(c, st, ferryman.StatusFailed, "the node has been unreachable for "+c.UnreachableFor(n).Round(time.Second).String())
 	case !n.View.Reachable:
-		p.wait("unreachable", st.Node, "step %s is waiting for %s, which has been unreachable for %s",
+		p.wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s",
 			st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second))
 	case !finished && !slices.Contains(status.Running, st.ID) && c.Elapsed(st.Since) >= st.Deadline.Std():
-		p.close(c, st, ferryman.StatusTimedOut, "the step is not running on the node, and its deadline has passed")
+		p.close(c, st, ferryman.StatusTimedOut, "the backup operation has passed its deadline and is no "+
+			"longer running on the node")
 	}
 }
 

@@ -21,8 +21,8 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 	}
 	for _, other := range c.Serving {
 		if c.AwaitsFirstReport(other) {
-			p.wait("unheard", other.ID(), "the database will not be created until node %s has reported whether it "+
-				"already has one: %s",
+			p.wait("unheard", other.ID(), "the database will not be created until node %s has reported "+
+				"whether it already has data: %s",
 				other.Name(), other.Down)
 			return
 		}
@@ -49,8 +49,8 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 			p.move(ferryman.Transition{Kind: ferryman.MoveBeginBootstrap})
 		}
 	case !n.Settings.Promotable():
-		p.wait("no-primary", n.ID(), "nodeSettings specify that %s is never promoted, and so it is waiting "+
-			"for another node to create the database",
+		p.wait("no-primary", n.ID(), "%s will not create the database, because nodeSettings say that it "+
+			"is never promoted; waiting for another node to create it",
 			n.Name())
 	case !isOutranked(c, n):
 		p.attempt(c, create, 0)
@@ -86,7 +86,7 @@ func chooseFirstPrimary(c *facts.Cluster, p *proposal) {
 		})
 		return
 	}
-	p.wait("no-primary", c.State.Founder, "the database was created or adopted on %s, where it is now unreachable "+
-		"or not running; bring it back, or adopt another node's database with `ferryman adopt NODE`",
+	p.wait("no-primary", c.State.Founder, "the cluster's only database is on %s, and is unreachable or "+
+		"not running; bring it back, or adopt another node's database with `ferryman adopt NODE`",
 		c.Name(c.State.Founder))
 }

@@ -78,7 +78,8 @@ func runFailover(c *facts.Cluster, p *proposal) {
 	case failoverFenced:
 		p.move(ferryman.Transition{Kind: ferryman.MoveFenced, Node: f.From, Expired: !f.fenceConfirmed()})
 	case failoverSurveying:
-		p.wait("survey", "", "the failover is collecting the replication positions of the nodes")
+		p.wait("survey", "", "the failover is collecting the nodes' replication positions to find the "+
+			"most advanced replica")
 	case failoverCatchingUp:
 		f.catchUp(p)
 	case failoverBlocked:

@@ -180,7 +180,7 @@ func TestFailoverTrigger(t *testing.T) {
 	t.Run("and it is said why", func(t *testing.T) {
 		t.Parallel()
 		for want, x := range map[string]*sit{
-			"5s lease was not renewed for 5s: it broke":       watched(3).quiet(5*time.Second).view("n1", func(v *ferryman.NodeView) { v.Reachable, v.Error = false, "it broke" }),
+			"lease (duration 5s) was not renewed for 5s: it broke":       watched(3).quiet(5*time.Second).view("n1", func(v *ferryman.NodeView) { v.Reachable, v.Error = false, "it broke" }),
 			"could not be restarted":                          crashed().failed(ferryman.OpStart, "n1", nil),
 			"keeps crashing (exit-code)":                      repaired(repaired(crashed(), 50*time.Second), 10*time.Second),
 			"restarted without its data":                      watched(3).instance("n1", func(in *instance) { in.Writable, in.Initialised = false, false }),
@@ -396,7 +396,7 @@ func TestFailoverElection(t *testing.T) {
 func TestReasonForHavingNoCandidate(t *testing.T) {
 	t.Parallel()
 	x := safe(3).says("n2", "x", 71).says("n3", "x", 70)
-	if text, want := waits(plan.Next(x.s, x.v, t0)), "n2 is on history x, but the primary was on history h"; !strings.Contains(text, want) {
+	if text, want := waits(plan.Next(x.s, x.v, t0)), "n2 has data from history x, but the primary was writing on history h"; !strings.Contains(text, want) {
 		t.Errorf("waits %s\nwant %q", text, want)
 	}
 }

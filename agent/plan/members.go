@@ -47,7 +47,7 @@ func admitMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	for _, other := range c.Nodes {
 		sameHost := other.Member.Address == n.Member.Address || other.Name() == n.Name()
 		if sameHost && other.ID() != n.ID() && other.Suffrage != "" {
-			p.wait("admit", n.ID(), "%s can join once the old member %s, which has the same "+
+			p.wait("admit", n.ID(), "%s cannot join until the existing member %s, which has the same "+
 				"name or address, has been removed", n.Name(), other.ID())
 			return
 		}

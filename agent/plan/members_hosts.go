@@ -45,8 +45,8 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 	}
 	r := pendingHostRequest(c)
 	if r != nil && c.View.Hosts.Minimal && r.Total > total && c.Now.Sub(r.At) < c.View.Limits.ProvisionTimeout.Std() {
-		p.wait("hosts", "", "%s; fewer hosts will not be requested while some may still be booting, "+
-			"because such a request would make the API server create extra hosts", describeRequest(c, r))
+		p.wait("hosts", "", "%s; the request to scale down is postponed while new hosts may still be "+
+			"booting, because it would make the API server create extra hosts", describeRequest(c, r))
 		return
 	}
 	requestHosts(c, p, ferryman.Args{Total: total, Lost: lost, Roles: nodes.roles})
@@ -137,8 +137,8 @@ func whyNotRequested(c *facts.Cluster, args ferryman.Args) *ferryman.Wait {
 	switch {
 	case unchanged >= timeout.Std():
 	case r.Total < args.Total && hosts.Minimal && len(hosts.Names) < r.Total:
-		return wait("hosts", "", "%s; more hosts will be requested once those hosts have joined, because "+
-			"requesting them sooner would make the API server create duplicates", describeRequest(c, r))
+		return wait("hosts", "", "%s; the next request is postponed until those hosts have joined, "+
+			"because the API server would otherwise create duplicates", describeRequest(c, r))
 	case r.Total == args.Total && (hosts.Minimal || sameDetails):
 		return wait("hosts", "", "%s; the request will be repeated if nothing changes for %s",
 			describeRequest(c, r), timeout)

@@ -118,11 +118,13 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	seats := countSeats(c)
 	switch gate := upgrade.WithoutVote(c.Nodes, n.ID()); {
 	case c.AnyUpdating(ferryman.PartAgents):
-		p.wait("quorum", n.ID(), "%s is leaving, but stays a Raft voter while another agent is restarting", n.Name())
+		p.wait("quorum", n.ID(), "%s is leaving the cluster, but keeps its Raft vote while another "+
+			"agent is restarting", n.Name())
 	case !gate.Open():
 		p.wait(gate.Code, n.ID(), "%s is leaving, but cannot give up its Raft vote yet: %s", n.Name(), gate.Reason)
 	case len(seats.voters) < min(3, seats.target):
-		p.wait("vote", n.ID(), "%s is leaving, but stays a Raft voter until another node replaces it as a voter", n.Name())
+		p.wait("vote", n.ID(), "%s is leaving the cluster, but keeps its Raft vote until another node "+
+			"has become a voter in its place", n.Name())
 	default:
 		changeRaft(c, p, ferryman.OpDemote, n.ID())
 	}

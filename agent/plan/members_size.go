@@ -92,7 +92,7 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upg
 	}
 	p.move(ferryman.Transition{
 		Kind: ferryman.MoveWant, Node: dead.ID(), Want: ferryman.WantLeaving, Lost: true,
-		Reason: fmt.Sprintf("it was unreachable for %s and has been replaced",
+		Reason: fmt.Sprintf("the node was unreachable for %s and has been replaced",
 			c.UnreachableFor(dead).Round(time.Second)),
 	})
 }
@@ -111,7 +111,7 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	}
 	for _, n := range c.Nodes {
 		if n.Member.Lost && n.Suffrage != "" {
-			return n.Name() + " is being removed first"
+			return "node " + n.Name() + " must be removed first"
 		}
 	}
 	if why := c.Replication().WhyCopyNeeded(dead); why != "" {
@@ -123,8 +123,8 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 		}
 	}
 	if name := c.UnknownGroup(dead, live); name != "" {
-		return name + " has not reported which node group (set of nodes with the same data) it " +
-			"belongs to; if " + dead.Name() + " is permanently lost, run `ferryman leave " + dead.Name() + "`"
+		return name + " has not reported its node group, so it is unknown whether it can replace the " +
+			"unreachable node; if " + dead.Name() + " is permanently lost, run `ferryman leave " + dead.Name() + "`"
 	}
 	return ""
 }
@@ -155,9 +155,9 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	if c.View.Hosts.Minimal && whyNoProvisioning(c) == "" {
 		for _, n := range live {
 			if !n.Member.LeaveOnTerminate {
-				postpone(n.ID(), "cannot scale down: the API server chooses which host to stop, and node "+
-					"%s would remain a member if its host were stopped; set "+
-					"leave_on_terminate in its agent.yaml, or run `ferryman leave` for a node of your choice", n.Name())
+				postpone(n.ID(), "cannot scale down: the API server might stop the host of node %s, "+
+					"which would then remain a member; set leave_on_terminate in that node's agent.yaml, "+
+					"or remove a node yourself with `ferryman leave`", n.Name())
 				return
 			}
 		}

@@ -24,7 +24,7 @@ func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
 		return only(ferryman.RuleMembers, wait("no-cluster", "", "the cluster has not been created yet"))
 	case v.Raft[v.Self] == "":
 		return only(ferryman.RuleMembers,
-			wait("no-configuration", "", "the leader of the Raft cluster has not loaded its membership configuration yet"))
+			wait("no-configuration", "", "the Raft leader has not loaded the list of Raft members yet"))
 	}
 	c := facts.New(s, hideSuperseded(s, v), now)
 	a := newAdmission(c)

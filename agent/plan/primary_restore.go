@@ -77,14 +77,15 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	leaving := to.Member.Want == ferryman.WantLeaving
 	switch reported, required := reportedPositions(c), c.State.Required(); {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
-		p.wait("step", primary.ID(), "%s; it is too late to switch over, because %s is already being made writable", behind, primary.Name())
+		p.wait("step", primary.ID(), "%s; it is too late for a switchover, because the primary %s is "+
+			"already being made writable", behind, primary.Name())
 	case !to.Settings.Promotable():
-		blocked("that replica is never promoted because of its nodeSettings: change them")
+		blocked("that replica's nodeSettings forbid its promotion: change them")
 	case to.Member.Want == ferryman.WantMaintenance:
 		blocked("that node is in maintenance: end the maintenance")
 	case leaving && c.State.Format < ferryman.FormatKeys:
-		blocked("that node is leaving the cluster, and older agents cannot make it the " +
-			"primary before it leaves: upgrade all agents")
+		blocked("that node is leaving the cluster, and agents of older versions cannot promote a " +
+			"leaving node: upgrade all agents")
 	case reported < required:
 		blocked("other replicas may have more acknowledged writes (positions reported: "+
 			"%d, required: %d): bring those replicas back", reported, required)
@@ -122,10 +123,10 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("primary-empty", n.ID(), "the primary %s has no database; restore its data directory "+
 			"from a backup or from a preserved copy (`ferryman set-aside`)", n.Name())
 	case c.PrimaryOnForeignHistory():
-		p.wait("foreign-history", n.ID(), "the primary %s is on %s, which this cluster did not create, so it will "+
-			"not be made writable; to keep its data, run `ferryman pause` and "+
-			"`ferryman resume --authoritative %[1]s --yes`; to use another node's "+
-			"data, run `ferryman failover NODE --primary-is-dead`", n.Name(), ferryman.HistoryText(in.History))
+		p.wait("foreign-history", n.ID(), "the primary %s has data from %s, which this cluster did not "+
+			"create, so it will not be made writable; to keep its data, run `ferryman pause` and "+
+			"`ferryman resume --authoritative %[1]s --yes`; to use another node's data, run `ferryman "+
+			"failover NODE --primary-is-dead`", n.Name(), ferryman.HistoryText(in.History))
 	case syncReplicas < primary.SyncReplicas:
 		// It started with weaker durability. Commit that before it acknowledges a write.
 		p.move(ferryman.Transition{

@@ -56,7 +56,7 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 	failures := 0
 	for i := len(earlier) - 1; i >= 0 && !earlier[i].Outcome.Done(); i-- {
 		if earlier[i].Open() {
-			p.wait("step", st.Node, "step %s has been running on %s for %s (attempt %d)",
+			p.wait("step", st.Node, "operation %s has been running on %s for %s (attempt %d)",
 				st.Op, c.Name(st.Node), c.Now.Sub(earlier[i].Since).Round(time.Second), earlier[i].Attempt)
 			return
 		}
@@ -65,7 +65,7 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 	if failures > 0 {
 		last := earlier.Last().Outcome
 		if delay := facts.Backoff(failures) - c.Now.Sub(last.Ended); delay > 0 {
-			p.wait("backoff", st.Node, "step %s on %s has failed %s and will be retried in %s: %s",
+			p.wait("backoff", st.Node, "operation %s on %s has failed %s and will be retried in %s: %s",
 				st.Op, c.Name(st.Node), facts.Count(failures, "time"), delay.Round(time.Second), last.Reason)
 			return
 		}

@@ -115,9 +115,9 @@ func whyNotRepairable(
 		// It is probably running, and a needless start would count toward a crash loop.
 		return wait("unheard", n.ID(), "the agent on %s has not inspected service %s yet", n.Name(), svc.Slot)
 	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):
-		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create, and the "+
-			"agent does not start a database before it is adopted; start it the way it was started before "+
-			"(or set database.config_file and restart the agent), then run `ferryman adopt %[1]s`", n.Name())
+		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create; "+
+			"to adopt it, start it the way it was started before (or set database.config_file and "+
+			"restart the agent), then run `ferryman adopt %[1]s`", n.Name())
 	case !goalKnown:
 		return wait("no-document", n.ID(), "%s is waiting for a desired state that says which database to run",
 			n.Name())
@@ -190,7 +190,8 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 		return wait("tier", n.ID(), "service %s on %s will be started once a service of tier %s is running",
 			svc.Slot, n.Name(), tier)
 	case !c.SinglePrimary && c.State.Overtaken() && c.State.Rollout.Supersedable():
-		return wait("supersede", n.ID(), "service %s on %s will be started once the rollout of generation %d has begun",
+		return wait("supersede", n.ID(), "service %s on %s will be started once the rollout of desired "+
+			"state generation %d has begun",
 			svc.Slot, n.Name(), c.State.Accepted.Document.Generation)
 	case c.StaysDownUntilUpdated(n):
 		return wait("versions", n.ID(), "service %s on %s keeps crashing with version %s and will stay down "+

@@ -107,9 +107,10 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *ferryman.Wa
 	var limit string
 	switch preserved := len(r.svc.Instance.SetAside); {
 	case max(tried.Clones, tried.RecentClones) >= maxClones:
-		limit = fmt.Sprintf("re-cloning it %d times has not fixed it", maxClones)
+		limit = fmt.Sprintf("re-cloning the replica %d times has not fixed it", maxClones)
 	case clone.Args.Force && preserved >= maxClones:
-		limit = fmt.Sprintf("it already has %d preserved data directories (`ferryman set-aside`)", preserved)
+		limit = fmt.Sprintf("it already has %d old data directories preserved from earlier clones (see "+
+			"`ferryman set-aside`)", preserved)
 	default:
 		return clone, nil
 	}

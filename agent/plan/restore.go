@@ -68,7 +68,7 @@ func (r restore) whyNodeIsGivenUp() string {
 	case r.node.ID() == "" || r.node.Member.Want == ferryman.WantLeaving:
 		return c.Name(r.Node) + " is leaving the cluster"
 	case !r.node.Settings.Promotable():
-		return r.node.Name() + " is never promoted (neverPromote or applyDelay in nodeSettings)"
+		return r.node.Name() + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
 	case c.IsOverdue(r.node), r.In(ferryman.RestoreFencing) && c.UnreachableFor(r.node) >= facts.ReportGrace:
 		return r.node.Name() + " is unreachable"
 	case r.In(ferryman.RestoreFencing) && r.node.Member.Want != ferryman.WantActive:
@@ -101,11 +101,11 @@ func (r restore) whyNotReady() *ferryman.Wait {
 	case r.In(ferryman.RestoreFencing):
 		return nil
 	case c.State.Frozen != nil:
-		return wait("restore", "", "the backup has been restored and will replace the cluster's data after "+
-			"`ferryman unfreeze`")
+		return wait("restore", "", "the backup has been restored to a separate copy, which will replace "+
+			"the cluster's data after `ferryman unfreeze`")
 	case c.AnyUpdating(ferryman.PartDatabase) && !stuck, c.Updates()[r.Node].Part == ferryman.PartAgents:
-		return wait("restore", "", "the backup has been restored and will replace the cluster's data once "+
-			"the rollout has finished updating the current node")
+		return wait("restore", "", "the backup has been restored to a separate copy, which will replace "+
+			"the cluster's data once the rollout has finished updating the current node")
 	}
 	return nil
 }
@@ -197,7 +197,7 @@ func (r restore) step(op ferryman.Op) ferryman.Step {
 
 // copy proposes the one step of its phase, whose outcome ends the phase.
 func (r restore) copy(p *proposal) {
-	p.wait("restore", r.Node, "%s is restoring a copy to %s", r.node.Name(), r.Target)
+	p.wait("restore", r.Node, "%s is restoring a copy of the database (recovery target: %s)", r.node.Name(), r.Target)
 	if !r.c.Steps.IsRunning(ferryman.OpRestoreCopy) {
 		st := r.step(ferryman.OpRestoreCopy)
 		st.Attempt = r.Failures + 1
@@ -212,16 +212,16 @@ func (r restore) beginFence(p *proposal) {
 	case w != nil:
 		p.add(w)
 	case c.RoleChange() != "":
-		p.wait("restore", "", "the backup has been restored; replacing the cluster's data is waiting "+
-			"for the %s to finish", c.RoleChange())
+		p.wait("restore", "", "the restored backup will replace the cluster's data once the %s has "+
+			"finished", c.RoleChange())
 	case !c.PrimaryReachable():
 		p.wait("restore", c.State.Primary.Node, "the restored backup cannot replace the cluster's data yet: the primary "+
 			"%s is unreachable and may still accept writes; bring it back, or make "+
 			"sure that it is down and run `ferryman failover --primary-is-dead`",
 			c.PrimaryName())
 	case !r.node.View.CaughtUp:
-		p.wait("restore", r.Node, "the backup has been restored; replacing the cluster's data is waiting "+
-			"for the agent on %s to catch up with the Raft log", r.node.Name())
+		p.wait("restore", r.Node, "the restored backup will replace the cluster's data once the agent "+
+			"on %s has caught up with the Raft log", r.node.Name())
 	default:
 		p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
 	}
@@ -299,7 +299,7 @@ func (r restore) activate(p *proposal) {
 }
 
 func (r restore) reportLostNode(p *proposal) {
-	advice := "; if it is lost, run `ferryman restore` again"
+	advice := "; if that node is permanently lost, run `ferryman restore` again"
 	if r.Bootstrap {
 		advice = ""
 	}

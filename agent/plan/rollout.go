@@ -21,8 +21,8 @@ func runRollout(c *facts.Cluster, p *proposal) {
 			supersedeRollout(c, p)
 			return
 		}
-		p.wait("supersede", "", "generation %d has been accepted; its rollout will begin when the node updates "+
-			"or the rollback in progress have finished", c.State.Accepted.Document.Generation)
+		p.wait("supersede", "", "desired state generation %d has been accepted; its rollout will begin "+
+			"when the node updates or the rollback in progress have finished", c.State.Accepted.Document.Generation)
 	}
 	if !c.State.Rollout.Open() {
 		betweenRollouts(c, p)
@@ -124,8 +124,9 @@ func supersedeRollout(c *facts.Cluster, p *proposal) {
 			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
 			return
 		case running:
-			p.wait("supersede", "", "generation %d has been accepted; its rollout will begin once the "+
-				"version that was just started (%s) has run for rollout.minHealthy or has failed",
+			p.wait("supersede", "", "desired state generation %d has been accepted; its rollout will "+
+				"begin once the version being rolled out now (%s) has been healthy for "+
+				"rollout.minHealthy or has failed",
 				c.State.Accepted.Document.Generation, describe(r.To.Target))
 			return
 		}

@@ -126,8 +126,8 @@ func (q updateQueue) begin(p *proposal) {
 		if !r.First && !r.KeepsTwoVersions(q.running, q.fallback, goal.Target, n) {
 			stray, ok := q.strayVersion()
 			if !ok {
-				p.wait("versions", n.ID(), "node %s cannot be updated to %s yet: the cluster would run three "+
-					"versions at once, and no node can be rolled back now to avoid that",
+				p.wait("versions", n.ID(), "node %s cannot be updated to %s yet: the cluster would run "+
+					"three different versions, and no other node can be rolled back now",
 					n.Name(), describe(goal.Target))
 				return
 			}

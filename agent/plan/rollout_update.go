@@ -66,7 +66,7 @@ func (u nodeUpdate) advance(p *proposal) {
 	default:
 		next := u.next()
 		if why := u.whyPostponed(next); why != "" {
-			u.abandon(p, "the update will be retried later: "+why)
+			u.abandon(p, "the node's update will be retried later: "+why)
 			return
 		}
 		u.perform(p, next)
@@ -83,7 +83,7 @@ func (u nodeUpdate) whyPostponed(next upgrade.Next) string {
 		return ""
 	}
 	if u.Part == ferryman.PartDatabase && awaitsReclone(c, n, u.Goal) {
-		return "its data must be re-cloned, and the primary is not accepting writes"
+		return "the node's data must be re-cloned, and the primary is not accepting writes"
 	}
 	if next.Code == "quorum" && c.Elapsed(u.Began) >= c.View.Limits.DeadAfter.Std() {
 		return next.Wait
@@ -156,14 +156,14 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		p.wait("put-back", n.ID(), "%s", agentRolledBack(n, next.Failed))
 	case next.Switchover && r.Status == ferryman.PartOpen && c.State.Stale() && u.lacksSuccessor():
 		// The primary is untouched so far, and the newer desired state may fix the replicas.
-		u.abandon(p, "no replica can take over as the primary, and a newer generation of the "+
-			"desired state is waiting to be rolled out")
+		u.abandon(p, "no replica can take over as the primary, and a newer desired state, which may fix "+
+			"the replicas, is waiting to be rolled out")
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)
 	case next.Wait != "":
 		p.wait("passage", n.ID(), "%s", next.Wait)
 	case c.State.Failover != nil && needsPrimary(next.Op):
-		p.wait("failover", n.ID(), "step %s on %s is waiting for the failover to finish", next.Op, n.Name())
+		p.wait("failover", n.ID(), "operation %s on %s is waiting for the failover to finish", next.Op, n.Name())
 	default:
 		u.attempt(p, u.stepFor(next))
 	}

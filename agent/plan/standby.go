@@ -89,8 +89,8 @@ func needsNewCopy(c *facts.Cluster, n upgrade.Node, in ferryman.Instance) bool {
 func runStandby(c *facts.Cluster, p *proposal) {
 	if c.State.Standby == nil {
 		if c.State.WantsDemotion() {
-			p.wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary is "+
-				"running and no switchover, failover, restore or node update involves it")
+			p.wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary "+
+				"is running and any switchover, failover, restore or update of the primary has finished")
 		}
 		return
 	}
@@ -151,11 +151,11 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 	in, check := best.svc.Instance, c.State.PromotionCheck(best.ID())
 	switch checked := check != nil && check.Outcome.Done(); {
 	case planned && in.Position < final.Position:
-		waiting("the node is still catching up; it is at %s and must reach %s", ferryman.Place{History: in.History, Position: in.Position}, final)
+		waiting("the node is still catching up; its replication position is %s and must reach %s", ferryman.Place{History: in.History, Position: in.Position}, final)
 	case planned && in.Position > final.Position:
-		waiting("it is at %s, beyond standby.promote.at, so the source cluster accepted "+
-			"writes after that position; demote the source cluster and set "+
-			"standby.promote.at to its new position", ferryman.Place{History: in.History, Position: in.Position})
+		waiting("the node's replication position (%s) is beyond standby.promote.at, so the source "+
+			"cluster accepted more writes; demote the source cluster and set standby.promote.at to its "+
+			"new position", ferryman.Place{History: in.History, Position: in.Position})
 	case checked && len(check.Outcome.Result.Blockers) == 0 && c.Now.Sub(check.Outcome.Ended) < promotionCheckValid:
 		move := ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot}
 		if !planned {
@@ -181,14 +181,15 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 func describeStandbyLoss(c *facts.Cluster, best standbyNode) string {
 	var known []string
 	if d := best.svc.Instance.Detail; d != nil && !d.Committed.IsZero() {
-		known = append(known, "the last commit that arrived was made at "+d.Committed.UTC().Format(time.RFC3339Nano))
+		known = append(known, "the last transaction replicated from the source cluster was committed at "+
+			d.Committed.UTC().Format(time.RFC3339Nano))
 	}
 	for _, n := range c.Serving {
 		svc, _ := n.View.Status.Service(best.svc.Slot)
 		if in := svc.Instance; !n.View.Reachable {
-			known = append(known, n.Name()+" is unreachable and may have more")
+			known = append(known, n.Name()+" is unreachable and may have more recent data")
 		} else if in.Position > best.svc.Instance.Position {
-			known = append(known, fmt.Sprintf("%s is at %s but cannot be promoted", n.Name(), in.Place()))
+			known = append(known, fmt.Sprintf("%s is further ahead (at %s) but may not be promoted", n.Name(), in.Place()))
 		}
 	}
 	return strings.Join(known, "; ")
@@ -252,8 +253,8 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 			n.svc.Instance.History == "" || n.svc.Instance.Refuses != ""
 	})
 	if len(nodes) == 0 {
-		return standbyNode{}, wait("standby-promotion", "", "the promotion of the standby cluster is waiting for a node that may be "+
-			"promoted and has replayed all the changes it received")
+		return standbyNode{}, wait("standby-promotion", "", "the promotion of the standby cluster is "+
+			"waiting until a node that is eligible for promotion has replayed all the changes that it received")
 	}
 	return slices.MaxFunc(nodes, func(a, b standbyNode) int {
 		return cmp.Or(cmp.Compare(a.svc.Instance.Position, b.svc.Instance.Position),
@@ -305,8 +306,8 @@ func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in ferryman.Instan
 		return wait("foreign-data", n.ID(), "%s has a database that accepts writes, so it cannot join a standby "+
 			"cluster; stop it and move its data directory away", n.Name())
 	case in.Adoption == nil:
-		return wait("foreign-data", n.ID(), "%s has a database that has not yet been checked for whether it can join "+
-			"the standby cluster", n.Name())
+		return wait("foreign-data", n.ID(), "the existing database on %s has not been checked yet, so "+
+			"it cannot join the standby cluster yet", n.Name())
 	case len(in.Adoption.Wrong) > 0:
 		return wait("foreign-data", n.ID(), "the database on %s cannot join the standby cluster: %s", n.Name(), in.Adoption.Wrong[0])
 	case restarting || other != "" && other != n.ID():

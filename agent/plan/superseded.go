@@ -29,10 +29,11 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 				in := &svc.Instance
 				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
 				in.History, in.Position, in.Before = "", 0, nil
-				in.Reason = "its data were superseded by `ferryman resume --authoritative` and will be re-cloned"
+				in.Reason = "the node will be re-cloned, because `ferryman resume --authoritative` " +
+					"chose another node's data"
 				if s.Restore != nil {
-					in.Reason = "its data were superseded by a restore, and will be moved to a preserved " +
-						"directory and replaced"
+					in.Reason = "a restore has superseded the node's data, which will be moved to a " +
+						"preserved directory and replaced"
 				}
 			}
 		}

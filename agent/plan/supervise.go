@@ -24,16 +24,15 @@ func superviseSteps(c *facts.Cluster, p *proposal) {
 		}
 		switch risk := inheritedQuorumRisk(c, st, n); {
 		case c.Elapsed(began) >= st.Deadline.Std():
-			p.close(c, st, ferryman.StatusTimedOut, "the step did not finish within "+st.Deadline.String())
+			p.close(c, st, ferryman.StatusTimedOut, "the operation did not finish within "+st.Deadline.String())
 		case st.Op == ferryman.OpVerify && isSeenDown(n, st.Service):
 			// The verify waits for health, which needs a start, which waits for the verify.
 			p.close(c, st, ferryman.StatusCancelled, "the database process exited")
 		case risk != "":
 			p.close(c, st, ferryman.StatusFailed,
-				"this step was planned by a previous Raft leader and is no longer safe: "+
-					risk)
+				"this operation was planned by a previous Raft leader and is no longer safe: "+risk)
 		case member && !st.Op.ByLeader() && !n.View.Reachable:
-			p.wait("unreachable", st.Node, "step %s is waiting for %s, which has been unreachable for %s",
+			p.wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s",
 				st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second))
 		}
 	}

@@ -119,17 +119,16 @@ func (sw switchover) abortReason() string {
 	case sw.Committed || sw.Back != "":
 		return ""
 	case sw.to.ID() == "" || sw.to.Member.Want == ferryman.WantLeaving && !c.IsAheadOfPrimary(sw.to):
-		return "the candidate is leaving the cluster"
+		return "the switchover candidate is leaving the cluster"
 	case !sw.to.Settings.Promotable():
-		return sw.to.Name() +
-			" is never promoted (neverPromote or applyDelay in nodeSettings)"
+		return sw.to.Name() + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
 	case c.Elapsed(sw.Began) >= c.Policy.SwitchoverTimeout.Std():
-		return fmt.Sprintf("it took longer than switchoverTimeout (%s)%s",
+		return fmt.Sprintf("the switchover took longer than switchoverTimeout (%s)%s",
 			c.Policy.SwitchoverTimeout, facts.Detail(sw.checkBudget().Reason))
 	case sw.fence == nil:
 		return ""
 	case c.Elapsed(sw.fence.Since) >= sw.maxDowntime().Std():
-		return fmt.Sprintf("writes were blocked for longer than the %s allowed (see writeBudget)", sw.maxDowntime())
+		return fmt.Sprintf("writes were blocked for longer than the %s that rollout.writeBudget allows", sw.maxDowntime())
 	}
 	fenced, verified := c.State.SwitchoverProof()
 	switch {
@@ -226,8 +225,8 @@ func (sw switchover) commit(p *proposal) {
 	}
 	loss, regressed := c.ObservedLoss(reached), c.OldPrimaryMayHaveRegressed(sw.Switchover)
 	if loss != "" && written.History == reached.History && !regressed {
-		abortSwitchover(p, fmt.Sprintf("the old primary %s reported final position %s when it was fenced; that "+
-			"position cannot be trusted, because the node had already been seen at %s", sw.from.Name(), fenced.Result.Place(), written.Place()))
+		abortSwitchover(p, fmt.Sprintf("the final replication position reported by the fenced primary "+
+			"%s (%s) cannot be trusted, because that node had already reached %s", sw.from.Name(), fenced.Result.Place(), written.Place()))
 		return
 	}
 	if written.Epoch != c.State.Primary.Epoch && regressed {

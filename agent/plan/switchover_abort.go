@@ -35,8 +35,8 @@ func (sw switchover) restore(p *proposal) {
 	case !sw.from.View.Reachable:
 		sw.awaitOldPrimary(p)
 	case !svc.Instance.Running:
-		p.wait("primary-down", sw.From, "the switchover was aborted; the database on %s, "+
-			"which was shut down for it, is being restarted as the primary", sw.from.Name())
+		p.wait("primary-down", sw.From, "the switchover was aborted; the primary %s, which had been "+
+			"shut down, is being restarted", sw.from.Name())
 	case behind:
 		endSwitchover(p) // restorePrimary decides which node gets the writes
 	case expected != "":

@@ -13,9 +13,8 @@ func (sw switchover) prepare(p *proposal) {
 	if why := upgrade.CannotSucceed(sw.to, c.State.Primary, c.PrimaryService()); why != "" &&
 		!c.IsAheadOfPrimary(sw.to) {
 		if in := c.PrimaryInstance(); in.Running && !in.Writable { // writes resume sooner without a switchover
-			abortSwitchover(p, "the primary "+sw.from.Name()+
-				" is not accepting writes, and the candidate "+sw.to.Name()+
-				" has no newer data and is not ready to take over: "+why)
+			abortSwitchover(p, "the primary "+sw.from.Name()+" is not accepting writes, and the "+
+				"switchover candidate "+sw.to.Name()+" is not ready to take over: "+why)
 		} else {
 			p.wait("switchover-candidate", sw.To, "the switchover is waiting for its candidate: %s", why)
 		}

@@ -86,8 +86,8 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 	ready := 0
 	for _, n := range c.Hosts() {
 		if c.AwaitsFirstReport(n) {
-			ch.wait("unheard", n.ID(), "the database will not be created until node %s has reported whether it "+
-				"already has one: %s", n.Name(), n.Down)
+			ch.wait("unheard", n.ID(), "the database will not be created until node %s has reported "+
+				"whether it already has data: %s", n.Name(), n.Down)
 			return
 		}
 		for _, svc := range c.View.Nodes[n.ID()].Status.Services {
@@ -119,9 +119,9 @@ func whyCritical(c *facts.Cluster, t *ferryman.Topology) string {
 	host := t.CriticalHost()
 	for _, role := range t.Roles {
 		if host != "" && role.Arbitrates && !c.State.Accepted.Document.Database.Roles[role.Name].AllowColocation {
-			return fmt.Sprintf("%s would run the only arbitrator and a member of every node group, so "+
-				"its loss would stop the database; add a host without data nodes for the "+
-				"%s role, or set database.roles.%[2]s.allowColocation", host, role.Name)
+			return fmt.Sprintf("host %s would run the only arbitrator and a member of every node group, "+
+				"so its loss would stop the database; add a host without data nodes for the %s role, or "+
+				"set database.roles.%[2]s.allowColocation", host, role.Name)
 		}
 	}
 	return ""
@@ -189,7 +189,8 @@ func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 	}
 	for _, id := range configured {
 		if _, found := d.ByID(id); !found {
-			return d.Topology, fmt.Sprintf("database node ID %d is not managed by any agent; start an agent on its host", id)
+			return d.Topology, fmt.Sprintf("the database node with ID %d is not managed by any agent; "+
+				"start an agent on its host", id)
 		}
 	}
 	for _, role := range c.Roles {
@@ -286,8 +287,8 @@ func withReplacement(c *facts.Cluster, p facts.Placed) (d layout.Draft, code, wh
 		return d, "only-service", fmt.Sprintf("it is the only running %s service; "+
 			"raise database.roles.%[1]s.count first", p.Role)
 	case !placed && p.KeepsAddress():
-		return d, "replace", fmt.Sprintf("its replacement must have the address %s; bring %s back, or start a new "+
-			"agent at that address", p.Address, p.Host)
+		return d, "replace", fmt.Sprintf("the replacement service must have the address %s; bring %s "+
+			"back, or start a new agent at that address", p.Address, p.Host)
 	case !placed:
 		return d, "missing-service", describeMissing(map[string]int{p.Role: 1})
 	case p.Traits.Grouped && c.State.Topology.CriticalHost() == "":

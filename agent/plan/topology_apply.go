@@ -199,7 +199,8 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return !st.Outcome.Done() || st.ID < since
 	})
 	if len(restarts) >= maxTopologyRestarts {
-		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not fixed that; see the service's log", needs, len(restarts))
+		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; see the service's "+
+			"log", needs, len(restarts))
 	}
 	if c.IsAwaited(s) || !s.MayServe() {
 		return nil
@@ -210,7 +211,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		unit, _ := c.Node(s.Node)
 		skipped := unit.Member.Want == ferryman.WantLeaving
 		if !skipped && !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {
-			return wait("topology", s.Node, "%s, and will be updated by the rollout first", needs)
+			return wait("topology", s.Node, "%s, but the rollout must update it first", needs)
 		}
 		if source, found := c.FirstPlaced(func(o facts.Placed) bool { return distributesOthers(o, s) }); found {
 			return wait("topology", s.Node, "%s, but the rollout must update %s first", needs, source.Name())
@@ -257,8 +258,8 @@ func (a *admission) checkPlaced(st ferryman.Step) upgrade.Gate {
 	case ferryman.OpClone:
 		if c.Steps.Remedies(st.Node, slot, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones {
 			return upgrade.Gate{Code: "repair-exhausted",
-				Reason: "its data files have already been rebuilt " + facts.Count(maxClones, "time") +
-					" within an hour; see the service's log"}
+				Reason: "the service's data files have already been rebuilt " +
+					facts.Count(maxClones, "time") + " within an hour; see the service's log"}
 		}
 		return c.CheckClone(st.Node, slot)
 	case ferryman.OpUpkeepStop:
@@ -296,7 +297,8 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStat
 		serves := o.Traits.Clients && !c.DatabaseDown() &&
 			(o.Healthy() || c.IsStalledClient(o) || o.Needs(c.State.Topology) == ferryman.NeedsRestart)
 		if (informs || s.Traits.Grouped && serves) && o.Runs() && o.Since < s.Since && !known {
-			return wait("tier", s.Node, "%s will be started once %s has loaded the configuration that includes it",
+			return wait("tier", s.Node, "service %s will be started once %s has loaded the new cluster "+
+				"configuration that lists that service",
 				s.Name(), o.Name())
 		}
 	}

@@ -44,15 +44,17 @@ func resizeHosts(c *facts.Cluster, p *proposal) {
 	case c.State.Topology == nil || len(nodes.roles) > 0 || nextTopology(c).next != nil:
 		// Any host may turn out to be needed.
 	case len(unused) == 0:
-		p.wait("shrink", "", "the cluster has more nodes than desired, but each runs a service of the database; "+
-			"lower a count under database.roles, or move a node's services with `ferryman leave`")
+		p.wait("shrink", "", "the cluster has more nodes than desired, but none can be removed, because "+
+			"each runs a database service; lower a count under database.roles, or move a node's services "+
+			"with `ferryman leave`")
 	case down >= 0: // the extra host may be meant to replace it
 		n := hosts[down]
 		p.wait("shrink", n.ID(), "the cluster has more nodes than desired, but none is removed while %s is "+
 			"unreachable", n.Name())
 	case c.View.Hosts.Minimal && whyNoProvisioning(c) == "":
-		p.wait("shrink", unused[0].ID(), "the cluster has more nodes than desired, but the API server chooses which "+
-			"host to stop and does not know their roles; run `ferryman leave %s`", unused[0].Name())
+		p.wait("shrink", unused[0].ID(), "the cluster has more nodes than desired, but the API server "+
+			"might stop a host that runs a database service; remove the unused node with `ferryman leave "+
+			"%s`", unused[0].Name())
 	default:
 		shrink(c, p, unused)
 	}
@@ -64,7 +66,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 		switch {
 		case s.Node != n.ID():
 		case s.Stage == ferryman.StageLeaving:
-			return s.Name() + " is being removed first"
+			return "service " + s.Name() + " must be removed first"
 		case s.Traits.KeepsAddress: // its replacement cannot join before this node has left
 		default:
 			if _, _, why := withReplacement(c, s); why != "" {
@@ -88,8 +90,8 @@ func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
 	if !needed || n.Member.Lost || n.Suffrage == "" {
 		return ""
 	}
-	return "the database cannot do without " + s.Name() + "; bring the host back, start a new agent at its " +
-		"address, or give it up with `ferryman leave --revoke`"
+	return "the database still needs " + s.Name() + "; bring its host back, start a new agent at its " +
+		"address, or remove it with `ferryman leave --revoke`"
 }
 
 // inStopOrder moves the services that cannot be replaced before their node has left to the end,

@@ -69,7 +69,7 @@ func TestAbsentNodeWithAnIndispensableServiceStays(t *testing.T) {
 		if tt.peer != "" {
 			x.stopped(tt.peer)
 		}
-		if d := plan.Next(x.s, x.v, t0); waitsFor(d, "cannot do without") != tt.stays {
+		if d := plan.Next(x.s, x.v, t0); waitsFor(d, "the database still needs") != tt.stays {
 			t.Errorf("%s: got waits %v, want it to stay: %t", name, d.Waits, tt.stays)
 		}
 	}

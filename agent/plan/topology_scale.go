@@ -78,7 +78,7 @@ func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role ferryma
 		return
 	}
 	ch.missing[role.Name] += missing
-	ch.wait("missing-service", "", "the %s role cannot grow from %d to %d: %s", role.Name,
+	ch.wait("missing-service", "", "the %s role cannot grow from %d to %d services: %s", role.Name,
 		len(c.State.Topology.OfRole(role.Name)), count, describeMissing(map[string]int{role.Name: missing}))
 }
 
@@ -184,7 +184,7 @@ func whyNotInformed(c *facts.Cluster) string {
 	for _, p := range c.Placed {
 		needed := p.Healthy() || p.Tier == 0 || p.Traits.Grouped
 		if p.Runs() && needed && !(p.Observed && p.Status.Instance.Membership.Current(c.State.Topology.Generation)) {
-			return p.Name() + " does not run the current configuration"
+			return p.Name() + " has not loaded the current cluster configuration"
 		}
 	}
 	return ""
@@ -229,7 +229,7 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 		case work != nil:
 			p.wait("step", s.Node, "%s %s", s.Name(), work)
 		default:
-			p.wait("step", s.Node, "step %s is running on %s", open.Op, s.Host)
+			p.wait("step", s.Node, "operation %s is running on %s", open.Op, s.Host)
 		}
 		return
 	}
@@ -240,8 +240,8 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 	case isMidRollout(c) || c.Steps.AnyOpen(takesServiceDown):
 		p.wait("topology", "", "%s after the current rollout or restart", task)
 	case !able:
-		p.wait("topology", "", "%s once a service that can run the %s operation is up; raise the count "+
-			"of a role that provides it in database.roles", task, st.Op)
+		p.wait("topology", "", "%s once a service that can run the %s operation is up; in "+
+			"database.roles, raise the count of the role that runs it", task, st.Op)
 	default:
 		st.Node, st.Service = s.Node, s.Slot
 		p.attempt(c, st, 0)

@@ -206,7 +206,7 @@ func TestTopologyDecisions(t *testing.T) {
 		"a lost agent is not a lost host": {
 			change: func(x *sit) { x.silent("n1", time.Hour).connected(1, 2, 3, 4, 49) }, wait: "still connected",
 		},
-		"unknown is not dead": {change: func(x *sit) { x.silent("n1", time.Hour) }, wait: "no other database service can report"},
+		"unknown is not dead": {change: func(x *sit) { x.silent("n1", time.Hour) }, wait: "no other database service can tell"},
 		"the last copy is not replaced": {
 			change: func(x *sit) { x.silent("n1", time.Hour).connected(2, 3, 4, 49).instance("n2", starting) },
 			wait:   "only copy",
@@ -240,7 +240,7 @@ func TestTopologyDecisions(t *testing.T) {
 				}
 				x.stopped("n1").needsRestart("n2").needsRestart("n6")
 			},
-			want: "stop n6", wait: "once sql node 53 on n6 has loaded the configuration that includes it",
+			want: "stop n6", wait: "once sql node 53 on n6 has loaded the new cluster configuration",
 		},
 		"a service that was stopped for its removal uses no budget when it is placed again": {
 			change: func(x *sit) {
@@ -408,12 +408,12 @@ func TestTopologyRefusals(t *testing.T) {
 		"would lose all of its members": move(func(p []ferryman.Placement) {
 			p[0].Node, p[0].Since, p[1].Node, p[1].Since = "n7", 2, "n8", 2
 		}),
-		"cannot change its role or group":    move(func(p []ferryman.Placement) { p[0].Group = "1" }),
+		"cannot change its role or node group":    move(func(p []ferryman.Placement) { p[0].Group = "1" }),
 		"was assigned two database node IDs": move(func(p []ferryman.Placement) { p[1].Node = "n1" }),
 		"cannot be removed":                  accept(state.Format, ferryman.RoleSpec{Count: 2}),
 		"cannot change from 2 to 4":          accept(state.Format, ferryman.RoleSpec{Count: 8, Replicas: 4}),
 		"not supported by an older agent":    accept(ferryman.FormatKeys, ferryman.RoleSpec{Count: 4, Replicas: 2}),
-		"back to the host's program":         accept(state.Format, ferryman.RoleSpec{Count: 4, Version: ferryman.HostVersion}),
+		"cannot go back to the executable":         accept(state.Format, ferryman.RoleSpec{Count: 4, Version: ferryman.HostVersion}),
 		"is still stopping data node 1": func(*sit) state.Command {
 			return state.Command{Steps: []ferryman.Step{stop("n1"), stop("n3")}}
 		},

@@ -91,7 +91,8 @@ func (b *builder) add(d ferryman.Decision) bool {
 	}
 	for _, o := range d.Cancel {
 		st, _ := b.after.Step(o.Step)
-		take(ferryman.Decision{Cancel: []ferryman.Outcome{o}}, st.Rule, st.Node, "recording the result of step "+string(st.Op))
+		take(ferryman.Decision{Cancel: []ferryman.Outcome{o}}, st.Rule, st.Node, "recording the result "+
+			"of operation "+string(st.Op))
 	}
 	for _, m := range d.Moves {
 		take(ferryman.Decision{Moves: []ferryman.Transition{m}}, "", m.Node, string(m.Kind))

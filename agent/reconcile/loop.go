@@ -355,7 +355,7 @@ func (t *term) turn() {
 		t.scheduleTurn(t.second.Add(time.Second))
 	default:
 		if err := t.propose(cmd); err != nil {
-			t.log.Warn("could not commit the planned steps to the Raft log; replanning", "error", err)
+			t.log.Warn("could not commit the planned operations to the Raft log; replanning", "error", err)
 			t.scheduleTurn(now.Add(retryFirst))
 		}
 		s, index = t.Store.State()
@@ -397,8 +397,8 @@ func (t *term) exceedsRateLimit(now time.Time) bool {
 	}
 	t.commands++
 	if t.commands == mostCommands+1 {
-		t.log.Error("the leader of the Raft cluster is writing to the Raft log too fast and "+
-			"is being throttled; please report this bug",
+		t.log.Error("the Raft leader is writing to the Raft log too fast and is being throttled; please "+
+			"report this bug",
 			"commands", mostCommands, "within", time.Second)
 	}
 	return t.commands > mostCommands
@@ -429,7 +429,7 @@ func (t *term) externalWaits(s ferryman.State) []ferryman.Wait {
 		}
 		if why != "" {
 			waits = append(waits, ferryman.Wait{Rule: st.Rule, Code: "step-refused", Node: st.Node,
-				Reason: fmt.Sprintf("step %s on %s was refused: %s", st.Op, s.Members[st.Node].Name, why)})
+				Reason: fmt.Sprintf("operation %s on %s was refused: %s", st.Op, s.Members[st.Node].Name, why)})
 		}
 	}
 	return waits

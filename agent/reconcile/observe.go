@@ -62,7 +62,7 @@ func (t *term) pollStatus(ctx context.Context, m ferryman.Member, w *watch) {
 			return
 		}
 		if err == nil && status.ID != m.ID {
-			err = fmt.Errorf("%w: a different node, with ID %q and name %s, responded at %s; expected node ID %s",
+			err = fmt.Errorf("%w: the wrong node (ID %q, name %s) responded at address %s; expected node ID %s",
 				ferryman.ErrConflict, status.ID, status.Name, m.Address, m.ID)
 		}
 		seen := statusResult{node: m.ID, at: time.Now(), status: status, err: err}

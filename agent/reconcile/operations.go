@@ -190,7 +190,7 @@ func (t *term) awaitStepDown(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	case <-time.After(operationFor):
-		return errors.New("this node is still the Raft leader after transferring leadership")
+		return errors.New("the transfer of Raft leadership had no effect: this node is still the leader")
 	}
 }
 
@@ -200,9 +200,8 @@ func (t *term) sendHostRequest(ctx context.Context, op operation) error {
 		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", ferryman.ErrUnsupported)
 	}
 	if op.inherited && t.minimal(ctx) {
-		return errors.New("the Raft leader changed during a request for hosts, and repeating the " +
-			"request now could create duplicate hosts; the request will be retried " +
-			"once the api-server's host list is stable")
+		return errors.New("the Raft leader changed during a request for new hosts; to avoid creating " +
+			"duplicates, the request will be repeated only when the api-server's host list is stable")
 	}
 	// A leader that was deposed without noticing must not request hosts.
 	if _, err := t.leader.Barrier(ctx); err != nil {

@@ -87,7 +87,7 @@ func (t *term) push() {
 			pause = reportEvery
 		}
 		if err != nil && t.ctx.Err() == nil {
-			t.log.Debug("could not send the status report to the api-server", "error", err)
+			t.log.Debug("could not send the cluster's status to the api-server", "error", err)
 		}
 	}
 }

@@ -134,7 +134,7 @@ func (t *term) call(m ferryman.Member, id, index uint64, told *ferryman.Place) {
 			if !errors.Is(err, ferryman.ErrRefused) {
 				a.refusals = 0
 			}
-			t.log.Warn("could not start a step on a node; retrying", "step", id, "node", m.Name, "error", err)
+			t.log.Warn("could not start an operation on a node; retrying", "step", id, "node", m.Name, "error", err)
 			a.next = time.Now().Add(a.pause)
 			a.pause = min(2*a.pause, retryLast)
 		case o.Status == ferryman.StatusRunning || o.Step != id:

@@ -90,5 +90,6 @@ func authenticate(ctx context.Context) (nodeInfo, error) {
 			return info, nil
 		}
 	}
-	return nodeInfo{}, fmt.Errorf("%w: this call requires a node certificate; get one with a join token", ErrUnauthenticated)
+	return nodeInfo{}, fmt.Errorf("%w: this request to the agent requires a node certificate; get one "+
+		"with a join token", ErrUnauthenticated)
 }

@@ -105,7 +105,7 @@ func (p *PeerClient) OpenBackupStream(ctx context.Context, step StepRef) (io.Rea
 	}
 	if err != nil && err != io.EOF { // after io.EOF, Read has the cause
 		cancel()
-		return nil, fmt.Errorf("cannot open a backup stream to %s: %w", p.whom, fromStatus(err))
+		return nil, fmt.Errorf("cannot open a connection for backup data to %s: %w", p.whom, fromStatus(err))
 	}
 	return &clientChunkStream{chunkStream{messages: stream}, cancel}, nil
 }

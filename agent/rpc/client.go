@@ -103,7 +103,7 @@ func (c *Clients) Peer(name, address string) (*PeerClient, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, fmt.Errorf("cannot call %s at %s: %w: this agent is shutting down", name, address, ferryman.ErrUnavailable)
+		return nil, fmt.Errorf("cannot contact node %s at %s: %w: this agent is shutting down", name, address, ferryman.ErrUnavailable)
 	}
 	if p := c.peers[place]; p != nil {
 		return p, nil

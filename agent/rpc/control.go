@@ -137,7 +137,7 @@ func ask[Resp any](ctx context.Context, c *ControlClient, call string, req any) 
 	case errors.Is(err, fs.ErrNotExist):
 		err = fmt.Errorf("no agent is running on this host, or it uses a different control socket: %w", err)
 	case errors.Is(err, syscall.ECONNREFUSED):
-		err = fmt.Errorf("the agent that created this socket is no longer running; start it: %w", err)
+		err = fmt.Errorf("the agent that created the control socket is no longer running; start it: %w", err)
 	case errors.Is(err, fs.ErrPermission):
 		err = fmt.Errorf("uid %d may not use the control socket; run the command as root, "+
 			"as the agent's user, or as a member of the socket's group: %w", os.Geteuid(), err)

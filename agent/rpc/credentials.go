@@ -76,7 +76,7 @@ type shortConn struct {
 
 func (c *shortConn) Read(p []byte) (int, error) {
 	if c.left <= 0 {
-		return 0, fmt.Errorf("%w: the enrollment request is too large", ErrUnauthenticated)
+		return 0, fmt.Errorf("%w: the joining node's certificate request is too large", ErrUnauthenticated)
 	}
 	n, err := c.Conn.Read(p[:min(len(p), c.left)])
 	c.left -= n
@@ -150,7 +150,8 @@ func (c clientCreds) ClientHandshake(
 }
 
 func (clientCreds) ServerHandshake(net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("internal error: the agent's client credentials were used for an incoming connection")
+	return nil, nil, errors.New("internal error: the agent's TLS client credentials were used for an " +
+		"incoming connection")
 }
 
 func (clientCreds) Info() credentials.ProtocolInfo {

@@ -20,7 +20,7 @@ var (
 	ErrUnauthenticated = errors.New("not authenticated")
 	// ErrWrongSender means that the sender named in a message differs from the node in the caller's
 	// certificate.
-	ErrWrongSender = errors.New("the message's sender does not match the caller's certificate")
+	ErrWrongSender = errors.New("the sender named in the Raft message does not match the connection's TLS certificate")
 )
 
 // NotLeader is a ferryman.ErrNotLeader that names the leader. Backends return it from leader-only
@@ -34,7 +34,7 @@ func (e NotLeader) Error() string {
 		return ferryman.ErrNotLeader.Error() +
 			", and no leader of the Raft cluster is currently known"
 	}
-	return fmt.Sprintf("%v; the leader is %s (%s) at %s", ferryman.ErrNotLeader, e.Leader.Name, e.Leader.ID, e.Leader.Address)
+	return fmt.Sprintf("%v; the Raft leader is %s (%s) at %s", ferryman.ErrNotLeader, e.Leader.Name, e.Leader.ID, e.Leader.Address)
 }
 
 // Unwrap returns ferryman.ErrNotLeader.

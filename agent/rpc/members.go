@@ -157,14 +157,14 @@ func (m *Members) Authorize(c Call) error {
 		return nil
 	}
 	if !ok || id == "" || address == "" {
-		return fmt.Errorf("%w: the %s message from %s has no sender", ErrWrongSender, c.Method, c.Peer.Name)
+		return fmt.Errorf("%w: the %s request from node %s does not name its sender", ErrWrongSender, c.Method, c.Peer.Name)
 	}
 	for _, n := range known {
 		if string(n.ID) == id && n.Address == address {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: the %s message came from node %s (ID %s at %s) but claims to be from ID %s at %s",
+	return fmt.Errorf("%w: the %s request came from node %s (ID %s at %s) but claims to be from ID %s at %s",
 		ErrWrongSender, c.Method, c.Peer.Name, known[0].ID, known[0].Address, id, address)
 }
 

@@ -56,7 +56,10 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	limit := cmp.Or(s.Deadline, ferryman.DefaultStepDeadline).Std()
-	stall := time.AfterFunc(limit, func() { cancel(fmt.Errorf("the backup or restore step made no progress for %s", limit)) })
+	stall := time.AfterFunc(limit, func() {
+		cancel(fmt.Errorf("the backup or restore made no progress "+
+			"for %s", limit))
+	})
 	defer stall.Stop()
 	job.Progress = func(work ferryman.Work) {
 		if s.Op == ferryman.OpBackupVerify { // which must not look like a restore of the database
@@ -69,8 +72,8 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 	select {
 	case r.lane.turn <- struct{}{}:
 	case <-ctx.Done():
-		return effect{}, fmt.Errorf("%w, because an earlier backup step is still running; check whether the "+
-			"repository's storage is hung", context.Cause(ctx))
+		return effect{}, fmt.Errorf("%w, because an earlier backup operation is still running; check "+
+			"whether the repository's storage is hung", context.Cause(ctx))
 	}
 
 	var result ferryman.Result
@@ -97,7 +100,7 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	job := dbhooks.BackupJob{Primary: s.Args.From, Epoch: s.Args.Epoch}
 	args := s.Args.Backup
 	if args == nil {
-		return nil, job, fmt.Errorf("%w: internal error: step %s was planned without its backup arguments", ferryman.ErrInvalid, s.Op)
+		return nil, job, fmt.Errorf("%w: internal error: backup operation %s has no arguments", ferryman.ErrInvalid, s.Op)
 	}
 	w := r.watcher(args.Service)
 	if w == nil || w.svc.Backups == nil || r.deps.Repository == nil {
@@ -136,8 +139,9 @@ func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s ferryman.Step) e
 	if catalog.Newest() == nil {
 		return nil
 	}
-	return fmt.Errorf("repository %s has backups of an earlier cluster, so no empty database was created; set "+
-		"backups.bootstrap to restore them, or choose another backups.repository.name", job.Repository.Repository)
+	return fmt.Errorf("backup repository %s has backups of an earlier cluster, so Ferryman did not "+
+		"create an empty database; set backups.bootstrap to restore them, or choose another "+
+		"backups.repository.name", job.Repository.Repository)
 }
 
 // ServeBackup has the engine serve a stream for another node's step. The caller must have checked
@@ -155,7 +159,7 @@ func (r *Runner) ServeBackup(ctx context.Context, s ferryman.Step, stream io.Rea
 	}
 	server, ok := w.svc.Backups.(dbhooks.BackupServer)
 	if !ok {
-		return fmt.Errorf("helping another node with its backup is %w by this engine", ferryman.ErrUnsupported)
+		return fmt.Errorf("sending data to another node for its backup is %w by this engine", ferryman.ErrUnsupported)
 	}
 	job.Dial = nil
 	return server.ServeBackup(ctx, job, stream)
@@ -199,8 +203,8 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 	}
 	// Backup tools report the error only as text.
 	if dir := job.Repository.Path; err != nil && dir != "" && strings.Contains(err.Error(), "ead-only file system") {
-		err = fmt.Errorf("list %s under backups.directories in agent.yaml, run `sudo ferryman setup` and "+
-			"restart the agent: %w", dir, err)
+		err = fmt.Errorf("the agent cannot write to the backup directory; list %s under "+
+			"backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent: %w", dir, err)
 	}
 	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid)
 	mu.Lock()

@@ -89,7 +89,7 @@ func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
 			}
 		}
 		expect(1, "no progress for 5s")
-		expect(2, "an earlier backup step is still running")
+		expect(2, "an earlier backup operation is still running")
 		a.must(t, step(3, ferryman.OpStart, ferryman.Args{}))
 		close(storage)
 		expect(4, "the repository does not list it")

@@ -39,14 +39,14 @@ func openJournal(file File, slots []string) (*journal, error) {
 		return j, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the step journal (the agent's record of its operations): "+
-			"%w; make it readable for the agent's user", err)
+		return nil, fmt.Errorf("cannot read the agent's operation journal: %w; make it readable for the "+
+			"agent's user", err)
 	}
 	err = json.Unmarshal(raw, &j.book)
 	switch {
 	case err == nil && j.book.Format > bookFormat:
-		return nil, fmt.Errorf("the step journal was written by a newer agent in format %d, but this "+
-			"agent supports only up to format %d; start the newer agent again", j.book.Format, bookFormat)
+		return nil, fmt.Errorf("the agent's operation journal was written by a newer agent in format "+
+			"%d, but this agent supports only up to format %d; start the newer agent again", j.book.Format, bookFormat)
 	case err == nil && j.book.Format < 1:
 		err = errors.New("the format number is missing")
 	}
@@ -55,11 +55,12 @@ func openJournal(file File, slots []string) (*journal, error) {
 		// which would look like a new node.
 		where, copyErr := file.SetAside(raw)
 		if copyErr != nil {
-			return nil, fmt.Errorf("the step journal is corrupt (%w) and could not be backed up: %w", err, copyErr)
+			return nil, fmt.Errorf("the agent's operation journal is corrupt (%w) and could not be "+
+				"backed up: %w", err, copyErr)
 		}
-		j.aside = fmt.Sprintf("the step journal was corrupt (%v) and was moved to %s; the next rollout "+
-			"will restart services whose running version is now unknown; no action is needed, and the "+
-			"file can be deleted", err, where)
+		j.aside = fmt.Sprintf("the agent's operation journal was corrupt (%v) and was moved to %s; the "+
+			"next rollout will restart services whose running version is now unknown; no action is "+
+			"needed, and the file can be deleted", err, where)
 		j.book = book{Format: bookFormat, Doubt: slots}.clone()
 		if err := j.save(j.book); err != nil {
 			return nil, err
@@ -87,7 +88,7 @@ func (j *journal) save(b book) error {
 		err = j.file.Save(append(raw, '\n'))
 	}
 	if err != nil {
-		err = fmt.Errorf("cannot write the step journal: %w", err)
+		err = fmt.Errorf("cannot write the agent's operation journal: %w", err)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -176,8 +177,8 @@ func (j *journal) problems() []string {
 		out = append(out, j.aside)
 	}
 	if j.failed != nil {
-		out = append(out, fmt.Sprintf("%v; until the journal is writable, this node runs only switchover "+
-			"and failover steps; check the disk of the agent's data directory", j.failed))
+		out = append(out, fmt.Sprintf("%v; until the agent's operation journal is writable, this node "+
+			"takes part only in switchovers and failovers; check the disk of the agent's data directory", j.failed))
 	}
 	return out
 }

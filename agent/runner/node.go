@@ -13,7 +13,8 @@ import (
 // stage installs a release on this node without selecting it, and then prunes old releases.
 func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Release == nil {
-		return effect{}, fmt.Errorf("cannot stage %s %s: the step specifies no release to install: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+		return effect{}, fmt.Errorf("cannot prepare the installation of %s %s: the request names no "+
+			"release: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
 	}
 	if _, err := r.deps.Store.Stage(ctx, s.Args.Engine, s.Args.Version, *s.Args.Release); err != nil {
 		return effect{}, err
@@ -50,7 +51,7 @@ func (r *Runner) inUse(s ferryman.Step) []string {
 // switchAgent selects the agent version for the next start.
 func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Engine != ferryman.AgentEngine {
-		return effect{}, fmt.Errorf("cannot switch to %s %s: the step specifies no service: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+		return effect{}, fmt.Errorf("cannot switch to %s %s: the request names no service: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
 	}
 	limit := s.Deadline
 	if limit <= 0 {
@@ -99,7 +100,8 @@ func (r *Runner) exit(s ferryman.Step) (effect, error) {
 	return effect{
 		note: func(b *book) { b.Agent = s.Args.RestartGeneration },
 		then: func() {
-			r.deps.Exit(fmt.Sprintf("step %d requested a restart of the agent (restart generation %d)", s.ID, s.Args.RestartGeneration))
+			r.deps.Exit(fmt.Sprintf("a rolling restart of the agents is in progress (operation %d, "+
+				"restart generation %d)", s.ID, s.Args.RestartGeneration))
 		},
 	}, nil
 }
@@ -123,7 +125,7 @@ func (r *Runner) depart(ctx context.Context, s ferryman.Step) (effect, error) {
 	if err := errors.Join(errs...); err != nil {
 		return effect{}, err
 	}
-	why := fmt.Sprintf("step %d removed it from the cluster", s.ID)
+	why := fmt.Sprintf("the node was removed from the cluster (operation %d)", s.ID)
 	if s.ID == 0 {
 		why = "this node is no longer a member of the cluster"
 	}

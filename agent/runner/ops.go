@@ -19,10 +19,10 @@ type effect struct {
 }
 
 var (
-	errInterrupted = errors.New("the agent exited during this step, so the result is unknown; check the " +
-		"state of the service; a retry starts the step from the beginning")
-	errLost = errors.New("the agent's step journal was lost, so this step may have run partly; " +
-		"check the state of the service; a retry starts the step from the beginning")
+	errInterrupted = errors.New("the agent exited during this operation, so the result is unknown; " +
+		"check the state of the service; a retry starts the operation from the beginning")
+	errLost = errors.New("the agent's operation journal was lost, so this operation may have run " +
+		"partly; check the state of the service; a retry starts it from the beginning")
 )
 
 // attempt runs the step. A non-nil doubt means that a previous agent process may have started it,
@@ -54,7 +54,7 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 			return effect{}, doubt
 		}
 		if s.Op.InBackupLane() { // the step may be what killed the agent, so the retry must back off
-			return effect{}, errors.New("the agent exited during this step")
+			return effect{}, errors.New("the agent exited during this operation")
 		}
 	}
 	if s.Args.Backup != nil {

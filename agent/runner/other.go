@@ -48,10 +48,10 @@ func (w *watcher) other(ctx context.Context, unit ferryman.UnitState, i ferryman
 
 // beside returns the warning for a server that runs outside its unit.
 func (w *watcher) beside(who string) string {
-	return fmt.Sprintf("%s is serving on %s outside unit %s, so the agent cannot stop or fence it, and "+
-		"this node cannot be the primary under automatic failover; configure the unit that runs the "+
-		"server (database.supervisor: systemd, database.unit), or save its data and stop it so that "+
-		"the agent can start it",
+	return fmt.Sprintf("%s is serving on %s but was not started by unit %s, so the agent cannot stop or "+
+		"fence it, and this node cannot be the primary under automatic failover; configure the unit that "+
+		"runs the server (database.supervisor: systemd, database.unit), or save its data and stop it so "+
+		"that the agent can start it",
 		who, w.svc.Address, w.svc.Unit)
 }
 

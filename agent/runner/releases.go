@@ -82,8 +82,8 @@ func (r *Runner) find(engine, version, digest string) (install.Installed, error)
 	case 1:
 		return all[0], nil
 	}
-	return install.Installed{}, fmt.Errorf("%s %s is staged on this node in %d copies with different checksums, and "+
-		"the step does not specify which to use: %w", engine, version, len(all), ferryman.ErrConflict)
+	return install.Installed{}, fmt.Errorf("this node has downloaded %s %s %d times with different "+
+		"checksums, and the request does not say which copy to use: %w", engine, version, len(all), ferryman.ErrConflict)
 }
 
 // digestOf returns the digest of the release in a, or "" if there is none.

@@ -46,7 +46,7 @@ type attempt struct {
 
 var (
 	errShutdown = errors.New("the agent is shutting down")
-	errDeadline = errors.New("the step timed out")
+	errDeadline = errors.New("the operation timed out")
 )
 
 // New reads the journal and returns a Runner, which does nothing until Loop is called.
@@ -144,16 +144,19 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 		return before.Outcome, nil
 	}
 	if s.Op.ByLeader() {
-		return ferryman.Outcome{}, fmt.Errorf("step %d (%s) must be run by the Raft leader: %w", s.ID, s.Op, ferryman.ErrInvalid)
+		return ferryman.Outcome{}, fmt.Errorf("operation %d (%s) must be run by the Raft leader: %w", s.ID, s.Op, ferryman.ErrInvalid)
 	}
 	if r.ctx == nil {
-		return ferryman.Outcome{}, fmt.Errorf("cannot start step %d (%s): %w: this agent is starting or stopping", s.ID, s.Op, ferryman.ErrUnavailable)
+		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: this agent is "+
+			"starting or stopping", s.ID, s.Op, ferryman.ErrUnavailable)
 	}
 	if why := r.Departed(); why != "" {
-		return ferryman.Outcome{}, fmt.Errorf("cannot start step %d (%s): %w: this node has left the cluster (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
+		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: this node has left "+
+			"the cluster (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
 	}
 	if other := r.occupies(s); other != nil {
-		return ferryman.Outcome{}, fmt.Errorf("cannot start step %d (%s): %w: step %d (%s) is still running on %s", s.ID, s.Op, ferryman.ErrConflict,
+		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: the earlier "+
+			"operation %d (%s) is still running on %s", s.ID, s.Op, ferryman.ErrConflict,
 			other.step.ID, other.step.Op, s.Service)
 	}
 
@@ -177,7 +180,7 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 			r.journal.note(begin)
 		} else if err := r.journal.change(begin); err != nil {
 			r.publish()
-			return ferryman.Outcome{}, fmt.Errorf("step %d (%s) was not started: %w", s.ID, s.Op, err)
+			return ferryman.Outcome{}, fmt.Errorf("operation %d (%s) was not started: %w", s.ID, s.Op, err)
 		}
 	} else {
 		began = before.Outcome.Began
@@ -275,7 +278,7 @@ func (r *Runner) Cancel(step uint64, why string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if a, ok := r.running[step]; ok {
-		a.cancel(fmt.Errorf("the leader cancelled the step: %s", why))
+		a.cancel(fmt.Errorf("the Raft leader cancelled the operation: %s", why))
 	}
 }
 
@@ -285,8 +288,8 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 	log.Info("step started", "again", doubt != nil)
 	e, err := r.attempt(ctx, s, doubt)
 	if err != nil && errors.Is(context.Cause(ctx), errShutdown) {
-		log.Info("a step was interrupted by the agent's shutdown; its result will be "+
-			"checked after the restart", "err", err)
+		log.Info("an operation was interrupted by the agent's shutdown; its result will be checked "+
+			"after the restart", "err", err)
 		r.drop(s.ID)
 		return
 	}
@@ -338,7 +341,7 @@ func (r *Runner) keep(s ferryman.Step, out ferryman.Outcome) {
 
 func (r *Runner) write(step uint64) {
 	if err := r.journal.write(); err != nil {
-		r.log.Error("could not write a step's result to the agent's journal file", "step", step, "err", err)
+		r.log.Error("could not write the result of an operation to the agent's journal file", "step", step, "err", err)
 	}
 }
 

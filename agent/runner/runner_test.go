@@ -114,7 +114,7 @@ func TestOneStepAService(t *testing.T) {
 		}
 		a.Cancel(id, "timed out")
 		out := a.carry(t, step(id, ferryman.OpDrain, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the leader cancelled the step: timed out") {
+		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the Raft leader cancelled the operation: timed out") {
 			t.Errorf("cancelled: got %+v", out)
 		}
 		a.must(t, step(id+1, ferryman.OpStop, ferryman.Args{}))
@@ -129,7 +129,7 @@ func TestDeadline(t *testing.T) {
 		id := a.follower(t, 1)
 		h.db.Takes(func(op ferryman.Op) time.Duration { return 24 * time.Hour })
 		out := a.carry(t, step(id, ferryman.OpDrain, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the step timed out") || out.Ended.Sub(out.Began) != 10*time.Minute {
+		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the operation timed out") || out.Ended.Sub(out.Began) != 10*time.Minute {
 			t.Errorf("got %+v after %s, want it failed at its deadline", out, out.Ended.Sub(out.Began))
 		}
 	})

@@ -287,15 +287,16 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 		switch {
 		case st.Instance.Version == "": // wait until the server has responded
 		case st.Instance.Running && want.Version != "" && st.Instance.Version != want.Version:
-			return effect{}, fmt.Errorf("cannot verify service %s: the server is running version %s, expected %s",
+			return effect{}, fmt.Errorf("service %s failed the agent's verification: the server is "+
+				"running version %s, expected %s",
 				w.svc.Slot, st.Instance.Version, want.Version)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && st.Launched.RestartGeneration != want.RestartGeneration:
-			return effect{}, fmt.Errorf("cannot verify service %s: the server has not had the requested restart "+
-				"(it was started at restart generation %d, expected %d)", w.svc.Slot,
+			return effect{}, fmt.Errorf("service %s failed the agent's verification: the server has not "+
+				"been restarted as requested (its restartGeneration is %d, expected %d)", w.svc.Slot,
 				st.Launched.RestartGeneration, want.RestartGeneration)
 		case st.Instance.Running && !want.Equal(ferryman.Target{}) && !maps.Equal(st.Launched.Parameters, want.Parameters):
-			return effect{}, fmt.Errorf("cannot verify service %s: the server was started with parameters that "+
-				"differ from the requested ones", w.svc.Slot)
+			return effect{}, fmt.Errorf("service %s failed the agent's verification: the server was "+
+				"started with parameters that differ from the requested ones", w.svc.Slot)
 		case st.Instance.Running && (st.Instance.Healthy || successor):
 			if !st.Traits.Can(ferryman.OpVerify) {
 				if args.Position > 0 || args.History != "" {

@@ -18,7 +18,7 @@ const (
 // upkeep runs an upkeep step. It may run beside a step on the same service.
 func (r *Runner) upkeep(ctx context.Context, s ferryman.Step) (effect, error) {
 	if s.Args.Upkeep == nil {
-		return effect{}, fmt.Errorf("%w: the %s step does not specify which maintenance task to run", ferryman.ErrInvalid, s.Op)
+		return effect{}, fmt.Errorf("%w: the %s request does not specify which maintenance task to run", ferryman.ErrInvalid, s.Op)
 	}
 	s.Service = s.Args.Upkeep.Service
 	w, err := r.service(s)
@@ -69,8 +69,8 @@ func (w *watcher) runUnplanned(ctx context.Context, before pendingTasks) pending
 		cancel()
 		log := w.r.deps.Log.With("service", w.svc.Slot)
 		for _, note := range e.result.Notes {
-			log.Warn("the agent ran an urgent maintenance task without waiting for the Raft "+
-				"leader; the task will not appear in `ferryman events`", "action", note)
+			log.Warn("the agent ran an urgent database maintenance task without waiting for the Raft "+
+				"leader, so the task will not appear in `ferryman events`", "action", note)
 		}
 		if err != nil {
 			log.Warn("upkeep failed; retrying", "action", task.Action, "error", err)

@@ -62,7 +62,7 @@ func newWatcher(r *Runner, s Service) *watcher {
 		instance: ferryman.Instance{Initialised: true, Reason: NotObserved},
 	}
 	if s.Unfit != nil {
-		w.unit.Unfit = fmt.Sprintf("unit %s has not been checked yet", s.Unit)
+		w.unit.Unfit = fmt.Sprintf("the agent has not checked the state of unit %s yet", s.Unit)
 	}
 	return w
 }

@@ -120,7 +120,7 @@ func (h Host) apply(cfg config.Config, configPath string) error {
 			if err := h.systemctl("disable", db.unit); err != nil {
 				return err
 			}
-			h.printf("disabled %s; the agent will start it instead", db.unit)
+			h.printf("disabled the start of %s at boot; the agent will start it instead", db.unit)
 		}
 	}
 	if !*h.changed {
@@ -253,9 +253,9 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 	if kind, err := setting(h.Root, unit, path, "Type"); err != nil {
 		return nil, err
 	} else if kind == "oneshot" {
-		return nil, fmt.Errorf("database.unit: unit %s only starts other units (Type=oneshot), so Ferryman "+
-			"could not start the database read-only; use the server's own unit, such as "+
-			"postgresql@15-main.service", unit)
+		return nil, fmt.Errorf("database.unit: unit %s only starts other units (Type=oneshot), so "+
+			"Ferryman would not be able to start the database read-only; use the server's own unit, such "+
+			"as postgresql@15-main.service", unit)
 	}
 	if db.user, err = setting(h.Root, unit, path, "User"); err != nil {
 		return nil, err
@@ -310,7 +310,8 @@ func lastEmpty(values []string) int {
 func (h Host) hints(db *database) {
 	if unreached := h.Engines[db.Slot].Unreached; unreached != nil && h.active(db.unit) {
 		if why := unreached(); why != "" {
-			h.printf("%s is still running with its old settings, and the agent cannot use this database: %s", db.unit, why)
+			h.printf("the agent cannot use the database, because unit %s is still running with its old "+
+				"settings: %s", db.unit, why)
 		}
 	}
 	by, _ := h.run("systemctl", "show", "--property=WantedBy,RequiredBy", "--value", db.unit)

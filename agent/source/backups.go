@@ -31,16 +31,18 @@ const maxRepositoryPath = 512
 func (c *checker) backups(d ferryman.Document) {
 	_, reserved := d.Database.Parameters[ferryman.ParameterArchive]
 	c.refuse(reserved, "database.parameters["+ferryman.ParameterArchive+"]",
-		"is set by Ferryman; use the backups block instead")
+		"this parameter is set by Ferryman; use the backups block instead")
 	b := d.Backups
 	if b == nil {
 		return
 	}
 	c.refuse(d.Database.Engine == "", "backups", "requires database.engine")
 	engine := builtin.Resolve(d.Database.Engine)
-	c.refuse(engine.NoBackups, "backups", "are not supported for %s; use the database's own backup tools", engine.Title)
+	c.refuse(engine.NoBackups, "backups", "backups are not supported for %s; use the database's own "+
+		"backup tools", engine.Title)
 	c.refuse(engine.ManualRestore && !engine.NoBackups && b.VerifyEvery != ferryman.Never, "backups.verifyEvery",
-		"must be never, because Ferryman cannot restore backups of %s; test them with its own tools", engine.Title)
+		"the value must be never, because Ferryman cannot run test restores of %s; test the backups "+
+			"with the database's own tools", engine.Title)
 	c.repository("backups.repository", b.Repository)
 	c.period("backups.every", b.Every)
 	c.period("backups.fullEvery", b.FullEvery)
@@ -50,22 +52,23 @@ func (c *checker) backups(d ferryman.Document) {
 		c.period("backups.verifyEvery", b.VerifyEvery)
 	}
 	c.refuse(b.FullEvery > 0 && b.FullEvery < b.Every, "backups.fullEvery",
-		"is %s, which is shorter than backups.every (%s)", b.FullEvery, b.Every)
-	c.refuse(b.At < 0 || time.Duration(b.At) >= 24*time.Hour, "backups.at", "must be a time of day")
+		"the interval between full backups is %s, which is shorter than backups.every (%s)", b.FullEvery, b.Every)
+	c.refuse(b.At < 0 || time.Duration(b.At) >= 24*time.Hour, "backups.at", "the value must be a time of day")
 
 	from := b.Bootstrap
 	if from == nil {
 		return
 	}
 	c.refuse(engine.Name != "" && !engine.SinglePrimary && !engine.External, "backups.bootstrap",
-		"is not supported for %s; create an empty cluster and use `ferryman restore --into`", engine.Title)
+		"this key is not supported for %s; create an empty cluster and use `ferryman restore --into`", engine.Title)
 	if from.Repository != nil {
 		c.repository("backups.bootstrap.repository", *from.Repository)
 	}
-	c.refuse(!from.Time.IsZero() && from.Backup != "", "backups.bootstrap", "has both time and backup; keep only one")
+	c.refuse(!from.Time.IsZero() && from.Backup != "", "backups.bootstrap", "this block has both time "+
+		"and backup; keep only one")
 	year := from.Time.UTC().Year()
 	c.refuse(!from.Time.IsZero() && (year < 2000 || year > 9999), "backups.bootstrap.time",
-		"is in the year %d; expected a year from 2000 to 9999", year)
+		"the date is in the year %d; expected a year from 2000 to 9999", year)
 	c.refuse(from.Backup != "" && !backupPattern.MatchString(from.Backup), "backups.bootstrap.backup",
 		"%q is not the ID of a backup, as shown by `ferryman backups list`", short(from.Backup))
 }
@@ -76,10 +79,11 @@ func (c *checker) period(at string, p ferryman.Period) {
 }
 
 func (c *checker) repository(at string, r ferryman.Repository) {
-	c.refuse(r.Path == "" && r.S3 == nil, at, "needs either path (a shared directory) or s3")
-	c.refuse(r.Path != "" && r.S3 != nil, at, "has both path and s3; keep only one")
+	c.refuse(r.Path == "" && r.S3 == nil, at, "this block needs either path (a shared directory) or s3")
+	c.refuse(r.Path != "" && r.S3 != nil, at, "this block has both path and s3; keep only one")
 	c.refuse(r.Path != "" && !isPlainPath(r.Path), at+".path",
-		"must be an absolute path of letters, digits and _+=@,.- without a trailing slash, such as /mnt/backups")
+		"the value must be an absolute path of letters, digits and _+=@,.- without a trailing slash, "+
+			"such as /mnt/backups")
 	c.name(at+".name", r.Name)
 	c.name(at+".secrets", r.Secrets)
 	s := r.S3
@@ -90,17 +94,20 @@ func (c *checker) repository(at string, r ferryman.Repository) {
 	case err != nil: // err may contain a password
 		c.refuse(true, at+".s3.endpoint", "is not a URL")
 	case u.User != nil:
-		c.refuse(true, at+".s3.endpoint", "contains a user name or password; put the keys in files on the hosts")
+		c.refuse(true, at+".s3.endpoint", "the URL contains a user name or password; put the S3 keys in "+
+			"files on the hosts instead")
 	default:
 		plain := strings.TrimSuffix(s.Endpoint, "/") == u.Scheme+"://"+u.Host
 		c.refuse(!slices.Contains([]string{"https", "http"}, u.Scheme) || u.Hostname() == "" || !plain,
-			at+".s3.endpoint", "must have the form https://HOST or https://HOST:PORT, without the bucket")
+			at+".s3.endpoint", "the S3 endpoint must have the form https://HOST or https://HOST:PORT, "+
+				"without the bucket name")
 	}
 	c.refuse(!namePattern.MatchString(s.Region), at+".s3.region",
-		"%q is not a region; use us-east-1 if the store has none", short(s.Region))
+		"%q is not a region name; use us-east-1 if the S3 service has no regions", short(s.Region))
 	c.refuse(!bucketPattern.MatchString(s.Bucket), at+".s3.bucket", "%q is not a bucket name", short(s.Bucket))
 	c.refuse(s.Prefix != "" && !isPlainPath("/"+s.Prefix), at+".s3.prefix",
-		"must be a path of letters, digits and _+=@,.- without a leading or trailing slash, such as prod/orders")
+		"the value must be a path of letters, digits and _+=@,.- without a leading or trailing slash, "+
+			"such as prod/orders")
 }
 
 func isPlainPath(p string) bool {

@@ -20,7 +20,7 @@ func TestBackupsBlock(t *testing.T) {
 		s3("https://s3.example.com:9000", ", prefix: a/b"): "",
 		s3("https://s3.example.com/backups", ""):           "without the bucket",
 		s3("s3.example.com", ""):                           "must have the form",
-		s3("https://key:secret@s3.example.com", ""):        "put the keys in files",
+		s3("https://key:secret@s3.example.com", ""):        "put the S3 keys in files",
 		s3("https://s3.example.com", ", prefix: a/../b"):   "s3.prefix",
 
 		"every: 1d":                             "backups.repository: is missing",

@@ -151,14 +151,14 @@ func (c *Client) Report(ctx context.Context, r ferryman.Report) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("cannot send the status report to the api-server: %w", err)
+		return fmt.Errorf("cannot send the cluster's status to the api-server: %w", err)
 	}
 	c.full.Store(true)
 	return nil
 }
 
 // ErrNoReport means that the server supports reports but has not received one.
-var ErrNoReport = errors.New("no leader has sent a status report yet")
+var ErrNoReport = errors.New("no Raft leader has sent the cluster's status yet")
 
 // LastReport returns the latest report and its age by the server's clock. It returns
 // ferryman.ErrUnsupported if the server does not store reports.
@@ -166,10 +166,10 @@ func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Du
 	u := c.connection.base.JoinPath(PathStatus)
 	got, err := c.connection.do(ctx, http.MethodGet, u, nil, nil, 0, MaxReport)
 	if err != nil {
-		return r, 0, fmt.Errorf("cannot read the last report of the cluster's status: %w", err)
+		return r, 0, fmt.Errorf("cannot read the cluster's last status from the api-server: %w", err)
 	}
 	if got.status == http.StatusNoContent {
-		return r, 0, fmt.Errorf("cannot read the last report of the cluster's status: GET %s: %w", u.Redacted(), ErrNoReport)
+		return r, 0, fmt.Errorf("cannot read the cluster's last status from the api-server: GET %s: %w", u.Redacted(), ErrNoReport)
 	}
 	if err := json.Unmarshal(got.body, &r); err != nil {
 		return r, 0, fmt.Errorf("cannot read the cluster's last status report: GET %s: %w: the response "+

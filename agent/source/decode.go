@@ -47,7 +47,7 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 		fail("the YAML tag %s is not supported", short(n.Tag))
 		return
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
-		fail("is empty; give it a value, or leave the key out")
+		fail("this key is empty; give it a value, or leave the key out")
 		return
 	}
 	if v.Kind() == reflect.Pointer {
@@ -59,7 +59,7 @@ func (d *decoder) value(n *yaml.Node, v reflect.Value, path string) {
 	if v.Type() == timeType {
 		m := instant.FindStringSubmatch(n.Value)
 		if n.Kind == yaml.ScalarNode && m != nil && m[4] == "" {
-			fail("is %q, which has no time zone; append Z (UTC) or an offset such as +01:00", n.Value)
+			fail("the time %q has no time zone; append Z (UTC) or an offset such as +01:00", n.Value)
 			return
 		}
 		t, err := parseTime(m)
@@ -200,7 +200,7 @@ func (d *decoder) fields(n *yaml.Node, v reflect.Value, path string) {
 		delete(required, key.Value)
 		d.value(value, v.Field(i), at)
 		if v.Field(i).Kind() == reflect.String && value.Tag == "!!str" && value.Value == "" {
-			d.add(value.Line, at, "is empty; give it a value, or leave the key out")
+			d.add(value.Line, at, "this key is empty; give it a value, or leave the key out")
 		}
 	})
 	for _, key := range known {
@@ -218,7 +218,7 @@ func (d *decoder) entries(n *yaml.Node, v reflect.Value, path string) {
 		d.lines[at] = key.Line
 		item := reflect.New(v.Type().Elem()).Elem()
 		if item.Kind() == reflect.String && value.Tag == "!!null" {
-			d.add(value.Line, at, `is empty; write "" for an empty string, or leave the key out`)
+			d.add(value.Line, at, "this key is empty; write \"\" for an empty string, or leave the key out")
 			return
 		}
 		d.value(value, item, at)
@@ -236,11 +236,11 @@ func (d *decoder) pairs(n *yaml.Node, path string, f func(key, value *yaml.Node)
 			d.add(key.Line, path, "YAML anchors, aliases and merge keys are not supported; write the keys in full")
 			continue
 		case key.Kind != yaml.ScalarNode || key.Tag != "!!str":
-			d.add(key.Line, path, "a key is %s; expected a string", describe(key))
+			d.add(key.Line, path, "a YAML key is %s; expected a string", describe(key))
 			continue
 		}
 		if line, ok := first[key.Value]; ok {
-			d.add(key.Line, dotted(path, short(key.Value)), "is set twice, first on line %d", line)
+			d.add(key.Line, dotted(path, short(key.Value)), "this key is set twice, first on line %d", line)
 			continue
 		}
 		first[key.Value] = key.Line

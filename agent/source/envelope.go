@@ -74,7 +74,7 @@ func ParseEnvelope(raw []byte) (Envelope, error) {
 			ferryman.ErrInvalid, fmt.Sprintf(format, args...))
 	}
 	if len(raw) > MaxEnvelope {
-		return fail("it is %d bytes long; the limit is %d", len(raw), MaxEnvelope)
+		return fail("the signed file is %d bytes long; the limthe signed file is %d", len(raw), MaxEnvelope)
 	}
 	raw, err := text.Decode(raw)
 	if err != nil {
@@ -94,7 +94,7 @@ func ParseEnvelope(raw []byte) (Envelope, error) {
 	case w.Type == nil:
 		return fail("payloadType is missing")
 	case len(w.Signatures) > maxSignatures:
-		return fail("it has %d signatures; the limit is %d", len(w.Signatures), maxSignatures)
+		return fail("the signed file has %d signatures; the limit is %d", len(w.Signatures), maxSignatures)
 	}
 	e := Envelope{Type: *w.Type}
 	if e.Payload, err = decodeBase64(*w.Payload); err != nil {
@@ -179,10 +179,10 @@ func (e Envelope) document(name string) (ferryman.Document, error) {
 	if err != nil {
 		return ferryman.Document{}, err
 	}
-	c.refuse(d.Cluster == "", "cluster", "is required in a signed desired state; "+
-		"otherwise the signature would be valid for every cluster that trusts the key")
-	c.refuse(d.Generation == 0, "generation", "is required in a signed desired state; otherwise an older signed "+
-		"version could be replayed in place of the current one")
+	c.refuse(d.Cluster == "", "cluster", "this key is required in a signed desired state; otherwise the "+
+		"signature would be valid for every cluster that trusts the key")
+	c.refuse(d.Generation == 0, "generation", "this key is required in a signed desired state; "+
+		"otherwise an older signed version could be replayed in place of the current one")
 	if len(c.problems) > 0 {
 		return ferryman.Document{}, named(c.problems, name)
 	}

@@ -124,7 +124,7 @@ func (k Keys) signers(e Envelope) (good, bad []string) {
 		case s.KeyID == "":
 			bad = append(bad, "a signature without a key ID matches none of the trusted keys")
 		default:
-			bad = append(bad, fmt.Sprintf("the key %q is not trusted", first(s.KeyID, shownID)))
+			bad = append(bad, fmt.Sprintf("the signing key %q is not trusted", first(s.KeyID, shownID)))
 		}
 	}
 	slices.Sort(good)
@@ -195,7 +195,8 @@ func (k Keys) Verify(raw []byte, cluster string, last Mark) (ferryman.Document, 
 		return fail(fmt.Errorf("%w: the desired state is for cluster %s, but this cluster is %s",
 			ErrUntrusted, d.Cluster, ferryman.ClusterName(cluster)))
 	case next.Generation < last.Generation:
-		return fail(fmt.Errorf("%w: generation %d is older than %d, which this node has already verified",
+		return fail(fmt.Errorf("%w: desired state generation %d is older than %d, which this node has "+
+			"already verified",
 			ErrUntrusted, next.Generation, last.Generation))
 	case next.Generation == last.Generation && next.Digest != last.Digest:
 		return fail(fmt.Errorf("%w: this node has already verified generation %d with different content; "+

@@ -38,8 +38,8 @@ func (c *checker) nodeSettings(d ferryman.Document) {
 	}
 	need := d.Database.Confirms()
 	c.refuse(need > 0 && need < d.Nodes && synchronous < need, "nodeSettings",
-		"database.durability needs %s, but only %d would be eligible; "+
-			"remove neverSynchronous or applyDelay from a node, or add nodes",
+		"database.durability needs %s, but only %d nodes would be eligible; remove neverSynchronous or "+
+			"applyDelay from a node, or add nodes",
 		synchronousReplicas(need), max(0, synchronous))
 }
 
@@ -54,11 +54,11 @@ func (c *checker) settingsOfNode(name string, n ferryman.NodeSettings, engine st
 	path := fmt.Sprintf("nodeSettings[%s]", short(name))
 	c.refuse(!namePattern.MatchString(name), path, "%q is not a node name", short(name))
 	c.refuse(n.FailoverPriority != 0 && !n.Promotable(), path+".failoverPriority",
-		"has no effect on a node with neverPromote or applyDelay; remove it")
+		"this key has no effect on a node with neverPromote or applyDelay; remove it")
 	if delay := n.ApplyDelay.Std(); delay != 0 {
 		c.refuse(delay < time.Millisecond || delay > maxApplyDelay, path+".applyDelay",
-			"is %s; expected 1ms to 596h", delay)
+			"the replication delay is %s; expected 1ms to 596h", delay)
 		c.refuse(engine != "" && !builtin.Resolve(engine).ApplyDelay, path+".applyDelay",
-			"is supported only for %s, not for %s", strings.Join(builtin.WithApplyDelay(), " and "), short(engine))
+			"this key is supported only for %s, not for %s", strings.Join(builtin.WithApplyDelay(), " and "), short(engine))
 	}
 }

@@ -48,7 +48,7 @@ func Parse(raw []byte, name string) (ferryman.Document, error) {
 		if size <= maxDecoded {
 			return doc, nil
 		}
-		d.add(0, "", "takes %d bytes when stored as JSON; the limit is %d", size, maxDecoded)
+		d.add(0, "", "the desired state takes %d bytes when stored as JSON; the limit is %d", size, maxDecoded)
 	}
 	for i := range d.problems {
 		d.problems[i].Name = name
@@ -62,7 +62,7 @@ func load(raw []byte) (*yaml.Node, *Problem) {
 		return nil, &Problem{Reason: fmt.Sprintf(format, args...)}
 	}
 	if len(raw) > MaxDocument {
-		return fail("is %d bytes long; the limit is %d", len(raw), MaxDocument)
+		return fail("the desired state is %d bytes long; the limit is %d", len(raw), MaxDocument)
 	}
 	raw, err := text.Decode(raw)
 	if err != nil {
@@ -100,7 +100,7 @@ func syntax(raw []byte, err error) *Problem {
 	if !strings.Contains(err.Error(), e.Reason) {
 		return unreadable(e, "") // a diagnosis of the line, which needs no introduction
 	}
-	return unreadable(e, "is neither YAML nor JSON: ")
+	return unreadable(e, "the desired state is neither YAML nor JSON: ")
 }
 
 // unreadable converts an error of package text, keeping its line number.
@@ -143,7 +143,7 @@ func (d *decoder) document(root *yaml.Node) (doc ferryman.Document) {
 		return doc
 	}
 	if len(root.Content) > 2 {
-		d.add(root.Content[0].Line, minimalKey, "cannot be combined with other keys; use nodes instead")
+		d.add(root.Content[0].Line, minimalKey, "this key cannot be combined with other keys; use nodes instead")
 		return doc
 	}
 	var minimal struct {

@@ -19,7 +19,7 @@ func (c *checker) roles(d ferryman.Document) {
 		names = append(names, role.Name)
 		_, listed := db.Roles[role.Name]
 		c.refuse(!listed && !role.Optional, fmt.Sprintf("database.roles[%s]", role.Name),
-			"is missing; %s needs at least one service in this role", engine.Title)
+			"this role is missing; %s needs at least one service in it", engine.Title)
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Roles)) {
 		path, spec := fmt.Sprintf("database.roles[%s]", short(name)), db.Roles[name]
@@ -30,7 +30,7 @@ func (c *checker) roles(d ferryman.Document) {
 			c.refuse(true, path+".count", "must not be negative")
 		case len(engine.Roles) == 0:
 			c.refuse(spec != ferryman.RoleSpec{Count: spec.Count}, path,
-				"can only have a count, because database.engine does not name an engine with roles")
+				"a role can only have a count here, because database.engine does not name an engine with roles")
 		case !known:
 			c.refuse(true, path, "%s has no such role%s", engine.Title, suggestion(name, names))
 		default:
@@ -43,7 +43,7 @@ func (c *checker) roles(d ferryman.Document) {
 		return
 	}
 	unused := func(set bool, path, instead string) {
-		c.refuse(set, path, "does not apply to %s%s", engine.Title, instead)
+		c.refuse(set, path, "this key does not apply to %s%s", engine.Title, instead)
 	}
 	unused(len(db.Parameters) > 0, "database.parameters", "; set the parameters of each role under database.roles")
 	unused(len(db.Access) > 0, "database.access", "")
@@ -51,7 +51,7 @@ func (c *checker) roles(d ferryman.Document) {
 	unused(db.Durability != "", "database.durability", ", which writes to all members of a node group")
 	unused(len(d.NodeSettings) > 0, "nodeSettings", ", which has no primary")
 	c.refuse(d.Rollout.MaxUnavailable > 1, "rollout.maxUnavailable",
-		"is %d, but the services of %s must be restarted one at a time", d.Rollout.MaxUnavailable, engine.Title)
+		"the value is %d, but the services of %s must be restarted one at a time", d.Rollout.MaxUnavailable, engine.Title)
 }
 
 func (c *checker) roleSize(path string, role ferryman.RoleTraits, spec ferryman.RoleSpec, nodes int) {
@@ -60,20 +60,23 @@ func (c *checker) roleSize(path string, role ferryman.RoleTraits, spec ferryman.
 		least = 0
 	}
 	c.refuse(spec.Count < least || spec.Count > most, path+".count", "is %d; expected %d to %d", spec.Count, least, most)
-	c.refuse(spec.AllowColocation && !role.Arbitrates, path+".allowColocation", "applies only to the role that provides the arbitrator (for NDB, the management nodes)")
+	c.refuse(spec.AllowColocation && !role.Arbitrates, path+".allowColocation", "this key applies only "+
+		"to the role that provides the arbitrator (for NDB, the management nodes)")
 	switch size := spec.GroupSize(); {
 	case !role.Grouped:
-		c.refuse(spec.Replicas != 0, path+".replicas", "applies only to the role that stores the data (for NDB, the data nodes)")
+		c.refuse(spec.Replicas != 0, path+".replicas", "this key applies only to the role that stores "+
+			"the data (for NDB, the data nodes)")
 	case size < 1 || size > role.MaxReplicas:
 		c.refuse(true, path+".replicas", "is %d; expected 1 to %d", size, role.MaxReplicas)
 	case spec.Count%size != 0:
-		c.refuse(true, path+".count", "is %d, which does not divide into node groups of %d replicas; use %d",
+		c.refuse(true, path+".count", "the count is %d, which does not divide into node groups of %d replicas; use %d",
 			spec.Count, size, spec.Count+size-spec.Count%size)
 	case role.Resizable && spec.Count/size*role.MaxReplicas > most:
-		c.refuse(true, path+".count", "would result in %d node groups; the limit is %d", spec.Count/size, most/role.MaxReplicas)
+		c.refuse(true, path+".count", "this count would result in %d node groups; the limit is %d", spec.Count/size, most/role.MaxReplicas)
 	default:
 		c.refuse(nodes > 0 && size > nodes, path+".replicas",
-			"is %d, but nodes is %d, and the members of a node group need separate hosts", size, nodes)
+			"the number of replicas is %d, but nodes is %d, and the members of a node group need "+
+				"separate hosts", size, nodes)
 	}
 }
 
@@ -107,5 +110,5 @@ func (c *checker) parameter(path, name, value string) {
 	}), path,
 		"a parameter name must not be empty or contain spaces or control characters")
 	c.refuse(strings.ContainsFunc(value, unicode.IsControl), path,
-		"must not contain line breaks or other control characters")
+		"the value must not contain line breaks or other control characters")
 }

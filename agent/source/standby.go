@@ -21,29 +21,30 @@ func (c *checker) standby(d ferryman.Document) {
 		return
 	}
 	c.refuse(!builtin.Resolve(d.Database.Engine).StandbyCluster, "standby",
-		"requires a database.engine that supports standby clusters")
+		"this key requires a database.engine that supports standby clusters")
 	c.refuse(len(s.Sources) == 0 && d.Backups == nil && s.Promote == nil, "standby",
-		"needs sources to stream from, or a backups block with the source's repository")
+		"this block needs sources (servers to stream from), or a backups block that names the source "+
+			"cluster's repository")
 	c.refuse(d.Backups != nil && d.Backups.Bootstrap != nil, "backups.bootstrap",
-		"cannot be combined with standby; a standby cluster restores the source "+
-			"cluster's latest backup by itself")
-	c.refuse(len(s.Sources) > maxStandbySources, "standby.sources", "has more than %d addresses", maxStandbySources)
+		"this key cannot be combined with standby; a standby cluster restores the source cluster's "+
+			"latest backup by itself")
+	c.refuse(len(s.Sources) > maxStandbySources, "standby.sources", "the list has more than %d addresses", maxStandbySources)
 	for i, address := range s.Sources {
 		host, port, err := net.SplitHostPort(address)
 		number, _ := strconv.ParseUint(port, 10, 16)
 		c.refuse(err != nil || !hostPattern.MatchString(host) || number == 0 || strconv.FormatUint(number, 10) != port,
-			fmt.Sprintf("standby.sources[%d]", i), "is not an address of the form HOST:PORT")
+			fmt.Sprintf("standby.sources[%d]", i), "the value is not an address of the form HOST:PORT")
 	}
 	p := s.Promote
 	if p == nil {
 		return
 	}
-	c.refuse(s.Demote, "standby", "has both demote and promote; keep only one")
+	c.refuse(s.Demote, "standby", "this block has both demote and promote; keep only one")
 	c.refuse((p.At != "") == p.AcceptDataLoss, "standby.promote",
-		"needs either at, with the position that the demoted cluster's `ferryman status` shows, "+
-			"or acceptDataLoss: true")
+		"this block needs either `at` (the position that `ferryman status` shows on the demoted "+
+			"cluster) or `acceptDataLoss: true`")
 	c.refuse(p.Attempt > 0 && !p.AcceptDataLoss, "standby.promote.attempt", "applies only to acceptDataLoss")
 	_, ok := ferryman.ParsePlaceToken(p.At)
 	c.refuse(p.At != "" && (!ok || len(p.At) > 200), "standby.promote.at",
-		"%q is not a position as shown by `ferryman status` on the demoted cluster", short(p.At))
+		"%q is not a replication position as shown by `ferryman status` on the demoted cluster", short(p.At))
 }

@@ -45,13 +45,15 @@ func check(d ferryman.Document) []Problem {
 	c.name("cluster", d.Cluster)
 	if year := d.Expires.UTC().Year(); !d.Expires.IsZero() {
 		// JSON times have four-digit years.
-		c.refuse(year < 2000 || year > 9999, "expires", "is in the year %d; expected a year from 2000 to 9999", year)
+		c.refuse(year < 2000 || year > 9999, "expires", "the date is in the year %d; expected a year "+
+			"from 2000 to 9999", year)
 	}
 	c.refuse(d.Nodes < 1 || d.Nodes > MaxNodes, "nodes", "is %d; expected 1 to %d", d.Nodes, MaxNodes)
 	c.refuse(d.ConfirmShrink < 0, "confirmShrink", "must not be negative")
 	// A stale confirmation would otherwise approve a later mistake.
 	c.refuse(d.ConfirmShrink > 0 && d.ConfirmShrink != d.Nodes, "confirmShrink",
-		"is %d, but nodes is %d; set confirmShrink to the same number as nodes, or remove it", d.ConfirmShrink, d.Nodes)
+		"confirmShrink is %d, but nodes is %d; set confirmShrink to the same number as nodes, or remove "+
+			"it", d.ConfirmShrink, d.Nodes)
 	c.database(d)
 	c.version("agent.version", d.Agent.Version)
 	if d.Agent.Version != "" {
@@ -92,7 +94,7 @@ func (c *checker) database(d ferryman.Document) {
 	c.version("database.version", db.Version)
 	switch {
 	case db.Version != "" && db.Engine == "":
-		c.refuse(true, "database.version", "is set without database.engine")
+		c.refuse(true, "database.version", "this key is set without database.engine")
 	case db.Version != "":
 		c.listed(d, "database.version", db.Engine, db.Version)
 	}
@@ -100,12 +102,13 @@ func (c *checker) database(d ferryman.Document) {
 		c.parameter(fmt.Sprintf("database.parameters[%s]", short(key)), key, db.Parameters[key])
 	}
 	_, both := db.Parameters[ferryman.ParameterAccess]
-	c.refuse(both && len(db.Access) > 0, "database.access", "is also set under database.parameters; remove one of the two")
+	c.refuse(both && len(db.Access) > 0, "database.access", "this key is also set under "+
+		"database.parameters; remove one of the two")
 	for i, line := range db.Access {
 		c.refuse(strings.TrimSpace(line) == "" ||
 			strings.ContainsFunc(line, func(r rune) bool { return unicode.IsControl(r) && r != '\t' }),
 			fmt.Sprintf("database.access[%d]", i),
-			"must be a single non-empty line without control characters")
+			"the value must be a single non-empty line without control characters")
 	}
 	f := db.Failover
 	c.oneOf("database.failover.mode", string(f.Mode), string(ferryman.FailoverManual), string(ferryman.FailoverAutomatic))
@@ -117,11 +120,11 @@ func (c *checker) database(d ferryman.Document) {
 		string(ferryman.DurabilityPreferred), string(ferryman.DurabilityLocal))
 	c.refuse(db.SyncReplicas < 0, "database.syncReplicas", "must be at least 1")
 	c.refuse(db.SyncReplicas > 0 && db.Confirms() == 0, "database.syncReplicas",
-		"requires database.durability to be `required` (writes wait for the "+
-			"replicas) or `preferred` (writes continue without them)")
+		"this key requires database.durability to be `required` (writes wait for the replicas) or "+
+			"`preferred` (writes continue without them)")
 	c.refuse(db.Guarantees() >= d.Nodes && d.Nodes > 0 && db.Guarantees() > 0, "database.durability",
-		"is set to `required`, but a cluster of %d nodes cannot have %d "+
-			"synchronous replicas, so no write would ever be acknowledged", d.Nodes, db.Guarantees())
+		"durability is set to `required`, but a cluster of %d nodes cannot have %d synchronous "+
+			"replicas, so no write would ever be acknowledged", d.Nodes, db.Guarantees())
 	c.roles(d)
 }
 
@@ -130,9 +133,10 @@ func (c *checker) release(key string, r ferryman.Release) {
 	engine, version, ok := strings.Cut(key, "/")
 	c.refuse(!ok || !namePattern.MatchString(engine) || !versionPattern.MatchString(version), path,
 		"%q must have the form engine/version, such as valkey/8.1.0", short(key))
-	c.refuse(r.Archive == nil && r.Package == nil, path, "needs either archive (a tarball) or package (an OS package)")
+	c.refuse(r.Archive == nil && r.Package == nil, path, "the release needs either archive (a tarball) "+
+		"or package (an OS package)")
 	c.refuse(r.Archive != nil && r.Package != nil, path,
-		"has both archive (a tarball) and package (an OS package); keep only one")
+		"the release has both archive (a tarball) and package (an OS package); keep only one")
 	if p := r.Package; p != nil {
 		c.refuse(engine == ferryman.AgentEngine, path+".package",
 			"Ferryman cannot upgrade the agent from an OS package; use archive (a tarball) instead")
@@ -144,8 +148,9 @@ func (c *checker) release(key string, r ferryman.Release) {
 		at := path + ".archive"
 		c.archiveURL(at+".url", a.URL)
 		c.refuse(!sha256Pattern.MatchString(a.SHA256), at+".sha256",
-			"is not a SHA-256 digest; expected 64 lower-case hexadecimal digits, as printed by sha256sum")
-		c.refuse(a.Size <= 0 || a.Size > MaxArchive, at+".size", "is %d; expected 1 to %d bytes", a.Size, int64(MaxArchive))
+			"the value is not a SHA-256 digest; expected 64 lower-case hexadecimal digits, as printed by sha256sum")
+		c.refuse(a.Size <= 0 || a.Size > MaxArchive, at+".size", "the tarball's size is %d; expected 1 "+
+			"to %d bytes", a.Size, int64(MaxArchive))
 	}
 }
 
@@ -155,12 +160,14 @@ func (c *checker) archiveURL(path, raw string) {
 	case err != nil:
 		c.refuse(true, path, "is not a URL") // err may contain a password
 	case u.Scheme == "http" || u.Scheme == "https":
-		c.refuse(u.Host == "", path, "has no host name")
-		c.refuse(u.User != nil, path, "contains a user name or password, which would be visible on every agent and in reports")
+		c.refuse(u.Host == "", path, "the URL has no host name")
+		c.refuse(u.User != nil, path, "the URL contains a user name or password, which would be visible "+
+			"on every agent and in reports")
 	case u.Scheme == "file":
-		c.refuse(u.Host != "" || !strings.HasPrefix(u.Path, "/"), path, "must have the form file:///absolute/path")
+		c.refuse(u.Host != "" || !strings.HasPrefix(u.Path, "/"), path, "the URL must have the form "+
+			"file:///absolute/path")
 	default:
-		c.refuse(true, path, "must begin with https://, http:// or file:///")
+		c.refuse(true, path, "the URL must begin with https://, http:// or file:///")
 	}
 }
 
@@ -177,7 +184,7 @@ func (c *checker) policy(p ferryman.Policy) {
 	for i, w := range p.Windows {
 		day := 24 * time.Hour
 		c.refuse(w.Start < 0 || w.Start >= day || w.End < 0 || w.End >= day || w.Start == w.End,
-			fmt.Sprintf("rollout.windows[%d]", i), "must be a non-empty time range within a day")
+			fmt.Sprintf("rollout.windows[%d]", i), "the value must be a non-empty time range within a day")
 	}
 }
 
@@ -212,18 +219,17 @@ func (d *decoder) zeros(doc ferryman.Document) []Problem {
 		c.refuse(zero && present, path, format, args...)
 	}
 	refuse(doc.Generation == 0, "generation", "must be at least 1")
-	refuse(doc.Expires.IsZero(), "expires", "is in the year 1; expected a year from 2000 to 9999")
-	refuse(doc.ConfirmShrink == 0, "confirmShrink", "must be at least 1, or left out")
+	refuse(doc.Expires.IsZero(), "expires", "the date is in the year 1; expected a year from 2000 to 9999")
+	refuse(doc.ConfirmShrink == 0, "confirmShrink", "the value must be at least 1, or left out")
 	refuse(doc.Database.SyncReplicas == 0, "database.syncReplicas",
-		"must be at least 1; for no synchronous replicas, remove this key and "+
-			"write durability: local")
+		"the value must be at least 1; for no synchronous replicas, remove this key and write durability: local")
 	refuse(doc.Rollout.MaxUnavailable == 0, "rollout.maxUnavailable", "must be at least 1")
 	refuse(doc.Rollout.KeepVersions == 0, "rollout.keepVersions", "must be at least 1")
 	refuse(doc.Database.Failover.LeaseTTL == 0, "database.failover.leaseTTL", "is 0s; expected %s to %s",
 		ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
 	for _, v := range durations(doc.Rollout) {
 		if v.path != "rollout.bake" {
-			refuse(v.value == 0, v.path, "must be more than 0s; leave the key out for the default")
+			refuse(v.value == 0, v.path, "the value must be more than 0s; leave the key out for the default")
 		}
 	}
 	return c.problems

@@ -98,11 +98,10 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 	}
 	switch {
 	case b == nil || args == nil || args.Repository != b.Repository:
-		return refuse("the step was planned for a backup repository that the cluster no longer uses")
+		return refuse("the backup operation was planned for a repository that the cluster no longer uses")
 	case st.Op.InBackupLane() != (st.Service == ""),
 		!slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == args.Service }):
-		return refuse("internal error: the backup step does not name a database service of "+
-			"node %s in its arguments", m.Name)
+		return refuse("internal error: the backup operation does not name a database service of node %s", m.Name)
 	case b.Attempts(st.Op) == nil:
 		return a.checkRestoreStep(st)
 	case !a.s.WritesBackups():
@@ -115,8 +114,7 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 		return nil
 	}
 	if keep, ok := a.s.BackupToKeep(); !ok || args.Keep != keep {
-		return refuse("old backups cannot be removed, because the removal is not guaranteed to " +
-			"keep the last verified backup")
+		return refuse("old backups were not removed, because that might remove the last verified backup")
 	}
 	return nil
 }
@@ -196,7 +194,7 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	case ferryman.OpBackupExpire:
 		if removed := before - len(b.Catalog.Backups) - b.Catalog.Omitted; removed > 0 {
 			a.event("backup", ferryman.EventBackupsExpired, st.Node, st.ID, false,
-				"retention removed %d of %d backups", removed, before)
+				"the retention policy removed %d of %d backups", removed, before)
 		}
 	}
 }

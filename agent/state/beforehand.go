@@ -17,20 +17,20 @@ func (a *applier) checkDependency(st ferryman.Step) error {
 	fence, ok := a.s.Step(st.After)
 	switch {
 	case a.s.Format < ferryman.FormatKeys:
-		return refuse("a step cannot depend on another step until all agents are upgraded (the "+
-			"cluster state has format %d)", a.s.Format)
+		return refuse("an operation cannot be scheduled to follow another until all agents are upgraded "+
+			"(the cluster state has format %d)", a.s.Format)
 	case sw == nil || sw.Committed || sw.Back != "" || st.Rule != ferryman.RulePrimary ||
 		st.Op != ferryman.OpVerify || st.Node != sw.To || st.Service != sw.Slot:
-		return refuse("internal error: only the step that verifies a switchover candidate may " +
-			"wait for another step")
+		return refuse("internal error: only the check of a switchover candidate may be scheduled to " +
+			"follow another operation")
 	case !ok || !fence.Open() || fence.ID < sw.FirstStep || fence.Rule != ferryman.RulePrimary ||
 		fence.Op != ferryman.OpFence || fence.Node != sw.From:
-		return refuse("internal error: the step is set to wait for step %d, but that is not a "+
-			"running step that fences the primary %s",
+		return refuse("internal error: the check of the switchover candidate is set to follow operation "+
+			"%d, which is not a running fence of the primary %s",
 			st.After, a.name(sw.From))
 	case st.Args.History != "" || st.Args.Position > 0:
-		return refuse("internal error: the step that verifies a switchover candidate must not " +
-			"specify a replication position, because it uses the old primary's final position")
+		return refuse("internal error: the check of a switchover candidate must use the old primary's " +
+			"final replication position, not one of its own")
 	}
 	return nil
 }
@@ -45,7 +45,7 @@ func (a *applier) resolveDependents(before ferryman.Step) {
 			st.Args.History, st.Args.Position = before.Outcome.Result.History, before.Outcome.Result.Position
 			a.s.Ledger[i] = st
 		default:
-			a.cancel(i, fmt.Sprintf("%s on %s did not succeed", before.Op, a.name(before.Node)))
+			a.cancel(i, fmt.Sprintf("operation %s on %s did not succeed", before.Op, a.name(before.Node)))
 		}
 	}
 }
@@ -58,13 +58,13 @@ func (a *applier) checkDependentOutcome(st ferryman.Step, o ferryman.Outcome) (f
 	}
 	before, ok := a.s.Step(st.After)
 	if ok && before.Open() {
-		return o, refuse("the step depends on step %d (%s), which has not finished", before.ID, before.Op)
+		return o, refuse("this operation must wait for operation %d (%s), which has not finished", before.ID, before.Op)
 	}
 	if want := (ferryman.Place{History: st.Args.History, Position: st.Args.Position}); ok && !before.Outcome.Done() ||
 		o.Told == nil || *o.Told != want {
 		o.Status, o.Reason = ferryman.StatusFailed,
-			"the candidate did not confirm that it has reached the old primary's final position, "+
-				want.String()
+			"the switchover candidate did not confirm that it has reached the old primary's final "+
+				"position, "+want.String()
 	}
 	return o, nil
 }

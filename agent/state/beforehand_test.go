@@ -31,13 +31,13 @@ func TestBeforehand(t *testing.T) {
 	)
 	try(t, []row{
 		{"asked with the fence", switching(t), steps(step(ferryman.OpFence, "n1"), asks), ""},
-		{"unsupported by older agents", older(fencing), steps(asks), "a step cannot depend on another step until all agents are upgraded"},
-		{"another is asked", fencing, steps(after(step(ferryman.OpVerify, "n3"), fence)), "only the step that verifies a switchover candidate may wait"},
-		{"something is done beforehand", fencing, steps(after(with(step(ferryman.OpFollow, "n2"), ferryman.Args{Epoch: 1}), fence)), "only the step that verifies a switchover candidate may wait"},
-		{"asked without a switchover", running(t), steps(asks), "only the step that verifies a switchover candidate may wait"},
-		{"asked without a fence", switching(t), steps(asks), "step 2, but that is not a running step that fences the primary n1"},
-		{"asked when the fence has ended", apply(t, fencing, outcomes(stopped)), steps(asks), "step 2, but that is not a running step that fences the primary n1"},
-		{"asked for a position of somebody's choice", fencing, steps(after(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: 1, History: "h"}), fence)), "must not specify a replication position"},
+		{"unsupported by older agents", older(fencing), steps(asks), "cannot be scheduled to follow another until all agents are upgraded"},
+		{"another is asked", fencing, steps(after(step(ferryman.OpVerify, "n3"), fence)), "only the check of a switchover candidate"},
+		{"something is done beforehand", fencing, steps(after(with(step(ferryman.OpFollow, "n2"), ferryman.Args{Epoch: 1}), fence)), "only the check of a switchover candidate"},
+		{"asked without a switchover", running(t), steps(asks), "only the check of a switchover candidate"},
+		{"asked without a fence", switching(t), steps(asks), "operation 2, which is not a running fence of the primary n1"},
+		{"asked when the fence has ended", apply(t, fencing, outcomes(stopped)), steps(asks), "operation 2, which is not a running fence of the primary n1"},
+		{"asked for a position of somebody's choice", fencing, steps(after(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: 1, History: "h"}), fence)), "not one of its own"},
 
 		{"both are told, and the epoch is committed at once", asked, handOver(stopped, holds(7, "h")), ""},
 		{"one after the other", fenced, handOver(holds(7, "h")), ""},

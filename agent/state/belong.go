@@ -66,8 +66,9 @@ func (a *applier) revoke(r ferryman.Request) error {
 	if signs != "" {
 		for _, o := range a.s.Members {
 			if o.ID != m.ID && !o.Lost && len(o.Keys) == 0 {
-				return refuse("%s has not registered its key yet and would be locked out too by this "+
-					"revocation; wait until `ferryman nodes` shows it as healthy, or remove it first", o.Name)
+				return refuse("cannot revoke the node: member %s has not registered its key yet and "+
+					"would be locked out too; wait until `ferryman nodes` shows that member as healthy, "+
+					"or remove it first", o.Name)
 			}
 		}
 		if !slices.Contains(a.s.Closed, signs) {

@@ -54,15 +54,15 @@ func TestBelonging(t *testing.T) {
 		{"throw a replica out", run, throw("n3"), ""},
 		{"throw the primary out", run, throw(primary), "run `ferryman switchover` first"},
 		{"throw nobody out", run, throw("n9"), "\"n9\" is neither a member nor a recently removed node (see `ferryman nodes`)"},
-		{"throw out among older agents", old, throw("n3"), "requires key-based membership, which an older agent in this cluster does not support"},
+		{"throw out among older agents", old, throw("n3"), "is not supported by an older agent in this cluster"},
 		{"throw out who could sign, while one has told no key", untold, throw("n1"), "n2 has not registered its key yet and would be locked out too"},
 		{"throw it out twice", thrown, throw("n3"), ""},
 		{"admit a key", run, admit("n4", "key-n4"), ""},
-		{"admit among older agents", old, admit("n4", "key-n4"), "requires key-based membership, which an older agent in this cluster does not support"},
+		{"admit among older agents", old, admit("n4", "key-n4"), "is not supported by an older agent in this cluster"},
 		{"admit no key", run, admit("n4", ""), "a joining node needs a name and a public key"},
 		{"admit the key of a revoked node", thrown, admit("n4", "key-n3"), "this key belongs to revoked node n3"},
 		{"take a token back", apply(t, run, token(ferryman.RequestToken)), token(ferryman.RequestDropToken), ""},
-		{"take one back among older agents", old, token(ferryman.RequestDropToken), "requires key-based membership, which an older agent in this cluster does not support"},
+		{"take one back among older agents", old, token(ferryman.RequestDropToken), "is not supported by an older agent in this cluster"},
 		{"take one back that is not there", run, token(ferryman.RequestDropToken), "certs tokens"},
 	})
 
@@ -148,7 +148,7 @@ func TestKeysAreRenewedInHalves(t *testing.T) {
 	try(t, []row{
 		{"begin", keyed(t), begin, ""},
 		{"begin twice", begun, begin, "a key rotation has been in progress since 2026-01-01 12:00:11 UTC"},
-		{"begin among older agents", old, begin, "requires key-based membership, which an older agent in this cluster does not support"},
+		{"begin among older agents", old, begin, "is not supported by an older agent in this cluster"},
 		{"go on before all have told theirs", begun, on, "the key rotation is waiting for n1"},
 		{"go on once they have", told, on, ""},
 		{"end before all use theirs", using, on, "the key rotation is waiting for n1"},

@@ -117,9 +117,10 @@ func (a *applier) generation(n *ferryman.Accepted, old *ferryman.Accepted) error
 			old.Document.Generation, old.Document.Generation+1)
 	case old == nil || old.Implicit: // explicit generations may start at any number
 	case g < old.Document.Generation:
-		return refuse("generation %d is older than the current generation, %d", g, old.Document.Generation)
+		return refuse("desired state generation %d is older than the current generation, %d", g, old.Document.Generation)
 	case g == old.Document.Generation:
-		return refuse("generation %d is already in effect with different content; increase the generation", g)
+		return refuse("desired state generation %d is already in effect with different content; "+
+			"increase the generation", g)
 	}
 	return nil
 }

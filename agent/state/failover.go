@@ -69,7 +69,7 @@ func (a *applier) backFailover(reason string) error {
 	}
 	for _, st := range a.s.Ledger {
 		if st.ID >= f.FirstStep && st.Op == ferryman.OpFence && st.Node == f.From {
-			return refuse("the failover cannot be cancelled: step %d may have fenced the primary", st.ID)
+			return refuse("the failover cannot be cancelled: operation %d may already have fenced the primary", st.ID)
 		}
 	}
 	a.s.Failover = nil
@@ -84,11 +84,11 @@ func (a *applier) backFailover(reason string) error {
 func (a *applier) fenced(t ferryman.Transition) error {
 	f := a.s.Failover
 	if f == nil || f.Proof != "" {
-		return refuse("cannot record the fence: no failover is waiting for the old primary to be fenced")
+		return refuse("cannot record that the old primary is fenced: no failover is waiting for that")
 	}
 	switch {
 	case f.Dead:
-		f.Proof = f.By + " confirmed that it is down"
+		f.Proof = f.By + " confirmed that the old primary is down"
 	case a.fenceOutcome() != nil:
 		f.Proof = "its agent confirmed that the database is stopped and cannot restart as a primary"
 	case t.Expired && a.s.Primary.Lease != nil:
@@ -133,15 +133,15 @@ func (a *applier) commitFailover(to ferryman.Member) error {
 func (a *applier) syncReplicas(t ferryman.Transition) error {
 	switch {
 	case a.s.Primary.Epoch == 0 || a.s.Failover != nil || t.SyncReplicas < 0:
-		return refuse("internal error: cannot record the number of synchronous replicas: there " +
-			"is no primary, a failover is in progress, or the number is negative")
+		return refuse("internal error: the number of synchronous replicas was not recorded, because it " +
+			"is negative or the cluster has no stable primary")
 	case t.Node != a.s.Primary.Node || t.Epoch != a.s.Primary.Epoch:
 		return refuse("the primary of epoch %d is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && (st.Op == ferryman.OpConfigure || st.Op == ferryman.OpSync) && st.Node == t.Node &&
 			t.SyncReplicas > a.s.Primary.SyncReplicas {
-			return refuse("running step %d may change the number of synchronous replicas", st.ID)
+			return refuse("operation %d is still running and may change the number of synchronous replicas", st.ID)
 		}
 	}
 	if err := a.setAsynchronous(t.Asynchronous); err != nil {
@@ -168,19 +168,19 @@ func (a *applier) history(t ferryman.Transition) error {
 	p := &a.s.Primary
 	switch {
 	case p.Epoch == 0 || a.s.Failover != nil || a.s.Switchover != nil || t.History == "" || t.History == p.History:
-		return refuse("internal error: cannot record a new timeline or replication ID: there is no " +
-			"primary, the primary is being replaced, or the value is empty or unchanged")
+		return refuse("internal error: the primary's new timeline or replication ID was not recorded, " +
+			"because it is empty or unchanged, or the cluster has no stable primary")
 	case t.Node != p.Node || t.Epoch != p.Epoch:
 		return refuse("the primary of epoch %d is %s", p.Epoch, a.name(p.Node))
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && st.Op == ferryman.OpPromote && st.Node == t.Node {
-			return refuse("the promotion in step %d has not finished", st.ID)
+			return refuse("the promotion (operation %d) has not finished", st.ID)
 		}
 	}
 	a.nextHistory(t.History)
 	a.event("primary", ferryman.EventHistoryChanged, t.Node, 0, false,
-		"primary %s now uses %s (epoch %d)", a.name(t.Node), ferryman.HistoryText(t.History), p.Epoch)
+		"primary %s now writes on %s (epoch %d)", a.name(t.Node), ferryman.HistoryText(t.History), p.Epoch)
 	return nil
 }
 
@@ -201,15 +201,14 @@ func (a *applier) lease(next *ferryman.Lease) error {
 			"failover is now manual; primary %s no longer needs a lease", a.name(p.Node))
 		return nil
 	case next.Length < ferryman.MinLeaseTTL || next.Longest < next.Length:
-		return refuse("invalid lease for the primary: its duration (%s) is below the minimum "+
-			"or exceeds the longest duration granted (%s)", next.Length, next.Longest)
+		return refuse("invalid lease for the primary: its duration (%s) must be between the minimum and "+
+			"the longest duration granted so far (%s)", next.Length, next.Longest)
 	}
 	old := p.Lease
 	if old == nil {
 		if next.Enforced || next.Longest > max(next.Length, p.Granted) {
-			return refuse("internal error: invalid new lease for the primary: it is marked as " +
-				"enforced before the fencing watchdog has received it, or its recorded " +
-				"maximum duration is too long")
+			return refuse("internal error: a new primary lease must not be marked as enforced yet, or " +
+				"record a longer maximum duration than it has")
 		}
 		if next.Longest < p.Granted {
 			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", p.Granted)
@@ -253,8 +252,8 @@ func (a *applier) failover(r ferryman.Request) error {
 			return err
 		}
 		if m.Witness || m.Lost || m.ID == a.s.Primary.Node {
-			return refuse("%s is the current primary, a witness or a lost node, and cannot be "+
-				"promoted; name the replica to promote",
+			return refuse("%s cannot be promoted: it is the current primary, a witness or a lost node; "+
+				"name a replica to promote",
 				m.Name)
 		}
 		to = m.ID

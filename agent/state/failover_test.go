@@ -151,8 +151,8 @@ func TestBackFailover(t *testing.T) {
 		{"before anything was done", open, moves(backFailover), ""},
 		{"without a failover", enforced(t), moves(backFailover), "the failover cannot be cancelled: none is in progress"},
 		{"once the old primary is fenced", over(t, enforced(t)), moves(backFailover), "the failover cannot be cancelled: none is in progress"},
-		{"while its fence runs", fencing, moves(backFailover), "the failover cannot be cancelled: step 3 may have fenced the primary"},
-		{"after a fence that failed, which may have worked", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(backFailover), "the failover cannot be cancelled: step 3 may have fenced the primary"},
+		{"while its fence runs", fencing, moves(backFailover), "the failover cannot be cancelled: operation 3 may already have fenced the primary"},
+		{"after a fence that failed, which may have worked", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(backFailover), "the failover cannot be cancelled: operation 3 may already have fenced the primary"},
 		{"beside the fence of a stray", apply(t, open, steps(step(ferryman.OpFence, "n3"))), moves(backFailover), ""},
 	})
 }
@@ -178,14 +178,14 @@ func TestFenced(t *testing.T) {
 		{"by that of another node", ended(t, elsewhere, ferryman.Result{}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
 		{"by an earlier fence", earlier, moves(fence), "n1 is not fenced, and its lease may not have expired"},
 		{"by the end of a lease that there is not", failedOver(manual, func(f *ferryman.Failover) { f.Dead = false }), moves(expired), "n1 is not fenced, and its lease may not have expired"},
-		{"without a failover", enforced(t), moves(expired), "no failover is waiting for the old primary to be fenced"},
-		{"twice", over(t, enforced(t)), moves(expired), "no failover is waiting for the old primary to be fenced"},
+		{"without a failover", enforced(t), moves(expired), "no failover is waiting for that"},
+		{"twice", over(t, enforced(t)), moves(expired), "no failover is waiting for that"},
 	})
 	t.Run("says how it is known", func(t *testing.T) {
 		for want, s := range map[string]ferryman.State{
 			"cannot restart as a primary":    apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
 			"its lease (5s) has expired":     over(t, enforced(t)),
-			"anna confirmed that it is down": apply(t, manual, moves(expired)),
+			"anna confirmed that the old primary is down": apply(t, manual, moves(expired)),
 		} {
 			if f := s.Failover; !strings.Contains(f.Proof, want) || f.Survey != s.LastStep+1 {
 				t.Errorf("fenced %q, questions from step %d; want %q, from step %d", f.Proof, f.Survey, want, s.LastStep+1)
@@ -255,17 +255,17 @@ func TestSucceed(t *testing.T) {
 		{"one that holds less, when the other cannot", says(t, says(t, async, "n2", "h1", 7, "it is broken"), "n3", "h1", 6), to("n3"), ""},
 		{"but not where every write must be there", says(t, says(t, two, "n2", "h1", 7, "it is broken"), "n3", "h1", 6), to("n3"), "n2 is ahead of n3"},
 		{"its newest answer counts", says(t, both(async, 7, 6), "n3", "h1", 8), to("n3"), ""},
-		{"of another history, however far", says(t, async, "n2", "other", 99), to("n2"), "n2 is on history other, but the primary was on history h1"},
-		{"of no history", says(t, async, "n2", "", 0), to("n2"), "n2 is on an unknown history, but the primary was on history h1"},
+		{"of another history, however far", says(t, async, "n2", "other", 99), to("n2"), "n2 has data from history other, but the primary was writing on history h1"},
+		{"of no history", says(t, async, "n2", "", 0), to("n2"), "n2 has data from an unknown history, but the primary was writing on history h1"},
 		{"of the history before, when the primary began one", says(t, over(t, again()), "n2", "h1", 99), to("n2"), "n2 has not replicated anything from the primary's history h2"},
 		{"of its history, beside one of the one before", says(t, says(t, over(t, again()), "n2", "h1", 99), "n3", "h2", 7), to("n3"), ""},
 		{"of the history before, when none is known to have begun", says(t, young(), "n3", "h1", 7), next("n3"), ""},
-		{"but not beside one that may be it", says(t, says(t, young(), "n3", "h1", 7), "n1", "h2", 8), next("n3"), "n1 is on history h2, which may contain the primary's latest writes"},
+		{"but not beside one that may be it", says(t, says(t, young(), "n3", "h1", 7), "n1", "h2", 8), next("n3"), "n1 has data from history h2, which may contain the primary's latest writes"},
 
 		{"beside one that is of an earlier one", says(t, third(), "n1", "h1", 7), last, ""},
-		{"beside one that is of none that was heard of", says(t, third(), "n1", "h9", 7), last, "n1 is on history h9, which may contain the primary's latest writes"},
+		{"beside one that is of none that was heard of", says(t, third(), "n1", "h9", 7), last, "n1 has data from history h9, which may contain the primary's latest writes"},
 		{"its history, when it may have begun another since", says(t, over(t, promoting()), "n2", "h1", 7), to("n2"), ""},
-		{"but not beside one that may be that", says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n3", "h2", 9), to("n2"), "n3 is on history h2, which may contain the primary's latest writes"},
+		{"but not beside one that may be that", says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n3", "h2", 9), to("n2"), "n3 has data from history h2, which may contain the primary's latest writes"},
 		{"itself, with what it may have begun since", says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n1", "h2", 9), to("n1"), ""},
 		{"one that followed it there", says(t, says(t, says(t, over(t, promoting()), "n2", "h1", 7), "n1", "h2", 9), "n3", "h2", 9), to("n3"), ""},
 		{"not one that did not", says(t, says(t, over(t, promoting()), "n2", "h1", 9), "n1", "h2", 9), to("n2"), "n1 is ahead of n2"},
@@ -274,7 +274,7 @@ func TestSucceed(t *testing.T) {
 			s := says(t, over(t, promoting()), "n1", "h2", 9)
 			s.Format = ferryman.FormatKeys - 1
 			return s
-		}(), to("n1"), "n1 is on history h2, but the primary was on history h1"},
+		}(), to("n1"), "n1 has data from history h2, but the primary was writing on history h1"},
 		{"nor is another one, when it did not", says(t, says(t, async, "n2", "h1", 7), "n3", "h2", 9), to("n2"), ""},
 		{"one of two, where each write is on one", says(t, one, "n2", "h1", 7), to("n2"), "only 1 of 2 synchronous replicas have reported their position"},
 		{"two of two", both(one, 7, 7), to("n2"), ""},
@@ -290,7 +290,7 @@ func TestSucceed(t *testing.T) {
 		{"a person does not take one that cannot", by(says(t, async, "n2", "h1", 7, "there are no data here")), to("n2"), "there are no data here"},
 		{"a person does not take one that has not answered", by(async), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
 		{"a person waits for the fence too", by(lost(t, enforced(t))), to("n2"), "n1 is not fenced, and its lease may not have expired"},
-		{"an epoch too far", both(async, 7, 6), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "must have epoch 2, not"},
+		{"an epoch too far", both(async, 7, 6), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the next must be 2, not"},
 	})
 
 	t.Run("what the new primary takes over", func(t *testing.T) {
@@ -336,8 +336,8 @@ func TestLease(t *testing.T) {
 	end := change{Kind: ferryman.MoveLease}
 	try(t, []row{
 		{"begins", manual, moves(leased(5*second, 5*second, false)), ""},
-		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "invalid new lease for the primary"},
-		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "invalid new lease for the primary"},
+		{"begins in force", manual, moves(leased(5*second, 5*second, true)), "a new primary lease must not"},
+		{"begins with a longer one that may run", manual, moves(leased(5*second, 30*second, false)), "a new primary lease must not"},
 		{"before there is a primary", born(t), moves(leased(5*second, 5*second, false)), "no primary"},
 		{"too short", manual, moves(leased(second/2, second/2, false)), "invalid lease"},
 		{"longer than the longest", manual, moves(leased(5*second, second, false)), "invalid lease"},
@@ -370,13 +370,13 @@ func TestHistory(t *testing.T) {
 	one := enforced(t)
 	try(t, []row{
 		{"is another", one, goesOn("id-n1", 1, "g"), ""},
-		{"is the same", one, goesOn("id-n1", 1, one.Primary.History), "cannot record a new timeline"},
-		{"is none", one, goesOn("id-n1", 1, ""), "cannot record a new timeline"},
-		{"before there is a primary", born(t), goesOn("id-n1", 1, "g"), "cannot record a new timeline"},
+		{"is the same", one, goesOn("id-n1", 1, one.Primary.History), "replication ID was not recorded"},
+		{"is none", one, goesOn("id-n1", 1, ""), "replication ID was not recorded"},
+		{"before there is a primary", born(t), goesOn("id-n1", 1, "g"), "replication ID was not recorded"},
 		{"of another epoch", one, goesOn("id-n1", 2, "g"), "the primary of epoch 1 is n1"},
 		{"of another node", one, goesOn("id-n2", 1, "g"), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "cannot record a new timeline"},
-		{"while a promotion begins one", apply(t, one, steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "the promotion in step 3 has not finished"},
+		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "replication ID was not recorded"},
+		{"while a promotion begins one", apply(t, one, steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "the promotion (operation 3) has not finished"},
 	})
 	after := apply(t, one, goesOn("id-n1", 1, "g"))
 	if got := after.Primary; got.History != "g" || got.Before != one.Primary.History {
@@ -393,12 +393,12 @@ func TestSyncReplicas(t *testing.T) {
 		{"are noted", enforced(t), moves(replicas(1)), ""},
 		{"become more", one, moves(replicas(2)), ""},
 		{"become fewer", one, moves(replicas(0)), ""},
-		{"less than none", one, moves(replicas(-1)), "cannot record the number"},
-		{"before there is a primary", born(t), moves(replicas(1)), "cannot record the number"},
+		{"less than none", one, moves(replicas(-1)), "synchronous replicas was not recorded"},
+		{"before there is a primary", born(t), moves(replicas(1)), "synchronous replicas was not recorded"},
 		{"of another epoch", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n1", Epoch: 2, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
 		{"of another node", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n2", Epoch: 1, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), moves(replicas(0)), "cannot record the number"},
-		{"while they may be changed", configuring, moves(replicas(1)), "running step 3 may change the number of synchronous replicas"},
+		{"in a failover", lost(t, one), moves(replicas(0)), "synchronous replicas was not recorded"},
+		{"while they may be changed", configuring, moves(replicas(1)), "operation 3 is still running and may change the number of synchronous replicas"},
 		{"while another's are", elsewhere, moves(replicas(2)), ""},
 	})
 	if got := configuring.Primary.SyncReplicas; got != 0 {
@@ -431,7 +431,7 @@ func TestDurability(t *testing.T) {
 			t.Errorf("%s: %d others are said to hold each write, want %d", what, got, tt.want)
 		}
 	}
-	try(t, []row{{"while they may be changed", told(ferryman.OpSync, 1), moves(replicas(2)), "running step 3 may change the number of synchronous replicas"}})
+	try(t, []row{{"while they may be changed", told(ferryman.OpSync, 1), moves(replicas(2)), "operation 3 is still running and may change the number of synchronous replicas"}})
 }
 
 // TestHistoryOfThePrimary is about which histories may hold what it acknowledged.

@@ -67,7 +67,7 @@ func (a *applier) move(t ferryman.Transition) error {
 		return a.keys()
 	case ferryman.MoveRaiseFormat:
 		if t.Format <= a.s.Format || t.Format > Format {
-			return refuse("cannot raise the state format from %d to %d", a.s.Format, t.Format)
+			return refuse("cannot raise the cluster state's format version from %d to %d", a.s.Format, t.Format)
 		}
 		a.event("cluster", ferryman.EventFormatRaised, "", 0, false,
 			"the cluster state was upgraded from format %d to %d; older agents can no longer run in this cluster",
@@ -89,7 +89,8 @@ func (a *applier) endHolds() error {
 		return refuse("no freeze or rollout pause has expired")
 	}
 	a.resetProgress()
-	a.event("hold", ferryman.EventHoldExpired, "", 0, false, "a timed freeze or rollout pause expired")
+	a.event("hold", ferryman.EventHoldExpired, "", 0, false, "a freeze or rollout pause has ended, "+
+		"because its time limit expired")
 	return nil
 }
 
@@ -114,7 +115,7 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 	case !ok || !stays || m.Witness:
 		return refuse("%s cannot become the primary: it is not an active database node", a.name(to))
 	case a.s.Format >= ferryman.FormatControls && !a.s.Settings(to).Promotable():
-		return refuse("%s has %s set; change its nodeSettings first", m.Name, promotionBar(a.s.Settings(to)))
+		return refuse("%s cannot become the primary: it has %s set; change its nodeSettings first", m.Name, promotionBar(a.s.Settings(to)))
 	case a.s.Frozen != nil:
 		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
@@ -156,7 +157,7 @@ func (a *applier) endSwitchover() error {
 	for _, st := range a.s.Ledger {
 		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary &&
 			(st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence) {
-			return refuse("step %d (%s) is still running", st.ID, st.Op)
+			return refuse("operation %d (%s) is still running", st.ID, st.Op)
 		}
 	}
 	a.s.Switchover = nil
@@ -193,7 +194,8 @@ func (a *applier) primary(t ferryman.Transition) error {
 		return refuse("%s is not a database node", t.Node)
 	}
 	if t.Epoch != p.Epoch+1 && p.Epoch > 0 || t.Epoch == 0 {
-		return refuse("the current epoch is %d, so the new primary must have epoch %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
+		return refuse("the new primary has the wrong epoch: the current epoch is %d, so the next must "+
+			"be %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
 	}
 	switch {
 	case a.s.Standby != nil:

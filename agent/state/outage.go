@@ -9,8 +9,8 @@ import (
 // recordWrites stores the beginning or the end of a write outage, for later leaders.
 func (a *applier) recordWrites(w ferryman.Writes) error {
 	if a.s.Format < ferryman.FormatControls {
-		return refuse("write outages cannot be recorded until all agents are upgraded "+
-			"(requires state format %d)", ferryman.FormatControls)
+		return refuse("write outages cannot be recorded until all agents are upgraded (the cluster "+
+			"state must have format %d)", ferryman.FormatControls)
 	}
 	old := a.s.Outage
 	a.s.Outage = &w

@@ -43,7 +43,8 @@ func (a *applier) resume(r ferryman.Request) error {
 	a.s.Unmanaged = nil
 	a.resetProgress()
 	if s := a.s.Scheduled; s != nil && (r.Node != "" || !a.at.Before(s.At)) {
-		if err := a.dropSchedule("the scheduled time passed, or the primary changed, while Ferryman was paused"); err != nil {
+		if err := a.dropSchedule("the time of the scheduled switchover passed, or the primary changed, " +
+			"while Ferryman was paused"); err != nil {
 			return err
 		}
 	}
@@ -130,9 +131,9 @@ func (a *applier) checkNotSuperseded(id ferryman.NodeID) error {
 	if !a.s.IsSuperseded(id) {
 		return nil
 	}
-	return refuse("the data on %[1]s were superseded by another node's; wait until the "+
-		"node has been re-cloned or, to use its data instead, run `ferryman "+
-		"pause` and `ferryman resume --authoritative %[1]s`", a.name(id))
+	return refuse("the data on %[1]s were superseded by the data of another node; wait until the node "+
+		"has been re-cloned or, to use its data instead, run `ferryman pause` and `ferryman resume "+
+		"--authoritative %[1]s`", a.name(id))
 }
 
 // clearSuperseded removes a node from State.Superseded once st has replaced its data.

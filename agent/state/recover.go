@@ -29,8 +29,8 @@ func (a *applier) recover(node ferryman.NodeID, by string) error {
 		return refuse("the cluster has not been created yet")
 	}
 	a.event("cluster", ferryman.EventClusterRecovered, node, 0, true,
-		"%s recovered the cluster from %s alone with `ferryman recover`; changes "+
-			"that reached only the other nodes are lost",
+		"%s rebuilt the cluster from node %s alone with `ferryman recover`; changes that reached only "+
+			"the other nodes are lost",
 		by, a.name(node))
 	a.s.Format = Format // no other agent is left that could not read it
 	a.s.Recovered = &ferryman.Recovery{At: a.at, By: by, Node: node}

@@ -41,7 +41,7 @@ func TestRecover(t *testing.T) {
 			t.Errorf("%s is %+v; that left are %v", m.Name, m, s.Departed)
 		}
 	}
-	if text := s.Events[len(before.Events)].Text; !strings.Contains(text, "anna recovered the cluster from n2 alone") {
+	if text := s.Events[len(before.Events)].Text; !strings.Contains(text, "anna rebuilt the cluster from node n2 alone") {
 		t.Errorf("the event is %q", text)
 	}
 }

@@ -70,7 +70,7 @@ func (a *applier) requested(r ferryman.Request) error {
 	case ferryman.RequestResume:
 		if a.s.Paused == nil {
 			if a.s.Accepted != nil && a.s.Accepted.Document.Paused {
-				return refuse("the desired state has paused: true; change it there to resume")
+				return refuse("rollouts are paused by `paused: true` in the desired state; change it there to resume")
 			}
 			return refuse("rollouts are not paused")
 		}
@@ -302,7 +302,7 @@ func (a *applier) abort(r ferryman.Request) error {
 		if p == ferryman.PartDatabase && a.s.Beyond(pp) {
 			updated := "the primary"
 			if a.s.Topology != nil {
-				updated = "a service that cannot be downgraded"
+				updated = "a service whose role cannot be downgraded"
 			}
 			why = refuse("cannot roll back: %s already runs version %s, whose data the "+
 				"previous version (%s) cannot read; publish another version, or run "+
@@ -358,7 +358,8 @@ func (a *applier) undo(r ferryman.Request) error {
 		delete(a.s.Previous, p)
 	}
 	if !moved {
-		return refuse("there is no previous version to roll back to, or it cannot read the current data")
+		return refuse("there is no previous version to roll back to, or the previous version cannot " +
+			"read the current data")
 	}
 	return nil
 }

@@ -94,8 +94,8 @@ func (a *applier) checkRestoreNode(m ferryman.Member) error {
 	case m.Witness || m.Lost || len(m.Services) == 0 || m.Want == ferryman.WantLeaving:
 		return refuse("%s is not an active database node", m.Name)
 	case !a.s.Settings(m.ID).Promotable():
-		return refuse("%s has %s set and so cannot run the restore, because the node that "+
-			"restores becomes the primary", m.Name, promotionBar(a.s.Settings(m.ID)))
+		return refuse("%s cannot run the restore: the node that restores becomes the primary, and this "+
+			"node has %s set", m.Name, promotionBar(a.s.Settings(m.ID)))
 	}
 	return nil
 }
@@ -224,7 +224,7 @@ func (a *applier) checkRestoreStep(st ferryman.Step) error {
 	case !own || st.Args.Backup.Restore != r.ID,
 		st.Op == ferryman.OpRestoreCopy && !r.In(ferryman.RestoreCopying),
 		st.Op == ferryman.OpRestoreActivate && !r.In(ferryman.RestoreActivating):
-		return refuse("the step belongs to a restore that has ended or is in another phase")
+		return refuse("the operation belongs to a restore that has ended or moved on to another phase")
 	}
 	return nil
 }
@@ -272,12 +272,13 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 	case o.Done() && result.Restored != nil:
 		r.Restored, r.Reason = result.Restored, ""
 		a.event("restore", ferryman.EventRestoreCopied, st.Node, st.ID, false,
-			"a separate copy of the database on %s has been restored from %s", a.name(st.Node), r.Restored)
+			"node %s has restored a separate copy of the database from %s", a.name(st.Node), r.Restored)
 		a.enterPhase(ferryman.RestoreReady)
 	case (result.Invalid || result.Damaged) && !r.Bootstrap:
 		a.finishRestore(o.Reason)
 	default:
-		a.retryRestore(cmp.Or(o.Reason, "the node finished the restore without reporting the backup and position that it reached"))
+		a.retryRestore(cmp.Or(o.Reason, "the node finished the restore without reporting which backup "+
+			"it restored and up to which position"))
 	}
 }
 

@@ -67,7 +67,7 @@ func (a *applier) keepIrreversible(part ferryman.Part, pp ferryman.PartProgress)
 	a.s.Complete = put(a.s.Complete, part, pp.To)
 	delete(a.s.Previous, part)
 	a.event("rollout", ferryman.EventRolloutPartCompleted, "", 0, false,
-		"the %s of generation %d is treated as complete, because version %s cannot be rolled back",
+		"the %s of generation %d is marked as complete, because a rollback from version %s is impossible",
 		partName(part), a.s.Rollout.Generation, describe(pp.To.Target))
 }
 
@@ -76,8 +76,8 @@ func (a *applier) keepIrreversible(part ferryman.Part, pp ferryman.PartProgress)
 func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 	complete, known := a.s.Complete[ferryman.PartAgents]
 	if !known || a.s.Rollout == nil || a.s.Rollout.Open() || a.s.Stale() {
-		return refuse("cannot update the node's agent to the cluster's version: a rollout is " +
-			"pending or in progress, or none has completed yet")
+		return refuse("cannot update the node's agent to the cluster's version until a rollout has " +
+			"completed and no other is pending")
 	}
 	old := *a.s.Rollout
 	a.s.Past = append(a.s.Past, old)
@@ -124,8 +124,8 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 		return refuse("the %s has status %s", partName(t.Part), pp.Status)
 	}
 	if !t.Goal.Target.Equal(pp.To.Target) && !t.Goal.Target.Equal(pp.From.Target) {
-		return refuse("internal error: the %s can only update a node to %s or roll it back to "+
-			"%s, not move it to %s",
+		return refuse("internal error: the %s can only update a node to version %s or roll it back to "+
+			"%s, but %s was requested",
 			partName(t.Part), describe(pp.To.Target), describe(pp.From.Target), describe(t.Goal.Target))
 	}
 	if _, twice := a.s.Rollout.Passages[t.Node]; twice {

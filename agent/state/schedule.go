@@ -11,7 +11,7 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		return refuse("a switchover is already scheduled for %s; "+
 			"`ferryman switchover --cancel` withdraws it", formatTime(old.At))
 	case !r.At.After(a.at):
-		return refuse("the requested time, %s, is in the past; the leader's clock reads %s",
+		return refuse("the requested time, %s, is in the past; the Raft leader's clock reads %s",
 			formatTime(r.At), formatTime(a.at))
 	}
 	next := ferryman.ScheduledSwitchover{From: a.s.Primary.Node, At: r.At.UTC(), By: r.By}

@@ -63,6 +63,7 @@ func (a *applier) changeBake(next ferryman.Accepted) {
 	accepted := *a.s.Accepted
 	accepted.Document.Rollout, accepted.Envelope = next.Document.Rollout, next.Envelope
 	a.s.Accepted, a.s.Refused = &accepted, nil
-	a.event("document", ferryman.EventDesiredAccepted, "", 0, false, "rollout.bake of generation %d is now %s",
+	a.event("document", ferryman.EventDesiredAccepted, "", 0, false, "the canary's observation time "+
+		"(rollout.bake) for generation %d is now %s",
 		accepted.Document.Generation, a.s.Policy().Bake)
 }

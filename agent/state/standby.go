@@ -14,8 +14,8 @@ func (a *applier) acceptStandby() error {
 	})
 	switch {
 	case a.s.Standby != nil && policy == nil && a.s.Initialised:
-		return refuse("the standby block is missing, but this is a standby cluster; " +
-			"set standby.promote, and remove the block once the cluster has a primary")
+		return refuse("this is a standby cluster, but the desired state has no standby block; set " +
+			"standby.promote, and remove the block once the cluster has a primary")
 	case policy == nil:
 		a.s.Standby = nil
 	case a.s.Standby != nil:
@@ -23,8 +23,8 @@ func (a *applier) acceptStandby() error {
 	case !hasDatabase:
 		a.s.Standby = &ferryman.StandbyState{Since: a.at, Epoch: 1, FirstStep: a.s.LastStep + 1}
 	case policy.Promote == nil && !policy.Demote:
-		return refuse("the standby block would stop all writes, because this cluster has a database of its " +
-			"own; add standby.demote: true to confirm")
+		return refuse("adding a standby block would make this cluster a read-only standby and stop all " +
+			"writes; add standby.demote: true to confirm")
 	}
 	a.acceptForcedPromotion()
 	return nil
@@ -132,7 +132,8 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	reached := ferryman.Place{History: check.Outcome.Result.History, Position: check.Outcome.Result.Position}
 	if final, planned := ferryman.ParsePlaceToken(promotion.At); planned &&
 		(check.Args.Place() != final || reached.Position != final.Position) {
-		return refuse("%s has not confirmed that it is at the position in standby.promote.at (%s)", a.name(t.Node), final)
+		return refuse("%s has not confirmed that it is at the replication position in "+
+			"standby.promote.at (%s)", a.name(t.Node), final)
 	}
 	loss := "; nothing was lost"
 	if promotion.AcceptDataLoss {
@@ -175,7 +176,8 @@ func (a *applier) checkStandbyStep(st ferryman.Step) (handled bool, err error) {
 		return true, refuse("this is a standby cluster")
 	case ferryman.OpClone, ferryman.OpFollow:
 		if !st.Args.Standby || st.Args.Epoch != standby.Epoch {
-			return true, refuse("the nodes of a standby cluster follow its source, in epoch %d", standby.Epoch)
+			return true, refuse("the nodes of a standby cluster may replicate only from the source "+
+				"cluster (epoch %d)", standby.Epoch)
 		}
 		return true, nil
 	}

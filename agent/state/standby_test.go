@@ -68,7 +68,7 @@ func TestStandbyClusterRules(t *testing.T) {
 		{"no restore", standby, ask(ferryman.RequestRestore, nil), "standby cluster"},
 		{"no backup", standby, ask(ferryman.RequestBackup, nil), "read-only access"},
 		{"no ordinary primary", standby, moves(commit), "no primary"},
-		{"no ordinary follow", standby, steps(step(ferryman.OpFollow, "n1")), "follow its source"},
+		{"no ordinary follow", standby, steps(step(ferryman.OpFollow, "n1")), "only from the source cluster"},
 		{"follow the source", standby, standbyStep(ferryman.OpFollow, "n1", follow), ""},
 		{"only a standby follows a source", running(t), standbyStep(ferryman.OpFollow, "n2", follow), "not a standby"},
 		{"no promotion unasked", standby, moves(clusterPromote), "does not promote"},

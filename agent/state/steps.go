@@ -14,20 +14,21 @@ func (a *applier) step(st ferryman.Step) error {
 		return refuse("the node is not a member of the cluster")
 	}
 	if st.Op == "" || st.Deadline <= 0 {
-		return refuse("internal error: a step needs an operation and a deadline")
+		return refuse("internal error: an operation needs an operation and a deadline")
 	}
 	if st.Service != "" && !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == st.Service }) {
 		return refuse("the node has no service %q", st.Service)
 	}
 	for _, o := range a.s.Ledger {
 		if o.Open() && o.Node == st.Node && o.Service == st.Service && o.Op.InBackupLane() == st.Op.InBackupLane() {
-			return refuse("step %d (%s) is still running on the node", o.ID, o.Op)
+			return refuse("operation %d (%s) is still running on the node", o.ID, o.Op)
 		}
 	}
 	if st.Op.Reconfigures() {
 		for _, o := range a.s.Ledger {
 			if o.Open() && o.Op.Reconfigures() {
-				return refuse("step %d (%s of %s) is still running; only one Raft membership change can run at a time",
+				return refuse("only one Raft membership change can run at a time, and operation %d (%s "+
+					"of %s) is still running",
 					o.ID, o.Op, a.name(o.Node))
 			}
 		}
@@ -94,12 +95,12 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		}
 		for _, o := range a.s.Ledger {
 			if o.Open() && o.Op == ferryman.OpInitialise {
-				return refuse("step %d is already initialising the database on %s", o.ID, a.name(o.Node))
+				return refuse("the database is already being initialised (operation %d on %s)", o.ID, a.name(o.Node))
 			}
 		}
 	case ferryman.OpPromote:
 		if st.Node != primary.Node || st.Args.Epoch != primary.Epoch || primary.Epoch == 0 {
-			return refuse("the primary of epoch %d is %s, so %s cannot be promoted for epoch %d",
+			return refuse("the primary of epoch %d is %s, so node %s cannot be promoted in epoch %d",
 				primary.Epoch, a.name(primary.Node), m.Name, st.Args.Epoch)
 		}
 		if sw != nil && !sw.Committed && sw.Back == "" {
@@ -111,7 +112,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 	case ferryman.OpFollow:
 		if st.Args.Epoch != primary.Epoch {
 			return refuse("the request to replicate from the primary is out of date: the current "+
-				"epoch is %d, but the request is for epoch %d", primary.Epoch, st.Args.Epoch)
+				"primary has epoch %d, but the request is for epoch %d", primary.Epoch, st.Args.Epoch)
 		}
 		if st.Node == primary.Node {
 			return refuse("the node is the primary")
@@ -125,7 +126,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		}
 	case ferryman.OpUnfence:
 		if st.Node != primary.Node {
-			return refuse("only the primary, %s, may be unfenced", a.name(primary.Node))
+			return refuse("only the primary, %s, may be unfenced (made writable again)", a.name(primary.Node))
 		}
 		if sw != nil && sw.Back == "" && !sw.Committed {
 			return refuse("a switchover is in progress")
@@ -210,7 +211,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	switch o.Status {
 	case ferryman.StatusDone, ferryman.StatusFailed, ferryman.StatusTimedOut, ferryman.StatusCancelled:
 	default:
-		return refuse("internal error: step %d has invalid outcome %q", o.Step, o.Status)
+		return refuse("internal error: operation %d has invalid outcome %q", o.Step, o.Status)
 	}
 	o, err := a.checkDependentOutcome(st, o)
 	if err != nil {

@@ -47,7 +47,7 @@ func TestSteps(t *testing.T) {
 		{"frozen in a switchover: another's", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(func() ferryman.Step { st := step(ferryman.OpStage, "n2"); st.Rule = ferryman.RuleUpgrade; return st }()), "frozen"},
 
 		{"a second initialisation", run, steps(step(ferryman.OpInitialise, "n2")), "the database is already initialised"},
-		{"two initialisations at once", open(apply(t, born(t), accept(document(1, "1"))), step(ferryman.OpInitialise, "n1")), steps(step(ferryman.OpInitialise, "n2")), "step 1 is already initialising the database on n1"},
+		{"two initialisations at once", open(apply(t, born(t), accept(document(1, "1"))), step(ferryman.OpInitialise, "n1")), steps(step(ferryman.OpInitialise, "n2")), "already being initialised (operation 1 on n1)"},
 
 		{"promote the primary again", run, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), ""},
 		{"promote another", run, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "the primary of epoch 1 is n1"},
@@ -77,8 +77,8 @@ func TestSteps(t *testing.T) {
 		{"rewind the primary", run, steps(step(ferryman.OpRewind, "n1")), "the primary's data must not be replaced"},
 
 		{"stop a replica within the budget", run, steps(repaired(step(ferryman.OpStop, "n2"))), ""},
-		{"stop two", run, steps(step(ferryman.OpStop, "n2"), step(ferryman.OpStop, "n3")), "as many as maxUnavailable allows"},
-		{"stop one beside a passage", carried, steps(step(ferryman.OpStop, "n3")), "as many as maxUnavailable allows"},
+		{"stop two", run, steps(step(ferryman.OpStop, "n2"), step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
+		{"stop one beside a passage", carried, steps(step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
 		{"stop the one that is carried", carried, steps(step(ferryman.OpStop, "n2")), ""},
 		{"stop one beside a passage that leaves", apply(t, carried, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(ferryman.OpStop, "n3")), "already taken down 1 node"},
 		{"stop the primary outside of a passage", run, steps(step(ferryman.OpStop, "n1")), "the node is the primary"},

@@ -17,15 +17,15 @@ func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
 		a.s.Asynchronous = nil
 		return nil
 	case a.s.Format < ferryman.FormatControls:
-		return refuse("replicas cannot be marked as asynchronous until all agents are upgraded "+
-			"(requires state format %d)", ferryman.FormatControls)
+		return refuse("replicas cannot be marked as asynchronous until all agents are upgraded (the "+
+			"cluster state must have format %d)", ferryman.FormatControls)
 	case slices.Contains(ids, a.s.Primary.Node):
 		return refuse("the primary cannot be an asynchronous replica")
 	}
 	for _, st := range a.s.Ledger {
 		if st.Open() && a.changesSyncSet(st) {
-			return refuse("the synchronous replicas cannot be recorded yet, because step %d is "+
-				"still running and might change them", st.ID)
+			return refuse("the list of synchronous replicas cannot be recorded yet, because operation "+
+				"%d is still running and might change it", st.ID)
 		}
 	}
 	a.s.Asynchronous = ids

@@ -19,8 +19,7 @@ func (a *applier) topology(t ferryman.Transition) error {
 	case a.s.Format < ferryman.FormatControls:
 		return refuse("database.roles is not supported by an older agent in this cluster; upgrade all agents")
 	case next == nil || next.Generation != generation+1:
-		return refuse("the new assignment of services to hosts is out of date; expected "+
-			"assignment generation %d", generation+1)
+		return refuse("the planned assignment of services to hosts is out of date (expected revision %d)", generation+1)
 	case a.s.Primary.Epoch > 0:
 		return refuse("services cannot be assigned by role in a database that has a single primary")
 	case a.s.Unmanaged != nil || a.s.Frozen != nil:
@@ -70,7 +69,7 @@ func (a *applier) checkPlacements(old, next *ferryman.Topology) error {
 		})
 		switch {
 		case existed && (before.Role != p.Role || before.Group != p.Group):
-			return refuse("node ID %d cannot change its role or group", p.ID)
+			return refuse("the database node with ID %d cannot change its role or node group", p.ID)
 		case !declared && (before.Node != p.Node || before.Slot != p.Slot):
 			return refuse("%s has no service %q of role %s", a.name(p.Node), p.Slot, p.Role)
 		}
@@ -124,7 +123,7 @@ func (a *applier) checkTopologyStep(st ferryman.Step) error {
 	}
 	for _, o := range a.s.Ledger {
 		if other, _ := t.Find(o.Node, o.Service); o.Open() && o.Op == ferryman.OpStop && other.Group != "" {
-			return refuse("step %d is still stopping %s node %d", o.ID, other.Role, other.ID)
+			return refuse("operation %d is still stopping %s node %d", o.ID, other.Role, other.ID)
 		}
 	}
 	return nil
@@ -173,8 +172,8 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 		case spec.Count == 0 && !role.Optional:
 			return refuse("database.roles[%s] is missing from the new desired state", role.Name)
 		case d.Database.Target().For(role.Name).Version == "" && running != "":
-			return refuse("database.roles[%s] cannot go from version %s back to the host's program "+
-				"(the executable already installed there); specify a version",
+			return refuse("database.roles[%s] runs version %s and cannot go back to the executable that "+
+				"was already installed on the host; specify a version",
 				role.Name, running)
 		case !role.Grouped:
 		case spec.GroupSize() != t.Replicas && !role.Resizable:

@@ -12,11 +12,11 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 	task := st.Args.Upkeep
 	switch {
 	case a.s.Format < ferryman.FormatControls:
-		return refuse("database cleanup tasks, such as dropping a replication slot, cannot run "+
-			"until all agents are upgraded (requires state format %d)", ferryman.FormatControls)
+		return refuse("database cleanup tasks, such as dropping a replication slot, cannot run until "+
+			"all agents are upgraded (the cluster state must have format %d)", ferryman.FormatControls)
 	case task == nil || task.Op() != st.Op || st.Service != "":
-		return refuse("internal error: the maintenance step has no task, or its task does not " +
-			"match its operation or service")
+		return refuse("internal error: the database maintenance request has no task, or names the wrong " +
+			"operation or service")
 	case !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == task.Service }):
 		return refuse("%s has no service %q", m.Name, task.Service)
 	case a.s.Switchover != nil || a.s.Failover != nil:
@@ -24,7 +24,7 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 	case !task.Stops:
 		return nil
 	case st.Node == a.s.Primary.Node && task.Service == a.s.Primary.Slot:
-		return refuse("a maintenance task never stops the primary")
+		return refuse("database maintenance tasks are not allowed to stop the primary")
 	}
 	st.Service = task.Service
 	return a.mayDisrupt(m, st)

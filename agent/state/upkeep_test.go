@@ -31,7 +31,7 @@ func TestUpkeepSteps(t *testing.T) {
 	}{
 		"on the primary":           {s, drop, false},
 		"stops a replica":          {s, stop, false},
-		"stops the primary":        {s, upkeep(s, "n1", true), true},
+		"not allowed to stop the primary":        {s, upkeep(s, "n1", true), true},
 		"stops a second replica":   {apply(t, s, steps(stop)), upkeep(s, "n3", true), true},
 		"counts against a repair":  {apply(t, s, steps(stop)), step(ferryman.OpStop, "n3"), true},
 		"does not block the fence": {apply(t, s, steps(drop), moves(beginFailover)), kill, false},

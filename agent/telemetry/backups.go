@@ -15,7 +15,7 @@ func (p *page) backups(r ferryman.Report) {
 	p.all("backup_last_success_timestamp_seconds", "When the newest backup ended, in Unix time; 0 if there is none.",
 		unix(last.Ended))
 	p.all("backup_last_size_bytes", "Size of the data in the newest backup.", float64(last.Size))
-	p.all("backup_overdue", "Whether a scheduled backup should have finished by now.", truth(s.Overdue))
+	p.all("backup_overdue", "Whether a scheduled backup is overdue.", truth(s.Overdue))
 	var proof ferryman.Verification
 	if s.Verified != nil {
 		proof = *s.Verified

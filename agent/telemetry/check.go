@@ -35,7 +35,7 @@ func Live(f Facts, now time.Time) []Check {
 	case f.Hangs != "":
 		agent.Reason = f.Hangs
 	case f.Report != nil && f.At.Sub(f.Report.Time) > turn:
-		agent.Reason = fmt.Sprintf("the leader's control loop has been stalled for %s",
+		agent.Reason = fmt.Sprintf("the Raft leader's control loop has been stalled for %s",
 			f.At.Sub(f.Report.Time).Round(time.Second))
 	}
 	return []Check{agent}
@@ -71,14 +71,14 @@ func caughtUp(f Facts) Check {
 	switch {
 	case f.Raft.Leads:
 	case f.Status.Leader == "":
-		c.Reason = "no leader is known"
+		c.Reason = "no Raft leader is known"
 	case f.Raft.LastContact.IsZero() || f.At.Sub(f.Raft.LastContact) > touch:
-		c.Reason = fmt.Sprintf("no contact with the leader for more than %s", touch)
+		c.Reason = fmt.Sprintf("no contact with the Raft leader for more than %s", touch)
 	case f.Status.Applied < f.Raft.Held:
 		c.Reason = fmt.Sprintf("this node is catching up: it has applied Raft log entry %d of %d", f.Status.Applied, f.Raft.Held)
 	default:
 		if _, ok := f.State.Members[f.Status.Leader]; !ok {
-			c.Reason = "this node has not caught up with the current leader"
+			c.Reason = "this node has not caught up with the current Raft leader"
 		}
 	}
 	return c

@@ -107,7 +107,8 @@ func (p *page) own(f Facts, self Self) {
 		held = *f.Status.Lease
 	}
 	p.of(node, "lease_held", "Whether the node holds the primary's lease.", truth(f.Status.Lease != nil))
-	p.of(node, "lease_length_seconds", "Duration of the node's lease; 0 if it holds none.", held.Length.Std().Seconds())
+	p.of(node, "lease_length_seconds", "Duration of the primary lease that the node holds; 0 if it "+
+		"holds none.", held.Length.Std().Seconds())
 	if f.Guarded {
 		p.of(node, "guard_up", "Whether the fencing watchdog (ferryman-guard) responded to the last "+
 			"check; absent if the node needs no watchdog.", truth(f.GuardFails == ""))
@@ -132,8 +133,8 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 			truth(in.Unobservable != ""), "slot", slot)
 		p.of(node, "database_warnings", "Number of warnings that `ferryman status` shows for the database.",
 			float64(len(in.Warnings)), "slot", slot)
-		p.of(node, "database_epoch", "Epoch (a number that increases with each new primary) in which the "+
-			"database was last promoted or made a replica.", float64(in.Epoch), "slot", slot)
+		p.of(node, "database_epoch", "Epoch in which the database was last promoted or made a replica. "+
+			"The epoch increases with each new primary.", float64(in.Epoch), "slot", slot)
 		for _, role := range []ferryman.Role{ferryman.RolePrimary, ferryman.RoleReplica} {
 			p.of(node, "database_role",
 				"Whether the database has the role in the role label (primary or replica).",
@@ -156,8 +157,8 @@ func (p *page) led(r ferryman.Report) {
 		counts[ferryman.Wait{Rule: w.Rule, Code: w.Code}]++
 	}
 	for w, n := range counts {
-		p.all("waits", "Number of conditions that the leader is waiting on, by planner rule and "+
-			"reason code; `ferryman status` describes them.", float64(n), "rule", string(w.Rule), "code", w.Code)
+		p.all("waits", "Number of conditions that Ferryman is waiting for before it can act, by rule "+
+			"and reason code; `ferryman status` describes them.", float64(n), "rule", string(w.Rule), "code", w.Code)
 	}
 }
 
@@ -165,8 +166,8 @@ func (p *page) writes(w ferryman.Writes) {
 	for _, status := range []ferryman.WriteStatus{
 		ferryman.WritesAvailable, ferryman.WritesUnavailable, ferryman.WritesUnknown,
 	} {
-		p.all("writes_status", "1 for the current write availability (label status: available, "+
-			"unavailable or unknown), otherwise 0.",
+		p.all("writes_status", "Write availability: 1 for the current value of the status label "+
+			"(available, unavailable or unknown), otherwise 0.",
 			truth(w.Status == status), "status", string(status))
 	}
 	if w.Status == ferryman.WritesUnavailable && !w.Since.IsZero() {
@@ -185,8 +186,8 @@ func (p *page) document(r ferryman.Report) {
 	if r.View.Since.After(answered) {
 		answered = r.View.Since // only the previous leader knows about earlier responses
 	}
-	p.all("desired_fetch_timestamp_seconds", "When the source of the desired state last responded, or when the leader "+
-		"was elected if that is later, in Unix time.", unix(answered))
+	p.all("desired_fetch_timestamp_seconds", "When the source of the desired state last responded, in "+
+		"Unix time; never earlier than the election of the current Raft leader.", unix(answered))
 	refused := s.Refused != nil && (s.Accepted == nil || s.Refused.At.After(s.Accepted.At))
 	p.all("desired_refused", "Whether the latest desired state was rejected; the previous one stays active.", truth(refused))
 	_, paused := s.RolloutHold()
@@ -219,16 +220,16 @@ func (p *page) rollout(s ferryman.State) {
 		pp := r.Parts[part]
 		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting,
 			ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
-			p.all("rollout_status", "1 for the current status (label status) of each part of the latest "+
-				"rollout (agents or database), otherwise 0.", truth(pp.Status == status), "part", string(part), "status", string(status))
+			p.all("rollout_status", "Status of the latest rollout's agent and database updates: 1 for "+
+				"the current value of the status label, otherwise 0.", truth(pp.Status == status), "part", string(part), "status", string(status))
 		}
 		p.all("rollout_carried_nodes", "Number of nodes that the rollout has updated.",
 			float64(len(pp.Carried)), "part", string(part))
-		p.all("rollout_progress_timestamp_seconds", "When this part (agents or database) of the rollout began or last "+
-			"updated a node, in Unix time.", unix(pp.Progress), "part", string(part))
+		p.all("rollout_progress_timestamp_seconds", "When the rollout last made progress (began, or "+
+			"updated a node), in Unix time; one series each for agents and database.", unix(pp.Progress), "part", string(part))
 	}
 	for id, passage := range r.Passages {
-		p.of(name(id), "rollout_passage", "Always 1; present only while the rollout is updating the node.", 1,
+		p.of(name(id), "rollout_passage", "1 while the rollout is updating the node; otherwise absent.", 1,
 			"part", string(passage.Part))
 	}
 }
@@ -245,7 +246,7 @@ func (p *page) nodes(r ferryman.Report) {
 		}
 		members++
 		v := r.View.Nodes[id]
-		p.of(m.Name, "node_up", "Whether the leader of the Raft cluster can reach the node's agent.", truth(v.Reachable))
+		p.of(m.Name, "node_up", "Whether the Raft leader can reach the node's agent.", truth(v.Reachable))
 		p.of(m.Name, "node_caught_up", "Whether the node has caught up with the Raft log.", truth(v.CaughtUp))
 		svc, _ := v.Status.Service(s.Primary.Slot)
 		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node {
@@ -264,7 +265,7 @@ func (p *page) steps(s ferryman.State) {
 	for _, st := range s.Ledger { // oldest first; later duplicates are dropped
 		if st.Open() {
 			p.of(s.Members[st.Node].Name, "step_begin_timestamp_seconds",
-				"When the step in progress on the node began, in Unix time.", unix(st.Since), "op", string(st.Op))
+				"When the operation (step) in progress on the node began, in Unix time.", unix(st.Since), "op", string(st.Op))
 		}
 	}
 }

@@ -38,13 +38,13 @@ func NewTally(self Self, since time.Time) *Tally {
 	t := &Tally{
 		self: self.ID, since: since,
 		events: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "ferryman_events_total", ConstLabels: labels,
-			Help: "Number of cluster events since the agent started. Every agent counts " +
-				"all events, so aggregate with max."}, []string{"kind"}),
+			Help: "Number of cluster events since the agent started. Every agent counts the same " +
+				"events, so aggregate with max, not sum."}, []string{"kind"}),
 		rollbacks: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "ferryman_rollbacks_total", ConstLabels: labels,
-			Help: "Number of rollbacks since the agent started, by reason (failed: " +
-				"automatic; asked: by an operator). Aggregate with max."}, []string{"part", "reason"}),
+			Help: "Number of rollbacks since the agent started, by reason: failed (automatic) or asked " +
+				"(requested by an operator). Aggregate with max, not sum."}, []string{"part", "reason"}),
 		steps: prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "ferryman_step_duration_seconds", ConstLabels: labels,
-			Help:    "Duration of steps on this node, by operation and outcome.",
+			Help:    "Duration of the operations (steps) run on this node, by operation and outcome.",
 			Buckets: []float64{0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800}}, []string{"op", "outcome"}),
 		closed: map[uint64]bool{}, turned: map[ferryman.Part]time.Time{},
 	}

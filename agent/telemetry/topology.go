@@ -23,8 +23,8 @@ func (p *page) placed(svc ferryman.ServiceStatus, node string) {
 			float64(*phase), "slot", svc.Slot)
 	}
 	if id := d.Node.Arbitrator; id != nil {
-		p.of(node, "database_arbitrator", "Node ID of the arbitrator that the service sees; 0 if there is none, "+
-			"absent if it is unknown.", float64(*id), "slot", svc.Slot)
+		p.of(node, "database_arbitrator", "Node ID of the arbitrator that this service uses; 0 if there "+
+			"is none, absent if it is unknown.", float64(*id), "slot", svc.Slot)
 	}
 }
 
@@ -46,13 +46,13 @@ func (p *page) topology(r ferryman.Report) {
 	for _, role := range t.Roles {
 		p.all("role_services_wanted", "Number of services of the role in the desired state.",
 			float64(r.State.Accepted.Document.Database.Roles[role.Name].Count), "role", role.Name)
-		p.all("role_services_up", "Number of services of the role that are healthy, or are connected to the "+
-			"database while their agent is unreachable.", countUp(t.OfRole(role.Name)), "role", role.Name)
+		p.all("role_services_up", "Number of services of the role that are up. A service whose agent is "+
+			"unreachable counts if it is still connected to the database.", countUp(t.OfRole(role.Name)), "role", role.Name)
 	}
 	for _, group := range t.Groups() {
 		p.all("group_members", "Number of members of the node group.", float64(len(group)), "group", group[0].Group)
-		p.all("group_members_up", "Number of members of the node group that are healthy, or are connected "+
-			"to the database while their agent is unreachable.",
+		p.all("group_members_up", "Number of members of the node group that are up. A member whose "+
+			"agent is unreachable counts if it is still connected to the database.",
 			countUp(group), "group", group[0].Group)
 	}
 	for _, placement := range t.Services {

@@ -38,7 +38,7 @@ func Decode(raw []byte) ([]byte, error) {
 	}
 	if order != nil {
 		if len(raw)%2 != 0 {
-			return nil, &Error{Reason: "is truncated UTF-16 text; save it again, preferably as UTF-8"}
+			return nil, &Error{Reason: "the file is truncated UTF-16 text; save it again, preferably as UTF-8"}
 		}
 		units := make([]uint16, len(raw)/2)
 		for i := range units {
@@ -50,7 +50,8 @@ func Decode(raw []byte) ([]byte, error) {
 	for i := 0; i < len(raw); {
 		r, size := utf8.DecodeRune(raw[i:])
 		if r == utf8.RuneError && size == 1 {
-			return nil, &Error{Line: 1 + bytes.Count(raw[:i], []byte("\n")), Reason: fmt.Sprintf("is not UTF-8 text: it contains the byte 0x%02x; save the file as UTF-8", raw[i])}
+			return nil, &Error{Line: 1 + bytes.Count(raw[:i], []byte("\n")), Reason: fmt.Sprintf("the "+
+				"file is not UTF-8 text: it contains the byte 0x%02x; save the file as UTF-8", raw[i])}
 		}
 		i += size
 	}
@@ -99,10 +100,10 @@ func Syntax(text []byte, err error) *Error {
 		for n := at; n <= min(at+1, len(lines)); n++ { // some errors count from 0
 			line := harmless.ReplaceAllString(lines[n-1], "")
 			if indented.MatchString(line) {
-				return &Error{n, "is indented with a tab; YAML allows only spaces"}
+				return &Error{n, "this line is indented with a tab; YAML allows only spaces"}
 			}
 			if strings.HasPrefix(line, "```") {
-				return &Error{n, "begins with ```, probably copied from Markdown; remove the line"}
+				return &Error{n, "the line begins with ```, probably copied from Markdown; remove the line"}
 			}
 			if m := reserved.FindStringSubmatch(line); m != nil {
 				return &Error{n, fmt.Sprintf("the character %s cannot begin a value; put the value in quotes", m[1])}
@@ -112,7 +113,8 @@ func Syntax(text []byte, err error) *Error {
 	// The parser treats a look-alike character as part of a word and fails later.
 	for n := min(at+1, len(lines)); n > 0; n-- {
 		if what := Odd(harmless.ReplaceAllString(lines[n-1], "")); what != "" {
-			return &Error{n, "contains " + what + ", which YAML treats as a letter; replace it with the ASCII character"}
+			return &Error{n, "the line contains " + what + ", which YAML treats as a letter; replace it " +
+				"with the ASCII character"}
 		}
 	}
 	return e

@@ -93,7 +93,7 @@ func watchCommand() *cobra.Command {
 		}}
 	c.Flags().StringVar(&store, "store", "", "directory of installed releases")
 	c.Flags().IntVar(&pid, "agent", 0, "process ID of the agent")
-	c.Flags().Uint64Var(&step, "step", 0, "ID of the step that started the upgrade")
+	c.Flags().Uint64Var(&step, "step", 0, "ID of the operation that started the upgrade")
 	c.Flags().BoolVar(&detach, "detach", false, "detach from the parent process")
 	return c
 }

@@ -60,7 +60,8 @@ The cluster reads the repository after each backup and once an hour.`, ferryman.
 			})
 		}}
 	v.flags(c, false)
-	c.Flags().BoolVar(&refresh, "refresh", false, "archive the latest changes and reread the repository before listing")
+	c.Flags().BoolVar(&refresh, "refresh", false, "archive the latest WAL and reread the backup "+
+		"repository before listing")
 	return c
 }
 
@@ -147,7 +148,7 @@ func (k *console) runBackupRequest(
 			}
 		}
 		if failed != nil {
-			return true, fmt.Errorf("step %s failed on %s: %s\nthe cluster keeps retrying; see `ferryman status`",
+			return true, fmt.Errorf("operation %s failed on %s: %s\nthe cluster keeps retrying; see `ferryman status`",
 				failed.Op, r.State.NodeName(failed.Node), failed.Outcome.Reason)
 		}
 		progress.report(r)

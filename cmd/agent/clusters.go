@@ -24,12 +24,10 @@ func clustersCommand() *cobra.Command {
 	var timeout time.Duration
 	var failOn string
 	c := &cobra.Command{Use: "clusters [CLUSTER...]", Short: "List the clusters of an api-server, the most urgent first",
-		Long: `List all clusters of an api-server, or the named ones. The health is critical, stale
-(no current report), warning, busy or ok, and the list is in that order. Listing all
-clusters requires the viewer token.
-
-With --fail-on, the command exits with 1 if a listed cluster has that health or a more
-urgent one.`,
+		Long: "List all clusters of an api-server, or the named ones. The health is critical, stale\n" +
+			"(no recent status), warning, busy or ok, and the list is in that order. Listing all\n" +
+			"clusters requires the viewer token.\n\nWith --fail-on, the command exits with 1 if a listed " +
+			"cluster has that health or a more\nurgent one.",
 		Example: "ferryman clusters --api-server https://api.example.com:7480 --token-file viewer-token",
 		RunE: func(c *cobra.Command, names []string) error {
 			limit := slices.Index(fleet.Healths[:], fleet.Health(failOn))
@@ -70,7 +68,8 @@ urgent one.`,
 	server.serverFlags(c, "URL of the api-server")
 	out.flags(c)
 	c.Flags().DurationVar(&timeout, "timeout", answerTime, "how long to wait for a response")
-	c.Flags().StringVar(&failOn, "fail-on", "", "exit with 1 at this health or a worse one: critical, stale, warning or busy")
+	c.Flags().StringVar(&failOn, "fail-on", "", "exit with status 1 if a cluster has this health or "+
+		"worse: critical, stale, warning or busy")
 	return c
 }
 

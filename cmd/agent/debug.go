@@ -57,11 +57,11 @@ it could not collect.`,
 			}
 			for _, m := range b.missing {
 				if !errors.Is(m, fs.ErrNotExist) { // many of the files are optional
-					complain(c.ErrOrStderr(), fmt.Errorf("not in the bundle: %w", m))
+					complain(c.ErrOrStderr(), fmt.Errorf("missing from the support bundle: %w", m))
 				}
 			}
-			say(c, "review the bundle before sharing it: only the contents of readable secret files, "+
-				"and values whose key names suggest a secret, were redacted")
+			say(c, "review the support bundle before sharing it: only the contents of readable secret "+
+				"files and the values of keys whose names suggest a secret were redacted")
 			_, err = fmt.Fprintln(c.OutOrStdout(), file)
 			return err
 		}}

@@ -51,7 +51,8 @@ func validateDocument(c *cobra.Command, name string) error {
 		say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures",
 			name, doc.Generation, doc.Nodes)
 	case doc.Generation == 0:
-		say(c, "%s is valid; it has no generation, so a cluster that already uses generations will reject it", name)
+		say(c, "%s is valid, but has no generation number; a cluster whose desired state already has "+
+			"one will reject it", name)
 	default:
 		say(c, "%s is valid: generation %d, nodes: %d", name, doc.Generation, doc.Nodes)
 	}

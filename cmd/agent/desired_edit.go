@@ -115,8 +115,8 @@ func (e *desiredEditor) startingText() (_ []byte, err error) {
 		return text.Decode(e.onDisk)
 	}
 	if len(e.onDisk) > 0 {
-		say(e.cmd, "warning: the file %s differs from the active desired state (generation "+
-			"%d); you are editing the active one, not the file's contents",
+		say(e.cmd, "warning: file %s differs from the active desired state (generation %d); you are "+
+			"editing the active desired state, not that file",
 			e.path, active.Document.Generation)
 	}
 	var out bytes.Buffer
@@ -210,7 +210,8 @@ func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 	if err != nil {
 		return fmt.Errorf("%s was saved but not accepted: %w; see `ferryman status`", e.path, err)
 	}
-	say(e.cmd, "generation %d is active; `ferryman rollout status --watch` shows its progress",
+	say(e.cmd, "desired state generation %d is active; `ferryman rollout status --watch` shows the "+
+		"progress of its rollout",
 		after.State.Accepted.Document.Generation)
 	return nil
 }

@@ -60,14 +60,15 @@ the key does not exist.`,
 			return k.run(c.Context(), match, c.OutOrStdout())
 		}}
 	f := c.Flags()
-	f.StringVar(&k.engine, "exec", "", "engine to test, as in database.exec")
+	f.StringVar(&k.engine, "exec", "", "engine program to test, as in database.exec")
 	f.StringVar(&k.client, "client", "", "program that writes and reads test data (default: the engine)")
 	f.StringVar(&k.program, "program", "", "database executable, as in database.program")
 	f.StringVar(&k.home, "home", "", "directory of an unpacked database release to run instead of --program")
 	f.StringVar(&k.match, "run", "", "run only the tests whose names match this pattern")
 	f.BoolVar(&k.volatile, "volatile", false, "expect the database to lose its data when killed")
 	f.IntVar(&k.syncReplicas, "sync-replicas", 0, "number of replicas that must confirm each write")
-	f.StringToStringVar(&k.parameters, "parameter", nil, "a non-default setting to test with, as name=value (repeatable)")
+	f.StringToStringVar(&k.parameters, "parameter", nil, "a non-default database parameter to test "+
+		"with, as name=value (repeatable)")
 	f.IntVar(&k.parallel, "parallel", 2, "number of tests to run in parallel")
 	_ = c.MarkFlagRequired("exec") // fails only for an undefined flag
 	return c

@@ -36,9 +36,9 @@ type meaning struct {
 func exitStatuses() []meaning {
 	return []meaning{
 		{exitOK, "success; for `rollout status --watch`, the rollout is complete"},
-		{exitFailed, "the operation failed; for `rollout status`, the rollout was rolled back, " +
-			"halted or superseded, a preflight check failed, or --watch timed out; " +
-			"for `clusters --fail-on`, a cluster needs attention"},
+		{exitFailed, "the operation failed. `rollout status`: the rollout was rolled back, halted or " +
+			"superseded, a preflight check failed, or --watch timed out. `clusters --fail-on`: a cluster " +
+			"needs attention"},
 		{exitUsage, "the command line, configuration or desired state is invalid; nothing was done"},
 		{exitUnreachable, "the agent or the Raft leader is unreachable"},
 		{exitRefused, "the cluster refused the request; nothing was changed"},

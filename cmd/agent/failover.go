@@ -51,7 +51,7 @@ To replace a healthy primary without data loss, use "ferryman switchover".`,
 			})
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "a reason to record in the events")
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in `ferryman events`")
 	c.Flags().BoolVar(&r.Dead, "primary-is-dead", false, "confirm that the old primary is down and will stay down")
 	return c
 }
@@ -79,7 +79,7 @@ func (k *console) awaitFailover(
 	case err != nil:
 		return err
 	case named != "" && wanted.ID != now.Node:
-		return fmt.Errorf("%s is the primary, not %s; run `ferryman switchover %[2]s` to change that",
+		return fmt.Errorf("the new primary is %s, not %s as requested; run `ferryman switchover %[2]s` to change that",
 			primaryOf(last), named)
 	case now.Epoch == old.Epoch:
 		say(c, "%s accepts writes and remains the primary", primaryOf(last))

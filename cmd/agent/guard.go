@@ -18,7 +18,7 @@ func guardCommand() *cobra.Command {
 		}}
 	c.Flags().StringVar(&path, "spec", "", "configuration file of the fencing watchdog, written by the agent")
 	c.Flags().BoolVar(&standby, "standby", false,
-		"run as a spare process that replaces the fencing watchdog if it exits or hangs")
+		"run as the standby process that takes over if the active fencing watchdog exits or hangs")
 	_ = c.MarkFlagRequired("spec") // fails only for an undefined flag
 	return c
 }

@@ -41,8 +41,7 @@ else on the host.`,
 	f.StringVar(&i.env, "env", "", "a `file` with the node's PATRONI_ environment variables")
 	f.StringVar(&i.members, "members", "", "a `file` with the output of patronictl list -f json, for every node's tags")
 	f.StringVar(&i.role, "role", "ferryman",
-		"the database role that agents and replicas log in as; to keep using "+
-			"Patroni's superuser, give its name")
+		"the database role that agents and replicas log in as (pass the name of Patroni's superuser to keep using it)")
 	f.IntVar(&i.nodes, "nodes", 0, "number of database nodes in the cluster")
 	f.StringVar(&i.out, "out", ".", "directory to write the files to; they refer to each other by path, so "+
 		"do not move them afterwards")

@@ -32,7 +32,8 @@ contact the cluster.`,
 	f.StringVar(&o.Cluster, "cluster", "", "the cluster's `name` (required)")
 	f.StringVar(&o.Host, "host", "", "this host's `HostName` in the file config.ini (default: detected from "+
 		"the host's name or address)")
-	f.StringSliceVar(&o.SQLHosts, "sql-hosts", nil, "the `hosts` of all SQL nodes (default: those of [mysqld] sections)")
+	f.StringSliceVar(&o.SQLHosts, "sql-hosts", nil, "the `hosts` of all SQL nodes (default: the hosts "+
+		"in the [mysqld] sections of config.ini)")
 	f.StringToStringVar(&o.Settings, "set", nil, "set an agent.yaml key for one of this host's services, as `TIER.KEY=VALUE`")
 	f.BoolVar(&o.RonDB, "rondb", false, "the cluster runs RonDB")
 	f.StringVar(&i.out, "out", ".", "directory to write the files to")
@@ -43,7 +44,7 @@ contact the cluster.`,
 
 func (i importer) runNDB(c *cobra.Command, path string, o ndbimport.Options) error {
 	if o.Cluster == "" || path == "" {
-		return usage("give config.ini and the cluster's name: ferryman import ndb CONFIG.INI --cluster NAME")
+		return usage("config.ini and the cluster's name are required: ferryman import ndb CONFIG.INI --cluster NAME")
 	}
 	file, err := optional(path)
 	if err != nil {

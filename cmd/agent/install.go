@@ -30,7 +30,8 @@ func installCommand() *cobra.Command {
 			}
 			return nil
 		}}
-	c.Flags().StringVar(&instance, "instance", "", "systemd unit instance that identifies the request")
+	c.Flags().StringVar(&instance, "instance", "", "name of the systemd unit instance, which identifies "+
+		"the installation request")
 	_ = c.MarkFlagRequired("instance") // fails only for an undefined flag
 	return c
 }

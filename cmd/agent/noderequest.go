@@ -25,7 +25,7 @@ type nodeRequest struct {
 
 func (n *nodeRequest) flags(c *cobra.Command) {
 	n.console.flags(c)
-	c.Flags().StringVar(&n.reason, "reason", "", "a reason to record in the events")
+	c.Flags().StringVar(&n.reason, "reason", "", "reason for the request, shown in `ferryman events`")
 	c.Flags().BoolVarP(&n.yes, "yes", "y", false, "do not ask for confirmation")
 	c.Flags().BoolVar(&n.noWait, "no-wait", false, "return without waiting for NODE to be healthy")
 	c.Flags().BoolVar(&n.cancel, "cancel", false, "withdraw the pending request for NODE")
@@ -41,7 +41,8 @@ func (n *nodeRequest) run(
 			request.Kind = n.cancelKind
 			err := n.submit(c, client, request)
 			if err == nil {
-				say(c, "the %s of %s is cancelled; a step that is already running on the node will finish", c.Name(), node)
+				say(c, "the %s of %s is cancelled; an operation that is already running on the node "+
+					"will finish", c.Name(), node)
 			}
 			return err
 		}

@@ -34,7 +34,7 @@ func (o *outside) serverFlags(c *cobra.Command, purpose string) {
 }
 
 func (o *outside) flags(c *cobra.Command) {
-	o.serverFlags(c, "URL of an api-server; show the leader's last cluster status stored there")
+	o.serverFlags(c, "read the cluster's last reported status from the api-server at this URL")
 	c.Flags().StringVar(&o.cluster, "cluster", "", "name of the cluster, if --api-server has several")
 }
 
@@ -110,8 +110,7 @@ func (o *outside) show(c *cobra.Command, v *viewer, p page) error {
 	}
 	if r.stale {
 		return exitStatus{exitUnreachable,
-			fmt.Errorf("this status is %s old: the cluster has no leader in its Raft group, or "+
-				"the leader cannot reach %s",
+			fmt.Errorf("this status is %s old: the cluster has no Raft leader, or the leader cannot reach %s",
 				r.age, o.shown())}
 	}
 	return nil
@@ -129,8 +128,8 @@ func (o *outside) current(ctx context.Context) (ferryman.Report, error) {
 	case err != nil:
 		return r.Report, o.explain(err)
 	case r.stale:
-		return r.Report, noCurrentReport{fmt.Errorf("the last reported status is stale: the cluster has no leader in its "+
-			"Raft group, or the leader cannot reach %s", o.shown())}
+		return r.Report, noCurrentReport{fmt.Errorf("the last reported status is stale: the cluster has "+
+			"no Raft leader, or the leader cannot reach %s", o.shown())}
 	}
 	return r.Report, nil
 }
@@ -194,8 +193,8 @@ func (o *outside) invalidFile(generation uint64) error {
 	if o.desired.Error == "" || o.desired.Generation >= generation || time.Since(o.invalidSince) < invalidFor {
 		return nil
 	}
-	return exitStatus{exitRefused, fmt.Errorf("generation %d was not found, and the api-server cannot use the "+
-		"desired state file: %s", generation, o.desired.Error)}
+	return exitStatus{exitRefused, fmt.Errorf("desired state generation %d was not found, and the "+
+		"api-server cannot use the desired state file: %s", generation, o.desired.Error)}
 }
 
 func (o *outside) check(c *cobra.Command, v *viewer) error {
@@ -219,13 +218,13 @@ func (o *outside) explain(err error) error {
 		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
 	case errors.Is(err, ferryman.ErrUnsupported):
 		return exitStatus{exitFailed,
-			fmt.Errorf("this api-server does not store reports of the cluster's status at that URL; "+
-				"run `ferryman status` on a node: %w", err)}
+			fmt.Errorf("the api-server at that URL does not store the cluster's status; run `ferryman "+
+				"status` on a node: %w", err)}
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return fmt.Errorf("%w; name the CA of the api-server's certificate with --ca-file", err)
 	case errors.Is(err, source.ErrNoReport):
-		return exitStatus{exitUnreachable, fmt.Errorf("%w; a leader sends its report within seconds of being elected, provided "+
-			"that its source.url points to this api-server", err)}
+		return exitStatus{exitUnreachable, fmt.Errorf("%w; the Raft leader sends the cluster's status "+
+			"within seconds of its election, if its source.url points to this api-server", err)}
 	case errors.Is(err, ferryman.ErrInvalid):
 		return exitStatus{exitFailed, err} // not a usage error
 	}

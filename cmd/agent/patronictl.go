@@ -13,7 +13,7 @@ func patronictlCommands() (commands []*cobra.Command) {
 		"edit-config": "`ferryman desired edit`",
 		"reload":      "`ferryman desired edit`; changed parameters are reloaded automatically",
 		"flush":       "`ferryman switchover --cancel` or `ferryman restart NODE --cancel`",
-		"remove":      "`ferryman leave NODE` for each node; there is no DCS to clean up",
+		"remove":      "`ferryman leave NODE` for each node instead; Ferryman has no DCS to clean up",
 		"dsn":         "`ferryman nodes -o json` for the databases' addresses",
 		"query":       "the database's own client; `ferryman status` names the primary",
 	} {

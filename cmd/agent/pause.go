@@ -27,7 +27,7 @@ The command returns once the pause is in effect on every node. It can be repeate
 					return err
 				}
 				if _, pending := awaitSettled(ctx, client, pausePending); pending != "" {
-					return fmt.Errorf("the pause is recorded but not yet in effect everywhere: %s; "+
+					return fmt.Errorf("the pause is recorded but not yet in effect on every node: %s; "+
 						"repeat the command to keep waiting", pending)
 				}
 				say(c, "Ferryman is paused: there is no failover or repair until `ferryman resume`")
@@ -85,7 +85,7 @@ other nodes are ahead. Their data are preserved on their hosts and then re-clone
 func awaitSettled(
 	ctx context.Context, client *rpc.ControlClient, pending func(ferryman.Report) string,
 ) (ferryman.Report, string) {
-	last := "the leader is not responding"
+	last := "the Raft leader is not responding"
 	for {
 		report, err := client.Report(ctx)
 		if err == nil {

@@ -16,7 +16,7 @@ func planCommand() *cobra.Command {
 	var file string
 	c := &cobra.Command{
 		Use:   "plan",
-		Short: "Show the next planned steps, or what a new desired state would do (changes nothing)",
+		Short: "Show the next planned operations, or what a new desired state would do (changes nothing)",
 		Args:  cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("file") {

@@ -54,7 +54,7 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)
 	}
 	if len(old.Envelope) > 0 && len(envelope) == 0 {
-		p.Warnings = append(p.Warnings, "this cluster requires signatures; see `ferryman desired sign`")
+		p.Warnings = append(p.Warnings, "this cluster requires a signed desired state; see `ferryman desired sign`")
 	}
 	p.Decision = firstDecision(r)
 	if doc.Database.Confirms() > old.Document.Database.Confirms() { // it would describe the old setting

@@ -50,8 +50,8 @@ entry.`,
 			}
 			r, err := agent.OpenRecovery(cfg, backup)
 			if errors.Is(err, cluster.ErrInUse) {
-				return fmt.Errorf("%w: the agent is running on this host; if `ferryman status` shows that the cluster "+
-					"has no leader, stop the agent and retry (%w)", ferryman.ErrRefused, err)
+				return fmt.Errorf("%w: the agent is running on this host; if `ferryman status` shows "+
+					"that the cluster has no Raft leader, stop the agent and retry (%w)", ferryman.ErrRefused, err)
 			}
 			if err != nil && from != "" {
 				return fmt.Errorf("recover from %s: %w", from, err)
@@ -115,8 +115,8 @@ func mayRecover(r *agent.Recovery, others []agent.Other) error {
 	for _, o := range others {
 		switch {
 		case o.Leads != "":
-			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the leader of the Raft "+
-				"cluster; start the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
+			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the Raft leader; start "+
+				"the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
 		case o.Err == nil && o.Applied > r.Past.Index:
 			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there",
 				ferryman.ErrRefused, o.Name, o.Applied)

@@ -15,8 +15,8 @@ import (
 	"ferryman/agent/rpc"
 )
 
-const checkUsage = "only check; exit with 0 if there is nothing to do, or with 5 if the " +
-	"command would change something"
+const checkUsage = "change nothing; exit with 0 if there is nothing to do, or with 5 if the command " +
+	"would change something"
 
 // rerun holds the flags with which a set-up command can be repeated. Without them, the command
 // refuses work that is already done.

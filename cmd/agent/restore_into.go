@@ -58,7 +58,7 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	if svc.Backups != nil && svc.Backups.PointInTime && target.Backup == "" && local.State.WritesBackups() &&
 		!isArchived(local.State.Backups.Catalog, target) {
 		if _, err := r.runBackupRequest(c, client, ferryman.RequestListBackups, archiveTime); err != nil {
-			say(c, "warning: the latest changes may not be in the archive: %s", ferryman.Brief(err.Error()))
+			say(c, "warning: the latest changes may not be in the WAL archive: %s", ferryman.Brief(err.Error()))
 		}
 	}
 
@@ -69,14 +69,15 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	defer copier.Close()
 	base := copier.Backup()
 	if r.dry {
-		_, err := fmt.Fprintf(c.OutOrStdout(), "would restore backup %s (finished %s, size %s) into %s, up to target %s\n",
+		_, err := fmt.Fprintf(c.OutOrStdout(), "dry run: backup %s (finished %s, size %s) would be "+
+			"restored into %s, up to target %s",
 			base.ID, render.Timestamp(base.Ended), base.Size.Human(), dir, target)
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return usage("--into: %w", err)
 	}
-	say(c, "restoring backup %s of %s into %s", base.ID, render.Timestamp(base.Ended), dir)
+	say(c, "restoring backup %s (finished %s) into %s", base.ID, render.Timestamp(base.Ended), dir)
 	var mu sync.Mutex
 	progress := newProgressPrinter(c)
 	point, err := copier.Restore(c.Context(), dir, func(w ferryman.Work) {

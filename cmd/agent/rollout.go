@@ -22,8 +22,9 @@ func rolloutCommand() *cobra.Command {
 		wish{kind: ferryman.RequestResume, use: "resume", short: "Resume a paused rollout",
 			said: "the rollout is resumed"}.command(),
 		wish{kind: ferryman.RequestContinue, use: "continue",
-			short: "Continue a rollout: skip the canary's bake time, confirm it, or retry after a halt",
-			said:  "the rollout continues; see `ferryman rollout status --watch`"}.command(),
+			short: "Continue a waiting rollout: skip the canary's observation time, give confirmation, " +
+				"or retry after a halt",
+			said: "the rollout continues; see `ferryman rollout status --watch`"}.command(),
 		wish{kind: ferryman.RequestAbort, use: "abort",
 			short: "Abort the rollout and roll back to the last fully deployed version",
 			said:  "the rollout is being rolled back; see `ferryman rollout status --watch`"}.command(),
@@ -67,7 +68,8 @@ the desired state is rejected, and with 3 if the cluster stops reporting.`,
 		}}
 	v.flags(c, true)
 	v.outside.flags(c)
-	c.Flags().Uint64Var(&w.generation, "generation", 0, "watch the rollout of this generation, waiting for it to begin")
+	c.Flags().Uint64Var(&w.generation, "generation", 0, "watch the rollout of this desired state "+
+		"generation, waiting for it to begin")
 	return c
 }
 
@@ -139,7 +141,8 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 		return false, nil
 	case accepted > w.generation:
 		return true, exitStatus{exitFailed,
-			fmt.Errorf("generation %d will not be rolled out: the newer generation %d is already in effect",
+			fmt.Errorf("desired state generation %d will not be rolled out: the newer generation %d is "+
+				"already in effect",
 				w.generation, accepted)}
 	case accepted < w.generation && w.invalid != nil && w.invalid(w.generation) != nil:
 		return true, w.invalid(w.generation)
@@ -148,7 +151,7 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 		// An unparsable document has no generation, and the source has been polled since the watch
 		// began.
 		return true, exitStatus{exitRefused,
-			fmt.Errorf("generation %d was not found, and the newest desired state was rejected: %s",
+			fmt.Errorf("desired state generation %d was not found, and the newest desired state was rejected: %s",
 				w.generation, refused.Reason)}
 	}
 	return true, nil

@@ -52,7 +52,8 @@ age. "ferryman set-aside" lists them.`,
 		RunE: func(c *cobra.Command, paths []string) error {
 			byAge := c.Flags().Changed("older-than")
 			if byAge == (len(paths) > 0) || older < 0 {
-				return usage("give either paths from `ferryman set-aside`, or an age such as --older-than 168h")
+				return usage("specify the directories to delete: either paths from `ferryman " +
+					"set-aside`, or an age such as --older-than 168h")
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if byAge {
@@ -79,7 +80,7 @@ age. "ferryman set-aside" lists them.`,
 			})
 		}}
 	k.flags(c)
-	c.Flags().DurationVar(&older, "older-than", 0, "delete all data preserved for longer than this")
+	c.Flags().DurationVar(&older, "older-than", 0, "delete the preserved data directories that are older than this")
 	return c
 }
 

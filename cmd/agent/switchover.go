@@ -151,7 +151,7 @@ func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err err
 	case why != "":
 		why = ": " + why
 	}
-	return true, exitStatus{exitFailed, fmt.Errorf("%s is the primary, not %s%s", primaryOf(now), to, why)}
+	return true, exitStatus{exitFailed, fmt.Errorf("after the switchover the primary is %s, not %s%s", primaryOf(now), to, why)}
 }
 
 // successor returns the switchover candidate: the named node if it is eligible, or else the

@@ -62,7 +62,7 @@ func (w wish) command() *cobra.Command {
 		c.Args = w.args
 	}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "a reason to record in the events")
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in `ferryman events`")
 	if w.dry != nil {
 		c.Flags().BoolVar(&dry, "dry-run", false, "show what would be done without changing anything")
 	}

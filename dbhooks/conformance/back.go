@@ -36,8 +36,9 @@ func comesBackOlder(t T, s Suite) {
 	older.start(t)
 	is, other := older.alone(t, 2), best.alone(t, 2)
 	if is.History != other.History || is.Position >= other.Position {
-		t.Errorf("preflight results: got %+v for the first instance (older data) and %+v "+
-			"for the second (up to date); want the same history, and a lower position on the first", is, other)
+		t.Errorf("replication positions in the preflight check: got %+v for an instance with older data "+
+			"and %+v for an up-to-date one; want the same history (timeline), and a lower position on "+
+			"the first", is, other)
 	}
 	older.refusesWrites(t)
 	best.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})

@@ -36,8 +36,8 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		select {
 		case err := <-ended:
 			if err != nil || !over && at > 0 { // an engine may promote without a connection
-				t.Errorf("promote: got error %v after %d protocol messages; want the promotion to "+
-					"succeed, and only after the server's last response", err, at)
+				t.Errorf("promoting a server: got error %v after %d protocol messages; want the "+
+					"promotion to succeed, and only after the server's last response", err, at)
 			}
 			way.arm(never)
 			n.has(t, "a", "1")
@@ -49,14 +49,13 @@ func operationKeepsToItsProcess(t T, s Suite) {
 		way.proceed <- struct{}{}
 		err := <-ended
 		if over {
-			t.Errorf("promote sent protocol message %d although an attempt interrupted at the "+
-				"previous message had reported success; want success only after the last message", at)
+			t.Errorf("an interrupted promotion reported success although protocol message %d was still "+
+				"to be sent; want success only after the last message", at)
 		}
 		over = err == nil
 		if in := n.status(t); in.Writable {
-			t.Fatalf("the server was restarted during promote (at protocol message %d); "+
-				"promote returned %v and the restarted server is writable (status %+v); "+
-				"want the restarted server to stay read-only", at, err, in)
+			t.Fatalf("a server that is restarted during its promotion must stay read-only, but it is "+
+				"writable (restarted at protocol message %d; the promotion returned %v; status %+v)", at, err, in)
 		}
 		n.refusesWrites(t)
 	}

@@ -24,7 +24,8 @@ func manyDatabases(t T, s Suite) {
 	}
 	n.start(t)
 	if in := n.status(t); !in.Initialised {
-		t.Errorf("status with data only in a non-default database: got %+v; want initialised", in)
+		t.Errorf("status of a server whose only data are in a non-default database: got %+v; want it "+
+			"reported as initialised", in)
 	}
 	n.refuses(t, ferryman.OpInitialise, ferryman.Args{})
 	stranger := newCluster(t, s, 1)[0]
@@ -35,7 +36,7 @@ func manyDatabases(t T, s Suite) {
 		t.Fatalf("clone: %v", err)
 	}
 	if _, err := os.Stat(result.SetAside); err != nil {
-		t.Errorf("clone over data in a non-default database: cannot find the preserved "+
-			"copy (%v); want the old data preserved at Result.SetAside", err)
+		t.Errorf("re-cloning a server with data in a non-default database must preserve the old data at "+
+			"the path in Result.SetAside, but they are not there (%v)", err)
 	}
 }

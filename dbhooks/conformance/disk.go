@@ -40,8 +40,8 @@ func killedAtOnce(order ...int) func(T, Suite) {
 			nodes[i].start(t)
 			r := nodes[i].alone(t, 2)
 			if best != nil && r.History != most.History {
-				t.Errorf("after all servers were killed, node %s reports history %s and node %s "+
-					"reports history %s; want the same history, so that positions are "+
+				t.Errorf("after all servers were killed, node %s reports history (timeline) %s and node "+
+					"%s reports history %s; want the same history, so that replication positions are "+
 					"comparable", nodes[i].cfg.Address, r.History, best.cfg.Address, most.History)
 			}
 			if best == nil || r.Position > most.Position {

@@ -21,7 +21,8 @@ func (n *node) fence(t T, epoch uint64) ferryman.Result {
 			"restart it\n%s", n.process.ProcessState, n.output)
 	}
 	if in := n.status(t); in.Running || !in.Fenced || in.History != r.History || in.Position != r.Position {
-		t.Errorf("status after the fence: got %+v; want stopped and fenced at position %d of history %s", in,
+		t.Errorf("status of a primary after it was fenced: got %+v; want stopped and fenced at "+
+			"replication position %d of history (timeline) %s", in,
 			r.Position, r.History)
 	}
 	return r
@@ -54,8 +55,8 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 	select {
 	case err := <-fenced:
 		slow.signal(t, syscall.SIGCONT)
-		t.Fatalf("fence returned (result %+v, error %v) before a streaming replica had "+
-			"caught up; want it to wait for the replica", final, err)
+		t.Fatalf("fencing the primary must wait for a streaming replica to catch up, but returned early "+
+			"(result %+v, error %v)", final, err)
 	case <-time.After(300 * time.Millisecond): // a correct engine passes with any timeout
 	}
 	slow.signal(t, syscall.SIGCONT)
@@ -81,19 +82,20 @@ func tellsWhenDown(t T, s Suite) {
 	down := n.status(t)
 	if down.Running || !down.Initialised || down.Fenced || down.Epoch != 1 || down.History != at.History ||
 		down.Position < at.Position {
-		t.Errorf("status of a stopped replica: got %+v; want initialised, epoch 1, position %d of history %s",
+		t.Errorf("status of a stopped replica: got %+v; want initialised, epoch 1, replication position "+
+			"%d of history (timeline) %s",
 			down, at.Position, at.History)
 	}
 	if r := n.alone(t, 2); r.History != down.History || r.Position != down.Position {
-		t.Errorf("preflight of a stopped instance: got %+v; want position %d of history "+
-			"%s, as its status reports", r, down.Position, down.History)
+		t.Errorf("preflight check of a stopped instance: got %+v; want the replication position that "+
+			"its status reports (%d of history %s)", r, down.Position, down.History)
 	}
 	n.blocked(t, ferryman.Args{Epoch: 1, Alone: true}) // that epoch has another primary
 	n.blocked(t, ferryman.Args{Epoch: 2})              // not streaming
 	n.start(t)
 	if r := n.alone(t, 2); r.History != down.History || r.Position < down.Position {
-		t.Errorf("preflight after a restart: got %+v; want at least position %d of "+
-			"history %s, as the status reported while the server was stopped", r, down.Position, down.History)
+		t.Errorf("preflight check after a restart: got %+v; want at least the replication position that "+
+			"the stopped server reported (%d of history %s)", r, down.Position, down.History)
 	}
 
 	// After a crash the position may be unknown, but a reported position must be backed by data.
@@ -108,16 +110,16 @@ func tellsWhenDown(t T, s Suite) {
 	if crashed.History == "" {
 		primary.blocked(t, ferryman.Args{Epoch: 2, Alone: true})
 	} else if r := primary.alone(t, 2); r.History != now.History || r.Position < now.Position {
-		t.Errorf("preflight of a killed primary: got %+v; want either a blocker or at "+
-			"least the last acknowledged position (%d of history %s)", r, now.Position, now.History)
+		t.Errorf("preflight check of a killed primary: got %+v; want it to refuse the promotion, or to "+
+			"report at least the position of the last acknowledged write (%d of history %s)", r, now.Position, now.History)
 	}
 	primary.start(t)
 	if s.Volatile {
 		return
 	}
 	if r := primary.alone(t, 2); crashed.History != "" && (r.History != crashed.History || r.Position < crashed.Position) {
-		t.Errorf("preflight after a restart: got %+v; want at least position %d of "+
-			"history %s, as the status reported while the server was stopped", r, crashed.Position, crashed.History)
+		t.Errorf("preflight check after a restart: got %+v; want at least the replication position that "+
+			"the stopped server reported (%d of history %s)", r, crashed.Position, crashed.History)
 	}
 	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // reads need not work before promotion
 	primary.has(t, "b", "2")

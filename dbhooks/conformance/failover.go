@@ -16,8 +16,8 @@ func killedPrimaryComesBack(t T, s Suite) {
 	nodes[0].start(t)
 	in := nodes[0].status(t)
 	if in.Writable || in.Healthy || in.Reason == "" || in.Initialised == s.Volatile || in.Epoch != 1 {
-		t.Errorf("status of a killed and restarted primary of epoch 1: got %+v; want "+
-			"epoch 1, read-only, unhealthy with a reason, and Initialised=%t", in, !s.Volatile)
+		t.Errorf("a primary that was killed and restarted must keep epoch 1 and be read-only and "+
+			"unhealthy with a reason; got status %+v (want Initialised=%t)", in, !s.Volatile)
 	}
 	nodes[0].refusesWrites(t)
 	if s.Volatile {
@@ -45,13 +45,13 @@ func fencedWhileDown(t T, s Suite) {
 		fence(t, nodes[0].cfg.Dir, epoch)
 		nodes[0].start(t)
 		if in := nodes[0].status(t); in.Writable || !in.Fenced || !in.Initialised || in.Epoch != epoch {
-			t.Errorf("status after a fence at epoch %d while stopped: got %+v; want fenced, initialised "+
-				"and read-only", epoch, in)
+			t.Errorf("status of a server that was fenced at epoch %d while it was stopped: got %+v; "+
+				"want fenced, initialised and read-only", epoch, in)
 		}
 		_, err := nodes[0].try(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
 		if !errors.Is(err, dbhooks.ErrFenced) && !errors.Is(err, dbhooks.ErrEpoch) { // exec engines use one exit code for both
-			t.Errorf("promote of a fenced server at the epoch at which it was fenced: got "+
-				"error %v; want error %v", err, dbhooks.ErrFenced)
+			t.Errorf("promoting a server in the same epoch in which it was fenced must fail: got error "+
+				"%v; want error %v", err, dbhooks.ErrFenced)
 		}
 		nodes[0].blocked(t, ferryman.Args{Epoch: epoch, Alone: true})
 		nodes[0].refusesWrites(t)
@@ -72,8 +72,8 @@ func fencedWhileDown(t T, s Suite) {
 	nodes[1].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 3})
 	nodes[0].joins(t, 3, nodes[1])
 	if in := nodes[0].status(t); in.Fenced || in.Writable || in.Epoch != 3 {
-		t.Errorf("status of a fenced primary after it was told to replicate from the new "+
-			"primary: got %+v; want an unfenced replica of epoch 3", in)
+		t.Errorf("a fenced former primary that is told to replicate from the new primary must become an "+
+			"unfenced replica in epoch 3; got status %+v", in)
 	}
 	nodes[1].put(t, "followed", "1")
 	for _, key := range []string{"unfenced", "promoted", "followed"} {
@@ -115,8 +115,8 @@ func lostPrimary(t T, s Suite) {
 	best.blocked(t, ferryman.Args{Epoch: 1, Alone: true})
 	is, other := best.alone(t, 2), behind.alone(t, 2)
 	if is.History != other.History || is.Position <= other.Position {
-		t.Errorf("preflight results: got %+v for the first replica (more advanced) and "+
-			"%+v for the other; want the same history, and a higher position on the first", is, other)
+		t.Errorf("replication positions in the preflight check: got %+v for the more advanced replica "+
+			"and %+v for the other; want the same history (timeline), and a higher position on the first", is, other)
 	}
 	failover(t, old, best, behind, 2)
 	for _, n := range nodes {
@@ -147,12 +147,12 @@ func unreplicatedWrites(t T, s Suite) {
 	aside := failover(t, nodes[0], best, other, 2)
 	switch {
 	case s.Volatile && aside != "":
-		t.Errorf("clone of a killed in-memory primary: got old data preserved at %q; want "+
-			"none, because the data were lost with the process", aside)
+		t.Errorf("re-cloning a killed in-memory primary reported old data preserved at %q; want none, "+
+			"because the data were lost with the process", aside)
 	case !s.Volatile:
 		if _, err := os.Stat(aside); err != nil {
-			t.Errorf("clone of a former primary with an unreplicated write: cannot find the "+
-				"preserved copy (%v); want the old data preserved at Result.SetAside", err)
+			t.Errorf("re-cloning a former primary that has an unreplicated write must preserve the old "+
+				"data at the path in Result.SetAside, but they are not there (%v)", err)
 		}
 	}
 	nodes[0].has(t, "a", "1")
@@ -182,7 +182,8 @@ func (n *node) alone(t T, epoch uint64) ferryman.Result {
 	t.Helper()
 	r := n.must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch, Alone: true})
 	if len(r.Blockers) > 0 || r.History == "" {
-		t.Fatalf("preflight of %s without a primary: got %+v, want a history and no blockers", n.cfg.Address, r)
+		t.Fatalf("preflight check of %s while there is no primary: got %+v; want its history (timeline) "+
+			"reported, and no objection to its promotion", n.cfg.Address, r)
 	}
 	return r
 }
@@ -191,7 +192,7 @@ func (n *node) alone(t T, epoch uint64) ferryman.Result {
 func (n *node) blocked(t T, args ferryman.Args) {
 	t.Helper()
 	if r := n.must(t, ferryman.OpPreflight, args); len(r.Blockers) == 0 {
-		t.Errorf("preflight on %s of a promotion that must be refused (arguments %+v): "+
-			"got no blockers, want at least one", n.cfg.Address, args)
+		t.Errorf("the preflight check on %s accepted a promotion that it must refuse (arguments %+v); "+
+			"want at least one entry in Blockers", n.cfg.Address, args)
 	}
 }

@@ -30,7 +30,7 @@ func hungProcessIsBounded(t T, s Suite) {
 		return err
 	})
 	if err == nil {
-		t.Error("promote of a hung database process succeeded; want an error")
+		t.Error("promoting a hung database process succeeded; want an error")
 	}
 	n.signal(t, syscall.SIGCONT)
 	n.until(t, "the server responds again", func(in ferryman.Instance) bool { return in.Version != "" })
@@ -63,8 +63,7 @@ func within[V any](t T, what string, f func(context.Context) V) V {
 	case v := <-answer:
 		return v
 	case <-time.After(patience):
-		t.Fatalf("%s: the call was still blocked after its context expired; want it to "+
-			"return at the deadline", what)
+		t.Fatalf("%s: the engine call was still blocked after its deadline; want it to return at the deadline", what)
 		panic("unreachable")
 	}
 }

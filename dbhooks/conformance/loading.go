@@ -27,7 +27,8 @@ func loadsSlowly(t T, s Suite) {
 	loads := func(in ferryman.Instance) bool { return in.Running && in.Version != "" && in.Work != nil }
 	first := slow.up(t, "the server reports that it is loading data", loads)
 	if !first.Initialised || first.Writable || first.Healthy || first.Reason == "" {
-		t.Errorf("status while loading: got %+v; want initialised, read-only and unhealthy, with a reason", first)
+		t.Errorf("status while the server is loading data: got %+v; want initialised, read-only and "+
+			"unhealthy, with a reason", first)
 	}
 	held := make(chan error, 1)
 	go func() {
@@ -36,7 +37,8 @@ func loadsSlowly(t T, s Suite) {
 	}()
 	r, err := slow.try(t, ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
 	if in := slow.status(t); loads(in) && (err != nil || len(r.Blockers) == 0) {
-		t.Errorf("preflight of a promotion while loading: got %+v, %v; want a blocker", r, err)
+		t.Errorf("the preflight check must refuse to promote a server that is loading data; got result "+
+			"%+v, error %v", r, err)
 	}
 	moved := false
 	slow.up(t, "the server has loaded its data", func(in ferryman.Instance) bool {
@@ -47,8 +49,8 @@ func loadsSlowly(t T, s Suite) {
 		t.Errorf("status while loading data: the reported progress stayed at %s; want it to advance", first.Work)
 	}
 	if err := <-held; err != nil {
-		t.Errorf("verify, called while the server was loading data: got error %v; want it "+
-			"to wait and then succeed", err)
+		t.Errorf("the verify operation must wait for a server that is loading data and then succeed; "+
+			"got error %v", err)
 	}
 	slow.joins(t, 1, primary)
 	slow.has(t, strconv.Itoa(keys-1), fmt.Sprintf("%x", sha256.Sum256([]byte{keys - 1})))

@@ -23,7 +23,7 @@ func parametersFromTheStart(t T, s Suite) {
 	n.stop(t)
 	if len(s.Refused) > 0 {
 		if _, err := n.try(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused}); !errors.Is(err, ferryman.ErrInvalid) {
-			t.Errorf("configure with invalid parameters %v on a stopped server: got error %v; want error %v",
+			t.Errorf("setting invalid parameters %v on a stopped server: got error %v; want error %v",
 				s.Refused, err, ferryman.ErrInvalid)
 		}
 	}
@@ -53,20 +53,19 @@ func cannotStartWith(t T, s Suite) {
 		n.stop(t)
 		_, err := n.try(t, ferryman.OpConfigure, with)
 		if refused := errors.Is(err, ferryman.ErrInvalid); refused != told || err != nil && !refused {
-			t.Errorf("configure on a stopped server, with parameters that prevent startup "+
-				"(%v): got error %v; want error %v if preflight reported a blocker "+
-				"(reported: %t), otherwise success", fatal, err, ferryman.ErrInvalid, told)
+			t.Errorf("setting parameters that prevent startup (%v) on a stopped server: got error %v; "+
+				"want error %v if the preflight check rejected them (rejected: %t), and otherwise success", fatal, err, ferryman.ErrInvalid, told)
 		}
 		if err == nil {
 			n.launch(t)
 			select {
 			case <-n.ended:
 			case <-time.After(patience):
-				t.Fatalf("the server kept running with parameters %v; want it to exit: either "+
-					"these parameters are not fatal, or they were not stored", fatal)
+				t.Fatalf("the server kept running with parameters %v, which should prevent its startup; "+
+					"either the test's parameters are harmless, or the engine did not store them", fatal)
 			}
 			if n.output.String() == "" {
-				t.Errorf("the server, started with fatal parameters %v, exited without output; "+
+				t.Errorf("the server was started with invalid parameters %v and exited without output; "+
 					"want an error message", fatal)
 			}
 			n.must(t, ferryman.OpConfigure, before)

@@ -42,8 +42,8 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 				break
 			}
 			if written > 1000 {
-				t.Fatal("the server keeps accepting writes although its files cannot grow, so a full " +
-					"disk cannot be tested")
+				t.Fatal("cannot test a full disk: the server keeps accepting writes although its file " +
+					"size limit has been reached")
 			}
 		}
 		in := primary.until(t, "the server reports why it rejects writes", func(in ferryman.Instance) bool {

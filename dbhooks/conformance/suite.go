@@ -145,7 +145,7 @@ func Run(t *testing.T, s Suite) {
 		})
 	}
 	for name := range without {
-		t.Errorf("Suite.Without names an unknown test, %s", name)
+		t.Errorf("the list of tests to skip (Suite.Without) names an unknown test, %s", name)
 	}
 }
 

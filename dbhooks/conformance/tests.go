@@ -15,25 +15,24 @@ func traitsAreKnown(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	traits := n.Traits()
 	if traits.Primaries != 1 {
-		t.Errorf("the engine's traits declare %d primaries, want 1; this suite is for "+
-			"engines with one primary", traits.Primaries)
+		t.Errorf("the engine declares %d primaries, want 1; this suite is for engines with one primary", traits.Primaries)
 	}
 	if traits.FenceStops && !traits.TellsDown {
-		t.Error("the engine's traits set fenceStops but not tellsDown; an engine that " +
-			"fences by stopping the server must report the stopped server's replication position")
+		t.Error("the engine declares the trait fenceStops without tellsDown; an engine that fences by " +
+			"stopping the server must be able to report the stopped server's replication position")
 	}
 	if _, err := dbhooks.StopSignal(traits); err != nil {
 		t.Error(err)
 	}
 	for _, op := range traits.Ops {
 		if !op.ByEngine() {
-			t.Errorf("the engine's traits list %q, which is not an engine operation", op)
+			t.Errorf("the engine claims to support %q, which is not an engine operation", op)
 		}
 	}
 	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote,
 		ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence, ferryman.OpVerify, ferryman.OpPreflight} {
 		if !traits.Can(op) {
-			t.Errorf("the required operation %q is missing from the engine's traits", op)
+			t.Errorf("the engine does not declare the required operation %q in its traits", op)
 		}
 	}
 }
@@ -41,7 +40,7 @@ func traitsAreKnown(t T, s Suite) {
 func unknownOpIsUnsupported(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	if _, err := n.try(t, "no-such-op", ferryman.Args{}); !errors.Is(err, ferryman.ErrUnsupported) {
-		t.Errorf("request for an unknown operation: got error %v; want it rejected as unsupported (%v)", err, ferryman.ErrUnsupported)
+		t.Errorf("the engine must reject an unknown operation as unsupported: got error %v; want %v", err, ferryman.ErrUnsupported)
 	}
 }
 
@@ -64,7 +63,7 @@ func initialisesOnce(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	n.must(t, ferryman.OpInitialise, ferryman.Args{})
 	if in := n.status(t); !in.Initialised || in.Writable {
-		t.Errorf("status after initialise: got %+v; want initialised and not writable", in)
+		t.Errorf("status after the database was initialised: got %+v; want initialised and not writable", in)
 	}
 	n.refusesWrites(t)
 	nodes := newCluster(t, s, 2)
@@ -82,13 +81,14 @@ func promotesByEpoch(t T, s Suite) {
 	n.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 5})
 	in := n.status(t)
 	if !in.Writable || in.Role != ferryman.RolePrimary || in.Epoch != 5 || !in.Healthy || in.History == "" {
-		t.Errorf("status after promote: got %+v; want a healthy, writable primary of "+
-			"epoch 5 with a non-empty History", in)
+		t.Errorf("status after a promotion: got %+v; want a healthy, writable primary of epoch 5 that "+
+			"reports its history (timeline)", in)
 	}
 	n.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 4})
 	n.refuses(t, ferryman.OpFence, ferryman.Args{Epoch: 4})
 	if in := n.status(t); !in.Writable || in.Epoch != 5 {
-		t.Errorf("status after operations with an old epoch: got %+v; want a writable primary of epoch 5", in)
+		t.Errorf("requests with an outdated epoch must not affect the primary: got status %+v; want a "+
+			"writable primary of epoch 5", in)
 	}
 	from := ferryman.Args{From: n.cfg.Address, Epoch: 5}
 	nodes[1].must(t, ferryman.OpClone, from)
@@ -135,8 +135,8 @@ func acknowledgedWritesArrive(t T, s Suite) {
 		})
 		if !in.Healthy || in.Following != nodes[0].cfg.Address || in.Role != ferryman.RoleReplica ||
 			in.History != at.History || in.Epoch != 1 || in.Diverged {
-			t.Errorf("status of a replica: got %+v; want healthy and replicating from %s at "+
-				"epoch 1 with history %s", in, nodes[0].cfg.Address, at.History)
+			t.Errorf("status of a replica: got %+v; want healthy and replicating from %s at epoch 1 "+
+				"with history (timeline) %s", in, nodes[0].cfg.Address, at.History)
 		}
 	}
 	if at.SyncReplicas != s.SyncReplicas {
@@ -153,12 +153,12 @@ func fenceIsFinal(t T, s Suite) {
 	nodes[0].refusesWrites(t)
 	acknowledged := w.stop(t)
 	if in := nodes[0].status(t); in.Writable || !in.Fenced {
-		t.Errorf("status after a fence: got %+v; want fenced and not writable", in)
+		t.Errorf("status after fencing: got %+v; want fenced and not writable", in)
 	}
 	second := nodes[0].fence(t, 1)
 	if first.History != second.History || first.Position == 0 {
-		t.Errorf("fencing twice: got results %+v, then %+v; want a non-zero replication "+
-			"position, and the same History (timeline) both times", first, second)
+		t.Errorf("fencing the primary twice must return a non-zero replication position and the same "+
+			"history (timeline) both times; got %+v, then %+v", first, second)
 	}
 	nodes[1].must(t, ferryman.OpVerify, ferryman.Args{History: first.History, Position: first.Position})
 	acknowledged.check(t, nodes[1])
@@ -166,7 +166,7 @@ func fenceIsFinal(t T, s Suite) {
 	nodes[0].stop(t)
 	nodes[0].start(t)
 	if in := nodes[0].status(t); in.Writable || !in.Fenced {
-		t.Errorf("status after a fence and a restart: got %+v; want fenced and not writable", in)
+		t.Errorf("status after fencing and restarting the server: got %+v; want fenced and not writable", in)
 	}
 	nodes[0].refusesWrites(t)
 	nodes[0].refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
@@ -182,7 +182,7 @@ func unfenceGivesBack(t T, s Suite) {
 	nodes[0].must(t, ferryman.OpUnfence, ferryman.Args{Epoch: 1})
 	if nodes[0].Traits().FenceStops { // the server is down and must be started and promoted
 		if in := nodes[0].status(t); in.Running || in.Fenced {
-			t.Errorf("status after unfence of a stopped server: got %+v; want stopped and not fenced", in)
+			t.Errorf("status after unfencing a stopped server: got %+v; want stopped and not fenced", in)
 		}
 		nodes[0].start(t)
 		nodes[0].refusesWrites(t)
@@ -190,7 +190,7 @@ func unfenceGivesBack(t T, s Suite) {
 		nodes[1].joins(t, 1, nodes[0])
 	}
 	if in := nodes[0].status(t); !in.Writable || in.Fenced {
-		t.Errorf("status after unfence: got %+v; want writable and not fenced", in)
+		t.Errorf("status after unfencing the primary: got %+v; want writable and not fenced", in)
 	}
 	nodes[0].put(t, "a", "1")
 	nodes[1].must(t, ferryman.OpUnfence, ferryman.Args{Epoch: 1})
@@ -205,8 +205,8 @@ func verifyWaits(t T, s Suite) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if _, err := nodes[1].Do(ctx, ferryman.OpVerify, later); err == nil {
-		t.Error("the verify operation of a replica succeeded for a replication position " +
-			"that the primary has not reached; want an error")
+		t.Error("a replica confirmed (operation verify) a replication position that the primary has not " +
+			"reached; want an error")
 	}
 	answer := make(chan error, 1)
 	next := ferryman.Args{History: at.History, Position: at.Position + 1}
@@ -216,8 +216,8 @@ func verifyWaits(t T, s Suite) {
 	}()
 	nodes[0].put(t, "b", "2")
 	if err := <-answer; err != nil {
-		t.Errorf("the verify operation on a replica, given the position of the next "+
-			"write: got error %v; want the operation to wait for that write and then succeed", err)
+		t.Errorf("a replica that is asked to confirm the position of the next write (operation verify) "+
+			"must wait for that write and then succeed; got error %v", err)
 	}
 	nodes[1].has(t, "b", "2")
 	version := nodes[1].status(t).Version
@@ -285,7 +285,7 @@ func rollingUpgrade(t T, s Suite) {
 func switchover(t T, nodes []*node, from, to int, epoch uint64) {
 	t.Helper()
 	if r := nodes[to].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch + 1}); len(r.Blockers) > 0 {
-		t.Fatalf("preflight of the switchover candidate: got blockers %q; want none", r.Blockers)
+		t.Fatalf("the preflight check refused a healthy switchover candidate (%q); want it accepted", r.Blockers)
 	}
 	final := nodes[from].fence(t, epoch)
 	nodes[to].must(t, ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
@@ -333,11 +333,12 @@ func divergedDataAreSetAside(t T, s Suite) {
 		t.Fatalf("clone: %v", err)
 	}
 	if _, err := os.Stat(result.SetAside); err != nil {
-		t.Errorf("clone over diverged data: cannot find the preserved copy (%v); want the "+
-			"old data preserved at Result.SetAside", err)
+		t.Errorf("re-cloning a diverged node must preserve the old data at the path in Result.SetAside, "+
+			"but they are not there (%v)", err)
 	}
 	if again, err := nodes[0].try(t, ferryman.OpClone, from); err != nil || again.SetAside != "" {
-		t.Errorf("repeated clone: got result %+v and error %v; want success and an empty Result.SetAside", again, err)
+		t.Errorf("repeating a finished clone must succeed without preserving old data again "+
+			"(Result.SetAside must be empty); got result %+v and error %v", again, err)
 	}
 	// The first follow failed. If the instance still names that primary, it must now be streaming,
 	// because the planner would not repeat the operation.
@@ -356,14 +357,13 @@ func preflightChangesNothing(t T, s Suite) {
 	before := nodes[1].status(t)
 	good := nodes[1].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: 2, Version: before.Version})
 	if len(good.Blockers) > 0 {
-		t.Errorf("preflight of a valid promotion: got blockers %q; want none", good.Blockers)
+		t.Errorf("the preflight check refused a valid promotion (%q); want it accepted", good.Blockers)
 	}
 	if bad := nodes[1].must(t, ferryman.OpPreflight, ferryman.Args{Epoch: 1}); len(bad.Blockers) == 0 {
-		t.Error("preflight of a promotion at an epoch that already has a primary: got no blockers, want " +
-			"at least one")
+		t.Error("the preflight check accepted a promotion in an epoch that already has a primary; want it refused")
 	}
 	if after := nodes[1].status(t); after.Epoch != before.Epoch || after.Writable || !after.Streaming {
-		t.Errorf("preflight changed the instance's status from %+v to %+v; want no change", before, after)
+		t.Errorf("the preflight check changed the instance's status from %+v to %+v; want no change", before, after)
 	}
 	nodes[0].put(t, "a", "1")
 }
@@ -376,7 +376,7 @@ func configures(t T, s Suite) {
 	if len(s.Refused) > 0 {
 		nodes[0].refuses(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused})
 		if r := nodes[0].must(t, ferryman.OpPreflight, ferryman.Args{Parameters: s.Refused}); len(r.Blockers) == 0 {
-			t.Error("preflight of invalid parameters: got no blockers, want at least one")
+			t.Error("the preflight check accepted invalid parameters; want them refused")
 		}
 	}
 	nodes[0].put(t, "a", "1")

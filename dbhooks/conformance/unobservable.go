@@ -8,8 +8,8 @@ func refusedLoginIsNotDown(t T, s Suite) {
 	primary := newCluster(t, s, 2)[0]
 	primary.Engine = s.LockedOut(primary.cfg)
 	if in := primary.status(t); !in.Running || in.Version == "" || !in.Writable || in.Unobservable == "" {
-		t.Errorf("status when the agent cannot log in: got %+v; want running and "+
-			"writable, with Version and Unobservable set", in)
+		t.Errorf("status when the agent cannot log in to the server: got %+v; want running and "+
+			"writable, with the fields Version and Unobservable set", in)
 	}
 	primary.put(t, "a", "1")
 	if _, err := primary.try(t, ferryman.OpFence, ferryman.Args{Epoch: 1}); err == nil {

@@ -126,7 +126,8 @@ func decodePayload(b []byte) (entry, error) {
 		}
 		e.history = string(b)
 	default:
-		return e, fmt.Errorf("log entry %d has unknown type %d; it may have been written by a newer version", e.position, e.kind)
+		return e, fmt.Errorf("write-ahead log entry %d has unknown type %d; it may have been written by "+
+			"a newer version", e.position, e.kind)
 	}
 	return e, nil
 }

@@ -84,15 +84,15 @@ func (j *journal) load(apply func(entry)) error {
 		case errors.Is(err, errFrame):
 			// A corrupt frame followed by a valid one is not a torn write.
 			if next, _, err := readEntry(r); err == nil && next.position > 0 {
-				return fmt.Errorf("log entry %d at byte %d is damaged and is not the last one; move this "+
-					"directory away and clone from another node", j.last()+1, j.size)
+				return fmt.Errorf("write-ahead log entry %d at byte %d is damaged and is not the last "+
+					"one; move the data directory away and clone from another node", j.last()+1, j.size)
 			}
 			return errTorn
 		case err != nil:
 			return err
 		case e.position != j.last()+1:
-			return fmt.Errorf("the log is out of order: entry %d follows entry %d at byte %d; move "+
-				"this directory away and clone from another node", e.position, j.last(), j.size)
+			return fmt.Errorf("the write-ahead log is out of order: entry %d follows entry %d at byte "+
+				"%d; move the data directory away and clone from another node", e.position, j.last(), j.size)
 		}
 		j.note(e, n)
 		apply(e)
@@ -106,12 +106,12 @@ func (j *journal) write(entries []entry) error {
 	var b []byte
 	for i, e := range entries {
 		if want := j.last() + 1 + uint64(i); e.position != want {
-			return fmt.Errorf("cannot append to the log: got entry %d, expected %d", e.position, want)
+			return fmt.Errorf("cannot append to the write-ahead log: got entry %d, expected %d", e.position, want)
 		}
 		b = e.appendTo(b)
 	}
 	if _, err := j.file.WriteAt(b, j.size); err != nil {
-		err = fmt.Errorf("cannot append to the log: %w", err)
+		err = fmt.Errorf("cannot append to the write-ahead log: %w", err)
 		if full(err) && j.file.Truncate(j.size) == nil && j.file.Sync() == nil {
 			err = fmt.Errorf("%w: %w", errNoRoom, err)
 		}

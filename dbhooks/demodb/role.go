@@ -47,8 +47,8 @@ func (s *server) initialise() (response, error) {
 	case last == 1 && first.epoch == 0:
 		return response{History: first.id, Position: 1}, nil
 	case last > 0:
-		return response{}, refused("initialise: a database already exists (%d entries, history %s); "+
-			"nothing was changed", last, first.id)
+		return response{}, refused("cannot initialise: a database already exists (%d log entries, "+
+			"history %s); nothing was changed", last, first.id)
 	}
 	e := entry{kind: kindHistory, position: 1, history: newHistory(0)}
 	if err := s.append([]entry{e}); err != nil {
@@ -68,7 +68,7 @@ func (s *server) promote(epoch uint64) (response, error) {
 		return response{History: current.id, Position: last}, nil
 	}
 	if last == 0 {
-		return response{}, refused("promote: the instance has no data; initialise or clone it first")
+		return response{}, refused("cannot promote: the instance has no data; initialise or clone it first")
 	}
 	marker, err := old.Promote(epoch)
 	if err != nil {
@@ -142,8 +142,8 @@ func (s *server) sendRest(ctx context.Context) error {
 		return true
 	})
 	if err != nil && ctx.Err() != nil {
-		return codedError{codeTimeout, fmt.Errorf("fenced, but still waiting for replicas to catch up "+
-			"before shutting down: %w", err)}
+		return codedError{codeTimeout, fmt.Errorf("the primary is fenced, but is still waiting for its "+
+			"replicas to catch up before it shuts down: %w", err)}
 	}
 	return nil
 }
@@ -176,7 +176,7 @@ func (s *server) unfence(epoch uint64) (response, error) {
 // outcome.
 func (s *server) followPrimary(ctx context.Context, epoch uint64, from string) error {
 	if from == "" {
-		return refused("follow: no primary was specified")
+		return refused("cannot start replication: no primary was specified")
 	}
 	s.mu.Lock()
 	old, last := s.marker, s.journal.last()
@@ -186,7 +186,7 @@ func (s *server) followPrimary(ctx context.Context, epoch uint64, from string) e
 		return err
 	}
 	if last == 0 {
-		return refused("follow %s: the instance has no data; clone it first", from)
+		return refused("cannot replicate from %s: the instance has no data; clone it first", from)
 	}
 	if err := s.stopWrites(ctx, &NotPrimaryError{Primary: from, Reason: "demoted to a replica"}); err != nil {
 		return err
@@ -235,7 +235,7 @@ func (s *server) clone(ctx context.Context, from string, force bool) (response, 
 	writable, last, current := s.writable, s.journal.last(), s.journal.current()
 	s.mu.Unlock()
 	if writable {
-		return response{}, refused("clone from %s: refusing to overwrite a writable primary", from)
+		return response{}, refused("cannot clone from %s: refusing to overwrite a writable primary", from)
 	}
 	if last > 0 && !force {
 		conn, _, _, err := openStream(ctx, from,
@@ -331,7 +331,7 @@ func (s *server) replaceData(incoming string) (response, error) {
 		conn.Close()
 	}
 	s.primary = false
-	s.follow = following{reason: "cloned, but not yet assigned a primary"}
+	s.follow = following{reason: "the instance has been cloned, but has no primary to replicate from yet"}
 	s.notify()
 	s.log.Info("cloned", "position", s.journal.last(), "setAside", aside)
 	return response{History: s.journal.current().id, Position: s.journal.last(), SetAside: aside}, old.close()

@@ -372,8 +372,8 @@ func (s *server) waitFor(ctx context.Context, history string, position uint64) e
 		return nil
 	}
 	st := s.status()
-	return codedError{codeTimeout, fmt.Errorf("the server is at position %d of history %s and has not reached position "+
-		"%d of history %s: %w", st.Position, st.History, position, history, err)}
+	return codedError{codeTimeout, fmt.Errorf("the server is at replication position %d of history "+
+		"(timeline) %s and has not reached position %d of history %s: %w", st.Position, st.History, position, history, err)}
 }
 
 // lockDir locks the data directory against other processes.

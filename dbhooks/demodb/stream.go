@@ -49,8 +49,8 @@ func (s *server) serveStream(ctx context.Context, conn net.Conn, r *bufio.Reader
 	case s.journal.last() == 0:
 		res = response{Code: codeRefused, Error: "the source has no data to replicate"}
 	case req.Op == "stream" && !s.journal.contains(req.History, req.Position):
-		res = response{Code: codeDiverged, Error: fmt.Sprintf("the source does not have entry %d of history "+
-			"%s; its log ends at entry %d of history %s", req.Position, req.History, s.journal.last(), h.id)}
+		res = response{Code: codeDiverged, Error: fmt.Sprintf("the replication source does not have log "+
+			"entry %d of history (timeline) %s; its log ends at entry %d of history %s", req.Position, req.History, s.journal.last(), h.id)}
 	default:
 		res = response{Position: s.journal.last(), History: h.id}
 	}

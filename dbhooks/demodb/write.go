@@ -183,7 +183,8 @@ func (s *server) stopWrites(ctx context.Context, why error) error {
 	s.notify()
 	s.mu.Unlock()
 	if err := s.until(ctx, func() bool { return len(s.pending) == 0 && !s.busy }); err != nil {
-		return fmt.Errorf("new writes were blocked, but pending writes were not saved to the write-ahead log: %w", err)
+		return fmt.Errorf("fencing blocked new writes, but could not save the pending writes to the "+
+			"write-ahead log: %w", err)
 	}
 	s.giveUp(why)
 	return nil

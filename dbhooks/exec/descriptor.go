@@ -19,7 +19,8 @@ func Descriptor() engine.Descriptor {
 		Keys:     []string{"exec", "config_file", "password_file"},
 		Validate: func(s engine.Service, c engine.Checker) {
 			if s.Settings["exec"] == "" {
-				c.Errorf("exec", "must be set with engine exec: it names the program that implements the engine")
+				c.Errorf("exec", "this key must be set with engine exec: it names the program that "+
+					"implements the engine")
 			}
 		},
 	}

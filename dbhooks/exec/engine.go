@@ -38,13 +38,13 @@ func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) 
 	e.traits, e.backups = traits.Traits, traits.Snapshots
 	for _, op := range e.traits.Ops {
 		if !op.ByEngine() {
-			return nil, fmt.Errorf("engine exec: the traits printed by program %s are rejected: %w: %q is "+
-				"not an engine operation", hook, ferryman.ErrInvalid, op)
+			return nil, fmt.Errorf("engine exec: program %s declares invalid capabilities (traits): %w: "+
+				"%q is not an engine operation", hook, ferryman.ErrInvalid, op)
 		}
 	}
 	if len(e.traits.Roles) > 0 {
-		return nil, fmt.Errorf("engine exec: the traits printed by program %s are rejected: %w: only built-in "+
-			"engines can have roles; use tiers", hook, ferryman.ErrInvalid)
+		return nil, fmt.Errorf("engine exec: program %s declares invalid capabilities (traits): %w: "+
+			"only built-in engines can have roles; declare tiers instead", hook, ferryman.ErrInvalid)
 	}
 	if _, err := dbhooks.StopSignal(e.traits); err != nil {
 		return nil, fmt.Errorf("engine exec: %s traits: %w", hook, err)

@@ -110,7 +110,7 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("killed after a timeout: %w; last output: %s", ctx.Err(), reason)
+		return fmt.Errorf("the engine program was killed after a timeout: %w; last output: %s", ctx.Err(), reason)
 	case errors.Is(err, exec.ErrWaitDelay):
 		return fmt.Errorf("the program left a background process holding its output open; that process "+
 			"was killed: %w", err)

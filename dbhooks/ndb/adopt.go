@@ -16,9 +16,9 @@ import (
 
 // describeAdoption describes a management node that was running before the cluster had a topology.
 func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Config, status mgm.Status) {
-	a := &ferryman.Adoption{Changes: []string{"the first time the desired state or a host changes, Ferryman replaces " +
-		"config.ini with a generated file that keeps the settings of individual " +
-		"nodes; later edits of the original file have no effect"}}
+	a := &ferryman.Adoption{Changes: []string{"Ferryman will replace config.ini with a generated file " +
+		"when the desired state or a host first changes; settings of individual nodes are kept, but " +
+		"later edits of the original file have no effect"}}
 	if m.cfg.Listen == "" {
 		a.Changes = append(a.Changes, "after its next restart ndb_mgmd will listen only on "+m.cfg.Address+
 			"; set listen if clients use another address")
@@ -178,7 +178,8 @@ func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) *ferryman.A
 		served, err = client.Config(ctx)
 	}
 	if err != nil {
-		a.Wrong = append(a.Wrong, "no management node is reachable; set connect to the host:port of one")
+		a.Wrong = append(a.Wrong, "no management node is reachable; set `connect` in agent.yaml to the "+
+			"host:port of a management node")
 	} else if id != 0 && !hasNodeAt(served, id, d.cfg.Address) {
 		a.Wrong = append(a.Wrong, fmt.Sprintf("data node %d has HostName=%s; use exactly that host in the "+
 			"service's address", id, served.Nodes[id]["hostname"]))

@@ -27,8 +27,8 @@ func (s *service) clientBlockers(ctx context.Context, v snapshot) []string {
 	}
 	status, err := s.clusterStatus(ctx, v.managementAddrs(), v.self.ID)
 	if err != nil {
-		return []string{"if this node were stopped, it could not be started again, because no " +
-			"management node is available: " + err.Error()}
+		return []string{"this node must not be stopped: it could not start again, because no management " +
+			"node is available: " + err.Error()}
 	}
 	for _, n := range status.OfType(mgm.Data) {
 		if n.State == mgm.Starting || n.State == mgm.ShuttingDown {

@@ -64,7 +64,7 @@ func (d *dataNode) CreateSnapshot(
 		return none, err
 	}
 	if running, err := client.RunningBackup(ctx); err != nil || running != 0 {
-		return none, cmp.Or(err, fmt.Errorf("native backup %d is still running", running))
+		return none, cmp.Or(err, fmt.Errorf("NDB backup %d is still running", running))
 	}
 	nodes, err := backupNodes(ctx, client)
 	if err != nil {
@@ -87,7 +87,7 @@ func (d *dataNode) CreateSnapshot(
 	}
 	for _, node := range nodes {
 		if err := receivePart(streams[node], fmt.Sprintf("node-%d/BACKUP-%d", node, id), add); err != nil {
-			return none, fmt.Errorf("cannot copy the part of data node %d: %w", node, err)
+			return none, fmt.Errorf("cannot copy the backup files of data node %d: %w", node, err)
 		}
 	}
 	return dbhooks.Snapshot{Version: v.launch.Version}, nil
@@ -113,7 +113,7 @@ func (d *dataNode) requestPart(
 ) (io.ReadWriteCloser, error) {
 	p, placed := v.topology.ByID(int(r.Node))
 	if !placed || job.Dial == nil {
-		return nil, errors.New("no agent of this cluster manages it")
+		return nil, errors.New("no agent of this cluster manages that data node")
 	}
 	stream, err := job.Dial(ctx, p.Address)
 	if err != nil {
@@ -138,7 +138,7 @@ func (d *dataNode) runBackup(ctx context.Context, job dbhooks.BackupJob, client 
 	defer cancel()
 	reporter.Go(func() {
 		for tick := time.Tick(time.Second); ; {
-			job.Report(ferryman.Work{What: "is waiting for the native backup", Done: sizeOf(dir)})
+			job.Report(ferryman.Work{What: "is waiting for the NDB backup", Done: sizeOf(dir)})
 			select {
 			case <-tick:
 			case <-ctx.Done():
@@ -168,7 +168,8 @@ func receivePart(stream io.ReadWriter, folder string, add dbhooks.AddFile) error
 	}
 	// Each thread of the node writes one file of each kind.
 	if n := found[".ctl"]; n == 0 || found[".Data"] != n || found[".log"] != n {
-		return fmt.Errorf("it has %d control, %d data and %d log files", n, found[".Data"], found[".log"])
+		return fmt.Errorf("the data node's backup is incomplete: it has %d control, %d data and %d log "+
+			"files", n, found[".Data"], found[".log"])
 	}
 	_, err := io.Copy(io.Discard, stream) // which ends with the node's result
 	return err
@@ -231,7 +232,7 @@ func (d *dataNode) preparePart(ctx context.Context, r partRequest) (string, erro
 		return "", err
 	}
 	if v.self.ID != int(r.Node) {
-		return "", fmt.Errorf("its host runs data node %d instead", v.self.ID)
+		return "", fmt.Errorf("the contacted host runs data node %d instead", v.self.ID)
 	}
 	client, _, err := d.contact(ctx, v, v.self.ID)
 	if err != nil {
@@ -258,7 +259,7 @@ func (d *dataNode) preparePart(ctx context.Context, r partRequest) (string, erro
 	}
 	dir := filepath.Join(parent, "BACKUP", fmt.Sprint("BACKUP-", r.Backup))
 	if exists(dir) {
-		return "", fmt.Errorf("%s belongs to another backup", dir)
+		return "", fmt.Errorf("directory %s belongs to another backup", dir)
 	}
 	return dir, d.writeRecord(partFile, dir)
 }

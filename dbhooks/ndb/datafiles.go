@@ -142,7 +142,8 @@ func (d *dataNode) whyUnusable(v snapshot, id int) string {
 	switch failure := d.lastFailure(v, id); {
 	case !exists(d.fileSystem(v, id)):
 	case d.hasData(v, id) && d.initialChanged(v):
-		return "the new parameters require an initial restart, which copies the data from the node group"
+		return "the new parameters require an initial restart, in which the data node copies all data " +
+			"from the other members of its node group"
 	case failure.blamesFiles():
 		return "the data node's files are damaged: " + failure.String()
 	}

@@ -27,7 +27,7 @@ type startMeter struct {
 func (m *startMeter) progress(pid, phase int) *ferryman.Work {
 	work := &ferryman.Work{What: fmt.Sprintf("is in start phase %d", phase)}
 	if phase == rondbBarrierPhase {
-		work.What = "has recovered and is waiting for other starting nodes"
+		work.What = "has recovered its data and is waiting for other data nodes to start"
 	} else if stat, err := proc.ReadStat(pid); err == nil {
 		if busy := m.observe(pid, stat.CPU, time.Now()); busy > 0 {
 			work.What += fmt.Sprintf(" and has been computing for %s", busy)

@@ -108,7 +108,7 @@ func (p product) newEngine(cfg dbhooks.Config) (dbhooks.Engine, error) {
 func (p product) validate(s engine.Service, c engine.Checker) {
 	role := s.Settings[keyTier]
 	if !slices.Contains(p.tiers(), role) {
-		c.Errorf(keyTier, "%q: must be one of %s", role, strings.Join(p.tiers(), ", "))
+		c.Errorf(keyTier, "%q: the tier must be one of %s", role, strings.Join(p.tiers(), ", "))
 		return
 	}
 	for _, key := range []struct {
@@ -122,11 +122,12 @@ func (p product) validate(s engine.Service, c engine.Checker) {
 		{"listen", []string{RoleManagement, RoleSQL, RoleREST}},
 	} {
 		if s.Settings[key.name] != "" && !slices.Contains(key.roles, role) {
-			c.Errorf(key.name, "does not apply to tier %s; remove it", role)
+			c.Errorf(key.name, "this key does not apply to tier %s; remove it", role)
 		}
 	}
 	if role == RoleSQL && s.Settings["password_file"] == "" {
-		c.Errorf("password_file", "is required for tier sql, so that the administrator's account has a password")
+		c.Errorf("password_file", "this key is required for tier sql, so that the administrator's "+
+			"account has a password")
 	}
 }
 

@@ -186,8 +186,8 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 		needs(ferryman.NeedsConfigure, why)
 	}
 	if !m.product.rondb && !hasCommonDataPort(want) {
-		in.Warnings = append(in.Warnings, "the data nodes do not all use the same fixed port, so a host that "+
-			"replaces a lost data host must reuse the lost host's address")
+		in.Warnings = append(in.Warnings, "the data nodes do not all use the same fixed port "+
+			"(ServerPort), so the replacement for a lost data node's host must reuse that host's address")
 	}
 }
 
@@ -283,8 +283,8 @@ func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]strin
 		switch served, err := client.Config(ctx); {
 		case err != nil:
 		case !hasNodeAt(served, v.self.ID, v.self.Address):
-			return nil, blocked("the management node at " + addr +
-				" must be restarted to load the configuration that includes this management node")
+			return nil, blocked("the management node at " + addr + " must be restarted to load the new " +
+				"configuration, which adds this management node")
 		case served.Generation > 0:
 			return []string{"--ndb-connectstring=" + addr}, nil
 		}

@@ -116,7 +116,7 @@ func (s *service) membership(v snapshot) *ferryman.Membership {
 	}
 	m.Generation = v.topology.Generation
 	if v.launch.ID == 0 {
-		m.Needs, m.Why = ferryman.NeedsConfigure, "the process has not been adopted yet"
+		m.Needs, m.Why = ferryman.NeedsConfigure, "the running process has not been adopted by Ferryman yet"
 	} else if m.Why = s.whyStale(v); m.Why != "" {
 		m.Needs = ferryman.NeedsRestart
 	}
@@ -134,9 +134,11 @@ func (s *service) whyStale(v snapshot) string {
 		switch known := slices.Contains(v.launch.Nodes, p.ID); {
 		case known && s.product.rondb && p.Role == RoleData: // RonDB tells running nodes of a move
 		case isPeer && v.launch.Peers[p.ID] != address:
-			return fmt.Sprintf("the process has not loaded the configuration in which %s node %d is at %s", p.Role, p.ID, address)
+			return fmt.Sprintf("the process has not loaded the new cluster configuration, in which %s "+
+				"node %d has the address %s", p.Role, p.ID, address)
 		case !known && s.role == RoleData:
-			return fmt.Sprintf("the process has not loaded the configuration that includes %s node %d", p.Role, p.ID)
+			return fmt.Sprintf("the process has not loaded the new cluster configuration, which adds %s "+
+				"node %d", p.Role, p.ID)
 		}
 	}
 	return ""

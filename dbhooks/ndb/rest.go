@@ -110,7 +110,8 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v snapshot, p
 			}
 			var ok bool
 			if section, ok = section[part].(map[string]any); !ok {
-				return fmt.Errorf("%w: parameter %s is nested under %s, which is already set to a value of its own", ferryman.ErrInvalid, key, part)
+				return fmt.Errorf("%w: parameter %s cannot be set, because its parent key %s already "+
+					"has a value", ferryman.ErrInvalid, key, part)
 			}
 		}
 		section[path[len(path)-1]] = values[key]

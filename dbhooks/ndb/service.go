@@ -103,7 +103,7 @@ func (s *service) takeSnapshot(searchEvery time.Duration) (v snapshot, err error
 func (s *service) placedSnapshot() (snapshot, error) {
 	v, err := s.snapshot()
 	if err == nil && v.self.ID == 0 {
-		err = fmt.Errorf("%w: it has no node ID", engine.ErrSpare)
+		err = fmt.Errorf("%w: the service has no node ID", engine.ErrSpare)
 	}
 	return v, err
 }
@@ -113,7 +113,7 @@ func (s *service) placedSnapshot() (snapshot, error) {
 func (s *service) startSnapshot() (snapshot, error) {
 	v, err := s.placedSnapshot()
 	if err == nil && !v.running() && (!v.self.Runs() || !exists(s.path(settingsFile))) {
-		err = fmt.Errorf("%w: it is being added or removed", engine.ErrSpare)
+		err = fmt.Errorf("%w: the service is being added or removed", engine.ErrSpare)
 	}
 	return v, err
 }

@@ -74,9 +74,8 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 		wrong("the server runs PostgreSQL %s, but %d or later is required; upgrade it first", in.number(), oldest)
 	}
 	if !sameFile(f.Data, data) {
-		wrong("the server's data directory is %s, but the agent would start the server "+
-			"on directory %s; set database.config_file to the server's "+
-			"postgresql.conf, or move the data", f.Data, data)
+		wrong("the server's data directory is %s, but the agent would start it with data directory %s; "+
+			"set database.config_file to the server's postgresql.conf, or move the data", f.Data, data)
 	}
 	if why := e.checkDir(); why != "" {
 		wrong("%s", why)
@@ -130,7 +129,7 @@ func (e *Engine) adoption(ctx context.Context, c *client, in info) (*ferryman.Ad
 	if len(replicas) > 0 {
 		changes("existing standbys will keep replicating from this server: %s", strings.Join(replicas, ", "))
 	}
-	changes("these settings will not change: %s", strings.Join(f.Stays, "; "))
+	changes("adoption will not change these settings: %s", strings.Join(f.Stays, "; "))
 	return a, nil
 }
 

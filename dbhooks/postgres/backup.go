@@ -83,8 +83,9 @@ func (p archiveProgress) check() error {
 		return errors.New("archive_mode is off; remove that setting from the parameters, postgresql.conf " +
 			"and postgresql.auto.conf, then run `ferryman restart`")
 	case !strings.Contains(p.Command, "pgbackrest"):
-		return fmt.Errorf("%w: the server has its own archive_command or archive_library, which Ferryman leaves "+
-			"alone, so no WAL reaches the backup repository; remove that setting, or the backups block",
+		return fmt.Errorf("%w: no WAL reaches the backup repository, because the server has its own "+
+			"archive_command or archive_library; remove that setting, or remove the backups block from "+
+			"the desired state",
 			ferryman.ErrInvalid)
 	}
 	return nil
@@ -237,7 +238,8 @@ func (j *backupJob) create(ctx context.Context) (string, error) {
 	var primary *pgbackrest.Primary
 	if local.Standby {
 		if j.Primary == "" || j.Dial == nil {
-			return "", errors.New("this node is a standby and has no connection to the primary's agent")
+			return "", errors.New("this standby cannot take the backup, because it has no connection to " +
+				"the primary's agent")
 		}
 		remote, err := j.engine.describeSource(ctx, j.Primary)
 		if err != nil {
@@ -306,7 +308,7 @@ func (j *backupJob) expire(ctx context.Context) error {
 	fulls := slices.DeleteFunc(stanza.Backups, func(b pgbackrest.Backup) bool { return b.Type != "full" })
 	kept := slices.IndexFunc(fulls, func(b pgbackrest.Backup) bool { return b.Label == j.Backup.ID })
 	if kept < 0 {
-		return fmt.Errorf("full backup %s, which must be kept, is not in the repository", j.Backup.ID)
+		return fmt.Errorf("full backup %s should be retained, but is missing from the repository", j.Backup.ID)
 	}
 	for i, b := range fulls[:kept] {
 		if !slices.ContainsFunc(j.Expired, func(expired ferryman.Backup) bool { return expired.ID == b.Label }) {

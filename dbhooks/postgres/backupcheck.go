@@ -52,8 +52,8 @@ func (e *Engine) checkRepository(ctx context.Context, r dbhooks.Repository) erro
 	if r.Path != "" {
 		const writable = 2
 		if err := syscall.Access(r.Path, writable); err != nil {
-			return fmt.Errorf("cannot write to %s: %w; give it to the database's user, list it under "+
-				"backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent", r.Path, err)
+			return fmt.Errorf("cannot write to %s: %w; make the database's user its owner, list it "+
+				"under backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent", r.Path, err)
 		}
 	}
 	return e.checkKey(ctx, r)

@@ -98,8 +98,8 @@ func (c *restoredCopy) checkSpace() error {
 		}
 	}
 	if need := c.base.Info.Size + minCloneWAL; need > free {
-		return fmt.Errorf("restoring backup %s needs %s in %s, but only %s can be used without endangering the "+
-			"database; free some space (`ferryman set-aside` lists preserved data) or use another node",
+		return fmt.Errorf("restoring backup %s needs %s in %s, but only %s can be used without risking "+
+			"a full disk; free some space (`ferryman set-aside` lists preserved data) or use another node",
 			c.base.Label, need.Human(), c.dirs.data(), free.Human())
 	}
 	return nil

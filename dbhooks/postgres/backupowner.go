@@ -78,8 +78,9 @@ func (o owner) check(r dbhooks.Repository) error {
 	if o.Cluster == "" || o.Cluster == r.Cluster {
 		return nil
 	}
-	return fmt.Errorf("%w: repository %s belongs to cluster %s; give this cluster another location or name, "+
-		"or create it again with backups.bootstrap to restore that cluster's data; if it already has them, delete %s",
+	return fmt.Errorf("%w: repository %s belongs to cluster %s; give this cluster another repository "+
+		"location or name, or recreate this cluster with backups.bootstrap to restore the other's data; "+
+		"if this cluster already has those data, delete %s",
 		ferryman.ErrInvalid, r.Repository, o.Cluster, pgbackrest.OwnerPath(r.Name))
 }
 

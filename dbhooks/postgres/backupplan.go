@@ -56,8 +56,8 @@ func (c backupCatalog) plan(t ferryman.RestoreTarget, reach ferryman.Place) (rec
 // planLatest refuses to stop at a gap, which would lose later changes unnoticed.
 func (c backupCatalog) planLatest(reach ferryman.Place) (recoveryPlan, error) {
 	if !c.current || c.spans[len(c.spans)-1].gap != "" {
-		return recoveryPlan{}, fmt.Errorf("%w: cannot restore the latest changes: %s; choose a time or a backup "+
-			"from `ferryman backups list`", ferryman.ErrInvalid, c.gap())
+		return recoveryPlan{}, fmt.Errorf("%w: cannot restore to the latest point: %s; choose a time or "+
+			"a backup from `ferryman backups list`", ferryman.ErrInvalid, c.gap())
 	}
 	s := c.spans[len(c.spans)-1]
 	return s.planEnd(s.backups[len(s.backups)-1]), s.reaches(reach)
@@ -70,14 +70,14 @@ func (c backupCatalog) planFrom(label string) (recoveryPlan, error) {
 			return s.planEnd(s.backups[i]), nil
 		}
 	}
-	return recoveryPlan{}, fmt.Errorf("%w: the archive lacks WAL that backup %s needs", dbhooks.ErrDamagedBackup, label)
+	return recoveryPlan{}, fmt.Errorf("%w: the WAL archive lacks WAL that backup %s needs", dbhooks.ErrDamagedBackup, label)
 }
 
 func (s span) reaches(at ferryman.Place) error {
 	if at.Position <= uint64(s.end()) {
 		return nil
 	}
-	return fmt.Errorf("%w: the archived WAL ends at LSN %s, before %s", dbhooks.ErrDamagedBackup, s.end(), at)
+	return fmt.Errorf("%w: the archived WAL ends at LSN %s, before the recovery target %s", dbhooks.ErrDamagedBackup, s.end(), at)
 }
 
 func (s span) planEnd(base baseBackup) recoveryPlan {
@@ -181,7 +181,7 @@ func (j *backupJob) checkTablespaces(ctx context.Context, p recoveryPlan, base p
 	if len(added) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: the tablespace in %s was created after backup %s, and replaying that here would "+
-		"overwrite its live files; choose a target after the next backup, or restore into a new cluster on "+
-		"other hosts", ferryman.ErrInvalid, added[0], base.Label)
+	return fmt.Errorf("%w: the tablespace in %s was created after backup %s, and replaying the "+
+		"tablespace's creation on this host would overwrite its live files; choose a target after the "+
+		"next backup, or restore into a new cluster on other hosts", ferryman.ErrInvalid, added[0], base.Label)
 }

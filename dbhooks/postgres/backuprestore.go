@@ -258,8 +258,8 @@ func (e *Engine) refreshCopy(ctx context.Context, job dbhooks.BackupJob, r resto
 	if !collides && (moving || hasVersionFile(copied)) {
 		return r, nil
 	}
-	job.Notef("restored the backup again, because the previously restored data " +
-		"directory could no longer be used")
+	job.Notef("restored the backup a second time, because the data directory from the first restore was " +
+		"no longer usable")
 	job.Target, job.Reach = r.Target, ferryman.Place{}
 	if _, err := e.RestoreBackup(ctx, job); err != nil {
 		return r, errors.Join(err, saveRecord(e.cfg.Dir, restoreRecordName, restoreRecord{
@@ -393,7 +393,7 @@ func (j *backupJob) restoreInto(ctx context.Context) (point ferryman.RestorePoin
 	if err := c.writeSideConfig(ctx); err != nil {
 		return point, err
 	}
-	j.Notef("start the copy with `%s -D %s start`, and connect with `psql -h %[2]s -U %s postgres`",
+	j.Notef("start the restored database with `%s -D %s start`, and connect with `psql -h %[2]s -U %s postgres`",
 		siblingOf(c.program, "pg_ctl"), dirs.data(), j.engine.user())
 	return point, nil
 }

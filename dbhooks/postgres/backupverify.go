@@ -37,7 +37,7 @@ func (j *backupJob) verify(ctx context.Context) (point ferryman.RestorePoint, er
 		return point, err
 	}
 	if plan.gap != "" { // recovery would end there, and prove nothing about later changes
-		return point, fmt.Errorf("it cannot be recovered to the end of the archive: %s", plan.gap)
+		return point, fmt.Errorf("the backup cannot be recovered to the end of the WAL archive: %s", plan.gap)
 	}
 	c, err := j.newCopy(ctx, plan)
 	if err != nil {

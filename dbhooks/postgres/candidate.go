@@ -141,8 +141,8 @@ func (c capacity) connectionBlockers(standbys []string) (blockers []string) {
 func (c capacity) commitBlockers(primary capacity, managedSync bool, standbys []string) []string {
 	var blockers []string
 	if c.ReadOnly && !primary.ReadOnly {
-		blockers = append(blockers, "default_transaction_read_only is on here but off on the "+
-			"primary, so clients could not write; reset it and reload")
+		blockers = append(blockers, "default_transaction_read_only is on for this standby but off on "+
+			"the primary, so clients could not write; reset it and reload")
 	}
 	if managedSync || c.SyncNames == primary.SyncNames {
 		return blockers

@@ -23,7 +23,7 @@ var owned = map[string]string{
 	"include":                  "put the include in the postgresql.conf named by database.config_file in agent.yaml",
 	"include_dir":              "put the include in the postgresql.conf named by database.config_file in agent.yaml",
 	"include_if_exists":        "put the include in the postgresql.conf named by database.config_file in agent.yaml",
-	"hot_standby":              "the agent must be able to query standbys",
+	"hot_standby":              "the agent must be able to run queries on standbys",
 	"primary_conninfo":         "Ferryman configures each standby's connection to the primary",
 	"primary_slot_name":        "Ferryman configures each standby's connection to the primary",
 	"promote_trigger_file":     "only Ferryman may promote a standby",

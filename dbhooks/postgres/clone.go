@@ -135,8 +135,8 @@ func (c *cloning) copy(ctx context.Context, own place) error {
 	archive := c.cfg.Extra[CloneCommand] != ""
 	if c.lastCopyFailed(own) {
 		archive, donor = false, ""
-		c.failures = []string{"the previous copy of the database, cloned from a backup or standby, " +
-			"never caught up with the primary"}
+		c.failures = []string{"the previous copy of the database on this node, cloned from a backup or " +
+			"a standby, never caught up with the primary"}
 	}
 	next := c.st
 	if next.Spared = 0; archive || donor != "" {

@@ -45,9 +45,9 @@ func (e *Engine) checkOutrun(ctx context.Context, primary *source) error {
 	if err := e.saveClone(last); err != nil || last.Outrun < 2 {
 		return err
 	}
-	return fmt.Errorf("primary %s removed required WAL before the new standby had caught up, "+
-		"in each of the last %d clones; raise max_slot_wal_keep_size, or set "+
-		"restore_command and run `ferryman reinit`",
+	return fmt.Errorf("primary %s removed required WAL before the new standby had caught up, in each of "+
+		"the last %d attempts to clone it; raise max_slot_wal_keep_size, or set restore_command and run "+
+		"`ferryman reinit`",
 		primary.addr, last.Outrun)
 }
 

@@ -55,8 +55,8 @@ func validateService(s engine.Service, c engine.Checker) {
 	if data := s.Settings[PGData]; data != "" {
 		c.Absolute(PGData, data)
 		if strings.HasPrefix(filepath.Clean(s.Dir)+"/", filepath.Clean(data)+"/") {
-			c.Errorf("data_dir", "%q: is in pgdata (the PostgreSQL data directory), so base backups would "+
-				"copy it to other nodes; remove data_dir or choose another directory", s.Dir)
+			c.Errorf("data_dir", "%q: this directory is in pgdata (the PostgreSQL data directory), so "+
+				"base backups would copy it to other nodes; remove data_dir or choose another directory", s.Dir)
 		}
 	}
 	for _, dir := range configuredTablespaces(s) {
@@ -65,8 +65,8 @@ func validateService(s engine.Service, c engine.Checker) {
 	c.OneOf(Checksums, s.Settings[Checksums], "on", "off")
 	c.OneOf(CloneFrom, s.Settings[CloneFrom], "primary", "replica")
 	if command := s.Settings[CloneCommand]; command != "" && !strings.Contains(command, "PGDATA") {
-		c.Errorf(CloneCommand, `must restore into "$PGDATA", which Ferryman sets to an empty directory, `+
-			"so that existing data is not overwritten")
+		c.Errorf(CloneCommand, "the command must restore into \"$PGDATA\", which Ferryman sets to an "+
+			"empty directory, so that existing data is not overwritten")
 	}
 }
 

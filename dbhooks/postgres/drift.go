@@ -136,7 +136,7 @@ func differingSettings(here, there map[string]string) []string {
 	var unlike []string
 	for _, name := range shared {
 		if strings.ReplaceAll(here[name], " ", "") != strings.ReplaceAll(there[name], " ", "") {
-			unlike = append(unlike, fmt.Sprintf("%s is %q here but %q on the primary", name, here[name], there[name]))
+			unlike = append(unlike, fmt.Sprintf("%s is %q on this node but %q on the primary", name, here[name], there[name]))
 		}
 	}
 	return finding("settings differ from the primary's (%s); set them for all "+

@@ -163,8 +163,8 @@ func (e *Engine) catchUp(ctx context.Context, p *process, c *client, in info, s 
 	moved, looked, checked, streams := began, began, began, false
 	var progress uint64
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		why = fmt.Sprintf("this standby has replayed up to LSN %s on timeline %d; its source %s is "+
-			"at LSN %s on timeline %d",
+		why = fmt.Sprintf("this standby has replayed up to LSN %s on timeline %d; its replication "+
+			"source %s is at LSN %s on timeline %d",
 			in.Replayed, in.timeline, s.addr, s.past.at, s.past.timeline)
 		// Poll less and less often, because catching up may take hours.
 		if time.Since(looked) < min(time.Since(began)/10, time.Second) {

@@ -178,9 +178,8 @@ func (e *Engine) gateStatus(ctx context.Context, p *process, data string, out *f
 	out.Reason = "the server last ran as the primary and is waiting for the " +
 		"cluster to assign its role"
 	if cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir); cluster.Paused {
-		out.Reason = "PostgreSQL has not started, because it was waiting for its role " +
-			"(primary or standby) when the cluster was paused; restart its unit with " +
-			"systemctl, or run `ferryman resume`"
+		out.Reason = "PostgreSQL has not started: the cluster was paused before the server was assigned " +
+			"a role (primary or standby); restart its unit with systemctl, or run `ferryman resume`"
 		out.Warnings = append(out.Warnings, out.Reason)
 	}
 	out.Refuses = describeFullDisk(data)

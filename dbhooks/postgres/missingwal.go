@@ -19,7 +19,7 @@ func (e *Engine) abandonIfWALMissing(ctx context.Context, from string) error {
 	if err != nil {
 		return err
 	}
-	lacks := "WAL that only " + st.Rewound + " has"
+	lacks := "WAL that exists only on " + st.Rewound
 	if st.Rewound == from {
 		segment := e.lostSegment(ctx, data, from)
 		if segment == "" {

@@ -98,9 +98,9 @@ func (e *Engine) tendLogin(ctx context.Context, st state) error {
 	return e.savePassword()
 }
 
-var errOldPassword = errors.New("the server rejects the password in database.password_file, so the agent " +
-	"uses the previous one; finish the rotation by setting the new password " +
-	"with ALTER ROLE on the primary")
+var errOldPassword = errors.New("the server rejects the password in database.password_file, so the " +
+	"agent uses the previous one; finish the password change by setting the new password with ALTER ROLE " +
+	"on the primary")
 
 func (e *Engine) testLogin(ctx context.Context, st state) {
 	ctx, cancel := context.WithTimeout(ctx, slotsTime)

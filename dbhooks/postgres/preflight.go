@@ -40,9 +40,9 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 				if err != nil {
 					return result, err
 				}
-				result.Blockers = append(result.Blockers, finding("cannot both change %s and lower a limit "+
-					"such as max_connections in one rollout: the primary would be the first to restart, "+
-					"and would stay down if it cannot start with the change; change them separately", untried)...)
+				result.Blockers = append(result.Blockers, finding("cannot change %s and lower a limit "+
+					"such as max_connections in the same rollout: the primary would restart first, and "+
+					"would stay down if the change prevents its start; change them separately", untried)...)
 			}
 		}
 	}

@@ -36,7 +36,8 @@ func (e *Engine) doRemote(ctx context.Context, op ferryman.Op, args ferryman.Arg
 		return ferryman.Result{}, err
 	}
 	if cluster.Standby == nil {
-		return ferryman.Result{}, errors.New("the agent has not passed on the standby block of the desired state yet")
+		return ferryman.Result{}, errors.New("the PostgreSQL engine has not received the desired " +
+			"state's standby block from the agent yet")
 	}
 	st, err := e.load()
 	if err != nil {
@@ -72,7 +73,7 @@ func (e *Engine) followRemote(ctx context.Context, st state, data string, remote
 	case st.Epoch == 0:
 		err = e.checkAdoptedStandby(ctx, p, data, remote)
 	case p != nil && p.isPrimary():
-		err = errors.Join(errors.New("the server was accepting writes, and was stopped"),
+		err = errors.Join(errors.New("the server was stopped, because it was accepting writes in a standby cluster"),
 			e.forbidWrites(data), end(ctx, data))
 	case st.Primary && remote.Repository != nil:
 		err = e.archiveLastWAL(ctx, *remote.Repository, data)
@@ -116,7 +117,8 @@ func (e *Engine) checkAdoptedStandby(ctx context.Context, p *process, data strin
 		return err
 	}
 	if found := e.surveyRemote(ctx, remote, own); found.address == "" && !found.hasArchive {
-		return fmt.Errorf("cannot confirm that %s is a copy of the source cluster: %s", data, found.describeProblems())
+		return fmt.Errorf("cannot confirm that data directory %s is a copy of the source cluster's "+
+			"database: %s", data, found.describeProblems())
 	}
 	return nil
 }
@@ -176,16 +178,17 @@ func (e *Engine) preflightRemote(
 		block("%v", err)
 	}
 	if args.History != "" && (!same(args.History, own.history()) || args.Position != result.Position) {
-		block("the server is at %s, not at %s of the demoted cluster", result.History+"@"+own.at.String(), args.Place().Token())
+		block("the server's WAL ends at %s, not at the demoted cluster's final position %s", result.History+"@"+own.at.String(), args.Place().Token())
 	}
 	var archived *span
 	if remote.Repository != nil {
 		// Without an answer from the repository, the end of the WAL is unknown.
 		switch archived, err = e.readRemoteCatalog(ctx, *remote.Repository, own); {
 		case err != nil:
-			block("%v; to promote without the WAL that may be there, remove the backups block", err)
+			block("%v; to promote without the WAL that may still be in the archive, remove the backups "+
+				"block from the desired state", err)
 		case archived != nil && archived.lastRecord >= own.at:
-			block("the archive has WAL up to LSN %s, but the server has only reached %s", archived.lastRecord, own.at)
+			block("the WAL archive extends to LSN %s, but the server has replayed only up to %s", archived.lastRecord, own.at)
 		}
 	}
 	source := e.surveyRemote(ctx, remote, own)
@@ -208,16 +211,17 @@ func (s remoteSurvey) whyNotPromoted(own past, received lsn, planned bool) strin
 	const otherwise = ", or remove it from standby.sources"
 	switch {
 	case s.primary != "":
-		return fmt.Sprintf("the source %s is still accepting writes; demote its cluster first", s.primary) + otherwise
+		return fmt.Sprintf("the source server %s is still accepting writes; demote its cluster first", s.primary) + otherwise
 	case s.refusal != nil:
-		return fmt.Sprintf("a source may still be accepting writes: %v; correct that", s.refusal) + otherwise
+		return fmt.Sprintf("a server of the source cluster may still be accepting writes: %v; fix that "+
+			"error", s.refusal) + otherwise
 	case planned && s.line.timeline > own.timeline:
-		return fmt.Sprintf("the source has had a primary on timeline %d since its demotion", s.line.timeline)
+		return fmt.Sprintf("the source cluster has had a new primary (timeline %d) since it was demoted", s.line.timeline)
 	case s.end.timeline > own.timeline || s.end.at > max(own.at, received):
-		return fmt.Sprintf("the source %s has WAL that the server has not received yet", s.address)
+		return fmt.Sprintf("the source server %s has WAL that this server has not received yet", s.address)
 	case !planned && s.running != "":
-		return fmt.Sprintf("the source %s is still running, and its cluster may promote it; demote that cluster "+
-			"and use standby.promote.at, stop the server", s.running) + otherwise
+		return fmt.Sprintf("the source server %s is still running, and its cluster may promote it; "+
+			"demote that cluster and use standby.promote.at, stop that server", s.running) + otherwise
 	}
 	return ""
 }
@@ -259,8 +263,8 @@ func (e *Engine) describeRemoteStandby(st state, in info, out *ferryman.Instance
 	case st.Fenced:
 		out.Reason = "the server was fenced, because it had been promoted by hand"
 	case in.Paused:
-		out.Reason = "WAL replay is paused; if the source has raised a limit such as max_connections, raise it " +
-			"in database.parameters, and otherwise run pg_wal_replay_resume()"
+		out.Reason = "WAL replay is paused; if the source cluster has raised a limit such as " +
+			"max_connections, raise it in database.parameters, and otherwise run pg_wal_replay_resume()"
 	case in.streams():
 		out.Healthy = true
 	case problem == "":

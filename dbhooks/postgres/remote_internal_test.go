@@ -72,7 +72,7 @@ func TestChoiceOfARemoteServer(t *testing.T) {
 		"only standbys":     {servers{standby("a", first), standby("b", second)}, past{}, "a", 0, "", "still running"},
 		"a wrong password":  {servers{failing(&pgconn.PgError{Code: invalidPassword})}, past{}, "", 0, "may still", "may still"},
 		"a lost site":       {servers{failing(syscall.ECONNREFUSED)}, first, "", 1, "", ""},
-		"an aborted switch": {nil, second, "", 2, "since its demotion", ""},
+		"an aborted switch": {nil, second, "", 2, "since it was demoted", ""},
 	} {
 		found := remoteSurvey{line: remoteLine{past: c.archived}}
 		found.chooseServer(c.servers, first)

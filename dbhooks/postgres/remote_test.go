@@ -60,7 +60,7 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 		c.insert(k)
 		c.prepare()
 	}
-	if got := n.promotionBlockers(); !strings.Contains(got, "the archive has WAL up to") {
+	if got := n.promotionBlockers(); !strings.Contains(got, "the WAL archive extends to") {
 		t.Errorf("with WAL left to replay: got blockers %q", got)
 	}
 	reconnect := c.cutOff()
@@ -108,7 +108,7 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 
 	follow(other)
 	_, err := n.try(ferryman.OpFollow, asStandby)
-	failsWith(t, err, "has another database")
+	failsWith(t, err, "has a different database")
 	follow(source)
 	if in := n.until("it is inspected", func(in ferryman.Instance) bool { return in.Adoption != nil }); len(in.Adoption.Wrong) > 0 {
 		t.Fatalf("it cannot be adopted: %q", in.Adoption.Wrong)
@@ -127,7 +127,7 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 
 	follow(other)
 	_, err = n.try(ferryman.OpClone, ferryman.Args{Standby: true, Epoch: 1, Force: true})
-	failsAs(t, err, ferryman.ErrConflict, "another database")
+	failsAs(t, err, ferryman.ErrConflict, "a different database")
 	if got := n.ask(allRows); got != "1 2" {
 		t.Errorf("got rows %q after a refused copy", got)
 	}

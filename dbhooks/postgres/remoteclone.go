@@ -73,7 +73,8 @@ func (c *cloning) copyRemote(ctx context.Context, data string, remote dbhooks.St
 		return errors.New("cannot copy the source cluster's database: " + remoteSurvey{problems: problems}.describeProblems())
 	}
 	if remote.Repository != nil {
-		note(ctx, "took a base backup from %s instead of restoring one: %s", found.address, problems[0])
+		note(ctx, "took a base backup from %s, because no backup could be restored from the repository: "+
+			"%s", found.address, problems[0])
 	}
 	s, err := c.source(ctx, found.address)
 	if err != nil {
@@ -94,8 +95,8 @@ func checkSameSystem(own, remote string) error {
 	if own == "" || own == remote {
 		return nil
 	}
-	return fmt.Errorf("%w: the source has another database (system identifier %s instead of %s); to copy it, "+
-		"stop this server and move the contents of its data directory away", ferryman.ErrConflict, remote, own)
+	return fmt.Errorf("%w: the source cluster has a different database (system identifier %s instead of "+
+		"%s); to copy it, stop this server and move the contents of its data directory away", ferryman.ErrConflict, remote, own)
 }
 
 // restoreRemote restores the newest backup from which the archive leads to the source's timeline.
@@ -106,16 +107,17 @@ func (c *cloning) restoreRemote(ctx context.Context, j *backupJob, primary remot
 		return err
 	}
 	if !catalog.current {
-		return fmt.Errorf("repository %s has no backup of the source's current timeline yet", j.Repository.Repository)
+		return fmt.Errorf("repository %s has no backup of the source cluster's current timeline yet", j.Repository.Repository)
 	}
 	s := catalog.spans[len(catalog.spans)-1]
 	line := s.remoteLine()
 	line.at = s.lastRecord
 	if primary.system != "" && (primary.system != line.system || line.forksFrom(primary.past)) {
-		return fmt.Errorf("the archive in repository %s does not lead to the source's primary", j.Repository.Repository)
+		return fmt.Errorf("the WAL archive in repository %s is from a different database or timeline "+
+			"than the source cluster's primary", j.Repository.Repository)
 	}
 	if major := c.major(); major != "" && major != s.database.Version {
-		return fmt.Errorf("the source runs PostgreSQL %s, but this host uses version %s", s.database.Version, major)
+		return fmt.Errorf("the source cluster runs PostgreSQL %s, but this host uses version %s", s.database.Version, major)
 	}
 	if err := checkSameSystem(system, line.system); err != nil {
 		return err

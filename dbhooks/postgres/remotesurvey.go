@@ -91,7 +91,7 @@ type remoteSurvey struct {
 }
 
 func (s remoteSurvey) describeProblems() string {
-	return cmp.Or(strings.Join(s.problems, "; "), "the standby block names no source")
+	return cmp.Or(strings.Join(s.problems, "; "), "the standby block of the desired state lists no source servers")
 }
 
 // remoteServer is the answer of one server.
@@ -158,10 +158,12 @@ func (s *remoteSurvey) chooseServer(all []remoteServer, own past) {
 		switch {
 		case own.system != "" && (own.forksFrom(server.past) || server.timeline < own.timeline),
 			known && (server.forksFrom(s.line.past) || server.timeline > max(s.line.timeline, own.timeline)):
-			s.problems = append(s.problems, fmt.Sprintf("%s is on another timeline, at %s", server.address, server.place))
+			s.problems = append(s.problems, fmt.Sprintf("source server %s is on a different timeline "+
+				"(at %s)", server.address, server.place))
 		case !server.sends:
 			s.outrun = s.outrun || !server.standby
-			s.problems = append(s.problems, fmt.Sprintf("%s has removed the WAL from LSN %s on", server.address, own.at))
+			s.problems = append(s.problems, fmt.Sprintf("source server %s has removed the WAL needed "+
+				"from LSN %s onwards", server.address, own.at))
 		default:
 			s.address, s.end = server.address, server.place
 		}
@@ -177,7 +179,8 @@ func (e *Engine) askRemote(ctx context.Context, address string, own past) remote
 	}
 	defer s.Close()
 	if own.system != "" && s.past.system != own.system {
-		return remoteServer{err: fmt.Errorf("%s has another database (system identifier %s instead of %s)",
+		return remoteServer{err: fmt.Errorf("source server %s has a different database (system "+
+			"identifier %s instead of %s)",
 			address, s.past.system, own.system)}
 	}
 	answer := remoteServer{remoteLine: remoteLine{past: s.past}, address: address, standby: s.standby, sends: true}
@@ -224,7 +227,7 @@ func (e *Engine) surveyArchive(ctx context.Context, r dbhooks.Repository, own pa
 		}
 		database := currentDatabase(stanza)
 		if database.System() != own.system {
-			return fmt.Errorf("repository %s does not archive this database (system identifier %s)",
+			return fmt.Errorf("repository %s has no WAL archive for this database (system identifier %s)",
 				r.Repository, own.system)
 		}
 		archive := j.tool.Archive(database)

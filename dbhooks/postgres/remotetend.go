@@ -61,7 +61,7 @@ func (r *remoteState) problem() string {
 	if p := r.progress(); !p.surveyed.IsZero() {
 		return p.trouble
 	}
-	return "the source has not been contacted yet"
+	return "the source cluster has not been contacted yet"
 }
 
 func (r *remoteState) archivedLine(repository dbhooks.Repository) remoteLine {
@@ -165,8 +165,8 @@ func (p remoteProgress) isStalled() bool { return p.at > 0 && time.Since(p.moved
 func (e *Engine) explainRemote(remote dbhooks.StandbySource, own past, found remoteSurvey, progress *remoteProgress) {
 	switch progress.unstreamed = ""; {
 	case found.address != "":
-		progress.unstreamed = "it is not streaming from " + found.address + "; if this lasts, check that " +
-			"pg_hba.conf there allows replication connections from this host"
+		progress.unstreamed = "the standby is not streaming from " + found.address + "; if this lasts, " +
+			"check that pg_hba.conf there allows replication connections from this host"
 	case len(remote.Addresses) > 0:
 		progress.unstreamed = found.describeProblems()
 	}
@@ -179,7 +179,7 @@ func (e *Engine) explainRemote(remote dbhooks.StandbySource, own past, found rem
 	case pgbackrest.FetchIsFailing(e.archiveDir()):
 		progress.trouble = "fetching WAL from the archive fails; see the server log"
 	case found.line.system != "" && own.timeline > found.line.timeline:
-		progress.trouble = fmt.Sprintf("it is on timeline %d, but the source is on timeline %d",
+		progress.trouble = fmt.Sprintf("the standby is on timeline %d, but the source cluster is on timeline %d",
 			own.timeline, found.line.timeline)
 	}
 }
@@ -189,15 +189,16 @@ func (e *Engine) judgeRemote(
 	ctx context.Context, remote dbhooks.StandbySource, own past, found remoteSurvey, progress *remoteProgress,
 ) (diverged string) {
 	if found.line.system != "" && own.forksFrom(found.line.past) {
-		return fmt.Sprintf("local WAL ends at %s and contains changes that the source cluster (timeline %d) "+
-			"lacks; a new copy is required", own.place, found.line.timeline)
+		return fmt.Sprintf("local WAL ends at %s and contains changes that the source cluster (timeline "+
+			"%d) lacks; a new base backup is required", own.place, found.line.timeline)
 	}
 	if !progress.isStalled() || found.address != "" {
 		return ""
 	}
 	if remote.Repository == nil {
 		if found.outrun {
-			return fmt.Sprintf("the source cluster has removed the WAL from LSN %s on; a new copy is required", own.at)
+			return fmt.Sprintf("the source cluster has removed the WAL needed from LSN %s onwards; a "+
+				"new base backup is required", own.at)
 		}
 		return ""
 	}
@@ -210,7 +211,8 @@ func (e *Engine) judgeRemote(
 	switch last, _ := e.readRemoteCatalog(ctx, *remote.Repository, own); { // the survey reports errors
 	case last == nil:
 	case last.backups[0].start > own.at && !last.hasSegmentsFrom(own.at):
-		return fmt.Sprintf("the archive lacks the WAL from LSN %s on; a new copy is required", own.at)
+		return fmt.Sprintf("the archive lacks the WAL needed from LSN %s onwards; a new base backup is "+
+			"required", own.at)
 	case own.at > last.lastRecord:
 		progress.gap = last.gap
 	}

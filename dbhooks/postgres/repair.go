@@ -63,8 +63,8 @@ func checkReplaceable(st state, data string, args ferryman.Args) error {
 		}
 	}
 	if args.Force && (args.Epoch < st.Epoch || primary && args.Epoch == st.Epoch) {
-		return fmt.Errorf("%w: the request to re-clone this node is out of date: it dates from "+
-			"epoch (primary term) %d, and the node has since been given a new role in epoch %d", dbhooks.ErrEpoch, args.Epoch, st.Epoch)
+		return fmt.Errorf("%w: the request to re-clone this node is out of date: it was made in epoch "+
+			"%d, and the node has since been given a new role in epoch %d", dbhooks.ErrEpoch, args.Epoch, st.Epoch)
 	}
 	return nil
 }

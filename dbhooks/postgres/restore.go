@@ -91,7 +91,8 @@ func relink(to volumes) error {
 	for _, v := range slices.Concat(found[1:], to[1:]) {
 		got, want := found.behind(v.link), to.behind(v.link)
 		if !sameFile(got, want) && (v.link != walDir || got != "") {
-			return fmt.Errorf("clone_command restored %s to directory %q instead of %q", v.link, got, want)
+			return fmt.Errorf("clone_command restored the data directory's %s link to directory %q "+
+				"instead of %q", v.link, got, want)
 		}
 	}
 	wal, elsewhere := filepath.Join(to.data(), walDir), to.behind(walDir)

@@ -235,7 +235,7 @@ func (s *source) divergencePoint(own past) (lsn, error) {
 	}
 	if own.timeline == s.past.timeline {
 		return 0, fmt.Errorf("this server and the primary each started a different timeline with the "+
-			"same number, %d, and pg_rewind cannot distinguish the two", own.timeline)
+			"same ID (%d), and pg_rewind cannot tell them apart", own.timeline)
 	}
 	if end, ok := s.past.end(own.history()); ok {
 		return end, nil

@@ -123,9 +123,8 @@ func (p *process) archives() string {
 	if !p.lingers() || !p.has("archiver") {
 		return ""
 	}
-	return fmt.Sprintf("the server has shut down but is still archiving WAL that no "+
-		"other node will archive; fix archive_command, or accept a gap in the WAL archive with "+
-		"`kill -QUIT %d`", p.Pid)
+	return fmt.Sprintf("the server has shut down but is still archiving its remaining WAL; fix "+
+		"archive_command, or accept a gap in the WAL archive with `kill -QUIT %d`", p.Pid)
 }
 
 // quit terminates a server that lingers after its shutdown checkpoint. Its archive backlog is kept,

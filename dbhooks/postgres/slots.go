@@ -112,15 +112,15 @@ func excludeApplyDelays(idle map[string]time.Time, delays map[string]ferryman.Du
 func (s slotInfo) dropReason(end lsn, idle time.Duration, space *ferryman.Disk) string {
 	switch retained := s.retained(end); {
 	case s.Lost:
-		return "PostgreSQL has invalidated the slot"
+		return "PostgreSQL has invalidated the replication slot"
 	case space != nil && space.Short() && retained > space.Free:
 		return "the disk is nearly full"
 	case s.Unbounded && !s.isClone() && retained > keptWAL:
-		return "the WAL retained by the slot exceeds the limit of " + keptWAL.Human()
+		return "the WAL retained by the replication slot exceeds the limit of " + keptWAL.Human()
 	case s.Feedback && idle >= keptWithFeedback:
-		return "the slot has been inactive for an hour and holds back vacuum"
+		return "the replication slot has been inactive for an hour and holds back vacuum"
 	case idle >= keptFor:
-		return "the slot has been inactive for 24 hours"
+		return "the replication slot has been inactive for 24 hours"
 	}
 	return ""
 }

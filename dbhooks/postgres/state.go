@@ -45,9 +45,8 @@ func (e *Engine) load() (state, error) {
 	var s state
 	err := dbhooks.LoadMarker(e.cfg.Dir, &s)
 	if corrupt := new(json.SyntaxError); errors.As(err, &corrupt) {
-		err = fmt.Errorf("%w; delete the file, and the leader of the Raft group will assign this "+
-			"node's role again; on a replica, also run `ferryman reinit NODE` "+
-			"afterwards (see docs/trouble.md)", err)
+		err = fmt.Errorf("%w; delete the file, and the Raft leader will assign this node's role again; "+
+			"on a replica, also run `ferryman reinit NODE` afterwards (see docs/trouble.md)", err)
 	}
 	return s, err
 }
@@ -90,8 +89,8 @@ func (st state) foreign(c control, data string) error {
 	if st.System == "" || st.System == c.system || st.Torn {
 		return nil
 	}
-	return fmt.Errorf("%w: %s has system identifier %s instead of the cluster's %s, "+
-		"as after initdb or pg_upgrade, so it will be neither started nor replaced; move its "+
-		"contents elsewhere to clone the primary, or restore the previous data directory",
+	return fmt.Errorf("%w: data directory %s has system identifier %s instead of the cluster's %s (as "+
+		"after initdb or pg_upgrade), so it will be neither started nor replaced; move its contents "+
+		"elsewhere to clone the primary, or restore the previous data directory",
 		ferryman.ErrConflict, data, c.system, st.System)
 }

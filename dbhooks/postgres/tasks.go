@@ -109,9 +109,8 @@ func (s standbyState) tasks() (tasks []task) {
 	} else if len(s.excessLimits) > 0 && !s.Paused { // a restart would resume replay
 		tasks = append(tasks, task{Upkeep: ferryman.Upkeep{
 			ID: "lower-limits", Action: "restart the standby", Stops: true,
-			Reason: "the standby is running with a higher " +
-				strings.Join(s.excessLimits, " or ") +
-				" than configured and no longer needs the higher value",
+			Reason: "the standby is still running with a temporarily raised " +
+				strings.Join(s.excessLimits, " or ") + ", which it no longer needs",
 		}})
 	}
 	wanted, moved := s.wantedSlots(), superseded(s.slots, s.primarySlots)
@@ -120,11 +119,11 @@ func (s standbyState) tasks() (tasks []task) {
 		switch _, keep := wanted[own.Name]; {
 		case own.Active:
 		case slices.Contains(moved, own.Name):
-			reason = "the new primary now owns this failover slot, and the stale copy on this " +
-				"standby blocks slot synchronization"
+			reason = "this standby has a stale copy of a failover slot that the new primary now owns, " +
+				"which blocks slot synchronization"
 		case own.ours() && !keep:
 			reason = cmp.Or(named(s.primarySlots, own.Name).dropReason(s.Replayed, 0, s.space),
-				"the primary no longer retains WAL for the member that the slot belongs to")
+				"the primary no longer retains WAL for the member that this replication slot was created for")
 		}
 		if reason != "" {
 			tasks = append(tasks, dropTask(own, reason, s.Replayed, s.space))

@@ -63,7 +63,7 @@ func (e *Engine) warnings(c *client) []string {
 	if errors.Is(m.loginErr, errOldPassword) {
 		all = append(all, m.loginErr.Error())
 	} else if m.loginErr != nil {
-		all = append(all, "new logins of agents and replicas fail: "+describeFailure(m.loginErr))
+		all = append(all, "agents and replicas cannot open new connections: "+describeFailure(m.loginErr))
 	}
 	return all
 }
@@ -111,9 +111,9 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			return nil, err
 		}
 		if command != "" && command != e.fetchSetting().value {
-			all = append(all, "this standby runs restore_command without Ferryman's wrapper, so "+
-				"replication can stall if the archive hangs or another server's timeline "+
-				"is in the WAL archive; run `ferryman restart NODE` for this node")
+			all = append(all, "this standby was started without Ferryman's safeguards around "+
+				"restore_command, so replication can stall if the WAL archive hangs or contains another "+
+				"server's timeline; run `ferryman restart NODE` for this node")
 		}
 	} else {
 		var readOnly bool
@@ -128,9 +128,8 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 			return nil, err
 		}
 		maps.DeleteFunc(raised, func(name string, value int) bool { return !below(wanted[name], value) })
-		all = append(all, finding("the primary runs with a higher %s than the desired state sets, left "+
-			"over from when it was a standby; increase database.restartGeneration to "+
-			"restart the primary in place",
+		all = append(all, finding("the primary still runs with a higher %s than the desired state sets, "+
+			"from when it was a standby; increase database.restartGeneration to restart the primary in place",
 			slices.Sorted(maps.Keys(raised)))...)
 	}
 	if in.Replica || st.Sync.Names == "" {

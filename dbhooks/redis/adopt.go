@@ -29,8 +29,8 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 	a := &ferryman.Adoption{}
 	wrong := func(format string, args ...any) { a.Wrong = append(a.Wrong, fmt.Sprintf(format, args...)) }
 	if from := in.upstream(); from != "" {
-		wrong("the server is a replica of %s and would stop receiving its writes; adopt that primary "+
-			"instead, or promote this server first", from)
+		wrong("the server is a replica of %s and adoption would stop that replication; adopt that "+
+			"primary instead, or promote this server first", from)
 	}
 	if version := in.version(); older(version, oldest) {
 		wrong("the server is version %s, but %s or newer is required; upgrade it first", version, oldest)
@@ -50,7 +50,7 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 		return nil, err
 	}
 	if dir := set["dir"]; !same(dir, e.cfg.Dir) {
-		wrong("Redis keeps its data in %s, but the next start would load from %s "+
+		wrong("Redis keeps its data in %s, but after a restart it would load data from %s "+
 			"(database.data_dir); set both to the same directory", dir, e.cfg.Dir)
 	}
 	changes, err := e.Changes()

@@ -170,7 +170,8 @@ func (e *server) snap(ctx context.Context) error {
 	// LASTSAVE has a resolution of one second, so two snapshots in the same second look alike.
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		now, err := e.client.Time(ctx).Result()
-		return now.Unix() > before, "waiting for the next second, so that LASTSAVE can identify the new snapshot", err
+		return now.Unix() > before, "waiting one second before BGSAVE, so that LASTSAVE can tell the " +
+			"new snapshot from the last", err
 	})
 	if err != nil {
 		return err

@@ -56,7 +56,7 @@ func (e *Engine) CreateSnapshot(
 
 // awaitSave waits for a save in progress, which may lack the latest writes.
 func (e *server) awaitSave(ctx context.Context, job dbhooks.BackupJob) (in info, err error) {
-	const what = "is waiting for another RDB snapshot"
+	const what = "is waiting for another RDB snapshot to finish"
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		in, err = ask(ctx, e.client)
 		busy := in["rdb_bgsave_in_progress"] == "1"

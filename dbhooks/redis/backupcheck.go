@@ -159,8 +159,8 @@ func explainLoad(lines []directive, output string) error {
 			"of databases that the backup was taken with", ferryman.ErrInvalid, why)
 	}
 	if why := damagedSnapshot.FindString(output); why != "" {
-		return fmt.Errorf("%w: Redis cannot load it: %s", dbhooks.ErrDamagedBackup, why)
+		return fmt.Errorf("%w: Redis cannot load the backup: %s", dbhooks.ErrDamagedBackup, why)
 	}
 	return fmt.Errorf("the temporary server exited while loading the backup: %s",
-		cmp.Or(complaint(lines, output), "it printed no error, and may have run out of memory"))
+		cmp.Or(complaint(lines, output), "the server printed no error, and may have run out of memory"))
 }

@@ -256,8 +256,8 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 			return false, "", err
 		}
 		if args.History != "" && !in.contains(args.History, args.Position) {
-			return false, fmt.Sprintf("the server is at offset %d of replication ID %s, waiting for offset %d "+
-				"of replication ID %s", in.position(), in.history(), args.Position, args.History), nil
+			return false, fmt.Sprintf("the server is at offset %d of replication ID %s, and has not yet "+
+				"reached offset %d of replication ID %s", in.position(), in.history(), args.Position, args.History), nil
 		}
 		if kept {
 			if err := e.keepLog(ctx, in); err != nil {

@@ -35,7 +35,7 @@ func (e *Engine) misfits(lines []directive) []Change {
 	}
 	_, port, _ := net.SplitHostPort(e.cfg.Bind())
 	if d, ok := last(lines, "tls-port"); ok && e.cfg.Extra[TLSCA] == "" && d.value() == port {
-		refuse(d, "database.address uses this tls-port, so the agent and the replicas must "+
+		refuse(d, "database.address uses the TLS port (tls-port), so the agent and the replicas must "+
 			"connect with TLS; set database.tls_ca_file")
 	}
 	if d, ok := last(lines, "aclfile"); ok && e.cfg.CurrentPassword() != "" && d.value() != "" && !namesDefault(d.value()) {

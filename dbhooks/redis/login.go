@@ -86,8 +86,8 @@ func (e *server) replicationBlocker(ctx context.Context) string {
 	for _, command := range [][]any{{"psync", "?", "-1"}, {"replconf"}} {
 		verdict, err := e.client.Do(ctx, append([]any{"acl", "dryrun", user}, command...)...).Text()
 		if err == nil && verdict != "OK" {
-			return fmt.Sprintf("replicas would be unable to connect to this server; run ACL SETUSER "+
-				"%s +%s on it", user, command[0])
+			return fmt.Sprintf("replicas would be unable to connect to this server; run `ACL SETUSER %s "+
+				"+%s` on it", user, command[0])
 		}
 	}
 	return ""

@@ -23,10 +23,11 @@ func (e *server) initialise(ctx context.Context, st state, in info) (ferryman.Re
 	switch {
 	case st.Initialised && st.Epoch == 0 && !in.hasData():
 	case st.Initialised:
-		return ferryman.Result{}, fmt.Errorf("%w: a database already exists, or existed, on this node; "+
-			"nothing was changed", ferryman.ErrConflict)
+		return ferryman.Result{}, fmt.Errorf("%w: cannot initialise: this node has, or once had, a "+
+			"database; nothing was changed", ferryman.ErrConflict)
 	case in.hasData():
-		return ferryman.Result{}, fmt.Errorf("%w: the server already contains keys; nothing was changed", ferryman.ErrConflict)
+		return ferryman.Result{}, fmt.Errorf("%w: cannot initialise: the server already contains keys; "+
+			"nothing was changed", ferryman.ErrConflict)
 	}
 	st.Initialised, st.RunID = true, in["run_id"]
 	return ferryman.Result{History: in.history(), Position: in.position()}, errors.Join(e.save(st), e.turnLogOn(ctx, in))

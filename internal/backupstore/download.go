@@ -135,7 +135,7 @@ func CheckSpace(dir string, size int64) error {
 	free, total := disk.Bavail*uint64(disk.Bsize), disk.Blocks*uint64(disk.Bsize)
 	reserve := min(total/20, 1<<30)
 	if uint64(size)+reserve > free {
-		return fmt.Errorf("%w in %s: %s and a reserve of %s are needed, but only %s are free", ErrNoSpace,
+		return fmt.Errorf("%w in %s: the restore needs %s plus a reserve of %s, but only %s are free", ErrNoSpace,
 			dir, ferryman.Bytes(size).Human(), ferryman.Bytes(reserve).Human(), ferryman.Bytes(free).Human())
 	}
 	return nil

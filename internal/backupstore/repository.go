@@ -80,7 +80,7 @@ func (r *Repository) open(ctx context.Context, o Options) error {
 	case err != nil:
 		return err
 	case current.Engine != o.Engine:
-		return fmt.Errorf("%w: it contains %s backups of cluster %s; choose another path", ErrNotOwner,
+		return fmt.Errorf("%w: this path contains %s backups of cluster %s; choose another path", ErrNotOwner,
 			current.Engine, current.Cluster)
 	case o.Access == Write && current != r.self:
 		return notOwner(current)
@@ -109,7 +109,8 @@ func (r *Repository) create(ctx context.Context, o Options) (owner, error) {
 		return owner{}, fmt.Errorf("%w: no backup has been written there; check the path", ErrNotFound)
 	case len(objects) > 0 && o.Access == Write:
 		// Expiry would delete backups that may be another cluster's.
-		return owner{}, fmt.Errorf("%w: it contains backups but no %s; choose another path", ErrNotOwner,
+		return owner{}, fmt.Errorf("%w: this path contains backups but no owner file (%s); choose "+
+			"another path", ErrNotOwner,
 			ownerName)
 	case len(objects) > 0:
 		return owner{Engine: o.Engine}, nil
@@ -138,7 +139,7 @@ func (r *Repository) readOwner(ctx context.Context) (owner, error) {
 		return o, err
 	}
 	if json.Unmarshal(record, &o) != nil || o.Cluster == "" {
-		return o, fmt.Errorf("%s is %w: it does not name a cluster", ownerName, ErrDamaged)
+		return o, fmt.Errorf("the repository's owner file %s is %w: it does not name a cluster", ownerName, ErrDamaged)
 	}
 	return o, nil
 }
@@ -184,8 +185,8 @@ func (r *Repository) unlock(ctx context.Context, passphrase string) error {
 	case missing && passphrase == "":
 		return nil
 	case missing:
-		return fmt.Errorf("%w: the repository has no %s, so it was created without encryption or has "+
-			"lost its key; to encrypt future backups, choose another path", ErrWrongKey, keyName)
+		return fmt.Errorf("%w: the repository has no key file (%s), so it was created without "+
+			"encryption or has lost its key; to encrypt future backups, choose another path", ErrWrongKey, keyName)
 	case err != nil:
 		return err
 	case passphrase == "":
@@ -208,7 +209,7 @@ func (r *Repository) unlock(ctx context.Context, passphrase string) error {
 		return fmt.Errorf("%s is %w: %w", keyName, ErrDamaged, err)
 	}
 	if r.key, err = age.ParseX25519Identity(strings.TrimSpace(string(text))); err != nil {
-		return fmt.Errorf("%s is %w: it contains no age identity", keyName, ErrDamaged) // err may quote it
+		return fmt.Errorf("key file %s is %w: it contains no private key in age format", keyName, ErrDamaged) // err may quote it
 	}
 	return nil
 }

@@ -118,7 +118,7 @@ func (u *Upload) Commit(ctx context.Context, origin Origin) (Manifest, error) {
 
 func (r *Repository) commit(ctx context.Context, m Manifest) error {
 	if len(m.Files) == 0 {
-		return errors.New("the database produced no files")
+		return errors.New("the database produced no backup files")
 	}
 	objects, err := r.store.List(ctx, path.Join(backupsFolder, m.ID))
 	if err != nil {

@@ -129,7 +129,7 @@ func failureReason(err error, keyKnown bool, dir string) string {
 	var errno syscall.Errno
 	switch {
 	case !keyKnown && errors.Is(err, fs.ErrNotExist): // there is no CA key
-		return "renewal requires a reachable leader and upgraded agents on all members"
+		return "certificate renewal requires a reachable Raft leader and upgraded agents on all members"
 	case errors.As(err, &errno):
 		return dir + ": " + errno.Error()
 	}

@@ -45,8 +45,8 @@ func Load(dataDir, tlsDir string, log *slog.Logger) (list List, err error) {
 	raw, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if list.Members, err = rpc.Introduced(tlsDir); err != nil {
-			log.Warn("cannot read the member list in tls.dir; other nodes are authenticated "+
-				"by their CA-signed certificates only", "error", err)
+			log.Warn("cannot read the member list in tls.dir; other nodes are authenticated only by "+
+				"their CA-signed certificates, not also by their registered keys", "error", err)
 		}
 		return list, nil
 	}

@@ -73,7 +73,7 @@ func CheckAdoptable(r ferryman.Report, node string) error {
 		return fmt.Errorf("cannot adopt the database of %s: %w", m.Name,
 			fmt.Errorf("%w: %s", ferryman.ErrRefused, reason))
 	}
-	reason := "the agent has not reported its status to the leader of the Raft group yet"
+	reason := "the agent has not reported its status to the Raft leader yet"
 	for _, s := range r.View.Nodes[m.ID].Status.Services {
 		if a := s.Instance.Adoption; a != nil && len(a.Wrong) > 0 {
 			return refuse(strings.Join(a.Wrong, "; "))
@@ -83,5 +83,5 @@ func CheckAdoptable(r ferryman.Report, node string) error {
 		}
 		reason = cmp.Or(s.Instance.Reason, "the database is not initialized")
 	}
-	return refuse("its agent finds no database: " + reason)
+	return refuse("the node's agent finds no database: " + reason)
 }

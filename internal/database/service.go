@@ -66,8 +66,7 @@ func unitProblem(unit, slot string, hasPrimary bool, st systemd.UnitStatus) stri
 		return ""
 	}
 	if hasPrimary {
-		problem += "; this node cannot hold the lease or be promoted until the unit is " +
-			"fixed, as long as failover is automatic"
+		problem += "; with automatic failover, this node cannot be the primary until the unit is fixed"
 	}
 	return fmt.Sprintf("unit %s %s; run `sudo ferryman setup` on this host", unit, problem)
 }
@@ -78,7 +77,7 @@ func Guarded(all []config.Database, traits []ferryman.Traits) (int, error) {
 	found := -1
 	for i, db := range all {
 		if tiers := traits[i].Tiers; db.Tier != "" && !slices.Contains(tiers, db.Tier) {
-			return -1, fmt.Errorf("tier %q of service %s: %w: engine %s has %s", db.Tier, db.Slot,
+			return -1, fmt.Errorf("tier %q of service %s is %w: engine %s has %s", db.Tier, db.Slot,
 				ferryman.ErrInvalid, db.Engine, cmp.Or(strings.Join(tiers, ", "), "no tiers; remove the key"))
 		}
 		// A node's only service always gets the guard.

@@ -42,7 +42,7 @@ func TestUnitProblemWithSeveralServices(t *testing.T) {
 	}{
 		{"/usr/bin/ferryman database --slot sql", "no", true, ""},
 		{"/usr/bin/ferryman database --config /x --slot sql", "always", false, ""},
-		{"/usr/bin/ferryman database", "no", true, "instead of service sql; this node cannot hold the lease"},
+		{"/usr/bin/ferryman database", "no", true, "instead of service sql; with automatic failover, this node cannot be the primary"},
 		{"/usr/bin/ferryman database --slot data", "no", false, "instead of service sql; run"},
 		{"/usr/bin/ferryman database --slot sql", "always", true, "has Restart=always"},
 		{"/usr/sbin/mysqld", "no", false, "the wrong release; run `sudo ferryman setup`"},

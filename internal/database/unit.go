@@ -78,7 +78,7 @@ func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) erro
 	for {
 		err := checkpoint(ctx, e)
 		if work := pendingWork(ctx, e, err); work != nil {
-			log.Info("waiting for the database to finish a background task before stopping the database", "work", work.String())
+			log.Info("waiting for the database to finish a background task before stopping it", "work", work.String())
 			continue
 		}
 		if !errors.Is(err, dbhooks.ErrOnlyCopy) {

@@ -60,7 +60,7 @@ func EnsureNodeID(dir string, random io.Reader) (ferryman.NodeID, error) {
 		return "", err
 	}
 	if err := runner.OpenFile(path).Save([]byte(id + "\n")); err != nil {
-		return "", fmt.Errorf("node ID: %w; the agent needs write access to data_dir", err)
+		return "", fmt.Errorf("cannot store the node ID: %w; the agent needs write access to data_dir", err)
 	}
 	return ferryman.NodeID(id), nil
 }

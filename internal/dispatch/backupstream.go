@@ -29,11 +29,11 @@ func (e *Executor) DialBackup(ctx context.Context, step ferryman.Step, service s
 		}
 		streamer, ok := peer.(backupStreamer)
 		if !ok {
-			return nil, fmt.Errorf("backup connections between agents are %w by this agent's network transport", ferryman.ErrUnsupported)
+			return nil, fmt.Errorf("backup connections between agents are %w by this agent", ferryman.ErrUnsupported)
 		}
 		return streamer.OpenBackupStream(ctx, rpc.StepRef{Step: step.ID})
 	}
-	return nil, fmt.Errorf("no member has a service at %s", service)
+	return nil, fmt.Errorf("no member has a database service at address %s", service)
 }
 
 // ServeBackup serves another member's backup stream. The step is read from this node's own state,
@@ -73,13 +73,15 @@ func backupStepOf(s ferryman.State, id uint64, caller string) (ferryman.Step, er
 	step, known := s.Step(id)
 	switch {
 	case !known:
-		return step, errors.New("the requested backup step is not in this node's copy of the cluster state")
+		return step, errors.New("this node has no record of the requested backup operation in its copy " +
+			"of the cluster state")
 	case !step.Op.InBackupLane():
-		return step, fmt.Errorf("step %s is not a backup step, so it may not open a backup connection to another node", step.Op)
+		return step, fmt.Errorf("operation %s is not a backup, so it may not open a backup connection "+
+			"to another node", step.Op)
 	case caller == "" || s.Members[step.Node].Name != caller:
-		return step, fmt.Errorf("the backup step does not run on the calling node %s", caller)
+		return step, fmt.Errorf("the backup operation is not assigned to node %s, which opened the connection", caller)
 	case !step.Open():
-		return step, fmt.Errorf("the backup step has already finished (%s)", step.Outcome.Status)
+		return step, fmt.Errorf("the backup operation has already finished (%s)", step.Outcome.Status)
 	}
 	return step, nil
 }

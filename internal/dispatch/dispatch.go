@@ -39,7 +39,8 @@ func refuse(ref rpc.StepRef, format string, args ...any) (ferryman.Outcome, erro
 func (e *Executor) RunForPeer(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
 	if caller, ok := rpc.CallerFrom(ctx); ok {
 		if leader := e.Group.Leader().Name; caller.Name != leader {
-			return refuse(ref, "the step was requested by node %s, but this node's Raft leader is %q", caller.Name, leader)
+			return refuse(ref, "the operation was requested by node %s, but only the Raft leader (%q) "+
+				"may request it", caller.Name, leader)
 		}
 	}
 	return e.Run(ctx, ref)
@@ -52,27 +53,30 @@ func (e *Executor) Run(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 	bounded, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	if err := e.Group.Raft.WaitApplied(bounded, ref.Index); err != nil {
-		return ferryman.Outcome{}, fmt.Errorf("step %d has not been replicated to this node's copy of the cluster state yet: %w", ref.Step, err)
+		return ferryman.Outcome{}, fmt.Errorf("operation %d has not been replicated to this node's copy "+
+			"of the cluster state yet: %w", ref.Step, err)
 	}
 	if term := e.Group.Raft.Status().Term; term != ref.Term {
-		return refuse(ref, "the step was requested by the leader of Raft term %d, but this node is in term %d", ref.Term, term)
+		return refuse(ref, "the operation was requested by the Raft leader of term %d, but this node is "+
+			"in term %d", ref.Term, term)
 	}
 	s := e.Group.State()
 	st, ok := s.Step(ref.Step)
 	switch {
 	case !ok:
-		return refuse(ref, "the requested step is not in this node's copy of the cluster state")
+		return refuse(ref, "the requested operation is not in this node's copy of the cluster state")
 	case st.Node != e.Group.Self:
-		return refuse(ref, "the requested step is for node %s, but this is node %s", st.Node, e.Group.Self)
+		return refuse(ref, "the requested operation is for node %s, but this is node %s", st.Node, e.Group.Self)
 	case !st.Open():
-		return refuse(ref, "the requested step has already finished (%s)", st.Outcome.Status)
+		return refuse(ref, "the requested operation has already finished (%s)", st.Outcome.Status)
 	}
 	if err := e.CheckTrust(s, st); err != nil {
 		return refuse(ref, "%v", err)
 	}
 	if previous, ok := s.Step(st.After); ok && !previous.Outcome.Done() {
 		if !previous.Open() || ref.Told == nil {
-			return refuse(ref, "the requested step depends on step %d (%s), which has not succeeded", previous.ID, previous.Op)
+			return refuse(ref, "the requested operation depends on operation %d (%s), which has not "+
+				"succeeded", previous.ID, previous.Op)
 		}
 		st.Args.History, st.Args.Position = ref.Told.History, ref.Told.Position
 	}

@@ -99,14 +99,14 @@ func (c *Checker) check(ctx context.Context, suspects []ferryman.Former) string 
 			c.Log.Warn("the cluster was recovered without this node; stopping the database and exiting",
 				"by", node.Name, "recovered", reply.Recovered)
 			if err := c.Depart(reply.Left); err != nil {
-				c.Log.Warn("cannot record that this node is no longer a cluster member and take it out of service", "error", err)
+				c.Log.Warn("cannot take this node out of service after its removal from the cluster", "error", err)
 			}
 			return ""
 		}
-		return fmt.Sprintf("split brain: two clusters have the ID %s; %s leads the other cluster, "+
-			"according to node %s at %s; choose the cluster to keep, and on each "+
-			"host of the discarded cluster stop the agent, move everything except "+
-			"tls out of data_dir, and start the agent", s.Cluster, reply.Leads, node.Name, node.Address)
+		return fmt.Sprintf("split brain: two clusters have the ID %s; the Raft leader of the other one "+
+			"is %s, according to node %s at %s; choose the cluster to keep, and on each host of the "+
+			"discarded cluster stop the agent, move everything except tls out of data_dir, and start the "+
+			"agent", s.Cluster, reply.Leads, node.Name, node.Address)
 	}
 	return ""
 }

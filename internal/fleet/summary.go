@@ -85,7 +85,7 @@ func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem
 	switch {
 	case s.Reported.IsZero():
 		stale = Problem{Health: HealthStale, Code: CodeNoReport,
-			Text: "the cluster has not reported yet; check source.url and source.token_file on its nodes"}
+			Text: "the cluster has not sent its status yet; check source.url and source.token_file on its nodes"}
 	case now.Sub(s.Reported) > staleAfter:
 		stale = Problem{Health: HealthStale, Code: CodeStale, Command: "ferryman status",
 			Text: "the cluster has stopped reporting: it has no Raft leader, or the leader cannot " +

@@ -38,7 +38,7 @@ func Open(path string) (*Store, error) {
 		return err
 	})
 	if errors.Is(err, bolterrors.ErrTimeout) {
-		err = errors.New("another process is using it")
+		err = errors.New("another process is using the file")
 	} else if errors.Is(err, bolterrors.ErrInvalid) || errors.Is(err, bolterrors.ErrChecksum) {
 		err = damaged(err)
 	}

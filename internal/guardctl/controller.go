@@ -93,8 +93,8 @@ func (c *Controller) UseUnit(ctx context.Context, log *slog.Logger) error {
 	case err != nil:
 		return err
 	case st.Missing != "" && !st.Active:
-		log.Warn("the guard's unit is not installed (ferryman-guard.service); running the "+
-			"fencing watchdog as a child process of the agent",
+		log.Warn("the systemd unit ferryman-guard.service is not installed; running the fencing "+
+			"watchdog as a child process of the agent",
 			"unit", config.GuardUnit, "why", st.Missing)
 	default:
 		c.inUnit, c.spec.Dir = true, unitDir

@@ -41,8 +41,8 @@ func Select(releasesDir, dataDir string, log *slog.Logger) string {
 		self, err = os.Executable()
 	}
 	if err != nil {
-		log.Error("cannot read the directory of agent releases; running the installed "+
-			"agent (the binary that systemd starts) instead", "error", err)
+		log.Error("cannot read the directory of agent upgrades; running the originally installed agent "+
+			"instead", "error", err)
 		return ""
 	}
 	if _, isRelease := store.Holds(ferryman.AgentEngine, self); isRelease {
@@ -57,13 +57,13 @@ func Select(releasesDir, dataDir string, log *slog.Logger) string {
 	}
 	trial, err := store.Start(ferryman.AgentEngine, boot, guard.Boottime())
 	if err != nil {
-		log.Error("cannot record the start of the new agent release; running the installed "+
-			"agent (the binary that systemd starts) instead", "error", err)
+		log.Error("cannot record that the upgraded agent is being started; running the originally "+
+			"installed agent instead", "error", err)
 		return ""
 	}
 	if trial.Open() && !trial.Arrived {
 		if err := startWatcher(store.Base(), self, trial.Step); err != nil {
-			log.Error("cannot start the watcher that rolls back the new agent release if it hangs", "error", err)
+			log.Error("cannot start the process that rolls back the agent upgrade if the new agent hangs", "error", err)
 		}
 	}
 	return currentProgram(store, log)
@@ -80,8 +80,8 @@ func currentProgram(store *install.Store, log *slog.Logger) string {
 		_, err = os.Stat(path)
 	}
 	if err != nil {
-		log.Error("cannot find the current agent release; running the installed agent (the "+
-			"binary that systemd starts) instead", "error", err)
+		log.Error("cannot find the upgraded agent's binary; running the originally installed agent "+
+			"instead", "error", err)
 		return ""
 	}
 	return path

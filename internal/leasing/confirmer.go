@@ -112,9 +112,9 @@ func ConfirmForAgent(ctx context.Context, spec guard.Spec, log *slog.Logger) {
 		id, err := identity.Open(spec.TLSDir, log)
 		if err != nil {
 			if !warned {
-				log.Warn("fencing watchdog (ferryman-guard): while the agent is stopped, this "+
-					"node cannot send the failsafe confirmations that let the primary extend "+
-					"its lease without a quorum", "error", err)
+				log.Warn("the fencing watchdog (ferryman-guard) cannot send failsafe confirmations "+
+					"while this agent is stopped; without them, a primary cannot keep serving if Raft "+
+					"loses its quorum", "error", err)
 			}
 			warned = true
 			continue

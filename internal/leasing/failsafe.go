@@ -16,8 +16,8 @@ import (
 // Challenge implements rpc.Direct.
 func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 	if m.cfg.Group.State().Format < ferryman.FormatControls || m.Holder.Status() == nil {
-		return rpc.Challenge{}, fmt.Errorf("%w: this node does not hold a primary's lease that "+
-			"failsafe confirmations could extend", ferryman.ErrRefused)
+		return rpc.Challenge{}, fmt.Errorf("%w: this node received a failsafe confirmation from a "+
+			"replica, but holds no primary lease to extend", ferryman.ErrRefused)
 	}
 	return rpc.Challenge{BootID: m.cfg.BootID, At: m.cfg.Clock()}, nil
 }
@@ -26,12 +26,12 @@ func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
 func (m *Manager) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	s := m.cfg.Group.State()
 	if caller, ok := rpc.CallerFrom(ctx); !ok || s.Members[req.Node].Name != caller.Name {
-		return fmt.Errorf("%w: a failsafe confirmation (which extends the primary's lease without "+
-			"a quorum) names a node other than its sender", ferryman.ErrRefused)
+		return fmt.Errorf("%w: a replica's failsafe confirmation was ignored, because it names a node "+
+			"other than its sender", ferryman.ErrRefused)
 	}
 	if req.Challenge.BootID != m.cfg.BootID || req.Challenge.At > m.cfg.Clock() {
-		return fmt.Errorf("%w: this failsafe confirmation (which extends the primary's lease "+
-			"without a quorum) does not match any request that this agent sent",
+		return fmt.Errorf("%w: a replica's failsafe confirmation was ignored, because it does not "+
+			"answer any request from this agent",
 			ferryman.ErrRefused)
 	}
 	m.confirmations.Add(req.Node, lease.Confirmation{
@@ -86,8 +86,8 @@ func (m *Manager) AwaitPromise(ctx context.Context, s ferryman.State, st ferryma
 		}
 		wait.Sleep(ctx, min(remaining, confirmPoll))
 	}
-	return fmt.Errorf("step %d: %w: the failover must wait until the old primary's lease "+
-		"(which it may have extended in failsafe mode) has expired",
+	return fmt.Errorf("operation %d: %w: the failover must wait until the old primary's lease, which "+
+		"failsafe mode may have extended, has expired",
 		st.ID, ferryman.ErrUnavailable)
 }
 

@@ -101,7 +101,7 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 		case p.Node != to || p.Epoch != epoch:
 			reason = fmt.Sprintf("the current primary is %s (promotion epoch %d)", s.Members[p.Node].Name, p.Epoch)
 		case p.Lease == nil:
-			reason = "failover is manual, so no lease is needed"
+			reason = "failover is manual, so no primary lease is needed"
 		case s.Failover != nil:
 			reason = "a failover is in progress: " + s.Failover.Why
 		default:
@@ -144,8 +144,7 @@ func (m *Manager) renew(ctx context.Context, epoch uint64) (ferryman.Duration, e
 		return length, err
 	}
 	if notLeader.Leader.Address == "" {
-		return 0, errors.New("there is no leader in the Raft group, because this node cannot reach a " +
-			"majority of the agents")
+		return 0, errors.New("there is no Raft leader, because this node cannot reach a majority of the agents")
 	}
 	peer, err := m.cfg.Group.Network.Peer(notLeader.Leader.Name, notLeader.Leader.Address)
 	if err != nil {
@@ -200,8 +199,8 @@ func (m *Manager) fenceExpired(ctx context.Context, epoch uint64) {
 		if err == nil || m.Holder.Status() != nil || p.Node != m.cfg.Group.Self || p.Epoch != epoch {
 			return
 		}
-		m.cfg.Log.Error("the primary's lease expired and the agent cannot fence the database; "+
-			"retrying, while the fencing watchdog (ferryman-guard) fences it independently", "epoch", epoch, "error", err)
+		m.cfg.Log.Error("the primary's lease expired and the agent cannot fence the database; the agent "+
+			"is retrying, and the fencing watchdog (ferryman-guard) will also fence it", "epoch", epoch, "error", err)
 		wait.Sleep(ctx, fenceRetry)
 	}
 }

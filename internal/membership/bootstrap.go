@@ -25,8 +25,8 @@ func Bootstrap(g *peers.Group, dataDir, address, clusterID string, log *slog.Log
 	}
 	marker, allowed, err := cluster.ConsumeMarker(dataDir, hasState)
 	if errors.Is(err, cluster.ErrMarkerUsed) {
-		log.Warn("this node has already bootstrapped a cluster once, so it will not "+
-			"create another; looking for a cluster to join", "reason", err)
+		log.Warn("this node bootstrapped a cluster before, so it will not create another; looking for a "+
+			"cluster to join", "reason", err)
 		return nil
 	}
 	if err != nil || !allowed {
@@ -56,7 +56,7 @@ func (srv *Server) CommitBootstrap(ctx context.Context, l cluster.Leader, self f
 		if err == nil || errors.Is(err, ferryman.ErrRefused) {
 			return err
 		}
-		srv.Log.Warn("cannot commit the new cluster's ID; retrying", "error", err)
+		srv.Log.Warn("cannot commit the new cluster's ID to the Raft log; retrying", "error", err)
 		wait.Sleep(ctx, wait.MinRetry)
 	}
 	return nil

@@ -78,9 +78,9 @@ func (srv *Server) NewToken(req rpc.TokenRequest) (string, ferryman.Request, err
 	}
 	for _, revoked := range s.Outcasts {
 		if m, ok := s.Members[revoked.ID]; ok {
-			return "", none, fmt.Errorf("%w: node %s was revoked but is still in the Raft group and would see "+
-				"the new join token; wait until the node is removed (`ferryman status` "+
-				"shows what delays the removal)",
+			return "", none, fmt.Errorf("%w: cannot create a join token while the revoked node %s is "+
+				"still a Raft member, because it would receive the token; wait until the node is removed "+
+				"(`ferryman status` shows what delays the removal)",
 				ferryman.ErrRefused, m.Name)
 		}
 	}

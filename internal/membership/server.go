@@ -76,7 +76,7 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 	key := rpc.KeyFrom(ctx)
 	if revoked, ok := s.Outcast(req.Name, key); ok {
 		at := revoked.At.UTC().Format(time.DateTime + " MST")
-		return rpc.JoinReply{Cluster: s.Cluster, Left: fmt.Sprintf("it was revoked by %s at %s", revoked.By, at)}, nil
+		return rpc.JoinReply{Cluster: s.Cluster, Left: fmt.Sprintf("the node was revoked by %s at %s", revoked.By, at)}, nil
 	}
 	if slices.Contains(s.Departed, req.ID) {
 		return rpc.JoinReply{Cluster: s.Cluster, Left: removedWhileAway}, nil

@@ -17,7 +17,7 @@ func (srv *Server) AddVoter(ctx context.Context, id ferryman.NodeID) error {
 	}
 	r, _ := srv.Loop.Report()
 	if !r.View.Nodes[id].CaughtUp {
-		return fmt.Errorf("cannot make node %s a Raft voter: %w: it has not caught up with the leader", id, ferryman.ErrConflict)
+		return fmt.Errorf("cannot make node %s a Raft voter: %w: it has not caught up with the Raft log", id, ferryman.ErrConflict)
 	}
 	if voters := peers.CountVoters(r.View); voters >= srv.MaxVoters && r.View.Raft[id] != ferryman.Voter {
 		return fmt.Errorf("cannot make node %s a Raft voter: %w: there are already %d voters, the "+
@@ -48,7 +48,7 @@ func (srv *Server) RemoveServer(ctx context.Context, id ferryman.NodeID) error {
 		return err
 	}
 	if m, ok := srv.Group.State().Members[id]; ok && m.Want != ferryman.WantLeaving {
-		return fmt.Errorf("cannot remove node %s from the Raft group: %w: it is still a member; "+
+		return fmt.Errorf("cannot remove node %s from the Raft group: %w: it is still a cluster member; "+
 			"run `ferryman leave %s` first",
 			id, ferryman.ErrConflict, m.Name)
 	}

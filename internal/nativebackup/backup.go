@@ -126,7 +126,7 @@ func (b *backups) upload(ctx context.Context, job dbhooks.BackupJob, upload *bac
 func (b *backups) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream io.ReadWriter) error {
 	server, ok := b.engine.(dbhooks.BackupServer)
 	if !ok {
-		return fmt.Errorf("serving another node's backup: %w by this engine", ferryman.ErrUnsupported)
+		return fmt.Errorf("sending data to another node for its backup is %w by this engine", ferryman.ErrUnsupported)
 	}
 	return server.ServeBackup(ctx, job, stream)
 }
@@ -149,7 +149,7 @@ func (b *backups) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) erro
 		}
 		kept := slices.IndexFunc(entries, func(e backupstore.Entry) bool { return e.ID == job.Backup.ID })
 		if kept < 0 {
-			return fmt.Errorf("no backup was removed, because backup %s, which must be kept, is missing",
+			return fmt.Errorf("no old backups were removed, because backup %s, which should be retained, is missing",
 				job.Backup.ID)
 		}
 		if err := entries[kept].Damage; err != nil {

@@ -63,11 +63,10 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 	switch {
 	case !s.Instance.Running:
 	case s.Unit.Other != "":
-		step("leave the database process under external control: %s", s.Unit.Unfit)
+		step("leave the database process under the control of whatever started it: %s", s.Unit.Unfit)
 	default:
-		step("apply the cluster's configuration at the database's next restart " +
-			"(`ferryman restart`); writes are then interrupted during a switchover " +
-			"or, if there are no replicas, during the restart")
+		step("apply the cluster's configuration at the database's next restart (`ferryman restart`), " +
+			"which briefly interrupts writes (for a switchover or, without replicas, for the whole restart)")
 	}
 	list := func(heading string, lines []string) {
 		if len(lines) > 0 {

@@ -44,7 +44,7 @@ func (r report) backups(p *page) {
 		}
 		p.printf("        restorable to any time from %s%s", describeRange(s.Ranges[n-1]), gaps)
 	} else if catalog := r.State.Backups.Catalog; len(catalog.Backups) == 1 && n > 0 {
-		p.printf("        restorable to 1 backup, of %s", Timestamp(s.Last.Ended))
+		p.printf("        restorable to 1 backup, taken at %s", Timestamp(s.Last.Ended))
 	} else if n > 0 {
 		p.printf("        restorable to %d backups, from %s to %s",
 			len(catalog.Backups), Timestamp(s.Ranges[0].From), Timestamp(s.Ranges[0].To))
@@ -110,7 +110,7 @@ func BackupActivity(rep ferryman.Report) string {
 		if progress := r.stepProgress(s); progress != "" {
 			return progress
 		}
-		running = fmt.Sprintf("step %s is running on %s", s.Op, r.name(s.Node))
+		running = fmt.Sprintf("operation %s is running on %s", s.Op, r.name(s.Node))
 	}
 	for _, w := range r.Decision.Waits {
 		if w.Rule == ferryman.RuleRestore || w.Rule == ferryman.RuleBackup {
@@ -160,7 +160,7 @@ func Backups(w io.Writer, rep ferryman.Report, o Options) error {
 	}
 	switch {
 	case len(rows) == 0 && b.Listed.IsZero():
-		p.printf("The backups are unknown until the cluster can use the repository.")
+		p.printf("The list of backups is unknown until the cluster can read the backup repository.")
 	case len(rows) == 0:
 		p.printf("There are no backups yet.")
 	default:
@@ -204,7 +204,7 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 	if b := plan.Backup; b.ID != "" {
 		row("Backup", "%s of %s, %s", b.ID, Timestamp(b.Ended), b.Size.Human())
 		if all := r.State.Backups; all.Suspect(all.Catalog.Index(b.ID)) {
-			row("Warning", "a verification found damage in this backup or its log, so the restore may fail")
+			row("Warning", "a verification found damage in this backup or its WAL, so the restore may fail")
 		}
 	}
 	if known := (ferryman.Catalog{Ranges: plan.Ranges}); known.EndsBefore(plan.Target) {
@@ -216,8 +216,8 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 		return p.err
 	}
 	row("Node", "%s restores a copy while the cluster keeps serving, and then becomes the primary", r.name(plan.Node))
-	writes := "unavailable from the fence of " + r.name(r.State.Primary.Node) +
-		" until the restored node is promoted"
+	writes := "unavailable from when the primary " + r.name(r.State.Primary.Node) + " is fenced until " +
+		"the restored node is promoted"
 	if r.State.Accepted.Document.Database.Guarantees() > 0 {
 		writes += " and its synchronous replicas are re-cloned"
 	}

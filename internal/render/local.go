@@ -79,7 +79,8 @@ func (v LocalView) Missing() string {
 	switch v.Leader {
 	case "":
 		if refused {
-			return "no leader is reachable: this node's certificate has expired, so the other nodes reject it (see below)"
+			return "no Raft leader is reachable: this node's certificate has expired, so the other " +
+				"nodes reject it (see below)"
 		}
 	case v.Status.Name:
 		return "this node has just been elected Raft leader and is not ready yet; retry in a moment"
@@ -97,17 +98,16 @@ func (v LocalView) Missing() string {
 	}
 	switch {
 	case v.awaitsState():
-		return "no leader: this node is a member, and will load the cluster's state once a majority " +
-			"of the voters is running; start the other agents, and do not run `init` or `join`"
+		return "no Raft leader: this node is already a member, and is waiting for a majority of the " +
+			"voters to start; start the other agents, and do not run `init` or `join`"
 	case len(v.State.Members) == 0:
 		return "this node has not joined a cluster yet; it is contacting the hosts in `join` " +
 			"and those known to the api-server (see the agent's log)"
 	case len(others) == 0:
-		return "no leader yet: this node is the only member and will elect itself Raft " +
-			"leader within seconds"
+		return "no Raft leader yet: this node is the only member and will elect itself Raft leader within seconds"
 	}
-	missing := "no leader: a majority of the Raft voters must be able to reach each other; " +
-		"check the agents on " + strings.Join(others, ", ")
+	missing := "no Raft leader: a majority of the Raft voters must be able to reach each other; check " +
+		"the agents on " + strings.Join(others, ", ")
 	if l := v.State.Primary.Lease; l != nil && l.Enforced {
 		missing += "; until then there is no failover, and the primary accepts writes only while it holds its lease"
 		if v.State.Format >= ferryman.FormatControls {

@@ -39,7 +39,7 @@ func TestPlanThatOnlyWaits(t *testing.T) {
 	r.Decision = ferryman.Decision{Waits: []ferryman.Wait{{Code: "flapping", Reason: "n1 keeps crashing"}}}
 	var got bytes.Buffer
 	err := render.Plan(&got, r, render.Options{})
-	if err != nil || !bytes.HasPrefix(got.Bytes(), []byte("no step can run now")) {
+	if err != nil || !bytes.HasPrefix(got.Bytes(), []byte("no operation can run now")) {
 		t.Errorf("got %q, %v", &got, err)
 	}
 }

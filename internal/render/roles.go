@@ -87,7 +87,7 @@ func (r report) placementState(p ferryman.Placement) text {
 	_, member := r.State.Members[p.Node]
 	switch connected, known := r.View.Connected(r.State.Topology, p.ID); {
 	case p.Stage == ferryman.StageAnnounced:
-		return text{"will be started once the other services have loaded the configuration that includes it", amber}
+		return text{"will be started once the other services have loaded the new cluster configuration", amber}
 	case !observed && connected:
 		return text{"connected to the database, but its agent is unreachable", amber}
 	case !member:

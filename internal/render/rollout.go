@@ -104,7 +104,7 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 		p.heading("Next")
 		p.table("  ", nil, rows)
 	case len(r.waitRows()) > 0:
-		p.printf("no step can run now")
+		p.printf("no operation can run now")
 	default:
 		p.printf("nothing to do")
 	}

@@ -213,7 +213,7 @@ func (r report) waitRows() [][]text {
 
 // pendingAgentRestart describes a node whose package was upgraded while its agent was running.
 func pendingAgentRestart(v ferryman.NodeStatus) string {
-	return fmt.Sprintf("agent %s is installed but %s is still running; increase "+
+	return fmt.Sprintf("agent version %s is installed but %s is still running; increase "+
 		"agent.restartGeneration in the desired state for a rolling restart", v.Installed, v.Agent.Version)
 }
 

@@ -352,7 +352,8 @@ func (p *Session) RestartAgents(ctx context.Context) error {
 			}
 			for _, s := range v.Status.Services {
 				if starts[v.Status.Name+"/"+s.Slot] != s.Unit.StartID {
-					return fmt.Errorf("the database on %s was unexpectedly restarted along with its agent", v.Status.Name)
+					return fmt.Errorf("the database on %s was restarted along with its agent, but "+
+						"should have kept running", v.Status.Name)
 				}
 			}
 		}

@@ -51,8 +51,8 @@ type Cluster struct {
 // New creates the demo's directory with a copy of the program, the cluster's CA and the releases.
 func New(ctx context.Context, eng Engine, program string) (*Cluster, error) {
 	if dir := os.Getenv(insideEnv); dir != "" {
-		return nil, fmt.Errorf("a child process of the demo in %s tried to start another demo; "+
-			"the demo must be run from the ferryman binary", dir)
+		return nil, fmt.Errorf("a child process of the demo in %s tried to start a second demo; run the "+
+			"demo with the ferryman binary itself", dir)
 	}
 	dir, err := os.MkdirTemp("", dirPattern)
 	if err != nil {

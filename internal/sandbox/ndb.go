@@ -54,8 +54,8 @@ func NewNDBEngine(bin string) (Engine, error) {
 	}
 	slices.SortFunc(releases, func(a, b ndbRelease) int { return ndb.CompareVersions(a.version, b.version) })
 	if len(releases) < 2 || releases[0].version == releases[len(releases)-1].version {
-		return nil, fmt.Errorf("%s must contain unpacked releases of two NDB versions, each with "+
-			"bin/ndb_mgmd, but has %d", bin, min(len(releases), 1))
+		return nil, fmt.Errorf("directory %s must contain unpacked releases of two NDB versions, each "+
+			"with bin/ndb_mgmd, but has %d", bin, min(len(releases), 1))
 	}
 	return NDBEngine{releases[0], releases[len(releases)-1]}, nil
 }

@@ -55,7 +55,7 @@ func topologySettled(r ferryman.Report, d ferryman.Document, version string) err
 		case in.Version != version:
 			return fmt.Errorf("%s runs version %q instead of %s", name, in.Version, version)
 		case !in.Membership.Current(t.Generation):
-			return fmt.Errorf("%s does not run the current configuration", name)
+			return fmt.Errorf("%s has not loaded the current cluster configuration", name)
 		}
 	}
 	return nil

@@ -18,7 +18,7 @@ func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string
 	if left > peers.CountVoters(v)/2 || s.Unmanaged != nil || len(s.Members) < 2 {
 		return ""
 	}
-	const lost = "without this agent the cluster has no quorum, and so no failover or repair"
+	const lost = "without this agent the cluster has no Raft quorum, so failover and repair are impossible"
 	switch {
 	case s.Primary.Lease == nil:
 		return lost

@@ -43,7 +43,7 @@ type Sequence struct {
 // at most the given time and reports whether, and with which error, the agent has to exit.
 func (q *Sequence) Leave(reason string, awaitExit func(context.Context, time.Duration) (bool, error)) error {
 	if len(q.Group.State().Members) <= 1 {
-		q.Log.Warn("the last node cannot leave its cluster; stopping instead")
+		q.Log.Warn("the last node cannot leave its cluster; stopping the agent instead")
 		return nil
 	}
 	liveness.ExtendTimeout(q.Log, leaveTimeout)
@@ -131,7 +131,7 @@ func (q *Sequence) announce(absence Absence) bool {
 		For: ferryman.Duration(absence.Length), BootID: q.BootID,
 	})
 	if err != nil {
-		q.Log.Warn("cannot put this node into maintenance; the cluster will treat the stop as a failure",
+		q.Log.Warn("cannot put this node into maintenance; the cluster will treat the agent's stop as a node failure",
 			"error", err)
 	}
 	return err == nil

@@ -55,8 +55,9 @@ func Open(cfg config.Source, dataDir, cluster string) (*Verifier, error) {
 		err = json.Unmarshal(raw, &v.memory)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the last verified generation from %s: %w; restore the file, "+
-			"or move it away to let this node accept any generation signed by a trusted key", v.path, err)
+		return nil, fmt.Errorf("cannot read the last verified desired state generation from %s: %w; "+
+			"restore the file, or move it away, after which this node accepts any correctly signed "+
+			"desired state, even an old one", v.path, err)
 	}
 	return v, nil
 }
@@ -133,7 +134,7 @@ func (v *Verifier) CheckStep(s ferryman.State, st ferryman.Step) error {
 		return err
 	}
 	if active := s.Accepted.Document.Generation; st.Generation > active {
-		return fmt.Errorf("%w: the step was planned for generation %d of the desired state, but "+
+		return fmt.Errorf("%w: the operation was planned for generation %d of the desired state, but "+
 			"the active generation is %d",
 			source.ErrUntrusted, st.Generation, active)
 	}
@@ -169,9 +170,9 @@ func (v *Verifier) check(a *ferryman.Accepted) error {
 
 func (v *Verifier) verify(a *ferryman.Accepted) (source.Memory, error) {
 	if len(a.Envelope) == 0 {
-		return source.Memory{}, fmt.Errorf("%w: it is not signed, but this "+
-			"node sets source.trusted_keys; sign it with `ferryman desired sign` and "+
-			"publish it (the generation can stay the same)", source.ErrUntrusted)
+		return source.Memory{}, fmt.Errorf("%w: the desired state is not signed, but this node sets "+
+			"source.trusted_keys; sign it with `ferryman desired sign` and publish it (the generation "+
+			"can stay the same)", source.ErrUntrusted)
 	}
 	d, mark, err := v.keys.Verify(a.Envelope, v.cluster, v.memory.Mark)
 	if err != nil {
@@ -205,16 +206,15 @@ func (v *Verifier) Problem(s ferryman.State) string {
 	case s.Accepted == nil:
 		return ""
 	case v.keys.None() && len(s.Accepted.Envelope) > 0:
-		return "the desired state is signed, but this node has no source.trusted_keys: " +
-			"it cannot verify signatures, and rejects signed updates whenever it is " +
-			"the leader of the Raft group; configure the same keys as on the other nodes"
+		return "the desired state is signed, but this node has no source.trusted_keys, so it will " +
+			"reject signed updates whenever it is the Raft leader; configure the same keys as on the other nodes"
 	case v.keys.None():
 		return ""
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if err := v.check(s.Accepted); err != nil {
-		return "this node refuses to run steps: " + err.Error()
+		return "this node refuses to run any operation: " + err.Error()
 	}
 	return ""
 }

@@ -272,7 +272,7 @@ func TestSignIn(t *testing.T) {
 	b.screenshot("sign-in", 0)
 
 	b.signIn(s.url())
-	b.await(`tr[data-health="stale"]`, "has not reported yet")
+	b.await(`tr[data-health="stale"]`, "has not sent its status yet")
 	visible := eval[string](b, `location.href + document.cookie + JSON.stringify([localStorage, sessionStorage])`)
 	if visible != s.url()+"/ui/[{},{}]" {
 		t.Errorf("scripts can read %q", visible)

@@ -253,7 +253,7 @@ func (s *twoSites) sourceIsLost(t *testing.T) {
 	s.lab(t, "kill", s.west[0])
 	s.setStandby(t, s.east, strings.Replace(s.yamlBlocks(t, "When the source is lost")[0], east, west, 1))
 	r := s.insert(t, s.east[0], 7)
-	s.prints(t, s.east[0], "events", "MISSING here: the last commit that arrived was made at")
+	s.prints(t, s.east[0], "events", "MISSING here: the last transaction replicated from the source cluster was committed at")
 	s.standbysHave(t, without(s.east, harness.PrimaryHost(r)), "1 2 3 4 5 6 7")
 
 	s.lab(t, "start", s.west[0])

@@ -64,9 +64,8 @@ func (a Apt) broken(ctx context.Context) (string, error) {
 // quiet checks that policy-rc.d forbids package scripts to start or stop services.
 func (a Apt) quiet(ctx context.Context) error {
 	if _, err := a.Host.Run(ctx, "", policy); err == nil || !strings.Contains(err.Error(), "exit status 101") {
-		return fmt.Errorf("refusing to install because package scripts could start or stop "+
-			"services: %s does not block that; this command must run in "+
-			"ferryman-install@.service (%v)", policy, err)
+		return fmt.Errorf("refusing to install, because package scripts could start or stop services "+
+			"and %s does not prevent that; this command must run in ferryman-install@.service (%v)", policy, err)
 	}
 	return nil
 }

@@ -110,9 +110,9 @@ func (d Dnf) mend(ctx context.Context, _ ferryman.Package, _ Keep) error {
 func (d Dnf) quiet(context.Context) error {
 	for _, path := range managers {
 		if d.Host.Answers(path) {
-			return fmt.Errorf("refusing to install because package scripts could start or stop "+
-				"services: the socket %s is reachable; this command must run in "+
-				"ferryman-install@.service as shipped in Ferryman's rpm", path)
+			return fmt.Errorf("refusing to install, because package scripts could start or stop "+
+				"services through the socket %s; this command must run in ferryman-install@.service as "+
+				"shipped in Ferryman's rpm", path)
 		}
 	}
 	return nil
@@ -141,7 +141,8 @@ func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, ow
 	}
 	if _, err := d.Host.Run(ctx, "", "env", append([]string{"SYSTEMD_OFFLINE=1", "rpm"}, args...)...); err != nil {
 		// rpm may have written files without updating its database.
-		return fmt.Errorf("rpm %s: %w\n%s counts as not installed until an installation succeeds (marker file %s)",
+		return fmt.Errorf("rpm %s: %w\npackage %s is treated as not installed until an installation "+
+			"succeeds (recorded in %s)",
 			args[0], err, p.Name, mark)
 	}
 	if _, err := run(ctx, d.Host, "", "sync"); err != nil {

@@ -340,7 +340,7 @@ func TestAnRpmThatWasCutOffIsInstalledAnew(t *testing.T) {
 			t.Error("it went well")
 		}
 		r.fails = map[string]string{"env SYSTEMD_OFFLINE=1 rpm": "no room"}
-		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), "no room\ndb counts as not installed until an installation succeeds (marker file "+string(m.Keep)+"/db.begun)") {
+		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), "no room\npackage db is treated as not installed until an installation succeeds (recorded in "+string(m.Keep)+"/db.begun)") {
 			t.Errorf("rpm failed: got %v", err)
 		}
 		r.fails = nil

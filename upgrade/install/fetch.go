@@ -236,7 +236,7 @@ func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have in
 	case http.StatusPartialContent:
 		start, total, err := contentRange(resp.Header.Get("Content-Range"))
 		if err == nil && start != have {
-			err = fmt.Errorf("it starts at byte %d instead of %d", start, have)
+			err = fmt.Errorf("the response starts at byte %d instead of %d", start, have)
 		}
 		if err != nil {
 			return 0, errors.Join(fmt.Errorf("the server returned the wrong byte range: %w", err), f.Truncate(0))

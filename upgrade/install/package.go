@@ -135,9 +135,9 @@ func (s *Store) unlike(p ferryman.Package) error {
 		if now == "" {
 			now = "none"
 		}
-		err = fmt.Errorf("the installed version (%s) of package %s differs from the selected version %s, "+
-			"because of a manual change or an interrupted upgrade; "+
-			"the agent will install the selected version when it next starts the database",
+		err = fmt.Errorf("the installed version (%s) of package %s differs from the version that "+
+			"Ferryman selected (%s), because of a manual change or an interrupted upgrade; the agent "+
+			"will install the selected version when it next starts the database",
 			now, p.Name, p.Version)
 	}
 	return err

@@ -98,7 +98,7 @@ func TestAPackageIsWhatTheHostHas(t *testing.T) {
 	must(t, err)
 	must(t, s.Switch(t.Context(), "valkey", "8.0", in.SHA256))
 	host.installed["valkey"] = "9" // by a person
-	if _, err := s.Current("valkey"); err == nil || !strings.Contains(err.Error(), "the installed version (9) of package valkey differs from the selected version 8") {
+	if _, err := s.Current("valkey"); err == nil || !strings.Contains(err.Error(), "the installed version (9) of package valkey differs from the version that Ferryman selected (8)") {
 		t.Errorf("current: got %v, want that the host has another", err)
 	}
 	must(t, s.Switch(t.Context(), "valkey", "8.0", in.SHA256))

@@ -25,7 +25,8 @@ func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Re
 		return in, err
 	}
 	if r.Archive == nil {
-		return Installed{}, fmt.Errorf("cannot stage %s %s: the desired state does not list this version under releases", engine, version)
+		return Installed{}, fmt.Errorf("cannot download %s %s: the desired state does not list this "+
+			"version under releases", engine, version)
 	}
 	in, err := s.stage(ctx, engine, version, *r.Archive)
 	if errors.Is(err, syscall.ENOSPC) {

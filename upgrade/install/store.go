@@ -35,7 +35,7 @@ var (
 	// state, or its contents are unsafe. Retrying does not help.
 	ErrRefused = errors.New("release tarball rejected")
 	// ErrNotStaged means that the release is missing or incomplete on this node.
-	ErrNotStaged = errors.New("release is not staged on this node")
+	ErrNotStaged = errors.New("release is not staged (downloaded and unpacked) on this node")
 	// ErrNone means that the engine has no current, or no previous, release on this node, as is the
 	// case before the first switch.
 	ErrNone = errors.New("no release")
@@ -179,11 +179,13 @@ func (s *Store) installed(engine, name string) (Installed, error) {
 	// The marker must match the directory's name, or the directory was copied or renamed manually.
 	if sha, err := identify(in.Engine, in.Version, in.SHA256); err != nil || in.Engine != engine ||
 		releaseName(in.Version, sha) != name {
-		return Installed{}, fmt.Errorf("%s: %w: the directory's .complete file describes a different release (%s %s)",
+		return Installed{}, fmt.Errorf("%s: %w: the directory's metadata file (.complete) describes a "+
+			"different release (%s %s)",
 			dir, ErrNotStaged, in.Engine, in.Version)
 	}
 	if in.Package != nil && (in.Package.Check() != nil || Digest(in.Release()) != in.SHA256) {
-		return Installed{}, fmt.Errorf("%s: %w: the directory's .complete file describes a different package", dir, ErrNotStaged)
+		return Installed{}, fmt.Errorf("%s: %w: the directory's metadata file (.complete) describes a "+
+			"different package", dir, ErrNotStaged)
 	}
 	in.Path = dir
 	return in, nil
@@ -197,9 +199,9 @@ func (s *Store) find(engine, version, digest string) (Installed, error) {
 	}
 	in, err := s.installed(engine, releaseName(version, sha))
 	if err == nil && in.SHA256 != sha {
-		return Installed{}, fmt.Errorf("directory %s already contains a release with digest %s, which has the "+
-			"same prefix as the new release's digest %s; give one of the two "+
-			"releases a different version", in.Path, in.SHA256, sha)
+		return Installed{}, fmt.Errorf("directory %s already contains a release with digest %s, and the "+
+			"new release (digest %s) would need the same directory name; give one of the two releases a "+
+			"different version", in.Path, in.SHA256, sha)
 	}
 	if err == nil && in.Package != nil {
 		err = s.whole(*in.Package)

@@ -158,7 +158,7 @@ func (s *Store) Trial(engine string) (Trial, error) {
 		err = json.Unmarshal(raw, &t)
 	}
 	if err == nil && t.Step == 0 && t.PutBack == "" {
-		err = errors.New("the step number is missing")
+		err = errors.New("the operation ID (step) is missing")
 	}
 	if err != nil {
 		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: %w", engine, err)
@@ -199,9 +199,10 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	last := t.Started
 	switch {
 	case t.Starts >= maxStarts:
-		return s.putBack(engine, t, fmt.Sprintf("it exited unexpectedly %d times, most recently %s after starting", t.Starts, time.Since(last).Round(100*time.Millisecond)))
+		return s.putBack(engine, t, fmt.Sprintf("the new agent exited unexpectedly %d times, most "+
+			"recently %s after starting", t.Starts, time.Since(last).Round(100*time.Millisecond)))
 	case !t.Arrived && t.Boot == boot && now >= t.Until:
-		return s.putBack(engine, t, fmt.Sprintf("it did not rejoin the cluster within %s", t.Limit))
+		return s.putBack(engine, t, fmt.Sprintf("the new agent did not rejoin the cluster within %s", t.Limit))
 	}
 	if t.Boot != boot {
 		t.Boot, t.Until = boot, now+t.Limit
@@ -210,7 +211,7 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	t.Started = time.Now().UTC()
 	if err := s.saveTrial(engine, t); err != nil {
 		// Without a count, the release could be restarted indefinitely.
-		return s.putBack(engine, t, fmt.Sprintf("its start could not be recorded: %v", err))
+		return s.putBack(engine, t, fmt.Sprintf("the new agent's start could not be recorded: %v", err))
 	}
 	return t, nil
 }
@@ -225,7 +226,7 @@ func (s *Store) startUnread(engine string, cause error) (Trial, error) {
 				t.Version, t.SHA256 = in.Version, in.SHA256
 			}
 		}
-		return s.putBack(engine, t, fmt.Sprintf("its upgrade record is unusable: %v", cause))
+		return s.putBack(engine, t, fmt.Sprintf("the new agent's upgrade record is unusable: %v", cause))
 	}
 	// The current release is confirmed. Only the memory of an earlier rollback is lost.
 	s.log.Error("removing the unusable record of a finished upgrade", "engine", engine, "error", cause)

@@ -68,7 +68,7 @@ func began(t *testing.T, s *install.Store, boot string, now time.Duration, why s
 
 func TestTrial(t *testing.T) {
 	t.Parallel()
-	const twice = "it exited unexpectedly 2 times"
+	const twice = "the new agent exited unexpectedly 2 times"
 	for name, play := range map[string]func(t *testing.T, s *install.Store) (current string){
 		"it ends again and again": func(t *testing.T, s *install.Store) string {
 			began(t, s, "a", 1, "")
@@ -87,7 +87,7 @@ func TestTrial(t *testing.T) {
 		},
 		"it does not arrive": func(t *testing.T, s *install.Store) string {
 			began(t, s, "a", time.Hour, "")
-			began(t, s, "a", time.Hour+time.Minute, "it did not rejoin the cluster within 1m0s")
+			began(t, s, "a", time.Hour+time.Minute, "the new agent did not rejoin the cluster within 1m0s")
 			return "1"
 		},
 		"it arrives and ends later": func(t *testing.T, s *install.Store) string {
@@ -162,7 +162,7 @@ func TestTrialOnAFullDisk(t *testing.T) {
 	s, _ := tried(t)
 	began(t, s, "a", 1, "")
 	s.SetDiskFull(true)
-	began(t, s, "a", 2, "its start could not be recorded")
+	began(t, s, "a", 2, "the new agent's start could not be recorded")
 	currentIs(t, s, "1")
 	began(t, s, "a", 3, "could not be recorded")
 	currentIs(t, s, "1")
@@ -177,7 +177,7 @@ func TestTrialOnAFullDisk(t *testing.T) {
 // what they say proved itself stays, and the next trial is one like any other.
 func TestTrialWhoseRecordCannotBeRead(t *testing.T) {
 	t.Parallel()
-	const why = "its upgrade record is unusable"
+	const why = "the new agent's upgrade record is unusable"
 	for state, play := range map[string]struct {
 		before func(t *testing.T, s *install.Store, dir string)
 		after  func(t *testing.T, s *install.Store)

@@ -159,7 +159,7 @@ func (u *unpacker) entry(h *tar.Header, body io.Reader) error {
 		return nil
 	}
 	if name == "." || strings.SplitN(name, "/", 2)[0] == markName {
-		return refuse("the entry name is reserved for Ferryman's own use")
+		return refuse("the tarball entry's name is reserved for Ferryman's own use")
 	}
 	if u.named[name] {
 		return refuse("duplicate entry name")
@@ -190,20 +190,20 @@ func (u *unpacker) entry(h *tar.Header, body io.Reader) error {
 // cleanName rejects any name that is not a plain relative path inside the release.
 func cleanName(name string) (string, error) {
 	if len(name) > maxPath {
-		return "", refuse("the entry name is longer than %d bytes", maxPath)
+		return "", refuse("the tarball entry's name is longer than %d bytes", maxPath)
 	}
 	if !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
-		return "", refuse("the entry name contains control characters or invalid UTF-8")
+		return "", refuse("the tarball entry's name contains control characters or invalid UTF-8")
 	}
 	if name == "" || path.IsAbs(name) {
-		return "", refuse("the entry name is empty or an absolute path")
+		return "", refuse("the tarball entry's name is empty or an absolute path")
 	}
 	for part := range strings.SplitSeq(name, "/") {
 		if part == ".." {
-			return "", refuse("the entry name contains a .. component")
+			return "", refuse("the tarball entry's name contains a .. component")
 		}
 		if len(part) > 255 {
-			return "", refuse("a component of the entry name is longer than 255 bytes")
+			return "", refuse("a component of the tarball entry's name is longer than 255 bytes")
 		}
 	}
 	return path.Clean(name), nil
@@ -212,7 +212,7 @@ func cleanName(name string) (string, error) {
 // add records a new entry.
 func (u *unpacker) add(name string, k kind) error {
 	if u.made[name] != 0 {
-		return refuse("another entry already has this name")
+		return refuse("another tarball entry already has this name")
 	}
 	if len(u.made) > u.limits.Entries {
 		return refuse("the tarball has more than %d entries", u.limits.Entries)

@@ -37,7 +37,8 @@ func (c *conversion) agent() ([]byte, error) {
 	for key := range c.Settings {
 		tier, name, _ := strings.Cut(key, ".")
 		if !slices.Contains([]string{"management", "data", "sql"}, tier) || !slices.Contains(serviceKeys, name) {
-			return nil, fmt.Errorf("cannot set %s; use TIER.KEY, where TIER is management, data or sql, and KEY is one of %s",
+			return nil, fmt.Errorf("cannot set %s with --set; use TIER.KEY, where TIER is management, "+
+				"data or sql, and KEY is one of %s",
 				key, strings.Join(serviceKeys, ", "))
 		}
 	}

@@ -50,9 +50,10 @@ func (c *conversion) parameters(kind configini.Kind) map[string]string {
 		switch {
 		case configini.Reserved(name): // converted to the layout and the agents' configuration
 		case strings.HasPrefix(lower, "arbitration") && c.hasRisk(configini.RiskNoArbitrator):
-			c.remark(true, key, "not converted, because Ferryman does not run a cluster without an arbitrator")
+			c.remark(true, key, "this setting was not converted, because Ferryman does not run a "+
+				"cluster without an arbitrator")
 		case lower == "dedicated" || lower == "heartbeatorder":
-			c.remark(false, key, "not converted; Ferryman sets it for each node")
+			c.remark(false, key, "this setting was not converted; Ferryman sets it for each node")
 		default:
 			// Among the parameters of SQL nodes, a lower-case name is an option of mysqld.
 			params[strings.ToUpper(name[:1])+name[1:]] = c.config.Defaults[kind][name]

@@ -75,8 +75,8 @@ func Convert(text []byte, o Options) (Result, error) {
 		c.remark(risk.Code != configini.RiskDynamicPorts, "layout: "+risk.Code, "%s", risk.Text)
 	}
 	for _, warning := range config.Warnings {
-		c.remark(true, "config.ini", "%s; the values of that default section are treated as individual "+
-			"settings of the nodes listed after it", warning)
+		c.remark(true, "config.ini", "%s; that default section's values are treated as individual "+
+			"settings of each node listed after it", warning)
 	}
 	if r.Agent, err = c.agent(); err != nil {
 		return Result{}, err
@@ -123,8 +123,8 @@ func (c *conversion) checkGroups() error {
 			return errors.New("the file uses NodeActive, which exists only in RonDB; add --rondb")
 		}
 		if n.Kind == configini.Data && c.config.Number(n, "NodeGroup", 0) == configini.NoGroup {
-			return fmt.Errorf("data node %d has NodeGroup=%d; write the node group that ndb_mgm shows for it, "+
-				"or remove the node from the cluster's configuration", n.ID, configini.NoGroup)
+			return fmt.Errorf("data node %d has NodeGroup=%d (no group); set it to the node group that "+
+				"ndb_mgm shows for the node, or remove the node from the cluster's configuration", n.ID, configini.NoGroup)
 		}
 	}
 	groups := c.config.Groups()
@@ -172,7 +172,7 @@ func (c *conversion) findHosts() error {
 		return fmt.Errorf("the names %s all refer to this host; use only one of them in the cluster's configuration",
 			strings.Join(candidates, " and "))
 	case len(candidates) == 0:
-		return fmt.Errorf("cannot tell which host this is; give --host one of %s", strings.Join(c.hosts, ", "))
+		return fmt.Errorf("cannot tell which host in config.ini this is; pass --host with one of %s", strings.Join(c.hosts, ", "))
 	}
 	c.Host = candidates[0]
 	return nil
@@ -197,15 +197,17 @@ func (c *conversion) reportKept() {
 		for _, name := range slices.Sorted(maps.Keys(n.Params)) {
 			if !configini.Reserved(name) {
 				c.remark(false, fmt.Sprintf("[%s] %s of node %d", n.Kind, name, n.ID),
-					"not converted; it stays in effect and overrides the desired state until the node is replaced")
+					"this setting was not converted; it stays in effect and overrides the desired state "+
+						"until the node is replaced")
 			}
 		}
 	}
 	if len(clients) > 0 {
-		c.remark(false, "API slots "+strings.Join(clients, ", "), "not converted; these API slots stay available to clients")
+		c.remark(false, "API slots "+strings.Join(clients, ", "), "these API slots were not converted, "+
+			"and stay available to clients")
 	}
 	for _, s := range c.config.Other {
 		c.remark(false, fmt.Sprintf("[%s] %s", s.Name, strings.Join(slices.Sorted(maps.Keys(s.Params)), ", ")),
-			"not converted; the section stays in effect, but the desired state cannot change it")
+			"this section was not converted; it stays in effect, but the desired state cannot change it")
 	}
 }

@@ -252,8 +252,8 @@ func (s *Store) explain(err error) error {
 		return fmt.Errorf("the S3 service rejected the keys (%s); check the access key ID and the secret "+
 			"access key", code)
 	case "AccessDenied":
-		return fmt.Errorf("the S3 service denied access (%s); allow the key to list the bucket and to "+
-			"read, write and delete objects in %s", code, s)
+		return fmt.Errorf("the S3 service denied access (%s); allow the access key to list the bucket "+
+			"and to read, write and delete objects in %s", code, s)
 	case "NoSuchBucket":
 		return fmt.Errorf("bucket %s does not exist; create it first", s.bucket)
 	}

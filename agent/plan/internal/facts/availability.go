@@ -18,7 +18,7 @@ func (c *Cluster) whyUnavailable(n upgrade.Node) string {
 	case m.Want == ferryman.WantMaintenance:
 		return "in maintenance until " + Clock(m.Maintenance.Until) + ": " + m.Maintenance.Reason
 	case !n.View.Known:
-		return "its agent has not reported to the current Raft leader yet"
+		return "the node's agent has not sent its status to the current Raft leader yet"
 	case !n.View.Reachable:
 		return "unreachable since " + Clock(n.View.Contact) + c.failedRestartHint(n)
 	}
@@ -29,9 +29,9 @@ func (c *Cluster) whyUnavailable(n upgrade.Node) string {
 		svc, ok := n.View.Status.Service(declared.Slot)
 		switch {
 		case !ok:
-			return "its agent reports no status for service " + declared.Slot
+			return "the node's agent reports no status for service " + declared.Slot
 		case c.HasDrifted(svc):
-			return "its version (" + svc.Selected.Version + ") or parameters differ from the cluster's"
+			return "the node's database version (" + svc.Selected.Version + ") or parameters differ from the cluster's"
 		case svc.Traits.Primaries != 1 || c.State.Primary.Epoch == 0 || c.State.Switchover != nil:
 		case n.Primary && !svc.Instance.Writable:
 			return "the primary is not accepting writes"

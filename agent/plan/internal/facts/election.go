@@ -102,7 +102,7 @@ func (e Election) promotedByHand(h ferryman.Held) string {
 	if at, ok := e.c.Steps.FencedAt(h.Node, e.f.Slot); !ok || at.History != h.History {
 		return ""
 	}
-	return fmt.Sprintf("%s has diverged: it is on %s, which no primary of this cluster created",
+	return fmt.Sprintf("%s has diverged: its data are from %s, which no primary of this cluster created",
 		e.c.Name(h.Node), ferryman.HistoryText(h.History))
 }
 
@@ -118,8 +118,8 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h ferryman.Held) string {
 			return ""
 		}
 	}
-	return fmt.Sprintf("%s restarted with %s after reporting its replication position, so it "+
-		"must report its position again",
+	return fmt.Sprintf("%s was restarted (now with %s) after it reported its replication position, so "+
+		"the failover is waiting for a new report",
 		n.Name(), DataText(in))
 }
 
@@ -134,12 +134,12 @@ func (e Election) inconclusiveAnswers(h ferryman.Held) (why string) {
 		switch {
 		case !slices.Contains(holders, other.Node):
 		case hasData && other.History == "" && len(other.Blockers) > 0:
-			why = c.Name(other.Node) + " may have acknowledged writes and cannot report its position yet: " +
-				other.Blockers[0]
+			why = c.Name(other.Node) + " may have acknowledged writes and cannot report its replication " +
+				"position yet: " + other.Blockers[0]
 		case hasData && other.History != "" && other.Rank == 0 && c.State.Order(other.History) == 0:
 			// Its position does not show how much it had confirmed before it branched off.
-			why = fmt.Sprintf("%s may have acknowledged writes, but has diverged: it is on %s, which "+
-				"no primary of this cluster created",
+			why = fmt.Sprintf("%s may have acknowledged writes, but has diverged: its data are from %s, "+
+				"which no primary of this cluster created",
 				c.Name(other.Node), ferryman.HistoryText(other.History))
 		case !c.State.Settings(other.Node).Promotable() && c.IsAhead(answered(other), answered(h)):
 		default:
@@ -171,7 +171,7 @@ func (e Election) beforePromotionPoint(h ferryman.Held) string {
 	}
 	for _, other := range e.Answers {
 		if len(other.Blockers) == 0 && e.c.IsAhead(answered(other), answered(h)) {
-			return fmt.Sprintf("replica %s has not replicated up to the start of %s, and node %s has more data",
+			return fmt.Sprintf("replica %s has not caught up to the point where %s began, and node %s has more data",
 				e.c.Name(h.Node), ferryman.HistoryText(h.History), e.c.Name(other.Node))
 		}
 	}
@@ -188,8 +188,8 @@ func (e Election) behindUnansweredReplica(h ferryman.Held) string {
 	for _, n := range e.c.Nodes {
 		in, live := e.c.LiveInstance(n)
 		if live && !e.hasAnswered(n.ID()) && !n.Member.Witness && !n.Member.Lost && e.c.IsAhead(in, old) {
-			return fmt.Sprintf("%s restarted with data up to %s; node %s appears to have more data and "+
-				"has not confirmed its replication position yet",
+			return fmt.Sprintf("%s restarted with data up to %s; node %s may be further ahead, but has "+
+				"not confirmed its replication position yet",
 				e.c.Name(h.Node), old.Place(), n.Name())
 		}
 	}
@@ -314,9 +314,9 @@ func (c *Cluster) WhyNoFailoverCandidate() string {
 	n, _ := c.Node(best)
 	switch _, live := c.LiveInstance(n); {
 	case n.Primary:
-		return "no replica that can be promoted is known to have all of the primary's data"
+		return "no replica that is eligible for promotion is known to have all of the primary's data"
 	case !live && c.PrimaryService().Up():
-		return n.Name() + " is the most advanced replica and is not running"
+		return "the most advanced replica, " + n.Name() + ", is not running"
 	}
 	return e.excessiveLag(best)
 }

@@ -106,8 +106,7 @@ func (c *Cluster) Importance(n upgrade.Node) (importance Importance, why string)
 		}
 		switch {
 		case peers == 0:
-			return Essential, n.Name() + " is the only node that runs a service in the tier named " +
-				svc.Tier
+			return Essential, n.Name() + " is the only node that runs a service of tier " + svc.Tier
 		case svc.Traits.MaxDownPerGroup == 0 || group == "":
 		case sizes[group] == 0:
 			return Essential, n.Name() + " has the only copy of the data of node group " + group

@@ -21,7 +21,7 @@ func (c *Cluster) LeaseExpiry() string {
 	if c.View.Lease.Epoch != primary.Epoch || quiet < primary.Lease.Length.Std() {
 		return ""
 	}
-	return fmt.Sprintf("the primary's %s lease was not renewed for %s%s",
+	return fmt.Sprintf("the primary's lease (duration %s) was not renewed for %s%s",
 		primary.Lease.Length, quiet.Round(time.Millisecond), Detail(c.View.Nodes[primary.Node].Error))
 }
 

@@ -108,8 +108,8 @@ func (r Replication) WhyAllCopiesNeeded() string {
 	switch {
 	case c.State.Primary.Epoch == 0:
 	case !c.PrimaryReachable() || !primary.Initialised:
-		return "the primary " + c.PrimaryName() +
-			" is unreachable or has no data, so this node may have the only copy"
+		return "the primary " + c.PrimaryName() + " is unreachable or has no data, so this node may " +
+			"have the only copy of the data"
 	case c.State.Primary.SyncReplicas > 0 && !(primary.Running && primary.Writable):
 		return "the primary " + c.PrimaryName() +
 			" is not accepting writes, so this node may have the only copy of acknowledged writes"
@@ -155,11 +155,11 @@ func (r Replication) WhyCopyNeeded(n upgrade.Node) string {
 		return ""
 	}
 	if r.IsConnected(n) {
-		return "its database is still replicating from the primary"
+		return "the node's database is still replicating from the primary"
 	}
 	if caughtUp := r.caughtUpExcept(n.ID()); caughtUp < needed {
-		return fmt.Sprintf("it may have acknowledged writes that too few other nodes have "+
-			"(remaining replicas that have caught up with the primary: %d, required: %d)", caughtUp, needed)
+		return fmt.Sprintf("the node may have acknowledged writes that too few other nodes have (other "+
+			"replicas that have caught up: %d, required: %d)", caughtUp, needed)
 	}
 	return ""
 }

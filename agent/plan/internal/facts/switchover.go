@@ -47,7 +47,7 @@ func (c *Cluster) SwitchoverCandidate(named ferryman.NodeID) (ferryman.NodeID, s
 	case !c.PrimaryReachable() || !primary.Instance.Writable:
 		return "", "the primary is unreachable or not accepting writes"
 	case named != "" && !member:
-		return "", "the candidate has left the cluster"
+		return "", "the switchover candidate has left the cluster"
 	}
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(n upgrade.Node) bool {
 		return named != "" && n.ID() != named
@@ -132,7 +132,7 @@ func (c *Cluster) CandidateRejection(check *ferryman.Step) string {
 	case len(o.Result.Blockers) > 0:
 		return c.Name(check.Node) + " cannot serve as the primary: " + strings.Join(o.Result.Blockers, "; ")
 	case !o.Done() && check.Attempt >= MaxAttempts:
-		return "the preflight on " + c.Name(check.Node) + " failed: " + o.Reason
+		return "the preflight check on " + c.Name(check.Node) + " failed: " + o.Reason
 	}
 	return ""
 }

@@ -183,7 +183,7 @@ func (c *Cluster) WhyNotSettled() string {
 			return p.Name() +
 				" has not confirmed that it runs the current cluster configuration"
 		default:
-			return p.Name() + " does not run the current configuration" + Detail(m.Why)
+			return p.Name() + " has not loaded the current cluster configuration" + Detail(m.Why)
 		}
 	}
 	return ""
@@ -246,16 +246,16 @@ func (c *Cluster) WhyIrreplaceable(p Placed) string {
 	lastCopy := t.Created && c.HoldsData(p)
 	switch {
 	case !p.Observed && connected:
-		return "its agent is unreachable, but it is still connected to the database; restart the agent on " + p.Host
+		return "the node's agent is unreachable, but its service is still connected to the database " +
+			"cluster; restart the agent on " + p.Host
 	case lastCopy && !c.HasHealthyPeer(p):
-		return "no other member of node group " + p.Group + " is up, so it may have the only copy of the data; " +
-			"bring one of the group's hosts back"
+		return "no other member of node group " + p.Group + " is up, so this member may have the only " +
+			"copy of the data; bring one of the group's hosts back"
 	case lastCopy && !p.Observed && !known:
-		return "its agent is unreachable, and no other database service can report " +
-			"whether it is still running"
+		return "the node's agent is unreachable, and no other database service can tell whether the " +
+			"node's service is still running"
 	case t.Created && !c.DatabaseUp() && !p.Pinned:
-		return "the whole database is down, so the host may only be slow to restart and " +
-			"is not considered lost"
+		return "the host is not considered lost: the whole database is down, so the host may only be slow to restart"
 	}
 	return ""
 }

@@ -31,7 +31,8 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 	case c.IsStalledClient(p) && c.DatabaseUp() && c.AnyPlaced(func(o Placed) bool {
 		return o.ID != p.ID && o.Role == p.Role && o.Runs() && !o.Healthy()
 	}):
-		return closed("budget", "%s may recover, and no other service could take its clients", p.Name())
+		return closed("budget", "%s is not stopped, because it may still recover and no other service "+
+			"of its role could take its clients", p.Name())
 	case !p.MayServe() || c.DatabaseDown():
 		return upgrade.Gate{}
 	case c.HoldsData(p) && !c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() }):
@@ -44,7 +45,7 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 		switch {
 		case o.ID == p.ID || !o.Runs() || c.restartAdmits(p, o):
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
-			return closed("group", "%s, and has the other copy of the data of node group %s", o.Problem(), p.Group)
+			return closed("group", "%s, and has the only other copy of the data of node group %s", o.Problem(), p.Group)
 		case !o.Healthy() && c.outranks(p, o):
 		case !o.Healthy():
 			return closed("budget", "%s", o.Problem())
@@ -62,7 +63,8 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 	}
 	for _, n := range c.Serving {
 		if n.Down == "" && !n.View.HealthySince.IsZero() && !n.HealthyFor(ferryman.PartDatabase, c.Policy.MinHealthy, c.Now) {
-			return closed("min-healthy", "%s has not been healthy for %s yet", n.Name(), c.Policy.MinHealthy)
+			return closed("min-healthy", "%s has not yet been healthy for the required %s "+
+				"(rollout.minHealthy)", n.Name(), c.Policy.MinHealthy)
 		}
 	}
 	return upgrade.Gate{}

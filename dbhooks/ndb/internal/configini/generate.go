@@ -173,7 +173,7 @@ func (l Layout) checkGroups() error {
 		}
 	}
 	if waiting := len(groups[NoGroup]); waiting%l.Replicas != 0 {
-		return fmt.Errorf("%d new data nodes do not divide into node groups of %d", waiting, l.Replicas)
+		return fmt.Errorf("%d new data nodes cannot be divided into node groups of %d replicas", waiting, l.Replicas)
 	}
 	delete(groups, NoGroup)
 	for group := range max(len(groups), 1) {

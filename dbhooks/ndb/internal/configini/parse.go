@@ -185,7 +185,7 @@ func (p *parser) addNode(kind Kind, s rawSection) error {
 	n.Params.take("HostName")
 	if computer, ok := n.Params.take("ExecuteOnComputer"); ok {
 		if n.Host = p.computers[computer]; n.Host == "" {
-			return fmt.Errorf("no [computer] section above has Id %s and a HostName", computer)
+			return fmt.Errorf("no earlier [computer] section has Id %s and a HostName", computer)
 		}
 	}
 	if n.Host == "" && kind != API {

@@ -32,7 +32,8 @@ func (c *Config) Risks() []Risk {
 	for group, hosts := range groups {
 		switch {
 		case len(hosts) == 1:
-			add(RiskOneReplica, "node group %d has only one replica: any restart of it stops the cluster", group)
+			add(RiskOneReplica, "node group %d has only one replica, so any restart of that data node "+
+				"stops the cluster", group)
 		case len(hosts) > 1 && len(slices.Compact(slices.Clone(hosts))) == 1:
 			add(RiskGroupOnOneHost, "all replicas of node group %d are on %s: the loss of that host "+
 				"stops the cluster and loses the group's data", group, hosts[0])
@@ -46,14 +47,14 @@ func (c *Config) Risks() []Risk {
 	}
 	for _, n := range arbitrators {
 		if needsArbitration(groups, n.Host) {
-			add(RiskSharedArbitrator, "arbitrator node %d shares %s with a data node: if that host fails, "+
-				"the remaining data nodes shut down (NDB error 2305); run a management or SQL node on a "+
-				"host without data nodes", n.ID, n.Host)
+			add(RiskSharedArbitrator, "arbitrator node %d shares host %s with a data node: if that host "+
+				"fails, the remaining data nodes shut down (NDB error 2305); run a management or SQL "+
+				"node on a host without data nodes", n.ID, n.Host)
 		}
 	}
 	if slices.ContainsFunc(c.OfKind(Data), func(n Node) bool { return c.Number(n, "ServerPort", 0) == 0 }) {
-		add(RiskDynamicPorts, "data nodes without ServerPort listen on a new port at every start: "+
-			"behind a firewall they hang in start phase 0")
+		add(RiskDynamicPorts, "data nodes without ServerPort listen on a different port at every start, "+
+			"so behind a firewall they hang in start phase 0")
 	}
 	return risks
 }

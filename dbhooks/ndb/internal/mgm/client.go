@@ -81,7 +81,7 @@ func (c *Client) command(ctx context.Context, req request, limit time.Duration) 
 		var err error
 		reply, err = s.call(req)
 		if _, refused := errors.AsType[*Error](err); err != nil && !refused && !errors.Is(err, ErrTLSRequired) {
-			err = fmt.Errorf("%q was sent to %s, but %w: %w",
+			err = fmt.Errorf("command %q was sent to management node %s, but %w: %w",
 				req.command, s.addr, ErrOutcomeUnknown, cmp.Or(ctx.Err(), err))
 		}
 		return true, err

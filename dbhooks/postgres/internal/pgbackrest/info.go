@@ -118,8 +118,8 @@ func parseInfo(output []byte, r ferryman.Repository) (Stanza, error) {
 	}
 	if text := status.Message; strings.Contains(text, "CryptoError") || strings.Contains(text, "FormatError") {
 		// pgBackRest's message can quote what it decrypted.
-		return Stanza{}, fmt.Errorf("%w: cannot decrypt repository %s; use the encryption key and the "+
-			"setting of `unencrypted` with which it was created, on every node", ferryman.ErrInvalid, r)
+		return Stanza{}, fmt.Errorf("%w: cannot decrypt repository %s; on every node, use the same "+
+			"encryption key and `unencrypted` setting as when the repository was created", ferryman.ErrInvalid, r)
 	}
 	return Stanza{}, fmt.Errorf("cannot read repository %s: %s", r, Summarize(status.Message))
 }

@@ -190,7 +190,7 @@ func LastFailure(dir string) string {
 	case missingOwner.Match(text):
 		return "the backup repository is not mounted or has not been created yet"
 	case wrongKey.Match(text): // pgBackRest's message can quote what it decrypted
-		return "the primary cannot decrypt the backup repository; check its file encryption-key"
+		return "the primary cannot decrypt the backup repository; check the encryption-key file on its host"
 	}
 	return Summarize(string(text))
 }

@@ -81,7 +81,7 @@ func (t *Tool) startTunnel(ctx context.Context, primary *Primary, fail func(erro
 func relay(ctx context.Context, fifos, command string, primary *Primary) error {
 	process, execID := processOption.FindStringSubmatch(command), execIDOption.FindStringSubmatch(command)
 	if process == nil || execID == nil {
-		return errors.New("cannot parse the command that pgBackRest wants to run on the primary")
+		return errors.New("cannot parse the command that pgBackRest sent for the primary's host")
 	}
 	// Opening a FIFO for both directions does not block, even if the script has been killed.
 	up, err := os.OpenFile(fifos+".up", os.O_RDWR, 0)
