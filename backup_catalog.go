@@ -30,9 +30,9 @@ type Backup struct {
 	Ended       time.Time `json:"ended"`
 	// End is the position that a restore of this backup alone reaches.
 	End Place `json:"end,omitzero"`
-	// Version is that of the database.
+	// Version is the database's version.
 	Version string `json:"version,omitempty"`
-	// Size is that of the restored data, and Stored what the backup adds to the repository.
+	// Size is the size of the restored data, and Stored what the backup adds to the repository.
 	Size   Bytes `json:"size,omitempty"`
 	Stored Bytes `json:"stored,omitempty"`
 }

@@ -94,7 +94,7 @@ func (p BackupPolicy) WithDefaults() BackupPolicy {
 	return p
 }
 
-// ParameterArchive is the parameter, with the value "on", that tells an engine to archive its log.
+// ParameterArchive is the parameter, with the value "on", that tells an engine to archive its WAL.
 // It is part of the database's Target, so that a rollout performs any restart that this needs.
 const ParameterArchive = "backup-archive"
 

@@ -12,12 +12,12 @@ import (
 // Document is the desired state, which the user edits. Zero values mean unset; WithDefaults fills
 // them in.
 type Document struct {
-	// Cluster is the name of the cluster that the document is for; empty means any.
+	// Cluster is the name of the cluster that this desired state is for; empty means any.
 	Cluster string `json:"cluster,omitempty"`
 	// Generation must increase with every change. If it is zero, the cluster numbers the changes
 	// itself.
 	Generation uint64 `json:"generation,omitempty"`
-	// Expires is checked only when the document is accepted.
+	// Expires is checked only when the desired state is accepted.
 	Expires time.Time `json:"expires,omitzero"`
 	// Nodes is the number of database nodes, not counting witnesses.
 	Nodes int `json:"nodes"`

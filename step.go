@@ -192,7 +192,7 @@ type Step struct {
 	Deadline Duration  `json:"deadline"`
 	Since    time.Time `json:"since"`
 	Rule     Rule      `json:"rule"`
-	// Generation is that of the desired state under which the step was planned.
+	// Generation identifies the desired state under which the step was planned.
 	Generation uint64 `json:"generation,omitempty"`
 	// After is the ID of an open step that must finish first and whose result supplies this step's
 	// history and position, or zero. If that step fails, this one is cancelled.

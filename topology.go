@@ -157,11 +157,11 @@ func (t *Topology) CriticalHost() string {
 type Membership struct {
 	// ID is the node ID that the process has, or zero if it is unknown. Adoption relies on it.
 	ID int `json:"id,omitempty"`
-	// Generation is that of the topology with which the engine compared the process, or zero if it
+	// Generation identifies the topology with which the engine compared the process, or zero if it
 	// could not compare them.
 	Generation uint64 `json:"generation,omitempty"`
-	// Needs is what it takes for the process to run that topology and the parameters of its last
-	// configure operation, and Why names the difference. Both are empty if it does.
+	// Needs is the action required for the process to run that topology and the parameters of its
+	// last configure operation, and Why names the difference. Both are empty if it does.
 	Needs ConfigAction `json:"needs,omitempty"`
 	Why   string       `json:"why,omitempty"`
 	// Connected are the IDs of all nodes that the database has contact with, if the service knows

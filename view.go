@@ -66,8 +66,8 @@ type Written struct {
 
 // SourceView is the leader's view of the source of the desired state.
 type SourceView struct {
-	// Generation is that of the last document fetched, accepted or not. It is zero if there is none
-	// or it has no readable generation.
+	// Generation identifies the last desired state fetched, accepted or not. It is zero if there is
+	// none or it has no readable generation.
 	Generation uint64 `json:"generation,omitempty"`
 	// Answered is when the source last responded, even if nothing had changed; zero if it has not.
 	Answered time.Time `json:"answered,omitzero"`

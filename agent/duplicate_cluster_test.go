@@ -124,8 +124,8 @@ func TestTwoClustersAreTold(t *testing.T) {
 		left.start()
 		time.Sleep(time.Minute)
 		l.calls(left)
-		left.says("two clusters have the ID " + clusterID + "; " + leader.name + " leads the other")
-		leader.says("two clusters have the ID " + clusterID + "; " + left.name + " leads the other")
+		left.says("two clusters have the ID " + clusterID + "; the Raft leader of the other one is " + leader.name)
+		leader.says("two clusters have the ID " + clusterID + "; the Raft leader of the other one is " + left.name)
 
 		// Nor is a member sent away that asks around after a restart.
 		for _, h := range l.others(leader) {

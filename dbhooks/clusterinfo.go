@@ -24,7 +24,7 @@ type ClusterInfo struct {
 	Members []string `json:"members,omitempty"`
 	// Histories are the newest timelines or replication IDs that the cluster started, oldest first.
 	Histories []string `json:"histories,omitempty"`
-	// Epoch is that of the cluster's current primary.
+	// Epoch is the epoch of the cluster's current primary.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Settings are those of this node in the desired state.
 	Settings ferryman.NodeSettings `json:"settings,omitzero"`

@@ -19,15 +19,15 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 			return Next{Wait: n.Name() + " has restarted its agent and is catching up with the Raft log"}
 		case p.Voter && n.Suffrage != ferryman.Voter && !seatTaken(nodes):
 			return Next{Op: ferryman.OpVote}
-		case f.leased(n) && !f.holds(n) && !f.FailingOver:
+		case f.hasEnforcedLease(n) && !f.holdsLease(n) && !f.FailingOver:
 			return Next{Wait: n.Name() + " has restarted its agent and has not reacquired the primary lease yet"}
 		}
 		return Next{Done: true}
 	}
-	if p.BootID != "" && n.View.Status.BootID == p.BootID && ended(f.Ended("", ferryman.OpExit)) {
+	if p.BootID != "" && n.View.Status.BootID == p.BootID && hasEnded(f.Ended("", ferryman.OpExit)) {
 		return Next{Wait: n.Name() + " is restarting its agent, which is not reachable yet"}
 	}
-	if back := n.View.Status.PutBack; back != nil && PutBack(n, f.Goal) && ended(f.Ended("", ferryman.OpExit)) {
+	if back := n.View.Status.PutBack; back != nil && PutBack(n, f.Goal) && hasEnded(f.Ended("", ferryman.OpExit)) {
 		return Next{Failed: back.Reason}
 	}
 	if runsAgent(n.View.Status, target) {
@@ -37,7 +37,7 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 	if n.Leader {
 		to, ok := Heir(nodes, n.ID())
 		if !ok {
-			if voters(nodes) == 1 {
+			if countVoters(nodes) == 1 {
 				return Restart(n, f.Goal, f)
 			}
 			return wait("quorum", "no other voter is up to date enough to take over Raft leadership from "+n.Name())
@@ -57,7 +57,7 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 			return Next{Op: ferryman.OpDemote}
 		}
 		// Two voters lose their quorum at any restart, so waiting would not help.
-		if g := Quorum(nodes, n.ID()); !g.Open() && voters(nodes) > 2 {
+		if g := Quorum(nodes, n.ID()); !g.Open() && countVoters(nodes) > 2 {
 			return wait(g.Code, "the agent on "+n.Name()+" cannot be restarted yet: "+g.Reason)
 		}
 	}
@@ -68,23 +68,23 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 // lease that outlasts the restart, and the version is switched before the agent exits.
 func Restart(n Node, goal ferryman.Goal, f Facts) Next {
 	args := agentArgs(goal.Target)
-	if f.leased(n) && !(f.holds(n) && n.View.Status.Lease.Length >= ferryman.RestartLease) {
+	if f.hasEnforcedLease(n) && !(f.holdsLease(n) && n.View.Status.Lease.Length >= ferryman.RestartLease) {
 		return Next{Wait: n.Name() + " is extending its primary lease to " + ferryman.RestartLease.String() +
 			" before its agent restarts"}
 	}
-	if !starts(n.View.Status, args.Version) {
+	if !nextStartRuns(n.View.Status, args.Version) {
 		return Next{Op: ferryman.OpSwitch, Args: args}
 	}
 	return Next{Op: ferryman.OpExit, Args: args}
 }
 
-// leased reports whether n is the primary under an enforced lease.
-func (f Facts) leased(n Node) bool {
+// hasEnforcedLease reports whether n is the primary under an enforced lease.
+func (f Facts) hasEnforcedLease(n Node) bool {
 	return n.Primary && f.Primary.Lease != nil && f.Primary.Lease.Enforced
 }
 
-// holds reports whether n's agent holds the current lease under an armed guard.
-func (f Facts) holds(n Node) bool {
+// holdsLease reports whether n's agent holds the current lease under an armed guard.
+func (f Facts) holdsLease(n Node) bool {
 	l := n.View.Status.Lease
 	return l != nil && l.Epoch == f.Primary.Epoch
 }
@@ -93,9 +93,9 @@ func agentArgs(t ferryman.Target) ferryman.Args {
 	return ferryman.Args{Engine: ferryman.AgentEngine, Version: t.Version, RestartGeneration: t.RestartGeneration}
 }
 
-// starts reports whether the next start of the agent runs version. An empty version means the one
-// installed on the host.
-func starts(s ferryman.NodeStatus, version string) bool {
+// nextStartRuns reports whether the next start of the agent runs version. An empty version means
+// the one installed on the host.
+func nextStartRuns(s ferryman.NodeStatus, version string) bool {
 	installed := !slices.ContainsFunc(s.Selected, func(key string) bool {
 		return strings.HasPrefix(key, ferryman.AgentEngine+"/")
 	})
@@ -117,7 +117,7 @@ func PutBack(n Node, goal ferryman.Goal) bool {
 // Demotion reports whether a voter is demoted before its agent restarts, which requires three
 // remaining voters. If a caught-up non-voter must be given a vote first, it is returned as spare.
 func Demotion(nodes []Node, id ferryman.NodeID, always bool) (demote bool, spare ferryman.NodeID) {
-	v := voters(nodes)
+	v := countVoters(nodes)
 	if v-1 >= 3 || always && v > 1 {
 		return true, ""
 	}
@@ -133,7 +133,7 @@ func Demotion(nodes []Node, id ferryman.NodeID, always bool) (demote bool, spare
 	return false, ""
 }
 
-func voters(nodes []Node) (n int) {
+func countVoters(nodes []Node) (n int) {
 	for _, o := range nodes {
 		if o.Suffrage == ferryman.Voter {
 			n++
@@ -144,7 +144,7 @@ func voters(nodes []Node) (n int) {
 
 // seatTaken reports whether there is an odd number of at least three voters without the demoted
 // node, which then remains a non-voter.
-func seatTaken(nodes []Node) bool { v := voters(nodes); return v >= 3 && v%2 == 1 }
+func seatTaken(nodes []Node) bool { v := countVoters(nodes); return v >= 3 && v%2 == 1 }
 
 // Heir returns the voter that should take over Raft leadership. It is caught up and active, and is
 // the primary's node only if there is no other.

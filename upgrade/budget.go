@@ -38,12 +38,12 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 		}
 		others++
 		if a, b := s.Members[id], s.Members[o]; s.Format >= ferryman.FormatKeys && twoZones(a, b) {
-			return shut("zone", "Ferryman has already taken node %s down in zone %s, and takes nodes "+
+			return closedGate("zone", "Ferryman has already taken node %s down in zone %s, and takes nodes "+
 				"down in only one zone at a time", b.Name, b.Zone)
 		}
 	}
 	if max := s.Policy().MaxUnavailable; others >= max {
-		return shut("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
+		return closedGate("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
 			"rollout.maxUnavailable", others)
 	}
 	return Gate{}
@@ -67,7 +67,7 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 		}
 		switch {
 		case n.ID() == id:
-			self = why != "" && (part == ferryman.PartAgents || !n.serves())
+			self = why != "" && (part == ferryman.PartAgents || !n.holdsLiveCopy())
 		case why != "":
 			down++
 			first = cmp.Or(first, n.Name()+": "+why)
@@ -76,7 +76,7 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 	if self && len(passages) < max || down+1 <= max {
 		return Gate{}
 	}
-	return shut("budget", "maxUnavailable is %d, and %d node(s) are already unavailable (%s)", max, down, first)
+	return closedGate("budget", "maxUnavailable is %d, and %d node(s) are already unavailable (%s)", max, down, first)
 }
 
 // Settled returns whether enough nodes other than n have been healthy for minHealthy, and if not,
@@ -88,8 +88,8 @@ func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferry
 			continue
 		}
 		if unready++; unready >= policy.MaxUnavailable {
-			return o.ID(), shut("min-healthy", "%s will be updated after %s has been healthy for %s%s",
-				n.Name(), o.Name(), policy.MinHealthy, colon(o.Down))
+			return o.ID(), closedGate("min-healthy", "%s will be updated after %s has been healthy for %s%s",
+				n.Name(), o.Name(), policy.MinHealthy, detailSuffix(o.Down))
 		}
 	}
 	return "", Gate{}
@@ -101,14 +101,14 @@ func Apart(nodes []Node, n Node) Gate {
 	if g := InGroup(nodes, n); !g.Open() {
 		return g
 	}
-	if !n.serves() && n.Down != "" {
+	if !n.holdsLiveCopy() && n.Down != "" {
 		return Gate{}
 	}
 	for _, o := range nodes {
 		if o.ID() != n.ID() && twoZones(o.Member, n.Member) && (o.Carried || o.Down != "") {
-			return shut("zone", "Ferryman takes nodes down in only one zone at a time, and node %s in "+
+			return closedGate("zone", "Ferryman takes nodes down in only one zone at a time, and node %s in "+
 				"zone %s is unavailable%s",
-				o.Name(), o.Member.Zone, colon(o.Down))
+				o.Name(), o.Member.Zone, detailSuffix(o.Down))
 		}
 	}
 	return Gate{}
@@ -145,11 +145,11 @@ func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
 		}
 	}
 	if down == 0 && !others {
-		return shut("group", "%s has the only copy of the data of group %s; start another member of that group",
+		return closedGate("group", "%s has the only copy of the data of group %s; start another member of that group",
 			n.Name(), s.Instance.Group)
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
-		return shut("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s)",
+		return closedGate("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s)",
 			first, n.Name(), s.Instance.Group)
 	}
 	return Gate{}

@@ -16,31 +16,33 @@ type Gate struct {
 // Open reports whether the action is allowed.
 func (g Gate) Open() bool { return g.Code == "" }
 
-func shut(code, format string, args ...any) Gate { return Gate{code, fmt.Sprintf(format, args...)} }
+func closedGate(code, format string, args ...any) Gate {
+	return Gate{code, fmt.Sprintf(format, args...)}
+}
 
 // Gates returns whether a node update may begin now. Only a pause delays a rollback.
 func Gates(s ferryman.State, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
 	if hold, held := s.RolloutHold(); held {
-		return shut("paused", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
+		return closedGate("paused", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
 	}
 	if pp.Status == ferryman.PartReverting {
 		return Gate{}
 	}
 	policy := s.Policy()
-	if g := window(policy.Windows, now); !g.Open() {
+	if g := windowGate(policy.Windows, now); !g.Open() {
 		return g
 	}
-	return bake(policy, part, pp, nodes, now)
+	return bakeGate(policy, part, pp, nodes, now)
 }
 
-func colon(s string) string {
+func detailSuffix(s string) string {
 	if s == "" {
 		return ""
 	}
 	return ": " + s
 }
 
-func window(windows []ferryman.Window, now time.Time) Gate {
+func windowGate(windows []ferryman.Window, now time.Time) Gate {
 	if len(windows) == 0 {
 		return Gate{}
 	}
@@ -51,12 +53,12 @@ func window(windows []ferryman.Window, now time.Time) Gate {
 		}
 		text += ", " + w.String()
 	}
-	return shut("window", "nodes are updated only during the maintenance window %s", text[2:])
+	return closedGate("window", "nodes are updated only during the maintenance window %s", text[2:])
 }
 
-// bake holds the rollout until its canaries have been healthy for the bake time, or an operator
+// bakeGate holds the rollout until its canaries have been healthy for the bake time, or an operator
 // continues it.
-func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
+func bakeGate(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
 	canaries := 0
 	if policy.Canary != nil {
 		canaries = *policy.Canary
@@ -66,13 +68,13 @@ func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, 
 	}
 	for _, c := range pp.Carried[:canaries] {
 		if rest := policy.Bake.Std() - now.Sub(c.Ended); rest > 0 {
-			return shut("bake", "the rollout is observing the canary node for another %s (rollout.bake); "+
+			return closedGate("bake", "the rollout is observing the canary node for another %s (rollout.bake); "+
 				"run `ferryman rollout continue` to skip the wait",
 				rest.Round(time.Second))
 		}
 		for _, n := range nodes {
 			if n.ID() == c.Node && !n.HealthyFor(part, policy.Bake, now) {
-				return shut("bake", "waiting until the canary %s has been healthy for %s%s", n.Name(), policy.Bake, colon(n.Down))
+				return closedGate("bake", "waiting until the canary %s has been healthy for %s%s", n.Name(), policy.Bake, detailSuffix(n.Down))
 			}
 		}
 	}
@@ -82,23 +84,23 @@ func bake(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, 
 // Quorum returns whether the reachable voters would still be a majority without the node's agent. A
 // single voter may always restart.
 func Quorum(nodes []Node, id ferryman.NodeID) Gate {
-	total, alive := votersBeside(nodes, id)
+	total, alive := otherVoters(nodes, id)
 	for _, n := range nodes {
 		if n.ID() == id && n.Suffrage == ferryman.Voter {
 			total++
 		}
 	}
-	return majority(total, alive)
+	return quorumGate(total, alive)
 }
 
 // WithoutVote returns whether voter id may be demoted: a majority of the remaining voters must be
 // reachable.
 func WithoutVote(nodes []Node, id ferryman.NodeID) Gate {
-	total, alive := votersBeside(nodes, id)
-	return majority(total, alive)
+	total, alive := otherVoters(nodes, id)
+	return quorumGate(total, alive)
 }
 
-func votersBeside(nodes []Node, id ferryman.NodeID) (total, alive int) {
+func otherVoters(nodes []Node, id ferryman.NodeID) (total, alive int) {
 	for _, n := range nodes {
 		if n.Suffrage != ferryman.Voter || n.ID() == id {
 			continue
@@ -112,9 +114,9 @@ func votersBeside(nodes []Node, id ferryman.NodeID) (total, alive int) {
 	return total, alive
 }
 
-func majority(total, alive int) Gate {
+func quorumGate(total, alive int) Gate {
 	if total > 1 && alive < total/2+1 {
-		return shut("quorum", "only %d of %d Raft voters would be reachable, which is not a quorum", alive, total)
+		return closedGate("quorum", "only %d of %d Raft voters would be reachable, which is not a quorum", alive, total)
 	}
 	return Gate{}
 }

@@ -51,9 +51,9 @@ func (n Node) ID() ferryman.NodeID { return n.Member.ID }
 // Name returns the member's name.
 func (n Node) Name() string { return n.Member.Name }
 
-// serves reports whether a database of n is replicating, writable, just fenced or unobservable.
-// Stopping it then costs a copy of the data, even if it is unhealthy.
-func (n Node) serves() bool {
+// holdsLiveCopy reports whether a database of n is replicating, writable, just fenced or
+// unobservable. Stopping it then costs a copy of the data, even if it is unhealthy.
+func (n Node) holdsLiveCopy() bool {
 	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
 		return s.Instance.Running && (s.Instance.Streaming || s.Instance.Writable || s.Instance.Fenced ||
 			s.Instance.Unobservable != "")
@@ -80,16 +80,18 @@ func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
 // Runs reports whether the service has goal selected and launched, and reports that version.
 func Runs(s ferryman.ServiceStatus, goal ferryman.Target) bool {
 	goal = goal.For(s.Tier)
-	return Selects(s, goal) && launches(s, goal) && s.Up() && s.Instance.Running &&
+	return Selects(s, goal) && launchesGoal(s, goal) && s.Up() && s.Instance.Running &&
 		(goal.Version == "" || s.Instance.Version == goal.Version)
 }
 
 // Selects reports whether the next start of the service runs goal.
 func Selects(s ferryman.ServiceStatus, goal ferryman.Target) bool {
-	return same(s, s.Selected, goal.For(s.Tier))
+	return matchesGoal(s, s.Selected, goal.For(s.Tier))
 }
 
-func launches(s ferryman.ServiceStatus, goal ferryman.Target) bool { return same(s, s.Launched, goal) }
+func launchesGoal(s ferryman.ServiceStatus, goal ferryman.Target) bool {
+	return matchesGoal(s, s.Launched, goal)
+}
 
 // Installs reports whether a switch to goal changes the version on n, as opposed to only restarting
 // it or changing parameters.
@@ -99,9 +101,9 @@ func Installs(n Node, goal ferryman.Target) bool {
 	})
 }
 
-// same reports whether the target t of s equals goal. A goal without a version matches any version,
-// except that for an engine with roles it means the host's program.
-func same(s ferryman.ServiceStatus, t, goal ferryman.Target) bool {
+// matchesGoal reports whether the target t of s equals goal. A goal without a version matches any
+// version, except that for an engine with roles it means the host's program.
+func matchesGoal(s ferryman.ServiceStatus, t, goal ferryman.Target) bool {
 	if goal.Version == "" && len(s.Traits.Roles) == 0 {
 		t.Version = ""
 	}
@@ -110,7 +112,7 @@ func same(s ferryman.ServiceStatus, t, goal ferryman.Target) bool {
 
 // agentAt reports whether the agent runs goal and would also start it after an unplanned restart.
 func agentAt(s ferryman.NodeStatus, goal ferryman.Target) bool {
-	return runsAgent(s, goal) && starts(s, goal.Version)
+	return runsAgent(s, goal) && nextStartRuns(s, goal.Version)
 }
 
 func runsAgent(s ferryman.NodeStatus, goal ferryman.Target) bool {

@@ -79,8 +79,8 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	case f.GivesWay && !s.Up():
 		return wait("switchover", n.Name()+" will stay stopped until the switchover has promoted the new primary")
 	case !Selects(s, target):
-		return change(n, s, f, do)
-	case f.Carried && s.Up() && !launches(s, target):
+		return nextChange(n, s, f, do)
+	case f.Carried && s.Up() && !launchesGoal(s, target):
 		return stop(n, s, f, do)
 	case s.Unit.Other != "" && !s.Instance.Running:
 		return wait("other-process", n.Name()+": "+s.Unit.Unfit)
@@ -89,11 +89,11 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until the server responds
 		return do(ferryman.OpStart)
 	case !s.Instance.Running:
-		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+colon(s.Instance.Reason))
+		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+detailSuffix(s.Instance.Reason))
 	}
-	next := replicate(n, s, f, do)
+	next := nextReplication(n, s, f, do)
 	if next.Done && f.Carried {
-		next = prove(n, s, f, do)
+		next = nextVerification(n, s, f, do)
 	}
 	if next.Done && s.Instance.Drained && s.Traits.Can(ferryman.OpUndrain) && n.Member.Want == ferryman.WantActive {
 		return do(ferryman.OpUndrain)
@@ -101,11 +101,11 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	return next
 }
 
-// change returns the next operation toward another version or other parameters. The release is
+// nextChange returns the next operation toward another version or other parameters. The release is
 // staged before anything is stopped.
-func change(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
+func nextChange(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	if onlyParameters(s, f.Goal.Target) && s.Up() && s.Instance.Running {
-		if configured := f.Ended(s.Slot, ferryman.OpConfigure); !ended(configured) || !configured.Outcome.Result.RestartNeeded {
+		if configured := f.Ended(s.Slot, ferryman.OpConfigure); !hasEnded(configured) || !configured.Outcome.Result.RestartNeeded {
 			return do(ferryman.OpConfigure)
 		}
 	}
@@ -113,7 +113,7 @@ func change(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next
 	if f.Carried && f.Goal.Release.Package != nil && s.Up() && s.Selected.Version != f.Goal.Target.Version {
 		// Stage even a release that is already staged: the package manager may have come to
 		// conflict with it since.
-		staged = ended(f.Ended("", ferryman.OpStage))
+		staged = hasEnded(f.Ended("", ferryman.OpStage))
 	}
 	switch {
 	case !staged:
@@ -137,14 +137,14 @@ func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) 
 		return wait("blocked", n.Name()+" cannot be stopped safely now: "+s.Instance.Blockers[0])
 	case s.Traits.Can(ferryman.OpDrain) && !s.Instance.Drained && s.Instance.Running:
 		return do(ferryman.OpDrain)
-	case s.Traits.Can(ferryman.OpCheckpoint) && s.Instance.Running && !ended(f.Ended(s.Slot, ferryman.OpCheckpoint)):
+	case s.Traits.Can(ferryman.OpCheckpoint) && s.Instance.Running && !hasEnded(f.Ended(s.Slot, ferryman.OpCheckpoint)):
 		return do(ferryman.OpCheckpoint)
 	}
 	return do(ferryman.OpStop)
 }
 
-// replicate returns the next operation that makes a service a replica of the primary.
-func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
+// nextReplication returns the next operation that makes a service a replica of the primary.
+func nextReplication(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	if f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot {
 		// Services of other kinds do not replicate.
 		return Next{Done: true}
@@ -156,7 +156,7 @@ func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) N
 		return Next{Done: true}
 	}
 	rewind := f.Ended(s.Slot, ferryman.OpRewind)
-	op, missing := Replicate(s, f.PrimaryService, f.Primary, rewind != nil && !ended(rewind))
+	op, missing := Replicate(s, f.PrimaryService, f.Primary, rewind != nil && !hasEnded(rewind))
 	switch {
 	case missing && f.PrimaryService.Instance.Writable:
 		next := do(op)
@@ -173,10 +173,11 @@ func replicate(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) N
 	return Next{Done: true}
 }
 
-// prove verifies that an updated service runs the goal and has caught up with the primary.
-func prove(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
+// nextVerification verifies that an updated service runs the goal and has caught up with the
+// primary.
+func nextVerification(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	verified := f.Ended(s.Slot, ferryman.OpVerify)
-	if ended(verified) && !after(f.Ended(s.Slot, ferryman.OpStart), verified) {
+	if hasEnded(verified) && !committedAfter(f.Ended(s.Slot, ferryman.OpStart), verified) {
 		return Next{Done: true}
 	}
 	next := do(ferryman.OpVerify)
@@ -211,13 +212,13 @@ func Replicate(s, primary ferryman.ServiceStatus, p ferryman.Primary, rewindFail
 	return ferryman.OpFollow, !Follows(s, primary, p)
 }
 
-func ended(st *ferryman.Step) bool { return st != nil && st.Outcome.Done() }
+func hasEnded(st *ferryman.Step) bool { return st != nil && st.Outcome.Done() }
 
-// after reports whether a was committed after b.
-func after(a, b *ferryman.Step) bool { return a != nil && a.ID > b.ID }
+// committedAfter reports whether a was committed after b.
+func committedAfter(a, b *ferryman.Step) bool { return a != nil && a.ID > b.ID }
 
 func onlyParameters(s ferryman.ServiceStatus, goal ferryman.Target) bool {
 	t := s.Selected
 	t.Parameters = goal.Parameters
-	return same(s, t, goal)
+	return matchesGoal(s, t, goal)
 }

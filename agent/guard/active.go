@@ -52,7 +52,7 @@ func (g *guard) lead(ctx context.Context) error {
 	ctx, leave := context.WithCancel(ctx)
 	defer leave()
 	a := &active{guard: g, alarm: alarm, leave: leave, state: s}
-	a.Log.Info("guard: active", "version", a.Version, "epoch", s.Epoch, "armed", s.Armed)
+	a.Log.Info("fencing watchdog: active", "version", a.Version, "epoch", s.Epoch, "armed", s.Armed)
 	a.recordIteration()
 	var failed error
 	a.tasks.Go(func() {

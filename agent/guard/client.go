@@ -199,7 +199,7 @@ func (c *Client) ensureRunning(ctx context.Context) error {
 		return fmt.Errorf("%w (directory %s); run `systemctl start ferryman-guard`", errNone, c.spec.Dir)
 	}
 	if err := c.spawn(); err != nil {
-		return fmt.Errorf("guard: start %s: %w", c.program, err)
+		return fmt.Errorf("fencing watchdog: start %s: %w", c.program, err)
 	}
 	again := time.NewTicker(10 * time.Millisecond)
 	defer again.Stop()

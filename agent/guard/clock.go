@@ -25,7 +25,7 @@ type alarm struct{ file *os.File }
 func newAlarm() (*alarm, error) {
 	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("guard: make a timer: %w", err)
+		return nil, fmt.Errorf("fencing watchdog: cannot create a timer: %w", err)
 	}
 	return &alarm{os.NewFile(uintptr(fd), "timerfd")}, nil
 }
@@ -43,7 +43,7 @@ func (a *alarm) set(at time.Duration) error {
 		err = setErr
 	}
 	if err != nil {
-		return fmt.Errorf("guard: set a timer: %w", err)
+		return fmt.Errorf("fencing watchdog: cannot set a timer: %w", err)
 	}
 	return nil
 }

@@ -71,14 +71,14 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	boot, err := systemd.BootID()
 	if err != nil {
-		return fmt.Errorf("guard: %w", err)
+		return fmt.Errorf("fencing watchdog: %w", err)
 	}
 	if err := os.MkdirAll(cfg.Spec.Dir, 0o700); err != nil {
-		return fmt.Errorf("guard: %w", err)
+		return fmt.Errorf("fencing watchdog: %w", err)
 	}
 	lock, err := os.OpenFile(filepath.Join(cfg.Spec.Dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return fmt.Errorf("guard: %w", err)
+		return fmt.Errorf("fencing watchdog: %w", err)
 	}
 	g := &guard{cfg, boot, os.Getpid(), lock}
 	g.Log = g.Log.With("pid", g.pid)
@@ -105,7 +105,7 @@ func (g *guard) acquire(ctx context.Context) error {
 		return g.runStandby(ctx) // the holder may be hung, with no standby to kill it
 	}
 	if err != nil {
-		return fmt.Errorf("guard: lock %s: %w", g.Spec.Dir, err)
+		return fmt.Errorf("fencing watchdog: lock %s: %w", g.Spec.Dir, err)
 	}
 	return nil
 }

@@ -182,11 +182,11 @@ func (p *pair) heardLately() bool {
 // process can exit.
 func (p *pair) replace(ctx context.Context, program string, args []string) error {
 	if _, err := os.Stat(program); err != nil {
-		return fmt.Errorf("replace the guard: %w", err)
+		return fmt.Errorf("cannot replace the fencing watchdog: %w", err)
 	}
 	next, err := p.start(ctx, program, args)
 	if err != nil {
-		return fmt.Errorf("replace the guard: %w", err)
+		return fmt.Errorf("cannot replace the fencing watchdog: %w", err)
 	}
 	late := time.NewTimer(slowStart)
 	defer late.Stop()

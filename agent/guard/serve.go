@@ -39,7 +39,7 @@ func (a *active) serve(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
-			a.Log.Error("guard: accept", "error", err) // e.g. EMFILE; fencing is unaffected
+			a.Log.Error("fencing watchdog: cannot accept a connection", "error", err) // e.g. EMFILE; fencing is unaffected
 			select {
 			case <-again.C:
 			case <-ctx.Done():

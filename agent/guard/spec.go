@@ -67,7 +67,7 @@ func (s Spec) Check() error {
 		return fmt.Errorf("fencing watchdog: data directory %q must be an absolute path", s.Marker)
 	}
 	if err := s.Target.Check(); err != nil {
-		return fmt.Errorf("guard: %w", err)
+		return fmt.Errorf("fencing watchdog: %w", err)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 
 var (
 	// ErrArmed means that the guard has a deadline and must be disarmed first.
-	ErrArmed = errors.New("guard is armed")
+	ErrArmed = errors.New("the fencing watchdog is armed")
 	// ErrFencing means that the deadline has passed and the database is being fenced.
 	ErrFencing = errors.New("the fencing watchdog is fencing the database")
 )
@@ -67,7 +67,7 @@ func (s state) known(what string, epoch uint64, now time.Duration) error {
 // refused, so that it is not mistaken for a timely one; reusing the epoch requires disarm first.
 // tells reports whether the agent announces commands that enable writes.
 func (s state) arm(epoch uint64, deadline, now time.Duration, tells bool) (state, error) {
-	if err := s.known("arm the guard", epoch, now); err != nil {
+	if err := s.known("arm the fencing watchdog", epoch, now); err != nil {
 		return s, err
 	}
 	if epoch == s.Fenced {
@@ -119,7 +119,7 @@ func (s state) endEnablingWrites() (state, error) {
 // disarm cancels the deadline, because the engine has fenced the database or because the database
 // is to resume after a fence at this epoch.
 func (s state) disarm(epoch uint64, now time.Duration) (state, error) {
-	if err := s.known("disarm the guard", epoch, now); err != nil {
+	if err := s.known("disarm the fencing watchdog", epoch, now); err != nil {
 		return s, err
 	}
 	if s.Fenced == epoch {

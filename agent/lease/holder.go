@@ -245,7 +245,7 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 	h.armed = true
 	bypassed := h.endedBypasses()
 	if err := h.cfg.Guard.Arm(ctx, want.Epoch, until); err != nil {
-		return fmt.Errorf("arm the guard: %w", err)
+		return fmt.Errorf("cannot arm the fencing watchdog: %w", err)
 	}
 	if h.cfg.Clock() >= until {
 		return fmt.Errorf("%w: the Raft leader renewed the primary lease for %s, but its response took "+

@@ -141,7 +141,7 @@ func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st ferry
 		return !steplog.Failed(&st) || steplog.WasBlocked(st)
 	})
 	if len(failures) >= facts.MaxAttempts && (blamesRelease(st.Op) || r.StalledSince(failures[0].Since)) {
-		failPart(c, p, r, fmt.Sprintf("step %s on %s failed: %s", st.Op, c.Name(st.Node), attempts.LastReason()))
+		failPart(c, p, r, fmt.Sprintf("operation %s on %s failed: %s", st.Op, c.Name(st.Node), attempts.LastReason()))
 		return
 	}
 	p.attempt(c, st, r.FirstStep)

@@ -216,7 +216,7 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 		failPart(c, p, u.r, fmt.Sprintf("%s is still not ready after %d %s operations%s",
 			n.Name(), counted, st.Op, facts.Detail(cmp.Or(svc.Instance.LastError, n.Down))))
 	default:
-		failPart(c, p, u.r, fmt.Sprintf("step %s on %s failed: %s", st.Op, n.Name(), attempts.LastReason()))
+		failPart(c, p, u.r, fmt.Sprintf("operation %s on %s failed: %s", st.Op, n.Name(), attempts.LastReason()))
 	}
 }
 

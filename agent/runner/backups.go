@@ -27,8 +27,9 @@ type backupLane struct {
 	progress *ferryman.BackupProgress
 }
 
-// show publishes the progress of a step with the next status, and reports whether it has changed.
-func (l *backupLane) show(p ferryman.BackupProgress) bool {
+// setProgress publishes the progress of a step with the next status, and reports whether it has
+// changed.
+func (l *backupLane) setProgress(p ferryman.BackupProgress) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	changed := l.progress == nil || *l.progress != p
@@ -36,8 +37,8 @@ func (l *backupLane) show(p ferryman.BackupProgress) bool {
 	return changed
 }
 
-// shown returns the latest progress if its step is among the running ones.
-func (l *backupLane) shown(running map[uint64]*attempt) *ferryman.BackupProgress {
+// currentProgress returns the latest progress if its step is among the running ones.
+func (l *backupLane) currentProgress(running map[uint64]*attempt) *ferryman.BackupProgress {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.progress == nil || running[l.progress.Step] == nil {
@@ -65,7 +66,7 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 		if s.Op == ferryman.OpBackupVerify { // which must not look like a restore of the database
 			work.What += " for a verification"
 		}
-		if ctx.Err() == nil && r.lane.show(ferryman.BackupProgress{Step: s.ID, Work: work}) {
+		if ctx.Err() == nil && r.lane.setProgress(ferryman.BackupProgress{Step: s.ID, Work: work}) {
 			stall.Reset(limit)
 		}
 	}
@@ -113,7 +114,7 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	selected := r.journal.selection(w.svc.Slot)
 	job.Parameters, job.Full, job.Restore = selected.Selected.Parameters, args.Full, args.Restore
 	if version := selected.Selected.Version; version != "" {
-		release, err := r.find(w.svc.Service.Engine, version, selected.Digest)
+		release, err := r.findRelease(w.svc.Service.Engine, version, selected.Digest)
 		if err != nil {
 			return nil, job, err
 		}
@@ -304,7 +305,7 @@ func (w *watcher) activateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 	if err := w.r.deps.Units.Stop(ctx, w.svc.Unit); err != nil {
 		return "", fmt.Errorf("stop unit %s: %w", w.svc.Unit, err)
 	}
-	now, err := w.look(ctx)
+	now, err := w.freshStatus(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -345,7 +346,7 @@ func lastingArchive(a *ferryman.ArchiveStatus) *ferryman.ArchiveStatus {
 
 // dropCatalogs removes the catalogs from recorded outcomes. They are large, and the leader has read
 // each before it plans the node's next backup step.
-func (b *book) dropCatalogs() {
+func (b *journalState) dropCatalogs() {
 	for i := range b.Entries {
 		if result := &b.Entries[i].Outcome.Result; result.Backup != nil && result.Backup.Catalog != nil {
 			small := *result.Backup

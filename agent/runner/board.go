@@ -9,8 +9,8 @@ import (
 	"ferryman"
 )
 
-// board holds the node's published status. A status is replaced, never modified.
-type board struct {
+// statusBoard holds the node's published status. A status is replaced, never modified.
+type statusBoard struct {
 	mu      sync.Mutex
 	shown   ferryman.NodeStatus
 	changed chan struct{} // closed and replaced when Seq moves
@@ -22,7 +22,7 @@ type board struct {
 	problem          string
 }
 
-func (b *board) init() {
+func (b *statusBoard) init() {
 	// Seq must not repeat a value of an earlier process, or a caller waiting for a change would
 	// miss it. Seq advances less than once per millisecond, so the clock is a safe start.
 	b.shown.Seq = uint64(time.Now().UnixMilli())
@@ -56,8 +56,8 @@ func (r *Runner) Changed(seq uint64) <-chan struct{} {
 // publish updates the status, and wakes waiters if it changed significantly. r.mu is held.
 func (r *Runner) publish() {
 	var next ferryman.NodeStatus
-	next.Running = r.runs()
-	next.Backup = r.lane.shown(r.running)
+	next.Running = r.runningSteps()
+	next.Backup = r.lane.currentProgress(r.running)
 	for _, w := range r.watchers {
 		next.Services = append(next.Services, w.status())
 		w.mu.Lock()
@@ -85,7 +85,7 @@ func (r *Runner) publish() {
 		next.Problems = append(next.Problems, b.problem)
 	}
 	next.Seq = b.shown.Seq
-	if !reflect.DeepEqual(lasting(next), lasting(b.shown)) {
+	if !reflect.DeepEqual(withoutVolatileFields(next), withoutVolatileFields(b.shown)) {
 		next.Seq++
 		close(b.changed)
 		b.changed = make(chan struct{})
@@ -93,8 +93,8 @@ func (r *Runner) publish() {
 	b.shown = next
 }
 
-// lasting returns n without the fields that change constantly on a busy database.
-func lasting(n ferryman.NodeStatus) ferryman.NodeStatus {
+// withoutVolatileFields returns n without the fields that change constantly on a busy database.
+func withoutVolatileFields(n ferryman.NodeStatus) ferryman.NodeStatus {
 	n.Services = slices.Clone(n.Services)
 	for i := range n.Services {
 		n.Services[i].Instance.Position, n.Services[i].Instance.Lag, n.Services[i].Instance.Detail = 0, 0, nil

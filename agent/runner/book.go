@@ -7,9 +7,9 @@ import (
 	"ferryman"
 )
 
-// book is the runner's durable state. It is stored in one small file, so that a step's outcome and
-// its effects are written atomically.
-type book struct {
+// journalState is the runner's durable state. It is stored in one small file, so that a step's
+// outcome and its effects are written atomically.
+type journalState struct {
 	Format int `json:"format"`
 	// Agent is the restart generation for the agent's next start.
 	Agent uint64 `json:"agentRestartGeneration,omitempty"`
@@ -24,7 +24,7 @@ type book struct {
 	Entries []entry `json:"entries,omitempty"`
 }
 
-const bookFormat = 1
+const journalFormat = 1
 
 // keepEntries limits the finished entries and, separately, the unfinished ones. The leader closed
 // the steps of older entries long ago.
@@ -52,7 +52,7 @@ type entry struct {
 
 func (e entry) ended() bool { return e.Outcome.Status != ferryman.StatusRunning }
 
-func (b book) clone() book {
+func (b journalState) clone() journalState {
 	b.Services = maps.Clone(b.Services)
 	if b.Services == nil {
 		b.Services = map[string]selection{}
@@ -62,7 +62,7 @@ func (b book) clone() book {
 	return b
 }
 
-func (b *book) find(step uint64) (*entry, bool) {
+func (b *journalState) find(step uint64) (*entry, bool) {
 	i := slices.IndexFunc(b.Entries, func(e entry) bool { return e.Step == step })
 	if i < 0 {
 		return nil, false
@@ -71,7 +71,7 @@ func (b *book) find(step uint64) (*entry, bool) {
 }
 
 // begin records that an attempt is about to run, and drops the oldest entries.
-func (b *book) begin(e entry) {
+func (b *journalState) begin(e entry) {
 	b.Doubt = slices.DeleteFunc(b.Doubt, func(slot string) bool { return slot == e.Service })
 	if _, ok := b.find(e.Step); !ok {
 		b.Entries = append(b.Entries, e)
@@ -88,7 +88,7 @@ func (b *book) begin(e entry) {
 	}
 }
 
-func (b *book) end(o ferryman.Outcome) {
+func (b *journalState) end(o ferryman.Outcome) {
 	if o.Result.Backup != nil {
 		b.dropCatalogs()
 	}
@@ -98,14 +98,14 @@ func (b *book) end(o ferryman.Outcome) {
 }
 
 // service applies f to the selection of a service.
-func (b *book) service(slot string, f func(*selection)) {
+func (b *journalState) service(slot string, f func(*selection)) {
 	s := b.Services[slot]
 	f(&s)
 	b.Services[slot] = s
 }
 
 // outcomes returns the newest n outcomes of attempts that ended, oldest first.
-func (b *book) outcomes(n int) []ferryman.Outcome {
+func (b *journalState) outcomes(n int) []ferryman.Outcome {
 	var out []ferryman.Outcome
 	for _, e := range b.Entries {
 		if e.ended() {

@@ -12,7 +12,7 @@ import (
 // service's Instance.SetAside.
 func (r *Runner) Discard(paths []string) error {
 	for _, path := range paths {
-		if !slices.ContainsFunc(r.watchers, func(w *watcher) bool { return w.setAside(path) }) {
+		if !slices.ContainsFunc(r.watchers, func(w *watcher) bool { return w.hasPreserved(path) }) {
 			return fmt.Errorf("cannot remove %s: %w: this path is not a preserved data directory on "+
 				"this host; `ferryman set-aside` lists them", path, ferryman.ErrInvalid)
 		}
@@ -23,11 +23,11 @@ func (r *Runner) Discard(paths []string) error {
 		}
 	}
 	for _, w := range r.watchers {
-		w.nudge()
+		w.requestObservation()
 	}
 	return nil
 }
 
-func (w *watcher) setAside(path string) bool {
+func (w *watcher) hasPreserved(path string) bool {
 	return slices.ContainsFunc(w.status().Instance.SetAside, func(a ferryman.Aside) bool { return a.Path == path })
 }

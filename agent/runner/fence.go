@@ -8,19 +8,20 @@ import (
 	"ferryman/dbhooks"
 )
 
-// leads reports whether the service can be the primary. Leases and fences apply only if it can.
-func (w *watcher) leads() bool { return w.svc.Engine.Traits().Primaries == 1 }
+// canBePrimary reports whether the service can be the primary. Leases and fences apply only if it
+// can.
+func (w *watcher) canBePrimary() bool { return w.svc.Engine.Traits().Primaries == 1 }
 
 // Fence kills the service that can be the primary and marks it as fenced at epoch. Other services
 // keep running. A node may do this without the leader, because it only gives up the right to write.
 func (r *Runner) Fence(ctx context.Context, epoch uint64) error {
 	var errs []error
 	for _, w := range r.watchers {
-		if !w.leads() {
+		if !w.canBePrimary() {
 			continue
 		}
 		errs = append(errs, w.fence(ctx, epoch))
-		w.nudge()
+		w.requestObservation()
 	}
 	return errors.Join(errs...)
 }
@@ -28,14 +29,14 @@ func (r *Runner) Fence(ctx context.Context, epoch uint64) error {
 // Look requests an observation of every service, without waiting for it.
 func (r *Runner) Look() {
 	for _, w := range r.watchers {
-		w.nudge()
+		w.requestObservation()
 	}
 }
 
 // Refresh observes every service, and returns once Status has the result.
 func (r *Runner) Refresh(ctx context.Context) error {
 	for _, w := range r.watchers {
-		if _, err := w.look(ctx); err != nil {
+		if _, err := w.freshStatus(ctx); err != nil {
 			return err
 		}
 	}
@@ -63,7 +64,7 @@ func (w *watcher) fence(ctx context.Context, epoch uint64) error {
 	if err := kill(); err != nil {
 		return err
 	}
-	return w.gone(ctx, epoch)
+	return w.confirmStopped(ctx, epoch)
 }
 
 // Writable queries the database that can be the primary. It reports true unless the database is
@@ -72,7 +73,7 @@ func (r *Runner) Writable(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.deps.Answer)
 	defer cancel()
 	for _, w := range r.watchers {
-		if !w.leads() {
+		if !w.canBePrimary() {
 			continue
 		}
 		i, err := w.svc.Engine.Status(ctx)

@@ -19,8 +19,8 @@ type journal struct {
 	// the disk.
 	writing sync.Mutex
 
-	mu   sync.Mutex
-	book book
+	mu    sync.Mutex
+	state journalState
 	// aside is the problem to report if a corrupt journal was found at startup.
 	aside string
 	// failed is the error of the last write, made at failedAt, or nil if it succeeded.
@@ -35,19 +35,19 @@ func openJournal(file File, slots []string) (*journal, error) {
 	j := &journal{file: file}
 	raw, err := file.Load()
 	if errors.Is(err, fs.ErrNotExist) {
-		j.book = book{Format: bookFormat}.clone()
+		j.state = journalState{Format: journalFormat}.clone()
 		return j, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the agent's operation journal: %w; make it readable for the "+
 			"agent's user", err)
 	}
-	err = json.Unmarshal(raw, &j.book)
+	err = json.Unmarshal(raw, &j.state)
 	switch {
-	case err == nil && j.book.Format > bookFormat:
+	case err == nil && j.state.Format > journalFormat:
 		return nil, fmt.Errorf("the agent's operation journal was written by a newer agent in format "+
-			"%d, but this agent supports only up to format %d; start the newer agent again", j.book.Format, bookFormat)
-	case err == nil && j.book.Format < 1:
+			"%d, but this agent supports only up to format %d; start the newer agent again", j.state.Format, journalFormat)
+	case err == nil && j.state.Format < 1:
 		err = errors.New("the format number is missing")
 	}
 	if err != nil {
@@ -61,20 +61,20 @@ func openJournal(file File, slots []string) (*journal, error) {
 		j.aside = fmt.Sprintf("the agent's operation journal was corrupt (%v) and was moved to %s; the "+
 			"next rollout will restart services whose running version is now unknown; no action is "+
 			"needed, and the file can be deleted", err, where)
-		j.book = book{Format: bookFormat, Doubt: slots}.clone()
-		if err := j.save(j.book); err != nil {
+		j.state = journalState{Format: journalFormat, Doubt: slots}.clone()
+		if err := j.save(j.state); err != nil {
 			return nil, err
 		}
 		return j, nil
 	}
-	j.book = j.book.clone()
+	j.state = j.state.clone()
 	return j, nil
 }
 
 // ReadDeparted is like Runner.Departed, for callers without a Runner. It returns "" if the journal
 // cannot be read, and leaves that problem to the agent's next start.
 func ReadDeparted(file File) string {
-	var b book
+	var b journalState
 	if raw, err := file.Load(); err != nil || json.Unmarshal(raw, &b) != nil {
 		return ""
 	}
@@ -82,7 +82,7 @@ func ReadDeparted(file File) string {
 }
 
 // save writes b, a copy of the book. The caller holds j.writing.
-func (j *journal) save(b book) error {
+func (j *journal) save(b journalState) error {
 	raw, err := json.Marshal(b)
 	if err == nil {
 		err = j.file.Save(append(raw, '\n'))
@@ -96,60 +96,61 @@ func (j *journal) save(b book) error {
 	return err
 }
 
-// copied returns a copy of the book.
-func (j *journal) copied() book {
+// snapshot returns a copy of the book.
+func (j *journal) snapshot() journalState {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return j.book.clone()
+	return j.state.clone()
 }
 
 // write saves the current book to disk.
 func (j *journal) write() error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	return j.save(j.copied())
+	return j.save(j.snapshot())
 }
 
-// writeAgain is the retry interval for a failed journal write when no step triggers one.
-const writeAgain = 10 * time.Second
+// writeRetryInterval is the retry interval for a failed journal write when no step triggers one.
+const writeRetryInterval = 10 * time.Second
 
-// mend retries a failed write, which persists the changes made since and clears the problem.
-func (j *journal) mend() {
+// retryWrite retries a failed write, which persists the changes made since and clears the problem.
+func (j *journal) retryWrite() {
 	j.mu.Lock()
-	due := j.failed != nil && time.Since(j.failedAt) >= writeAgain
+	due := j.failed != nil && time.Since(j.failedAt) >= writeRetryInterval
 	j.mu.Unlock()
 	if due {
 		_ = j.write() // reported by problems
 	}
 }
 
-// change applies f on disk and then in memory, so f is called twice. If the write fails, the book
-// in memory is unchanged.
-func (j *journal) change(f func(*book)) error {
+// updateDurably applies f on disk and then in memory, so f is called twice. If the write fails, the
+// book in memory is unchanged.
+func (j *journal) updateDurably(f func(*journalState)) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	next := j.copied()
+	next := j.snapshot()
 	f(&next)
 	if err := j.save(next); err != nil {
 		return err
 	}
-	j.note(f)
+	j.updateInMemory(f)
 	return nil
 }
 
-// note applies f in memory only. It is for facts that observation can recover: the outcome of an
-// attempt, or the start of one that is safe to repeat. The next successful write persists them.
-func (j *journal) note(f func(*book)) {
+// updateInMemory applies f in memory only. It is for facts that observation can recover: the
+// outcome of an attempt, or the start of one that is safe to repeat. The next successful write
+// persists them.
+func (j *journal) updateInMemory(f func(*journalState)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	f(&j.book)
+	f(&j.state)
 }
 
 // entry returns the record of a step, if there is one.
 func (j *journal) entry(step uint64) (entry, bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	e, ok := j.book.find(step)
+	e, ok := j.state.find(step)
 	if !ok {
 		return entry{}, false
 	}
@@ -159,14 +160,14 @@ func (j *journal) entry(step uint64) (entry, bool) {
 func (j *journal) selection(slot string) selection {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return j.book.Services[slot]
+	return j.state.Services[slot]
 }
 
 // read runs f with the book, which f must neither change nor keep.
-func (j *journal) read(f func(*book)) {
+func (j *journal) read(f func(*journalState)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	f(&j.book)
+	f(&j.state)
 }
 
 func (j *journal) problems() []string {
@@ -187,5 +188,5 @@ func (j *journal) problems() []string {
 func (j *journal) outcomes(n int) []ferryman.Outcome {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return j.book.outcomes(n)
+	return j.state.outcomes(n)
 }

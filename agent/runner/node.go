@@ -60,7 +60,7 @@ func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, erro
 	if s.Args.Version == "" { // the version installed on the host
 		return effect{}, r.deps.Store.Try(ctx, s.Args.Engine, "", "", s.ID, limit.Std())
 	}
-	in, err := r.find(s.Args.Engine, s.Args.Version, digestOf(s.Args))
+	in, err := r.findRelease(s.Args.Engine, s.Args.Version, digestOf(s.Args))
 	if err != nil {
 		return effect{}, err
 	}
@@ -98,7 +98,7 @@ func (r *Runner) exit(s ferryman.Step) (effect, error) {
 		return effect{}, nil
 	}
 	return effect{
-		note: func(b *book) { b.Agent = s.Args.RestartGeneration },
+		note: func(b *journalState) { b.Agent = s.Args.RestartGeneration },
 		then: func() {
 			r.deps.Exit(fmt.Sprintf("a rolling restart of the agents is in progress (operation %d, "+
 				"restart generation %d)", s.ID, s.Args.RestartGeneration))
@@ -130,7 +130,7 @@ func (r *Runner) depart(ctx context.Context, s ferryman.Step) (effect, error) {
 		why = "this node is no longer a member of the cluster"
 	}
 	return effect{
-		note: func(b *book) { b.Departed = why },
+		note: func(b *journalState) { b.Departed = why },
 		then: func() { r.deps.Exit(why) },
 	}, nil
 }

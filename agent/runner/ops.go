@@ -14,7 +14,7 @@ type effect struct {
 	result ferryman.Result
 	reason string               // as in Outcome
 	exit   ferryman.ProcessExit // Outcome.PriorExit
-	note   func(*book)
+	note   func(*journalState)
 	then   func()
 }
 
@@ -108,7 +108,7 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 		ctx = held
 	}
 	if w.svc.Engine.Traits().FenceStops && (s.Op == ferryman.OpFence || s.Op == ferryman.OpClone || s.Op == ferryman.OpRewind) {
-		return w.mayStop(ctx, s.Op, s.Args)
+		return w.runStopping(ctx, s.Op, s.Args)
 	}
 	return w.do(ctx, s.Op, s.Args)
 }
@@ -157,7 +157,7 @@ func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (e
 	}
 	e := effect{result: result}
 	if op == ferryman.OpConfigure {
-		e.note = func(b *book) {
+		e.note = func(b *journalState) {
 			b.service(w.svc.Slot, func(s *selection) {
 				s.Selected.Parameters = args.Parameters
 				if !result.RestartNeeded {

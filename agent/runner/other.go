@@ -8,16 +8,17 @@ import (
 	"ferryman/systemd"
 )
 
-// own identifies a process that is known to belong to the unit.
-type own struct {
+// unitProcess identifies a process that is known to belong to the unit.
+type unitProcess struct {
 	start string
 	pid   int
 }
 
-// other describes the process that responded if it does not belong to the service's unit, such as a
-// manually started server. Otherwise it returns "". unit must have been observed before i.
-func (w *watcher) other(ctx context.Context, unit ferryman.UnitState, i ferryman.Instance) string {
-	if known := w.own.Load(); !i.Running || unit.Active && (i.PID == 0 || known != nil && *known == own{unit.StartID, i.PID}) {
+// foreignProcess describes the process that responded if it does not belong to the service's unit,
+// such as a manually started server. Otherwise it returns "". unit must have been observed before
+// i.
+func (w *watcher) foreignProcess(ctx context.Context, unit ferryman.UnitState, i ferryman.Instance) string {
+	if known := w.own.Load(); !i.Running || unit.Active && (i.PID == 0 || known != nil && *known == unitProcess{unit.StartID, i.PID}) {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
@@ -32,7 +33,7 @@ func (w *watcher) other(ctx context.Context, unit ferryman.UnitState, i ferryman
 			return ""
 		}
 		if runs, err := target.Runs(i.PID); runs || err != nil {
-			w.own.Store(&own{now.StartID, i.PID})
+			w.own.Store(&unitProcess{now.StartID, i.PID})
 			return ""
 		}
 	}
@@ -46,8 +47,8 @@ func (w *watcher) other(ctx context.Context, unit ferryman.UnitState, i ferryman
 	return who
 }
 
-// beside returns the warning for a server that runs outside its unit.
-func (w *watcher) beside(who string) string {
+// foreignServerWarning returns the warning for a server that runs outside its unit.
+func (w *watcher) foreignServerWarning(who string) string {
 	return fmt.Sprintf("%s is serving on %s but was not started by unit %s, so the agent cannot stop or "+
 		"fence it, and this node cannot be the primary under automatic failover; configure the unit that "+
 		"runs the server (database.supervisor: systemd, database.unit), or save its data and stop it so "+
@@ -55,13 +56,14 @@ func (w *watcher) beside(who string) string {
 		who, w.svc.Address, w.svc.Unit)
 }
 
-// gone returns nil if no server responds after the unit was killed. A server outside the unit is
-// asked to fence itself, but that does not count as proof, because the agent cannot enforce it.
-func (w *watcher) gone(ctx context.Context, epoch uint64) error {
+// confirmStopped returns nil if no server responds after the unit was killed. A server outside the
+// unit is asked to fence itself, but that does not count as proof, because the agent cannot enforce
+// it.
+func (w *watcher) confirmStopped(ctx context.Context, epoch uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
 	defer cancel()
 	i, err := w.svc.Engine.Status(ctx)
-	who := w.other(ctx, ferryman.UnitState{}, i)
+	who := w.foreignProcess(ctx, ferryman.UnitState{}, i)
 	if err != nil {
 		w.mu.Lock()
 		who = w.unit.Other // a process seen earlier may still be running

@@ -21,28 +21,28 @@ func (r *Runner) engines() []string {
 	return all
 }
 
-// shares reports whether another service on this node uses the same engine. If so, each service has
-// its own current release.
-func (w *watcher) shares() bool {
+// sharesEngine reports whether another service on this node uses the same engine. If so, each
+// service has its own current release.
+func (w *watcher) sharesEngine() bool {
 	return slices.ContainsFunc(w.r.deps.Services, func(s Service) bool {
 		return s.Slot != w.svc.Slot && s.Service.Engine == w.svc.Service.Engine
 	})
 }
 
-// choose makes a release the one that the next start of this service runs.
-func (w *watcher) choose(ctx context.Context, in install.Installed) error {
-	if w.shares() {
+// selectRelease makes a release the one that the next start of this service runs.
+func (w *watcher) selectRelease(ctx context.Context, in install.Installed) error {
+	if w.sharesEngine() {
 		return w.r.deps.Store.SwitchOf(ctx, in.Engine, w.svc.Slot, in.Version, in.SHA256)
 	}
 	return w.r.deps.Store.Switch(ctx, in.Engine, in.Version, in.SHA256)
 }
 
-// inherit selects the store's current release for each service that is not in the journal, as on
-// the first start or after the journal was lost.
-func (r *Runner) inherit() error {
+// adoptCurrentReleases selects the store's current release for each service that is not in the
+// journal, as on the first start or after the journal was lost.
+func (r *Runner) adoptCurrentReleases() error {
 	for _, w := range r.watchers {
 		var known bool
-		r.journal.read(func(b *book) { _, known = b.Services[w.svc.Slot] })
+		r.journal.read(func(b *journalState) { _, known = b.Services[w.svc.Slot] })
 		if known {
 			continue
 		}
@@ -56,7 +56,7 @@ func (r *Runner) inherit() error {
 			r.log.Error("could not determine which installed version the service should run", "service", w.svc.Slot, "err", err)
 			continue
 		}
-		err = r.journal.change(func(b *book) {
+		err = r.journal.updateDurably(func(b *journalState) {
 			b.service(w.svc.Slot, func(s *selection) { s.Selected.Version, s.Digest = in.Version, in.SHA256 })
 		})
 		if err != nil {
@@ -66,9 +66,9 @@ func (r *Runner) inherit() error {
 	return nil
 }
 
-// find returns the staged release with the given version. If digest is empty, the version must be
-// unambiguous.
-func (r *Runner) find(engine, version, digest string) (install.Installed, error) {
+// findRelease returns the staged release with the given version. If digest is empty, the version
+// must be unambiguous.
+func (r *Runner) findRelease(engine, version, digest string) (install.Installed, error) {
 	all, err := r.deps.Store.List(engine)
 	if err != nil {
 		return install.Installed{}, fmt.Errorf("look up release %s %s: %w", engine, version, err)

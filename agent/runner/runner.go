@@ -33,7 +33,7 @@ type Runner struct {
 	running map[uint64]*attempt
 	work    sync.WaitGroup // attempts and watchers; only added to under mu while ctx is set
 
-	board board
+	board statusBoard
 	lane  backupLane
 }
 
@@ -65,10 +65,10 @@ func New(deps Deps) (*Runner, error) {
 	if r.journal, err = openJournal(deps.Journal, slots); err != nil {
 		return nil, err
 	}
-	if err := r.inherit(); err != nil {
+	if err := r.adoptCurrentReleases(); err != nil {
 		return nil, err
 	}
-	r.journal.read(func(b *book) { r.generation = b.Agent })
+	r.journal.read(func(b *journalState) { r.generation = b.Agent })
 	r.board.init()
 	r.observeStore()
 	r.publish()
@@ -82,7 +82,7 @@ func (r *Runner) RestartGeneration() uint64 { return r.generation }
 // not start again on the same data directory.
 func (r *Runner) Departed() string {
 	var why string
-	r.journal.read(func(b *book) { why = b.Departed })
+	r.journal.read(func(b *journalState) { why = b.Departed })
 	return why
 }
 
@@ -99,7 +99,7 @@ func (r *Runner) Loop(ctx context.Context) error {
 		r.work.Go(func() { w.watchUpkeep(inner) })
 	}
 	if len(r.watchers) > 0 {
-		r.work.Go(func() { r.relay(inner) })
+		r.work.Go(func() { r.forwardUnitChanges(inner) })
 	}
 	r.mu.Unlock()
 
@@ -112,8 +112,8 @@ func (r *Runner) Loop(ctx context.Context) error {
 	return nil
 }
 
-// relay wakes every watcher when the state of any unit may have changed.
-func (r *Runner) relay(ctx context.Context) {
+// forwardUnitChanges wakes every watcher when the state of any unit may have changed.
+func (r *Runner) forwardUnitChanges(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -123,7 +123,7 @@ func (r *Runner) relay(ctx context.Context) {
 				return
 			}
 			for _, w := range r.watchers {
-				w.nudge()
+				w.requestObservation()
 			}
 		}
 	}
@@ -154,7 +154,7 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: this node has left "+
 			"the cluster (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
 	}
-	if other := r.occupies(s); other != nil {
+	if other := r.conflictingAttempt(s); other != nil {
 		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: the earlier "+
 			"operation %d (%s) is still running on %s", s.ID, s.Op, ferryman.ErrConflict,
 			other.step.ID, other.step.Op, s.Service)
@@ -169,16 +169,16 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 	began := time.Now()
 	e := entry{Step: s.ID, Op: s.Op, Service: s.Service, Attempt: s.Attempt,
 		Outcome: ferryman.Outcome{Step: s.ID, Status: ferryman.StatusRunning, Began: began}}
-	r.journal.read(func(b *book) {
+	r.journal.read(func(b *journalState) {
 		if !known && slices.Contains(b.Doubt, s.Service) {
 			doubt = errLost
 		}
 	})
 	if !known {
-		begin := func(b *book) { b.begin(e) }
-		if handsOver(s.Op) {
-			r.journal.note(begin)
-		} else if err := r.journal.change(begin); err != nil {
+		begin := func(b *journalState) { b.begin(e) }
+		if movesPrimary(s.Op) {
+			r.journal.updateInMemory(begin)
+		} else if err := r.journal.updateDurably(begin); err != nil {
 			r.publish()
 			return ferryman.Outcome{}, fmt.Errorf("operation %d (%s) was not started: %w", s.ID, s.Op, err)
 		}
@@ -189,11 +189,11 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 	return ferryman.Outcome{Step: s.ID, Status: ferryman.StatusRunning, Began: began}, nil
 }
 
-// handsOver reports whether op is part of a switchover or failover. Such steps start without
+// movesPrimary reports whether op is part of a switchover or failover. Such steps start without
 // waiting for the journal, because writes are blocked and the disk may be full or broken. They are
 // safe to repeat after an agent restart, since they are idempotent and the marker rejects old
 // epochs.
-func handsOver(op ferryman.Op) bool {
+func movesPrimary(op ferryman.Op) bool {
 	switch op {
 	case ferryman.OpFence, ferryman.OpUnfence, ferryman.OpPreflight, ferryman.OpVerify, ferryman.OpPromote, ferryman.OpFollow:
 		return true
@@ -201,14 +201,14 @@ func handsOver(op ferryman.Op) bool {
 	return false
 }
 
-// awaited reports whether op's outcome is published before the journal is synced. Fence and verify
-// run while writes are blocked, so they do not wait for the disk. Promote and unfence are journaled
-// first, because data-loss detection relies on their outcomes.
-func awaited(op ferryman.Op) bool { return op == ferryman.OpFence || op == ferryman.OpVerify }
+// reportsBeforeSync reports whether op's outcome is published before the journal is synced. Fence
+// and verify run while writes are blocked, so they do not wait for the disk. Promote and unfence
+// are journaled first, because data-loss detection relies on their outcomes.
+func reportsBeforeSync(op ferryman.Op) bool { return op == ferryman.OpFence || op == ferryman.OpVerify }
 
-// occupies returns the attempt running on the service of s, or nil. Node-level steps can run
-// concurrently with any other step.
-func (r *Runner) occupies(s ferryman.Step) *attempt {
+// conflictingAttempt returns the attempt running on the service of s, or nil. Node-level steps can
+// run concurrently with any other step.
+func (r *Runner) conflictingAttempt(s ferryman.Step) *attempt {
 	if s.Service == "" {
 		return nil
 	}
@@ -230,23 +230,24 @@ func (r *Runner) start(s ferryman.Step, began time.Time, doubt error) {
 	r.running[s.ID] = &attempt{step: s, began: began, cancel: cancel}
 	r.publish()
 	if w := r.watcher(s.Service); w != nil {
-		w.nudge()
+		w.requestObservation()
 	}
 	r.work.Go(func() {
 		defer cancel(nil)
 		if s.Args.Backup != nil { // it has its own measure of progress
-			r.carry(ctx, s, began, doubt)
+			r.execute(ctx, s, began, doubt)
 			return
 		}
-		ctx, stop := r.within(ctx, s.Service, limit.Std())
+		ctx, stop := r.withStepDeadline(ctx, s.Service, limit.Std())
 		defer stop()
-		r.carry(ctx, s, began, doubt)
+		r.execute(ctx, s, began, doubt)
 	})
 }
 
-// within returns a context that is cancelled at the step's deadline. The deadline is extended while
-// the database makes progress on work that depends on the data size, such as loading or saving.
-func (r *Runner) within(ctx context.Context, slot string, limit time.Duration) (context.Context, context.CancelFunc) {
+// withStepDeadline returns a context that is cancelled at the step's deadline. The deadline is
+// extended while the database makes progress on work that depends on the data size, such as loading
+// or saving.
+func (r *Runner) withStepDeadline(ctx context.Context, slot string, limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	w := r.watcher(slot)
 	r.work.Go(func() {
@@ -282,8 +283,8 @@ func (r *Runner) Cancel(step uint64, why string) {
 	}
 }
 
-// carry runs one attempt and records its outcome.
-func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, doubt error) {
+// execute runs one attempt and records its outcome.
+func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, doubt error) {
 	log := r.log.With("step", s.ID, "op", s.Op, "service", s.Service, "attempt", s.Attempt)
 	log.Info("step started", "again", doubt != nil)
 	e, err := r.attempt(ctx, s, doubt)
@@ -294,8 +295,8 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 		return
 	}
 	// Observe the effect before reporting the outcome, or the leader would plan on stale state.
-	if s.Op != ferryman.OpVerify || !succeeds(s.Args) { // verifying a candidate changes nothing
-		r.lookAfter(s)
+	if s.Op != ferryman.OpVerify || !checksCandidate(s.Args) { // verifying a candidate changes nothing
+		r.observeAfterStep(s)
 	}
 
 	out := ferryman.Outcome{
@@ -307,22 +308,22 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 	}
 	if err == nil && e.note != nil {
 		// The step's changes count only once they are durable, together with its outcome.
-		err = r.journal.change(func(b *book) { e.note(b); b.end(out) })
+		err = r.journal.updateDurably(func(b *journalState) { e.note(b); b.end(out) })
 	} else if err == nil {
-		r.keep(s, out)
+		r.recordOutcome(s, out)
 	}
 	if err != nil {
-		out.Status, out.Reason = ferryman.StatusFailed, reason(ctx, err)
+		out.Status, out.Reason = ferryman.StatusFailed, failureReason(ctx, err)
 		if host := (install.NotReady{}); errors.As(err, &host) {
 			out.Result.Blockers = []string{ferryman.Brief(host.Error())}
 		} else if blocked, ok := errors.AsType[*dbhooks.BlockedError](err); ok {
 			out.Result.Blockers = blocked.Reasons
 		}
-		r.keep(s, out)
+		r.recordOutcome(s, out)
 	}
 	log.Info("step finished", "status", out.Status, "reason", out.Reason, "took", out.Ended.Sub(out.Began))
 	r.drop(s.ID)
-	if awaited(s.Op) {
+	if reportsBeforeSync(s.Op) {
 		r.write(s.ID)
 	}
 	if err == nil && e.then != nil {
@@ -330,11 +331,11 @@ func (r *Runner) carry(ctx context.Context, s ferryman.Step, began time.Time, do
 	}
 }
 
-// keep records an outcome. The outcome is reported even if the write fails: after a crash, the step
-// is requested again and resolved from the observed state.
-func (r *Runner) keep(s ferryman.Step, out ferryman.Outcome) {
-	r.journal.note(func(b *book) { b.end(out) })
-	if !awaited(s.Op) {
+// recordOutcome records an outcome. The outcome is reported even if the write fails: after a crash,
+// the step is requested again and resolved from the observed state.
+func (r *Runner) recordOutcome(s ferryman.Step, out ferryman.Outcome) {
+	r.journal.updateInMemory(func(b *journalState) { b.end(out) })
+	if !reportsBeforeSync(s.Op) {
 		r.write(s.ID)
 	}
 }
@@ -355,7 +356,7 @@ func (r *Runner) drop(step uint64) {
 // maxReason limits the size in bytes of a failure reason, which is committed to the Raft log.
 const maxReason = 3 << 10
 
-func reason(ctx context.Context, err error) string {
+func failureReason(ctx context.Context, err error) string {
 	text := err.Error()
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
 		// The engine saw only a cancelled context; add the cause for the operator.
@@ -376,12 +377,12 @@ func (r *Runner) watcher(slot string) *watcher {
 	return nil
 }
 
-// lookAfter observes what the step may have changed: its service (all services for a departure) and
-// the release store.
-func (r *Runner) lookAfter(s ferryman.Step) {
+// observeAfterStep observes what the step may have changed: its service (all services for a
+// departure) and the release store.
+func (r *Runner) observeAfterStep(s ferryman.Step) {
 	for _, w := range r.watchers {
 		if w.svc.Slot == s.Service || s.Op == ferryman.OpDepart {
-			_, _ = w.look(r.loopContext())
+			_, _ = w.freshStatus(r.loopContext())
 		}
 	}
 	// A start installs the selected version if the host has a different one.
@@ -402,11 +403,11 @@ func (r *Runner) loopContext() context.Context {
 	return r.ctx
 }
 
-// runs returns the ids of the attempts that run. r.mu is held.
-func (r *Runner) runs() []uint64 { return slices.Sorted(maps.Keys(r.running)) }
+// runningSteps returns the ids of the attempts that run. r.mu is held.
+func (r *Runner) runningSteps() []uint64 { return slices.Sorted(maps.Keys(r.running)) }
 
-// busy reports whether a step is running on the service.
-func (r *Runner) busy(slot string) bool {
+// isBusy reports whether a step is running on the service.
+func (r *Runner) isBusy(slot string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, a := range r.running {

@@ -105,7 +105,7 @@ func TestOneStepAService(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := a.Run(step(id+1, ferryman.OpStop, ferryman.Args{}))
-		if !errors.Is(err, ferryman.ErrConflict) || !strings.Contains(fmt.Sprint(err), fmt.Sprintf("step %d (drain)", id)) {
+		if !errors.Is(err, ferryman.ErrConflict) || !strings.Contains(fmt.Sprint(err), fmt.Sprintf("operation %d (drain)", id)) {
 			t.Errorf("second step: got %v, want ErrConflict that names the first", err)
 		}
 		a.must(t, node(id+2, ferryman.OpStage, ferryman.Args{Engine: "fakedb", Version: "2.0", Release: release("a")}))

@@ -17,7 +17,7 @@ import (
 // for a version that is not managed.
 func (w *watcher) selectTarget(ctx context.Context, args ferryman.Args) (effect, error) {
 	// Observe first, so that a start not yet journaled is recorded with the old selection.
-	if _, err := w.look(ctx); err != nil {
+	if _, err := w.freshStatus(ctx); err != nil {
 		return effect{}, err
 	}
 	target := args.Target()
@@ -26,36 +26,36 @@ func (w *watcher) selectTarget(ctx context.Context, args ferryman.Args) (effect,
 	switch now := w.r.journal.selection(w.svc.Slot); {
 	case args.Version == "" && now.Selected.Version != "" && len(w.svc.Engine.Traits().Roles) > 0:
 		// The first release of an adopted service is rolled back to the host's program.
-		if err := w.choose(ctx, install.Installed{Engine: w.svc.Service.Engine}); err != nil {
+		if err := w.selectRelease(ctx, install.Installed{Engine: w.svc.Service.Engine}); err != nil {
 			return effect{}, err
 		}
 	case args.Version == "": // keeps the selected one
 		target.Version, digest = now.Selected.Version, now.Digest
 	default:
-		in, err := w.r.find(w.svc.Service.Engine, args.Version, digestOf(args))
+		in, err := w.r.findRelease(w.svc.Service.Engine, args.Version, digestOf(args))
 		if err != nil {
 			return effect{}, err
 		}
-		if err := w.choose(ctx, in); err != nil {
+		if err := w.selectRelease(ctx, in); err != nil {
 			return effect{}, err
 		}
 		digest = in.SHA256
 	}
-	return effect{note: func(b *book) {
+	return effect{note: func(b *journalState) {
 		b.service(w.svc.Slot, func(s *selection) { s.Selected, s.Digest = target, digest })
 	}}, nil
 }
 
-// firstLook is the initial polling interval during a start. It doubles up to Deps.Busy.
-const firstLook = 5 * time.Millisecond
+// firstPollInterval is the initial polling interval during a start. It doubles up to Deps.Busy.
+const firstPollInterval = 5 * time.Millisecond
 
 // start starts the selected target and waits until the database responds. A running database is not
 // restarted.
 func (w *watcher) start(ctx context.Context) (effect, error) {
-	if err := w.ends(ctx); err != nil {
+	if err := w.awaitExit(ctx); err != nil {
 		return effect{}, err
 	}
-	now, err := w.look(ctx)
+	now, err := w.freshStatus(ctx)
 	if err != nil {
 		return effect{}, err
 	}
@@ -63,10 +63,10 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 		return effect{}, fmt.Errorf("cannot start %s: %w: another server is already running: %s",
 			w.svc.Slot, ferryman.ErrConflict, now.Unit.Unfit)
 	}
-	if !now.Unit.Active && now.Unit.Unfit != "" && w.leads() && w.r.deps.Leased() {
+	if !now.Unit.Active && now.Unit.Unfit != "" && w.canBePrimary() && w.r.deps.Leased() {
 		return effect{}, fmt.Errorf("start %s: %w: %s", w.svc.Slot, ferryman.ErrRefused, now.Unit.Unfit)
 	}
-	home, err := w.home(ctx)
+	home, err := w.activateRelease(ctx)
 	if err != nil {
 		return effect{}, err
 	}
@@ -96,7 +96,7 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 	if !exitedAbnormally(now.Unit) {
 		return effect{exit: ferryman.ExitNormal}, nil
 	}
-	return effect{exit: ferryman.ExitAbnormal, reason: w.ended(now.Unit)}, nil
+	return effect{exit: ferryman.ExitAbnormal, reason: w.describeExit(now.Unit)}, nil
 }
 
 // bringUp starts the unit, and returns when the database answers.
@@ -117,8 +117,8 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 	}
 	// Back off: most databases respond within milliseconds, and a primary's clients are waiting,
 	// but some take minutes.
-	for again := firstLook; ; again = min(2*again, w.r.deps.Busy) {
-		st, err := w.look(ctx)
+	for again := firstPollInterval; ; again = min(2*again, w.r.deps.Busy) {
+		st, err := w.freshStatus(ctx)
 		if err != nil {
 			return w.withLog(before, fmt.Errorf("service %s did not respond after it was started: %w; "+
 				"last status: %s", w.svc.Slot, err, w.status().Instance.Reason))
@@ -146,8 +146,8 @@ func exitedAbnormally(u ferryman.UnitState) bool {
 	return !u.Active && u.Result != "" && u.Result != systemd.ResultSuccess && u.Result != systemd.ResultUnknown
 }
 
-// ended describes an abnormal exit of the service. It returns "" if none is known.
-func (w *watcher) ended(u ferryman.UnitState) string {
+// describeExit describes an abnormal exit of the service. It returns "" if none is known.
+func (w *watcher) describeExit(u ferryman.UnitState) string {
 	if !exitedAbnormally(u) {
 		return ""
 	}
@@ -161,18 +161,18 @@ func (w *watcher) ended(u ferryman.UnitState) string {
 	return how
 }
 
-// home makes the selected release current and returns its directory, or "" if the version is not
-// managed.
-func (w *watcher) home(ctx context.Context) (string, error) {
+// activateRelease makes the selected release current and returns its directory, or "" if the
+// version is not managed.
+func (w *watcher) activateRelease(ctx context.Context) (string, error) {
 	selected := w.r.journal.selection(w.svc.Slot)
 	if selected.Selected.Version == "" {
 		return "", nil
 	}
-	in, err := w.r.find(w.svc.Service.Engine, selected.Selected.Version, selected.Digest)
+	in, err := w.r.findRelease(w.svc.Service.Engine, selected.Selected.Version, selected.Digest)
 	if err != nil {
 		return "", err
 	}
-	if in.Package != nil && w.shares() {
+	if in.Package != nil && w.sharesEngine() {
 		// Another service's step may have changed the host's package. A start never reverts that.
 		if now, err := w.r.deps.Store.CurrentOf(in.Engine, w.svc.Slot); err == nil && now.Package != nil {
 			return now.Path, nil
@@ -180,13 +180,13 @@ func (w *watcher) home(ctx context.Context) (string, error) {
 	}
 	// A systemd unit starts the current release, which can differ from the selected one after a
 	// crash between the switch and its journal entry.
-	return in.Path, w.choose(ctx, in)
+	return in.Path, w.selectRelease(ctx, in)
 }
 
 // homeOf returns the directory of the release in args, or "" if its binaries are not present, as
 // with a package that is not installed yet.
 func (w *watcher) homeOf(args ferryman.Args) string {
-	in, err := w.r.find(w.svc.Service.Engine, args.Version, digestOf(args))
+	in, err := w.r.findRelease(w.svc.Service.Engine, args.Version, digestOf(args))
 	if err != nil || in.Package != nil && in.Version != w.r.journal.selection(w.svc.Slot).Selected.Version {
 		return ""
 	}
@@ -264,15 +264,15 @@ func (w *watcher) stop(ctx context.Context) error {
 	return nil
 }
 
-// succeeds reports whether a verify step only checks the data of a promotion candidate.
-func succeeds(args ferryman.Args) bool { return args.History != "" && args.Engine == "" }
+// checksCandidate reports whether a verify step only checks the data of a promotion candidate.
+func checksCandidate(args ferryman.Args) bool { return args.History != "" && args.Engine == "" }
 
 // verify waits until the service is healthy, and fails immediately on errors that waiting cannot
 // fix. For a promotion candidate it checks only the data, because a replica that is ahead of the
 // primary cannot replicate and so is never healthy.
 func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error) {
 	want := args.Target()
-	successor := succeeds(args)
+	successor := checksCandidate(args)
 	if successor && w.svc.Engine.Traits().Can(ferryman.OpVerify) {
 		// Fast path, since writes are blocked. A server that is not up yet is awaited below.
 		if e, err := w.do(ctx, ferryman.OpVerify, args); err == nil || ctx.Err() != nil {
@@ -280,7 +280,7 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 		}
 	}
 	for {
-		st, err := w.look(ctx)
+		st, err := w.freshStatus(ctx)
 		if err != nil {
 			return effect{}, fmt.Errorf("verify %s: %w; last status: %s", w.svc.Slot, err, w.status().Instance.Reason)
 		}

@@ -7,9 +7,9 @@ import (
 	"ferryman"
 )
 
-// mayStop runs an operation that may shut the server down. It does not wait for the process to
+// runStopping runs an operation that may shut the server down. It does not wait for the process to
 // exit, which can take longer, as when PostgreSQL is archiving WAL. Only the next start waits.
-func (w *watcher) mayStop(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
+func (w *watcher) runStopping(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
 	before, unknown := w.r.deps.Units.Status(ctx, w.svc.Unit)
 	e, err := w.do(ctx, op, args)
 	if err != nil || unknown != nil || !before.Active {
@@ -28,13 +28,13 @@ func (w *watcher) mayStop(ctx context.Context, op ferryman.Op, args ferryman.Arg
 	return e, nil
 }
 
-// ends waits for the exit of a process that mayStop has shut down.
-func (w *watcher) ends(ctx context.Context) error {
+// awaitExit waits for the exit of a process that mayStop has shut down.
+func (w *watcher) awaitExit(ctx context.Context) error {
 	w.mu.Lock()
 	ending := w.ending
 	w.ending = ""
 	w.mu.Unlock()
-	for again := firstLook; ending != ""; again = min(2*again, w.r.deps.Busy) {
+	for again := firstPollInterval; ending != ""; again = min(2*again, w.r.deps.Busy) {
 		now, err := w.r.deps.Units.Status(ctx, w.svc.Unit)
 		if err == nil && (!now.Active || now.StartID != ending) {
 			return nil

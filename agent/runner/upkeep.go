@@ -31,7 +31,7 @@ func (r *Runner) upkeep(ctx context.Context, s ferryman.Step) (effect, error) {
 // runUpkeep has the engine run a task, and then observes the service, so that the task is no longer
 // reported by the time its outcome is.
 func (w *watcher) runUpkeep(ctx context.Context, task ferryman.Upkeep) (effect, error) {
-	defer func() { _, _ = w.look(ctx) }() // it fails only if ctx is done
+	defer func() { _, _ = w.freshStatus(ctx) }() // it fails only if ctx is done
 	args := ferryman.Args{Upkeep: &task}
 	if !task.Stops {
 		return w.do(ctx, ferryman.OpUpkeep, args)
@@ -40,7 +40,7 @@ func (w *watcher) runUpkeep(ctx context.Context, task ferryman.Upkeep) (effect, 
 		return effect{result: ferryman.Result{Blockers: why}},
 			fmt.Errorf("this maintenance task needs to stop service %s, which must not be stopped now: %s", w.svc.Slot, why[0])
 	}
-	return w.mayStop(ctx, ferryman.OpUpkeep, args)
+	return w.runStopping(ctx, ferryman.OpUpkeep, args)
 }
 
 // pendingTasks holds the time since which each task has been waiting for a step, by its ID.

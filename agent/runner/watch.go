@@ -23,8 +23,8 @@ type watcher struct {
 	asks chan chan struct{}
 
 	// late delivers the result of a query that timed out. Only run uses it.
-	late chan answer
-	own  atomic.Pointer[own]
+	late chan statusReply
+	own  atomic.Pointer[unitProcess]
 	// Only run uses these.
 	output      outputError
 	unitChecked time.Time
@@ -47,7 +47,7 @@ type watcher struct {
 	ending   string    // the start whose server an operation has stopped
 }
 
-type answer struct {
+type statusReply struct {
 	instance ferryman.Instance
 	err      error
 }
@@ -67,16 +67,16 @@ func newWatcher(r *Runner, s Service) *watcher {
 	return w
 }
 
-// nudge requests an observation without waiting for it.
-func (w *watcher) nudge() {
+// requestObservation requests an observation without waiting for it.
+func (w *watcher) requestObservation() {
 	select {
 	case w.wake <- struct{}{}:
 	default:
 	}
 }
 
-// look returns the result of an observation that began after the call.
-func (w *watcher) look(ctx context.Context) (ferryman.ServiceStatus, error) {
+// freshStatus returns the result of an observation that began after the call.
+func (w *watcher) freshStatus(ctx context.Context) (ferryman.ServiceStatus, error) {
 	done := make(chan struct{})
 	select {
 	case w.asks <- done:
@@ -133,14 +133,14 @@ func (w *watcher) run(ctx context.Context) {
 			close(done)
 		}
 		every := w.r.deps.Poll
-		if w.r.busy(w.svc.Slot) {
+		if w.r.isBusy(w.svc.Slot) {
 			every = w.r.deps.Busy
 		}
 		// Poll quickly at first: clients may be waiting for a recovery, and most are short.
 		if w.status().Instance.Work == nil {
 			idle = time.Now()
 		} else {
-			every = min(every, firstLook+time.Since(idle)/10)
+			every = min(every, firstPollInterval+time.Since(idle)/10)
 		}
 		w.r.deps.Turns(w.svc.Slot, every)
 		next.Reset(every)
@@ -159,9 +159,9 @@ func (w *watcher) query(
 	unit, problem, last := w.unit, w.problem, w.instance
 	w.mu.Unlock()
 	steady := periodic && problem == "" && unit.Active && unit.Unfit == "" && last.Healthy &&
-		last.PID != 0 && time.Since(w.unitChecked) < unitEvery && !w.r.busy(w.svc.Slot)
+		last.PID != 0 && time.Since(w.unitChecked) < unitEvery && !w.r.isBusy(w.svc.Slot)
 	if steady {
-		if in, err = w.ask(ctx); err == nil && in.Healthy && in.PID == last.PID {
+		if in, err = w.callStatus(ctx); err == nil && in.Healthy && in.PID == last.PID {
 			return unit, "", in, nil
 		}
 	}
@@ -169,7 +169,7 @@ func (w *watcher) query(
 	unit, problem = w.observeUnit(ctx)
 	// An answer from before the unit stopped would look like another process in its place.
 	if !steady || in.Running && !unit.Active {
-		in, err = w.ask(ctx)
+		in, err = w.callStatus(ctx)
 	}
 	return unit, problem, in, err
 }
@@ -188,7 +188,7 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 		w.alive = nil
 	}
 	instance.LastError = cmp.Or(w.lastError(ctx, instance), instance.LastError)
-	other := w.other(ctx, unit, instance)
+	other := w.foreignProcess(ctx, unit, instance)
 	if ctx.Err() != nil {
 		return
 	}
@@ -197,25 +197,25 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 		other = w.unit.Other // no new evidence
 	}
 	if unit.Other = other; other != "" {
-		unit.Unfit = w.beside(other)
+		unit.Unfit = w.foreignServerWarning(other)
 	}
 	if w.isUnobservable(unit, err) {
 		instance = w.describeUnobservable(err)
 	} else {
-		instance = w.judge(instance, err)
+		instance = w.interpret(instance, err)
 	}
 	// A stopped unit accepts no writes, even if the engine cannot confirm it. A timeout, however,
 	// may come from a server outside the unit.
 	if isEngineFailure(err) && problem == "" && !unit.Active && other == "" {
 		instance.Writable, instance.Role = false, ""
 	}
-	instance.Before = w.before(instance)
+	instance.Before = w.previousPosition(instance)
 	if now, old := instance.Work, w.instance.Work; now != nil && (old == nil || *now != *old) {
 		w.moved = time.Now()
 	}
 	w.instance, w.unit, w.problem = instance, unit, problem
 	w.mu.Unlock()
-	w.r.journal.mend()
+	w.r.journal.retryWrite()
 	w.r.mu.Lock()
 	defer w.r.mu.Unlock()
 	w.r.publish()
@@ -248,10 +248,10 @@ func (w *watcher) describeUnobservable(err error) ferryman.Instance {
 	return in
 }
 
-// judge interprets the engine's reply. If the server did not respond, which a missing version
+// interpret interprets the engine's reply. If the server did not respond, which a missing version
 // indicates, the last known state of its data is kept: otherwise an existing database could look
 // like an empty directory. w.mu is held.
-func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
+func (w *watcher) interpret(i ferryman.Instance, err error) ferryman.Instance {
 	last := w.instance
 	switch {
 	case err != nil || i.Running && i.Version == "":
@@ -274,9 +274,9 @@ func (w *watcher) judge(i ferryman.Instance, err error) ferryman.Instance {
 	return i
 }
 
-// before returns the instance's last position in its previous history. For a replica that
+// previousPosition returns the instance's last position in its previous history. For a replica that
 // resynchronized by itself, nothing else records what it had. w.mu is held.
-func (w *watcher) before(i ferryman.Instance) *ferryman.Place {
+func (w *watcher) previousPosition(i ferryman.Instance) *ferryman.Place {
 	last := w.place
 	if i.History == "" {
 		return w.instance.Before
@@ -320,7 +320,7 @@ func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) 
 		return unit, ""
 	}
 	// A failure appears among the journal's problems, and the next observation retries.
-	_ = w.r.journal.change(func(b *book) {
+	_ = w.r.journal.updateDurably(func(b *journalState) {
 		b.service(w.svc.Slot, func(s *selection) { s.Launched, s.StartID = s.Selected, st.StartID })
 	})
 	return unit, ""
@@ -328,9 +328,9 @@ func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) 
 
 var errNoResponse = errors.New("did not respond")
 
-// ask calls Engine.Status with a timeout. If a call outlives its context, no other is made until it
-// has returned.
-func (w *watcher) ask(ctx context.Context) (ferryman.Instance, error) {
+// callStatus calls Engine.Status with a timeout. If a call outlives its context, no other is made
+// until it has returned.
+func (w *watcher) callStatus(ctx context.Context) (ferryman.Instance, error) {
 	limit := w.r.deps.Answer
 	silent := fmt.Errorf("%w within %s", errNoResponse, limit)
 	timeout := time.NewTimer(limit)
@@ -346,7 +346,7 @@ func (w *watcher) ask(ctx context.Context) (ferryman.Instance, error) {
 		}
 	}
 	asked, cancel := context.WithTimeoutCause(ctx, limit, silent)
-	got := make(chan answer, 1)
+	got := make(chan statusReply, 1)
 	go func() {
 		// This goroutine is awaited below or, after a timeout, by the next ask or by run.
 		defer cancel()
@@ -354,7 +354,7 @@ func (w *watcher) ask(ctx context.Context) (ferryman.Instance, error) {
 		if err == nil {
 			dbhooks.Show(asked, w.svc.Engine, &i)
 		}
-		got <- answer{i, err}
+		got <- statusReply{i, err}
 	}()
 	select {
 	case a := <-got:

@@ -157,7 +157,7 @@ func TestParseRefuses(t *testing.T) {
 		"minimal, and more":    {`{"NumberReplicas": 3, "generation": 1}`, []string{"NumberReplicas: cannot be combined with other keys"}},
 		"generation 0":         {"nodes: 3\ngeneration: 0\n", []string{"orders.yaml:2: generation: must be at least 1"}},
 		"negative shrink":      {rest + "confirmShrink: -1\n", []string{"confirmShrink: must not be negative"}},
-		"stale shrink":         {rest + "confirmShrink: 1\n", []string{"confirmShrink: is 1, but nodes is 3"}},
+		"stale shrink":         {rest + "confirmShrink: 1\n", []string{"confirmShrink: the value is 1, but nodes is 3"}},
 		"slash in cluster":     {rest + "cluster: a/b\n", []string{`cluster: "a/b" is not a valid name`}},
 		"slash in engine":      {rest + "database: {engine: ../x}\n", []string{`database.engine: "../x" is not a valid name`}},
 		"slash in version":     {rest + "database: {engine: a, version: \"1/2\"}\n", []string{`database.version: "1/2" is not a valid version`}},

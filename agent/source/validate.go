@@ -52,7 +52,7 @@ func check(d ferryman.Document) []Problem {
 	c.refuse(d.ConfirmShrink < 0, "confirmShrink", "must not be negative")
 	// A stale confirmation would otherwise approve a later mistake.
 	c.refuse(d.ConfirmShrink > 0 && d.ConfirmShrink != d.Nodes, "confirmShrink",
-		"confirmShrink is %d, but nodes is %d; set confirmShrink to the same number as nodes, or remove "+
+		"the value is %d, but nodes is %d; set confirmShrink to the same number as nodes, or remove "+
 			"it", d.ConfirmShrink, d.Nodes)
 	c.database(d)
 	c.version("agent.version", d.Agent.Version)

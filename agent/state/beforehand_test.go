@@ -41,8 +41,8 @@ func TestBeforehand(t *testing.T) {
 
 		{"both are told, and the epoch is committed at once", asked, handOver(stopped, holds(7, "h")), ""},
 		{"one after the other", fenced, handOver(holds(7, "h")), ""},
-		{"the answer alone", asked, outcomes(holds(7, "h")), "step 2 (fence)"},
-		{"the answer comes first", asked, outcomes(holds(7, "h"), stopped), "step 2 (fence)"},
+		{"the answer alone", asked, outcomes(holds(7, "h")), "operation 2 (fence)"},
+		{"the answer comes first", asked, outcomes(holds(7, "h"), stopped), "operation 2 (fence)"},
 		{"the fence alone proves nothing", asked, handOver(stopped), "n2 has not confirmed that it has all writes of n1"},
 		{"an answer about less", asked, handOver(stopped, holds(6, "h")), "n2 has not confirmed that it has all writes of n1"},
 		{"an answer about more", asked, handOver(stopped, holds(8, "h")), "n2 has not confirmed that it has all writes of n1"},

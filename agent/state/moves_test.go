@@ -75,7 +75,7 @@ func TestSwitchover(t *testing.T) {
 		{"end without a switchover", run, moves(finish), "no switchover"},
 		{"end before the commit", sw, moves(finish), "the switchover is in progress"},
 		{"end after the commit", committed, moves(finish), ""},
-		{"end while the fence runs", apply(t, fencing, moves(back)), moves(finish), "step 2 (fence)"},
+		{"end while the fence runs", apply(t, fencing, moves(back)), moves(finish), "operation 2 (fence)"},
 	})
 
 	t.Run("going back withdraws what must not end under an unfenced primary", func(t *testing.T) {

@@ -49,7 +49,7 @@ func (a *applier) acceptForcedPromotion() {
 func (a *applier) cancelPromotionIfSourceLives(check ferryman.Step) {
 	p, source := a.s.PendingPromotion(), check.Outcome.Result.LiveSource
 	if p != nil && p.AcceptDataLoss && source != "" && check.ID >= a.s.Standby.FirstStep {
-		a.cancelPromotion("the source " + source + " was still running")
+		a.cancelPromotion("the source server " + source + " was still running")
 	}
 }
 
@@ -62,7 +62,7 @@ func (a *applier) expirePromotion() error {
 	if !a.s.PromotionExpired(a.at) {
 		return refuse("no promotion has expired")
 	}
-	a.cancelPromotion("it did not happen within " + ferryman.Period(ferryman.ForcedPromotionTimeout).String())
+	a.cancelPromotion("the promotion did not finish within " + ferryman.Period(ferryman.ForcedPromotionTimeout).String())
 	return nil
 }
 

@@ -11,7 +11,7 @@ import (
 )
 
 func adoptCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestAdopt, use: "adopt NODE", short: "Adopt the existing database on NODE as the primary",
+	return requestCommand{kind: ferryman.RequestAdopt, use: "adopt NODE", short: "Adopt the existing database on NODE as the primary",
 		long: `Adopt the existing database on NODE. It becomes the primary, and the other nodes
 replicate from it. Diverged data on those nodes are preserved, never deleted. Only a
 cluster that has no database yet can adopt one. If the engine has roles, NODE is any

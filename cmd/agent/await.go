@@ -27,7 +27,7 @@ func (k *console) report(c *cobra.Command, client *rpc.ControlClient) (ferryman.
 
 // submit sends a request to the agent, within --timeout.
 func (k *console) submit(c *cobra.Command, client *rpc.ControlClient, r ferryman.Request) error {
-	return k.within(c, func(ctx context.Context) error { return ask(ctx, client, r) })
+	return k.within(c, func(ctx context.Context) error { return submitRequest(ctx, client, r) })
 }
 
 // await polls until done reports true, and returns the last report with done's error. It keeps

@@ -17,7 +17,7 @@ var errNoBackups = fmt.Errorf("%w: backups are not configured; add a backups blo
 	ferryman.ErrRefused)
 
 func backupsCommand() *cobra.Command {
-	return family("backups", "List, take and verify database backups",
+	return commandGroup("backups", "List, take and verify database backups",
 		backupsListCommand(), backupsCreateCommand(), backupsVerifyCommand())
 }
 

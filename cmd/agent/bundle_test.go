@@ -195,7 +195,7 @@ func TestTheBundleHasWhatACommandSaidInTime(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	var b bundle
-	b.said(ctx, "sockets.txt", "sh", "-c", "echo begun; exec sleep 60")
+	b.addCommandOutput(ctx, "sockets.txt", "sh", "-c", "echo begun; exec sleep 60")
 	if len(b.files) != 1 || len(b.missing) > 0 {
 		t.Errorf("got %v and missing %v; want sockets.txt as far as it came", b.files, b.missing)
 	}
@@ -207,7 +207,7 @@ func TestTheBundleWaitsForNoCommandThatHangs(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	var b bundle
-	b.said(ctx, "files.txt", "sh", "-c", "echo begun; sleep 5 &")
+	b.addCommandOutput(ctx, "files.txt", "sh", "-c", "echo begun; sleep 5 &")
 	if len(b.files) > 0 || len(b.missing) != 1 || !errors.Is(b.missing[0], context.DeadlineExceeded) {
 		t.Errorf("got %v and missing %v; want files.txt given up", b.files, b.missing)
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 func certsCommand() *cobra.Command {
-	return family("certs", "Manage certificates and join tokens", certsIssueCommand(),
+	return commandGroup("certs", "Manage certificates and join tokens", certsIssueCommand(),
 		certsTokenCommand(), certsTokensCommand(), certsRotateCommand(), certsShowCommand())
 }
 
@@ -49,7 +49,7 @@ on the host where you ran "ferryman init".`,
 				dir = name + "-tls"
 			}
 			if again.asked() {
-				if done, err := issued(k.config, dir, name); err != nil {
+				if done, err := hasCertificate(k.config, dir, name); err != nil {
 					return err
 				} else if done {
 					return again.done(c, "%s already contains a certificate for %s", dir, name)
@@ -77,7 +77,7 @@ on the host where you ran "ferryman init".`,
 					return err
 				}
 			}
-			if err := issue(ca, name, dir, life); err != nil {
+			if err := issueCertificate(ca, name, dir, life); err != nil {
 				return err
 			}
 			say(c, "issued a certificate for %s in cluster %s; copy the files in %s to that node's tls.dir, "+
@@ -92,8 +92,8 @@ on the host where you ran "ferryman init".`,
 	return c
 }
 
-// issued reports whether dir has a usable certificate for a node of this host's cluster.
-func issued(configPath, dir, node string) (bool, error) {
+// hasCertificate reports whether dir has a usable certificate for a node of this host's cluster.
+func hasCertificate(configPath, dir, node string) (bool, error) {
 	cert, exists, err := ownCertificate(dir, node)
 	if !exists || err != nil {
 		return false, err
@@ -171,7 +171,7 @@ local agent has started and the cluster has a leader.`,
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				var token string
-				err := onceLed(ctx, c, client, func() (err error) {
+				err := whenLeaderReady(ctx, c, client, func() (err error) {
 					token, err = client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node})
 					return err
 				})
@@ -185,7 +185,7 @@ local agent has started and the cluster has a leader.`,
 			})
 		}}
 	k.flags(c)
-	k.timeout, c.Flags().Lookup("timeout").DefValue = leaderTime, leaderTime.String()
+	k.timeout, c.Flags().Lookup("timeout").DefValue = leaderTimeout, leaderTimeout.String()
 	c.Flags().DurationVar(&life, "ttl", time.Hour, "validity period of the token")
 	c.Flags().StringVar(&node, "node", "", "restrict the token to this node name (default: any unused name)")
 	return c

@@ -19,7 +19,7 @@ import (
 )
 
 func clustersCommand() *cobra.Command {
-	var server outside
+	var server apiReader
 	var out output
 	var timeout time.Duration
 	var failOn string
@@ -67,14 +67,14 @@ func clustersCommand() *cobra.Command {
 		}}
 	server.serverFlags(c, "URL of the api-server")
 	out.flags(c)
-	c.Flags().DurationVar(&timeout, "timeout", answerTime, "how long to wait for a response")
+	c.Flags().DurationVar(&timeout, "timeout", defaultTimeout, "how long to wait for a response")
 	c.Flags().StringVar(&failOn, "fail-on", "", "exit with status 1 if a cluster has this health or "+
 		"worse: critical, stale, warning or busy")
 	return c
 }
 
 // list returns the whole fleet, or the named clusters.
-func (o *outside) list(ctx context.Context, names []string) (f fleet.Fleet, err error) {
+func (o *apiReader) list(ctx context.Context, names []string) (f fleet.Fleet, err error) {
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		one, err := o.named(ctx, name)
 		if err != nil {

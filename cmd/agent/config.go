@@ -10,7 +10,7 @@ import (
 )
 
 func configCommand() *cobra.Command {
-	return family("config", "Check and show the configuration of this host", configValidateCommand(), configShowCommand())
+	return commandGroup("config", "Check and show the configuration of this host", configValidateCommand(), configShowCommand())
 }
 
 func configValidateCommand() *cobra.Command {
@@ -32,7 +32,7 @@ func configValidateCommand() *cobra.Command {
 				}
 			}
 			if err != nil {
-				return unusable(err)
+				return invalidInput(err)
 			}
 			warnings := cfg.Warnings()
 			for _, w := range warnings {
@@ -56,7 +56,7 @@ func configShowCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {
-				return unusable(err)
+				return invalidInput(err)
 			}
 			raw, err := config.Marshal(cfg.Redacted())
 			if err != nil {
@@ -69,5 +69,5 @@ func configShowCommand() *cobra.Command {
 	return c
 }
 
-// unusable wraps err with the exit status for an unreadable or invalid input file.
-func unusable(err error) error { return exitStatus{exitUsage, err} }
+// invalidInput wraps err with the exit status for an unreadable or invalid input file.
+func invalidInput(err error) error { return exitStatus{exitUsage, err} }

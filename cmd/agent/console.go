@@ -16,8 +16,8 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// answerTime is the default of --timeout.
-const answerTime = 10 * time.Second
+// defaultTimeout is the default of --timeout.
+const defaultTimeout = 10 * time.Second
 
 // console is a command's connection to the local agent.
 type console struct {
@@ -31,7 +31,7 @@ func (k *console) flags(c *cobra.Command) {
 	c.Flags().StringVar(&k.socket, "socket", "",
 		"the agent's control socket (default: $"+socketEnv+", or control_socket in agent.yaml)")
 	configFlag(c, &k.config)
-	c.Flags().DurationVar(&k.timeout, "timeout", answerTime, "how long to wait for a response")
+	c.Flags().DurationVar(&k.timeout, "timeout", defaultTimeout, "how long to wait for a response")
 }
 
 // path returns the path of the control socket.
@@ -84,7 +84,7 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 	switch {
 	case err == nil || errors.As(err, &status):
 		return err
-	case absent(err):
+	case isNotListening(err):
 		return exitStatus{exitUnreachable, fmt.Errorf("%w on %s; check `systemctl status ferryman`, "+
 			"or pass its control_socket with --socket", errAbsent, path)}
 	case errors.Is(err, fs.ErrPermission):
@@ -113,8 +113,8 @@ var errForbidden = errors.New("is not permitted to connect to the agent")
 // errAbsent means that no process listens on the socket.
 var errAbsent = errors.New("no agent is listening")
 
-// absent reports whether err means that no process listens on the socket.
-func absent(err error) bool {
+// isNotListening reports whether err means that no process listens on the socket.
+func isNotListening(err error) bool {
 	return errors.Is(err, errAbsent) || errors.Is(err, fs.ErrNotExist) ||
 		errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOTSOCK)
 }

@@ -21,7 +21,7 @@ func databaseCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, _ []string) error {
 			cfg, err := loadConfig(path)
 			if err != nil {
-				return unusable(err)
+				return invalidInput(err)
 			}
 			db, err := cfg.Service(slot)
 			if err != nil {

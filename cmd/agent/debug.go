@@ -31,7 +31,7 @@ import (
 )
 
 func debugCommand() *cobra.Command {
-	return family("debug", "Collect diagnostic information", bundleCommand())
+	return commandGroup("debug", "Collect diagnostic information", bundleCommand())
 }
 
 func bundleCommand() *cobra.Command {
@@ -57,7 +57,7 @@ it could not collect.`,
 			}
 			for _, m := range b.missing {
 				if !errors.Is(m, fs.ErrNotExist) { // many of the files are optional
-					complain(c.ErrOrStderr(), fmt.Errorf("missing from the support bundle: %w", m))
+					printError(c.ErrOrStderr(), fmt.Errorf("missing from the support bundle: %w", m))
 				}
 			}
 			say(c, "review the support bundle before sharing it: only the contents of readable secret "+
@@ -81,15 +81,15 @@ func (b *bundle) collect(c *cobra.Command, k *console) string {
 		raw, err = config.Marshal(cfg.Redacted())
 	}
 	b.text("config.yaml", raw, err)
-	name := b.agent(c, k)
+	name := b.collectAgent(c, k)
 	// An unreadable configuration keeps the agent from starting; cfg then has the defaults.
-	b.monitored(c.Context(), cfg.Telemetry.Listen)
-	b.host(c.Context(), cfg)
+	b.collectMonitoring(c.Context(), cfg.Telemetry.Listen)
+	b.collectHost(c.Context(), cfg)
 	return cmp.Or(name, cfg.Node.Name, "node")
 }
 
-// agent collects the local agent's reports and returns the node's name.
-func (b *bundle) agent(c *cobra.Command, k *console) string {
+// collectAgent collects the local agent's reports and returns the node's name.
+func (b *bundle) collectAgent(c *cobra.Command, k *console) string {
 	var local rpc.LocalReport
 	err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
 		local, err = client.Local(ctx)
@@ -133,17 +133,17 @@ func (b *bundle) agent(c *cobra.Command, k *console) string {
 	return local.Status.Name
 }
 
-// lookTime limits each part of the collection.
-const lookTime = 10 * time.Second
+// collectTimeout limits each part of the collection.
+const collectTimeout = 10 * time.Second
 
-// monitored fetches the monitoring endpoints, under one deadline because a hung agent answers none
-// of them.
-func (b *bundle) monitored(ctx context.Context, listen string) {
+// collectMonitoring fetches the monitoring endpoints, under one deadline because a hung agent
+// answers none of them.
+func (b *bundle) collectMonitoring(ctx context.Context, listen string) {
 	if listen == "" {
 		b.missing = append(b.missing, errors.New("metrics.txt, livez.txt, readyz.txt: telemetry.listen is not set"))
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
 	for _, path := range []string{"metrics", "livez", "readyz"} {
 		raw, err := get(ctx, listen, path)
@@ -173,52 +173,52 @@ func get(ctx context.Context, listen, path string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(response.Body, maxTail))
 }
 
-// host collects the files on this host, whether or not an agent is running.
-func (b *bundle) host(ctx context.Context, cfg config.Config) {
+// collectHost collects the files on this host, whether or not an agent is running.
+func (b *bundle) collectHost(ctx context.Context, cfg config.Config) {
 	trial := install.TrialFile(agent.StoreDir(cfg), ferryman.AgentEngine)
-	b.look(ctx, "the files in "+cfg.DataDir, func(_ context.Context, b *bundle) {
+	b.collectPart(ctx, "the files in "+cfg.DataDir, func(_ context.Context, b *bundle) {
 		for _, name := range []string{"journal.json", "contacts.json", "trust.json"} {
-			b.kept(name, filepath.Join(cfg.DataDir, name))
+			b.addStateFile(name, filepath.Join(cfg.DataDir, name))
 		}
-		b.kept("trial.json", trial)
+		b.addStateFile("trial.json", trial)
 		for _, db := range cfg.All() {
 			if db.Unit == "" {
 				b.tail(logOf(cfg, db), filepath.Join(cfg.DataDir, db.Slot+".log"))
 			}
 		}
 	})
-	b.look(ctx, "the state files of the fencing watchdog (ferryman-guard) and the package installer",
+	b.collectPart(ctx, "the state files of the fencing watchdog (ferryman-guard) and the package installer",
 		func(_ context.Context, b *bundle) {
-			b.kept("installer/trust.json", filepath.Join(installer.StateDir, "trust.json"))
+			b.addStateFile("installer/trust.json", filepath.Join(installer.StateDir, "trust.json"))
 			results, _ := filepath.Glob(filepath.Join(installer.StateDir, "results", "*.json"))
 			for _, path := range results {
-				b.kept("installer/"+filepath.Base(path), path)
+				b.addStateFile("installer/"+filepath.Base(path), path)
 			}
 			guard := agent.GuardDir(cfg)
 			for _, name := range []string{"state.json", "spec.json"} {
-				b.kept("guard/"+name, filepath.Join(guard, name))
+				b.addStateFile("guard/"+name, filepath.Join(guard, name))
 			}
 			b.tail("guard/guard.log", filepath.Join(guard, "guard.log"))
 		})
 	const installs = "ferryman-install@*.service"
 	units := []string{config.AgentUnit, config.GuardUnit}
-	b.logged(ctx, "ferryman.log", append(units, installs)...)
+	b.addJournal(ctx, "ferryman.log", append(units, installs)...)
 	var data []string
 	for _, db := range cfg.All() {
 		data = append(data, cmp.Or(db.DataDir, cfg.DataDir))
 		if db.Unit != "" {
 			units = append(units, db.Unit)
-			b.logged(ctx, logOf(cfg, db), db.Unit)
+			b.addJournal(ctx, logOf(cfg, db), db.Unit)
 		}
 	}
-	b.said(ctx, "units.txt",
+	b.addCommandOutput(ctx, "units.txt",
 		append(append([]string{"systemctl", "--no-pager", "show", "--property", unitProperties}, units...),
 			installs)...)
-	b.said(ctx, "unit-files.txt", append([]string{"systemctl", "--no-pager", "cat"}, units...)...)
-	b.said(ctx, "files.txt",
+	b.addCommandOutput(ctx, "unit-files.txt", append([]string{"systemctl", "--no-pager", "cat"}, units...)...)
+	b.addCommandOutput(ctx, "files.txt",
 		append(append([]string{"ls", "-lAn", "--time-style=full-iso"}, data...), cfg.DataDir, filepath.Dir(trial))...)
-	b.said(ctx, "disks.txt", "df", "-P", "-B1M")
-	b.said(ctx, "sockets.txt", "ss", "-ntap")
+	b.addCommandOutput(ctx, "disks.txt", "df", "-P", "-B1M")
+	b.addCommandOutput(ctx, "sockets.txt", "ss", "-ntap")
 	for _, name := range []string{"uptime", "loadavg", "meminfo"} {
 		b.tail("host/"+name, filepath.Join("/proc", name))
 	}
@@ -232,10 +232,10 @@ func logOf(cfg config.Config, db config.Database) string {
 	return "database.log"
 }
 
-// look runs one part of the collection within lookTime. The part is cancelled slightly earlier, so
-// that it can return partial results. One that blocks on a hung disk is abandoned.
-func (b *bundle) look(ctx context.Context, what string, part func(context.Context, *bundle)) {
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+// collectPart runs one part of the collection within lookTime. The part is cancelled slightly
+// earlier, so that it can return partial results. One that blocks on a hung disk is abandoned.
+func (b *bundle) collectPart(ctx context.Context, what string, part func(context.Context, *bundle)) {
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
 	end, _ := ctx.Deadline()
 	within, ended := context.WithDeadline(ctx, end.Add(-time.Until(end)/10))
@@ -259,9 +259,9 @@ const unitProperties = "Id,LoadState,ActiveState,SubState,Result,UnitFileState,F
 	"NeedDaemonReload,InvocationID,MainPID,NRestarts,ExecMainCode,ExecMainStatus," +
 	"ActiveEnterTimestamp,InactiveEnterTimestamp,StatusText,User,Restart,MemoryCurrent,TasksCurrent,ControlGroup"
 
-// said adds the output of a command, even if it failed.
-func (b *bundle) said(ctx context.Context, name string, command ...string) {
-	b.look(ctx, name, func(ctx context.Context, b *bundle) {
+// addCommandOutput adds the output of a command, even if it failed.
+func (b *bundle) addCommandOutput(ctx context.Context, name string, command ...string) {
+	b.collectPart(ctx, name, func(ctx context.Context, b *bundle) {
 		out, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput()
 		if len(out) > 0 {
 			err = nil // the output describes any failure
@@ -272,8 +272,8 @@ func (b *bundle) said(ctx context.Context, name string, command ...string) {
 	})
 }
 
-// kept adds a JSON file from the data directory.
-func (b *bundle) kept(name, path string) {
+// addStateFile adds a JSON file from the data directory.
+func (b *bundle) addStateFile(name, path string) {
 	raw, err := os.ReadFile(path)
 	if err == nil && !json.Valid(raw) {
 		b.text(name, raw, nil) // a corrupt file is useful for diagnosis
@@ -282,13 +282,13 @@ func (b *bundle) kept(name, path string) {
 	b.data(name, json.RawMessage(raw), err)
 }
 
-// logged adds the latest journal entries of units.
-func (b *bundle) logged(ctx context.Context, name string, units ...string) {
+// addJournal adds the latest journal entries of units.
+func (b *bundle) addJournal(ctx context.Context, name string, units ...string) {
 	args := []string{"--lines", "5000", "--no-pager", "--quiet", "--output", "short-iso-precise"}
 	for _, unit := range units {
 		args = append(args, "--unit", unit)
 	}
-	b.look(ctx, name, func(ctx context.Context, b *bundle) {
+	b.collectPart(ctx, name, func(ctx context.Context, b *bundle) {
 		out, err := exec.CommandContext(ctx, "journalctl", args...).Output()
 		var exit *exec.ExitError
 		if errors.As(err, &exit) {

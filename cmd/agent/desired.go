@@ -14,7 +14,7 @@ import (
 )
 
 func desiredCommand() *cobra.Command {
-	return family("desired", "Show, edit, validate and sign the desired state",
+	return commandGroup("desired", "Show, edit, validate and sign the desired state",
 		desiredShowCommand(), desiredEditCommand(),
 		desiredValidateCommand(), desiredKeygenCommand(), desiredSignCommand(), desiredVerifyCommand())
 }
@@ -26,7 +26,7 @@ func desiredValidateCommand() *cobra.Command {
 			for _, name := range args {
 				err := validateDocument(c, name)
 				if err != nil && last != nil {
-					complain(c.ErrOrStderr(), last)
+					printError(c.ErrOrStderr(), last)
 				}
 				last = cmp.Or(err, last)
 			}
@@ -41,10 +41,10 @@ func validateDocument(c *cobra.Command, name string) error {
 	}
 	doc, err := source.Read(raw, name)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
-	if why := expired(doc); why != "" {
-		return unusable(fmt.Errorf("%s: %s", name, why))
+	if why := expiryWarning(doc); why != "" {
+		return invalidInput(fmt.Errorf("%s: %s", name, why))
 	}
 	switch {
 	case source.Signed(raw):
@@ -59,8 +59,8 @@ func validateDocument(c *cobra.Command, name string) error {
 	return nil
 }
 
-// expired returns a warning if the desired state has expired, or "".
-func expired(d ferryman.Document) string {
+// expiryWarning returns a warning if the desired state has expired, or "".
+func expiryWarning(d ferryman.Document) string {
 	if d.Expires.IsZero() || time.Now().Before(d.Expires) {
 		return ""
 	}
@@ -75,14 +75,14 @@ func readDocument(c *cobra.Command, name string) ([]byte, error) {
 	if name != "-" {
 		f, err := os.Open(name)
 		if err != nil {
-			return nil, unusable(err)
+			return nil, invalidInput(err)
 		}
 		defer f.Close()
 		in = f
 	}
 	raw, err := io.ReadAll(io.LimitReader(in, source.MaxEnvelope+1)) // the extra byte detects oversized input
 	if err != nil {
-		return nil, unusable(fmt.Errorf("cannot read the desired state: %w", err))
+		return nil, invalidInput(fmt.Errorf("cannot read the desired state: %w", err))
 	}
 	return raw, nil
 }

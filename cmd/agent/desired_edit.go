@@ -142,10 +142,10 @@ func (e *desiredEditor) editDraft(draft edit.Draft, original []byte) error {
 		if err == nil {
 			return e.publish(edited, doc)
 		}
-		if !terminal(c.InOrStdin()) {
+		if !isTerminal(c.InOrStdin()) {
 			return err
 		}
-		complain(c.ErrOrStderr(), err)
+		printError(c.ErrOrStderr(), err)
 		if !agreed(c, "Edit again?") {
 			return errDeclined
 		}

@@ -19,7 +19,7 @@ import (
 )
 
 func engineCommand() *cobra.Command {
-	return family("engine", "Test a custom engine", engineCheckCommand())
+	return commandGroup("engine", "Test a custom engine", engineCheckCommand())
 }
 
 // check holds the options of `engine check`.
@@ -53,7 +53,7 @@ the key does not exist.`,
 				return usage("--parallel %d: must be at least 1", k.parallel)
 			}
 			for _, path := range []*string{&k.engine, &k.client} {
-				if *path, err = runnable(*path); err != nil {
+				if *path, err = executablePath(*path); err != nil {
 					return usage("%w", err)
 				}
 			}
@@ -74,8 +74,8 @@ the key does not exist.`,
 	return c
 }
 
-// runnable returns the absolute path of an executable, which is run from another directory.
-func runnable(path string) (string, error) {
+// executablePath returns the absolute path of an executable, which is run from another directory.
+func executablePath(path string) (string, error) {
 	if path == "" {
 		return "", nil
 	}

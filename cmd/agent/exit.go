@@ -26,15 +26,15 @@ const (
 	exitStay        = ferryman.ExitStay
 )
 
-// meaning pairs an exit status with its description.
-type meaning struct {
+// exitDescription pairs an exit status with its description.
+type exitDescription struct {
 	code int
 	text string
 }
 
 // exitStatuses returns the table of exit statuses that the help topic prints.
-func exitStatuses() []meaning {
-	return []meaning{
+func exitStatuses() []exitDescription {
+	return []exitDescription{
 		{exitOK, "success; for `rollout status --watch`, the rollout is complete"},
 		{exitFailed, "the operation failed. `rollout status`: the rollout was rolled back, halted or " +
 			"superseded, a preflight check failed, or --watch timed out. `clusters --fail-on`: a cluster " +
@@ -94,8 +94,8 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-// complain prints an error, with the program's name before each line.
-func complain(w io.Writer, err error) {
+// printError prints an error, with the program's name before each line.
+func printError(w io.Writer, err error) {
 	for line := range strings.SplitSeq(err.Error(), "\n") {
 		fmt.Fprintln(w, "ferryman:", line)
 	}

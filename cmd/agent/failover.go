@@ -40,10 +40,10 @@ To replace a healthy primary without data loss, use "ferryman switchover".`,
 				if err != nil {
 					return err
 				}
-				if err := mayFailOver(report, r); err != nil {
+				if err := checkFailoverAllowed(report, r); err != nil {
 					return err
 				}
-				if err := ask(ctx, client, r); err != nil {
+				if err := submitRequest(ctx, client, r); err != nil {
 					return err
 				}
 				say(c, "failover requested; waiting for a primary that accepts writes")
@@ -99,8 +99,8 @@ func notYet(r ferryman.Report) error {
 	return nil
 }
 
-// mayFailOver refuses a failover from a primary that accepts writes.
-func mayFailOver(r ferryman.Report, req ferryman.Request) error {
+// checkFailoverAllowed refuses a failover from a primary that accepts writes.
+func checkFailoverAllowed(r ferryman.Report, req ferryman.Request) error {
 	s := r.State
 	primary := s.Members[s.Primary.Node]
 	if s.Primary.Epoch == 0 {

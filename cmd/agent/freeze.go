@@ -7,11 +7,11 @@ import (
 )
 
 func freezeCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestFreeze, use: "freeze", short: "Suspend rollouts, switchovers and repairs", lasts: true,
+	return requestCommand{kind: ferryman.RequestFreeze, use: "freeze", short: "Suspend rollouts, switchovers and repairs", lasts: true,
 		said: "the cluster is frozen: rollouts, switchovers and repairs are suspended until `ferryman unfreeze`"}.command()
 }
 
 func unfreezeCommand() *cobra.Command {
-	return wish{kind: ferryman.RequestUnfreeze, use: "unfreeze", short: "End a freeze",
+	return requestCommand{kind: ferryman.RequestUnfreeze, use: "unfreeze", short: "End a freeze",
 		said: "the cluster is no longer frozen"}.command()
 }

@@ -59,30 +59,30 @@ func (i importer) run(c *cobra.Command, path string) error {
 	if err != nil {
 		return err
 	}
-	files, err := configurations(path)
+	files, err := readConfigurations(path)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
-	env, err := optional(i.env)
+	env, err := readOptional(i.env)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
 	cfg, err := patroni.Read(files, env)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
 	target := patroni.Target{Dir: out, Nodes: i.nodes, Role: i.role, Server: installedPostgres{c.Context()}}
-	if target.Members, err = optional(i.members); err != nil {
-		return unusable(err)
+	if target.Members, err = readOptional(i.members); err != nil {
+		return invalidInput(err)
 	}
 	if target.Home, err = filepath.Abs(filepath.Dir(path)); err != nil {
 		return err
 	}
-	if target.Live, err = optional(i.live); err != nil {
-		return unusable(err)
+	if target.Live, err = readOptional(i.live); err != nil {
+		return invalidInput(err)
 	}
 	if data := cfg.DataDir(); i.live == "" && data != "" { // Patroni keeps a copy of its DCS there
-		if kept, err := optional(filepath.Join(data, "patroni.dynamic.json")); err == nil {
+		if kept, err := readOptional(filepath.Join(data, "patroni.dynamic.json")); err == nil {
 			target.Live = kept
 			say(c, "--dcs was not given; reading the cluster-wide settings from %s, this node's last "+
 				"copy of Patroni's DCS", kept.Name)
@@ -90,7 +90,7 @@ func (i importer) run(c *cobra.Command, path string) error {
 	}
 	written, remarks, err := cfg.Convert(target)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
 	if i.print {
 		for _, f := range written {
@@ -101,12 +101,12 @@ func (i importer) run(c *cobra.Command, path string) error {
 				return err
 			}
 		}
-		return tell(c.ErrOrStderr(), remarks)
+		return printRemarks(c.ErrOrStderr(), remarks)
 	}
 	if err := i.write(out, written, cfg.DataDir()); err != nil {
 		return err
 	}
-	if err := tell(c.OutOrStdout(), remarks); err != nil {
+	if err := printRemarks(c.OutOrStdout(), remarks); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(c.OutOrStdout(),
@@ -118,8 +118,8 @@ func (i importer) run(c *cobra.Command, path string) error {
 // mostConfiguration is the size limit of a configuration file, in bytes.
 const mostConfiguration = 1 << 20
 
-// optional reads the file named by an optional flag. It returns nil if path is empty.
-func optional(path string) (*patroni.File, error) {
+// readOptional reads the file named by an optional flag. It returns nil if path is empty.
+func readOptional(path string) (*patroni.File, error) {
 	if path == "" {
 		return nil, nil
 	}
@@ -135,9 +135,9 @@ func optional(path string) (*patroni.File, error) {
 	return &patroni.File{Name: path, Raw: raw}, err
 }
 
-// configurations reads the file at path or, if path is a directory, its configuration files in the
-// order in which Patroni reads them.
-func configurations(path string) ([]patroni.File, error) {
+// readConfigurations reads the file at path or, if path is a directory, its configuration files in
+// the order in which Patroni reads them.
+func readConfigurations(path string) ([]patroni.File, error) {
 	paths := []string{path}
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		entries, err := os.ReadDir(path) // sorted by name
@@ -156,7 +156,7 @@ func configurations(path string) ([]patroni.File, error) {
 	}
 	var all []patroni.File
 	for _, path := range paths {
-		f, err := optional(path)
+		f, err := readOptional(path)
 		if err != nil {
 			return nil, err
 		}
@@ -186,7 +186,7 @@ func (i importer) write(dir string, files []patroni.Written, data string) error 
 		}
 	}
 	if len(there) > 0 && !i.force {
-		return unusable(fmt.Errorf("%s already contains %s, so nothing was written; use --force to "+
+		return invalidInput(fmt.Errorf("%s already contains %s, so nothing was written; use --force to "+
 			"overwrite, --out for another directory, or --print to preview", dir, strings.Join(there, ", ")))
 	}
 	for _, f := range files {
@@ -198,18 +198,18 @@ func (i importer) write(dir string, files []patroni.Written, data string) error 
 		if err := dbhooks.WriteFile(path, f.Text, mode); err != nil {
 			return fmt.Errorf("write %s: %w", path, err)
 		}
-		if err := give(path, data, f.Secret); err != nil {
+		if err := grantAgentAccess(path, data, f.Secret); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// give makes a file that root has written readable by the agent, which runs as the owner of the
-// data directory. A secret file is given to that user. Other files stay owned by root, because
-// anyone who can change them can make root install arbitrary packages. They get the group of their
-// directory or, if that is root's group, of the data directory.
-func give(path, data string, secret bool) error {
+// grantAgentAccess makes a file that root has written readable by the agent, which runs as the
+// owner of the data directory. A secret file is given to that user. Other files stay owned by root,
+// because anyone who can change them can make root install arbitrary packages. They get the group
+// of their directory or, if that is root's group, of the data directory.
+func grantAgentAccess(path, data string, secret bool) error {
 	owner, err := owners(data)
 	if os.Geteuid() != 0 || err != nil {
 		return nil // the file already belongs to this user, or the agent's user is unknown
@@ -235,8 +235,8 @@ func owners(path string) (*syscall.Stat_t, error) {
 	return st, nil
 }
 
-// tell prints the remarks about Patroni settings that have no Ferryman equivalent.
-func tell(w io.Writer, remarks []patroni.Remark) error {
+// printRemarks prints the remarks about Patroni settings that have no Ferryman equivalent.
+func printRemarks(w io.Writer, remarks []patroni.Remark) error {
 	titles := map[patroni.Weight]string{
 		patroni.First:    "Action required:",
 		patroni.Differs:  "Works differently:",

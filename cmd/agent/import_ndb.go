@@ -46,9 +46,9 @@ func (i importer) runNDB(c *cobra.Command, path string, o ndbimport.Options) err
 	if o.Cluster == "" || path == "" {
 		return usage("config.ini and the cluster's name are required: ferryman import ndb CONFIG.INI --cluster NAME")
 	}
-	file, err := optional(path)
+	file, err := readOptional(path)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
 	if o.Path, err = filepath.Abs(path); err != nil {
 		return err
@@ -59,7 +59,7 @@ func (i importer) runNDB(c *cobra.Command, path string, o ndbimport.Options) err
 	o.IsLocal = isLocalHost
 	result, err := ndbimport.Convert(file.Raw, o)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
 	files := []patroni.Written{
 		{Name: ndbimport.AgentFile, Text: result.Agent}, {Name: ndbimport.DesiredFile, Text: result.Desired},
@@ -78,12 +78,12 @@ func (i importer) runNDB(c *cobra.Command, path string, o ndbimport.Options) err
 				return err
 			}
 		}
-		return tell(c.ErrOrStderr(), remarks)
+		return printRemarks(c.ErrOrStderr(), remarks)
 	}
 	if err := i.write(o.Dir, files, o.Dir); err != nil {
 		return err
 	}
-	if err := tell(c.OutOrStdout(), remarks); err != nil {
+	if err := printRemarks(c.OutOrStdout(), remarks); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(c.OutOrStdout(), "Written to %s: %s\n", o.Dir, strings.Join(names(files), ", "))

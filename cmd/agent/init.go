@@ -39,7 +39,7 @@ digits.`,
 				return err
 			}
 			if again.asked() {
-				done, err := initialised(cfg, args[0])
+				done, err := isInitialised(cfg, args[0])
 				if err != nil {
 					return fmt.Errorf("init %s: %w", args[0], err)
 				}
@@ -50,7 +50,7 @@ digits.`,
 					return again.pending(c, "make %s the first node of a new cluster %s", cfg.Node.Name, args[0])
 				}
 			}
-			id, err := found(cfg, args[0])
+			id, err := prepareBootstrap(cfg, args[0])
 			if err != nil {
 				return fmt.Errorf("init %s: %w", args[0], err)
 			}
@@ -70,9 +70,9 @@ For every other node:
 	return c
 }
 
-// initialised reports whether the node already belongs to the named cluster. Otherwise it returns
+// isInitialised reports whether the node already belongs to the named cluster. Otherwise it returns
 // any error that would stop found.
-func initialised(cfg config.Config, name string) (bool, error) {
+func isInitialised(cfg config.Config, name string) (bool, error) {
 	if err := checkClusterName(name); err != nil {
 		return false, err
 	}
@@ -84,7 +84,7 @@ func initialised(cfg config.Config, name string) (bool, error) {
 		return false, fmt.Errorf("%w: the certificate in %s is for cluster %s", ferryman.ErrConflict,
 			cfg.TLS.Dir, cert.Cluster)
 	}
-	err = fresh(cfg, cert.Foreign)
+	err = checkNeverMember(cfg, cert.Foreign)
 	if exists && errors.Is(err, ferryman.ErrConflict) {
 		return true, nil
 	}
@@ -107,22 +107,22 @@ func checkClusterName(name string) error {
 	return nil
 }
 
-// found prepares the bootstrap of a cluster. The node's certificate is written last, so that an
-// interrupted init can be repeated.
-func found(cfg config.Config, name string) (string, error) {
+// prepareBootstrap prepares the bootstrap of a cluster. The node's certificate is written last, so
+// that an interrupted init can be repeated.
+func prepareBootstrap(cfg config.Config, name string) (string, error) {
 	if err := checkClusterName(name); err != nil {
 		return "", err
 	}
-	id, err := given(cfg, name)
+	id, err := externalCertCluster(cfg, name)
 	if err != nil {
 		return "", err
 	}
-	if err := fresh(cfg, id != ""); err != nil {
+	if err := checkNeverMember(cfg, id != ""); err != nil {
 		return "", err
 	}
 	var ca *identity.CA
 	if id == "" {
-		if ca, err = authority(cfg.TLS.Dir, name); err != nil {
+		if ca, err = ensureCA(cfg.TLS.Dir, name); err != nil {
 			return "", err
 		}
 		id = ca.Cluster()
@@ -136,12 +136,12 @@ func found(cfg config.Config, name string) (string, error) {
 	if ca == nil {
 		return id, nil
 	}
-	return id, issue(ca, cfg.Node.Name, cfg.TLS.Dir, certificateLife)
+	return id, issueCertificate(ca, cfg.Node.Name, cfg.TLS.Dir, certificateLife)
 }
 
-// given returns the cluster named in a certificate from an external CA, or "" if there is no such
-// certificate.
-func given(cfg config.Config, name string) (string, error) {
+// externalCertCluster returns the cluster named in a certificate from an external CA, or "" if
+// there is no such certificate.
+func externalCertCluster(cfg config.Config, name string) (string, error) {
 	if !identity.Exists(cfg.TLS.Dir) {
 		return "", nil
 	}
@@ -160,10 +160,10 @@ func given(cfg config.Config, name string) (string, error) {
 	return self.Cluster, nil
 }
 
-// fresh returns an error if the node is or was a cluster member. An externally issued certificate
-// alone does not imply membership.
-func fresh(cfg config.Config, brought bool) error {
-	if err := owned(cfg.DataDir); err != nil {
+// checkNeverMember returns an error if the node is or was a cluster member. An externally issued
+// certificate alone does not imply membership.
+func checkNeverMember(cfg config.Config, brought bool) error {
+	if err := checkOwner(cfg.DataDir); err != nil {
 		return err
 	}
 	for _, state := range []string{"raft", "node-id", "bootstrap.used.json"} {
@@ -182,9 +182,9 @@ func fresh(cfg config.Config, brought bool) error {
 	return nil
 }
 
-// owned returns an error if dir belongs to another user. An agent running as that user could not
-// read the files that root writes there.
-func owned(dir string) error {
+// checkOwner returns an error if dir belongs to another user. An agent running as that user could
+// not read the files that root writes there.
+func checkOwner(dir string) error {
 	info, err := os.Stat(dir)
 	if err != nil {
 		return nil // a missing directory will be created by this user
@@ -211,8 +211,8 @@ func leftoverCA(dir, name string) (*identity.CA, error) {
 	return nil, nil
 }
 
-// authority creates the cluster's CA, or reuses a leftover one.
-func authority(dir, name string) (*identity.CA, error) {
+// ensureCA creates the cluster's CA, or reuses a leftover one.
+func ensureCA(dir, name string) (*identity.CA, error) {
 	ca, err := leftoverCA(dir, name)
 	if ca != nil || err != nil {
 		return ca, err
@@ -225,8 +225,8 @@ func authority(dir, name string) (*identity.CA, error) {
 	return ca, ca.Save(dir)
 }
 
-// issue creates a node's key and certificate in dir.
-func issue(ca *identity.CA, node, dir string, life time.Duration) error {
+// issueCertificate creates a node's key and certificate in dir.
+func issueCertificate(ca *identity.CA, node, dir string, life time.Duration) error {
 	request, key, err := identity.NewRequest(node)
 	if err != nil {
 		return err

@@ -64,7 +64,7 @@ known to the api-server.`,
 			}
 			// Root only saves the token: a certificate would end up in a directory owned by root.
 			asRoot := cfg.JoinTokenFile != "" && os.Geteuid() == 0
-			if err := owned(cfg.DataDir); err != nil && !asRoot {
+			if err := checkOwner(cfg.DataDir); err != nil && !asRoot {
 				return err
 			}
 			text, err := readToken(c, tokenFile)
@@ -114,7 +114,7 @@ func readToken(c *cobra.Command, file string) (string, error) {
 		raw, err := io.ReadAll(io.LimitReader(f, maxToken))
 		return string(raw), err
 	}
-	if in, ok := c.InOrStdin().(*os.File); ok && terminal(in) {
+	if in, ok := c.InOrStdin().(*os.File); ok && isTerminal(in) {
 		fmt.Fprint(c.ErrOrStderr(), "Join token: ")
 		raw, err := term.ReadPassword(int(in.Fd()))
 		fmt.Fprintln(c.ErrOrStderr())

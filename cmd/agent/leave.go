@@ -54,7 +54,7 @@ because the host knows them.`,
 				}
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				if err := ask(ctx, client, r); err != nil {
+				if err := submitRequest(ctx, client, r); err != nil {
 					return err
 				}
 				if r.Revoke {
@@ -76,7 +76,7 @@ because the host knows them.`,
 // fewer than three nodes, only one is a voter.
 func leaveCosts(r ferryman.Report, node string) string {
 	leaver, ok := r.State.Member(node)
-	if away := indispensable(r, leaver.ID); ok && away != "" {
+	if away := unreachableQuorumVoter(r, leaver.ID); ok && away != "" {
 		return fmt.Sprintf("%[1]s is unreachable, so removing %[2]s would break the quorum; "+
 			"%[2]s remains a voter and keeps receiving the cluster state until %[1]s returns; "+
 			"restore %[1]s first, or add another node", away, leaver.Name)
@@ -97,9 +97,9 @@ func leaveCosts(r ferryman.Report, node string) string {
 	return text + "; add another node or a witness first"
 }
 
-// indispensable returns the name of an unreachable voter that the quorum needs if voter leaves, or
-// "".
-func indispensable(r ferryman.Report, voter ferryman.NodeID) string {
+// unreachableQuorumVoter returns the name of an unreachable voter that the quorum needs if voter
+// leaves, or "".
+func unreachableQuorumVoter(r ferryman.Report, voter ferryman.NodeID) string {
 	if r.View.Raft[voter] != ferryman.Voter {
 		return ""
 	}

@@ -42,16 +42,16 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	var status exitStatus
 	if errors.As(err, &status) {
 		if status.err != nil {
-			complain(stderr, status.err)
+			printError(stderr, status.err)
 		}
 		return status.code
 	}
 	if !began {
-		complain(stderr, fmt.Errorf("%w; usage: `%s` (see `%s --help`)",
+		printError(stderr, fmt.Errorf("%w; usage: `%s` (see `%s --help`)",
 			err, strings.TrimSuffix(c.UseLine(), " [flags]"), c.CommandPath()))
 		return exitUsage
 	}
-	complain(stderr, err)
+	printError(stderr, err)
 	return exitCode(err)
 }
 
@@ -64,7 +64,7 @@ const (
 )
 
 func newRoot() *cobra.Command {
-	root := family("ferryman", "Manage failover, rolling upgrades and scaling of a database cluster")
+	root := commandGroup("ferryman", "Manage failover, rolling upgrades and scaling of a database cluster")
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		if ours, ok := patronictlFlags[c.Name()+strings.TrimPrefix(err.Error(), "unknown flag:")]; ok {
@@ -94,9 +94,9 @@ func newRoot() *cobra.Command {
 	return root
 }
 
-// family returns a command that only has subcommands. Unlike cobra's default, it fails on an
+// commandGroup returns a command that only has subcommands. Unlike cobra's default, it fails on an
 // unknown one.
-func family(use, short string, verbs ...*cobra.Command) *cobra.Command {
+func commandGroup(use, short string, verbs ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) == 0 {

@@ -46,12 +46,12 @@ func (o *output) write(w io.Writer, data any) error {
 	return writeJSON(w, data, "  ")
 }
 
-// look enables colours on a terminal, unless NO_COLOR is set (https://no-color.org).
-func look(w io.Writer) render.Options {
-	return render.Options{Color: terminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
+// renderStyle enables colours on a terminal, unless NO_COLOR is set (https://no-color.org).
+func renderStyle(w io.Writer) render.Options {
+	return render.Options{Color: isTerminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
 }
 
-func terminal(stream any) bool {
+func isTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
@@ -74,16 +74,16 @@ func writeYAML(w io.Writer, data any) error {
 	if err := yaml.Unmarshal(buffer.Bytes(), &root); err != nil {
 		return err
 	}
-	plain(&root)
+	toBlockStyle(&root)
 	e := yaml.NewEncoder(w)
 	e.SetIndent(2)
 	return e.Encode(&root)
 }
 
-// plain removes JSON's flow style; quotes stay where YAML needs them.
-func plain(n *yaml.Node) {
+// toBlockStyle removes JSON's flow style; quotes stay where YAML needs them.
+func toBlockStyle(n *yaml.Node) {
 	n.Style = 0
 	for _, child := range n.Content {
-		plain(child)
+		toBlockStyle(child)
 	}
 }

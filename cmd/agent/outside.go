@@ -17,8 +17,8 @@ import (
 	"ferryman/internal/fleet"
 )
 
-// outside reads the last report that a leader sent to the api-server.
-type outside struct {
+// apiReader reads the last report that a leader sent to the api-server.
+type apiReader struct {
 	url, tokenFile, caFile, cluster string
 
 	client       *source.Client
@@ -27,30 +27,30 @@ type outside struct {
 }
 
 // serverFlags adds the flags that say how to reach the api-server.
-func (o *outside) serverFlags(c *cobra.Command, purpose string) {
+func (o *apiReader) serverFlags(c *cobra.Command, purpose string) {
 	c.Flags().StringVar(&o.url, "api-server", "", purpose)
 	c.Flags().StringVar(&o.tokenFile, "token-file", "", "file that contains the bearer token for --api-server")
 	c.Flags().StringVar(&o.caFile, "ca-file", "", "CA certificates for --api-server (default: the system trust store)")
 }
 
-func (o *outside) flags(c *cobra.Command) {
+func (o *apiReader) flags(c *cobra.Command) {
 	o.serverFlags(c, "read the cluster's last reported status from the api-server at this URL")
 	c.Flags().StringVar(&o.cluster, "cluster", "", "name of the cluster, if --api-server has several")
 }
 
-// asked reports whether the command has these flags and any of them was given.
-func (o *outside) asked(c *cobra.Command) bool {
+// requested reports whether the command has these flags and any of them was given.
+func (o *apiReader) requested(c *cobra.Command) bool {
 	f := c.Flags()
 	return f.Lookup("api-server") != nil &&
 		(f.Changed("api-server") || f.Changed("token-file") || f.Changed("ca-file") || f.Changed("cluster"))
 }
 
-// late is the age at which a report is stale, if the server does not say. A leader reports at least
-// twice a minute.
-const late = 2 * time.Minute
+// defaultStaleAfter is the age at which a report is stale, if the server does not say. A leader
+// reports at least twice a minute.
+const defaultStaleAfter = 2 * time.Minute
 
-// stored is a report from the api-server.
-type stored struct {
+// storedReport is a report from the api-server.
+type storedReport struct {
 	ferryman.Report
 	age   time.Duration
 	stale bool
@@ -61,18 +61,18 @@ type noCurrentReport struct{ error }
 
 func (e noCurrentReport) Unwrap() error { return e.error }
 
-func (o *outside) connect(timeout time.Duration) (err error) {
+func (o *apiReader) connect(timeout time.Duration) (err error) {
 	if timeout <= 0 {
 		return usage("--timeout %s: must be positive", timeout)
 	}
 	o.client, err = source.NewClient(source.Remote{URL: o.url, TokenFile: o.tokenFile, CAFile: o.caFile, Timeout: timeout})
 	if err != nil {
-		return fmt.Errorf("--api-server %s: %w", o.shown(), err)
+		return fmt.Errorf("--api-server %s: %w", o.redactedURL(), err)
 	}
 	return nil
 }
 
-func (o *outside) show(c *cobra.Command, v *viewer, p page) error {
+func (o *apiReader) show(c *cobra.Command, v *viewer, p page) error {
 	if err := o.check(c, v); err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (o *outside) show(c *cobra.Command, v *viewer, p page) error {
 	if err != nil {
 		return o.explain(err)
 	}
-	told := fmt.Sprintf("Reported by %s %s ago to %s", r.State.NodeName(r.View.Self), r.age, o.shown())
+	told := fmt.Sprintf("Reported by %s %s ago to %s", r.State.NodeName(r.View.Self), r.age, o.redactedURL())
 	if v.form == formTable && p.overview {
 		if _, err := fmt.Fprintf(c.OutOrStdout(), "%s\n\n", told); err != nil {
 			return err
@@ -111,13 +111,13 @@ func (o *outside) show(c *cobra.Command, v *viewer, p page) error {
 	if r.stale {
 		return exitStatus{exitUnreachable,
 			fmt.Errorf("this status is %s old: the cluster has no Raft leader, or the leader cannot reach %s",
-				r.age, o.shown())}
+				r.age, o.redactedURL())}
 	}
 	return nil
 }
 
 // current is the reporter of a watch, which must not draw conclusions from a stale report.
-func (o *outside) current(ctx context.Context) (ferryman.Report, error) {
+func (o *apiReader) current(ctx context.Context) (ferryman.Report, error) {
 	r, err := o.fetch(ctx)
 	switch {
 	case errors.Is(err, source.ErrNoReport):
@@ -129,13 +129,13 @@ func (o *outside) current(ctx context.Context) (ferryman.Report, error) {
 		return r.Report, o.explain(err)
 	case r.stale:
 		return r.Report, noCurrentReport{fmt.Errorf("the last reported status is stale: the cluster has "+
-			"no Raft leader, or the leader cannot reach %s", o.shown())}
+			"no Raft leader, or the leader cannot reach %s", o.redactedURL())}
 	}
 	return r.Report, nil
 }
 
 // fetch returns the last report. Without --cluster it uses the route that every server has.
-func (o *outside) fetch(ctx context.Context) (r stored, err error) {
+func (o *apiReader) fetch(ctx context.Context) (r storedReport, err error) {
 	if o.cluster == "" {
 		r.Report, r.age, err = o.client.LastReport(ctx)
 		if errors.Is(err, ferryman.ErrUnsupported) && o.client.Get(ctx, fleet.PathSession, nil, new(fleet.Session)) == nil {
@@ -144,7 +144,7 @@ func (o *outside) fetch(ctx context.Context) (r stored, err error) {
 		}
 		o.note(fleet.Desired{Error: o.client.Desired().Problem()})
 		r.age = r.age.Round(time.Second)
-		r.stale = r.age > late
+		r.stale = r.age > defaultStaleAfter
 		return r, err
 	}
 	c, err := o.named(ctx, o.cluster)
@@ -165,7 +165,7 @@ func (o *outside) fetch(ctx context.Context) (r stored, err error) {
 }
 
 // named returns one cluster from the read API.
-func (o *outside) named(ctx context.Context, name string) (c fleet.Cluster, err error) {
+func (o *apiReader) named(ctx context.Context, name string) (c fleet.Cluster, err error) {
 	if !source.ValidName(name) {
 		return c, usage("%q is not a valid cluster name", name)
 	}
@@ -177,7 +177,7 @@ func (o *outside) named(ctx context.Context, name string) (c fleet.Cluster, err 
 	return c, err
 }
 
-func (o *outside) note(d fleet.Desired) {
+func (o *apiReader) note(d fleet.Desired) {
 	if d.Error != o.desired.Error {
 		o.invalidSince = time.Now()
 	}
@@ -189,7 +189,7 @@ func (o *outside) note(d fleet.Desired) {
 const invalidFor = 3 * time.Second
 
 // invalidFile returns an error if the generation cannot be served because the file is invalid.
-func (o *outside) invalidFile(generation uint64) error {
+func (o *apiReader) invalidFile(generation uint64) error {
 	if o.desired.Error == "" || o.desired.Generation >= generation || time.Since(o.invalidSince) < invalidFor {
 		return nil
 	}
@@ -197,7 +197,7 @@ func (o *outside) invalidFile(generation uint64) error {
 		"api-server cannot use the desired state file: %s", generation, o.desired.Error)}
 }
 
-func (o *outside) check(c *cobra.Command, v *viewer) error {
+func (o *apiReader) check(c *cobra.Command, v *viewer) error {
 	switch named := c.Flags().Changed("cluster"); {
 	case o.url == "" && named:
 		return usage("--cluster requires --api-server")
@@ -212,7 +212,7 @@ func (o *outside) check(c *cobra.Command, v *viewer) error {
 }
 
 // explain adds advice to an error from the api-server.
-func (o *outside) explain(err error) error {
+func (o *apiReader) explain(err error) error {
 	switch {
 	case errors.Is(err, source.ErrUnauthorized):
 		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
@@ -231,8 +231,8 @@ func (o *outside) explain(err error) error {
 	return err
 }
 
-// shown returns the URL with any password redacted.
-func (o *outside) shown() string {
+// redactedURL returns the URL with any password redacted.
+func (o *apiReader) redactedURL() string {
 	u, err := url.Parse(o.url)
 	if err != nil {
 		return "(not a URL)" // it may still contain a password

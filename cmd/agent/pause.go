@@ -23,7 +23,7 @@ or upkeep. The databases keep running and the agents can be stopped.
 The command returns once the pause is in effect on every node. It can be repeated.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				if err := ask(ctx, client, r); err != nil {
+				if err := submitRequest(ctx, client, r); err != nil {
 					return err
 				}
 				if _, pending := awaitSettled(ctx, client, pausePending); pending != "" {
@@ -53,12 +53,12 @@ other nodes are ahead. Their data are preserved on their hosts and then re-clone
 			r.Resume.Authoritative = c.Flags().Changed("authoritative")
 			if r.Resume.Authoritative && !yes {
 				question := fmt.Sprintf("Replace the data of all other nodes with those of %s?", r.Node)
-				if !terminal(c.InOrStdin()) || !agreed(c, question) {
+				if !isTerminal(c.InOrStdin()) || !agreed(c, question) {
 					return usage("--authoritative replaces the data of all other nodes; confirm with --yes")
 				}
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				if err := ask(ctx, client, r); err != nil {
+				if err := submitRequest(ctx, client, r); err != nil {
 					return err
 				}
 				report, pending := awaitSettled(ctx, client, resumePending)

@@ -40,7 +40,7 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 	}
 	doc, err := source.Read(raw, name)
 	if err != nil {
-		return unusable(err)
+		return invalidInput(err)
 	}
 	var envelope []byte
 	if source.Signed(raw) {
@@ -63,6 +63,6 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 			return err
 		}
 		r.Decision, r.State.Complete = p.Decision, nil // the preview has printed the warnings
-		return render.Plan(out, r, look(out))
+		return render.Plan(out, r, renderStyle(out))
 	})
 }

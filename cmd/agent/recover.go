@@ -39,7 +39,7 @@ entry.`,
 			if err != nil {
 				return err
 			}
-			if err := owned(cfg.DataDir); err != nil {
+			if err := checkOwner(cfg.DataDir); err != nil {
 				return err
 			}
 			var backup []byte
@@ -64,18 +64,18 @@ entry.`,
 			if err := writeRecovery(c.OutOrStdout(), r, others); err != nil {
 				return err
 			}
-			if err := mayRecover(r, others); err != nil {
+			if err := checkRecoveryNeeded(r, others); err != nil {
 				return err
 			}
-			if _, err := fmt.Fprint(c.OutOrStdout(), mayBeLost); err != nil {
+			if _, err := fmt.Fprint(c.OutOrStdout(), dataLossWarning); err != nil {
 				return err
 			}
-			if !sure && !(terminal(c.InOrStdin()) &&
+			if !sure && !(isTerminal(c.InOrStdin()) &&
 				agreed(c, "Are the other hosts permanently lost, and should this host become the only member?")) {
 				say(c, "nothing was changed; `ferryman recover --yes` makes this host the only member")
 				return nil
 			}
-			copied, err := r.Carry(person())
+			copied, err := r.Carry(operatorName())
 			if copied != "" {
 				say(c, "the previous state was backed up to %s", copied)
 			}
@@ -91,17 +91,17 @@ entry.`,
 	return c
 }
 
-// person returns the name of the operator.
-func person() string {
+// operatorName returns the name of the operator.
+func operatorName() string {
 	if u, err := user.Current(); err == nil {
 		return u.Username
 	}
 	return fmt.Sprintf("uid %d", os.Geteuid())
 }
 
-// mayRecover returns an error if the cluster can continue without a recovery, or if another host
-// has a newer Raft log.
-func mayRecover(r *agent.Recovery, others []agent.Other) error {
+// checkRecoveryNeeded returns an error if the cluster can continue without a recovery, or if
+// another host has a newer Raft log.
+func checkRecoveryNeeded(r *agent.Recovery, others []agent.Other) error {
 	voters, there := 0, 0
 	for _, s := range r.Past.Servers {
 		if s.Suffrage == cluster.Voter {
@@ -166,8 +166,8 @@ func writeRecovery(w io.Writer, r *agent.Recovery, others []agent.Other) error {
 	return t.Flush()
 }
 
-// mayBeLost is the warning shown before the confirmation.
-const mayBeLost = `
+// dataLossWarning is the warning shown before the confirmation.
+const dataLossWarning = `
 You may lose changes to the cluster state after that entry (members, desired state, primary),
 and writes that reached only the other hosts. Nodes revoked after it must be revoked again.
 If a surviving host has a higher term, or the same term and a higher entry, recover there

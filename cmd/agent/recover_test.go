@@ -44,7 +44,7 @@ func TestMayRecover(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			err := mayRecover(test.r, test.others)
+			err := checkRecoveryNeeded(test.r, test.others)
 			if (err != nil) != (test.want != "") || err != nil && (!errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), test.want)) {
 				t.Errorf("got %v, want %q", err, test.want)
 			}

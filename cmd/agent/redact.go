@@ -11,7 +11,7 @@ import (
 	"ferryman/agent/config"
 )
 
-const hidden = "(redacted)"
+const redactedText = "(redacted)"
 
 var (
 	// secretKeys are fragments of key names whose values are redacted: database parameters such as
@@ -70,16 +70,16 @@ func (s secrets) hide(text string) string {
 	for _, secret := range s {
 		for _, form := range []string{secret, quoted(secret, true), quoted(secret, false),
 			url.QueryEscape(secret), url.PathEscape(secret)} {
-			text = strings.ReplaceAll(text, form, hidden)
+			text = strings.ReplaceAll(text, form, redactedText)
 		}
 	}
-	text = joinToken.ReplaceAllString(pemKey.ReplaceAllString(hideInURLs(text), hidden), hidden)
-	return said.ReplaceAllString(unitEnvironment.ReplaceAllString(text, "${1}"+hidden), "${1}"+hidden)
+	text = joinToken.ReplaceAllString(pemKey.ReplaceAllString(hideInURLs(text), redactedText), redactedText)
+	return said.ReplaceAllString(unitEnvironment.ReplaceAllString(text, "${1}"+redactedText), "${1}"+redactedText)
 }
 
 // hideInURLs redacts the credentials and the query string of every URL in text.
 func hideInURLs(text string) string {
-	return query.ReplaceAllString(userInfo.ReplaceAllString(text, "${1}"+hidden+"@"), "${1}?"+hidden)
+	return query.ReplaceAllString(userInfo.ReplaceAllString(text, "${1}"+redactedText+"@"), "${1}?"+redactedText)
 }
 
 // quoted returns the JSON encoding of s without the surrounding quotes.
@@ -114,8 +114,8 @@ func redact(v any) any {
 	switch v := v.(type) {
 	case map[string]any:
 		for key, value := range v {
-			if text, ok := value.(string); ok && text != "" && secret(key) {
-				v[key] = hidden
+			if text, ok := value.(string); ok && text != "" && isSecretKey(key) {
+				v[key] = redactedText
 				continue
 			}
 			v[key] = redact(value)
@@ -130,7 +130,7 @@ func redact(v any) any {
 	return v
 }
 
-func secret(key string) bool {
+func isSecretKey(key string) bool {
 	key = strings.ToLower(key)
 	for _, s := range secretKeys {
 		if strings.Contains(key, s) {

@@ -75,12 +75,20 @@ func gaugeRow(args []ast.Expr, labels ...string) string {
 	return tableRow("ferryman_"+name[0], "gauge", strings.Join(labels, ", "), help)
 }
 
+// stringLiterals returns the strings under root. A concatenation counts as one string.
 func stringLiterals(root ast.Node) (values []string) {
-	for node := range ast.Preorder(root) {
+	ast.Inspect(root, func(node ast.Node) bool {
+		if sum, ok := node.(*ast.BinaryExpr); ok && sum.Op == token.ADD {
+			if parts := append(stringLiterals(sum.X), stringLiterals(sum.Y)...); len(parts) > 0 {
+				values = append(values, strings.Join(parts, ""))
+			}
+			return false
+		}
 		if literal, ok := node.(*ast.BasicLit); ok && literal.Kind == token.STRING {
 			value, _ := strconv.Unquote(literal.Value) // the parser has validated it
 			values = append(values, value)
 		}
-	}
+		return true
+	})
 	return values
 }

@@ -21,7 +21,7 @@ without NODE, and if it would exceed rollout.maxUnavailable.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return n.run(c, args[0], func(r ferryman.Report, m ferryman.Member) error {
-				if !terminal(c.InOrStdin()) {
+				if !isTerminal(c.InOrStdin()) {
 					return usage("reinit replaces the data on %s; pass --yes to confirm", m.Name)
 				}
 				if !agreed(c, fmt.Sprintf("Replace the data on %s with a clone of %s?", m.Name, primaryOf(r))) {

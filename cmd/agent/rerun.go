@@ -55,12 +55,12 @@ func ownCertificate(dir, node string) (cert certificate, exists bool, err error)
 	return cert, true, err
 }
 
-// leaderTime is the default of --timeout for a command that waits for a starting agent.
-const leaderTime = 30 * time.Second
+// leaderTimeout is the default of --timeout for a command that waits for a starting agent.
+const leaderTimeout = 30 * time.Second
 
-// onceLed calls request when the agent is listening and its cluster exists and has a leader. It
-// repeats the call if the leader changes, so request must be safe to repeat.
-func onceLed(ctx context.Context, c *cobra.Command, client *rpc.ControlClient, request func() error) error {
+// whenLeaderReady calls request when the agent is listening and its cluster exists and has a
+// leader. It repeats the call if the leader changes, so request must be safe to repeat.
+func whenLeaderReady(ctx context.Context, c *cobra.Command, client *rpc.ControlClient, request func() error) error {
 	var previous error
 	for began, said := time.Now(), false; ; {
 		r, err := client.Report(ctx)
@@ -73,7 +73,7 @@ func onceLed(ctx context.Context, c *cobra.Command, client *rpc.ControlClient, r
 		if err != nil && ctx.Err() != nil && previous != nil {
 			return previous // more informative than the deadline
 		}
-		starting := absent(err) || errors.Is(err, ferryman.ErrNotLeader) || errors.Is(err, ferryman.ErrUnavailable)
+		starting := isNotListening(err) || errors.Is(err, ferryman.ErrNotLeader) || errors.Is(err, ferryman.ErrUnavailable)
 		if !starting || errors.Is(err, fs.ErrPermission) {
 			return err
 		}

@@ -134,12 +134,12 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient) e
 	if r.dry {
 		out = c.OutOrStdout()
 	}
-	err = render.RestorePlan(out, before, render.RestorePreview(preview), look(out))
+	err = render.RestorePlan(out, before, render.RestorePreview(preview), renderStyle(out))
 	switch {
 	case err != nil || r.dry:
 		return err
 	case r.yes:
-	case !terminal(c.InOrStdin()):
+	case !isTerminal(c.InOrStdin()):
 		return usage("restore replaces the data of the whole cluster; pass --yes to confirm")
 	case !agreed(c, "Replace the data of cluster "+ferryman.ClusterName(before.State.Cluster)+"?"):
 		return errDeclined

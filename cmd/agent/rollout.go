@@ -14,24 +14,24 @@ import (
 )
 
 func rolloutCommand() *cobra.Command {
-	return family("rollout", "Monitor and control rollouts",
+	return commandGroup("rollout", "Monitor and control rollouts",
 		rolloutStatusCommand(),
-		wish{kind: ferryman.RequestPause, use: "pause",
+		requestCommand{kind: ferryman.RequestPause, use: "pause",
 			short: "Pause the rollout before the next node; repairs continue", lasts: true,
 			said: "the rollout is paused; run `ferryman rollout resume` to continue"}.command(),
-		wish{kind: ferryman.RequestResume, use: "resume", short: "Resume a paused rollout",
+		requestCommand{kind: ferryman.RequestResume, use: "resume", short: "Resume a paused rollout",
 			said: "the rollout is resumed"}.command(),
-		wish{kind: ferryman.RequestContinue, use: "continue",
+		requestCommand{kind: ferryman.RequestContinue, use: "continue",
 			short: "Continue a waiting rollout: skip the canary's observation time, give confirmation, " +
 				"or retry after a halt",
 			said: "the rollout continues; see `ferryman rollout status --watch`"}.command(),
-		wish{kind: ferryman.RequestAbort, use: "abort",
+		requestCommand{kind: ferryman.RequestAbort, use: "abort",
 			short: "Abort the rollout and roll back to the last fully deployed version",
 			said:  "the rollout is being rolled back; see `ferryman rollout status --watch`"}.command(),
-		wish{kind: ferryman.RequestUndo, use: "undo", short: "Roll back the last completed rollout and quarantine its release",
+		requestCommand{kind: ferryman.RequestUndo, use: "undo", short: "Roll back the last completed rollout and quarantine its release",
 			said: "the last rollout is being undone; see `ferryman rollout status --watch`"}.command(),
 		historyCommand(),
-		wish{kind: ferryman.RequestLift, use: "lift RELEASE",
+		requestCommand{kind: ferryman.RequestLift, use: "lift RELEASE",
 			short: "Take a release, such as redis/7.0.15, out of quarantine", args: cobra.ExactArgs(1),
 			about: func(r *ferryman.Request, args []string) { r.Release = args[0] },
 			said:  "the release is no longer quarantined"}.command(),
@@ -40,7 +40,7 @@ func rolloutCommand() *cobra.Command {
 
 func rolloutStatusCommand() *cobra.Command {
 	var v viewer
-	var w watched
+	var w watchedRollout
 	c := &cobra.Command{Use: "status", Short: "Show the progress of the rollout", Args: cobra.NoArgs,
 		Long: `Show the progress of the rollout, its current step, and what it is waiting for.
 
@@ -57,7 +57,7 @@ the desired state is rejected, and with 3 if the cluster stops reporting.`,
 			}
 			v.watch = v.watch || w.generation > 0
 			p := page{table: render.Rollout, data: rolloutData, done: w.done, unfinished: w.unfinished}
-			if v.outside.asked(c) {
+			if v.outside.requested(c) {
 				w.began, w.invalid = time.Now(), v.outside.invalidFile // the first report may be older
 				p.hopeless = func() error { return w.invalid(w.generation) }
 				if !c.Flags().Changed("timeout") || v.timeout > 2*settleTime {
@@ -100,9 +100,9 @@ func rolloutData(r ferryman.Report) any {
 		append([]ferryman.Wait{}, r.Decision.Waits...)}
 }
 
-// watched is the rollout that --watch follows: that of a given generation, or the first one seen in
-// progress.
-type watched struct {
+// watchedRollout is the rollout that --watch follows: that of a given generation, or the first one
+// seen in progress.
+type watchedRollout struct {
 	generation uint64
 	opened     time.Time
 	began      time.Time // the time of the first report
@@ -117,8 +117,9 @@ type watched struct {
 // settleTime allows for the api-server's scan of its files, the leader's fetch and its report.
 const settleTime = 3 * time.Second
 
-// early reports whether the generation's rollout has not started, with an error if it never will.
-func (w *watched) early(r ferryman.Report) (bool, error) {
+// notStarted reports whether the generation's rollout has not started, with an error if it never
+// will.
+func (w *watchedRollout) notStarted(r ferryman.Report) (bool, error) {
 	s := r.State
 	begun := func(one ferryman.Rollout) bool { return one.Generation == w.generation }
 	accepted := uint64(0)
@@ -158,7 +159,7 @@ func (w *watched) early(r ferryman.Report) (bool, error) {
 }
 
 // unfinished says what had not happened when the watch timed out.
-func (w *watched) unfinished() string {
+func (w *watchedRollout) unfinished() string {
 	if w.generation > 0 && !w.started {
 		return fmt.Sprintf("the rollout of generation %d did not start", w.generation)
 	}
@@ -166,8 +167,8 @@ func (w *watched) unfinished() string {
 }
 
 // done reports whether the watched rollout has finished, with an error unless it completed.
-func (w *watched) done(r ferryman.Report) (bool, error) {
-	if early, err := w.early(r); early {
+func (w *watchedRollout) done(r ferryman.Report) (bool, error) {
+	if early, err := w.notStarted(r); early {
 		return err != nil, err
 	}
 	if why := r.State.CancelledPromotion(); why != "" {
@@ -177,14 +178,14 @@ func (w *watched) done(r ferryman.Report) (bool, error) {
 	if w.generation > 0 && w.opened.IsZero() && now.Generation != w.generation {
 		for _, old := range slices.Backward(r.State.Past) {
 			if old.Generation == w.generation {
-				return true, verdict(old)
+				return true, rolloutResult(old)
 			}
 		}
 	}
 	if !w.opened.IsZero() && (now == nil || !now.Opened.Equal(w.opened)) {
 		for _, old := range r.State.Past {
 			if old.Opened.Equal(w.opened) {
-				return true, verdict(old)
+				return true, rolloutResult(old)
 			}
 		}
 		return true, exitStatus{exitFailed, fmt.Errorf("the rollout was superseded; see `ferryman rollout history`")}
@@ -195,10 +196,10 @@ func (w *watched) done(r ferryman.Report) (bool, error) {
 	case !now.Open():
 		if before := w.generation == 0 && w.opened.IsZero(); before && r.State.Stale() {
 			return false, nil // the next one is about to begin
-		} else if err := outdated(r); before && err != nil {
+		} else if err := checkNotRejected(r); before && err != nil {
 			return true, err
 		}
-		return true, verdict(*now)
+		return true, rolloutResult(*now)
 	}
 	w.opened = now.Opened
 	for _, p := range ferryman.Parts {
@@ -213,8 +214,8 @@ func (w *watched) done(r ferryman.Report) (bool, error) {
 	return false, nil
 }
 
-// outdated returns an error if the newest desired state was rejected.
-func outdated(r ferryman.Report) error {
+// checkNotRejected returns an error if the newest desired state was rejected.
+func checkNotRejected(r ferryman.Report) error {
 	refused := render.Refused(r.State)
 	if refused == nil {
 		return nil
@@ -223,8 +224,8 @@ func outdated(r ferryman.Report) error {
 		fmt.Errorf("the newest desired state was rejected, and nothing was changed: %s", refused.Reason)}
 }
 
-// verdict returns an error unless all parts of a finished rollout are complete.
-func verdict(r ferryman.Rollout) error {
+// rolloutResult returns an error unless all parts of a finished rollout are complete.
+func rolloutResult(r ferryman.Rollout) error {
 	var bad []string
 	for _, p := range ferryman.Parts {
 		part := r.Parts[p]

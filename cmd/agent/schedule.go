@@ -34,7 +34,7 @@ func (k *console) scheduleSwitchover(c *cobra.Command, args []string, at string,
 		}
 		say(c, "switchover scheduled for %s (in %s); `ferryman switchover --cancel` withdraws it",
 			render.Timestamp(due), time.Until(due).Round(time.Second))
-		if _, err := successor(r, args); err != nil {
+		if _, err := switchoverCandidate(r, args); err != nil {
 			say(c, "warning: if the switchover were due now, it would be %v", err)
 		}
 		return nil

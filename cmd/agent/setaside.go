@@ -24,7 +24,7 @@ func setAsideCommand() *cobra.Command {
 				return err
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				all, err := asides(ctx, client)
+				all, err := listPreserved(ctx, client)
 				switch {
 				case err != nil:
 					return err
@@ -34,7 +34,7 @@ func setAsideCommand() *cobra.Command {
 					say(c, "there are no preserved data directories on this host")
 					return nil
 				}
-				return writeAsides(c.OutOrStdout(), all)
+				return writePreserved(c.OutOrStdout(), all)
 			})
 		}}
 	k.flags(c)
@@ -57,7 +57,7 @@ age. "ferryman set-aside" lists them.`,
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if byAge {
-					all, err := asides(ctx, client)
+					all, err := listPreserved(ctx, client)
 					if err != nil {
 						return err
 					}
@@ -84,7 +84,7 @@ age. "ferryman set-aside" lists them.`,
 	return c
 }
 
-func asides(ctx context.Context, client *rpc.ControlClient) ([]ferryman.Aside, error) {
+func listPreserved(ctx context.Context, client *rpc.ControlClient) ([]ferryman.Aside, error) {
 	all := []ferryman.Aside{}
 	local, err := client.Local(ctx)
 	for _, svc := range local.Status.Services {
@@ -93,7 +93,7 @@ func asides(ctx context.Context, client *rpc.ControlClient) ([]ferryman.Aside, e
 	return all, err
 }
 
-func writeAsides(w io.Writer, all []ferryman.Aside) error {
+func writePreserved(w io.Writer, all []ferryman.Aside) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "SINCE\tSIZE\tPATH")
 	for _, a := range all {

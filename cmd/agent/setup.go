@@ -48,7 +48,7 @@ stops nothing. With --check, it only lists what it would change.`,
 			}
 			cfg, err := loadConfig(filepath.Join(root, path))
 			if err != nil {
-				return unusable(err)
+				return invalidInput(err)
 			}
 			h.Engines = engines(c.Context(), cfg, root, h.Out)
 			changes, err := agent.Overruled(cfg, root)

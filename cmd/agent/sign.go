@@ -122,13 +122,13 @@ by the same key. Use - to read standard input.`,
 				e.Payload, err = text.Decode(raw)
 			}
 			if err != nil {
-				return unusable(fmt.Errorf("%s: %w", name, err))
+				return invalidInput(fmt.Errorf("%s: %w", name, err))
 			}
 			var by []string
 			for _, path := range paths {
 				key, exposed, err := source.ReadPrivateKey(path)
 				if err != nil {
-					return unusable(err)
+					return invalidInput(err)
 				}
 				if exposed != "" {
 					say(c, "warning: %s", exposed)
@@ -140,11 +140,11 @@ by the same key. Use - to read standard input.`,
 			signed := e.Marshal()
 			doc, err := source.Read(signed, name)
 			if err != nil {
-				return unusable(err)
+				return invalidInput(err)
 			}
 			say(c, "signed by %s: cluster %s, generation %d; total signatures: %d",
 				strings.Join(by, ", "), doc.Cluster, doc.Generation, len(e.Signatures))
-			if why := expired(doc); why != "" { // only a warning: the active desired state can still be re-signed
+			if why := expiryWarning(doc); why != "" { // only a warning: the active desired state can still be re-signed
 				say(c, "warning: %s", why)
 			}
 			_, err = fmt.Fprintf(c.OutOrStdout(), "%s\n", signed)
@@ -169,7 +169,7 @@ read standard input.`,
 			}
 			keys, err := source.ReadKeys(paths, need)
 			if err != nil {
-				return unusable(err)
+				return invalidInput(err)
 			}
 			raw, err := readDocument(c, name)
 			if err != nil {
@@ -180,7 +180,7 @@ read standard input.`,
 				return exitStatus{exitFailed, fmt.Errorf("%s: %w", name, err)}
 			}
 			if err != nil {
-				return unusable(err)
+				return invalidInput(err)
 			}
 			e, err := source.ParseEnvelope(raw)
 			if err != nil {
@@ -188,7 +188,7 @@ read standard input.`,
 			}
 			say(c, "%s is valid: cluster %s, generation %d, signed by %s",
 				name, doc.Cluster, doc.Generation, strings.Join(signers, ", "))
-			if why := expired(doc); why != "" {
+			if why := expiryWarning(doc); why != "" {
 				say(c, "warning: %s", why)
 			}
 			_, err = c.OutOrStdout().Write(e.Payload)

@@ -25,8 +25,8 @@ The command exits with 3 if the report is stale.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			err := v.show(c, page{table: render.Status, data: statusData, overview: true})
 			var status exitStatus
-			if errors.As(err, &status) && status.code == exitUnreachable && !v.watch && !v.outside.asked(c) {
-				return v.alone(c, err)
+			if errors.As(err, &status) && status.code == exitUnreachable && !v.watch && !v.outside.requested(c) {
+				return v.showLocal(c, err)
 			}
 			return err
 		}}
@@ -49,15 +49,15 @@ type localStatus struct {
 	Local   rpc.LocalReport `json:"local"`
 }
 
-// alone prints the local node's view after the request to the leader failed with why.
-func (v *viewer) alone(c *cobra.Command, why error) error {
+// showLocal prints the local node's view after the request to the leader failed with why.
+func (v *viewer) showLocal(c *cobra.Command, why error) error {
 	var local rpc.LocalReport
 	err := v.call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
 		local, err = client.Local(ctx)
 		return err
 	})
 	switch {
-	case absent(err):
+	case isNotListening(err):
 		return why
 	case errors.Is(err, errForbidden):
 		return err
@@ -69,7 +69,7 @@ func (v *viewer) alone(c *cobra.Command, why error) error {
 		Leader: local.Leader.Name, LeaderContact: local.LeaderContact}
 	out := c.OutOrStdout()
 	if v.form == formTable {
-		err = render.Local(out, view, look(out))
+		err = render.Local(out, view, renderStyle(out))
 	} else {
 		err = v.write(out, localStatus{Writes: view.Writes(), Missing: view.Missing(), Local: local})
 	}

@@ -55,7 +55,7 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
 		if err != nil {
 			return err
 		}
-		to, err := successor(before, args)
+		to, err := switchoverCandidate(before, args)
 		if err != nil {
 			return err
 		}
@@ -154,9 +154,9 @@ func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err err
 	return true, exitStatus{exitFailed, fmt.Errorf("after the switchover the primary is %s, not %s%s", primaryOf(now), to, why)}
 }
 
-// successor returns the switchover candidate: the named node if it is eligible, or else the
-// planner's choice.
-func successor(r ferryman.Report, named []string) (string, error) {
+// switchoverCandidate returns the switchover candidate: the named node if it is eligible, or else
+// the planner's choice.
+func switchoverCandidate(r ferryman.Report, named []string) (string, error) {
 	s := r.State
 	primary := s.Members[s.Primary.Node]
 	if s.Primary.Epoch == 0 {

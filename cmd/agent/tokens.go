@@ -15,8 +15,8 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// invitation is a join token as it is listed, without its secret.
-type invitation struct {
+// listedToken is a join token as it is listed, without its secret.
+type listedToken struct {
 	ID      string    `json:"id"`
 	Node    string    `json:"node,omitempty"`
 	Expires time.Time `json:"expires"`
@@ -35,7 +35,7 @@ func certsTokensCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				open := invitations(report.State, time.Now())
+				open := listTokens(report.State, time.Now())
 				switch {
 				case o.form != formTable:
 					return o.write(c.OutOrStdout(), open)
@@ -57,15 +57,15 @@ func certsTokensCommand() *cobra.Command {
 	return c
 }
 
-// invitations returns the unexpired tokens, ordered by expiry.
-func invitations(s ferryman.State, now time.Time) []invitation {
-	open := []invitation{}
+// listTokens returns the unexpired tokens, ordered by expiry.
+func listTokens(s ferryman.State, now time.Time) []listedToken {
+	open := []listedToken{}
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
 		if t := s.Tokens[id]; now.Before(t.Expires) {
-			open = append(open, invitation{ID: id, Node: t.Node, Expires: t.Expires})
+			open = append(open, listedToken{ID: id, Node: t.Node, Expires: t.Expires})
 		}
 	}
-	slices.SortStableFunc(open, func(a, b invitation) int { return a.Expires.Compare(b.Expires) })
+	slices.SortStableFunc(open, func(a, b listedToken) int { return a.Expires.Compare(b.Expires) })
 	return open
 }
 

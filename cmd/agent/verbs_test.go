@@ -93,7 +93,7 @@ func TestWatchedRollout(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			var w watched
+			var w watchedRollout
 			for i, s := range test.seen {
 				over, err := w.done(ferryman.Report{State: s})
 				if over != (i == test.over) {
@@ -224,7 +224,7 @@ func TestWatchedGeneration(t *testing.T) {
 		{"refused", refused, true, "generation 8 was rejected: unknown key", exitRefused},
 		{"another was refused before", corrected, false, "", 0},
 	} {
-		w := watched{generation: 8}
+		w := watchedRollout{generation: 8}
 		over, err := w.done(test.in)
 		var status exitStatus
 		if errors.As(err, &status); over != test.over || status.code != test.code || test.want == "" && err != nil || test.want != "" && (err == nil || !strings.Contains(err.Error(), test.want)) {
@@ -242,7 +242,7 @@ func TestWatchedGenerationThatCannotBeRead(t *testing.T) {
 		Accepted: &ferryman.Accepted{Document: ferryman.Document{Generation: 7}, At: now.Add(-time.Hour)},
 		Refused:  &ferryman.Refusal{Reason: "line 7", At: now.Add(-time.Minute)}}}
 	r.View.Source.Answered = now.Add(-time.Second)
-	w := watched{generation: 8}
+	w := watchedRollout{generation: 8}
 	if over, err := w.done(r); over || err != nil {
 		t.Errorf("before the source was asked: got %t, %v; want it to go on", over, err)
 	}
@@ -253,7 +253,7 @@ func TestWatchedGenerationThatCannotBeRead(t *testing.T) {
 	}
 	r.State.Rollout = &ferryman.Rollout{Generation: 7, Ended: now, Parts: map[ferryman.Part]ferryman.PartProgress{
 		ferryman.PartAgents: {Status: ferryman.PartComplete}, ferryman.PartDatabase: {Status: ferryman.PartComplete}}}
-	if over, err := new(watched).done(r); !over || !errors.As(err, &status) || status.code != exitRefused {
+	if over, err := new(watchedRollout).done(r); !over || !errors.As(err, &status) || status.code != exitRefused {
 		t.Errorf("a watch that begins after the rollout before: got %t, %v; want it refused", over, err)
 	}
 }
@@ -296,7 +296,7 @@ func TestSuccessor(t *testing.T) {
 		if test.named != "" {
 			named = []string{test.named}
 		}
-		got, err := successor(r, named)
+		got, err := switchoverCandidate(r, named)
 		if got != test.want || test.why != "" && (!errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), test.why)) || test.why == "" && err != nil {
 			t.Errorf("switchover %s: got %q, %v; want %q, %q", test.named, got, err, test.want, test.why)
 		}
@@ -418,7 +418,7 @@ func TestMayFailOver(t *testing.T) {
 		{"to nobody", report(false, false), ferryman.Request{Node: "n9"}, "ferryman nodes"},
 		{"before there is a primary", ferryman.Report{}, dead, "no primary yet"},
 	} {
-		err := mayFailOver(tt.r, tt.req)
+		err := checkFailoverAllowed(tt.r, tt.req)
 		if refused := errors.Is(err, ferryman.ErrRefused); refused != (tt.want != "") || refused && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want %q in a refusal", tt.name, err, tt.want)
 		}

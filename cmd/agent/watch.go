@@ -43,7 +43,7 @@ type viewer struct {
 	output
 	watch bool
 	// outside replaces the local agent, for commands that have its flags.
-	outside outside
+	outside apiReader
 }
 
 // reporter returns the leader's report.
@@ -59,7 +59,7 @@ func (v *viewer) flags(c *cobra.Command, watchable bool) {
 
 // show shows the page.
 func (v *viewer) show(c *cobra.Command, p page) error {
-	if v.outside.asked(c) {
+	if v.outside.requested(c) {
 		return v.outside.show(c, v, p)
 	}
 	if err := v.check(); err != nil {
@@ -79,7 +79,7 @@ func (v *viewer) show(c *cobra.Command, p page) error {
 
 func (v *viewer) draw(w io.Writer, r ferryman.Report, p page) error {
 	if v.form == formTable {
-		return p.table(w, r, look(w))
+		return p.table(w, r, renderStyle(w))
 	}
 	return v.write(w, p.data(r))
 }
@@ -88,7 +88,7 @@ func (v *viewer) draw(w io.Writer, r ferryman.Report, p page) error {
 // prints only after a change. A briefly unreachable agent does not end it.
 func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 	out := c.OutOrStdout()
-	live := terminal(out) && v.form == formTable
+	live := isTerminal(out) && v.form == formTable
 	if p.log != nil {
 		live = false
 	}
@@ -110,10 +110,10 @@ func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 			return p.hopeless()
 		case err != nil:
 			if failure == nil || err.Error() != failure.Error() {
-				complain(c.ErrOrStderr(), fmt.Errorf("%w; still watching", err))
+				printError(c.ErrOrStderr(), fmt.Errorf("%w; still watching", err))
 			}
 			failure = err
-		case live || p.log != nil && p.log(r) || p.log == nil && (first || news(last, r)):
+		case live || p.log != nil && p.log(r) || p.log == nil && (first || hasChanged(last, r)):
 			if err := v.next(out, r, p, live, first); err != nil {
 				return err
 			}
@@ -132,20 +132,20 @@ func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 			if failure != nil && v.outside.url != "" && c.Context().Err() == nil {
 				return exitStatus{exitUnreachable, fmt.Errorf("gave up after %s: %w", v.timeout, failure)}
 			}
-			return v.over(c, p)
+			return v.interruptedResult(c, p)
 		case <-time.After(watchEvery):
 		}
 	}
 }
 
 func (v *viewer) ask(ctx context.Context, report reporter) (ferryman.Report, error) {
-	call, cancel := context.WithTimeout(ctx, answerTime)
+	call, cancel := context.WithTimeout(ctx, defaultTimeout)
 	defer cancel()
 	return report(call)
 }
 
-// over returns the result of a watch that timed out or was interrupted.
-func (v *viewer) over(c *cobra.Command, p page) error {
+// interruptedResult returns the result of a watch that timed out or was interrupted.
+func (v *viewer) interruptedResult(c *cobra.Command, p page) error {
 	switch {
 	case p.done == nil:
 		return nil // a watch without an end condition cannot fail
@@ -164,7 +164,7 @@ func (v *viewer) next(w io.Writer, r ferryman.Report, p page, live, first bool) 
 	if live {
 		var screen bytes.Buffer
 		screen.WriteString("\x1b[H\x1b[2J") // drawn at once, so that it does not flicker
-		if err := p.table(&screen, r, look(w)); err != nil {
+		if err := p.table(&screen, r, renderStyle(w)); err != nil {
 			return err
 		}
 		_, err := w.Write(screen.Bytes())
@@ -184,8 +184,8 @@ func (v *viewer) next(w io.Writer, r ferryman.Report, p page, live, first bool) 
 	return v.draw(w, r, p)
 }
 
-// news reports whether two reports differ in more than their times and positions.
-func news(old, now ferryman.Report) bool { return digest(old) != digest(now) }
+// hasChanged reports whether two reports differ in more than their times and positions.
+func hasChanged(old, now ferryman.Report) bool { return digest(old) != digest(now) }
 
 // digest summarizes the report, omitting ages and replication positions. It is deterministic
 // because fmt prints maps in sorted order.

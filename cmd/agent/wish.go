@@ -14,8 +14,9 @@ import (
 	"ferryman/agent/rpc"
 )
 
-// wish describes a command that submits a request and returns without waiting for its effect.
-type wish struct {
+// requestCommand describes a command that submits a request and returns without waiting for its
+// effect.
+type requestCommand struct {
 	kind  ferryman.RequestKind
 	use   string
 	short string
@@ -28,7 +29,7 @@ type wish struct {
 	dry func(io.Writer, ferryman.Report, string) error
 }
 
-func (w wish) command() *cobra.Command {
+func (w requestCommand) command() *cobra.Command {
 	var k console
 	var r = ferryman.Request{Kind: w.kind}
 	var lasts time.Duration
@@ -51,7 +52,7 @@ func (w wish) command() *cobra.Command {
 					return w.dry(c.OutOrStdout(), report, r.Node)
 				})
 			}
-			err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error { return ask(ctx, client, r) })
+			err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error { return submitRequest(ctx, client, r) })
 			if err != nil {
 				return err
 			}
@@ -72,8 +73,8 @@ func (w wish) command() *cobra.Command {
 	return c
 }
 
-// ask submits a request. After a timeout its outcome is unknown.
-func ask(ctx context.Context, client *rpc.ControlClient, r ferryman.Request) error {
+// submitRequest submits a request. After a timeout its outcome is unknown.
+func submitRequest(ctx context.Context, client *rpc.ControlClient, r ferryman.Request) error {
 	err := client.Request(ctx, r)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("the request may or may not have been accepted; check `ferryman events`: %w", err)
@@ -83,7 +84,7 @@ func ask(ctx context.Context, client *rpc.ControlClient, r ferryman.Request) err
 
 // agreed asks for confirmation on a terminal. Without a terminal it returns true.
 func agreed(c *cobra.Command, question string) bool {
-	if !terminal(c.InOrStdin()) {
+	if !isTerminal(c.InOrStdin()) {
 		return true
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "%s [y/N] ", question)

@@ -7,9 +7,9 @@ import (
 	"ferryman"
 )
 
-// comesBackOlder restores a replica's disk from an older backup and kills the primary. The replica
-// must report a lower position than the other one, and catch up after that one is promoted.
-func comesBackOlder(t T, s Suite) {
+// restartsWithOlderData restores a replica's disk from an older backup and kills the primary. The
+// replica must report a lower position than the other one, and catch up after that one is promoted.
+func restartsWithOlderData(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	primary, older, best := nodes[0], nodes[1], nodes[2]
 	primary.put(t, "a", "1")
@@ -29,12 +29,12 @@ func comesBackOlder(t T, s Suite) {
 	}
 	older.stop(t)
 	primary.kill(t) // otherwise the replica could catch up by itself
-	older.loses(t)
+	older.deleteData(t)
 	if err := os.CopyFS(older.cfg.Dir, os.DirFS(backup)); err != nil {
 		t.Fatal(err)
 	}
 	older.start(t)
-	is, other := older.alone(t, 2), best.alone(t, 2)
+	is, other := older.preflightWithoutPrimary(t, 2), best.preflightWithoutPrimary(t, 2)
 	if is.History != other.History || is.Position >= other.Position {
 		t.Errorf("replication positions in the preflight check: got %+v for an instance with older data "+
 			"and %+v for an up-to-date one; want the same history (timeline), and a lower position on "+
@@ -43,32 +43,32 @@ func comesBackOlder(t T, s Suite) {
 	older.refusesWrites(t)
 	best.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
 	older.joins(t, 2, best)
-	older.has(t, "b", "2")
+	older.expectValue(t, "b", "2")
 }
 
-// comesBackEmpty restarts the primary with an empty disk. It must report that it is uninitialised,
-// refuse promotion, and get the data from the new primary.
-func comesBackEmpty(t T, s Suite) {
+// restartsWithoutData restarts the primary with an empty disk. It must report that it is
+// uninitialised, refuse promotion, and get the data from the new primary.
+func restartsWithoutData(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	empty, other := nodes[0], nodes[1]
 	empty.put(t, "a", "1")
 	empty.stop(t)
-	empty.loses(t)
+	empty.deleteData(t)
 	empty.start(t)
 	if in := empty.status(t); in.Initialised || in.Writable || in.Healthy || in.Reason == "" {
 		t.Errorf("status after losing the data: got %+v; want uninitialised, read-only and unhealthy, "+
 			"with a reason", in)
 	}
-	empty.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	empty.blocked(t, ferryman.Args{Epoch: 2, Alone: true})
+	empty.expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	empty.expectBlocker(t, ferryman.Args{Epoch: 2, Alone: true})
 	other.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
 	empty.joins(t, 2, other)
 	other.put(t, "b", "2")
-	empty.has(t, "a", "1")
+	empty.expectValue(t, "a", "1")
 }
 
-// loses deletes the data directory of a stopped instance.
-func (n *node) loses(t T) {
+// deleteData deletes the data directory of a stopped instance.
+func (n *node) deleteData(t T) {
 	t.Helper()
 	if err := os.RemoveAll(n.cfg.Dir); err != nil {
 		t.Fatal(err)

@@ -38,11 +38,11 @@ type Verdict struct {
 	Said []string
 }
 
-// Check runs the tests whose names match, at most parallel at a time, and calls tell with each
+// Check runs the tests whose names match, at most parallel at a time, and calls onVerdict with each
 // result. It does not need `go test`, so engines in any language can use it.
-func Check(ctx context.Context, s Suite, match *regexp.Regexp, parallel int, tell func(Verdict)) {
+func Check(ctx context.Context, s Suite, match *regexp.Regexp, parallel int, onVerdict func(Verdict)) {
 	var running sync.WaitGroup
-	var telling sync.Mutex
+	var reporting sync.Mutex
 	free := make(chan struct{}, parallel)
 	for _, c := range s.cases() {
 		if !c.matches(match) {
@@ -56,9 +56,9 @@ func Check(ctx context.Context, s Suite, match *regexp.Regexp, parallel int, tel
 			if !out {
 				v = try(ctx, c, s)
 			}
-			telling.Lock()
-			defer telling.Unlock()
-			tell(v)
+			reporting.Lock()
+			defer reporting.Unlock()
+			onVerdict(v)
 		})
 	}
 	running.Wait()

@@ -9,11 +9,11 @@ import (
 	"ferryman/demo/port"
 )
 
-// operationKeepsToItsProcess restarts the server at each protocol message of a promotion, as can
+// operationDoesNotReconnect restarts the server at each protocol message of a promotion, as can
 // happen while an agent is suspended. The new process must stay read-only, and the promotion must
 // fail unless it had received its last response.
-func operationKeepsToItsProcess(t T, s Suite) {
-	way := newCut(t)
+func operationDoesNotReconnect(t T, s Suite) {
+	way := newCuttingProxy(t)
 	n := newNode(t, s, dbhooks.Config{Address: way.address(), Listen: way.to})
 	replica := newNodes(t, s, 1)[0]
 	promote, from := ferryman.Args{Epoch: 1}, ferryman.Args{Epoch: 1, From: way.address()}
@@ -40,7 +40,7 @@ func operationKeepsToItsProcess(t T, s Suite) {
 					"promotion to succeed, and only after the server's last response", err, at)
 			}
 			way.arm(never)
-			n.has(t, "a", "1")
+			n.expectValue(t, "a", "1")
 			return
 		case <-way.reached:
 		}
@@ -61,8 +61,8 @@ func operationKeepsToItsProcess(t T, s Suite) {
 	}
 }
 
-// cut is a TCP proxy that can hold back one chunk of data and then close the connection.
-type cut struct {
+// cuttingProxy is a TCP proxy that can hold back one chunk of data and then close the connection.
+type cuttingProxy struct {
 	listener net.Listener
 	to       string
 	reached  chan struct{} // signals that the armed chunk is being held
@@ -74,13 +74,13 @@ type cut struct {
 
 const never = -1
 
-func newCut(t T) *cut {
+func newCuttingProxy(t T) *cuttingProxy {
 	t.Helper()
 	listener, err := net.Listen("tcp", port.Free())
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cut{listener: listener, to: port.Free(), reached: make(chan struct{}), proceed: make(chan struct{}), left: never}
+	c := &cuttingProxy{listener: listener, to: port.Free(), reached: make(chan struct{}), proceed: make(chan struct{}), left: never}
 	t.Cleanup(func() { listener.Close() })
 	go func() {
 		for {
@@ -94,17 +94,17 @@ func newCut(t T) *cut {
 	return c
 }
 
-func (c *cut) address() string { return c.listener.Addr().String() }
+func (c *cuttingProxy) address() string { return c.listener.Addr().String() }
 
 // arm makes the proxy forward the given number of chunks and hold the next.
-func (c *cut) arm(pieces int) {
+func (c *cuttingProxy) arm(pieces int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.left = pieces
 }
 
 // holds counts a chunk and reports whether to hold it.
-func (c *cut) holds() bool {
+func (c *cuttingProxy) holds() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.left == never {
@@ -114,7 +114,7 @@ func (c *cut) holds() bool {
 	return c.left == never
 }
 
-func (c *cut) serve(t T, client net.Conn) {
+func (c *cuttingProxy) serve(t T, client net.Conn) {
 	defer client.Close()
 	server, err := net.Dial("tcp", c.to)
 	if err != nil {
@@ -133,7 +133,7 @@ func (c *cut) serve(t T, client net.Conn) {
 
 // pass forwards one direction of a connection. A held chunk is delivered on release, and nothing
 // after it. The other direction is blocked meanwhile, so the client does not see the server exit.
-func (c *cut) pass(t T, turn *sync.Mutex, from, to net.Conn) {
+func (c *cuttingProxy) pass(t T, turn *sync.Mutex, from, to net.Conn) {
 	b := make([]byte, 64<<10)
 	for {
 		n, err := from.Read(b)

@@ -27,10 +27,10 @@ func manyDatabases(t T, s Suite) {
 		t.Errorf("status of a server whose only data are in a non-default database: got %+v; want it "+
 			"reported as initialised", in)
 	}
-	n.refuses(t, ferryman.OpInitialise, ferryman.Args{})
+	n.expectRefusal(t, ferryman.OpInitialise, ferryman.Args{})
 	stranger := newCluster(t, s, 1)[0]
 	from := ferryman.Args{Epoch: 1, From: stranger.cfg.Address}
-	n.refuses(t, ferryman.OpFollow, from)
+	n.expectRefusal(t, ferryman.OpFollow, from)
 	result, err := n.try(t, ferryman.OpClone, from)
 	if err != nil {
 		t.Fatalf("clone: %v", err)

@@ -6,8 +6,8 @@ import (
 	"ferryman"
 )
 
-// settled is the age at which a write must be on disk: one second, plus time to observe it.
-const settled = 1500 * time.Millisecond
+// durableAfter is the age at which a write must be on disk: one second, plus time to observe it.
+const durableAfter = 1500 * time.Millisecond
 
 // killedAtOnce returns a test that kills all servers and restarts them in the given order. After
 // the one with the highest reported position is promoted, no acknowledged write may be missing.
@@ -18,7 +18,7 @@ func killedAtOnce(order ...int) func(T, Suite) {
 		}
 		nodes := newCluster(t, s, 3)
 		w := startWriter(t, s, nodes[:1])
-		for until := time.Now().Add(settled); time.Now().Before(until); {
+		for until := time.Now().Add(durableAfter); time.Now().Before(until); {
 			w.untilMore(t, 5)
 			for _, n := range nodes {
 				n.status(t) // as an agent does
@@ -26,7 +26,7 @@ func killedAtOnce(order ...int) func(T, Suite) {
 		}
 		written := w.stop(t)
 		for range 2 { // keep polling after the last write
-			time.Sleep(settled / 2)
+			time.Sleep(durableAfter / 2)
 			for _, n := range nodes {
 				n.status(t)
 			}
@@ -38,7 +38,7 @@ func killedAtOnce(order ...int) func(T, Suite) {
 		var most ferryman.Result
 		for _, i := range order {
 			nodes[i].start(t)
-			r := nodes[i].alone(t, 2)
+			r := nodes[i].preflightWithoutPrimary(t, 2)
 			if best != nil && r.History != most.History {
 				t.Errorf("after all servers were killed, node %s reports history (timeline) %s and node "+
 					"%s reports history %s; want the same history, so that replication positions are "+

@@ -15,7 +15,7 @@ func (n *node) fence(t T, epoch uint64) ferryman.Result {
 	if !n.Traits().FenceStops {
 		return r
 	}
-	n.ends(t, "the fence")
+	n.awaitExit(t, "the fence")
 	if !n.process.ProcessState.Success() {
 		t.Errorf("the fenced server exited with %s; want exit status 0, so that systemd does not "+
 			"restart it\n%s", n.process.ProcessState, n.output)
@@ -63,16 +63,16 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 	if err := <-fenced; err != nil {
 		t.Fatalf("fence: %v\n%s", err, primary.output)
 	}
-	primary.ends(t, "the fence")
+	primary.awaitExit(t, "the fence")
 	for _, n := range nodes[1:] {
 		n.must(t, ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
-		n.has(t, "a", "1")
+		n.expectValue(t, "a", "1")
 	}
 }
 
-// tellsWhenDown checks that a stopped instance reports, from disk, the state that it will start
-// with.
-func tellsWhenDown(t T, s Suite) {
+// reportsPositionWhenStopped checks that a stopped instance reports, from disk, the state that it
+// will start with.
+func reportsPositionWhenStopped(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	primary, n := nodes[0], nodes[1]
 	primary.put(t, "a", "1")
@@ -86,14 +86,14 @@ func tellsWhenDown(t T, s Suite) {
 			"%d of history (timeline) %s",
 			down, at.Position, at.History)
 	}
-	if r := n.alone(t, 2); r.History != down.History || r.Position != down.Position {
+	if r := n.preflightWithoutPrimary(t, 2); r.History != down.History || r.Position != down.Position {
 		t.Errorf("preflight check of a stopped instance: got %+v; want the replication position that "+
 			"its status reports (%d of history %s)", r, down.Position, down.History)
 	}
-	n.blocked(t, ferryman.Args{Epoch: 1, Alone: true}) // that epoch has another primary
-	n.blocked(t, ferryman.Args{Epoch: 2})              // not streaming
+	n.expectBlocker(t, ferryman.Args{Epoch: 1, Alone: true}) // that epoch has another primary
+	n.expectBlocker(t, ferryman.Args{Epoch: 2})              // not streaming
 	n.start(t)
-	if r := n.alone(t, 2); r.History != down.History || r.Position < down.Position {
+	if r := n.preflightWithoutPrimary(t, 2); r.History != down.History || r.Position < down.Position {
 		t.Errorf("preflight check after a restart: got %+v; want at least the replication position that "+
 			"the stopped server reported (%d of history %s)", r, down.Position, down.History)
 	}
@@ -108,8 +108,8 @@ func tellsWhenDown(t T, s Suite) {
 		t.Errorf("status of a killed primary: got %+v; want stopped and initialised", crashed)
 	}
 	if crashed.History == "" {
-		primary.blocked(t, ferryman.Args{Epoch: 2, Alone: true})
-	} else if r := primary.alone(t, 2); r.History != now.History || r.Position < now.Position {
+		primary.expectBlocker(t, ferryman.Args{Epoch: 2, Alone: true})
+	} else if r := primary.preflightWithoutPrimary(t, 2); r.History != now.History || r.Position < now.Position {
 		t.Errorf("preflight check of a killed primary: got %+v; want it to refuse the promotion, or to "+
 			"report at least the position of the last acknowledged write (%d of history %s)", r, now.Position, now.History)
 	}
@@ -117,10 +117,10 @@ func tellsWhenDown(t T, s Suite) {
 	if s.Volatile {
 		return
 	}
-	if r := primary.alone(t, 2); crashed.History != "" && (r.History != crashed.History || r.Position < crashed.Position) {
+	if r := primary.preflightWithoutPrimary(t, 2); crashed.History != "" && (r.History != crashed.History || r.Position < crashed.Position) {
 		t.Errorf("preflight check after a restart: got %+v; want at least the replication position that "+
 			"the stopped server reported (%d of history %s)", r, crashed.Position, crashed.History)
 	}
 	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // reads need not work before promotion
-	primary.has(t, "b", "2")
+	primary.expectValue(t, "b", "2")
 }

@@ -9,7 +9,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-func killedPrimaryComesBack(t T, s Suite) {
+func killedPrimaryRecovers(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	nodes[0].put(t, "a", "1")
 	nodes[0].kill(t)
@@ -21,13 +21,13 @@ func killedPrimaryComesBack(t T, s Suite) {
 	}
 	nodes[0].refusesWrites(t)
 	if s.Volatile {
-		nodes[0].refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
-		nodes[0].blocked(t, ferryman.Args{Epoch: 2, Alone: true})
+		nodes[0].expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+		nodes[0].expectBlocker(t, ferryman.Args{Epoch: 2, Alone: true})
 		return
 	}
 	nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
 	nodes[1].joins(t, 1, nodes[0])
-	nodes[0].has(t, "a", "1")
+	nodes[0].expectValue(t, "a", "1")
 	nodes[0].put(t, "b", "2")
 }
 
@@ -53,7 +53,7 @@ func fencedWhileDown(t T, s Suite) {
 			t.Errorf("promoting a server in the same epoch in which it was fenced must fail: got error "+
 				"%v; want error %v", err, dbhooks.ErrFenced)
 		}
-		nodes[0].blocked(t, ferryman.Args{Epoch: epoch, Alone: true})
+		nodes[0].expectBlocker(t, ferryman.Args{Epoch: epoch, Alone: true})
 		nodes[0].refusesWrites(t)
 	}
 	promoted := func(epoch uint64, key string) {
@@ -77,7 +77,7 @@ func fencedWhileDown(t T, s Suite) {
 	}
 	nodes[1].put(t, "followed", "1")
 	for _, key := range []string{"unfenced", "promoted", "followed"} {
-		nodes[0].has(t, key, "1")
+		nodes[0].expectValue(t, key, "1")
 	}
 }
 
@@ -111,17 +111,17 @@ func lostPrimary(t T, s Suite) {
 	old.kill(t)
 	behind.start(t)
 	best.until(t, "the replica has lost its connection to the primary", func(in ferryman.Instance) bool { return !in.Streaming })
-	best.blocked(t, ferryman.Args{Epoch: 2})
-	best.blocked(t, ferryman.Args{Epoch: 1, Alone: true})
-	is, other := best.alone(t, 2), behind.alone(t, 2)
+	best.expectBlocker(t, ferryman.Args{Epoch: 2})
+	best.expectBlocker(t, ferryman.Args{Epoch: 1, Alone: true})
+	is, other := best.preflightWithoutPrimary(t, 2), behind.preflightWithoutPrimary(t, 2)
 	if is.History != other.History || is.Position <= other.Position {
 		t.Errorf("replication positions in the preflight check: got %+v for the more advanced replica "+
 			"and %+v for the other; want the same history (timeline), and a higher position on the first", is, other)
 	}
 	failover(t, old, best, behind, 2)
 	for _, n := range nodes {
-		n.has(t, "a", "1")
-		n.has(t, "b", "2")
+		n.expectValue(t, "a", "1")
+		n.expectValue(t, "b", "2")
 	}
 }
 
@@ -141,7 +141,7 @@ func unreplicatedWrites(t T, s Suite) {
 	nodes[1].start(t)
 	nodes[2].start(t)
 	best, other := nodes[1], nodes[2]
-	if best.alone(t, 2).Position < other.alone(t, 2).Position {
+	if best.preflightWithoutPrimary(t, 2).Position < other.preflightWithoutPrimary(t, 2).Position {
 		best, other = other, best
 	}
 	aside := failover(t, nodes[0], best, other, 2)
@@ -155,7 +155,7 @@ func unreplicatedWrites(t T, s Suite) {
 				"data at the path in Result.SetAside, but they are not there (%v)", err)
 		}
 	}
-	nodes[0].has(t, "a", "1")
+	nodes[0].expectValue(t, "a", "1")
 }
 
 // failover promotes to, points other at it, and restarts the old primary as a replica. It returns
@@ -169,16 +169,17 @@ func failover(t T, old, to, other *node, epoch uint64) (aside string) {
 	old.start(t)
 	old.refusesWrites(t)
 	aside = old.joins(t, epoch, to)
-	old.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
+	old.expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
 	old.refusesWrites(t)
 	at := to.status(t)
 	old.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
-	old.has(t, "after", "1")
+	old.expectValue(t, "after", "1")
 	return aside
 }
 
-// alone runs the preflight of a promotion without a primary and expects no blockers.
-func (n *node) alone(t T, epoch uint64) ferryman.Result {
+// preflightWithoutPrimary runs the preflight of a promotion without a primary and expects no
+// blockers.
+func (n *node) preflightWithoutPrimary(t T, epoch uint64) ferryman.Result {
 	t.Helper()
 	r := n.must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch, Alone: true})
 	if len(r.Blockers) > 0 || r.History == "" {
@@ -188,8 +189,8 @@ func (n *node) alone(t T, epoch uint64) ferryman.Result {
 	return r
 }
 
-// blocked expects preflight to return a blocker.
-func (n *node) blocked(t T, args ferryman.Args) {
+// expectBlocker expects preflight to return a blocker.
+func (n *node) expectBlocker(t T, args ferryman.Args) {
 	t.Helper()
 	if r := n.must(t, ferryman.OpPreflight, args); len(r.Blockers) == 0 {
 		t.Errorf("the preflight check on %s accepted a promotion that it must refuse (arguments %+v); "+

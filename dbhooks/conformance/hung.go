@@ -11,7 +11,7 @@ import (
 	"ferryman/internal/proc"
 )
 
-func hungProcessIsBounded(t T, s Suite) {
+func callsToHungServerTimeOut(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	n := nodes[1]
 	n.freeze(t)
@@ -40,7 +40,7 @@ func hungProcessIsBounded(t T, s Suite) {
 func (n *node) freeze(t T) {
 	t.Helper()
 	n.signal(t, syscall.SIGSTOP)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	err := dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
 		threads, err := proc.Threads(n.process.Process.Pid)
@@ -62,7 +62,7 @@ func within[V any](t T, what string, f func(context.Context) V) V {
 	select {
 	case v := <-answer:
 		return v
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatalf("%s: the engine call was still blocked after its deadline; want it to return at the deadline", what)
 		panic("unreachable")
 	}

@@ -8,9 +8,8 @@ import (
 	"ferryman"
 )
 
-// loadsSlowly: a process that takes long to load its data says so, and how far it is. Meanwhile it
-// is neither taken for dead nor for empty, nobody may promote it, and who asks for what it will
-// hold waits.
+// loadsSlowly checks that a server reports its progress while it loads its data. Meanwhile it must
+// not appear dead or empty, a promotion must be refused, and verify must wait.
 func loadsSlowly(t T, s Suite) {
 	need(t, s.Slowly != nil, "Slowly")
 	nodes := newCluster(t, s, 2)
@@ -53,5 +52,5 @@ func loadsSlowly(t T, s Suite) {
 			"got error %v", err)
 	}
 	slow.joins(t, 1, primary)
-	slow.has(t, strconv.Itoa(keys-1), fmt.Sprintf("%x", sha256.Sum256([]byte{keys - 1})))
+	slow.expectValue(t, strconv.Itoa(keys-1), fmt.Sprintf("%x", sha256.Sum256([]byte{keys - 1})))
 }

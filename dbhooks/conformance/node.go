@@ -15,8 +15,8 @@ import (
 	"ferryman/demo/port"
 )
 
-// patience is a generous timeout, after which the test fails.
-const patience = 30 * time.Second
+// testTimeout is a generous timeout, after which the test fails.
+const testTimeout = 30 * time.Second
 
 // node is one instance: an engine and its server process, which the suite runs as a unit would.
 type node struct {
@@ -103,7 +103,7 @@ func (n *node) start(t T) {
 // launch starts the server without waiting.
 func (n *node) launch(t T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 4*patience) // some engines create a database here
+	ctx, cancel := context.WithTimeout(t.Context(), 4*testTimeout) // some engines create a database here
 	defer cancel()
 	command, err := n.Command(ctx, n.home)
 	if err != nil {
@@ -165,15 +165,15 @@ func (n *node) signal(t T, sig syscall.Signal) {
 func (n *node) end(t T, sig syscall.Signal) {
 	t.Helper()
 	n.signal(t, sig)
-	n.ends(t, sig.String())
+	n.awaitExit(t, sig.String())
 }
 
-// ends waits for the process to exit. after names the expected cause.
-func (n *node) ends(t T, after string) {
+// awaitExit waits for the process to exit. after names the expected cause.
+func (n *node) awaitExit(t T, after string) {
 	t.Helper()
 	select {
 	case <-n.ended:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatalf("the server process should have exited after %s, but is still running; its output: %s", after, n.output)
 	}
 }
@@ -210,18 +210,18 @@ func (n *node) must(t T, op ferryman.Op, args ferryman.Args) ferryman.Result {
 }
 
 func (n *node) try(t T, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	result, err := n.Do(ctx, op, args)
 	if err == nil && op == ferryman.OpClone && n.Traits().FenceStops && !n.status(t).Running { // the clone stopped the server
-		n.ends(t, "its data were replaced by a clone")
+		n.awaitExit(t, "its data were replaced by a clone")
 		n.start(t)
 	}
 	return result, err
 }
 
-// refuses expects the operation to fail, other than by a timeout.
-func (n *node) refuses(t T, op ferryman.Op, args ferryman.Args) {
+// expectRefusal expects the operation to fail, other than by a timeout.
+func (n *node) expectRefusal(t T, op ferryman.Op, args ferryman.Args) {
 	t.Helper()
 	_, err := n.try(t, op, args)
 	switch {
@@ -234,7 +234,7 @@ func (n *node) refuses(t T, op ferryman.Op, args ferryman.Args) {
 
 func (n *node) status(t T) ferryman.Instance {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	in, err := n.Status(ctx)
 	if err != nil {
@@ -246,7 +246,7 @@ func (n *node) status(t T) ferryman.Instance {
 func (n *node) until(t T, what string, done func(ferryman.Instance) bool) ferryman.Instance {
 	t.Helper()
 	var in ferryman.Instance
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 		in = n.status(t)
@@ -260,7 +260,7 @@ func (n *node) until(t T, what string, done func(ferryman.Instance) bool) ferrym
 
 func (n *node) put(t T, key, value string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if err := n.suite.Put(ctx, n.cfg, key, value); err != nil {
 		t.Fatalf("put %s on %s: %v\n%s", key, n.cfg.Address, err, n.output)
@@ -277,9 +277,9 @@ func (n *node) refusesWrites(t T) {
 	}
 }
 
-func (n *node) has(t T, key, want string) {
+func (n *node) expectValue(t T, key, want string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	got, found, err := n.suite.Get(ctx, n.cfg, key)
 	if err != nil || !found || got != want {

@@ -33,12 +33,13 @@ func parametersFromTheStart(t T, s Suite) {
 	n.stop(t)
 	n.must(t, ferryman.OpConfigure, ferryman.Args{})
 	n.start(t)
-	n.refuses(t, ferryman.OpVerify, wanted) // back to the defaults
+	n.expectRefusal(t, ferryman.OpVerify, wanted) // back to the defaults
 }
 
-// cannotStartWith checks that fatal parameters are either rejected in advance or make the server
-// exit with a message. In both cases, it must start with the previous parameters and its data.
-func cannotStartWith(t T, s Suite) {
+// fatalParametersAreReported checks that fatal parameters are either rejected in advance or make
+// the server exit with a message. In both cases, it must start with the previous parameters and its
+// data.
+func fatalParametersAreReported(t T, s Suite) {
 	need(t, len(s.Parameters) > 0 && len(s.Fatal) > 0, "Parameters and Suite.Fatal")
 	nodes := newCluster(t, s, 2)
 	primary, n := nodes[0], nodes[1]
@@ -60,7 +61,7 @@ func cannotStartWith(t T, s Suite) {
 			n.launch(t)
 			select {
 			case <-n.ended:
-			case <-time.After(patience):
+			case <-time.After(testTimeout):
 				t.Fatalf("the server kept running with parameters %v, which should prevent its startup; "+
 					"either the test's parameters are harmless, or the engine did not store them", fatal)
 			}
@@ -73,7 +74,7 @@ func cannotStartWith(t T, s Suite) {
 		n.start(t)
 		n.must(t, ferryman.OpVerify, before)
 		n.joins(t, 1, primary)
-		n.has(t, "a", "1")
+		n.expectValue(t, "a", "1")
 	}
 }
 

@@ -64,9 +64,9 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 	next.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
 	other.joins(t, 2, next)
 	next.put(t, "after", "1")
-	next.has(t, "room", "1")
+	next.expectValue(t, "room", "1")
 	for i := range written {
-		next.has(t, fmt.Sprint("full", i), strings.Repeat("x", 4000))
+		next.expectValue(t, fmt.Sprint("full", i), strings.Repeat("x", 4000))
 	}
 	if primary.Traits().FenceStops {
 		primary.start(t) // the new process has no limit
@@ -74,7 +74,7 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 		primary.limitFiles(t, "unlimited")
 	}
 	primary.joins(t, 2, next)
-	primary.has(t, "after", "1")
+	primary.expectValue(t, "after", "1")
 }
 
 // limitFiles sets the process's file size limit, to simulate a full disk.

@@ -77,44 +77,44 @@ type oneCase struct {
 // cases returns the tests that apply to the engine's traits, including those named in Without.
 func (s Suite) cases() []oneCase {
 	all := []oneCase{
-		{"TraitsAreValid", traitsAreKnown},
+		{"TraitsAreValid", traitsAreValid},
 		{"UnknownOpIsUnsupported", unknownOpIsUnsupported},
-		{"StartsReadOnly", comesUpWithoutWrites},
+		{"StartsReadOnly", startsReadOnly},
 		{"InitialisesOnce", initialisesOnce},
 		{"PromotesByEpoch", promotesByEpoch},
 		{"RestartedPrimaryWaitsForPromotion", restartedPrimaryWaits},
 		{"FollowNeedsData", followNeedsData},
-		{"AcknowledgedWritesReplicate", acknowledgedWritesArrive},
+		{"AcknowledgedWritesReplicate", acknowledgedWritesReplicate},
 		{"FenceIsFinalAndDurable", fenceIsFinal},
-		{"UnfenceRestoresWrites", unfenceGivesBack},
+		{"UnfenceRestoresWrites", unfenceRestoresWrites},
 		{"VerifyWaits", verifyWaits},
-		{"RepeatedSwitchovers", switchoverThereAndBack},
-		{"KilledReplicaRecovers", killedReplicaComesBack},
-		{"DivergedDataArePreserved", divergedDataAreSetAside},
-		{"OperationDoesNotReconnect", operationKeepsToItsProcess},
-		{"KilledPrimaryRecovers", killedPrimaryComesBack},
+		{"RepeatedSwitchovers", repeatedSwitchovers},
+		{"KilledReplicaRecovers", killedReplicaRecovers},
+		{"DivergedDataArePreserved", divergedDataArePreserved},
+		{"OperationDoesNotReconnect", operationDoesNotReconnect},
+		{"KilledPrimaryRecovers", killedPrimaryRecovers},
 		{"FencedWhileStopped", fencedWhileDown},
 		{"FullCrashRecovers", killedAtOnce(0, 1, 2)},
 		{"FullCrashRecoversInReverseOrder", killedAtOnce(2, 1, 0)},
 		{"FullCrashRecoversReplicaFirst", killedAtOnce(1, 0, 2)},
-		{"RestartsWithOlderData", comesBackOlder},
-		{"RestartsWithoutData", comesBackEmpty},
+		{"RestartsWithOlderData", restartsWithOlderData},
+		{"RestartsWithoutData", restartsWithoutData},
 		{"LostPrimaryIsReplaced", lostPrimary},
 		{"UnreplicatedWritesArePreserved", unreplicatedWrites},
-		{"CallsToHungServerTimeOut", hungProcessIsBounded},
+		{"CallsToHungServerTimeOut", callsToHungServerTimeOut},
 		{"PreflightChangesNothing", preflightChangesNothing},
 		{"Configures", configures},
 		{"RefusesWritesOnAFullDisk", refusesWritesOnAFullDisk},
 		{"LoadsSlowly", loadsSlowly},
 		{"ManyDatabases", manyDatabases},
-		{"FatalParametersAreReported", cannotStartWith},
+		{"FatalParametersAreReported", fatalParametersAreReported},
 	}
 	traits := s.New(dbhooks.Config{}).Traits()
 	if traits.FenceStops {
 		all = append(all, oneCase{"FenceWaitsForReplicas", fenceStopsAfterReplicas})
 	}
 	if traits.TellsDown {
-		all = append(all, oneCase{"ReportsPositionWhenStopped", tellsWhenDown})
+		all = append(all, oneCase{"ReportsPositionWhenStopped", reportsPositionWhenStopped})
 	}
 	if len(s.Parameters) > 0 {
 		all = append(all, oneCase{"ParametersApplyFromFirstStart", parametersFromTheStart})
@@ -162,7 +162,7 @@ func need(t T, given bool, what string) {
 func Upgrade(t *testing.T, s Suite) { rollingUpgrade(t, s) }
 
 // Switchovers runs only the test of repeated switchovers under write load.
-func Switchovers(t *testing.T, s Suite) { switchoverThereAndBack(t, s) }
+func Switchovers(t *testing.T, s Suite) { repeatedSwitchovers(t, s) }
 
 // WithCluster calls f with n running instances, for an engine's own tests. The first is the primary
 // of epoch 1, and the others replicate from it.

@@ -11,7 +11,7 @@ import (
 	"ferryman/dbhooks"
 )
 
-func traitsAreKnown(t T, s Suite) {
+func traitsAreValid(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	traits := n.Traits()
 	if traits.Primaries != 1 {
@@ -44,15 +44,15 @@ func unknownOpIsUnsupported(t T, s Suite) {
 	}
 }
 
-func comesUpWithoutWrites(t T, s Suite) {
+func startsReadOnly(t T, s Suite) {
 	n := newNodes(t, s, 1)[0]
 	in := n.status(t)
 	if in.Writable || in.Initialised || in.Role == ferryman.RolePrimary {
 		t.Errorf("status of a new instance: got %+v; want uninitialised, read-only and not a primary", in)
 	}
 	n.refusesWrites(t)
-	n.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // no data
-	n.blocked(t, ferryman.Args{Epoch: 1, Alone: true})
+	n.expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // no data
+	n.expectBlocker(t, ferryman.Args{Epoch: 1, Alone: true})
 	n.stop(t)
 	if in := n.status(t); in.Running || in.Healthy {
 		t.Errorf("status of a stopped instance: got %+v; want not running and not healthy", in)
@@ -69,8 +69,8 @@ func initialisesOnce(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	nodes[0].put(t, "a", "1")
 	for _, n := range nodes {
-		n.refuses(t, ferryman.OpInitialise, ferryman.Args{})
-		n.has(t, "a", "1")
+		n.expectRefusal(t, ferryman.OpInitialise, ferryman.Args{})
+		n.expectValue(t, "a", "1")
 	}
 }
 
@@ -84,8 +84,8 @@ func promotesByEpoch(t T, s Suite) {
 		t.Errorf("status after a promotion: got %+v; want a healthy, writable primary of epoch 5 that "+
 			"reports its history (timeline)", in)
 	}
-	n.refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 4})
-	n.refuses(t, ferryman.OpFence, ferryman.Args{Epoch: 4})
+	n.expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 4})
+	n.expectRefusal(t, ferryman.OpFence, ferryman.Args{Epoch: 4})
 	if in := n.status(t); !in.Writable || in.Epoch != 5 {
 		t.Errorf("requests with an outdated epoch must not affect the primary: got status %+v; want a "+
 			"writable primary of epoch 5", in)
@@ -93,8 +93,8 @@ func promotesByEpoch(t T, s Suite) {
 	from := ferryman.Args{From: n.cfg.Address, Epoch: 5}
 	nodes[1].must(t, ferryman.OpClone, from)
 	nodes[1].must(t, ferryman.OpFollow, from)
-	nodes[1].refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 5}) // that epoch has another primary
-	nodes[1].refuses(t, ferryman.OpFollow, ferryman.Args{From: n.cfg.Address, Epoch: 4})
+	nodes[1].expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 5}) // that epoch has another primary
+	nodes[1].expectRefusal(t, ferryman.OpFollow, ferryman.Args{From: n.cfg.Address, Epoch: 4})
 	nodes[1].refusesWrites(t)
 }
 
@@ -109,7 +109,7 @@ func restartedPrimaryWaits(t T, s Suite) {
 	nodes[0].refusesWrites(t)
 	nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
 	nodes[1].must(t, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: nodes[0].cfg.Address})
-	nodes[0].has(t, "a", "1")
+	nodes[0].expectValue(t, "a", "1")
 	nodes[0].put(t, "b", "2")
 }
 
@@ -117,18 +117,18 @@ func followNeedsData(t T, s Suite) {
 	nodes := newNodes(t, s, 2)
 	nodes[0].must(t, ferryman.OpInitialise, ferryman.Args{})
 	nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	nodes[1].refuses(t, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: nodes[0].cfg.Address})
+	nodes[1].expectRefusal(t, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: nodes[0].cfg.Address})
 }
 
-func acknowledgedWritesArrive(t T, s Suite) {
+func acknowledgedWritesReplicate(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	nodes[0].put(t, "a", "1")
 	nodes[0].put(t, "b", "2")
 	at := nodes[0].status(t)
 	for _, n := range nodes[1:] {
 		n.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
-		n.has(t, "a", "1")
-		n.has(t, "b", "2")
+		n.expectValue(t, "a", "1")
+		n.expectValue(t, "b", "2")
 		n.refusesWrites(t)
 		in := n.until(t, "the replica is streaming without lag", func(in ferryman.Instance) bool {
 			return in.Streaming && in.Lag == 0
@@ -169,13 +169,13 @@ func fenceIsFinal(t T, s Suite) {
 		t.Errorf("status after fencing and restarting the server: got %+v; want fenced and not writable", in)
 	}
 	nodes[0].refusesWrites(t)
-	nodes[0].refuses(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	nodes[0].expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
 	nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
 	nodes[1].must(t, ferryman.OpFollow, ferryman.Args{Epoch: 2, From: nodes[0].cfg.Address})
 	nodes[0].put(t, "again", "1")
 }
 
-func unfenceGivesBack(t T, s Suite) {
+func unfenceRestoresWrites(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	nodes[0].fence(t, 1)
 	nodes[0].refusesWrites(t)
@@ -219,13 +219,13 @@ func verifyWaits(t T, s Suite) {
 		t.Errorf("a replica that is asked to confirm the position of the next write (operation verify) "+
 			"must wait for that write and then succeed; got error %v", err)
 	}
-	nodes[1].has(t, "b", "2")
+	nodes[1].expectValue(t, "b", "2")
 	version := nodes[1].status(t).Version
 	nodes[1].must(t, ferryman.OpVerify, ferryman.Args{Version: version})
-	nodes[1].refuses(t, ferryman.OpVerify, ferryman.Args{Version: version + "-other"})
+	nodes[1].expectRefusal(t, ferryman.OpVerify, ferryman.Args{Version: version + "-other"})
 }
 
-func switchoverThereAndBack(t T, s Suite) {
+func repeatedSwitchovers(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	w := startWriter(t, s, nodes)
 	w.untilMore(t, 20)
@@ -235,14 +235,15 @@ func switchoverThereAndBack(t T, s Suite) {
 	w.untilMore(t, 20)
 	switchover(t, nodes, 2, 0, 3)
 	w.untilMore(t, 20)
-	settle(t, nodes, 0, w.stop(t))
+	expectConverged(t, nodes, 0, w.stop(t))
 	if s.AfterSwitchovers != nil {
 		s.AfterSwitchovers(t.(*testing.T), configs(nodes))
 	}
 }
 
-// settle expects every acknowledged write on every instance, and only the primary to be writable.
-func settle(t T, nodes []*node, primary int, writes acknowledged) {
+// expectConverged expects every acknowledged write on every instance, and only the primary to be
+// writable.
+func expectConverged(t T, nodes []*node, primary int, writes acknowledged) {
 	t.Helper()
 	at := nodes[primary].status(t)
 	for i, n := range nodes {
@@ -278,7 +279,7 @@ func rollingUpgrade(t T, s Suite) {
 	switchover(t, nodes, 0, 1, 1)
 	carry(nodes[0], nodes[1], 2)
 	w.untilMore(t, 20)
-	settle(t, nodes, 1, w.stop(t))
+	expectConverged(t, nodes, 1, w.stop(t))
 }
 
 // switchover runs the steps of a planned switchover. epoch is the old primary's epoch.
@@ -298,7 +299,7 @@ func switchover(t T, nodes []*node, from, to int, epoch uint64) {
 	}
 }
 
-func killedReplicaComesBack(t T, s Suite) {
+func killedReplicaRecovers(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	nodes[0].put(t, "a", "1")
 	nodes[1].kill(t)
@@ -306,11 +307,11 @@ func killedReplicaComesBack(t T, s Suite) {
 	nodes[1].start(t)
 	nodes[1].refusesWrites(t)
 	nodes[1].joins(t, 1, nodes[0])
-	nodes[1].has(t, "a", "1")
-	nodes[1].has(t, "b", "2")
+	nodes[1].expectValue(t, "a", "1")
+	nodes[1].expectValue(t, "b", "2")
 }
 
-func divergedDataAreSetAside(t T, s Suite) {
+func divergedDataArePreserved(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	nodes[0].put(t, "a", "1")
 	nodes[1].stop(t)
@@ -326,8 +327,8 @@ func divergedDataAreSetAside(t T, s Suite) {
 	nodes[1].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
 	nodes[0].start(t)
 	from := ferryman.Args{Epoch: 2, From: nodes[1].cfg.Address}
-	nodes[0].refuses(t, ferryman.OpFollow, from)
-	nodes[0].has(t, "lost", "1")
+	nodes[0].expectRefusal(t, ferryman.OpFollow, from)
+	nodes[0].expectValue(t, "lost", "1")
 	result, err := nodes[0].try(t, ferryman.OpClone, from)
 	if err != nil {
 		t.Fatalf("clone: %v", err)
@@ -349,7 +350,7 @@ func divergedDataAreSetAside(t T, s Suite) {
 	nodes[1].put(t, "b", "2")
 	at := nodes[1].status(t)
 	nodes[0].must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
-	nodes[0].has(t, "b", "2")
+	nodes[0].expectValue(t, "b", "2")
 }
 
 func preflightChangesNothing(t T, s Suite) {
@@ -374,7 +375,7 @@ func configures(t T, s Suite) {
 		nodes[0].must(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Parameters})
 	}
 	if len(s.Refused) > 0 {
-		nodes[0].refuses(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused})
+		nodes[0].expectRefusal(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused})
 		if r := nodes[0].must(t, ferryman.OpPreflight, ferryman.Args{Parameters: s.Refused}); len(r.Blockers) == 0 {
 			t.Error("the preflight check accepted invalid parameters; want them refused")
 		}

@@ -59,7 +59,7 @@ func (w *writer) count() {
 // untilMore waits until n more writes are acknowledged.
 func (w *writer) untilMore(t T, n int) {
 	t.Helper()
-	late := time.After(patience)
+	late := time.After(testTimeout)
 	w.mu.Lock()
 	want := w.done + n
 	w.mu.Unlock()
@@ -93,7 +93,7 @@ func (w *writer) stop(t T) acknowledged {
 func (a acknowledged) check(t T, n *node) {
 	t.Helper()
 	for i := range int(a) {
-		n.has(t, strconv.Itoa(i), "v"+strconv.Itoa(i))
+		n.expectValue(t, strconv.Itoa(i), "v"+strconv.Itoa(i))
 		if t.Failed() {
 			t.Fatalf("acknowledged write %d of %d is missing or unreadable on %s", i, a, n.cfg.Address)
 		}

@@ -26,8 +26,8 @@ func (e *Engine) stop(ctx context.Context, client *Client, args ferryman.Args) (
 	return result, err
 }
 
-// down returns the status of a stopped instance, read from disk.
-func (e *Engine) down() (Status, error) {
+// stoppedStatus returns the status of a stopped instance, read from disk.
+func (e *Engine) stoppedStatus() (Status, error) {
 	var m dbhooks.Marker
 	settings, err := e.defaults().load(e.cfg.Dir)
 	if err == nil {
@@ -36,7 +36,7 @@ func (e *Engine) down() (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
-	last, current, err := lookIntoJournal(filepath.Join(e.cfg.Dir, "db"))
+	last, current, err := readLogEnd(filepath.Join(e.cfg.Dir, "db"))
 	return Status{
 		Initialised: last > 0, Epoch: m.Epoch, Promoted: m.Primary, Fenced: m.Fenced, Following: m.From,
 		History: current.id, Position: last, Settings: settings, Reason: e.notRunning(),
@@ -64,7 +64,7 @@ func (e *Engine) doDown(op ferryman.Op, args ferryman.Args, refused error) (ferr
 			return ferryman.Result{}, fmt.Errorf("demodb %s (stopped): %w", e.cfg.Address, err)
 		}
 	}
-	st, err := e.down()
+	st, err := e.stoppedStatus()
 	switch {
 	case err != nil || op == ferryman.OpUnfence:
 		return ferryman.Result{}, err

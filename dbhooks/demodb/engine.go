@@ -55,11 +55,11 @@ var ops = []ferryman.Op{
 
 // Traits implements dbhooks.Engine.
 func (e *Engine) Traits() ferryman.Traits {
-	return ferryman.Traits{Primaries: 1, FenceStops: e.stops(), TellsDown: e.stops(), Ops: slices.Clone(ops)}
+	return ferryman.Traits{Primaries: 1, FenceStops: e.fenceStopsServer(), TellsDown: e.fenceStopsServer(), Ops: slices.Clone(ops)}
 }
 
-// stops reports whether a fence shuts the server down.
-func (e *Engine) stops() bool { return e.cfg.Extra["fence"] == "stop" }
+// fenceStopsServer reports whether a fence shuts the server down.
+func (e *Engine) fenceStopsServer() bool { return e.cfg.Extra["fence"] == "stop" }
 
 // Command runs bin/demodb of the release, or the configured program.
 func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error) {
@@ -80,7 +80,7 @@ func (e *Engine) Command(_ context.Context, home string) (dbhooks.Command, error
 	if home != "" {
 		exec = append(exec, "--home", home)
 	}
-	if e.stops() {
+	if e.fenceStopsServer() {
 		exec = append(exec, "--fence-stops")
 	}
 	return dbhooks.Command{Exec: exec, Env: []string{"PATH=/usr/local/bin:/usr/bin:/bin"},
@@ -106,8 +106,8 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 func (e *Engine) serverStatus(ctx context.Context) (ferryman.Instance, error) {
 	st, err := e.watch.Status(ctx)
 	switch {
-	case errors.Is(err, syscall.ECONNREFUSED) && e.stops():
-		st, err := e.down()
+	case errors.Is(err, syscall.ECONNREFUSED) && e.fenceStopsServer():
+		st, err := e.stoppedStatus()
 		return ferryman.Instance{Initialised: st.Initialised, Fenced: st.Fenced, Epoch: st.Epoch,
 			History: st.History, Position: st.Position, Reason: st.Reason}, err
 	case errors.Is(err, syscall.ECONNREFUSED):
@@ -138,7 +138,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return e.configure(ctx, args)
 	}
 	client, done, err := e.client(ctx)
-	if errors.Is(err, syscall.ECONNREFUSED) && e.stops() {
+	if errors.Is(err, syscall.ECONNREFUSED) && e.fenceStopsServer() {
 		return e.doDown(op, args, err)
 	}
 	if err != nil {
@@ -147,7 +147,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	defer done()
 	switch op {
 	case ferryman.OpFence:
-		if e.stops() {
+		if e.fenceStopsServer() {
 			return e.stop(ctx, client, args)
 		}
 	case ferryman.OpVerify:

@@ -54,8 +54,8 @@ func openJournal(dir string, apply func(entry)) (*journal, error) {
 	return j, nil
 }
 
-// lookIntoJournal returns the last position and history of the log in dir, without modifying it.
-func lookIntoJournal(dir string) (last uint64, current history, err error) {
+// readLogEnd returns the last position and history of the log in dir, without modifying it.
+func readLogEnd(dir string) (last uint64, current history, err error) {
 	file, err := os.Open(logPath(dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, history{}, nil
@@ -112,8 +112,8 @@ func (j *journal) write(entries []entry) error {
 	}
 	if _, err := j.file.WriteAt(b, j.size); err != nil {
 		err = fmt.Errorf("cannot append to the write-ahead log: %w", err)
-		if full(err) && j.file.Truncate(j.size) == nil && j.file.Sync() == nil {
-			err = fmt.Errorf("%w: %w", errNoRoom, err)
+		if isDiskFull(err) && j.file.Truncate(j.size) == nil && j.file.Sync() == nil {
+			err = fmt.Errorf("%w: %w", errNoSpace, err)
 		}
 		return err
 	}
@@ -123,16 +123,16 @@ func (j *journal) write(entries []entry) error {
 	return nil
 }
 
-// errNoRoom means that nothing was written because the disk is full.
-var errNoRoom = errors.New("no free disk space")
+// errNoSpace means that nothing was written because the disk is full.
+var errNoSpace = errors.New("no free disk space")
 
-func full(err error) bool {
+func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-// hasRoom probes for free space with a temporary append. A crash leaves a torn end, which
+// hasSpace probes for free space with a temporary append. A crash leaves a torn end, which
 // openJournal truncates.
-func (j *journal) hasRoom() bool {
+func (j *journal) hasSpace() bool {
 	_, err := j.file.WriteAt(make([]byte, 4<<10), j.size)
 	return errors.Join(err, j.file.Truncate(j.size), j.file.Sync()) == nil
 }

@@ -50,7 +50,7 @@ func (e *Engine) saveSnapshot(ctx context.Context, dir string) (dbhooks.Snapshot
 	if err := copyLog(ctx, e.cfg.Address, "backup", dir); err != nil {
 		return dbhooks.Snapshot{}, fmt.Errorf("cannot copy the write-ahead log of %s: %w", e.cfg.Address, err)
 	}
-	last, current, err := lookIntoJournal(dir)
+	last, current, err := readLogEnd(dir)
 	return dbhooks.Snapshot{Version: st.Version, End: ferryman.Place{History: current.id, Position: last}}, err
 }
 

@@ -52,19 +52,19 @@ func (s *server) notPrimary() error {
 	return e
 }
 
-// lookForRoom is how often a full disk is checked for free space.
-const lookForRoom = time.Second
+// spaceCheckInterval is how often a full disk is checked for free space.
+const spaceCheckInterval = time.Second
 
 // commit runs the committer until ctx is done. It writes all pending puts with one append and one
 // sync.
 func (s *server) commit(ctx context.Context) {
-	again := time.NewTicker(lookForRoom)
+	again := time.NewTicker(spaceCheckInterval)
 	defer again.Stop()
 	for {
 		select {
 		case <-s.wake:
 		case <-again.C:
-			s.findRoom()
+			s.recheckSpace()
 		case <-ctx.Done():
 			s.giveUp(errors.New("the process is stopping"))
 			return
@@ -92,7 +92,7 @@ func (s *server) commitBatch() bool {
 	defer s.mu.Unlock()
 	s.busy = false
 	switch {
-	case errors.Is(err, errNoRoom):
+	case errors.Is(err, errNoSpace):
 		s.refuses = err.Error()
 		for _, w := range batch {
 			w.done <- refused("nothing was written: %w", err)
@@ -111,12 +111,12 @@ func (s *server) commitBatch() bool {
 	return true
 }
 
-// findRoom clears s.refuses once the disk has free space. The probe is safe because only the
+// recheckSpace clears s.refuses once the disk has free space. The probe is safe because only the
 // committer appends while the server is writable.
-func (s *server) findRoom() {
+func (s *server) recheckSpace() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.refuses != "" && (!s.writable || s.journal.hasRoom()) {
+	if s.refuses != "" && (!s.writable || s.journal.hasSpace()) {
 		s.refuses = ""
 		s.notify()
 	}
@@ -126,7 +126,7 @@ func (s *server) findRoom() {
 // stops the server, because the state on disk is then unknown.
 func (s *server) append(entries []entry) error {
 	if err := s.journal.write(entries); err != nil {
-		if !errors.Is(err, errNoRoom) {
+		if !errors.Is(err, errNoSpace) {
 			s.fail(err)
 		}
 		return err

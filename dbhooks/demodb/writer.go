@@ -28,9 +28,9 @@ func (w *Writer) Close() error {
 	return errors.Join(errs...)
 }
 
-// try is the timeout of a write to one instance, so that a hung or fenced primary cannot block the
-// writer.
-const try = time.Second
+// attemptTimeout is the timeout of a write to one instance, so that a hung or fenced primary cannot
+// block the writer.
+const attemptTimeout = time.Second
 
 // Put retries a write until an instance acknowledges it, and returns that instance's address. The
 // write may be applied more than once. If ctx is done first, its outcome is unknown.
@@ -38,7 +38,7 @@ func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err e
 	last := errors.New("no server addresses are known")
 	for {
 		for _, addr := range w.order() {
-			attempt, cancel := context.WithTimeout(ctx, try)
+			attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
 			err := w.client(addr).Put(attempt, key, value)
 			cancel()
 			if err == nil {

@@ -22,9 +22,9 @@ const (
 	maxReason = 4 << 10
 )
 
-// lingering is how long a program's output may stay open after it exits. Any longer means that it
+// outputGrace is how long a program's output may stay open after it exits. Any longer means that it
 // left a process behind.
-const lingering = 500 * time.Millisecond
+const outputGrace = 500 * time.Millisecond
 
 // Exit codes with a special meaning.
 const (
@@ -44,7 +44,7 @@ var ErrOutput = errors.New("invalid output")
 // error includes the program's standard error and wraps the sentinel error for its exit code, if
 // there is one.
 func Run(ctx context.Context, program, argument string, env []string, input []byte) ([]byte, error) {
-	var out capped
+	var out limitedBuffer
 	var reason tail
 	err := run(ctx, program, []string{argument}, env, input, &out, &reason)
 	if err = explain(ctx, err, out.over, reason.String()); err != nil {
@@ -76,7 +76,7 @@ func run(ctx context.Context, program string, arguments, env []string, input []b
 	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"}, env...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), out, reason
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.WaitDelay = lingering
+	cmd.WaitDelay = outputGrace
 	killGroup := func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.Cancel = killGroup
 	if err := cmd.Start(); err != nil {
@@ -120,13 +120,13 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 	return fmt.Errorf("%w: %s", err, reason)
 }
 
-// capped is a buffer that fails writes beyond maxOutput bytes.
-type capped struct {
+// limitedBuffer is a buffer that fails writes beyond maxOutput bytes.
+type limitedBuffer struct {
 	b    bytes.Buffer
 	over bool
 }
 
-func (w *capped) Write(p []byte) (int, error) {
+func (w *limitedBuffer) Write(p []byte) (int, error) {
 	if w.b.Len()+len(p) > maxOutput {
 		w.over = true
 		return 0, ErrOutput

@@ -14,8 +14,9 @@ import (
 	"ferryman"
 )
 
-// adoptions is the minimum interval between adoption checks, which run the costly CLIENT LIST.
-const adoptions = 5 * time.Second
+// adoptionInterval is the minimum interval between adoption checks, which run the costly CLIENT
+// LIST.
+const adoptionInterval = 5 * time.Second
 
 // adoption checks whether a server that has data and was never managed by this engine can be
 // adopted.
@@ -23,7 +24,7 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 	e.mu.Lock()
 	known, at := e.looks.adoption, e.looks.asked
 	e.mu.Unlock()
-	if known != nil && time.Since(at) < adoptions {
+	if known != nil && time.Since(at) < adoptionInterval {
 		return known, nil
 	}
 	a := &ferryman.Adoption{}
@@ -32,13 +33,13 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 		wrong("the server is a replica of %s and adoption would stop that replication; adopt that "+
 			"primary instead, or promote this server first", from)
 	}
-	if version := in.version(); older(version, oldest) {
-		wrong("the server is version %s, but %s or newer is required; upgrade it first", version, oldest)
+	if version := in.version(); isOlder(version, oldestRelease) {
+		wrong("the server is version %s, but %s or newer is required; upgrade it first", version, oldestRelease)
 	}
 	if in["cluster_enabled"] == "1" {
 		wrong("the server is part of a Redis Cluster, which manages its own failover")
 	}
-	others, err := e.authorities(ctx)
+	others, err := e.otherManagers(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +50,7 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 	if err != nil {
 		return nil, err
 	}
-	if dir := set["dir"]; !same(dir, e.cfg.Dir) {
+	if dir := set["dir"]; !sameDirectory(dir, e.cfg.Dir) {
 		wrong("Redis keeps its data in %s, but after a restart it would load data from %s "+
 			"(database.data_dir); set both to the same directory", dir, e.cfg.Dir)
 	}
@@ -74,7 +75,7 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 			wrong("%s; set database.config_file to the server's redis.conf", why)
 		}
 	}
-	if apart, err := e.apart(ctx); err != nil {
+	if apart, err := e.restrictiveBind(ctx); err != nil {
 		return nil, err
 	} else if apart != "" {
 		a.Changes = append(a.Changes, fmt.Sprintf("Redis will also listen on %s, so that other nodes can "+
@@ -90,9 +91,9 @@ func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, err
 	return a, nil
 }
 
-// authorities lists other clients that manage the server: Sentinels, recognized by their connection
-// names, and agents on other hosts.
-func (e *server) authorities(ctx context.Context) ([]string, error) {
+// otherManagers lists other clients that manage the server: Sentinels, recognized by their
+// connection names, and agents on other hosts.
+func (e *server) otherManagers(ctx context.Context) ([]string, error) {
 	list, err := e.client.Do(ctx, "client", "list").Text()
 	if err != nil {
 		return nil, err
@@ -135,9 +136,9 @@ func (e *server) tooFew(ctx context.Context) (string, error) {
 	return "", err
 }
 
-// apart returns the server's bind setting if the server does not listen on its cluster address.
-// That is possible only if the agent connects through the Connect setting.
-func (e *server) apart(ctx context.Context) (string, error) {
+// restrictiveBind returns the server's bind setting if the server does not listen on its cluster
+// address. That is possible only if the agent connects through the Connect setting.
+func (e *server) restrictiveBind(ctx context.Context) (string, error) {
 	if e.cfg.Extra[Connect] == "" {
 		return "", nil
 	}
@@ -145,16 +146,17 @@ func (e *server) apart(ctx context.Context) (string, error) {
 	if err == nil {
 		return "", c.Close()
 	}
-	if !absent(err) {
+	if !isNotListening(err) {
 		return "", nil // something is listening
 	}
 	set, err := e.client.ConfigGet(ctx, "bind").Result()
 	return set["bind"], err
 }
 
-// join makes the server also listen on its cluster address. Clients keep their connections.
-func (e *server) join(ctx context.Context) error {
-	now, err := e.apart(ctx)
+// listenOnClusterAddress makes the server also listen on its cluster address. Clients keep their
+// connections.
+func (e *server) listenOnClusterAddress(ctx context.Context) error {
+	now, err := e.restrictiveBind(ctx)
 	if err != nil || now == "" {
 		return err
 	}
@@ -168,8 +170,8 @@ func (e *server) join(ctx context.Context) error {
 	return nil
 }
 
-// same reports whether two paths name the same directory.
-func same(a, b string) bool {
+// sameDirectory reports whether two paths name the same directory.
+func sameDirectory(a, b string) bool {
 	for _, p := range []*string{&a, &b} {
 		if real, err := filepath.EvalSymlinks(*p); err == nil {
 			*p = real

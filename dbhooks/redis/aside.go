@@ -21,8 +21,8 @@ const (
 	oldPromotion = snapshotName + ".before-promotion" // left by older releases at each promotion
 )
 
-// asides lists the preserved data, oldest first.
-func (e *Engine) asides() []ferryman.Aside {
+// listPreserved lists the preserved data, oldest first.
+func (e *Engine) listPreserved() []ferryman.Aside {
 	names, err := filepath.Glob(filepath.Join(e.cfg.Dir, asidePrefix+"*"))
 	if err != nil {
 		return nil
@@ -61,7 +61,7 @@ func (e *server) setAside(ctx context.Context, in, source info) (string, error) 
 	if in[beyond] != "" && source.contains(in.history(), in.position()) {
 		return path + ".aof", e.copyEnd(path + ".aof")
 	}
-	if e.logs(in) {
+	if e.hasCompleteAOF(in) {
 		// Disabling the AOF flushes it. The full resync that follows would do the same.
 		if err := e.client.ConfigSet(ctx, "appendonly", "no").Err(); err != nil {
 			return "", err
@@ -72,7 +72,7 @@ func (e *server) setAside(ctx context.Context, in, source info) (string, error) 
 			return "", err
 		}
 	}
-	if err := e.snap(ctx); err != nil {
+	if err := e.saveSnapshot(ctx); err != nil {
 		return "", err
 	}
 	path += ".rdb"
@@ -87,7 +87,7 @@ func (e *server) setAside(ctx context.Context, in, source info) (string, error) 
 // copyEnd copies the AOF commands after the last mark to path. They are the last writes before a
 // crash, and can be replayed with redis-cli --pipe.
 func (e *Engine) copyEnd(path string) error {
-	log, err := e.readLog()
+	log, err := e.readAOF()
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (e *Engine) copyEnd(path string) error {
 		begin := int64(0)
 		if f.name == m.File {
 			begin = m.Size
-		} else if number(f.name) <= number(m.File) && i < len(log)-1 {
+		} else if sequenceNumber(f.name) <= sequenceNumber(m.File) && i < len(log)-1 {
 			continue // precedes the mark
 		}
 		if err := e.copyFrom(to, f, begin); err != nil {
@@ -124,7 +124,7 @@ func (e *Engine) copyFrom(to io.Writer, f logFile, begin int64) error {
 // linkLog hard-links the AOF files into the directory path, where a server with appendonly can be
 // started. Redis unlinks the originals when it rewrites the AOF and never writes to them again.
 func (e *Engine) linkLog(path string) error {
-	log, err := e.readLog()
+	log, err := e.readAOF()
 	if err == nil && len(log) == 0 {
 		err = errors.New("no AOF was found")
 	}
@@ -149,13 +149,13 @@ func (e *Engine) linkLog(path string) error {
 	return errors.Join(dbhooks.SyncDir(filepath.Join(path, logName)), dbhooks.SyncDir(path), dbhooks.SyncDir(e.cfg.Dir))
 }
 
-// snap saves an RDB snapshot and waits until it is complete.
-func (e *server) snap(ctx context.Context) error {
+// saveSnapshot saves an RDB snapshot and waits until it is complete.
+func (e *server) saveSnapshot(ctx context.Context) error {
 	// Redis saves one snapshot at a time, and one in progress may lack the latest writes.
 	var in info
 	waited := false
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (_ bool, _ string, err error) {
-		in, err = ask(ctx, e.client)
+		in, err = queryInfo(ctx, e.client)
 		waits := in["rdb_bgsave_in_progress"] != "0"
 		waited = waited || waits
 		return !waits, "saving a snapshot", err
@@ -180,7 +180,7 @@ func (e *server) snap(ctx context.Context) error {
 		return err
 	}
 	return dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
-		in, err := ask(ctx, e.client)
+		in, err := queryInfo(ctx, e.client)
 		done := in["rdb_bgsave_in_progress"] == "0"
 		if err == nil && done && in["rdb_last_bgsave_status"] != "ok" {
 			err = errors.New("BGSAVE failed; see the Redis log")

@@ -58,7 +58,7 @@ func (e *Engine) CreateSnapshot(
 func (e *server) awaitSave(ctx context.Context, job dbhooks.BackupJob) (in info, err error) {
 	const what = "is waiting for another RDB snapshot to finish"
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
-		in, err = ask(ctx, e.client)
+		in, err = queryInfo(ctx, e.client)
 		busy := in["rdb_bgsave_in_progress"] == "1"
 		if busy {
 			job.Report(ferryman.Work{What: what, Done: size(in, "current_save_keys_processed")})
@@ -81,7 +81,7 @@ func (e *Engine) checkBackupSource(in info) error {
 		return errors.New("the server is neither the primary nor connected to it, so its data may be outdated")
 	}
 	need := in.number("used_memory_dataset")
-	if free, err := e.free(); err == nil && free < need {
+	if free, err := e.freeBytes(); err == nil && free < need {
 		return fmt.Errorf("not enough free disk space in %s: an RDB snapshot may need %s, but only %s are free",
 			e.cfg.Dir, ferryman.Bytes(need).Human(), ferryman.Bytes(free).Human())
 	}
@@ -106,7 +106,7 @@ func (e *server) beginSave(ctx context.Context, job dbhooks.BackupJob, before in
 	}
 	var file *os.File
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
-		in, err := ask(ctx, e.client) // before the files, which then show a save that has ended
+		in, err := queryInfo(ctx, e.client) // before the files, which then show a save that has ended
 		if err != nil {
 			return false, "", err
 		}
@@ -175,7 +175,7 @@ func (g *growingSnapshot) Read(p []byte) (n int, err error) {
 			return false, "", errSaveFailed
 		case time.Since(g.checked) > time.Second: // a killed server leaves the file behind
 			g.checked = time.Now()
-			if _, err := ask(ctx, g.db.client); err != nil {
+			if _, err := queryInfo(ctx, g.db.client); err != nil {
 				return false, "", errors.New("lost the connection to Redis during BGSAVE: " + err.Error())
 			}
 		}

@@ -87,7 +87,7 @@ func (e *Engine) loadSnapshot(ctx context.Context, job dbhooks.BackupJob, progra
 		defer c.Close()
 		err = awaitLoad(ctx, job, c)
 	}
-	if err == nil || ctx.Err() != nil || answered(err) {
+	if err == nil || ctx.Err() != nil || isServerReply(err) {
 		return err
 	}
 	// The server is exiting. After a failed load it first scans the file to describe the damage.
@@ -103,7 +103,7 @@ func awaitLoad(ctx context.Context, job dbhooks.BackupJob, c *client) error {
 	ticker := time.NewTicker(progressEvery)
 	defer ticker.Stop()
 	for {
-		in, err := ask(ctx, c)
+		in, err := queryInfo(ctx, c)
 		if err != nil || !in.loading() {
 			return err
 		}
@@ -162,5 +162,5 @@ func explainLoad(lines []directive, output string) error {
 		return fmt.Errorf("%w: Redis cannot load the backup: %s", dbhooks.ErrDamagedBackup, why)
 	}
 	return fmt.Errorf("the temporary server exited while loading the backup: %s",
-		cmp.Or(complaint(lines, output), "the server printed no error, and may have run out of memory"))
+		cmp.Or(exitReason(lines, output), "the server printed no error, and may have run out of memory"))
 }

@@ -8,7 +8,7 @@ import (
 
 // Bind implements dbhooks.Binder.
 func (e *Engine) Bind(ctx context.Context) (dbhooks.Bound, error) {
-	c, err := e.reach(ctx, e.here())
+	c, err := e.reach(ctx, e.localAddress())
 	if err == nil {
 		err = c.ping(ctx) // detects a server at maxclients
 	}

@@ -33,12 +33,12 @@ const (
 	TLSServerName = "tls_server_name" // name in the servers' certificates, if not the host
 )
 
-// quiet keeps go-redis from logging errors to stderr that it also returns.
-type quiet struct{}
+// silentLogger keeps go-redis from logging errors to stderr that it also returns.
+type silentLogger struct{}
 
-func (quiet) Printf(context.Context, string, ...any) {}
+func (silentLogger) Printf(context.Context, string, ...any) {}
 
-func init() { goredis.SetLogger(quiet{}) }
+func init() { goredis.SetLogger(silentLogger{}) }
 
 // client talks to one server process over one connection. It never reconnects.
 type client struct {
@@ -58,12 +58,12 @@ func (e *Engine) dial(ctx context.Context) (*server, error) {
 	if e.held != nil {
 		return &server{Engine: e, client: e.held}, nil
 	}
-	c, err := e.reach(ctx, e.here())
+	c, err := e.reach(ctx, e.localAddress())
 	return &server{Engine: e, client: c}, err
 }
 
-// here returns the address at which the agent connects to the local server.
-func (e *Engine) here() string { return cmp.Or(e.cfg.Extra[Connect], e.cfg.Address) }
+// localAddress returns the address at which the agent connects to the local server.
+func (e *Engine) localAddress() string { return cmp.Or(e.cfg.Extra[Connect], e.cfg.Address) }
 
 // connectWith connects to an instance. The user and the CA are the same on all nodes.
 func (e *Engine) connectWith(ctx context.Context, addr, password string) (*client, error) {
@@ -76,7 +76,7 @@ func (e *Engine) connectWith(ctx context.Context, addr, password string) (*clien
 		return nil, err
 	}
 	if e.cfg.Extra[TLSCA] != "" && network == "tcp" {
-		secured, err := e.secure(ctx, conn, addr)
+		secured, err := e.handshake(ctx, conn, addr)
 		if err != nil {
 			conn.Close()
 			return nil, err
@@ -86,9 +86,9 @@ func (e *Engine) connectWith(ctx context.Context, addr, password string) (*clien
 	return newClient(conn, e.cfg.Username, password), nil
 }
 
-// secure performs a TLS handshake on conn. It reads the files each time, so that a renewed
+// handshake performs a TLS handshake on conn. It reads the files each time, so that a renewed
 // certificate takes effect immediately.
-func (e *Engine) secure(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
+func (e *Engine) handshake(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
 	extra := e.cfg.Extra
 	raw, err := os.ReadFile(extra[TLSCA])
 	if err != nil {
@@ -154,7 +154,7 @@ func (c *client) ProcessPipelineHook(next goredis.ProcessPipelineHook) goredis.P
 func (c *client) ProcessHook(next goredis.ProcessHook) goredis.ProcessHook {
 	return func(ctx context.Context, cmd goredis.Cmder) error {
 		err := next(ctx, cmd)
-		if !answered(err) {
+		if !isServerReply(err) {
 			c.lost.Store(true)
 			if said, ok := c.said.Load().(string); ok {
 				err = fmt.Errorf("%s: %w", said, err)
@@ -185,8 +185,8 @@ func (c *client) end() error {
 	return err
 }
 
-// lacks extracts the denied command, such as "config|set", from an ACL error.
-var lacks = regexp.MustCompile(`^NOPERM .* run the '([^']+)' command`)
+// deniedCommand extracts the denied command, such as "config|set", from an ACL error.
+var deniedCommand = regexp.MustCompile(`^NOPERM .* run the '([^']+)' command`)
 
 // explain adds advice to an error with which the server refuses the agent. A server in protected
 // mode replies DENIED and closes the connection, but often only the close is seen.
@@ -198,14 +198,14 @@ func (c *client) explain(err error) error {
 	at, ok := c.conn.RemoteAddr().(*net.TCPAddr)
 	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
 		strings.Contains(text, "DENIED")
-	switch command := lacks.FindStringSubmatch(text); {
+	switch command := deniedCommand.FindStringSubmatch(text); {
 	case command != nil:
 		return fmt.Errorf("%w; grant user %s this permission on every node: ACL SETUSER %[2]s +%[3]s", err, user, command[1])
 	case strings.HasPrefix(text, "NOAUTH"):
 		return fmt.Errorf("%w; set database.password_file on every node", err)
 	case strings.HasPrefix(text, "WRONGPASS"):
 		return fmt.Errorf("%w; database.password_file does not contain the correct password for user %s", err, user)
-	case full(err):
+	case isMaxClients(err):
 		return fmt.Errorf("%w; the maxclients limit has been reached", err)
 	case closed && ok && !at.IP.IsLoopback() && c.Options().Password == "":
 		return fmt.Errorf("%w; without a password, Redis accepts only loopback connections; set "+
@@ -214,8 +214,8 @@ func (c *client) explain(err error) error {
 	return err
 }
 
-// answered reports whether err is nil or an error reply from the server.
-func answered(err error) bool {
+// isServerReply reports whether err is nil or an error reply from the server.
+func isServerReply(err error) bool {
 	var said goredis.Error
 	return err == nil || errors.As(err, &said)
 }
@@ -230,13 +230,13 @@ func (c *client) ping(ctx context.Context) error {
 	return err
 }
 
-// full reports whether err means that the server has reached maxclients.
-func full(err error) bool {
+// isMaxClients reports whether err means that the server has reached maxclients.
+func isMaxClients(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "max number of clients")
 }
 
-// absent reports whether err means that nothing is listening.
-func absent(err error) bool {
+// isNotListening reports whether err means that nothing is listening.
+func isNotListening(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, fs.ErrNotExist) && isDial(err)
 }
 
@@ -262,7 +262,7 @@ func (c *client) sendAway(ctx context.Context) {
 	}
 }
 
-func ask(ctx context.Context, c *client) (info, error) {
+func queryInfo(ctx context.Context, c *client) (info, error) {
 	text, err := c.Info(ctx).Result()
 	if err != nil {
 		return nil, err

@@ -87,7 +87,7 @@ func (e *Engine) writeConfig(parameters map[string]string) error {
 	if err != nil {
 		return err
 	}
-	if wrong := refused(changes); len(wrong) > 0 {
+	if wrong := rejectedLines(changes); len(wrong) > 0 {
 		return fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(wrong, "; "))
 	}
 	if err := os.MkdirAll(e.cfg.Dir, 0o700); err != nil {
@@ -120,26 +120,26 @@ func render(lines []directive) []byte {
 // host's redis.conf, the parameters of the desired state, and Ferryman's own settings. The changes
 // are the lines of the host's file that are overridden or rejected.
 func (e *Engine) configuration(parameters map[string]string) ([]directive, []Change, error) {
-	own, err := e.own()
+	own, err := e.hostDirectives()
 	if err != nil {
 		return nil, nil, err
 	}
 	home := e.cfg.Dir
-	if d, ok := last(own, "dir"); ok && filepath.IsAbs(d.value()) {
+	if d, ok := lastDirective(own, "dir"); ok && filepath.IsAbs(d.value()) {
 		home = d.value()
 	}
-	own = rooted(own, home)
+	own = withAbsolutePaths(own, home)
 	var given []directive
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		given = append(given, parameter(name, parameters[name]))
 	}
-	ours, err := e.ours(slices.Concat(own, given))
+	ours, err := e.managedDirectives(slices.Concat(own, given))
 	if err != nil {
 		return nil, nil, err
 	}
 	hold, changes := overrule(own, ours)
-	changes = append(changes, e.misfits(hold)...)
-	if _, ok := last(given, "save"); ok { // save lines add up, but the parameter replaces them all
+	changes = append(changes, e.unsafeLines(hold)...)
+	if _, ok := lastDirective(given, "save"); ok { // save lines add up, but the parameter replaces them all
 		hold = slices.DeleteFunc(hold, func(d directive) bool { return d.name == "save" })
 	}
 	lines := []directive{
@@ -150,18 +150,18 @@ func (e *Engine) configuration(parameters map[string]string) ([]directive, []Cha
 		lines = append(lines, directive{name: p.name, args: []string{p.value}})
 	}
 	lines = slices.Concat(lines, hold, given)
-	if _, ok := last(lines, "save"); !ok {
+	if _, ok := lastDirective(lines, "save"); !ok {
 		lines = append(lines, directive{name: "save", args: []string{""}})
 	}
 	start := directive{name: "appendonly", args: []string{"no"}} // see startsFromLog
-	if e.startsFromLog(parameters) {
+	if e.startsFromAOF(parameters) {
 		start.args[0] = "yes"
 	}
 	return append(append(lines, ours...), start), changes, nil
 }
 
-// last returns the last directive with the given name, which is the effective one.
-func last(lines []directive, name string) (directive, bool) {
+// lastDirective returns the last directive with the given name, which is the effective one.
+func lastDirective(lines []directive, name string) (directive, bool) {
 	for _, d := range slices.Backward(lines) {
 		if d.name == name {
 			return d, true

@@ -37,12 +37,12 @@ func (d directive) where() string {
 	return d.at + ": " + d.name
 }
 
-// plain lists the bytes that need no quoting.
-const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.,:;/_-+*@%&<>=~!^|()[]{}$?"
+// unquotedBytes lists the bytes that need no quoting.
+const unquotedBytes = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.,:;/_-+*@%&<>=~!^|()[]{}$?"
 
 // quote quotes arg, if necessary, for splitArgs and Redis.
 func quote(arg string) string {
-	if arg != "" && strings.Trim(arg, plain) == "" {
+	if arg != "" && strings.Trim(arg, unquotedBytes) == "" {
 		return arg
 	}
 	var b strings.Builder
@@ -63,14 +63,14 @@ func quote(arg string) string {
 
 var errQuotes = errors.New("unbalanced quotes, or a closing quote that is not followed by a space")
 
-func blank(c byte) bool { return c == ' ' || c >= '\t' && c <= '\r' }
+func isBlank(c byte) bool { return c == ' ' || c >= '\t' && c <= '\r' }
 
 // splitArgs splits a line into words by the rules of redis.conf. In double quotes, a backslash
 // escapes and \xhh is a byte. In single quotes, \' is the only escape. A closing quote ends a word.
 func splitArgs(line string) ([]string, error) {
 	words := []string{}
 	for i := 0; ; {
-		for i < len(line) && blank(line[i]) {
+		for i < len(line) && isBlank(line[i]) {
 			i++
 		}
 		if i == len(line) {
@@ -78,14 +78,14 @@ func splitArgs(line string) ([]string, error) {
 		}
 		var word []byte
 		var quoted byte
-		for ; i < len(line) && (quoted != 0 || !blank(line[i])); i++ {
+		for ; i < len(line) && (quoted != 0 || !isBlank(line[i])); i++ {
 			switch c := line[i]; {
 			case quoted == 0 && (c == '"' || c == '\''):
 				quoted = c
 			case quoted == 0:
 				word = append(word, c)
 			case c == quoted:
-				if i+1 < len(line) && !blank(line[i+1]) {
+				if i+1 < len(line) && !isBlank(line[i+1]) {
 					return nil, errQuotes
 				}
 				quoted = 0

@@ -23,7 +23,7 @@ type Engine struct {
 
 	mu       sync.Mutex
 	diverged string // the last divergence error, until a follow, clone or promotion succeeds
-	looks    lookout
+	looks    statusCache
 	closed   string // run ID of the process that was prepared for a stop at closedAt
 	closedAt time.Time
 	pid      string // process_id from the last INFO
@@ -62,25 +62,25 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		return ferryman.Instance{}, err
 	}
 	out := ferryman.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised,
-		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.asides()}
-	log, _ := e.readLog() // read before INFO; see measure
-	db, closed, err := e.watch(ctx)
+		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.listPreserved()}
+	log, _ := e.readAOF() // read before INFO; see measure
+	db, closed, err := e.statusConnection(ctx)
 	var in info
 	if err == nil {
-		defer e.keep(db.client)
-		in, err = db.look(ctx)
+		defer e.keepConnection(db.client)
+		in, err = db.readInfo(ctx)
 	}
 	switch {
-	case absent(err):
-		out.Reason = "nothing is listening on " + e.here()
+	case isNotListening(err):
+		out.Reason = "nothing is listening on " + e.localAddress()
 		return out, nil
 	case isRefusal(err) && e.held == nil: // a bound engine must not report stale state
-		return e.unseen(st, out, err), nil
+		return e.lastKnownStatus(st, out, err), nil
 	case err != nil:
 		out.Running, out.Reason, out.Work = true, fmt.Sprintf("not responding: %v", err), e.saving()
 		return out, nil
 	}
-	e.note(log, in)
+	e.writeMarkIfDue(log, in)
 	st = st.with(in.hasData() || in.loading())
 	out.Running, out.PID, out.Version, out.Initialised = true, in.pid(), in.version(), st.Initialised
 	out.History, out.Position = in.history(), in.position()
@@ -107,7 +107,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	if err != nil {
 		out.Healthy, out.Reason = false, err.Error()
 	}
-	return e.seen(out, closed), nil
+	return e.rememberStatus(out, closed), nil
 }
 
 func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferryman.Instance) error {
@@ -124,7 +124,7 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 			return err
 		}
 	}
-	if out.Writable && e.beginsLog(in) {
+	if out.Writable && e.writesInitialAOF(in) {
 		out.Blockers = append(out.Blockers, "Redis "+writesLog)
 	}
 	out.Healthy = out.Writable && st.Primary && out.Refuses == ""
@@ -192,7 +192,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return e.reconfigure(ctx, args)
 	}
 	db, err := e.dial(ctx)
-	if absent(err) && op == ferryman.OpClone && args.Force {
+	if isNotListening(err) && op == ferryman.OpClone && args.Force {
 		return e.preserveFiles(ctx, args.From)
 	}
 	if err != nil {
@@ -206,7 +206,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return ferryman.Result{}, err
 	}
 	db.known = st
-	in, err := db.look(ctx)
+	in, err := db.readInfo(ctx)
 	if err != nil {
 		return ferryman.Result{}, err
 	}
@@ -214,7 +214,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		// The data can be compared with the source's only after they are loaded.
 		err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 			if in.loading() {
-				in, err = db.look(ctx)
+				in, err = db.readInfo(ctx)
 			}
 			return !in.loading(), "Redis is still loading the dataset", err
 		})
@@ -252,7 +252,7 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 	gap := args.History != "" && args.Version == "" && args.Engine == ""
 	kept := !gap && st.Initialised && !e.cameUpEmpty(st, in)
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		if in, err = e.look(ctx); err != nil {
+		if in, err = e.readInfo(ctx); err != nil {
 			return false, "", err
 		}
 		if args.History != "" && !in.contains(args.History, args.Position) {
@@ -260,11 +260,11 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 				"reached offset %d of replication ID %s", in.position(), in.history(), args.Position, args.History), nil
 		}
 		if kept {
-			if err := e.keepLog(ctx, in); err != nil {
+			if err := e.applyAOFSetting(ctx, in); err != nil {
 				return false, err.Error(), nil
 			}
 		}
-		return !kept || !e.beginsLog(in), "Redis " + writesLog, nil
+		return !kept || !e.writesInitialAOF(in), "Redis " + writesLog, nil
 	})
 	if err != nil {
 		return ferryman.Result{}, err
@@ -291,7 +291,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 	another := args.Version != "" && args.Version != in.version()
 	if another {
 		// Older releases may not read a newer RDB format, which a full resync also uses.
-		result.NoReturn = release(numbered(args)) != release(in.own())
+		result.NoReturn = release(requestedVersion(args)) != release(in.reportedVersion())
 	}
 	if args.Epoch == 0 {
 		program := in["executable"]
@@ -308,7 +308,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 		result.Blockers = wrong
 	}
 	// Only the primary's data matter: a downgraded replica is cloned again.
-	if why := unreadable(args, in); another && in.master() && why != "" {
+	if why := whyUnloadable(args, in); another && in.master() && why != "" {
 		result.Blockers = append(result.Blockers, why)
 	}
 	if args.Epoch > 0 {
@@ -326,16 +326,16 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 				result.Blockers = append(result.Blockers, why)
 			}
 		}
-		if !args.Alone && e.beginsLog(in) {
+		if !args.Alone && e.writesInitialAOF(in) {
 			result.Blockers = append(result.Blockers, "Redis "+writesLog)
 		}
 	}
 	return result, nil
 }
 
-// numbered returns the requested version. For a package, that is the package's own version rather
-// than its name in the desired state.
-func numbered(args ferryman.Args) string {
+// requestedVersion returns the requested version. For a package, that is the package's own version
+// rather than its name in the desired state.
+func requestedVersion(args ferryman.Args) string {
 	if args.Release == nil || args.Release.Package == nil {
 		return args.Version
 	}
@@ -349,9 +349,9 @@ func release(version string) string {
 	return strings.Join(parts[:min(2, len(parts))], ".")
 }
 
-// older reports whether a's major.minor is older than b's. It returns false if either is not a
+// isOlder reports whether a's major.minor is older than b's. It returns false if either is not a
 // version number, as with a custom release name.
-func older(a, b string) bool {
+func isOlder(a, b string) bool {
 	var old, now [2]int
 	if n, _ := fmt.Sscanf(a, "%d.%d", &old[0], &old[1]); n < 2 {
 		return false
@@ -364,7 +364,7 @@ const snapshotName = "dump.rdb"
 
 // hasFiles reports whether a start would find data files to load.
 func (e *Engine) hasFiles() bool {
-	log, err := e.readLog()
+	log, err := e.readAOF()
 	if err != nil || len(log) > 0 {
 		return true
 	}

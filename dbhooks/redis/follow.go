@@ -42,7 +42,7 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 	}
 	result, err := e.replicate(ctx, args.From, in)
 	if err == nil && in[claimed] != "" {
-		err = e.forget() // a full resync replaced the data that the marks describe
+		err = e.deleteMarks() // a full resync replaced the data that the marks describe
 	}
 	return result, err
 }
@@ -71,7 +71,7 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 	}
 	var in, source info
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
-		if in, err = ask(ctx, e.client); err != nil {
+		if in, err = queryInfo(ctx, e.client); err != nil {
 			return false, "", err
 		}
 		// A server changes its replication ID when its first replica connects, so query the source
@@ -106,7 +106,7 @@ func (e *Engine) source(ctx context.Context, from string) (info, error) {
 		return nil, fmt.Errorf("replication source: %w", err)
 	}
 	defer c.Close()
-	in, err := ask(ctx, c)
+	in, err := queryInfo(ctx, c)
 	if err != nil {
 		return nil, fmt.Errorf("replication source %s: %w", from, err)
 	}
@@ -145,7 +145,7 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 	}
 	// The instance stays uninitialised until the resync is complete, even across a crash.
 	st.Initialised, st.Primary, st.RunID = false, false, in["run_id"]
-	if err := errors.Join(e.save(st), e.forget()); err != nil {
+	if err := errors.Join(e.save(st), e.deleteMarks()); err != nil {
 		return ferryman.Result{SetAside: aside}, err
 	}
 	result, err := e.replicate(ctx, args.From, in)

@@ -31,7 +31,7 @@ func TestWhatIsUnreadable(t *testing.T) {
 		{"newer Valkey", debian("valkey-server", "8.1.1+dfsg1-3"), valkey("8.0.1"), ""},
 		{"a version without a release", ferryman.Args{Version: "8.1.1"}, redis("8.0.2"), ""},
 	} {
-		if got := unreadable(test.args, test.in); !strings.HasPrefix(got, test.want) || (got == "") != (test.want == "") {
+		if got := whyUnloadable(test.args, test.in); !strings.HasPrefix(got, test.want) || (got == "") != (test.want == "") {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
 	}

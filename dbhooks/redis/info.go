@@ -131,7 +131,7 @@ func (in info) version() string {
 			return r.Version
 		}
 	}
-	return in.own()
+	return in.reportedVersion()
 }
 
 // pid returns the server's process ID on this host, or 0. A server in a container reports an ID
@@ -146,5 +146,5 @@ func (in info) pid() int {
 	return pid
 }
 
-// own returns the version that the server reports.
-func (in info) own() string { return cmp.Or(in["valkey_version"], in["redis_version"]) }
+// reportedVersion returns the version that the server reports.
+func (in info) reportedVersion() string { return cmp.Or(in["valkey_version"], in["redis_version"]) }

@@ -40,17 +40,17 @@ type logFile struct {
 	changed time.Time
 }
 
-// commandLog lists the AOF files in load order. It is empty if there is no AOF.
-type commandLog []logFile
+// aofFiles lists the AOF files in load order. It is empty if there is no AOF.
+type aofFiles []logFile
 
-// readLog lists the AOF files on disk. See
+// readAOF lists the AOF files on disk. See
 // https://redis.io/docs/latest/operate/oss_and_stack/management/persistence/#how-it-works.
-func (e *Engine) readLog() (commandLog, error) {
+func (e *Engine) readAOF() (aofFiles, error) {
 	names, err := e.logNames()
 	if err != nil {
 		return nil, fmt.Errorf("read the AOF: %w", err)
 	}
-	var log commandLog
+	var log aofFiles
 	for _, name := range names {
 		info, err := os.Stat(filepath.Join(e.cfg.Dir, name))
 		if err != nil {
@@ -62,7 +62,7 @@ func (e *Engine) readLog() (commandLog, error) {
 }
 
 // changed returns the time of the last write to the AOF.
-func (l commandLog) changed() time.Time {
+func (l aofFiles) changed() time.Time {
 	return slices.MaxFunc(l, func(a, b logFile) int { return a.changed.Compare(b.changed) }).changed
 }
 
@@ -100,9 +100,9 @@ func parseManifest(text string) []string {
 	return append(base, more...)
 }
 
-// number returns the sequence number of an incremental file (12 for appendonly.aof.12.incr.aof), or
-// 0 for any other file.
-func number(name string) int {
+// sequenceNumber returns the sequence number of an incremental file (12 for
+// appendonly.aof.12.incr.aof), or 0 for any other file.
+func sequenceNumber(name string) int {
 	parts := strings.Split(filepath.Base(name), ".")
 	if len(parts) != 5 || parts[3] != "incr" {
 		return 0
@@ -131,29 +131,29 @@ func (e *Engine) sumBefore(name string, end int64) (uint32, error) {
 	return crc32.ChecksumIEEE(b.Bytes()), err
 }
 
-// logs reports whether the AOF is enabled and contains the whole dataset.
-func (e *Engine) logs(in info) bool {
-	return in["aof_enabled"] == "1" && !in.loading() && !e.beginsLog(in)
+// hasCompleteAOF reports whether the AOF is enabled and contains the whole dataset.
+func (e *Engine) hasCompleteAOF(in info) bool {
+	return in["aof_enabled"] == "1" && !in.loading() && !e.writesInitialAOF(in)
 }
 
 // writesLog describes an instance after its AOF was enabled or a full resync replaced its data.
 const writesLog = "is writing its initial AOF"
 
-// beginsLog reports whether the server is writing its initial AOF, after the AOF was enabled or
-// after a full resync. The AOF is unusable until then. INFO alone does not distinguish this from a
-// normal rewrite.
-func (e *Engine) beginsLog(in info) bool {
+// writesInitialAOF reports whether the server is writing its initial AOF, after the AOF was enabled
+// or after a full resync. The AOF is unusable until then. INFO alone does not distinguish this from
+// a normal rewrite.
+func (e *Engine) writesInitialAOF(in info) bool {
 	if in["aof_enabled"] != "1" || in["aof_rewrite_in_progress"] != "1" && in["aof_rewrite_scheduled"] != "1" {
 		return false
 	}
-	log, err := e.readLog()
+	log, err := e.readAOF()
 	_, first := os.Stat(filepath.Join(e.cfg.Dir, logName, firstLogName))
 	return in["aof_rewrite_in_progress"] != "1" || err != nil || len(log) < 2 || !errors.Is(first, fs.ErrNotExist)
 }
 
-// inLog reports whether all acknowledged writes are in the AOF, or soon will be.
-func (e *Engine) inLog(in info) bool {
-	return !e.beginsLog(in) && (in["aof_enabled"] != "1" || in["aof_last_write_status"] != "err")
+// writesAreInAOF reports whether all acknowledged writes are in the AOF, or soon will be.
+func (e *Engine) writesAreInAOF(in info) bool {
+	return !e.writesInitialAOF(in) && (in["aof_enabled"] != "1" || in["aof_last_write_status"] != "err")
 }
 
 // mostUnwritten limits the AOF buffer of a replica that cannot write to disk. A primary would
@@ -164,9 +164,9 @@ func overflows(in info) bool {
 	return !in.master() && in["aof_last_write_status"] == "err" && in.number("aof_buffer_length") > mostUnwritten
 }
 
-// wantsLog reports whether the AOF should be enabled. Data need it to survive a power failure, so
+// wantsAOF reports whether the AOF should be enabled. Data need it to survive a power failure, so
 // only a parameter can disable it.
-func wantsLog(parameters map[string]string) bool {
+func wantsAOF(parameters map[string]string) bool {
 	for name, value := range parameters {
 		if d := parameter(name, value); d.name == "appendonly" {
 			return !strings.EqualFold(d.value(), "no")
@@ -175,9 +175,9 @@ func wantsLog(parameters map[string]string) bool {
 	return true
 }
 
-func (e *Engine) wantsLog() bool {
+func (e *Engine) wantsAOF() bool {
 	parameters, err := e.parameters()
-	return err != nil || wantsLog(parameters)
+	return err != nil || wantsAOF(parameters)
 }
 
 // turnLogOn enables the AOF at run time, which writes the whole dataset to it. A server started
@@ -185,7 +185,7 @@ func (e *Engine) wantsLog() bool {
 func (e *server) turnLogOn(ctx context.Context, in info) error {
 	e.preset(ctx)
 	again := overflows(in) // a restarted AOF buffers nothing until there is disk space
-	if in["aof_enabled"] == "1" && !again || in.loading() || !e.wantsLog() {
+	if in["aof_enabled"] == "1" && !again || in.loading() || !e.wantsAOF() {
 		return nil
 	}
 	if again {
@@ -199,12 +199,13 @@ func (e *server) turnLogOn(ctx context.Context, in info) error {
 	return nil
 }
 
-// keepLog enables the AOF or, if the parameters disable it, saves a snapshot and turns it off.
-func (e *server) keepLog(ctx context.Context, in info) error {
-	if in["aof_enabled"] != "1" || in.loading() || e.wantsLog() {
+// applyAOFSetting enables the AOF or, if the parameters disable it, saves a snapshot and turns it
+// off.
+func (e *server) applyAOFSetting(ctx context.Context, in info) error {
+	if in["aof_enabled"] != "1" || in.loading() || e.wantsAOF() {
 		return e.turnLogOn(ctx, in)
 	}
-	if err := e.snap(ctx); err != nil { // so far the data are only in the AOF
+	if err := e.saveSnapshot(ctx); err != nil { // so far the data are only in the AOF
 		return err
 	}
 	return e.client.ConfigSet(ctx, "appendonly", "no").Err()
@@ -212,12 +213,12 @@ func (e *server) keepLog(ctx context.Context, in info) error {
 
 // reconfigure wraps configure so that the data stay on disk when appendonly changes.
 func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
-	if !wantsLog(args.Parameters) {
+	if !wantsAOF(args.Parameters) {
 		err := e.whileRunning(ctx, func(db *server, in info) error {
 			if in["aof_enabled"] != "1" {
 				return nil
 			}
-			return db.snap(ctx)
+			return db.saveSnapshot(ctx)
 		})
 		if err != nil {
 			return ferryman.Result{}, err
@@ -233,7 +234,7 @@ func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.
 // whileRunning calls f if the server is running and initialised, and has not lost its data.
 func (e *Engine) whileRunning(ctx context.Context, f func(*server, info) error) error {
 	db, err := e.dial(ctx)
-	if absent(err) {
+	if isNotListening(err) {
 		return nil
 	}
 	if err != nil {
@@ -244,7 +245,7 @@ func (e *Engine) whileRunning(ctx context.Context, f func(*server, info) error) 
 	if err != nil {
 		return err
 	}
-	in, err := db.look(ctx)
+	in, err := db.readInfo(ctx)
 	if err != nil {
 		return err
 	}
@@ -256,7 +257,7 @@ func (e *Engine) whileRunning(ctx context.Context, f func(*server, info) error) 
 
 // unsaved returns why acknowledged writes may not be on disk a second later, or "".
 func (e *Engine) unsaved(in info) string {
-	if !in.loading() && e.beginsLog(in) {
+	if !in.loading() && e.writesInitialAOF(in) {
 		if in["aof_last_bgrewrite_status"] == "err" {
 			return "the initial AOF could not be written, possibly because the disk is full; free up " +
 				"space in " + e.cfg.Dir + "; until then Redis cannot shut down, and `systemctl stop` will wait"
@@ -266,18 +267,18 @@ func (e *Engine) unsaved(in info) string {
 	if overflows(in) {
 		return "the AOF cannot be written, and its buffer is filling up memory; free up space in " + e.cfg.Dir
 	}
-	if in["aof_enabled"] == "1" || in.loading() || e.stops(in) || !e.wantsLog() {
+	if in["aof_enabled"] == "1" || in.loading() || e.stops(in) || !e.wantsAOF() {
 		return ""
 	}
 	return "the AOF is disabled, so a crash would lose all writes since the last RDB snapshot"
 }
 
-// startsFromLog reports whether the next start loads the AOF rather than the RDB snapshot. The AOF
+// startsFromAOF reports whether the next start loads the AOF rather than the RDB snapshot. The AOF
 // is safer, because it is synced every second. But loading it loses the replication ID and offset
 // and forces a full resync, which the snapshot of a clean shutdown avoids. The snapshot is
 // therefore used if it is proven to be as complete as the AOF.
-func (e *Engine) startsFromLog(parameters map[string]string) bool {
-	log, err := e.readLog()
+func (e *Engine) startsFromAOF(parameters map[string]string) bool {
+	log, err := e.readAOF()
 	if err != nil {
 		return true // let Redis report the problem
 	}
@@ -295,24 +296,24 @@ func (e *Engine) startsFromLog(parameters map[string]string) bool {
 	// those cases do timestamps decide, since the clock may be wrong.
 	began, changed := e.began(), log.changed()
 	marked, closed := e.marked(log)
-	if closed || !wantsLog(parameters) {
+	if closed || !wantsAOF(parameters) {
 		return began.Before(changed.Truncate(time.Second))
 	}
 	return marked || !began.After(changed)
 }
 
-// closeLog disables the AOF before a stop, so that the shutdown snapshot covers it and the next
+// closeAOF disables the AOF before a stop, so that the shutdown snapshot covers it and the next
 // start can use that snapshot (see startsFromLog). Redis would also refuse to stop while writing
 // its initial AOF. safe means that all data are in the AOF or on the primary, in which case a full
 // disk does not prevent the shutdown.
-func (e *server) closeLog(ctx context.Context, in info, safe bool) error {
+func (e *server) closeAOF(ctx context.Context, in info, safe bool) error {
 	if in["aof_enabled"] != "1" {
 		return nil
 	}
 	end := "save"
 	if safe {
 		end = saveOrNot
-		if e.logs(in) && !e.hasRoom() {
+		if e.hasCompleteAOF(in) && !e.snapshotFits() {
 			return e.client.ConfigSet(ctx, "shutdown-on-sigterm", "nosave").Err()
 		}
 	}
@@ -323,11 +324,11 @@ func (e *server) closeLog(ctx context.Context, in info, safe bool) error {
 		return fmt.Errorf("disable the AOF: %w", err)
 	}
 	e.stopsSoon(in)
-	log, err := e.readLog()
+	log, err := e.readAOF()
 	if err != nil || len(log) == 0 {
 		return err
 	}
-	if in, err = ask(ctx, e.client); err != nil {
+	if in, err = queryInfo(ctx, e.client); err != nil {
 		return err
 	}
 	last := log[len(log)-1]
@@ -350,11 +351,11 @@ func (e *Engine) stops(in info) bool {
 	return e.closed == in["run_id"] && time.Since(e.closedAt) < stopsWithin
 }
 
-// hasRoom reports whether a snapshot is likely to fit on the disk, assuming that it is no larger
-// than the AOF.
-func (e *Engine) hasRoom() bool {
-	log, err := e.readLog()
-	free, err1 := e.free()
+// snapshotFits reports whether a snapshot is likely to fit on the disk, assuming that it is no
+// larger than the AOF.
+func (e *Engine) snapshotFits() bool {
+	log, err := e.readAOF()
+	free, err1 := e.freeBytes()
 	if err != nil || err1 != nil {
 		return true
 	}
@@ -365,8 +366,8 @@ func (e *Engine) hasRoom() bool {
 	return free > uint64(size)
 }
 
-// free returns the available bytes on the data directory's file system.
-func (e *Engine) free() (uint64, error) {
+// freeBytes returns the available bytes on the data directory's file system.
+func (e *Engine) freeBytes() (uint64, error) {
 	var disk syscall.Statfs_t
 	err := syscall.Statfs(e.cfg.Dir, &disk)
 	return disk.Bavail * uint64(disk.Bsize), err

@@ -42,7 +42,7 @@ func isRefusal(err error) bool {
 	_, unreadableFile := errors.AsType[*fs.PathError](err)
 	op, ok := errors.AsType[*net.OpError](err)
 	tlsAlert := ok && op.Op == "remote error"
-	return answered(err) || full(err) || strings.Contains(err.Error(), "DENIED") ||
+	return isServerReply(err) || isMaxClients(err) || strings.Contains(err.Error(), "DENIED") ||
 		badCertificate || unreadableFile || tlsAlert
 }
 

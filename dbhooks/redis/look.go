@@ -10,12 +10,12 @@ import (
 	"ferryman/internal/proc"
 )
 
-// renewed is the age at which Status replaces its connection, to check that the server still
-// accepts new clients.
-const renewed = 30 * time.Second
+// connectionMaxAge is the age at which Status replaces its connection, to check that the server
+// still accepts new clients.
+const connectionMaxAge = 30 * time.Second
 
-// lookout is the state kept between calls to Status.
-type lookout struct {
+// statusCache is the state kept between calls to Status.
+type statusCache struct {
 	client *client           // nil if there is none or it is in use
 	last   ferryman.Instance // the last observation
 	closed bool
@@ -24,16 +24,16 @@ type lookout struct {
 	asked    time.Time
 }
 
-// watch returns a connection for Status, reusing the previous one if it still works. That saves a
-// connection and works even at maxclients. closed is why the server rejected a new connection, if
-// it did.
-func (e *Engine) watch(ctx context.Context) (db *server, closed, err error) {
+// statusConnection returns a connection for Status, reusing the previous one if it still works.
+// That saves a connection and works even at maxclients. closed is why the server rejected a new
+// connection, if it did.
+func (e *Engine) statusConnection(ctx context.Context) (db *server, closed, err error) {
 	if e.held != nil {
 		db, err = e.dial(ctx)
 		return db, nil, err
 	}
-	kept := e.take()
-	if kept != nil && !answered(kept.Ping(ctx).Err()) {
+	kept := e.takeConnection()
+	if kept != nil && !isServerReply(kept.Ping(ctx).Err()) {
 		kept.Close()
 		kept = nil
 	}
@@ -41,14 +41,14 @@ func (e *Engine) watch(ctx context.Context) (db *server, closed, err error) {
 		db, err = e.dial(ctx)
 		return db, nil, err
 	}
-	if time.Since(kept.made) < renewed {
+	if time.Since(kept.made) < connectionMaxAge {
 		return &server{Engine: e, client: kept}, nil, nil
 	}
 	db, err = e.dial(ctx)
 	if err == nil {
 		err = db.client.ping(ctx)
 	}
-	if absent(err) || err == nil || strings.HasPrefix(err.Error(), "LOADING") {
+	if isNotListening(err) || err == nil || strings.HasPrefix(err.Error(), "LOADING") {
 		kept.Close()
 		return db, nil, err
 	}
@@ -58,7 +58,7 @@ func (e *Engine) watch(ctx context.Context) (db *server, closed, err error) {
 	return &server{Engine: e, client: kept}, err, nil
 }
 
-func (e *Engine) take() *client {
+func (e *Engine) takeConnection() *client {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	c := e.looks.client
@@ -66,8 +66,8 @@ func (e *Engine) take() *client {
 	return c
 }
 
-// keep saves the connection for the next call to Status.
-func (e *Engine) keep(c *client) {
+// keepConnection saves the connection for the next call to Status.
+func (e *Engine) keepConnection(c *client) {
 	if e.held != nil {
 		return
 	}
@@ -85,7 +85,7 @@ func (e *Engine) Close() error {
 	if e.held != nil {
 		return e.held.end()
 	}
-	if c := e.take(); c != nil {
+	if c := e.takeConnection(); c != nil {
 		c.Close()
 	}
 	e.mu.Lock()
@@ -94,9 +94,9 @@ func (e *Engine) Close() error {
 	return nil
 }
 
-// seen remembers an observation for times when none is possible. refusal is why the server rejected
-// a new connection, if the observation came over an older one.
-func (e *Engine) seen(out ferryman.Instance, refusal error) ferryman.Instance {
+// rememberStatus remembers an observation for times when none is possible. refusal is why the
+// server rejected a new connection, if the observation came over an older one.
+func (e *Engine) rememberStatus(out ferryman.Instance, refusal error) ferryman.Instance {
 	e.mu.Lock()
 	previous := e.looks.last
 	e.looks.last = out
@@ -105,7 +105,7 @@ func (e *Engine) seen(out ferryman.Instance, refusal error) ferryman.Instance {
 		e.recordRole(out)
 	}
 	switch {
-	case full(refusal):
+	case isMaxClients(refusal):
 		out.Healthy, out.Reason = false, fmt.Sprintf("rejecting new connections: %v", refusal)
 	case refusal != nil: // operations need a new connection, so none is possible
 		out.Unobservable = refusal.Error()
@@ -113,9 +113,9 @@ func (e *Engine) seen(out ferryman.Instance, refusal error) ferryman.Instance {
 	return out
 }
 
-// unseen describes a server that refuses the agent: as it was last observed, or, if the agent has
-// never observed it, as the marker has it.
-func (e *Engine) unseen(st state, out ferryman.Instance, refusal error) ferryman.Instance {
+// lastKnownStatus describes a server that refuses the agent: as it was last observed, or, if the
+// agent has never observed it, as the marker has it.
+func (e *Engine) lastKnownStatus(st state, out ferryman.Instance, refusal error) ferryman.Instance {
 	e.mu.Lock()
 	last := e.looks.last
 	e.mu.Unlock()
@@ -132,7 +132,7 @@ func (e *Engine) unseen(st state, out ferryman.Instance, refusal error) ferryman
 		out.Version, out.Role = "unknown", ferryman.RoleReplica
 	}
 	out.Running, out.Unobservable = true, refusal.Error()
-	if full(refusal) {
+	if isMaxClients(refusal) {
 		out.Healthy, out.Reason = false, fmt.Sprintf("rejecting new connections: %v", refusal)
 	} else if !out.Healthy {
 		out.Reason = "Redis is rejecting the agent's connection: " + refusal.Error()

@@ -66,14 +66,14 @@ func (e *Engine) marks() []mark {
 }
 
 // reached returns the newest mark that the AOF certainly covers.
-func (e *Engine) reached(log commandLog) (mark, bool) {
+func (e *Engine) reached(log aofFiles) (mark, bool) {
 	if len(log) == 0 {
 		return mark{}, false
 	}
 	for _, m := range e.marks() {
 		i := slices.IndexFunc(log, func(f logFile) bool { return f.name == m.File })
 		// An AOF that was rewritten after the mark contains everything before it.
-		anew := i < 0 && len(log) > 1 && number(m.File) > 0 && number(m.File) < number(log[1].name)
+		anew := i < 0 && len(log) > 1 && sequenceNumber(m.File) > 0 && sequenceNumber(m.File) < sequenceNumber(log[1].name)
 		// Size exceeds the file's size if a power failure lost the end of the file.
 		if !m.Most && (anew || i >= 0 && m.Size <= log[i].size && e.knows(m)) {
 			return m, true
@@ -83,7 +83,7 @@ func (e *Engine) reached(log commandLog) (mark, bool) {
 }
 
 // covers reports whether data that reach at are proven to contain the whole AOF.
-func (e *Engine) covers(at place, log commandLog) bool {
+func (e *Engine) covers(at place, log aofFiles) bool {
 	last := log[len(log)-1]
 	return slices.ContainsFunc(e.marks(), func(m mark) bool {
 		return m.File == last.name && m.Size == last.size && m.History == at.History && m.Position <= at.Position && e.knows(m)
@@ -92,7 +92,7 @@ func (e *Engine) covers(at place, log commandLog) bool {
 
 // marked reports whether this AOF has any marks, and whether one shows that the server closed it
 // and kept running.
-func (e *Engine) marked(log commandLog) (marked, closed bool) {
+func (e *Engine) marked(log aofFiles) (marked, closed bool) {
 	end := log[len(log)-1]
 	for _, m := range e.marks() {
 		if slices.ContainsFunc(log, func(f logFile) bool { return f.name == m.File }) && e.knows(m) {
@@ -111,12 +111,12 @@ func (e *Engine) knows(m mark) bool {
 
 // measure returns the mark for the offset in INFO, given the AOF files before and after INFO was
 // read. It fails if aof_current_size does not match the sizes of those files.
-func (e *Engine) measure(before, after commandLog, in info) (m mark, ok bool) {
+func (e *Engine) measure(before, after aofFiles, in info) (m mark, ok bool) {
 	if in["aof_enabled"] == "0" && !in.loading() && len(after) > 0 { // disabled by an operator
 		end := after[len(after)-1]
 		return mark{place: place{in.history(), in.position()}, File: end.name, Seen: end.size, Size: end.size, Most: true}, true
 	}
-	if !e.logs(in) || len(after) == 0 || !slices.EqualFunc(before, after, func(a, b logFile) bool { return a.name == b.name }) {
+	if !e.hasCompleteAOF(in) || len(after) == 0 || !slices.EqualFunc(before, after, func(a, b logFile) bool { return a.name == b.name }) {
 		return mark{}, false
 	}
 	last := len(after) - 1
@@ -131,13 +131,13 @@ func (e *Engine) measure(before, after commandLog, in info) (m mark, ok bool) {
 		Size: size + int64(in.number("aof_buffer_length"))}, true
 }
 
-// note writes a mark if one is due. It waits at most markTime for the sync, so that a busy disk
-// does not make the database appear hung.
-func (e *Engine) note(before commandLog, in info) {
+// writeMarkIfDue writes a mark if one is due. It waits at most markTime for the sync, so that a
+// busy disk does not make the database appear hung.
+func (e *Engine) writeMarkIfDue(before aofFiles, in info) {
 	if in.untouched() || in[claimed] != "" || !e.marker.mu.TryLock() {
 		return
 	}
-	after, err := e.readLog()
+	after, err := e.readAOF()
 	m, ok := e.measure(before, after, in)
 	last := e.marker.last
 	last.Number, last.Sum = 0, 0
@@ -204,15 +204,15 @@ func (e *Engine) write(m mark) error {
 
 // markEnd marks the end of the AOF. Writes must be blocked.
 func (e *server) markEnd(ctx context.Context) error {
-	before, err := e.readLog()
+	before, err := e.readAOF()
 	if err != nil {
 		return err
 	}
-	in, err := ask(ctx, e.client)
+	in, err := queryInfo(ctx, e.client)
 	if err != nil {
 		return err
 	}
-	after, err := e.readLog()
+	after, err := e.readAOF()
 	if err != nil {
 		return err
 	}
@@ -224,29 +224,29 @@ func (e *server) markEnd(ctx context.Context) error {
 	return nil
 }
 
-// look asks the server for INFO.
-func (e *server) look(ctx context.Context) (info, error) {
-	in, err := ask(ctx, e.client)
+// readInfo asks the server for INFO.
+func (e *server) readInfo(ctx context.Context) (info, error) {
+	in, err := queryInfo(ctx, e.client)
 	if err != nil {
 		return nil, err
 	}
 	e.mu.Lock()
 	e.pid = in["process_id"]
 	e.mu.Unlock()
-	e.claim(in)
+	e.restorePosition(in)
 	return in, nil
 }
 
-// claim restores in INFO the replication ID and offset that the data had before they were loaded,
-// as far as those are certain. A server that loads its AOF gets a new ID, which is comparable with
-// no other. The claim lasts until the server takes writes or replicates.
-func (e *Engine) claim(in info) {
+// restorePosition restores in INFO the replication ID and offset that the data had before they were
+// loaded, as far as those are certain. A server that loads its AOF gets a new ID, which is
+// comparable with no other. The claim lasts until the server takes writes or replicates.
+func (e *Engine) restorePosition(in info) {
 	if !in.untouched() {
 		return
 	}
 	var at place
 	if in["aof_enabled"] == "1" {
-		if log, err := e.readLog(); err == nil && len(log) > 0 {
+		if log, err := e.readAOF(); err == nil && len(log) > 0 {
 			m, _ := e.reached(log)
 			at = m.place
 			if last := log[len(log)-1]; at.History != "" && (m.File != last.name || m.Size != last.size) {
@@ -281,8 +281,8 @@ func getOrigin(ctx context.Context, c *client) (string, error) {
 	return v[originSetting], err
 }
 
-// forget deletes the marks when the data are replaced.
-func (e *Engine) forget() error {
+// deleteMarks deletes the marks when the data are replaced.
+func (e *Engine) deleteMarks() error {
 	e.marker.mu.Lock()
 	defer e.marker.mu.Unlock()
 	e.marker.last = mark{}

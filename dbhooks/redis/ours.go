@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// own returns the directives of the host's redis.conf, if one is configured.
-func (e *Engine) own() ([]directive, error) {
+// hostDirectives returns the directives of the host's redis.conf, if one is configured.
+func (e *Engine) hostDirectives() ([]directive, error) {
 	path := e.cfg.Extra[ConfigFile]
 	if path == "" {
 		return nil, nil
@@ -27,9 +27,9 @@ func (e *Engine) Changes() ([]Change, error) {
 	return changes, err
 }
 
-// ours returns Ferryman's directives, which come last so that nothing overrides them. said holds
-// the preceding directives.
-func (e *Engine) ours(said []directive) ([]directive, error) {
+// managedDirectives returns Ferryman's directives, which come last so that nothing overrides them.
+// earlier holds the preceding directives.
+func (e *Engine) managedDirectives(earlier []directive) ([]directive, error) {
 	host, port, err := net.SplitHostPort(e.cfg.Bind())
 	if err != nil {
 		return nil, err
@@ -40,12 +40,12 @@ func (e *Engine) ours(said []directive) ([]directive, error) {
 	}
 	var ours []directive
 	set := func(name string, args ...string) { ours = append(ours, directive{name: name, args: args}) }
-	set("bind", addresses(host, said)...)
+	set("bind", addresses(host, earlier)...)
 	if e.cfg.Extra[TLSCA] == "" {
 		set("port", port)
 	} else {
 		plain := "0"
-		if d, ok := last(said, "port"); ok && d.value() != port {
+		if d, ok := lastDirective(earlier, "port"); ok && d.value() != port {
 			plain = d.value()
 		}
 		set("port", plain)
@@ -60,20 +60,20 @@ func (e *Engine) ours(said []directive) ([]directive, error) {
 	set("replica-announce-port", announcePort)
 	set("repl-backlog-ttl", "0")       // keep the replication ID while replicas are disconnected
 	set("shutdown-on-sigterm", "save") // saves the offset, for a partial resync
-	return append(ours, e.login(said)...), nil
+	return append(ours, e.login(earlier)...), nil
 }
 
 // login returns the directives that let the agent and the replicas log in. The host's own users, if
 // any, control all other access.
-func (e *Engine) login(said []directive) []directive {
+func (e *Engine) login(earlier []directive) []directive {
 	if e.cfg.CurrentPassword() == "" {
 		return nil
 	}
 	user := cmp.Or(e.cfg.Username, "default")
-	defined := slices.ContainsFunc(said, func(d directive) bool {
+	defined := slices.ContainsFunc(earlier, func(d directive) bool {
 		return d.name == "user" && len(d.args) > 0 && d.args[0] == user
 	})
-	file, _ := last(said, "aclfile")
+	file, _ := lastDirective(earlier, "aclfile")
 	lines := []directive{{name: "masterauth", args: []string{e.cfg.CurrentPassword()}}}
 	if e.cfg.Username != "" {
 		lines = append(lines, directive{name: "masteruser", args: []string{user}})
@@ -85,16 +85,16 @@ func (e *Engine) login(said []directive) []directive {
 	if e.cfg.Username != "" {
 		lines = append(lines,
 			directive{name: "user", args: []string{user, "on", ">" + e.cfg.CurrentPassword(), "~*", "&*", "+@all"}})
-		if d, ok := last(said, "requirepass"); ok {
+		if d, ok := lastDirective(earlier, "requirepass"); ok {
 			password = d.value() // the default user's password
 		}
 	}
 	return append(lines, directive{name: "requirepass", args: []string{password}})
 }
 
-// addresses returns the addresses to bind: host, and any others from the bind directive in said.
-func addresses(host string, said []directive) []string {
-	d, ok := last(said, "bind")
+// addresses returns the addresses to bind: host, and any others from the bind directive in earlier.
+func addresses(host string, earlier []directive) []string {
+	d, ok := lastDirective(earlier, "bind")
 	if !ok || d.value() == "" {
 		return []string{host}
 	}
@@ -108,8 +108,8 @@ func addresses(host string, said []directive) []string {
 	for _, address := range strings.Fields(d.value()) {
 		plain := strings.TrimPrefix(address, "-") // "-" marks an optional address
 		switch same := strings.Contains(plain, ":") == strings.Contains(ip, ":"); {
-		case same && (plain == ip || plain == host || everywhere(ip)): // bound already
-		case same && everywhere(plain):
+		case same && (plain == ip || plain == host || isWildcard(ip)): // bound already
+		case same && isWildcard(plain):
 			all[0] = address
 		default:
 			all = append(all, address)
@@ -118,7 +118,7 @@ func addresses(host string, said []directive) []string {
 	return all
 }
 
-// everywhere reports whether address is a wildcard.
-func everywhere(address string) bool {
+// isWildcard reports whether address is a wildcard.
+func isWildcard(address string) bool {
 	return slices.Contains([]string{"*", "0.0.0.0", "::*", "::"}, address)
 }

@@ -85,17 +85,17 @@ var rules = map[string]rule{
 		why: "this is a Sentinel configuration, not a Redis server configuration"},
 }
 
-// needed lists the commands that the engine and the replicas use.
-var needed = []string{
+// requiredCommands lists the commands that the engine and the replicas use.
+var requiredCommands = []string{
 	"auth", "bgsave", "client", "config", "hello", "info", "lastsave", "ping", "psync", "replconf", "replicaof",
 	"select", "slaveof", "sync", "time", "wait",
 }
 
-// secret lists the directives whose values are never shown.
-var secret = []string{"requirepass", "masterauth", "user", "tls-key-file-pass", "tls-client-key-file-pass"}
+// secretDirectives lists the directives whose values are never shown.
+var secretDirectives = []string{"requirepass", "masterauth", "user", "tls-key-file-pass", "tls-client-key-file-pass"}
 
-// newest returns the canonical name of a directive, resolving aliases such as slaveof.
-func newest(name string) string {
+// canonicalName returns the canonical name of a directive, resolving aliases such as slaveof.
+func canonicalName(name string) string {
 	name = strings.ToLower(name)
 	switch name {
 	case "primaryauth":
@@ -106,13 +106,13 @@ func newest(name string) string {
 	return strings.ReplaceAll(name, "slave", "replica")
 }
 
-// unfit returns why a directive is unsupported, whatever its source, or "".
-func unfit(d directive) string {
-	name, value := newest(d.name), strings.ToLower(strings.Join(d.args, " "))
+// whyUnsupported returns why a directive is unsupported, whatever its source, or "".
+func whyUnsupported(d directive) string {
+	name, value := canonicalName(d.name), strings.ToLower(strings.Join(d.args, " "))
 	if r, ok := rules[name]; ok && r.refused && value != r.harmless {
 		return r.why
 	}
-	if name == "rename-command" && len(d.args) > 0 && slices.Contains(needed, strings.ToLower(d.args[0])) {
+	if name == "rename-command" && len(d.args) > 0 && slices.Contains(requiredCommands, strings.ToLower(d.args[0])) {
 		return fmt.Sprintf("the agent or the replicas need the command %s; remove this line and restrict "+
 			"users with an ACL instead (-%s)", strings.ToUpper(d.args[0]), strings.ToLower(d.args[0]))
 	}
@@ -124,20 +124,20 @@ func unfit(d directive) string {
 func overrule(own, ours []directive) (hold []directive, changes []Change) {
 	for _, d := range own {
 		shown := d
-		if slices.Contains(secret, newest(d.name)) {
+		if slices.Contains(secretDirectives, canonicalName(d.name)) {
 			shown.args = []string{"..."}
 		}
-		i := slices.IndexFunc(ours, func(o directive) bool { return newest(o.name) == newest(d.name) })
+		i := slices.IndexFunc(ours, func(o directive) bool { return canonicalName(o.name) == canonicalName(d.name) })
 		if i >= 0 && slices.Equal(ours[i].args, d.args) {
 			continue
 		}
 		change := Change{At: d.at, Line: shown.String()}
-		if why := unfit(d); why != "" {
+		if why := whyUnsupported(d); why != "" {
 			change.Why, change.Refused = why, true
 			changes = append(changes, change)
 			continue
 		}
-		r, ok := rules[newest(d.name)]
+		r, ok := rules[canonicalName(d.name)]
 		if !ok || r.replaced && i < 0 {
 			hold = append(hold, d)
 			continue
@@ -146,7 +146,7 @@ func overrule(own, ours []directive) (hold []directive, changes []Change) {
 			continue
 		}
 		change.Why = r.why
-		if i >= 0 && !slices.Contains(secret, newest(d.name)) {
+		if i >= 0 && !slices.Contains(secretDirectives, canonicalName(d.name)) {
 			change.Now = ours[i].String()
 		}
 		changes = append(changes, change)

@@ -15,9 +15,9 @@ import (
 	"ferryman"
 )
 
-// several lists the directives that take several arguments. A parameter gives them as one string,
-// as CONFIG SET does.
-var several = []string{
+// multiArgument lists the directives that take several arguments. A parameter gives them as one
+// string, as CONFIG SET does.
+var multiArgument = []string{
 	"bind", "client-output-buffer-limit", "latency-tracking-info-percentiles", "oom-score-adj-values", "save",
 	"shutdown-on-sigint", "shutdown-on-sigterm",
 }
@@ -31,9 +31,9 @@ func parameter(name, value string) directive {
 		words = strings.Fields(value)
 	}
 	switch {
-	case len(words) > 0 && slices.Contains(several, d.name), len(words) == 1 && strings.ContainsRune(`"'`, rune(value[0])):
+	case len(words) > 0 && slices.Contains(multiArgument, d.name), len(words) == 1 && strings.ContainsRune(`"'`, rune(value[0])):
 		d.args = words
-	case slices.Contains(several, d.name):
+	case slices.Contains(multiArgument, d.name):
 		d.args = []string{""}
 	}
 	return d
@@ -51,7 +51,7 @@ func refusedParameters(parameters map[string]string) []string {
 	var wrong []string
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		d := parameter(name, parameters[name])
-		r, ours := rules[newest(d.name)]
+		r, ours := rules[canonicalName(d.name)]
 		switch {
 		case ours && !r.wish && !(r.allowed && strings.EqualFold(d.value(), r.harmless)):
 			wrong = append(wrong, fmt.Sprintf("parameter %s is managed by Ferryman: %s", name, r.why))
@@ -65,8 +65,8 @@ func refusedParameters(parameters map[string]string) []string {
 	return wrong
 }
 
-// refused returns a message for each line of the host's file that prevents a start.
-func refused(changes []Change) []string {
+// rejectedLines returns a message for each line of the host's file that prevents a start.
+func rejectedLines(changes []Change) []string {
 	var wrong []string
 	for _, c := range changes {
 		if c.Refused {
@@ -89,19 +89,19 @@ func (e *Engine) check(ctx context.Context, program string, parameters map[strin
 	if err != nil {
 		return nil, err
 	}
-	if wrong := refused(changes); len(wrong) > 0 {
+	if wrong := rejectedLines(changes); len(wrong) > 0 {
 		return wrong, nil
 	}
-	if wrong := refused(e.misfits(rooted(lines, e.cfg.Dir))); len(wrong) > 0 {
+	if wrong := rejectedLines(e.unsafeLines(withAbsolutePaths(lines, e.cfg.Dir))); len(wrong) > 0 {
 		return wrong, nil
 	}
-	if wrong := e.elsewhere(parameters); wrong != "" {
+	if wrong := e.checkTLSPort(parameters); wrong != "" {
 		return []string{wrong}, nil
 	}
 	if program == "" {
 		return nil, nil
 	}
-	wrong, err := e.trial(ctx, program, lines, e.admits)
+	wrong, err := e.trial(ctx, program, lines, e.whyLoginFails)
 	switch {
 	case errors.Is(err, errTrial): // the real start will show any problem
 		return nil, nil
@@ -111,8 +111,8 @@ func (e *Engine) check(ctx context.Context, program string, parameters map[strin
 	return []string{wrong}, nil
 }
 
-// admits returns why the agent cannot log in, or "".
-func (e *Engine) admits(ctx context.Context, c *client) (string, error) {
+// whyLoginFails returns why the agent cannot log in, or "".
+func (e *Engine) whyLoginFails(ctx context.Context, c *client) (string, error) {
 	if err := c.Info(ctx).Err(); err != nil {
 		return "the agent cannot log in: " + err.Error(), nil
 	}
@@ -132,14 +132,14 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	running := err == nil
 	if running {
 		defer db.client.Close()
-		in, err := ask(ctx, db.client)
+		in, err := queryInfo(ctx, db.client)
 		if err != nil {
 			return result, err
 		}
 		program = in["executable"]
-	} else if !absent(err) {
+	} else if !isNotListening(err) {
 		return result, err
-	} else if maps.Equal(old, args.Parameters) && e.written(args.Parameters) {
+	} else if maps.Equal(old, args.Parameters) && e.isConfigCurrent(args.Parameters) {
 		return result, nil // already checked; do not delay the restart of a crashed primary
 	}
 	wrong, err := e.check(ctx, program, args.Parameters)
@@ -167,8 +167,8 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	return result, e.writeConfig(args.Parameters)
 }
 
-// written reports whether the configuration file already matches the parameters.
-func (e *Engine) written(parameters map[string]string) bool {
+// isConfigCurrent reports whether the configuration file already matches the parameters.
+func (e *Engine) isConfigCurrent(parameters map[string]string) bool {
 	lines, _, err := e.configuration(parameters)
 	if err != nil {
 		return false
@@ -216,7 +216,7 @@ func (e *server) apply(ctx context.Context, old, parameters map[string]string) (
 func (e *server) runsWith(ctx context.Context, program string, parameters map[string]string) (missing string, err error) {
 	differs := func(now map[string]string, wanted map[string]directive) string {
 		for _, name := range slices.Sorted(maps.Keys(wanted)) {
-			if d := wanted[name]; now[name] != d.value() && !slices.Contains(secret, name) {
+			if d := wanted[name]; now[name] != d.value() && !slices.Contains(secretDirectives, name) {
 				return fmt.Sprintf("running with %s %q, expected %q", name, now[name], parameters[name])
 			} else if now[name] != d.value() {
 				return "the server is not running with the configured value of parameter " + name
@@ -249,7 +249,7 @@ func (e *server) runsWith(ctx context.Context, program string, parameters map[st
 	wrong, err := e.trial(ctx, program, lines, func(ctx context.Context, c *client) (string, error) {
 		meant, err := values(ctx, c, names)
 		for name, value := range meant {
-			if !slices.Contains(files, name) { // the trial uses absolute paths
+			if !slices.Contains(pathDirectives, name) { // the trial uses absolute paths
 				wanted[name] = directive{args: []string{value}}
 			}
 		}

@@ -57,9 +57,9 @@ func (e *Engine) pausedArguments(ctx context.Context) []string {
 	// An empty primary would empty its replicas.
 	case role.Primary && e.hasFiles() && !e.anotherPrimary(ctx, cluster.Members):
 		args := []string{"--replicaof", "no", "one"}
-		log, _ := e.readLog()
+		log, _ := e.readAOF()
 		snapshot, _ := e.snapshot()
-		if end, ok := e.reached(log); ok && end.place == snapshot && e.wantsLog() {
+		if end, ok := e.reached(log); ok && end.place == snapshot && e.wantsAOF() {
 			args = append(args, "--appendonly", "yes") // the AOF is as complete as the snapshot
 		}
 		return args

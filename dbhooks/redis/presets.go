@@ -18,15 +18,15 @@ type preset struct {
 	value string
 }
 
-// presets returns the presets for the configuration in said. Redis 7.0 and newer and Valkey support
-// all of them.
-func presets(said []directive) []preset {
+// presets returns the presets for the configuration in earlier. Redis 7.0 and newer and Valkey
+// support all of them.
+func presets(earlier []directive) []preset {
 	all := []preset{
 		// By default, a replica exits whenever it cannot write a command to its AOF. With this, it
 		// keeps serving reads, and Refuses reports the full disk.
 		{"replica-ignore-disk-write-errors", []string{"no"}, "yes"},
 	}
-	if size := backlog(said); size > 0 {
+	if size := backlog(earlier); size > 0 {
 		all = append(all, preset{"repl-backlog-size", []string{"1048576", "10485760"}, strconv.FormatUint(size, 10)})
 	}
 	return all
@@ -42,8 +42,8 @@ const (
 )
 
 // backlog returns the backlog size for this host, or 0 for the server's default.
-func backlog(said []directive) uint64 {
-	limit, _ := last(said, "maxmemory")
+func backlog(earlier []directive) uint64 {
+	limit, _ := lastDirective(earlier, "maxmemory")
 	most := memorySize(limit.value())
 	if most == 0 {
 		most = hostMemory()
@@ -101,7 +101,7 @@ func (e *server) preset(ctx context.Context) {
 		return
 	}
 	for _, p := range presets(lines) {
-		if d, ok := last(lines, p.name); ok && slices.Contains(p.usual, now[p.name]) {
+		if d, ok := lastDirective(lines, p.name); ok && slices.Contains(p.usual, now[p.name]) {
 			_ = e.client.ConfigSet(ctx, p.name, d.value()).Err()
 		}
 	}

@@ -34,23 +34,23 @@ func (e *Engine) preserveFiles(ctx context.Context, from string) (ferryman.Resul
 	if _, err := e.source(ctx, from); err != nil {
 		return ferryman.Result{}, err
 	}
-	setAside, err := e.vacate()
+	setAside, err := e.moveDataAway()
 	return ferryman.Result{SetAside: setAside}, err
 }
 
 // stoppedRunID is the RunID of a state that was saved while no server ran.
 const stoppedRunID = "stopped"
 
-// vacate marks a stopped server as empty, and moves its data files into a new directory. It returns
-// that directory, or "" if there were no files.
-func (e *Engine) vacate() (setAside string, err error) {
+// moveDataAway marks a stopped server as empty, and moves its data files into a new directory. It
+// returns that directory, or "" if there were no files.
+func (e *Engine) moveDataAway() (setAside string, err error) {
 	st, err := e.load()
 	if err != nil {
 		return "", err
 	}
 	empty := st
 	empty.Initialised, empty.Primary, empty.RunID = false, false, stoppedRunID
-	if err := errors.Join(dbhooks.ReplaceMarker(e.cfg.Dir, st, empty), e.forget()); err != nil {
+	if err := errors.Join(dbhooks.ReplaceMarker(e.cfg.Dir, st, empty), e.deleteMarks()); err != nil {
 		return "", err
 	}
 	if !e.hasFiles() {

@@ -17,16 +17,16 @@ import (
 // take precedence over it, and a start with appendonly but no AOF would ignore it. The next start
 // therefore has the AOF off (see startsFromLog), and the promotion turns it on.
 func (e *Engine) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
-	if db, err := e.dial(ctx); !absent(err) {
+	if db, err := e.dial(ctx); !isNotListening(err) {
 		if err == nil {
 			db.client.Close()
 		}
 		return "", fmt.Errorf("%w: cannot replace the data while a server may be running on %s",
-			ferryman.ErrConflict, e.here())
+			ferryman.ErrConflict, e.localAddress())
 	}
 	restored := filepath.Join(job.Dir, snapshotName)
 	if _, err := os.Stat(restored); err == nil {
-		if setAside, err = e.vacate(); err != nil {
+		if setAside, err = e.moveDataAway(); err != nil {
 			return setAside, err
 		}
 		if err := atomicfile.Rename(restored, filepath.Join(e.cfg.Dir, snapshotName)); err != nil {

@@ -55,7 +55,7 @@ func (e *server) promote(ctx context.Context, st state, in info, args ferryman.A
 	if err != nil {
 		return result, err
 	}
-	if err := e.join(ctx); err != nil {
+	if err := e.listenOnClusterAddress(ctx); err != nil {
 		return result, err
 	}
 	st.Marker, st.RunID = marker, in["run_id"]
@@ -78,7 +78,7 @@ func (e *server) promote(ctx context.Context, st state, in info, args ferryman.A
 	}
 	_ = e.turnLogOn(ctx, in) // Status reports a failure; a primary with a full disk beats none
 	e.setDiverged("")
-	if in, err = ask(ctx, e.client); err != nil {
+	if in, err = queryInfo(ctx, e.client); err != nil {
 		return result, err
 	}
 	if !in.master() {
@@ -113,7 +113,7 @@ func (e *server) fence(ctx context.Context, st state, in info, args ferryman.Arg
 			}
 		}
 	}
-	if in, err = ask(ctx, e.client); err != nil {
+	if in, err = queryInfo(ctx, e.client); err != nil {
 		return ferryman.Result{}, err
 	}
 	return ferryman.Result{History: in.history(), Position: in.position()}, nil
@@ -228,7 +228,7 @@ func (e *server) checkpoint(ctx context.Context, in info) (ferryman.Result, erro
 		err := e.client.Do(ctx, "client", "pause", pauseStop.Milliseconds(), "write").Err()
 		return result, errors.Join(err, e.client.ConfigSet(ctx, "shutdown-on-sigterm", saveOrNot).Err(), e.markEnd(ctx))
 	}
-	return result, e.closeLog(ctx, in, true)
+	return result, e.closeAOF(ctx, in, true)
 }
 
 // outlivesStop reports whether acknowledged writes would survive a stop: on the primary, in the
@@ -236,9 +236,9 @@ func (e *server) checkpoint(ctx context.Context, in info) (ferryman.Result, erro
 // lose.
 func (e *server) outlivesStop(ctx context.Context, in info) (bool, error) {
 	if in.streaming() || in["aof_enabled"] == "1" || in["rdb_changes_since_last_save"] == "0" {
-		return in.streaming() || e.inLog(in), nil
+		return in.streaming() || e.writesAreInAOF(in), nil
 	}
-	if free, err := e.free(); err != nil || free > in.number("used_memory") {
+	if free, err := e.freeBytes(); err != nil || free > in.number("used_memory") {
 		return true, nil
 	}
 	set, err := e.client.ConfigGet(ctx, "save").Result()
@@ -254,10 +254,10 @@ func (e *server) saveFirst(ctx context.Context, in info, writable bool) error {
 			return err
 		}
 	}
-	err := e.closeLog(ctx, in, false)
+	err := e.closeAOF(ctx, in, false)
 	if err == nil {
 		e.stopsSoon(in)
-		err = e.snap(ctx)
+		err = e.saveSnapshot(ctx)
 	}
 	if err == nil {
 		return e.client.ConfigSet(ctx, "shutdown-on-sigterm", saveOrNot).Err()

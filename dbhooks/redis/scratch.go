@@ -16,9 +16,9 @@ import (
 	"ferryman/dbhooks"
 )
 
-// unreached lists the directives that a scratch server omits, because they would touch the real
-// server's resources or expose the temporary one.
-var unreached = []string{"bind", "dir", "replicaof", "unixsocket", "unixsocketperm", "unixsocketgroup",
+// omittedInScratch lists the directives that a scratch server omits, because they would touch the
+// real server's resources or expose the temporary one.
+var omittedInScratch = []string{"bind", "dir", "replicaof", "unixsocket", "unixsocketperm", "unixsocketgroup",
 	"pidfile", "logfile", "syslog-enabled"}
 
 var errScratchExited = errors.New("the temporary server exited")
@@ -40,11 +40,11 @@ func (e *Engine) startScratch(ctx context.Context, program string, lines []direc
 		return nil, err
 	}
 	s := &scratch{socket: filepath.Join(dir, "s"), exited: make(chan struct{})}
-	s.lines = slices.DeleteFunc(rooted(lines, e.cfg.Dir), func(d directive) bool {
-		return slices.Contains(unreached, newest(d.name))
+	s.lines = slices.DeleteFunc(withAbsolutePaths(lines, e.cfg.Dir), func(d directive) bool {
+		return slices.Contains(omittedInScratch, canonicalName(d.name))
 	})
 	add := func(name, value string) { s.lines = append(s.lines, directive{name: name, args: []string{value}}) }
-	if port, ok := last(s.lines, "tls-port"); ok && port.value() != "0" {
+	if port, ok := lastDirective(s.lines, "tls-port"); ok && port.value() != "0" {
 		add("tls-cluster", "yes") // makes it load its certificates without a port
 	}
 	add("port", "0")
@@ -92,7 +92,7 @@ func (s *scratch) connect(ctx context.Context, cfg dbhooks.Config) (*client, err
 		case <-s.exited:
 			return false, "", errScratchExited
 		default:
-			return answers(ctx, s.socket), "the temporary server is not responding", nil
+			return responds(ctx, s.socket), "the temporary server is not responding", nil
 		}
 	})
 	if err != nil {
@@ -105,9 +105,9 @@ func (s *scratch) connect(ctx context.Context, cfg dbhooks.Config) (*client, err
 	return newClient(conn, cfg.Username, cfg.CurrentPassword()), nil
 }
 
-// answers reports whether the server replies. It listens before it has loaded its users and
+// responds reports whether the server replies. It listens before it has loaded its users and
 // modules.
-func answers(ctx context.Context, socket string) bool {
+func responds(ctx context.Context, socket string) bool {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	if err != nil {
 		return false

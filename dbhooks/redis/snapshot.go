@@ -50,7 +50,7 @@ func (e *Engine) began() time.Time {
 // savedNothing reports whether the only data file is an empty snapshot, as left by a server that
 // was stopped before any write.
 func (e *Engine) savedNothing() bool {
-	if log, err := e.readLog(); err != nil || len(log) > 0 {
+	if log, err := e.readAOF(); err != nil || len(log) > 0 {
 		return false
 	}
 	f, err := os.Open(filepath.Join(e.cfg.Dir, snapshotName))

@@ -74,7 +74,7 @@ func TestManifestNamesWhatIsLoaded(t *testing.T) {
 			t.Errorf("got %q, want %q", got[i], want[i])
 		}
 	}
-	if n := number(got[2]); n != 3 {
+	if n := sequenceNumber(got[2]); n != 3 {
 		t.Errorf("number of %s: got %d, want 3", got[2], n)
 	}
 }

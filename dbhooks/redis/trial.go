@@ -12,8 +12,8 @@ import (
 // trialTime is the timeout of a trial. An empty server starts within milliseconds.
 const trialTime = 20 * time.Second
 
-// oldest is the oldest supported Redis release.
-const oldest = "7.0"
+// oldestRelease is the oldest supported Redis release.
+const oldestRelease = "7.0"
 
 // errTrial means that the trial could not run, which says nothing about the configuration.
 var errTrial = errors.New("could not test the configuration with a temporary server")
@@ -32,7 +32,7 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive,
 	defer s.stop()
 	c, err := s.connect(ctx, e.cfg)
 	if errors.Is(err, errScratchExited) {
-		if wrong := complaint(s.lines, s.output.String()); wrong != "" {
+		if wrong := exitReason(s.lines, s.output.String()); wrong != "" {
 			return wrong, nil
 		}
 		return "", fmt.Errorf("%w: %s exited immediately", errTrial, program) // a bad release; quarantined once a node tries it
@@ -44,14 +44,14 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive,
 	return ask(ctx, c)
 }
 
-// complaint extracts from a server's output why it exited: the rejected directive, or else the last
-// warning. It returns "" if the program never read its configuration.
-func complaint(lines []directive, said string) string {
+// exitReason extracts from a server's output why it exited: the rejected directive, or else the
+// last warning. It returns "" if the program never read its configuration.
+func exitReason(lines []directive, said string) string {
 	if _, after, ok := strings.Cut(said, "FATAL CONFIG FILE ERROR"); ok {
 		// An old server rejects a generated line, which would mean nothing to the user.
 		_, version, _ := strings.Cut(after, "(Redis ")
-		if version, _, ok := strings.Cut(version, ")"); ok && older(version, oldest) {
-			return fmt.Sprintf("Redis %s is too old; %s or newer is required", version, oldest)
+		if version, _, ok := strings.Cut(version, ")"); ok && isOlder(version, oldestRelease) {
+			return fmt.Sprintf("Redis %s is too old; %s or newer is required", version, oldestRelease)
 		}
 		said := strings.Split(strings.TrimSpace(after), "\n")
 		why := strings.TrimSpace(said[len(said)-1])

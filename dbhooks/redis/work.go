@@ -19,7 +19,7 @@ func (e *Engine) work(in info) *ferryman.Work {
 			Total: size(in, "loading_total_bytes")}
 	case in["rdb_bgsave_in_progress"] == "1" && e.stops(in):
 		return &ferryman.Work{What: "is saving an RDB snapshot before shutdown", Done: e.sizeOf("temp-*.rdb")}
-	case e.beginsLog(in):
+	case e.writesInitialAOF(in):
 		return &ferryman.Work{What: writesLog, Done: e.sizeOf("temp-rewriteaof-*.aof")}
 	}
 	return nil

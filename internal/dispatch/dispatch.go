@@ -32,7 +32,7 @@ type Executor struct {
 
 func refuse(ref rpc.StepRef, format string, args ...any) (ferryman.Outcome, error) {
 	reason := fmt.Sprintf(format, args...)
-	return ferryman.Outcome{}, fmt.Errorf("step %d: %w: %s", ref.Step, ferryman.ErrRefused, reason)
+	return ferryman.Outcome{}, fmt.Errorf("operation %d: %w: %s", ref.Step, ferryman.ErrRefused, reason)
 }
 
 // RunForPeer is Run for a remote caller, which must be this node's leader.

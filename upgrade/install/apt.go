@@ -41,17 +41,17 @@ func (a Apt) Installed(ctx context.Context, name string) (string, error) {
 	return "", nil
 }
 
-func (a Apt) places() (changing, asking []string, database string) {
+func (a Apt) lockPaths() (changing, asking []string, database string) {
 	return []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock"}, nil, "/var/lib/dpkg"
 }
 
-func (a Apt) broken(ctx context.Context) (string, error) {
+func (a Apt) describeDamage(ctx context.Context) (string, error) {
 	out, err := run(ctx, a.Host, "", "dpkg", "--audit")
 	if out = strings.TrimSpace(out); err != nil || out == "" {
 		return "", err
 	}
 	what := "dpkg --audit reports problems"
-	halves, err := a.halves(ctx)
+	halves, err := a.partiallyInstalled(ctx)
 	if len(halves) > 0 {
 		what = "partially installed packages: " + strings.Join(halves, ", ")
 	}
@@ -61,8 +61,8 @@ func (a Apt) broken(ctx context.Context) (string, error) {
 		what, ferryman.LastLines(out, maxTail)), err
 }
 
-// quiet checks that policy-rc.d forbids package scripts to start or stop services.
-func (a Apt) quiet(ctx context.Context) error {
+// checkScriptsBlocked checks that policy-rc.d forbids package scripts to start or stop services.
+func (a Apt) checkScriptsBlocked(ctx context.Context) error {
 	if _, err := a.Host.Run(ctx, "", policy); err == nil || !strings.Contains(err.Error(), "exit status 101") {
 		return fmt.Errorf("refusing to install, because package scripts could start or stop services "+
 			"and %s does not prevent that; this command must run in ferryman-install@.service (%v)", policy, err)
@@ -70,14 +70,14 @@ func (a Apt) quiet(ctx context.Context) error {
 	return nil
 }
 
-// mend finishes an interrupted dpkg run. It reinstalls half-unpacked packages only if they all
+// repair finishes an interrupted dpkg run. It reinstalls half-unpacked packages only if they all
 // belong to p.
-func (a Apt) mend(ctx context.Context, p ferryman.Package, keep Keep) error {
-	if broken, err := a.broken(ctx); err != nil || broken == "" {
+func (a Apt) repair(ctx context.Context, p ferryman.Package, keep Keep) error {
+	if broken, err := a.describeDamage(ctx); err != nil || broken == "" {
 		return err
 	}
-	failed := change(ctx, a.Host, "dpkg", "--configure", "-a", "--force-confdef", "--force-confold")
-	halves, err := a.halves(ctx)
+	failed := runUninterrupted(ctx, a.Host, "dpkg", "--configure", "-a", "--force-confdef", "--force-confold")
+	halves, err := a.partiallyInstalled(ctx)
 	if err != nil {
 		return err
 	}
@@ -93,19 +93,19 @@ func (a Apt) mend(ctx context.Context, p ferryman.Package, keep Keep) error {
 			if err != nil {
 				return err
 			}
-			failed = change(ctx, a.Host, "dpkg",
+			failed = runUninterrupted(ctx, a.Host, "dpkg",
 				slices.Concat([]string{"--install", "--force-confdef", "--force-confold"}, paths)...)
 		}
 	}
-	err = unbroken(ctx, a)
+	err = checkNotBroken(ctx, a)
 	if err != nil && failed != nil {
 		err = fmt.Errorf("%w; automatic repair failed: %w", err, failed)
 	}
 	return err
 }
 
-// halves returns the partially installed packages.
-func (a Apt) halves(ctx context.Context) (names []string, err error) {
+// partiallyInstalled returns the partially installed packages.
+func (a Apt) partiallyInstalled(ctx context.Context) (names []string, err error) {
 	out, err := run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "${Package} ${db:Status-Eflag} ${db:Status-Status}\n")
 	for line := range strings.Lines(out) {
 		f := strings.Fields(line)
@@ -116,18 +116,18 @@ func (a Apt) halves(ctx context.Context) (names []string, err error) {
 	return names, err
 }
 
-func (a Apt) versions(ctx context.Context, name string, anew bool) ([]string, error) {
+func (a Apt) versions(ctx context.Context, name string, refresh bool) ([]string, error) {
 	var silent error
-	if anew {
+	if refresh {
 		// By default apt does not treat an unreachable repository as an error.
 		_, silent = run(ctx, a.Host, "", "apt-get", "update", "-q", "-o", "APT::Update::Error-Mode=any")
 	}
 	out, err := run(ctx, a.Host, "", "apt-cache", "madison", name)
-	return madison(out), errors.Join(silent, err)
+	return parseMadison(out), errors.Join(silent, err)
 }
 
-// madison parses the versions from lines of the form "name | version | repository".
-func madison(text string) (versions []string) {
+// parseMadison parses the versions from lines of the form "name | version | repository".
+func parseMadison(text string) (versions []string) {
 	for line := range strings.Lines(text) {
 		if f := strings.Split(line, "|"); len(f) == 3 && strings.HasSuffix(strings.TrimSpace(f[2]), "Packages") {
 			if v := strings.TrimSpace(f[1]); !slices.Contains(versions, v) {
@@ -138,13 +138,13 @@ func madison(text string) (versions []string) {
 	return versions
 }
 
-// offered returns the control fields of an available package.
-func (a Apt) offered(ctx context.Context, p ferryman.Package) (map[string]string, error) {
+// availableFields returns the control fields of an available package.
+func (a Apt) availableFields(ctx context.Context, p ferryman.Package) (map[string]string, error) {
 	out, err := run(ctx, a.Host, "", "apt-cache", "show", p.Name+"="+p.Version)
 	if err != nil {
 		return nil, err
 	}
-	return control(out), nil
+	return parseControl(out), nil
 }
 
 func (a Apt) needs(ctx context.Context, p ferryman.Package, installed bool) (needs []ferryman.Package, err error) {
@@ -152,9 +152,9 @@ func (a Apt) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	if installed {
 		var out string
 		out, err = run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "Pre-Depends: ${Pre-Depends}\nDepends: ${Depends}\n", p.Name)
-		fields = control(out)
+		fields = parseControl(out)
 	} else {
-		fields, err = a.offered(ctx, p)
+		fields, err = a.availableFields(ctx, p)
 	}
 	for _, dep := range strings.Split(fields["Pre-Depends"]+","+fields["Depends"], ",") {
 		if m := debExactly.FindStringSubmatch(strings.TrimSpace(dep)); m != nil {
@@ -201,7 +201,7 @@ func (a Apt) siblings(ctx context.Context, p ferryman.Package, installed bool) (
 
 func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {
 	for _, part := range parts {
-		fields, err := a.offered(ctx, part)
+		fields, err := a.availableFields(ctx, part)
 		if err != nil {
 			continue // installed, but no longer in any repository
 		}
@@ -212,8 +212,8 @@ func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpack
 	return files, unpacked
 }
 
-// control parses the first paragraph of a control file, ignoring continuation lines.
-func control(text string) map[string]string {
+// parseControl parses the first paragraph of a control file, ignoring continuation lines.
+func parseControl(text string) map[string]string {
 	fields := map[string]string{}
 	for line := range strings.Lines(text) {
 		if strings.TrimSpace(line) == "" {
@@ -228,8 +228,8 @@ func control(text string) map[string]string {
 
 var debExactly = regexp.MustCompile(`^([a-z0-9][a-z0-9+.-]+)(?::any)? \(= ([^()]+)\)$`)
 
-// names returns the arguments for apt-get install.
-func names(parts []ferryman.Package) (out []string) {
+// installArgs returns the arguments for apt-get install.
+func installArgs(parts []ferryman.Package) (out []string) {
 	for _, p := range parts {
 		out = append(out, p.Name+"="+p.Version)
 	}
@@ -290,18 +290,18 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 }
 
 func (a Apt) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
-	added, err := a.simulate(ctx, names(parts), parts)
+	added, err := a.simulate(ctx, installArgs(parts), parts)
 	if err != nil {
 		return nil, err
 	}
-	files, err := a.regather(ctx, dir, slices.Concat(parts, added))
+	files, err := a.gatherInstalled(ctx, dir, slices.Concat(parts, added))
 	for i := range files {
 		files[i].Extra = i >= len(parts)
 	}
 	return files, err
 }
 
-func (a Apt) regather(ctx context.Context, dir string, parts []ferryman.Package) (files []KeptFile, err error) {
+func (a Apt) gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) (files []KeptFile, err error) {
 	for _, part := range parts {
 		file, err := a.fetch(ctx, dir, part)
 		if err != nil {
@@ -315,7 +315,7 @@ func (a Apt) regather(ctx context.Context, dir string, parts []ferryman.Package)
 // fetch puts a package file into dir. It tries apt's cache, then a download that apt verifies, then
 // dpkg-repack.
 func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string, error) {
-	pattern := p.Name + "_" + escaped(p.Version) + "_*.deb"
+	pattern := p.Name + "_" + escapeVersion(p.Version) + "_*.deb"
 	found := func(in string) (string, error) {
 		files, err := a.Host.Glob(filepath.Join(in, pattern))
 		if err != nil || len(files) != 1 {
@@ -360,7 +360,7 @@ func (a Apt) install(ctx context.Context, _ ferryman.Package, paths []string, ow
 	if _, err := a.simulate(ctx, paths, own); err != nil || only {
 		return err
 	}
-	return change(ctx, a.Host, "apt-get", slices.Concat([]string{"install", "--no-remove"}, aptAnswers, paths)...)
+	return runUninterrupted(ctx, a.Host, "apt-get", slices.Concat([]string{"install", "--no-remove"}, aptAnswers, paths)...)
 }
 
 func (a Apt) hold(ctx context.Context, own []ferryman.Package) error {
@@ -368,5 +368,5 @@ func (a Apt) hold(ctx context.Context, own []ferryman.Package) error {
 	for _, p := range own {
 		args = append(args, p.Name)
 	}
-	return change(ctx, a.Host, "apt-mark", args...)
+	return runUninterrupted(ctx, a.Host, "apt-mark", args...)
 }

@@ -32,8 +32,8 @@ const (
 	header = `%{NAME} %{EPOCHNUM}:%{VERSION}-%{RELEASE} %{ARCH}\n`
 )
 
-// managers are the sockets through which systemd can be asked to start a service.
-var managers = []string{"/run/systemd/private", "/run/dbus/system_bus_socket"}
+// systemdSockets are the sockets through which systemd can be asked to start a service.
+var systemdSockets = []string{"/run/systemd/private", "/run/dbus/system_bus_socket"}
 
 // rpm is a package file or an installed package.
 type rpm struct {
@@ -41,8 +41,8 @@ type rpm struct {
 	arch string
 }
 
-// rpms parses the output of a query with the header format.
-func rpms(out string) (all []rpm) {
+// parseRPMs parses the output of a query with the header format.
+func parseRPMs(out string) (all []rpm) {
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) == 3 {
 			all = append(all, rpm{ferryman.Package{Name: f[0], Version: strings.TrimPrefix(f[1], "0:")}, f[2]})
@@ -61,13 +61,13 @@ func (d Dnf) installed(ctx context.Context, name string) ([]rpm, error) {
 	if err != nil && !strings.Contains(err.Error(), "is not installed") {
 		return nil, err
 	}
-	return slices.DeleteFunc(rpms(out), func(r rpm) bool { return r.Name != name }), nil
+	return slices.DeleteFunc(parseRPMs(out), func(r rpm) bool { return r.Name != name }), nil
 }
 
 // Installed returns the installed version of a package; see [Packages].
 func (d Dnf) Installed(ctx context.Context, name string) (string, error) {
 	all, err := d.installed(ctx, name)
-	if err != nil || len(all) == 0 || d.begun(name) {
+	if err != nil || len(all) == 0 || d.isInstalling(name) {
 		return "", err
 	}
 	for _, r := range all {
@@ -78,16 +78,16 @@ func (d Dnf) Installed(ctx context.Context, name string) (string, error) {
 	return all[0].Version, nil
 }
 
-func (d Dnf) places() (changing, asking []string, database string) {
+func (d Dnf) lockPaths() (changing, asking []string, database string) {
 	return []string{"/var/lib/dnf/rpmdb_lock.pid", "/var/lib/rpm/.rpm.lock"},
 		[]string{"/var/cache/dnf/metadata_lock.pid", "/var/cache/dnf/download_lock.pid"}, "/var/lib/rpm"
 }
 
-func (d Dnf) broken(ctx context.Context) (string, error) {
+func (d Dnf) describeDamage(ctx context.Context) (string, error) {
 	if _, err := run(ctx, d.Host, "", "rpmdb", "--verifydb"); err != nil {
 		return fmt.Sprintf("%v\nrepair the rpm database first: rpmdb --rebuilddb", err), nil
 	}
-	cut, err := d.Host.Glob(d.mark("*"))
+	cut, err := d.Host.Glob(d.installingMarker("*"))
 	if err != nil || len(cut) == 0 {
 		return "", err
 	}
@@ -96,19 +96,19 @@ func (d Dnf) broken(ctx context.Context) (string, error) {
 		"reinstall the package and remove that file", cut[0]), nil
 }
 
-// mend leaves a damaged rpm database to the operator. An interrupted installation needs no repair:
-// its package counts as not installed, so it is installed again.
-func (d Dnf) mend(ctx context.Context, _ ferryman.Package, _ Keep) error {
+// repair leaves a damaged rpm database to the operator. An interrupted installation needs no
+// repair: its package counts as not installed, so it is installed again.
+func (d Dnf) repair(ctx context.Context, _ ferryman.Package, _ Keep) error {
 	if _, err := run(ctx, d.Host, "", "rpmdb", "--verifydb"); err != nil {
 		return fmt.Errorf("%w: %w\nrepair the rpm database first: rpmdb --rebuilddb", errBroken, err)
 	}
 	return nil
 }
 
-// quiet checks that package scripts cannot reach systemd. Scripts that honor SYSTEMD_OFFLINE
-// succeed without trying; others fail.
-func (d Dnf) quiet(context.Context) error {
-	for _, path := range managers {
+// checkScriptsBlocked checks that package scripts cannot reach systemd. Scripts that honor
+// SYSTEMD_OFFLINE succeed without trying; others fail.
+func (d Dnf) checkScriptsBlocked(context.Context) error {
+	for _, path := range systemdSockets {
 		if d.Host.Answers(path) {
 			return fmt.Errorf("refusing to install, because package scripts could start or stop "+
 				"services through the socket %s; this command must run in ferryman-install@.service as "+
@@ -119,7 +119,7 @@ func (d Dnf) quiet(context.Context) error {
 }
 
 func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, own []ferryman.Package, only bool) error {
-	if err := d.removes(ctx, paths, own); err != nil {
+	if err := d.rejectObsoletes(ctx, paths, own); err != nil {
 		return err
 	}
 	args := slices.Concat([]string{"--upgrade", "--oldpackage", "--replacepkgs", "--define", signed}, paths)
@@ -135,7 +135,7 @@ func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, ow
 		return err
 	}
 	ctx = context.WithoutCancel(ctx) // from here on, run to completion
-	mark := d.mark(p.Name)
+	mark := d.installingMarker(p.Name)
 	if err := WriteFile(mark, []byte(p.Version+"\n"), 0o644); err != nil {
 		return err
 	}
@@ -151,16 +151,18 @@ func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, ow
 	return errors.Join(os.Remove(mark), atomicfile.SyncDir(string(d.Keep)))
 }
 
-// mark returns the path of the file that exists while a package is being installed.
-func (d Dnf) mark(name string) string { return filepath.Join(string(d.Keep), name+".begun") }
+// installingMarker returns the path of the file that exists while a package is being installed.
+func (d Dnf) installingMarker(name string) string {
+	return filepath.Join(string(d.Keep), name+".begun")
+}
 
-func (d Dnf) begun(name string) bool {
-	_, err := os.Lstat(d.mark(name))
+func (d Dnf) isInstalling(name string) bool {
+	_, err := os.Lstat(d.installingMarker(name))
 	return err == nil
 }
 
-// removes rejects files that declare an installed package obsolete, in any version.
-func (d Dnf) removes(ctx context.Context, paths []string, own []ferryman.Package) error {
+// rejectObsoletes rejects files that declare an installed package obsolete, in any version.
+func (d Dnf) rejectObsoletes(ctx context.Context, paths []string, own []ferryman.Package) error {
 	out, err := run(ctx, d.Host, "", "rpm", slices.Concat([]string{"-qp", "--obsoletes"}, paths)...)
 	if err != nil {
 		return err
@@ -192,7 +194,7 @@ func (d Dnf) hold(_ context.Context, own []ferryman.Package) error {
 		return err
 	}
 	info, err := os.Stat(path)
-	if next := holding(string(raw), own); err == nil && next != string(raw) {
+	if next := withExclusions(string(raw), own); err == nil && next != string(raw) {
 		err = WriteFile(path, []byte(next), info.Mode().Perm())
 	}
 	return err

@@ -38,4 +38,4 @@ func Untar(ctx context.Context, r io.Reader, dir string, l Limits) error {
 }
 
 // Holding is holding.
-var Holding = holding
+var Holding = withExclusions

@@ -34,7 +34,7 @@ var (
 
 func (s *Store) downloads() string { return filepath.Join(s.base, "downloads") }
 
-func (s *Store) part(sha string) string { return filepath.Join(s.downloads(), sha+".part") }
+func (s *Store) partialPath(sha string) string { return filepath.Join(s.downloads(), sha+".part") }
 
 func (s *Store) validatorPath(sha string) string { return filepath.Join(s.downloads(), sha+".json") }
 
@@ -46,7 +46,7 @@ type validator struct {
 
 // discard removes a partial or complete download.
 func (s *Store) discard(sha string) {
-	for _, path := range []string{s.part(sha), s.validatorPath(sha)} {
+	for _, path := range []string{s.partialPath(sha), s.validatorPath(sha)} {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.log.Warn("could not remove a downloaded file", "path", path, "err", err)
 		}
@@ -88,9 +88,9 @@ func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error)
 	return f, err
 }
 
-// other rejects a tarball of the wrong size. A short one is retried, because it is usually still
-// being uploaded.
-func other(has, size int64, who string) error {
+// sizeMismatch rejects a tarball of the wrong size. A short one is retried, because it is usually
+// still being uploaded.
+func sizeMismatch(has, size int64, who string) error {
 	err := refuse("%s %d bytes, but the desired state specifies %d", who, has, size)
 	if has < size {
 		return NotReady{fmt.Errorf("%w; in case the file is still being uploaded, "+
@@ -100,11 +100,11 @@ func other(has, size int64, who string) error {
 }
 
 func (s *Store) fetchOnce(ctx context.Context, a ferryman.Archive, u *url.URL) (f *os.File, resumed bool, err error) {
-	f, err = os.OpenFile(s.part(a.SHA256), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err = os.OpenFile(s.partialPath(a.SHA256), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, false, err
 	}
-	resumed, err = s.complete(ctx, a, u, f)
+	resumed, err = s.downloadRest(ctx, a, u, f)
 	if err == nil {
 		err = verify(ctx, f, a)
 	}
@@ -119,12 +119,12 @@ func (s *Store) fetchOnce(ctx context.Context, a ferryman.Archive, u *url.URL) (
 	return nil, resumed, err
 }
 
-// complete downloads the rest of the file, retrying for as long as attempts make progress. resumed
-// reports whether the file was assembled from several responses.
-func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f *os.File) (resumed bool, err error) {
+// downloadRest downloads the rest of the file, retrying for as long as attempts make progress.
+// resumed reports whether the file was assembled from several responses.
+func (s *Store) downloadRest(ctx context.Context, a ferryman.Archive, u *url.URL, f *os.File) (resumed bool, err error) {
 	best, tries, wait := int64(0), 0, s.backOff
 	for {
-		have, err := s.have(f, a, u)
+		have, err := s.resumeOffset(f, a, u)
 		if err != nil {
 			return resumed, err
 		}
@@ -135,7 +135,7 @@ func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f 
 		if have == a.Size {
 			return resumed, nil
 		}
-		room, err := free(s.base)
+		room, err := freeBytes(s.base)
 		if err != nil {
 			return resumed, err
 		}
@@ -146,7 +146,7 @@ func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f 
 		if u.Scheme == "file" {
 			return false, copyLocal(ctx, a, u, f)
 		}
-		from, err := s.try(ctx, a, f, have)
+		from, err := s.requestRange(ctx, a, f, have)
 		resumed = from > 0
 		var final *finalError
 		if err == nil || errors.Is(err, ErrRefused) || errors.As(err, &final) {
@@ -172,9 +172,9 @@ func (s *Store) complete(ctx context.Context, a ferryman.Archive, u *url.URL, f 
 	}
 }
 
-// have returns the number of bytes from which the download can resume. It truncates a file that
-// cannot be resumed.
-func (s *Store) have(f *os.File, a ferryman.Archive, u *url.URL) (int64, error) {
+// resumeOffset returns the number of bytes from which the download can resume. It truncates a file
+// that cannot be resumed.
+func (s *Store) resumeOffset(f *os.File, a ferryman.Archive, u *url.URL) (int64, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return 0, err
@@ -196,9 +196,9 @@ func (s *Store) validator(sha string) (v validator) {
 	return v
 }
 
-// try requests the content after the first have bytes, and returns the offset at which the download
-// actually resumed.
-func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have int64) (from int64, err error) {
+// requestRange requests the content after the first have bytes, and returns the offset at which the
+// download actually resumed.
+func (s *Store) requestRange(ctx context.Context, a ferryman.Archive, f *os.File, have int64) (from int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stall := time.AfterFunc(s.stallAfter, func() { cancel(errStalled) })
@@ -227,7 +227,7 @@ func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have in
 	switch resp.StatusCode {
 	case http.StatusOK:
 		if resp.ContentLength >= 0 && resp.ContentLength != a.Size {
-			return 0, other(resp.ContentLength, a.Size, "the server offers")
+			return 0, sizeMismatch(resp.ContentLength, a.Size, "the server offers")
 		}
 		if err := s.restart(a, f, resp); err != nil {
 			return 0, err
@@ -242,7 +242,7 @@ func (s *Store) try(ctx context.Context, a ferryman.Archive, f *os.File, have in
 			return 0, errors.Join(fmt.Errorf("the server returned the wrong byte range: %w", err), f.Truncate(0))
 		}
 		if total != a.Size {
-			return have, other(total, a.Size, "the server offers")
+			return have, sizeMismatch(total, a.Size, "the server offers")
 		}
 	case http.StatusRequestedRangeNotSatisfiable:
 		// The server's file is shorter than our partial one, so it is a different file.
@@ -329,7 +329,7 @@ func copyLocal(ctx context.Context, a ferryman.Archive, u *url.URL, f *os.File) 
 		return fmt.Errorf("%s is not a regular file", u.Path)
 	}
 	if info.Size() != a.Size {
-		return other(info.Size(), a.Size, "the file has")
+		return sizeMismatch(info.Size(), a.Size, "the file has")
 	}
 	if err := f.Truncate(0); err != nil {
 		return err
@@ -359,8 +359,8 @@ func verify(ctx context.Context, f *os.File, a ferryman.Archive) error {
 	return err
 }
 
-// free returns the bytes available to an unprivileged user on the file system of path.
-func free(path string) (int64, error) {
+// freeBytes returns the bytes available to an unprivileged user on the file system of path.
+func freeBytes(path string) (int64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
 		return 0, fmt.Errorf("cannot check the free disk space of %s: %w", path, err)

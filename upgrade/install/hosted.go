@@ -34,8 +34,8 @@ var aptEnv = []string{
 func (OnHost) Run(ctx context.Context, dir, program string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Env = dir, aptEnv
-	var out printed
-	cmd.Stdout, cmd.Stderr = &out, (*aside)(&out)
+	var out commandOutput
+	cmd.Stdout, cmd.Stderr = &out, (*stdoutWriter)(&out)
 	err := cmd.Run()
 	if err != nil {
 		if said := ferryman.LastLines(out.both.String(), maxTail); said != "" {
@@ -45,23 +45,23 @@ func (OnHost) Run(ctx context.Context, dir, program string, args ...string) (str
 	return out.stdout.String(), err
 }
 
-// printed collects a program's standard output, both alone and interleaved with standard error. The
-// two are written concurrently.
-type printed struct {
+// commandOutput collects a program's standard output, both alone and interleaved with standard
+// error. The two are written concurrently.
+type commandOutput struct {
 	mu           sync.Mutex
 	stdout, both bytes.Buffer
 }
 
-func (p *printed) Write(b []byte) (int, error) {
+func (p *commandOutput) Write(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.both.Write(b)
 	return p.stdout.Write(b)
 }
 
-type aside printed
+type stdoutWriter commandOutput
 
-func (p *aside) Write(b []byte) (int, error) {
+func (p *stdoutWriter) Write(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.both.Write(b)
@@ -76,7 +76,7 @@ func (OnHost) Locked(path string) (string, error) {
 		if errors.Is(err, os.ErrNotExist) || err == nil && !proc.Exists(pid) {
 			return "", nil // stale
 		}
-		return process(pid), err
+		return describeProcess(pid), err
 	}
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, os.ErrNotExist) {
@@ -93,11 +93,11 @@ func (OnHost) Locked(path string) (string, error) {
 	if lock.Type == unix.F_UNLCK {
 		return "", nil
 	}
-	return process(int(lock.Pid)), nil
+	return describeProcess(int(lock.Pid)), nil
 }
 
-// process describes a process for messages.
-func process(pid int) string {
+// describeProcess describes a process for messages.
+func describeProcess(pid int) string {
 	stat, err := proc.ReadStat(pid)
 	if err != nil {
 		return fmt.Sprintf("process %d", pid)
@@ -116,7 +116,7 @@ func (OnHost) Answers(path string) bool {
 }
 
 // Room implements [Host].
-func (OnHost) Room(path string) (int64, error) { return free(path) }
+func (OnHost) Room(path string) (int64, error) { return freeBytes(path) }
 
 // Glob implements [Host].
 func (OnHost) Glob(pattern string) ([]string, error) { return filepath.Glob(pattern) }
@@ -129,8 +129,8 @@ func run(ctx context.Context, h Host, dir, program string, args ...string) (stri
 	return out, err
 }
 
-// change runs a command that must not be interrupted. Once started, it ignores ctx.
-func change(ctx context.Context, h Host, program string, args ...string) error {
+// runUninterrupted runs a command that must not be interrupted. Once started, it ignores ctx.
+func runUninterrupted(ctx context.Context, h Host, program string, args ...string) error {
 	if err := context.Cause(ctx); err != nil {
 		return err
 	}

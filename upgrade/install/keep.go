@@ -46,11 +46,11 @@ type KeptFile struct {
 const keptName = "kept.json"
 
 func (k Keep) dir(p ferryman.Package) string {
-	return filepath.Join(string(k), p.Name+"@"+escaped(p.Version))
+	return filepath.Join(string(k), p.Name+"@"+escapeVersion(p.Version))
 }
 
-// escaped returns a version as it appears in file names.
-func escaped(version string) string { return strings.ReplaceAll(version, ":", "%3a") }
+// escapeVersion returns a version as it appears in file names.
+func escapeVersion(version string) string { return strings.ReplaceAll(version, ":", "%3a") }
 
 // Read returns the manifest of a cached package. It returns [ErrNotStaged] unless all files are
 // present.

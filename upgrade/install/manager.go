@@ -24,18 +24,19 @@ type Manager struct {
 	Tool     Tool
 }
 
-// Tool covers the differences between apt and dnf. Only install, mend and hold change the host.
+// Tool covers the differences between apt and dnf. Only install, repair and hold change the host.
 type Tool interface {
 	// Installed returns the installed version of a package; see [Packages].
 	Installed(ctx context.Context, name string) (string, error)
-	// places returns the lock files for installing and for querying repositories, and the directory
-	// of the package database.
-	places() (changing, asking []string, database string)
-	// broken describes damage from an interrupted installation and how to fix it, or returns "".
-	broken(ctx context.Context) (string, error)
-	// versions returns the available versions of a package, after refreshing the indexes if anew is
-	// set. If a repository fails, it returns the versions from the others along with the error.
-	versions(ctx context.Context, name string, anew bool) ([]string, error)
+	// lockPaths returns the lock files for installing and for querying repositories, and the
+	// directory of the package database.
+	lockPaths() (changing, asking []string, database string)
+	// describeDamage describes damage from an interrupted installation and how to fix it, or
+	// returns "".
+	describeDamage(ctx context.Context) (string, error)
+	// versions returns the available versions of a package, after refreshing the indexes if refresh
+	// is set. If a repository fails, it returns the versions from the others along with the error.
+	versions(ctx context.Context, name string, refresh bool) ([]string, error)
 	// needs returns the exact-version dependencies of an installed or available package.
 	needs(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
 	// siblings returns the host's packages that come from the same build as p although p does not
@@ -46,12 +47,12 @@ type Tool interface {
 	// gather downloads parts and their missing dependencies into dir. It rejects changes to
 	// unrelated packages.
 	gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error)
-	// regather puts the files of installed packages into dir.
-	regather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error)
-	// quiet checks that package scripts cannot start, restart or stop services.
-	quiet(ctx context.Context) error
-	// mend finishes an interrupted installation, provided that it belongs to p.
-	mend(ctx context.Context, p ferryman.Package, keep Keep) error
+	// gatherInstalled puts the files of installed packages into dir.
+	gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error)
+	// checkScriptsBlocked checks that package scripts cannot start, restart or stop services.
+	checkScriptsBlocked(ctx context.Context) error
+	// repair finishes an interrupted installation, provided that it belongs to p.
+	repair(ctx context.Context, p ferryman.Package, keep Keep) error
 	// install installs the cached files of p, or does a dry run if only is set. Of the installed
 	// packages, only those in own may change.
 	install(ctx context.Context, p ferryman.Package, paths []string, own []ferryman.Package, only bool) error
@@ -110,7 +111,7 @@ func (m Manager) Stage(ctx context.Context, p ferryman.Package, count int) error
 }
 
 func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error {
-	if err := m.sound(ctx); err != nil {
+	if err := m.checkReady(ctx); err != nil {
 		return err
 	}
 	now, err := m.Tool.Installed(ctx, p.Name)
@@ -124,23 +125,23 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 	}
 	if missing != nil {
 		if now != p.Version {
-			if err := m.offered(ctx, p); err != nil {
+			if err := m.checkAvailable(ctx, p); err != nil {
 				return err
 			}
 		}
-		if parts, err = m.together(ctx, p, now == p.Version); err != nil {
+		if parts, err = m.withCompanions(ctx, p, now == p.Version); err != nil {
 			return err
 		}
 	}
-	if err := m.room(ctx, parts); err != nil {
+	if err := m.checkDiskSpace(ctx, parts); err != nil {
 		return err
 	}
 	if missing == nil {
-		err = m.wayBack(ctx, p.Name, now, m.Keep.dir(p), kept.Files)
+		err = m.prepareRollback(ctx, p.Name, now, m.Keep.dir(p), kept.Files)
 	} else {
 		err = m.Keep.put(p, func(dir string) ([]KeptFile, error) {
 			if now == p.Version {
-				return m.Tool.regather(ctx, dir, parts)
+				return m.Tool.gatherInstalled(ctx, dir, parts)
 			}
 			files, err := m.Tool.gather(ctx, dir, parts)
 			if err != nil {
@@ -151,11 +152,11 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 				all = append(all, f.Package)
 			}
 			if len(all) > len(parts) {
-				if err := m.room(ctx, all); err != nil {
+				if err := m.checkDiskSpace(ctx, all); err != nil {
 					return nil, err
 				}
 			}
-			return files, m.wayBack(ctx, p.Name, now, dir, files)
+			return files, m.prepareRollback(ctx, p.Name, now, dir, files)
 		})
 	}
 	if err != nil {
@@ -175,15 +176,15 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 
 // Switch installs a cached package as described at [Packages].
 func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
-	if err := m.Tool.quiet(ctx); err != nil {
+	if err := m.Tool.checkScriptsBlocked(ctx); err != nil {
 		return err
 	}
 	// The database is stopped, so do not wait for processes that only query repositories.
-	changing, _, _ := m.Tool.places()
-	if err := m.unlocked(ctx, changing); err != nil {
+	changing, _, _ := m.Tool.lockPaths()
+	if err := m.awaitUnlocked(ctx, changing); err != nil {
 		return err
 	}
-	if err := m.Tool.mend(ctx, p, m.Keep); err != nil {
+	if err := m.Tool.repair(ctx, p, m.Keep); err != nil {
 		return err
 	}
 	own, err := m.install(ctx, p, false)
@@ -242,24 +243,24 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 	return own, m.Tool.install(ctx, p, paths, own, only)
 }
 
-// sound returns an error if the package manager is in use or was interrupted.
-func (m Manager) sound(ctx context.Context) error {
-	changing, asking, _ := m.Tool.places()
-	if err := m.unlocked(ctx, slices.Concat(changing, asking)); err != nil {
+// checkReady returns an error if the package manager is in use or was interrupted.
+func (m Manager) checkReady(ctx context.Context) error {
+	changing, asking, _ := m.Tool.lockPaths()
+	if err := m.awaitUnlocked(ctx, slices.Concat(changing, asking)); err != nil {
 		return err
 	}
-	return unbroken(ctx, m.Tool)
+	return checkNotBroken(ctx, m.Tool)
 }
 
-func unbroken(ctx context.Context, t Tool) error {
-	broken, err := t.broken(ctx)
+func checkNotBroken(ctx context.Context, t Tool) error {
+	broken, err := t.describeDamage(ctx)
 	if err == nil && broken != "" {
 		err = fmt.Errorf("%w: %s", errBroken, broken)
 	}
 	return err
 }
 
-func (m Manager) unlocked(ctx context.Context, locks []string) error {
+func (m Manager) awaitUnlocked(ctx context.Context, locks []string) error {
 	end := time.Now().Add(m.Patience)
 	for {
 		who := ""
@@ -287,19 +288,19 @@ func (m Manager) unlocked(ctx context.Context, locks []string) error {
 	}
 }
 
-// offered returns NotReady if no repository has the version even after a refresh. The desired state
-// may be published before the package is, or before a mirror has it.
-func (m Manager) offered(ctx context.Context, p ferryman.Package) error {
+// checkAvailable returns NotReady if no repository has the version even after a refresh. The
+// desired state may be published before the package is, or before a mirror has it.
+func (m Manager) checkAvailable(ctx context.Context, p ferryman.Package) error {
 	versions, err := m.Tool.versions(ctx, p.Name, false)
 	if err == nil && slices.Contains(versions, p.Version) {
 		return nil
 	}
-	anew, failed := m.Tool.versions(ctx, p.Name, true)
-	if slices.Contains(anew, p.Version) {
+	refresh, failed := m.Tool.versions(ctx, p.Name, true)
+	if slices.Contains(refresh, p.Version) {
 		return nil
 	}
-	if failed == nil || len(anew) > 0 {
-		versions = anew
+	if failed == nil || len(refresh) > 0 {
+		versions = refresh
 	}
 	has := "available versions: " + strings.Join(versions, ", ")
 	if len(versions) == 0 {
@@ -315,9 +316,9 @@ func (m Manager) offered(ctx context.Context, p ferryman.Package) error {
 		"being published, the download will be retried automatically", p.Name, p.Version, has)}
 }
 
-// together returns a package, its siblings and their exact-version dependencies, such as
+// withCompanions returns a package, its siblings and their exact-version dependencies, such as
 // redis-tools for Debian's redis-server. apt would not select an older version of these by itself.
-func (m Manager) together(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
+func (m Manager) withCompanions(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
 	siblings, err := m.Tool.siblings(ctx, p, installed)
 	if err != nil {
 		return nil, err
@@ -341,13 +342,13 @@ func (m Manager) together(ctx context.Context, p ferryman.Package, installed boo
 	return all, nil
 }
 
-// room checks that there is enough disk space for the packages.
-func (m Manager) room(ctx context.Context, parts []ferryman.Package) error {
+// checkDiskSpace checks that there is enough disk space for the packages.
+func (m Manager) checkDiskSpace(ctx context.Context, parts []ferryman.Package) error {
 	files, unpacked := m.Tool.sizes(ctx, parts)
 	if err := os.MkdirAll(string(m.Keep), 0o755); err != nil {
 		return err
 	}
-	_, _, database := m.Tool.places()
+	_, _, database := m.Tool.lockPaths()
 	for _, need := range []struct {
 		path  string
 		bytes int64
@@ -364,15 +365,15 @@ func (m Manager) room(ctx context.Context, parts []ferryman.Package) error {
 	return nil
 }
 
-// wayBack prepares a rollback by caching the installed version, its companions, and the packages
-// that the files in dir will replace. It rejects new dependencies that would remain and block the
-// rollback.
-func (m Manager) wayBack(ctx context.Context, name, now, dir string, files []KeptFile) error {
+// prepareRollback prepares a rollback by caching the installed version, its companions, and the
+// packages that the files in dir will replace. It rejects new dependencies that would remain and
+// block the rollback.
+func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, files []KeptFile) error {
 	p := ferryman.Package{Name: name, Version: now}
 	if now == "" || slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p }) {
 		return nil
 	}
-	parts, err := m.together(ctx, p, true)
+	parts, err := m.withCompanions(ctx, p, true)
 	var stay []string
 	for _, f := range files {
 		if err != nil || slices.ContainsFunc(parts, func(o ferryman.Package) bool { return o.Name == f.Name }) {
@@ -388,7 +389,7 @@ func (m Manager) wayBack(ctx context.Context, name, now, dir string, files []Kep
 		}
 	}
 	if err == nil {
-		err = m.keep(ctx, p, parts)
+		err = m.cacheInstalled(ctx, p, parts)
 	}
 	if err != nil {
 		return NotReady{fmt.Errorf("a rollback would be impossible because the installed version "+
@@ -406,9 +407,9 @@ func (m Manager) wayBack(ctx context.Context, name, now, dir string, files []Kep
 	return nil
 }
 
-// keep caches all parts of an installed version. An existing cache entry may lack parts that were
-// installed later or that no dependency names.
-func (m Manager) keep(ctx context.Context, p ferryman.Package, parts []ferryman.Package) error {
+// cacheInstalled caches all parts of an installed version. An existing cache entry may lack parts
+// that were installed later or that no dependency names.
+func (m Manager) cacheInstalled(ctx context.Context, p ferryman.Package, parts []ferryman.Package) error {
 	kept, _ := m.Keep.Read(p)
 	lacks := func(files []KeptFile) []ferryman.Package {
 		return slices.DeleteFunc(slices.Clone(parts), func(part ferryman.Package) bool {
@@ -441,7 +442,7 @@ func (m Manager) keep(ctx context.Context, p ferryman.Package, parts []ferryman.
 		if len(missing) == 0 {
 			return files, nil
 		}
-		more, err := m.Tool.regather(ctx, dir, missing)
+		more, err := m.Tool.gatherInstalled(ctx, dir, missing)
 		for _, f := range more {
 			if slices.Contains(missing, f.Package) { // skip the files linked above
 				files = append(files, f)

@@ -76,7 +76,7 @@ func (s *Store) stagePackage(ctx context.Context, engine, version string, r ferr
 	if _, err := identify(engine, version, sha); err != nil {
 		return Installed{}, err
 	}
-	leave, err := s.enter(ctx)
+	leave, err := s.lockFiles(ctx)
 	if err != nil {
 		return Installed{}, err
 	}
@@ -109,8 +109,8 @@ func (s *Store) stagePackage(ctx context.Context, engine, version string, r ferr
 	return in, nil
 }
 
-// whole checks that a package is either cached or installed.
-func (s *Store) whole(p ferryman.Package) error {
+// checkPresent checks that a package is either cached or installed.
+func (s *Store) checkPresent(p ferryman.Package) error {
 	if s.packages == nil || s.packages.Kept(p) {
 		return nil
 	}
@@ -124,9 +124,9 @@ func (s *Store) whole(p ferryman.Package) error {
 	return nil
 }
 
-// unlike returns an error if the installed version differs from p, after a manual change or an
-// interrupted switch.
-func (s *Store) unlike(p ferryman.Package) error {
+// checkInstalledVersion returns an error if the installed version differs from p, after a manual
+// change or an interrupted switch.
+func (s *Store) checkInstalledVersion(p ferryman.Package) error {
 	if s.packages == nil {
 		return nil
 	}
@@ -151,5 +151,5 @@ func (s *Store) install(ctx context.Context, key string, p ferryman.Package) err
 	if err := s.packages.Switch(ctx, key, p); err != nil {
 		return err
 	}
-	return s.unlike(p)
+	return s.checkInstalledVersion(p)
 }

@@ -19,7 +19,7 @@ import (
 // versions. It never deletes the current or previous release, one that a process is running from,
 // or one that contains a path in inUse, so more than keep may remain.
 func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...string) ([]string, error) {
-	leave, err := s.enter(ctx)
+	leave, err := s.lockFiles(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("prune releases of %s: %w", engine, err)
 	}
@@ -28,7 +28,7 @@ func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...str
 	if err != nil {
 		return nil, fmt.Errorf("prune releases of %s: %w", engine, err)
 	}
-	held, err := s.held(engine, inUse)
+	held, err := s.inUse(engine, inUse)
 	if err != nil {
 		return nil, fmt.Errorf("prune releases of %s: %w", engine, err)
 	}
@@ -49,11 +49,11 @@ func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...str
 	return gone, nil
 }
 
-// held returns a function that reports whether a release directory is in use. Links count even if
+// inUse returns a function that reports whether a release directory is in use. Links count even if
 // their targets are damaged.
-func (s *Store) held(engine string, inUse []string) (func(dir string) bool, error) {
+func (s *Store) inUse(engine string, inUse []string) (func(dir string) bool, error) {
 	var paths []string
-	links, err := filepath.Glob(filepath.Join(s.engineDir(engine), own("*", "*")))
+	links, err := filepath.Glob(filepath.Join(s.engineDir(engine), serviceLink("*", "*")))
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +118,7 @@ const partialsAge = 24 * time.Hour
 // Clean removes unfinished files left by an agent that was killed. The agent calls it once at
 // startup. Other processes that use the same store must not call it.
 func (s *Store) Clean(ctx context.Context) error {
-	leave, err := s.enter(ctx)
+	leave, err := s.lockFiles(ctx)
 	if err != nil {
 		return fmt.Errorf("clean release store: %w", err)
 	}
@@ -132,7 +132,7 @@ func (s *Store) cleanReleases() error {
 		return fmt.Errorf("clean release store: %w", err)
 	}
 	for _, e := range engines {
-		held, err := s.held(e.Name(), nil)
+		held, err := s.inUse(e.Name(), nil)
 		if err != nil {
 			return fmt.Errorf("clean release store: %w", err)
 		}

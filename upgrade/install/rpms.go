@@ -24,14 +24,14 @@ var (
 	dnfCaches = []string{"/var/cache/dnf/*/packages", "/var/cache/libdnf5/*/packages"}
 )
 
-func (d Dnf) versions(ctx context.Context, name string, anew bool) (versions []string, err error) {
+func (d Dnf) versions(ctx context.Context, name string, refresh bool) (versions []string, err error) {
 	args := slices.Concat([]string{"repoquery"}, dnfAnswers,
 		[]string{"--available", "--qf", "%{name} %{epoch}:%{version}-%{release} %{arch}", name})
-	if anew {
+	if refresh {
 		args = append(args, "--refresh")
 	}
 	out, err := run(ctx, d.Host, "", dnf, args...)
-	for _, r := range rpms(out) {
+	for _, r := range parseRPMs(out) {
 		if r.Name == name && !slices.Contains(versions, r.Version) {
 			versions = append(versions, r.Version)
 		}
@@ -39,13 +39,13 @@ func (d Dnf) versions(ctx context.Context, name string, anew bool) (versions []s
 	return versions, err
 }
 
-// exact matches an exact-version requirement such as "redis-tools(x86-64) = 7.0-1". The name may be
-// a capability rather than a package.
-var exact = regexp.MustCompile(`^([A-Za-z0-9][A-Za-z0-9+._-]+)(?:\([a-z0-9]+-(?:32|64)\))? = (\S+-\S+)$`)
+// exactRequirement matches an exact-version requirement such as "redis-tools(x86-64) = 7.0-1". The
+// name may be a capability rather than a package.
+var exactRequirement = regexp.MustCompile(`^([A-Za-z0-9][A-Za-z0-9+._-]+)(?:\([a-z0-9]+-(?:32|64)\))? = (\S+-\S+)$`)
 
-func exactly(requires string) (needs []ferryman.Package) {
+func parseExactRequirements(requires string) (needs []ferryman.Package) {
 	for line := range strings.Lines(requires) {
-		if m := exact.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
+		if m := exactRequirement.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
 			needs = append(needs, ferryman.Package{Name: m[1], Version: strings.TrimPrefix(m[2], "0:")})
 		}
 	}
@@ -63,7 +63,7 @@ func (d Dnf) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	if err != nil {
 		return nil, err
 	}
-	for _, need := range exactly(out) {
+	for _, need := range parseExactRequirements(out) {
 		if err := need.Check(); err != nil {
 			return nil, err
 		}
@@ -140,7 +140,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 		return slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p })
 	})
 	if len(missing) > 0 {
-		if files, err = d.regather(ctx, dir, missing); err != nil {
+		if files, err = d.gatherInstalled(ctx, dir, missing); err != nil {
 			return nil, err
 		}
 	}
@@ -163,7 +163,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(exactly(out), func(need ferryman.Package) bool { return slices.Contains(parts, need) }) {
+		if !slices.ContainsFunc(parseExactRequirements(out), func(need ferryman.Package) bool { return slices.Contains(parts, need) }) {
 			touches = append(touches, fmt.Sprintf("%s %s → %s", f.Name, now[0].Version, f.Version))
 		}
 	}
@@ -174,9 +174,9 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 	return files, nil
 }
 
-// regather tries dnf's caches first, where an operator can put files that the repositories no
-// longer have.
-func (d Dnf) regather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
+// gatherInstalled tries dnf's caches first, where an operator can put files that the repositories
+// no longer have.
+func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
 	var missing []ferryman.Package
 	for _, p := range parts {
 		_, version, ok := strings.Cut(p.Version, ":")
@@ -257,7 +257,7 @@ func (d Dnf) read(ctx context.Context, dir string) (files []KeptFile, err error)
 		if out, err = run(ctx, d.Host, dir, "rpm", "-qp", "--qf", header, path); err != nil {
 			return nil, err
 		}
-		all := rpms(out)
+		all := parseRPMs(out)
 		if len(all) != 1 {
 			return nil, fmt.Errorf("%s is not a valid package; rpm output: %.200q", path, out)
 		}
@@ -278,7 +278,7 @@ func (d Dnf) read(ctx context.Context, dir string) (files []KeptFile, err error)
 			return nil, fmt.Errorf("%s is installed for architecture %s, but the new package is for %s; "+
 				"remove the installed package first", r.Name, now[0].arch, r.arch)
 		}
-		f := KeptFile{Package: r.Package, File: r.Name + "-" + escaped(r.Version) + "." + r.arch + ".rpm"}
+		f := KeptFile{Package: r.Package, File: r.Name + "-" + escapeVersion(r.Version) + "." + r.arch + ".rpm"}
 		if err := os.Rename(path, filepath.Join(dir, f.File)); err != nil {
 			return nil, err
 		}

@@ -44,7 +44,7 @@ func (s *Store) stage(ctx context.Context, engine, version string, a ferryman.Ar
 		return Installed{}, err
 	}
 	a.SHA256 = sha
-	leave, err := s.enter(ctx)
+	leave, err := s.lockFiles(ctx)
 	if err != nil {
 		return Installed{}, err
 	}
@@ -61,7 +61,7 @@ func (s *Store) stage(ctx context.Context, engine, version string, a ferryman.Ar
 	defer artefact.Close()
 	in = Installed{Engine: engine, Version: version, SHA256: sha, Size: a.Size, Time: time.Now().UTC()}
 	in.Path, err = s.place(in, func(dir string) error {
-		room, err := free(s.base)
+		room, err := freeBytes(s.base)
 		if err != nil {
 			return err
 		}

@@ -110,8 +110,8 @@ func Open(base string, o Options) (*Store, error) {
 // Base returns the store's directory.
 func (s *Store) Base() string { return s.base }
 
-// enter acquires the exclusive right to change files. The caller must call leave.
-func (s *Store) enter(ctx context.Context) (leave func(), err error) {
+// lockFiles acquires the exclusive right to change files. The caller must call leave.
+func (s *Store) lockFiles(ctx context.Context) (leave func(), err error) {
 	select {
 	case s.busy <- struct{}{}:
 		return func() { <-s.busy }, nil
@@ -204,7 +204,7 @@ func (s *Store) find(engine, version, digest string) (Installed, error) {
 			"different version", in.Path, in.SHA256, sha)
 	}
 	if err == nil && in.Package != nil {
-		err = s.whole(*in.Package)
+		err = s.checkPresent(*in.Package)
 	}
 	return in, err
 }
@@ -229,7 +229,7 @@ func (s *Store) List(engine string) ([]Installed, error) {
 		}
 		in, err := s.installed(engine, d.Name())
 		if err == nil && in.Package != nil {
-			err = s.whole(*in.Package)
+			err = s.checkPresent(*in.Package)
 		}
 		if errors.Is(err, ErrNotStaged) {
 			continue

@@ -25,24 +25,24 @@ var errHostProgram = fmt.Errorf("%w", ErrNone)
 func (s *Store) Current(engine string) (Installed, error) {
 	in, err := s.linked(engine, currentLink)
 	if err == nil && in.Package != nil {
-		err = s.unlike(*in.Package)
+		err = s.checkInstalledVersion(*in.Package)
 	}
 	return in, err
 }
 
-// own returns the name of a link for one of several services with the same engine. Versions never
-// contain "@".
-func own(link, slot string) string { return link + "@" + slot }
+// serviceLink returns the name of a link for one of several services with the same engine. Versions
+// never contain "@".
+func serviceLink(link, slot string) string { return link + "@" + slot }
 
 // CurrentOf returns the release that SwitchOf selected for a service, or else the engine's current
 // release.
 func (s *Store) CurrentOf(engine, slot string) (Installed, error) {
-	in, err := s.linked(engine, own(currentLink, slot))
+	in, err := s.linked(engine, serviceLink(currentLink, slot))
 	if errors.Is(err, ErrNone) && !errors.Is(err, errHostProgram) {
 		return s.Current(engine)
 	}
 	if err == nil && in.Package != nil {
-		err = s.unlike(*in.Package)
+		err = s.checkInstalledVersion(*in.Package)
 	}
 	return in, err
 }
@@ -73,47 +73,47 @@ func (s *Store) linked(engine, link string) (Installed, error) {
 // An empty version selects the program installed on the host. Switch returns [ErrNotStaged] if the
 // release is missing or incomplete.
 func (s *Store) Switch(ctx context.Context, engine, version, digest string) error {
-	return s.turn(ctx, engine, version, digest, currentLink, previousLink)
+	return s.switchLinks(ctx, engine, version, digest, currentLink, previousLink)
 }
 
 // SwitchOf is Switch for one of several services with the same engine. The other services keep
 // their releases, unless they use another version of the same package, which is replaced for them
 // too.
 func (s *Store) SwitchOf(ctx context.Context, engine, slot, version, digest string) error {
-	return s.turn(ctx, engine, version, digest, own(currentLink, slot), own(previousLink, slot))
+	return s.switchLinks(ctx, engine, version, digest, serviceLink(currentLink, slot), serviceLink(previousLink, slot))
 }
 
 // Alone declares a service to be the only one with its engine. Its release becomes the engine's
 // current release, where agents without multi-service support look for it.
 func (s *Store) Alone(ctx context.Context, engine, slot string) error {
-	leave, err := s.enter(ctx)
+	leave, err := s.lockFiles(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
 	dir := s.engineDir(engine)
-	name, err := os.Readlink(filepath.Join(dir, own(currentLink, slot)))
+	name, err := os.Readlink(filepath.Join(dir, serviceLink(currentLink, slot)))
 	if err == nil {
 		err = s.link(engine, currentLink, name)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("current release of %s: %w", engine, err)
 	}
-	others, err := filepath.Glob(filepath.Join(dir, own("*", "*")))
+	others, err := filepath.Glob(filepath.Join(dir, serviceLink("*", "*")))
 	for _, link := range others {
 		err = errors.Join(err, os.Remove(link))
 	}
 	return err
 }
 
-func (s *Store) turn(ctx context.Context, engine, version, digest, current, previous string) error {
+func (s *Store) switchLinks(ctx context.Context, engine, version, digest, current, previous string) error {
 	if in, err := s.find(engine, version, digest); err == nil {
 		if now, err := s.linked(engine, current); err == nil && now.Path == in.Path &&
-			(in.Package == nil || s.unlike(*in.Package) == nil) {
+			(in.Package == nil || s.checkInstalledVersion(*in.Package) == nil) {
 			return nil // without the lock, so that a download cannot delay restarting a crashed database
 		}
 	}
-	leave, err := s.enter(ctx)
+	leave, err := s.lockFiles(ctx)
 	if err != nil {
 		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
 	}
@@ -131,7 +131,7 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
 	}
 	name := filepath.Base(in.Path)
-	if in.Package != nil && (now != name || s.unlike(*in.Package) != nil) {
+	if in.Package != nil && (now != name || s.checkInstalledVersion(*in.Package) != nil) {
 		if err := s.install(ctx, ferryman.ReleaseKey(engine, version), *in.Package); err != nil {
 			return fmt.Errorf("switch to %s %s, package %s %s: %w", engine, version, in.Package.Name, in.Package.Version, err)
 		}
@@ -151,16 +151,16 @@ func (s *Store) turn(ctx context.Context, engine, version, digest, current, prev
 	if in.Package == nil {
 		return nil
 	}
-	if err := s.share(in); err != nil {
+	if err := s.switchOtherServices(in); err != nil {
 		return fmt.Errorf("cannot switch this node's other services to release %s %s (package %s %s): %w",
 			engine, version, in.Package.Name, in.Package.Version, err)
 	}
 	return nil
 }
 
-// share makes a package current for every service that has another version of it.
-func (s *Store) share(in Installed) error {
-	links, err := filepath.Glob(filepath.Join(s.engineDir(in.Engine), own(currentLink, "*")))
+// switchOtherServices makes a package current for every service that has another version of it.
+func (s *Store) switchOtherServices(in Installed) error {
+	links, err := filepath.Glob(filepath.Join(s.engineDir(in.Engine), serviceLink(currentLink, "*")))
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ const maxStarts = 2
 // program installed on the host. Try does nothing if the release is already current.
 func (s *Store) Try(ctx context.Context, engine, version, digest string, step uint64, limit time.Duration) error {
 	fail := func(err error) error { return fmt.Errorf("switch to %s %s: %w", engine, version, err) }
-	leave, err := s.enter(ctx)
+	leave, err := s.lockFiles(ctx)
 	if err != nil {
 		return fail(err)
 	}
@@ -94,7 +94,7 @@ func (s *Store) Try(ctx context.Context, engine, version, digest string, step ui
 	open, err := s.Trial(engine)
 	onTrial := open.Open()
 	if err != nil { // the record is about to be rewritten
-		onTrial = s.leadsBack(engine)
+		onTrial = s.isUnconfirmed(engine)
 	}
 	back, err := s.target(engine, backLink)
 	if err != nil {
@@ -135,8 +135,8 @@ func (s *Store) target(engine, link string) (string, error) {
 	return name, err
 }
 
-// leadsBack reports, from the links alone, whether the current release is unconfirmed.
-func (s *Store) leadsBack(engine string) bool {
+// isUnconfirmed reports, from the links alone, whether the current release is unconfirmed.
+func (s *Store) isUnconfirmed(engine string) bool {
 	back, err := os.Readlink(filepath.Join(s.engineDir(engine), backLink))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false
@@ -177,7 +177,7 @@ func (s *Store) Trial(engine string) (Trial, error) {
 		t.PutBack = "the reason for the rollback could not be recorded"
 		return t, nil
 	}
-	if s.leadsBack(engine) {
+	if s.isUnconfirmed(engine) {
 		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: it describes version "+
 			"%s, but the current release is %s", engine, t.Version, now)
 	}
@@ -199,10 +199,10 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	last := t.Started
 	switch {
 	case t.Starts >= maxStarts:
-		return s.putBack(engine, t, fmt.Sprintf("the new agent exited unexpectedly %d times, most "+
+		return s.rollBack(engine, t, fmt.Sprintf("the new agent exited unexpectedly %d times, most "+
 			"recently %s after starting", t.Starts, time.Since(last).Round(100*time.Millisecond)))
 	case !t.Arrived && t.Boot == boot && now >= t.Until:
-		return s.putBack(engine, t, fmt.Sprintf("the new agent did not rejoin the cluster within %s", t.Limit))
+		return s.rollBack(engine, t, fmt.Sprintf("the new agent did not rejoin the cluster within %s", t.Limit))
 	}
 	if t.Boot != boot {
 		t.Boot, t.Until = boot, now+t.Limit
@@ -211,7 +211,7 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	t.Started = time.Now().UTC()
 	if err := s.saveTrial(engine, t); err != nil {
 		// Without a count, the release could be restarted indefinitely.
-		return s.putBack(engine, t, fmt.Sprintf("the new agent's start could not be recorded: %v", err))
+		return s.rollBack(engine, t, fmt.Sprintf("the new agent's start could not be recorded: %v", err))
 	}
 	return t, nil
 }
@@ -219,14 +219,14 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 // startUnread is Start for an unreadable record. An open trial is rolled back, because its starts
 // cannot be counted.
 func (s *Store) startUnread(engine string, cause error) (Trial, error) {
-	if s.leadsBack(engine) {
+	if s.isUnconfirmed(engine) {
 		var t Trial
 		if now, err := s.target(engine, currentLink); err == nil && now != asInstalled {
 			if in, err := s.installed(engine, now); err == nil {
 				t.Version, t.SHA256 = in.Version, in.SHA256
 			}
 		}
-		return s.putBack(engine, t, fmt.Sprintf("the new agent's upgrade record is unusable: %v", cause))
+		return s.rollBack(engine, t, fmt.Sprintf("the new agent's upgrade record is unusable: %v", cause))
 	}
 	// The current release is confirmed. Only the memory of an earlier rollback is lost.
 	s.log.Error("removing the unusable record of a finished upgrade", "engine", engine, "error", cause)
@@ -236,8 +236,8 @@ func (s *Store) startUnread(engine string, cause error) (Trial, error) {
 	return Trial{}, nil
 }
 
-// putBack rolls back with a single rename. Recording the reason is best effort.
-func (s *Store) putBack(engine string, t Trial, why string) (Trial, error) {
+// rollBack rolls back with a single rename. Recording the reason is best effort.
+func (s *Store) rollBack(engine string, t Trial, why string) (Trial, error) {
 	dir := s.engineDir(engine)
 	if err := os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, currentLink)); err != nil {
 		return t, fmt.Errorf("cannot roll back from %s %s (reason: %s): %w", engine, t.Version, why, err)
@@ -256,12 +256,12 @@ func (s *Store) putBack(engine string, t Trial, why string) (Trial, error) {
 // Arrive records that the program has rejoined the cluster. From then on only crashes cause a
 // rollback.
 func (s *Store) Arrive(engine string) error {
-	return s.note(engine, func(t *Trial) { t.Arrived = true })
+	return s.updateTrial(engine, func(t *Trial) { t.Arrived = true })
 }
 
 // EndStart records that the latest start exited cleanly.
 func (s *Store) EndStart(engine string) error {
-	return s.note(engine, func(t *Trial) { t.Starts = max(0, t.Starts-1) })
+	return s.updateTrial(engine, func(t *Trial) { t.Starts = max(0, t.Starts-1) })
 }
 
 // Confirm ends the trial successfully. The rollback target becomes the previous release.
@@ -284,7 +284,7 @@ func (s *Store) Confirm(engine string) error {
 	return os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, previousLink))
 }
 
-func (s *Store) note(engine string, f func(*Trial)) error {
+func (s *Store) updateTrial(engine string, f func(*Trial)) error {
 	t, err := s.Trial(engine)
 	if err != nil || !t.Open() {
 		return err

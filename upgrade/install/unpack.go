@@ -258,7 +258,7 @@ func (u *unpacker) file(name string, h *tar.Header, body io.Reader) error {
 		return err
 	}
 	defer f.Close()
-	if _, err := io.Copy(f, &blaming{body}); err != nil {
+	if _, err := io.Copy(f, &tarballReader{body}); err != nil {
 		return err
 	}
 	// Sync each file rather than the file system, which would also flush the database's dirty
@@ -266,11 +266,11 @@ func (u *unpacker) file(name string, h *tar.Header, body io.Reader) error {
 	return errors.Join(f.Chmod(mode), f.Sync(), f.Close())
 }
 
-// blaming turns read errors into ErrRefused. Write errors are the host's fault and stay as they
-// are.
-type blaming struct{ io.Reader }
+// tarballReader turns read errors into ErrRefused. Write errors are the host's fault and stay as
+// they are.
+type tarballReader struct{ io.Reader }
 
-func (b *blaming) Read(p []byte) (int, error) {
+func (b *tarballReader) Read(p []byte) (int, error) {
 	n, err := b.Reader.Read(p)
 	if err != nil && err != io.EOF {
 		err = refuse("tar: %w", err)
