@@ -221,7 +221,7 @@ func TestInvalidFileAffectsOnlyItsCluster(t *testing.T) {
 		"other cluster": {func(s *site) { s.write("clusters/orders.yaml", "cluster: carts\nnodes: 1\n") }, "carts"},
 		"two files":     {func(s *site) { s.write("clusters/orders.yml", "nodes: 1\n") }, "same cluster"},
 		"bad envelope":  {func(s *site) { s.write("clusters/orders.json", `{"payload": "!"}`) }, "envelope"},
-		"removed":       {func(s *site) { s.check(os.Remove(s.path("clusters/orders.yaml"))) }, "no file orders.yaml"},
+		"removed":       {func(s *site) { s.check(os.Remove(s.path("clusters/orders.yaml"))) }, "orders.yaml is missing"},
 		"link to a token": {func(s *site) {
 			s.check(os.Remove(s.path("clusters/orders.yaml")))
 			s.check(os.Symlink("../tokens/carts.token", s.path("clusters/orders.yaml")))

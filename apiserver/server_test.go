@@ -238,7 +238,7 @@ func TestAnEnvelopePassesThrough(t *testing.T) {
 	replace(t, r.document, string(e.Marshal()))
 	eventually(t, "an invalid document is reported", func() bool {
 		_, body, header := call(t, r, request{method: "GET", path: "/desired_state"})
-		return body == signed && strings.HasPrefix(header.Get(apiserver.HeaderProblem), "cluster: is required")
+		return body == signed && strings.HasPrefix(header.Get(apiserver.HeaderProblem), "cluster: this key is required")
 	})
 }
 

@@ -290,7 +290,7 @@ func (c *checker) ports(cfg Config) {
 	free := func(own port, from int) {
 		for _, other := range taken[from:] {
 			if overlap(own.v, other.v) {
-				c.errorf(own.key, "%q: conflicts with %s %q", own.v, other.key, other.v)
+				c.errorf(own.key, "%q: this address conflicts with %s %q", own.v, other.key, other.v)
 			}
 		}
 		taken = append(taken, own)

@@ -131,7 +131,7 @@ func TestWhatIsNoConfiguration(t *testing.T) {
 		{"", "", "patroni.yml: not a Patroni node configuration"},
 		{"ttl: 30\npostgresql: {parameters: {a: 1}}", "", "belongs in --dcs"},
 		{"- a", "", "patroni.yml:1: not a Patroni configuration"},
-		{"scope: a\n\tname: b", "", "patroni.yml:2: is indented with a tab"},
+		{"scope: a\n\tname: b", "", "patroni.yml:2: this line is indented with a tab"},
 		{"name: {{ host }}\n" + node, "", "template"},
 		{"name: a\npostgresql:\n  listen: {{ ip }}:5432\n", "", "template"},
 		{node + "---\n" + node, "", "more than one YAML document"},

@@ -364,7 +364,7 @@ func TestTopologyDecisions(t *testing.T) {
 				unadopted(x)
 				x.membership("n5", func(m *ferryman.Membership) { m.Configured = []int{1, 50} })
 			},
-			wait: "node ID 50 is not managed by any agent",
+			wait: "node with ID 50 is not managed by any agent",
 		},
 		"a running data node keeps its address": {
 			change: func(x *sit) { x.service("n1", func(s *ferryman.ServiceStatus) { s.Address = "n1:other" }) },

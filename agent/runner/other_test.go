@@ -25,7 +25,7 @@ func TestADatabaseThatNoUnitRuns(t *testing.T) {
 		look := func(what string, other bool) {
 			t.Helper()
 			s := a.service(t)
-			if s.Unit.Active || (s.Unit.Other != "") != other || s.Up() != other || other != strings.Contains(s.Unit.Unfit, "outside unit db") {
+			if s.Unit.Active || (s.Unit.Other != "") != other || s.Up() != other || other != strings.Contains(s.Unit.Unfit, "not started by unit db") {
 				t.Errorf("%s: got %+v; want another's process seen: %v", what, s.Unit, other)
 			}
 		}

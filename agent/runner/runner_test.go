@@ -50,7 +50,7 @@ func TestCarriesAServiceToAVersion(t *testing.T) {
 		a.must(t, step(id+5, ferryman.OpVerify, to))
 		other := to
 		other.RestartGeneration = 6
-		if out := a.carry(t, step(id+6, ferryman.OpVerify, other)); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "restart generation 5") {
+		if out := a.carry(t, step(id+6, ferryman.OpVerify, other)); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "restartGeneration is 5") {
 			t.Errorf("verify of another generation: got %+v, want it failed with the one that runs", out)
 		}
 		// An agent that comes later adopts what runs, with what it was started under.
@@ -621,7 +621,7 @@ func TestExitAndDepart(t *testing.T) {
 		h.exits, h.recorded = nil, nil
 		a.must(t, node(10, ferryman.OpExit, ferryman.Args{RestartGeneration: 2}))
 		synctest.Wait()
-		if len(h.exits) != 1 || !strings.Contains(h.exits[0], "step 10") {
+		if len(h.exits) != 1 || !strings.Contains(h.exits[0], "operation 10") {
 			t.Errorf("exit: got %q, want one that names the step", h.exits)
 		}
 		if got := a.RestartGeneration(); got != 0 {

@@ -74,7 +74,7 @@ func ParseEnvelope(raw []byte) (Envelope, error) {
 			ferryman.ErrInvalid, fmt.Sprintf(format, args...))
 	}
 	if len(raw) > MaxEnvelope {
-		return fail("the signed file is %d bytes long; the limthe signed file is %d", len(raw), MaxEnvelope)
+		return fail("the signed file is %d bytes long; the limit is %d", len(raw), MaxEnvelope)
 	}
 	raw, err := text.Decode(raw)
 	if err != nil {

@@ -96,18 +96,18 @@ func ReadPublicKey(path string) (PublicKey, error) {
 	block, rest := pem.Decode(raw)
 	switch {
 	case block == nil:
-		return fail("the key file contains no PEM public key; create one with `ferryman desired keygen`")
+		return fail("contains no PEM public key; create one with `ferryman desired keygen`")
 	case strings.HasSuffix(block.Type, pemPrivate):
-		return fail("the key file contains a private key; remove it from this host and use the public key instead")
+		return fail("contains a private key; remove it from this host and use the public key instead")
 	case block.Type != pemPublic:
-		return fail(fmt.Sprintf("the key file contains a PEM block of type %q, not a public key", short(block.Type)))
+		return fail(fmt.Sprintf("contains a PEM block of type %q, not a public key", short(block.Type)))
 	case strings.TrimSpace(string(rest)) != "":
-		return fail("the key file contains more than one key; put each key in its own file")
+		return fail("contains more than one key; put each key in its own file")
 	}
 	any, err := x509.ParsePKIXPublicKey(block.Bytes)
 	key, ok := any.(ed25519.PublicKey)
 	if err != nil || !ok {
-		return fail("the key file contains a key that is not an ed25519 key; create one with `ferryman " +
+		return fail("contains a key that is not an ed25519 key; create one with `ferryman " +
 			"desired keygen`")
 	}
 	return publicKey(key, path), nil

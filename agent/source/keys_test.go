@@ -74,7 +74,7 @@ func TestReadKeys(t *testing.T) {
 		"no PEM":            {[]string{put(t, dir, "text", []byte("hello"), 0o600)}, 1, "text contains no PEM public key"},
 		"two in one":        {[]string{put(t, dir, "two", append(public, public2...), 0o600)}, 1, "contains more than one key"},
 		"another kind":      {[]string{put(t, dir, "p256", pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600)}, 1, "not an ed25519 key"},
-		"a certificate":     {[]string{put(t, dir, "crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)}, 1, `contains a "CERTIFICATE"`},
+		"a certificate":     {[]string{put(t, dir, "crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)}, 1, `contains a PEM block of type "CERTIFICATE"`},
 		"too long":          {[]string{put(t, dir, "long", make([]byte, 1<<20), 0o600)}, 1, "too large"},
 	} {
 		k, err := source.ReadKeys(test.paths, test.need)

@@ -38,7 +38,7 @@ func (c *checker) nodeSettings(d ferryman.Document) {
 	}
 	need := d.Database.Confirms()
 	c.refuse(need > 0 && need < d.Nodes && synchronous < need, "nodeSettings",
-		"database.durability needs %s, but only %d nodes would be eligible; remove neverSynchronous or "+
+		"database.durability needs %s, but only %d would be eligible; remove neverSynchronous or "+
 			"applyDelay from a node, or add nodes",
 		synchronousReplicas(need), max(0, synchronous))
 }

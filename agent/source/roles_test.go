@@ -30,7 +30,7 @@ database:
 		{"data: {count: 2", "data: {count: 4, replicas: 4", "need separate hosts"},
 		{"data: {count: 2", "data: {count: 9, replicas: 9", "replicas: is 9; expected 1 to"},
 		{"management: {count: 1}", "managment: {count: 1}", "did you mean management?"},
-		{"    management: {count: 1}\n", "", "database.roles[management]: is missing"},
+		{"    management: {count: 1}\n", "", "database.roles[management]: this role is missing"},
 		{"management: {count: 1", "management: {count: 0", "count: is 0; expected 1 to"},
 		{"management: {count: 1", "management: {count: 1, replicas: 2", "applies only to the role that stores the data"},
 		{"version: host", "allowColocation: true", "applies only to the role that provides the arbitrator"},

@@ -22,7 +22,7 @@ func TestStandbyBlock(t *testing.T) {
 		{"postgresql", ferryman.StandbyPolicy{}, "needs sources"},
 		{"postgresql", ferryman.StandbyPolicy{Sources: []string{"db1"}}, "HOST:PORT"},
 		{"postgresql", ferryman.StandbyPolicy{Sources: []string{"a,b:5432"}}, "HOST:PORT"},
-		{"postgresql", ferryman.StandbyPolicy{Promote: &promotion{}}, "needs either at"},
+		{"postgresql", ferryman.StandbyPolicy{Promote: &promotion{}}, "needs either `at`"},
 		{"postgresql", ferryman.StandbyPolicy{Promote: &promotion{At: "0/5000148"}}, "is not a replication position"},
 		{"postgresql", ferryman.StandbyPolicy{Promote: &promotion{At: "7/2/ab@0/5000148", Attempt: 1}}, "applies only to"},
 		{"postgresql", ferryman.StandbyPolicy{Demote: true, Promote: &promotion{AcceptDataLoss: true}}, "keep only one"},

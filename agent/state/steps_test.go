@@ -60,7 +60,7 @@ func TestSteps(t *testing.T) {
 		{"promote the old one after the commit", promoted, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "the primary of epoch 2 is n2"},
 
 		{"follow", run, steps(epoch(step(ferryman.OpFollow, "n2"), 1)), ""},
-		{"follow under an old epoch", promoted, steps(epoch(step(ferryman.OpFollow, "n3"), 1)), "the current epoch is 2"},
+		{"follow under an old epoch", promoted, steps(epoch(step(ferryman.OpFollow, "n3"), 1)), "the current primary has epoch 2"},
 		{"the primary follows", run, steps(epoch(step(ferryman.OpFollow, "n1"), 1)), "the node is the primary"},
 		{"fence the primary", run, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
 		{"fence it in a switchover", sw, steps(step(ferryman.OpFence, "n1")), ""},

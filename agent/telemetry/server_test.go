@@ -103,7 +103,7 @@ func TestHealthIsAnswered(t *testing.T) {
 		{"a certificate that ran out, in words", fresh(late), "GET", "/readyz?verbose", 200,
 			"[+]agent ok\n[+]member ok\n[+]caught-up ok\n[+]database ok\n[!]certificate warning: its certificate ran out at 03:02; have it renewed\nreadyz check passed\n"},
 		{"a certificate that others refuse", fresh(lateAndIll), "GET", "/readyz", 503,
-			"[+]agent ok\n[+]member ok\n[-]caught-up failed: no leader is known\n[+]database ok\n[!]certificate warning: its certificate ran out at 03:02; have it renewed\nreadyz check failed\n"},
+			"[+]agent ok\n[+]member ok\n[-]caught-up failed: no Raft leader is known\n[+]database ok\n[!]certificate warning: its certificate ran out at 03:02; have it renewed\nreadyz check failed\n"},
 		{"live all the same", fresh(ill), "GET", "/livez", 200, "ok\n"},
 		{"head", fresh(ill), "HEAD", "/readyz", 503, ""},
 		{"nothing was seen yet", telemetry.Facts{}, "GET", "/readyz", 503, "[-]agent failed: the agent has not run its first self-check yet\n[-]member failed: this node has not joined a cluster yet\n"},

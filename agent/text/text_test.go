@@ -44,8 +44,8 @@ func TestDecodeReadsWhatEditorsSave(t *testing.T) {
 func TestDecodeNamesWhatItCannotRead(t *testing.T) {
 	t.Parallel()
 	for raw, want := range map[string]string{
-		"nodes: 3\n# f\xfcr\n": "line 2: is not UTF-8 text: it contains the byte 0xfc; save the file as UTF-8",
-		"\xff\xfen\x00o":       "is truncated UTF-16 text; save it again, preferably as UTF-8",
+		"nodes: 3\n# f\xfcr\n": "line 2: the file is not UTF-8 text: it contains the byte 0xfc; save the file as UTF-8",
+		"\xff\xfen\x00o":       "the file is truncated UTF-16 text; save it again, preferably as UTF-8",
 	} {
 		if _, err := text.Decode([]byte(raw)); err == nil || err.Error() != want {
 			t.Errorf("%q: got %v, want %s", raw, err, want)
@@ -58,15 +58,15 @@ func TestDecodeNamesWhatItCannotRead(t *testing.T) {
 func TestSyntaxNamesTheCharacter(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ yaml, want string }{
-		{"a:\n\tb: 3\n", "line 2: is indented with a tab; YAML allows only spaces"},
-		{"\ta: 3\n", "line 1: is indented with a tab; YAML allows only spaces"},
-		{"a: 1\nb:\n  c: 1\n \t d: 3\n", "line 4: is indented with a tab; YAML allows only spaces"},
-		{"```yaml\na: 3\n```\n", "line 1: begins with ```, probably copied from Markdown; remove the line"},
+		{"a:\n\tb: 3\n", "line 2: this line is indented with a tab; YAML allows only spaces"},
+		{"\ta: 3\n", "line 1: this line is indented with a tab; YAML allows only spaces"},
+		{"a: 1\nb:\n  c: 1\n \t d: 3\n", "line 4: this line is indented with a tab; YAML allows only spaces"},
+		{"```yaml\na: 3\n```\n", "line 1: the line begins with ```, probably copied from Markdown; remove the line"},
 		{"a: `x`\n", "line 1: the character ` cannot begin a value; put the value in quotes"},
 		{"a: 1\nb: @home\n", "line 2: the character @ cannot begin a value; put the value in quotes"},
-		{"a:\u00a03\nb: 4\n", "line 1: contains a no-break space (U+00A0), which YAML treats as a letter; replace it with the ASCII character"},
-		{"x: 1\na:\u00a03\n# here\n\nb: 4\n", "line 2: contains a no-break space (U+00A0), which YAML treats as a letter; replace it with the ASCII character"},
-		{"x: 1\na：3\nb: 4\n", "line 2: contains a full-width colon (U+FF1A), which YAML treats as a letter; replace it with the ASCII character"},
+		{"a:\u00a03\nb: 4\n", "line 1: the line contains a no-break space (U+00A0), which YAML treats as a letter; replace it with the ASCII character"},
+		{"x: 1\na:\u00a03\n# here\n\nb: 4\n", "line 2: the line contains a no-break space (U+00A0), which YAML treats as a letter; replace it with the ASCII character"},
+		{"x: 1\na：3\nb: 4\n", "line 2: the line contains a full-width colon (U+FF1A), which YAML treats as a letter; replace it with the ASCII character"},
 		// What may stand there is not to blame.
 		{"# a\u00a0note\na: \"\u00a0\"\nb: [3\nc: 4", ""},
 		{"{\n\t\"a\": 3,,\n}", ""},

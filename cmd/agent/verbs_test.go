@@ -338,7 +338,7 @@ func TestEndOfSwitchover(t *testing.T) {
 		{"its primary is lost", failing, false, ""},
 		{"done", report(2, "b", old, began), true, ""},
 		{"gone back", report(1, "a", old, began, back, stays), true, "switchover was aborted"},
-		{"another took over", report(2, "c", old, began, back), true, "the primary is n3, not n2: switchover was aborted"},
+		{"another took over", report(2, "c", old, began, back), true, "after the switchover the primary is n3, not n2: switchover was aborted"},
 	} {
 		over, err := endOfSwitchover(report(1, "a", old), tt.now, "n2")
 		if over != tt.over || (err != nil) != (tt.why != "") || err != nil && (exitCode(err) == exitOK || err.Error() != tt.why) {

@@ -136,7 +136,7 @@ func testOwners(t *testing.T, store backupstore.Store) {
 
 	must(t, store.Remove(ctx, "owner.json"))
 	_, err = backupstore.Open(ctx, store, writer)
-	wantError(t, err, backupstore.ErrNotOwner, "no owner.json")
+	wantError(t, err, backupstore.ErrNotOwner, "no owner file")
 	if entries := list(t, openRepository(t, store, other(backupstore.Read))); len(entries) != 1 {
 		t.Errorf("without an owner record: got %+v, want one backup", entries)
 	}

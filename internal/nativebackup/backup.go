@@ -153,7 +153,7 @@ func (b *backups) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) erro
 				job.Backup.ID)
 		}
 		if err := entries[kept].Damage; err != nil {
-			return fmt.Errorf("no backup was removed, because %w", err)
+			return fmt.Errorf("no old backups were removed, because %w", err)
 		}
 		for i, entry := range entries[:kept] {
 			expired := slices.ContainsFunc(job.Expired, func(b ferryman.Backup) bool { return b.ID == entry.ID })

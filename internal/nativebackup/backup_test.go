@@ -173,7 +173,7 @@ func TestDamagedBackupLeavesTheDatabaseAlone(t *testing.T) {
 	n.wantValue("new")
 
 	job.Expired = []ferryman.Backup{older.Backup}
-	wantError(t, n.ExpireBackups(ctx, job), nil, "no backup was removed")
+	wantError(t, n.ExpireBackups(ctx, job), nil, "no old backups were removed")
 	if got := n.catalog().Backups; len(got) != 2 {
 		t.Errorf("got %v, want both backups", got)
 	}

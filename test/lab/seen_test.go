@@ -490,7 +490,7 @@ func (s site) noMember(t *testing.T, _ *harness.Recorder) {
 	before := s.whole(t)
 	host := harness.Others(before)[0]
 	s.run(t, host, `systemctl stop ferryman; mkdir /srv/kept; cd /var/lib/ferryman; mv raft node-id contacts.json journal.json /srv/kept; systemctl start ferryman`)
-	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node has not joined a cluster yet", "[-]caught-up failed: no leader is known", "[+]database ok")
+	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node has not joined a cluster yet", "[-]caught-up failed: no Raft leader is known", "[+]database ok")
 	s.run(t, host, `systemctl stop ferryman; cd /var/lib/ferryman; rm -rf raft node-id contacts.json journal.json; mv /srv/kept/* .; systemctl start ferryman`)
 	s.ready(t, host)
 	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch || len(harness.Names(after)) != len(labHosts) {

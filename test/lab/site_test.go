@@ -579,7 +579,7 @@ func (s site) cutOff(t *testing.T, e *harness.Recorder) {
 	}
 	after := s.succeeded(t, e, before)
 	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[+]member ok", "[-]caught-up failed: no leader is known", "[-]database failed")
+	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[+]member ok", "[-]caught-up failed: no Raft leader is known", "[-]database failed")
 	s.missed(t, host)
 	if n := s.lab(t, "heal"); n == "0" {
 		t.Error("the cut met no packet")

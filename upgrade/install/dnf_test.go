@@ -440,7 +440,7 @@ func TestAnRpmIsSwitchedWhereNothingAnswers(t *testing.T) {
 		m, _ := r.dnf(t)
 		must(t, m.Stage(t.Context(), db("7-2"), 2))
 		r.answers = socket
-		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), socket+" is reachable") || r.installed["db"][0] != "7-1" {
+		if err := m.Switch(t.Context(), db("7-2")); err == nil || !strings.Contains(err.Error(), socket+"; this command") || r.installed["db"][0] != "7-1" {
 			t.Errorf("%s: got %v, and the host has %v", socket, err, r.installed)
 		}
 	}
