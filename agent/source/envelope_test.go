@@ -119,7 +119,7 @@ func TestVerify(t *testing.T) {
 		"empty":                         {one, nil, seen, "the desired state is not signed"},
 		"an envelope in YAML":           {one, []byte("payload: eA==\npayloadType: x\nsignatures: []"), seen, "the desired state is not signed"},
 		"signatures taken off":          {one, sign(orders7).Marshal(), seen, "has no signature, but needs 1"},
-		"by nobody who is trusted":      {one, sign(orders7, 2).Marshal(), seen, fmt.Sprintf("the key %q is not trusted", key(2).Public().ID[:16])},
+		"by nobody who is trusted":      {one, sign(orders7, 2).Marshal(), seen, fmt.Sprintf("the signing key %q is not trusted", key(2).Public().ID[:16])},
 		"by nobody, with a stolen hint": {one, change(sign(orders7, 2), hint(key(1).Public().ID)).Marshal(), seen, "does not match the content"},
 		"by nobody, without a hint":     {one, change(sign(orders7, 2), hint("")).Marshal(), seen, "without a key ID matches none"},
 		"one of two":                    {two, sign(orders7, 1).Marshal(), seen, "has 1 of the 2 required signatures by trusted keys"},
