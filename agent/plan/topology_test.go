@@ -408,12 +408,12 @@ func TestTopologyRefusals(t *testing.T) {
 		"would lose all of its members": move(func(p []ferryman.Placement) {
 			p[0].Node, p[0].Since, p[1].Node, p[1].Since = "n7", 2, "n8", 2
 		}),
-		"cannot change its role or node group":    move(func(p []ferryman.Placement) { p[0].Group = "1" }),
-		"was assigned two database node IDs": move(func(p []ferryman.Placement) { p[1].Node = "n1" }),
-		"cannot be removed":                  accept(state.Format, ferryman.RoleSpec{Count: 2}),
-		"cannot change from 2 to 4":          accept(state.Format, ferryman.RoleSpec{Count: 8, Replicas: 4}),
-		"not supported by an older agent":    accept(ferryman.FormatKeys, ferryman.RoleSpec{Count: 4, Replicas: 2}),
-		"cannot go back to the executable":         accept(state.Format, ferryman.RoleSpec{Count: 4, Version: ferryman.HostVersion}),
+		"cannot change its role or node group": move(func(p []ferryman.Placement) { p[0].Group = "1" }),
+		"was assigned two database node IDs":   move(func(p []ferryman.Placement) { p[1].Node = "n1" }),
+		"cannot be removed":                    accept(state.Format, ferryman.RoleSpec{Count: 2}),
+		"cannot change from 2 to 4":            accept(state.Format, ferryman.RoleSpec{Count: 8, Replicas: 4}),
+		"not supported by an older agent":      accept(ferryman.FormatKeys, ferryman.RoleSpec{Count: 4, Replicas: 2}),
+		"cannot go back to the executable":     accept(state.Format, ferryman.RoleSpec{Count: 4, Version: ferryman.HostVersion}),
 		"is still stopping data node 1": func(*sit) state.Command {
 			return state.Command{Steps: []ferryman.Step{stop("n1"), stop("n3")}}
 		},

@@ -183,8 +183,8 @@ func TestFenced(t *testing.T) {
 	})
 	t.Run("says how it is known", func(t *testing.T) {
 		for want, s := range map[string]ferryman.State{
-			"cannot restart as a primary":    apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
-			"its lease (5s) has expired":     over(t, enforced(t)),
+			"cannot restart as a primary":                 apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
+			"its lease (5s) has expired":                  over(t, enforced(t)),
 			"anna confirmed that the old primary is down": apply(t, manual, moves(expired)),
 		} {
 			if f := s.Failover; !strings.Contains(f.Proof, want) || f.Survey != s.LastStep+1 {

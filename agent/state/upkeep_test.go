@@ -29,18 +29,18 @@ func TestUpkeepSteps(t *testing.T) {
 		step    ferryman.Step
 		refused bool
 	}{
-		"on the primary":           {s, drop, false},
-		"stops a replica":          {s, stop, false},
-		"not allowed to stop the primary":        {s, upkeep(s, "n1", true), true},
-		"stops a second replica":   {apply(t, s, steps(stop)), upkeep(s, "n3", true), true},
-		"counts against a repair":  {apply(t, s, steps(stop)), step(ferryman.OpStop, "n3"), true},
-		"does not block the fence": {apply(t, s, steps(drop), moves(beginFailover)), kill, false},
-		"hides that it stops":      {s, disguised, true},
-		"has no task":              {s, with(drop, ferryman.Args{}), true},
-		"older format":             {old, drop, true},
-		"frozen":                   {frozen, drop, true},
-		"paused":                   {paused, drop, true},
-		"during a failover":        {apply(t, s, moves(beginFailover)), stop, true},
+		"on the primary":                  {s, drop, false},
+		"stops a replica":                 {s, stop, false},
+		"not allowed to stop the primary": {s, upkeep(s, "n1", true), true},
+		"stops a second replica":          {apply(t, s, steps(stop)), upkeep(s, "n3", true), true},
+		"counts against a repair":         {apply(t, s, steps(stop)), step(ferryman.OpStop, "n3"), true},
+		"does not block the fence":        {apply(t, s, steps(drop), moves(beginFailover)), kill, false},
+		"hides that it stops":             {s, disguised, true},
+		"has no task":                     {s, with(drop, ferryman.Args{}), true},
+		"older format":                    {old, drop, true},
+		"frozen":                          {frozen, drop, true},
+		"paused":                          {paused, drop, true},
+		"during a failover":               {apply(t, s, moves(beginFailover)), stop, true},
 	} {
 		_, _, err := state.Apply(tt.s, steps(tt.step))
 		if errors.Is(err, ferryman.ErrRefused) != tt.refused {

@@ -174,7 +174,7 @@ func TestGenerateErrors(t *testing.T) {
 		"node ID 57 is given to two":       func(l *Layout) { l.SpareAPI = []int{57} },
 		"needs a management node":          func(l *Layout) { l.Members[1].Inactive = true },
 		"has 2 data nodes, but":            func(l *Layout) { l.Replicas = 3 },
-		"be divided into":                   func(l *Layout) { l.Members[3].Group = NoGroup },
+		"be divided into":                  func(l *Layout) { l.Members[3].Group = NoGroup },
 		"replicas need separate hosts":     func(l *Layout) { l.Members[3].Host = "a" },
 		"both listen on port 1186 of m":    func(l *Layout) { l.Members[2].Host, l.Members[2].Port = "m", 1186 },
 		"value of HostName must not":       func(l *Layout) { l.Members[2].Host = "a\nDiskless=1" },
