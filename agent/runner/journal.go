@@ -11,7 +11,7 @@ import (
 	"ferryman"
 )
 
-// journal stores the book in a file.
+// journal stores the state in a file.
 type journal struct {
 	file File
 
@@ -28,7 +28,7 @@ type journal struct {
 	failedAt time.Time
 }
 
-// openJournal reads the book. A corrupt file is backed up and never treated as empty: the steps it
+// openJournal reads the state. A corrupt file is backed up and never treated as empty: the steps it
 // may have contained are marked as in doubt. An unreadable file is an error, because it may be
 // intact.
 func openJournal(file File, slots []string) (*journal, error) {
@@ -81,7 +81,7 @@ func ReadDeparted(file File) string {
 	return b.Departed
 }
 
-// save writes b, a copy of the book. The caller holds j.writing.
+// save writes b, a copy of the state. The caller holds j.writing.
 func (j *journal) save(b journalState) error {
 	raw, err := json.Marshal(b)
 	if err == nil {
@@ -96,14 +96,14 @@ func (j *journal) save(b journalState) error {
 	return err
 }
 
-// snapshot returns a copy of the book.
+// snapshot returns a copy of the state.
 func (j *journal) snapshot() journalState {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.state.clone()
 }
 
-// write saves the current book to disk.
+// write saves the current state to disk.
 func (j *journal) write() error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -124,7 +124,7 @@ func (j *journal) retryWrite() {
 }
 
 // updateDurably applies f on disk and then in memory, so f is called twice. If the write fails, the
-// book in memory is unchanged.
+// state in memory is unchanged.
 func (j *journal) updateDurably(f func(*journalState)) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
@@ -163,7 +163,7 @@ func (j *journal) selection(slot string) selection {
 	return j.state.Services[slot]
 }
 
-// read runs f with the book, which f must neither change nor keep.
+// read runs f with the state, which f must neither change nor keep.
 func (j *journal) read(f func(*journalState)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -184,7 +184,7 @@ func (j *journal) problems() []string {
 	return out
 }
 
-// outcomes is described at book.
+// outcomes is described at journalState.
 func (j *journal) outcomes(n int) []ferryman.Outcome {
 	j.mu.Lock()
 	defer j.mu.Unlock()

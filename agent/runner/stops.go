@@ -28,7 +28,7 @@ func (w *watcher) runStopping(ctx context.Context, op ferryman.Op, args ferryman
 	return e, nil
 }
 
-// awaitExit waits for the exit of a process that mayStop has shut down.
+// awaitExit waits for the exit of a process that runStopping has shut down.
 func (w *watcher) awaitExit(ctx context.Context) error {
 	w.mu.Lock()
 	ending := w.ending

@@ -232,7 +232,7 @@ func logOf(cfg config.Config, db config.Database) string {
 	return "database.log"
 }
 
-// collectPart runs one part of the collection within lookTime. The part is cancelled slightly
+// collectPart runs one part of the collection with a timeout. The part is cancelled slightly
 // earlier, so that it can return partial results. One that blocks on a hung disk is abandoned.
 func (b *bundle) collectPart(ctx context.Context, what string, part func(context.Context, *bundle)) {
 	ctx, cancel := context.WithTimeout(ctx, collectTimeout)

@@ -100,7 +100,7 @@ func (j *journal) load(apply func(entry)) error {
 }
 
 // write appends and syncs entries, whose positions must continue the log. noteAll then makes them
-// visible; only that step has to lock out readers. After an error other than errNoRoom, the end of
+// visible; only that step has to lock out readers. After an error other than errNoSpace, the end of
 // the log is unknown and the process must exit.
 func (j *journal) write(entries []entry) error {
 	var b []byte

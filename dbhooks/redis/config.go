@@ -153,7 +153,7 @@ func (e *Engine) configuration(parameters map[string]string) ([]directive, []Cha
 	if _, ok := lastDirective(lines, "save"); !ok {
 		lines = append(lines, directive{name: "save", args: []string{""}})
 	}
-	start := directive{name: "appendonly", args: []string{"no"}} // see startsFromLog
+	start := directive{name: "appendonly", args: []string{"no"}} // see startsFromAOF
 	if e.startsFromAOF(parameters) {
 		start.args[0] = "yes"
 	}

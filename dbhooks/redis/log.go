@@ -303,7 +303,7 @@ func (e *Engine) startsFromAOF(parameters map[string]string) bool {
 }
 
 // closeAOF disables the AOF before a stop, so that the shutdown snapshot covers it and the next
-// start can use that snapshot (see startsFromLog). Redis would also refuse to stop while writing
+// start can use that snapshot (see startsFromAOF). Redis would also refuse to stop while writing
 // its initial AOF. safe means that all data are in the AOF or on the primary, in which case a full
 // disk does not prevent the shutdown.
 func (e *server) closeAOF(ctx context.Context, in info, safe bool) error {

@@ -37,7 +37,7 @@ type rule struct {
 	why      string
 }
 
-// rules is keyed by canonical directive name (see newest). The configuration must not undo settings
+// rules is keyed by the result of canonicalName. The configuration must not undo settings
 // made at run time, above all a fence.
 var rules = map[string]rule{
 	"bind": {why: "other nodes must be able to connect to database.address"},

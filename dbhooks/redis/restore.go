@@ -15,7 +15,7 @@ import (
 
 // InstallSnapshot makes the RDB file in job.Dir the stopped server's only data file. An AOF would
 // take precedence over it, and a start with appendonly but no AOF would ignore it. The next start
-// therefore has the AOF off (see startsFromLog), and the promotion turns it on.
+// therefore has the AOF off (see startsFromAOF), and the promotion turns it on.
 func (e *Engine) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
 	if db, err := e.dial(ctx); !isNotListening(err) {
 		if err == nil {
