@@ -166,7 +166,11 @@ func checkNeverMember(cfg config.Config, brought bool) error {
 	if err := checkOwner(cfg.DataDir); err != nil {
 		return err
 	}
-	for _, state := range []string{"raft", "node-id", "bootstrap.used.json"} {
+	evidence := []string{"raft", "bootstrap.used.json"}
+	if identity.Exists(cfg.TLS.Dir) { // an agent that is started too early also creates the ID
+		evidence = append(evidence, "node-id")
+	}
+	for _, state := range evidence {
 		path := filepath.Join(cfg.DataDir, state)
 		if _, err := os.Stat(path); err == nil {
 			return fmt.Errorf("%w: %s exists, so this node is or was a cluster member (see `ferryman status`); "+
