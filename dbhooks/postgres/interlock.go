@@ -27,8 +27,8 @@ const (
 	interlockName    = interlockDir + "/ferryman.conf"
 	exemptionName    = interlockDir + "/ferryman-running.conf"
 	interlockSetting = "recovery_target"
-	interlockValue   = "Ferryman manages this server; start its unit, run ferryman pause, " +
-		"or remove " + interlockName + " from the data directory"
+	interlockValue   = "Ferryman manages this server; start its unit, or run ferryman pause. " +
+		"Only in a copy of the data directory is it safe to remove " + interlockName
 	procDir = "/proc/"
 )
 

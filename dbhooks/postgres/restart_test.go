@@ -435,3 +435,20 @@ func TestCommandLineOfAKilledPrimaryIsRefused(t *testing.T) {
 		}
 	}
 }
+
+// Debian's own configuration listens on localhost only, where the agent may not look.
+func TestFencedPrimaryOnAnotherAddressIsReported(t *testing.T) {
+	t.Parallel()
+	a, _ := pair(t, server(t), nil)
+	a.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	<-a.ended
+	succeed(t, os.Remove(a.inData("pgsql_tmp/ferryman.conf")))
+	log := filepath.Join(t.TempDir(), "log")
+	options := "-c listen_addresses= -c unix_socket_directories=" + filepath.Dir(log)
+	succeed(t, a.program("pg_ctl", "start", "-D", a.inData(""), "-l", log, "-o", options).Run())
+	t.Cleanup(func() { _ = a.program("pg_ctl", "stop", "-m", "immediate", "-D", a.inData("")).Run() })
+
+	a.until("it is reported as writable", func(in ferryman.Instance) bool { return in.Writable && !in.Healthy })
+	a.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	a.until("it is down", func(in ferryman.Instance) bool { return !in.Running && !in.Writable })
+}

@@ -116,6 +116,9 @@ func (p *process) lingers() bool {
 	return err == nil && c.clean()
 }
 
+// slowArchiver is how long archiving may outlast a shutdown before the operator is given advice.
+const slowArchiver = 15 * time.Second
+
 // archives returns a message if the archiver's backlog keeps a shut-down server from exiting, or
 // "". The agent waits for that backlog, because no standby archives it and the archive would have a
 // gap.
@@ -123,8 +126,12 @@ func (p *process) archives() string {
 	if !p.lingers() || !p.has("archiver") {
 		return ""
 	}
-	return fmt.Sprintf("the server has shut down but is still archiving its remaining WAL; fix "+
-		"archive_command, or accept a gap in the WAL archive with `kill -QUIT %d`", p.Pid)
+	const archiving = "the server has shut down but is still archiving its remaining WAL"
+	if c, err := readControl(p.data); err == nil && time.Since(c.changed) < slowArchiver {
+		return archiving
+	}
+	return fmt.Sprintf("%s; check archive_command, or accept a gap in the WAL archive with `kill -QUIT %d`",
+		archiving, p.Pid)
 }
 
 // quit terminates a server that lingers after its shutdown checkpoint. Its archive backlog is kept,

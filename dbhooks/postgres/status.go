@@ -75,6 +75,11 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 				out.Healthy, out.Reason = false, err.Error()
 			}
 		}
+	case isNotListening(err) && st.Epoch > 0 && (!st.Primary || st.Fenced) && p != nil && p.isPrimary():
+		// Local clients can still write to it, so the planner must know in order to fence it.
+		out.Running, out.Role, out.Writable = true, ferryman.RolePrimary, true
+		out.Reason = fmt.Sprintf("PostgreSQL (process %d) was started outside Ferryman and accepts "+
+			"writes on another address", p.Pid)
 	case isNotListening(err), isStartingOrStopping(err) && p.lingers():
 		e.down(ctx, p, data, out)
 	case isStartingOrStopping(err) && p != nil && p.stops():
