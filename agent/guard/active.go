@@ -36,7 +36,7 @@ type active struct {
 // lead runs the active guard until it stops.
 func (g *guard) lead(ctx context.Context) error {
 	if err := g.writeLockOwner(); err != nil {
-		g.Log.Error("fencing watchdog: could not record its PID in the lock file; the standby watchdog "+
+		g.Log.Error("fencing watchdog: could not record its PID in the lock file; the spare watchdog "+
 			"process cannot kill this process if it hangs", "error", err)
 	}
 	s, err := load(g.Spec.Dir, g.boot)

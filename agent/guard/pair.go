@@ -61,7 +61,7 @@ func (p *pair) keepStandbyRunning(ctx context.Context) {
 		case errors.Is(err, errLeaving):
 			return
 		default:
-			p.Log.Error("fencing watchdog: could not start the standby watchdog process; retrying", "error", err)
+			p.Log.Error("fencing watchdog: could not start a spare watchdog process; fencing still works; retrying", "error", err)
 		}
 		if time.Since(began) > slowStart {
 			pause = minPause
@@ -85,15 +85,15 @@ func (p *pair) superviseStandby(ctx context.Context, s *peer) {
 		case <-ctx.Done():
 			return
 		case <-s.ended:
-			p.Log.Warn("fencing watchdog: the standby watchdog process exited", "standby", s.PID)
+			p.Log.Warn("fencing watchdog: the spare watchdog process exited", "standby", s.PID)
 			return
 		case <-tick.C:
 			if !p.isUnresponsive(s) {
 				continue
 			}
-			p.Log.Warn("fencing watchdog: the standby watchdog process is not responding; killing it", "standby", s.PID)
+			p.Log.Warn("fencing watchdog: the spare watchdog process is not responding; killing it", "standby", s.PID)
 			if err := s.Kill(); err != nil {
-				p.Log.Error("fencing watchdog: could not kill the standby watchdog process", "standby", s.PID, "error", err)
+				p.Log.Error("fencing watchdog: could not kill the spare watchdog process", "standby", s.PID, "error", err)
 			}
 		}
 	}
@@ -217,7 +217,7 @@ func (p *pair) leaveTo(ctx context.Context, heir *peer) error {
 	p.mu.Unlock()
 	for _, s := range others {
 		if err := s.Kill(); err != nil {
-			p.Log.Error("fencing watchdog: could not kill the standby watchdog process", "standby", s.PID, "error", err)
+			p.Log.Error("fencing watchdog: could not kill the spare watchdog process", "standby", s.PID, "error", err)
 			continue
 		}
 		select {

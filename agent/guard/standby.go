@@ -79,7 +79,7 @@ func (g *guard) killAtDeadline(ctx context.Context) error {
 				break
 			}
 			if err := g.Spec.Target.KillOlder(read); err != nil {
-				g.Log.Error("fencing watchdog: the standby watchdog process could not kill the "+
+				g.Log.Error("fencing watchdog: the spare watchdog process could not kill the "+
 					"database; retrying", "error", err)
 			}
 			next = now + sweepAgain

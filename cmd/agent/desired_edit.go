@@ -208,7 +208,7 @@ func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 		return acceptedDigest(r) == digest, nil
 	})
 	if err != nil {
-		return fmt.Errorf("%s was saved but not accepted: %w; see `ferryman status`", e.path, err)
+		return fmt.Errorf("file %s was saved, but the cluster has not accepted it and keeps the previous desired state: %w; see `ferryman status`", e.path, err)
 	}
 	say(e.cmd, "desired state generation %d is active; `ferryman rollout status --watch` shows the "+
 		"progress of its rollout",

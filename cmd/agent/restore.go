@@ -70,7 +70,7 @@ sudo -u postgres ferryman restore --to "yesterday 14:00" --into /var/tmp/copy`,
 	f.StringVar(&r.to, "to", "", "the `target`: a time, an LSN, a backup or latest")
 	f.StringVar(&r.node, "node", "", "the node that runs the restore and becomes the primary (default: a replica)")
 	f.StringVar(&r.into, "into", "", "restore into this new or empty `directory` instead of replacing the cluster's data")
-	f.StringVar(&r.slot, "slot", "", "name of the database service to restore with --into, if this node runs several")
+	f.StringVar(&r.slot, "slot", "", "with --into, the service whose backups to read, if this node runs several")
 	f.StringVar(&r.reason, "reason", "", "reason for the request, shown in `ferryman events`")
 	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")
 	f.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")

@@ -93,7 +93,8 @@ func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 // group has no running node to copy from.
 func (d *dataNode) initialRestartAdvice(v snapshot) string {
 	if exists(d.path(copyingFile)) {
-		return "its last copy was interrupted, so move " + d.fileSystem(v, v.self.ID) + " away if the group is down"
+		return "this node's files are incomplete after an interrupted initial restart; if its node group is down, move " +
+			d.fileSystem(v, v.self.ID) + " away"
 	}
 	return "if the group is down, roll back to the previous parameters"
 }

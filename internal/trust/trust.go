@@ -192,7 +192,7 @@ func (v *Verifier) save(m source.Memory) error {
 		err = runner.OpenFile(v.path).Save(append(raw, '\n'))
 	}
 	if err != nil {
-		return fmt.Errorf("cannot record the verified generation of the desired state: %w", err)
+		return fmt.Errorf("cannot save the number of the newest signed desired state on this host: %w", err)
 	}
 	return nil
 }
