@@ -30,6 +30,18 @@ type backupList struct {
 	Listed  time.Time `json:"listed,omitzero"`
 }
 
+// checkHasCatalog returns an error unless the cluster keeps a list of its backups.
+func checkHasCatalog(r ferryman.Report) error {
+	switch {
+	case r.BackupStatus() != nil:
+		return nil
+	case r.State.Backups != nil && r.State.Standby != nil:
+		return fmt.Errorf("%w: a standby cluster keeps no list of backups; run this command on the source cluster, "+
+			"or check a target here with `ferryman restore --to TARGET --into DIR --dry-run`", ferryman.ErrRefused)
+	}
+	return errNoBackups
+}
+
 func backupsListCommand() *cobra.Command {
 	var v viewer
 	var refresh bool
@@ -50,10 +62,10 @@ The cluster reads the repository after each backup and once an hour.`, ferryman.
 				if err != nil {
 					return err
 				}
-				b := r.State.Backups
-				if b == nil {
-					return errNoBackups
+				if err := checkHasCatalog(r); err != nil {
+					return err
 				}
+				b := r.State.Backups
 				return v.draw(c.OutOrStdout(), r, page{table: render.Backups, data: func(r ferryman.Report) any {
 					return backupList{r.BackupStatus(), append([]ferryman.Backup{}, b.Catalog.Backups...), b.Catalog.Omitted, b.Listed}
 				}})

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -28,5 +29,16 @@ func TestParseTarget(t *testing.T) {
 		if got, err := parseTarget(text, catalog, now); err == nil {
 			t.Errorf("%q: got %+v, want an error", text, got)
 		}
+	}
+}
+
+func TestStandbyClusterListsNoBackups(t *testing.T) {
+	t.Parallel()
+	r := ferryman.Report{State: ferryman.State{
+		Accepted: &ferryman.Accepted{Document: ferryman.Document{Backups: &ferryman.BackupPolicy{}}},
+		Backups:  &ferryman.BackupState{}, Standby: &ferryman.StandbyState{},
+	}}
+	if err := checkHasCatalog(r); err == nil || !strings.Contains(err.Error(), "on the source cluster") {
+		t.Errorf("got %v, want a refusal that points to the source cluster", err)
 	}
 }
