@@ -267,6 +267,10 @@ func (e *Engine) describeRemoteStandby(st state, in info, out *ferryman.Instance
 			"max_connections, raise it in database.parameters, and otherwise run pg_wal_replay_resume()"
 	case in.streams():
 		out.Healthy = true
+		if why := e.remote.progress().archiveProblem; why != "" {
+			out.Warnings = append(out.Warnings, "the standby gets WAL only by streaming; check that "+
+				"backups.repository is the source cluster's, including its name: "+why)
+		}
 	case problem == "":
 		out.Healthy = true
 		if why := e.remote.progress().unstreamed; why != "" {

@@ -125,6 +125,13 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 		t.Errorf("got the live source %q, want %s", got, source.cfg.Address)
 	}
 
+	missing := dbhooks.NewRepository(ferryman.Repository{Path: "/nonexistent", Name: "shop", Unencrypted: true}, "shop-2", "")
+	n.UseStores(nativebackup.OpenStore)
+	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Addresses: []string{source.cfg.Address}, Repository: &missing}})
+	n.tended("an unusable repository is reported", func(in ferryman.Instance) bool {
+		return in.Healthy && strings.Contains(strings.Join(in.Warnings, "; "), "only by streaming")
+	})
+
 	follow(other)
 	_, err = n.try(ferryman.OpClone, ferryman.Args{Standby: true, Epoch: 1, Force: true})
 	failsAs(t, err, ferryman.ErrConflict, "a different database")

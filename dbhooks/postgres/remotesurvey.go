@@ -81,7 +81,9 @@ type remoteSurvey struct {
 	// outrun reports that a primary no longer has the WAL that is needed next.
 	outrun bool
 
-	hasArchive bool
+	// hasArchive reports that the repository archives this database, and archiveProblem why not.
+	hasArchive     bool
+	archiveProblem string
 	// ownsArchive reports that this cluster was the last to write to the repository.
 	ownsArchive bool
 	// newHistory reports that a repository without an owner has the history file of a later
@@ -112,7 +114,8 @@ func (e *Engine) surveyRemote(ctx context.Context, remote dbhooks.StandbySource,
 	if remote.Repository != nil && own.system != "" {
 		err := e.surveyArchive(ctx, *remote.Repository, own, &found)
 		if found.hasArchive = err == nil; err != nil {
-			found.problems = append(found.problems, strings.Join(strings.Fields(err.Error()), " "))
+			found.archiveProblem = strings.Join(strings.Fields(err.Error()), " ")
+			found.problems = append(found.problems, found.archiveProblem)
 		}
 	}
 	asked.Wait()

@@ -38,6 +38,7 @@ type remoteProgress struct {
 	settled          bool   // the chosen source is the primary
 	trouble          string // why the node can get no WAL, if it is not streaming
 	unstreamed       string // why it is not streaming, if it has sources
+	archiveProblem   string // why it cannot use the repository, if it has one
 	gap              string // why the archive does not continue after at
 	at               lsn
 	moved            time.Time // when at last changed
@@ -163,6 +164,7 @@ func (p remoteProgress) isStalled() bool { return p.at > 0 && time.Since(p.moved
 
 // explainRemote records in progress why the node gets no WAL by streaming, or none at all.
 func (e *Engine) explainRemote(remote dbhooks.StandbySource, own past, found remoteSurvey, progress *remoteProgress) {
+	progress.archiveProblem = found.archiveProblem
 	switch progress.unstreamed = ""; {
 	case found.address != "":
 		progress.unstreamed = "the standby is not streaming from " + found.address + "; if this lasts, " +
