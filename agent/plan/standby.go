@@ -153,9 +153,9 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 	case planned && in.Position < final.Position:
 		waiting("the node is still catching up; its replication position is %s and must reach %s", ferryman.Place{History: in.History, Position: in.Position}, final)
 	case planned && in.Position > final.Position:
-		waiting("the node's replication position (%s) is beyond standby.promote.at, so the source "+
-			"cluster accepted more writes; demote the source cluster and set standby.promote.at to its "+
-			"new position", ferryman.Place{History: in.History, Position: in.Position})
+		waiting("the node's replication position (%s) is beyond standby.promote.at (%s); copy that "+
+			"value again from the demoted cluster's `ferryman status` or, if the source cluster has accepted "+
+			"writes since, demote it again", ferryman.Place{History: in.History, Position: in.Position}, final)
 	case checked && len(check.Outcome.Result.Blockers) == 0 && c.Now.Sub(check.Outcome.Ended) < promotionCheckValid:
 		move := ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot}
 		if !planned {

@@ -78,9 +78,10 @@ func (o owner) check(r dbhooks.Repository) error {
 	if o.Cluster == "" || o.Cluster == r.Cluster {
 		return nil
 	}
-	return fmt.Errorf("%w: repository %s belongs to cluster %s; give this cluster another repository "+
-		"location or name, or recreate this cluster with backups.bootstrap to restore the other's data; "+
-		"if this cluster already has those data, delete %s",
+	return fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
+		"restored to replace this one, both may be accepting writes, so stop this cluster's clients and set "+
+		"standby.demote; otherwise give this cluster another repository name, or recreate it with "+
+		"backups.bootstrap to restore the other's data; delete %s only if the other cluster no longer exists",
 		ferryman.ErrInvalid, r.Repository, o.Cluster, pgbackrest.OwnerPath(r.Name))
 }
 
