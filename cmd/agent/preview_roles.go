@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	"ferryman"
@@ -16,6 +17,11 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		spec := after.Accepted.Document.Database.Roles[role.Name]
 		have, version := len(after.Topology.OfRole(role.Name)), to.For(role.Name).Version
 		installs := version != "" && version != from.For(role.Name).Version
+		if running := before.Complete[ferryman.PartDatabase].Target.For(role.Name).Version; have > 0 &&
+			role.NoDowngrade && isOlder(version, running) {
+			return []string{fmt.Sprintf("the rollout will be blocked, because the %s role cannot be downgraded "+
+				"from version %s; set database.roles.%[1]s.version to keep that version", role.Name, running)}
+		}
 		if have > 0 && installs {
 			lines = append(lines, fmt.Sprintf("the %s role will run version %s", role.Name, version))
 		}
@@ -27,6 +33,8 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		}
 		switch change := fmt.Sprintf("the %s role will go from %d to %d services", role.Name, have, spec.Count); {
 		case spec.Count == have:
+		case role.Clients && spec.Count == 0:
+			lines = append(lines, change+": its clients will no longer be able to connect")
 		case role.Grouped && spec.GroupSize() == after.Topology.Replicas:
 			lines = append(lines, change+": the existing services will be restarted in turn, and the data "+
 				"redistributed; an added node group cannot be removed")
@@ -38,7 +46,17 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		lines = append(lines, "services will be restarted one at a time: "+strings.Join(restarted, ", then "))
 	}
 	if !maps.Equal(from.Parameters, to.Parameters) {
-		lines = append(lines, "parameters will be applied one service at a time, with a restart where one is required")
+		lines = append(lines, "the hosts will check the parameters, which this preview cannot, and hold the rollout "+
+			"if one is invalid", "parameters will be applied one service at a time; some need a restart, and some "+
+			"make each data node copy its data again")
 	}
 	return lines
+}
+
+// isOlder reports whether a and b are versions such as 9.7.2, and a is the lower one.
+func isOlder(a, b string) bool {
+	var x, y [3]int
+	_, errA := fmt.Sscanf(a, "%d.%d.%d", &x[0], &x[1], &x[2])
+	_, errB := fmt.Sscanf(b, "%d.%d.%d", &y[0], &y[1], &y[2])
+	return errA == nil && errB == nil && slices.Compare(x[:], y[:]) < 0
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"ferryman"
@@ -11,7 +12,7 @@ func TestRoleEffects(t *testing.T) {
 	t.Parallel()
 	topology := &ferryman.Topology{
 		Replicas: 2,
-		Roles:    []ferryman.RoleTraits{{Name: "data", Grouped: true}, {Name: "sql", Clients: true}},
+		Roles:    []ferryman.RoleTraits{{Name: "data", Grouped: true}, {Name: "sql", Clients: true, NoDowngrade: true}},
 		Services: []ferryman.Placement{{Role: "data"}, {Role: "data"}, {Role: "sql"}},
 	}
 	desiring := func(data int, sqlVersion string) ferryman.State {
@@ -29,5 +30,11 @@ func TestRoleEffects(t *testing.T) {
 	}
 	if got := effects(desiring(2, ""), desiring(4, "2")); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+
+	upgraded := desiring(2, "9.7.10")
+	upgraded.Complete = map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: upgraded.Desired(ferryman.PartDatabase)}
+	if got := roleEffects(upgraded, desiring(2, "9.7.9")); !strings.Contains(got[0], "will be blocked") {
+		t.Errorf("a downgrade: got %q", got)
 	}
 }
