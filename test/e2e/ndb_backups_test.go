@@ -15,30 +15,12 @@ import (
 	"ferryman"
 	"ferryman/dbhooks/ndb"
 	"ferryman/internal/backupstore"
-	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
 
 // The test's releases have no ndb_restore, so it looks for the rows in the backup's files.
 func TestNDBBackups(t *testing.T) {
-	bin := os.Getenv("FERRYMAN_NDB_RELEASES")
-	if bin == "" {
-		t.Skip("needs NDB's programs; scripts/lab/test runs this")
-	}
-	engine, err := sandbox.NewNDBEngine(bin)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := backedUp{newCompanyOf(t, engine, backOnDisk)}
-	if err = c.Cluster.Serve(t.Context()); err == nil {
-		c.Doc, err = c.Cluster.FirstDocument()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	sql := c.Doc.Database.Roles[ndb.RoleSQL]
-	sql.Count = 1
-	c.Doc.Database.Roles[ndb.RoleSQL] = sql
+	c := backedUp{newNDBCompany(t, backOnDisk)}
 	policy := unencrypted(t)
 	policy.VerifyEvery, policy.Retention = ferryman.Never, ferryman.Period(time.Second)
 	c.Doc.Backups = &policy
@@ -47,7 +29,7 @@ func TestNDBBackups(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	var r ferryman.Report
-	err = c.Until(ctx, func(now ferryman.Report) error {
+	err := c.Until(ctx, func(now ferryman.Report) error {
 		if r = now; r.Backups == nil || r.Backups.Last == nil {
 			return errors.New("there is no backup yet")
 		}
@@ -56,7 +38,7 @@ func TestNDBBackups(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, harness.EventLog(r))
 	}
-	w := engine.Writer(func() []string { return []string{r.State.Topology.OfRole(ndb.RoleSQL)[0].Address} })
+	w := c.Cluster.Engine.Writer(func() []string { return []string{r.State.Topology.OfRole(ndb.RoleSQL)[0].Address} })
 	defer w.Close()
 	const rows = 20 // enough for both data nodes
 	value := func(i int) string { return fmt.Sprintf("value %02d of the test", i) }

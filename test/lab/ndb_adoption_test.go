@@ -72,8 +72,8 @@ func (s *ndbSite) startByHand(t *testing.T) {
 	s.load = startSQLLoad(t, "n1")
 }
 
-// TestNDBAdoption adopts a running cluster as docs/ndb.md says, rolls its first release back, and
-// changes a parameter.
+// TestNDBAdoption adopts a running cluster as docs/ndb.md says. The cluster then loses power, has
+// its first release rolled back, and gets a new parameter.
 func TestNDBAdoption(t *testing.T) {
 	s := newNDBSite(t)
 	s.startByHand(t)
@@ -86,7 +86,7 @@ func TestNDBAdoption(t *testing.T) {
 	before, blocks := processes(), s.guide(t, "From a running cluster", 4)
 	s.onEach(t, blocks[0]+blocks[1]+labSettings, labHosts[:3]...)
 	s.run(t, "n1", blocks[2])
-	s.desire(t, "\ndatabase:", fastRollouts)
+	s.desire(t, "\ndatabase:", fastRollouts, `RedoBuffer:`, "#RedoBuffer:")
 	s.onEach(t, "ferryman setup", labHosts[:3]...)
 	s.found(t, "n2", "n3")
 	s.await(t, "the dry run succeeds", func(ferryman.Report) error {
@@ -96,12 +96,23 @@ func TestNDBAdoption(t *testing.T) {
 		return nil
 	})
 	t.Log(s.run(t, "n1", blocks[3]))
+	s.await(t, "the omitted parameter is reported", func(ferryman.Report) error {
+		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "RedoBuffer=4M") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	s.desire(t, "#RedoBuffer:", "RedoBuffer:")
 	s.settle(t, "") // mysqld has a version of its own
 	if after := processes(); fmt.Sprint(after) != fmt.Sprint(before) {
 		t.Errorf("the adoption changed the processes from %q to %q", before, after)
 	}
+	if out, err := s.try("n1", "ferryman", "rollout", "undo"); err == nil || !strings.Contains(out, "no previous version") {
+		t.Fatalf("the adoption must not be undone, but: %v: %s", err, out)
+	}
 	s.load.verify(t)
 
+	s.powerLoss(t, "", "n3", "n2", "n1")
 	s.brokenRelease(t, "")
 
 	s.desire(t, `\n  version: .*`, "", `DataMemory: "40M"`, "DataMemory: 48M", "canary: 0", "canary: 0, stepDeadline: 20s")

@@ -5,6 +5,7 @@ package lab
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -19,7 +20,10 @@ func TestNDBBadInput(t *testing.T) {
 	s := newNDBSite(t)
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
 	s.run(t, "n3", "mount -t tmpfs -o size=400M,uid=$(id -u mysql) data /var/lib/ndb/data")
+	s.firewall(t, "add")
 	s.found(t, "n2", "n3", "n4")
+	s.awaitClosedPath(t, "n2", "n3")
+	s.firewall(t, "del")
 	s.settle(t, s.version)
 	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
 	s.load = startSQLLoad(t, "n1", "n4")
@@ -51,27 +55,34 @@ func TestNDBBadInput(t *testing.T) {
 	)
 }
 
-// closedPort restarts n3's data node behind a firewall, and while it cannot resolve the name of n4.
-func (s *ndbSite) closedPort(t *testing.T) {
-	firewall := func(verb string) {
-		for from, to := range map[string]string{"n2": "n3", "n3": "n2"} {
-			s.local(t, fmt.Sprintf("ip -n %s rule %s to %s ipproto tcp dport 11860 prohibit", from, verb, addressOf(to)))
-		}
+// firewall adds or deletes rules that close the data nodes' port between n2 and n3.
+func (s *ndbSite) firewall(t *testing.T, verb string) {
+	for from, to := range map[string]string{"n2": "n3", "n3": "n2"} {
+		s.local(t, fmt.Sprintf("ip -n %s rule %s to %s ipproto tcp dport 11860 prohibit", from, verb, addressOf(to)))
 	}
-	r := s.now(t)
-	victim := placedOn(t, r, "data", "n3")
-	s.run(t, "n3", "cp /etc/hosts /run/hosts; grep -v ' n4$' /run/hosts >/etc/hosts")
-	firewall("add")
-	s.killUnit(t, "n3", ndbUnit("data"))
-	began := time.Now()
+}
+
+// awaitClosedPath waits until the status names both hosts and the port.
+func (s *ndbSite) awaitClosedPath(t *testing.T, from, to string) {
+	began, report := time.Now(), regexp.MustCompile(from+` cannot connect to data node \d at `+to+":11860")
 	s.await(t, "the closed path is reported", func(ferryman.Report) error {
-		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "n3 cannot connect to data node") {
+		if out := s.says(t, "n1", "status || true"); !report.MatchString(strings.Join(strings.Fields(out), " ")) {
 			return errors.New("it is not")
 		}
 		return nil
 	})
-	t.Logf("reported after %s", time.Since(began).Round(time.Second))
-	firewall("del")
+	t.Logf("the closed path was reported after %s", time.Since(began).Round(time.Second))
+}
+
+// closedPort restarts n3's data node behind a firewall, and while it cannot resolve the name of n4.
+func (s *ndbSite) closedPort(t *testing.T) {
+	r := s.now(t)
+	victim := placedOn(t, r, "data", "n3")
+	s.run(t, "n3", "cp /etc/hosts /run/hosts; grep -v ' n4$' /run/hosts >/etc/hosts")
+	s.firewall(t, "add")
+	s.killUnit(t, "n3", ndbUnit("data"))
+	s.awaitClosedPath(t, "n3", "n2")
+	s.firewall(t, "del")
 	s.awaitRestart(t, victim, placedInstance(r, victim).PID)
 	s.run(t, "n3", "cat /run/hosts >/etc/hosts")
 	s.load.verify(t)

@@ -37,7 +37,7 @@ func TestNDBFailures(t *testing.T) {
 	runScenarios(t,
 		scenario{"no agents", s.withoutAgents},
 		scenario{"crashes", s.crashes},
-		scenario{"power loss", s.powerLoss},
+		scenario{"power loss", func(t *testing.T) { s.powerLoss(t, s.version, "n3", "n2", "n4", "n1") }},
 	)
 }
 
@@ -88,21 +88,22 @@ func (s *ndbSite) crashes(t *testing.T) {
 	s.load.verify(t)
 }
 
-// powerLoss kills all hosts, and starts them in the worst order: the management nodes last.
-func (s *ndbSite) powerLoss(t *testing.T) {
+// powerLoss kills the hosts and starts them in the given order. The worst has the management nodes
+// last.
+func (s *ndbSite) powerLoss(t *testing.T, version string, hosts ...string) {
 	lostAt := time.Now()
-	for _, h := range labHosts[:4] {
+	for _, h := range hosts {
 		s.lab(t, "cut", h) // so that no host sees another fail first
 	}
-	for _, h := range labHosts[:4] {
+	for _, h := range hosts {
 		s.lab(t, "kill", h)
 	}
 	s.lab(t, "heal")
-	for _, h := range []string{"n3", "n2", "n4", "n1"} {
+	for _, h := range hosts {
 		s.lab(t, "start", h)
 	}
 	began := time.Now()
-	s.settle(t, s.version)
+	s.settle(t, version)
 	s.load.awaitCommit(t)
 	lost, stopped := s.load.missing(t, "n1")
 	t.Logf("recovered %s after the last host booted; %d rows lost", time.Since(began).Round(time.Second), len(lost))
@@ -114,4 +115,6 @@ func (s *ndbSite) powerLoss(t *testing.T) {
 			t.Fatalf("a row that was committed at %s is missing; the power failed at %s", c.at, lostAt)
 		}
 	}
+	s.load.forget(lost)
+	s.load.armCanary(t)
 }

@@ -128,6 +128,13 @@ func (l *sqlLoad) snapshot() (committed []commit, failures map[string]int) {
 	return slices.Clone(l.committed), maps.Clone(l.failures)
 }
 
+// forget accepts the loss of commits.
+func (l *sqlLoad) forget(lost []commit) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.committed = slices.DeleteFunc(l.committed, func(c commit) bool { return slices.Contains(lost, c) })
+}
+
 // expectNoFailures fails the test if a client has seen an error that is not temporary.
 func (l *sqlLoad) expectNoFailures(t *testing.T) {
 	t.Helper()
