@@ -165,6 +165,8 @@ var table = []stage{
 	{name: "backup stores", seconds: 40, suite: suite{packages: "./internal/backupstore"}, needs: "s3",
 		covers: "internal/backupstore/ internal/s3test/"},
 	{name: "NDB demo", seconds: 340, command: "scripts/lab/demo ndb", needs: "ndb", covers: "internal/sandbox/ndb"},
+	{name: "NDB initial restart", seconds: 260, suite: e2eAsNobody, tests: "NDBInitialRestart", needs: "ndb",
+		covers: "dbhooks/ndb/datafiles test/e2e/ndb_test"},
 	{name: "NDB protocol", seconds: 35, suite: suite{packages: "./dbhooks/ndb/internal/mgm"},
 		needs: "ndb", covers: "dbhooks/ndb/internal/ scripts/ndb-releases"},
 	{name: "dashboard", seconds: 180, suite: browser, skip: "RealCluster AgentsOfTheRelease GrafanaQueries",
@@ -243,7 +245,7 @@ var table = []stage{
 	{name: "NDB replacement on hosts", seconds: 400, suite: ndbHosts(6), tests: "NDBReplacement", covers: ndbCode},
 	{name: "NDB growth on hosts", seconds: 330, suite: ndbHosts(6), tests: "NDBGrowth", covers: ndbCode},
 	{name: "NDB random on hosts", seconds: 300, suite: ndbHosts(4), tests: "NDBRandom", covers: ndbCode},
-	{name: "NDB adoption on hosts", seconds: 260, suite: ndbHosts(3), tests: "NDBAdoption", covers: ndbCode},
+	{name: "NDB adoption on hosts", seconds: 280, suite: ndbHosts(3), tests: "NDBAdoption", covers: ndbCode},
 	{name: "PostgreSQL layouts on hosts", seconds: 120, suite: postgresHosts, tests: "PostgreSQLLayoutsOnHosts",
 		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes dbhooks/postgres/hostsetup " +
 			"agent/setup/ test/lab/postgres_layout"},
