@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -58,7 +59,7 @@ func (c backedUp) awaitVerified(t *testing.T) {
 // await waits until done reports true. It allows further failovers if the cluster asks.
 func (c backedUp) await(t *testing.T, what string, done func(ferryman.Report) bool) ferryman.Report {
 	t.Helper()
-	return c.wait(t, what, func(r ferryman.Report) error {
+	return c.until(t, what, func(r ferryman.Report) error {
 		if done(r) {
 			return nil
 		}
@@ -144,11 +145,31 @@ func (c backedUp) holdAt(t *testing.T, op ferryman.Op, begin func()) (r ferryman
 
 var victims = []string{"agent", "leader", "host"}
 
+// awaitWork returns once a step has moved some data, or has ended.
+func (c backedUp) awaitWork(t *testing.T, host string, step uint64) {
+	t.Helper()
+	harness.Eventually(t, "the step moves data", func() error {
+		local, err := c.local(t.Context(), host)
+		if err != nil || !slices.Contains(local.Status.Running, step) {
+			return err
+		}
+		if p := local.Status.Backup; p != nil && p.Step == step && p.Work.Done > 0 {
+			return nil
+		}
+		return errors.New("it has not yet")
+	})
+}
+
 // killDuring calls begin, kills the victim while a step of op runs, and starts the victim again.
+// With a real database, a backup step is under way by then, and leaves processes and files behind.
 func (c backedUp) killDuring(t *testing.T, op ferryman.Op, victim string, begin func()) ferryman.Step {
 	t.Helper()
 	r, held, release := c.holdAt(t, op, begin)
 	name := harness.NameOf(r, held.Node)
+	if _, simulated := c.Cluster.Engine.(light); !simulated && op.InBackupLane() {
+		release()
+		c.awaitWork(t, name, held.ID)
+	}
 	switch victim {
 	case "agent":
 		c.kill(t, name)
@@ -167,7 +188,18 @@ func unencrypted(t *testing.T) ferryman.BackupPolicy {
 	return ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir(), Unencrypted: true}}
 }
 
-func TestBackupsSurviveKills(t *testing.T) { testBackupKills(t, light{}) }
+// withPgBackRest returns PostgreSQL, and skips the test unless its backup tool is installed too.
+func withPgBackRest(t *testing.T) sandbox.Engine {
+	t.Helper()
+	if _, err := exec.LookPath("pgbackrest"); err != nil {
+		t.Skipf("%v; scripts/lab/test installs it and runs this", err)
+	}
+	return realPostgreSQL(t)
+}
+
+func TestBackupsSurviveKills(t *testing.T)           { testBackupKills(t, light{}) }
+func TestRedisBackupsSurviveKills(t *testing.T)      { testBackupKills(t, realRedis(t)) }
+func TestPostgreSQLBackupsSurviveKills(t *testing.T) { testBackupKills(t, withPgBackRest(t)) }
 
 func testBackupKills(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
@@ -266,9 +298,15 @@ func (c backedUp) checkPreserved(t *testing.T, since time.Time) {
 	}
 }
 
-func TestRestoreSurvivesKills(t *testing.T) { testRestoreKills(t, light{}) }
+func TestRestoreSurvivesKills(t *testing.T)      { testRestoreKills(t, light{}, victims...) }
+func TestRedisRestoreSurvivesKills(t *testing.T) { testRestoreKills(t, realRedis(t), victims...) }
 
-func testRestoreKills(t *testing.T, engine sandbox.Engine) {
+// PostgreSQL's restores are too slow for one stage.
+func TestPostgreSQLRestoreLosesAgent(t *testing.T)  { testRestoreKills(t, withPgBackRest(t), "agent") }
+func TestPostgreSQLRestoreLosesLeader(t *testing.T) { testRestoreKills(t, withPgBackRest(t), "leader") }
+func TestPostgreSQLRestoreLosesHost(t *testing.T)   { testRestoreKills(t, withPgBackRest(t), "host") }
+
+func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 	t.Parallel()
 	c := newBackedUp(t, engine, unencrypted(t), t.TempDir())
 	target := c.backUp(t, "good")

@@ -57,14 +57,14 @@ func newSite(t *testing.T, id string, nodes int, backups *ferryman.BackupPolicy)
 }
 
 // until is like wait, but allows for copying a database on a busy machine.
-func (s site) until(t *testing.T, what string, f func(ferryman.Report) error) (last ferryman.Report) {
+func (c *company) until(t *testing.T, what string, f func(ferryman.Report) error) (last ferryman.Report) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*sandbox.Timeout)
 	defer cancel()
 	ticker := time.NewTicker(250 * time.Millisecond)
 	defer ticker.Stop()
 	for {
-		r, err := s.Cluster.Report(ctx)
+		r, err := c.Cluster.Report(ctx)
 		if err == nil {
 			if last, err = r, f(r); err == nil {
 				return r
