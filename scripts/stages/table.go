@@ -18,6 +18,9 @@ var (
 	e2eIsolated = suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network"}}
 	e2eAsNobody = suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"as-nobody"}}
 
+	e2ePostgres = suite{packages: "./test/e2e", tag: "e2e", setup: "root postgresql",
+		wrappers: []string{"in-memory", "as-nobody"}}
+
 	browser = suite{packages: "./test/dashboard", tag: "e2e", setup: "chromium"}
 
 	ansibleHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=python deb apt=ansible-core",
@@ -55,6 +58,7 @@ const (
 	postgresCode = "dbhooks/postgres/ "
 	pgBackupCode = "dbhooks/postgres/backup dbhooks/postgres/archiv dbhooks/postgres/internal/ " +
 		"dbhooks/postgres/scratch dbhooks/postgres/walsummary "
+	restoreCode = "agent/plan/restore agent/state/restore dbhooks/postgres/backuprestore test/e2e/backups "
 	standbyCode = "standby.go dbhooks/postgres/remote agent/plan/standby agent/state/standby "
 	redisCode   = "dbhooks/redis/ "
 	hostCode    = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
@@ -228,6 +232,17 @@ var table = []stage{
 		tests: "PostgreSQLBackupFaultsOnHosts", needs: "s3", covers: pgBackupCode + "test/lab/postgres_backups"},
 	{name: "PostgreSQL disaster recovery on hosts", seconds: 110, suite: postgresHosts,
 		tests: "PostgreSQLDisasterRecoveryOnHosts", needs: "s3", covers: pgBackupCode + "test/lab/postgres_backups"},
+	{name: "PostgreSQL backups survive kills", seconds: 220, suite: e2ePostgres,
+		tests: "PostgreSQLBackupsSurviveKills", covers: pgBackupCode + "agent/runner/backups test/e2e/backups"},
+	{name: "PostgreSQL restore loses an agent", seconds: 250, suite: e2ePostgres,
+		tests: "PostgreSQLRestoreLosesAgent", covers: restoreCode},
+	{name: "PostgreSQL restore loses the leader", seconds: 250, suite: e2ePostgres,
+		tests: "PostgreSQLRestoreLosesLeader", covers: restoreCode},
+	{name: "PostgreSQL restore loses a host", seconds: 300, suite: e2ePostgres,
+		tests: "PostgreSQLRestoreLosesHost", covers: restoreCode},
+	{name: "Redis backups and restores survive kills", seconds: 150, suite: e2eAsNobody, needs: "redis",
+		tests:  "RedisBackupsSurviveKills RedisRestoreSurvivesKills",
+		covers: "dbhooks/redis/backup dbhooks/redis/restore internal/nativebackup/ test/e2e/backups"},
 	{name: "PostgreSQL standby clusters", seconds: 300, suite: e2eAsNobody, needs: "postgresql",
 		tests: "StandbyClusterWith.*", covers: standbyCode + "test/e2e/standby"},
 	{name: "PostgreSQL standby cluster on hosts", seconds: 190, suite: postgresSites,
