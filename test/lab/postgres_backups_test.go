@@ -57,7 +57,7 @@ func (s backupSite) backupsBlock(more string) string {
 }
 
 // backups waits until the cluster's backups satisfy a condition and no backup step is running.
-func (s postgresSite) backups(t *testing.T, what string, done func(*ferryman.BackupState) bool) (r ferryman.Report) {
+func (s site) backups(t *testing.T, what string, done func(*ferryman.BackupState) bool) (r ferryman.Report) {
 	t.Helper()
 	harness.Soon(t, what, func() (err error) {
 		if r, err = s.report(t.Context()); err != nil {
