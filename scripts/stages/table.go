@@ -243,6 +243,8 @@ var table = []stage{
 	{name: "Redis backups and restores survive kills", seconds: 150, suite: e2eAsNobody, needs: "redis",
 		tests:  "RedisBackupsSurviveKills RedisRestoreSurvivesKills",
 		covers: "dbhooks/redis/backup dbhooks/redis/restore internal/nativebackup/ test/e2e/backups"},
+	{name: "Redis backups on hosts", seconds: 120, suite: hosts(3), tests: "RedisBackupsOnHosts", needs: "s3",
+		covers: "dbhooks/redis/backup internal/nativebackup/ agent/setup/backup test/lab/redis_backups"},
 	{name: "PostgreSQL standby clusters", seconds: 300, suite: e2eAsNobody, needs: "postgresql",
 		tests: "StandbyClusterWith.*", covers: standbyCode + "test/e2e/standby"},
 	{name: "PostgreSQL standby cluster on hosts", seconds: 190, suite: postgresSites,
