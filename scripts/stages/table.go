@@ -263,6 +263,8 @@ var table = []stage{
 	{name: "NDB growth on hosts", seconds: 330, suite: ndbHosts(6), tests: "NDBGrowth", covers: ndbCode},
 	{name: "NDB random on hosts", seconds: 300, suite: ndbHosts(4), tests: "NDBRandom", covers: ndbCode},
 	{name: "NDB adoption on hosts", seconds: 280, suite: ndbHosts(3), tests: "NDBAdoption", covers: ndbCode},
+	{name: "NDB benchmark on hosts", seconds: 400, suite: ndbHosts(6), tests: "NDBRollingRestartBenchmark",
+		covers: "test/lab/ndb_benchmark"},
 	{name: "PostgreSQL layouts on hosts", seconds: 120, suite: postgresHosts, tests: "PostgreSQLLayoutsOnHosts",
 		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes dbhooks/postgres/hostsetup " +
 			"agent/setup/ test/lab/postgres_layout"},

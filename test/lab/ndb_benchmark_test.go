@@ -1,0 +1,68 @@
+//go:build lab
+
+package lab
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"ferryman/test/internal/harness"
+)
+
+// TestNDBRollingRestartBenchmark restarts four data nodes by script and then by a change of the
+// desired state. It needs six hosts. Only a long run enforces the ratio, which needs an idle
+// machine.
+func TestNDBRollingRestartBenchmark(t *testing.T) {
+	const (
+		maxRatio    = 1.1
+		maxAgentKiB = 45 << 10
+	)
+	s := newNDBSite(t)
+	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3", "n5", "n6"})
+	s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
+	s.found(t, labHosts[1:6]...)
+	s.settle(t, s.version)
+	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.load = startSQLLoad(t, "n1", "n4")
+
+	began := time.Now()
+	s.run(t, "n2", fmt.Sprintf(`mgm="%s -c n1,n4 -e"
+		for id in 1 2 3 4; do
+			$mgm "$id RESTART"
+			until $mgm "$id STATUS" | grep -q "Node $id: started"; do sleep 0.5; done
+		done`, s.tool("ndb_mgm")))
+	script := time.Since(began)
+
+	before := s.settle(t, s.version)
+	began = time.Now()
+	s.desire(t, "DataMemory: 40M", "DataMemory: 41M")
+	after := s.settle(t, s.version)
+	managed := time.Since(began)
+	for _, step := range after.State.Ledger {
+		if step.Since.After(began) {
+			t.Logf("%6.1f s  %-9s %s/%s took %.1f s %s", step.Since.Sub(began).Seconds(), step.Op,
+				harness.NameOf(after, step.Node), step.Service, step.Outcome.Ended.Sub(step.Since).Seconds(), step.Outcome.Reason)
+		}
+	}
+
+	for _, p := range after.State.Topology.Services {
+		if restarted := pids(before)[p.ID] != pids(after)[p.ID]; restarted != (p.Role == "data") {
+			t.Errorf("%s node %d: restarted is %t", p.Role, p.ID, restarted)
+		}
+	}
+	s.load.verify(t)
+	s.load.expectNoFailures(t)
+	ratio := managed.Seconds() / script.Seconds()
+	t.Logf("script %.0f s, Ferryman %.0f s, ratio %.2f", script.Seconds(), managed.Seconds(), ratio)
+	if ratio > maxRatio && harness.Long() {
+		t.Errorf("the ratio exceeds %.1f", maxRatio)
+	}
+	for _, h := range labHosts {
+		line := s.run(t, h, "grep VmRSS /proc/$(systemctl show -P MainPID ferryman)/status")
+		t.Logf("agent on %s: %s", h, line)
+		if numbersIn(line)[0] > maxAgentKiB {
+			t.Errorf("the agent on %s uses more than %d MB", h, maxAgentKiB>>10)
+		}
+	}
+}
