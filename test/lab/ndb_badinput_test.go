@@ -92,7 +92,17 @@ func (s *ndbSite) closedPort(t *testing.T) {
 func (s *ndbSite) fullDisk(t *testing.T) {
 	r := s.now(t)
 	victim, peer := placedOn(t, r, "data", "n3"), placedOn(t, r, "data", "n2")
-	s.run(t, "n3", "cat /dev/zero >/var/lib/ndb/data/ballast 2>/dev/null || true")
+	s.run(t, "n3", "fallocate -l $(($(df -B1 --output=avail /var/lib/ndb/data | tail -1) - 50000000)) /var/lib/ndb/data/ballast")
+	s.await(t, "the healthy data node may not restart", func(r ferryman.Report) error {
+		if d := placedInstance(r, victim).Detail; d == nil || d.Disk.Free >= 64<<20 {
+			return errors.New("the lack of space is not reported yet")
+		}
+		return nil
+	})
+	if out, err := s.try("n1", "ferryman", "restart", "n2"); err == nil || !strings.Contains(out, "of free space") {
+		t.Fatalf("the restart of the peer was not refused: %v: %s", err, out)
+	}
+	s.run(t, "n3", "cat /dev/zero >>/var/lib/ndb/data/ballast 2>/dev/null || true")
 	s.ndbMgm(t, "ALL DUMP 7099") // starts a local checkpoint
 	s.await(t, "the full disk is reported", func(r ferryman.Report) error {
 		in := placedInstance(r, victim)
