@@ -171,6 +171,8 @@ var table = []stage{
 	{name: "NDB demo", seconds: 340, command: "scripts/lab/demo ndb", needs: "ndb", covers: "internal/sandbox/ndb"},
 	{name: "NDB initial restart", seconds: 260, suite: e2eAsNobody, tests: "NDBInitialRestart", needs: "ndb",
 		covers: "dbhooks/ndb/datafiles test/e2e/ndb_test"},
+	{name: "NDB second management node", seconds: 160, suite: e2eAsNobody, tests: "NDBSecondManagementNode",
+		needs: "ndb", covers: "dbhooks/ndb/management test/e2e/ndb_test"},
 	{name: "NDB protocol", seconds: 35, suite: suite{packages: "./dbhooks/ndb/internal/mgm"},
 		needs: "ndb", covers: "dbhooks/ndb/internal/ scripts/ndb-releases"},
 	{name: "dashboard", seconds: 180, suite: browser, skip: "RealCluster AgentsOfTheRelease GrafanaQueries",

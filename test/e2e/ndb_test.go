@@ -57,6 +57,28 @@ func (c *company) awaitNDB(t *testing.T, check func(ferryman.Report) error) (r f
 	return r
 }
 
+func TestNDBSecondManagementNode(t *testing.T) {
+	c := newNDBCompany(t, "")
+	c.change(t)
+	c.awaitNDB(t, c.quiet())
+	c.Writer.Start(t.Context(), "add")
+
+	c.Doc.Nodes++
+	c.setCount(ndb.RoleManagement, 2)
+	c.change(t)
+	r := c.awaitNDB(t, c.quiet())
+	t.Log(harness.EventLog(r))
+	second := r.State.Topology.OfRole(ndb.RoleManagement)[1]
+	c.awaitNDB(t, func(r ferryman.Report) error {
+		svc, _ := r.View.Observed(second)
+		if m := svc.Instance.Membership; m == nil || len(m.Connected) != len(r.State.Topology.Services) {
+			return errors.New("the new management node is not connected to all nodes")
+		}
+		return nil
+	})
+	c.checkWrites(t)
+}
+
 // TestNDBInitialRestart changes a parameter for which each data node must copy its data again. The
 // first attempt loses the only running data node, and must recover with the previous value.
 func TestNDBInitialRestart(t *testing.T) {
