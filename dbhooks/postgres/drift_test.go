@@ -34,5 +34,5 @@ func TestWhatASwitchoverCosts(t *testing.T) {
 		}
 	}
 	hasCode(primary, "(cdc)", "unlogged tables")
-	hasCode(replica, `wal_level is "replica" here but "logical" on the primary`, "in database app", "nowhere")
+	hasCode(replica, `wal_level is "replica" on this node but "logical"`, "in database app", "nowhere")
 }
