@@ -292,9 +292,9 @@ func TestStopWaitsForWhatIsWritten(t *testing.T) {
 		t.Skip("the temporary directory is in memory, which is no disk")
 	}
 	said, next := lines(t)
-	u := shell("db", `trap 'for i in 1 2 3 4 5 6; do for j in 1 2 3 4; do sleep .1; echo "$page" >>`+dir+`/snapshot; done; done; exit 0' TERM
+	u := shell("db", `trap 'for i in 1 2 3 4 5; do for j in 1 2 3 4; do sleep .25; echo "$page" >>`+dir+`/snapshot; done; done; exit 0' TERM
 		page=$(head -c 65536 /dev/zero | tr '\0' x); echo up > `+said+`; while :; do sleep 1000 & wait; done`)
-	u.StopTimeout = time.Second
+	u.StopTimeout = 4 * time.Second // less than the writes take, with room for a busy machine
 	must(t, s.Start(t.Context(), u))
 	next()
 	must(t, s.Stop(t.Context(), "db"))

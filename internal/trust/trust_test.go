@@ -187,7 +187,7 @@ func TestWhatCannotBeWrittenDownIsNotCarriedOut(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "later")
 	tr := trusting(t, dir, 1)
 	s, start := ferryman.State{Accepted: acceptedBy(t, envelope(gen7, 1), 1)}, ferryman.Step{Op: ferryman.OpStart}
-	if err := tr.CheckStep(s, start); err == nil || !strings.Contains(err.Error(), "record the verified") {
+	if err := tr.CheckStep(s, start); err == nil || !strings.Contains(err.Error(), "cannot save") {
 		t.Errorf("without a directory: got %v, want that it is not written down", err)
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
