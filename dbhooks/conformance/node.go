@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"sync"
@@ -45,6 +46,15 @@ func newNodes(t T, s Suite, n int) []*node {
 func newNode(t T, s Suite, cfg dbhooks.Config) *node {
 	t.Helper()
 	cfg.Dir = filepath.Join(t.TempDir(), "data")
+	t.Cleanup(func() {
+		// A write that outlasted its Status call on a slow disk can add a file during the removal.
+		const attempts = 3
+		for range attempts {
+			if os.RemoveAll(cfg.Dir) == nil {
+				return
+			}
+		}
+	})
 	n := &node{Engine: s.New(cfg), suite: s, cfg: cfg, home: s.Home}
 	n.start(t)
 	return n
