@@ -73,9 +73,9 @@ func (e *Engine) reached(log aofFiles) (mark, bool) {
 	for _, m := range e.marks() {
 		i := slices.IndexFunc(log, func(f logFile) bool { return f.name == m.File })
 		// An AOF that was rewritten after the mark contains everything before it.
-		anew := i < 0 && len(log) > 1 && sequenceNumber(m.File) > 0 && sequenceNumber(m.File) < sequenceNumber(log[1].name)
+		rewritten := i < 0 && len(log) > 1 && sequenceNumber(m.File) > 0 && sequenceNumber(m.File) < sequenceNumber(log[1].name)
 		// Size exceeds the file's size if a power failure lost the end of the file.
-		if !m.Most && (anew || i >= 0 && m.Size <= log[i].size && e.knows(m)) {
+		if !m.Most && (rewritten || i >= 0 && m.Size <= log[i].size && e.knows(m)) {
 			return m, true
 		}
 	}
