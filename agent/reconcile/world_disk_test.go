@@ -120,13 +120,18 @@ func (w *world) looks(n *wnode) {
 	d.place = ferryman.Place{History: d.history, Position: uint64(len(d.log))}
 }
 
+// reportsPosition reports whether n's agent can read the position of its database now.
+func (w *world) reportsPosition(n *wnode) bool {
+	d := &n.db
+	return d.running && !d.hung && !w.loading(n) || w.kind == kindStops && !d.running && d.initialised && !d.untold
+}
+
 // diskTrouble saves now and then, fills disks, and takes all hosts their power.
 func (w *world) diskTrouble() {
 	for _, n := range w.nodes {
 		w.looks(n)
 		d := &n.db
-		told := d.running && !d.hung && !w.loading(n) || w.kind == kindStops && !d.running && d.initialised && !d.untold
-		if up := n.up() && w.leader != nil && w.linked(w.leader, n) && told; !up {
+		if up := n.up() && w.leader != nil && w.linked(w.leader, n) && w.reportsPosition(n); !up {
 			d.there = time.Time{}
 		} else if d.there.IsZero() {
 			d.there = w.now
@@ -253,7 +258,7 @@ func (w *world) forgive(to, but *wnode, decided time.Time, ruledOut []ferryman.N
 		if o == to || o == but || !member || o.gone || o.db.there.IsZero() || decided.Sub(o.db.there) < 4*time.Second {
 			continue
 		}
-		if slices.Contains(ruledOut, o.id) {
+		if slices.Contains(ruledOut, o.id) || !w.reportsPosition(o) {
 			continue
 		}
 		if kept := len(lost) - len(missing(lost, o.db.log)); kept > 0 {

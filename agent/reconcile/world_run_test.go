@@ -1,6 +1,7 @@
 package reconcile_test
 
 import (
+	"encoding/json"
 	"flag"
 	"maps"
 	"os"
@@ -10,12 +11,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"ferryman"
 )
 
 var (
 	worldSeed  = flag.Uint64("world.seed", 0, "replay this seed of the world, with its whole story")
 	worldSeeds = flag.Int("world.seeds", 100, "how many seeds of the world are tried")
 	worldFrom  = flag.Int("world.from", 0, "how many seeds are left out before them")
+	worldDump  = flag.String("world.dump", "", "write the replayed seed's final state and view to this file")
 
 	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, roles, or all for a share of each")
 	worldIgnore = flag.String("world.ignore", "", "invariants that are not looked at, such as I3,zones, to see what lies behind them")
@@ -213,6 +217,7 @@ func TestWorldOnceMore(t *testing.T) {
 		2003120004678: "all services crash but one of the first tier, which the zone rule protects",
 		1003120004523: "a primary that cannot start is chosen again because a replica answers slowly",
 		3120008217:    "a replica discards writes during a freeze, and its agent restarts",
+		3130000485:    "the most advanced replica hangs just before a failover is decided",
 		3000000000352: "a service that was stopped for its removal is placed again",
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",
@@ -225,10 +230,24 @@ func TestWorldOnceMore(t *testing.T) {
 	}
 }
 
+// dump writes the report that the leader would give, as JSON.
+func (w *world) dump(t *testing.T, path string) {
+	text, err := json.MarshalIndent(ferryman.Report{Time: w.now, State: w.state, View: w.view}, "", "  ")
+	if err == nil {
+		err = os.WriteFile(path, text, 0o600)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 func TestWorld(t *testing.T) {
 	if *worldSeed != 0 {
 		w, err := runWorld(*worldSeed, true, "")
 		t.Log(strings.Join(w.story, "\n"))
+		if *worldDump != "" {
+			w.dump(t, *worldDump)
+		}
 		if err != nil {
 			t.Fatal(err)
 		}
