@@ -16,8 +16,8 @@ type BackupTraits struct {
 	PrimaryOnly bool `json:"primaryOnly,omitempty"`
 	// NotDuringUpgrade reports that no backup may run while the nodes have different versions.
 	NotDuringUpgrade bool `json:"notDuringUpgrade,omitempty"`
-	// CopyOnly reports that a backup can be restored into a directory, but not activated.
-	CopyOnly bool `json:"copyOnly,omitempty"`
+	// NeedsEmpty reports that a restore never replaces data, and so needs a cluster without any.
+	NeedsEmpty bool `json:"needsEmpty,omitempty"`
 }
 
 // Backup is a complete backup in a repository.

@@ -233,6 +233,20 @@ func (r *Restore) Committed() bool { return r.In(RestoreActivating) || r.In(Rest
 // BlocksWrites reports whether r is replacing the primary. r may be nil.
 func (r *Restore) BlocksWrites() bool { return r.In(RestoreFencing) || r.Committed() }
 
+// AwaitsBootstrap reports whether a new cluster with roles has yet to restore the backup that
+// backups.bootstrap names. Its servers must run first, so it is Initialised already.
+func (s State) AwaitsBootstrap() bool {
+	return s.Blank && s.Accepted != nil && s.Accepted.Document.Backups != nil &&
+		s.Accepted.Document.Backups.Bootstrap != nil
+}
+
+// RestoreCanChangeNode reports whether the restore in progress has a node that it may give up.
+// After the commit it may not if that node has the cluster's only data.
+func (s State) RestoreCanChangeNode() bool {
+	r := s.Restore
+	return r.Open() && r.Node != "" && (!r.Committed() || r.Bootstrap && !s.Initialised || s.Topology != nil)
+}
+
 // AwaitsReclone reports whether a committed restore has made a node's data obsolete. Stopping its
 // database then costs no availability.
 func (s State) AwaitsReclone(id NodeID) bool {

@@ -32,11 +32,15 @@ type State struct {
 
 	// Initialised reports that the database was created or adopted. That happens once, on the
 	// bootstrap node Founder.
-	Initialised bool        `json:"initialised"`
-	Founder     NodeID      `json:"founder,omitempty"`
-	Primary     Primary     `json:"primary,omitzero"`
-	Switchover  *Switchover `json:"switchover,omitempty"`
-	Failover    *Failover   `json:"failover,omitempty"`
+	Initialised bool   `json:"initialised"`
+	Founder     NodeID `json:"founder,omitempty"`
+	// Blank reports that a cluster with roles was created with a backups block, and has neither
+	// restored a backup nor claimed a repository since. Only then does backups.bootstrap apply to it.
+	Blank bool `json:"blank,omitempty"`
+
+	Primary    Primary     `json:"primary,omitzero"`
+	Switchover *Switchover `json:"switchover,omitempty"`
+	Failover   *Failover   `json:"failover,omitempty"`
 	// Failovers are the times of recent automatic failovers, oldest first. `ferryman failover`
 	// clears them.
 	Failovers []time.Time `json:"failovers,omitempty"`

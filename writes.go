@@ -67,7 +67,11 @@ func writesUnknown(code, format string, args ...any) Writes {
 func (r Report) observeWrites() Writes {
 	s := r.State
 	if s.Topology != nil {
-		return r.writesOnTopology()
+		w := r.writesOnTopology()
+		if w.Status == WritesUnavailable && s.Restore.In(RestoreActivating) {
+			w = writesUnavailable("restore", "%s is loading a backup into the cluster", s.NodeName(s.Restore.Node))
+		}
+		return w
 	}
 	if s.Primary.Epoch == 0 || s.Unmanaged != nil {
 		// Ferryman does not choose the primary while paused, so any node may be writable.

@@ -52,7 +52,7 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	}
 	discardLeftovers(c, p)
 	s := backupSchedule{c.State.Backups, c, c.State.BackupPolicy(), c.BackupTraits()}
-	if !c.State.WritesBackups() || !s.hasDatabase() {
+	if !c.State.WritesBackups() || c.State.AwaitsBootstrap() || !s.hasDatabase() {
 		return
 	}
 	if s.traits == nil {

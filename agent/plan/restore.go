@@ -30,6 +30,7 @@ func newRestore(c *facts.Cluster) restore {
 // runRestore advances the restore in progress.
 func runRestore(c *facts.Cluster, p *proposal) {
 	if !c.State.Restore.Open() {
+		beginPendingBootstrap(c, p)
 		return
 	}
 	r := newRestore(c)
@@ -58,12 +59,32 @@ func runRestore(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// whyNodeIsGivenUp returns why the restore must stop relying on its node, or "". After the commit
-// only a bootstrap can do that, because the cluster then has no other data.
+// bootstrapRetry is the delay before a new cluster with roles tries backups.bootstrap again.
+const bootstrapRetry = time.Minute
+
+// beginPendingBootstrap restores into a new cluster with roles once all its services run. A failed
+// restore ends before it is retried, so that a rollout can remove the cause.
+func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
+	if !c.State.AwaitsBootstrap() {
+		return
+	}
+	_, installed := c.State.Complete[ferryman.PartDatabase]
+	switch last := c.State.Restore; {
+	case last != nil && c.Now.Sub(last.Since) < bootstrapRetry:
+		p.wait("restore", "", "backups.bootstrap has failed and will be retried in %s: %s",
+			(bootstrapRetry - c.Now.Sub(last.Since)).Round(time.Second), ferryman.Brief(last.Reason))
+	case !installed || c.State.Rollout.Open() || c.State.Stale():
+		p.wait("restore", "", "backups.bootstrap will restore a backup once the rollout has finished")
+	default:
+		p.move(ferryman.Transition{Kind: ferryman.MoveBeginBootstrap})
+	}
+}
+
+// whyNodeIsGivenUp returns why the restore must stop relying on its node, or "".
 func (r restore) whyNodeIsGivenUp() string {
 	c := r.c
 	switch {
-	case r.Node == "" || r.Committed() && (!r.Bootstrap || c.State.Initialised):
+	case !c.State.RestoreCanChangeNode():
 		return ""
 	case r.node.ID() == "" || r.node.Member.Want == ferryman.WantLeaving:
 		return c.Name(r.Node) + " is leaving the cluster"
@@ -119,10 +140,6 @@ func (r restore) prepare(p *proposal) {
 		return
 	}
 	traits := c.BackupTraits()
-	if traits != nil && traits.CopyOnly && !r.Bootstrap {
-		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore, Reason: copyOnly(c)})
-		return
-	}
 	if pending := r.pendingArchive(); pending != nil && traits != nil && traits.PointInTime {
 		if p.add(pending.wait); pending.wait == nil {
 			p.step(pending.step)
@@ -139,18 +156,12 @@ func (r restore) prepare(p *proposal) {
 	p.move(ferryman.Transition{Kind: ferryman.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
 }
 
-func copyOnly(c *facts.Cluster) string {
-	return "engine " + c.Engine +
-		" cannot restore a running cluster; restore a copy into a directory with " +
-		"`ferryman restore --into`"
-}
-
 // workers returns the services that could make the copy, best first. Their databases need not run.
 func (r restore) workers() []facts.BackupWorker {
 	workers := slices.DeleteFunc(r.c.BackupWorkers(), func(w facts.BackupWorker) bool {
 		goal, _ := goalFor(r.c, w.Service)
 		installed := upgrade.Selects(w.Service, goal.Target) && (!r.Bootstrap || w.Service.Up())
-		return !installed || w.Service.Backups.CopyOnly || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
+		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
 	})
 	// The node becomes the primary, so the operator's preferences count among the replicas.
 	slices.SortStableFunc(workers, func(a, b facts.BackupWorker) int {
@@ -300,7 +311,7 @@ func (r restore) activate(p *proposal) {
 
 func (r restore) reportLostNode(p *proposal) {
 	advice := "; if that node is permanently lost, run `ferryman restore` again"
-	if r.Bootstrap {
+	if r.c.State.RestoreCanChangeNode() {
 		advice = ""
 	}
 	p.wait("restore", r.Node, "the restore can no longer be cancelled and is waiting for %s, which is unreachable%s",

@@ -18,6 +18,8 @@ type RestorePreview struct {
 	Node ferryman.NodeID
 	// Ranges are the times that can be restored once the primary has archived its log.
 	Ranges []ferryman.RestoreRange
+	// NeedsEmpty is that of ferryman.BackupTraits.
+	NeedsEmpty bool
 }
 
 // PreviewRestore describes the restore that r.State has just begun. It returns an error if the
@@ -28,8 +30,6 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	preview := RestorePreview{Target: restore.Target}
 	workers := restore.workers()
 	switch {
-	case traits != nil && traits.CopyOnly:
-		return preview, fmt.Errorf("%w: %s", ferryman.ErrRefused, copyOnly(c))
 	case len(workers) == 0:
 		return preview, fmt.Errorf("%w: no suitable node can restore backups now; see `ferryman status`", ferryman.ErrRefused)
 	case r.State.Backups.Listed.IsZero():
@@ -37,7 +37,7 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 			"see `ferryman status`",
 			ferryman.ErrRefused)
 	}
-	preview.Node = workers[0].ID()
+	preview.Node, preview.NeedsEmpty = workers[0].ID(), traits.NeedsEmpty
 	catalog := r.State.Backups.Catalog
 	if traits.PointInTime {
 		catalog.Ranges = reachableRanges(c, r)

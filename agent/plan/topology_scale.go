@@ -49,7 +49,11 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 			surplus := leastNeeded(c, all)
 			surplus.Stage = ferryman.StageLeaving
 			d.Set(surplus.Placement)
-			ch.commit(d, "%s will be removed", surplus.Name())
+			if why := whyCritical(c, &d.Topology); why != "" && c.State.Topology.CriticalHost() == "" {
+				ch.wait("topology", surplus.Node, "%s will not be removed: %s", surplus.Name(), why)
+			} else {
+				ch.commit(d, "%s will be removed", surplus.Name())
+			}
 		}
 		if ch.next != nil {
 			return

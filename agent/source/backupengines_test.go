@@ -13,7 +13,6 @@ func TestBackupsRespectTheLimitsOfTheEngine(t *testing.T) {
 	t.Parallel()
 	for engine, want := range map[string]string{
 		"rondb": "are not supported for RonDB",
-		"ndb":   "must be never",
 	} {
 		err := source.Validate(ferryman.Document{Nodes: 3, Database: ferryman.Database{Engine: engine},
 			Backups: &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: "/mnt/backups"}}})

@@ -40,9 +40,6 @@ func (c *checker) backups(d ferryman.Document) {
 	engine := builtin.Resolve(d.Database.Engine)
 	c.refuse(engine.NoBackups, "backups", "backups are not supported for %s; use the database's own "+
 		"backup tools", engine.Title)
-	c.refuse(engine.ManualRestore && !engine.NoBackups && b.VerifyEvery != ferryman.Never, "backups.verifyEvery",
-		"the value must be never, because Ferryman cannot run test restores of %s; test the backups "+
-			"with the database's own tools", engine.Title)
 	c.repository("backups.repository", b.Repository)
 	c.period("backups.every", b.Every)
 	c.period("backups.fullEvery", b.FullEvery)
@@ -59,8 +56,6 @@ func (c *checker) backups(d ferryman.Document) {
 	if from == nil {
 		return
 	}
-	c.refuse(engine.Name != "" && !engine.SinglePrimary && !engine.External, "backups.bootstrap",
-		"this key is not supported for %s; create an empty cluster and use `ferryman restore --into`", engine.Title)
 	if from.Repository != nil {
 		c.repository("backups.bootstrap.repository", *from.Repository)
 	}

@@ -32,7 +32,7 @@ func (a *applier) acceptBackups(old *ferryman.Accepted) error {
 		a.cancelBackupSteps("the backup repository has changed")
 	}
 	if policy == nil {
-		a.s.Backups = nil
+		a.s.Backups, a.s.Blank = nil, false
 		return nil
 	}
 	if b == nil || moved {
@@ -62,6 +62,8 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 		return refuse("this cluster has read-only access to its backup repository")
 	case a.s.Unmanaged != nil:
 		return refuse("Ferryman is paused; run `ferryman resume` first")
+	case a.s.AwaitsBootstrap() && !a.s.Restore.Open():
+		return refuse("the cluster has yet to restore the backup that backups.bootstrap names; see `ferryman status`")
 	case a.s.Restore.Open():
 		return refuse("a restore is in progress; wait for it, or run `ferryman restore --cancel`")
 	}
@@ -72,10 +74,6 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 	case ferryman.RequestListBackups:
 		attempts = &b.Prepare
 	case ferryman.RequestVerifyBackup:
-		if engine := builtin.Resolve(a.s.Accepted.Document.Database.Engine); engine.ManualRestore {
-			return refuse("Ferryman cannot verify backups of %s, because it cannot restore them; %s",
-				engine.Title, manualRestoreAdvice)
-		}
 		if b.Catalog.Newest() == nil {
 			return refuse("there is no backup yet; run `ferryman backups create` first")
 		}
@@ -160,6 +158,7 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	}
 	switch st.Op {
 	case ferryman.OpBackupPrepare:
+		a.s.Blank = false
 		if b.TakeOver = false; result.Catalog != nil { // a restore's step does not read the catalog
 			b.PreparedEpoch = st.Args.Epoch
 		}

@@ -8,17 +8,12 @@ import (
 	"time"
 
 	"ferryman"
-	"ferryman/internal/engine/builtin"
 )
 
 // This file has the state machine of a restore. docs/decisions/0020-backups.md has the diagram.
 
 // maxRestoreFailures is the number of failed attempts to make the copy after which a restore fails.
-// A bootstrap never gives up, because the cluster has nothing else to do.
 const maxRestoreFailures = 5
-
-const manualRestoreAdvice = "fetch a backup with `ferryman restore --to TARGET --into DIR`, and load it into " +
-	"an empty cluster with the database's own restore program, as the manual's page on its backups describes"
 
 // requestRestore handles `ferryman restore`.
 func (a *applier) requestRestore(req ferryman.Request) error {
@@ -32,14 +27,11 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 		return refuse("Ferryman is paused; run `ferryman resume` first")
 	case a.s.Frozen != nil:
 		return refuse("the cluster is frozen; run `ferryman unfreeze` first")
-	case old.Open() && (!stalled || a.s.Primary.Epoch == 0 && old.Bootstrap):
+	case old.Open() && (!stalled || a.s.RestoreCanChangeNode() || a.s.Primary.Epoch == 0 && old.Bootstrap):
 		return refuse("a restore is in progress; see `ferryman status`")
 	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
 		return refuse("the cluster has no database yet; to create it from a backup, " +
 			"set backups.bootstrap in the desired state")
-	}
-	if engine := builtin.Resolve(a.s.Accepted.Document.Database.Engine); engine.ManualRestore {
-		return refuse("Ferryman cannot restore backups of %s into a cluster; %s", engine.Title, manualRestoreAdvice)
 	}
 	r := ferryman.Restore{Target: req.Restore, By: req.By}
 	if req.Node != "" {
@@ -61,7 +53,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 
 func (a *applier) beginBootstrap() error {
 	policy := a.s.BackupPolicy()
-	if policy == nil || policy.Bootstrap == nil || a.s.Initialised || a.s.Restore.Open() {
+	if policy == nil || policy.Bootstrap == nil || a.s.Initialised && !a.s.Blank || a.s.Restore.Open() {
 		return refuse("backups.bootstrap does not apply: the cluster is not waiting for its first database")
 	}
 	a.beginRestore(ferryman.Restore{
@@ -117,7 +109,7 @@ func (a *applier) restoreMove(t ferryman.Transition) error {
 		return a.commitRestore()
 	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreFencing):
 		a.enterPhase(ferryman.RestoreReady)
-	case t.Kind == ferryman.MoveBackRestore && r.Node != "" && (!r.Committed() || r.Bootstrap && !a.s.Initialised):
+	case t.Kind == ferryman.MoveBackRestore && a.s.RestoreCanChangeNode():
 		a.retryRestore(t.Reason)
 	case t.Kind == ferryman.MoveEndRestore && (!r.Committed() && t.Reason != "" || r.In(ferryman.RestoreStarting) && t.Reason == ""):
 		a.finishRestore(t.Reason)
@@ -168,7 +160,7 @@ func (a *applier) commitRestore() error {
 	switch {
 	case err != nil:
 		return err
-	case r.Bootstrap && a.s.Initialised:
+	case r.Bootstrap && a.s.Initialised && !a.s.Blank:
 		return refuse("the cluster already has a database")
 	case p.Epoch > 0 && !a.s.FencedForRestore():
 		return refuse("the primary %s may still accept writes", a.name(p.Node))
@@ -180,9 +172,14 @@ func (a *applier) commitRestore() error {
 	if p.Epoch > 0 {
 		a.replacePrimary(m)
 	}
-	a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, !r.Bootstrap,
-		"the backup restored on %s is becoming the cluster's database; any older "+
-			"data will be preserved on each node", m.Name)
+	if a.s.Topology != nil {
+		a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, false,
+			"%s is loading the backup into the cluster", m.Name)
+	} else {
+		a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, !r.Bootstrap,
+			"the backup restored on %s is becoming the cluster's database; any older "+
+				"data will be preserved on each node", m.Name)
+	}
 	a.enterPhase(ferryman.RestoreActivating)
 	return nil
 }
@@ -266,7 +263,7 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 	case !r.Open() || st.Args.Backup.Restore != r.ID || st.ID < r.FirstStep:
 	case st.Op == ferryman.OpRestoreActivate && o.Done():
 		a.activated(st)
-	case st.Op == ferryman.OpRestoreActivate && result.Invalid && a.s.Primary.Epoch == 0 && !r.Bootstrap:
+	case st.Op == ferryman.OpRestoreActivate && result.Invalid && a.s.Primary.Epoch == 0 && a.restoreMayFail():
 		a.finishRestore(o.Reason) // an engine without a primary has refused, and is still serving
 	case st.Op != ferryman.OpRestoreCopy:
 	case o.Done() && result.Restored != nil:
@@ -274,7 +271,7 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 		a.event("restore", ferryman.EventRestoreCopied, st.Node, st.ID, false,
 			"node %s has restored a separate copy of the database from %s", a.name(st.Node), r.Restored)
 		a.enterPhase(ferryman.RestoreReady)
-	case (result.Invalid || result.Damaged) && !r.Bootstrap:
+	case (result.Invalid || result.Damaged) && a.restoreMayFail():
 		a.finishRestore(o.Reason)
 	default:
 		a.retryRestore(cmp.Or(o.Reason, "the node finished the restore without reporting which backup "+
@@ -286,14 +283,18 @@ func (a *applier) activated(st ferryman.Step) {
 	a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id ferryman.NodeID) bool { return id == st.Node })
 	a.s.Backups.FullFrom = a.s.LastStep + 1
 	a.s.Backups.Create.Failures = 0
-	if a.s.Restore.Bootstrap {
-		a.s.Initialised, a.s.Founder = true, st.Node
-	}
+	a.s.Blank = false
 	a.enterPhase(ferryman.RestoreStarting)
-	if !a.s.Restore.Bootstrap && a.s.Primary.Epoch == 0 { // the engine has no primary to promote
+	if a.s.Restore.Bootstrap && !a.s.Initialised {
+		a.s.Initialised, a.s.Founder = true, st.Node
+	} else if a.s.Primary.Epoch == 0 { // the engine has no primary to promote
 		a.finishRestore("")
 	}
 }
+
+// restoreMayFail reports whether a failure ends the restore. A cluster without a database has
+// nothing else to do, and so keeps trying.
+func (a *applier) restoreMayFail() bool { return !a.s.Restore.Bootstrap || a.s.Initialised }
 
 // primaryChangedDuringRestore makes a restore fence the new primary: its proof concerned the old.
 func (a *applier) primaryChangedDuringRestore() {
@@ -305,7 +306,7 @@ func (a *applier) primaryChangedDuringRestore() {
 // retryRestore gives up the current copy, and the restore too if it has failed too often.
 func (a *applier) retryRestore(reason string) {
 	r := a.s.Restore
-	if r.Failures++; r.Failures >= maxRestoreFailures && !r.Bootstrap {
+	if r.Failures++; r.Failures >= maxRestoreFailures && a.restoreMayFail() {
 		a.finishRestore(reason)
 		return
 	}

@@ -108,18 +108,6 @@ func TestBackupAndRestoreSafetyRules(t *testing.T) {
 	}
 }
 
-func TestNDBBackupsAreRestoredByHand(t *testing.T) {
-	t.Parallel()
-	s := promoted(t)
-	s.Format = ferryman.FormatControls
-	s = apply(t, s, withBackups(s, "/a"))
-	s.Accepted.Document.Database.Engine = "ndb"
-	try(t, []row{
-		{"restore", s, ask(ferryman.RequestRestore, nil), "cannot restore backups of"},
-		{"verify", s, ask(ferryman.RequestVerifyBackup, nil), "--into DIR"},
-	})
-}
-
 func TestInterruptedVerificationIsCleanedUp(t *testing.T) {
 	t.Parallel()
 	s := promoted(t)

@@ -39,6 +39,9 @@ func (a *applier) topology(t ferryman.Transition) error {
 			return refuse("node group %s would lose all of its members", group[0].Group)
 		}
 	}
+	if old == nil {
+		a.s.Blank = !next.Adopted && a.s.Backups != nil
+	}
 	a.s.Topology, a.s.Initialised = next, true
 	a.event("topology", ferryman.EventTopologyChanged, "", 0, false, "%s", t.Reason)
 	if old != nil {

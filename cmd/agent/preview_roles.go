@@ -27,9 +27,10 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		}
 		if have > 0 && (installs || from.RestartGeneration != to.RestartGeneration) {
 			restarted = append(restarted, role.Name)
-			if role.Clients && have == 1 {
-				lines = append(lines, "clients cannot connect while the only "+role.Name+" service restarts")
-			}
+		}
+		changed := !maps.Equal(ferryman.ParametersOf(from.Parameters, role.Name), ferryman.ParametersOf(to.Parameters, role.Name))
+		if role.Clients && have == 1 && (slices.Contains(restarted, role.Name) || changed || addsPeers(after)) {
+			lines = append(lines, "clients cannot connect while the only "+role.Name+" service restarts")
 		}
 		switch change := fmt.Sprintf("the %s role will go from %d to %d services", role.Name, have, spec.Count); {
 		case spec.Count == have:
@@ -51,6 +52,13 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 			"make each data node copy its data again")
 	}
 	return lines
+}
+
+// addsPeers reports whether s asks for services of which clients learn only by a restart.
+func addsPeers(s ferryman.State) bool {
+	return slices.ContainsFunc(s.Topology.Roles, func(role ferryman.RoleTraits) bool {
+		return !role.Clients && s.Accepted.Document.Database.Roles[role.Name].Count > len(s.Topology.OfRole(role.Name))
+	})
 }
 
 // isOlder reports whether a and b are versions such as 9.7.2, and a is the lower one.

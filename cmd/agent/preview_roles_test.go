@@ -31,6 +31,12 @@ func TestRoleEffects(t *testing.T) {
 	if got := effects(desiring(2, ""), desiring(4, "2")); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+	if got := effects(desiring(2, ""), desiring(4, "")); !slices.Contains(got, want[2]) {
+		t.Errorf("a new node group: got %q, want %q among them", got, want[2])
+	}
+	if !isScaling(desiring(4, "")) || isScaling(desiring(2, "")) {
+		t.Error("isScaling does not compare the topology with the desired counts")
+	}
 
 	upgraded := desiring(2, "9.7.10")
 	upgraded.Complete = map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: upgraded.Desired(ferryman.PartDatabase)}

@@ -35,6 +35,7 @@ backup, or "latest". A time without a zone is in this host's zone.
 One node restores a copy while the cluster keeps serving. Only when the copy has reached
 the target is the primary fenced and the copy promoted. The other nodes are then re-cloned.
 Changes after the target are no longer in the database; every node preserves its old data.
+NDB differs: it loads a backup only into a cluster without tables.
 
 With --into, restore a copy into a directory on this host instead, and leave the cluster
 alone. Run that as the database's user.`,
@@ -135,13 +136,17 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient) e
 		out = c.OutOrStdout()
 	}
 	err = render.RestorePlan(out, before, render.RestorePreview(preview), renderStyle(out))
+	question := "Replace the data of cluster "
+	if preview.NeedsEmpty {
+		question = "Load the backup into cluster "
+	}
 	switch {
 	case err != nil || r.dry:
 		return err
 	case r.yes:
 	case !isTerminal(c.InOrStdin()):
-		return usage("restore replaces the data of the whole cluster; pass --yes to confirm")
-	case !agreed(c, "Replace the data of cluster "+ferryman.ClusterName(before.State.Cluster)+"?"):
+		return usage("restore changes the data of the whole cluster; pass --yes to confirm")
+	case !agreed(c, question+ferryman.ClusterName(before.State.Cluster)+"?"):
 		return errDeclined
 	}
 	if before, err = r.report(c, client); err != nil {
@@ -189,6 +194,10 @@ func (r *restorer) wait(c *cobra.Command, client *rpc.ControlClient, seen uint64
 		// With required durability, commits wait until a replica has been re-cloned.
 		if err := canCommit(now); err != nil && now.State.Primary.Epoch > 0 {
 			progress.print(err.Error())
+			return false, nil
+		}
+		if w := now.AssessWrites(); now.State.Topology != nil && w.Status == ferryman.WritesUnavailable {
+			progress.print(w.Reason)
 			return false, nil
 		}
 		return true, nil

@@ -45,7 +45,8 @@ func rolloutStatusCommand() *cobra.Command {
 		Long: `Show the progress of the rollout, its current step, and what it is waiting for.
 
 With --watch, the command exits with 0 when the rollout completes, and with 1 if it
-is rolled back, superseded or halted.
+is rolled back, superseded or halted. For a database with roles, it also waits
+until services have been added or removed, and for backups.bootstrap.
 
 Just after you publish a desired state, the latest rollout is still the previous
 one. Use --generation to wait for the new rollout and its result. With
@@ -112,6 +113,8 @@ type watchedRollout struct {
 	// then, an earlier rollout with the same generation is not taken as the result.
 	settled time.Time
 	started bool // the generation's rollout has been seen
+	// restoring is set from when backups.bootstrap is seen to be pending until clients can write.
+	restoring bool
 }
 
 // settleTime allows for the api-server's scan of its files, the leader's fetch and its report.
@@ -199,7 +202,9 @@ func (w *watchedRollout) done(r ferryman.Report) (bool, error) {
 		} else if err := checkNotRejected(r); before && err != nil {
 			return true, err
 		}
-		return true, rolloutResult(*now)
+		err := rolloutResult(*now)
+		w.restoring = r.State.AwaitsBootstrap() || w.restoring && r.AssessWrites().Status == ferryman.WritesUnavailable
+		return err != nil || !isScaling(r.State) && !w.restoring, err
 	}
 	w.opened = now.Opened
 	for _, p := range ferryman.Parts {
@@ -212,6 +217,16 @@ func (w *watchedRollout) done(r ferryman.Report) (bool, error) {
 			now.Generation, p, ferryman.Brief(part.Reason))}
 	}
 	return false, nil
+}
+
+// isScaling reports whether services of a database with roles have yet to be added or removed.
+func isScaling(s ferryman.State) bool {
+	if s.Topology == nil || s.Accepted == nil {
+		return false
+	}
+	return slices.ContainsFunc(s.Topology.Roles, func(role ferryman.RoleTraits) bool {
+		return len(s.Topology.OfRole(role.Name)) != s.Accepted.Document.Database.Roles[role.Name].Count
+	}) || slices.ContainsFunc(s.Topology.Services, func(p ferryman.Placement) bool { return p.Stage != ferryman.StageActive })
 }
 
 // checkNotRejected returns an error if the newest desired state was rejected.

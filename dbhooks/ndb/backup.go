@@ -2,9 +2,11 @@ package ndb
 
 import (
 	"archive/tar"
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -18,7 +20,9 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/wait"
 )
 
 // A native backup leaves one part on every data node. The node that runs the step opens a stream to
@@ -35,20 +39,9 @@ var (
 	_ dbhooks.BackupServer = (*dataNode)(nil)
 )
 
-// SnapshotTraits implements dbhooks.Snapshotter. Loading a backup is left to ndb_restore.
+// SnapshotTraits implements dbhooks.Snapshotter.
 func (d *dataNode) SnapshotTraits() (ferryman.BackupTraits, bool) {
-	return ferryman.BackupTraits{NotDuringUpgrade: true, CopyOnly: true}, !d.product.rondb
-}
-
-var errManualRestore = fmt.Errorf("loading an NDB backup is %w; use `ferryman restore --into` and ndb_restore",
-	ferryman.ErrUnsupported)
-
-// CheckSnapshot implements dbhooks.Snapshotter. It always fails.
-func (d *dataNode) CheckSnapshot(context.Context, dbhooks.BackupJob) error { return errManualRestore }
-
-// InstallSnapshot implements dbhooks.Snapshotter. It always fails.
-func (d *dataNode) InstallSnapshot(context.Context, dbhooks.BackupJob) (string, error) {
-	return "", errManualRestore
+	return ferryman.BackupTraits{NotDuringUpgrade: true, NeedsEmpty: true}, !d.product.rondb
 }
 
 // CreateSnapshot takes a native backup, and passes on the part of every running data node.
@@ -85,12 +78,43 @@ func (d *dataNode) CreateSnapshot(
 	if now, err := backupNodes(ctx, client); err != nil || !slices.Equal(now, nodes) {
 		return none, cmp.Or(err, fmt.Errorf("the running data nodes changed from %v to %v during the backup", nodes, now))
 	}
+	about, err := summarize(ctx, client)
+	if err != nil {
+		return none, err
+	}
 	for _, node := range nodes {
 		if err := receivePart(streams[node], fmt.Sprintf("node-%d/BACKUP-%d", node, id), add); err != nil {
 			return none, fmt.Errorf("cannot copy the backup files of data node %d: %w", node, err)
 		}
 	}
-	return dbhooks.Snapshot{Version: v.launch.Version}, nil
+	return dbhooks.Snapshot{Version: v.launch.Version}, add(summaryName, int64(len(about)), bytes.NewReader(about))
+}
+
+// summarize returns the content of a backup's summary.
+func summarize(ctx context.Context, client *mgm.Client) ([]byte, error) {
+	status, err := client.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	used, _, err := memoryOfOneCopy(ctx, client, status)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(summary{Memory: used})
+}
+
+// memoryOfOneCopy adds up the DataMemory of one running member of each node group.
+func memoryOfOneCopy(ctx context.Context, client *mgm.Client, status mgm.Status) (used, total ferryman.Bytes, _ error) {
+	usage, err := client.Memory(ctx)
+	counted := map[int]bool{mgm.NoGroup: true}
+	for _, m := range usage {
+		if n, _ := status.Node(m.Node); n.State == mgm.Started && !counted[n.Group] {
+			counted[n.Group] = true
+			used += ferryman.Bytes(m.DataUsed + m.IndexUsed)
+			total += ferryman.Bytes(m.DataTotal + m.IndexUsed)
+		}
+	}
+	return used, total, err
 }
 
 // backupNodes returns the data nodes that take part in a backup.
@@ -181,7 +205,7 @@ func (d *dataNode) ServeBackup(ctx context.Context, _ dbhooks.BackupJob, stream 
 	if err := binary.Read(stream, binary.BigEndian, &r); err != nil {
 		return err
 	}
-	dir, err := d.preparePart(ctx, r)
+	dir, rate, err := d.preparePart(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -192,7 +216,7 @@ func (d *dataNode) ServeBackup(ctx context.Context, _ dbhooks.BackupJob, stream 
 	if _, err := io.ReadFull(stream, signal); err != nil {
 		return err // the backup may still be running, so the next one deletes the part
 	}
-	files := tar.NewWriter(stream)
+	files := tar.NewWriter(&pacedWriter{ctx: ctx, to: stream, rate: rate})
 	err = fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
@@ -224,27 +248,51 @@ func sendFile(to *tar.Writer, dir, name string) error {
 	return err
 }
 
-// preparePart returns the directory that will receive this node's part. It fails if the part could
-// fill the disk, which would stop the data node.
-func (d *dataNode) preparePart(ctx context.Context, r partRequest) (string, error) {
+// minSendRate is NDB's default for MaxDiskWriteSpeed, the rate at which it writes a backup.
+const minSendRate = 20 << 20
+
+// pacedWriter limits the bytes per second. A copy at full speed can delay the heartbeats between the
+// data nodes so much that NDB shuts one of them out.
+type pacedWriter struct {
+	ctx  context.Context
+	to   io.Writer
+	rate uint64
+	next time.Time // when the bytes so far are paid for
+}
+
+func (w *pacedWriter) Write(p []byte) (int, error) {
+	const burst = 100 * time.Millisecond
+	if earliest := time.Now().Add(-burst); w.next.Before(earliest) {
+		w.next = earliest
+	}
+	w.next = w.next.Add(time.Duration(uint64(len(p)) * uint64(time.Second) / w.rate))
+	if wait.Sleep(w.ctx, time.Until(w.next)); w.ctx.Err() != nil {
+		return 0, w.ctx.Err()
+	}
+	return w.to.Write(p)
+}
+
+// preparePart returns the directory that will receive this node's part, and the bytes per second at
+// which to send it. It fails if the part could fill the disk, which would stop the data node.
+func (d *dataNode) preparePart(ctx context.Context, r partRequest) (_ string, rate uint64, _ error) {
 	v, err := d.placedSnapshot()
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	if v.self.ID != int(r.Node) {
-		return "", fmt.Errorf("the contacted host runs data node %d instead", v.self.ID)
+		return "", 0, fmt.Errorf("the contacted host runs data node %d instead", v.self.ID)
 	}
 	client, _, err := d.contact(ctx, v, v.self.ID)
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	config, err := client.Config(ctx)
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	usage, err := client.Memory(ctx, v.self.ID)
 	if err = cmp.Or(err, d.removePart()); err != nil {
-		return "", err
+		return "", 0, err
 	}
 	parent := cmp.Or(config.Nodes[v.self.ID]["backupdatadir"], d.fileSystemParent(v))
 	if !filepath.IsAbs(parent) {
@@ -255,13 +303,14 @@ func (d *dataNode) preparePart(ctx context.Context, r partRequest) (string, erro
 		need += ferryman.Bytes(m.DataUsed)
 	}
 	if disk := diskOf(parent); disk != nil && disk.Free < need {
-		return "", fmt.Errorf("a backup needs %s in %s, but only %s are free", need.Human(), parent, disk.Free.Human())
+		return "", 0, fmt.Errorf("a backup needs %s in %s, but only %s are free", need.Human(), parent, disk.Free.Human())
 	}
 	dir := filepath.Join(parent, "BACKUP", fmt.Sprint("BACKUP-", r.Backup))
 	if exists(dir) {
-		return "", fmt.Errorf("directory %s belongs to another backup", dir)
+		return "", 0, fmt.Errorf("directory %s belongs to another backup", dir)
 	}
-	return dir, d.writeRecord(partFile, dir)
+	rate, _ = configini.ParseSize(config.Nodes[v.self.ID]["maxdiskwritespeed"])
+	return dir, max(rate, minSendRate), d.writeRecord(partFile, dir)
 }
 
 // removePart deletes the last part that Ferryman asked for. An operator's own backups stay.

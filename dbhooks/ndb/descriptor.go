@@ -59,7 +59,6 @@ func (p product) descriptor() engine.Descriptor {
 		Roles:          p.roles(),
 		CheckParameter: checkParameter,
 		NoBackups:      p.rondb,
-		ManualRestore:  true,
 		Keys: []string{
 			keyConfigFile, "password_file", keyConnect, keyTLSCA, keyTLSCert, keyTLSKey, keyTLSServerName,
 		},

@@ -37,6 +37,8 @@ type managementNode struct {
 
 	servedMu sync.Mutex
 	served   servedConfig
+
+	heartbeats heartbeatWatch
 }
 
 type servedConfig struct {
@@ -98,6 +100,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	in.Version = cmp.Or(v.launch.Version, self.Version.String())
 	in.Membership = &ferryman.Membership{ID: id, Connected: connectedIDs(status)}
 	in.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{State: string(self.State)}}
+	in.Warnings = m.heartbeats.warnings(time.Now())
 	if !served.confirmed {
 		in.Reason = "the configuration is not in effect until all management nodes have started"
 	}

@@ -166,8 +166,13 @@ func TestRealRepairs(t *testing.T) {
 	c.write(10)
 
 	c.step("a node that missed its heartbeats restarts with its files")
-	worker := c.status(2).PID
+	worker, management := c.status(2).PID, c.nodes[49].Engine.(dbhooks.Tender)
+	must(t, management.Tend(t.Context()))
 	must(t, syscall.Kill(worker, syscall.SIGSTOP))
+	c.awaitStatus(49, func(in ferryman.Instance) bool {
+		must(t, management.Tend(t.Context()))
+		return strings.Contains(fmt.Sprint(in.Warnings), "node 2 missed heartbeats")
+	})
 	c.awaitStatus(1, func(in ferryman.Instance) bool { return !slices.Contains(in.Membership.Connected, 2) })
 	if in := c.status(2); !in.Running || in.Healthy {
 		t.Errorf("a suspended node: %+v", in)

@@ -6,7 +6,6 @@ import (
 	"debug/elf"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,7 +14,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"ferryman/dbhooks"
 )
@@ -140,41 +138,6 @@ func checkArchitecture(program string) error {
 			program, strings.TrimPrefix(f.Machine.String(), "EM_"), strings.TrimPrefix(host.String(), "EM_"))
 	}
 	return nil
-}
-
-// run runs a utility and returns its standard output.
-func run(ctx context.Context, program string, args ...string) (string, error) {
-	var out strings.Builder
-	if err := runTo(ctx, &out, program, args...); err != nil {
-		return "", err
-	}
-	return out.String(), nil
-}
-
-// output collects what a utility prints.
-type output interface {
-	io.Writer
-	fmt.Stringer
-}
-
-func runTo(ctx context.Context, out output, program string, args ...string) error {
-	var stderr strings.Builder
-	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = environment(), out, &stderr, time.Second
-	if err := cmd.Run(); err != nil {
-		said := lastLines(cmp.Or(strings.TrimSpace(stderr.String()), out.String()), 3)
-		return fmt.Errorf("%s failed: %w: %.600s", filepath.Base(program), cmp.Or(ctx.Err(), err), said)
-	}
-	return nil
-}
-
-func environment() []string {
-	return dbhooks.InheritEnvironment(os.Environ(), []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"})
-}
-
-func lastLines(text string, n int) string {
-	lines := strings.Split(strings.TrimSpace(text), "\n")
-	return strings.Join(lines[max(0, len(lines)-n):], "; ")
 }
 
 // readNumber returns the number in a file, or 0.

@@ -45,6 +45,8 @@ type sqlNode struct {
 	pool       *sql.DB
 	arbitrator *int
 	work       *ferryman.Work // of a redistribution
+
+	discovery discovery
 }
 
 func (s *sqlNode) Traits() ferryman.Traits {
@@ -146,7 +148,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	s.stateMu.Lock()
 	in.Work, in.Detail = s.work, &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: s.arbitrator}}
 	s.stateMu.Unlock()
-	if in.Reason = whyNotReady(ctx, db, status); in.Reason != "" {
+	if in.Reason = s.discovery.whyNotReady(ctx, db, whyNotReady(ctx, db, status)); in.Reason != "" {
 		in.Detail.Node.State = "NOT_READY"
 		return in, nil
 	}

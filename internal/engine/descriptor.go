@@ -43,9 +43,6 @@ type Descriptor struct {
 	NoBackups bool
 	// StandbyCluster is set if the engine can follow a dbhooks.StandbySource.
 	StandbyCluster bool
-	// ManualRestore is set if only an operator can load a backup, so that none can be verified. The
-	// replicated state machine reads it, as it does ApplyDelay.
-	ManualRestore bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
 	ClusterEndpoints bool
 

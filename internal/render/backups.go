@@ -183,6 +183,8 @@ type RestorePreview struct {
 	Backup ferryman.Backup
 	Node   ferryman.NodeID
 	Ranges []ferryman.RestoreRange
+
+	NeedsEmpty bool
 }
 
 // RestorePlan prints what a restore would do, and what it would remove from the database.
@@ -213,6 +215,10 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 	}
 	if r.State.Primary.Epoch == 0 {
 		row("Node", "%s fetches the backup and then loads it into the cluster", r.name(plan.Node))
+		if plan.NeedsEmpty {
+			row("Writes", "unavailable while the backup is being loaded")
+			row("Data", "nothing is replaced: the restore fails if the cluster has any tables")
+		}
 		return p.err
 	}
 	row("Node", "%s restores a copy while the cluster keeps serving, and then becomes the primary", r.name(plan.Node))

@@ -312,6 +312,11 @@ var table = []stage{
 	{name: "PostgreSQL all scenarios on hosts", seconds: 780, suite: postgresHosts,
 		tests: "PostgreSQLOnHosts", env: long, covers: postgresCode + "test/lab/postgres_"},
 
+	// If the releases lack ndb_restore, building it takes about ten minutes.
+	{name: "NDB engine restore", tier: manual, seconds: 300, suite: suite{packages: "./dbhooks/ndb"},
+		tests: "RealRestore", needs: "ndb-restore"},
+	{name: "NDB restore on hosts", tier: manual, seconds: 420, suite: ndbHosts(4), tests: "NDBRestore",
+		needs: "ndb-restore s3"},
 	{name: "fuzz", tier: manual, seconds: 420, command: "scripts/fuzz"},
 	{name: "simulation with new seeds", tier: manual, seconds: 1200, suite: simulation, tests: "World",
 		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},

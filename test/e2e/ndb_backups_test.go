@@ -18,7 +18,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// The test's releases have no ndb_restore, so it looks for the rows in the backup's files.
+// The releases may lack ndb_restore, so this test looks for the rows in the backup's files.
 func TestNDBBackups(t *testing.T) {
 	c := backedUp{newNDBCompany(t, backOnDisk)}
 	policy := unencrypted(t)
@@ -72,10 +72,6 @@ func TestNDBBackups(t *testing.T) {
 		if !bytes.Contains(data, []byte(value(i))) {
 			t.Errorf("the backup lacks %q", value(i))
 		}
-	}
-	verify := ferryman.Request{Kind: ferryman.RequestVerifyBackup, By: "a test"}
-	if err := c.Cluster.Request(ctx, verify); !errors.Is(err, ferryman.ErrRefused) {
-		t.Errorf("a verification: got %v, want a refusal", err)
 	}
 }
 

@@ -41,18 +41,21 @@ func TestNDBFailures(t *testing.T) {
 	)
 }
 
-// withoutAgents stops every agent for longer than any lease.
+// withoutAgents leaves a data host's agent without a quorum, and then stops it too, each for longer
+// than any lease.
 func (s *ndbSite) withoutAgents(t *testing.T) {
 	before := pids(s.settle(t, s.version))
-	s.onEach(t, "systemctl stop ferryman", labHosts[:4]...)
-	stopped := time.Now()
-	harness.Soon(t, "writes go on without agents", func() error {
-		committed, _ := s.load.snapshot()
-		if committed[len(committed)-1].at.Sub(stopped) < 2*ferryman.DefaultLeaseTTL.Std() {
-			return errors.New("no late commit yet")
-		}
-		return checkSQLHealth("n1")
-	})
+	for _, hosts := range [][]string{{"n1", "n3", "n4"}, {"n2"}} {
+		s.onEach(t, "systemctl stop ferryman", hosts...)
+		stopped := time.Now()
+		harness.Soon(t, fmt.Sprint("writes go on without the agents on ", hosts), func() error {
+			committed, _ := s.load.snapshot()
+			if committed[len(committed)-1].at.Sub(stopped) < 2*ferryman.DefaultLeaseTTL.Std() {
+				return errors.New("no late commit yet")
+			}
+			return checkSQLHealth("n1")
+		})
+	}
 	s.onEach(t, "systemctl start ferryman", labHosts[:4]...)
 	if after := pids(s.settle(t, s.version)); fmt.Sprint(after) != fmt.Sprint(before) {
 		t.Errorf("the processes changed from %v to %v", before, after)

@@ -79,6 +79,20 @@ func (c *Client) StartBackup(ctx context.Context, id uint32) (uint32, error) {
 	return uint32(n), err
 }
 
+// EnterSingleUser makes the data nodes refuse every API node but the one with the given ID.
+func (c *Client) EnterSingleUser(ctx context.Context, api int) error {
+	_, err := c.command(ctx, request{
+		command: "enter single user", args: []arg{{"nodeId", api}}, reply: "enter single user reply",
+	}, commandTimeout)
+	return err
+}
+
+// ExitSingleUser admits all API nodes again.
+func (c *Client) ExitSingleUser(ctx context.Context) error {
+	_, err := c.command(ctx, request{command: "exit single user", reply: "exit single user reply"}, commandTimeout)
+	return err
+}
+
 // The remaining commands exist only in RonDB; NDB answers ErrUnsupported. They change the running
 // nodes but not config.ini, and succeed without effect when no data node is connected.
 

@@ -29,6 +29,14 @@ func (s *State) node(id string) *mgm.Node {
 	return nil
 }
 
+func (s *State) changeStates(from, to mgm.State) {
+	for i := range s.Nodes {
+		if s.Nodes[i].State == from {
+			s.Nodes[i].State = to
+		}
+	}
+}
+
 func (s *State) answer(req Request) string {
 	node := s.node(req.Args["node"])
 	switch req.Command {
@@ -72,6 +80,12 @@ func (s *State) answer(req Request) string {
 		return s.createGroup(strings.Fields(req.Args["nodes"]))
 	case "start backup":
 		return "start backup reply\nresult: Ok\nid: " + cmp.Or(req.Args["backupid"], "1") + "\n\n"
+	case "enter single user":
+		s.changeStates(mgm.Started, mgm.SingleUser)
+		return result("enter single user reply", ok)
+	case "exit single user":
+		s.changeStates(mgm.SingleUser, mgm.Started)
+		return result("exit single user reply", ok)
 	case "activate", "deactivate", "set_hostname", "set_location_domain_id":
 		if s.RonDB {
 			return result(req.Command+" reply", s.rondb(req, node))

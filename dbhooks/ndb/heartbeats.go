@@ -1,0 +1,86 @@
+package ndb
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"regexp"
+	"sync"
+	"time"
+)
+
+// NDB reports missed heartbeats only in the management nodes' cluster log.
+
+const (
+	// warningLifetime is how long a past problem of a node that is healthy again stays in its status.
+	warningLifetime = time.Hour
+	// maxLogRead limits how much of the cluster log is read at a time.
+	maxLogRead = 1 << 20
+)
+
+var missedHeartbeat = regexp.MustCompile(`Node (\d+) missed heartbeat \d+`)
+
+// heartbeatWatch follows a cluster log.
+type heartbeatWatch struct {
+	mu     sync.Mutex
+	file   os.FileInfo // nil until the log has been seen
+	offset int64
+	node   string // the node that last missed heartbeats
+	at     time.Time
+}
+
+// Tend reads the new lines of the cluster log, if LogDestination has left it in its default place.
+func (m *managementNode) Tend(context.Context) error {
+	v, err := m.statusSnapshot()
+	if err != nil || !v.running() {
+		return err
+	}
+	err = m.heartbeats.read(m.path(fmt.Sprintf("ndb_%d_cluster.log", v.launch.ID)), time.Now())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// read skips the lines that precede the first call, because their age is unknown.
+func (w *heartbeatWatch) read(path string, now time.Time) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil {
+		return err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case w.file == nil:
+		w.offset = info.Size()
+	case !os.SameFile(w.file, info) || info.Size() < w.offset: // it was rotated
+		w.offset = 0
+	}
+	w.file, w.offset = info, max(w.offset, info.Size()-maxLogRead)
+	text, err := io.ReadAll(io.NewSectionReader(file, w.offset, maxLogRead))
+	text = text[:bytes.LastIndexByte(text, '\n')+1]
+	w.offset += int64(len(text))
+	if all := missedHeartbeat.FindAllSubmatch(text, -1); len(all) > 0 {
+		w.node, w.at = string(all[len(all)-1][1]), now
+	}
+	return err
+}
+
+func (w *heartbeatWatch) warnings(now time.Time) []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.node == "" || now.Sub(w.at) >= warningLifetime {
+		return nil
+	}
+	return []string{fmt.Sprintf("NDB node %s missed heartbeats at %s; NDB shuts out a node that misses four "+
+		"in a row, so check its host for overload, swapping and packet loss", w.node, w.at.UTC().Format("15:04 UTC"))}
+}

@@ -1,0 +1,39 @@
+package ndb
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestMissedHeartbeatsAreReadFromTheClusterLog(t *testing.T) {
+	t.Parallel()
+	path, now := filepath.Join(t.TempDir(), "cluster.log"), time.Now()
+	var w heartbeatWatch
+	for _, step := range []struct {
+		name, text, want string
+		rotate           bool
+	}{
+		{"an old line", "WARNING -- Node 1: Node 2 missed heartbeat 2\n", "[]", false},
+		{"half a line", "WARNING -- Node 1: Node 3 missed", "[]", false},
+		{"its end", " heartbeat 2\n", "node 3 missed", false},
+		{"another message", "INFO -- Node 1: Local checkpoint 4 started\n", "node 3 missed", false},
+		{"a new file", "WARNING -- Node 1: Node 4 missed heartbeat 3\n", "node 4 missed", true},
+	} {
+		if step.rotate {
+			must(t, os.Rename(path, path+".1"))
+		}
+		old, _ := os.ReadFile(path)
+		must(t, os.WriteFile(path, append(old, step.text...), 0o600))
+		must(t, w.read(path, now))
+		if got := fmt.Sprint(w.warnings(now)); !strings.Contains(got, step.want) {
+			t.Errorf("%s: got %s, want %s", step.name, got, step.want)
+		}
+	}
+	if got := w.warnings(now.Add(warningLifetime)); got != nil {
+		t.Errorf("the warning does not expire: %q", got)
+	}
+}

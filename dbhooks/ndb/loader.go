@@ -1,0 +1,214 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// summaryName is the file in a backup that describes the cluster from which it was taken.
+const summaryName = "ferryman-summary.json"
+
+type summary struct {
+	// Memory is the DataMemory that one copy of all data was using.
+	Memory ferryman.Bytes `json:"memory"`
+}
+
+// backupFiles is a downloaded backup.
+type backupFiles struct {
+	summary
+	parts []backupPart
+}
+
+// backupPart is what one data node wrote. Each part has the whole schema and some of the rows.
+type backupPart struct {
+	dir          string
+	node, backup int
+}
+
+func readBackup(dir string) (b backupFiles, err error) {
+	folders, err := fs.Glob(os.DirFS(dir), "node-*/BACKUP-*")
+	if err != nil {
+		return b, err
+	}
+	for _, folder := range folders {
+		p := backupPart{dir: filepath.Join(dir, folder)}
+		if _, err := fmt.Sscanf(folder, "node-%d/BACKUP-%d", &p.node, &p.backup); err != nil {
+			return b, fmt.Errorf("%w: folder %s does not belong to a data node", dbhooks.ErrDamagedBackup, folder)
+		}
+		b.parts = append(b.parts, p)
+	}
+	if len(b.parts) == 0 {
+		return b, fmt.Errorf("%w: it has no files of a data node", dbhooks.ErrDamagedBackup)
+	}
+	raw, err := os.ReadFile(filepath.Join(dir, summaryName))
+	if errors.Is(err, fs.ErrNotExist) {
+		return b, nil
+	}
+	return b, cmp.Or(err, json.Unmarshal(raw, &b.summary))
+}
+
+// loader runs NDB's own programs against one cluster.
+type loader struct {
+	*service
+	job dbhooks.BackupJob
+	// connect are the first arguments of every program.
+	connect []string
+}
+
+// connectArgs returns the arguments with which a program connects as API node id, or as any if id
+// is 0. It retries, because the ID stays taken for a moment after the previous program has exited.
+func connectArgs(defaults, management string, id int) []string {
+	return []string{defaults, "--ndb-connectstring=" + management, fmt.Sprint("--ndb-nodeid=", id),
+		"--connect-retries=30", "--connect-retry-delay=1"}
+}
+
+func (l loader) run(ctx context.Context, out output, name string, args ...string) error {
+	program, err := l.tool(l.job.Home, name)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+	}
+	return runTo(ctx, out, program, slices.Concat(l.connect, args)...)
+}
+
+// unreadable matches the errors of ndb_restore that blame the backup's files.
+var unreadable = regexp.MustCompile(`(?i)failed to (open|read|load content|validate)|error (occurred while )?(reading|validating)`)
+
+// load creates the tables of a backup and inserts the rows. Indexes and foreign keys come last,
+// because the parts are consistent only together. extra are further options for the schema.
+func (l loader) load(ctx context.Context, b backupFiles, extra ...string) error {
+	err := l.restore(ctx, "creating the tables", b.parts[0], append(extra, "--restore-meta", "--disable-indexes")...)
+	for i, p := range b.parts {
+		if err == nil {
+			err = l.restore(ctx, fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, "--restore-data")
+		}
+	}
+	if err == nil {
+		err = l.restore(ctx, "building the indexes", b.parts[0], "--rebuild-indexes")
+	}
+	if err != nil && unreadable.MatchString(err.Error()) {
+		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
+	}
+	return err
+}
+
+// restore runs ndb_restore once. Its running time counts as progress, because it shows nothing
+// while the data nodes build an index.
+func (l loader) restore(ctx context.Context, task string, p backupPart, args ...string) error {
+	var reporter sync.WaitGroup
+	defer reporter.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	reporter.Go(func() {
+		for began, tick, suffix := time.Now(), time.Tick(10*time.Second), ""; ; {
+			l.job.Report(ferryman.Work{What: "is " + task + " with ndb_restore" + suffix})
+			select {
+			case <-tick:
+				suffix = fmt.Sprintf(" (for %s)", time.Since(began).Round(time.Second))
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	args = append(args, fmt.Sprint("--nodeid=", p.node), fmt.Sprint("--backupid=", p.backup), "--backup-path="+p.dir)
+	if err := l.run(ctx, &tail{}, "ndb_restore", args...); err != nil {
+		return fmt.Errorf("%s: %w", task, err)
+	}
+	return nil
+}
+
+// object is an entry of NDB's dictionary.
+type object struct{ kind, database, name string }
+
+func (o object) String() string { return o.database + "." + o.name }
+
+// systemTables are the tables in database mysql that SQL nodes create and ndb_restore leaves alone.
+var systemTables = []string{
+	"ndb_apply_status", "ndb_index_stat_head", "ndb_index_stat_sample", "ndb_schema", "ndb_schema_result",
+	"ndb_sql_metadata",
+}
+
+// dictionary is the list of a cluster's objects.
+type dictionary []object
+
+// dictionaryLine matches the output of ndb_show_tables --parsable. That does not escape names, so
+// the rest of a line is optional: a table must be noticed even if its name cannot be read.
+var dictionaryLine = regexp.MustCompile(`(?m)^\d+\t'(\w+)'\t'[^']*'\t'[^']*'\t'(?:(.*)'\t'(?:def)?'\t'(.*)'$)?`)
+
+func parseDictionary(text string) (d dictionary) {
+	for _, m := range dictionaryLine.FindAllStringSubmatch(text, -1) {
+		d = append(d, object{m[1], m[2], m[3]})
+	}
+	return d
+}
+
+func (l loader) dictionary(ctx context.Context) (dictionary, error) {
+	var out strings.Builder
+	if err := l.run(ctx, &out, "ndb_show_tables", "--parsable"); err != nil {
+		return nil, err
+	}
+	d := parseDictionary(out.String())
+	if !d.has("SystemTable") { // an empty list must not pass for an empty cluster
+		return nil, fmt.Errorf("ndb_show_tables listed no system table: %.200q", out.String())
+	}
+	return d, nil
+}
+
+func (d dictionary) has(kind string) bool {
+	return slices.ContainsFunc(d, func(o object) bool { return o.kind == kind })
+}
+
+// userTables omits the tables that hold BLOB values, which are dropped with their owners.
+func (d dictionary) userTables() []object {
+	return slices.DeleteFunc(slices.Clone(d), func(o object) bool {
+		return o.kind != "UserTable" || strings.HasPrefix(o.name, "NDB$BLOB_") ||
+			o.database == "mysql" && slices.Contains(systemTables, o.name)
+	})
+}
+
+// missingSystemTable returns a table that the SQL nodes have yet to create, or "".
+func (d dictionary) missingSystemTable() string {
+	for _, name := range systemTables {
+		if !slices.Contains(d, object{"UserTable", "mysql", name}) {
+			return "mysql." + name
+		}
+	}
+	return ""
+}
+
+// drop removes the tables of a load of b that did not finish.
+func (l loader) drop(ctx context.Context, b backupFiles) error {
+	d, err := l.dictionary(ctx)
+	if err == nil && d.has("ForeignKey") { // a table cannot be dropped while another refers to it
+		err = l.restore(ctx, "dropping the foreign keys", b.parts[0], "--disable-indexes")
+	}
+	if err != nil {
+		return err
+	}
+	names := map[string][]string{}
+	for _, table := range d.userTables() {
+		names[table.database] = append(names[table.database], table.name)
+	}
+	for database, tables := range names {
+		for batch := range slices.Chunk(tables, 100) {
+			l.job.Report(ferryman.Work{What: "is dropping the partly loaded table " + database + "." + batch[0]})
+			if err := l.run(ctx, &tail{}, "ndb_drop_table", append([]string{"--database=" + database, "--"}, batch...)...); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,196 @@
+package ndb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+// shop has the kinds of object that a restore must recreate, and names that need quoting.
+var shop = []string{
+	"CREATE DATABASE shop",
+	"CREATE DATABASE `odd, -d.b`",
+	"CREATE TABLE `odd, -d.b`.`--it's` (n INT) ENGINE=NDB",
+	"CREATE TABLE shop.a (id INT AUTO_INCREMENT PRIMARY KEY, b INT, mail CHAR(250) UNIQUE, note TEXT) ENGINE=NDB",
+	"CREATE TABLE shop.b (id INT PRIMARY KEY, a INT, FOREIGN KEY (a) REFERENCES a (id)) ENGINE=NDB",
+	"ALTER TABLE shop.a ADD FOREIGN KEY (b) REFERENCES b (id)",
+	"INSERT INTO shop.a (mail, note) WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 200) " +
+		"SELECT n, REPEAT('x', 30 * n) FROM s",
+	"INSERT INTO shop.b SELECT id, id FROM shop.a",
+	"INSERT INTO `odd, -d.b`.`--it's` VALUES (7), (7)",
+}
+
+const shopDigest = "SELECT CONCAT_WS(' ', COUNT(*), SUM(CRC32(CONCAT(mail, note))), " +
+	"(SELECT SUM(n) FROM `odd, -d.b`.`--it's`)) FROM shop.a JOIN shop.b ON b.a = a.id"
+
+func (c *realCluster) exec(statements ...string) {
+	c.t.Helper()
+	for _, statement := range statements {
+		if _, err := c.db().Exec(statement); err != nil {
+			c.t.Fatalf("%s: %v", statement, err)
+		}
+	}
+}
+
+// backUp takes a backup on data node 1, and returns a job with its files.
+func (c *realCluster) backUp() dbhooks.BackupJob {
+	c.t.Helper()
+	var servers sync.WaitGroup
+	defer servers.Wait()
+	job := dbhooks.BackupJob{Dir: c.t.TempDir(), Home: c.releases[0], Parameters: c.parameters}
+	job.Dial = func(ctx context.Context, address string) (io.ReadWriteCloser, error) {
+		near, far := net.Pipe()
+		for _, n := range c.nodes {
+			if n.cfg.Address == address {
+				servers.Go(func() {
+					defer far.Close()
+					if err := n.Engine.(*dataNode).ServeBackup(ctx, job, far); err != nil {
+						c.t.Error(err)
+					}
+				})
+			}
+		}
+		return near, nil
+	}
+	_, err := c.nodes[1].Engine.(*dataNode).CreateSnapshot(c.t.Context(), job, func(name string, _ int64, r io.Reader) error {
+		path := filepath.Join(job.Dir, name)
+		content, err := io.ReadAll(r)
+		return errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600))
+	})
+	must(c.t, err)
+	return job
+}
+
+// damaged returns a job with a copy of a backup in which the rows of data node 2 are truncated.
+func damaged(t *testing.T, job dbhooks.BackupJob) dbhooks.BackupJob {
+	dir := t.TempDir()
+	must(t, os.CopyFS(dir, os.DirFS(job.Dir)))
+	files, _ := filepath.Glob(dir + "/node-2/*/*.Data")
+	must(t, os.Truncate(files[0], int64(sizeOf(filepath.Dir(files[0]))/2)))
+	job.Dir = dir
+	return job
+}
+
+// interrupt starts a restore, and cancels it when its progress mentions task.
+func (c *realCluster) interrupt(job dbhooks.BackupJob, task string) {
+	c.t.Helper()
+	ctx, cancel := context.WithCancel(c.t.Context())
+	defer cancel()
+	job.Progress = func(w ferryman.Work) {
+		if strings.Contains(w.What, task) {
+			cancel()
+		}
+	}
+	if _, err := c.nodes[1].Engine.(*dataNode).InstallSnapshot(ctx, job); !errors.Is(err, context.Canceled) {
+		c.t.Fatalf("got %v, want a restore that was cancelled while %s", err, task)
+	}
+	if in := c.status(sqlID); in.Writable || c.status(1).Detail.Node.State != string(mgm.SingleUser) {
+		c.t.Fatalf("clients can use the partly loaded tables: %+v", in)
+	}
+}
+
+func TestRealRestore(t *testing.T) {
+	c := newRealCluster(t, 49, 1, 2, sqlID)
+	ctx, d := t.Context(), c.nodes[1].Engine.(*dataNode)
+	if _, err := d.tool(c.releases[0], "ndb_restore"); err != nil {
+		t.Skip(err)
+	}
+	c.exec(shop...)
+	c.exec("SET GLOBAL ndb_metadata_check_interval = 3600") // so that only the engine finds restored tables
+	var before, after string
+	must(t, c.db().QueryRow(shopDigest).Scan(&before))
+	job := c.backUp()
+	expectRefusal := func(err error, want string) {
+		t.Helper()
+		if !errors.Is(err, ferryman.ErrInvalid) || !strings.Contains(err.Error(), want) {
+			t.Fatalf("got %v, want a refusal with %q", err, want)
+		}
+		t.Log(err)
+		c.awaitHealthy(1)
+		c.awaitHealthy(sqlID)
+	}
+	install := func(job dbhooks.BackupJob) error {
+		_, err := d.InstallSnapshot(ctx, job)
+		return err
+	}
+	dropAll := func() {
+		c.exec("DROP DATABASE shop", "DROP DATABASE `odd, -d.b`")
+	}
+
+	c.step("a verification loads the backup into a scratch cluster, and finds damage")
+	bad := damaged(t, job)
+	must(t, d.CheckSnapshot(ctx, job))
+	if err := d.CheckSnapshot(ctx, bad); !errors.Is(err, dbhooks.ErrDamagedBackup) {
+		t.Errorf("verifying a truncated backup: %v", err)
+	}
+
+	c.step("a cluster with tables is left alone")
+	job.Restore = 1
+	expectRefusal(d.CheckSnapshot(ctx, job), "shop.a")
+	expectRefusal(install(job), "shop.a")
+	dropAll()
+
+	c.step("a load that fails is undone")
+	bad = damaged(t, job)
+	expectRefusal(install(bad), "was undone")
+
+	c.step("tables are kept if clients may have used them")
+	job.Restore++
+	c.interrupt(job, "loading part 2")
+	must(t, c.management().ExitSingleUser(ctx))
+	c.awaitHealthy(1)
+	expectRefusal(install(job), "single user mode ended")
+	dropAll()
+
+	c.step("an interrupted load keeps clients out, and is repeated")
+	job.Restore++
+	c.interrupt(job, "loading part 2")
+	must(t, install(job))
+	must(t, install(job))
+	c.awaitHealthy(sqlID)
+	must(t, c.db().QueryRow(shopDigest).Scan(&after))
+	if after != before {
+		t.Errorf("got %s after the restore, want %s", after, before)
+	}
+	c.exec("INSERT INTO shop.a (mail) VALUES ('new')")
+	for _, violation := range []string{"INSERT INTO shop.a (mail) VALUES ('1')", "INSERT INTO shop.b VALUES (900, 900)"} {
+		if _, err := c.db().Exec(violation); err == nil {
+			t.Errorf("%s succeeded", violation)
+		}
+	}
+
+	c.step("the tables can be dropped after the foreign keys were created")
+	l, err := d.newLoad(ctx, job)
+	must(t, err)
+	must(t, l.drop(ctx, l.files))
+
+	c.step("an existing tablespace is reused, and a verification creates none")
+	c.exec("DROP DATABASE shop", "CREATE DATABASE shop",
+		"CREATE LOGFILE GROUP lg ADD UNDOFILE 'undo' INITIAL_SIZE=4M UNDO_BUFFER_SIZE=1M ENGINE=NDB",
+		"CREATE TABLESPACE ts ADD DATAFILE 'data' USE LOGFILE GROUP lg INITIAL_SIZE=8M ENGINE=NDB",
+		"CREATE TABLE shop.d (id INT PRIMARY KEY, n INT) TABLESPACE ts STORAGE DISK ENGINE=NDB",
+		"INSERT INTO shop.d VALUES (1, 5)")
+	disk := c.backUp()
+	if err := d.CheckSnapshot(ctx, disk); !strings.Contains(fmt.Sprint(err), "Disk Data") {
+		t.Errorf("verifying a backup with a tablespace: %v", err)
+	}
+	c.exec("DROP TABLE shop.d")
+	disk.Restore = job.Restore + 1
+	c.interrupt(disk, "loading part 1")
+	must(t, install(disk))
+	c.awaitHealthy(sqlID)
+	if err := c.db().QueryRow("SELECT n FROM shop.d").Scan(&after); err != nil || after != "5" {
+		t.Errorf("got %q, %v from the restored disk table", after, err)
+	}
+}

@@ -1,0 +1,144 @@
+package ndb
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/mgm/fake"
+)
+
+// fakeTools are scripts that keep the user's tables in a file, and log their work in another.
+// ndb_restore fails to load rows while the file "full" exists.
+var fakeTools = map[string]string{
+	"ndb_show_tables": "cat system tables",
+	"ndb_drop_table":  "echo drop >>log; : >tables",
+	"ndb_restore": `case "$*" in
+*--restore-meta*) echo schema >>log; cp loaded tables ;;
+*--restore-data*) echo rows >>log; [ ! -e full ] || { echo "827: Out of memory" >&2; exit 1; } ;;
+*--rebuild-indexes*) echo indexes >>log ;;
+esac`,
+}
+
+func tableLine(kind, database, name string) string {
+	return fmt.Sprintf("7\t'%s'\t'Online'\t'Yes'\t'%s'\t'def'\t'%s'\n", kind, database, name)
+}
+
+func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
+	t.Parallel()
+	orders := tableLine("UserTable", "shop", "orders")
+	interrupted := func(c *fakeCluster, phase loadPhase, mode mgm.State) {
+		must(c.t, c.writeRecord(loadFile, loadRecord{Restore: 5, Phase: phase, API: 255}))
+		c.create("tables", orders)
+		for id := 1; id <= 4; id++ {
+			c.setState(id, mode)
+		}
+	}
+	for name, tt := range map[string]struct {
+		prepare     func(*fakeCluster)
+		log, err    string
+		final       bool // the error ends the restore
+		stillSingle bool
+	}{
+		"an empty cluster": {prepare: func(*fakeCluster) {}, log: "schema rows rows indexes"},
+		"a cluster with a table": {
+			prepare: func(c *fakeCluster) { c.create("tables", orders) }, err: "shop.orders", final: true,
+		},
+		"an operator's single user mode": {
+			prepare: func(c *fakeCluster) { c.setState(2, mgm.SingleUser) },
+			err:     "EXIT SINGLE USER MODE", final: true, stillSingle: true,
+		},
+		"SQL nodes that have never run": {
+			prepare: func(c *fakeCluster) { c.create("system", tableLine("SystemTable", "sys", "SYSTAB_0")) },
+			err:     "mysql.ndb_apply_status",
+		},
+		"a list that cannot be read": {prepare: func(c *fakeCluster) { c.create("system", "?\n") }, err: "no system table"},
+		"too little memory": {
+			prepare: func(c *fakeCluster) { c.create("backup/"+summaryName, `{"memory":1000000}`) },
+			err:     "raise DataMemory", final: true,
+		},
+		"a load that fails": {
+			prepare: func(c *fakeCluster) { c.create("full", "") }, log: "schema rows drop", err: "827", final: true,
+		},
+		"a table that was created at the last moment": {
+			prepare: func(c *fakeCluster) { interrupted(c, loadEntering, mgm.SingleUser) }, err: "shop.orders", final: true,
+		},
+		"an interrupted load": {
+			prepare: func(c *fakeCluster) { interrupted(c, loadRunning, mgm.SingleUser) },
+			log:     "drop schema rows rows indexes",
+		},
+		"an interrupted load that clients could use": {
+			prepare: func(c *fakeCluster) { interrupted(c, loadRunning, mgm.Started) },
+			err:     "single user mode ended", final: true,
+		},
+		"an interruption after the load": {prepare: func(c *fakeCluster) { interrupted(c, loadLeaving, mgm.SingleUser) }},
+	} {
+		c := newFakeCluster(t, productNDB, 1)
+		c.server.Update(func(s *fake.State) {
+			s.Nodes = append(s.Nodes, mgm.Node{ID: 255, Type: mgm.API, State: mgm.NoContact})
+		})
+		system := tableLine("SystemTable", "sys", "SYSTAB_0") + tableLine("UserTable", "mysql", "NDB$BLOB_4_3")
+		for _, name := range systemTables {
+			system += tableLine("UserTable", "mysql", name)
+		}
+		for name, content := range map[string]string{
+			"system": system, "tables": "", "loaded": orders, "backup/node-1/BACKUP-9/a": "", "backup/node-2/BACKUP-9/a": "",
+		} {
+			c.create(name, content)
+		}
+		for name, script := range fakeTools {
+			c.create("release/bin/"+name, fmt.Sprintf("#!/bin/sh\ncd '%s'\n%s\n", c.cfg.Dir, script))
+		}
+		tt.prepare(c)
+		job := dbhooks.BackupJob{Restore: 5, Dir: c.path("backup"), Home: c.path("release")}
+		for attempt := 1; attempt <= 2; attempt++ { // the second must change nothing
+			_, err := c.engine.(*dataNode).InstallSnapshot(t.Context(), job)
+			log, _ := os.ReadFile(c.path("log"))
+			if got := strings.Join(strings.Fields(string(log)), " "); got != tt.log || (err == nil) != (tt.err == "") ||
+				!strings.Contains(fmt.Sprint(err), tt.err) || errors.Is(err, ferryman.ErrInvalid) != tt.final {
+				t.Errorf("%s, attempt %d: ran %q with error %v; want %q and %q", name, attempt, got, err, tt.log, tt.err)
+			}
+		}
+		c.server.Update(func(s *fake.State) {
+			if slices.ContainsFunc(s.Nodes, func(n mgm.Node) bool { return n.State == mgm.SingleUser }) != tt.stillSingle {
+				t.Errorf("%s: the nodes are left as %+v", name, s.Nodes)
+			}
+		})
+	}
+}
+
+func FuzzDictionaryListsEveryTable(f *testing.F) {
+	f.Add("odd, -d.b", "--it's")
+	f.Add("a'\t'def", "two\nlines")
+	f.Fuzz(func(t *testing.T, database, name string) {
+		if database == "mysql" || strings.Contains(name+database, "NDB$BLOB_") {
+			return
+		}
+		if len(parseDictionary(tableLine("UserTable", database, name)).userTables()) == 0 {
+			t.Errorf("table %q.%q is overlooked", database, name)
+		}
+	})
+}
+
+func TestBackupIsSentAtALimitedRate(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var out tail
+		w, began := &pacedWriter{ctx: t.Context(), to: &out, rate: 1 << 20}, time.Now()
+		for range 320 {
+			_, err := w.Write(make([]byte, 32<<10))
+			must(t, err)
+		}
+		if took := time.Since(began).Round(time.Second); took != 10*time.Second {
+			t.Errorf("10 MiB took %s at 1 MiB per second", took)
+		}
+	})
+}

@@ -1,0 +1,173 @@
+package ndb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/proc"
+	"ferryman/internal/wait"
+)
+
+// scratchConfig is the cluster in which a backup is verified. Diskless keeps it from writing any
+// file, including those at the absolute paths that a backup's tablespaces may have.
+const scratchConfig = `[ndb_mgmd]
+NodeId=49
+HostName=127.0.0.1
+PortNumber=%d
+[ndbd default]
+NoOfReplicas=1
+Diskless=1
+DataMemory=%dM
+SharedGlobalMemory=64M
+DiskPageBufferMemory=4M
+RedoBuffer=16M
+LongMessageBuffer=16M
+TimeBetweenWatchDogCheck=60000
+TimeBetweenWatchDogCheckInitial=600000
+HeartbeatIntervalDbApi=15000
+%s[ndbd]
+NodeId=1
+HostName=127.0.0.1
+[api]
+[api]
+[api]
+`
+
+// scratchOverhead is the memory that the scratch cluster needs besides DataMemory.
+const scratchOverhead ferryman.Bytes = 512 << 20
+
+// schemaLimits are the parameters that the scratch cluster takes from the real one.
+var schemaLimits = []string{
+	"maxnooftables", "maxnoofattributes", "maxnooforderedindexes", "maxnoofuniquehashindexes", "maxnooftriggers",
+	"stringmemory",
+}
+
+// CheckSnapshot implements dbhooks.Snapshotter. A verification loads the backup into a scratch
+// cluster. A restore need not, because it loses nothing if its own load fails.
+func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error {
+	if job.Restore != 0 {
+		l, err := d.newLoad(ctx, job)
+		if err != nil {
+			return err
+		}
+		return l.check(ctx)
+	}
+	files, err := readBackup(job.Dir)
+	if err != nil {
+		return err
+	}
+	if _, err := d.tool(job.Home, "ndb_restore"); err != nil {
+		return fmt.Errorf("%w; or set backups.verifyEvery to never", err)
+	}
+	memory := max(files.Memory*5/4, sizeOf(job.Dir)) + 64<<20
+	if free := availableMemory(); memory+scratchOverhead > free*3/4 {
+		return fmt.Errorf("a test restore needs %s of memory and may use three quarters of the %s that are "+
+			"available; set backups.verifyEvery to never, and test the backups in another cluster with "+
+			"backups.bootstrap", (memory + scratchOverhead).Human(), free.Human())
+	}
+
+	s := scratchCluster{loader: loader{service: d.service, job: job}}
+	defer s.servers.Wait()
+	ctx, s.stop = context.WithCancelCause(ctx)
+	defer s.stop(nil)
+	if err = s.start(ctx, memory); err == nil {
+		err = s.load(ctx, files)
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err != nil && strings.Contains(err.Error(), "not supported with diskless"):
+		return errors.New("a backup with Disk Data tablespaces cannot be verified; set backups.verifyEvery to " +
+			"never, and test the backups in another cluster with backups.bootstrap")
+	}
+	return err
+}
+
+// availableMemory returns the memory that is free on the host and in its container, if it is one.
+func availableMemory() ferryman.Bytes {
+	_, available := proc.Memory()
+	used := max(readNumber("/sys/fs/cgroup/memory.current"), readNumber("/sys/fs/cgroup/memory/memory.usage_in_bytes"))
+	if physical, _ := proc.Memory(); uint64(hostMemory()) < physical {
+		return min(ferryman.Bytes(available), max(0, hostMemory()-ferryman.Bytes(used)))
+	}
+	return ferryman.Bytes(available)
+}
+
+// scratchCluster is a management node and a data node on the loopback interface.
+type scratchCluster struct {
+	loader
+	servers sync.WaitGroup
+	stop    context.CancelCauseFunc
+}
+
+func (s *scratchCluster) start(ctx context.Context, memory ferryman.Bytes) error {
+	s.job.Report(ferryman.Work{What: "is starting a temporary cluster"})
+	dir := filepath.Join(s.job.Dir, "cluster")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	address := listener.Addr().String()
+	var limits strings.Builder
+	for name, value := range ferryman.ParametersOf(s.job.Parameters, RoleData) {
+		if slices.Contains(schemaLimits, strings.ToLower(name)) {
+			fmt.Fprintf(&limits, "%s=%s\n", name, value)
+		}
+	}
+	config := fmt.Appendf(nil, scratchConfig, portOf(address), memory>>20, &limits)
+	err = errors.Join(listener.Close(), os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "config.ini"), config, 0o600))
+	if err == nil {
+		err = s.launch(ctx, dir, []string{"ndb_mgmd"}, "--nodaemon", "--skip-config-cache", "--config-file=config.ini",
+			"--ndb-nodeid=49", "--bind-address=127.0.0.1")
+	}
+	if err == nil {
+		err = s.launch(ctx, dir, []string{"ndbd", "ndbmtd"}, "--foreground", "--ndb-nodeid=1",
+			"--ndb-connectstring="+address, "--bind-address=127.0.0.1", "--connect-retries=-1", "--connect-retry-delay=1")
+	}
+	s.connect = connectArgs("--no-defaults", address, 0)
+	for client := (&mgm.Client{Addrs: []string{address}}); err == nil; err = ctx.Err() {
+		status, _ := client.Status(ctx) // a server that fails cancels ctx
+		if n, _ := status.Node(1); n.State == mgm.Started {
+			return nil
+		}
+		wait.Sleep(ctx, 250*time.Millisecond)
+	}
+	return err
+}
+
+// launch starts the first of the named programs that the release has. Its exit stops the cluster.
+func (s *scratchCluster) launch(ctx context.Context, dir string, names []string, args ...string) (err error) {
+	var program string
+	for _, name := range names {
+		if program, err = s.tool(s.job.Home, name); err == nil {
+			break
+		}
+	}
+	if err != nil {
+		return err
+	}
+	out := &tail{}
+	cmd := exec.CommandContext(ctx, program, append([]string{"--no-defaults"}, args...)...)
+	cmd.Args[0] = "ferryman-verify-" + names[0] // so that isServer does not take it for the real one
+	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, out, out
+	if err := startExpendable(cmd); err != nil {
+		return err
+	}
+	s.servers.Go(func() {
+		err := cmd.Wait()
+		s.stop(fmt.Errorf("the temporary %s has exited (%v): %s", names[0], err, lastLines(out.String(), 3)))
+	})
+	return nil
+}

@@ -1,0 +1,107 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/internal/s3test"
+)
+
+// TestNDBRestore follows docs/ndb-backups.md, with the packaged units.
+func TestNDBRestore(t *testing.T) {
+	s := newNDBSite(t)
+	server := s3test.Start(t, clientsAddress)
+	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
+	for name, content := range server.Secrets() {
+		secrets["/etc/ferryman/backup/"+name] = content
+	}
+	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
+	for _, host := range []string{"n2", "n3"} {
+		s.put(t, host, secrets)
+		s.run(t, host, "chown -R mysql /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup")
+	}
+	s.desire(t, "\nreleases:", fmt.Sprintf("\nbackups: {repository: {s3: {endpoint: %q, region: %s, bucket: %s, "+
+		"pathStyle: true}}}\nreleases:", server.Endpoint, s3test.Region, s3test.Bucket))
+	s.found(t, "n2", "n3", "n4")
+	s.settle(t, s.version)
+	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.asRoot(t, "n1", "INSERT INTO shop.orders WITH RECURSIVE s (n) AS "+
+		"(SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 1000) SELECT n FROM s")
+	backup := s.says(t, "n1", "backups create 2>/dev/null")
+	if verified := s.says(t, "n1", "backups verify 2>/dev/null"); verified != backup {
+		t.Fatalf("backup %s was verified instead of %s", verified, backup)
+	}
+	expectRows := func(t *testing.T) {
+		t.Helper()
+		for _, host := range []string{"n1", "n4"} {
+			if got := s.asRoot(t, host, "SELECT COUNT(*), SUM(id) FROM shop.orders"); got != "1000\t500500" {
+				t.Fatalf("%s has the count and sum %q", host, got)
+			}
+		}
+	}
+
+	runScenarios(t,
+		scenario{"a cluster with tables", func(t *testing.T) {
+			out, err := s.try("n1", "ferryman", "restore", "--yes", "--to", backup)
+			if t.Log(out); err == nil || !strings.Contains(out, "shop.orders") {
+				t.Fatal("the restore was not refused for its table")
+			}
+			expectRows(t)
+		}},
+		scenario{"one table", func(t *testing.T) {
+			s.asRoot(t, "n1", "DROP TABLE shop.orders")
+			blocks := commandsOf(t, "ndb-backups.md", "Restoring one table")
+			s.run(t, "n2", "PATH=$PATH:$(dirname "+s.tool("ndb_restore")+")\nrunuser -u mysql -- "+strings.Join(blocks, "\n"))
+			expectRows(t)
+		}},
+		scenario{"the loading agent is killed", func(t *testing.T) {
+			s.asRoot(t, "n1", "DROP DATABASE shop")
+			s.says(t, "n1", "restore --yes --no-wait --to "+backup)
+			r := s.await(t, "the rows are being loaded", func(r ferryman.Report) error {
+				if p := r.View.Nodes[r.State.Restore.Node].Status.Backup; p == nil || !strings.Contains(p.Work.What, "loading part") {
+					return fmt.Errorf("the restore is %+v", r.State.Restore)
+				}
+				return nil
+			})
+			s.killUnit(t, r.State.NodeName(r.State.Restore.Node), "ferryman")
+			t.Log(s.says(t, "n1", "status || true"))
+			if checkSQLHealth("n1") == nil {
+				t.Error("the load balancer's check passes during the load")
+			}
+			s.awaitRestore(t)
+			expectRows(t)
+		}},
+		scenario{"disaster recovery", func(t *testing.T) {
+			s.onEach(t, `systemctl kill --signal=KILL 'ferryman*' || true; systemctl stop 'ferryman*'
+				find /var/lib/ndb -mindepth 2 -delete; find /var/lib/ferryman -mindepth 1 -delete; ferryman setup`,
+				labHosts[:4]...)
+			s.desire(t, "backups: {", "backups: {bootstrap: {}, ")
+			s.found(t, "n2", "n3", "n4")
+			t.Log(s.says(t, "n1", "rollout status --watch --timeout 10m"))
+			if r := s.now(t); !r.State.Restore.In(ferryman.RestoreComplete) {
+				t.Fatalf("`rollout status --watch` has returned, but the restore is %+v", r.State.Restore)
+			}
+			s.settle(t, s.version)
+			expectRows(t)
+			s.says(t, "n1", "backups create")
+		}},
+	)
+}
+
+func (s *ndbSite) awaitRestore(t *testing.T) {
+	t.Helper()
+	s.await(t, "the restore is complete", func(r ferryman.Report) error {
+		if r.State.Restore.In(ferryman.RestoreFailed) {
+			t.Fatal(r.State.Restore.Reason)
+		}
+		if r.State.Restore.Open() {
+			return errors.New("it is " + string(r.State.Restore.Phase))
+		}
+		return ndbSettled(r)
+	})
+}
