@@ -88,7 +88,7 @@ func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return context.Cause(ctx)
-	case err != nil && strings.Contains(err.Error(), "not supported with diskless"):
+	case err != nil && strings.Contains(err.Error(), "not supported when Diskless"):
 		return errors.New("a backup with Disk Data tablespaces cannot be verified; set backups.verifyEvery to " +
 			"never, and test the backups in another cluster with backups.bootstrap")
 	}
