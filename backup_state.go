@@ -240,13 +240,6 @@ func (s State) AwaitsBootstrap() bool {
 		s.Accepted.Document.Backups.Bootstrap != nil
 }
 
-// RestoreCanChangeNode reports whether the restore in progress has a node that it may give up.
-// After the commit it may not if that node has the cluster's only data.
-func (s State) RestoreCanChangeNode() bool {
-	r := s.Restore
-	return r.Open() && r.Node != "" && (!r.Committed() || r.Bootstrap && !s.Initialised || s.Topology != nil)
-}
-
 // AwaitsReclone reports whether a committed restore has made a node's data obsolete. Stopping its
 // database then costs no availability.
 func (s State) AwaitsReclone(id NodeID) bool {

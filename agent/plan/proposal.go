@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"ferryman"
@@ -30,7 +31,7 @@ func wait(code string, node ferryman.NodeID, format string, args ...any) *ferrym
 
 // add adds w unless it is nil.
 func (p *proposal) add(w *ferryman.Wait) {
-	if w != nil {
+	if w != nil && !slices.Contains(p.waits, *w) { // the services of one node can share a wait
 		p.waits = append(p.waits, *w)
 	}
 }

@@ -71,7 +71,8 @@ func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
 	_, installed := c.State.Complete[ferryman.PartDatabase]
 	switch last := c.State.Restore; {
 	case last != nil && c.Now.Sub(last.Since) < bootstrapRetry:
-		p.wait("restore", "", "backups.bootstrap has failed and will be retried in %s: %s",
+		p.wait("restore", "", "backups.bootstrap has failed and will be retried in %s; no backups are taken "+
+			"until it succeeds or is removed: %s",
 			(bootstrapRetry - c.Now.Sub(last.Since)).Round(time.Second), ferryman.Brief(last.Reason))
 	case !installed || c.State.Rollout.Open() || c.State.Stale():
 		p.wait("restore", "", "backups.bootstrap will restore a backup once the rollout has finished")
@@ -80,11 +81,12 @@ func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// whyNodeIsGivenUp returns why the restore must stop relying on its node, or "".
+// whyNodeIsGivenUp returns why the restore must stop relying on its node, or "". After the commit
+// only a bootstrap can do that, because the cluster then has no other data.
 func (r restore) whyNodeIsGivenUp() string {
 	c := r.c
 	switch {
-	case !c.State.RestoreCanChangeNode():
+	case r.Node == "" || r.Committed() && (!r.Bootstrap || c.State.Initialised):
 		return ""
 	case r.node.ID() == "" || r.node.Member.Want == ferryman.WantLeaving:
 		return c.Name(r.Node) + " is leaving the cluster"
@@ -294,6 +296,8 @@ func (r restore) stopFollowers(p *proposal) {
 	}
 }
 
+const abandonLoadAdvice = "to give the restore up, run `ferryman pause`"
+
 // activate retries until the copy has replaced the node's data.
 func (r restore) activate(p *proposal) {
 	if !r.node.View.Reachable {
@@ -303,7 +307,11 @@ func (r restore) activate(p *proposal) {
 	st := r.step(ferryman.OpRestoreActivate)
 	st.Service = r.Slot
 	p.attempt(r.c, st, r.FirstStep)
-	if len(r.c.Steps.Attempts(r.Node, r.Slot, st.Op, r.FirstStep)) > facts.MaxAttempts && r.c.State.Primary.Epoch > 0 {
+	switch {
+	case len(r.c.Steps.Attempts(r.Node, r.Slot, st.Op, r.FirstStep)) <= facts.MaxAttempts:
+	case r.c.HasRoles():
+		p.wait("restore", r.Node, "%s keeps failing to load the backup; %s", r.node.Name(), abandonLoadAdvice)
+	case r.c.State.Primary.Epoch > 0:
 		p.wait("restore", r.Node, "%s cannot replace its data with the restored backup; fix the cause, or "+
 			"run `ferryman restore` again with another --node", r.node.Name())
 	}
@@ -311,7 +319,9 @@ func (r restore) activate(p *proposal) {
 
 func (r restore) reportLostNode(p *proposal) {
 	advice := "; if that node is permanently lost, run `ferryman restore` again"
-	if r.c.State.RestoreCanChangeNode() {
+	if r.c.HasRoles() {
+		advice = "; " + abandonLoadAdvice
+	} else if r.Bootstrap {
 		advice = ""
 	}
 	p.wait("restore", r.Node, "the restore can no longer be cancelled and is waiting for %s, which is unreachable%s",

@@ -79,7 +79,7 @@ func TestBootstrapOfADatabaseWithRoles(t *testing.T) {
 	run(ferryman.OpBackupPrepare, false)
 }
 
-func TestLoadMovesOnFromALostNode(t *testing.T) {
+func TestLoadWaitsForItsNode(t *testing.T) {
 	t.Parallel()
 	x := blank(t)
 	copying := x.advance(t, t0)
@@ -89,8 +89,12 @@ func TestLoadMovesOnFromALostNode(t *testing.T) {
 	}}})
 	lost := x.advance(t, t0).Node
 	x.silent(x.s.NodeName(lost), time.Hour).advance(t, t0)
-	if st := x.advance(t, t0.Add(time.Minute)); st.Op != ferryman.OpRestoreCopy || st.Node == lost {
-		t.Errorf("got step %q on %s after the loss of %s", st.Op, st.Node, lost)
+	if !x.s.Restore.In(ferryman.RestoreActivating) || !waitsFor(plan.Next(x.s, x.v, t0), "ferryman pause") {
+		t.Fatalf("the restore is %+v; only its node can undo a load, so it should wait and name the way out", x.s.Restore)
+	}
+	x.commit(t, state.Command{At: t0, Request: &ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"}})
+	if !x.s.Restore.In(ferryman.RestoreFailed) {
+		t.Errorf("after a pause, the restore is %+v", x.s.Restore)
 	}
 }
 

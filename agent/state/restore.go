@@ -27,7 +27,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 		return refuse("Ferryman is paused; run `ferryman resume` first")
 	case a.s.Frozen != nil:
 		return refuse("the cluster is frozen; run `ferryman unfreeze` first")
-	case old.Open() && (!stalled || a.s.RestoreCanChangeNode() || a.s.Primary.Epoch == 0 && old.Bootstrap):
+	case old.Open() && (!stalled || a.s.Primary.Epoch == 0 && old.Bootstrap):
 		return refuse("a restore is in progress; see `ferryman status`")
 	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
 		return refuse("the cluster has no database yet; to create it from a backup, " +
@@ -109,7 +109,7 @@ func (a *applier) restoreMove(t ferryman.Transition) error {
 		return a.commitRestore()
 	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreFencing):
 		a.enterPhase(ferryman.RestoreReady)
-	case t.Kind == ferryman.MoveBackRestore && a.s.RestoreCanChangeNode():
+	case t.Kind == ferryman.MoveBackRestore && r.Node != "" && (!r.Committed() || r.Bootstrap && !a.s.Initialised):
 		a.retryRestore(t.Reason)
 	case t.Kind == ferryman.MoveEndRestore && (!r.Committed() && t.Reason != "" || r.In(ferryman.RestoreStarting) && t.Reason == ""):
 		a.finishRestore(t.Reason)
@@ -348,6 +348,8 @@ func (a *applier) cancelRestore(req ferryman.Request) error {
 		return refuse("no restore is in progress")
 	case r.Bootstrap:
 		return refuse("the restore was started by backups.bootstrap; change the desired state instead")
+	case r.Committed() && a.s.Topology != nil:
+		return refuse("the backup is already being loaded; wait until that finishes, or give it up with `ferryman pause`")
 	case r.Committed():
 		return refuse("the restore is already replacing the cluster's data and cannot be " +
 			"cancelled; wait until it finishes, then, to return to the earlier data, " +
@@ -362,6 +364,9 @@ func (a *applier) abandonRestoreForPause() error {
 	r, timeout := a.s.Restore, a.s.Policy().SwitchoverTimeout
 	switch {
 	case !r.Open():
+	case r.Committed() && a.s.Topology != nil:
+		a.finishRestore("Ferryman was paused during the load, which may have left incomplete tables and the " +
+			"cluster in single user mode; see the manual's page on this database's backups")
 	case r.BlocksWrites() && a.at.Sub(r.Since) < timeout.Std():
 		return refuse("a restore is replacing the primary; retry when it has finished, or has stalled for %s", timeout)
 	case r.Committed():

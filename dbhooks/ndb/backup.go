@@ -252,7 +252,7 @@ func sendFile(to *tar.Writer, dir, name string) error {
 const minSendRate = 20 << 20
 
 // pacedWriter limits the bytes per second. A copy at full speed can delay the heartbeats between the
-// data nodes so much that NDB shuts one of them out.
+// data nodes so much that NDB declares one of them dead.
 type pacedWriter struct {
 	ctx  context.Context
 	to   io.Writer

@@ -81,6 +81,6 @@ func (w *heartbeatWatch) warnings(now time.Time) []string {
 	if w.node == "" || now.Sub(w.at) >= warningLifetime {
 		return nil
 	}
-	return []string{fmt.Sprintf("NDB node %s missed heartbeats at %s; NDB shuts out a node that misses four "+
+	return []string{fmt.Sprintf("NDB node %s missed heartbeats at %s; NDB declares a node dead after four "+
 		"in a row, so check its host for overload, swapping and packet loss", w.node, w.at.UTC().Format("15:04 UTC"))}
 }

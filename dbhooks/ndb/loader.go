@@ -88,17 +88,22 @@ func (l loader) run(ctx context.Context, out output, name string, args ...string
 var unreadable = regexp.MustCompile(`(?i)failed to (open|read|load content|validate)|error (occurred while )?(reading|validating)`)
 
 // load creates the tables of a backup and inserts the rows. Indexes and foreign keys come last,
-// because the parts are consistent only together. extra are further options for the schema.
-func (l loader) load(ctx context.Context, b backupFiles, extra ...string) error {
-	err := l.restore(ctx, "creating the tables", b.parts[0], append(extra, "--restore-meta", "--disable-indexes")...)
-	for i, p := range b.parts {
+// because the parts are consistent only together. check runs after each of these tasks, and extra
+// are further options for the first.
+func (l loader) load(ctx context.Context, b backupFiles, check func(context.Context) error, extra ...string) (err error) {
+	do := func(task string, p backupPart, args ...string) {
 		if err == nil {
-			err = l.restore(ctx, fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, "--restore-data")
+			err = l.restore(ctx, task, p, args...)
+		}
+		if err == nil {
+			err = check(ctx)
 		}
 	}
-	if err == nil {
-		err = l.restore(ctx, "building the indexes", b.parts[0], "--rebuild-indexes")
+	do("creating the tables", b.parts[0], append(extra, "--restore-meta", "--disable-indexes")...)
+	for i, p := range b.parts {
+		do(fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, "--restore-data")
 	}
+	do("building the indexes", b.parts[0], "--rebuild-indexes")
 	if err != nil && unreadable.MatchString(err.Error()) {
 		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
 	}
@@ -189,14 +194,12 @@ func (d dictionary) missingSystemTable() string {
 	return ""
 }
 
-// drop removes the tables of a load of b that did not finish.
-func (l loader) drop(ctx context.Context, b backupFiles) error {
-	d, err := l.dictionary(ctx)
-	if err == nil && d.has("ForeignKey") { // a table cannot be dropped while another refers to it
-		err = l.restore(ctx, "dropping the foreign keys", b.parts[0], "--disable-indexes")
-	}
-	if err != nil {
-		return err
+// drop removes the tables in d, which a load of b has created.
+func (l loader) drop(ctx context.Context, b backupFiles, d dictionary) error {
+	if d.has("ForeignKey") { // a table cannot be dropped while another refers to it
+		if err := l.restore(ctx, "dropping the foreign keys", b.parts[0], "--disable-indexes"); err != nil {
+			return err
+		}
 	}
 	names := map[string][]string{}
 	for _, table := range d.userTables() {

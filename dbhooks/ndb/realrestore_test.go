@@ -137,7 +137,7 @@ func TestRealRestore(t *testing.T) {
 
 	c.step("a cluster with tables is left alone")
 	job.Restore = 1
-	expectRefusal(d.CheckSnapshot(ctx, job), "shop.a")
+	expectRefusal(d.BeforeDownload(ctx, job), "shop.a")
 	expectRefusal(install(job), "shop.a")
 	dropAll()
 
@@ -173,7 +173,11 @@ func TestRealRestore(t *testing.T) {
 	c.step("the tables can be dropped after the foreign keys were created")
 	l, err := d.newLoad(ctx, job)
 	must(t, err)
-	must(t, l.drop(ctx, l.files))
+	files, err := readBackup(job.Dir)
+	must(t, err)
+	objects, err := l.dictionary(ctx)
+	must(t, err)
+	must(t, l.drop(ctx, files, objects))
 
 	c.step("an existing tablespace is reused, and a verification creates none")
 	c.exec("DROP DATABASE shop", "CREATE DATABASE shop",

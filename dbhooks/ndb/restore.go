@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/wait"
 )
 
 // NDB cannot keep a second copy of its data, so a restore never replaces a table: it needs a cluster
@@ -38,6 +40,18 @@ const (
 	loadFinished loadPhase = "finished"
 )
 
+// access is whom the data nodes admit. Each node enters and leaves single user mode by itself.
+type access string
+
+const (
+	accessOpen      access = "admit all clients"
+	accessExclusive access = "are in single user mode"
+	accessMixed     access = "are partly in single user mode"
+)
+
+// accessPatience is how long a management node may take to show a change of single user mode.
+const accessPatience = 15 * time.Second
+
 // load is a restore into the running cluster.
 type load struct {
 	loader
@@ -46,14 +60,12 @@ type load struct {
 	v      snapshot
 	client *mgm.Client
 	status mgm.Status
+	access access
 }
 
 func (d *dataNode) newLoad(ctx context.Context, job dbhooks.BackupJob) (*load, error) {
 	l := &load{loader: loader{service: d.service, job: job}}
 	var err error
-	if l.files, err = readBackup(job.Dir); err != nil {
-		return nil, err
-	}
 	if l.v, err = d.placedSnapshot(); err != nil {
 		return nil, err
 	}
@@ -63,20 +75,55 @@ func (d *dataNode) newLoad(ctx context.Context, job dbhooks.BackupJob) (*load, e
 	if l.record.Restore != job.Restore {
 		l.record = loadRecord{Restore: job.Restore}
 	}
-	if l.status, err = d.clusterStatus(ctx, l.v.managementAddrs(), l.v.self.ID); err != nil {
-		return nil, err
-	}
-	if !l.anyDataNodeIs(mgm.Started) && !l.anyDataNodeIs(mgm.SingleUser) {
-		return nil, errors.New("no data node is running")
-	}
 	l.job.Home = cmp.Or(job.Home, l.v.launch.Home)
 	l.connect = connectArgs(d.defaultsFlag(), l.v.connectString(), l.record.API)
-	l.client, err = d.patientClient(l.status.Server)
-	return l, err
+	return l, l.observe(ctx)
+}
+
+// observe updates l.status and l.access. It fails if no data node is seen to be running.
+func (l *load) observe(ctx context.Context) (err error) {
+	if l.status, err = l.clusterStatus(ctx, l.v.managementAddrs(), l.v.self.ID); err != nil {
+		return err
+	}
+	switch open, exclusive := l.anyDataNodeIs(mgm.Started), l.anyDataNodeIs(mgm.SingleUser); {
+	case open && exclusive:
+		l.access = accessMixed
+	case open:
+		l.access = accessOpen
+	case exclusive:
+		l.access = accessExclusive
+	default:
+		return errors.New("no data node is running, or no management node has contact with one")
+	}
+	l.client, err = l.patientClient(l.status.Server)
+	return err
 }
 
 func (l *load) anyDataNodeIs(state mgm.State) bool {
 	return slices.ContainsFunc(l.status.OfType(mgm.Data), func(n mgm.Node) bool { return n.State == state })
+}
+
+// setAccess enters or leaves single user mode, and waits to see it: the replies prove nothing.
+func (l *load) setAccess(ctx context.Context, want access) (err error) {
+	switch {
+	case l.access == want:
+		return nil
+	case want == accessOpen:
+		err = l.client.ExitSingleUser(ctx)
+	default:
+		if err = l.setAccess(ctx, accessOpen); err == nil { // an earlier attempt may have reached some nodes
+			err = l.client.EnterSingleUser(ctx, l.record.API)
+		}
+	}
+	for deadline := time.Now().Add(accessPatience); err == nil; wait.Sleep(ctx, 100*time.Millisecond) {
+		if err = l.observe(ctx); err == nil && l.access == want {
+			return nil
+		}
+		if err == nil && time.Now().After(deadline) {
+			err = fmt.Errorf("the data nodes %s", l.access)
+		}
+	}
+	return fmt.Errorf("cannot enter or leave single user mode: %w", err)
 }
 
 func (l *load) enter(phase loadPhase) error {
@@ -84,14 +131,38 @@ func (l *load) enter(phase loadPhase) error {
 	return l.writeRecord(loadFile, l.record)
 }
 
-// check returns an error if the backup cannot be loaded. It changes nothing.
-func (l *load) check(ctx context.Context) error {
+// BeforeDownload fails if a backup would leave this host's data node no room for its checkpoints,
+// or if a restore is certain to be refused.
+func (d *dataNode) BeforeDownload(ctx context.Context, job dbhooks.BackupJob) error {
+	d.seenMu.Lock()
+	need := job.Backup.Size + ferryman.Bytes(d.memory.DataUsed) + minFreeSpace
+	d.seenMu.Unlock()
+	if disk := diskOf(job.Dir); disk != nil && disk.Free < need {
+		return fmt.Errorf("the backup and the data node's checkpoints need %s in %s, but only %s are free",
+			need.Human(), disk.Path, disk.Free.Human())
+	}
+	if job.Restore == 0 {
+		return nil
+	}
+	// A cluster that was created again can reuse the number of an earlier restore.
+	if err := removeIfExists(d.path(loadFile)); err != nil {
+		return err
+	}
+	l, err := d.newLoad(ctx, job)
+	if err != nil {
+		return err
+	}
+	return l.checkCluster(ctx)
+}
+
+// checkCluster returns an error if no backup can be loaded now. It changes nothing.
+func (l *load) checkCluster(ctx context.Context) error {
 	for _, name := range []string{"ndb_restore", "ndb_show_tables", "ndb_drop_table"} {
 		if _, err := l.tool(l.job.Home, name); err != nil {
 			return fmt.Errorf("%w: a restore needs NDB's program %s: %w", ferryman.ErrInvalid, name, err)
 		}
 	}
-	if l.anyDataNodeIs(mgm.SingleUser) {
+	if l.access != accessOpen {
 		return fmt.Errorf("%w: the cluster is in single user mode; run EXIT SINGLE USER MODE in ndb_mgm, and drop "+
 			"any tables that an interrupted restore has left, because they are incomplete", ferryman.ErrInvalid)
 	}
@@ -106,6 +177,11 @@ func (l *load) check(ctx context.Context) error {
 	if name := d.missingSystemTable(); name != "" && len(l.v.topology.OfRole(RoleSQL)) > 0 {
 		return fmt.Errorf("the SQL nodes have not created the system table %s yet; at least one must be running", name)
 	}
+	return nil
+}
+
+// checkCapacity fails if the backup's data cannot fit.
+func (l *load) checkCapacity(ctx context.Context) error {
 	_, capacity, err := memoryOfOneCopy(ctx, l.client, l.status)
 	if err == nil && l.files.Memory > capacity {
 		err = fmt.Errorf("%w: the backup's data used %s of DataMemory, but the node groups have %s in total; "+
@@ -126,13 +202,16 @@ func whyNotEmpty(d dictionary) string {
 	if more := len(tables) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("and %d more", more))
 	}
-	return fmt.Sprintf("a restore of NDB replaces no data, and the cluster has tables (%s); take a backup and "+
-		"drop them, or fetch single tables with `ferryman restore --into`", strings.Join(names, ", "))
+	return fmt.Sprintf("a restore of NDB replaces no data, and the cluster has tables (%s); drop them "+
+		"first, or fetch single tables with `ferryman restore --into`", strings.Join(names, ", "))
 }
 
 // InstallSnapshot implements dbhooks.Snapshotter. It loads the backup into the running cluster.
 func (d *dataNode) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
 	l, err := d.newLoad(ctx, job)
+	if err == nil {
+		l.files, err = readBackup(job.Dir)
+	}
 	for err == nil && l.record.Phase != loadFinished {
 		err = l.advance(ctx)
 	}
@@ -143,8 +222,8 @@ func (d *dataNode) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (
 }
 
 // advance completes the current phase. Each can be repeated after an interruption.
-func (l *load) advance(ctx context.Context) (err error) {
-	if l.status, err = l.client.Status(ctx); err != nil {
+func (l *load) advance(ctx context.Context) error {
+	if err := l.observe(ctx); err != nil {
 		return err
 	}
 	switch l.record.Phase {
@@ -153,15 +232,22 @@ func (l *load) advance(ctx context.Context) (err error) {
 	case loadRunning:
 		return l.loadOrUndo(ctx)
 	case loadLeaving:
-		if l.anyDataNodeIs(mgm.SingleUser) {
-			err = l.client.ExitSingleUser(ctx)
-		}
-		if err != nil {
-			return fmt.Errorf("cannot leave single user mode: %w", err)
+		if err := l.setAccess(ctx, accessOpen); err != nil {
+			return err
 		}
 		return l.enter(loadFinished)
 	}
-	if err := l.check(ctx); err != nil {
+	return l.begin(ctx)
+}
+
+func (l *load) begin(ctx context.Context) (err error) {
+	if l.anyDataNodeIs(mgm.Starting) { // it could not finish in single user mode
+		return errors.New("a data node is starting")
+	}
+	if err := l.checkCluster(ctx); err != nil {
+		return err
+	}
+	if err := l.checkCapacity(ctx); err != nil {
 		return err
 	}
 	if l.record.API, err = l.freeSlot(ctx); err != nil {
@@ -187,60 +273,63 @@ func (l *load) freeSlot(ctx context.Context) (int, error) {
 }
 
 func (l *load) excludeClients(ctx context.Context) error {
-	if !l.anyDataNodeIs(mgm.SingleUser) {
-		if err := l.client.EnterSingleUser(ctx, l.record.API); err != nil {
-			return fmt.Errorf("cannot enter single user mode: %w", err)
-		}
+	if err := l.setAccess(ctx, accessExclusive); err != nil {
+		return err
 	}
 	d, err := l.dictionary(ctx)
 	if err != nil {
 		return err
 	}
-	if l.record.Failure = whyNotEmpty(d); l.record.Failure != "" { // a client was faster
+	// A client may have created a table before single user mode began.
+	if l.record.Failure = whyNotEmpty(d); l.record.Failure != "" {
 		return l.enter(loadLeaving)
 	}
 	return l.enter(loadRunning)
 }
 
+var errAccessChanged = errors.New("single user mode ended during the load, so the cluster's tables are " +
+	"incomplete; drop them and restore again")
+
+// checkExclusive fails with errAccessChanged if clients may have used the tables, as they can after
+// a restart of the cluster.
+func (l *load) checkExclusive(ctx context.Context) error {
+	err := l.observe(ctx)
+	if err == nil && l.access != accessExclusive {
+		err = errAccessChanged
+	}
+	return err
+}
+
 func (l *load) loadOrUndo(ctx context.Context) error {
-	d, err := l.dictionary(ctx)
-	if err != nil {
+	d, err := l.undo(ctx) // an earlier attempt
+	if err == nil {
+		var options []string
+		if d.has("LogfileGroup") { // DROP DATABASE leaves it and the tablespaces, as does undo
+			options = append(options, "--no-restore-disk-objects")
+		}
+		if failure := l.load(ctx, l.files, l.checkExclusive, options...); failure != nil {
+			l.record.Failure = "the load failed and was undone: " + failure.Error()
+			if _, err = l.undo(ctx); err != nil {
+				err = fmt.Errorf("%w; the load cannot be undone yet: %w", failure, err)
+			}
+		}
+	}
+	if errors.Is(err, errAccessChanged) {
+		l.record.Failure = errAccessChanged.Error()
+	} else if err != nil {
 		return err
-	}
-	if len(d.userTables()) > 0 {
-		if err := l.undo(ctx); err != nil || l.record.Phase != loadRunning {
-			return err
-		}
-	}
-	if !l.anyDataNodeIs(mgm.SingleUser) {
-		return l.enter(loadEntering)
-	}
-	var options []string
-	if d.has("LogfileGroup") { // DROP DATABASE leaves it and the tablespaces, as does an earlier attempt
-		options = append(options, "--no-restore-disk-objects")
-	}
-	if failure := l.load(ctx, l.files, options...); failure != nil {
-		if err := l.undo(ctx); err != nil || l.record.Phase != loadRunning {
-			return errors.Join(failure, err)
-		}
-		l.record.Failure = "the load failed and was undone: " + failure.Error()
 	}
 	return l.enter(loadLeaving)
 }
 
-// undo drops the tables of an unfinished load. It gives the restore up instead if single user mode
-// has ended, as after a restart of the cluster, because clients may have written since.
-func (l *load) undo(ctx context.Context) (err error) {
-	if l.status, err = l.client.Status(ctx); err != nil {
-		return err
+// undo drops the tables of an unfinished load, and returns the dictionary as it was before.
+func (l *load) undo(ctx context.Context) (dictionary, error) {
+	d, err := l.dictionary(ctx)
+	if err == nil {
+		err = l.checkExclusive(ctx) // after the list was made, so that it has no client's table
 	}
-	switch {
-	case l.anyDataNodeIs(mgm.SingleUser):
-		return l.drop(ctx, l.files)
-	case !l.anyDataNodeIs(mgm.Started):
-		return errors.New("no data node is running")
+	if err != nil {
+		return nil, err
 	}
-	l.record.Failure = "single user mode ended during the load, so the cluster's tables are incomplete; " +
-		"drop them and restore again"
-	return l.enter(loadFinished)
+	return d, l.drop(ctx, l.files, d)
 }

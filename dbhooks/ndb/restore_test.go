@@ -79,6 +79,22 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 			prepare: func(c *fakeCluster) { interrupted(c, loadRunning, mgm.Started) },
 			err:     "single user mode ended", final: true,
 		},
+		"single user mode on only some nodes": {
+			prepare: func(c *fakeCluster) { interrupted(c, loadRunning, mgm.SingleUser); c.setState(3, mgm.Started) },
+			err:     "single user mode ended", final: true,
+		},
+		"a data node that is starting": {prepare: func(c *fakeCluster) { c.setState(3, mgm.Starting) }, err: "is starting"},
+		"no contact with the data nodes after the load": {
+			prepare: func(c *fakeCluster) { interrupted(c, loadLeaving, mgm.NoContact) }, err: "no data node is running",
+		},
+		"the record of another cluster's restore": {
+			prepare: func(c *fakeCluster) {
+				must(c.t, c.writeRecord(loadFile, loadRecord{Restore: 5, Phase: loadFinished}))
+				job := dbhooks.BackupJob{Restore: 5, Dir: c.path("backup"), Home: c.path("release")}
+				must(c.t, c.engine.(*dataNode).BeforeDownload(c.t.Context(), job))
+			},
+			log: "schema rows rows indexes",
+		},
 		"an interruption after the load": {prepare: func(c *fakeCluster) { interrupted(c, loadLeaving, mgm.SingleUser) }},
 	} {
 		c := newFakeCluster(t, productNDB, 1)

@@ -19,8 +19,8 @@ type discovery struct {
 	until time.Time // zero unless a search is running
 }
 
-// whyNotReady returns why if that is set, and otherwise a reason for as long as the search runs. A
-// search that fails does not keep the server from serving.
+// whyNotReady takes the reason for which the server cannot write, or "", and adds a running search
+// as a further reason. A search that fails does not keep the server from serving.
 func (d *discovery) whyNotReady(ctx context.Context, db *sql.DB, why string) string {
 	const singleUserError = "Got error 299 "
 	d.mu.Lock()

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"ferryman"
@@ -57,15 +58,8 @@ var schemaLimits = []string{
 // CheckSnapshot implements dbhooks.Snapshotter. A verification loads the backup into a scratch
 // cluster. A restore need not, because it loses nothing if its own load fails.
 func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error {
-	if job.Restore != 0 {
-		l, err := d.newLoad(ctx, job)
-		if err != nil {
-			return err
-		}
-		return l.check(ctx)
-	}
 	files, err := readBackup(job.Dir)
-	if err != nil {
+	if err != nil || job.Restore != 0 {
 		return err
 	}
 	if _, err := d.tool(job.Home, "ndb_restore"); err != nil {
@@ -83,7 +77,7 @@ func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 	ctx, s.stop = context.WithCancelCause(ctx)
 	defer s.stop(nil)
 	if err = s.start(ctx, memory); err == nil {
-		err = s.load(ctx, files)
+		err = s.load(ctx, files, context.Cause)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -165,6 +159,7 @@ func (s *scratchCluster) launch(ctx context.Context, dir string, names []string,
 	if err := startExpendable(cmd); err != nil {
 		return err
 	}
+	_ = syscall.Setpriority(syscall.PRIO_PROCESS, cmd.Process.Pid, 10) // the real data node comes first
 	s.servers.Go(func() {
 		err := cmd.Wait()
 		s.stop(fmt.Errorf("the temporary %s has exited (%v): %s", names[0], err, lastLines(out.String(), 3)))

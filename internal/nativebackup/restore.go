@@ -66,7 +66,17 @@ func (b *backups) download(ctx context.Context, job dbhooks.BackupJob) (point fe
 	return point, err
 }
 
+// downloadChecker is a Snapshotter that can tell early that a download would be harmful or useless.
+type downloadChecker interface {
+	BeforeDownload(ctx context.Context, job dbhooks.BackupJob) error
+}
+
 func (b *backups) downloadAndCheck(ctx context.Context, job dbhooks.BackupJob) (ferryman.RestorePoint, error) {
+	if checker, ok := b.engine.(downloadChecker); ok {
+		if err := checker.BeforeDownload(ctx, job); err != nil {
+			return ferryman.RestorePoint{}, err
+		}
+	}
 	point, err := b.download(ctx, job)
 	if err != nil {
 		return point, err
