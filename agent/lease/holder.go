@@ -334,8 +334,8 @@ func (h *Holder) expire(epoch uint64, until time.Duration) bool {
 	}
 	why := cmp.Or(h.failing, "cause unknown")
 	h.ended = fmt.Sprintf("the primary lease of epoch %d expired (%s), so the database was fenced to "+
-		"prevent split brain; writes resume when this node can reach a majority of the agents; check "+
-		"the network and run `ferryman status` on the other nodes", epoch, why)
+		"prevent split brain; another node may have been promoted since, and otherwise writes resume when "+
+		"this node can reach a majority of the agents; check the network and run `ferryman status` on the other nodes", epoch, why)
 	h.change(Wanted{}, 0, 0)
 	return true
 }

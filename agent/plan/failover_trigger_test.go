@@ -1,10 +1,12 @@
 package plan_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan"
 )
 
 func (x *sit) format3() *sit { x.s.Format = ferryman.FormatControls; return x }
@@ -120,4 +122,18 @@ func TestPrimaryFailsToStartDuringItsUpdate(t *testing.T) {
 		{"the rollout is halted", fails(down(ferryman.PartHalted, "2"), start, "2", 3), "begin-failover n1", ""},
 		{"no replica qualifies", empty(empty(fails(down(reverting, "1"), start, "1", 3), "n2"), "n3"), "", "no-candidate"},
 	})
+}
+
+func TestRollbackNamesTheServersError(t *testing.T) {
+	t.Parallel()
+	const fatal = `FATAL: could not access file "pg_cron"`
+	x := calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2").runs("n2", "2").
+		stopped("n2").instance("n2", func(in *ferryman.Instance) { in.LastError = fatal })
+	for i := range 3 {
+		x.did(ferryman.OpStart, "n2", func(st *step) { st.Args.Version, st.Attempt = "2", i+1 })
+	}
+	moves := plan.Next(x.s, x.v, t0).Moves
+	if len(moves) == 0 || moves[0].Status != ferryman.PartReverting || !strings.Contains(moves[0].Reason, fatal) {
+		t.Errorf("got %+v, want a rollback whose reason has %s", moves, fatal)
+	}
 }

@@ -212,7 +212,7 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != ferryman.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():
-		svc, _ := n.View.Status.Service(u.Service)
+		svc, _ := n.View.Status.Service(st.Service)
 		failPart(c, p, u.r, fmt.Sprintf("%s is still not ready after %d %s operations%s",
 			n.Name(), counted, st.Op, facts.Detail(cmp.Or(svc.Instance.LastError, n.Down))))
 	default:

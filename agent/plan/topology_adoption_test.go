@@ -36,7 +36,9 @@ func justAdopted(t *testing.T) *sit {
 
 func (x *sit) apply(t *testing.T, c state.Command) {
 	t.Helper()
-	c.At = t0
+	if c.At.IsZero() {
+		c.At = t0
+	}
 	next, _, err := state.Apply(x.s, c)
 	if err != nil {
 		t.Fatal(err)

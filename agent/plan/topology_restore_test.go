@@ -27,20 +27,12 @@ func (x *sit) advance(t *testing.T, now time.Time) (st ferryman.Step) {
 	t.Helper()
 	for range 5 {
 		d := plan.Next(x.s, x.v, now)
-		x.commit(t, state.Command{At: now, Moves: d.Moves, Steps: d.Steps})
+		x.apply(t, state.Command{At: now, Moves: d.Moves, Steps: d.Steps})
 		if i := slices.IndexFunc(x.s.Ledger, func(st ferryman.Step) bool { return st.Open() && st.Args.Backup != nil }); i >= 0 {
 			return x.s.Ledger[i]
 		}
 	}
 	return st
-}
-
-func (x *sit) commit(t *testing.T, c state.Command) {
-	t.Helper()
-	var err error
-	if x.s, _, err = state.Apply(x.s, c); err != nil {
-		t.Fatal(err)
-	}
 }
 
 func TestBootstrapOfADatabaseWithRoles(t *testing.T) {
@@ -57,7 +49,7 @@ func TestBootstrapOfADatabaseWithRoles(t *testing.T) {
 		if invalid {
 			o.Status, o.Reason = ferryman.StatusFailed, "raise DataMemory"
 		}
-		x.commit(t, state.Command{At: now, Outcomes: []ferryman.Outcome{o}})
+		x.apply(t, state.Command{At: now, Outcomes: []ferryman.Outcome{o}})
 	}
 
 	run(ferryman.OpRestoreCopy, false)
@@ -83,7 +75,7 @@ func TestLoadWaitsForItsNode(t *testing.T) {
 	t.Parallel()
 	x := blank(t)
 	copying := x.advance(t, t0)
-	x.commit(t, state.Command{At: t0, Outcomes: []ferryman.Outcome{{
+	x.apply(t, state.Command{Outcomes: []ferryman.Outcome{{
 		Step: copying.ID, Status: ferryman.StatusDone,
 		Result: ferryman.Result{Backup: &ferryman.BackupResult{Restored: &ferryman.RestorePoint{Backup: "b1"}}},
 	}}})
@@ -92,7 +84,7 @@ func TestLoadWaitsForItsNode(t *testing.T) {
 	if !x.s.Restore.In(ferryman.RestoreActivating) || !waitsFor(plan.Next(x.s, x.v, t0), "ferryman pause") {
 		t.Fatalf("the restore is %+v; only its node can undo a load, so it should wait and name the way out", x.s.Restore)
 	}
-	x.commit(t, state.Command{At: t0, Request: &ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"}})
+	x.apply(t, state.Command{Request: &ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"}})
 	if !x.s.Restore.In(ferryman.RestoreFailed) {
 		t.Errorf("after a pause, the restore is %+v", x.s.Restore)
 	}
