@@ -160,6 +160,7 @@ func (s postgresSite) slowArchiver(t *testing.T, e *harness.Recorder) {
 	t.Logf("no write was acknowledged for %s", s.handsOver(t, e, harness.Others(before)[0]))
 	e.OutlastsLease(t) // its guard has to leave it alone
 	s.prints(t, host, "status", "still archiving")
+	s.prints(t, host, "status", "kill -QUIT") // advice comes only after a while
 	drain()
 	s.returned(t, host, s.now(t))
 }
