@@ -86,6 +86,8 @@ func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
 func (r restore) whyNodeIsGivenUp() string {
 	c := r.c
 	switch {
+	case r.In(ferryman.RestoreStarting) && c.SinglePrimary && c.State.Primary.Epoch == 0 && c.IsOverdue(r.node):
+		return r.node.Name() + " is unreachable" // its copy has never accepted a write
 	case r.Node == "" || r.Committed() && (!r.Bootstrap || c.State.Initialised):
 		return ""
 	case r.node.ID() == "" || r.node.Member.Want == ferryman.WantLeaving:

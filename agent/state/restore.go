@@ -109,6 +109,9 @@ func (a *applier) restoreMove(t ferryman.Transition) error {
 		return a.commitRestore()
 	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreFencing):
 		a.enterPhase(ferryman.RestoreReady)
+	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreStarting) && r.Bootstrap && a.s.Primary.Epoch == 0:
+		a.s.Initialised, a.s.Founder = false, ""
+		a.retryRestore(t.Reason)
 	case t.Kind == ferryman.MoveBackRestore && r.Node != "" && (!r.Committed() || r.Bootstrap && !a.s.Initialised):
 		a.retryRestore(t.Reason)
 	case t.Kind == ferryman.MoveEndRestore && (!r.Committed() && t.Reason != "" || r.In(ferryman.RestoreStarting) && t.Reason == ""):
