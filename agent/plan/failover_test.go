@@ -182,7 +182,7 @@ func TestFailoverTrigger(t *testing.T) {
 		for want, x := range map[string]*sit{
 			"lease (duration 5s) was not renewed for 5s: it broke": watched(3).quiet(5*time.Second).view("n1", func(v *ferryman.NodeView) { v.Reachable, v.Error = false, "it broke" }),
 			"could not be restarted":                               crashed().failed(ferryman.OpStart, "n1", nil),
-			"keeps crashing (exit-code)":                           repaired(repaired(crashed(), 50*time.Second), 10*time.Second),
+			"keeps crashing: exit-code":                            repaired(repaired(crashed(), 50*time.Second), 10*time.Second),
 			"restarted without its data":                           watched(3).instance("n1", func(in *instance) { in.Writable, in.Initialised = false, false }),
 			"has not accepted writes for 10s: it is too slow":      watched(3).instance("n1", func(in *instance) { unwritable(in); in.Reason = "it is too slow" }).down("n1", 10*time.Second),
 		} {

@@ -75,7 +75,10 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 // isBackInService reports whether a service has recovered from the last step of a request.
 func isBackInService(c *facts.Cluster, n upgrade.Node, last *ferryman.Step) bool {
 	stale := last.Op == ferryman.OpStop && n.View.HealthySince.Before(last.Since)
-	return n.Down == "" && !last.Open() && !stale && c.RoleChange() == ""
+	// The next request would be refused if the primary did not count this replica yet.
+	uncounted := c.State.Primary.SyncReplicas > 0 && !n.Primary && !c.Replication().IsConnected(n) &&
+		c.Now.Sub(n.View.HealthySince) < facts.ReportGrace
+	return n.Down == "" && !last.Open() && !stale && !uncounted && c.RoleChange() == ""
 }
 
 // requestSteps returns the steps that fulfil r for one service if they succeed. Any start counts

@@ -124,17 +124,17 @@ func (q updateQueue) begin(p *proposal) {
 		}
 		goal, peers := r.Goal(), q.due
 		if !r.First && !r.KeepsTwoVersions(q.running, q.fallback, goal.Target, n) {
-			stray, ok := q.strayVersion()
-			if !ok {
+			if stray, ok := q.strayVersion(); ok {
+				n, goal = stray, r.From
+				peers = slices.DeleteFunc(slices.Clone(q.due), func(o upgrade.Node) bool {
+					return o.At(r.Part, goal.Target)
+				})
+			} else if !q.addsNoVersion(n) {
 				p.wait("versions", n.ID(), "node %s cannot be updated to %s yet: the cluster would run "+
 					"three different versions, and no other node can be rolled back now",
 					n.Name(), describe(goal.Target))
 				return
 			}
-			n, goal = stray, r.From
-			peers = slices.DeleteFunc(slices.Clone(q.due), func(o upgrade.Node) bool {
-				return o.At(r.Part, goal.Target)
-			})
 		}
 		v, w := q.check(n, peers)
 		p.add(w)
@@ -159,12 +159,21 @@ func (q updateQueue) strayVersion() (upgrade.Node, bool) {
 		return upgrade.Node{}, false
 	}
 	for _, n := range q.remaining {
-		available := !q.isOpen(n) && n.View.Reachable && n.Member.Want == ferryman.WantActive
+		available := !q.isOpen(n) && n.View.Reachable && n.Member.Want == ferryman.WantActive &&
+			!awaitsReclone(q.c, n, r.From)
 		if available && !n.At(r.Part, from) && r.KeepsTwoVersions(r.Units(q.c.Nodes), from, from, n) {
 			return n, true
 		}
 	}
 	return upgrade.Node{}, false
+}
+
+// addsNoVersion reports whether a unit has reached the goal already, and n can join it although the
+// last complete version no longer runs anywhere. A rollback would then add a third version.
+func (q updateQueue) addsNoVersion(n upgrade.Node) bool {
+	goal := q.r.To.Target
+	return slices.ContainsFunc(q.running, func(o upgrade.Node) bool { return o.At(q.r.Part, goal) }) &&
+		q.r.KeepsTwoVersions(q.running, goal, goal, n)
 }
 
 // check returns whether n's update may begin. peers are the units that have the same goal.

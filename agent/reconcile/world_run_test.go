@@ -219,6 +219,8 @@ func TestWorldOnceMore(t *testing.T) {
 		3120008217:    "a replica discards writes during a freeze, and its agent restarts",
 		3130000485:    "the most advanced replica hangs just before a failover is decided",
 		753140002426:  "the host of a bootstrap's copy is lost before the first promotion",
+		3150005541:    "two versions run, and neither is the last complete one",
+		753150006189:  "the rollback of a stray version keeps choosing a node that awaits its re-clone",
 		3000000000352: "a service that was stopped for its removal is placed again",
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"errors"
+	"fmt"
 	"os/exec"
 	"strings"
 	"testing"
@@ -49,6 +50,12 @@ func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
 			}
 		}
 		before = c.settle(t)
+		c.wait(t, "the primary counts both replicas", func(r ferryman.Report) error {
+			if in := harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance; len(in.Replicas) < 2 {
+				return fmt.Errorf("it lists %v", in.Replicas)
+			}
+			return nil
+		})
 	}
 	after := run("were preserved in", "reinit", primary, "--yes")
 	if in := harness.StatusOf(t, after, primary).Services[0].Instance; !in.Streaming {

@@ -54,7 +54,7 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart):
 		return "the primary's database exited (" + svc.Unit.Result + ") and could not be restarted"
 	case HasExited(svc) && c.primaryKeepsCrashing(n, svc):
-		return "the primary's database keeps crashing (" + svc.Unit.Result + ")"
+		return "the primary's database keeps crashing" + Detail(svc.Unit.Result)
 	case c.isMakingProgress(n), c.primaryIsComingUp(n, ferryman.OpStart), c.primaryStalledFor(n) < 2*lease:
 		return ""
 	}
