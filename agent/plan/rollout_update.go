@@ -50,9 +50,11 @@ func (u nodeUpdate) abandon(p *proposal, reason string) {
 
 func (u nodeUpdate) advance(p *proposal) {
 	c, n, database := u.c, u.n, u.Part == ferryman.PartDatabase
-	switch {
+	switch stranded := u.whyGroupIsStranded(); {
 	case c.IsOverdue(n):
 		u.giveUpOnNode(p)
+	case stranded != "":
+		failPart(c, p, u.r, stranded)
 	case u.r.StalledSince(facts.Later(u.Began, n.View.Moved)):
 		failPart(c, p, u.r, fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
 			n.Name(), c.Policy.ProgressDeadline, facts.Detail(n.Down)))

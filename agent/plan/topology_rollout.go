@@ -7,6 +7,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
 	"ferryman/upgrade"
 )
 
@@ -105,6 +106,26 @@ func goalOfStopped(c *facts.Cluster, svc ferryman.ServiceStatus) (ferryman.Goal,
 	}
 	together := c.DatabaseDown() && c.AnyPlaced(func(s facts.Placed) bool { return s.Role == svc.Tier && isBeingUpdated(c, s) })
 	return r.Goal(), r.Status == ferryman.PartReverting || r.Status == ferryman.PartOpen && together
+}
+
+// whyGroupIsStranded returns why the database stays down unless the rollout is rolled back, or "".
+// That is so if the service being updated has a peer that has stopped and cannot use its files with
+// the new parameters. The service itself may wait for that peer without ever failing.
+func (u nodeUpdate) whyGroupIsStranded() string {
+	c := u.c
+	own, placed := c.PlacedAt(u.n.ID(), u.Service)
+	if !placed || own.Group == "" || u.r.Status != ferryman.PartOpen || !c.DatabaseDown() {
+		return ""
+	}
+	peer, found := c.FirstPlaced(func(s facts.Placed) bool {
+		failed := c.Steps.Attempts(s.Node, s.Slot, ferryman.OpStart, u.FirstStep).LastClosed()
+		return s.Group == own.Group && s.ID != own.ID && s.Status.Instance.Diverged && steplog.Failed(failed)
+	})
+	if !found || maps.Equal(u.r.From.Target.Parameters, u.r.To.Target.Parameters) {
+		return ""
+	}
+	return "the database is down, and " + peer.Name() + " cannot start with the new parameters" +
+		facts.Detail(peer.Status.Instance.Reason)
 }
 
 // withRelease completes a stage or switch of a service with the release of its role.

@@ -112,6 +112,10 @@ func TestNDBInitialRestart(t *testing.T) {
 		}) {
 			return errors.New("the first data node still has its files")
 		}
+		// Once it runs, it waits for its peer instead of failing.
+		if svc, _ := r.View.Observed(data[0]); !svc.Instance.Running {
+			return errors.New("the first data node has not been started")
+		}
 		return nil
 	})
 	peer, _ := before.View.Observed(data[1])
