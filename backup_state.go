@@ -84,6 +84,8 @@ type BackupResult struct {
 	// failed because of its arguments. A retry helps in neither case.
 	Damaged bool `json:"damaged,omitempty"`
 	Invalid bool `json:"invalid,omitempty"`
+	// Partial reports that the failed step has left incomplete data in the running database.
+	Partial bool `json:"partial,omitempty"`
 }
 
 // BackupProgress is the progress of a running backup or restore step.
@@ -239,6 +241,11 @@ func (s State) AwaitsBootstrap() bool {
 	return s.Blank && s.Accepted != nil && s.Accepted.Document.Backups != nil &&
 		s.Accepted.Document.Backups.Bootstrap != nil
 }
+
+// PartlyRestoredText explains State.PartlyRestored to an operator.
+const PartlyRestoredText = "an interrupted restore may have left incomplete tables, so backups are suspended " +
+	"and health checks fail; end any single user mode, drop the tables and restore again, or keep them " +
+	"with `ferryman restore --cancel`"
 
 // AwaitsReclone reports whether a committed restore has made a node's data obsolete. Stopping its
 // database then costs no availability.

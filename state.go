@@ -37,6 +37,9 @@ type State struct {
 	// Blank reports that a cluster with roles was created with a backups block, and has neither
 	// restored a backup nor claimed a repository since. Only then does backups.bootstrap apply to it.
 	Blank bool `json:"blank,omitempty"`
+	// PartlyRestored reports that a restore into running servers has failed and may have left
+	// incomplete data. It lasts until a restore succeeds, or `ferryman restore --cancel`.
+	PartlyRestored bool `json:"partlyRestored,omitempty"`
 
 	Primary    Primary     `json:"primary,omitzero"`
 	Switchover *Switchover `json:"switchover,omitempty"`

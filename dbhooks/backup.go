@@ -87,6 +87,10 @@ type BackupServer interface {
 // verification fails with it, a full backup follows.
 var ErrDamagedBackup = errors.New("the backup is damaged")
 
+// ErrPartlyRestored means that ActivateRestore has given up and left incomplete data in the running
+// servers. The error must also wrap ferryman.ErrInvalid.
+var ErrPartlyRestored = errors.New("the cluster's tables are incomplete")
+
 // BackupJob holds the arguments of a BackupEngine's methods.
 type BackupJob struct {
 	Repository Repository `json:"repository"`

@@ -38,6 +38,9 @@ type ClusterInfo struct {
 	Backups *Repository `json:"backups,omitempty"`
 	// Standby is set while the cluster is a standby of another one.
 	Standby *StandbySource `json:"standby,omitempty"`
+	// Incomplete reports that a restore is loading data into the running servers, or has failed in
+	// the middle. Clients should be kept away.
+	Incomplete bool `json:"incomplete,omitempty"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
 }

@@ -68,7 +68,8 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	if s.prepareIsDue() {
 		s.prepare(p)
 	}
-	if s.Prepare.Step == 0 || s.Prepare.Error != "" || s.PreparedEpoch != c.State.Primary.Epoch ||
+	// Backups of incomplete data would pass their verification, and the good ones would expire.
+	if c.State.PartlyRestored || s.Prepare.Step == 0 || s.Prepare.Error != "" || s.PreparedEpoch != c.State.Primary.Epoch ||
 		len(p.steps) > 0 || c.Steps.IsRunning(ferryman.OpBackupExpire) {
 		return
 	}

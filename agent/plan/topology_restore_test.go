@@ -90,6 +90,27 @@ func TestLoadWaitsForItsNode(t *testing.T) {
 	}
 }
 
+func TestIncompleteTablesAreNotBackedUp(t *testing.T) {
+	t.Parallel()
+	x := blank(t)
+	for _, result := range []ferryman.BackupResult{{Restored: &ferryman.RestorePoint{}}, {Invalid: true, Partial: true}} {
+		o := ferryman.Outcome{Step: x.advance(t, t0).ID, Status: ferryman.StatusDone, Result: ferryman.Result{Backup: &result}}
+		if result.Invalid {
+			o.Status, o.Reason = ferryman.StatusFailed, "interrupted"
+		}
+		x.apply(t, state.Command{Outcomes: []ferryman.Outcome{o}})
+	}
+	x.s.Blank, x.s.Backups.Leftovers = false, nil // as after `ferryman restore`
+	x.s.Backups.Prepare = ferryman.BackupAttempts{Step: 1, Began: t0}
+	if st := x.advance(t, t0); st.Op != "" {
+		t.Fatalf("got step %q while the tables are incomplete", st.Op)
+	}
+	x.apply(t, state.Command{Request: &ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "a test"}})
+	if st := x.advance(t, t0); st.Op != ferryman.OpBackupCreate {
+		t.Errorf("got step %q after the operator accepted the tables, want a backup", st.Op)
+	}
+}
+
 func TestArbitratorIsNotRemovedIfOneHostWouldBecomeCritical(t *testing.T) {
 	t.Parallel()
 	x := running(t).count("data", 2)

@@ -208,6 +208,7 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 			"backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent: %w", dir, err)
 	}
 	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid)
+	out.Partial = errors.Is(err, dbhooks.ErrPartlyRestored)
 	mu.Lock()
 	defer mu.Unlock()
 	return ferryman.Result{Backup: out, SetAside: setAside, Notes: notes}, err

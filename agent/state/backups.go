@@ -62,6 +62,8 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 		return refuse("this cluster has read-only access to its backup repository")
 	case a.s.Unmanaged != nil:
 		return refuse("Ferryman is paused; run `ferryman resume` first")
+	case a.s.PartlyRestored && r.Kind != ferryman.RequestListBackups && !a.s.Restore.Open():
+		return refuse("%s", ferryman.PartlyRestoredText)
 	case a.s.AwaitsBootstrap() && !a.s.Restore.Open():
 		return refuse("the cluster has yet to restore the backup that backups.bootstrap names; see `ferryman status`")
 	case a.s.Restore.Open():

@@ -45,6 +45,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 		r.Pinned = m.ID
 	}
 	if old.Open() {
+		a.s.PartlyRestored = a.s.Topology != nil
 		a.finishRestore("the restore had stalled, and " + req.By + " requested a new one")
 	}
 	a.beginRestore(r)
@@ -267,7 +268,8 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 	case st.Op == ferryman.OpRestoreActivate && o.Done():
 		a.activated(st)
 	case st.Op == ferryman.OpRestoreActivate && result.Invalid && a.s.Primary.Epoch == 0 && a.restoreMayFail():
-		a.finishRestore(o.Reason) // an engine without a primary has refused, and is still serving
+		a.s.PartlyRestored = a.s.PartlyRestored || result.Partial
+		a.finishRestore(o.Reason) // an engine without a primary has given up, and is still running
 	case st.Op != ferryman.OpRestoreCopy:
 	case o.Done() && result.Restored != nil:
 		r.Restored, r.Reason = result.Restored, ""
@@ -286,7 +288,7 @@ func (a *applier) activated(st ferryman.Step) {
 	a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id ferryman.NodeID) bool { return id == st.Node })
 	a.s.Backups.FullFrom = a.s.LastStep + 1
 	a.s.Backups.Create.Failures = 0
-	a.s.Blank = false
+	a.s.Blank, a.s.PartlyRestored = false, false
 	a.enterPhase(ferryman.RestoreStarting)
 	if a.s.Restore.Bootstrap && !a.s.Initialised {
 		a.s.Initialised, a.s.Founder = true, st.Node
@@ -347,6 +349,9 @@ func (a *applier) forgetLeftover(node ferryman.NodeID) {
 // cancelRestore handles `ferryman restore --cancel`.
 func (a *applier) cancelRestore(req ferryman.Request) error {
 	switch r := a.s.Restore; {
+	case !r.Open() && a.s.PartlyRestored:
+		a.s.PartlyRestored, a.s.Blank = false, false
+		return nil
 	case !r.Open():
 		return refuse("no restore is in progress")
 	case r.Bootstrap:
@@ -368,8 +373,8 @@ func (a *applier) abandonRestoreForPause() error {
 	switch {
 	case !r.Open():
 	case r.Committed() && a.s.Topology != nil:
-		a.finishRestore("Ferryman was paused during the load, which may have left incomplete tables and the " +
-			"cluster in single user mode; see the manual's page on this database's backups")
+		a.s.PartlyRestored = true
+		a.finishRestore("Ferryman was paused while the backup was being loaded")
 	case r.BlocksWrites() && a.at.Sub(r.Since) < timeout.Std():
 		return refuse("a restore is replacing the primary; retry when it has finished, or has stalled for %s", timeout)
 	case r.Committed():

@@ -76,7 +76,8 @@ sudo -u postgres ferryman restore --to "yesterday 14:00" --into /var/tmp/copy`,
 	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")
 	f.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	f.BoolVar(&r.noWait, "no-wait", false, "return without waiting for the restore")
-	f.BoolVar(&r.cancel, "cancel", false, "cancel the restore in progress, unless it is already replacing the cluster's data")
+	f.BoolVar(&r.cancel, "cancel", false, "cancel the restore in progress, unless it is already replacing the cluster's data; "+
+		"after an interrupted restore of NDB, keep the tables that it left")
 	for _, other := range []string{"to", "node", "into", "dry-run"} {
 		c.MarkFlagsMutuallyExclusive("cancel", other)
 	}
@@ -102,7 +103,7 @@ func parseTarget(text string, catalog ferryman.Catalog, now time.Time) (t ferrym
 		}
 	default:
 		if t.Time, err = when.ParsePast(text, now); err != nil {
-			return t, usage("--to: %w; an LSN, a backup from `ferryman backups list` or latest can be given instead", err)
+			return t, usage("--to: %w; an LSN, backup:ID or latest can be given instead", err)
 		}
 		if t.Time = t.Time.UTC().Truncate(time.Microsecond); t.Time.Year() < 2000 {
 			return t, usage("--to: %s is earlier than any backup", text)
@@ -197,7 +198,7 @@ func (r *restorer) wait(c *cobra.Command, client *rpc.ControlClient, seen uint64
 			return false, nil
 		}
 		if w := now.AssessWrites(); now.State.Topology != nil && w.Status == ferryman.WritesUnavailable {
-			progress.print(w.Reason)
+			progress.print("waiting until clients can write; see `ferryman status`")
 			return false, nil
 		}
 		return true, nil

@@ -27,6 +27,9 @@ type summary struct {
 	Memory ferryman.Bytes `json:"memory"`
 }
 
+// memoryToLoad allows for the memory that NDB keeps in reserve, and that an index build takes.
+func (s summary) memoryToLoad() ferryman.Bytes { return s.Memory * 5 / 4 }
+
 // backupFiles is a downloaded backup.
 type backupFiles struct {
 	summary
@@ -101,7 +104,8 @@ func (l loader) load(ctx context.Context, b backupFiles, check func(context.Cont
 	}
 	do("creating the tables", b.parts[0], append(extra, "--restore-meta", "--disable-indexes")...)
 	for i, p := range b.parts {
-		do(fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, "--restore-data")
+		// Otherwise an SQL node logs the rows of those tables that a client happens to open.
+		do(fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, "--restore-data", "--no-binlog")
 	}
 	do("building the indexes", b.parts[0], "--rebuild-indexes")
 	if err != nil && unreadable.MatchString(err.Error()) {

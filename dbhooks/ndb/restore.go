@@ -29,6 +29,8 @@ type loadRecord struct {
 	API int `json:"api"`
 	// Failure is why the load failed, once its tables have been dropped.
 	Failure string `json:"failure,omitempty"`
+	// Partial reports that the load failed, and that its tables could not be dropped.
+	Partial bool `json:"partial,omitempty"`
 }
 
 type loadPhase string
@@ -185,7 +187,8 @@ func (l *load) checkCapacity(ctx context.Context) error {
 	_, capacity, err := memoryOfOneCopy(ctx, l.client, l.status)
 	if err == nil && l.files.Memory > capacity {
 		err = fmt.Errorf("%w: the backup's data used %s of DataMemory, but the node groups have %s in total; "+
-			"raise DataMemory", ferryman.ErrInvalid, l.files.Memory.Human(), capacity.Human())
+			"raise DataMemory until they have %s", ferryman.ErrInvalid, l.files.Memory.Human(), capacity.Human(),
+			l.files.memoryToLoad().Human())
 	}
 	return err
 }
@@ -215,7 +218,11 @@ func (d *dataNode) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (
 	for err == nil && l.record.Phase != loadFinished {
 		err = l.advance(ctx)
 	}
-	if err == nil && l.record.Failure != "" {
+	switch {
+	case err != nil:
+	case l.record.Partial:
+		err = fmt.Errorf("%w: %w", ferryman.ErrInvalid, errAccessChanged)
+	case l.record.Failure != "":
 		err = fmt.Errorf("%w: %s", ferryman.ErrInvalid, l.record.Failure)
 	}
 	return "", err
@@ -287,8 +294,8 @@ func (l *load) excludeClients(ctx context.Context) error {
 	return l.enter(loadRunning)
 }
 
-var errAccessChanged = errors.New("single user mode ended during the load, so the cluster's tables are " +
-	"incomplete; drop them and restore again")
+var errAccessChanged = fmt.Errorf("single user mode ended during the load, so %w; drop them and restore again",
+	dbhooks.ErrPartlyRestored)
 
 // checkExclusive fails with errAccessChanged if clients may have used the tables, as they can after
 // a restart of the cluster.
@@ -314,9 +321,7 @@ func (l *load) loadOrUndo(ctx context.Context) error {
 			}
 		}
 	}
-	if errors.Is(err, errAccessChanged) {
-		l.record.Failure = errAccessChanged.Error()
-	} else if err != nil {
+	if l.record.Partial = errors.Is(err, errAccessChanged); err != nil && !l.record.Partial {
 		return err
 	}
 	return l.enter(loadLeaving)

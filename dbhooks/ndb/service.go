@@ -59,6 +59,8 @@ type snapshot struct {
 	stored   settings
 	launch   launch
 	process  process // zero if none is running
+
+	incomplete bool // as in dbhooks.ClusterInfo
 }
 
 func (v snapshot) running() bool { return v.process.PID != 0 }
@@ -76,7 +78,7 @@ func (s *service) takeSnapshot(searchEvery time.Duration) (v snapshot, err error
 	if err != nil {
 		return v, err
 	}
-	v.topology = info.Topology
+	v.topology, v.incomplete = info.Topology, info.Incomplete
 	v.self, _ = v.topology.ByID(info.ID)
 	err = errors.Join(s.readRecord(settingsFile, &v.stored), s.readRecord(launchFile, &v.launch))
 	if err != nil {

@@ -127,7 +127,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Initialised, in.Version = true, v.launch.Version
 		setUnobservable(&in, fmt.Errorf("mysqld refuses the agent's connection as user %s: %w", s.username(), err))
 		// Applications have accounts of their own, so load balancers must keep using the server.
-		in.Writable = !exists(s.path(drainedFile)) && s.isConnected(ctx, v)
+		in.Writable = !exists(s.path(drainedFile)) && !v.incomplete && s.isConnected(ctx, v)
 		return in, nil
 	case err != nil:
 		in.Running, in.Reason = true, "mysqld is not responding: "+err.Error()
@@ -152,7 +152,14 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Detail.Node.State = "NOT_READY"
 		return in, nil
 	}
-	in.Healthy, in.Writable, in.Detail.Node.State = true, !in.Drained, "CONNECTED"
+	in.Healthy, in.Writable, in.Detail.Node.State = true, !in.Drained && !v.incomplete, "CONNECTED"
+	if v.incomplete {
+		in.Reason = "the health check fails, because a restore has not finished loading the tables"
+	}
+	if n := status["Ndb_metadata_excluded_count"]; n > 0 {
+		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
+			"for example because a local table has the same name; see its error log", n))
+	}
 	in.Blockers = s.clientBlockers(ctx, v)
 	if in.Work != nil {
 		in.Blockers = append(in.Blockers, "it "+in.Work.What)
@@ -173,7 +180,7 @@ func (s *sqlNode) isConnected(ctx context.Context, v snapshot) bool {
 // globalStatus returns the counters that describe the server's connection to the cluster.
 func globalStatus(ctx context.Context, db *sql.DB) (map[string]int, error) {
 	rows, err := db.QueryContext(ctx, "SHOW GLOBAL STATUS WHERE Variable_name IN "+
-		"('Ndb_cluster_node_id', 'Ndb_number_of_ready_data_nodes')")
+		"('Ndb_cluster_node_id', 'Ndb_number_of_ready_data_nodes', 'Ndb_metadata_excluded_count')")
 	if err != nil {
 		return nil, err
 	}

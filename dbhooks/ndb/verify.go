@@ -65,7 +65,7 @@ func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 	if _, err := d.tool(job.Home, "ndb_restore"); err != nil {
 		return fmt.Errorf("%w; or set backups.verifyEvery to never", err)
 	}
-	memory := max(files.Memory*5/4, sizeOf(job.Dir)) + 64<<20
+	memory := max(files.memoryToLoad(), sizeOf(job.Dir)) + 64<<20
 	if free := availableMemory(); memory+scratchOverhead > free*3/4 {
 		return fmt.Errorf("a test restore needs %s of memory and may use three quarters of the %s that are "+
 			"available; set backups.verifyEvery to never, and test the backups in another cluster with "+

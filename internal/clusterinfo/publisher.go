@@ -135,6 +135,7 @@ func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.C
 	info := dbhooks.ClusterInfo{Settings: s.Settings(self), Paused: s.Unmanaged != nil}
 	placement, _ := s.Topology.Find(self, service)
 	info.Topology, info.ID = s.Topology, placement.ID
+	info.Incomplete = s.PartlyRestored || s.Topology != nil && s.Restore.Committed()
 	for _, m := range s.Members {
 		for _, svc := range m.Services {
 			if svc.Slot != service {

@@ -71,6 +71,9 @@ func (r report) backupProblems() (rows [][]text) {
 			rows = append(rows, []text{{"backups", red}, {s: problem}})
 		}
 	}
+	if r.State.PartlyRestored {
+		rows = append(rows, []text{{"restore", red}, {s: ferryman.PartlyRestoredText}})
+	}
 	if last := r.State.Restore; last.In(ferryman.RestoreFailed) && r.Time.Sub(last.Since) < restoreShownFor {
 		rows = append(rows, []text{{"restore", amber},
 			{s: fmt.Sprintf("did not complete (%s ago): %s", r.ago(last.Since), ferryman.Brief(last.Reason))}})

@@ -10,6 +10,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/s3test"
+	"ferryman/test/internal/harness"
 )
 
 // TestNDBRestore follows docs/ndb-backups.md, with the packaged units.
@@ -60,14 +61,7 @@ func TestNDBRestore(t *testing.T) {
 			expectRows(t)
 		}},
 		scenario{"the loading agent is killed", func(t *testing.T) {
-			s.asRoot(t, "n1", "DROP DATABASE shop")
-			s.says(t, "n1", "restore --yes --no-wait --to "+backup)
-			r := s.await(t, "the rows are being loaded", func(r ferryman.Report) error {
-				if p := r.View.Nodes[r.State.Restore.Node].Status.Backup; p == nil || !strings.Contains(p.Work.What, "loading part") {
-					return fmt.Errorf("the restore is %+v", r.State.Restore)
-				}
-				return nil
-			})
+			r := s.beginLoad(t, backup)
 			s.killUnit(t, r.State.NodeName(r.State.Restore.Node), "ferryman")
 			t.Log(s.says(t, "n1", "status || true"))
 			if checkSQLHealth("n1") == nil {
@@ -75,6 +69,24 @@ func TestNDBRestore(t *testing.T) {
 			}
 			s.awaitRestore(t)
 			expectRows(t)
+		}},
+		scenario{"single user mode ends during the load", func(t *testing.T) {
+			s.beginLoad(t, backup)
+			s.ndbMgm(t, "EXIT SINGLE USER MODE")
+			s.await(t, "the restore has failed", func(r ferryman.Report) error {
+				if !r.State.PartlyRestored {
+					return fmt.Errorf("it is %+v", r.State.Restore)
+				}
+				return ndbSettled(r)
+			})
+			t.Log(s.says(t, "n1", "status || true"))
+			if _, err := s.try("n1", "ferryman", "backups", "create"); err == nil || checkSQLHealth("n1") == nil {
+				t.Error("the incomplete tables can be backed up, or pass the load balancer's check")
+			}
+			s.asRoot(t, "n1", "DROP DATABASE shop")
+			s.says(t, "n1", "restore --yes --to "+backup)
+			expectRows(t)
+			harness.Soon(t, "the load balancer's check passes", func() error { return checkSQLHealth("n1") })
 		}},
 		scenario{"disaster recovery", func(t *testing.T) {
 			s.onEach(t, `systemctl kill --signal=KILL 'ferryman*' || true; systemctl stop 'ferryman*'
@@ -91,6 +103,19 @@ func TestNDBRestore(t *testing.T) {
 			s.says(t, "n1", "backups create")
 		}},
 	)
+}
+
+// beginLoad drops the database, and returns while a restore is loading its rows.
+func (s *ndbSite) beginLoad(t *testing.T, backup string) ferryman.Report {
+	t.Helper()
+	s.asRoot(t, "n1", "DROP DATABASE shop")
+	s.says(t, "n1", "restore --yes --no-wait --to "+backup)
+	return s.await(t, "the rows are being loaded", func(r ferryman.Report) error {
+		if p := r.View.Nodes[r.State.Restore.Node].Status.Backup; p == nil || !strings.Contains(p.Work.What, "loading part") {
+			return fmt.Errorf("the restore is %+v", r.State.Restore)
+		}
+		return nil
+	})
 }
 
 func (s *ndbSite) awaitRestore(t *testing.T) {
