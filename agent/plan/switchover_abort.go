@@ -52,6 +52,10 @@ func (sw switchover) restore(p *proposal) {
 func (sw switchover) awaitOldPrimary(p *proposal) {
 	p.wait("unreachable", sw.From, "the switchover was aborted; the primary %s is unreachable "+
 		"and will be made writable again when it responds", sw.from.Name())
+	if !sw.c.LeaseEnforced() {
+		p.wait("primary-lost", sw.From, "failover is manual; if %s is lost, make sure that it accepts no writes "+
+			"and run `ferryman failover --primary-is-dead`", sw.from.Name())
+	}
 }
 
 // oldPrimaryFailed reports whether the old primary is down or hung although, since the fence, it

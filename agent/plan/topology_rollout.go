@@ -101,8 +101,15 @@ func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Pl
 // another member of the role is being updated, because that one cannot come up alone.
 func goalOfStopped(c *facts.Cluster, svc ferryman.ServiceStatus) (ferryman.Goal, bool) {
 	r := c.Rollout(ferryman.PartDatabase)
-	if c.State.Topology == nil || !c.State.Rollout.Open() || svc.Up() {
+	if !c.State.Rollout.Open() || svc.Up() {
 		return ferryman.Goal{}, false
+	}
+	if c.State.Topology == nil { // the state of the whole database is unknown, unless it cannot run
+		together := slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+			updated, ok := n.View.Status.Service(c.Updates()[n.ID()].Service)
+			return ok && updated.Tier == svc.Tier && updated.Instance.Running && !updated.Instance.Healthy
+		})
+		return r.Goal(), together && len(c.Tiers) > 1 && r.Status == ferryman.PartOpen && r.OldVersionCrashes()
 	}
 	together := c.DatabaseDown() && c.AnyPlaced(func(s facts.Placed) bool { return s.Role == svc.Tier && isBeingUpdated(c, s) })
 	return r.Goal(), r.Status == ferryman.PartReverting || r.Status == ferryman.PartOpen && together

@@ -242,7 +242,7 @@ func (w *world) blackout() {
 // the others have. What nobody had to show is lost; what somebody had is not.
 func (w *world) gains(n *wnode, st ferryman.Step) {
 	if w.disks || w.volatile || w.yielded {
-		w.forgive(n, nil, st.Since, w.ruledOutAt[st.ID], "accepts writes")
+		w.forgive(n, nil, w.decidedAt[st.ID], w.ruledOutAt[st.ID], "accepts writes")
 	}
 }
 
@@ -320,7 +320,8 @@ func (w *world) replaces(n, src *wnode) {
 		return
 	}
 	for _, id := range missing(n.db.log, src.db.log) {
-		if _, acked := slices.BinarySearch(w.once, id); acked {
+		seen := uint64(slices.Index(n.db.log, id)) < n.db.place.Position
+		if _, acked := slices.BinarySearch(w.once, id); acked && seen {
 			w.log("%s replaces write %d, which was acknowledged, and what came after it", n.name, id)
 			w.struck["copies that replaced acknowledged writes"]++
 			w.gone = append(w.gone, &wgone{node: n, first: id, boot: n.bootID})

@@ -165,7 +165,7 @@ func (w *world) replaced(before ferryman.State) {
 		return // its host failed after it answered; gains judges whoever accepts writes next
 	}
 	if f.By == "" && w.disks {
-		w.forgive(to, from, w.now, ruledOut(w.state), "takes the place of "+from.name)
+		w.forgive(to, from, w.decided, ruledOut(w.state), "takes the place of "+from.name)
 		return
 	}
 	w.acked = slices.DeleteFunc(w.acked, func(id int) bool { _, gone := slices.BinarySearch(lost, id); return gone })

@@ -93,7 +93,7 @@ func ruledOut(s ferryman.State) (ids []ferryman.NodeID) {
 // cannot be recalled, so settings that change later neither condemn nor excuse it.
 func (w *world) recordRuledOut(before ferryman.State) {
 	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
-		w.ruledOutAt[id] = ruledOut(w.state)
+		w.ruledOutAt[id], w.decidedAt[id] = ruledOut(w.state), w.decided
 	}
 }
 

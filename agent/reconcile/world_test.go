@@ -48,6 +48,9 @@ type world struct {
 	tell     bool
 	plant    bug // a planted bug; empty for none
 	decision ferryman.Decision
+	// decided is when that was made, and decidedAt the same for each step. Its commit can be slow.
+	decided   time.Time
+	decidedAt map[uint64]time.Time
 
 	kind kind
 	wfailover
@@ -64,7 +67,8 @@ var begin = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func newWorld(seed uint64) *world {
 	w := &world{rng: rand.New(rand.NewPCG(seed, 1)), now: begin, raft: map[ferryman.NodeID]ferryman.Suffrage{},
-		byStep: map[uint64]time.Time{}, bad: map[string]string{}, struck: map[string]int{}, faults: true}
+		byStep: map[uint64]time.Time{}, bad: map[string]string{}, struck: map[string]int{}, faults: true,
+		decidedAt: map[uint64]time.Time{}}
 	w.kind, w.results = kindOf(seed), seed%8 != 1
 	w.inPlace = w.kind == kindStops && seed%7 == 0
 	w.opTime = []time.Duration{50 * time.Millisecond, time.Second, 4 * time.Second}[w.rng.IntN(3)]
@@ -316,7 +320,7 @@ func (w *world) decide() {
 		w.view.Lease = w.leader.granter.View(w.state)
 	}
 	cmd, d := w.batch(outcomes)
-	w.decision = d
+	w.decision, w.decided = d, w.now
 	w.checkFailoverStart(d, outcomes)
 	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
 		w.violated("why", "the plan does nothing and does not say why")

@@ -83,6 +83,7 @@ func (e Election) objection(n upgrade.Node, h ferryman.Held) string {
 		e.promotedByHand(h),
 		e.regressedSinceAnswer(n, h),
 		e.inconclusiveAnswers(h),
+		e.lastOfLeavingReplicas(n),
 		e.behindRunningPrimary(h),
 		e.beforePromotionPoint(h),
 		e.behindUnansweredReplica(h),
@@ -150,6 +151,17 @@ func (e Election) inconclusiveAnswers(h ferryman.Held) (why string) {
 		return ""
 	}
 	return why
+}
+
+// lastOfLeavingReplicas objects to an automatic failover if all synchronous replicas are leaving.
+// A dead one may then have been removed although the others lack the writes that it confirmed.
+func (e Election) lastOfLeavingReplicas(n upgrade.Node) string {
+	s := &e.c.State
+	stays := func(id ferryman.NodeID) bool { return s.Members[id].Want != ferryman.WantLeaving }
+	if e.f.By != "" || n.ID() == e.f.From || s.Required() == 0 || slices.ContainsFunc(s.Holders(), stays) {
+		return ""
+	}
+	return n.Name() + " is leaving the cluster, as are all synchronous replicas, and may lack acknowledged writes"
 }
 
 // behindRunningPrimary objects to an automatic failover to h while the old primary is running, can

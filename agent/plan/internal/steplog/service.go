@@ -143,10 +143,10 @@ func (l Log) Remedies(node ferryman.NodeID, service string, downSince, recentAft
 
 // StoppedByRollout reports whether a rollout stopped a service, and no start has succeeded since.
 func (l Log) StoppedByRollout(node ferryman.NodeID, service string) bool {
-	stop := l.lastDone(node, service, ferryman.OpStop)
-	if stop == nil || stop.Rule != ferryman.RuleUpgrade {
-		return false
-	}
 	start := l.lastDone(node, service, ferryman.OpStart)
-	return start == nil || start.ID < stop.ID
+	// A primary that its switchover has shut down gets no stop. Its switch may not have reported.
+	steps := []*ferryman.Step{l.lastDone(node, service, ferryman.OpStop), l.Attempts(node, service, ferryman.OpSwitch, 0).Last()}
+	return slices.ContainsFunc(steps, func(st *ferryman.Step) bool {
+		return st != nil && st.Rule == ferryman.RuleUpgrade && (start == nil || start.ID < st.ID)
+	})
 }
