@@ -49,8 +49,10 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 			surplus := leastNeeded(c, all)
 			surplus.Stage = ferryman.StageLeaving
 			d.Set(surplus.Placement)
-			if why := whyCritical(c, &d.Topology); why != "" && c.State.Topology.CriticalHost() == "" {
-				ch.wait("topology", surplus.Node, "%s will not be removed: %s", surplus.Name(), why)
+			if whyCritical(c, &d.Topology) != "" && c.State.Topology.CriticalHost() == "" {
+				ch.wait("colocation", surplus.Node, "%s will not be removed, because the loss of host %s would then "+
+					"stop the database; raise the count again, or set database.roles.%s.allowColocation",
+					surplus.Name(), d.CriticalHost(), role.Name)
 			} else {
 				ch.commit(d, "%s will be removed", surplus.Name())
 			}

@@ -208,7 +208,8 @@ func (w *world) backupEffect(n *wnode, st ferryman.Step) (res ferryman.Result, f
 			w.struck["damaged backups found"]++
 			return res, "the backup is damaged"
 		}
-		out.Restored = &ferryman.RestorePoint{Backup: b.ID}
+		end := ferryman.Place{History: b.data.history, Position: uint64(len(b.data.log))}
+		out.Restored = &ferryman.RestorePoint{Backup: b.ID, End: end}
 		if st.Op == ferryman.OpRestoreCopy {
 			w.copies[n] = wcopy{restore: args.Restore, data: b.data}
 		}

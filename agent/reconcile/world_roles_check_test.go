@@ -148,6 +148,10 @@ func (w *world) fixHosts() {
 			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.Count++ })
 			w.publish()
 		}
+		if x.Code == "colocation" && w.state.Topology != nil && !w.doc.Database.Roles[tierManagement].AllowColocation {
+			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.AllowColocation = true })
+			w.publish()
+		}
 	}
 	stuck := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
 		return x.Code == "colocation" || x.Code == "shrink" || x.Code == "missing-service"

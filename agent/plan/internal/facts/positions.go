@@ -174,5 +174,8 @@ func (c *Cluster) PrimaryOnForeignHistory() bool {
 	if !svc.Traits.TellsDown || c.State.Primary.History == "" || history == "" || c.State.Order(history) > 0 {
 		return false
 	}
+	if r := c.State.Restore; r.In(ferryman.RestoreComplete) && r.Restored != nil && r.Restored.End == svc.Instance.Place() {
+		return false // a crash has undone the promotion of the restored copy
+	}
 	return !c.Steps.PromotionMayExplain(history)
 }
