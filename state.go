@@ -35,7 +35,7 @@ type State struct {
 	Initialised bool   `json:"initialised"`
 	Founder     NodeID `json:"founder,omitempty"`
 	// Blank reports that a cluster with roles was created with a backups block, and has neither
-	// restored a backup nor claimed a repository since. Only then does backups.bootstrap apply to it.
+	// restored a backup nor claimed a repository since. Only then does backups.bootstrap apply.
 	Blank bool `json:"blank,omitempty"`
 	// PartlyRestored reports that a restore into running servers has failed and may have left
 	// incomplete data. It lasts until a restore succeeds, or `ferryman restore --cancel`.

@@ -161,8 +161,8 @@ func (w *world) replaced(before ferryman.State) {
 	w.struck["failovers"]++
 	w.struck["writes lost"] += len(lost)
 	w.log("%s takes the place of %s without %d acknowledged writes", to.name, from.name, len(lost))
-	if f.By == "" && w.disks && !to.alive {
-		return // its host failed after it answered; gains judges whoever accepts writes next
+	if f.By == "" && w.disks && (!to.alive || !to.db.running) {
+		return // it failed after it answered; gains judges whoever accepts writes next
 	}
 	if f.By == "" && w.disks {
 		w.forgive(to, from, w.decided, ruledOut(w.state), "takes the place of "+from.name)

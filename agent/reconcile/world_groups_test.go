@@ -53,6 +53,7 @@ type wproc struct {
 	start              int
 	begun              bool // since its host was started
 	fell               time.Time
+	rose               time.Time // when it last finished starting
 	dies               time.Time
 	wmember
 }
@@ -219,7 +220,7 @@ func (w *world) heartbeat() {
 				p.started = up > 0 && all
 			}
 			if p.started {
-				p.served = true
+				p.served, p.rose = true, w.now
 				w.log("%s of %s is started", p.tier, n.name)
 			}
 		}

@@ -25,7 +25,7 @@ func (w *world) stops(n *wnode, p *wproc, st ferryman.Step) {
 	was := p.started
 	p.ends()
 	p.stopped = was
-	if !was || p.tier != tierData || w.groupUp(n.group) {
+	if !was || p.tier != tierData || w.groupUp(n.group) || p.rose.After(st.Since) {
 		return
 	}
 	for _, o := range w.nodes {

@@ -230,6 +230,8 @@ func TestWorldOnceMore(t *testing.T) {
 		1753170002913: "a crash returns a bootstrapped primary to the history of its backup",
 		3003170001295: "the removal of an arbitrator needs consent",
 		1753170001813: "a crash returns a restored primary to the history of its backup",
+		1003170009113: "the guard kills the chosen primary between its answer and the commit",
+		2003170011418: "a service that is not serving finishes its start while it is being stopped",
 		3000000000352: "a service that was stopped for its removal is placed again",
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",

@@ -251,8 +251,8 @@ func sendFile(to *tar.Writer, dir, name string) error {
 // minSendRate is NDB's default for MaxDiskWriteSpeed, the rate at which it writes a backup.
 const minSendRate = 20 << 20
 
-// pacedWriter limits the bytes per second. A copy at full speed can delay the heartbeats between the
-// data nodes so much that NDB declares one of them dead.
+// pacedWriter limits the bytes per second. A copy at full speed can delay the heartbeats between
+// the data nodes so much that NDB declares one of them dead.
 type pacedWriter struct {
 	ctx  context.Context
 	to   io.Writer

@@ -16,7 +16,7 @@ import (
 // NDB reports missed heartbeats only in the management nodes' cluster log.
 
 const (
-	// warningLifetime is how long a past problem of a node that is healthy again stays in its status.
+	// warningLifetime is how long missed heartbeats stay in the status.
 	warningLifetime = time.Hour
 	// maxLogRead limits how much of the cluster log is read at a time.
 	maxLogRead = 1 << 20

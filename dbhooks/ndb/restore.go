@@ -15,9 +15,9 @@ import (
 	"ferryman/internal/wait"
 )
 
-// NDB cannot keep a second copy of its data, so a restore never replaces a table: it needs a cluster
-// without any. Single user mode keeps clients out during the load. For as long as that mode lasts,
-// every table is therefore the restore's own, and may be dropped if the load has to be repeated.
+// NDB cannot keep a second copy of its data, so a restore never replaces a table: it needs a
+// cluster without any. Single user mode keeps clients out during the load. For as long as that mode
+// lasts, every table is the restore's own, and may be dropped if the load has to be repeated.
 
 // loadFile records how far the latest restore on this node has come.
 const loadFile = "ferryman-load.json"
