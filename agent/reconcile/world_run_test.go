@@ -232,6 +232,7 @@ func TestWorldOnceMore(t *testing.T) {
 		1753170001813: "a crash returns a restored primary to the history of its backup",
 		1003170009113: "the guard kills the chosen primary between its answer and the commit",
 		2003170011418: "a service that is not serving finishes its start while it is being stopped",
+		1003170014073: "a replica is stopped for its update before a former primary has restarted",
 		3000000000352: "a service that was stopped for its removal is placed again",
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",

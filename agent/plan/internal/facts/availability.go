@@ -119,8 +119,8 @@ func (c *Cluster) placedSinceStop(node ferryman.NodeID, slot string) bool {
 }
 
 // CheckAbandonedUpdates returns whether the budget allows the open update of n to stop it, given
-// the nodes that abandoned updates have left down. An update can begin beside those while n is
-// down as well, and n can then recover.
+// the nodes that abandoned updates or a switchover have left down. An update can begin beside those
+// while n is down as well, and n can then recover.
 func (c *Cluster) CheckAbandonedUpdates(n upgrade.Node) upgrade.Gate {
 	if n.Down != "" || c.Updates()[n.ID()].Part != ferryman.PartDatabase {
 		return upgrade.Gate{}
@@ -128,7 +128,10 @@ func (c *Cluster) CheckAbandonedUpdates(n upgrade.Node) upgrade.Gate {
 	leftDown := map[ferryman.NodeID]bool{}
 	for _, other := range c.Serving {
 		for _, svc := range other.Member.Services {
-			if other.Down != "" && !other.Carried && c.Steps.StoppedByRollout(other.ID(), svc.Slot) {
+			status, _ := other.View.Status.Service(svc.Slot)
+			stopped := c.Steps.StoppedByRollout(other.ID(), svc.Slot) ||
+				status.Traits.FenceStops && c.Steps.StoppedOnPurpose(other.ID(), status)
+			if other.Down != "" && !other.Carried && stopped {
 				leftDown[other.ID()] = true
 			}
 		}
