@@ -265,6 +265,10 @@ var table = []stage{
 	{name: "NDB growth on hosts", seconds: 330, suite: ndbHosts(6), tests: "NDBGrowth", covers: ndbCode},
 	{name: "NDB random on hosts", seconds: 300, suite: ndbHosts(4), tests: "NDBRandom", covers: ndbCode},
 	{name: "NDB adoption on hosts", seconds: 280, suite: ndbHosts(3), tests: "NDBAdoption", covers: ndbCode},
+	{name: "NDB engine restore", seconds: 310, suite: suite{packages: "./dbhooks/ndb"}, tests: "RealRestore",
+		needs: "ndb-restore", covers: "dbhooks/ndb/"},
+	{name: "NDB restore on hosts", seconds: 420, suite: ndbHosts(4), tests: "NDBRestore",
+		needs: "ndb-restore s3", covers: ndbCode + "docs/ndb-backups"},
 	{name: "NDB benchmark on hosts", seconds: 400, suite: ndbHosts(6), tests: "NDBRollingRestartBenchmark",
 		covers: "test/lab/ndb_benchmark"},
 	{name: "PostgreSQL layouts on hosts", seconds: 120, suite: postgresHosts, tests: "PostgreSQLLayoutsOnHosts",
@@ -312,11 +316,6 @@ var table = []stage{
 	{name: "PostgreSQL all scenarios on hosts", seconds: 780, suite: postgresHosts,
 		tests: "PostgreSQLOnHosts", env: long, covers: postgresCode + "test/lab/postgres_"},
 
-	// If the releases lack ndb_restore, building it takes about ten minutes.
-	{name: "NDB engine restore", tier: manual, seconds: 300, suite: suite{packages: "./dbhooks/ndb"},
-		tests: "RealRestore", needs: "ndb-restore"},
-	{name: "NDB restore on hosts", tier: manual, seconds: 420, suite: ndbHosts(4), tests: "NDBRestore",
-		needs: "ndb-restore s3"},
 	{name: "fuzz", tier: manual, seconds: 420, command: "scripts/fuzz"},
 	{name: "simulation with new seeds", tier: manual, seconds: 1200, suite: simulation, tests: "World",
 		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},
