@@ -160,6 +160,8 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		// The primary is untouched so far, and the newer desired state may fix the replicas.
 		u.abandon(p, "no replica can take over as the primary, and a newer desired state, which may fix "+
 			"the replicas, is waiting to be rolled out")
+	case next.Switchover && slices.ContainsFunc(c.Serving, c.StaysDownUntilUpdated) && u.lacksSuccessor():
+		u.abandon(p, "no replica can take over as the primary until it has been updated itself")
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)
 	case next.Wait != "":

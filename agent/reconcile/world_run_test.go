@@ -233,6 +233,7 @@ func TestWorldOnceMore(t *testing.T) {
 		1003170009113: "the guard kills the chosen primary between its answer and the commit",
 		2003170011418: "a service that is not serving finishes its start while it is being stopped",
 		1003170014073: "a replica is stopped for its update before a former primary has restarted",
+		3180000112:    "the primary's update waits for a replica that stays down until its own",
 		3000000000352: "a service that was stopped for its removal is placed again",
 		3000000000372: "a new data node is restarted for parameters that are not distributed yet",
 		3000000000512: "the fix for a service waits for agent updates, which wait for a leaving voter",
