@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -165,7 +166,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	if r.Part == ferryman.PartDatabase && c.HasRoles() && c.State.Topology == nil {
 		return // manageTopology says what it is waiting for
 	}
-	if why := failureAfterUpdate(c, r); why != "" {
+	if why := cmp.Or(failureAfterUpdate(c, r), whyRollbackYields(c, r)); why != "" {
 		failPart(c, p, r, why)
 		return
 	}
@@ -222,6 +223,23 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
 					svc.Slot, n.Name(), facts.Detail(c.WhyDown(n.ID(), svc)))
 			}
+		}
+	}
+	return ""
+}
+
+// whyRollbackYields returns why a rollback must make way for a newer desired state, or "". Each
+// finished update counts as progress, so nodes that keep falling back would never reach a deadline.
+func whyRollbackYields(c *facts.Cluster, r facts.Rollout) string {
+	if r.Status != ferryman.PartReverting || !c.State.Stale() {
+		return ""
+	}
+	updates := map[lane]int{}
+	for _, done := range r.Carried {
+		unit := lane{node: done.Node, service: done.Service}
+		if updates[unit]++; updates[unit] > facts.MaxAttempts {
+			return fmt.Sprintf("%s has been updated %d times and does not keep running %s",
+				c.State.Members[done.Node].Name, updates[unit], describe(r.From.Target))
 		}
 	}
 	return ""

@@ -55,7 +55,7 @@ func (u nodeUpdate) advance(p *proposal) {
 		u.giveUpOnNode(p)
 	case stranded != "":
 		failPart(c, p, u.r, stranded)
-	case u.r.StalledSince(facts.Later(u.Began, n.View.Moved)):
+	case u.r.StalledSince(u.lastProgress()):
 		failPart(c, p, u.r, fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
 			n.Name(), c.Policy.ProgressDeadline, facts.Detail(n.Down)))
 	case database && !n.View.Reachable:
@@ -73,6 +73,17 @@ func (u nodeUpdate) advance(p *proposal) {
 		}
 		u.perform(p, next)
 	}
+}
+
+// lastProgress returns when the update began, or when its database last advanced a long task such
+// as recovery. A database that keeps crashing repeats that task, which must not hold up a newer
+// desired state forever.
+func (u nodeUpdate) lastProgress() time.Time {
+	starts := u.c.Steps.Attempts(u.n.ID(), u.Service, ferryman.OpStart, u.FirstStep)
+	if u.Part == ferryman.PartAgents || u.c.State.Stale() && len(starts) > facts.MaxAttempts {
+		return u.Began
+	}
+	return facts.Later(u.Began, u.n.View.Moved)
 }
 
 // whyPostponed returns why an update that has yet to stop anything must give up its share of the

@@ -76,6 +76,7 @@ func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Pl
 		return o.Tier == 0 && o.Runs() && c.State.Members[o.Node].Want == ferryman.WantLeaving &&
 			o.Observed && o.Status.Up() && !upgrade.Runs(o.Status, goal)
 	})
+	unconfigured := whyNotConfigured(c, n, s.Status)
 	switch gate := c.CheckStop(s.Node, s.Slot); {
 	case leaving && s.Tier > 0 && s.MayServe():
 		return wait("leave", behind.Node, "the rollout is waiting for %s to be replaced", behind.Name())
@@ -83,6 +84,8 @@ func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Pl
 		return wait("unreachable", s.Node, "%s cannot be updated now: %s", s.Name(), n.Down)
 	case !s.Status.Up() && (r.First || facts.NothingInstalled(n)):
 		return wait("installing", s.Node, "waiting for the initial installation of %s", s.Name())
+	case unconfigured != nil && !s.MayServe():
+		return unconfigured // the update would hold the budget that the other service's restart needs
 	case c.Steps.IsRunning(ferryman.OpRedistribute) || c.Steps.IsRunning(ferryman.OpAddGroup):
 		return wait("topology", "", "the rollout is waiting for the new node group to be added")
 	case upgrade.Selects(reconfigured, goal) && !upgrade.Selects(s.Status, goal):
