@@ -11,6 +11,13 @@ import (
 // checkUpdateStop judges the stop in n's open update against groups, zones and maxUnavailable.
 func (a *admission) checkUpdateStop(n upgrade.Node) upgrade.Gate {
 	c, ahead := a.c, a.updatesAhead(n.ID())
+	// A primary that rejects writes is fenced regardless of the budget, and its status lags behind.
+	if sw := c.State.Switchover; sw != nil && sw.From != n.ID() && c.PrimaryService().Traits.FenceStops &&
+		a.busy[lane{node: sw.From, service: sw.Slot}] == ferryman.OpFence {
+		if gate := upgrade.Room(c.State, map[ferryman.NodeID]bool{sw.From: true}, n.ID()); !gate.Open() {
+			return gate
+		}
+	}
 	gate := c.Rollout(ferryman.PartDatabase).CheckPlacement(n, ahead)
 	if !gate.Open() || len(upgrade.Taken(c.State)) <= c.Policy.MaxUnavailable {
 		return gate

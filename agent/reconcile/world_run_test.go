@@ -229,6 +229,7 @@ func TestWorldOnceMore(t *testing.T) {
 		3160013291:    "a replica returns while the primary's promotion is being committed",
 		1753170002913: "a crash returns a bootstrapped primary to the history of its backup",
 		3003170001295: "the removal of an arbitrator needs consent",
+		1003200003583: "an update stops a replica while a primary with a full disk is being fenced",
 		3003190000875: "the update of a new service waits for a restart that needs its budget",
 		3190008937:    "a rollback to a crashing version never ends, and a newer desired state waits",
 		3003190017095: "a crashing database's recovery counts as progress of an agent's update",
