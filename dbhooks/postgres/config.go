@@ -41,9 +41,10 @@ type setting struct{ name, value string }
 
 // String formats the setting as a line of postgresql.conf.
 func (s setting) String() string {
-	quoted := strings.NewReplacer(`\`, `\\`, `'`, `''`, "\n", `\n`, "\r", `\r`).Replace(s.value)
-	return s.name + " = '" + quoted + "'"
+	return s.name + " = '" + settingEscapes.Replace(s.value) + "'"
 }
+
+var settingEscapes = strings.NewReplacer(`\`, `\\`, `'`, `''`, "\n", `\n`, "\r", `\r`)
 
 // fixed returns the settings that are passed on the command line, where ALTER SYSTEM cannot
 // override them. They are in the file too, or the server would report a pending restart.

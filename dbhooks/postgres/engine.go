@@ -26,7 +26,7 @@ type Engine struct {
 	mu       sync.Mutex
 	dataDir  string // cached by pgdata
 	started  string // server program chosen by Command
-	version  string // its version, cached by versionOf
+	version  programVersion
 	listens  listens
 	differs  []string
 	drained  drained

@@ -51,8 +51,8 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 }
 
 // end performs a fast shutdown. It returns once pg_control records the shutdown checkpoint and the
-// connected standbys have received it, or have had lateReplicas to do so. It does not wait for a
-// slow archiver.
+// connected standbys have received it, or have had lateReplicas to do so. It does not wait for the
+// archiver, or for a primary's postmaster to exit.
 func end(ctx context.Context, data string) error {
 	p, err := server(data)
 	if err != nil {
@@ -61,6 +61,7 @@ func end(ctx context.Context, data string) error {
 	if p == nil {
 		return killOrphans(ctx, data)
 	}
+	before, _ := readControl(data) // a failure only makes the wait longer
 	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("cannot stop the server (process %d): %w", p.Pid, err)
 	}
@@ -84,7 +85,8 @@ func end(ctx context.Context, data string) error {
 		if since.IsZero() {
 			since = time.Now()
 		}
-		return time.Since(since) > lateReplicas || !p.has("walsender") && p.has("archiver"),
+		final := before.state == inProduction || p.has("archiver") // it will write no more WAL
+		return time.Since(since) > lateReplicas || final && !p.has("walsender"),
 			"the server has written its shutdown checkpoint and is exiting", nil
 	})
 	if c, unknown := readControl(data); err == nil && (unknown != nil || !c.clean()) {

@@ -125,7 +125,39 @@ func installed(below, major string) string {
 func (e *Engine) setProgram(path string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.started, e.version = path, ""
+	e.started = path
+}
+
+// programVersion is the version that a file printed.
+type programVersion struct {
+	file   os.FileInfo
+	number string
+}
+
+// versionOf returns the version of the postgres binary, for a server that cannot be queried. The
+// result is kept until the file changes, because clients may be waiting for the server to start.
+func (e *Engine) versionOf(ctx context.Context) string {
+	path, err := e.tool("postgres")
+	if err != nil {
+		return ""
+	}
+	file, err := os.Stat(path)
+	e.mu.Lock()
+	known := e.version
+	e.mu.Unlock()
+	// While a package manager replaces the file, the last version is the best answer.
+	if err != nil || os.SameFile(file, known.file) && file.ModTime().Equal(known.file.ModTime()) {
+		return known.number
+	}
+	output, err := e.run(ctx, "postgres", "--version")
+	if err != nil {
+		return ""
+	}
+	number, _, _ := strings.Cut(strings.TrimPrefix(output, "postgres (PostgreSQL) "), " ")
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.version = programVersion{file, number}
+	return number
 }
 
 // tool returns the path of a PostgreSQL program from the release that this server runs.

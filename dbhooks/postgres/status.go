@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"ferryman"
@@ -56,6 +55,10 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 
 // observe finds out whether the server is down, starting, stopping, hung or serving.
 func (e *Engine) observe(ctx context.Context, st state, p *process, data string, out *ferryman.Instance) {
+	if p.lingers() { // a connection would only delay its exit, and a switchover with it
+		e.down(ctx, p, data, out)
+		return
+	}
 	queryCtx, cancel := queryContext(ctx)
 	defer cancel()
 	unadopted := out.Initialised && !st.Initialised && st.Epoch == 0
@@ -262,22 +265,3 @@ func (e *Engine) down(ctx context.Context, p *process, data string, out *ferryma
 // version returns the name of the release from which the server was started, or else its version
 // number.
 func (in info) version() string { return cmp.Or(in.Release, in.number()) }
-
-// versionOf returns the version of the postgres binary, for a server that cannot be queried.
-func (e *Engine) versionOf(ctx context.Context) string {
-	e.mu.Lock()
-	known := e.version
-	e.mu.Unlock()
-	if known != "" {
-		return known
-	}
-	said, err := e.run(ctx, "postgres", "--version")
-	if err != nil {
-		return ""
-	}
-	known, _, _ = strings.Cut(strings.TrimPrefix(said, "postgres (PostgreSQL) "), " ")
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.version = known
-	return known
-}

@@ -79,6 +79,7 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		err = errors.Join(err, e.tendArchive(ctx, in, p))
 	}
 	if in.system != "" && time.Since(e.upkeep.surveyed) >= surveyEvery {
+		e.versionOf(ctx) // ahead of the next start
 		var failed error
 		e.upkeep.ofCatalog, failed = e.survey(ctx, in, func() { e.probe.try(data) })
 		e.upkeep.surveyed, err = time.Now(), errors.Join(err, failed)

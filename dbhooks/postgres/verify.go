@@ -19,6 +19,12 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 	var c *client
 	var in info
 	p, err := server(data)
+	needsSession := p != nil && (args.Version != "" || len(args.Parameters) > 0)
+	if p != nil && !needsSession {
+		if at, ok := e.hasReplayed(ctx, p, args.Place()); ok {
+			return ferryman.Result{Position: uint64(at.at), History: at.history()}, nil
+		}
+	}
 	switch {
 	case err != nil:
 	case p != nil:
@@ -30,7 +36,6 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 	default:
 		err = errNotRunning
 	}
-	needsSession := p != nil && (args.Version != "" || len(args.Parameters) > 0)
 	if err == nil && c == nil && needsSession {
 		c, in, err = e.trySession(ctx, connectTime)
 	}
@@ -82,6 +87,21 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 		}
 	}
 	return result, e.runsWith(ctx, c, parameters)
+}
+
+// hasReplayed returns the position of a standby if it is known to have replayed want. It uses the
+// monitoring session, because writes are blocked during a switchover and a login takes longer.
+func (e *Engine) hasReplayed(ctx context.Context, p *process, want ferryman.Place) (place, bool) {
+	ctx, cancel := context.WithTimeout(ctx, sessionPatience)
+	defer cancel()
+	c, in, err := e.watch(ctx, p)
+	if err != nil {
+		return place{}, false
+	}
+	e.keep(c)
+	replayed := past{in.place(), branches(p.data, in.timeline)}
+	replayed.at = in.Replayed
+	return in.place(), in.Replica && !in.replays() && replayed.contains(want.History, lsn(want.Position))
 }
 
 // verifyAtGate checks the version and the parameters with which a waiting server will start.

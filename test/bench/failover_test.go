@@ -510,6 +510,8 @@ func (t *trial) handOver() {
 				break
 			}
 		}
+		// Polling for reports would take CPU time from the servers, which the peers' rounds do not.
+		time.Sleep(time.Second)
 		t.moved(before)
 		return time.Now()
 	}, nil)
