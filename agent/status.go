@@ -87,12 +87,15 @@ func (n *node) refreshOnChange(ctx context.Context) {
 	}
 }
 
-// refreshOnApply refreshes the status after each applied log entry.
+// refreshOnApply announces each change of the replicated state to those who wait for the status.
 func (n *node) refreshOnApply(ctx context.Context) {
-	for ctx.Err() == nil {
-		status, _ := n.board.Refresh()
-		if err := n.group.Raft.WaitApplied(ctx, status.Applied+1); err != nil {
+	for {
+		changed := n.group.Store.Changed()
+		n.board.Announce()
+		select {
+		case <-ctx.Done():
 			return
+		case <-changed:
 		}
 	}
 }

@@ -37,7 +37,7 @@ func (n *node) serveTelemetry(ctx context.Context) {
 	var refresher sync.WaitGroup
 	defer refresher.Wait()
 	refresher.Go(func() {
-		for previousIndex := uint64(0); ctx.Err() == nil; wait.Sleep(ctx, factsInterval) {
+		for previousIndex := uint64(0); ctx.Err() == nil; wait.Sleep(ctx, wait.Tick(factsInterval)) {
 			raft := n.group.Raft.Status()
 			f := n.facts(raft)
 			f.Raft.Held, previousIndex = previousIndex, raft.LastIndex

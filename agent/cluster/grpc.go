@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/keepalive"
+
+	"ferryman/internal/wait"
 )
 
 const (
@@ -33,6 +35,7 @@ type GRPCTransport struct {
 	abort   context.CancelFunc
 	idle    time.Duration // idle timeout of a heartbeat stream
 	beats   sync.Map      // of *beats, by the peer's *grpc.ClientConn
+	pace    metronome
 }
 
 type rpcs interface {
@@ -46,8 +49,9 @@ var _ Transport = (*GRPCTransport)(nil)
 // NewGRPCTransport returns the transport for the node that cfg describes. The dial options must
 // include credentials. Keepalive, backoff, limits and deadlines are set here.
 func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
-	// Heartbeats are a fifth of cfg.Heartbeat apart, or of the default's if the lease changes.
+	// Heartbeats are at most a third of cfg.Heartbeat apart, or of the default's.
 	t := &GRPCTransport{idle: max(cfg.Heartbeat, NewConfig().Heartbeat)}
+	t.pace.setTimeout(cfg.Lease)
 	t.ctx, t.abort = context.WithCancel(context.Background())
 	votes := max(cfg.Election, 100*time.Millisecond)
 	options := []grpc.DialOption{
@@ -88,6 +92,20 @@ func (t *GRPCTransport) Register(s grpc.ServiceRegistrar) { t.manager.Register(s
 
 // SetHeartbeatHandler does nothing; see noFastPath.
 func (t *GRPCTransport) SetHeartbeatHandler(f func(raft.RPC)) { t.noFastPath.SetHeartbeatHandler(f) }
+
+// AppendEntries sends entries at once, and a heartbeat when it is due.
+func (t *GRPCTransport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	if args.PrevLogEntry == 0 && args.LeaderCommitIndex == 0 && len(args.Entries) == 0 {
+		if delay := t.pace.delay(string(id)); delay > 0 {
+			if wait.Sleep(t.ctx, delay); t.ctx.Err() != nil {
+				return raft.ErrTransportShutdown
+			}
+		}
+	}
+	return t.rpcs.AppendEntries(id, target, args, resp)
+}
 
 // Abort cancels all current and future calls.
 func (t *GRPCTransport) Abort() { t.abort() }

@@ -171,6 +171,10 @@ func (n *Node) watch() {
 // the reader must also poll.
 func (n *Node) Changes() <-chan struct{} { return n.changes }
 
+// LeaderChanged returns a channel that is closed when the known leader may have changed. It serves
+// any number of readers, who must poll as for Changes.
+func (n *Node) LeaderChanged() <-chan struct{} { return n.turned.changed() }
+
 // Done is closed when the node is closed or halts. Err returns the reason.
 func (n *Node) Done() <-chan struct{} { return n.ctx.Done() }
 

@@ -21,6 +21,9 @@ func (n *Node) Follow(ttl time.Duration) error {
 			ttl, heartbeat, want.Heartbeat)
 	}
 	n.slow.Store(&slow)
+	if t, ok := n.deps.Transport.(*GRPCTransport); ok {
+		t.pace.setTimeout(min(want.Heartbeat, n.cfg.Lease))
+	}
 	err := n.raft.ReloadConfig(raft.ReloadableConfig{
 		TrailingLogs:      n.cfg.SnapshotThreshold,
 		SnapshotInterval:  n.cfg.SnapshotInterval,

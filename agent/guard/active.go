@@ -2,16 +2,19 @@ package guard
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"ferryman/internal/wait"
 )
 
 const (
 	// turnAgain is the idle interval of the fencing loop, and hung is how long an iteration may
 	// take before the loop counts as stalled. One kill attempt takes up to killTime.
-	turnAgain = 250 * time.Millisecond
+	turnAgain = time.Second
 	hung      = 2 * killTime
 )
 
@@ -19,6 +22,7 @@ const (
 type active struct {
 	*guard
 	alarm   *alarm
+	calm    *alarm // wakes the graceful fencer
 	pair    *pair
 	outside *clientEndpoints
 	tasks   sync.WaitGroup
@@ -49,9 +53,14 @@ func (g *guard) lead(ctx context.Context) error {
 		return err
 	}
 	defer alarm.close()
+	calm, err := newAlarm()
+	if err != nil {
+		return err
+	}
+	defer calm.close()
 	ctx, leave := context.WithCancel(ctx)
 	defer leave()
-	a := &active{guard: g, alarm: alarm, leave: leave, state: s}
+	a := &active{guard: g, alarm: alarm, calm: calm, leave: leave, state: s}
 	a.Log.Info("fencing watchdog: active", "version", a.Version, "epoch", s.Epoch, "armed", s.Armed)
 	a.recordIteration()
 	var failed error
@@ -156,7 +165,7 @@ func (a *active) checkLoop(context.Context) error {
 func (a *active) setNextAlarm() (state, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	next := Boottime() + turnAgain
+	next := Boottime() + wait.Tick(turnAgain)
 	if a.state.Armed {
 		next = min(next, a.state.Deadline)
 	}
@@ -192,7 +201,7 @@ func (a *active) change(rule func(s state, now time.Duration) (state, error)) er
 		return fmt.Errorf("%w: the primary lease (epoch %d) expired before this request took effect", ErrFencing, before.Epoch)
 	}
 	a.state = next
-	return a.alarm.set(Boottime()) // wake the loop to recompute its next alarm
+	return errors.Join(a.alarm.set(Boottime()), a.calm.set(Boottime())) // both loops plan again
 }
 
 // finish records that the fence is complete. A failed write is no reason to keep killing: the next

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/wait"
 )
 
 const (
@@ -23,7 +25,6 @@ const (
 // fence is a shutdown, has stopped. Otherwise enforce kills it at the deadline.
 type gracefulFencer struct {
 	*active
-	alarm  *alarm
 	engine dbhooks.Engine
 	bound  dbhooks.Bound // connection opened in advance, if the engine supports it
 	looked time.Duration // when bound was used last
@@ -31,18 +32,11 @@ type gracefulFencer struct {
 }
 
 func (a *active) runGracefulFencer(ctx context.Context) {
-	alarm, err := newAlarm()
-	if err != nil {
-		a.Log.Error("fencing watchdog: cannot make the database read-only or shut it down cleanly; the "+
-			"database will be killed if the primary lease expires", "error", err)
-		return
-	}
-	defer alarm.close()
-	c := &gracefulFencer{active: a, alarm: alarm}
+	c := &gracefulFencer{active: a}
 	defer c.hangUp()
 	for ctx.Err() == nil {
 		s, now := a.now(), Boottime()
-		next := now + turnAgain
+		next := now + wait.Tick(turnAgain)
 		switch {
 		case !s.Armed || s.Fence == 0:
 			c.hangUp()
@@ -51,17 +45,25 @@ func (a *active) runGracefulFencer(ctx context.Context) {
 			c.hangUp()
 		case !s.closing(now):
 			c.keepConnected(ctx, s)
-			next = min(next, s.Fence)
+			next = min(cmp.Or(c.looked, now)+keepAgain, s.Fence)
 		case s.Giving: // a fence would prove nothing while that command runs
 			next = now + calmAgain
 		default:
 			c.fence(ctx, s)
 			next = Boottime() + calmAgain
 		}
-		if alarm.set(next) != nil || alarm.wait(ctx) != nil {
+		if c.sleep(ctx, s, next) != nil {
 			return
 		}
 	}
+}
+
+// sleep returns at the given time, or once the state is no longer s.
+func (c *gracefulFencer) sleep(ctx context.Context, s state, until time.Duration) error {
+	if err := c.calm.set(until); err != nil || c.now() != s { // a later change sets the alarm again
+		return err
+	}
+	return c.calm.wait(ctx)
 }
 
 // keepConnected keeps a connection open, and uses it often enough to avoid the server's idle

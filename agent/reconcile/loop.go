@@ -10,6 +10,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/internal/wait"
 )
 
 // Leader is the Raft functionality that is available for the duration of a term.
@@ -276,7 +277,7 @@ func (t *term) run() {
 	defer timer.Stop()
 	for t.ctx.Err() == nil {
 		moved := t.Store.Changed() // before the turn reads the state
-		t.again = time.Now().Add(tick)
+		t.again = time.Now().Add(wait.Tick(tick))
 		t.changed = false
 		t.turn()
 		timer.Reset(time.Until(t.again))

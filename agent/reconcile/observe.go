@@ -3,6 +3,7 @@ package reconcile
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"ferryman"
@@ -17,6 +18,8 @@ type watch struct {
 	bootID string
 	target uint64
 	proofs int
+	// caughtUp is the result, for the polling goroutine.
+	caughtUp atomic.Bool
 }
 
 // statusResult is the result of one status call.
@@ -49,14 +52,17 @@ func (t *term) watch(s ferryman.State) {
 }
 
 // pollStatus long-polls one node's status. The node responds when its status changes, or after
-// pollWait.
+// pollWait. The wait is shorter until it has caught up, because not every log entry is a change.
 func (t *term) pollStatus(ctx context.Context, m ferryman.Member, w *watch) {
 	var since uint64
 	retry := retryFirst
 	for ctx.Err() == nil {
-		asked := time.Now()
+		asked, limit := time.Now(), pollWait
+		if !w.caughtUp.Load() {
+			limit = retryFirst
+		}
 		call, cancel := context.WithTimeout(ctx, pollWait+pollSlack)
-		status, err := t.Peers.Status(call, m, since, pollWait)
+		status, err := t.Peers.Status(call, m, since, limit)
 		cancel()
 		if ctx.Err() != nil {
 			return
@@ -119,6 +125,7 @@ func (t *term) recordStatus(w *watch, seen statusResult) {
 		now.CaughtUp = w.confirmCaughtUp(seen.status, t.Self, max(index, t.barrier), t.barrier, t.leader.Term())
 	}
 	t.view.Nodes[seen.node] = now
+	w.caughtUp.Store(now.CaughtUp)
 	if old.Reachable != now.Reachable || old.Known != now.Known || old.Error != now.Error || old.CaughtUp != now.CaughtUp ||
 		old.Status.Seq != now.Status.Seq || old.Status.BootID != now.Status.BootID || !old.HealthySince.Equal(now.HealthySince) {
 		t.changed = true

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/wait"
 )
 
 // publish stores the leader's current report for other goroutines to read.
@@ -100,7 +101,7 @@ func (t *term) pollHosts() {
 			return
 		}
 		select {
-		case <-time.After(hostsEvery):
+		case <-time.After(wait.Tick(hostsEvery)):
 		case <-t.ctx.Done():
 			return
 		}

@@ -90,7 +90,7 @@ func awaitStatus(ctx context.Context, b Peer, req StatusRequest, stopping <-chan
 		select {
 		case <-changed:
 		case <-over.C:
-			return st, nil
+			req.Wait = 0 // positions may have advanced meanwhile
 		case <-stopping:
 			return st, nil
 		case <-ctx.Done():

@@ -100,7 +100,7 @@ type Deps struct {
 	// time until the next one.
 	Turns func(slot string, wait time.Duration)
 	// Poll is the interval between observations of a service, and Busy the interval while a step
-	// runs on it.
+	// runs on it. A healthy database without writes is observed half as often.
 	Poll, Busy time.Duration
 	// Answer is how long a status query may take before the database counts as hung.
 	Answer time.Duration

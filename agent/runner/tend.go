@@ -6,9 +6,10 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/wait"
 )
 
-// tendEvery is the pause between two rounds of an engine's upkeep.
+// tendEvery is the interval of the rounds of an engine's upkeep.
 const tendEvery = 2 * time.Second
 
 // tend runs the engine's routine upkeep, if it has any. It has its own goroutine because it can
@@ -16,7 +17,7 @@ const tendEvery = 2 * time.Second
 func (w *watcher) tend(ctx context.Context) {
 	tender, ok := w.svc.Engine.(dbhooks.Tender)
 	failures := 0
-	for ok && pause(ctx, tendEvery) == nil {
+	for ok && pause(ctx, wait.Tick(tendEvery)) == nil {
 		w.whileManaged(func() {
 			err := tender.Tend(ctx)
 			if failures++; err == nil {
@@ -33,7 +34,7 @@ func (w *watcher) tend(ctx context.Context) {
 // watchUpkeep runs the reported tasks that cannot wait for a step.
 func (w *watcher) watchUpkeep(ctx context.Context) {
 	var pending pendingTasks
-	for w.svc.Engine.Traits().Can(ferryman.OpUpkeep) && pause(ctx, tendEvery) == nil {
+	for w.svc.Engine.Traits().Can(ferryman.OpUpkeep) && pause(ctx, wait.Tick(tendEvery)) == nil {
 		before := pending
 		pending = nil // the wait starts again after a pause
 		w.whileManaged(func() { pending = w.runUnplanned(ctx, before) })

@@ -11,6 +11,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/wait"
 	"ferryman/systemd"
 )
 
@@ -128,13 +129,16 @@ func (w *watcher) run(ctx context.Context) {
 		case <-w.wake:
 		case done = <-w.asks:
 		}
+		before := w.status().Instance
 		w.observe(ctx, periodic)
 		if done != nil {
 			close(done)
 		}
-		every := w.r.deps.Poll
+		every := wait.Tick(w.r.deps.Poll)
 		if w.r.isBusy(w.svc.Slot) {
 			every = w.r.deps.Busy
+		} else if periodic && isQuiet(before, w.status().Instance) {
+			every = wait.Tick(2 * w.r.deps.Poll)
 		}
 		// Poll quickly at first: clients may be waiting for a recovery, and most are short.
 		if w.status().Instance.Work == nil {
@@ -145,6 +149,11 @@ func (w *watcher) run(ctx context.Context) {
 		w.r.deps.Turns(w.svc.Slot, every)
 		next.Reset(every)
 	}
+}
+
+// isQuiet reports whether a healthy database received no write between two observations.
+func isQuiet(before, now ferryman.Instance) bool {
+	return before.Healthy && now.Healthy && now.History != "" && before.Place() == now.Place()
 }
 
 // unitEvery is how often the service manager is asked about a service that is running normally.

@@ -25,7 +25,7 @@ type primarySighting struct {
 // last position remains a lower bound. During a pause, the operator may move or restore the
 // primary, so all nodes are asked and nothing is remembered.
 func (u *Updater) watchPrimary(ctx context.Context) {
-	for ; ctx.Err() == nil; wait.Sleep(ctx, primaryPoll) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, wait.Tick(primaryPoll)) {
 		s := u.Group.State()
 		req := rpc.ObserveRequest{Service: s.Primary.Slot}
 		var found []observe.Result

@@ -113,7 +113,7 @@ func (u *Updater) Run(ctx context.Context) {
 				sent, resendAt = t, now+resendInterval
 			}
 		}
-		wait.ForChange(ctx, changed, contactPoll)
+		wait.ForChange(ctx, changed, wait.Tick(contactPoll))
 	}
 }
 

@@ -19,6 +19,8 @@ import (
 const (
 	// confirmPoll is how often a node checks whether it has to send confirmations.
 	confirmPoll = 200 * time.Millisecond
+	// leaderPoll replaces it while there is a leader, in case the notice of its loss is dropped.
+	leaderPoll = time.Second
 	// confirmationsPerLease is how many confirmations are sent within one leaseTTL.
 	confirmationsPerLease = 10
 )
@@ -101,12 +103,10 @@ func StandIn(ctx context.Context, name, dataDir string, dial func(name, address 
 // ConfirmForAgent is the guard's part in failsafe. It runs until ctx is done.
 func ConfirmForAgent(ctx context.Context, spec guard.Spec, log *slog.Logger) {
 	warned := false
-	for ; spec.AgentDir != "" && ctx.Err() == nil; wait.Sleep(ctx, confirmPoll) {
-		if !guard.AgentStopped(spec.AgentDir) {
-			continue
-		}
+	for poll := confirmPoll; spec.AgentDir != "" && ctx.Err() == nil; wait.Sleep(ctx, wait.Tick(poll)) {
 		known := contacts.Read(spec.AgentDir)
-		if known.LeaseTTL == 0 {
+		poll = min(max(known.LeaseTTL.Std()/confirmationsPerLease, confirmPoll), leaderPoll)
+		if known.LeaseTTL == 0 || !guard.AgentStopped(spec.AgentDir) {
 			continue
 		}
 		id, err := identity.Open(spec.TLSDir, log)

@@ -61,8 +61,12 @@ func (m *Manager) ConfirmWithoutLeader(ctx context.Context) {
 		promise: func(length time.Duration) { m.promise.Make(m.cfg.Clock(), length) },
 	}
 	for ctx.Err() == nil {
+		changed, pause := m.cfg.Group.Raft.LeaderChanged(), wait.Tick(leaderPoll)
+		if c.active() {
+			pause = confirmPoll
+		}
 		c.run(ctx)
-		wait.Sleep(ctx, confirmPoll)
+		wait.ForChange(ctx, changed, pause)
 	}
 }
 

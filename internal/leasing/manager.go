@@ -86,11 +86,10 @@ func (m *Manager) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewRep
 // grant confirms leadership after the request has arrived, so that a leader that was deposed
 // without noticing grants nothing.
 func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (ferryman.Duration, error) {
-	l, err := m.cfg.Group.Leadership()
-	if err != nil {
+	if _, err := m.cfg.Group.Leadership(); err != nil {
 		return 0, err
 	}
-	if _, err := l.Barrier(ctx); err != nil {
+	if err := m.cfg.Group.Raft.ConfirmLeadership(ctx); err != nil {
 		return 0, fmt.Errorf("cannot grant the primary's lease, because this node could not confirm "+
 			"that it is still the Raft leader: %w", err)
 	}

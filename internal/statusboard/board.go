@@ -32,13 +32,19 @@ func New(collect func() ferryman.NodeStatus) *Board {
 }
 
 // Refresh collects the status. It returns it with a channel that is closed at the next change.
-func (b *Board) Refresh() (ferryman.NodeStatus, <-chan struct{}) {
+func (b *Board) Refresh() (ferryman.NodeStatus, <-chan struct{}) { return b.refresh(false) }
+
+// Announce is Refresh after a change of the replicated state, which always counts as a change. The
+// applied index alone does not, because each renewal of the primary's lease advances it.
+func (b *Board) Announce() { b.refresh(true) }
+
+func (b *Board) refresh(changed bool) (ferryman.NodeStatus, <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	next := b.collect()
 	runnerSeq := next.Seq
 	next.Seq = b.status.Seq
-	if runnerSeq != b.runnerSeq || !reflect.DeepEqual(withoutRunner(next), withoutRunner(b.status)) {
+	if changed || runnerSeq != b.runnerSeq || !reflect.DeepEqual(significant(next), significant(b.status)) {
 		next.Seq++
 		close(b.changed)
 		b.changed = make(chan struct{})
@@ -47,10 +53,10 @@ func (b *Board) Refresh() (ferryman.NodeStatus, <-chan struct{}) {
 	return next, b.changed
 }
 
-// withoutRunner clears the fields whose significant changes the runner's sequence number covers.
-func withoutRunner(s ferryman.NodeStatus) ferryman.NodeStatus {
+// significant clears the fields that the runner's sequence number or Announce covers.
+func significant(s ferryman.NodeStatus) ferryman.NodeStatus {
 	s.Services, s.Staged, s.Running, s.Outcomes = nil, nil, nil, nil
-	s.Seq, s.Backup = 0, nil
+	s.Seq, s.Applied, s.Backup = 0, 0, nil
 	return s
 }
 
@@ -73,7 +79,7 @@ func (b *Board) Await(ctx context.Context, since uint64, timeout time.Duration) 
 		select {
 		case <-changed:
 		case <-timer.C:
-			return s, nil
+			timeout = 0
 		case <-ctx.Done():
 			return ferryman.NodeStatus{}, ctx.Err()
 		}

@@ -1,6 +1,7 @@
 package statusboard
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -28,6 +29,22 @@ func TestSequenceAdvancesOnlyOnChange(t *testing.T) {
 				t.Errorf("change %d: got Seq %d, first was %d", i, got.Seq, first.Seq)
 			}
 		}
+		<-changed
+	})
+}
+
+func TestAppliedIndexIsReportedWithoutWakingAnyone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var applied atomic.Uint64
+		b := New(func() ferryman.NodeStatus { return ferryman.NodeStatus{Applied: applied.Load()} })
+		first, changed := b.Refresh()
+
+		time.AfterFunc(time.Second, func() { applied.Store(7) })
+		got, err := b.Await(t.Context(), first.Seq, time.Minute)
+		if err != nil || got.Seq != first.Seq || got.Applied != 7 {
+			t.Fatalf("got Seq %d (first %d), Applied %d, %v", got.Seq, first.Seq, got.Applied, err)
+		}
+		b.Announce()
 		<-changed
 	})
 }

@@ -3,6 +3,7 @@ package wait
 
 import (
 	"context"
+	"math/rand/v2"
 	"time"
 )
 
@@ -14,6 +15,15 @@ const (
 
 // Sleep returns after d, or earlier if ctx is done.
 func Sleep(ctx context.Context, d time.Duration) { ForChange(ctx, nil, d) }
+
+// phase keeps the processes of a host from waking at the same moments and competing for the CPU.
+var phase = rand.N(time.Minute)
+
+// Tick returns the time until this process's next multiple of period, which is at most period.
+// Loops that poll at such times wake the process together, and that is most of what polling costs.
+func Tick(period time.Duration) time.Duration {
+	return period - (time.Duration(time.Now().UnixNano())+phase)%period
+}
 
 // ForChange returns when changed is ready, d has passed or ctx is done.
 func ForChange(ctx context.Context, changed <-chan struct{}, d time.Duration) {

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -257,14 +258,30 @@ func BenchmarkPatroniDefault(b *testing.B) { newPatronis(b, patroniDefault, fals
 
 func BenchmarkPatroniFast(b *testing.B) { newPatronis(b, patroniFast, false).measure() }
 
-// BenchmarkIdlePatroni is BenchmarkIdle for the leader's Patroni, with its defaults, and its etcd.
+// BenchmarkIdlePatroni is BenchmarkIdle for Patroni with its defaults and etcd.
 func BenchmarkIdlePatroni(b *testing.B) {
 	w := newPatronis(b, patroniDefault, false)
 	w.scribes.stop()
-	spent, took := idleUsage(b, w.ready().pids)
-	for program, u := range spent {
-		b.ReportMetric(100*u.cpu.Seconds()/took.Seconds(), "%core-"+program)
-		b.ReportMetric(float64(u.rss)/1e6, "MB-resident-"+program)
+	primary, pids := w.ready(), map[string]int{}
+	for _, n := range w.nodes {
+		for program, pid := range n.pids {
+			pids[n.name+"/"+program] = pid
+		}
 	}
+	spent, took := idleUsage(b, pids)
+	var shares []float64
+	for _, n := range w.nodes {
+		var cpu time.Duration
+		for program := range n.pids {
+			u := spent[n.name+"/"+program]
+			if cpu += u.cpu; n == primary {
+				b.ReportMetric(float64(u.rss)/1e6, "MB-resident-"+program)
+			}
+		}
+		shares = append(shares, 100*cpu.Seconds()/took.Seconds())
+	}
+	slices.Sort(shares) // the node of etcd's leader is the busiest
+	b.ReportMetric(shares[1], "%core-follower")
+	b.ReportMetric(shares[2], "%core-leader")
 	b.ReportMetric(0, "ns/op")
 }

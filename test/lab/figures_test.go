@@ -43,6 +43,8 @@ type clusterManager interface {
 	synchronous(t *testing.T)
 	// upgrade returns when all hosts run that version.
 	upgrade(t *testing.T, to debVersion)
+	// idle restores the default timings, and returns the names of the manager's programs.
+	idle(t *testing.T) (programs string)
 }
 
 // allHosts is a report that names the servers, whoever manages them.
@@ -152,9 +154,40 @@ func (m minors) figures(t *testing.T, by clusterManager) {
 			t.Errorf("%d acknowledged writes are lost", lost)
 		}
 	})
+	t.Run("idle", func(t *testing.T) { m.measureIdle(t, by) })
+}
+
+// measureIdle prints the CPU use of all of the manager's processes on each host, lowest first.
+func (m minors) measureIdle(t *testing.T, by clusterManager) {
+	programs := by.idle(t)
+	by.primary(t)
+	// The first field of schedstat is a thread's CPU time in nanoseconds.
+	command := fmt.Sprintf(`for pid in $(pgrep -x '%s'); do cat /proc/$pid/task/*/schedstat; done |
+		awk '{ sum += $1 } END { printf "%%.0f", sum }'`, programs)
+	read := func() (spent []float64) {
+		for _, h := range labHosts {
+			ns, err := strconv.ParseFloat(m.run(t, h, command), 64)
+			if err != nil || ns == 0 {
+				t.Fatalf("no process named %s runs on %s: %v", programs, h, err)
+			}
+			spent = append(spent, ns)
+		}
+		return spent
+	}
+	time.Sleep(10 * time.Second) // the work that follows a start is not idle use
+	began, before := time.Now(), read()
+	time.Sleep(time.Duration(figureRounds()) * 10 * time.Second)
+	took, shares := time.Since(began), read()
+	for i := range shares {
+		shares[i] = 100 * (shares[i] - before[i]) / float64(took)
+	}
+	slices.Sort(shares)
+	t.Logf("figure: %s: %s use %.2f %% of a core", t.Name(), programs, shares)
 }
 
 type byFerryman struct{ minors }
+
+func (byFerryman) idle(*testing.T) string { return "ferryman" } // the agent and the guard
 
 func (m byFerryman) primary(t *testing.T) string {
 	m.whole(t)
@@ -231,6 +264,11 @@ func (m *byPatroni) primary(t *testing.T) (leader string) {
 func (m *byPatroni) synchronous(t *testing.T) {
 	m.run(t, labHosts[0], patronictl+"edit-config --force -s synchronous_mode=true -s synchronous_mode_strict=true")
 	m.sync = true
+}
+
+func (m *byPatroni) idle(t *testing.T) string {
+	m.run(t, labHosts[0], patronictl+"edit-config --force -s ttl=30 -s loop_wait=10 -s retry_timeout=10")
+	return "patroni|etcd"
 }
 
 // upgrade takes the shortest way: the switchover is the old primary's restart.

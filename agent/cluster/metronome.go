@@ -1,0 +1,50 @@
+package cluster
+
+import (
+	"sync"
+	"time"
+
+	"ferryman/internal/wait"
+)
+
+// Raft sends five to ten heartbeats per timeout, to each peer at its own random times. Waking up
+// for them is most of an idle agent's CPU use, so a long timeout gets fewer of them.
+const (
+	// beatsPerTimeout is the number of heartbeats within a long timeout.
+	beatsPerTimeout = 3
+	// longTimeout is the shortest timeout to which that applies. A shorter one needs all of its
+	// slack for stalls of the agents.
+	longTimeout = 500 * time.Millisecond
+)
+
+// metronome delays heartbeats so that all peers get theirs together, once per period. The zero
+// value delays nothing.
+type metronome struct {
+	mu     sync.Mutex
+	period time.Duration
+	sent   map[string]time.Time // the latest heartbeat, by peer
+}
+
+// setTimeout sets the shortest time that any node may wait for a heartbeat or for its response.
+func (m *metronome) setTimeout(timeout time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.period, m.sent = 0, map[string]time.Time{}
+	if timeout >= longTimeout {
+		m.period = min(timeout, NewConfig().Heartbeat) / beatsPerTimeout
+	}
+}
+
+// delay returns how long a heartbeat that is ready now must wait. It never waits beyond one period
+// after the peer's previous one, so a slow or returning peer gets it at once.
+func (m *metronome) delay(peer string) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.period == 0 {
+		return 0
+	}
+	now := time.Now()
+	delay := max(0, min(wait.Tick(m.period), m.sent[peer].Add(m.period).Sub(now)))
+	m.sent[peer] = now.Add(delay)
+	return delay
+}
