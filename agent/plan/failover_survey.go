@@ -63,12 +63,28 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 		return true
 	case c.Steps.LastClosed(n.ID(), f.Slot, ferryman.OpFollow, last.ID) != nil: // see catchUp
 		return true
+	case f.outgrewAnswer(n):
+		return true
 	}
 	svc, _ := n.View.Status.Service(f.Slot)
 	answer, in := last.Outcome.Result, svc.Instance
 	restarted := c.Steps.StartID(n.ID(), f.Slot) > last.ID && !facts.IsLoading(in)
 	stale := restarted || c.Now.Sub(last.Outcome.Ended) >= answerLifetime
 	return stale && (len(answer.Blockers) > 0 || answer.Place() != in.Place())
+}
+
+// outgrewAnswer reports whether n, which was still receiving the old primary's last writes when it
+// answered, has since got ahead of every answer.
+func (f failover) outgrewAnswer(n upgrade.Node) bool {
+	asked := f.c.Steps.AttemptsOf(f.question(n.ID()), f.Survey)
+	in, live := f.c.LiveInstance(n)
+	if !live || n.ID() == f.From || !asked.AnyDone() || len(asked) >= facts.MaxAttempts ||
+		!n.View.Contact.After(asked.LastClosed().Outcome.Ended) {
+		return false
+	}
+	return !slices.ContainsFunc(f.c.State.Survey(), func(answer ferryman.Held) bool {
+		return answer.History != in.History || answer.Position >= in.Position
+	})
 }
 
 // awaitsAnswers reports whether the election must wait. With synchronous replication it need not,
@@ -110,7 +126,8 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	if last := asked.Last(); last != nil && last.Open() {
 		return c.Elapsed(last.Since) < patience
 	}
-	return len(asked) < attempts && !asked.AnyDone() && !f.isOccupied(n.ID(), patience)
+	unanswered := len(asked) < attempts && !asked.AnyDone()
+	return (unanswered || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
 }
 
 // favorsBrokenPrimary reports whether the answers so far would elect the old primary again,

@@ -247,9 +247,16 @@ func (sw switchover) promote(p *proposal) {
 	case !reachable:
 		p.wait("primary-lost", sw.To, "the new primary %s (epoch %d) is unreachable; "+
 			"it will be promoted when it responds", sw.to.Name(), epoch)
+		if c.Steps.PrimaryRestartedInEpoch() {
+			return // its data must be compared with the replicas' first
+		}
 	case !in.Running: // leave the lane to repair, which starts it
 		p.wait("primary-down", sw.To, "the database on the new primary %s (epoch %d) is not running; "+
 			"it will be promoted once it has started", sw.to.Name(), epoch)
+		return
+	case facts.IsLoading(in): // it restarted after the verify, and may have lost data
+		p.wait("working", sw.To, "the new primary %s %s; it will be compared with the replicas afterwards",
+			sw.to.Name(), in.Work)
 		return
 	case !in.Writable && !c.Steps.IsBecomingWritable(sw.To) && anyReplicaAhead(c):
 		endSwitchover(p) // it restarted after the verify; restorePrimary takes over

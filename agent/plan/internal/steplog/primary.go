@@ -34,11 +34,14 @@ func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
 	position := in.Position
 	for i := len(l.state.Ledger) - 1; i >= 0; i-- {
 		st := &l.state.Ledger[i]
-		if st.Node != node || st.Service != l.state.Primary.Slot || !st.Outcome.Done() {
+		if st.Node != node || st.Service != l.state.Primary.Slot {
 			continue
 		}
-		if st.Op == ferryman.OpStart {
+		if st.Op == ferryman.OpStart { // whatever its outcome, the previous process is gone
 			break
+		}
+		if !st.Outcome.Done() {
+			continue
 		}
 		// A preflight that reported NoReturn is kept after later starts have been trimmed.
 		if st.Outcome.Result.History == in.History && !st.Outcome.Result.NoReturn {
@@ -130,10 +133,10 @@ func (l Log) PromotedInEpoch() bool {
 }
 
 // PrimaryRestartedInEpoch reports whether the primary was started after it was chosen. It may then
-// have less data than it was chosen for.
+// have less data than it was chosen for. A start that failed or timed out may still have worked.
 func (l Log) PrimaryRestartedInEpoch() bool {
 	primary := l.state.Primary
-	start := l.lastDone(primary.Node, primary.Slot, ferryman.OpStart)
+	start := l.LastClosed(primary.Node, primary.Slot, ferryman.OpStart, 0)
 	return start != nil && start.Outcome.Ended.After(primary.Since)
 }
 
