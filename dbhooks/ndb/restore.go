@@ -249,7 +249,7 @@ func (l *load) advance(ctx context.Context) error {
 
 func (l *load) begin(ctx context.Context) (err error) {
 	if l.anyDataNodeIs(mgm.Starting) { // it could not finish in single user mode
-		return errors.New("a data node is starting")
+		return errors.New("a data node is starting; the restore can begin once it has started")
 	}
 	if err := l.checkCluster(ctx); err != nil {
 		return err

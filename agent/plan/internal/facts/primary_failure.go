@@ -52,7 +52,7 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	case c.updateMayRestorePrimary(n):
 		return ""
 	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart):
-		return "the primary's database exited (" + svc.Unit.Result + ") and could not be restarted"
+		return "the primary's database exited and could not be restarted" + Detail(svc.Unit.Result)
 	case HasExited(svc) && c.primaryKeepsCrashing(n, svc):
 		return "the primary's database keeps crashing" + Detail(svc.Unit.Result)
 	case c.isMakingProgress(n), c.primaryIsComingUp(n, ferryman.OpStart), c.primaryStalledFor(n) < 2*lease:
