@@ -254,7 +254,7 @@ func (sw switchover) promote(p *proposal) {
 		p.wait("primary-down", sw.To, "the database on the new primary %s (epoch %d) is not running; "+
 			"it will be promoted once it has started", sw.to.Name(), epoch)
 		return
-	case facts.IsLoading(in): // it restarted after the verify, and may have lost data
+	case facts.IsLoading(in) && c.Steps.PrimaryRestartedInEpoch(): // it may have lost data
 		p.wait("working", sw.To, "the new primary %s %s; it will be compared with the replicas afterwards",
 			sw.to.Name(), in.Work)
 		return
