@@ -111,7 +111,7 @@ func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
 	}
 	if a.c.State.Topology != nil && (st.Service != "" || st.Op == ferryman.OpUpkeepStop) {
 		if gate = a.checkPlaced(st); gate.Open() && st.Op.Disrupts() && !a.disrupted[st.Node] {
-			gate = upgrade.Room(a.c.State, a.disrupted, st.Node)
+			gate = upgrade.Room(a.c.State, a.disruptedBeside(st), st.Node)
 		}
 		return gate
 	}

@@ -66,7 +66,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 			if held.History == primary.History {
 				continue
 			}
-			if st := c.Steps.PromotionThatDiscarded(held); st != nil {
+			if st := c.Steps.PromotionThatDiscarded(held, in.History); st != nil {
 				loss := ferryman.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}

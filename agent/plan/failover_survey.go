@@ -13,12 +13,8 @@ import (
 // The survey asks every instance for its position once the old primary is fenced. That includes
 // the old primary and leaving nodes.
 
-const (
-	// surveyPatience is how long a failover waits for an answer that it can do without.
-	surveyPatience = 2 * time.Second
-	// answerLifetime is the age at which an answer that may have changed is requested again.
-	answerLifetime = 10 * time.Second
-)
+// answerLifetime is the age at which an answer that may have changed is requested again.
+const answerLifetime = 10 * time.Second
 
 // question returns the step that asks a node for its position.
 func (f failover) question(node ferryman.NodeID) ferryman.Step {
@@ -105,18 +101,18 @@ func (f failover) awaitsAnswers() bool {
 func (f failover) isAwaited(n upgrade.Node) bool {
 	c := f.c
 	svc, reported := n.View.Status.Service(f.Slot)
-	mayBeLate := n.ID() != f.From && c.UnreachableFor(n) < surveyPatience
+	mayBeLate := n.ID() != f.From && c.UnreachableFor(n) < facts.SurveyPatience
 	switch {
 	case !isSurveyed(n):
 		return false
 	case !reported: // this leader may be new
 		return mayBeLate && !n.View.Known && len(n.Member.Services) > 0
 	case !f.canAnswer(n):
-		return mayBeLate && knowsPosition(svc)
+		return mayBeLate && (knowsPosition(svc) || f.hangsAhead(svc))
 	case n.ID() == f.From && !f.fences.AnyDone(): // the old primary counts only if it has just responded
 		return false
 	}
-	attempts, patience := 2, surveyPatience
+	attempts, patience := 2, facts.SurveyPatience
 	// Without a quorum of answers only the old primary can be chosen, and it would fail again.
 	needed := c.State.Required() > 0 && c.Steps.LastPromotionFailed(f.From) || f.favorsBrokenPrimary()
 	if needed || f.election.MayBeAheadOfAnswers(svc.Instance) {
@@ -128,6 +124,14 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	}
 	unanswered := len(asked) < attempts && !asked.AnyDone()
 	return (unanswered || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
+}
+
+// hangsAhead reports whether a replica has only just stopped responding, and was last seen ahead of
+// every answer so far.
+func (f failover) hangsAhead(svc ferryman.ServiceStatus) bool {
+	first := f.c.Steps.ByID(f.Survey)
+	return first != nil && f.c.Elapsed(first.Since) < facts.SurveyPatience && svc.Up() &&
+		svc.Instance.History != "" && f.election.MayBeAheadOfAnswers(svc.Instance)
 }
 
 // favorsBrokenPrimary reports whether the answers so far would elect the old primary again,

@@ -82,6 +82,7 @@ var (
 		{ferryman.RulePrimary, duringRoleChange(managePrimary)},
 		{ferryman.RuleRepair, duringRoleChange(repairServices)},
 		{ferryman.RuleResume, superviseSteps},
+		{ferryman.RuleMembers, recordCreation},
 		{ferryman.RuleUpgrade, advanceUpdates},
 		{ferryman.RuleBackup, runBackups},
 		{ferryman.RuleResume, reportFreeze},
@@ -89,6 +90,7 @@ var (
 	pausedRules = []rule{
 		{ferryman.RuleResume, expireHolds},
 		{ferryman.RuleResume, superviseSteps},
+		{ferryman.RuleMembers, recordCreation},
 		{ferryman.RuleResume, windDownForPause},
 	}
 )

@@ -54,9 +54,9 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"report its replication position, in case the replica has more data", n.Name(), facts.ReportGrace, name)
 	} else if ahead, found := c.MostAdvancedReplica(); found {
 		yieldToReplica(c, p, n, ahead)
-	} else if name := c.StartingReplicaAhead(); name != "" {
-		p.wait("comparing", n.ID(), "the primary %s restarted with less data than %s, which is still starting",
-			n.Name(), name)
+	} else if name := c.AbsentReplicaAhead(); name != "" {
+		p.wait("comparing", n.ID(), "the primary %s has less data than %s, which is starting or has just "+
+			"stopped responding", n.Name(), name)
 	} else {
 		reopenPrimary(c, p, n)
 	}

@@ -10,6 +10,8 @@ import (
 func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, known bool) {
 	complete, anyComplete := c.State.Complete[ferryman.PartDatabase]
 	installed := svc.Selected.Version != "" || c.HasRoles() && !svc.Selected.Equal(ferryman.Target{})
+	// A node that was prepared before the cluster had a primary may have any version.
+	installed = installed && (!c.SinglePrimary || svc.Instance.Initialised || !svc.Launched.Equal(ferryman.Target{}))
 	switch current, follows := goalOfStopped(c, svc); {
 	case c.State.Accepted == nil:
 		return ferryman.Goal{}, false

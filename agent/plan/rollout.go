@@ -234,6 +234,9 @@ func whyRollbackYields(c *facts.Cluster, r facts.Rollout) string {
 	if r.Status != ferryman.PartReverting || !c.State.Stale() {
 		return ""
 	}
+	if !c.AnyUpdating(r.Part) && r.StalledSince(c.State.Accepted.At) {
+		return fmt.Sprintf("the rollback made no progress within progressDeadline (%s)", c.Policy.ProgressDeadline)
+	}
 	updates := map[lane]int{}
 	for _, done := range r.Carried {
 		unit := lane{node: done.Node, service: done.Service}

@@ -273,5 +273,5 @@ func (sw switchover) promote(p *proposal) {
 
 func anyReplicaAhead(c *facts.Cluster) bool {
 	_, found := c.MostAdvancedReplica()
-	return found || c.StartingReplicaAhead() != ""
+	return found || c.AbsentReplicaAhead() != ""
 }

@@ -43,6 +43,18 @@ func manageTopology(c *facts.Cluster, p *proposal) {
 	}
 }
 
+// recordCreation is the part of manageTopology that a freeze or a pause does not hold up. Clients
+// can write meanwhile, and a database that is believed to be empty is not protected.
+func recordCreation(c *facts.Cluster, p *proposal) {
+	var ch topologyChange
+	if c.State.Topology != nil {
+		markCreated(c, &ch)
+	}
+	if ch.next != nil {
+		p.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: ch.next, Reason: ch.reason})
+	}
+}
+
 // nextTopology returns the most urgent change that can be made now.
 func nextTopology(c *facts.Cluster) topologyChange {
 	ch := topologyChange{missing: map[string]int{}}

@@ -202,7 +202,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; see the service's "+
 			"log", needs, len(restarts))
 	}
-	if c.IsAwaited(s) || !s.MayServe() {
+	if len(c.Awaiting(s)) > 0 || !s.MayServe() {
 		return nil
 	}
 	r := c.Rollout(ferryman.PartDatabase)
@@ -281,6 +281,19 @@ func (a *admission) checkPlaced(st ferryman.Step) upgrade.Gate {
 		return upgrade.Gate{}
 	}
 	return c.CheckStop(st.Node, slot)
+}
+
+// disruptedBeside returns the nodes whose use of the budget counts against st. A stopped service
+// that cannot start again before st has restarted another would otherwise hold the budget forever.
+func (a *admission) disruptedBeside(st ferryman.Step) map[ferryman.NodeID]bool {
+	c, disrupted, taken := a.c, maps.Clone(a.disrupted), upgrade.Taken(a.c.State)
+	s, _ := c.PlacedAt(st.Node, st.Service)
+	for _, o := range c.Awaiting(s) {
+		if o.IsStopped() && !taken[o.Node] {
+			delete(disrupted, o.Node)
+		}
+	}
+	return disrupted
 }
 
 // whyNotConfigured returns why a service without data must not start yet, or nil. It gets its

@@ -43,18 +43,27 @@ func beginPlacedUpdate(c *facts.Cluster, p *proposal, r facts.Rollout, remaining
 		}
 		return 2 * s.Tier
 	}
-	s := slices.MinFunc(due, func(a, b facts.Placed) int {
+	slices.SortFunc(due, func(a, b facts.Placed) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID))
 	})
-	n, _ := c.Node(s.Node)
-	if w := whyNotUpdated(c, r, c.Unit(n, s.Slot), s); w != nil {
-		p.add(w)
+	// A service that is down may be waiting for the update of another that is down too.
+	var first *ferryman.Wait
+	for i, s := range due {
+		if i > 0 && (s.MayServe() || rank(s) != rank(due[0])) {
+			break
+		}
+		n, _ := c.Node(s.Node)
+		if w := whyNotUpdated(c, r, c.Unit(n, s.Slot), s); w != nil {
+			first = cmp.Or(first, w)
+			continue
+		}
+		p.move(ferryman.Transition{
+			Kind: ferryman.MoveBeginPassage, Node: s.Node, Slot: s.Slot, Part: r.Part, Goal: r.Goal(),
+			BootID: n.View.Status.BootID, Voter: n.Suffrage == ferryman.Voter,
+		})
 		return
 	}
-	p.move(ferryman.Transition{
-		Kind: ferryman.MoveBeginPassage, Node: s.Node, Slot: s.Slot, Part: r.Part, Goal: r.Goal(),
-		BootID: n.View.Status.BootID, Voter: n.Suffrage == ferryman.Voter,
-	})
+	p.add(first)
 }
 
 // isBrokenByParameters reports whether s keeps failing in a working database, and the rollout has

@@ -49,11 +49,15 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 			surplus := leastNeeded(c, all)
 			surplus.Stage = ferryman.StageLeaving
 			d.Set(surplus.Placement)
-			if whyCritical(c, &d.Topology) != "" && c.State.Topology.CriticalHost() == "" {
+			switch {
+			case surplus.Pinned:
+				ch.wait("topology", surplus.Node, "%s will not be removed while no other %s service is running",
+					surplus.Name(), role.Name)
+			case whyCritical(c, &d.Topology) != "" && c.State.Topology.CriticalHost() == "":
 				ch.wait("colocation", surplus.Node, "%s will not be removed, because the loss of host %s would then "+
 					"stop the database; raise the count again, or set database.roles.%s.allowColocation",
 					surplus.Name(), d.CriticalHost(), role.Name)
-			} else {
+			default:
 				ch.commit(d, "%s will be removed", surplus.Name())
 			}
 		}

@@ -79,10 +79,11 @@ func (w *world) confirms(primary, replica *wnode) bool {
 }
 
 // ruledOut returns the asynchronous members that are never promoted. Writes that reached only them
-// may be lost.
+// may be lost, as may those that reached only a member that a restore has superseded.
 func ruledOut(s ferryman.State) (ids []ferryman.NodeID) {
 	for id := range s.Members {
-		if !s.Settings(id).Promotable() && (s.Required() == 0 || !slices.Contains(s.Holders(), id)) {
+		asynchronous := s.Required() == 0 || !slices.Contains(s.Holders(), id)
+		if !s.Settings(id).Promotable() && asynchronous || s.IsSuperseded(id) {
 			ids = append(ids, id)
 		}
 	}

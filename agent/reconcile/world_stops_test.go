@@ -22,7 +22,8 @@ func (w *world) fenceStops(n *wnode, st ferryman.Step) (res ferryman.Result, fai
 	d := &n.db
 	d.fenced = max(st.Args.Epoch, d.fenced)
 	if d.running {
-		d.stopped = d.stopped || st.Rule != ferryman.RuleRestore && (d.streaming || d.writable) // what served is down because of us
+		served := d.streaming || d.writable && !d.refuses
+		d.stopped = d.stopped || st.Rule != ferryman.RuleRestore && served // it is down because of us
 		d.writable, d.ending = false, true
 		w.goesDown(n)
 	} else {

@@ -45,6 +45,7 @@ type world struct {
 	highest  uint64 // generation
 	struck   map[string]int
 	story    []string
+	traced   []string
 	tell     bool
 	plant    bug // a planted bug; empty for none
 	decision ferryman.Decision
@@ -321,6 +322,7 @@ func (w *world) decide() {
 	}
 	cmd, d := w.batch(outcomes)
 	w.decision, w.decided = d, w.now
+	w.trace()
 	w.checkFailoverStart(d, outcomes)
 	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
 		w.violated("why", "the plan does nothing and does not say why")

@@ -22,7 +22,7 @@ func (a *applier) topology(t ferryman.Transition) error {
 		return refuse("the planned assignment of services to hosts is out of date (expected revision %d)", generation+1)
 	case a.s.Primary.Epoch > 0:
 		return refuse("services cannot be assigned by role in a database that has a single primary")
-	case a.s.Unmanaged != nil || a.s.Frozen != nil:
+	case (a.s.Unmanaged != nil || a.s.Frozen != nil) && !onlyRecordsCreation(old, next):
 		return refuse("services cannot be added, removed or moved while the cluster is paused or frozen")
 	case old != nil && old.Created && !next.Created:
 		return refuse("the database has already been created")
@@ -215,4 +215,9 @@ func (a *applier) checkRoleReleases(n ferryman.Accepted) error {
 		}
 	}
 	return nil
+}
+
+// onlyRecordsCreation reports whether next differs from old only in that the database has been up.
+func onlyRecordsCreation(old, next *ferryman.Topology) bool {
+	return old != nil && !old.Created && next.Created && slices.Equal(old.Services, next.Services)
 }

@@ -15,6 +15,9 @@ import (
 // back shortly. It is also the pause after a failed switchover before the next automatic one.
 const ReportGrace = 5 * time.Second
 
+// SurveyPatience is how long a promotion waits for a replica that has stopped responding.
+const SurveyPatience = 2 * time.Second
+
 // instanceAt returns an instance that has data up to the place in a step's result, for comparisons.
 func instanceAt(r ferryman.Result) ferryman.Instance {
 	return ferryman.Instance{Initialised: true, History: r.History, Position: r.Position}
@@ -142,27 +145,32 @@ func (c *Cluster) ExpectedReplica() string {
 	return ""
 }
 
-// StartingReplicaAhead returns the name of a member that is starting and is known, from its disk or
-// its last fence, to be ahead of the restarted primary. It returns "" if there is none.
-func (c *Cluster) StartingReplicaAhead() string {
-	if !c.Steps.PrimaryRestartedInEpoch() {
-		return ""
-	}
+// AbsentReplicaAhead returns the name of a member that is known to be ahead of the primary and is
+// expected to respond again shortly, or "".
+func (c *Cluster) AbsentReplicaAhead() string {
 	for _, n := range c.Serving {
-		svc, _ := n.View.Status.Service(c.State.Primary.Slot)
 		in, live := c.LiveInstance(n)
-		if live || n.Primary || !n.View.Reachable || !svc.Traits.TellsDown || !n.Settings.Promotable() ||
-			c.Elapsed(Later(n.View.DownSince, n.View.Moved)) >= StallAfter {
+		if live || n.Primary || !n.Settings.Promotable() {
 			continue
 		}
-		if at, ok := c.Steps.FencedAt(n.ID(), svc.Slot); ok && in.History == "" {
+		if at, ok := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot); ok && in.History == "" && n.View.Reachable {
 			in.History, in.Position = at.History, at.Position
 		}
-		if in.History != "" && c.IsAhead(in, c.PrimaryInstance()) {
+		justSilent := !n.View.Reachable && in.Running && in.Role == ferryman.RoleReplica &&
+			c.UnreachableFor(n) < SurveyPatience
+		if (justSilent || c.startsBesideRestartedPrimary(n)) && in.History != "" && c.IsAhead(in, c.PrimaryInstance()) {
 			return n.Name()
 		}
 	}
 	return ""
+}
+
+// startsBesideRestartedPrimary reports whether the primary has restarted, and n is starting too
+// and knows its position from disk.
+func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
+	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && svc.Traits.TellsDown &&
+		c.Elapsed(Later(n.View.DownSince, n.View.Moved)) < StallAfter
 }
 
 // PrimaryOnForeignHistory reports whether the primary's data are on a history that no promotion by
@@ -174,7 +182,7 @@ func (c *Cluster) PrimaryOnForeignHistory() bool {
 	if !svc.Traits.TellsDown || c.State.Primary.History == "" || history == "" || c.State.Order(history) > 0 {
 		return false
 	}
-	if r := c.State.Restore; r.In(ferryman.RestoreComplete) && r.Restored != nil && r.Restored.End == svc.Instance.Place() {
+	if end, ok := c.Steps.RestoredTo(c.State.Primary.Node); ok && end == svc.Instance.Place() {
 		return false // a crash has undone the promotion of the restored copy
 	}
 	return !c.Steps.PromotionMayExplain(history)

@@ -2,6 +2,7 @@ package facts
 
 import (
 	"fmt"
+	"slices"
 
 	"ferryman"
 	"ferryman/upgrade"
@@ -136,9 +137,11 @@ func (c *Cluster) IsNeededByClients(node ferryman.NodeID, slot string) bool {
 		!c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Role == p.Role && o.Healthy() })
 }
 
-// IsAwaited reports whether a replacement is waiting for the restart of p.
-func (c *Cluster) IsAwaited(p Placed) bool {
-	return c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Runs() && c.restartAdmits(p, o) })
+// Awaiting returns the replacements that are waiting for the restart of p.
+func (c *Cluster) Awaiting(p Placed) []Placed {
+	return slices.DeleteFunc(slices.Clone(c.Placed), func(o Placed) bool {
+		return o.ID == p.ID || !o.Runs() || !c.restartAdmits(p, o)
+	})
 }
 
 // outranks reports whether p may be stopped although o is not healthy, because p is not healthy

@@ -2,6 +2,7 @@ package steplog
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -55,8 +56,9 @@ func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
 }
 
 // PromotionThatDiscarded returns the promotion that branched off before held, so that the writes
-// up to held are not in the primary's history. It returns nil if there is none.
-func (l Log) PromotionThatDiscarded(held ferryman.Place) *ferryman.Step {
+// up to held are not in the primary's history. It returns nil if there is none. current is the
+// history that the node which held them is on now.
+func (l Log) PromotionThatDiscarded(held ferryman.Place, current string) *ferryman.Step {
 	s := l.state
 	order := s.Order(held.History)
 	for i := len(s.Ledger) - 1; i >= 0; i-- {
@@ -71,11 +73,31 @@ func (l Log) PromotionThatDiscarded(held ferryman.Place) *ferryman.Step {
 			}
 			return nil
 		}
-		if order > s.Order(st.Args.History) && order < s.Order(st.Outcome.Result.History) {
+		if from := s.Order(st.Args.History); from > 0 && order > from && order < l.orderReached(i, current) {
 			return st
 		}
 	}
 	return nil
+}
+
+// orderReached returns the order of the first recorded history that descends from the promotion at
+// index i, or 0. If its outcome was lost, the history that it started is not recorded: it shows as
+// the start of the next promotion or, until then, as the current history of a replica.
+func (l Log) orderReached(i int, current string) int {
+	s := l.state
+	for j, st := range s.Ledger[i:] {
+		switch {
+		case st.Op != ferryman.OpPromote:
+		case j > 0 && s.Order(st.Args.History) > 0:
+			return 0
+		case !st.Open() && s.Order(st.Outcome.Result.History) > 0:
+			return s.Order(st.Outcome.Result.History)
+		}
+	}
+	if current != "" && s.Order(current) == 0 {
+		return math.MaxInt
+	}
+	return 0
 }
 
 // failedWithoutBranching reports whether the promotion at index i reported no history, and a later
@@ -105,6 +127,21 @@ func (l Log) FencedAt(node ferryman.NodeID, service string) (at ferryman.Place, 
 		return at, false
 	}
 	return ferryman.Place{History: fence.Outcome.Result.History, Position: fence.Outcome.Result.Position}, true
+}
+
+// RestoredTo returns the end of the restored copy that was last activated on node.
+func (l Log) RestoredTo(node ferryman.NodeID) (end ferryman.Place, ok bool) {
+	activate := l.newest(func(st *ferryman.Step) bool {
+		return st.Op == ferryman.OpRestoreActivate && st.Node == node && st.Outcome.Done()
+	})
+	copied := l.newest(func(st *ferryman.Step) bool {
+		return activate != nil && st.ID < activate.ID && st.Op == ferryman.OpRestoreCopy && st.Node == node &&
+			st.Outcome.Done() && st.Outcome.Result.Backup != nil && st.Outcome.Result.Backup.Restored != nil
+	})
+	if copied == nil {
+		return end, false
+	}
+	return copied.Outcome.Result.Backup.Restored.End, true
 }
 
 // PromotionMayExplain reports whether a promotion of the primary may account for history: one was
