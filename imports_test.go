@@ -61,7 +61,7 @@ var folders = []struct {
 	{"internal/backupstore/s3", []string{"internal/backupstore"}},
 	{"internal/nativebackup", []string{".", "dbhooks", "internal/backupstore", "internal/backupstore/s3"}},
 
-	{"systemd", nil},
+	{"systemd", []string{"internal/wait"}},
 	{"systemd/fake", []string{"systemd"}},
 
 	{"upgrade", []string{"."}},
@@ -83,7 +83,7 @@ var folders = []struct {
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{".", "agent/text"}},
 	{"agent/rpc", []string{".", "agent/identity"}},
-	{"agent/source", []string{".", "agent/text", "internal/engine/builtin"}},
+	{"agent/source", []string{".", "agent/text", "internal/engine/builtin", "internal/wait"}},
 	{"agent/patroni", []string{".", "agent/text"}},
 	{"agent/installer", []string{".", "agent/config", "agent/source", "agent/text", "upgrade/install"}},
 	{"agent/sentinel", nil},

@@ -40,7 +40,7 @@ func (n *node) serveTelemetry(ctx context.Context) {
 		for previousIndex := uint64(0); ctx.Err() == nil; wait.Sleep(ctx, wait.Tick(factsInterval)) {
 			raft := n.group.Raft.Status()
 			f := n.facts(raft)
-			f.Raft.Held, previousIndex = previousIndex, raft.LastIndex
+			f.Raft.Held, previousIndex = previousIndex, raft.Committed
 			server.Show(f)
 		}
 	})

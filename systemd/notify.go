@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
+
+	"ferryman/internal/wait"
 )
 
 // The functions below implement sd_notify(3). They do nothing if systemd did not start this
@@ -46,7 +48,7 @@ func Watchdog(ctx context.Context, alive func(context.Context) error) error {
 		case <-ctx.Done():
 			return nil
 		}
-		tick.Reset(within / 2)
+		tick.Reset(wait.Tick(within / 2))
 		var hangs error
 		if alive != nil {
 			hangs = alive(ctx)

@@ -17,8 +17,7 @@ const maxEntriesPerMessage = 16
 // commitTimeout is how long an idle leader waits before it sends its commit index or retries an
 // unreachable follower; raft randomizes it up to double. Raft's default of 50 ms would dominate an
 // idle leader's CPU use. It can be long because announceCommit announces each commit immediately.
-// It must not be longer, because the readiness check gives a follower a second to apply an entry.
-const commitTimeout = 500 * time.Millisecond
+const commitTimeout = time.Second
 
 // enqueueTimeout is how long raft's main loop may take to accept a request.
 const enqueueTimeout = 5 * time.Second

@@ -236,6 +236,8 @@ type Status struct {
 	// LastIndex is the last index in the log, committed or not. Under a busy leader Applied may
 	// never reach it, because each commit is announced with the next entry.
 	LastIndex uint64
+	// Committed is the last index that this node knows to be committed.
+	Committed uint64
 	// Opened is LastIndex at the time of Open, or less if a leader has truncated the log since.
 	Opened uint64
 	// LastContact is when a leader was last heard from. It is the current time on the leader, and
@@ -255,6 +257,7 @@ func (n *Node) Status() Status {
 		LeaderAddress: string(address),
 		Applied:       n.replica.at(),
 		LastIndex:     n.raft.LastIndex(),
+		Committed:     n.raft.CommitIndex(),
 		LastContact:   n.raft.LastContact(),
 	}
 	s.Opened = min(n.opened, s.LastIndex)

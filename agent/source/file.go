@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"ferryman/internal/wait"
 )
 
 // File is a Source that reads a local file.
@@ -63,7 +65,11 @@ func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 		default:
 			last, seen = raw, true
 		}
-		if err := sleep(ctx, f.every); err != nil {
+		pause := f.every
+		if !seen {
+			pause = wait.Tick(f.every * 5 / 2) // an unchanged file is polled on every node, all day
+		}
+		if err := sleep(ctx, pause); err != nil {
 			return nil, etag, err
 		}
 	}

@@ -39,8 +39,8 @@ type Raft struct {
 	Leads bool
 	// LastContact is the time of the last contact with a leader, or zero.
 	LastContact time.Time
-	// Held is the last entry that the Raft log had at the previous self-check. Newer entries may
-	// not have been applied yet.
+	// Held is the last entry that was known to be committed at the previous self-check. Newer
+	// entries may not have been applied yet.
 	Held   uint64
 	Voters int
 }

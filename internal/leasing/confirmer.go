@@ -21,6 +21,8 @@ const (
 	confirmPoll = 200 * time.Millisecond
 	// leaderPoll replaces it while there is a leader, in case the notice of its loss is dropped.
 	leaderPoll = time.Second
+	// contactsPoll is how often the guard of a running agent looks for a new leaseTTL.
+	contactsPoll = 5 * time.Second
 	// confirmationsPerLease is how many confirmations are sent within one leaseTTL.
 	confirmationsPerLease = 10
 )
@@ -102,11 +104,16 @@ func StandIn(ctx context.Context, name, dataDir string, dial func(name, address 
 
 // ConfirmForAgent is the guard's part in failsafe. It runs until ctx is done.
 func ConfirmForAgent(ctx context.Context, spec guard.Spec, log *slog.Logger) {
+	var known contacts.List
+	var read time.Time
 	warned := false
 	for poll := confirmPoll; spec.AgentDir != "" && ctx.Err() == nil; wait.Sleep(ctx, wait.Tick(poll)) {
-		known := contacts.Read(spec.AgentDir)
+		stopped := guard.AgentStopped(spec.AgentDir)
+		if stopped || known.LeaseTTL == 0 || time.Since(read) >= contactsPoll {
+			known, read = contacts.Read(spec.AgentDir), time.Now()
+		}
 		poll = min(max(known.LeaseTTL.Std()/confirmationsPerLease, confirmPoll), leaderPoll)
-		if known.LeaseTTL == 0 || !guard.AgentStopped(spec.AgentDir) {
+		if known.LeaseTTL == 0 || !stopped {
 			continue
 		}
 		id, err := identity.Open(spec.TLSDir, log)

@@ -22,7 +22,8 @@ var phase = rand.N(time.Minute)
 // Tick returns the time until this process's next multiple of period, which is at most period.
 // Loops that poll at such times wake the process together, and that is most of what polling costs.
 func Tick(period time.Duration) time.Duration {
-	return period - (time.Duration(time.Now().UnixNano())+phase)%period
+	// Counting from the minute keeps a period such as a third of a second in step with the seconds.
+	return period - (time.Duration(time.Now().UnixNano())+phase)%time.Minute%period
 }
 
 // ForChange returns when changed is ready, d has passed or ctx is done.
