@@ -94,6 +94,7 @@ func (n *node) run(ctx context.Context) error {
 		Group: &n.group, Name: n.self.Name, BootID: n.bootID, Request: n.requestAtLeader, Log: n.log,
 		Services: func() []ferryman.ServiceStatus { return n.runner.Status().Services },
 		Lease:    n.lease.Holder.Status,
+		Lead:     func() func() { return startAll(n.lead) },
 	}
 	if reason.leave { // needs a leader, which may be this node
 		reason.err = phases.Leave(reason.message, n.awaitExit)

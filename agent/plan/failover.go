@@ -112,8 +112,13 @@ func (f failover) leaseRemaining() time.Duration {
 func (f failover) fence(p *proposal) {
 	c := f.c
 	if c.State.Primary.Lease != nil {
-		p.wait("lease", f.From, "the failover is waiting for the lease of the old primary %s to expire in %s",
-			c.Name(f.From), f.leaseRemaining().Round(time.Millisecond))
+		remedy := ""
+		if f.leaseRemaining() > ferryman.MaxLeaseTTL.Std() {
+			remedy = "; the lease was extended for maintenance; if that host is certainly down, run " +
+				"`ferryman failover --primary-is-dead`"
+		}
+		p.wait("lease", f.From, "the failover is waiting for the lease of the old primary %s to expire in %s%s",
+			c.Name(f.From), f.leaseRemaining().Round(time.Millisecond), remedy)
 	}
 	if n, _ := c.Node(f.From); n.View.Reachable {
 		f.cancelObsoleteSteps(p, f.From, 0)

@@ -113,7 +113,11 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferr
 		return
 	}
 	to, why, ok := c.Successor(c.PrimaryService().Selected)
-	switch name, activity := almostReadyCandidate(c); {
+	name, activity := almostReadyCandidate(c)
+	if ok && c.NeedsOldPrimaryToCommit(to.ID()) { // no agent would start it again
+		ok, name, why = false, "", "commits would block without "+n.Name()+" as a synchronous replica"
+	}
+	switch {
 	case ok && c.LeaseEnforced():
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
 			By: "the agent on " + n.Name() + " is stopping"})

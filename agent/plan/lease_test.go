@@ -187,3 +187,22 @@ func TestSyncReplicas(t *testing.T) {
 		{"not in manual mode", syncs(calm(3), 1), "", "complete"},
 	})
 }
+
+// A primary that its fence shuts down stays down while its agent is stopped.
+func TestStoppingPrimaryStaysIfCommitsNeedIt(t *testing.T) {
+	t.Parallel()
+	stopping := func(fenceStops bool) *sit {
+		x := sync(watched(3), 1).member("n1", maintenance(15*time.Minute))
+		x.document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired })
+		return x.service("n1", func(s *ferryman.ServiceStatus) {
+			s.Traits.FenceStops = fenceStops
+			s.Instance.SyncReplicas, s.Instance.Replicas = 1, []string{"n2:5000", "n3:5000"}
+		})
+	}
+	try(t, []row{
+		{"another replica confirms", stopping(true), "begin-switchover n3", ""},
+		{"its agent is stopping too", stopping(true).member("n2", maintenance(time.Hour)),
+			"lease n1 15m0s of 15m0s enforced", "switchover-candidate"},
+		{"the old primary keeps running", stopping(false).member("n2", maintenance(time.Hour)), "begin-switchover n3", ""},
+	})
+}

@@ -82,6 +82,9 @@ func (r report) failoverMode() text {
 		return text{"no automatic failover while the cluster is frozen", amber}
 	case enforced && r.votes() < 3:
 		return text{fmt.Sprintf("automatic failover is impossible (needs 3 Raft voters, has %d)", r.votes()), amber}
+	case enforced && l.Longest > l.Length && l.Longest > ferryman.MaxLeaseTTL:
+		return text{fmt.Sprintf("automatic failover would be delayed: an earlier lease of %s has not expired; "+
+			"`ferryman switchover` ends it", l.Longest), amber}
 	case enforced && l.Longest > l.Length:
 		return text{s: fmt.Sprintf("failover is automatic (lease %s; an earlier lease of %s has not expired)",
 			l.Length, l.Longest)}

@@ -30,9 +30,9 @@ func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string
 		"and can reach it; run `ferryman pause` first to keep it serving regardless"
 }
 
-// warnOfQuorumLoss logs QuorumWarning. A node that was not the leader knows only of the agents that
-// announced their stop.
-func (q *Sequence) warnOfQuorumLoss(s ferryman.State) {
+// quorumWarning returns this node's QuorumWarning. A node that was not the leader knows only of the
+// agents that announced their stop.
+func (q *Sequence) quorumWarning(s ferryman.State) string {
 	v := q.LastView
 	if v.Raft == nil {
 		v.Raft, v.Nodes = map[ferryman.NodeID]ferryman.Suffrage{}, map[ferryman.NodeID]ferryman.NodeView{}
@@ -41,7 +41,5 @@ func (q *Sequence) warnOfQuorumLoss(s ferryman.State) {
 			v.Raft[id], v.Nodes[id] = ferryman.Suffrage(server.Suffrage), ferryman.NodeView{Reachable: true}
 		}
 	}
-	if warning := QuorumWarning(s, v, q.Group.Self); warning != "" {
-		q.Log.Warn(warning)
-	}
+	return QuorumWarning(s, v, q.Group.Self)
 }

@@ -26,6 +26,10 @@ const (
 	guardTimeout      = 10 * time.Second
 )
 
+// quorumGrace is how long an agent whose exit breaks the quorum stays in case the primary's agent
+// is being stopped too. That one needs the quorum to obtain a lease for its absence.
+const quorumGrace = 2 * time.Second
+
 // Sequence runs the phases of one shutdown.
 type Sequence struct {
 	Group        *peers.Group
@@ -34,6 +38,8 @@ type Sequence struct {
 	Request  func(context.Context, ferryman.Request) error
 	Services func() []ferryman.ServiceStatus
 	Lease    func() *ferryman.LeaseStatus
+	// Lead runs the leader's loop whenever this node is the leader, until stop is called.
+	Lead func() (stop func())
 	// LastView is this node's last view as the leader, if it was the leader.
 	LastView ferryman.View
 	Log      *slog.Logger
@@ -112,64 +118,99 @@ func (q *Sequence) HandOver(absence *Absence) {
 		return
 	}
 	liveness.ExtendTimeout(q.Log, announceTimeout+transferTimeout)
-	announced := false
-	if absence != nil {
-		q.warnOfQuorumLoss(s)
-		announced = q.announce(*absence)
+	if absence == nil {
+		q.transferLeadership()
+		return
 	}
-	q.transferLeadership()
-	if announced {
-		q.awaitSwitchover()
+	if warning := q.quorumWarning(s); warning != "" {
+		q.Log.Warn(warning)
 	}
-}
-
-func (q *Sequence) announce(absence Absence) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), announceTimeout)
+	announcing, cancel := context.WithTimeout(context.Background(), announceTimeout)
 	defer cancel()
-	err := q.Request(ctx, ferryman.Request{
-		Kind: ferryman.RequestMaintain, Node: string(q.Group.Self), By: q.Name, Reason: absence.Reason,
-		For: ferryman.Duration(absence.Length), BootID: q.BootID,
-	})
-	if err != nil {
+	err := q.announce(announcing, *absence)
+	q.transferLeadership()
+
+	// If the other agents are stopping too, leadership comes back here. A leader without its loop
+	// would grant no lease, and would keep the others from resorting to failsafe.
+	stopLeading := q.Lead()
+	for s.Primary.Lease != nil && err != nil && !errors.Is(err, ferryman.ErrRefused) {
+		if wait.Sleep(announcing, wait.MinRetry); announcing.Err() != nil {
+			break
+		}
+		err = q.announce(announcing, *absence)
+	}
+	if err == nil {
+		q.awaitSwitchover(s.Primary.Epoch)
+	} else {
 		q.Log.Warn("cannot put this node into maintenance; the cluster will treat the agent's stop as a node failure",
 			"error", err)
 	}
-	return err == nil
+	stopLeading()
+	liveness.ExtendTimeout(q.Log, transferTimeout)
+	q.transferLeadership()
 }
 
-// awaitSwitchover waits until the database no longer needs this agent: either it replicates from a
-// new primary, or its lease covers the absence.
-func (q *Sequence) awaitSwitchover() {
+func (q *Sequence) announce(ctx context.Context, absence Absence) error {
+	return q.Request(ctx, ferryman.Request{
+		Kind: ferryman.RequestMaintain, Node: string(q.Group.Self), By: q.Name, Reason: absence.Reason,
+		For: ferryman.Duration(absence.Length), BootID: q.BootID,
+	})
+}
+
+// awaitSwitchover waits until the databases no longer need this agent. epoch is the one in which
+// the stop was announced.
+func (q *Sequence) awaitSwitchover(epoch uint64) {
 	liveness.ExtendTimeout(q.Log, switchoverTimeout)
 	deadline := time.After(switchoverTimeout)
+	grace := time.Now().Add(quorumGrace)
 	for {
 		changed := q.Group.Store.Changed()
 		s := q.Group.State()
-		held, maintenance := q.Lease(), s.Members[q.Group.Self].Maintenance
-		isPrimary := s.Primary.Node == q.Group.Self
-		switch {
-		case s.Primary.Lease == nil || !s.Primary.Lease.Enforced:
+		if s.Primary.Lease == nil || !s.Primary.Lease.Enforced {
 			return
-		case !isPrimary && s.Switchover == nil && q.replicatesIn(s.Primary.Epoch):
-			return
-		case isPrimary && maintenance != nil && held != nil &&
-			time.Now().Add(held.Length.Std()).After(maintenance.Until.Add(-announceTimeout)):
+		}
+		if !covers(s, s.Primary.Lease.Length) {
+			grace = time.Now().Add(quorumGrace)
+		}
+		pending := q.whyNeeded(s, epoch, time.Now().Before(grace))
+		if pending == "" {
 			return
 		}
 		select {
 		case <-changed:
 		case <-time.After(100 * time.Millisecond): // the held lease is not part of the state
 		case <-deadline:
-			message := "the database is not replicating from the new primary yet, and will serve stale data " +
-				"while the agent is stopped"
-			if isPrimary {
-				message = "the switchover did not finish in time; the primary's lease will expire while the " +
-					"agent is stopped"
-			}
-			q.Log.Warn(message, "waited", switchoverTimeout)
+			q.Log.Warn(pending, "waited", switchoverTimeout)
 			return
 		}
 	}
+}
+
+// whyNeeded returns what would follow if the agent exited now, or "" if it may.
+func (q *Sequence) whyNeeded(s ferryman.State, epoch uint64, inGrace bool) string {
+	isPrimary, held := s.Primary.Node == q.Group.Self, q.Lease()
+	switch {
+	case s.Members[q.Group.Self].Want == ferryman.WantActive:
+		return "this node's maintenance has not been confirmed; the cluster may treat the agent's stop as a failure"
+	case isPrimary && (s.Switchover != nil || held == nil || !covers(s, held.Length)):
+		return "the switchover did not finish in time; the primary's lease will expire while the agent is stopped"
+	case isPrimary:
+	case s.Switchover != nil:
+		return "a switchover is still in progress; this node will not take part while the agent is stopped"
+	case s.Primary.Epoch != epoch && !q.replicatesIn(s.Primary.Epoch):
+		return "the database is not replicating from the new primary yet, and will serve stale data " +
+			"while the agent is stopped"
+	case inGrace && q.quorumWarning(s) != "":
+		return "the primary's agent is stopping too, and its lease has not been extended"
+	}
+	return ""
+}
+
+// covers reports whether a lease of the given length outlasts the maintenance of the primary's
+// node, if there is one.
+func covers(s ferryman.State, length ferryman.Duration) bool {
+	maintenance := s.Members[s.Primary.Node].Maintenance
+	return maintenance == nil || time.Now().Add(length.Std()).After(maintenance.Until.Add(-announceTimeout))
 }
 
 // replicatesIn reports whether every running replica on this node streams from the epoch's primary.
@@ -204,10 +245,13 @@ func (q *Sequence) transferLeadership() {
 	}
 }
 
-// transferTargets returns the other voters, best first: active, caught up and not the primary.
+// transferTargets returns the other voters whose agents are not stopping, best first: active,
+// caught up and not the primary.
 func (q *Sequence) transferTargets() []ferryman.NodeID {
 	s := q.Group.State()
-	ids := slices.DeleteFunc(q.Group.Voters(), func(id ferryman.NodeID) bool { return id == q.Group.Self })
+	ids := slices.DeleteFunc(q.Group.Voters(), func(id ferryman.NodeID) bool {
+		return id == q.Group.Self || s.Members[id].Want == ferryman.WantMaintenance
+	})
 	rank := func(id ferryman.NodeID) int {
 		switch m, ok := s.Members[id]; {
 		case !ok || m.Want != ferryman.WantActive:

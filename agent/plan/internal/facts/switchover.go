@@ -2,6 +2,7 @@ package facts
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -108,6 +109,22 @@ func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
 		"%[1]s cannot rejoin as a replica until they are archived (other synchronous replicas: %[4]d, "+
 		"required: %d); fix archiving, add a replica, or lower database.durability",
 		c.PrimaryName(), problem, in.Detail.Archive.Waiting, left, need)
+}
+
+// NeedsOldPrimaryToCommit reports whether a switchover to the given node would shut down a primary
+// without which commits block. A replica whose agent is stopping may not follow the new primary.
+func (c *Cluster) NeedsOldPrimaryToCommit(to ferryman.NodeID) bool {
+	primary := c.PrimaryService()
+	if !primary.Traits.FenceStops || c.State.Accepted == nil {
+		return false
+	}
+	staying := ferryman.Report{State: c.State, View: c.View}
+	staying.View.Nodes = maps.Clone(c.View.Nodes)
+	maps.DeleteFunc(staying.View.Nodes, func(id ferryman.NodeID, _ ferryman.NodeView) bool {
+		return c.State.Members[id].Want == ferryman.WantMaintenance
+	})
+	left, _ := staying.SyncReplicas(primary, to)
+	return left < c.State.Accepted.Document.Database.Guarantees()
 }
 
 // archiveProblem returns why the primary's archive backlog will not be cleared promptly, or "".
