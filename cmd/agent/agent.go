@@ -33,6 +33,12 @@ func agentCommand() *cobra.Command {
 			for _, w := range cfg.Warnings() {
 				log.Warn("the configuration is valid but may not do what you intend", "because", w)
 			}
+			if cfg.Supervisor() == config.SupervisorSystemd {
+				if err := saveLastConfig(lastConfigDir, path); err != nil {
+					log.Warn("cannot keep a copy of the configuration; a mistake in it would keep the "+
+						"database from starting", "error", err)
+				}
+			}
 			if program := agent.Launch(cfg, log); program != "" {
 				err := syscall.Exec(program, append([]string{program}, os.Args[1:]...), os.Environ())
 				log.Error("the upgraded agent binary cannot be started; running the installed agent instead",

@@ -19,9 +19,13 @@ func databaseCommand() *cobra.Command {
 	var stop bool
 	c := &cobra.Command{Use: "database", Short: "Start this node's database without accepting writes", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			cfg, err := loadConfig(path)
+			cfg, invalid, err := loadConfigOrLast(lastConfigDir, path)
 			if err != nil {
 				return invalidInput(err)
+			}
+			if invalid != nil {
+				say(c, "using the configuration with which the agent was started; correct this before the "+
+					"agent restarts: %v", invalid)
 			}
 			db, err := cfg.Service(slot)
 			if err != nil {
