@@ -234,6 +234,9 @@ func TestFailoverSurvey(t *testing.T) {
 	old := func(st *step) { st.Since = t0.Add(-2 * time.Second) }
 	alone := func(st *step) { st.Args.Alone = true }
 	by := func(x *sit) *sit { x.s.Failover.By = "anna"; return x }
+	hangs := func(x *sit) *sit {
+		return x.instance("n3", func(in *instance) { in.Running, in.Healthy, in.Streaming = false, false, false })
+	}
 	asks := "preflight n2 alone; preflight n3 alone"
 	joined := func(x *sit) *sit { return x.add("n4").document(nodes(4)) }
 	before := func(x *sit, d time.Duration) *sit { // all that was asked was answered that long ago
@@ -256,6 +259,8 @@ func TestFailoverSurvey(t *testing.T) {
 		{"not beyond what must have answered", sync(safe(3), 2).says("n2", "h", 70).open(ferryman.OpPreflight, "n3", alone), "primary n2 epoch 4", ""},
 		{"a person waits for all of them", by(sync(safe(3), 2).says("n2", "h", 60).open(ferryman.OpPreflight, "n3", alone)), "", "survey"},
 		{"for a while", safe(3).says("n2", "h", 70).open(ferryman.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "primary n2 epoch 4", ""},
+		{"a replica that hangs, and was last seen ahead, is waited for", hangs(safe(3).says("n2", "h", 60)), "", "survey"},
+		{"but only briefly", before(hangs(safe(3).says("n2", "h", 70)), 2*time.Second).instance("n3", func(in *instance) { in.Position = 71 }), "primary n2 epoch 4", ""},
 		{"nor one that was heard a moment ago", safe(3).silent("n3", time.Second).says("n2", "h", 70), "", "survey"},
 		{"nor one that a new leader has not heard yet", func() *sit {
 			x := safe(3).says("n2", "h", 70).unheard("n3")

@@ -103,6 +103,11 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 			x.s.Primary.History, x.s.Primary.Since = "", t0.Add(-time.Second)
 			return x.instance("n2", func(in *instance) { in.History = "g" })
 		}(), promoted, ""},
+		{"unless one that has just gone silent had more", func() *sit {
+			x := has(has(up(70, "g"), "n2", "g", 70), "n3", "g", 71).silent("n3", time.Second)
+			x.s.Primary.History, x.s.Primary.Since = "", t0.Add(-time.Second)
+			return x
+		}(), "", "comparing"},
 		{"and need not be, as it was only fenced and ran on", up(70, "h").unheard("n3").instance("n1", fencedOnly), "unfence n1 epoch 3", ""},
 		{"for long", func() *sit { x := up(70, "h").unheard("n3"); x.v.Since = t0.Add(-5 * time.Second); return x }(), promoted, ""},
 		{"another does not answer just now", up(70, "h").silent("n3", time.Second), "", "comparing"},
@@ -199,6 +204,9 @@ func TestSwitchover(t *testing.T) {
 		return x.did(ferryman.OpFence, "n1", position).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true })
 	}
 	verified := func(x *sit) *sit { return fenced(x).did(ferryman.OpVerify, "n2", proof) }
+	loads := func(in *instance) {
+		in.Healthy, in.History, in.Position, in.Work = false, "", 0, &ferryman.Work{What: "replays its log"}
+	}
 	committed := func(x *sit) *sit {
 		verified(x)
 		x.s.Switchover.Committed, x.s.Primary.Node, x.s.Primary.Epoch = true, "n2", 4
@@ -248,6 +256,9 @@ func TestSwitchover(t *testing.T) {
 			{"a successor whose lease ran out meanwhile is freed of the fence", committed(begun()).instance("n2", func(in *instance) { in.Fenced, in.Epoch = true, 4 }), "unfence n2 epoch 4", ""},
 			{"a successor that came up without its data gives way again", committed(begun()).instance("n2", func(in *instance) { in.Initialised = false }), "end-switchover", ""},
 			{"but not one that proved to have everything, and was seen before", committed(verified(begun())).instance("n2", func(in *instance) { in.Position = 69 }), "promote n2 epoch 4", ""},
+			{"a successor that replays its log is promoted", committed(begun()).instance("n2", loads).silent("n1", 9*time.Second).silent("n3", 9*time.Second), "promote n2 epoch 4", ""},
+			{"unless it has restarted", committed(begun()).did(ferryman.OpStart, "n2", nil).instance("n2", loads), "", "working"},
+			{"a candidate whose agent is stopping is given up", begun().member("n2", maintenance(time.Hour)), "back-switchover", ""},
 			{"after the commit a lost successor is waited for", committed(begun()).silent("n2", time.Hour), "promote n2 epoch 4", "primary-lost"},
 			{"after the commit a failed promotion is tried again",
 				committed(begun()).failed(ferryman.OpPromote, "n2", ago(2*time.Second)), "promote n2 epoch 4", ""},

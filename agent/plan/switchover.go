@@ -120,6 +120,8 @@ func (sw switchover) abortReason() string {
 		return ""
 	case sw.to.ID() == "" || sw.to.Member.Want == ferryman.WantLeaving && !c.IsAheadOfPrimary(sw.to):
 		return "the switchover candidate is leaving the cluster"
+	case sw.fence == nil && sw.to.Member.Want == ferryman.WantMaintenance:
+		return "the agent on the switchover candidate " + sw.to.Name() + " is stopping"
 	case !sw.to.Settings.Promotable():
 		return sw.to.Name() + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
 	case c.Elapsed(sw.Began) >= c.Policy.SwitchoverTimeout.Std():
@@ -135,6 +137,8 @@ func (sw switchover) abortReason() string {
 	case verified == nil && sw.fencedFor() >= c.Policy.WriteBudget.Std():
 		return fmt.Sprintf("%s did not catch up with the primary within writeBudget (%s)",
 			sw.to.Name(), c.Policy.WriteBudget)
+	case verified == nil && c.UnreachableFor(sw.to) >= facts.SurveyPatience:
+		return "the switchover candidate " + sw.to.Name() + " has stopped responding"
 	case sw.fence.Open() || fenced == nil:
 		return ""
 	}

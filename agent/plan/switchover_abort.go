@@ -39,7 +39,7 @@ func (sw switchover) restore(p *proposal) {
 			"shut down, is being restarted", sw.from.Name())
 	case behind:
 		endSwitchover(p) // restorePrimary decides which node gets the writes
-	case expected != "":
+	case expected != "" && !sw.keptAllWrites():
 		p.wait("comparing", sw.From, "the switchover was aborted; before accepting writes again, the primary "+
 			"%s is waiting up to %s for %s to report its replication position", sw.from.Name(), facts.ReportGrace, expected)
 	case svc.Instance.Fenced && svc.Instance.Epoch >= c.State.Primary.Epoch:
@@ -47,6 +47,19 @@ func (sw switchover) restore(p *proposal) {
 	default:
 		resumeWrites(c, p, sw.from, ferryman.OpPromote)
 	}
+}
+
+// keptAllWrites reports whether no replica can be ahead of the restarted old primary: it accepted
+// writes until the switchover began, and has come back with everything that its fence reported.
+func (sw switchover) keptAllWrites() bool {
+	written, in := sw.c.View.Written, sw.c.PrimaryInstance()
+	if !sw.fence.Outcome.Done() || written.Epoch != sw.c.State.Primary.Epoch || sw.Began.Sub(written.At) > facts.SurveyPatience {
+		return false
+	}
+	fenced := sw.fence.Outcome.Result
+	candidate, _ := sw.c.LiveInstance(sw.to)
+	return !sw.c.IsAhead(candidate, in) && fenced.History == written.History &&
+		fenced.Position >= written.Position && in.History == fenced.History && in.Position >= fenced.Position
 }
 
 func (sw switchover) awaitOldPrimary(p *proposal) {

@@ -61,6 +61,10 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position }).
 			says("n1", "h", position).says("n2", "h", 70)
 	}
+	writing := func(x *sit, position uint64) *sit { // as it was seen when the switchover began
+		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: position, At: x.s.Switchover.Began}
+		return x
+	}
 	broken := func(x *sit) *sit { return x.failed(ferryman.OpStart, "n1", nil) }
 	took := func(d time.Duration) *sit { // a fence of 30 s ago, whose outcome is not committed yet
 		x := slow(kind(calm(3)).switching(nil), 30*time.Second)
@@ -90,6 +94,11 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 		{"starts what was stopped", unfenced(down(kind(calm(3)).switching(back))), "start n1", "primary-down"},
 		{"as it was, also where a rollout wants another version of it", unfenced(down(kind(last()).switching(back))), "start n1", "primary-down switchover"},
 		{"gives it its writes", up(unfenced(down(kind(calm(3)).switching(back)))), "promote n1 epoch 3", ""},
+		{"without waiting for a lost candidate, if it has lost nothing", writing(up(unfenced(down(kind(calm(3)).switching(back)))), 70).
+			silent("n2", 3*time.Second), "promote n1 epoch 3", ""},
+		{"but not if it had written more", writing(up(unfenced(down(kind(calm(3)).switching(back)))), 71).
+			silent("n2", 3*time.Second), "", "comparing"},
+		{"a candidate that stops responding is given up early", down(kind(calm(3)).switching(nil)).silent("n2", 2*time.Second), "back-switchover", ""},
 		{"lifts a later fence by the guard first",
 			up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Fenced = true }),
 			"unfence n1 epoch 3", ""},

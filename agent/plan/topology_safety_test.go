@@ -200,3 +200,32 @@ func TestManagementNodeRestartsOnlyForAReplacementThatCanStart(t *testing.T) {
 		}
 	}
 }
+
+func TestCreationIsRecordedDuringAFreezeOrPause(t *testing.T) {
+	t.Parallel()
+	for name, hold := range map[string]func(*ferryman.State){
+		"freeze": func(s *ferryman.State) { s.Frozen = &ferryman.Hold{} },
+		"pause":  func(s *ferryman.State) { s.Unmanaged = &ferryman.Hold{} },
+	} {
+		x := running(t)
+		x.s.Topology.Created = false
+		hold(&x.s)
+		if got := actions(t, x); got != "the database was created" {
+			t.Errorf("%s: got %q", name, got)
+		}
+	}
+}
+
+func TestOnlyRunningManagementNodeIsNotRemoved(t *testing.T) {
+	t.Parallel()
+	x := running(t)
+	other := x.s.Topology.Services[4]
+	other.ID, other.Node, other.Host = 50, "n7", "n7"
+	x.s.Topology.Services = append(x.s.Topology.Services, other)
+	x.member("n7", func(m *ferryman.Member) { m.Services = x.s.Members["n5"].Services })
+	x.view("n7", func(v *ferryman.NodeView) { v.Status.Services = slices.Clone(x.v.Nodes["n5"].Status.Services) })
+	x.silent("n5", time.Second).instance("n7", func(in *ferryman.Instance) { in.Healthy = false })
+	if got := actions(t, x); strings.Contains(got, "node 50 on n7 will be removed") {
+		t.Errorf("got %q", got)
+	}
+}

@@ -247,6 +247,7 @@ func TestWorldOnceMore(t *testing.T) {
 		1003210010193: "a primary with a full disk is fenced while a former primary is still down",
 		3210011412:    "a node was prepared with a third version before the first primary was chosen",
 		1753210039503: "a crash returns a restored primary to its backup, after a later restore was cancelled",
+		3230007851:    "a replica reconnects and confirms a write just after it was given up as dead",
 		3003190000875: "the update of a new service waits for a restart that needs its budget",
 		3190008937:    "a rollback to a crashing version never ends, and a newer desired state waits",
 		3003190017095: "a crashing database's recovery counts as progress of an agent's update",

@@ -50,9 +50,9 @@ func (w *watcher) foreignProcess(ctx context.Context, unit ferryman.UnitState, i
 // foreignServerWarning returns the warning for a server that runs outside its unit.
 func (w *watcher) foreignServerWarning(who string) string {
 	return fmt.Sprintf("%s is serving on %s but was not started by unit %s, so the agent cannot stop or "+
-		"fence it, and this node cannot be the primary under automatic failover; configure the unit that "+
-		"runs the server (database.supervisor: systemd, database.unit), or save its data and stop it so "+
-		"that the agent can start it",
+		"fence it, and this node cannot be the primary under automatic failover; if it was started by hand, "+
+		"switch over to another node, then save its data and stop it so that the agent can start it; "+
+		"otherwise configure the unit that runs the server (database.supervisor: systemd, database.unit)",
 		who, w.svc.Address, w.svc.Unit)
 }
 
