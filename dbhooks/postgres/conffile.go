@@ -44,6 +44,9 @@ func configured(file, name string) (string, error) {
 // includeDepth is PostgreSQL's limit on nested includes.
 const includeDepth = 10
 
+// behindInterlock is the key under which readSettings keeps the value that the interlock overrides.
+const behindInterlock = "overridden " + interlockSetting
+
 func readSettings(file string, into map[string]string, depth int) error {
 	if depth > includeDepth {
 		return fmt.Errorf("includes are nested too deeply in %s; check for a cycle", file)
@@ -79,6 +82,9 @@ func readSettings(file string, into map[string]string, depth int) error {
 				}
 			}
 		default:
+			if s.value == interlockValue && into[s.name] != interlockValue {
+				into[behindInterlock] = into[s.name]
+			}
 			into[s.name] = s.value
 		}
 		if err != nil {

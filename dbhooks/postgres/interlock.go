@@ -126,6 +126,7 @@ func settingsWith(config, data string) (map[string]string, error) {
 // setInterlock reports whether the interlock is in place. If not, as on a full disk or with a
 // read-only configuration, the caller falls back to standby.signal.
 func (e *Engine) setInterlock(data string) bool {
+	e.recordLeftoverTargets(data)
 	pid := 0
 	if p, _ := server(data); p != nil {
 		pid = p.Pid
@@ -170,12 +171,16 @@ func clearInterlock(data string) error {
 	return os.Truncate(path, 0)
 }
 
-func writeInterlock(data string, text []byte) error {
+func makeInterlockDir(data string) error {
 	err := os.Mkdir(filepath.Join(data, interlockDir), 0o700)
 	if err == nil {
 		err = atomicfile.SyncDir(data)
 	}
-	if err = ignore(err, fs.ErrExist); err != nil {
+	return ignore(err, fs.ErrExist)
+}
+
+func writeInterlock(data string, text []byte) error {
+	if err := makeInterlockDir(data); err != nil {
 		return err
 	}
 	return keepFile(filepath.Join(data, interlockName), text)

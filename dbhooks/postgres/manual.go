@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,39 +12,6 @@ import (
 	"ferryman"
 	"ferryman/dbhooks"
 )
-
-// recoveryTargets are the settings that make recovery stop early or leave the newest timeline.
-var recoveryTargets = []string{
-	"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time",
-	"recovery_target_xid", "recovery_target_timeline",
-}
-
-// refuseRecoveryTarget fails if an operator has prepared a point-in-time recovery. A member would
-// replay past the target.
-func (e *Engine) refuseRecoveryTarget(data string) error {
-	all := map[string]string{}
-	c, _ := readControl(data)
-	standby := c.state == inReplica || c.state == shutDownInReplica
-	var err error
-	switch {
-	case hasAny(data, recoverySignal):
-		all, err = e.hostSettings(data)
-	case hasAny(data, signalName) && (standby || hasAny(data, backupLabelName)):
-		// A target in the host's file may be left over from a recovery long ago.
-		err = ignore(readSettings(filepath.Join(data, autoName), all, 0), fs.ErrNotExist)
-	}
-	for _, name := range recoveryTargets {
-		value := all[name]
-		if value == "" || value == interlockValue || name == "recovery_target_timeline" && value == "latest" {
-			continue
-		}
-		return fmt.Errorf("%w: data directory %s is set up for point-in-time recovery (%s), but a "+
-			"cluster member must replay all WAL; run `ferryman pause` before "+
-			"starting PostgreSQL, or remove the setting",
-			ferryman.ErrConflict, data, setting{name, value})
-	}
-	return err
-}
 
 // deposed reports whether data are those of a primary that the cluster has fenced or replaced.
 // Such data do not start writable even during a pause.
@@ -75,6 +41,7 @@ func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhoo
 		return nil, errors.Join(err, fmt.Errorf("%w: %s contains no database and the cluster is paused; "+
 			"restore a backup there, or run `ferryman resume`", ferryman.ErrConflict, data))
 	}
+	wasPrimary := ranAsPrimary(data)
 	if err := errors.Join(e.handOver(ctx, st, cluster, data), killOrphans(ctx, data)); err != nil {
 		return nil, err
 	}
@@ -90,7 +57,10 @@ func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhoo
 	if hasAny(data, recoverySignal, backupLabelName) || e.refuseRecoveryTarget(data) != nil {
 		options = slices.DeleteFunc(options, func(s setting) bool { return s.name == restoreSetting })
 	}
-	text := without(e.configuration(st, data, parameters, options), recoveryTargets)
+	text := e.configuration(st, data, parameters, options)
+	if !wasPrimary { // else a signal file that Ferryman adds would activate a leftover target
+		text = without(text, recoveryTargets)
+	}
 	err = errors.Join(e.savePassword(), e.writeFetchScript(st, data), e.generateConfig(data, text))
 	if p, _ := server(data); err == nil && p == nil && ranAsPrimary(data) {
 		switch {

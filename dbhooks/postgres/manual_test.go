@@ -41,6 +41,7 @@ func TestRestoredSnapshotStartsANewTimeline(t *testing.T) {
 		n.until("it accepts writes", func(in ferryman.Instance) bool { return in.Writable })
 		n.answers(currentTimeline, timeline)
 	}
+	n.plantFiles(namedTarget, n.includeFile()) // a leftover, which recovery would never reach
 	n.stopWith(syscall.SIGINT)
 	snapshot := filepath.Join(t.TempDir(), "snapshot")
 	succeed(t, os.CopyFS(snapshot, os.DirFS(n.inData(""))), os.Chmod(snapshot, 0o700))

@@ -136,6 +136,7 @@ func (e *Engine) rewindTo(ctx context.Context, st *state, source *source, data s
 	if err := here.spare(st.Spare).moveTo(here); err != nil {
 		return errors.Join(failed, err)
 	}
+	e.recordLeftoverTargets(data)
 	for _, v := range target { // only the source host's own files remain
 		failed = errors.Join(failed, os.RemoveAll(v.dir))
 	}

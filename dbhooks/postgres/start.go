@@ -116,6 +116,7 @@ func (e *Engine) prepareData(ctx context.Context, st *state, data string) error 
 		err = e.refuseRecoveryTarget(data)
 	}
 	if err == nil {
+		e.recordLeftoverTargets(data)
 		err = e.fenceIfPromotedByHand(st, data)
 	}
 	if err == nil {

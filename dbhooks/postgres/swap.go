@@ -70,10 +70,13 @@ func (e *Engine) install(st *state, here volumes, suffix string) error {
 		own := exists(filepath.Join(here.data(), name)) && !(st.Stock && ofInitdb(name))
 		return !own && name != lostAndFound && ofHost(filepath.Join(made.data(), name))
 	})
-	if err != nil {
-		return err
+	if err == nil {
+		err = made.moveTo(here)
 	}
-	return made.moveTo(here)
+	if err == nil {
+		e.recordLeftoverTargets(here.data())
+	}
+	return err
 }
 
 // stock lists the configuration files that initdb writes.
