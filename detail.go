@@ -23,6 +23,12 @@ type Detail struct {
 	Committed time.Time `json:"committed,omitzero"`
 	// Paused reports that replay is paused on a replica.
 	Paused bool `json:"paused,omitempty"`
+	// ReplayBlocked reports that queries or an apply delay have held up a replica's replay for
+	// several seconds.
+	ReplayBlocked bool `json:"replayBlocked,omitempty"`
+	// AwaitsReplay reports that a synchronous replica confirms a commit on this primary only once
+	// it has replayed it.
+	AwaitsReplay bool `json:"awaitsReplay,omitempty"`
 	// HeldBy is the oldest session whose queries delay replay on a replica.
 	HeldBy string `json:"heldBy,omitempty"`
 	// Encoding, Locale and Checksums are the options with which the database was initialised.

@@ -2,6 +2,7 @@ package ferryman
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -47,7 +48,7 @@ func (r Report) SyncReplicas(primary ServiceStatus, except NodeID) (certain, dou
 		case !counts || id == except:
 		case !node.Reachable:
 			doubtful++
-		case svc.Instance.Running && !node.Stalled():
+		case svc.Instance.Running && !node.Stalled() && !withholdsCommits(in, svc.Instance):
 			certain++
 		}
 	}
@@ -57,6 +58,31 @@ func (r Report) SyncReplicas(primary ServiceStatus, except NodeID) (certain, dou
 		}
 	}
 	return certain, doubtful
+}
+
+// withholdsCommits reports whether commits on primary wait for a replay that replica has stopped.
+func withholdsCommits(primary, replica Instance) bool {
+	p, r := primary.Detail, replica.Detail
+	return p != nil && r != nil && p.AwaitsReplay && (r.Paused || r.ReplayBlocked)
+}
+
+// describeStoppedReplay returns a clause that names the replicas that withhold commits, or "".
+func (r Report) describeStoppedReplay(primary ServiceStatus) string {
+	var names []string
+	for id, m := range r.State.Members {
+		node := r.View.Nodes[id]
+		svc, _ := node.Status.Service(primary.Slot)
+		eligible := len(primary.Instance.SyncOf) == 0 || slices.Contains(primary.Instance.SyncOf, svc.Address)
+		if node.Reachable && eligible && withholdsCommits(primary.Instance, svc.Instance) {
+			names = append(names, m.Name)
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	slices.Sort(names)
+	return ": synchronous_commit is remote_apply, and WAL replay is paused or blocked on " +
+		strings.Join(names, ", ")
 }
 
 // Lag returns how far a replica's replayed position is behind the primary's last known position.

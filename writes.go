@@ -165,8 +165,8 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 	switch certain, doubtful := r.SyncReplicas(svc, ""); {
 	case certain+doubtful < in.SyncReplicas:
 		return writesUnavailable("sync-replicas",
-			"commits on %s are waiting for synchronous replicas (%d streaming, %d required)",
-			name, certain+doubtful, in.SyncReplicas)
+			"commits on %s are waiting for synchronous replicas (%d streaming, %d required)%s",
+			name, certain+doubtful, in.SyncReplicas, r.describeStoppedReplay(svc))
 	case certain < in.SyncReplicas:
 		return writesUnknown("sync-replicas",
 			"commits on %s depend on a synchronous replica whose agent is unreachable", name)
