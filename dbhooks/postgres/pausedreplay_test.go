@@ -23,3 +23,26 @@ func TestPausedReplayIsResumedOnlyForCommits(t *testing.T) {
 	hasNote(t, n.must(ferryman.OpFollow, from), "resumed the paused WAL replay")
 	primary.ask("drop table t")
 }
+
+func TestRemoteApplyAndStoppedReplayAreReported(t *testing.T) {
+	t.Parallel()
+	primary, n := pair(t, server(t), nil)
+	reports := func(n *instance, what string, test func(*ferryman.Detail) bool) {
+		t.Helper()
+		n.until(what, func(in ferryman.Instance) bool { return in.Detail != nil && test(in.Detail) })
+	}
+	reports(primary, "commits await no replay", func(d *ferryman.Detail) bool { return !d.AwaitsReplay })
+	primary.ask("alter system set synchronous_commit = remote_apply")
+	primary.ask("select pg_reload_conf()")
+	reports(primary, "commits await replay", func(d *ferryman.Detail) bool { return d.AwaitsReplay })
+	delay := func(value string) {
+		n.ask("alter system set recovery_min_apply_delay = '" + value + "'")
+		n.ask("select pg_reload_conf()")
+		n.comesTo(value, "show recovery_min_apply_delay")
+	}
+	delay("1h")
+	primary.ask("create table t ()")
+	reports(n, "replay is blocked", func(d *ferryman.Detail) bool { return d.ReplayBlocked })
+	delay("0")
+	reports(n, "replay continues", func(d *ferryman.Detail) bool { return !d.ReplayBlocked })
+}

@@ -24,7 +24,8 @@ type info struct {
 	Target   string `json:"target"` // the recovery target, if any
 	Copies   int    `json:"copies"` // number of base backups in progress
 	Sync     string `json:"sync"`
-	Config   string `json:"config"` // the generated file, unless started outside Ferryman
+	Applies  bool   `json:"applies"` // synchronous_commit is remote_apply
+	Config   string `json:"config"`  // the generated file, unless started outside Ferryman
 	// Mainly for display to operators; see detail.
 	Number    int       `json:"number"`
 	Since     instant   `json:"since"`
@@ -83,6 +84,7 @@ const infoQuery = `select json_build_object(
 	'copies', (select count(*) from pg_stat_get_wal_senders() where state = 'backup'),
 	'sync', case when current_setting('synchronous_standby_names') = '' then ''
 		when ` + commitWaits + ` then current_setting('synchronous_standby_names') else '' end,
+	'applies', current_setting('synchronous_commit') = 'remote_apply',
 	'loaded', extract(epoch from pg_conf_load_time()),
 	'config', current_setting('config_file'),
 	'number', current_setting('server_version_num')::int,

@@ -150,6 +150,8 @@ func (e *Engine) describeServing(st state, in info, p *process, data string, out
 		out.Healthy, out.Reason = false, cmp.Or(out.Reason, out.Refuses)
 	}
 	out.Detail = detail(in, data)
+	out.Detail.AwaitsReplay = !in.Replica && in.Applies
+	out.Detail.ReplayBlocked = e.heldFor(in) >= blockedAfter
 }
 
 func primary(st state, out *ferryman.Instance) {
@@ -171,6 +173,25 @@ type stream struct {
 	at      lsn
 	moved   time.Time
 	delayed time.Time // when it was last seen waiting for its apply delay
+	heldAt  lsn
+	held    time.Time // since when replay has been held at heldAt, or zero
+}
+
+// blockedAfter is how long replay must be held until commits that await it count as blocked.
+const blockedAfter = 5 * time.Second
+
+// heldFor returns how long queries or an apply delay have held replay at its current LSN.
+func (e *Engine) heldFor(in info) time.Duration {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if !in.held() {
+		e.stream.held = time.Time{}
+		return 0
+	}
+	if e.stream.held.IsZero() || e.stream.heldAt != in.Replayed {
+		e.stream.heldAt, e.stream.held = in.Replayed, time.Now()
+	}
+	return time.Since(e.stream.held)
 }
 
 func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
