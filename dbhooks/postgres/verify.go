@@ -89,10 +89,14 @@ func (e *Engine) verify(ctx context.Context, args ferryman.Args) (ferryman.Resul
 	return result, e.runsWith(ctx, c, parameters)
 }
 
+// shortcutTime bounds hasReplayed, whose failure only adds to the time without writes. It exceeds
+// the session's lock_timeout, so that a lock does not cost the session.
+const shortcutTime = 200 * time.Millisecond
+
 // hasReplayed returns the position of a standby if it is known to have replayed want. It uses the
 // monitoring session, because writes are blocked during a switchover and a login takes longer.
 func (e *Engine) hasReplayed(ctx context.Context, p *process, want ferryman.Place) (place, bool) {
-	ctx, cancel := context.WithTimeout(ctx, sessionPatience)
+	ctx, cancel := context.WithTimeout(ctx, shortcutTime)
 	defer cancel()
 	c, in, err := e.watch(ctx, p)
 	if err != nil {
