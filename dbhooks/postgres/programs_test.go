@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"ferryman/dbhooks"
 )
@@ -52,4 +53,39 @@ func TestProgramsFitTheData(t *testing.T) {
 	if got, err := e.tool("pg_rewind"); got != bin+"pg_rewind" {
 		t.Errorf("pg_rewind: got %q, %v; want that beside the server that ran last", got, err)
 	}
+}
+
+func TestVersionIsCachedUntilTheProgramChanges(t *testing.T) {
+	dir := t.TempDir()
+	program, runs := filepath.Join(dir, "postgres"), filepath.Join(dir, "runs")
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	write := func(path, version string, built int64) {
+		script := "#!/bin/sh\nprintf x >>" + runs + "\necho 'postgres (PostgreSQL) " + version + " (Debian)'\n"
+		must(os.WriteFile(path, []byte(script), 0o700))
+		must(os.Chtimes(path, time.Time{}, time.Unix(built, 0)))
+	}
+	e := New(dbhooks.Config{Dir: t.TempDir()})
+	check := func(when, want string, wantRuns int) {
+		t.Helper()
+		e.setProgram(program) // as at each start
+		got := e.versionOf(t.Context())
+		if ran, _ := os.ReadFile(runs); got != want || len(ran) != wantRuns {
+			t.Errorf("%s: got %q after %d runs, want %q after %d", when, got, len(ran), want, wantRuns)
+		}
+	}
+	write(program, "15.1", 1000)
+	check("at first", "15.1", 1)
+	check("unchanged", "15.1", 1)
+	write(program+".dpkg-new", "15.2", 1000)
+	must(os.Rename(program+".dpkg-new", program))
+	check("replaced by a file of the same age", "15.2", 2)
+	write(program, "15.3", 500)
+	check("overwritten in place", "15.3", 3)
+	must(os.Remove(program))
+	check("missing during an upgrade", "15.3", 3)
 }

@@ -112,3 +112,29 @@ func TestSlotOfADelayedStandbyOutlastsItsDelay(t *testing.T) {
 		}
 	}
 }
+
+func TestSlotsOfAnIdleServerAreCheckedLessOften(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		replica, wrote bool
+		age            time.Duration
+		want           bool
+	}{
+		{false, true, 0, true},
+		{false, false, 0, false},
+		{false, false, slotsEvery, true},
+		{true, true, 0, false},
+		{true, true, slotsEvery, true},
+		{true, false, slotsEvery, false},
+		{true, false, idleEvery, true},
+	} {
+		in := info{Replica: tt.replica}
+		u := upkeep{asked: time.Now().Add(-tt.age), askedAt: in.activity()}
+		if tt.wrote {
+			in.at++
+		}
+		if got := u.slotsDue(in); got != tt.want {
+			t.Errorf("%+v: got %t", tt, got)
+		}
+	}
+}
