@@ -117,6 +117,54 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 	return nil, nil
 }
 
+// checkAgainstData returns the settings with which the server could not load the state that it has
+// now. A trial cannot find them, because it has no data.
+func (e *Engine) checkAgainstData(
+	ctx context.Context, c *client, in info, args ferryman.Args,
+) (wrong []string, err error) {
+	var has struct{ Prepared, Slots, Logical, Origins int }
+	err = c.ask(ctx, `select json_build_object('prepared', (select count(*) from pg_prepared_xacts),
+		'origins', (select count(*) from pg_replication_origin_status),
+		'slots', count(*), 'logical', count(*) filter (where slot_type = 'logical'))
+		from pg_replication_slots where not temporary`, &has)
+	if err != nil {
+		return nil, err
+	}
+	t, err := e.newTrial(ctx, args.Home, args.Parameters)
+	if t == nil {
+		return nil, err
+	}
+	defer t.close()
+	originLimit := "max_replication_slots"
+	if in.major() >= 18 {
+		originLimit = "max_active_replication_origins"
+	}
+	for _, need := range []struct {
+		setting      string
+		count        int
+		what, remedy string
+	}{
+		{"max_prepared_transactions", has.Prepared, "prepared transactions", "commit or roll them back"},
+		{"max_replication_slots", has.Slots, "replication slots", "drop unused slots"},
+		{originLimit, has.Origins, "replication origins", "drop unused subscriptions or origins"},
+		{"wal_level", has.Logical, "logical replication slots", "drop those slots"},
+	} {
+		if need.count == 0 {
+			continue
+		}
+		value, err := t.show(ctx, need.setting)
+		if err != nil {
+			return nil, err
+		}
+		if below(value, need.count) || need.setting == "wal_level" && value != "logical" {
+			wrong = append(wrong, fmt.Sprintf("the server would not start with %s = %s because of its "+
+				"%s (%d); %s first, or keep the current value",
+				need.setting, value, need.what, need.count, need.remedy))
+		}
+	}
+	return wrong, nil
+}
+
 // sets reports whether parameters contains any of the named settings.
 func sets(parameters map[string]string, names ...string) bool {
 	for name := range parameters {

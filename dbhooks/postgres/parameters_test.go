@@ -1,6 +1,7 @@
 package postgres_test
 
 import (
+	"maps"
 	"strings"
 	"testing"
 
@@ -60,6 +61,42 @@ func TestImpossibleParameters(t *testing.T) {
 		r := n.must(ferryman.OpPreflight, ferryman.Args{Parameters: map[string]string{tt.name: tt.value}})
 		if len(r.Blockers) != 1 || !strings.Contains(r.Blockers[0], tt.want) || strings.Contains(r.Blockers[0], "trial") {
 			t.Errorf("%s = %s: got %q, want it to name %s", tt.name, tt.value, r.Blockers, tt.want)
+		}
+	}
+}
+
+func TestParametersMustFitTheData(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil)
+	fits := map[string]string{"max_prepared_transactions": "2", "wal_level": "logical"}
+	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: fits})
+	n.founds()
+	for _, name := range []string{"a", "b"} { // a new slot would wait for prepared transactions
+		n.ask("select pg_create_logical_replication_slot('" + name + "', 'pgoutput')")
+	}
+	for _, name := range []string{"a", "b", "c"} {
+		n.ask("select pg_replication_origin_create('" + name + "')")
+		n.ask("select pg_replication_origin_advance('" + name + "', '0/1')")
+	}
+	n.ask("begin; prepare transaction 'a'")
+	n.ask("begin; prepare transaction 'b'")
+	originLimit := n.ask(`select min(name) from pg_settings
+		where name in ('max_active_replication_origins', 'max_replication_slots')`)
+	for _, tt := range []struct{ name, value, want string }{
+		{originLimit, "3", ""},
+		{originLimit, "2", "replication origins (3)"},
+		{"max_replication_slots", "1", "replication slots (2)"},
+		{"max_prepared_transactions", "1", "prepared transactions (2)"},
+		{"max_prepared_transactions", "", "prepared transactions (2)"}, // back to the default
+		{"wal_level", "replica", "logical replication slots (2)"},
+	} {
+		next := maps.Clone(fits)
+		if next[tt.name] = tt.value; tt.value == "" {
+			delete(next, tt.name)
+		}
+		got := strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Parameters: next}).Blockers, "\n")
+		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+			t.Errorf("%s = %q: got %q, want %q", tt.name, tt.value, got, tt.want)
 		}
 	}
 }

@@ -22,6 +22,11 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 		if err != nil {
 			return result, err
 		}
+		if len(wrong) == 0 {
+			if wrong, err = e.checkAgainstData(ctx, c, in, args); err != nil {
+				return result, err
+			}
+		}
 		result.Blockers = append(result.Blockers, wrong...)
 		if len(wrong) == 0 && !in.Upstream { // the primary's values determine the order
 			first, wrong, err := e.order(ctx, args.Home, args.Parameters, c)
