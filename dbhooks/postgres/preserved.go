@@ -36,11 +36,7 @@ func (e *Engine) use(vs volumes) error {
 	all := e.usedVolumes()
 	for _, v := range vs {
 		if err := os.MkdirAll(v.dir, 0o700); err != nil || !mayWrite(v.dir) {
-			how := "run `sudo ferryman setup` and restart the agent"
-			if v.oid() != "" {
-				how = "add that directory to database.tablespace_dirs, " + how
-			}
-			return errors.Join(fmt.Errorf("the agent has no permission to write to %s; %s", v.dir, how), err)
+			return errors.Join(errors.New(v.describeUnwritable()), err)
 		}
 		if v.link != "" && !slices.Contains(all, v.dir) {
 			all = append(all, v.dir)
@@ -50,6 +46,31 @@ func (e *Engine) use(vs volumes) error {
 		return nil
 	}
 	return keepFile(filepath.Join(e.cfg.Dir, volumesName), []byte(strings.Join(all, "\n")+"\n"))
+}
+
+func (v volume) describeUnwritable() string {
+	how := "run `sudo ferryman setup` and restart the agent"
+	if v.oid() != "" {
+		how = "add that directory to database.tablespace_dirs, " + how
+	}
+	return fmt.Sprintf("the agent has no permission to write to %s; %s", v.dir, how)
+}
+
+// volumeWarnings returns a warning for each linked volume that use would refuse. It does not
+// resolve the links, because the agent's unit may hide their targets.
+func volumeWarnings(data string) (all []string) {
+	links := []string{walDir}
+	for _, oid := range entries(filepath.Join(data, tablespaceLinks)) {
+		links = append(links, filepath.Join(tablespaceLinks, oid))
+	}
+	for _, link := range links {
+		path := filepath.Join(data, link)
+		if dir, err := os.Readlink(path); err == nil && !mayWrite(path) {
+			all = append(all, "this node could be neither rewound nor re-cloned: "+
+				volume{link, dir}.describeUnwritable())
+		}
+	}
+	return all
 }
 
 // spares returns the spare directories with the given prefix, in all volumes.

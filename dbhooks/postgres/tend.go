@@ -105,7 +105,7 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 	if time.Since(e.upkeep.audited) >= overridesEvery {
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {
-			e.upkeep.ofOverrides = slices.Concat(found, e.targetWarnings(in, p.data))
+			e.upkeep.ofOverrides = slices.Concat(found, e.targetWarnings(in, p.data), volumeWarnings(p.data))
 			e.upkeep.audited = time.Now()
 		}
 		err = errors.Join(err, failed)

@@ -94,3 +94,13 @@ func TestCorruptControlFileIsReportedAsDamage(t *testing.T) {
 		t.Errorf("got %+v, %v; want a stopped server whose data must be replaced", in, err)
 	}
 }
+
+func TestUnwritableTablespaceIsReported(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	dir := n.addTablespace()
+	succeed(t, os.Chmod(dir, 0o500)) // as the agent's unit sees it
+	n.tended("it warns", warnsOf(dir+"; add that directory to database.tablespace_dirs"))
+	succeed(t, os.Chmod(dir, 0o700))
+	n.tended("the warning ends", noWarnings)
+}
