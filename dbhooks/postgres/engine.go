@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"ferryman"
@@ -178,7 +179,7 @@ func (e *Engine) doDown(ctx context.Context, op ferryman.Op, args ferryman.Args,
 func (e *Engine) setDiverged(why string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.diverged = why
+	e.diverged = strings.TrimPrefix(why, dbhooks.ErrDiverged.Error()+": ") // Instance.Diverged says so
 }
 
 func (e *Engine) setWork(w *ferryman.Work) {

@@ -37,7 +37,8 @@ func TestRewind(t *testing.T) {
 	if _, err := old.try(ferryman.OpFollow, from); !errors.Is(err, dbhooks.ErrDiverged) {
 		t.Errorf("follow: got %v, want %v", err, dbhooks.ErrDiverged)
 	}
-	if in := old.until("it says so", func(in ferryman.Instance) bool { return in.Diverged }); in.Healthy || in.Reason == "" {
+	if in := old.until("it says so", func(in ferryman.Instance) bool { return in.Diverged }); in.Healthy ||
+		!strings.HasPrefix(in.Reason, "local WAL ends") {
 		t.Errorf("diverged: got %+v, want it not healthy, with a reason", in)
 	}
 	next.ask("create table busy (n int)")
