@@ -24,20 +24,21 @@ type Engine struct {
 	// operating is shared by operations. Upkeep takes it exclusively to change their files.
 	operating sync.RWMutex
 
-	mu       sync.Mutex
-	dataDir  string // cached by pgdata
-	started  string // server program chosen by Command
-	version  programVersion
-	listens  listens
-	differs  []string
-	drained  drained
-	stream   stream
-	aside    []ferryman.Aside
-	ended    ended
-	diverged string         // why follow found divergence; cleared by repair or promotion
-	work     *ferryman.Work // progress of the running operation
-	slow     slow
-	pending  pendingUpkeep
+	mu          sync.Mutex
+	dataDir     string // cached by pgdata
+	started     string // server program chosen by Command
+	version     programVersion
+	listens     listens
+	differs     []string
+	drained     drained
+	stream      stream
+	aside       []ferryman.Aside
+	ended       ended
+	startFailed bool           // the server exited during the last promotion, and has not served since
+	diverged    string         // why follow found divergence; cleared by repair or promotion
+	work        *ferryman.Work // progress of the running operation
+	slow        slow
+	pending     pendingUpkeep
 
 	written           place // the last position at which the server was seen as a primary
 	scanned           scanned
@@ -180,6 +181,12 @@ func (e *Engine) setDiverged(why string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.diverged = strings.TrimPrefix(why, dbhooks.ErrDiverged.Error()+": ") // Instance.Diverged says so
+}
+
+func (e *Engine) setStartFailed(failed bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.startFailed = failed
 }
 
 func (e *Engine) setWork(w *ferryman.Work) {

@@ -177,6 +177,13 @@ func (e *Engine) gateStatus(ctx context.Context, p *process, data string, out *f
 	out.Version, out.Role = cmp.Or(out.Version, e.versionOf(ctx)), ferryman.RoleReplica
 	out.Reason = "the server last ran as the primary and is waiting for the " +
 		"cluster to assign its role"
+	e.mu.Lock()
+	failed := e.startFailed
+	e.mu.Unlock()
+	if failed {
+		out.Reason = "PostgreSQL failed to start and is waiting for the next attempt: " +
+			cmp.Or(e.lastLoggedError(data), "see the server log")
+	}
 	if cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir); cluster.Paused {
 		out.Reason = "PostgreSQL has not started: the cluster was paused before the server was assigned " +
 			"a role (primary or standby); restart its unit with systemctl, or run `ferryman resume`"

@@ -267,6 +267,28 @@ func TestPointInTimeRecovery(t *testing.T) {
 	n.answers("select count(*) from t", "1")
 }
 
+func TestFailedStartIsReportedAtTheGate(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil)
+	parameters := map[string]string{"logging_collector": "on", "max_prepared_transactions": "1"}
+	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: parameters})
+	n.founds().ask("begin; prepare transaction 'a'")
+	n.restartWith(map[string]string{"logging_collector": "on"})
+	_, err := n.try(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	failsWith(t, err, "PostgreSQL exited")
+	<-n.ended
+	n.start()
+	says := func(text string) {
+		t.Helper()
+		n.until(text, func(in ferryman.Instance) bool { return strings.Contains(in.Reason, text) })
+	}
+	says("failed to start and is waiting for the next attempt: FATAL: maximum number of prepared")
+	n.restartWith(parameters)
+	n.promoteAt(1)
+	n.restartWith(parameters)
+	says("assign its role")
+}
+
 func TestRoleChangesWithoutASession(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)

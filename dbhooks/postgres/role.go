@@ -72,6 +72,7 @@ func (e *Engine) promote(ctx context.Context, args ferryman.Args) (ferryman.Resu
 	default:
 		at, err = e.promoteStandby(ctx, before, st, p)
 	}
+	e.setStartFailed(errors.Is(err, errExited))
 	if err == nil {
 		err = e.protectPrimary(data)
 	}

@@ -119,6 +119,7 @@ func (e *Engine) observeWithoutSession(ctx context.Context, st state, p *process
 
 func (e *Engine) describeServing(st state, in info, p *process, data string, out *ferryman.Instance) {
 	out.Running = true
+	e.setStartFailed(false)
 	// Leave Version empty, so that the server counts as hung.
 	if why := e.probe.trouble(in.at, time.Now()); why != "" {
 		out.Reason, out.Unobservable = why, ""
