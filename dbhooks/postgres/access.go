@@ -206,27 +206,19 @@ func (e *Engine) checkRules(ctx context.Context, parameters map[string]string) s
 	return ""
 }
 
-// tryRules returns PostgreSQL's errors for the rules. The server reads them while it starts in a
-// directory without a database, where it can get no further.
+// tryRules returns PostgreSQL's errors for the rules.
 func (e *Engine) tryRules(ctx context.Context, lines string) (wrong string) {
 	t, _ := e.newTrial(ctx, "", nil)
 	if t == nil {
 		return "" // the rules could not be tested, so assume they are valid
 	}
 	defer t.close()
-	dir, text := t.dir, e.rules(lines)
-	if errors.Join(t.addRequiredFiles(), t.write("postgresql.conf", nil),
-		t.write(autoName, nil), t.write("pg_hba.conf", text)) != nil {
+	text := e.rules(lines)
+	output := t.start(ctx, text)
+	if !strings.Contains(output, "could not load ") {
 		return ""
 	}
-	args := []string{"-D", dir, "-c", "listen_addresses=", "-c", "unix_socket_directories=" + dir,
-		"-c", "shared_buffers=128kB", "-c", "max_connections=5",
-		"-c", "dynamic_shared_memory_type=mmap", "-c", "lc_messages=C"}
-	_, err := run(ctx, t.program, nil, args...)
-	if err == nil || !strings.Contains(err.Error(), "could not load ") {
-		return ""
-	}
-	return refusals(err.Error(), strings.Split(string(text), "\n"))
+	return refusals(output, strings.Split(string(text), "\n"))
 }
 
 var (

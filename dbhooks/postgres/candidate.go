@@ -64,7 +64,7 @@ func (e *Engine) switchoverBlockers(
 	if primary != nil {
 		blockers = append(blockers, own.commitBlockers(*primary, st.Sync.By, standbys)...)
 	}
-	if why := e.configProblem(ctx, data); why != "" {
+	if why := e.startProblem(ctx, data); why != "" {
 		blockers = append(blockers, why)
 	}
 	if err := checkControlVersion(data); err != nil {

@@ -33,7 +33,7 @@ func TestSwitchoverPreflight(t *testing.T) {
 		"hostssl replication all all md5":       refused,
 		"host replication all 127.0.0.0/8 md5":  "",
 		"host replication +members samenet md5": "",
-		"an invalid line":                       "",
+		"an invalid line":                       "the next start will fail",
 		"host replication all all reject\nhost replication all all md5": refused,
 	} {
 		t.Log(rules)

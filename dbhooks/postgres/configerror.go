@@ -16,8 +16,9 @@ import (
 
 // configCheck caches whether the server could start with the host's configuration.
 type configCheck struct {
-	mu   sync.Mutex
-	last configVerdict
+	mu       sync.Mutex
+	last     configVerdict
+	lastAuth configVerdict // about last.auth
 }
 
 type configVerdict struct {
@@ -25,6 +26,7 @@ type configVerdict struct {
 	stamp   string
 	at      time.Time
 	problem string
+	auth    authFiles
 }
 
 // configProblem returns why the server would refuse its configuration at the next start, or "".
@@ -41,6 +43,7 @@ func (e *Engine) configProblem(ctx context.Context, data string) string {
 		[]string{filepath.Join(data, autoName), filepath.Join(e.cfg.Dir, parametersName)},
 		e.hostConfig(data), 0)
 	next := configVerdict{files: files, stamp: stampFiles(files), at: time.Now()}
+	next.auth = e.findAuthFiles(data)
 	err := e.tryConfig(ctx)
 	if ctx.Err() != nil {
 		return last.problem
@@ -92,6 +95,10 @@ func describeConfigError(output string) string {
 			break
 		}
 	}
+	return describeInvalidConfig(cause)
+}
+
+func describeInvalidConfig(cause string) string {
 	return "the configuration is invalid: " + cause + "; correct it, or the next start will fail"
 }
 
@@ -128,7 +135,10 @@ func stampFiles(files []string) string {
 	var stamp []byte
 	for _, path := range files {
 		if file, err := os.Stat(path); err == nil {
-			stamp = fmt.Appendln(stamp, path, file.Size(), file.ModTime().UnixNano())
+			stamp = fmt.Appendln(stamp, path, file.Size(), file.ModTime().UnixNano(), file.Mode())
+			if owner, ok := file.Sys().(*syscall.Stat_t); ok {
+				stamp = fmt.Appendln(stamp, owner.Uid, owner.Gid)
+			}
 		}
 	}
 	return string(stamp)

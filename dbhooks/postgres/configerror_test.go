@@ -2,6 +2,7 @@ package postgres_test
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -52,6 +53,50 @@ func TestInvalidConfigurationBlocksPlannedWork(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestInvalidAuthFilesBlockPlannedWork(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	read := func(path string) string {
+		text, err := os.ReadFile(path)
+		succeed(t, err)
+		return string(text)
+	}
+	blocks := func(want string) {
+		t.Helper()
+		n.tended("blocker: "+want, func(in ferryman.Instance) bool {
+			got := strings.Join(in.Blockers, "")
+			return observable(in) && (got == "") == (want == "") && strings.Contains(got, want) &&
+				slices.Equal(in.Blockers, in.Warnings)
+		})
+	}
+	pair, key := read(expiredCertificate(t)), n.inData("server.key")
+	n.plantFiles(pair, "server.crt", "server.key")
+	n.plantFiles("ssl = on\n", n.includeFile())
+	blocks("")
+	succeed(t, os.Chmod(key, 0o644))
+	blocks("has group or world access")
+	succeed(t, os.Chmod(key, 0o200))
+	blocks("Permission denied")
+	n.plantFiles(read(expiredCertificate(t)), "server.key")
+	succeed(t, os.Chmod(key, 0o600))
+	blocks("key values mismatch")
+	succeed(t, os.Remove(key))
+	blocks("No such file")
+	n.plantFiles("-----BEGIN ENCRYPTED PRIVATE KEY-----\n", "server.key")
+	blocks("") // the agent does not know the passphrase
+	n.plantFiles(pair, "server.key")
+
+	rules := read(n.inData("pg_hba.conf"))
+	const typo = "hostssl all all 10.0.0.0/33 md5"
+	n.plantFiles(rules+typo+"\n", "pg_hba.conf")
+	blocks(typo)
+	n.plantFiles(rules+"hostssl all all 10.0.0.0/8 cert\n", "pg_hba.conf")
+	blocks("")
+	n.plantFiles(rules+typo+"\n", "pg_hba.conf")
+	n.stopWith(syscall.SIGINT)
+	n.until("it names the line", func(in ferryman.Instance) bool { return strings.Contains(in.LastError, typo) })
 }
 
 func TestFollowReportsRejectedReload(t *testing.T) {

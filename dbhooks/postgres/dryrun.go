@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"ferryman"
 )
@@ -78,6 +80,25 @@ func (t *trial) addRequiredFiles() (err error) {
 		err = errors.Join(err, failed, t.write(name, raw))
 	}
 	return err
+}
+
+// start returns the output of a server that starts with the given pg_hba.conf and options instead
+// of the trial's configuration. It loads the TLS files and the rules, and exits for lack of a
+// database.
+func (t *trial) start(ctx context.Context, rules []byte, options ...setting) string {
+	if errors.Join(t.addRequiredFiles(), t.write("postgresql.conf", nil),
+		t.write(autoName, nil), t.write("pg_hba.conf", rules)) != nil {
+		return ""
+	}
+	options = append([]setting{{"listen_addresses", ""}, {"unix_socket_directories", t.dir},
+		{"shared_buffers", "128kB"}, {"max_connections", "5"},
+		{"dynamic_shared_memory_type", "mmap"}, {"lc_messages", "C"}}, options...)
+	cmd := exec.CommandContext(ctx, t.program, append([]string{"-D", t.dir}, asArguments(options)...)...)
+	cmd.Env, cmd.SysProcAttr = environment, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT}
+	// SIGKILL would leak its shared memory segment.
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }, 100*time.Millisecond
+	output, _ := cmd.CombinedOutput() // it always fails
+	return string(output)
 }
 
 // impossible returns why the server could not start or accept logins even though each value is

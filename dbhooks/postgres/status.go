@@ -46,7 +46,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		out.Warnings, out.Blockers = append(out.Warnings, err.Error()), append(out.Blockers, err.Error())
 	}
 	if p != nil && st.Epoch > 0 && out.Role != "" {
-		if problem := e.configProblem(checkCtx, data); problem != "" {
+		if problem := e.startProblem(checkCtx, data); problem != "" {
 			out.Warnings, out.Blockers = append(out.Warnings, problem), append(out.Blockers, problem)
 		}
 	}

@@ -57,7 +57,7 @@ func (e *Engine) describeStuck(ctx context.Context, st state, p *process, data s
 		// With an invalid configuration, the unit fails before PostgreSQL can log anything.
 		checkCtx, cancel := queryContext(ctx)
 		defer cancel()
-		out.LastError = cmp.Or(e.configProblem(checkCtx, data), out.LastError)
+		out.LastError = cmp.Or(e.startProblem(checkCtx, data), out.LastError)
 	}
 	if p != nil && out.History == "" && stalled >= waitingAfter && diskIsCurrent(st, p) {
 		e.describeWaitingStandby(st, p, out)

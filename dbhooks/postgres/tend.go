@@ -103,6 +103,7 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 	err = errors.Join(e.tendAccess(ctx, c, in, p), e.repeatRejectedReload(ctx, in, p),
 		e.tendArchiveStatus(ctx, c, in, p.data))
 	if time.Since(e.upkeep.audited) >= overridesEvery {
+		e.startProblem(ctx, p.data) // Status may have had no time left for it
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {
 			e.upkeep.ofOverrides = slices.Concat(found, e.targetWarnings(in, p.data), volumeWarnings(p.data))
