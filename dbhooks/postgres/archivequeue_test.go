@@ -2,6 +2,7 @@ package postgres_test
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -160,5 +161,49 @@ func TestRejectedPartialSegmentIsSkipped(t *testing.T) {
 	replica.tended("archiving continues", func(ferryman.Instance) bool {
 		_, err := os.Stat(archive + "/" + next)
 		return err == nil
+	})
+}
+
+func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
+	t.Parallel()
+	p := newArchivingPair(t, true)
+	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.old.ask("alter system set archive_command = 'sleep 600'")
+	p.old.ask("select pg_reload_conf()")
+	p.old.comesTo("sleep 600", "show archive_command")
+	p.old.setMembers(p.next.cfg.Address)
+	segment := p.old.completeSegment()
+	p.catchUp()
+	final := p.old.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	p.next.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
+	p.next.promoteAt(2)
+	keepsArchiving := func(why string) {
+		t.Helper()
+		succeed(t, p.old.Tend(t.Context()))
+		if _, err := os.Stat(filepath.Join(p.old.cfg.Dir, "ferryman-archive-gap")); err == nil {
+			t.Fatalf("the backlog was abandoned although %s", why)
+		}
+	}
+	p.old.until("the grace period is over", func(in ferryman.Instance) bool {
+		return strings.Contains(in.Reason, "kill -QUIT")
+	})
+	keepsArchiving("no commit waits")
+	p.next.must(ferryman.OpSync, ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: []string{p.old.cfg.Address}}})
+	inherited := p.next.inData("pg_wal/" + segment)
+	succeed(t, os.Rename(inherited, inherited+".away"))
+	keepsArchiving("the new primary lacks a segment")
+	succeed(t, os.Rename(inherited+".away", inherited))
+	p.old.tended("it exits", func(in ferryman.Instance) bool { return !strings.Contains(in.Reason, "archiving") })
+	<-p.old.ended
+	p.old.start()
+	p.old.followAt(2, p.next)
+	if !p.next.acknowledged(patience) {
+		t.Error("commits are still blocked")
+	}
+	p.old.tended("it reports a possible gap", warnsOfGap)
+	p.next.tended("it archives the backlog", func(ferryman.Instance) bool { return p.has(segment) })
+	p.old.tended("the gap is closed", func(in ferryman.Instance) bool {
+		p.old.ExpireArchiveTimers()
+		return !warnsOfGap(in)
 	})
 }

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"slices"
 	"time"
 )
 
@@ -16,17 +15,8 @@ func (e *Engine) resumeReplayForCommits(ctx context.Context, c *client, in info,
 		return nil
 	}
 	primary, err := s.look(ctx)
-	if err != nil {
+	if err != nil || !primary.commitsAwait(e.cfg.Address) {
 		return err
-	}
-	needed, names := parseStandbyNames(primary.Sync)
-	for _, r := range primary.Replicas {
-		if r.Priority > 0 {
-			needed--
-		}
-	}
-	if needed <= 0 || !slices.Contains(names, e.cfg.Address) && !slices.Contains(names, "*") {
-		return nil
 	}
 	if err := c.ask(ctx, "select pg_wal_replay_resume()", nil); err != nil {
 		return err

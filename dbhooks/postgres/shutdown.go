@@ -1,12 +1,16 @@
 package postgres
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"ferryman/dbhooks"
 )
 
 // A fast shutdown waits indefinitely for two things: for each WAL receiver to receive and confirm
@@ -120,8 +124,7 @@ func (p *process) lingers() bool {
 const slowArchiver = 15 * time.Second
 
 // archives returns a message if the archiver's backlog keeps a shut-down server from exiting, or
-// "". The agent waits for that backlog, because no standby archives it and the archive would have a
-// gap.
+// "". The agent waits for that backlog, because the next primary may not have all of it.
 func (p *process) archives() string {
 	if !p.lingers() || !p.has("archiver") {
 		return ""
@@ -130,8 +133,40 @@ func (p *process) archives() string {
 	if c, err := readControl(p.data); err == nil && time.Since(c.changed) < slowArchiver {
 		return archiving
 	}
-	return fmt.Sprintf("%s; check archive_command, or accept a gap in the WAL archive with `kill -QUIT %d`",
-		archiving, p.Pid)
+	return fmt.Sprintf("%s; check archive_command, or leave that WAL to the next primary with "+
+		"`kill -QUIT %d`; any segments that it lacks will be a gap in the WAL archive", archiving, p.Pid)
+}
+
+// archiverGrace is how long a former primary may go on archiving although commits wait for it.
+const archiverGrace = 3 * time.Second
+
+// abandonBacklog ends a former primary that is still archiving, if commits are blocked until it
+// returns as a standby and the new primary has the whole backlog. That primary should archive it;
+// until the segments are found in the archive, this node reports them as a possible gap.
+func (e *Engine) abandonBacklog(ctx context.Context, p *process) error {
+	c, err := readControl(p.data)
+	if err != nil || c.state != shutDown || time.Since(c.changed) < archiverGrace || !p.has("archiver") {
+		return err
+	}
+	cluster, err := dbhooks.ReadClusterInfo(e.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	backlog := archiveQueue{server: p}.queuedBefore(c.timeline + 1)
+	ctx, cancel := context.WithTimeout(ctx, queryTime)
+	defer cancel()
+	if !e.anyMember(ctx, cluster, false, func(member *source) bool {
+		in, err := member.look(ctx)
+		if err != nil || in.Replica || in.system != c.system || !in.commitsAwait(e.cfg.Address) {
+			return false
+		}
+		var has []string
+		err = member.ask(ctx, "select json_agg(name) from pg_ls_waldir()", &has)
+		return err == nil && !slices.ContainsFunc(backlog, func(s string) bool { return !slices.Contains(has, s) })
+	}) {
+		return nil
+	}
+	return errors.Join(e.addGap(backlog), p.quit())
 }
 
 // quit terminates a server that lingers after its shutdown checkpoint. Its archive backlog is kept,

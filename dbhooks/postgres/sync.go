@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -75,6 +76,18 @@ func parseStandbyNames(names string) (replicas int, of []string) {
 		replicas = 1
 	}
 	return replicas, of
+}
+
+// commitsAwait reports whether a primary has too few synchronous standbys, and the one at addr
+// would count.
+func (in info) commitsAwait(addr string) bool {
+	needed, names := parseStandbyNames(in.Sync)
+	for _, r := range in.Replicas {
+		if r.Priority > 0 {
+			needed--
+		}
+	}
+	return needed > 0 && (slices.Contains(names, addr) || slices.Contains(names, "*"))
 }
 
 // sync sets the number of synchronous standbys and waits until that is in effect. Without a session

@@ -61,6 +61,9 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		return err
 	}
 	e.upkeep.stuck.dismiss(p)
+	if p.lingers() {
+		return e.abandonBacklog(ctx, p)
+	}
 	e.probe.try(data)
 	if e.upkeep.of != st.Marker {
 		e.upkeep = upkeep{of: st.Marker}
