@@ -490,3 +490,34 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 		t.Error("pgBackRest's files remain")
 	}
 }
+
+// A former primary can archive the segment in which its timeline ended long after the switchover.
+func TestLateLastSegmentSplitsNoRange(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	a, b := c.primary, c.addReplica()
+	c.backUp(a, true)
+	awaitNextSecond()
+	c.insert(1)
+	timeline := a.ask(currentTimeline)
+	switchTo := func(next *instance) {
+		next.tendTwice()
+		c.primary.handsOver(next, c.epoch)
+		c.primary, c.epoch = next, c.epoch+1
+		c.prepare()
+	}
+	switchTo(b)
+	c.insert(2)
+	last := a.ask("select max(name) from pg_ls_waldir() where name ~ '^" + timeline + "[0-9A-F]{16}$' " +
+		"and right(name, 16) <= (select min(right(name, 16)) from pg_ls_waldir() " +
+		"where length(name) = 24 and left(name, 8) > '" + timeline + "')")
+	switchTo(a)
+	c.insert(3)
+	a.plantFiles("", "pg_wal/archive_status/"+last+".ready")
+	c.switchSegment()
+	a.archived()
+	c.segmentFile(last)
+	if ranges := c.catalog().Ranges; len(ranges) != 1 {
+		t.Errorf("got ranges %+v, want one", ranges)
+	}
+}

@@ -183,6 +183,27 @@ func (j *backupJob) listArchive(ctx context.Context, a *walArchive) error {
 			a.chosen[timeline], newest = time.Time{}, timeline
 		}
 	}
+	return j.readLastRecords(ctx, a)
+}
+
+// readLastRecords fills in a.lastRecords. A former primary can archive its last, incomplete segment
+// later, and only the contents tell whether that segment has WAL that the next timeline lacks.
+func (j *backupJob) readLastRecords(ctx context.Context, a *walArchive) error {
+	a.lastRecords = map[uint32]lsn{}
+	for timeline := range a.chosen {
+		for _, b := range parseBranches(a.histories[timeline]) {
+			_, chosen := a.chosen[b.timeline]
+			_, read := a.lastRecords[b.timeline]
+			if !chosen || read || a.number(b.end) != a.newest(b.timeline) {
+				continue
+			}
+			summary, err := j.summarize(ctx, span{walArchive: a, line: a.lineage(b.timeline)}, a.number(b.end))
+			if err = ignore(err, dbhooks.ErrDamagedBackup); err != nil { // findEnd reports damage
+				return err
+			}
+			a.lastRecords[b.timeline] = summary.lastRecord
+		}
+	}
 	return nil
 }
 

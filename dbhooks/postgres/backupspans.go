@@ -20,6 +20,9 @@ type walArchive struct {
 	// chosen holds the timelines on which the cluster had a primary, with the time of the promotion
 	// if it is known. Any promoted copy can add others to the archive.
 	chosen map[uint32]time.Time
+	// lastRecords holds the LSN of the last record of each timeline whose newest segment is also
+	// the one in which another branched off.
+	lastRecords map[uint32]lsn
 }
 
 // baseBackup is a backup with its positions decoded.
@@ -95,7 +98,8 @@ func (a *walArchive) timelineOf(l lineage, segment uint64) uint32 {
 // restore it does not, and nor does the timeline of a copy that was promoted beside the primary.
 func (a *walArchive) continues(next, previous uint32) bool {
 	return slices.ContainsFunc(parseBranches(a.histories[next]), func(b branch) bool {
-		return b.timeline == previous && a.number(b.end) > a.newest(previous)
+		last := a.lastRecords[previous]
+		return b.timeline == previous && (a.number(b.end) > a.newest(previous) || last != 0 && last < b.end)
 	})
 }
 

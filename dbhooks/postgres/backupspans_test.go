@@ -36,6 +36,11 @@ func testArchive(segments map[uint32][][2]uint64, histories map[uint32]string, b
 func TestSpans(t *testing.T) {
 	type runs = map[uint32][][2]uint64
 	fork := map[uint32]string{2: "1\t0/5000100\tno recovery target specified\n"}
+	endingAt := func(lastRecord lsn) *walArchive {
+		a := testArchive(runs{1: {{2, 5}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2})
+		a.lastRecords = map[uint32]lsn{1: lastRecord}
+		return a
+	}
 	for _, c := range []struct {
 		name    string
 		archive *walArchive
@@ -49,6 +54,8 @@ func TestSpans(t *testing.T) {
 		{"a failover", testArchive(runs{1: {{2, 4}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>2:7"},
 		{"a failover that lost a segment", testArchive(runs{1: {{2, 3}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>1:3!"},
 		{"a promotion that has archived nothing", testArchive(runs{1: {{2, 4}}, 2: nil}, fork, [2]uint64{1, 2}), "2>1:4"},
+		{"a last segment that was archived late", endingAt(0x5000088), "2>2:7"},
+		{"a restore within the last segment", endingAt(0x5000100), "2>1:5 2>2:7"},
 		{"a restore", testArchive(runs{1: {{2, 9}}, 2: {{5, 6}}}, fork, [2]uint64{1, 2}, [2]uint64{1, 8}),
 			"2,8>1:9 2>2:6"},
 	} {
