@@ -2,6 +2,7 @@ package postgres_test
 
 import (
 	"errors"
+	"net"
 	"testing"
 	"time"
 
@@ -104,4 +105,31 @@ func TestSlowArchive(t *testing.T) {
 	if got := replica.ask("select count(*) from kv"); got != "1000" {
 		t.Errorf("rows: got %s, want 1000", got)
 	}
+}
+
+// PostgreSQL waits authentication_timeout for a client that connects during a shutdown and dies.
+func TestSilentClientDoesNotDelayTheExit(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil)
+	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+		"authentication_timeout": "600", "archive_mode": "on",
+		"archive_command": "until test -e released; do sleep 0.05; done", // prolongs the shutdown
+	}})
+	n.founds().must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	conn, err := net.Dial("tcp", n.cfg.Address)
+	succeed(t, err)
+	defer conn.Close()
+	const sslRequest = "\x00\x00\x00\x08\x04\xd2\x16\x2f"
+	_, sent := conn.Write([]byte(sslRequest))
+	_, answered := conn.Read(make([]byte, 1))
+	succeed(t, sent, answered)
+	n.plantFiles("", "released")
+	n.tended("it exits", func(ferryman.Instance) bool {
+		select {
+		case <-n.ended:
+			return true
+		default:
+			return false
+		}
+	})
 }

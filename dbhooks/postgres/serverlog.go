@@ -30,7 +30,7 @@ var (
 	// sessionError matches errors that concern only one client or follow from a shutdown.
 	sessionError = regexp.MustCompile(`^(?:\w{5}: )?(?:the database system is|terminating |role "|` +
 		`database "|\S+ authentication failed|no pg_hba.conf entry|pg_hba.conf rejects|` +
-		`could not send end-of-streaming message|` +
+		`could not send end-of-streaming message|canceling authentication|` +
 		`connection to client lost|sorry, too many|remaining connection slots)`)
 )
 

@@ -56,10 +56,25 @@ func (s *stragglers) dismiss(p *process) {
 		*s = nil
 		return
 	}
+	if c.clean() {
+		p.dismissLatecomers()
+	}
 	*s = s.next(p.senders(), c.clean(), time.Now())
 	titles := p.titles("walsender")
 	for pid, sender := range *s {
 		if time.Since(sender.since) >= senderPatience(titles[pid]) {
+			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
+		}
+	}
+}
+
+// dismissLatecomers terminates the processes of clients that connected during a shutdown and have
+// not sent their startup packet. The postmaster waits for them, but never signals them. They still
+// have its command line as their title.
+func (p *process) dismissLatecomers() {
+	own := commandLine(p.Pid)
+	for _, pid := range p.children() {
+		if len(own) > 0 && slices.Equal(commandLine(pid), own) {
 			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 		}
 	}
@@ -175,6 +190,7 @@ func (p *process) quit() error {
 	if !p.lingers() {
 		return nil
 	}
+	p.dismissLatecomers()
 	if err := p.Signal(syscall.SIGQUIT); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("cannot terminate the postmaster (process %d) after its shutdown checkpoint: %w", p.Pid, err)
 	}
