@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -66,7 +67,10 @@ func hasVersionFile(data string) bool {
 
 func checkRequiredFiles(data string) error {
 	for _, name := range requiredFiles {
-		if _, err := os.Stat(filepath.Join(data, name)); err != nil {
+		path := filepath.Join(data, name)
+		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) && isLink(path) {
+			return fmt.Errorf("%w (mount or create the directory that it links to)", err)
+		} else if err != nil {
 			return err
 		}
 	}
@@ -104,11 +108,22 @@ func checkWALFiles(data string, end place) error {
 		}
 	}
 	if !exists(filepath.Join(data, "backup_label")) {
-		return nil
+		return checkHistoryFile(l, c)
 	}
 	_, first, err := backupStart(data, nil)
 	if err == nil && !exists(filepath.Join(l.dir, first)) {
 		err = fmt.Errorf("backup_label requires WAL segment %s, which is missing", first)
 	}
 	return err
+}
+
+// checkHistoryFile fails if the checkpoint's segment begins on an earlier timeline and the history
+// file is missing. PostgreSQL then rejects the segment; otherwise it can do without the file.
+func checkHistoryFile(l *log, c control) error {
+	name := fmt.Sprintf("%08X.history", c.timeline)
+	page, unread := l.at(c.timeline, c.checkpoint-c.checkpoint%lsn(l.segment))
+	if unread != nil || binary.LittleEndian.Uint32(page[4:]) == c.timeline || hasAny(l.dir, name) {
+		return nil
+	}
+	return fmt.Errorf("the last checkpoint cannot be read without %s/%s, which is missing", walDir, name)
 }

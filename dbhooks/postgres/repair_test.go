@@ -171,3 +171,27 @@ func TestCloneOutrunByThePrimary(t *testing.T) {
 		return primary.ask(slotNames) == own
 	})
 }
+
+// After the loss of its WAL disk, a standby gets segments from the archive, but no history file.
+func TestLostWALDiskIsReportedAsDamage(t *testing.T) {
+	t.Parallel()
+	n, next := pair(t, server(t), nil)
+	n.handsOver(next, 1)
+	next.ask("checkpoint")
+	next.ask("create table t ()")
+	n.comesTo("1", "select count(*) from pg_class where relname = 't'")
+	n.ask("checkpoint")
+	n.stopImmediately()
+	n.eachFile("pg_wal/*.history", os.Remove)
+	n.launch()
+	<-n.ended
+	says := func(text string) {
+		t.Helper()
+		if in, err := n.Status(t.Context()); err != nil || !in.Diverged || !strings.Contains(in.Reason, text) {
+			t.Errorf("got %+v, %v; want damage: %s", in, err, text)
+		}
+	}
+	says(".history")
+	succeed(t, os.RemoveAll(n.inData("pg_wal")), os.Symlink(n.cfg.Dir+"/unmounted", n.inData("pg_wal")))
+	says("mount or create")
+}
