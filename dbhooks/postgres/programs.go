@@ -160,6 +160,16 @@ func (e *Engine) versionOf(ctx context.Context) string {
 	return number
 }
 
+// versionWarnings returns a warning if the server's program was replaced while it was running.
+func (e *Engine) versionWarnings(ctx context.Context, in info) []string {
+	installed := e.versionOf(ctx)
+	if installed == "" || installed == in.number() {
+		return nil
+	}
+	return []string{fmt.Sprintf("PostgreSQL %s is installed, but the server is still running %s; "+
+		"run `ferryman restart NODE` for this node", installed, in.number())}
+}
+
 // tool returns the path of a PostgreSQL program from the release that this server runs.
 func (e *Engine) tool(name string) (string, error) {
 	e.mu.Lock()

@@ -86,6 +86,11 @@ func TestVersionIsCachedUntilTheProgramChanges(t *testing.T) {
 	check("replaced by a file of the same age", "15.2", 2)
 	write(program, "15.3", 500)
 	check("overwritten in place", "15.3", 3)
+	for running, want := range map[string]int{"15.2 (Debian)": 1, "15.3 (Debian)": 0} {
+		if got := e.versionWarnings(t.Context(), info{Version: running}); len(got) != want {
+			t.Errorf("running %s: got warnings %q, want %d", running, got, want)
+		}
+	}
 	must(os.Remove(program))
 	check("missing during an upgrade", "15.3", 3)
 }

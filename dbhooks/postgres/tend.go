@@ -82,7 +82,6 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		err = errors.Join(err, e.tendArchive(ctx, in, p))
 	}
 	if in.system != "" && time.Since(e.upkeep.surveyed) >= surveyEvery {
-		e.versionOf(ctx) // ahead of the next start
 		var failed error
 		e.upkeep.ofCatalog, failed = e.survey(ctx, in, func() { e.probe.try(data) })
 		e.upkeep.surveyed, err = time.Now(), errors.Join(err, failed)
@@ -109,7 +108,8 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 		e.startProblem(ctx, p.data) // Status may have had no time left for it
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {
-			e.upkeep.ofOverrides = slices.Concat(found, e.targetWarnings(in, p.data), volumeWarnings(p.data))
+			e.upkeep.ofOverrides = slices.Concat(found, e.targetWarnings(in, p.data), volumeWarnings(p.data),
+				e.versionWarnings(ctx, in)) // which also caches the version for the next start
 			e.upkeep.audited = time.Now()
 		}
 		err = errors.Join(err, failed)
