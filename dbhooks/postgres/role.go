@@ -58,6 +58,7 @@ func (e *Engine) promote(ctx context.Context, args ferryman.Args) (ferryman.Resu
 	if err != nil {
 		return ferryman.Result{}, err
 	}
+	targets, _ := e.requestedTargets(data) // an unreadable file must not prevent a failover
 	st, err := e.recordPromotion(before, p, data, args)
 	if err != nil {
 		return ferryman.Result{}, err
@@ -75,6 +76,8 @@ func (e *Engine) promote(ctx context.Context, args ferryman.Args) (ferryman.Resu
 	e.setStartFailed(errors.Is(err, errExited))
 	if err == nil {
 		err = e.protectPrimary(data)
+	} else {
+		err = errors.Join(err, restoreTargets(data, targets))
 	}
 	if fenced := dbhooks.CheckMarker(e.cfg.Dir, st); fenced != nil {
 		err = errors.Join(err, fenced, end(ctx, data))

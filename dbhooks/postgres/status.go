@@ -67,6 +67,7 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 	case err == nil:
 		defer e.keep(c)
 		e.describeServing(st, in, p, data, out)
+		e.describeLimitPause(queryCtx, c, in, data, out)
 		out.Warnings = append(out.Warnings, e.warnings(c)...)
 		out.Upkeep = e.pendingTasks()
 		e.describeArchive(in, out)

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -92,4 +93,35 @@ func (e *Engine) targetWarnings(in info, data string) []string {
 	}
 	return []string{fmt.Sprintf("a recovery target is configured (%s), so this standby's next start "+
 		"will be refused; remove the setting, or run `ferryman pause` before restarting it", targets[0])}
+}
+
+// describeLimitPause corrects the status of a server that has a recovery target, but has paused
+// because the WAL needs a higher limit. It must not pass for the result of the recovery, and a
+// promotion would make it exit.
+func (e *Engine) describeLimitPause(ctx context.Context, c *client, in info, data string, out *ferryman.Instance) {
+	if !in.Paused || in.Target == "" {
+		return
+	}
+	running, err := c.settings(ctx, limits)
+	needed := e.recordedLimits(ctx, data)
+	switch {
+	case err != nil || needed == nil:
+		out.Reason = "recovery is paused, and the agent cannot determine whether it has reached its target"
+	case hasLowerLimit(running, needed):
+		out.Reason = "recovery has not reached its target (" + in.Target + "): it is paused because the " +
+			"WAL needs a higher limit such as max_connections; during a `ferryman pause`, restart " +
+			"PostgreSQL's unit with systemctl, which raises the limit and continues"
+	default:
+		return
+	}
+	out.Healthy, out.History, out.Position = false, "", 0 // as while it is replaying
+}
+
+// restoreTargets puts back the targets that a failed promotion has removed or declared leftovers.
+// The next start would otherwise recover to another point.
+func restoreTargets(data string, targets []setting) error {
+	if len(targets) == 0 || !hasAny(data, signalName, recoverySignal) {
+		return nil
+	}
+	return errors.Join(editAuto(data, recoveryTargets, targets...), keepFile(filepath.Join(data, leftoversName), nil))
 }

@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -90,4 +91,43 @@ func TestLeftoverTargetStopsNoMember(t *testing.T) {
 	b.plantFiles("", "standby.signal")
 	restart(b)
 	b.promoteAt(2)
+}
+
+func TestPauseForALimitIsNotTheTarget(t *testing.T) {
+	t.Parallel()
+	n, replica, _ := archiving(t)
+	replica.stopWith(syscall.SIGINT)
+	backup := n.backUp()
+	n.ask("alter system set max_connections = 120")
+	n.stopWith(syscall.SIGINT)
+	n.start()
+	n.promoteAt(2)
+	n.ask("insert into t values (1)")
+	n.ask("select pg_create_restore_point('before')")
+	n.ask("drop table t")
+	n.archived()
+	n.stopWith(syscall.SIGINT)
+	n.setCluster(dbhooks.ClusterInfo{Paused: true})
+	succeed(t, os.RemoveAll(n.inData("")), os.Rename(backup, n.inData("")))
+	n.plantFiles(namedTarget, "postgresql.auto.conf")
+	n.plantFiles("", "recovery.signal")
+	pauses := func(reason string) ferryman.Instance {
+		t.Helper()
+		n.launch()
+		return n.until(reason, func(in ferryman.Instance) bool { return strings.Contains(in.Reason, reason) })
+	}
+	if in := pauses("has not reached its target"); in.History != "" {
+		t.Errorf("got history %q, with which the data could be declared authoritative", in.History)
+	}
+	n.setCluster(dbhooks.ClusterInfo{})
+	_, err := n.try(ferryman.OpPromote, ferryman.Args{Epoch: 3})
+	failsWith(t, err, "PostgreSQL exited")
+	<-n.ended
+	n.refusesToStart("recovery_target_name")
+
+	n.setCluster(dbhooks.ClusterInfo{Paused: true})
+	pauses("check the data")
+	n.setCluster(dbhooks.ClusterInfo{})
+	n.promoteAt(4)
+	n.answers("select count(*) from t", "1")
 }
