@@ -67,7 +67,7 @@ func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) erro
 		return shutDown(ctx, db)
 	}
 	if PausedOnDisk(db) {
-		return nil
+		return recordRole(ctx, db)
 	}
 	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -91,6 +91,22 @@ func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) erro
 		case <-time.After(unsafeStopRetry):
 		}
 	}
+}
+
+// recordRole lets the engine store a role that an operator may have changed during a pause.
+func recordRole(ctx context.Context, db config.Database) error {
+	record := builtin.Get(db.Engine).RecordRole
+	if record == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
+	defer cancel()
+	e, err := newEngine(ctx, db)
+	if err != nil {
+		return err
+	}
+	defer CloseEngine(e)
+	return record(ctx, e)
 }
 
 // shutdownTimeout exceeds the two minutes that NDB allows a graceful stop.

@@ -78,6 +78,9 @@ type Descriptor struct {
 	// PrepareProcess runs in the database's unit just before the server is executed. It can only
 	// log failures, because they must not keep the database down.
 	PrepareProcess func(Service, *slog.Logger)
+	// RecordRole runs in the database's unit before a stop during a pause, when no agent may be
+	// watching. It stores the server's role for the next start and leaves the server alone.
+	RecordRole func(context.Context, dbhooks.Engine) error
 	// Uninstall removes whatever prevents the server from starting without Ferryman.
 	Uninstall func(context.Context, Service) error
 	// UninstallHint tells the operator what to do if Uninstall could not run.
