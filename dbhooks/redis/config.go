@@ -48,11 +48,12 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
+	role := e.pausedArguments(ctx, parameters) // reads the previous configuration file
 	if err := e.writeConfig(parameters); err != nil {
 		return dbhooks.Command{}, fmt.Errorf("redis: cannot generate the configuration: %w", err)
 	}
 	return dbhooks.Command{
-		Exec: append([]string{program, filepath.Join(e.cfg.Dir, configName)}, e.pausedArguments(ctx)...),
+		Exec: append([]string{program, filepath.Join(e.cfg.Dir, configName)}, role...),
 		Env:  dbhooks.InheritEnvironment(os.Environ(), environment),
 		Dir:  e.cfg.Dir,
 	}, nil

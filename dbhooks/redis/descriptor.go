@@ -29,8 +29,11 @@ func Descriptor() engine.Descriptor {
 		},
 		Warnings:           warnWithoutPassword,
 		OverriddenSettings: overriddenSettings,
-		IgnoredConfig:      ignoredConfig,
-		ConnectHint:        "if Redis listens only on loopback or a Unix socket, set database.connect",
+		RecordRole: func(ctx context.Context, e dbhooks.Engine) error {
+			return e.(*Engine).recordRoleAtStop(ctx)
+		},
+		IgnoredConfig: ignoredConfig,
+		ConnectHint:   "if Redis listens only on loopback or a Unix socket, set database.connect",
 	}
 }
 

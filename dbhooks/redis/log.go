@@ -331,10 +331,15 @@ func (e *server) closeAOF(ctx context.Context, in info, safe bool) error {
 	if in, err = queryInfo(ctx, e.client); err != nil {
 		return err
 	}
+	return e.markClosed(log, place{in.history(), in.position()})
+}
+
+// markClosed records that the AOF, which must exist, has nothing beyond at and will not grow.
+func (e *Engine) markClosed(log aofFiles, at place) error {
 	last := log[len(log)-1]
 	e.marker.mu.Lock()
 	defer e.marker.mu.Unlock()
-	return e.write(mark{place: place{in.history(), in.position()}, File: last.name, Seen: last.size, Size: last.size, Most: true})
+	return e.write(mark{place: at, File: last.name, Seen: last.size, Size: last.size, Most: true})
 }
 
 // stopsSoon records that the server is being prepared for a stop.

@@ -102,7 +102,7 @@ func (e *Engine) rememberStatus(out ferryman.Instance, refusal error) ferryman.I
 	e.looks.last = out
 	e.mu.Unlock()
 	if e.held == nil && (out.Role != previous.Role || out.Following != previous.Following) {
-		e.recordRole(out)
+		_ = e.recordRole(roleOf(out)) // on a full disk the previous record applies
 	}
 	switch {
 	case isMaxClients(refusal):

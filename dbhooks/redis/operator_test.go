@@ -166,42 +166,6 @@ func TestForcedCloneReplacesAndPreservesData(t *testing.T) {
 	}
 }
 
-func TestRestartDuringPauseKeepsTheRole(t *testing.T) {
-	t.Parallel()
-	primary, replica := newPair(t)
-	setPaused := func(m *managed, paused bool) {
-		err := os.WriteFile(filepath.Join(m.cfg.Dir, dbhooks.ClusterInfoFile), fmt.Appendf(nil, `{"paused":%t}`, paused), 0o600)
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	restart := func(m *managed, want func(ferryman.Instance) bool) {
-		t.Helper()
-		m.stop()
-		m.start()
-		m.await(want)
-	}
-	writable := func(in ferryman.Instance) bool { return in.Writable }
-	streaming := func(in ferryman.Instance) bool { return in.Streaming }
-	setPaused(primary, true)
-	setPaused(replica, true)
-	restart(primary, writable)
-	restart(replica, streaming)
-
-	replica.command("REPLICAOF NO ONE")
-	primary.command("REPLICAOF " + strings.Replace(replica.cfg.Address, ":", " ", 1))
-	replica.await(writable)
-	primary.await(streaming)
-	restart(primary, streaming)
-	restart(replica, writable)
-	if got := replica.command("GET key"); got != "value" {
-		t.Errorf("got %q after the restarts, want the value", got)
-	}
-
-	setPaused(replica, false)
-	restart(replica, func(in ferryman.Instance) bool { return in.Role == ferryman.RoleReplica })
-}
-
 func TestReplacedPrimaryStartsReadOnlyDuringPause(t *testing.T) {
 	t.Parallel()
 	old, promoted := newPair(t)

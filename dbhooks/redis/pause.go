@@ -20,6 +20,13 @@ type pausedRole struct {
 	Epoch   uint64 `json:"epoch"`
 	Primary bool   `json:"primary"`
 	From    string `json:"from"`
+	// Final means that the role was read as the server stopped, and that none has started since.
+	Final bool `json:"final,omitempty"`
+}
+
+func roleOf(in ferryman.Instance) pausedRole {
+	primary := in.Writable || in.Role == ferryman.RolePrimary && !in.Fenced
+	return pausedRole{Epoch: in.Epoch, Primary: primary, From: in.Following}
 }
 
 func (e *Engine) paused() bool {
@@ -27,48 +34,96 @@ func (e *Engine) paused() bool {
 	return err == nil && cluster.Paused
 }
 
-// recordRole keeps a primary that an operator demoted during a pause from restarting as a primary.
-func (e *Engine) recordRole(in ferryman.Instance) {
+// recordRole stores the role for a restart during a pause. Outside a pause it deletes the record.
+func (e *Engine) recordRole(role pausedRole) error {
 	path := filepath.Join(e.cfg.Dir, pausedRoleName)
 	if !e.paused() {
 		_ = os.Remove(path) // usually absent
-		return
+		return nil
 	}
-	raw, err := json.Marshal(pausedRole{in.Epoch, in.Role == ferryman.RolePrimary && !in.Fenced, in.Following})
-	if err == nil {
-		_ = keepFile(path, raw) // on a full disk the role from before the pause applies
+	raw, err := json.Marshal(role)
+	if err != nil {
+		return err
 	}
+	return keepFile(path, raw)
+}
+
+// recordRoleAtStop records the role of a server that is about to stop.
+func (e *Engine) recordRoleAtStop(ctx context.Context) error {
+	in, err := e.Status(ctx)
+	if err != nil || in.Version == "" || in.Unobservable != "" {
+		return err
+	}
+	role := roleOf(in)
+	role.Final = true
+	return e.recordRole(role)
+}
+
+// lastRole returns the newest evidence of the role that a stopped server had during a pause.
+func (e *Engine) lastRole(st state, cluster dbhooks.ClusterInfo) pausedRole {
+	var role pausedRole
+	raw, err := os.ReadFile(filepath.Join(e.cfg.Dir, pausedRoleName))
+	if err != nil || json.Unmarshal(raw, &role) != nil || role.Epoch != st.Epoch {
+		primary := st.Primary && !st.Fenced && st.Epoch >= cluster.Epoch
+		role = pausedRole{Epoch: st.Epoch, Primary: primary, From: st.From}
+	}
+	changed := func(name string) time.Time {
+		file, err := os.Stat(filepath.Join(e.cfg.Dir, name))
+		if err != nil {
+			return time.Time{}
+		}
+		return file.ModTime()
+	}
+	at := changed(configName)
+	if role.Final || at.Before(changed(pausedRoleName)) || at.Before(changed(dbhooks.ClusterInfoFile)) {
+		return role
+	}
+	// The generated file replicates from nobody. Anything else is from an operator's CONFIG REWRITE.
+	if lines, err := readDirectives(filepath.Join(e.cfg.Dir, configName)); err == nil && len(lines) > 0 {
+		d, replica := lastDirective(lines, "replicaof")
+		if !slices.Equal(d.args, []string{nobodyHost, nobodyPort}) {
+			role.Primary = !replica
+		}
+	}
+	return role
 }
 
 // pausedArguments make a server that starts during a pause resume its role, since no agent will
 // assign one. They are not written to the configuration file, which outlives the pause.
-func (e *Engine) pausedArguments(ctx context.Context) []string {
+func (e *Engine) pausedArguments(ctx context.Context, parameters map[string]string) []string {
 	st, err := e.load()
 	cluster, _ := dbhooks.ReadClusterInfo(e.cfg.Dir)
 	if err != nil || !cluster.Paused {
+		_ = e.recordRole(pausedRole{}) // a later pause must not find this one's record
 		return nil
 	}
-	var role pausedRole
-	raw, err := os.ReadFile(filepath.Join(e.cfg.Dir, pausedRoleName))
-	if err != nil || json.Unmarshal(raw, &role) != nil || role.Epoch != st.Epoch {
-		role = pausedRole{Primary: st.Primary && !st.Fenced && st.Epoch >= cluster.Epoch, From: st.From}
+	role := e.lastRole(st, cluster)
+	// Unless it was seen to stop as a replica, the server may have been promoted unobserved, and a
+	// resync would overwrite its writes.
+	mayResync := role.Final || !e.hasFiles()
+	role.Final = false
+	if e.recordRole(role) != nil { // a full disk; the record must not vouch for the next process
+		_ = os.Truncate(filepath.Join(e.cfg.Dir, pausedRoleName), 0)
 	}
-	switch {
+	log, _ := e.readAOF()
+	snapshot, _ := e.snapshot()
+	var args []string
+	switch host, port, err := net.SplitHostPort(role.From); {
 	// An empty primary would empty its replicas.
 	case role.Primary && e.hasFiles() && !e.anotherPrimary(ctx, cluster.Members):
-		args := []string{"--replicaof", "no", "one"}
-		log, _ := e.readAOF()
-		snapshot, _ := e.snapshot()
-		if end, ok := e.reached(log); ok && end.place == snapshot && e.wantsAOF() {
-			args = append(args, "--appendonly", "yes") // the AOF is as complete as the snapshot
+		args = []string{"--replicaof", "no", "one"}
+		if end, ok := e.reached(log); ok && end.place == snapshot && wantsAOF(parameters) {
+			return append(args, "--appendonly", "yes") // the AOF is as complete as the snapshot
 		}
-		return args
-	case !role.Primary && role.From != "":
-		if host, port, err := net.SplitHostPort(role.From); err == nil {
-			return []string{"--replicaof", host, port}
-		}
+	case !role.Primary && mayResync && err == nil:
+		args = []string{"--replicaof", host, port}
 	}
-	return nil
+	if len(log) > 0 && !e.startsFromAOF(parameters) {
+		// The AOF falls behind from now on. No agent may be running to record that, and the next
+		// start would prefer it to a newer snapshot.
+		_ = e.markClosed(log, snapshot) // marks are overwritten in place, even on a full disk
+	}
+	return args
 }
 
 // anotherPrimary reports whether a reachable member is a primary. The pause may have ended, or the
