@@ -79,12 +79,17 @@ func (e *Engine) connectWith(ctx context.Context, addr, password string) (*clien
 		secured, err := e.handshake(ctx, conn, addr)
 		if err != nil {
 			conn.Close()
-			return nil, err
+			return nil, handshakeError{err}
 		}
 		conn = secured
 	}
 	return newClient(conn, e.cfg.Username, password), nil
 }
+
+// handshakeError is a failure to set up TLS on a connection that was established.
+type handshakeError struct{ error }
+
+func (e handshakeError) Unwrap() error { return e.error }
 
 // handshake performs a TLS handshake on conn. It reads the files each time, so that a renewed
 // certificate takes effect immediately.
@@ -196,8 +201,7 @@ func (c *client) explain(err error) error {
 	}
 	text, user := err.Error(), cmp.Or(c.Options().Username, "default")
 	at, ok := c.conn.RemoteAddr().(*net.TCPAddr)
-	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
-		strings.Contains(text, "DENIED")
+	closed := isClosed(err) || strings.Contains(text, "DENIED")
 	switch command := deniedCommand.FindStringSubmatch(text); {
 	case command != nil:
 		return fmt.Errorf("%w; grant user %s this permission on every node: ACL SETUSER %[2]s +%[3]s", err, user, command[1])
@@ -233,6 +237,14 @@ func (c *client) ping(ctx context.Context) error {
 // isMaxClients reports whether err means that the server has reached maxclients.
 func isMaxClients(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "max number of clients")
+}
+
+// isLoading reports whether err is the reply of a server that is loading its dataset.
+func isLoading(err error) bool { return err != nil && strings.HasPrefix(err.Error(), "LOADING") }
+
+// isClosed reports whether err means that the server closed the connection.
+func isClosed(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
 // isNotListening reports whether err means that nothing is listening.

@@ -64,11 +64,12 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	out := ferryman.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised,
 		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.listPreserved()}
 	log, _ := e.readAOF() // read before INFO; see measure
-	db, closed, err := e.statusConnection(ctx)
-	var in info
+	db, in, closed, err := e.statusInfo(ctx)
+	if isClosed(err) && e.held == nil { // a refusal repeats; a server that has exited does not listen
+		db, in, closed, err = e.statusInfo(ctx)
+	}
 	if err == nil {
 		defer e.keepConnection(db.client)
-		in, err = db.readInfo(ctx)
 	}
 	switch {
 	case isNotListening(err):

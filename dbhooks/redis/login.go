@@ -3,10 +3,8 @@ package redis
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"strings"
 
@@ -33,17 +31,17 @@ func (e *Engine) reach(ctx context.Context, addr string) (*client, error) {
 }
 
 // isRefusal reports whether err means that a listening server and the agent did not accept each
-// other, as opposed to a server that is down or hung.
+// other, as opposed to a server that is down or hung. A hung server closes no connection, and with
+// TLS that is all that a server at maxclients does.
 func isRefusal(err error) bool {
 	if err == nil {
 		return false
 	}
-	_, badCertificate := errors.AsType[*tls.CertificateVerificationError](err)
-	_, unreadableFile := errors.AsType[*fs.PathError](err)
+	_, handshake := errors.AsType[handshakeError](err)
 	op, ok := errors.AsType[*net.OpError](err)
 	tlsAlert := ok && op.Op == "remote error"
 	return isServerReply(err) || isMaxClients(err) || strings.Contains(err.Error(), "DENIED") ||
-		badCertificate || unreadableFile || tlsAlert
+		isClosed(err) || tlsAlert || handshake && !dbhooks.IsTimeout(err) && !errors.Is(err, context.Canceled)
 }
 
 // Tend implements dbhooks.Tender. It gives a disconnected replica the rotated password.

@@ -2,8 +2,8 @@ package redis
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"ferryman"
@@ -23,6 +23,24 @@ type statusCache struct {
 	adoption *ferryman.Adoption // cached result from the time in asked
 	asked    time.Time
 }
+
+// statusInfo reads INFO over the connection of statusConnection. If it succeeds, the caller must
+// pass the connection to keepConnection.
+func (e *Engine) statusInfo(ctx context.Context) (db *server, in info, closed, err error) {
+	if db, closed, err = e.statusConnection(ctx); err != nil {
+		return nil, nil, nil, err
+	}
+	if in, err = db.readInfo(ctx); err != nil {
+		e.keepConnection(db.client)
+	}
+	if limit := in.number("maxclients"); isClosed(closed) && limit > 0 && in.number("connected_clients")+
+		in.number("connected_slaves") >= limit {
+		closed = errMaxClients // with TLS, the server gives no reason
+	}
+	return db, in, closed, err
+}
+
+var errMaxClients = errors.New("max number of clients reached; raise maxclients")
 
 // statusConnection returns a connection for Status, reusing the previous one if it still works.
 // That saves a connection and works even at maxclients. closed is why the server rejected a new
@@ -48,9 +66,13 @@ func (e *Engine) statusConnection(ctx context.Context) (db *server, closed, err 
 	if err == nil {
 		err = db.client.ping(ctx)
 	}
-	if isNotListening(err) || err == nil || strings.HasPrefix(err.Error(), "LOADING") {
+	if isNotListening(err) {
 		kept.Close()
-		return db, nil, err
+		return nil, nil, err
+	}
+	if err == nil || isLoading(err) {
+		kept.Close()
+		return db, nil, nil
 	}
 	if db.client != nil {
 		db.client.Close()
@@ -130,6 +152,9 @@ func (e *Engine) lastKnownStatus(st state, out ferryman.Instance, refusal error)
 		out = last
 	default: // a new process starts read-only
 		out.Version, out.Role = "unknown", ferryman.RoleReplica
+	}
+	if isClosed(refusal) && !isMaxClients(refusal) {
+		refusal = fmt.Errorf("%w; Redis closes new connections; check maxclients and the TLS settings", refusal)
 	}
 	out.Running, out.Unobservable = true, refusal.Error()
 	if isMaxClients(refusal) {

@@ -5,13 +5,16 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	goredis "github.com/redis/go-redis/v9"
 
+	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
@@ -64,4 +67,42 @@ func TestSwitchoversByTLS(t *testing.T) {
 	}
 	s.AfterSwitchovers = nil
 	conformance.Switchovers(t, s)
+}
+
+func TestTLSRefusalIsNotAHang(t *testing.T) {
+	t.Parallel()
+	ca, cert, key := certify(t, t.TempDir())
+	e, cfg := withOwnFile(t, dbhooks.Config{Program: server(t), Password: "secret", Extra: map[string]string{
+		redis.TLSCA: ca, redis.TLSCert: cert, redis.TLSKey: key, redis.TLSServerName: "redis.test"}},
+		fmt.Sprintf("tls-ca-cert-file %s\ntls-cert-file %s\ntls-key-file %s\n", ca, cert, key))
+	pair, err := tls.LoadX509KeyPair(cert, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &managed{Engine: e, t: t, cfg: cfg, admin: goredis.NewClient(&goredis.Options{
+		Addr: cfg.Address, Password: "secret", Protocol: 2,
+		TLSConfig: &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}}})}
+	defer m.admin.Close()
+	m.start()
+	m.do(ferryman.OpInitialise, ferryman.Args{})
+	m.do(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	serving := func(what string, e *redis.Engine, unobservable bool, cause string) {
+		t.Helper()
+		in, err := e.Status(timeout(t))
+		if err != nil || in.Version == "" || !in.Writable || (in.Unobservable != "") != unobservable ||
+			!strings.Contains(in.Unobservable+in.Reason, cause) {
+			t.Errorf("%s: got %+v, %v; want a writable primary, and %q as the cause", what, in, err, cause)
+		}
+	}
+	plain, badKey := cfg, cfg
+	plain.Extra, badKey.Extra = nil, maps.Clone(cfg.Extra)
+	badKey.Extra[redis.TLSKey] = cert
+	serving("an agent without TLS", redis.New(plain), true, "TLS")
+	serving("an invalid key file", redis.New(badKey), true, "tls_key_file")
+
+	m.command("CONFIG SET maxclients 1")
+	serving("a restarted agent", redis.New(cfg), true, "maxclients")
+	redis.Renew(e)
+	serving("an open connection", e, false, "maxclients")
+	m.command("CONFIG SET maxclients 100")
 }
