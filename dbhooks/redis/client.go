@@ -43,11 +43,11 @@ func init() { goredis.SetLogger(silentLogger{}) }
 // client talks to one server process over one connection. It never reconnects.
 type client struct {
 	*goredis.Client
-	conn net.Conn
-	made time.Time
-	lost atomic.Bool  // the connection broke or was abandoned in mid-reply
-	said atomic.Value // the error reply to HELLO; go-redis ignores it and sees only the close
-	kept bool         // owned by a bound engine, which closes it
+	conn   net.Conn
+	made   time.Time
+	shares atomic.Int32 // users besides the first; the last Close closes the connection
+	said   atomic.Value // the error reply to HELLO; go-redis ignores it and sees only the close
+	kept   bool         // owned by a bound engine, which closes it
 }
 
 // ownName is the name of the agent's connections in CLIENT LIST.
@@ -155,12 +155,11 @@ func (c *client) ProcessPipelineHook(next goredis.ProcessPipelineHook) goredis.P
 	return next
 }
 
-// ProcessHook records a lost connection and adds advice to command errors.
+// ProcessHook adds advice to command errors.
 func (c *client) ProcessHook(next goredis.ProcessHook) goredis.ProcessHook {
 	return func(ctx context.Context, cmd goredis.Cmder) error {
 		err := next(ctx, cmd)
 		if !isServerReply(err) {
-			c.lost.Store(true)
 			if said, ok := c.said.Load().(string); ok {
 				err = fmt.Errorf("%s: %w", said, err)
 			}
@@ -175,9 +174,9 @@ func (c *client) ProcessHook(next goredis.ProcessHook) goredis.ProcessHook {
 	}
 }
 
-// Close closes the connection, unless a bound engine owns it.
+// Close closes the connection, unless a bound engine owns it or another user shares it.
 func (c *client) Close() error {
-	if c.kept {
+	if c.kept || c.shares.Add(-1) >= 0 {
 		return nil
 	}
 	return c.end()

@@ -41,8 +41,9 @@ func New(cfg dbhooks.Config) *Engine {
 // server is an Engine with a connection, for one observation or operation.
 type server struct {
 	*Engine
-	client *client
-	known  state // as last loaded or saved
+	client  *client
+	known   state // as last loaded or saved
+	refused error // why the server refused a new connection, if client is that of Status
 }
 
 var ops = []ferryman.Op{
@@ -192,7 +193,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	if op == ferryman.OpConfigure {
 		return e.reconfigure(ctx, args)
 	}
-	db, err := e.dial(ctx)
+	db, err := e.session(ctx)
 	if isNotListening(err) && op == ferryman.OpClone && args.Force {
 		return e.preserveFiles(ctx, args.From)
 	}
@@ -323,9 +324,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 			result.Blockers = append(result.Blockers, "the replica is not connected to a primary")
 		}
 		if !args.Alone {
-			if why := e.replicationBlocker(ctx); why != "" {
-				result.Blockers = append(result.Blockers, why)
-			}
+			result.Blockers = append(result.Blockers, e.switchoverBlockers(ctx)...)
 		}
 		if !args.Alone && e.writesInitialAOF(in) {
 			result.Blockers = append(result.Blockers, "Redis "+writesLog)

@@ -233,7 +233,7 @@ func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.
 
 // whileRunning calls f if the server is running and initialised, and has not lost its data.
 func (e *Engine) whileRunning(ctx context.Context, f func(*server, info) error) error {
-	db, err := e.dial(ctx)
+	db, err := e.session(ctx)
 	if isNotListening(err) {
 		return nil
 	}

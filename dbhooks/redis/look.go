@@ -16,7 +16,7 @@ const connectionMaxAge = 30 * time.Second
 
 // statusCache is the state kept between calls to Status.
 type statusCache struct {
-	client *client           // nil if there is none or it is in use
+	client *client           // nil if there is none
 	last   ferryman.Instance // the last observation
 	closed bool
 
@@ -50,12 +50,9 @@ func (e *Engine) statusConnection(ctx context.Context) (db *server, closed, err 
 		db, err = e.dial(ctx)
 		return db, nil, err
 	}
-	kept := e.takeConnection()
-	if kept != nil && !isServerReply(kept.Ping(ctx).Err()) {
-		kept.Close()
-		kept = nil
-	}
+	kept := e.shareConnection(ctx)
 	if kept == nil {
+		e.keepConnection(nil)
 		db, err = e.dial(ctx)
 		return db, nil, err
 	}
@@ -74,32 +71,70 @@ func (e *Engine) statusConnection(ctx context.Context) (db *server, closed, err 
 		kept.Close()
 		return db, nil, nil
 	}
-	if db.client != nil {
-		db.client.Close()
-	}
+	db.close()
 	return &server{Engine: e, client: kept}, err, nil
 }
 
-func (e *Engine) takeConnection() *client {
+// session connects to the local server for one operation. If the server refuses a new connection,
+// it shares that of Status: a server that Status reports as observable must also be promotable.
+func (e *Engine) session(ctx context.Context) (*server, error) {
+	db, err := e.dial(ctx)
+	if e.held != nil {
+		return db, err
+	}
+	if err == nil {
+		err = db.client.ping(ctx)
+	}
+	if err == nil || isLoading(err) {
+		return db, nil
+	}
+	if isRefusal(err) {
+		if kept := e.shareConnection(ctx); kept != nil {
+			defer db.close()
+			return &server{Engine: e, client: kept, refused: err}, nil
+		}
+	}
+	if db.client != nil && isServerReply(err) && !isMaxClients(err) {
+		return db, nil // the operation's own commands may be allowed
+	}
+	db.close()
+	return nil, err
+}
+
+func (e *server) close() {
+	if e.client != nil {
+		e.client.Close()
+	}
+}
+
+// shareConnection returns the connection of Status if it still works, or nil. The caller closes it.
+func (e *Engine) shareConnection(ctx context.Context) *client {
 	e.mu.Lock()
-	defer e.mu.Unlock()
 	c := e.looks.client
-	e.looks.client = nil
+	if c != nil {
+		c.shares.Add(1)
+	}
+	e.mu.Unlock()
+	if c != nil && !isServerReply(c.Ping(ctx).Err()) {
+		c.Close()
+		return nil
+	}
 	return c
 }
 
-// keepConnection saves the connection for the next call to Status.
+// keepConnection saves c, which may be nil, for the next call to Status.
 func (e *Engine) keepConnection(c *client) {
 	if e.held != nil {
 		return
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if c.lost.Load() || e.looks.client != nil || e.looks.closed {
-		c.Close()
-		return
+	if !e.looks.closed {
+		c, e.looks.client = e.looks.client, c
 	}
-	e.looks.client = c
+	if c != nil {
+		c.Close()
+	}
 }
 
 // Close closes the engine's connection. The server keeps running.
@@ -107,12 +142,12 @@ func (e *Engine) Close() error {
 	if e.held != nil {
 		return e.held.end()
 	}
-	if c := e.takeConnection(); c != nil {
-		c.Close()
-	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.looks.closed = true
+	if e.looks.client != nil {
+		e.looks.client.Close()
+	}
+	e.looks.client, e.looks.closed = nil, true
 	return nil
 }
 
@@ -129,7 +164,7 @@ func (e *Engine) rememberStatus(out ferryman.Instance, refusal error) ferryman.I
 	switch {
 	case isMaxClients(refusal):
 		out.Healthy, out.Reason = false, fmt.Sprintf("rejecting new connections: %v", refusal)
-	case refusal != nil: // operations need a new connection, so none is possible
+	case refusal != nil: // neither the guard nor a restarted agent could connect
 		out.Unobservable = refusal.Error()
 	}
 	return out

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -183,5 +184,35 @@ func TestReplacedPrimaryStartsReadOnlyDuringPause(t *testing.T) {
 		if in, err := old.Status(t.Context()); err != nil || in.Writable {
 			t.Errorf("with %+v: got %+v, %v; want a read-only server", cluster, in, err)
 		}
+	}
+}
+
+func TestObservedReplicaThatRefusesConnectionsCanBePromoted(t *testing.T) {
+	t.Parallel()
+	for _, command := range []string{"CONFIG SET maxclients 1", "CONFIG SET requirepass other"} {
+		t.Run(command, func(t *testing.T) {
+			_, replica := newPair(t)
+			replica.command(command)
+			ctx, cancel := context.WithCancel(t.Context())
+			var observer sync.WaitGroup
+			defer observer.Wait()
+			defer cancel()
+			observer.Go(func() { // it uses the same connection
+				for ctx.Err() == nil {
+					if in, err := replica.Status(t.Context()); err != nil || in.Unobservable != "" {
+						t.Errorf("status during an operation: got %+v, %v", in, err)
+						return
+					}
+				}
+			})
+			if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers; len(got) != 1 {
+				t.Errorf("switchover blockers: got %q, want the refusal", got)
+			}
+			if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
+				t.Errorf("failover blockers: got %q, want none", got)
+			}
+			replica.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+			replica.command("SET key new")
+		})
 	}
 }

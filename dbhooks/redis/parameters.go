@@ -128,7 +128,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 		return result, err
 	}
 	program, _ := e.program(args.Home) // a missing program is reported at the start
-	db, err := e.dial(ctx)
+	db, err := e.session(ctx)
 	running := err == nil
 	if running {
 		defer db.client.Close()
