@@ -112,8 +112,8 @@ type Instance struct {
 	// Work is a long-running task, such as loading the data. The planner waits for it while it
 	// makes progress. History may be empty in the meantime.
 	Work *Work `json:"work,omitempty"`
-	// ReadOnly is why client sessions are read-only by default although the instance is Writable,
-	// for example because default_transaction_read_only is on. It causes no repair or failover.
+	// ReadOnly is why a setting makes a Writable instance reject ordinary writes, for example
+	// default_transaction_read_only or Redis's maxmemory. It causes no repair or failover.
 	ReadOnly string `json:"readOnly,omitempty"`
 	// Refuses is why the instance rejects writes, or would after a promotion, such as a full disk.
 	// Writable reflects only its role.

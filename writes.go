@@ -171,7 +171,7 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 		return writesUnknown("sync-replicas",
 			"commits on %s depend on a synchronous replica whose agent is unreachable", name)
 	case in.ReadOnly != "":
-		return writesUnavailable(CodeReadOnlyDefault, "primary %s is read-only by default: %s", name, in.ReadOnly)
+		return writesUnavailable(CodeReadOnlyDefault, "primary %s rejects writes: %s", name, in.ReadOnly)
 	}
 	return Writes{Status: WritesAvailable, On: name}
 }

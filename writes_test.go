@@ -51,7 +51,7 @@ func TestAssessWrites(t *testing.T) {
 		{"not promoted yet", func(p *pair) {
 			p.primary.Writable, p.primary.Reason, p.primary.LastError = false, "in recovery", "FATAL: x"
 		}, no, "read-only: in recovery"},
-		{"read-only default", func(p *pair) { p.primary.ReadOnly = "a setting" }, no, "by default: a setting"},
+		{"read-only default", func(p *pair) { p.primary.ReadOnly = "a setting" }, no, "rejects writes: a setting"},
 		{"full disk", func(p *pair) { p.primary.Refuses = "disk full" }, no, "disk full"},
 		{"unobservable", func(p *pair) { p.primary.Unobservable = "login" }, unknown, "login"},
 		{"replica down", func(p *pair) { p.replica.Running = false }, no, "0 streaming, 1 required"},
