@@ -114,14 +114,16 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 
 func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferryman.Instance) error {
 	out.Role = ferryman.RolePrimary
-	fenced, err := e.refusesWrites(ctx)
+	needed, err := e.minReplicas(ctx)
 	if err != nil {
 		out.Version = "" // writability is unknown, so report the server as not responding
 		return err
 	}
+	fenced := needed == unreachable
 	out.Fenced = out.Fenced || fenced && st.Primary // a full disk may prevent the marker update
 	out.Writable = !fenced && !in.loading()
 	if out.Writable {
+		out.ReadOnly = cmp.Or(in.outOfMemory(), in.lacksReplicas(needed))
 		if out.Refuses, err = e.refuses(ctx, in); err != nil {
 			return err
 		}

@@ -100,6 +100,33 @@ func (in info) hasData() bool {
 	return in.number("number_of_libraries") > 0
 }
 
+// outOfMemory returns why the server, as a primary, rejects writes with OOM, or "".
+func (in info) outOfMemory() string {
+	limit, policy := in.number("maxmemory"), in["maxmemory_policy"]
+	if limit == 0 || in.number("used_memory") <= limit+in.number("mem_not_counted_for_evict") {
+		return ""
+	}
+	for name, value := range in {
+		if strings.HasPrefix(name, "db") && strings.HasPrefix(value, "keys=") && (strings.HasPrefix(policy, "allkeys-") ||
+			strings.HasPrefix(policy, "volatile-") && !strings.Contains(value, ",expires=0,")) {
+			return "" // it can evict keys
+		}
+	}
+	return fmt.Sprintf("memory use exceeds maxmemory (%s) and %s frees nothing (OOM); raise maxmemory or "+
+		"delete keys", in["maxmemory_human"], policy)
+}
+
+// lacksReplicas returns why a primary with min-replicas-to-write at needed rejects writes with
+// NOREPLICAS, or "".
+func (in info) lacksReplicas(needed string) string {
+	const field = "min_slaves_good_slaves" // absent while the check is off
+	if n, _ := strconv.ParseUint(needed, 10, 64); in[field] == "" || in.number(field) >= n {
+		return ""
+	}
+	return fmt.Sprintf("min-replicas-to-write is %s, but the number of current replicas is %s (NOREPLICAS); "+
+		"set it to 0", needed, in[field])
+}
+
 // replicas returns the addresses of connected replicas, and a blocker for each in a full resync.
 func (in info) replicas() (addrs, blockers []string) {
 	for i := range int(in.number("connected_slaves")) {

@@ -216,3 +216,25 @@ func TestObservedReplicaThatRefusesConnectionsCanBePromoted(t *testing.T) {
 		})
 	}
 }
+
+func TestStatusAgreesWithAClientAboutWrites(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	for _, tt := range []struct{ settings, want string }{
+		{"min-replicas-to-write 2", "NOREPLICAS"},
+		{"min-replicas-max-lag 0", ""},
+		{"maxmemory 1", "OOM"},
+		{"maxmemory-policy volatile-lru", "OOM"},
+		{"maxmemory 1gb", ""},
+	} {
+		primary.command("CONFIG SET " + tt.settings)
+		if err := primary.admin.Set(t.Context(), "a", "b", 0).Err(); (err == nil) != (tt.want == "") {
+			t.Fatalf("%s: a write returned %v, want %q", tt.settings, err, tt.want)
+		}
+		in, err := primary.Status(t.Context())
+		if err != nil || !in.Healthy || in.Refuses != "" || (in.ReadOnly == "") != (tt.want == "") ||
+			!strings.Contains(in.ReadOnly, tt.want) {
+			t.Errorf("%s: got %+v, %v; want a healthy primary with %q in ReadOnly", tt.settings, in, err, tt.want)
+		}
+	}
+}

@@ -191,11 +191,13 @@ func (e *server) pings(ctx context.Context) (string, error) {
 
 // refusesWrites reports whether the running server is fenced.
 func (e *server) refusesWrites(ctx context.Context) (bool, error) {
+	needed, err := e.minReplicas(ctx)
+	return needed == unreachable, err
+}
+
+func (e *server) minReplicas(ctx context.Context) (string, error) {
 	v, err := e.client.ConfigGet(ctx, "min-replicas-to-write").Result()
-	if err != nil {
-		return false, err
-	}
-	return v["min-replicas-to-write"] == unreachable, nil
+	return v["min-replicas-to-write"], err
 }
 
 // pauseStop is how long a primary pauses writes before a stop, so that the end of its AOF is known.
