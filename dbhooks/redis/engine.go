@@ -326,7 +326,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 			result.Blockers = append(result.Blockers, "the replica is not connected to a primary")
 		}
 		if !args.Alone {
-			result.Blockers = append(result.Blockers, e.switchoverBlockers(ctx)...)
+			result.Blockers = append(result.Blockers, e.switchoverBlockers(ctx, in)...)
 		}
 		if !args.Alone && e.writesInitialAOF(in) {
 			result.Blockers = append(result.Blockers, "Redis "+writesLog)

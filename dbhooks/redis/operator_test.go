@@ -238,3 +238,33 @@ func TestStatusAgreesWithAClientAboutWrites(t *testing.T) {
 		}
 	}
 }
+
+func TestSwitchoverNeedsACandidateThatServesAsWell(t *testing.T) {
+	t.Parallel()
+	primary, replica := newPair(t)
+	check := func(what string, e *redis.Engine, want string) {
+		t.Helper()
+		for _, alone := range []bool{false, true} {
+			got, err := e.Do(timeout(t), ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: alone})
+			blocked := want != "" && !alone
+			if err != nil || (len(got.Blockers) > 0) != blocked || blocked && !strings.Contains(got.Blockers[0], want) {
+				t.Errorf("%s, failover %t: got %q, %v; want blocked: %t", what, alone, got.Blockers, err, blocked)
+			}
+		}
+	}
+	replica.command("CONFIG SET maxmemory 1")
+	check("a full candidate", replica.Engine, "maxmemory")
+	primary.command("CONFIG SET maxmemory 1")
+	check("both are full", replica.Engine, "")
+
+	replica.command("ACL SETUSER default >new")
+	replica.password.Store("new")
+	check("both passwords work", replica.Engine, "")
+	replica.command("CONFIG SET requirepass new")
+	check("another password", replica.Engine, "password")
+	restarted := replica.cfg
+	restarted.Password = "new"
+	check("another password, after an agent restart", redis.New(restarted), "password")
+	primary.command("ACL SETUSER default >new")
+	check("the primary accepts it too", replica.Engine, "")
+}
