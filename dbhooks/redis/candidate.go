@@ -16,6 +16,9 @@ func (e *server) switchoverBlockers(ctx context.Context, in info) []string {
 	}
 	primary, password := e.askPrimary(ctx, in.upstream())
 	blockers := []string{e.replicationBlocker(ctx), password}
+	if in.writableReplica() {
+		blockers = append(blockers, "replica-read-only is off, so its data may differ from the primary's")
+	}
 	// If the primary is full too, a switchover loses nothing and may be the way to fix it.
 	if why := in.outOfMemory(); why != "" && primary.outOfMemory() == "" {
 		blockers = append(blockers, "it would reject writes: "+why)

@@ -24,6 +24,7 @@ type Engine struct {
 	mu       sync.Mutex
 	diverged string // the last divergence error, until a follow, clone or promotion succeeds
 	looks    statusCache
+	drift    drift
 	closed   string // run ID of the process that was prepared for a stop at closedAt
 	closedAt time.Time
 	pid      string // process_id from the last INFO
@@ -87,7 +88,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	out.Running, out.PID, out.Version, out.Initialised = true, in.pid(), in.version(), st.Initialised
 	out.History, out.Position = in.history(), in.position()
 	out.Replicas, out.Blockers = in.replicas()
-	out.Work = e.work(in)
+	out.Work, out.Warnings = e.work(in), e.warnings(in)
 	if in.master() {
 		err = db.statusPrimary(ctx, st, in, &out)
 	} else {

@@ -59,6 +59,9 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 	if err := e.updateMasterauth(ctx, from); err != nil {
 		return ferryman.Result{}, err
 	}
+	if err := e.makeReplicaReadOnly(ctx); err != nil { // a primary hides that the setting is off
+		return ferryman.Result{}, err
+	}
 	e.preset(ctx) // otherwise a replica with a full disk exits on the first write
 	if err := e.client.Do(ctx, "replicaof", host, port).Err(); err != nil {
 		return ferryman.Result{}, err
@@ -153,6 +156,9 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 	if err != nil {
 		return result, err
 	}
+	e.mu.Lock()
+	e.drift.wasWritable = ""
+	e.mu.Unlock()
 	st.Initialised = true
 	return result, e.save(st)
 }

@@ -58,6 +58,9 @@ func (in info) streaming() bool {
 	return !in.master() && in["master_link_status"] == "up" && in["master_sync_in_progress"] == "0"
 }
 
+// writableReplica reports whether an operator has turned replica-read-only off.
+func (in info) writableReplica() bool { return in["slave_read_only"] == "0" }
+
 // upstream returns the configured primary's address, or "" for a primary or a replica of nobody.
 func (in info) upstream() string {
 	addr := net.JoinHostPort(in["master_host"], in["master_port"])

@@ -44,19 +44,6 @@ func isRefusal(err error) bool {
 		isClosed(err) || tlsAlert || handshake && !dbhooks.IsTimeout(err) && !errors.Is(err, context.Canceled)
 }
 
-// Tend implements dbhooks.Tender. It gives a disconnected replica the rotated password.
-func (e *Engine) Tend(ctx context.Context) error {
-	e.mu.Lock()
-	last := e.looks.last
-	e.mu.Unlock()
-	if last.Following == "" || last.Streaming || last.Epoch == 0 {
-		return nil
-	}
-	return e.whileRunning(ctx, func(db *server, _ info) error {
-		return db.updateMasterauth(ctx, last.Following)
-	})
-}
-
 // updateMasterauth sets the replication password to the one that the primary accepts. It leaves
 // alone an adopted server that still replicates as another user.
 func (e *server) updateMasterauth(ctx context.Context, primary string) error {
@@ -90,5 +77,3 @@ func (e *server) replicationBlocker(ctx context.Context) string {
 	}
 	return ""
 }
-
-var _ dbhooks.Tender = (*Engine)(nil)

@@ -1,0 +1,53 @@
+package redis_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"ferryman"
+)
+
+// warns checks that the instance's only warning contains want, or that it has none.
+func (m *managed) warns(want string) {
+	m.t.Helper()
+	in, err := m.Status(m.t.Context())
+	if err != nil || len(in.Warnings) != min(len(want), 1) || !strings.Contains(fmt.Sprint(in.Warnings), want) {
+		m.t.Errorf("warnings: got %q, %v; want %q", in.Warnings, err, want)
+	}
+}
+
+func (m *managed) tend() {
+	m.t.Helper()
+	if err := m.Tend(timeout(m.t)); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+func TestWritableReplicaIsMadeReadOnly(t *testing.T) {
+	t.Parallel()
+	primary, replica := newPair(t)
+	readOnly := func(m *managed) {
+		t.Helper()
+		if err := m.admin.Set(t.Context(), "a", "b", 0).Err(); !strings.HasPrefix(fmt.Sprint(err), "READONLY") {
+			t.Errorf("a write to a replica: got %v, want READONLY", err)
+		}
+	}
+	replica.command("CONFIG SET replica-read-only no")
+	replica.warns("replica-read-only is off")
+	if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers; len(got) != 1 {
+		t.Errorf("switchover blockers: got %q, want one", got)
+	}
+	replica.tend()
+	readOnly(replica)
+	replica.warns("ferryman reinit")
+	replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address, Force: true})
+	replica.warns("")
+
+	primary.command("CONFIG SET replica-read-only no")
+	at := primary.do(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.do(ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	replica.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	primary.do(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: replica.cfg.Address})
+	readOnly(primary)
+}
