@@ -40,3 +40,10 @@ func Renew(e *Engine) {
 
 // ScanSnapshot checks an RDB file as a host without spare memory does.
 var ScanSnapshot = scanSnapshot
+
+// CompareAgain makes the next Tend compare the parameters.
+func CompareAgain(e *Engine) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.drift.overridden.at = time.Time{}
+}

@@ -225,6 +225,9 @@ func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.
 		}
 	}
 	result, err := e.configure(ctx, args)
+	e.mu.Lock()
+	e.drift.overridden.at = time.Time{} // the warnings concern the previous parameters
+	e.mu.Unlock()
 	if err == nil {
 		err = e.whileRunning(ctx, func(db *server, in info) error { return db.turnLogOn(ctx, in) })
 	}

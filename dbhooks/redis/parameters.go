@@ -214,56 +214,75 @@ func (e *server) apply(ctx context.Context, old, parameters map[string]string) (
 
 // runsWith describes the first parameter that is not in effect, or returns "".
 func (e *server) runsWith(ctx context.Context, program string, parameters map[string]string) (missing string, err error) {
-	differs := func(now map[string]string, wanted map[string]directive) string {
-		for _, name := range slices.Sorted(maps.Keys(wanted)) {
-			if d := wanted[name]; now[name] != d.value() && !slices.Contains(secretDirectives, name) {
-				return fmt.Sprintf("running with %s %q, expected %q", name, now[name], parameters[name])
-			} else if now[name] != d.value() {
-				return "the server is not running with the configured value of parameter " + name
+	wanted := settingsOf(parameters)
+	delete(wanted, "maxclients") // it also depends on the process's limits
+	now, err := values(ctx, e.client, wanted)
+	if err != nil {
+		return "", err
+	}
+	all, err := e.differences(ctx, program, parameters, now)
+	if len(all) == 0 {
+		return "", err
+	}
+	return all[0], err
+}
+
+// settingsOf returns the parameters as CONFIG SET takes them, without appendonly, which is enabled
+// only once there are data (see unsaved).
+func settingsOf(parameters map[string]string) map[string]string {
+	wanted := map[string]string{}
+	for name, value := range parameters {
+		if d := parameter(name, value); d.name != "appendonly" {
+			wanted[d.name] = d.value()
+		}
+	}
+	return wanted
+}
+
+// differences describes each of the server's values in now that differs from its parameter.
+func (e *Engine) differences(ctx context.Context, program string, parameters, now map[string]string) ([]string, error) {
+	given, wanted := settingsOf(parameters), settingsOf(parameters)
+	describe := func() (all []string) {
+		for _, name := range slices.Sorted(maps.Keys(now)) {
+			switch {
+			case now[name] == given[name], now[name] == wanted[name]:
+			case slices.Contains(secretDirectives, name):
+				all = append(all, "the server is not running with the configured value of parameter "+name)
+			default:
+				all = append(all, fmt.Sprintf("running with %s %q, expected %q", name, now[name], given[name]))
 			}
 		}
-		return ""
+		return all
 	}
-	wanted := map[string]directive{}
-	for name, value := range parameters {
-		// maxclients also depends on the process's limits, and appendonly is enabled only once
-		// there are data (see unsaved).
-		if d := parameter(name, value); d.name != "maxclients" && d.name != "appendonly" {
-			wanted[d.name] = d
-		}
-	}
-	names := slices.Collect(maps.Keys(wanted))
-	if len(names) == 0 {
-		return "", nil
-	}
-	now, err := values(ctx, e.client, names)
-	if err != nil || differs(now, wanted) == "" {
-		return "", err
+	if len(describe()) == 0 {
+		return nil, nil
 	}
 	// The values may differ only in notation (2gb is 2147483648). Let a temporary server normalize
 	// them.
 	lines, _, err := e.configuration(parameters)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	wrong, err := e.trial(ctx, program, lines, func(ctx context.Context, c *client) (string, error) {
-		meant, err := values(ctx, c, names)
+		meant, err := values(ctx, c, now)
 		for name, value := range meant {
-			if !slices.Contains(pathDirectives, name) { // the trial uses absolute paths
-				wanted[name] = directive{args: []string{value}}
+			// The trial has absolute paths, its own files and the agent's limits.
+			if !slices.Contains(pathDirectives, name) && !slices.Contains(omittedInScratch, name) && name != "maxclients" {
+				wanted[name] = value
 			}
 		}
 		return "", err
 	})
 	if errors.Is(err, errTrial) || wrong != "" {
-		return "", nil
+		return nil, nil
 	}
-	return differs(now, wanted), err
+	return describe(), err
 }
 
-func values(ctx context.Context, c *client, names []string) (map[string]string, error) {
+// values returns the server's value for each key of settings.
+func values(ctx context.Context, c *client, settings map[string]string) (map[string]string, error) {
 	all := map[string]string{}
-	for _, name := range names {
+	for name := range settings {
 		value, err := c.ConfigGet(ctx, name).Result()
 		if err != nil {
 			return nil, err

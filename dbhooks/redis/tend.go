@@ -2,6 +2,10 @@ package redis
 
 import (
 	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
 
 	"ferryman/dbhooks"
 )
@@ -10,6 +14,19 @@ import (
 type drift struct {
 	writable    bool   // the server was last seen as a replica that accepts writes
 	wasWritable string // run ID of a replica that has accepted writes since its last clone
+
+	program    string // the server's executable
+	overridden overridden
+}
+
+// compareEvery is how often the server's settings are compared with the parameters.
+const compareEvery = 30 * time.Second
+
+// overridden is the result of comparing the server's settings with the parameters.
+type overridden struct {
+	at                 time.Time
+	parameters, values map[string]string
+	warnings           []string
 }
 
 // warnings notes the settings that INFO shows, and returns the warnings for Status.
@@ -17,7 +34,11 @@ func (e *Engine) warnings(in info) []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	d := &e.drift
+	d.program = in["executable"]
 	var all []string
+	if time.Since(d.overridden.at) < 2*compareEvery { // nothing is compared during a pause
+		all = slices.Clone(d.overridden.warnings)
+	}
 	switch d.writable = in.writableReplica(); {
 	case d.writable:
 		d.wasWritable = in["run_id"]
@@ -30,8 +51,8 @@ func (e *Engine) warnings(in info) []string {
 	return all
 }
 
-// Tend implements dbhooks.Tender. It makes a replica read-only again, and gives a disconnected one
-// the rotated password.
+// Tend implements dbhooks.Tender. It makes a replica read-only again, gives a disconnected one the
+// rotated password, and looks for overridden parameters.
 func (e *Engine) Tend(ctx context.Context) error {
 	e.mu.Lock()
 	last, writable := e.looks.last, e.drift.writable
@@ -41,14 +62,51 @@ func (e *Engine) Tend(ctx context.Context) error {
 	}
 	disconnected := last.Following != "" && !last.Streaming
 	if !disconnected && !writable {
-		return nil
+		return e.compareParameters(ctx)
 	}
-	return e.whileRunning(ctx, func(db *server, in info) error {
+	err := e.whileRunning(ctx, func(db *server, in info) error {
 		if in.writableReplica() {
 			return db.makeReplicaReadOnly(ctx)
 		}
 		return db.updateMasterauth(ctx, last.Following)
 	})
+	return errors.Join(err, e.compareParameters(ctx))
+}
+
+// compareParameters updates the warnings about parameters that are not in effect, if that is due.
+// It opens no connection, and starts a temporary server only after a value has changed.
+func (e *Engine) compareParameters(ctx context.Context) error {
+	e.mu.Lock()
+	last, program := e.drift.overridden, e.drift.program
+	e.mu.Unlock()
+	if time.Since(last.at) < compareEvery {
+		return nil
+	}
+	c := e.shareConnection(ctx)
+	if c == nil {
+		return nil
+	}
+	defer c.Close()
+	now := overridden{at: time.Now()}
+	var err error
+	if now.parameters, err = e.parameters(); err == nil {
+		now.values, err = values(ctx, c, settingsOf(now.parameters))
+	}
+	if maps.Equal(now.parameters, last.parameters) && maps.Equal(now.values, last.values) {
+		now.warnings = last.warnings
+	} else if err == nil {
+		now.warnings, err = e.differences(ctx, program, now.parameters, now.values)
+		for i := range now.warnings {
+			now.warnings[i] += "; undo the CONFIG SET, restart Redis, or change database.parameters"
+		}
+	}
+	if err != nil {
+		now = overridden{at: now.at}
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.drift.overridden = now
+	return err
 }
 
 func (e *server) makeReplicaReadOnly(ctx context.Context) error {

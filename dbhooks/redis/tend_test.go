@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"ferryman"
+	"ferryman/dbhooks/redis"
 )
 
 // warns checks that the instance's only warning contains want, or that it has none.
@@ -50,4 +51,28 @@ func TestWritableReplicaIsMadeReadOnly(t *testing.T) {
 	replica.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
 	primary.do(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: replica.cfg.Address})
 	readOnly(primary)
+}
+
+func TestOverriddenParameterIsReported(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	primary.do(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+		"maxmemory": "1gb", "maxclients": "500", "save": "3600 1", "appendonly": "yes"}})
+	for _, tt := range []struct{ settings, want string }{
+		{"hz 20", ""},
+		{"maxmemory 2gb", `maxmemory "2147483648", expected "1gb"`},
+		{"hz 10", "maxmemory"},
+		{"maxmemory 1024mb maxclients 400", "maxclients"},
+		{"maxclients 500", ""},
+	} {
+		primary.command("CONFIG SET " + tt.settings)
+		redis.CompareAgain(primary.Engine)
+		primary.tend()
+		primary.warns(tt.want)
+	}
+	primary.command("CONFIG RESETSTAT")
+	primary.tend()
+	if got := primary.command("INFO commandstats"); strings.Contains(got, "config|get") {
+		t.Errorf("compared the parameters again before that was due:\n%s", got)
+	}
 }
