@@ -23,6 +23,7 @@ type Engine struct {
 
 	mu       sync.Mutex
 	diverged string // the last divergence error, until a follow, clone or promotion succeeds
+	output   outputError
 	looks    statusCache
 	drift    drift
 	closed   string // run ID of the process that was prepared for a stop at closedAt
@@ -76,6 +77,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	switch {
 	case isNotListening(err):
 		out.Reason = "nothing is listening on " + e.localAddress()
+		e.describeDown(st, &out)
 		return out, nil
 	case isRefusal(err) && e.held == nil: // a bound engine must not report stale state
 		return e.lastKnownStatus(st, out, err), nil

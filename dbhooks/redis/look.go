@@ -157,6 +157,9 @@ func (e *Engine) rememberStatus(out ferryman.Instance, refusal error) ferryman.I
 	e.mu.Lock()
 	previous := e.looks.last
 	e.looks.last = out
+	if out.Healthy {
+		e.output = outputError{} // LastError is not called for a server that works
+	}
 	e.mu.Unlock()
 	if e.held == nil && (out.Role != previous.Role || out.Following != previous.Following) {
 		_ = e.recordRole(roleOf(out)) // on a full disk the previous record applies

@@ -31,8 +31,11 @@ func (e *server) detach(ctx context.Context) error {
 // preserveFiles is a forced clone of a server that cannot start, for example with a corrupt AOF.
 // It moves the data files away. The server then starts empty and is cloned like a new one.
 func (e *Engine) preserveFiles(ctx context.Context, from string) (ferryman.Result, error) {
-	if _, err := e.source(ctx, from); err != nil {
+	if source, err := e.source(ctx, from); err != nil {
 		return ferryman.Result{}, err
+	} else if !source.master() { // it may have restarted without its data
+		return ferryman.Result{}, fmt.Errorf("%w: %s is not a primary, so the local data may be the only "+
+			"copy; nothing was changed", ferryman.ErrConflict, from)
 	}
 	setAside, err := e.moveDataAway()
 	return ferryman.Result{SetAside: setAside}, err

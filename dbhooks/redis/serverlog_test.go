@@ -1,0 +1,107 @@
+package redis_test
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// failStart starts a server that must exit, and returns its status as the runner would see it.
+func (m *managed) failStart(args ...string) ferryman.Instance {
+	m.t.Helper()
+	c, err := m.Command(m.t.Context(), "")
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	output, err := exec.CommandContext(timeout(m.t), c.Exec[0], append(c.Exec[1:], args...)...).CombinedOutput()
+	if err == nil {
+		m.t.Fatalf("the server exited cleanly: %s", output)
+	}
+	m.LastError(string(output))
+	in, err := m.Status(m.t.Context())
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return in
+}
+
+func (m *managed) overwrite(pattern, content string) {
+	m.t.Helper()
+	paths, _ := filepath.Glob(filepath.Join(m.cfg.Dir, pattern))
+	for _, path := range paths {
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			m.t.Fatal(err)
+		}
+	}
+}
+
+func TestFailedStartIsDiagnosed(t *testing.T) {
+	t.Parallel()
+	for _, logfile := range []string{"", "redis.log"} {
+		t.Run("logfile="+logfile, func(t *testing.T) {
+			t.Parallel()
+			_, replica := newPair(t)
+			replica.stop()
+			replica.do(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"logfile": logfile}})
+			for _, tt := range []struct {
+				file, content, args, want string
+				damaged                   bool
+			}{
+				{"dump.rdb", "not a snapshot", "--appendonly no", "Wrong signature", true},
+				{"dump.rdb", "REDIS0099", "--appendonly no", "format version", false},
+				{"dump.rdb", "REDIS0009", "--appendonly no", "Unexpected EOF", true},
+				{"none", "", "--unixsocket /proc/nowhere/s", "ocket", false},
+				{"appendonlydir/*.rdb", "not an AOF", "--appendonly yes", "Bad file format", true},
+				{"none", "", "--maxmemory-policy some", "invalid configuration", false},
+				{"appendonlydir/*.manifest", "junk\n", "--appendonly yes", "manifest", true},
+			} {
+				replica.overwrite(tt.file, tt.content)
+				in := replica.failStart(strings.Fields(tt.args)...)
+				if in.Diverged != tt.damaged || !strings.Contains(in.LastError, tt.want) {
+					t.Errorf("%+v: got diverged %t, error %q", tt, in.Diverged, in.LastError)
+				}
+			}
+		})
+	}
+}
+
+func TestOnlyAReplicaWithCorruptFilesIsReplaced(t *testing.T) {
+	t.Parallel()
+	const garbage = "neither a snapshot nor an AOF"
+	corrupt := func(m *managed) ferryman.Instance {
+		m.stop()
+		m.overwrite("dump.rdb", garbage)
+		m.overwrite("appendonlydir/*.rdb", garbage)
+		return m.failStart()
+	}
+	primary, replica := newPair(t)
+	if in := corrupt(primary); in.Diverged || in.LastError == "" {
+		t.Errorf("the primary: got %+v, want only a diagnosis", in)
+	}
+	clone := ferryman.Args{From: replica.cfg.Address, Force: true}
+	if _, err := primary.Do(timeout(t), ferryman.OpClone, clone); !errors.Is(err, ferryman.ErrConflict) {
+		t.Errorf("a clone from a replica: got %v, want %v", err, ferryman.ErrConflict)
+	}
+
+	replica.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	if err := dbhooks.WriteClusterInfo(primary.cfg.Dir, dbhooks.ClusterInfo{Epoch: 2}); err != nil {
+		t.Fatal(err)
+	}
+	primary.await(func(in ferryman.Instance) bool { return in.Diverged })
+	preserved := primary.do(ferryman.OpClone, clone).SetAside
+	if got, err := os.ReadFile(filepath.Join(preserved, "dump.rdb")); string(got) != garbage {
+		t.Errorf("preserved snapshot: got %q, %v", got, err)
+	}
+	primary.await(func(in ferryman.Instance) bool { return !in.Diverged })
+	primary.start()
+	primary.do(ferryman.OpClone, ferryman.Args{From: replica.cfg.Address})
+	if got := primary.command("GET key"); got != "value" {
+		t.Errorf("got %q after the clone, want the value", got)
+	}
+}
