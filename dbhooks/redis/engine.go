@@ -68,8 +68,11 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.listPreserved()}
 	log, _ := e.readAOF() // read before INFO; see measure
 	db, in, closed, err := e.statusInfo(ctx)
-	if isClosed(err) && e.held == nil { // a refusal repeats; a server that has exited does not listen
-		db, in, closed, err = e.statusInfo(ctx)
+	if isClosed(err) && e.held == nil {
+		// A refusal repeats, whereas a server that has exited no longer listens.
+		if err = e.checkBehindProxy(ctx); err == nil {
+			db, in, closed, err = e.statusInfo(ctx)
+		}
 	}
 	if err == nil {
 		defer e.keepConnection(db.client)

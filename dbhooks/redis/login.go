@@ -77,3 +77,16 @@ func (e *server) replicationBlocker(ctx context.Context) string {
 	}
 	return ""
 }
+
+// checkBehindProxy returns an error if the agent connects through a forwarded address and nothing
+// listens behind it. A proxy then closes connections just as a server that refuses them does.
+func (e *Engine) checkBehindProxy(ctx context.Context) error {
+	if e.cfg.Extra[Connect] != "" || e.cfg.Bind() == e.cfg.Address {
+		return nil
+	}
+	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", e.cfg.Bind())
+	if err == nil {
+		conn.Close()
+	}
+	return err
+}
