@@ -78,6 +78,9 @@ func (e *Engine) statusConnection(ctx context.Context) (db *server, closed, err 
 // session connects to the local server for one operation. If the server refuses a new connection,
 // it shares that of Status: a server that Status reports as observable must also be promotable.
 func (e *Engine) session(ctx context.Context) (*server, error) {
+	e.mu.Lock()
+	before := e.looks.client // a later one may lead to a process that was started in the meantime
+	e.mu.Unlock()
 	db, err := e.dial(ctx)
 	if e.held != nil {
 		return db, err
@@ -89,9 +92,11 @@ func (e *Engine) session(ctx context.Context) (*server, error) {
 		return db, nil
 	}
 	if isRefusal(err) {
-		if kept := e.shareConnection(ctx); kept != nil {
-			defer db.close()
+		if kept := e.shareConnection(ctx); kept != nil && kept == before {
+			db.close()
 			return &server{Engine: e, client: kept, refused: err}, nil
+		} else if kept != nil {
+			kept.Close()
 		}
 	}
 	if db.client != nil && isServerReply(err) && !isMaxClients(err) {
