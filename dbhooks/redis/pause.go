@@ -78,7 +78,7 @@ func (e *Engine) lastRole(st state, cluster dbhooks.ClusterInfo) pausedRole {
 	if role.Final || at.Before(changed(pausedRoleName)) || at.Before(changed(dbhooks.ClusterInfoFile)) {
 		return role
 	}
-	// The generated file replicates from nobody. Anything else is from an operator's CONFIG REWRITE.
+	// The generated file replicates from nobody; anything else is from CONFIG REWRITE.
 	if lines, err := readDirectives(filepath.Join(e.cfg.Dir, configName)); err == nil && len(lines) > 0 {
 		d, replica := lastDirective(lines, "replicaof")
 		if !slices.Equal(d.args, []string{nobodyHost, nobodyPort}) {
