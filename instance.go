@@ -121,6 +121,8 @@ type Instance struct {
 	// Unsaved is why recently acknowledged writes might not survive a power failure although they
 	// should. OpConfigure fixes that, unless Work shows that a fix is under way.
 	Unsaved string `json:"unsaved,omitempty"`
+	// RecoveryTarget is the point to which an operator is recovering the data by hand, if any.
+	RecoveryTarget string `json:"recoveryTarget,omitempty"`
 	// Differs lists what would behave differently after a switchover to or from this instance.
 	Differs []string `json:"differs,omitempty"`
 	// Archive is reported by a primary that archives its log to the backup repository.

@@ -175,10 +175,7 @@ func (w *world) replaced(before ferryman.State) {
 	}
 	if p.SyncReplicas > 0 {
 		for _, n := range w.nodes {
-			m, member := before.Members[n.id]
-			// A node that was given up can reconnect and confirm a write (see decision 0004).
-			removed := (!member || m.Lost) && n.db.following == from.address()
-			if kept := len(lost) - len(missing(lost, n.db.log)); n != from && kept > 0 && !removed {
+			if kept := len(lost) - len(missing(lost, n.db.log)); n != from && kept > 0 {
 				w.violated("I2", "%s lacks %d acknowledged writes, which %s holds", to.name, kept, n.name)
 			}
 		}

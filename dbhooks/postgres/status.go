@@ -42,6 +42,11 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		e.observe(ctx, st, p, data, &out)
 	}
 	e.describeStuck(ctx, st, p, data, &out)
+	if !out.Writable && !out.Streaming {
+		if targets, _ := e.requestedTargets(data); len(targets) > 0 { // startProblem reports unreadable files
+			out.RecoveryTarget = targets[0].String()
+		}
+	}
 	if unsupported { // the server could not be promoted or follow after a stop
 		out.Warnings, out.Blockers = append(out.Warnings, err.Error()), append(out.Blockers, err.Error())
 	}

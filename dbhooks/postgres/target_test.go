@@ -126,7 +126,9 @@ func TestPauseForALimitIsNotTheTarget(t *testing.T) {
 	n.refusesToStart("recovery_target_name")
 
 	n.setCluster(dbhooks.ClusterInfo{Paused: true})
-	pauses("check the data")
+	if in := pauses("check the data"); !strings.Contains(in.RecoveryTarget, "recovery_target_name") {
+		t.Errorf("got recovery target %q, without which a plain resume would undo the recovery", in.RecoveryTarget)
+	}
 	n.setCluster(dbhooks.ClusterInfo{})
 	n.promoteAt(4)
 	n.answers("select count(*) from t", "1")

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -33,7 +34,7 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 		err := fmt.Errorf("%w: this server is at offset %s%d of replication ID %s and may have "+
 			"writes that primary %s (offset %d of replication ID %s) lacks; a full resync is required",
 			dbhooks.ErrDiverged, least, in.position(), in.history(), args.From, source.position(), source.history())
-		e.setDiverged(err.Error())
+		e.setDiverged(strings.TrimPrefix(err.Error(), dbhooks.ErrDiverged.Error()+": "))
 		return ferryman.Result{}, err
 	}
 	st.Marker, st.RunID = marker, in["run_id"]

@@ -132,7 +132,11 @@ func checkResumable(s ferryman.State, o, primary observe.Result, authoritative b
 	case o.Err != nil && !replicates:
 		return refusal("cannot inspect %s (%v); bring it back, or make sure that its database "+
 			"accepts no writes and pass --force", name, o.Err)
-	case authoritative || s.IsSuperseded(o.Member.ID) || !o.Initialised || o.History == "":
+	case authoritative || s.IsSuperseded(o.Member.ID):
+	case o.RecoveryTarget != "":
+		return refusal("%s is being recovered to a point in time (%s), which resuming would undo; %s",
+			name, o.RecoveryTarget, choose)
+	case !o.Initialised || o.History == "":
 	case o.Streaming && replicates && o.History == primary.History:
 	case primary.History != "" && o.Position > primary.Position:
 		return refusal("%s is %s ahead of the primary %s; %s",

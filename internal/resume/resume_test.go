@@ -21,6 +21,17 @@ func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
 	}
 }
 
+func TestResumeDoesNotUndoAManualRecovery(t *testing.T) {
+	s := ferryman.State{Primary: ferryman.Primary{Node: "n1", Epoch: 1, History: "h"}}
+	primary := observe.Result{Instance: ferryman.Instance{Initialised: true, History: "h", Position: 200}}
+	restored := observe.Result{Instance: ferryman.Instance{Initialised: true, RecoveryTarget: "recovery_target_name = 'x'"}}
+	for authoritative, want := range map[bool]error{false: ferryman.ErrRefused, true: nil} {
+		if err := checkResumable(s, restored, primary, authoritative); !errors.Is(err, want) {
+			t.Errorf("authoritative %t: got %v, want %v", authoritative, err, want)
+		}
+	}
+}
+
 func TestResumeWaitsBrieflyForAnAgent(t *testing.T) {
 	for away, want := range map[time.Duration]error{time.Second: nil, time.Minute: ferryman.ErrUnavailable} {
 		synctest.Test(t, func(t *testing.T) {
