@@ -4,6 +4,7 @@ package lab
 
 import (
 	"slices"
+	"sync"
 	"testing"
 
 	"ferryman"
@@ -29,6 +30,7 @@ func (c postgresCluster) controls() []random.Action {
 	}, withKind(random.Fault, []random.Action{
 		{Name: "restart-primary", Do: c.shellOnPrimary("ferryman restart --yes $(hostname)")},
 		{Name: "restart-primary-agent", Do: c.restartPrimaryAgent},
+		{Name: "stop-all-agents", Do: c.stopAllAgents},
 		{Name: "scheduled-switchover", Do: c.scheduledSwitchover},
 		{Name: "pause-and-restart", Do: c.pauseAndRestart},
 		{Name: "lose-primary-with-apply-delay", Do: c.losePrimaryWithApplyDelay,
@@ -63,6 +65,26 @@ func (c postgresCluster) stopReplicaAgents(t *testing.T, on random.Target) {
 
 func (c postgresCluster) restartPrimaryAgent(t *testing.T, on random.Target) {
 	c.withoutAgents(t, on, on.Primary)
+}
+
+// stopAllAgents stops them at the same time, as configuration management does.
+func (c postgresCluster) stopAllAgents(t *testing.T, on random.Target) {
+	onAll := func(verb string) {
+		var hosts sync.WaitGroup
+		for _, host := range labHosts {
+			hosts.Go(func() {
+				if said, err := c.try(host, "systemctl", verb, "ferryman"); err != nil {
+					t.Errorf("%s: systemctl %s ferryman: %v: %s", host, verb, err, said)
+				}
+			})
+		}
+		hosts.Wait()
+	}
+	onAll("stop")
+	c.outlastLease(t, on)
+	onAll("start")
+	// The extended lease would delay the failovers of later steps.
+	c.says(t, harness.PrimaryHost(c.whole(t)), "switchover --yes")
 }
 
 func (c postgresCluster) freezeAndStopAgents(t *testing.T, on random.Target) {
