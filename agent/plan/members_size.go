@@ -105,7 +105,9 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	primary := c.PrimaryService()
 	restarts, _ := c.CrashLoop(c.State.Primary.Node, primary)
 	serving := primary.Instance.Running && primary.Instance.Writable
-	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && restarts < 3 {
+	last, _ := c.LiveInstance(dead)
+	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) || c.IsAhead(last, primary.Instance))
+	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind) {
 		return "the primary " + c.PrimaryName() +
 			" is not accepting writes and may have less data than the unreachable node"
 	}

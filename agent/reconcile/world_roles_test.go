@@ -215,7 +215,7 @@ func (w *world) startData(step time.Duration) {
 			return
 		}
 		if p.config.topology == nil {
-			if p.config = w.config; p.config.parameters[tierData+"/p"] == badParameter {
+			if p.config = w.distributed(); p.config.parameters[tierData+"/p"] == badParameter {
 				w.falls(n, p, "rejects its configuration")
 				return
 			}
@@ -356,6 +356,18 @@ func (w *world) load(n *wnode, p *wproc) {
 	if w.config.topology == nil || n.topology.Generation >= w.config.topology.Generation {
 		w.config = p.config
 	}
+}
+
+// distributed returns the configuration that a starting data service gets. Parameters that only a
+// stopped management service had loaded are not available.
+func (w *world) distributed() wconfig {
+	config, available := w.config, false
+	w.each(tierManagement, func(_ *wnode, p *wproc) {
+		if !available {
+			config.parameters, available = p.config.parameters, maps.Equal(p.config.parameters, w.config.parameters)
+		}
+	})
+	return config
 }
 
 // effectOnRole is what an operation does to one service.
