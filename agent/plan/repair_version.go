@@ -22,7 +22,7 @@ func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, 
 	case svc.Up() || anyComplete && installed:
 		return ferryman.Goal{Target: svc.Selected}, true
 	case anyComplete:
-		return goalForNewNode(c, complete), true
+		return goalForNewNode(c, complete, svc.Tier), true
 	case c.State.Topology != nil && c.State.Topology.Adopted:
 		return adoptedGoal(c), true
 	}
@@ -33,25 +33,28 @@ func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, 
 }
 
 // goalForNewNode returns the last complete version or, if no node runs that any more, the version
-// of the primary, from which the new node has to replicate.
-func goalForNewNode(c *facts.Cluster, complete ferryman.Goal) ferryman.Goal {
-	primaryVersion := c.PrimaryService().Selected.Version
-	if primaryVersion == "" {
-		return complete
-	}
+// of the primary, from which the new node has to replicate, or else one that still runs.
+func goalForNewNode(c *facts.Cluster, complete ferryman.Goal, tier string) ferryman.Goal {
+	version := c.PrimaryService().Selected.Version
 	for _, n := range c.Serving {
 		for _, svc := range n.View.Status.Services {
-			if svc.Selected.Version == complete.Target.Version {
+			if svc.Selected.Version == complete.Target.Version && (c.SinglePrimary || svc.Up()) {
 				return complete
 			}
+			if !c.SinglePrimary && !c.HasRoles() && svc.Up() && (version == "" || svc.Tier == tier) {
+				version = svc.Selected.Version
+			}
 		}
+	}
+	if version == "" {
+		return complete
 	}
 	goals := []ferryman.Goal{c.State.Desired(ferryman.PartDatabase)}
 	for i := range c.State.Past {
 		goals = append(goals, c.State.Past[i].Part(ferryman.PartDatabase).To)
 	}
 	for _, goal := range goals {
-		if goal.Target.Version == primaryVersion {
+		if goal.Target.Version == version {
 			return goal
 		}
 	}
