@@ -234,6 +234,10 @@ func (s *source) divergencePoint(own past) (lsn, error) {
 	if own.system != s.past.system {
 		return 0, fmt.Errorf("this node's system identifier differs from that of primary %s", s.addr)
 	}
+	if same(own.history(), s.past.history()) {
+		return 0, fmt.Errorf("local WAL ends at LSN %s, beyond the primary's at %s on the same "+
+			"timeline (%d), which pg_rewind cannot undo", own.at, s.past.at, own.timeline)
+	}
 	if own.timeline == s.past.timeline {
 		return 0, fmt.Errorf("this server and the primary each started a different timeline with the "+
 			"same ID (%d), and pg_rewind cannot tell them apart", own.timeline)
