@@ -244,6 +244,10 @@ func (w *world) person() {
 	for _, x := range w.decision.Waits {
 		r := ferryman.Request{Kind: ferryman.RequestFailover, By: "a person"}
 		switch {
+		case x.Code == "first-commit" && w.doc.Nodes == 1 && w.sync > 0: // it needs a replica
+			w.doc.Nodes = 3
+			w.publish()
+			return
 		case x.Rule != ferryman.RulePrimary && x.Code != "primary-lost":
 			continue
 		case !w.auto && (x.Code != "primary-behind" || w.state.Format >= ferryman.FormatKeys):

@@ -73,11 +73,23 @@ func (l Log) PromotionThatDiscarded(held ferryman.Place, current string) *ferrym
 			}
 			return nil
 		}
-		if from := s.Order(st.Args.History); from > 0 && order > from && order < l.orderReached(i, current) {
+		from := s.Order(st.Args.History)
+		if (from > 0 || !l.followsLostOutcome(i)) && order > from && order < l.orderReached(i, current) {
 			return st
 		}
 	}
 	return nil
+}
+
+// followsLostOutcome reports whether the promotion before the one at index i was cut short.
+// An unrecorded history may then be the newest, where it is otherwise the oldest.
+func (l Log) followsLostOutcome(i int) bool {
+	for _, st := range slices.Backward(l.state.Ledger[:i]) {
+		if st.Op == ferryman.OpPromote {
+			return st.Open() || st.Outcome.Status == ferryman.StatusCancelled
+		}
+	}
+	return false
 }
 
 // orderReached returns the order of the first recorded history that descends from the promotion at
