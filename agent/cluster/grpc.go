@@ -102,6 +102,7 @@ func (t *GRPCTransport) AppendEntries(
 			if wait.Sleep(t.ctx, delay); t.ctx.Err() != nil {
 				return raft.ErrTransportShutdown
 			}
+			t.pace.requestNext()
 		}
 	}
 	return t.rpcs.AppendEntries(id, target, args, resp)

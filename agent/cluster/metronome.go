@@ -2,7 +2,10 @@ package cluster
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"ferryman/internal/wait"
 )
@@ -23,6 +26,7 @@ type metronome struct {
 	mu     sync.Mutex
 	period time.Duration
 	sent   map[string]time.Time // the latest heartbeat, by peer
+	raft   atomic.Pointer[raft.Raft]
 }
 
 // setTimeout sets the shortest time that any node may wait for a heartbeat or for its response.
@@ -47,4 +51,12 @@ func (m *metronome) delay(peer string) time.Duration {
 	delay := max(0, min(wait.Tick(m.period), m.sent[peer].Add(m.period).Sub(now)))
 	m.sent[peer] = now.Add(delay)
 	return delay
+}
+
+// requestNext makes raft hand over the next heartbeats as soon as the current ones are answered. It
+// would otherwise wake up for each peer on a timer of its own, only to be delayed here.
+func (m *metronome) requestNext() {
+	if r := m.raft.Load(); r != nil {
+		r.VerifyLeader() // its heartbeats are all that is wanted
+	}
 }

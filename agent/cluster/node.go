@@ -113,6 +113,9 @@ func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 		return nil, err
 	}
 	n.opened = n.raft.LastIndex()
+	if t, ok := n.deps.Transport.(*GRPCTransport); ok {
+		t.pace.raft.Store(n.raft)
+	}
 	n.raft.RegisterObserver(raft.NewObserver(n.observed, false, worthWaking))
 	return n, nil
 }
