@@ -201,3 +201,33 @@ func TestEngineErrorIsNotAHang(t *testing.T) {
 		})
 	}
 }
+
+// counting is an engine that counts its observations, and whose position advances by step at each.
+type counting struct {
+	dbhooks.Engine
+	calls *atomic.Uint64
+	step  uint64
+}
+
+func (e counting) Status(ctx context.Context) (ferryman.Instance, error) {
+	in, err := e.Engine.Status(ctx)
+	in.Position += e.step * e.calls.Add(1)
+	return in, err
+}
+
+func TestDatabaseWithoutWritesIsPolledHalfAsOften(t *testing.T) {
+	t.Parallel()
+	for step, interval := range map[uint64]time.Duration{1: runner.DefaultPoll, 0: 2 * runner.DefaultPoll} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newHost(t)
+			deps, calls := h.deps(), new(atomic.Uint64)
+			deps.Poll, deps.Services[0].Engine = runner.DefaultPoll, counting{h.db, calls, step}
+			run(t, deps).follower(t, 1)
+			before := calls.Load()
+			time.Sleep(100 * interval)
+			if got := calls.Load() - before; got < 98 || got > 103 {
+				t.Errorf("position advancing by %d: %d observations in %s, want about 100", step, got, 100*interval)
+			}
+		})
+	}
+}
