@@ -447,7 +447,7 @@ func (w *world) write() {
 		for _, r := range w.nodes {
 			if r.db.following == n.address() && w.rng.IntN(3) > 0 {
 				w.stream(r)
-				// No guarantee covers a node that reconnects after it was given up; see decision 0004.
+				// No guarantee covers a node that returns after it was given up (decision 0004).
 				givenUp := w.state.Members[r.id].Lost || slices.Contains(w.state.Departed, r.id)
 				acked = acked || r.db.streaming && len(r.db.log) == len(d.log) && w.confirms(n, r) && !givenUp
 			}

@@ -37,8 +37,8 @@ func lastConfigPath(dir, path string) string {
 	return filepath.Join(dir, url.PathEscape(path), filepath.Base(path))
 }
 
-// saveLastConfig copies the configuration file at path and its drop-ins to a directory under dir. The
-// copy is either complete or absent.
+// saveLastConfig copies the configuration file at path and its drop-ins to a directory under dir.
+// The copy is either complete or absent.
 func saveLastConfig(dir, path string) error {
 	files, err := config.Files(path)
 	if err != nil {

@@ -84,7 +84,7 @@ func (c postgresCluster) stopAllAgents(t *testing.T, on random.Target) {
 	c.outlastLease(t, on)
 	onAll("start")
 	// The extended lease would delay the failovers of later steps.
-	c.says(t, harness.PrimaryHost(c.whole(t)), "switchover --yes")
+	c.says(t, on.Primary, "switchover --yes")
 }
 
 func (c postgresCluster) freezeAndStopAgents(t *testing.T, on random.Target) {

@@ -199,7 +199,8 @@ status:
   pid: Process ID of the server, if known.
   position: Replication position, such as an LSN or offset.
   reason: Why the instance is unhealthy.
-  readOnly: Why sessions are read-only by default on a writable primary. Causes no repair.
+  readOnly: Why a setting makes a writable primary reject ordinary writes. Causes no repair.
+  recoveryTarget: The point to which an operator is recovering the data by hand. A plain `resume` is refused.
   upkeep: Destructive maintenance tasks that the instance needs; each runs as an `upkeep` step.
   refuses: Why writes fail, or would fail after a promotion, for example a full disk.
   replicas: Addresses of the replicas that stream from this instance.
