@@ -105,7 +105,7 @@ writes:
   restore: A restore has fenced the primary, and the restored database is not accepting writes yet.
   group-down: No member of a node group is up.
   no-server: No service that clients connect to accepts writes.
-  read-only-default: The primary is healthy, but `default_transaction_read_only` is on.
+  read-only-default: "The primary is healthy, but a setting rejects writes: `default_transaction_read_only`, or `maxmemory` or `min-replicas-to-write` in Redis."
   failover: A failover is in progress.
   lease-expired: The primary is unreachable and its lease has expired.
   no-primary: The cluster has no primary yet.
