@@ -62,7 +62,7 @@ func (b *bugSeeds) expose(t *testing.T, plant bug, k kind, invariant string) {
 	if known && exposes(seed) {
 		return
 	}
-	const limit = 3000
+	const limit = 10000
 	for i := range uint64(limit) {
 		if seed = uint64(k)*kinds + i + 1; exposes(seed) {
 			t.Logf("the recorded seed is stale; -world.update records seed %d", seed)

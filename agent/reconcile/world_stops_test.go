@@ -1,6 +1,8 @@
 package reconcile_test
 
 import (
+	"slices"
+
 	"ferryman"
 )
 
@@ -22,7 +24,9 @@ func (w *world) fenceStops(n *wnode, st ferryman.Step) (res ferryman.Result, fai
 	d := &n.db
 	d.fenced = max(st.Args.Epoch, d.fenced)
 	if d.running {
-		served := d.streaming || d.writable && !d.refuses
+		// A primary that rejects writes is fenced even if the budget is used up.
+		exempt := d.refuses && slices.ContainsFunc(w.nodes, func(o *wnode) bool { return o.db.stopped && !o.db.running })
+		served := d.streaming || d.writable && !exempt
 		d.stopped = d.stopped || st.Rule != ferryman.RuleRestore && served // it is down because of us
 		d.writable, d.ending = false, true
 		w.goesDown(n)
