@@ -67,7 +67,7 @@ func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 		}
 		pause := f.every
 		if !seen {
-			pause = wait.Tick(f.every * 5 / 2) // an unchanged file is polled on every node, all day
+			pause = wait.Tick(f.every) // the second look at new content must come a whole interval later
 		}
 		if err := sleep(ctx, pause); err != nil {
 			return nil, etag, err
