@@ -280,6 +280,10 @@ func (a *admission) checkPlaced(st ferryman.Step) upgrade.Gate {
 	if !takesServiceDown(&st) {
 		return upgrade.Gate{}
 	}
+	changesTopology := func(move ferryman.Transition) bool { return move.Kind == ferryman.MoveTopology }
+	if s.MayServe() && slices.ContainsFunc(a.decision.Moves, changesTopology) { // the next pass judges it
+		return upgrade.Gate{Code: "topology", Reason: "the assignment of services to hosts is changing"}
+	}
 	return c.CheckStop(st.Node, slot)
 }
 

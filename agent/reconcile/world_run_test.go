@@ -253,6 +253,7 @@ func TestWorldOnceMore(t *testing.T) {
 		2003240005298: "a host joins when no service runs the last complete version any more",
 		3240006706:    "the primary restarts on the history from before its first promotion",
 		1753240007023: "a single node with synchronous replication is bootstrapped from a backup",
+		3003260005555: "a data node is stopped in the same pass that starts a new node group",
 		3003190000875: "the update of a new service waits for a restart that needs its budget",
 		3190008937:    "a rollback to a crashing version never ends, and a newer desired state waits",
 		3003190017095: "a crashing database's recovery counts as progress of an agent's update",
