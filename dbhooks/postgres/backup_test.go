@@ -492,7 +492,7 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 }
 
 // A former primary can archive the segment in which its timeline ended long after the switchover.
-func TestLateLastSegmentSplitsNoRange(t *testing.T) {
+func TestManagedBackupLateLastSegmentSplitsNoRange(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
 	a, b := c.primary, c.addReplica()
