@@ -29,6 +29,8 @@ func (w *world) trouble() {
 	case 0:
 		if n.alive && unreachable == 0 {
 			forever := (w.auto || !isPrimary) && (!w.auto && !w.disks || w.copied(n)) && isMember && w.raftSurvives(n) && w.groupSurvives(n) && w.rng.IntN(2) == 0
+			// Before the first promotion, only an operator may give up the only database.
+			forever = forever && !(w.state.Initialised && w.state.Primary.Epoch == 0 && n.id == w.state.Founder && !w.hasTiers())
 			w.log("host %s dies (for ever %v)", n.name, forever)
 			w.struck["hosts killed"]++
 			w.crashes(n)
