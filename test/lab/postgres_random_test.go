@@ -109,6 +109,9 @@ func (c postgresCluster) Converged(ctx context.Context) (random.Roles, error) {
 		if r.State.Settings(id).ApplyDelay > 0 {
 			roles.Delayed = append(roles.Delayed, member.Name)
 		}
+		if r.View.Nodes[id].Stalled() { // after a partition, until TCP retransmits
+			return roles, fmt.Errorf("replication to %s is stalled", member.Name)
+		}
 	}
 	return roles, wholeness(r)
 }
