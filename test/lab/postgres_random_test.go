@@ -59,7 +59,11 @@ func newPostgresCluster(t *testing.T) postgresCluster {
 }
 
 func (c postgresCluster) restore(t *testing.T, target time.Time) {
-	c.says(t, harness.PrimaryHost(c.whole(t)), "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
+	primary := harness.PrimaryHost(c.whole(t))
+	// The archive may have been failing until a moment ago. A new segment wakes the archiver.
+	c.executes(t, primary, "select pg_switch_wal()")
+	c.comesTrue(t, primary, "select not exists (select from pg_ls_archive_statusdir() where name like '%.ready')")
+	c.says(t, primary, "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
 	c.awaitRestore(t)
 }
 
