@@ -28,7 +28,10 @@ func (c postgresCluster) faults() []random.Action {
 		{Name: "cut-one-link", Do: c.cutOneLink},
 		{Name: "stall-replicas", Do: c.stallReplicas},
 		{Name: "power-cycle", Do: func(t *testing.T, _ random.Target) { c.powerCycle(t) }},
-		{Name: "promote-scratch-copy", Do: c.promoteScratchCopy},
+		// Without a working archive, the copy and the cluster take the same timeline ID. The archive
+		// then rejects the cluster's WAL, as it would without Ferryman, and the last restore fails.
+		{Name: "promote-scratch-copy", Do: c.promoteScratchCopy,
+			Conflicts: []string{"failing-archive", "slow-restore"}},
 		{Name: "promote-replica", Do: c.promoteReplica},
 		{Name: "change-max-connections", Do: c.edit(func(doc *ferryman.Document) {
 			if parameters := doc.Database.Parameters; parameters["max_connections"] == "120" {
