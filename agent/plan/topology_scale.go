@@ -51,7 +51,8 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 			d.Set(surplus.Placement)
 			switch {
 			case surplus.Pinned:
-				ch.wait("topology", surplus.Node, "%s will not be removed while no other %s service is running",
+				ch.wait("topology", surplus.Node, "%s will not be removed while no other %s service is running; "+
+					"bring the other's host back, or raise database.roles.%[2]s.count again",
 					surplus.Name(), role.Name)
 			case whyCritical(c, &d.Topology) != "" && c.State.Topology.CriticalHost() == "":
 				ch.wait("colocation", surplus.Node, "%s will not be removed, because the loss of host %s would then "+

@@ -193,7 +193,8 @@ func (q *Sequence) whyNeeded(s ferryman.State, epoch uint64, inGrace bool) strin
 	case s.Members[q.Group.Self].Want == ferryman.WantActive:
 		return "this node's maintenance has not been confirmed; the cluster may treat the agent's stop as a failure"
 	case isPrimary && (s.Switchover != nil || held == nil || !covers(s, held.Length)):
-		return "the switchover did not finish in time; the primary's lease will expire while the agent is stopped"
+		return "neither a switchover nor a lease extension finished in time, so the primary will be fenced " +
+			"when its lease expires; start this agent again"
 	case isPrimary:
 	case s.Switchover != nil:
 		return "a switchover is still in progress; this node will not take part while the agent is stopped"
@@ -201,7 +202,8 @@ func (q *Sequence) whyNeeded(s ferryman.State, epoch uint64, inGrace bool) strin
 		return "the database is not replicating from the new primary yet, and will serve stale data " +
 			"while the agent is stopped"
 	case inGrace && q.quorumWarning(s) != "":
-		return "the primary's agent is stopping too, and its lease has not been extended"
+		return "the primary's agent is stopping too, and its lease has not been extended; start the " +
+			"agents again, or the primary will be fenced"
 	}
 	return ""
 }
