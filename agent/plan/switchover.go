@@ -171,14 +171,16 @@ func (sw switchover) fencedFor() time.Duration {
 
 // awaitFence waits for the fence, and plans the candidate's verify ahead of time so that it starts
 // as soon as the old primary's final position is known. Agents older than FormatKeys do not support
-// that, and get the verify in the next phase.
+// that, and get the verify in the next phase. So does the successor of a primary that restarted,
+// whose final position may be on a history that the candidate has left.
 func (sw switchover) awaitFence(p *proposal) {
 	if !sw.fence.Open() {
 		abortSwitchover(p, "the primary "+sw.from.Name()+" could not be fenced: "+sw.fence.Outcome.Reason)
 		return
 	}
 	p.wait("step", sw.From, "the switchover is fencing the primary %s", sw.from.Name())
-	if sw.c.State.Format >= ferryman.FormatKeys && sw.lastVerify() == nil {
+	if sw.c.State.Format >= ferryman.FormatKeys && sw.lastVerify() == nil &&
+		!sw.c.OldPrimaryMayHaveRegressed(sw.Switchover) {
 		p.step(ferryman.Step{
 			Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot,
 			Attempt: 1, Deadline: sw.maxDowntime(), After: sw.fence.ID,
