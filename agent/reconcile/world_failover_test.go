@@ -1,6 +1,7 @@
 package reconcile_test
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -233,6 +234,8 @@ func (w *world) unguarded() string {
 	return ""
 }
 
+var divergedCandidate = regexp.MustCompile(`(n\d+) has diverged`)
+
 // person does what only a person can, where the cluster says that it waits.
 func (w *world) person() {
 	if w.kind == kindGroups {
@@ -257,6 +260,9 @@ func (w *world) person() {
 			r.Dead = w.isDead(w.byID(w.state.Primary.Node))
 			if !r.Dead {
 				continue
+			}
+			if m := divergedCandidate.FindStringSubmatch(x.Reason); m != nil && w.state.Failover != nil && w.state.Failover.By != "" {
+				r.Node = m[1] // as the message advises
 			}
 		default:
 			continue
