@@ -243,6 +243,55 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
 }
 
+// Situation: the cluster is promoted while it cannot read the repository, and takes the timeline
+// number of a copy that has archived there.
+func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.backUp(c.primary, true)
+	c.insert(1)
+	c.prepare()
+	copied := c.addReplica()
+	copied.comesTo("1", allRows)
+	copied.ask("select pg_promote()")
+	copied.ask("insert into kv values (99)")
+	copied.ask("select pg_switch_wal()")
+	copied.comesTo("t", "select coalesce(last_archived_wal ~ '^00000003[0-9A-F]{16}$', false) from pg_stat_archiver")
+	copied.stopImmediately()
+
+	c.insert(2)
+	reconnect := c.cutOff()
+	former := c.primary
+	c.failOver(replica)
+	reconnect()
+	c.insert(3)
+	c.primary.tendTwice()
+	failsWith(t, c.primary.PrepareBackups(c.context(), c.job()), "run `ferryman switchover`")
+	if gap := c.catalog().Gap; !strings.Contains(gap, "timeline 3 was written by another server") {
+		t.Errorf("got gap %q, want one before the current timeline", gap)
+	}
+	_, err := c.restoreInto(ferryman.RestoreTarget{})
+	failsAs(t, err, ferryman.ErrInvalid, "cannot restore to the latest point")
+
+	former.rejoins(ferryman.OpClone, c.primary, c.epoch)
+	c.failOver(former)
+	c.insert(4)
+	// After a failure, the node would leave the repository alone for a minute.
+	succeed(t, os.RemoveAll(c.primary.cfg.Dir+"/pgbackrest/archive-unreachable"))
+	c.primary.tended("the rejected segment is skipped", func(ferryman.Instance) bool {
+		return c.primary.PrepareBackups(c.context(), c.job()) == nil
+	})
+	before := c.catalog()
+	if before.Gap == "" || len(before.Ranges) != 1 {
+		t.Fatalf("got ranges %v and gap %q, want one range that ends at a gap", before.Ranges, before.Gap)
+	}
+	c.restores(ferryman.RestoreTarget{Time: before.Ranges[0].To}, "1")
+	c.backUp(c.primary, true)
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
+}
+
 // Situations: the target lies in an idle period, and all hosts are lost right after a backup.
 func TestManagedBackupOfIdleDatabase(t *testing.T) {
 	t.Parallel()

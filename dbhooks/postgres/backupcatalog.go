@@ -183,6 +183,9 @@ func (j *backupJob) listArchive(ctx context.Context, a *walArchive) error {
 			a.chosen[timeline], newest = time.Time{}, timeline
 		}
 	}
+	if err := j.dropForeignTimelines(ctx, a); err != nil {
+		return err
+	}
 	return j.readLastRecords(ctx, a)
 }
 
@@ -231,14 +234,21 @@ func (j *backupJob) findEnd(ctx context.Context, s *span) error {
 }
 
 func (j *backupJob) summarize(ctx context.Context, s span, segment uint64) (segmentSummary, error) {
-	dir, err := os.MkdirTemp(j.tool.Dir, "wal")
+	dir, err := j.fetchSegment(ctx, s.walArchive, s.name(segment))
 	if err != nil {
 		return segmentSummary{}, err
 	}
 	defer os.RemoveAll(dir)
-	name := s.name(segment)
-	if err := j.tool.Archive(s.database).Fetch(ctx, name, filepath.Join(dir, name)); err != nil {
-		return segmentSummary{}, err
-	}
 	return summarizeSegment(dir, s.timelineOf(s.line, segment), lsn(segment*s.segmentSize))
+}
+
+// fetchSegment copies an archived segment into a new directory, which the caller removes.
+func (j *backupJob) fetchSegment(ctx context.Context, a *walArchive, name string) (dir string, err error) {
+	if dir, err = os.MkdirTemp(j.tool.Dir, "wal"); err != nil {
+		return "", err
+	}
+	if err := j.tool.Archive(a.database).Fetch(ctx, name, filepath.Join(dir, name)); err != nil {
+		return "", errors.Join(err, os.RemoveAll(dir))
+	}
+	return dir, nil
 }

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -20,6 +21,8 @@ type walArchive struct {
 	// chosen holds the timelines on which the cluster had a primary, with the time of the promotion
 	// if it is known. Any promoted copy can add others to the archive.
 	chosen map[uint32]time.Time
+	// foreign holds the cluster's timelines under whose numbers another server has archived WAL.
+	foreign []uint32
 	// lastRecords holds the LSN of the last record of each timeline whose newest segment is also
 	// the one in which another branched off.
 	lastRecords map[uint32]lsn
@@ -170,7 +173,9 @@ func (a *walArchive) spansAlong(line lineage) (all []span) {
 			for has(s.last + 1) {
 				s.last++
 			}
-			if a.hasLater(line, s.last) {
+			if next := a.timelineOf(line, s.last+1); slices.Contains(a.foreign, next) {
+				s.gap = fmt.Sprintf("the archive's WAL for timeline %d was written by another server", next)
+			} else if a.hasLater(line, s.last) {
 				s.gap = "WAL segment " + s.name(s.last+1) + " is missing from the archive"
 			}
 			all = append(all, s)

@@ -49,6 +49,7 @@ type Engine struct {
 	archiveStatus   *ferryman.ArchiveStatus // a primary's, from Tend
 	archiveFilesErr error                   // why pgBackRest's files are out of date
 	backupKeyErr    error                   // why a replica's secrets do not work, from Tend
+	archivedStarts  sync.Map                // each timelineStart that was found in the repository
 	openStore       storeOpener
 	// reserve returns the space that restores and unarchived WAL leave free on a file system.
 	reserve func(size ferryman.Bytes) ferryman.Bytes

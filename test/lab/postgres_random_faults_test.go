@@ -28,8 +28,8 @@ func (c postgresCluster) faults() []random.Action {
 		{Name: "cut-one-link", Do: c.cutOneLink},
 		{Name: "stall-replicas", Do: c.stallReplicas},
 		{Name: "power-cycle", Do: func(t *testing.T, _ random.Target) { c.powerCycle(t) }},
-		// Without a working archive, the copy and the cluster take the same timeline ID. The
-		// archive then rejects the cluster's WAL, and the final restore fails.
+		// Without a working archive, the copy and the cluster take the same timeline ID.
+		// Archiving then needs an operator, as in TestManagedBackupWithTimelineOfACopy.
 		{Name: "promote-scratch-copy", Do: c.promoteScratchCopy,
 			Conflicts: []string{"failing-archive", "slow-restore"}},
 		{Name: "promote-replica", Do: c.promoteReplica},

@@ -1,6 +1,7 @@
 package pgbackrest
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -191,6 +192,9 @@ func LastFailure(dir string) string {
 		return "the backup repository is not mounted or has not been created yet"
 	case wrongKey.Match(text): // pgBackRest's message can quote what it decrypted
 		return "the primary cannot decrypt the backup repository; check the encryption-key file on its host"
+	case bytes.Contains(text, []byte("with a different checksum")):
+		return Summarize(string(text)) + "; another server, such as a test copy, has archived WAL under " +
+			"the same timeline number; turn archiving off there, then run `ferryman switchover`"
 	}
 	return Summarize(string(text))
 }
