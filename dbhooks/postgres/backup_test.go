@@ -279,9 +279,9 @@ func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	c.insert(4)
 	// After a failure, the node would leave the repository alone for a minute.
 	succeed(t, os.RemoveAll(c.primary.cfg.Dir+"/pgbackrest/archive-unreachable"))
-	c.primary.tended("the rejected segment is skipped", func(ferryman.Instance) bool {
-		return c.primary.PrepareBackups(c.context(), c.job()) == nil
-	})
+	c.primary.tendTwice() // queues the rejected segment, which later rounds skip
+	c.primary.comesTo("0", "select count(*) from pg_ls_archive_statusdir() where name ~ 'ready$'")
+	c.prepare()
 	before := c.catalog()
 	if before.Gap == "" || len(before.Ranges) != 1 {
 		t.Fatalf("got ranges %v and gap %q, want one range that ends at a gap", before.Ranges, before.Gap)
