@@ -42,6 +42,9 @@ func TestPrimary(t *testing.T) {
 		{"a stray primary that does not answer cannot be",
 			calm(3).instance("n3", func(in *instance) { in.Writable = true }).silent("n3", time.Second), "", ""},
 		{"the primary is promoted again in place", calm(3).instance("n1", notWritable), "promote n1 epoch 3", ""},
+		{"after a delay if that failed", calm(3).instance("n1", notWritable).failed(ferryman.OpPromote, "n1", inEpoch3), "", "backoff"},
+		{"at once if its parameters have changed since", calm(3).instance("n1", notWritable).
+			failed(ferryman.OpPromote, "n1", inEpoch3).did(ferryman.OpConfigure, "n1", nil), "promote n1 epoch 3", ""},
 		{"an adopted one that takes writes is told that it is the primary", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption = 0, &ferryman.Adoption{} }), "promote n1 epoch 3", ""},
 		{"also where a replica was seen later, with more", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption, in.Position = 0, &ferryman.Adoption{}, in.Position-1 }), "promote n1 epoch 3", ""},
 		{"the primary is freed of a fence", calm(3).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true }), "unfence n1 epoch 3", ""},
@@ -312,3 +315,5 @@ func TestSwitchover(t *testing.T) {
 		})
 	})
 }
+
+func inEpoch3(st *ferryman.Step) { st.Args.Epoch = 3 }

@@ -63,7 +63,7 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 		}
 		failures++
 	}
-	if failures > 0 {
+	if failures > 0 && !changedSince(c, earlier.Last()) {
 		last := earlier.Last().Outcome
 		if delay := facts.Backoff(failures) - c.Now.Sub(last.Ended); delay > 0 {
 			p.wait("backoff", st.Node, "operation %s on %s has failed %s and will be retried in %s: %s",
@@ -84,6 +84,13 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 		st.Deadline = c.Policy.StepDeadline
 	}
 	p.step(st)
+}
+
+// changedSince reports whether a service has received new data, software or parameters since a step
+// failed on it. The failure then says nothing about the next attempt.
+func changedSince(c *facts.Cluster, failed *ferryman.Step) bool {
+	return slices.ContainsFunc([]ferryman.Op{ferryman.OpClone, ferryman.OpSwitch, ferryman.OpConfigure},
+		func(op ferryman.Op) bool { return c.Steps.Attempts(failed.Node, failed.Service, op, failed.ID).AnyDone() })
 }
 
 // targetArgs returns the arguments that describe a database version and its parameters.
