@@ -73,6 +73,7 @@ type node struct {
 	hooks       *hooknotify.Notifier
 	localFile   *desired.FileWatcher
 	pending     *launcher.PendingUpgrade
+	configCheck *configCheck
 	board       *statusboard.Board
 	loops       liveness.Loops
 
@@ -130,6 +131,9 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 		return nil, err
 	}
 	known, err := contacts.Load(cfg.DataDir, cfg.TLS.Dir, n.log)
+	if err == nil {
+		err = known.CheckOwnAddress(n.self)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,44 @@
+package contacts
+
+import (
+	"fmt"
+	"net"
+	"strings"
+
+	"ferryman"
+)
+
+// CheckOwnAddress fails if the address of one of self's services names the host of another member,
+// as after a configuration file was copied. The agent would observe and control the wrong server.
+func (l List) CheckOwnAddress(self ferryman.Member) error { return l.checkAddress(self, canBind) }
+
+func (l List) checkAddress(self ferryman.Member, isLocal func(host string) bool) error {
+	for _, service := range self.Services {
+		host := hostOf(service.Address)
+		if host == "" || host == hostOf(self.Address) {
+			continue
+		}
+		for _, other := range l.Members {
+			names := host == hostOf(other.Address) || host == strings.ToLower(other.Name)
+			if names && other.Name != self.Name && !isLocal(host) {
+				return fmt.Errorf("%w: the database address %s is on the host of node %s; set it to an "+
+					"address of this host in the agent's configuration", ferryman.ErrInvalid, service.Address, other.Name)
+			}
+		}
+	}
+	return nil
+}
+
+func hostOf(address string) string {
+	host, _, _ := net.SplitHostPort(address) // empty if there is none
+	return strings.ToLower(host)
+}
+
+// canBind reports whether this host has the address, which it may have taken over from a member.
+func canBind(host string) bool {
+	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	if err == nil {
+		l.Close()
+	}
+	return err == nil
+}
