@@ -34,7 +34,7 @@ const lostRole = "eth0 on_role_change replica orders"
 // No agent is there, and none of the user's programs keeps the database from being killed.
 func TestProgramsHearOfALostRole(t *testing.T) {
 	r := newRig(t)
-	heard := r.tells("sleep 1000")
+	heard := r.tells(`while [ -e "$0" ]; do sleep 1; done`) // hangs until the test has ended
 	r.start()
 	r.arm(3, soon())
 	r.until("the program hears of it", func() bool { return heard() != "" })
