@@ -26,6 +26,8 @@ type Deps struct {
 	Version string
 	// Ready is called once the agent is serving.
 	Ready func()
+	// CheckConfig, if set, is called periodically. Its error is shown as a problem of the node.
+	CheckConfig func() error
 
 	// Network connects the agents. The default is gRPC over mutual TLS.
 	Network func(cfg config.Config, id *identity.Identity, members *rpc.Members, log *slog.Logger) (Network, error)

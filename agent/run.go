@@ -66,7 +66,7 @@ func (n *node) run(ctx context.Context) error {
 		Facts: func() telemetry.Facts { return n.facts(n.group.Raft.Status()) },
 	}
 	stopServers := startAll(n.servePeers, n.serveControl, n.serveTelemetry, n.refreshOnChange, n.refreshOnApply,
-		notifier.Run, n.pending.Run)
+		notifier.Run, n.pending.Run, n.configCheck.Run)
 	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader,
 		n.executor.CancelClosedSteps, n.localFile.Run, n.endpoints.Run, n.clusterInfo.Run, n.confirmRelease,
 		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run)

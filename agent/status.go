@@ -44,6 +44,7 @@ func (n *node) collectStatus() ferryman.NodeStatus {
 		addProblem(n.localFile.Problem())
 	}
 	addProblem(n.group.Raft.Slow())
+	addProblem(n.configCheck.Problem())
 	// This comes last, because a wait for this node quotes its first problem.
 	if st.Certificate = n.certificate.Status(); st.Certificate != nil {
 		addProblem(st.Certificate.Problem)

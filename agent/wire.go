@@ -98,5 +98,6 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	}
 
 	n.pending = &launcher.PendingUpgrade{Running: n.deps.Version, Changed: n.statusChanged}
+	n.configCheck = &configCheck{check: n.deps.CheckConfig, changed: n.statusChanged}
 	n.board = statusboard.New(n.collectStatus)
 }

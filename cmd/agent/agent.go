@@ -21,7 +21,7 @@ func agentCommand() *cobra.Command {
 	var path string
 	c := &cobra.Command{Use: "agent", Short: "Run the agent on this node", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			cfg, err := loadConfig(path)
+			cfg, invalid, err := loadConfigOrLast(lastConfigDir, path)
 			if err != nil {
 				return err
 			}
@@ -33,18 +33,22 @@ func agentCommand() *cobra.Command {
 			for _, w := range cfg.Warnings() {
 				log.Warn("the configuration is valid but may not do what you intend", "because", w)
 			}
-			if cfg.Supervisor() == config.SupervisorSystemd {
-				if err := saveLastConfig(lastConfigDir, path); err != nil {
-					log.Warn("cannot keep a copy of the configuration; a mistake in it would keep the "+
-						"database from starting", "error", err)
-				}
+			if invalid != nil {
+				log.Error("the configuration is invalid; using the last valid one", "error", invalid)
+			} else if err := updateLastConfig(lastConfigDir, path, cfg); err != nil {
+				log.Warn("cannot keep a copy of the configuration; a mistake in it would keep the "+
+					"agent and the database from starting", "error", err)
 			}
 			if program := agent.Launch(cfg, log); program != "" {
 				err := syscall.Exec(program, append([]string{program}, os.Args[1:]...), os.Environ())
 				log.Error("the upgraded agent binary cannot be started; running the installed agent instead",
 					"program", program, "error", err)
 			}
-			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, Ready: func() {
+			check := func() error {
+				_, err := loadConfig(path)
+				return err
+			}
+			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, CheckConfig: check, Ready: func() {
 				if err := systemd.Ready(); err != nil {
 					log.Warn("could not notify systemd that the agent is ready", "error", err)
 				}

@@ -24,8 +24,7 @@ func databaseCommand() *cobra.Command {
 				return invalidInput(err)
 			}
 			if invalid != nil {
-				say(c, "using the configuration with which the agent was started; correct this before the "+
-					"agent restarts: %v", invalid)
+				say(c, "the agent's configuration is invalid; using the last valid one: %v", invalid)
 			}
 			db, err := cfg.Service(slot)
 			if err != nil {

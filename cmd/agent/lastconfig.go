@@ -7,11 +7,13 @@ import (
 	"syscall"
 
 	"ferryman/agent/config"
+	"ferryman/internal/atomicfile"
 )
 
-// The database's unit reads the agent's configuration at every start. A mistake made in it while
-// the agent runs must not keep the database down, so the agent keeps a copy of what it loaded.
-const lastConfigDir = "/run/ferryman/config"
+// The database's unit reads the agent's configuration at every start, and a primary needs its
+// agent. A mistake that lies dormant until a reboot must not keep either down, so the agent keeps a
+// copy of what it loaded. The copy's place cannot depend on the configuration.
+const lastConfigDir = "/var/lib/ferryman/last-config"
 
 // loadConfigOrLast loads the configuration at path or, if that fails, the agent's copy under dir.
 // invalid is the reason for using the copy.
@@ -35,6 +37,16 @@ func lastConfigPath(dir, path string) string {
 		path = absolute
 	}
 	return filepath.Join(dir, url.PathEscape(path), filepath.Base(path))
+}
+
+// updateLastConfig saves the files from which cfg was loaded. Only the packaged units, which run
+// the database under systemd, own dir; any other agent removes a copy that it has outgrown.
+func updateLastConfig(dir, path string, cfg config.Config) error {
+	if cfg.Supervisor() == config.SupervisorSystemd {
+		return saveLastConfig(dir, path)
+	}
+	_ = os.RemoveAll(filepath.Dir(lastConfigPath(dir, path))) // dir may be another user's
+	return nil
 }
 
 // saveLastConfig copies the configuration file at path and its drop-ins to a directory under dir.
@@ -62,12 +74,15 @@ func saveLastConfig(dir, path string) error {
 		if err := os.MkdirAll(filepath.Dir(target), 0o700); err != nil {
 			return err
 		}
-		if err := os.WriteFile(target, text, 0o600); err != nil {
+		if err := atomicfile.Write(target, text, 0o600); err != nil {
 			return err
 		}
 	}
 	if err := os.RemoveAll(final); err != nil {
 		return err
 	}
-	return os.Rename(draft, final)
+	if err := os.Rename(draft, final); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(dir)
 }

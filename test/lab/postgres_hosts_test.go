@@ -48,6 +48,7 @@ func (s postgresSite) scenes() []postgresScene {
 		{name: "the package is installed again", play: s.reinstalled, long: true},
 		{name: "a primary that cannot start again", play: s.startsNoMore, long: true},
 		{name: "all hosts lose their power", play: s.allLost, long: true},
+		{name: "all hosts boot with a typo in the agent's configuration", play: s.bootWithTypo, long: true},
 		{name: "durability is preferred", play: s.keepsWriting, database: ", durability: preferred", long: true},
 		{name: "durability is local", play: s.cutWithoutStandbys, database: asynchronous},
 		{name: "a rewind fails", play: s.rewindFails, long: true},

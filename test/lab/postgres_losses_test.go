@@ -87,6 +87,16 @@ func (s postgresSite) allLost(t *testing.T, e *harness.Recorder) {
 	t.Logf("all hosts were lost, the primary is %s: no write was acknowledged for %s", harness.PrimaryHost(after), s.gapSince(e, at))
 }
 
+// bootWithTypo cuts the power while a mistake lies dormant in every agent's configuration.
+func (s postgresSite) bootWithTypo(t *testing.T, e *harness.Recorder) {
+	const file = "/etc/ferryman/agent.d/typo.yaml"
+	for _, host := range labHosts {
+		defer s.meanwhile(t, host, "mkdir -p /etc/ferryman/agent.d; echo 'databse: {}' >"+file, "rm "+file)()
+	}
+	s.prints(t, labHosts[0], "status", "configuration is invalid .*typo.yaml")
+	s.allLost(t, e)
+}
+
 // rebooted restarts the host of a standby, and then that of the primary, which hands over first.
 func (s postgresSite) rebooted(t *testing.T, e *harness.Recorder) {
 	before := s.whole(t)
