@@ -132,7 +132,7 @@ func (j *backupJob) claimStanza(ctx context.Context, in info) (pgbackrest.Databa
 		return none, err
 	}
 	promoted, _ := changed(historyPath(j.data, in.timeline)) // zero on the first timeline
-	timeline := ownedTimeline{in.system, in.timeline, promoted.UTC()}
+	timeline := ownedTimeline{in.system, in.timeline, promoted.UTC(), originOf(branches(j.data, in.timeline))}
 	return currentDatabase(stanza), j.engine.claim(ctx, j.Repository, o, timeline)
 }
 
@@ -148,9 +148,17 @@ func currentDatabase(s pgbackrest.Stanza) (current pgbackrest.Database) {
 
 // pushHistories archives the history files from before archiving began, and those that were
 // discarded. It includes the placeholders, because a restore without Ferryman looks for the latest
-// timeline only as far as the numbers are consecutive.
+// timeline only as far as the numbers are consecutive. It also replaces the current timeline's file
+// if a copy has overwritten it.
 func (j *backupJob) pushHistories(ctx context.Context, d pgbackrest.Database, current uint32) error {
 	archived, err := j.tool.Archive(d).Histories(ctx)
+	if i := slices.Index(archived, current); i >= 0 && err == nil {
+		var text string
+		text, err = j.tool.Archive(d).History(ctx, current)
+		if errors.Is(err, dbhooks.ErrDamagedBackup) || originOf(parseBranches(text)) != originOf(branches(j.data, current)) {
+			archived, err = slices.Delete(archived, i, i+1), nil
+		}
+	}
 	for _, n := range historyFiles(j.data) {
 		if err == nil && n <= current && !slices.Contains(archived, n) {
 			err = j.tool.Push(ctx, historyPath(j.data, n))

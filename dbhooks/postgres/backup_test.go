@@ -222,14 +222,7 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	if !strings.HasSuffix(got, "off|f") || len(c.files("archive/shop/*/00000003*")) > 0 {
 		t.Fatalf("the side copy archives: %s", got)
 	}
-	stray, _ := filepath.Glob(dir + "/pg_wal/00000003*")
-	for _, path := range stray[:2] { // the history file and the first segment
-		out, err := exec.Command("pgbackrest", "--config="+c.primary.cfg.Dir+"/pgbackrest/pgbackrest.conf",
-			"--stanza=shop", "archive-push", path).CombinedOutput()
-		if err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-	}
+	c.archiveTimelineOf(dir)
 	c.insert(2)
 	c.prepare()
 	c.restores(ferryman.RestoreTarget{}, "1 2")
@@ -241,6 +234,49 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	c.insert(4)
 	c.prepare()
 	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
+}
+
+// Situation: a copy takes the cluster's timeline number later, and overwrites its history file.
+func TestManagedBackupWithHistoryFileOfACopy(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.backUp(c.primary, true)
+	c.insert(1)
+	c.prepare()
+	dir, err := c.restoreInto(ferryman.RestoreTarget{})
+	succeed(t, err)
+	c.insert(2)
+	c.switchSegment()
+	c.insert(3)
+	c.prepare()
+	c.failOver(replica)
+	target := ferryman.RestoreTarget{Time: c.insert(4)}
+	c.insert(5)
+	c.prepare()
+
+	c.askCopy(dir, "insert into kv values (99)")
+	c.archiveTimelineOf(dir)
+	if c.catalog().Gap == "" {
+		t.Error("no gap is reported")
+	}
+	_, err = c.restoreInto(target)
+	failsAs(t, err, ferryman.ErrInvalid, "")
+	c.prepare()
+	c.restores(target, "1 2 3 4")
+}
+
+// archiveTimelineOf archives the history file and the first segment of a side copy's timeline.
+func (c *backupCluster) archiveTimelineOf(dir string) {
+	c.t.Helper()
+	stray, _ := filepath.Glob(dir + "/pg_wal/00000003*")
+	for _, path := range stray[:2] {
+		out, err := exec.Command("pgbackrest", "--config="+c.primary.cfg.Dir+"/pgbackrest/pgbackrest.conf",
+			"--stanza=shop", "archive-push", path).CombinedOutput()
+		if err != nil {
+			c.t.Fatalf("%v: %s", err, out)
+		}
+	}
 }
 
 // Situation: the cluster is promoted while it cannot read the repository, and takes the timeline

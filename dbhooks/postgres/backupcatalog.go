@@ -132,10 +132,10 @@ func (j *backupJob) readCatalog(ctx context.Context) (c backupCatalog, err error
 
 func newArchive(d pgbackrest.Database, backups []pgbackrest.Backup, o owner) *walArchive {
 	a := &walArchive{database: d, segments: map[uint32][]uint64{}, histories: map[uint32]string{},
-		chosen: map[uint32]time.Time{}}
+		chosen: map[uint32]time.Time{}, origins: map[uint32]string{}}
 	for _, t := range o.Timelines {
 		if t.System == d.System() {
-			a.chosen[t.Timeline] = t.Since
+			a.chosen[t.Timeline], a.origins[t.Timeline] = t.Since, t.Origin
 		}
 	}
 	for _, b := range backups {
@@ -177,6 +177,12 @@ func (j *backupJob) listArchive(ctx context.Context, a *walArchive) error {
 		}
 		if a.histories[timeline], err = archive.History(ctx, timeline); err != nil {
 			return err
+		}
+		// A recovery reads only the history file of its last timeline, so descendants stay usable.
+		if want := a.origins[timeline]; want != "" && want != originOf(parseBranches(a.histories[timeline])) {
+			delete(a.chosen, timeline)
+			a.overwritten = timeline
+			continue
 		}
 		// The cluster may have been lost before it recorded its last promotion.
 		if !chosen && a.continues(timeline, newest) {

@@ -29,6 +29,18 @@ type ownedTimeline struct {
 	System   string    `json:"system"`
 	Timeline uint32    `json:"timeline"`
 	Since    time.Time `json:"since,omitzero"` // the promotion
+	// Origin is the parent timeline and the LSN of the promotion. Any copy that is promoted to the
+	// same number overwrites the history file in the archive.
+	Origin string `json:"origin,omitempty"`
+}
+
+// originOf returns the last entry of a history file, or "".
+func originOf(ancestors []branch) string {
+	if len(ancestors) == 0 {
+		return ""
+	}
+	parent := ancestors[len(ancestors)-1]
+	return fmt.Sprintf("%d %s", parent.timeline, parent.end)
 }
 
 // storeOpener returns a repository's storage and a function that closes it.
@@ -99,13 +111,16 @@ func (e *Engine) requireOwnership(ctx context.Context, r dbhooks.Repository) err
 func (e *Engine) claim(ctx context.Context, r dbhooks.Repository, o owner, add ...ownedTimeline) error {
 	next := owner{r.Cluster, slices.Clone(o.Timelines)}
 	for _, t := range add {
-		if !slices.ContainsFunc(o.Timelines, func(known ownedTimeline) bool {
+		i := slices.IndexFunc(o.Timelines, func(known ownedTimeline) bool {
 			return known.System == t.System && known.Timeline == t.Timeline
-		}) {
+		})
+		if i < 0 {
 			next.Timelines = append(next.Timelines, t)
+		} else if t.Origin != "" && t.Origin != o.Timelines[i].Origin { // as after a manual restore
+			next.Timelines[i] = t
 		}
 	}
-	if next.Cluster == o.Cluster && len(next.Timelines) == len(o.Timelines) {
+	if next.Cluster == o.Cluster && slices.Equal(next.Timelines, o.Timelines) {
 		return nil
 	}
 	text, err := json.MarshalIndent(next, "", "  ")

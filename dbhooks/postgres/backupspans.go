@@ -21,6 +21,10 @@ type walArchive struct {
 	// chosen holds the timelines on which the cluster had a primary, with the time of the promotion
 	// if it is known. Any promoted copy can add others to the archive.
 	chosen map[uint32]time.Time
+	// origins holds the recorded ownedTimeline.Origin of those timelines.
+	origins map[uint32]string
+	// overwritten is the newest of the cluster's timelines whose history file is another server's.
+	overwritten uint32
 	// foreign holds the cluster's timelines under whose numbers another server has archived WAL.
 	foreign []uint32
 	// lastRecords holds the LSN of the last record of each timeline whose newest segment is also
@@ -142,7 +146,7 @@ func (a *walArchive) spans() (all []span, current bool) {
 			s.since, s.until, s.fork = since, until, line.leaves(previous)
 			all = append(all, s)
 		}
-		since, previous, current = until, line, len(found) > 0
+		since, previous, current = until, line, len(found) > 0 && tip > a.overwritten
 	}
 	return all, current
 }
