@@ -123,6 +123,9 @@ type Instance struct {
 	Unsaved string `json:"unsaved,omitempty"`
 	// RecoveryTarget is the point to which an operator is recovering the data by hand, if any.
 	RecoveryTarget string `json:"recoveryTarget,omitempty"`
+	// Unapplied reports that a replica whose replay is paused or delayed has received changes that
+	// queries do not show, and that a promotion would apply.
+	Unapplied bool `json:"unapplied,omitempty"`
 	// Differs lists what would behave differently after a switchover to or from this instance.
 	Differs []string `json:"differs,omitempty"`
 	// Archive is reported by a primary that archives its log to the backup repository.

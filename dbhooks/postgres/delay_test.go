@@ -1,6 +1,7 @@
 package postgres_test
 
 import (
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -37,6 +38,37 @@ func TestApplyDelaySurvivesRestartAndSwitchover(t *testing.T) {
 
 	delayed.setCluster(dbhooks.ClusterInfo{}) // as if the delay had passed
 	delayed.tended("it streams", func(in ferryman.Instance) bool { return in.Streaming })
+	delayed.answers(tables, "1")
+}
+
+// The manual's way to undo a mistake with a delayed replica.
+func TestDelayedStandbyIsPromotedBeforeAMistake(t *testing.T) {
+	t.Parallel()
+	primary, delayed := pair(t, server(t), nil)
+	const tables = "select count(*) from pg_class where relname = 'precious'"
+	settings := ferryman.NodeSettings{ApplyDelay: ferryman.Duration(time.Hour)}
+	delayed.setCluster(dbhooks.ClusterInfo{Settings: settings})
+	delayed.comesTo("1h", "show recovery_min_apply_delay")
+	primary.ask("create table precious ()")
+	before := primary.ask("select now()")
+	primary.ask("drop table precious")
+	delayed.comesTo("t", "select pg_last_wal_receive_lsn() >= '"+primary.ask("select pg_current_wal_flush_lsn()")+"'")
+	delayed.until("it holds WAL back", func(in ferryman.Instance) bool { return in.Unapplied })
+
+	delayed.setCluster(dbhooks.ClusterInfo{Settings: settings, Paused: true})
+	delayed.ask("alter system set recovery_target_time = '" + before + "'")
+	delayed.ask("alter system set recovery_min_apply_delay = 0")
+	primary.stopWith(syscall.SIGINT)
+	delayed.stopWith(syscall.SIGINT)
+	delayed.start()
+	in := delayed.until("it is at its target", func(in ferryman.Instance) bool {
+		return strings.HasPrefix(in.Reason, "recovery is paused")
+	})
+	if in.Unapplied {
+		t.Error("a promotion at the target is said to apply more WAL")
+	}
+	delayed.setCluster(dbhooks.ClusterInfo{Settings: settings})
+	delayed.promoteAt(2)
 	delayed.answers(tables, "1")
 }
 

@@ -216,6 +216,7 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	if in.streams() {
 		out.Lag = ferryman.Bytes(max(in.Receiver.Latest, in.at) - in.Replayed)
 	}
+	out.Unapplied = in.Target == "" && (in.Paused && in.at > in.Replayed || in.Startup == "RecoveryApplyDelay")
 	out.Healthy = in.streams() && out.Initialised
 	switch {
 	case !out.Initialised:

@@ -112,6 +112,10 @@ func choosePrimary(s ferryman.State, found []observe.Result, r ferryman.Request)
 	case !chosen.Running || !chosen.Initialised || chosen.History == "":
 		return chosen, refusal("the database on %s is not ready; start it and wait until it "+
 			"accepts connections", r.Node)
+	case chosen.Unapplied && !r.Resume.Force:
+		return chosen, refusal("%s has received changes that it has not replayed, and its promotion would "+
+			"apply them all; to keep the data as they are, set a recovery target and restart its "+
+			"database, or pass --force to apply them", r.Node)
 	case len(writers) == 1 && !chosen.Writable:
 		return chosen, refusal("%s accepts writes; stop its database before declaring %s authoritative",
 			writers[0], r.Node)

@@ -32,6 +32,19 @@ func TestResumeDoesNotUndoAManualRecovery(t *testing.T) {
 	}
 }
 
+func TestAuthoritativeReplicaMustShowWhatItWillKeep(t *testing.T) {
+	member := ferryman.Member{ID: "n3", Name: "n3"}
+	s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{"n3": member}}
+	delayed := observe.Result{Member: member,
+		Instance: ferryman.Instance{Running: true, Initialised: true, History: "h", Unapplied: true}}
+	for force, want := range map[bool]error{false: ferryman.ErrRefused, true: nil} {
+		r := ferryman.Request{Node: "n3", Resume: ferryman.Resumption{Authoritative: true, Force: force}}
+		if _, err := resolve(s, []observe.Result{delayed}, r); !errors.Is(err, want) {
+			t.Errorf("force %t: got %v, want %v", force, err, want)
+		}
+	}
+}
+
 func TestResumeWaitsBrieflyForAnAgent(t *testing.T) {
 	for away, want := range map[time.Duration]error{time.Second: nil, time.Minute: ferryman.ErrUnavailable} {
 		synctest.Test(t, func(t *testing.T) {

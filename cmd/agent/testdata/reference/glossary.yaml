@@ -201,6 +201,7 @@ status:
   reason: Why the instance is unhealthy.
   readOnly: Why a setting makes a writable primary reject ordinary writes. Causes no repair.
   recoveryTarget: The point to which an operator is recovering the data by hand. A plain `resume` is refused.
+  unapplied: Replay is paused or delayed, and a promotion would apply changes that queries do not show yet.
   upkeep: Destructive maintenance tasks that the instance needs; each runs as an `upkeep` step.
   refuses: Why writes fail, or would fail after a promotion, for example a full disk.
   replicas: Addresses of the replicas that stream from this instance.
