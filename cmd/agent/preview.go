@@ -88,7 +88,7 @@ func checkParameters(descriptor engine.Descriptor, from, to ferryman.Database) e
 }
 
 // redundancyWarnings describes the failures that the cluster survives before a change of its size
-// or durability, but not after.
+// or durability, but not after, and the restarts that it cannot hide from clients.
 func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 	if before.Accepted == nil || after.Topology != nil {
 		return nil
@@ -106,11 +106,19 @@ func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 			"of a host, so there can be no automatic failover; keep a third node, or add a witness")
 	}
 	needsAll := func(doc ferryman.Document) bool {
-		return doc.Database.Guarantees() > 0 && doc.Database.Guarantees() >= doc.Nodes-1
+		replicas := doc.Nodes - 1
+		for name, settings := range doc.NodeSettings {
+			if m, ok := after.Member(name); ok && !m.Witness && !settings.Synchronous() {
+				replicas--
+			}
+		}
+		return doc.Database.Guarantees() > 0 && doc.Database.Guarantees() >= replicas
 	}
-	if needsAll(will) && !needsAll(was) {
-		warnings = append(warnings, "commits will need every replica, so they will block while any database "+
-			"is down or restarting; add a node, lower database.syncReplicas, or use durability: preferred")
+	mayRestart := !before.Desired(ferryman.PartDatabase).Target.Equal(after.Desired(ferryman.PartDatabase).Target)
+	if needsAll(will) && (!needsAll(was) || mayRestart) {
+		warnings = append(warnings, "commits will need every replica that may be synchronous, so they will "+
+			"block while one of them or the primary is down or restarting; add a node, lower "+
+			"database.syncReplicas, or use durability: preferred")
 	}
 	return warnings
 }

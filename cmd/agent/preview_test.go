@@ -49,3 +49,22 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 		}
 	}
 }
+
+func TestPreviewWarnsOfRestartingTheOnlySynchronousReplica(t *testing.T) {
+	t.Parallel()
+	withLimit := func(limit string) ferryman.State {
+		return ferryman.State{
+			Members: map[ferryman.NodeID]ferryman.Member{"3": {ID: "3", Name: "n3"}},
+			Accepted: &ferryman.Accepted{Document: ferryman.Document{
+				Nodes: 3, NodeSettings: map[string]ferryman.NodeSettings{"n3": {NeverSynchronous: true}},
+				Database: ferryman.Database{Engine: "postgresql", Durability: ferryman.DurabilityRequired,
+					Parameters: map[string]string{"max_connections": limit}},
+			}.WithDefaults()},
+		}
+	}
+	for limit, want := range map[string]int{"100": 0, "200": 1} {
+		if got := redundancyWarnings(withLimit("100"), withLimit(limit)); len(got) != want {
+			t.Errorf("max_connections from 100 to %s: got %q, want %d warnings", limit, got, want)
+		}
+	}
+}
