@@ -152,7 +152,7 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 		return writesUnavailable("not-responding", "primary %s is not responding%s", name, cause)
 	case !in.Running:
 		return writesUnavailable("primary-down", "primary %s is down%s", name, cause)
-	case in.Refuses != "":
+	case in.Refuses != "" && !in.MayAccept:
 		return writesUnavailable("rejected", "primary %s rejects writes: %s", name, in.Refuses)
 	case in.Unobservable != "":
 		return writesUnknown("unobservable",
@@ -172,6 +172,8 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 			"commits on %s depend on a synchronous replica whose agent is unreachable", name)
 	case in.ReadOnly != "":
 		return writesUnavailable(CodeReadOnlyDefault, "primary %s rejects writes: %s", name, in.ReadOnly)
+	case in.Refuses != "":
+		return writesUnknown("may-reject", "primary %s may reject writes: %s", name, in.Refuses)
 	}
 	return Writes{Status: WritesAvailable, On: name}
 }

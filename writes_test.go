@@ -51,6 +51,8 @@ func TestAssessWrites(t *testing.T) {
 		{"not promoted yet", func(p *pair) {
 			p.primary.Writable, p.primary.Reason, p.primary.LastError = false, "in recovery", "FATAL: x"
 		}, no, "read-only: in recovery"},
+		{"nearly full disk", func(p *pair) { p.primary.Refuses, p.primary.MayAccept = "disk full", true },
+			ferryman.WritesUnknown, "may reject writes: disk full"},
 		{"read-only default", func(p *pair) { p.primary.ReadOnly = "a setting" }, no, "rejects writes: a setting"},
 		{"full disk", func(p *pair) { p.primary.Refuses = "disk full" }, no, "disk full"},
 		{"unobservable", func(p *pair) { p.primary.Unobservable = "login" }, unknown, "login"},

@@ -154,7 +154,7 @@ func (e *Engine) describeServing(st state, in info, p *process, data string, out
 		out.Differs = e.differences()
 	}
 	if out.Refuses = describeFullDisk(data); out.Refuses != "" {
-		out.Healthy, out.Reason = false, cmp.Or(out.Reason, out.Refuses)
+		out.Healthy, out.MayAccept, out.Reason = false, true, cmp.Or(out.Reason, out.Refuses)
 	}
 	out.Detail = detail(in, data)
 	out.Detail.AwaitsReplay = !in.Replica && in.Applies

@@ -108,6 +108,7 @@ writes:
   read-only-default: "The primary is healthy, but a setting rejects writes: `default_transaction_read_only`, or `maxmemory` or `min-replicas-to-write` in Redis."
   failover: A failover is in progress.
   lease-expired: The primary is unreachable and its lease has expired.
+  may-reject: The primary's disk is nearly full, so writes fail as soon as they need more space.
   no-primary: The cluster has no primary yet.
   not-responding: The primary is running but not responding.
   primary-down: The primary's database is down.
@@ -204,6 +205,7 @@ status:
   unapplied: Replay is paused or delayed, and a promotion would apply changes that queries do not show yet.
   upkeep: Destructive maintenance tasks that the instance needs; each runs as an `upkeep` step.
   refuses: Why writes fail, or would fail after a promotion, for example a full disk.
+  mayAccept: Writes can still succeed although `refuses` is set, until they need more space.
   replicas: Addresses of the replicas that stream from this instance.
   role: Either `primary` or `replica`.
   running: The server is running.
