@@ -191,10 +191,12 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 	p.next.must(ferryman.OpSync, ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: []string{p.old.cfg.Address}}})
 	inherited := p.next.inData("pg_wal/" + segment)
 	succeed(t, os.Rename(inherited, inherited+".away"))
-	keepsArchiving("the new primary lacks a segment")
-	succeed(t, os.Rename(inherited+".away", inherited))
 	p.old.tended("it exits", func(in ferryman.Instance) bool { return !strings.Contains(in.Reason, "archiving") })
 	<-p.old.ended
+	if _, err := os.Stat(p.old.cfg.Dir + "/ferryman-unarchived/" + segment); err != nil {
+		t.Errorf("the segment that the new primary lacks was not saved: %v", err)
+	}
+	succeed(t, os.Rename(inherited+".away", inherited))
 	p.old.start()
 	p.old.followAt(2, p.next)
 	if !p.next.acknowledged(patience) {

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
+	"ferryman"
 	"ferryman/dbhooks"
 )
 
@@ -156,8 +159,8 @@ func (p *process) archives() string {
 const archiverGrace = 3 * time.Second
 
 // abandonBacklog ends a former primary that is still archiving, if commits are blocked until it
-// returns as a standby and the new primary has the whole backlog. That primary should archive it;
-// until the segments are found in the archive, this node reports them as a possible gap.
+// returns as a standby. The new primary should archive the segments that it has, and the others are
+// preserved here. Until they are found in the archive, this node reports them all as a possible gap.
 func (e *Engine) abandonBacklog(ctx context.Context, p *process) error {
 	c, err := readControl(p.data)
 	if err != nil || c.state != shutDown || time.Since(c.changed) < archiverGrace || !p.has("archiver") {
@@ -170,18 +173,46 @@ func (e *Engine) abandonBacklog(ctx context.Context, p *process) error {
 	backlog := archiveQueue{server: p}.queuedBefore(c.timeline + 1)
 	ctx, cancel := context.WithTimeout(ctx, queryTime)
 	defer cancel()
+	var inherited atomic.Pointer[[]string] // the new primary's WAL files
 	if !e.anyMember(ctx, cluster, false, func(member *source) bool {
 		in, err := member.look(ctx)
 		if err != nil || in.Replica || in.system != c.system || !in.commitsAwait(e.cfg.Address) {
 			return false
 		}
 		var has []string
-		err = member.ask(ctx, "select json_agg(name) from pg_ls_waldir()", &has)
-		return err == nil && !slices.ContainsFunc(backlog, func(s string) bool { return !slices.Contains(has, s) })
+		if member.ask(ctx, "select json_agg(name) from pg_ls_waldir()", &has) != nil {
+			return false
+		}
+		inherited.Store(&has)
+		return true
 	}) {
 		return nil
 	}
+	onlyHere := slices.DeleteFunc(slices.Clone(backlog), func(s string) bool { return slices.Contains(*inherited.Load(), s) })
+	if err := e.preserveSegments(ctx, p, onlyHere); err != nil {
+		return fmt.Errorf("commits are waiting for this node, which has the only copy of %d unarchived "+
+			"WAL segments and cannot save them: %w", len(onlyHere), err)
+	}
 	return errors.Join(e.addGap(backlog), p.quit())
+}
+
+// preserveSegments copies segments out of pg_wal, unless that would fill the disk.
+func (e *Engine) preserveSegments(ctx context.Context, p *process, segments []string) error {
+	if len(segments) == 0 {
+		return nil
+	}
+	need := sizeOf(filepath.Join(p.data, walDir, segments[0])) * ferryman.Bytes(len(segments))
+	if d := disk(e.cfg.Dir); d != nil && d.Free-need < e.reserve(d.Size) {
+		return fmt.Errorf("%s has too little free space", e.cfg.Dir)
+	}
+	for _, segment := range segments {
+		if err := (archiveQueue{Engine: e, server: p}).preserve(segment); err != nil {
+			return err
+		}
+	}
+	note(ctx, "saved %d unarchived WAL segments in %s; archive or delete them", len(segments),
+		filepath.Join(e.cfg.Dir, unarchivedDir))
+	return nil
 }
 
 // quit terminates a server that lingers after its shutdown checkpoint. Its archive backlog is kept,
