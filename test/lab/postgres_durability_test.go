@@ -76,7 +76,7 @@ func (s postgresSite) keepsWriting(t *testing.T, e *harness.Recorder) {
 		returns = append(returns, s.keepsDown(t, h))
 		e.AwaitWrite(t)
 	}
-	s.prints(t, host, "status", "with 0 synchronous replicas instead of 1 since")
+	s.prints(t, host, "status", `with only 0 synchronous replicas \(1 configured\) since`)
 	e.AwaitWrite(t)
 	for _, back := range returns {
 		back()
