@@ -79,9 +79,12 @@ func (e *Engine) members() []string {
 	return slices.Sorted(maps.Keys(e.loadAdmission().Resolved))
 }
 
+// memberFields returns the database and role fields of the members' lines in pg_hba.conf.
+func (e *Engine) memberFields() string { return "all,replication " + quoted(e.user()) }
+
 // memberRules returns the lines of pg_hba.conf that admit the agents and the replicas.
 func (e *Engine) memberRules() string {
-	a, who := e.loadAdmission(), "all,replication "+quoted(e.user())
+	a, who := e.loadAdmission(), e.memberFields()
 	kind, method := "host", "md5" // md5 also accepts a password stored for SCRAM
 	if a.SCRAM {
 		method = "scram-sha-256"
@@ -126,6 +129,19 @@ func (e *Engine) inheritedRule(who string) string {
 		}
 	}
 	return ""
+}
+
+// inheritedRuleWarnings returns a warning while the inherited rule is in pg_hba.conf. It precedes
+// database.access, so the desired state looks stricter than the server is.
+func (e *Engine) inheritedRuleWarnings() []string {
+	rule := strings.TrimSpace(e.inheritedRule(e.memberFields()))
+	path, err := os.Readlink(filepath.Join(e.cfg.Dir, rulesName))
+	if rule == "" || err != nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("a rule from an earlier release admits role %s from every address, "+
+		"regardless of database.access; add lines to database.access for any other addresses that "+
+		"need this role, then delete the line `%s` from %s and reload PostgreSQL", e.user(), rule, path)}
 }
 
 // configuredForTLS reports whether ssl will still be on after the next reload or start.
@@ -183,6 +199,7 @@ func (e *Engine) updateAdmission(ctx context.Context, c *client, in info) ([]str
 		finding("some members connect from an address that their name does not resolve "+
 			"to (%s), so a new primary might reject them; add a line for each "+
 			"address to database.access", elsewhere),
+		e.inheritedRuleWarnings(),
 	), generate(filepath.Join(e.cfg.Dir, admissionName), raw)
 }
 

@@ -59,10 +59,11 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	n.must(ferryman.OpInitialise, ferryman.Args{})
 	n.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
 	admin := n.openSession("postgres")
+	warnsAsExpected := noWarnings
 	rulesBecome := func(want string) {
 		t.Helper()
 		n.tended(want, func(in ferryman.Instance) bool {
-			return noWarnings(in) && want == admin(`select concat_ws(' ', min(type),
+			return warnsAsExpected(in) && want == admin(`select concat_ws(' ', min(type),
 				string_agg(address, ','), min(auth_method)) from pg_hba_file_rules where user_name <> '{all}'`)
 		})
 	}
@@ -97,8 +98,10 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	released := strings.Replace(string(current), "samehost md5", "all md5", 1)
 	succeed(t, err, os.WriteFile(path, []byte(released), 0o600))
 	n.setMembers("127.0.0.4:5432")
+	warnsAsExpected = warnsOf("delete the line `host all,replication \"postgres\" all md5` from " + path)
 	rulesBecome("host all,127.0.0.4,samehost md5")
 	succeed(t, os.WriteFile(path, current, 0o600))
-	n.replaceEngine()
+	admin("select pg_reload_conf()")
+	warnsAsExpected = noWarnings
 	rulesBecome("host 127.0.0.4,samehost md5")
 }
