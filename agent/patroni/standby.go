@@ -3,10 +3,15 @@ package patroni
 import (
 	"cmp"
 	"net"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
+
+// standbyKeys lists the keys of standby_cluster that are converted or have their own remark. The
+// others cannot be listed, because replica creation methods have sections with arbitrary names.
+var standbyKeys = []string{"host", "port", "primary_slot_name", "restore_command"}
 
 // standby converts standby_cluster. It returns an empty section if there is nothing to stream from.
 func (v *conversion) standby() *doc {
@@ -14,6 +19,12 @@ func (v *conversion) standby() *doc {
 	block, said := newDoc(), v.live.get(key)
 	if said.empty() {
 		return block
+	}
+	for _, name := range said.keys {
+		if !slices.Contains(standbyKeys, name) && !said.get(name).empty() {
+			v.say(Remark{Differs, key + "." + name, said.where(name), "This setting was not converted: " +
+				"the standby block has no equivalent. Check whether the cluster depends on it."})
+		}
 	}
 	const archive = "To read the source's WAL archive, add its pgBackRest repository as the backups block of " +
 		DesiredFile + "."
@@ -42,11 +53,6 @@ func (v *conversion) standby() *doc {
 	if said.str("restore_command") != "" {
 		v.say(Remark{Differs, key + ".restore_command", said.where("restore_command"),
 			"This setting was not converted. Set it as a parameter of the database. " + archive})
-	}
-	for _, name := range []string{"archive_cleanup_command", "create_replica_methods", "recovery_min_apply_delay"} {
-		if !said.get(name).empty() {
-			v.say(Remark{Differs, key + "." + name, said.where(name), "was not converted."})
-		}
 	}
 	return block
 }
