@@ -56,9 +56,30 @@ func (v *conversion) durability(db *doc, nodes int, settings map[string]ferryman
 			durability = ferryman.DurabilityPreferred
 		}
 	}
+	if durability != "" && durability != ferryman.DurabilityLocal {
+		v.reportLocalCommits()
+	}
 	db.str("durability", string(durability))
 	if v.sync > 1 {
 		db.put("syncReplicas", number(v.sync), "")
+	}
+}
+
+// reportLocalCommits reports a synchronous_commit that does not wait for replicas. Patroni allows
+// it in synchronous mode, but the agents reject it, by which time Patroni has been stopped.
+func (v *conversion) reportLocalCommits() {
+	const name = "synchronous_commit"
+	value, shared := v.shared[name]
+	from, files := v.live.get("postgresql"), DesiredFile+" and "+SettingsFile
+	if i := slices.IndexFunc(v.own, func(s setting) bool { return s.name == name }); !shared && i >= 0 {
+		value, from, files = v.own[i].value, v.pg, SettingsFile
+	}
+	noWait := []string{"local", "off", "false", "no", "0"}
+	if slices.Contains(noWait, strings.ToLower(strings.TrimSpace(value))) {
+		v.say(Remark{First, "postgresql.parameters." + name, from.where("parameters", name),
+			fmt.Sprintf("This parameter is %s, so commits do not wait for a replica, and the agents will "+
+				"refuse to apply database.durability. Before you stop Patroni, remove the parameter from %s "+
+				"on every node, or set database.durability to local for asynchronous replication.", value, files)})
 	}
 }
 
