@@ -46,6 +46,9 @@ func validateDocument(c *cobra.Command, name string) error {
 	if why := expiryWarning(doc); why != "" {
 		return invalidInput(fmt.Errorf("%s: %s", name, why))
 	}
+	for _, warning := range source.Warnings(doc) {
+		say(c, "warning: %s: %s", name, warning)
+	}
 	switch {
 	case source.Signed(raw):
 		say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures",

@@ -50,6 +50,7 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 	p := preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r)}
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
+	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
 	if descriptor.ParameterWarnings != nil && before.Accepted != nil {
 		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)
 	}

@@ -31,6 +31,7 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 		"managed parameter":  {set("port", "5433"), "parameter port cannot be set"},
 		"local commits":      {set("synchronous_commit", "off"), "conflicts with database.durability"},
 		"two nodes":          {func(d *document) { d.Nodes = 2 }, "no automatic failover"},
+		"capped deadline":    {func(d *document) { d.Rollout.StepDeadline *= 6 }, "raise rollout.progressDeadline"},
 		"no spare replica":   {func(d *document) { d.Database.SyncReplicas = 2 }, "need every replica"},
 	} {
 		old, doc := active(), active()
@@ -66,5 +67,19 @@ func TestPreviewWarnsOfRestartingTheOnlySynchronousReplica(t *testing.T) {
 		if got := redundancyWarnings(withLimit("100"), withLimit(limit)); len(got) != want {
 			t.Errorf("max_connections from 100 to %s: got %q, want %d warnings", limit, got, want)
 		}
+	}
+}
+
+func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
+	t.Parallel()
+	doc := ferryman.Document{Generation: 1, Nodes: 3, Database: ferryman.Database{
+		Engine: "postgresql", Durability: ferryman.DurabilityPreferred,
+		Parameters: map[string]string{"synchronous_commit": "local"},
+	}}.WithDefaults()
+	p, err := newPreview(ferryman.Report{State: ferryman.State{
+		Accepted: &ferryman.Accepted{Document: doc, Digest: source.Digest(doc)},
+	}}, doc, nil)
+	if err != nil || len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "synchronous_commit") {
+		t.Errorf("got %q, %v; want a warning about synchronous_commit", p.Warnings, err)
 	}
 }
