@@ -59,7 +59,7 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
 		if err != nil {
 			return err
 		}
-		if err := confirmDifferences(c, before, to, yes); err != nil {
+		if err := confirmImmediate(c, before, to, yes); err != nil {
 			return err
 		}
 		request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
@@ -73,7 +73,16 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
 
 // confirmDifferences warns of what will work differently on the new primary, and asks to go on.
 func confirmDifferences(c *cobra.Command, r ferryman.Report, to string, yes bool) error {
-	warnings := differences(r, to)
+	return confirmSwitchover(c, differences(r, to), yes)
+}
+
+// confirmImmediate also warns of the work that a switchover would interrupt now, which says nothing
+// about a scheduled one.
+func confirmImmediate(c *cobra.Command, r ferryman.Report, to string, yes bool) error {
+	return confirmSwitchover(c, append(differences(r, to), interruptions(r, to)...), yes)
+}
+
+func confirmSwitchover(c *cobra.Command, warnings []string, yes bool) error {
 	for _, warning := range warnings {
 		say(c, "warning: %s", warning)
 	}
@@ -93,6 +102,51 @@ func differences(r ferryman.Report, to string) (all []string) {
 		}
 	}
 	return all
+}
+
+// interruptions returns a warning for each clone or rewind that a switchover to the named node
+// would interrupt, and another if commits would wait because those replicas are missing.
+func interruptions(r ferryman.Report, to string) (all []string) {
+	s, spare := r.State, 0
+	for _, m := range render.Members(r) {
+		svc, _ := r.View.Nodes[m.ID].Status.Service(s.Primary.Slot)
+		switch op := rebuildOf(s, m.ID); {
+		case op == ferryman.OpRewind:
+			all = append(all, m.Name+" is being rewound from the primary; a switchover can interrupt that, "+
+				"and the node may then need a full clone; wait until `ferryman status` shows it as healthy")
+		case op == ferryman.OpClone:
+			all = append(all, m.Name+" is being cloned from the primary, or is about to be; a switchover "+
+				"can interrupt the clone, which then starts over; wait until `ferryman status` shows "+
+				"the node as healthy")
+		case m.ID != s.Primary.Node && m.Name != to && svc.Instance.Streaming && s.Settings(m.ID).Synchronous():
+			spare++
+		}
+	}
+	if len(all) > 0 && s.Accepted != nil && spare < s.Accepted.Document.Database.Guarantees() {
+		all = append(all, fmt.Sprintf("commits on %s will wait until %s or another node has rejoined as a "+
+			"synchronous replica", to, primaryOf(r)))
+	}
+	return all
+}
+
+// rebuildOf returns the clone or rewind from the primary that the node is undergoing, or "". A
+// pending reinit counts, because its clone can begin before the switchover does.
+func rebuildOf(s ferryman.State, id ferryman.NodeID) ferryman.Op {
+	request, pending := s.NodeRequests[id]
+	pending = pending && request.Kind == ferryman.RequestReinit
+	for _, st := range s.Ledger {
+		switch {
+		case st.Node != id || st.Service != s.Primary.Slot:
+		case st.Open() && (st.Op == ferryman.OpClone || st.Op == ferryman.OpRewind):
+			return st.Op
+		case st.Op == ferryman.OpClone && st.ID >= request.FirstStep && st.Outcome.Done():
+			pending = false
+		}
+	}
+	if pending {
+		return ferryman.OpClone
+	}
+	return ""
 }
 
 // within calls f with the deadline of --timeout.

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+)
+
+func TestSwitchoverWarnsOfInterruptedWork(t *testing.T) {
+	t.Parallel()
+	done := &ferryman.Outcome{Status: ferryman.StatusDone}
+	streaming := ferryman.NodeView{Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{
+		{Service: ferryman.Service{Slot: "db"}, Instance: ferryman.Instance{Streaming: true}},
+	}}}
+	const cloned, waits = "n3 is being cloned", "commits on n2 will wait until n1"
+	for name, tt := range map[string]struct {
+		op                      ferryman.Op
+		outcome                 *ferryman.Outcome
+		reinit, required, spare bool
+		want                    []string // one for each warning
+	}{
+		"clone":              {op: ferryman.OpClone, want: []string{cloned}},
+		"rewind":             {op: ferryman.OpRewind, want: []string{"n3 is being rewound"}},
+		"other step":         {op: ferryman.OpCheckpoint, required: true},
+		"finished clone":     {op: ferryman.OpClone, outcome: done},
+		"reinit that drains": {op: ferryman.OpDrain, reinit: true, want: []string{cloned}},
+		"finished reinit":    {op: ferryman.OpClone, outcome: done, reinit: true},
+		"no spare replica":   {op: ferryman.OpClone, required: true, want: []string{cloned, waits}},
+		"spare replica":      {op: ferryman.OpClone, required: true, spare: true, want: []string{cloned}},
+	} {
+		r := ferryman.Report{State: ferryman.State{
+			Accepted: &ferryman.Accepted{},
+			Members:  map[ferryman.NodeID]ferryman.Member{},
+			Primary:  ferryman.Primary{Node: "n1", Slot: "db", Epoch: 1},
+			Ledger:   []ferryman.Step{{ID: 7, Op: tt.op, Node: "n3", Service: "db", Outcome: tt.outcome}},
+		}, View: ferryman.View{Nodes: map[ferryman.NodeID]ferryman.NodeView{"n2": streaming, "n3": streaming}}}
+		for _, id := range []ferryman.NodeID{"n1", "n2", "n3", "n4"} {
+			r.State.Members[id] = ferryman.Member{ID: id, Name: string(id)}
+		}
+		if tt.reinit {
+			r.State.NodeRequests = map[ferryman.NodeID]ferryman.NodeRequest{
+				"n3": {Kind: ferryman.RequestReinit, FirstStep: 7},
+			}
+		}
+		if tt.required {
+			r.State.Accepted.Document.Database.Durability = ferryman.DurabilityRequired
+		}
+		if tt.spare {
+			r.View.Nodes["n4"] = streaming
+		}
+		var c cobra.Command
+		var out strings.Builder
+		c.SetErr(&out)
+		if err := confirmImmediate(&c, r, "n2", true); err != nil {
+			t.Errorf("%s: got %v, want --yes to proceed", name, err)
+		}
+		if strings.Count(out.String(), "warning: ") != len(tt.want) {
+			t.Errorf("%s: got %q, want %d warnings", name, &out, len(tt.want))
+		}
+		for _, want := range tt.want {
+			if !strings.Contains(out.String(), want) {
+				t.Errorf("%s: got %q, want %q", name, &out, want)
+			}
+		}
+	}
+}
