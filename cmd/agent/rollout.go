@@ -58,12 +58,12 @@ the desired state is rejected, and with 3 if the cluster stops reporting.`,
 			}
 			v.watch = v.watch || w.generation > 0
 			p := page{table: render.Rollout, data: rolloutData, done: w.done, unfinished: w.unfinished}
+			if !c.Flags().Changed("timeout") || v.timeout > 2*settleTime {
+				w.settled = time.Now().Add(settleTime)
+			}
 			if v.outside.requested(c) {
 				w.began, w.invalid = time.Now(), v.outside.invalidFile // the first report may be older
 				p.hopeless = func() error { return w.invalid(w.generation) }
-				if !c.Flags().Changed("timeout") || v.timeout > 2*settleTime {
-					w.settled = w.began.Add(settleTime)
-				}
 			}
 			return v.show(c, p)
 		}}
@@ -110,7 +110,8 @@ type watchedRollout struct {
 	// invalid, if set, returns why the api-server cannot serve the generation, or nil.
 	invalid func(generation uint64) error
 	// settled is when a file that was published just before the watch has reached the report. Until
-	// then, an earlier rollout with the same generation is not taken as the result.
+	// then, a rejection is not taken as the result, nor is an earlier rollout with the same
+	// generation if the report comes from the api-server.
 	settled time.Time
 	started bool // the generation's rollout has been seen
 	// restoring is set from when backups.bootstrap is seen to be pending until clients can write.
@@ -135,7 +136,7 @@ func (w *watchedRollout) notStarted(r ferryman.Report) (bool, error) {
 	switch refused := render.Refused(s); {
 	case w.generation == 0:
 		return false, nil
-	case accepted >= w.generation && time.Now().Before(w.settled):
+	case time.Now().Before(w.settled) && (refused != nil || accepted >= w.generation && w.invalid != nil):
 		return true, nil
 	case refused != nil && r.View.Source.Generation == w.generation:
 		// This precedes the search for the rollout, because a file may reuse an earlier generation.

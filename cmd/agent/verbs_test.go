@@ -247,6 +247,10 @@ func TestWatchedGenerationThatCannotBeRead(t *testing.T) {
 		t.Errorf("before the source was asked: got %t, %v; want it to go on", over, err)
 	}
 	r.View.Source.Answered = now.Add(time.Second)
+	fresh := watchedRollout{generation: 8, began: now, settled: now.Add(time.Hour)}
+	if over, err := fresh.done(r); over || err != nil {
+		t.Errorf("before a corrected file can have arrived: got %t, %v; want it to go on", over, err)
+	}
 	var status exitStatus
 	if over, err := w.done(r); !over || !errors.As(err, &status) || status.code != exitRefused || !strings.Contains(err.Error(), "line 7") {
 		t.Errorf("after it was: got %t, %v; want it refused", over, err)
