@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"ferryman/agent/config"
+	"ferryman/agent/guard"
 	"ferryman/internal/guardctl"
 	"ferryman/internal/launcher"
 	"ferryman/internal/leasing"
@@ -22,6 +23,9 @@ func IsRelease(cfg config.Config) bool {
 	store, err := install.Open(cfg.Home(), install.Options{})
 	return err == nil && launcher.RunningRelease(store) != ""
 }
+
+// IsRunning reports whether it is certain that an agent runs with cfg's data directory.
+func IsRunning(cfg config.Config) bool { return guard.AgentRunning(cfg.DataDir) }
 
 // WatchTrial kills an agent whose new release has not rejoined the cluster in time, so that the
 // next start rolls the release back. It returns when there is nothing left to watch.

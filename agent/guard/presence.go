@@ -29,11 +29,23 @@ func MarkAgentRunning(dataDir string) (io.Closer, error) {
 
 // AgentStopped reports whether it is certain that no agent runs on dataDir.
 func AgentStopped(dataDir string) bool {
+	held, err := presenceIsHeld(dataDir)
+	return err == nil && !held
+}
+
+// AgentRunning reports whether it is certain that an agent runs on dataDir.
+func AgentRunning(dataDir string) bool {
+	held, err := presenceIsHeld(dataDir)
+	return err == nil && held
+}
+
+func presenceIsHeld(dataDir string) (bool, error) {
 	f, err := os.Open(filepath.Join(dataDir, presenceFile))
 	if err != nil {
-		return false
+		return false, err
 	}
 	defer f.Close()
 	lock := unix.Flock_t{Type: unix.F_WRLCK}
-	return unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lock) == nil && lock.Type == unix.F_UNLCK
+	err = unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lock)
+	return lock.Type != unix.F_UNLCK, err
 }

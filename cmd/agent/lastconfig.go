@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/internal/atomicfile"
 )
@@ -21,14 +22,29 @@ func loadConfigOrLast(dir, path string) (cfg config.Config, invalid, err error) 
 	if cfg, err = loadConfig(path); err == nil {
 		return cfg, nil, nil
 	}
-	last := lastConfigPath(dir, path)
-	// The copy names programs to run, so it must not come from a less privileged user.
-	if info, statErr := os.Stat(last); statErr == nil && int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() {
-		if cfg, lastErr := loadConfig(last); lastErr == nil {
-			return cfg, err, nil
-		}
+	if last, ok := loadLastConfig(dir, path); ok {
+		return last, err, nil
 	}
 	return cfg, nil, err
+}
+
+// loadConfigInUse is like loadConfigOrLast, but prefers the copy while its agent runs. That agent
+// would lose track of a database that started with another address or directory.
+func loadConfigInUse(dir, path string) (cfg config.Config, invalid, err error) {
+	if last, ok := loadLastConfig(dir, path); ok && agent.IsRunning(last) {
+		return last, nil, nil
+	}
+	return loadConfigOrLast(dir, path)
+}
+
+func loadLastConfig(dir, path string) (config.Config, bool) {
+	last := lastConfigPath(dir, path)
+	// The copy names programs to run, so it must not come from a less privileged user.
+	if info, err := os.Stat(last); err != nil || int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() {
+		return config.Config{}, false
+	}
+	cfg, err := loadConfig(last)
+	return cfg, err == nil
 }
 
 // lastConfigPath returns where saveLastConfig puts the configuration file at path.
@@ -39,14 +55,16 @@ func lastConfigPath(dir, path string) string {
 	return filepath.Join(dir, url.PathEscape(path), filepath.Base(path))
 }
 
-// updateLastConfig saves the files from which cfg was loaded. Only the packaged units, which run
-// the database under systemd, own dir; any other agent removes a copy that it has outgrown.
-func updateLastConfig(dir, path string, cfg config.Config) error {
+// updateLastConfig saves the files from which cfg was loaded, or else removes the outdated copy.
+// Only the packaged units, which run the database under systemd, own dir.
+func updateLastConfig(dir, path string, cfg config.Config) (err error) {
 	if cfg.Supervisor() == config.SupervisorSystemd {
-		return saveLastConfig(dir, path)
+		if err = saveLastConfig(dir, path); err == nil {
+			return nil
+		}
 	}
 	_ = os.RemoveAll(filepath.Dir(lastConfigPath(dir, path))) // dir may be another user's
-	return nil
+	return err
 }
 
 // saveLastConfig copies the configuration file at path and its drop-ins to a directory under dir.

@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"ferryman/agent/guard"
 )
 
 func TestDatabaseStartsWithTheLastValidConfiguration(t *testing.T) {
@@ -20,7 +22,7 @@ func TestDatabaseStartsWithTheLastValidConfiguration(t *testing.T) {
 		}
 	}
 	write("agent.yaml", "node: {address: '127.0.0.1:7440'}\ndatabase: {engine: demodb, address: '127.0.0.1:5000'}\n"+
-		"source: {file: /etc/ferryman/desired.yaml}\n")
+		"source: {file: /etc/ferryman/desired.yaml}\ndata_dir: "+run+"\n")
 	write("agent.d/name.yaml", "node: {name: first}\n")
 	write("agent.d/typo.yaml", "databse: {}\n")
 	if _, _, err := loadConfigOrLast(run, path); err == nil {
@@ -35,6 +37,16 @@ func TestDatabaseStartsWithTheLastValidConfiguration(t *testing.T) {
 	write("agent.d/name.yaml", "node: {name: second}\n")
 	if cfg, invalid, err := loadConfigOrLast(run, path); err != nil || invalid != nil || cfg.Node.Name != "second" {
 		t.Errorf("with valid files: got %q, %v, %v; want second", cfg.Node.Name, invalid, err)
+	}
+	running, err := guard.MarkAgentRunning(run)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"first", "second"} { // with and without the agent
+		if cfg, _, err := loadConfigInUse(run, path); err != nil || cfg.Node.Name != want {
+			t.Errorf("configuration in use: got %q, %v; want %s", cfg.Node.Name, err, want)
+		}
+		running.Close()
 	}
 	write("agent.d/typo.yaml", "databse: {}\n")
 	if cfg, invalid, err := loadConfigOrLast(run, path); err != nil || invalid == nil || cfg.Node.Name != "first" {
