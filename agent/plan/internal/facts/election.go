@@ -228,8 +228,12 @@ func (e Election) excessiveLag(best ferryman.NodeID) string {
 		}
 	}
 	if limit := c.maxLag(); most > has && most-has > uint64(limit) {
-		return fmt.Sprintf("%s is %s behind the last known position of %s, which exceeds maxLagBytes (%s)",
-			c.Name(best), ferryman.DistanceText(history, most-has), c.Name(e.f.From), limit)
+		why := fmt.Sprintf("which exceeds maxLagBytes (%s)", limit)
+		if limit == 0 {
+			why = "whose latest commits may not have been synchronous although durability is required"
+		}
+		return fmt.Sprintf("%s is %s behind the last known position of %s, %s",
+			c.Name(best), ferryman.DistanceText(history, most-has), c.Name(e.f.From), why)
 	}
 	return ""
 }

@@ -121,7 +121,12 @@ func (c *Cluster) mayPassOver(n upgrade.Node, next ferryman.Instance) bool {
 	return in.Position <= next.Position+uint64(c.maxLag())
 }
 
+// maxLag returns how much an automatic failover may lose while commits are not known to be
+// synchronous. With required durability that is nothing, even if an operator has overridden it.
 func (c *Cluster) maxLag() ferryman.Bytes {
+	if c.State.Accepted.Document.Database.Guarantees() > 0 && c.PrimaryService().Traits.Can(ferryman.OpSync) {
+		return 0
+	}
 	return c.State.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
 }
 
