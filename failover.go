@@ -56,6 +56,10 @@ func (s State) Survey() []Held {
 		}
 		h := Held{Node: st.Node, Result: st.Outcome.Result}
 		if s.IsSuperseded(st.Node) {
+			// It may have resynchronized by itself and confirmed writes, so it proves nothing.
+			if h.History != "" && h.History == s.Primary.History {
+				continue
+			}
 			h.Result = Result{Blockers: []string{"this node will be re-cloned, because `ferryman resume " +
 				"--authoritative` chose another node's data"}}
 		}
@@ -107,6 +111,26 @@ func (s State) Preceding(history string) string {
 		return all[i-1]
 	}
 	return ""
+}
+
+// After maxFailovers automatic failovers within failoverWindow, the next one needs an operator.
+const (
+	maxFailovers   = 3
+	failoverWindow = 10 * time.Minute
+)
+
+// FailoverSuspension describes why there can be no automatic failover at the given time because of
+// earlier ones, or returns "".
+func (s State) FailoverSuspension(now time.Time) string {
+	recent := slices.DeleteFunc(slices.Clone(s.Failovers), func(at time.Time) bool {
+		return now.Sub(at) >= failoverWindow
+	})
+	if len(recent) < maxFailovers {
+		return ""
+	}
+	until := recent[len(recent)-maxFailovers].Add(failoverWindow)
+	return fmt.Sprintf("automatic failover is suspended after %d failovers within %s, until %s",
+		len(recent), failoverWindow, until.UTC().Format("15:04:05 MST"))
 }
 
 // Holders returns the members that an acknowledged write may depend on: all that have services,

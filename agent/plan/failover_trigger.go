@@ -1,16 +1,8 @@
 package plan
 
 import (
-	"time"
-
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
-)
-
-// After maxFailovers automatic failovers within failoverWindow, the next one needs an operator.
-const (
-	maxFailovers   = 3
-	failoverWindow = 10 * time.Minute
 )
 
 // failoverTrigger returns why an automatic failover must begin now. If the primary has failed and a
@@ -37,19 +29,9 @@ func failoverTrigger(c *facts.Cluster) (failure string, blocked *ferryman.Wait) 
 				n.Name(), failure, facts.Detail(c.PrimaryService().Instance.LastError), why)
 		}
 	}
-	if recent := recentFailovers(c); recent >= maxFailovers {
-		return "", wait("flapping", n.ID(), "the primary %s has failed (%s), but automatic failover is suspended "+
-			"after %d failovers within %s; find the cause, then run `ferryman failover` to allow the next one",
-			n.Name(), failure, recent, failoverWindow)
+	if c.State.FailoverSuspension(c.Now) != "" {
+		return "", wait("flapping", n.ID(), "the primary %s has failed (%s), but %s; find the cause, then "+
+			"run `ferryman failover` to allow the next one", n.Name(), failure, c.State.FailoverSuspension(c.Now))
 	}
 	return failure, nil
-}
-
-func recentFailovers(c *facts.Cluster) (count int) {
-	for _, at := range c.State.Failovers {
-		if c.Now.Sub(at) < failoverWindow {
-			count++
-		}
-	}
-	return count
 }

@@ -90,7 +90,9 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 // failed on it. The failure then says nothing about the next attempt.
 func changedSince(c *facts.Cluster, failed *ferryman.Step) bool {
 	return slices.ContainsFunc([]ferryman.Op{ferryman.OpClone, ferryman.OpSwitch, ferryman.OpConfigure},
-		func(op ferryman.Op) bool { return c.Steps.Attempts(failed.Node, failed.Service, op, failed.ID).AnyDone() })
+		func(op ferryman.Op) bool {
+			return c.Steps.Attempts(failed.Node, failed.Service, op, failed.ID).AnyDone()
+		})
 }
 
 // targetArgs returns the arguments that describe a database version and its parameters.

@@ -33,6 +33,30 @@ func TestStatusOfAnOutage(t *testing.T) {
 	compare(t, "status-outage", got.Bytes())
 }
 
+func TestStatusSaysWhenAProtectionIsOff(t *testing.T) {
+	t.Parallel()
+	for want, change := range map[string]func(*ferryman.State){
+		"automatic failover is suspended after 3 failovers within 10m0s, until": func(s *ferryman.State) {
+			s.Failovers = []time.Time{before(9 * time.Minute), before(time.Minute), now}
+		},
+		"failover is automatic": func(s *ferryman.State) {
+			s.Failovers = []time.Time{before(11 * time.Minute), before(time.Minute), now}
+		},
+		"commits are NOT synchronous": func(s *ferryman.State) {
+			s.Unmanaged, s.Primary.SyncReplicas = &ferryman.Hold{By: "root"}, 1
+			s.Accepted.Document.Database.Durability = ferryman.DurabilityRequired
+		},
+	} {
+		r := healthy()
+		r.State.Primary.Lease = &ferryman.Lease{Enforced: true}
+		change(&r.State)
+		var got bytes.Buffer
+		if err := render.Status(&got, r, render.Options{}); err != nil || !bytes.Contains(got.Bytes(), []byte(want)) {
+			t.Errorf("got %v and\n%swant %q", err, &got, want)
+		}
+	}
+}
+
 func TestPlanThatOnlyWaits(t *testing.T) {
 	t.Parallel()
 	r := healthy()

@@ -82,6 +82,8 @@ func (r report) failoverMode() text {
 		return text{"no automatic failover while the cluster is frozen", amber}
 	case enforced && r.votes() < 3:
 		return text{fmt.Sprintf("automatic failover is impossible (needs 3 Raft voters, has %d)", r.votes()), amber}
+	case enforced && s.FailoverSuspension(r.Time) != "":
+		return text{s.FailoverSuspension(r.Time), amber}
 	case enforced && l.Longest > l.Length && l.Longest > ferryman.MaxLeaseTTL:
 		return text{fmt.Sprintf("automatic failover would be delayed: an earlier lease of %s has not expired; "+
 			"`ferryman switchover` ends it", l.Longest), amber}
@@ -99,7 +101,16 @@ func (r report) failoverMode() text {
 // replicationMode returns the guarantee that a failover can rely on, as a suffix of the line.
 func (r report) replicationMode() string {
 	s := r.State
+	view := r.View.Nodes[s.Primary.Node]
+	svc, _ := view.Status.Service(s.Primary.Slot)
+	in := svc.Instance
+	// An operator can override the setting, and during a pause the state does not follow.
+	turnedOff := view.Reachable && in.Writable && in.Unobservable == "" && in.SyncReplicas == 0
 	switch n := s.Primary.SyncReplicas; {
+	case turnedOff && s.Accepted.Document.Database.Guarantees() > 0:
+		return ", commits are NOT synchronous although durability is required"
+	case turnedOff && s.Unmanaged != nil:
+		return ""
 	case n == 1:
 		return ", 1 synchronous replica"
 	case n > 1:
