@@ -66,6 +66,11 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	out := ferryman.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised,
 		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.listPreserved()}
+	return e.statusOrPostponed(ctx, st, out), nil
+}
+
+// status adds what the server reports to out, which holds what is known from the data directory.
+func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) ferryman.Instance {
 	log, _ := e.readAOF() // read before INFO; see measure
 	db, in, closed, err := e.statusInfo(ctx)
 	if isClosed(err) && e.held == nil {
@@ -81,12 +86,12 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	case isNotListening(err):
 		out.Reason = "nothing is listening on " + e.localAddress()
 		e.describeDown(st, &out)
-		return out, nil
+		return out
 	case isRefusal(err) && e.held == nil: // a bound engine must not report stale state
-		return e.lastKnownStatus(st, out, err), nil
+		return e.lastKnownStatus(st, out, err)
 	case err != nil:
 		out.Running, out.Reason, out.Work = true, fmt.Sprintf("not responding: %v", err), e.saving()
-		return out, nil
+		return out
 	}
 	e.writeMarkIfDue(log, in)
 	st = st.with(in.hasData() || in.loading())
@@ -115,7 +120,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	if err != nil {
 		out.Healthy, out.Reason = false, err.Error()
 	}
-	return e.rememberStatus(out, closed), nil
+	return e.rememberStatus(out, closed)
 }
 
 func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferryman.Instance) error {
@@ -129,7 +134,7 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 	out.Fenced = out.Fenced || fenced && st.Primary // a full disk may prevent the marker update
 	out.Writable = !fenced && !in.loading()
 	if out.Writable {
-		out.ReadOnly = cmp.Or(in.outOfMemory(), in.lacksReplicas(needed))
+		out.ReadOnly = cmp.Or(in.outOfMemory(), in.lacksReplicas(needed), in.pausesWrites())
 		if out.Refuses, err = e.refuses(ctx, in); err != nil {
 			return err
 		}

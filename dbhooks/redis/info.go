@@ -130,6 +130,18 @@ func (in info) lacksReplicas(needed string) string {
 		"set it to 0", needed, in[field])
 }
 
+// pausesWrites returns why a pause blocks a primary's writes, or "". Valkey reports that from 8.1;
+// Redis 8.0 and older do not.
+func (in info) pausesWrites() string {
+	switch {
+	case in["paused_actions"] != "write":
+		return ""
+	case in["paused_reason"] == "client_pause":
+		return "CLIENT PAUSE WRITE is in effect; wait for it to expire, or run `CLIENT UNPAUSE`"
+	}
+	return fmt.Sprintf("the server has paused writes (%s); wait for that to finish", in["paused_reason"])
+}
+
 // replicas returns the addresses of connected replicas, and a blocker for each in a full resync.
 func (in info) replicas() (addrs, blockers []string) {
 	for i := range int(in.number("connected_slaves")) {

@@ -33,10 +33,14 @@ func newManaged(t *testing.T) *managed {
 	m.Engine, m.cfg = withOwnFile(t, dbhooks.Config{Program: server(t), Password: "old",
 		ReadPassword: func() (string, error) { return m.password.Load().(string), nil },
 	}, "user admin on >admin ~* &* +@all\n")
-	m.admin = goredis.NewClient(&goredis.Options{Addr: m.cfg.Address, Username: "admin", Password: "admin", Protocol: 2})
-	t.Cleanup(func() { m.admin.Close() })
+	m.connectAdmin()
 	m.start()
 	return m
+}
+
+func (m *managed) connectAdmin() {
+	m.admin = goredis.NewClient(&goredis.Options{Addr: m.cfg.Bind(), Username: "admin", Password: "admin", Protocol: 2})
+	m.t.Cleanup(func() { m.admin.Close() })
 }
 
 func newPair(t *testing.T) (primary, replica *managed) {
