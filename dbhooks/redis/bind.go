@@ -19,7 +19,7 @@ func (e *Engine) Bind(ctx context.Context) (dbhooks.Bound, error) {
 		return nil, err
 	}
 	c.kept = true
-	return &Engine{cfg: e.cfg, held: c}, nil
+	return &Engine{cfg: e.cfg, held: c, defaultLog: e.defaultLog}, nil
 }
 
 // SendAway implements dbhooks.Sender.

@@ -21,6 +21,8 @@ type Engine struct {
 	cfg  dbhooks.Config
 	held *client // a bound engine's connection; if nil, calls connect as needed
 
+	defaultLog func() string // returns the log file for a server without logfile, or ""
+
 	mu       sync.Mutex
 	diverged string // the last divergence error, until a follow, clone or promotion succeeds
 	output   outputError
@@ -37,7 +39,7 @@ type Engine struct {
 
 // New returns the engine of the server that cfg describes.
 func New(cfg dbhooks.Config) *Engine {
-	return &Engine{cfg: cfg}
+	return &Engine{cfg: cfg, defaultLog: unitLogFile}
 }
 
 // server is an Engine with a connection, for one observation or operation.

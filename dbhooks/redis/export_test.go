@@ -47,3 +47,9 @@ func CompareAgain(e *Engine) {
 	defer e.mu.Unlock()
 	e.drift.overridden.at = time.Time{}
 }
+
+// DebianLogFile returns the log file of the unit with the given control groups.
+var DebianLogFile = debianLogFile
+
+// SetUnitLogFile makes Command behave as in a unit whose log file is path.
+func SetUnitLogFile(e *Engine, path string) { e.defaultLog = func() string { return path } }

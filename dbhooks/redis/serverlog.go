@@ -80,9 +80,12 @@ func shorten(message string) string {
 func (e *Engine) LastError(output string) string {
 	message, damaged := parseLog(output)
 	e.mu.Lock()
-	defer e.mu.Unlock()
 	e.output = outputError{shorten(message), damaged}
-	return e.output.message
+	e.mu.Unlock()
+	if message == "" {
+		message, _ = parseLog(e.readLogFile())
+	}
+	return shorten(message)
 }
 
 // outputError is the last result of LastError.
@@ -109,11 +112,13 @@ func (e *Engine) describeDown(st state, out *ferryman.Instance) {
 	out.Diverged = err == nil && st.RunID != "" && (!st.Primary || st.Epoch < cluster.Epoch)
 }
 
-// readLogFile returns the end of the file that the directive logfile names, or "".
+// readLogFile returns the end of the server's log file, or "" if it has none.
 func (e *Engine) readLogFile() string {
 	lines, _ := readDirectives(filepath.Join(e.cfg.Dir, configName))
-	d, _ := lastDirective(lines, "logfile")
-	path := d.value()
+	path := logLinkName
+	if d, set := lastDirective(lines, "logfile"); set {
+		path = d.value()
+	}
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(e.cfg.Dir, path)
 	}
