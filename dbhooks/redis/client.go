@@ -262,15 +262,21 @@ func isDial(err error) bool {
 func (c *client) sendAway(ctx context.Context) {
 	list, _ := c.Do(ctx, "client", "list").Text()
 	for line := range strings.Lines(list) {
-		fields := map[string]string{}
-		for _, f := range strings.Fields(line) {
-			name, value, _ := strings.Cut(f, "=")
-			fields[name] = value
-		}
+		fields := clientFields(line)
 		if fields["name"] != ownName && !strings.ContainsAny(fields["flags"], "MS") { // keep replication links
 			_ = c.Do(ctx, "client", "kill", "id", fields["id"]).Err()
 		}
 	}
+}
+
+// clientFields parses a line of CLIENT LIST.
+func clientFields(line string) info {
+	fields := info{}
+	for _, f := range strings.Fields(line) {
+		name, value, _ := strings.Cut(f, "=")
+		fields[name] = value
+	}
+	return fields
 }
 
 func queryInfo(ctx context.Context, c *client) (info, error) {

@@ -32,6 +32,12 @@ type Engine struct {
 	closedAt time.Time
 	pid      string // process_id from the last INFO
 
+	overrun   overrunError // until a follow or clone succeeds
+	preserved string       // where an unfinished clone has preserved the old data
+
+	sampling sync.Mutex // guards overruns, and is held during queries
+	overruns overruns
+
 	marker marker
 
 	passwords sync.Map // the password that each address accepted last
@@ -141,6 +147,7 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 			return err
 		}
 	}
+	out.Warnings = append(out.Warnings, e.overrunWarnings(ctx, in)...)
 	if out.Writable && e.writesInitialAOF(in) {
 		out.Blockers = append(out.Blockers, "Redis "+writesLog)
 	}
@@ -171,9 +178,11 @@ func (e *server) statusReplica(ctx context.Context, st state, in info, out *ferr
 		in.number("slave_read_repl_offset")); out.Streaming {
 		out.Lag = ferryman.Bytes(behind)
 	}
-	switch {
+	switch overrun := e.lastOverrun(in); {
 	case e.cameUpEmpty(st, in):
 		out.Initialised, out.Reason = false, errLost.Error()
+	case overrun != "" && diverged == "":
+		out.Reason, out.LastError = overrun, overrun
 	case !st.Initialised:
 		out.Reason = "no data yet; waiting to be initialised or cloned"
 	case diverged != "":

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strings"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -74,9 +76,18 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 		e.client.sendAway(ctx)
 	}
 	var in, source info
+	var lost overruns
+	sampled := time.Now() // a partial resync is done before the first sample
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
 		if in, err = queryInfo(ctx, e.client); err != nil {
 			return false, "", err
+		}
+		if time.Since(sampled) >= sampleEvery {
+			if why := e.checkOverruns(ctx, &lost, from); why != "" {
+				e.setOverrun(overrunError{from, why})
+				return false, "", &dbhooks.BlockedError{Reasons: []string{why}} // a restart would not help
+			}
+			sampled = time.Now()
 		}
 		// A server changes its replication ID when its first replica connects, so query the source
 		// until both IDs match.
@@ -96,6 +107,7 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 		e.client.sendAway(ctx) // clients may have reconnected with a stale primary address
 	}
 	e.setDiverged("")
+	e.setOverrun(overrunError{})
 	_ = e.turnLogOn(ctx, in) // Status reports a failure, and the source has the same data
 	return ferryman.Result{History: in.history(), Position: in.position()}, nil
 }
@@ -141,8 +153,8 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 	} else if st.Initialised && !e.cameUpEmpty(st, in) && source.holds(in) {
 		return ferryman.Result{History: in.history(), Position: in.position()}, nil
 	}
-	aside := ""
-	if in.hasData() {
+	aside := e.preservedEarlier(st, in, args.From)
+	if aside == "" && in.hasData() {
 		if aside, err = e.setAside(ctx, in, source); err != nil {
 			return ferryman.Result{}, fmt.Errorf("cannot preserve the old data before cloning: %w", err)
 		}
@@ -152,14 +164,30 @@ func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Arg
 	if err := errors.Join(e.save(st), e.deleteMarks()); err != nil {
 		return ferryman.Result{SetAside: aside}, err
 	}
+	e.mu.Lock()
+	e.preserved = aside
+	e.mu.Unlock()
 	result, err := e.replicate(ctx, args.From, in)
 	result.SetAside = aside
 	if err != nil {
 		return result, err
 	}
 	e.mu.Lock()
-	e.drift.wasWritable = ""
+	e.drift.wasWritable, e.preserved = "", ""
 	e.mu.Unlock()
 	st.Initialised = true
 	return result, e.save(st)
+}
+
+// preservedEarlier returns where a failed clone has preserved the data, if the same process has
+// since accepted only those of the same source, or "". A copy for each attempt would fill the disk.
+func (e *Engine) preservedEarlier(st state, in info, from string) string {
+	e.mu.Lock()
+	path := e.preserved
+	e.mu.Unlock()
+	same := !st.Initialised && st.RunID == in["run_id"] && in.upstream() == from
+	if _, err := os.Stat(path); err != nil || !same || in.writableReplica() {
+		return ""
+	}
+	return path
 }

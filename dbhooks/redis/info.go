@@ -159,6 +159,18 @@ func (in info) replicas() (addrs, blockers []string) {
 	return addrs, blockers
 }
 
+// resyncsReplica reports whether a replica is receiving or loading a snapshot. One that is loading
+// may be online already, but has confirmed no offset.
+func (in info) resyncsReplica() bool {
+	for i := range int(in.number("connected_slaves")) {
+		line := in["slave"+strconv.Itoa(i)]
+		if !strings.Contains(line, ",state=online,") || strings.Contains(line, ",offset=0,") && in.position() > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // version returns the version from the release.json of the running executable, or else the one that
 // the server reports. Only release.json distinguishes builds of one version. If /proc is unreadable
 // (the unit has its own user namespace) or points to a host binary without release.json, the path
