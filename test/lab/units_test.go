@@ -26,6 +26,8 @@ func TestUnitsOnHosts(t *testing.T) {
 	s.whole(t)
 	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	s.plays(t, e, []onHosts{
+		{"a paused primary", s.pausedPrimary},
+		{"a corrupt replica", s.corruptReplica},
 		{"an agent that crashes for good", s.agentCrashes},
 		{"a reboot without an agent", s.rebootsAlone},
 		{"power without an agent", s.powerAlone},

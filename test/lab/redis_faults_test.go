@@ -1,0 +1,59 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"ferryman/test/internal/harness"
+)
+
+// corruptReplica damages a replica's files after a log rotation. The agent must find that out
+// without access to the journal.
+func (s site) corruptReplica(t *testing.T, _ *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.Others(before)[0]
+	if groups := s.run(t, host, "id -Gn redis"); strings.Contains(groups, "systemd-journal") {
+		t.Fatalf("the agent's user can read the journal: %s", groups)
+	}
+	preserved := len(instanceOn(before, host).SetAside)
+	s.run(t, host, `journalctl --no-pager --unit=redis-server | grep -q 'Redis is starting'
+systemctl stop ferryman redis-server
+mv /var/log/redis/redis-server.log /var/log/redis/redis-server.log.1
+for f in /var/lib/redis/dump.rdb /var/lib/redis/appendonlydir/*.rdb; do echo 'not a snapshot' >$f; done
+systemctl start ferryman`)
+	harness.Eventually(t, host+" has preserved its corrupt files", func() error {
+		r, err := s.report(t.Context())
+		if in := instanceOn(r, host); err == nil && len(in.SetAside) == preserved {
+			err = fmt.Errorf("reason %q, last error %q", in.Reason, in.LastError)
+		}
+		return err
+	})
+	s.whole(t)
+}
+
+// pausedPrimary pauses the primary's clients for longer than a hung primary would survive.
+func (s site) pausedPrimary(t *testing.T, _ *harness.Recorder) {
+	before := s.whole(t)
+	host := harness.PrimaryHost(before)
+	if said := s.redisSays(host, "client", "pause", "20000", "all"); said != "OK" {
+		t.Fatalf("CLIENT PAUSE: %s", said)
+	}
+	harness.Soon(t, "the status names the pause", func() error {
+		if in := instanceOn(s.now(t), host); !strings.Contains(in.Unobservable, "CLIENT PAUSE") {
+			return errors.New(in.Reason)
+		}
+		return nil
+	})
+	if said := s.redisSays(host, "ping"); said != "PONG" { // returns when the pause expires
+		t.Errorf("PING during the pause: %s", said)
+	}
+	after := s.whole(t)
+	if after.State.Primary.Epoch != before.State.Primary.Epoch ||
+		harness.StartID(t, after, host) != harness.StartID(t, before, host) {
+		t.Errorf("the paused primary was replaced or restarted\n%s", harness.EventLog(after))
+	}
+}
