@@ -236,6 +236,18 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
 }
 
+// The checkpoint after a promotion is spread out, and pg_control has the old timeline meanwhile.
+func TestManagedBackupRightAfterPromotion(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.primary.ask("create table dirty as select generate_series(1, 200000)")
+	c.insert(1)
+	c.failOver(replica)
+	c.prepare()
+	c.backUp(c.primary, true)
+}
+
 // Situation: a copy takes the cluster's timeline number later, and overwrites its history file.
 func TestManagedBackupWithHistoryFileOfACopy(t *testing.T) {
 	t.Parallel()
