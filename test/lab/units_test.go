@@ -147,7 +147,7 @@ func (s site) byHand(t *testing.T, host string) {
 }
 
 // agentCrashes kills the agent of the primary's host, which nothing starts again.
-// The database runs on until the lease is over.
+// The database accepts writes until the lease has expired.
 func (s site) agentCrashes(t *testing.T, e *harness.Recorder) {
 	before := s.whole(t)
 	host := harness.PrimaryHost(before)
@@ -157,9 +157,7 @@ func (s site) agentCrashes(t *testing.T, e *harness.Recorder) {
 	s.run(t, host, "kill -9 $(systemctl show --value --property=MainPID ferryman)")
 	after := s.succeeded(t, e, before)
 	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	if got := s.property(t, host, "redis-server", "Result"); got != "signal" {
-		t.Errorf("without an agent the database ended with %q; want that it ran on until its guard killed it", got)
-	}
+	s.takesNoWrites(t, host, "after its guard has fenced it")
 	s.byHand(t, host)
 	s.run(t, host, `rm /run/systemd/system/ferryman.service.d/crash.conf; systemctl daemon-reload; systemctl start ferryman`)
 	s.returned(t, host, after)
