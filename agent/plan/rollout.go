@@ -159,7 +159,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		p.wait("halted", "", "the rollout of the %s is halted: %s", r.Part, r.Reason)
 		return
 	}
-	if change := c.RoleChange(); r.Part == ferryman.PartAgents && change != "" {
+	if change := c.RoleChangeBeforeUpdates(); r.Part == ferryman.PartAgents && change != "" {
 		p.wait(change, "", "agent updates are waiting for the %s to finish", change)
 		return
 	}

@@ -64,7 +64,7 @@ func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []ferryman.St
 			return wait("leave", n.ID(), "the rollout is waiting for %s to leave the cluster", n.Name())
 		}
 	}
-	if change := c.RoleChange(); change != "" {
+	if change := c.RoleChangeBeforeUpdates(); change != "" {
 		return wait(change, "", "the rollout is waiting for the %s to finish", change)
 	}
 	if w := whyBackupsHoldRollout(c, r); w != nil {

@@ -257,6 +257,7 @@ func TestWorldOnceMore(t *testing.T) {
 		3280001496:    "the primary restarts two histories behind its only candidate",
 		3290003467:    "the only node left was fenced on a history from before the first promotion",
 		753300001991:  "a replica from before a restore resynchronizes by itself and confirms a write",
+		3310005239:    "a failover has nothing to promote until a crashing version is replaced",
 		3270003736:    "the host of the only database dies during a freeze, before the first promotion",
 		3003190000875: "the update of a new service waits for a restart that needs its budget",
 		3190008937:    "a rollback to a crashing version never ends, and a newer desired state waits",

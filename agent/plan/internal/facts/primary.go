@@ -1,6 +1,7 @@
 package facts
 
 import (
+	"slices"
 	"time"
 
 	"ferryman"
@@ -47,6 +48,21 @@ func (c *Cluster) RoleChange() string {
 		return "restore"
 	}
 	return ""
+}
+
+// RoleChangeBeforeUpdates is RoleChange for a rollout. It ignores a failover that has nothing to
+// promote because every database with data keeps crashing, which only an update may cure.
+func (c *Cluster) RoleChangeBeforeUpdates() string {
+	f := c.State.Failover
+	mayServe := func(n upgrade.Node) bool {
+		svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+		restarts, _ := c.CrashLoop(n.ID(), svc)
+		return (n.Primary || n.View.Reachable && svc.Instance.Initialised) && restarts < MaxAttempts
+	}
+	if f != nil && f.Proof != "" && c.State.Switchover == nil && !slices.ContainsFunc(c.Serving, mayServe) {
+		return ""
+	}
+	return c.RoleChange()
 }
 
 // HasOnlyDatabase reports whether n is the bootstrap node and there is no primary yet.
