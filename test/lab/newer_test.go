@@ -61,7 +61,7 @@ func (f *fleet) another(t *testing.T, version string) {
 	}
 	harness.Eventually(t, "each says that another version waits", func() error {
 		for _, h := range labHosts {
-			if want, said := fmt.Sprintf("agent %s is installed but %s is still running; increase agent.restartGeneration", version, running), f.says(t, h, "status"); !strings.Contains(said, want) {
+			if want, said := fmt.Sprintf("agent version %s is installed but %s is still running; increase agent.restartGeneration", version, running), f.says(t, h, "status"); !strings.Contains(said, want) {
 				return errors.New(said)
 			}
 		}
