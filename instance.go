@@ -118,7 +118,7 @@ type Instance struct {
 	// Refuses is why the instance rejects writes, or would after a promotion, such as a full disk.
 	// Writable reflects only its role.
 	Refuses string `json:"refuses,omitempty"`
-	// MayAccept reports that Refuses is a prediction: writes can succeed until they need more space.
+	// MayAccept reports that Refuses is a prediction: writes succeed until they need more space.
 	MayAccept bool `json:"mayAccept,omitempty"`
 	// Unsaved is why recently acknowledged writes might not survive a power failure although they
 	// should. OpConfigure fixes that, unless Work shows that a fix is under way.

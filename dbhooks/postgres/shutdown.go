@@ -159,8 +159,8 @@ func (p *process) archives() string {
 const archiverGrace = 3 * time.Second
 
 // abandonBacklog ends a former primary that is still archiving, if commits are blocked until it
-// returns as a standby. The new primary should archive the segments that it has, and the others are
-// preserved here. Until they are found in the archive, this node reports them all as a possible gap.
+// returns as a standby. The new primary should archive the segments that it has; the others are
+// preserved here. Until they are found in the archive, this node reports them as a possible gap.
 func (e *Engine) abandonBacklog(ctx context.Context, p *process) error {
 	c, err := readControl(p.data)
 	if err != nil || c.state != shutDown || time.Since(c.changed) < archiverGrace || !p.has("archiver") {
