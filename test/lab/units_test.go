@@ -157,7 +157,9 @@ func (s site) agentCrashes(t *testing.T, e *harness.Recorder) {
 	s.run(t, host, "kill -9 $(systemctl show --value --property=MainPID ferryman)")
 	after := s.succeeded(t, e, before)
 	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	s.takesNoWrites(t, host, "after its guard has fenced it")
+	if said := s.redisSays(host, "set", "fenced", "1"); !strings.Contains(said, "NOREPLICAS") {
+		t.Errorf("without an agent, a write got %q; want NOREPLICAS from a database that the guard has fenced", said)
+	}
 	s.byHand(t, host)
 	s.run(t, host, `rm /run/systemd/system/ferryman.service.d/crash.conf; systemctl daemon-reload; systemctl start ferryman`)
 	s.returned(t, host, after)
