@@ -271,12 +271,11 @@ type backupSource struct {
 	Major   int
 	Data    string
 	Size    ferryman.Bytes
-	// JustPromoted is set until the first checkpoint on a primary's timeline has completed.
-	JustPromoted bool
 }
 
-// describeSource queries the server at addr, or the local one if addr is empty. It completes the
-// checkpoint that follows a promotion, before which pgBackRest refuses to take a backup.
+// describeSource queries the server at addr, or the local one if addr is empty. It runs a
+// checkpoint on a primary, as the backup is about to. Until the first one after a promotion,
+// pg_control has the previous timeline, and pgBackRest refuses to start.
 func (e *Engine) describeSource(ctx context.Context, addr string) (s backupSource, err error) {
 	var c *client
 	size := "0"
@@ -292,11 +291,8 @@ func (e *Engine) describeSource(ctx context.Context, addr string) (s backupSourc
 	defer c.Close()
 	err = c.ask(ctx, `select json_build_object('standby', pg_is_in_recovery(),
 		'major', current_setting('server_version_num')::int / 10000,
-		'data', current_setting('data_directory'), 'size', `+size+`,
-		'justPromoted', case when not pg_is_in_recovery() then
-			left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) <>
-			(select upper(lpad(to_hex(timeline_id), 8, '0')) from pg_control_checkpoint()) end)`, &s)
-	if err == nil && s.JustPromoted {
+		'data', current_setting('data_directory'), 'size', `+size+`)`, &s)
+	if err == nil && !s.Standby {
 		err = c.ask(ctx, "checkpoint", nil)
 	}
 	return s, err

@@ -237,15 +237,19 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 }
 
 // The checkpoint after a promotion is spread out, and pg_control has the old timeline meanwhile.
+// A backup can begin before upkeep has forced that checkpoint.
 func TestManagedBackupRightAfterPromotion(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
-	replica := c.addReplica()
+	next, replica := c.addReplica(), c.addReplica()
 	c.primary.ask("create table dirty as select generate_series(1, 200000)")
 	c.insert(1)
-	c.failOver(replica)
-	c.prepare()
-	c.backUp(c.primary, true)
+	c.failOver(next)
+	replica.followAt(c.epoch, next)
+	if timeline := next.ask("select timeline_id from pg_control_checkpoint()"); timeline != "2" {
+		t.Fatalf("pg_control is on timeline %s already, so the test would prove nothing", timeline)
+	}
+	c.backUp(replica, true)
 }
 
 // Situation: a copy takes the cluster's timeline number later, and overwrites its history file.
