@@ -29,9 +29,9 @@ func failoverTrigger(c *facts.Cluster) (failure string, blocked *ferryman.Wait) 
 				n.Name(), failure, facts.Detail(c.PrimaryService().Instance.LastError), why)
 		}
 	}
-	if c.State.FailoverSuspension(c.Now) != "" {
+	if suspended := c.State.FailoverSuspension(c.Now); suspended != "" {
 		return "", wait("flapping", n.ID(), "the primary %s has failed (%s), but %s; find the cause, then "+
-			"run `ferryman failover` to allow the next one", n.Name(), failure, c.State.FailoverSuspension(c.Now))
+			"run `ferryman failover` to allow the next one", n.Name(), failure, suspended)
 	}
 	return failure, nil
 }

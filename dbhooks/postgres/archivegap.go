@@ -61,10 +61,14 @@ func (e *Engine) archiveWarnings() []string {
 	if gap == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("the WAL archive may lack WAL written by a former primary (segments: "+
+	warning := fmt.Sprintf("the WAL archive may lack WAL written by a former primary (segments: "+
 		"%s), so older backups cannot be recovered past that point; take a new "+
 		"backup, then delete %s to clear this warning",
-		gap, filepath.Join(e.cfg.Dir, archiveGapName))}
+		gap, filepath.Join(e.cfg.Dir, archiveGapName))
+	if saved := filepath.Join(e.cfg.Dir, unarchivedDir); len(entries(saved)) > 0 {
+		warning += "; the segments saved in " + saved + " can be archived by hand"
+	}
+	return []string{warning}
 }
 
 // recheckGap forgets segments that the former primary or an operator has archived since.

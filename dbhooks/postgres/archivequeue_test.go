@@ -202,7 +202,9 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 	if !p.next.acknowledged(patience) {
 		t.Error("commits are still blocked")
 	}
-	p.old.tended("it reports a possible gap", warnsOfGap)
+	p.old.tended("it reports a possible gap and the saved segment", func(in ferryman.Instance) bool {
+		return warnsOfGap(in) && strings.Contains(strings.Join(in.Warnings, " "), "ferryman-unarchived")
+	})
 	p.next.tended("it archives the backlog", func(ferryman.Instance) bool { return p.has(segment) })
 	p.old.tended("the gap is closed", func(in ferryman.Instance) bool {
 		p.old.ExpireArchiveTimers()

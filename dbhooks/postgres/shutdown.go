@@ -189,15 +189,16 @@ func (e *Engine) abandonBacklog(ctx context.Context, p *process) error {
 		return nil
 	}
 	onlyHere := slices.DeleteFunc(slices.Clone(backlog), func(s string) bool { return slices.Contains(*inherited.Load(), s) })
-	if err := e.preserveSegments(ctx, p, onlyHere); err != nil {
+	if err := e.preserveSegments(p, onlyHere); err != nil {
 		return fmt.Errorf("commits are waiting for this node, which has the only copy of %d unarchived "+
-			"WAL segments and cannot save them: %w", len(onlyHere), err)
+			"WAL segments and cannot save them: %w; free some space, or accept a gap in the WAL archive "+
+			"with `kill -QUIT %d`", len(onlyHere), err, p.Pid)
 	}
 	return errors.Join(e.addGap(backlog), p.quit())
 }
 
 // preserveSegments copies segments out of pg_wal, unless that would fill the disk.
-func (e *Engine) preserveSegments(ctx context.Context, p *process, segments []string) error {
+func (e *Engine) preserveSegments(p *process, segments []string) error {
 	if len(segments) == 0 {
 		return nil
 	}
@@ -210,8 +211,6 @@ func (e *Engine) preserveSegments(ctx context.Context, p *process, segments []st
 			return err
 		}
 	}
-	note(ctx, "saved %d unarchived WAL segments in %s; archive or delete them", len(segments),
-		filepath.Join(e.cfg.Dir, unarchivedDir))
 	return nil
 }
 

@@ -193,8 +193,8 @@ func LastFailure(dir string) string {
 	case wrongKey.Match(text): // pgBackRest's message can quote what it decrypted
 		return "the primary cannot decrypt the backup repository; check the encryption-key file on its host"
 	case bytes.Contains(text, []byte("with a different checksum")):
-		return Summarize(string(text)) + "; another server, such as a test copy, has archived WAL under " +
-			"the same timeline number; turn archiving off there, then run `ferryman switchover`"
+		return Summarize(string(text)) + "; if this persists, another server such as a test copy has " +
+			"archived WAL under the same timeline number: turn archiving off there, then run `ferryman switchover`"
 	}
 	return Summarize(string(text))
 }
