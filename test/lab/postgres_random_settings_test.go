@@ -14,9 +14,11 @@ import (
 func (c postgresCluster) settings() []random.Action {
 	type values = map[string]string
 	nodeSettings := []string{"never-promote", "failover-priority"}
+	failingArchive := c.parameters("failing-archive", values{"archive_command": "exit 1"})
+	failingArchive.StopsArchive = true
 	return withKind(random.Setting, []random.Action{
 		c.parameters("slow-restore", values{"restore_command": "sleep 4; exit 1"}),
-		c.parameters("failing-archive", values{"archive_command": "exit 1"}),
+		failingArchive,
 		c.parameters("standby-feedback", values{
 			"hot_standby_feedback": "on", "max_standby_streaming_delay": "-1"}),
 		c.parameters("no-activity-tracking", values{

@@ -29,6 +29,7 @@ func TestPostgreSQLRandom(t *testing.T) {
 		Defaults: random.Options{Seed: 1, Duration: 3 * time.Minute},
 		Command:  `scripts/lab/test "PostgreSQL random on hosts"`,
 		Restore:  c.restore,
+		Gaps:     c.gaps,
 		Diagnose: c.diagnoseOnFailure,
 	}.Run(t)
 }
@@ -58,11 +59,23 @@ func newPostgresCluster(t *testing.T) postgresCluster {
 	return postgresCluster{s}
 }
 
-func (c postgresCluster) restore(t *testing.T, target time.Time) {
+func (c postgresCluster) gaps(t *testing.T) (gaps []random.Period) {
 	primary := harness.PrimaryHost(c.whole(t))
 	// The archive may have been failing until a moment ago. A new segment wakes the archiver.
 	c.executes(t, primary, "select pg_switch_wal()")
 	c.comesTrue(t, primary, "select not exists (select from pg_ls_archive_statusdir() where name like '%.ready')")
+	c.says(t, primary, "backups list --refresh")
+	ranges := c.backups(t, "a backup follows the last gap", hasBackup).State.Backups.Catalog.Ranges
+	t.Log(c.says(t, primary, "backups list"))
+	var end time.Time
+	for _, r := range ranges {
+		gaps, end = append(gaps, random.Period{From: end, To: r.From}), r.To
+	}
+	return gaps
+}
+
+func (c postgresCluster) restore(t *testing.T, target time.Time) {
+	primary := harness.PrimaryHost(c.whole(t))
 	c.says(t, primary, "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
 	c.awaitRestore(t)
 }

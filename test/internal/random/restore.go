@@ -9,11 +9,43 @@ import (
 	"time"
 )
 
-var errLateRows = errors.New("rows from after the restore's target are present")
+var (
+	errLateRows       = errors.New("rows from after the restore's target are present")
+	errUnexplainedGap = errors.New("the archive has a gap although archiving was not stopped")
+	errNoTarget       = errors.New("no committed write is outside the archive's gaps")
+)
 
-// restoreTarget returns the moment at which a random committed write was sent.
-func (m *Monitor) restoreTarget(seed uint64) time.Time {
-	return m.committed[rand.New(rand.NewPCG(seed, 1)).IntN(len(m.committed))].sent.Truncate(time.Microsecond)
+// Period is the time between From and To, which it does not include.
+type Period struct{ From, To time.Time }
+
+func (p Period) contains(at time.Time) bool { return p.From.Before(at) && at.Before(p.To) }
+
+func (p Period) overlaps(other Period) bool {
+	return p.From.Before(other.To) && other.From.Before(p.To)
+}
+
+// restoreTarget returns the moment at which a random committed write outside the gaps was sent.
+// A gap that contains a commit must overlap a period in which the log was not archived. A failover
+// can leave a gap without any.
+func (m *Monitor) restoreTarget(seed uint64, gaps, unarchived []Period) (time.Time, error) {
+	for _, gap := range gaps {
+		inside := func(w write) bool { return gap.contains(w.sent) && gap.contains(w.answered) }
+		if slices.ContainsFunc(m.committed, inside) && !slices.ContainsFunc(unarchived, gap.overlaps) {
+			return time.Time{}, fmt.Errorf("%w: from %s to %s",
+				errUnexplainedGap, gap.From.Format(clock), gap.To.Format(clock))
+		}
+	}
+	var targets []time.Time
+	for _, w := range m.committed {
+		at := w.sent.Truncate(time.Microsecond)
+		if !slices.ContainsFunc(gaps, func(gap Period) bool { return gap.contains(at) }) {
+			targets = append(targets, at)
+		}
+	}
+	if len(targets) == 0 {
+		return time.Time{}, errNoTarget
+	}
+	return targets[rand.New(rand.NewPCG(seed, 1)).IntN(len(targets))], nil
 }
 
 // checkRestored verifies that every node has the rows that were committed before target, and none

@@ -7,7 +7,8 @@
 //   - no write failed unless the step was a fault, and
 //   - the reported status agreed with what the clients saw.
 //
-// At the end it can restore the cluster to a random moment of the run, and compare the rows.
+// At the end it can restore the cluster to a random moment of the run, and compare the rows. Every
+// moment must be restorable, except around a period in which a setting stopped the archive.
 //
 // An engine's test implements [Cluster], lists its [Action] values and calls [Test.Run].
 // The environment selects what runs:
@@ -50,6 +51,8 @@ type Action struct {
 	Revert func(*testing.T, Target)
 	// Conflicts names settings that are reverted before this action runs.
 	Conflicts []string
+	// StopsArchive marks a setting during which faults can destroy every copy of unarchived log.
+	StopsArchive bool
 }
 
 // Target names the nodes that a step acts on.
@@ -70,6 +73,8 @@ type Test struct {
 	Command string
 	// Restore, if set, restores the whole cluster to a time and waits for that.
 	Restore func(t *testing.T, target time.Time)
+	// Gaps returns the periods to which the cluster says that it cannot restore. Restore needs it.
+	Gaps func(t *testing.T) []Period
 	// Diagnose logs what the cluster has done since a failed step began.
 	Diagnose func(t *testing.T, since time.Time)
 }
@@ -94,7 +99,9 @@ func (test Test) Run(t *testing.T) {
 	var done []string
 	var applied []Action // the settings in effect
 	appliedTo := map[string]string{}
+	var unarchived []Period // the steps during which the archive was stopped
 	for step := range steps {
+		began := time.Now()
 		done = append(done, step.String())
 		do, target := step.Do, monitor.target(step.choice)
 		if step.revert {
@@ -108,12 +115,12 @@ func (test Test) Run(t *testing.T) {
 			}
 		}
 		passed := t.Run(step.String(), func(t *testing.T) {
-			defer func(began time.Time) {
+			defer func() {
 				if t.Failed() {
 					t.Logf("primary %s, replica %s", target.Primary, target.Replica)
 					test.Diagnose(t, began)
 				}
-			}(time.Now())
+			}()
 			do(t, target)
 			if err := monitor.Check(t.Context(), step.Kind); err != nil {
 				t.Error(err)
@@ -122,6 +129,9 @@ func (test Test) Run(t *testing.T) {
 		if !passed {
 			t.Fatalf("step %d of seed %d failed; to replay:\nFERRYMAN_ACTIONS=%s %s",
 				len(done), options.Seed, strings.Join(done, ","), test.Command)
+		}
+		if slices.ContainsFunc(applied, func(a Action) bool { return a.StopsArchive }) {
+			unarchived = append(unarchived, Period{began, time.Now()})
 		}
 	}
 	t.Logf("%d steps, %d committed rows", len(done), len(monitor.committed))
@@ -143,7 +153,10 @@ func (test Test) Run(t *testing.T) {
 			}
 		}
 		monitor.Stop()
-		target := monitor.restoreTarget(options.Seed)
+		target, err := monitor.restoreTarget(options.Seed, test.Gaps(t), unarchived)
+		if err != nil {
+			t.Fatal(err)
+		}
 		t.Logf("restoring to %s", target.Format(clock))
 		test.Restore(t, target)
 		if err := monitor.checkRestored(t.Context(), target); err != nil {
