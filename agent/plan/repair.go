@@ -111,7 +111,7 @@ func whyNotRepairable(
 	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.Instance.Initialised &&
 		len(c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpInitialise, 0)) == 0
 	switch {
-	case c.HasRoles() && svc.Instance.Reason == ferryman.NotObserved:
+	case svc.Instance.Reason == ferryman.NotObserved:
 		// It is probably running, and a needless start would count toward a crash loop.
 		return wait("unheard", n.ID(), "the agent on %s has not inspected service %s yet", n.Name(), svc.Slot)
 	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):

@@ -120,3 +120,14 @@ func maintenance(rest time.Duration) func(*ferryman.Member) {
 }
 
 func nodes(n int) func(*ferryman.Document) { return func(d *ferryman.Document) { d.Nodes = n } }
+
+func TestRepairWaitsForTheFirstObservation(t *testing.T) {
+	t.Parallel()
+	restarted := func(s *ferryman.ServiceStatus) {
+		s.Unit, s.Instance = ferryman.UnitState{}, instance{Initialised: true, Reason: ferryman.NotObserved}
+	}
+	try(t, []row{
+		{"primary", watched(3).service("n1", restarted), "", "unheard"},
+		{"replica", watched(3).service("n2", restarted), "", "unheard"},
+	})
+}

@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -83,6 +84,16 @@ func (c postgresCluster) stopAllAgents(t *testing.T, on random.Target) {
 	onAll("stop")
 	c.outlastLease(t, on)
 	onAll("start")
+	harness.Soon(t, "all nodes are active and healthy", func() error {
+		r, err := c.report(t.Context())
+		for id, m := range r.State.Members {
+			svc, _ := r.View.Nodes[id].Status.Service(r.State.Primary.Slot)
+			if m.Want != ferryman.WantActive || !svc.Instance.Healthy {
+				return fmt.Errorf("%s is not back yet", m.Name)
+			}
+		}
+		return err
+	})
 	// The extended lease would delay the failovers of later steps.
 	c.says(t, on.Primary, "switchover --yes")
 }

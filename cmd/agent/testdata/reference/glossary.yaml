@@ -88,7 +88,7 @@ waits:
   topology: Services cannot be placed, added or removed yet, or do not all run the current configuration.
   transfer: The Raft leader cannot leave until it has transferred leadership.
   two-voters: Automatic failover needs three voters. Add a node or a witness.
-  unheard: The database will not be created until every node has reported whether it has one.
+  unheard: A node has not reported the state of its database yet, so none is created or started.
   unmanaged: Management is paused. Run `ferryman resume` to continue.
   unobservable: The agent cannot query the primary, which is alive and is left running.
   unprotected-writes: Commits are confirmed by fewer replicas than configured, so a failover could lose data.
