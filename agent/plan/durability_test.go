@@ -64,6 +64,19 @@ func TestDurability(t *testing.T) {
 	}
 }
 
+func TestPauseRecordsWhetherCommitsAreSynchronous(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct{ committed, observed int }{{1, 0}, {0, 1}} {
+		x := durably(ferryman.DurabilityRequired, 1, tt.observed, "n2", "n3")
+		x.s.Primary.SyncReplicas, x.s.Unmanaged = tt.committed, &ferryman.Hold{}
+		d := plan.Next(x.s, x.v, t0)
+		if len(d.Steps) > 0 || len(d.Moves) != 1 || d.Moves[0].Kind != ferryman.MoveSyncReplicas ||
+			d.Moves[0].SyncReplicas != tt.observed {
+			t.Errorf("%+v: got %q, want only the observed count to be committed", tt, acts(d))
+		}
+	}
+}
+
 func TestDurabilityOfAnUnobservablePrimary(t *testing.T) {
 	t.Parallel()
 	set := func(replicas int) func(*step) {

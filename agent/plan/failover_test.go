@@ -375,6 +375,11 @@ func TestFailoverElection(t *testing.T) {
 			document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired }).
 			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpSync} })),
 			"", "failover-candidate"},
+		{"even if the leader never saw the primary", all(safe(3).
+			document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired }).
+			service("n2", func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpSync} }).
+			view("n1", func(v *ferryman.NodeView) { v.Status = ferryman.NodeStatus{} })),
+			"", "failover-candidate"},
 		{"unless a person takes it", anna("")(all(had(safe(3), 81).document(lag(10)))), commit2, ""},
 		{"where each write is on another that does not matter", all(sync(had(safe(3), 81).document(lag(10)), 2)), commit3, ""},
 		{"nor for the old primary itself", had(back(), 81).document(lag(10)).says("n1", "h", 71).says("n2", "h", 70).says("n3", "h", 70), "primary n1 epoch 4", ""},

@@ -58,6 +58,19 @@ func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 	})
 }
 
+// observeDuringPause keeps the state in line with what an operator does by hand. The primary may be
+// gone by the end of the pause, and a failover must then know whether commits were synchronous.
+func observeDuringPause(c *facts.Cluster, p *proposal) {
+	for _, n := range c.Nodes {
+		if n.Primary {
+			commitSyncCount(c, p, n)
+		}
+		if n.Member.Want == ferryman.WantMaintenance {
+			endMaintenance(c, p, n)
+		}
+	}
+}
+
 // windDownForPause cancels steps that were open when a pause began. Those that change data,
 // packages or processes are allowed to finish.
 func windDownForPause(c *facts.Cluster, p *proposal) {

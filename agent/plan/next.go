@@ -91,6 +91,7 @@ var (
 		{ferryman.RuleResume, expireHolds},
 		{ferryman.RuleResume, superviseSteps},
 		{ferryman.RuleMembers, recordCreation},
+		{ferryman.RuleResume, observeDuringPause},
 		{ferryman.RuleResume, windDownForPause},
 	}
 )

@@ -215,6 +215,11 @@ func (e Election) excessiveLag(best ferryman.NodeID) string {
 	if e.f.By != "" || primary.SyncReplicas > 0 || c.State.Accepted == nil {
 		return ""
 	}
+	// The primary's last position is known only to a leader that has observed it.
+	if best != e.f.From && c.requiresDurability() && !c.PrimaryReachable() && c.PrimaryService().Instance.History == "" {
+		return fmt.Sprintf("the last position of %s is unknown, and its latest commits may not have "+
+			"been synchronous although durability is required", c.Name(e.f.From))
+	}
 	var most, has uint64
 	history := cmp.Or(primary.History, primary.Before)
 	if last := c.PrimaryService().Instance; last.History == history && best != e.f.From {
@@ -308,8 +313,11 @@ func (e Election) Positions() (texts []string) {
 // Unanswered describes each member that may have acknowledged writes and has not answered.
 func (e Election) Unanswered() (texts []string) {
 	for _, id := range e.c.State.Holders() {
-		if !e.hasAnswered(id) {
-			n, _ := e.c.Node(id)
+		switch n, _ := e.c.Node(id); {
+		case e.hasAnswered(id):
+		case e.c.State.IsSuperseded(id):
+			texts = append(texts, e.c.Name(id)+" does not count until it has been re-cloned")
+		default:
 			texts = append(texts, e.c.Name(id)+" has not reported its replication position"+Detail(n.Down))
 		}
 	}

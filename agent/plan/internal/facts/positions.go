@@ -124,10 +124,20 @@ func (c *Cluster) mayPassOver(n upgrade.Node, next ferryman.Instance) bool {
 // maxLag returns how much an automatic failover may lose while commits are not known to be
 // synchronous. With required durability that is nothing, even if an operator has overridden it.
 func (c *Cluster) maxLag() ferryman.Bytes {
-	if c.State.Accepted.Document.Database.Guarantees() > 0 && c.PrimaryService().Traits.Can(ferryman.OpSync) {
+	if c.requiresDurability() {
 		return 0
 	}
 	return c.State.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
+}
+
+// requiresDurability reports whether durability is required and the engine can provide it. Any node
+// can tell, because a new leader may never have heard from the primary.
+func (c *Cluster) requiresDurability() bool {
+	return c.State.Accepted.Document.Database.Guarantees() > 0 &&
+		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+			svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+			return svc.Traits.Can(ferryman.OpSync)
+		})
 }
 
 // ExpectedReplica returns the name of a member that has not reported its position and is likely to
