@@ -5,7 +5,9 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -93,6 +95,11 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 			ferryman.ErrConflict, old.Name, old.ID)
 	}
 	m := memberRecord(s, req, key)
+	if !exists {
+		if err := checkServiceAddresses(s, m, srv.alive); err != nil {
+			return none, err
+		}
+	}
 	keysChanged := !slices.Equal(old.Keys, m.Keys) || old.Next != m.Next || old.Foreign != m.Foreign
 	if !exists || differs(old, m) || keysChanged {
 		replaced, err := srv.replaceDead(s, m)
@@ -146,6 +153,25 @@ func (srv *Server) replaceDead(s ferryman.State, m ferryman.Member) (moves []fer
 		})
 	}
 	return moves, nil
+}
+
+// checkServiceAddresses fails if m has the database address of a live member, as after a
+// configuration file was copied. Its agent would observe and control that member's server.
+func checkServiceAddresses(s ferryman.State, m ferryman.Member, alive func(ferryman.NodeID) bool) error {
+	for _, service := range m.Services {
+		host, _, _ := net.SplitHostPort(service.Address)
+		if ip := net.ParseIP(host); host == "" || host == "localhost" || ip.IsLoopback() || ip.IsUnspecified() {
+			continue // it means another server on each host
+		}
+		same := func(other ferryman.Service) bool { return strings.EqualFold(other.Address, service.Address) }
+		for id, other := range s.Members {
+			if !other.Lost && slices.ContainsFunc(other.Services, same) && alive(id) {
+				return fmt.Errorf("%w: node %s already has the database address %s; set the address of "+
+					"this host in the agent's configuration", ferryman.ErrConflict, other.Name, service.Address)
+			}
+		}
+	}
+	return nil
 }
 
 // isCopy reports whether req comes from a copy of m's data directory, which has m's ID but not its

@@ -1,0 +1,31 @@
+package membership
+
+import (
+	"testing"
+
+	"ferryman"
+)
+
+func TestJoinWithTheDatabaseAddressOfAMember(t *testing.T) {
+	for _, tt := range []struct {
+		member, joiner string
+		dead, refused  bool
+	}{
+		{member: "db2:5432", joiner: "DB2:5432", refused: true},
+		{member: "192.0.2.2:5432", joiner: "192.0.2.2:5432", refused: true},
+		{member: "db2:5432", joiner: "db2:5432", dead: true},
+		{member: "db2:5432", joiner: "db2:5433"},
+		{member: "127.0.0.1:5432", joiner: "127.0.0.1:5432"},
+		{member: "localhost:5432", joiner: "localhost:5432"},
+		{member: "", joiner: ""},
+	} {
+		s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{
+			"n2": {Name: "n2", Services: []ferryman.Service{{Address: tt.member}}},
+		}}
+		joiner := ferryman.Member{Name: "n3", Services: []ferryman.Service{{Address: tt.joiner}}}
+		err := checkServiceAddresses(s, joiner, func(ferryman.NodeID) bool { return !tt.dead })
+		if (err != nil) != tt.refused {
+			t.Errorf("%+v: got %v", tt, err)
+		}
+	}
+}
