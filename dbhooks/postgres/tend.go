@@ -109,6 +109,7 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 		found, failed := e.findOverrides(ctx, st, c, in)
 		if failed == nil {
 			e.upkeep.ofOverrides = slices.Concat(found, e.targetWarnings(in, p.data), volumeWarnings(p.data),
+				connectionWarnings(ctx, c),
 				e.versionWarnings(ctx, in)) // which also caches the version for the next start
 			e.upkeep.audited = time.Now()
 		}

@@ -47,6 +47,21 @@ const (
 		"so clients must override it to write; reset it and reload unless that is intended"
 )
 
+// connectionsExhausted is an SQL condition: only roles with reserved slots can still connect.
+const connectionsExhausted = `((select count(*) from pg_stat_get_activity(null) where backend_type = 'client backend')
+	>= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+		- coalesce(current_setting('reserved_connections', true)::int, 0))`
+
+// connectionWarnings returns a warning while the server refuses new clients.
+func connectionWarnings(ctx context.Context, c *client) []string {
+	var exhausted bool
+	if err := c.ask(ctx, "select to_json("+connectionsExhausted+")", &exhausted); err != nil || !exhausted {
+		return nil // Status reports a session that fails
+	}
+	return []string{"new clients cannot connect, because all connection slots that are not reserved " +
+		"are in use; end idle sessions, or raise max_connections"}
+}
+
 // warnings returns the conditions that an operator should fix. The session may be nil.
 func (e *Engine) warnings(c *client) []string {
 	m := &e.monitor

@@ -33,6 +33,13 @@ func TestOverridesAreReported(t *testing.T) {
 	n.tended("nothing is overridden", noWarnings)
 }
 
+func TestExhaustedConnectionsAreReported(t *testing.T) {
+	t.Parallel()
+	// The agent's own session takes the only slot that is not reserved.
+	o := newObserved(t, map[string]string{"max_connections": "20", "superuser_reserved_connections": "19"})
+	o.primary.tended("the limit is reported", warnsOf("new clients cannot connect"))
+}
+
 func TestServerWideSynchronousCommitIsReported(t *testing.T) {
 	t.Parallel()
 	o := newObserved(t, nil)
