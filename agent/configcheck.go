@@ -2,17 +2,15 @@ package agent
 
 import (
 	"context"
-	"strings"
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/wait"
 )
 
 const configCheckInterval = 20 * time.Second
 
-// configCheck reports a mistake in the configuration files before a restart would reveal it.
+// configCheck reports an edit of the configuration files before a restart would reveal its effect.
 type configCheck struct {
 	check   func() error // may be nil
 	changed func()
@@ -32,9 +30,7 @@ func (c *configCheck) Run(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, configCheckInterval) {
 		problem := ""
 		if err := c.check(); err != nil {
-			first, _, _ := strings.Cut(err.Error(), "\n")
-			problem = "the agent's configuration is invalid and not in use: " + ferryman.Brief(first) +
-				"; correct it, and check it with `ferryman config validate`"
+			problem = err.Error()
 		}
 		if problem != c.Problem() {
 			c.problem.Store(problem)

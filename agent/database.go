@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 
 	"ferryman"
 	"ferryman/agent/config"
@@ -23,6 +24,9 @@ func NewEngine(
 func Traits(ctx context.Context, db config.Database) (ferryman.Traits, error) {
 	return database.Traits(ctx, db)
 }
+
+// WasPaused reports whether the cluster was paused when the agent last informed its services.
+func WasPaused(cfg config.Config) bool { return slices.ContainsFunc(cfg.All(), database.PausedOnDisk) }
 
 // CheckServices validates what only the engines know: their tiers, and which services have a
 // primary. It runs a custom engine's program if necessary.

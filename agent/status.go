@@ -6,7 +6,6 @@ import (
 
 	"ferryman"
 	"ferryman/agent/state"
-	"ferryman/internal/database"
 	"ferryman/internal/shutdown"
 )
 
@@ -105,7 +104,7 @@ func (n *node) refreshOnApply(ctx context.Context) {
 // with a leader goes by what its predecessor wrote.
 func (n *node) paused() bool {
 	if !n.caughtUp.Load() {
-		return slices.ContainsFunc(n.cfg.All(), database.PausedOnDisk)
+		return WasPaused(n.cfg)
 	}
 	return n.group.State().Unmanaged != nil
 }

@@ -44,10 +44,7 @@ func agentCommand() *cobra.Command {
 				log.Error("the upgraded agent binary cannot be started; running the installed agent instead",
 					"program", program, "error", err)
 			}
-			check := func() error {
-				_, err := loadConfig(path)
-				return err
-			}
+			check := func() error { return checkConfigFiles(path, cfg) }
 			a, err := agent.New(cfg, agent.Deps{Log: log, Version: version, CheckConfig: check, Ready: func() {
 				if err := systemd.Ready(); err != nil {
 					log.Warn("could not notify systemd that the agent is ready", "error", err)

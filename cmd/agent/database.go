@@ -25,6 +25,8 @@ func databaseCommand() *cobra.Command {
 			}
 			if invalid != nil {
 				say(c, "the agent's configuration is invalid; using the last valid one: %v", invalid)
+			} else if err := checkConfigFiles(path, cfg); err != nil {
+				say(c, "using the configuration of the running agent: %v", err)
 			}
 			db, err := cfg.Service(slot)
 			if err != nil {

@@ -1,11 +1,16 @@
 package main
 
 import (
+	"errors"
+	"fmt"
 	"net/url"
 	"os"
 	"path/filepath"
+	"reflect"
+	"strings"
 	"syscall"
 
+	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/internal/atomicfile"
@@ -29,12 +34,29 @@ func loadConfigOrLast(dir, path string) (cfg config.Config, invalid, err error) 
 }
 
 // loadConfigInUse is like loadConfigOrLast, but prefers the copy while its agent runs. That agent
-// would lose track of a database that started with another address or directory.
+// would lose track of a database that started with another address or directory. During a pause the
+// files apply, because the operator may have moved the data.
 func loadConfigInUse(dir, path string) (cfg config.Config, invalid, err error) {
-	if last, ok := loadLastConfig(dir, path); ok && agent.IsRunning(last) {
+	last, ok := loadLastConfig(dir, path)
+	if ok && agent.IsRunning(last) && !agent.WasPaused(last) {
 		return last, nil, nil
 	}
 	return loadConfigOrLast(dir, path)
+}
+
+// checkConfigFiles fails if the files at path are invalid, or describe other databases than loaded.
+func checkConfigFiles(path string, loaded config.Config) error {
+	cfg, err := loadConfig(path)
+	if err != nil {
+		first, _, _ := strings.Cut(err.Error(), "\n")
+		return fmt.Errorf("the agent's configuration is invalid and not in use: %s; correct it, and "+
+			"check it with `ferryman config validate`", ferryman.Brief(first))
+	}
+	if !reflect.DeepEqual(cfg.All(), loaded.All()) {
+		return errors.New("the database settings in the agent's configuration files have changed " +
+			"since the agent loaded them; restart the agent to apply them, or undo the edit")
+	}
+	return nil
 }
 
 func loadLastConfig(dir, path string) (config.Config, bool) {

@@ -1,11 +1,15 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"ferryman/agent/config"
 	"ferryman/agent/guard"
+	"ferryman/dbhooks"
 )
 
 func TestDatabaseStartsWithTheLastValidConfiguration(t *testing.T) {
@@ -42,11 +46,36 @@ func TestDatabaseStartsWithTheLastValidConfiguration(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"first", "second"} { // with and without the agent
-		if cfg, _, err := loadConfigInUse(run, path); err != nil || cfg.Node.Name != want {
-			t.Errorf("configuration in use: got %q, %v; want %s", cfg.Node.Name, err, want)
+	inUse := func(when, want string) config.Config {
+		t.Helper()
+		cfg, _, err := loadConfigInUse(run, path)
+		if err != nil || cfg.Node.Name != want {
+			t.Fatalf("configuration in use %s: got %q, %v; want %s", when, cfg.Node.Name, err, want)
 		}
-		running.Close()
+		return cfg
+	}
+	loaded := inUse("beside the agent", "first")
+	for _, step := range []struct {
+		paused bool
+		want   string
+	}{{true, "second"}, {false, "first"}} {
+		if err := dbhooks.WriteClusterInfo(loaded.All()[0].DataDir, dbhooks.ClusterInfo{Paused: step.paused}); err != nil {
+			t.Fatal(err)
+		}
+		inUse("during and after a pause", step.want)
+	}
+	running.Close()
+	inUse("without the agent", "second")
+
+	for edit, want := range map[string]string{
+		"log: {level: debug}":            "<nil>",
+		"database: {data_dir: /srv/new}": "have changed",
+		"databse: {}":                    "is invalid",
+	} {
+		write("agent.d/typo.yaml", edit)
+		if got := fmt.Sprint(checkConfigFiles(path, loaded)); !strings.Contains(got, want) {
+			t.Errorf("after adding %q: got %s, want %q", edit, got, want)
+		}
 	}
 	write("agent.d/typo.yaml", "databse: {}\n")
 	if cfg, invalid, err := loadConfigOrLast(run, path); err != nil || invalid == nil || cfg.Node.Name != "first" {
