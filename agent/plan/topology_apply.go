@@ -69,10 +69,11 @@ func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 
 // restoreParameters begins a rollback at the first tier, whatever else is being updated. That tier
 // distributes the configuration, without which the service that failed cannot start again. So does
-// a rollout whose parameters may repair a member of a group, because nothing can be stopped before.
+// a rollout whose parameters may repair a member of a group, because nothing can be stopped before,
+// and one that has got ahead of a leaving service of that tier.
 func restoreParameters(c *facts.Cluster, p *proposal) {
 	r := c.Rollout(ferryman.PartDatabase)
-	if !c.State.Rollout.Open() || r.Status != ferryman.PartReverting && !mayRepairGroup(c, r) {
+	if !c.State.Rollout.Open() || r.Status != ferryman.PartReverting && !mayRepairGroup(c, r) && !isAheadOfLeaving(c, r) {
 		return
 	}
 	for _, s := range c.Placed {
@@ -102,6 +103,15 @@ func mayRepairGroup(c *facts.Cluster, r facts.Rollout) bool {
 	return c.AnyPlaced(func(s facts.Placed) bool {
 		return s.Tier == 0 && s.Observed && !maps.Equal(ferryman.ParametersOf(s.Status.Selected.Parameters, failing.Role), wanted)
 	})
+}
+
+// isAheadOfLeaving reports whether a service was updated, while it was down, to parameters that a
+// leaving service of the first tier does not distribute. No restart can then bring it up to date,
+// and the leaving service's replacement waits for that.
+func isAheadOfLeaving(c *facts.Cluster, r facts.Rollout) bool {
+	source, found := leavingBehind(c, r)
+	return found && r.Status == ferryman.PartOpen && !c.State.Stale() && len(pendingPreparations(c, r)) == 0 &&
+		c.AnyPlaced(func(s facts.Placed) bool { return s.Runs() && s.Observed && distributesOthers(source, s) })
 }
 
 func isBeingUpdated(c *facts.Cluster, s facts.Placed) bool {
@@ -206,8 +216,10 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return nil
 	}
 	r := c.Rollout(ferryman.PartDatabase)
-	// Agent updates come first, and may wait for a node that cannot leave before this restart.
-	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen && c.Rollout(ferryman.PartAgents).Status.Done() {
+	// Either part of the rollout may wait for a node that cannot leave before this restart.
+	_, awaitsLeave := leavingBehind(c, r)
+	awaitsLeave = awaitsLeave || !c.Rollout(ferryman.PartAgents).Status.Done()
+	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen && !awaitsLeave {
 		unit, _ := c.Node(s.Node)
 		skipped := unit.Member.Want == ferryman.WantLeaving
 		if !skipped && !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {

@@ -75,16 +75,21 @@ func isBrokenByParameters(c *facts.Cluster, r facts.Rollout, s facts.Placed) boo
 			ferryman.ParametersOf(r.Goal().Target.Parameters, s.Role))
 }
 
+// leavingBehind returns a service of the first tier whose replacement the rollout has to wait for.
+// A rollout skips leaving nodes, but no service may run ahead of the first tier.
+func leavingBehind(c *facts.Cluster, r facts.Rollout) (facts.Placed, bool) {
+	return c.FirstPlaced(func(o facts.Placed) bool {
+		return o.Tier == 0 && o.Runs() && c.State.Members[o.Node].Want == ferryman.WantLeaving &&
+			o.Observed && o.Status.Up() && !upgrade.Runs(o.Status, r.Goal().Target)
+	})
+}
+
 func whyNotUpdated(c *facts.Cluster, r facts.Rollout, n upgrade.Node, s facts.Placed) *ferryman.Wait {
 	configured, goal := s.Status.Selected, r.Goal().Target
 	configured.Parameters = goal.Parameters
 	reconfigured := s.Status
 	reconfigured.Selected = configured
-	// A rollout skips leaving nodes, but no service may run ahead of the first tier.
-	behind, leaving := c.FirstPlaced(func(o facts.Placed) bool {
-		return o.Tier == 0 && o.Runs() && c.State.Members[o.Node].Want == ferryman.WantLeaving &&
-			o.Observed && o.Status.Up() && !upgrade.Runs(o.Status, goal)
-	})
+	behind, leaving := leavingBehind(c, r)
 	unconfigured := whyNotConfigured(c, n, s.Status)
 	switch gate := c.CheckStop(s.Node, s.Slot); {
 	case leaving && s.Tier > 0 && s.MayServe():
