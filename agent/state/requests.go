@@ -340,9 +340,14 @@ func (a *applier) undo(r ferryman.Request) error {
 			continue
 		}
 		if !moved {
+			last := a.s.Rollout
 			a.open()
 			for q, pp := range a.s.Rollout.Parts {
 				pp.Status = ferryman.PartComplete
+				// A part that was rolled back has still not reached the desired state.
+				if old := last.Part(q); old.Status == ferryman.PartReverted && a.s.Format >= ferryman.FormatControls {
+					pp.Status, pp.Reason = old.Status, old.Reason
+				}
 				a.s.Rollout.Parts[q] = pp
 			}
 			moved = true
