@@ -256,6 +256,8 @@ func TestWorldOnceMore(t *testing.T) {
 		3003260005555: "a data node is stopped in the same pass that starts a new node group",
 		3003330003315: "a rollout waits for a replacement, which needs restarts that wait for the rollout",
 		1003340006523: "a rollout is restarting the replica that is ahead of a restarted primary",
+		3340010084:    "an undo of the agents follows an aborted update of the databases",
+		3340013477:    "the primary restarts empty, and the only other copy has a crashing version",
 		3280001496:    "the primary restarts two histories behind its only candidate",
 		3290003467:    "the only node left was fenced on a history from before the first promotion",
 		753300001991:  "a replica from before a restore resynchronizes by itself and confirms a write",

@@ -51,13 +51,17 @@ func (c *Cluster) RoleChange() string {
 }
 
 // RoleChangeBeforeUpdates is RoleChange for a rollout. It ignores a failover that has nothing to
-// promote because every database with data keeps crashing, which only an update may cure.
+// promote because every database with data keeps crashing or cannot start, which only an update may
+// cure.
 func (c *Cluster) RoleChangeBeforeUpdates() string {
 	f := c.State.Failover
 	mayServe := func(n upgrade.Node) bool {
 		svc, _ := n.View.Status.Service(c.State.Primary.Slot)
 		restarts, _ := c.CrashLoop(n.ID(), svc)
-		return (n.Primary || n.View.Reachable && svc.Instance.Initialised) && restarts < MaxAttempts
+		hasData := n.View.Reachable && svc.Instance.Initialised || !n.View.Reachable && n.Primary
+		cannotStart := !svc.Up() && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart) &&
+			c.Elapsed(n.View.DownSince) >= StallAfter
+		return hasData && restarts < MaxAttempts && !cannotStart
 	}
 	if f != nil && f.Proof != "" && c.State.Switchover == nil && !slices.ContainsFunc(c.Serving, mayServe) {
 		return ""
