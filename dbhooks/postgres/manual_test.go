@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -70,6 +71,27 @@ func TestPausedStartBesideAnotherPrimary(t *testing.T) {
 	next.answers(currentTimeline, "00000004") // epoch 2 may have taken timeline 3
 	old.start()
 	old.answers("select pg_is_in_recovery()", "t")
+}
+
+// Until its first checkpoint, a promoted server's WAL is read from the old timeline, whose last
+// segment has been renamed for the archiver.
+func TestPauseBeforeTheFirstCheckpointKeepsThePrimary(t *testing.T) {
+	t.Parallel()
+	old, next, _ := archiving(t)
+	old.archived()
+	old.ask("insert into t values (1)")
+	next.comesTo("1", "select count(*) from t")
+	before := next.until("it streams", func(in ferryman.Instance) bool { return in.Streaming }).History
+	old.stopWith(syscall.SIGQUIT)
+	checkpointer, err := strconv.Atoi(next.ask("select pid from pg_stat_activity where backend_type = 'checkpointer'"))
+	succeed(t, err)
+	succeed(t, syscall.Kill(checkpointer, syscall.SIGSTOP))
+	history := next.promoteAt(2).History
+	next.setCluster(dbhooks.ClusterInfo{Paused: true, Histories: []string{before, history}})
+	succeed(t, syscall.Kill(checkpointer, syscall.SIGCONT))
+	next.stopWith(syscall.SIGINT)
+	next.start()
+	next.answers("select pg_is_in_recovery()", "f")
 }
 
 func TestRemoveInterlock(t *testing.T) {

@@ -90,6 +90,9 @@ func (l *log) at(timeline uint32, at lsn) ([]byte, error) {
 	}
 	if name := segmentName(timeline, at, l.segment); name != l.name {
 		f, err := os.Open(filepath.Join(l.dir, name))
+		if errors.Is(err, os.ErrNotExist) { // a promotion renames it if WAL is archived
+			f, err = os.Open(filepath.Join(l.dir, name+partialSuffix))
+		}
 		if err != nil {
 			return nil, errors.Join(errEnd, err)
 		}
