@@ -258,6 +258,7 @@ func TestWorldOnceMore(t *testing.T) {
 		1003340006523: "a rollout is restarting the replica that is ahead of a restarted primary",
 		3340010084:    "an undo of the agents follows an aborted update of the databases",
 		3340013477:    "the primary restarts empty, and the only other copy has a crashing version",
+		2003350014318: "an engine without a primary keeps restarting a crashing third version",
 		3280001496:    "the primary restarts two histories behind its only candidate",
 		3290003467:    "the only node left was fenced on a history from before the first promotion",
 		753300001991:  "a replica from before a restore resynchronizes by itself and confirms a write",

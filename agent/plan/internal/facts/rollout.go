@@ -149,17 +149,19 @@ func (r Rollout) OldVersionCrashes() bool {
 
 // StaysDownUntilUpdated reports whether n's database has exited on a last complete version that
 // keeps crashing, while two other versions are in play. It is not started again before its update,
-// so its version does not count as running. Without a writable primary, every node may be needed.
+// so its version does not count as running. A primary that is not writable may need any node.
 func (c *Cluster) StaysDownUntilUpdated(n upgrade.Node) bool {
 	if c.HasRoles() || !c.State.Rollout.Open() || !c.Rollout(ferryman.PartAgents).Status.Done() {
 		return false
 	}
 	r := c.Rollout(ferryman.PartDatabase)
-	if r.Status != ferryman.PartOpen || r.First || c.IsUpdating(n.ID()) {
+	service := c.Updates()[n.ID()].Service
+	updating := c.IsUpdating(n.ID()) && (n.Slot == "" || service == "" || service == n.Slot)
+	if r.Status != ferryman.PartOpen || r.First || updating {
 		return false
 	}
 	if n.Primary || !n.View.Reachable || len(n.View.Status.Services) == 0 ||
-		!c.PrimaryService().Instance.Writable || c.RoleChange() != "" {
+		c.SinglePrimary && !c.PrimaryService().Instance.Writable || c.RoleChange() != "" {
 		return false
 	}
 	for _, svc := range n.View.Status.Services {
