@@ -19,6 +19,8 @@ func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, 
 		return current, true
 	case c.HasDrifted(svc):
 		return complete, true
+	case anyComplete && isEmptyWithStrayVersion(c, svc):
+		return goalForNewNode(c, complete, svc.Tier), true
 	case svc.Up() || anyComplete && installed:
 		return ferryman.Goal{Target: svc.Selected}, true
 	case anyComplete:
@@ -30,6 +32,14 @@ func goalFor(c *facts.Cluster, svc ferryman.ServiceStatus) (goal ferryman.Goal, 
 		return r.To, true // even if a newer desired state is waiting for this rollout
 	}
 	return c.State.Desired(ferryman.PartDatabase), true
+}
+
+// isEmptyWithStrayVersion reports whether a server still awaits its first clone with the version of
+// a desired state that was superseded during the bootstrap.
+func isEmptyWithStrayVersion(c *facts.Cluster, svc ferryman.ServiceStatus) bool {
+	r, in := c.Rollout(ferryman.PartDatabase), svc.Instance
+	return c.SinglePrimary && !in.Initialised && in.Epoch == 0 && c.State.Rollout.Open() &&
+		svc.Selected.Version != r.From.Target.Version && svc.Selected.Version != r.To.Target.Version
 }
 
 // goalForNewNode returns the last complete version or, if no node runs that any more, the version

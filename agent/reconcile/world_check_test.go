@@ -70,7 +70,7 @@ func (w *world) check() {
 	versions := map[string]bool{}
 	for id := range w.state.Members {
 		n := w.byID(id)
-		if n.db.running {
+		if n.db.running && n.db.initialised { // an empty server exchanges no data with the others
 			versions[n.db.launched.Version] = true
 		}
 		for _, p := range n.procs {
