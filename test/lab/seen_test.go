@@ -450,7 +450,8 @@ func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
 	s.led(t, "a document is refused", func(m metrics) error {
 		return errors.Join(m.says(7, "ferryman_desired_generation"), m.says(1, "ferryman_desired_refused"), m.says(old, "ferryman_accepted_generation"))
 	})
-	publish(8, len(labHosts), "maxmemory-policy: nonsense")
+	// This passes the preflight: a starting server lowers the limit, but a running one refuses it.
+	publish(8, len(labHosts), `maxclients: "2000000"`)
 	s.led(t, "a rollout was carried back", func(m metrics) error {
 		return errors.Join(m.says(0, "ferryman_desired_refused"), m.says(8, "ferryman_desired_generation"), m.says(8, "ferryman_accepted_generation"),
 			m.says(8, "ferryman_rollout_generation"), m.says(0, "ferryman_rollout_open"), m.says(1, "ferryman_rollout_status", `part="database"`, `status="reverted"`),
