@@ -7,6 +7,7 @@ import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/upgrade"
 )
 
 // This file asks the API server for hosts. A "minimal" server accepts only a total, creates the
@@ -78,7 +79,8 @@ func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
 			return
 		}
 	}
-	if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) {
+	atRisk := slices.ContainsFunc(c.Staying, func(n upgrade.Node) bool { return isReportedLost(c, n) })
+	if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) && !atRisk {
 		p.move(ferryman.Transition{Kind: ferryman.MoveForgetRequest})
 	}
 }
@@ -93,6 +95,14 @@ func pendingHostRequest(c *facts.Cluster) *ferryman.HostRequest {
 		return nil
 	}
 	return r
+}
+
+// isReportedLost reports whether the API server was recently told that n's host is lost. The server
+// destroys such a host in the background, even if it has come back since.
+func isReportedLost(c *facts.Cluster, n upgrade.Node) bool {
+	r := pendingHostRequest(c)
+	return r != nil && !c.View.Hosts.Minimal && slices.Contains(r.Lost, n.Name()) &&
+		c.Now.Sub(r.At) < c.View.Limits.ProvisionTimeout.Std()
 }
 
 func describeRequest(c *facts.Cluster, r *ferryman.HostRequest) string {

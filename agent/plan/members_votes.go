@@ -27,7 +27,7 @@ func countSeats(c *facts.Cluster) (s seats) {
 		case n.Suffrage == ferryman.Voter || demotedForRestart:
 			s.voters = append(s.voters, n)
 		case n.Suffrage == ferryman.Nonvoter && n.Member.Want == ferryman.WantActive &&
-			n.View.CaughtUp && n.View.Reachable && !n.Carried:
+			n.View.CaughtUp && n.View.Reachable && !n.Carried && !isReportedLost(c, n):
 			s.candidates = append(s.candidates, n)
 		}
 	}
