@@ -227,8 +227,8 @@ func (n *instance) archived() {
 func TestCloneFromPgBackRest(t *testing.T) {
 	t.Parallel()
 	primary, repo := newInstance(t, server(t), nil), t.TempDir()
-	if _, err := exec.LookPath("pgbackrest"); err != nil || os.Getenv("POSTGRES_SERVER") != "" {
-		t.Skip("needs pgbackrest and the server of the same system; scripts/lab/test runs this")
+	if _, err := exec.LookPath("pgbackrest"); err != nil {
+		t.Skip("pgbackrest is not installed; scripts/lab/test installs it and runs this")
 	}
 	_, port, _ := strings.Cut(primary.cfg.Address, ":")
 	succeed(t, os.WriteFile(repo+"/conf", fmt.Appendf(nil, "[global]\nrepo1-path=%[1]s\n"+
