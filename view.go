@@ -47,6 +47,8 @@ type NodeView struct {
 	HealthySince time.Time `json:"healthySince,omitzero"`
 	// DownSince is when this leader first saw them unhealthy; zero while they are healthy.
 	DownSince time.Time `json:"downSince,omitzero"`
+	// StoppedAt is when this leader last saw a service end that had loaded its data, or zero.
+	StoppedAt time.Time `json:"stoppedAt,omitzero"`
 	// Moved is when this leader last saw progress in an Instance.Work, or zero.
 	Moved time.Time `json:"moved,omitzero"`
 	// StalledSince is when the node's replica stopped receiving data while behind the primary, or

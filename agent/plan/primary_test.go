@@ -116,6 +116,8 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 		{"another does not answer just now", up(70, "h").silent("n3", time.Second), "", "comparing"},
 		{"another's database is about to start", up(70, "h").stopped("n3").down("n3", time.Second), "start n3", "comparing"},
 		{"it does not for long", up(70, "h").stopped("n3").down("n3", 5*time.Second), promoted + "; start n3", ""},
+		{"a replica that was disconnected for long has just stopped", up(70, "h").stopped("n3").down("n3", time.Minute).
+			view("n3", func(v *ferryman.NodeView) { v.StoppedAt = t0.Add(-time.Second) }), "start n3", "comparing"},
 		{"another loads its data", up(70, "h").instance("n3", loads).down("n3", time.Second), "", "comparing"},
 		{"it loads them itself", up(70, "h").instance("n1", loads), "", "working"},
 		{"others may hold what was acknowledged", sync(has(up(70, "h"), "n2", "h", 71).silent("n3", time.Minute/2), 1), "", "primary-behind"},

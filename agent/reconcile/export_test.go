@@ -38,8 +38,8 @@ func HealthySince(old ferryman.NodeView, s ferryman.NodeStatus, at time.Time) ti
 }
 
 // See takes what one member said into the view, as the leader does.
-func See(v *ferryman.View, p ferryman.Primary, id ferryman.NodeID, old ferryman.NodeView, s ferryman.NodeStatus, at time.Time) (worked time.Time) {
+func See(v *ferryman.View, p ferryman.Primary, id ferryman.NodeID, old ferryman.NodeView, s ferryman.NodeStatus, at time.Time) (moved, stopped time.Time) {
 	seen := statusResult{node: id, status: s, at: at}
 	v.Written = written(v.Written, p, seen)
-	return lastProgress(old, seen)
+	return lastProgress(old, seen), lastStop(old, seen)
 }

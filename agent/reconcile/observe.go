@@ -113,7 +113,7 @@ func (t *term) recordStatus(w *watch, seen statusResult) {
 		now.Status, now.Known, now.Reachable, now.Error, now.Contact = seen.status, true, true, "", seen.at
 		now.HealthySince = healthySince(old, seen)
 		s, index := t.Store.State()
-		now.Moved = lastProgress(old, seen)
+		now.Moved, now.StoppedAt = lastProgress(old, seen), lastStop(old, seen)
 		t.view.Written = written(t.view.Written, s.Primary, seen)
 		now.StalledSince = stalledSince(old, seen, s.Primary, t.view.Written)
 		switch {
@@ -201,6 +201,18 @@ func lastProgress(old ferryman.NodeView, seen statusResult) time.Time {
 		}
 	}
 	return old.Moved
+}
+
+// lastStop returns when one of the node's services last ended. A service that had not loaded its
+// data does not count, so that one which keeps failing to start is not expected back forever.
+func lastStop(old ferryman.NodeView, seen statusResult) time.Time {
+	for _, svc := range seen.status.Services {
+		before, _ := old.Status.Service(svc.Slot)
+		if before.Instance.Running && before.Instance.History != "" && !svc.Instance.Running {
+			return seen.at
+		}
+	}
+	return old.StoppedAt
 }
 
 // written returns the primary's position if seen shows the writable primary, and old otherwise.

@@ -261,6 +261,7 @@ func TestWorldOnceMore(t *testing.T) {
 		2003350014318: "an engine without a primary keeps restarting a crashing third version",
 		753360001194:  "empty servers run the versions of two desired states that a bootstrap outlasted",
 		3003370001695: "a host comes back while the API server is about to destroy it",
+		1003380004143: "the replica that is ahead of a restarted primary is stopped after a long wait",
 		3280001496:    "the primary restarts two histories behind its only candidate",
 		3290003467:    "the only node left was fenced on a history from before the first promotion",
 		753300001991:  "a replica from before a restore resynchronizes by itself and confirms a write",

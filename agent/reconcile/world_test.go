@@ -267,7 +267,7 @@ func (w *world) observe() {
 		}
 		n.polls++
 		status := w.status(n)
-		v.Moved = reconcile.See(&w.view, w.state.Primary, id, v, status, w.now)
+		v.Moved, v.StoppedAt = reconcile.See(&w.view, w.state.Primary, id, v, status, w.now)
 		v.Status, v.Known, v.Contact, v.Reachable = status, true, w.now, true
 		v.CaughtUp = n.polls >= 2 && w.raft[id] != ""
 		if ok, _ := v.Status.Healthy(); !ok {

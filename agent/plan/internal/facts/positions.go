@@ -151,7 +151,7 @@ func (c *Cluster) ExpectedReplica() string {
 		}
 		away := c.UnreachableFor(n)
 		if n.View.Reachable {
-			away = c.Elapsed(Later(n.View.DownSince, n.Member.Joined))
+			away = c.Elapsed(Later(outSince(n), n.Member.Joined))
 		}
 		if away < ReportGrace {
 			return n.Name()
@@ -184,9 +184,14 @@ func (c *Cluster) AbsentReplicaAhead() string {
 // and knows its position from disk.
 func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
 	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+	updating := c.Updates()[n.ID()].Part == ferryman.PartDatabase // an installation can take minutes
 	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && svc.Traits.TellsDown &&
-		c.Elapsed(Later(n.View.DownSince, n.View.Moved)) < StallAfter
+		(updating || c.Elapsed(Later(outSince(n), n.View.Moved)) < StallAfter)
 }
+
+// outSince returns since when n's database has been unable to report its position. A replica is
+// unhealthy for as long as it has no primary, which can be long before it stops.
+func outSince(n upgrade.Node) time.Time { return Later(n.View.DownSince, n.View.StoppedAt) }
 
 // PrimaryOnForeignHistory reports whether the primary's data are on a history that no promotion by
 // this cluster can have started. An engine that does not read its history from disk may invent one
