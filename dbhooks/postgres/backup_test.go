@@ -462,7 +462,7 @@ func TestManagedBackupVerificationFindsCorruption(t *testing.T) {
 			c.bootstrap(newInstance(t, server(t), map[string]string{"data_checksums": checksums}))
 			c.prepare()
 			c.primary.ask("insert into kv select generate_series(1, 1000)")
-			file := c.primary.inData(c.primary.ask("select pg_relation_filepath('kv')"))
+			relation := c.primary.ask("select pg_relation_filepath('kv')")
 			intact := c.backUp(c.primary, true)
 
 			c.parameters["max_connections"] = "200" // which replay must cope with
@@ -472,12 +472,13 @@ func TestManagedBackupVerificationFindsCorruption(t *testing.T) {
 			_, err := c.verify(c.primary, intact)
 			succeed(t, err)
 
-			f, err := os.OpenFile(file, os.O_WRONLY, 0)
+			f, err := os.OpenFile(c.primary.inData(relation), os.O_WRONLY, 0)
 			succeed(t, err)
 			_, err = f.WriteAt([]byte(strings.Repeat("\x00\xff", 8)), 8192+8)
 			succeed(t, err, f.Close())
 			_, err = c.verify(c.primary, c.backUp(c.primary, true))
-			failsAs(t, err, dbhooks.ErrDamagedBackup, "block 1")
+			// Recent versions of pgBackRest find the page themselves, and do not name its block.
+			failsAs(t, err, dbhooks.ErrDamagedBackup, relation)
 		})
 	}
 }
