@@ -79,7 +79,19 @@ func newUpdateQueue(c *facts.Cluster, r facts.Rollout, remaining, due []upgrade.
 		running: r.Units(c.Nodes), fallback: r.From.Target,
 	}
 	maps.Copy(q.open, c.Updates())
-	if r.Part != ferryman.PartDatabase || r.Status != ferryman.PartOpen || !r.OldVersionCrashes() {
+	if r.Status != ferryman.PartOpen {
+		return q
+	}
+	if r.Part == ferryman.PartAgents {
+		// An agent that cannot keep the old version goes first, straight to the new one.
+		q.running = slices.DeleteFunc(q.running, q.rejectedOldVersion)
+		later := slices.DeleteFunc(slices.Clone(due), q.rejectedOldVersion)
+		q.due = append(slices.DeleteFunc(slices.Clone(due), func(n upgrade.Node) bool {
+			return !q.rejectedOldVersion(n)
+		}), later...)
+		return q
+	}
+	if !r.OldVersionCrashes() {
 		return q
 	}
 	// No node may return to the old version, so those go first whose update leaves two versions.
@@ -95,6 +107,14 @@ func newUpdateQueue(c *facts.Cluster, r facts.Rollout, remaining, due []upgrade.
 		return cmp.Or(cmp.Compare(q.tier(a), q.tier(b)), cmp.Compare(rank(a), rank(b)))
 	})
 	return q
+}
+
+// rejectedOldVersion reports whether n's host has tried the last complete agent version and has
+// fallen back to another one.
+func (q updateQueue) rejectedOldVersion(n upgrade.Node) bool {
+	r := q.r
+	return r.Part == ferryman.PartAgents && r.Status == ferryman.PartOpen && upgrade.PutBack(n, r.From) &&
+		!n.At(r.Part, r.From.Target) && !n.At(r.Part, r.To.Target)
 }
 
 func (q updateQueue) tier(n upgrade.Node) int { return upgrade.TierOf(q.c.Tiers, n) }
@@ -160,7 +180,7 @@ func (q updateQueue) strayVersion() (upgrade.Node, bool) {
 	}
 	for _, n := range q.remaining {
 		available := !q.isOpen(n) && n.View.Reachable && n.Member.Want == ferryman.WantActive &&
-			!awaitsReclone(q.c, n, r.From)
+			!awaitsReclone(q.c, n, r.From) && !q.rejectedOldVersion(n)
 		if available && !n.At(r.Part, from) && r.KeepsTwoVersions(r.Units(q.c.Nodes), from, from, n) {
 			return n, true
 		}
