@@ -157,7 +157,7 @@ func (l *log) next(timeline uint32, at lsn) (lsn, error) {
 	l.record = record
 	sum := crc32.Checksum(record[recordHead:], castagnoli)
 	sum = crc32.Update(sum, castagnoli, record[:20])
-	if sum != binary.LittleEndian.Uint32(record[20:]) {
+	if sum != binary.LittleEndian.Uint32(record[20:]) || l.isStale(timeline, at, record) {
 		return 0, errEnd
 	}
 	end = (end + 7) &^ 7
@@ -165,6 +165,20 @@ func (l *log) next(timeline uint32, at lsn) (lsn, error) {
 		end += l.segment - end%l.segment
 	}
 	return lsn(end), nil
+}
+
+// isStale reports whether a record with a valid checksum is left over from an earlier use of its
+// segment file. A standby writes only the bytes that it receives, so old records can follow the
+// last one on the same page. They give themselves away by the LSN of their predecessor, which may
+// lie in an earlier segment only for the first record of a segment, or of a page that a crash
+// recovery has overwritten.
+func (l *log) isStale(timeline uint32, at lsn, record []byte) bool {
+	previous, segment := lsn(binary.LittleEndian.Uint64(record[8:])), at-at%lsn(l.segment)
+	if previous >= segment || uint64(at)%l.page == l.head(at) {
+		return previous >= at
+	}
+	first, err := l.firstRecord(timeline, segment)
+	return err == nil && first != at
 }
 
 // end returns the timeline and end LSN of the last complete record, reading from the record at from
