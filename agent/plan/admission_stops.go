@@ -12,8 +12,9 @@ import (
 func (a *admission) checkUpdateStop(n upgrade.Node) upgrade.Gate {
 	c, ahead := a.c, a.updatesAhead(n.ID())
 	// A primary that rejects writes is fenced regardless of the budget, and its status lags behind.
-	if sw := c.State.Switchover; sw != nil && sw.From != n.ID() && c.PrimaryService().Traits.FenceStops &&
-		a.busy[lane{node: sw.From, service: sw.Slot}] == ferryman.OpFence {
+	sw, primary := c.State.Switchover, c.PrimaryService()
+	if sw != nil && sw.From != n.ID() && primary.Traits.FenceStops &&
+		(primary.Instance.Refuses != "" || a.busy[lane{node: sw.From, service: sw.Slot}] == ferryman.OpFence) {
 		if gate := upgrade.Room(c.State, map[ferryman.NodeID]bool{sw.From: true}, n.ID()); !gate.Open() {
 			return gate
 		}

@@ -263,6 +263,7 @@ func TestWorldOnceMore(t *testing.T) {
 		3003370001695: "a host comes back while the API server is about to destroy it",
 		1003380004143: "the replica that is ahead of a restarted primary is stopped after a long wait",
 		3003390011455: "new hosts cannot keep the last complete agent version, and a newer one waits",
+		1003400013123: "an update stops a replica just before a primary with a full disk is fenced",
 		3280001496:    "the primary restarts two histories behind its only candidate",
 		3290003467:    "the only node left was fenced on a history from before the first promotion",
 		753300001991:  "a replica from before a restore resynchronizes by itself and confirms a write",
