@@ -219,7 +219,7 @@ var table = []stage{
 	{name: "the lab itself", seconds: 60, suite: suite{packages: "./scripts/lab"},
 		needs: "image", env: "FERRYMAN_LAB_ITSELF=1", covers: "scripts/lab/"},
 
-	// Debian 12's pgBackRest does not support these versions.
+	// These versions need a newer pgBackRest than Debian 12's.
 	{name: "PostgreSQL 18", seconds: 520, suite: postgresEngine, skip: "ManagedBackup.*",
 		needs: "postgresql=18 pgbackrest=18", covers: postgresCode},
 	{name: "PostgreSQL 17", seconds: 520, suite: postgresEngine, skip: "ManagedBackup.*",
@@ -284,7 +284,7 @@ var table = []stage{
 		covers: hostCode + "dbhooks/exec/ test/lab/postgresql"},
 	{name: "units on hosts", seconds: 120, suite: hosts(3), tests: "UnitsOnHosts",
 		covers: hostCode + "test/lab/units test/lab/redis_faults"},
-	{name: "hosts that are seen", seconds: 90, suite: hosts(3), tests: "HostsThatAreSeen",
+	{name: "hosts that are seen", seconds: 90, suite: hosts(3), tests: "HostsThatAreSeen", needs: "apt=prometheus",
 		covers: "agent/telemetry internal/liveness/ test/lab/seen"},
 	{name: "hosts on bad networks", seconds: 150, suite: hosts(3), tests: "HostsOnBadNetworks",
 		covers: "agent/lease/ internal/leasing/ agent/cluster/ agent/rpc/ test/lab/networks"},
