@@ -171,7 +171,8 @@ func (l *log) next(timeline uint32, at lsn) (lsn, error) {
 // segment file. A standby writes only the bytes that it receives, so old records can follow the
 // last one on the same page. They give themselves away by the LSN of their predecessor, which may
 // lie in an earlier segment only for the first record of a segment, or of a page that a crash
-// recovery has overwritten.
+// recovery has overwritten. An old record in one of those two places is not recognized: the exact
+// predecessor is unknown when reading begins there.
 func (l *log) isStale(timeline uint32, at lsn, record []byte) bool {
 	previous, segment := lsn(binary.LittleEndian.Uint64(record[8:])), at-at%lsn(l.segment)
 	if previous >= segment || uint64(at)%l.page == l.head(at) {
