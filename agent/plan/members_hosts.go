@@ -79,8 +79,7 @@ func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
 			return
 		}
 	}
-	atRisk := slices.ContainsFunc(c.Staying, func(n upgrade.Node) bool { return isReportedLost(c, n) })
-	if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) && !atRisk {
+	if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveForgetRequest})
 	}
 }
@@ -100,9 +99,8 @@ func pendingHostRequest(c *facts.Cluster) *ferryman.HostRequest {
 // isReportedLost reports whether the API server was recently told that n's host is lost. The server
 // destroys such a host in the background, even if it has come back since.
 func isReportedLost(c *facts.Cluster, n upgrade.Node) bool {
-	r := pendingHostRequest(c)
-	return r != nil && !c.View.Hosts.Minimal && slices.Contains(r.Lost, n.Name()) &&
-		c.Now.Sub(r.At) < c.View.Limits.ProvisionTimeout.Std()
+	since := c.Now.Add(-c.View.Limits.ProvisionTimeout.Std())
+	return !c.View.Hosts.Minimal && c.Steps.ReportedLostAfter(n.Name(), since)
 }
 
 func describeRequest(c *facts.Cluster, r *ferryman.HostRequest) string {

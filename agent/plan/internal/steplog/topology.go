@@ -1,6 +1,7 @@
 package steplog
 
 import (
+	"slices"
 	"time"
 
 	"ferryman"
@@ -17,4 +18,11 @@ func (l Log) ForTopology(op ferryman.Op, generation uint64, after time.Time) Att
 		}
 	}
 	return found
+}
+
+// ReportedLostAfter reports whether a request for hosts after t has named the given host as lost.
+func (l Log) ReportedLostAfter(host string, t time.Time) bool {
+	return l.newest(func(st *ferryman.Step) bool {
+		return st.Op == ferryman.OpRequestHosts && st.Since.After(t) && slices.Contains(st.Args.Lost, host)
+	}) != nil
 }
