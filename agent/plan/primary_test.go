@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -319,3 +320,33 @@ func TestSwitchover(t *testing.T) {
 }
 
 func inEpoch3(st *ferryman.Step) { st.Args.Epoch = 3 }
+
+func TestRestartedPrimaryWaitsOnlyForAnUpdateThatRuns(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name  string
+		hold  func(*sit)
+		waits bool
+	}{
+		{"running", func(*sit) {}, true},
+		{"frozen", func(x *sit) { x.s.Frozen = &ferryman.Hold{By: "root", At: t0} }, false},
+		{"halted", func(x *sit) {
+			x.database(func(p *ferryman.PartProgress) { p.Status = ferryman.PartHalted })
+		}, false},
+	} {
+		x := calm(3).upgrade().carrying(ferryman.PartDatabase, "n3").did(ferryman.OpStart, "n1", nil).
+			instance("n1", func(in *instance) { in.Writable = false }).
+			service("n3", func(s *ferryman.ServiceStatus) {
+				s.Traits.TellsDown, s.Unit.Active = true, false
+				s.Instance = instance{Initialised: true, History: "h", Position: 75}
+			}).down("n3", time.Minute)
+		x.s.Format = ferryman.FormatControls
+		test.hold(x)
+		promoted := slices.ContainsFunc(plan.Next(x.s, x.v, t0).Steps, func(st step) bool {
+			return st.Op == ferryman.OpPromote
+		})
+		if promoted == test.waits {
+			t.Errorf("%s update: the primary is promoted: %t, want %t", test.name, promoted, !test.waits)
+		}
+	}
+}

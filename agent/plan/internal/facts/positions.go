@@ -184,7 +184,9 @@ func (c *Cluster) AbsentReplicaAhead() string {
 // and knows its position from disk.
 func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
 	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
-	updating := c.Updates()[n.ID()].Part == ferryman.PartDatabase // an installation can take minutes
+	// An installation can take minutes, but nothing starts n if its update is on hold.
+	updating := c.Updates()[n.ID()].Part == ferryman.PartDatabase && c.State.Frozen == nil &&
+		c.Rollout(ferryman.PartDatabase).Status != ferryman.PartHalted
 	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && svc.Traits.TellsDown &&
 		(updating || c.Elapsed(Later(outSince(n), n.View.Moved)) < StallAfter)
 }
