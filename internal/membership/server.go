@@ -165,7 +165,8 @@ func checkServiceAddresses(s ferryman.State, m ferryman.Member, alive func(ferry
 		}
 		same := func(other ferryman.Service) bool { return strings.EqualFold(other.Address, service.Address) }
 		for id, other := range s.Members {
-			if !other.Lost && slices.ContainsFunc(other.Services, same) && alive(id) {
+			// A member with m's name is its predecessor on the same host; see replaceDead.
+			if !other.Lost && other.Name != m.Name && slices.ContainsFunc(other.Services, same) && alive(id) {
 				return fmt.Errorf("%w: node %s already has the database address %s; set the address of "+
 					"this host in the agent's configuration", ferryman.ErrConflict, other.Name, service.Address)
 			}

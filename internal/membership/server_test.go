@@ -10,10 +10,12 @@ func TestJoinWithTheDatabaseAddressOfAMember(t *testing.T) {
 	for _, tt := range []struct {
 		member, joiner string
 		dead, refused  bool
+		reinstalled    bool
 	}{
 		{member: "db2:5432", joiner: "DB2:5432", refused: true},
 		{member: "192.0.2.2:5432", joiner: "192.0.2.2:5432", refused: true},
 		{member: "db2:5432", joiner: "db2:5432", dead: true},
+		{member: "db2:5432", joiner: "db2:5432", reinstalled: true},
 		{member: "db2:5432", joiner: "db2:5433"},
 		{member: "127.0.0.1:5432", joiner: "127.0.0.1:5432"},
 		{member: "localhost:5432", joiner: "localhost:5432"},
@@ -23,6 +25,9 @@ func TestJoinWithTheDatabaseAddressOfAMember(t *testing.T) {
 			"n2": {Name: "n2", Services: []ferryman.Service{{Address: tt.member}}},
 		}}
 		joiner := ferryman.Member{Name: "n3", Services: []ferryman.Service{{Address: tt.joiner}}}
+		if tt.reinstalled {
+			joiner.Name = "n2"
+		}
 		err := checkServiceAddresses(s, joiner, func(ferryman.NodeID) bool { return !tt.dead })
 		if (err != nil) != tt.refused {
 			t.Errorf("%+v: got %v", tt, err)
