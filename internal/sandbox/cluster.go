@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -46,6 +47,9 @@ type Cluster struct {
 	Server   *exec.Cmd
 	Done     chan error
 	owner    *os.File // locked while the demo runs
+
+	// preparing serializes prepareHost, which derives a host's addresses from the earlier hosts.
+	preparing sync.Mutex
 }
 
 // New creates the demo's directory with a copy of the program, the cluster's CA and the releases.

@@ -31,6 +31,8 @@ var firstHost = source.HostRequest{NumDesiredHosts: 1}
 // prepareHost fills a host's directory with a certificate, a configuration and, on the first host,
 // the bootstrap marker.
 func (s *Cluster) prepareHost(_ context.Context, name, dir string) (apiserver.Command, error) {
+	s.preparing.Lock()
+	defer s.preparing.Unlock()
 	peer, database, err := s.Network.Add(name)
 	if err != nil {
 		return apiserver.Command{}, err
