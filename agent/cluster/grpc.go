@@ -29,7 +29,8 @@ const (
 // credentials in the dial options and of the server's interceptors, which use [SenderOf].
 type GRPCTransport struct {
 	noFastPath
-	rpcs
+	addressed
+	id      string
 	manager *transport.Manager
 	ctx     context.Context // cancelled by Abort
 	abort   context.CancelFunc
@@ -50,7 +51,7 @@ var _ Transport = (*GRPCTransport)(nil)
 // include credentials. Keepalive, backoff, limits and deadlines are set here.
 func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
 	// Heartbeats are at most a third of cfg.Heartbeat apart, or of the default's.
-	t := &GRPCTransport{idle: max(cfg.Heartbeat, NewConfig().Heartbeat)}
+	t := &GRPCTransport{id: cfg.ID, idle: max(cfg.Heartbeat, NewConfig().Heartbeat)}
 	t.pace.setTimeout(cfg.Lease)
 	t.ctx, t.abort = context.WithCancel(context.Background())
 	votes := max(cfg.Election, 100*time.Millisecond)
@@ -71,7 +72,7 @@ func NewGRPCTransport(cfg Config, dial ...grpc.DialOption) *GRPCTransport {
 	t.manager = transport.New(raft.ServerAddress(cfg.Address), append(options, dial...),
 		// Without it a peer behind a black hole goes unnoticed for many seconds.
 		transport.WithHeartbeatTimeout(cfg.Lease))
-	t.rpcs = t.manager.Transport().(rpcs)
+	t.addressed = addressed{t.manager.Transport().(rpcs), new(sync.Map)}
 	return t
 }
 
@@ -88,7 +89,7 @@ func ServerOptions() []grpc.ServerOption {
 
 // Register registers the transport's service on s. The interceptors of s must authorize every unary
 // and streaming call, or any client could depose the leader.
-func (t *GRPCTransport) Register(s grpc.ServiceRegistrar) { t.manager.Register(s) }
+func (t *GRPCTransport) Register(s grpc.ServiceRegistrar) { t.manager.Register(recipient{s, t.id}) }
 
 // SetHeartbeatHandler does nothing; see noFastPath.
 func (t *GRPCTransport) SetHeartbeatHandler(f func(raft.RPC)) { t.noFastPath.SetHeartbeatHandler(f) }
@@ -105,7 +106,7 @@ func (t *GRPCTransport) AppendEntries(
 			t.pace.requestNext()
 		}
 	}
-	return t.rpcs.AppendEntries(id, target, args, resp)
+	return t.addressed.AppendEntries(id, target, args, resp)
 }
 
 // Abort cancels all current and future calls.
@@ -127,7 +128,7 @@ func (t *GRPCTransport) unary(votes time.Duration) grpc.UnaryClientInterceptor {
 			if method == raftService+"AppendEntries" {
 				limit = appendTimeout
 			}
-			ctx, cancel := context.WithTimeout(ctx, limit)
+			ctx, cancel := context.WithTimeout(t.withRecipient(ctx, cc), limit)
 			defer cancel()
 			defer context.AfterFunc(t.ctx, cancel)()
 			return invoke(ctx, method, req, reply, cc, opts...)
@@ -148,7 +149,7 @@ func (t *GRPCTransport) stream(
 	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 	open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(t.withRecipient(ctx, cc))
 	stop := context.AfterFunc(t.ctx, cancel)
 	s, err := open(ctx, desc, cc, method, opts...)
 	if err != nil {

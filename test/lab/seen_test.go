@@ -485,14 +485,21 @@ func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
 	s.whole(t)
 }
 
-// noMember is a host that has a certificate of the cluster and is not in it: its
-// agent's memory is put away, and its name is another's.
+// noMember checks a host that has a certificate of the cluster, but no Raft log. The host is
+// partitioned, because it would otherwise join as a new node after a few seconds.
 func (s site) noMember(t *testing.T, _ *harness.Recorder) {
 	before := s.whole(t)
 	host := harness.Others(before)[0]
-	s.run(t, host, `systemctl stop ferryman; mkdir /srv/kept; cd /var/lib/ferryman; mv raft node-id contacts.json journal.json /srv/kept; systemctl start ferryman`)
+	s.run(t, host, "systemctl stop ferryman")
+	for _, other := range labHosts {
+		if other != host {
+			s.lab(t, "cut", host, other)
+		}
+	}
+	s.run(t, host, `mkdir /srv/kept; cd /var/lib/ferryman; mv raft node-id contacts.json journal.json /srv/kept; systemctl start ferryman`)
 	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node has not joined a cluster yet", "[-]caught-up failed: no Raft leader is known", "[+]database ok")
 	s.run(t, host, `systemctl stop ferryman; cd /var/lib/ferryman; rm -rf raft node-id contacts.json journal.json; mv /srv/kept/* .; systemctl start ferryman`)
+	s.lab(t, "heal")
 	s.ready(t, host)
 	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch || len(harness.Names(after)) != len(labHosts) {
 		t.Errorf("it is epoch %d after %d, of %v\n%s", after.State.Primary.Epoch, before.State.Primary.Epoch, harness.Names(after), harness.EventLog(after))

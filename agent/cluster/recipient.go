@@ -1,0 +1,113 @@
+package cluster
+
+import (
+	"context"
+	"io"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// Raft messages do not name their recipient. A host whose data directory was emptied would answer
+// those for its previous ID, and could elect a leader that lacks the entries it had acknowledged.
+// The transport therefore sends the recipient's ID as metadata. Older agents omit and ignore it.
+const recipientKey = "raft-recipient"
+
+// addressed records which server each call is for. The underlying transport passes only the address
+// to gRPC, and a Raft configuration has one server per address.
+type addressed struct {
+	rpcs
+	ids *sync.Map // of raft.ServerID, by raft.ServerAddress
+}
+
+// withRecipient adds the ID of the server at cc's address to an outgoing call.
+func (a addressed) withRecipient(ctx context.Context, cc *grpc.ClientConn) context.Context {
+	if id, ok := a.ids.Load(raft.ServerAddress(cc.Target())); ok {
+		return metadata.AppendToOutgoingContext(ctx, recipientKey, string(id.(raft.ServerID)))
+	}
+	return ctx
+}
+
+func (a addressed) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	a.ids.Store(to, id)
+	return a.rpcs.AppendEntries(id, to, req, resp)
+}
+
+func (a addressed) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {
+	a.ids.Store(to, id)
+	return a.rpcs.AppendEntriesPipeline(id, to)
+}
+
+func (a addressed) RequestVote(
+	id raft.ServerID, to raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
+	a.ids.Store(to, id)
+	return a.rpcs.RequestVote(id, to, req, resp)
+}
+
+func (a addressed) RequestPreVote(
+	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
+	a.ids.Store(to, id)
+	return a.rpcs.RequestPreVote(id, to, req, resp)
+}
+
+func (a addressed) TimeoutNow(
+	id raft.ServerID, to raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
+	a.ids.Store(to, id)
+	return a.rpcs.TimeoutNow(id, to, req, resp)
+}
+
+func (a addressed) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
+	a.ids.Store(to, id)
+	return a.rpcs.InstallSnapshot(id, to, req, resp, data)
+}
+
+// recipient registers services that refuse the calls for another node.
+type recipient struct {
+	server grpc.ServiceRegistrar
+	id     string
+}
+
+func (r recipient) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	checked := *desc
+	checked.Methods, checked.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
+	for i, m := range desc.Methods {
+		checked.Methods[i].Handler = func(
+			srv any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor,
+		) (any, error) {
+			if err := r.check(ctx); err != nil {
+				return nil, err
+			}
+			return m.Handler(srv, ctx, decode, intercept)
+		}
+	}
+	for i, s := range desc.Streams {
+		checked.Streams[i].Handler = func(srv any, stream grpc.ServerStream) error {
+			if err := r.check(stream.Context()); err != nil {
+				return err
+			}
+			return s.Handler(srv, stream)
+		}
+	}
+	r.server.RegisterService(&checked, impl)
+}
+
+func (r recipient) check(ctx context.Context) error {
+	if ids := metadata.ValueFromIncomingContext(ctx, recipientKey); len(ids) > 0 && ids[0] != r.id {
+		return status.Errorf(codes.FailedPrecondition,
+			"node %s is not at this address; the agent here has another node ID and data_dir", ids[0])
+	}
+	return nil
+}
