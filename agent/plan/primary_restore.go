@@ -54,12 +54,24 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"report its replication position, in case the replica has more data", n.Name(), facts.ReportGrace, name)
 	} else if ahead, found := c.MostAdvancedReplica(); found {
 		yieldToReplica(c, p, n, ahead)
-	} else if name := c.AbsentReplicaAhead(); name != "" {
-		p.wait("comparing", n.ID(), "the primary %s has less data than %s, which is starting or has just "+
-			"stopped responding", n.Name(), name)
+	} else if absent, found := c.AbsentReplicaAhead(); found {
+		p.wait("comparing", n.ID(), "the primary %s has less data than %s, %s", n.Name(), absent.Name(),
+			describeAbsence(c, absent))
 	} else {
 		reopenPrimary(c, p, n)
 	}
+}
+
+// describeAbsence says why a primary is waiting for the replica n. Only an update can take long.
+func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
+	switch {
+	case !n.View.Reachable:
+		return "which has just stopped responding"
+	case c.Updates()[n.ID()].Part == ferryman.PartDatabase:
+		return "which is being updated; wait for the update, or run `ferryman freeze` to accept " +
+			"writes now and lose the transactions that only that replica has"
+	}
+	return "which is starting"
 }
 
 // yieldToReplica switches over from a primary that restarted with less data than to. Both nodes are

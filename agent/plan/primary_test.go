@@ -342,9 +342,14 @@ func TestRestartedPrimaryWaitsOnlyForAnUpdateThatRuns(t *testing.T) {
 			}).down("n3", time.Minute)
 		x.s.Format = ferryman.FormatControls
 		test.hold(x)
-		promoted := slices.ContainsFunc(plan.Next(x.s, x.v, t0).Steps, func(st step) bool {
-			return st.Op == ferryman.OpPromote
+		next := plan.Next(x.s, x.v, t0)
+		promoted := slices.ContainsFunc(next.Steps, func(st step) bool { return st.Op == ferryman.OpPromote })
+		explained := slices.ContainsFunc(next.Waits, func(w ferryman.Wait) bool {
+			return strings.Contains(w.Reason, "n3, which is being updated")
 		})
+		if explained != test.waits {
+			t.Errorf("%s update: got waits %v", test.name, next.Waits)
+		}
 		if promoted == test.waits {
 			t.Errorf("%s update: the primary is promoted: %t, want %t", test.name, promoted, !test.waits)
 		}

@@ -85,10 +85,8 @@ func newUpdateQueue(c *facts.Cluster, r facts.Rollout, remaining, due []upgrade.
 	if r.Part == ferryman.PartAgents {
 		// An agent that cannot keep the old version goes first, straight to the new one.
 		q.running = slices.DeleteFunc(q.running, q.rejectedOldVersion)
-		later := slices.DeleteFunc(slices.Clone(due), q.rejectedOldVersion)
-		q.due = append(slices.DeleteFunc(slices.Clone(due), func(n upgrade.Node) bool {
-			return !q.rejectedOldVersion(n)
-		}), later...)
+		q.due = slices.Clone(due)
+		slices.SortStableFunc(q.due, preferring(q.rejectedOldVersion))
 		return q
 	}
 	if !r.OldVersionCrashes() {
@@ -97,16 +95,19 @@ func newUpdateQueue(c *facts.Cluster, r facts.Rollout, remaining, due []upgrade.
 	// No node may return to the old version, so those go first whose update leaves two versions.
 	q.fallback = ferryman.Target{}
 	q.running = slices.DeleteFunc(q.running, c.StaysDownUntilUpdated)
-	rank := func(n upgrade.Node) int {
-		if r.KeepsTwoVersions(q.running, q.fallback, r.To.Target, n) {
-			return 0
-		}
-		return 1
-	}
+	safeFirst := preferring(func(n upgrade.Node) bool {
+		return r.KeepsTwoVersions(q.running, q.fallback, r.To.Target, n)
+	})
 	slices.SortStableFunc(q.due, func(a, b upgrade.Node) int {
-		return cmp.Or(cmp.Compare(q.tier(a), q.tier(b)), cmp.Compare(rank(a), rank(b)))
+		return cmp.Or(cmp.Compare(q.tier(a), q.tier(b)), safeFirst(a, b))
 	})
 	return q
+}
+
+// preferring returns an order in which the nodes that match come first.
+func preferring(match func(upgrade.Node) bool) func(a, b upgrade.Node) int {
+	rank := map[bool]int{true: 0, false: 1}
+	return func(a, b upgrade.Node) int { return rank[match(a)] - rank[match(b)] }
 }
 
 // rejectedOldVersion reports whether n's host has tried the last complete agent version and has

@@ -30,7 +30,7 @@ func advanceUpdates(c *facts.Cluster, p *proposal) {
 		}
 		u := nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
 		agent := u.Part == ferryman.PartAgents
-		held := c.State.Frozen != nil || u.r.Status == ferryman.PartHalted || agent && c.RoleChange() != ""
+		held := u.r.HoldsUpdates() || agent && c.RoleChange() != ""
 		switch {
 		case !held:
 			u.advance(p)

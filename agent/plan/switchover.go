@@ -279,5 +279,6 @@ func (sw switchover) promote(p *proposal) {
 
 func anyReplicaAhead(c *facts.Cluster) bool {
 	_, found := c.MostAdvancedReplica()
-	return found || c.AbsentReplicaAhead() != ""
+	_, absent := c.AbsentReplicaAhead()
+	return found || absent
 }

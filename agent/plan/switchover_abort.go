@@ -28,7 +28,6 @@ func (sw switchover) unfence(p *proposal) {
 // restore promotes an old primary that its fence shut down, after repair has started it.
 func (sw switchover) restore(p *proposal) {
 	c, svc := sw.c, sw.c.PrimaryService()
-	_, behind := c.MostAdvancedReplica()
 	switch expected := c.ExpectedReplica(); {
 	case sw.from.ID() == "" || !svc.Traits.FenceStops || sw.from.View.Reachable && svc.Instance.Writable:
 		endSwitchover(p)
@@ -37,7 +36,7 @@ func (sw switchover) restore(p *proposal) {
 	case !svc.Instance.Running:
 		p.wait("primary-down", sw.From, "the switchover was aborted; the primary %s, which had been "+
 			"shut down, is being restarted", sw.from.Name())
-	case behind || c.AbsentReplicaAhead() != "":
+	case anyReplicaAhead(c):
 		endSwitchover(p) // restorePrimary decides which node gets the writes
 	case expected != "" && !sw.keptAllWrites():
 		p.wait("comparing", sw.From, "the switchover was aborted; before accepting writes again, the primary "+

@@ -160,9 +160,9 @@ func (c *Cluster) ExpectedReplica() string {
 	return ""
 }
 
-// AbsentReplicaAhead returns the name of a member that is known to be ahead of the primary and is
-// expected to respond again shortly, or "".
-func (c *Cluster) AbsentReplicaAhead() string {
+// AbsentReplicaAhead returns a member that is known to be ahead of the primary and is expected to
+// respond again.
+func (c *Cluster) AbsentReplicaAhead() (upgrade.Node, bool) {
 	for _, n := range c.Serving {
 		in, live := c.LiveInstance(n)
 		if live || n.Primary || !n.Settings.Promotable() {
@@ -174,10 +174,10 @@ func (c *Cluster) AbsentReplicaAhead() string {
 		justSilent := !n.View.Reachable && in.Running && in.Role == ferryman.RoleReplica &&
 			c.UnreachableFor(n) < SurveyPatience
 		if (justSilent || c.startsBesideRestartedPrimary(n)) && in.History != "" && c.IsAhead(in, c.PrimaryInstance()) {
-			return n.Name()
+			return n, true
 		}
 	}
-	return ""
+	return upgrade.Node{}, false
 }
 
 // startsBesideRestartedPrimary reports whether the primary has restarted, and n is starting too
@@ -185,8 +185,7 @@ func (c *Cluster) AbsentReplicaAhead() string {
 func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
 	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
 	// An installation can take minutes, but nothing starts n if its update is on hold.
-	updating := c.Updates()[n.ID()].Part == ferryman.PartDatabase && c.State.Frozen == nil &&
-		c.Rollout(ferryman.PartDatabase).Status != ferryman.PartHalted
+	updating := c.Updates()[n.ID()].Part == ferryman.PartDatabase && !c.Rollout(ferryman.PartDatabase).HoldsUpdates()
 	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && svc.Traits.TellsDown &&
 		(updating || c.Elapsed(Later(outSince(n), n.View.Moved)) < StallAfter)
 }

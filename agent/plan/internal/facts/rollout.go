@@ -72,6 +72,11 @@ func (r Rollout) targetFor(n upgrade.Node) ferryman.Target {
 	return target
 }
 
+// HoldsUpdates reports whether even the node updates that have begun must not continue.
+func (r Rollout) HoldsUpdates() bool {
+	return r.c.State.Frozen != nil || r.Status == ferryman.PartHalted
+}
+
 // IsSuspended reports whether the part makes no progress until an operator acts or the rollout of
 // a newer desired state begins.
 func (r Rollout) IsSuspended() bool {
