@@ -102,7 +102,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 		blocked("other replicas may have more acknowledged writes (positions reported: "+
 			"%d, required: %d): bring those replicas back", reported, required)
 	case c.SwitchoverJustFailed(primary.ID(), to.ID()):
-		p.wait("primary-behind", primary.ID(), "%s; the switchover to that node failed and will be retried", behind)
+		blocked("the switchover to that node failed: wait for the next attempt")
 	default:
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: behind, Lost: leaving})
 	}

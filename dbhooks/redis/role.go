@@ -113,7 +113,8 @@ func (e *server) fence(ctx context.Context, st state, in info, args ferryman.Arg
 			}
 		}
 	}
-	if in, err = queryInfo(ctx, e.client); err != nil {
+	// No replica could ever reach the new replication ID of a server that has just loaded its AOF.
+	if in, err = e.readInfo(ctx); err != nil {
 		return ferryman.Result{}, err
 	}
 	return ferryman.Result{History: in.history(), Position: in.position()}, nil

@@ -139,7 +139,8 @@ var table = []stage{
 	{name: "operator commands", seconds: 50, suite: e2e, tests: "OperatorCommands", needs: "redis",
 		covers: "agent/plan/ agent/state/ cmd/agent/ test/e2e/operations"},
 	{name: "Redis comes back", seconds: 50, suite: e2eIsolated, needs: "redis",
-		tests:  "RedisComesBackFromNothing RedisDataOfTheRelease AFullDiskMovesThePrimary",
+		tests: "RedisComesBackFromNothing RedisPrimaryRestartsBehindItsReplicas RedisDataOfTheRelease " +
+			"AFullDiskMovesThePrimary",
 		covers: redisCode + "agent/plan/ test/e2e/together test/e2e/released test/e2e/full"},
 	{name: "demo", seconds: 110, command: "scripts/lab/demo demodb redis", needs: "redis-releases",
 		covers: "demo/ internal/sandbox/ apiserver/"},

@@ -5,6 +5,7 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -59,6 +60,46 @@ func TestRedisComesBackFromNothing(t *testing.T) {
 		}
 		t.Logf("client %s: %s; %d that were taken are lost", client.Name, harness.CountOutcomes(writes), len(lost))
 	}
+}
+
+// A Redis primary that loads its AOF can prove only the offset of its last mark, so its replicas
+// are ahead. Without automatic failover, a switchover is the only way to a writable primary.
+func TestRedisPrimaryRestartsBehindItsReplicas(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realRedis(t), backOnDisk)
+	c.open(t)
+	e := c.recording(t, "a", harness.Acknowledged, openRedis(true))
+	first := c.settle(t)
+	for r, kills := first, 0; r.State.Primary.Epoch == first.State.Primary.Epoch; r = c.settle(t) {
+		if kills++; kills > 3 {
+			t.Fatalf("no replica was ever ahead of the restarted primary\n%s", harness.EventLog(r))
+		}
+		c.wait(t, "the replicas' replication ID is recorded", func(r ferryman.Report) error {
+			in := harness.StatusOf(t, r, harness.Others(r)[0]).Services[0].Instance
+			if in.History != r.State.Primary.History {
+				return fmt.Errorf("got %s, want %s", r.State.Primary.History, in.History)
+			}
+			return nil
+		})
+		e.AwaitWrite(t)
+		host := harness.PrimaryHost(r)
+		process, err := os.FindProcess(harness.StatusOf(t, r, host).Services[0].Instance.PID)
+		if err == nil {
+			err = process.Kill()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		killed := harness.StartID(t, r, host)
+		c.wait(t, "a primary accepts writes again", func(r ferryman.Report) error {
+			services := harness.StatusOf(t, r, host).Services
+			if len(services) == 0 || services[0].Unit.StartID == killed || !services[0].Instance.Running {
+				return errors.New("the server has not restarted")
+			}
+			return e.AnsweredSince(services[0].Unit.Since)
+		})
+	}
+	verifyWrites(t, e, c)
 }
 
 // justBefore tells whether it was in the second before one of the ends, or while all were killed.
