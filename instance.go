@@ -66,6 +66,9 @@ type Instance struct {
 	// See Place.
 	History  string `json:"history,omitempty"`
 	Position uint64 `json:"position,omitempty"`
+	// Unproven is how far the data of a restarted instance probably extend beyond Position, which
+	// is then only the last position that the engine can prove.
+	Unproven Bytes `json:"unproven,omitempty"`
 	// Before is the last position in the previous history, or nil if the agent has seen no other.
 	Before *Place `json:"before,omitempty"`
 	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents

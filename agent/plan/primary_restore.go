@@ -34,6 +34,8 @@ func restorePrimary(c *facts.Cluster, p *proposal) {
 		p.wait("working", n.ID(), "the primary %s %s; it will accept writes afterwards", n.Name(), in.Work)
 	case in.Writable: // replicas that seem to be ahead of it were only observed later
 		reopenPrimary(c, p, n)
+	case in.Initialised && c.PrimaryOnForeignHistory(): // no replica can take over its writes
+		reopenPrimary(c, p, n)
 	default:
 		reopenUnlessBehind(c, p, n)
 	}
@@ -67,15 +69,17 @@ func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
 	switch {
 	case !n.View.Reachable:
 		return "which has just stopped responding"
-	case c.Updates()[n.ID()].Part == ferryman.PartDatabase:
-		return "which is being updated; wait for the update, or run `ferryman freeze` to accept " +
-			"writes now and lose the transactions that only that replica has"
+	case !c.IsUpdateRunning(n):
+		return "which is starting"
+	case c.State.Format < ferryman.FormatControls: // see keepFrozenPrimary
+		return "which is being updated"
 	}
-	return "which is starting"
+	return "which is being updated; wait for the update, or run `ferryman freeze` to stop waiting " +
+		"and lose the transactions that only that replica has"
 }
 
 // yieldToReplica switches over from a primary that restarted with less data than to. Both nodes are
-// reachable and read-only, so a switchover can prove that nothing more is lost.
+// reachable and read-only, so a switchover can verify that to has reached the primary's position.
 func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	own, _ := c.LiveInstance(primary)
 	other, _ := c.LiveInstance(to)
@@ -91,6 +95,8 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
 		p.wait("step", primary.ID(), "%s; it is too late for a switchover, because the primary %s is "+
 			"already being made writable", behind, primary.Name())
+	case c.State.Frozen != nil:
+		p.wait("primary-behind", primary.ID(), "%s; writes will resume on %s after `ferryman unfreeze`", behind, to.Name())
 	case !to.Settings.Promotable():
 		blocked("that replica's nodeSettings forbid its promotion: change them")
 	case to.Member.Want == ferryman.WantMaintenance:

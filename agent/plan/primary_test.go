@@ -77,12 +77,22 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 		in.Healthy, in.Streaming, in.History, in.Position, in.Work = false, false, "", 0, &ferryman.Work{What: "loads its data", Done: 5}
 	}
 	fencedOnly := func(in *instance) { in.Fenced, in.Role = true, ferryman.RolePrimary }
+	unproven := func(n ferryman.Bytes) func(*instance) { return func(in *instance) { in.Unproven = n } }
 	keyed := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }
 	promoted := "promote n1 epoch 3"
 	try(t, []row{
 		{"it has all", up(70, "h"), promoted, ""},
 		{"it has more", up(71, "h"), promoted, ""},
 		{"another has more", has(up(70, "h"), "n2", "h", 71), "begin-switchover n2", ""},
+		{"the replicas lack some of its unproven data", up(60, "h").instance("n1", unproven(11)), promoted, ""},
+		{"the replicas have all of its unproven data", up(60, "h").instance("n1", unproven(9)), "begin-switchover n2", ""},
+		{"it is on a foreign history at a lower position", up(50, "x").
+			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.TellsDown = true }), "", "foreign-history"},
+		{"another has more, and the cluster is frozen", func() *sit {
+			x := up(60, "h")
+			x.s.Format, x.s.Frozen = ferryman.FormatControls, &ferryman.Hold{By: "root", At: t0}
+			return x
+		}(), "", "frozen primary-behind"},
 		{"two have, one more than the other", has(has(up(70, "h"), "n2", "h", 71), "n3", "h", 72), "begin-switchover n3", ""},
 		{"two have the same, and one refuses writes", has(has(up(70, "h"), "n2", "h", 71), "n3", "h", 71).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }), "begin-switchover n2", ""},
 		{"it has an older history", up(99, "g"), "begin-switchover n2", ""},

@@ -259,6 +259,8 @@ func TestWorldOnceMore(t *testing.T) {
 		3340010084:    "an undo of the agents follows an aborted update of the databases",
 		3340013477:    "the primary restarts empty, and the only other copy has a crashing version",
 		2003350014318: "an engine without a primary keeps restarting a crashing third version",
+		731900912:     "a rollout stays open",
+		731902960:     "a rollout stays open",
 		753360001194:  "empty servers run the versions of two desired states that a bootstrap outlasted",
 		3003370001695: "a host comes back while the API server is about to destroy it",
 		1003380004143: "the replica that is ahead of a restarted primary is stopped after a long wait",

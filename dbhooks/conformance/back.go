@@ -61,7 +61,14 @@ func restartsWithoutData(t T, s Suite) {
 	}
 	empty.expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
 	empty.expectBlocker(t, ferryman.Args{Epoch: 2, Alone: true})
+	// The switchover to the replica waits until the replica has reached what the fence reports.
+	end := empty.must(t, ferryman.OpFence, ferryman.Args{Epoch: 1})
+	other.must(t, ferryman.OpVerify, ferryman.Args{History: end.History, Position: end.Position})
 	other.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	if empty.Traits().FenceStops {
+		empty.awaitExit(t, "the fence")
+		empty.start(t)
+	}
 	empty.joins(t, 2, other)
 	other.put(t, "b", "2")
 	empty.expectValue(t, "a", "1")

@@ -47,6 +47,9 @@ func (e *Engine) fence(ctx context.Context, args ferryman.Args) (ferryman.Result
 	if err != nil {
 		return ferryman.Result{}, fmt.Errorf("the server has stopped, but its last LSN cannot be determined: %w", err)
 	}
+	if at.system == st.Blank {
+		return ferryman.Result{}, nil // no replica could ever reach the placeholder database's LSN
+	}
 	return ferryman.Result{History: at.history(), Position: uint64(at.at)}, nil
 }
 

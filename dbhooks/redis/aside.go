@@ -97,13 +97,7 @@ func (e *Engine) copyEnd(path string) error {
 		return err
 	}
 	defer to.Close()
-	for i, f := range log {
-		begin := int64(0)
-		if f.name == m.File {
-			begin = m.Size
-		} else if sequenceNumber(f.name) <= sequenceNumber(m.File) && i < len(log)-1 {
-			continue // precedes the mark
-		}
+	for f, begin := range log.after(m) {
 		if err := e.copyFrom(to, f, begin); err != nil {
 			return err
 		}

@@ -104,7 +104,7 @@ func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) fe
 	e.writeMarkIfDue(log, in)
 	st = st.with(in.hasData() || in.loading())
 	out.Running, out.PID, out.Version, out.Initialised = true, in.pid(), in.version(), st.Initialised
-	out.History, out.Position = in.history(), in.position()
+	out.History, out.Position, out.Unproven = in.history(), in.position(), ferryman.Bytes(in.number(beyond))
 	out.Replicas, out.Blockers = in.replicas()
 	out.Work, out.Warnings = e.work(in), e.warnings(in)
 	if in.master() {
@@ -120,7 +120,7 @@ func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) fe
 		out.Unsaved = e.unsaved(in)
 	}
 	if in.loading() {
-		out.History, out.Position = "", 0 // not known until loading finishes
+		out.History, out.Position, out.Unproven = "", 0, 0 // not known until loading finishes
 		out.Healthy, out.Reason = false, "loading the dataset into memory"
 	} else if err == nil && st.RunID == "" && st.Epoch == 0 && out.Initialised {
 		out.Adoption, err = db.adoption(ctx, in)

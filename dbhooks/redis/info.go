@@ -38,8 +38,8 @@ func (in info) position() uint64 { return in.number("master_repl_offset") }
 func (in info) loading() bool    { return in["loading"] == "1" || in["async_loading"] == "1" }
 
 // Fields that the engine adds to info. claimed means that the replication ID and offset were
-// restored from before the start, and beyond that the data may extend past that offset. origin is
-// the ID and offset that another instance had before its promotion.
+// restored from before the start. beyond is set if the data may extend past that offset, to an
+// estimate in bytes. origin is the ID and offset that another instance had before its promotion.
 const (
 	claimed = "ferryman_claimed"
 	beyond  = "ferryman_beyond"

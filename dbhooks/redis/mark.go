@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -80,6 +81,36 @@ func (e *Engine) reached(log aofFiles) (mark, bool) {
 		}
 	}
 	return mark{}, false
+}
+
+// after yields the AOF files that may have commands after m, each with the offset of the first.
+func (l aofFiles) after(m mark) iter.Seq2[logFile, int64] {
+	return func(yield func(logFile, int64) bool) {
+		for i, f := range l {
+			begin := int64(0)
+			if f.name == m.File {
+				begin = m.Size
+			} else if sequenceNumber(f.name) <= sequenceNumber(m.File) && i < len(l)-1 {
+				continue // precedes the mark
+			}
+			if !yield(f, begin) {
+				return
+			}
+		}
+	}
+}
+
+// selectLength exceeds the length of the SELECT with which Redis begins each AOF file.
+const selectLength = 32
+
+// replicatedAfter estimates how far the replication offset advanced after m. The AOF and the
+// replication stream contain the same commands, apart from a SELECT per file. The estimate is too
+// low by what only the stream contains: PING, PUBLISH and the acknowledgement requests of WAIT.
+func (l aofFiles) replicatedAfter(m mark) (n int64) {
+	for f, begin := range l.after(m) {
+		n += max(0, f.size-begin-selectLength)
+	}
+	return n
 }
 
 // covers reports whether data that reach at are proven to contain the whole AOF.
@@ -250,7 +281,7 @@ func (e *Engine) restorePosition(in info) {
 			m, _ := e.reached(log)
 			at = m.place
 			if last := log[len(log)-1]; at.History != "" && (m.File != last.name || m.Size != last.size) {
-				in[beyond] = "1"
+				in[beyond] = strconv.FormatInt(log.replicatedAfter(m), 10)
 			}
 		}
 	} else if in.loading() {

@@ -113,8 +113,8 @@ func (e *server) fence(ctx context.Context, st state, in info, args ferryman.Arg
 			}
 		}
 	}
-	// No replica could ever reach the new replication ID of a server that has just loaded its AOF.
-	if in, err = e.readInfo(ctx); err != nil {
+	// No replica could ever reach the replication ID that a server generates when it starts.
+	if in, err = e.readInfo(ctx); err != nil || in.untouched() {
 		return ferryman.Result{}, err
 	}
 	return ferryman.Result{History: in.history(), Position: in.position()}, nil

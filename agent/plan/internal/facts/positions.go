@@ -49,9 +49,10 @@ func (c *Cluster) LiveInstance(n upgrade.Node) (in ferryman.Instance, live bool)
 }
 
 // PrimaryInstance returns the primary's instance with the highest position that it is known to have
-// reached.
+// reached. Unproven data count, so that a primary does not yield to a replica that lacks them.
 func (c *Cluster) PrimaryInstance() ferryman.Instance {
 	in := c.PrimaryService().Instance
+	in.Position += uint64(in.Unproven)
 	in.Position = c.Steps.ProvenPosition(c.State.Primary.Node, in)
 	return in
 }
@@ -184,10 +185,14 @@ func (c *Cluster) AbsentReplicaAhead() (upgrade.Node, bool) {
 // and knows its position from disk.
 func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
 	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
-	// An installation can take minutes, but nothing starts n if its update is on hold.
-	updating := c.Updates()[n.ID()].Part == ferryman.PartDatabase && !c.Rollout(ferryman.PartDatabase).HoldsUpdates()
 	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && svc.Traits.TellsDown &&
-		(updating || c.Elapsed(Later(outSince(n), n.View.Moved)) < StallAfter)
+		(c.IsUpdateRunning(n) || c.Elapsed(Later(outSince(n), n.View.Moved)) < StallAfter)
+}
+
+// IsUpdateRunning reports whether a rollout is updating n's database and will start it. That can
+// take minutes.
+func (c *Cluster) IsUpdateRunning(n upgrade.Node) bool {
+	return c.Updates()[n.ID()].Part == ferryman.PartDatabase && !c.Rollout(ferryman.PartDatabase).HoldsUpdates()
 }
 
 // outSince returns since when n's database has been unable to report its position. A replica is

@@ -1,0 +1,86 @@
+package redis_test
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"ferryman"
+)
+
+// crash kills the server. It does not ask for the process ID, because Status could write a mark.
+func (m *managed) crash(pid int) {
+	m.t.Helper()
+	if pid <= 1 {
+		m.t.Fatalf("got process ID %d", pid)
+	}
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+		m.t.Fatal(err)
+	}
+	m.stop()
+}
+
+// awaitStatus is like await, but returns the status.
+func (m *managed) awaitStatus(ok func(ferryman.Instance) bool) (last ferryman.Instance) {
+	m.t.Helper()
+	m.await(func(in ferryman.Instance) bool { last = in; return ok(in) })
+	return last
+}
+
+func isLoaded(in ferryman.Instance) bool { return in.History != "" }
+
+// The planner switches over from a restarted primary if a replica is beyond the primary's estimated
+// offset. The replica must then be able to verify what the fence reports.
+func TestCrashedPrimaryIsComparedWithItsReplica(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name                 string
+		replicaLags, noMarks bool
+	}{
+		{name: "the replica has everything"},
+		{name: "the replica lags", replicaLags: true},
+		{name: "the marks are lost", noMarks: true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			primary, replica := newPair(t)
+			primary.command("CONFIG SET appendfsync always")
+			marks := filepath.Join(primary.cfg.Dir, "ferryman-positions")
+			before := primary.awaitStatus(func(in ferryman.Instance) bool {
+				text, _ := os.ReadFile(marks)
+				return bytes.Contains(text, []byte(in.History))
+			})
+			write := func(prefix string) {
+				for i := range 10 {
+					primary.command(fmt.Sprintf("SET %s%d value", prefix, i))
+				}
+			}
+			write("replicated")
+			replica.await(func(ferryman.Instance) bool { return replica.command("EXISTS replicated9") == "1" })
+			if test.replicaLags {
+				replica.command("REPLICAOF 127.0.0.1 1") // the engine's address for no primary
+				write("local")
+			}
+			primary.crash(before.PID)
+			if test.noMarks {
+				if err := os.Remove(marks); err != nil {
+					t.Fatal(err)
+				}
+			}
+			primary.start()
+
+			own, other := primary.awaitStatus(isLoaded), replica.awaitStatus(isLoaded)
+			if ahead := other.Position > own.Position+uint64(own.Unproven); ahead == test.replicaLags {
+				t.Fatalf("the primary is at %d and about %d bytes more, the replica at %d",
+					own.Position, own.Unproven, other.Position)
+			}
+			if !test.replicaLags {
+				end := primary.do(ferryman.OpFence, ferryman.Args{Epoch: 1})
+				replica.do(ferryman.OpVerify, ferryman.Args{History: end.History, Position: end.Position})
+			}
+		})
+	}
+}
