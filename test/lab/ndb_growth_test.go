@@ -23,7 +23,13 @@ func TestNDBGrowth(t *testing.T) {
 func (s *ndbSite) addNodeGroup(t *testing.T) {
 	began := time.Now()
 	s.prepare(t, nil, []string{"n5", "n6"})
-	s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
+	generation := s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
+	s.await(t, "the desired state has room for the new hosts", func(r ferryman.Report) error {
+		if r.State.Accepted.Document.Generation < generation {
+			return errors.New("it has not been accepted")
+		}
+		return nil
+	})
 	s.join(t, "n1", "n5", "n6")
 	var host string
 	s.await(t, "the redistribution has begun", func(r ferryman.Report) error {
