@@ -64,6 +64,10 @@ type Written struct {
 	History  string    `json:"history"`
 	Position uint64    `json:"position"`
 	At       time.Time `json:"at"`
+	// Previous is the last lower position that the primary reported with the same replicas and
+	// synchronous settings, or zero. A busy primary is always ahead of its replicas' reports, so they
+	// are compared with this position.
+	Previous uint64 `json:"previous,omitempty"`
 }
 
 // SourceView is the leader's view of the source of the desired state.

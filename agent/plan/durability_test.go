@@ -36,6 +36,12 @@ func TestDurability(t *testing.T) {
 	t.Parallel()
 	const required, preferred, local = ferryman.DurabilityRequired, ferryman.DurabilityPreferred, ferryman.DurabilityLocal
 	behind := func(in *instance) { in.Position = 69 }
+	busy := func(replicas uint64) *sit {
+		at := func(in *instance) { in.Position = replicas }
+		x := durably(preferred, 1, 0, "n2").instance("n2", at).instance("n3", at)
+		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 70, Previous: 69, At: t0}
+		return x
+	}
 	try(t, []row{
 		{"required and kept", durably(required, 1, 1, "n2", "n3"), "", "complete"},
 		{"it comes into force", durably(required, 0, 0, "n2", "n3"), "sync n1 1", "unprotected-writes"},
@@ -49,6 +55,8 @@ func TestDurability(t *testing.T) {
 		{"and say so", durably(preferred, 1, 0), "", "unprotected-writes"},
 		{"one that is there and holds all counts again", durably(preferred, 1, 0, "n2"), "sync n1 1", "unprotected-writes"},
 		{"and not before", durably(preferred, 1, 0, "n2").instance("n2", behind).instance("n3", behind), "", "unprotected-writes"},
+		{"a busy primary is compared by its previous report", busy(69), "sync n1 1", "unprotected-writes"},
+		{"a replica that is behind that report does not count", busy(68), "", "unprotected-writes"},
 		{"a host that went silent is not waited for", durably(preferred, 1, 1, "n2").silent("n2", 6*time.Second), "sync n1 0", ""},
 		{"an agent that did is", durably(preferred, 1, 1, "n2").silent("n2", 2*time.Second), "", "complete"},
 		{"a promotion brings it to one that was never told", durably(required, 1, 1).instance("n1", func(in *instance) { in.Writable, in.SyncReplicas = false, 0 }), "promote n1 epoch 3", ""},

@@ -40,6 +40,6 @@ func HealthySince(old ferryman.NodeView, s ferryman.NodeStatus, at time.Time) ti
 // See takes what one member said into the view, as the leader does.
 func See(v *ferryman.View, p ferryman.Primary, id ferryman.NodeID, old ferryman.NodeView, s ferryman.NodeStatus, at time.Time) (moved, stopped time.Time) {
 	seen := statusResult{node: id, status: s, at: at}
-	v.Written = written(v.Written, p, seen)
+	v.Written = written(v.Written, p, old, seen)
 	return lastProgress(old, seen), lastStop(old, seen)
 }

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -114,7 +115,7 @@ func (t *term) recordStatus(w *watch, seen statusResult) {
 		now.HealthySince = healthySince(old, seen)
 		s, index := t.Store.State()
 		now.Moved, now.StoppedAt = lastProgress(old, seen), lastStop(old, seen)
-		t.view.Written = written(t.view.Written, s.Primary, seen)
+		t.view.Written = written(t.view.Written, s.Primary, old, seen)
 		now.StalledSince = stalledSince(old, seen, s.Primary, t.view.Written)
 		switch {
 		case !now.HealthySince.IsZero():
@@ -215,13 +216,28 @@ func lastStop(old ferryman.NodeView, seen statusResult) time.Time {
 	return old.StoppedAt
 }
 
-// written returns the primary's position if seen shows the writable primary, and old otherwise.
-func written(old ferryman.Written, p ferryman.Primary, seen statusResult) ferryman.Written {
+// written returns the primary's position if seen shows the writable primary, and last otherwise.
+func written(last ferryman.Written, p ferryman.Primary, old ferryman.NodeView, seen statusResult) ferryman.Written {
 	svc, _ := seen.status.Service(p.Slot)
-	if in := svc.Instance; seen.node == p.Node && in.Running && in.Writable && in.Epoch == p.Epoch && in.History != "" {
-		return ferryman.Written{Epoch: p.Epoch, History: in.History, Position: in.Position, At: seen.at}
+	in := svc.Instance
+	if seen.node != p.Node || !in.Running || !in.Writable || in.Epoch != p.Epoch || in.History == "" {
+		return last
 	}
-	return old
+	now := ferryman.Written{Epoch: p.Epoch, History: in.History, Position: in.Position, At: seen.at}
+	switch before, _ := old.Status.Service(p.Slot); {
+	case !old.Reachable || !replicatesAlike(before.Instance, in):
+	case before.Instance.Position < in.Position:
+		now.Previous = before.Instance.Position
+	case before.Instance.Position == in.Position && last.Position == in.Position:
+		now.Previous = last.Previous
+	}
+	return now
+}
+
+// replicatesAlike reports whether a primary confirmed its writes in the same way in two reports.
+func replicatesAlike(a, b ferryman.Instance) bool {
+	return a.Writable && a.Unobservable == "" && a.Epoch == b.Epoch && a.History == b.History &&
+		a.SyncReplicas == b.SyncReplicas && slices.Equal(a.SyncOf, b.SyncOf) && slices.Equal(a.Replicas, b.Replicas)
 }
 
 // wasUnobservable reports whether a server of the node was last seen alive but could not be

@@ -91,3 +91,38 @@ func TestHealthySince(t *testing.T) {
 		})
 	}
 }
+
+// Replicas are compared with Written.Previous, so it must not predate a change of durability.
+func TestPreviousPositionNeedsTheSameReplication(t *testing.T) {
+	t.Parallel()
+	type report = ferryman.Instance
+	for _, test := range []struct {
+		name    string
+		reports []report
+		want    uint64
+	}{
+		{"the first report", []report{{Position: 5}}, 0},
+		{"writes", []report{{Position: 5}, {Position: 6}, {Position: 7}}, 6},
+		{"a repeated report", []report{{Position: 5}, {Position: 6}, {Position: 6}}, 5},
+		{"a lower position", []report{{Position: 5}, {Position: 6}, {Position: 4}}, 0},
+		{"a new count", []report{{Position: 5}, {Position: 6}, {Position: 6, SyncReplicas: 1}}, 0},
+		{"new candidates", []report{{Position: 5}, {Position: 6, SyncOf: []string{"n2"}}}, 0},
+		{"a replica disconnects", []report{{Position: 5, Replicas: []string{"n2"}}, {Position: 6}}, 0},
+		{"an incomplete report", []report{{Position: 5, Unobservable: "refused"}, {Position: 6}}, 0},
+	} {
+		primary := ferryman.Primary{Node: "n1", Slot: "db", Epoch: 1}
+		var view ferryman.View
+		var old ferryman.NodeView
+		for _, in := range test.reports {
+			in.Running, in.Writable, in.Epoch, in.History = true, true, 1, "h"
+			status := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{
+				{Service: ferryman.Service{Slot: "db"}, Instance: in},
+			}}
+			reconcile.See(&view, primary, "n1", old, status, time.Time{})
+			old = ferryman.NodeView{Reachable: true, Status: status}
+		}
+		if got := view.Written.Previous; got != test.want {
+			t.Errorf("%s: got previous position %d, want %d", test.name, got, test.want)
+		}
+	}
+}

@@ -70,7 +70,8 @@ func (r Replication) Confirming() (count int) {
 	return count
 }
 
-// CaughtUp counts the staying synchronous replicas that have everything the primary has.
+// CaughtUp counts the staying synchronous replicas that have everything that the primary wrote
+// before its replicas or synchronous settings last changed, and that keep up with it.
 func (r Replication) CaughtUp() int { return r.caughtUpExcept("") }
 
 func (r Replication) caughtUpExcept(except ferryman.NodeID) (count int) {
@@ -79,11 +80,15 @@ func (r Replication) caughtUpExcept(except ferryman.NodeID) (count int) {
 	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
 		return 0 // the primary's position is only a lower bound
 	}
+	needed := primary.Position
+	if w := c.View.Written; primary.Writable && w.History == primary.History && w.Position == needed && w.Previous > 0 {
+		needed = w.Previous
+	}
 	for _, n := range c.Serving {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 		in := svc.Instance
 		if ok && n.ID() != except && !n.Primary && n.View.Reachable && in.Streaming &&
-			r.isSynchronous(n) && in.History == primary.History && in.Position >= primary.Position {
+			r.isSynchronous(n) && in.History == primary.History && in.Position >= needed {
 			count++
 		}
 	}
