@@ -220,6 +220,11 @@ func (s backupSite) killDuringBackup(t *testing.T) {
 		return len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
 	})
 	killed()
+	// A backup is named after its start, and would keep the name if it were resumed.
+	killedAt := s.run(t, harness.PrimaryHost(before), "date -r /shared/killed +%Y%m%d-%H%M%S")
+	if id := s.now(t).State.Backups.Catalog.Newest().ID; strings.TrimSuffix(id, "F") <= killedAt {
+		t.Errorf("backup %s shares its files with the attempt that was killed at %s", id, killedAt)
+	}
 }
 
 func (s backupSite) failOverDuringOutage(t *testing.T) {
