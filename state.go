@@ -175,11 +175,12 @@ func (s State) SwitchoverProof() (fenced, verified *Outcome) {
 }
 
 // covers reports whether an instance at the position in args needs nothing from the fenced primary:
-// the positions are equal, or the primary restarted on an older history.
+// the positions are equal, or the primary restarted on an older history or without a position.
 func (s State) covers(args Args, fenced Result) bool {
 	same := args.Position == fenced.Position && args.History == fenced.History
 	old := s.Order(fenced.History)
-	return same || s.Format >= FormatKeys && old > 0 && s.Order(args.History) > old
+	return same || s.Format >= FormatKeys && old > 0 && s.Order(args.History) > old ||
+		s.Format >= FormatControls && fenced.Place() == Place{}
 }
 
 // Stale reports whether the latest rollout, finished or not, differs from the desired state.

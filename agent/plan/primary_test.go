@@ -257,6 +257,11 @@ func TestSwitchover(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
 			{"first the old primary is fenced", begun().checked(), "fence n1 epoch 3", ""},
+			{"a primary that restarted without data has no position", func() *sit {
+				x := empty(calm(3), "n1").did(ferryman.OpStart, "n1", nil).switching(nil).did(ferryman.OpFence, "n1", nil)
+				x.s.Format = ferryman.FormatControls
+				return x.instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true })
+			}(), "verify n2 h:70", ""},
 			{"the fence runs", begun().open(ferryman.OpFence, "n1", nil), "", "step"},
 			{"the successor is asked beforehand", keyed(begun().open(ferryman.OpFence, "n1", nil)), "verify n2 :0", "step"},
 			{"once", keyed(begun().open(ferryman.OpFence, "n1", nil).open(ferryman.OpVerify, "n2", nil)), "", "step"},

@@ -212,6 +212,11 @@ func (sw switchover) verify(p *proposal) {
 		if order > 0 && c.State.Order(c.Steps.EffectiveHistory(in.History, in.Position)) > order {
 			target = in.Place() // the old primary restarted on a history that the cluster has left
 		}
+		// Without a position, the candidate would wait to replicate from a primary that has no data.
+		if target == (ferryman.Place{}) && c.State.Format >= ferryman.FormatControls &&
+			c.OldPrimaryMayHaveRegressed(sw.Switchover) {
+			target = in.Place()
+		}
 	}
 	p.step(ferryman.Step{
 		Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot, Attempt: 1, Deadline: c.Policy.WriteBudget,

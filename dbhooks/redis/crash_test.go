@@ -73,7 +73,9 @@ func TestCrashedPrimaryIsComparedWithItsReplica(t *testing.T) {
 			primary.start()
 
 			own, other := primary.awaitStatus(isLoaded), replica.awaitStatus(isLoaded)
-			if ahead := other.Position > own.Position+uint64(own.Unproven); ahead == test.replicaLags {
+			// Without marks, the offset depends on the version of Redis.
+			ahead := other.Position > own.Position+uint64(own.Unproven)
+			if ahead == test.replicaLags && !test.noMarks {
 				t.Fatalf("the primary is at %d and about %d bytes more, the replica at %d",
 					own.Position, own.Unproven, other.Position)
 			}

@@ -62,12 +62,29 @@ func TestRedisComesBackFromNothing(t *testing.T) {
 	}
 }
 
-// A Redis primary that loads its AOF can prove only the offset of its last mark, so its replicas
-// are ahead. Without automatic failover, a switchover is the only way to a writable primary.
+// A Redis primary that crashes under writes restarts behind its replicas. Without automatic
+// failover, a switchover is the only way to a writable primary.
 func TestRedisPrimaryRestartsBehindItsReplicas(t *testing.T) {
 	t.Parallel()
+	for _, aof := range []string{"yes", "no"} {
+		t.Run("appendonly="+aof, func(t *testing.T) { testRedisRestartsBehind(t, aof) })
+	}
+}
+
+func testRedisRestartsBehind(t *testing.T, aof string) {
 	c := newCompanyOf(t, realRedis(t), backOnDisk)
-	c.open(t)
+	err := c.Cluster.Serve(t.Context())
+	if err == nil {
+		c.Doc, err = c.Cluster.FirstDocument()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Doc.Database.Failover = ferryman.FailoverPolicy{}
+	c.Doc.Database.Parameters = map[string]string{"appendonly": aof}
+	c.Doc.Rollout.MinHealthy = ferryman.Duration(100 * time.Millisecond)
+	c.change(t)
+	c.settle(t)
 	e := c.recording(t, "a", harness.Acknowledged, openRedis(true))
 	first := c.settle(t)
 	for r, kills := first, 0; r.State.Primary.Epoch == first.State.Primary.Epoch; r = c.settle(t) {
