@@ -27,9 +27,10 @@ const (
 	openTimeout = time.Second
 	// keepSnapshots is how many snapshots stay on disk.
 	keepSnapshots = 2
-	rejoin        = "to recover from the other nodes, move everything except tls/ out of the agent's data " +
-		"directory (keep it until the cluster is healthy) and start the agent, which joins as a new node " +
-		"if the other voters are a majority; otherwise run `ferryman recover` on one of them"
+	rejoin        = "to recover from the other nodes, move everything except tls/ and the database's " +
+		"directory out of the agent's data directory (keep it until the cluster is healthy) and start the " +
+		"agent, which joins as a new node if the other voters are a majority; " +
+		"otherwise run `ferryman recover` on one of them"
 )
 
 // OnDisk opens or creates the stores in raft/ under the agent's data directory dir. Existing stores

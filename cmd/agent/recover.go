@@ -194,5 +194,5 @@ func afterRecovery(r *agent.Recovery) string {
 			"then `ferryman failover --primary-is-dead`\n"
 	}
 	return text + "  on every other surviving host: stop the agent, move everything except tls " +
-		"out of its data directory, and start it again"
+		"and the database's directory out of its data directory, and start it again"
 }

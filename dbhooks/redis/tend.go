@@ -3,6 +3,7 @@ package redis
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -27,6 +28,7 @@ type overridden struct {
 	at                 time.Time
 	parameters, values map[string]string
 	warnings           []string
+	moved              string // a warning if the data directory was moved under the server
 }
 
 // warnings notes the settings that INFO shows, and returns the warnings for Status.
@@ -38,6 +40,9 @@ func (e *Engine) warnings(in info) []string {
 	var all []string
 	if time.Since(d.overridden.at) < 2*compareEvery { // nothing is compared during a pause
 		all = slices.Clone(d.overridden.warnings)
+		if d.overridden.moved != "" {
+			all = append(all, d.overridden.moved)
+		}
 	}
 	switch d.writable = in.writableReplica(); {
 	case d.writable:
@@ -102,6 +107,11 @@ func (e *Engine) compareParameters(ctx context.Context) error {
 	}
 	if err != nil {
 		now = overridden{at: now.at}
+	}
+	if set, err := c.ConfigGet(ctx, "dir").Result(); err == nil && !sameDirectory(set["dir"], e.cfg.Dir) {
+		now.moved = fmt.Sprintf("the server's data directory %s was moved or deleted (it is now %q), so the "+
+			"server would restart without its data; run `ferryman restart` for this node, after a "+
+			"switchover if it is the primary", e.cfg.Dir, set["dir"])
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()

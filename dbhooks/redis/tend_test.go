@@ -1,7 +1,10 @@
 package redis_test
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -75,4 +78,16 @@ func TestOverriddenParameterIsReported(t *testing.T) {
 	if got := primary.command("INFO commandstats"); strings.Contains(got, "config|get") {
 		t.Errorf("compared the parameters again before that was due:\n%s", got)
 	}
+}
+
+func TestMovedDataDirectoryIsReported(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	dir, moved := primary.cfg.Dir, filepath.Join(t.TempDir(), "moved")
+	if err := errors.Join(os.Rename(dir, moved), os.CopyFS(dir, os.DirFS(moved))); err != nil {
+		t.Fatal(err)
+	}
+	redis.CompareAgain(primary.Engine)
+	primary.tend()
+	primary.warns("would restart without its data")
 }
