@@ -71,7 +71,8 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}
 		}
-		if primaryServes && in.Diverged && in.History != "" && c.State.Order(in.History) == 0 {
+		// A Redis server that restarts can have a new history on which nothing was written.
+		if primaryServes && in.Diverged && in.History != "" && in.Position > 0 && c.State.Order(in.History) == 0 {
 			reportLoss(c, p, ferryman.Loss{Node: n.ID(), Held: ferryman.Place{History: in.History}}, fmt.Sprintf(
 				"possible data loss: %s has data up to %s, written by a primary unknown "+
 					"to this cluster; those writes may be MISSING on the current primary, "+

@@ -138,8 +138,8 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	switch {
 	case !in.Initialised:
-		p.wait("primary-empty", n.ID(), "the primary %s has no database; restore its data directory "+
-			"from a backup or from a preserved copy (`ferryman set-aside`)", n.Name())
+		p.wait("primary-empty", n.ID(), "the primary %s has no database, and no running replica has one; bring "+
+			"a replica back, or restore a backup or a preserved copy (`ferryman set-aside`)", n.Name())
 	case c.PrimaryOnForeignHistory():
 		p.wait("foreign-history", n.ID(), "the primary %s has data from %s, which this cluster did not "+
 			"create, so it will not be made writable; to keep its data, run `ferryman pause` and "+

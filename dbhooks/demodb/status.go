@@ -56,7 +56,7 @@ func (s *server) status() Status {
 	case !st.Initialised:
 		st.Reason = "no data yet; waiting to be initialised or cloned"
 	case s.marker.From == "":
-		st.Reason = "read-only, with no primary to replicate from"
+		st.Reason = "waiting for the cluster to assign its role"
 	default:
 		st.Streaming, st.Healthy, st.Reason, st.Diverged =
 			s.follow.streaming, s.follow.streaming, s.follow.reason, s.follow.diverged

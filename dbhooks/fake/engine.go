@@ -236,7 +236,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	case len(e.log) == 0:
 		in.Reason = "no data yet; waiting to be initialised or cloned"
 	case e.marker.From == "":
-		in.Reason = "read-only, with no primary to replicate from"
+		in.Reason = "waiting for the cluster to assign its role"
 	case f.LieHealthy:
 		in.Streaming, in.Healthy = true, true
 	case e.diverged:

@@ -188,7 +188,7 @@ func (e *server) statusReplica(ctx context.Context, st state, in info, out *ferr
 	case diverged != "":
 		out.Diverged, out.Reason = true, diverged
 	case out.Following == "":
-		out.Reason = "read-only, with no primary to replicate from"
+		out.Reason = "waiting for the cluster to assign its role"
 	case in["master_sync_in_progress"] == "1":
 		out.Reason = "full resync from " + out.Following + " in progress"
 	case !out.Streaming:

@@ -159,7 +159,7 @@ func (r report) now(p *page) {
 			stage = "aborting: " + ferryman.Brief(s.Back)
 		}
 		rows = append(rows, []text{{s: fmt.Sprintf("switchover %s → %s", r.name(s.From), r.name(s.To))}, {s: r.ago(s.Began)},
-			{s: "requested by " + s.By + ", " + stage, style: dim}})
+			{s: stage + " (" + s.By + ")", style: dim}})
 	}
 	if f := r.State.Failover; f != nil {
 		stage := "waiting for " + r.name(f.From) + " to be fenced"
