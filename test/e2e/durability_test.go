@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -84,4 +86,33 @@ func TestDurabilityOfPostgreSQL(t *testing.T) {
 	c.revive(t, old)
 	c.checkWrites(t)
 	holds(1)
+}
+
+// With manual failover, only a switchover can replace a primary that has lost its data directory.
+func TestPostgreSQLPrimaryRestartsEmpty(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
+	c.open(t)
+	c.Doc.Database.Durability = ferryman.DurabilityRequired
+	c.change(t)
+	before := c.wait(t, "commits are synchronous", func(r ferryman.Report) error {
+		if harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance.SyncReplicas == 0 {
+			return errors.New("the primary waits for no replica")
+		}
+		return c.quiet()(r)
+	})
+	c.write(t)
+	old := harness.PrimaryHost(before)
+	c.destroy(t, old)
+	if err := os.RemoveAll(filepath.Join(c.host(old), "db")); err != nil {
+		t.Fatal(err)
+	}
+	c.revive(t, old)
+	c.wait(t, "another primary", func(r ferryman.Report) error {
+		if harness.PrimaryHost(r) == old {
+			return errors.New("the primary has not changed")
+		}
+		return nil
+	})
+	c.checkWrites(t)
 }
