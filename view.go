@@ -65,8 +65,8 @@ type Written struct {
 	Position uint64    `json:"position"`
 	At       time.Time `json:"at"`
 	// Previous is the last lower position that the primary reported with the same replicas and
-	// synchronous settings, or zero. A busy primary is always ahead of its replicas' reports, so they
-	// are compared with this position.
+	// synchronous settings, or zero. A busy primary is always ahead of its replicas' reports, so
+	// they are compared with this position.
 	Previous uint64 `json:"previous,omitempty"`
 }
 

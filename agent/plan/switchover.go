@@ -212,7 +212,7 @@ func (sw switchover) verify(p *proposal) {
 		if order > 0 && c.State.Order(c.Steps.EffectiveHistory(in.History, in.Position)) > order {
 			target = in.Place() // the old primary restarted on a history that the cluster has left
 		}
-		// Without a position, the candidate would wait to replicate from a primary that has no data.
+		// Without a position, the candidate would wait to replicate from an empty primary.
 		if target == (ferryman.Place{}) && c.State.Format >= ferryman.FormatControls &&
 			c.OldPrimaryMayHaveRegressed(sw.Switchover) {
 			target = in.Place()

@@ -98,8 +98,8 @@ func (t *Tool) config(secrets dbhooks.BackupSecrets) ([]byte, error) {
 		option{"compress-type", "zst"},
 		option{"process-max", strconv.Itoa(processes())},
 		option{"start-fast", "y"},
-		// A resumed backup shares its files with the workers of the failed attempt, which can outlive
-		// their agent or run on a partitioned host. Their late writes would damage it.
+		// A resumed backup shares its files with the workers of the failed attempt, which can
+		// outlive their agent or run on a partitioned host. Their late writes would damage it.
 		option{"resume", "n"},
 		option{"expire-auto", "n"}, // the cluster decides what expires
 		option{"repo1-retention-full", "9999999"},
