@@ -12,10 +12,10 @@ import (
 func (a *admission) checkUpdateStop(n upgrade.Node) upgrade.Gate {
 	c, ahead := a.c, a.updatesAhead(n.ID())
 	// A primary that rejects writes is fenced regardless of the budget, and its status lags behind.
-	sw, primary := c.State.Switchover, c.PrimaryService()
-	if sw != nil && sw.From != n.ID() && primary.Traits.FenceStops &&
-		(primary.Instance.Refuses != "" || a.busy[lane{node: sw.From, service: sw.Slot}] == ferryman.OpFence) {
-		if gate := upgrade.Room(c.State, map[ferryman.NodeID]bool{sw.From: true}, n.ID()); !gate.Open() {
+	from, primary := a.switchingFrom(), c.PrimaryService()
+	if from != "" && from != n.ID() && primary.Traits.FenceStops &&
+		(primary.Instance.Refuses != "" || a.busy[lane{node: from, service: c.State.Primary.Slot}] == ferryman.OpFence) {
+		if gate := upgrade.Room(c.State, map[ferryman.NodeID]bool{from: true}, n.ID()); !gate.Open() {
 			return gate
 		}
 	}
@@ -31,6 +31,20 @@ func (a *admission) checkUpdateStop(n upgrade.Node) upgrade.Gate {
 		}
 	}
 	return upgrade.Room(c.State, disrupted, n.ID())
+}
+
+// switchingFrom returns the old primary of the switchover that is in progress or begins with this
+// decision, or "".
+func (a *admission) switchingFrom() ferryman.NodeID {
+	if sw := a.c.State.Switchover; sw != nil {
+		return sw.From
+	}
+	if slices.ContainsFunc(a.decision.Moves, func(move ferryman.Transition) bool {
+		return move.Kind == ferryman.MoveBeginSwitchover
+	}) {
+		return a.c.State.Primary.Node
+	}
+	return ""
 }
 
 // updatesAhead returns the open node updates whose services count as down when a stop on node is

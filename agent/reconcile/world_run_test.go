@@ -259,6 +259,8 @@ func TestWorldOnceMore(t *testing.T) {
 		3340010084:    "an undo of the agents follows an aborted update of the databases",
 		3340013477:    "the primary restarts empty, and the only other copy has a crashing version",
 		2003350014318: "an engine without a primary keeps restarting a crashing third version",
+		1003420006053: "an update's stop is planned in the pass that begins a switchover from a full disk",
+		3003420008055: "a host is asked to leave while its SQL node has a bad parameter",
 		731900912:     "a rollout stays open",
 		731902960:     "a rollout stays open",
 		753360001194:  "empty servers run the versions of two desired states that a bootstrap outlasted",

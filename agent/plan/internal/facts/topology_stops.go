@@ -47,7 +47,7 @@ func (c *Cluster) CheckStop(node ferryman.NodeID, slot string) upgrade.Gate {
 		case o.ID == p.ID || !o.Runs() || c.restartAdmits(p, o):
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
 			return closed("group", "%s, and has the only other copy of the data of node group %s", o.Problem(), p.Group)
-		case !o.Healthy() && c.outranks(p, o):
+		case !o.Healthy() && (c.outranks(p, o) || o.Role != p.Role && c.isAbandonedClient(o)):
 		case !o.Healthy():
 			return closed("budget", "%s", o.Problem())
 		case c.State.Members[o.Node].Want == ferryman.WantMaintenance:
@@ -153,6 +153,13 @@ func (c *Cluster) outranks(p, o Placed) bool {
 	}
 	rollsBack := c.Updates()[p.Node].Service == p.Slot && c.Rollout(ferryman.PartDatabase).Status == ferryman.PartReverting
 	return !o.Traits.Grouped && !o.MayServe() || rollsBack && p.Tier == 0 && o.Status.Instance.Unobservable != ""
+}
+
+// isAbandonedClient reports whether p should serve clients but does not, and its host is leaving.
+// No rollout repairs such a service, so it may never be healthy again.
+func (c *Cluster) isAbandonedClient(p Placed) bool {
+	return p.Traits.Clients && !p.Traits.Grouped && !p.MayServe() &&
+		c.State.Members[p.Node].Want == ferryman.WantLeaving
 }
 
 // CheckClone returns whether the unusable files of a stopped service may be moved aside, so that it
