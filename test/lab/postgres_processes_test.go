@@ -149,9 +149,9 @@ func (s postgresSite) recoversSlowly(t *testing.T, e *harness.Recorder) {
 		resume()
 	}
 	s.prints(t, host, "status", "is replaying")
-	start, began := s.property(t, host, instance, "InvocationID"), time.Now()
 	startup := s.run(t, host, // the status reports recovery just before this process exists
 		`timeout 60 sh -c "until pgrep -f '^postgres: .*startup'; do sleep 0.1; done"`)
+	start, began := s.property(t, host, instance, "InvocationID"), time.Now()
 	s.reports(t, "the recovery outlasts three leases", func(r ferryman.Report) bool {
 		return instanceOn(r, host).Work != nil && time.Since(began) > 3*ferryman.DefaultLeaseTTL.Std()
 	})
