@@ -97,58 +97,58 @@ var folders = []struct {
 		".", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engine",
 		"internal/engine/builtin", "systemd", "upgrade/install",
 	}},
-	{"internal/datadir", []string{".", "agent/runner"}},
-	{"internal/launcher", []string{
-		".", "agent/guard", "agent/runner", "internal/datadir", "internal/wait", "systemd",
+	{"agent/internal/datadir", []string{".", "agent/runner"}},
+	{"agent/internal/launcher", []string{
+		".", "agent/guard", "agent/runner", "agent/internal/datadir", "internal/wait", "systemd",
 		"upgrade/install",
 	}},
-	{"internal/trust", []string{".", "agent/config", "agent/runner", "agent/source"}},
-	{"internal/guardctl", []string{
+	{"agent/internal/trust", []string{".", "agent/config", "agent/runner", "agent/source"}},
+	{"agent/internal/guardctl", []string{
 		".", "agent/config", "agent/guard", "agent/hooks", "agent/lease", "agent/rpc", "agent/sentinel",
 		"dbhooks", "internal/database", "internal/engine", "systemd",
 	}},
-	{"internal/liveness", []string{".", "agent/telemetry", "systemd"}},
-	{"internal/peers", []string{".", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},
-	{"internal/contacts", []string{".", "agent/rpc", "agent/runner"}},
-	{"internal/certrenew", []string{".", "agent/identity", "agent/rpc", "internal/peers", "internal/wait"}},
-	{"internal/membership", []string{
+	{"agent/internal/liveness", []string{".", "agent/telemetry", "systemd"}},
+	{"agent/internal/peers", []string{".", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},
+	{"agent/internal/contacts", []string{".", "agent/rpc", "agent/runner"}},
+	{"agent/internal/certrenew", []string{".", "agent/identity", "agent/rpc", "agent/internal/peers", "internal/wait"}},
+	{"agent/internal/membership", []string{
 		".", "agent/cluster", "agent/identity", "agent/reconcile", "agent/rpc", "agent/state",
-		"internal/certrenew", "internal/contacts", "internal/liveness", "internal/peers", "internal/wait",
+		"agent/internal/certrenew", "agent/internal/contacts", "agent/internal/liveness", "agent/internal/peers", "internal/wait",
 	}},
-	{"internal/recovery", []string{
+	{"agent/internal/recovery", []string{
 		".", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/runner", "agent/state",
-		"internal/contacts", "internal/datadir", "internal/membership", "internal/peers",
+		"agent/internal/contacts", "agent/internal/datadir", "agent/internal/membership", "agent/internal/peers",
 	}},
-	{"internal/observe", []string{".", "agent/rpc", "agent/runner", "dbhooks", "internal/peers"}},
-	{"internal/leasing", []string{
+	{"agent/internal/observe", []string{".", "agent/rpc", "agent/runner", "dbhooks", "agent/internal/peers"}},
+	{"agent/internal/leasing", []string{
 		".", "agent/guard", "agent/identity", "agent/lease", "agent/rpc", "agent/runner", "agent/state",
-		"internal/contacts", "internal/liveness", "internal/peers", "internal/wait",
+		"agent/internal/contacts", "agent/internal/liveness", "agent/internal/peers", "internal/wait",
 	}},
-	{"internal/endpoints", []string{
+	{"agent/internal/endpoints", []string{
 		".", "agent/config", "agent/guard", "agent/rpc", "agent/sentinel", "internal/database",
-		"internal/membership", "internal/observe", "internal/peers", "internal/wait",
+		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "internal/wait",
 	}},
-	{"internal/clusterinfo", []string{
+	{"agent/internal/clusterinfo", []string{
 		".", "agent/config", "agent/runner", "agent/state", "dbhooks", "internal/engine/builtin",
 		"internal/wait",
 	}},
-	{"internal/hooknotify", []string{".", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
-	{"internal/desired", []string{".", "agent/config", "agent/reconcile", "agent/source"}},
-	{"internal/shutdown", []string{".", "internal/liveness", "internal/peers", "internal/wait"}},
-	{"internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "internal/peers"}},
-	{"internal/statusboard", []string{"."}},
-	{"internal/dupcheck", []string{".", "agent/rpc", "internal/membership", "internal/peers"}},
-	{"internal/resume", []string{".", "agent/rpc", "internal/observe"}},
+	{"agent/internal/hooknotify", []string{".", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
+	{"agent/internal/desired", []string{".", "agent/config", "agent/reconcile", "agent/source"}},
+	{"agent/internal/shutdown", []string{".", "agent/internal/liveness", "agent/internal/peers", "internal/wait"}},
+	{"agent/internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
+	{"agent/internal/statusboard", []string{"."}},
+	{"agent/internal/dupcheck", []string{".", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
+	{"agent/internal/resume", []string{".", "agent/rpc", "agent/internal/observe"}},
 	{"agent", []string{
 		".", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
 		"agent/plan",
 		"agent/lease", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source",
-		"agent/state", "agent/telemetry", "dbhooks", "internal/certrenew", "internal/clusterinfo",
-		"internal/contacts", "internal/database", "internal/datadir", "internal/desired",
-		"internal/dispatch", "internal/dupcheck", "internal/endpoints", "internal/guardctl",
-		"internal/hooknotify", "internal/launcher", "internal/leasing", "internal/liveness",
-		"internal/membership", "internal/observe", "internal/peers", "internal/recovery", "internal/resume",
-		"internal/shutdown", "internal/statusboard", "internal/trust", "internal/wait", "systemd",
+		"agent/state", "agent/telemetry", "dbhooks", "agent/internal/certrenew", "agent/internal/clusterinfo",
+		"agent/internal/contacts", "internal/database", "agent/internal/datadir", "agent/internal/desired",
+		"agent/internal/dispatch", "agent/internal/dupcheck", "agent/internal/endpoints", "agent/internal/guardctl",
+		"agent/internal/hooknotify", "agent/internal/launcher", "agent/internal/leasing", "agent/internal/liveness",
+		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "agent/internal/recovery", "agent/internal/resume",
+		"agent/internal/shutdown", "agent/internal/statusboard", "agent/internal/trust", "internal/wait", "systemd",
 		"internal/nativebackup", "upgrade/install",
 	}},
 
@@ -213,7 +213,7 @@ var modules = map[string][]string{
 	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "dbhooks/postgres", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
-	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "internal/peers"},
+	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/peers"},
 	"google.golang.org/protobuf":                {"agent/rpc"},
 }
 

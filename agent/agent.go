@@ -10,7 +10,7 @@ import (
 	"log/slog"
 
 	"ferryman/agent/config"
-	"ferryman/internal/datadir"
+	"ferryman/agent/internal/datadir"
 )
 
 // Results of Run that are neither a failure nor the end of its context.

@@ -9,13 +9,13 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/lease"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/agent/sentinel"
 	"ferryman/agent/source"
-	"ferryman/internal/peers"
 )
 
 // Deps holds the dependencies of an agent. Every field but Version is optional, and defaults to the

@@ -12,8 +12,8 @@ import (
 
 	"ferryman"
 	"ferryman/agent"
+	"ferryman/agent/internal/leasing"
 	"ferryman/agent/rpc"
-	"ferryman/internal/leasing"
 )
 
 // startStandIns lets the guards of the hosts confirm for their stopped agents.

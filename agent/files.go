@@ -5,11 +5,11 @@ import (
 	"fmt"
 
 	"ferryman/agent/config"
+	"ferryman/agent/internal/desired"
+	"ferryman/agent/internal/guardctl"
+	"ferryman/agent/internal/trust"
 	"ferryman/agent/source"
 	"ferryman/internal/database"
-	"ferryman/internal/desired"
-	"ferryman/internal/guardctl"
-	"ferryman/internal/trust"
 )
 
 // CheckFiles reads the files that a configuration names, as the agent does when it starts, and

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/internal/membership"
+	"ferryman/agent/internal/resume"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/database"
-	"ferryman/internal/membership"
-	"ferryman/internal/resume"
 )
 
 // peerAPI routes the calls of other agents to the node's components.

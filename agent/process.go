@@ -6,9 +6,9 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/guard"
-	"ferryman/internal/guardctl"
-	"ferryman/internal/launcher"
-	"ferryman/internal/leasing"
+	"ferryman/agent/internal/guardctl"
+	"ferryman/agent/internal/launcher"
+	"ferryman/agent/internal/leasing"
 	"ferryman/upgrade/install"
 )
 

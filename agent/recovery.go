@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"ferryman/agent/config"
+	"ferryman/agent/internal/recovery"
 	"ferryman/agent/rpc"
-	"ferryman/internal/recovery"
 )
 
 // Recovery rebuilds a cluster that has permanently lost quorum from this node alone. It locks the

@@ -11,9 +11,9 @@ import (
 	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/guard"
+	"ferryman/agent/internal/liveness"
+	"ferryman/agent/internal/shutdown"
 	"ferryman/agent/telemetry"
-	"ferryman/internal/liveness"
-	"ferryman/internal/shutdown"
 	"ferryman/systemd"
 )
 

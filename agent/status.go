@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/agent/internal/shutdown"
 	"ferryman/agent/state"
-	"ferryman/internal/shutdown"
 )
 
 // collectStatus combines the status of all components.

@@ -54,20 +54,20 @@ func insideHost(pkg string) suite {
 const (
 	long = "FERRYMAN_LONG=1"
 
-	failoverCode = "agent/plan/ agent/lease/ internal/leasing/ agent/guard/ internal/guardctl/ "
+	failoverCode = "agent/plan/ agent/lease/ agent/internal/leasing/ agent/guard/ agent/internal/guardctl/ "
 	postgresCode = "dbhooks/postgres/ "
 	pgBackupCode = "dbhooks/postgres/backup dbhooks/postgres/archiv dbhooks/postgres/internal/ " +
 		"dbhooks/postgres/scratch dbhooks/postgres/walsummary "
 	restoreCode = "agent/plan/restore agent/state/restore dbhooks/postgres/backuprestore test/e2e/backups "
 	standbyCode = "standby.go dbhooks/postgres/remote agent/plan/standby agent/state/standby "
 	redisCode   = "dbhooks/redis/ "
-	hostCode    = "systemd/ agent/setup/ internal/database/ internal/guardctl/ internal/engine/ " +
-		"internal/shutdown/ "
+	hostCode    = "systemd/ agent/setup/ internal/database/ agent/internal/guardctl/ internal/engine/ " +
+		"agent/internal/shutdown/ "
 	ndbCode     = "dbhooks/ndb/ agent/plan/topology test/lab/ndb_ "
 	installCode = "upgrade/install/ agent/installer/ "
-	memberCode  = "agent/identity/ agent/cluster/ internal/membership/ internal/certrenew/ " +
-		"internal/contacts/ internal/peers/ "
-	launchCode   = "internal/launcher/ agent/plan/rollout "
+	memberCode  = "agent/identity/ agent/cluster/ agent/internal/membership/ agent/internal/certrenew/ " +
+		"agent/internal/contacts/ agent/internal/peers/ "
+	launchCode   = "agent/internal/launcher/ agent/plan/rollout "
 	adoptionCode = "internal/database/adoption agent/setup/ "
 
 	dashboardCode = "internal/dashboard/ internal/render/ internal/fleet/ apiserver/ test/dashboard/ "
@@ -113,7 +113,7 @@ var table = []stage{
 		skip: ".*MajorUpgrade", covers: pgBackupCode},
 	{name: "PostgreSQL backups on hosts", seconds: 160, suite: postgresHosts,
 		tests: "PostgreSQLBackupsOnHosts", needs: "s3",
-		covers: pgBackupCode + "agent/rpc/backup internal/dispatch/ docs/postgresql-backups test/lab/postgres_backups"},
+		covers: pgBackupCode + "agent/rpc/backup agent/internal/dispatch/ docs/postgresql-backups test/lab/postgres_backups"},
 	{name: "PostgreSQL from the release on hosts", seconds: 80, suite: postgresHosts,
 		tests: "PostgreSQLFromReleaseOnHosts", needs: "release=cb26b98",
 		covers: postgresCode + hostCode + "agent/state/ packaging/ test/lab/postgres_release"},
@@ -135,7 +135,7 @@ var table = []stage{
 		covers: postgresCode + "agent/guard/ configs/postgresql/ test/e2e/clients test/e2e/durability"},
 	{name: "pause and failsafe", seconds: 70, suite: e2eAsNobody, needs: "postgresql redis",
 		tests: "PauseAndFailsafeWithPostgreSQL PauseAndFailsafeWithRedis",
-		covers: failoverCode + "agent/status internal/resume/ internal/observe/ internal/clusterinfo/ " +
+		covers: failoverCode + "agent/status agent/internal/resume/ agent/internal/observe/ agent/internal/clusterinfo/ " +
 			"test/e2e/pause"},
 	{name: "operator commands", seconds: 50, suite: e2e, tests: "OperatorCommands", needs: "redis",
 		covers: "agent/plan/ agent/state/ cmd/agent/ test/e2e/operations"},
@@ -156,7 +156,7 @@ var table = []stage{
 		covers: adoptionCode + "dbhooks/postgres/adopt test/lab/postgres_handmade"},
 	{name: "clients find the primary", seconds: 40, suite: e2eIsolated,
 		tests: "ClientsFindThePrimary", needs: "redis redis-clients",
-		covers: "agent/sentinel/ agent/guard/ internal/endpoints/ configs/haproxy test/e2e/clients"},
+		covers: "agent/sentinel/ agent/guard/ agent/internal/endpoints/ configs/haproxy test/e2e/clients"},
 	{name: "backups and restores", seconds: 300, suite: e2e,
 		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups",
 		covers: "agent/plan/backups agent/plan/restore agent/state/backups agent/state/restore " +
@@ -206,7 +206,7 @@ var table = []stage{
 	{name: "packages on a host", seconds: 90, suite: insideHost("./packaging"),
 		tests: ".*Host", skip: "Dnf.* Removal.*", needs: "packages", covers: "packaging/ agent/setup/"},
 	{name: "members on hosts", seconds: 180, suite: hosts(5), tests: "MembersOnHosts", needs: "release=ee89409",
-		covers: memberCode + "internal/recovery/ internal/dupcheck/ test/lab/members"},
+		covers: memberCode + "agent/internal/recovery/ agent/internal/dupcheck/ test/lab/members"},
 	{name: "packages as releases", seconds: 280, suite: hosts(3), tests: "ReleasesThatArePackages",
 		covers: installCode + "test/lab/packages test/lab/releases test/lab/refused"},
 	{name: "network cuts of Redis", seconds: 80, suite: e2eIsolated, tests: "NetworkCutsOfRedis",
@@ -281,15 +281,15 @@ var table = []stage{
 		covers: "dbhooks/postgres/layout dbhooks/postgres/volumes dbhooks/postgres/hostsetup " +
 			"agent/setup/ test/lab/postgres_layout"},
 	{name: "PostgreSQL hooks on hosts", seconds: 90, suite: postgresHosts, tests: "HooksOnHosts",
-		covers: "agent/hooks/ internal/hooknotify/ configs/ test/lab/hooks"},
+		covers: "agent/hooks/ agent/internal/hooknotify/ configs/ test/lab/hooks"},
 	{name: "units of PostgreSQL", seconds: 80, suite: postgresHosts, tests: "UnitsOfPostgreSQL",
 		covers: hostCode + "dbhooks/exec/ test/lab/postgresql"},
 	{name: "units on hosts", seconds: 120, suite: hosts(3), tests: "UnitsOnHosts",
 		covers: hostCode + "test/lab/units test/lab/redis_faults"},
 	{name: "hosts that are seen", seconds: 90, suite: hosts(3), tests: "HostsThatAreSeen", needs: "apt=prometheus",
-		covers: "agent/telemetry internal/liveness/ test/lab/seen"},
+		covers: "agent/telemetry agent/internal/liveness/ test/lab/seen"},
 	{name: "hosts on bad networks", seconds: 150, suite: hosts(3), tests: "HostsOnBadNetworks",
-		covers: "agent/lease/ internal/leasing/ agent/cluster/ agent/rpc/ test/lab/networks"},
+		covers: "agent/lease/ agent/internal/leasing/ agent/cluster/ agent/rpc/ test/lab/networks"},
 	{name: "network cuts", seconds: 180, suite: e2eIsolated, tests: "NetworkCuts",
 		covers: failoverCode + "test/e2e/cuts test/e2e/lan"},
 	{name: "faults in all pairs", seconds: 240, suite: e2eIsolated, env: long,

@@ -20,13 +20,13 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/contacts"
+	"ferryman/agent/internal/datadir"
+	"ferryman/agent/internal/membership"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
-	"ferryman/internal/contacts"
-	"ferryman/internal/datadir"
-	"ferryman/internal/membership"
-	"ferryman/internal/peers"
 )
 
 // Recovery rebuilds a cluster from this node alone. It locks the data directory while it is open,

@@ -11,10 +11,10 @@ import (
 	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/certrenew"
+	"ferryman/agent/internal/liveness"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/certrenew"
-	"ferryman/internal/liveness"
 	"ferryman/internal/wait"
 )
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"ferryman"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
-	"ferryman/internal/peers"
 )
 
 // AddVoter makes a member a voter once it has caught up.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
-	"ferryman/internal/observe"
 	"ferryman/internal/wait"
 )
 

@@ -20,8 +20,8 @@ import (
 
 	"ferryman"
 	"ferryman/agent/guard"
+	"ferryman/agent/internal/datadir"
 	"ferryman/agent/runner"
-	"ferryman/internal/datadir"
 	"ferryman/internal/proc"
 	"ferryman/upgrade/install"
 )

@@ -14,8 +14,8 @@ import (
 
 	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
-	"ferryman/internal/peers"
 	"ferryman/internal/wait"
 )
 

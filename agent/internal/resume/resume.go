@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
-	"ferryman/internal/observe"
 )
 
 // Prepare inspects the databases and completes a RequestManage, or returns why it is refused.

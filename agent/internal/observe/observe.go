@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
-	"ferryman/internal/peers"
 )
 
 // timeout bounds the observation of one member.

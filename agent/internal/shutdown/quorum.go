@@ -2,7 +2,7 @@ package shutdown
 
 import (
 	"ferryman"
-	"ferryman/internal/peers"
+	"ferryman/agent/internal/peers"
 )
 
 // QuorumWarning describes the consequences of stopping the agent of node id. It returns "" if the

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/internal/contacts"
 	"ferryman/agent/lease"
 	"ferryman/agent/rpc"
-	"ferryman/internal/contacts"
 	"ferryman/internal/wait"
 )
 

@@ -12,11 +12,11 @@ import (
 
 	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/agent/internal/membership"
+	"ferryman/agent/internal/observe"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/sentinel"
 	"ferryman/internal/database"
-	"ferryman/internal/membership"
-	"ferryman/internal/observe"
-	"ferryman/internal/peers"
 	"ferryman/internal/wait"
 )
 

@@ -13,9 +13,9 @@ import (
 	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/peers"
 )
 
 // Loop is the part of the leader's reconcile loop that a Server uses.

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/internal/membership"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
-	"ferryman/internal/membership"
-	"ferryman/internal/peers"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 
 	"ferryman"
 	"ferryman/agent/cluster"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/state"
-	"ferryman/internal/peers"
 	"ferryman/internal/wait"
 )
 

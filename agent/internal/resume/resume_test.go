@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman"
-	"ferryman/internal/observe"
+	"ferryman/agent/internal/observe"
 )
 
 func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {

@@ -10,9 +10,9 @@ import (
 
 	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
-	"ferryman/internal/peers"
 )
 
 // commitTimeout is how long a node waits for a step to reach its own state.

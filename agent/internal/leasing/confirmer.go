@@ -9,10 +9,10 @@ import (
 
 	"ferryman/agent/guard"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/contacts"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/contacts"
-	"ferryman/internal/peers"
 	"ferryman/internal/wait"
 )
 

@@ -12,12 +12,12 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/internal/contacts"
+	"ferryman/agent/internal/liveness"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/lease"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
-	"ferryman/internal/contacts"
-	"ferryman/internal/liveness"
-	"ferryman/internal/peers"
 	"ferryman/internal/wait"
 )
 

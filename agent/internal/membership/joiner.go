@@ -14,12 +14,12 @@ import (
 
 	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/agent/internal/certrenew"
+	"ferryman/agent/internal/contacts"
+	"ferryman/agent/internal/liveness"
+	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/certrenew"
-	"ferryman/internal/contacts"
-	"ferryman/internal/liveness"
-	"ferryman/internal/peers"
 	"ferryman/internal/wait"
 )
 

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"ferryman"
-	"ferryman/internal/liveness"
-	"ferryman/internal/peers"
+	"ferryman/agent/internal/liveness"
+	"ferryman/agent/internal/peers"
 	"ferryman/internal/wait"
 )
 
