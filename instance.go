@@ -133,6 +133,9 @@ type Instance struct {
 	Unapplied bool `json:"unapplied,omitempty"`
 	// Differs lists what would behave differently after a switchover to or from this instance.
 	Differs []string `json:"differs,omitempty"`
+	// Unreplicated lists what only this primary has, so that a switchover would lose it and a clean
+	// restart would not. Each entry is a noun phrase: "logical replication slot cdc".
+	Unreplicated []string `json:"unreplicated,omitempty"`
 	// Archive is reported by a primary that archives its log to the backup repository.
 	Archive *ArchiveStatus `json:"archive,omitempty"`
 	// SetAside lists the preserved data directories.
