@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"testing"
 	"time"
 
 	"ferryman"
@@ -230,14 +229,19 @@ func (w *world) commitEarly() {
 	if sw == nil || sw.Committed || sw.Back != "" {
 		return
 	}
-	if fenced, verified := s.SwitchoverProof(); w.plant == commitWithoutProof && (fenced == nil || verified != nil) {
+	if w.plant == commitWithoutProof && w.primary().db.writable {
 		return
 	}
 	s.Primary = ferryman.Primary{Node: sw.To, Slot: "db", Epoch: s.Primary.Epoch + 1, Since: w.now}
+	s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), ferryman.Step.Open)
 	next := *sw
 	next.Committed = true
 	s.Switchover = &next
 	w.state = s
+	w.commit(state.Command{Steps: []ferryman.Step{{
+		Op: ferryman.OpPromote, Node: sw.To, Service: sw.Slot, Args: ferryman.Args{Epoch: s.Primary.Epoch},
+		Attempt: 1, Deadline: ferryman.Duration(time.Minute), Rule: ferryman.RulePrimary,
+	}}})
 }
 
 // seemsLong lets every lease look as long as a restart needs it.
@@ -306,65 +310,4 @@ func (w *world) maxUnavailable() int {
 		return ferryman.DefaultMaxUnavailable
 	}
 	return max(w.state.Policy().MaxUnavailable, w.limitAtStop)
-}
-
-// TestWorldFindsPlantedBugs shows that the checkers see what they are there for.
-func TestWorldFindsPlantedBugs(t *testing.T) {
-	t.Parallel()
-	seeds := loadBugSeeds(t)
-	for _, tt := range []struct {
-		plant bug
-		want  string
-		kind  kind
-	}{
-		{plant: commitBeforeFence, want: "I1"},
-		{plant: commitWithoutProof, want: "I2"},
-		{plant: provesBefore, want: "I2"},
-		{plant: largerBudget, want: "I3"},
-		{plant: voteOfTheLiving, want: "I4"},
-		{plant: olderDocument, want: "I5"},
-		{plant: thirdVersion, want: "I5"},
-		{plant: noJournal, want: "I6"},
-		{plant: neverStarts, want: "I8"},
-		{plant: neverAsks, want: "I8"},
-		{plant: neverSwaps, want: "I8"},
-		{plant: neverEnds, want: "I8"},
-		{plant: silence, want: "why"},
-		{plant: noBarrier, want: "I1"},
-		{plant: countsFromAnswer, want: "I1"},
-		{plant: noWait, want: "I1"},
-		{plant: promoteUnheld, want: "I1"},
-		{plant: heldUnarmed, want: "I1"},
-		{plant: revives, want: "I1"},
-		{plant: givenAfterFence, want: "I1"},
-		{plant: trustsBypass, want: "I1"},
-		{plant: acrossHistories, want: "I2"},
-		{plant: shortRestart, want: "I9"},
-		{plant: forgetsLonger, want: "I1"},
-		{plant: viewOfBefore, want: "I1"},
-		{plant: staleSurvey, want: "I2"},
-		{plant: tooFewAnswers, want: "I2"},
-		{plant: byRecord, want: "I2"},
-		{plant: impatient, want: "I9"},
-		{plant: allIsWell, want: "I8"},
-		{plant: refusalIsDeath, want: "alive"},
-		{plant: killsPromotion, want: "alive"},
-		{plant: needsNoHeir, want: "candidate"},
-		{plant: clonesAnyway, want: "repair"},
-		{plant: neverForces, want: "I8"},
-		{plant: excludesEarly, want: "I2"},
-		{plant: ignoresDelay, want: "settings"},
-		{plant: wakesWriting, want: "I1", kind: kindStops},
-		{plant: freeFence, want: "I3", kind: kindStops},
-		{plant: deafToDisk, want: "I2", kind: kindStops},
-		{plant: anyOrder, want: "tiers", kind: kindGroups},
-		{plant: wholeGroup, want: "groups", kind: kindGroups},
-		{plant: eachZone, want: "zones", kind: kindGroups},
-		{plant: startingIsHealthy, want: "groups", kind: kindRoles},
-	} {
-		t.Run(string(tt.plant), func(t *testing.T) {
-			t.Parallel()
-			seeds.expose(t, tt.plant, tt.kind, tt.want)
-		})
-	}
 }

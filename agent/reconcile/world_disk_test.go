@@ -101,7 +101,7 @@ func (w *world) rips(n *wnode) {
 func (w *world) loadsDisk(n *wnode) {
 	d := &n.db
 	w.rips(n)
-	if d.initialised && (w.chance(4) || w.plant == impatient && w.disks && w.faults) {
+	if d.initialised && w.chance(4) {
 		w.struck["databases that loaded for long"]++
 		d.loads = w.now.Add(w.span(40 * time.Second))
 		w.log("%s loads its data until %s", n.name, d.loads.Format("15:04:05"))

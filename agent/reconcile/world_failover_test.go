@@ -16,6 +16,8 @@ type wfailover struct {
 	volatile bool // a database that crashes loses its data
 	policy   ferryman.FailoverPolicy
 
+	commitDelay time.Duration // added to each commit by a script
+
 	queue     wqueue
 	told      int
 	blocked   map[[2]*wnode]bool // one way from one host to another
@@ -139,7 +141,8 @@ func (w *world) begins() {
 	if w.quiet {
 		w.violated("I9", "agents were restarted, and nothing else, and a failover began: %s", w.state.Failover.Why)
 	}
-	if n := w.byID(w.state.Failover.From); n.up() && w.loading(n) && w.judged.Instance.Work != nil && strings.Contains(w.state.Failover.Why, "has not accepted writes") {
+	if n := w.byID(w.state.Failover.From); n.up() && w.loading(n) && w.judged.Instance.Work != nil &&
+		(strings.Contains(w.state.Failover.Why, "has not accepted writes") || strings.Contains(w.state.Failover.Why, "restarted with data")) {
 		w.violated("I9", "%s loads its data, and is replaced: %s", n.name, w.state.Failover.Why)
 	}
 	for _, n := range w.nodes {

@@ -61,6 +61,7 @@ type wdb struct {
 	streaming, diverged   bool
 	dies                  time.Time // when the process will crash
 	lags                  time.Time // until when nothing new arrives
+	stalled               bool      // a script keeps it from receiving anything
 	wasWritableWhenFenced bool
 	hung                  bool           // the process is there and does nothing
 	named                 bool           // whose epoch it is, is known: it was promoted or follows under it
@@ -374,7 +375,7 @@ func (w *world) stream(n *wnode) {
 		d.lags = w.now.Add(time.Duration(w.rng.IntN(6000)) * time.Millisecond)
 		w.struck["lagging replicas"]++
 	}
-	if d.history, d.past, d.streaming = src.db.history, src.db.past, true; !w.faults || !w.now.Before(d.lags) {
+	if d.history, d.past, d.streaming = src.db.history, src.db.past, true; !d.stalled && (!w.faults || !w.now.Before(d.lags)) {
 		d.log = slices.Clip(src.db.log) // entries are never modified
 	}
 }

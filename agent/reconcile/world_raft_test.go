@@ -201,7 +201,7 @@ func (w *world) propose(cmd state.Command) {
 	if began && w.faults && w.rng.IntN(2) == 0 {
 		w.comesBack(w.byID(w.state.Primary.Node)) // at the worst of all moments
 	}
-	w.later(l, w.delay(), func() {
+	w.later(l, w.commitDelay+w.delay(), func() {
 		if w.leader != l || w.term != term {
 			return
 		}

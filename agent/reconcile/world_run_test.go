@@ -100,6 +100,11 @@ func toTry() []string {
 func runWorld(seed uint64, tell bool, plant bug) (w *world, err error) {
 	w = newWorld(seed)
 	w.tell, w.plant = tell, plant
+	return w, catchViolation(w.runRandomly)
+}
+
+// catchViolation returns the violation that ends run, or nil.
+func catchViolation(run func()) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			v, ok := p.(violation)
@@ -109,6 +114,12 @@ func runWorld(seed uint64, tell bool, plant bug) (w *world, err error) {
 			err = v
 		}
 	}()
+	run()
+	return nil
+}
+
+// runRandomly injects random faults, and then waits for the cluster to converge.
+func (w *world) runRandomly() {
 	// Some seeds have releases that do not work.
 	switch w.rng.IntN(3) {
 	case 0:
@@ -128,7 +139,6 @@ func runWorld(seed uint64, tell bool, plant bug) (w *world, err error) {
 	}
 	w.settleDown()
 	w.words()
-	return w, nil
 }
 
 // TestMain lets the worlds leave their garbage for longer: they make much of
