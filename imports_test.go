@@ -93,6 +93,7 @@ var folders = []struct {
 	{"agent/runner", []string{".", "dbhooks", "systemd", "upgrade/install", "internal/wait"}},
 	{"agent/runner/fake", nil},
 	{"agent/reconcile", []string{".", "agent/state", "agent/plan", "internal/wait"}},
+	{"agent/internal/search", []string{".", "agent/plan", "agent/reconcile", "agent/state"}},
 	{"internal/database", []string{
 		".", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engine",
 		"internal/engine/builtin", "systemd", "upgrade/install",

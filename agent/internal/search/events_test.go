@@ -1,0 +1,230 @@
+package search
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// An event comes from outside the cluster. Apply reports whether it can happen in the given state.
+type event struct {
+	name    string
+	excuses excuse
+	apply   func(*cluster) bool
+}
+
+// inject returns the state after e, or nil if e cannot happen.
+func (c cluster) inject(e event) *cluster {
+	c.now = c.now.Add(time.Millisecond)
+	c.excuses |= e.excuses
+	c.log(injected, e.name)
+	if !e.apply(&c) {
+		return nil
+	}
+	c.react()
+	return &c
+}
+
+// desired is a new desired state, with a value for the parameter unless that is empty.
+func desired(version, value string) event {
+	e := event{name: "publish version " + version}
+	if value != "" {
+		e.name += " with p=" + value
+	}
+	e.apply = func(c *cluster) bool {
+		if c.crashes(version) || value == badValue || version == c.rejected {
+			c.excuses |= mayRollBack | mayNeedOperator
+		}
+		if isOneWay(version) {
+			c.excuses |= mayNeedOperator
+		} else if isOneWay(c.state.Accepted.Document.Database.Version) {
+			c.excuses |= mayRollBack | mayQuarantine
+		}
+		c.publish(func(d *ferryman.Document) {
+			var parameters map[string]string
+			if value != "" {
+				parameters = map[string]string{parameter: value}
+			}
+			if d.Database.Version = version; c.roles {
+				d.Database.Roles = maps.Clone(roleCounts)
+				d.Database.Roles["data"] = ferryman.RoleSpec{Count: 2, Parameters: &parameters}
+			} else {
+				d.Database.Parameters = parameters
+			}
+		})
+		return c.view.Self != ""
+	}
+	return e
+}
+
+func publish(versions ...string) (events []event) {
+	for _, v := range versions {
+		events = append(events, desired(v, ""))
+	}
+	return events
+}
+
+// commands are operator commands, without the leading "ferryman".
+func commands(lines ...string) (events []event) {
+	for _, line := range lines {
+		events = append(events, event{name: "ferryman " + line, apply: func(c *cluster) bool {
+			return c.runCommand(line) == nil
+		}})
+	}
+	return events
+}
+
+// onEachNode returns an event for each node. The name has a verb for the node's name.
+func onEachNode(name string, excuses excuse, apply func(c *cluster, n int) bool) (events []event) {
+	for _, n := range nodes {
+		events = append(events, event{fmt.Sprintf(name, names[n]), excuses, func(c *cluster) bool {
+			if !c.required && excuses != 0 {
+				c.excuses |= mayLoseWrites
+			}
+			return !c.hosts[n].agentDown && apply(c, n)
+		}})
+	}
+	return events
+}
+
+// powerOff stops a host for d, or until it is repaired if d is zero.
+func (c *cluster) powerOff(n int, d time.Duration) bool {
+	h := &c.hosts[n]
+	if h.off, h.agentDown = true, true; d > 0 {
+		h.returns = c.now.Add(d)
+	}
+	for s := range c.on(n) {
+		s.stop()
+		s.starts, s.crashed = 0, false
+	}
+	return true
+}
+
+func (c *cluster) crashServers(n int) (crashed bool) {
+	for s := range c.on(n) {
+		crashed = crashed || s.running
+		s.crash()
+	}
+	return crashed
+}
+
+// The excuses that a fault gives. Ferryman cannot tell whether a new release caused it.
+const (
+	transient = mayRollBack | mayQuarantine
+	lasting   = transient | mayNeedOperator
+)
+
+var (
+	crashes     = onEachNode("the database on %s crashes", transient, (*cluster).crashServers)
+	lateCrashes = onEachNode("the database on %s crashes, and the report is late", transient, func(c *cluster, n int) bool {
+		ready := c.readySteps()
+		if len(ready) == 0 || ready[0].Node == names[n] || !c.crashServers(n) {
+			return false
+		}
+		c.hosts[n].late = true
+		c.finish(ready[0])
+		return true
+	})
+	reboots = onEachNode("%s is off for 30 s", transient, func(c *cluster, n int) bool {
+		return c.powerOff(n, 30*time.Second)
+	})
+	hostFailures = onEachNode("%s fails", lasting, func(c *cluster, n int) bool { return c.powerOff(n, 0) })
+	agentOutages = onEachNode("the agent on %s is down for 30 s", transient, func(c *cluster, n int) bool {
+		c.hosts[n].agentDown, c.hosts[n].returns = true, c.now.Add(30*time.Second)
+		return true
+	})
+	laggingFailovers = onEachNode("the primary fails while %s lags", lasting, func(c *cluster, n int) bool {
+		s, p := &c.servers[n-1], c.primary()
+		if p == nil || !s.connected {
+			return false
+		}
+		s.connected = false
+		return c.write(p) && c.powerOff(p.node, 0)
+	})
+	blackout = []event{{"all hosts lose power", transient, func(c *cluster) bool {
+		for _, n := range nodes {
+			c.powerOff(n, time.Second)
+		}
+		return true
+	}}}
+	leaderChange = []event{{"the Raft leader changes", 0, func(c *cluster) bool {
+		c.lead(names[number(c.view.Self)%len(nodes)+1])
+		return true
+	}}}
+	hostsReturn = []event{{"the failed host returns", 0, func(c *cluster) bool {
+		return slices.ContainsFunc(nodes, c.repair)
+	}}}
+
+	stepFailures = onEachNode("the step on %s fails once", 0, func(c *cluster, n int) bool {
+		ok := c.failStep(n)
+		c.hosts[n].failing = ""
+		return ok
+	})
+	brokenSteps = onEachNode("the step on %s fails from now on", 0, func(c *cluster, n int) bool {
+		ok := c.failStep(n)
+		if c.hosts[n].failing != ferryman.OpCheckpoint { // an optimization must never block the goal
+			c.excuses |= lasting
+		}
+		return ok
+	})
+
+	// manualPromotions are Redis's FAILOVER TO, or a shutdown followed by pg_promote.
+	manualPromotions = onEachNode("%s is promoted by hand", lasting|mayBeDown, func(c *cluster, n int) bool {
+		s, p := &c.servers[n-1], c.primary()
+		if !s.connected || !p.writable {
+			return false
+		}
+		if c.makeWritable(s); c.fenceStops {
+			p.stop()
+		} else {
+			p.promoted, p.writable, p.source = false, false, n
+		}
+		return true
+	})
+
+	// lateCrashLoop is a bug that appears only after its version has reached the primary.
+	lateCrashLoop = []event{{"the version on n1 begins to crash", lasting | mayBeDown, func(c *cluster) bool {
+		if c.crashing = c.servers[0].launched.Version; !c.required {
+			c.excuses |= mayLoseWrites
+		}
+		return true
+	}}}
+	newFeatureUsed = []event{{"the data begin to need version 2", lasting, func(c *cluster) bool {
+		c.rejected = "1"
+		return c.whyNotConverged() == ""
+	}}}
+	agentRestart = []event{{"publish a restart of the agents", 0, func(c *cluster) bool {
+		c.publish(func(d *ferryman.Document) { d.Agent.RestartGeneration++ })
+		return c.view.Self != ""
+	}}}
+
+	faults = slices.Concat(crashes, lateCrashes, reboots, hostFailures, agentOutages, laggingFailovers, blackout,
+		leaderChange, stepFailures, brokenSteps)
+	requests = commands("rollout abort", "rollout undo", "rollout continue", "rollout pause", "restart", "pause",
+		"freeze", "restart n1", "restart n2", "reinit n2", "reinit n3", "switchover n2", "switchover n3")
+)
+
+// failStep makes the operation that node n is running fail from now on.
+func (c *cluster) failStep(n int) bool {
+	for _, st := range c.readySteps() {
+		if st.Node == names[n] && c.hosts[n].failing == "" && !st.Op.ByLeader() {
+			c.hosts[n].failing = st.Op
+			c.finish(st)
+			return true
+		}
+	}
+	return false
+}
+
+// repair fixes a host, and reports whether it was broken.
+func (c *cluster) repair(n int) bool {
+	h := &c.hosts[n]
+	broken := h.agentDown || h.failing != ""
+	if h.failing = ""; h.agentDown {
+		h.boot()
+	}
+	return broken
+}

@@ -1,0 +1,140 @@
+package search
+
+import (
+	"slices"
+	"strings"
+
+	"ferryman"
+)
+
+// checkCommit checks the decisions that a commit has added to the state.
+func (c *cluster) checkCommit(before *ferryman.State) {
+	for i := len(c.state.Ledger) - 1; i >= 0 && c.state.Ledger[i].ID > before.LastStep; i-- {
+		switch st := &c.state.Ledger[i]; {
+		case st.Op == ferryman.OpStop:
+			c.checkStop(st)
+		case st.Op == ferryman.OpFence && c.unreplicated && c.state.Switchover != nil && st.Node == names[1]:
+			if c.primary().writable && c.state.Switchover.By != operator {
+				c.fail("planned work destroys data", "the switchover loses an unlogged table without consent")
+			}
+		}
+	}
+	for _, q := range c.state.Quarantined {
+		if c.excuses&mayQuarantine == 0 && !c.crashes(strings.TrimPrefix(q.Key, "db/")) {
+			c.fail("a good release is quarantined", "%s: %s", q.Key, q.Reason)
+		}
+	}
+}
+
+// checkStop checks that a working server is stopped only once its prerequisites are met.
+func (c *cluster) checkStop(st *ferryman.Step) {
+	s, version := c.server(st.Node, st.Service), st.Args.Version
+	if !s.serves() || c.crashes(s.launched.Version) {
+		return
+	}
+	switch {
+	case version == "" || version == s.launched.Version:
+	case version == c.rejected:
+		c.fail("a stop ignores a preflight", "%s cannot start version %s", s.name(), version)
+	case !slices.Contains(c.hosts[s.node].staged, release(version).Digest()):
+		c.fail("a stop precedes staging", "%s lacks version %s", s.name(), version)
+	case s.writable && !s.readableBy(version):
+		c.fail("a stop ignores the data format", "version %s cannot read the primary's data", version)
+	}
+	for other := range c.all {
+		h := &c.hosts[other.node]
+		if other != s && other.slot == s.slot && !other.running && !h.late {
+			c.fail("a stop exceeds maxUnavailable", "rule %s stops %s while %s is down", st.Rule, s.name(), other.name())
+		}
+	}
+}
+
+// checkReadable checks that the version selected on s can read the data of from.
+func (c *cluster) checkReadable(action string, s, from *server) {
+	if !from.readableBy(s.selected.Version) {
+		c.fail("a server is "+action+" unreadable data", "%s has version %s, and the data of %s are converted",
+			s.name(), s.selected.Version, from.name())
+	}
+}
+
+// checkPromotion checks a server that is about to accept writes.
+func (c *cluster) checkPromotion(s *server) {
+	for other := range c.all {
+		if other != s && other.writable {
+			c.fail("split brain", "%s is made writable beside %s", s.name(), other.name())
+		}
+	}
+	if !strings.HasPrefix(s.writes, c.acked) {
+		if c.excuses&mayLoseWrites == 0 {
+			c.fail("acknowledged writes are lost", "%s is made writable without them", s.name())
+		}
+		c.acked = s.writes
+	}
+}
+
+// whyNotConverged returns how the cluster differs from its desired state, or "".
+func (c *cluster) whyNotConverged() string {
+	s := &c.state
+	part := s.Rollout.Part(ferryman.PartDatabase)
+	switch {
+	case s.Frozen != nil || s.Unmanaged != nil:
+		return "a hold is active"
+	case s.Failover != nil:
+		return "a failover is open"
+	case s.Switchover != nil:
+		return "a switchover is open"
+	case len(s.NodeRequests) > 0:
+		return "a request is pending"
+	case s.Rollout.Open() || s.Stale():
+		return "the rollout is " + string(part.Status)
+	case !c.roles && !c.primary().writable:
+		return "the primary is not writable"
+	case !c.roles && !c.manual && (s.Primary.Lease == nil || !s.Primary.Lease.Enforced):
+		return "automatic failover is not active"
+	}
+	for sv := range c.all {
+		switch goal := part.Goal().Target; {
+		case c.hosts[sv.node].agentDown:
+			return "a host is unreachable"
+		case !sv.serves() || sv.drained || !c.roles && sv != c.primary() && names[sv.source] != s.Primary.Node:
+			return "a server is out of service"
+		case sv.launched.Version != goal.Version || sv.setting(sv.launched) != sv.setting(goal):
+			return "a server has the wrong target"
+		}
+	}
+	for i := range s.Ledger {
+		if s.Ledger[i].Outcome == nil {
+			return "a step is open"
+		}
+	}
+	return ""
+}
+
+// checkConverged checks that a rollback had a cause.
+func (c *cluster) checkConverged() {
+	part := c.state.Rollout.Part(ferryman.PartDatabase)
+	if part.Status == ferryman.PartReverted && c.excuses&mayRollBack == 0 {
+		c.fail("a good rollout is rolled back", "%s", part.Reason)
+	}
+}
+
+// checkStalled checks that a cluster which makes no more progress is right to need an operator,
+// and that one broken host has not cost it its primary.
+func (c *cluster) checkStalled() {
+	if c.excuses&mayNeedOperator == 0 {
+		c.failStalled("an operator is needed without cause")
+	}
+	broken, writable := 0, false
+	for _, h := range c.hosts {
+		if h.agentDown || h.failing != "" {
+			broken++
+		}
+	}
+	for s := range c.all {
+		writable = writable || s.writable
+	}
+	held := c.state.Frozen != nil || c.state.Unmanaged != nil
+	if !writable && broken <= 1 && !c.manual && !held && c.excuses&mayBeDown == 0 {
+		c.failStalled("an outage does not escalate")
+	}
+}

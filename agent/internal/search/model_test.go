@@ -1,0 +1,386 @@
+package search
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/reconcile"
+	"ferryman/agent/state"
+)
+
+// Nodes are numbered from 1, so that 0 means none. A node's name is also its ID.
+var (
+	nodes = []int{1, 2, 3}
+	names = []ferryman.NodeID{"", "n1", "n2", "n3"}
+)
+
+func number(id ferryman.NodeID) int { return slices.Index(names, id) }
+
+var origin = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// A setup is the fixed configuration of a cluster.
+type setup struct {
+	format       uint32
+	fenceStops   bool // as in PostgreSQL; otherwise a fenced server keeps running, as in Redis
+	manual       bool // failover needs an operator
+	required     bool // a commit needs one synchronous replica
+	unreplicated bool // a switchover from the first primary would lose something
+	roles        bool // the engine has a topology instead of a primary
+}
+
+// A cluster is one state of the search. The maps and slices in it are replaced and never modified,
+// so an assignment copies it.
+type cluster struct {
+	setup
+	now     time.Time
+	state   ferryman.State
+	view    ferryman.View
+	waits   []ferryman.Wait
+	hosts   [4]host
+	servers [5]server
+
+	granted time.Time // when the lease was last renewed
+	steady  time.Time // when its length last changed
+	acked   string    // the acknowledged writes, one rune each
+	serial  int       // makes writes and histories unique
+
+	crashing string // a version that has begun to crash
+	rejected string // a version that can no longer start, as its preflight reports
+	excuses  excuse
+
+	began   time.Time // of the trace
+	trace   *entry
+	failure *failure
+}
+
+// An excuse is a past event that permits a worse result.
+type excuse int
+
+const (
+	mayRollBack excuse = 1 << iota
+	mayNeedOperator
+	mayLoseWrites
+	mayQuarantine
+	mayBeDown
+)
+
+// A host is a machine with its agent.
+type host struct {
+	off, agentDown bool
+	returns        time.Time // zero if only a repair brings it back
+	late           bool      // its next report is delayed
+	boots          int
+	restarts       uint64
+	staged         []string
+	failing        ferryman.Op // fails until the host is repaired
+}
+
+// newCluster returns a cluster that has its members and its first desired state.
+func newCluster(s setup) cluster {
+	c := cluster{setup: s, now: origin, began: origin}
+	seconds := func(n time.Duration) ferryman.Duration { return ferryman.Duration(n * time.Second) }
+	doc := ferryman.Document{
+		Nodes: len(nodes), Database: ferryman.Database{Engine: "db", Version: "1"},
+		Releases: map[string]ferryman.Release{},
+		Rollout: ferryman.Policy{
+			Bake: seconds(2), MinHealthy: seconds(1), StepDeadline: seconds(40), ProgressDeadline: seconds(240),
+			SwitchoverTimeout: seconds(20),
+		},
+	}
+	for _, v := range versions {
+		doc.Releases["db/"+v] = release(v)
+	}
+	doc.Database.Failover.Mode = ferryman.FailoverAutomatic
+	if s.manual || s.roles {
+		doc.Database.Failover.Mode = ferryman.FailoverManual
+	}
+	if s.required {
+		doc.Database.Durability = ferryman.DurabilityRequired
+	}
+	for i, n := range nodes {
+		c.servers[i] = server{node: n, slot: "db"}
+	}
+	if s.roles {
+		c.servers, doc.Database.Roles = roleServers, roleCounts
+	}
+	c.view.Raft = map[ferryman.NodeID]ferryman.Suffrage{}
+	for _, n := range nodes {
+		m := ferryman.Member{ID: names[n], Name: string(names[n]), Address: string(names[n]) + ":7400"}
+		for sv := range c.on(n) {
+			m.Services = append(m.Services, sv.service())
+		}
+		cmd := state.Command{Join: &m}
+		if n == 1 {
+			cmd = state.Command{Bootstrap: &state.Bootstrap{Cluster: "search-1", Format: s.format, Member: m}}
+		}
+		c.mustCommit(cmd)
+		c.view.Raft[m.ID] = ferryman.Voter
+	}
+	c.publish(func(d *ferryman.Document) { *d = doc })
+	return c
+}
+
+// publish commits a changed desired state.
+func (c *cluster) publish(edit func(*ferryman.Document)) {
+	var doc ferryman.Document
+	if c.state.Accepted != nil {
+		doc = c.state.Accepted.Document
+	}
+	edit(&doc)
+	doc.Generation++
+	c.mustCommit(state.Command{Accept: &ferryman.Accepted{Document: doc.WithDefaults(), Digest: fmt.Sprint(doc.Generation)}})
+}
+
+func (c *cluster) mustCommit(cmd state.Command) {
+	if err := c.commit(cmd); err != nil {
+		c.fail("Apply refuses a command", "%v", err)
+	}
+}
+
+func (c *cluster) commit(cmd state.Command) error {
+	cmd.At = c.now
+	after, events, err := state.Apply(c.state, cmd)
+	if err != nil {
+		return err
+	}
+	before := c.state
+	c.state = after
+	if before.Primary.Epoch != after.Primary.Epoch {
+		c.granted = c.now
+	}
+	if leaseLength(&before) != leaseLength(&after) {
+		c.steady = c.now
+	}
+	c.logEvents(events)
+	c.checkCommit(&before)
+	return nil
+}
+
+func leaseLength(s *ferryman.State) ferryman.Duration {
+	if s.Primary.Lease == nil {
+		return 0
+	}
+	return s.Primary.Lease.Length
+}
+
+// react lets the databases and then the leader respond to a change.
+func (c *cluster) react(outcomes ...ferryman.Outcome) {
+	c.elect()
+	c.renewLease()
+	if c.roles {
+		c.connectRoles()
+	} else {
+		c.replicate()
+	}
+	if c.waits = nil; c.view.Self == "" {
+		return
+	}
+	c.observe()
+	cmd, decision := reconcile.Batch(c.state, c.view, outcomes, c.now)
+	if c.waits = decision.Waits; !cmd.Empty() {
+		c.mustCommit(cmd)
+	}
+	for _, n := range nodes {
+		c.hosts[n].late = false
+	}
+}
+
+// elect keeps a leader for as long as a majority of the voters is up.
+func (c *cluster) elect() {
+	margin, candidate := 0, 0
+	for _, n := range nodes {
+		switch {
+		case c.view.Raft[names[n]] != ferryman.Voter:
+		case c.hosts[n].agentDown:
+			margin--
+		default:
+			margin, candidate = margin+1, n
+		}
+	}
+	if margin <= 0 {
+		c.view.Self = ""
+	} else if c.view.Self == "" || c.hosts[number(c.view.Self)].agentDown {
+		c.lead(names[candidate])
+	}
+}
+
+func (c *cluster) lead(id ferryman.NodeID) {
+	c.granted, c.steady = c.now, c.now
+	c.view = ferryman.View{
+		Self: id, Term: c.view.Term + 1, Since: c.now, Raft: c.view.Raft, Hosts: ferryman.HostsView{None: true},
+		Limits: ferryman.Limits{
+			MaxVoters: ferryman.DefaultMaxVoters, DeadAfter: ferryman.DefaultDeadAfter,
+			ProvisionTimeout: ferryman.DefaultProvisionTimeout,
+		},
+	}
+}
+
+// renewLease models a perfect guard. The random simulation covers clocks and delayed grants.
+func (c *cluster) renewLease() {
+	p := c.state.Primary
+	switch {
+	case p.Lease == nil, c.view.Self != "" && !c.hosts[number(p.Node)].agentDown && c.state.Failover == nil:
+		c.granted = c.now
+	case c.now.Sub(c.granted) >= p.Lease.Length.Std() && c.primary().writable:
+		c.fence(c.primary(), p.Epoch)
+	}
+}
+
+// observe updates the leader's view in the way that the reconcile loop does.
+func (c *cluster) observe() {
+	views := make(map[ferryman.NodeID]ferryman.NodeView, len(nodes))
+	for _, n := range nodes {
+		v := c.view.Nodes[names[n]]
+		if h := &c.hosts[n]; h.agentDown {
+			v.Reachable, v.CaughtUp, v.HealthySince, v.Error = false, false, time.Time{}, "no route to host"
+		} else if !h.late || !v.Known {
+			c.record(&v, c.status(n))
+		}
+		views[names[n]] = v
+	}
+	c.view.Nodes = views
+	p := c.state.Primary
+	if s := c.primary(); s != nil && s.writable && s.epoch == p.Epoch && !c.hosts[s.node].agentDown {
+		c.view.Written = ferryman.Written{Epoch: p.Epoch, History: s.history, Position: s.position(), At: c.now}
+	}
+	c.view.Lease = ferryman.LeaseView{
+		Epoch: p.Epoch, Length: leaseLength(&c.state),
+		Quiet: ferryman.Duration(c.now.Sub(c.granted)), Steady: ferryman.Duration(c.now.Sub(c.steady)),
+	}
+	if f := c.state.Failover; f != nil {
+		c.view.Lease.Closed = f.FirstStep
+	}
+}
+
+func (c *cluster) record(v *ferryman.NodeView, status ferryman.NodeStatus) {
+	for i := range v.Status.Services {
+		if in := &v.Status.Services[i].Instance; in.Running && in.History != "" && !status.Services[i].Instance.Running {
+			v.StoppedAt = c.now
+		}
+	}
+	v.Status, v.Known, v.Reachable, v.CaughtUp, v.Contact, v.Error = status, true, true, true, c.now, ""
+	if healthy, _ := status.Healthy(); healthy {
+		v.HealthySince, v.DownSince = cmp.Or(v.HealthySince, c.now), time.Time{}
+	} else {
+		v.HealthySince, v.DownSince = time.Time{}, cmp.Or(v.DownSince, c.now)
+	}
+}
+
+func (c *cluster) status(n int) ferryman.NodeStatus {
+	h := &c.hosts[n]
+	status := ferryman.NodeStatus{
+		ID: names[n], Name: string(names[n]), BootID: strconv.Itoa(h.boots), Format: c.format, Staged: h.staged,
+		Agent: ferryman.Target{Version: "1", RestartGeneration: h.restarts}, Paused: c.state.Unmanaged != nil,
+	}
+	if p := c.state.Primary; p.Node == names[n] && p.Lease != nil && c.now.Sub(c.granted) < p.Lease.Length.Std() {
+		status.Lease = &ferryman.LeaseStatus{Epoch: p.Epoch, Serial: p.Lease.Serial, Length: p.Lease.Length}
+	}
+	for s := range c.on(n) {
+		status.Services = append(status.Services, c.serviceStatus(s))
+	}
+	return status
+}
+
+// readySteps returns the open steps that can finish now, oldest first.
+func (c *cluster) readySteps() (ready []*ferryman.Step) {
+	for i := range c.state.Ledger {
+		st := &c.state.Ledger[i]
+		if st.Outcome != nil || c.view.Self == "" {
+			continue
+		}
+		if first, ok := c.state.Step(st.After); ok && !first.Outcome.Done() {
+			continue
+		}
+		if st.Op.ByLeader() || !c.hosts[number(st.Node)].agentDown && !c.isWaiting(st) {
+			ready = append(ready, st)
+		}
+	}
+	return ready
+}
+
+// finish runs a step and reports its outcome.
+func (c *cluster) finish(st *ferryman.Step) {
+	c.now = c.now.Add(10 * time.Millisecond)
+	o := ferryman.Outcome{Step: st.ID, Status: ferryman.StatusDone, Began: st.Since, Ended: c.now}
+	if st.After > 0 {
+		told := st.Args.Place()
+		o.Told = &told
+	}
+	var err error
+	switch h := &c.hosts[number(st.Node)]; {
+	case h.failing == st.Op && !st.Args.Kill:
+		err = errBrokenHost
+	case st.Service != "":
+		err = c.runOnServer(st, &o)
+	default:
+		err = c.runOnHost(h, st)
+	}
+	if err != nil {
+		o.Status, o.Reason = ferryman.StatusFailed, err.Error()
+	}
+	c.logStep(st, err)
+	c.react(o)
+}
+
+func (c *cluster) runOnHost(h *host, st *ferryman.Step) error {
+	switch st.Op {
+	case ferryman.OpStage:
+		if digest := st.Args.Release.Digest(); !slices.Contains(h.staged, digest) {
+			h.staged = append(slices.Clip(h.staged), digest)
+		}
+	case ferryman.OpExit:
+		h.restarts, h.agentDown, h.returns = st.Args.RestartGeneration, true, c.now.Add(time.Second)
+	case ferryman.OpTransfer:
+		if c.hosts[number(st.Args.To)].agentDown {
+			return errUnreachable
+		}
+		c.lead(st.Args.To)
+	case ferryman.OpVote, ferryman.OpDemote:
+		c.view.Raft = maps.Clone(c.view.Raft)
+		if c.view.Raft[st.Node] = ferryman.Voter; st.Op == ferryman.OpDemote {
+			c.view.Raft[st.Node] = ferryman.Nonvoter
+		}
+	default:
+		c.fail("the model lacks an operation", "%s on %s", st.Op, st.Node)
+	}
+	return nil
+}
+
+// crashBadVersions ends the processes of crashing versions, and reports whether there were any.
+func (c *cluster) crashBadVersions() (crashed bool) {
+	for s := range c.all {
+		if s.running && c.crashes(s.launched.Version) {
+			c.log(minor, s.name()+" crashes")
+			s.crash()
+			crashed = true
+		}
+	}
+	if crashed {
+		c.now = c.now.Add(300 * time.Millisecond)
+		c.react()
+	}
+	return crashed
+}
+
+// sleep lets time pass.
+func (c *cluster) sleep(d time.Duration) {
+	c.now = c.now.Add(d)
+	c.renewLease()
+	for _, n := range nodes {
+		if h := &c.hosts[n]; !h.returns.IsZero() && !c.now.Before(h.returns) {
+			c.log(minor, string(names[n])+" returns")
+			h.boot()
+		}
+	}
+	c.react()
+}
+
+func (h *host) boot() {
+	h.off, h.agentDown, h.returns = false, false, time.Time{}
+	h.boots++
+}

@@ -1,0 +1,171 @@
+package search
+
+import (
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/plan"
+	"ferryman/agent/state"
+)
+
+const operator = "an operator"
+
+var requestKinds = map[string]ferryman.RequestKind{
+	"rollout abort": ferryman.RequestAbort, "rollout undo": ferryman.RequestUndo,
+	"rollout continue": ferryman.RequestContinue, "rollout lift": ferryman.RequestLift,
+	"rollout pause": ferryman.RequestPause, "rollout resume": ferryman.RequestResume,
+	"pause": ferryman.RequestUnmanage, "resume": ferryman.RequestManage,
+	"freeze": ferryman.RequestFreeze, "unfreeze": ferryman.RequestUnfreeze,
+	"restart": ferryman.RequestRestart, "restart --cancel": ferryman.RequestCancelRestart,
+	"reinit": ferryman.RequestReinit, "reinit --cancel": ferryman.RequestCancelReinit,
+	"switchover": ferryman.RequestSwitchover, "failover": ferryman.RequestFailover,
+}
+
+var errNotModeled = errors.New("the command is not modeled")
+
+// parseCommand returns the request for a command line. Its kind is empty if it is not modeled.
+func (c *cluster) parseCommand(line string) ferryman.Request {
+	r := ferryman.Request{By: operator}
+	var words []string
+	for word := range strings.FieldsSeq(line) {
+		switch {
+		case number(ferryman.NodeID(word)) > 0:
+			r.Node = word
+		case word == "NODE":
+			r.Node = string(names[c.bestReplica()])
+		case strings.HasPrefix(word, "db/"):
+			r.Release = word
+		case word == "--primary-is-dead":
+			r.Dead = true
+		case word == "--authoritative":
+			r.Resume.Authoritative = true
+		case word != "--yes":
+			words = append(words, word)
+		}
+	}
+	if r.Kind = requestKinds[strings.Join(words, " ")]; r.Kind == ferryman.RequestRestart && r.Node != "" {
+		r.Kind = ferryman.RequestRestartNode
+	}
+	return r
+}
+
+func (c *cluster) bestReplica() int {
+	best := &server{}
+	for s := range c.all {
+		if s != c.primary() && !c.hosts[s.node].agentDown && s.position() >= best.position() {
+			best = s
+		}
+	}
+	return best.node
+}
+
+// runCommand does what the command line and the leader do with a command.
+func (c *cluster) runCommand(line string) error {
+	if c.view.Self == "" {
+		return errUnreachable
+	}
+	r := c.parseCommand(line)
+	switch r.Kind {
+	case "":
+		return errNotModeled
+	case ferryman.RequestAbort, ferryman.RequestUndo:
+		c.excuses |= mayRollBack
+		if r.Kind == ferryman.RequestUndo {
+			c.excuses |= mayQuarantine | mayNeedOperator
+		}
+	case ferryman.RequestPause, ferryman.RequestFreeze, ferryman.RequestUnmanage:
+		c.excuses |= mayNeedOperator
+	case ferryman.RequestContinue: // it skips the bake, which is what protects the primary
+		c.excuses |= mayBeDown
+	case ferryman.RequestReinit, ferryman.RequestRestartNode:
+		report := ferryman.Report{Time: c.now, State: c.state, View: c.view}
+		if err := plan.CheckNodeRequest(report, r.Kind, ferryman.NodeID(r.Node)); err != nil {
+			return err
+		}
+	case ferryman.RequestManage:
+		for s := range c.all {
+			if !c.roles && s.writable && s != c.primary() || string(names[s.node]) == r.Node {
+				r.Node, r.Resume.History = string(names[s.node]), s.history
+			}
+		}
+	}
+	if r.Dead {
+		c.primary().stop() // the operator makes sure of it
+	}
+	if r.Dead || r.Resume.Authoritative || r.Kind == ferryman.RequestFailover && r.Node != "" {
+		c.excuses |= mayLoseWrites
+	}
+	return c.commit(state.Command{Request: &r})
+}
+
+var (
+	namesCommand      = regexp.MustCompile("`ferryman ([^`]+)`")
+	namesDesiredState = regexp.MustCompile(`(?i)\bpublish|(change|correct|fix) the desired state`)
+	namesLostHost     = regexp.MustCompile(`unreachable|bring .* back`)
+)
+
+// remedies returns the actions that the waits name. A named command must be accepted, either now or
+// after the commands that precede it in the same message.
+func (c *cluster) remedies() (remedies []event) {
+	add := func(e event) {
+		if !slices.ContainsFunc(remedies, func(o event) bool { return o.name == e.name }) {
+			remedies = append(remedies, e)
+		}
+	}
+	for _, n := range nodes {
+		if c.namesRepair(n) {
+			add(event{name: "repair " + string(names[n]), apply: func(c *cluster) bool { return c.repair(n) }})
+		}
+	}
+	for _, w := range c.waits {
+		if namesDesiredState.MatchString(w.Reason) {
+			add(desired(c.fixedVersion(), ""))
+		}
+		var lines []string
+		for _, match := range namesCommand.FindAllStringSubmatch(w.Reason, -1) {
+			line, trial := match[1], *c
+			err := trial.runCommand(line)
+			if errors.Is(err, errNotModeled) {
+				continue
+			}
+			lines = append(lines, line)
+			if err == nil {
+				add(commands(line)[0])
+			} else if all := inSequence(lines); c.inject(all) != nil {
+				add(all)
+			} else {
+				c.fail("wait "+w.Code+" names a command that is refused", "`ferryman %s`: %v", line, err)
+			}
+		}
+	}
+	return remedies
+}
+
+func inSequence(lines []string) event {
+	return event{name: "ferryman " + strings.Join(lines, ", then "), apply: func(c *cluster) bool {
+		return !slices.ContainsFunc(lines, func(line string) bool { return c.runCommand(line) != nil })
+	}}
+}
+
+// namesRepair reports whether a wait names node n and what is wrong with it. Without a quorum there
+// are no waits, and every command reports the unreachable nodes.
+func (c *cluster) namesRepair(n int) bool {
+	h := &c.hosts[n]
+	return h.agentDown && c.view.Self == "" || slices.ContainsFunc(c.waits, func(w ferryman.Wait) bool {
+		return strings.Contains(w.Reason, string(names[n])) && (h.agentDown && namesLostHost.MatchString(w.Reason) ||
+			h.failing != "" && strings.Contains(w.Reason, errBrokenHost.Error()))
+	})
+}
+
+// fixedVersion returns a working version that can read the data of every server.
+func (c *cluster) fixedVersion() string {
+	for s := range c.all {
+		if s.converted || isOneWay(s.selected.Version) {
+			return "oneway-fix"
+		}
+	}
+	return "fix"
+}

@@ -1,0 +1,133 @@
+package search
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"testing"
+
+	"ferryman"
+	"ferryman/agent/state"
+)
+
+var (
+	searchBound = flag.Int("search.bound", quick, "which scenarios to search: 1 (seconds), 2 (minutes) or 3 (all)")
+	searchKnown = flag.Bool("search.known", false, "also search the scenarios that are known to fail")
+	searchFull  = flag.Bool("search.full", false, "print every step of a trace, with its time")
+)
+
+// The bounds.
+const (
+	quick = 1 + iota
+	core
+	large
+)
+
+// A scenario is a sequence of sets of events, and the engines to try it on. Its bound applies to
+// the newest state format; the previous format needs the next bound.
+type scenario struct {
+	name    string
+	bound   int
+	engines []string
+	events  [][]event
+}
+
+var engines = map[string]setup{
+	"postgres": {fenceStops: true, required: true},
+	"redis":    {},
+	"manual":   {fenceStops: true, manual: true},
+	"unlogged": {fenceStops: true, unreplicated: true},
+	"roles":    {roles: true},
+}
+
+func scenarios() []scenario {
+	var (
+		postgres  = []string{"postgres"}
+		redis     = []string{"redis"}
+		automatic = []string{"postgres", "redis"}
+		all       = []string{"postgres", "redis", "manual", "roles"}
+
+		upgrade      = publish("2")
+		oneWay       = publish("oneway", "oneway-crash")
+		badParameter = []event{desired("1", badValue), desired("2", badValue)}
+		bad          = append(publish("crash"), badParameter...)
+		changes      = slices.Concat(publish("1", "2", "3"), bad, []event{desired("1", "good")})
+		rollBack     = commands("rollout abort", "rollout undo")
+		operations   = slices.Concat(requests, upgrade, agentRestart)
+		outages      = slices.Concat(crashes, hostFailures)
+	)
+	then := func(sets ...[]event) [][]event { return sets }
+	return []scenario{
+		{"change", quick, append(all, "unlogged"), then(changes)},
+		{"fault", quick, all, then(faults)},
+		{"upgrade-rollback", quick, automatic, then(upgrade, rollBack)},
+		{"rejected-undo", quick, postgres, then(upgrade, newFeatureUsed, append(publish("1"), rollBack...))},
+		{"oneway-rollback", quick, redis, then(oneWay, append(publish("1"), rollBack...))},
+		{"upgrade-broken", quick, postgres, then(upgrade, brokenSteps)},
+
+		{"upgrade-fault", core, all, then(upgrade, faults)},
+		{"bad-fault", core, all, then(bad, faults)},
+		{"bad-request", core, all, then(bad, requests)},
+		{"two-changes", core, all, then(changes, changes)},
+		{"two-operations", core, all, then(operations, operations)},
+		{"oneway-fault", core, automatic, then(oneWay, faults)},
+		{"oneway-request", core, automatic, then(oneWay, requests)},
+		{"promotion", core, automatic, then(slices.Concat(upgrade, oneWay, commands("pause")), manualPromotions)},
+		{"crash-loop", core, all, then(upgrade, lateCrashLoop)},
+
+		{"two-faults", large, all, then(faults, faults)},
+		{"operation-fault", large, all, then(operations, faults)},
+		{"fault-operation", large, all, then(faults, operations)},
+		{"three-changes", large, automatic, then(upgrade, publish("3", "crash"), publish("1", "2", "fix"))},
+		{"two-changes-fault", large, all, then(publish("2", "crash"), publish("3"), outages)},
+		{"crash-loop-change", large, automatic, then(upgrade, lateCrashLoop, publish("3"))},
+		{"upgrade-two-faults", large, automatic, then(upgrade, outages, slices.Concat(outages, hostsReturn))},
+		{"oneway-rollback-fault", large, automatic, then(oneWay, rollBack, outages)},
+		{"oneway-fault-rollback", large, automatic, then(oneWay, outages, rollBack)},
+	}
+}
+
+// TestMain trades memory for time, because nearly all that the search allocates is garbage.
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(800)
+	debug.SetMemoryLimit(2 << 30)
+	os.Exit(m.Run())
+}
+
+func TestSearch(t *testing.T) {
+	var (
+		mu                  sync.Mutex
+		states, transitions int
+		printed             = map[string]bool{}
+	)
+	t.Cleanup(func() { t.Logf("total: %d states, %d transitions", states, transitions) })
+	search := func(t *testing.T, s setup, events [][]event) {
+		t.Parallel()
+		x := explore(s, events)
+		mu.Lock()
+		defer mu.Unlock()
+		states, transitions = states+x.states, transitions+x.transitions
+		t.Logf("%d states, %d transitions", x.states, x.transitions)
+		for _, c := range x.failures {
+			text := c.failure.kind
+			if !printed[text] {
+				printed[text], text = true, c.explain(*searchFull)
+			}
+			t.Errorf("%d paths: %s", x.counts[c.failure.kind], text)
+		}
+	}
+	for _, sc := range scenarios() {
+		for _, engine := range sc.engines {
+			s, bound := engines[engine], sc.bound
+			for s.format = state.Format; s.format >= ferryman.FormatControls && bound <= *searchBound; s.format-- {
+				if name, s := fmt.Sprintf("%s/%s/format%d", sc.name, engine, s.format), s; *searchKnown || sc.name == "fault" {
+					t.Run(name, func(t *testing.T) { search(t, s, sc.events) })
+				}
+				bound = min(bound+1, large)
+			}
+		}
+	}
+}

@@ -1,0 +1,396 @@
+package search
+
+import (
+	"errors"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"ferryman"
+)
+
+// A version's name describes it. One that contains "oneway" converts the data to a format that the
+// others cannot read, and one that contains "crash" exits soon after each start.
+var versions = []string{"1", "2", "3", "fix", "crash", "oneway", "oneway-crash", "oneway-fix"}
+
+func isOneWay(version string) bool { return strings.Contains(version, "oneway") }
+
+func (c *cluster) crashes(version string) bool {
+	return strings.Contains(version, "crash") || version == c.crashing
+}
+
+func release(version string) ferryman.Release {
+	return ferryman.Release{Archive: &ferryman.Archive{URL: "file:///" + version, SHA256: version, Size: 1}}
+}
+
+// The model has one parameter. Changing it needs a restart, which fails if the value is badValue.
+const (
+	parameter = "p"
+	badValue  = "bad"
+)
+
+var (
+	errBrokenHost  = errors.New("input/output error")
+	errUnreachable = errors.New("the peer is unreachable")
+	errStopped     = errors.New("the server is not running")
+	errEpoch       = errors.New("the epoch is out of date")
+	errData        = errors.New("the data are unsuitable")
+	errParameter   = errors.New("invalid value for parameter p")
+	errTarget      = errors.New("the server runs another version or configuration")
+)
+
+// A server is a database process and its data directory.
+type server struct {
+	node int
+	slot string
+
+	selected, launched ferryman.Target
+	starts             int // since the host booted
+	running, crashed   bool
+	connected          bool // to the primary or, with roles, to the rest of the database
+	drained            bool
+
+	data
+	promoted, writable bool
+	written            bool // since it became writable
+	fenced, diverged   bool
+	epoch              uint64
+	source             int // the node that it replicates from
+	sync               ferryman.Sync
+}
+
+type data struct {
+	initialised, converted bool
+	writes, history        string
+	author                 int // the node that began the history
+}
+
+func (d *data) position() uint64 { return uint64(utf8.RuneCountInString(d.writes)) }
+
+func (d *data) readableBy(version string) bool { return !d.converted || isOneWay(version) }
+
+func (c *cluster) all(yield func(*server) bool) {
+	for i := range c.servers {
+		if s := &c.servers[i]; s.node == 0 || !yield(s) {
+			return
+		}
+	}
+}
+
+func (c *cluster) on(node int) iter.Seq[*server] {
+	return func(yield func(*server) bool) {
+		c.all(func(s *server) bool { return s.node != node || yield(s) })
+	}
+}
+
+func (c *cluster) server(id ferryman.NodeID, slot string) *server {
+	for s := range c.all {
+		if names[s.node] == id && s.slot == slot {
+			return s
+		}
+	}
+	return nil
+}
+
+// primary returns the recorded primary, or nil.
+func (c *cluster) primary() *server { return c.server(c.state.Primary.Node, "db") }
+
+var addresses = []string{"", "n1:5000", "n2:5000", "n3:5000"}
+
+func (s *server) service() ferryman.Service {
+	svc := ferryman.Service{Slot: s.slot, Engine: "db", Address: addresses[s.node]}
+	if s.slot != "db" {
+		svc.Tier, svc.Address = s.slot, svc.Address+strconv.Itoa(slices.Index(tiers, s.slot))
+	}
+	return svc
+}
+
+func (s *server) name() string { return strings.TrimSuffix(string(names[s.node])+"/"+s.slot, "/db") }
+
+func (s *server) serves() bool { return s.writable || s.connected }
+
+func (s *server) setting(t ferryman.Target) string {
+	return t.Parameters[parameter] + t.Parameters[s.slot+"/"+parameter]
+}
+
+func (s *server) stop() {
+	s.running, s.promoted, s.writable, s.connected, s.source = false, false, false, false, 0
+}
+
+func (s *server) crash() {
+	s.crashed = s.crashed || s.running
+	s.stop()
+}
+
+var replicationOps = []ferryman.Op{
+	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence,
+	ferryman.OpUnfence, ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpSync,
+	ferryman.OpCheckpoint,
+}
+
+func (c *cluster) serviceStatus(s *server) ferryman.ServiceStatus {
+	status := ferryman.ServiceStatus{
+		Service: s.service(), Selected: s.selected, Launched: s.launched, Unit: ferryman.UnitState{Active: s.running},
+		Instance: ferryman.Instance{
+			Running: s.running, Initialised: s.initialised, Writable: s.writable, Healthy: s.serves(),
+			Fenced: s.fenced, Epoch: s.epoch, Diverged: s.diverged, Drained: s.drained,
+		},
+	}
+	in := &status.Instance
+	if s.starts > 0 {
+		status.Unit.StartID = strconv.Itoa(s.starts)
+	}
+	if s.running {
+		in.Version = s.launched.Version
+	}
+	if c.roles {
+		c.describeRole(s, &status)
+		return status
+	}
+	status.Traits = ferryman.Traits{Primaries: 1, FenceStops: c.fenceStops, TellsDown: c.fenceStops, Ops: replicationOps}
+	if s.running || c.fenceStops {
+		in.History, in.Position = s.history, s.position()
+	}
+	if s.running {
+		in.Role, in.Following, in.Streaming = ferryman.RoleReplica, addresses[s.source], s.connected
+		in.SyncReplicas, in.SyncOf = s.sync.Replicas, s.sync.Of
+	}
+	if s.promoted {
+		in.Role, in.Replicas = ferryman.RolePrimary, c.replicasOf(s)
+		if c.unreplicated && s.node == 1 {
+			in.Unreplicated = []string{"an unlogged table"}
+		}
+	}
+	return status
+}
+
+func (c *cluster) replicasOf(primary *server) (replicas []string) {
+	for s := range c.all {
+		if s.connected && s.source == primary.node {
+			replicas = append(replicas, addresses[s.node])
+		}
+	}
+	return replicas
+}
+
+// replicate brings the replicas up to date. A client commits once after each promotion, which is
+// enough to tell current data from stale data.
+func (c *cluster) replicate() {
+	for s := range c.all {
+		if s.source == 0 {
+			continue
+		}
+		from := &c.servers[s.source-1]
+		s.connected = from.running && from.initialised && from.readableBy(s.launched.Version) &&
+			strings.HasPrefix(from.writes, s.writes)
+		if s.connected {
+			s.writes, s.history, s.author = from.writes, from.history, from.author
+		}
+	}
+	if p := c.primary(); p != nil && !p.written {
+		c.write(p)
+	}
+}
+
+// write commits on p and its connected replicas, and reports whether that was possible.
+func (c *cluster) write(p *server) bool {
+	if !p.writable || c.required && len(c.replicasOf(p)) == 0 {
+		return false
+	}
+	c.serial++
+	p.writes += string(rune(c.serial))
+	p.written, c.acked = true, p.writes
+	for s := range c.all {
+		if s.connected && s.source == p.node {
+			s.writes = p.writes
+		}
+	}
+	return true
+}
+
+// isWaiting reports whether st is a verify that can neither succeed nor fail yet.
+func (c *cluster) isWaiting(st *ferryman.Step) bool {
+	if st.Op != ferryman.OpVerify {
+		return false
+	}
+	s := c.server(st.Node, st.Service)
+	return !s.running || st.Args.Engine != "" && !s.serves() || s.position() < st.Args.Position
+}
+
+func (c *cluster) runOnServer(st *ferryman.Step, o *ferryman.Outcome) (err error) {
+	s, args := c.server(st.Node, st.Service), &st.Args
+	if !s.running && !c.worksWhenStopped(st) {
+		return errStopped
+	}
+	if args.Sync != nil && st.Op != ferryman.OpPreflight {
+		s.sync = *args.Sync
+	}
+	switch st.Op {
+	case ferryman.OpSwitch:
+		s.selected = args.Target()
+	case ferryman.OpStop:
+		s.stop()
+	case ferryman.OpStart:
+		return c.start(s, o)
+	case ferryman.OpConfigure:
+		s.selected.Parameters = args.Parameters
+		if o.Result.RestartNeeded = s.setting(s.selected) != s.setting(s.launched); !o.Result.RestartNeeded {
+			s.launched.Parameters = args.Parameters
+		}
+	case ferryman.OpDrain, ferryman.OpUndrain:
+		s.drained = st.Op == ferryman.OpDrain
+	case ferryman.OpInitialise:
+		s.initialised, s.history = true, "h0"
+	case ferryman.OpClone:
+		return c.clone(s, args, &o.Result)
+	case ferryman.OpFollow:
+		return c.follow(s, args)
+	case ferryman.OpPreflight:
+		o.Result = c.preflight(s, args)
+	case ferryman.OpVerify:
+		if args.Version != "" && !s.launched.Equal(args.Target()) {
+			return errTarget
+		}
+	case ferryman.OpPromote:
+		err = c.promote(s, args.Epoch)
+		if err == nil {
+			o.Result.History, o.Result.Position = s.history, s.position()
+		}
+	case ferryman.OpFence:
+		if args.Kill {
+			s.crash()
+		} else {
+			o.Result.History, o.Result.Position = s.history, s.position()
+		}
+		c.fence(s, args.Epoch)
+	case ferryman.OpUnfence:
+		if args.Epoch < s.epoch {
+			return errEpoch
+		}
+		if s.fenced = false; s.promoted {
+			c.checkPromotion(s)
+			s.writable, s.written = true, false
+		}
+	case ferryman.OpSync, ferryman.OpCheckpoint:
+	default:
+		c.fail("the model lacks an operation", "%s on %s", st.Op, s.name())
+	}
+	return err
+}
+
+func (c *cluster) worksWhenStopped(st *ferryman.Step) bool {
+	switch st.Op {
+	case ferryman.OpFence, ferryman.OpUnfence:
+		return c.fenceStops || st.Args.Kill
+	case ferryman.OpPreflight:
+		return st.Args.Epoch == 0 || c.fenceStops && st.Args.Alone
+	case ferryman.OpClone:
+		return st.Args.Force || c.roles
+	}
+	return !st.Op.ByEngine()
+}
+
+func (c *cluster) start(s *server, o *ferryman.Outcome) error {
+	if s.running {
+		return nil
+	}
+	version, crashed := s.selected.Version, s.crashed
+	c.checkReadable("started on", s, s)
+	s.starts, s.launched, s.crashed = s.starts+1, s.selected, true
+	switch {
+	case s.setting(s.selected) == badValue:
+		return errParameter
+	case version == c.rejected:
+		return errData
+	}
+	if o.PriorExit = ferryman.ExitNormal; crashed {
+		o.PriorExit, o.Reason = ferryman.ExitAbnormal, "killed by a signal"
+	}
+	s.running, s.crashed, s.converted = true, false, isOneWay(version)
+	return nil
+}
+
+func (c *cluster) preflight(s *server, args *ferryman.Args) (r ferryman.Result) {
+	if s.running || args.Alone {
+		r.History, r.Position = s.history, s.position()
+	}
+	if args.Epoch > 0 && !s.initialised {
+		r.Blockers = []string{"the server has no data"}
+	}
+	if v := args.Version; v != "" && args.Epoch == 0 {
+		r.NoReturn = isOneWay(v) != s.converted
+		if !s.readableBy(v) || v == c.rejected {
+			r.Blockers = []string{"version " + v + " cannot start on these data"}
+		}
+	}
+	return r
+}
+
+func (c *cluster) clone(s *server, args *ferryman.Args, r *ferryman.Result) error {
+	var copied data
+	if !c.roles {
+		from := &c.servers[slices.Index(addresses, args.From)-1]
+		if !from.running {
+			return errUnreachable
+		}
+		c.checkReadable("cloned from", s, from)
+		if s.running || c.fenceStops { // a stopped Redis only moves its files away
+			copied = from.data
+			copied.converted = from.converted || s.running && s.converted
+		}
+	}
+	if s.initialised {
+		r.SetAside = "preserved"
+	}
+	s.data, s.diverged, s.source, s.connected, s.promoted, s.writable = copied, false, 0, false, false, false
+	return nil
+}
+
+func (c *cluster) follow(s *server, args *ferryman.Args) error {
+	from := &c.servers[slices.Index(addresses, args.From)-1]
+	switch {
+	case args.Epoch < s.epoch:
+		return errEpoch
+	case !from.running:
+		return errUnreachable
+	case !s.initialised || !from.readableBy(s.launched.Version):
+		return errData
+	}
+	if s.diverged = !strings.HasPrefix(from.writes, s.writes); s.diverged {
+		return errData
+	}
+	s.source, s.epoch, s.fenced, s.promoted, s.writable = from.node, args.Epoch, false, false, false
+	return nil
+}
+
+func (c *cluster) promote(s *server, epoch uint64) error {
+	switch {
+	case epoch < s.epoch || epoch == s.epoch && s.fenced:
+		return errEpoch
+	case !s.initialised:
+		return errData
+	}
+	c.checkPromotion(s)
+	s.epoch = epoch
+	c.makeWritable(s)
+	return nil
+}
+
+func (c *cluster) makeWritable(s *server) {
+	// A restarted PostgreSQL primary keeps its timeline.
+	if !s.promoted && !(c.fenceStops && s.author == s.node) {
+		c.serial++
+		s.history, s.author = "h"+strconv.Itoa(c.serial), s.node
+	}
+	s.promoted, s.writable, s.written = true, true, false
+	s.fenced, s.diverged, s.connected, s.source = false, false, false, 0
+}
+
+func (c *cluster) fence(s *server, epoch uint64) {
+	s.epoch, s.fenced, s.writable = max(s.epoch, epoch), true, false
+	if c.fenceStops {
+		s.stop()
+	}
+}
