@@ -33,10 +33,15 @@ func NewPostgresEngine() (Engine, error) {
 		return nil, fmt.Errorf("no PostgreSQL installation found in /usr/lib/postgresql; install one, " +
 			"such as Debian's postgresql-15")
 	}
+	return NewPostgresEngineAt(found[len(found)-1])
+}
+
+// NewPostgresEngineAt uses the given server, which must be in a tree with Debian's layout.
+func NewPostgresEngineAt(program string) (Engine, error) {
 	if os.Getuid() == 0 {
 		return nil, fmt.Errorf("PostgreSQL cannot run as root; start the demo as another user")
 	}
-	e := PostgresEngine{Program: found[len(found)-1]}
+	e := PostgresEngine{Program: program}
 	out, err := exec.Command(e.Program, "--version").Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s --version: %w", e.Program, err)
@@ -87,7 +92,8 @@ func (e PostgresEngine) archive(ctx context.Context, dir, version string, broken
 	}
 	major := filepath.Base(filepath.Dir(filepath.Dir(e.Program)))
 	bin := "lib/postgresql/" + major + "/bin"
-	args := []string{"-C", home, "release.json", "bin", "-C", "/usr", "--exclude=bitcode",
+	prefix := strings.TrimSuffix(e.Program, bin+"/postgres")
+	args := []string{"-C", home, "release.json", "bin", "-C", prefix, "--exclude=bitcode",
 		"--exclude=en_us.*", "lib/postgresql/" + major, "share/postgresql/" + major}
 	if broken {
 		args, bin = args[:4], ""

@@ -23,6 +23,9 @@ func (c *company) watching() func(ferryman.Report) error {
 	if c.Cluster.Engine.Name() == (sandbox.DemoEngine{}).Name() {
 		copies = 1
 	}
+	if c.Doc.Database.Durability == ferryman.DurabilityRequired {
+		copies = max(1, c.Doc.Database.SyncReplicas)
+	}
 	return harness.FailoverArmed(c.quiet(), c.Doc.Database.Failover.LeaseTTL, copies)
 }
 

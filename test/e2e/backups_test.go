@@ -35,6 +35,12 @@ func newBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPoli
 func beginBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPolicy, secretsDir string) backedUp {
 	t.Helper()
 	c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
+	c.publishWithBackups(t, policy, "")
+	return c
+}
+
+func (c backedUp) publishWithBackups(t *testing.T, policy ferryman.BackupPolicy, durability ferryman.Durability) {
+	t.Helper()
 	err := c.Cluster.Serve(t.Context())
 	if err == nil {
 		c.Doc, err = c.Cluster.FirstDocument()
@@ -44,8 +50,8 @@ func beginBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPo
 	}
 	c.Doc.Database.Failover, c.Doc.Backups = harness.Automatic(ferryman.DefaultLeaseTTL.Std()), &policy
 	c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = ferryman.Duration(100*time.Millisecond), 0
+	c.Doc.Database.Durability = durability
 	c.change(t)
-	return c
 }
 
 func (c backedUp) awaitVerified(t *testing.T) {

@@ -19,6 +19,11 @@ import (
 func realPostgreSQL(t *testing.T) sandbox.Engine {
 	t.Helper()
 	eng, err := sandbox.NewPostgresEngine()
+	if server := os.Getenv("POSTGRES_SERVER"); server != "" {
+		if server, err = filepath.EvalSymlinks(server); err == nil {
+			eng, err = sandbox.NewPostgresEngineAt(server)
+		}
+	}
 	if err != nil {
 		t.Skipf("%v; scripts/lab/test runs this", err)
 	}

@@ -79,11 +79,17 @@ func (m mixed) runs(t *testing.T, name, program string) {
 // returns starts the agent of a host that was stopped.
 func (m mixed) returns(t *testing.T, name string) {
 	t.Helper()
+	m.start(t, name)
+	m.wait(t, name+" is back", m.watching())
+}
+
+// start starts a host's own program as its agent.
+func (m mixed) start(t *testing.T, name string) {
+	t.Helper()
 	all := m.Cluster.Program
 	m.Cluster.Program = m.programs[name]
 	m.reviveAgent(t, name)
 	m.Cluster.Program = all
-	m.wait(t, name+" is back", m.watching())
 }
 
 // lead has the agent of a host lead Raft. It cannot beside the primary, and it does once those of

@@ -14,8 +14,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestNDBBadInput checks what is refused before a process is touched, a rollback, and the obstacles
-// to a data node's start.
+// TestNDBBadInput checks what is refused before a process is touched, and the obstacles to a data
+// node's start.
 func TestNDBBadInput(t *testing.T) {
 	s := newNDBSite(t)
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
@@ -49,7 +49,6 @@ func TestNDBBadInput(t *testing.T) {
 		scenario{"more memory than the host has", refused("DataMemory: 8000G", "of memory, but this host has")},
 		scenario{"change that needs a restore", refused("DataMemory: 40M, Diskless: 1", "without an outage")},
 		scenario{"arbitration off", refused("DataMemory: 40M, Arbitration: Disabled", "turn arbitration off")},
-		scenario{"broken release", func(t *testing.T) { s.brokenRelease(t, s.version) }},
 		scenario{"closed port and unknown name", s.closedPort},
 		scenario{"full disk", s.fullDisk},
 	)

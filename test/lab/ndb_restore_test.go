@@ -13,9 +13,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestNDBRestore follows docs/ndb-backups.md, with the packaged units.
-func TestNDBRestore(t *testing.T) {
-	s := newNDBSite(t)
+// bootstrapWithBackups follows the guide to a cluster with an S3 repository and 1000 rows.
+func (s *ndbSite) bootstrapWithBackups(t *testing.T) {
+	t.Helper()
 	server := s3test.Start(t, clientsAddress)
 	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
 	for name, content := range server.Secrets() {
@@ -33,32 +33,46 @@ func TestNDBRestore(t *testing.T) {
 	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
 	s.asRoot(t, "n1", "INSERT INTO shop.orders WITH RECURSIVE s (n) AS "+
 		"(SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 1000) SELECT n FROM s")
+}
+
+// backUp takes and verifies a backup, and returns its ID.
+func (s *ndbSite) backUp(t *testing.T) string {
+	t.Helper()
 	backup := s.says(t, "n1", "backups create 2>/dev/null")
 	if verified := s.says(t, "n1", "backups verify 2>/dev/null"); verified != backup {
 		t.Fatalf("backup %s was verified instead of %s", verified, backup)
 	}
-	expectRows := func(t *testing.T) {
-		t.Helper()
-		for _, host := range []string{"n1", "n4"} {
-			if got := s.asRoot(t, host, "SELECT COUNT(*), SUM(id) FROM shop.orders"); got != "1000\t500500" {
-				t.Fatalf("%s has the count and sum %q", host, got)
-			}
+	return backup
+}
+
+// expectRows checks for the rows of bootstrapWithBackups.
+func (s *ndbSite) expectRows(t *testing.T) {
+	t.Helper()
+	for _, host := range []string{"n1", "n4"} {
+		if got := s.asRoot(t, host, "SELECT COUNT(*), SUM(id) FROM shop.orders"); got != "1000\t500500" {
+			t.Fatalf("%s has the count and sum %q", host, got)
 		}
 	}
+}
 
+// TestNDBRestore follows docs/ndb-backups.md, with the packaged units.
+func TestNDBRestore(t *testing.T) {
+	s := newNDBSite(t)
+	s.bootstrapWithBackups(t)
+	backup := s.backUp(t)
 	runScenarios(t,
 		scenario{"a cluster with tables", func(t *testing.T) {
 			out, err := s.try("n1", "ferryman", "restore", "--yes", "--to", backup)
 			if t.Log(out); err == nil || !strings.Contains(out, "shop.orders") {
 				t.Fatal("the restore was not refused for its table")
 			}
-			expectRows(t)
+			s.expectRows(t)
 		}},
 		scenario{"one table", func(t *testing.T) {
 			s.asRoot(t, "n1", "DROP TABLE shop.orders")
 			blocks := commandsOf(t, "ndb-backups.md", "Restoring one table")
 			s.run(t, "n2", "PATH=$PATH:$(dirname "+s.tool("ndb_restore")+")\nrunuser -u mysql -- "+strings.Join(blocks, "\n"))
-			expectRows(t)
+			s.expectRows(t)
 		}},
 		scenario{"the loading agent is killed", func(t *testing.T) {
 			r := s.beginLoad(t, backup)
@@ -68,7 +82,7 @@ func TestNDBRestore(t *testing.T) {
 				t.Error("the load balancer's check passes during the load")
 			}
 			s.awaitRestore(t)
-			expectRows(t)
+			s.expectRows(t)
 		}},
 		scenario{"single user mode ends during the load", func(t *testing.T) {
 			s.beginLoad(t, backup)
@@ -85,7 +99,7 @@ func TestNDBRestore(t *testing.T) {
 			}
 			s.asRoot(t, "n1", "DROP DATABASE shop")
 			s.says(t, "n1", "restore --yes --to "+backup)
-			expectRows(t)
+			s.expectRows(t)
 			harness.Soon(t, "the load balancer's check passes", func() error { return checkSQLHealth("n1") })
 		}},
 		scenario{"disaster recovery", func(t *testing.T) {
@@ -99,7 +113,7 @@ func TestNDBRestore(t *testing.T) {
 				t.Fatalf("`rollout status --watch` has returned, but the restore is %+v", r.State.Restore)
 			}
 			s.settle(t, s.version)
-			expectRows(t)
+			s.expectRows(t)
 			s.says(t, "n1", "backups create")
 		}},
 	)

@@ -174,6 +174,11 @@ func (s *ndbSite) bootstrap(t *testing.T) {
 	t.Logf("bootstrapped in %s", time.Since(began).Round(time.Second))
 	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
 	s.load = startSQLLoad(t, "n1", "n4")
+	s.awaitArbitrator(t)
+}
+
+func (s *ndbSite) awaitArbitrator(t *testing.T) {
+	t.Helper()
 	harness.Soon(t, "the status names the arbitrator", func() error {
 		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "Arbitrator management node") {
 			return errors.New(out)

@@ -14,11 +14,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestNDBGuide runs docs/ndb.md from the first command to the end of the upgrade, during which it
-// kills agents.
-func TestNDBGuide(t *testing.T) {
-	s := newNDBSite(t)
-	s.bootstrap(t)
+// checkAccess checks the accounts and health checks that the guide promises.
+func (s *ndbSite) checkAccess(t *testing.T) {
 	t.Log(s.says(t, "n1", "status"))
 	for _, h := range []string{"n1", "n4"} {
 		const passwordless = "SELECT user, host FROM mysql.user WHERE authentication_string = ''"
@@ -27,8 +24,14 @@ func TestNDBGuide(t *testing.T) {
 		}
 		harness.Soon(t, "the load balancer's check of "+h, func() error { return checkSQLHealth(h) })
 	}
+}
 
+// upgradeByGuide runs the upgrade of docs/ndb.md, during which it kills agents.
+func (s *ndbSite) upgradeByGuide(t *testing.T) {
 	began, upgrade := time.Now(), s.guide(t, "Upgrading", 1)[0]
+	generation := s.now(t).State.Accepted.Document.Generation
+	upgrade = strings.NewReplacer("generation: 1", fmt.Sprint("generation: ", generation),
+		"generation: 2", fmt.Sprint("generation: ", generation+1)).Replace(upgrade)
 	// Only the leader's file counts, so it changes last.
 	leader := harness.NameOf(s.now(t), s.now(t).View.Self)
 	for _, h := range labHosts[:4] {

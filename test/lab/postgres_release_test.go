@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/state"
 	"ferryman/test/internal/harness"
 )
 
@@ -49,7 +50,7 @@ func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
 	s.onEach(t, aptKeep+"./new.deb")
 	s.editDesired(t, func(doc *ferryman.Document) { doc.Agent.RestartGeneration++ })
 	s.reports(t, "the state format is raised", func(r ferryman.Report) bool {
-		return r.State.Format >= ferryman.FormatControls
+		return r.State.Format == state.Format
 	})
 	after := s.whole(t)
 	writes.AwaitWrite(t)

@@ -1,0 +1,98 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// lightLoad leaves the cores to the servers.
+var lightLoad = harness.Load{Writers: 1, Interval: 20 * time.Millisecond, Reports: 500 * time.Millisecond}
+
+func TestRedisLifecycle(t *testing.T) {
+	password := filepath.Join(t.TempDir(), "password")
+	if err := os.WriteFile(password, []byte(harness.Password), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	testLifecycle(t, harness.AuthRedis{Engine: realRedis(t)}, harness.OpenAuthRedis, "",
+		fmt.Sprintf("database: {password_file: %q}\n", password))
+}
+
+func TestPostgreSQLLifecycle(t *testing.T) {
+	open := func(addr string) harness.Putter { return harness.OpenPostgres(addr, sandbox.PostgresPassword) }
+	testLifecycle(t, withPgBackRest(t), open, ferryman.DurabilityRequired, "")
+}
+
+// testLifecycle runs the essential operations and failures on one cluster. Until the backup, a
+// client writes to every node, so that split brain and data loss are detected.
+func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harness.Putter,
+	durability ferryman.Durability, configuration string) {
+	network, policy := newLAN(t), unencrypted(t)
+	configuration += fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
+	c := backedUp{newCompanyOf(t, engine, backOnDisk+configuration)}
+	c.Cluster.Network, c.Cluster.Address = network, network.address(apiServer)+":8000"
+	c.publishWithBackups(t, policy, durability)
+	c.awaitVerified(t)
+	c.put(t, "first") // creates PostgreSQL's table
+	writes := lightLoad.Start(t, c.Cluster.Report, "a", harness.Acknowledged, open)
+	writes.AwaitWriteSoon(t)
+
+	d := &divided{company: c.company, lan: network, Recorder: writes, volatile: true, struck: map[string]int{}}
+	_, next, broken := engine.Versions()
+	d.run(t, "upgrade", func(t *testing.T) {
+		c.Doc.Database.Version = next
+		c.change(t)
+		c.awaitRollout(t, ferryman.PartComplete, next)
+		writes.AwaitWrite(t)
+	})
+	d.run(t, "rollback", func(t *testing.T) {
+		c.Doc.Database.Version = broken
+		c.change(t)
+		if r := c.awaitRollout(t, ferryman.PartReverted, next); len(r.State.Quarantined) != 1 {
+			t.Errorf("got quarantine %v, want only %s", r.State.Quarantined, broken)
+		}
+		c.Doc.Database.Version = next
+		c.change(t)
+		c.guard(t)
+		writes.AwaitWrite(t)
+	})
+	d.run(t, "failover", func(t *testing.T) { d.lose(t) })
+	d.run(t, "partition", func(t *testing.T) {
+		isolatePrimary := func(c cast) []way { return between(c.primary, c.leader, c.third) }
+		d.play(t, scene{"the primary from all", isolatePrimary, becomesAside})
+	})
+	verifyWrites(t, writes, c.company)
+
+	var target ferryman.RestoreTarget
+	d.run(t, "backup", func(t *testing.T) { target = c.backUp(t, "good") })
+	d.run(t, "restore", func(t *testing.T) {
+		c.put(t, "bad")
+		c.awaitRow(t, "bad")
+		before := c.guard(t)
+		c.restoreTo(t, target)()
+		if r := c.awaitRestore(t, before.State.LastEvent); !r.In(ferryman.RestoreComplete) {
+			t.Fatalf("the restore has failed: %s", r.Reason)
+		}
+		c.awaitRow(t, "good")
+		c.guard(t)
+		verifyWrites(t, writes, c.company)
+	})
+}
+
+// awaitRollout waits until all nodes run the version, and checks how the rollout has ended.
+func (c *company) awaitRollout(t *testing.T, want ferryman.PartStatus, version string) ferryman.Report {
+	t.Helper()
+	r := c.until(t, "the rollout ends", harness.Idle(c.Doc, version))
+	if part := r.State.Rollout.Part(ferryman.PartDatabase); part.Status != want {
+		t.Fatalf("the rollout is %s, want %s: %s\n%s", part.Status, want, part.Reason, harness.EventLog(r))
+	}
+	return r
+}
