@@ -7,85 +7,116 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 )
 
-// exitUnavailable is the exit status of scripts/lab/provide for a need that the user must supply.
-const exitUnavailable = 69
+// An execution is one run of a job.
+type execution struct {
+	job
+	alone bool // no other job runs meanwhile
+	out   io.Writer
+	res   *result
 
-// execute provides what the job needs and runs it.
-func (j job) execute(ctx context.Context, out io.Writer) *result {
-	res, began := &result{stage: j.stage}, time.Now()
-	env, err := j.environment(ctx)
-	res.setupTime = time.Since(began)
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		res.unavailable = exit.ExitCode() == exitUnavailable
-	}
-	switch {
-	case err != nil:
-	case j.command != "":
-		err = j.runScript(ctx, env, out, res)
-	default:
-		err = j.runTests(ctx, env, out, res)
-	}
-	res.finish(err, j.subtest != "")
-	res.runTime = time.Since(began) - res.setupTime
-	return res
+	// Setup and compilers have their own group, so that they yield to the tests of every stage.
+	buildGroup, testGroup cgroup
 }
 
-func (j job) environment(ctx context.Context) ([]string, error) {
+// run provides what the job needs and runs it.
+func (e *execution) run(ctx context.Context) (err error) {
+	if e.buildGroup, err = newCgroup(weightNormal); err != nil {
+		return err
+	}
+	defer e.release(e.buildGroup, &e.res.buildCPU)
+	if e.testGroup, err = newCgroup(e.weight()); err != nil {
+		return err
+	}
+	defer e.release(e.testGroup, &e.res.testCPU)
+
+	began := time.Now()
+	env, err := e.environment(ctx)
+	if e.res.setupTime = time.Since(began); err != nil {
+		return err
+	}
+	defer func() { e.res.runTime = time.Since(began) - e.res.setupTime }()
+	if e.script != "" {
+		return e.runScript(ctx, env)
+	}
+	return e.runTests(ctx, env)
+}
+
+func (e *execution) weight() int {
+	switch {
+	case e.alone && !e.onHosts():
+		return weightNormal
+	case e.background:
+		return weightBackground
+	}
+	return weightHigh
+}
+
+// release stores a group's CPU time and removes the group.
+func (e *execution) release(g cgroup, usage *time.Duration) {
+	*usage = g.usage()
+	if err := g.remove(); err != nil {
+		fmt.Fprintln(e.out, "warning:", err)
+	}
+}
+
+func (e *execution) environment(ctx context.Context) ([]string, error) {
 	// By default, every program built with -race sleeps for a second when it exits.
-	env := append(os.Environ(), "GORACE=atexit_sleep_ms=0")
-	if needs := strings.Fields(j.setup + " " + j.needs); len(needs) > 0 {
-		cmd := command(ctx, "scripts/lab/provide", needs...)
-		vars, err := cmd.Output()
+	env := append(os.Environ(), "GORACE=atexit_sleep_ms=0", "LAB_CGROUP="+e.testGroup.name)
+	if needs := e.allNeeds(); len(needs) > 0 {
+		vars, err := e.command(ctx, e.buildGroup, append([]string{"scripts/lab/provide"}, needs...)).Output()
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", cmd, err)
+			return nil, fmt.Errorf("scripts/lab/provide %s: %w", strings.Join(needs, " "), err)
 		}
 		env = append(env, strings.Fields(string(vars))...)
 	}
-	if !j.maySkip {
+	if !e.maySkip {
 		env = append(env, "SLOW_TESTS=1")
 	}
-	if j.memory != "" {
-		env = append(env, "FERRYMAN_LAB_MEMORY="+j.memory)
+	if e.memory != "" {
+		env = append(env, "FERRYMAN_LAB_MEMORY="+e.memory)
 	}
 	if *longFlag {
 		env = append(env, long)
 	}
-	return append(env, strings.Fields(j.env)...), nil
+	return append(env, strings.Fields(e.env)...), nil
 }
 
 // timeout allows for a slow machine. It is longer outside CI, where options and the environment can
 // make a stage take much more time.
 func (j job) timeout() time.Duration {
-	if !*ciFlag {
+	switch {
+	case !*ciFlag:
 		return 2 * time.Hour
+	case j.background:
+		return time.Hour
 	}
 	return 5*time.Minute + 4*time.Duration(j.seconds)*time.Second
 }
 
-func (j job) runScript(ctx context.Context, env []string, out io.Writer, res *result) error {
-	ctx, cancel := context.WithTimeout(ctx, j.timeout())
+func (e *execution) runScript(ctx context.Context, env []string) error {
+	ctx, cancel := context.WithTimeout(ctx, e.timeout())
 	defer cancel()
-	words := strings.Fields(j.command)
-	cmd := command(ctx, words[0], words[1:]...)
-	cmd.Env, cmd.Stdout = env, out
+	cmd := e.command(ctx, e.testGroup, strings.Fields(e.script))
+	cmd.Env, cmd.Stdout = env, e.out
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%s: %w", j.command, errors.Join(err, ctx.Err()))
+		return fmt.Errorf("%s: %w", e.script, errors.Join(err, ctx.Err()))
 	}
-	res.outcomes = append(res.outcomes, outcome{id: j.command, status: passed})
+	e.res.outcomes = append(e.res.outcomes, outcome{id: e.script, status: passed})
 	return nil
 }
 
-func (j job) runTests(ctx context.Context, env []string, out io.Writer, res *result) error {
+func (e *execution) runTests(ctx context.Context, env []string) error {
 	root, err := os.Getwd()
 	if err != nil {
 		return err
 	}
-	cmd := command(ctx, "go", j.testArgs(root)...)
+	cmd := e.command(ctx, e.buildGroup, e.goTest(root))
 	cmd.Env = env
 	events, err := cmd.StdoutPipe()
 	if err != nil {
@@ -94,34 +125,33 @@ func (j job) runTests(ctx context.Context, env []string, out io.Writer, res *res
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	return errors.Join(res.read(events, out, *verboseFlag), cmd.Wait())
+	return errors.Join(e.res.read(events, e.out, *verboseFlag), cmd.Wait())
 }
 
-func (j job) testArgs(root string) []string {
-	run := pattern(j.tests)
-	if j.subtest != "" {
-		run += "/" + j.subtest
+func (e *execution) goTest(root string) []string {
+	run := pattern(e.tests)
+	if e.subtest != "" {
+		run += "/" + e.subtest
 	}
-	args := []string{"test", "-json", "-count=1", "-vet=off", // the lint stage runs vet
-		"-tags=" + j.tag, "-timeout=" + j.timeout().String(), "-run=" + run}
-	if j.skip != "" {
-		args = append(args, "-skip="+pattern(j.skip))
+	args := []string{"go", "test", "-json", "-count=1", "-vet=off", // the lint stage runs vet
+		"-tags=" + e.tag, "-timeout=" + e.timeout().String(), "-run=" + run}
+	if e.skip != "" {
+		args = append(args, "-skip="+pattern(e.skip))
 	}
 	var wrappers []string
-	for _, w := range j.wrappers {
+	for _, w := range append([]string{e.testGroup.wrapper()}, e.wrappers...) {
 		script, rest, _ := strings.Cut(w, " ")
 		wrappers = append(wrappers, fmt.Sprintf(`"%s/scripts/lab/%s" %s`, root, script, rest))
 	}
-	if len(wrappers) > 0 {
-		args = append(args, "-exec="+strings.Join(wrappers, " "))
-	}
-	return append(args, strings.Fields(j.packages+" "+j.flags)...)
+	args = append(args, "-exec="+strings.Join(wrappers, " "))
+	return append(args, strings.Fields(e.packages+" "+e.flags)...)
 }
 
-// command returns a command whose whole process group is terminated when ctx is done.
-func command(ctx context.Context, name string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Stderr = os.Stderr
+// command returns a command that runs in g, and whose process group is terminated when ctx is done.
+func (e *execution) command(ctx context.Context, g cgroup, args []string) *exec.Cmd {
+	args = slices.Concat(strings.Fields("scripts/lab/"+g.wrapper()), args)
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Stderr = e.out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	cmd.WaitDelay = 30 * time.Second

@@ -25,11 +25,13 @@ and install the packages that they lack.
 `
 
 var (
-	listFlag    = flag.Bool("list", false, "print the stages instead of running them")
-	ciFlag      = flag.Bool("ci", false, "select the stages that CI runs for HEAD")
-	allFlag     = flag.Bool("all", false, "select every stage (takes hours)")
-	longFlag    = flag.Bool("long", false, "add slow scenarios and more repetitions")
-	verboseFlag = flag.Bool("v", false, "print the output of passing tests too")
+	listFlag     = flag.Bool("list", false, "print the stages instead of running them")
+	ciFlag       = flag.Bool("ci", false, "select the stages that CI runs for HEAD")
+	shareFlag    = flag.Int("share", 0, "with --ci, the share of the rotation (default: the weekday of HEAD)")
+	parallelFlag = flag.Int("parallel", 0, "how many stages may run side by side (default 4; 1 for named stages)")
+	allFlag      = flag.Bool("all", false, "select every stage (takes hours)")
+	longFlag     = flag.Bool("long", false, "add slow scenarios and more repetitions")
+	verboseFlag  = flag.Bool("v", false, "print the output of passing tests too")
 )
 
 func main() {
@@ -49,37 +51,37 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	if *listFlag {
-		return printJobs(os.Stdout, jobs, !*ciFlag)
+	r := runner{parallel: maxParallel, out: os.Stdout}
+	if *parallelFlag > 0 {
+		r.parallel = *parallelFlag
+	} else if flag.NArg() > 0 {
+		r.parallel = 1
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	defer stop()
-	if *ciFlag {
-		if err := printJobs(os.Stdout, jobs, false); err != nil {
+	if *listFlag || *ciFlag {
+		if err := printJobs(os.Stdout, jobs, r.parallel); err != nil || *listFlag {
 			return err
 		}
 	}
+	if r.parallel > 1 && cpuHierarchies() == nil {
+		fmt.Println("running one stage at a time, because this user cannot create control groups")
+		r.parallel = 1
+	}
+	if r.logDir, err = os.MkdirTemp("", "ferryman-stages-"); err != nil {
+		return err
+	}
+	fmt.Println("each stage's output is kept in", r.logDir)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	defer stop()
 
-	var rep report
 	began := time.Now()
-	for _, j := range jobs {
-		if j.reason == deferred || *ciFlag && !j.mayStart(time.Since(began)) {
-			rep.deferred = append(rep.deferred, j.stage)
-			continue
-		}
-		fmt.Printf("== %s\n", j.name)
-		res := j.execute(ctx, os.Stdout)
-		if res.unavailable && flag.NArg() == 0 { // a stage that was asked for by name fails instead
-			rep.unavailable = append(rep.unavailable, j.stage)
-			continue
-		}
-		fmt.Printf("== %s\n", res)
-		rep.results = append(rep.results, res)
-		if ctx.Err() != nil {
-			return errors.New("interrupted")
-		}
+	rep := report{results: r.run(ctx, jobs)}
+	if ctx.Err() != nil {
+		return errors.New("interrupted")
 	}
 	if *ciFlag || *allFlag {
+		rep.deferred = slices.DeleteFunc(slices.Clone(table), func(s stage) bool {
+			return slices.ContainsFunc(jobs, func(j job) bool { return j.name == s.name })
+		})
 		if rep.expected, err = findTests(os.DirFS(".")); err != nil {
 			return err
 		}
@@ -93,19 +95,18 @@ func selectJobs(names []string) ([]job, error) {
 	switch {
 	case *ciFlag && *allFlag, (*ciFlag || *allFlag) && len(names) > 0:
 		return nil, errors.New("give only one of --ci, --all and stage names")
+	case *shareFlag != 0:
+		if !*ciFlag || *shareFlag < 1 || *shareFlag > shares {
+			return nil, fmt.Errorf("--share needs --ci and a number from 1 to %d", shares)
+		}
+		return schedule(table, *shareFlag), nil
 	case *ciFlag:
-		changed, day, err := recentChanges()
-		return schedule(table, changed, day), err
+		share, err := shareOfHead()
+		return schedule(table, share), err
 	case len(names) > 0:
 		return namedJobs(table, names)
 	}
-	var jobs []job
-	for _, s := range table {
-		if *allFlag || *listFlag || s.tier == core {
-			jobs = append(jobs, job{stage: s, reason: s.tier.String()})
-		}
-	}
-	return jobs, nil
+	return jobsOf(table, func(s stage) bool { return *allFlag || *listFlag || s.tier == core }), nil
 }
 
 func namedJobs(stages []stage, names []string) ([]job, error) {
@@ -116,30 +117,25 @@ func namedJobs(stages []stage, names []string) ([]job, error) {
 		if i < 0 {
 			return nil, fmt.Errorf("no stage is named %q; --list shows the stages", name)
 		}
-		if subtest != "" && stages[i].command != "" {
+		if subtest != "" && stages[i].script != "" {
 			return nil, fmt.Errorf("stage %q has no subtests", name)
 		}
-		jobs = append(jobs, job{stage: stages[i], reason: stages[i].tier.String(), subtest: subtest})
+		jobs = append(jobs, job{stage: stages[i], subtest: subtest})
 	}
 	return jobs, nil
 }
 
-func printJobs(out io.Writer, jobs []job, withPaths bool) error {
+func printJobs(out io.Writer, jobs []job, parallel int) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	row := func(name string, seconds any, when, paths string) {
-		if withPaths {
-			when += "\t" + paths
-		}
-		fmt.Fprintf(w, "%s\t%v\t%s\n", name, seconds, when)
-	}
-	row("STAGE", "SECONDS", "IN CI", "COVERS")
-	total := 0
+	fmt.Fprintln(w, "STAGE\tSECONDS\tCPU SECONDS\tIN CI")
 	for _, j := range jobs {
-		row(j.name, j.seconds, j.reason, j.covers)
-		if j.reason != deferred {
-			total += j.seconds
+		cpu := fmt.Sprint(j.cpu)
+		if j.cpu == 0 {
+			cpu = fmt.Sprintf("~%.0f", j.load()*float64(j.seconds))
 		}
+		fmt.Fprintf(w, "%s\t~%d\t%s\t%s\n", j.name, j.seconds, cpu, j.when())
 	}
-	fmt.Fprintf(w, "estimated time: %d min\n", (total+59)/60)
+	fmt.Fprintf(w, "~ marks an estimate; the total is ~%d min, without setup and compilation\n",
+		(estimate(jobs, parallel)+59)/60)
 	return w.Flush()
 }

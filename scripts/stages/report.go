@@ -10,10 +10,9 @@ import (
 
 // A report sums up a run.
 type report struct {
-	results     []*result
-	deferred    []stage
-	unavailable []stage
-	expected    []test // each must have run, or belong to a deferred or unavailable stage
+	results  []*result
+	deferred []stage // the other shares of the rotation, and the manual stages
+	expected []test  // each must have run, or belong to a deferred stage
 }
 
 // print writes the summary, and returns an error if a test failed or is run by no stage.
@@ -26,31 +25,26 @@ func (r report) print(out io.Writer) error {
 		all = append(all, res.outcomes...)
 		for _, o := range res.outcomes {
 			ran[o.id] = ran[o.id] || o.status != skipped
-			if o.status == failed {
-				failures = append(failures, fmt.Sprintf("%s: %s: %s", res.stage.name, o.id, o.detail))
-			}
 		}
+		failures = append(failures, res.failures()...)
 	}
 	neverRun := slices.DeleteFunc(slices.Clone(all), func(o outcome) bool { return ran[o.id] })
 
 	for _, s := range r.deferred {
-		fmt.Fprintf(out, "deferred stage: %s\n", s.name)
+		fmt.Fprintf(out, "deferred stage: %s (%s)\n", s.name, s.when())
 	}
-	for _, s := range r.unavailable {
-		fmt.Fprintf(out, "unavailable stage: %s\n", s.name)
-	}
-	notRun, postponed := slices.Concat(r.deferred, r.unavailable), 0
+	postponed := 0
 	for _, t := range r.expected {
 		id := t.pkg + " " + t.name
 		skip := slices.IndexFunc(neverRun, func(o outcome) bool { return strings.HasPrefix(o.id+"/", id+"/") })
 		if ran[id] && skip < 0 {
 			continue
 		}
-		later := slices.IndexFunc(notRun, func(s stage) bool { return !s.maySkip && s.includes(t) })
+		later := slices.IndexFunc(r.deferred, func(s stage) bool { return !s.maySkip && s.includes(t) })
 		switch {
 		case later >= 0:
 			postponed++
-			fmt.Fprintf(out, "deferred test: %s (%s)\n", id, notRun[later].name)
+			fmt.Fprintf(out, "deferred test: %s (%s)\n", id, r.deferred[later].name)
 		case skip >= 0:
 			failures = append(failures, neverRun[skip].id+" was skipped everywhere: "+neverRun[skip].detail)
 		case all.count(failed) == 0: // a stage that broke explains why its tests are missing

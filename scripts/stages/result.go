@@ -51,12 +51,26 @@ type result struct {
 	stage              stage
 	outcomes           outcomes
 	setupTime, runTime time.Duration
-	unavailable        bool // this machine lacks something that the stage needs
+	buildCPU, testCPU  time.Duration
 }
 
 func (r *result) String() string {
-	return fmt.Sprintf("%s: %s in %.0f s (estimate %d s, setup %.0f s)",
+	text := fmt.Sprintf("%s: %s in %.0f s (estimate %d s, setup %.0f s)",
 		r.stage.name, r.outcomes, r.runTime.Seconds(), r.stage.seconds, r.setupTime.Seconds())
+	if r.testCPU > 0 {
+		text += fmt.Sprintf("; CPU %.0f s, and %.0f s to build", r.testCPU.Seconds(), r.buildCPU.Seconds())
+	}
+	return text
+}
+
+// failures returns one line for each failed test.
+func (r *result) failures() (lines []string) {
+	for _, o := range r.outcomes {
+		if o.status == failed {
+			lines = append(lines, fmt.Sprintf("%s: %s: %s", r.stage.name, o.id, o.detail))
+		}
+	}
+	return lines
 }
 
 // read records the events of go test -json, and prints the output of packages and failed tests.
@@ -113,7 +127,7 @@ func (r *result) read(events io.Reader, out io.Writer, verbose bool) error {
 	return nil
 }
 
-// finish records a failure that no test accounts for: err, or that nothing ran.
+// finish records a failure that no test accounts for: err, or that something did not run.
 func (r *result) finish(err error, wantSubtest bool) {
 	switch {
 	case r.outcomes.count(failed) > 0:
@@ -121,6 +135,13 @@ func (r *result) finish(err error, wantSubtest bool) {
 		r.outcomes = append(r.outcomes, outcome{"stage", failed, err.Error() + "; see its output above"})
 	case r.outcomes.count(passed) == 0, wantSubtest && !slices.ContainsFunc(r.outcomes, outcome.isSubtest):
 		r.outcomes = append(r.outcomes, outcome{"stage", failed, "no matching test ran"})
+	case !wantSubtest:
+		for name := range strings.FieldsSeq(r.stage.scenarios) {
+			ran := func(o outcome) bool { return o.status == passed && strings.HasSuffix(o.id, "/"+name) }
+			if !slices.ContainsFunc(r.outcomes, ran) {
+				r.outcomes = append(r.outcomes, outcome{"stage", failed, "scenario " + name + " did not run"})
+			}
+		}
 	}
 }
 

@@ -1,125 +1,121 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 const (
-	budgetSeconds   = 50 * 60 // for the estimates of all stages that CI selects
-	rotationSeconds = 6 * 60  // of the budget, reserved for the rotation
-	secondsPerDay   = 24 * 60 * 60
+	shares = 7 // of the rotation
 
-	// cutoff keeps a run under an hour on a machine that is slower than the estimates.
-	cutoff = 56 * time.Minute
-
-	deferred = "deferred" // the reason of a job that does not run
+	// The schedule is the same on every machine, and is made for two cores and 24 GB of memory.
+	cores       = 2
+	maxLoad     = 1.5 // cores; the remainder absorbs bursts, and background stages use it meanwhile
+	maxParallel = 4
 )
 
-// A job is a stage together with the reason why it was selected.
+// A job is a stage that was selected to run.
 type job struct {
 	stage
-	reason  string
 	subtest string // pattern; empty selects all
 }
 
-// mayStart reports whether CI has time left for j, even if j exceeds its estimate by a quarter.
-func (j job) mayStart(elapsed time.Duration) bool {
-	return j.tier == core || elapsed+time.Duration(j.seconds)*time.Second*5/4 <= cutoff
+// schedule returns CI's jobs: the core stages, and then one share of the rotation.
+func schedule(stages []stage, share int) []job {
+	rotation := jobsOf(stages, func(s stage) bool { return s.tier == rotating && s.share == share })
+	slices.SortStableFunc(rotation, func(a, b job) int { return cmp.Compare(b.seconds, a.seconds) })
+	return append(jobsOf(stages, func(s stage) bool { return s.tier == core }), rotation...)
 }
 
-// schedule returns CI's jobs: the core stages, the stages that the changed files touch, and the
-// day's share of the rotation. Touched stages that exceed the budget are deferred.
-func schedule(stages []stage, changed []string, day int) []job {
-	reasons, left := map[string]string{}, budgetSeconds
-	pick := func(s stage, reason string) {
-		reasons[s.name] = reason
-		left -= s.seconds
-	}
+func jobsOf(stages []stage, selected func(stage) bool) (jobs []job) {
 	for _, s := range stages {
-		if s.tier == core {
-			pick(s, "core")
-		}
-	}
-	// The rotation is picked before the touched stages, so that these cannot starve it.
-	shares := rotation(stages)
-	for _, s := range shares[day%len(shares)] {
-		pick(s, "rotation")
-	}
-	for _, s := range stages {
-		switch {
-		case s.tier != rotating || reasons[s.name] != "":
-		case s.touchedBy(changed) && s.seconds <= left:
-			pick(s, "touched")
-		default:
-			reasons[s.name] = deferred
-		}
-	}
-
-	var jobs []job
-	for _, reason := range []string{"core", "touched", "rotation", deferred} {
-		for _, s := range stages {
-			if reasons[s.name] == reason {
-				jobs = append(jobs, job{stage: s, reason: reason})
-			}
+		if selected(s) {
+			jobs = append(jobs, job{stage: s})
 		}
 	}
 	return jobs
 }
 
-// rotation divides the rotating stages into daily shares of at most rotationSeconds. A longer stage
-// gets a day to itself.
-func rotation(stages []stage) [][]stage {
-	var shares [][]stage
-	var used []int
-	for _, s := range stages {
-		if s.tier != rotating {
-			continue
-		}
-		i := 0
-		for i < len(used) && used[i]+s.seconds > rotationSeconds {
-			i++
-		}
-		if i == len(used) {
-			shares, used = append(shares, nil), append(used, 0)
-		}
-		shares[i] = append(shares[i], s)
-		used[i] += s.seconds
-	}
-	return shares
-}
-
-// recentChanges returns the files changed by unreleased commits in the 24 hours up to HEAD, and
-// HEAD's day since the Unix epoch. It ignores the clock, so a commit always gets the same stages.
-func recentChanges() (files []string, day int, err error) {
-	head, err := git("log", "-1", "--format=%ct")
-	if err != nil {
-		return nil, 0, err
-	}
-	committed, err := strconv.Atoi(head)
-	if err != nil {
-		return nil, 0, fmt.Errorf("parse the time of HEAD: %w", err)
-	}
-	raw, err := os.ReadFile("scripts/releases")
-	if err != nil {
-		return nil, 0, err
-	}
-	releases := strings.Split(strings.TrimSpace(string(raw)), "\n")
-	names, err := git("log", "--format=", "--name-only", "--no-renames",
-		fmt.Sprint("--max-age=", committed-secondsPerDay), releases[len(releases)-1]+"..HEAD")
-	return strings.Split(names, "\n"), committed / secondsPerDay, err
-}
-
-func git(args ...string) (string, error) {
-	cmd := exec.Command("git", args...)
-	cmd.Stderr = os.Stderr
+// shareOfHead returns the share for the date of HEAD in UTC, from 1 for Monday to 7 for Sunday.
+func shareOfHead() (int, error) {
+	cmd := exec.Command("git", "log", "-1", "--format=%cd", "--date=format-local:%u")
+	cmd.Env, cmd.Stderr = append(os.Environ(), "TZ=UTC"), os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("%s: %w; --ci needs a clone with its full history", cmd, err)
+		return 0, fmt.Errorf("%s: %w; --ci needs a clone with its history", cmd, err)
 	}
-	return strings.TrimSpace(string(out)), nil
+	return strconv.Atoi(strings.TrimSpace(string(out)))
+}
+
+// A queue decides which jobs run side by side.
+type queue struct {
+	waiting, running []job
+	parallel         int // limits the running jobs; if it exceeds 1, one background job is extra
+}
+
+// start marks the jobs that may start now as running, and returns them. A job may overtake one that
+// has to wait, but only a core job overtakes a core job.
+func (q *queue) start() (started []job) {
+	var waiting []job
+	coreWaits := false
+	for _, j := range q.waiting {
+		if (j.tier == core || !coreWaits) && q.admits(j) {
+			started, q.running = append(started, j), append(q.running, j)
+		} else {
+			waiting = append(waiting, j)
+			coreWaits = coreWaits || j.tier == core && !j.background
+		}
+	}
+	q.waiting = waiting
+	return started
+}
+
+func (q *queue) finish(j job) {
+	i := slices.IndexFunc(q.running, func(r job) bool { return r.name == j.name })
+	q.running = slices.Delete(q.running, i, i+1)
+}
+
+func (q *queue) admits(j job) bool {
+	count, load := 1, j.load()
+	for _, r := range q.running {
+		switch {
+		case q.parallel == 1, j.tier == manual, r.tier == manual, j.background && r.background:
+			return false
+		case j.background, r.background:
+		case !j.isolated() && !r.isolated():
+			return false
+		default:
+			count, load = count+1, load+r.load()
+		}
+	}
+	return count == 1 || count <= q.parallel && load <= maxLoad
+}
+
+// estimate returns the seconds that the jobs take, without setup and compilation.
+func estimate(jobs []job, parallel int) (seconds int) {
+	q, progress := queue{waiting: jobs, parallel: parallel}, map[string]float64{}
+	for q.start(); len(q.running) > 0; seconds++ {
+		idle := float64(cores)
+		for _, j := range q.running {
+			if !j.background {
+				idle -= j.load()
+			}
+		}
+		for _, j := range slices.Clone(q.running) {
+			speed := 1.0
+			if j.background {
+				speed = min(1, max(0, idle)/j.load())
+			}
+			if progress[j.name] += speed; progress[j.name] >= float64(j.seconds) {
+				q.finish(j)
+				q.start()
+			}
+		}
+	}
+	return seconds
 }
