@@ -124,17 +124,24 @@ func (c *cluster) checkStalled() {
 	if c.excuses&mayNeedOperator == 0 {
 		c.failStalled("an operator is needed without cause")
 	}
-	broken, writable := 0, false
+	broken, writable, candidate := 0, false, false
 	for _, h := range c.hosts {
 		if h.agentDown || h.failing != "" {
 			broken++
 		}
 	}
 	for s := range c.all {
-		writable = writable || s.writable
+		writable, candidate = writable || s.writable, candidate || c.roles || c.couldTakeOver(s)
 	}
 	held := c.state.Frozen != nil || c.state.Unmanaged != nil
-	if !writable && broken <= 1 && !c.manual && !held && c.excuses&mayBeDown == 0 {
+	if !writable && candidate && broken <= 1 && !c.manual && !held && c.excuses&mayBeDown == 0 {
 		c.failStalled("an outage does not escalate")
 	}
+}
+
+// couldTakeOver reports whether s is intact and is known to have the primary's writes.
+func (c *cluster) couldTakeOver(s *server) bool {
+	h, history := &c.hosts[s.node], c.state.Primary.History
+	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) &&
+		strings.HasPrefix(s.writes, c.acked) && (history == "" || s.history == history)
 }
