@@ -9,6 +9,10 @@ import (
 	"time"
 )
 
+// FormatOperations is the first state format with the current rules for admitting operations and
+// choosing a primary. Below it, the state machine accepts exactly what older agents accept.
+const FormatOperations = 4
+
 // State is the cluster state that the agents replicate with Raft. It is immutable: state.Apply
 // returns a new value, so readers need no lock.
 type State struct {

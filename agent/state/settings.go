@@ -11,7 +11,7 @@ import (
 
 // checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
 func (a *applier) checkSupported(d ferryman.Document) error {
-	if key := newerKey(d); key != "" && a.s.Format < ferryman.FormatControls {
+	if key := unsupportedKey(d, a.s.Format); key != "" {
 		return refuse("%s is not supported by an older agent in this cluster; upgrade all "+
 			"agents (`ferryman nodes` lists their versions), then publish the "+
 			"desired state again with a new generation", key)
@@ -34,21 +34,26 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 	return nil
 }
 
-// newerKey returns a setting of d that requires FormatControls, or "".
-func newerKey(d ferryman.Document) string {
-	switch {
-	case len(d.NodeSettings) > 0:
-		return "nodeSettings"
-	case d.Standby != nil:
-		return "standby"
-	case d.Backups != nil:
-		return "backups"
-	case d.Database.Failover.ZeroLag:
-		return "maxLagBytes: 0"
-	case d.Rollout.ZeroBake && d.Rollout.Canary == nil:
-		return "bake: 0s without canary"
+// unsupportedKey returns a setting of d that requires a newer state format, or "".
+func unsupportedKey(d ferryman.Document, format uint32) string {
+	roleKey := newerRoleKey(d)
+	for _, key := range []struct {
+		name  string
+		set   bool
+		since uint32
+	}{
+		{"nodeSettings", len(d.NodeSettings) > 0, ferryman.FormatControls},
+		{"standby", d.Standby != nil, ferryman.FormatControls},
+		{"backups", d.Backups != nil, ferryman.FormatControls},
+		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, ferryman.FormatControls},
+		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, ferryman.FormatControls},
+		{roleKey, roleKey != "", ferryman.FormatControls},
+	} {
+		if key.set && format < key.since {
+			return key.name
+		}
 	}
-	return newerRoleKey(d)
+	return ""
 }
 
 // ChangesBakeOnly reports whether next is the accepted desired state with `bake: 0s` added or
