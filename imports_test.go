@@ -30,6 +30,7 @@ var folders = []struct {
 	{"internal/atomicfile", nil},
 	{"internal/proc", nil},
 	{"internal/wait", nil},
+	{"internal/redact", []string{"."}},
 	{"internal/backupstore", []string{"."}},
 
 	{"dbhooks", []string{"."}},
@@ -90,9 +91,9 @@ var folders = []struct {
 	{"agent/guard", []string{".", "agent/hooks", "agent/sentinel", "dbhooks", "systemd", "internal/wait"}},
 	{"agent/lease", []string{"."}},
 	{"agent/lease/fake", nil},
-	{"agent/runner", []string{".", "dbhooks", "systemd", "upgrade/install", "internal/wait"}},
+	{"agent/runner", []string{".", "dbhooks", "systemd", "upgrade/install", "internal/wait", "internal/backupstore"}},
 	{"agent/runner/fake", nil},
-	{"agent/reconcile", []string{".", "agent/state", "agent/plan", "internal/wait"}},
+	{"agent/reconcile", []string{".", "agent/state", "agent/plan", "internal/wait", "internal/redact"}},
 	{"agent/internal/search", []string{".", "agent/plan", "agent/reconcile", "agent/state"}},
 	{"internal/database", []string{
 		".", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engine",
@@ -151,6 +152,7 @@ var folders = []struct {
 		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "agent/internal/recovery", "agent/internal/resume",
 		"agent/internal/shutdown", "agent/internal/statusboard", "agent/internal/trust", "internal/wait", "systemd",
 		"internal/nativebackup", "upgrade/install",
+		"internal/redact",
 	}},
 
 	{"internal/render", []string{"."}},
@@ -159,6 +161,7 @@ var folders = []struct {
 	{"internal/dashboard", []string{".", "internal/fleet", "internal/render"}},
 	{"apiserver", []string{
 		".", "agent/source", "agent/text", "internal/dashboard", "internal/fleet", "internal/fleetstore", "internal/wait",
+		"internal/redact",
 	}},
 	{"apiserver/minimal", nil},
 

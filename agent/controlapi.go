@@ -9,6 +9,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/internal/redact"
 )
 
 // controlAPI answers the CLI on the control socket.
@@ -42,6 +43,7 @@ func (c controlAPI) Report(ctx context.Context) (r ferryman.Report, err error) {
 		r, err = l.Report(ctx)
 		return err
 	})
+	r.State = redact.State(r.State) // an older leader does not
 	return r, err
 }
 
@@ -59,7 +61,8 @@ func (c controlAPI) Local(context.Context) (rpc.LocalReport, error) {
 	status, _ := c.n.board.Refresh()
 	g := &c.n.group
 	return rpc.LocalReport{
-		Status: status, State: g.State(), Leader: g.Leader(), LeaderContact: g.Raft.Status().LastContact,
+		Status: status, State: redact.State(g.State()), Leader: g.Leader(),
+		LeaderContact: g.Raft.Status().LastContact,
 	}, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -173,6 +174,23 @@ func TestAgentsOnTheWire(t *testing.T) {
 			err = errors.New("the follower's own state does not hold it")
 		}
 		return err
+	})
+
+	const marker = "planted-hash"
+	if err := last.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestToken, TokenID: "planted",
+		Token: &ferryman.Token{Hash: marker, Expires: time.Now().Add(time.Hour)}}); err != nil {
+		t.Fatal(err)
+	}
+	wait(t, "the join token", func(ctx context.Context) error {
+		local, localErr := last.Local(ctx)
+		r, err := last.Report(ctx)
+		if strings.Contains(fmt.Sprint(local, r), marker) {
+			t.Error("a report has the hash of a join token")
+		}
+		if local.State.Tokens["planted"].Expires.IsZero() || r.State.Tokens["planted"].Expires.IsZero() {
+			return errors.Join(localErr, err, errors.New("it is not listed"))
+		}
+		return nil
 	})
 
 	// The founder stops; the others go on without it.

@@ -15,6 +15,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/internal/redact"
 )
 
 // cluster is what the server knows of one cluster.
@@ -66,6 +67,10 @@ func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cl
 	packed, at, err := g.store.Report(key)
 	g.readFailed(err)
 	if raw := unpack(packed); raw != nil {
+		if clean := redact.Report(raw); !bytes.Equal(clean, raw) { // stored by an older server
+			raw, packed = clean, pack(clean)
+			g.store.PutReport(key, packed, at)
+		}
 		last, _ = derive(raw, packed, at)
 	}
 	last.outages, err = g.store.Outages(key)
@@ -117,6 +122,7 @@ const overtakeWindow = 10 * time.Second
 
 // record makes raw the last report. It returns false for a delayed report of a former leader.
 func (c *cluster) record(raw []byte, now time.Time) bool {
+	raw = redact.Report(raw) // older agents do not
 	next, r := derive(raw, pack(raw), now)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -202,7 +208,7 @@ func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
 	return s
 }
 
-// report returns the report as it was sent, or nil.
+// report returns the encoded report, or nil.
 func (r *received) report() []byte { return unpack(r.packed) }
 
 func (r *received) events() []ferryman.Event {

@@ -42,7 +42,7 @@ func (b *bucket) take(now time.Time) bool {
 	return true
 }
 
-// postStatus stores a report verbatim, because readers may know fields that this server does not.
+// postStatus stores a report's JSON, because readers may know fields that this server does not.
 func (s *Server) postStatus(w http.ResponseWriter, r *http.Request, c *cluster) {
 	result := s.receive(w, r, c)
 	s.metrics.reports.WithLabelValues(result).Inc()
@@ -81,7 +81,7 @@ func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) str
 	return "accepted"
 }
 
-// getStatus returns the latest report verbatim. The Age header gives its age in seconds by this
+// getStatus returns the latest report's JSON. The Age header gives its age in seconds by this
 // server's clock.
 func getStatus(w http.ResponseWriter, _ *http.Request, c *cluster) {
 	last := c.last.Load()

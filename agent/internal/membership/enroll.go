@@ -123,8 +123,8 @@ func (srv *Server) enroll(
 		return reply, fmt.Errorf("%w: the new node's agent is too old for this cluster; install the version "+
 			"that the other nodes run", ferryman.ErrInvalid)
 	}
-	token, ok := s.Tokens[id]
-	if !ok || !time.Now().Before(token.Expires) || !matches(token.Hash) {
+	token := s.Tokens[id]
+	if token.Hash == "" || !time.Now().Before(token.Expires) || !matches(token.Hash) {
 		return reply, fmt.Errorf("%w: the join token was already used, has expired or belongs to another "+
 			"cluster; create a new one with `ferryman certs token`", rpc.ErrUnauthenticated)
 	}
