@@ -9,10 +9,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/backupstore"
 )
 
 // maxBackupNotes limits the notes of one step, because each becomes an event.
@@ -127,22 +129,32 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 }
 
 // checkRepositoryIsUnused keeps a cluster that replaces a lost one from serving an empty database.
-// An unreadable repository does not prevent the creation of a database.
+// Only a complete listing shows that there are no backups.
 func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s ferryman.Step) error {
 	s.Args.Backup = &ferryman.BackupArgs{Service: s.Service}
 	w, job, err := r.backupJob(s)
-	var catalog ferryman.Catalog
-	if err == nil {
-		ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-		defer cancel()
-		catalog, _ = w.svc.Backups.ListBackups(ctx, job)
+	if errors.Is(err, ferryman.ErrUnsupported) || errors.Is(err, ferryman.ErrConflict) {
+		return nil // the engine or the desired state has no backups
+	} else if err != nil {
+		return err
 	}
-	if catalog.Newest() == nil {
-		return nil
+	var omitted atomic.Pointer[string] // a damaged backup is noted instead of listed
+	job.Note = func(note string) { omitted.Store(&note) }
+	catalog, err := w.svc.Backups.ListBackups(ctx, job)
+	if note := omitted.Load(); note != nil {
+		err = cmp.Or(err, errors.New(*note))
 	}
-	return fmt.Errorf("backup repository %s has backups of an earlier cluster, so Ferryman did not "+
-		"create an empty database; set backups.bootstrap to restore them, or choose another "+
-		"backups.repository.name", job.Repository.Repository)
+	switch {
+	case catalog.Newest() != nil:
+		return fmt.Errorf("backup repository %s has backups of an earlier cluster, so Ferryman did not "+
+			"create an empty database; set backups.bootstrap to restore them, or choose another "+
+			"backups.repository.name", job.Repository.Repository)
+	case err != nil && !errors.Is(err, backupstore.ErrNotFound):
+		return fmt.Errorf("cannot tell whether backup repository %s has backups of an earlier cluster, so "+
+			"Ferryman did not create an empty database; make the repository readable, or remove the "+
+			"backups block until the database exists: %w", job.Repository.Repository, err)
+	}
+	return nil
 }
 
 // ServeBackup has the engine serve a stream for another node's step. The caller must have checked

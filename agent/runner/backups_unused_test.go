@@ -1,0 +1,67 @@
+package runner_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/backupstore"
+)
+
+// listing is a repository that answers after a delay.
+type listing struct {
+	scriptedBackups
+	delay   time.Duration
+	backups []ferryman.Backup
+	note    string
+	err     error
+}
+
+func (l listing) ListBackups(ctx context.Context, job dbhooks.BackupJob) (ferryman.Catalog, error) {
+	if l.note != "" {
+		job.Notef("%s", l.note)
+	}
+	select {
+	case <-time.After(l.delay):
+		return ferryman.Catalog{Backups: l.backups}, l.err
+	case <-ctx.Done():
+		return ferryman.Catalog{}, ctx.Err()
+	}
+}
+
+func TestDatabaseIsCreatedOnlyIfTheRepositoryIsKnownToBeEmpty(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		listing
+		refusal string
+	}{
+		"empty":           {listing{}, ""},
+		"not created yet": {listing{err: backupstore.ErrNotFound}, ""},
+		"slow":            {listing{delay: 22 * time.Second, backups: []ferryman.Backup{{ID: "b1"}}}, "earlier cluster"},
+		"unreadable":      {listing{err: errors.New("access denied")}, "access denied"},
+		"damaged":         {listing{note: "bad manifest"}, "bad manifest"},
+		"no answer":       {listing{delay: time.Hour}, "cannot tell"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				d := newHost(t).deps()
+				d.Services[0].Backups = tt.listing
+				d.Repository = func(ferryman.BackupArgs) (dbhooks.Repository, bool, error) {
+					return dbhooks.Repository{}, false, nil
+				}
+				a := run(t, d)
+				a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
+				create := step(2, ferryman.OpInitialise, ferryman.Args{})
+				create.Deadline = ferryman.Duration(25 * time.Second)
+				if out := a.carry(t, create); out.Done() != (tt.refusal == "") || !strings.Contains(out.Reason, tt.refusal) {
+					t.Errorf("got %s (%s), want the refusal %q", out.Status, out.Reason, tt.refusal)
+				}
+			})
+		})
+	}
+}
