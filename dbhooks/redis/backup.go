@@ -49,8 +49,11 @@ func (e *Engine) CreateSnapshot(
 	if err := add(snapshotName, int64(in.number("used_memory_dataset")), content); err != nil {
 		return dbhooks.Snapshot{}, err
 	}
-	// A server that never had a replica records no offset.
-	at, _ := readSnapshot(bufio.NewReader(io.NewSectionReader(file, 0, math.MaxInt64)))
+	at, err := readSnapshot(bufio.NewReader(io.NewSectionReader(file, 0, math.MaxInt64)))
+	if err != nil && !errors.Is(err, errNoPlace) { // a server that never had a replica records none
+		return dbhooks.Snapshot{}, fmt.Errorf("cannot read the snapshot that version %s has saved: %w; "+
+			"upgrade Ferryman", in.reportedVersion(), err)
+	}
 	return dbhooks.Snapshot{Version: in.version(), End: ferryman.Place(at)}, nil
 }
 

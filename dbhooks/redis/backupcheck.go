@@ -57,7 +57,10 @@ func memoryToLoad(path string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	header, _ := readHeader(bufio.NewReader(f)) // the server judges the format
+	header, err := readHeader(bufio.NewReader(f))
+	if err != nil {
+		return 0, err
+	}
 	used, _ := strconv.ParseUint(header["used-mem"], 10, 64)
 	return cmp.Or(used+used/4, 8*uint64(stat.Size())), nil
 }
@@ -74,7 +77,7 @@ func (e *Engine) loadSnapshot(ctx context.Context, job dbhooks.BackupJob, progra
 	if err != nil {
 		return err
 	}
-	for _, d := range [][2]string{{"appendonly", "no"}, {"save", ""}, {"maxmemory", "0"}, {"oom-score-adj", "no"}} {
+	for _, d := range [][2]string{{"save", ""}, {"maxmemory", "0"}, {"oom-score-adj", "no"}} {
 		lines = append(lines, directive{name: d[0], args: d[1:]})
 	}
 	s, err := e.startScratch(ctx, program, lines, job.Dir)

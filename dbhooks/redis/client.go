@@ -288,5 +288,5 @@ func queryInfo(ctx context.Context, c *client) (info, error) {
 	if in["role"] == "" {
 		return nil, errors.New("INFO output has no role field; check this user's ACL permissions")
 	}
-	return in, nil
+	return in, in.checkFormat()
 }

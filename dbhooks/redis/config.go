@@ -85,17 +85,34 @@ func (e *Engine) program(home string) (string, error) {
 
 // writeConfig generates the configuration for every start. The server always starts read-only.
 func (e *Engine) writeConfig(parameters map[string]string) error {
-	lines, changes, err := e.configuration(parameters)
+	content, err := e.configFile(parameters)
 	if err != nil {
 		return err
-	}
-	if wrong := rejectedLines(changes); len(wrong) > 0 {
-		return fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(wrong, "; "))
 	}
 	if err := os.MkdirAll(e.cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	return keepFile(filepath.Join(e.cfg.Dir, configName), render(lines))
+	return keepFile(filepath.Join(e.cfg.Dir, configName), content)
+}
+
+// configFile returns the configuration with which the server loads its newest data.
+func (e *Engine) configFile(parameters map[string]string) ([]byte, error) {
+	lines, changes, err := e.configuration(parameters)
+	if err != nil {
+		return nil, err
+	}
+	if wrong := rejectedLines(changes); len(wrong) > 0 {
+		return nil, fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(wrong, "; "))
+	}
+	fromAOF, err := e.startsFromAOF(parameters)
+	if err != nil {
+		return nil, err
+	}
+	appendonly := "no"
+	if fromAOF {
+		appendonly = "yes"
+	}
+	return render(append(lines, parameter("appendonly", appendonly))), nil
 }
 
 // keepFile writes a file unless it is unchanged, so that a no-op succeeds on a full disk.
@@ -155,11 +172,7 @@ func (e *Engine) configuration(parameters map[string]string) ([]directive, []Cha
 	if _, ok := lastDirective(lines, "save"); !ok {
 		lines = append(lines, directive{name: "save", args: []string{""}})
 	}
-	start := directive{name: "appendonly", args: []string{"no"}} // see startsFromAOF
-	if e.startsFromAOF(parameters) {
-		start.args[0] = "yes"
-	}
-	return append(append(lines, ours...), start), changes, nil
+	return append(lines, ours...), changes, nil
 }
 
 // lastDirective returns the last directive with the given name, which is the effective one.

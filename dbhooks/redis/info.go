@@ -24,6 +24,17 @@ func parseInfo(text string) info {
 	return in
 }
 
+// checkFormat returns an error unless the role and position are understood. Their zero values
+// would describe an empty, read-only server.
+func (in info) checkFormat() error {
+	_, err := strconv.ParseInt(in["master_repl_offset"], 10, 64)
+	if err != nil || in.history() == "" || !in.master() && in["role"] != "slave" {
+		return fmt.Errorf("unknown INFO format (role %q, master_replid %q, master_repl_offset %q); "+
+			"upgrade Ferryman", in["role"], in.history(), in["master_repl_offset"])
+	}
+	return nil
+}
+
 func (in info) number(name string) uint64 {
 	n, err := strconv.ParseInt(in[name], 10, 64)
 	if err != nil || n < 0 {

@@ -68,11 +68,11 @@ func (l aofFiles) changed() time.Time {
 
 func (e *Engine) logNames() ([]string, error) {
 	raw, err := os.ReadFile(filepath.Join(e.cfg.Dir, logName, manifestName))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+	if err == nil {
+		return parseManifest(string(raw))
 	}
-	if names := parseManifest(string(raw)); len(names) > 0 {
-		return names, nil
+	if !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
 	}
 	if _, err := os.Stat(filepath.Join(e.cfg.Dir, oldLogName)); err == nil {
 		return []string{oldLogName}, nil
@@ -81,11 +81,14 @@ func (e *Engine) logNames() ([]string, error) {
 }
 
 // parseManifest returns the base file and the incremental files. Files of type h are obsolete.
-func parseManifest(text string) []string {
+func parseManifest(text string) ([]string, error) {
 	var base, more []string
 	for line := range strings.Lines(text) {
 		fields := map[string]string{}
 		words := strings.Fields(line)
+		if len(words) == 0 || strings.HasPrefix(line, "#") {
+			continue
+		}
 		for i := 0; i+1 < len(words); i += 2 {
 			fields[words[i]] = strings.Trim(words[i+1], `"`)
 		}
@@ -95,9 +98,15 @@ func parseManifest(text string) []string {
 			base = append(base, name)
 		case "i":
 			more = append(more, name)
+		case "h":
+		default:
+			return nil, fmt.Errorf("%s has a line in an unknown format: %.80q", manifestName, line)
 		}
 	}
-	return append(base, more...)
+	if len(base)+len(more) == 0 {
+		return nil, fmt.Errorf("%s lists no files", manifestName)
+	}
+	return append(base, more...), nil
 }
 
 // sequenceNumber returns the sequence number of an incremental file (12 for
@@ -280,29 +289,38 @@ func (e *Engine) unsaved(in info) string {
 // is safer, because it is synced every second. But loading it loses the replication ID and offset
 // and forces a full resync, which the snapshot of a clean shutdown avoids. The snapshot is
 // therefore used if it is proven to be as complete as the AOF.
-func (e *Engine) startsFromAOF(parameters map[string]string) bool {
+func (e *Engine) startsFromAOF(parameters map[string]string) (bool, error) {
 	log, err := e.readAOF()
 	if err != nil {
-		return true // let Redis report the problem
+		return true, nil // let Redis report the problem
 	}
 	if len(log) == 0 {
-		return false
+		return false, nil
 	}
 	at, err := e.snapshot()
 	if errors.Is(err, fs.ErrNotExist) {
-		return true
+		return true, nil
 	}
 	if err == nil && e.covers(at, log) {
-		return false
+		return false, nil
 	}
 	// An AOF disabled by a parameter, an operator or a previous manager stays on disk. Only in
 	// those cases do timestamps decide, since the clock may be wrong.
-	began, changed := e.began(), log.changed()
 	marked, closed := e.marked(log)
-	if closed || !wantsAOF(parameters) {
-		return began.Before(changed.Truncate(time.Second))
+	disabled := closed || !wantsAOF(parameters)
+	if marked && !disabled {
+		return true, nil
 	}
-	return marked || !began.After(changed)
+	saved, err := e.snapshotTime()
+	if err != nil {
+		return false, fmt.Errorf("cannot determine whether %s is newer than the AOF: %w; if the file is "+
+			"damaged, move it away to start from the AOF, which may lack recent writes; otherwise upgrade Ferryman",
+			filepath.Join(e.cfg.Dir, snapshotName), err)
+	}
+	if disabled {
+		return saved.Before(log.changed().Truncate(time.Second)), nil
+	}
+	return !saved.After(log.changed()), nil
 }
 
 // closeAOF disables the AOF before a stop, so that the shutdown snapshot covers it and the next

@@ -29,7 +29,7 @@ func TestCorruptFilesAreFoundWithoutTheJournal(t *testing.T) {
 	t.Parallel()
 	_, replica := newPair(t)
 	replica.stop()
-	replica.overwrite("dump.rdb", "neither a snapshot nor an AOF")
+	replica.rename("dump.rdb", "unused")
 	replica.overwrite("appendonlydir/*.rdb", "neither a snapshot nor an AOF")
 	redis.SetUnitLogFile(replica.Engine, filepath.Join(t.TempDir(), "redis-server.log"))
 	replica.failStart()

@@ -169,12 +169,12 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 
 // isConfigCurrent reports whether the configuration file already matches the parameters.
 func (e *Engine) isConfigCurrent(parameters map[string]string) bool {
-	lines, _, err := e.configuration(parameters)
+	want, err := e.configFile(parameters)
 	if err != nil {
 		return false
 	}
 	now, err := os.ReadFile(filepath.Join(e.cfg.Dir, configName))
-	return err == nil && bytes.Equal(now, render(lines))
+	return err == nil && bytes.Equal(now, want)
 }
 
 // apply sets the parameters that can change at run time and reports whether a restart is needed.

@@ -118,7 +118,7 @@ func (e *Engine) pausedArguments(ctx context.Context, parameters map[string]stri
 	case !role.Primary && mayResync && err == nil:
 		args = []string{"--replicaof", host, port}
 	}
-	if len(log) > 0 && !e.startsFromAOF(parameters) {
+	if fromAOF, err := e.startsFromAOF(parameters); len(log) > 0 && !fromAOF && err == nil {
 		// The AOF falls behind from now on. No agent may be running to record that, and the next
 		// start would prefer it to a newer snapshot.
 		_ = e.markClosed(log, snapshot) // marks are overwritten in place, even on a full disk

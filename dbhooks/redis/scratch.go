@@ -47,6 +47,7 @@ func (e *Engine) startScratch(ctx context.Context, program string, lines []direc
 	if port, ok := lastDirective(s.lines, "tls-port"); ok && port.value() != "0" {
 		add("tls-cluster", "yes") // makes it load its certificates without a port
 	}
+	add("appendonly", "no")
 	add("port", "0")
 	add("tls-port", "0")
 	add("dir", cmp.Or(dataDir, dir))

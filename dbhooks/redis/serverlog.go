@@ -103,6 +103,11 @@ func (e *Engine) describeDown(st state, out *ferryman.Instance) {
 	if found.message == "" {
 		found.message, found.damaged = parseLog(e.readLogFile())
 	}
+	if parameters, err := e.parameters(); err == nil {
+		if _, err := e.startsFromAOF(parameters); err != nil { // no server is started to log it
+			found = outputError{err.Error(), true}
+		}
+	}
 	out.LastError = shorten(found.message)
 	if !found.damaged || !out.Initialised || !e.hasFiles() {
 		return

@@ -12,18 +12,16 @@ import (
 	"ferryman/dbhooks"
 )
 
-// failStart starts a server that must exit, and returns its status as the runner would see it.
+// failStart attempts a start that must fail, and returns the status as the runner would see it.
 func (m *managed) failStart(args ...string) ferryman.Instance {
 	m.t.Helper()
-	c, err := m.Command(m.t.Context(), "")
-	if err != nil {
-		m.t.Fatal(err)
+	if c, err := m.Command(m.t.Context(), ""); err == nil {
+		output, err := exec.CommandContext(timeout(m.t), c.Exec[0], append(c.Exec[1:], args...)...).CombinedOutput()
+		if err == nil {
+			m.t.Fatalf("the server exited cleanly: %s", output)
+		}
+		m.LastError(string(output))
 	}
-	output, err := exec.CommandContext(timeout(m.t), c.Exec[0], append(c.Exec[1:], args...)...).CombinedOutput()
-	if err == nil {
-		m.t.Fatalf("the server exited cleanly: %s", output)
-	}
-	m.LastError(string(output))
 	in, err := m.Status(m.t.Context())
 	if err != nil {
 		m.t.Fatal(err)
@@ -38,6 +36,13 @@ func (m *managed) overwrite(pattern, content string) {
 		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 			m.t.Fatal(err)
 		}
+	}
+}
+
+func (m *managed) rename(from, to string) {
+	m.t.Helper()
+	if err := os.Rename(filepath.Join(m.cfg.Dir, from), filepath.Join(m.cfg.Dir, to)); err != nil {
+		m.t.Fatal(err)
 	}
 }
 
@@ -62,7 +67,14 @@ func TestFailedStartIsDiagnosed(t *testing.T) {
 				{"appendonlydir/*.manifest", "junk\n", "--appendonly yes", "manifest", true},
 			} {
 				replica.overwrite(tt.file, tt.content)
+				// With both kinds of file, the engine would refuse the start before the server can.
+				other := "dump.rdb"
+				if tt.file == other {
+					other = "appendonlydir"
+				}
+				replica.rename(other, "unused")
 				in := replica.failStart(strings.Fields(tt.args)...)
+				replica.rename("unused", other)
 				if in.Diverged != tt.damaged || !strings.Contains(in.LastError, tt.want) {
 					t.Errorf("%+v: got diverged %t, error %q", tt, in.Diverged, in.LastError)
 				}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"time"
 )
@@ -31,20 +32,27 @@ func (e *Engine) snapshot() (place, error) {
 	return readSnapshot(bufio.NewReader(f))
 }
 
-// began returns the RDB file's ctime field, in whole seconds, or the zero time. Unlike the
-// modification time, it survives copying the file.
-func (e *Engine) began() time.Time {
-	f, err := os.Open(filepath.Join(e.cfg.Dir, snapshotName))
+// snapshotTime returns the RDB file's ctime field, in whole seconds. Unlike the modification time,
+// it survives copying the file.
+func (e *Engine) snapshotTime() (time.Time, error) {
+	header, err := readFileHeader(filepath.Join(e.cfg.Dir, snapshotName))
 	if err != nil {
-		return time.Time{}
+		return time.Time{}, err
+	}
+	at, err := strconv.ParseInt(header["ctime"], 10, 64)
+	if err != nil {
+		return time.Time{}, errors.New("the RDB header has no valid creation time")
+	}
+	return time.Unix(at, 0), nil
+}
+
+func readFileHeader(path string) (map[string]string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
 	}
 	defer f.Close()
-	header, err := readHeader(bufio.NewReader(f))
-	at, err1 := strconv.ParseInt(header["ctime"], 10, 64)
-	if err != nil || err1 != nil {
-		return time.Time{}
-	}
-	return time.Unix(at, 0)
+	return readHeader(bufio.NewReader(f))
 }
 
 // savedNothing reports whether the only data file is an empty snapshot, as left by a server that
@@ -69,11 +77,14 @@ func (e *Engine) savedNothing() bool {
 // The RDB header format. See https://rdb.fnordig.de/file_format.html and rdbSaveInfoAuxFields in
 // Redis's rdb.c.
 const (
-	snapshotMagic = "REDIS"
-	opcodeAux     = 250
-	opcodeEnd     = 255
-	maxAuxField   = 1 << 10
+	signatureLength = 9
+	opcodeAux       = 250
+	opcodeEnd       = 255
+	maxAuxField     = 1 << 10
 )
+
+// signature matches the beginning of an RDB file. Valkey has its own from version 9.
+var signature = regexp.MustCompile(`^(REDIS|VALKEY)[0-9]+$`)
 
 // readSnapshot reads a place from a snapshot's header.
 func readSnapshot(r *bufio.Reader) (place, error) {
@@ -94,9 +105,12 @@ func readSnapshot(r *bufio.Reader) (place, error) {
 
 // readHeader reads the pairs of strings before the first key.
 func readHeader(r *bufio.Reader) (map[string]string, error) {
-	magic := make([]byte, len(snapshotMagic)+4) // and a version in digits
-	if _, err := io.ReadFull(r, magic); err != nil || string(magic[:len(snapshotMagic)]) != snapshotMagic {
-		return nil, fmt.Errorf("not an RDB file: it begins with %q", magic)
+	magic := make([]byte, signatureLength)
+	if _, err := io.ReadFull(r, magic); err != nil {
+		return nil, fmt.Errorf("cannot read the RDB signature: %w", err)
+	}
+	if !signature.Match(magic) {
+		return nil, fmt.Errorf("unknown RDB format: the file begins with %q", magic)
 	}
 	header := map[string]string{}
 	for {

@@ -63,11 +63,11 @@ func FuzzSnapshot(f *testing.F) {
 
 func TestManifestNamesWhatIsLoaded(t *testing.T) {
 	t.Parallel()
-	got := parseManifest("file appendonly.aof.2.base.rdb seq 2 type b\nfile appendonly.aof.1.incr.aof seq 1 type h\n" +
+	got, err := parseManifest("file appendonly.aof.2.base.rdb seq 2 type b\nfile appendonly.aof.1.incr.aof seq 1 type h\n" +
 		"file appendonly.aof.2.incr.aof seq 2 type i\nfile \"appendonly.aof.3.incr.aof\" seq 3 type i startoffset 17\n")
 	want := []string{"appendonly.aof.2.base.rdb", "appendonly.aof.2.incr.aof", "appendonly.aof.3.incr.aof"}
-	if len(got) != len(want) {
-		t.Fatalf("got %q, want %q", got, want)
+	if err != nil || len(got) != len(want) {
+		t.Fatalf("got %q, %v; want %q", got, err, want)
 	}
 	for i := range want {
 		if got[i] != filepath.Join(logName, want[i]) {
