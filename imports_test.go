@@ -53,7 +53,8 @@ var folders = []struct {
 		".", "dbhooks", "dbhooks/postgres/internal/pgbackrest", "internal/backupstore", "internal/engine",
 		"internal/wait",
 	}},
-	{"dbhooks/redis", []string{".", "dbhooks", "internal/engine"}},
+	{"dbhooks/redis/internal/acl", nil},
+	{"dbhooks/redis", []string{".", "dbhooks", "dbhooks/redis/internal/acl", "internal/engine"}},
 	{"internal/engine/builtin", []string{
 		"dbhooks/demodb", "dbhooks/exec", "dbhooks/ndb", "dbhooks/postgres", "dbhooks/redis", "internal/engine",
 	}},

@@ -128,6 +128,7 @@ func TestCheckFindsUnusableSnapshots(t *testing.T) {
 		"truncated": {good[:len(good)-12], dbhooks.ErrDamagedBackup},
 		"altered":   {bytes.Replace(good, []byte("value"), []byte("valuE"), 1), dbhooks.ErrDamagedBackup},
 		"not RDB":   {[]byte("something else entirely"), dbhooks.ErrDamagedBackup},
+		"foreign":   {append([]byte("VALKEY999"), good[9:]...), ferryman.ErrInvalid},
 		"newer":     {append([]byte("REDIS0999"), good[9:]...), ferryman.ErrInvalid},
 	} {
 		if err := os.WriteFile(path, c.content, 0o600); err != nil {
@@ -136,7 +137,8 @@ func TestCheckFindsUnusableSnapshots(t *testing.T) {
 		if err := primary.CheckSnapshot(timeout(t), job); !errors.Is(err, c.want) {
 			t.Errorf("loading the %s file: got %v, want %v", name, err, c.want)
 		}
-		if err := redis.ScanSnapshot(timeout(t), job, server(t), path); !errors.Is(err, c.want) {
+		// Valkey's scan accepts its future versions, and then finds that the checksum no longer fits.
+		if err := redis.ScanSnapshot(timeout(t), job, server(t), path); !errors.Is(err, c.want) && name != "foreign" {
 			t.Errorf("scanning the %s file: got %v, want %v", name, err, c.want)
 		}
 		if now, _ := os.ReadFile(path); !bytes.Equal(now, c.content) {
@@ -145,5 +147,32 @@ func TestCheckFindsUnusableSnapshots(t *testing.T) {
 	}
 	if got := primary.command("GET key"); got != "value" {
 		t.Errorf("the real server has %q after the checks", got)
+	}
+}
+
+func TestRestoreNeverEvictsSilently(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	primary.command("SETRANGE large 20000000 x")
+	job := primary.mustSnapshot()
+	for _, test := range []struct {
+		restore                 uint64
+		maxmemory, policy, want string
+	}{
+		{1, "8mb", "allkeys-lru", "raise maxmemory"},
+		{1, "8mb", "noeviction", "may reject writes"},
+		{1, "8mb", "volatile-lru", "may reject writes"},
+		{1, "64mb", "allkeys-lru", ""},
+		{0, "8mb", "allkeys-lru", ""}, // a verification must not call the backup damaged
+	} {
+		got := ""
+		job.Restore, job.Note = test.restore, func(note string) { got = note }
+		job.Parameters = map[string]string{"maxmemory": test.maxmemory, "maxmemory-policy": test.policy}
+		if err := primary.CheckSnapshot(timeout(t), job); err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
+			t.Errorf("%+v: got %q", test, got)
+		}
 	}
 }

@@ -1,17 +1,17 @@
 package redis
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -34,35 +34,40 @@ func (e *Engine) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error
 		return err
 	}
 	path := filepath.Join(job.Dir, snapshotName)
-	need, err := memoryToLoad(path)
+	saved, err := memoryWhenSaved(path)
 	if err != nil {
 		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
 	}
-	if spare := spareMemory(); need > spare {
+	lines, _, err := e.configuration(job.Parameters)
+	if err != nil {
+		return err
+	}
+	if need, spare := saved+saved/4, spareMemory(); need > spare {
 		job.Notef("checked backup %s with redis-check-rdb instead of loading it, because "+
 			"loading needs %s of memory and only %s is available", job.Backup.ID, ferryman.Bytes(need).Human(), ferryman.Bytes(spare).Human())
-		return scanSnapshot(ctx, job, program, path)
+		if err := scanSnapshot(ctx, job, program, path); err != nil {
+			return err
+		}
+		return checkMaxmemory(job, lines, saved, true)
 	}
-	return e.loadSnapshot(ctx, job, program)
+	loaded, err := e.loadSnapshot(ctx, job, program, lines)
+	if err != nil {
+		return err
+	}
+	return checkMaxmemory(job, lines, loaded.number("used_memory"), loaded.hasExpiringKeys())
 }
 
-// memoryToLoad estimates the memory of a server that has loaded the RDB file.
-func memoryToLoad(path string) (uint64, error) {
-	f, err := os.Open(path)
+// memoryWhenSaved returns the memory use of the server that saved the RDB file.
+func memoryWhenSaved(path string) (uint64, error) {
+	header, err := readFileHeader(path)
 	if err != nil {
 		return 0, err
 	}
-	defer f.Close()
-	stat, err := f.Stat()
+	used, err := strconv.ParseUint(header["used-mem"], 10, 64)
 	if err != nil {
-		return 0, err
+		return 0, errors.New("the RDB header has no valid used-mem field")
 	}
-	header, err := readHeader(bufio.NewReader(f))
-	if err != nil {
-		return 0, err
-	}
-	used, _ := strconv.ParseUint(header["used-mem"], 10, 64)
-	return cmp.Or(used+used/4, 8*uint64(stat.Size())), nil
+	return used, nil
 }
 
 // spareMemory returns how much memory a scratch server may use. /proc/meminfo does not show a
@@ -72,43 +77,41 @@ func spareMemory() uint64 {
 	return min(available, hostMemory()/2)
 }
 
-func (e *Engine) loadSnapshot(ctx context.Context, job dbhooks.BackupJob, program string) error {
-	lines, _, err := e.configuration(job.Parameters)
-	if err != nil {
-		return err
-	}
+// loadSnapshot returns the INFO of a scratch server that has loaded the RDB file.
+func (e *Engine) loadSnapshot(ctx context.Context, job dbhooks.BackupJob, program string, lines []directive) (in info, err error) {
+	lines = slices.Clone(lines)
 	for _, d := range [][2]string{{"save", ""}, {"maxmemory", "0"}, {"oom-score-adj", "no"}} {
 		lines = append(lines, directive{name: d[0], args: d[1:]})
 	}
 	s, err := e.startScratch(ctx, program, lines, job.Dir)
 	if err != nil {
-		return fmt.Errorf("cannot start a temporary server: %w", err)
+		return nil, fmt.Errorf("cannot start a temporary server: %w", err)
 	}
 	defer s.stop()
 	c, err := s.connect(ctx, e.cfg)
 	if err == nil {
 		defer c.Close()
-		err = awaitLoad(ctx, job, c)
+		in, err = awaitLoad(ctx, job, c)
 	}
 	if err == nil || ctx.Err() != nil || isServerReply(err) {
-		return err
+		return in, err
 	}
 	// The server is exiting. After a failed load it first scans the file to describe the damage.
 	select {
 	case <-s.exited:
-		return explainLoad(s.lines, s.output.String())
+		return nil, explainLoad(job, s.lines, s.output.String())
 	case <-ctx.Done():
-		return errors.Join(err, ctx.Err())
+		return nil, errors.Join(err, ctx.Err())
 	}
 }
 
-func awaitLoad(ctx context.Context, job dbhooks.BackupJob, c *client) error {
+func awaitLoad(ctx context.Context, job dbhooks.BackupJob, c *client) (info, error) {
 	ticker := time.NewTicker(progressEvery)
 	defer ticker.Stop()
 	for {
 		in, err := queryInfo(ctx, c)
 		if err != nil || !in.loading() {
-			return err
+			return in, err
 		}
 		job.Report(ferryman.Work{
 			What: checksBackup, Done: size(in, "loading_loaded_bytes"), Total: size(in, "loading_total_bytes"),
@@ -116,7 +119,7 @@ func awaitLoad(ctx context.Context, job dbhooks.BackupJob, c *client) error {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return ctx.Err()
+			return nil, ctx.Err()
 		}
 	}
 }
@@ -142,7 +145,7 @@ func scanSnapshot(ctx context.Context, job dbhooks.BackupJob, program, path stri
 			if err == nil || ctx.Err() != nil {
 				return ctx.Err()
 			}
-			return explainLoad(nil, output.String())
+			return explainLoad(job, nil, output.String())
 		}
 	}
 }
@@ -156,8 +159,13 @@ var (
 )
 
 // explainLoad returns why a program that printed output could not load an RDB file.
-func explainLoad(lines []directive, output string) error {
-	if why := unsuitedSnapshot.FindString(output); why != "" {
+func explainLoad(job dbhooks.BackupJob, lines []directive, output string) error {
+	why := unsuitedSnapshot.FindString(output)
+	header, err := readFileHeader(filepath.Join(job.Dir, snapshotName))
+	if err == nil && strings.Contains(output, "Wrong signature") { // a valid signature of another product
+		why = "it was saved by " + newBuild(header["redis-ver"], header["valkey-ver"]).String()
+	}
+	if why != "" {
 		return fmt.Errorf("%w: this server cannot load the backup (%s); use the version, modules and number "+
 			"of databases that the backup was taken with", ferryman.ErrInvalid, why)
 	}

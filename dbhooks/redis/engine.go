@@ -106,7 +106,7 @@ func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) fe
 	out.Running, out.PID, out.Version, out.Initialised = true, in.pid(), in.version(), st.Initialised
 	out.History, out.Position, out.Unproven = in.history(), in.position(), ferryman.Bytes(in.number(beyond))
 	out.Replicas, out.Blockers = in.replicas()
-	out.Work, out.Warnings = e.work(in), e.warnings(in)
+	out.Work, out.Warnings, out.Differs = e.work(in), e.warnings(in), e.differs(in)
 	if in.master() {
 		err = db.statusPrimary(ctx, st, in, &out)
 	} else {
@@ -221,6 +221,9 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	if isNotListening(err) && op == ferryman.OpClone && args.Force {
 		return e.preserveFiles(ctx, args.From)
 	}
+	if isNotListening(err) && op == ferryman.OpPreflight && args.Epoch == 0 && !args.Alone {
+		return e.preflightStopped(ctx, args)
+	}
 	if err != nil {
 		return ferryman.Result{}, err
 	}
@@ -305,66 +308,6 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 		}
 	}
 	return ferryman.Result{Position: in.position(), History: in.history()}, err
-}
-
-// preflight reports the offset of applied data: on a replica, master_repl_offset advances with
-// slave_repl_offset after each executed command. The replica sends the same offset in REPLCONF ACK,
-// which is all that WAIT counts. The position therefore covers every write acknowledged on this
-// replica's confirmation, even if the link is down. A partly received command or transaction was
-// never confirmed, and Redis discards it when the link closes.
-func (e *server) preflight(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
-	result := ferryman.Result{Position: in.position(), History: in.history()}
-	another := args.Version != "" && args.Version != in.version()
-	if another {
-		// Older releases may not read a newer RDB format, which a full resync also uses.
-		result.NoReturn = release(requestedVersion(args)) != release(in.reportedVersion())
-	}
-	if args.Epoch == 0 {
-		program := in["executable"]
-		if another {
-			program = "" // not installed yet
-			if args.Home != "" {
-				program, _ = e.program(args.Home)
-			}
-		}
-		wrong, err := e.check(ctx, program, args.Parameters)
-		if err != nil {
-			return result, err
-		}
-		result.Blockers = wrong
-	}
-	// Only the primary's data matter: a downgraded replica is cloned again.
-	if why := whyUnloadable(args, in); another && in.master() && why != "" {
-		result.Blockers = append(result.Blockers, why)
-	}
-	if args.Epoch > 0 {
-		if _, err := st.Promote(args.Epoch); err != nil {
-			result.Blockers = append(result.Blockers, err.Error())
-		}
-		if err := e.promotable(st, in); err != nil {
-			result.Blockers = append(result.Blockers, err.Error())
-		}
-		if !in.master() && !in.streaming() && !args.Alone {
-			result.Blockers = append(result.Blockers, "the replica is not connected to a primary")
-		}
-		if !args.Alone {
-			result.Blockers = append(result.Blockers, e.switchoverBlockers(ctx, in)...)
-		}
-		if !args.Alone && e.writesInitialAOF(in) {
-			result.Blockers = append(result.Blockers, "Redis "+writesLog)
-		}
-	}
-	return result, nil
-}
-
-// requestedVersion returns the requested version. For a package, that is the package's own version
-// rather than its name in the desired state.
-func requestedVersion(args ferryman.Args) string {
-	if args.Release == nil || args.Release.Package == nil {
-		return args.Version
-	}
-	version := args.Release.Package.Version
-	return version[strings.Index(version, ":")+1:] // strip the package epoch
 }
 
 // release is major.minor of a version.

@@ -181,11 +181,10 @@ func TestAnOlderReleaseIsRefused(t *testing.T) {
 			return r.Blockers
 		}
 		for _, version := range []string{"6.2.14", "2.8-debian"} {
-			if got := ask(0, version); len(got) != 1 || !strings.Contains(got[0], "an older release cannot load") {
-				t.Errorf("%s on the primary: got %q, want it refused", version, got)
-			}
-			if got := ask(1, version); len(got) > 0 {
-				t.Errorf("%s on a replica, which is the primary's to refuse: got %q", version, got)
+			for i := range configs {
+				if got := ask(i, version); len(got) != 1 || !strings.Contains(got[0], "cannot load the RDB format") {
+					t.Errorf("%s on instance %d: got %q, want it refused", version, i, got)
+				}
 			}
 		}
 		now, err := redis.New(configs[0]).Status(t.Context()) // whichever server it is
@@ -198,7 +197,7 @@ func TestAnOlderReleaseIsRefused(t *testing.T) {
 			}
 		}
 		for version, older := range map[string]bool{"5:6.0.16-1+deb11u2": true, "6.2.14-1.el9": true, "5:" + now.Version[:3] + ".2-1~deb12u7": false} {
-			r := ferryman.Release{Package: &ferryman.Package{Name: "redis-server", Version: version}}
+			r := ferryman.Release{Package: &ferryman.Package{Name: filepath.Base(server(t)), Version: version}}
 			got, err := redis.New(configs[0]).Do(t.Context(), ferryman.OpPreflight, ferryman.Args{Version: "stable", Release: &r})
 			if err != nil || (len(got.Blockers) == 1) != older || got.NoReturn != older {
 				t.Errorf("package %s, called stable: got %+v, %v; want it refused: %t", version, got, err, older)

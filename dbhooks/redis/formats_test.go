@@ -1,13 +1,14 @@
 package redis
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"ferryman"
 )
 
-func TestWhatIsUnreadable(t *testing.T) {
+func TestPreflightComparesFormats(t *testing.T) {
 	t.Parallel()
 	redis := func(version string) info { return info{"redis_version": version} }
 	valkey := func(version string) info { return info{"redis_version": "7.2.4", "valkey_version": version} }
@@ -18,21 +19,47 @@ func TestWhatIsUnreadable(t *testing.T) {
 		return ferryman.Args{Version: "stable", Release: &ferryman.Release{Package: &ferryman.Package{Name: name, Version: version}}}
 	}
 	for _, test := range []struct {
-		name string
-		args ferryman.Args
-		in   info
-		want string
+		in       info
+		args     ferryman.Args
+		noReturn bool
+		blocker  string
 	}{
-		{"newer Redis", archive("redis", "8.0.2"), redis("7.4.1"), ""},
-		{"older Redis", archive("redis", "7.2.4"), redis("7.4.1"), "an older release cannot load the RDB format of 7.4"},
-		{"Valkey after Redis 7.2", archive("valkey", "8.1.1"), redis("7.2.4"), ""},
-		{"Valkey after Redis 7.4", archive("valkey", "8.0.1"), redis("7.4.0"), "Valkey cannot load the RDB format of Redis 7.4"},
-		{"Valkey after Redis 8.0, by its package", debian("valkey-server", "8.1.1+dfsg1-3"), redis("8.0.2"), "Valkey cannot load the RDB format of Redis 8.0"},
-		{"newer Valkey", debian("valkey-server", "8.1.1+dfsg1-3"), valkey("8.0.1"), ""},
-		{"a version without a release", ferryman.Args{Version: "8.1.1"}, redis("8.0.2"), ""},
+		{redis("7.0.14"), debian("redis-server", "5:7.0.15-1"), false, ""},
+		{redis("7.0.15"), archive("redis", "8.0.2"), true, ""},
+		{redis("7.4.1"), archive("redis", "7.2.4"), true, "Redis 7.2 cannot load the RDB format of Redis 7.4"},
+		{redis("7.2.4"), archive("valkey", "8.1.1"), true, ""},
+		{redis("7.4.0"), archive("valkey", "8.0.1"), true, "Valkey 8.0 cannot load"},
+		{redis("8.0.2"), debian("valkey-server", "8.1.1+dfsg1-3"), true, "Valkey 8.1 cannot load"},
+		{redis("8.0.2"), ferryman.Args{Version: "8.1.1"}, true, ""},
+		{redis("8.0.2"), ferryman.Args{Version: "stable"}, true, ""},
+		{valkey("8.0.1"), archive("build", "8.0.2"), false, ""},
+		{valkey("8.0.1"), archive("redis", "8.0.2"), true, ""},
+		{valkey("8.1.1"), archive("redis", "7.0.15"), true, "Redis 7.0 cannot load"},
+		{valkey("8.1.1"), archive("valkey", "9.1.0"), true, ""},
+		{valkey("9.1.0"), archive("valkey", "8.1.1"), true, "Valkey 8.1 cannot load"},
+		{valkey("9.1.0"), archive("redis", "10.0.0"), true, "Redis 10.0 cannot load"},
 	} {
-		if got := whyUnloadable(test.args, test.in); !strings.HasPrefix(got, test.want) || (got == "") != (test.want == "") {
-			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
+		var running ferryman.Result
+		writer := test.in.build()
+		checkFormats(&running, writer, namedBuild(test.args))
+		results := map[string]ferryman.Result{"running": running}
+
+		field := strings.ToLower(writer.product) + "-ver"
+		rdb := fmt.Sprintf("REDIS0011\xfa%c%s%c%s\xff", len(field), field, len(writer.version), writer.version)
+		for name, files := range map[string]map[string]string{
+			"snapshot": {snapshotName: rdb},
+			"AOF":      {logName + "/" + manifestName: "file a.rdb seq 1 type b\n", logName + "/a.rdb": rdb},
+		} {
+			var err error
+			if results[name], err = engineWithFiles(t, files).preflightStopped(t.Context(), test.args); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for name, r := range results {
+			got := strings.Join(r.Blockers, "; ")
+			if r.NoReturn != test.noReturn || !strings.HasPrefix(got, test.blocker) || (got == "") != (test.blocker == "") {
+				t.Errorf("%s to %s, %s: got NoReturn %t, blockers %q", writer, namedBuild(test.args), name, r.NoReturn, got)
+			}
 		}
 	}
 }

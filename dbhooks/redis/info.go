@@ -120,11 +120,8 @@ func (in info) outOfMemory() string {
 	if limit == 0 || in.number("used_memory") <= limit+in.number("mem_not_counted_for_evict") {
 		return ""
 	}
-	for name, value := range in {
-		if strings.HasPrefix(name, "db") && strings.HasPrefix(value, "keys=") && (strings.HasPrefix(policy, "allkeys-") ||
-			strings.HasPrefix(policy, "volatile-") && !strings.Contains(value, ",expires=0,")) {
-			return "" // it can evict keys
-		}
+	if strings.HasPrefix(policy, "allkeys-") && in.hasData() || strings.HasPrefix(policy, "volatile-") && in.hasExpiringKeys() {
+		return "" // it can evict keys
 	}
 	return fmt.Sprintf("memory use exceeds maxmemory (%s) and %s frees nothing (OOM); raise maxmemory or "+
 		"delete keys", in["maxmemory_human"], policy)

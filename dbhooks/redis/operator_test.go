@@ -270,5 +270,7 @@ func TestSwitchoverNeedsACandidateThatServesAsWell(t *testing.T) {
 	restarted.Password = "new"
 	check("another password, after an agent restart", redis.New(restarted), "password")
 	primary.command("ACL SETUSER default >new")
-	check("the primary accepts it too", replica.Engine, "")
+	check("clients may still use the old one", replica.Engine, "other passwords")
+	primary.command("ACL SETUSER default <old")
+	check("both have only the new one", replica.Engine, "")
 }

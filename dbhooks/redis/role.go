@@ -52,6 +52,9 @@ func (e *server) promote(ctx context.Context, st state, in info, args ferryman.A
 	if err == nil {
 		err = e.promotable(st, in)
 	}
+	if err == nil && st.Primary && in.upstream() != "" {
+		in, err = e.catchUpAfterDemotion(ctx, in)
+	}
 	if err != nil {
 		return result, err
 	}

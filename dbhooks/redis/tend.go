@@ -29,6 +29,9 @@ type overridden struct {
 	parameters, values map[string]string
 	warnings           []string
 	moved              string // a warning if the data directory was moved under the server
+
+	upstream         string   // the primary with which the users were compared
+	differs, unsaved []string // about users
 }
 
 // warnings notes the settings that INFO shows, and returns the warnings for Status.
@@ -39,7 +42,7 @@ func (e *Engine) warnings(in info) []string {
 	d.program = in["executable"]
 	var all []string
 	if time.Since(d.overridden.at) < 2*compareEvery { // nothing is compared during a pause
-		all = slices.Clone(d.overridden.warnings)
+		all = slices.Concat(d.overridden.warnings, d.overridden.unsaved)
 		if d.overridden.moved != "" {
 			all = append(all, d.overridden.moved)
 		}
@@ -54,6 +57,16 @@ func (e *Engine) warnings(in info) []string {
 			"lacks; run `ferryman reinit` for this node")
 	}
 	return all
+}
+
+// differs returns what a switchover to this server would change.
+func (e *Engine) differs(in info) []string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if last := e.drift.overridden; time.Since(last.at) < 2*compareEvery && last.upstream == in.upstream() {
+		return slices.Clone(last.differs)
+	}
+	return nil
 }
 
 // Tend implements dbhooks.Tender. It makes a replica read-only again, gives a disconnected one the
@@ -78,11 +91,12 @@ func (e *Engine) Tend(ctx context.Context) error {
 	return errors.Join(err, e.compareParameters(ctx))
 }
 
-// compareParameters updates the warnings about parameters that are not in effect, if that is due.
-// It opens no connection, and starts a temporary server only after a value has changed.
+// compareParameters updates the warnings about parameters that are not in effect and about users,
+// if that is due. It starts a temporary server only after a value has changed, or if the operator
+// has defined users.
 func (e *Engine) compareParameters(ctx context.Context) error {
 	e.mu.Lock()
-	last, program := e.drift.overridden, e.drift.program
+	last, program, upstream := e.drift.overridden, e.drift.program, e.looks.last.Following
 	e.mu.Unlock()
 	if time.Since(last.at) < compareEvery {
 		return nil
@@ -107,6 +121,9 @@ func (e *Engine) compareParameters(ctx context.Context) error {
 	}
 	if err != nil {
 		now = overridden{at: now.at}
+	} else {
+		now.upstream = upstream
+		now.differs, now.unsaved = e.compareUsers(ctx, c, now.parameters)
 	}
 	if set, err := c.ConfigGet(ctx, "dir").Result(); err == nil && !sameDirectory(set["dir"], e.cfg.Dir) {
 		now.moved = fmt.Sprintf("the server's data directory %s was moved or deleted (it is now %q), so the "+

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/demo/port"
 )
 
 // engineWithFiles returns the engine of a stopped server whose files were written long ago.
@@ -26,7 +27,7 @@ func engineWithFiles(t *testing.T, files map[string]string) *Engine {
 			t.Fatal(err)
 		}
 	}
-	return New(dbhooks.Config{Dir: dir, Address: nobody, Program: "true"})
+	return New(dbhooks.Config{Dir: dir, Address: port.Free(), Program: "true"})
 }
 
 func TestStartNeverGuessesWhichFileIsNewer(t *testing.T) {

@@ -246,7 +246,7 @@ func (p *packaged) downgrade(t *testing.T, e *harness.Recorder) {
 			}
 			return nil
 		})
-		return said + "; " + p.blocked(t, map[string]string{primary: "an older release cannot load the RDB format of 7.0; specify 7.0 or newer"})
+		return said + "; " + p.blocked(t, map[string]string{primary: "cannot load the RDB format of Redis 7.0; specify Redis 7.0 or newer"})
 	})
 	p.publish(t, olderRedis)
 	p.ends(t, ferryman.PartComplete)

@@ -1,0 +1,35 @@
+package redis_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+func TestDemotedPrimaryTakesOverAllWrites(t *testing.T) {
+	t.Parallel()
+	former, promoted := newPair(t)
+	members := dbhooks.ClusterInfo{Members: []string{former.cfg.Address, promoted.cfg.Address}}
+	if err := dbhooks.WriteClusterInfo(former.cfg.Dir, members); err != nil {
+		t.Fatal(err)
+	}
+	former.await(func(in ferryman.Instance) bool { return len(in.Blockers) == 0 })
+	former.command("FAILOVER TO " + strings.Replace(promoted.cfg.Address, ":", " ", 1))
+	former.await(func(in ferryman.Instance) bool { return in.Streaming })
+	epoch := ferryman.Args{Epoch: 1}
+	if _, err := former.Do(timeout(t), ferryman.OpPromote, epoch); !errors.Is(err, ferryman.ErrConflict) {
+		t.Fatalf("promotion beside a writable server: got %v, want a conflict", err)
+	}
+
+	former.command("CLIENT PAUSE 500 WRITE") // makes it lag
+	promoted.command("SET key last")
+	promoted.do(ferryman.OpFence, epoch)
+	former.do(ferryman.OpPromote, epoch)
+	if got := former.command("GET key"); got != "last" {
+		t.Errorf("got %q, want the last write", got)
+	}
+	promoted.do(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: former.cfg.Address})
+}

@@ -1,0 +1,111 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// redisCommand runs a command on a node's server, as an operator would.
+func redisCommand(t *testing.T, r ferryman.Report, node ferryman.NodeID, args ...any) string {
+	t.Helper()
+	client := harness.RedisClient(serviceAddress(r, node))
+	defer client.Close()
+	reply, err := client.Do(t.Context(), args...).Result()
+	if err != nil {
+		t.Fatalf("%v on %s: %v", args, harness.NameOf(r, node), err)
+	}
+	return fmt.Sprint(reply)
+}
+
+func anyReplica(r ferryman.Report) ferryman.NodeID {
+	for id := range r.State.Members {
+		if id != r.State.Primary.Node {
+			return id
+		}
+	}
+	return ""
+}
+
+// awaitEventText waits for an event that contains text.
+func (c *company) awaitEventText(t *testing.T, text string) ferryman.Report {
+	t.Helper()
+	return c.wait(t, "an event with "+text, func(r ferryman.Report) error {
+		if !strings.Contains(harness.EventLog(r), text) {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+}
+
+// Redis's own FAILOVER loses no writes without Ferryman, so it must lose none with it.
+func TestRedisManualFailover(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realRedis(t), "")
+	c.open(t)
+	everywhere := c.recording(t, "a", harness.Accepted, openRedis(false))
+	for range harness.Rounds(3, 20) {
+		before := c.settle(t)
+		host, port, _ := net.SplitHostPort(serviceAddress(before, anyReplica(before)))
+		redisCommand(t, before, before.State.Primary.Node, "failover", "to", host, port)
+		c.wait(t, "a promotion by Ferryman", func(r ferryman.Report) error {
+			if steps := fmt.Sprint(acted(r, before.State.LastStep)); !strings.Contains(steps, "promote") {
+				return errors.New("the steps are " + steps)
+			}
+			return c.quiet()(r)
+		})
+		c.write(t)
+	}
+	var keys []string
+	for _, w := range everywhere.Written() {
+		if w.Taken() {
+			keys = append(keys, w.Key)
+		}
+	}
+	r := c.settle(t)
+	found, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, r.State.Primary.Node), keys)
+	if err != nil || len(found) != len(keys) {
+		t.Errorf("the primary has %d of %d accepted writes: %v\n%s", len(found), len(keys), err, harness.EventLog(r))
+	}
+	c.checkWrites(t)
+}
+
+func TestRedisUserOnThePrimaryOnly(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realRedis(t), "")
+	c.open(t)
+	before := c.settle(t)
+	to := anyReplica(before)
+	createUser := []any{"acl", "setuser", "app", "on", ">secret", "~*", "+@all"}
+	switchover := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.NameOf(before, to), By: "a test"}
+
+	redisCommand(t, before, before.State.Primary.Node, createUser...)
+	c.ask(t, switchover)
+	r := c.wait(t, "the end of the switchover", func(r ferryman.Report) error {
+		if len(acted(r, before.State.LastStep)) == 0 {
+			return errors.New("it has not begun")
+		}
+		return c.quiet()(r)
+	})
+	if steps := fmt.Sprint(acted(r, before.State.LastStep)); strings.Contains(steps, "fence") {
+		t.Fatalf("the switchover was not refused beforehand: %s", steps)
+	}
+	c.awaitEventText(t, "ACL SETUSER")
+
+	redisCommand(t, before, to, createUser...)
+	c.ask(t, switchover)
+	c.wait(t, "the switchover", func(r ferryman.Report) error {
+		if r.State.Primary.Node != to {
+			return errors.New("the primary has not moved")
+		}
+		return nil
+	})
+	c.checkWrites(t)
+}
