@@ -30,6 +30,7 @@ var folders = []struct {
 	{"internal/atomicfile", nil},
 	{"internal/proc", nil},
 	{"internal/wait", nil},
+	{"internal/operation", []string{"."}},
 	{"internal/redact", []string{"."}},
 	{"internal/backupstore", []string{"."}},
 
@@ -75,12 +76,13 @@ var folders = []struct {
 	{"agent/config", []string{".", "agent/hooks", "agent/text", "internal/engine", "internal/engine/builtin"}},
 	{"agent/setup", []string{"agent/config", "internal/engine", "internal/engine/builtin"}},
 	{"agent/telemetry", []string{"."}},
-	{"agent/state", []string{".", "upgrade", "internal/engine/builtin"}},
+	{"agent/state", []string{".", "upgrade", "internal/engine/builtin", "internal/operation"}},
 	{"agent/plan/internal/steplog", []string{"."}},
-	{"agent/plan/internal/facts", []string{".", "upgrade", "agent/plan/internal/steplog"}},
+	{"agent/plan/internal/facts", []string{".", "upgrade", "agent/plan/internal/steplog", "internal/operation"}},
 	{"agent/plan/internal/layout", []string{"."}},
 	{"agent/plan", []string{
 		".", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/layout", "agent/plan/internal/steplog",
+		"internal/operation",
 	}},
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{".", "agent/text"}},

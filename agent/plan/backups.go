@@ -47,7 +47,7 @@ type backupSchedule struct {
 // runBackups proposes the recurring operation that is most urgently due. The next pass considers
 // the others.
 func runBackups(c *facts.Cluster, p *proposal) {
-	if c.State.Backups == nil || c.State.Restore.Open() {
+	if c.State.Backups == nil {
 		return
 	}
 	discardLeftovers(c, p)

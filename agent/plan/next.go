@@ -15,6 +15,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/operation"
 )
 
 // Next returns what to do now. A decision to do nothing always has a Wait that says why.
@@ -28,7 +29,11 @@ func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
 	}
 	c := facts.New(s, hideSuperseded(s, v), now)
 	a := newAdmission(c)
-	for _, r := range rulesFor(c) {
+	active := c.Operations() | operation.Demotion.If(isDemoting(c))
+	for _, r := range rules {
+		if r.during != always && r.during&active == 0 || operation.Conflict(active, r.action) != nil {
+			continue
+		}
 		var p proposal
 		r.propose(c, &p)
 		a.admit(r.name, p)
@@ -51,68 +56,43 @@ func only(name ferryman.Rule, w *ferryman.Wait) ferryman.Decision {
 type rule struct {
 	name    ferryman.Rule
 	propose func(*facts.Cluster, *proposal)
+	action  operation.Action // the rule is skipped while an operation excludes this
+	during  operation.Set    // the rule runs only during one of these phases
 }
 
-// The rules in each mode of the cluster, highest priority first.
+const always operation.Set = 0
+
 var (
-	normalRules = []rule{
-		{ferryman.RuleResume, expireHolds},
-		{ferryman.RuleRestore, runRestore},
-		{ferryman.RuleStandby, runStandby},
-		{ferryman.RulePrimary, claimPrimary},
-		{ferryman.RulePrimary, managePrimary},
-		{ferryman.RuleResume, superviseSteps},
-		{ferryman.RulePrimary, runScheduledSwitchover},
-		{ferryman.RuleRepair, runNodeRequests},
-		{ferryman.RuleMembers, manageTopology},
-		{ferryman.RuleRepair, applyTopology},
-		{ferryman.RuleRepair, repairServices},
-		{ferryman.RuleMembers, manageMembers},
-		{ferryman.RuleUpgrade, runRolloutUnlessSwitchingSites},
-		{ferryman.RuleUpkeep, runUpkeep},
-		{ferryman.RuleBackup, runBackups},
-	}
-	frozenRules = []rule{
-		{ferryman.RuleResume, expireHolds},
-		{ferryman.RuleRestore, runRestore},
-		{ferryman.RulePrimary, claimPrimary},
-		{ferryman.RulePrimary, keepFrozenPrimary},
-		{ferryman.RulePrimary, reportLossWhileFrozen},
-		// A switchover or failover runs to its end, and may need databases started.
-		{ferryman.RulePrimary, duringRoleChange(managePrimary)},
-		{ferryman.RuleRepair, duringRoleChange(repairServices)},
-		{ferryman.RuleResume, superviseSteps},
-		{ferryman.RuleMembers, recordCreation},
-		{ferryman.RuleUpgrade, advanceUpdates},
-		{ferryman.RuleBackup, runBackups},
-		{ferryman.RuleResume, reportFreeze},
-	}
-	pausedRules = []rule{
-		{ferryman.RuleResume, expireHolds},
-		{ferryman.RuleResume, superviseSteps},
-		{ferryman.RuleMembers, recordCreation},
-		{ferryman.RuleResume, observeDuringPause},
-		{ferryman.RuleResume, windDownForPause},
-	}
+	bookkeeping = operation.Action{}
+	evenFrozen  = operation.Action{Needs: operation.Databases}
+	ordinary    = operation.Action{Needs: operation.Managed}
+	// A role change runs to its end during a freeze, and may need databases started.
+	finishing = operation.Action{Needs: operation.Managed, For: ferryman.RulePrimary}
 )
 
-func rulesFor(c *facts.Cluster) []rule {
-	switch {
-	case c.State.Unmanaged != nil:
-		return pausedRules
-	case c.State.Frozen != nil:
-		return frozenRules
-	case isDemoting(c):
-		return demotionRules
-	}
-	return normalRules
-}
-
-// duringRoleChange restricts a rule to the time of a switchover or failover.
-func duringRoleChange(propose func(*facts.Cluster, *proposal)) func(*facts.Cluster, *proposal) {
-	return func(c *facts.Cluster, p *proposal) {
-		if c.RoleChange() != "" {
-			propose(c, p)
-		}
-	}
+// rules lists the rules, highest priority first.
+var rules = []rule{
+	{ferryman.RuleResume, expireHolds, bookkeeping, always},
+	{ferryman.RuleStandby, demoteCluster, bookkeeping, operation.Demotion},
+	{ferryman.RuleRestore, runRestore, evenFrozen, always},
+	{ferryman.RuleStandby, runStandby, ordinary, always},
+	{ferryman.RulePrimary, claimPrimary, evenFrozen, always},
+	{ferryman.RulePrimary, keepFrozenPrimary, evenFrozen, operation.Freeze},
+	{ferryman.RulePrimary, reportLossWhileFrozen, evenFrozen, operation.Freeze},
+	{ferryman.RulePrimary, managePrimary, finishing, always},
+	{ferryman.RuleResume, superviseSteps, bookkeeping, always},
+	{ferryman.RulePrimary, runScheduledSwitchover, ordinary, always},
+	{ferryman.RuleRepair, runNodeRequests, ordinary, always},
+	{ferryman.RuleMembers, manageTopology, ordinary, always},
+	{ferryman.RuleRepair, applyTopology, ordinary, always},
+	{ferryman.RuleRepair, repairServices, finishing, always},
+	{ferryman.RuleMembers, recordCreation, bookkeeping, operation.Freeze | operation.Pause},
+	{ferryman.RuleMembers, manageMembers, ordinary, always},
+	{ferryman.RuleUpgrade, runRolloutUnlessSwitchingSites, ordinary, always},
+	{ferryman.RuleUpgrade, advanceUpdates, evenFrozen, operation.Freeze},
+	{ferryman.RuleUpkeep, runUpkeep, ordinary, always},
+	{ferryman.RuleBackup, runBackups, operation.Backup, always},
+	{ferryman.RuleResume, reportFreeze, evenFrozen, operation.Freeze},
+	{ferryman.RuleResume, observeDuringPause, bookkeeping, operation.Pause},
+	{ferryman.RuleResume, windDownForPause, bookkeeping, operation.Pause},
 }

@@ -24,41 +24,6 @@ const (
 	demotionRestart = time.Minute
 )
 
-// demotionRules replace all others while the primary is being fenced, because those would make it
-// writable again. They resume if it becomes unreachable first, or if the desired state changes.
-var demotionRules = []rule{
-	{ferryman.RuleStandby, demoteCluster},
-	{ferryman.RuleResume, superviseSteps},
-}
-
-// isDemoting reports whether the demotion of the cluster can proceed.
-func isDemoting(c *facts.Cluster) bool {
-	if !c.State.WantsDemotion() || c.RoleChange() != "" || c.State.Restore.Open() {
-		return false
-	}
-	if _, fenced := c.State.DemotionProof(c.Now); fenced {
-		return true
-	}
-	// A primary that has restarted may be behind a replica, so it is compared and reopened first.
-	in := c.PrimaryService().Instance
-	fencing := c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, ferryman.OpFence, 0)
-	begun := c.Steps.IsRunning(ferryman.OpFence) || in.Fenced && fencing != nil && fencing.Rule == ferryman.RuleStandby
-	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) && (in.Writable || begun)
-}
-
-func demoteCluster(c *facts.Cluster, p *proposal) {
-	primary := c.State.Primary
-	if _, fenced := c.State.DemotionProof(c.Now); fenced {
-		p.move(ferryman.Transition{Kind: ferryman.MoveDemoteCluster, Node: primary.Node})
-		return
-	}
-	p.wait("standby-demotion", primary.Node, "the cluster is being demoted to a standby; stopping the primary %s",
-		c.PrimaryName())
-	p.attempt(c, ferryman.Step{
-		Op: ferryman.OpFence, Node: primary.Node, Service: primary.Slot, Args: ferryman.Args{Epoch: primary.Epoch},
-	}, 0)
-}
-
 // standbyNode is a node of a standby cluster and its database.
 type standbyNode struct {
 	upgrade.Node

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // Limits on the history that the state retains.
@@ -56,7 +57,7 @@ func (a *applier) command(c Command) error {
 			return err
 		}
 	}
-	if err := a.checkPause(c); err != nil {
+	if err := a.checkCandidates(c); err != nil {
 		return err
 	}
 	for _, m := range c.Moves {
@@ -105,6 +106,18 @@ func (a *applier) bootstrap(b Bootstrap) error {
 	return a.join(b.Member)
 }
 
+// check refuses an action that an operation in progress or a hold excludes.
+func (a *applier) check(action operation.Action) error { return operation.Admit(&a.s, a.at, action) }
+
+// cancelSteps cancels the open steps that match.
+func (a *applier) cancelSteps(reason string, match func(ferryman.Step) bool) {
+	for i, st := range a.s.Ledger {
+		if st.Open() && match(st) {
+			a.cancel(i, reason)
+		}
+	}
+}
+
 // refuse returns an error that wraps ferryman.ErrRefused.
 func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ferryman.ErrRefused, fmt.Sprintf(format, args...))
@@ -146,20 +159,12 @@ func clone(s ferryman.State) ferryman.State {
 	s.Events = slices.Clone(s.Events)
 	s.Past = slices.Clone(s.Past)
 	s.Backups, s.Restore = cloned(s.Backups), cloned(s.Restore)
-	s.Standby = cloned(s.Standby)
+	s.Standby, s.Switchover, s.Failover = cloned(s.Standby), cloned(s.Switchover), cloned(s.Failover)
 	if s.Rollout != nil {
 		r := *s.Rollout
 		r.Parts = maps.Clone(r.Parts)
 		r.Passages = maps.Clone(r.Passages)
 		s.Rollout = &r
-	}
-	if s.Switchover != nil {
-		sw := *s.Switchover
-		s.Switchover = &sw
-	}
-	if s.Failover != nil {
-		f := *s.Failover
-		s.Failover = &f
 	}
 	return s
 }

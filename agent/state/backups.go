@@ -8,6 +8,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/internal/operation"
 )
 
 // keepBackupSteps limits the closed steps of the backup lane. A frequent schedule would otherwise
@@ -25,8 +26,7 @@ func (a *applier) acceptBackups(old *ferryman.Accepted) error {
 			a.finishRestore("the backups block of the desired state has changed")
 		}
 	case moved:
-		return refuse("backups.repository cannot change during a restore; " +
-			"wait for the restore, or run `ferryman restore --cancel`")
+		return refuse("backups.repository cannot change: %s", operation.ExplainRestore(&a.s))
 	}
 	if moved {
 		a.cancelBackupSteps("the backup repository has changed")
@@ -60,14 +60,10 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 		return refuse("backups are not configured; add a backups block to the desired state")
 	case !a.s.WritesBackups():
 		return refuse("this cluster has read-only access to its backup repository")
-	case a.s.Unmanaged != nil:
-		return refuse("Ferryman is paused; run `ferryman resume` first")
-	case a.s.PartlyRestored && r.Kind != ferryman.RequestListBackups && !a.s.Restore.Open():
+	case a.s.PartlyRestored && r.Kind != ferryman.RequestListBackups:
 		return refuse("%s", ferryman.PartlyRestoredText)
-	case a.s.AwaitsBootstrap() && !a.s.Restore.Open():
+	case a.s.AwaitsBootstrap():
 		return refuse("the cluster has yet to restore the backup that backups.bootstrap names; see `ferryman status`")
-	case a.s.Restore.Open():
-		return refuse("a restore is in progress; wait for it, or run `ferryman restore --cancel`")
 	}
 	attempts := &b.Create
 	switch r.Kind {
@@ -106,8 +102,6 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 		return a.checkRestoreStep(st)
 	case !a.s.WritesBackups():
 		return refuse("this cluster has read-only access to its backup repository")
-	case a.s.Restore.Open() && (st.Op != ferryman.OpBackupPrepare || !a.s.Restore.In(ferryman.RestorePreparing)):
-		return refuse("a restore is in progress")
 	case a.s.IsSuperseded(st.Node):
 		return refuse("the node's data are obsolete and will be re-cloned")
 	case st.Op != ferryman.OpBackupExpire:
@@ -238,11 +232,7 @@ func (a *applier) forgetDamage(backup string) {
 
 // cancelBackupSteps cancels the open steps of the backup lane.
 func (a *applier) cancelBackupSteps(reason string) {
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.Op.InBackupLane() {
-			a.cancel(i, reason)
-		}
-	}
+	a.cancelSteps(reason, func(st ferryman.Step) bool { return st.Op.InBackupLane() })
 }
 
 func (a *applier) trimBackupSteps() {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // keepFailovers is the number of automatic failovers whose times are retained.
@@ -14,20 +15,18 @@ const keepFailovers = 8
 // beginFailover starts to replace the primary. Once it is committed, no lease is granted in this
 // epoch.
 func (a *applier) beginFailover(f ferryman.Failover) error {
-	p := a.s.Primary
-	switch {
+	p, action := a.s.Primary, operation.ForcedFailover
+	if f.By == "" {
+		action = operation.AutoFailover
+	}
+	switch err := a.check(action); {
+	case err != nil:
+		return err
 	case p.Epoch == 0:
 		return refuse("there is no primary yet")
-	case a.s.Failover != nil:
-		return refuse("a failover from %s is in progress", a.name(p.Node))
-	case a.s.Restore.In(ferryman.RestoreActivating):
-		return refuse("a restore is replacing the data on %s, and no other node has the "+
-			"restored data yet; if that node is lost, run `ferryman restore` again", a.name(p.Node))
 	case f.By == "" && (p.Lease == nil || !p.Lease.Enforced):
 		return refuse("automatic failover is not active; only `ferryman failover` can replace %s",
 			a.name(p.Node))
-	case f.By == "" && a.s.Frozen != nil:
-		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	case f.To == p.Node:
 		return refuse("%s is the current primary; name the replica to promote", a.name(f.To))
 	}
@@ -38,11 +37,7 @@ func (a *applier) beginFailover(f ferryman.Failover) error {
 			a.name(sw.From), a.name(sw.To), a.name(p.Node))
 	}
 	// Cancel every step that could make the old primary writable.
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.Rule == ferryman.RulePrimary {
-			a.cancel(i, "a failover started")
-		}
-	}
+	a.cancelSteps("a failover started", func(st ferryman.Step) bool { return st.Rule == ferryman.RulePrimary })
 	f.From, f.Slot, f.Began, f.FirstStep = p.Node, p.Slot, a.at, a.s.LastStep+1
 	a.s.Failover = &f
 	by := ""
@@ -132,7 +127,7 @@ func (a *applier) commitFailover(to ferryman.Member) error {
 // syncReplicas records how many replicas have each acknowledged write.
 func (a *applier) syncReplicas(t ferryman.Transition) error {
 	switch {
-	case a.s.Primary.Epoch == 0 || a.s.Failover != nil || t.SyncReplicas < 0:
+	case a.s.Primary.Epoch == 0 || t.SyncReplicas < 0:
 		return refuse("internal error: the number of synchronous replicas was not recorded, because it " +
 			"is negative or the cluster has no stable primary")
 	case t.Node != a.s.Primary.Node || t.Epoch != a.s.Primary.Epoch:
@@ -167,7 +162,7 @@ func describeSync(replicas int) string {
 func (a *applier) history(t ferryman.Transition) error {
 	p := &a.s.Primary
 	switch {
-	case p.Epoch == 0 || a.s.Failover != nil || a.s.Switchover != nil || t.History == "" || t.History == p.History:
+	case p.Epoch == 0 || t.History == "" || t.History == p.History:
 		return refuse("internal error: the primary's new timeline or replication ID was not recorded, " +
 			"because it is empty or unchanged, or the cluster has no stable primary")
 	case t.Node != p.Node || t.Epoch != p.Epoch:
@@ -191,8 +186,6 @@ func (a *applier) lease(next *ferryman.Lease) error {
 	switch {
 	case p.Epoch == 0:
 		return refuse("there is no primary yet")
-	case a.s.Failover != nil:
-		return refuse("a failover from %s is in progress", a.name(p.Node))
 	case next == nil && p.Lease == nil:
 		return refuse("the primary has no lease")
 	case next == nil:

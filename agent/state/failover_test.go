@@ -375,7 +375,7 @@ func TestHistory(t *testing.T) {
 		{"before there is a primary", born(t), goesOn("id-n1", 1, "g"), "replication ID was not recorded"},
 		{"of another epoch", one, goesOn("id-n1", 2, "g"), "the primary of epoch 1 is n1"},
 		{"of another node", one, goesOn("id-n2", 1, "g"), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "replication ID was not recorded"},
+		{"in a failover", lost(t, one), goesOn("id-n1", 1, "g"), "a failover from n1"},
 		{"while a promotion begins one", apply(t, one, steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "the promotion (operation 3) has not finished"},
 	})
 	after := apply(t, one, goesOn("id-n1", 1, "g"))
@@ -397,7 +397,7 @@ func TestSyncReplicas(t *testing.T) {
 		{"before there is a primary", born(t), moves(replicas(1)), "synchronous replicas was not recorded"},
 		{"of another epoch", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n1", Epoch: 2, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
 		{"of another node", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n2", Epoch: 1, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
-		{"in a failover", lost(t, one), moves(replicas(0)), "synchronous replicas was not recorded"},
+		{"in a failover", lost(t, one), moves(replicas(0)), "a failover from n1"},
 		{"while they may be changed", configuring, moves(replicas(1)), "operation 3 is still running and may change the number of synchronous replicas"},
 		{"while another's are", elsewhere, moves(replicas(2)), ""},
 	})
@@ -476,9 +476,9 @@ func TestStepsOfAFailover(t *testing.T) {
 		{"also when it is fenced already", after, steps(kill), ""},
 		{"but not asked", open, steps(epoch(step(ferryman.OpFence, "n1"), 1)), "the primary may be fenced only during a switchover or a failover"},
 		{"nor outside of one", enforced(t), steps(kill), "the primary may be fenced only during a switchover or a failover"},
-		{"it is not promoted again", open, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a failover is in progress"},
+		{"it is not promoted again", open, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a failover from n1 is in progress"},
 		{"nor is its successor before the commit", after, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
-		{"its fence stays", after, steps(epoch(step(ferryman.OpUnfence, "n1"), 1)), "a failover is in progress"},
+		{"its fence stays", after, steps(epoch(step(ferryman.OpUnfence, "n1"), 1)), "a failover from n1 is in progress"},
 		{"its data stay", after, steps(step(ferryman.OpClone, "n1")), "the primary's data must not be replaced"},
 		{"it is started", after, steps(repair(step(ferryman.OpStart, "n1"))), ""},
 		{"its node does not depart", apply(t, after, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpDepart, "n1")), "the node is the primary"},

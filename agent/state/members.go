@@ -101,12 +101,7 @@ var wanted = map[ferryman.Want]phrase{
 // abandon cancels the open steps of a node that will not respond. Steps that the leader runs itself
 // continue.
 func (a *applier) abandon(id ferryman.NodeID, reason string) {
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.Node == id && !st.Op.ByLeader() {
-			st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusCancelled, Reason: reason, Ended: a.at}
-			a.s.Ledger[i] = st
-		}
-	}
+	a.cancelSteps(reason, func(st ferryman.Step) bool { return st.Node == id && !st.Op.ByLeader() })
 }
 
 // forget removes a member that is leaving.

@@ -5,10 +5,14 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // move applies one transition.
 func (a *applier) move(t ferryman.Transition) error {
+	if err := a.check(operation.Moves[t.Kind]); err != nil {
+		return err
+	}
 	switch t.Kind {
 	case ferryman.MoveBeginPassage:
 		return a.beginPassage(t)
@@ -101,13 +105,9 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 	m, ok := a.s.Members[to]
 	stays := m.Want == ferryman.WantActive ||
 		lacking && m.Want == ferryman.WantLeaving && !m.Lost && a.s.Format >= ferryman.FormatKeys
-	switch {
-	case a.s.Switchover != nil:
-		return refuse("a switchover to %s is in progress", a.name(a.s.Switchover.To))
-	case a.s.Failover != nil:
-		return refuse("a failover from %s is in progress", a.name(a.s.Failover.From))
-	case a.s.Restore.BlocksWrites():
-		return refuse("a restore is replacing the primary")
+	switch err := a.check(operation.BeginSwitchover); {
+	case err != nil:
+		return err
 	case p.Epoch == 0:
 		return refuse("there is no primary yet")
 	case to == p.Node:
@@ -116,8 +116,6 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 		return refuse("%s cannot become the primary: it is not an active database node", a.name(to))
 	case a.s.Format >= ferryman.FormatControls && !a.s.Settings(to).Promotable():
 		return refuse("%s cannot become the primary: it has %s set; change its nodeSettings first", m.Name, promotionBar(a.s.Settings(to)))
-	case a.s.Frozen != nil:
-		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
 	a.s.Switchover = &ferryman.Switchover{From: p.Node, To: to, Slot: p.Slot, By: by, Began: a.at, FirstStep: a.s.LastStep + 1}
 	a.event("switchover", ferryman.EventSwitchoverStarted, to, 0, false,
@@ -133,14 +131,9 @@ func (a *applier) backSwitchover(reason string) error {
 	}
 	sw.Back = reason
 	// The switchover's remaining steps must not finish after the primary is unfenced.
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && st.Op != ferryman.OpFence {
-			st.Outcome = &ferryman.Outcome{
-				Step: st.ID, Status: ferryman.StatusCancelled, Reason: "the switchover was aborted", Ended: a.at,
-			}
-			a.s.Ledger[i] = st
-		}
-	}
+	a.cancelSteps("the switchover was aborted", func(st ferryman.Step) bool {
+		return st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && st.Op != ferryman.OpFence
+	})
 	a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true,
 		"switchover from %s to %s was aborted: %s", a.name(sw.From), a.name(sw.To), reason)
 	return nil

@@ -15,10 +15,6 @@ func (a *applier) beginNodeRequest(r ferryman.Request) error {
 		return refuse("%s runs no database", m.Name)
 	case m.Want != ferryman.WantActive:
 		return refuse("%s is not active (%s)", m.Name, m.Want)
-	case a.s.Unmanaged != nil:
-		return refuse("Ferryman is paused; run `ferryman resume` first")
-	case a.s.Frozen != nil:
-		return refuse("the cluster is frozen; run `ferryman unfreeze` first")
 	case busy:
 		return refuse("a %[1]s of %[2]s is pending; `ferryman %[1]s %[2]s --cancel` withdraws it",
 			pending.Command(), m.Name)

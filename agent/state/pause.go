@@ -12,18 +12,8 @@ func (a *applier) pause(r ferryman.Request) error {
 	if a.s.Unmanaged != nil {
 		return nil
 	}
-	// A stalled switchover or failover is a reason to pause, but a recent one is about to restore
-	// writes.
-	timeout := a.s.Policy().SwitchoverTimeout
-	sw, f := a.s.Switchover, a.s.Failover
-	if sw != nil && a.at.Sub(sw.Began) < timeout.Std() || f != nil && a.at.Sub(f.Began) < timeout.Std() {
-		return refuse("a switchover or failover is in progress; retry when it has finished, "+
-			"or has been running for %s", timeout)
-	}
-	if err := a.abandonRestoreForPause(); err != nil {
-		return err
-	}
-	if sw != nil || f != nil {
+	a.abandonRestoreForPause()
+	if a.s.Switchover != nil || a.s.Failover != nil {
 		a.s.Switchover, a.s.Failover = nil, nil
 		a.event("hold", ferryman.EventRoleChangeAbandoned, "", 0, true,
 			"`ferryman pause` abandoned the stalled switchover or failover")
@@ -81,11 +71,9 @@ func (a *applier) supersedeOthers(m ferryman.Member) {
 
 // acceptPrimary begins an epoch for the primary that the operator chose.
 func (a *applier) acceptPrimary(m ferryman.Member, history string) {
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.Service != "" {
-			a.cancel(i, "the primary was changed during a pause")
-		}
-	}
+	a.cancelSteps("the primary was changed during a pause", func(st ferryman.Step) bool {
+		return st.Service != ""
+	})
 	delete(a.s.NodeRequests, m.ID)
 	a.s.Asynchronous = nil
 	if history != a.s.Primary.History {
@@ -98,31 +86,20 @@ func (a *applier) acceptPrimary(m ferryman.Member, history string) {
 		"%s is the primary of epoch %d after `ferryman resume`", m.Name, p.Epoch+1)
 }
 
-// checkPause refuses the parts of c that would touch a database during a pause, or would promote
-// superseded data.
-func (a *applier) checkPause(c Command) error {
-	touches := len(c.Steps) > 0
+// checkCandidates refuses the parts of c that would promote superseded data.
+func (a *applier) checkCandidates(c Command) error {
 	for _, m := range c.Moves {
 		switch m.Kind {
 		case ferryman.MovePrimary, ferryman.MoveBeginSwitchover, ferryman.MoveRunSchedule:
 			if err := a.checkNotSuperseded(m.Node); err != nil {
 				return err
 			}
-			touches = true
-		case ferryman.MoveBeginFailover, ferryman.MoveLease, ferryman.MoveBeginPassage, ferryman.MoveBeginBootstrap:
-			touches = true
 		}
 	}
 	r := c.Request
 	if r != nil && (r.Kind == ferryman.RequestSwitchover || r.Kind == ferryman.RequestFailover) {
 		m, _ := a.s.Member(r.Node)
-		if err := a.checkNotSuperseded(m.ID); err != nil {
-			return err
-		}
-		touches = true
-	}
-	if touches && a.s.Unmanaged != nil {
-		return refuse("Ferryman is paused; run `ferryman resume` first")
+		return a.checkNotSuperseded(m.ID)
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // request applies an operator's request and records it as an event.
@@ -56,10 +57,7 @@ func describeRequest(r ferryman.Request) string {
 }
 
 func (a *applier) requested(r ferryman.Request) error {
-	if err := a.s.Takes(r); err != nil {
-		return err
-	}
-	if err := a.checkStandbyRequest(r); err != nil {
+	if err := cmp.Or(a.s.Takes(r), a.check(operation.Requests[r.Kind])); err != nil {
 		return err
 	}
 	switch r.Kind {
@@ -140,8 +138,6 @@ func (a *applier) requested(r ferryman.Request) error {
 		case a.s.Primary.Epoch > 0:
 			return refuse("the cluster already has a database, with %s as its primary",
 				a.name(a.s.Primary.Node))
-		case a.s.Restore.Open():
-			return refuse("the database is being restored; first remove backups.bootstrap from the desired state")
 		case a.s.Topology != nil:
 			return refuse("the cluster already has a database")
 		case m.Witness || m.Want != ferryman.WantActive:
@@ -327,9 +323,6 @@ func (a *applier) abort(r ferryman.Request) error {
 
 // undo rolls a completed rollout back to the version before it.
 func (a *applier) undo(r ferryman.Request) error {
-	if a.s.Rollout.Open() {
-		return refuse("a rollout is in progress; `ferryman rollout abort` rolls it back")
-	}
 	moved := false
 	for _, p := range ferryman.Parts {
 		prev, ok := a.s.Previous[p]

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // This file has the state machine of a restore. docs/decisions/0020-backups.md has the diagram.
@@ -17,17 +18,11 @@ const maxRestoreFailures = 5
 
 // requestRestore handles `ferryman restore`.
 func (a *applier) requestRestore(req ferryman.Request) error {
-	old := a.s.Restore
-	// A restore whose node was lost after the commit can only be replaced by another.
-	stalled := old.Committed() && a.at.Sub(old.Since) >= a.s.Policy().SwitchoverTimeout.Std()
+	old := a.s.Restore // if it is open, it has stalled after its commit
 	switch {
 	case a.s.Backups == nil:
 		return refuse("backups are not configured; add a backups block to the desired state")
-	case a.s.Unmanaged != nil:
-		return refuse("Ferryman is paused; run `ferryman resume` first")
-	case a.s.Frozen != nil:
-		return refuse("the cluster is frozen; run `ferryman unfreeze` first")
-	case old.Open() && (!stalled || a.s.Primary.Epoch == 0 && old.Bootstrap):
+	case old.Open() && a.s.Primary.Epoch == 0 && old.Bootstrap:
 		return refuse("a restore is in progress; see `ferryman status`")
 	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
 		return refuse("the cluster has no database yet; to create it from a backup, " +
@@ -54,7 +49,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 
 func (a *applier) beginBootstrap() error {
 	policy := a.s.BackupPolicy()
-	if policy == nil || policy.Bootstrap == nil || a.s.Initialised && !a.s.Blank || a.s.Restore.Open() {
+	if policy == nil || policy.Bootstrap == nil || a.s.Initialised && !a.s.Blank {
 		return refuse("backups.bootstrap does not apply: the cluster is not waiting for its first database")
 	}
 	a.beginRestore(ferryman.Restore{
@@ -139,19 +134,10 @@ func (a *applier) placeRestore(t ferryman.Transition) error {
 
 // fenceRestore begins the downtime. From now on no step may make the old primary writable.
 func (a *applier) fenceRestore() error {
-	switch {
-	case a.s.Primary.Epoch == 0:
+	if a.s.Primary.Epoch == 0 {
 		return refuse("there is no primary to fence")
-	case a.s.Switchover != nil || a.s.Failover != nil:
-		return refuse("a switchover or failover is in progress")
-	case a.s.Frozen != nil:
-		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
 	}
-	for i, st := range a.s.Ledger {
-		if st.Open() && a.targetsPrimary(st) {
-			a.cancel(i, "a restore is fencing the primary")
-		}
-	}
+	a.cancelSteps("a restore is fencing the primary", a.targetsPrimary)
 	a.enterPhase(ferryman.RestoreFencing)
 	return nil
 }
@@ -191,11 +177,7 @@ func (a *applier) commitRestore() error {
 // replacePrimary begins an epoch for m that shares no history with the previous ones. The lease is
 // dropped, as in a pause, because there is no replica to fail over to.
 func (a *applier) replacePrimary(m ferryman.Member) {
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.Service != "" {
-			a.cancel(i, "a restore was committed")
-		}
-	}
+	a.cancelSteps("a restore was committed", func(st ferryman.Step) bool { return st.Service != "" })
 	a.s.Superseded = slices.DeleteFunc(slices.Sorted(maps.Keys(a.s.Members)), func(id ferryman.NodeID) bool {
 		return a.s.Members[id].Witness
 	})
@@ -230,9 +212,8 @@ func (a *applier) checkRestoreStep(st ferryman.Step) error {
 	return nil
 }
 
-// checkStepDuringRestore refuses an ordinary step that would revive or spread the old data.
+// checkStepDuringRestore refuses an ordinary step that would put other data in place of a backup.
 func (a *applier) checkStepDuringRestore(st ferryman.Step) error {
-	r := a.s.Restore
 	policy := a.s.BackupPolicy()
 	switch st.Op {
 	case ferryman.OpInitialise:
@@ -241,21 +222,11 @@ func (a *applier) checkStepDuringRestore(st ferryman.Step) error {
 				"a restore from a backup")
 		}
 	case ferryman.OpPromote, ferryman.OpUnfence:
-		if r.In(ferryman.RestoreFencing) || r != nil && a.s.IsSuperseded(st.Node) {
+		if a.s.Restore != nil && a.s.IsSuperseded(st.Node) {
 			return refuse("a restore is replacing the node's data")
-		}
-	case ferryman.OpClone, ferryman.OpFollow, ferryman.OpRewind:
-		if r.Committed() {
-			return refuse("the restored primary is not accepting writes yet")
 		}
 	}
 	return nil
-}
-
-// isRestoreStep reports whether st helps a restore to end its downtime, which a freeze allows.
-func (a *applier) isRestoreStep(st ferryman.Step) bool {
-	return a.s.Restore.BlocksWrites() &&
-		(st.Rule == ferryman.RuleRestore || st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair)
 }
 
 // restoreOutcome advances the restore after one of its steps.
@@ -323,11 +294,9 @@ func (a *applier) retryRestore(reason string) {
 // abandonCopy cancels the work on the restore's copy, and has the copy removed.
 func (a *applier) abandonCopy(reason string) {
 	r := a.s.Restore
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.Args.Backup != nil && st.Args.Backup.Restore == r.ID {
-			a.cancel(i, reason)
-		}
-	}
+	a.cancelSteps(reason, func(st ferryman.Step) bool {
+		return st.Args.Backup != nil && st.Args.Backup.Restore == r.ID
+	})
 	if r.Node != "" && a.s.Backups != nil {
 		a.addLeftover(r.Node)
 	}
@@ -354,35 +323,25 @@ func (a *applier) cancelRestore(req ferryman.Request) error {
 		return nil
 	case !r.Open():
 		return refuse("no restore is in progress")
-	case r.Bootstrap:
-		return refuse("the restore was started by backups.bootstrap; change the desired state instead")
-	case r.Committed() && a.s.Topology != nil:
-		return refuse("the backup is already being loaded; wait until that finishes, or give it up with `ferryman pause`")
-	case r.Committed():
-		return refuse("the restore is already replacing the cluster's data and cannot be " +
-			"cancelled; wait until it finishes, then, to return to the earlier data, " +
-			"restore again to a later point in time")
+	case r.Bootstrap || r.Committed():
+		return refuse("%s", operation.ExplainRestore(&a.s))
 	}
 	a.finishRestore("cancelled by " + req.By)
 	return nil
 }
 
 // abandonRestoreForPause ends a restore, because an operator is about to take over.
-func (a *applier) abandonRestoreForPause() error {
-	r, timeout := a.s.Restore, a.s.Policy().SwitchoverTimeout
-	switch {
+func (a *applier) abandonRestoreForPause() {
+	switch r := a.s.Restore; {
 	case !r.Open():
 	case r.Committed() && a.s.Topology != nil:
 		a.s.PartlyRestored = true
 		a.finishRestore("Ferryman was paused while the backup was being loaded")
-	case r.BlocksWrites() && a.at.Sub(r.Since) < timeout.Std():
-		return refuse("a restore is replacing the primary; retry when it has finished, or has stalled for %s", timeout)
 	case r.Committed():
 		a.finishRestore("Ferryman was paused; choose the data to keep with `ferryman resume --authoritative NODE`")
 	default:
 		a.finishRestore("Ferryman was paused")
 	}
-	return nil
 }
 
 // finishRestore ends the restore, which succeeded if failure is empty.

@@ -131,12 +131,6 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 	if _, twice := a.s.Rollout.Passages[t.Node]; twice {
 		return refuse("%s is already being updated", m.Name)
 	}
-	if hold, held := a.s.RolloutHold(); held {
-		return refuse("the rollout is %s", hold)
-	}
-	if a.s.Frozen != nil {
-		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
-	}
 	if err := a.checkBudget(t.Node); err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // acceptStandby adapts the state to the standby block of a new desired state.
@@ -69,8 +70,6 @@ func (a *applier) expirePromotion() error {
 // standbyMove applies a transition of a standby cluster.
 func (a *applier) standbyMove(t ferryman.Transition) error {
 	switch {
-	case a.s.Frozen != nil || a.s.Unmanaged != nil:
-		return refuse("the cluster is frozen or paused")
 	case t.Kind == ferryman.MoveDemoteCluster:
 		return a.demoteCluster()
 	case a.s.Standby == nil:
@@ -96,17 +95,11 @@ func (a *applier) demoteCluster() error {
 	case !a.s.WantsDemotion():
 		return refuse("cannot demote the cluster: the desired state does not request a " +
 			"demotion (standby.demote)")
-	case a.s.Switchover != nil || a.s.Failover != nil || a.s.Restore.Open():
-		return refuse("a switchover, failover or restore is in progress")
 	case !fenced:
 		return refuse("the primary %s may still accept writes", a.name(a.s.Primary.Node))
 	}
 	const reason = "the cluster was demoted to a standby"
-	for i, st := range a.s.Ledger {
-		if st.Open() && (st.Service != "" || st.Op.InBackupLane()) {
-			a.cancel(i, reason)
-		}
-	}
+	a.cancelSteps(reason, func(st ferryman.Step) bool { return st.Service != "" || st.Op.InBackupLane() })
 	a.event("standby", ferryman.EventClusterDemoted, a.s.Primary.Node, 0, true,
 		"the cluster was demoted to a standby; to promote another cluster "+
 			"without data loss, set standby.promote.at to %s in that cluster's desired state", final.Token())
@@ -144,11 +137,7 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	first := ferryman.Transition{
 		Node: t.Node, Slot: t.Slot, Epoch: a.s.Standby.Epoch + 1, Goal: a.s.Complete[ferryman.PartDatabase],
 	}
-	for i, st := range a.s.Ledger {
-		if st.Open() && st.Args.Standby {
-			a.cancel(i, "the standby cluster was promoted")
-		}
-	}
+	a.cancelSteps("the standby cluster was promoted", func(st ferryman.Step) bool { return st.Args.Standby })
 	a.s.Standby = nil
 	if b := a.s.Backups; b != nil {
 		b.TakeOver, b.Since, b.Create = true, a.at, ferryman.BackupAttempts{}
@@ -162,17 +151,17 @@ func (a *applier) checkStandbyStep(st ferryman.Step) (handled bool, err error) {
 	standby := a.s.Standby
 	switch {
 	case st.Op == ferryman.OpFence && st.Rule == ferryman.RuleStandby && st.Node == a.s.Primary.Node:
-		if !a.s.WantsDemotion() || a.s.Switchover != nil || a.s.Failover != nil {
+		if !a.s.WantsDemotion() {
 			return true, refuse("the cluster is not being demoted")
 		}
-		return true, nil
+		return true, a.check(operation.RelyOnPrimary)
 	case standby == nil && st.Args.Standby:
 		return true, refuse("this is not a standby cluster")
 	case standby == nil:
 		return false, nil
 	}
 	switch st.Op {
-	case ferryman.OpInitialise, ferryman.OpPromote, ferryman.OpUnfence, ferryman.OpRewind:
+	case ferryman.OpInitialise, ferryman.OpRewind:
 		return true, refuse("this is a standby cluster")
 	case ferryman.OpClone, ferryman.OpFollow:
 		if !st.Args.Standby || st.Args.Epoch != standby.Epoch {
@@ -182,12 +171,4 @@ func (a *applier) checkStandbyStep(st ferryman.Step) (handled bool, err error) {
 		return true, nil
 	}
 	return false, nil
-}
-
-// checkStandbyRequest refuses the requests that would give a standby cluster data of its own.
-func (a *applier) checkStandbyRequest(r ferryman.Request) error {
-	if a.s.Standby != nil && (r.Kind == ferryman.RequestAdopt || r.Kind == ferryman.RequestRestore) {
-		return refuse("this is a standby cluster; to make it writable, set standby.promote in the desired state")
-	}
-	return nil
 }

@@ -1,9 +1,11 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"ferryman"
+	"ferryman/internal/operation"
 	"ferryman/upgrade"
 )
 
@@ -23,30 +25,15 @@ func (a *applier) step(st ferryman.Step) error {
 		if o.Open() && o.Node == st.Node && o.Service == st.Service && o.Op.InBackupLane() == st.Op.InBackupLane() {
 			return refuse("operation %d (%s) is still running on the node", o.ID, o.Op)
 		}
-	}
-	if st.Op.Reconfigures() {
-		for _, o := range a.s.Ledger {
-			if o.Open() && o.Op.Reconfigures() {
-				return refuse("only one Raft membership change can run at a time, and operation %d (%s "+
-					"of %s) is still running",
-					o.ID, o.Op, a.name(o.Node))
-			}
+		if o.Open() && o.Op.Reconfigures() && st.Op.Reconfigures() {
+			return refuse("only one Raft membership change can run at a time, and operation %d (%s "+
+				"of %s) is still running", o.ID, o.Op, a.name(o.Node))
 		}
 	}
-	unit := (a.s.Switchover != nil || a.s.Failover != nil) && (st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair)
-	if a.s.Frozen != nil && !unit && !a.restoresPrimary(st) && !a.isRestoreStep(st) && !st.Op.InBackupLane() {
-		return refuse("the cluster was frozen by %s; run `ferryman unfreeze` first", a.s.Frozen.By)
-	}
-	if err := a.allowed(m, st); err != nil {
-		return err
-	}
-	if err := a.checkBackupStep(m, st); err != nil {
-		return err
-	}
-	if err := a.checkTopologyStep(st); err != nil {
-		return err
-	}
-	if err := a.checkDependency(st); err != nil {
+	action := operation.Step(st.Op, st.Rule)
+	action.Despite |= operation.Freeze.If(a.restoresPrimary(st))
+	if err := cmp.Or(a.allowed(m, st), a.check(action), a.checkBackupStep(m, st),
+		a.checkTopologyStep(st), a.checkDependency(st)); err != nil {
 		return err
 	}
 	if a.targetsPrimary(st) { // lower the guarantee before the step can take effect
@@ -87,7 +74,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 	if handled, err := a.checkStandbyStep(st); handled {
 		return err
 	}
-	sw, primary := a.s.Switchover, a.s.Primary
+	primary := a.s.Primary
 	switch st.Op {
 	case ferryman.OpInitialise:
 		if a.s.Initialised {
@@ -103,12 +90,6 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 			return refuse("the primary of epoch %d is %s, so node %s cannot be promoted in epoch %d",
 				primary.Epoch, a.name(primary.Node), m.Name, st.Args.Epoch)
 		}
-		if sw != nil && !sw.Committed && sw.Back == "" {
-			return refuse("a switchover is in progress")
-		}
-		if a.s.Failover != nil {
-			return refuse("a failover is in progress")
-		}
 	case ferryman.OpFollow:
 		if st.Args.Epoch != primary.Epoch {
 			return refuse("the request to replicate from the primary is out of date: the current "+
@@ -121,25 +102,19 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		if f := a.s.Failover; f != nil && st.Node == f.From && st.Args.Kill {
 			return nil
 		}
-		if st.Node == primary.Node && !a.s.Restore.In(ferryman.RestoreFencing) && (sw == nil || sw.Committed || sw.Back != "") {
+		if st.Node == primary.Node && operation.Active(&a.s)&(operation.SwitchoverUndecided|operation.RestoreFencing) == 0 {
 			return refuse("the primary may be fenced only during a switchover or a failover")
 		}
 	case ferryman.OpUnfence:
 		if st.Node != primary.Node {
 			return refuse("only the primary, %s, may be unfenced (made writable again)", a.name(primary.Node))
 		}
-		if sw != nil && sw.Back == "" && !sw.Committed {
-			return refuse("a switchover is in progress")
-		}
-		if a.s.Failover != nil {
-			return refuse("a failover is in progress")
-		}
 	case ferryman.OpClone, ferryman.OpRewind:
 		if st.Node == primary.Node {
 			return refuse("the primary's data must not be replaced")
 		}
 	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
-		return a.checkUpkeep(m, st)
+		return cmp.Or(a.check(operation.RelyOnPrimary), a.checkUpkeep(m, st))
 	case ferryman.OpStop, ferryman.OpExit:
 		return a.mayDisrupt(m, st)
 	case ferryman.OpDepart, ferryman.OpRemove:

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // topology replaces the topology. A node ID keeps its role and group, and a group never loses all
@@ -22,7 +23,7 @@ func (a *applier) topology(t ferryman.Transition) error {
 		return refuse("the planned assignment of services to hosts is out of date (expected revision %d)", generation+1)
 	case a.s.Primary.Epoch > 0:
 		return refuse("services cannot be assigned by role in a database that has a single primary")
-	case (a.s.Unmanaged != nil || a.s.Frozen != nil) && !onlyRecordsCreation(old, next):
+	case a.check(operation.Action{Needs: operation.Managed}) != nil && !onlyRecordsCreation(old, next):
 		return refuse("services cannot be added, removed or moved while the cluster is paused or frozen")
 	case old != nil && old.Created && !next.Created:
 		return refuse("the database has already been created")

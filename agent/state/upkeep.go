@@ -19,8 +19,6 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 			"operation or service")
 	case !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == task.Service }):
 		return refuse("%s has no service %q", m.Name, task.Service)
-	case a.s.Switchover != nil || a.s.Failover != nil:
-		return refuse("a switchover or failover is in progress")
 	case !task.Stops:
 		return nil
 	case st.Node == a.s.Primary.Node && task.Service == a.s.Primary.Slot:

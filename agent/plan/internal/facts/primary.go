@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/operation"
 	"ferryman/upgrade"
 )
 
@@ -39,15 +40,19 @@ func (c *Cluster) PrimaryUnhealthyFor() time.Duration {
 // RoleChange returns "switchover", "failover" or "restore" if one is replacing the primary, and
 // otherwise "". The result is also a wait code.
 func (c *Cluster) RoleChange() string {
-	switch {
-	case c.State.Switchover != nil:
-		return "switchover"
-	case c.State.Failover != nil:
-		return "failover"
-	case c.State.Restore.BlocksWrites() && !c.RestoredDatabaseIsStuck():
-		return "restore"
+	if op := operation.Conflict(c.Operations(), operation.Action{Needs: operation.PrimaryRole}); op != nil {
+		return op.Name
 	}
 	return ""
+}
+
+// Operations returns the phases that are in progress.
+func (c *Cluster) Operations() operation.Set {
+	active := operation.Active(&c.State)
+	if c.RestoredDatabaseIsStuck() {
+		return active&^operation.Restore | operation.RestoreStuck
+	}
+	return active
 }
 
 // RoleChangeBeforeUpdates is RoleChange for a rollout. It ignores a failover that has nothing to

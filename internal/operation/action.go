@@ -1,0 +1,119 @@
+package operation
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// An Action is a request, transition, step or planner rule. The zero value is always admitted.
+type Action struct {
+	Needs Claim
+	// Despite are the phases that the action preempts or runs beside, whatever they claim.
+	Despite Set
+	// Stalled are the phases that it preempts once they have lasted for switchoverTimeout.
+	Stalled Set
+	// For is the rule on whose behalf it runs, if it may help an operation to finish in a freeze.
+	For ferryman.Rule
+}
+
+// Managed is what ordinary work needs: a cluster that is neither paused nor frozen.
+const Managed = Databases | Changes
+
+// The actions that do not correspond to one kind of request, transition or step.
+var (
+	BeginSwitchover = Action{Needs: Managed | PrimaryRole}
+	ForcedFailover  = Action{Needs: Databases | PrimaryRole, Despite: Switchover | RestoreFencing | RestoreStarting}
+	AutoFailover    = Action{Needs: Managed | PrimaryRole, Despite: ForcedFailover.Despite}
+	RelyOnPrimary   = Action{Needs: PrimaryRole, Despite: Restore}
+	Backup          = Action{Needs: Databases | Repository}
+)
+
+// Requests has the action of each request that an operation can exclude.
+var Requests = map[ferryman.RequestKind]Action{
+	// A stalled role change is a reason to pause, but a recent one is about to restore writes.
+	ferryman.RequestUnmanage:     {Needs: PrimaryRole, Despite: RestoreLoading, Stalled: Switchover | Failover | Restore},
+	ferryman.RequestRestore:      {Needs: Managed | Data, Stalled: restoreCommitted},
+	ferryman.RequestAdopt:        {Needs: Data},
+	ferryman.RequestUndo:         {Needs: Version},
+	ferryman.RequestFailover:     {Needs: Databases},
+	ferryman.RequestReinit:       {Needs: Managed},
+	ferryman.RequestRestartNode:  {Needs: Managed},
+	ferryman.RequestBackup:       Backup,
+	ferryman.RequestFullBackup:   Backup,
+	ferryman.RequestVerifyBackup: Backup,
+	ferryman.RequestListBackups:  Backup,
+}
+
+// Moves has the action of each transition that an operation can exclude.
+var Moves = map[ferryman.TransitionKind]Action{
+	ferryman.MovePrimary:         {Needs: Databases},
+	ferryman.MoveLease:           {Needs: Databases | Lease},
+	ferryman.MoveSyncReplicas:    {Needs: Lease},
+	ferryman.MoveHistory:         RelyOnPrimary,
+	ferryman.MoveBeginPassage:    {Needs: Managed | Updates},
+	ferryman.MoveBeginBootstrap:  {Needs: Databases | Repository},
+	ferryman.MoveFenceRestore:    {Needs: Changes | PrimaryRole},
+	ferryman.MoveDemoteCluster:   {Needs: Managed | PrimaryRole | Repository},
+	ferryman.MoveStandbySeeded:   {Needs: Managed},
+	ferryman.MovePromoteCluster:  {Needs: Managed},
+	ferryman.MoveExpirePromotion: {Needs: Managed},
+}
+
+// Step returns the action of a step that a rule proposes.
+func Step(op ferryman.Op, rule ferryman.Rule) Action {
+	a := Action{Needs: Managed, For: rule}
+	switch op {
+	case ferryman.OpPromote, ferryman.OpUnfence:
+		a.Needs |= Writes
+	case ferryman.OpClone, ferryman.OpFollow, ferryman.OpRewind:
+		a.Needs |= Replication
+	case ferryman.OpBackupPrepare, ferryman.OpBackupCreate, ferryman.OpBackupVerify, ferryman.OpBackupExpire:
+		a.Needs, a.Despite = Backup.Needs, RestorePreparing.If(op == ferryman.OpBackupPrepare)
+	case ferryman.OpRestoreCopy, ferryman.OpRestoreDiscard:
+		a.Needs = Databases
+	}
+	return a
+}
+
+// Conflict returns the operation among the active phases that excludes a, or nil.
+func Conflict(active Set, a Action) *Operation {
+	if active&Freeze != 0 && slices.ContainsFunc(table, func(op Operation) bool {
+		return op.claims(active, PrimaryRole) && slices.Contains(op.finishers, a.For)
+	}) {
+		a.Despite |= Freeze
+	}
+	for i := range table {
+		if table[i].claims(active&^a.Despite, a.Needs) {
+			return &table[i]
+		}
+	}
+	return nil
+}
+
+func (op *Operation) claims(active Set, c Claim) bool {
+	return slices.ContainsFunc(op.phases, func(p phase) bool { return p.set&active != 0 && p.claims&c != 0 })
+}
+
+// Admit returns an error that wraps ferryman.ErrRefused if an operation in s excludes a.
+func Admit(s *ferryman.State, now time.Time, a Action) error {
+	active := Active(s)
+	if Conflict(active, a) == nil {
+		return nil
+	}
+	timeout := s.Policy().SwitchoverTimeout
+	old := func(began time.Time) bool { return now.Sub(began) >= timeout.Std() }
+	stalled := Switchover.If(s.Switchover != nil && old(s.Switchover.Began)) |
+		Failover.If(s.Failover != nil && old(s.Failover.Began)) | Restore.If(s.Restore != nil && old(s.Restore.Since))
+	switch op := Conflict(active&^(stalled&a.Stalled), a); {
+	case op == nil:
+		return nil
+	case Conflict(active&^a.Stalled, a) == nil:
+		return fmt.Errorf("%w: a %s is in progress; retry when it has finished, or has stalled for %s",
+			ferryman.ErrRefused, op.Name, timeout)
+	default:
+		return fmt.Errorf("%w: %s", ferryman.ErrRefused, op.Explain(s))
+	}
+}
