@@ -94,15 +94,15 @@ func (w *world) lives(n *wnode) {
 	}
 }
 
-// changeAgents is another document of which agents: no draw of the dice, so that
-// seeds stay what they were.
-func (w *world) changeAgents() {
-	if w.docs%3 == 0 {
+// publishAgents asks for a restart or another version of the agents.
+func (w *world) publishAgents() {
+	if w.rng.IntN(3) == 0 {
 		w.doc.Agent.RestartGeneration++
-		return
+	} else {
+		w.doc.Agent.Version = []string{"", "2", agentNever, agentLater, "5"}[w.rng.IntN(5)]
 	}
-	w.doc.Agent.Version = []string{"", "2", agentNever, agentLater, "5"}[w.docs%5]
-	w.struck["agents of another version"]++
+	w.log("the agents' version is %q", w.doc.Agent.Version)
+	w.publish()
 }
 
 // agentsUnsettled says what is not as the document wants the agents.

@@ -71,60 +71,53 @@ func (w *world) configureBackups() {
 	}
 }
 
-// backupTrouble breaks the repository, makes requests, and strikes nodes in the middle of a
-// restore.
-func (w *world) backupTrouble() {
-	dice := w.archivist
-	if dice == nil || w.state.Format < ferryman.FormatControls {
-		return
-	}
-	if w.doc.Backups == nil {
+// enableBackups adds the backups block as soon as the state format allows it.
+func (w *world) enableBackups() {
+	if w.archivist != nil && w.state.Format >= ferryman.FormatControls && w.doc.Backups == nil {
 		w.configureBackups()
 		w.publish()
 	}
-	if r := w.state.Restore; r.Open() && r.Node != "" && dice.IntN(12) == 0 {
-		w.strikeRestore(r)
-	}
-	request := ferryman.Request{By: "an operator"}
-	switch dice.IntN(150) {
-	case 0:
-		w.struck["repository outages"]++
-		w.storeDown = w.now.Add(time.Duration(dice.IntN(30)) * time.Second)
-	case 1:
-		if n := len(w.stored); n > 1 && w.state.Backups != nil && w.state.Backups.Verified != nil {
-			w.stored[n-1].damaged = true
-		}
-	case 2:
-		request.Kind = []ferryman.RequestKind{ferryman.RequestFullBackup, ferryman.RequestVerifyBackup}[dice.IntN(2)]
-	case 3, 4, 5:
-		if len(w.stored) > 0 {
-			request.Kind, request.Restore.Backup = ferryman.RequestRestore, w.stored[dice.IntN(len(w.stored))].ID
-		}
-		if dice.IntN(2) == 0 {
-			request.Restore.Backup = ""
-		}
-		if dice.IntN(4) == 0 {
-			request.Node = w.nodes[dice.IntN(len(w.nodes))].name
-		}
-	}
-	if w.state.Restore.Open() && dice.IntN(40) == 0 {
-		request = ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "an operator"}
-	}
-	if request.Kind != "" && w.leader != nil {
-		w.ask(request)
+}
+
+func (w *world) breakRepository() {
+	w.struck["repository outages"]++
+	w.storeDown = w.now.Add(w.some(30 * time.Second))
+}
+
+func (w *world) damageBackup() {
+	if n := len(w.stored); n > 1 && w.state.Backups != nil && w.state.Backups.Verified != nil {
+		w.stored[n-1].damaged = true
 	}
 }
 
-// strikeRestore kills the agent or host of the restoring node, the primary or the leader.
-func (w *world) strikeRestore(r *ferryman.Restore) {
-	n := []*wnode{w.byID(r.Node), w.byID(w.state.Primary.Node), w.leader}[w.archivist.IntN(3)]
+func (w *world) requestRestore(n *wnode) {
+	if len(w.stored) == 0 {
+		return
+	}
+	r := ferryman.Request{Kind: ferryman.RequestRestore}
+	if w.rng.IntN(2) == 0 {
+		r.Restore.Backup = w.stored[w.rng.IntN(len(w.stored))].ID
+	}
+	if w.rng.IntN(4) == 0 {
+		r.Node = n.name
+	}
+	w.request(r)
+}
+
+// interruptRestore kills the agent or host of the restoring node, the primary or the leader.
+func (w *world) interruptRestore() {
+	r := w.state.Restore
+	if !r.Open() || r.Node == "" {
+		return
+	}
+	n := []*wnode{w.byID(r.Node), w.primary(), w.leader}[w.rng.IntN(3)]
 	if n == nil || n.gone || !n.alive || !n.agent {
 		return
 	}
 	w.lastTrouble = w.now
 	w.struck["kills while "+string(r.Phase)]++
-	wakes := w.now.Add(time.Duration(1+w.archivist.IntN(15)) * time.Second)
-	if w.archivist.IntN(2) == 0 {
+	wakes := w.now.Add(time.Duration(1+w.rng.IntN(15)) * time.Second)
+	if w.rng.IntN(2) == 0 {
 		w.log("agent %s crashes during the restore", n.name)
 		w.ends(n)
 		n.wakes = wakes
@@ -136,7 +129,7 @@ func (w *world) strikeRestore(r *ferryman.Restore) {
 	w.crashes(n)
 	if n.wakes = wakes; forever {
 		w.struck["restoring hosts lost after the commit"]++
-		n.wakes, n.gone = time.Time{}, true
+		n.wakes, n.gone, n.destroyed = time.Time{}, true, true
 	}
 }
 

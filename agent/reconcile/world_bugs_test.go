@@ -23,7 +23,6 @@ const (
 	largerBudget       bug = "more nodes are taken down than the document allows"
 	voteOfTheLiving    bug = "a live voter loses its vote while another is dead"
 	olderDocument      bug = "an older document is accepted again"
-	thirdVersion       bug = "no node goes back before the next version begins"
 	noJournal          bug = "a node runs what it has a record of"
 	neverStarts        bug = "what ended is never started again"
 	neverAsks          bug = "no hosts are asked for"
@@ -193,12 +192,6 @@ func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferry
 		never(func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveWant && t.Lost })
 	case neverEnds:
 		never(func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveEndPassage })
-	case thirdVersion:
-		for i, m := range d.Moves {
-			if m.Kind == ferryman.MoveBeginPassage && s.Rollout.Part(m.Part).Status == ferryman.PartOpen {
-				d.Moves[i].Goal = s.Rollout.Part(m.Part).To
-			}
-		}
 	case voteOfTheLiving:
 		if id, ok := w.liveVoter(v); ok {
 			d.Steps = append(d.Steps, ferryman.Step{Op: ferryman.OpDemote, Node: id, Attempt: 1, Deadline: ferryman.Duration(time.Minute), Rule: ferryman.RuleMembers})

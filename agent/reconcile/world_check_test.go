@@ -123,15 +123,21 @@ func (w *world) settleDown() {
 		w.doc.Agent.Version = "5"
 		w.publish()
 	}
-	for _, q := range w.state.Quarantined {
-		w.ask(ferryman.Request{Kind: ferryman.RequestLift, Release: q.Key, By: "a person"})
-	}
+	w.liftDesiredReleases()
 	w.settle()
+	w.recovered = true
 	w.restartAgents()
 	w.drill()
 }
 
-// settle waits for the world to become what the document says.
+// liftDesiredReleases ends the quarantine of working releases that were blamed for a fault.
+func (w *world) liftDesiredReleases() {
+	for _, key := range []string{"demodb/" + w.doc.Database.Version, "ferryman/" + w.doc.Agent.Version} {
+		w.ask(ferryman.Request{Kind: ferryman.RequestLift, Release: key, By: "an operator"})
+	}
+}
+
+// settle runs the world until it has converged on the desired state.
 func (w *world) settle() {
 	why := ""
 	turns, longest := 1500, 1500
@@ -139,32 +145,14 @@ func (w *world) settle() {
 		turns, longest = 3000, 700
 	}
 	for range turns {
-		if w.state.Paused != nil {
-			w.ask(ferryman.Request{Kind: ferryman.RequestResume, By: "the end"})
-		}
-		if w.state.Frozen != nil {
-			w.ask(ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "the end"})
-		}
-		for _, q := range w.state.Quarantined {
-			if q.Key == "demodb/"+w.doc.Database.Version || q.Key == "ferryman/"+w.doc.Agent.Version {
-				w.ask(ferryman.Request{Kind: ferryman.RequestLift, Release: q.Key, By: "a person"})
-			}
-		}
 		w.turn(time.Duration(300+w.rng.IntN(longest)) * time.Millisecond)
-		if r := w.state.Rollout; r != nil && r.Open() && w.now.UnixNano()%4 == 0 {
-			w.ask(ferryman.Request{Kind: ferryman.RequestContinue, By: "a person"})
-		}
-		w.person()
-		w.rescueRestore()
+		w.promoteCluster()
+		w.answerWaits()
 		if why = w.unsettled(); why == "" {
 			return
 		}
 	}
-	waits := ""
-	for _, x := range w.decision.Waits {
-		waits += "\n    " + string(x.Rule) + " " + x.Code + ": " + x.Reason
-	}
-	w.violated("I8", "the cluster did not converge: %s; it says:%s", why, waits)
+	w.violated("I8", "the cluster did not converge: %s%s", why, w.describeWaits())
 }
 
 // unsettled says what is not as the document wants it.
@@ -214,6 +202,8 @@ func (w *world) unsettled() string {
 			return n.name + " is the primary and answers writes with errors"
 		case id != s.Primary.Node && !n.db.streaming:
 			return n.name + " does not stream"
+		case n.hasPendingUpkeep():
+			return n.name + " needs upkeep"
 		}
 	}
 	if want := min(5, w.doc.Nodes-(w.doc.Nodes+1)%2); voters != want {

@@ -17,7 +17,7 @@ type wdisk struct {
 	disks   bool
 	resyncs bool // a replica whose data are no prefix of the primary's fetches a copy by itself
 	fate    *rand.Rand
-	luck    *rand.Rand     // of what comes on top of that
+	damaged map[int]bool   // the writes of which a fault has destroyed a copy
 	once    []int          // all that was ever acknowledged
 	gone    []*wgone       // what replicas' own copies replaced of that
 	missed  map[string]int // how many writes there were when an event last told of a loss, by each name in it
@@ -46,7 +46,7 @@ type wsaved struct {
 func (w *world) makeDisks(seed uint64) {
 	w.fate = rand.New(rand.NewPCG(seed, 2))
 	w.disks = w.fate.IntN(3) == 0 && !w.hasTiers()
-	w.luck = rand.New(rand.NewPCG(seed, 3))
+	w.damaged = map[int]bool{}
 	w.resyncs, w.missed = seed%8 < 4, map[string]int{}
 }
 
@@ -76,6 +76,7 @@ func (w *world) tears(n *wnode) {
 		n.save()
 	}
 	d.torn = true
+	w.noteDestroyed(missing(d.log, d.saved.log))
 	if w.kind == kindStops {
 		w.rips(n) // it tells at once what is left
 	}
@@ -126,8 +127,8 @@ func (w *world) reportsPosition(n *wnode) bool {
 	return d.running && !d.hung && !w.loading(n) || w.kind == kindStops && !d.running && d.initialised && !d.untold
 }
 
-// diskTrouble saves now and then, fills disks, and takes all hosts their power.
-func (w *world) diskTrouble() {
+// runDisks records what each agent can see of its data, and occasionally saves the data.
+func (w *world) runDisks() {
 	for _, n := range w.nodes {
 		w.looks(n)
 		d := &n.db
@@ -149,24 +150,20 @@ func (w *world) diskTrouble() {
 		if w.fate.IntN(12) == 0 {
 			n.save()
 		}
-		if w.chance(600) && !d.refuses {
-			w.log("the disk of %s is full", n.name)
-			w.struck["full disks"]++
-			d.refuses = true
-			w.until(w.span(90*time.Second), func() { d.refuses = d.full })
-		}
-	}
-	if w.chance(300) {
-		w.blackout()
-	}
-	if w.resyncs && w.disks && w.faults && w.luck.IntN(150) == 0 {
-		w.cutOff()
 	}
 }
 
-// cutOff takes the power of all hosts but one, which is cut off for longer than it is
-// waited for, while its database runs on.
-func (w *world) cutOff() {
+func (w *world) fillDisk(n *wnode) {
+	if d := &n.db; d.running && !w.loading(n) && !d.refuses {
+		w.struck["full disks"]++
+		d.refuses = true
+		w.until(w.some(90*time.Second), func() { d.refuses = d.full })
+	}
+}
+
+// blackoutExceptReplica partitions one replica for longer than the planner waits for it, and cuts
+// the power of all other hosts.
+func (w *world) blackoutExceptReplica() {
 	for _, r := range w.nodes {
 		if r.gone || !r.alive || !r.db.streaming {
 			continue
@@ -182,9 +179,9 @@ func (w *world) cutOff() {
 				n.save()
 			}
 			w.crashes(n)
-			n.wakes = w.now.Add(time.Second + time.Duration(w.luck.Int64N(int64(4*time.Second))))
+			n.wakes = w.now.Add(time.Second + w.some(4*time.Second))
 		}
-		w.until(10*time.Second+time.Duration(w.luck.Int64N(int64(20*time.Second))), func() { r.cut = false })
+		w.until(10*time.Second+w.some(20*time.Second), func() { r.cut = false })
 		return
 	}
 }
@@ -233,41 +230,9 @@ func (w *world) blackout() {
 			n.save()
 		}
 		w.crashes(n)
-		n.wakes = w.now.Add(time.Second + w.span(12*time.Second))
+		n.wakes = w.now.Add(time.Second + w.some(12*time.Second))
 	}
 	w.leader = nil
-}
-
-// gains holds what an instance has that accepts writes from now on against what
-// the others have. What nobody had to show is lost; what somebody had is not.
-func (w *world) gains(n *wnode, st ferryman.Step) {
-	if w.disks || w.volatile || w.yielded {
-		w.forgive(n, nil, w.decidedAt[st.ID], w.ruledOutAt[st.ID], "accepts writes")
-	}
-}
-
-// forgive forgets the acknowledged writes that to does not hold, unless another
-// that had been there for a while does and was not ruled out when the decision was made.
-func (w *world) forgive(to, but *wnode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
-	lost := missing(w.acked, to.db.log)
-	if len(lost) == 0 {
-		return
-	}
-	for _, o := range w.nodes {
-		_, member := w.state.Members[o.id]
-		if o == to || o == but || !member || o.gone || o.db.there.IsZero() || decided.Sub(o.db.there) < 4*time.Second {
-			continue
-		}
-		if slices.Contains(ruledOut, o.id) || !w.reportsPosition(o) {
-			continue
-		}
-		if kept := len(lost) - len(missing(lost, o.db.log)); kept > 0 {
-			w.violated("I2", "%s %s without %d acknowledged writes, which %s holds, and that was there", to.name, what, kept, o.name)
-		}
-	}
-	w.struck["writes lost with their disks"] += len(lost)
-	w.log("%s %s without %d acknowledged writes that nobody had to show", to.name, what, len(lost))
-	w.acked = slices.DeleteFunc(w.acked, func(id int) bool { _, gone := slices.BinarySearch(lost, id); return gone })
 }
 
 // holds tells whether the data reach that position of that history, also where

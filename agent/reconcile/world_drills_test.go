@@ -28,6 +28,8 @@ func (w *world) drill() {
 	replica := replicas[w.dice.IntN(len(replicas))]
 	automatic := w.state.Primary.Lease != nil && len(w.state.Failovers) < 2
 	switch choice := w.dice.IntN(4); {
+	case *worldKnown && w.namedSync && len(replicas) == 2 && w.dice.IntN(3) == 0:
+		w.revertBesideStale(primary, replicas[0], replicas[1])
 	case automatic && choice == 0:
 		w.breakPrimary(primary)
 	case automatic && choice < 3 && w.sync > 0:
@@ -118,6 +120,25 @@ func (w *world) loseBesideRestricted(primary, ahead *wnode) {
 	w.crashes(primary)
 	w.awaitSuccessor(primary)
 	primary.wakes = w.now
+}
+
+// revertBesideStale boots a stale replica and an old snapshot of the primary, while the only node
+// with the later writes is down. Those are old enough for the cluster to know of them, so their loss
+// is not excused.
+func (w *world) revertBesideStale(primary, stale, current *wnode) {
+	w.struck["primaries reverted to a snapshot"]++
+	stale.db.stalled = true
+	snapshot := slices.Clone(primary.db.log)
+	w.runFor(20 * time.Second)
+	for _, n := range []*wnode{primary, stale, current} {
+		n.save()
+		w.crashes(n)
+	}
+	stale.db.stalled, primary.db.log = false, snapshot
+	primary.save()
+	primary.wakes, stale.wakes, current.wakes = w.now, w.now, w.now.Add(time.Minute)
+	w.leader = nil
+	w.runFor(time.Minute)
 }
 
 func (w *world) awaitSuccessor(old *wnode) {

@@ -1,7 +1,6 @@
 package reconcile_test
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -108,13 +107,10 @@ func (w *world) answer(n *wnode, st ferryman.Step) ferryman.Result {
 
 // committed follows what a commit did to the primary.
 func (w *world) committed(before ferryman.State) {
-	if !w.auto {
-		return
-	}
-	if w.leader != nil && w.ready {
+	if w.auto && w.leader != nil && w.ready {
 		w.hear(w.leader)
 	}
-	if before.Failover == nil && w.state.Failover != nil {
+	if w.auto && before.Failover == nil && w.state.Failover != nil {
 		w.begins()
 	}
 	if f := w.state.Failover; f != nil && f.Proof != "" && (before.Failover == nil || before.Failover.Proof == "") {
@@ -157,7 +153,8 @@ func (w *world) replaced(before ferryman.State) {
 	f, p := before.Failover, before.Primary
 	from, to := w.byID(f.From), w.byID(w.state.Primary.Node)
 	lost := missing(w.acked, to.db.log)
-	if sw := w.state.Switchover; sw != nil && sw.From == to.id && f.By == "" {
+	consent := f.By != "" && (f.Dead || f.To != "")
+	if sw := w.state.Switchover; sw != nil && sw.From == to.id && !consent {
 		w.yielded = true // to one that was seen to hold more: who gets the writes is judged
 		w.struck["failovers"]++
 		return
@@ -165,21 +162,21 @@ func (w *world) replaced(before ferryman.State) {
 	w.struck["failovers"]++
 	w.struck["writes lost"] += len(lost)
 	w.log("%s takes the place of %s without %d acknowledged writes", to.name, from.name, len(lost))
-	if f.By == "" && w.disks && (!to.alive || !to.db.running) {
+	if !consent && w.disks && (!to.alive || !to.db.running) {
 		return // it failed after it answered; gains judges whoever accepts writes next
 	}
-	if f.By == "" && w.disks {
+	if !consent && (w.disks || w.namedSync && p.SyncReplicas == 0) {
 		w.forgive(to, from, w.decided, ruledOut(w.state), "takes the place of "+from.name)
 		return
 	}
 	w.acked = slices.DeleteFunc(w.acked, func(id int) bool { _, gone := slices.BinarySearch(lost, id); return gone })
-	if f.By != "" {
+	if consent {
 		w.struck["failovers by a person"]++
 		return
 	}
 	if p.SyncReplicas > 0 {
 		for _, n := range w.nodes {
-			if kept := len(lost) - len(missing(lost, n.db.log)); n != from && kept > 0 {
+			if kept := len(lost) - len(missing(lost, n.db.log)); (n != from || w.namedSync) && kept > 0 {
 				w.violated("I2", "%s lacks %d acknowledged writes, which %s holds", to.name, kept, n.name)
 			}
 		}
@@ -235,46 +232,6 @@ func (w *world) unguarded() string {
 		return "nobody leads, or the primary's agent"
 	}
 	return ""
-}
-
-var divergedCandidate = regexp.MustCompile(`(n\d+) has diverged`)
-
-// person does what only a person can, where the cluster says that it waits.
-func (w *world) person() {
-	if w.kind == kindGroups {
-		w.fixLayout()
-	}
-	if w.kind == kindRoles {
-		w.fixHosts()
-	}
-	for _, x := range w.decision.Waits {
-		r := ferryman.Request{Kind: ferryman.RequestFailover, By: "a person"}
-		switch {
-		case x.Code == "first-commit" && w.doc.Nodes == 1 && w.sync > 0: // it needs a replica
-			w.doc.Nodes = 3
-			w.publish()
-			return
-		case x.Rule != ferryman.RulePrimary && x.Code != "primary-lost":
-			continue
-		case !w.auto && (x.Code != "primary-behind" || w.state.Format >= ferryman.FormatKeys):
-			continue // format 1 alone cannot switch over to a more advanced node that is leaving
-		case x.Code == "flapping":
-		case x.Code == "failover-candidate", x.Code == "primary-behind", x.Code == "primary-empty", x.Code == "primary-lost":
-			r.Dead = w.isDead(w.byID(w.state.Primary.Node))
-			if !r.Dead {
-				continue
-			}
-			if m := divergedCandidate.FindStringSubmatch(x.Reason); m != nil && w.state.Failover != nil && w.state.Failover.By != "" {
-				r.Node = m[1] // as the message advises
-			}
-		default:
-			continue
-		}
-		if w.ask(r) {
-			w.struck["a person's words"]++
-		}
-		return
-	}
 }
 
 // isDead tells that a person may say so: nothing on that host accepts writes,

@@ -1,84 +1,92 @@
 package reconcile_test
 
 import (
-	"fmt"
 	"time"
 
 	"ferryman"
 )
 
-// trouble strikes at random.
-func (w *world) trouble() {
-	if w.auto && w.leaseTrouble() || w.rng.IntN(12) != 0 {
-		return
-	}
-	n := w.nodes[w.rng.IntN(len(w.nodes))]
-	if n.gone {
-		return
-	}
+// noteFault counts a fault, of which the leader does not know yet.
+func (w *world) noteFault(what string) {
+	w.struck[what]++
 	w.lastTrouble = w.now
-	member, isMember := w.state.Members[n.id]
-	isPrimary := n.db.writable || n.id == w.state.Primary.Node || w.state.Switchover != nil && w.state.Switchover.To == n.id
-	unreachable := 0
+}
+
+func (w *world) allMembersReachable() bool {
 	for id := range w.state.Members {
-		if o := w.byID(id); !o.alive || o.cut {
-			unreachable++
+		if n := w.byID(id); !n.alive || n.cut {
+			return false
 		}
 	}
-	switch w.rng.IntN(9) {
-	case 0:
-		if n.alive && unreachable == 0 {
-			forever := (w.auto || !isPrimary) && (!w.auto && !w.disks || w.copied(n)) && isMember && w.raftSurvives(n) && w.groupSurvives(n) && w.rng.IntN(2) == 0
-			// Before the first promotion, only an operator may give up the only database.
-			forever = forever && !(w.state.Initialised && w.state.Primary.Epoch == 0 && n.id == w.state.Founder && !w.hasTiers())
-			w.log("host %s dies (for ever %v)", n.name, forever)
-			w.struck["hosts killed"]++
-			w.crashes(n)
-			n.wakes = w.now.Add(time.Duration(w.rng.IntN(30)+1) * time.Second)
-			if forever {
-				n.wakes, n.gone = time.Time{}, true
-			}
-		}
-	case 1:
-		if n.alive && n.agent {
-			w.log("agent %s crashes", n.name)
-			w.struck["agents killed"]++
-			w.ends(n)
-			n.wakes = w.now.Add(time.Duration(w.rng.IntN(4000)) * time.Millisecond)
-		}
-	case 2:
-		if w.hasTiers() {
-			w.killsOne(n)
-		} else if n.alive && n.db.running {
-			w.log("database of %s crashes", n.name)
-			w.struck["databases killed"]++
-			w.dies(n)
-		}
-	case 3:
-		if !n.cut && n.alive && unreachable == 0 {
-			w.log("%s is cut off", n.name)
-			w.struck["cuts"]++
-			n.cut, n.cutAt = true, w.now
-		}
-	case 4:
-		for _, o := range w.nodes {
-			o.cut = false
-		}
-	case 5:
-		if w.leader != nil {
-			w.struck["leaders deposed"]++
-			w.leader = nil
-		}
-	case 6, 7:
-		w.change()
-	case 8:
-		kinds := []ferryman.RequestKind{ferryman.RequestPause, ferryman.RequestResume, ferryman.RequestAbort, ferryman.RequestUndo, ferryman.RequestRestart,
-			ferryman.RequestContinue, ferryman.RequestFreeze, ferryman.RequestUnfreeze, ferryman.RequestSwitchover, ferryman.RequestLift}
-		r := ferryman.Request{Kind: kinds[w.rng.IntN(len(kinds))], By: "a person", Node: member.Name, Release: "demodb/3"}
-		if w.leader != nil && w.ask(r) {
-			w.struck["requests"]++
-		}
+	return true
+}
+
+func (w *world) rebootHost(n *wnode) {
+	if w.allMembersReachable() {
+		w.noteFault("hosts killed")
+		w.crashes(n)
+		n.wakes = w.now.Add(time.Second + w.some(30*time.Second))
 	}
+}
+
+// destroyHost removes a host permanently, provided that a cluster can survive that.
+func (w *world) destroyHost(n *wnode) {
+	s := &w.state
+	_, isMember := s.Members[n.id]
+	isPrimary := n.db.writable || n.id == s.Primary.Node || s.Switchover != nil && s.Switchover.To == n.id
+	switch {
+	case !isMember || !w.allMembersReachable() || !w.raftSurvives(n) || !w.groupSurvives(n):
+	case isPrimary && !w.auto, (w.auto || w.disks) && !w.copied(n), n == w.promotedByHand:
+	case s.Initialised && s.Primary.Epoch == 0 && n.id == s.Founder && !w.hasTiers():
+		// Before the first promotion, only an operator may give up the only database.
+	default:
+		w.log("%s is destroyed", n.name)
+		w.noteFault("hosts destroyed")
+		w.crashes(n)
+		n.wakes, n.gone, n.destroyed = time.Time{}, true, true
+	}
+}
+
+func (w *world) crashAgent(n *wnode) {
+	if n.agent {
+		w.noteFault("agents killed")
+		w.ends(n)
+		n.wakes = w.now.Add(w.some(4 * time.Second))
+	}
+}
+
+func (w *world) crashDatabase(n *wnode) {
+	if w.lastTrouble = w.now; w.hasTiers() {
+		w.killsOne(n)
+	} else if n.db.running {
+		w.noteFault("databases killed")
+		w.dies(n)
+	}
+}
+
+func (w *world) crashPrimary() {
+	if n := w.primary(); n != nil {
+		w.crashDatabase(n)
+	}
+}
+
+func (w *world) isolateHost(n *wnode) {
+	if !n.cut && w.allMembersReachable() {
+		w.log("%s is partitioned", n.name)
+		w.noteFault("cuts")
+		n.cut, n.cutAt = true, w.now
+	}
+}
+
+func (w *world) reconnectHosts() {
+	for _, n := range w.nodes {
+		n.cut = false
+	}
+}
+
+func (w *world) deposeLeader() {
+	w.noteFault("leaders deposed")
+	w.leader = nil
 }
 
 // raftSurvives tells whether the voters that are left are a majority.
@@ -98,130 +106,96 @@ func (w *world) raftSurvives(n *wnode) bool {
 	return ok
 }
 
-// change publishes another document.
-func (w *world) change() {
-	w.struck["documents"]++
-	what := w.rng.IntN(5)
-	if w.plant == thirdVersion {
-		what = 1
-	}
-	switch what {
-	case 0:
-		if w.kind == kindRoles {
-			w.changeRoles()
-			break
-		}
-		if w.kind == kindGroups {
-			w.doc.Rollout.MaxUnavailable = 1 + w.rng.IntN(3)
-			break
-		}
+// publishSize changes the roles, the disruption budget or the number of nodes.
+func (w *world) publishSize() {
+	switch w.kind {
+	case kindRoles:
+		w.changeRoles()
+	case kindGroups:
+		w.doc.Rollout.MaxUnavailable = 1 + w.rng.IntN(3)
+	default:
 		w.doc.Nodes = 1 + w.rng.IntN(5)
-	case 1, 2:
-		w.doc.Database.Version = fmt.Sprint(1 + w.rng.IntN(4))
-	case 3:
-		w.doc.Database.RestartGeneration++
-	case 4:
-		w.changeAgents()
 	}
+	w.log("nodes is %d, maxUnavailable %d", w.doc.Nodes, w.doc.Rollout.MaxUnavailable)
 	w.publish()
-	w.log("document %d: %d nodes, version %s, agents %q, restarts %d and %d", w.docs, w.doc.Nodes, w.doc.Database.Version, w.doc.Agent.Version, w.doc.Database.RestartGeneration, w.doc.Agent.RestartGeneration)
 }
 
-// leaseTrouble strikes at what the lease is made of; true when it did.
-func (w *world) leaseTrouble() bool {
-	if w.rng.IntN(20) != 0 {
-		return w.rng.IntN(3) > 0 // turns are shorter here
+func (w *world) publishRestart() {
+	w.doc.Database.RestartGeneration++
+	w.publish()
+}
+
+// publishFailoverMode toggles the mode. Manual failover sometimes lasts only a few seconds.
+func (w *world) publishFailoverMode() {
+	mode := &w.doc.Database.Failover.Mode
+	if *mode == ferryman.FailoverManual {
+		*mode = ferryman.FailoverAutomatic
+	} else if *mode = ferryman.FailoverManual; w.rng.IntN(2) == 0 {
+		w.after(w.some(4*time.Second), func() {
+			*mode = ferryman.FailoverAutomatic
+			w.publishLeaseTTL()
+		})
 	}
-	n := w.byID(w.state.Primary.Node)
-	if n == nil || w.rng.IntN(3) == 0 {
-		n = w.nodes[w.rng.IntN(len(w.nodes))]
+	w.log("failover.mode is %s", *mode)
+	w.publish()
+}
+
+func (w *world) publishLeaseTTL() {
+	w.doc.Database.Failover.LeaseTTL = w.someTTL()
+	w.log("leaseTTL is %s", w.doc.Database.Failover.LeaseTTL)
+	w.publish()
+}
+
+func (w *world) requestFailover() {
+	if n := w.primary(); n != nil && w.ready {
+		w.request(ferryman.Request{Kind: ferryman.RequestFailover, Dead: w.rng.IntN(2) == 0 && w.isDead(n)})
 	}
-	if n.gone || !n.alive {
-		return true
+}
+
+// faultDuration returns a time that may be shorter or longer than the lease.
+func (w *world) faultDuration() time.Duration { return w.some(2 * w.ttl()) }
+
+func (w *world) dropMessages(from *wnode) {
+	w.noteFault("one-way cuts")
+	w.block(w.faultDuration(), [2]*wnode{from, w.nodes[w.rng.IntN(len(w.nodes))]})
+}
+
+// cutFromLeader blocks one or both directions between n and the leader.
+func (w *world) cutFromLeader(n *wnode) {
+	if w.leader == nil {
+		return
 	}
-	w.lastTrouble = w.now
-	some := w.some(w.ttl() * 2)
-	switch w.rng.IntN(16) {
-	case 0:
-		o := w.nodes[w.rng.IntN(len(w.nodes))]
-		w.log("what %s sends does not reach %s", n.name, o.name)
-		w.struck["one-way cuts"]++
-		w.block(some, [2]*wnode{n, o})
-	case 1:
-		if l := w.leader; l != nil && l != n {
-			w.log("%s does not reach the leader", n.name)
-			w.struck["cuts from the leader"]++
-			w.block(some, [2]*wnode{n, l}, [2]*wnode{l, n})
-		}
-	case 2:
-		if l := w.leader; l != nil && l != n {
-			w.log("one way between %s and the leader is cut", n.name)
-			w.struck["one-way cuts"]++
-			way := [2]*wnode{n, l}
-			if w.rng.IntN(2) == 0 {
-				way = [2]*wnode{l, n}
-			}
-			w.block(some, way)
-		}
-	case 3:
-		w.split(some)
-	case 4:
-		w.pause(n, some)
-	case 5:
-		if w.leader != nil {
-			w.pause(w.leader, w.some(w.ttl()))
-		}
-	case 6:
-		if n.agent && !n.paused && n.held.epoch > 0 && !n.guard.out {
-			w.log("the guard of %s is paused", n.name)
-			w.struck["guards paused"]++
-			w.guardFails(n, some)
-		}
-	case 7:
-		if !n.guard.out {
-			w.struck["guards killed"]++
-			w.guardFails(n, w.some(killing))
-		}
-	case 8:
-		w.hang(n)
-	case 9:
-		w.struck["mode changes"]++
-		m := &w.doc.Database.Failover.Mode
-		if *m == ferryman.FailoverManual {
-			*m = ferryman.FailoverAutomatic
-		} else {
-			*m = ferryman.FailoverManual
-			if w.rng.IntN(2) == 0 { // and soon back again
-				w.after(w.some(4*time.Second), func() {
-					*m, w.doc.Database.Failover.LeaseTTL = ferryman.FailoverAutomatic, w.someTTL()
-					w.publish()
-				})
-			}
-		}
-		w.publish()
-		w.log("failover.mode is %s", *m)
-	case 10, 11:
-		w.struck["lease-length changes"]++
-		w.doc.Database.Failover.LeaseTTL = w.someTTL()
-		w.publish()
-		w.log("leaseTTL is %s", w.doc.Database.Failover.LeaseTTL)
-	case 12:
-		r := ferryman.Request{Kind: ferryman.RequestFailover, By: "a person", Dead: w.rng.IntN(2) == 0 && w.isDead(n) && n.id == w.state.Primary.Node}
-		if w.leader != nil && w.ready && w.ask(r) {
-			w.struck["a person's words"]++
-		}
-	case 13:
-		if n.db.running {
-			w.log("database of %s crashes", n.name)
-			w.struck["databases killed"]++
-			w.dies(n)
-		}
-	case 14, 15:
-		w.log("answers are slow")
-		w.struck["slow answers"]++
-		w.slow = w.now.Add(some)
+	w.noteFault("cuts from the leader")
+	links := [][2]*wnode{{n, w.leader}, {w.leader, n}}
+	if i := w.rng.IntN(4); i < len(links) {
+		links = links[i : i+1]
 	}
-	return true
+	w.block(w.faultDuration(), links...)
+}
+
+func (w *world) delayGrants() {
+	w.noteFault("slow answers")
+	w.slow = w.now.Add(w.faultDuration())
+}
+
+func (w *world) suspendLeader() {
+	if w.leader != nil {
+		w.suspendAgent(w.leader)
+	}
+}
+
+func (w *world) suspendGuard(n *wnode) {
+	if n.agent && !n.paused && n.held.epoch > 0 && !n.guard.out {
+		w.noteFault("guards paused")
+		w.guardFails(n, w.faultDuration())
+	}
+}
+
+func (w *world) killGuard(n *wnode) {
+	if !n.guard.out {
+		w.noteFault("guards killed")
+		w.guardFails(n, w.some(killing))
+	}
 }
 
 // comesBack ends what keeps a host from the leader.
@@ -244,10 +218,10 @@ func (w *world) block(d time.Duration, ways ...[2]*wnode) {
 	}
 }
 
-// split cuts the hosts into two halves.
-func (w *world) split(d time.Duration) {
-	w.log("the network splits")
-	w.struck["splits"]++
+// splitNetwork partitions the hosts into two groups.
+func (w *world) splitNetwork() {
+	w.noteFault("splits")
+	d := w.faultDuration()
 	side := map[*wnode]bool{}
 	for _, n := range w.nodes {
 		side[n] = w.rng.IntN(2) == 0
@@ -261,16 +235,16 @@ func (w *world) split(d time.Duration) {
 	}
 }
 
-// pause stops the agent where it is, and lets it go on later.
-func (w *world) pause(n *wnode, d time.Duration) {
+// suspendAgent stops the agent for a while, as SIGSTOP does.
+func (w *world) suspendAgent(n *wnode) {
 	if !n.agent || n.paused || n.guard.out {
 		return
 	}
 	w.log("the agent of %s is paused", n.name)
-	w.struck["agents paused"]++
+	w.noteFault("agents paused")
 	n.paused = true
 	boot := n.bootID
-	w.after(d, func() {
+	w.after(w.faultDuration(), func() {
 		if n.bootID == boot && n.alive && n.agent {
 			w.resume(n)
 		}
@@ -285,8 +259,8 @@ func (w *world) resume(n *wnode) {
 	}
 }
 
-// hang has the database do nothing, for a while or until it is killed.
-func (w *world) hang(n *wnode) {
+// hangDatabase makes the database unresponsive for a while, or until it is killed.
+func (w *world) hangDatabase(n *wnode) {
 	if !n.db.running || n.db.hung {
 		return
 	}

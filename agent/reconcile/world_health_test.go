@@ -29,6 +29,8 @@ type whealth struct {
 	refusesLogin time.Time // until then
 	began        string    // the history that it last wrote as the primary
 	syncOf       []string
+	upkeep       []ferryman.Upkeep
+	standby      bool // it is configured to replicate from the other site
 	cascades     bool // it replicates from a replica
 }
 
@@ -38,20 +40,10 @@ func (d defect) preventsStream() bool {
 	return d == stuckReceiver || d == corruptLog || d == firewalled
 }
 
-// healthTrouble injects events that are harmless without Ferryman.
-func (w *world) healthTrouble() {
-	if !w.eventful {
-		return
-	}
-	switch w.dice.IntN(80) {
-	case 0:
-		n := w.nodes[w.dice.IntN(len(w.nodes))]
-		w.log("the database of %s refuses its agent's login", n.name)
-		w.struck["logins refused"]++
-		n.db.refusesLogin = w.now.Add(w.roll(time.Minute))
-	case 1:
-		w.changeSettings()
-	}
+// refuseLogin makes a database reject its agent's connections for a while.
+func (w *world) refuseLogin(n *wnode) {
+	w.struck["logins refused"]++
+	n.db.refusesLogin = w.now.Add(w.some(time.Minute))
 }
 
 // slowDown makes some promotions take longer than two leases.
@@ -67,6 +59,7 @@ func (w *world) showHealth(n *wnode, s *ferryman.ServiceStatus) {
 	d, in := &n.db, &s.Instance
 	if w.namedSync {
 		s.Traits.Ops, in.SyncOf = append(slices.Clip(s.Traits.Ops), ferryman.OpSync), d.syncOf
+		in.SyncReplicas = w.sync
 	}
 	if w.eventful && n.id == w.state.Primary.Node && !in.Writable {
 		in.Healthy = false

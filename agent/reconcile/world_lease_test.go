@@ -159,7 +159,7 @@ func (w *world) renew(n *wnode, want wwanted) {
 		return // it does not answer, until there is no time left
 	}
 	sent := w.clock(n)
-	w.request(n, want.epoch, func(length time.Duration, ok bool) {
+	w.requestLease(n, want.epoch, func(length time.Duration, ok bool) {
 		if n.ask != ask {
 			return
 		}
@@ -222,7 +222,7 @@ func (w *world) release(n *wnode) {
 		return
 	}
 	p := n.knows.Primary
-	if manual := p.Node == n.id && p.Lease == nil; !manual && n.db.running && n.db.writable {
+	if manual := p.Node == n.id && p.Lease == nil || n.knows.Unmanaged != nil; !manual && n.db.running && n.db.writable {
 		w.kill(n, p.Epoch)
 	}
 	if n.guard.out {
@@ -334,6 +334,9 @@ func (w *world) dies(n *wnode) {
 	n.db.had = max(n.db.had, len(n.db.log))
 	w.tears(n)
 	n.db.lost = n.db.lost || w.volatile && n.db.running && w.copied(n)
+	if n.db.lost {
+		w.noteDestroyed(n.db.log)
+	}
 	n.db.untold = n.db.untold || w.kind == kindStops && n.db.running && n.db.start%3 > 0
 	n.db.crashed = n.db.crashed || n.db.running
 	if w.kind != kindStops || n.db.untold {

@@ -15,16 +15,17 @@ type wnode struct {
 	id   ferryman.NodeID
 	name string
 
-	alive    bool      // the host runs
-	agent    bool      // the agent runs
-	cut      bool      // no network
-	cutAt    time.Time // when a random fault last took the network away
-	bootID   int
-	wakes    time.Time // when a stopped agent or host comes back; zero: never
-	gone     bool      // removed for good
-	exiting  bool      // down because of us
-	restarts uint64    // restart generation of the running agent
-	pending  uint64    // what the next start of the agent reports
+	alive     bool      // the host runs
+	agent     bool      // the agent runs
+	cut       bool      // no network
+	cutAt     time.Time // when a random fault last took the network away
+	bootID    int
+	wakes     time.Time // when a stopped agent or host comes back; zero: never
+	gone      bool      // removed for good
+	destroyed bool      // gone because of a fault
+	exiting   bool      // down because of us
+	restarts  uint64    // restart generation of the running agent
+	pending   uint64    // what the next start of the agent reports
 
 	staged  []string
 	journal map[uint64]ferryman.Outcome
@@ -243,6 +244,8 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		d.syncOf = st.Args.Sync.Of
 	}
 	switch st.Op {
+	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
+		res = w.runUpkeep(n, st)
 	case ferryman.OpStage:
 		n.staged = append(n.staged, st.Args.Release.Digest())
 	case ferryman.OpSwitch:
@@ -268,6 +271,9 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		d.running, d.stopped, d.launched, d.launchedOnce, d.role = true, false, d.selected, true, ferryman.RoleReplica
 		d.start++
 		d.begun = true
+		if d.standby {
+			d.following = w.source.address()
+		}
 		if w.plant == wakesWriting && d.fenced > 0 && d.held == d.epoch {
 			d.writable, d.role = true, ferryman.RolePrimary
 		}
@@ -289,12 +295,15 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 			return res, "there are no data here", false
 		}
 		d.epoch, d.held, d.fenced, d.writable, d.role, d.following, d.streaming = st.Args.Epoch, st.Args.Epoch, 0, true, ferryman.RolePrimary, "", false
-		d.named = true
+		d.named, d.standby = true, false
 		w.beginHistory(n, st.Args.Epoch)
 		d.diverged, d.had = false, 0
-		w.gains(n, st)
+		w.checkWritable(n, st)
 		res.Position, res.History = uint64(len(d.log)), d.history
 	case ferryman.OpFollow, ferryman.OpClone:
+		if st.Args.Standby {
+			st.Args.From = w.source.address()
+		}
 		src := w.byAddress(st.Args.From)
 		if st.Args.Epoch < d.epoch {
 			return res, "epoch refused", false
@@ -309,6 +318,11 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 			d.log, d.initialised, d.diverged, d.history, d.past = slices.Clone(src.db.log), true, false, src.db.history, src.db.past
 			d.role, d.following, d.streaming = ferryman.RoleReplica, "", false // nor does it go on with whom it followed
 			n.save()
+		}
+		if d.standby = st.Args.Standby; d.standby { // the engine does not wait for the other site
+			d.epoch, d.fenced, d.following, d.began = st.Args.Epoch, 0, st.Args.From, ""
+		}
+		if d.standby || st.Op == ferryman.OpClone {
 			break
 		}
 		if !d.initialised {
@@ -334,7 +348,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		if d.fenced > 0 {
 			d.writable, d.fenced = d.wasWritableWhenFenced, 0
 			if d.writable {
-				w.gains(n, st)
+				w.checkWritable(n, st)
 			}
 		}
 	case ferryman.OpPreflight:

@@ -121,8 +121,8 @@ func (w *world) hear(n *wnode) {
 	}
 }
 
-// request asks for the lease, on behalf of n's holder.
-func (w *world) request(n *wnode, epoch uint64, reply func(time.Duration, bool)) {
+// requestLease asks for the lease, on behalf of n's holder.
+func (w *world) requestLease(n *wnode, epoch uint64, reply func(time.Duration, bool)) {
 	l := n.leader
 	if n.leads != 0 {
 		l = n
@@ -211,7 +211,7 @@ func (w *world) propose(cmd state.Command) {
 		if w.majority(l) {
 			w.commit(cmd)
 			for _, r := range asks {
-				if !r.Dead || w.isDead(w.byID(w.state.Primary.Node)) { // or it is not true any more
+				if !r.Dead || w.primary() != nil && w.isDead(w.primary()) { // or it is not true any more
 					w.ask(r)
 				}
 			}
@@ -278,6 +278,7 @@ func (w *world) status(n *wnode) ferryman.NodeStatus {
 		st.Problems = append(st.Problems, fmt.Sprintf("guard out %v", n.guard.out))
 	}
 	w.showHealth(n, &st.Services[0])
+	n.showUpkeep(&st.Services[0])
 	w.showBackups(n, &st)
 	return st
 }

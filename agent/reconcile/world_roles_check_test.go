@@ -10,33 +10,26 @@ import (
 
 // This file has the faults and the invariants of a world with roles.
 
-// rolesTrouble occasionally causes a fault that only such a world has.
-func (w *world) rolesTrouble() {
-	n := w.nodes[w.rng.IntN(len(w.nodes))]
-	switch data := n.proc(tierData); w.rng.IntN(400) {
-	case 0:
-		w.log("all hosts lose power")
-		w.struck["power losses"]++
-		w.lastTrouble = w.now
-		for _, o := range w.nodes {
-			if o.alive && !o.gone {
-				w.crashes(o)
-				o.wakes = w.now.Add(w.some(40 * time.Second))
-			}
+func (w *world) blackoutRoles() {
+	w.noteFault("power losses")
+	for _, n := range w.nodes {
+		if n.alive && !n.gone {
+			w.crashes(n)
+			n.wakes = w.now.Add(w.some(40 * time.Second))
 		}
-	case 1, 2:
-		if data != nil && data.started && w.canSpare(n) {
-			w.falls(n, data, "crashes and damages its files")
-			data.damaged = true
-		}
-	case 3:
-		if m, member := w.state.Members[n.id]; member && w.leader != nil && n.up() && w.raftSurvives(n) && w.canSpare(n) {
-			w.struck["hosts asked to leave"]++
-			w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: m.Name, By: "an operator"})
-		}
-	case 4, 5, 6, 7, 8:
-		w.changeRoles()
-		w.publish()
+	}
+}
+
+func (w *world) damageFiles(n *wnode) {
+	if data := n.proc(tierData); data != nil && data.started && w.canSpare(n) {
+		w.falls(n, data, "crashes and damages its files")
+		data.damaged = true
+	}
+}
+
+func (w *world) requestLeave(n *wnode) {
+	if n.up() && w.raftSurvives(n) && w.canSpare(n) && w.request(ferryman.Request{Kind: ferryman.RequestLeave, Node: n.name}) {
+		w.struck["hosts asked to leave"]++
 	}
 }
 

@@ -24,7 +24,7 @@ func (w *world) chooseSettings(seed uint64) {
 	w.dice, w.format = rand.New(rand.NewPCG(seed, 15)), state.Format
 	w.ruledOutAt = map[uint64][]ferryman.NodeID{}
 	if w.dice.IntN(4) == 0 {
-		w.format = 1 + w.dice.Uint32N(state.Format-1)
+		w.format = 1 + w.dice.Uint32N(3) // a constant, so that regressions keep their worlds
 		w.upgradeAt = begin.Add(w.roll(4 * time.Minute))
 	}
 	if w.kind == kindRoles {
@@ -36,6 +36,9 @@ func (w *world) chooseSettings(seed uint64) {
 		return
 	}
 	w.eventful = w.dice.IntN(2) == 0
+	if !w.auto && w.eventful && w.format >= ferryman.FormatKeys {
+		w.sync = w.dice.IntN(2)
+	}
 	w.namedSync = w.eventful && w.sync > 0 && !w.volatile && w.format >= ferryman.FormatKeys
 }
 
@@ -61,8 +64,8 @@ func (w *world) changeSettings() {
 		{}, {NeverPromote: true}, {NeverSynchronous: true}, {ApplyDelay: ferryman.Duration(time.Hour)},
 	}
 	settings := map[string]ferryman.NodeSettings{}
-	settings[w.nodes[w.dice.IntN(len(w.nodes))].name] = ferryman.NodeSettings{FailoverPriority: 1}
-	settings[w.nodes[w.dice.IntN(len(w.nodes))].name] = choices[w.dice.IntN(len(choices))]
+	settings[w.nodes[w.rng.IntN(len(w.nodes))].name] = ferryman.NodeSettings{FailoverPriority: 1}
+	settings[w.nodes[w.rng.IntN(len(w.nodes))].name] = choices[w.rng.IntN(len(choices))]
 	w.setSettings(settings)
 }
 

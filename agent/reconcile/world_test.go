@@ -29,6 +29,16 @@ type world struct {
 	view        ferryman.View
 	byStep      map[uint64]time.Time // leader operations under way, by when they end
 
+	seed, timing       uint64
+	pcg                *rand.PCG  // the source of rng
+	chaos              *rand.Rand // draws the incidents; nil if they are given
+	incidents          []incident
+	turns, faultyTurns int
+
+	controls       bool   // the world has node requests, pauses and upkeep
+	promotedByHand *wnode // during the current pause
+	source         *wnode // the other site of a standby cluster
+
 	faults  bool
 	opTime  time.Duration
 	bad     map[string]string // versions that do not work, and how
@@ -59,7 +69,7 @@ type world struct {
 	wgroups
 	wroles
 	wsettings
-	wrequests
+	operatorState
 	wbackups
 	endsAt []wending
 }
@@ -67,9 +77,10 @@ type world struct {
 var begin = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func newWorld(seed uint64) *world {
-	w := &world{rng: rand.New(rand.NewPCG(seed, 1)), now: begin, raft: map[ferryman.NodeID]ferryman.Suffrage{},
+	w := &world{seed: seed, pcg: rand.NewPCG(seed, 1), now: begin, raft: map[ferryman.NodeID]ferryman.Suffrage{},
 		byStep: map[uint64]time.Time{}, bad: map[string]string{}, struck: map[string]int{}, faults: true,
 		decidedAt: map[uint64]time.Time{}}
+	w.rng, w.chaos, w.halts = rand.New(w.pcg), rand.New(rand.NewPCG(seed, 3)), map[ferryman.Part]int{}
 	w.kind, w.results = kindOf(seed), seed%8 != 1
 	w.inPlace = w.kind == kindStops && seed%7 == 0
 	w.opTime = []time.Duration{50 * time.Millisecond, time.Second, 4 * time.Second}[w.rng.IntN(3)]
@@ -79,7 +90,10 @@ func newWorld(seed uint64) *world {
 	w.layOut()
 	w.chooseRoles()
 	w.chooseSettings(seed)
-	w.chooseOperator(seed)
+	w.controls = seed%kinds >= firstWithRequests || seed%3 == 0
+	if w.faultyTurns = 150; w.auto || w.kind == kindRoles {
+		w.faultyTurns = 250
+	}
 	first := w.host()
 	w.start(first)
 	w.raft[first.id] = ferryman.Voter
@@ -123,6 +137,9 @@ func (w *world) member(n *wnode) ferryman.Member {
 }
 
 func (w *world) byAddress(a string) *wnode {
+	if w.source != nil && a == w.source.address() {
+		return w.source
+	}
 	for _, n := range w.nodes {
 		if n.address() == a {
 			return n
@@ -162,6 +179,9 @@ func (w *world) commit(c state.Command) bool {
 	w.noteRequests(before)
 	w.noteBackups(before)
 	w.noteTopology(before)
+	w.noteStandby(before)
+	w.checkPause(before)
+	w.checkUpkeep(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
 		w.hears(e)
@@ -384,6 +404,8 @@ func (w *world) dispatch() {
 
 // turn advances the world by one event.
 func (w *world) turn(step time.Duration) {
+	w.turns++
+	w.pcg.Seed(w.seed, w.timing<<32|uint64(w.turns)) // extra draws in one turn do not shift the next
 	w.pass(w.now.Add(step))
 	for _, n := range w.nodes {
 		if !n.wakes.IsZero() && !w.now.Before(n.wakes) && !n.gone {
@@ -401,19 +423,14 @@ func (w *world) turn(step time.Duration) {
 	}
 	w.heartbeat()
 	if w.kind == kindRoles {
-		if w.faults {
-			w.rolesTrouble()
-		}
 		w.runRoles(step)
 	}
 	w.endings()
-	w.diskTrouble()
+	w.runDisks()
 	w.write()
 	if w.faults {
-		w.trouble()
-		w.healthTrouble()
-		w.operate()
-		w.backupTrouble()
+		w.enableBackups()
+		w.injectIncidents()
 		if w.kind == kindRoles {
 			w.runRoles(0)
 		}
@@ -443,7 +460,7 @@ func (w *world) write() {
 		}
 		w.writes++
 		d.log = append(d.log, w.writes)
-		acked := len(w.state.Members) == 1 && !w.auto
+		acked := len(w.state.Members) == 1 && !w.auto && w.sync == 0
 		for _, r := range w.nodes {
 			if r.db.following == n.address() && w.rng.IntN(3) > 0 {
 				w.stream(r)

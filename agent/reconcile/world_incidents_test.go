@@ -1,0 +1,197 @@
+package reconcile_test
+
+import (
+	"math/rand/v2"
+	"slices"
+
+	"ferryman"
+)
+
+// An incident is an event from outside the cluster: a fault, a request or a new desired state.
+type incident struct {
+	turn    int
+	name    string
+	node    string // "-" if the incident has none
+	variant uint64 // determines durations and other details
+}
+
+// An incidentType describes the incidents of one name. Apply does nothing if the incident is
+// impossible at that moment.
+type incidentType struct {
+	name    string
+	rate    int              // per 10,000 turns
+	scale   func(*world) int // the percentage of rate that a world has
+	hasNode bool
+	apply   func(*world, *wnode)
+}
+
+func onNode(name string, rate int, scale func(*world) int, apply func(*world, *wnode)) incidentType {
+	return incidentType{name, rate, scale, true, apply}
+}
+
+func onCluster(name string, rate int, scale func(*world) int, apply func(*world)) incidentType {
+	return incidentType{name, rate, scale, false, func(w *world, _ *wnode) { apply(w) }}
+}
+
+func onlyIf(has func(*world) bool) func(*world) int {
+	return func(w *world) int {
+		if has(w) {
+			return 100
+		}
+		return 0
+	}
+}
+
+// everywhere allows for the shorter turns of a world with automatic failover.
+func everywhere(w *world) int {
+	if w.auto {
+		return 32
+	}
+	return 100
+}
+
+var (
+	withLease    = onlyIf(func(w *world) bool { return w.auto })
+	withDisks    = onlyIf(func(w *world) bool { return w.disks })
+	withResyncs  = onlyIf(func(w *world) bool { return w.disks && w.resyncs })
+	withSettings = onlyIf(func(w *world) bool { return w.eventful })
+	withRoles    = onlyIf(func(w *world) bool { return w.kind == kindRoles })
+	withControls = onlyIf(func(w *world) bool { return w.controls })
+	withBackups  = onlyIf(func(w *world) bool { return w.archivist != nil })
+	withStandby  = onlyIf(func(w *world) bool { return w.controls && w.kind == kindStops && w.archivist == nil })
+)
+
+// Stored regressions refer to these names.
+var incidentTypes = slices.Concat([]incidentType{
+	onNode("reboot-host", 60, everywhere, (*world).rebootHost),
+	onNode("destroy-host", 46, everywhere, (*world).destroyHost),
+	onNode("crash-agent", 93, everywhere, (*world).crashAgent),
+	onNode("crash-database", 93, everywhere, (*world).crashDatabase),
+	onNode("isolate-host", 93, everywhere, (*world).isolateHost),
+	onCluster("reconnect-hosts", 93, everywhere, (*world).reconnectHosts),
+	onCluster("depose-leader", 93, everywhere, (*world).deposeLeader),
+	onCluster("publish-size", 37, everywhere, (*world).publishSize),
+	onCluster("publish-restart", 37, everywhere, (*world).publishRestart),
+	onCluster("publish-agents", 37, everywhere, (*world).publishAgents),
+
+	onNode("drop-messages", 31, withLease, (*world).dropMessages),
+	onNode("cut-from-leader", 62, withLease, (*world).cutFromLeader),
+	onCluster("split-network", 31, withLease, (*world).splitNetwork),
+	onCluster("delay-grants", 62, withLease, (*world).delayGrants),
+	onNode("suspend-agent", 31, withLease, (*world).suspendAgent),
+	onCluster("suspend-leader", 31, withLease, (*world).suspendLeader),
+	onNode("suspend-guard", 31, withLease, (*world).suspendGuard),
+	onNode("kill-guard", 31, withLease, (*world).killGuard),
+	onNode("hang-database", 31, withLease, (*world).hangDatabase),
+	onCluster("crash-primary", 20, withLease, (*world).crashPrimary),
+	onCluster("publish-failover-mode", 31, withLease, (*world).publishFailoverMode),
+	onCluster("publish-lease-ttl", 62, withLease, (*world).publishLeaseTTL),
+	onCluster("request-failover", 31, withLease, (*world).requestFailover),
+
+	onNode("fill-disk", 50, withDisks, (*world).fillDisk),
+	onCluster("blackout", 33, withDisks, (*world).blackout),
+	onCluster("blackout-except-replica", 67, withResyncs, (*world).blackoutExceptReplica),
+	onNode("refuse-login", 125, withSettings, (*world).refuseLogin),
+	onCluster("publish-node-settings", 125, withSettings, (*world).changeSettings),
+
+	onCluster("blackout-roles", 25, withRoles, (*world).blackoutRoles),
+	onNode("damage-files", 50, withRoles, (*world).damageFiles),
+	onNode("request-leave", 25, withRoles, (*world).requestLeave),
+	onCluster("publish-roles", 125, withRoles, (*world).publishSize),
+
+	onNode("schedule-switchover", 50, withControls, (*world).scheduleSwitchover),
+	onCluster("resume-management", 300, withControls, (*world).resumeManagement),
+	onNode("switch-over-by-hand", 800, withControls, (*world).switchOverByHand),
+	onNode("need-upkeep", 100, withControls, (*world).needUpkeep),
+	onCluster("demote-cluster", 80, withStandby, (*world).demoteCluster),
+	onCluster("promote-cluster", 200, withStandby, (*world).promoteCluster),
+
+	onCluster("break-repository", 67, withBackups, (*world).breakRepository),
+	onCluster("damage-backup", 67, withBackups, (*world).damageBackup),
+	onNode("request-restore", 200, withBackups, (*world).requestRestore),
+	onCluster("interrupt-restore", 833, withBackups, (*world).interruptRestore),
+},
+	versionChanges(19, "1", "2", "3", "4"),
+	requests(9, everywhere, false, ferryman.RequestPause, ferryman.RequestResume, ferryman.RequestAbort,
+		ferryman.RequestUndo, ferryman.RequestRestart, ferryman.RequestContinue, ferryman.RequestFreeze,
+		ferryman.RequestUnfreeze, ferryman.RequestLift),
+	requests(9, everywhere, true, ferryman.RequestSwitchover),
+	requests(100, withControls, true, ferryman.RequestRestartNode, ferryman.RequestReinit),
+	requests(50, withControls, true, ferryman.RequestCancelRestart, ferryman.RequestCancelReinit),
+	requests(40, withControls, false, ferryman.RequestCancelSwitchover, ferryman.RequestUnmanage),
+	requests(33, withBackups, false, ferryman.RequestFullBackup, ferryman.RequestVerifyBackup),
+	requests(250, withBackups, false, ferryman.RequestCancelRestore),
+)
+
+func versionChanges(rate int, versions ...string) (types []incidentType) {
+	for _, version := range versions {
+		types = append(types, onCluster("publish-version-"+version, rate, everywhere, func(w *world) {
+			w.struck["documents"]++
+			w.doc.Database.Version = version
+			w.publish()
+		}))
+	}
+	return types
+}
+
+// requests skip the checks of the command line, which the planner must repeat anyway.
+func requests(rate int, scale func(*world) int, hasNode bool, kinds ...ferryman.RequestKind) (types []incidentType) {
+	for _, kind := range kinds {
+		types = append(types, incidentType{"request-" + string(kind), rate, scale, hasNode, func(w *world, n *wnode) {
+			r := ferryman.Request{Kind: kind}
+			if hasNode {
+				r.Node = n.name
+			}
+			if kind == ferryman.RequestLift {
+				r.Release = "demodb/3"
+			}
+			w.request(r)
+		}})
+	}
+	return types
+}
+
+// drawIncidents chooses the incidents of the current turn.
+func (w *world) drawIncidents() {
+	for _, t := range incidentTypes {
+		if w.rng.IntN(100*10_000) >= t.rate*t.scale(w) {
+			continue
+		}
+		in := incident{turn: w.turns, name: t.name, node: "-", variant: w.rng.Uint64N(1000)}
+		if t.hasNode {
+			in.node = w.nodes[w.rng.IntN(len(w.nodes))].name
+			if p := w.primary(); p != nil && w.auto && w.rng.IntN(2) == 0 { // it holds the lease
+				in.node = p.name
+			}
+		}
+		w.incidents = append(w.incidents, in)
+	}
+}
+
+// injectIncidents applies the incidents of the current turn. They draw from their own generators,
+// so a replay of the list has the same timing as the run that produced it.
+func (w *world) injectIncidents() {
+	defer func(timing *rand.Rand) { w.rng = timing }(w.rng)
+	if w.rng = w.chaos; w.chaos != nil {
+		w.drawIncidents()
+	}
+	for _, in := range w.incidents {
+		if in.turn != w.turns {
+			continue
+		}
+		t, n := findIncidentType(in.name), w.byAddress(in.node+":5000")
+		if !t.hasNode || n != nil && !n.gone && n.alive {
+			w.log("incident: %s %s", in.name, in.node)
+			w.rng = rand.New(rand.NewPCG(in.variant, 0))
+			t.apply(w, n)
+		}
+	}
+}
+
+// findIncidentType returns nil for an unknown name.
+func findIncidentType(name string) *incidentType {
+	if i := slices.IndexFunc(incidentTypes, func(t incidentType) bool { return t.name == name }); i >= 0 {
+		return &incidentTypes[i]
+	}
+	return nil
+}

@@ -1,0 +1,68 @@
+package reconcile_test
+
+import (
+	"slices"
+	"time"
+
+	"ferryman"
+)
+
+// This file decides which losses of acknowledged writes are excused (invariant I2).
+
+// noteDestroyed records that a fault has destroyed one copy of some writes.
+func (w *world) noteDestroyed(writes []int) {
+	for _, id := range writes {
+		w.damaged[id] = true
+	}
+}
+
+// durableLog returns the writes that the database will have after its next start.
+func (d *wdb) durableLog() []int {
+	switch {
+	case d.lost:
+		return nil
+	case d.torn:
+		return d.saved.log
+	}
+	return d.log
+}
+
+// checkWritable checks a database that begins to accept writes.
+func (w *world) checkWritable(n *wnode, st ferryman.Step) {
+	if w.disks || w.volatile || w.yielded {
+		w.forgive(n, nil, w.decidedAt[st.ID], w.ruledOutAt[st.ID], "accepts writes")
+	}
+}
+
+// forgive gives up the acknowledged writes that the new primary to lacks. That is a violation if a
+// member other than the failed primary could have reported them when the decision was made.
+//
+// With required durability an unreachable holder is no excuse, unless a fault has destroyed one of
+// the write's copies: a node that has silently lost a write looks like one that never received it.
+func (w *world) forgive(to, failed *wnode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
+	lost := missing(w.acked, to.db.log)
+	if len(lost) == 0 {
+		return
+	}
+	intact := slices.DeleteFunc(slices.Clone(lost), func(id int) bool { return w.damaged[id] })
+	for _, o := range w.nodes {
+		if _, member := w.state.Members[o.id]; o == to || !member || o.gone || w.state.IsSuperseded(o.id) {
+			continue
+		}
+		if kept := countHeld(intact, o.db.durableLog()); kept > 0 && w.namedSync {
+			w.violated("I2", "durability is required, but %s %s without %d acknowledged writes that %s has",
+				to.name, what, kept, o.name)
+		}
+		available := !o.db.there.IsZero() && decided.Sub(o.db.there) >= 4*time.Second && w.reportsPosition(o)
+		if kept := countHeld(lost, o.db.log); kept > 0 && available && o != failed && !slices.Contains(ruledOut, o.id) {
+			w.violated("I2", "%s %s without %d acknowledged writes that the reachable node %s has",
+				to.name, what, kept, o.name)
+		}
+	}
+	w.struck["writes lost with their disks"] += len(lost)
+	w.log("%s %s without %d acknowledged writes, which is excused", to.name, what, len(lost))
+	w.acked = missing(w.acked, lost)
+}
+
+// countHeld returns how many of the writes are in log.
+func countHeld(writes, log []int) int { return len(writes) - len(missing(writes, log)) }

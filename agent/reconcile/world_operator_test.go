@@ -1,0 +1,123 @@
+package reconcile_test
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// Once faults have ended, the operator acts only on waits that ask for it. Each such wait must be
+// justified by what has really happened.
+
+// operatorState is what the operator remembers.
+type operatorState struct {
+	askedSince time.Time // when the planner began to ask for consent to a failover
+	halts      map[ferryman.Part]int
+	recovered  bool // the cluster has converged since the random faults
+}
+
+// consentDelay keeps the operator from answering a wait that would end by itself.
+const consentDelay = 90 * time.Second
+
+// request makes a request as the operator, and reports whether it was accepted.
+func (w *world) request(r ferryman.Request) bool {
+	r.By = "an operator"
+	accepted := w.leader != nil && w.ask(r)
+	if accepted {
+		w.struck["requests"]++
+	}
+	return accepted
+}
+
+// answerWaits does what the planner's current waits ask of the operator.
+func (w *world) answerWaits() {
+	if w.leader == nil || w.decided.Before(w.now) || len(w.asks) > 0 {
+		return
+	}
+	switch w.kind {
+	case kindGroups:
+		w.fixLayout()
+	case kindRoles:
+		w.fixHosts()
+	}
+	w.rescueRestore()
+	w.answerFailoverWait()
+	for _, x := range w.decision.Waits {
+		switch {
+		case x.Code == "paused":
+			w.request(ferryman.Request{Kind: ferryman.RequestResume})
+		case x.Code == "frozen":
+			w.request(ferryman.Request{Kind: ferryman.RequestUnfreeze})
+		case x.Code == "unmanaged":
+			w.resumeManagement()
+		case x.Code == "halted":
+			w.answerHalt()
+			return
+		case x.Code == "flapping" && strings.Contains(x.Reason, "`ferryman failover`"):
+			w.request(ferryman.Request{Kind: ferryman.RequestFailover})
+		case x.Code == "first-commit" && w.doc.Nodes == 1 && w.sync > 0: // commits need a replica
+			w.doc.Nodes = 3
+			w.publish()
+		}
+	}
+}
+
+// answerHalt retries a halted rollout. The faults can explain two halts of a part: one of the
+// rollout or rollback that they hit, and one for the quarantine that resulted from it.
+func (w *world) answerHalt() {
+	for _, part := range ferryman.Parts {
+		pp := w.state.Rollout.Part(part)
+		if pp.Status != ferryman.PartHalted || w.state.Stale() {
+			continue
+		}
+		if w.halts[part]++; w.halts[part] > 2 || w.recovered {
+			w.violated("operator", "the rollout halts without a fault: %s%s", pp.Reason, w.describeWaits())
+		}
+		r := ferryman.Request{Kind: ferryman.RequestContinue}
+		if q, ok := w.state.Quarantined[pp.To.Release.Digest()]; ok {
+			r = ferryman.Request{Kind: ferryman.RequestLift, Release: q.Key}
+		}
+		w.struck["halts answered"]++
+		if !w.request(r) {
+			w.violated("operator", "a halted rollout refuses %s", r.Kind)
+		}
+		return
+	}
+}
+
+var namedCandidate = regexp.MustCompile(`(n\d+) has diverged|ferryman failover (n\d+)`)
+
+// answerFailoverWait accepts data loss if the planner keeps asking for that.
+func (w *world) answerFailoverWait() {
+	i := slices.IndexFunc(w.decision.Waits, func(x ferryman.Wait) bool {
+		return x.Rule == ferryman.RulePrimary && strings.Contains(x.Reason, "--primary-is-dead")
+	})
+	if i < 0 || w.askedSince.IsZero() {
+		w.askedSince = w.now
+	}
+	if w.now.Sub(w.askedSince) < consentDelay || !w.isDead(w.primary()) {
+		return
+	}
+	destroyed := len(w.damaged) > 0 || slices.ContainsFunc(w.nodes, func(n *wnode) bool { return n.destroyed })
+	if !destroyed && w.bad[w.primary().db.selected.Version] == "" && !w.state.IsSuperseded(w.primary().id) {
+		w.violated("operator", "no data were destroyed, but a failover needs consent:%s", w.describeWaits())
+	}
+	r := ferryman.Request{Kind: ferryman.RequestFailover, Dead: true}
+	if m := namedCandidate.FindStringSubmatch(w.decision.Waits[i].Reason); m != nil {
+		if f := w.state.Failover; m[2] != "" || f != nil && f.By != "" {
+			r.Node = m[1] + m[2]
+		}
+	}
+	w.askedSince = w.now
+	w.request(r)
+}
+
+func (w *world) describeWaits() (text string) {
+	for _, x := range w.decision.Waits {
+		text += "\n    " + string(x.Rule) + " " + x.Code + ": " + x.Reason
+	}
+	return text
+}

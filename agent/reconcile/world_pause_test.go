@@ -1,0 +1,54 @@
+package reconcile_test
+
+import (
+	"slices"
+
+	"ferryman"
+)
+
+// switchOverByHand shuts the primary of a paused cluster down and promotes n. The operator is
+// careful: n has every write, and all agents are idle and know of the pause.
+func (w *world) switchOverByHand(n *wnode) {
+	old := w.primary()
+	if w.state.Unmanaged == nil || old == nil || !old.db.writable || old.db.hung || len(w.asks) > 0 {
+		return
+	}
+	busy := slices.ContainsFunc(w.state.Ledger, ferryman.Step.Open) || slices.ContainsFunc(w.nodes, func(o *wnode) bool {
+		return !o.gone && (!o.up() || len(o.running) > 0 || w.auto && (o.knows.Unmanaged == nil || o.armed))
+	})
+	active := w.state.Members[n.id].Want == ferryman.WantActive && !w.state.IsSuperseded(n.id)
+	if w.stream(n); busy || !active || !n.db.streaming || !slices.Equal(n.db.log, old.db.log) {
+		return
+	}
+	w.struck["switchovers by hand"]++
+	old.save()
+	old.stopDB()
+	d := &n.db
+	d.writable, d.role, d.following, d.streaming = true, ferryman.RolePrimary, "", false
+	d.next("by hand at " + w.now.Format("04:05.000"))
+	d.began = d.history
+	n.save()
+	w.promotedByHand = n
+}
+
+// resumeManagement is `ferryman resume`, which needs an answer from every host that still exists.
+func (w *world) resumeManagement() {
+	if w.state.Unmanaged == nil || w.proposing || slices.ContainsFunc(w.nodes, func(n *wnode) bool { return !n.gone && !n.up() }) {
+		return
+	}
+	r := ferryman.Request{Kind: ferryman.RequestManage}
+	if n := w.promotedByHand; n != nil {
+		r.Node, r.Resume.History = n.name, n.db.history
+	}
+	if w.request(r) {
+		w.struck["pauses ended"]++
+		w.promotedByHand = nil
+	}
+}
+
+// checkPause checks that no step is planned during a pause.
+func (w *world) checkPause(before ferryman.State) {
+	if before.Unmanaged != nil && w.state.LastStep > before.LastStep {
+		w.violated("pause", "step %d was committed during a pause", w.state.LastStep)
+	}
+}

@@ -1,0 +1,54 @@
+package reconcile_test
+
+import (
+	"slices"
+
+	"ferryman"
+)
+
+// This file models a planned switch of sites and back. The other site is one server that never
+// fails. It takes over where the demoted primary ended, commits a write, and is demoted in turn.
+
+func (w *world) demoteCluster() {
+	if w.state.Format >= ferryman.FormatControls && len(w.acked) > 0 && w.doc.Standby == nil {
+		w.doc.Standby = &ferryman.StandbyPolicy{Sources: []string{"source:5000"}, Demote: true}
+		w.publish()
+	}
+}
+
+func (w *world) promoteCluster() {
+	if w.state.Standby != nil && w.doc.Standby.Promote == nil {
+		final := ferryman.Place{History: w.source.db.history, Position: uint64(len(w.source.db.log))}
+		w.doc.Standby = &ferryman.StandbyPolicy{
+			Sources: w.doc.Standby.Sources, Promote: &ferryman.StandbyPromotion{At: final.Token()},
+		}
+		w.publish()
+	}
+}
+
+// noteStandby follows a demotion or promotion, and checks that a standby accepts no writes.
+func (w *world) noteStandby(before ferryman.State) {
+	switch standby := w.state.Standby; {
+	case standby != nil && before.Standby == nil:
+		w.struck["clusters demoted"]++
+		old := w.byID(before.Primary.Node)
+		w.forgive(old, nil, w.decided, ruledOut(before), "hands its data to the other site")
+		w.writes++
+		w.acked = append(w.acked, w.writes)
+		w.source = &wnode{name: "source", alive: true, db: wdb{
+			running: true, initialised: true, role: ferryman.RolePrimary, history: old.db.history, past: old.db.past,
+			log: slices.Clip(old.db.log),
+		}}
+		w.source.db.next("source at " + w.now.Format("04:05.000"))
+		w.source.db.log = append(w.source.db.log, w.writes)
+	case standby == nil && before.Standby != nil:
+		w.struck["clusters promoted"]++
+		w.doc.Standby = nil
+		w.publish()
+	}
+	for _, n := range w.nodes {
+		if w.state.Standby != nil && n.db.writable {
+			w.violated("I1", "%s accepts writes in a standby cluster", n.name)
+		}
+	}
+}
