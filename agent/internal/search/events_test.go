@@ -196,6 +196,24 @@ var (
 		c.rejected = "1"
 		return c.whyNotConverged() == ""
 	}}}
+	authoritativeResume = []event{{"pause, then resume with the primary as authoritative", lasting, func(c *cluster) bool {
+		return c.primary().writable && c.runCommand("pause") == nil &&
+			c.runCommand("resume --authoritative "+string(c.state.Primary.Node)) == nil
+	}}}
+	// Three versions are in play once every server has version 2 and that rollout is still open.
+	lateThirdVersion = []event{{"publish version 3 before the rollout of version 2 ends", 0, func(c *cluster) bool {
+		for s := range c.all {
+			if s.selected.Version != "2" {
+				return false
+			}
+		}
+		return c.state.Rollout.Open() && desired("3", "").apply(c)
+	}}}
+	historyTrimmed = []event{{"the step history is trimmed", 0, func(c *cluster) bool {
+		idle := !slices.ContainsFunc(c.state.Ledger, ferryman.Step.Open)
+		c.state.Ledger = nil
+		return idle
+	}}}
 	agentRestart = []event{{"publish a restart of the agents", 0, func(c *cluster) bool {
 		c.publish(func(d *ferryman.Document) { d.Agent.RestartGeneration++ })
 		return c.view.Self != ""

@@ -62,7 +62,8 @@ func (c *cluster) bestReplica() int {
 	return best.node
 }
 
-// runCommand does what the command line and the leader do with a command.
+// runCommand does what the command line and the leader do with a command. After an error, c
+// must be discarded.
 func (c *cluster) runCommand(line string) error {
 	if c.view.Self == "" {
 		return errUnreachable
@@ -81,10 +82,11 @@ func (c *cluster) runCommand(line string) error {
 	case ferryman.RequestContinue: // it skips the bake, which is what protects the primary
 		c.excuses |= mayBeDown
 	case ferryman.RequestReinit, ferryman.RequestRestartNode:
-		report := ferryman.Report{Time: c.now, State: c.state, View: c.view}
-		if err := plan.CheckNodeRequest(report, r.Kind, ferryman.NodeID(r.Node)); err != nil {
+		if err := c.commit(state.Command{Request: &r}); err != nil {
 			return err
 		}
+		report := ferryman.Report{Time: c.now, State: c.state, View: c.view}
+		return plan.CheckNodeRequest(report, r.Kind, ferryman.NodeID(r.Node))
 	case ferryman.RequestManage:
 		for s := range c.all {
 			if !c.roles && s.writable && s != c.primary() || string(names[s.node]) == r.Node {

@@ -84,6 +84,8 @@ func scenarios() []scenario {
 		{"three-changes", large, automatic, then(upgrade, publish("3", "crash"), publish("1", "2", "fix"))},
 		{"two-changes-fault", large, all, then(publish("2", "crash"), publish("3"), outages)},
 		{"crash-loop-change", large, automatic, then(upgrade, lateCrashLoop, publish("3"))},
+		{"reclone-change", large, redis, then(upgrade, lateThirdVersion, authoritativeResume, lateCrashLoop)},
+		{"three-versions", large, redis, then(lateCrashLoop, upgrade, lateThirdVersion, historyTrimmed)},
 		{"upgrade-two-faults", large, automatic, then(upgrade, outages, slices.Concat(outages, hostsReturn))},
 		{"oneway-rollback-fault", large, automatic, then(oneWay, rollBack, outages)},
 		{"oneway-fault-rollback", large, automatic, then(oneWay, outages, rollBack)},
