@@ -8,33 +8,33 @@ import (
 	"ferryman"
 )
 
-// wagent is what a host has of its agent's releases. An empty version is what
-// the host has installed, which is version 1.
-type wagent struct {
+// agentReleases are the agent versions on a host. The empty version is the installed one, version
+// 1.
+type agentReleases struct {
 	version  string // runs
 	selected string // runs with the next start
-	back     string // is put back if that does not hold
+	back     string // is restored if that fails
 	trial    bool
-	failing  bool      // the new one was started and did not hold
+	failing  bool      // the new one was started and failed
 	dies     time.Time // when the one that runs will end by itself
 	putBack  *ferryman.PutBack
 }
 
-// The releases of agents that do not hold: one never comes back, one ends later.
+// Faulty agent versions: one never starts, and the other exits after a while.
 const (
 	agentNever = "3"
 	agentLater = "4"
 )
 
-// comeback is how long it takes until a release is put back.
+// comeback is the time after which a host rolls a failing agent back.
 const comeback = 15 * time.Second
 
 func agentRelease(version string) ferryman.Release {
 	return ferryman.Release{Archive: &ferryman.Archive{URL: "file:///agent" + version, SHA256: "agent" + version, Size: 1}}
 }
 
-// shown is what the agent says of itself.
-func (a *wagent) shown(restarts uint64, st *ferryman.NodeStatus) {
+// showAgent adds the agent's versions to a status.
+func (a *agentReleases) showAgent(restarts uint64, st *ferryman.NodeStatus) {
 	st.Agent = ferryman.Target{Version: "1", RestartGeneration: restarts}
 	if a.version != "" {
 		st.Agent.Version, st.Release = a.version, agentRelease(a.version).Digest()
@@ -45,23 +45,23 @@ func (a *wagent) shown(restarts uint64, st *ferryman.NodeStatus) {
 	st.PutBack = a.putBack
 }
 
-// try is the switch.
-func (a *wagent) try(version string) {
+// try selects a version for the next start, as an unconfirmed upgrade.
+func (a *agentReleases) try(version string) {
 	if a.selected != version {
 		a.back, a.selected, a.trial, a.putBack = a.selected, version, true, nil
 	}
 }
 
-// launch is a start of the agent. It answers false when that does not come up.
-func (w *world) launch(n *wnode) bool {
-	a := &n.wagent
+// launch starts the selected agent version, and reports whether it came up.
+func (w *world) launch(n *simNode) bool {
+	a := &n.agentReleases
 	if a.trial && a.failing {
 		a.putBack = &ferryman.PutBack{Version: a.selected, Reason: "it did not hold"}
 		if a.selected != "" {
 			a.putBack.Digest = agentRelease(a.selected).Digest()
 		}
 		a.selected, a.trial, a.failing = a.back, false, false
-		w.struck["agents put back"]++
+		w.counts["agents put back"]++
 		w.log("%s put back agent %q in the place of %q", n.name, a.back, a.putBack.Version)
 	}
 	if a.trial && a.selected == agentNever {
@@ -76,9 +76,9 @@ func (w *world) launch(n *wnode) bool {
 	return true
 }
 
-// lives ends an agent that does not hold, and the trial of one that does.
-func (w *world) lives(n *wnode) {
-	a := &n.wagent
+// superviseAgent crashes a faulty agent version, or confirms a working one.
+func (w *world) superviseAgent(n *simNode) {
+	a := &n.agentReleases
 	if !n.agent || !a.trial {
 		return
 	}
@@ -89,7 +89,7 @@ func (w *world) lives(n *wnode) {
 	case !a.dies.IsZero() && !w.now.Before(a.dies) && !n.paused && n.wakes.IsZero():
 		a.failing = true
 		n.wakes = w.now.Add(time.Second)
-		w.ends(n)
+		w.killAgent(n)
 		w.log("the agent %s of %s ends by itself", a.version, n.name)
 	}
 }
@@ -105,7 +105,7 @@ func (w *world) publishAgents() {
 	w.publish()
 }
 
-// agentsUnsettled says what is not as the document wants the agents.
+// agentsUnsettled returns how the agents differ from the desired state, or "".
 func (w *world) agentsUnsettled() string {
 	if w.state.Rollout == nil {
 		return "there is no rollout yet"

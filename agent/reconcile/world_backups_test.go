@@ -17,24 +17,24 @@ import (
 // backups and the operator restores them. Try them with -world.from 750000000000.
 const firstWithBackups = kinds / 4 * 3
 
-// wbackups is a world's backup repository, and the copies that nodes have restored from it.
-type wbackups struct {
+// backupModel is a world's backup repository, and the copies that nodes have restored from it.
+type backupModel struct {
 	archivist    *rand.Rand // nil if the world has no backups
 	backupTraits ferryman.BackupTraits
-	stored       []wbackup
+	stored       []storedBackup
 	storeDown    time.Time // until then
-	copies       map[*wnode]wcopy
+	copies       map[*simNode]restoredCopy
 }
 
-type wbackup struct {
+type storedBackup struct {
 	ferryman.Backup
-	data    wsaved
+	data    savedData
 	damaged bool
 }
 
-type wcopy struct {
+type restoredCopy struct {
 	restore   uint64
-	data      wsaved
+	data      savedData
 	activated bool
 }
 
@@ -44,7 +44,7 @@ func (w *world) chooseBackups(seed uint64) {
 		return
 	}
 	dice := rand.New(rand.NewPCG(seed, 20))
-	w.archivist, w.copies = dice, map[*wnode]wcopy{}
+	w.archivist, w.copies = dice, map[*simNode]restoredCopy{}
 	w.backupTraits = ferryman.BackupTraits{
 		Incremental: dice.IntN(2) == 0, PointInTime: dice.IntN(2) == 0, NotDuringUpgrade: dice.IntN(3) == 0,
 	}
@@ -52,9 +52,9 @@ func (w *world) chooseBackups(seed uint64) {
 		return
 	}
 	w.writes = 3
-	w.stored = []wbackup{{
+	w.stored = []storedBackup{{
 		Backup: ferryman.Backup{ID: "inherited", Ended: begin.Add(-time.Hour)},
-		data:   wsaved{initialised: true, log: []int{1, 2, 3}, history: "inherited"},
+		data:   savedData{initialised: true, log: []int{1, 2, 3}, history: "inherited"},
 	}}
 	w.configureBackups()
 	w.doc.Backups.Bootstrap = &ferryman.BackupBootstrap{}
@@ -80,8 +80,8 @@ func (w *world) enableBackups() {
 }
 
 func (w *world) breakRepository() {
-	w.struck["repository outages"]++
-	w.storeDown = w.now.Add(w.some(30 * time.Second))
+	w.counts["repository outages"]++
+	w.storeDown = w.now.Add(w.upTo(30 * time.Second))
 }
 
 func (w *world) damageBackup() {
@@ -90,7 +90,7 @@ func (w *world) damageBackup() {
 	}
 }
 
-func (w *world) requestRestore(n *wnode) {
+func (w *world) requestRestore(n *simNode) {
 	if len(w.stored) == 0 {
 		return
 	}
@@ -110,30 +110,30 @@ func (w *world) interruptRestore() {
 	if !r.Open() || r.Node == "" {
 		return
 	}
-	n := []*wnode{w.byID(r.Node), w.primary(), w.leader}[w.rng.IntN(3)]
+	n := []*simNode{w.byID(r.Node), w.primary(), w.leader}[w.rng.IntN(3)]
 	if n == nil || n.gone || !n.alive || !n.agent {
 		return
 	}
 	w.lastTrouble = w.now
-	w.struck["kills while "+string(r.Phase)]++
+	w.counts["kills while "+string(r.Phase)]++
 	wakes := w.now.Add(time.Duration(1+w.rng.IntN(15)) * time.Second)
 	if w.rng.IntN(2) == 0 {
 		w.log("agent %s crashes during the restore", n.name)
-		w.ends(n)
+		w.killAgent(n)
 		n.wakes = wakes
 		return
 	}
-	allUp := !slices.ContainsFunc(w.nodes, func(o *wnode) bool { return !o.gone && !o.up() })
+	allUp := !slices.ContainsFunc(w.nodes, func(o *simNode) bool { return !o.gone && !o.up() })
 	forever := n.id == r.Node && r.In(ferryman.RestoreActivating) && !r.Bootstrap && allUp && w.raftSurvives(n)
 	w.log("host %s dies during the restore (for ever %v)", n.name, forever)
-	w.crashes(n)
+	w.powerOff(n)
 	if n.wakes = wakes; forever {
-		w.struck["restoring hosts lost after the commit"]++
+		w.counts["restoring hosts lost after the commit"]++
 		n.wakes, n.gone, n.destroyed = time.Time{}, true, true
 	}
 }
 
-// laneOf returns the key of a step in wnode.running.
+// laneOf returns the key of a step in simNode.running.
 func laneOf(st ferryman.Step) string {
 	if st.Op.InBackupLane() {
 		return "backups"
@@ -141,7 +141,7 @@ func laneOf(st ferryman.Step) string {
 	return st.Service
 }
 
-func (w *world) showBackups(n *wnode, st *ferryman.NodeStatus) {
+func (w *world) showBackups(n *simNode, st *ferryman.NodeStatus) {
 	if w.archivist == nil {
 		return
 	}
@@ -160,7 +160,7 @@ func (w *world) catalog() (c ferryman.Catalog) {
 }
 
 // backupEffect runs a backup or restore step.
-func (w *world) backupEffect(n *wnode, st ferryman.Step) (res ferryman.Result, fail string) {
+func (w *world) backupEffect(n *simNode, st ferryman.Step) (res ferryman.Result, fail string) {
 	args, out := st.Args.Backup, &ferryman.BackupResult{}
 	res.Backup = out
 	switch {
@@ -179,18 +179,18 @@ func (w *world) backupEffect(n *wnode, st ferryman.Step) (res ferryman.Result, f
 			return res, "the database is not available"
 		}
 		out.Backup = fmt.Sprint("b", st.ID)
-		w.stored = append(w.stored, wbackup{
+		w.stored = append(w.stored, storedBackup{
 			Backup: ferryman.Backup{ID: out.Backup, Incremental: !args.Full && len(w.stored) > 0, Began: st.Since, Ended: w.now},
-			data:   wsaved{true, slices.Clone(d.log), d.history, d.past},
+			data:   savedData{true, slices.Clone(d.log), d.history, d.past},
 		})
-		w.struck["backups"]++
+		w.counts["backups"]++
 	case ferryman.OpBackupExpire:
 		expired := catalog.Expired(args.Cutoff, args.Keep)
 		if v := w.state.Backups.Verified; v != nil && catalog.Index(v.Backup) >= 0 && catalog.Index(v.Backup) < expired {
 			w.violated("backups", "the last verified backup %s has expired", v.Backup)
 		}
 		w.stored = w.stored[expired:]
-		w.struck["expired backups"] += expired
+		w.counts["expired backups"] += expired
 	case ferryman.OpBackupVerify, ferryman.OpRestoreCopy:
 		base, err := catalog.Base(args.Target, false)
 		if out.Backup, out.Invalid = base.ID, err != nil; err != nil {
@@ -198,13 +198,13 @@ func (w *world) backupEffect(n *wnode, st ferryman.Step) (res ferryman.Result, f
 		}
 		b := w.stored[catalog.Index(base.ID)]
 		if out.Damaged = b.damaged; b.damaged {
-			w.struck["damaged backups found"]++
+			w.counts["damaged backups found"]++
 			return res, "the backup is damaged"
 		}
 		end := ferryman.Place{History: b.data.history, Position: uint64(len(b.data.log))}
 		out.Restored = &ferryman.RestorePoint{Backup: b.ID, End: end}
 		if st.Op == ferryman.OpRestoreCopy {
-			w.copies[n] = wcopy{restore: args.Restore, data: b.data}
+			w.copies[n] = restoredCopy{restore: args.Restore, data: b.data}
 		}
 		return res, ""
 	}
@@ -213,7 +213,7 @@ func (w *world) backupEffect(n *wnode, st ferryman.Step) (res ferryman.Result, f
 	return res, ""
 }
 
-func (w *world) activate(n *wnode, st ferryman.Step) (fail string) {
+func (w *world) activate(n *simNode, st ferryman.Step) (fail string) {
 	c, d := w.copies[n], &n.db
 	if c.restore != st.Args.Backup.Restore {
 		w.violated("backups", "%s is to activate a copy that it does not have", n.name)
@@ -226,14 +226,14 @@ func (w *world) activate(n *wnode, st ferryman.Step) (fail string) {
 		return ""
 	}
 	d.initialised, d.log, d.history, d.past = true, slices.Clone(c.data.log), c.data.history, c.data.past
-	d.diverged, d.lost, d.torn, d.untold, d.crashed, d.began, d.named = false, false, false, false, false, "", false
+	d.diverged, d.lost, d.torn, d.positionUnknown, d.crashed, d.began, d.named = false, false, false, false, false, "", false
 	d.epoch = max(d.epoch, st.Args.Epoch)
 	if d.fenced < st.Args.Epoch {
 		d.fenced = 0
 	}
 	d.place, d.before = ferryman.Place{}, nil
 	n.save()
-	w.copies[n] = wcopy{c.restore, c.data, true}
+	w.copies[n] = restoredCopy{c.restore, c.data, true}
 	if r := w.state.Restore; r.In(ferryman.RestoreActivating) && r.ID == c.restore && r.Node == n.id {
 		w.acked = slices.Clone(d.log) // the restored writes must all be on the next primary
 	}
@@ -249,13 +249,13 @@ func (w *world) noteBackups(before ferryman.State) {
 	if r.In(ferryman.RestoreActivating) && !before.Restore.In(ferryman.RestoreActivating) {
 		w.acked, w.once, w.gone = nil, nil, nil // the operator has given these writes up
 		if before.Failover != nil {
-			w.struck["restores that ended a failover"]++
+			w.counts["restores that ended a failover"]++
 		}
 	}
 	if before.Restore.Open() && !r.Open() {
-		w.struck[fmt.Sprintf("restores %s", r.Phase)]++
+		w.counts[fmt.Sprintf("restores %s", r.Phase)]++
 		if r.Bootstrap {
-			w.struck["bootstraps"]++
+			w.counts["bootstraps"]++
 		}
 	}
 	for _, st := range w.state.Ledger {
@@ -296,7 +296,7 @@ func (w *world) checkBackups() {
 		w.violated("backups", "a backup changes the plan from %+v to %+v", want, got)
 	}
 	if w.state.Failover != nil || w.state.Switchover != nil {
-		w.struck["role changes during a backup"]++
+		w.counts["role changes during a backup"]++
 	}
 }
 
@@ -339,16 +339,16 @@ func (w *world) rescueRestore() {
 	pinned := w.byID(r.Pinned)
 	switch {
 	case asked && primary.gone:
-		w.ask(ferryman.Request{Kind: ferryman.RequestFailover, By: "a person", Dead: true})
+		w.ask(ferryman.Request{Kind: ferryman.RequestFailover, By: "an operator", Dead: true})
 	case r.In(ferryman.RestorePreparing) && pinned != nil && w.now.Sub(r.Since) > time.Minute:
-		w.ask(ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "a person"})
-	case w.state.IsSuperseded(primary.id) && !r.Open(), primary.gone && !w.copied(primary) && (r.Committed() || !r.Open()):
-		sound := slices.IndexFunc(w.stored, func(b wbackup) bool { return !b.damaged })
+		w.ask(ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "an operator"})
+	case w.state.IsSuperseded(primary.id) && !r.Open(), primary.gone && !w.hasOtherCopy(primary) && (r.Committed() || !r.Open()):
+		sound := slices.IndexFunc(w.stored, func(b storedBackup) bool { return !b.damaged })
 		if sound < 0 {
 			sound, w.stored[0].damaged = 0, false
 		}
 		w.ask(ferryman.Request{
-			Kind: ferryman.RequestRestore, By: "a person", Restore: ferryman.RestoreTarget{Backup: w.stored[sound].ID},
+			Kind: ferryman.RequestRestore, By: "an operator", Restore: ferryman.RestoreTarget{Backup: w.stored[sound].ID},
 		})
 	}
 }
@@ -376,21 +376,21 @@ func (w *world) backupsUnsettled() string {
 
 func TestWorldWithBackups(t *testing.T) {
 	t.Parallel()
-	struck := map[string]int{}
+	counts := map[string]int{}
 	for i := range 20 {
 		seed := seedOf(firstWithBackups + i)
 		w, err := runWorld(seed, false, "")
 		if err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
-		for what, count := range w.struck {
-			struck[what] += count
+		for what, count := range w.counts {
+			counts[what] += count
 		}
 	}
 	for _, what := range []string{
 		"backups", "expired backups", "repository outages", "restores complete", "restores failed", "bootstraps",
 	} {
-		if struck[what] == 0 {
+		if counts[what] == 0 {
 			t.Errorf("no seed had any %s", what)
 		}
 	}

@@ -4,9 +4,9 @@ import (
 	"ferryman"
 )
 
-// beforehand counts what became of steps that were committed before it was known what they are to
-// do.
-func (w *world) beforehand(before ferryman.State) {
+// noteDependentSteps counts the outcomes of steps that were committed with the step that they
+// depend on.
+func (w *world) noteDependentSteps(before ferryman.State) {
 	for _, st := range before.Ledger {
 		now, ok := w.state.Step(st.ID)
 		if st.After == 0 || !st.Open() || !ok || now.Open() {
@@ -15,16 +15,16 @@ func (w *world) beforehand(before ferryman.State) {
 		fence, _ := before.Step(st.After)
 		switch {
 		case now.Outcome.Done() && fence.Open() && w.state.Primary.Epoch > before.Primary.Epoch:
-			w.struck["switchovers in one commit"]++
+			w.counts["switchovers in one commit"]++
 		case now.Outcome.Status == ferryman.StatusCancelled:
-			w.struck["questions withdrawn"]++
+			w.counts["questions withdrawn"]++
 		}
 	}
 }
 
-// forgets loses the newest record of an agent that ends before that is on disk: nobody waited for
-// it, as such a step may run again.
-func (w *world) forgets(n *wnode) {
+// loseJournalTail may drop the newest journal record of a killed agent. Fences and verifies are
+// reported before their record is synced, and may run again.
+func (w *world) loseJournalTail(n *simNode) {
 	var newest uint64
 	for id := range n.journal {
 		newest = max(newest, id)
@@ -34,19 +34,19 @@ func (w *world) forgets(n *wnode) {
 		return
 	}
 	if st.Op == ferryman.OpFence || st.Op == ferryman.OpVerify {
-		w.struck["records lost"]++
+		w.counts["records lost"]++
 		delete(n.journal, newest)
 		delete(n.runs, newest)
 	}
 }
 
-// asSeen is where a node was when the leader looked last.
-func (w *world) asSeen(id ferryman.NodeID) *ferryman.Place {
+// lastSeenPosition returns a node's position in the leader's view.
+func (w *world) lastSeenPosition(id ferryman.NodeID) *ferryman.Place {
 	svc, _ := w.view.Nodes[id].Status.Service("db")
 	return &ferryman.Place{History: svc.Instance.History, Position: svc.Instance.Position}
 }
 
-// forge has each answer look like one to the right question.
+// forge makes each verify appear to have checked the position of its fence.
 func (w *world) forge(outcomes []ferryman.Outcome) {
 	for i, o := range outcomes {
 		st, _ := w.state.Step(o.Step)

@@ -12,8 +12,7 @@ import (
 	"ferryman/agent/state"
 )
 
-// bug is something that is planted into the world to prove that a checker
-// finds it. Each breaks one promise, as a careless change could.
+// bug is a deliberate fault in the planner or the model, which a checker must detect.
 type bug string
 
 const (
@@ -68,7 +67,7 @@ const (
 	startingIsHealthy bug = "a data service that is starting counts as healthy"
 )
 
-// batch is what the leader commits, with the bugs that are in the plan.
+// batch returns the leader's next command, with any planted bug.
 func (w *world) batch(outcomes []ferryman.Outcome) (state.Command, ferryman.Decision) {
 	if w.plant == "" {
 		return reconcile.Batch(w.state, w.view, outcomes, w.now)
@@ -87,18 +86,18 @@ func (w *world) batch(outcomes []ferryman.Outcome) (state.Command, ferryman.Deci
 			w.state.Accepted = &old
 		}
 	}
-	return reconcile.BatchWith(w.buggy, w.state, w.view, outcomes, w.now)
+	return reconcile.BatchWith(w.buggyPlan, w.state, w.view, outcomes, w.now)
 }
 
-// buggy is the plan with a bug.
-func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferryman.Decision) {
+// buggyPlan is plan.Next with the planted bug.
+func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d ferryman.Decision) {
 	switch l, f := s.Primary.Lease, s.Failover; {
 	case w.plant == noWait:
 		v.Lease.Quiet = max(v.Lease.Quiet, ferryman.Duration(time.Hour))
 	case w.plant == viewOfBefore && f != nil:
 		v.Lease.Closed, v.Lease.Quiet = f.FirstStep, ferryman.Duration(w.clock(w.leader)-w.seen)
 	case w.plant == shortRestart:
-		v = w.seemsLong(s, v)
+		v = w.withLongLease(s, v)
 	case w.plant == impatient:
 		v = changed(v, func(in *ferryman.Instance) { in.Work = nil })
 		for id, n := range v.Nodes {
@@ -155,7 +154,7 @@ func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferry
 			s.Members[id] = m
 		}
 	case w.plant == byRecord:
-		v = w.othersSayNothing(s, v)
+		v = w.withoutReplicaPositions(s, v)
 	case w.plant == forgetsLonger && l != nil:
 		v.Lease.Steady, v.Lease.Length = ferryman.Duration(time.Hour), l.Length
 	}
@@ -200,7 +199,8 @@ func (w *world) buggy(s ferryman.State, v ferryman.View, now time.Time) (d ferry
 	return d
 }
 
-// liveVoter is one that a leader without the gate would demote beside a dead one.
+// liveVoter returns a reachable voter other than the leader, and whether another voter is
+// unreachable.
 func (w *world) liveVoter(v ferryman.View) (live ferryman.NodeID, ok bool) {
 	dead := false
 	for _, n := range w.nodes {
@@ -215,8 +215,7 @@ func (w *world) liveVoter(v ferryman.View) (live ferryman.NodeID, ok bool) {
 	return live, dead && live != ""
 }
 
-// commitEarly passes the commit point of a switchover without what Apply asks
-// for.
+// commitEarly commits a switchover without the proofs that Apply requires.
 func (w *world) commitEarly() {
 	sw, s := w.state.Switchover, w.state
 	if sw == nil || sw.Committed || sw.Back != "" {
@@ -237,8 +236,8 @@ func (w *world) commitEarly() {
 	}}})
 }
 
-// seemsLong lets every lease look as long as a restart needs it.
-func (w *world) seemsLong(s ferryman.State, v ferryman.View) ferryman.View {
+// withLongLease returns a view in which the lease looks long enough for an agent restart.
+func (w *world) withLongLease(s ferryman.State, v ferryman.View) ferryman.View {
 	n := v.Nodes[s.Primary.Node]
 	if n.Status.Lease == nil {
 		return v
@@ -251,7 +250,7 @@ func (w *world) seemsLong(s ferryman.State, v ferryman.View) ferryman.View {
 	return v
 }
 
-// changed is a view in which each instance says something else.
+// changed returns a copy of the view with change applied to each instance.
 func changed(v ferryman.View, change func(*ferryman.Instance)) ferryman.View {
 	return changedService(v, func(s *ferryman.ServiceStatus) { change(&s.Instance) })
 }
@@ -268,16 +267,15 @@ func changedService(v ferryman.View, change func(*ferryman.ServiceStatus)) ferry
 	return v
 }
 
-// othersSayNothing lets the primary that came up look like the one that holds most.
-func (w *world) othersSayNothing(s ferryman.State, v ferryman.View) ferryman.View {
+// withoutReplicaPositions returns a view in which only the primary has a position.
+func (w *world) withoutReplicaPositions(s ferryman.State, v ferryman.View) ferryman.View {
 	own := v.Nodes[s.Primary.Node]
 	v = changed(v, func(in *ferryman.Instance) { in.History = "" })
 	v.Nodes[s.Primary.Node] = own
 	return v
 }
 
-// replaceEarly passes the commit point of a failover with an answer that Apply
-// would not take.
+// replaceEarly commits a failover to a node that Apply would refuse.
 func (w *world) replaceEarly() {
 	s := w.state
 	f, survey := s.Failover, s.Survey()
@@ -293,7 +291,7 @@ func (w *world) replaceEarly() {
 	s.Primary = ferryman.Primary{Node: best.Node, Slot: "db", Epoch: s.Primary.Epoch + 1, Since: w.now, Before: s.Primary.History, Lease: s.Primary.Lease}
 	before := w.state
 	w.state = s
-	w.committed(before)
+	w.notePrimaryChange(before)
 }
 
 // maxUnavailable is what the user was promised. Lowering it cannot undo stops that are already

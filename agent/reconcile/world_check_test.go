@@ -24,7 +24,7 @@ func (w *world) violated(invariant, format string, args ...any) {
 	panic(v)
 }
 
-// check holds the world against what must always be true.
+// check checks the invariants that must hold after every turn.
 func (w *world) check() {
 	w.checkBackups()
 	var writable []string
@@ -49,12 +49,12 @@ func (w *world) check() {
 		if n.exiting {
 			agents++
 		}
-		if n.db.stopped && !n.db.running || n.shortOf() {
+		if n.db.stopped && !n.db.running || n.hasStoppedService() {
 			databases++
 		}
 	}
 	if max := w.maxUnavailable(); max < agents || max < databases {
-		w.violated("I3", "%d agents and %d databases are down because of us, maxUnavailable is %d", agents, databases, max)
+		w.violated("I3", "%d agents and %d databases are down because of Ferryman, maxUnavailable is %d", agents, databases, max)
 	}
 	if a := w.state.Accepted; a != nil {
 		if a.Document.Generation < w.highest {
@@ -84,7 +84,7 @@ func (w *world) check() {
 	}
 }
 
-// missing are the writes of all that a log does not have; both are in order.
+// missing returns the writes of all that are not in log. Both are sorted.
 func missing(all, log []int) (lost []int) {
 	i := 0
 	for _, id := range all {
@@ -98,9 +98,8 @@ func missing(all, log []int) (lost []int) {
 	return lost
 }
 
-// settleDown ends all faults and waits for the world to become what the
-// document says, without help.
-func (w *world) settleDown() {
+// endFaults repairs all faults, publishes working versions, and waits for convergence.
+func (w *world) endFaults() {
 	w.faults = false
 	w.heal()
 	w.healDisks()
@@ -155,7 +154,7 @@ func (w *world) settle() {
 	w.violated("I8", "the cluster did not converge: %s%s", why, w.describeWaits())
 }
 
-// unsettled says what is not as the document wants it.
+// unsettled returns how the cluster differs from the desired state, or "".
 func (w *world) unsettled() string {
 	s := w.state
 	if s.Rollout.Open() || s.Stale() {
@@ -164,7 +163,7 @@ func (w *world) unsettled() string {
 	if s.Switchover != nil {
 		return "a switchover is open"
 	}
-	if why := cmp.Or(w.unguarded(), w.agentsUnsettled(), w.pendingRequest(), w.backupsUnsettled()); why != "" {
+	if why := cmp.Or(w.failoverUnsettled(), w.agentsUnsettled(), w.pendingRequest(), w.backupsUnsettled()); why != "" {
 		return why
 	}
 	if len(s.Members) != w.doc.Nodes {

@@ -10,33 +10,31 @@ import (
 	"ferryman"
 )
 
-// wdisk is what a world has in addition in which a database that ends without
-// being stopped has no more than what it saved last. Its dice are its own, so that
-// the others fall as they do without it.
-type wdisk struct {
+// diskModel is the state of a world in which a crashed database loses its unsaved writes.
+type diskModel struct {
 	disks   bool
 	resyncs bool // a replica whose data are no prefix of the primary's fetches a copy by itself
 	fate    *rand.Rand
-	damaged map[int]bool   // the writes of which a fault has destroyed a copy
-	once    []int          // all that was ever acknowledged
-	gone    []*wgone       // what replicas' own copies replaced of that
-	missed  map[string]int // how many writes there were when an event last told of a loss, by each name in it
+	damaged map[int]bool      // the writes of which a fault has destroyed a copy
+	once    []int             // every write that was ever acknowledged
+	gone    []*discardedWrite // those that a resynchronization discarded
+	missed  map[string]int    // by node name, the write count at its latest data-loss event
 }
 
-// wkept is what a host keeps of its database.
-type wkept struct {
-	saved   wsaved
-	torn    bool            // the next start loads only what was saved
-	loads   time.Time       // until when it loads
-	work    int             // what it has loaded so far
-	refuses bool            // the disk is full: writes are answered with errors
-	full    bool            // and stays so for as long as this is the primary
-	place   ferryman.Place  // what it held when the agent looked last
-	before  *ferryman.Place // the last of that in the history before
-	there   time.Time       // since when the leader could hear what it holds; zero while it cannot
+// storage is the on-disk state of a database.
+type storage struct {
+	saved        savedData
+	torn         bool            // the next start loads only what was saved
+	loads        time.Time       // until when it loads
+	work         int             // what it has loaded so far
+	refuses      bool            // the disk is full: writes are answered with errors
+	full         bool            // and stays so for as long as this is the primary
+	place        ferryman.Place  // what it held when the agent looked last
+	before       *ferryman.Place // the last of that in the history before
+	visibleSince time.Time       // since when the leader can read its position, or zero
 }
 
-type wsaved struct {
+type savedData struct {
 	initialised bool
 	log         []int
 	history     string
@@ -57,60 +55,60 @@ func (w *world) span(d time.Duration) time.Duration {
 	return time.Duration(w.fate.Int64N(int64(d)))
 }
 
-func (w *world) loading(n *wnode) bool { return n.db.running && w.now.Before(n.db.loads) }
+func (w *world) loading(n *simNode) bool { return n.db.running && w.now.Before(n.db.loads) }
 
 // save is a snapshot.
-func (n *wnode) save() {
+func (n *simNode) save() {
 	d := &n.db
-	d.saved = wsaved{d.initialised, slices.Clone(d.log), d.history, d.past}
+	d.saved = savedData{d.initialised, slices.Clone(d.log), d.history, d.past}
 }
 
-// tears has the process that ends leave only what it saved. Nobody's last copy
-// is lost whole: no cluster survives that.
-func (w *world) tears(n *wnode) {
+// loseUnsaved may make a crashing database lose its unsaved writes. The last copy is never lost
+// entirely, because no cluster survives that.
+func (w *world) loseUnsaved(n *simNode) {
 	d := &n.db
 	if !w.disks || !d.running || !d.initialised || w.fate.IntN(3) == 0 {
 		return
 	}
-	if !d.saved.initialised && !w.copied(n) {
+	if !d.saved.initialised && !w.hasOtherCopy(n) {
 		n.save()
 	}
 	d.torn = true
 	w.noteDestroyed(missing(d.log, d.saved.log))
 	if w.kind == kindStops {
-		w.rips(n) // it tells at once what is left
+		w.revertToSaved(n) // it tells at once what is left
 	}
 }
 
-// rips leaves the data that were saved.
-func (w *world) rips(n *wnode) {
+// revertToSaved discards the writes that the last crash lost.
+func (w *world) revertToSaved(n *simNode) {
 	d := &n.db
 	if d.torn {
 		if len(d.saved.log) < len(d.log) {
-			w.struck["databases that came back older"]++
+			w.counts["databases that came back older"]++
 			w.log("%s comes up with %d of %d writes", n.name, len(d.saved.log), len(d.log))
 		}
 		if d.initialised && !d.saved.initialised {
-			w.struck["databases that came back empty"]++
+			w.counts["databases that came back empty"]++
 		}
 		d.initialised, d.log, d.history, d.past, d.diverged = d.saved.initialised, slices.Clone(d.saved.log), d.saved.history, d.saved.past, false
 		d.torn = false
 	}
 }
 
-// loadsDisk is what a start finds.
-func (w *world) loadsDisk(n *wnode) {
+// loadData begins loading the data after a start.
+func (w *world) loadData(n *simNode) {
 	d := &n.db
-	w.rips(n)
+	w.revertToSaved(n)
 	if d.initialised && w.chance(4) {
-		w.struck["databases that loaded for long"]++
+		w.counts["databases that loaded for long"]++
 		d.loads = w.now.Add(w.span(40 * time.Second))
 		w.log("%s loads its data until %s", n.name, d.loads.Format("15:04:05"))
 	}
 }
 
-// looks is what the agent notes of a database that runs, as long as it runs itself.
-func (w *world) looks(n *wnode) {
+// recordPosition records the position that a running agent sees.
+func (w *world) recordPosition(n *simNode) {
 	d := &n.db
 	if !n.alive || !n.agent || n.paused || !d.running || d.hung || w.loading(n) || d.history == "" {
 		return
@@ -122,24 +120,24 @@ func (w *world) looks(n *wnode) {
 }
 
 // reportsPosition reports whether n's agent can read the position of its database now.
-func (w *world) reportsPosition(n *wnode) bool {
+func (w *world) reportsPosition(n *simNode) bool {
 	d := &n.db
-	return d.running && !d.hung && !w.loading(n) || w.kind == kindStops && !d.running && d.initialised && !d.untold
+	return d.running && !d.hung && !w.loading(n) || w.kind == kindStops && !d.running && d.initialised && !d.positionUnknown
 }
 
 // runDisks records what each agent can see of its data, and occasionally saves the data.
 func (w *world) runDisks() {
 	for _, n := range w.nodes {
-		w.looks(n)
+		w.recordPosition(n)
 		d := &n.db
 		if up := n.up() && w.leader != nil && w.linked(w.leader, n) && w.reportsPosition(n); !up {
-			d.there = time.Time{}
-		} else if d.there.IsZero() {
-			d.there = w.now
+			d.visibleSince = time.Time{}
+		} else if d.visibleSince.IsZero() {
+			d.visibleSince = w.now
 		}
 		for _, g := range w.gone {
 			_, member := w.state.Members[n.id]
-			g.heard = g.heard || g.node == n && g.boot == n.bootID && member && !d.there.IsZero() && w.now.Sub(d.there) >= 4*time.Second
+			g.heard = g.heard || g.node == n && g.boot == n.bootID && member && !d.visibleSince.IsZero() && w.now.Sub(d.visibleSince) >= 4*time.Second
 		}
 		if d.full && n.id != w.state.Primary.Node {
 			d.full, d.refuses = false, false
@@ -153,11 +151,11 @@ func (w *world) runDisks() {
 	}
 }
 
-func (w *world) fillDisk(n *wnode) {
+func (w *world) fillDisk(n *simNode) {
 	if d := &n.db; d.running && !w.loading(n) && !d.refuses {
-		w.struck["full disks"]++
+		w.counts["full disks"]++
 		d.refuses = true
-		w.until(w.some(90*time.Second), func() { d.refuses = d.full })
+		w.until(w.upTo(90*time.Second), func() { d.refuses = d.full })
 	}
 }
 
@@ -169,7 +167,7 @@ func (w *world) blackoutExceptReplica() {
 			continue
 		}
 		w.log("%s is cut off, and all others lose their power", r.name)
-		w.struck["blackouts of all but one"]++
+		w.counts["blackouts of all but one"]++
 		w.lastTrouble, r.cut, w.leader = w.now, true, nil
 		for _, n := range w.nodes {
 			if n == r || n.gone || !n.alive {
@@ -178,16 +176,15 @@ func (w *world) blackoutExceptReplica() {
 			if n.db.initialised && !n.db.saved.initialised {
 				n.save()
 			}
-			w.crashes(n)
-			n.wakes = w.now.Add(time.Second + w.some(4*time.Second))
+			w.powerOff(n)
+			n.wakes = w.now.Add(time.Second + w.upTo(4*time.Second))
 		}
-		w.until(10*time.Second+w.some(20*time.Second), func() { r.cut = false })
+		w.until(10*time.Second+w.upTo(20*time.Second), func() { r.cut = false })
 		return
 	}
 }
 
-// healDisks makes room on all disks but, at times, on the primary's, where another
-// can take its place.
+// healDisks frees space on all disks, except sometimes on that of a primary that can be replaced.
 func (w *world) healDisks() {
 	l := w.state.Primary.Lease
 	for _, n := range w.nodes {
@@ -197,18 +194,18 @@ func (w *world) healDisks() {
 	}
 }
 
-// until does something later, in worlds that have no queue too.
+// until schedules an action for the first turn after d.
 func (w *world) until(d time.Duration, do func()) {
-	w.endsAt = append(w.endsAt, wending{w.now.Add(d), do})
+	w.endsAt = append(w.endsAt, timer{w.now.Add(d), do})
 }
 
-type wending struct {
+type timer struct {
 	at time.Time
 	do func()
 }
 
-func (w *world) endings() {
-	w.endsAt = slices.DeleteFunc(w.endsAt, func(e wending) bool {
+func (w *world) runTimers() {
+	w.endsAt = slices.DeleteFunc(w.endsAt, func(e timer) bool {
 		over := !w.now.Before(e.at)
 		if over {
 			e.do()
@@ -217,10 +214,10 @@ func (w *world) endings() {
 	})
 }
 
-// blackout takes the power of all hosts at once; they come back in any order.
+// blackout cuts the power of all hosts. They return in any order.
 func (w *world) blackout() {
 	w.log("all hosts lose their power")
-	w.struck["blackouts"]++
+	w.counts["blackouts"]++
 	w.lastTrouble = w.now
 	for _, n := range w.nodes {
 		if n.gone || !n.alive {
@@ -229,15 +226,15 @@ func (w *world) blackout() {
 		if n.db.initialised && !n.db.saved.initialised {
 			n.save()
 		}
-		w.crashes(n)
-		n.wakes = w.now.Add(time.Second + w.some(12*time.Second))
+		w.powerOff(n)
+		n.wakes = w.now.Add(time.Second + w.upTo(12*time.Second))
 	}
 	w.leader = nil
 }
 
-// holds tells whether the data reach that position of that history, also where
+// holds reports whether the data reach that position of that history, also where
 // they went on with another one since.
-func (d *wdb) holds(history string, position uint64) bool {
+func (d *database) holds(history string, position uint64) bool {
 	if d.history == history {
 		return uint64(len(d.log)) >= position
 	}
@@ -245,8 +242,8 @@ func (d *wdb) holds(history string, position uint64) bool {
 	return ok && uint64(end) >= position && uint64(len(d.log)) >= position
 }
 
-// begins another history at the end of the one that there is.
-func (d *wdb) next(history string) {
+// checkFailoverCause checks that neither an agent restart nor loading has caused a failover.
+func (d *database) next(history string) {
 	past := map[string]int{}
 	for h, end := range d.past {
 		past[h] = end
@@ -257,8 +254,8 @@ func (d *wdb) next(history string) {
 	d.history, d.past = history, past
 }
 
-// shownDisk is what an instance says of its disk.
-func (w *world) shownDisk(n *wnode, in *ferryman.Instance) {
+// showDisk adds loading and a full disk to a status.
+func (w *world) showDisk(n *simNode, in *ferryman.Instance) {
 	d := &n.db
 	if w.loading(n) {
 		d.work++
@@ -270,17 +267,17 @@ func (w *world) shownDisk(n *wnode, in *ferryman.Instance) {
 	}
 }
 
-// wgone is a write that a replica held and replaced by itself, the first of several.
-type wgone struct {
-	node  *wnode
+// discardedWrite is the first acknowledged write that a replica discarded in a resynchronization.
+type discardedWrite struct {
+	node  *simNode
 	first int
 	boot  int  // of the agent that saw it
 	heard bool // a leader could hear of that, before the node was given up
 }
 
-// replaces notes what is lost for good as a replica fetches a copy by itself. Where no
-// agent had looked before, nobody can tell.
-func (w *world) replaces(n, src *wnode) {
+// noteResync records the acknowledged writes that a replica discards in a resynchronization, if its
+// agent has seen them.
+func (w *world) noteResync(n, src *simNode) {
 	if n.db.place.History != n.db.history {
 		return
 	}
@@ -288,19 +285,19 @@ func (w *world) replaces(n, src *wnode) {
 		seen := uint64(slices.Index(n.db.log, id)) < n.db.place.Position
 		if _, acked := slices.BinarySearch(w.once, id); acked && seen {
 			w.log("%s replaces write %d, which was acknowledged, and what came after it", n.name, id)
-			w.struck["copies that replaced acknowledged writes"]++
-			w.gone = append(w.gone, &wgone{node: n, first: id, boot: n.bootID})
+			w.counts["copies that replaced acknowledged writes"]++
+			w.gone = append(w.gone, &discardedWrite{node: n, first: id, boot: n.bootID})
 			return
 		}
 	}
 }
 
-// hears notes of whom an event told that something is lost.
-func (w *world) hears(e ferryman.Event) {
+// noteLossEvent records the nodes that a data-loss event names.
+func (w *world) noteLossEvent(e ferryman.Event) {
 	if !e.Bad || !strings.Contains(e.Text, "MISSING") {
 		return
 	}
-	w.struck["losses told"]++
+	w.counts["losses told"]++
 	for _, n := range w.nodes {
 		if strings.Contains(e.Text, n.name+" ") {
 			w.missed[n.name] = w.writes
@@ -308,8 +305,8 @@ func (w *world) hears(e ferryman.Event) {
 	}
 }
 
-// words holds what was lost against what was told.
-func (w *world) words() {
+// checkLossesReported checks that an event has reported each loss that the leader could see.
+func (w *world) checkLossesReported() {
 	for _, g := range w.gone {
 		if g.heard && w.missed[g.node.name] < g.first {
 			w.violated("I2", "%s replaced write %d, which was acknowledged, and no event told that", g.node.name, g.first)

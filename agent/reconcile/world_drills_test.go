@@ -24,7 +24,7 @@ func (w *world) drill() {
 		return
 	}
 	primary := w.byID(w.state.Primary.Node)
-	replicas := slices.DeleteFunc(slices.Clone(w.nodes), func(n *wnode) bool { return !n.db.streaming })
+	replicas := slices.DeleteFunc(slices.Clone(w.nodes), func(n *simNode) bool { return !n.db.streaming })
 	replica := replicas[w.dice.IntN(len(replicas))]
 	automatic := w.state.Primary.Lease != nil && len(w.state.Failovers) < 2
 	switch choice := w.dice.IntN(4); {
@@ -59,9 +59,9 @@ func (w *world) await(what string, done func() bool) {
 	w.violated("I8", "timed out waiting for %s: %v", what, w.decision.Waits)
 }
 
-func (w *world) inflict(n *wnode, d defect) {
+func (w *world) inflict(n *simNode, d defect) {
 	w.log("%s is one of the %s", n.name, d)
-	w.struck[string(d)]++
+	w.counts[string(d)]++
 	if n.db.defect, n.db.clones = d, 0; d.preventsStart() || d == badRecovery {
 		n.save()
 		n.stopDB()
@@ -70,7 +70,7 @@ func (w *world) inflict(n *wnode, d defect) {
 }
 
 // breakReplica expects a streaming replica or, where repair is impossible, the true diagnosis.
-func (w *world) breakReplica(n *wnode) {
+func (w *world) breakReplica(n *simNode) {
 	defects := []defect{stuckReceiver, corruptLog, corruptData, badDisk, badConfig, firewalled, handPromoted}
 	d, epoch := defects[w.dice.IntN(len(defects))], w.state.Primary.Epoch
 	w.inflict(n, d)
@@ -94,7 +94,7 @@ func (w *world) breakReplica(n *wnode) {
 }
 
 // breakPrimary leaves the primary ahead of its replicas and unable to recover.
-func (w *world) breakPrimary(n *wnode) {
+func (w *world) breakPrimary(n *simNode) {
 	for _, r := range w.nodes {
 		w.stream(r)
 	}
@@ -105,19 +105,19 @@ func (w *world) breakPrimary(n *wnode) {
 }
 
 // loseBesideRestricted crashes the primary's host while a replica that is never promoted is ahead.
-func (w *world) loseBesideRestricted(primary, ahead *wnode) {
+func (w *world) loseBesideRestricted(primary, ahead *simNode) {
 	w.setSettings(map[string]ferryman.NodeSettings{
 		ahead.name: {NeverPromote: true, NeverSynchronous: w.dice.IntN(2) == 0},
 	})
 	w.runFor(time.Second + w.roll(10*time.Second))
-	w.struck["restricted replicas ahead"]++
+	w.counts["restricted replicas ahead"]++
 	w.writes++
 	primary.db.log = append(primary.db.log, w.writes)
 	if w.stream(ahead); w.confirms(primary, ahead) {
 		w.acked = append(w.acked, w.writes)
 	}
 	primary.save()
-	w.crashes(primary)
+	w.powerOff(primary)
 	w.awaitSuccessor(primary)
 	primary.wakes = w.now
 }
@@ -125,14 +125,14 @@ func (w *world) loseBesideRestricted(primary, ahead *wnode) {
 // revertBesideStale boots a stale replica and an old snapshot of the primary, while the only node
 // with the later writes is down. Those are old enough for the cluster to know of them, so their loss
 // is not excused.
-func (w *world) revertBesideStale(primary, stale, current *wnode) {
-	w.struck["primaries reverted to a snapshot"]++
+func (w *world) revertBesideStale(primary, stale, current *simNode) {
+	w.counts["primaries reverted to a snapshot"]++
 	stale.db.stalled = true
 	snapshot := slices.Clone(primary.db.log)
 	w.runFor(20 * time.Second)
-	for _, n := range []*wnode{primary, stale, current} {
+	for _, n := range []*simNode{primary, stale, current} {
 		n.save()
-		w.crashes(n)
+		w.powerOff(n)
 	}
 	stale.db.stalled, primary.db.log = false, snapshot
 	primary.save()
@@ -141,7 +141,7 @@ func (w *world) revertBesideStale(primary, stale, current *wnode) {
 	w.runFor(time.Minute)
 }
 
-func (w *world) awaitSuccessor(old *wnode) {
+func (w *world) awaitSuccessor(old *simNode) {
 	w.await("a new primary", func() bool {
 		n := w.byID(w.state.Primary.Node)
 		return n != old && n.db.writable

@@ -8,8 +8,8 @@ import (
 	"ferryman"
 )
 
-// wfailover is what a world with automatic failover has in addition.
-type wfailover struct {
+// failoverModel is the state of a world with automatic failover.
+type failoverModel struct {
 	auto     bool
 	sync     int  // Instance.SyncReplicas of every instance
 	volatile bool // a database that crashes loses its data
@@ -17,19 +17,19 @@ type wfailover struct {
 
 	commitDelay time.Duration // added to each commit by a script
 
-	queue     wqueue
+	queue     eventQueue
 	told      int
-	blocked   map[[2]*wnode]bool // one way from one host to another
-	ready     bool               // the leader took its first barrier
+	blocked   map[[2]*simNode]bool // one way from one host to another
+	ready     bool                 // the leader took its first barrier
 	proposing bool
-	asks      []ferryman.Request // what came meanwhile
+	asks      []ferryman.Request // requests that wait for the commit
 	edgeAt    time.Time
-	judged    ferryman.ServiceStatus // what was seen of the primary when another was proposed
-	yielded   bool                   // a failover was put right by a switchover
+	judged    ferryman.ServiceStatus // the primary's status at the last decision
+	yielded   bool                   // a failover was followed by a corrective switchover
 	slow      time.Time              // until when answers take long
 	seen      time.Duration          // the last grant, as it was seen when a failover was proposed
 	quiet     bool                   // nothing but agents is restarted
-	before    map[*wnode]ferryman.Result
+	before    map[*simNode]ferryman.Result
 }
 
 // automatic makes every second world one with automatic failover.
@@ -39,8 +39,8 @@ func (w *world) automatic(seed uint64) {
 	}
 	w.sync = w.rng.IntN(2)
 	w.volatile = w.rng.IntN(4) == 0 && w.kind != kindStops // what is on its disk is not lost with the process
-	w.blocked = map[[2]*wnode]bool{}
-	w.before = map[*wnode]ferryman.Result{}
+	w.blocked = map[[2]*simNode]bool{}
+	w.before = map[*simNode]ferryman.Result{}
 	w.policy = ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: w.someTTL(), MaxLagBytes: []ferryman.Bytes{1, 3, 1 << 20}[w.rng.IntN(3)]}
 }
 
@@ -48,9 +48,8 @@ func (w *world) someTTL() ferryman.Duration {
 	return ferryman.Duration([]time.Duration{1, 2, 5, 10, 20}[w.rng.IntN(5)] * time.Second)
 }
 
-// exclusive is I1, after every event: one instance accepts writes, and none on a
-// node that counts as fenced. A database that hangs may go on.
-func (w *world) exclusive() {
+// checkSingleWriter checks I1: at most one instance accepts writes, and none that counts as fenced.
+func (w *world) checkSingleWriter() {
 	if !w.auto {
 		return
 	}
@@ -69,8 +68,8 @@ func (w *world) exclusive() {
 	}
 }
 
-// unheld tells that a step which gives writes has to wait for the lease.
-func (w *world) unheld(n *wnode, st ferryman.Step) bool {
+// awaitsLease reports whether a promote or unfence must wait for the lease.
+func (w *world) awaitsLease(n *simNode, st ferryman.Step) bool {
 	if !w.auto || st.Op != ferryman.OpPromote && st.Op != ferryman.OpUnfence || w.plant == promoteUnheld {
 		return false
 	}
@@ -79,7 +78,7 @@ func (w *world) unheld(n *wnode, st ferryman.Step) bool {
 }
 
 // noteBypass counts a step that may make a database writable and did not wait for the lease.
-func (w *world) noteBypass(n *wnode, st ferryman.Step) {
+func (w *world) noteBypass(n *simNode, st ferryman.Step) {
 	l := n.knows.Primary.Lease
 	if (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) && (l == nil || !l.Enforced) {
 		n.bypassed++
@@ -87,17 +86,17 @@ func (w *world) noteBypass(n *wnode, st ferryman.Step) {
 }
 
 // isGuarded reports whether the guard was armed after the last step that bypassed the lease.
-func (w *world) isGuarded(n *wnode) bool { return n.covered == n.bypassed || w.plant == trustsBypass }
+func (w *world) isGuarded(n *simNode) bool { return n.covered == n.bypassed || w.plant == trustsBypass }
 
-// answer is what an instance says of itself when it is asked what it holds.
-func (w *world) answer(n *wnode, st ferryman.Step) ferryman.Result {
+// preflight returns the result of a preflight.
+func (w *world) preflight(n *simNode, st ferryman.Step) ferryman.Result {
 	r := ferryman.Result{Position: uint64(len(n.db.log)), History: n.db.history}
 	if !n.db.initialised && st.Args.Epoch > 0 { // a rollout does not ask it to be the primary
 		r.Blockers = append(r.Blockers, "there are no data here")
 	}
 	r.PrimaryFirst = w.inPlace && n.db.writable && !st.Args.Alone
-	if n.db.untold {
-		return ferryman.Result{Blockers: []string{"the disk does not tell how far it came"}}
+	if n.db.positionUnknown {
+		return ferryman.Result{Blockers: []string{"the position cannot be read"}}
 	}
 	if old, ok := w.before[n]; ok && w.plant == staleSurvey && st.Args.Alone {
 		r = old
@@ -105,35 +104,35 @@ func (w *world) answer(n *wnode, st ferryman.Step) ferryman.Result {
 	return r
 }
 
-// committed follows what a commit did to the primary.
-func (w *world) committed(before ferryman.State) {
+// notePrimaryChange checks and counts what a commit did to the primary and its lease.
+func (w *world) notePrimaryChange(before ferryman.State) {
 	if w.auto && w.leader != nil && w.ready {
-		w.hear(w.leader)
+		w.deliverState(w.leader)
 	}
 	if w.auto && before.Failover == nil && w.state.Failover != nil {
-		w.begins()
+		w.checkFailoverCause()
 	}
 	if f := w.state.Failover; f != nil && f.Proof != "" && (before.Failover == nil || before.Failover.Proof == "") {
 		switch {
 		case strings.HasSuffix(f.Proof, "has expired"):
-			w.struck["leases waited out"]++
+			w.counts["leases waited out"]++
 		case !f.Dead:
-			w.struck["fence receipts"]++
+			w.counts["fence receipts"]++
 		}
 	}
 	if before.Failover != nil && w.state.Primary.Epoch > before.Primary.Epoch {
-		w.replaced(before)
+		w.checkFailoverLoss(before)
 	}
 	if l, old := w.state.Primary.Lease, before.Primary.Lease; (l == nil) != (old == nil) {
-		w.struck["mode changes in force"]++
+		w.counts["mode changes in force"]++
 	} else if l != nil && l.Length != old.Length {
-		w.struck["lengths of the lease in force"]++
+		w.counts["lengths of the lease in force"]++
 	}
 }
 
-// begins holds the beginning of a failover against what it must not be.
-func (w *world) begins() {
-	w.struck["failovers begun"]++
+// checkFailoverCause checks that neither an agent restart nor loading has caused a failover.
+func (w *world) checkFailoverCause() {
+	w.counts["failovers begun"]++
 	if w.quiet {
 		w.violated("I9", "agents were restarted, and nothing else, and a failover began: %s", w.state.Failover.Why)
 	}
@@ -146,24 +145,23 @@ func (w *world) begins() {
 	}
 }
 
-// replaced is I2 of a failover: what it may lose. By the cluster alone, nothing
-// that was acknowledged while replication was synchronous in force; otherwise no
-// more than maxLagBytes of what the leader saw of the primary.
-func (w *world) replaced(before ferryman.State) {
+// checkFailoverLoss checks I2 for a failover. Without consent, it may lose no synchronously
+// acknowledged write, and otherwise at most maxLagBytes of the writes that the leader saw.
+func (w *world) checkFailoverLoss(before ferryman.State) {
 	f, p := before.Failover, before.Primary
 	from, to := w.byID(f.From), w.byID(w.state.Primary.Node)
 	lost := missing(w.acked, to.db.log)
 	consent := f.By != "" && (f.Dead || f.To != "")
 	if sw := w.state.Switchover; sw != nil && sw.From == to.id && !consent {
-		w.yielded = true // to one that was seen to hold more: who gets the writes is judged
-		w.struck["failovers"]++
+		w.yielded = true // a switchover to a more advanced node follows, and is checked instead
+		w.counts["failovers"]++
 		return
 	}
-	w.struck["failovers"]++
-	w.struck["writes lost"] += len(lost)
+	w.counts["failovers"]++
+	w.counts["writes lost"] += len(lost)
 	w.log("%s takes the place of %s without %d acknowledged writes", to.name, from.name, len(lost))
 	if !consent && w.disks && (!to.alive || !to.db.running) {
-		return // it failed after it answered; gains judges whoever accepts writes next
+		return // it failed after it answered; checkWritable checks whoever accepts writes next
 	}
 	if !consent && (w.disks || w.namedSync && p.SyncReplicas == 0) {
 		w.forgive(to, from, w.decided, ruledOut(w.state), "takes the place of "+from.name)
@@ -171,7 +169,7 @@ func (w *world) replaced(before ferryman.State) {
 	}
 	w.acked = slices.DeleteFunc(w.acked, func(id int) bool { _, gone := slices.BinarySearch(lost, id); return gone })
 	if consent {
-		w.struck["failovers by a person"]++
+		w.counts["failovers by an operator"]++
 		return
 	}
 	if p.SyncReplicas > 0 {
@@ -181,13 +179,13 @@ func (w *world) replaced(before ferryman.State) {
 			}
 		}
 		if len(lost) > 0 {
-			w.struck["writes lost with each copy"] += len(lost)
+			w.counts["writes lost with each copy"] += len(lost)
 		}
 		return
 	}
 	svc := w.judged
 	if svc.Instance.History != p.History {
-		w.struck["failovers without a known lag"]++
+		w.counts["failovers without a known lag"]++
 		return
 	}
 	limit := int(w.state.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes)
@@ -197,19 +195,19 @@ func (w *world) replaced(before ferryman.State) {
 	}
 }
 
-// turned is what follows a turn of the leader.
-func (w *world) turned() {
+// afterDecision replicates the state and schedules the leader's next deadline.
+func (w *world) afterDecision() {
 	if w.leader == nil || !w.ready {
 		return
 	}
-	w.spread()
+	w.replicateState()
 	if !w.proposing {
-		w.edge()
+		w.wakeAtLeaseExpiry()
 	}
 }
 
-// unguarded says what automatic failover lacks.
-func (w *world) unguarded() string {
+// failoverUnsettled returns how automatic failover differs from the desired state, or "".
+func (w *world) failoverUnsettled() string {
 	if !w.auto {
 		return ""
 	}
@@ -234,9 +232,8 @@ func (w *world) unguarded() string {
 	return ""
 }
 
-// isDead tells that a person may say so: nothing on that host accepts writes,
-// or is about to.
-func (w *world) isDead(n *wnode) bool {
+// isDead reports whether an operator may declare n dead: it accepts no writes and is not about to.
+func (w *world) isDead(n *simNode) bool {
 	if n.alive && (n.db.writable || n.db.running && n.db.hung) {
 		return false
 	}
@@ -248,9 +245,8 @@ func (w *world) isDead(n *wnode) bool {
 	return true
 }
 
-// restartAgents is I9: a rolling restart of all agents, and nothing else, costs
-// no primary its role. With fewer than three voters the group itself stands still
-// while one of them is restarted.
+// restartAgents checks I9: a rolling restart of the agents causes no failover. It needs three
+// voters.
 func (w *world) restartAgents() {
 	if !w.auto || w.doc.Nodes < 3 || w.rng.IntN(2) > 0 {
 		return
@@ -259,7 +255,7 @@ func (w *world) restartAgents() {
 		w.turn(time.Second) // what the faults began ends
 	}
 	w.settle()
-	w.struck["quiet restarts of agents"]++
+	w.counts["quiet restarts of agents"]++
 	w.doc.Agent.RestartGeneration++
 	w.publish()
 	w.quiet = true

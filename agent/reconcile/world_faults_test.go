@@ -8,7 +8,7 @@ import (
 
 // noteFault counts a fault, of which the leader does not know yet.
 func (w *world) noteFault(what string) {
-	w.struck[what]++
+	w.counts[what]++
 	w.lastTrouble = w.now
 }
 
@@ -21,46 +21,46 @@ func (w *world) allMembersReachable() bool {
 	return true
 }
 
-func (w *world) rebootHost(n *wnode) {
+func (w *world) rebootHost(n *simNode) {
 	if w.allMembersReachable() {
 		w.noteFault("hosts killed")
-		w.crashes(n)
-		n.wakes = w.now.Add(time.Second + w.some(30*time.Second))
+		w.powerOff(n)
+		n.wakes = w.now.Add(time.Second + w.upTo(30*time.Second))
 	}
 }
 
 // destroyHost removes a host permanently, provided that a cluster can survive that.
-func (w *world) destroyHost(n *wnode) {
+func (w *world) destroyHost(n *simNode) {
 	s := &w.state
 	_, isMember := s.Members[n.id]
 	isPrimary := n.db.writable || n.id == s.Primary.Node || s.Switchover != nil && s.Switchover.To == n.id
 	switch {
 	case !isMember || !w.allMembersReachable() || !w.raftSurvives(n) || !w.groupSurvives(n):
-	case isPrimary && !w.auto, (w.auto || w.disks) && !w.copied(n), n == w.promotedByHand:
+	case isPrimary && !w.auto, (w.auto || w.disks) && !w.hasOtherCopy(n), n == w.promotedByHand:
 	case s.Initialised && s.Primary.Epoch == 0 && n.id == s.Founder && !w.hasTiers():
 		// Before the first promotion, only an operator may give up the only database.
 	default:
 		w.log("%s is destroyed", n.name)
 		w.noteFault("hosts destroyed")
-		w.crashes(n)
+		w.powerOff(n)
 		n.wakes, n.gone, n.destroyed = time.Time{}, true, true
 	}
 }
 
-func (w *world) crashAgent(n *wnode) {
+func (w *world) crashAgent(n *simNode) {
 	if n.agent {
 		w.noteFault("agents killed")
-		w.ends(n)
-		n.wakes = w.now.Add(w.some(4 * time.Second))
+		w.killAgent(n)
+		n.wakes = w.now.Add(w.upTo(4 * time.Second))
 	}
 }
 
-func (w *world) crashDatabase(n *wnode) {
+func (w *world) crashDatabase(n *simNode) {
 	if w.lastTrouble = w.now; w.hasTiers() {
-		w.killsOne(n)
+		w.crashAnyService(n)
 	} else if n.db.running {
 		w.noteFault("databases killed")
-		w.dies(n)
+		w.killDatabase(n)
 	}
 }
 
@@ -70,7 +70,7 @@ func (w *world) crashPrimary() {
 	}
 }
 
-func (w *world) isolateHost(n *wnode) {
+func (w *world) isolateHost(n *simNode) {
 	if !n.cut && w.allMembersReachable() {
 		w.log("%s is partitioned", n.name)
 		w.noteFault("cuts")
@@ -89,8 +89,8 @@ func (w *world) deposeLeader() {
 	w.leader = nil
 }
 
-// raftSurvives tells whether the voters that are left are a majority.
-func (w *world) raftSurvives(n *wnode) bool {
+// raftSurvives reports whether the voters other than n have a quorum.
+func (w *world) raftSurvives(n *simNode) bool {
 	if w.proposing {
 		return false // such a step may be on its way into the ledger
 	}
@@ -131,7 +131,7 @@ func (w *world) publishFailoverMode() {
 	if *mode == ferryman.FailoverManual {
 		*mode = ferryman.FailoverAutomatic
 	} else if *mode = ferryman.FailoverManual; w.rng.IntN(2) == 0 {
-		w.after(w.some(4*time.Second), func() {
+		w.after(w.upTo(4*time.Second), func() {
 			*mode = ferryman.FailoverAutomatic
 			w.publishLeaseTTL()
 		})
@@ -153,20 +153,20 @@ func (w *world) requestFailover() {
 }
 
 // faultDuration returns a time that may be shorter or longer than the lease.
-func (w *world) faultDuration() time.Duration { return w.some(2 * w.ttl()) }
+func (w *world) faultDuration() time.Duration { return w.upTo(2 * w.ttl()) }
 
-func (w *world) dropMessages(from *wnode) {
+func (w *world) dropMessages(from *simNode) {
 	w.noteFault("one-way cuts")
-	w.block(w.faultDuration(), [2]*wnode{from, w.nodes[w.rng.IntN(len(w.nodes))]})
+	w.block(w.faultDuration(), [2]*simNode{from, w.nodes[w.rng.IntN(len(w.nodes))]})
 }
 
 // cutFromLeader blocks one or both directions between n and the leader.
-func (w *world) cutFromLeader(n *wnode) {
+func (w *world) cutFromLeader(n *simNode) {
 	if w.leader == nil {
 		return
 	}
 	w.noteFault("cuts from the leader")
-	links := [][2]*wnode{{n, w.leader}, {w.leader, n}}
+	links := [][2]*simNode{{n, w.leader}, {w.leader, n}}
 	if i := w.rng.IntN(4); i < len(links) {
 		links = links[i : i+1]
 	}
@@ -184,22 +184,22 @@ func (w *world) suspendLeader() {
 	}
 }
 
-func (w *world) suspendGuard(n *wnode) {
+func (w *world) suspendGuard(n *simNode) {
 	if n.agent && !n.paused && n.held.epoch > 0 && !n.guard.out {
 		w.noteFault("guards paused")
 		w.guardFails(n, w.faultDuration())
 	}
 }
 
-func (w *world) killGuard(n *wnode) {
+func (w *world) killGuard(n *simNode) {
 	if !n.guard.out {
 		w.noteFault("guards killed")
-		w.guardFails(n, w.some(killing))
+		w.guardFails(n, w.upTo(killing))
 	}
 }
 
-// comesBack ends what keeps a host from the leader.
-func (w *world) comesBack(n *wnode) {
+// reconnect ends the partitions and the suspension that separate n from the leader.
+func (w *world) reconnect(n *simNode) {
 	w.log("%s comes back just when it is given up", n.name)
 	clear(w.blocked)
 	n.cut = false
@@ -208,8 +208,8 @@ func (w *world) comesBack(n *wnode) {
 	}
 }
 
-// block cuts ways for a while.
-func (w *world) block(d time.Duration, ways ...[2]*wnode) {
+// block drops the messages on some links for a while.
+func (w *world) block(d time.Duration, ways ...[2]*simNode) {
 	for _, x := range ways {
 		if x[0] != x[1] {
 			w.blocked[x] = true
@@ -222,21 +222,21 @@ func (w *world) block(d time.Duration, ways ...[2]*wnode) {
 func (w *world) splitNetwork() {
 	w.noteFault("splits")
 	d := w.faultDuration()
-	side := map[*wnode]bool{}
+	side := map[*simNode]bool{}
 	for _, n := range w.nodes {
 		side[n] = w.rng.IntN(2) == 0
 	}
 	for _, a := range w.nodes {
 		for _, b := range w.nodes {
 			if side[a] != side[b] {
-				w.block(d, [2]*wnode{a, b})
+				w.block(d, [2]*simNode{a, b})
 			}
 		}
 	}
 }
 
 // suspendAgent stops the agent for a while, as SIGSTOP does.
-func (w *world) suspendAgent(n *wnode) {
+func (w *world) suspendAgent(n *simNode) {
 	if !n.agent || n.paused || n.guard.out {
 		return
 	}
@@ -251,7 +251,7 @@ func (w *world) suspendAgent(n *wnode) {
 	})
 }
 
-func (w *world) resume(n *wnode) {
+func (w *world) resume(n *simNode) {
 	missed := n.missed
 	n.paused, n.missed = false, nil
 	for _, do := range missed {
@@ -260,36 +260,35 @@ func (w *world) resume(n *wnode) {
 }
 
 // hangDatabase makes the database unresponsive for a while, or until it is killed.
-func (w *world) hangDatabase(n *wnode) {
+func (w *world) hangDatabase(n *simNode) {
 	if !n.db.running || n.db.hung {
 		return
 	}
 	w.log("database of %s hangs", n.name)
-	w.struck["databases hung"]++
+	w.counts["databases hung"]++
 	n.db.hung = true
 	start := n.db.start
-	w.after(w.some(40*time.Second), func() {
+	w.after(w.upTo(40*time.Second), func() {
 		if n.db.start == start {
 			n.db.hung = false
 		}
 	})
 }
 
-// crashes ends everything on a host.
-func (w *world) crashes(n *wnode) {
+// powerOff kills every process on a host.
+func (w *world) powerOff(n *simNode) {
 	for _, p := range n.procs {
 		if p.started {
 			p.fell = w.now
 		}
 	}
-	w.dies(n)
-	w.forgets(n)
+	w.killDatabase(n)
+	w.loseJournalTail(n)
 	n.crashHost()
-	n.paused, n.missed, n.held, n.guard = false, nil, wheld{}, wguard{}
+	n.paused, n.missed, n.held, n.guard = false, nil, heldLease{}, guardState{}
 }
 
-// heal ends what was done to hosts. A database that hangs is left to the
-// failover, where there is one.
+// heal ends partitions, suspensions and hangs. A hung primary is left to automatic failover.
 func (w *world) heal() {
 	if !w.auto {
 		return

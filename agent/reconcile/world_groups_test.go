@@ -15,33 +15,32 @@ const (
 	tierSQL        = "sql"
 )
 
-var wtiers = []string{tierManagement, tierData, tierSQL}
+var tierOrder = []string{tierManagement, tierData, tierSQL}
 
-// wgroups is what a world has in addition whose database has several kinds of service.
-type wgroups struct {
-	places      []wplace
+// groupModel is the state of a world whose database has several kinds of service.
+type groupModel struct {
+	places      []hostLayout
 	limitAtStop int // maxUnavailable when the last disruptive step was committed
 }
 
-// wplace is what one host of the layout runs, and where. A host that takes the place of another
-// runs the same.
-type wplace struct {
+// hostLayout is the zone, group and services of a host. A replacement host inherits them.
+type hostLayout struct {
 	zone, group string
 	tiers       []string
 }
 
-// wplaced is what a host runs in such a world.
-type wplaced struct {
+// hostServices are the services of a host in such a world.
+type hostServices struct {
 	at    int
 	zone  string
 	group string
-	procs []*wproc
+	procs []*process
 	// topology is what the engines of a world with roles know.
 	topology *ferryman.Topology
 }
 
-// wproc is one service of a host.
-type wproc struct {
+// process is one service of a host.
+type process struct {
 	tier               string
 	running            bool
 	started            bool      // it does its work
@@ -55,24 +54,24 @@ type wproc struct {
 	fell               time.Time
 	rose               time.Time // when it last finished starting
 	dies               time.Time
-	wmember
+	roleMember
 }
 
 func (w *world) hasTiers() bool { return w.kind == kindGroups || w.kind == kindRoles }
 
-func (p *wproc) ends() { p.running, p.started, p.drained, p.dies = false, false, false, time.Time{} }
+func (p *process) ends() { p.running, p.started, p.drained, p.dies = false, false, false, time.Time{} }
 
-// layOut chooses who runs what: data services in groups of two, each in a zone of its own, and
-// the others where the dice have them.
+// layOut places data services in groups of two, in different zones, and the other services at
+// random.
 func (w *world) layOut() {
 	if w.kind != kindGroups {
 		return
 	}
-	w.minimal = false // who may go is not for a server to choose that knows no groups
+	w.minimal = false // a minimal API server might stop the last member of a group
 	data := 2 + 2*w.rng.IntN(2)
 	zones := 2 + w.rng.IntN(2)
 	for i := range data + w.rng.IntN(3) {
-		p := wplace{zone: string(rune('a' + i%zones))}
+		p := hostLayout{zone: string(rune('a' + i%zones))}
 		if i < data {
 			p.group, p.tiers = fmt.Sprint(i/2), []string{tierData}
 		}
@@ -98,8 +97,8 @@ func (w *world) layOut() {
 	}
 }
 
-// place gives a new host what is missing most.
-func (w *world) place(n *wnode) {
+// place gives a new host the layout that has the fewest hosts.
+func (w *world) place(n *simNode) {
 	if w.kind == kindRoles {
 		w.offerRoles(n)
 	}
@@ -119,12 +118,12 @@ func (w *world) place(n *wnode) {
 	p := w.places[n.at]
 	n.zone, n.group = p.zone, p.group
 	for _, t := range p.tiers {
-		n.procs = append(n.procs, &wproc{tier: t})
+		n.procs = append(n.procs, &process{tier: t})
 	}
 	w.log("%s is made in zone %s, group %q, for %v", n.name, n.zone, n.group, p.tiers)
 }
 
-func (n *wnode) proc(tier string) *wproc {
+func (n *simNode) proc(tier string) *process {
 	for _, p := range n.procs {
 		if p.tier == tier {
 			return p
@@ -133,24 +132,24 @@ func (n *wnode) proc(tier string) *wproc {
 	return nil
 }
 
-func (n *wnode) services() (out []ferryman.Service) {
+func (n *simNode) services() (out []ferryman.Service) {
 	for _, p := range n.procs {
 		out = append(out, ferryman.Service{Slot: p.tier, Tier: p.tier, Engine: "demodb", Address: n.name + ":" + p.tier})
 	}
 	return out
 }
 
-// managed tells that a management service runs that others reach.
+// managed reports whether a management service is reachable.
 func (w *world) managed() bool {
-	return slices.ContainsFunc(w.nodes, func(n *wnode) bool {
+	return slices.ContainsFunc(w.nodes, func(n *simNode) bool {
 		p := n.proc(tierManagement)
 		return p != nil && p.started && !n.cut
 	})
 }
 
-// groupUp tells whether a group has a data service that does its work.
+// groupUp reports whether a group has a started data service.
 func (w *world) groupUp(group string) bool {
-	return slices.ContainsFunc(w.nodes, func(n *wnode) bool {
+	return slices.ContainsFunc(w.nodes, func(n *simNode) bool {
 		p := n.proc(tierData)
 		return p != nil && n.group == group && p.started && !n.cut
 	})
@@ -165,7 +164,7 @@ func (w *world) groups() (out []string) {
 	return out
 }
 
-// heartbeat is what the services do among themselves.
+// heartbeat lets the services of a world with groups start and fail.
 func (w *world) heartbeat() {
 	if w.kind != kindGroups {
 		return
@@ -174,8 +173,8 @@ func (w *world) heartbeat() {
 	for _, n := range w.nodes {
 		for _, p := range n.procs {
 			if p.running && !p.dies.IsZero() && !w.now.Before(p.dies) {
-				w.struck["crashing releases"]++
-				w.falls(n, p, "ends by itself")
+				w.counts["crashing releases"]++
+				w.crashService(n, p, "ends by itself")
 			}
 		}
 		p := n.proc(tierData)
@@ -183,7 +182,7 @@ func (w *world) heartbeat() {
 			continue
 		}
 		if n.cut && p.started {
-			w.falls(n, p, "is cut off, and ends")
+			w.crashService(n, p, "is cut off, and ends")
 		}
 		if p.started {
 			up++
@@ -197,10 +196,10 @@ func (w *world) heartbeat() {
 	}
 	if up > 0 && !all { // a part of the data is nowhere: the others end too
 		w.log("a group has no member, and all data services end")
-		w.struck["databases without a group"]++
+		w.counts["databases without a group"]++
 		for _, n := range w.nodes {
 			if p := n.proc(tierData); p != nil && p.started {
-				w.falls(n, p, "ends, as a group is missing")
+				w.crashService(n, p, "ends, as a group is missing")
 			}
 		}
 		up = 0
@@ -227,37 +226,36 @@ func (w *world) heartbeat() {
 	}
 }
 
-// falls is the end of a service that nobody asked for.
-func (w *world) falls(n *wnode, p *wproc, why string) {
+// crashService ends a service unexpectedly.
+func (w *world) crashService(n *simNode, p *process, why string) {
 	w.log("%s of %s %s", p.tier, n.name, why)
 	p.ends()
 	p.fell, w.lastFall = w.now, w.now
 }
 
-func (w *world) killsOne(n *wnode) {
+func (w *world) crashAnyService(n *simNode) {
 	if p := n.procs[w.rng.IntN(len(n.procs))]; n.alive && p.running {
-		w.struck["databases killed"]++
-		w.falls(n, p, "crashes")
+		w.counts["databases killed"]++
+		w.crashService(n, p, "crashes")
 	}
 }
 
-// groupSurvives tells that the data are all there without a host.
-func (w *world) groupSurvives(n *wnode) bool {
+// groupSurvives reports whether every group keeps a copy without n.
+func (w *world) groupSurvives(n *simNode) bool {
 	if w.kind == kindRoles {
 		return w.canSpare(n)
 	}
 	if w.kind != kindGroups || n.proc(tierData) == nil {
 		return true
 	}
-	return slices.ContainsFunc(w.nodes, func(o *wnode) bool {
+	return slices.ContainsFunc(w.nodes, func(o *simNode) bool {
 		p := o.proc(tierData)
 		return o != n && o.group == n.group && p != nil && p.started && !o.cut
 	})
 }
 
-// against says why a data service must not be stopped. One that does no work stands in nobody's
-// way.
-func (w *world) against(n *wnode, p *wproc) (out []string) {
+// stopBlockers returns the reasons not to stop a started data service.
+func (w *world) stopBlockers(n *simNode, p *process) (out []string) {
 	if p.tier != tierData || !p.started {
 		return nil
 	}
@@ -277,10 +275,10 @@ func (w *world) against(n *wnode, p *wproc) (out []string) {
 	return out
 }
 
-func (w *world) shownGroups(n *wnode) (out []ferryman.ServiceStatus) {
+func (w *world) shownGroups(n *simNode) (out []ferryman.ServiceStatus) {
 	for i, svc := range n.services() {
 		p := n.procs[i]
-		in := ferryman.Instance{Running: p.running, Initialised: p.start > 0, Healthy: p.started, Drained: p.drained, Blockers: w.against(n, p)}
+		in := ferryman.Instance{Running: p.running, Initialised: p.start > 0, Healthy: p.started, Drained: p.drained, Blockers: w.stopBlockers(n, p)}
 		if p.running {
 			in.Version = p.launched.Version
 		}
@@ -295,13 +293,13 @@ func (w *world) shownGroups(n *wnode) (out []ferryman.ServiceStatus) {
 			unit.StartID = fmt.Sprint(p.start)
 		}
 		out = append(out, ferryman.ServiceStatus{Service: svc, Instance: in, Unit: unit, Selected: p.selected, Launched: p.launched,
-			Traits: ferryman.Traits{Tiers: wtiers, MaxDownPerGroup: 1, Ops: []ferryman.Op{ferryman.OpCheckpoint, ferryman.OpDrain, ferryman.OpVerify, ferryman.OpPreflight}}})
+			Traits: ferryman.Traits{Tiers: tierOrder, MaxDownPerGroup: 1, Ops: []ferryman.Op{ferryman.OpCheckpoint, ferryman.OpDrain, ferryman.OpVerify, ferryman.OpPreflight}}})
 	}
 	return out
 }
 
-// effectOn is what an operation does to one service.
-func (w *world) effectOn(n *wnode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+// effectOn applies a step to one service.
+func (w *world) effectOn(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
 	p := n.proc(st.Service)
 	if st.Op.ByEngine() && !p.running {
 		return res, "it does not run", false
@@ -310,7 +308,7 @@ func (w *world) effectOn(n *wnode, st ferryman.Step) (res ferryman.Result, fail 
 	case ferryman.OpSwitch:
 		p.selected = st.Args.Target()
 	case ferryman.OpStop:
-		w.stops(n, p, st)
+		w.stopService(n, p, st)
 	case ferryman.OpDrain:
 		p.drained = true
 	case ferryman.OpStart:
@@ -349,7 +347,7 @@ func (w *world) fixLayout() {
 			return
 		}
 	}
-	hosts, known := make([][]*wnode, len(w.places)), make([]bool, len(w.places))
+	hosts, known := make([][]*simNode, len(w.places)), make([]bool, len(w.places))
 	for _, n := range w.nodes {
 		if w.state.Members[n.id].Want == ferryman.WantLeaving {
 			return
@@ -360,7 +358,7 @@ func (w *world) fixLayout() {
 			hosts[n.at] = append(hosts[n.at], n)
 		}
 	}
-	duplicated := slices.IndexFunc(hosts, func(at []*wnode) bool { return len(at) > 1 })
+	duplicated := slices.IndexFunc(hosts, func(at []*simNode) bool { return len(at) > 1 })
 	if duplicated >= 0 && slices.Contains(known, false) && len(w.hosts) == 0 {
 		w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: hosts[duplicated][1].name, By: "an operator"})
 	}

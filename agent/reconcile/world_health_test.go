@@ -22,8 +22,8 @@ const (
 	handPromoted  defect = "promotions by hand"  // writable on a history of its own
 )
 
-// whealth is what is wrong with a database besides crashes and hangs.
-type whealth struct {
+// healthState is what is wrong with a database besides crashes and hangs.
+type healthState struct {
 	defect       defect
 	clones       int       // since the defect appeared
 	refusesLogin time.Time // until then
@@ -41,21 +41,21 @@ func (d defect) preventsStream() bool {
 }
 
 // refuseLogin makes a database reject its agent's connections for a while.
-func (w *world) refuseLogin(n *wnode) {
-	w.struck["logins refused"]++
-	n.db.refusesLogin = w.now.Add(w.some(time.Minute))
+func (w *world) refuseLogin(n *simNode) {
+	w.counts["logins refused"]++
+	n.db.refusesLogin = w.now.Add(w.upTo(time.Minute))
 }
 
 // slowDown makes some promotions take longer than two leases.
-func (w *world) slowDown(r *wstep) {
+func (w *world) slowDown(r *runningStep) {
 	if w.eventful && w.faults && r.step.Op == ferryman.OpPromote && w.dice.IntN(4) == 0 {
-		w.struck["slow promotions"]++
+		w.counts["slow promotions"]++
 		r.ends = r.ends.Add(w.roll(20 * time.Second))
 	}
 }
 
 // showHealth adds defects, the synchronous set and refused logins to a status.
-func (w *world) showHealth(n *wnode, s *ferryman.ServiceStatus) {
+func (w *world) showHealth(n *simNode, s *ferryman.ServiceStatus) {
 	d, in := &n.db, &s.Instance
 	if w.namedSync {
 		s.Traits.Ops, in.SyncOf = append(slices.Clip(s.Traits.Ops), ferryman.OpSync), d.syncOf
@@ -78,7 +78,7 @@ func (w *world) showHealth(n *wnode, s *ferryman.ServiceStatus) {
 }
 
 // applyDefect lets an operation cure a server's defect, or returns why the defect makes it fail.
-func (w *world) applyDefect(n *wnode, st ferryman.Step) (fail string) {
+func (w *world) applyDefect(n *simNode, st ferryman.Step) (fail string) {
 	d := &n.db
 	switch op := st.Op; {
 	case d.defect == "":
@@ -102,15 +102,15 @@ func (w *world) applyDefect(n *wnode, st ferryman.Step) (fail string) {
 }
 
 // beginHistory starts a new history at a promotion. As in PostgreSQL, a restarted primary of the
-// kind that stops keeps its own, unless it has lost writes that another node received.
-func (w *world) beginHistory(n *wnode, epoch uint64) {
+// kind is the type of database that a world has.
+func (w *world) beginHistory(n *simNode, epoch uint64) {
 	d := &n.db
-	lost := slices.ContainsFunc(w.nodes, func(o *wnode) bool {
+	lost := slices.ContainsFunc(w.nodes, func(o *simNode) bool {
 		_, branched := o.db.past[d.history]
 		return branched || o.db.history == d.history && !prefix(o.db.log, d.log)
 	})
 	if w.kind == kindStops && d.began == d.history && !lost {
-		w.struck["histories kept"]++
+		w.counts["histories kept"]++
 		return
 	}
 	d.next(fmt.Sprintf("h%d.%d", epoch, d.start))
@@ -118,7 +118,7 @@ func (w *world) beginHistory(n *wnode, epoch uint64) {
 }
 
 // checkFailoverStart checks a decision to fail over from a primary that still holds its lease,
-// against what the leader knew.
+// stopBlockers returns the reasons not to stop a started data service.
 func (w *world) checkFailoverStart(d ferryman.Decision, outcomes []ferryman.Outcome) {
 	p := w.state.Primary
 	i := slices.IndexFunc(d.Moves, func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveBeginFailover })

@@ -22,15 +22,15 @@ type incidentType struct {
 	rate    int              // per 10,000 turns
 	scale   func(*world) int // the percentage of rate that a world has
 	hasNode bool
-	apply   func(*world, *wnode)
+	apply   func(*world, *simNode)
 }
 
-func onNode(name string, rate int, scale func(*world) int, apply func(*world, *wnode)) incidentType {
+func onNode(name string, rate int, scale func(*world) int, apply func(*world, *simNode)) incidentType {
 	return incidentType{name, rate, scale, true, apply}
 }
 
 func onCluster(name string, rate int, scale func(*world) int, apply func(*world)) incidentType {
-	return incidentType{name, rate, scale, false, func(w *world, _ *wnode) { apply(w) }}
+	return incidentType{name, rate, scale, false, func(w *world, _ *simNode) { apply(w) }}
 }
 
 func onlyIf(has func(*world) bool) func(*world) int {
@@ -126,7 +126,7 @@ var incidentTypes = slices.Concat([]incidentType{
 func versionChanges(rate int, versions ...string) (types []incidentType) {
 	for _, version := range versions {
 		types = append(types, onCluster("publish-version-"+version, rate, everywhere, func(w *world) {
-			w.struck["documents"]++
+			w.counts["documents"]++
 			w.doc.Database.Version = version
 			w.publish()
 		}))
@@ -137,7 +137,7 @@ func versionChanges(rate int, versions ...string) (types []incidentType) {
 // requests skip the checks of the command line, which the planner must repeat anyway.
 func requests(rate int, scale func(*world) int, hasNode bool, kinds ...ferryman.RequestKind) (types []incidentType) {
 	for _, kind := range kinds {
-		types = append(types, incidentType{"request-" + string(kind), rate, scale, hasNode, func(w *world, n *wnode) {
+		types = append(types, incidentType{"request-" + string(kind), rate, scale, hasNode, func(w *world, n *simNode) {
 			r := ferryman.Request{Kind: kind}
 			if hasNode {
 				r.Node = n.name

@@ -7,14 +7,11 @@ import (
 	"ferryman/agent/lease"
 )
 
-// wlease is what a host has of the lease: its clock, the holder in its agent,
-// the guard beside it and, should it lead, the granter.
-//
-// The granter is the real one. The holder has goroutines and timers of its own,
-// which would not replay; so its rules are written down here again: it counts
-// from when it sent; the guard answers before it asks and is armed before it
-// holds; what it lets go of accepts no writes, or needs no lease.
-type wlease struct {
+// leaseState is a host's clock, lease holder, guard and granter. The granter is the real one. The
+// real holder has goroutines and timers, so its rules are repeated here: it counts from when it
+// sent the request, holds a lease only once the guard is armed, and releases it only if the
+// database is read-only or needs no lease.
+type leaseState struct {
 	rate    float64 // how fast its clock runs, within a twenty-fifth of true
 	granter *lease.Granter
 	paused  bool
@@ -23,56 +20,56 @@ type wlease struct {
 	// What its own state says, which is older than what is committed.
 	knows    ferryman.State
 	informed bool // since it was started
-	leader   *wnode
+	leader   *simNode
 	leads    uint64 // the term that it believes to lead; zero for none
 
-	held  wheld
-	want  wwanted // as it was looked at last
-	armed bool    // as far as the agent knows
-	ask   int     // number of the renewal under way; zero for none
+	held  heldLease
+	want  wantedLease // as it was looked at last
+	armed bool        // as far as the agent knows
+	ask   int         // number of the renewal under way; zero for none
 	asked int
 	timer int // number of the look that comes next
 
 	bypassed int // promotions and unfences that ran without the lease
 	covered  int // how many of those had ended when the guard was last armed
 
-	guard wguard
+	guard guardState
 }
 
-// wheld is the lease that an agent holds; zero for none.
-type wheld struct {
+// heldLease is the lease that an agent holds; zero for none.
+type heldLease struct {
 	epoch  uint64
 	serial uint64
 	length time.Duration
 	until  time.Duration
 }
 
-type wwanted struct {
+type wantedLease struct {
 	known  bool
 	epoch  uint64
 	serial uint64
 	length time.Duration
 }
 
-// wguard is what outlives the agent. A guard that was killed has a standby,
-// which goes on with the same deadline.
-type wguard struct {
+// guardState is the watchdog that outlives the agent. If it is killed, its standby keeps the
+// deadline.
+type guardState struct {
 	epoch    uint64
 	deadline time.Duration // zero: none
 	out      bool          // paused, or killed and not yet followed
 	fenced   uint64        // the epoch that it fenced in place, until it is armed anew
 }
 
-// clock is the host's, which counts while it sleeps.
-func (w *world) clock(n *wnode) time.Duration {
+// clock returns the host's clock, which also runs during a suspension.
+func (w *world) clock(n *simNode) time.Duration {
 	return time.Duration(float64(w.now.Sub(begin)+time.Hour) * n.rate)
 }
 
-// own is how long a duration by the host's clock takes in truth.
-func own(n *wnode, d time.Duration) time.Duration { return time.Duration(float64(d)/n.rate) + 1 }
+// own converts a duration on the host's clock to true time.
+func own(n *simNode, d time.Duration) time.Duration { return time.Duration(float64(d)/n.rate) + 1 }
 
 // start starts the agent of a host.
-func (w *world) start(n *wnode) {
+func (w *world) start(n *simNode) {
 	if !w.launch(n) {
 		return
 	}
@@ -82,33 +79,32 @@ func (w *world) start(n *wnode) {
 	}
 	n.granter = lease.NewGranter(func() time.Duration { return w.clock(n) })
 	n.paused, n.missed, n.informed, n.leader, n.leads = false, nil, false, nil, 0
-	n.held, n.want, n.armed, n.ask = wheld{}, wwanted{}, true, 0
+	n.held, n.want, n.armed, n.ask = heldLease{}, wantedLease{}, true, 0
 	if w.leader == n {
 		w.leader = nil // it led before it was started
 	}
 }
 
-// ends ends the agent of a host.
-func (w *world) ends(n *wnode) {
-	w.forgets(n)
+func (w *world) killAgent(n *simNode) {
+	w.loseJournalTail(n)
 	n.crashAgent()
-	n.paused, n.missed, n.held = false, nil, wheld{}
+	n.paused, n.missed, n.held = false, nil, heldLease{}
 	w.guardReturns(n)
 }
 
-func (n *wnode) wanted() wwanted {
+func (n *simNode) wanted() wantedLease {
 	if !n.informed {
-		return wwanted{}
+		return wantedLease{}
 	}
-	x := wwanted{known: true}
+	x := wantedLease{known: true}
 	if p := n.knows.Primary; p.Node == n.id && p.Lease != nil {
 		x.epoch, x.serial, x.length = p.Epoch, p.Lease.Serial, p.Lease.Length.Std()
 	}
 	return x
 }
 
-// hold is one look of the holder.
-func (w *world) hold(n *wnode) {
+// hold runs one iteration of the lease holder.
+func (w *world) hold(n *simNode) {
 	if n.ask != 0 {
 		return
 	}
@@ -125,8 +121,8 @@ func (w *world) hold(n *wnode) {
 	}
 }
 
-// holdIn has the holder look again, unless it does before.
-func (w *world) holdIn(n *wnode, d time.Duration) {
+// holdIn schedules the holder's next iteration, replacing any earlier schedule.
+func (w *world) holdIn(n *simNode, d time.Duration) {
 	n.timer++
 	timer := n.timer
 	w.later(n, own(n, d), func() {
@@ -137,7 +133,7 @@ func (w *world) holdIn(n *wnode, d time.Duration) {
 }
 
 // renew gets a grant and arms the guard with it.
-func (w *world) renew(n *wnode, want wwanted) {
+func (w *world) renew(n *simNode, want wantedLease) {
 	n.asked++
 	ask := n.asked
 	n.ask = ask
@@ -173,7 +169,7 @@ func (w *world) renew(n *wnode, want wwanted) {
 		until := sent + length - ferryman.Allowance(length)
 		n.armed = true
 		bypassed := n.bypassed
-		arms := w.some(20 * time.Millisecond)
+		arms := w.upTo(20 * time.Millisecond)
 		if w.plant != heldUnarmed {
 			// What is on its way to the guard arrives, whatever becomes of the agent.
 			w.after(arms, func() { w.arm(n, want.epoch, until) })
@@ -185,39 +181,39 @@ func (w *world) renew(n *wnode, want wwanted) {
 			case w.clock(n) >= until:
 				done(retry)
 			default:
-				n.held, n.covered = wheld{want.epoch, want.serial, length, until}, bypassed
+				n.held, n.covered = heldLease{want.epoch, want.serial, length, until}, bypassed
 				w.later(n, own(n, until-w.clock(n)), func() { w.expire(n, until) })
-				w.struck["leases held"]++
+				w.counts["leases held"]++
 				done(length/5 - (w.clock(n) - began))
 			}
 		})
 	})
 }
 
-// expire is the agent's end of a lease that was not renewed.
-func (w *world) expire(n *wnode, until time.Duration) {
+// expire makes the agent kill its database if the lease was not renewed.
+func (w *world) expire(n *simNode, until time.Duration) {
 	if n.held.until != until {
 		return
 	}
 	w.log("the lease of %s runs out", n.name)
-	w.struck["leases expired"]++
+	w.counts["leases expired"]++
 	epoch := n.held.epoch
-	n.held = wheld{}
-	w.later(n, w.some(killing), func() {
+	n.held = heldLease{}
+	w.later(n, w.upTo(killing), func() {
 		if n.guard.fenced != epoch {
 			w.kill(n, epoch)
 		}
 	})
 }
 
-// holds tells whether the lease of that epoch is held now.
-func (w *world) holds(n *wnode, epoch uint64) bool {
+// holds reports whether the lease of that epoch is held now.
+func (w *world) holds(n *simNode, epoch uint64) bool {
 	return n.held.epoch == epoch && w.clock(n) < n.held.until
 }
 
-// release lets go of the lease, and of the guard once nothing needs it.
-func (w *world) release(n *wnode) {
-	n.held = wheld{}
+// release gives up the lease, and disarms the guard once that is safe.
+func (w *world) release(n *simNode) {
+	n.held = heldLease{}
 	if !n.armed {
 		return
 	}
@@ -233,7 +229,7 @@ func (w *world) release(n *wnode) {
 }
 
 // arm gives the guard its deadline.
-func (w *world) arm(n *wnode, epoch uint64, until time.Duration) {
+func (w *world) arm(n *simNode, epoch uint64, until time.Duration) {
 	if n.guard.out || !n.alive {
 		return
 	}
@@ -242,7 +238,7 @@ func (w *world) arm(n *wnode, epoch uint64, until time.Duration) {
 }
 
 // watch has the guard act at its deadline.
-func (w *world) watch(n *wnode) {
+func (w *world) watch(n *simNode) {
 	deadline := n.guard.deadline
 	if deadline == 0 {
 		return
@@ -258,7 +254,7 @@ func (w *world) watch(n *wnode) {
 			return
 		}
 		epoch := n.guard.epoch
-		w.after(w.some(killing), func() {
+		w.after(w.upTo(killing), func() {
 			if !n.alive || n.guard.out {
 				return
 			}
@@ -267,19 +263,18 @@ func (w *world) watch(n *wnode) {
 			}
 			if n.db.running {
 				w.log("the guard of %s kills its database", n.name)
-				w.struck["guards that killed"]++
+				w.counts["guards that killed"]++
 			}
 			w.kill(n, epoch)
 		})
 	})
 }
 
-// fenceInPlace is what the guard does shortly before the deadline: the database goes
-// on without its writes, and there is no deadline any more. Nothing gives them back
-// before the lease is renewed, which unheld sees to.
-func (w *world) fenceInPlace(n *wnode) {
+// fenceInPlace makes the database read-only shortly before the guard's deadline, and clears the
+// deadline.
+func (w *world) fenceInPlace(n *simNode) {
 	w.log("the guard of %s fences its database in place", n.name)
-	w.struck["fences in place"]++
+	w.counts["fences in place"]++
 	d := &n.db
 	d.wasWritableWhenFenced = d.writable || d.wasWritableWhenFenced && d.fenced > 0
 	d.named = d.named && n.guard.epoch <= d.epoch
@@ -292,30 +287,28 @@ func (w *world) fenceInPlace(n *wnode) {
 	n.guard.deadline = 0
 }
 
-// killing is how long a kill takes: with the time that a standby needs to take
-// over, it stays within the allowance of the shortest lease.
+// killing is the longest duration of a kill. Together with the takeover of a standby guard, it fits
+// into the allowance of the shortest lease.
 const killing = 40 * time.Millisecond
 
-// guardFails takes the guard away for a while. While it is paused its agent must
-// be able to act: agent and guard that are both paused beside a database that
-// goes on break the argument, and are no case of this world.
-func (w *world) guardFails(n *wnode, d time.Duration) {
+// guardFails disables the guard for a while. The agent must keep running, because the safety proof
+// assumes that one of the two can act.
+func (w *world) guardFails(n *simNode, d time.Duration) {
 	n.guard.out = true
 	w.after(d, func() { w.guardReturns(n) })
 }
 
-func (w *world) guardReturns(n *wnode) {
+func (w *world) guardReturns(n *simNode) {
 	if n.guard.out {
 		n.guard.out = false
 		w.watch(n)
 	}
 }
 
-// kill is what the guard, the agent and a fence do: the process ends, its marker
-// says that it is fenced, and what was started in between ends too.
-func (w *world) kill(n *wnode, epoch uint64) {
+// kill kills the database and writes its fence marker.
+func (w *world) kill(n *simNode, epoch uint64) {
 	was := n.db.running
-	w.dies(n)
+	w.killDatabase(n)
 	if d := &n.db; epoch >= d.epoch { // an older order says nothing of a newer primary
 		d.named = d.named && epoch == d.epoch
 		d.epoch, d.fenced = epoch, epoch
@@ -329,25 +322,24 @@ func (w *world) kill(n *wnode, epoch uint64) {
 	}
 }
 
-// dies ends the process of a database without its doing.
-func (w *world) dies(n *wnode) {
+// killDatabase crashes the database process.
+func (w *world) killDatabase(n *simNode) {
 	n.db.had = max(n.db.had, len(n.db.log))
-	w.tears(n)
-	n.db.lost = n.db.lost || w.volatile && n.db.running && w.copied(n)
+	w.loseUnsaved(n)
+	n.db.lost = n.db.lost || w.volatile && n.db.running && w.hasOtherCopy(n)
 	if n.db.lost {
 		w.noteDestroyed(n.db.log)
 	}
-	n.db.untold = n.db.untold || w.kind == kindStops && n.db.running && n.db.start%3 > 0
+	n.db.positionUnknown = n.db.positionUnknown || w.kind == kindStops && n.db.running && n.db.start%3 > 0
 	n.db.crashed = n.db.crashed || n.db.running
-	if w.kind != kindStops || n.db.untold {
-		n.db.there = time.Time{} // the leader may decide before the next turn notes this
+	if w.kind != kindStops || n.db.positionUnknown {
+		n.db.visibleSince = time.Time{} // the leader may decide before the next turn notes this
 	}
 	n.stopDB()
 }
 
-// copied tells that another has all that n could lose with its process: no
-// cluster survives the loss of the last copy.
-func (w *world) copied(n *wnode) bool {
+// hasOtherCopy reports whether another member has the data that n could lose.
+func (w *world) hasOtherCopy(n *simNode) bool {
 	for _, o := range w.nodes {
 		m, member := w.state.Members[o.id]
 		if o == n || !member || m.Want == ferryman.WantLeaving || !o.up() || o.gone || !o.db.initialised || o.db.lost || o.db.diverged || o.db.torn && !o.db.saved.initialised {

@@ -17,7 +17,7 @@ func (w *world) noteDestroyed(writes []int) {
 }
 
 // durableLog returns the writes that the database will have after its next start.
-func (d *wdb) durableLog() []int {
+func (d *database) durableLog() []int {
 	switch {
 	case d.lost:
 		return nil
@@ -28,7 +28,7 @@ func (d *wdb) durableLog() []int {
 }
 
 // checkWritable checks a database that begins to accept writes.
-func (w *world) checkWritable(n *wnode, st ferryman.Step) {
+func (w *world) checkWritable(n *simNode, st ferryman.Step) {
 	if w.disks || w.volatile || w.yielded {
 		w.forgive(n, nil, w.decidedAt[st.ID], w.ruledOutAt[st.ID], "accepts writes")
 	}
@@ -39,7 +39,7 @@ func (w *world) checkWritable(n *wnode, st ferryman.Step) {
 //
 // With required durability an unreachable holder is no excuse, unless a fault has destroyed one of
 // the write's copies: a node that has silently lost a write looks like one that never received it.
-func (w *world) forgive(to, failed *wnode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
+func (w *world) forgive(to, failed *simNode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
 	lost := missing(w.acked, to.db.log)
 	if len(lost) == 0 {
 		return
@@ -53,13 +53,13 @@ func (w *world) forgive(to, failed *wnode, decided time.Time, ruledOut []ferryma
 			w.violated("I2", "durability is required, but %s %s without %d acknowledged writes that %s has",
 				to.name, what, kept, o.name)
 		}
-		available := !o.db.there.IsZero() && decided.Sub(o.db.there) >= 4*time.Second && w.reportsPosition(o)
+		available := !o.db.visibleSince.IsZero() && decided.Sub(o.db.visibleSince) >= 4*time.Second && w.reportsPosition(o)
 		if kept := countHeld(lost, o.db.log); kept > 0 && available && o != failed && !slices.Contains(ruledOut, o.id) {
 			w.violated("I2", "%s %s without %d acknowledged writes that the reachable node %s has",
 				to.name, what, kept, o.name)
 		}
 	}
-	w.struck["writes lost with their disks"] += len(lost)
+	w.counts["writes lost with their disks"] += len(lost)
 	w.log("%s %s without %d acknowledged writes, which is excused", to.name, what, len(lost))
 	w.acked = missing(w.acked, lost)
 }

@@ -9,14 +9,14 @@ import (
 	"ferryman/agent/state"
 )
 
-// whost is a host that the api-server promised.
-type whost struct {
+// pendingHost is a host that the api-server promised.
+type pendingHost struct {
 	name string
 	at   time.Time
 	lost bool
 }
 
-// leaderEffect is what the leader does itself.
+// leaderEffect runs a step that the leader performs itself.
 func (w *world) leaderEffect(st ferryman.Step) ferryman.Outcome {
 	done := ferryman.Outcome{Step: st.ID, Status: ferryman.StatusDone}
 	fail := func(reason string) ferryman.Outcome {
@@ -85,7 +85,7 @@ func (w *world) quorum() bool {
 
 // provision is the api-server: the reference one, or one that only counts.
 func (w *world) provision(a ferryman.Args) {
-	w.struck["host requests"]++
+	w.counts["host requests"]++
 	if w.kind == kindRoles {
 		w.destroy(a.Lost)
 		defer func(before int) { w.promiseRoles(a, len(w.hosts)-before) }(len(w.hosts))
@@ -94,7 +94,7 @@ func (w *world) provision(a ferryman.Args) {
 	if w.minimal {
 		running = 0 // it counts what runs, not what it has promised
 	}
-	var alive []*wnode
+	var alive []*simNode
 	for _, n := range w.nodes {
 		if n.alive && !n.gone {
 			running++
@@ -106,7 +106,7 @@ func (w *world) provision(a ferryman.Args) {
 			for _, n := range alive {
 				if n.name == name {
 					n.gone = true
-					w.crashes(n)
+					w.powerOff(n)
 					running--
 				}
 			}
@@ -118,9 +118,9 @@ func (w *world) provision(a ferryman.Args) {
 		return
 	}
 	for ; running < a.Total; running++ {
-		h := whost{name: fmt.Sprintf("n%d", w.made+len(w.hosts)+1), at: w.now.Add(time.Duration(w.rng.IntN(6000)) * time.Millisecond), lost: w.faults && w.rng.IntN(6) == 0}
+		h := pendingHost{name: fmt.Sprintf("n%d", w.made+len(w.hosts)+1), at: w.now.Add(time.Duration(w.rng.IntN(6000)) * time.Millisecond), lost: w.faults && w.rng.IntN(6) == 0}
 		if h.lost {
-			w.struck["lost hosts"]++
+			w.counts["lost hosts"]++
 			h.at = w.now.Add(20 * time.Second)
 		}
 		w.hosts = append(w.hosts, h)
@@ -130,7 +130,7 @@ func (w *world) provision(a ferryman.Args) {
 
 // arrive starts promised hosts, and lets running newcomers join.
 func (w *world) arrive() {
-	var later []whost
+	var later []pendingHost
 	for _, h := range w.hosts {
 		switch {
 		case w.now.Before(h.at):
@@ -156,13 +156,13 @@ func (w *world) arrive() {
 
 // departed ends a node that left while it was away, as its agent does when it
 // asks to join.
-func (w *world) departed(n *wnode) bool {
+func (w *world) departed(n *simNode) bool {
 	if !slices.Contains(w.state.Departed, n.id) {
 		return false
 	}
 	if n.up() {
 		n.gone = true
-		w.crashes(n)
+		w.powerOff(n)
 	}
 	return true
 }

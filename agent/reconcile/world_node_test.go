@@ -9,9 +9,9 @@ import (
 	"ferryman"
 )
 
-// wnode is a host of the simulated world: an agent with its journal, and a
-// database process. Its disk outlives both.
-type wnode struct {
+// simNode is a host with an agent, its journal and a database process. Its disk outlives both
+// processes.
+type simNode struct {
 	id   ferryman.NodeID
 	name string
 
@@ -23,28 +23,28 @@ type wnode struct {
 	wakes     time.Time // when a stopped agent or host comes back; zero: never
 	gone      bool      // removed for good
 	destroyed bool      // gone because of a fault
-	exiting   bool      // down because of us
+	exiting   bool      // down because of Ferryman
 	restarts  uint64    // restart generation of the running agent
 	pending   uint64    // what the next start of the agent reports
 
 	staged  []string
 	journal map[uint64]ferryman.Outcome
-	running map[string]*wstep // by service lane
-	runs    map[uint64]int    // effects of each step
-	db      wdb
+	running map[string]*runningStep // by service lane
+	runs    map[uint64]int          // effects of each step
+	db      database
 	polls   int // good polls under the present leader
-	wlease
-	wagent
-	wplaced
+	leaseState
+	agentReleases
+	hostServices
 }
 
-type wstep struct {
+type runningStep struct {
 	step ferryman.Step
 	ends time.Time
 	fail string
 }
 
-type wdb struct {
+type database struct {
 	running, initialised  bool
 	stopped               bool // by a step
 	selected, launched    ferryman.Target
@@ -65,22 +65,22 @@ type wdb struct {
 	stalled               bool      // a script keeps it from receiving anything
 	wasWritableWhenFenced bool
 	hung                  bool           // the process is there and does nothing
-	named                 bool           // whose epoch it is, is known: it was promoted or follows under it
+	named                 bool           // it was promoted or made a replica in its epoch
 	lost                  bool           // its data ended with the process
 	had                   int            // the most it held as the primary
 	past                  map[string]int // where the histories before ended
-	ending                bool           // fenced, where that stops it, and not down yet
-	untold                bool           // it is down, and its disk does not tell how far it came
+	ending                bool           // a fence is shutting it down
+	positionUnknown       bool           // it is down, and its position cannot be read
 	crashed               bool           // since it was started last
-	wkept
-	whealth
+	storage
+	healthState
 }
 
-func (n *wnode) address() string { return n.name + ":5000" }
+func (n *simNode) address() string { return n.name + ":5000" }
 
-func (n *wnode) up() bool { return n.alive && n.agent && !n.cut && !n.paused }
+func (n *simNode) up() bool { return n.alive && n.agent && !n.cut && !n.paused }
 
-func (n *wnode) stopDB() {
+func (n *simNode) stopDB() {
 	n.db.running, n.db.writable, n.db.streaming, n.db.hung, n.db.role, n.db.following = false, false, false, false, "", ""
 	n.db.ending = false
 	for _, p := range n.procs {
@@ -89,29 +89,29 @@ func (n *wnode) stopDB() {
 	n.db.wasWritableWhenFenced = false
 }
 
-func (n *wnode) crashHost() {
+func (n *simNode) crashHost() {
 	n.alive, n.db.stopped, n.db.begun = false, false, false
 	n.crashAgent()
 	n.stopDB()
 }
 
-// crashAgent loses what was in the middle; the journal knows that it began.
-func (n *wnode) crashAgent() {
+// crashAgent interrupts the running steps.
+func (n *simNode) crashAgent() {
 	n.agent = false
-	n.running = map[string]*wstep{}
+	n.running = map[string]*runningStep{}
 }
 
-func (n *wnode) startAgent() {
+func (n *simNode) startAgent() {
 	n.alive, n.agent, n.exiting, n.wakes = true, true, false, time.Time{}
 	n.bootID++
 	n.db.place, n.db.before = ferryman.Place{}, nil
 	n.restarts = n.pending
 }
 
-func (n *wnode) status() ferryman.NodeStatus {
-	d := &n.db // what it says of one that is down was so when it was seen last
+func (n *simNode) status() ferryman.NodeStatus {
+	d := &n.db // a stopped database keeps its last observed values
 	st := ferryman.NodeStatus{ID: n.id, Name: n.name, BootID: fmt.Sprint(n.bootID), Staged: slices.Clone(n.staged)}
-	n.shown(n.restarts, &st)
+	n.showAgent(n.restarts, &st)
 	in := ferryman.Instance{Running: d.running, Initialised: d.initialised, Role: d.role, Writable: d.writable, Fenced: d.fenced > 0,
 		Epoch:   max(d.epoch, d.fenced), // as in dbhooks.Marker, a fence raises the epoch
 		History: d.history, Position: uint64(len(d.log)), Before: d.before, Following: d.following, Streaming: d.streaming, Diverged: d.diverged, Healthy: d.running && !d.diverged}
@@ -122,27 +122,27 @@ func (n *wnode) status() ferryman.NodeStatus {
 	if d.begun {
 		started = fmt.Sprint(d.start)
 	}
-	st.Services = []ferryman.ServiceStatus{{Service: wservice(n), Traits: wtraits, Instance: in,
+	st.Services = []ferryman.ServiceStatus{{Service: serviceOf(n), Traits: replicatedTraits, Instance: in,
 		Unit: ferryman.UnitState{Active: d.running, StartID: started}, Selected: d.selected, Launched: d.launched}}
 	return st
 }
 
-var wtraits = ferryman.Traits{Primaries: 1, Ops: []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence,
+var replicatedTraits = ferryman.Traits{Primaries: 1, Ops: []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence,
 	ferryman.OpUnfence, ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight}}
 
-func wservice(n *wnode) ferryman.Service {
+func serviceOf(n *simNode) ferryman.Service {
 	return ferryman.Service{Slot: "db", Engine: "demodb", Address: n.address()}
 }
 
 // run is RunStep: it starts the attempt or returns its record.
-func (w *world) run(n *wnode, st ferryman.Step) {
+func (w *world) run(n *simNode, st ferryman.Step) {
 	if _, done := n.journal[st.ID]; done && w.plant != noJournal || w.raft[n.id] == "" {
-		return // what is not in the group cannot read the step in its own state
+		return // a node outside the Raft group cannot read the step
 	}
 	if r := n.running[laneOf(st)]; r != nil {
 		return
 	}
-	r := &wstep{step: st, ends: w.now.Add(time.Duration(w.rng.IntN(int(w.opTime))) + time.Millisecond)}
+	r := &runningStep{step: st, ends: w.now.Add(time.Duration(w.rng.IntN(int(w.opTime))) + time.Millisecond)}
 	if w.faults && w.rng.IntN(40) == 0 && st.Op != ferryman.OpExit && st.Op != ferryman.OpDepart {
 		r.fail = "an injected failure"
 	}
@@ -150,19 +150,19 @@ func (w *world) run(n *wnode, st ferryman.Step) {
 	n.running[laneOf(st)] = r
 	w.log("%s begins step %d: %s %s", n.name, st.ID, st.Op, st.Args.Version)
 	if w.auto {
-		w.hear(n) // it waits for the intent
+		w.deliverState(n) // it waits for the intent
 		w.after(r.ends.Sub(w.now), func() { w.finish(n) })
 	}
 	if w.kind == kindGroups {
-		w.asksAgain(n, r)
+		w.recheckStop(n, r)
 	} else if st.Op == ferryman.OpStop {
-		n.db.stopped = n.db.streaming || n.db.writable // what served is down because of us
+		n.db.stopped = n.db.streaming || n.db.writable // it counts against maxUnavailable
 	}
-	w.struck["steps"]++
+	w.counts["steps"]++
 }
 
-// finish carries out what ran to its end.
-func (w *world) finish(n *wnode) {
+// finish completes the steps of n whose time has come.
+func (w *world) finish(n *simNode) {
 	for _, lane := range slices.Sorted(maps.Keys(n.running)) {
 		r := n.running[lane]
 		if w.now.Before(r.ends) || !n.alive || !n.agent || n.paused {
@@ -172,7 +172,7 @@ func (w *world) finish(n *wnode) {
 		if fail == "" {
 			result, fail, wait = w.effect(n, r.step)
 		} else {
-			w.struck["failed steps"]++
+			w.counts["failed steps"]++
 		}
 		if wait {
 			if r.step.Deadline.Std() > 0 && w.now.Sub(w.lastProgress(n, r.step)) > r.step.Deadline.Std() {
@@ -207,14 +207,14 @@ func (w *world) finish(n *wnode) {
 				n.stopDB()
 				n.gone = true
 			}
-			w.ends(n)
+			w.killAgent(n)
 			return
 		}
 	}
 }
 
-// effect is what an operation does to the world; wait means not yet.
-func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+// effect applies a step to its node. Wait means that the step cannot finish yet.
+func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
 	d := &n.db
 	if st.Args.Backup != nil {
 		res, fail = w.backupEffect(n, st)
@@ -233,9 +233,9 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 	case st.Op == ferryman.OpFence && st.Args.Kill:
 		w.kill(n, st.Args.Epoch)
 		return res, "", false
-	case st.Op.ByEngine() && !d.running && !st.Args.Force && !(w.kind == kindStops && answersDown(st)):
+	case st.Op.ByEngine() && !d.running && !st.Args.Force && !(w.kind == kindStops && worksWhenStopped(st)):
 		return res, "the database does not run", false
-	case st.Op.ByEngine() && (d.hung || w.loading(n)), w.unheld(n, st):
+	case st.Op.ByEngine() && (d.hung || w.loading(n)), w.awaitsLease(n, st):
 		return res, "", true
 	case w.kind == kindStops && st.Op == ferryman.OpFence:
 		return w.fenceStops(n, st)
@@ -267,7 +267,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		if w.bad[d.selected.Version] == "start" {
 			return res, "the process ended at once", false
 		}
-		d.untold = false
+		d.positionUnknown = false
 		d.running, d.stopped, d.launched, d.launchedOnce, d.role = true, false, d.selected, true, ferryman.RoleReplica
 		d.start++
 		d.begun = true
@@ -277,7 +277,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 		if w.plant == wakesWriting && d.fenced > 0 && d.held == d.epoch {
 			d.writable, d.role = true, ferryman.RolePrimary
 		}
-		w.loadsDisk(n)
+		w.loadData(n)
 		d.dies = time.Time{}
 		if w.bad[d.selected.Version] == "crash" {
 			d.dies = w.now.Add(time.Duration(200+w.rng.IntN(700)) * time.Millisecond)
@@ -316,7 +316,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 				res.SetAside = "aside"
 			}
 			d.log, d.initialised, d.diverged, d.history, d.past = slices.Clone(src.db.log), true, false, src.db.history, src.db.past
-			d.role, d.following, d.streaming = ferryman.RoleReplica, "", false // nor does it go on with whom it followed
+			d.role, d.following, d.streaming = ferryman.RoleReplica, "", false // a clone also ends replication
 			n.save()
 		}
 		if d.standby = st.Args.Standby; d.standby { // the engine does not wait for the other site
@@ -352,7 +352,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 			}
 		}
 	case ferryman.OpPreflight:
-		res = w.answer(n, st)
+		res = w.preflight(n, st)
 	case ferryman.OpVerify:
 		if st.Args.Version != "" && d.launched.Version != st.Args.Version {
 			return res, "another version", false
@@ -368,7 +368,7 @@ func (w *world) effect(n *wnode, st ferryman.Step) (res ferryman.Result, fail st
 
 // stream copies from the primary that the node follows, as far as it can reach
 // it. A replica may lag behind although it streams.
-func (w *world) stream(n *wnode) {
+func (w *world) stream(n *simNode) {
 	d := &n.db
 	d.streaming = false
 	if !d.running || d.hung || d.following == "" || !n.alive || n.cut || w.loading(n) || d.defect.preventsStream() {
@@ -380,14 +380,14 @@ func (w *world) stream(n *wnode) {
 	}
 	if !prefix(d.log, src.db.log) {
 		if d.diverged = !w.resyncs; d.diverged || src.db.role != ferryman.RolePrimary {
-			return // one that was not promoted yet gives no copies
+			return // only a primary serves a full resync
 		}
-		w.replaces(n, src)
+		w.noteResync(n, src)
 		d.log = slices.Clone(src.db.log)
 	}
 	if w.faults && w.rng.IntN(30) == 0 {
 		d.lags = w.now.Add(time.Duration(w.rng.IntN(6000)) * time.Millisecond)
-		w.struck["lagging replicas"]++
+		w.counts["lagging replicas"]++
 	}
 	if d.history, d.past, d.streaming = src.db.history, src.db.past, true; !d.stalled && (!w.faults || !w.now.Before(d.lags)) {
 		d.log = slices.Clip(src.db.log) // entries are never modified
@@ -397,7 +397,7 @@ func (w *world) stream(n *wnode) {
 func prefix(a, b []int) bool { return len(a) <= len(b) && slices.Equal(a, b[:len(a)]) }
 
 // outcomes returns the journal records that a node reports: those of open and of recent steps.
-func (w *world) outcomes(n *wnode) (out []ferryman.Outcome) {
+func (w *world) outcomes(n *simNode) (out []ferryman.Outcome) {
 	for i := range w.state.Ledger {
 		st := &w.state.Ledger[i]
 		if st.Outcome != nil && st.ID+3 < w.state.LastStep {

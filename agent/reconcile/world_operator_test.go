@@ -27,7 +27,7 @@ func (w *world) request(r ferryman.Request) bool {
 	r.By = "an operator"
 	accepted := w.leader != nil && w.ask(r)
 	if accepted {
-		w.struck["requests"]++
+		w.counts["requests"]++
 	}
 	return accepted
 }
@@ -80,7 +80,7 @@ func (w *world) answerHalt() {
 		if q, ok := w.state.Quarantined[pp.To.Release.Digest()]; ok {
 			r = ferryman.Request{Kind: ferryman.RequestLift, Release: q.Key}
 		}
-		w.struck["halts answered"]++
+		w.counts["halts answered"]++
 		if !w.request(r) {
 			w.violated("operator", "a halted rollout refuses %s", r.Kind)
 		}
@@ -101,7 +101,7 @@ func (w *world) answerFailoverWait() {
 	if w.now.Sub(w.askedSince) < consentDelay || !w.isDead(w.primary()) {
 		return
 	}
-	destroyed := len(w.damaged) > 0 || slices.ContainsFunc(w.nodes, func(n *wnode) bool { return n.destroyed })
+	destroyed := len(w.damaged) > 0 || slices.ContainsFunc(w.nodes, func(n *simNode) bool { return n.destroyed })
 	if !destroyed && w.bad[w.primary().db.selected.Version] == "" && !w.state.IsSuperseded(w.primary().id) {
 		w.violated("operator", "no data were destroyed, but a failover needs consent:%s", w.describeWaits())
 	}

@@ -7,21 +7,19 @@ import (
 	"ferryman/upgrade"
 )
 
-// asksAgain is the moment at which a service is about to be stopped: its agent reads once more
-// what speaks against it.
-func (w *world) asksAgain(n *wnode, r *wstep) {
+// recheckStop fails a stop that has blockers when it begins, as the runner does.
+func (w *world) recheckStop(n *simNode, r *runningStep) {
 	if r.step.Op != ferryman.OpStop || r.fail != "" {
 		return
 	}
-	if why := w.against(n, n.proc(r.step.Service)); len(why) > 0 {
-		w.struck["stops refused"]++
+	if why := w.stopBlockers(n, n.proc(r.step.Service)); len(why) > 0 {
+		w.counts["stops refused"]++
 		r.fail = "it must not be stopped now: " + why[0]
 	}
 }
 
-// stops ends a service for a step, and holds that against what must not be: no group is without
-// a member because of us.
-func (w *world) stops(n *wnode, p *wproc, st ferryman.Step) {
+// stopService runs a stop, and checks that it leaves the service's group a member.
+func (w *world) stopService(n *simNode, p *process, st ferryman.Step) {
 	was := p.started
 	p.ends()
 	p.stopped = was
@@ -37,12 +35,12 @@ func (w *world) stops(n *wnode, p *wproc, st ferryman.Step) {
 	w.violated("groups", "%s of %s was stopped, and group %s has no member that is started", p.tier, n.name, n.group)
 }
 
-// shortOf tells that a service is down because of us.
-func (n *wnode) shortOf() bool {
-	return slices.ContainsFunc(n.procs, func(p *wproc) bool { return p.stopped && !p.running })
+// hasStoppedService reports whether Ferryman has taken one of n's services down.
+func (n *simNode) hasStoppedService() bool {
+	return slices.ContainsFunc(n.procs, func(p *process) bool { return p.stopped && !p.running })
 }
 
-// checkGroups is what must hold of groups and zones at any time.
+// checkGroups checks how many services of a group, and how many zones, Ferryman has taken down.
 func (w *world) checkGroups() {
 	if w.kind != kindGroups {
 		return
@@ -50,7 +48,7 @@ func (w *world) checkGroups() {
 	down, zones := map[string]int{}, map[string]bool{}
 	for id, m := range w.state.Members {
 		n := w.byID(id)
-		if m.Want == ferryman.WantLeaving || !n.alive || !n.shortOf() {
+		if m.Want == ferryman.WantLeaving || !n.alive || !n.hasStoppedService() {
 			continue
 		}
 		zones[n.zone] = true
@@ -60,7 +58,7 @@ func (w *world) checkGroups() {
 	}
 	for g, services := range down {
 		if services > 1 {
-			w.violated("groups", "%d services of group %s are down because of us", services, g)
+			w.violated("groups", "%d services of group %s are down because of Ferryman", services, g)
 		}
 	}
 	if len(zones) > 1 {
@@ -68,15 +66,15 @@ func (w *world) checkGroups() {
 	}
 }
 
-// intends holds the steps that were just committed against what the leader knew.
-func (w *world) intends(before ferryman.State) {
+// checkNewSteps checks the steps just committed against the leader's view.
+func (w *world) checkNewSteps(before ferryman.State) {
 	if w.kind != kindGroups {
 		return
 	}
 	if r := w.state.Rollout; r != nil {
 		for id, pg := range r.Passages {
 			if began := before.Rollout == nil || before.Rollout.Passages[id].Began != pg.Began; began && pg.Part == ferryman.PartDatabase {
-				w.inOrder(id, pg)
+				w.checkTierOrder(id, pg)
 			}
 		}
 	}
@@ -100,7 +98,7 @@ func (w *world) intends(before ferryman.State) {
 		}
 		for id, m := range w.state.Members {
 			o := w.view.Nodes[id]
-			if w.byID(id).never() {
+			if w.byID(id).isNew() {
 				continue // a newcomer leaves nobody short
 			}
 			ok, why := o.Status.Healthy()
@@ -114,21 +112,21 @@ func (w *world) intends(before ferryman.State) {
 	}
 }
 
-// never tells that a host has not run all of its services yet.
-func (n *wnode) never() bool {
-	return slices.ContainsFunc(n.procs, func(p *wproc) bool { return !p.served })
+// isNew reports whether a host has not run all of its services yet.
+func (n *simNode) isNew() bool {
+	return slices.ContainsFunc(n.procs, func(p *process) bool { return !p.served })
 }
 
-// inOrder holds a passage that begins against the order of tiers, over the whole cluster.
-func (w *world) inOrder(id ferryman.NodeID, pg ferryman.Passage) {
-	tier := slices.Index(wtiers, pg.Service)
+// checkTierOrder checks that a node update does not begin before those of earlier tiers.
+func (w *world) checkTierOrder(id ferryman.NodeID, pg ferryman.Passage) {
+	tier := slices.Index(tierOrder, pg.Service)
 	for other, m := range w.state.Members {
 		o := w.view.Nodes[other]
 		if !o.Reachable || m.Want == ferryman.WantLeaving {
 			continue
 		}
 		for _, svc := range o.Status.Services {
-			if slices.Index(wtiers, svc.Tier) < tier && svc.Instance.Running && !upgrade.Runs(svc, pg.Goal.Target) {
+			if slices.Index(tierOrder, svc.Tier) < tier && svc.Instance.Running && !upgrade.Runs(svc, pg.Goal.Target) {
 				w.violated("tiers", "%s of %s is carried before %s of %s, which runs %s (restart %d) and not %s (restart %d)", pg.Service, w.byID(id).name,
 					svc.Slot, m.Name, svc.Instance.Version, svc.Launched.RestartGeneration, pg.Goal.Target.Version, pg.Goal.Target.RestartGeneration)
 			}
@@ -136,8 +134,8 @@ func (w *world) inOrder(id ferryman.NodeID, pg ferryman.Passage) {
 	}
 }
 
-// unsettledOn says what one host lacks.
-func (w *world) unsettledOn(n *wnode, reverted bool) string {
+// unsettledOn returns how a host differs from the desired state, or "".
+func (w *world) unsettledOn(n *simNode, reverted bool) string {
 	if !n.up() {
 		return n.name + " does not run"
 	}
@@ -160,7 +158,7 @@ func (w *world) anyNodeInService() bool {
 		writable := slices.ContainsFunc(seen.Status.Services, func(s ferryman.ServiceStatus) bool {
 			return s.Instance.Writable
 		})
-		if m.Want != ferryman.WantLeaving && !m.Witness && !w.byID(id).never() && (healthy || writable || !seen.Reachable) {
+		if m.Want != ferryman.WantLeaving && !m.Witness && !w.byID(id).isNew() && (healthy || writable || !seen.Reachable) {
 			return true
 		}
 	}

@@ -8,19 +8,19 @@ import (
 
 // switchOverByHand shuts the primary of a paused cluster down and promotes n. The operator is
 // careful: n has every write, and all agents are idle and know of the pause.
-func (w *world) switchOverByHand(n *wnode) {
+func (w *world) switchOverByHand(n *simNode) {
 	old := w.primary()
 	if w.state.Unmanaged == nil || old == nil || !old.db.writable || old.db.hung || len(w.asks) > 0 {
 		return
 	}
-	busy := slices.ContainsFunc(w.state.Ledger, ferryman.Step.Open) || slices.ContainsFunc(w.nodes, func(o *wnode) bool {
+	busy := slices.ContainsFunc(w.state.Ledger, ferryman.Step.Open) || slices.ContainsFunc(w.nodes, func(o *simNode) bool {
 		return !o.gone && (!o.up() || len(o.running) > 0 || w.auto && (o.knows.Unmanaged == nil || o.armed))
 	})
 	active := w.state.Members[n.id].Want == ferryman.WantActive && !w.state.IsSuperseded(n.id)
 	if w.stream(n); busy || !active || !n.db.streaming || !slices.Equal(n.db.log, old.db.log) {
 		return
 	}
-	w.struck["switchovers by hand"]++
+	w.counts["switchovers by hand"]++
 	old.save()
 	old.stopDB()
 	d := &n.db
@@ -33,7 +33,7 @@ func (w *world) switchOverByHand(n *wnode) {
 
 // resumeManagement is `ferryman resume`, which needs an answer from every host that still exists.
 func (w *world) resumeManagement() {
-	if w.state.Unmanaged == nil || w.proposing || slices.ContainsFunc(w.nodes, func(n *wnode) bool { return !n.gone && !n.up() }) {
+	if w.state.Unmanaged == nil || w.proposing || slices.ContainsFunc(w.nodes, func(n *simNode) bool { return !n.gone && !n.up() }) {
 		return
 	}
 	r := ferryman.Request{Kind: ferryman.RequestManage}
@@ -41,7 +41,7 @@ func (w *world) resumeManagement() {
 		r.Node, r.Resume.History = n.name, n.db.history
 	}
 	if w.request(r) {
-		w.struck["pauses ended"]++
+		w.counts["pauses ended"]++
 		w.promotedByHand = nil
 	}
 }

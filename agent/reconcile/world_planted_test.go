@@ -37,7 +37,7 @@ var plantedBugs = []plantedBug{
 	{countsFromAnswer, "I1", kindReplicas, isAutomatic, (*world).isolateAfterSlowGrant},
 	{noWait, "I1", kindReplicas, isAutomatic, nil},
 	{promoteUnheld, "I1", kindReplicas, isAutomatic, (*world).isolateDuringPromotion},
-	{heldUnarmed, "I1", kindReplicas, isAutomatic, func(w *world) { w.ends(w.primary()) }},
+	{heldUnarmed, "I1", kindReplicas, isAutomatic, func(w *world) { w.killAgent(w.primary()) }},
 	{revives, "I1", kindReplicas, isAutomatic, func(w *world) { w.primary().db.hung, w.primary().cut = true, true }},
 	{givenAfterFence, "I1", kindReplicas, isAutomatic, (*world).unfenceAfterGuardFence},
 	{trustsBypass, "I1", kindReplicas, isAutomatic, (*world).unfenceBeforeEnforcement},
@@ -116,10 +116,10 @@ func (b plantedBug) run(seed uint64, plant bug) error {
 	})
 }
 
-func (w *world) primary() *wnode { return w.byID(w.state.Primary.Node) }
+func (w *world) primary() *simNode { return w.byID(w.state.Primary.Node) }
 
-func (w *world) replicas() []*wnode {
-	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *wnode) bool { return !n.db.streaming })
+func (w *world) replicas() []*simNode {
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *simNode) bool { return !n.db.streaming })
 }
 
 // runUntil stops within a few milliseconds of the moment at which done becomes true.
@@ -135,7 +135,7 @@ func (w *world) runUntil(done func() bool) {
 }
 
 // awaitStep returns the step for op once n has begun to run it.
-func (w *world) awaitStep(n *wnode, op ferryman.Op) (r *wstep) {
+func (w *world) awaitStep(n *simNode, op ferryman.Op) (r *runningStep) {
 	w.runUntil(func() bool {
 		r = n.running["db"]
 		return r != nil && r.step.Op == op
@@ -144,7 +144,7 @@ func (w *world) awaitStep(n *wnode, op ferryman.Op) (r *wstep) {
 }
 
 // prolong keeps the running steps for op from finishing within the next two seconds.
-func (w *world) prolong(op ferryman.Op, nodes ...*wnode) {
+func (w *world) prolong(op ferryman.Op, nodes ...*simNode) {
 	for _, n := range nodes {
 		if r := n.running["db"]; r != nil && r.step.Op == op {
 			r.ends = w.now.Add(2 * time.Second)
@@ -185,7 +185,7 @@ func (w *world) restartBesideStarting() {
 	group := w.state.Topology.Groups()[0]
 	n := w.byID(group[0].Node)
 	p := n.proc(tierData)
-	w.falls(n, p, "crashes")
+	w.crashService(n, p, "crashes")
 	w.runUntil(func() bool { return p.running })
 	p.started, p.recovery = false, time.Hour
 	w.ask(ferryman.Request{Kind: ferryman.RequestRestartNode, Node: group[1].Host, By: "an operator"})
@@ -209,7 +209,7 @@ func (w *world) upgradeDelayedReplica() {
 
 func (w *world) loseReplica() {
 	n := w.replicas()[0]
-	w.crashes(n)
+	w.powerOff(n)
 	n.gone = true
 	w.settle()
 }
@@ -218,7 +218,7 @@ func (w *world) isolatePrimaryWithLeader() {
 	w.growToFive()
 	for _, n := range w.replicas() {
 		if n != w.leader {
-			w.block(time.Minute, [2]*wnode{n, w.leader}, [2]*wnode{n, w.primary()})
+			w.block(time.Minute, [2]*simNode{n, w.leader}, [2]*simNode{n, w.primary()})
 		}
 	}
 }
@@ -281,7 +281,7 @@ func (w *world) failOverTwice() {
 	}
 	w.awaitSuccessor(first)
 	w.runFor(5 * time.Second)
-	w.crashes(w.primary())
+	w.powerOff(w.primary())
 	first.cut = false
 }
 
@@ -291,7 +291,7 @@ func (w *world) renewDuringSlowCommit() {
 	w.runUntil(func() bool { return w.seen != 0 })
 	w.commitDelay = 0
 	w.runUntil(func() bool { return w.state.Failover != nil })
-	w.ends(n)
+	w.killAgent(n)
 }
 
 // writeDuringFailover lets a hung primary recover and commit before its lease expires.
@@ -302,13 +302,13 @@ func (w *world) writeDuringFailover() {
 	w.runUntil(func() bool { return w.state.Failover != nil })
 	n.db.hung, behind.db.stalled = false, true
 	w.write()
-	w.crashes(n)
+	w.powerOff(n)
 }
 
 func (w *world) failOverBesideStalled() {
 	w.replicas()[0].db.stalled = true
 	w.runFor(3 * time.Second)
-	w.crashes(w.primary())
+	w.powerOff(w.primary())
 }
 
 // failOverDuringExclusion loses the primary before it has stopped counting a restricted replica.
@@ -322,7 +322,7 @@ func (w *world) failOverDuringExclusion() {
 	}
 	replicas[1].db.stalled = true
 	w.write()
-	w.crashes(n)
+	w.powerOff(n)
 	replicas[1].db.stalled = false
 }
 
@@ -348,7 +348,7 @@ func (w *world) revertPrimaryBesideStopped() {
 
 func (w *world) loadSlowly() {
 	n := w.primary()
-	w.dies(n)
+	w.killDatabase(n)
 	n.db.loads = w.now.Add(40 * time.Second)
 }
 
@@ -359,7 +359,7 @@ func (w *world) fillPrimaryDisk() {
 
 func (w *world) promoteSlowly() {
 	w.eventful = true // a read-only primary then reports that it is unhealthy
-	w.dies(w.primary())
+	w.killDatabase(w.primary())
 	w.awaitStep(w.primary(), ferryman.OpPromote).ends = w.now.Add(20 * time.Second)
 }
 

@@ -5,41 +5,40 @@ import (
 	"time"
 )
 
-// wevent is something that happens at an instant between two turns.
-type wevent struct {
+// queuedEvent is an action between two turns.
+type queuedEvent struct {
 	at time.Time
-	no int // of equal instants the one that was told first
+	no int // orders events of the same time
 	do func()
 }
 
-// wqueue is a heap of what is still to happen.
-type wqueue []wevent
+// eventQueue is a heap of future events.
+type eventQueue []queuedEvent
 
-func (q wqueue) Len() int { return len(q) }
-func (q wqueue) Less(i, j int) bool {
+func (q eventQueue) Len() int { return len(q) }
+func (q eventQueue) Less(i, j int) bool {
 	if !q[i].at.Equal(q[j].at) {
 		return q[i].at.Before(q[j].at)
 	}
 	return q[i].no < q[j].no
 }
-func (q wqueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
-func (q *wqueue) Push(x any)   { *q = append(*q, x.(wevent)) }
-func (q *wqueue) Pop() any {
+func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
+func (q *eventQueue) Push(x any)   { *q = append(*q, x.(queuedEvent)) }
+func (q *eventQueue) Pop() any {
 	old := *q
 	e := old[len(old)-1]
 	*q = old[:len(old)-1]
 	return e
 }
 
-// after has something happen, whoever lives by then.
+// after schedules an action, whether or not any agent is running then.
 func (w *world) after(d time.Duration, do func()) {
 	w.told++
-	heap.Push(&w.queue, wevent{w.now.Add(max(d, 0)), w.told, do})
+	heap.Push(&w.queue, queuedEvent{w.now.Add(max(d, 0)), w.told, do})
 }
 
-// later has the agent that runs on n now do something. One that has ended by
-// then does not, and one that is paused does it when it goes on.
-func (w *world) later(n *wnode, d time.Duration, do func()) {
+// later schedules an action of n's current agent. A restart cancels it, and a suspension delays it.
+func (w *world) later(n *simNode, d time.Duration, do func()) {
 	boot := n.bootID
 	w.after(d, func() {
 		switch {
@@ -52,27 +51,26 @@ func (w *world) later(n *wnode, d time.Duration, do func()) {
 	})
 }
 
-// pass lets time go on to an instant, event by event.
+// pass advances the time and runs the events that are due.
 func (w *world) pass(to time.Time) {
 	for len(w.queue) > 0 && !w.queue[0].at.After(to) {
-		e := heap.Pop(&w.queue).(wevent)
+		e := heap.Pop(&w.queue).(queuedEvent)
 		w.now = e.at
 		e.do()
-		w.exclusive()
+		w.checkSingleWriter()
 	}
 	w.now = to
 }
 
-// some is a random duration below d.
-func (w *world) some(d time.Duration) time.Duration {
+// upTo returns a random duration below d.
+func (w *world) upTo(d time.Duration) time.Duration {
 	return time.Duration(w.rng.Int64N(int64(max(d, 1))))
 }
 
-// delay is how long a message, a write to a disk or a call takes: little,
-// mostly. Nothing that must always hold may rely on that.
+// delay returns the duration of a message or disk write, which is usually short.
 func (w *world) delay() time.Duration {
 	if w.faults && w.rng.IntN(12) == 0 {
-		return w.some(w.ttl() / 3)
+		return w.upTo(w.ttl() / 3)
 	}
-	return w.some(20 * time.Millisecond)
+	return w.upTo(20 * time.Millisecond)
 }

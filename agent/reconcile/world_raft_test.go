@@ -11,16 +11,16 @@ import (
 	"ferryman/agent/state"
 )
 
-// link tells whether a message gets from one agent to another.
-func (w *world) link(from, to *wnode) bool {
-	return from == to || from.alive && to.alive && !from.cut && !to.cut && !w.blocked[[2]*wnode{from, to}]
+// link reports whether a message gets from one agent to another.
+func (w *world) link(from, to *simNode) bool {
+	return from == to || from.alive && to.alive && !from.cut && !to.cut && !w.blocked[[2]*simNode{from, to}]
 }
 
-// linked tells whether two hosts reach each other.
-func (w *world) linked(a, b *wnode) bool { return w.link(a, b) && w.link(b, a) }
+// linked reports whether two hosts reach each other.
+func (w *world) linked(a, b *simNode) bool { return w.link(a, b) && w.link(b, a) }
 
-// majority tells whether n reaches a majority of voters, itself among them.
-func (w *world) majority(n *wnode) bool {
+// majority reports whether n reaches a majority of voters, itself among them.
+func (w *world) majority(n *simNode) bool {
 	total, reached := 0, 0
 	for id, s := range w.raft {
 		if s == ferryman.Voter {
@@ -33,13 +33,13 @@ func (w *world) majority(n *wnode) bool {
 	return reached >= total/2+1
 }
 
-// electAmong is elect where not every agent reaches every other.
+// electAmong is elect for a network with partial partitions.
 func (w *world) electAmong() {
 	if l := w.leader; l != nil && l.up() && w.raft[l.id] == ferryman.Voter && w.majority(l) {
 		return
 	}
 	w.leader = nil
-	var able []*wnode
+	var able []*simNode
 	for _, n := range w.nodes {
 		if w.raft[n.id] == ferryman.Voter && n.up() && w.majority(n) {
 			able = append(able, n)
@@ -50,15 +50,14 @@ func (w *world) electAmong() {
 	}
 }
 
-// leadAnew is what a leadership begins with. Whoever led before does not know
-// yet, and may go on to believe for as long as it likes: no rule is about that.
-func (w *world) leadAnew(n *wnode) {
+// beginTerm starts a leadership. The previous leader may believe for a while that it still leads.
+func (w *world) beginTerm(n *simNode) {
 	term := w.term
 	w.proposing, w.ready, w.asks = false, false, nil // they fail with the leader
 	n.leads, n.leader = term, n
 	for _, o := range w.nodes {
 		if believed := o.leads; o != n && believed != 0 {
-			w.after(w.some(3*w.ttl()), func() {
+			w.after(w.upTo(3*w.ttl()), func() {
 				if o.leads == believed {
 					o.leads = 0
 				}
@@ -68,8 +67,8 @@ func (w *world) leadAnew(n *wnode) {
 	w.barrier(n, term)
 }
 
-// barrier is the first one of a new leader.
-func (w *world) barrier(n *wnode, term uint64) {
+// barrier commits the first barrier of a new leader.
+func (w *world) barrier(n *simNode, term uint64) {
 	w.later(n, w.delay(), func() {
 		if w.leader != n || w.term != term {
 			return
@@ -79,17 +78,16 @@ func (w *world) barrier(n *wnode, term uint64) {
 			return
 		}
 		w.ready, w.view.Since = true, w.now
-		w.hear(n)
+		w.deliverState(n)
 		if w.plant != noWait {
 			n.granter.Lead()
 		}
-		w.spread()
+		w.replicateState()
 	})
 }
 
-// spread tells the others what is committed, as far as they are reached. A
-// follower hears it also where nobody hears the follower.
-func (w *world) spread() {
+// replicateState sends the committed state to the followers that the leader's messages reach.
+func (w *world) replicateState() {
 	l, term := w.leader, w.term
 	for _, n := range w.nodes {
 		if w.raft[n.id] == "" || n.knows.LastEvent == w.state.LastEvent && n.leader == l && n.informed || w.faults && w.rng.IntN(6) == 0 {
@@ -97,14 +95,14 @@ func (w *world) spread() {
 		}
 		w.later(n, w.delay(), func() {
 			if w.leader == l && w.term == term && l.up() && w.link(l, n) {
-				w.hear(n)
+				w.deliverState(n)
 			}
 		})
 	}
 }
 
-// hear brings the state of one node up to date.
-func (w *world) hear(n *wnode) {
+// deliverState brings the state of one node up to date.
+func (w *world) deliverState(n *simNode) {
 	n.knows, n.informed, n.leader = w.state, true, w.leader
 	if n != w.leader {
 		n.leads = 0
@@ -122,7 +120,7 @@ func (w *world) hear(n *wnode) {
 }
 
 // requestLease asks for the lease, on behalf of n's holder.
-func (w *world) requestLease(n *wnode, epoch uint64, reply func(time.Duration, bool)) {
+func (w *world) requestLease(n *simNode, epoch uint64, reply func(time.Duration, bool)) {
 	l := n.leader
 	if n.leads != 0 {
 		l = n
@@ -131,13 +129,13 @@ func (w *world) requestLease(n *wnode, epoch uint64, reply func(time.Duration, b
 		w.later(n, w.delay(), func() { reply(0, false) })
 		return
 	}
-	way := func(from, to *wnode, do func()) {
+	way := func(from, to *simNode, do func()) {
 		d, last := w.delay(), false
 		switch {
 		case from == to:
 			d = 0
 		case w.now.Before(w.slow) && to == n:
-			d = w.ttl()/6 + w.some(w.ttl()/12)
+			d = w.ttl()/6 + w.upTo(w.ttl()/12)
 			last = w.faults && w.rng.IntN(3) == 0
 		}
 		w.after(d, func() {
@@ -162,7 +160,7 @@ var errNot = errors.New("not granted")
 // grant answers a holder: a barrier, and then the real Granter with what this
 // leader's own state says by then. An old leader answers too, if its barrier
 // was confirmed before the new one was elected.
-func (w *world) grant(l, n *wnode, epoch uint64, reply func(time.Duration, bool)) {
+func (w *world) grant(l, n *simNode, epoch uint64, reply func(time.Duration, bool)) {
 	term := l.leads
 	if term == 0 {
 		reply(0, false)
@@ -181,15 +179,14 @@ func (w *world) grant(l, n *wnode, epoch uint64, reply func(time.Duration, bool)
 				return p.Epoch, p.Lease.Length, nil
 			})
 			if err == nil && w.leader != l {
-				w.struck["deposed leaders that answered"]++
+				w.counts["deposed leaders that answered"]++
 			}
 			reply(length.Std(), err == nil)
 		})
 	})
 }
 
-// propose commits a decision after a while, in which others commit and grants
-// are given. A leader that is deposed meanwhile does not.
+// propose commits a decision after a delay, unless the leader is deposed first.
 func (w *world) propose(cmd state.Command) {
 	w.proposing = true
 	term, l := w.term, w.leader
@@ -199,7 +196,7 @@ func (w *world) propose(cmd state.Command) {
 		w.seen = w.clock(l) - w.view.Lease.Quiet.Std()
 	}
 	if began && w.faults && w.rng.IntN(2) == 0 {
-		w.comesBack(w.byID(w.state.Primary.Node)) // at the worst of all moments
+		w.reconnect(w.byID(w.state.Primary.Node)) // at the worst of all moments
 	}
 	w.later(l, w.commitDelay+w.delay(), func() {
 		if w.leader != l || w.term != term {
@@ -215,15 +212,15 @@ func (w *world) propose(cmd state.Command) {
 					w.ask(r)
 				}
 			}
-			w.spread()
+			w.replicateState()
 			w.dispatch()
-			w.edge()
+			w.wakeAtLeaseExpiry()
 		}
 	})
 }
 
-// edge has the leader look at the very instants for which a failover waits.
-func (w *world) edge() {
+// wakeAtLeaseExpiry makes the leader decide at the exact moment for which a failover waits.
+func (w *world) wakeAtLeaseExpiry() {
 	s, l, term := w.state, w.leader, w.term
 	if s.Primary.Lease == nil || !w.ready {
 		return
@@ -250,7 +247,7 @@ func (w *world) ttl() time.Duration {
 	return max(w.doc.Database.Failover.LeaseTTL.Std(), time.Second)
 }
 
-func (w *world) status(n *wnode) ferryman.NodeStatus {
+func (w *world) status(n *simNode) ferryman.NodeStatus {
 	st := n.status()
 	st.Outcomes, st.Format = w.outcomes(n), w.formatOf(n)
 	if w.kind == kindRoles {
@@ -261,9 +258,9 @@ func (w *world) status(n *wnode) ferryman.NodeStatus {
 		st.Services = w.shownGroups(n)
 		return st
 	}
-	w.shownDisk(n, &st.Services[0].Instance)
+	w.showDisk(n, &st.Services[0].Instance)
 	if w.kind == kindStops {
-		n.shownStops(&st.Services[0])
+		n.showFenceStops(&st.Services[0])
 	}
 	if w.auto {
 		in := &st.Services[0].Instance

@@ -27,7 +27,7 @@ type regression struct {
 // messages, so that r still comes near its fault after the planner has changed.
 func (r regression) run(timing uint64, verbose bool) (*world, error) {
 	w := newWorld(r.seed)
-	w.chaos, w.incidents, w.faultyTurns, w.timing, w.tell = nil, r.incidents, r.turns, timing, verbose
+	w.chaos, w.incidents, w.faultyTurns, w.timing, w.verbose = nil, r.incidents, r.turns, timing, verbose
 	return w, catchViolation(w.runRandomly)
 }
 

@@ -10,8 +10,8 @@ import (
 // scheduled switchovers, pauses and upkeep. Below it, every third world has them.
 const firstWithRequests = kinds / 2
 
-func (w *world) scheduleSwitchover(n *wnode) {
-	r := ferryman.Request{Kind: ferryman.RequestScheduleSwitchover, At: w.now.Add(time.Second + w.some(20*time.Second))}
+func (w *world) scheduleSwitchover(n *simNode) {
+	r := ferryman.Request{Kind: ferryman.RequestScheduleSwitchover, At: w.now.Add(time.Second + w.upTo(20*time.Second))}
 	if w.rng.IntN(2) == 0 {
 		r.Node = n.name
 	}
@@ -22,11 +22,11 @@ func (w *world) scheduleSwitchover(n *wnode) {
 func (w *world) noteRequests(before ferryman.State) {
 	for id, r := range before.NodeRequests {
 		if _, pending := w.state.NodeRequests[id]; !pending {
-			w.struck["requests to "+r.Command()+" a node"]++
+			w.counts["requests to "+r.Command()+" a node"]++
 		}
 	}
 	if before.Scheduled != nil && w.state.Scheduled == nil && before.Switchover == nil && w.state.Switchover != nil {
-		w.struck["scheduled switchovers"]++
+		w.counts["scheduled switchovers"]++
 	}
 }
 

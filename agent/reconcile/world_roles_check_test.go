@@ -14,28 +14,28 @@ func (w *world) blackoutRoles() {
 	w.noteFault("power losses")
 	for _, n := range w.nodes {
 		if n.alive && !n.gone {
-			w.crashes(n)
-			n.wakes = w.now.Add(w.some(40 * time.Second))
+			w.powerOff(n)
+			n.wakes = w.now.Add(w.upTo(40 * time.Second))
 		}
 	}
 }
 
-func (w *world) damageFiles(n *wnode) {
+func (w *world) damageFiles(n *simNode) {
 	if data := n.proc(tierData); data != nil && data.started && w.canSpare(n) {
-		w.falls(n, data, "crashes and damages its files")
+		w.crashService(n, data, "crashes and damages its files")
 		data.damaged = true
 	}
 }
 
-func (w *world) requestLeave(n *wnode) {
+func (w *world) requestLeave(n *simNode) {
 	if n.up() && w.raftSurvives(n) && w.canSpare(n) && w.request(ferryman.Request{Kind: ferryman.RequestLeave, Node: n.name}) {
-		w.struck["hosts asked to leave"]++
+		w.counts["hosts asked to leave"]++
 	}
 }
 
 // canSpare reports whether the database can do without n for ever. It cannot without the last copy
 // of a group or the last management service, whose address the others know.
-func (w *world) canSpare(n *wnode) bool {
+func (w *world) canSpare(n *simNode) bool {
 	t := w.state.Topology
 	for _, p := range n.procs {
 		own, placed := t.Find(n.id, p.tier)
@@ -54,7 +54,7 @@ func (w *world) canSpare(n *wnode) bool {
 
 // checkPlacedStop checks a stop that is about to take effect. What failed after the stop was
 // planned is not held against the planner.
-func (w *world) checkPlacedStop(n *wnode, p *wproc, st ferryman.Step) {
+func (w *world) checkPlacedStop(n *simNode, p *process, st ferryman.Step) {
 	if w.lastFall.After(st.Since) || w.lastTrouble.After(st.Since) {
 		return
 	}
@@ -89,7 +89,7 @@ func (w *world) checkRoles() {
 		}
 	}
 	started := map[int]string{}
-	w.each(tierData, func(n *wnode, p *wproc) {
+	w.each(tierData, func(n *simNode, p *process) {
 		if other, twice := started[p.placement.ID]; twice && p.started {
 			w.violated("topology", "%s and %s both serve as data service %d", other, n.name, p.placement.ID)
 		} else if p.started {
@@ -105,7 +105,7 @@ func (w *world) noteTopology(before ferryman.State) {
 	}
 	for _, p := range w.state.Topology.Services {
 		if old, existed := before.Topology.ByID(p.ID); existed && old.Node != p.Node {
-			w.struck[p.Role+" services replaced"]++
+			w.counts[p.Role+" services replaced"]++
 		}
 	}
 }
@@ -113,7 +113,7 @@ func (w *world) noteTopology(before ferryman.State) {
 // checkWrites checks the first line of `ferryman status`.
 func (w *world) checkWrites() {
 	writable := false
-	w.each(tierSQL, func(_ *wnode, p *wproc) { writable = writable || p.started })
+	w.each(tierSQL, func(_ *simNode, p *process) { writable = writable || p.started })
 	writes := ferryman.Report{State: w.state, View: w.view}.AssessWrites()
 	if writes.Status == ferryman.WritesAvailable && !writable {
 		w.violated("writes", "status says that %s accepts writes, but no service does", writes.On)
@@ -159,7 +159,7 @@ func (w *world) fixHosts() {
 			w.doc.Nodes = len(w.state.Members) + 1
 		}
 	}
-	w.struck["host counts corrected"]++
+	w.counts["host counts corrected"]++
 	w.log("an operator sets nodes to %d", w.doc.Nodes)
 	w.publish()
 }
@@ -170,7 +170,7 @@ func (w *world) unsettledRoles(reverted bool) string {
 	if w.state.Accepted.Document.Generation != w.doc.Generation {
 		return "the desired state has not been accepted"
 	}
-	for _, role := range wtiers {
+	for _, role := range tierOrder {
 		if have, want := len(t.OfRole(role)), w.doc.Database.Roles[role].Count; have != want {
 			return fmt.Sprintf("%d %s services, %d wanted", have, role, want)
 		}

@@ -13,31 +13,31 @@ import (
 // Cluster: the management service distributes the configuration and arbitrates, a process reads the
 // configuration only when it starts, and the data services stop if a group is missing.
 
-// wroles is the state of such a world.
-type wroles struct {
+// roleModel is the state of such a world.
+type roleModel struct {
 	roles []ferryman.RoleTraits
 	// dedicated makes new hosts offer only the requested roles, and cautious makes the engine
 	// report blockers. Without those, the planner alone must keep the database up.
 	dedicated, cautious bool
 	zones               int
 	promised            [][]string // the roles of the hosts that are being created
-	config              wconfig    // what the management services distribute
+	config              roleConfig // what the management services distribute
 	created             []string   // the groups that the database knows
 	lastFall            time.Time  // when a service last failed
 	unmoved             time.Duration
 	moving              time.Time // when redistribution last made progress
 }
 
-// wconfig is one version of the database's configuration.
-type wconfig struct {
+// roleConfig is one version of the database's configuration.
+type roleConfig struct {
 	topology   *ferryman.Topology
 	parameters map[string]string
 }
 
-// wmember is the part of a service that concerns the topology.
-type wmember struct {
+// roleMember is the part of a service that concerns the topology.
+type roleMember struct {
 	placement ferryman.Placement // as of its start
-	config    wconfig            // as of its start, or of its last reload
+	config    roleConfig         // as of its start, or of its last reload
 	boot      *ferryman.Topology // as of its start
 	hasData   bool
 	damaged   bool
@@ -108,7 +108,7 @@ func (w *world) changeRoles() {
 		w.editRole(role, func(r *ferryman.RoleSpec) { r.Parameters = &map[string]string{"p": value} })
 	}
 	w.log("the roles are now %v", w.doc.Database.Target().Parameters)
-	for _, role := range wtiers {
+	for _, role := range tierOrder {
 		w.log("%s: %d", role, w.doc.Database.Roles[role].Count)
 	}
 }
@@ -119,7 +119,7 @@ func (w *world) destroy(names []string) {
 		if n := w.byAddress(name + ":5000"); !n.gone {
 			w.log("the api-server destroys %s", name)
 			n.gone = true
-			w.crashes(n)
+			w.powerOff(n)
 		}
 	}
 }
@@ -139,8 +139,8 @@ func (w *world) promiseRoles(a ferryman.Args, hosts int) {
 	w.promised = append(w.promised, dealt...)
 }
 
-func (w *world) offerRoles(n *wnode) {
-	roles := wtiers
+func (w *world) offerRoles(n *simNode) {
+	roles := tierOrder
 	if len(w.promised) > 0 {
 		if len(w.promised[0]) > 0 {
 			roles = w.promised[0]
@@ -149,13 +149,13 @@ func (w *world) offerRoles(n *wnode) {
 	}
 	n.zone = string(rune('a' + w.made%w.zones))
 	for _, role := range roles {
-		n.procs = append(n.procs, &wproc{tier: role})
+		n.procs = append(n.procs, &process{tier: role})
 	}
 	w.log("%s is made in zone %s for %v", n.name, n.zone, roles)
 }
 
 // each calls f for every running service of a role.
-func (w *world) each(role string, f func(*wnode, *wproc)) {
+func (w *world) each(role string, f func(*simNode, *process)) {
 	for _, n := range w.nodes {
 		if p := n.proc(role); p != nil && p.running {
 			f(n, p)
@@ -166,7 +166,7 @@ func (w *world) each(role string, f func(*wnode, *wproc)) {
 // members counts the started data services of each group.
 func (w *world) members() map[string]int {
 	started := map[string]int{}
-	w.each(tierData, func(_ *wnode, p *wproc) {
+	w.each(tierData, func(_ *simNode, p *process) {
 		if p.started && slices.Contains(w.created, p.placement.Group) {
 			started[p.placement.Group]++
 		}
@@ -182,41 +182,41 @@ func (w *world) runRoles(step time.Duration) {
 		for _, p := range n.procs {
 			switch {
 			case p.running && !p.dies.IsZero() && !w.now.Before(p.dies):
-				w.struck["crashing releases"]++
-				w.falls(n, p, "exits")
+				w.counts["crashing releases"]++
+				w.crashService(n, p, "exits")
 			case p.started && n.cut && p.tier == tierData:
-				w.falls(n, p, "is partitioned, and exits")
+				w.crashService(n, p, "is partitioned, and exits")
 			case p.running && p.tier == tierManagement:
 				p.started = !n.cut && !w.now.Before(p.ready)
 			}
 		}
 	}
 	if len(w.members()) > 0 && !w.databaseUp() {
-		w.struck["databases without a group"]++
-		w.each(tierData, func(n *wnode, p *wproc) {
+		w.counts["databases without a group"]++
+		w.each(tierData, func(n *simNode, p *process) {
 			if p.started {
-				w.falls(n, p, "exits, because a group is missing")
+				w.crashService(n, p, "exits, because a group is missing")
 			}
 		})
 	}
 	w.startData(step)
-	w.each(tierSQL, func(n *wnode, p *wproc) {
+	w.each(tierSQL, func(n *simNode, p *process) {
 		p.started = w.databaseUp() && !n.cut && !w.now.Before(p.ready) && p.config.parameters[tierSQL+"/p"] != badParameter
 	})
 }
 
 // startData advances the data services that are starting.
 func (w *world) startData(step time.Duration) {
-	var starting []*wproc
+	var starting []*process
 	complete := map[string]bool{} // the groups whose data a starting service has
-	w.each(tierData, func(n *wnode, p *wproc) {
+	w.each(tierData, func(n *simNode, p *process) {
 		known, _ := w.config.topology.ByID(p.placement.ID)
 		if p.started || n.cut || !w.managed() || known.Address != p.placement.Address {
 			return
 		}
 		if p.config.topology == nil {
 			if p.config = w.distributed(); p.config.parameters[tierData+"/p"] == badParameter {
-				w.falls(n, p, "rejects its configuration")
+				w.crashService(n, p, "rejects its configuration")
 				return
 			}
 		}
@@ -232,7 +232,7 @@ func (w *world) startData(step time.Duration) {
 	pending := false
 	for _, p := range starting {
 		unknown := false
-		w.each(tierData, func(_ *wnode, o *wproc) {
+		w.each(tierData, func(_ *simNode, o *process) {
 			_, known := o.config.topology.ByID(p.placement.ID)
 			unknown = unknown || o.started && !known
 		})
@@ -256,7 +256,7 @@ func (w *world) startData(step time.Duration) {
 }
 
 // needs compares a running process with the topology that its node knows.
-func (w *world) needs(n *wnode, p *wproc) ferryman.ConfigAction {
+func (w *world) needs(n *simNode, p *process) ferryman.ConfigAction {
 	moved := func(role string, since *ferryman.Topology) bool {
 		return slices.ContainsFunc(n.topology.OfRole(role), func(now ferryman.Placement) bool {
 			old, _ := since.ByID(now.ID)
@@ -277,7 +277,7 @@ func (w *world) needs(n *wnode, p *wproc) ferryman.ConfigAction {
 }
 
 // blockers returns the engine's reasons against stopping a service.
-func (w *world) blockers(n *wnode, p *wproc) (why []string) {
+func (w *world) blockers(n *simNode, p *process) (why []string) {
 	if !w.cautious || p.tier != tierData || !p.started {
 		return nil
 	}
@@ -293,13 +293,13 @@ func (w *world) blockers(n *wnode, p *wproc) (why []string) {
 }
 
 // inform passes the topology to a node's engines.
-func (w *world) inform(n *wnode) {
+func (w *world) inform(n *simNode) {
 	if w.raft[n.id] != "" {
 		n.topology = w.state.Topology
 	}
 }
 
-func (w *world) shownRoles(n *wnode) (out []ferryman.ServiceStatus) {
+func (w *world) shownRoles(n *simNode) (out []ferryman.ServiceStatus) {
 	w.inform(n)
 	var connected []int
 	for _, o := range w.nodes {
@@ -342,7 +342,7 @@ func (w *world) shownRoles(n *wnode) (out []ferryman.ServiceStatus) {
 			Service: svc, Instance: in, Unit: unit, Selected: p.selected, Launched: p.launched,
 			Spare: !placed || !placement.Runs(),
 			Traits: ferryman.Traits{
-				Tiers: wtiers, Roles: w.roles, MaxDownPerGroup: 1,
+				Tiers: tierOrder, Roles: w.roles, MaxDownPerGroup: 1,
 				Ops: append(ops, ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight),
 			},
 		})
@@ -351,8 +351,8 @@ func (w *world) shownRoles(n *wnode) (out []ferryman.ServiceStatus) {
 }
 
 // load makes a management service distribute its configuration.
-func (w *world) load(n *wnode, p *wproc) {
-	p.config = wconfig{n.topology, p.selected.Parameters}
+func (w *world) load(n *simNode, p *process) {
+	p.config = roleConfig{n.topology, p.selected.Parameters}
 	if w.config.topology == nil || n.topology.Generation >= w.config.topology.Generation {
 		w.config = p.config
 	}
@@ -360,9 +360,9 @@ func (w *world) load(n *wnode, p *wproc) {
 
 // distributed returns the configuration that a starting data service gets. Parameters that only a
 // stopped management service had loaded are not available.
-func (w *world) distributed() wconfig {
+func (w *world) distributed() roleConfig {
 	config, available := w.config, false
-	w.each(tierManagement, func(_ *wnode, p *wproc) {
+	w.each(tierManagement, func(_ *simNode, p *process) {
 		if !available {
 			config.parameters, available = p.config.parameters, maps.Equal(p.config.parameters, w.config.parameters)
 		}
@@ -371,7 +371,7 @@ func (w *world) distributed() wconfig {
 }
 
 // effectOnRole is what an operation does to one service.
-func (w *world) effectOnRole(n *wnode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+func (w *world) effectOnRole(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
 	w.inform(n)
 	p := n.proc(st.Service)
 	if st.Op.ByEngine() && p.running == (st.Op == ferryman.OpClone) {
@@ -380,7 +380,7 @@ func (w *world) effectOnRole(n *wnode, st ferryman.Step) (res ferryman.Result, f
 	switch st.Op {
 	case ferryman.OpStop:
 		if why := w.blockers(n, p); len(why) > 0 {
-			w.struck["stops refused"]++
+			w.counts["stops refused"]++
 			return ferryman.Result{Blockers: why}, why[0], false
 		}
 		w.checkPlacedStop(n, p, st)
@@ -398,15 +398,15 @@ func (w *world) effectOnRole(n *wnode, st ferryman.Step) (res ferryman.Result, f
 	case ferryman.OpUndrain:
 		p.drained = false
 	case ferryman.OpClone:
-		w.struck["damaged files replaced"]++
+		w.counts["damaged files replaced"]++
 		p.hasData, p.damaged, res.SetAside = false, false, "aside"
 	case ferryman.OpAddGroup:
 		if !w.databaseUp() {
 			return res, "the database is down", false
 		}
 		if !slices.Contains(w.created, st.Args.Group) {
-			w.struck["groups added"]++
-			w.created, w.unmoved = append(w.created, st.Args.Group), w.some(time.Minute)
+			w.counts["groups added"]++
+			w.created, w.unmoved = append(w.created, st.Args.Group), w.upTo(time.Minute)
 		}
 	case ferryman.OpRedistribute:
 		if !p.started {
@@ -420,7 +420,7 @@ func (w *world) effectOnRole(n *wnode, st ferryman.Step) (res ferryman.Result, f
 	return res, "", false
 }
 
-func (w *world) startPlaced(n *wnode, p *wproc, st ferryman.Step) (fail string) {
+func (w *world) startPlaced(n *simNode, p *process, st ferryman.Step) (fail string) {
 	placement, placed := n.topology.Find(n.id, p.tier)
 	switch {
 	case p.running:
@@ -433,15 +433,15 @@ func (w *world) startPlaced(n *wnode, p *wproc, st ferryman.Step) (fail string) 
 	if _, fail, _ = w.effectOn(n, st); fail != "" {
 		return fail
 	}
-	p.placement, p.boot, p.config = placement, n.topology, wconfig{}
+	p.placement, p.boot, p.config = placement, n.topology, roleConfig{}
 	switch p.tier {
 	case tierManagement:
 		w.load(n, p)
 	case tierSQL:
-		p.config = wconfig{n.topology, p.selected.Parameters}
+		p.config = roleConfig{n.topology, p.selected.Parameters}
 	case tierData:
-		if p.recovered, p.recovery = 0, w.some(3*time.Second); w.rng.IntN(12) == 0 {
-			w.struck["slow starts"]++
+		if p.recovered, p.recovery = 0, w.upTo(3*time.Second); w.rng.IntN(12) == 0 {
+			w.counts["slow starts"]++
 			p.recovery = 50 * time.Second // longer than stepDeadline
 		}
 	}
@@ -449,7 +449,7 @@ func (w *world) startPlaced(n *wnode, p *wproc, st ferryman.Step) (fail string) 
 }
 
 // lastProgress returns when a step's service last advanced, which restarts the step's deadline.
-func (w *world) lastProgress(n *wnode, st ferryman.Step) time.Time {
+func (w *world) lastProgress(n *simNode, st ferryman.Step) time.Time {
 	switch p := n.proc(st.Service); {
 	case st.Op == ferryman.OpRedistribute:
 		return w.moving

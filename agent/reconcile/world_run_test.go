@@ -27,7 +27,7 @@ var (
 	worldIgnore = flag.String("world.ignore", "", "invariants that are not looked at, such as I3,zones, to see what lies behind them")
 )
 
-// kind is what sort of database a world has.
+// kind is the type of database that a world has.
 type kind uint64
 
 const (
@@ -37,7 +37,7 @@ const (
 	kindRoles                // the same, but Ferryman places the services
 )
 
-// kinds is how many seeds each kind has, so that a seed says by itself which one it is of.
+// kinds is the number of seeds of each kind, so that a seed determines its kind.
 const kinds = 1_000_000_000_000
 
 func kindOf(seed uint64) kind { return kind(seed / kinds) }
@@ -61,7 +61,7 @@ func seedOf(i int) uint64 {
 	return uint64(k)*kinds + uint64(i)
 }
 
-// What every run has to have tried, and what only some kinds can.
+// The events that a long run must contain, by the kind of world that has them.
 var (
 	triedByAll = []string{"hosts killed", "agents killed", "databases killed", "cuts", "leaders deposed", "documents", "requests", "failed steps",
 		"lost hosts", "crashing releases", "reverts", "hosts destroyed", "pauses ended", "requests to restart a node"}
@@ -70,7 +70,7 @@ var (
 		"successors asked beforehand", "switchovers in one commit", "questions withdrawn", "records lost",
 		"agents paused", "guards paused", "guards killed", "guards that killed", "databases hung", "cuts from the leader", "one-way cuts", "splits", "slow answers",
 		"mode changes in force", "lengths of the lease in force", "leases held", "leases expired", "leases waited out", "fence receipts",
-		"deposed leaders that answered", "failovers", "failovers by a person", "writes lost", "quiet restarts of agents",
+		"deposed leaders that answered", "failovers", "failovers by an operator", "writes lost", "quiet restarts of agents",
 		"blackouts", "databases that came back older", "databases that loaded for long", "full disks", "writes lost with their disks",
 		"formats raised", "logins refused", "slow promotions", "members out of the synchronous set", "restricted replicas ahead",
 		string(stuckReceiver), string(corruptLog), string(corruptData), string(badDisk), string(badConfig), string(firewalled),
@@ -100,9 +100,9 @@ func toTry() []string {
 	return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory)
 }
 
-func runWorld(seed uint64, tell bool, plant bug) (w *world, err error) {
+func runWorld(seed uint64, verbose bool, plant bug) (w *world, err error) {
 	w = newWorld(seed)
-	w.tell, w.plant = tell, plant
+	w.verbose, w.plant = verbose, plant
 	return w, catchViolation(w.runRandomly)
 }
 
@@ -137,12 +137,11 @@ func (w *world) runRandomly() {
 	for range w.faultyTurns {
 		w.turn(time.Duration(100+pace.IntN(longest)) * time.Millisecond)
 	}
-	w.settleDown()
-	w.words()
+	w.endFaults()
+	w.checkLossesReported()
 }
 
-// TestMain lets the worlds leave their garbage for longer: they make much of
-// it and keep almost nothing, and collecting it would take half of the time.
+// TestMain trades memory for time: garbage collection would otherwise take half of each run.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(1600)
 	os.Exit(m.Run())
@@ -175,7 +174,7 @@ func TestWorld(t *testing.T) {
 		return
 	}
 	t.Logf("seeds %d to %d of %s", *worldFrom+1, *worldFrom+*worldSeeds, *worldKind)
-	workers, struck := runtime.GOMAXPROCS(0), map[string]int{}
+	workers, counts := runtime.GOMAXPROCS(0), map[string]int{}
 	results := make(chan map[string]int, workers)
 	for i := range workers {
 		go func() {
@@ -186,7 +185,7 @@ func TestWorld(t *testing.T) {
 				if err != nil {
 					t.Errorf("seed %d: %v\nreplay: go test ./agent/reconcile -run 'TestWorld$' -world.seed %d -v", seed, err, seed)
 				}
-				for k, v := range w.struck {
+				for k, v := range w.counts {
 					mine[k] += v
 				}
 			}
@@ -195,20 +194,20 @@ func TestWorld(t *testing.T) {
 	}
 	for range workers {
 		for k, v := range <-results {
-			struck[k] += v
+			counts[k] += v
 		}
 	}
-	for _, k := range slices.Sorted(maps.Keys(struck)) {
+	for _, k := range slices.Sorted(maps.Keys(counts)) {
 		if testing.Verbose() {
-			t.Logf("%8d %s", struck[k], k)
+			t.Logf("%8d %s", counts[k], k)
 		}
 	}
 	if *worldSeeds < 2000 {
 		return // too few to meet every rare fault
 	}
 	for _, k := range toTry() {
-		if struck[k] == 0 {
-			t.Errorf("no seed had any %s: the simulation does not try what it says", k)
+		if counts[k] == 0 {
+			t.Errorf("no seed had any %s, so the simulation does not cover them", k)
 		}
 	}
 }

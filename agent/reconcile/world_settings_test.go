@@ -9,8 +9,8 @@ import (
 	"ferryman/agent/state"
 )
 
-// wsettings is the part of a world that has state formats, node settings and a synchronous set.
-type wsettings struct {
+// settingsModel is the part of a world that has state formats, node settings and a synchronous set.
+type settingsModel struct {
 	dice      *rand.Rand // separate, so that these draws do not shift the others
 	format    uint32     // of the agents that the cluster starts with
 	upgradeAt time.Time  // when the last of them knows the newest format
@@ -48,7 +48,7 @@ func (w *world) roll(limit time.Duration) time.Duration {
 
 // formatOf returns the newest format that a node's agent knows. Each of the first nodes knows one
 // more than the one before.
-func (w *world) formatOf(n *wnode) uint32 {
+func (w *world) formatOf(n *simNode) uint32 {
 	if !w.now.Before(w.upgradeAt) {
 		return state.Format
 	}
@@ -71,13 +71,13 @@ func (w *world) changeSettings() {
 
 func (w *world) setSettings(settings map[string]ferryman.NodeSettings) {
 	w.log("node settings are %+v", settings)
-	w.struck["settings changed"]++
+	w.counts["settings changed"]++
 	w.doc.NodeSettings = settings
 	w.publish()
 }
 
 // confirms reports whether the primary counts a replica's confirmation.
-func (w *world) confirms(primary, replica *wnode) bool {
+func (w *world) confirms(primary, replica *simNode) bool {
 	return !w.namedSync || slices.Contains(primary.db.syncOf, replica.address())
 }
 
@@ -109,10 +109,10 @@ func (w *world) checkSettings(before ferryman.State) {
 		w.violated("settings", "%s is never promoted, and became the primary", s.Primary.Node)
 	}
 	if len(s.Asynchronous) > len(before.Asynchronous) {
-		w.struck["members out of the synchronous set"]++
+		w.counts["members out of the synchronous set"]++
 	}
 	if s.Format > before.Format && before.Format > 0 {
-		w.struck["formats raised"]++
+		w.counts["formats raised"]++
 	}
 	forced := func(st ferryman.Step) bool { return st.Args.Force }
 	if s.Format < ferryman.FormatControls && (s.Asynchronous != nil || slices.ContainsFunc(s.Ledger, forced)) {

@@ -30,19 +30,19 @@ func (w *world) promoteCluster() {
 func (w *world) noteStandby(before ferryman.State) {
 	switch standby := w.state.Standby; {
 	case standby != nil && before.Standby == nil:
-		w.struck["clusters demoted"]++
+		w.counts["clusters demoted"]++
 		old := w.byID(before.Primary.Node)
 		w.forgive(old, nil, w.decided, ruledOut(before), "hands its data to the other site")
 		w.writes++
 		w.acked = append(w.acked, w.writes)
-		w.source = &wnode{name: "source", alive: true, db: wdb{
+		w.source = &simNode{name: "source", alive: true, db: database{
 			running: true, initialised: true, role: ferryman.RolePrimary, history: old.db.history, past: old.db.past,
 			log: slices.Clip(old.db.log),
 		}}
 		w.source.db.next("source at " + w.now.Format("04:05.000"))
 		w.source.db.log = append(w.source.db.log, w.writes)
 	case standby == nil && before.Standby != nil:
-		w.struck["clusters promoted"]++
+		w.counts["clusters promoted"]++
 		w.doc.Standby = nil
 		w.publish()
 	}

@@ -13,16 +13,15 @@ import (
 	"ferryman/agent/state"
 )
 
-// world is plan and Apply against simulated hosts, in one goroutine: Raft is a
-// log that never forks, everything else may be late, lost, cut or dead. A seed
-// replays exactly.
+// world runs the planner and Apply against simulated hosts, in one goroutine. The Raft log never
+// forks; everything else can be delayed, lost, partitioned or killed. A seed replays exactly.
 type world struct {
 	rng    *rand.Rand
 	now    time.Time
 	state  ferryman.State
 	raft   map[ferryman.NodeID]ferryman.Suffrage
-	nodes  []*wnode
-	leader *wnode
+	nodes  []*simNode
+	leader *simNode
 	// lastTrouble is when a fault struck that the leader may not know of yet.
 	lastTrouble time.Time
 	term        uint64
@@ -35,16 +34,16 @@ type world struct {
 	incidents          []incident
 	turns, faultyTurns int
 
-	controls       bool   // the world has node requests, pauses and upkeep
-	promotedByHand *wnode // during the current pause
-	source         *wnode // the other site of a standby cluster
+	controls       bool     // the world has node requests, pauses and upkeep
+	promotedByHand *simNode // during the current pause
+	source         *simNode // the other site of a standby cluster
 
 	faults  bool
 	opTime  time.Duration
 	bad     map[string]string // versions that do not work, and how
 	docs    int
 	doc     ferryman.Document
-	hosts   []whost
+	hosts   []pendingHost
 	made    int
 	minimal bool
 	inPlace bool // what is rolled out has to reach the primary first
@@ -53,10 +52,10 @@ type world struct {
 	writes   int
 	acked    []int
 	highest  uint64 // generation
-	struck   map[string]int
+	counts   map[string]int
 	story    []string
 	traced   []string
-	tell     bool
+	verbose  bool
 	plant    bug // a planted bug; empty for none
 	decision ferryman.Decision
 	// decided is when that was made, and decidedAt the same for each step. Its commit can be slow.
@@ -64,21 +63,21 @@ type world struct {
 	decidedAt map[uint64]time.Time
 
 	kind kind
-	wfailover
-	wdisk
-	wgroups
-	wroles
-	wsettings
+	failoverModel
+	diskModel
+	groupModel
+	roleModel
+	settingsModel
 	operatorState
-	wbackups
-	endsAt []wending
+	backupModel
+	endsAt []timer
 }
 
 var begin = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func newWorld(seed uint64) *world {
 	w := &world{seed: seed, pcg: rand.NewPCG(seed, 1), now: begin, raft: map[ferryman.NodeID]ferryman.Suffrage{},
-		byStep: map[uint64]time.Time{}, bad: map[string]string{}, struck: map[string]int{}, faults: true,
+		byStep: map[uint64]time.Time{}, bad: map[string]string{}, counts: map[string]int{}, faults: true,
 		decidedAt: map[uint64]time.Time{}}
 	w.rng, w.chaos, w.halts = rand.New(w.pcg), rand.New(rand.NewPCG(seed, 3)), map[ferryman.Part]int{}
 	w.kind, w.results = kindOf(seed), seed%8 != 1
@@ -116,10 +115,10 @@ func newWorld(seed uint64) *world {
 	return w
 }
 
-func (w *world) host() *wnode {
+func (w *world) host() *simNode {
 	w.made++
-	n := &wnode{id: ferryman.NodeID(fmt.Sprintf("id%d", w.made)), name: fmt.Sprintf("n%d", w.made), journal: map[uint64]ferryman.Outcome{},
-		running: map[string]*wstep{}, runs: map[uint64]int{}}
+	n := &simNode{id: ferryman.NodeID(fmt.Sprintf("id%d", w.made)), name: fmt.Sprintf("n%d", w.made), journal: map[uint64]ferryman.Outcome{},
+		running: map[string]*runningStep{}, runs: map[uint64]int{}}
 	if w.auto {
 		n.rate = []float64{0.96, 1.04, 0.96 + w.rng.Float64()*0.08}[w.rng.IntN(3)]
 	}
@@ -128,15 +127,15 @@ func (w *world) host() *wnode {
 	return n
 }
 
-func (w *world) member(n *wnode) ferryman.Member {
-	m := ferryman.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []ferryman.Service{wservice(n)}, LeaveOnTerminate: true}
+func (w *world) member(n *simNode) ferryman.Member {
+	m := ferryman.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []ferryman.Service{serviceOf(n)}, LeaveOnTerminate: true}
 	if w.hasTiers() {
 		m.Zone, m.Services = n.zone, n.services()
 	}
 	return m
 }
 
-func (w *world) byAddress(a string) *wnode {
+func (w *world) byAddress(a string) *simNode {
 	if w.source != nil && a == w.source.address() {
 		return w.source
 	}
@@ -148,7 +147,7 @@ func (w *world) byAddress(a string) *wnode {
 	return nil
 }
 
-func (w *world) byID(id ferryman.NodeID) *wnode {
+func (w *world) byID(id ferryman.NodeID) *simNode {
 	for _, n := range w.nodes {
 		if n.id == id {
 			return n
@@ -158,7 +157,7 @@ func (w *world) byID(id ferryman.NodeID) *wnode {
 }
 
 func (w *world) log(format string, args ...any) {
-	if w.tell {
+	if w.verbose {
 		w.story = append(w.story, w.now.Format("15:04:05.000 ")+fmt.Sprintf(format, args...))
 	}
 }
@@ -172,10 +171,10 @@ func (w *world) commit(c state.Command) bool {
 	}
 	before := w.state
 	w.state = next
-	w.intends(before)
+	w.checkNewSteps(before)
 	w.checkSettings(before)
 	w.recordRuledOut(before)
-	w.beforehand(before)
+	w.noteDependentSteps(before)
 	w.noteRequests(before)
 	w.noteBackups(before)
 	w.noteTopology(before)
@@ -184,20 +183,20 @@ func (w *world) commit(c state.Command) bool {
 	w.checkUpkeep(before)
 	for _, e := range events {
 		w.log("event %s", e.Text)
-		w.hears(e)
+		w.noteLossEvent(e)
 		switch e.Kind {
 		case "switchover":
-			w.struck["switchovers"]++
+			w.counts["switchovers"]++
 		case "quarantine":
-			w.struck["reverts"]++
+			w.counts["reverts"]++
 		}
 	}
-	w.committed(before)
+	w.notePrimaryChange(before)
 	return true
 }
 
-// ask is what a person asks for. While the leader commits a decision that waits, as
-// nothing may come between the two.
+// ask commits a request and reports whether it was accepted. During the commit of a decision it
+// queues the request, as the reconcile loop does.
 func (w *world) ask(r ferryman.Request) bool {
 	if w.proposing {
 		w.asks = append(w.asks, r)
@@ -229,7 +228,7 @@ func (w *world) elect() {
 		w.electAmong()
 		return
 	}
-	total, up := 0, []*wnode{}
+	total, up := 0, []*simNode{}
 	for id, s := range w.raft {
 		if s != ferryman.Voter {
 			continue
@@ -239,7 +238,7 @@ func (w *world) elect() {
 			up = append(up, n)
 		}
 	}
-	slices.SortFunc(up, func(a, b *wnode) int { return strings.Compare(string(a.id), string(b.id)) })
+	slices.SortFunc(up, func(a, b *simNode) int { return strings.Compare(string(a.id), string(b.id)) })
 	if len(up) < total/2+1 {
 		w.leader = nil
 		return
@@ -250,10 +249,10 @@ func (w *world) elect() {
 	w.lead(up[w.rng.IntN(len(up))])
 }
 
-func (w *world) lead(n *wnode) {
+func (w *world) lead(n *simNode) {
 	w.leader = n
 	w.term++
-	w.struck["leader changes"]++
+	w.counts["leader changes"]++
 	w.byStep = map[uint64]time.Time{}
 	w.view = ferryman.View{Self: n.id, Term: w.term, Since: w.now, Nodes: map[ferryman.NodeID]ferryman.NodeView{},
 		Limits: ferryman.Limits{MaxVoters: 5, DeadAfter: ferryman.Duration(10 * time.Second), ProvisionTimeout: ferryman.Duration(30 * time.Second)},
@@ -263,7 +262,7 @@ func (w *world) lead(n *wnode) {
 	}
 	w.log("%s leads term %d", n.name, w.term)
 	if w.auto {
-		w.leadAnew(n)
+		w.beginTerm(n)
 	}
 }
 
@@ -327,7 +326,7 @@ func (w *world) decide() {
 	if w.state.Accepted == nil || w.state.Accepted.Document.Generation < w.doc.Generation {
 		w.commit(state.Command{Accept: &ferryman.Accepted{Document: w.doc.WithDefaults(), Digest: fmt.Sprint(w.docs)}})
 	}
-	outcomes := reconcile.Together(w.state, w.heard(), func(id ferryman.NodeID) bool { return w.view.Nodes[id].Reachable })
+	outcomes := reconcile.Together(w.state, w.reportedOutcomes(), func(id ferryman.NodeID) bool { return w.view.Nodes[id].Reachable })
 	for _, st := range w.state.Ledger {
 		if end, ok := w.byStep[st.ID]; ok && st.Open() && !w.now.Before(end) {
 			outcomes = append(outcomes, w.leaderEffect(st))
@@ -336,7 +335,7 @@ func (w *world) decide() {
 	if w.view.Raft == nil {
 		return // leadership moved away
 	}
-	w.view.Raft = maps.Clone(w.raft) // what an outcome tells, the view tells too
+	w.view.Raft = maps.Clone(w.raft) // the view must include the effect of these outcomes
 	if w.auto {
 		w.view.Lease = w.leader.granter.View(w.state)
 	}
@@ -358,8 +357,8 @@ func (w *world) decide() {
 	w.dispatch()
 }
 
-// heard are the outcomes that nodes told.
-func (w *world) heard() (outcomes []ferryman.Outcome) {
+// reportedOutcomes returns the outcomes that reachable nodes have reported.
+func (w *world) reportedOutcomes() (outcomes []ferryman.Outcome) {
 	for id := range w.state.Members {
 		if v := w.view.Nodes[id]; v.Reachable {
 			outcomes = append(outcomes, v.Status.Outcomes...)
@@ -372,23 +371,23 @@ func (w *world) heard() (outcomes []ferryman.Outcome) {
 	return outcomes
 }
 
-// dispatch has the open steps carried out.
+// dispatch sends the open steps to their nodes.
 func (w *world) dispatch() {
-	heard := w.heard()
+	heard := w.reportedOutcomes()
 	for _, st := range w.state.Ledger {
 		if !st.Open() {
 			continue
 		}
 		told, due := reconcile.Told(w.state, st, heard)
 		if w.plant == provesBefore && st.After > 0 && !due {
-			told, due = w.asSeen(st.Node), true
+			told, due = w.lastSeenPosition(st.Node), true
 		}
 		if !due {
 			continue
 		}
 		if told != nil {
 			st.Args.History, st.Args.Position = told.History, told.Position
-			w.struck["successors asked beforehand"]++
+			w.counts["successors asked beforehand"]++
 		}
 		if st.Op.ByLeader() {
 			if _, ok := w.byStep[st.ID]; !ok {
@@ -413,19 +412,19 @@ func (w *world) turn(step time.Duration) {
 			w.log("%s comes back", n.name)
 		}
 		if n.db.running && !n.db.dies.IsZero() && !w.now.Before(n.db.dies) {
-			w.dies(n)
-			w.struck["crashing releases"]++
+			w.killDatabase(n)
+			w.counts["crashing releases"]++
 		}
 		w.finish(n)
-		w.lives(n)
+		w.superviseAgent(n)
 		w.stream(n)
-		w.goesDown(n)
+		w.finishShutdown(n)
 	}
 	w.heartbeat()
 	if w.kind == kindRoles {
 		w.runRoles(step)
 	}
-	w.endings()
+	w.runTimers()
 	w.runDisks()
 	w.write()
 	if w.faults {
@@ -444,14 +443,14 @@ func (w *world) turn(step time.Duration) {
 		}
 		w.decide()
 		if w.auto {
-			w.turned()
+			w.afterDecision()
 		}
 	}
 	w.check()
 }
 
-// write is the client: a write is acknowledged when a replica has it, or when
-// there is nobody else.
+// write is the client. A write is acknowledged once a replica has it, or at once if replication is
+// asynchronous or there is no replica.
 func (w *world) write() {
 	for _, n := range w.nodes {
 		d := &n.db

@@ -10,7 +10,7 @@ var worldTrace = flag.Bool("world.trace", false, "in a replay, also log the lead
 
 // trace logs what the leader saw and what it waited for, where that differs from its last turn.
 func (w *world) trace() {
-	if !w.tell || !*worldTrace {
+	if !w.verbose || !*worldTrace {
 		return
 	}
 	var lines []string

@@ -7,25 +7,25 @@ import (
 )
 
 // needUpkeep makes a database report a destructive maintenance task.
-func (w *world) needUpkeep(n *wnode) {
+func (w *world) needUpkeep(n *simNode) {
 	if n.db.running && w.state.Format >= ferryman.FormatControls {
 		n.db.upkeep = []ferryman.Upkeep{{ID: "task", Action: "clean up", Reason: "it is due", Stops: w.rng.IntN(2) == 0}}
 	}
 }
 
-func (n *wnode) showUpkeep(s *ferryman.ServiceStatus) {
+func (n *simNode) showUpkeep(s *ferryman.ServiceStatus) {
 	if n.db.upkeep != nil {
 		s.Instance.Upkeep, s.Traits.Ops = n.db.upkeep, append(slices.Clip(s.Traits.Ops), ferryman.OpUpkeep)
 	}
 }
 
 // runUpkeep runs a task if it is still needed.
-func (w *world) runUpkeep(n *wnode, st ferryman.Step) (res ferryman.Result) {
+func (w *world) runUpkeep(n *simNode, st ferryman.Step) (res ferryman.Result) {
 	d := &n.db
 	if d.upkeep == nil || !d.running || d.upkeep[0].Op() != st.Op || d.upkeep[0].Stops && d.writable {
 		return res
 	}
-	w.struck[string(st.Op)+" steps"]++
+	w.counts[string(st.Op)+" steps"]++
 	if d.upkeep = nil; st.Op == ferryman.OpUpkeepStop {
 		d.stopped = d.streaming
 		n.save()
@@ -44,6 +44,6 @@ func (w *world) checkUpkeep(before ferryman.State) {
 }
 
 // hasPendingUpkeep reports whether n has a task that the planner could run.
-func (n *wnode) hasPendingUpkeep() bool {
+func (n *simNode) hasPendingUpkeep() bool {
 	return n.db.upkeep != nil && !(n.db.upkeep[0].Stops && n.db.writable)
 }
