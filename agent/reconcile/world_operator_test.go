@@ -15,6 +15,7 @@ import (
 // operatorState is what the operator remembers.
 type operatorState struct {
 	askedSince time.Time // when the planner began to ask for consent to a failover
+	askedLast  time.Time
 	halts      map[ferryman.Part]int
 	recovered  bool // the cluster has converged since the random faults
 }
@@ -95,14 +96,17 @@ func (w *world) answerFailoverWait() {
 	i := slices.IndexFunc(w.decision.Waits, func(x ferryman.Wait) bool {
 		return x.Rule == ferryman.RulePrimary && strings.Contains(x.Reason, "--primary-is-dead")
 	})
-	if i < 0 || w.askedSince.IsZero() {
+	if i < 0 {
+		return
+	}
+	if w.now.Sub(w.askedLast) > consentDelay/3 { // a repeated survey interrupts the wait briefly
 		w.askedSince = w.now
 	}
+	w.askedLast = w.now
 	if w.now.Sub(w.askedSince) < consentDelay || !w.isDead(w.primary()) {
 		return
 	}
-	destroyed := len(w.damaged) > 0 || slices.ContainsFunc(w.nodes, func(n *simNode) bool { return n.destroyed })
-	if !destroyed && w.bad[w.primary().db.selected.Version] == "" && !w.state.IsSuperseded(w.primary().id) {
+	if !w.mayNeedConsent() {
 		w.violated("operator", "no data were destroyed, but a failover needs consent:%s", w.describeWaits())
 	}
 	r := ferryman.Request{Kind: ferryman.RequestFailover, Dead: true}
@@ -113,6 +117,14 @@ func (w *world) answerFailoverWait() {
 	}
 	w.askedSince = w.now
 	w.request(r)
+}
+
+// mayNeedConsent reports whether data were destroyed, cannot be started, or have diverged through
+// an earlier loss. Otherwise some node has every write, and a failover can find it.
+func (w *world) mayNeedConsent() bool {
+	p, givenUp := w.primary(), missing(w.once, w.acked)
+	return len(w.damaged) > 0 || w.bad[p.db.selected.Version] != "" || w.state.IsSuperseded(p.id) ||
+		slices.ContainsFunc(w.nodes, func(n *simNode) bool { return n.destroyed || countHeld(givenUp, n.db.log) > 0 })
 }
 
 func (w *world) describeWaits() (text string) {
