@@ -174,6 +174,8 @@ type Policy struct {
 	Finalize        Finalize        `json:"finalize,omitempty"`
 	KeepVersions    int             `json:"keepVersions,omitempty"`
 	DemoteOnRestart DemoteOnRestart `json:"demoteOnRestart,omitempty"`
+	// PrimaryUpdate requires FormatOperations; empty means PrimaryUpdateAuto.
+	PrimaryUpdate PrimaryUpdate `json:"primaryUpdate,omitempty"`
 	// Windows are the periods in which node updates may start; none means at any time.
 	Windows []Window `json:"windows,omitempty"`
 }
@@ -194,6 +196,15 @@ type Finalize string
 const (
 	FinalizeAutomatic Finalize = "automatic"
 	FinalizeManual    Finalize = "manual"
+)
+
+// PrimaryUpdate selects how a rollout restarts the primary.
+type PrimaryUpdate string
+
+// By default the primary is restarted in place if a switchover would lose Instance.Unreplicated.
+const (
+	PrimaryUpdateAuto       PrimaryUpdate = "auto"
+	PrimaryUpdateSwitchover PrimaryUpdate = "switchover"
 )
 
 // DemoteOnRestart selects when a Raft voter gives up its vote while its agent restarts.

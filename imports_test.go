@@ -79,10 +79,12 @@ var folders = []struct {
 	{"agent/state", []string{".", "upgrade", "internal/engine/builtin", "internal/operation"}},
 	{"agent/plan/internal/steplog", []string{"."}},
 	{"agent/plan/internal/facts", []string{".", "upgrade", "agent/plan/internal/steplog", "internal/operation"}},
+	{"agent/plan/internal/disruption", []string{".", "upgrade", "agent/plan/internal/facts"}},
 	{"agent/plan/internal/layout", []string{"."}},
 	{"agent/plan", []string{
 		".", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/layout", "agent/plan/internal/steplog",
 		"internal/operation",
+		"agent/plan/internal/disruption",
 	}},
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{".", "agent/text"}},
@@ -229,7 +231,7 @@ var (
 	osHelpers   = []string{"internal/atomicfile", "internal/proc"}
 	pureFolders = []string{
 		".", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
-		"agent/plan/internal/layout", "agent/state", "agent/reconcile",
+		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",
 	}
 )
 

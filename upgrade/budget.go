@@ -7,9 +7,8 @@ import (
 	"ferryman"
 )
 
-// This file alone decides how much may be down at once. The planner checks its observations before
-// it proposes an action (Budget, Settled, Apart), and the state machine checks the committed state
-// before it accepts one (Taken, Room).
+// This file has the limits on how much may be down at once. The planner's stop check applies them
+// to its observations, and the state machine applies Room to the committed state (Taken).
 
 // Taken returns the nodes that Ferryman has taken down or is about to: those with an open update or
 // an open disruptive step.

@@ -73,8 +73,9 @@ func bakeGate(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgre
 				rest.Round(time.Second))
 		}
 		for _, n := range nodes {
-			if n.ID() == c.Node && !n.HealthyFor(part, policy.Bake, now) {
-				return closedGate("bake", "waiting until the canary %s has been healthy for %s%s", n.Name(), policy.Bake, detailSuffix(n.Down))
+			if n.ID() == c.Node && (n.Slot == "" || n.Slot == c.Service) && !n.HealthyFor(part, policy.Bake, now) {
+				return closedGate("bake", "waiting until the canary %s has been healthy for %s%s; "+
+					"run `ferryman rollout continue` to skip the wait", n.Name(), policy.Bake, detailSuffix(n.Down))
 			}
 		}
 	}
@@ -124,6 +125,7 @@ func quorumGate(total, alive int) Gate {
 // Versions reports whether node id can be updated to goal without three versions running, now or
 // during a rollback to from. That version counts even if no node runs it. A goal without a version
 // adds none.
+// The planner itself relies on preflight checks instead of counting versions.
 func Versions(nodes []Node, part ferryman.Part, from, goal ferryman.Target, id ferryman.NodeID) bool {
 	if goal.Version == "" {
 		return true

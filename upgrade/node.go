@@ -20,7 +20,7 @@ type Node struct {
 	// Carried reports that an update of the node is in progress.
 	Carried bool
 	// Switched is the version to which, according to the step history, the node's services may have
-	// been switched without this leader having observed it.
+	// been switched without this leader having observed it. Only Versions reads it.
 	Switched string
 	// Down is why the node counts as unavailable, or empty if it is available.
 	Down string

@@ -76,7 +76,7 @@ func TestDatabasePassage(t *testing.T) {
 		{"once", replica("n2", can(ferryman.OpDrain), drained), goal, nil, nil, "stop"},
 		{"after a checkpoint where the engine can", replica("n2", can(ferryman.OpCheckpoint)), goal, nil, nil, "checkpoint"},
 		{"once", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{did(ferryman.OpCheckpoint, ferryman.Result{})}, nil, "stop"},
-		{"again if that failed", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{failed(ferryman.OpCheckpoint)}, nil, "checkpoint"},
+		{"a failed checkpoint does not block the stop", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{failed(ferryman.OpCheckpoint)}, nil, "stop"},
 		{"not while the engine says no", replica("n2", in(func(i *ferryman.Instance) { i.Blockers = []string{"a backup runs"} })), goal, nil, nil, "wait: n2 cannot be stopped safely now: a backup runs"},
 		{"what does not answer is stopped without more", replica("n2", can(ferryman.OpDrain, ferryman.OpCheckpoint), in(func(i *ferryman.Instance) { *i = ferryman.Instance{} })), goal, nil, nil, "stop"},
 		{"the primary hands over first", replica("n1", primary), goal, nil, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},

@@ -126,6 +126,12 @@ func nextChange(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) 
 	return do(ferryman.OpSwitch)
 }
 
+// RestartsInPlace reports whether a rollout restarts the primary without a switchover, because a
+// switchover would lose something that only the primary has.
+func RestartsInPlace(policy ferryman.Policy, primary ferryman.ServiceStatus) bool {
+	return len(primary.Instance.Unreplicated) > 0 && policy.PrimaryUpdate != ferryman.PrimaryUpdateSwitchover
+}
+
 // stop returns the next operation toward stopping a service: switch over, drain, checkpoint, stop.
 func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
 	switch {
@@ -137,8 +143,8 @@ func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) 
 		return wait("blocked", n.Name()+" cannot be stopped safely now: "+s.Instance.Blockers[0])
 	case s.Traits.Can(ferryman.OpDrain) && !s.Instance.Drained && s.Instance.Running:
 		return do(ferryman.OpDrain)
-	case s.Traits.Can(ferryman.OpCheckpoint) && s.Instance.Running && !hasEnded(f.Ended(s.Slot, ferryman.OpCheckpoint)):
-		return do(ferryman.OpCheckpoint)
+	case s.Traits.Can(ferryman.OpCheckpoint) && s.Instance.Running && f.Ended(s.Slot, ferryman.OpCheckpoint) == nil:
+		return do(ferryman.OpCheckpoint) // once: it only makes the stop faster
 	}
 	return do(ferryman.OpStop)
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
@@ -23,12 +24,13 @@ type admission struct {
 	c          *facts.Cluster
 	decision   ferryman.Decision
 	busy       map[lane]ferryman.Op
-	raftChange ferryman.Op              // empty if there is none
-	disrupted  map[ferryman.NodeID]bool // the nodes that use the budget
+	raftChange ferryman.Op // empty if there is none
+	budget     *disruption.Budget
+	taken      map[ferryman.NodeID]bool // the nodes that Apply counts as taken down
 }
 
 func newAdmission(c *facts.Cluster) *admission {
-	a := &admission{c: c, busy: map[lane]ferryman.Op{}, disrupted: c.Disrupted()}
+	a := &admission{c: c, busy: map[lane]ferryman.Op{}, budget: disruption.New(c), taken: upgrade.Taken(c.State)}
 	for st := range c.Steps.Open() {
 		a.occupy(*st)
 	}
@@ -56,6 +58,9 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 			a.addWait(name, wait("switchover-candidate", move.Node, "the switchover to %s is waiting, "+
 				"because the primary restarted with less data than a replica", a.c.Name(move.Node)))
 			continue
+		}
+		if move.Kind == ferryman.MoveBeginSwitchover {
+			a.budget.CountSwitchover()
 		}
 		a.decision.Moves = append(a.decision.Moves, move)
 	}
@@ -91,8 +96,8 @@ func (a *admission) admitStep(st ferryman.Step) {
 		a.addWait(st.Rule, wait(gate.Code, st.Node, "operation %s on %s is waiting: %s", st.Op, node, gate.Reason))
 		return
 	}
-	if st.Op.Disrupts() {
-		a.disrupted[st.Node] = true
+	if a.budget.Count(st); st.Op.Disrupts() {
+		a.taken[st.Node] = true
 	}
 	if st.Op.Reconfigures() && a.raftChange != "" {
 		a.addWait(st.Rule, wait("busy", st.Node,
@@ -103,34 +108,27 @@ func (a *admission) admitStep(st ferryman.Step) {
 	a.decision.Steps = append(a.decision.Steps, st)
 }
 
-// checkBudget returns whether st may take its node down now. The cluster may be in a worse state
-// than when the node's update began.
+// checkBudget returns whether st may run beside the failures and the other steps of this moment.
 func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
-	if a.c.State.AwaitsReclone(st.Node) {
+	c := a.c
+	changesTopology := func(move ferryman.Transition) bool { return move.Kind == ferryman.MoveTopology }
+	slot, stops := disruption.Stops(st)
+	switch placed, _ := c.PlacedAt(st.Node, slot); {
+	case c.State.AwaitsReclone(st.Node):
 		return gate
+	case stops && placed.MayServe() && slices.ContainsFunc(a.decision.Moves, changesTopology): // the next pass judges it
+		gate = upgrade.Gate{Code: "topology", Reason: "the assignment of services to hosts is changing"}
+	case stops && st.Rule == ferryman.RuleUpgrade:
+		gate = a.budget.Admit(st.Node, slot, disruption.Update)
+	case stops:
+		gate = a.budget.Admit(st.Node, slot, disruption.Repair)
+	case st.Op == ferryman.OpAddGroup || st.Op == ferryman.OpRedistribute:
+		gate = a.budget.AdmitRegrouping()
+	case st.Op == ferryman.OpClone || st.Op == ferryman.OpRewind:
+		gate = checkClone(c, st)
 	}
-	if a.c.State.Topology != nil && (st.Service != "" || st.Op == ferryman.OpUpkeepStop) {
-		if gate = a.checkPlaced(st); gate.Open() && st.Op.Disrupts() && !a.disrupted[st.Node] {
-			gate = upgrade.Room(a.c.State, a.disruptedBeside(st), st.Node)
-		}
-		return gate
-	}
-	if n, ok := a.c.Node(st.Node); ok && st.Op == ferryman.OpUpkeepStop {
-		if gate = upgrade.InGroup(a.c.Nodes, a.c.Unit(n, st.Args.Upkeep.Service)); !gate.Open() {
-			return gate
-		}
-		return upgrade.Room(a.c.State, a.disrupted, st.Node)
-	}
-	if n, ok := a.c.Node(st.Node); ok && st.Op == ferryman.OpStop {
-		unit := a.c.Unit(n, st.Service)
-		if st.Rule == ferryman.RuleUpgrade {
-			gate = a.checkUpdateStop(unit)
-		} else {
-			gate = upgrade.InGroup(a.c.Nodes, unit)
-		}
-	}
-	if gate.Open() && st.Op.Disrupts() && !a.disrupted[st.Node] {
-		gate = upgrade.Room(a.c.State, a.disrupted, st.Node)
+	if gate.Open() && st.Op.Disrupts() && !a.taken[st.Node] {
+		gate = upgrade.Room(c.State, a.taken, st.Node)
 	}
 	return gate
 }

@@ -78,7 +78,7 @@ func TestSupersededNodeDoesNotHoldUpThePrimarysUpdate(t *testing.T) {
 	down := func() *sit {
 		x := calm(3).format3().upgrade().preflighted(ferryman.Result{})
 		x.s.Superseded = []ferryman.NodeID{"n2", "n3"}
-		return x.runs("n2", "2").runs("n3", "2").stopped("n1").stopped("n2").stopped("n3")
+		return x.runs("n2", "2").runs("n3", "2").stopped("n1").down("n1", time.Minute).stopped("n2").stopped("n3")
 	}
 	for want, x := range map[string]*sit{
 		"end-passage n2 lost":         down().carrying(ferryman.PartDatabase, "n2"),

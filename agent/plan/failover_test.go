@@ -342,7 +342,7 @@ func TestFailoverElection(t *testing.T) {
 		{"whoever that is", safe(3).says("n2", "h", 70).says("n3", "h", 71), commit3, ""},
 		{"of equals the one that does not lead", all(safe(3)), commit3, ""},
 		{"of equals the one that is not carried", all(fencedNow(watched(3).silent("n1", 6*time.Second).lead("n3").upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2").failing(nil))),
-			commit3 + "; stop n2", ""},
+			commit3, ""},
 		{"of equals not the old primary", back().says("n1", "h", 70).says("n2", "h", 70).says("n3", "h", 70), commit3, ""},
 		{"the old primary in its place, if it holds most", back().says("n1", "h", 71).says("n2", "h", 70).says("n3", "h", 70), "primary n1 epoch 4", ""},
 		{"not while another is seen to hold more and could not be asked", unasked(),

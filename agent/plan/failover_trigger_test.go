@@ -119,7 +119,7 @@ func TestPrimaryFailsToStartDuringItsUpdate(t *testing.T) {
 		{"and retried", fails(rolledBack("1"), start, "1", 2), "", "backoff"},
 		{"the rollback cannot start it", fails(down(reverting, "1"), start, "1", 3), "begin-failover n1", ""},
 		{"the rollback cannot be installed", fails(down(reverting, "2"), ferryman.OpSwitch, "1", 3), "begin-failover n1", ""},
-		{"the rollout is halted", fails(down(ferryman.PartHalted, "2"), start, "2", 3), "begin-failover n1", ""},
+		{"the rollout is halted", fails(down(ferryman.PartHalted, "2"), start, "2", 3), "begin-failover n1; end-passage n1 lost", ""},
 		{"no replica qualifies", empty(empty(fails(down(reverting, "1"), start, "1", 3), "n2"), "n3"), "", "no-candidate"},
 	})
 }

@@ -1,11 +1,11 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
@@ -55,70 +55,20 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 		return "Ferryman does not control the database process on " + n.Name() + facts.Detail(svc.Unit.Unfit)
 	case !reinit && len(in.Blockers) > 0:
 		return n.Name() + " must not be stopped now: " + in.Blockers[0]
+	case n.Primary && upgrade.RestartsInPlace(c.Policy, svc):
+		return n.Name() + " is the primary, and a switchover would lose " + in.Unreplicated[0] + "; run " +
+			"`ferryman restart` without a node to restart it in place, or `ferryman switchover` to accept the loss"
 	}
-	if why := c.WhyNoRoomForRestart(n.ID(), n.Slot); why != "" {
-		return why
+	if why := whyCannotRestart(c, svc, ferryman.Release{}); why != "" {
+		return "the database on " + n.Name() + " could not be started again: " + why
 	}
 	if _, why := c.SwitchoverCandidate(""); n.Primary && why != "" {
 		return n.Name() + " is the primary, and no replica can replace it: " + why
 	}
-	serving := in.Running && (in.Streaming || in.Writable || in.Fenced && !in.Diverged)
-	if n.Down != "" && !serving {
-		return durabilityObstacle(c, n) // it uses the budget already
+	if gate := disruption.New(c).Admit(n.ID(), n.Slot, disruption.Request); gate.Code != "min-healthy" {
+		return gate.Reason
 	}
-	return cmp.Or(durabilityObstacle(c, n), budgetObstacle(c, n))
-}
-
-// durabilityObstacle returns why commits would block without n, or "".
-func durabilityObstacle(c *facts.Cluster, n upgrade.Node) string {
-	if n.Slot != c.State.Primary.Slot || c.State.Accepted == nil {
-		return ""
-	}
-	primary, db := c.PrimaryService(), c.State.Accepted.Document.Database
-	need := db.Guarantees()
-	if db.Durability == "" {
-		need = primary.Instance.SyncReplicas
-	}
-	report := ferryman.Report{State: c.State, View: c.View}
-	now, _ := report.SyncReplicas(primary, "")
-	left, _ := report.SyncReplicas(primary, n.ID())
-	if n.Primary {
-		left-- // one replica is promoted
-	}
-	for id := range c.State.NodeRequests {
-		if without, _ := report.SyncReplicas(primary, id); id != n.ID() && requestBegun(c, id) {
-			left -= now - without
-		}
-	}
-	switch svc, _ := n.View.Status.Service(n.Slot); {
-	case need == 0:
-	case primary.Instance.Unobservable != "" && (n.Primary || svc.Instance.Streaming):
-		return "the primary cannot be queried, so its synchronous replicas are unknown"
-	case left < need && left < now:
-		return fmt.Sprintf("commits would block without %s (synchronous replicas: %d left, %d required); "+
-			"add or repair a replica, or lower database.durability", n.Name(), max(0, left), need)
-	}
-	return ""
-}
-
-// budgetObstacle returns why the disruption budget does not allow taking n down, or "".
-func budgetObstacle(c *facts.Cluster, n upgrade.Node) string {
-	nodes := slices.Clone(c.Serving)
-	for i, other := range nodes {
-		if other.ID() != n.ID() && requestBegun(c, other.ID()) {
-			nodes[i].Down = "its " + c.State.NodeRequests[other.ID()].Command() + " is in progress"
-		}
-	}
-	limit := c.Policy.MaxUnavailable
-	budget := upgrade.Budget(limit, ferryman.PartDatabase, nodes, c.Updates(), n.ID())
-	return cmp.Or(budget.Reason, upgrade.Apart(nodes, n).Reason)
-}
-
-// requestBegun reports whether a pending request has taken the node out of service, which the
-// node's status may not show yet.
-func requestBegun(c *facts.Cluster, id ferryman.NodeID) bool {
-	r, ok := c.State.NodeRequests[id]
-	return ok && c.Steps.Ran(id, r.FirstStep, ferryman.OpDrain, ferryman.OpStop, ferryman.OpClone)
+	return "" // admission delays the stop
 }
 
 // awaitNodeRequests returns a wait if a rollout must yield to a node request that has begun or is
@@ -129,7 +79,7 @@ func awaitNodeRequests(c *facts.Cluster) *ferryman.Wait {
 		ready := func(svc ferryman.Service) bool {
 			return requestObstacle(c, c.Unit(n, svc.Slot), r.Kind) == ""
 		}
-		if ok && (requestBegun(c, n.ID()) || slices.ContainsFunc(n.Member.Services, ready)) {
+		if ok && (c.RequestBegun(n.ID()) || slices.ContainsFunc(n.Member.Services, ready)) {
 			return wait("node-request", n.ID(), "the rollout is waiting for the %s of %s", r.Command(), n.Name())
 		}
 	}

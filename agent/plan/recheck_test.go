@@ -7,21 +7,21 @@ import (
 	"ferryman"
 )
 
-// updatingFor makes the open update of a node begin d ago.
+// updatingFor makes the open update of a node begin d ago, without progress since.
 func (x *sit) updatingFor(name string, d time.Duration) *sit {
 	update := x.s.Rollout.Passages[ferryman.NodeID(name)]
 	update.Began = t0.Add(-d)
 	x.s.Rollout.Passages[ferryman.NodeID(name)] = update
-	return x
+	return x.part(update.Part, func(pp *progress) { pp.Progress = update.Began })
 }
 
 // TestUpdateAfterTheClusterGotWorse covers node updates that would not be allowed to begin now.
 func TestUpdateAfterTheClusterGotWorse(t *testing.T) {
 	t.Parallel()
-	byRollout := func(st *step) { st.Rule = ferryman.RuleUpgrade }
+	byRollout := func(st *step) { st.Rule = ferryman.RuleUpgrade; ago(time.Minute)(st) }
 	leftDown := func(name string) *sit { // an abandoned update stopped n3
 		return ready(3).did(ferryman.OpStop, "n3", byRollout).silent("n3", 30*time.Second).
-			carrying(ferryman.PartDatabase, name)
+			carrying(ferryman.PartDatabase, name).updatingFor(name, time.Minute)
 	}
 	fenceStops := func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }
 	two := policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })
@@ -29,25 +29,24 @@ func TestUpdateAfterTheClusterGotWorse(t *testing.T) {
 		return calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).
 			carrying(ferryman.PartAgents, "n2").updatingFor("n2", d).silent("n3", 30*time.Second)
 	}
-	refuses := func() *sit {
-		return ready(3).carrying(ferryman.PartDatabase, "n2").updatingFor("n2", 11*time.Minute).
+	refuses := func(d time.Duration) *sit {
+		return ready(3).carrying(ferryman.PartDatabase, "n2").updatingFor("n2", d).
 			instance("n2", func(in *instance) { in.Blockers = []string{"a backup is running"} })
 	}
 	try(t, []row{
 		{"a replica is not stopped beside a node that a rollout left down", leftDown("n2"), "end-passage n2 lost", ""},
 		{"unless the budget allows both", leftDown("n2").document(two), "stop n2", ""},
-		{"or that node was started again", leftDown("n2").did(ferryman.OpStart, "n3", byRollout), "stop n2", ""},
+		{"nor beside one that failed by itself", ready(3).carrying(ferryman.PartDatabase, "n2").stopped("n3"), "start n3", "budget"},
 		{"the primary does not switch over", leftDown("n1"), "end-passage n1 lost", ""},
 		{"a switchover does not shut it down", leftDown("n1").service("n1", fenceStops).switching(nil), "", "budget"},
 		{"an agent is not restarted at the cost of the quorum", agent(time.Second), "", "passage"},
 		{"its update gives way to the replacement of the other voter", agent(time.Minute), "end-passage n2 lost", ""},
 		{"so does that of a leader without a successor",
 			calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).
-				carrying(ferryman.PartAgents, "n1").silent("n2", time.Second).silent("n3", time.Second),
+				carrying(ferryman.PartAgents, "n1").updatingFor("n1", time.Minute).silent("n2", time.Second).silent("n3", time.Second),
 			"end-passage n1 lost", ""},
-		{"an engine that refuses the stop is waited for", refuses(), "", "passage"},
-		{"but does not hold up a newer generation",
-			refuses().document(func(d *ferryman.Document) { d.Generation = 3 }), "end-passage n2 lost", ""},
+		{"an engine that refuses the stop is waited for", refuses(time.Second), "", "passage"},
+		{"but the update does not stay open", refuses(time.Minute), "end-passage n2 lost", ""},
 	})
 }
 
@@ -83,23 +82,6 @@ func TestSurveyAfterAFailedPromotion(t *testing.T) {
 	try(t, []row{
 		{"a slow answer is waited for", slow(failed(), 3*time.Second), "", "survey"},
 		{"not if the old primary may work", slow(watched(3), 3*time.Second), "primary n1 epoch 4", ""},
-	})
-}
-
-func TestOldVersionThatStaysUp(t *testing.T) {
-	t.Parallel()
-	// n1 has been started three times with version 1 and is not healthy; the others run version 3.
-	restarted := func(last time.Duration) *sit {
-		x := ready(3).runs("n2", "3").runs("n3", "3").instance("n1", func(in *instance) { in.Healthy = false }).
-			document(policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 }))
-		for _, d := range []time.Duration{3 * time.Minute, 2 * time.Minute, last} {
-			x.did(ferryman.OpStart, "n1", func(st *step) { st.Args.Version = "1"; ago(d)(st) })
-		}
-		return x
-	}
-	try(t, []row{
-		{"remains the rollback target", restarted(time.Minute), "begin-passage n2 database 1", ""},
-		{"one that keeps crashing does not", restarted(time.Second), "begin-passage n1 database 2", "versions"},
 	})
 }
 

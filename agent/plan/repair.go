@@ -23,11 +23,8 @@ func repairServices(c *facts.Cluster, p *proposal) {
 		if n.Suffrage == "" || !n.View.Reachable || !n.View.Known || !shouldRun(c, n) {
 			continue
 		}
-		update := c.Updates()[n.ID()]
 		for _, declared := range n.Member.Services {
-			updating := update.Part == ferryman.PartDatabase &&
-				(update.Service == "" || update.Service == declared.Slot)
-			if updating && !c.IsBeingRestored(n) {
+			if c.IsUpdatingService(n.ID(), declared.Slot) && !c.IsBeingRestored(n) {
 				continue
 			}
 			if svc, ok := n.View.Status.Service(declared.Slot); ok {
@@ -57,8 +54,11 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 
 // repairService proposes the next operation that a service needs.
 func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
-	goal, known := goalFor(c, svc)
-	if w := whyNotRepairable(c, n, svc, goal, known); w != nil {
+	var goal ferryman.Goal
+	if c.State.Accepted != nil {
+		goal = targetOf(c, n, svc)
+	}
+	if w := whyNotRepairable(c, n, svc, goal); w != nil {
 		p.add(w)
 		return
 	}
@@ -82,7 +82,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 	for _, w := range problems {
 		p.add(w)
 	}
-	switch {
+	switch next = nextOperation(c, n, next); {
 	case next.Done && c.State.Standby != nil:
 		followSource(c, p, n, svc)
 	case next.Done && svc.Traits.Primaries == 1 && c.State.Primary.Epoch == 0:
@@ -104,9 +104,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 }
 
 // whyNotRepairable returns why nothing may be installed or started for a service yet, or nil.
-func whyNotRepairable(
-	c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus, goal ferryman.Goal, goalKnown bool,
-) *ferryman.Wait {
+func whyNotRepairable(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus, goal ferryman.Goal) *ferryman.Wait {
 	// An initialise step may have created the database without reporting its outcome.
 	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.Instance.Initialised &&
 		len(c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpInitialise, 0)) == 0
@@ -118,7 +116,7 @@ func whyNotRepairable(
 		return wait("found-down", n.ID(), "%s has a stopped database that this cluster did not create; "+
 			"to adopt it, start it the way it was started before (or set database.config_file and "+
 			"restart the agent), then run `ferryman adopt %[1]s`", n.Name())
-	case !goalKnown:
+	case c.State.Accepted == nil:
 		return wait("no-document", n.ID(), "%s is waiting for a desired state that says which database to run",
 			n.Name())
 	case goal.Target.Version != "" && svc.Selected.Version == "" && awaitsPrimaryReport(c):
@@ -184,7 +182,8 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 	switch tier := missingTier(c, svc); {
 	case delay > 0 && !c.Steps.DataJustReplaced(n.ID(), svc.Slot):
 		return wait("flapping", n.ID(),
-			"service %s on %s is down after %d start attempts within %s; the next is in %s%s",
+			"service %s on %s is down after %d start attempts within %s; the next is in %s%s; "+
+				"fix the cause, or publish a desired state that works",
 			svc.Slot, n.Name(), restarts, facts.CrashWindow, delay.Round(time.Second), facts.Detail(c.WhyDown(n.ID(), svc)))
 	case tier != "":
 		return wait("tier", n.ID(), "service %s on %s will be started once a service of tier %s is running",
@@ -193,9 +192,6 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 		return wait("supersede", n.ID(), "service %s on %s will be started once the rollout of desired "+
 			"state generation %d has begun",
 			svc.Slot, n.Name(), c.State.Accepted.Document.Generation)
-	case c.StaysDownUntilUpdated(n):
-		return wait("versions", n.ID(), "service %s on %s keeps crashing with version %s and will stay down "+
-			"until the rollout updates it", svc.Slot, n.Name(), svc.Selected.Version)
 	}
 	return whyNotConfigured(c, n, svc)
 }

@@ -40,8 +40,8 @@ func escalate(
 	r := failingReplica{c, n, svc, c.Steps.Remedies(n.ID(), svc.Slot, n.View.DownSince, c.Now.Add(-repairWindow))}
 	switch {
 	case next.Op == ferryman.OpStart && r.tried.Starts >= facts.MaxAttempts:
-		waits := []*ferryman.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s",
-			n.Name(), r.diagnosis())}
+		waits := []*ferryman.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s; "+
+			"fix the cause, run `ferryman reinit %[1]s`, or publish a desired state that works", n.Name(), r.diagnosis())}
 		if !in.Diverged || !r.mayForce() {
 			return next, waits
 		}
@@ -141,10 +141,24 @@ func (r failingReplica) mayForce() bool {
 func (r failingReplica) mayRestart() bool {
 	// Without room in the budget the stop would only displace the reconnects.
 	return !r.tried.Restarted && !r.tried.Busy && r.svc.Instance.Adoption == nil && r.mayForce() &&
-		upgrade.Room(r.c.State, r.c.Disrupted(), r.n.ID()).Open()
+		upgrade.Room(r.c.State, upgrade.Taken(r.c.State), r.n.ID()).Open()
 }
 
 // diagnosis returns the most specific known reason why the replica is failing, as a suffix.
 func (r failingReplica) diagnosis() string {
 	return facts.Detail(cmp.Or(r.svc.Instance.LastError, r.svc.Instance.Reason, r.svc.Unit.Result))
+}
+
+// checkClone returns whether st may replace the data of its service.
+func checkClone(c *facts.Cluster, st ferryman.Step) upgrade.Gate {
+	switch newer := c.UnreadableBy(st.Args.Version, c.State.Primary.Node, st.Service); {
+	case newer != "":
+		return upgrade.Gate{Code: "versions", Reason: whyPrimaryIsNewer(c, st.Args.Version, newer)}
+	case c.State.Topology == nil:
+		return upgrade.Gate{}
+	case c.Steps.Remedies(st.Node, st.Service, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones:
+		return upgrade.Gate{Code: "repair-exhausted", Reason: "the service's data files have already been rebuilt " +
+			facts.Count(maxClones, "time") + " within an hour; see the service's log"}
+	}
+	return c.CheckClone(st.Node, st.Service)
 }

@@ -163,7 +163,7 @@ func (r restore) prepare(p *proposal) {
 // workers returns the services that could make the copy, best first. Their databases need not run.
 func (r restore) workers() []facts.BackupWorker {
 	workers := slices.DeleteFunc(r.c.BackupWorkers(), func(w facts.BackupWorker) bool {
-		goal, _ := goalFor(r.c, w.Service)
+		goal := targetOf(r.c, w.Node, w.Service)
 		installed := upgrade.Selects(w.Service, goal.Target) && (!r.Bootstrap || w.Service.Up())
 		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
 	})

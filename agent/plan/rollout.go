@@ -1,10 +1,8 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
@@ -22,8 +20,12 @@ func runRollout(c *facts.Cluster, p *proposal) {
 			supersedeRollout(c, p)
 			return
 		}
+		if mayInterrupt(c) {
+			interruptRollout(c, p)
+			return
+		}
 		p.wait("supersede", "", "desired state generation %d has been accepted; its rollout will begin "+
-			"when the node updates or the rollback in progress have finished", c.State.Accepted.Document.Generation)
+			"when the node updates or the rollback in progress have finished or stalled", c.State.Accepted.Document.Generation)
 	}
 	if !c.State.Rollout.Open() {
 		betweenRollouts(c, p)
@@ -55,9 +57,7 @@ func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 		return false
 	}
 	return c.State.Topology.Created && !c.DatabaseUp() || c.AnyPlaced(func(s facts.Placed) bool {
-		down := c.View.Nodes[s.Node].DownSince
-		return s.Runs() && s.Observed && !s.Healthy() && s.Status.Instance.Work == nil &&
-			!down.IsZero() && c.Now.Sub(down) >= facts.StallAfter
+		return s.Runs() && s.Observed && !s.Healthy() && s.Status.Instance.Work == nil && c.IsFailing(s.Node)
 	})
 }
 
@@ -110,53 +110,10 @@ func commonFormat(c *facts.Cluster) (format uint32) {
 	return format
 }
 
-// supersedeRollout replaces the rollout with that of the accepted desired state.
-//
-// An engine without a primary has no complete version until its first rollout ends, and services
-// that start meanwhile get the newest. To keep versions from piling up, one that has run for
-// minHealthy counts as complete before the next takes over. With roles it must have reached all
-// services, or a rollback could return to parameters that have never worked.
-func supersedeRollout(c *facts.Cluster, p *proposal) {
-	r := c.Rollout(ferryman.PartDatabase)
-	unproven := c.HasRoles() && c.State.Overtaken() && (len(r.Remaining()) > 0 || c.WhyNotSettled() != "")
-	if !c.SinglePrimary && c.State.Overtaken() && !unproven {
-		switch uptime, running := longestUptime(c, r.To.Target.Version); {
-		case running && uptime >= c.Policy.MinHealthy.Std():
-			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
-			return
-		case running:
-			p.wait("supersede", "", "desired state generation %d has been accepted; its rollout will "+
-				"begin once the version being rolled out now (%s) has been healthy for "+
-				"rollout.minHealthy or has failed",
-				c.State.Accepted.Document.Generation, describe(r.To.Target))
-			return
-		}
-	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveSupersede})
-}
-
-// longestUptime returns how long any service started with version has run without being seen to
-// exit, and whether there is such a service.
-func longestUptime(c *facts.Cluster, version string) (longest time.Duration, running bool) {
-	for _, n := range c.Nodes {
-		for _, declared := range n.Member.Services {
-			svc, _ := n.View.Status.Service(declared.Slot)
-			switch start := c.Steps.Starts(n.ID(), declared.Slot).Last(); {
-			case start == nil || start.Args.Version != version:
-			case start.Open():
-				running = true
-			case svc.Up() || !n.View.Reachable && start.Outcome.Status != ferryman.StatusFailed:
-				longest, running = max(longest, c.Now.Sub(start.Outcome.Ended)), true
-			}
-		}
-	}
-	return longest, running
-}
-
 // advancePart prepares a part, begins its next node updates, or finishes it.
 func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	if r.Status == ferryman.PartHalted {
-		p.wait("halted", "", "the rollout of the %s is halted: %s", r.Part, r.Reason)
+		p.wait("halted", "", "the rollout of the %s is halted: %s; %s", r.Part, r.Reason, waysOut(c, r))
 		return
 	}
 	if change := c.RoleChangeBeforeUpdates(); r.Part == ferryman.PartAgents && change != "" {
@@ -166,7 +123,11 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	if r.Part == ferryman.PartDatabase && c.HasRoles() && c.State.Topology == nil {
 		return // manageTopology says what it is waiting for
 	}
-	if why := cmp.Or(failureAfterUpdate(c, r), whyRollbackYields(c, r)); why != "" {
+	if why := whyOutOfReach(c, r); why != "" {
+		haltPart(p, r, why)
+		return
+	}
+	if why := failureAfterUpdate(c, r); why != "" {
 		failPart(c, p, r, why)
 		return
 	}
@@ -183,12 +144,38 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		p.wait("installing", remaining[0].ID(), "waiting for the initial installation of %s on %s",
 			describe(r.To.Target), facts.Count(len(c.Serving), "node"))
 	default:
-		if pending := pendingPreparations(c, r); len(pending) > 0 {
-			prepare(c, p, r, pending)
-		} else {
+		pending := pendingPreparations(c, r)
+		prepare(c, p, r, pending)
+		if len(pending) == 0 || r.Status == ferryman.PartReverting { // a broken service need not wait
 			beginUpdates(c, p, r, remaining)
 		}
 	}
+}
+
+// whyOutOfReach returns why a part can never reach its goal, or "". A failover can promote a
+// replica that has already been updated.
+func whyOutOfReach(c *facts.Cluster, r facts.Rollout) string {
+	goal, primary := r.Goal().Target.Version, c.State.Primary
+	if newer := c.UnreadableBy(goal, primary.Node, primary.Slot); newer != "" && r.Part == ferryman.PartDatabase {
+		return whyPrimaryIsNewer(c, goal, newer)
+	}
+	return ""
+}
+
+// waysOut returns what an operator can do about a halted part.
+func waysOut(c *facts.Cluster, r facts.Rollout) string {
+	ways, primary := "publish another desired state", c.State.Primary
+	if q, quarantined := c.State.Quarantined[r.To.Release.Digest()]; quarantined {
+		ways += ", or try again with `ferryman rollout lift " + q.Key + "`"
+	} else if whyOutOfReach(c, r) == "" {
+		ways += ", or try again with `ferryman rollout continue`"
+	}
+	beyond := r.Part == ferryman.PartDatabase &&
+		(c.State.Beyond(r.PartProgress) || c.UnreadableBy(r.From.Target.Version, primary.Node, primary.Slot) != "")
+	if !r.First && !beyond {
+		ways += ", or roll back with `ferryman rollout abort`"
+	}
+	return ways
 }
 
 // isInstalling reports whether a service has yet to come up for the first time.
@@ -223,26 +210,6 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
 					svc.Slot, n.Name(), facts.Detail(c.WhyDown(n.ID(), svc)))
 			}
-		}
-	}
-	return ""
-}
-
-// whyRollbackYields returns why a rollback must make way for a newer desired state, or "". Each
-// finished update counts as progress, so nodes that keep falling back would never reach a deadline.
-func whyRollbackYields(c *facts.Cluster, r facts.Rollout) string {
-	if r.Status != ferryman.PartReverting || !c.State.Stale() {
-		return ""
-	}
-	if !c.AnyUpdating(r.Part) && r.StalledSince(c.State.Accepted.At) {
-		return fmt.Sprintf("the rollback made no progress within progressDeadline (%s)", c.Policy.ProgressDeadline)
-	}
-	updates := map[lane]int{}
-	for _, done := range r.Carried {
-		unit := lane{node: done.Node, service: done.Service}
-		if updates[unit]++; updates[unit] > facts.MaxAttempts {
-			return fmt.Sprintf("%s has been updated %d times and does not keep running %s",
-				c.State.Members[done.Node].Name, updates[unit], describe(r.From.Target))
 		}
 	}
 	return ""
@@ -316,11 +283,15 @@ func recoversDatabase(c *facts.Cluster) bool {
 // nothing to roll back to.
 func failPart(c *facts.Cluster, p *proposal, r facts.Rollout, reason string) {
 	noFallback := r.First || r.Status == ferryman.PartReverting || r.To.Target.Equal(r.From.Target)
-	status := ferryman.PartReverting
 	if c.Policy.OnFailure == ferryman.FailureHalt || noFallback || r.CannotRollBack() {
-		status = ferryman.PartHalted
+		haltPart(p, r, reason)
+		return
 	}
-	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: status, Reason: reason})
+	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartReverting, Reason: reason})
+}
+
+func haltPart(p *proposal, r facts.Rollout, reason string) {
+	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartHalted, Reason: reason})
 }
 
 // describe names a target in messages.

@@ -20,10 +20,13 @@ type preparation struct {
 	wait *ferryman.Wait
 }
 
-// pendingPreparations returns what must happen before an open part may begin another node update.
+// pendingPreparations returns what must happen before a part may stop another service.
 func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparation) {
-	if r.Status != ferryman.PartOpen {
-		return nil
+	if r.Status == ferryman.PartReverting { // each node update stages its own release
+		for _, n := range r.Nodes() {
+			pending = append(pending, preflights(c, r, n, time.Time{})...)
+		}
+		return pending
 	}
 	if hold, held := c.State.RolloutHold(); held {
 		w := wait("paused", "", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
@@ -62,13 +65,37 @@ func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) (pending 
 		return nil
 	}
 	for _, svc := range n.View.Status.Services {
-		preflight := ferryman.Step{Op: ferryman.OpPreflight, Node: n.ID(), Service: svc.Slot, Args: args}
-		applicable := svc.Instance.Running && svc.Traits.Can(ferryman.OpPreflight) && !upgrade.Selects(svc, r.To.Target)
 		if why := whyCannotRestart(c, svc, r.To.Release); why != "" {
 			// This is not the release's fault, so it never fails the rollout.
-			pending = append(pending, preparation{wait: notReady(c, n.ID(), r.To.Target, why)})
-		} else if applicable && !hasPassed(c.Steps.AttemptsOf(preflight, r.FirstStep).Last()) {
-			pending = append(pending, preparation{step: preflight})
+			return []preparation{{wait: notReady(c, n.ID(), r.To.Target, why)}}
+		}
+	}
+	return preflights(c, r, n, time.Time{})
+}
+
+// preflights returns the preflights that the running services of n have not passed since the given
+// time. Only an objection holds up a rollback, not a failure to answer. With roles a rollback asks
+// nothing, because the engine judges a change against the configuration that is being undone.
+func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Time) (pending []preparation) {
+	if r.Part == ferryman.PartAgents || !n.View.Reachable {
+		return nil
+	}
+	for _, svc := range n.View.Status.Services {
+		goal := r.Goal().For(svc.Tier)
+		st := ferryman.Step{Op: ferryman.OpPreflight, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, goal.Target)}
+		last := c.Steps.AttemptsOf(st, r.FirstStep).Last()
+		needed, passed := !upgrade.Selects(svc, goal.Target), hasPassed(last)
+		if r.Status == ferryman.PartReverting {
+			st.Deadline, needed = shortDeadline, !c.HasRoles() && !upgrade.Runs(svc, goal.Target)
+			// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never has.
+			passed = passed || steplog.Failed(last) || last != nil && !last.Open() && last.Outcome.Result.PrimaryFirst
+		}
+		if goal.Release.Digest() != "" {
+			st.Args.Release = &goal.Release
+		}
+		recloned := c.UnreadableBy(goal.Target.Version, n.ID(), svc.Slot) != ""
+		if needed && !recloned && svc.Instance.Running && svc.Traits.Can(st.Op) && (!passed || last.Outcome.Ended.Before(since)) {
+			pending = append(pending, preparation{step: st})
 		}
 	}
 	return pending
@@ -128,7 +155,12 @@ func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st ferry
 	attempts := c.Steps.AttemptsOf(st, r.FirstStep)
 	if since := attempts.BlockedSince(); !since.IsZero() {
 		last := attempts.LastClosed().Outcome
-		p.add(notReady(c, st.Node, r.To.Target, last.Result.Blockers[0]))
+		w := notReady(c, st.Node, r.Goal().Target, last.Result.Blockers[0])
+		if r.Status == ferryman.PartReverting {
+			w.Reason = fmt.Sprintf("%s cannot be rolled back: %s; fix that, or publish a new generation of the "+
+				"desired state to end the rollback", c.Name(st.Node), last.Result.Blockers[0])
+		}
+		p.add(w)
 		if r.StalledSince(since) {
 			failPart(c, p, r, fmt.Sprintf("preflight on %s: %s", c.Name(st.Node), last.Result.Blockers[0]))
 			return

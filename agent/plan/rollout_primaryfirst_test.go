@@ -21,7 +21,8 @@ func TestPrimaryFirst(t *testing.T) {
 	has := func(s *ferryman.ServiceStatus) { s.Selected.Parameters, s.Launched.Parameters = other, other }
 	back := func() *sit {
 		x := changed(false).service("n1", has).service("n2", has).service("n3", has)
-		return x.database(func(pp *progress) { pp.Status, pp.FirstStep = ferryman.PartReverting, x.s.LastStep+1 })
+		return x.database(func(pp *progress) { pp.Status, pp.FirstStep = ferryman.PartReverting, x.s.LastStep+1 }).
+			did(ferryman.OpPreflight, "n2", nil).did(ferryman.OpPreflight, "n3", nil)
 	}
 	first := func(st *step) { st.Outcome.Result.PrimaryFirst = true }
 	two := policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })

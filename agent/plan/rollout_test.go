@@ -135,7 +135,7 @@ func TestRolloutBegins(t *testing.T) {
 		return x.view(name, func(v *ferryman.NodeView) { *v = ferryman.NodeView{} })
 	}
 	stale := func(x *sit) *sit { // generation 3 came while generation 2 is carried
-		return x.document(func(d *ferryman.Document) { d.Generation, d.Database.Version = 3, "3" })
+		return x.republished("3", 0)
 	}
 	slow := func(x *sit) *sit {
 		return x.database(func(pp *progress) { pp.Progress = t0.Add(-20 * time.Minute) })
@@ -189,7 +189,7 @@ func TestRolloutBegins(t *testing.T) {
 			stale(ready(4).document(policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
 		{"not while it goes back, and the way back goes on", stale(reverting(ready(3).runs("n2", "2").carried("n2"))), "begin-passage n2 database 1", "supersede"},
 		{"which agents that are not carried any more do not hold up",
-			stale(reverting(both().runs("n2", "2").carried("n2")).part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen })), "begin-passage n2 database 1", "supersede"},
+			stale(reverting(both().preflighted(allowed).runs("n2", "2").carried("n2")).part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen })), "begin-passage n2 database 1", "supersede"},
 		{"one that stands still holds nothing up",
 			stale(ready(3).carrying(ferryman.PartDatabase, "n2").database(func(pp *progress) { pp.Status = ferryman.PartHalted })), "supersede", ""},
 		{"one that stands still says so", ready(3).database(func(pp *progress) { pp.Status, pp.Reason = ferryman.PartHalted, "it broke" }), "", "halted"},
@@ -463,34 +463,10 @@ func TestNodeUpdate(t *testing.T) {
 			{"a person's pause holds it", paused(undone()), "", "paused"},
 			{"the budget counts", undone().silent("n3", time.Second), "", "budget"},
 			{"it ends when all are back", undone().runs("n2", "1"), "part database reverted", ""},
-			{"it needs no preflight", reverting(calm(3).upgrade().runs("n2", "2")), "begin-passage n2 database 1", ""},
+			{"it begins with a preflight", reverting(calm(3).upgrade().runs("n2", "2")), "preflight n2 1", ""},
 			{"a node on neither side needs no way back itself", ready(4).runs("n2", "0"), "begin-passage n2 database 2", ""},
-			{"a node on neither side that does not answer is waited for",
-				ready(4).document(policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })).runs("n4", "0").silent("n4", time.Second), "", "versions"},
-			{"the way back of one on neither side costs its budget", ready(4).runs("n4", "0").silent("n3", time.Second), "", "budget"},
 			{"a restart brings no version",
 				calm(4).rollout(func(d *ferryman.Document) { d.Database.RestartGeneration = 1 }).preflighted(allowed).runs("n1", "1"), "begin-passage n2 database 1", ""},
-			{"after a superseded rollout there are never three versions",
-				ready(4).runs("n4", "0"), "begin-passage n4 database 1", ""},
-			{"also when nobody runs what was complete any more", ready(3).runs("n1", "0").runs("n2", "0").runs("n3", "0"), "begin-passage n2 database 1", ""},
-			{"nor by one that may have been switched before it went silent", ready(4).silent("n4", time.Second).open(ferryman.OpSwitch, "n4", func(st *step) { st.Args.Version = "0" }), "", "unreachable versions"},
-			{"unless what was complete does not hold: then those go first that leave two", func() *sit {
-				x := ready(3).runs("n1", "0").runs("n2", "0").stopped("n3")
-				for i := range 3 {
-					x.did(ferryman.OpStart, "n3", func(st *step) { st.Args.Version, st.Since = "1", t0.Add(time.Duration(i-20)*time.Minute/2) })
-				}
-				return x
-			}(), "begin-passage n3 database 2", "flapping"},
-			{"nor is it a version that runs, where the only one that serves has another", func() *sit {
-				x := ready(3).runs("n1", "0").stopped("n2").stopped("n3")
-				for i := range 3 {
-					x.did(ferryman.OpStart, "n3", func(st *step) { st.Args.Version, st.Since = "1", t0.Add(time.Duration(i-40)*time.Minute/2) })
-				}
-				return x
-			}(), "begin-passage n2 database 2", "versions"},
-			{"nor by one that leaves", ready(4).document(nodes(3)).member("n4", func(m *ferryman.Member) { m.Want, m.Lost = ferryman.WantLeaving, true }).runs("n4", "0").silent("n4", time.Hour),
-				"remove n4; request-hosts 3 remove [n4] lost []", "versions"},
-			{"the way back begins with the one that makes three", reverting(ready(3).runs("n1", "0").runs("n2", "2").runs("n3", "2")), "begin-passage n1 database 1", ""},
 		})
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/upgrade"
@@ -20,24 +21,42 @@ type nodeUpdate struct {
 	n upgrade.Node
 }
 
-// advanceUpdates advances the open node updates. While that is not allowed, the update of an agent
-// that is back is still closed, because its host waits only briefly for the confirmation.
-func advanceUpdates(c *facts.Cluster, p *proposal) {
+func newUpdate(c *facts.Cluster, n upgrade.Node, passage ferryman.Passage) nodeUpdate {
+	return nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
+}
+
+// openUpdates returns the node updates in progress.
+func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 	for _, n := range c.Nodes {
-		passage, ok := c.Updates()[n.ID()]
-		if !ok {
-			continue
+		if passage, ok := c.Updates()[n.ID()]; ok {
+			open = append(open, newUpdate(c, n, passage))
 		}
-		u := nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
-		agent := u.Part == ferryman.PartAgents
-		held := u.r.HoldsUpdates() || agent && c.RoleChange() != ""
-		switch {
-		case !held:
+	}
+	return open
+}
+
+// advanceUpdates advances the open node updates. While that is not allowed, the update of an agent
+// that is back is still closed, because its host waits only briefly for the confirmation. A halted
+// rollout leaves its databases to repair.
+func advanceUpdates(c *facts.Cluster, p *proposal) {
+	for _, u := range openUpdates(c) {
+		switch agent := u.Part == ferryman.PartAgents; {
+		case !u.r.HoldsUpdates() && whyOutOfReach(c, u.r) == "" && (!agent || c.RoleChange() == ""):
 			u.advance(p)
 		case agent && u.next().Done:
 			u.complete(p)
+		case !agent && u.r.Status == ferryman.PartHalted:
+			u.abandon(p, "the rollout is halted")
 		}
 	}
+}
+
+// name returns the unit's name in messages.
+func (u nodeUpdate) name() string {
+	if s, placed := u.c.PlacedAt(u.n.ID(), u.Service); placed {
+		return s.Name()
+	}
+	return u.n.Name()
 }
 
 func (u nodeUpdate) complete(p *proposal) {
@@ -46,6 +65,11 @@ func (u nodeUpdate) complete(p *proposal) {
 
 func (u nodeUpdate) abandon(p *proposal, reason string) {
 	p.move(ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: u.n.ID(), Lost: true, Reason: reason})
+	for st := range u.c.Steps.Open() {
+		if st.Node == u.n.ID() && st.Rule == ferryman.RuleUpgrade && st.Op == ferryman.OpVerify {
+			p.close(u.c, st, ferryman.StatusCancelled, "the node's update was abandoned")
+		}
+	}
 }
 
 func (u nodeUpdate) advance(p *proposal) {
@@ -56,8 +80,13 @@ func (u nodeUpdate) advance(p *proposal) {
 	case stranded != "":
 		failPart(c, p, u.r, stranded)
 	case u.r.StalledSince(u.lastProgress()):
-		failPart(c, p, u.r, fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
-			n.Name(), c.Policy.ProgressDeadline, facts.Detail(n.Down)))
+		why := fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
+			n.Name(), c.Policy.ProgressDeadline, facts.Detail(cmp.Or(c.Steps.LastFailure(n.ID()), n.Down)))
+		if u.next().Switchover { // the release has not run here, so it is not to blame
+			haltPart(p, u.r, why)
+		} else {
+			failPart(c, p, u.r, why)
+		}
 	case database && !n.View.Reachable:
 		p.wait("unreachable", n.ID(), "%s is being updated and has been unreachable for %s",
 			n.Name(), c.UnreachableFor(n).Round(time.Second))
@@ -67,60 +96,26 @@ func (u nodeUpdate) advance(p *proposal) {
 				"role after the aborted switchover", n.Name())
 	default:
 		next := u.next()
-		if why := u.whyPostponed(next); why != "" {
-			u.abandon(p, "the node's update will be retried later: "+why)
-			return
+		switch w := u.blocker(disruption.New(c), next); {
+		case w == nil:
+			u.perform(p, next)
+		case u.givesWay(w):
+			u.abandon(p, "the node's update will be retried later: "+w.Reason)
+		case w.Reason == next.Wait:
+			p.wait("passage", n.ID(), "%s", next.Wait)
+		default:
+			p.add(w)
 		}
-		u.perform(p, next)
 	}
 }
 
 // lastProgress returns when the update began, or when its database last advanced a long task such
-// as recovery. A database that keeps crashing repeats that task, which must not hold up a newer
-// desired state forever.
+// as recovery.
 func (u nodeUpdate) lastProgress() time.Time {
-	starts := u.c.Steps.Attempts(u.n.ID(), u.Service, ferryman.OpStart, u.FirstStep)
-	if u.Part == ferryman.PartAgents || u.c.State.Stale() && len(starts) > facts.MaxAttempts {
+	if u.Part == ferryman.PartAgents {
 		return u.Began
 	}
 	return facts.Later(u.Began, u.n.View.Moved)
-}
-
-// whyPostponed returns why an update that has yet to stop anything must give up its share of the
-// budget, or "". An open update keeps other nodes from being updated, rolled back or replaced, and
-// that may be the only way to remove what blocks it.
-func (u nodeUpdate) whyPostponed(next upgrade.Next) string {
-	c, n := u.c, u.n
-	busy := c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == n.ID() })
-	if busy || c.RoleChange() != "" {
-		return ""
-	}
-	if u.Part == ferryman.PartDatabase && awaitsReclone(c, n, u.Goal) {
-		return "the node's data must be re-cloned, and the primary is not accepting writes"
-	}
-	if next.Code == "quorum" && c.Elapsed(u.Began) >= c.View.Limits.DeadAfter.Std() {
-		return next.Wait
-	}
-	stops, late := next.Op == ferryman.OpStop, c.Elapsed(u.Began) >= c.Policy.StepDeadline.Std()
-	if (stops || next.Code == "blocked") && c.IsNeededByClients(n.ID(), u.Service) {
-		return "the service cannot be stopped now, and no other is available to its clients"
-	}
-	if c.HasRoles() && late && next.Code == "blocked" {
-		return next.Wait
-	}
-	stops = stops || c.HasRoles() && next.Op == ferryman.OpDrain
-	if !stops && !next.Switchover && next.Code != "blocked" {
-		return ""
-	}
-	switch gate := c.CheckAbandonedUpdates(n); {
-	case !gate.Open():
-		return gate.Reason
-	case late && stops:
-		return u.r.CheckPlacement(n, nil).Reason
-	case late && c.State.Stale() && u.r.Status == ferryman.PartOpen:
-		return next.Wait
-	}
-	return ""
 }
 
 // giveUpOnNode abandons the update of a node that has been unreachable for too long. The node is
@@ -144,10 +139,13 @@ func (u nodeUpdate) next() upgrade.Next {
 	if u.Part == ferryman.PartAgents {
 		return upgrade.Agent(n, u.Passage, input, c.Nodes, c.Policy.DemoteOnRestart == ferryman.DemoteAlways)
 	}
-	if n.Primary && u.r.PrimaryFirst() {
+	if u.keepsVersion() {
+		input.Goal.Target.Version, input.Goal.Release = c.PrimaryService().Selected.Version, ferryman.Release{}
+	}
+	if primaryGoesFirst(c, u.r) || upgrade.RestartsInPlace(c.Policy, c.PrimaryService()) {
 		input.CanSwitchOver = false
 	}
-	return upgrade.Database(n, u.Passage, input)
+	return nextOperation(c, n, upgrade.Database(n, u.Passage, input))
 }
 
 func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
@@ -156,38 +154,39 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		followSource(c, p, n, svc) // repair leaves a node alone during its update
 		return
 	}
-	switch query, queryPending := rollbackOrderQuery(c, r); {
+	switch {
+	case next.Done && u.keepsVersion():
+		u.abandon(p, "the primary now has the parameters, and will change its version after the replicas")
 	case next.Done:
 		u.complete(p)
-	case queryPending && isRunningReplica(c, n):
-		p.attempt(c, query, r.FirstStep)
-	case mustYieldToPrimary(c, r, n):
-		u.abandon(p, "the primary must be rolled back first")
 	case next.Failed != "" && r.Status == ferryman.PartOpen:
 		failPart(c, p, r, agentRolledBack(n, next.Failed))
 	case next.Failed != "":
 		p.wait("put-back", n.ID(), "%s", agentRolledBack(n, next.Failed))
-	case next.Switchover && r.Status == ferryman.PartOpen && c.State.Stale() && u.lacksSuccessor():
-		// The primary is untouched so far, and the newer desired state may fix the replicas.
-		u.abandon(p, "no replica can take over as the primary, and a newer desired state, which may fix "+
-			"the replicas, is waiting to be rolled out")
-	case next.Switchover && slices.ContainsFunc(c.Serving, c.StaysDownUntilUpdated) && u.lacksSuccessor():
-		u.abandon(p, "no replica can take over as the primary until it has been updated itself")
+	case next.Switchover && c.RoleChange() == "" && c.Steps.FencesInEpoch(r.FirstStep) >= facts.MaxAttempts:
+		haltPart(p, r, fmt.Sprintf("the switchover from %s was aborted %d times; see `ferryman events`",
+			n.Name(), facts.MaxAttempts))
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)
 	case next.Wait != "":
 		p.wait("passage", n.ID(), "%s", next.Wait)
-	case c.State.Failover != nil && needsPrimary(next.Op):
-		p.wait("failover", n.ID(), "operation %s on %s is waiting for the failover to finish", next.Op, n.Name())
 	default:
 		u.attempt(p, u.stepFor(next))
 	}
 }
 
-// lacksSuccessor reports whether no replica is taking over from the primary, and none could.
-func (u nodeUpdate) lacksSuccessor() bool {
-	_, _, ok := u.c.Successor(u.Goal.Target)
-	return !ok && u.c.RoleChange() == ""
+// replicasRemain reports whether a running replica has yet to reach the goal.
+func (u nodeUpdate) replicasRemain() bool {
+	return slices.ContainsFunc(u.r.Remaining(), func(n upgrade.Node) bool {
+		return isRunningReplica(u.c, n) && n.View.Reachable && n.Member.Want == ferryman.WantActive
+	})
+}
+
+// keepsVersion reports whether the update gives the primary only the parameters that it needs ahead
+// of its replicas. Installing a release while it is stopped would prolong the write downtime.
+func (u nodeUpdate) keepsVersion() bool {
+	return u.Part == ferryman.PartDatabase && u.n.Primary && u.r.PrimaryFirst() && u.Goal.Target.Version != "" &&
+		upgrade.Installs(u.n, u.Goal.Target) && u.replicasRemain() && !keepsFailing(u.c, u.n, u.c.PrimaryService())
 }
 
 func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {

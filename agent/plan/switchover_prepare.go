@@ -2,6 +2,7 @@ package plan
 
 import (
 	"ferryman"
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
@@ -58,16 +59,11 @@ func (sw switchover) checkBudget() upgrade.Gate {
 	if !svc.Traits.FenceStops || !serving || sw.from.Member.Want != ferryman.WantActive {
 		return upgrade.Gate{}
 	}
-	if gate := sw.c.CheckAbandonedUpdates(sw.from); !gate.Open() {
-		return gate
+	purpose := disruption.Repair
+	if sw.c.IsUpdatingService(sw.From, sw.Slot) {
+		purpose = disruption.Update
 	}
-	disrupted := sw.c.Disrupted()
-	for id, update := range sw.c.Updates() {
-		if update.Part == ferryman.PartAgents {
-			delete(disrupted, id)
-		}
-	}
-	return upgrade.Room(sw.c.State, disrupted, sw.From)
+	return disruption.New(sw.c).Admit(sw.From, sw.Slot, purpose)
 }
 
 // candidateCheck is the state of the check whether the candidate can serve as the primary. At most

@@ -103,7 +103,8 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 			up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Fenced = true }),
 			"unfence n1 epoch 3", ""},
 		{"and has gone back then", up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Writable = true }), "end-switchover", ""},
-		{"it waits while a rollout has another down", kind(ready(3).carrying(ferryman.PartDatabase, "n3")).switching(nil), "stop n3", "budget"},
+		{"it waits while a rollout has another down", kind(ready(3).carrying(ferryman.PartDatabase, "n3")).open(ferryman.OpStop, "n3", nil).switching(nil), "", "budget"},
+		{"an update that has stopped nothing waits for it", kind(ready(3).carrying(ferryman.PartDatabase, "n3")).switching(nil), "preflight n2 ", "budget"},
 		{"switchovers are no crashes of a release", down(kind(ready(3).runs("n1", "2").carried("n1")).
 			did(ferryman.OpStart, "n1", func(st *step) { st.Rule = ferryman.RuleRepair }).switching(nil)), "verify n2 h:70", "switchover"},
 		{"a failover asks also who is down and tells what it holds", failing(lost()), "preflight n1 alone; preflight n2 alone; preflight n3 alone", "survey"},

@@ -79,7 +79,7 @@ func restoreParameters(c *facts.Cluster, p *proposal) {
 	for _, s := range c.Placed {
 		restored := s.Status.Selected
 		restored.Parameters = r.Goal().Target.Parameters
-		if s.Tier == 0 && s.Observed && s.Status.Instance.Running && !isBeingUpdated(c, s) &&
+		if s.Tier == 0 && s.Observed && s.Status.Instance.Running && !c.IsUpdatingService(s.Node, s.Slot) &&
 			s.Status.Traits.Can(ferryman.OpConfigure) && !restored.Equal(s.Status.Selected) {
 			p.attempt(c, ferryman.Step{
 				Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: targetArgs(c, restored),
@@ -93,8 +93,7 @@ func restoreParameters(c *facts.Cluster, p *proposal) {
 // passed its preflights has other parameters for it than the first tier distributes.
 func mayRepairGroup(c *facts.Cluster, r facts.Rollout) bool {
 	failing, found := c.FirstPlaced(func(s facts.Placed) bool {
-		down := c.View.Nodes[s.Node].DownSince
-		return s.Traits.Grouped && s.Runs() && s.IsStopped() && !down.IsZero() && c.Now.Sub(down) >= facts.StallAfter
+		return s.Traits.Grouped && s.Runs() && s.IsStopped() && c.IsFailing(s.Node)
 	})
 	if !found || r.Status != ferryman.PartOpen || c.State.Stale() || len(pendingPreparations(c, r)) > 0 {
 		return false
@@ -112,11 +111,6 @@ func isAheadOfLeaving(c *facts.Cluster, r facts.Rollout) bool {
 	source, found := leavingBehind(c, r)
 	return found && r.Status == ferryman.PartOpen && !c.State.Stale() && len(pendingPreparations(c, r)) == 0 &&
 		c.AnyPlaced(func(s facts.Placed) bool { return s.Runs() && s.Observed && distributesOthers(source, s) })
-}
-
-func isBeingUpdated(c *facts.Cluster, s facts.Placed) bool {
-	update := c.Updates()[s.Node]
-	return update.Part == ferryman.PartDatabase && update.Service == s.Slot
 }
 
 // isMidRollout reports whether a rollout has updated some services and has others left.
@@ -153,7 +147,7 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 		switch {
 		case rank(s) > rank(outdated[0]) && outdated[0].Healthy():
 			return
-		case s.Needs(t) == ferryman.NeedsRestart && !isBeingUpdated(c, s):
+		case s.Needs(t) == ferryman.NeedsRestart && !c.IsUpdatingService(s.Node, s.Slot):
 			if w := whyNotRestarted(c, s); w != nil {
 				p.add(w)
 			} else {
@@ -212,7 +206,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; see the service's "+
 			"log", needs, len(restarts))
 	}
-	if len(c.Awaiting(s)) > 0 || !s.MayServe() {
+	if c.AnyPlaced(func(o facts.Placed) bool { return o.ID != s.ID && o.Runs() && c.RestartAdmits(s, o) }) || !s.MayServe() {
 		return nil
 	}
 	r := c.Rollout(ferryman.PartDatabase)
@@ -257,59 +251,6 @@ func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
 		}
 	}
 	return id
-}
-
-func takesServiceDown(st *ferryman.Step) bool {
-	return st.Op == ferryman.OpStop || st.Op == ferryman.OpDrain || st.Op == ferryman.OpUpkeepStop
-}
-
-// checkPlaced returns whether st is safe for the database of an engine with roles.
-func (a *admission) checkPlaced(st ferryman.Step) upgrade.Gate {
-	c, slot := a.c, st.Service
-	switch st.Op {
-	case ferryman.OpClone:
-		if c.Steps.Remedies(st.Node, slot, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones {
-			return upgrade.Gate{Code: "repair-exhausted",
-				Reason: "the service's data files have already been rebuilt " +
-					facts.Count(maxClones, "time") + " within an hour; see the service's log"}
-		}
-		return c.CheckClone(st.Node, slot)
-	case ferryman.OpUpkeepStop:
-		slot = st.Args.Upkeep.Service
-	case ferryman.OpStop, ferryman.OpDrain, ferryman.OpAddGroup, ferryman.OpRedistribute:
-	default:
-		return upgrade.Gate{}
-	}
-	// The status does not show yet what such a step does.
-	conflicts := func(o *ferryman.Step) bool {
-		return takesServiceDown(o) || o.Op == ferryman.OpAddGroup || o.Op == ferryman.OpRedistribute
-	}
-	s, _ := c.PlacedAt(st.Node, slot)
-	admitted := slices.ContainsFunc(a.decision.Steps, func(o ferryman.Step) bool { return conflicts(&o) })
-	if s.MayServe() && (admitted || c.Steps.AnyOpen(conflicts)) {
-		return upgrade.Gate{Code: "budget", Reason: "another service is being stopped, or a node group is being added"}
-	}
-	if !takesServiceDown(&st) {
-		return upgrade.Gate{}
-	}
-	changesTopology := func(move ferryman.Transition) bool { return move.Kind == ferryman.MoveTopology }
-	if s.MayServe() && slices.ContainsFunc(a.decision.Moves, changesTopology) { // the next pass judges it
-		return upgrade.Gate{Code: "topology", Reason: "the assignment of services to hosts is changing"}
-	}
-	return c.CheckStop(st.Node, slot)
-}
-
-// disruptedBeside returns the nodes whose use of the budget counts against st. A stopped service
-// that cannot start again before st has restarted another would otherwise hold the budget forever.
-func (a *admission) disruptedBeside(st ferryman.Step) map[ferryman.NodeID]bool {
-	c, disrupted, taken := a.c, maps.Clone(a.disrupted), upgrade.Taken(a.c.State)
-	s, _ := c.PlacedAt(st.Node, st.Service)
-	for _, o := range c.Awaiting(s) {
-		if o.IsStopped() && !taken[o.Node] {
-			delete(disrupted, o.Node)
-		}
-	}
-	return disrupted
 }
 
 // whyNotConfigured returns why a service without data must not start yet, or nil. It gets its

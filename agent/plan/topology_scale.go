@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
 )
@@ -248,7 +249,7 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 	switch why := c.WhyNotSettled(); {
 	case why != "":
 		p.wait("topology", "", "%s when all services are ready: %s", task, why)
-	case isMidRollout(c) || c.Steps.AnyOpen(takesServiceDown):
+	case isMidRollout(c) || c.Steps.AnyOpen(disruption.IsStop):
 		p.wait("topology", "", "%s after the current rollout or restart", task)
 	case !able:
 		p.wait("topology", "", "%s once a service that can run the %s operation is up; in "+

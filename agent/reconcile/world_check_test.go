@@ -62,26 +62,11 @@ func (w *world) check() {
 		}
 		w.highest = a.Document.Generation
 	}
-	if w.kind == kindRoles { // a role may skip a version rather than be downgraded
+	if w.kind == kindRoles {
 		w.checkRoles()
 		return
 	}
 	w.checkGroups()
-	versions := map[string]bool{}
-	for id := range w.state.Members {
-		n := w.byID(id)
-		if n.db.running && n.db.initialised { // an empty server exchanges no data with the others
-			versions[n.db.launched.Version] = true
-		}
-		for _, p := range n.procs {
-			if p.running {
-				versions[p.launched.Version] = true
-			}
-		}
-	}
-	if len(versions) > 2 {
-		w.violated("I5", "three versions run at once: %v", versions)
-	}
 }
 
 // missing returns the writes of all that are not in log. Both are sorted.

@@ -180,6 +180,8 @@ func (c *checker) policy(p ferryman.Policy) {
 	}
 	c.oneOf("rollout.onFailure", string(p.OnFailure), string(ferryman.FailureRevert), string(ferryman.FailureHalt))
 	c.oneOf("rollout.finalize", string(p.Finalize), string(ferryman.FinalizeAutomatic), string(ferryman.FinalizeManual))
+	c.oneOf("rollout.primaryUpdate", string(p.PrimaryUpdate),
+		string(ferryman.PrimaryUpdateAuto), string(ferryman.PrimaryUpdateSwitchover))
 	c.oneOf("rollout.demoteOnRestart", string(p.DemoteOnRestart), string(ferryman.DemoteSafe), string(ferryman.DemoteAlways))
 	for i, w := range p.Windows {
 		day := 24 * time.Hour

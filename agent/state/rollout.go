@@ -270,7 +270,8 @@ func (a *applier) rollBack(part ferryman.Part, pp *ferryman.PartProgress, reason
 	if pp.Status == ferryman.PartReverting {
 		return refuse("the %s is already being rolled back", partName(part))
 	}
-	if failed {
+	// If the parameters changed too, either may be the cause.
+	if failed && (a.s.Format < ferryman.FormatOperations || maps.Equal(pp.From.Target.Parameters, pp.To.Target.Parameters)) {
 		a.quarantine(part, pp.To, pp.From, reason)
 	}
 	pp.Status, pp.Reason, pp.Progress, pp.FirstStep, pp.Continue = ferryman.PartReverting, reason, a.at, a.s.LastStep+1, false

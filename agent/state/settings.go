@@ -47,6 +47,7 @@ func unsupportedKey(d ferryman.Document, format uint32) string {
 		{"backups", d.Backups != nil, ferryman.FormatControls},
 		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, ferryman.FormatControls},
 		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, ferryman.FormatControls},
+		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", ferryman.FormatOperations},
 		{roleKey, roleKey != "", ferryman.FormatControls},
 	} {
 		if key.set && format < key.since {

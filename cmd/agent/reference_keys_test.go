@@ -36,6 +36,7 @@ var keyChoices = map[string][]any{
 	},
 	"rollout.onFailure":       {ferryman.FailureRevert, ferryman.FailureHalt},
 	"rollout.finalize":        {ferryman.FinalizeAutomatic, ferryman.FinalizeManual},
+	"rollout.primaryUpdate":   {ferryman.PrimaryUpdateAuto, ferryman.PrimaryUpdateSwitchover},
 	"rollout.demoteOnRestart": {ferryman.DemoteSafe, ferryman.DemoteAlways},
 }
 

@@ -128,6 +128,9 @@ rollout:
   # When a Raft voter gives up its vote for an agent restart: always, or safe (if three
   # voters remain or a non-voter can replace it).
   demoteOnRestart: safe
+  # How the primary is restarted: auto (in place if a switchover would lose a logical slot or the rows
+  # of an unlogged table), or switchover (even then).
+  primaryUpdate: auto
   # Maintenance windows, in UTC, in which node updates may begin. If unset, any time.
   windows: ["Sun 02:00-05:00 UTC", "Mon,Tue 23:00-01:00 UTC"]
 

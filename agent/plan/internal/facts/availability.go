@@ -61,8 +61,7 @@ func (c *Cluster) AllNodesFailing() bool {
 		writable := slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
 			return s.Instance.Writable
 		})
-		down := n.View.DownSince
-		return writable || !n.View.Reachable || n.Down == "" || down.IsZero() || c.Now.Sub(down) < StallAfter
+		return writable || !n.View.Reachable || n.Down == "" || !c.IsFailing(n.ID())
 	})
 }
 
@@ -95,46 +94,32 @@ func (c *Cluster) IsDead(n upgrade.Node) bool {
 	return n.Member.Want == ferryman.WantActive && c.IsOverdue(n)
 }
 
-// Disrupted returns the nodes that use the disruption budget: those that committed steps and
-// updates take down, and those that repair or a switchover has stopped and that are not up again.
-func (c *Cluster) Disrupted() map[ferryman.NodeID]bool {
-	disrupted := upgrade.Taken(c.State)
-	for _, n := range c.Nodes {
-		for _, svc := range n.View.Status.Services {
-			stopped := !svc.Up() && c.Steps.StoppedOnPurpose(n.ID(), svc) && !c.placedSinceStop(n.ID(), svc.Slot)
-			if stopped || c.IsStoppedForSwitchover(n, svc) {
-				disrupted[n.ID()] = true
-			}
-		}
-	}
-	return disrupted
+// Serves reports whether stopping n could take anything from the cluster. An unhealthy database
+// serves while it replicates, accepts writes or cannot be observed, and a fenced one until another
+// accepts writes.
+func (c *Cluster) Serves(n upgrade.Node) bool {
+	return n.Down == "" || !n.View.Reachable || slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+		in := s.Instance
+		return in.Running && (in.Streaming || in.Writable || in.Unobservable != "" ||
+			in.Fenced && !n.Primary && !c.PrimaryService().Instance.Writable)
+	})
 }
 
-// placedSinceStop reports whether a service was last stopped before it got its placement. That stop
-// removed it from the database, and took nothing from the present topology.
-func (c *Cluster) placedSinceStop(node ferryman.NodeID, slot string) bool {
-	p, placed := c.PlacedAt(node, slot)
-	stop := c.Steps.LastClosed(node, slot, ferryman.OpStop, 0)
-	return placed && stop != nil && stop.Args.Topology > 0 && stop.Args.Topology < p.Since
+// IsLeftStopped reports whether Ferryman has stopped a service that is not running again yet.
+func (c *Cluster) IsLeftStopped(n upgrade.Node, svc ferryman.ServiceStatus) bool {
+	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != ferryman.WantLeaving &&
+		(c.Steps.StoppedOnPurpose(n.ID(), svc) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
 }
 
-// CheckAbandonedUpdates returns whether the budget allows the open update of n to stop it, given
-// the nodes that abandoned updates or a switchover have left down. An update can begin beside those
-// while n is down as well, and n can then recover.
-func (c *Cluster) CheckAbandonedUpdates(n upgrade.Node) upgrade.Gate {
-	if n.Down != "" || c.Updates()[n.ID()].Part != ferryman.PartDatabase {
-		return upgrade.Gate{}
-	}
-	leftDown := map[ferryman.NodeID]bool{}
-	for _, other := range c.Serving {
-		for _, svc := range other.Member.Services {
-			status, _ := other.View.Status.Service(svc.Slot)
-			stopped := c.Steps.StoppedByRollout(other.ID(), svc.Slot) ||
-				status.Traits.FenceStops && c.Steps.StoppedOnPurpose(other.ID(), status)
-			if other.Down != "" && !other.Carried && stopped {
-				leftDown[other.ID()] = true
-			}
-		}
-	}
-	return upgrade.Room(c.State, leftDown, n.ID())
+// RequestBegun reports whether a pending restart or reinit has taken the node out of service, which
+// the node's status may not show yet.
+func (c *Cluster) RequestBegun(id ferryman.NodeID) bool {
+	r, ok := c.State.NodeRequests[id]
+	return ok && c.Steps.Ran(id, r.FirstStep, ferryman.OpDrain, ferryman.OpStop, ferryman.OpClone)
+}
+
+// IsFailing reports whether a node has had an unhealthy service for StallAfter.
+func (c *Cluster) IsFailing(id ferryman.NodeID) bool {
+	down := c.View.Nodes[id].DownSince
+	return !down.IsZero() && c.Now.Sub(down) >= StallAfter
 }

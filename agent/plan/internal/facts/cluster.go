@@ -69,9 +69,6 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 			c.SinglePrimary = c.SinglePrimary || svc.Traits.Primaries == 1
 		}
 		n = c.withoutSpares(n)
-		for _, svc := range n.Member.Services {
-			n.Switched = cmp.Or(c.unobservedSwitch(n, svc.Slot), n.Switched)
-		}
 		n.Down = c.whyUnavailable(n)
 		c.Nodes = append(c.Nodes, n)
 	}
@@ -132,16 +129,8 @@ func (c *Cluster) Unit(n upgrade.Node, service string) upgrade.Node {
 	}
 	n = n.Only(service)
 	n.Primary = n.Primary && service == c.State.Primary.Slot
-	n.Switched = c.unobservedSwitch(n, service)
 	n.Down = c.whyUnavailable(n)
 	return n
-}
-
-func (c *Cluster) unobservedSwitch(n upgrade.Node, service string) string {
-	if n.View.Reachable {
-		return ""
-	}
-	return c.Steps.UnobservedSwitch(n.ID(), service, n.View.Known)
 }
 
 // Updates returns the node updates that a rollout has in progress.
@@ -156,6 +145,12 @@ func (c *Cluster) Updates() map[ferryman.NodeID]ferryman.Passage {
 func (c *Cluster) IsUpdating(id ferryman.NodeID) bool {
 	_, ok := c.Updates()[id]
 	return ok
+}
+
+// IsUpdatingService reports whether a rollout is updating the given service.
+func (c *Cluster) IsUpdatingService(id ferryman.NodeID, slot string) bool {
+	update := c.Updates()[id]
+	return update.Part == ferryman.PartDatabase && (update.Service == "" || update.Service == slot)
 }
 
 // AnyUpdating reports whether a rollout is updating the given part on any node.

@@ -1,7 +1,6 @@
 package facts
 
 import (
-	"slices"
 	"time"
 
 	"ferryman"
@@ -61,6 +60,25 @@ func (r Rollout) Remaining() (remaining []upgrade.Node) {
 	return remaining
 }
 
+// Updated returns the units whose updates have finished. A service counts as healthy since its start
+// even if another one on its host is failing, which a later update may be meant to repair.
+func (r Rollout) Updated() (units []upgrade.Node) {
+	for _, done := range r.Carried {
+		n, member := r.c.Node(done.Node)
+		if !member || n.Member.Want == ferryman.WantLeaving {
+			continue
+		}
+		if n = r.c.Unit(n, done.Service); n.View.HealthySince.IsZero() {
+			n.View.HealthySince = done.Ended
+			if start := r.c.Steps.LastSuccess(done.Node, done.Service, ferryman.OpStart); start != nil {
+				n.View.HealthySince = Later(done.Ended, start.Outcome.Ended)
+			}
+		}
+		units = append(units, n)
+	}
+	return units
+}
+
 // targetFor returns what n must run. An agent need not restart for a request that an earlier
 // rollout completed, or that predates the node.
 func (r Rollout) targetFor(n upgrade.Node) ferryman.Target {
@@ -109,100 +127,22 @@ func (r Rollout) CannotRollBack() bool {
 // PrimaryFirst reports whether the new parameters must reach the primary before its replicas.
 func (r Rollout) PrimaryFirst() bool { return r.c.Steps.PrimaryFirst(r.PartProgress) }
 
-// KeepsTwoVersions reports whether n can move to goal without a third version running among units.
-func (r Rollout) KeepsTwoVersions(units []upgrade.Node, from, goal ferryman.Target, n upgrade.Node) bool {
-	others := slices.DeleteFunc(slices.Clone(units), func(other upgrade.Node) bool {
-		return other.ID() == n.ID() && (n.Slot == "" || other.Slot == n.Slot)
-	})
-	return upgrade.Versions(others, r.Part, from, goal, "")
+// IdleFor returns how long the part has made no progress, counting at most from since. A step that
+// had to be repeated is no progress.
+func (r Rollout) IdleFor(since time.Time) time.Duration {
+	since = Later(since, Later(r.Progress, r.c.Steps.LastUpdateProgress(r.FirstStep)))
+	for id := range r.c.Updates() {
+		since = Later(since, r.c.View.Nodes[id].Moved)
+	}
+	return r.c.Elapsed(since)
 }
 
-// OldVersionCrashes reports whether the last complete database version is unusable: a service was
-// started with it three times within CrashWindow, and none is healthy with it or has stayed up for
-// minHealthy.
-func (r Rollout) OldVersionCrashes() bool {
-	version := r.From.Target.Version
-	if version == "" {
-		return false
+// UnreadableBy returns the version that has written a service's data, if version cannot read them.
+// A preflight says that only about the last complete version.
+func (c *Cluster) UnreadableBy(version string, node ferryman.NodeID, slot string) string {
+	if !c.SinglePrimary || slot != c.State.Primary.Slot || version == "" ||
+		version != c.State.Complete[ferryman.PartDatabase].Target.Version {
+		return ""
 	}
-	for _, n := range r.c.Serving {
-		for _, svc := range n.View.Status.Services {
-			if svc.Launched.Version != version || !svc.Instance.Running {
-				continue
-			}
-			start := r.c.Steps.LastSuccess(n.ID(), svc.Slot, ferryman.OpStart)
-			stayedUp := start != nil && n.View.Contact.Sub(start.Outcome.Ended) >= r.c.Policy.MinHealthy.Std()
-			if svc.Instance.Healthy || stayedUp {
-				return false
-			}
-		}
-	}
-	for _, n := range r.c.Serving {
-		for _, svc := range n.Member.Services {
-			starts := slices.DeleteFunc(r.c.Steps.Starts(n.ID(), svc.Slot), func(st ferryman.Step) bool {
-				return st.Args.Version != version || !st.Outcome.Done()
-			})
-			for i := 2; i < len(starts); i++ {
-				if starts[i].Since.Sub(starts[i-2].Since) < CrashWindow {
-					return true
-				}
-			}
-		}
-	}
-	return false
-}
-
-// StaysDownUntilUpdated reports whether n's database has exited on a last complete version that
-// keeps crashing, while two other versions are in play. It is not started again before its update,
-// so its version does not count as running. A primary that is not writable may need any node.
-func (c *Cluster) StaysDownUntilUpdated(n upgrade.Node) bool {
-	if c.HasRoles() || !c.State.Rollout.Open() || !c.Rollout(ferryman.PartAgents).Status.Done() {
-		return false
-	}
-	r := c.Rollout(ferryman.PartDatabase)
-	service := c.Updates()[n.ID()].Service
-	updating := c.IsUpdating(n.ID()) && (n.Slot == "" || service == "" || service == n.Slot)
-	if r.Status != ferryman.PartOpen || r.First || updating {
-		return false
-	}
-	if n.Primary || !n.View.Reachable || len(n.View.Status.Services) == 0 ||
-		c.SinglePrimary && !c.PrimaryService().Instance.Writable || c.RoleChange() != "" {
-		return false
-	}
-	for _, svc := range n.View.Status.Services {
-		if !HasExited(svc) || svc.Selected.Version != r.From.Target.Version {
-			return false
-		}
-	}
-	return r.OldVersionCrashes() && !r.KeepsTwoVersions(r.Units(c.Nodes), r.From.Target, r.To.Target, n)
-}
-
-// CheckPlacement returns whether groups and zones allow taking n down, given the nodes that are
-// down and those in updates, whose services count as down.
-func (r Rollout) CheckPlacement(n upgrade.Node, updates map[ferryman.NodeID]ferryman.Passage) upgrade.Gate {
-	if r.Part == ferryman.PartAgents {
-		return upgrade.Gate{}
-	}
-	if r.c.HasRoles() {
-		return r.c.CheckStop(n.ID(), n.Slot)
-	}
-	nodes := slices.Clone(r.Nodes())
-	for i := range nodes {
-		update, updating := updates[nodes[i].ID()]
-		nodes[i].Carried = updating
-		if !updating {
-			continue
-		}
-		services := slices.Clone(nodes[i].View.Status.Services)
-		for j := range services {
-			if update.Service == "" || update.Service == services[j].Slot {
-				services[j].Instance.Healthy = false
-			}
-		}
-		nodes[i].View.Status.Services = services
-	}
-	if r.c.AllNodesFailing() {
-		return upgrade.InGroup(nodes, n)
-	}
-	return upgrade.Apart(nodes, n)
+	return c.Steps.OneWayWriter(node, slot)
 }

@@ -1,26 +1,10 @@
 package steplog
 
 import (
-	"slices"
+	"time"
 
 	"ferryman"
 )
-
-// UnobservedSwitch returns the version to which a service on an unreachable node may have been
-// switched without this leader seeing it, or "". seen says whether the leader has ever had a status
-// report from the node.
-func (l Log) UnobservedSwitch(node ferryman.NodeID, service string, seen bool) string {
-	for _, st := range slices.Backward(l.Attempts(node, service, ferryman.OpSwitch, 0)) {
-		switch {
-		case !st.Open() && st.Outcome.Status == ferryman.StatusFailed:
-		case st.Outcome.Done() && seen:
-			return ""
-		default:
-			return st.Args.Version
-		}
-	}
-	return ""
-}
 
 // PrimaryFirst reports whether a preflight has said that the parameters of pp's current goal must
 // reach the primary before its replicas.
@@ -33,14 +17,61 @@ func (l Log) PrimaryFirst(pp ferryman.PartProgress) bool {
 	}) != nil
 }
 
-// LastStopID returns the ID of the newest stop on node that is at least since, or 0. Stops that
-// the engine refused are ignored.
-func (l Log) LastStopID(node ferryman.NodeID, since uint64) uint64 {
-	stop := l.newest(func(st *ferryman.Step) bool {
-		return st.ID >= since && st.Node == node && st.Op == ferryman.OpStop && !WasBlocked(*st)
-	})
-	if stop == nil {
-		return 0
+// Disrupted reports whether a step whose ID is at least since has taken a service down, or has found
+// it so. A stop that failed may still take effect, unless the engine refused it.
+func (l Log) Disrupted(node ferryman.NodeID, service string, since uint64) bool {
+	return l.newest(func(st *ferryman.Step) bool {
+		down := st.Op == ferryman.OpDrain || st.Op == ferryman.OpStop || st.Op == ferryman.OpSwitch
+		return st.ID >= since && down && st.Node == node && (service == "" || st.Service == service) && !WasBlocked(*st)
+	}) != nil
+}
+
+// LastUpdateProgress returns when a rollout's step whose ID is at least since last succeeded at its
+// first attempt, or the zero time.
+func (l Log) LastUpdateProgress(since uint64) time.Time {
+	if st := l.newest(func(st *ferryman.Step) bool {
+		return st.ID >= since && st.Rule == ferryman.RuleUpgrade && st.Attempt == 1 && st.Outcome.Done()
+	}); st != nil {
+		return st.Outcome.Ended
 	}
-	return stop.ID
+	return time.Time{}
+}
+
+// OneWayWriter returns the version that last ran on a service's data, if a preflight has found
+// that there is no return from it to the last complete one. A start that timed out may have run it.
+func (l Log) OneWayWriter(node ferryman.NodeID, service string) string {
+	complete := l.state.Complete[ferryman.PartDatabase]
+	old := complete.Target.Version
+	last := l.newest(func(st *ferryman.Step) bool {
+		if st.Node != node || st.Service != service || st.Op != ferryman.OpStart && st.Op != ferryman.OpClone {
+			return false
+		}
+		return st.Outcome.Done() || st.Args.Version != old && (st.Open() || st.Outcome.Status != ferryman.StatusFailed)
+	})
+	if last == nil || last.Args.Version == old || l.newest(func(st *ferryman.Step) bool {
+		return st.Op == ferryman.OpPreflight && st.Generation > complete.Generation && st.Args.Version == last.Args.Version &&
+			st.Outcome.Done() && st.Outcome.Result.NoReturn && len(st.Outcome.Result.Blockers) == 0
+	}) == nil {
+		return ""
+	}
+	return last.Args.Version
+}
+
+// FencesInEpoch counts the fences of the current primary whose ID is at least since.
+func (l Log) FencesInEpoch(since uint64) (count int) {
+	primary := l.state.Primary
+	for _, st := range l.Attempts(primary.Node, primary.Slot, ferryman.OpFence, since) {
+		if st.Args.Epoch == primary.Epoch {
+			count++
+		}
+	}
+	return count
+}
+
+// LastFailure returns why the newest closed step on node failed, or "" if it succeeded.
+func (l Log) LastFailure(node ferryman.NodeID) string {
+	if st := l.newest(func(st *ferryman.Step) bool { return st.Node == node && !st.Open() }); Failed(st) {
+		return "operation " + string(st.Op) + " failed: " + ferryman.Brief(st.Outcome.Reason)
+	}
+	return ""
 }

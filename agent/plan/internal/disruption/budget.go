@@ -1,0 +1,197 @@
+// Package disruption decides whether a service may be taken out of service now. Every drain, stop
+// and planned shutdown passes Budget.Admit, whichever rule wants it.
+//
+// The budget is derived from observations and steps. Nothing can reserve it, so an operation that
+// is waiting never keeps another from running.
+package disruption
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// Purpose says why a service is to be stopped, and thereby which failures count against the stop.
+type Purpose int
+
+const (
+	// Repair may be what ends another failure, so only Ferryman's own disruptions count against it.
+	// It includes the removal of a node and a switchover outside a rollout.
+	Repair Purpose = iota
+	// Update is a rollout's stop. Every unavailable service counts.
+	Update
+	// Request is an operator's restart or reinit. It is like Update, but never blocks commits.
+	Request
+)
+
+// service identifies one service, or with an empty slot all services of a node.
+type service struct {
+	node ferryman.NodeID
+	slot string
+}
+
+// Budget judges the stops of one planning pass.
+type Budget struct {
+	c *facts.Cluster
+	// going are the services that are going down, whatever they last reported.
+	going []service
+	// stopping and regrouping report a step that takes a service down, and one that adds a group.
+	stopping, regrouping bool
+}
+
+// New returns the budget that the committed steps and operations leave.
+func New(c *facts.Cluster) *Budget {
+	b := &Budget{c: c}
+	for st := range c.Steps.Open() {
+		b.Count(*st)
+	}
+	if sw := c.State.Switchover; sw != nil && !sw.Committed {
+		b.CountSwitchover()
+	}
+	for id, update := range c.Updates() {
+		n, _ := c.Node(id)
+		unverified := n.Only(update.Service).At(update.Part, update.Goal.Target)
+		if update.Part == ferryman.PartDatabase && (unverified || c.Steps.Disrupted(id, update.Service, update.FirstStep)) {
+			b.Take(id, update.Service)
+		}
+	}
+	for id := range c.State.NodeRequests {
+		if c.RequestBegun(id) {
+			b.Take(id, "")
+		}
+	}
+	return b
+}
+
+// Stops returns the service that st drains or stops, if it does.
+func Stops(st ferryman.Step) (slot string, ok bool) {
+	if st.Op == ferryman.OpUpkeepStop && st.Args.Upkeep != nil {
+		return st.Args.Upkeep.Service, true
+	}
+	return st.Service, st.Op == ferryman.OpStop || st.Op == ferryman.OpDrain
+}
+
+// IsStop reports whether st drains or stops a service.
+func IsStop(st *ferryman.Step) bool {
+	_, stops := Stops(*st)
+	return stops
+}
+
+// Take counts a service as down from now on.
+func (b *Budget) Take(node ferryman.NodeID, slot string) {
+	b.going = append(b.going, service{node, slot})
+}
+
+// Count records the effect of an open or admitted step. A fence needs no admission, but counts.
+func (b *Budget) Count(st ferryman.Step) {
+	svc, _ := b.c.View.Nodes[st.Node].Status.Service(st.Service)
+	if slot, stops := Stops(st); stops || st.Op == ferryman.OpFence && svc.Traits.FenceStops {
+		b.Take(st.Node, slot)
+		b.stopping = true
+	}
+	b.regrouping = b.regrouping || st.Op == ferryman.OpAddGroup || st.Op == ferryman.OpRedistribute
+}
+
+// CountSwitchover records that the primary is about to be fenced.
+func (b *Budget) CountSwitchover() {
+	if primary := b.c.State.Primary; b.c.PrimaryService().Traits.FenceStops {
+		b.Take(primary.Node, primary.Slot)
+	}
+}
+
+func (b *Budget) isGoing(node ferryman.NodeID, slot string) bool {
+	return slices.Contains(b.going, service{node, slot}) || slices.Contains(b.going, service{node, ""})
+}
+
+// Admit returns whether a service may be drained or stopped. An empty slot means all services of
+// the node. A stop is refused only if it takes a limit further than it is already.
+func (b *Budget) Admit(node ferryman.NodeID, slot string, purpose Purpose) upgrade.Gate {
+	c := b.c
+	if c.State.AwaitsReclone(node) { // a restore has superseded its data
+		return upgrade.Gate{}
+	}
+	if c.State.Topology != nil {
+		return b.admitPlaced(node, slot)
+	}
+	n, _ := c.Node(node)
+	n = c.Unit(n, slot)
+	nodes, taken := b.beside(n, purpose)
+	if gate := cmp.Or(upgrade.InGroup(nodes, n), b.checkCommits(n, nodes, purpose)); !gate.Open() || !c.Serves(n) {
+		return gate
+	}
+	if purpose == Repair {
+		return upgrade.Room(c.State, taken, node)
+	}
+	gate := upgrade.Budget(c.Policy.MaxUnavailable, ferryman.PartDatabase, nodes, nil, node)
+	if gate.Open() && !c.AllNodesFailing() {
+		gate = upgrade.Apart(nodes, n)
+	}
+	return cmp.Or(gate, upgrade.Room(c.State, taken, node))
+}
+
+// beside returns the nodes against which a stop of n is judged, as they will be once the committed
+// and admitted steps have taken effect, and which of them Ferryman has taken down.
+func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, taken map[ferryman.NodeID]bool) {
+	c := b.c
+	nodes, taken = slices.Clone(c.Rollout(ferryman.PartDatabase).Nodes()), map[ferryman.NodeID]bool{}
+	if purpose == Repair { // it may rely on a node that is leaving
+		nodes = slices.Clone(c.Nodes)
+	}
+	for i := range nodes {
+		o := &nodes[i]
+		o.Carried, o.View.Status.Services = false, slices.Clone(o.View.Status.Services)
+		for j := range o.View.Status.Services {
+			svc := &o.View.Status.Services[j]
+			if o.ID() != n.ID() && (b.isGoing(o.ID(), svc.Slot) || c.IsLeftStopped(*o, *svc)) {
+				taken[o.ID()], svc.Instance.Healthy = true, false
+				o.Down = cmp.Or(o.Down, "Ferryman is restarting service "+svc.Slot)
+			}
+		}
+	}
+	return nodes, taken
+}
+
+// checkCommits returns whether enough synchronous replicas remain without n. A cluster that has
+// none to spare even when it is healthy could never be upgraded, so there an update is admitted.
+func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purpose) upgrade.Gate {
+	c := b.c
+	anyDown := slices.ContainsFunc(nodes, func(o upgrade.Node) bool { return o.ID() != n.ID() && o.Down != "" })
+	applies := purpose == Request || purpose == Update && anyDown && c.Serves(n) && c.PrimaryHealthy()
+	if !applies || n.Slot != c.State.Primary.Slot || c.State.Accepted == nil {
+		return upgrade.Gate{}
+	}
+	primary, db := c.PrimaryService(), c.State.Accepted.Document.Database
+	need := db.Guarantees()
+	if db.Durability == "" {
+		need = primary.Instance.SyncReplicas
+	}
+	report := ferryman.Report{State: c.State, View: c.View}
+	now, _ := report.SyncReplicas(primary, "")
+	left := now
+	if n.Primary {
+		left-- // one replica is promoted
+	}
+	for _, o := range nodes {
+		if o.ID() == n.ID() || b.isGoing(o.ID(), n.Slot) {
+			without, _ := report.SyncReplicas(primary, o.ID())
+			left -= now - without
+		}
+	}
+	switch svc, _ := n.View.Status.Service(n.Slot); {
+	case need == 0:
+	case primary.Instance.Unobservable != "" && (n.Primary || svc.Instance.Streaming):
+		return closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown")
+	case left < need && left < now:
+		return closed("budget", "commits would block without %s (synchronous replicas: %d left, %d required); "+
+			"add or repair a replica, or lower database.durability", n.Name(), max(0, left), need)
+	}
+	return upgrade.Gate{}
+}
+
+func closed(code, format string, args ...any) upgrade.Gate {
+	return upgrade.Gate{Code: code, Reason: fmt.Sprintf(format, args...)}
+}

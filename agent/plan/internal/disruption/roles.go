@@ -1,0 +1,122 @@
+package disruption
+
+import (
+	"fmt"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// admitPlaced is Admit for an engine with roles, where every set of services has a limit of one. A
+// service that cannot be observed is neither healthy nor down.
+func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
+	c := b.c
+	p, placed := c.PlacedAt(node, slot)
+	peer := func(match func(facts.Placed) bool) (facts.Placed, bool) {
+		return c.FirstPlaced(func(o facts.Placed) bool { return o.ID != p.ID && o.Runs() && match(o) })
+	}
+	starting, anyStarting := c.FirstPlaced(b.isRecovering)
+	_, roleDegraded := peer(func(o facts.Placed) bool { return o.Role == p.Role && !o.Healthy() })
+	_, hasCopy := peer(func(o facts.Placed) bool { return o.Group == p.Group })
+	switch {
+	case !placed && !c.DatabaseUp(): // it may still hold the node ID that it had
+		return closed("group", "a node group has no healthy member")
+	case !placed:
+		return b.AdmitRegrouping()
+	case p.IsStopped():
+		return upgrade.Gate{}
+	case anyStarting && keepsData(p):
+		return closed("budget", "%s", starting.Problem())
+	case c.IsStalledClient(p) && c.DatabaseUp() && roleDegraded:
+		return closed("budget", "%s is not stopped, because it may still recover and no other service "+
+			"of its role could take its clients", p.Name())
+	case !p.MayServe() || c.DatabaseDown():
+		return upgrade.Gate{}
+	case c.HoldsData(p) && !hasCopy:
+		return closed("group", "%s has the only copy of the data of node group %s", p.Name(), p.Group)
+	case b.regrouping:
+		return closed("budget", "a new node group is being added, and no service may be stopped until that has finished")
+	}
+	for _, o := range c.Placed {
+		switch {
+		case o.ID == p.ID || !o.Runs() || !b.shareLimit(p, o) || b.mayBeCause(p, o):
+		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
+			return closed("group", "%s, and has the only other copy of the data of node group %s", o.Problem(), p.Group)
+		case !o.Healthy():
+			return closed("budget", "%s", o.Problem())
+		case c.State.Members[o.Node].Want == ferryman.WantMaintenance:
+			return closed("maintenance", "%s is in maintenance, and its host may be about to restart", o.Host)
+		}
+	}
+	for _, s := range b.going {
+		if s.node != node || s.slot != slot && s.slot != "" {
+			return closed("budget", "another service is being stopped or restarted")
+		}
+	}
+	if !p.Healthy() {
+		return upgrade.Gate{}
+	}
+	// The restart of a member of a group makes all the others write a checkpoint.
+	if full, ok := peer(func(o facts.Placed) bool { return o.Traits.Grouped && whyNoRoom(o) != "" }); ok && p.Traits.Grouped {
+		return closed("group", "%s", whyNoRoom(full))
+	}
+	for _, n := range c.Serving {
+		if n.Down == "" && !n.View.HealthySince.IsZero() && !n.HealthyFor(ferryman.PartDatabase, c.Policy.MinHealthy, c.Now) {
+			return closed("min-healthy", "%s has not yet been healthy for the required %s "+
+				"(rollout.minHealthy)", n.Name(), c.Policy.MinHealthy)
+		}
+	}
+	return upgrade.Gate{}
+}
+
+// AdmitRegrouping returns whether a step that changes the database's membership may begin.
+func (b *Budget) AdmitRegrouping() upgrade.Gate {
+	if b.regrouping || b.stopping {
+		return closed("budget", "another service is being stopped, or a node group is being added")
+	}
+	return upgrade.Gate{}
+}
+
+// keepsData reports whether the availability of the data depends on p.
+func keepsData(p facts.Placed) bool { return p.Traits.Grouped || p.Traits.Arbitrates }
+
+// shareLimit reports whether o is in a set that must be whole before p stops: p's role, the
+// services that keep the data available, or the staying hosts.
+func (b *Budget) shareLimit(p, o facts.Placed) bool {
+	return o.Role == p.Role || keepsData(o) || b.c.State.Members[o.Node].Want != ferryman.WantLeaving
+}
+
+// mayBeCause reports whether o may be unhealthy because of p, so that waiting for it would be a
+// deadlock: o needs p's restart, or p has failed too and is in a tier on which o depends.
+func (b *Budget) mayBeCause(p, o facts.Placed) bool {
+	c := b.c
+	rollsBack := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartReverting
+	dependent := !o.Traits.Grouped && !o.MayServe() || rollsBack && p.Tier == 0 && o.Status.Instance.Unobservable != ""
+	return c.RestartAdmits(p, o) || !p.Healthy() && o.Observed && o.Tier > p.Tier && dependent
+}
+
+// isRecovering reports whether p is a member of a group that is starting and makes progress,
+// however long that takes.
+func (b *Budget) isRecovering(p facts.Placed) bool {
+	in := p.Status.Instance
+	return p.Traits.Grouped && p.Observed && p.Status.Up() && !in.Healthy && in.Work != nil &&
+		b.c.Now.Sub(b.c.View.Nodes[p.Node].Moved) < facts.StallAfter
+}
+
+// whyNoRoom returns "" unless p has too little disk space for a checkpoint.
+func whyNoRoom(p facts.Placed) string {
+	d := p.Status.Instance.Detail
+	if d == nil || d.Disk == nil || d.Disk.Size == 0 {
+		return ""
+	}
+	need := ferryman.Bytes(64 << 20)
+	if d.Node != nil {
+		need = max(need, d.Node.MemoryUsed/2) // a checkpoint replaces its files one fragment at a time
+	}
+	if d.Disk.Free >= need {
+		return ""
+	}
+	return fmt.Sprintf("%s needs %s of free space in %s for the checkpoint that another node's restart causes",
+		p.Name(), need.Human(), d.Disk.Path)
+}

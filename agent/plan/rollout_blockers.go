@@ -1,0 +1,109 @@
+package plan
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/disruption"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+// A node update is open only while it can act. The same check keeps it from beginning and makes it
+// give way, so a waiting update never holds what another operation needs.
+
+// blocker returns what, outside the update itself, keeps it from going on with next, or nil.
+func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferryman.Wait {
+	c, n := u.c, u.n
+	switch {
+	case next.Code == "quorum", next.Code == "blocked", next.Code == "other-process":
+		return wait(next.Code, n.ID(), "%s", next.Wait)
+	case u.Part == ferryman.PartAgents || next.Done:
+		return nil
+	case awaitsReclone(c, n, u.Goal):
+		return wait("superseded", n.ID(), "%s will be updated once the primary accepts writes", n.Name())
+	case next.Code == "no-primary" && !n.Primary:
+		return wait(next.Code, n.ID(), "%s", next.Wait)
+	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
+		c.RoleChangeBeforeUpdates() == "failover" && leadsToStop(next): // any replica may be needed
+		return wait("failover", n.ID(), "the update of %s is waiting for the failover to finish", n.Name())
+	case (next.Code == "catching-up" || next.Op == ferryman.OpVerify) && isRunningReplica(c, n) &&
+		c.State.Primary.Epoch > 0 && c.State.Standby == nil && c.PrimaryReachable() && !c.PrimaryService().Up():
+		return wait("no-primary", n.ID(), "%s cannot catch up while the primary is down", n.Name())
+	case isRunningReplica(c, n) && primaryGoesFirst(c, u.r):
+		return wait("primary-first", c.State.Primary.Node, "the parameters must be applied on the primary %s "+
+			"first, which will be restarted without a switchover", c.PrimaryName())
+	}
+	for _, svc := range n.View.Status.Services {
+		if w := whyNotConfigured(c, n, svc); w != nil && !c.Serves(n) {
+			return w
+		}
+	}
+	// With roles, parameters that need no restart may be what repairs another service.
+	if !leadsToStop(next) && (next.Op != ferryman.OpConfigure || c.HasRoles()) {
+		return nil
+	}
+	if _, why, ok := c.Successor(u.Goal.Target); next.Switchover && !ok && c.RoleChange() == "" {
+		return wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
+			"and no replica is ready: %s", n.Name(), why)
+	}
+	if gate := budget.Admit(n.ID(), n.Slot, disruption.Update); !gate.Open() {
+		return wait(gate.Code, n.ID(), "the update of %s is waiting: %s", u.name(), gate.Reason)
+	}
+	for _, svc := range n.View.Status.Services {
+		if why := whyCannotRestart(c, svc, u.Goal.Release); why != "" {
+			return notReady(c, n.ID(), u.Goal.Target, why)
+		}
+	}
+	if c.Serves(n) && u.r.Status == ferryman.PartReverting && len(pendingPreparations(c, u.r)) > 0 {
+		return wait("preflight", n.ID(), "%s will be rolled back once all nodes have passed their preflight checks", n.Name())
+	}
+	return nil
+}
+
+func leadsToStop(next upgrade.Next) bool {
+	return next.Switchover || slices.Contains([]ferryman.Op{
+		ferryman.OpStage, ferryman.OpDrain, ferryman.OpCheckpoint, ferryman.OpStop,
+	}, next.Op)
+}
+
+// givesWay reports whether an update that is blocked by w ends now, to begin again when it can act.
+// Most blockers pass within seconds, so it waits for those, unless that keeps clients away.
+func (u nodeUpdate) givesWay(w *ferryman.Wait) bool {
+	placed, _ := u.c.PlacedAt(u.n.ID(), u.Service)
+	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded"
+	return u.isBetweenSteps() &&
+		(needsOtherUpdate || placed.Status.Instance.Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
+}
+
+// isBetweenSteps reports whether the update can end without leaving anything half done. A verify
+// only watches.
+func (u nodeUpdate) isBetweenSteps() bool {
+	return u.c.State.Switchover == nil && !u.c.Steps.AnyOpen(func(st *ferryman.Step) bool {
+		return st.Node == u.n.ID() && st.Rule == ferryman.RuleUpgrade && st.Op != ferryman.OpVerify
+	})
+}
+
+// primaryGoesFirst reports whether the primary has yet to get parameters that it must have before
+// its replicas. It is then restarted in place: after a switchover it would be such a replica.
+func primaryGoesFirst(c *facts.Cluster, r facts.Rollout) bool {
+	return r.Part == ferryman.PartDatabase && r.PrimaryFirst() && c.State.Primary.Epoch > 0 &&
+		!maps.Equal(c.PrimaryService().Launched.Parameters, r.Goal().Target.Parameters)
+}
+
+func isRunningReplica(c *facts.Cluster, n upgrade.Node) bool {
+	return !n.Primary && (n.Slot == "" || n.Slot == c.State.Primary.Slot) && facts.AllRunning(n)
+}
+
+// reconnectTime is how long replicas have to reconnect to a primary that was restarted in place.
+const reconnectTime = 30 * time.Second
+
+// isReconnecting reports whether the replica n is about to reconnect to the restarted primary.
+// Stopping it would keep synchronous commits waiting, and it has yet to replay the new parameters.
+func isReconnecting(c *facts.Cluster, r facts.Rollout, n upgrade.Node) bool {
+	healthySince := c.View.Nodes[c.State.Primary.Node].HealthySince
+	return n.Down != "" && isRunningReplica(c, n) && r.PrimaryFirst() &&
+		!healthySince.IsZero() && c.Now.Sub(healthySince) < reconnectTime
+}

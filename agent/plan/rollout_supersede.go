@@ -1,0 +1,82 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+)
+
+// mayInterrupt reports whether a newer desired state stops waiting for the node updates and the
+// rollback in progress. It waits while they advance, and for at most progressDeadline.
+func mayInterrupt(c *facts.Cluster) bool {
+	accepted := c.State.Accepted.At
+	for _, part := range ferryman.Parts {
+		r := c.Rollout(part)
+		advances := r.IdleFor(accepted) < facts.StallAfter+c.Policy.MinHealthy.Std()
+		if advances && !r.Status.Done() && c.Elapsed(accepted) < c.Policy.ProgressDeadline.Std() {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(openUpdates(c), func(u nodeUpdate) bool {
+		return !u.isBetweenSteps() || u.Part == ferryman.PartAgents && !u.n.View.CaughtUp
+	})
+}
+
+// interruptRollout makes the rollout supersedable, with transitions that every state format has.
+func interruptRollout(c *facts.Cluster, p *proposal) {
+	why := fmt.Sprintf("desired state generation %d takes over", c.State.Accepted.Document.Generation)
+	for _, u := range openUpdates(c) {
+		u.abandon(p, why)
+	}
+	for _, part := range ferryman.Parts {
+		if r := c.Rollout(part); r.Status == ferryman.PartReverting {
+			haltPart(p, r, "the rollback has stalled, and "+why)
+		}
+	}
+}
+
+// supersedeRollout replaces the rollout with that of the accepted desired state.
+//
+// An engine without a primary has no complete version until its first rollout ends, and services
+// that start meanwhile get the newest. To keep versions from piling up, one that has run for
+// minHealthy counts as complete before the next takes over. With roles it must have reached all
+// services, or a rollback could return to parameters that have never worked.
+func supersedeRollout(c *facts.Cluster, p *proposal) {
+	r := c.Rollout(ferryman.PartDatabase)
+	unproven := c.HasRoles() && c.State.Overtaken() && (len(r.Remaining()) > 0 || c.WhyNotSettled() != "")
+	if !c.SinglePrimary && c.State.Overtaken() && !unproven {
+		switch uptime, running := longestUptime(c, r.To.Target.Version); {
+		case running && uptime >= c.Policy.MinHealthy.Std():
+			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
+			return
+		case running:
+			p.wait("supersede", "", "desired state generation %d has been accepted; its rollout will "+
+				"begin once the version being rolled out now (%s) has been healthy for "+
+				"rollout.minHealthy or has failed",
+				c.State.Accepted.Document.Generation, describe(r.To.Target))
+			return
+		}
+	}
+	p.move(ferryman.Transition{Kind: ferryman.MoveSupersede})
+}
+
+// longestUptime returns how long any service started with version has run without being seen to
+// exit, and whether there is such a service.
+func longestUptime(c *facts.Cluster, version string) (longest time.Duration, running bool) {
+	for _, n := range c.Nodes {
+		for _, declared := range n.Member.Services {
+			svc, _ := n.View.Status.Service(declared.Slot)
+			switch start := c.Steps.Starts(n.ID(), declared.Slot).Last(); {
+			case start == nil || start.Args.Version != version:
+			case start.Open():
+				running = true
+			case svc.Up() || !n.View.Reachable && start.Outcome.Status != ferryman.StatusFailed:
+				longest, running = max(longest, c.Now.Sub(start.Outcome.Ended)), true
+			}
+		}
+	}
+	return longest, running
+}

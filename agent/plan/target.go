@@ -1,0 +1,126 @@
+package plan
+
+import (
+	"slices"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/steplog"
+	"ferryman/upgrade"
+)
+
+// Every service has one target. A node update holds the target that a rollout has assigned; all
+// other services get theirs from targetOf. nextOperation brings both kinds there.
+
+// targetOf returns the version and parameters of a service that has no node update. That is
+// normally what it has selected, so a restart never spreads an unproven release. A desired state
+// must have been accepted.
+func targetOf(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) ferryman.Goal {
+	r := c.Rollout(ferryman.PartDatabase)
+	complete, anyComplete := c.State.Complete[ferryman.PartDatabase]
+	// A bootstrap from backups may be failing because of what the empty servers run.
+	awaitsBackup := c.SinglePrimary && !c.State.Initialised && !svc.Instance.Initialised &&
+		c.State.Restore.In(ferryman.RestorePreparing) && !c.Steps.IsRunning(ferryman.OpRestoreCopy)
+	switch {
+	case movesWithTier(c, n, svc):
+		return r.Goal()
+	case c.HasDrifted(svc):
+		return complete
+	case anyComplete && needsSourceVersion(c, n, svc):
+		return sourceGoal(c, complete, svc.Tier)
+	case anyComplete || svc.Up() && !awaitsBackup:
+		return ferryman.Goal{Target: svc.Selected}
+	case c.State.Topology != nil && c.State.Topology.Adopted:
+		return adoptedGoal(c)
+	case c.State.Rollout.Open() && !r.Status.Done():
+		return r.To // even if a newer desired state is waiting for this rollout
+	}
+	return c.State.Desired(ferryman.PartDatabase)
+}
+
+// movesWithTier reports whether a stopped service of an engine with tiers gets a rollout's goal
+// without a node update. A tier that is wholly down can come up only together, so the members that
+// have failed with what they ran join the one that is being updated, as all do in a rollback.
+func movesWithTier(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) bool {
+	r := c.Rollout(ferryman.PartDatabase)
+	if len(c.Tiers) < 2 || svc.Up() || !c.State.Rollout.Open() {
+		return false
+	}
+	if r.Status != ferryman.PartOpen || c.State.NoReturn(r.PartProgress) && !c.HasRoles() && !r.Continue {
+		return r.Status == ferryman.PartReverting
+	}
+	updating, serving := false, false
+	for _, o := range c.Nodes {
+		for _, peer := range o.View.Status.Services {
+			updating = updating || peer.Tier == svc.Tier && c.IsUpdatingService(o.ID(), peer.Slot)
+			serving = serving || peer.Tier == svc.Tier && o.View.Reachable && peer.Instance.Healthy
+		}
+	}
+	return updating && !serving && (!c.HasRoles() || c.DatabaseDown()) && keepsFailing(c, n, svc)
+}
+
+// keepsFailing reports whether starting a stopped service as it is has been tried in vain.
+func keepsFailing(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) bool {
+	restarts, _ := c.CrashLoop(n.ID(), svc)
+	return restarts > 1 || steplog.Failed(c.Steps.LastClosed(n.ID(), svc.Slot, ferryman.OpStart, 0))
+}
+
+// needsSourceVersion reports whether a service must run the version of the one that supplies its
+// data: it has never run, or it has stopped replicating from a primary whose data it cannot read.
+func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) bool {
+	in := svc.Instance
+	if !n.Primary && c.UnreadableBy(svc.Selected.Version, c.State.Primary.Node, svc.Slot) != "" {
+		return !in.Streaming && c.PrimaryHealthy() && (!svc.Up() || !in.Initialised || in.Diverged || c.IsFailing(n.ID()))
+	}
+	installed := svc.Selected.Version != "" || c.HasRoles() && !svc.Selected.Equal(ferryman.Target{})
+	// A node that was prepared before the cluster had a primary may have any version.
+	return !svc.Up() && (!installed || c.SinglePrimary && !in.Initialised && svc.Launched.Equal(ferryman.Target{}))
+}
+
+// sourceGoal returns the goal with the primary's version. Without a primary it returns complete or,
+// if nothing runs that any more, a version that still runs.
+func sourceGoal(c *facts.Cluster, complete ferryman.Goal, tier string) ferryman.Goal {
+	version := c.PrimaryService().Selected.Version
+	for _, n := range c.Serving {
+		for _, svc := range n.View.Status.Services {
+			better := version == "" || svc.Tier == tier || svc.Selected.Version == complete.Target.Version
+			if !c.SinglePrimary && !c.HasRoles() && svc.Up() && better && version != complete.Target.Version {
+				version = svc.Selected.Version
+			}
+		}
+	}
+	goals := []ferryman.Goal{complete, c.Rollout(ferryman.PartDatabase).To}
+	for i := range slices.Backward(c.State.Past) {
+		goals = append(goals, c.State.Past[i].Part(ferryman.PartDatabase).To)
+	}
+	return goals[max(0, slices.IndexFunc(goals, func(g ferryman.Goal) bool {
+		return version != "" && g.Target.Version == version
+	}))]
+}
+
+// nextOperation adjusts next, which package upgrade has chosen from a service's status, to what the
+// step history says about its data. Data that the target cannot read are preserved and replaced
+// before the start. Only an engine that cannot clone a stopped database is started on them.
+func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.Next {
+	newer := c.UnreadableBy(next.Args.Version, n.ID(), next.Service)
+	switch {
+	case newer == "" || n.Primary || c.State.Format < ferryman.FormatControls:
+		return next
+	case !c.PrimaryHealthy():
+		return upgrade.Next{Code: "no-primary", Wait: n.Name() + " has data of version " + newer +
+			", and will be re-cloned once the primary accepts writes"}
+	case next.Op != ferryman.OpStart:
+		return next
+	}
+	last := c.Steps.LastClosed(n.ID(), next.Service, ferryman.OpClone, c.Steps.StartID(n.ID(), next.Service))
+	if last == nil || last.Attempt < facts.MaxAttempts || !c.Steps.CloneFailedSinceStart(n.ID(), next.Service) {
+		next.Op, next.Args.Force = ferryman.OpClone, true
+		next.Args.From, next.Args.Epoch = c.PrimaryService().Address, c.State.Primary.Epoch
+	}
+	return next
+}
+
+func whyPrimaryIsNewer(c *facts.Cluster, old, newer string) string {
+	return "version " + old + " cannot read the data that version " + newer + " has written on the primary " +
+		c.PrimaryName()
+}

@@ -1,0 +1,108 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// republished accepts generation 3 with the given version, d ago.
+func (x *sit) republished(version string, d time.Duration) *sit {
+	x.document(func(doc *ferryman.Document) { doc.Generation, doc.Database.Version = 3, version })
+	x.s.Accepted.At = t0.Add(-d)
+	return x
+}
+
+// rollingBack begins the rollback of the databases, d ago.
+func (x *sit) rollingBack(d time.Duration) *sit {
+	return x.database(func(pp *progress) {
+		pp.Status, pp.FirstStep, pp.Progress = ferryman.PartReverting, x.s.LastStep+1, t0.Add(-d)
+	})
+}
+
+func (x *sit) selects(name, version string) *sit {
+	return x.service(name, func(s *ferryman.ServiceStatus) { s.Selected.Version = version })
+}
+
+func withVersion(version string) func(*step) {
+	return func(st *step) { st.Args.Version = version }
+}
+
+func TestThirdVersion(t *testing.T) {
+	t.Parallel()
+	unchecked := func() *sit {
+		x := calm(3).upgrade().runs("n3", "0")
+		for _, name := range []string{"n1", "n2", "n3"} {
+			x.service(name, func(s *ferryman.ServiceStatus) { s.Traits.Ops = nil })
+		}
+		return x
+	}
+	try(t, []row{
+		{"it runs if all preflights have passed", ready(3).runs("n3", "0"), "begin-passage n2 database 2", ""},
+		{"without preflights the order avoids it", unchecked(), "begin-passage n3 database 2", ""},
+		{"if no order can, the operator decides", unchecked().runs("n2", "0"), "", "versions"},
+		{"by continuing the rollout",
+			unchecked().runs("n2", "0").database(func(pp *progress) { pp.Continue = true }), "begin-passage n2 database 2", ""},
+	})
+}
+
+func TestOneWayDataFormat(t *testing.T) {
+	t.Parallel()
+	updated := func(name string) *sit {
+		return calm(3).format3().upgrade().did(ferryman.OpPreflight, name, func(st *step) {
+			st.Generation, st.Args.Version, st.Outcome.Result.NoReturn = 2, "2", true
+		}).did(ferryman.OpStart, name, withVersion("2")).runs(name, "2")
+	}
+	switched := func() *sit {
+		return updated("n2").rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2").selects("n2", "1")
+	}
+	halted := func(pp *progress) { pp.Status = ferryman.PartHalted }
+	try(t, []row{
+		{"the canary is re-cloned before the old version starts", switched(), "clone n2 epoch 3 from n1:5000 force", ""},
+		{"and then started", switched().did(ferryman.OpClone, "n2", withVersion("1")), "start n2", ""},
+		{"it keeps running while there is no source", updated("n2").rollingBack(0).silent("n1", time.Second), "", "no-primary"},
+		{"a promoted canary ends the rollback", updated("n1").rollingBack(0), "part database halted", ""},
+		{"a replica that cannot read the primary's data gets its version",
+			updated("n1").database(halted).stopped("n2"), "switch n2 2", ""},
+	})
+}
+
+func TestRejectedRollback(t *testing.T) {
+	t.Parallel()
+	rejected := func() *sit {
+		return ready(3).runs("n1", "2").runs("n2", "2").runs("n3", "2").rollingBack(time.Minute).preflighted(allowed).
+			did(ferryman.OpPreflight, "n1", func(st *step) { st.Outcome.Result.Blockers = []string{"a logical slot exists"} })
+	}
+	try(t, []row{
+		{"nothing is stopped", rejected(), "", "preflight"},
+		{"a service that is down is still rolled back", rejected().stopped("n3"), "begin-passage n3 database 1; start n3", ""},
+		{"a newer desired state takes over", rejected().republished("2", time.Minute), "part database halted", ""},
+	})
+}
+
+func TestUpdateOfThePrimary(t *testing.T) {
+	t.Parallel()
+	last := func() *sit { return ready(3).runs("n2", "2").carried("n2").runs("n3", "2").carried("n3") }
+	begun := func() *sit { return last().carrying(ferryman.PartDatabase, "n1") }
+	slot := func(in *instance) { in.Unreplicated = []string{"logical replication slot cdc"} }
+	consent := policy(func(p *ferryman.Policy) { p.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover })
+	fence := func(st *step) { st.Args.Epoch = 3; ago(time.Minute)(st) }
+	// The undo of a rollout that changed the version and raised a limit.
+	undo := func() *sit {
+		return last().runs("n1", "2").service("n1", func(s *ferryman.ServiceStatus) {
+			s.Launched.Parameters = map[string]string{"max_connections": "200"}
+		}).rollingBack(0).preflighted(ferryman.Result{PrimaryFirst: true}).carrying(ferryman.PartDatabase, "n1")
+	}
+	try(t, []row{
+		{"it restarts in place if a switchover would lose something", begun().instance("n1", slot), "stop n1", ""},
+		{"unless the desired state consents", begun().instance("n1", slot).document(consent), "begin-switchover n2", ""},
+		{"an old preflight is repeated", last().did(ferryman.OpPreflight, "n1", ago(time.Hour)), "preflight n1 2", ""},
+		{"three aborted switchovers halt the rollout",
+			begun().did(ferryman.OpFence, "n1", fence).did(ferryman.OpFence, "n1", fence).did(ferryman.OpFence, "n1", fence),
+			"part database halted", ""},
+		{"a crash does not make it the canary", ready(3).stopped("n1"), "start n1", ""},
+		{"it restarts first to lower a limit", undo(), "stop n1", ""},
+		{"nothing is installed while it is stopped for that", undo().stopped("n1"), "start n1", ""},
+	})
+}
