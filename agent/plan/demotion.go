@@ -19,7 +19,7 @@ func isDemoting(c *facts.Cluster) bool {
 	in := c.PrimaryService().Instance
 	fencing := c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, ferryman.OpFence, 0)
 	begun := c.Steps.IsRunning(ferryman.OpFence) || in.Fenced && fencing != nil && fencing.Rule == ferryman.RuleStandby
-	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) && (in.Writable || begun)
+	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) && (begun || in.Writable && !c.AnyUpdating(ferryman.PartDatabase))
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {

@@ -55,7 +55,7 @@ func runStandby(c *facts.Cluster, p *proposal) {
 	if c.State.Standby == nil {
 		if c.State.WantsDemotion() {
 			p.wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary "+
-				"is running and any switchover, failover, restore or update of the primary has finished")
+				"is running and any switchover, failover, restore or node update has finished")
 		}
 		return
 	}
