@@ -120,11 +120,15 @@ func (w *world) answerFailoverWait() {
 }
 
 // mayNeedConsent reports whether data were destroyed, cannot be started, or have diverged through
-// an earlier loss. Otherwise some node has every write, and a failover can find it.
+// an earlier loss or a promotion whose outcome was lost. Otherwise a failover can find the node
+// that has every write.
 func (w *world) mayNeedConsent() bool {
 	p, givenUp := w.primary(), missing(w.once, w.acked)
 	return len(w.damaged) > 0 || w.bad[p.db.selected.Version] != "" || w.state.IsSuperseded(p.id) ||
-		slices.ContainsFunc(w.nodes, func(n *simNode) bool { return n.destroyed || countHeld(givenUp, n.db.log) > 0 })
+		slices.ContainsFunc(w.nodes, func(n *simNode) bool {
+			unrecorded := n != p && n.db.began != "" && w.state.Order(n.db.history) == 0
+			return n.destroyed || unrecorded || countHeld(givenUp, n.db.log) > 0
+		})
 }
 
 func (w *world) describeWaits() (text string) {

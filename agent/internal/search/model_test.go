@@ -31,6 +31,8 @@ type setup struct {
 	required     bool // a commit needs one synchronous replica
 	unreplicated bool // a switchover from the first primary would lose something
 	roles        bool // the engine has a topology instead of a primary
+
+	bug func(*cluster, *state.Command) // alters each decision, to test the checks
 }
 
 // A cluster is one state of the search. The maps and slices in it are replaced and never modified,
@@ -182,7 +184,10 @@ func (c *cluster) react(outcomes ...ferryman.Outcome) {
 	}
 	c.observe()
 	cmd, decision := reconcile.Batch(c.state, c.view, outcomes, c.now)
-	if c.waits = decision.Waits; !cmd.Empty() {
+	if c.waits = decision.Waits; c.bug != nil && c.began != origin {
+		c.bug(c, &cmd)
+	}
+	if !cmd.Empty() {
 		c.mustCommit(cmd)
 	}
 	for _, n := range nodes {
