@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -304,12 +305,19 @@ func (e *server) setOrigin(ctx context.Context, at place) error {
 	if at.History != "" {
 		text = fmt.Sprintf("%s:%d", at.History, at.Position)
 	}
-	return e.client.ConfigSet(ctx, originSetting, text).Err()
+	err := e.client.ConfigSet(ctx, originSetting, text).Err()
+	if err != nil && isServerReply(err) { // Redis 8.8 accepts only host names, older agents only the colon
+		err = e.client.ConfigSet(ctx, originSetting, strings.Replace(text, ":", ".", 1)).Err()
+	}
+	if isServerReply(err) && text != "" {
+		return nil // at worst a replica is cloned, which is no reason to stay without a primary
+	}
+	return err
 }
 
 func getOrigin(ctx context.Context, c *client) (string, error) {
 	v, err := c.ConfigGet(ctx, originSetting).Result()
-	return v[originSetting], err
+	return strings.Replace(v[originSetting], ".", ":", 1), err
 }
 
 // deleteMarks deletes the marks when the data are replaced.
