@@ -281,3 +281,20 @@ func TestRESTServer(t *testing.T) {
 		t.Errorf("configuration: %s", raw)
 	}
 }
+
+func TestServedConfigForbidsPartitionedStarts(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 49)
+	c.create(adoptedFile, "[ndb_mgmd]\nNodeId=49\nHostName=127.0.0.1\n[ndbd]\nNodeId=2\nHostName=127.0.0.2\n"+
+		"[ndbd]\nNodeId=1\nHostName=127.0.0.1\nstartpartitionedtimeout=5\n")
+	v, err := c.snapshot()
+	must(t, err)
+	v.stored.Parameters = map[string]string{"data/StartPartitionedTimeout": "60000"}
+	config, _, err := c.engine.(*managementNode).desiredConfig(v)
+	must(t, err)
+	for _, n := range config.OfKind(configini.Data) {
+		if got := config.Number(n, partitionedTimeout, 0); got != 0 {
+			t.Errorf("node %d starts partitioned after %d ms", n.ID, got)
+		}
+	}
+}

@@ -237,6 +237,9 @@ func hasNodeAt(config mgm.Config, id int, address string) bool {
 func missingParameter(served mgm.Config, want *configini.Config, kind configini.Kind) string {
 	for _, n := range want.OfKind(kind) {
 		for _, name := range slices.Sorted(maps.Keys(want.Defaults[kind])) {
+			if strings.EqualFold(name, partitionedTimeout) {
+				continue // another management node may have overridden it already
+			}
 			value, _ := want.Value(n, name)
 			// Enumerations are served as numbers, and some parameters not at all.
 			actual, shown := served.Nodes[n.ID][strings.ToLower(name)]

@@ -264,6 +264,7 @@ func (d *dataNode) differsFromServed(ctx context.Context, v snapshot) (bool, err
 	for _, values := range []mgm.Values{served, running} { // these follow from the topology
 		delete(values.Nodes[id], mgm.KeyNodeGroup)
 		delete(values.Nodes[id], keyHeartbeatOrder)
+		delete(values.Nodes[id], keyPartitionedTimeout) // and this matters only during a start
 	}
 	return !maps.Equal(served.Nodes[id], running.Nodes[id]), nil
 }

@@ -188,6 +188,9 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 	if why := m.whyReload(v, served, text); why != "" {
 		needs(ferryman.NeedsConfigure, why)
 	}
+	if given, err := m.generate(v.topology, v.stored.Parameters); err == nil && forbidPartitionedStart(given) {
+		in.Warnings = append(in.Warnings, partitionedStartWarning)
+	}
 	if !m.product.rondb && !hasCommonDataPort(want) {
 		in.Warnings = append(in.Warnings, "the data nodes do not all use the same fixed port "+
 			"(ServerPort), so the replacement for a lost data node's host must reuse that host's address")
@@ -217,6 +220,9 @@ func (m *managementNode) whyReload(v snapshot, served mgm.Config, want []byte) s
 			return fmt.Sprintf("the loaded cluster configuration does not list node %d at %s", id, address)
 		}
 	}
+	if allowsPartitionedStart(served) { // as an adopted cluster may
+		return "the loaded cluster configuration sets " + partitionedTimeout
+	}
 	if loaded, _ := os.ReadFile(m.path(configFile)); !bytes.Equal(loaded, want) {
 		return "the generated config.ini has not been loaded"
 	}
@@ -228,6 +234,7 @@ func (m *managementNode) desiredConfig(v snapshot) (*configini.Config, []byte, e
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot generate config.ini: %w", err)
 	}
+	forbidPartitionedStart(config)
 	text, err := config.Format()
 	return config, text, err
 }

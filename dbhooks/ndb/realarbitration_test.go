@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"ferryman"
@@ -86,18 +87,29 @@ func ip(t *testing.T, command string) {
 	}
 }
 
-func TestRealSplitBrain(t *testing.T) {
+// lowerLocalRule lets other routing rules precede the one for local addresses.
+var lowerLocalRule sync.Once
+
+// newPartitioner returns a function that cuts ("add") or restores ("del") the link between data
+// nodes 1 and 2.
+func newPartitioner(t *testing.T) func(c *realCluster, verb string) {
 	if os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
 		t.Skip("needs a network of its own; run it with scripts/lab/test")
 	}
-	ip(t, "rule add pref 100 lookup local") // so that other rules can precede it
-	ip(t, "rule del pref 0")
-	c := newHandmadeCluster(t, "Arbitration=Disabled\n")
-	partition := func(verb string) {
+	lowerLocalRule.Do(func() {
+		ip(t, "rule add pref 100 lookup local")
+		ip(t, "rule del pref 0")
+	})
+	return func(c *realCluster, verb string) {
 		a, b := hostOf(c.nodes[1].cfg.Address), hostOf(c.nodes[2].cfg.Address)
 		ip(t, fmt.Sprintf("rule %s pref 10 from %s to %s blackhole", verb, a, b))
 		ip(t, fmt.Sprintf("rule %s pref 10 from %s to %s blackhole", verb, b, a))
 	}
+}
+
+func TestRealSplitBrain(t *testing.T) {
+	partition := newPartitioner(t)
+	c := newHandmadeCluster(t, "Arbitration=Disabled\n")
 
 	c.step("a cluster without arbitration is reported before its adoption")
 	for _, id := range []int{1, 2, 49} {
@@ -120,7 +132,7 @@ func TestRealSplitBrain(t *testing.T) {
 		return string(text)
 	}
 	before := len(clusterLog())
-	partition("add")
+	partition(c, "add")
 	c.await(func() error {
 		for _, id := range []int{1, 2} {
 			if !strings.Contains(clusterLog()[before:], fmt.Sprintf("Communication to Node %d opened", id)) {
@@ -138,7 +150,7 @@ func TestRealSplitBrain(t *testing.T) {
 	}
 
 	c.step("when the partition heals, the node that exits reports the data loss")
-	partition("del")
+	partition(c, "del")
 	c.await(func() error {
 		last := c.status(1).LastError + c.status(2).LastError
 		if !strings.Contains(last, "writes that this partition accepted are lost") {

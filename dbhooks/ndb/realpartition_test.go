@@ -1,0 +1,87 @@
+package ndb
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"ferryman"
+)
+
+func TestRealLoserOfArbitrationWaits(t *testing.T) {
+	partition := newPartitioner(t)
+	timeouts := map[string]string{"StartPartialTimeout": "1000", "StartPartitionedTimeout": "1000"}
+	defaults := ""
+	for name, value := range timeouts {
+		defaults += name + "=" + value + "\n"
+	}
+	c := newHandmadeCluster(t, defaults)
+	for name, value := range timeouts {
+		c.parameters["data/"+name] = value
+	}
+
+	c.step("a cluster that allows partitioned starts is adopted without a restart")
+	for _, id := range []int{1, 2, 49} {
+		c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy })
+	}
+	c.change(func() { c.topology.Created, c.topology.Adopted = true, true })
+	for _, id := range []int{49, 1, 2} {
+		if c.succeed(id, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded {
+			t.Errorf("node %d needs a restart", id)
+		}
+		c.expectNeeds("", id)
+	}
+	if warnings := c.status(49).Warnings; !strings.Contains(fmt.Sprint(warnings), "StartPartitionedTimeout") {
+		t.Errorf("warnings: %q", warnings)
+	}
+
+	c.step("global checkpoints complete, before which a node would repeat its initial start")
+	checkpoints := map[string]bool{}
+	c.await(func() error {
+		sysfile, err := os.ReadFile(c.nodes[1].cfg.Dir + "/ndb_1_fs/D1/DBDIH/P0.sysfile")
+		if checkpoints[string(sysfile)] = true; len(checkpoints) < 5 {
+			return errors.Join(errors.New("too few have completed"), err)
+		}
+		return nil
+	})
+
+	c.step("the loser of the arbitration is restarted, and waits for the winner")
+	partition(c, "add")
+	loser := 0
+	c.await(func() error {
+		select {
+		case <-c.nodes[1].exited:
+			loser = 1
+		case <-c.nodes[2].exited:
+			loser = 2
+		default:
+			return errors.New("both data nodes are running")
+		}
+		return nil
+	})
+	clusterLog := func() string {
+		text, _ := os.ReadFile(c.nodes[49].cfg.Dir + "/output")
+		return string(text)
+	}
+	before := len(clusterLog())
+	c.launch(loser)
+	c.await(func() error {
+		log := clusterLog()[before:]
+		if strings.Contains(log, "Start potentially partitioned") || c.status(loser).Healthy {
+			t.Fatalf("node %d has formed a second cluster:\n%s", loser, log)
+		}
+		if strings.Contains(log, "Initial start") {
+			t.Fatalf("node %d has not recovered from its files:\n%s", loser, log)
+		}
+		if !strings.Contains(log, "Waiting for non partitioned start") {
+			return fmt.Errorf("node %d has not decided yet:\n%s", loser, log)
+		}
+		return nil
+	})
+
+	c.step("it joins when the partition heals")
+	partition(c, "del")
+	c.awaitHealthy(loser)
+}
