@@ -127,12 +127,26 @@ func SaveMarker(dir string, v any) error {
 // can be overwritten on a full disk.
 const markerLength = 512
 
+func padMarker(raw []byte) []byte {
+	raw = append(raw, bytes.Repeat([]byte{' '}, max(0, markerLength-1-len(raw)))...)
+	return append(raw, '\n')
+}
+
+// PrepareMarker saves the likely next marker in dir without putting it into effect. Replacing the
+// marker with that value then takes one fsync call less, which shortens a switchover.
+func PrepareMarker(dir string, next any) error {
+	raw, err := json.Marshal(next)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Prepare(markerPath(dir), padMarker(raw), 0o600)
+}
+
 // writeMarker replaces the marker, unless check fails just before the rename. On a full disk it
 // overwrites the file in place, because switching over from a full disk begins with a fence.
 func writeMarker(dir string, raw []byte, check func() error) error {
-	raw = append(raw, bytes.Repeat([]byte{' '}, max(0, markerLength-1-len(raw)))...)
-	raw = append(raw, '\n')
-	err := atomicfile.Write(markerPath(dir), raw, 0o600, atomicfile.Check(check))
+	raw = padMarker(raw)
+	err := atomicfile.Write(markerPath(dir), raw, 0o600, atomicfile.Check(check), atomicfile.UsePrepared())
 	if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 		return err
 	}

@@ -16,8 +16,11 @@ const maxEntriesPerMessage = 16
 
 // commitTimeout is how long an idle leader waits before it sends its commit index or retries an
 // unreachable follower; raft randomizes it up to double. Raft's default of 50 ms would dominate an
-// idle leader's CPU use. It can be long because announceCommit announces each commit immediately.
+// idle leader's CPU use. It can be long because each commit is announced immediately.
 const commitTimeout = time.Second
+
+// protocolVersion is the version of raft's messages.
+const protocolVersion = 3
 
 // enqueueTimeout is how long raft's main loop may take to accept a request.
 const enqueueTimeout = 5 * time.Second
@@ -108,7 +111,7 @@ func (c Config) Validate() error {
 // raft converts c to raft's configuration.
 func (c Config) raft() *raft.Config {
 	r := raft.DefaultConfig()
-	r.ProtocolVersion = 3
+	r.ProtocolVersion = protocolVersion
 	r.LocalID = raft.ServerID(c.ID)
 	r.HeartbeatTimeout = c.Heartbeat
 	r.ElectionTimeout = c.Election

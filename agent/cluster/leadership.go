@@ -184,17 +184,8 @@ func (l *leadership) Propose(ctx context.Context, data []byte) (uint64, any, err
 	if err != nil {
 		return 0, nil, fmt.Errorf("propose: %w", err)
 	}
-	l.announceCommit()
+	l.announceProposal(index)
 	return index, a.result, nil
-}
-
-// announceCommit announces a commit to the followers immediately, by appending an empty entry
-// without waiting for it. Raft would otherwise announce it only after commitTimeout. Nodes wait for
-// the intent of each step, so that delay would dominate the write downtime of a switchover.
-func (l *leadership) announceCommit() {
-	l.node.calls.start(func() {
-		_ = l.node.raft.Apply(encodeEntry(l.term, nil), enqueueTimeout).Error()
-	})
 }
 
 func (l *leadership) Barrier(ctx context.Context) (uint64, error) {

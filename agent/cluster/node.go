@@ -57,6 +57,8 @@ type Node struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 
+	announcing inflight // the requests of announceProposal
+
 	calls     inflight
 	leading   sync.Mutex                 // held by Lead
 	changing  chan struct{}              // held during a membership change
@@ -237,7 +239,7 @@ type Status struct {
 	// Applied is the index of the last entry that the machine has applied.
 	Applied uint64
 	// LastIndex is the last index in the log, committed or not. Under a busy leader Applied may
-	// never reach it, because each commit is announced with the next entry.
+	// never reach it, because new entries keep arriving.
 	LastIndex uint64
 	// Committed is the last index that this node knows to be committed.
 	Committed uint64
@@ -293,6 +295,7 @@ func (n *Node) Close() error {
 		n.calls.close(n.cfg.Election)
 		done := n.raft.Shutdown()
 		n.deps.Transport.Abort()
+		n.announcing.close(n.cfg.Election)
 		n.closeErr = done.Error() // waits for raft, then closes the transport
 		close(n.stop)
 		n.watching.Wait()

@@ -101,7 +101,7 @@ func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) fe
 		out.Running, out.Reason, out.Work = true, fmt.Sprintf("not responding: %v", err), e.saving()
 		return out
 	}
-	e.writeMarkIfDue(log, in)
+	e.writeMarkIfDue(log, in, st.Fenced)
 	st = st.with(in.hasData() || in.loading())
 	out.Running, out.PID, out.Version, out.Initialised = true, in.pid(), in.version(), st.Initialised
 	out.History, out.Position, out.Unproven = in.history(), in.position(), ferryman.Bytes(in.number(beyond))

@@ -164,8 +164,9 @@ func (e *Engine) measure(before, after aofFiles, in info) (m mark, ok bool) {
 }
 
 // writeMarkIfDue writes a mark if one is due. It waits at most markTime for the sync, so that a
-// busy disk does not make the database appear hung.
-func (e *Engine) writeMarkIfDue(before aofFiles, in info) {
+// busy disk does not make the database appear hung, and not at all after a fence, when clients are
+// waiting for the observation.
+func (e *Engine) writeMarkIfDue(before aofFiles, in info, fenced bool) {
 	if in.untouched() || in[claimed] != "" || !e.marker.mu.TryLock() {
 		return
 	}
@@ -186,6 +187,9 @@ func (e *Engine) writeMarkIfDue(before aofFiles, in info) {
 		defer e.marker.mu.Unlock()
 		_ = e.write(m) // on failure, the previous mark is still valid
 	}()
+	if fenced {
+		return
+	}
 	late := time.NewTimer(markTime)
 	defer late.Stop()
 	select {

@@ -35,6 +35,22 @@ func (e *server) save(s state) error {
 	return nil
 }
 
+// prepareRoleChange prepares the marker that a switchover would write while writes are stopped.
+func (e *Engine) prepareRoleChange() error {
+	next, err := e.load()
+	switch {
+	case err != nil:
+	case next.Primary:
+		next.Marker, err = next.Fence(next.Epoch)
+	default:
+		next.Marker, err = next.Promote(next.Epoch + 1)
+	}
+	if err != nil {
+		return err
+	}
+	return dbhooks.PrepareMarker(e.cfg.Dir, next)
+}
+
 // cameUpEmpty reports whether the server restarted without its data, as after a crash with no data
 // files.
 func (e *Engine) cameUpEmpty(s state, in info) bool {

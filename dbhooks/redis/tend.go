@@ -78,6 +78,9 @@ func (e *Engine) Tend(ctx context.Context) error {
 	if last.Epoch == 0 {
 		return nil
 	}
+	if last.Healthy {
+		_ = e.prepareRoleChange() // only saves time
+	}
 	disconnected := last.Following != "" && !last.Streaming
 	if !disconnected && !writable {
 		return e.compareParameters(ctx)

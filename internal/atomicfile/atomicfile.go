@@ -23,6 +23,7 @@ type options struct {
 	uid, gid        int
 	noSync          bool
 	removeLeftovers bool
+	usePrepared     bool
 	check           func() error
 }
 
@@ -46,7 +47,7 @@ func Check(check func() error) Option { return func(o *options) { o.check = chec
 // regardless of the umask. After an error the destination is unchanged, unless only the final sync
 // of the directory failed.
 func Write(path string, content []byte, mode fs.FileMode, opts ...Option) error {
-	o := options{uid: -1, gid: -1}
+	o := options{uid: -1, gid: -1, check: func() error { return nil }}
 	for _, opt := range opts {
 		opt(&o)
 	}
@@ -54,13 +55,21 @@ func Write(path string, content []byte, mode fs.FileMode, opts ...Option) error 
 		removeLeftovers(path)
 	}
 	dir := filepath.Dir(path)
+	if o.usePrepared && isPrepared(path, content) {
+		if err := o.check(); err != nil {
+			return err
+		}
+		if os.Rename(preparedPath(path, content), path) == nil { // another process may have taken it
+			return SyncDir(dir)
+		}
+	}
 	f, err := renameio.TempFile(dir, path)
 	if err != nil {
 		return withPath(err, path)
 	}
 	// PendingFile.CloseAtomicallyReplace can neither skip the fsync nor run a check after it.
 	err = withPath(errors.Join(fill(f.File, content, mode, o), f.Close()), path)
-	if err == nil && o.check != nil {
+	if err == nil {
 		err = o.check()
 	}
 	if err == nil {

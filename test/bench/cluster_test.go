@@ -25,6 +25,7 @@ type troupe struct {
 	*sandbox.Session
 	b       *testing.B
 	once    sync.Once
+	fsyncs  fsyncCounts
 	patient time.Duration // how long what is waited for may take
 }
 

@@ -211,6 +211,7 @@ func (t *trial) account(before, after ferryman.Report) {
 		lines = append(lines, s.kind+": "+d.String())
 		if i == 0 {
 			from = d.From
+			t.fsyncs.add(t.b, from, d.Gap)
 		}
 	}
 	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
@@ -244,6 +245,7 @@ func (t *trial) tell() {
 		t.deeds[i].tell(t.b, s.kind)
 		t.deeds[i] = nil
 	}
+	t.fsyncs.report(t.b)
 }
 
 // lease makes the document's leases this long.
@@ -502,6 +504,7 @@ func BenchmarkSwitchoverInForce(b *testing.B) {
 // handOver is a round of a planned switchover.
 func (t *trial) handOver() {
 	t.b.Helper()
+	awaitUpkeep()
 	before := t.ready()
 	t.round(before, func() time.Time {
 		for id, m := range before.State.Members {

@@ -1,0 +1,47 @@
+package cluster
+
+import "github.com/hashicorp/raft"
+
+// announceCommit announces all commits to the followers immediately, by appending an empty entry
+// without waiting for it. Raft would otherwise announce them only after commitTimeout.
+func (l *leadership) announceCommit() {
+	l.node.calls.start(func() {
+		_ = l.node.raft.Apply(encodeEntry(l.term, nil), enqueueTimeout).Error()
+	})
+}
+
+// announceProposal is announceCommit for a committed proposal of this leadership, without the disk
+// writes of another entry. Nodes wait for the intent of each step, so those writes would add to the
+// write downtime of a switchover.
+//
+// It sends the entry again with the new commit index, as raft itself would after a lost response.
+// The entry is included because this request can overtake raft's own.
+func (l *leadership) announceProposal(index uint64) {
+	n, entry := l.node, new(raft.Log)
+	if err := n.deps.Stores.Logs.GetLog(index, entry); err != nil || entry.Term != l.term {
+		l.announceCommit()
+		return
+	}
+	transport := n.deps.Transport
+	self := transport.EncodePeer(raft.ServerID(n.cfg.ID), transport.LocalAddr())
+	request := raft.AppendEntriesRequest{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: protocolVersion, ID: []byte(n.cfg.ID), Addr: self},
+		Term:      l.term,
+		// The leadership began with a barrier, so the previous entry has the same term.
+		PrevLogEntry: index - 1, PrevLogTerm: l.term,
+		Entries: []*raft.Log{entry}, LeaderCommitIndex: index,
+	}
+	for _, peer := range n.Configuration() {
+		if peer.ID == n.cfg.ID {
+			continue
+		}
+		n.announcing.start(func() {
+			var response raft.AppendEntriesResponse
+			err := transport.AppendEntries(raft.ServerID(peer.ID), raft.ServerAddress(peer.Address), &request, &response)
+			// An unreachable follower is informed when it returns; see watch.
+			if err == nil && !response.Success && l.ctx.Err() == nil { // it lacks earlier entries
+				l.announceCommit()
+			}
+		})
+	}
+}
