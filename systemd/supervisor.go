@@ -262,7 +262,7 @@ func (s *Supervisor) follow(r *run) error {
 	if err := s.retryUntilClosed(r, r.rec.wait); err != nil {
 		return err
 	}
-	end := reap(r.rec.PID)
+	end := reap(s.ctx, r.rec.process)
 	s.mu.Lock()
 	r.stopping = true
 	s.mu.Unlock()
@@ -305,15 +305,28 @@ func (s *Supervisor) retryUntilClosed(r *run, try func(context.Context) error) e
 	}
 }
 
+// reapTimeout keeps a suspended debugger from hiding an exit.
+const reapTimeout = 2 * time.Second
+
 // reap returns the exit status. It is unknown for a program that an earlier agent process started.
-func reap(pid int) exitResult {
+//
+// A child under strace or a debugger can be reaped only after that has seen it exit. Left
+// as a zombie, it would keep PostgreSQL from starting again.
+func reap(ctx context.Context, p process) exitResult {
 	var ws syscall.WaitStatus
+	ctx, cancel := context.WithTimeout(ctx, reapTimeout)
+	defer cancel()
 	for {
-		got, err := syscall.Wait4(pid, &ws, syscall.WNOHANG, nil)
+		got, err := syscall.Wait4(p.PID, &ws, syscall.WNOHANG, nil)
 		switch {
 		case err == syscall.EINTR:
 			continue
-		case err != nil || got != pid:
+		case err == nil && got == 0 && ctx.Err() == nil:
+			if now, _ := FindProcess(p.PID); process(now) != p { // another child has the PID
+				cancel()
+			}
+			time.Sleep(pollFirst)
+		case err != nil || got != p.PID:
 			return exitResult{Result: ResultUnknown, ExitCode: -1}
 		case ws.Signaled():
 			return exitResult{Result: "signal", ExitCode: 128 + int(ws.Signal())}
