@@ -119,7 +119,7 @@ func (r *Runner) observeStore() {
 	}
 	chosen(now, err)
 	for _, w := range r.watchers {
-		chosen(r.deps.Store.CurrentOf(w.svc.Service.Engine, w.svc.Slot))
+		chosen(w.currentRelease())
 	}
 	var putBack *ferryman.PutBack
 	t, err := r.deps.Store.Trial(ferryman.AgentEngine)

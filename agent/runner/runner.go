@@ -97,6 +97,7 @@ func (r *Runner) Loop(ctx context.Context) error {
 		r.work.Go(func() { w.run(inner) })
 		r.work.Go(func() { w.tend(inner) })
 		r.work.Go(func() { w.watchUpkeep(inner) })
+		r.work.Go(func() { w.watchDrift(inner) })
 	}
 	if len(r.watchers) > 0 {
 		r.work.Go(func() { r.forwardUnitChanges(inner) })

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -43,6 +44,7 @@ type watcher struct {
 	place    ferryman.Place // the last position that the database reported
 	unit     ferryman.UnitState
 	problem  string
+	drift    []string  // warnings about the installed package
 	heard    bool      // the database has responded since this agent started
 	moved    time.Time // when Instance.Work last made progress
 	ending   string    // the start whose server an operation has stopped
@@ -97,7 +99,9 @@ func (w *watcher) status() ferryman.ServiceStatus {
 	sel := w.r.journal.selection(w.svc.Slot)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return ferryman.ServiceStatus{Service: w.svc.Service, Traits: w.svc.Engine.Traits(), Instance: w.instance, Unit: w.unit,
+	instance := w.instance
+	instance.Warnings = slices.Concat(instance.Warnings, w.drift)
+	return ferryman.ServiceStatus{Service: w.svc.Service, Traits: w.svc.Engine.Traits(), Instance: instance, Unit: w.unit,
 		Selected: sel.Selected, Launched: sel.Launched, Backups: backupTraits(w.svc)}
 }
 

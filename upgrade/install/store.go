@@ -130,6 +130,9 @@ type Installed struct {
 	// Package is the OS package that the release requires, or nil for a tarball.
 	Package *ferryman.Package `json:"package,omitempty"`
 	Path    string            `json:"-"` // the release's own directory, which a switch does not change
+	// Drift is the compatible version that the host has in place of Package, if any. Only Current
+	// and CurrentOf set it.
+	Drift string `json:"-"`
 }
 
 // markName is the file that marks a release as complete. It is written last.

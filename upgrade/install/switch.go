@@ -21,11 +21,11 @@ const (
 var errHostProgram = fmt.Errorf("%w", ErrNone)
 
 // Current returns the selected release, or [ErrNone] before the first switch. For a package, it
-// also checks that the version is installed.
+// also checks that the version, or a patch release of it, is installed.
 func (s *Store) Current(engine string) (Installed, error) {
 	in, err := s.linked(engine, currentLink)
-	if err == nil && in.Package != nil {
-		err = s.checkInstalledVersion(*in.Package)
+	if err == nil {
+		err = s.checkCurrent(&in)
 	}
 	return in, err
 }
@@ -41,8 +41,8 @@ func (s *Store) CurrentOf(engine, slot string) (Installed, error) {
 	if errors.Is(err, ErrNone) && !errors.Is(err, errHostProgram) {
 		return s.Current(engine)
 	}
-	if err == nil && in.Package != nil {
-		err = s.checkInstalledVersion(*in.Package)
+	if err == nil {
+		err = s.checkCurrent(&in)
 	}
 	return in, err
 }
@@ -69,7 +69,8 @@ func (s *Store) linked(engine, link string) (Installed, error) {
 }
 
 // Switch makes a staged release current, atomically and durably. Running programs are not affected.
-// A package is installed first if the host has another version. To roll back, switch to Previous.
+// A package is installed first if the host has another version, unless the release is current
+// already and that version is a patch release of it. To roll back, switch to Previous.
 // An empty version selects the program installed on the host. Switch returns [ErrNotStaged] if the
 // release is missing or incomplete.
 func (s *Store) Switch(ctx context.Context, engine, version, digest string) error {
@@ -108,8 +109,7 @@ func (s *Store) Alone(ctx context.Context, engine, slot string) error {
 
 func (s *Store) switchLinks(ctx context.Context, engine, version, digest, current, previous string) error {
 	if in, err := s.find(engine, version, digest); err == nil {
-		if now, err := s.linked(engine, current); err == nil && now.Path == in.Path &&
-			(in.Package == nil || s.checkInstalledVersion(*in.Package) == nil) {
+		if now, err := s.linked(engine, current); err == nil && now.Path == in.Path && s.checkCurrent(&in) == nil {
 			return nil // without the lock, so that a download cannot delay restarting a crashed database
 		}
 	}

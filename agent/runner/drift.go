@@ -1,0 +1,32 @@
+package runner
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"ferryman/internal/wait"
+	"ferryman/upgrade/install"
+)
+
+// driftEvery is how often the installed package is compared with the selected one between steps.
+const driftEvery = time.Minute
+
+func (w *watcher) watchDrift(ctx context.Context) {
+	for pause(ctx, wait.Tick(driftEvery)) == nil {
+		_, _ = w.currentRelease() // observeStore reports errors
+	}
+}
+
+// currentRelease returns the service's release, and updates the warning about a manual upgrade.
+func (w *watcher) currentRelease() (install.Installed, error) {
+	in, err := w.r.deps.Store.CurrentOf(w.svc.Service.Engine, w.svc.Slot)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.drift = nil
+	if in.Drift != "" {
+		w.drift = []string{fmt.Sprintf("package %s %s was installed manually and is started in place of %s; "+
+			"publish that version in the desired state, or install %[3]s again", in.Package.Name, in.Drift, in.Package.Version)}
+	}
+	return in, err
+}

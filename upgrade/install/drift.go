@@ -1,0 +1,51 @@
+package install
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+
+	"ferryman"
+)
+
+// upstreamVersion splits a package version into its series and patch level: 15 and 4 for 15.4-1,
+// 7.0 and 15 for 5:7.0.15-1.
+var upstreamVersion = regexp.MustCompile(`^(?:[0-9]+:)?((?:[0-9]+\.)+)([0-9]+)`)
+
+// isPatchOf reports whether a package version is in the series of base, and at least at its patch
+// level. Such a version reads the same data and replicates with base.
+func isPatchOf(version, base string) bool {
+	v, b := upstreamVersion.FindStringSubmatch(version), upstreamVersion.FindStringSubmatch(base)
+	if v == nil || b == nil || v[1] != b[1] {
+		return false
+	}
+	level, _ := strconv.Atoi(v[2])
+	baseLevel, _ := strconv.Atoi(b[2])
+	return level >= baseLevel
+}
+
+// checkCurrent checks that the package of a current release is installed. It accepts a database's
+// patch release that an operator has installed instead, and records it in Drift: a downgrade would
+// prolong the restart, and might remove a security fix.
+func (s *Store) checkCurrent(in *Installed) error {
+	if in.Package == nil {
+		return nil
+	}
+	mismatch := s.checkInstalledVersion(*in.Package)
+	if mismatch == nil || in.Engine == ferryman.AgentEngine {
+		return mismatch
+	}
+	found, err := s.packages.Installed(in.Package.Name)
+	if err != nil || !isPatchOf(found, in.Package.Version) {
+		return mismatch
+	}
+	// A staged release may be left from an interrupted switch, and may be the one that failed.
+	staged, err := s.List(in.Engine)
+	if err != nil || slices.ContainsFunc(staged, func(other Installed) bool {
+		return other.Package != nil && other.Package.Name == in.Package.Name && other.Package.Version == found
+	}) {
+		return mismatch
+	}
+	in.Drift = found
+	return nil
+}
