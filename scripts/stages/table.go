@@ -290,8 +290,9 @@ var table = []stage{
 		tests: "PostgreSQLRestoreLosesHost"},
 	{name: "Redis 8.8", share: 7, seconds: 70, suite: redisEngine, skip: ".*BetweenBuilds .*AcrossReleases",
 		needs: "redis-releases redis-newer redis-conda=redis-8.8.0"},
-	{name: "Redis operator actions", share: 7, seconds: 30, suite: e2e, needs: "redis",
-		tests: "RedisManualFailover RedisUserOnThePrimaryOnly"},
+	{name: "Redis operator actions", share: 7, seconds: 30, suite: e2e, needs: "redis redis-newer",
+		tests: "RedisManualFailover RedisUserOnThePrimaryOnly RedisBootstrapWithSmallerMaxmemory " +
+			"RedisRollbackAcrossFormats"},
 	{name: "Redis with race detector", share: 7, seconds: 90, suite: redisEngine,
 		skip: ".*BetweenBuilds .*AcrossReleases", needs: "redis-releases", flags: "-race", env: "CGO_ENABLED=1"},
 

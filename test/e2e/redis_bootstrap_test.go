@@ -1,0 +1,46 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+func TestRedisBootstrapWithSmallerMaxmemory(t *testing.T) {
+	t.Parallel()
+	repository := ferryman.Repository{Path: t.TempDir(), Unencrypted: true}
+	create := func(maxmemory string, bootstrap *ferryman.BackupBootstrap) backedUp {
+		c := backedUp{newCompanyOf(t, realRedis(t), backOnDisk)}
+		err := c.Cluster.Serve(t.Context())
+		if err == nil {
+			c.Doc, err = c.Cluster.FirstDocument()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Doc.Nodes, c.Doc.Database.Failover = 1, ferryman.FailoverPolicy{}
+		c.Doc.Database.Parameters = map[string]string{"maxmemory": maxmemory, "maxmemory-policy": "allkeys-lru"}
+		c.Doc.Backups = &ferryman.BackupPolicy{Repository: repository, Bootstrap: bootstrap}
+		c.change(t)
+		return c
+	}
+	source := create("64mb", nil)
+	r := source.settle(t)
+	redisCommand(t, r, r.State.Primary.Node, "eval", "for i = 1, 100 do redis.call('setrange', i, 1e5, 'x') end return 0", 0)
+	last := source.settle(t).State.LastStep
+	source.ask(t, ferryman.Request{Kind: ferryman.RequestBackup, By: "a test"})
+	source.awaitSuccess(t, ferryman.OpBackupCreate, last)
+	source.destroy(t, harness.PrimaryHost(r))
+
+	c := create("4mb", &ferryman.BackupBootstrap{})
+	c.awaitEventText(t, "raise maxmemory")
+	c.Doc.Database.Parameters["maxmemory"] = "64mb"
+	c.change(t)
+	r = c.settle(t)
+	if keys := redisCommand(t, r, r.State.Primary.Node, "dbsize"); keys != "100" {
+		t.Errorf("the new cluster has %s keys, want 100", keys)
+	}
+}
