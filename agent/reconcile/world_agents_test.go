@@ -87,7 +87,7 @@ func (w *world) superviseAgent(n *simNode) {
 	case part.Status.Done() && w.state.Complete[ferryman.PartAgents].Target.Version == a.version:
 		a.trial, a.dies = false, time.Time{}
 	case !a.dies.IsZero() && !w.now.Before(a.dies) && !n.paused && n.wakes.IsZero():
-		a.failing = true
+		a.failing = a.version == a.selected // a newer selection has not been tried yet
 		n.wakes = w.now.Add(time.Second)
 		w.killAgent(n)
 		w.log("the agent %s of %s ends by itself", a.version, n.name)

@@ -29,7 +29,7 @@ func (c *cluster) checkCommit(before *ferryman.State) {
 // checkStop checks that a working server is stopped only once its prerequisites are met.
 func (c *cluster) checkStop(st *ferryman.Step) {
 	s, version := c.server(st.Node, st.Service), st.Args.Version
-	if !s.serves() || c.crashes(s.launched.Version) {
+	if !s.serves() || c.crashes(s.launched.Version) || c.state.IsSuperseded(st.Node) {
 		return
 	}
 	switch {
@@ -131,7 +131,7 @@ func (c *cluster) checkStalled() {
 		}
 	}
 	for s := range c.all {
-		writable, candidate = writable || s.writable, candidate || c.roles || c.couldTakeOver(s)
+		writable, candidate = writable || s.writable, candidate || c.couldTakeOver(s)
 	}
 	held := c.state.Frozen != nil || c.state.Unmanaged != nil
 	if !writable && candidate && broken <= 1 && !c.manual && !held && c.excuses&mayBeDown == 0 {
@@ -139,9 +139,10 @@ func (c *cluster) checkStalled() {
 	}
 }
 
-// couldTakeOver reports whether s is intact and is known to have the primary's writes.
+// couldTakeOver reports whether s is intact and is known to have the primary's writes. With roles
+// it must be the management server, without which no other can start.
 func (c *cluster) couldTakeOver(s *server) bool {
 	h, history := &c.hosts[s.node], c.state.Primary.History
-	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) &&
+	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) && (!c.roles || s.slot == "mgm") &&
 		strings.HasPrefix(s.writes, c.acked) && (history == "" || s.history == history)
 }

@@ -76,6 +76,7 @@ func scenarios() []scenario {
 		{"oneway-fault", core, automatic, then(oneWay, faults)},
 		{"oneway-request", core, automatic, then(oneWay, requests)},
 		{"promotion", core, automatic, then(slices.Concat(upgrade, oneWay, commands("pause")), manualPromotions)},
+		{"override", core, append(automatic, "manual"), then(slices.Concat(faults, upgrade), commands("failover", "failover n2"))},
 		{"crash-loop", core, all, then(upgrade, lateCrashLoop)},
 
 		{"two-faults", large, all, then(faults, faults)},
@@ -87,6 +88,9 @@ func scenarios() []scenario {
 		{"reclone-change", large, redis, then(upgrade, lateThirdVersion, authoritativeResume, lateCrashLoop)},
 		{"three-versions", large, redis, then(lateCrashLoop, upgrade, lateThirdVersion, historyTrimmed)},
 		{"upgrade-two-faults", large, automatic, then(upgrade, outages, slices.Concat(outages, hostsReturn))},
+		{"oneway-changes", large, automatic, then(append(publish("2"), oneWay...), publish("3", "oneway", "oneway-fix"), rollBack)},
+		{"oneway-two-faults", large, automatic, then(oneWay, outages, slices.Concat(crashes, hostsReturn))},
+		{"bad-request-fault", large, postgres, then(publish("crash"), requests, outages)},
 		{"oneway-rollback-fault", large, automatic, then(oneWay, rollBack, outages)},
 		{"oneway-fault-rollback", large, automatic, then(oneWay, outages, rollBack)},
 	}
