@@ -148,10 +148,33 @@ func (c *restoredCopy) finishRecovery(ctx context.Context, taken uint32, setting
 	if err == nil && c.Dir == "" {
 		err = c.admitAgent(ctx, s, session)
 	}
+	if isClone := c.Dir != "" || c.Epoch == 0 && !c.TakeOver; err == nil && isClone {
+		err = c.detachSubscriptions(ctx, session)
+	}
 	if err == nil {
 		err = s.shutDown(ctx)
 	}
 	return point, err
+}
+
+// detachSubscriptions keeps a copy from using the publishers' slots, which belong to its source: an
+// enabled subscription would consume them, and DROP SUBSCRIPTION would drop them. It updates the
+// shared catalog, because ALTER SUBSCRIPTION needs a session in each database.
+func (c *restoredCopy) detachSubscriptions(ctx context.Context, session *client) error {
+	var detached []string
+	err := session.ask(ctx, `with changed as (
+		update pg_subscription set subenabled = false, subslotname = null
+		where subslotname is not null returning subname)
+	select coalesce(json_agg(subname order by subname), '[]') from changed`, &detached)
+	if err != nil {
+		return fmt.Errorf("cannot disable the subscriptions of the restored database: %w", err)
+	}
+	if len(detached) > 0 {
+		c.Notef("disabled the subscriptions of the copy (%s), because the source cluster uses their "+
+			"replication slots; to resume one, set its slot_name and enable it with ALTER SUBSCRIPTION",
+			strings.Join(detached, ", "))
+	}
+	return nil
 }
 
 // keptSettings returns the settings that the scratch server records in pg_control and the WAL. They

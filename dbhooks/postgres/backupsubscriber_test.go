@@ -1,0 +1,41 @@
+package postgres_test
+
+import (
+	"syscall"
+	"testing"
+
+	"ferryman"
+)
+
+func TestManagedBackupCopiesLeaveThePublishersSlot(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	// The publisher is an empty socket directory: only the catalog matters.
+	c.primary.ask("create subscription orders connection 'host=" + shortTempDir(t) + "' publication p with (connect = false)")
+	c.primary.ask("alter subscription orders enable")
+	c.backUp(c.primary, true)
+	const subscription = "select concat(subenabled, ':', subslotname) from pg_subscription"
+
+	dir, err := c.restoreInto(ferryman.RestoreTarget{})
+	succeed(t, err)
+	if got := c.askCopy(dir, subscription); got != "f:" {
+		t.Errorf("side copy: got %q, want a disabled subscription without a slot", got)
+	}
+
+	c.repository.Cluster, c.epoch = "shop-2", 0
+	for _, tt := range []struct {
+		takeOver bool
+		want     string
+	}{{false, "f:"}, {true, "t:orders"}} {
+		n, job := c.configure(newInstance(t, server(t), nil)), c.job()
+		n.start()
+		job.Restore, job.TakeOver = 1, tt.takeOver
+		_, err = n.RestoreBackup(c.context(), job)
+		succeed(t, err)
+		n.stopWith(syscall.SIGINT)
+		_, err = n.ActivateRestore(c.context(), job)
+		succeed(t, err)
+		n.start()
+		n.answers(subscription, tt.want)
+	}
+}
