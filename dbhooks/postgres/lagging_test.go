@@ -1,8 +1,11 @@
 package postgres_test
 
 import (
+	"context"
 	"errors"
 	"net"
+	"strconv"
+	"syscall"
 	"testing"
 	"time"
 
@@ -132,4 +135,26 @@ func TestSilentClientDoesNotDelayTheExit(t *testing.T) {
 			return false
 		}
 	})
+}
+
+func TestStoppedReceiverDoesNotHoldUpAFence(t *testing.T) {
+	t.Parallel()
+	for _, titles := range []string{"on", "off"} {
+		t.Run("update_process_title="+titles, func(t *testing.T) {
+			primary, replica := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
+			primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+				"update_process_title": titles, "wal_sender_timeout": "0"}})
+			replica.rejoins(ferryman.OpClone, primary.founds(), 1)
+			receiver, err := strconv.Atoi(replica.ask("select pid from pg_stat_wal_receiver"))
+			succeed(t, err)
+			succeed(t, syscall.Kill(receiver, syscall.SIGSTOP))
+			defer syscall.Kill(receiver, syscall.SIGCONT)
+			primary.ask("select pg_logical_emit_message(true, '', repeat('x', 48 << 20))") // fills the socket
+			primary.comesTo("t", "select sent_lsn > flush_lsn from pg_stat_replication where state = 'streaming'")
+			ctx, cancel := context.WithTimeout(t.Context(), 45*time.Second) // less than tcp_user_timeout
+			defer cancel()
+			_, err = primary.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: 1})
+			succeed(t, err)
+		})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/proc"
 )
 
 // A fast shutdown waits indefinitely for two things: for each WAL receiver to receive and confirm
@@ -26,25 +28,35 @@ const stuckFor = 2 * time.Second
 type stragglers map[int]straggler
 
 type straggler struct {
-	sent  lsn
+	senderProgress
 	since time.Time
 }
 
-// next returns the stragglers updated with the senders' current positions. Before the shutdown
-// checkpoint the server waits for logical senders, which show no position, and for senders with a
-// full socket buffer, which lag behind the others. After the checkpoint it waits for all senders.
-func (old stragglers) next(senders map[int]lsn, checkpointed bool, now time.Time) stragglers {
+// senderProgress is what can be seen of a WAL sender without a session.
+type senderProgress struct {
+	sent    lsn    // zero for a logical sender, and with update_process_title off
+	logical bool   // false with update_process_title off
+	queued  uint64 // bytes in its socket that the receiver has not taken
+}
+
+// next returns the stragglers updated with the senders' current progress. Before the shutdown
+// checkpoint the server waits for logical senders and for those with a full socket buffer. After
+// the checkpoint it waits for all senders.
+func (old stragglers) next(senders map[int]senderProgress, checkpointed bool, now time.Time) stragglers {
 	var furthest lsn
-	for _, sent := range senders {
-		furthest = max(furthest, sent)
+	for _, s := range senders {
+		furthest = max(furthest, s.sent)
 	}
 	all := stragglers{}
-	for pid, sent := range senders {
-		if sent == furthest && !checkpointed {
+	for pid, s := range senders {
+		if s == (senderProgress{sent: furthest}) && !checkpointed {
 			continue
 		}
-		all[pid] = straggler{sent, now}
-		if known, ok := old[pid]; ok && known.sent == sent {
+		if s.logical { // its keepalive messages are no progress
+			s.queued = 0
+		}
+		all[pid] = straggler{s, now}
+		if known, ok := old[pid]; ok && known.senderProgress == s {
 			all[pid] = known
 		}
 	}
@@ -63,9 +75,8 @@ func (s *stragglers) dismiss(p *process) {
 		p.dismissLatecomers()
 	}
 	*s = s.next(p.senders(), c.clean(), time.Now())
-	titles := p.titles("walsender")
 	for pid, sender := range *s {
-		if time.Since(sender.since) >= senderPatience(titles[pid]) {
+		if time.Since(sender.since) >= stuckFor {
 			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 		}
 	}
@@ -81,18 +92,6 @@ func (p *process) dismissLatecomers() {
 			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 		}
 	}
-}
-
-// untitledStuckFor replaces stuckFor if a sender's progress cannot be seen.
-const untitledStuckFor = 30 * time.Second
-
-// senderPatience returns how long a WAL sender with this title may show no progress. With
-// update_process_title off, the title ends with the client's address.
-func senderPatience(title string) time.Duration {
-	if at := clientTitle.FindStringIndex(title); at != nil && at[1] == len(title) {
-		return untitledStuckFor
-	}
-	return stuckFor
 }
 
 // killBackendsAfter is how long a client backend may ignore a fast shutdown.
@@ -117,16 +116,34 @@ func (p *process) hurryBackends(elapsed time.Duration) {
 	}
 }
 
-// senders returns the LSN that each WAL sender has sent according to its title, by process ID.
-func (p *process) senders() map[int]lsn {
-	all := map[int]lsn{}
-	for pid, title := range p.titles("walsender") {
-		all[pid] = 0
-		if sent, err := parseLSN(title[strings.LastIndexByte(title, ' ')+1:]); err == nil {
-			all[pid] = sent
+// senders returns the progress of each WAL sender, by process ID.
+func (p *process) senders() map[int]senderProgress {
+	titles := p.titles("walsender")
+	if len(titles) == 0 {
+		return nil
+	}
+	queues, _ := proc.SendQueues(p.Pid) // without them, only the titles show progress
+	all := map[int]senderProgress{}
+	for pid, title := range titles {
+		activity := title[strings.LastIndexByte(title, ' ')+1:]
+		s := senderProgress{logical: activity == "START_REPLICATION"}
+		s.sent, _ = parseLSN(activity)
+		for peer, queued := range queues {
+			if isClientOf(title, peer) {
+				s.queued += queued
+			}
 		}
+		all[pid] = s
 	}
 	return all
+}
+
+// isClientOf reports whether a process title names peer as its client. With log_hostname, only the
+// port can be compared.
+func isClientOf(title string, peer netip.AddrPort) bool {
+	before, _, found := strings.Cut(title, fmt.Sprintf("(%d)", peer.Port()))
+	host, err := netip.ParseAddr(before[strings.LastIndexByte(before, ' ')+1:])
+	return found && (err != nil || host.Unmap().WithZone("") == peer.Addr())
 }
 
 // lingers reports whether the server has written its shutdown checkpoint but has not exited.

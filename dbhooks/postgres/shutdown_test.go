@@ -20,21 +20,23 @@ func TestOnlySendersThatHoldUpAShutdownAreStragglers(t *testing.T) {
 		// However long the checkpoint took, they get their time to send it.
 		{map[int]lsn{current: 90, moving: 90}, true, map[int]int64{current: 3, moving: 3}},
 	} {
-		all = all.next(look.sent, look.checkpointed, time.Unix(int64(second), 0))
+		senders := map[int]senderProgress{}
+		for pid, sent := range look.sent {
+			senders[pid] = senderProgress{sent: sent}
+		}
+		all = all.next(senders, look.checkpointed, time.Unix(int64(second), 0))
 		if !maps.EqualFunc(all, look.since, func(s straggler, since int64) bool { return s.since.Unix() == since }) {
 			t.Errorf("look %d: got %v, want them since the looks %v", second, all, look.since)
 		}
 	}
 }
 
-func TestSenderPatience(t *testing.T) {
-	for title, want := range map[string]time.Duration{
-		"agent 127.0.0.1(4000) streaming 0/3000000": stuckFor,
-		"agent [local] START_REPLICATION":           stuckFor,
-		"agent 127.0.0.1(4000)":                     untitledStuckFor,
-	} {
-		if got := senderPatience(title); got != want {
-			t.Errorf("%q: got %s, want %s", title, got, want)
-		}
+func TestSendQueuesShowStragglersWithoutTitles(t *testing.T) {
+	const idle, moving, stuck = 1, 2, 3
+	first, second := time.Unix(1, 0), time.Unix(2, 0)
+	all := stragglers{}.next(map[int]senderProgress{idle: {}, moving: {queued: 5}, stuck: {queued: 9}}, false, first)
+	all = all.next(map[int]senderProgress{idle: {}, moving: {queued: 7}, stuck: {queued: 9}}, false, second)
+	if len(all) != 2 || !all[moving].since.Equal(second) || !all[stuck].since.Equal(first) {
+		t.Errorf("got %v, want only the stuck sender to keep its time", all)
 	}
 }
