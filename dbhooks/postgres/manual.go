@@ -42,7 +42,7 @@ func (e *Engine) prepareManualStart(ctx context.Context, st state, cluster dbhoo
 			"restore a backup there, or run `ferryman resume`", ferryman.ErrConflict, data))
 	}
 	wasPrimary := ranAsPrimary(data)
-	if err := errors.Join(e.handOver(ctx, st, cluster, data), killOrphans(ctx, data)); err != nil {
+	if err := errors.Join(e.handOver(ctx, st, cluster, data), cleanUpAfterCrash(ctx, data)); err != nil {
 		return nil, err
 	}
 	parameters, err := e.parameters()

@@ -38,7 +38,7 @@ func (p *process) alive() bool {
 // everyone may read, is the fallback.
 func serves(pid int, data string) (bool, error) {
 	if dir, err := proc.Cwd(pid); err == nil {
-		return dir == data, nil
+		return dir == data && mayBeServer(pid, data), nil
 	}
 	args, err := proc.Cmdline(pid)
 	if err != nil && !errors.Is(err, proc.ErrGone) && syscall.Kill(pid, 0) == nil {
@@ -58,6 +58,35 @@ func serves(pid int, data string) (bool, error) {
 	return false, fmt.Errorf("cannot determine whether process %d is the PostgreSQL server for data "+
 		"directory %s; start the server with -D %[2]s, or run the agent with the "+
 		"server's OS group", pid, data)
+}
+
+// mayBeServer reports whether a process that works in data could be its server. An operator's shell
+// there can have the process ID that the server had before a reboot.
+func mayBeServer(pid int, data string) bool {
+	args := commandLine(pid)
+	return len(args) == 0 || strings.HasPrefix(filepath.Base(args[0]), "post") ||
+		directory(args[1:]) == data || attached(data) > 0
+}
+
+// cleanUpAfterCrash kills orphans and removes a stale postmaster.pid. PostgreSQL refuses to start
+// while any process or thread of its user has the ID in that file, which is likely after a reboot.
+func cleanUpAfterCrash(ctx context.Context, data string) error {
+	data, err := filepath.EvalSymlinks(data)
+	if err == nil {
+		err = killOrphans(ctx, data)
+	}
+	if err != nil || attached(data) > 0 {
+		return err
+	}
+	text, err := os.ReadFile(filepath.Join(data, "postmaster.pid"))
+	var pid int // negative in single-user mode
+	if _, garbled := fmt.Sscan(string(text), &pid); garbled != nil {
+		return ignore(err, os.ErrNotExist)
+	}
+	if running, err := serves(max(pid, -pid), data); err != nil || running {
+		return err
+	}
+	return removeFiles(data, "postmaster.pid")
 }
 
 // directory returns the data directory given by -D in a server's arguments, or "".

@@ -123,7 +123,7 @@ func (e *Engine) prepareData(ctx context.Context, st *state, data string) error 
 		err = e.stopUnmanaged(ctx, *st, data)
 	}
 	if err == nil {
-		err = killOrphans(ctx, data)
+		err = cleanUpAfterCrash(ctx, data)
 	}
 	if info, unread := os.Stat(data); err == nil && unread == nil && info.Mode().Perm() != 0o750 {
 		err = os.Chmod(data, 0o700) // PostgreSQL refuses other modes, which a manual copy may have
