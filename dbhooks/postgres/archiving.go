@@ -211,7 +211,7 @@ func (e *Engine) removeDiscardedWAL(ctx context.Context, dropped time.Time, data
 	if !dropped.After(*last) || time.Since(dropped) > time.Minute || time.Since(*last) < interval {
 		return
 	}
-	if d := disk(filepath.Join(data, walDir)); d == nil || d.Free > e.reserve(d.Size) {
+	if d := disk(filepath.Join(data, walDir)); d == nil || d.Free > e.reserve(d.Size) || isOutOfSpace(data) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)

@@ -118,16 +118,19 @@ func (e *Engine) check(ctx context.Context, args ferryman.Args) ([]string, error
 }
 
 // checkAgainstData returns the settings with which the server could not load the state that it has
-// now. A trial cannot find them, because it has no data.
-func (e *Engine) checkAgainstData(
-	ctx context.Context, c *client, in info, args ferryman.Args,
-) (wrong []string, err error) {
-	var has struct{ Prepared, Slots, Logical, Origins int }
-	err = c.ask(ctx, `select json_build_object('prepared', (select count(*) from pg_prepared_xacts),
-		'origins', (select count(*) from pg_replication_origin_status),
-		'slots', count(*), 'logical', count(*) filter (where slot_type = 'logical'))
-		from pg_replication_slots where not temporary`, &has)
+// now. A trial cannot find them, because it has no data. The session may be nil.
+func (e *Engine) checkAgainstData(ctx context.Context, c *client, args ferryman.Args) (wrong []string, err error) {
+	data, err := e.pgdata()
 	if err != nil {
+		return nil, err
+	}
+	var has startupState
+	if c != nil {
+		err = c.ask(ctx, startupStateQuery, &has)
+	} else {
+		has, err = readStartupState(data)
+	}
+	if err != nil || has == (startupState{}) {
 		return nil, err
 	}
 	t, err := e.newTrial(ctx, args.Home, args.Parameters)
@@ -136,7 +139,7 @@ func (e *Engine) checkAgainstData(
 	}
 	defer t.close()
 	originLimit := "max_replication_slots"
-	if in.major() >= 18 {
+	if !below(e.major(), 18) {
 		originLimit = "max_active_replication_origins"
 	}
 	for _, need := range []struct {

@@ -1,6 +1,7 @@
 package postgres_test
 
 import (
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -91,4 +92,24 @@ func TestDelayedStandbyAtTheEndOfATimeline(t *testing.T) {
 	})
 	delayed.followAt(2, next)
 	delayed.answers("select count(*) from pg_class where relname = 't'", "0")
+}
+
+func TestDelaySetByAlterSystemIsReported(t *testing.T) {
+	t.Parallel()
+	primary, delayed := pair(t, server(t), nil)
+	delayed.ask("alter system set recovery_min_apply_delay = '1h'")
+	delayed.ask("select pg_reload_conf()")
+	delayed.until("it warns", warnsOf("recovery_min_apply_delay"))
+	primary.ask("create table t ()")
+	flushed := primary.ask("select pg_current_wal_flush_lsn() - '0/0'")
+	delayed.comesTo("t", "select pg_last_wal_receive_lsn() - '0/0' >= "+flushed)
+	primary.stopImmediately()
+
+	answer := delayed.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
+	if want, _ := strconv.ParseUint(flushed, 10, 64); answer.Position < want {
+		t.Errorf("got position %d, want the received WAL up to %d", answer.Position, want)
+	}
+	if in, err := delayed.Status(t.Context()); err != nil || !in.Unapplied {
+		t.Errorf("got %+v, %v; want unapplied WAL", in, err)
+	}
 }

@@ -19,6 +19,17 @@ func describeFullDisk(data string) string {
 		if free := ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize); free < 16<<20 {
 			return fmt.Sprintf("the disk is full (%s free); free up space in %s", free.Human(), dir)
 		}
+		if stat.Files > 0 && stat.Ffree == 0 {
+			return "the disk is full (no free inodes); delete files on the file system of " + dir
+		}
 	}
 	return ""
+}
+
+// isOutOfSpace reports whether the data directory has no space even for the small files that each
+// checkpoint creates. A checkpoint then makes the server PANIC, and crash recovery cannot finish.
+func isOutOfSpace(data string) bool {
+	var stat syscall.Statfs_t
+	return syscall.Statfs(data, &stat) == nil &&
+		(stat.Blocks > 0 && stat.Bavail == 0 || stat.Files > 0 && stat.Ffree == 0)
 }

@@ -44,7 +44,9 @@ type Engine struct {
 	scanned           scanned
 	archivedTimelines archivedTimelines
 
-	configCheck configCheck
+	configCheck  configCheck
+	unreplicated unreplicated
+	crashes      crashLoop
 
 	archiveStatus   *ferryman.ArchiveStatus // a primary's, from Tend
 	archiveFilesErr error                   // why pgBackRest's files are out of date
@@ -136,7 +138,14 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 	if op == ferryman.OpCheckpoint && e.findGate(data) != nil { // nothing is in memory
 		return ferryman.Result{}, nil
 	}
+	if op == ferryman.OpCheckpoint && describeFullDisk(data) != "" {
+		note(ctx, "skipped the checkpoint, because PostgreSQL would crash if it ran out of disk space")
+		return ferryman.Result{}, nil
+	}
 	c, err := e.dial(ctx)
+	if op == ferryman.OpPreflight && args.Epoch == 0 && (isNotListening(err) || isStartingOrStopping(err)) {
+		return e.preflightStopped(ctx, args)
+	}
 	if isNotListening(err) {
 		return e.doDown(ctx, op, args, err)
 	}

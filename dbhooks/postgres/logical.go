@@ -67,7 +67,7 @@ func named(all []slotInfo, name string) slotInfo {
 func unsyncedLogicalSlots(all []slotInfo, major int) []string {
 	var names []string
 	for _, s := range all {
-		if s.Type == "logical" && !s.Temporary && !s.Failover {
+		if s.isLogical() && !s.Failover {
 			names = append(names, s.Name)
 		}
 	}
@@ -82,13 +82,32 @@ func unsyncedLogicalSlots(all []slotInfo, major int) []string {
 // notSynced returns a warning about failover slots that a standby has not synchronized yet.
 // PostgreSQL keeps the copy as a temporary slot until the original has caught up with the standby.
 func notSynced(here, primary []slotInfo) []string {
-	var names []string
-	for _, s := range primary {
-		if own := named(here, s.Name); s.failsOver() && !(own.Synced && own.failsOver()) {
-			names = append(names, s.Name)
-		}
-	}
 	return finding("logical replication slots are not synchronized to this "+
 		"standby yet (%s); wait for their consumers to catch up, and check the server log if "+
-		"this persists", names)
+		"this persists", missingFailoverSlots(here, primary))
+}
+
+// missingFailoverSlots returns the primary's failover slots of which a standby has no usable copy.
+func missingFailoverSlots(here, primary []slotInfo) (missing []string) {
+	for _, s := range primary {
+		if own := named(here, s.Name); s.failsOver() && !(own.Synced && own.failsOver()) {
+			missing = append(missing, s.Name)
+		}
+	}
+	return missing
+}
+
+func (s slotInfo) isLogical() bool { return s.Type == "logical" && !s.Temporary }
+
+// strandedSlotWarnings returns a warning about the logical slots that a former primary has kept.
+func strandedSlotWarnings(here, primary []slotInfo) []string {
+	var stranded []string
+	for _, s := range here {
+		if s.isLogical() && !s.Active && !s.Synced && !slices.Contains(superseded(here, primary), s.Name) {
+			stranded = append(stranded, s.Name)
+		}
+	}
+	return finding("logical replication slots are inactive on this standby (%s), where they retain WAL; "+
+		"if a switchover left them here, resynchronize their consumers from the primary, then run "+
+		"pg_drop_replication_slot() on this node", stranded)
 }

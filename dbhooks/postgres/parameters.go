@@ -56,6 +56,12 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 	// Unchanged parameters were already checked, and checking them again would delay a start.
 	if !maps.Equal(old, args.Parameters) {
 		wrong, err := e.check(ctx, args)
+		if err == nil && len(wrong) == 0 { // a slot may have been created since the preflight
+			if c, down := e.dial(ctx); down == nil {
+				wrong, err = e.checkAgainstData(ctx, c, args)
+				c.Close()
+			}
+		}
 		if err != nil {
 			return result, err
 		}

@@ -2,7 +2,9 @@ package postgres_test
 
 import (
 	"maps"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"ferryman"
@@ -82,14 +84,20 @@ func TestParametersMustFitTheData(t *testing.T) {
 	n.ask("begin; prepare transaction 'b'")
 	originLimit := n.ask(`select min(name) from pg_settings
 		where name in ('max_active_replication_origins', 'max_replication_slots')`)
-	for _, tt := range []struct{ name, value, want string }{
+	tests := []struct{ name, value, want string }{
 		{originLimit, "3", ""},
 		{originLimit, "2", "replication origins (3)"},
 		{"max_replication_slots", "1", "replication slots (2)"},
 		{"max_prepared_transactions", "1", "prepared transactions (2)"},
 		{"max_prepared_transactions", "", "prepared transactions (2)"}, // back to the default
 		{"wal_level", "replica", "logical replication slots (2)"},
-	} {
+	}
+	for i, tt := range slices.Concat(tests, tests) {
+		if i == len(tests) { // the same again on a stopped server
+			_, err := n.try(ferryman.OpConfigure, ferryman.Args{})
+			failsAs(t, err, ferryman.ErrInvalid, "logical replication slots (2)")
+			n.stopWith(syscall.SIGINT)
+		}
 		next := maps.Clone(fits)
 		if next[tt.name] = tt.value; tt.value == "" {
 			delete(next, tt.name)

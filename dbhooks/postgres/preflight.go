@@ -16,6 +16,11 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			result.Blockers = append(result.Blockers, why)
 		}
 	}
+	if !in.Replica && !args.Alone {
+		if err := e.findUnreplicated(ctx, c, 0); err != nil {
+			return result, err
+		}
+	}
 	block(otherMajor(in.number(), numbered(args)))
 	if args.Epoch == 0 && len(result.Blockers) == 0 {
 		wrong, err := e.check(ctx, args)
@@ -23,7 +28,7 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 			return result, err
 		}
 		if len(wrong) == 0 {
-			if wrong, err = e.checkAgainstData(ctx, c, in, args); err != nil {
+			if wrong, err = e.checkAgainstData(ctx, c, args); err != nil {
 				return result, err
 			}
 		}
@@ -72,7 +77,21 @@ func (e *Engine) preflight(ctx context.Context, st state, c *client, in info, ar
 	return result, nil
 }
 
-// preflightDown answers a preflight from the disk, for a server that is down.
+// preflightStopped returns why a server that accepts no sessions could not start with another
+// version or other parameters. Missing or damaged data are no blocker: a clone replaces them.
+func (e *Engine) preflightStopped(ctx context.Context, args ferryman.Args) (result ferryman.Result, err error) {
+	if at, err := e.held(ctx); err == nil {
+		result.Position, result.History = uint64(at.at), at.history()
+	}
+	if why := otherMajor(e.major(), numbered(args)); why != "" {
+		result.Blockers = []string{why}
+	} else if result.Blockers, err = e.check(ctx, args); err == nil && len(result.Blockers) == 0 {
+		result.Blockers, err = e.checkAgainstData(ctx, nil, args)
+	}
+	return result, err
+}
+
+// preflightDown answers a promotion's preflight from the disk, for a server that is down.
 func (e *Engine) preflightDown(ctx context.Context, st state, args ferryman.Args) (ferryman.Result, error) {
 	at, err := e.held(ctx)
 	if err != nil {

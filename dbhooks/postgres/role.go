@@ -277,6 +277,7 @@ func (e *Engine) awaitPrimary(ctx context.Context, p *process, nudge func(elapse
 	defer e.setWork(nil)
 	began := time.Now()
 	var nudged time.Duration
+	var crashes crashLoop
 	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
 		if !p.alive() {
 			return false, "", errExited
@@ -286,6 +287,10 @@ func (e *Engine) awaitPrimary(ctx context.Context, p *process, nudge func(elapse
 		}
 		elapsed := time.Since(began)
 		if elapsed-nudged > min(10*time.Millisecond+elapsed/4, time.Second) {
+			if crashes.observe(p) {
+				return false, "", errors.New("PostgreSQL keeps crashing during recovery: " +
+					cmp.Or(describeFullDisk(p.data), "see the server log"))
+			}
 			e.setWork(p.replays())
 			nudge(elapsed)
 			nudged = elapsed

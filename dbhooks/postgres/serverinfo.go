@@ -21,8 +21,9 @@ type info struct {
 	Upstream bool   `json:"upstream"` // primary_conninfo is set
 	Startup  string `json:"startup"`  // wait event of the startup process
 	Paused   bool   `json:"paused"`
-	Target   string `json:"target"` // the recovery target, if any
-	Copies   int    `json:"copies"` // number of base backups in progress
+	Delayed  bool   `json:"delayed"` // recovery_min_apply_delay is set
+	Target   string `json:"target"`  // the recovery target, if any
+	Copies   int    `json:"copies"`  // number of base backups in progress
 	Sync     string `json:"sync"`
 	Applies  bool   `json:"applies"` // synchronous_commit is remote_apply
 	Config   string `json:"config"`  // the generated file, unless started outside Ferryman
@@ -78,6 +79,7 @@ const infoQuery = `select json_build_object(
 	'startup', (select coalesce(wait_event, '') from pg_stat_get_activity(null) ` +
 	`where pg_is_in_recovery() and backend_type = 'startup'),
 	'paused', case when pg_is_in_recovery() then pg_is_wal_replay_paused() else false end,
+	'delayed', current_setting('recovery_min_apply_delay') <> '0',
 	'target', concat(current_setting('recovery_target'), current_setting('recovery_target_lsn'),
 		current_setting('recovery_target_name'), current_setting('recovery_target_time'),
 		current_setting('recovery_target_xid')),
@@ -221,4 +223,10 @@ func (in info) idle() bool {
 func (in info) replays() bool {
 	through := in.Received > 0 && in.Received <= in.at && in.at-in.Replayed < 1<<20
 	return in.Replica && !in.streams() && !in.drained && !through && !in.waits()
+}
+
+// hasUnappliedWAL reports whether a pause or a delay holds back WAL that a promotion would replay.
+// The wait event alone is unreliable: a delayed standby also wakes up whenever WAL arrives.
+func (in info) hasUnappliedWAL() bool {
+	return in.Target == "" && ((in.Paused || in.Delayed) && in.at > in.Replayed || in.Startup == "RecoveryApplyDelay")
 }

@@ -71,6 +71,10 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 	switch {
 	case err == nil:
 		defer e.keep(c)
+		e.crashes.reset()
+		if !in.Replica && st.Primary && e.unreplicated.isUnchecked() {
+			_ = e.findUnreplicated(queryCtx, c, slowTime) // Tend retries with more time
+		}
 		e.describeServing(st, in, p, data, out)
 		e.describeLimitPause(queryCtx, c, in, data, out)
 		out.Warnings = append(out.Warnings, e.warnings(c)...)
@@ -101,6 +105,7 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 			out.Version = cmp.Or(e.startedRelease(), e.versionOf(ctx))
 		}
 		out.Work = cmp.Or(out.Work, p.replays())
+		e.crashes.describe(p, out)
 	default:
 		e.observeWithoutSession(ctx, st, p, err, out)
 	}
@@ -113,14 +118,20 @@ func (e *Engine) observe(ctx context.Context, st state, p *process, data string,
 // to no cluster yet is not described, because no decision about it is safe before it has been
 // inspected.
 func (e *Engine) observeWithoutSession(ctx context.Context, st state, p *process, cause error, out *ferryman.Instance) {
-	if st.Epoch > 0 && e.isAlive(ctx, p, cause) {
+	// For a moment after each crash, pg_control and postmaster.pid are those of a serving primary.
+	crashed := p != nil && ranAsPrimary(p.data) && !p.isPrimary()
+	if st.Epoch > 0 && !crashed && e.isAlive(ctx, p, cause) {
 		if in, err := e.lookWithoutSession(ctx, st, p); err == nil {
 			out.Unobservable, out.Warnings = describeFailure(cause), e.warnings(nil)
 			e.describeServing(st, in, p, p.data, out)
+			last := e.monitor.lastLook(p) // the files show neither a pause nor the replay position
+			last.at = in.at
+			out.Unapplied = in.Replica && last.hasUnappliedWAL()
 			return
 		}
 	}
 	out.Running, out.Reason = true, fmt.Sprintf("PostgreSQL is not responding: %v", cause)
+	e.crashes.describe(p, out)
 }
 
 func (e *Engine) describeServing(st state, in info, p *process, data string, out *ferryman.Instance) {
@@ -149,6 +160,7 @@ func (e *Engine) describeServing(st state, in info, p *process, data string, out
 		e.replica(st, in, out)
 	default:
 		primary(st, out)
+		out.Unreplicated = e.unreplicated.list()
 	}
 	if out.Initialised && out.Healthy {
 		out.Differs = e.differences()
@@ -216,7 +228,11 @@ func (e *Engine) replica(st state, in info, out *ferryman.Instance) {
 	if in.streams() {
 		out.Lag = ferryman.Bytes(max(in.Receiver.Latest, in.at) - in.Replayed)
 	}
-	out.Unapplied = in.Target == "" && (in.Paused && in.at > in.Replayed || in.Startup == "RecoveryApplyDelay")
+	out.Unapplied = in.hasUnappliedWAL()
+	if in.Delayed && e.applyDelay() == nil {
+		out.Warnings = append(out.Warnings, "recovery_min_apply_delay delays this standby, but it can still "+
+			"be promoted; reset that setting, or set applyDelay in nodeSettings instead")
+	}
 	out.Healthy = in.streams() && out.Initialised
 	switch {
 	case !out.Initialised:

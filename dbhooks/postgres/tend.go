@@ -40,6 +40,7 @@ type upkeep struct {
 	audited     time.Time // when ofOverrides was last updated
 	ofOverrides []string
 	ofAccess    []string
+	ofStranded  []string
 	archive     archiveUpkeep
 
 	brokenConfig bool // the configuration was invalid in the last round
@@ -104,6 +105,11 @@ func (e *Engine) tendServer(ctx context.Context, st state, p *process) (info, er
 	defer e.keep(c)
 	err = errors.Join(e.tendAccess(ctx, c, in, p), e.repeatRejectedReload(ctx, in, p),
 		e.tendArchiveStatus(ctx, c, in, p.data))
+	if in.Replica {
+		e.unreplicated.forget()
+	} else if e.unreplicated.isDue() {
+		err = errors.Join(err, e.findUnreplicated(ctx, c, slotsTime/3))
+	}
 	if time.Since(e.upkeep.audited) >= overridesEvery {
 		e.startProblem(ctx, p.data) // Status may have had no time left for it
 		found, failed := e.findOverrides(ctx, st, c, in)
@@ -167,7 +173,8 @@ func (in info) connectedTo(addr string) bool { return in.follows(addr) || in.sta
 // this primary failed.
 func (e *Engine) firstCheckpoint(ctx context.Context, in info, data string) error {
 	held, err := readControl(data)
-	if err != nil || held.timeline == in.timeline || e.upkeep.timeline == in.timeline {
+	if err != nil || held.timeline == in.timeline || e.upkeep.timeline == in.timeline ||
+		describeFullDisk(data) != "" {
 		return err
 	}
 	c, err := e.dial(ctx)
@@ -213,6 +220,7 @@ func (e *Engine) tendStandby(ctx context.Context, c *client, in info, p *process
 	}
 	e.upkeep.ofSlots = append(notSynced(s.slots, s.primarySlots),
 		differingSettings(s.settings, s.primarySettings)...)
+	e.upkeep.ofStranded = strandedSlotWarnings(s.slots, s.primarySlots)
 	unarchived, err := e.trackArchive(ctx, primary, in.place(), s.space)
 	wanted := s.wantedSlots()
 	wanted[slot(from)] = min(in.Replayed, unarchived)

@@ -85,7 +85,8 @@ func (e *Engine) warnings(c *client) []string {
 
 // publishWarnings makes the findings of Tend visible to Status.
 func (e *Engine) publishWarnings() {
-	all := slices.Concat(e.upkeep.ofOverrides, e.upkeep.ofAccess, e.archiveWarnings(), e.cloneWarnings())
+	all := slices.Concat(e.upkeep.ofOverrides, e.upkeep.ofAccess, e.upkeep.ofStranded,
+		e.archiveWarnings(), e.cloneWarnings())
 	if why := e.checkDir(); why != "" {
 		all = append(all, why)
 	}

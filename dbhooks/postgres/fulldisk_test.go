@@ -1,0 +1,82 @@
+package postgres_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"ferryman"
+)
+
+// canMount reports whether the test has a mount namespace of its own. If not, it runs the test
+// again in one, and the caller returns.
+func canMount(t *testing.T) bool {
+	const marker = "FERRYMAN_TEST_CAN_MOUNT"
+	if os.Getenv(marker) != "" {
+		return true
+	}
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), marker+"=1")
+	const id = 1000 // not nobody, who appears to own the files of all unmapped users
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS, AmbientCaps: []uintptr{unix.CAP_SYS_ADMIN},
+		UidMappings: []syscall.SysProcIDMap{{ContainerID: id, HostID: os.Getuid(), Size: 1}},
+		GidMappings: []syscall.SysProcIDMap{{ContainerID: id, HostID: os.Getgid(), Size: 1}},
+	}
+	if output, err := cmd.CombinedOutput(); cmd.Process == nil {
+		t.Skipf("needs user namespaces: %v", err)
+	} else if err != nil {
+		t.Fatalf("%v:\n%s", err, output)
+	}
+	return false
+}
+
+func TestFullDataDisk(t *testing.T) {
+	t.Parallel()
+	program := server(t)
+	if !canMount(t) {
+		return
+	}
+	primary, replica := newInstance(t, program, nil), newInstance(t, program, nil)
+	disk := filepath.Dir(primary.cfg.Dir)
+	succeed(t, syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=160m"))
+	t.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
+	replica.rejoins(ferryman.OpClone, primary.founds(), 1)
+	primary.ask("create table kv as select 1")
+	replica.comesTo("1", "select count(*) from pg_class where relname = 'kv'")
+	ask := primary.openSession("postgres")
+	ballast, err := os.Create(filepath.Join(disk, "ballast"))
+	succeed(t, err)
+	defer ballast.Close()
+	fill := func() {
+		for block, err := make([]byte, 1<<20), error(nil); err == nil; {
+			_, err = ballast.Write(block)
+		}
+	}
+
+	fill()
+	hasNote(t, primary.must(ferryman.OpCheckpoint, ferryman.Args{}), "skipped the checkpoint")
+	ask("select 1") // a crash would have ended the session
+
+	// PostgreSQL's own next checkpoint crashes it. Recovery frees a few blocks, which are refilled.
+	in := primary.until("it reports the crash", func(in ferryman.Instance) bool {
+		fill()
+		if c, err := client(t.Context(), primary.cfg, "postgres"); err == nil {
+			_, _ = c.Exec(t.Context(), "checkpoint").ReadAll()
+			c.Close(t.Context())
+		}
+		return !in.Running || strings.Contains(in.Reason, "cannot finish crash recovery")
+	})
+	if in.Writable || in.Work != nil || !strings.Contains(in.Reason, "the disk is full") {
+		t.Errorf("got %+v, want a server that makes no progress because its disk is full", in)
+	}
+	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	<-primary.ended
+	replica.promoteAt(2)
+	replica.answers("select count(*) from kv", "1")
+}

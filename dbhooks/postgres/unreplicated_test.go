@@ -1,0 +1,63 @@
+package postgres_test
+
+import (
+	"slices"
+	"syscall"
+	"testing"
+
+	"ferryman"
+)
+
+func TestRestartInPlaceKeepsWhatASwitchoverLoses(t *testing.T) {
+	t.Parallel()
+	logical := ferryman.Args{Parameters: map[string]string{"wal_level": "logical"}}
+	primary, replica := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
+	primary.must(ferryman.OpConfigure, logical)
+	replica.must(ferryman.OpConfigure, logical)
+	replica.rejoins(ferryman.OpClone, primary.founds(), 1)
+	primary.setMembers(primary.cfg.Address, replica.cfg.Address)
+	reports := func(want ...string) {
+		t.Helper()
+		in := primary.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable })
+		if !slices.Equal(in.Unreplicated, want) {
+			t.Fatalf("got %q, want %q", in.Unreplicated, want)
+		}
+	}
+	primary.ask("create unlogged table cache (k serial primary key, v text)")
+	primary.must(ferryman.OpPreflight, logical)
+	reports()
+
+	primary.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding')")
+	primary.ask("insert into cache default values; create table kv as select 1 k")
+	primary.must(ferryman.OpPreflight, logical)
+	both := []string{"logical replication slot cdc", "the rows of unlogged tables in database postgres"}
+	reports(both...)
+
+	for _, epoch := range []uint64{1, 2} {
+		if epoch == 1 {
+			primary.stopWith(syscall.SIGINT)
+		} else {
+			primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+			<-primary.ended
+		}
+		primary.start()
+		primary.promoteAt(epoch)
+		primary.answers("select count(*) from cache", "1")
+		primary.answers("select count(*) from pg_logical_slot_peek_changes('cdc', null, null) where data ~ 'INSERT'", "1")
+	}
+
+	replica.followAt(2, primary)
+	primary.handsOver(replica, 2)
+	if in := primary.tended("it warns of the slot", warnsOf("inactive on this standby (cdc)")); in.Unreplicated != nil {
+		t.Errorf("a standby reports %q", in.Unreplicated)
+	}
+}
+
+func TestNewAgentFindsUnloggedRowsInATablespace(t *testing.T) {
+	t.Parallel()
+	n := newInstance(t, server(t), nil).founds()
+	n.ask("create tablespace fast location '" + t.TempDir() + "'")
+	n.ask("create unlogged table cache tablespace fast as select 1")
+	n.replaceEngine()
+	n.tended("it reports the table", func(in ferryman.Instance) bool { return len(in.Unreplicated) == 1 })
+}
