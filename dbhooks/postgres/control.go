@@ -28,6 +28,7 @@ type control struct {
 const (
 	shutDown          = 1 // as a primary
 	shutDownInReplica = 2
+	inCrashRecovery   = 4
 	inReplica         = 5
 	inProduction      = 6
 )

@@ -65,7 +65,7 @@ func end(ctx context.Context, data string) error {
 		return killOrphans(ctx, data)
 	}
 	before, _ := readControl(data) // a failure only makes the wait longer
-	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.Signal(p.stopSignal(ctx)); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("cannot stop the server (process %d): %w", p.Pid, err)
 	}
 	var since time.Time

@@ -150,7 +150,13 @@ func TestStoppedReceiverDoesNotHoldUpAFence(t *testing.T) {
 			succeed(t, syscall.Kill(receiver, syscall.SIGSTOP))
 			defer syscall.Kill(receiver, syscall.SIGCONT)
 			primary.ask("select pg_logical_emit_message(true, '', repeat('x', 48 << 20))") // fills the socket
-			primary.comesTo("t", "select sent_lsn > flush_lsn from pg_stat_replication where state = 'streaming'")
+			var sent []string
+			primary.until("its sender is blocked", func(ferryman.Instance) bool {
+				sent = append(sent, primary.ask(`select sent_lsn from pg_stat_replication
+					where state = 'streaming' and sent_lsn > flush_lsn and sent_lsn < pg_current_wal_flush_lsn()`))
+				last := len(sent) - 1
+				return last >= 10 && sent[last] != "" && sent[last] == sent[last-10]
+			})
 			ctx, cancel := context.WithTimeout(t.Context(), 45*time.Second) // less than tcp_user_timeout
 			defer cancel()
 			_, err = primary.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: 1})

@@ -158,7 +158,7 @@ func (p *process) phase() string {
 }
 
 // isPrimary reports whether the server has finished recovery: only then is there a WAL writer.
-func (p *process) isPrimary() bool { return p.phase() == "ready" && p.has("walwriter") }
+func (p *process) isPrimary() bool { return p.phase() == "ready" && p.hasWALWriter() }
 
 // children returns the process IDs of the postmaster's children.
 func (p *process) children() []int { return childrenOf(p.Pid) }
@@ -288,7 +288,7 @@ func (p *process) stop(ctx context.Context) error {
 	if p == nil {
 		return nil
 	}
-	if err := p.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.Signal(p.stopSignal(ctx)); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("cannot stop the server (process %d): %w", p.Pid, err)
 	}
 	var stuck stragglers

@@ -74,12 +74,40 @@ func (s *stragglers) dismiss(p *process) {
 	if c.clean() {
 		p.dismissLatecomers()
 	}
+	if c.state == inCrashRecovery && !p.has("startup") { // see stopSignal
+		_ = p.Signal(syscall.SIGQUIT) // it may have exited
+	}
 	*s = s.next(p.senders(), c.clean(), time.Now())
 	for pid, sender := range *s {
 		if time.Since(sender.since) >= stuckFor {
 			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 		}
 	}
+}
+
+// stopSignal returns the signal for a fast shutdown, or for an immediate one if a primary is
+// recovering from the crash of a child. A fast shutdown would then write no checkpoint either, and
+// the postmaster would wait for its idle checkpointer indefinitely.
+func (p *process) stopSignal(ctx context.Context) syscall.Signal {
+	// A healthy primary can also seem to lack its WAL writer, but only for a moment.
+	const confirmAfter = 500 * time.Millisecond
+	began, signal := time.Now(), syscall.SIGINT
+	_ = dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
+		confirmed := time.Since(began) > confirmAfter
+		crashed := p.phase() == "ready" && ranAsPrimary(p.data) && !p.hasWALWriter() && p.alive()
+		if crashed && confirmed {
+			signal = syscall.SIGQUIT
+		}
+		return !crashed || confirmed, "", nil
+	})
+	return signal
+}
+
+// hasWALWriter returns at the first match, so that many clients do not delay a fence.
+func (p *process) hasWALWriter() bool {
+	return slices.ContainsFunc(p.children(), func(pid int) bool {
+		return strings.Contains(proc.Title(pid), ": walwriter ")
+	})
 }
 
 // dismissLatecomers terminates the processes of clients that connected during a shutdown and have
