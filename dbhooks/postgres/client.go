@@ -42,6 +42,8 @@ const (
 	noSuchDatabase  = "3D000"
 	databaseClosed  = "55000"
 	lockTimeout     = "55P03"
+	diskFull        = "53100"
+	internalError   = "XX000"
 )
 
 // client is a single connection to a server.

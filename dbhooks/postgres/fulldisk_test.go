@@ -63,16 +63,18 @@ func TestFullDataDisk(t *testing.T) {
 	hasNote(t, primary.must(ferryman.OpCheckpoint, ferryman.Args{}), "skipped the checkpoint")
 	ask("select 1") // a crash would have ended the session
 
-	// PostgreSQL's own next checkpoint crashes it. Recovery frees a few blocks, which are refilled.
+	// PostgreSQL's own next checkpoint crashes it. Depending on the few blocks that recovery
+	// frees, it then exits, keeps crashing, or refuses all logins.
 	in := primary.until("it reports the crash", func(in ferryman.Instance) bool {
 		fill()
 		if c, err := client(t.Context(), primary.cfg, "postgres"); err == nil {
 			_, _ = c.Exec(t.Context(), "checkpoint").ReadAll()
 			c.Close(t.Context())
 		}
-		return !in.Running || strings.Contains(in.Reason, "cannot finish crash recovery")
+		return !in.Running || strings.Contains(in.Reason, "cannot finish crash recovery") ||
+			in.Unobservable != "" && !in.MayAccept
 	})
-	if in.Writable || in.Work != nil || !strings.Contains(in.Reason, "the disk is full") {
+	if in.Healthy || in.MayAccept || in.Work != nil || !strings.Contains(in.Reason, "the disk is full") {
 		t.Errorf("got %+v, want a server that makes no progress because its disk is full", in)
 	}
 	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})

@@ -124,6 +124,8 @@ func (e *Engine) observeWithoutSession(ctx context.Context, st state, p *process
 		if in, err := e.lookWithoutSession(ctx, st, p); err == nil {
 			out.Unobservable, out.Warnings = describeFailure(cause), e.warnings(nil)
 			e.describeServing(st, in, p, p.data, out)
+			// After a crash, no client can log in until there is space for the catalog cache's file.
+			out.MayAccept = out.MayAccept && !hasCode(cause, diskFull, internalError)
 			last := e.monitor.lastLook(p) // the files show neither a pause nor the replay position
 			last.at = in.at
 			out.Unapplied = in.Replica && last.hasUnappliedWAL()
