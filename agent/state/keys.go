@@ -1,11 +1,13 @@
 package state
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // joinWithin is how long after its token expires a node may still join. Its agent may be started by
@@ -45,8 +47,9 @@ func (a *applier) revoke(r ferryman.Request) error {
 	m, member := a.s.Member(r.Node)
 	if member {
 		if m.ID == a.s.Primary.Node {
-			return refuse("%s is the primary; run `ferryman switchover` first, or "+
-				"`ferryman failover --primary-is-dead` if it is unreachable", m.Name)
+			return cmp.Or(a.check(operation.BeginSwitchover),
+				refuse("%s is the primary; run `ferryman switchover` first, or "+
+					"`ferryman failover --primary-is-dead` if it is unreachable", m.Name))
 		}
 		out.ID, out.Name, out.Keys, out.Foreign, signs = m.ID, m.Name, m.AllKeys(), m.Foreign, m.Signs
 	}

@@ -1,6 +1,12 @@
 package state
 
-import "ferryman"
+import (
+	"cmp"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/operation"
+)
 
 // beginNodeRequest records a restart or reinit. The planner decides when it is safe to run.
 func (a *applier) beginNodeRequest(r ferryman.Request) error {
@@ -9,7 +15,7 @@ func (a *applier) beginNodeRequest(r ferryman.Request) error {
 		return err
 	}
 	pending, busy := a.s.NodeRequests[m.ID]
-	_, updating := a.passage(m.ID)
+	update, updating := a.passage(m.ID)
 	switch reinit := r.Kind == ferryman.RequestReinit; {
 	case m.Witness || len(m.Services) == 0:
 		return refuse("%s runs no database", m.Name)
@@ -18,16 +24,40 @@ func (a *applier) beginNodeRequest(r ferryman.Request) error {
 	case busy:
 		return refuse("a %[1]s of %[2]s is pending; `ferryman %[1]s %[2]s --cancel` withdraws it",
 			pending.Command(), m.Name)
-	case updating:
-		return refuse("a rollout is updating %s; wait for it, or run `ferryman rollout abort`", m.Name)
+	case updating && !a.mayOverride(update):
+		return refuse("%s is being updated: %s", m.Name, operation.ExplainRollout(&a.s))
 	case reinit && a.s.Primary.Epoch == 0:
 		return refuse("there is no primary to clone from")
 	case reinit && a.s.Primary.Node == m.ID:
-		return refuse("%s is the primary; run `ferryman switchover` first", m.Name)
+		return cmp.Or(a.check(operation.BeginSwitchover),
+			refuse("%s is the primary; run `ferryman switchover` first", m.Name))
+	}
+	if updating {
+		reason := r.By + " requested " + describeRequest(r)
+		a.cancelSteps(reason, func(st ferryman.Step) bool { // they wait for health that may never come
+			return st.Node == m.ID && st.Rule == ferryman.RuleUpgrade &&
+				(st.Op == ferryman.OpVerify || st.Op == ferryman.OpFollow)
+		})
+		if err := a.endPassage(ferryman.Transition{Node: m.ID, Lost: true, Reason: reason}); err != nil {
+			return err
+		}
 	}
 	a.s.NodeRequests = put(a.s.NodeRequests, m.ID,
 		ferryman.NodeRequest{Kind: r.Kind, By: r.By, At: a.at, FirstStep: a.s.LastStep + 1})
 	return nil
+}
+
+// overrideAfter is how long a node update runs before an operator may treat it as blocked. The
+// state does not record why an update waits.
+const overrideAfter = time.Minute
+
+// mayOverride reports whether a restart or reinit may replace a node update.
+func (a *applier) mayOverride(update ferryman.Passage) bool {
+	status := a.s.Rollout.Part(update.Part).Status
+	_, held := a.s.RolloutHold()
+	stuck := status == ferryman.PartReverting || held || a.at.Sub(update.Began) >= overrideAfter
+	return a.s.Format >= ferryman.FormatOperations &&
+		(status == ferryman.PartHalted || update.Part == ferryman.PartDatabase && stuck)
 }
 
 // cancelNodeRequest withdraws a request of the given kind. A step that is running finishes, and

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/internal/operation"
 )
 
 // pause hands the databases over to the operator. Repeating it is harmless.
@@ -28,7 +29,7 @@ func (a *applier) pause(r ferryman.Request) error {
 // resume ends a pause. The leader has inspected the databases and completed r accordingly.
 func (a *applier) resume(r ferryman.Request) error {
 	if a.s.Unmanaged == nil {
-		return refuse("Ferryman is not paused; for a paused rollout, run `ferryman rollout resume`")
+		return refuse("Ferryman is not paused%s", a.advise(ferryman.RequestResume, "resumes the paused rollouts"))
 	}
 	a.s.Unmanaged = nil
 	a.resetProgress()
@@ -107,6 +108,9 @@ func (a *applier) checkCandidates(c Command) error {
 func (a *applier) checkNotSuperseded(id ferryman.NodeID) error {
 	if !a.s.IsSuperseded(id) {
 		return nil
+	}
+	if err := a.check(operation.Requests[ferryman.RequestUnmanage]); err != nil {
+		return err // the advice below would be refused
 	}
 	return refuse("the data on %[1]s were superseded by the data of another node; wait until the node "+
 		"has been re-cloned or, to use its data instead, run `ferryman pause` and `ferryman resume "+

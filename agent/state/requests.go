@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -54,6 +55,16 @@ func describeRequest(r ferryman.Request) string {
 		words += " " + object
 	}
 	return "`" + words + "`"
+}
+
+// advise returns a clause that names another command and its effect, or "" if that command would be
+// refused too.
+func (a *applier) advise(kind ferryman.RequestKind, effect string) string {
+	trial := applier{s: clone(a.s), at: a.at}
+	if trial.requested(ferryman.Request{Kind: kind}) != nil {
+		return ""
+	}
+	return "; `ferryman " + commandNames[kind] + "` " + effect
 }
 
 func (a *applier) requested(r ferryman.Request) error {
@@ -260,7 +271,7 @@ func (a *applier) continueRollout() error {
 		break
 	}
 	if !moved {
-		return refuse("the rollout is not waiting for confirmation")
+		return a.retryRollback()
 	}
 	return nil
 }
@@ -287,7 +298,7 @@ func (a *applier) reopen(part ferryman.Part, pp *ferryman.PartProgress) {
 // abort rolls the open parts back to their last complete version.
 func (a *applier) abort(r ferryman.Request) error {
 	if !a.s.Rollout.Open() {
-		return refuse("no rollout is in progress; `ferryman rollout undo` rolls back a completed one")
+		return refuse("no rollout is in progress%s", a.advise(ferryman.RequestUndo, "rolls back the completed one"))
 	}
 	moved, why := false, error(nil)
 	for _, p := range ferryman.Parts {
@@ -301,13 +312,13 @@ func (a *applier) abort(r ferryman.Request) error {
 				updated = "a service whose role cannot be downgraded"
 			}
 			why = refuse("cannot roll back: %s already runs version %s, whose data the "+
-				"previous version (%s) cannot read; publish another version, or run "+
-				"`ferryman rollout continue`",
-				updated, describe(pp.To.Target), describe(pp.From.Target))
+				"previous version (%s) cannot read; publish another version%s",
+				updated, describe(pp.To.Target), describe(pp.From.Target),
+				a.advise(ferryman.RequestContinue, "goes on with this one"))
 			continue
 		}
 		if err := a.rollBack(p, &pp, "aborted by "+r.By+because(r.Reason), false); err != nil {
-			why = err
+			why = fmt.Errorf("%w; publish a corrected desired state", err)
 			continue
 		}
 		a.s.Rollout.Parts[p], moved = pp, true
@@ -316,7 +327,24 @@ func (a *applier) abort(r ferryman.Request) error {
 		if why != nil {
 			return why
 		}
-		return refuse("the rollout is already being rolled back")
+		return a.retryRollback()
+	}
+	return nil
+}
+
+// retryRollback gives the rollback in progress new attempts, preflight checks and time.
+func (a *applier) retryRollback() error {
+	if a.s.Format < ferryman.FormatOperations {
+		return refuse("the rollout is already being rolled back; wait for it, or publish a new desired state")
+	}
+	for _, part := range ferryman.Parts {
+		if pp := a.s.Rollout.Parts[part]; pp.Status == ferryman.PartReverting {
+			pp.Status = ferryman.PartHalted // from which a rollback begins again
+			if err := a.rollBack(part, &pp, pp.Reason, false); err != nil {
+				return err
+			}
+			a.s.Rollout.Parts[part] = pp
+		}
 	}
 	return nil
 }
@@ -357,7 +385,7 @@ func (a *applier) undo(r ferryman.Request) error {
 	}
 	if !moved {
 		return refuse("there is no previous version to roll back to, or the previous version cannot " +
-			"read the current data")
+			"read the current data; publish a desired state with the version to run")
 	}
 	return nil
 }

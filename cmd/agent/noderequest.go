@@ -71,10 +71,11 @@ func (n *nodeRequest) run(
 // checkNodeRequest returns the member that request names, or why it cannot begin now.
 func checkNodeRequest(r ferryman.Report, request ferryman.Request) (ferryman.Member, error) {
 	m, _ := r.State.Member(request.Node)
-	if _, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request}); err != nil {
+	var err error // the request may end a node update that would otherwise block it
+	if r.State, _, err = state.Apply(r.State, state.Command{At: r.Time, Request: &request}); err != nil {
 		return m, err
 	}
-	err := plan.CheckNodeRequest(r, request.Kind, m.ID)
+	err = plan.CheckNodeRequest(r, request.Kind, m.ID)
 	if err != nil && len(r.State.Members) == 1 {
 		err = fmt.Errorf("%w; to restart the database in place, run `ferryman restart` without naming a node", err)
 	}
