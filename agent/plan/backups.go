@@ -6,6 +6,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/operation"
 	"ferryman/upgrade"
 )
 
@@ -50,7 +51,9 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	if c.State.Backups == nil {
 		return
 	}
-	discardLeftovers(c, p)
+	if !c.State.WantsDemotion() { // which needs the primary's backup lane
+		discardLeftovers(c, p)
+	}
 	s := backupSchedule{c.State.Backups, c, c.State.BackupPolicy(), c.BackupTraits()}
 	if !c.State.WritesBackups() || c.State.AwaitsBootstrap() || !s.hasDatabase() {
 		return
@@ -104,7 +107,7 @@ func (s backupSchedule) isScheduled(last time.Time, every ferryman.Period) bool 
 
 func (s backupSchedule) prepareIsDue() bool {
 	return isRequested(s.Prepare) || s.Prepare.Error != "" || s.PreparedEpoch != s.c.State.Primary.Epoch ||
-		s.c.Now.Sub(s.Prepare.Began) >= prepareEvery
+		s.c.Now.Sub(s.Prepare.Began) >= prepareEvery || demotionAwaitsRepository(s.c)
 }
 
 // prepare runs on the primary, if there is one.
@@ -116,6 +119,9 @@ func (s backupSchedule) prepare(p *proposal) {
 		// finish the work that it was given as a replica.
 		if st := c.BackupStepOn(c.State.Primary.Node); st != nil && st.Args.Epoch != c.State.Primary.Epoch {
 			p.close(c, st, ferryman.StatusCancelled, "the node has become the primary")
+			return
+		} else if st != nil && st.Op != ferryman.OpBackupPrepare && c.State.WantsDemotion() {
+			p.close(c, st, ferryman.StatusCancelled, "the cluster is being demoted to a standby")
 			return
 		}
 	}
@@ -205,7 +211,8 @@ func (s backupSchedule) attempt(p *proposal, op ferryman.Op, args ferryman.Backu
 		}
 	}
 	if len(workers) == 0 {
-		p.wait("backup", "", "%s is due and is waiting for a healthy node", backupTasks[op])
+		p.wait("backup", "", "%s is due and is waiting for a healthy node; repair one that `ferryman nodes` "+
+			"shows as unhealthy", backupTasks[op])
 		return
 	}
 	idle := slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return c.BackupStepOn(w.ID()) != nil })
@@ -253,7 +260,8 @@ func superviseBackupStep(c *facts.Cluster, p *proposal, st *ferryman.Step) {
 	case c.IsOverdue(n):
 		p.close(c, st, ferryman.StatusFailed, "the node has been unreachable for "+c.UnreachableFor(n).Round(time.Second).String())
 	case !n.View.Reachable:
-		p.wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s",
+		p.wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s; "+
+			"it fails unless the node returns within cluster.dead_after",
 			st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second))
 	case !finished && !slices.Contains(status.Running, st.ID) && c.Elapsed(st.Since) >= st.Deadline.Std():
 		p.close(c, st, ferryman.StatusTimedOut, "the backup operation has passed its deadline and is no "+
@@ -285,7 +293,7 @@ func upgradeNeedsBackup(c *facts.Cluster) bool {
 func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 	switch traits := c.BackupTraits(); {
 	case c.State.Restore.Open() && !c.RestoredDatabaseIsStuck():
-		return wait("restore", "", "the rollout is waiting for the restore to finish")
+		return wait("restore", "", "the rollout is waiting: %s", operation.ExplainRestore(&c.State))
 	case c.State.Backups == nil || r.Part != ferryman.PartDatabase:
 	case upgradeNeedsBackup(c):
 		return wait("backup", "", "the upgrade is waiting for a backup that is at most %s old; to upgrade "+

@@ -1,6 +1,9 @@
 package plan
 
 import (
+	"cmp"
+	"time"
+
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
@@ -19,7 +22,8 @@ func isDemoting(c *facts.Cluster) bool {
 	in := c.PrimaryService().Instance
 	fencing := c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, ferryman.OpFence, 0)
 	begun := c.Steps.IsRunning(ferryman.OpFence) || in.Fenced && fencing != nil && fencing.Rule == ferryman.RuleStandby
-	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) && (begun || in.Writable && !c.AnyUpdating(ferryman.PartDatabase))
+	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
+		(begun || in.Writable && !c.AnyUpdating(ferryman.PartDatabase) && !demotionAwaitsRepository(c))
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
@@ -33,4 +37,41 @@ func demoteCluster(c *facts.Cluster, p *proposal) {
 	p.attempt(c, ferryman.Step{
 		Op: ferryman.OpFence, Node: primary.Node, Service: primary.Slot, Args: ferryman.Args{Epoch: primary.Epoch},
 	}, 0)
+}
+
+// repositoryCheckValid is how long a successful check of the repository allows a demotion to begin.
+const repositoryCheckValid = time.Minute
+
+// demotionAwaitsRepository reports whether the primary has yet to show that it can archive. Without
+// its last WAL in the repository, neither site could be made writable.
+func demotionAwaitsRepository(c *facts.Cluster) bool {
+	if !c.State.WantsDemotion() || c.State.Backups == nil || c.BackupTraits() == nil ||
+		c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "" {
+		return false
+	}
+	check := c.Steps.LastClosed(c.State.Primary.Node, "", ferryman.OpBackupPrepare, 0)
+	if check == nil {
+		return true
+	}
+	// The repository rejects a cluster that another has replaced, whose writes must stop at once.
+	if result := check.Outcome.Result.Backup; result != nil && result.Invalid {
+		return false
+	}
+	return !check.Outcome.Done() || check.Since.Before(c.State.Accepted.At) ||
+		c.Now.Sub(check.Outcome.Ended) >= repositoryCheckValid
+}
+
+// whyNotDemoting returns what a requested demotion is waiting for.
+func whyNotDemoting(c *facts.Cluster) *ferryman.Wait {
+	if !demotionAwaitsRepository(c) || !c.PrimaryService().Instance.Writable {
+		return wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary "+
+			"is running and any switchover, failover, restore or node update has finished")
+	}
+	failure := c.State.Backups.Prepare.Error
+	if archive := c.View.Archive(c.State); archive != nil {
+		failure = cmp.Or(failure, archive.Error)
+	}
+	return wait("standby-demotion", c.State.Primary.Node, "the cluster keeps accepting writes until the primary "+
+		"has archived its WAL%s; if that fails, repair the repository, or publish a desired state without "+
+		"the backups block or the standby block", facts.Detail(ferryman.Brief(failure)))
 }

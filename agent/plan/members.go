@@ -12,9 +12,9 @@ import (
 // votes and keeps the number of nodes that the desired state asks for.
 func manageMembers(c *facts.Cluster, p *proposal) {
 	if c.State.Accepted == nil {
-		var rejection string
+		rejection := "; publish one"
 		if c.State.Refused != nil {
-			rejection = "; the last one was rejected: " + c.State.Refused.Reason
+			rejection = "; publish a corrected one, because the last one was rejected: " + c.State.Refused.Reason
 		}
 		p.wait("no-document", "", "no desired state has been accepted yet%s", rejection)
 	}
@@ -84,7 +84,8 @@ func rotateKeys(c *facts.Cluster, p *proposal) {
 		// A member that restarts without the new keys on disk would reject the nodes that use them.
 		for _, n := range c.Nodes {
 			if !n.Member.Lost && n.View.Status.Keyring != c.State.Keyring() {
-				p.wait("keys", n.ID(), "the key rotation is waiting for %s to save the new keys to disk", n.Name())
+				p.wait("keys", n.ID(), "the key rotation is waiting for %s to save the new keys to disk; "+
+					"check its agent and disk, or run `ferryman leave %[1]s`", n.Name())
 				return
 			}
 		}

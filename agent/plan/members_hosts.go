@@ -36,7 +36,7 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 		}
 		return
 	}
-	p.wait("hosts", "", "the cluster needs %s", missing)
+	p.wait("hosts", "", "the cluster needs %s from the API server's provisioner", missing)
 	total := want
 	for _, n := range c.Nodes {
 		alive := !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()

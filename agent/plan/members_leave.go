@@ -17,7 +17,8 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		switchOverForLeave(c, p, n)
 		return
 	case c.SinglePrimary && c.HasOnlyDatabase(n):
-		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is no primary yet",
+		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is "+
+			"no primary yet; keep it running until another node has cloned it",
 			n.Name())
 		return
 	case n.Leader:
@@ -37,7 +38,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case !gone && active >= 0:
 		stopForLeave(c, p, n, services[active])
 	case needed != "" && !n.Member.Lost && depart == nil:
-		p.wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), needed)
+		p.wait("leave", n.ID(), "%s cannot leave yet: %s; repair a replica or add a node", n.Name(), needed)
 	case n.Suffrage == ferryman.Voter:
 		demoteForLeave(c, p, n)
 	case !gone && (depart == nil || depart.Open()):
@@ -56,7 +57,8 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 		return why
 	}
 	if c.IsAheadOfPrimary(n) {
-		return "the primary " + c.PrimaryName() + " restarted with less data than this node has"
+		return "the primary " + c.PrimaryName() + " restarted with less data than this node has; " +
+			"the removal continues once the primary has those data"
 	}
 	if gone {
 		return whyAbsentNodeStays(c, n)
@@ -79,7 +81,8 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 		case isBeingTornDown(c, other, proposed):
 			return other.Name() + " is leaving first"
 		case other.Member.Want != ferryman.WantLeaving && other.Down != "" && n.Down == "":
-			return other.Name() + " is unavailable: " + other.Down
+			return other.Name() + " is unavailable: " + other.Down + "; repair it, or run `ferryman leave " +
+				other.Name() + "`"
 		}
 	}
 	return ""
@@ -105,7 +108,8 @@ func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []ferryman.Step)
 func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
 	switch {
 	case len(svc.Instance.Blockers) > 0:
-		p.wait("blocked", n.ID(), "%s cannot leave yet, because its database must not be stopped now: %s",
+		p.wait("blocked", n.ID(), "%s cannot leave yet, because its database must not be stopped now: %s; "+
+			"resolve that on its host",
 			n.Name(), svc.Instance.Blockers[0])
 	case svc.Traits.Can(ferryman.OpDrain) && !svc.Instance.Drained:
 		p.attempt(c, ferryman.Step{Op: ferryman.OpDrain, Node: n.ID(), Service: svc.Slot}, 0)
@@ -121,7 +125,8 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("quorum", n.ID(), "%s is leaving the cluster, but keeps its Raft vote while another "+
 			"agent is restarting", n.Name())
 	case !gate.Open():
-		p.wait(gate.Code, n.ID(), "%s is leaving, but cannot give up its Raft vote yet: %s", n.Name(), gate.Reason)
+		p.wait(gate.Code, n.ID(), "%s is leaving, but cannot give up its Raft vote yet: %s; "+
+			"start the agents of the other voters", n.Name(), gate.Reason)
 	case len(seats.voters) < min(3, seats.target):
 		p.wait("vote", n.ID(), "%s is leaving the cluster, but keeps its Raft vote until another node "+
 			"has become a voter in its place", n.Name())
@@ -136,7 +141,8 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	to, why, ok := c.Successor(c.State.Desired(ferryman.PartDatabase).Target)
 	if !ok {
-		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s",
+		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s; "+
+			"repair a replica or add a node",
 			n.Name(), why)
 		return
 	}
@@ -150,7 +156,8 @@ func transferLeadership(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	restart := ferryman.Goal{Target: ferryman.Target{RestartGeneration: ^uint64(0)}}
 	next := upgrade.Agent(n, ferryman.Passage{}, upgrade.Facts{Goal: restart}, c.Nodes, false)
 	if next.Op != ferryman.OpTransfer {
-		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: %s", n.Name(), next.Wait)
+		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: %s; "+
+			"start the agent of another voter, or add a node", n.Name(), next.Wait)
 		return
 	}
 	p.attempt(c, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: next.Args, Deadline: shortDeadline}, 0)

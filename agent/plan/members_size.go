@@ -72,7 +72,8 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *ferryman.Wait {
 	switch away := c.UnreachableFor(n).Round(time.Second); {
 	case n.Primary:
 		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
-			"replaced until another node is the primary: bring the host back, or fail over", n.Name(), away)
+			"replaced until another node is the primary: bring the host back, or make sure that it is down "+
+			"and run `ferryman failover --primary-is-dead`", n.Name(), away)
 	case c.HasOnlyDatabase(n):
 		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database; "+
 			"bring that host back",
@@ -87,7 +88,8 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *ferryman.Wait {
 // removeDeadNode removes a dead node whose replacement has joined.
 func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upgrade.Node) {
 	if why := whyDeadNodeStays(c, dead, live); why != "" {
-		p.wait("swap", dead.ID(), "the unreachable node %s will not be removed yet: %s", dead.Name(), why)
+		p.wait("swap", dead.ID(), "the unreachable node %s will not be removed yet: %s; resolve that, or "+
+			"bring the node back", dead.Name(), why)
 		return
 	}
 	p.move(ferryman.Transition{
@@ -144,13 +146,22 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 			return
 		}
 	}
+	for _, n := range live {
+		// An operator who adds a host raises the number of nodes at about the same time.
+		unasked := n.Member.Joined.After(c.State.Accepted.At) && c.State.HostRequest == nil
+		if until := n.Member.Joined.Add(c.View.Limits.ProvisionTimeout.Std()); unasked && c.Now.Before(until) {
+			postpone(n.ID(), "%s has just joined; publish a higher number of nodes before %s to keep it, or "+
+				"run `ferryman leave %[1]s`", n.Name(), facts.Clock(until))
+			return
+		}
+	}
 	if len(c.Updates()) > 0 || c.RoleChange() != "" {
 		postpone("", "a %s is in progress", cmp.Or(c.RoleChange(), "node update"))
 		return
 	}
 	for _, n := range live {
 		if n.Down != "" {
-			postpone(n.ID(), "%s is unavailable: %s", n.Name(), n.Down)
+			postpone(n.ID(), "%s is unavailable: %s; repair it, or run `ferryman leave %[1]s`", n.Name(), n.Down)
 			return
 		}
 	}
@@ -168,7 +179,7 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	}
 	surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
 	if _, why := c.Importance(surplus); why != "" {
-		postpone(surplus.ID(), "%s", why)
+		postpone(surplus.ID(), "%s; add a node that can replace it, or publish a higher number of nodes", why)
 		return
 	}
 	p.move(ferryman.Transition{Kind: ferryman.MoveWant, Node: surplus.ID(), Want: ferryman.WantLeaving,

@@ -2,6 +2,8 @@ package plan
 
 import (
 	"cmp"
+	"fmt"
+	"path"
 	"slices"
 	"time"
 
@@ -49,7 +51,11 @@ func runRestore(c *facts.Cluster, p *proposal) {
 	case ferryman.RestoreCopying:
 		r.copy(p)
 	case ferryman.RestoreReady:
-		r.beginFence(p)
+		if w := r.whyNotFenced(r.size()); w != nil {
+			p.add(w)
+		} else {
+			p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
+		}
 	case ferryman.RestoreFencing:
 		r.fence(p)
 	case ferryman.RestoreActivating:
@@ -122,7 +128,8 @@ func (r restore) whyNotReady() *ferryman.Wait {
 		c.State.IsSuperseded(c.State.Primary.Node) || c.State.FencedForRestore()
 	switch {
 	case !r.node.View.Reachable || r.node.Member.Want != ferryman.WantActive:
-		return wait("restore", r.Node, "the restore is waiting for %s, which holds the restored data: %s", r.node.Name(), r.node.Down)
+		return wait("restore", r.Node, "the restore is waiting for %s, which holds the restored data: %s; "+
+			"bring the node back%s", r.node.Name(), r.node.Down, r.orCancel())
 	case r.In(ferryman.RestoreFencing):
 		return nil
 	case c.State.Frozen != nil:
@@ -133,6 +140,14 @@ func (r restore) whyNotReady() *ferryman.Wait {
 			"the cluster's data once the rollout has finished updating the current node")
 	}
 	return nil
+}
+
+// orCancel completes the advice of a wait before the commit.
+func (r restore) orCancel() string {
+	if r.Bootstrap {
+		return ", or publish a desired state without backups.bootstrap"
+	}
+	return ", or run `ferryman restore --cancel`"
 }
 
 // prepare has the primary archive its log, and then chooses the node that makes the copy.
@@ -153,7 +168,7 @@ func (r restore) prepare(p *proposal) {
 	workers := r.workers()
 	if len(workers) == 0 {
 		p.wait("restore", r.Pinned, "the restore is waiting for a reachable node that can restore backups and "+
-			"may become the primary")
+			"may become the primary; start or add one%s", r.orCancel())
 		return
 	}
 	w := chooseWorker(workers, r.Failures, r.Failed)
@@ -220,33 +235,76 @@ func (r restore) copy(p *proposal) {
 	}
 }
 
-// beginFence stops the primary's writes only when nothing is known to stand in the copy's way.
-func (r restore) beginFence(p *proposal) {
+// whyNotFenced returns why the primary's writes may not be stopped for a copy of the given size, or
+// nil.
+func (r restore) whyNotFenced(size ferryman.Bytes) *ferryman.Wait {
 	c := r.c
 	switch w := r.whyNotReady(); {
 	case w != nil:
-		p.add(w)
+		return w
 	case c.RoleChange() != "":
-		p.wait("restore", "", "the restored backup will replace the cluster's data once the %s has "+
+		return wait("restore", "", "the restored backup will replace the cluster's data once the %s has "+
 			"finished", c.RoleChange())
 	case !c.PrimaryReachable():
-		p.wait("restore", c.State.Primary.Node, "the restored backup cannot replace the cluster's data yet: the primary "+
+		return wait("restore", c.State.Primary.Node, "the restored backup cannot replace the cluster's data yet: the primary "+
 			"%s is unreachable and may still accept writes; bring it back, or make "+
 			"sure that it is down and run `ferryman failover --primary-is-dead`",
 			c.PrimaryName())
 	case !r.node.View.CaughtUp:
-		p.wait("restore", r.Node, "the restored backup will replace the cluster's data once the agent "+
+		return wait("restore", r.Node, "the restored backup will replace the cluster's data once the agent "+
 			"on %s has caught up with the Raft log", r.node.Name())
-	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
 	}
+	return r.whyCommitsWouldBlock(size)
+}
+
+// size returns the size of the restored backup, or 0 if it is unknown.
+func (r restore) size() ferryman.Bytes {
+	if b := r.c.State.Backups; b != nil && r.Restored != nil {
+		if i := b.Catalog.Index(r.Restored.Backup); i >= 0 {
+			return b.Catalog.Backups[i].Size
+		}
+	}
+	return 0
+}
+
+// whyCommitsWouldBlock returns why too few synchronous replicas could clone the restored data, or
+// nil. A cluster that accepts no writes anyway is not kept waiting.
+func (r restore) whyCommitsWouldBlock(size ferryman.Bytes) *ferryman.Wait {
+	c := r.c
+	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
+	for _, n := range c.Serving {
+		svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+		switch d := svc.Instance.Detail; {
+		case n.ID() == r.Node || !n.Settings.Synchronous():
+		case !n.View.Reachable:
+			causes += "; " + n.Name() + " is unreachable"
+		case d != nil && d.Disk != nil && lacksSpace(*d.Disk, size):
+			causes += fmt.Sprintf("; %s needs %s in %s beside its old data, but has %s free",
+				n.Name(), size.Human(), d.Disk.Path, d.Disk.Free.Human())
+		default:
+			missing--
+		}
+	}
+	if missing <= 0 || !c.PrimaryService().Instance.Writable {
+		return nil
+	}
+	return wait("restore", "", "the restored backup will not replace the cluster's data yet, because commits would "+
+		"then lack %s%s; repair or add a node, publish a lower database.durability, or run `ferryman restore --cancel`",
+		facts.Count(missing, "synchronous replica"), causes)
+}
+
+// lacksSpace reports whether a clone is known not to fit. A volume for the WAL, or one that is
+// smaller than the database, holds an unknown share of it.
+func lacksSpace(d ferryman.Disk, size ferryman.Bytes) bool {
+	return d.Free < size && d.Size >= size && path.Base(d.Path) != "pg_wal"
 }
 
 // fence asks the primary to stop its writes, and kills it if that fails.
 func (r restore) fence(p *proposal) {
 	c, primary, svc := r.c, r.c.State.Primary, r.c.PrimaryService()
 	attempts := c.Steps.Attempts(primary.Node, primary.Slot, ferryman.OpFence, r.FirstStep)
-	p.wait("restore", primary.Node, "the restore is fencing the primary %s", c.PrimaryName())
+	p.wait("restore", primary.Node, "the restore is fencing the primary %s; if its host is lost, run "+
+		"`ferryman failover --primary-is-dead`", c.PrimaryName())
 	switch last := attempts.Last(); {
 	case c.State.Failover != nil, !c.PrimaryReachable(), attempts.AnyDone(), last != nil && last.Open():
 	case len(attempts) >= facts.MaxAttempts:
@@ -324,7 +382,7 @@ func (r restore) reportLostNode(p *proposal) {
 	if r.c.HasRoles() {
 		advice = "; " + abandonLoadAdvice
 	} else if r.Bootstrap {
-		advice = ""
+		advice = "; bring it back, or another node takes over after cluster.dead_after"
 	}
 	p.wait("restore", r.Node, "the restore can no longer be cancelled and is waiting for %s, which is unreachable%s",
 		r.c.Name(r.Node), advice)
@@ -338,6 +396,9 @@ func (r restore) awaitPromotion(p *proposal) {
 		r.reportLostNode(p)
 	case in.Running && in.Writable && in.Epoch == c.State.Primary.Epoch && !c.Steps.IsBecomingWritable(r.Node):
 		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore, Node: r.Node})
+	case c.RestoredDatabaseIsStuck() && c.State.Primary.Epoch > 0:
+		p.wait("restore", r.Node, "the restored database on %s is not starting; fix the cause in its server log, "+
+			"publish a version and parameters that work, or run `ferryman restore` again", r.node.Name())
 	default:
 		p.wait("restore", r.Node, "the restored database on %s is starting", r.node.Name())
 	}

@@ -20,6 +20,8 @@ type RestorePreview struct {
 	Ranges []ferryman.RestoreRange
 	// NeedsEmpty is that of ferryman.BackupTraits.
 	NeedsEmpty bool
+	// Obstacle is why the copy could not replace the cluster's data now, or "".
+	Obstacle string
 }
 
 // PreviewRestore describes the restore that r.State has just begun. It returns an error if the
@@ -45,6 +47,13 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	}
 	var err error
 	preview.Backup, err = catalog.Base(preview.Target, traits.PointInTime)
+	placed := *restore.Restore
+	placed.Node, restore.Restore, restore.node = preview.Node, &placed, workers[0].Node
+	if c.State.Primary.Epoch > 0 && !c.State.FencedForRestore() {
+		if w := restore.whyNotFenced(preview.Backup.Size); w != nil {
+			preview.Obstacle = w.Reason
+		}
+	}
 	t := preview.Target
 	switch {
 	case err != nil && catalog.Omitted > 0 && (t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):

@@ -54,8 +54,7 @@ func needsNewCopy(c *facts.Cluster, n upgrade.Node, in ferryman.Instance) bool {
 func runStandby(c *facts.Cluster, p *proposal) {
 	if c.State.Standby == nil {
 		if c.State.WantsDemotion() {
-			p.wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary "+
-				"is running and any switchover, failover, restore or node update has finished")
+			p.add(whyNotDemoting(c))
 		}
 		return
 	}

@@ -74,13 +74,14 @@ func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) string {
 	switch {
 	case n.Primary && svc.Slot == c.State.Primary.Slot:
-		return "database maintenance tasks are not allowed to stop the primary"
+		return "database maintenance tasks are not allowed to stop the primary; run `ferryman switchover`"
 	case svc.Traits.Primaries == 1 && !c.PrimaryHealthy():
 		return "the primary is not healthy"
 	case len(svc.Instance.Blockers) > 0:
 		return svc.Instance.Blockers[0]
 	case n.Member.Want != ferryman.WantActive || svc.Unit.Other != "" || svc.Unit.Missing != "":
-		return "the agent would not be able to start the database server again"
+		return "the agent would not be able to start the database server again; repair its unit, " +
+			"or end the node's maintenance"
 	}
 	return ""
 }

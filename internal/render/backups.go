@@ -188,6 +188,7 @@ type RestorePreview struct {
 	Ranges []ferryman.RestoreRange
 
 	NeedsEmpty bool
+	Obstacle   string
 }
 
 // RestorePlan prints what a restore would do, and what it would remove from the database.
@@ -211,6 +212,9 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 		if all := r.State.Backups; all.Suspect(all.Catalog.Index(b.ID)) {
 			row("Warning", "a verification found damage in this backup or its WAL, so the restore may fail")
 		}
+	}
+	if plan.Obstacle != "" {
+		row("Warning", "%s", plan.Obstacle)
 	}
 	if known := (ferryman.Catalog{Ranges: plan.Ranges}); known.EndsBefore(plan.Target) {
 		row("Warning", "the archive is only known to reach %s; if it ends before the target, the restore "+
